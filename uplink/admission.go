@@ -19,9 +19,9 @@ func deferredReason(n int) string {
 }
 
 // admits reports whether a topic has forwarders on a route already, or there is memory for them.
-func (a *admission) admits(key line) bool {
+func (a *admission) admits(key streamKey) bool {
 	a.u.mu.Lock()
-	running, sp := a.u.lines[key] != nil, a.u.assignments.spreads[key]
+	running, sp := a.u.streams[key] != nil, a.u.assignments.byStream[key]
 	a.u.mu.Unlock()
 	if running {
 		return true
@@ -35,7 +35,7 @@ func (a *admission) admits(key line) bool {
 
 // retain creates the subscription of a deferred topic in the background, unless that was done
 // before. After a failure the next call tries again.
-func (a *admission) retain(r *route.Rule, key line) {
+func (a *admission) retain(r *route.Rule, key streamKey) {
 	a.u.mu.Lock()
 	known := a.retained[key]
 	a.retained[key] = true
@@ -54,14 +54,14 @@ func (a *admission) retain(r *route.Rule, key line) {
 		if err == nil {
 			err = t.CreateSubscription(a.u.run, r.UplinkSubscription(), edge.Earliest)
 		}
-		if err == nil || errors.Is(err, edge.ErrExists) || a.u.ending() {
+		if err == nil || errors.Is(err, edge.ErrExists) || a.u.stopping() {
 			return
 		}
 		a.u.mu.Lock()
 		delete(a.retained, key)
 		a.u.mu.Unlock()
 		if !errors.Is(err, edge.ErrUnloaded) && !errors.Is(err, edge.ErrTopicNotFound) {
-			a.u.o.Logger.Error("failed to create the uplink's subscription; retrying", "topic", key.topic.String(), "route", r.Name, "err", err)
+			a.u.opts.Logger.Error("failed to create the uplink's subscription; retrying", "topic", key.topic.String(), "route", r.Name, "err", err)
 		}
 	})
 }
@@ -70,9 +70,9 @@ func (a *admission) retain(r *route.Rule, key line) {
 func (a *admission) setDeferred(n int, first edge.TopicName) {
 	switch before := a.deferred.Swap(int64(n)); {
 	case n > 0 && before == 0:
-		a.u.o.Logger.Warn(deferredReason(n), "first_topic", first.String())
+		a.u.opts.Logger.Warn(deferredReason(n), "first_topic", first.String())
 	case n == 0 && before > 0:
-		a.u.o.Logger.Info("all routed topics fit into limits.memory again")
+		a.u.opts.Logger.Info("all routed topics fit into limits.memory again")
 		a.forgetRetained()
 	}
 }
@@ -80,5 +80,5 @@ func (a *admission) setDeferred(n int, first edge.TopicName) {
 func (a *admission) forgetRetained() {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
-	a.retained = map[line]bool{}
+	a.retained = map[streamKey]bool{}
 }

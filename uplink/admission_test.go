@@ -15,11 +15,11 @@ import (
 // there is memory.
 func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	const topics = 90 // about 60 fit
-	r := newRig(t, func(o *Options) { o.Routes = []Route{{From: "other"}} })
+	r := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "other"}} })
 	for i := range topics {
 		r.topic(fmt.Sprint("in-", i))
 	}
-	o := r.up.o
+	o := r.up.opts
 	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	r.restart(o)
 	o.Routes = []Route{{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}}

@@ -61,14 +61,14 @@ func (s alterations) String() string {
 // countAltered counts a settled message that reached the cloud with alterations. It logs
 // the first message of each kind for a topic.
 func (re *reporter) countAltered(it *item) {
-	if it.msg.altered == 0 || it.park != "" {
+	if it.Msg.altered == 0 || it.DeadLetter != "" {
 		return
 	}
-	re.f.counts.altered.Add(1)
+	re.f.counters.altered.Add(1)
 	for a := range NumAlterations {
-		if it.msg.altered.has(a) && re.f.counts.alteredBy[a].Add(1) == 1 {
-			re.f.up.o.Logger.Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
-				"topic", re.f.name.String(), "route", re.f.route.Name, "index", it.first, "alteration", a.String())
+		if it.Msg.altered.has(a) && re.f.counters.alteredBy[a].Add(1) == 1 {
+			re.f.up.opts.Logger.Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
+				"topic", re.f.name.String(), "route", re.f.route.Name, "index", it.First, "alteration", a.String())
 		}
 	}
 }

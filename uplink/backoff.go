@@ -20,7 +20,7 @@ func (u *Uplink) retryAfterSuccess() {
 	for {
 		select {
 		case <-u.succeeded:
-			if u.urgeRefused() && !wait(u.run, u.o.BackoffMax) {
+			if u.retryRefused() && !sleep(u.run, u.opts.BackoffMax) {
 				return
 			}
 		case <-u.run.Done():

@@ -12,7 +12,7 @@ import (
 
 func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 	const topics = 10
-	r := newRig(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
+	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
 	r.cloud.set(func() {
 		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
 	})
@@ -22,8 +22,8 @@ func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	first := r.up.forwarders()[0] // as if its backoff had elapsed
-	first.urged.Store(true)
-	r.up.start(first, first.inbox.rouse())
+	first.retryNow.Store(true)
+	r.up.start(first, first.mailbox.signal())
 	for i := range topics {
 		r.expect(fmt.Sprint("out-", i), 3)
 	}
@@ -31,7 +31,7 @@ func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 
 // A name that the official client cannot parse is that topic's problem, not an outage.
 func TestUnparsableTargetIsRefused(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.publish("in-partition-north", 0, 1)
 	s := r.status("in-partition-north", func(s TopicStatus) bool { return s.State.Failing() })
 	if s.State != api.Refused || !strings.Contains(s.Reason, `"-partition-"`) {

@@ -22,7 +22,7 @@ func clockAt(text string) (clock *atomic.Int64, read func() time.Time) {
 // the rest goes in the next month, once and in order.
 func TestBudget(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 2 << 20}
 	})
 	long := strings.Repeat("x", 30_000)
@@ -50,7 +50,7 @@ func TestBudget(t *testing.T) {
 // A message that is larger than what is left waits alone.
 func TestBudgetLargeMessage(t *testing.T) {
 	_, read := clockAt("2026-12-30 10:00")
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 1 << 20}
 	})
 	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
@@ -71,7 +71,7 @@ func TestBudgetLargeMessage(t *testing.T) {
 // Outside its hours the link is not touched.
 func TestHours(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
-	r := newRig(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
+	r := newFixture(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
 	r.publish("in-a", 0, 10)
 	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
 	if s.Reason != "the link may be used at 22:00-06:00: goes on 2026-12-30 22:00 UTC" {

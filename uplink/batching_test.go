@@ -16,7 +16,7 @@ import (
 func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
 	const n, run = 60, 15 // of one key
 	for _, mix := range []bool{false, true} {
-		r := newRig(t, func(o *Options) { o.BatchMessages, o.Routes[0].MixOrderingKeys = 10, mix })
+		r := newFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].MixOrderingKeys = 10, mix })
 		if err := r.up.Pause(t.Context(), ""); err != nil {
 			t.Fatal(err)
 		}
@@ -44,7 +44,7 @@ func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
 func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
 	const n = 200
 	var o Options
-	r := newRig(t, func(given *Options) {
+	r := newFixture(t, func(given *Options) {
 		given.BatchMessages, given.WindowMessages, given.ReceiptTimeout = 10, 30, time.Minute
 		o = *given
 	})
@@ -76,12 +76,12 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.padding, r.core = 1000, func(bo *broker.Options) { bo.Memory = memory.NewLimiter(256 << 20) }
-	o := r.up.o
+	o := r.up.opts
 	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 8<<20, time.Minute
 	r.restart(o)
-	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing } })
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing } })
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -126,60 +126,15 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	}
 }
 
-// However wide the window, a plan can be read again, and a batch of unlike messages stays near its aim.
-func TestBatchesOfAWideWindow(t *testing.T) {
-	const batchBytes = 128 << 10
-	for what, itemAt := range map[string]func(i int) item{
-		"pairs with a schema": func(i int) item { return item{size: 10, schema: true, group: fmt.Sprint(i / 2)} },
-		"large ones":          func(int) item { return item{size: 26 << 10} },
-	} {
-		p := waitingPlanner(0)
-		p.set = newLimits(1000, batchBytes, 32_000, 4<<20)
-		p.opened(identity{"edge", "cloud", 100}, noSequence, false)
-		for i := range 3 * maxSegments {
-			it := itemAt(i)
-			it.first, it.last = uint64(i), uint64(i)
-			p.window.add(&it)
-		}
-		if !p.planBatches() {
-			t.Fatalf("%s: nothing is planned", what)
-		}
-		if _, err := decodePlan(p.plan.encode()); err != nil {
-			t.Errorf("%s: %v", what, err)
-		}
-		if bytes := p.widest() * itemAt(0).size; bytes > 2*batchBytes {
-			t.Errorf("%s: a batch of %d bytes", what, bytes)
-		}
-	}
-}
-
-// waitingPlanner has so many messages of 10 bytes, and may have four batches of ten on the way.
-func waitingPlanner(messages int) *planner {
-	p := &planner{set: sizes{count: 10, batchBytes: 100, hardBytes: 400, singles: 10, flying: 40, step: 40}, name: func(uint64) string { return "edge" }}
-	p.load(plan{last: place{1, 0}}, "edge", "cloud")
-	p.opened(identity{"edge", "cloud", 10}, noSequence, false)
-	p.largest = sendSize{10, 100, 10}
-	addMessages(p, messages)
-	return p
-}
-
-// addMessages adds so many messages to the line.
-func addMessages(p *planner, messages int) {
-	next := p.plan.next + uint64(len(p.window.items)-p.window.head)
-	for i := range uint64(messages) {
-		p.window.add(&item{first: next + i, last: next + i, size: 10})
-	}
-}
-
 // Pictures, each more than half a window, do not wait for each other's receipts.
 func TestLargeMessagesShareTheWay(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
-	r.padding = r.up.o.WindowBytes * 9 / 10
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r.padding = r.up.opts.WindowBytes * 9 / 10
 	r.cloud.set(func() { r.cloud.judge = withholdFrom(1) })
 	for i := range 5 {
 		r.batch("in-a", i, i+1)
 	}
-	r.status("in-a", func(s TopicStatus) bool { return s.Handed-s.SentBytes > int64(r.up.o.WindowBytes) })
+	r.status("in-a", func(s TopicStatus) bool { return s.Handed-s.SentBytes > int64(r.up.opts.WindowBytes) })
 	r.cloud.set(func() { r.cloud.judge = nil })
 	r.cloud.cut()
 	r.expect("out-a", 5)

@@ -21,6 +21,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/pulsar"
+	"wayside/uplink/internal/plan"
 )
 
 // childVariable holds a childConfig where the test binary is to be a broker.
@@ -224,11 +225,11 @@ func (s planlessStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log
 func (l planlessLog) Cursors() (map[string]edge.CursorState, error) {
 	cursors, err := l.Log.Cursors()
 	for name, state := range cursors {
-		if p, err := decodePlan(state.Attachment); err == nil && len(state.Attachment) > 0 {
-			next := p.next
-			p.settle(math.MaxInt64)
-			p.next = next
-			state.Attachment = p.encode()
+		if p, err := plan.Decode(state.Attachment); err == nil && len(state.Attachment) > 0 {
+			next := p.Next
+			p.Commit(math.MaxInt64)
+			p.Next = next
+			state.Attachment = p.Encode()
 			cursors[name] = state
 		}
 	}

@@ -18,50 +18,50 @@ import (
 // first, while others go on; after a restart the plan knows which of those have gone. What is
 // too large, or stays incomplete, is parked chunk by chunk.
 
-// chunked is a message of which chunks are missing yet.
-type chunked struct {
-	uuid   string
-	parts  []*held // with their entries, in order
-	bytes  int     // of payload
-	total  int     // by its header
-	until  time.Time
-	giving bool // it is being parked
+// chunkAssembly is a message of which chunks are missing yet.
+type chunkAssembly struct {
+	uuid      string
+	parts     []*entryRef // with their entries, in order
+	bytes     int         // of payload
+	total     int         // by its header
+	deadline  time.Time
+	abandoned bool // it is being parked
 }
 
-// maxChunked bounds how many such messages of a topic are open.
-const maxChunked = 8
+// maxAssemblies bounds how many such messages of a topic are open.
+const maxAssemblies = 8
 
 // maxAssembledChunks is the most chunks that a message may have. Each takes memory however small it is.
 const maxAssembledChunks = 1024
 
-// largestChunked bounds the bytes of one: what is put together is there three times, like
+// maxSize bounds the bytes of one: what is put together is there three times, like
 // everything on its way, and has to fit the uplink's share of memory.
-func (a *assembler) largestChunked() int {
+func (a *assembler) maxSize() int {
 	_, share := a.f.up.broker.Memory().Usage(memory.PoolUplink)
-	return min(a.f.up.o.MaxMessageSize, int(share/copiesOfEntry))
+	return min(a.f.up.opts.MaxMessageSize, int(share/copiesOfEntry))
 }
 
-// gather takes a chunk. When it is the last one m becomes the whole message, and it returns
+// add takes a chunk. When it is the last one m becomes the whole message, and it returns
 // whole. With a reason the chunk is to be parked as it is. A client may send chunks again.
-func (a *assembler) gather(h *held, e *edge.Entry, m *wire.Message, now time.Time) (whole bool, reason string) {
-	i := slices.IndexFunc(a.chunks, func(c *chunked) bool { return c.uuid == string(m.UUID) && !c.giving })
+func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Time) (whole bool, reason string) {
+	i := slices.IndexFunc(a.chunks, func(c *chunkAssembly) bool { return c.uuid == string(m.UUID) && !c.abandoned })
 	if m.ChunkID == 0 {
 		if i >= 0 {
-			a.dropChunked(i)
+			a.drop(i)
 		}
 		total := int(m.TotalChunkSize)
 		switch {
 		case total < len(m.Payload):
 			return false, fmt.Sprintf("it is a chunk of %d bytes of a message that claims to have %d", len(m.Payload), total)
-		case total > a.largestChunked():
-			return false, fmt.Sprintf("it is a chunk of a message of %d bytes; limits.memory and limits.message_size allow assembling %d", total, a.largestChunked())
+		case total > a.maxSize():
+			return false, fmt.Sprintf("it is a chunk of a message of %d bytes; limits.memory and limits.message_size allow assembling %d", total, a.maxSize())
 		case m.NumChunks > maxAssembledChunks:
 			return false, fmt.Sprintf("it is one of %d chunks; at most %d are assembled", m.NumChunks, maxAssembledChunks)
-		case len(a.chunks) == maxChunked:
-			return false, fmt.Sprintf("it is a chunk of a message that began while %d others were incomplete", maxChunked)
+		case len(a.chunks) == maxAssemblies:
+			return false, fmt.Sprintf("it is a chunk of a message that began while %d others were incomplete", maxAssemblies)
 		}
 		i = len(a.chunks)
-		a.chunks = append(a.chunks, &chunked{uuid: string(m.UUID), total: total, until: now.Add(a.f.up.o.ChunkTimeout)})
+		a.chunks = append(a.chunks, &chunkAssembly{uuid: string(m.UUID), total: total, deadline: now.Add(a.f.up.opts.ChunkTimeout)})
 	}
 	if i < 0 {
 		return false, "a part of a message in chunks without those before it"
@@ -79,9 +79,9 @@ func (a *assembler) gather(h *held, e *edge.Entry, m *wire.Message, now time.Tim
 	if m.ChunkID+1 < m.NumChunks {
 		kept := *e
 		h.entry = &kept
-		h.apart = true
+		h.isChunk = true
 		c.parts = append(c.parts, h)
-		a.f.count(-h.bytes) // it does not keep the others from coming
+		a.f.addHeldBytes(-h.bytes) // it does not keep the others from coming
 		return false, ""
 	}
 	if c.bytes != c.total {
@@ -97,20 +97,20 @@ func (a *assembler) gather(h *held, e *edge.Entry, m *wire.Message, now time.Tim
 	}
 	all.Write(m.Payload)
 	m.Payload = all.Bytes()
-	a.dropChunked(i)
+	a.drop(i)
 	return true, ""
 }
 
-// dropChunked lets go of the chunks of a message.
-func (a *assembler) dropChunked(i int) {
+// drop lets go of the chunks of a message.
+func (a *assembler) drop(i int) {
 	for _, part := range a.chunks[i].parts {
 		part.release()
 	}
 	a.chunks = slices.Delete(a.chunks, i, i+1)
 }
 
-// before is how far the cursor may go when everything up to a position is done with.
-func (a *assembler) before(p edge.Position) edge.Position {
+// ackLimit is how far the cursor may go when everything up to a position is done with.
+func (a *assembler) ackLimit(p edge.Position) edge.Position {
 	for _, c := range a.chunks {
 		if len(c.parts) > 0 {
 			p = edge.Min(p, c.parts[0].position.Before())
@@ -119,11 +119,11 @@ func (a *assembler) before(p edge.Position) edge.Position {
 	return p
 }
 
-// chunksDue is when the oldest open message is given up, zero for never.
-func (a *assembler) chunksDue() (due time.Time) {
+// deadline is when the oldest open message is given up, zero for never.
+func (a *assembler) deadline() (due time.Time) {
 	for _, c := range a.chunks {
-		if !c.giving && (due.IsZero() || c.until.Before(due)) {
-			due = c.until
+		if !c.abandoned && (due.IsZero() || c.deadline.Before(due)) {
+			due = c.deadline
 		}
 	}
 	return due
@@ -131,32 +131,32 @@ func (a *assembler) chunksDue() (due time.Time) {
 
 // restMayBeUnread reports whether the missing chunks of c may have arrived in time and still be
 // unread. A forwarder stops reading while it cannot send, for example during an outage.
-func (a *assembler) restMayBeUnread(c *chunked) bool {
-	return a.f.reader.seen < nextIndex(a.f.topic) && a.f.reader.arrived-c.parts[0].receive < a.f.up.o.ChunkTimeout.Milliseconds()
+func (a *assembler) restMayBeUnread(c *chunkAssembly) bool {
+	return a.f.reader.decodedBelow < nextIndex(a.f.topic) && a.f.reader.lastReceiveTime-c.parts[0].receiveTime < a.f.up.opts.ChunkTimeout.Milliseconds()
 }
 
-// giveChunksUp parks the messages that stayed incomplete for too long, chunk by chunk, beside
+// expire parks the messages that stayed incomplete for too long, chunk by chunk, beside
 // the line, which has gone on: so each has a producer name of its own.
-func (a *assembler) giveChunksUp(now time.Time) {
+func (a *assembler) expire(now time.Time) {
 	for _, c := range a.chunks {
-		if c.giving || now.Before(c.until) {
+		if c.abandoned || now.Before(c.deadline) {
 			continue
 		}
 		if a.restMayBeUnread(c) {
-			c.until = now.Add(a.f.up.o.ChunkTimeout)
+			c.deadline = now.Add(a.f.up.opts.ChunkTimeout)
 			continue
 		}
-		c.giving = true
-		if !a.f.sharder.spread.Current().Owns(a.f.sharder.strand, c.parts[0].entry.Index, nil, nil) {
-			a.f.post(event{what: chunksParked, consumer: a.f.seat, chunks: c}) // another strand does
+		c.abandoned = true
+		if !a.f.sharder.assignment.Current().Owns(a.f.sharder.id, c.parts[0].entry.Index, nil, nil) {
+			a.f.post(event{kind: chunksDeadLettered, consumer: a.f.consumer, chunks: c}) // another strand does
 			continue
 		}
-		seat, apart := a.f.seat, parker{f: a.f}
-		name := route.ProducerName(a.f.up.o.EdgeID, a.f.name.String(), a.f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.f.route.Name, a.f.sharder.strand.Suffix(), c.uuid), 0)
+		seat, apart := a.f.consumer, deadLetterer{f: a.f}
+		name := route.ProducerName(a.f.up.opts.EdgeID, a.f.name.String(), a.f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.f.route.Name, a.f.sharder.id.Suffix(), c.uuid), 0)
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {
-			it := part.whole(part.entry, fmt.Sprintf("a part of a message in chunks of which only %d came within %v", len(c.parts), a.f.up.o.ChunkTimeout))[0]
+			it := part.undecodedItem(part.entry, fmt.Sprintf("a part of a message in chunks of which only %d came within %v", len(c.parts), a.f.up.opts.ChunkTimeout))[0]
 			data, problem := apart.entry(&it, name)
 			if problem != nil {
 				err = problem
@@ -166,29 +166,29 @@ func (a *assembler) giveChunksUp(now time.Time) {
 		a.f.up.wg.Go(func() {
 			for _, data := range entries {
 				if err == nil {
-					err = apart.writer.Write(a.f.run, a.f.up.broker, a.f.parkOn, name, data)
+					err = apart.writer.Write(a.f.run, a.f.up.broker, a.f.deadLetterTopic, name, data)
 				}
 			}
 			apart.writer.Close()
-			a.f.post(event{what: chunksParked, consumer: seat, chunks: c, err: err})
+			a.f.post(event{kind: chunksDeadLettered, consumer: seat, chunks: c, err: err})
 		})
 	}
 }
 
-func (a *assembler) onChunksParked(e *event, now time.Time) {
+func (a *assembler) onDeadLettered(e *event, now time.Time) {
 	i := slices.Index(a.chunks, e.chunks)
 	if i < 0 { // the seat was lost
 		return
 	}
 	c := e.chunks
 	if e.err != nil {
-		c.giving, c.until = false, now.Add(a.f.up.o.BackoffMax)
-		a.f.reporter.set(api.Waiting, "chunks of a message have to be parked, which fails: "+e.err.Error())
+		c.abandoned, c.deadline = false, now.Add(a.f.up.opts.BackoffMax)
+		a.f.reporter.setState(api.Waiting, "chunks of a message have to be parked, which fails: "+e.err.Error())
 		return
 	}
-	a.f.counts.parked.Add(int64(len(c.parts)))
-	a.f.up.o.Logger.Warn("a message in chunks stayed incomplete and is set aside", "topic", a.f.name.String(),
-		"chunks", len(c.parts), "on", a.f.parkOn.String())
-	a.dropChunked(i)
-	a.f.reader.passed(a.f.reader.reached, now)
+	a.f.counters.deadLetters.Add(int64(len(c.parts)))
+	a.f.up.opts.Logger.Warn("a message in chunks stayed incomplete and is set aside", "topic", a.f.name.String(),
+		"chunks", len(c.parts), "on", a.f.deadLetterTopic.String())
+	a.drop(i)
+	a.f.reader.skipTo(a.f.reader.lastPosition, now)
 }

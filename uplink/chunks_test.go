@@ -12,7 +12,7 @@ import (
 )
 
 // chunk stores a part of a message.
-func (r *rig) chunk(topic, uuid string, id, of int32, total int, payload string) {
+func (r *fixture) chunk(topic, uuid string, id, of int32, total int, payload string) {
 	r.t.Helper()
 	r.put(topic, &pulsarpb.MessageMetadata{
 		Uuid: &uuid, NumChunksFromMsg: &of, ChunkId: &id, TotalChunkMsgSize: proto.Int32(int32(total)), PartitionKey: proto.String("k"),
@@ -21,7 +21,7 @@ func (r *rig) chunk(topic, uuid string, id, of int32, total int, payload string)
 
 // Messages in chunks go as one each, in the order of their ends; what lies between goes before.
 func TestChunksArePutTogether(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.chunk("in-a", "u", 0, 3, 9, "one")
 	r.publish("in-a", 0, 1)
 	r.chunk("in-a", "v", 0, 2, 8, "half")
@@ -49,12 +49,12 @@ func TestChunksArePutTogether(t *testing.T) {
 // A crash at any moment: what had gone while a message was open does not go again, and the
 // message is whole.
 func TestChunksOutliveACrash(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.chunk("in-a", "u", 0, 2, 8, "half")
 	r.publish("in-a", 0, 50)
 	r.expect("out-a", 50)
 	r.settledBut("in-a", 51)
-	o := r.up.o
+	o := r.up.opts
 	r.crash()
 	r.restart(o)
 	r.publish("in-a", 50, 60)
@@ -69,7 +69,7 @@ func TestChunksOutliveACrash(t *testing.T) {
 }
 
 // settledBut waits until a topic has so many entries that the core has not seen acknowledged.
-func (r *rig) settledBut(topic string, backlog int64) {
+func (r *fixture) settledBut(topic string, backlog int64) {
 	r.t.Helper()
 	r.status(topic, func(s TopicStatus) bool { return s.Backlog == backlog })
 }
@@ -77,12 +77,12 @@ func (r *rig) settledBut(topic string, backlog int64) {
 // A forwarder stops reading while it cannot send. The chunks that it has not read yet are not
 // missing.
 func TestUnreadChunksAreNotMissing(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.chunk("in-a", "u", 0, 2, 8, "half")
 	r.publish("in-a", 0, 200)
 	r.chunk("in-a", "u", 1, 2, 8, "half")
-	o := r.up.o
+	o := r.up.opts
 	o.ChunkTimeout = time.Millisecond // shorter than any backoff; the rig gives all entries the same arrival time
 	r.crash()
 	attempts := 0
@@ -109,7 +109,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 // A message whose end does not come is parked in time, and holds up nobody; so is at once what
 // is too large, or has no beginning.
 func TestChunksThatCannotGoAreParked(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.ChunkTimeout = 300 * time.Millisecond })
+	r := newFixture(t, func(o *Options) { o.ChunkTimeout = 300 * time.Millisecond })
 	r.chunk("in-a", "open", 0, 3, 9, "one")
 	r.chunk("in-a", "open", 1, 3, 9, "two")
 	r.chunk("in-a", "large", 0, 2, 1<<30, "much")

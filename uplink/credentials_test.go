@@ -34,7 +34,7 @@ func certified(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, [
 }
 
 // tlsRig is a rig whose cloud speaks TLS, and wants a certificate if clients is set.
-func tlsRig(t *testing.T, clients bool, change func(*Options, tls.Certificate, []byte)) *rig {
+func tlsRig(t *testing.T, clients bool, change func(*Options, tls.Certificate, []byte)) *fixture {
 	cert, roots := selfSigned(t)
 	config := &tls.Config{Certificates: []tls.Certificate{cert}}
 	if clients {
@@ -46,7 +46,7 @@ func tlsRig(t *testing.T, clients bool, change func(*Options, tls.Certificate, [
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &rig{t: t, cloud: startStubOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
+	r := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
 	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
 	change(&o, cert, roots)
 	r.start(o)
@@ -99,7 +99,7 @@ func basic(user, password string) func() (string, string, error) {
 
 // Refused credentials are told apart from no network.
 func TestDeniedLogin(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
+	r := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
 	r.cloud.set(func() { r.cloud.deny = "Failed to authenticate" })
 	r.publish("in-a", 0, 1)
 	s := r.status("in-a", inState(api.Refused))
@@ -162,7 +162,7 @@ func TestRenewedTrust(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &rig{t: t, cloud: startStubOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
+	r := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
 	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
 	o.Auth.Roots = func() ([]byte, error) { return *trusted.Load(), nil }
 	r.start(o)
@@ -185,12 +185,12 @@ func TestRenewedTrust(t *testing.T) {
 
 // Whoever has renewed what was refused need not wait for the end of a long pause.
 func TestReloadTriesAgain(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
+	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
 	r.cloud.set(func() { r.cloud.deny = "expired" })
 	r.publish("in-a", 0, 1)
 	r.status("in-a", inState(api.Refused))
 	r.cloud.set(func() { r.cloud.deny = "" })
-	if err := r.up.Reload(r.up.o.Routes, 0); err != nil {
+	if err := r.up.Reload(r.up.opts.Routes, 0); err != nil {
 		t.Fatal(err)
 	}
 	r.expect("out-a", 1)

@@ -16,12 +16,12 @@ func (u *Uplink) SetDataCap(c DataCap) error {
 }
 
 func (u *Uplink) newDataCap(downlinks int) (*datacap.Controller, error) {
-	return datacap.New(u.o.DataCap, datacap.Config{
-		Store: u.o.Store, Descriptors: u.o.Descriptors, Logger: u.o.Logger, Clock: u.o.Clock, MaxJitter: u.o.BackoffMax,
+	return datacap.New(u.opts.DataCap, datacap.Config{
+		Store: u.opts.Store, Descriptors: u.opts.Descriptors, Logger: u.opts.Logger, Clock: u.opts.Clock, MaxJitter: u.opts.BackoffMax,
 		// Less than a batch is left for keepalives. What the cloud has sent to a downlink arrives anyway.
-		Headroom:    datacap.WireCost(u.o.BatchBytes, 1) + int64(downlinks*u.o.downBytes()),
+		Headroom:    datacap.WireCost(u.opts.BatchBytes, 1) + int64(downlinks*u.opts.downlinkWindowBytes()),
 		OnBlock:     u.onBlock,
-		OnAvailable: u.rouseShort,
+		OnAvailable: u.wakeDataCapWaiters,
 	})
 }
 
@@ -31,15 +31,15 @@ func (u *Uplink) onBlock(blocked bool) {
 		f.wake()
 	}
 	if blocked {
-		u.link.Disconnect() // stop the keepalives too, once the last producer is closed
+		u.pool.Disconnect() // stop the keepalives too, once the last producer is closed
 	}
 }
 
-// rouseShort has those ask again who were refused a part of the budget.
-func (u *Uplink) rouseShort() {
+// wakeDataCapWaiters has those ask again who were refused a part of the budget.
+func (u *Uplink) wakeDataCapWaiters() {
 	for _, f := range u.forwarders() {
-		if lack(f.short.Load()) != enough {
-			u.start(f, f.inbox.rouse())
+		if shortfall(f.shortfall.Load()) != shortfallNone {
+			u.start(f, f.mailbox.signal())
 		}
 	}
 }

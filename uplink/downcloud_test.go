@@ -139,8 +139,8 @@ func awaitSettled(ctx context.Context, t *testing.T, c pulsar.Client, topic, sub
 }
 
 // downRig is a rig whose cloud is a real Pulsar.
-func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *rig {
-	r := &rig{t: t, store: edgetest.NewMemStore()}
+func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *fixture {
+	r := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions("pulsar://" + cloud.proxy.Addr())
 	o.Listener, o.OperationTimeout, o.EdgeID = edgeListener, 5*time.Second, fresh("e")
 	bo := broker.DefaultOptions()
@@ -162,7 +162,7 @@ func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Opti
 }
 
 // down waits until a downlink's status is as wanted.
-func (r *rig) down(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
+func (r *fixture) down(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
 	r.t.Helper()
 	ctx := r.context()
 	for {
@@ -198,7 +198,7 @@ func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsa
 }
 
 // entries reads a whole local topic.
-func (r *rig) entries(topic string) []edge.Entry {
+func (r *fixture) entries(topic string) []edge.Entry {
 	r.t.Helper()
 	top := r.topic(topic)
 	var all []edge.Entry

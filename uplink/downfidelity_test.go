@@ -81,7 +81,7 @@ func cloudAdmin(t *testing.T, method, path, body string) {
 func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	url, topic := directPulsar(t), fresh("fidelity")
 	c := (&realPulsar{url: url}).client(t)
-	r := downlinkRig(t, url, topic, nil)
+	r := newDownlinkFixture(t, url, topic, nil)
 	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	var total int64
 	produce := func(o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
@@ -156,7 +156,7 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	url, topic := directPulsar(t), fresh("growing")
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
-	r := downlinkRig(t, url, topic, func(o *Options) {
+	r := newDownlinkFixture(t, url, topic, func(o *Options) {
 		o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond
 	})
 	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
@@ -193,7 +193,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 		"by-issuer":      {OAuth2: &OAuth2{Key: func() ([]byte, error) { return issuer.key("x"), nil }}},
 	} {
 		t.Run(role, func(t *testing.T) {
-			r := downlinkRig(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
+			r := newDownlinkFixture(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
 				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedBackoffMax = role, auth, 200*time.Millisecond, time.Second
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 			})

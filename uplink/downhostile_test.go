@@ -78,7 +78,7 @@ func hostileEntries() []hostileEntry {
 
 // checkHostile publishes each entry followed by a valid one. It expects one dead letter with
 // the entry's exact bytes for each, and all valid messages once and in order.
-func checkHostile(t *testing.T, r *rig, cases []hostileEntry, publish func(...[]byte)) {
+func checkHostile(t *testing.T, r *fixture, cases []hostileEntry, publish func(...[]byte)) {
 	var want []string
 	for _, c := range cases {
 		publish(c.data, plainEntry(c.name))
@@ -98,8 +98,8 @@ func checkHostile(t *testing.T, r *rig, cases []hostileEntry, publish func(...[]
 }
 
 func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
-	f := startFeed(t)
-	r := downlinkRig(t, f.url(), "t", nil)
+	f := startFakeSource(t)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	checkHostile(t, r, hostileEntries(), f.publish)
 	r.eventually("all acknowledgements", f.allAcked)
 }
@@ -145,7 +145,7 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 
 func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 	url, topic := directPulsar(t), fresh("hostile")
-	r := downlinkRig(t, url, topic, nil)
+	r := newDownlinkFixture(t, url, topic, nil)
 	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	publish := rawProducer(t, url, topic)
 	cases := slices.DeleteFunc(hostileEntries(), func(c hostileEntry) bool { return c.scripted })
@@ -164,9 +164,9 @@ func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 // An entry that does not fit into memory is skipped on the wire and leaves a dead letter
 // with its beginning.
 func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
-	f := startFeed(t)
+	f := startFakeSource(t)
 	f.publish(plainEntry(strings.Repeat("x", 6<<20)), plainEntry("next"))
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
 	if m := r.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
 		t.Errorf("dead letter: %+v", m)
@@ -185,12 +185,12 @@ func FuzzDownlinkEntry(f *testing.F) {
 	f.Add(chunkEntry("u", 0, 2, 900, strings.Repeat("c", 500))[6:], int64(0))
 	// The inputs have no checksum, which the fuzzer could not keep valid.
 	f.Fuzz(func(t *testing.T, entry []byte, ackSet int64) {
-		cloud, e := startFeed(t), feedEntry{data: entry}
+		cloud, e := startFakeSource(t), feedEntry{data: entry}
 		if ackSet != 0 {
 			e.ackSet = []int64{ackSet}
 		}
 		cloud.add(e, feedEntry{data: plainEntry("next")})
-		r := downlinkRig(t, cloud.url(), "t", func(o *Options) { o.MaxMessageSize, o.BackoffMin = 256, time.Millisecond })
+		r := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.MaxMessageSize, o.BackoffMin = 256, time.Millisecond })
 		r.eventually("all acknowledgements", cloud.allAcked)
 		stored := r.entries("landing")
 		if m, _ := opened(t, &stored[len(stored)-1]); string(m.Payload) != "next" {
@@ -211,7 +211,7 @@ func FuzzDownlinkEntry(f *testing.F) {
 	})
 }
 
-func (r *rig) memoryReleased() bool {
+func (r *fixture) memoryReleased() bool {
 	publish, _ := r.broker.Memory().Usage(memory.PoolPublish)
 	uplink, _ := r.broker.Memory().Usage(memory.PoolUplink)
 	return publish+uplink == 0
@@ -242,7 +242,7 @@ func FuzzDownlinkFrames(f *testing.F) {
 		if bytes.Contains(data, []byte("//")) {
 			t.Skip("a broker URL could send traffic to another machine")
 		}
-		cloud, commands := startFeed(t), 0
+		cloud, commands := startFakeSource(t), 0
 		cloud.locked(func() {
 			cloud.intercept = func(p *wiretest.Peer, _ *pulsarpb.BaseCommand) bool {
 				if commands++; commands != int(step%5)+1 {
@@ -254,7 +254,7 @@ func FuzzDownlinkFrames(f *testing.F) {
 			}
 		})
 		cloud.publish(plainEntry("next"))
-		r := downlinkRig(t, cloud.url(), "t", func(o *Options) { o.BackoffMin = time.Millisecond })
+		r := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.BackoffMin = time.Millisecond })
 		r.eventually("all acknowledgements", cloud.allAcked)
 		r.eventually("the release of all memory", r.memoryReleased)
 	})

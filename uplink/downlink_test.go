@@ -23,7 +23,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-func (r *rig) wantPayloads(topic string, want ...string) {
+func (r *fixture) wantPayloads(topic string, want ...string) {
 	r.t.Helper()
 	if got := r.storedPayloads(topic); !slices.Equal(got, want) {
 		r.t.Errorf("%s has %d messages %.60q, want %d %.60q", topic, len(got), got, len(want), want)
@@ -31,13 +31,13 @@ func (r *rig) wantPayloads(topic string, want ...string) {
 }
 
 func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
-	f, due := startFeed(t), time.Now().Add(time.Hour).UnixMilli()
+	f, due := startFakeSource(t), time.Now().Add(time.Hour).UnixMilli()
 	f.publish(
 		cloudEntry(&pulsarpb.MessageMetadata{NullValue: proto.Bool(true), PartitionKey: proto.String("AP8="), PartitionKeyB64Encoded: proto.Bool(true)}, nil),
 		plainEntry(""),
 		cloudEntry(&pulsarpb.MessageMetadata{DeliverAtTime: &due}, []byte("later")),
 	)
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.down(received(3))
 	r.wantPayloads("landing", "", "", "later")
 	all := r.entries("landing")
@@ -51,12 +51,12 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 
 func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 	const a, b = "plant-north-assembly-line-03-gateway-a", "plant-north-assembly-line-03-gateway-b"
-	f := startFeed(t)
+	f := startFakeSource(t)
 	for _, device := range []string{a, b, b[:32]} {
 		name := route.ProducerName(device, "persistent://public/default/t", "birth", "route", 0)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{ProducerName: &name}, []byte(device)))
 	}
-	r := downlinkRig(t, f.url(), "t", func(o *Options) { o.EdgeID = b })
+	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.EdgeID = b })
 	r.eventually("all acknowledgements", f.allAcked)
 	if s := r.up.Status().Downlinks[0]; s.Own != 1 {
 		t.Fatalf("%d messages skipped as the device's own, want 1", s.Own)
@@ -66,7 +66,7 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 
 // A reply that copies the properties of a downlink message is forwarded.
 func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
 	r.publish("in-a", 1, 2)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.Sent+s.Returned == 2 }); s.Returned != 0 {
@@ -78,7 +78,7 @@ func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
 // Redelivery stores nothing twice, whether entries are stored whole, split or chunked, and
 // also if the chunks of two messages are interleaved.
 func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
-	f := startFeed(t)
+	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
 	large, x, y := strings.Repeat("L", 2500), strings.Repeat("x", 1500), strings.Repeat("y", 1500)
 	f.publish(
@@ -86,7 +86,7 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 		chunkEntry("A", 0, 3, 6, "A0"), chunkEntry("B", 0, 2, 2000, x), chunkEntry("A", 1, 3, 6, "A1"),
 		chunkEntry("C", 0, 2, 4, "C0"),
 	)
-	r := downlinkRig(t, f.url(), "t", func(o *Options) { o.MaxMessageSize = 1000 })
+	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.MaxMessageSize = 1000 })
 	r.eventually("the first delivery", func() bool {
 		acks := 0
 		for _, c := range f.seen(pulsarpb.BaseCommand_ACK) {
@@ -107,19 +107,19 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 }
 
 func TestDownlinkStoresOnlyUnacknowledgedPartOfBatch(t *testing.T) {
-	f := startFeed(t)
+	f := startFakeSource(t)
 	f.add(feedEntry{data: batchEntry("0", "1", "2", "3"), ackSet: []int64{0b1010}}, feedEntry{data: batchEntry("4"), ackSet: []int64{0}})
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.eventually("all acknowledgements", f.allAcked)
 	r.wantPayloads("landing", "1", "3")
 }
 
 // After a crash in the middle of a split batch, the whole batch may be redelivered.
 func TestDownlinkCompletesPartlyStoredBatch(t *testing.T) {
-	f := startFeed(t)
+	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
 	f.add(feedEntry{data: batchEntry("0", "1", "2"), ackSet: []int64{0b001}})
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.down(received(1))
 	f.locked(func() { f.entries[0].ackSet = nil })
 	f.cut()
@@ -128,8 +128,8 @@ func TestDownlinkCompletesPartlyStoredBatch(t *testing.T) {
 }
 
 func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
-	f := startFeed(t)
-	r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.AutoPartitions = 2 }}
+	f := startFakeSource(t)
+	r := &fixture{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.AutoPartitions = 2 }}
 	o := testOptions(f.url())
 	o.Downlinks = []Downlink{{From: "t", To: "parts"}}
 	r.start(o)
@@ -146,9 +146,9 @@ func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 }
 
 func TestDownlinkSplitsHugeBatch(t *testing.T) {
-	f, want := startFeed(t), strings.Fields(count(0, 10_001))
+	f, want := startFakeSource(t), strings.Fields(count(0, 10_001))
 	f.publish(batchEntry(want...), batchEntry("a", "b"))
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.down(received(10_003))
 	if entries, _, _ := r.topic("landing").Ledgers().Totals(); entries != 10_002 {
 		t.Errorf("%d entries, want 10,001 single messages and one batch", entries)
@@ -156,10 +156,10 @@ func TestDownlinkSplitsHugeBatch(t *testing.T) {
 }
 
 func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
-	f, damaged := startFeed(t), plainEntry("1")
+	f, damaged := startFakeSource(t), plainEntry("1")
 	damaged[len(damaged)-1] ^= 1
 	f.add(feedEntry{data: plainEntry("0")}, feedEntry{data: plainEntry("1"), first: damaged}, feedEntry{data: plainEntry("2")})
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.eventually("all acknowledgements", f.allAcked)
 	r.wantPayloads("landing", "0", "1", "2")
 }
@@ -167,8 +167,8 @@ func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
 // The first host is down, the second redirects the lookup, and the owner is reached through
 // the service URL.
 func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
-	service, other := startFeed(t), startFeed(t)
-	answer := func(f *feed, r *pulsarpb.CommandLookupTopicResponse) {
+	service, other := startFakeSource(t), startFakeSource(t)
+	answer := func(f *fakeSource, r *pulsarpb.CommandLookupTopicResponse) {
 		f.locked(func() {
 			f.intercept = func(p *wiretest.Peer, c *pulsarpb.BaseCommand) bool {
 				if c.GetType() != pulsarpb.BaseCommand_LOOKUP {
@@ -186,7 +186,7 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 		Response: pulsarpb.CommandLookupTopicResponse_Connect.Enum(), BrokerServiceUrl: proto.String("pulsar://127.0.0.1:2"), ProxyThroughServiceUrl: proto.Bool(true),
 	})
 	service.publish(plainEntry("0"))
-	r := downlinkRig(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) { o.Listener = "outside" })
+	r := newDownlinkFixture(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) { o.Listener = "outside" })
 	r.down(received(1))
 	if q := other.seen(pulsarpb.BaseCommand_LOOKUP)[0].GetLookupTopic(); !q.GetAuthoritative() || q.GetAdvertisedListenerName() != "outside" {
 		t.Errorf("redirected lookup: %v", q)
@@ -197,9 +197,9 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 }
 
 func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
-	f := startFeed(t)
+	f := startFakeSource(t)
 	var tokens atomic.Int64
-	r := downlinkRig(t, f.url(), "t", func(o *Options) {
+	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) {
 		o.Auth.Token = func() (string, error) { return fmt.Sprint("token-", tokens.Add(1)), nil }
 	})
 	f.publish(plainEntry("0"))
@@ -218,8 +218,8 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 }
 
 func TestDownlinkReplacesSilentConnection(t *testing.T) {
-	f := startFeed(t)
-	r := downlinkRig(t, f.url(), "t", func(o *Options) { o.KeepAlive = 50 * time.Millisecond })
+	f := startFakeSource(t)
+	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.KeepAlive = 50 * time.Millisecond })
 	r.eventually("a keepalive", func() (connected bool) {
 		pinged := len(f.seen(pulsarpb.BaseCommand_PING)) > 0
 		f.locked(func() {
@@ -236,7 +236,7 @@ func TestDownlinkReplacesSilentConnection(t *testing.T) {
 
 // A schema that the cloud keeps failing to return does not block the topic forever.
 func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
-	f := startFeed(t)
+	f := startFakeSource(t)
 	f.locked(func() {
 		f.intercept = func(p *wiretest.Peer, c *pulsarpb.BaseCommand) bool {
 			return c.GetType() == pulsarpb.BaseCommand_GET_SCHEMA &&
@@ -244,7 +244,7 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 		}
 	})
 	f.publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: make([]byte, 8)}, []byte("typed")), plainEntry("next"))
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.eventually("all acknowledgements", f.allAcked)
 	r.wantPayloads("landing", "next")
 	r.wantPayloads("wayside.dlq", "typed")
@@ -252,8 +252,8 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
-		f, budget := startFeed(t), memory.NewLimiter(32<<20)
-		r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
+		f, budget := startFakeSource(t), memory.NewLimiter(32<<20)
+		r := &fixture{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
 		o := testOptions(f.url())
 		r.start(o)
 		t.Cleanup(r.stop)

@@ -15,9 +15,9 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// feed is a scripted cloud broker with one topic and one subscription. It exists for frames
+// fakeSource is a scripted cloud broker with one topic and one subscription. It exists for frames
 // and failures that a real broker cannot be made to produce on demand.
-type feed struct {
+type fakeSource struct {
 	listener net.Listener
 	running  sync.WaitGroup
 
@@ -42,12 +42,12 @@ type feedEntry struct {
 	first  []byte // sent instead of data on the first delivery
 }
 
-func startFeed(t *testing.T) *feed {
+func startFakeSource(t *testing.T) *fakeSource {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &feed{listener: l, acked: map[uint64]bool{}, peers: map[*wiretest.Peer]bool{}}
+	f := &fakeSource{listener: l, acked: map[uint64]bool{}, peers: map[*wiretest.Peer]bool{}}
 	f.running.Go(func() {
 		for {
 			conn, err := l.Accept()
@@ -65,15 +65,15 @@ func startFeed(t *testing.T) *feed {
 	return f
 }
 
-func (f *feed) url() string { return "pulsar://" + f.listener.Addr().String() }
+func (f *fakeSource) url() string { return "pulsar://" + f.listener.Addr().String() }
 
-func (f *feed) locked(do func()) {
+func (f *fakeSource) locked(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	do()
 }
 
-func (f *feed) cut() {
+func (f *fakeSource) cut() {
 	f.locked(func() {
 		for p := range f.peers {
 			p.Close()
@@ -81,21 +81,21 @@ func (f *feed) cut() {
 	})
 }
 
-func (f *feed) add(entries ...feedEntry) {
+func (f *fakeSource) add(entries ...feedEntry) {
 	f.locked(func() {
 		f.entries = append(f.entries, entries...)
 		f.dispatch()
 	})
 }
 
-func (f *feed) publish(entries ...[]byte) {
+func (f *fakeSource) publish(entries ...[]byte) {
 	for _, data := range entries {
 		f.add(feedEntry{data: data})
 	}
 }
 
 // seen returns the commands of one type that the feed has received.
-func (f *feed) seen(typ pulsarpb.BaseCommand_Type) (all []*pulsarpb.BaseCommand) {
+func (f *fakeSource) seen(typ pulsarpb.BaseCommand_Type) (all []*pulsarpb.BaseCommand) {
 	f.locked(func() {
 		for _, c := range f.commands {
 			if c.GetType() == typ {
@@ -106,12 +106,12 @@ func (f *feed) seen(typ pulsarpb.BaseCommand_Type) (all []*pulsarpb.BaseCommand)
 	return all
 }
 
-func (f *feed) allAcked() (all bool) {
+func (f *fakeSource) allAcked() (all bool) {
 	f.locked(func() { all = len(f.acked) == len(f.entries) })
 	return all
 }
 
-func (f *feed) serve(p *wiretest.Peer) {
+func (f *fakeSource) serve(p *wiretest.Peer) {
 	f.locked(func() { f.peers[p] = true })
 	defer f.locked(func() {
 		p.Close()
@@ -138,7 +138,7 @@ func (f *feed) serve(p *wiretest.Peer) {
 	}
 }
 
-func (f *feed) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Message {
+func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Message {
 	switch c.GetType() {
 	case pulsarpb.BaseCommand_CONNECT:
 		return &pulsarpb.CommandConnected{ServerVersion: proto.String("feed"), ProtocolVersion: proto.Int32(20), MaxMessageSize: proto.Int32(wire.DefaultMaxMessageSize)}
@@ -175,7 +175,7 @@ func (f *feed) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Message {
 }
 
 // dispatch sends unacknowledged entries and deducts the permits that each one claims.
-func (f *feed) dispatch() {
+func (f *fakeSource) dispatch() {
 	for ; f.consumer != nil && f.permits > 0 && f.next < len(f.entries); f.next++ {
 		e, id := &f.entries[f.next], uint64(f.next)
 		if f.acked[id] {
@@ -197,9 +197,9 @@ func (f *feed) dispatch() {
 	}
 }
 
-// downlinkRig starts a broker whose downlink copies the cloud topic from to "landing".
-func downlinkRig(t *testing.T, url, from string, change func(*Options)) *rig {
-	r := &rig{t: t, store: edgetest.NewMemStore()}
+// newDownlinkFixture starts a broker whose downlink copies the cloud topic from to "landing".
+func newDownlinkFixture(t *testing.T, url, from string, change func(*Options)) *fixture {
+	r := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions(url)
 	o.OperationTimeout = 10 * time.Second
 	o.Downlinks = []Downlink{{From: from, To: "landing", Start: StartEarliest}}
@@ -212,7 +212,7 @@ func downlinkRig(t *testing.T, url, from string, change func(*Options)) *rig {
 }
 
 // eventually waits until done returns true.
-func (r *rig) eventually(what string, done func() bool) {
+func (r *fixture) eventually(what string, done func() bool) {
 	r.t.Helper()
 	for ctx := r.context(); !done(); time.Sleep(2 * time.Millisecond) {
 		if ctx.Err() != nil {
@@ -222,7 +222,7 @@ func (r *rig) eventually(what string, done func() bool) {
 }
 
 // storedPayloads returns the payloads of all messages on a local topic, with chunks joined.
-func (r *rig) storedPayloads(topic string) (all []string) {
+func (r *fixture) storedPayloads(topic string) (all []string) {
 	r.t.Helper()
 	chunks := map[string][]byte{}
 	for _, e := range r.entries(topic) {

@@ -29,16 +29,16 @@ type producerConfig struct {
 
 // suits reports whether a producer with this configuration can send it.
 func (c *producerConfig) suits(it *item) bool {
-	return c.Encoding == it.msg.encoding && (c.schema == nil || it.msg.schema != nil)
+	return c.Encoding == it.Msg.encoding && (c.schema == nil || it.Msg.schema != nil)
 }
 
 // configure chooses the configuration of the next producer for the first unsent message.
 func (se *sender) configure() producerConfig {
 	var c producerConfig
-	if rest := se.f.line.window.unsent(); len(rest) > 0 {
-		c.Encoding = rest[0].msg.encoding
+	if rest := se.f.planner.Window.Unsent(); len(rest) > 0 {
+		c.Encoding = rest[0].Msg.encoding
 		if se.f.schemas.required {
-			c.schema = rest[0].msg.schema
+			c.schema = rest[0].Msg.schema
 		}
 	}
 	se.config = c
@@ -57,30 +57,30 @@ func storedFormat(meta *pulsarpb.MessageMetadata) *pulsarpb.MessageMetadata {
 
 // storedItem returns the item for an entry of one message whose payload stays as stored. It is
 // dead-lettered if reason is not empty.
-func (r *reader) storedItem(h *held, e *edge.Entry, m *wire.Message, reason string) []item {
+func (r *reader) storedItem(h *entryRef, e *edge.Entry, m *wire.Message, reason string) []item {
 	var meta pulsarpb.MessageMetadata
 	s, err := m.AsSingle()
 	if err == nil {
 		err = proto.Unmarshal(m.Metadata, &meta)
 	}
 	if err != nil {
-		return h.whole(e, "its metadata is malformed: "+err.Error())
+		return h.undecodedItem(e, "its metadata is malformed: "+err.Error())
 	}
-	items := []item{{park: reason, msg: message{held: h, format: storedFormat(&meta)}}}
+	items := []item{{DeadLetter: reason, Msg: message{entry: h, format: storedFormat(&meta)}}}
 	r.fill(&items[0], e, &s)
 	return items
 }
 
 // encryptedItem returns the item for an end-to-end encrypted entry.
-func (r *reader) encryptedItem(h *held, e *edge.Entry, m *wire.Message) []item {
+func (r *reader) encryptedItem(h *entryRef, e *edge.Entry, m *wire.Message) []item {
 	const limitation = "; the official client cannot forward that"
 	switch {
 	case e.Meta.Chunk.IsChunk():
-		return h.whole(e, "it is a chunk of an encrypted message"+limitation)
+		return h.undecodedItem(e, "it is a chunk of an encrypted message"+limitation)
 	case m.Batch && (m.NumMessages != 1 || m.Compression != 0 || e.Meta.DeliverAt > 0 || m.HasReplicateTo):
-		return h.whole(e, "it is an encrypted batch"+limitation+", so disable batching in the producer")
+		return h.undecodedItem(e, "it is an encrypted batch"+limitation+", so disable batching in the producer")
 	case pulsarpb.CompressionType_name[int32(m.Compression)] == "":
-		return h.whole(e, fmt.Sprintf("its compression type %d is unknown", m.Compression))
+		return h.undecodedItem(e, fmt.Sprintf("its compression type %d is unknown", m.Compression))
 	case r.exceedsMemory(m):
 		return r.storedItem(h, e, m, r.memoryReason(m))
 	}

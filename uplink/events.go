@@ -5,81 +5,82 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
 )
 
-// happening is what a forwarder is told about by other goroutines.
-type happening int
+// eventKind is what a forwarder is told about by other goroutines.
+type eventKind int
 
 const (
-	sessionOpened happening = iota // or err
-	sessionAnswer                  // to the message with index: a receipt, or err
-	sessionLost                    // the connection has ended
-	readBackDone                   // found has the result
-	planSaved                      // or err
-	itemParked                     // or err
-	attached                       // consumer is there, or err
-	planHanded                     // the last one of a retired forwarder is synced, or err
-	chunksParked                   // of a message that stayed incomplete, or err
-	recounted                      // the target has another number of partitions
-	consumerGone                   // the core has removed the consumer: err says why
+	producerOpened     eventKind = iota // or err
+	sendCompleted                       // to the message with index: a receipt, or err
+	producerLost                        // the connection has ended
+	readBackDone                        // found has the result
+	planSaved                           // or err
+	deadLetterStored                    // or err
+	consumerAttached                    // consumer is there, or err
+	finalPlanSaved                      // the last one of a retired forwarder is synced, or err
+	chunksDeadLettered                  // of a message that stayed incomplete, or err
+	partitionsChanged                   // the target has another number of partitions
+	consumerClosed                      // the core has removed the consumer: err says why
 )
 
 // event is one happening. session or consumer say whose it is: what concerns an
 // earlier one is void.
 type event struct {
-	what       happening
-	session    *remote.Producer
-	consumer   *attachment
-	by         identity  // of a producer that was to be opened
-	began      time.Time // when that attempt started
+	kind       eventKind
+	producer   *remote.Producer
+	consumer   *localConsumer
+	spec       plan.ProducerSpec // of a producer that was to be opened
+	began      time.Time         // when that attempt started
 	index      uint64
-	before     []uint64 // of a receipt: the other indexes of its batch
-	partitions int      // of the target
-	chunks     *chunked // that are parked
-	found      *finding // result of a read-back
-	at         place    // in the cloud, of a receipt
+	before     []uint64             // of a receipt: the other indexes of its batch
+	partitions int                  // of the target
+	chunks     *chunkAssembly       // that are parked
+	readback   *plan.ReadbackResult // result of a read-back
+	id         plan.MessageID       // in the cloud, of a receipt
 	err        error
 }
 
-// mail is what was left in an inbox.
-type mail struct {
+// mailboxContents is what was left in an inbox.
+type mailboxContents struct {
 	events     []event
 	deliveries []edge.Delivery
 }
 
-// inbox is where other goroutines leave things for a forwarder's own. It never blocks
+// mailbox is where other goroutines leave things for a forwarder's own. It never blocks
 // them: what it holds is bounded by what was asked for.
-type inbox struct {
+type mailbox struct {
 	wake chan struct{} // capacity one
 
 	mu sync.Mutex
-	mail
+	mailboxContents
 	running bool // the forwarder's goroutine looks, or will
 }
 
 // post leaves an event. It reports whether the goroutine has to be started.
-func (b *inbox) post(e event) (start bool) {
+func (b *mailbox) post(e event) (start bool) {
 	b.mu.Lock()
 	b.events = append(b.events, e)
-	return b.rouseLocked()
+	return b.signalAndUnlock()
 }
 
 // deliver leaves an entry. Who has no more rouses.
-func (b *inbox) deliver(d *edge.Delivery) {
+func (b *mailbox) deliver(d *edge.Delivery) {
 	b.mu.Lock()
 	b.deliveries = append(b.deliveries, *d)
 	b.mu.Unlock()
 }
 
-// rouse wakes or starts the goroutine though nothing is left for it.
-func (b *inbox) rouse() (start bool) {
+// signal wakes or starts the goroutine though nothing is left for it.
+func (b *mailbox) signal() (start bool) {
 	b.mu.Lock()
-	return b.rouseLocked()
+	return b.signalAndUnlock()
 }
 
-// rouseLocked unlocks.
-func (b *inbox) rouseLocked() bool {
+// signalAndUnlock unlocks.
+func (b *mailbox) signalAndUnlock() bool {
 	start := !b.running
 	b.running = true
 	select {
@@ -91,7 +92,7 @@ func (b *inbox) rouseLocked() bool {
 }
 
 // takeDeliveries removes the entries from the inbox and leaves the events.
-func (b *inbox) takeDeliveries() []edge.Delivery {
+func (b *mailbox) takeDeliveries() []edge.Delivery {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	taken := b.deliveries
@@ -100,23 +101,23 @@ func (b *inbox) takeDeliveries() []edge.Delivery {
 }
 
 // take empties the inbox. spent is what it has returned the last time, for its room, or nothing.
-func (b *inbox) take(spent mail) mail {
+func (b *mailbox) take(spent mailboxContents) mailboxContents {
 	clear(spent.events)
 	clear(spent.deliveries)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	m := b.mail
-	b.mail = mail{spent.events[:0], spent.deliveries[:0]}
+	m := b.mailboxContents
+	b.mailboxContents = mailboxContents{spent.events[:0], spent.deliveries[:0]}
 	return m
 }
 
-// rest lets the goroutine end, unless something was left or it was woken meanwhile.
-func (b *inbox) rest() bool {
+// tryIdle lets the goroutine end, unless something was left or it was woken meanwhile.
+func (b *mailbox) tryIdle() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.events) > 0 || len(b.deliveries) > 0 || len(b.wake) > 0 {
 		return false
 	}
-	b.running, b.mail = false, mail{}
+	b.running, b.mailboxContents = false, mailboxContents{}
 	return true
 }

@@ -25,7 +25,7 @@ import (
 )
 
 // send stores an entry with the facts that the Pulsar listener derives from its header.
-func (r *rig) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
+func (r *fixture) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
 	r.t.Helper()
 	r.put(topic, meta, edge.EntryMetadata{
 		Messages: meta.GetNumMessagesInBatch(), Batch: meta.NumMessagesInBatch != nil, Encrypted: len(meta.EncryptionKeys) > 0,
@@ -34,7 +34,7 @@ func (r *rig) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte)
 }
 
 // sendZstd is send with a payload that is compressed first.
-func (r *rig) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
+func (r *fixture) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
 	r.t.Helper()
 	encoder, err := wire.NewZstdEncoder(256 << 10)
 	if err != nil {
@@ -45,7 +45,7 @@ func (r *rig) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payload []b
 }
 
 // addSchema adds a version to the schema of a topic and returns it as clients encode it.
-func (r *rig) addSchema(topic string, typ int32, definition string) []byte {
+func (r *fixture) addSchema(topic string, typ int32, definition string) []byte {
 	r.t.Helper()
 	version, err := r.broker.Schemas().Register(r.context(), r.topic(topic).Name(), edge.Schema{Type: typ, Data: []byte(definition)}, true)
 	if err != nil {
@@ -65,29 +65,29 @@ func (anySchemas) CheckCompatible(*edge.Schema, []edge.Schema, edge.SchemaStrate
 
 func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error { return nil }
 
-// newSchemaRig is newRig for a broker that accepts every schema.
-func newSchemaRig(t *testing.T, change func(*Options)) *rig {
-	r := newRig(t, change)
+// newSchemaRig is newFixture for a broker that accepts every schema.
+func newSchemaRig(t *testing.T, change func(*Options)) *fixture {
+	r := newFixture(t, change)
 	r.core = func(o *broker.Options) { o.SchemaChecker = anySchemas{} }
-	r.restart(r.up.o)
+	r.restart(r.up.opts)
 	return r
 }
 
 // messagesOf returns the messages of entries, in order.
-func messagesOf(frames []stubFrame) (all []stubMessage) {
+func messagesOf(frames []fakeEntry) (all []fakeMessage) {
 	for _, f := range frames {
 		all = append(all, f.messages...)
 	}
 	return all
 }
 
-func (r *rig) hasProblem(code string) bool {
+func (r *fixture) hasProblem(code string) bool {
 	status := r.up.Status()
 	return slices.ContainsFunc(status.Problems(), func(p edge.Problem) bool { return p.Code == code })
 }
 
 // retryAll sends all dead letters again.
-func (r *rig) retryAll() {
+func (r *fixture) retryAll() {
 	r.t.Helper()
 	for _, m := range r.list(api.DeadLetterQuery{}).Messages {
 		if _, _, err := r.up.RetryDeadLetter(r.context(), "", m.ID); err != nil {
@@ -97,7 +97,7 @@ func (r *rig) retryAll() {
 }
 
 func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.send("in-a", &pulsarpb.MessageMetadata{NullValue: new(true)}, nil)
 	r.send("in-a", &pulsarpb.MessageMetadata{}, nil)
 	var batch []byte
@@ -153,7 +153,7 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 }
 
 func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.publish("in-a", 0, 1)
 	r.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}}, []byte("private"))
 	r.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}, NumMessagesInBatch: proto.Int32(2)}, []byte("unreadable batch"))
@@ -167,7 +167,7 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 }
 
 func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.Routes[0].Compression = CompressionLZ4 })
+	r := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionLZ4 })
 	var sent []*pulsarpb.MessageMetadata
 	for i, meta := range []*pulsarpb.MessageMetadata{
 		{UncompressedSize: proto.Uint32(3)},
@@ -218,7 +218,7 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 }
 
 func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
+	r := newFixture(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
 	r.cloud.set(func() { r.cloud.largest = 2000 })
 	long := []*pulsarpb.KeyValue{local.Property("long", strings.Repeat("x", 3000))}
 	key := []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte("v")}}
@@ -232,7 +232,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 		t.Errorf("the dead letters are %+v", letters)
 	}
 	r.cloud.set(func() { r.cloud.largest = 1 << 20 })
-	o := r.up.o
+	o := r.up.opts
 	o.MaxUncompressedSize = 2 << 20
 	r.restart(o)
 	r.retryAll()
@@ -323,9 +323,9 @@ func (s failingValues) ScanValues(from string, visit func(string, []byte) bool) 
 
 func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
 	var failing atomic.Bool
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.disk = func(s edge.Store) edge.Store { return failingValues{s, &failing} }
-	r.restart(r.up.o)
+	r.restart(r.up.opts)
 	version := r.addSchema("in-a", 1, "")
 	r.publish("in-a", 0, 1)
 	r.settled("in-a")
@@ -350,8 +350,8 @@ func liveHeap() int64 {
 
 func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 	const n = 250_000
-	r := newRig(t, nil)
-	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerLoss } })
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerLoss } })
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x"))
 	before := liveHeap()
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(n)}, bytes.Repeat(single, n))
@@ -365,9 +365,9 @@ func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 
 func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	const n = 5000
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *stubSend) stubAnswer {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
 			if s.sequence > n/2 {
 				return answerLoss
 			}
@@ -376,7 +376,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	})
 	r.batch("in-a", 0, n)
 	r.cloud.frames(t, "out-a", n/2)
-	o := r.up.o
+	o := r.up.opts
 	r.crash()
 	r.cloud.set(func() { r.cloud.judge = nil })
 	r.restart(o)
@@ -392,7 +392,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 // keep that place from the others.
 func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	const topics, size = 6, 4 << 20
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.ReceiptTimeout, o.Routes[0].Compression = 200*time.Millisecond, CompressionZstd
 	})
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_AuthorizationError) })
@@ -423,7 +423,7 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 // which waits for the memory. Only the receipt timeout would end that wait.
 func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
 	const topics, size = 4, 4 << 20
-	r := newRig(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, CompressionZstd })
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, CompressionZstd })
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}

@@ -20,9 +20,9 @@ import (
 // are in TestCloudStorm.
 
 // troubledRig has a proxy on the way to the stub.
-func troubledRig(t *testing.T, change func(*Options)) (*rig, *wiretest.Proxy) {
+func troubledRig(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy) {
 	var p *wiretest.Proxy
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		var err error
 		if p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true}); err != nil {
 			t.Fatal(err)
@@ -109,7 +109,7 @@ func TestFieldRC03HangingUpIsNotHammered(t *testing.T) {
 	for _, at := range []string{"producer", "message"} {
 		t.Run(at, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, func(o *Options) {
+			r := newFixture(t, func(o *Options) {
 				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
 				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
 			})
@@ -117,7 +117,7 @@ func TestFieldRC03HangingUpIsNotHammered(t *testing.T) {
 				if at == "producer" {
 					r.cloud.refuse = deny(pulsarpb.ServerError_UnknownError)
 				}
-				r.cloud.judge = func(*stubSend) stubAnswer { return answerClose }
+				r.cloud.judge = func(*fakeSend) fakeAnswer { return answerClose }
 			})
 			for i := range 5 {
 				r.publish(fmt.Sprint("in-", i), 0, 5)
@@ -257,17 +257,17 @@ func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult
 // not arrived, and nothing stands still.
 func TestFieldBR03SendsFailWhileReadsAreSlow(t *testing.T) {
 	const n = 10_000
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, n)
-	o := r.up.o
+	o := r.up.opts
 	r.stop()
 	r.store = r.store.Reopen()
 	r.disk = func(s edge.Store) edge.Store { return slowDisk{s} }
 	sends := 0
 	r.cloud.set(func() {
 		r.cloud.refuse = nil
-		r.cloud.judge = func(*stubSend) stubAnswer {
+		r.cloud.judge = func(*fakeSend) fakeAnswer {
 			if sends++; sends%20 == 0 { // batches, of up to a hundred
 				return answerClose
 			}

@@ -18,7 +18,7 @@ import (
 // stops for good after a burst, others go on. Here each drains by itself, over cuts too;
 // one that the cloud does not have waits alone, its lag told, until it is there.
 func TestFieldPT07EachPartitionDrainsByItself(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages = 20 })
+	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
 	r.cloud.set(func() {
 		r.cloud.partitions = 4
 		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
@@ -52,7 +52,7 @@ func TestFieldPT07EachPartitionDrainsByItself(t *testing.T) {
 // DF-07: a full stream that refuses new data is expected to take some again as soon as old ones
 // are with the cloud, while most still wait.
 func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.RateLimit = 200 << 10 })
+	r := newFixture(t, func(o *Options) { o.RateLimit = 200 << 10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	const most, n = 400_000, 900
 	err := r.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {

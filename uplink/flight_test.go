@@ -10,13 +10,13 @@ import (
 )
 
 // farRig has a slow or far link on the way to the stub, and is paused.
-func farRig(t *testing.T, l *wide, change func(*Options)) *rig {
-	r := newRig(t, func(o *Options) {
+func farRig(t *testing.T, l *wide, change func(*Options)) *fixture {
+	r := newFixture(t, func(o *Options) {
 		o.URL = l.serve(t, strings.TrimPrefix(o.URL, "pulsar://")+"=127.0.0.1:0")
 		o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute
 		change(o)
 	})
-	r.cloud.set(func() { r.cloud.told = r.up.o.URL })
+	r.cloud.set(func() { r.cloud.told = r.up.opts.URL })
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -43,24 +43,7 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 	for _, s := range l.sends {
 		longest = max(longest, s.sent.Sub(s.taken))
 	}
-	if most := l.needs(window*flow.MaxGrowth + topics*trickle); longest > most {
+	if most := l.needs(window*flow.MaxGrowth + topics*trickleBytes); longest > most {
 		t.Errorf("a send has waited %v for the link, want at most %v", longest, most)
-	}
-}
-
-// A full batch stays in the client until the next one comes. Behind a long line that is turns later, when the link
-// has long been taken for having carried it.
-func TestABatchLeavesInItsTurn(t *testing.T) {
-	f, now := flow.NewSharedWindow(300, time.Second), time.Unix(0, 0)
-	f.OnSend(make(chan struct{}), 300, now)
-	for waiting := 1; waiting <= 4; waiting++ {
-		f.Admit(make(chan struct{}), 100, now)
-		p := waitingPlanner(20)
-		p.thronged = f.Saturated(100)
-		p.next()
-		p.saved()
-		if s := p.next(); s.do != doSend || s.flush != (waiting == 4) {
-			t.Errorf("first of %d in line: %+v", waiting, s)
-		}
 	}
 }

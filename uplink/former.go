@@ -18,32 +18,32 @@ import (
 // by its name, one a line.
 const routeKey = "uplink/route/"
 
-// maxFroms bounds the patterns that are kept of a route that changes its own; the oldest
+// maxPatterns bounds the patterns that are kept of a route that changes its own; the oldest
 // ones give way.
-const maxFroms = 16
+const maxPatterns = 16
 
-// former knows all routes that there were since they were last forgotten.
-type former struct {
+// orphans knows all routes that there were since they were last forgotten.
+type orphans struct {
 	u *Uplink // its mu guards the other fields
 
-	froms  map[string][]string // by name
-	found  []api.OrphanedRoute // at the last look
-	at     time.Time           // of the last look, zero to look again
-	asking bool
+	patterns  map[string][]string // by name
+	found     []api.OrphanedRoute // at the last look
+	scannedAt time.Time           // of the last look, zero to look again
+	scanning  bool
 }
 
-// formerLook is how old what is told of former routes may be: to look again opens topics.
-const formerLook = 5 * time.Minute
+// orphanScanInterval is how old what is told of former routes may be: to look again opens topics.
+const orphanScanInterval = 5 * time.Minute
 
-func loadFormer(values edge.KV) (f former, err error) {
-	f.froms = map[string][]string{}
+func loadOrphans(values edge.KV) (f orphans, err error) {
+	f.patterns = map[string][]string{}
 	if values == nil {
 		return f, nil
 	}
 	err = values.ScanValues(routeKey, func(key string, value []byte) bool {
 		name, found := strings.CutPrefix(key, routeKey)
 		if found {
-			f.froms[name] = strings.Split(string(value), "\n")
+			f.patterns[name] = strings.Split(string(value), "\n")
 		}
 		return found
 	})
@@ -53,24 +53,24 @@ func loadFormer(values edge.KV) (f former, err error) {
 	return f, nil
 }
 
-// note keeps the routes that there are now.
-func (o *former) note() {
+// recordRoutes keeps the routes that there are now.
+func (o *orphans) recordRoutes() {
 	o.u.mu.Lock()
 	defer o.u.mu.Unlock()
-	o.at = time.Time{}
-	for _, r := range o.u.table.Load().Routes {
-		froms := o.froms[r.Name]
+	o.scannedAt = time.Time{}
+	for _, r := range o.u.routes.Load().Routes {
+		froms := o.patterns[r.Name]
 		if slices.Contains(froms, r.From) {
 			continue
 		}
 		froms = append(slices.Clone(froms), r.From)
-		froms = froms[max(0, len(froms)-maxFroms):]
-		o.froms[r.Name] = froms
-		if o.u.o.Store != nil {
+		froms = froms[max(0, len(froms)-maxPatterns):]
+		o.patterns[r.Name] = froms
+		if o.u.opts.Store != nil {
 			name := r.Name
-			o.u.o.Store.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
+			o.u.opts.Store.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
 				if err != nil {
-					o.u.o.Logger.Warn("a route cannot be noted: once it is gone nobody tells what it holds", "route", name, "error", err)
+					o.u.opts.Logger.Warn("a route cannot be noted: once it is gone nobody tells what it holds", "route", name, "error", err)
 				}
 			})
 		}
@@ -82,16 +82,16 @@ func (o *former) note() {
 func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	names := u.former.formerLocked()
+	names := u.orphans.namesLocked()
 	if len(names) == 0 {
 		return nil
 	}
-	if !u.former.asking && !u.ended && !u.ending() && u.broker != nil && (u.former.at.IsZero() || time.Since(u.former.at) > formerLook) {
-		u.former.asking = true
-		u.wg.Go(func() { u.former.survey(names) })
+	if !u.orphans.scanning && !u.ended && !u.stopping() && u.broker != nil && (u.orphans.scannedAt.IsZero() || time.Since(u.orphans.scannedAt) > orphanScanInterval) {
+		u.orphans.scanning = true
+		u.wg.Go(func() { u.orphans.scan(names) })
 	}
 	var all []api.OrphanedRoute
-	for _, r := range u.former.found {
+	for _, r := range u.orphans.found {
 		if slices.Contains(names, r.Name) {
 			all = append(all, r)
 		}
@@ -99,9 +99,9 @@ func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
 	return all
 }
 
-func (o *former) formerLocked() (names []string) {
-	t := o.u.table.Load()
-	for name := range o.froms {
+func (o *orphans) namesLocked() (names []string) {
+	t := o.u.routes.Load()
+	for name := range o.patterns {
 		if t.Lookup(name) == nil {
 			names = append(names, name)
 		}
@@ -110,35 +110,35 @@ func (o *former) formerLocked() (names []string) {
 	return names
 }
 
-// survey looks what former routes hold. One that holds nothing is forgotten.
-func (o *former) survey(names []string) {
+// scan looks what former routes hold. One that holds nothing is forgotten.
+func (o *orphans) scan(names []string) {
 	at := time.Now()
 	var found []api.OrphanedRoute
 	for _, name := range names {
-		r, err := o.each(o.u.run, name, nil)
+		r, err := o.forEachCursor(o.u.run, name, nil)
 		switch {
 		case err != nil:
-			o.u.o.Logger.Debug("what a former route holds is not known", "route", name, "error", err)
+			o.u.opts.Logger.Debug("what a former route holds is not known", "route", name, "error", err)
 		case r.Topics > 0:
 			found = append(found, r)
 		default:
-			if err := o.unnote(o.u.run, name); err != nil {
-				o.u.o.Logger.Warn("a former route cannot be forgotten", "route", name, "error", err)
+			if err := o.forget(o.u.run, name); err != nil {
+				o.u.opts.Logger.Warn("a former route cannot be forgotten", "route", name, "error", err)
 			}
 		}
 	}
 	o.u.mu.Lock()
 	defer o.u.mu.Unlock()
-	o.asking = false
-	o.found, o.at = found, at
+	o.scanning = false
+	o.found, o.scannedAt = found, at
 }
 
-// each adds up what a route's cursors hold, and does something about each.
-func (o *former) each(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
+// forEachCursor adds up what a route's cursors hold, and does something about each.
+func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: name}
 	var patterns []route.Pattern
 	o.u.mu.Lock()
-	froms := o.froms[name]
+	froms := o.patterns[name]
 	o.u.mu.Unlock()
 	for _, from := range froms {
 		if p, err := route.ParsePattern(from); err == nil {
@@ -182,21 +182,21 @@ func (o *former) each(ctx context.Context, name string, do func(*topic.Topic, st
 // DeleteOrphanedRoute removes the cursors of a route that is no longer configured, and what else is
 // kept of it. It tells what they held.
 func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.OrphanedRoute, err error) {
-	err = u.attended(ctx, func(ctx context.Context) error {
+	err = u.runExclusive(ctx, func(ctx context.Context) error {
 		u.mu.Lock()
-		_, known := u.former.froms[name]
-		names := u.former.formerLocked()
+		_, known := u.orphans.patterns[name]
+		names := u.orphans.namesLocked()
 		u.mu.Unlock()
 		switch {
-		case u.table.Load().Lookup(name) != nil:
+		case u.routes.Load().Lookup(name) != nil:
 			return api.RequestErrorf("route %s is configured: take it out of uplink.routes and reload before", name)
 		case !known:
 			return api.RequestErrorf("no former route %s is known: there are %s", name, orNone(names))
 		}
-		for u.former.leaving(name) && wait(ctx, leaveLook) { // it gives up by itself after a while
+		for u.orphans.stillRunning(name) && sleep(ctx, stopPollInterval) { // it gives up by itself after a while
 		}
 		var err error
-		r, err = u.former.each(ctx, name, func(t *topic.Topic, subscription string) error {
+		r, err = u.orphans.forEachCursor(ctx, name, func(t *topic.Topic, subscription string) error {
 			err := t.DropReserved(ctx, subscription)
 			switch {
 			case errors.Is(err, edge.ErrSubscriptionNotFound):
@@ -209,40 +209,40 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 		if err != nil {
 			return err
 		}
-		u.o.Logger.Info("former uplink route forgotten", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
-		return u.former.unnote(ctx, name)
+		u.opts.Logger.Info("former uplink route forgotten", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
+		return u.orphans.forget(ctx, name)
 	})
 	return r, err
 }
 
-// leaveLook is how often it is looked whether a route has let go of its topics.
-const leaveLook = 20 * time.Millisecond
+// stopPollInterval is how often it is looked whether a route has let go of its topics.
+const stopPollInterval = 20 * time.Millisecond
 
-// leaving reports whether a former route still holds some of its topics.
-func (o *former) leaving(route string) bool {
+// stillRunning reports whether a former route still holds some of its topics.
+func (o *orphans) stillRunning(route string) bool {
 	return slices.ContainsFunc(o.u.forwarders(), func(f *forwarder) bool { return f.route.Name == route })
 }
 
-// unnote forgets what is kept of a route beside its cursors, unless it has come back.
-func (o *former) unnote(ctx context.Context, name string) error {
-	if o.u.table.Load().Lookup(name) != nil {
+// forget forgets what is kept of a route beside its cursors, unless it has come back.
+func (o *orphans) forget(ctx context.Context, name string) error {
+	if o.u.routes.Load().Lookup(name) != nil {
 		return nil
 	}
 	for _, key := range []string{routeKey, pauseKey} {
-		if err := o.u.keep(ctx, key+name, nil); err != nil {
+		if err := o.u.putValue(ctx, key+name, nil); err != nil {
 			return err
 		}
 	}
 	o.u.mu.Lock()
-	delete(o.froms, name)
+	delete(o.patterns, name)
 	delete(o.u.pauses, name)
-	for key, s := range o.u.assignments.spreads {
+	for key, s := range o.u.assignments.byStream {
 		if key.route == name {
-			o.u.assignments.deleteSpread(key, s)
-			delete(o.u.assignments.spreads, key)
+			o.u.assignments.remove(key, s)
+			delete(o.u.assignments.byStream, key)
 		}
 	}
 	o.u.mu.Unlock()
-	o.note() // one of its name may have come meanwhile
+	o.recordRoutes() // one of its name may have come meanwhile
 	return nil
 }

@@ -13,7 +13,7 @@ func TestForget(t *testing.T) {
 	a := Route{Name: "a", From: "in-a", To: "out-a", Provenance: ProvenanceNone}
 	b := Route{Name: "b", From: "other", To: "elsewhere", Provenance: ProvenanceNone}
 	var o Options
-	r := newRig(t, func(given *Options) { given.Routes = []Route{a, b}; o = *given })
+	r := newFixture(t, func(given *Options) { given.Routes = []Route{a, b}; o = *given })
 	r.stop()
 	r.store = r.store.Reopen()
 	o.Store = r.store
@@ -55,7 +55,7 @@ func TestForget(t *testing.T) {
 	r.cloud.until(t, "the end of route b, which holds nothing", func() bool {
 		r.up.mu.Lock()
 		defer r.up.mu.Unlock()
-		return r.up.former.froms["b"] == nil
+		return r.up.orphans.patterns["b"] == nil
 	})
 	got, err := r.up.DeleteOrphanedRoute(r.context(), "a")
 	if err != nil || got.Topics != 2 || got.Messages != 7 {
@@ -67,7 +67,7 @@ func TestForget(t *testing.T) {
 		}
 	}
 	former("nothing", func(all []api.OrphanedRoute) bool { return len(all) == 0 })
-	if f, err := loadFormer(r.store); err != nil || len(f.froms) != 0 {
-		t.Errorf("kept: %v, %v", f.froms, err)
+	if f, err := loadOrphans(r.store); err != nil || len(f.patterns) != 0 {
+		t.Errorf("kept: %v, %v", f.patterns, err)
 	}
 }

@@ -19,7 +19,7 @@ import (
 // What waits leaves in batches of exactly the planned bounds. This is the proof that
 // the client cuts where we do: full batches by the next message, the last by a flush.
 func TestBacklogLeavesInPlannedBatches(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 50, 100<<10 })
+	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 50, 100<<10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 730)
 	r.cloud.set(func() { r.cloud.refuse = nil })
@@ -49,7 +49,7 @@ func deny(code pulsarpb.ServerError) func(string) (pulsarpb.ServerError, bool) {
 
 // Live messages go at once, each by itself and no batch, through the same producer.
 func TestLiveMessagesGoSingly(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	for i := range 20 {
 		r.publish("in-a", i, i+1)
 		r.expect("out-a", i+1)
@@ -72,7 +72,7 @@ func TestLiveMessagesGoSingly(t *testing.T) {
 
 // Messages of an entry are counted one by one: the cloud's ids are topic-wide indexes.
 func TestBatchedEntriesAreOpened(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	for i := range 10 {
 		r.batch("in-a", i*7, i*7+7)
 	}
@@ -89,10 +89,10 @@ func TestBatchedEntriesAreOpened(t *testing.T) {
 // A receipt that never comes: the producer is given up, everything goes again, and what
 // the cloud has already it calls duplicate.
 func TestMissingReceipt(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	first := true
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *stubSend) stubAnswer {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
 			if first && s.sequence >= 5 {
 				first = false
 				return answerNothing
@@ -109,7 +109,7 @@ func TestMissingReceipt(t *testing.T) {
 
 // The connection is reset again and again while messages flow.
 func TestCutsLoseNothing(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages = 20 })
+	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
 	for i := range 30 {
 		r.publish("in-a", i*30, i*30+30)
 		r.cloud.cut()
@@ -120,8 +120,8 @@ func TestCutsLoseNothing(t *testing.T) {
 
 // Planned batches keep their bounds when the settings change with a restart.
 func TestRestartKeepsBounds(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 40, time.Minute })
-	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing } })
+	r := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 40, time.Minute })
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing } })
 	for i := range 8 {
 		r.batch("in-a", i*50, i*50+50)
 	}
@@ -129,7 +129,7 @@ func TestRestartKeepsBounds(t *testing.T) {
 		held := r.cloud.topics["persistent://public/default/out-a"]
 		return held != nil && len(held.frames) > 0 && len(held.frames[0].messages) > 1
 	})
-	o := r.up.o
+	o := r.up.opts
 	o.BatchMessages, o.ReceiptTimeout = 7, 500*time.Millisecond
 	r.cloud.cut()
 	r.crash()
@@ -145,12 +145,12 @@ func TestRestartKeepsBounds(t *testing.T) {
 // for sent: it goes under another name.
 func TestForeignDuplicateIsNoReceipt(t *testing.T) {
 	// A try that a slow machine gives up would make the duplicate a receipt.
-	r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
 	lie := true
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *stubSend) stubAnswer {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
 			if s.sequence == 3 && lie {
 				lie = false
 				return answerDuplicate
@@ -172,7 +172,7 @@ func TestForeignDuplicateIsNoReceipt(t *testing.T) {
 
 // What a subscription has not acknowledged waits.
 func TestForwardAcknowledged(t *testing.T) {
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Routes[0].Forward, o.Routes[0].Subscription = ForwardAcknowledged, "worker"
 	})
 	topic := r.topic("in-a")
@@ -222,7 +222,7 @@ func (receiver) Closed(error) {}
 // A cursor that is set back sends again, under a new name, or the cloud would drop it
 // all as duplicates.
 func TestCursorSetBack(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.publish("in-a", 0, 6)
 	first := r.expect("out-a", 6)
 	r.settled("in-a")
@@ -240,7 +240,7 @@ func TestCursorSetBack(t *testing.T) {
 
 // A topic that is deleted and comes again is another one.
 func TestTopicIsBornAnew(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
 	r.settled("in-a")
@@ -255,9 +255,9 @@ func TestTopicIsBornAnew(t *testing.T) {
 
 // Topics that are older than the route are sent from their beginning.
 func TestOlderTopics(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.Routes[0].From = "other-*" })
+	r := newFixture(t, func(o *Options) { o.Routes[0].From = "other-*" })
 	r.publish("in-a", 0, 5)
-	o := r.up.o
+	o := r.up.opts
 	o.Routes = []Route{{From: "in-*", To: "out-{1}"}}
 	r.restart(o)
 	r.expect("out-a", 5)
@@ -265,15 +265,15 @@ func TestOlderTopics(t *testing.T) {
 
 // An idle topic closes its producer and keeps no goroutine; the next message wakes it.
 func TestIdleTopicCostsNothing(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.IdleTimeout = 30 * time.Millisecond })
+	r := newFixture(t, func(o *Options) { o.IdleTimeout = 30 * time.Millisecond })
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
 	r.cloud.until(t, "the producer closed", func() bool { return len(r.cloud.names) == 0 })
 	f := r.up.forwarders()[0]
 	r.cloud.until(t, "the goroutine ended", func() bool {
-		f.inbox.mu.Lock()
-		defer f.inbox.mu.Unlock()
-		return !f.inbox.running
+		f.mailbox.mu.Lock()
+		defer f.mailbox.mu.Unlock()
+		return !f.mailbox.running
 	})
 	if s := r.up.Status().Topics[0]; s.State != api.Idle {
 		t.Errorf("%+v", s)
@@ -284,7 +284,7 @@ func TestIdleTopicCostsNothing(t *testing.T) {
 
 // Delivery times are kept, and such messages go by themselves.
 func TestDeliveryTimesAreKept(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages = 5 })
+	r := newFixture(t, func(o *Options) { o.BatchMessages = 5 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 20)
 	at := time.Now().Add(time.Hour).UnixMilli()
@@ -304,7 +304,7 @@ func TestDeliveryTimesAreKept(t *testing.T) {
 func TestTimesThatTheClientCannotTell(t *testing.T) {
 	const latest = 9223372036854
 	for given, want := range map[int64]int64{-1: 0, math.MinInt64: 0, latest: latest, latest + 1: latest, math.MaxInt64: latest} {
-		r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Hour })
+		r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Hour })
 		meta := &pulsarpb.MessageMetadata{DeliverAtTime: &given, EventTime: proto.Uint64(uint64(given))}
 		r.put("in-a", meta, edge.EntryMetadata{DeliverAt: given}, []byte("0"))
 		r.publish("in-a", 1, 3)
@@ -321,7 +321,7 @@ func TestProvenance(t *testing.T) {
 		want int
 	}{{ProvenanceNone, 1}, {ProvenanceID, 2}, {ProvenanceFull, 8}} {
 		t.Run(string(c.how), func(t *testing.T) {
-			r := newRig(t, func(o *Options) { o.Routes[0].Provenance = c.how })
+			r := newFixture(t, func(o *Options) { o.Routes[0].Provenance = c.how })
 			r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
 			got := r.expect("out-a", 1)[0].messages[0].properties
 			if len(got) != c.want || got["own"] != "1" {
@@ -336,7 +336,7 @@ func TestProvenance(t *testing.T) {
 
 // Payload schemas go along, without the payload being touched.
 func TestSchemas(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
 	if _, err := r.broker.Schemas().Register(r.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false); err != nil {
 		t.Fatal(err)
@@ -359,7 +359,7 @@ func TestSchemas(t *testing.T) {
 
 // Nothing leaves before the plan that it leaves by is durable.
 func TestNothingLeavesUnsaved(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 300)
 	r.store.Fail(errors.New("the disk is gone"))

@@ -19,13 +19,13 @@ const gapTopic = "wayside.gaps"
 
 // gapRecord is a message there, as JSON.
 type gapRecord struct {
-	Edge     string `json:"edge"`
-	Topic    string `json:"topic"`  // here
-	Birth    string `json:"birth"`  // of the topic, as in the property wayside of its messages
-	Target   string `json:"target"` // where they were to go
-	From     uint64 `json:"from"`   // index of the first, as in that property
-	To       uint64 `json:"to"`     // of the last
-	Messages uint64 `json:"messages"`
+	Edge        string `json:"edge"`
+	Topic       string `json:"topic"`  // here
+	Incarnation string `json:"birth"`  // of the topic, as in the property wayside of its messages
+	Target      string `json:"target"` // where they were to go
+	From        uint64 `json:"from"`   // index of the first, as in that property
+	To          uint64 `json:"to"`     // of the last
+	Messages    uint64 `json:"messages"`
 	// Unsure is how many of the first indexes may have arrived: they were on their way, or next in line, when the device
 	// lost power, and cannot be sent again.
 	Unsure uint64 `json:"unsure,omitempty"`
@@ -33,11 +33,11 @@ type gapRecord struct {
 	Reason string `json:"reason"`
 }
 
-// tellGaps tells the cloud what rules, people or damage have taken from what waited for it. A
+// reportGaps tells the cloud what rules, people or damage have taken from what waited for it. A
 // gap stands in its topic's cursor until the receipt, and has a producer name of its own: told
 // twice because of a crash it is a duplicate.
-func (u *Uplink) tellGaps() {
-	look := time.NewTicker(u.o.GapInterval)
+func (u *Uplink) reportGaps() {
+	look := time.NewTicker(u.opts.GapInterval)
 	defer look.Stop()
 	for {
 		select {
@@ -45,61 +45,61 @@ func (u *Uplink) tellGaps() {
 		case <-u.run.Done():
 			return
 		}
-		t := teller{u: u, refused: map[edge.TopicName]bool{}}
+		t := gapReporter{u: u, refused: map[edge.TopicName]bool{}}
 		for _, f := range u.forwarders() {
-			t.tellOf(f)
+			t.reportForwarder(f)
 		}
-		t.tellLeft()
+		t.reportDeletedTopics()
 	}
 }
 
-// teller is one round of telling.
-type teller struct {
-	u       *Uplink
-	refused map[edge.TopicName]bool // which the cloud does not take
-	lost    bool                    // the link is not there
+// gapReporter is one round of telling.
+type gapReporter struct {
+	u        *Uplink
+	refused  map[edge.TopicName]bool // which the cloud does not take
+	linkDown bool                    // the link is not there
 }
 
-// tellOf tells of one cursor.
-func (t *teller) tellOf(f *forwarder) {
+// reportForwarder tells of one cursor.
+func (t *gapReporter) reportForwarder(f *forwarder) {
 	f.reporter.mu.Lock()
-	seat := f.reporter.report.seat
+	seat := f.reporter.snapshot.consumer
 	f.reporter.mu.Unlock()
-	if seat == nil || !seat.consumer.HasGaps() || !t.may(f.route, f.target) {
+	if seat == nil || !seat.consumer.HasGaps() || !t.canReport(f.route, f.target) {
 		return
 	}
-	topic, w := seat.consumer.Topic(), f.sharder.spread.Current()
-	r := gapRecord{Topic: f.name.String(), Birth: topic.IncarnationID(), Target: f.sharder.physical(f.sharder.spread.Partitions()).String()}
+	topic, w := seat.consumer.Topic(), f.sharder.assignment.Current()
+	r := gapRecord{Topic: f.name.String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.sharder.assignment.Partitions()).String()}
 	for _, g := range seat.consumer.Gaps() {
-		if n := w.CountAtLeastOne(f.sharder.strand, g.First, g.Last+1); n > 0 && !t.tell(&r, f.target, f.subscription(), &g, n) {
+		if n := w.CountAtLeastOne(f.sharder.id, g.First, g.Last+1); n > 0 && !t.send(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
 		seat.consumer.AckGap(g, nil)
 	}
 }
 
-// tellLeft tells of topics that were deleted. Of a route that is no more nobody knows where to.
-func (t *teller) tellLeft() {
+// reportDeletedTopics tells of topics that were deleted. Of a route that is no more nobody knows where to.
+func (t *gapReporter) reportDeletedTopics() {
 	all, err := t.u.broker.OrphanedGaps()
 	if err != nil {
-		t.u.o.Logger.Warn("it cannot be read what deleted topics have left", "error", err)
+		t.u.opts.Logger.Warn("it cannot be read what deleted topics have left", "error", err)
 	}
 	for i := range all {
 		left := &all[i]
 		name, _, _ := strings.Cut(strings.TrimPrefix(left.Subscription, route.SubscriptionPrefix), "/")
 		topic, err := edge.ParseTopicName(left.Topic)
-		table := t.u.table.Load()
+		table := t.u.routes.Load()
 		route := table.Lookup(name)
 		if err != nil || route == nil {
 			continue
 		}
 		to, _, err := table.Resolve(route, topic)
-		if err != nil || !t.may(route, to) {
+		if err != nil || !t.canReport(route, to) {
 			continue
 		}
-		r, told := gapRecord{Topic: left.Topic, Birth: left.Birth, Target: to.String()}, true
+		r, told := gapRecord{Topic: left.Topic, Incarnation: left.Birth, Target: to.String()}, true
 		for _, g := range left.Gaps {
-			told = told && t.tell(&r, to, left.Subscription, &g, uint64(g.Messages()))
+			told = told && t.send(&r, to, left.Subscription, &g, uint64(g.Messages()))
 		}
 		if told {
 			t.u.broker.DeleteOrphanedGaps(left)
@@ -107,55 +107,55 @@ func (t *teller) tellLeft() {
 	}
 }
 
-// may reports whether there is a point in trying.
-func (t *teller) may(r *route.Rule, target edge.TopicName) bool {
-	return !t.lost && !t.refused[gapsBeside(target)] && t.u.pausedSince(r.Name) == nil && t.u.timeless() == ""
+// canReport reports whether there is a point in trying.
+func (t *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
+	return !t.linkDown && !t.refused[gapTopicFor(target)] && t.u.pausedSince(r.Name) == nil && t.u.blockedReason() == ""
 }
 
-func gapsBeside(target edge.TopicName) edge.TopicName {
+func gapTopicFor(target edge.TopicName) edge.TopicName {
 	target.Local = gapTopic
 	return target
 }
 
-// tell sends one record, which names n messages of a gap. It returns false if it was not taken.
-func (t *teller) tell(r *gapRecord, target edge.TopicName, subscription string, g *edge.Gap, n uint64) bool {
-	u, to, began := t.u, gapsBeside(target), time.Now()
-	if ok, _, _ := u.link.Breaker.Allow(began); !ok {
-		t.lost = true
+// send sends one record, which names n messages of a gap. It returns false if it was not taken.
+func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription string, g *edge.Gap, n uint64) bool {
+	u, to, began := t.u, gapTopicFor(target), time.Now()
+	if ok, _, _ := u.pool.Breaker.Allow(began); !ok {
+		t.linkDown = true
 		return false
 	}
-	r.Edge, r.From, r.To, r.Messages, r.Reason = u.o.EdgeID, g.First, g.Last, n, g.Why.String()
+	r.Edge, r.From, r.To, r.Messages, r.Reason = u.opts.EdgeID, g.First, g.Last, n, g.Why.String()
 	r.Unsure = max(g.Unsure, g.First) - g.First
 	r.Bytes = int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
 	payload, _ := json.Marshal(r) // text and numbers: it cannot fail
-	m := &remote.Message{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.o.Clock(), DeliverAt: remote.Unbatched()}
+	m := &remote.Message{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.opts.Clock(), DeliverAt: remote.Unbatched()}
 	m.SetPayload(payload, false, nil)
-	name := route.ProducerName(r.Edge, r.Topic, r.Birth, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
-	hopeless, err := u.sendAlone(u.run, to.String(), name, remote.Encoding{Compression: remote.CodecNone}, m, shard.MaxPartitions)
+	name := route.ProducerName(r.Edge, r.Topic, r.Incarnation, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
+	hopeless, err := u.sendOne(u.run, to.String(), name, remote.Encoding{Compression: remote.CodecNone}, m, shard.MaxPartitions)
 	switch {
 	case hopeless:
-		t.lost = true
-		u.link.Breaker.OnFailure(time.Now(), began, false, err.Error())
+		t.linkDown = true
+		u.pool.Breaker.OnFailure(time.Now(), began, false, err.Error())
 	case err != nil:
 		t.refused[to] = true
-		u.link.Breaker.OnInconclusive()
-		u.gapTrouble(fmt.Sprintf("%s: %v", to, err))
+		u.pool.Breaker.OnInconclusive()
+		u.setGapError(fmt.Sprintf("%s: %v", to, err))
 	default:
-		u.link.Breaker.OnReceipt(time.Now())
-		u.gapTrouble("")
-		u.o.Logger.Warn("the cloud was told of messages that it will not get", "topic", r.Topic, "from", r.From, "to", r.To,
+		u.pool.Breaker.OnReceipt(time.Now())
+		u.setGapError("")
+		u.opts.Logger.Warn("the cloud was told of messages that it will not get", "topic", r.Topic, "from", r.From, "to", r.To,
 			"messages", n, "reason", r.Reason, "on", to.String())
 	}
 	return err == nil
 }
 
-// gapTrouble notes why the cloud cannot be told, "" when it can, and logs a change.
-func (u *Uplink) gapTrouble(why string) {
+// setGapError notes why the cloud cannot be told, "" when it can, and logs a change.
+func (u *Uplink) setGapError(why string) {
 	u.mu.Lock()
-	old := u.untold
-	u.untold = why
+	old := u.gapError
+	u.gapError = why
 	u.mu.Unlock()
 	if why != "" && why != old {
-		u.o.Logger.Warn("the cloud cannot be told which messages are missing, trying again", "reason", why)
+		u.opts.Logger.Warn("the cloud cannot be told which messages are missing, trying again", "reason", why)
 	}
 }

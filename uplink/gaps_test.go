@@ -16,14 +16,14 @@ import (
 )
 
 // gapRecords is what the cloud was told so far. The stub's lock is held.
-func (r *rig) gapRecords() (all []gapRecord) {
+func (r *fixture) gapRecords() (all []gapRecord) {
 	held := r.cloud.topics["persistent://public/default/"+gapTopic]
 	if held == nil {
 		return nil
 	}
 	for _, f := range held.frames {
 		var g gapRecord
-		if err := json.Unmarshal([]byte(f.messages[0].payload), &g); err != nil || g.Birth == "" || g.Edge != "edge-1" || g.Bytes <= 0 {
+		if err := json.Unmarshal([]byte(f.messages[0].payload), &g); err != nil || g.Incarnation == "" || g.Edge != "edge-1" || g.Bytes <= 0 {
 			r.t.Fatalf("%+v, %v", g, err)
 		}
 		all = append(all, g)
@@ -33,7 +33,7 @@ func (r *rig) gapRecords() (all []gapRecord) {
 
 // accounted waits until each of the numbers up to n is in a cloud topic or named as missing,
 // and wants none twice, but for what a record is not sure of.
-func (r *rig) accounted(topic string, n int) (records []gapRecord) {
+func (r *fixture) accounted(topic string, n int) (records []gapRecord) {
 	r.t.Helper()
 	var there, named, sure []int
 	r.cloud.until(r.t, "every message to be there or named", func() bool {
@@ -72,7 +72,7 @@ func (r *rig) accounted(topic string, n int) (records []gapRecord) {
 // DF-07 and MG-01 with drop-oldest: a long outage, a small quota. What is on its way goes all
 // the same, what had to give way is named, the rest comes.
 func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
-	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
+	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	r.core = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
 	r.start(testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
 	t.Cleanup(r.stop)
@@ -102,10 +102,10 @@ func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 // arrived, and of which only the head was dropped here, does not come twice.
 func TestNoGapIsLostInACrash(t *testing.T) {
 	for _, late := range []bool{false, true} {
-		r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+		r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 		r.cloud.set(func() { // all arrives, and nothing is confirmed
 			r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
-			r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
+			r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
 		})
 		const n = 300
 		r.publish("in-a", 0, n)
@@ -114,7 +114,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		if err := r.topic("in-a").Skip(t.Context(), "wayside.uplink.in-any", 50); err != nil {
 			t.Fatal(err)
 		}
-		o := r.up.o
+		o := r.up.opts
 		o.ReceiptTimeout = 500 * time.Millisecond
 		r.crash()
 		if late { // the record arrives, and its receipt does not
@@ -136,14 +136,14 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 
 // Without the right to tell, messages go on, and status says so.
 func TestUntoldGapsHoldUpNobody(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() {
 		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_AuthorizationError, strings.HasSuffix(topic, gapTopic)
 		}
-		r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
+		r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
 	})
-	n := r.up.o.WindowMessages + 400 // more than the forwarder holds
+	n := r.up.opts.WindowMessages + 400 // more than the forwarder holds
 	r.publish("in-a", 0, n)
 	r.cloud.frames(t, "out-a", 1)
 	if err := r.topic("in-a").SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
@@ -159,7 +159,7 @@ func TestUntoldGapsHoldUpNobody(t *testing.T) {
 // A topic with messages for the cloud is deleted by force alone, and then the cloud is told what
 // went with it, over a restart too.
 func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 30)
 	r.producers["in-a"].Close(func() {})
@@ -175,7 +175,7 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	if err := r.broker.Delete(r.context(), name, true); err != nil {
 		t.Fatal(err)
 	}
-	o := r.up.o
+	o := r.up.opts
 	r.crash()
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.restart(o)

@@ -38,9 +38,9 @@ func (s fixedIncarnation) OpenLog(name edge.TopicName, reserved []string) (edge.
 
 func (fixedIncarnationLog) IncarnationID() string { return goldenIncarnation }
 
-// newGoldenRig returns a paused uplink with one route and a fixed incarnation ID.
-func newGoldenRig(t *testing.T, edgeID string, rt Route) *rig {
-	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
+// newGoldenFixture returns a paused uplink with one route and a fixed incarnation ID.
+func newGoldenFixture(t *testing.T, edgeID string, rt Route) *fixture {
+	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	r.disk = func(s edge.Store) edge.Store { return fixedIncarnation{s} }
 	o := testOptions(r.cloud.url(), rt)
 	o.EdgeID, o.BatchMessages, o.ReceiptTimeout, o.OperationTimeout = edgeID, 3, time.Minute, time.Minute
@@ -52,7 +52,7 @@ func newGoldenRig(t *testing.T, edgeID string, rt Route) *rig {
 	return r
 }
 
-func (r *rig) resume() {
+func (r *fixture) resume() {
 	r.t.Helper()
 	if err := r.up.Resume(r.t.Context(), ""); err != nil {
 		r.t.Fatal(err)
@@ -60,14 +60,14 @@ func (r *rig) resume() {
 }
 
 // publishFixed publishes a message whose metadata does not depend on the clock.
-func (r *rig) publishFixed(topic, key, payload string, properties ...*pulsarpb.KeyValue) {
+func (r *fixture) publishFixed(topic, key, payload string, properties ...*pulsarpb.KeyValue) {
 	r.t.Helper()
 	meta := &pulsarpb.MessageMetadata{PartitionKey: &key, PublishTime: proto.Uint64(1_700_000_000_000), Properties: properties}
 	r.put(topic, meta, edge.EntryMetadata{}, []byte(payload))
 }
 
 // wantGolden compares cloud entries with one line for each entry and one for each message.
-func wantGolden(t *testing.T, frames []stubFrame, want string) {
+func wantGolden(t *testing.T, frames []fakeEntry, want string) {
 	t.Helper()
 	got := "\n"
 	for _, f := range frames {
@@ -99,7 +99,7 @@ func TestGoldenProducerNames(t *testing.T) {
 }
 
 func TestGoldenBatch(t *testing.T) {
-	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out"})
+	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	var payload []byte
 	for i := range 3 {
 		var err error
@@ -124,7 +124,7 @@ producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=3 batch=1
 }
 
 func TestGoldenProperties(t *testing.T) {
-	r := newGoldenRig(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Order: OrderLiveFirst})
+	r := newGoldenFixture(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Order: OrderLiveFirst})
 	r.publishFixed("in-a", "k", "0", local.Property("unit", "bar"), local.Property("wayside.edge", "forged"))
 	r.resume()
 	wantGolden(t, r.cloud.frames(t, "out-a", 1), `
@@ -134,7 +134,7 @@ producer=edge-1:BKbOqHjesPxxdetnmeH5iInDczg sequence=0 batch=1
 }
 
 func TestGoldenPartitions(t *testing.T) {
-	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out", Provenance: ProvenanceNone})
+	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out", Provenance: ProvenanceNone})
 	r.cloud.set(func() { r.cloud.partitions = 2 })
 	r.publishFixed("a", "b", "0")
 	r.publishFixed("a", "a", "1")
@@ -148,8 +148,8 @@ producer=e:persistent://public/default/a:00112233445566a0:r/0.1.0 sequence=1 bat
 }
 
 func TestGoldenGapRecord(t *testing.T) {
-	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out"})
-	o := r.up.o
+	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
+	o := r.up.opts
 	o.Clock = func() time.Time { return time.UnixMilli(1_800_000_000_000) }
 	r.restart(o)
 	if err := r.up.Pause(t.Context(), ""); err != nil {
@@ -169,8 +169,8 @@ producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
 }
 
 func TestGoldenDeadLetterRetry(t *testing.T) {
-	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out"})
-	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerLongDelay } })
+	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	r.publishFixed("a", "k", "0", local.Property("unit", "bar"))
 	r.resume()
 	r.status("a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
@@ -185,9 +185,9 @@ producer=e:-dsqyfRjsIbZR_WWJGgoqMVBzy4 sequence=0 batch=1
 }
 
 func TestGoldenDownlinkNames(t *testing.T) {
-	f := startFeed(t)
+	f := startFakeSource(t)
 	f.publish(plainEntry("0"))
-	r := downlinkRig(t, f.url(), "t", nil)
+	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.down(received(1))
 	var q *pulsarpb.CommandSubscribe
 	for _, c := range f.seen(pulsarpb.BaseCommand_SUBSCRIBE) {

@@ -2,16 +2,16 @@ package uplink
 
 import "sync"
 
-// group counts goroutines. Unlike a sync.WaitGroup it may be waited for while more are
+// taskGroup counts goroutines. Unlike a sync.WaitGroup it may be waited for while more are
 // started, even when none is left: a delivery starts a forwarder's goroutine at any time.
-type group struct {
+type taskGroup struct {
 	mu    sync.Mutex
 	n     int
 	empty sync.Cond
 }
 
 // Go runs f on a goroutine of the group.
-func (g *group) Go(f func()) {
+func (g *taskGroup) Go(f func()) {
 	g.mu.Lock()
 	g.n++
 	g.mu.Unlock()
@@ -21,7 +21,7 @@ func (g *group) Go(f func()) {
 	}()
 }
 
-func (g *group) done() {
+func (g *taskGroup) done() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.n--; g.n == 0 {
@@ -30,7 +30,7 @@ func (g *group) done() {
 }
 
 // Wait returns when none is left, which need not last.
-func (g *group) Wait() {
+func (g *taskGroup) Wait() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for g.n > 0 {
@@ -38,8 +38,8 @@ func (g *group) Wait() {
 	}
 }
 
-func newGroup() *group {
-	g := &group{}
+func newTaskGroup() *taskGroup {
+	g := &taskGroup{}
 	g.empty.L = &g.mu
 	return g
 }

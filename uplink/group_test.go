@@ -8,7 +8,7 @@ import (
 // Goroutines come and go while somebody waits for none to be left; with a
 // sync.WaitGroup this panics.
 func TestAGroupIsWaitedForWhileMoreAreStarted(t *testing.T) {
-	g := newGroup()
+	g := newTaskGroup()
 	stop := make(chan struct{})
 	var both sync.WaitGroup
 	for range 2 {

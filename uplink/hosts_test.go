@@ -39,8 +39,8 @@ func silentHost(t *testing.T) string {
 
 // proxiedRig forwards to a cloud that, like a Pulsar proxy, is reached only
 // through the hosts of the service URL.
-func proxiedRig(t *testing.T, hosts func(live string) string) *rig {
-	return newRig(t, func(o *Options) {
+func proxiedRig(t *testing.T, hosts func(live string) string) *fixture {
+	return newFixture(t, func(o *Options) {
 		o.URL = "pulsar://" + hosts(strings.TrimPrefix(o.URL, "pulsar://"))
 	})
 }
@@ -59,7 +59,7 @@ func TestLiveHostIsUsed(t *testing.T) {
 			r.cloud.set(func() { r.cloud.proxied = true })
 			r.publish("in-a", 0, 10)
 			r.expect("out-a", 10)
-			if _, err := Probe(t.Context(), r.up.o); err != nil {
+			if _, err := Probe(t.Context(), r.up.opts); err != nil {
 				t.Errorf("Probe: %v", err)
 			}
 		})
@@ -86,18 +86,18 @@ func TestFailoverBetweenHosts(t *testing.T) {
 }
 
 func TestHostWithUntrustedCertificateIsSkipped(t *testing.T) {
-	listen := func(cert tls.Certificate) *stub {
+	listen := func(cert tls.Certificate) *fakeCloud {
 		l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return startStubOn(t, l, "pulsar+ssl")
+		return startFakeCloudOn(t, l, "pulsar+ssl")
 	}
 	trusted, roots := selfSigned(t)
 	untrusted, _ := selfSigned(t)
 	good, bad := listen(trusted), listen(untrusted)
 	good.set(func() { good.proxied = true })
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.URL, o.OperationTimeout = bad.url()+","+good.l.Addr().String(), 10*time.Second
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 	})

@@ -82,7 +82,7 @@ func TestOAuth2(t *testing.T) {
 	is := startIssuer(t)
 	var secret sync.Map
 	secret.Store(0, "s1")
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Auth.OAuth2 = &OAuth2{Audience: "urn:cloud", Scope: "send", Key: func() ([]byte, error) {
 			s, _ := secret.Load(0)
 			return is.key(s.(string)), nil
@@ -137,7 +137,7 @@ func TestOAuth2(t *testing.T) {
 func TestIssuerTroubles(t *testing.T) {
 	is := startIssuer(t)
 	is.set(func() { is.down = true })
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Auth.OAuth2 = &OAuth2{Key: func() ([]byte, error) { return is.key("hunter2"), nil }}
 	})
 	r.publish("in-a", 0, 1)

@@ -89,7 +89,7 @@ func TestCloudLogin(t *testing.T) {
 		"by-issuer":      {OAuth2: &OAuth2{Key: func() ([]byte, error) { return is.key("x"), nil }}},
 	} {
 		t.Run(role, func(t *testing.T) {
-			r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
+			r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 			r.start(options(a))
 			defer r.stop()
 			r.publish("in-a", 0, 3)

@@ -6,109 +6,110 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
 )
 
 // loop is the forwarder's goroutine. It ends when nothing is held and no producer is
 // open; the next entry starts it anew.
 func (f *forwarder) loop() {
-	var m mail
+	var m mailboxContents
 	for {
 		now := time.Now()
 		queued := f.sender.queued
-		f.looked, f.sender.queued = now, false
-		m = f.inbox.take(m)
-		f.absorb(&m, now)
-		if f.ending() {
+		f.now, f.sender.queued = now, false
+		m = f.mailbox.take(m)
+		f.drainMailbox(&m, now)
+		if f.stopping() {
 			if f.finish(now) {
-				f.depart()
+				f.exit()
 				return
 			}
 		} else {
-			f.sender.look(now)
+			f.sender.checkTimeouts(now)
 			f.work(now)
-			f.slot.schedule(f.looked)
+			f.slot.schedule(f.now)
 		}
 		if queued && !f.sender.queued {
-			f.up.flight.Leave(f.inbox.wake)
+			f.up.window.Leave(f.mailbox.wake)
 		}
 		f.reporter.publish(now)
-		if f.quiet() { // the room that a backlog has needed is not kept
-			m, f.reader.packed = mail{}, nil
+		if f.idle() { // the room that a backlog has needed is not kept
+			m, f.reader.undecoded = mailboxContents{}, nil
 		}
-		gone := f.gone
+		gone := f.deleted
 		if gone {
 			f.slot.leavePool()
 		}
-		if f.resting() && f.inbox.rest() { // from here on everything may be another goroutine's
-			f.leave(gone)
+		if f.canExit() && f.mailbox.tryIdle() { // from here on everything may be another goroutine's
+			f.forgetIfDeleted(gone)
 			return
 		}
-		f.sleep(f.pause())
+		f.sleep(f.nextTimeout())
 	}
 }
 
-// absorb takes in what others have left.
-func (f *forwarder) absorb(m *mail, now time.Time) {
-	if f.urged.Swap(false) {
+// drainMailbox takes in what others have left.
+func (f *forwarder) drainMailbox(m *mailboxContents, now time.Time) {
+	if f.retryNow.Swap(false) {
 		f.retryAt = time.Time{}
 	}
-	if len(f.reader.packed) == 0 {
-		f.reader.packed, m.deliveries = m.deliveries, f.reader.packed
+	if len(f.reader.undecoded) == 0 {
+		f.reader.undecoded, m.deliveries = m.deliveries, f.reader.undecoded
 	}
-	f.reader.packed = append(f.reader.packed, m.deliveries...)
+	f.reader.undecoded = append(f.reader.undecoded, m.deliveries...)
 	for i := range m.events {
-		f.happened(&m.events[i], now)
+		f.handle(&m.events[i], now)
 	}
-	f.sender.progress(now)
-	f.settle()
+	f.sender.noteReceipts(now)
+	f.commit()
 }
 
-// progress notes that receipts came.
-func (se *sender) progress(now time.Time) {
-	if se.fresh == 0 {
+// noteReceipts notes that receipts came.
+func (se *sender) noteReceipts(now time.Time) {
+	if se.ackedBytes == 0 {
 		return
 	}
-	se.watchdog.OnAck(now, se.fresh)
-	se.fresh, se.used = 0, now
-	se.f.line.plan.contact = se.f.up.broker.Clock().Now()
-	se.f.unfeed()
-	se.f.back.Reset()
+	se.watchdog.OnAck(now, se.ackedBytes)
+	se.ackedBytes, se.lastUsed = 0, now
+	se.f.planner.Plan.LastContact = se.f.up.broker.Clock().Now()
+	se.f.releaseOverdraft()
+	se.f.backoff.Reset()
 	se.noteSuccess()
-	se.f.up.link.Breaker.OnReceipt(now)
-	se.f.up.flight.OnAck(se.landed, now)
+	se.f.up.pool.Breaker.OnReceipt(now)
+	se.f.up.window.OnAck(se.lastAcked, now)
 }
 
-func (f *forwarder) happened(e *event, now time.Time) {
-	switch e.what {
-	case attached:
+func (f *forwarder) handle(e *event, now time.Time) {
+	switch e.kind {
+	case consumerAttached:
 		f.onAttached(e, now)
-	case consumerGone:
-		f.onConsumerGone(e, now)
-	case sessionOpened:
+	case consumerClosed:
+		f.onConsumerClosed(e, now)
+	case producerOpened:
 		f.sender.onOpened(e, now)
-	case sessionAnswer:
-		f.sender.onAnswer(e, now)
-	case sessionLost:
-		if e.session == f.sender.session {
+	case sendCompleted:
+		f.sender.onSendResult(e, now)
+	case producerLost:
+		if e.producer == f.sender.producer {
 			f.sender.fail(remote.ClassUnreachable, "", now)
 		}
 	case readBackDone:
-		if e.session == f.sender.session {
-			f.sender.learn(e.found, now)
+		if e.producer == f.sender.producer {
+			f.sender.onReadBack(e.readback, now)
 		}
 	case planSaved:
 		f.onSaved(e, now)
-	case itemParked:
-		f.onParked(e, now)
-	case chunksParked:
-		f.assembler.onChunksParked(e, now)
-	case recounted:
-		if e.consumer == f.seat {
-			f.sharder.onRecounted(e.partitions, now)
+	case deadLetterStored:
+		f.onDeadLetterStored(e, now)
+	case chunksDeadLettered:
+		f.assembler.onDeadLettered(e, now)
+	case partitionsChanged:
+		if e.consumer == f.consumer {
+			f.sharder.onPartitionsChanged(e.partitions, now)
 		}
-	case planHanded:
-		f.onHanded(e, now)
+	case finalPlanSaved:
+		f.onFinalPlanSaved(e, now)
 	}
 }
 
@@ -118,34 +119,34 @@ const attachRetry = 2 * time.Second
 
 func (f *forwarder) onAttached(e *event, now time.Time) {
 	if e.err == nil {
-		f.seated(e.consumer)
+		f.initConsumer(e.consumer)
 		if !f.slot.suspended.Load() {
-			f.reporter.set(api.Idle, "") // until there is something to send
+			f.reporter.setState(api.Idle, "") // until there is something to send
 		}
 		return
 	}
 	f.attaching = false
 	f.attachAt = now.Add(attachRetry)
 	if errors.Is(e.err, edge.ErrTopicNotFound) {
-		f.gone = true
+		f.deleted = true
 	}
 	if !errors.Is(e.err, edge.ErrUnloaded) && !errors.Is(e.err, edge.ErrClosing) {
-		f.reporter.set(api.Waiting, e.err.Error())
+		f.reporter.setState(api.Waiting, e.err.Error())
 	}
 }
 
-// onConsumerGone comes when the topic is unloaded or deleted, and when the cursor is
+// onConsumerClosed comes when the topic is unloaded or deleted, and when the cursor is
 // set to another place.
-func (f *forwarder) onConsumerGone(e *event, now time.Time) {
-	if e.consumer != f.seat {
+func (f *forwarder) onConsumerClosed(e *event, now time.Time) {
+	if e.consumer != f.consumer {
 		return
 	}
-	if f.sender.session != nil {
-		f.sender.endSession()
+	if f.sender.producer != nil {
+		f.sender.closeProducer()
 	}
-	f.parker.leave()
-	f.unseated()
-	f.gone = !f.up.broker.Exists(f.name)
+	f.deadLetters.release()
+	f.releaseConsumer()
+	f.deleted = !f.up.broker.Exists(f.name)
 	f.attachAt = now
 }
 
@@ -154,179 +155,179 @@ const saveRetry = time.Second
 
 func (f *forwarder) onSaved(e *event, now time.Time) {
 	switch {
-	case e.consumer != f.seat:
+	case e.consumer != f.consumer:
 	case e.err == nil:
-		f.line.saved()
+		f.planner.OnSaved()
 	default:
 		f.saveAt = now.Add(saveRetry)
-		f.reporter.set(api.Waiting, "the plan cannot be saved: "+e.err.Error())
+		f.reporter.setState(api.Waiting, "the plan cannot be saved: "+e.err.Error())
 	}
 }
 
-// saveAgain tries again to save a plan.
-func (f *forwarder) saveAgain(now time.Time) {
+// retrySave tries again to save a plan.
+func (f *forwarder) retrySave(now time.Time) {
 	if f.saveAt.IsZero() || now.Before(f.saveAt) {
 		return
 	}
 	f.saveAt = time.Time{}
-	f.line.unsaved()
-	if f.sender.session != nil {
-		f.reporter.set(api.Connected, "")
+	f.planner.OnSaveFailed()
+	if f.sender.producer != nil {
+		f.reporter.setState(api.Connected, "")
 	}
 }
 
-func (f *forwarder) onParked(e *event, now time.Time) {
-	f.parker.busy = false
-	if e.consumer != f.seat {
-		f.parker.leave()
+func (f *forwarder) onDeadLetterStored(e *event, now time.Time) {
+	f.deadLetters.busy = false
+	if e.consumer != f.consumer {
+		f.deadLetters.release()
 		return
 	}
 	if e.err == nil {
-		f.reporter.sayParked(f.line.aside(), now)
-		f.line.parked()
+		f.reporter.countDeadLetter(f.planner.DeadLetterItem(), now)
+		f.planner.OnDeadLettered()
 		return
 	}
-	f.line.unparked()
-	f.retryAt = now.Add(f.back.Next(f.up.o.BackoffMax))
-	f.reporter.set(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
+	f.planner.OnDeadLetterFailed()
+	f.retryAt = now.Add(f.backoff.Next(f.up.opts.BackoffMax))
+	f.reporter.setState(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
 }
 
-// sayParked counts a message that is set aside. Of many in a row the first in a minute
+// countDeadLetter counts a message that is set aside. Of many in a row the first in a minute
 // is logged.
-func (re *reporter) sayParked(it *item, now time.Time) {
-	n := re.f.counts.parked.Add(1)
-	if !re.parkSaid.IsZero() && now.Sub(re.parkSaid) < time.Minute {
+func (re *reporter) countDeadLetter(it *item, now time.Time) {
+	n := re.f.counters.deadLetters.Add(1)
+	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
 		return
 	}
-	re.parkSaid = now
-	re.f.up.o.Logger.Warn("a message cannot go to the cloud and is set aside", "topic", re.f.name.String(),
-		"index", it.first, "reason", it.park, "on", re.f.parkOn.String(), "so_far", n)
+	re.deadLetterLoggedAt = now
+	re.f.up.opts.Logger.Warn("a message cannot go to the cloud and is set aside", "topic", re.f.name.String(),
+		"index", it.First, "reason", it.DeadLetter, "on", re.f.deadLetterTopic.String(), "so_far", n)
 }
 
 // work does what the planner says until it has nothing to say.
 func (f *forwarder) work(now time.Time) {
 	f.attach(now)
-	if f.seat == nil {
+	if f.consumer == nil {
 		return
 	}
-	f.saveAgain(now)
-	if f.repace.Swap(false) {
-		f.sender.pace = now.Add(f.sender.paceNow(now))
+	f.retrySave(now)
+	if f.rateChanged.Swap(false) {
+		f.sender.nextSendAt = now.Add(f.sender.rateLimitDelay(now))
 	}
-	for f.line.ready() && f.step() { // what a receipt has made room for does not wait for what was read
+	for f.planner.BatchReady() && f.step() { // what a receipt has made room for does not wait for what was read
 	}
-	f.reader.unpack(now)
-	f.assembler.giveChunksUp(now)
-	f.sharder.recountSometimes(now)
+	f.reader.decode(now)
+	f.assembler.expire(now)
+	f.sharder.checkPartitions(now)
 	for f.step() {
 	}
-	now = f.looked
-	f.short.Store(int32(f.sender.lack))
-	f.settle()
-	f.ask()
-	if f.sharder.spread.Prunable() {
-		f.sharder.alter(nil, "")
+	now = f.now
+	f.shortfall.Store(int32(f.sender.shortfall))
+	f.commit()
+	f.requestEntries()
+	if f.sharder.assignment.Prunable() {
+		f.sharder.changeLayout(nil, "")
 	}
-	if f.sharder.surplus() && !f.sharder.done.Swap(true) {
-		f.retire()
+	if f.sharder.finished() && !f.sharder.done.Swap(true) {
+		f.requestStop()
 	}
-	f.rest()
+	f.closeIfBlocked()
 	switch {
-	case !f.line.linger:
+	case !f.planner.Lingering:
 		f.flushAt = time.Time{}
 	case f.flushAt.IsZero():
-		f.flushAt = now.Add(lingering)
+		f.flushAt = now.Add(lingerTime)
 	}
-	f.feed(now)
+	f.completePlannedBatch(now)
 	f.reader.yieldOversized(now)
-	if f.reader.decoding.held != nil && f.line.window.empty() { // no receipt will prompt the next step
-		f.reader.thirsty = now
+	if f.reader.decoding.entry != nil && f.planner.Window.Empty() { // no receipt will prompt the next step
+		f.reader.memoryRetryAt = now
 	}
 }
 
-// feed has the core bring the rest of a planned batch.
-func (f *forwarder) feed(now time.Time) {
-	if f.line.starved && f.sender.session != nil {
-		f.starved.Store(f.line.wanted + 1)
-		f.up.fed.CompareAndSwap(nil, f)
-		f.reader.thirsty = now.Add(memoryRetry)
-		f.seat.consumer.Wake()
+// completePlannedBatch has the core bring the rest of a planned batch.
+func (f *forwarder) completePlannedBatch(now time.Time) {
+	if f.planner.Starved && f.sender.producer != nil {
+		f.starved.Store(f.planner.StarvedUntil + 1)
+		f.up.overdraftHolder.CompareAndSwap(nil, f)
+		f.reader.memoryRetryAt = now.Add(memoryRetry)
+		f.consumer.consumer.Wake()
 		return
 	}
 	f.starved.Store(0)
-	if f.line.window.empty() { // the rest was dropped, or found in the cloud: no receipt comes
-		f.unfeed()
+	if f.planner.Window.Empty() { // the rest was dropped, or found in the cloud: no receipt comes
+		f.releaseOverdraft()
 	}
 }
 
 // step does what the planner says next, and reports whether it is worth asking again.
 func (f *forwarder) step() bool {
-	now := f.looked
-	f.line.hold, f.sender.lack = f.held() || now.Before(f.sender.pace), enough
-	f.line.patient = !f.flushAt.IsZero() && !now.Before(f.flushAt)
-	s := f.line.next()
-	if s.do == doWait {
-		return f.line.starved && f.reader.unpack(now)
+	now := f.now
+	f.planner.Hold, f.sender.shortfall = f.blocked() || now.Before(f.sender.nextSendAt), shortfallNone
+	f.planner.FlushDue = !f.flushAt.IsZero() && !now.Before(f.flushAt)
+	s := f.planner.Next()
+	if s.Action == plan.ActionWait {
+		return f.planner.Starved && f.reader.decode(now)
 	}
-	if !f.do(&s, now) {
+	if !f.execute(&s, now) {
 		return false
 	}
-	f.looked = time.Now()
+	f.now = time.Now()
 	return true
 }
 
-// lingering is how long a full batch at the end of what is there waits for a next one.
-const lingering = 20 * time.Millisecond
+// lingerTime is how long a full batch at the end of what is there waits for a next one.
+const lingerTime = 20 * time.Millisecond
 
-// settle tells the core what has been settled. It rides along with other commits: after
+// commit tells the core what has been settled. It rides along with other commits: after
 // a crash it is sent again, and dropped by the cloud.
-func (f *forwarder) settle() {
-	if f.seat == nil {
+func (f *forwarder) commit() {
+	if f.consumer == nil {
 		return
 	}
-	var gone held // all together
-	moved := f.line.settle(func(it *item) {
-		f.flow += int(it.last - it.first + 1)
+	var gone entryRef // all together
+	moved := f.planner.Commit(func(it *item) {
+		f.permits += int(it.Last - it.First + 1)
 		f.reporter.countAltered(it)
-		if it.found {
-			f.counts.duplicates.Add(1)
+		if it.Found {
+			f.counters.duplicates.Add(1)
 		}
-		if it.repeated {
-			f.counts.repeated.Add(1)
+		if it.Repeated {
+			f.counters.repeated.Add(1)
 		}
-		if it.late {
-			f.counts.reordered.Add(1)
+		if it.Reordered {
+			f.counters.reordered.Add(1)
 		}
-		if it.msg.held.left--; it.msg.held.left == 0 {
-			f.through, f.upTo = it.msg.held.through, &f.through
-			gone.take(it.msg.held)
+		if it.Msg.entry.refs--; it.Msg.entry.refs == 0 {
+			f.through, f.ackUpTo = it.Msg.entry.through, &f.through
+			gone.merge(it.Msg.entry)
 		}
 	})
 	f.drop(&gone)
-	if f.line.window.empty() && !f.line.parking {
-		f.line.plan.settle(f.reader.seen)
+	if f.planner.Window.Empty() && !f.planner.DeadLettering {
+		f.planner.Plan.Commit(f.reader.decodedBelow)
 	}
-	f.sender.draining = f.sender.draining && len(f.line.window.unsent()) > 0
-	skipped := f.upTo != nil
-	if moved || f.tellSkipped() {
-		f.seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, nil)
-		f.upTo, f.skipped, f.skipAt = nil, 0, time.Time{}
-		f.sharder.spread.Commit(f.sharder.strand, f.line.plan.next)
+	f.sender.draining = f.sender.draining && len(f.planner.Window.Unsent()) > 0
+	skipped := f.ackUpTo != nil
+	if moved || f.skippedDue() {
+		f.consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, nil)
+		f.ackUpTo, f.skipped, f.skipAt = nil, 0, time.Time{}
+		f.sharder.assignment.Commit(f.sharder.id, f.planner.Plan.Next)
 	}
-	f.roomier = f.roomier || moved || skipped
+	f.roomFreed = f.roomFreed || moved || skipped
 }
 
-// ask has the core bring what there is room for. It comes behind the sends, from which reading would take the processor.
-func (f *forwarder) ask() {
-	if f.flow > 0 {
-		f.seat.consumer.Flow(f.flow)
-		f.flow = 0
+// requestEntries has the core bring what there is room for. It comes behind the sends, from which reading would take the processor.
+func (f *forwarder) requestEntries() {
+	if f.permits > 0 {
+		f.consumer.consumer.Flow(f.permits)
+		f.permits = 0
 	}
-	if f.roomier && f.full.Swap(false) {
-		f.seat.consumer.Wake()
+	if f.roomFreed && f.full.Swap(false) {
+		f.consumer.consumer.Wake()
 	}
-	f.roomier = false
+	f.roomFreed = false
 }
 
 // encode is the plan as it is stored.
-func (f *forwarder) encode() []byte { return f.line.plan.encodeFor(f.birth) }
+func (f *forwarder) encode() []byte { return f.planner.Plan.EncodeFor(f.incarnation) }

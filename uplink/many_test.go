@@ -31,7 +31,7 @@ func TestFiveHundredTopics(t *testing.T) {
 	if raced {
 		topics = 50
 	}
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Routes, o.IdleTimeout = nil, 500*time.Millisecond
 		for i := range topics {
 			o.Routes = append(o.Routes, Route{From: fmt.Sprint("in-", i), To: fmt.Sprint("out-", i)})
@@ -85,7 +85,7 @@ func TestAnHourOfRefusals(t *testing.T) {
 		"fenced": pulsarpb.ServerError_ProducerFenced, "terminated": pulsarpb.ServerError_TopicTerminatedError,
 	}
 	var said counter
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = time.Millisecond, 10*time.Millisecond, short
 		o.Logger = slog.New(slog.NewTextHandler(&said, nil))
 	})

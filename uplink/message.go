@@ -8,27 +8,31 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
+// item is a message in the planner's window.
+type item = plan.Item[message]
+
 // message is what goes to the cloud, or to the parking topic. Its bytes are shared
 // with the entry, or were made when the entry was decompressed.
 type message struct {
-	held     *held           // the entry that it is from
+	entry    *entryRef       // the entry that it is from
 	encoding remote.Encoding // that its producer must have
-	send     uint64          // end of its last send in the shared window; 0 before the first
+	sendEnd  uint64          // end of its last send in the shared window; 0 before the first
 
-	payload    []byte
-	properties []wire.Property
-	key        []byte
-	ordering   []byte
-	event      int64 // ms since 1970, 0 for that of its publishing
-	deliverAt  int64 // ms since 1970, 0 for at once
-	sequence   int64 // of its producer here
-	part       int32 // place in its batch, −1 for none
-	schema     remote.Schema
+	payload     []byte
+	properties  []wire.Property
+	key         []byte
+	orderingKey []byte
+	eventTime   int64 // ms since 1970, 0 for that of its publishing
+	deliverAt   int64 // ms since 1970, 0 for at once
+	sequence    int64 // of its producer here
+	batchIndex  int32 // place in its batch, −1 for none
+	schema      remote.Schema
 
 	replicateTo []string                  // clusters that the producer restricted replication to
 	format      *pulsarpb.MessageMetadata // see storedFormat; nil for a plain payload
@@ -40,29 +44,29 @@ type message struct {
 	sum           uint32 // trace.sum of a precompressed message
 }
 
-// held is what is still needed of an entry whose messages are in the line.
-type held struct {
-	position  edge.Position
-	through   edge.Position // settled with it: its own place, or that of entries behind it that do not go
-	publish   int64         // ms since 1970
-	receive   int64         // when it came in by this machine's clock, ms since 1970
-	mono      int64         // and since the machine's start
-	boot      uint64        // the id of that
-	producer  string        // where its messages are to tell it
-	entry     *edge.Entry   // of one that is parked whole
-	grant     memory.Lease  // of the entry
-	more      memory.Lease  // of what it was decompressed to
-	oversized *forwarder    // if not nil, has its turn in the oversizedQueue for this entry
-	bytes     int64         // that it counts for in the window
-	left      int           // items in the line
-	apart     bool          // a chunk: it is held beside the line
+// entryRef is what is still needed of an entry whose messages are in the line.
+type entryRef struct {
+	position     edge.Position
+	through      edge.Position // settled with it: its own place, or that of entries behind it that do not go
+	publishTime  int64         // ms since 1970
+	receiveTime  int64         // when it came in by this machine's clock, ms since 1970
+	receiveMono  int64         // and since the machine's start
+	boot         uint64        // the id of that
+	producer     string        // where its messages are to tell it
+	entry        *edge.Entry   // of one that is parked whole
+	lease        memory.Lease  // of the entry
+	decodedLease memory.Lease  // of what it was decompressed to
+	oversized    *forwarder    // if not nil, has its turn in the oversizedQueue for this entry
+	bytes        int64         // that it counts for in the window
+	refs         int           // items in the line
+	isChunk      bool          // a chunk: it is held beside the line
 }
 
-func (r *reader) hold(d *edge.Delivery) *held {
-	h := new(held)
-	h.position, h.through, h.publish = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
-	h.grant, h.bytes = d.Lease, int64(len(d.Entry.Data))
-	h.receive, h.mono, h.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
+func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
+	h := new(entryRef)
+	h.position, h.through, h.publishTime = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
+	h.lease, h.bytes = d.Lease, int64(len(d.Entry.Data))
+	h.receiveTime, h.receiveMono, h.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
 	if r.f.route.Provenance == ProvenanceFull {
 		h.producer = d.Entry.Meta.Producer
 	}
@@ -70,33 +74,33 @@ func (r *reader) hold(d *edge.Delivery) *held {
 }
 
 // release gives the memory back.
-func (h *held) release() {
-	h.grant.Release()
+func (h *entryRef) release() {
+	h.lease.Release()
 	h.releaseDecoded()
 }
 
 // releaseDecoded gives back the memory that the entry was decompressed to.
-func (h *held) releaseDecoded() {
-	h.more.Release()
+func (h *entryRef) releaseDecoded() {
+	h.decodedLease.Release()
 	if f := h.oversized; f != nil {
 		f.up.oversized.leave(f)
 	}
 }
 
-// take takes over the memory of another.
-func (h *held) take(o *held) {
-	h.grant.JoinOrRelease(o.grant)
+// merge takes over the memory of another.
+func (h *entryRef) merge(o *entryRef) {
+	h.lease.JoinOrRelease(o.lease)
 	o.releaseDecoded()
 	h.bytes += o.bytes
 }
 
-// perMessage is counted for each message beside its bytes: headers on the wire, and
+// messageOverhead is counted for each message beside its bytes: headers on the wire, and
 // the line's own memory.
-const perMessage = 64
+const messageOverhead = 64
 
 // size is what a message takes.
 func (m *message) size() int {
-	n := perMessage + len(m.payload) + len(m.key) + len(m.ordering)
+	n := messageOverhead + len(m.payload) + len(m.key) + len(m.orderingKey)
 	for _, p := range m.properties {
 		n += len(p.Key) + len(p.Value) + 6
 	}
@@ -109,69 +113,66 @@ func (m *message) size() int {
 	return n
 }
 
-// whole makes one item of an entry, of which everything is kept.
-func (h *held) whole(e *edge.Entry, reason string) []item {
+// undecodedItem makes one item of an entry, of which everything is kept.
+func (h *entryRef) undecodedItem(e *edge.Entry, reason string) []item {
 	kept := *e
 	h.entry = &kept
-	return []item{{first: e.Index, last: e.LastIndex(), size: len(e.Data), park: reason, whole: true, msg: message{held: h}}}
+	return []item{{First: e.Index, Last: e.LastIndex(), Size: len(e.Data), DeadLetter: reason, Undecoded: true, Msg: message{entry: h}}}
 }
 
 // fill makes it the item of message s of the entry that is being decoded. It works in place
 // because items are large.
 func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
-	m, header := &it.msg, &r.decoding.header
+	m, header := &it.Msg, &r.decoding.header
 	m.payload, m.null, m.properties = s.Payload, s.NullValue, append([]wire.Property(nil), s.Properties...)
-	m.event, m.deliverAt, m.sequence, m.part = s.EventTime, max(e.Meta.DeliverAt, 0), s.SequenceID, -1
+	m.eventTime, m.deliverAt, m.sequence, m.batchIndex = s.EventTime, max(e.Meta.DeliverAt, 0), s.SequenceID, -1
 	m.schema, m.replicateTo, m.altered = header.schema.object, header.replicateTo, header.altered
 	m.recompress = header.compressed && m.format == nil && len(m.payload) > largeMessage
 	if s.HasKey && !s.NullKey {
 		m.key = s.Key
 	}
 	if s.HasOrderingKey {
-		m.ordering = s.OrderingKey
+		m.orderingKey = s.OrderingKey
 	}
 	if e.Meta.Batch {
-		m.part = int32(s.Index)
+		m.batchIndex = int32(s.Index)
 	}
-	it.first = e.Index + uint64(s.Index)
-	it.last, it.size = it.first, m.size()
-	it.group, it.family = header.schema.group, header.schema.family
+	it.First = e.Index + uint64(s.Index)
+	it.Last, it.Size = it.First, m.size()
+	it.BatchKey, it.SchemaType = header.schema.batchKey, header.schema.schemaType
 	if !r.f.route.MixOrderingKeys {
-		it.group += "\x00" + string(m.ordering)
+		it.BatchKey += "\x00" + string(m.orderingKey)
 	}
 
 	// The client writes a schema version only into a batch, and a delivery time or a list of
 	// clusters only into a single.
 	unbatched := m.deliverAt != 0 || m.replicateTo != nil
-	tooLargeForBatch := m.format != nil || m.recompress && len(m.payload) > r.f.up.o.MaxMessageSize
-	it.schema = m.schema != nil && !unbatched && !tooLargeForBatch
-	it.alone = unbatched || m.recompress || m.format != nil
+	tooLargeForBatch := m.format != nil || m.recompress && len(m.payload) > r.f.up.opts.MaxMessageSize
+	it.BatchOfOne = m.schema != nil && !unbatched && !tooLargeForBatch
+	it.Unbatchable = unbatched || m.recompress || m.format != nil
 	switch {
 	case m.encrypted():
-		it.msg.encoding, it.schema = remote.EncryptedEncoding(m.format), e.Meta.Batch
+		it.Msg.encoding, it.BatchOfOne = remote.EncryptedEncoding(m.format), e.Meta.Batch
 	case m.recompress && r.f.route.Compression != CompressionZstd:
-		it.msg.encoding.Compression = remote.CodecZstd
+		it.Msg.encoding.Compression = remote.CodecZstd
 	}
-	if schema, ok := m.schema.(*pass); ok && schema.refusal != "" && r.f.looked.Sub(schema.refusedAt) < schemaRefusalTTL {
-		it.park = schema.refusal
+	if schema, ok := m.schema.(*schemaState); ok && schema.refusal != "" && r.f.now.Sub(schema.refusedAt) < schemaRefusalTTL {
+		it.DeadLetter = schema.refusal
 	}
 
-	m.altered.addIf(len(e.Meta.Schema) > 0 && (m.schema == nil || !it.schema), AlteredSchemaVersion)
+	m.altered.addIf(len(e.Meta.Schema) > 0 && (m.schema == nil || !it.BatchOfOne), AlteredSchemaVersion)
 	m.altered.addIf(s.KeyB64 && len(m.key) > 0, AlteredBinaryKey)
 	m.altered.addIf(s.NullKey, AlteredNullKey)
 	m.altered.addIf(s.HasKey && !s.NullKey && len(s.Key) == 0 || s.HasOrderingKey && len(s.OrderingKey) == 0, AlteredEmptyKey)
-	m.altered.addIf(tellable(m.event) != m.event, AlteredEventTime)
-	m.altered.addIf(tellable(m.deliverAt) != m.deliverAt, AlteredDeliverAt)
+	m.altered.addIf(clampTime(m.eventTime) != m.eventTime, AlteredEventTime)
+	m.altered.addIf(clampTime(m.deliverAt) != m.deliverAt, AlteredDeliverAt)
 	r.precompress(it, header.zstdPayload, len(e.Data))
 }
-
-// originProperty tells of a message which it is: the birth id of its topic, and its index.
-const originProperty = "wayside"
 
 // properties returns the producer's properties and those that the uplink adds.
 // It completes the message's alterations.
 func (se *sender) properties(it *item) map[string]string {
-	m := &it.msg
+	m := &it.Msg
 	if len(m.properties) == 0 && m.altered == 0 && se.f.route.Provenance == ProvenanceNone {
 		return nil
 	}
@@ -181,26 +182,26 @@ func (se *sender) properties(it *item) map[string]string {
 	}
 	m.altered.addIf(len(all) < len(m.properties), AlteredDuplicateProperty)
 	if se.f.route.Provenance != ProvenanceNone {
-		m.setProperty(all, originProperty, se.f.birth+":"+strconv.FormatUint(it.first, 10))
+		m.setProperty(all, plan.OriginProperty, se.f.incarnation+":"+strconv.FormatUint(it.First, 10))
 		if se.f.route.Order == OrderLiveFirst {
-			m.setProperty(all, "wayside.lane", strconv.Itoa(se.f.sharder.strand.Lane))
+			m.setProperty(all, "wayside.lane", strconv.Itoa(se.f.sharder.id.Lane))
 		}
 	}
 	if se.f.route.Provenance == ProvenanceFull {
-		h := it.msg.held
+		h := it.Msg.entry
 		entry := h.position.String()
-		if m.part >= 0 {
-			entry += ":" + strconv.Itoa(int(m.part))
+		if m.batchIndex >= 0 {
+			entry += ":" + strconv.Itoa(int(m.batchIndex))
 		}
-		m.setProperty(all, "wayside.edge", se.f.up.o.EdgeID)
+		m.setProperty(all, "wayside.edge", se.f.up.opts.EdgeID)
 		m.setProperty(all, "wayside.topic", se.f.name.String())
 		m.setProperty(all, "wayside.entry", entry)
-		m.setProperty(all, "wayside.published", strconv.FormatInt(h.publish, 10))
+		m.setProperty(all, "wayside.published", strconv.FormatInt(h.publishTime, 10))
 		m.setProperty(all, "wayside.producer", h.producer)
 		m.setProperty(all, "wayside.sequence", strconv.FormatInt(m.sequence, 10))
 	}
 	if m.altered.has(AlteredEventTime) {
-		all[originalPrefix+"event_time"] = strconv.FormatUint(uint64(m.event), 10)
+		all[originalPrefix+"event_time"] = strconv.FormatUint(uint64(m.eventTime), 10)
 	}
 	if m.altered != 0 {
 		m.setProperty(all, alteredProperty, "") // this may add an alteration
@@ -236,10 +237,10 @@ func unacked(d *edge.Delivery) int {
 // outgoing returns the message to send for it. The sequence ID is the topic-wide index, which
 // is the same after any restart.
 func (se *sender) outgoing(it *item) remote.Message {
-	m := &it.msg
+	m := &it.Msg
 	out := remote.Message{
-		SequenceID: int64(it.first), Key: string(m.key), OrderingKey: string(m.ordering),
-		Properties: se.properties(it), EventTime: time.UnixMilli(se.f.up.eventOf(it)),
+		SequenceID: int64(it.First), Key: string(m.key), OrderingKey: string(m.orderingKey),
+		Properties: se.properties(it), EventTime: time.UnixMilli(se.f.up.eventTime(it)),
 		Schema: m.schema, ReplicationClusters: m.replicateTo,
 	}
 	out.SetPayload(m.payload, m.null, m.passthroughFormat())

@@ -153,14 +153,14 @@ const MinDataCap = datacap.MinMonthly
 
 // The window by default. A wider one is for what goes up.
 const (
-	usualMessages = 600
-	usualBytes    = 192 << 10
+	defaultWindowMessages = 600
+	defaultWindowBytes    = 192 << 10
 )
 
-// downMessages and downBytes bound what a downlink has on its way here.
-func (o *Options) downMessages() int { return min(o.WindowMessages, usualMessages) }
+// downlinkWindowMessages and downlinkWindowBytes bound what a downlink has on its way here.
+func (o *Options) downlinkWindowMessages() int { return min(o.WindowMessages, defaultWindowMessages) }
 
-func (o *Options) downBytes() int { return min(o.WindowBytes, usualBytes) }
+func (o *Options) downlinkWindowBytes() int { return min(o.WindowBytes, defaultWindowBytes) }
 
 // DefaultOptions are the values of an installation that configures nothing.
 func DefaultOptions() Options {
@@ -168,8 +168,8 @@ func DefaultOptions() Options {
 		Cluster:                "cloud",
 		Logger:                 slog.New(slog.DiscardHandler),
 		Clock:                  time.Now,
-		WindowMessages:         usualMessages,
-		WindowBytes:            usualBytes,
+		WindowMessages:         defaultWindowMessages,
+		WindowBytes:            defaultWindowBytes,
 		BatchMessages:          100,
 		BatchBytes:             32 << 10,
 		MaxMessageSize:         5 << 20,
@@ -200,7 +200,7 @@ func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes
 // maxEdgeID bounds EdgeID in bytes.
 const maxEdgeID = 256
 
-func (o *Options) check() error {
+func (o *Options) validate() error {
 	_, err := Hosts(o.URL)
 	var errs []error
 	wrong := func(bad bool, format string, args ...any) {
@@ -255,7 +255,7 @@ func (o *Options) pointsToSelf() bool {
 }
 
 // LinkConfig returns the settings of the connection pool.
-func (o *Options) linkConfig() remote.Config {
+func (o *Options) poolConfig() remote.Config {
 	return remote.Config{
 		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock,
 		ConnectTimeout: o.ConnectTimeout, OperationTimeout: o.OperationTimeout, KeepAlive: o.KeepAlive,

@@ -62,7 +62,7 @@ type oversizedTurn struct {
 
 // takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or
 // assembled from chunks, or takes a turn in the oversizedQueue. It returns false if the entry has to wait.
-func (r *reader) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time.Time) bool {
+func (r *reader) takeMemory(h *entryRef, e *edge.Entry, m *wire.Message, now time.Time) bool {
 	more := int64(0)
 	if m.Compression != 0 && !r.exceedsMemory(m) {
 		more = max(int64(m.UncompressedSize)-int64(len(m.Payload)), 0)
@@ -71,7 +71,7 @@ func (r *reader) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time.Ti
 		if !c.Last() {
 			return true
 		}
-		more += int64(min(max(int(m.TotalChunkSize), 0), r.f.assembler.largestChunked()))
+		more += int64(min(max(int(m.TotalChunkSize), 0), r.f.assembler.maxSize()))
 	}
 	// The pool admits any size while it is unused, which must not make a second oversized entry.
 	_, pool := r.f.up.broker.Memory().Usage(memory.PoolUplink)
@@ -81,26 +81,26 @@ func (r *reader) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time.Ti
 	}
 	var g memory.Lease
 	ok := false
-	if fed := r.f.line.starved && r.f.up.fed.Load() == r.f; fits || fed {
-		g, ok = r.f.grant(copiesOfEntry*more, fed)
+	if fed := r.f.planner.Starved && r.f.up.overdraftHolder.Load() == r.f; fits || fed {
+		g, ok = r.f.acquireMemory(copiesOfEntry*more, fed)
 	}
 	switch {
 	case ok:
 		if r.turn.progress.IsZero() {
 			r.f.up.oversized.leave(r.f)
 		}
-	case !r.f.line.window.empty():
-		r.thirsty = now.Add(memoryRetry)
+	case !r.f.planner.Window.Empty():
+		r.memoryRetryAt = now.Add(memoryRetry)
 		return false
 	case !r.f.up.oversized.enter(r.f):
-		r.thirsty = now.Add(oversizedRetry)
+		r.memoryRetryAt = now.Add(oversizedRetry)
 		return false
 	default:
-		h.oversized, r.turn.progress, r.turn.next = r.f, now, r.f.line.plan.next
+		h.oversized, r.turn.progress, r.turn.next = r.f, now, r.f.planner.Plan.Next
 	}
-	h.more = g
+	h.decodedLease = g
 	h.bytes += more
-	r.f.count(more)
+	r.f.addHeldBytes(more)
 	return true
 }
 
@@ -112,19 +112,19 @@ func (r *reader) yieldOversized(now time.Time) {
 	if t.progress.IsZero() {
 		return
 	}
-	if t.next != r.f.line.plan.next {
-		t.progress, t.next = now, r.f.line.plan.next
+	if t.next != r.f.planner.Plan.Next {
+		t.progress, t.next = now, r.f.planner.Plan.Next
 	}
-	if r.thirsty.IsZero() {
-		r.thirsty = now.Add(min(oversizedRetry, r.f.up.o.ReceiptTimeout))
+	if r.memoryRetryAt.IsZero() {
+		r.memoryRetryAt = now.Add(min(oversizedRetry, r.f.up.opts.ReceiptTimeout))
 	}
-	busy := r.f.line.window.unanswered > 0 || r.f.sender.opening || r.f.line.saving || r.f.parker.busy
-	if busy || now.Sub(t.progress) < r.f.up.o.ReceiptTimeout || !r.f.up.oversized.contended() {
+	busy := r.f.planner.Window.InFlight > 0 || r.f.sender.opening || r.f.planner.Saving || r.f.deadLetters.busy
+	if busy || now.Sub(t.progress) < r.f.up.opts.ReceiptTimeout || !r.f.up.oversized.contended() {
 		return
 	}
-	r.f.up.o.Logger.Debug("releasing a large entry so that another topic can use the memory", "topic", r.f.name.String(), "route", r.f.route.Name)
-	if r.f.sender.session != nil {
-		r.f.sender.endSession()
+	r.f.up.opts.Logger.Debug("releasing a large entry so that another topic can use the memory", "topic", r.f.name.String(), "route", r.f.route.Name)
+	if r.f.sender.producer != nil {
+		r.f.sender.closeProducer()
 	}
 	r.f.slot.suspend(now)
 }

@@ -11,7 +11,7 @@ func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 	const topics, each, most = 20, 250, 400 << 10
 	for _, how := range []Compression{CompressionZstd, CompressionLZ4} {
 		t.Run(string(how), func(t *testing.T) {
-			r := newRig(t, func(o *Options) { o.Routes[0].Compression = how })
+			r := newFixture(t, func(o *Options) { o.Routes[0].Compression = how })
 			pass := func(i int) {
 				r.publish(fmt.Sprint("in-", i), 0, 1)
 				r.expect(fmt.Sprint("out-", i), 1)
@@ -20,7 +20,7 @@ func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 			}
 			pass(topics)
 			first := r.up.forwarders()[0]
-			first.retire()
+			first.requestStop()
 			r.cloud.until(t, "the first producer's end", func() bool { return len(r.cloud.names) == 0 })
 			before := resident()
 			for i := range topics {

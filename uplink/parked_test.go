@@ -14,11 +14,11 @@ import (
 )
 
 // parkSome publishes ten messages of which the cloud refuses three, and a sealed one.
-func parkSome(t *testing.T, r *rig) (allow func()) {
+func parkSome(t *testing.T, r *fixture) (allow func()) {
 	t.Helper()
 	bad := map[int64]bool{2: true, 5: true, 7: true}
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *stubSend) stubAnswer {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
 			if bad[s.sequence] {
 				return answerRefusal
 			}
@@ -33,7 +33,7 @@ func parkSome(t *testing.T, r *rig) (allow func()) {
 	return func() { r.cloud.set(func() { clear(bad) }) }
 }
 
-func (r *rig) list(q api.DeadLetterQuery) api.DeadLetterPage {
+func (r *fixture) list(q api.DeadLetterQuery) api.DeadLetterPage {
 	r.t.Helper()
 	if q.Limit == 0 {
 		q.Limit = 100
@@ -54,7 +54,7 @@ func idsOf(page api.DeadLetterPage) (ids []string) {
 
 // What is parked is listed a page at a time, over all parking topics, and by reason.
 func TestParkedList(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "parked-{1}" })
+	r := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "parked-{1}" })
 	parkSome(t, r)
 	all := r.list(api.DeadLetterQuery{})
 	if len(all.Messages) != 4 || all.Next != "" {
@@ -99,7 +99,7 @@ func TestParkedList(t *testing.T) {
 // What is retried goes to its target, also a lower index behind a higher one, and leaves
 // the parking topic on its receipt only; what cannot go stays with its reason.
 func TestParkedRetry(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
+	r := newFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
 	allow := parkSome(t, r)
 	ids := idsOf(r.list(api.DeadLetterQuery{}))
 	retry := func(id string) (string, error) {
@@ -158,12 +158,12 @@ func TestParkedRetry(t *testing.T) {
 // A retry without a receipt leaves its message parked; the next one does not double what
 // had arrived.
 func TestParkedRetryUnanswered(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	allow := parkSome(t, r)
 	allow()
 	ids := idsOf(r.list(api.DeadLetterQuery{}))
 	r.cloud.set(func() {
-		r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
+		r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
 	})
 	_, hopeless, err := r.up.RetryDeadLetter(r.context(), "", ids[0])
 	if err == nil || !hopeless || !strings.Contains(err.Error(), "not answered in time") {

@@ -109,7 +109,7 @@ func TestCloudParked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := l.up.sendParked(l.context(), e); err != nil {
+	if _, err := l.up.resend(l.context(), e); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := retry(ids[0]); err != nil {

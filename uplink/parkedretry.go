@@ -33,12 +33,12 @@ func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.Dead
 // second try of one that had arrived is known as such. With an error it stays; hopeless
 // tells that others would fare no better now.
 func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (target string, hopeless bool, err error) {
-	err = u.attended(ctx, func(ctx context.Context) error {
+	err = u.runExclusive(ctx, func(ctx context.Context) error {
 		return u.deadLetters.Retry(ctx, topicName, id, func(e *dlq.Entry) (err error) {
 			if target = e.Info["target"]; e.FromDownlink() {
-				return u.down.Republish(ctx, e)
+				return u.downlinkConfig.Republish(ctx, e)
 			}
-			hopeless, err = u.sendParked(ctx, e)
+			hopeless, err = u.resend(ctx, e)
 			return err
 		})
 	})
@@ -50,15 +50,15 @@ func (u *Uplink) DropDeadLetters(ctx context.Context, topicName string, ids []st
 	if len(ids) > api.MaxDeadLetterPage {
 		return api.RequestErrorf("%d messages at once: %d are possible", len(ids), api.MaxDeadLetterPage)
 	}
-	return u.attended(ctx, func(ctx context.Context) error { return u.deadLetters.Drop(ctx, topicName, ids) })
+	return u.runExclusive(ctx, func(ctx context.Context) error { return u.deadLetters.Drop(ctx, topicName, ids) })
 }
 
-// attended runs what a person asked for as the uplink's own, for which Close waits: one at
+// runExclusive runs what a person asked for as the uplink's own, for which Close waits: one at
 // a time, until it is done, given up, or the uplink stops.
-func (u *Uplink) attended(ctx context.Context, do func(context.Context) error) error {
+func (u *Uplink) runExclusive(ctx context.Context, do func(context.Context) error) error {
 	select {
-	case u.retrying <- struct{}{}:
-		defer func() { <-u.retrying }()
+	case u.exclusive <- struct{}{}:
+		defer func() { <-u.exclusive }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -67,7 +67,7 @@ func (u *Uplink) attended(ctx context.Context, do func(context.Context) error) e
 	defer context.AfterFunc(u.run, cancel)()
 	done := make(chan error, 1)
 	u.mu.Lock()
-	ended := u.ended || u.ending()
+	ended := u.ended || u.stopping()
 	if !ended {
 		u.wg.Go(func() { done <- do(ctx) })
 	}
@@ -78,8 +78,8 @@ func (u *Uplink) attended(ctx context.Context, do func(context.Context) error) e
 	return <-done
 }
 
-// sendParked sends a message to the cloud and waits for its receipt.
-func (u *Uplink) sendParked(ctx context.Context, e *dlq.Entry) (hopeless bool, err error) {
+// resend sends a message to the cloud and waits for its receipt.
+func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (hopeless bool, err error) {
 	route := e.Info["route"]
 	if since := u.pausedSince(route); since != nil {
 		return false, api.RequestErrorf("the uplink, or its route %s, is paused: wayside uplink resume ends that", route)
@@ -87,24 +87,24 @@ func (u *Uplink) sendParked(ctx context.Context, e *dlq.Entry) (hopeless bool, e
 	if _, err := edge.ParseTopicName(e.Info["target"]); err != nil {
 		return false, api.RequestErrorf("its target is no topic: %v", err)
 	}
-	m, how, err := u.outgoingParked(ctx, e)
+	m, how, err := u.outgoingDeadLetter(ctx, e)
 	if err != nil {
 		return false, err
 	}
-	if r := u.table.Load().Lookup(route); r != nil && how.Compression == "" {
+	if r := u.routes.Load().Lookup(route); r != nil && how.Compression == "" {
 		how.Compression = remote.Codec(r.Compression)
 	}
-	return u.sendAlone(ctx, e.Info["target"], e.RetryProducerName(u.o.EdgeID), how, m, 1)
+	return u.sendOne(ctx, e.Info["target"], e.RetryProducerName(u.opts.EdgeID), how, m, 1)
 }
 
-// sendAlone sends one message by a producer of its own, to a topic of so many partitions at
+// sendOne sends one message by a producer of its own, to a topic of so many partitions at
 // most, and waits for its receipt.
-func (u *Uplink) sendAlone(ctx context.Context, topicName, producer string, how remote.Encoding, m *remote.Message, most int) (hopeless bool, err error) {
-	size := m.PayloadSize() + perMessage
+func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, how remote.Encoding, m *remote.Message, most int) (hopeless bool, err error) {
+	size := m.PayloadSize() + messageOverhead
 	for key, value := range m.Properties {
 		size += len(key) + len(value)
 	}
-	if delay := pace(u.limiter, size, time.Now()); delay > 0 && !wait(ctx, delay) {
+	if delay := reserveRate(u.limiter, size, time.Now()); delay > 0 && !sleep(ctx, delay) {
 		return true, api.RequestErrorf("the rate limit does not let it go in time")
 	}
 	events := make(chan remote.Result, 8)
@@ -115,12 +115,12 @@ func (u *Uplink) sendAlone(ctx context.Context, topicName, producer string, how 
 		}
 	}
 	began := time.Now()
-	s, err := u.link.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: how}, post)
+	s, err := u.pool.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: how}, post)
 	if err != nil {
-		return u.parkedFailed(err, began)
+		return u.describeSendFailure(err, began)
 	}
 	defer s.Close()
-	u.link.Breaker.OnConnected()
+	u.pool.Breaker.OnConnected()
 	if n := s.Partitions(); n > most {
 		return false, api.RequestErrorf("the cloud topic has %d partitions", n)
 	}
@@ -128,12 +128,12 @@ func (u *Uplink) sendAlone(ctx context.Context, topicName, producer string, how 
 	if m.DeliverAt.IsZero() { // else it is not batched
 		s.Flush()
 	}
-	return u.awaitParked(ctx, began, size, events)
+	return u.awaitReceipt(ctx, began, size, events)
 }
 
-// awaitParked waits for the receipt. A duplicate is one that an earlier try had brought.
-func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, events <-chan remote.Result) (hopeless bool, err error) {
-	w := flow.Watchdog{Timeout: u.o.ReceiptTimeout, Since: time.Now()}
+// awaitReceipt waits for the receipt. A duplicate is one that an earlier try had brought.
+func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, events <-chan remote.Result) (hopeless bool, err error) {
+	w := flow.Watchdog{Timeout: u.opts.ReceiptTimeout, Since: time.Now()}
 	t := time.NewTimer(time.Until(w.Deadline(size)))
 	defer t.Stop()
 	why := "the cloud has not answered in time"
@@ -146,7 +146,7 @@ func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, eve
 		case !e.Disconnected && e.Err == nil:
 			return false, nil
 		case !e.Disconnected:
-			return u.parkedFailed(e.Err, began)
+			return u.describeSendFailure(e.Err, began)
 		}
 		why = "the connection to the cloud has ended"
 	case <-t.C:
@@ -155,14 +155,14 @@ func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, eve
 	return true, api.RequestErrorf("%s: it stays, and another try does not double it where the cloud deduplicates", why)
 }
 
-// parkedFailed says in plain words why it was not taken, and whether that concerns the link.
-func (u *Uplink) parkedFailed(err error, began time.Time) (hopeless bool, refusal error) {
-	reason, denied := u.link.Describe(err, began)
+// describeSendFailure says in plain words why it was not taken, and whether that concerns the link.
+func (u *Uplink) describeSendFailure(err error, began time.Time) (hopeless bool, refusal error) {
+	reason, denied := u.pool.Describe(err, began)
 	return denied || remote.Classify(err) == remote.ClassUnreachable, api.RequestErrorf("%s", reason)
 }
 
-// outgoingParked returns a dead letter as it was to be sent, and the encoding that it needs.
-func (u *Uplink) outgoingParked(ctx context.Context, e *dlq.Entry) (out *remote.Message, how remote.Encoding, err error) {
+// outgoingDeadLetter returns a dead letter as it was to be sent, and the encoding that it needs.
+func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *remote.Message, how remote.Encoding, err error) {
 	index, err := strconv.ParseInt(e.Info["index"], 10, 64)
 	if err != nil || index < 0 {
 		return nil, how, api.RequestErrorf("its index cannot be read: %q", e.Info["index"])
@@ -170,12 +170,12 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *dlq.Entry) (out *remote.
 	m := message{payload: e.Payload, null: e.Meta.GetNullValue(), format: storedFormat(&e.Meta)}
 	codec, size := e.Meta.GetCompression(), e.Meta.GetUncompressedSize()
 	switch {
-	case codec != 0 && int64(size) > int64(u.o.MaxUncompressedSize):
+	case codec != 0 && int64(size) > int64(u.opts.MaxUncompressedSize):
 		return nil, how, api.RequestErrorf("its uncompressed size of %d bytes exceeds a quarter of limits.memory; raise that setting", size)
 	case m.encrypted():
 		how = remote.EncryptedEncoding(m.format)
 	case codec != 0:
-		it, err := u.unpacker.Iterate(&wire.Message{Payload: e.Payload, Compression: codec, UncompressedSize: size}, u.o.MaxUncompressedSize)
+		it, err := u.unpacker.Iterate(&wire.Message{Payload: e.Payload, Compression: codec, UncompressedSize: size}, u.opts.MaxUncompressedSize)
 		if err != nil {
 			return nil, how, api.RequestErrorf("it cannot be decoded: %v", err)
 		}
@@ -187,7 +187,7 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *dlq.Entry) (out *remote.
 	}
 	out.SetPayload(m.payload, m.null, m.passthroughFormat())
 	if at := e.Meta.GetEventTime(); at > 0 {
-		out.EventTime = time.UnixMilli(tellable(int64(at)))
+		out.EventTime = time.UnixMilli(clampTime(int64(at)))
 	}
 	if version := e.Info["schema"]; version != "" {
 		source, err := edge.ParseTopicName(e.Info["topic"])
@@ -196,8 +196,8 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *dlq.Entry) (out *remote.
 		}
 		raw, _ := hex.DecodeString(version) // of the wrong length if it is none
 		base, _ := source.Partition()
-		s := schemas{run: ctx, registry: u.broker.Schemas(), base: base}
-		made, err := s.look(raw)
+		s := schemaCache{run: ctx, registry: u.broker.Schemas(), base: base}
+		made, err := s.load(raw)
 		if err != nil {
 			return nil, how, api.RequestErrorf("its schema cannot be found any more: %v", err)
 		}
@@ -217,7 +217,7 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *dlq.Entry) (out *remote.
 		if err != nil {
 			return nil, how, api.RequestErrorf("its time of delivery cannot be read: %q", text)
 		}
-		out.DeliverAt = time.UnixMilli(tellable(at))
+		out.DeliverAt = time.UnixMilli(clampTime(at))
 	}
 	return out, how, nil
 }

@@ -20,7 +20,7 @@ func testContext(d time.Duration) (context.Context, context.CancelFunc) {
 }
 
 // crash forgets the uplink without a last word to the store.
-func (r *rig) crash() {
+func (r *fixture) crash() {
 	ctx, cancel := testContext(0)
 	cancel()
 	_ = r.up.Close(ctx)
@@ -31,7 +31,7 @@ func (r *rig) crash() {
 }
 
 // parked reads what is on the parking topic.
-func (r *rig) parked(n int) []wire.Message {
+func (r *fixture) parked(n int) []wire.Message {
 	r.t.Helper()
 	got := make(receiver, 1000)
 	c, err := r.topic("wayside.dlq").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, local.Peer)
@@ -68,7 +68,7 @@ func reasonOf(t *testing.T, m *wire.Message) string {
 
 // A message that is too large for the cloud is set aside, alone, also out of a batch.
 func TestTooLargeIsParked(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages = 6 })
+	r := newFixture(t, func(o *Options) { o.BatchMessages = 6 })
 	r.cloud.set(func() {
 		r.cloud.largest = 2000
 		r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
@@ -93,7 +93,7 @@ func TestTooLargeIsParked(t *testing.T) {
 
 // What cannot be opened is set aside as it is.
 func TestSealedAndBrokenAreParked(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.publish("in-a", 0, 1)
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
 	r.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
@@ -123,7 +123,7 @@ func TestSealedAndBrokenAreParked(t *testing.T) {
 
 // The client finds a batch too large only when it closes it. No later batch may overtake it.
 func TestBatchFoundTooLargeLate(t *testing.T) {
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, ProvenanceNone
 	})
 	r.cloud.set(func() {
@@ -146,9 +146,9 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 
 // The cloud refuses a message with an error that the client keeps to itself.
 func TestRefusedMessageIsParked(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *stubSend) stubAnswer {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
 			if s.sequence == 2 {
 				return answerRefusal
 			}
@@ -168,13 +168,13 @@ func TestRefusedMessageIsParked(t *testing.T) {
 
 // A crash between parking and the cursor's save does not park twice.
 func TestParkingTwiceIsDropped(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
 	r.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
 		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
-	o := r.up.o
+	o := r.up.opts
 	name := "wayside.uplink.in-any"
 	r.restart(o)
 	if err := r.topic("in-a").ResetSubscription(r.context(), name, edge.SeekTarget{Position: edge.Earliest}); err != nil {

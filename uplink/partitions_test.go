@@ -19,7 +19,7 @@ func sourceTopic(n, k int) string {
 }
 
 // publishToPartitions publishes the numbers from to to−1 round-robin on the n partitions of in-a.
-func (r *rig) publishToPartitions(n, from, to int) {
+func (r *fixture) publishToPartitions(n, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
 		r.keyed(sourceTopic(n, i%max(n, 1)), i, i+1)
@@ -28,7 +28,7 @@ func (r *rig) publishToPartitions(n, from, to int) {
 
 // expectOnce waits until the cloud has the numbers below total, each once, and
 // returns the local names of the topics that hold them.
-func (r *rig) expectOnce(total int) (topics []string) {
+func (r *fixture) expectOnce(total int) (topics []string) {
 	r.t.Helper()
 	var seen map[string]int
 	r.cloud.until(r.t, fmt.Sprint(total, " different messages"), func() bool {
@@ -90,7 +90,7 @@ func TestPartitionCountGrowsWhileSendsAreUnconfirmed(t *testing.T) {
 			r, _ := newSpreadRig(t, nil)
 			r.cloud.set(func() {
 				r.cloud.partitions = uint32(c.before)
-				r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
+				r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
 			})
 			unconfirmed := max(c.local, 1) // a producer's first send is the only one in flight
 			r.publishToPartitions(c.local, 0, unconfirmed)

@@ -13,9 +13,9 @@ import (
 )
 
 // cloudRig forwards in-a to a new topic of the real Pulsar at url, and returns that topic's name.
-func cloudRig(t *testing.T, url string) (r *rig, target string) {
+func cloudRig(t *testing.T, url string) (r *fixture, target string) {
 	target = fmt.Sprint("link-", time.Now().UnixNano())
-	return newRig(t, func(o *Options) {
+	return newFixture(t, func(o *Options) {
 		o.URL, o.Routes = url, []Route{{From: "in-a", To: target}}
 		o.OperationTimeout, o.ReceiptTimeout = 30*time.Second, 30*time.Second
 	}), target

@@ -49,7 +49,7 @@ func (p pauseSet) of(route string) *time.Time {
 // Pause stops sending on a route, "" for all: what is in flight is waited for, and the
 // rest waits until Resume, over a restart too.
 func (u *Uplink) Pause(ctx context.Context, route string) error {
-	if err := u.mustKnow(route); err != nil {
+	if err := u.checkRouteName(route); err != nil {
 		return err
 	}
 	u.mu.Lock()
@@ -58,17 +58,17 @@ func (u *Uplink) Pause(ctx context.Context, route string) error {
 	if paused {
 		return nil
 	}
-	since := u.o.Clock()
-	if err := u.keep(ctx, pauseKey+route, []byte(since.UTC().Format(time.RFC3339))); err != nil {
+	since := u.opts.Clock()
+	if err := u.putValue(ctx, pauseKey+route, []byte(since.UTC().Format(time.RFC3339))); err != nil {
 		return err
 	}
 	u.mu.Lock()
 	u.pauses[route] = since
 	u.mu.Unlock()
-	u.o.Logger.Info("uplink paused", "route", orAll(route))
-	u.repause()
+	u.opts.Logger.Info("uplink paused", "route", orAll(route))
+	u.applyPauses()
 	if route == "" {
-		u.link.Disconnect() // no PINGs either, once the last producer has gone
+		u.pool.Disconnect() // no PINGs either, once the last producer has gone
 	}
 	return nil
 }
@@ -88,20 +88,20 @@ func (u *Uplink) Resume(ctx context.Context, route string) error {
 		return api.RequestErrorf("the whole uplink is paused: resume all of it, without a route")
 	}
 	if len(names) == 0 {
-		if err := u.mustKnow(route); err != nil {
+		if err := u.checkRouteName(route); err != nil {
 			return err
 		}
 	}
 	for _, name := range names {
-		if err := u.keep(ctx, pauseKey+name, nil); err != nil {
+		if err := u.putValue(ctx, pauseKey+name, nil); err != nil {
 			return err
 		}
 		u.mu.Lock()
 		delete(u.pauses, name)
 		u.mu.Unlock()
-		u.o.Logger.Info("uplink resumed", "route", orAll(name))
+		u.opts.Logger.Info("uplink resumed", "route", orAll(name))
 	}
-	u.repause()
+	u.applyPauses()
 	return nil
 }
 
@@ -112,9 +112,9 @@ func orAll(route string) string {
 	return route
 }
 
-// mustKnow refuses a route that is not configured.
-func (u *Uplink) mustKnow(route string) error {
-	t := u.table.Load()
+// checkRouteName refuses a route that is not configured.
+func (u *Uplink) checkRouteName(route string) error {
+	t := u.routes.Load()
 	if route == "" || t.Lookup(route) != nil {
 		return nil
 	}
@@ -132,13 +132,13 @@ func orNone(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// keep makes a value durable, or removes it.
-func (u *Uplink) keep(ctx context.Context, key string, value []byte) error {
-	if u.o.Store == nil {
+// putValue makes a value durable, or removes it.
+func (u *Uplink) putValue(ctx context.Context, key string, value []byte) error {
+	if u.opts.Store == nil {
 		return nil
 	}
 	done := make(chan error, 1)
-	u.o.Store.PutValue(key, value, func(err error) { done <- err })
+	u.opts.Store.PutValue(key, value, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		if err != nil {
@@ -150,36 +150,36 @@ func (u *Uplink) keep(ctx context.Context, key string, value []byte) error {
 	}
 }
 
-// repause tells the forwarders.
-func (u *Uplink) repause() {
+// applyPauses tells the forwarders.
+func (u *Uplink) applyPauses() {
 	u.mu.Lock()
 	var changed []*forwarder
-	for key, f := range u.lines {
+	for key, f := range u.streams {
 		if now := u.pauses.of(key.route) != nil; f.paused.Swap(now) != now {
 			changed = append(changed, f)
 		}
 	}
 	u.mu.Unlock()
 	for _, f := range changed {
-		u.start(f, f.inbox.rouse())
+		u.start(f, f.mailbox.signal())
 	}
 }
 
-// held reports whether nothing more may be sent for now, because of a pause or the tariff,
+// blocked reports whether nothing more may be sent for now, because of a pause or the tariff,
 // or because another topic is waiting for the producer's slot.
-func (f *forwarder) held() bool {
+func (f *forwarder) blocked() bool {
 	return f.paused.Load() || f.up.dataCap.Blocked() != nil || f.slot.state.Load() == slotYielding
 }
 
-// rest lets the producer go while held, once nothing is unanswered.
-func (f *forwarder) rest() {
-	if !f.held() {
+// closeIfBlocked lets the producer go while held, once nothing is unanswered.
+func (f *forwarder) closeIfBlocked() {
+	if !f.blocked() {
 		return
 	}
-	f.sender.gateWake = nil
-	if f.sender.session != nil && f.line.window.unanswered == 0 && !f.line.saving {
-		f.sender.endSession()
-		f.parker.leave()
-		f.reporter.set(api.Idle, "")
+	f.sender.breakerChanged = nil
+	if f.sender.producer != nil && f.planner.Window.InFlight == 0 && !f.planner.Saving {
+		f.sender.closeProducer()
+		f.deadLetters.release()
+		f.reporter.setState(api.Idle, "")
 	}
 }

@@ -14,7 +14,7 @@ func TestPause(t *testing.T) {
 	a := Route{Name: "a", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
 	b := Route{Name: "b", From: "other-*", To: "other-out-{1}", Provenance: ProvenanceNone}
 	var o Options
-	r := newRig(t, func(given *Options) { given.Routes = []Route{a, b}; o = *given })
+	r := newFixture(t, func(given *Options) { given.Routes = []Route{a, b}; o = *given })
 	r.stop()
 	r.store = r.store.Reopen()
 	o.Store = r.store
@@ -70,7 +70,7 @@ func TestPause(t *testing.T) {
 func TestRouteRateLimit(t *testing.T) {
 	slow := Route{Name: "slow", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone, RateLimit: 10}
 	free := Route{Name: "free", From: "free-*", To: "free-out-{1}", Provenance: ProvenanceNone}
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Routes, o.WindowBytes, o.BatchBytes = []Route{slow, free}, 4_000, 2_000
 	})
 	r.publish("in-a", 0, 300) // 20 KB: at 10 bytes a second not in this test's life

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge/memory"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
 	"wayside/wire/pulsarpb"
 )
@@ -20,12 +21,12 @@ const precompressAbove = 1 << 20
 // stored is the entry's payload if that is a zstd frame of this message alone, and nil otherwise.
 // sizeHint is the expected compressed size in bytes.
 func (r *reader) precompress(it *item, stored []byte, sizeHint int) {
-	m := &it.msg
-	if !m.recompress || it.schema || len(m.payload) <= precompressAbove {
+	m := &it.Msg
+	if !m.recompress || it.BatchOfOne || len(m.payload) <= precompressAbove {
 		return
 	}
 	if stored == nil {
-		encoder, err := r.f.up.link.ZstdEncoder()
+		encoder, err := r.f.up.pool.ZstdEncoder()
 		if err != nil {
 			return // the client compresses it
 		}
@@ -33,17 +34,17 @@ func (r *reader) precompress(it *item, stored []byte, sizeHint int) {
 		memory.MakeRoom(size)
 		stored = encoder.EncodeAll(m.payload, make([]byte, 0, size))
 	}
-	m.sum = traceOf(string(m.key), m.payload, 0).sum
+	m.sum = plan.NewFingerprint(string(m.key), m.payload, 0).Sum
 	m.format = &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: proto.Uint32(uint32(len(m.payload)))}
 	m.payload, m.recompress, m.precompressed = stored, false, true
-	it.msg.encoding = remote.Encoding{Compression: remote.CodecZstd, Precompressed: true}
-	it.msg.detach()
+	it.Msg.encoding = remote.Encoding{Compression: remote.CodecZstd, Precompressed: true}
+	it.Msg.detach()
 }
 
 // detach copies the key and the properties of a message whose payload was replaced, so that they
 // do not keep the stored or the decompressed entry in memory.
 func (m *message) detach() {
-	m.key, m.ordering = bytes.Clone(m.key), bytes.Clone(m.ordering)
+	m.key, m.orderingKey = bytes.Clone(m.key), bytes.Clone(m.orderingKey)
 	for i := range m.properties {
 		p := &m.properties[i]
 		p.Key, p.Value = bytes.Clone(p.Key), bytes.Clone(p.Value)

@@ -10,7 +10,7 @@ import (
 
 // A precompressed message keeps its payload and key when it is dead-lettered and retried.
 func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.largest = 1 << 20 })
 	payload := make([]byte, 2*precompressAbove)
 	_, _ = rand.Read(payload) // it never fails
@@ -18,7 +18,7 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
 
 	r.cloud.set(func() { r.cloud.largest = 5 << 20 })
-	o := r.up.o
+	o := r.up.opts
 	o.ReceiptTimeout = DefaultOptions().ReceiptTimeout
 	r.restart(o) // the client learns the limit when it connects
 	if _, _, err := r.up.RetryDeadLetter(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {

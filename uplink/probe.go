@@ -10,14 +10,14 @@ import (
 // Probe connects to the cloud as an Uplink of these Options would, and asks for a topic of
 // each route. It makes nothing there. An error says in plain words what fails.
 func Probe(ctx context.Context, o Options) (ProbeResult, error) {
-	if err := o.check(); err != nil {
+	if err := o.validate(); err != nil {
 		return ProbeResult{}, fmt.Errorf("uplink: %w", err)
 	}
-	wg := newGroup()
-	l := remote.NewPool(o.linkConfig(), wg)
+	wg := newTaskGroup()
+	l := remote.NewPool(o.poolConfig(), wg)
 	defer wg.Wait()
 	defer l.Disconnect()
-	return l.Probe(ctx, o.someTargets())
+	return l.Probe(ctx, o.probeTopics())
 }
 
 // Handshake connects and authenticates to a broker, and returns the service URL of
@@ -37,12 +37,12 @@ func Handshake(ctx context.Context, url string, a Auth) (hostURL string, err err
 func defaultPool(url string, a Auth) *remote.Pool {
 	o := DefaultOptions()
 	o.URL, o.Auth = url, a
-	return remote.NewPool(o.linkConfig(), newGroup())
+	return remote.NewPool(o.poolConfig(), newTaskGroup())
 }
 
-// someTargets are a cloud topic of each route whose namespace is known, with "wayside" for a star;
+// probeTopics are a cloud topic of each route whose namespace is known, with "wayside" for a star;
 // without any, one that need not exist.
-func (o *Options) someTargets() (all []string) {
+func (o *Options) probeTopics() (all []string) {
 	t, _ := o.routeTable(o.Routes) // those that are right
 	for _, r := range t.Routes {
 		other, _ := t.SampleTarget(r, "other")

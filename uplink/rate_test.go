@@ -30,7 +30,7 @@ func (s shape) order(i int) string {
 }
 
 // waited is a backlog of such messages on a local topic, each an entry of its own.
-func (r *rig) waited(name string, n int, order func(int) string) {
+func (r *fixture) waited(name string, n int, order func(int) string) {
 	r.t.Helper()
 	payloads, topic := wiretest.SensorPayloads(), r.topic(name)
 	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
@@ -84,7 +84,7 @@ func (s shape) backlog(t *testing.T, url, topic string, n int) *life {
 	o.URL, o.EdgeID = url, "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
-	l.up.link.Breaker.RetryNow() // a fleet's first moments after power are not what is measured
+	l.up.pool.Breaker.RetryNow() // a fleet's first moments after power are not what is measured
 	if err := l.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -109,11 +109,11 @@ func (l *life) drain(n int) float64 {
 }
 
 // reach waits until the cloud has confirmed so many messages, and returns how many it has.
-func (r *rig) reach(most int) int {
+func (r *fixture) reach(most int) int {
 	for late := time.After(10 * time.Minute); ; {
 		sent := 0
 		for _, f := range r.up.forwarders() {
-			sent += int(f.counts.sent.Load() + f.counts.duplicates.Load())
+			sent += int(f.counters.sent.Load() + f.counters.duplicates.Load())
 		}
 		if sent >= most {
 			return sent
@@ -174,7 +174,7 @@ func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 	o.URL, o.EdgeID = cloud.url, "many"
 	o.Routes = []Route{{From: "in-*", To: fresh("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
-	l.up.link.Breaker.RetryNow()
+	l.up.pool.Breaker.RetryNow()
 	for round := range 1 + repetitions() {
 		if err := l.up.Pause(t.Context(), ""); err != nil {
 			t.Fatal(err)

@@ -11,7 +11,7 @@ import (
 // SetRateLimit changes Options.RateLimit while running.
 func (u *Uplink) SetRateLimit(bytesPerSecond int64) {
 	u.limiter.SetLimit(limitOf(bytesPerSecond))
-	u.repace()
+	u.notifyRateChanged()
 }
 
 // RateLimit is what is in force, in bytes per second over all topics; 0 for none.
@@ -35,26 +35,26 @@ func rateOf(l *rate.Limiter) int64 {
 func (u *Uplink) limitLocked(t *route.Table) {
 	for _, r := range t.Routes {
 		if u.limits[r.Name] == nil {
-			u.limits[r.Name] = rate.NewLimiter(rate.Inf, u.o.WindowBytes)
+			u.limits[r.Name] = rate.NewLimiter(rate.Inf, u.opts.WindowBytes)
 		}
 		u.limits[r.Name].SetLimit(limitOf(r.RateLimit))
 	}
 }
 
-// repace lets everybody ask the limits again, who waits by one that has changed.
-func (u *Uplink) repace() {
+// notifyRateChanged lets everybody ask the limits again, who waits by one that has changed.
+func (u *Uplink) notifyRateChanged() {
 	for _, f := range u.forwarders() {
-		f.repace.Store(true)
-		u.start(f, f.inbox.rouse())
+		f.rateChanged.Store(true)
+		u.start(f, f.mailbox.signal())
 	}
 }
 
-// takePace counts bytes that were sent and returns how long nothing more may follow.
-func (se *sender) takePace(bytes int, now time.Time) time.Duration {
-	return max(pace(se.f.up.limiter, bytes, now), pace(se.f.limiter, bytes, now))
+// chargeRateLimits counts bytes that were sent and returns how long nothing more may follow.
+func (se *sender) chargeRateLimits(bytes int, now time.Time) time.Duration {
+	return max(reserveRate(se.f.up.limiter, bytes, now), reserveRate(se.f.limiter, bytes, now))
 }
 
-func pace(l *rate.Limiter, bytes int, now time.Time) time.Duration {
+func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 	longest := time.Duration(0)
 	for bytes > 0 { // the limiter takes no more than its burst at once
 		n := min(bytes, l.Burst())
@@ -64,8 +64,8 @@ func pace(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 	return longest
 }
 
-// paceNow is how long nothing may be sent by what was sent before.
-func (se *sender) paceNow(now time.Time) time.Duration {
+// rateLimitDelay is how long nothing may be sent by what was sent before.
+func (se *sender) rateLimitDelay(now time.Time) time.Duration {
 	longest := time.Duration(0)
 	for _, l := range []*rate.Limiter{se.f.up.limiter, se.f.limiter} {
 		if limit := l.Limit(); limit != rate.Inf {

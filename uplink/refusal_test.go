@@ -13,7 +13,7 @@ import (
 
 // A topic that the cloud does not want waits with its reason, and others go on.
 func TestRefusedTopicWaits(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() {
 		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_AuthorizationError, topic == "persistent://public/default/out-a"
@@ -42,7 +42,7 @@ func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
-	r := newRig(t, func(o *Options) { o.URL, o.OperationTimeout = "pulsar://"+mute.Addr().String(), 2*time.Second })
+	r := newFixture(t, func(o *Options) { o.URL, o.OperationTimeout = "pulsar://"+mute.Addr().String(), 2*time.Second })
 	for _, topic := range []string{"in-a", "in-b", "in-c"} {
 		r.publish(topic, 0, 1)
 	}
@@ -53,7 +53,7 @@ func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
 
 // A cloud that accepts and hangs up is not hammered, however many topics wait.
 func TestHangingUpIsNotHammered(t *testing.T) {
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
 		o.ReconnectsPerMinute, o.ReconnectWindow = 5, time.Second
 	})
@@ -74,7 +74,7 @@ func TestHangingUpIsNotHammered(t *testing.T) {
 
 // The rate limit holds over all topics.
 func TestRateLimit(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
+	r := newFixture(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
 	begin := time.Now()
 	payload := make([]byte, 900)
 	for range 8 {
@@ -90,9 +90,9 @@ func TestRateLimit(t *testing.T) {
 
 // Stopping waits for what is in flight.
 func TestStopWaitsForReceipts(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *stubSend) stubAnswer { return answerNothing }
+		r.cloud.judge = func(s *fakeSend) fakeAnswer { return answerNothing }
 	})
 	r.publish("in-a", 0, 1)
 	r.cloud.frames(t, "out-a", 1)
@@ -103,7 +103,7 @@ func TestStopWaitsForReceipts(t *testing.T) {
 	if took := time.Since(begin); took < 200*time.Millisecond {
 		t.Errorf("closed after %v without the receipt", took)
 	}
-	o := r.up.o
+	o := r.up.opts
 	r.crash()
 	r.cloud.set(func() { r.cloud.judge = nil })
 	r.restart(o)

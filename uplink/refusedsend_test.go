@@ -18,13 +18,13 @@ import (
 // The cloud refuses one send and stores those after it. It also denies reading, so the uplink
 // cannot find out which arrived: it must resend them all, and count that.
 func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.publish("in-a", 10, 11)
 	r.settled("in-a")
 	lost := false
 	r.cloud.set(func() {
 		r.cloud.writeOnly = true
-		r.cloud.judge = func(s *stubSend) stubAnswer {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
 			if s.sequence == 1 && !lost {
 				lost = true
 				return answerLoss
@@ -49,8 +49,8 @@ func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
 
 // Retrying would cost a backoff for each such message.
 func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
-	r := newRig(t, nil)
-	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerLongDelay } })
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	r.publish("in-a", 0, 1)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 }); s.Reconnects != 0 {
 		t.Errorf("dead-lettered after %d reconnects", s.Reconnects)
@@ -59,11 +59,11 @@ func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
 
 // A send that is not allowed concerns its topic. The link works, so other topics need not wait.
 func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
-	r := newRig(t, nil)
-	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerRefusal } })
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerRefusal } })
 	r.publish("in-a", 0, 1)
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
-	gate := r.up.link.Breaker
+	gate := r.up.pool.Breaker
 	if reason, _, _ := gate.State(); strings.Contains(reason, "NotAllowedError") {
 		t.Errorf("all topics had to wait because %s", reason)
 	}

@@ -14,7 +14,7 @@ import (
 // was planned; then it begins again with the new settings. One that is no more keeps its
 // cursors until Forget.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
-	t, err := u.o.routeTable(routes)
+	t, err := u.opts.routeTable(routes)
 	if rateLimit < 0 {
 		err = errors.Join(err, fmt.Errorf("rate limit: %d is below zero", rateLimit))
 	}
@@ -22,40 +22,40 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 		return fmt.Errorf("uplink: %w", err)
 	}
 	u.mu.Lock()
-	before := u.table.Swap(t)
+	before := u.routes.Swap(t)
 	u.limitLocked(t)
 	var ending []*forwarder
-	for _, f := range u.lines {
+	for _, f := range u.streams {
 		if !t.Unchanged(f.route, f.name) {
 			ending = append(ending, f)
 		}
 	}
 	u.mu.Unlock()
 	for _, f := range ending {
-		f.retire()
+		f.requestStop()
 	}
-	u.former.note()
+	u.orphans.recordRoutes()
 	u.SetRateLimit(rateLimit)
-	u.lookAgain()
+	u.requestRescan()
 	if len(ending) == 0 { // who leaves a topic does not begin another try
-		u.link.Breaker.RetryNow()
+		u.pool.Breaker.RetryNow()
 	}
-	u.urgeRefused()
+	u.retryRefused()
 	if d := before.Diff(t); len(d.Added)+len(d.Changed)+len(d.Removed) > 0 {
-		u.o.Logger.Info("uplink routes reloaded", "added", d.Added, "changed", d.Changed, "removed", d.Removed, "topics_stopped", len(ending))
+		u.opts.Logger.Info("uplink routes reloaded", "added", d.Added, "changed", d.Changed, "removed", d.Removed, "topics_stopped", len(ending))
 	}
 	return nil
 }
 
-// urgeRefused ends the pauses of topics that the cloud has refused: somebody may have seen to it.
+// retryRefused ends the pauses of topics that the cloud has refused: somebody may have seen to it.
 // It reports whether there were any.
-func (u *Uplink) urgeRefused() (found bool) {
+func (u *Uplink) retryRefused() (found bool) {
 	for _, f := range u.forwarders() {
 		f.reporter.mu.Lock()
-		refused := f.reporter.report.state == api.Refused
+		refused := f.reporter.snapshot.state == api.Refused
 		f.reporter.mu.Unlock()
 		if refused {
-			f.urged.Store(true)
+			f.retryNow.Store(true)
 			f.wake()
 			found = true
 		}

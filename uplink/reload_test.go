@@ -11,17 +11,17 @@ import (
 
 // All errors of a wrong set are told at once, and nothing changes.
 func TestWrongRoutesChangeNothing(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
-	before := r.up.table.Load()
+	before := r.up.routes.Load()
 	err := r.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}, {From: "c", RateLimit: -1}}, -5)
 	for _, want := range []string{"x/y", "{b}", "route c: rate limit: -1", "rate limit: -5"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v lacks %q", err, want)
 		}
 	}
-	if r.up.table.Load() != before || r.up.RateLimit() != 0 {
+	if r.up.routes.Load() != before || r.up.RateLimit() != 0 {
 		t.Error("it has changed")
 	}
 	r.publish("in-a", 3, 5)
@@ -40,7 +40,7 @@ func TestReload(t *testing.T) {
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
 	same := Route{Name: "same", From: "same-*", To: "same-out-{1}", Provenance: ProvenanceNone}
 	other := Route{Name: "other", From: "other-*", To: "other-out-{1}", Provenance: ProvenanceNone}
-	r := newRig(t, func(o *Options) { o.Routes = []Route{in, same} })
+	r := newFixture(t, func(o *Options) { o.Routes = []Route{in, same} })
 	r.publish("in-a", 0, 5)
 	r.publish("same-a", 0, 5)
 	r.publish("other-a", 0, 5)
@@ -93,10 +93,10 @@ func TestReload(t *testing.T) {
 // where it was planned for, under the old name; only what follows goes to the new place.
 func TestReloadKeepsWhatWasPlanned(t *testing.T) {
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
-	r := newRig(t, func(o *Options) { o.Routes = []Route{in} })
+	r := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
 	mute := true
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *stubSend) stubAnswer {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
 			if mute && s.sequence > 0 {
 				return answerNothing
 			}
@@ -130,7 +130,7 @@ func TestReloadKeepsWhatWasPlanned(t *testing.T) {
 
 // A topic whose cloud does not answer at all can be reloaded and closed all the same.
 func TestReloadWhileUnreachable(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 30)
 	for i := range 20 {

@@ -19,13 +19,13 @@ import (
 
 // life is a broker in this process on a store on disk, with an uplink to a real Pulsar.
 type life struct {
-	*rig
+	*fixture
 	disk *boltstore.Store
 	log  *slog.Logger
 }
 
 func beginLife(t *testing.T, dir string, o Options) *life {
-	l := &life{rig: &rig{t: t}, log: slog.New(slog.NewTextHandler(writer{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	l := &life{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(writer{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	so := boltstore.DefaultOptions()
 	so.Path, so.Logger, so.JournalBytes = dir, l.log, 16<<20
 	var err error

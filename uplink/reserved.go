@@ -10,7 +10,7 @@ import (
 // InitialSubscriptions names the subscriptions that are to be made together with a topic, so that
 // nothing that is published before the uplink looks is missed.
 func (u *Uplink) InitialSubscriptions(name edge.TopicName) []string {
-	return u.table.Load().InitialSubscriptions(name)
+	return u.routes.Load().InitialSubscriptions(name)
 }
 
 // SystemSubscription is ready for the broker's Options.Reserved: the broker's own rules keep away from
@@ -18,7 +18,7 @@ func (u *Uplink) InitialSubscriptions(name edge.TopicName) []string {
 // Without an uplink, nil, that holds for what an earlier one has left.
 func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
 	if subscription == route.DeadLetterSubscription {
-		return edge.SystemSubscription{Protected: true, Active: u != nil && u.table.Load().IsDeadLetterTopic(topic)}
+		return edge.SystemSubscription{Protected: true, Active: u != nil && u.routes.Load().IsDeadLetterTopic(topic)}
 	}
 	name, ok := strings.CutPrefix(subscription, route.SubscriptionPrefix)
 	if !ok {
@@ -29,7 +29,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 		return held
 	}
 	name, _, _ = strings.Cut(name, "/") // of any strand
-	if r := u.table.Load().Lookup(name); r != nil {
+	if r := u.routes.Load().Lookup(name); r != nil {
 		held.AllowExpiry, held.Active = r.ApplyTTL, true
 	}
 	return held
@@ -44,7 +44,7 @@ func (u *Uplink) InternalTopic(name edge.TopicName) bool {
 	if u == nil || !name.IsPersistent() {
 		return false
 	}
-	t := u.table.Load()
+	t := u.routes.Load()
 	for _, r := range t.Match(name) {
 		to, _, err := t.Resolve(r, name)
 		if base, _ := to.Partition(); err == nil && base.Local == gapTopic {

@@ -28,7 +28,7 @@ func backUp(t *testing.T, dir string) (target string) {
 // What waited for one partition when a backup was made goes from there, though the others had
 // had theirs.
 func TestRestoredPartitions(t *testing.T) {
-	cloud := startStub(t)
+	cloud := startFakeCloud(t)
 	cloud.set(func() { cloud.partitions = 3 })
 	dir := filepath.Join(t.TempDir(), "data")
 	l := beginLife(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))

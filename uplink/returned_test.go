@@ -11,14 +11,14 @@ import (
 )
 
 // returning stores a message as a downlink does.
-func (r *rig) returning(topic string, i int) {
+func (r *fixture) returning(topic string, i int) {
 	r.put(topic, &pulsarpb.MessageMetadata{}, edge.EntryMetadata{Downlink: true}, []byte(fmt.Sprint(i)))
 }
 
 // What came down from this cloud does not go up, and is settled, but never before what is
 // ahead of it.
 func TestReturningMessagesAreLeftOut(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.cloud.set(func() {
 		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
 	})
@@ -44,12 +44,12 @@ func TestReturningMessagesAreLeftOut(t *testing.T) {
 
 // While something is under way without a receipt, nothing behind it is settled.
 func TestReturningMessagesWaitTheirTurn(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.ReceiptTimeout = 2 * time.Second })
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = 2 * time.Second })
 	r.publish("in-a", 0, 1)
 	r.expect("out-a", 1)
 	r.settled("in-a")
 	lost := make(chan struct{}, 100)
-	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { lost <- struct{}{}; return answerLoss } })
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { lost <- struct{}{}; return answerLoss } })
 	r.publish("in-a", 1, 2)
 	<-lost
 	r.returning("in-a", 99)

@@ -26,10 +26,10 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// rig is a broker on a store in memory, with an uplink to a stub.
-type rig struct {
+// fixture is a broker on a store in memory, with an uplink to a stub.
+type fixture struct {
 	t         *testing.T
-	cloud     *stub
+	cloud     *fakeCloud
 	store     *edgetest.MemStore
 	broker    *broker.Broker
 	up        *Uplink
@@ -53,8 +53,8 @@ func testOptions(url string, routes ...route.Route) Options {
 	return o
 }
 
-func newRig(t *testing.T, change func(*Options)) *rig {
-	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
+func newFixture(t *testing.T, change func(*Options)) *fixture {
+	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
 	if change != nil {
 		change(&o)
@@ -64,7 +64,7 @@ func newRig(t *testing.T, change func(*Options)) *rig {
 	return r
 }
 
-func (r *rig) start(o Options) {
+func (r *fixture) start(o Options) {
 	if o.Logger == nil || testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(writer{r.t}, nil))
 	}
@@ -98,14 +98,14 @@ func (w writer) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (r *rig) context() context.Context {
+func (r *fixture) context() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	r.t.Cleanup(cancel)
 	return ctx
 }
 
 // stop ends uplink and broker, cleanly.
-func (r *rig) stop() {
+func (r *fixture) stop() {
 	if r.up == nil {
 		return
 	}
@@ -118,14 +118,14 @@ func (r *rig) stop() {
 	if err := r.store.Close(); err != nil {
 		r.t.Error(err)
 	}
-	if n := r.up.holding.Load(); n != 0 {
+	if n := r.up.heldBytes.Load(); n != 0 {
 		r.t.Errorf("%d bytes count as held behind the end", n)
 	}
 	r.up = nil
 }
 
 // restart begins a new life on the same store.
-func (r *rig) restart(o Options) {
+func (r *fixture) restart(o Options) {
 	if r.up != nil {
 		r.stop()
 		r.store = r.store.Reopen()
@@ -133,7 +133,7 @@ func (r *rig) restart(o Options) {
 	r.start(o)
 }
 
-func (r *rig) topic(name string) *topic.Topic {
+func (r *fixture) topic(name string) *topic.Topic {
 	n, err := edge.ParseTopicName(name)
 	if err != nil {
 		r.t.Fatal(err)
@@ -146,7 +146,7 @@ func (r *rig) topic(name string) *topic.Topic {
 }
 
 // put stores an entry and waits for it.
-func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.EntryMetadata, payload []byte) {
+func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.EntryMetadata, payload []byte) {
 	r.t.Helper()
 	p := r.producers[topic]
 	if p == nil {
@@ -183,7 +183,7 @@ func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.Entry
 }
 
 // publish stores plain messages "from" … "to−1".
-func (r *rig) publish(topic string, from, to int) {
+func (r *fixture) publish(topic string, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
 		r.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
@@ -191,7 +191,7 @@ func (r *rig) publish(topic string, from, to int) {
 }
 
 // batch stores one entry of several messages.
-func (r *rig) batch(topic string, from, to int) {
+func (r *fixture) batch(topic string, from, to int) {
 	r.t.Helper()
 	var payload []byte
 	single := &pulsarpb.SingleMessageMetadata{}
@@ -223,7 +223,7 @@ func count(from, to int) string {
 }
 
 // expect waits until the cloud topic holds the numbers up to n, and wants exactly them.
-func (r *rig) expect(topic string, n int) []stubFrame {
+func (r *fixture) expect(topic string, n int) []fakeEntry {
 	r.t.Helper()
 	frames := r.cloud.frames(r.t, topic, n)
 	if got := texts(frames); got != count(0, n) {
@@ -233,7 +233,7 @@ func (r *rig) expect(topic string, n int) []stubFrame {
 }
 
 // status waits until the status of a topic is as wanted.
-func (r *rig) status(topic string, is func(TopicStatus) bool) TopicStatus {
+func (r *fixture) status(topic string, is func(TopicStatus) bool) TopicStatus {
 	r.t.Helper()
 	var last TopicStatus
 	r.cloud.until(r.t, "a status of "+topic, func() bool {
@@ -253,7 +253,7 @@ func inState(want api.State) func(TopicStatus) bool {
 }
 
 // settled waits until nothing of a topic waits any more.
-func (r *rig) settled(topic string) TopicStatus {
+func (r *fixture) settled(topic string) TopicStatus {
 	r.t.Helper()
 	return r.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
 }

@@ -13,8 +13,8 @@ import (
 	"wayside/uplink/internal/remote"
 )
 
-// pass is a schema with the state of its registration in the cloud.
-type pass struct {
+// schemaState is a schema with the state of its registration in the cloud.
+type schemaState struct {
 	remote.Schema
 
 	// The cloud's answers to the schema; see schemarefusal.go.
@@ -23,22 +23,22 @@ type pass struct {
 	refusedAt time.Time
 }
 
-// schemas are those of one topic, by the version in the metadata of its entries. The
+// schemaCache are those of one topic, by the version in the metadata of its entries. The
 // client keeps a hash in each object, so there is one for each version. At most as
 // many are kept as a topic has versions.
-type schemas struct {
+type schemaCache struct {
 	run      context.Context // of the uplink
 	registry *schema.Registry
 	base     edge.TopicName
-	known    map[string]schemaOf
+	known    map[string]cachedSchema
 
 	required   bool // the cloud topic refuses producers without a schema
 	unreadable bool // the last lookup failed
 }
 
-type schemaOf struct {
-	object        remote.Schema
-	group, family string
+type cachedSchema struct {
+	object               remote.Schema
+	batchKey, schemaType string
 }
 
 // schemaVersionBytes is how long a version is; a group of messages that have one begins
@@ -51,23 +51,23 @@ const maxSchemas = 64
 // find returns the schema of a version, with a nil object if the catalog does not have it.
 // Messages of different groups cannot share a batch. Those of different families cannot share a
 // producer, because the client caches schemas by their text and ignores their type.
-func (s *schemas) find(version []byte) (schemaOf, error) {
+func (s *schemaCache) find(version []byte) (cachedSchema, error) {
 	if found, ok := s.known[string(version)]; ok || len(version) != schemaVersionBytes {
 		return found, nil
 	}
-	made, err := s.look(version)
+	made, err := s.load(version)
 	if err != nil && !errors.Is(err, edge.ErrSchemaNotFound) {
 		return made, err
 	}
 	if s.known == nil || len(s.known) >= maxSchemas {
-		s.known = map[string]schemaOf{}
+		s.known = map[string]cachedSchema{}
 	}
 	s.known[string(version)] = made
 	return made, nil
 }
 
 // topicHasSchema reports whether the local topic is known to have a schema.
-func (s *schemas) topicHasSchema() bool {
+func (s *schemaCache) topicHasSchema() bool {
 	latest, _, err := s.registry.Get(s.run, s.base, -1)
 	return err == nil && !latest.Deleted
 }
@@ -77,33 +77,33 @@ func (s *schemas) topicHasSchema() bool {
 func (r *reader) readSchema(e *edge.Entry, header *entryHeader, now time.Time) bool {
 	var err error
 	if header.schema, err = r.f.schemas.find(e.Meta.Schema); err != nil {
-		r.f.schemas.unreadable, r.thirsty = true, now.Add(r.f.up.o.BackoffMin)
+		r.f.schemas.unreadable, r.memoryRetryAt = true, now.Add(r.f.up.opts.BackoffMin)
 		if r.f.run.Err() == nil {
-			r.f.reporter.set(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
+			r.f.reporter.setState(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
 		}
 		return false
 	}
 	if r.f.schemas.unreadable {
 		r.f.schemas.unreadable = false
-		if r.f.sender.session != nil {
-			r.f.reporter.set(api.Connected, "")
+		if r.f.sender.producer != nil {
+			r.f.reporter.setState(api.Connected, "")
 		}
 	}
 	return true
 }
 
-// look asks the catalog; versions are 8 bytes, big endian, and not negative.
-func (s *schemas) look(version []byte) (schemaOf, error) {
+// load asks the catalog; versions are 8 bytes, big endian, and not negative.
+func (s *schemaCache) load(version []byte) (cachedSchema, error) {
 	if len(version) != schemaVersionBytes || version[0]&0x80 != 0 {
-		return schemaOf{}, edge.ErrSchemaNotFound
+		return cachedSchema{}, edge.ErrSchemaNotFound
 	}
 	stored, _, err := s.registry.Get(s.run, s.base, int64(binary.BigEndian.Uint64(version)))
 	if err != nil {
-		return schemaOf{}, err
+		return cachedSchema{}, err
 	}
-	made := schemaOf{
-		object: &pass{Schema: remote.NewSchema(stored.Name, int(stored.Type), stored.Data, stored.Properties)},
-		group:  string(version), family: strconv.Itoa(int(stored.Type)),
+	made := cachedSchema{
+		object:   &schemaState{Schema: remote.NewSchema(stored.Name, int(stored.Type), stored.Data, stored.Properties)},
+		batchKey: string(version), schemaType: strconv.Itoa(int(stored.Type)),
 	}
 	return made, nil
 }

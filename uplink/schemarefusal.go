@@ -25,22 +25,22 @@ const (
 // handleUnsendable handles a send that the client rejected because of the message's schema. It
 // reports whether it did; otherwise the caller must classify the error.
 func (se *sender) handleUnsendable(e *event, now time.Time) bool {
-	it := se.f.line.window.at(e.index)
-	if it == nil || it.msg.schema == nil {
+	it := se.f.planner.Window.At(e.index)
+	if it == nil || it.Msg.schema == nil {
 		return false
 	}
 	// The client limits the uncompressed size of a batch, but the compressed size of a single.
-	if errors.Is(e.err, remote.ErrMessageTooLarge) && it.schema && it.msg.recompress {
-		it.schema = false
-		it.msg.altered.addIf(true, AlteredSchemaVersion)
-		se.f.reader.precompress(it, nil, len(it.msg.payload))
-		se.endSession()
+	if errors.Is(e.err, remote.ErrMessageTooLarge) && it.BatchOfOne && it.Msg.recompress {
+		it.BatchOfOne = false
+		it.Msg.altered.addIf(true, AlteredSchemaVersion)
+		se.f.reader.precompress(it, nil, len(it.Msg.payload))
+		se.closeProducer()
 		return true
 	}
 	if !errors.Is(e.err, remote.ErrSchema) {
 		return false
 	}
-	schema, text := it.msg.schema.(*pass), e.err.Error()
+	schema, text := it.Msg.schema.(*schemaState), e.err.Error()
 	if _, answer, ok := strings.Cut(text, "err: "); ok {
 		text = answer
 	}
@@ -54,7 +54,7 @@ func (se *sender) handleUnsendable(e *event, now time.Time) bool {
 			return true
 		}
 	}
-	se.endSession()
+	se.closeProducer()
 	se.refuseSchema(schema, text, now)
 	return true
 }
@@ -62,34 +62,34 @@ func (se *sender) handleUnsendable(e *event, now time.Time) bool {
 // handleSchemaRequired handles a producer that the cloud refused because of a schema, or because
 // the topic enforces schemas and the producer had none. It reports whether it did.
 func (se *sender) handleSchemaRequired(err error, now time.Time) bool {
-	rest := se.f.line.window.unsent()
+	rest := se.f.planner.Window.Unsent()
 	if len(rest) == 0 || !remote.IsPermanentSchemaError(err.Error()) {
 		return false
 	}
 	switch used := se.config.schema; {
 	case used != nil:
-		se.refuseSchema(used.(*pass), err.Error(), now)
-	case rest[0].msg.schema != nil:
+		se.refuseSchema(used.(*schemaState), err.Error(), now)
+	case rest[0].Msg.schema != nil:
 		se.f.schemas.required = true
 	case se.f.schemas.topicHasSchema():
-		rest[0].park = "it has no schema, and the cloud topic requires one"
+		rest[0].DeadLetter = "it has no schema, and the cloud topic requires one"
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator
 	}
-	se.f.up.link.Breaker.OnInconclusive()
+	se.f.up.pool.Breaker.OnInconclusive()
 	return true
 }
 
 // refuseSchema dead-letters the unsent messages that have a schema, and those that follow within
 // schemaRefusalTTL.
-func (se *sender) refuseSchema(schema *pass, answer string, now time.Time) {
+func (se *sender) refuseSchema(schema *schemaState, answer string, now time.Time) {
 	answer = remote.FirstLine(answer)
 	schema.refusal = "the cloud refuses its schema: " + answer[:min(len(answer), maxSchemaReason)]
 	schema.strikes, schema.refusedAt = 0, now
-	rest := se.f.line.window.unsent()
+	rest := se.f.planner.Window.Unsent()
 	for i := range rest {
-		if it := &rest[i]; it.msg.schema == remote.Schema(schema) && it.park == "" && !se.f.line.recovery.isThere(it) {
-			it.park = schema.refusal
+		if it := &rest[i]; it.Msg.schema == remote.Schema(schema) && it.DeadLetter == "" && !se.f.planner.Recovery.InCloud(it) {
+			it.DeadLetter = schema.refusal
 		}
 	}
 }

@@ -18,20 +18,20 @@ func (se *sender) sendFailed(e *event, now time.Time) {
 	kind, reason := remote.Classify(e.err), remote.DescribeError(e.err, "")
 	tooLarge := remote.IsTooLarge(e.err)
 	if refusal, ok := errors.AsType[*remote.SendError](e.err); ok {
-		se.f.counts.refusals.Add(1)
-		kind, reason = se.judge(refusal)
+		se.f.counters.refusals.Add(1)
+		kind, reason = se.classifySendError(refusal)
 	}
 	if kind != remote.ClassPoison {
 		se.fail(kind, reason, now)
 		return
 	}
-	se.f.up.flight.OnLoss(se.lastSend) // no receipt will free its share of the send window
-	se.endSession()
-	se.f.line.refused(e.index, reason, tooLarge)
+	se.f.up.window.OnLoss(se.lastSend) // no receipt will free its share of the send window
+	se.closeProducer()
+	se.f.planner.OnRejected(e.index, reason, tooLarge)
 }
 
-// judge classifies a SEND_ERROR and describes it.
-func (se *sender) judge(e *remote.SendError) (kind remote.ErrorClass, reason string) {
+// classifySendError classifies a SEND_ERROR and describes it.
+func (se *sender) classifySendError(e *remote.SendError) (kind remote.ErrorClass, reason string) {
 	reason = fmt.Sprintf("the cloud refused a send with %v: %s", e.Code, e.Message)
 	switch {
 	case e.TooLarge():

@@ -142,23 +142,23 @@ func without(all []*forwarder, f *forwarder) []*forwarder {
 }
 
 // wake makes the forwarder's goroutine run one more iteration, and starts it if necessary.
-func (f *forwarder) wake() { f.up.start(f, f.inbox.rouse()) }
+func (f *forwarder) wake() { f.up.start(f, f.mailbox.signal()) }
 
 // currentWeight is how many forwarders this one counts for, from 1 to the pool's limit. A
 // suspended one is judged by the last entry that it read.
 func (s *slot) currentWeight() int {
-	bytes := max(s.f.holding.Load(), s.f.lastCost.Load()/copiesOfEntry)
+	bytes := max(s.f.heldBytes.Load(), s.f.lastCost.Load()/copiesOfEntry)
 	return int(min(1+bytes/bytesPerWeight, int64(s.f.up.slots.limit)))
 }
 
-// acquireSlot reports whether the forwarder may open a producer, and queues it otherwise.
-func (s *slot) acquireSlot() bool {
+// acquire reports whether the forwarder may open a producer, and queues it otherwise.
+func (s *slot) acquire() bool {
 	if s.f.up.slots.acquire(s.f) {
 		return true
 	}
-	s.f.sender.gateWake = nil
+	s.f.sender.breakerChanged = nil
 	s.f.up.slotsLogged.Do(func() {
-		s.f.up.o.Logger.Info("not all topics with a backlog fit into limits.memory at once; they take turns",
+		s.f.up.opts.Logger.Info("not all topics with a backlog fit into limits.memory at once; they take turns",
 			"max_producers", s.f.up.slots.limit)
 	})
 	return false
@@ -167,12 +167,12 @@ func (s *slot) acquireSlot() bool {
 // beginTurn notes that a producer was opened. Further producers in the same slot share its turn.
 func (s *slot) beginTurn(now time.Time) {
 	if s.turnEnd.IsZero() {
-		s.turnEnd, s.lastSend = now.Add(s.f.up.o.ProducerTurn), s.f.sender.lastSend
+		s.turnEnd, s.lastSend = now.Add(s.f.up.opts.ProducerTurn), s.f.sender.lastSend
 	}
 }
 
-// releaseSlot gives up the forwarder's slot, or its place in the queue, and ends its turn.
-func (s *slot) releaseSlot() {
+// release gives up the forwarder's slot, or its place in the queue, and ends its turn.
+func (s *slot) release() {
 	s.turnEnd = time.Time{}
 	s.f.up.slots.release(s.f)
 }
@@ -180,10 +180,10 @@ func (s *slot) releaseSlot() {
 // schedule offers or releases the forwarder's slot, and suspends or resumes the
 // forwarder. It runs after each round of work.
 func (s *slot) schedule(now time.Time) {
-	if s.f.sender.session != nil || s.f.sender.opening {
+	if s.f.sender.producer != nil || s.f.sender.opening {
 		s.setStandby(false)
-		hadTurn := !now.Before(s.turnEnd) && (s.f.sender.lastSend != s.lastSend || s.f.sender.lack != enough)
-		if willing := s.f.sender.session != nil && (s.f.quiet() || hadTurn); willing != s.offered {
+		hadTurn := !now.Before(s.turnEnd) && (s.f.sender.lastSend != s.lastSend || s.f.sender.shortfall != shortfallNone)
+		if willing := s.f.sender.producer != nil && (s.f.idle() || hadTurn); willing != s.offered {
 			s.offered = willing
 			s.f.up.slots.offer(s.f, willing)
 		}
@@ -193,18 +193,18 @@ func (s *slot) schedule(now time.Time) {
 		s.offered = false
 		s.f.up.slots.offer(s.f, false)
 	}
-	hasEntries := !s.f.line.window.empty() || len(s.f.reader.packed) > 0
+	hasEntries := !s.f.planner.Window.Empty() || len(s.f.reader.undecoded) > 0
 	if hasEntries {
 		s.readBy = time.Time{}
-	} else if s.f.quiet() {
+	} else if s.f.idle() {
 		s.f.freeBuffers()
 	}
-	blocked := s.f.gone || s.f.held() || now.Before(s.f.retryAt)
+	blocked := s.f.deleted || s.f.blocked() || now.Before(s.f.retryAt)
 	if s.state.Load() != slotNone && (blocked || !hasEntries && !s.suspended.Load() && !now.Before(s.readBy)) {
 		if s.state.Load() == slotYielding {
 			s.f.wake() // to queue again
 		}
-		s.releaseSlot()
+		s.release()
 	}
 	if !s.setStandby(hasEntries && s.state.Load() != slotHeld) && s.maySuspend() {
 		s.suspend(now)
@@ -236,49 +236,49 @@ func (s *slot) setStandby(on bool) bool {
 // forwarder's entries. Unconfirmed sends are in the plan, but the decision to
 // dead-letter a message is kept only in memory.
 func (s *slot) maySuspend() bool {
-	w := &s.f.line.window
-	return s.f.seat != nil && !s.f.parker.busy && !s.f.line.saving && !s.f.line.dirty &&
-		!slices.ContainsFunc(w.all(), func(it item) bool { return it.msg.send != 0 && it.park != "" })
+	w := &s.f.planner.Window
+	return s.f.consumer != nil && !s.f.deadLetters.busy && !s.f.planner.Saving && !s.f.planner.Dirty &&
+		!slices.ContainsFunc(w.All(), func(it item) bool { return it.Msg.sendEnd != 0 && it.DeadLetter != "" })
 }
 
 // suspend drops the forwarder's entries. It closes the consumer as a clean stop
 // does and subscribes again, so the core delivers them anew after resume.
 func (s *slot) suspend(now time.Time) {
-	seat := s.f.seat
+	seat := s.f.consumer
 	s.f.reporter.publish(now)
 	s.suspended.Store(true)
-	s.f.line.plan.trim()
-	seat.consumer.SaveAttachment(s.f.encode(), s.f.line.plan.next, s.f.upTo, nil)
+	s.f.planner.Plan.Trim()
+	seat.consumer.SaveAttachment(s.f.encode(), s.f.planner.Plan.Next, s.f.ackUpTo, nil)
 	seat.consumer.Close()
-	s.f.reader.packed = append(s.f.reader.packed, s.f.inbox.takeDeliveries()...)
-	s.f.onConsumerGone(&event{consumer: seat}, now)
+	s.f.reader.undecoded = append(s.f.reader.undecoded, s.f.mailbox.takeDeliveries()...)
+	s.f.onConsumerClosed(&event{consumer: seat}, now)
 	s.f.freeBuffers()
 	s.f.reporter.mu.Lock()
-	s.f.reporter.report.seat = seat // Status still finds the backlog through it
+	s.f.reporter.snapshot.consumer = seat // Status still finds the backlog through it
 	s.f.reporter.mu.Unlock()
 	s.f.attach(now)
 }
 
 // freeBuffers releases what an empty window has grown to during a drain.
-func (f *forwarder) freeBuffers() { f.line.window.free(); f.reader.opened = nil }
+func (f *forwarder) freeBuffers() { f.planner.Window.Free(); f.reader.scratch = nil }
 
 // resume lets the core deliver to a suspended forwarder again, if it may connect
 // and has a slot. Otherwise it arranges to be called again when that may be so.
 func (s *slot) resume(now time.Time) {
-	if s.f.seat == nil || s.f.held() {
+	if s.f.consumer == nil || s.f.blocked() {
 		return
 	}
-	if why := s.f.up.timeless(); why != "" && !now.Before(s.f.retryAt) {
-		s.f.wait(now, s.f.up.o.BackoffMax, api.Waiting, why)
-		s.releaseSlot()
+	if why := s.f.up.blockedReason(); why != "" && !now.Before(s.f.retryAt) {
+		s.f.backOff(now, s.f.up.opts.BackoffMax, api.Waiting, why)
+		s.release()
 	}
 	s.stopRetry()
 	if now.Before(s.f.retryAt) {
 		s.retry = time.AfterFunc(s.f.retryAt.Sub(now), s.f.wake)
-	} else if s.acquireSlot() {
-		s.readBy = now.Add(s.f.up.o.ProducerTurn)
+	} else if s.acquire() {
+		s.readBy = now.Add(s.f.up.opts.ProducerTurn)
 		s.suspended.Store(false)
-		s.f.seat.consumer.Wake()
+		s.f.consumer.consumer.Wake()
 	}
 }
 
@@ -293,7 +293,7 @@ func (s *slot) stopRetry() {
 func (s *slot) leavePool() {
 	s.stopRetry()
 	s.setStandby(false)
-	s.releaseSlot()
+	s.release()
 }
 
 // describeQueued fills in the state of a topic that waits for a slot. While the
@@ -302,7 +302,7 @@ func (s *slot) describeQueued(t *TopicStatus) {
 	if t.Queued = s.state.Load() == slotQueued; !t.Queued {
 		return
 	}
-	switch reason, refused, until := s.f.up.link.Breaker.State(); {
+	switch reason, refused, until := s.f.up.pool.Breaker.State(); {
 	case reason != "" && refused:
 		t.State, t.Reason, t.RetrySeconds = api.Refused, reason, secondsUntil(until)
 	case reason != "":

@@ -18,9 +18,9 @@ import (
 // fewProducers is the limit of open producers in these tests.
 const fewProducers = 2
 
-func newCrowdedRig(t *testing.T, change func(*Options)) *rig {
+func newCrowdedRig(t *testing.T, change func(*Options)) *fixture {
 	t.Parallel()
-	return newRig(t, func(o *Options) {
+	return newFixture(t, func(o *Options) {
 		o.MaxProducers, o.ReceiptTimeout, o.OperationTimeout = fewProducers, time.Minute, time.Minute
 		if change != nil {
 			change(o)
@@ -29,16 +29,16 @@ func newCrowdedRig(t *testing.T, change func(*Options)) *rig {
 }
 
 // awaitFewActive waits until no more forwarders run or hold entries than have a slot or are on standby.
-func (r *rig) awaitFewActive() {
+func (r *fixture) awaitFewActive() {
 	r.t.Helper()
 	r.cloud.until(r.t, "all but a few forwarders to be suspended", func() bool {
 		active := 0
 		for _, f := range r.up.forwarders() {
-			f.inbox.mu.Lock()
-			if f.inbox.running || f.holding.Load() > 0 {
+			f.mailbox.mu.Lock()
+			if f.mailbox.running || f.heldBytes.Load() > 0 {
 				active++
 			}
-			f.inbox.mu.Unlock()
+			f.mailbox.mu.Unlock()
 		}
 		return active <= 2*fewProducers
 	})
@@ -122,7 +122,7 @@ func TestTopicsThatCannotConnectGiveUpTheirSlots(t *testing.T) {
 // During an outage, large entries of many topics leave memory for local consumers.
 func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 	const topics = 40
-	r := newRig(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
 	r.cloud.set(func() { r.cloud.deny = "not yet" })
 	for i := range topics {
 		r.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
@@ -142,9 +142,9 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 
 // Routed topics stay loaded, so their number is limited before clients run out of memory.
 func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
-	r.restart(r.up.o)
+	r.restart(r.up.opts)
 	r.cloud.set(func() { r.cloud.partitions = shard.MaxPartitions })
 	topics := 0
 	for ; ; topics++ {
@@ -183,7 +183,7 @@ func TestBusyTopicsTakeTurns(t *testing.T) {
 	r.publish("urgent", 0, 1)
 	r.expect("urgent", 1)
 
-	routes := r.up.o.Routes
+	routes := r.up.opts.Routes
 	routes[0].RateLimit = 0
 	if err := r.up.Reload(routes, 0); err != nil {
 		t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 )
 
 // keyed stores messages with keys of their own, one in three without.
-func (r *rig) keyed(topic string, from, to int) {
+func (r *fixture) keyed(topic string, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
 		m := &pulsarpb.MessageMetadata{}
@@ -28,11 +28,11 @@ func keyOf(i int) string { return fmt.Sprint("key-", i%7) }
 
 // expectPartitions waits until the partitions hold the numbers below n, each once, those of
 // a key in one of them, and all in order.
-func (r *rig) expectPartitions(topic string, partitions, n int) {
+func (r *fixture) expectPartitions(topic string, partitions, n int) {
 	r.t.Helper()
-	held := func() (all [][]stubMessage, sum int) {
+	held := func() (all [][]fakeMessage, sum int) {
 		for k := range partitions {
-			var one []stubMessage
+			var one []fakeMessage
 			if t := r.cloud.topics[fmt.Sprintf("persistent://public/default/%s-partition-%d", topic, k)]; t != nil {
 				for _, f := range t.frames {
 					one = append(one, f.messages...)
@@ -64,7 +64,7 @@ func (r *rig) expectPartitions(topic string, partitions, n int) {
 }
 
 // withSpread has a store's values, so that ways survive.
-func withSpread(r *rig, change func(*Options)) func(*Options) {
+func withSpread(r *fixture, change func(*Options)) func(*Options) {
 	return func(o *Options) {
 		o.Store = r.store
 		o.PartitionCheckInterval = 30 * time.Millisecond
@@ -74,8 +74,8 @@ func withSpread(r *rig, change func(*Options)) func(*Options) {
 	}
 }
 
-func newSpreadRig(t *testing.T, change func(*Options)) (*rig, func() Options) {
-	r := newRig(t, nil)
+func newSpreadRig(t *testing.T, change func(*Options)) (*fixture, func() Options) {
+	r := newFixture(t, nil)
 	options := func() Options {
 		o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
 		withSpread(r, change)(&o)
@@ -122,10 +122,10 @@ func TestPartitionedTarget(t *testing.T) {
 	}
 }
 
-func (r *rig) sum(topic string) int { return int(nextIndex(r.topic(topic))) }
+func (r *fixture) sum(topic string) int { return int(nextIndex(r.topic(topic))) }
 
 // partitionsOfKeys tells where each key is.
-func (r *rig) partitionsOfKeys(partitions int) map[string]int {
+func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
 	r.cloud.mu.Lock()
 	defer r.cloud.mu.Unlock()
 	where := map[string]int{}
@@ -206,7 +206,7 @@ func TestLiveFirst(t *testing.T) {
 	}
 }
 
-func liveOf(r *rig, from int) (n int) {
+func liveOf(r *fixture, from int) (n int) {
 	if t := r.cloud.topics["persistent://public/default/out-a"]; t != nil {
 		for _, f := range t.frames {
 			for _, m := range f.messages {

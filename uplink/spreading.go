@@ -13,17 +13,17 @@ import (
 	"wayside/uplink/internal/shard"
 )
 
-// spreadKey is where it is kept how topics are spread, by route and topic, among the
+// assignmentKey is where it is kept how topics are spread, by route and topic, among the
 // store's values.
-const spreadKey = "uplink/spread/"
+const assignmentKey = "uplink/spread/"
 
-func loadSpreads(o *Options) (map[line]*shard.Assignment, error) {
-	all := map[line]*shard.Assignment{}
+func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
+	all := map[streamKey]*shard.Assignment{}
 	if o.Store == nil {
 		return all, nil
 	}
-	err := o.Store.ScanValues(spreadKey, func(key string, value []byte) bool {
-		place, found := strings.CutPrefix(key, spreadKey)
+	err := o.Store.ScanValues(assignmentKey, func(key string, value []byte) bool {
+		place, found := strings.CutPrefix(key, assignmentKey)
 		if !found {
 			return false
 		}
@@ -38,7 +38,7 @@ func loadSpreads(o *Options) (map[line]*shard.Assignment, error) {
 				"route", route, "topic", topic, "error", err)
 			return true
 		}
-		all[line{route: route, topic: name}] = s
+		all[streamKey{route: route, topic: name}] = s
 		return true
 	})
 	if err != nil {
@@ -47,14 +47,14 @@ func loadSpreads(o *Options) (map[line]*shard.Assignment, error) {
 	return all, nil
 }
 
-// spreadOf is how a topic goes on a route to a target.
-func (a *assignmentStore) spreadOf(key line, target edge.TopicName) *shard.Assignment {
+// get is how a topic goes on a route to a target.
+func (a *assignmentStore) get(key streamKey, target edge.TopicName) *shard.Assignment {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
-	s := a.spreads[key]
+	s := a.byStream[key]
 	if s == nil {
 		s = shard.NewAssignment(target.String())
-		a.spreads[key] = s
+		a.byStream[key] = s
 	}
 	s.SetTarget(target.String())
 	return s
@@ -66,8 +66,8 @@ func nextIndex(t *topic.Topic) uint64 {
 	return uint64(open.MessagesBefore + open.Messages)
 }
 
-// subscribeStrands makes the cursors of a stretch, if they are not there.
-func (a *assignmentStore) subscribeStrands(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
+// createCursors makes the cursors of a stretch, if they are not there.
+func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
 	for k := range st.Width() {
 		name := r.UplinkSubscription() + shard.ID{st.Lane, k}.Suffix()
 		if err := t.CreateSubscription(a.u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
@@ -77,26 +77,26 @@ func (a *assignmentStore) subscribeStrands(t *topic.Topic, r *route.Rule, st sha
 	return nil
 }
 
-// keepSpread makes a spread durable, however often that has to be tried: whether it is
+// save makes a spread durable, however often that has to be tried: whether it is
 // there after a failure nobody knows. It returns false when the uplink ends before.
-func (a *assignmentStore) keepSpread(key line, s *shard.Assignment) bool {
+func (a *assignmentStore) save(key streamKey, s *shard.Assignment) bool {
 	for {
-		err := a.u.keep(a.u.run, spreadKey+key.route+"/"+key.topic.String(), s.Encode())
+		err := a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), s.Encode())
 		if err == nil {
 			return true
 		}
 		if a.u.run.Err() != nil {
 			return false
 		}
-		a.u.o.Logger.Error("it cannot be kept how a topic is spread, trying again", "topic", key.topic.String(), "route", key.route, "error", err)
-		if !wait(a.u.run, saveRetry) {
+		a.u.opts.Logger.Error("it cannot be kept how a topic is spread, trying again", "topic", key.topic.String(), "route", key.route, "error", err)
+		if !sleep(a.u.run, saveRetry) {
 			return false
 		}
 	}
 }
 
-// wait returns false when ctx ends before the time is over.
-func wait(ctx context.Context, d time.Duration) bool {
+// sleep returns false when ctx ends before the time is over.
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -107,17 +107,17 @@ func wait(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// turn divides what is not settled, when the last strand has left.
-func (a *assignmentStore) turn(key line, r *route.Rule, s *shard.Assignment) {
-	defer a.u.lookAgain()
-	for !a.divide(key, r, s) {
-		if !wait(a.u.run, attachRetry) {
+// repartition divides what is not settled, when the last strand has left.
+func (a *assignmentStore) repartition(key streamKey, r *route.Rule, s *shard.Assignment) {
+	defer a.u.requestRescan()
+	for !a.tryRepartition(key, r, s) {
+		if !sleep(a.u.run, attachRetry) {
 			return
 		}
 	}
 }
 
-func (a *assignmentStore) divide(key line, r *route.Rule, s *shard.Assignment) bool {
+func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, s *shard.Assignment) bool {
 	t, err := a.u.broker.Open(a.u.run, key.topic, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		s.FinishRepartition(nil)
@@ -129,14 +129,14 @@ func (a *assignmentStore) divide(key line, r *route.Rule, s *shard.Assignment) b
 	}
 	for i := range w {
 		if err == nil {
-			err = a.subscribeStrands(t, r, w[i], edge.Earliest)
+			err = a.createCursors(t, r, w[i], edge.Earliest)
 		}
 	}
 	if err == nil {
-		err = a.u.keep(a.u.run, spreadKey+key.route+"/"+key.topic.String(), value)
+		err = a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), value)
 	}
 	if err != nil {
-		a.u.o.Logger.Warn("a topic cannot be divided by the cloud's partitions, trying again",
+		a.u.opts.Logger.Warn("a topic cannot be divided by the cloud's partitions, trying again",
 			"topic", key.topic.String(), "route", key.route, "error", err)
 		return false
 	}
@@ -144,9 +144,9 @@ func (a *assignmentStore) divide(key line, r *route.Rule, s *shard.Assignment) b
 	return true
 }
 
-// deleteSpread removes what is stored of a topic that is gone.
-func (a *assignmentStore) deleteSpread(key line, s *shard.Assignment) {
-	if s.MarkDeleted() && a.u.o.Store != nil {
-		a.u.o.Store.PutValue(spreadKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
+// remove removes what is stored of a topic that is gone.
+func (a *assignmentStore) remove(key streamKey, s *shard.Assignment) {
+	if s.MarkDeleted() && a.u.opts.Store != nil {
+		a.u.opts.Store.PutValue(assignmentKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
 	}
 }

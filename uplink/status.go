@@ -13,24 +13,24 @@ import (
 	"wayside/uplink/internal/flow"
 )
 
-// counts are a topic's counters since the start of the program.
-type counts struct {
+// counters are a topic's counters since the start of the program.
+type counters struct {
 	localOnly, altered atomic.Int64
 	alteredBy          [NumAlterations]atomic.Int64
 
-	sent, sentBytes, duplicates, parked atomic.Int64
-	handed, reconnects, conflicts       atomic.Int64
-	returned, refusals, rivals          atomic.Int64
-	repeated, reordered                 atomic.Int64
+	sent, sentBytes, duplicates, deadLetters atomic.Int64
+	handed, reconnects, conflicts            atomic.Int64
+	returned, refusals, rivals               atomic.Int64
+	repeated, reordered                      atomic.Int64
 }
 
-// report is what a forwarder says about itself.
-type report struct {
+// snapshot is what a forwarder says about itself.
+type snapshot struct {
 	state               api.State
 	since               time.Time // wall clock
 	until               time.Time // when it is tried again, monotonic; zero if not by time
 	reason              string
-	seat                *attachment
+	consumer            *localConsumer
 	next                uint64 // of the plan
 	reordered, repeated uint64 // of the plan
 	oldest              int64  // publish time of the head of the line, ms since 1970, 0 for none
@@ -103,43 +103,43 @@ type TopicStatus struct {
 	overBudget bool // the state is Waiting because of the data cap
 }
 
-// set notes a change of state.
-func (re *reporter) set(state api.State, reason string) {
+// setState notes a change of state.
+func (re *reporter) setState(state api.State, reason string) {
 	re.mu.Lock()
-	old := re.report
+	old := re.snapshot
 	if state == api.Connecting && old.state != api.Idle {
 		re.mu.Unlock()
 		return // of trouble more is known, and another producer of a connected topic is no news
 	}
 	if old.state != state {
-		re.report.since = re.f.up.o.Clock()
+		re.snapshot.since = re.f.up.opts.Clock()
 	}
-	re.report.state, re.report.reason = state, reason
-	re.report.until = time.Time{}
+	re.snapshot.state, re.snapshot.reason = state, reason
+	re.snapshot.until = time.Time{}
 	if state.Failing() {
-		_, _, gated := re.f.up.link.Breaker.State()
-		re.report.until = flow.Later(re.f.retryAt, gated)
+		_, _, gated := re.f.up.pool.Breaker.State()
+		re.snapshot.until = flow.Later(re.f.retryAt, gated)
 	}
-	again := max(0, time.Until(re.report.until)).Round(time.Second)
+	again := max(0, time.Until(re.snapshot.until)).Round(time.Second)
 	re.mu.Unlock()
 	re.f.up.stateChanged(state, old.state, re.f.name, reason,
 		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", again.String())
 }
 
-// setGated tells why a topic waits for the link.
-func (re *reporter) setGated() {
-	reason, refused, until := re.f.up.link.Breaker.State()
+// setBreakerState tells why a topic waits for the link.
+func (re *reporter) setBreakerState() {
+	reason, refused, until := re.f.up.pool.Breaker.State()
 	if reason == "" { // another topic is the first to try
-		re.set(api.Connecting, "")
+		re.setState(api.Connecting, "")
 		return
 	}
 	state := api.BackingOff
 	if refused {
 		state = api.Refused
 	}
-	re.set(state, reason)
+	re.setState(state, reason)
 	re.mu.Lock()
-	re.report.until = until
+	re.snapshot.until = until
 	re.mu.Unlock()
 }
 
@@ -147,16 +147,16 @@ func (re *reporter) setGated() {
 func (re *reporter) publish(now time.Time) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
-	r := &re.report
-	r.next, r.reordered, r.repeated = re.f.line.plan.next, re.f.line.plan.reordered, re.f.line.plan.repeated
+	r := &re.snapshot
+	r.next, r.reordered, r.repeated = re.f.planner.Plan.Next, re.f.planner.Plan.Reordered, re.f.planner.Plan.Repeated
 	if !re.f.slot.suspended.Load() {
 		r.oldest = 0
 	}
-	if w := &re.f.line.window; !w.empty() {
-		r.oldest = w.oldest().msg.held.publish
+	if w := &re.f.planner.Window; !w.Empty() {
+		r.oldest = w.Oldest().Msg.entry.publishTime
 	}
 	if passed := now.Sub(r.lastAt); passed >= time.Second {
-		sent := re.f.counts.sentBytes.Load()
+		sent := re.f.counters.sentBytes.Load()
 		if !r.lastAt.IsZero() {
 			r.rate = float64(sent-r.last) / passed.Seconds()
 		}
@@ -166,7 +166,7 @@ func (re *reporter) publish(now time.Time) {
 
 // Status tells how everything stands. It asks the core about each topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.link.CredentialInfo()}
+	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.pool.CredentialInfo()}
 	st.Deleted = u.deleted.list()
 	barred := u.dataCap.Blocked()
 	if barred != nil {
@@ -176,11 +176,11 @@ func (u *Uplink) Status() Status {
 	if since := u.pausedSince(""); since != nil {
 		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
 	}
-	if last := u.last.Load(); last != nil {
+	if last := u.lastError.Load(); last != nil {
 		st.LastError = *last
 	}
 	u.mu.Lock()
-	st.GapError = u.untold
+	st.GapError = u.gapError
 	u.mu.Unlock()
 	st.Topics = u.topicStatus()
 	for i := range st.Topics {
@@ -193,18 +193,18 @@ func (u *Uplink) Status() Status {
 		for i := range st.Routes {
 			addToRoute(&st.Routes[i], t)
 		}
-		if gravity(t.State) > gravity(st.State) {
+		if severity(t.State) > severity(st.State) {
 			st.State, st.Reason, st.Since = t.State, t.Reason, t.Since.Time
 		}
 	}
-	for _, r := range u.pullers {
+	for _, r := range u.downlinks {
 		d := r.Status()
 		st.Downlinks = append(st.Downlinks, d)
-		if gravity(d.State) > gravity(st.State) {
+		if severity(d.State) > severity(st.State) {
 			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since.Time
 		}
 	}
-	if st.Deferred = int(u.admission.deferred.Load()); st.Deferred > 0 && gravity(st.State) < gravity(api.Paused) {
+	if st.Deferred = int(u.admission.deferred.Load()); st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	slices.SortFunc(st.Topics, func(a, b TopicStatus) int {
@@ -218,7 +218,7 @@ func (u *Uplink) uncounted(told []TopicStatus) (n int) {
 	if u.broker == nil { // before the start
 		return 0
 	}
-	routes := u.table.Load()
+	routes := u.routes.Load()
 	for _, name := range u.broker.Names("") {
 		n += len(routes.Match(name))
 	}
@@ -242,7 +242,7 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 	all := []api.RouteStatus{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, r := range u.table.Load().Routes {
+	for _, r := range u.routes.Load().Routes {
 		s := api.RouteStatus{Name: r.Name, State: api.Idle, RateLimit: r.RateLimit}
 		if since := u.pauses.of(r.Name); since != nil {
 			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
@@ -261,12 +261,12 @@ func addToRoute(r *api.RouteStatus, t *TopicStatus) {
 	r.Backlog += t.Backlog
 	r.BacklogBytes += t.BacklogBytes
 	r.Rate += t.Rate
-	if gravity(t.State) > gravity(r.State) {
+	if severity(t.State) > severity(r.State) {
 		r.State, r.Reason = t.State, t.Reason
 	}
 }
 
-func gravity(s api.State) int {
+func severity(s api.State) int {
 	return slices.Index([]api.State{api.Idle, api.Connected, api.Connecting, api.Paused, api.Waiting, api.BackingOff, api.Refused}, s)
 }
 
@@ -274,7 +274,7 @@ func gravity(s api.State) int {
 func (u *Uplink) topicStatus() []TopicStatus {
 	forwarders := u.forwarders()
 	all := slices.Grow([]TopicStatus(nil), len(forwarders))
-	at := make(map[line]int, len(forwarders))
+	at := make(map[streamKey]int, len(forwarders))
 	for _, f := range forwarders {
 		t := f.reporter.status()
 		i, known := at[f.key()]
@@ -304,51 +304,51 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	for why, n := range other.Missing { // each cursor passes the same messages
 		t.Missing[why] = max(t.Missing[why], n)
 	}
-	if gravity(other.State) > gravity(t.State) {
+	if severity(other.State) > severity(t.State) {
 		t.State, t.Reason, t.Since, t.RetrySeconds = other.State, other.Reason, other.Since, other.RetrySeconds
 	}
 }
 
-// waits is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
+// backlog is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
 // next is the first index that is not settled.
-func (re *reporter) waits(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
+func (re *reporter) backlog(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
 	spans := t.Ledgers()
 	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
 	all := spans.MessagesBehind(sub.MarkDelete, int64(max(next, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
-	if re.f.sharder.spread.Unsharded() {
+	if re.f.sharder.assignment.Unsharded() {
 		return all, sub.BacklogBytes
 	}
-	messages = min(all, int64(re.f.sharder.spread.Remaining(re.f.sharder.strand, nextIndex(t))))
+	messages = min(all, int64(re.f.sharder.assignment.Remaining(re.f.sharder.id, nextIndex(t))))
 	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
 }
 
 func (re *reporter) status() TopicStatus {
 	re.mu.Lock()
-	r := re.report
+	r := re.snapshot
 	re.mu.Unlock()
 	var sub edge.SubscriptionStats
 	var backlog, backlogBytes int64 // before the counters, so that what has left the backlog is counted
-	if r.seat != nil {
-		topic := r.seat.consumer.Topic()
+	if r.consumer != nil {
+		topic := r.consumer.consumer.Topic()
 		sub = topic.Stats().Subscriptions[re.f.subscription()]
-		backlog, backlogBytes = re.waits(topic, &sub, r.next)
+		backlog, backlogBytes = re.backlog(topic, &sub, r.next)
 	} else {
 		sub.Missing = re.savedMissing()
 	}
-	c := re.f.counts
+	c := re.f.counters
 	t := TopicStatus{
 		TopicStatus: api.TopicStatus{
 			Route: re.f.route.Name, Topic: re.f.name.String(), Target: re.f.target.String(),
 			State: r.state, Since: api.NewTime(r.since), RetrySeconds: secondsUntil(r.until), Reason: r.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
-			DeadLetters: c.parked.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Rivals: c.rivals.Load(),
+			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Rivals: c.rivals.Load(),
 			Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
 		},
-		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.seat != nil,
+		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.consumer != nil,
 		newRepeated: c.repeated.Load(), newReordered: c.reordered.Load(),
 	}
 	t.LocalOnly, t.Altered = c.localOnly.Load(), c.altered.Load()
@@ -356,12 +356,12 @@ func (re *reporter) status() TopicStatus {
 		t.AlteredBy[a] = c.alteredBy[a].Load()
 	}
 	re.f.slot.describeQueued(&t)
-	if lack(re.f.short.Load()) == thisMonth {
+	if shortfall(re.f.shortfall.Load()) == shortfallMonth {
 		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message does not fit into what is left of the month's budget"
 		t.overBudget = true
 	}
 	if r.oldest > 0 {
-		t.OldestAge = max(0, re.f.up.o.Clock().Sub(time.UnixMilli(r.oldest)).Seconds())
+		t.OldestAge = max(0, re.f.up.opts.Clock().Sub(time.UnixMilli(r.oldest)).Seconds())
 	}
 	if time.Since(r.lastAt) < 5*time.Second {
 		t.Rate = r.rate
@@ -373,13 +373,13 @@ func (re *reporter) status() TopicStatus {
 // entered or left a failure state.
 func (u *Uplink) stateChanged(state, old api.State, name edge.TopicName, reason string, attrs ...any) {
 	if state.Failing() && reason != "" {
-		u.last.Store(&LastError{u.o.Clock(), name.String(), reason})
+		u.lastError.Store(&LastError{u.opts.Clock(), name.String(), reason})
 	}
 	if state == old || !state.Failing() && !old.Failing() {
 		return
 	}
-	u.o.Logger.Debug("uplink state changed", append(attrs, "reason", reason, "state", string(state))...)
-	if u.o.OnStateChange != nil {
-		u.o.OnStateChange()
+	u.opts.Logger.Debug("uplink state changed", append(attrs, "reason", reason, "state", string(state))...)
+	if u.opts.OnStateChange != nil {
+		u.opts.OnStateChange()
 	}
 }

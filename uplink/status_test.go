@@ -8,7 +8,7 @@ import (
 
 // Clients publish in batches unless they are told otherwise, and a person wants to know how many readings wait.
 func TestBacklogCountsMessagesNotEntries(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	waits := func(n int64) {
 		t.Helper()
 		r.status("in-a", func(s TopicStatus) bool { return s.Backlog == n })
@@ -24,7 +24,7 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 	r.batch("in-a", 96, 103)
 	waits(13)
 	r.cloud.set(func() { r.cloud.deny = "not now" })
-	r.restart(r.up.o)
+	r.restart(r.up.opts)
 	waits(13)
 	if err := r.topic("in-a").Skip(t.Context(), "wayside.uplink.in-any", 1); err != nil {
 		t.Fatal(err)

@@ -7,18 +7,19 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/shard"
 )
 
-// physical is the topic that a strand writes to, of a target with so many partitions.
-func (sh *sharder) physical(partitions int) edge.TopicName {
+// cloudTopic is the topic that a strand writes to, of a target with so many partitions.
+func (sh *sharder) cloudTopic(partitions int) edge.TopicName {
 	if partitions == 0 {
 		return sh.f.target
 	}
 	if _, k := sh.f.name.Partition(); k >= 0 {
 		return sh.f.target.WithPartition(k % partitions)
 	}
-	return sh.f.target.WithPartition(sh.strand.Partition % partitions)
+	return sh.f.target.WithPartition(sh.id.Partition % partitions)
 }
 
 // fromPartition reports whether the source is a partition of a local topic. Its
@@ -50,59 +51,59 @@ func (sh *sharder) obsolete(topic string, n int) bool {
 // firstTarget is the cloud topic to plan for after loading a plan. The partition
 // count of a local partition's target is not saved, so the plan's own target holds
 // until the cloud has been asked.
-func (sh *sharder) firstTarget(stored *plan) string {
-	if _, ok := sh.partitionOf(stored.target); ok && sh.fromPartition() && sh.spread.Partitions() == 0 {
-		return stored.target
+func (sh *sharder) firstTarget(stored *plan.Plan) string {
+	if _, ok := sh.partitionOf(stored.Target); ok && sh.fromPartition() && sh.assignment.Partitions() == 0 {
+		return stored.Target
 	}
-	return sh.physical(sh.spread.Partitions()).String()
+	return sh.cloudTopic(sh.assignment.Partitions()).String()
 }
 
 // subscription is the name of the strand's cursor.
 func (f *forwarder) subscription() string {
-	return f.route.UplinkSubscription() + f.sharder.strand.Suffix()
+	return f.route.UplinkSubscription() + f.sharder.id.Suffix()
 }
 
-// counted asks the cloud how many partitions the target has: 0 if it is not
+// fetchPartitionCount asks the cloud how many partitions the target has: 0 if it is not
 // partitioned or does not exist yet. For a topic that is no part of the target it
 // returns the known count without asking.
-func (sh *sharder) counted(topic string) (int, error) {
-	n := sh.spread.Partitions()
+func (sh *sharder) fetchPartitionCount(topic string) (int, error) {
+	n := sh.assignment.Partitions()
 	if _, ok := sh.partitionOf(topic); !ok {
 		return n, nil
 	}
-	count, err := sh.f.up.link.PartitionCount(sh.f.target.String())
+	count, err := sh.f.up.pool.PartitionCount(sh.f.target.String())
 	if err != nil {
 		return n, err
 	}
 	return count, nil
 }
 
-// recount is told that the target has another number of partitions than was known. What
+// setPartitionCount is told that the target has another number of partitions than was known. What
 // comes from now on is divided by that; what is not settled too, if it was not divided yet.
-func (sh *sharder) recount(n int, now time.Time) {
-	sp := sh.spread
+func (sh *sharder) setPartitionCount(n int, now time.Time) {
+	sp := sh.assignment
 	sp.SetPartitions(n)
 	if sh.fromPartition() {
 		// Unconfirmed messages are resent to their old partition, which deduplicates them.
-		sh.f.line.load(sh.f.line.plan, sh.f.up.o.EdgeID, sh.physical(n).String())
+		sh.f.planner.Load(sh.f.planner.Plan, sh.f.up.opts.EdgeID, sh.cloudTopic(n).String())
 		return
 	}
 	last := sp.Current().Last()
 	width := sh.affordableWidth(min(n, shard.MaxPartitions), last.Width())
 	turn := sp.BeginRepartition(width)
-	sh.f.line.aim(sh.physical(n).String())
+	sh.f.planner.Retarget(sh.cloudTopic(n).String())
 	if turn {
-		sh.f.up.o.Logger.Info("the cloud topic is partitioned: each partition gets a line of its own",
+		sh.f.up.opts.Logger.Info("the cloud topic is partitioned: each partition gets a line of its own",
 			"topic", sh.f.name.String(), "route", sh.f.route.Name, "target", sh.f.target.String(), "partitions", n)
 		for _, other := range sh.siblings() {
-			other.retire()
+			other.requestStop()
 		}
 		return
 	}
 	if last.Partitions != width {
-		sh.alter(&shard.Range{Lane: last.Lane, Partitions: width}, "the cloud topic has another number of partitions")
+		sh.changeLayout(&shard.Range{Lane: last.Lane, Partitions: width}, "the cloud topic has another number of partitions")
 	}
-	sh.f.retryAt = now.Add(sh.f.up.o.BackoffMin)
+	sh.f.retryAt = now.Add(sh.f.up.opts.BackoffMin)
 }
 
 // affordableWidth returns how many cloud partitions to divide the topic among: the wanted
@@ -113,24 +114,24 @@ func (sh *sharder) affordableWidth(wanted, current int) int {
 	if wanted <= current || used+int64(wanted-current)*sh.f.memoryBytes() <= limit/2 {
 		return wanted
 	}
-	sh.f.up.o.Logger.Warn("not enough memory to use all partitions of the cloud topic; raise limits.memory",
+	sh.f.up.opts.Logger.Warn("not enough memory to use all partitions of the cloud topic; raise limits.memory",
 		"topic", sh.f.name.String(), "target", sh.f.target.String(), "partitions", wanted, "using", current)
 	return current
 }
 
-// onRecounted is told the same while there is a producer.
-func (sh *sharder) onRecounted(n int, now time.Time) {
-	if sh.f.sender.session != nil && sh.physical(n).String() != sh.f.line.plan.target {
-		sh.f.sender.endSession()
+// onPartitionsChanged is told the same while there is a producer.
+func (sh *sharder) onPartitionsChanged(n int, now time.Time) {
+	if sh.f.sender.producer != nil && sh.cloudTopic(n).String() != sh.f.planner.Plan.Target {
+		sh.f.sender.closeProducer()
 	}
-	sh.recount(n, now)
+	sh.setPartitionCount(n, now)
 }
 
 // siblings are the forwarders of all strands of a topic on a route, this one too.
 func (sh *sharder) siblings() (all []*forwarder) {
 	sh.f.up.mu.Lock()
 	defer sh.f.up.mu.Unlock()
-	for key, other := range sh.f.up.lines {
+	for key, other := range sh.f.up.streams {
 		if key.route == sh.f.route.Name && key.topic == sh.f.name {
 			all = append(all, other)
 		}
@@ -138,71 +139,71 @@ func (sh *sharder) siblings() (all []*forwarder) {
 	return all
 }
 
-// divert gives what comes from now on to another lane, if more waits than two batches and
+// openLiveLane gives what comes from now on to another lane, if more waits than two batches and
 // the route wants new messages first.
-func (sh *sharder) divert() {
-	w := sh.spread.Current()
-	if last := w.Last(); sh.f.route.Order != OrderLiveFirst || sh.strand != (shard.ID{Lane: last.Lane}) || sh.f.topic == nil {
+func (sh *sharder) openLiveLane() {
+	w := sh.assignment.Current()
+	if last := w.Last(); sh.f.route.Order != OrderLiveFirst || sh.id != (shard.ID{Lane: last.Lane}) || sh.f.topic == nil {
 		return
 	}
-	if n := w.Count(sh.strand, sh.f.line.plan.next, nextIndex(sh.f.topic)); n < uint64(2*sh.f.up.o.BatchMessages) {
+	if n := w.Count(sh.id, sh.f.planner.Plan.Next, nextIndex(sh.f.topic)); n < uint64(2*sh.f.up.opts.BatchMessages) {
 		return
 	}
 	taken := map[int]bool{}
 	for _, other := range sh.siblings() {
-		taken[other.sharder.strand.Lane] = true
+		taken[other.sharder.id.Lane] = true
 	}
-	if lane := sh.spread.FreeLane(taken); lane >= 0 {
-		sh.alter(&shard.Range{Lane: lane, Partitions: w.Last().Partitions}, "new messages go first")
+	if lane := sh.assignment.FreeLane(taken); lane >= 0 {
+		sh.changeLayout(&shard.Range{Lane: lane, Partitions: w.Last().Partitions}, "new messages go first")
 	}
 }
 
-// alter changes how the topic is spread, in the background, unless somebody does. What is
+// changeLayout changes how the topic is spread, in the background, unless somebody does. What is
 // settled is nobody's then. With to, what comes from now on goes that way: its strands get their
 // subscriptions before, so that nothing is trimmed that they have not seen, and it is synced
 // before the first message leaves by it.
-func (sh *sharder) alter(to *shard.Range, why string) {
-	topic, sp := sh.f.topic, sh.spread
+func (sh *sharder) changeLayout(to *shard.Range, why string) {
+	topic, sp := sh.f.topic, sh.assignment
 	if topic == nil || !sp.TryLock() {
 		return
 	}
-	log := sh.f.up.o.Logger.With("topic", sh.f.name.String(), "route", sh.f.route.Name)
+	log := sh.f.up.opts.Logger.With("topic", sh.f.name.String(), "route", sh.f.route.Name)
 	sh.f.up.wg.Go(func() {
 		defer func() {
 			sp.Unlock()
 			for _, other := range sh.siblings() { // what they wait for may have come, or is to be tried again
-				sh.f.up.start(other, other.inbox.rouse())
+				sh.f.up.start(other, other.mailbox.signal())
 			}
 		}()
 		if to != nil {
-			if err := sh.f.up.assignments.subscribeStrands(topic, sh.f.route, *to, edge.Latest); err != nil {
+			if err := sh.f.up.assignments.createCursors(topic, sh.f.route, *to, edge.Latest); err != nil {
 				log.Warn("a topic cannot be spread, trying again later", "error", err)
 				return
 			}
 		}
 		sp.Stage(to, nextIndex(topic))
-		if !sh.f.up.assignments.keepSpread(sh.f.key(), sp) {
+		if !sh.f.up.assignments.save(sh.f.key(), sp) {
 			return // at the end of the uplink: what it was to cover still waits
 		}
 		sp.ApplyStaged()
 		if to != nil {
 			log.Info("what comes goes another way from now on: "+why, "lane", to.Lane, "partitions", to.Partitions, "from", to.From)
 		}
-		sh.f.up.lookAgain()
+		sh.f.up.requestRescan()
 	})
 }
 
-func (f *forwarder) key() line { return line{route: f.route.Name, topic: f.name} }
+func (f *forwarder) key() streamKey { return streamKey{route: f.route.Name, topic: f.name} }
 
-// surplus reports whether the strand has nothing to do any more, nor ever will.
-func (sh *sharder) surplus() bool {
-	return sh.strand != (shard.ID{}) && sh.f.seat != nil && sh.f.line.window.empty() && len(sh.f.reader.packed)+len(sh.f.assembler.chunks) == 0 && !sh.spread.Current().Uses(sh.strand)
+// finished reports whether the strand has nothing to do any more, nor ever will.
+func (sh *sharder) finished() bool {
+	return sh.id != (shard.ID{}) && sh.f.consumer != nil && sh.f.planner.Window.Empty() && len(sh.f.reader.undecoded)+len(sh.f.assembler.chunks) == 0 && !sh.assignment.Current().Uses(sh.id)
 }
 
-// tidy removes cursors that no strand has: of lanes that were done when the program ended.
-func (sh *sharder) tidy() {
-	topic, sp := sh.f.topic, sh.spread
-	if sh.strand != (shard.ID{}) || !sp.TryLock() {
+// removeStaleCursors removes cursors that no strand has: of lanes that were done when the program ended.
+func (sh *sharder) removeStaleCursors() {
+	topic, sp := sh.f.topic, sh.assignment
+	if sh.id != (shard.ID{}) || !sp.TryLock() {
 		return
 	}
 	wanted := map[string]bool{}
@@ -230,19 +231,19 @@ func (sh *sharder) tidy() {
 func (sh *sharder) removeCursor(t *topic.Topic, name string) {
 	err := t.DropReserved(sh.f.up.run, name)
 	if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) && sh.f.up.run.Err() == nil {
-		sh.f.up.o.Logger.Warn("a cursor that is not needed any more cannot be removed: it holds what is stored until the next start",
+		sh.f.up.opts.Logger.Warn("a cursor that is not needed any more cannot be removed: it holds what is stored until the next start",
 			"topic", sh.f.name.String(), "subscription", name, "error", err)
 	}
 }
 
-// ours leaves out what other strands take.
-func (r *reader) ours(w shard.Layout, items []item) []item {
-	if len(w) == 1 && w[0].Lane == r.f.sharder.strand.Lane && w[0].Width() == 1 {
+// filterShard leaves out what other strands take.
+func (r *reader) filterShard(w shard.Layout, items []item) []item {
+	if len(w) == 1 && w[0].Lane == r.f.sharder.id.Lane && w[0].Width() == 1 {
 		return items
 	}
 	kept := items[:0]
 	for i := range items {
-		if it := &items[i]; w.Owns(r.f.sharder.strand, it.first, it.msg.ordering, it.msg.key) {
+		if it := &items[i]; w.Owns(r.f.sharder.id, it.First, it.Msg.orderingKey, it.Msg.key) {
 			kept = append(kept, *it)
 		}
 	}
@@ -251,47 +252,47 @@ func (r *reader) ours(w shard.Layout, items []item) []item {
 
 // Of entries that are others' the core is told a little later, or each would cost a write.
 const (
-	skipSpan = time.Second
-	skipMost = 256
+	skipInterval = time.Second
+	maxSkipped   = 256
 )
 
 // skip notes that an entry has nothing for this strand.
 func (f *forwarder) skip(now time.Time) {
 	if f.skipped++; f.skipAt.IsZero() {
-		f.skipAt = now.Add(skipSpan)
+		f.skipAt = now.Add(skipInterval)
 	}
 }
 
-// tellSkipped reports whether it is time to tell of them.
-func (f *forwarder) tellSkipped() bool {
-	return f.upTo != nil && (f.skipped >= skipMost || f.sharder.spread.Unsharded() || !f.skipAt.IsZero() && !f.looked.Before(f.skipAt))
+// skippedDue reports whether it is time to tell of them.
+func (f *forwarder) skippedDue() bool {
+	return f.ackUpTo != nil && (f.skipped >= maxSkipped || f.sharder.assignment.Unsharded() || !f.skipAt.IsZero() && !f.now.Before(f.skipAt))
 }
 
 // windowBytes bounds what is sent and not confirmed. What waited leaves room on the link for
 // what comes.
 func (se *sender) windowBytes() int {
-	if se.f.route.Order == OrderLiveFirst && se.f.sharder.spread.Current().Last().Lane != se.f.sharder.strand.Lane {
-		return se.f.up.o.WindowBytes / 4
+	if se.f.route.Order == OrderLiveFirst && se.f.sharder.assignment.Current().Last().Lane != se.f.sharder.id.Lane {
+		return se.f.up.opts.WindowBytes / 4
 	}
-	return se.breadth.Scale(se.f.up.o.WindowBytes)
+	return se.window.Scale(se.f.up.opts.WindowBytes)
 }
 
-// recountSometimes looks whether the target has got more partitions.
-func (sh *sharder) recountSometimes(now time.Time) {
-	if sh.f.sender.session == nil || sh.strand.Partition > 0 || sh.recountAt.IsZero() || now.Before(sh.recountAt) || sh.f.sender.opening {
+// checkPartitions looks whether the target has got more partitions.
+func (sh *sharder) checkPartitions(now time.Time) {
+	if sh.f.sender.producer == nil || sh.id.Partition > 0 || sh.checkAt.IsZero() || now.Before(sh.checkAt) || sh.f.sender.opening {
 		return
 	}
-	sh.recountAt = now.Add(sh.f.up.o.PartitionCheckInterval)
-	known := sh.spread.Partitions()
+	sh.checkAt = now.Add(sh.f.up.opts.PartitionCheckInterval)
+	known := sh.assignment.Partitions()
 	if known == 0 {
-		sh.recountAt = time.Time{}
+		sh.checkAt = time.Time{}
 		return
 	}
-	target, seat := sh.f.line.plan.target, sh.f.seat
-	partial := !sh.fromPartition() && sh.spread.Width() < min(known, shard.MaxPartitions) // see affordableWidth
+	target, seat := sh.f.planner.Plan.Target, sh.f.consumer
+	partial := !sh.fromPartition() && sh.assignment.Width() < min(known, shard.MaxPartitions) // see affordableWidth
 	sh.f.up.wg.Go(func() {
-		if n, err := sh.counted(target); err == nil && (n != known || partial) {
-			sh.f.post(event{what: recounted, consumer: seat, partitions: n})
+		if n, err := sh.fetchPartitionCount(target); err == nil && (n != known || partial) {
+			sh.f.post(event{kind: partitionsChanged, consumer: seat, partitions: n})
 		}
 	})
 }

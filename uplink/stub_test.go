@@ -16,8 +16,8 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// stub plays a cloud with deduplication by script, in this process.
-type stub struct {
+// fakeCloud plays a cloud with deduplication by script, in this process.
+type fakeCloud struct {
 	l       net.Listener
 	scheme  string
 	told    string // URL that lookups name, "" for its own; guarded by mu
@@ -27,7 +27,7 @@ type stub struct {
 	mu         sync.Mutex
 	changed    chan struct{} // closed and replaced with every frame that is taken
 	peers      map[*wiretest.Peer]*hangUp
-	topics     map[string]*stubTopic
+	topics     map[string]*fakeTopic
 	names      map[string]*wiretest.Peer // owner of topic and producer name
 	accepts    int
 	creations  int
@@ -39,25 +39,25 @@ type stub struct {
 	schemas    []*pulsarpb.Schema
 	largest    int32                                                    // message size told to clients, 0 for the default
 	refuse     func(topic string) (code pulsarpb.ServerError, bad bool) // of producers
-	judge      func(s *stubSend) stubAnswer                             // nil answers all
+	judge      func(s *fakeSend) fakeAnswer                             // nil answers all
 
 	refuseSchema func(*pulsarpb.Schema) string // returns the error message, "" to accept
 }
 
-type stubTopic struct {
+type fakeTopic struct {
 	highest map[string]int64
-	frames  []stubFrame
+	frames  []fakeEntry
 }
 
-// stubFrame is an entry that was stored.
-type stubFrame struct {
+// fakeEntry is an entry that was stored.
+type fakeEntry struct {
 	entry    []byte
 	producer string
 	meta     *pulsarpb.MessageMetadata
-	messages []stubMessage
+	messages []fakeMessage
 }
 
-type stubMessage struct {
+type fakeMessage struct {
 	key, payload string
 	properties   map[string]string
 	sequence     int64
@@ -65,17 +65,17 @@ type stubMessage struct {
 	null         bool
 }
 
-// stubSend is a SEND to judge.
-type stubSend struct {
+// fakeSend is a SEND to judge.
+type fakeSend struct {
 	topic, producer string
 	sequence        int64
 	count           int // that came so far, this one included
 }
 
-type stubAnswer int
+type fakeAnswer int
 
 const (
-	answerReceipt   stubAnswer = iota
+	answerReceipt   fakeAnswer = iota
 	answerNothing              // stored, without a receipt
 	answerLoss                 // neither
 	answerDuplicate            // not stored and called a duplicate
@@ -86,8 +86,8 @@ const (
 
 // withholdFrom stores every send but acknowledges only those below a sequence ID. The uplink
 // pipelines only after the cloud has accepted a send of the same size.
-func withholdFrom(sequence int64) func(*stubSend) stubAnswer {
-	return func(s *stubSend) stubAnswer {
+func withholdFrom(sequence int64) func(*fakeSend) fakeAnswer {
+	return func(s *fakeSend) fakeAnswer {
 		if s.sequence < sequence {
 			return answerReceipt
 		}
@@ -95,27 +95,27 @@ func withholdFrom(sequence int64) func(*stubSend) stubAnswer {
 	}
 }
 
-func startStub(t *testing.T) *stub {
+func startFakeCloud(t *testing.T) *fakeCloud {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return startStubOn(t, l, "pulsar")
+	return startFakeCloudOn(t, l, "pulsar")
 }
 
-func startStubOn(t *testing.T, l net.Listener, scheme string) *stub {
-	s := &stub{
+func startFakeCloudOn(t *testing.T, l net.Listener, scheme string) *fakeCloud {
+	s := &fakeCloud{
 		l: l, scheme: scheme, changed: make(chan struct{}), peers: map[*wiretest.Peer]*hangUp{},
-		topics: map[string]*stubTopic{}, names: map[string]*wiretest.Peer{},
+		topics: map[string]*fakeTopic{}, names: map[string]*wiretest.Peer{},
 	}
 	s.running.Go(s.accept)
 	t.Cleanup(s.stop)
 	return s
 }
 
-func (s *stub) url() string { return s.scheme + "://" + s.l.Addr().String() }
+func (s *fakeCloud) url() string { return s.scheme + "://" + s.l.Addr().String() }
 
-func (s *stub) accept() {
+func (s *fakeCloud) accept() {
 	for {
 		conn, err := s.l.Accept()
 		if err != nil {
@@ -136,14 +136,14 @@ func (s *stub) accept() {
 	}
 }
 
-func (s *stub) stop() {
+func (s *fakeCloud) stop() {
 	s.l.Close()
 	s.cut()
 	s.running.Wait()
 }
 
 // cut ends all connections.
-func (s *stub) cut() {
+func (s *fakeCloud) cut() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range s.peers {
@@ -152,17 +152,17 @@ func (s *stub) cut() {
 }
 
 // conn is one connection of the uplink.
-type stubConn struct {
-	*stub
+type fakeConn struct {
+	*fakeCloud
 	p      *wiretest.Peer
 	owned  map[uint64][2]string // topic and name by producer id
 	sends  int
-	unread []stubFrame // of the connection's reader
+	unread []fakeEntry // of the connection's reader
 	readAt int64       // entry ID of unread[0]
 }
 
-func (s *stub) serve(p *wiretest.Peer, h *hangUp) {
-	c := &stubConn{stub: s, p: p, owned: map[uint64][2]string{}}
+func (s *fakeCloud) serve(p *wiretest.Peer, h *hangUp) {
+	c := &fakeConn{fakeCloud: s, p: p, owned: map[uint64][2]string{}}
 	defer c.leave()
 	for {
 		got, err := p.Next()
@@ -175,7 +175,7 @@ func (s *stub) serve(p *wiretest.Peer, h *hangUp) {
 	}
 }
 
-func (c *stubConn) leave() {
+func (c *fakeConn) leave() {
 	c.p.Close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -186,7 +186,7 @@ func (c *stubConn) leave() {
 	c.noteLocked()
 }
 
-func (c *stubConn) handle(got *wiretest.Received) error {
+func (c *fakeConn) handle(got *wiretest.Received) error {
 	c.mu.Lock()
 	largest, partitions := c.largest, c.partitions
 	c.mu.Unlock()
@@ -248,7 +248,7 @@ func (c *stubConn) handle(got *wiretest.Received) error {
 	return nil
 }
 
-func (c *stubConn) producer(q *pulsarpb.CommandProducer) error {
+func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer c.noteLocked()
@@ -281,7 +281,7 @@ func (c *stubConn) producer(q *pulsarpb.CommandProducer) error {
 }
 
 // read serves a read-back. Entries are in ledger 1, numbered from 0.
-func (c *stubConn) read(got *wiretest.Received) error {
+func (c *fakeConn) read(got *wiretest.Received) error {
 	if q := got.GetSubscribe(); q != nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -308,7 +308,7 @@ func (c *stubConn) read(got *wiretest.Received) error {
 	return nil
 }
 
-func (c *stubConn) schema(q *pulsarpb.CommandGetOrCreateSchema) error {
+func (c *fakeConn) schema(q *pulsarpb.CommandGetOrCreateSchema) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.refuseSchema != nil {
@@ -320,7 +320,7 @@ func (c *stubConn) schema(q *pulsarpb.CommandGetOrCreateSchema) error {
 	return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: q.RequestId, SchemaVersion: []byte{0, 0, 0, 0, 0, 0, 0, byte(len(c.schemas))}})
 }
 
-func (c *stubConn) send(got *wiretest.Received) error {
+func (c *fakeConn) send(got *wiretest.Received) error {
 	var q wire.Send
 	f, err := wire.SplitFrame(got.Frame)
 	if err != nil {
@@ -339,7 +339,7 @@ func (c *stubConn) send(got *wiretest.Received) error {
 	c.sends++
 	answer := answerReceipt
 	if c.judge != nil {
-		answer = c.judge(&stubSend{o[0], o[1], q.SequenceID, c.sends})
+		answer = c.judge(&fakeSend{o[0], o[1], q.SequenceID, c.sends})
 	}
 	ledger, entry := int64(-1), int64(-1)
 	switch answer {
@@ -366,10 +366,10 @@ func (c *stubConn) send(got *wiretest.Received) error {
 
 // storeLocked keeps an entry unless its first id is known: the rule of deduplication
 // for clients that state no highest one.
-func (c *stubConn) storeLocked(topic, producer string, entry []byte, sequence int64) (bool, error) {
+func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence int64) (bool, error) {
 	t := c.topics[topic]
 	if t == nil {
-		t = &stubTopic{highest: map[string]int64{}}
+		t = &fakeTopic{highest: map[string]int64{}}
 		c.topics[topic] = t
 	}
 	if high, ok := t.highest[producer]; ok && sequence <= high {
@@ -380,7 +380,7 @@ func (c *stubConn) storeLocked(topic, producer string, entry []byte, sequence in
 	if err != nil {
 		return false, err
 	}
-	frame := stubFrame{entry: bytes.Clone(entry), producer: producer, meta: &pulsarpb.MessageMetadata{}}
+	frame := fakeEntry{entry: bytes.Clone(entry), producer: producer, meta: &pulsarpb.MessageMetadata{}}
 	if err := proto.Unmarshal(m.Metadata, frame.meta); err != nil {
 		return false, err
 	}
@@ -394,22 +394,22 @@ func (c *stubConn) storeLocked(topic, producer string, entry []byte, sequence in
 		for _, p := range s.Properties {
 			properties[string(p.Key)] = string(p.Value)
 		}
-		frame.messages = append(frame.messages, stubMessage{string(s.Key), string(s.Payload), properties, s.SequenceID, s.EventTime, s.NullValue})
+		frame.messages = append(frame.messages, fakeMessage{string(s.Key), string(s.Payload), properties, s.SequenceID, s.EventTime, s.NullValue})
 		return nil
 	})
 	t.frames = append(t.frames, frame)
 	return true, err
 }
 
-func (s *stub) noteLocked() {
+func (s *fakeCloud) noteLocked() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
 
 // frames waits until a topic holds so many messages, and returns its entries.
-func (s *stub) frames(t *testing.T, topic string, messages int) []stubFrame {
+func (s *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntry {
 	t.Helper()
-	var found []stubFrame
+	var found []fakeEntry
 	s.until(t, fmt.Sprintf("%d messages on %s", messages, topic), func() bool {
 		n := 0
 		found = nil
@@ -425,7 +425,7 @@ func (s *stub) frames(t *testing.T, topic string, messages int) []stubFrame {
 }
 
 // texts are the payloads of entries, in order.
-func texts(frames []stubFrame) string {
+func texts(frames []fakeEntry) string {
 	var all []string
 	for _, f := range frames {
 		for _, m := range f.messages {
@@ -436,7 +436,7 @@ func texts(frames []stubFrame) string {
 }
 
 // until waits for a condition, which is looked at with the stub locked, after each frame.
-func (s *stub) until(t *testing.T, what string, is func() bool) {
+func (s *fakeCloud) until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	deadline := time.After(60 * time.Second)
 	for {
@@ -456,7 +456,7 @@ func (s *stub) until(t *testing.T, what string, is func() bool) {
 }
 
 // set changes the script.
-func (s *stub) set(change func()) {
+func (s *fakeCloud) set(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change()

@@ -24,7 +24,7 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 	var now, up atomic.Int64
 	now.Store(int64(time.Hour))
 	up.Store(int64(since))
-	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
+	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	r.core = func(o *broker.Options) {
 		o.Boot, o.EarliestTime = 7, true0.AddDate(-1, 0, 0)
 		o.Clock = func() time.Time { return time.Unix(0, now.Load()) }
@@ -79,7 +79,7 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 func TestASetClockTriesAgain(t *testing.T) {
 	var ahead atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
-	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
+	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	r.core = func(o *broker.Options) {
 		start := time.Now()
 		o.Clock, o.SinceBoot = now, func() time.Duration { return time.Since(start) }

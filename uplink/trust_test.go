@@ -50,7 +50,7 @@ func TestFieldTL05CertificatesAreToldInWords(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			cloud := startStubOn(t, l, "pulsar+ssl")
+			cloud := startFakeCloudOn(t, l, "pulsar+ssl")
 			o := testOptions(cloud.url(), Route{From: "a"})
 			o.Clock = func() time.Time { return now }
 			o.Auth.Roots = func() ([]byte, error) { return pem, nil }
@@ -78,11 +78,11 @@ func TestWrongPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		cloud       *stub
+		cloud       *fakeCloud
 		scheme, say string
 	}{
-		{startStubOn(t, secure, "pulsar+ssl"), "pulsar://", "its port for pulsar://?"},
-		{startStub(t), "pulsar+ssl://", "its port for pulsar+ssl://?"},
+		{startFakeCloudOn(t, secure, "pulsar+ssl"), "pulsar://", "its port for pulsar://?"},
+		{startFakeCloud(t), "pulsar+ssl://", "its port for pulsar+ssl://?"},
 	} {
 		_, err := Probe(context.Background(), testOptions(c.scheme+c.cloud.l.Addr().String(), Route{From: "a"}))
 		if err == nil || !strings.Contains(err.Error(), c.say) {
@@ -103,7 +103,7 @@ func TestServerName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := testOptions(startStubOn(t, l, "pulsar+ssl").url(), Route{From: "a"})
+	o := testOptions(startFakeCloudOn(t, l, "pulsar+ssl").url(), Route{From: "a"})
 	o.Auth.Roots = func() ([]byte, error) { return pem, nil }
 	o.Auth.ServerName = "pulsar.example.com"
 	if _, err := Probe(context.Background(), o); err != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 // begin opens a transaction that publishes on a topic.
-func (r *rig) begin(topic string) edge.TxnID {
+func (r *fixture) begin(topic string) edge.TxnID {
 	r.t.Helper()
 	var id edge.TxnID
 	co, done := r.broker.Coordinator(), make(chan error, 1)
@@ -25,7 +25,7 @@ func (r *rig) begin(topic string) edge.TxnID {
 	return id
 }
 
-func (r *rig) end(id edge.TxnID, commit bool) {
+func (r *fixture) end(id edge.TxnID, commit bool) {
 	r.t.Helper()
 	done := make(chan error, 1)
 	r.broker.Coordinator().End(id, commit, func(err error) { done <- err })
@@ -38,7 +38,7 @@ func (r *rig) end(id edge.TxnID, commit bool) {
 // transaction; what was aborted, and markers, count as settled. Sequences go on rising,
 // over a restart too.
 func TestOnlyCommittedMessagesGo(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 4, 100<<10 })
+	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 4, 100<<10 })
 	n := 0
 	put := func(id *edge.TxnID) {
 		facts := edge.EntryMetadata{}

@@ -27,31 +27,31 @@ import (
 type Uplink struct {
 	deleted deletedLosses
 
-	o           Options
-	table       atomic.Pointer[route.Table]
-	link        *remote.Pool
-	pullers     []*downlink.Worker        // one for each downlink
-	holding     atomic.Int64              // bytes that all forwarders have
-	fed         atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
-	limiter     *rate.Limiter
-	dataCap     *datacap.Controller
-	flight      *flow.SharedWindow
-	entries     *remote.EntryReader // from Start on
-	deadLetters *dlq.Queue          // from Start on
-	down        *downlink.Config    // from Start on
-	last        atomic.Pointer[LastError]
-	unpacker    wire.BatchReader
-	oversized   oversizedQueue
-	broker      *broker.Broker // from Start on
+	opts            Options
+	routes          atomic.Pointer[route.Table]
+	pool            *remote.Pool
+	downlinks       []*downlink.Worker        // one for each downlink
+	heldBytes       atomic.Int64              // bytes that all forwarders have
+	overdraftHolder atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
+	limiter         *rate.Limiter
+	dataCap         *datacap.Controller
+	window          *flow.SharedWindow
+	entries         *remote.EntryReader // from Start on
+	deadLetters     *dlq.Queue          // from Start on
+	downlinkConfig  *downlink.Config    // from Start on
+	lastError       atomic.Pointer[LastError]
+	unpacker        wire.BatchReader
+	oversized       oversizedQueue
+	broker          *broker.Broker // from Start on
 
 	run      context.Context // ends when the uplink stops
 	stop     context.CancelFunc
-	cut      chan struct{} // closed when there is no more time to wait for receipts
-	wg       *group
+	abort    chan struct{} // closed when there is no more time to wait for receipts
+	wg       *taskGroup
 	attaches chan struct{} // bounds how many topics are opened at once
-	again    chan struct{} // capacity one: a forwarder has ended with its topic
+	rescan   chan struct{} // capacity one: a forwarder has ended with its topic
 
-	hurry sync.Once
+	abortOnce sync.Once
 
 	slots       slotPool
 	slotsLogged sync.Once     // that topics have to wait for a slot
@@ -59,15 +59,15 @@ type Uplink struct {
 
 	readBacks chan struct{} // semaphore, see maxReadBacks
 
-	retrying chan struct{} // capacity one: a parked message is being sent again
+	exclusive chan struct{} // capacity one: a parked message is being sent again
 
 	mu          sync.Mutex
-	lines       map[line]*forwarder
-	totals      map[line]*counts         // of topics on routes that are there, or will be again
+	streams     map[streamKey]*forwarder
+	totals      map[streamKey]*counters  // of topics on routes that are there, or will be again
 	limits      map[string]*rate.Limiter // of each route
 	pauses      pauseSet
-	former      former
-	untold      string // why the cloud cannot be told of gaps, "" if it can
+	orphans     orphans
+	gapError    string // why the cloud cannot be told of gaps, "" if it can
 	ended       bool   // nothing is started any more
 	admission   admission
 	assignments assignmentStore
@@ -76,21 +76,21 @@ type Uplink struct {
 type assignmentStore struct {
 	u *Uplink
 
-	spreads map[line]*shard.Assignment // likewise
+	byStream map[streamKey]*shard.Assignment // likewise
 }
 
 type admission struct {
 	u *Uplink
 
-	deferred atomic.Int64  // topics that wait for memory; see admission.go
-	retained map[line]bool // deferred topics whose subscription exists or is being created
+	deferred atomic.Int64       // topics that wait for memory; see admission.go
+	retained map[streamKey]bool // deferred topics whose subscription exists or is being created
 }
 
-// line is one strand of a topic on a route. Without a strand it stands for all of them.
-type line struct {
-	route  string
-	topic  edge.TopicName
-	strand shard.ID
+// streamKey is one strand of a topic on a route. Without a strand it stands for all of them.
+type streamKey struct {
+	route string
+	topic edge.TopicName
+	shard shard.ID
 }
 
 // concurrentAttaches bounds how many topics the uplink opens at once when it starts.
@@ -100,43 +100,43 @@ const concurrentAttaches = 4
 // nothing is connected. Reserved is ready for the broker's Options.OnCreate, Reservation for
 // its Options.Reserved.
 func New(o Options) (*Uplink, error) {
-	if err := o.check(); err != nil {
+	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	t, err := o.routeTable(o.Routes)
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u := &Uplink{o: o, cut: make(chan struct{}), lines: map[line]*forwarder{}, totals: map[line]*counts{}, limits: map[string]*rate.Limiter{},
-		wg: newGroup(), attaches: make(chan struct{}, concurrentAttaches), again: make(chan struct{}, 1), retrying: make(chan struct{}, 1),
+	u := &Uplink{opts: o, abort: make(chan struct{}), streams: map[streamKey]*forwarder{}, totals: map[streamKey]*counters{}, limits: map[string]*rate.Limiter{},
+		wg: newTaskGroup(), attaches: make(chan struct{}, concurrentAttaches), rescan: make(chan struct{}, 1), exclusive: make(chan struct{}, 1),
 		succeeded: make(chan struct{}, 1)}
 	u.readBacks = make(chan struct{}, maxReadBacks)
-	u.admission.retained = map[line]bool{}
+	u.admission.retained = map[streamKey]bool{}
 	u.slots.limit = o.MaxProducers
-	u.table.Store(t)
+	u.routes.Store(t)
 	if u.pauses, err = loadPauses(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if u.former, err = loadFormer(o.Store); err != nil {
+	if u.orphans, err = loadOrphans(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if u.assignments.spreads, err = loadSpreads(&u.o); err != nil {
+	if u.assignments.byStream, err = loadAssignments(&u.opts); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u.admission.u, u.assignments.u, u.former.u = u, u, u
+	u.admission.u, u.assignments.u, u.orphans.u = u, u, u
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.limitLocked(t)
-	u.flight = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
-	config := o.linkConfig()
+	u.window = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
+	config := o.poolConfig()
 	config.DataCap = u.dataCap
-	u.link = remote.NewPool(config, u.wg)
+	u.pool = remote.NewPool(config, u.wg)
 	for _, d := range t.Downlinks {
-		u.pullers = append(u.pullers, downlink.NewWorker(d, o.Clock()))
+		u.downlinks = append(u.downlinks, downlink.NewWorker(d, o.Clock()))
 	}
 	return u, nil
 }
@@ -144,19 +144,19 @@ func New(o Options) (*Uplink, error) {
 // Start begins to forward from a broker, which stays its caller's.
 func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
-	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.o.MaxMessageSize)
-	u.deadLetters = dlq.NewQueue(b, func(name edge.TopicName) bool { return u.table.Load().IsDeadLetterTopic(name) }, u.o.MaxMessageSize, u.o.Logger)
-	u.down = u.pullerConfig()
-	u.link.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
-	u.former.note()
+	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.opts.MaxMessageSize)
+	u.deadLetters = dlq.NewQueue(b, func(name edge.TopicName) bool { return u.routes.Load().IsDeadLetterTopic(name) }, u.opts.MaxMessageSize, u.opts.Logger)
+	u.downlinkConfig = u.newDownlinkConfig()
+	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
+	u.orphans.recordRoutes()
 	u.dataCap.Start(b.Clock) // before anything leaves
 	u.wg.Go(func() { u.dataCap.Run(u.run) })
 	u.wg.Go(u.watch)
-	u.wg.Go(func() { u.link.WatchRoutes(u.run) })
-	u.wg.Go(u.tellGaps)
+	u.wg.Go(func() { u.pool.WatchRoutes(u.run) })
+	u.wg.Go(u.reportGaps)
 	u.wg.Go(u.retryAfterSuccess)
-	for _, r := range u.pullers {
-		u.wg.Go(func() { r.Run(u.down) })
+	for _, r := range u.downlinks {
+		u.wg.Go(func() { r.Run(u.downlinkConfig) })
 	}
 }
 
@@ -167,7 +167,7 @@ func (u *Uplink) watch() {
 	defer stop()
 	var t *route.Table
 	for {
-		if current := u.table.Load(); current != t {
+		if current := u.routes.Load(); current != t {
 			t = current
 			u.admission.forgetRetained() // a route may have been forgotten and added again
 		}
@@ -175,60 +175,60 @@ func (u *Uplink) watch() {
 		var first edge.TopicName
 		for _, name := range u.broker.Names("") {
 			for _, r := range t.Match(name) {
-				if key := (line{route: r.Name, topic: name}); !u.admission.admits(key) {
+				if key := (streamKey{route: r.Name, topic: name}); !u.admission.admits(key) {
 					u.admission.retain(r, key)
 					deferred, first = deferred+1, cmp.Or(first, name)
-				} else if !u.forward(t, r, name) {
+				} else if !u.startTopic(t, r, name) {
 					return
 				}
 			}
-			if u.ending() {
+			if u.stopping() {
 				return
 			}
 		}
 		u.admission.setDeferred(deferred, first)
 		var retry <-chan time.Time
 		if deferred > 0 { // nothing signals that memory is free
-			retry = time.After(u.o.BackoffMax)
+			retry = time.After(u.opts.BackoffMax)
 		}
 		select {
 		case <-retry:
 		case <-wake:
-		case <-u.again:
+		case <-u.rescan:
 		case <-u.run.Done():
 			return
 		}
 	}
 }
 
-// forward begins with all strands of a topic that are not known. It returns false when
+// startTopic begins with all strands of a topic that are not known. It returns false when
 // the uplink stops.
-func (u *Uplink) forward(t *route.Table, r *route.Rule, name edge.TopicName) bool {
-	key := line{route: r.Name, topic: name}
+func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) bool {
+	key := streamKey{route: r.Name, topic: name}
 	u.mu.Lock()
-	f, sp := u.lines[key], u.assignments.spreads[key]
+	f, sp := u.streams[key], u.assignments.byStream[key]
 	u.mu.Unlock()
 	if f != nil && sp.Unsharded() {
 		return u.run.Err() == nil
 	}
 	to, park, err := t.Resolve(r, name)
 	if err != nil {
-		u.o.Logger.Error("a topic cannot be forwarded", "topic", name.String(), "error", err)
+		u.opts.Logger.Error("a topic cannot be forwarded", "topic", name.String(), "error", err)
 		return true
 	}
-	sp = u.assignments.spreadOf(key, to)
-	for _, key.strand = range sp.Shards() {
-		if !u.begin(t, key, func() *forwarder { return newForwarder(u, r, key, sp, to, park) }) {
+	sp = u.assignments.get(key, to)
+	for _, key.shard = range sp.Shards() {
+		if !u.startShard(t, key, func() *forwarder { return newForwarder(u, r, key, sp, to, park) }) {
 			return false
 		}
 	}
 	return true
 }
 
-// begin starts the forwarder of a strand, unless there is one.
-func (u *Uplink) begin(t *route.Table, key line, made func() *forwarder) bool {
+// startShard starts the forwarder of a strand, unless there is one.
+func (u *Uplink) startShard(t *route.Table, key streamKey, made func() *forwarder) bool {
 	u.mu.Lock()
-	f := u.lines[key]
+	f := u.streams[key]
 	u.mu.Unlock()
 	if f != nil {
 		return u.run.Err() == nil
@@ -240,7 +240,7 @@ func (u *Uplink) begin(t *route.Table, key line, made func() *forwarder) bool {
 	}
 	f = made()
 	f.attaching = true
-	if !u.enter(t, key, f) {
+	if !u.register(t, key, f) {
 		<-u.attaches
 		return true
 	}
@@ -251,59 +251,59 @@ func (u *Uplink) begin(t *route.Table, key line, made func() *forwarder) bool {
 	return true
 }
 
-// enter takes a new forwarder in, unless there are other routes by now: then the watch
+// register takes a new forwarder in, unless there are other routes by now: then the watch
 // looks again.
-func (u *Uplink) enter(t *route.Table, key line, f *forwarder) bool {
+func (u *Uplink) register(t *route.Table, key streamKey, f *forwarder) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.table.Load() != t {
+	if u.routes.Load() != t {
 		return false
 	}
-	all := line{route: key.route, topic: key.topic}
+	all := streamKey{route: key.route, topic: key.topic}
 	if u.totals[all] == nil {
-		u.totals[all] = &counts{}
+		u.totals[all] = &counters{}
 	}
-	f.counts, f.limiter = u.totals[all], u.limits[key.route]
+	f.counters, f.limiter = u.totals[all], u.limits[key.route]
 	f.paused.Store(u.pauses.of(key.route) != nil)
 	f.memory = u.broker.ChargeForwarding(f.memoryBytes())
-	u.lines[key] = f
+	u.streams[key] = f
 	return true
 }
 
-// forget drops a forwarder whose topic is gone, or whose route has changed.
-func (u *Uplink) forget(f *forwarder, gone bool) {
+// unregister drops a forwarder whose topic is gone, or whose route has changed.
+func (u *Uplink) unregister(f *forwarder, gone bool) {
 	f.cancel()
 	all := f.key()
-	key := line{all.route, all.topic, f.sharder.strand}
+	key := streamKey{all.route, all.topic, f.sharder.id}
 	u.mu.Lock()
-	if u.lines[key] == f {
-		delete(u.lines, key)
+	if u.streams[key] == f {
+		delete(u.streams, key)
 		f.memory.Release()
 		if gone {
 			delete(u.totals, all)
-			delete(u.assignments.spreads, all)
+			delete(u.assignments.byStream, all)
 		}
 	}
 	left := 0
-	for other := range u.lines {
+	for other := range u.streams {
 		if other.route == all.route && other.topic == all.topic {
 			left++
 		}
 	}
 	u.mu.Unlock()
 	if gone {
-		u.assignments.deleteSpread(all, f.sharder.spread)
-	} else if left == 0 && f.sharder.spread.Repartitioning() && !u.ending() {
-		u.wg.Go(func() { u.assignments.turn(all, f.route, f.sharder.spread) })
+		u.assignments.remove(all, f.sharder.assignment)
+	} else if left == 0 && f.sharder.assignment.Repartitioning() && !u.stopping() {
+		u.wg.Go(func() { u.assignments.repartition(all, f.route, f.sharder.assignment) })
 		return
 	}
-	u.lookAgain()
+	u.requestRescan()
 }
 
-// lookAgain has the watch compare topics and routes.
-func (u *Uplink) lookAgain() {
+// requestRescan has the watch compare topics and routes.
+func (u *Uplink) requestRescan() {
 	select {
-	case u.again <- struct{}{}:
+	case u.rescan <- struct{}{}:
 	default:
 	}
 }
@@ -320,12 +320,12 @@ func (u *Uplink) start(f *forwarder, needed bool) {
 	}
 }
 
-func (u *Uplink) ending() bool { return u.run.Err() != nil }
+func (u *Uplink) stopping() bool { return u.run.Err() != nil }
 
-// late reports whether there is no more time to wait for receipts.
-func (u *Uplink) late() bool {
+// aborted reports whether there is no more time to wait for receipts.
+func (u *Uplink) aborted() bool {
 	select {
-	case <-u.cut:
+	case <-u.abort:
 		return true
 	default:
 		return false
@@ -335,8 +335,8 @@ func (u *Uplink) late() bool {
 func (u *Uplink) forwarders() []*forwarder {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	all := make([]*forwarder, 0, len(u.lines))
-	for _, f := range u.lines {
+	all := make([]*forwarder, 0, len(u.streams))
+	for _, f := range u.streams {
 		all = append(all, f)
 	}
 	return all
@@ -349,12 +349,12 @@ func (u *Uplink) forwarders() []*forwarder {
 func (u *Uplink) Close(ctx context.Context) error {
 	u.stop()
 	for _, f := range u.forwarders() {
-		u.start(f, f.inbox.rouse())
+		u.start(f, f.mailbox.signal())
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		u.finished()
+		u.waitAndRelease()
 	}()
 	var err error
 	select {
@@ -363,35 +363,35 @@ func (u *Uplink) Close(ctx context.Context) error {
 	case <-ctx.Done():
 		err = fmt.Errorf("uplink: close: %w", ctx.Err())
 	}
-	u.hurry.Do(func() { close(u.cut) })
+	u.abortOnce.Do(func() { close(u.abort) })
 	select {
 	case <-done:
 		return nil
-	case <-time.After(u.o.grace()):
+	case <-time.After(u.opts.grace()):
 		return err
 	}
 }
 
-// finished waits for everything that was started.
-func (u *Uplink) finished() {
+// waitAndRelease waits for everything that was started.
+func (u *Uplink) waitAndRelease() {
 	u.wg.Wait()
 	u.mu.Lock()
 	u.ended = true
 	u.mu.Unlock()
-	u.link.Disconnect()
+	u.pool.Disconnect()
 	u.wg.Wait()
 	u.dataCap.Close()
 	u.unpacker.Close()
 }
 
 // PullerConfig returns what the downlinks need. The broker must be set.
-func (u *Uplink) pullerConfig() *downlink.Config {
-	o := &u.o
+func (u *Uplink) newDownlinkConfig() *downlink.Config {
+	o := &u.opts
 	return &downlink.Config{
-		Broker: u.broker, Pool: u.link, Entries: u.entries, DataCap: u.dataCap, Logger: o.Logger, Clock: o.Clock,
-		Context: u.run, Abort: u.cut, Blocked: u.timeless, OnState: u.stateChanged,
+		Broker: u.broker, Pool: u.pool, Entries: u.entries, DataCap: u.dataCap, Logger: o.Logger, Clock: o.Clock,
+		Context: u.run, Abort: u.abort, Blocked: u.blockedReason, OnState: u.stateChanged,
 		URL: o.URL, EdgeID: o.EdgeID, Cluster: o.Cluster,
-		MaxMessageSize: o.MaxMessageSize, WindowMessages: o.downMessages(), WindowBytes: o.downBytes(),
+		MaxMessageSize: o.MaxMessageSize, WindowMessages: o.downlinkWindowMessages(), WindowBytes: o.downlinkWindowBytes(),
 		OperationTimeout: o.OperationTimeout, PartitionCheckInterval: o.PartitionCheckInterval,
 		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,
 		ReconnectsPerMinute: o.ReconnectsPerMinute, ReconnectWindow: o.ReconnectWindow,

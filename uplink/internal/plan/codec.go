@@ -1,0 +1,202 @@
+package plan
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+)
+
+// The stored form of a plan, all numbers as varints: version, epoch, next, edge id,
+// target; count of identities and each; count of segments and each, first as the
+// distance from what went before; until and whether there is a rival; birth id; last contact in s, with the id of the machine's
+// start in full; place of the last confirmed message; since, vague, reordered and repeated;
+// CRC-32C of it all, little endian. Version 1 ended after the segments, version 2 after the place.
+const (
+	planVersion   = 3
+	oldestVersion = 1
+)
+
+// Bounds of a stored plan. A plan has one segment per batch in the window, and an
+// identity for each change of settings that still has open segments.
+const (
+	maxSegments    = 4096
+	maxIdentities  = 64
+	maxNameSize    = 4096    // bytes of a name
+	maxSegmentSize = 1 << 30 // messages of one segment
+)
+
+var errCorrupt = errors.New("uplink plan is damaged")
+
+// Encode gives the stored form.
+func (p *Plan) Encode() []byte {
+	ids, of := p.identities()
+	b := make([]byte, 0, 64+len(p.edgeID)+len(p.Target)+len(p.segments)*6)
+	b = append(b, planVersion)
+	b = binary.AppendUvarint(b, p.Epoch)
+	b = binary.AppendUvarint(b, p.Next)
+	b = appendText(b, p.edgeID)
+	b = appendText(b, p.Target)
+	b = binary.AppendUvarint(b, uint64(len(ids)))
+	for _, id := range ids {
+		b = appendText(b, id.Name)
+		b = appendText(b, id.Topic)
+		b = binary.AppendUvarint(b, uint64(id.BatchSize))
+	}
+	b = binary.AppendUvarint(b, uint64(len(p.segments)))
+	from := uint64(0)
+	for i, s := range p.segments {
+		b = binary.AppendUvarint(b, s.first-from)
+		b = binary.AppendUvarint(b, s.last-s.first)
+		b = binary.AppendUvarint(b, of[i]<<1|bit(s.batch))
+		from = s.last + 1
+	}
+	b = binary.AppendUvarint(b, p.foundBelow<<1|bit(p.contested))
+	b = appendText(b, p.incarnation)
+	b = binary.AppendUvarint(b, uint64(max(p.LastContact.Wall, 0)/1000))
+	b = binary.AppendUvarint(b, uint64(max(p.LastContact.Up, 0)/1000))
+	b = binary.LittleEndian.AppendUint64(b, p.LastContact.Boot)
+	b = binary.AppendUvarint(b, uint64(p.lastConfirmed.Ledger))
+	for _, n := range []uint64{uint64(p.lastConfirmed.Entry), p.doubtEpoch, p.uncertainBelow, p.Reordered, p.Repeated} {
+		b = binary.AppendUvarint(b, n)
+	}
+	return appendCRC(b)
+}
+
+// appendCRC appends the checksum.
+func appendCRC(b []byte) []byte {
+	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli()))
+}
+
+// identities lists those of the open segments once each, and which is whose.
+func (p *Plan) identities() (ids []ProducerSpec, of []uint64) {
+	of = make([]uint64, len(p.segments))
+	for i := range p.segments {
+		n := 0
+		for n < len(ids) && ids[n] != p.segments[i].producer {
+			n++
+		}
+		if n == len(ids) {
+			ids = append(ids, p.segments[i].producer)
+		}
+		of[i] = uint64(n)
+	}
+	return ids, of
+}
+
+func bit(set bool) uint64 {
+	if set {
+		return 1
+	}
+	return 0
+}
+
+func appendText(b []byte, s string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}
+
+func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
+
+// Decode reads a stored plan. Everything in it is durable, and every single up to
+// a mark may have left. nil is the plan of a new cursor.
+func Decode(b []byte) (Plan, error) {
+	if len(b) == 0 {
+		return Plan{}, nil
+	}
+	if len(b) < 5 {
+		return Plan{}, fmt.Errorf("%w: %d bytes", errCorrupt, len(b))
+	}
+	body := b[:len(b)-4]
+	if crc32.Checksum(body, castagnoli()) != binary.LittleEndian.Uint32(b[len(b)-4:]) {
+		return Plan{}, fmt.Errorf("%w: checksum", errCorrupt)
+	}
+	if body[0] > planVersion || body[0] < oldestVersion {
+		return Plan{}, fmt.Errorf("%w: version %d, this program knows %d", errCorrupt, body[0], planVersion)
+	}
+	r := planReader{b: body[1:]}
+	p := r.plan()
+	if body[0] != oldestVersion {
+		r.recoveryState(&p)
+	}
+	if body[0] == planVersion {
+		p.doubtEpoch, p.uncertainBelow, p.Reordered, p.Repeated = r.number(p.Epoch), r.number(maxIndex), r.number(maxIndex), r.number(maxIndex)
+	}
+	if r.bad || len(r.b) > 0 {
+		return Plan{}, fmt.Errorf("%w: malformed", errCorrupt)
+	}
+	return p, nil
+}
+
+// planReader takes values off a stored plan; bad is set by the first that is not there.
+type planReader struct {
+	b   []byte
+	bad bool
+}
+
+func (r *planReader) number(limit uint64) uint64 {
+	v, n := binary.Uvarint(r.b)
+	if n <= 0 || v > limit {
+		r.bad, r.b = true, nil
+		return 0
+	}
+	r.b = r.b[n:]
+	return v
+}
+
+func (r *planReader) text() string {
+	n := r.number(maxNameSize)
+	if n > uint64(len(r.b)) {
+		r.bad, r.b = true, nil
+		return ""
+	}
+	s := string(r.b[:n])
+	r.b = r.b[n:]
+	return s
+}
+
+const maxIndex = 1 << 62 // sequence ids are signed at the cloud
+
+func (r *planReader) plan() Plan {
+	p := Plan{Epoch: r.number(maxIndex), Next: r.number(maxIndex), edgeID: r.text(), Target: r.text()}
+	ids := make([]ProducerSpec, r.number(maxIdentities))
+	for i := range ids {
+		ids[i] = ProducerSpec{r.text(), r.text(), int(r.number(maxSegmentSize))}
+	}
+	n := r.number(maxSegments)
+	from := uint64(0)
+	for range n {
+		s := segment{first: from + r.number(maxIndex)}
+		s.last = s.first + r.number(maxSegmentSize)
+		kind := r.number(maxIdentities << 1)
+		if r.bad || kind>>1 >= uint64(len(ids)) || s.last > maxIndex {
+			r.bad = true
+			return Plan{}
+		}
+		s.batch, s.producer = kind&1 == 1, ids[kind>>1]
+		s.durableBelow, s.sentBelow, s.inheritedBelow = s.last+1, s.last+1, s.last+1
+		p.segments = append(p.segments, s)
+		from = s.last + 1
+	}
+	return p
+}
+
+// recoveryState reads when the cloud was last heard of, and where the last message went there.
+func (r *planReader) recoveryState(p *Plan) {
+	until := r.number(maxIndex<<1 | 1)
+	p.foundBelow, p.contested, p.incarnation = until>>1, until&1 == 1, r.text()
+	p.LastContact.Wall, p.LastContact.Up = int64(r.number(maxIndex/1000))*1000, int64(r.number(maxIndex/1000))*1000
+	if len(r.b) < 8 {
+		r.bad = true
+		return
+	}
+	p.LastContact.Boot, r.b = binary.LittleEndian.Uint64(r.b), r.b[8:]
+	p.lastConfirmed = MessageID{int64(r.number(maxIndex)), int64(r.number(maxIndex))}
+}
+
+// EncodeFor returns the stored form of the plan of a topic with the given incarnation ID.
+func (p *Plan) EncodeFor(incarnation string) []byte {
+	if p.foundBelow == 0 { // otherwise the older ID must survive a restart, to show that there is a rival
+		p.incarnation = incarnation
+	}
+	return p.Encode()
+}

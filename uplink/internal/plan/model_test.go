@@ -1,0 +1,634 @@
+package plan
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+)
+
+// This file runs the planner against a model of the official client and of a deduplicating cloud,
+// under random link cuts, crashes, changes of limits, a quota that drops the oldest messages, and
+// a cloud that forgets its producers. modelFaults adds refused sends. The invariants are:
+//
+//  1. Every message is in the cloud, dead-lettered, or named in a gap.
+//  2. Messages are there once and in index order, or the plan counts the exception.
+//  3. No receipt is taken for a conflict of producer names.
+//  4. The client never sends a batch with other bounds than were synced.
+
+// modelFaults selects optional behavior of the cloud.
+type modelFaults struct {
+	refuses    bool // any send may be refused, and the error may be lost
+	unreadable bool // read-backs may be denied, or find the oldest entries deleted
+	noDedup    bool
+	maxBytes   int // larger sends are refused; 0 for no limit
+}
+
+// modelMessage is what the local topic holds.
+type modelMessage struct {
+	item
+	entry  int  // which entry it is in
+	poison bool // the client refuses whatever holds it
+}
+
+type modelWorld struct {
+	modelFaults
+	faulty   bool // faults are being injected
+	refusals int
+	rng      *rand.Rand
+	messages []modelMessage
+	entries  [][2]int // first and one past the last message of each
+	cloud    modelCloud
+	parked   []uint64
+
+	disk      []byte // synced plan
+	mark      int    // entries acknowledged with it
+	planless  bool   // the variant that must be caught: bounds are not kept
+	conflicts int
+
+	p       *planner
+	client  *modelClient
+	next    int // entry to deliver next
+	first   bool
+	acked   int // entries settled
+	parking bool
+	save    []byte // under way
+	saveAck int
+	crashes int
+	era     int64           // times that the cloud has forgotten, which stands for the time of contacts
+	asked   int             // times that it was read back
+	missing map[uint64]bool // named by a gap
+	poor    bool            // a budget refuses sends now and then, and the cloud forgets nothing
+}
+
+func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
+	w := &modelWorld{rng: rand.New(rand.NewPCG(seed, 7)), planless: planless, cloud: modelCloud{highest: map[string]int64{}}, missing: map[uint64]bool{}}
+	for len(w.messages) < n {
+		count := 1
+		if w.rng.IntN(3) == 0 {
+			count += w.rng.IntN(12)
+		}
+		from := len(w.messages)
+		group := ""
+		if w.rng.IntN(6) == 0 {
+			group = fmt.Sprint(w.rng.IntN(2))
+		}
+		for range count {
+			i := uint64(len(w.messages))
+			m := modelMessage{item: item{First: i, Last: i, Size: 1 + w.rng.IntN(20), BatchKey: group, BatchOfOne: group != ""}, entry: len(w.entries)}
+			switch w.rng.IntN(60) {
+			case 0:
+				m.Unbatchable = true
+			case 1:
+				m.poison = true
+			case 2:
+				m.DeadLetter = "encrypted"
+			}
+			w.messages = append(w.messages, m)
+		}
+		w.entries = append(w.entries, [2]int{from, len(w.messages)})
+	}
+	w.start()
+	return w
+}
+
+// start begins a life of the program, with limits of its own.
+func (w *modelWorld) start() {
+	w.p = &planner{
+		Admit: func(int, int) bool { return !w.poor || w.rng.IntN(8) > 0 },
+		Limits: limits{
+			batchMessages: 2 + w.rng.IntN(9), batchBytes: 20 + w.rng.IntN(80), maxBatchBytes: 120,
+			MaxSingles: 1 + w.rng.IntN(12), maxInFlight: 10 + w.rng.IntN(30), watermarkStep: uint64(1 + w.rng.IntN(25)),
+		},
+		ProducerName: func(epoch uint64) string { return fmt.Sprintf("edge:%d", epoch) },
+	}
+	stored, err := Decode(w.disk)
+	if err != nil {
+		panic(err)
+	}
+	if w.planless {
+		stored.segments = nil
+	}
+	w.p.Load(stored, "edge", "cloud")
+	w.client, w.save, w.first, w.parking = nil, nil, true, false
+	w.next, w.acked = w.mark, w.mark
+	for i := stored.Next; w.mark < len(w.entries) && i < uint64(w.entries[w.mark][0]); i++ {
+		w.missing[i] = true // who had them when the cursor was moved is no more
+	}
+}
+
+// dropOldest moves the cursor on the disk, as a quota does. What was delivered may still go.
+func (w *modelWorld) dropOldest() {
+	w.sync()
+	to := min(w.mark+w.rng.IntN(12), len(w.entries)-1)
+	for ; w.next < to; w.next++ {
+		for i := w.entries[w.next][0]; i < w.entries[w.next][1]; i++ {
+			w.missing[uint64(i)] = true
+		}
+	}
+	w.mark = max(w.mark, to)
+}
+
+func (w *modelWorld) deliver() {
+	if w.next == len(w.entries) || w.p.Window.Bytes > 300 && !w.p.Starved {
+		return
+	}
+	e := w.entries[w.next]
+	w.next++
+	if w.first {
+		w.first = false
+		if w.p.Begin(uint64(e[0]), uint64(e[1]-1)) {
+			panic("cursor taken for set back")
+		}
+	}
+	for i := e[0]; i < e[1]; i++ {
+		if uint64(i) >= w.p.Plan.Next {
+			w.p.Window.Add(&w.messages[i].item)
+		}
+	}
+}
+
+// act does what the planner says.
+func (w *modelWorld) act() {
+	s := w.p.Next()
+	switch s.Action {
+	case ActionOpen:
+		w.client = &modelClient{by: s.Producer}
+		w.p.OnOpened(s.Producer, w.cloud.highestOf(s.Producer.Name), w.p.Plan.LastContact.Up != w.era*1000)
+		if w.p.Recovery.NameTaken() {
+			w.conflicts++
+		}
+		if !w.p.Recovery.Needed {
+			w.p.Plan.LastContact.Up = w.era * 1000
+		}
+	case ActionReadBack:
+		w.client.question = w.p.Recovery.Query()
+	case ActionSave:
+		w.save, w.saveAck = w.p.Plan.Encode(), w.acked
+	case ActionSend:
+		w.send(s)
+	case ActionFlush:
+		w.client.asked = true
+	case ActionDeadLetter:
+		w.parking = true
+	case ActionCommit:
+		w.settle()
+	}
+}
+
+// readBack answers the session's question with the product's scan.
+func (w *modelWorld) readBack() {
+	s := &scan{ReadbackQuery: w.client.question, found: map[uint64]foundMessage{}}
+	w.client.question = nil
+	w.asked++
+	from, err := max(int(s.Start.Entry)-1, 0), error(nil)
+	if w.unreadable && w.rng.IntN(2) == 0 {
+		if from += w.rng.IntN(6); w.rng.IntN(2) == 0 {
+			from, err = len(w.cloud.entries), ErrReadDenied
+		}
+	}
+	for _, f := range w.cloud.entries[min(from, len(w.cloud.entries)):] {
+		s.anchored = s.anchored || f.at == s.Start
+		if slices.Contains(s.names, f.producer) {
+			for _, i := range f.indexes {
+				s.record(i, Fingerprint{})
+			}
+		}
+		if s.sawHighest = f.producer == s.producer && int64(f.id) == s.highest; s.complete() {
+			break
+		}
+	}
+	a := s.Result(err)
+	if a.Err != nil {
+		panic(a.Err)
+	}
+	w.p.Recovery.OnReadBack(a.Found, a.Inconclusive == "")
+	w.p.Plan.LastContact.Up = w.era * 1000
+}
+
+func (w *modelWorld) send(s Step) {
+	items := w.p.Window.items[w.p.Window.sent-s.Count : w.p.Window.sent]
+	for i, it := range items {
+		id := it.First
+		if s.Batch && i == 0 {
+			id = s.SequenceID
+		}
+		if w.client.asked && w.rng.IntN(4) == 0 { // an earlier flush is taken up just now
+			w.client.asked = false
+			w.client.flush()
+		}
+		if s.Batch || it.BatchOfOne {
+			w.client.join(it.First, id)
+		} else {
+			w.client.single(it.First)
+		}
+	}
+	w.client.asked = w.client.asked || s.Flush
+	w.refuse()
+}
+
+// work lets the client take up a flush, and the parking topic answer.
+func (w *modelWorld) work() {
+	w.p.FlushDue = w.p.FlushDue || w.p.Lingering
+	w.p.LinkSaturated = w.rng.IntN(8) == 0
+	if w.client != nil && w.client.question != nil {
+		w.readBack()
+	}
+	if w.client != nil && w.client.deaf && w.rng.IntN(4) == 0 { // the receipt timeout
+		w.drop()
+	}
+	if w.client != nil && w.client.asked {
+		w.client.asked = false
+		w.client.flush()
+		w.refuse()
+	}
+	if w.parking && w.rng.IntN(2) == 0 {
+		w.parking = false
+		if w.rng.IntN(4) == 0 {
+			w.p.OnDeadLetterFailed()
+			return
+		}
+		i := w.p.DeadLetterItem().First
+		if !slices.Contains(w.parked, i) { // the parking topic deduplicates by index
+			w.parked = append(w.parked, i)
+		}
+		w.p.OnDeadLettered()
+		w.settle()
+	}
+}
+
+// refuse lets the client find what the cloud would never take, as it does when it
+// closes a batch; the producer ends with it.
+func (w *modelWorld) refuse() {
+	for n, f := range w.client.wire {
+		w.checkBounds(f)
+		for _, i := range f.indexes {
+			if w.messages[i].poison {
+				w.client.wire = w.client.wire[:n]
+				w.drop()
+				w.p.OnRejected(f.indexes[0], "too large", false)
+				return
+			}
+		}
+	}
+}
+
+// checkBounds proves rule 4.
+func (w *modelWorld) checkBounds(f modelFrame) {
+	s := w.p.Plan.find(f.indexes[0])
+	if !w.planless && len(f.indexes) > 1 &&
+		(s == nil || !s.batch || s.first != f.id || !w.whole(s, f.indexes) || s.durableBelow <= s.last) {
+		panic(fmt.Sprintf("frame %v leaves under segment %+v", f.indexes, s))
+	}
+}
+
+// whole reports whether these are all of a batch that there still are.
+func (w *modelWorld) whole(s *segment, indexes []uint64) bool {
+	var all []uint64
+	for i := s.first; i <= s.last; i++ {
+		if !w.missing[i] || slices.Contains(indexes, i) {
+			all = append(all, i)
+		}
+	}
+	return slices.Equal(all, indexes)
+}
+
+func (w *modelWorld) sync() {
+	if w.save == nil {
+		return
+	}
+	w.disk, w.mark, w.save = w.save, max(w.mark, w.saveAck), nil
+	w.p.OnSaved()
+}
+
+func (w *modelWorld) arrive() {
+	if w.client == nil || len(w.client.wire) == 0 {
+		return
+	}
+	f := w.client.wire[0]
+	w.client.wire = w.client.wire[1:]
+	bytes := 0
+	for _, i := range f.indexes {
+		bytes += w.messages[i].Size
+	}
+	var answers []modelAnswer
+	switch {
+	case w.maxBytes > 0 && bytes > w.maxBytes:
+		answers = []modelAnswer{{index: f.id, refused: true, tooLarge: true}}
+	case w.refuses && w.faulty && w.rng.IntN(12) == 0:
+		w.refusals++
+		w.client.deaf = w.client.deaf || w.rng.IntN(2) == 0
+		answers = []modelAnswer{{index: f.id, refused: true}}
+	default:
+		at := w.cloud.apply(f, !w.noDedup)
+		for _, i := range f.indexes {
+			answers = append(answers, modelAnswer{index: i, at: at})
+		}
+	}
+	if !w.client.deaf {
+		w.client.answers = append(w.client.answers, answers...)
+	}
+}
+
+func (w *modelWorld) answer() {
+	if w.client == nil || len(w.client.answers) == 0 {
+		return
+	}
+	for range 1 + w.rng.IntN(len(w.client.answers)) {
+		a := w.client.answers[0]
+		w.client.answers = w.client.answers[1:]
+		if a.refused {
+			w.drop()
+			// A single that is refused for good is dead-lettered, which only its size may cause here.
+			if s := w.p.Plan.find(a.index); a.tooLarge || s != nil && s.batch && w.rng.IntN(2) == 0 {
+				w.p.OnRejected(a.index, "refused", a.tooLarge)
+			}
+			return
+		}
+		switch w.p.OnReceipt(a.index, a.at) {
+		case ReceiptConflict:
+			w.conflicts++
+			w.drop()
+			w.p.BumpEpoch()
+			return
+		case ReceiptUnproven:
+			w.drop()
+			return
+		}
+	}
+	w.settle()
+}
+
+func (w *modelWorld) settle() {
+	w.p.Commit(func(*item) {})
+	for w.acked < len(w.entries) && uint64(w.entries[w.acked][1]) <= w.p.Plan.Next {
+		w.acked++
+	}
+}
+
+// drop ends the connection: of what was written, a part still arrives.
+func (w *modelWorld) drop() {
+	w.settle()
+	if w.client != nil {
+		for range w.rng.IntN(len(w.client.wire) + 1) {
+			w.arrive()
+		}
+	}
+	w.client = nil
+	w.p.OnLost()
+	if !w.poor && w.rng.IntN(4) == 0 {
+		clear(w.cloud.highest)
+		w.era++
+	}
+}
+
+// crash ends the program. What rode along with some commit may have reached the disk.
+func (w *modelWorld) crash() {
+	w.crashes++
+	w.settle()
+	switch w.rng.IntN(3) {
+	case 0:
+		w.disk, w.mark = w.p.Plan.Encode(), max(w.mark, w.acked)
+	case 1:
+		w.sync()
+	}
+	w.drop()
+	w.start()
+}
+
+func (w *modelWorld) run(steps int, faults bool) {
+	w.faulty = faults
+	for range steps {
+		switch n := w.rng.IntN(1000); {
+		case faults && n < 6:
+			w.crash()
+		case faults && n < 16:
+			w.drop()
+		case faults && n < 20:
+			w.dropOldest()
+		case n < 200:
+			w.deliver()
+		case n < 600:
+			w.act()
+		case n < 660:
+			w.work()
+		case n < 720:
+			w.sync()
+		case n < 850:
+			w.arrive()
+		case n < 990:
+			w.answer()
+		default:
+			w.settle()
+		}
+	}
+}
+
+// modelCloud keeps what Pulsar's deduplication keeps: a frame counts by its first id
+// only, and that id becomes the highest, since the Go client states no other.
+type modelCloud struct {
+	highest map[string]int64
+	log     []uint64
+	entries []modelFrame // at positions 1:1, 1:2 and so on
+}
+
+type modelFrame struct {
+	producer string
+	id       uint64
+	indexes  []uint64
+	batch    bool
+	at       MessageID
+}
+
+func (c *modelCloud) highestOf(producer string) int64 {
+	if high, known := c.highest[producer]; known {
+		return high
+	}
+	return noSequence
+}
+
+// apply stores a frame and returns the position in its receipt.
+func (c *modelCloud) apply(f modelFrame, dedup bool) MessageID {
+	if int64(f.id) <= c.highestOf(f.producer) {
+		return duplicateReceipt
+	}
+	if dedup {
+		c.highest[f.producer] = int64(f.id)
+	}
+	f.at = MessageID{1, int64(len(c.entries) + 1)}
+	c.log, c.entries = append(c.log, f.indexes...), append(c.entries, f)
+	return f.at
+}
+
+// modelClient batches as the official client does.
+type modelClient struct {
+	by       ProducerSpec
+	builder  []uint64
+	id       uint64         // of the first in the builder
+	asked    bool           // for a flush, which the client takes up when it likes
+	wire     []modelFrame   // written, not yet at the cloud
+	answers  []modelAnswer  // receipts on their way, one for each message
+	deaf     bool           // no more answers arrive
+	question *ReadbackQuery // of the read-back under way
+}
+
+type modelAnswer struct {
+	index             uint64
+	at                MessageID
+	refused, tooLarge bool
+}
+
+func (c *modelClient) single(i uint64) {
+	c.wire = append(c.wire, modelFrame{producer: c.by.Name, id: i, indexes: []uint64{i}})
+}
+
+func (c *modelClient) join(i, id uint64) {
+	if len(c.builder) >= c.by.BatchSize {
+		c.flush()
+	}
+	if len(c.builder) == 0 {
+		c.id = id
+	}
+	c.builder = append(c.builder, i)
+}
+
+func (c *modelClient) flush() {
+	if len(c.builder) > 0 {
+		c.wire = append(c.wire, modelFrame{producer: c.by.Name, id: c.id, indexes: c.builder, batch: true})
+		c.builder = nil
+	}
+}
+
+// modelOutcome counts messages by how they are in the cloud.
+type modelOutcome struct {
+	lost, doubled, late int
+	irregular           int // doubled or late, each once
+}
+
+// outcome compares the cloud with the local topic. A message that a gap names may be absent or
+// irregular: the gap record tells that it may have been sent.
+func (w *modelWorld) outcome() (o modelOutcome) {
+	seen, late, ahead := map[uint64]int{}, map[uint64]bool{}, uint64(0)
+	for _, i := range w.cloud.log {
+		if seen[i]++; seen[i] == 1 && i < ahead {
+			late[i] = true
+		}
+		ahead = max(ahead, i)
+	}
+	for i, m := range w.messages {
+		i := uint64(i)
+		undeliverable := m.DeadLetter != "" || m.poison || w.maxBytes > 0 && m.Size > w.maxBytes
+		switch {
+		case w.missing[i] && (seen[i] == 0 || w.refuses || w.unreadable):
+		case seen[i] == 0 && (!undeliverable || !slices.Contains(w.parked, i)):
+			o.lost++
+		case seen[i] > 1 || late[i]:
+			o.irregular++
+			o.doubled += int(bit(seen[i] > 1))
+			o.late += int(bit(late[i]))
+		}
+	}
+	return o
+}
+
+// verify checks invariants 1 to 3.
+func (w *modelWorld) verify() error {
+	o, p := w.outcome(), &w.p.Plan
+	switch {
+	case w.conflicts > 0:
+		return fmt.Errorf("%d conflicts", w.conflicts)
+	case o.lost > 0,
+		o.doubled > 0 && !w.unreadable,
+		o.late > 0 && !w.refuses,
+		o.doubled > int(p.Repeated),
+		o.irregular > int(p.Repeated+p.Reordered):
+		return fmt.Errorf("%+v; counted %d repeated and %d reordered", o, p.Repeated, p.Reordered)
+	}
+	return nil
+}
+
+// The cloud refuses sends, with and without the error arriving, among cuts and crashes.
+func TestPlannerLosesNothingToRefusedSends(t *testing.T) {
+	seeds := uint64(60)
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		seeds = 5000
+	}
+	for name, faults := range map[string]modelFaults{
+		"readable":              {refuses: true},
+		"unreadable":            {refuses: true, unreadable: true},
+		"without deduplication": {refuses: true, noDedup: true},
+		"size limit":            {maxBytes: 18},
+		"size limit on batches": {maxBytes: 45},
+		"all":                   {refuses: true, unreadable: true, maxBytes: 45},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var refusals, late, counted int
+			for seed := range seeds {
+				w := newModelWorld(seed, 400, false)
+				w.modelFaults = faults
+				for w.noDedup && w.acked < 20 { // only a receipt shows that the cloud does not deduplicate
+					w.run(100, false)
+					w.sync()
+				}
+				w.run(8000, true)
+				w.run(60000, false)
+				if err := w.verify(); err != nil {
+					t.Fatalf("seed %d: %v", seed, err)
+				}
+				refusals, late, counted = refusals+w.refusals, late+w.outcome().late, counted+int(w.p.Plan.Reordered)
+			}
+			t.Logf("%d refusals; %d messages late, %d counted as reordered", refusals, late, counted)
+			if faults.refuses && late == 0 {
+				t.Error("no later send ever overtook a refused one: the faults are too weak")
+			}
+		})
+	}
+}
+
+// A budget that allows a send only later changes nothing.
+func TestPlannerModelPoor(t *testing.T) {
+	for seed := range uint64(200) {
+		w := newModelWorld(seed, 400, false)
+		w.poor = true
+		w.run(6000, true)
+		w.run(40000, false)
+		if err := w.verify(); err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+	}
+}
+
+func TestPlannerModel(t *testing.T) {
+	crashes, asked := 0, 0
+	for seed := range uint64(400) {
+		w := newModelWorld(seed, 400, false)
+		w.run(6000, true)
+		w.run(40000, false)
+		crashes += w.crashes
+		asked += w.asked
+		if err := w.verify(); err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+	}
+	if crashes < 1000 || asked < 1000 {
+		t.Errorf("only %d crashes, read back %d times: the faults do not bite", crashes, asked)
+	}
+}
+
+// A planner that forgets its bounds must be caught, or the model proves nothing.
+func TestPlannerModelCatchesMissingPlan(t *testing.T) {
+	caught := 0
+	for seed := range uint64(40) {
+		w := newModelWorld(seed, 400, true)
+		w.run(6000, true)
+		w.run(40000, false)
+		if w.verify() != nil {
+			caught++
+		}
+	}
+	if caught < 20 {
+		t.Errorf("caught in %d of 40 runs", caught)
+	}
+}

@@ -1,0 +1,132 @@
+package plan
+
+import (
+	"errors"
+	"reflect"
+	"testing"
+
+	"wayside/edge/clock"
+)
+
+// samplePast is what the sample's encoding has behind its segments.
+var samplePast = make([]byte, 2+2+5+3+8+1+1)
+
+func samplePlan() Plan {
+	a, b := ProducerSpec{"edge:a.0", "persistent://public/default/t", 100}, ProducerSpec{"edge:a.1", "persistent://c/d/t", 7}
+	return Plan{
+		edgeID: "edge", Target: "persistent://c/d/t", Epoch: 1, Next: 40,
+		segments: []segment{
+			{first: 40, last: 139, batch: true, producer: a},
+			{first: 140, last: 150, batch: true, producer: a},
+			{first: 151, last: 2000, producer: b},
+		},
+		foundBelow: 90, contested: true, incarnation: "b", LastContact: clock.Timestamp{Wall: 1_700_000_000_000, Up: 86_400_000, Boot: 1 << 63}, lastConfirmed: MessageID{2, 7},
+	}
+}
+
+// readBack is what a plan is after it was read back: all of it may have left.
+func readBack(p Plan) Plan {
+	for i := range p.segments {
+		s := &p.segments[i]
+		s.durableBelow, s.sentBelow, s.inheritedBelow = s.last+1, s.last+1, s.last+1
+	}
+	return p
+}
+
+func TestPlanSurvives(t *testing.T) {
+	for _, p := range []Plan{samplePlan(), {edgeID: "e", Target: "t", Next: 7}, {}} {
+		got, err := Decode(p.Encode())
+		if want := readBack(p); err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("%v:\n%+v\n%+v", err, got, want)
+		}
+	}
+	old := samplePlan()
+	b := append([]byte{oldestVersion}, old.Encode()[1:]...)
+	old.foundBelow, old.contested, old.incarnation, old.LastContact, old.lastConfirmed = 0, false, "", clock.Timestamp{}, MessageID{}
+	got, err := Decode(appendCRC(b[:len(b)-4-len(samplePast)-4]))
+	if want := readBack(old); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("of the first form: %v:\n%+v\n%+v", err, got, want)
+	}
+	if p, err := Decode(nil); err != nil || !reflect.DeepEqual(p, Plan{}) {
+		t.Errorf("%+v, %v", p, err)
+	}
+}
+
+// No bit may turn without being noticed.
+func TestDamagedPlansAreNoticed(t *testing.T) {
+	p := samplePlan()
+	good := p.Encode()
+	for i := range len(good) * 8 {
+		bad := append([]byte(nil), good...)
+		bad[i/8] ^= 1 << (i % 8)
+		if _, err := Decode(bad); !errors.Is(err, errCorrupt) {
+			t.Fatalf("bit %d: %v", i, err)
+		}
+	}
+	for n := 1; n < len(good); n++ {
+		if _, err := Decode(good[:n]); !errors.Is(err, errCorrupt) {
+			t.Fatalf("%d bytes: %v", n, err)
+		}
+	}
+}
+
+func TestPlanSettles(t *testing.T) {
+	p := samplePlan()
+	p.Commit(140)
+	if len(p.segments) != 2 || p.segments[0].first != 140 {
+		t.Errorf("%+v", p.segments)
+	}
+	p.Commit(1000)
+	if len(p.segments) != 1 || p.segments[0].first != 1000 || p.Next != 1000 {
+		t.Errorf("%+v", p)
+	}
+	p.Commit(10)
+	if p.Next != 1000 {
+		t.Errorf("went back to %d", p.Next)
+	}
+}
+
+func TestPlanIsCut(t *testing.T) {
+	p := samplePlan()
+	p.cut(500)
+	if s := p.segments[2]; s.first != 151 || s.last != 499 {
+		t.Errorf("%+v", s)
+	}
+	p.cut(151)
+	if len(p.segments) != 2 {
+		t.Errorf("%+v", p.segments)
+	}
+	p.cut(100) // a batch is not cut
+	if len(p.segments) != 2 || p.segments[0].last != 139 {
+		t.Errorf("%+v", p.segments)
+	}
+}
+
+func FuzzPlan(f *testing.F) {
+	p := samplePlan()
+	f.Add(p.Encode())
+	f.Add([]byte{})
+	f.Add([]byte{1, 0, 0, 0, 0, 0, 0})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		// The checksum would keep the fuzzer out: it is made right.
+		if p, err := Decode(appendCRC(b)); err == nil {
+			again, err := Decode(p.Encode())
+			if err != nil || !reflect.DeepEqual(p, again) {
+				t.Fatalf("%v:\n%+v\n%+v", err, p, again)
+			}
+			checkOrder(t, p)
+		}
+		if _, err := Decode(b); err != nil && !errors.Is(err, errCorrupt) {
+			t.Fatal(err)
+		}
+	})
+}
+
+// checkOrder wants segments in order and apart.
+func checkOrder(t *testing.T, p Plan) {
+	for i, s := range p.segments {
+		if s.last < s.first || i > 0 && s.first <= p.segments[i-1].last {
+			t.Fatalf("segments %+v", p.segments)
+		}
+	}
+}

@@ -1,0 +1,207 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"wayside/uplink/internal/flow"
+)
+
+func testPlanner(p Plan) *planner {
+	l := &planner{
+		Limits:       limits{batchMessages: 10, batchBytes: 1000, maxBatchBytes: 5000, MaxSingles: 10, maxInFlight: 100, watermarkStep: 100},
+		ProducerName: func(epoch uint64) string { return fmt.Sprint("edge:", epoch) },
+	}
+	l.Load(p, "edge", "t")
+	return l
+}
+
+func openPlan() Plan {
+	p := Plan{edgeID: "edge", Target: "t", Next: 100, segments: []segment{
+		{first: 100, last: 109, batch: true, producer: ProducerSpec{"edge:0", "t", 10}},
+		{first: 110, last: 119, batch: true, producer: ProducerSpec{"edge:0", "t", 10}},
+		{first: 120, last: 300, producer: ProducerSpec{"edge:0", "t", 10}},
+	}}
+	read, err := Decode(p.Encode())
+	if err != nil {
+		panic(err)
+	}
+	return read
+}
+
+// A cursor that was moved forward, by a skip or because data expired.
+func TestCursorMovedForward(t *testing.T) {
+	l := testPlanner(openPlan())
+	if l.Begin(110, 110) || len(l.Plan.segments) != 2 || l.Plan.Next != 110 {
+		t.Errorf("%+v", l.Plan)
+	}
+	// Into a batch: the rest of it goes under the batch's id.
+	l = testPlanner(openPlan())
+	l.Begin(105, 112)
+	l.OnOpened(ProducerSpec{"edge:0", "t", 10}, noSequence, false)
+	for i := uint64(105); i < 113; i++ {
+		l.Window.Add(&item{First: i, Last: i, Size: 10})
+	}
+	if s := l.Next(); s.Action != ActionSend || !s.Batch || s.Count != 5 || s.SequenceID != 100 || l.Plan.Next != 105 {
+		t.Errorf("%+v of %+v", s, l.Plan)
+	}
+	l = testPlanner(openPlan())
+	if l.Begin(500, 500) || len(l.Plan.segments) != 0 {
+		t.Errorf("%+v", l.Plan)
+	}
+}
+
+// An entry whose first messages are settled is no cursor set back.
+func TestCursorInsideAnEntry(t *testing.T) {
+	l := testPlanner(openPlan())
+	if l.Begin(95, 130) || l.Plan.Epoch != 0 || l.Plan.Next != 100 || len(l.Plan.segments) != 3 {
+		t.Errorf("%+v", l.Plan)
+	}
+}
+
+func TestCursorSetBackRaisesTheEpoch(t *testing.T) {
+	l := testPlanner(openPlan())
+	if !l.Begin(50, 50) || l.Plan.Epoch != 1 || len(l.Plan.segments) != 0 || l.Plan.Next != 50 {
+		t.Errorf("%+v", l.Plan)
+	}
+}
+
+// What is open finishes under the identity that it was planned with; what is new has
+// another one.
+func TestChangedTargetRaisesTheEpoch(t *testing.T) {
+	for _, c := range []struct {
+		edge, target string
+		epoch        uint64
+	}{{"edge", "t", 0}, {"edge", "u", 1}, {"other", "t", 1}} {
+		l := testPlanner(Plan{})
+		l.Load(openPlan(), c.edge, c.target)
+		if l.Plan.Epoch != c.epoch || len(l.Plan.segments) != 3 || l.Plan.segments[0].producer.Topic != "t" || l.Plan.segments[0].producer.Name != "edge:0" {
+			t.Errorf("%+v: %+v", c, l.Plan)
+		}
+	}
+}
+
+// A receipt of −1:−1 counts where an earlier life may have sent the message.
+func TestDuplicatesOfAnEarlierLife(t *testing.T) {
+	l := testPlanner(openPlan())
+	l.Begin(100, 100)
+	for i := uint64(100); i < 110; i++ {
+		l.Window.Add(&item{First: i, Last: i, Size: 10})
+	}
+	if s := l.Next(); s.Action != ActionOpen || s.Producer.BatchSize != 10 {
+		t.Fatalf("%+v", s)
+	}
+	l.OnOpened(ProducerSpec{"edge:0", "t", 10}, 100, false)
+	if s := l.Next(); s.Action != ActionSend || s.Count != 10 || !s.Batch {
+		t.Fatalf("%+v", s)
+	}
+	if v := l.OnReceipt(100, duplicateReceipt); v != ReceiptDuplicate {
+		t.Errorf("verdict %d", v)
+	}
+	if v := l.OnReceipt(100, duplicateReceipt); v != ReceiptUnexpected {
+		t.Errorf("verdict %d for the second", v)
+	}
+	if v := l.OnReceipt(7, MessageID{1, 1}); v != ReceiptUnexpected {
+		t.Errorf("verdict %d for a stranger", v)
+	}
+}
+
+// What was found in the cloud does not go again when the producer ends with a message ahead of
+// it unanswered.
+func TestWhatWasFoundDoesNotGoAgain(t *testing.T) {
+	p := &planner{Limits: limits{batchMessages: 1, MaxSingles: 10, maxInFlight: 10, watermarkStep: 10, maxBatchBytes: 100}, ProducerName: func(epoch uint64) string { return fmt.Sprint(epoch) }}
+	p.Load(Plan{}, "edge", "cloud")
+	for i := range uint64(3) {
+		p.Window.Add(&item{First: i, Last: i, Size: 1})
+	}
+	p.Recovery.OnReadBack(map[uint64]foundMessage{1: {}, 2: {}}, true)
+	for range 2 {
+		var sent []uint64
+		for range 20 {
+			switch s := p.Next(); s.Action {
+			case ActionOpen:
+				p.OnOpened(s.Producer, noSequence, false)
+			case ActionSave:
+				p.OnSaved()
+			case ActionSend:
+				for _, it := range p.Window.items[p.Window.sent-s.Count : p.Window.sent] {
+					sent = append(sent, it.First)
+				}
+			}
+		}
+		if !slices.Equal(sent, []uint64{0}) {
+			t.Fatalf("%v leave, 1 and 2 are there", sent)
+		}
+		p.OnLost()
+	}
+}
+
+// However wide the window, a plan can be read again, and a batch of unlike messages stays near its aim.
+func TestBatchesOfAWideWindow(t *testing.T) {
+	const batchBytes = 128 << 10
+	for what, itemAt := range map[string]func(i int) item{
+		"pairs with a schema": func(i int) item { return item{Size: 10, BatchOfOne: true, BatchKey: fmt.Sprint(i / 2)} },
+		"large ones":          func(int) item { return item{Size: 26 << 10} },
+	} {
+		p := waitingPlanner(0)
+		p.Limits = NewLimits(1000, batchBytes, 32_000, 4<<20)
+		p.OnOpened(ProducerSpec{"edge", "cloud", 100}, noSequence, false)
+		for i := range 3 * maxSegments {
+			it := itemAt(i)
+			it.First, it.Last = uint64(i), uint64(i)
+			p.Window.Add(&it)
+		}
+		if !p.planBatches() {
+			t.Fatalf("%s: nothing is planned", what)
+		}
+		if _, err := Decode(p.Plan.Encode()); err != nil {
+			t.Errorf("%s: %v", what, err)
+		}
+		if bytes := p.LargestBatch() * itemAt(0).Size; bytes > 2*batchBytes {
+			t.Errorf("%s: a batch of %d bytes", what, bytes)
+		}
+	}
+}
+
+// waitingPlanner has so many messages of 10 bytes, and may have four batches of ten on the way.
+func waitingPlanner(messages int) *planner {
+	p := &planner{Limits: limits{batchMessages: 10, batchBytes: 100, maxBatchBytes: 400, MaxSingles: 10, maxInFlight: 40, watermarkStep: 40}, ProducerName: func(uint64) string { return "edge" }}
+	p.Load(Plan{lastConfirmed: MessageID{1, 0}}, "edge", "cloud")
+	p.OnOpened(ProducerSpec{"edge", "cloud", 10}, noSequence, false)
+	p.largest = sendSize{10, 100, 10}
+	addMessages(p, messages)
+	return p
+}
+
+// addMessages adds so many messages to the line.
+func addMessages(p *planner, messages int) {
+	next := p.Plan.Next + uint64(len(p.Window.items)-p.Window.head)
+	for i := range uint64(messages) {
+		p.Window.Add(&item{First: next + i, Last: next + i, Size: 10})
+	}
+}
+
+// A full batch stays in the client until the next one comes. Behind a long line that is turns later, when the link
+// has long been taken for having carried it.
+func TestABatchLeavesInItsTurn(t *testing.T) {
+	f, now := flow.NewSharedWindow(300, time.Second), time.Unix(0, 0)
+	f.OnSend(make(chan struct{}), 300, now)
+	for waiting := 1; waiting <= 4; waiting++ {
+		f.Admit(make(chan struct{}), 100, now)
+		p := waitingPlanner(20)
+		p.LinkSaturated = f.Saturated(100)
+		p.Next()
+		p.OnSaved()
+		if s := p.Next(); s.Action != ActionSend || s.Flush != (waiting == 4) {
+			t.Errorf("first of %d in line: %+v", waiting, s)
+		}
+	}
+}
+
+// The tests need no data in their items.
+type (
+	item    = Item[struct{}]
+	planner = Planner[struct{}]
+)
