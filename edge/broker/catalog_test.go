@@ -24,7 +24,7 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 	k := newKit(t, nil)
 	ctx := t.Context()
 	tenant := catalog.Tenant{AdminRoles: []string{"boss"}, AllowedClusters: []string{"standalone"}}
-	avro := edge.Schema{Name: "r", Type: 4, Data: []byte("{}"), Properties: map[string]string{"k": "v"}}
+	avro := edge.Schema{Name: "r", Type: 4, Data: []byte(schemaA), Properties: map[string]string{"k": "v"}}
 	check := func(step string) {
 		t.Helper()
 		c := k.broker.Catalog()
@@ -43,7 +43,7 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 		if n, ok := k.broker.Catalog().Partitions(k.name("acme/a/parts")); !ok || n != 3 {
 			t.Errorf("%s: %d partitions", step, n)
 		}
-		if got, version, err := k.broker.Schemas().Get(ctx, k.name("acme/a/parts-partition-1"), -1); err != nil || version != 0 || string(got.Data) != "{}" {
+		if got, version, err := k.broker.Schemas().Get(ctx, k.name("acme/a/parts-partition-1"), -1); err != nil || version != 0 || string(got.Data) != schemaA {
 			t.Errorf("%s: schema %+v, version %d, %v", step, got, version, err)
 		}
 		if got := k.broker.Names("acme/a"); len(got) != 3 || got[2] != k.name("acme/a/parts-partition-2") {
@@ -145,7 +145,7 @@ func TestNamespacesComeByThemselvesWhereThatIsWanted(t *testing.T) {
 func TestSchemasOfProducersAndConsumersHaveToFit(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("schema")
-	first, other := &edge.Schema{Type: 4, Data: []byte("a")}, &edge.Schema{Type: 4, Data: []byte("b")}
+	first, other := &edge.Schema{Type: 4, Data: []byte(schemaA)}, &edge.Schema{Type: 4, Data: []byte(schemaS)}
 	p, _ := k.producer(topic, edge.ProducerOptions{Schema: first})
 	if p.SchemaVersion() != 0 {
 		t.Errorf("version %d", p.SchemaVersion())

@@ -64,7 +64,7 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	full := edge.Gap{First: 6, Last: last, Why: edge.DropFull}
 	k.wantGaps(c, full)
 
-	if err := topic.Skip(t.Context(), "up", 2); err != nil {
+	if err := topic.Subscriptions().Skip(t.Context(), "up", 2); err != nil {
 		t.Fatal(err)
 	}
 	skipped := edge.Gap{First: last + 1, Last: last + 6, Why: edge.DropSkip}
@@ -98,7 +98,7 @@ func TestAGapGrowsOverWhatWasOnItsWay(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(10, hundredBytes)...)
 	in.await(t, 5)
-	if err := topic.Skip(t.Context(), "up", 8); err != nil {
+	if err := topic.Subscriptions().Skip(t.Context(), "up", 8); err != nil {
 		t.Fatal(err)
 	}
 	c.SaveAttachment(nil, 2, &at[1], nil)
@@ -120,7 +120,7 @@ func TestASeekForwardLeavesAGapAndOneBackTakesItAway(t *testing.T) {
 	at := k.publishAll(p, messages(10, threes)...)
 	seek := func(to edge.Position, want ...edge.Gap) {
 		t.Helper()
-		if err := topic.ResetSubscription(t.Context(), "up", edge.SeekTarget{Position: to}); err != nil {
+		if err := topic.Subscriptions().ResetSubscription(t.Context(), "up", edge.SeekTarget{Position: to}); err != nil {
 			t.Fatal(err)
 		}
 		c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))

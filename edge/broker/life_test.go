@@ -140,7 +140,7 @@ func TestADeletionGoesOnWithoutItsCaller(t *testing.T) {
 	if n := created.Load(); n != 2 {
 		t.Fatalf("the topic was created %d times", n)
 	}
-	if got := k.topic("gone").Subscriptions(); len(got) != 1 {
+	if got := k.topic("gone").Subscriptions().Subscriptions(); len(got) != 1 {
 		t.Fatalf("subscriptions of the new topic: %v", got)
 	}
 }

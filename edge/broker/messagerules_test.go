@@ -40,7 +40,7 @@ func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 			}
 		}
 	}
-	if err := topic.CreateSubscription(t.Context(), "by hand", edge.Latest); err != nil {
+	if err := topic.Subscriptions().CreateSubscription(t.Context(), "by hand", edge.Latest); err != nil {
 		t.Error(err)
 	}
 	own := subscription("the broker's", edge.Exclusive)

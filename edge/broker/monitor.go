@@ -170,7 +170,7 @@ func (m *monitor) loadForTTL() {
 		if t, err := m.broker.Open(m.broker.ctx, r.Name, false); err != nil {
 			m.broker.opts.Logger.Warn("a quiet topic cannot be opened to let its messages expire", "topic", r.Name.String(), "error", err)
 		} else if m.broker.pressure.High(0) { // it would be unloaded before the next round
-			t.ApplyTTL()
+			t.Retention().ApplyTTL()
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (l *OrphanedGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscri
 // saveOrphanedGaps keeps the gaps of a topic that is closed and about to be deleted. What cannot be
 // kept does not keep the topic: it may be deleted to make room.
 func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
-	for subscription, gaps := range t.PendingGaps() {
+	for subscription, gaps := range t.Subscriptions().PendingGaps() {
 		left := OrphanedGaps{t.Name().String(), t.IncarnationID(), subscription, gaps}
 		value, err := json.Marshal(left)
 		if err == nil {

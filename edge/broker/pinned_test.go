@@ -39,7 +39,7 @@ func (k *kit) fillWithSubscriptions(topic *topic.Topic) {
 	k.Helper()
 	var err error
 	for i := 0; (err == nil || k.reopened(&topic, err)) && i < 1000; i++ {
-		err = topic.CreateSubscriptionWith(k.Context(), fmt.Sprint(i), edge.Latest, largeProperties)
+		err = topic.Subscriptions().CreateSubscriptionWith(k.Context(), fmt.Sprint(i), edge.Latest, largeProperties)
 	}
 	wantMemoryRefusal(k.T, err)
 }

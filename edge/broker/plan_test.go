@@ -104,7 +104,7 @@ func TestWhatSubscribeRefuses(t *testing.T) {
 	if _, err := topic.Subscribe(t.Context(), subscription("d", edge.Shared), &inbox{}, &peer{}); !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("a subscription too many: %v", err)
 	}
-	if err := topic.CreateSubscription(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {
+	if err := topic.Subscriptions().CreateSubscription(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {
 		t.Errorf("the same again: %v", err)
 	}
 }

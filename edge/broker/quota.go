@@ -83,7 +83,7 @@ func (s *storeQuota) backlogs() (records []edge.TopicSummary, live int64) {
 	for i := range records {
 		r := &records[i]
 		if t := open[r.Name]; t != nil {
-			r.BacklogBytes = min(r.BacklogBytes, t.BacklogBytes())
+			r.BacklogBytes = min(r.BacklogBytes, t.Retention().BacklogBytes())
 		}
 		live += r.BacklogBytes
 	}
@@ -105,6 +105,6 @@ func (s *storeQuota) dropOldest(records []edge.TopicSummary, excess int64) {
 		if err != nil {
 			continue
 		}
-		excess -= t.DropOldest(min(excess, r.BacklogBytes), "the store is full, oldest messages are dropped")
+		excess -= t.Retention().DropOldest(min(excess, r.BacklogBytes), "the store is full, oldest messages are dropped")
 	}
 }

@@ -69,12 +69,12 @@ var features = map[string]func(k *kit) (verify func()){
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		k.put(p, "a=1", "b=1", "a=2")
 		k.mustCompact(topic)
-		k.must(topic.TrimNow(k.Context(), false))
+		k.must(topic.Retention().TrimNow(k.Context(), false))
 		return func() { k.wantBodies(k.readAll(k.topic("compacted"), compactedReader("r")), "b=1", "a=2") }
 	},
 	"transactions": func(k *kit) func() {
 		topic := k.topic("txn")
-		k.must(topic.CreateSubscription(k.Context(), "s", edge.Earliest))
+		k.must(topic.Subscriptions().CreateSubscription(k.Context(), "s", edge.Earliest))
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		for _, body := range []string{"aborted", "committed"} {
 			id := k.begin(time.Hour, []string{topic.Name().String()})
@@ -94,7 +94,7 @@ var features = map[string]func(k *kit) (verify func()){
 	},
 	"delays": func(k *kit) func() {
 		topic := k.topic("delayed")
-		k.must(topic.CreateSubscription(k.Context(), "s", edge.Earliest))
+		k.must(topic.Subscriptions().CreateSubscription(k.Context(), "s", edge.Earliest))
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		m := message("later")
 		m.Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
@@ -207,7 +207,7 @@ func TestCorruptPolicyRetainsEverything(t *testing.T) {
 	if !slices.ContainsFunc(k.broker.Health(), func(p edge.Problem) bool { return p.Code == "metadata_lost" }) {
 		t.Errorf("health is %v", k.broker.Health())
 	}
-	k.must(k.topic("retained").TrimNow(t.Context(), false))
+	k.must(k.topic("retained").Retention().TrimNow(t.Context(), false))
 	if n := k.topic("retained").Stats().Entries; n != 1 {
 		t.Errorf("%d entries are left, want 1", n)
 	}
@@ -237,7 +237,7 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 	base := k.name("parts")
 	k.must(k.broker.CreatePartitions(t.Context(), base, 2))
 	first := k.topic("parts-partition-0")
-	k.must(first.CreateSubscription(t.Context(), "up", edge.Earliest))
+	k.must(first.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest))
 	k.must(k.broker.Unload(t.Context(), base.WithPartition(1)))
 	opening, published := make(chan struct{}), make(chan struct{})
 	pause := func(edge.TopicName) { close(opening); <-published }
@@ -261,7 +261,7 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 // TestDeleteWithoutForceKeepsTopicThatFailsToOpen: its backlog for the cloud is unknown.
 func TestDeleteWithoutForceKeepsTopicThatFailsToOpen(t *testing.T) {
 	k := newKit(t, reserve)
-	k.must(k.topic("t").CreateSubscription(t.Context(), "up", edge.Earliest))
+	k.must(k.topic("t").Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest))
 	p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
 	k.publish(p, "one")
 	k.restart(reserve)
@@ -297,7 +297,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 		})
 	}()
 	eventually(t, "the second change waits for the first or overtakes it", func() bool {
-		return started.Load() || blockedOnMutexIn("changePolicies")
+		return started.Load() || blockedOnMutexIn("(*Catalog).UpdatePolicies")
 	})
 	k.store.Release()
 	k.must(recv(t, second))
@@ -354,7 +354,7 @@ func TestForcedDeleteRecordsGapOfUnloadedPartition(t *testing.T) {
 	base := k.name("parts")
 	k.must(k.broker.CreatePartitions(t.Context(), base, 2))
 	first := k.topic("parts-partition-0")
-	k.must(first.CreateSubscription(t.Context(), "up", edge.Earliest))
+	k.must(first.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest))
 	p, _ := k.producer(first, edge.ProducerOptions{})
 	k.publish(p, "one")
 	k.must(k.broker.Unload(t.Context(), base.WithPartition(1)))

@@ -91,12 +91,12 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 	in.await(t, 6)
 	k.ack(c, at[0], at[2])
 	for n, want := range map[int]string{1: "1", 2: "3", 4: "5"} {
-		if e, err := topic.Peek(t.Context(), "s", n); err != nil || string(e.Data) != want {
+		if e, err := topic.Subscriptions().Peek(t.Context(), "s", n); err != nil || string(e.Data) != want {
 			t.Errorf("peek %d: %q, %v; want %s", n, e.Data, err, want)
 		}
 	}
 	for _, n := range []int{5, 0, -1} {
-		if _, err := topic.Peek(t.Context(), "s", n); !errors.Is(err, edge.ErrMessageNotFound) {
+		if _, err := topic.Subscriptions().Peek(t.Context(), "s", n); !errors.Is(err, edge.ErrMessageNotFound) {
 			t.Errorf("peek %d: %v", n, err)
 		}
 	}
@@ -108,11 +108,11 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 		{edge.Earliest, 10, []edge.Position{at[1], at[3], at[4], at[5]}}, {edge.Earliest, 3, []edge.Position{at[1], at[3], at[4]}},
 		{at[2], 2, at[3:5]}, {at[5], 9, at[5:]}, {at[5].Next(), 9, nil}, {at[0], 0, nil},
 	} {
-		if got, err := topic.Unacked(t.Context(), "s", c.from, c.most); err != nil || !slices.Equal(got, c.want) {
+		if got, err := topic.Subscriptions().Unacked(t.Context(), "s", c.from, c.most); err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("%d from %v: %v, %v; want %v", c.most, c.from, got, err, c.want)
 		}
 	}
-	if _, err := topic.Unacked(t.Context(), "none", edge.Earliest, 1); !errors.Is(err, edge.ErrSubscriptionNotFound) {
+	if _, err := topic.Subscriptions().Unacked(t.Context(), "none", edge.Earliest, 1); !errors.Is(err, edge.ErrSubscriptionNotFound) {
 		t.Errorf("without the subscription: %v", err)
 	}
 	if e, err := topic.Entry(t.Context(), at[2]); err != nil || string(e.Data) != "2" {
@@ -126,17 +126,17 @@ func TestASeekByTimeGoesToTheFirstPublishedThenOrLater(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(5, func(i int, m *edge.Message) { m.Meta.PublishTime = int64(100 + 10*i) })...)
 	for time, next := range map[int64]int{0: 0, 100: 0, 101: 1, 125: 3, 140: 4, 141: 5} {
-		if err := topic.CreateSubscription(t.Context(), "s", edge.Latest); err != nil {
+		if err := topic.Subscriptions().CreateSubscription(t.Context(), "s", edge.Latest); err != nil {
 			t.Fatal(err)
 		}
-		if err := topic.ResetSubscription(t.Context(), "s", edge.SeekTarget{ByTime: true, Time: time}); err != nil {
+		if err := topic.Subscriptions().ResetSubscription(t.Context(), "s", edge.SeekTarget{ByTime: true, Time: time}); err != nil {
 			t.Fatal(err)
 		}
 		want := edge.Position{Ledger: at[0].Ledger, Entry: at[0].Entry + int64(next) - 1}
 		if got := topic.Stats().Subscriptions["s"].MarkDelete; got != want {
 			t.Errorf("time %d: mark-delete is %v, want %v", time, got, want)
 		}
-		if err := topic.DeleteSubscription(t.Context(), "s", false); err != nil {
+		if err := topic.Subscriptions().DeleteSubscription(t.Context(), "s", false); err != nil {
 			t.Fatal(err)
 		}
 	}

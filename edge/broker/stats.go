@@ -46,7 +46,7 @@ func (b *Broker) Totals(name edge.TopicName) topic.Totals {
 // returns the first of their names in sorted order.
 func (b *Broker) quotaBlockedTopics() (count int, first string) {
 	for _, t := range b.topics.snapshot() {
-		if !t.QuotaBlocked() {
+		if !t.Retention().QuotaBlocked() {
 			continue
 		}
 		if name := t.Name().String(); count == 0 || name < first {

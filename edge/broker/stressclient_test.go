@@ -181,19 +181,19 @@ func (c *stressClient) administrate() {
 	case n < 25 && name == c.names[1]:
 		_ = c.broker.Delete(c.ctx, name, c.rnd.IntN(2) == 0)
 	case n < 35:
-		_ = topic.ResetSubscription(c.ctx, sub, edge.SeekTarget{Position: edge.Latest})
+		_ = topic.Subscriptions().ResetSubscription(c.ctx, sub, edge.SeekTarget{Position: edge.Latest})
 	case n < 40:
-		_ = topic.SkipAll(c.ctx, sub)
+		_ = topic.Subscriptions().SkipAll(c.ctx, sub)
 	case n < 50:
-		_ = topic.DeleteSubscription(c.ctx, sub, true)
+		_ = topic.Subscriptions().DeleteSubscription(c.ctx, sub, true)
 	case n < 60:
-		_ = topic.CreateSubscription(c.ctx, sub, edge.Earliest)
+		_ = topic.Subscriptions().CreateSubscription(c.ctx, sub, edge.Earliest)
 	case n < 64:
 		c.broker.RunMaintenance(time.Duration(c.rnd.IntN(2)) * time.Hour)
 	default:
 		topic.Stats()
 		c.broker.Stats()
-		_, _ = topic.Peek(c.ctx, sub, 1+c.rnd.IntN(5))
+		_, _ = topic.Subscriptions().Peek(c.ctx, sub, 1+c.rnd.IntN(5))
 	}
 }
 

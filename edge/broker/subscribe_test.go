@@ -30,7 +30,7 @@ func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
 		}
 	}
 	k.hooks.drop.Store(&hook)
-	if err := topic.DeleteSubscription(t.Context(), "s", true); err != nil {
+	if err := topic.Subscriptions().DeleteSubscription(t.Context(), "s", true); err != nil {
 		t.Fatal(err)
 	}
 	if err := recv(t, made); err != nil {
@@ -40,7 +40,7 @@ func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
-	if got := k.topic("again").Subscriptions(); !slices.Equal(got, []string{"s"}) {
+	if got := k.topic("again").Subscriptions().Subscriptions(); !slices.Equal(got, []string{"s"}) {
 		t.Fatalf("subscriptions after the reload: %v", got)
 	}
 }
@@ -62,13 +62,13 @@ func TestNothingBringsARemovedSubscriptionBack(t *testing.T) {
 	if err := a.Seek(t.Context(), edge.SeekTarget{ByTime: true, Time: 1}); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("the seek of a removed subscription: %v", err)
 	}
-	if err := topic.SkipAll(t.Context(), "s"); !errors.Is(err, edge.ErrSubscriptionNotFound) {
+	if err := topic.Subscriptions().SkipAll(t.Context(), "s"); !errors.Is(err, edge.ErrSubscriptionNotFound) {
 		t.Fatalf("skipping on it: %v", err)
 	}
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
-	if got := k.topic("ghost").Subscriptions(); len(got) != 0 {
+	if got := k.topic("ghost").Subscriptions().Subscriptions(); len(got) != 0 {
 		t.Fatalf("subscriptions after the reload: %v", got)
 	}
 }
@@ -83,7 +83,7 @@ func TestAConsumerThatIsGoneCannotUnsubscribe(t *testing.T) {
 	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrConsumerNotFound) {
 		t.Fatalf("it got %v", err)
 	}
-	if got := topic.Subscriptions(); len(got) != 1 {
+	if got := topic.Subscriptions().Subscriptions(); len(got) != 1 {
 		t.Fatalf("subscriptions %v", got)
 	}
 }
@@ -182,7 +182,9 @@ func TestAnInitialSubscriptionThatIsBeingMadeIsWaitedFor(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("initial")
 	k.store.Hold()
-	made := outcome(func() error { return topic.CreateSubscription(context.Background(), "s", edge.Earliest) })
+	made := outcome(func() error {
+		return topic.Subscriptions().CreateSubscription(context.Background(), "s", edge.Earliest)
+	})
 	eventually(t, "it is being made", func() bool { return len(topic.Stats().Subscriptions) == 1 })
 	added := outcome(func() error {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &end{}, &peer{})

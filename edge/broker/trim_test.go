@@ -99,7 +99,7 @@ func TestTrimmedByRequest(t *testing.T) {
 	c.Flow(100)
 	in.await(t, 10)
 	entries := func() (n int64) {
-		if err := topic.TrimNow(t.Context(), false); err != nil {
+		if err := topic.Retention().TrimNow(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
 		n, _, _ = topic.Ledgers().Totals()

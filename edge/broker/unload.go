@@ -81,7 +81,7 @@ func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool
 func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, h *topicHandle) error {
 	defer b.topics.release(name, h)
 	if h.topic != nil {
-		h.topic.DropSystemBacklogs()
+		h.topic.Subscriptions().DropSystemBacklogs()
 		if err := h.topic.Close(ctx, edge.ErrUnloaded); err != nil {
 			return err
 		}

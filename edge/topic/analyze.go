@@ -21,20 +21,20 @@ type Backlog struct {
 }
 
 // Analyze counts the unacknowledged messages of a subscription. It reads.
-func (t *Topic) Analyze(ctx context.Context, name string) (b Backlog, err error) {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog, err error) {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return b, err
 	}
 	for from := (edge.Position{}); ; from = b.Last.Next() {
 		s.mu.Lock()
-		ranges := s.cursor.Unacked(t.ledger.Ledgers(), from, dispatch.MaxReadRanges)
+		ranges := s.cursor.Unacked(ss.topic.ledger.Ledgers(), from, dispatch.MaxReadRanges)
 		s.mu.Unlock()
 		if len(ranges) == 0 {
 			return b, ctx.Err()
 		}
 		for _, r := range ranges {
-			err := t.ledger.Scan(r, func(p edge.Position, f edge.EntryMetadata) bool {
+			err := ss.topic.ledger.Scan(r, func(p edge.Position, f edge.EntryMetadata) bool {
 				if b.Cut = b.Entries == maxAnalyzed || ctx.Err() != nil; b.Cut {
 					return false
 				}
@@ -47,7 +47,7 @@ func (t *Topic) Analyze(ctx context.Context, name string) (b Backlog, err error)
 				return true
 			})
 			if err != nil {
-				return b, fmt.Errorf("%w: read the backlog of %s on %s: %w", edge.ErrStorage, name, t.name, err)
+				return b, fmt.Errorf("%w: read the backlog of %s on %s: %w", edge.ErrStorage, name, ss.topic.name, err)
 			}
 			if b.Cut {
 				return b, ctx.Err()
@@ -73,8 +73,8 @@ func (t *Topic) Since(ms int64) (edge.Position, error) {
 
 // SubscriptionProperties are those that a subscription was made with, or was given since.
 // They are shared, do not write.
-func (t *Topic) SubscriptionProperties(ctx context.Context, name string) (map[string]string, error) {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) SubscriptionProperties(ctx context.Context, name string) (map[string]string, error) {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -84,11 +84,11 @@ func (t *Topic) SubscriptionProperties(ctx context.Context, name string) (map[st
 }
 
 // SetSubscriptionProperties replaces them. It may wait.
-func (t *Topic) SetSubscriptionProperties(ctx context.Context, name string, properties map[string]string) error {
+func (ss *SubscriptionSet) SetSubscriptionProperties(ctx context.Context, name string, properties map[string]string) error {
 	if err := checkPropertyKeys(properties); err != nil {
 		return err
 	}
-	s, err := t.subscription(ctx, name)
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (t *Topic) SetSubscriptionProperties(ctx context.Context, name string, prop
 		defer s.mu.Unlock()
 		size := subscriptionMemory(s.name, properties)
 		if growth := size - s.fixedMemory; growth > 0 {
-			if err := t.env.Pressure.Refuse(t.account.Exceeded(growth), "subscription properties"); err != nil {
+			if err := ss.topic.env.Pressure.Refuse(ss.topic.account.Exceeded(growth), "subscription properties"); err != nil {
 				done(err)
 				return
 			}

@@ -12,15 +12,15 @@ import (
 //
 // If the ledger has batches it reads the first unacknowledged entry, and falls back to the average
 // batch size if ctx ends first. Entries acknowledged out of order count with that average too.
-func (t *Topic) BacklogMessages(ctx context.Context, subscription string) int64 {
-	t.mu.Lock()
-	s := t.subs[subscription]
-	t.mu.Unlock()
+func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription string) int64 {
+	ss.topic.mu.Lock()
+	s := ss.subs[subscription]
+	ss.topic.mu.Unlock()
 	if s == nil {
 		return 0
 	}
 	s.mu.Lock()
-	spans := t.ledger.Ledgers()
+	spans := ss.topic.ledger.Ledgers()
 	entries := s.cursor.Backlog(spans)
 	first, ok := s.cursor.FirstUnacked(spans)
 	var rest int64 // unacknowledged messages of a partly acknowledged first entry
@@ -33,7 +33,7 @@ func (t *Topic) BacklogMessages(ctx context.Context, subscription string) int64 
 	}
 	index, acked := int64(-1), int64(0) // unknown
 	if span := spans.At(spans.Search(first.Ledger)); span.Messages > span.Entries() && (first.Entry > span.First || rest > 0) {
-		if e, ok := t.sampleEntry(ctx, first); ok {
+		if e, ok := ss.topic.sampleEntry(ctx, first); ok {
 			index = int64(e.Index)
 			if size := int64(e.Meta.Messages); 0 < rest && rest < size {
 				acked = size - rest

@@ -22,38 +22,38 @@ func slowestDurable(subs []*Subscription, spans edge.LedgerList) edge.Position {
 
 // overSize is how many bytes of backlog there are beyond nine tenths of the topic's
 // quota; false if the quota is kept.
-func (t *Topic) overSize(q *catalog.BacklogQuota) (excess int64, over bool) {
+func (re *Retention) overSize(q *catalog.BacklogQuota) (excess int64, over bool) {
 	if q == nil || q.Size < 0 {
 		return 0, false
 	}
-	have := t.BacklogBytes()
+	have := re.BacklogBytes()
 	return have - q.Size/10*9, have >= q.Size
 }
 
 // BacklogBytes are those behind the slowest durable subscription.
-func (t *Topic) BacklogBytes() int64 {
-	spans := t.ledger.Ledgers()
-	return spans.BytesBetween(slowestDurable(*t.wakes.Load(), spans), spans.End())
+func (re *Retention) BacklogBytes() int64 {
+	spans := re.topic.ledger.Ledgers()
+	return spans.BytesBetween(slowestDurable(*re.topic.subs.wakes.Load(), spans), spans.End())
 }
 
 // overAge reports whether the oldest entry that is not acknowledged is too old. It reads.
-func (t *Topic) overAge(q *catalog.BacklogQuota) (over bool, err error) {
+func (re *Retention) overAge(q *catalog.BacklogQuota) (over bool, err error) {
 	if q == nil || q.Time <= 0 {
 		return false, nil
 	}
-	age, err := t.backlogAge()
+	age, err := re.backlogAge()
 	return age > q.Time*1000, err
 }
 
 // backlogAge is the age of that entry in ms, 0 without one.
-func (t *Topic) backlogAge() (ms int64, err error) {
-	spans := t.ledger.Ledgers()
-	p, ok := spans.After(slowestDurable(t.ageing(), spans))
+func (re *Retention) backlogAge() (ms int64, err error) {
+	spans := re.topic.ledger.Ledgers()
+	p, ok := spans.After(slowestDurable(re.ageing(), spans))
 	if !ok {
 		return 0, nil
 	}
-	now := t.env.Clock.Snapshot()
-	err = t.ledger.Scan(edge.Range{p, p}, func(_ edge.Position, f edge.EntryMetadata) bool {
+	now := re.topic.env.Clock.Snapshot()
+	err = re.topic.ledger.Scan(edge.Range{p, p}, func(_ edge.Position, f edge.EntryMetadata) bool {
 		ms = now.Age(&f)
 		return false
 	})
@@ -68,11 +68,11 @@ type QuotaReport struct {
 }
 
 // Quota looks now, for which it reads.
-func (t *Topic) Quota() (QuotaReport, error) {
-	age, err := t.backlogAge()
-	rules := t.policies.Load()
-	r := QuotaReport{time.Duration(age) * time.Millisecond, "kept", t.env.Host.NextMaintenance()}
-	if _, over := t.overSize(rules.BacklogSize); over {
+func (re *Retention) Quota() (QuotaReport, error) {
+	age, err := re.backlogAge()
+	rules := re.topic.policies.Load()
+	r := QuotaReport{time.Duration(age) * time.Millisecond, "kept", re.topic.env.Host.NextMaintenance()}
+	if _, over := re.overSize(rules.BacklogSize); over {
 		r.Verdict = "destination_storage exceeded: " + rules.BacklogSize.Policy
 	} else if _, seconds := rules.BacklogLimits(); seconds > 0 && age > seconds*1000 {
 		r.Verdict = "message_age exceeded: " + rules.BacklogAge.Policy
@@ -81,14 +81,14 @@ func (t *Topic) Quota() (QuotaReport, error) {
 }
 
 // backlogRefusal says why the topic admits no producer now, nil if it does. It may read.
-func (t *Topic) backlogRefusal() error {
-	rules := t.policies.Load()
-	if _, over := t.overSize(rules.BacklogSize); over {
+func (re *Retention) backlogRefusal() error {
+	rules := re.topic.policies.Load()
+	if _, over := re.overSize(rules.BacklogSize); over {
 		if err := rules.BacklogSize.Err(); err != nil {
 			return err
 		}
 	}
-	over, err := t.overAge(rules.BacklogAge)
+	over, err := re.overAge(rules.BacklogAge)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: age of the backlog: %w", edge.ErrStorage, err)
@@ -100,36 +100,36 @@ func (t *Topic) backlogRefusal() error {
 
 // enforceBacklog closes all producers of a topic that is over its quota, or drops what
 // is too much.
-func (t *Topic) enforceBacklog() {
-	rules := t.policies.Load()
-	if rules.BacklogSize == nil && rules.BacklogAge == nil || !t.name.IsPersistent() {
-		t.quotaBlocked.Store(false)
+func (re *Retention) enforceBacklog() {
+	rules := re.topic.policies.Load()
+	if rules.BacklogSize == nil && rules.BacklogAge == nil || !re.topic.name.IsPersistent() {
+		re.quotaBlocked.Store(false)
 		return
 	}
 	if q := rules.BacklogSize; q != nil && q.Policy == catalog.QuotaEvict {
-		if excess, over := t.overSize(q); over {
-			t.DropOldest(excess, "backlog quota exceeded; dropped the oldest messages")
+		if excess, over := re.overSize(q); over {
+			re.DropOldest(excess, "backlog quota exceeded; dropped the oldest messages")
 		}
 	}
 	if q := rules.BacklogAge; q != nil && q.Policy == catalog.QuotaEvict && q.Time > 0 {
-		t.dropOlder(q.Time * 1000)
+		re.dropOlder(q.Time * 1000)
 	}
-	err := t.backlogRefusal()
-	t.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
+	err := re.backlogRefusal()
+	re.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
 	if err != nil {
-		t.mu.Lock()
-		t.kickAllLocked(err)
-		t.mu.Unlock()
+		re.topic.mu.Lock()
+		re.topic.producers.kickAllLocked(err)
+		re.topic.mu.Unlock()
 	}
 }
 
 // dropOlder acknowledges for all subscriptions what is older than so many ms, as far as
 // it lies in front of the first entry that is not.
-func (t *Topic) dropOlder(ms int64) {
-	spans := t.ledger.Ledgers()
-	now := t.env.Clock.Snapshot()
-	subs := t.ageing()
-	upTo, ok := t.olderThan(spans, slowestDurable(subs, spans), &now, ms)
+func (re *Retention) dropOlder(ms int64) {
+	spans := re.topic.ledger.Ledgers()
+	now := re.topic.env.Clock.Snapshot()
+	subs := re.ageing()
+	upTo, ok := re.olderThan(spans, slowestDurable(subs, spans), &now, ms)
 	if !ok {
 		return
 	}
@@ -139,22 +139,22 @@ func (t *Topic) dropOlder(ms int64) {
 }
 
 // hasRoom says why a producer is not admitted for what the broker or the topic holds.
-func (t *Topic) hasRoom() error {
-	err := t.env.Host.CheckStoreQuota()
+func (re *Retention) hasRoom() error {
+	err := re.topic.env.Host.CheckStoreQuota()
 	if err == nil {
-		err = t.backlogRefusal()
+		err = re.backlogRefusal()
 	}
 	if err != nil {
-		return fmt.Errorf("%w: cannot create producer on topic %s", err, t.name)
+		return fmt.Errorf("%w: cannot create producer on topic %s", err, re.topic.name)
 	}
 	return nil
 }
 
 // DropOldest acknowledges the oldest entries for every cursor that stands before them,
 // about so many bytes, and returns how many bytes that were. It logs warning if it drops any.
-func (t *Topic) DropOldest(bytes int64, warning string) int64 {
-	spans := t.ledger.Ledgers()
-	subs := *t.wakes.Load()
+func (re *Retention) DropOldest(bytes int64, warning string) int64 {
+	spans := re.topic.ledger.Ledgers()
+	subs := *re.topic.subs.wakes.Load()
 	from := slowestDurable(subs, spans) // the others hold nothing that counts for the quota
 	upTo := spans.PositionAfterBytes(from, bytes)
 	var dropped int64
@@ -162,12 +162,12 @@ func (t *Topic) DropOldest(bytes int64, warning string) int64 {
 		dropped += s.drop(upTo, edge.DropFull, nil)
 	}
 	if dropped > 0 {
-		t.env.counts.dropped.Add(dropped)
-		t.env.cfg.Logger.Warn(warning, "topic", t.name.String(),
+		re.topic.env.counts.dropped.Add(dropped)
+		re.topic.env.cfg.Logger.Warn(warning, "topic", re.topic.name.String(),
 			"entries", dropped, "up to", upTo.String())
 	}
 	return spans.BytesBetween(from, upTo)
 }
 
 // QuotaBlocked reports whether a backlog quota rejected producers at the last call of Maintain.
-func (t *Topic) QuotaBlocked() bool { return t.quotaBlocked.Load() }
+func (re *Retention) QuotaBlocked() bool { return re.quotaBlocked.Load() }

@@ -28,13 +28,13 @@ func (t *Topic) compactIfDue(now time.Time) {
 		return
 	}
 	t.mu.Lock()
-	s, closed := t.subs[edge.CompactionSubscription], t.closed
+	s, closed := t.subs.subs[edge.CompactionSubscription], t.closed
 	t.mu.Unlock()
 	if closed != nil {
 		return
 	}
 	if s == nil {
-		if err := t.EnsureSubscription(t.env.ctx, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
+		if err := t.subs.EnsureSubscription(t.env.ctx, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
 			t.env.cfg.Logger.Warn("a topic cannot be prepared for compaction", "topic", t.name.String(), "error", err)
 		}
 		return // the next round sees to it
@@ -54,14 +54,14 @@ func (s *Subscription) switchCompactedLocked(state compaction.State, done func(e
 
 // loadCompacted restores the compacted ledger and the subscriptions' positions in it.
 func (t *Topic) loadCompacted() {
-	for _, s := range t.subs {
+	for _, s := range t.subs.subs {
 		if c, found := compaction.DecodeCursor(s.cursor.Attachment()); found {
 			s.compacted.cursor = c
 			s.cursor.SetAttachment(nil)
 		}
 	}
 	var attachment []byte
-	s := t.subs[edge.CompactionSubscription]
+	s := t.subs.subs[edge.CompactionSubscription]
 	if s != nil {
 		attachment = s.cursor.Attachment()
 	}
@@ -71,8 +71,8 @@ func (t *Topic) loadCompacted() {
 	}
 	if s == nil {
 		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
-		t.subs[s.name] = s
-		t.setWakesLocked()
+		t.subs.subs[s.name] = s
+		t.subs.setWakesLocked()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,10 +95,10 @@ func (c compactionSource) Aborted(p edge.Position, meta *edge.EntryMetadata) boo
 }
 
 func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, error) {
-	if err := c.t.EnsureSubscription(ctx, edge.CompactionSubscription); err != nil {
+	if err := c.t.subs.EnsureSubscription(ctx, edge.CompactionSubscription); err != nil {
 		return nil, err
 	}
-	s, err := c.t.subscription(ctx, edge.CompactionSubscription)
+	s, err := c.t.subs.subscription(ctx, edge.CompactionSubscription)
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +129,7 @@ func (c compactionSource) CountLost(n int64) {
 }
 
 func (c compactionSource) WakeReaders() {
-	for _, s := range *c.t.wakes.Load() {
+	for _, s := range *c.t.subs.wakes.Load() {
 		s.wake()
 	}
 }

@@ -35,13 +35,13 @@ type Consumer struct {
 // *InUseError says that a living peer may hold the seat; ErrUnloaded that the broker
 // has to be asked for the topic again.
 func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.Receiver, peer edge.Peer) (*Consumer, error) {
-	if err := t.checkSubscribe(ctx, &o); err != nil {
+	if err := t.subs.checkSubscribe(ctx, &o); err != nil {
 		return nil, err
 	}
 	if err := t.policies.Load().CheckSubscriptionType(t.name, &o); err != nil {
 		return nil, err
 	}
-	if err := t.checkSubscribeRate(&o, peer); err != nil {
+	if err := t.subs.checkSubscribeRate(&o, peer); err != nil {
 		return nil, err
 	}
 	if o.Own {
@@ -55,7 +55,7 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	}
 	c.flow = dispatch.NewConsumer(&c.opts, peer, t.env.joins.Add(1), consumerSink{c})
 	for {
-		wait, err := t.trySubscribe(ctx, c)
+		wait, err := t.subs.trySubscribe(ctx, c)
 		switch {
 		case err != nil:
 			return nil, err
@@ -70,7 +70,7 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	}
 }
 
-func (t *Topic) checkSubscribe(ctx context.Context, o *edge.SubscribeOptions) error {
+func (ss *SubscriptionSet) checkSubscribe(ctx context.Context, o *edge.SubscribeOptions) error {
 	switch {
 	case o.Name == "":
 		return fmt.Errorf("%w: Empty subscription name", edge.ErrNotAllowed)
@@ -78,25 +78,25 @@ func (t *Topic) checkSubscribe(ctx context.Context, o *edge.SubscribeOptions) er
 		return fmt.Errorf("%w: subscription name of %d bytes", edge.ErrNotAllowed, len(o.Name))
 	case !o.Type.Valid():
 		return fmt.Errorf("%w: unknown subscription type %d", edge.ErrBadRequest, int(o.Type))
-	case o.ReadCompacted && !t.name.IsPersistent():
+	case o.ReadCompacted && !ss.topic.name.IsPersistent():
 		return fmt.Errorf("%w: readCompacted only valid on persistent topics", edge.ErrNotAllowed)
 	case o.ReadCompacted && o.Type.IsShared():
 		return fmt.Errorf("%w: readCompacted only allowed on failover or exclusive subscriptions", edge.ErrNotAllowed)
 	case o.Type == edge.KeyShared && o.Sticky && len(o.Ranges) == 0:
 		return fmt.Errorf("%w: Ranges for KeyShared policy must not be empty", edge.ErrHashRangeConflict)
 	}
-	if err := checkPropertyKeys(o.Properties); err != nil || t.env.Auth.IsInternalTopic(t.name) {
+	if err := checkPropertyKeys(o.Properties); err != nil || ss.topic.env.Auth.IsInternalTopic(ss.topic.name) {
 		return err // a consumer must not give an internal topic a schema
 	}
 	if o.Schema == nil {
 		return nil
 	}
-	return t.env.Schemas.CheckConsumer(ctx, t.name, o.Schema, t.inUse())
+	return ss.topic.env.Schemas.CheckConsumer(ctx, ss.topic.name, o.Schema, ss.topic.inUse())
 }
 
 // trySubscribe joins, or returns a channel that closes when another try is worthwhile.
-func (t *Topic) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{}, error) {
-	s, made, wait, err := t.findSubscription(&c.opts)
+func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{}, error) {
+	s, made, wait, err := ss.findSubscription(&c.opts)
 	if s == nil {
 		return wait, err
 	}
@@ -110,22 +110,22 @@ func (t *Topic) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{},
 
 // findSubscription finds the subscription that a consumer wants, or puts a new one
 // there, for which made is set.
-func (t *Topic) findSubscription(o *edge.SubscribeOptions) (s *Subscription, made bool, wait <-chan struct{}, err error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed != nil {
-		return nil, false, nil, t.closed
+func (ss *SubscriptionSet) findSubscription(o *edge.SubscribeOptions) (s *Subscription, made bool, wait <-chan struct{}, err error) {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	if ss.topic.closed != nil {
+		return nil, false, nil, ss.topic.closed
 	}
-	t.used = time.Now()
-	if most := t.policies.Load().Consumers; !o.Own && most != nil && *most > 0 && t.consumersLocked() >= int(*most) {
+	ss.topic.used = time.Now()
+	if most := ss.topic.policies.Load().Consumers; !o.Own && most != nil && *most > 0 && ss.consumersLocked() >= int(*most) {
 		return nil, false, nil, fmt.Errorf("%w: Topic reached max consumers limit", edge.ErrConsumerBusy)
 	}
-	other, err := t.followedLocked(o.Follow)
+	other, err := ss.followedLocked(o.Follow)
 	if err != nil {
 		return nil, false, nil, err
 	}
-	if s = t.subs[o.Name]; s == nil {
-		if s, err = t.makeSubscriptionLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
+	if s = ss.subs[o.Name]; s == nil {
+		if s, err = ss.makeSubscriptionLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
 			return nil, false, nil, err
 		}
 		made = true
@@ -172,11 +172,11 @@ func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error
 	return nil, nil
 }
 
-func (t *Topic) followedLocked(name string) (*Subscription, error) {
+func (ss *SubscriptionSet) followedLocked(name string) (*Subscription, error) {
 	if name == "" {
 		return nil, nil
 	}
-	if s := t.subs[name]; s != nil && s.durable {
+	if s := ss.subs[name]; s != nil && s.durable {
 		return s, nil
 	}
 	return nil, fmt.Errorf("%w: %s, whose acknowledgements were to be followed", edge.ErrSubscriptionNotFound, name)
@@ -224,7 +224,7 @@ func (c *Consumer) Close() {
 	last := len(s.consumers) == 0
 	s.mu.Unlock()
 	if last {
-		s.topic.removeIfDone(s, time.Now())
+		s.topic.subs.removeIfDone(s, time.Now())
 	}
 	s.wake()
 }
@@ -240,10 +240,10 @@ func (t *Topic) touch() {
 func (t *Topic) inUse() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if entries, _, _ := t.ledger.Ledgers().Totals(); entries > 0 || len(t.producers)+len(t.queue) > 0 {
+	if entries, _, _ := t.ledger.Ledgers().Totals(); entries > 0 || len(t.producers.producers)+len(t.producers.queue) > 0 {
 		return true
 	}
-	for _, s := range t.subs {
+	for _, s := range t.subs.subs {
 		if s.hasTypedConsumer() {
 			return true
 		}

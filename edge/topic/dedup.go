@@ -8,14 +8,21 @@ import (
 	"wayside/edge/internal/dedup"
 )
 
+// deduplicator keeps a topic's table of producer sequences in step with its producers, its policies
+// and its memory limit. Topic.mu guards it.
+type deduplicator struct {
+	topic     *Topic
+	sequences *dedup.Table
+}
+
 // loadSequences reads them also where the broker does not deduplicate: a single
 // producer may ask for it, and then they are stored.
-func (t *Topic) loadSequences() error {
-	states, err := t.ledger.Sequences()
+func (d *deduplicator) loadSequences() error {
+	states, err := d.topic.ledger.Sequences()
 	if err != nil {
 		return fmt.Errorf("read sequences: %w", err)
 	}
-	t.sequences = dedup.NewTable(states)
+	d.sequences = dedup.NewTable(states)
 	return nil
 }
 
@@ -26,40 +33,40 @@ func (p *Producer) generated() bool { return p.opts.Name == "" || !p.opts.UserPr
 // initSequenceLocked lets a producer's sequences be looked at where deduplication is on.
 // Where it is not, what was known of the name holds no longer: what it publishes now
 // may count from the start.
-func (t *Topic) initSequenceLocked(p *Producer) {
-	off := !t.deduplicates() && !p.opts.Deduplicate || !t.name.IsPersistent()
+func (d *deduplicator) initSequenceLocked(p *Producer) {
+	off := !d.deduplicates() && !p.opts.Deduplicate || !d.topic.name.IsPersistent()
 	// A newly generated name has a sequence only if a client guessed it in advance.
-	if (off || p.opts.Name == "") && t.sequences.Has(p.name) {
-		t.dropSequencesLocked([]string{p.name})
+	if (off || p.opts.Name == "") && d.sequences.Has(p.name) {
+		d.dropSequencesLocked([]string{p.name})
 	}
 	if off {
 		return
 	}
-	t.acquireSequenceLocked(p)
+	d.acquireSequenceLocked(p)
 	p.last = p.seq.LastPushed()
 }
 
 // acquireSequenceLocked lets what the producer publishes from now on count.
-func (t *Topic) acquireSequenceLocked(p *Producer) {
-	if !t.sequences.Has(p.name) {
+func (d *deduplicator) acquireSequenceLocked(p *Producer) {
+	if !d.sequences.Has(p.name) {
 		// Long names reach half of the topic's memory before they reach edge.MaxSequences.
-		t.evictSequencesLocked(t.sequences.Overflow(t.account.Limit() / 2))
-		t.sequences.SetFrozen(t.pinnedMemoryFull())
+		d.evictSequencesLocked(d.sequences.Overflow(d.topic.account.Limit() / 2))
+		d.sequences.SetFrozen(d.pinnedMemoryFull())
 	}
-	p.seq = t.sequences.Acquire(p.name, p.generated())
-	t.accountLocked()
+	p.seq = d.sequences.Acquire(p.name, p.generated())
+	d.topic.accountLocked()
 }
 
 // adoptDeduplication lets a rule that was changed hold for the producers that are there.
 // What they published before it was switched on is not known.
-func (t *Topic) adoptDeduplication() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	on := t.deduplicates() && t.name.IsPersistent()
-	for _, p := range t.allProducersLocked() {
+func (d *deduplicator) adoptDeduplication() {
+	d.topic.mu.Lock()
+	defer d.topic.mu.Unlock()
+	on := d.deduplicates() && d.topic.name.IsPersistent()
+	for _, p := range d.topic.producers.allProducersLocked() {
 		switch {
 		case on && p.seq == nil:
-			t.acquireSequenceLocked(p)
+			d.acquireSequenceLocked(p)
 		case !on && p.seq != nil && !p.opts.Deduplicate:
 			p.seq.Release()
 			p.seq = nil
@@ -68,31 +75,31 @@ func (t *Topic) adoptDeduplication() {
 }
 
 // deduplicates reports whether sequences count on this topic, whoever publishes.
-func (t *Topic) deduplicates() bool {
-	if rule := t.policies.Load().Deduplication; rule != nil {
+func (d *deduplicator) deduplicates() bool {
+	if rule := d.topic.policies.Load().Deduplication; rule != nil {
 		return *rule
 	}
-	return t.env.cfg.Deduplication
+	return d.topic.env.cfg.Deduplication
 }
 
-func (t *Topic) pinnedMemoryFull() bool {
-	used, limit := t.env.limiter.Pinned().Usage()
-	return used > limit && t.isPinned()
+func (d *deduplicator) pinnedMemoryFull() bool {
+	used, limit := d.topic.env.limiter.Pinned().Usage()
+	return used > limit && d.topic.isPinned()
 }
 
 // enforceSequenceLimitLocked drops unused names to make up for those that were added while
 // pinned memory was full. Producers are not refused then, and their names outlive them.
-func (t *Topic) enforceSequenceLimitLocked() {
-	if t.closed != nil || !t.pinnedMemoryFull() {
+func (d *deduplicator) enforceSequenceLimitLocked() {
+	if d.topic.closed != nil || !d.pinnedMemoryFull() {
 		return
 	}
-	names := t.sequences.Excess()
+	names := d.sequences.Excess()
 	if len(names) == 0 {
 		return
 	}
-	t.evictSequencesLocked(names)
-	t.env.droppedNames.Warn(t.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
-		"topic", t.name.String(), "names", len(names))
+	d.evictSequencesLocked(names)
+	d.topic.env.droppedNames.Warn(d.topic.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
+		"topic", d.topic.name.String(), "names", len(names))
 }
 
 // EvictGeneratedNames drops the generated producer names that are not in use, except for the
@@ -101,27 +108,27 @@ func (t *Topic) enforceSequenceLimitLocked() {
 func (t *Topic) EvictGeneratedNames() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	names := t.sequences.StaleGenerated()
+	names := t.dedup.sequences.StaleGenerated()
 	if t.closed != nil || len(names) == 0 {
 		return
 	}
-	t.evictSequencesLocked(names)
+	t.dedup.evictSequencesLocked(names)
 	t.env.cfg.Logger.Info("memory is low; dropped the deduplication state of old generated producer names", "topic", t.name.String(), "names", len(names))
 }
 
 // evictSequencesLocked drops and counts names that exceed a limit.
-func (t *Topic) evictSequencesLocked(names []string) {
-	t.env.evictedNames.Add(int64(len(names)))
-	t.dropSequencesLocked(names)
+func (d *deduplicator) evictSequencesLocked(names []string) {
+	d.topic.env.evictedNames.Add(int64(len(names)))
+	d.dropSequencesLocked(names)
 }
 
-func (t *Topic) dropSequencesLocked(names []string) {
+func (d *deduplicator) dropSequencesLocked(names []string) {
 	if len(names) == 0 {
 		return
 	}
-	t.sequences.Remove(names)
-	t.accountLocked()
-	t.ledger.DropSequences(names, func(error) {})
+	d.sequences.Remove(names)
+	d.topic.accountLocked()
+	d.topic.ledger.DropSequences(names, func(error) {})
 }
 
 // recordDuplicate notes a duplicate that was dropped. mixed says that it is a batch with messages

@@ -73,15 +73,15 @@ func (l *readLoop) consumeRateLocked(messages, bytes int) {
 }
 
 // checkSubscribeRate says why a consumer may not subscribe again so soon.
-func (t *Topic) checkSubscribeRate(o *edge.SubscribeOptions, peer edge.Peer) error {
-	rate := t.policies.Load().SubscribeRate
-	if rate == nil || rate.Times <= 0 || t.Reserved(o.Name) {
+func (ss *SubscriptionSet) checkSubscribeRate(o *edge.SubscribeOptions, peer edge.Peer) error {
+	rate := ss.topic.policies.Load().SubscribeRate
+	if rate == nil || rate.Times <= 0 || ss.topic.Reserved(o.Name) {
 		return nil
 	}
 	host, _, _ := net.SplitHostPort(peer.Address())
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if !t.subscribeLimiter.Allow(rate, host+"\n"+o.Name+"\n"+o.Consumer, time.Now()) {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	if !ss.subscribeLimiter.Allow(rate, host+"\n"+o.Name+"\n"+o.Consumer, time.Now()) {
 		return fmt.Errorf("%w: Subscribe limited by subscribe rate limit per consumer", edge.ErrNotAllowed)
 	}
 	return nil

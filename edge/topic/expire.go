@@ -16,30 +16,30 @@ const fewEntries = 1_000
 // Expire lets what was received more than so many seconds ago count as acknowledged on a
 // subscription; 0 lets nothing expire. It may wait. ErrNothingToExpire if there is no
 // backlog, or next to none and nothing of it has expired.
-func (t *Topic) Expire(ctx context.Context, name string, seconds int64) error {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) Expire(ctx context.Context, name string, seconds int64) error {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return err
 	}
 	mark, backlog, connected := s.standing()
-	spans := t.ledger.Ledgers()
+	spans := ss.topic.ledger.Ledgers()
 	upTo, some := edge.Position{}, false
 	if seconds != 0 {
-		now := t.env.Clock.Snapshot()
-		upTo, some = t.olderThan(spans, mark, &now, min(seconds, math.MaxInt64/1000)*1000)
+		now := ss.topic.env.Clock.Snapshot()
+		upTo, some = ss.topic.retention.olderThan(spans, mark, &now, min(seconds, math.MaxInt64/1000)*1000)
 	}
 	return s.expireUpTo(ctx, upTo, some, backlog, connected)
 }
 
 // ExpireUpTo does so with all up to a position. ErrNothingToExpire also if that is beyond the
 // end.
-func (t *Topic) ExpireUpTo(ctx context.Context, name string, p edge.Position) error {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) ExpireUpTo(ctx context.Context, name string, p edge.Position) error {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return err
 	}
 	mark, backlog, connected := s.standing()
-	if t.ledger.Ledgers().End().Less(p) {
+	if ss.topic.ledger.Ledgers().End().Less(p) {
 		backlog = 0
 	}
 	return s.expireUpTo(ctx, p, mark.Less(p), backlog, connected)
@@ -69,8 +69,8 @@ func (s *Subscription) expireUpTo(ctx context.Context, p edge.Position, some boo
 
 // Skip acknowledges the next n unacknowledged entries of a subscription, or all that
 // there are. It may wait.
-func (t *Topic) Skip(ctx context.Context, name string, n int) error {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) Skip(ctx context.Context, name string, n int) error {
+	s, err := ss.subscription(ctx, name)
 	if err != nil || n < 1 {
 		return err
 	}
@@ -83,8 +83,8 @@ func (t *Topic) Skip(ctx context.Context, name string, n int) error {
 }
 
 // SkipAll acknowledges everything that a subscription has not. It may wait.
-func (t *Topic) SkipAll(ctx context.Context, name string) error {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) SkipAll(ctx context.Context, name string) error {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return err
 	}

@@ -43,7 +43,7 @@ func (t *Topic) accountLocked() {
 	if t.closed != nil {
 		return
 	}
-	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.sequences.Bytes())
+	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.dedup.sequences.Bytes())
 }
 
 // accountLocked updates the subscription's charge.

@@ -78,7 +78,7 @@ func (t *Topic) pass(e *edge.Entry) {
 	if e.Meta.Marker != 0 {
 		return
 	}
-	for _, s := range *t.wakes.Load() {
+	for _, s := range *t.subs.wakes.Load() {
 		if !s.pass(e) {
 			t.counts.dropped.Add(int64(e.Meta.Messages))
 		}

@@ -32,8 +32,8 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 
 // Peek reads the n-th unacknowledged entry of a subscription, counted from 1, as
 // Entry does.
-func (t *Topic) Peek(ctx context.Context, name string, n int) (edge.Entry, error) {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) Peek(ctx context.Context, name string, n int) (edge.Entry, error) {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return edge.Entry{}, err
 	}
@@ -41,7 +41,7 @@ func (t *Topic) Peek(ctx context.Context, name string, n int) (edge.Entry, error
 	if !ok {
 		return edge.Entry{}, fmt.Errorf("%w: subscription %s has fewer than %d", edge.ErrMessageNotFound, name, n)
 	}
-	return t.Entry(ctx, p)
+	return ss.topic.Entry(ctx, p)
 }
 
 // unackedAt is the place of the n-th unacknowledged entry, counted from 1.
@@ -71,15 +71,15 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 
 // Unacked lists up to most entries that a subscription has not acknowledged, from a
 // position on, that included, in order.
-func (t *Topic) Unacked(ctx context.Context, name string, from edge.Position, most int) ([]edge.Position, error) {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) Unacked(ctx context.Context, name string, from edge.Position, most int) ([]edge.Position, error) {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all []edge.Position
-	spans := t.ledger.Ledgers()
+	spans := ss.topic.ledger.Ledgers()
 	for len(all) < most {
 		ranges := s.cursor.Unacked(spans, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {

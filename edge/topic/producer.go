@@ -63,7 +63,7 @@ func (p *Producer) Ready() bool {
 	}
 	p.topic.mu.Lock()
 	defer p.topic.mu.Unlock()
-	return p.topic.owner == p && !p.becoming
+	return p.topic.producers.owner == p && !p.becoming
 }
 
 // AddProducer admits a producer. It may wait for a commit. *InUseError says that a
@@ -73,7 +73,7 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edg
 	if err := checkProducerName(&o); err != nil {
 		return nil, err
 	}
-	if err := t.hasRoom(); err != nil {
+	if err := t.retention.hasRoom(); err != nil {
 		return nil, err
 	}
 	if o.Own {
@@ -86,16 +86,16 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edg
 		p.name = t.env.producerName()
 	}
 	t.mu.Lock()
-	err := t.openLocked()
+	err := t.producers.openLocked()
 	t.mu.Unlock()
 	if err == nil {
 		err = t.policies.Load().CheckProducer(t.name, &o)
 	}
 	if err == nil {
-		err = t.prepareProducer(ctx, p)
+		err = t.producers.prepareProducer(ctx, p)
 	}
 	if err == nil {
-		err = t.admitProducer(ctx, p)
+		err = t.producers.admitProducer(ctx, p)
 	}
 	if err != nil {
 		return nil, err
@@ -104,76 +104,76 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edg
 }
 
 // openLocked says why a topic takes no producer, whoever it is.
-func (t *Topic) openLocked() error {
+func (ps *producerSet) openLocked() error {
 	switch {
-	case t.closed != nil:
-		return t.closed
-	case t.state.Terminated:
-		return fmt.Errorf("%w: %s", edge.ErrTerminated, t.name)
-	case len(t.producers)+len(t.queue) >= catalog.EffectiveLimit(t.policies.Load().Producers, t.env.cfg.ProducersPerTopic):
-		return fmt.Errorf("%w: Topic '%s' reached max producers limit", edge.ErrProducerBusy, t.name)
+	case ps.topic.closed != nil:
+		return ps.topic.closed
+	case ps.topic.state.Terminated:
+		return fmt.Errorf("%w: %s", edge.ErrTerminated, ps.topic.name)
+	case len(ps.producers)+len(ps.queue) >= catalog.EffectiveLimit(ps.topic.policies.Load().Producers, ps.topic.env.cfg.ProducersPerTopic):
+		return fmt.Errorf("%w: Topic '%s' reached max producers limit", edge.ErrProducerBusy, ps.topic.name)
 	}
 	return nil
 }
 
 // prepareProducer stores what has to exist before the producer does.
-func (t *Topic) prepareProducer(ctx context.Context, p *Producer) error {
+func (ps *producerSet) prepareProducer(ctx context.Context, p *Producer) error {
 	var err error
-	if p.schema, err = t.env.Schemas.RegisterProducer(ctx, t.name, p.opts.Schema); err != nil {
+	if p.schema, err = ps.topic.env.Schemas.RegisterProducer(ctx, ps.topic.name, p.opts.Schema); err != nil {
 		return err
 	}
 	p.opts.Schema = nil // not needed any more, and not charged
-	if sub := p.opts.InitialSubscription; sub != "" && t.name.IsPersistent() {
-		return t.initialSubscription(ctx, sub)
+	if sub := p.opts.InitialSubscription; sub != "" && ps.topic.name.IsPersistent() {
+		return ps.initialSubscription(ctx, sub)
 	}
 	return nil
 }
 
 // initialSubscription makes the subscription that a producer wants to be there.
-func (t *Topic) initialSubscription(ctx context.Context, name string) error {
-	if t.AutoSubscribes() {
-		return t.EnsureSubscription(ctx, name)
+func (ps *producerSet) initialSubscription(ctx context.Context, name string) error {
+	if ps.topic.AutoSubscribes() {
+		return ps.topic.subs.EnsureSubscription(ctx, name)
 	}
-	if _, err := t.subscription(ctx, name); err != nil {
+	if _, err := ps.topic.subs.subscription(ctx, name); err != nil {
 		return fmt.Errorf("%w: Could not create the initial subscription due to the auto subscription creation is not allowed", edge.ErrNotAllowed)
 	}
 	return nil
 }
 
 // admitProducer registers name and access.
-func (t *Topic) admitProducer(ctx context.Context, p *Producer) error {
-	t.mu.Lock()
-	err := t.openLocked()
+func (ps *producerSet) admitProducer(ctx context.Context, p *Producer) error {
+	ps.topic.mu.Lock()
+	err := ps.openLocked()
 	if err == nil {
-		err = t.policies.Load().CheckProducer(t.name, &p.opts) // they may be others by now
+		err = ps.topic.policies.Load().CheckProducer(ps.topic.name, &p.opts) // they may be others by now
 	}
 	if err == nil {
-		err = t.mayProduce(p)
+		err = ps.mayProduce(p)
 	}
 	if err == nil {
-		err = t.replaceLocked(p)
+		err = ps.replaceLocked(p)
 	}
 	if err != nil {
-		t.mu.Unlock()
+		ps.topic.mu.Unlock()
 		return err
 	}
-	t.used = time.Now()
-	if err = t.accessLocked(p); err == nil {
-		t.initSequenceLocked(p)
+	ps.topic.used = time.Now()
+	if err = ps.accessLocked(p); err == nil {
+		ps.topic.dedup.initSequenceLocked(p)
 	}
 	p.unborn = p.becoming
 	becoming := p.becoming
-	t.mu.Unlock()
+	ps.topic.mu.Unlock()
 	if err != nil || !becoming {
 		return err
 	}
-	return t.become(ctx, p)
+	return ps.become(ctx, p)
 }
 
 // replaceLocked frees a name for its successor, or says who holds it.
-func (t *Topic) replaceLocked(p *Producer) error {
-	old := t.producers[p.name]
-	for _, q := range t.queue {
+func (ps *producerSet) replaceLocked(p *Producer) error {
+	old := ps.producers[p.name]
+	for _, q := range ps.queue {
 		if q.name == p.name {
 			old = q
 		}
@@ -182,12 +182,12 @@ func (t *Topic) replaceLocked(p *Producer) error {
 		return nil
 	}
 	if old.opts.PeerKey != nil && old.opts.PeerKey == p.opts.PeerKey && p.opts.Epoch > old.opts.Epoch {
-		t.removeProducerLocked(old)
+		ps.removeProducerLocked(old)
 		return nil
 	}
 	return &edge.InUseError{
 		Err:      edge.ErrProducerBusy,
-		Resource: fmt.Sprintf("Producer with name '%s' is already connected to topic '%s'", p.name, t.name),
+		Resource: fmt.Sprintf("Producer with name '%s' is already connected to topic '%s'", p.name, ps.topic.name),
 		Holder:   old.peer,
 	}
 }
@@ -215,7 +215,7 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 		return
 	}
 	seq := p.seq
-	if seq != nil && t.sequences.Admit(seq, &m.Meta) {
+	if seq != nil && t.dedup.sequences.Admit(seq, &m.Meta) {
 		facts, mixed := m.Meta, seq.HasNewMessages(&m.Meta)
 		m.Lease.Release()
 		t.ledger.Barrier(func(error) { p.answerDuplicate(seq, &facts, mixed, done) })
@@ -228,7 +228,7 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 	last := max(m.Meta.HighestSequenceID, m.Meta.SequenceID)
 	txn, inTxn := m.Meta.Txn, m.Meta.InTxn
 	if inTxn {
-		t.txnComingLocked(txn)
+		t.txns.txnComingLocked(txn)
 	}
 	t.ledger.Append(m, func(e edge.Entry, err error) {
 		switch {
@@ -238,13 +238,13 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 		case errors.Is(err, edge.ErrBadRequest):
 			p.refused(seq, last)
 			if inTxn {
-				t.txnFailed(txn)
+				t.txns.txnFailed(txn)
 			}
 			done(edge.Receipt{}, err)
 		default:
-			t.failed(err)
+			t.producers.failed(err)
 			if inTxn {
-				t.txnFailed(txn)
+				t.txns.txnFailed(txn)
 			}
 			done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrStorage, err))
 		}
@@ -272,7 +272,7 @@ func (p *Producer) barredLocked(m *edge.Message) error {
 		return edge.ErrClosed
 	case t.state.Terminated:
 		return fmt.Errorf("%w: %s", edge.ErrTerminated, t.name)
-	case p.opts.Access != edge.AccessShared && (t.owner != p || p.becoming):
+	case p.opts.Access != edge.AccessShared && (t.producers.owner != p || p.becoming):
 		return edge.ErrClosed
 	}
 	if !p.opts.Own {
@@ -284,11 +284,11 @@ func (p *Producer) barredLocked(m *edge.Message) error {
 		return fmt.Errorf("%w: Only the broker writes transaction markers", edge.ErrNotAllowed)
 	}
 	// A marker is delivered to no subscription, so the uplink would never see it.
-	if m.Meta.Marker != 0 && slices.ContainsFunc(*t.wakes.Load(), func(s *Subscription) bool { return t.Reserved(s.name) }) {
+	if m.Meta.Marker != 0 && slices.ContainsFunc(*t.subs.wakes.Load(), func(s *Subscription) bool { return t.Reserved(s.name) }) {
 		return fmt.Errorf("%w: a message with marker_type cannot be forwarded from %s; publish it without", edge.ErrNotAllowed, t.name)
 	}
 	if m.Meta.InTxn {
-		return t.barsTxnLocked(m.Meta.Txn)
+		return t.txns.barsTxnLocked(m.Meta.Txn)
 	}
 	return nil
 }

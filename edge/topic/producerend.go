@@ -12,22 +12,22 @@ import (
 
 // failed runs on the store's goroutine after an append that failed: all producers of
 // the topic are closed, so that nothing overtakes what failed, and the ledger may go on.
-func (t *Topic) failed(cause error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.failing {
+func (ps *producerSet) failed(cause error) {
+	ps.topic.mu.Lock()
+	defer ps.topic.mu.Unlock()
+	if ps.failing {
 		return
 	}
-	t.failing = true
-	t.arrive(edge.Latest) // of what has failed something may be found
-	t.ledger.Recover(func(error) {
-		t.mu.Lock()
-		t.failing = false
-		t.mu.Unlock()
+	ps.failing = true
+	ps.topic.tail.arrive(edge.Latest) // of what has failed something may be found
+	ps.topic.ledger.Recover(func(error) {
+		ps.topic.mu.Lock()
+		ps.failing = false
+		ps.topic.mu.Unlock()
 	})
-	t.sequences.Rollback()
-	t.tellFailureLocked(len(t.producers)+len(t.queue), cause)
-	t.kickAllLocked(fmt.Errorf("%w: %w", edge.ErrStorage, cause))
+	ps.topic.dedup.sequences.Rollback()
+	ps.tellFailureLocked(len(ps.producers)+len(ps.queue), cause)
+	ps.kickAllLocked(fmt.Errorf("%w: %w", edge.ErrStorage, cause))
 }
 
 // Close ends the producer for its client. done runs behind all its answers, and so the
@@ -47,7 +47,7 @@ func (p *Producer) Close(done func()) {
 
 func (p *Producer) closeLocked(done func()) {
 	t := p.topic
-	t.removeProducerLocked(p)
+	t.producers.removeProducerLocked(p)
 	if done == nil {
 		done = func() {}
 	}
@@ -56,61 +56,61 @@ func (p *Producer) closeLocked(done func()) {
 
 // kickLocked closes a producer from our side, behind the answers that it is owed. Whoever
 // is still adding it has the reason as its error.
-func (t *Topic) kickLocked(p *Producer, reason error) {
+func (ps *producerSet) kickLocked(p *Producer, reason error) {
 	if p.closed {
 		return
 	}
 	p.reason = reason
-	t.removeProducerLocked(p)
+	ps.removeProducerLocked(p)
 	if !p.unborn {
-		t.ledger.Barrier(func(error) { p.end.Closed(reason) })
+		ps.topic.ledger.Barrier(func(error) { p.end.Closed(reason) })
 	}
 }
 
 // kickAllLocked closes every producer; none that waits takes a turn.
-func (t *Topic) kickAllLocked(reason error) {
-	all := t.allProducersLocked()
-	t.queue, t.owner = nil, nil
+func (ps *producerSet) kickAllLocked(reason error) {
+	all := ps.allProducersLocked()
+	ps.queue, ps.owner = nil, nil
 	for _, p := range all {
-		t.kickLocked(p, reason)
+		ps.kickLocked(p, reason)
 	}
 }
 
 // removeProducerLocked takes a producer out of the topic and lets the next in the
 // queue become exclusive.
-func (t *Topic) removeProducerLocked(p *Producer) {
+func (ps *producerSet) removeProducerLocked(p *Producer) {
 	if p.closed {
 		return
 	}
 	p.closed = true
-	t.used = time.Now()
+	ps.topic.used = time.Now()
 	if p.throttled > 0 {
-		t.publishLimiter.Load().dropProducer(p)
+		ps.topic.publishLimiter.Load().dropProducer(p)
 	}
 	if p.seq != nil {
 		p.seq.Release()
-		t.enforceSequenceLimitLocked()
+		ps.topic.dedup.enforceSequenceLimitLocked()
 	}
-	if t.producers[p.name] == p {
-		delete(t.producers, p.name)
-		t.producers = memory.ShrinkMap(t.producers, &t.peaks.producers)
+	if ps.producers[p.name] == p {
+		delete(ps.producers, p.name)
+		ps.producers = memory.ShrinkMap(ps.producers, &ps.topic.peaks.producers)
 	}
-	for i, q := range t.queue {
+	for i, q := range ps.queue {
 		if q == p {
-			t.queue = append(t.queue[:i], t.queue[i+1:]...)
+			ps.queue = append(ps.queue[:i], ps.queue[i+1:]...)
 			break
 		}
 	}
-	if t.owner == p {
-		t.owner = nil
+	if ps.owner == p {
+		ps.owner = nil
 	}
-	t.nextOwnerLocked()
+	ps.nextOwnerLocked()
 }
 
-func (t *Topic) allProducersLocked() []*Producer {
-	all := make([]*Producer, 0, len(t.producers)+len(t.queue))
-	for _, p := range t.producers {
+func (ps *producerSet) allProducersLocked() []*Producer {
+	all := make([]*Producer, 0, len(ps.producers)+len(ps.queue))
+	for _, p := range ps.producers {
 		all = append(all, p)
 	}
-	return append(all, t.queue...)
+	return append(all, ps.queue...)
 }

@@ -110,7 +110,7 @@ func (l *readLoop) boundsLocked() dispatch.Bounds {
 // boundsLocked is a view without the time.
 func (s *Subscription) boundsLocked() dispatch.Bounds {
 	v := dispatch.Bounds{Ledgers: s.topic.ledger.Ledgers()}
-	v.Limit = s.topic.readable(v.Ledgers)
+	v.Limit = s.topic.tail.readable(v.Ledgers)
 	if s.follow != nil {
 		v.Limit = edge.Min(v.Limit, *s.follow.markDelete.Load())
 	}
@@ -419,7 +419,7 @@ func (p *pauseTracker) currentLocked() edge.PauseReason {
 
 // blockedByTransactionLocked reports whether an open transaction hides stored entries.
 func (l *readLoop) blockedByTransactionLocked(v *dispatch.Bounds) bool {
-	x := l.sub.topic.txns.Load()
+	x := l.sub.topic.txns.txns.Load()
 	if x == nil {
 		return false
 	}

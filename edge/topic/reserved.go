@@ -26,8 +26,8 @@ func (t *Topic) ExemptFromTTL(subscription string) bool {
 }
 
 // ageing are the subscriptions for which messages become too old.
-func (t *Topic) ageing() []*Subscription {
-	return slices.DeleteFunc(slices.Clone(*t.wakes.Load()), func(s *Subscription) bool { return t.ExemptFromTTL(s.name) })
+func (re *Retention) ageing() []*Subscription {
+	return slices.DeleteFunc(slices.Clone(*re.topic.subs.wakes.Load()), func(s *Subscription) bool { return re.topic.ExemptFromTTL(s.name) })
 }
 
 // waits says why a reserved subscription is not removed without force: what it holds would be
@@ -75,18 +75,18 @@ func (s *Subscription) logDiscarded(ctx context.Context, entries int64) {
 
 // DropReserved removes a reserved subscription for who has reserved it, whatever waits there.
 // It may wait.
-func (t *Topic) DropReserved(ctx context.Context, name string) error {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) DropReserved(ctx context.Context, name string) error {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return err
 	}
-	return t.remove(ctx, s, nil, false)
+	return ss.remove(ctx, s, nil, false)
 }
 
 // DropSystemBacklogs lets everything go that reserved subscriptions still wait for.
-func (t *Topic) DropSystemBacklogs() {
-	for _, s := range *t.wakes.Load() {
-		if t.reservation(s.name).TrackGaps {
+func (ss *SubscriptionSet) DropSystemBacklogs() {
+	for _, s := range *ss.wakes.Load() {
+		if ss.topic.reservation(s.name).TrackGaps {
 			s.drop(edge.Latest, edge.DropDeleted, nil)
 		}
 	}
@@ -94,9 +94,9 @@ func (t *Topic) DropSystemBacklogs() {
 
 // PendingGaps returns the gaps that the subscriptions of a closed topic have not reported, by
 // subscription name.
-func (t *Topic) PendingGaps() map[string][]edge.Gap {
+func (ss *SubscriptionSet) PendingGaps() map[string][]edge.Gap {
 	all := map[string][]edge.Gap{}
-	for _, s := range *t.wakes.Load() {
+	for _, s := range *ss.wakes.Load() {
 		if gaps := s.cursor.Gaps; len(gaps) > 0 {
 			all[s.name] = gaps.All()
 		}

@@ -12,22 +12,22 @@ func (t *Topic) ApplyPermissions() {
 		return
 	}
 	t.mu.Lock()
-	for _, p := range t.allProducersLocked() {
-		if err := t.mayProduce(p); err != nil {
-			t.kickLocked(p, err)
+	for _, p := range t.producers.allProducersLocked() {
+		if err := t.producers.mayProduce(p); err != nil {
+			t.producers.kickLocked(p, err)
 		}
 	}
 	t.mu.Unlock()
-	for _, s := range *t.wakes.Load() {
+	for _, s := range *t.subs.wakes.Load() {
 		s.adoptRights()
 	}
 }
 
-func (t *Topic) mayProduce(p *Producer) error {
+func (ps *producerSet) mayProduce(p *Producer) error {
 	if p.opts.Own {
 		return nil
 	}
-	return t.env.Auth.AllowProduce(p.peer.Principal(), "Produce", t.name)
+	return ps.topic.env.Auth.AllowProduce(p.peer.Principal(), "Produce", ps.topic.name)
 }
 
 func (s *Subscription) adoptRights() {
@@ -42,7 +42,7 @@ func (s *Subscription) adoptRights() {
 	left := len(s.consumers)
 	s.mu.Unlock()
 	if had > 0 && left == 0 {
-		s.topic.removeIfDone(s, time.Now())
+		s.topic.subs.removeIfDone(s, time.Now())
 	}
 	if left < had {
 		s.wake() // what they held is for the others
@@ -58,11 +58,11 @@ func (t *Topic) ApplyPolicies() {
 	t.adoptMu.Lock()
 	defer t.adoptMu.Unlock()
 	t.policies.Store(t.env.Catalog.Effective(t.name))
-	t.adoptDeduplication()
+	t.dedup.adoptDeduplication()
 	t.adoptPublishRate()
-	t.adoptEncryption()
+	t.producers.adoptEncryption()
 	t.ApplyPermissions()
-	for _, s := range *t.wakes.Load() {
+	for _, s := range *t.subs.wakes.Load() {
 		s.adopt()
 		s.wake() // a rate may have gone
 	}

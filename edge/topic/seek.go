@@ -113,7 +113,7 @@ func (c *Consumer) LastID() edge.LastID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	id := edge.LastID{Last: edge.Earliest, MarkDelete: s.cursor.MarkDelete()}
-	if last, ok := s.topic.lastStored(); ok {
+	if last, ok := s.topic.tail.lastStored(); ok {
 		id.Last, id.Messages, id.Batch = last.Position, last.Messages, last.Batch
 	}
 	if c.opts.ReadCompacted {
@@ -123,8 +123,8 @@ func (c *Consumer) LastID() edge.LastID {
 }
 
 // ResetSubscription seeks a subscription on behalf of an administrator. It may wait.
-func (t *Topic) ResetSubscription(ctx context.Context, name string, to edge.SeekTarget) error {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) ResetSubscription(ctx context.Context, name string, to edge.SeekTarget) error {
+	s, err := ss.subscription(ctx, name)
 	if err != nil {
 		return err
 	}

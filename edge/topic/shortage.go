@@ -76,22 +76,22 @@ func (q *quietly) again(now time.Time) (kept int, tell bool) {
 
 // tellFailureLocked logs that an append failed: once in a while for each topic, and for
 // all together where there was no room. Clients come back several times a second.
-func (t *Topic) tellFailureLocked(producers int, cause error) {
+func (ps *producerSet) tellFailureLocked(producers int, cause error) {
 	var kept int
 	var tell bool
 	if errors.Is(cause, edge.ErrStoreFull) {
-		kept, tell = t.env.shortage.refused()
+		kept, tell = ps.topic.env.shortage.refused()
 	} else {
-		kept, tell = t.failures.again(time.Now())
+		kept, tell = ps.failures.again(time.Now())
 	}
 	if !tell {
 		return
 	}
-	args := []any{"topic", t.name.String(), "producers", producers, "error", cause}
+	args := []any{"topic", ps.topic.name.String(), "producers", producers, "error", cause}
 	if kept > 0 {
 		args = append(args, "repeated", kept)
 	}
-	t.env.cfg.Logger.Error("publishing failed, producers are closed and may come again", args...)
+	ps.topic.env.cfg.Logger.Error("publishing failed, producers are closed and may come again", args...)
 }
 
 // DiskFull reports whether the store has recently rejected an append for lack of space and has

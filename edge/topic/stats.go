@@ -80,23 +80,23 @@ func (t *Topic) Stats() edge.TopicStats {
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
 		RateIn: r[0], ThroughputIn: r[1], RateOut: r[2], ThroughputOut: r[3],
 		Dropped: c.dropped.Load(), DropRate: r[4],
-		Subscriptions: map[string]edge.SubscriptionStats{}, Deduplication: t.deduplicates(),
+		Subscriptions: map[string]edge.SubscriptionStats{}, Deduplication: t.dedup.deduplicates(),
 	}
 	st.Entries, _, st.StorageSize = spans.Totals()
-	st.Transactions, st.Committed, st.Aborted = t.txnCounts()
+	st.Transactions, st.Committed, st.Aborted = t.txns.txnCounts()
 	st.QuotaSize, st.QuotaTime = t.policies.Load().BacklogLimits()
 	st.Compaction = t.Compaction()
 	if compacted := t.compactor.Ledger(); compacted != nil {
 		st.CompactedEntries, st.CompactedBytes = compacted.State().Entries, compacted.Bytes()
 	}
-	t.lastMu.Lock()
-	st.LastPublish = t.published
-	t.lastMu.Unlock()
+	t.tail.lastMu.Lock()
+	st.LastPublish = t.tail.published
+	t.tail.lastMu.Unlock()
 	t.mu.Lock()
 	st.Created = t.state.Created
-	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.queue), t.state.Terminated, t.state.Epoch-1, t.state.Properties
-	producers := t.allProducersLocked()
-	subs := *t.wakes.Load()
+	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.producers.queue), t.state.Terminated, t.state.Epoch-1, t.state.Properties
+	producers := t.producers.allProducersLocked()
+	subs := *t.subs.wakes.Load()
 	if h := t.publishLimiter.Load(); h != nil {
 		st.RateLimited = h.timesLimited
 	}
@@ -220,14 +220,14 @@ func Measure(topics []*Topic) Gauges {
 	g := Gauges{Open: len(topics)}
 	for _, t := range topics {
 		t.mu.Lock()
-		g.Producers += len(t.producers) + len(t.queue)
-		for _, p := range t.producers {
+		g.Producers += len(t.producers.producers) + len(t.producers.queue)
+		for _, p := range t.producers.producers {
 			if p.opts.Own {
 				g.OwnProducers++
 			}
 		}
 		t.mu.Unlock()
-		for _, s := range *t.wakes.Load() {
+		for _, s := range *t.subs.wakes.Load() {
 			s.mu.Lock()
 			n := len(s.consumers)
 			g.Paused[s.pauses.currentLocked()]++

@@ -7,38 +7,53 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/ratelimit"
 )
+
+// SubscriptionSet holds the subscriptions of a topic. Its exported methods address them by name, and
+// block until their change is durable unless they say otherwise.
+type SubscriptionSet struct {
+	topic *Topic
+	// wakes is an immutable copy of the values of subs, for readers that do not hold Topic.mu.
+	wakes atomic.Pointer[[]*Subscription]
+
+	// guarded by Topic.mu
+	subs             map[string]*Subscription
+	ending           []*Subscription // removed, but their read loop may still be running
+	subscribeLimiter ratelimit.SubscribeLimiter
+}
 
 // makeSubscriptionLocked puts a new subscription into the topic, at the place that
 // start gives to its cursor, paused until its first state is durable. t.mu is held.
-func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
+func (ss *SubscriptionSet) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
 	switch {
 	case o.Durable && !o.AutoSubscribe:
 		return nil, fmt.Errorf("%w: Subscription does not exist", edge.ErrSubscriptionNotFound)
-	case !t.Reserved(o.Name) && len(t.subs) >= catalog.EffectiveLimit(t.policies.Load().Subscriptions, t.env.cfg.SubscriptionsPerTopic):
-		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, t.name)
+	case !ss.topic.Reserved(o.Name) && len(ss.subs) >= catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic):
+		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, ss.topic.name)
 	}
 	if !o.Own {
-		if err := t.env.Pressure.Refuse(t.account.Exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
+		if err := ss.topic.env.Pressure.Refuse(ss.topic.account.Exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
 			return nil, err
 		}
 	}
-	spans := t.ledger.Ledgers()
+	spans := ss.topic.ledger.Ledgers()
 	c := cursor.New(edge.CursorState{MarkDelete: spans.End()}, spans)
 	c.SetProperties(o.Properties)
 	start(c, spans)
-	s := newSubscription(t, o.Name, o.Durable, c)
+	s := newSubscription(ss.topic, o.Name, o.Durable, c)
 	s.accountLocked()
-	s.compacted.cursor = t.initialCompactedCursor(o)
+	s.compacted.cursor = ss.topic.initialCompactedCursor(o)
 	s.fenced = make(chan struct{})
-	t.subs[o.Name] = s
-	t.setWakesLocked()
+	ss.subs[o.Name] = s
+	ss.setWakesLocked()
 	return s, nil
 }
 
@@ -76,7 +91,7 @@ func (s *Subscription) firstSave(ctx context.Context, o *edge.SubscribeOptions) 
 	}
 	s.mu.Unlock()
 	if failed {
-		s.topic.forget(s, s.durable && refused == nil)
+		s.topic.subs.forget(s, s.durable && refused == nil)
 	}
 	s.unfence()
 	switch {
@@ -112,11 +127,11 @@ func (s *Subscription) rollBack(by time.Duration) error {
 }
 
 // Subscriptions lists the durable subscriptions, sorted.
-func (t *Topic) Subscriptions() []string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (ss *SubscriptionSet) Subscriptions() []string {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
 	durable := map[string]struct{}{}
-	for name, s := range t.subs {
+	for name, s := range ss.subs {
 		if s.durable {
 			durable[name] = struct{}{}
 		}
@@ -126,30 +141,30 @@ func (t *Topic) Subscriptions() []string {
 
 // CreateSubscription makes a durable subscription whose next entry is the one at the
 // position, Earliest and Latest understood. It may wait. ErrExists if it is there.
-func (t *Topic) CreateSubscription(ctx context.Context, name string, at edge.Position) error {
-	return t.CreateSubscriptionWith(ctx, name, at, nil)
+func (ss *SubscriptionSet) CreateSubscription(ctx context.Context, name string, at edge.Position) error {
+	return ss.CreateSubscriptionWith(ctx, name, at, nil)
 }
 
 // CreateSubscriptionWith is CreateSubscription with properties, as a subscriber gives them.
-func (t *Topic) CreateSubscriptionWith(ctx context.Context, name string, at edge.Position, properties map[string]string) error {
+func (ss *SubscriptionSet) CreateSubscriptionWith(ctx context.Context, name string, at edge.Position, properties map[string]string) error {
 	o := edge.SubscribeOptions{Name: name, Durable: true, AutoSubscribe: true, Properties: properties}
-	if err := t.checkSubscribe(ctx, &o); err != nil {
+	if err := ss.checkSubscribe(ctx, &o); err != nil {
 		return err
 	}
-	t.env.Host.Reclaim(subscriptionMemory(name, properties), t)
-	o.Own = t.Reserved(name)
-	t.mu.Lock()
-	if t.closed != nil {
-		defer t.mu.Unlock()
-		return t.closed
+	ss.topic.env.Host.Reclaim(subscriptionMemory(name, properties), ss.topic)
+	o.Own = ss.topic.Reserved(name)
+	ss.topic.mu.Lock()
+	if ss.topic.closed != nil {
+		defer ss.topic.mu.Unlock()
+		return ss.topic.closed
 	}
-	t.used = time.Now() // also if it exists, so that reclaim does not wait for this caller
-	if t.subs[name] != nil {
-		defer t.mu.Unlock()
+	ss.topic.used = time.Now() // also if it exists, so that reclaim does not wait for this caller
+	if ss.subs[name] != nil {
+		defer ss.topic.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
 	}
-	s, err := t.makeSubscriptionLocked(&o, func(c *cursor.Cursor, s edge.LedgerList) { c.Reset(s, at, nil) })
-	t.mu.Unlock()
+	s, err := ss.makeSubscriptionLocked(&o, func(c *cursor.Cursor, s edge.LedgerList) { c.Reset(s, at, nil) })
+	ss.topic.mu.Unlock()
 	if err != nil {
 		return err
 	}
@@ -164,22 +179,22 @@ func (t *Topic) AutoSubscribes() bool {
 
 // EnsureSubscription makes a durable subscription at the earliest message if it is
 // missing, and waits until it is made if somebody else does.
-func (t *Topic) EnsureSubscription(ctx context.Context, name string) error {
-	err := t.CreateSubscription(ctx, name, edge.Earliest)
+func (ss *SubscriptionSet) EnsureSubscription(ctx context.Context, name string) error {
+	err := ss.CreateSubscription(ctx, name, edge.Earliest)
 	if errors.Is(err, edge.ErrExists) {
-		_, err = t.subscription(ctx, name)
+		_, err = ss.subscription(ctx, name)
 	}
 	return err
 }
 
 // subscription finds one, once it is made and not being sought.
-func (t *Topic) subscription(ctx context.Context, name string) (*Subscription, error) {
+func (ss *SubscriptionSet) subscription(ctx context.Context, name string) (*Subscription, error) {
 	for {
-		t.mu.Lock()
-		s := t.subs[name]
-		t.mu.Unlock()
+		ss.topic.mu.Lock()
+		s := ss.subs[name]
+		ss.topic.mu.Unlock()
 		if s == nil {
-			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s", edge.ErrSubscriptionNotFound, name, t.name)
+			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s", edge.ErrSubscriptionNotFound, name, ss.topic.name)
 		}
 		s.mu.Lock()
 		pause := s.fenced
@@ -205,9 +220,9 @@ type SubscriptionUse struct {
 
 // ExpirableSubscriptions lists the subscriptions to which an expiration policy applies: the durable
 // ones that belong to clients.
-func (t *Topic) ExpirableSubscriptions() (list []SubscriptionUse) {
-	for _, s := range *t.wakes.Load() {
-		if s.durable && s.name != edge.CompactionSubscription && !t.Reserved(s.name) {
+func (ss *SubscriptionSet) ExpirableSubscriptions() (list []SubscriptionUse) {
+	for _, s := range *ss.wakes.Load() {
+		if s.durable && s.name != edge.CompactionSubscription && !ss.topic.Reserved(s.name) {
 			s.mu.Lock()
 			list = append(list, SubscriptionUse{s.name, len(s.consumers) > 0, s.lastDisconnect})
 			s.mu.Unlock()

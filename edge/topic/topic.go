@@ -14,74 +14,55 @@ import (
 	"wayside/edge/internal/async"
 	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/cursor"
-	"wayside/edge/internal/dedup"
 	"wayside/edge/internal/ratelimit"
 	"wayside/edge/memory"
 	"wayside/edge/txn"
 )
 
-// Topic is one ledger with its producers, its subscriptions and the sequences by
-// producer name.
+// Topic is a loaded topic: a log with its producers and subscriptions. It is safe for concurrent use.
+// After the broker has unloaded it, its methods return edge.ErrUnloaded.
 type Topic struct {
 	env       *Env
 	name      edge.TopicName
-	partition int // index, −1 for none
+	partition int // index, or -1 if the topic is not a partition
 	ledger    edge.Log
-	compactor *compaction.Compactor
-	created   time.Time // when it was loaded
 	counts    counters
 
 	account    *memory.Account // of the topic and its subscriptions
-	lastOpened atomic.Int64    // nanoseconds after Broker.started
+	lastOpened atomic.Int64    // nanoseconds after Env.started
 
-	policies       atomic.Pointer[catalog.Policies] // the rules that hold; never nil
-	publishLimiter atomic.Pointer[publishLimiter]   // nil without a publish rate; set with mu held
-	txns           atomic.Pointer[topicTxns]        // nil without transactions; set with mu held
+	policies atomic.Pointer[catalog.Policies] // the effective policies; never nil
+	adoptMu  sync.Mutex                       // serializes ApplyPolicies, so that older policies never overwrite newer ones
 
-	dispatchLimiter ratelimit.DispatchLimiter
-
-	adoptMu sync.Mutex // serializes adopt, so that older policies never overwrite newer ones
-
-	// wakes are the subscriptions to wake after an append: the values of subs.
-	wakes     atomic.Pointer[[]*Subscription]
-	lastMu    sync.Mutex    // leaf, guards the next three
-	published int64         // when the newest entry was, by its publisher's clock, ms since 1970
-	last      txn.EntryInfo // the newest durable one
-	// arrived is where readers stop: what is durable beyond it is about to be told, and
-	// can then be had from the tail.
-	arrived edge.Position
-
-	committed, aborted atomic.Int64 // transactions
-
-	// quotaBlocked reports whether a backlog quota refused producers at the last housekeeping round.
-	quotaBlocked atomic.Bool
-
-	// terminatedNow says that the topic is terminated and has all its entries.
+	// terminatedNow is set once the topic is terminated and all its entries are durable.
 	terminatedNow atomic.Bool
 
-	mu               sync.Mutex
-	closed           error // why it takes no more clients
-	producers        map[string]*Producer
-	queue            []*Producer // waiting to become exclusive
-	owner            *Producer   // the exclusive one
-	subs             map[string]*Subscription
-	ending           []*Subscription // taken out of subs, their dispatch may still run
-	sequences        *dedup.Table
-	memory           memory.Charge                 // of the topic itself
-	peaks            struct{ producers, subs int } // for ShrinkMap
-	state            topicState
-	failing          bool      // an append failed; Recover is in line
-	failures         quietly   // of appends, logged
-	used             time.Time // when a client last came or went
-	subscribeLimiter ratelimit.SubscribeLimiter
+	tail            logTail
+	txns            txnState
+	retention       Retention
+	compactor       *compaction.Compactor
+	publishLimiter  atomic.Pointer[publishLimiter] // nil without a publish rate; set with mu held
+	dispatchLimiter ratelimit.DispatchLimiter
+
+	mu        sync.Mutex // guards the fields below
+	closed    error      // why the topic accepts no more clients
+	used      time.Time  // when a client last connected or left
+	state     topicState
+	memory    memory.Charge                 // of the topic itself
+	peaks     struct{ producers, subs int } // for memory.ShrinkMap
+	producers producerSet
+	dedup     deduplicator
+	subs      SubscriptionSet
 }
 
+// Load reads the state, producers and cursors of a topic from its open log. It blocks on the store.
+// The caller must call InitPolicies before it hands the topic to clients.
 func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
-	t := &Topic{
-		env: env, name: name, ledger: ledger, created: time.Now(), used: time.Now(),
-		producers: map[string]*Producer{}, subs: map[string]*Subscription{},
-		arrived: ledger.Ledgers().End(),
-	}
+	t := &Topic{env: env, name: name, ledger: ledger, used: time.Now()}
+	t.tail = logTail{topic: t, arrived: ledger.Ledgers().End()}
+	t.producers = producerSet{topic: t, producers: map[string]*Producer{}}
+	t.subs = SubscriptionSet{topic: t, subs: map[string]*Subscription{}}
+	t.txns.topic, t.retention.topic, t.dedup.topic = t, t, t
 	t.account = env.limiter.NewTopicAccount()
 	t.memory = t.account.NewCharge()
 	t.compactor = env.Compaction.NewCompactor(compactionSource{t})
@@ -89,13 +70,13 @@ func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
 	if err := t.loadState(); err != nil {
 		return nil, err
 	}
-	if err := t.loadSequences(); err != nil {
+	if err := t.dedup.loadSequences(); err != nil {
 		return nil, err
 	}
-	if err := t.loadTxns(); err != nil {
+	if err := t.txns.loadTxns(); err != nil {
 		return nil, err
 	}
-	if err := t.loadLast(); err != nil {
+	if err := t.tail.loadLast(); err != nil {
 		return nil, err
 	}
 	states, err := ledger.Cursors()
@@ -103,58 +84,64 @@ func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
 		return nil, fmt.Errorf("read cursors: %w", err)
 	}
 	for sub, state := range states {
-		t.subs[sub] = newSubscription(t, sub, true, cursor.New(state, ledger.Ledgers()))
+		t.subs.subs[sub] = newSubscription(t, sub, true, cursor.New(state, ledger.Ledgers()))
 	}
-	t.setWakesLocked()
+	t.subs.setWakesLocked()
 	t.restoreTotals()
-	if err := t.loadAcks(); err != nil {
+	if err := t.txns.loadAcks(); err != nil {
 		return nil, err
 	}
 	t.loadCompacted()
 	t.MarkOpened()
 	t.accountLocked()
-	for _, s := range t.subs {
+	for _, s := range t.subs.subs {
 		s.accountLocked()
 	}
 	env.Pressure.RequestReclaim()
 	return t, nil
 }
 
-func (t *Topic) noteLast(p edge.Position, f *edge.EntryMetadata) {
+func (l *logTail) noteLast(p edge.Position, f *edge.EntryMetadata) {
 	if f.Marker == 0 {
-		t.lastMu.Lock()
-		t.last, t.published = txn.EntryInfo{p, f.Messages, f.Batch}, f.PublishTime
-		t.lastMu.Unlock()
+		l.lastMu.Lock()
+		l.last, l.published = txn.EntryInfo{p, f.Messages, f.Batch}, f.PublishTime
+		l.lastMu.Unlock()
 	}
 }
 
 // arrive moves the place where readers stop.
-func (t *Topic) arrive(p edge.Position) {
-	t.lastMu.Lock()
-	t.arrived = p
-	t.lastMu.Unlock()
+func (l *logTail) arrive(p edge.Position) {
+	l.lastMu.Lock()
+	l.arrived = p
+	l.lastMu.Unlock()
 }
 
 // newestEntry is the newest one that a user published, be it in an open transaction.
-func (t *Topic) newestEntry() txn.EntryInfo {
-	t.lastMu.Lock()
-	defer t.lastMu.Unlock()
-	return t.last
+func (l *logTail) newestEntry() txn.EntryInfo {
+	l.lastMu.Lock()
+	defer l.lastMu.Unlock()
+	return l.last
 }
 
 // lastStored is the newest durable entry that a user published, false if there is none
 // or it is trimmed away.
-func (t *Topic) lastStored() (txn.EntryInfo, bool) {
-	last := t.newestEntry()
-	if x := t.txns.Load(); x != nil {
+func (l *logTail) lastStored() (txn.EntryInfo, bool) {
+	last := l.newestEntry()
+	if x := l.topic.txns.txns.Load(); x != nil {
 		x.mu.Lock()
 		if held, ok := x.buf.LastVisible(); ok {
 			last = held
 		}
 		x.mu.Unlock()
 	}
-	return last, t.ledger.Ledgers().Contains(last.Position)
+	return last, l.topic.ledger.Ledgers().Contains(last.Position)
 }
+
+// Subscriptions returns the operations on the topic's subscriptions.
+func (t *Topic) Subscriptions() *SubscriptionSet { return &t.subs }
+
+// Retention returns the operations that expire, drop and trim the topic's entries.
+func (t *Topic) Retention() *Retention { return &t.retention }
 
 // Name is the topic's full name.
 func (t *Topic) Name() edge.TopicName { return t.name }
@@ -166,12 +153,12 @@ func (t *Topic) IncarnationID() string { return t.ledger.IncarnationID() }
 func (t *Topic) Ledgers() edge.LedgerList { return t.ledger.Ledgers() }
 
 // setWakesLocked refreshes what appended wakes. t.mu is held, or nobody knows t yet.
-func (t *Topic) setWakesLocked() {
-	list := make([]*Subscription, 0, len(t.subs))
-	for _, s := range t.subs {
+func (ss *SubscriptionSet) setWakesLocked() {
+	list := make([]*Subscription, 0, len(ss.subs))
+	for _, s := range ss.subs {
 		list = append(list, s)
 	}
-	t.wakes.Store(&list)
+	ss.wakes.Store(&list)
 }
 
 // appended runs on the store's goroutine when an entry is durable. It reports whether the
@@ -183,17 +170,17 @@ func (t *Topic) appended(e *edge.Entry) (kept bool) {
 		return true
 	}
 	if e.Meta.InTxn && e.Meta.Marker == 0 {
-		t.txnCame(e)
+		t.txns.txnCame(e)
 	}
-	t.noteLast(e.Position, &e.Meta)
+	t.tail.noteLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
 	t.env.noteEntrySize(len(e.Data))
-	list := *t.wakes.Load()
+	list := *t.subs.wakes.Load()
 	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
-	t.arrive(e.Position)
+	t.tail.arrive(e.Position)
 	for _, s := range list {
 		if !s.loop.ignoreAppends.Load() {
 			s.wake()
@@ -204,11 +191,11 @@ func (t *Topic) appended(e *edge.Entry) (kept bool) {
 
 // clientsLocked counts producers and consumers.
 func (t *Topic) clientsLocked() int {
-	return len(t.producers) + len(t.queue) + t.consumersLocked()
+	return len(t.producers.producers) + len(t.producers.queue) + t.subs.consumersLocked()
 }
 
-func (t *Topic) consumersLocked() (n int) {
-	for _, s := range t.subs {
+func (ss *SubscriptionSet) consumersLocked() (n int) {
+	for _, s := range ss.subs {
 		n += s.consumerCount()
 	}
 	return n
@@ -230,14 +217,14 @@ func (t *Topic) Seal(force bool) error {
 // neededLocked says why the topic is not deleted without force: it has clients, beside the
 // uplink, or messages that have to leave the device.
 func (t *Topic) neededLocked() error {
-	n := len(t.producers) + len(t.queue)
-	for _, s := range t.subs {
+	n := len(t.producers.producers) + len(t.producers.queue)
+	for _, s := range t.subs.subs {
 		n += s.clients()
 	}
 	if n > 0 {
 		return fmt.Errorf("%w: topic %s has %d connected producers/consumers", edge.ErrTopicInUse, t.name, n)
 	}
-	for _, s := range t.subs {
+	for _, s := range t.subs.subs {
 		if err := s.waits(); err != nil {
 			return err
 		}
@@ -261,12 +248,12 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	t.mu.Lock()
 	t.closed = reason
 	t.memory.Release()
-	subs := append(t.ending, *t.wakes.Load()...)
-	t.ending = nil
-	for _, s := range *t.wakes.Load() {
+	subs := append(t.subs.ending, *t.subs.wakes.Load()...)
+	t.subs.ending = nil
+	for _, s := range *t.subs.wakes.Load() {
 		s.close(reason)
 	}
-	t.kickAllLocked(reason)
+	t.producers.kickAllLocked(reason)
 	t.mu.Unlock()
 	stopped := t.compactor.Stop(ctx)
 	for _, s := range subs {
@@ -294,7 +281,7 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 	was := t.state.Terminated
 	if !was {
 		t.state.Terminated = true
-		t.kickAllLocked(edge.ErrTerminated)
+		t.producers.kickAllLocked(edge.ErrTerminated)
 	}
 	t.mu.Unlock()
 	if err := t.saveState(ctx); err != nil {
@@ -305,7 +292,7 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 	}
 	err := async.Wait(ctx, t.ledger.Barrier) // behind all that was admitted
 	t.terminatedNow.Store(true)
-	for _, s := range *t.wakes.Load() {
+	for _, s := range *t.subs.wakes.Load() {
 		s.wake()
 	}
 	if err != nil {
@@ -325,7 +312,7 @@ func (t *Topic) idleLocked() bool {
 	if t.closed != nil || t.clientsLocked() > 0 || t.compactor.Status().Running {
 		return false
 	}
-	for _, s := range t.subs {
+	for _, s := range t.subs.subs {
 		if !s.durable { // a sought position waits for its reader
 			return false
 		}
@@ -351,22 +338,22 @@ func (t *Topic) InitPolicies() {
 func (t *Topic) DisconnectProducers(reason error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.kickAllLocked(reason)
+	t.producers.kickAllLocked(reason)
 }
 
 // Maintain does the topic's periodic work: it removes abandoned readers, applies the TTL, backlog
 // quota and retention policies, and starts a compaction that is due. If storeFull is set, retention
 // keeps only half of its data. It may read from the store.
 func (t *Topic) Maintain(now time.Time, storeFull bool) {
-	for _, s := range *t.wakes.Load() {
-		t.removeIfDone(s, now)
+	for _, s := range *t.subs.wakes.Load() {
+		t.subs.removeIfDone(s, now)
 		s.pauses.log(now)
 	}
-	t.ApplyTTL()
+	t.retention.ApplyTTL()
 	t.compactIfDue(now)
-	t.enforceBacklog()
-	t.trimRetained(storeFull)
-	t.trimAborted()
+	t.retention.enforceBacklog()
+	t.retention.trimRetained(storeFull)
+	t.txns.trimAborted()
 }
 
 // NewNonPersistent returns a topic that stores nothing.

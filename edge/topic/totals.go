@@ -109,9 +109,9 @@ func (t *Topic) Totals() Totals {
 	c := &t.counts
 	all := Totals{
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
-		committed: t.committed.Load(), aborted: t.aborted.Load(),
+		committed: t.txns.committed.Load(), aborted: t.txns.aborted.Load(),
 	}
-	for _, s := range *t.wakes.Load() {
+	for _, s := range *t.subs.wakes.Load() {
 		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), redelivered: s.redelivered.Load(), expired: s.expired.Load()}
 		s.mu.Lock()
 		one.Missing = s.gaps.reported
@@ -134,10 +134,10 @@ func (t *Topic) restoreTotals() {
 	all := t.env.archive.get(t.name)
 	t.counts.in(all.MsgIn, all.BytesIn)
 	t.counts.out(all.MsgOut, all.BytesOut)
-	t.committed.Store(all.committed)
-	t.aborted.Store(all.aborted)
+	t.txns.committed.Store(all.committed)
+	t.txns.aborted.Store(all.aborted)
 	for _, one := range all.Subscriptions {
-		s := t.subs[one.Name]
+		s := t.subs.subs[one.Name]
 		if s == nil {
 			continue
 		}

@@ -28,7 +28,7 @@ func TrimOldest(topics []*Topic, excess int64) {
 	}
 	var spare []spareLedger
 	for _, t := range topics {
-		spare = t.appendSpare(spare)
+		spare = t.retention.appendSpare(spare)
 	}
 	slices.SortStableFunc(spare, func(a, b spareLedger) int { return cmp.Compare(a.last, b.last) })
 	upTo := map[*Topic]edge.Position{}
@@ -45,17 +45,17 @@ func TrimOldest(topics []*Topic, excess int64) {
 		}
 	}
 	for t, end := range upTo {
-		t.ledger.Trim(end.Next(), t.trimmed)
+		t.ledger.Trim(end.Next(), t.retention.trimmed)
 	}
 }
 
 // appendSpare adds the topic's ledgers that nobody needs, in order.
-func (t *Topic) appendSpare(list []spareLedger) []spareLedger {
-	if t.policies.Load().Retention.Enabled() {
+func (re *Retention) appendSpare(list []spareLedger) []spareLedger {
+	if re.topic.policies.Load().Retention.Enabled() {
 		return list
 	}
-	spans := t.ledger.Ledgers()
-	floor := t.floor(spans)
+	spans := re.topic.ledger.Ledgers()
+	floor := re.floor(spans)
 	last := int64(0) // a producer's clock may go back, the order of a topic's ledgers may not
 	for i := range spans.Len() {
 		s := spans.At(i)
@@ -63,43 +63,45 @@ func (t *Topic) appendSpare(list []spareLedger) []spareLedger {
 			break
 		}
 		last = max(last, s.LastTime)
-		list = append(list, spareLedger{t, s.End(), s.Bytes, i == len(spans.Closed), last})
+		list = append(list, spareLedger{re.topic, s.End(), s.Bytes, i == len(spans.Closed), last})
 	}
 	return list
 }
 
 // trimRetained lets ledgers go that retention keeps no longer.
-func (t *Topic) trimRetained(full bool) {
-	if !t.policies.Load().Retention.Enabled() {
+func (re *Retention) trimRetained(full bool) {
+	if !re.topic.policies.Load().Retention.Enabled() {
 		return
 	}
-	if spans := t.ledger.Ledgers(); len(spans.Closed) > 0 {
-		t.ledger.Trim(t.spare(spans, full).Next(), t.trimmed)
+	if spans := re.topic.ledger.Ledgers(); len(spans.Closed) > 0 {
+		re.topic.ledger.Trim(re.spare(spans, full).Next(), re.trimmed)
 	}
 }
 
 // TrimNow lets go at once what nobody needs and retention does not keep, with all also what
 // it keeps, of the ledger that is still written too, without waiting until space is needed.
-func (t *Topic) TrimNow(ctx context.Context, all bool) error {
-	if err := async.Wait(ctx, t.ledger.Roll); err != nil {
-		return fmt.Errorf("close the ledger of %s: %w", t.name, err)
+func (re *Retention) TrimNow(ctx context.Context, all bool) error {
+	if err := async.Wait(ctx, re.topic.ledger.Roll); err != nil {
+		return fmt.Errorf("close the ledger of %s: %w", re.topic.name, err)
 	}
-	upTo := t.spare(t.ledger.Ledgers(), all)
+	upTo := re.spare(re.topic.ledger.Ledgers(), all)
 	err := async.Wait(ctx, func(done func(error)) {
-		t.ledger.Trim(upTo.Next(), func(err error) {
-			t.trimmed(err)
+		re.topic.ledger.Trim(upTo.Next(), func(err error) {
+			re.trimmed(err)
 			done(err)
 		})
 	})
 	if err != nil {
-		return fmt.Errorf("trim %s: %w", t.name, err)
+		return fmt.Errorf("trim %s: %w", re.topic.name, err)
 	}
 	return nil
 }
 
 // floor is the position up to which nobody needs an entry: neither a durable cursor
 // nor a reader that is connected or expected back.
-func (t *Topic) floor(spans edge.LedgerList) edge.Position { return slowestOf(*t.wakes.Load(), spans) }
+func (re *Retention) floor(spans edge.LedgerList) edge.Position {
+	return slowestOf(*re.topic.subs.wakes.Load(), spans)
+}
 
 // slowestOf is the least mark-delete, the end without subscriptions.
 func slowestOf(subs []*Subscription, spans edge.LedgerList) edge.Position {
@@ -111,12 +113,12 @@ func slowestOf(subs []*Subscription, spans edge.LedgerList) edge.Position {
 }
 
 // trimmed runs on the store's goroutine: what is gone counts as acknowledged.
-func (t *Topic) trimmed(err error) {
+func (re *Retention) trimmed(err error) {
 	if err != nil {
 		return // the next round tries again
 	}
-	spans := t.ledger.Ledgers()
-	for _, s := range *t.wakes.Load() {
+	spans := re.topic.ledger.Ledgers()
+	for _, s := range *re.topic.subs.wakes.Load() {
 		s.mu.Lock()
 		s.cursor.AdvanceToTrimmed(spans)
 		s.publishMarkDeleteLocked()

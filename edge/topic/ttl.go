@@ -12,17 +12,17 @@ import (
 // (reserved.go). Rounds of housekeeping see to it, so it lasts a few seconds longer.
 
 // ApplyTTL does so on one topic.
-func (t *Topic) ApplyTTL() {
-	ttl := t.policies.Load().TTL
-	if ttl == nil || *ttl <= 0 || !t.name.IsPersistent() {
+func (re *Retention) ApplyTTL() {
+	ttl := re.topic.policies.Load().TTL
+	if ttl == nil || *ttl <= 0 || !re.topic.name.IsPersistent() {
 		return
 	}
-	spans := t.ledger.Ledgers()
-	now := t.env.Clock.Snapshot()
-	subs := slices.DeleteFunc(t.ageing(), func(s *Subscription) bool {
+	spans := re.topic.ledger.Ledgers()
+	now := re.topic.env.Clock.Snapshot()
+	subs := slices.DeleteFunc(re.ageing(), func(s *Subscription) bool {
 		return s.name == edge.CompactionSubscription // what expires may still be a key's newest
 	})
-	upTo, ok := t.olderThan(spans, slowestOf(subs, spans), &now, *ttl*1000)
+	upTo, ok := re.olderThan(spans, slowestOf(subs, spans), &now, *ttl*1000)
 	if !ok {
 		return
 	}
@@ -36,11 +36,11 @@ func (t *Topic) ApplyTTL() {
 
 // olderThan is the last of the entries behind a position that are older than so many ms,
 // up to the first that is not; false if there is none. It reads.
-func (t *Topic) olderThan(spans edge.LedgerList, after edge.Position, now *clock.Snapshot, ms int64) (last edge.Position, ok bool) {
+func (re *Retention) olderThan(spans edge.LedgerList, after edge.Position, now *clock.Snapshot, ms int64) (last edge.Position, ok bool) {
 	if after == spans.End() {
 		return edge.Position{}, false
 	}
-	err := t.ledger.Scan(edge.Range{after.Next(), spans.End()}, func(p edge.Position, f edge.EntryMetadata) bool {
+	err := re.topic.ledger.Scan(edge.Range{after.Next(), spans.End()}, func(p edge.Position, f edge.EntryMetadata) bool {
 		if now.Age(&f) <= ms {
 			return false
 		}
@@ -48,7 +48,7 @@ func (t *Topic) olderThan(spans edge.LedgerList, after edge.Position, now *clock
 		return true
 	})
 	if err != nil {
-		t.env.cfg.Logger.Warn("the age of a backlog cannot be read", "topic", t.name.String(), "error", err)
+		re.topic.env.cfg.Logger.Warn("the age of a backlog cannot be read", "topic", re.topic.name.String(), "error", err)
 		return edge.Position{}, false
 	}
 	return last, ok

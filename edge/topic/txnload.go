@@ -10,16 +10,16 @@ import (
 // loadTxns finds out, when a topic is loaded, what transactions have done on it. The
 // entries of those that are open are looked for behind the place where the topic ended
 // when they took it in.
-func (t *Topic) loadTxns() error {
-	if !t.name.IsPersistent() {
+func (t *txnState) loadTxns() error {
+	if !t.topic.name.IsPersistent() {
 		return nil
 	}
-	if f := t.state.Txns; f != nil && f.Aborted != "" {
+	if f := t.topic.state.Txns; f != nil && f.Aborted != "" {
 		if err := t.useTxnsLocked().buf.Decode(f.Aborted); err != nil {
 			return fmt.Errorf("read topic state: %w", err)
 		}
 	}
-	parts := t.env.Txns.PartsOf(t.name)
+	parts := t.topic.env.Txns.PartsOf(t.topic.name)
 	var from edge.Position
 	open := map[edge.TxnID]bool{}
 	for i := range parts {
@@ -33,7 +33,7 @@ func (t *Topic) loadTxns() error {
 	if len(open) == 0 {
 		return nil
 	}
-	err := t.ledger.Scan(edge.Range{from.Next(), t.ledger.Ledgers().End()}, func(p edge.Position, f edge.EntryMetadata) bool {
+	err := t.topic.ledger.Scan(edge.Range{from.Next(), t.topic.ledger.Ledgers().End()}, func(p edge.Position, f edge.EntryMetadata) bool {
 		if open[f.Txn] && f.InTxn && f.Marker == 0 {
 			t.useTxnsLocked().buf.Restore(f.Txn, p)
 		}
@@ -43,20 +43,20 @@ func (t *Topic) loadTxns() error {
 		return fmt.Errorf("look for open transactions: %w", err)
 	}
 	if x := t.txns.Load(); x != nil {
-		return x.buf.FinishRestore(t.newest)
+		return x.buf.FinishRestore(t.topic.tail.newest)
 	}
 	return nil
 }
 
 // loadAcks gives the subscriptions back what open transactions have acknowledged.
-func (t *Topic) loadAcks() error {
-	for _, part := range t.env.Txns.PartsOf(t.name) {
+func (t *txnState) loadAcks() error {
+	for _, part := range t.topic.env.Txns.PartsOf(t.topic.name) {
 		for _, acks := range part.Acks {
-			s := t.subs[acks.Subscription]
+			s := t.topic.subs.subs[acks.Subscription]
 			if s == nil {
 				continue
 			}
-			raw, err := t.env.Txns.ReadAcks(acks.Key)
+			raw, err := t.topic.env.Txns.ReadAcks(acks.Key)
 			if err != nil {
 				return err
 			}
@@ -75,10 +75,10 @@ func (t *Topic) loadAcks() error {
 }
 
 // loadLast finds the newest entry that a user published.
-func (t *Topic) loadLast() error {
-	last, err := t.newest(t.ledger.Ledgers().End())
+func (l *logTail) loadLast() error {
+	last, err := l.newest(l.topic.ledger.Ledgers().End())
 	if err == nil && last.Position.Ledger != 0 {
-		t.last = last
+		l.last = last
 	}
 	return err
 }
@@ -89,12 +89,12 @@ const newestPiece = 64
 
 // newest finds the newest entry up to a position that a user published and nobody has
 // aborted, ledger 0 if there is none. It reads.
-func (t *Topic) newest(upTo edge.Position) (last txn.EntryInfo, err error) {
-	spans, piece := t.ledger.Ledgers(), int64(1)
+func (l *logTail) newest(upTo edge.Position) (last txn.EntryInfo, err error) {
+	spans, piece := l.topic.ledger.Ledgers(), int64(1)
 	for p, ok := spans.AtOrBefore(upTo); ok && last.Position.Ledger == 0; piece = newestPiece {
 		from := edge.Position{p.Ledger, max(p.Entry-piece+1, 0)}
-		err := t.ledger.Scan(edge.Range{from, p}, func(p edge.Position, f edge.EntryMetadata) bool {
-			if f.Marker == 0 && !t.Aborted(p, &f) {
+		err := l.topic.ledger.Scan(edge.Range{from, p}, func(p edge.Position, f edge.EntryMetadata) bool {
+			if f.Marker == 0 && !l.topic.Aborted(p, &f) {
 				last = txn.EntryInfo{p, f.Messages, f.Batch}
 			}
 			return true
@@ -108,11 +108,11 @@ func (t *Topic) newest(upTo edge.Position) (last txn.EntryInfo, err error) {
 }
 
 // mendLast finds the newest entries anew where what was thought to be one is aborted.
-func (t *Topic) mendLast() error {
-	x := t.txns.Load()
+func (l *logTail) mendLast() error {
+	x := l.topic.txns.txns.Load()
 	seen := map[edge.Position]bool{{}: true}
 	for {
-		newest := t.newestEntry().Position
+		newest := l.newestEntry().Position
 		x.mu.Lock()
 		wrong, ok := x.buf.FindStaleLast(newest, seen)
 		x.mu.Unlock()
@@ -120,17 +120,17 @@ func (t *Topic) mendLast() error {
 			return nil
 		}
 		seen[wrong] = true
-		right, err := t.newest(wrong)
+		right, err := l.newest(wrong)
 		if err != nil {
 			return err
 		}
 		x.mu.Lock()
 		x.buf.ReplaceLast(wrong, right)
 		x.mu.Unlock()
-		t.lastMu.Lock()
-		if t.last.Position == wrong {
-			t.last = right
+		l.lastMu.Lock()
+		if l.last.Position == wrong {
+			l.last = right
 		}
-		t.lastMu.Unlock()
+		l.lastMu.Unlock()
 	}
 }

@@ -5,11 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
 	"wayside/edge/txn"
 )
+
+// txnState connects a topic's log to its transaction buffer and to the coordinator.
+type txnState struct {
+	topic              *Topic
+	txns               atomic.Pointer[topicTxns] // nil until the first transaction; set with Topic.mu held
+	committed, aborted atomic.Int64              // numbers of transactions
+}
 
 // topicTxns is a topic's part in transactions, made when it has the first.
 type topicTxns struct {
@@ -24,11 +32,11 @@ type bufferSnapshot struct {
 
 // readable is the last position that readers may reach: what has arrived, up to the one
 // before the first entry of the first open transaction.
-func (t *Topic) readable(s edge.LedgerList) edge.Position {
-	t.lastMu.Lock()
-	end := edge.Min(s.End(), t.arrived)
-	t.lastMu.Unlock()
-	x := t.txns.Load()
+func (l *logTail) readable(s edge.LedgerList) edge.Position {
+	l.lastMu.Lock()
+	end := edge.Min(s.End(), l.arrived)
+	l.lastMu.Unlock()
+	x := l.topic.txns.txns.Load()
 	if x == nil {
 		return end
 	}
@@ -38,12 +46,12 @@ func (t *Topic) readable(s edge.LedgerList) edge.Position {
 }
 
 // Readable is the last position that readers may reach.
-func (t *Topic) Readable() edge.Position { return t.readable(t.ledger.Ledgers()) }
+func (t *Topic) Readable() edge.Position { return t.tail.readable(t.ledger.Ledgers()) }
 
 // Aborted reports whether an entry belongs to a transaction that was aborted: it counts as
 // acknowledged by everybody who reaches it.
 func (t *Topic) Aborted(p edge.Position, f *edge.EntryMetadata) bool {
-	x := t.txns.Load()
+	x := t.txns.txns.Load()
 	if x == nil {
 		return false
 	}
@@ -53,7 +61,7 @@ func (t *Topic) Aborted(p edge.Position, f *edge.EntryMetadata) bool {
 }
 
 // txnCounts counts the transactions that are open here, and those that have ended.
-func (t *Topic) txnCounts() (open, committed, aborted int64) {
+func (t *txnState) txnCounts() (open, committed, aborted int64) {
 	x := t.txns.Load()
 	if x == nil {
 		return 0, t.committed.Load(), t.aborted.Load()
@@ -65,7 +73,7 @@ func (t *Topic) txnCounts() (open, committed, aborted int64) {
 
 // useTxnsLocked is the topic's part in transactions, made if need be. t.mu is held, or
 // nobody knows t yet.
-func (t *Topic) useTxnsLocked() *topicTxns {
+func (t *txnState) useTxnsLocked() *topicTxns {
 	x := t.txns.Load()
 	if x == nil {
 		x = &topicTxns{}
@@ -75,30 +83,30 @@ func (t *Topic) useTxnsLocked() *topicTxns {
 }
 
 // barsTxnLocked says why an entry of a transaction is not taken.
-func (t *Topic) barsTxnLocked(id edge.TxnID) error {
-	if !t.name.IsPersistent() {
+func (t *txnState) barsTxnLocked(id edge.TxnID) error {
+	if !t.topic.name.IsPersistent() {
 		return fmt.Errorf("%w: a non-persistent topic takes no part in transactions", edge.ErrNotAllowed)
 	}
-	if err := t.env.Txns.CheckPublish(id, t.name); err != nil {
+	if err := t.topic.env.Txns.CheckPublish(id, t.topic.name); err != nil {
 		return err
 	}
 	x := t.useTxnsLocked()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.buf.Admits(id) {
-		return fmt.Errorf("%w: topic %s remembers too many aborted transactions until what they published is consumed and not retained", edge.ErrNotAllowed, t.name)
+		return fmt.Errorf("%w: topic %s remembers too many aborted transactions until what they published is consumed and not retained", edge.ErrNotAllowed, t.topic.name)
 	}
 	return nil
 }
 
 // trimAborted makes room for more aborted transactions when half of it is taken. They are remembered as
 // long as their entries are there, so what is only kept for late readers goes.
-func (t *Topic) trimAborted() {
+func (t *txnState) trimAborted() {
 	x := t.txns.Load()
 	if x == nil {
 		return
 	}
-	spans := t.ledger.Ledgers()
+	spans := t.topic.ledger.Ledgers()
 	x.mu.Lock()
 	x.buf.Trim(spans.Start())
 	crowded := x.buf.Crowded()
@@ -106,15 +114,15 @@ func (t *Topic) trimAborted() {
 	switch {
 	case !crowded:
 	case len(spans.Closed) > 0:
-		t.ledger.Trim(t.spare(spans, false).Next(), t.trimmed)
+		t.topic.ledger.Trim(t.topic.retention.spare(spans, false).Next(), t.topic.retention.trimmed)
 	default:
-		t.ledger.Roll(func(error) {}) // it goes with a later round
+		t.topic.ledger.Roll(func(error) {}) // it goes with a later round
 	}
 }
 
 // txnComingLocked notes an entry that is about to be handed to the ledger.
-func (t *Topic) txnComingLocked(id edge.TxnID) {
-	end, last := t.ledger.Ledgers().End(), t.newestEntry()
+func (t *txnState) txnComingLocked(id edge.TxnID) {
+	end, last := t.topic.ledger.Ledgers().End(), t.topic.tail.newestEntry()
 	x := t.useTxnsLocked()
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -122,24 +130,24 @@ func (t *Topic) txnComingLocked(id edge.TxnID) {
 }
 
 // txnCame runs on the store's goroutine when an entry of a transaction is durable.
-func (t *Topic) txnCame(e *edge.Entry) {
-	last, x := t.newestEntry(), t.txns.Load()
+func (t *txnState) txnCame(e *edge.Entry) {
+	last, x := t.topic.tail.newestEntry(), t.txns.Load()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.buf.Appended(e.Meta.Txn, e.Position, last)
 }
 
 // txnFailed runs on the store's goroutine when one could not be stored.
-func (t *Topic) txnFailed(id edge.TxnID) {
+func (t *txnState) txnFailed(id edge.TxnID) {
 	x := t.txns.Load()
 	x.mu.Lock()
 	x.buf.AppendFailed(id)
 	x.mu.Unlock()
-	t.wakeAll()
+	t.topic.subs.wakeAll()
 }
 
-func (t *Topic) wakeAll() {
-	for _, s := range *t.wakes.Load() {
+func (ss *SubscriptionSet) wakeAll() {
+	for _, s := range *ss.wakes.Load() {
 		s.wake()
 	}
 }
@@ -150,17 +158,17 @@ func (t *Topic) EndTxn(ctx context.Context, part *txn.Part) error {
 	if part.Published {
 		var err error
 		if part.Commit {
-			err = t.commitEntries(ctx, part.ID)
+			err = t.txns.commitEntries(ctx, part.ID)
 		} else {
-			err = t.abortEntries(ctx, part.ID)
+			err = t.txns.abortEntries(ctx, part.ID)
 		}
 		if err != nil {
 			return err
 		}
-		t.wakeAll()
+		t.subs.wakeAll()
 	}
 	for i := range part.Acks {
-		err := async.Wait(ctx, func(done func(error)) { t.endAcks(part, part.Acks[i].Subscription, done) })
+		err := async.Wait(ctx, func(done func(error)) { t.txns.endAcks(part, part.Acks[i].Subscription, done) })
 		if err != nil {
 			return err
 		}
@@ -174,10 +182,10 @@ func (t *Topic) EndTxn(ctx context.Context, part *txn.Part) error {
 	return nil
 }
 
-func (t *Topic) endAcks(part *txn.Part, name string, done func(error)) {
-	t.mu.Lock()
-	s := t.subs[name]
-	t.mu.Unlock()
+func (t *txnState) endAcks(part *txn.Part, name string, done func(error)) {
+	t.topic.mu.Lock()
+	s := t.topic.subs.subs[name]
+	t.topic.mu.Unlock()
 	switch {
 	case s == nil:
 		done(nil)
@@ -189,7 +197,7 @@ func (t *Topic) endAcks(part *txn.Part, name string, done func(error)) {
 }
 
 // commitEntries lets what a transaction published be read.
-func (t *Topic) commitEntries(ctx context.Context, id edge.TxnID) error {
+func (t *txnState) commitEntries(ctx context.Context, id edge.TxnID) error {
 	if err := async.Wait(ctx, func(done func(error)) { t.mark(id, txn.MarkerCommit, done) }); err != nil {
 		return err
 	}
@@ -203,8 +211,8 @@ func (t *Topic) commitEntries(ctx context.Context, id edge.TxnID) error {
 }
 
 // abortEntries lets what a transaction published never be read.
-func (t *Topic) abortEntries(ctx context.Context, id edge.TxnID) error {
-	err := async.Wait(ctx, t.ledger.Barrier) // behind all that was admitted
+func (t *txnState) abortEntries(ctx context.Context, id edge.TxnID) error {
+	err := async.Wait(ctx, t.topic.ledger.Barrier) // behind all that was admitted
 	if errors.Is(err, edge.ErrClosing) || ctx.Err() != nil {
 		return err
 	}
@@ -214,7 +222,7 @@ func (t *Topic) abortEntries(ctx context.Context, id edge.TxnID) error {
 	if err := async.Wait(ctx, func(done func(error)) { t.mark(id, txn.MarkerAbort, done) }); err != nil {
 		return err
 	}
-	if err := t.mendLast(); err != nil {
+	if err := t.topic.tail.mendLast(); err != nil {
 		return err
 	}
 	x := t.txns.Load()
@@ -226,37 +234,37 @@ func (t *Topic) abortEntries(ctx context.Context, id edge.TxnID) error {
 }
 
 // saveAborted makes durable that the entries of a transaction are aborted.
-func (t *Topic) saveAborted(id edge.TxnID, done func(error)) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed != nil {
-		done(t.closed)
+func (t *txnState) saveAborted(id edge.TxnID, done func(error)) {
+	t.topic.mu.Lock()
+	defer t.topic.mu.Unlock()
+	if t.topic.closed != nil {
+		done(t.topic.closed)
 		return
 	}
 	x := t.useTxnsLocked()
 	x.mu.Lock()
-	x.buf.Trim(t.ledger.Ledgers().Start())
+	x.buf.Trim(t.topic.ledger.Ledgers().Start())
 	x.buf.Abort(id)
-	t.state.Txns = &bufferSnapshot{Aborted: x.buf.Encode()}
+	t.topic.state.Txns = &bufferSnapshot{Aborted: x.buf.Encode()}
 	x.mu.Unlock()
-	t.ledger.SetProperties(t.state.encode(), done)
+	t.topic.ledger.SetProperties(t.topic.state.encode(), done)
 }
 
 // mark writes the marker that ends a transaction's entries, behind all of them. It uses up
 // an id as on a real broker and tells nothing else: a disk that does not take it keeps
 // nobody from reading what is decided.
-func (t *Topic) mark(id edge.TxnID, marker int32, done func(error)) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (t *txnState) mark(id edge.TxnID, marker int32, done func(error)) {
+	t.topic.mu.Lock()
+	defer t.topic.mu.Unlock()
 	switch {
-	case t.closed != nil:
-		done(t.closed)
+	case t.topic.closed != nil:
+		done(t.topic.closed)
 		return
-	case t.state.Terminated: // its last entry stays its last
-		t.ledger.Barrier(func(error) { done(nil) })
+	case t.topic.state.Terminated: // its last entry stays its last
+		t.topic.ledger.Barrier(func(error) { done(nil) })
 		return
 	}
-	t.ledger.Append(t.marker(id, marker), func(e edge.Entry, err error) {
+	t.topic.ledger.Append(t.marker(id, marker), func(e edge.Entry, err error) {
 		switch {
 		case err == nil:
 			if x := t.txns.Load(); x != nil && marker == txn.MarkerAbort {
@@ -264,21 +272,21 @@ func (t *Topic) mark(id edge.TxnID, marker int32, done func(error)) {
 				x.buf.AbortMarkerStored(e.Position)
 				x.mu.Unlock()
 			}
-			t.appended(&e)
+			t.topic.appended(&e)
 		case errors.Is(err, edge.ErrClosing):
 			done(err)
 			return
 		default:
-			t.failed(err)
+			t.topic.producers.failed(err)
 		}
 		done(nil)
 	})
 }
 
-func (t *Topic) marker(id edge.TxnID, marker int32) edge.Message {
-	o := &t.env.cfg
+func (t *txnState) marker(id edge.TxnID, marker int32) edge.Message {
+	o := &t.topic.env.cfg
 	m := edge.Message{Meta: edge.EntryMetadata{Messages: 1, Marker: marker, Txn: id, InTxn: true}}
-	t.env.Clock.Stamp(&m.Meta)
+	t.topic.env.Clock.Stamp(&m.Meta)
 	m.Meta.PublishTime = m.Meta.ReceiveTime
 	if o.Marker != nil {
 		m.Data = o.Marker(&m.Meta)

@@ -14,8 +14,8 @@ import (
 
 // DeleteSubscription removes a subscription and its cursor; with consumers, or messages that
 // have to leave the device, only if force, which tells them. It may wait.
-func (t *Topic) DeleteSubscription(ctx context.Context, name string, force bool) error {
-	s, err := t.subscription(ctx, name)
+func (ss *SubscriptionSet) DeleteSubscription(ctx context.Context, name string, force bool) error {
+	s, err := ss.subscription(ctx, name)
 	if err == nil {
 		err = s.removable(force)
 	}
@@ -23,7 +23,7 @@ func (t *Topic) DeleteSubscription(ctx context.Context, name string, force bool)
 		return err
 	}
 	_, backlog, _ := s.standing()
-	if err := t.remove(ctx, s, nil, force); err != nil {
+	if err := ss.remove(ctx, s, nil, force); err != nil {
 		return err
 	}
 	s.logDiscarded(ctx, backlog)
@@ -40,27 +40,27 @@ func (c *Consumer) Unsubscribe(ctx context.Context, force bool) error {
 	if err := c.sub.removable(force); err != nil {
 		return err
 	}
-	return c.sub.topic.remove(ctx, c.sub, c, force)
+	return c.sub.topic.subs.remove(ctx, c.sub, c, force)
 }
 
 // remove deletes a subscription. by, if not nil, is the one consumer that may be
 // connected without force; it is not told.
-func (t *Topic) remove(ctx context.Context, s *Subscription, by *Consumer, force bool) error {
-	err := async.Wait(ctx, func(done func(error)) { t.removeNow(s, by, force, done) })
+func (ss *SubscriptionSet) remove(ctx context.Context, s *Subscription, by *Consumer, force bool) error {
+	err := async.Wait(ctx, func(done func(error)) { ss.removeNow(s, by, force, done) })
 	if err != nil {
 		return fmt.Errorf("delete subscription %s: %w", s.name, err)
 	}
 	if s.name == edge.CompactionSubscription {
-		t.compactor.DeleteLedger()
+		ss.topic.compactor.DeleteLedger()
 	}
 	return nil
 }
 
 // removeNow takes the subscription out and has its cursor deleted in one step, so that
 // one of the same name that is made next is saved behind that.
-func (t *Topic) removeNow(s *Subscription, by *Consumer, force bool, done func(error)) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (ss *SubscriptionSet) removeNow(s *Subscription, by *Consumer, force bool, done func(error)) {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
 	s.mu.Lock()
 	err := s.mayRemoveLocked(by, force)
 	if err == nil {
@@ -72,12 +72,12 @@ func (t *Topic) removeNow(s *Subscription, by *Consumer, force bool, done func(e
 		done(err)
 		return
 	}
-	t.dropLocked(s)
+	ss.dropLocked(s)
 	if !s.durable {
 		done(nil)
 		return
 	}
-	t.ledger.DeleteCursor(s.name, func(err error) {
+	ss.topic.ledger.DeleteCursor(s.name, func(err error) {
 		if err != nil {
 			err = fmt.Errorf("%w: %w", edge.ErrStorage, err)
 		}
@@ -104,15 +104,15 @@ func (s *Subscription) mayRemoveLocked(by *Consumer, force bool) error {
 
 // removeLocked takes a subscription that is closed out of the topic, which still waits
 // for its dispatch goroutine. Whoever follows it has to look for another one. t.mu is held.
-func (t *Topic) dropLocked(s *Subscription) {
-	if t.subs[s.name] != s {
+func (ss *SubscriptionSet) dropLocked(s *Subscription) {
+	if ss.subs[s.name] != s {
 		return
 	}
-	delete(t.subs, s.name)
-	t.subs = memory.ShrinkMap(t.subs, &t.peaks.subs)
-	t.env.RoleQuota.Release(catalog.Resource{t.name, s.name})
-	t.setWakesLocked()
-	t.ending = slices.DeleteFunc(append(t.ending, s), func(s *Subscription) bool { return s.loop.runner.Stop() })
+	delete(ss.subs, s.name)
+	ss.subs = memory.ShrinkMap(ss.subs, &ss.topic.peaks.subs)
+	ss.topic.env.RoleQuota.Release(catalog.Resource{ss.topic.name, s.name})
+	ss.setWakesLocked()
+	ss.ending = slices.DeleteFunc(append(ss.ending, s), func(s *Subscription) bool { return s.loop.runner.Stop() })
 	s.dropped.Store(true)
 	if list := s.followers.Load(); list != nil {
 		for _, f := range *list {
@@ -132,28 +132,28 @@ func (s *Subscription) disconnectConsumers(reason error) {
 }
 
 // forget takes back a subscription whose making failed; saved says that the store may have it.
-func (t *Topic) forget(s *Subscription, saved bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.subs[s.name] != s {
+func (ss *SubscriptionSet) forget(s *Subscription, saved bool) {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	if ss.subs[s.name] != s {
 		return
 	}
-	t.dropLocked(s)
+	ss.dropLocked(s)
 	s.mu.Lock()
 	s.followLocked(nil)
 	s.mu.Unlock()
 	if saved {
-		t.ledger.DeleteCursor(s.name, func(error) {})
+		ss.topic.ledger.DeleteCursor(s.name, func(error) {})
 	}
 }
 
 // removeIfDone drops a non-durable subscription that nobody reads any more.
-func (t *Topic) removeIfDone(s *Subscription, now time.Time) {
+func (ss *SubscriptionSet) removeIfDone(s *Subscription, now time.Time) {
 	if s.durable {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
 	s.mu.Lock()
 	done := len(s.consumers) == 0 && s.fenced == nil && !now.Before(s.keptUntil) && s.closed == nil
 	if done {
@@ -162,6 +162,6 @@ func (t *Topic) removeIfDone(s *Subscription, now time.Time) {
 	}
 	s.mu.Unlock()
 	if done {
-		t.dropLocked(s)
+		ss.dropLocked(s)
 	}
 }
