@@ -111,7 +111,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		r.publish("in-a", 0, n)
 		r.cloud.set(func() { r.cloud.refuse = nil })
 		r.cloud.frames(t, "out-a", 100)
-		if err := r.topic("in-a").Skip(t.Context(), "wayside.uplink.in-any", 50); err != nil {
+		if err := r.topic("in-a").Subscriptions().Skip(t.Context(), "wayside.uplink.in-any", 50); err != nil {
 			t.Fatal(err)
 		}
 		o := r.up.opts
@@ -146,7 +146,7 @@ func TestUntoldGapsHoldUpNobody(t *testing.T) {
 	n := r.up.opts.WindowMessages + 400 // more than the forwarder holds
 	r.publish("in-a", 0, n)
 	r.cloud.frames(t, "out-a", 1)
-	if err := r.topic("in-a").SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
+	if err := r.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
 		t.Fatal(err)
 	}
 	r.cloud.set(func() { r.cloud.judge = nil })
@@ -168,7 +168,7 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): let the uplink bring them, or delete by force") {
 		t.Fatalf("%v", err)
 	}
-	err = r.topic("in-a").DeleteSubscription(r.context(), "wayside.uplink.in-any", true)
+	err = r.topic("in-a").Subscriptions().DeleteSubscription(r.context(), "wayside.uplink.in-any", true)
 	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "wayside uplink routes delete") {
 		t.Fatalf("%v", err)
 	}

@@ -158,7 +158,7 @@ func TestGoldenGapRecord(t *testing.T) {
 	for i := range 3 {
 		r.publishFixed("a", "k", fmt.Sprint(i))
 	}
-	if err := r.topic("a").SkipAll(t.Context(), "wayside.uplink.r"); err != nil {
+	if err := r.topic("a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.r"); err != nil {
 		t.Fatal(err)
 	}
 	r.resume()

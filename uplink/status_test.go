@@ -26,11 +26,11 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 	r.cloud.set(func() { r.cloud.deny = "not now" })
 	r.restart(r.up.opts)
 	waits(13)
-	if err := r.topic("in-a").Skip(t.Context(), "wayside.uplink.in-any", 1); err != nil {
+	if err := r.topic("in-a").Subscriptions().Skip(t.Context(), "wayside.uplink.in-any", 1); err != nil {
 		t.Fatal(err)
 	}
 	waits(8)
-	if err := r.topic("in-a").ResetSubscription(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
+	if err := r.topic("in-a").Subscriptions().ResetSubscription(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
 	r.batch("in-a", 103, 200)

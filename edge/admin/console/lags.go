@@ -46,7 +46,7 @@ func (s *service) lags(topics []TopicStatus) []SubscriptionLag {
 	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
 	defer cancel()
 	for i := range all {
-		all[i].Backlog = open[all[i].Topic].BacklogMessages(ctx, all[i].Subscription)
+		all[i].Backlog = open[all[i].Topic].Subscriptions().BacklogMessages(ctx, all[i].Subscription)
 	}
 	return all
 }

@@ -133,7 +133,7 @@ func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Po
 		return err
 	}
 	for {
-		ids, err := t.Unacked(ctx, route.DeadLetterSubscription, from, l.limit)
+		ids, err := t.Subscriptions().Unacked(ctx, route.DeadLetterSubscription, from, l.limit)
 		if errors.Is(err, edge.ErrSubscriptionNotFound) && l.q.Topic == "" {
 			return nil // nothing was ever parked on it
 		}
@@ -202,7 +202,7 @@ func (u *Queue) find(ctx context.Context, topic string, at edge.Position) (found
 		if err != nil {
 			return nil, err
 		}
-		ids, err := t.Unacked(ctx, route.DeadLetterSubscription, at, 1)
+		ids, err := t.Subscriptions().Unacked(ctx, route.DeadLetterSubscription, at, 1)
 		if errors.Is(err, edge.ErrSubscriptionNotFound) {
 			continue
 		}

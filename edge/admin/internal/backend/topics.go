@@ -75,11 +75,11 @@ func IsGone(err error) bool {
 // ClearBacklog acknowledges all messages of the subscription named only. If only is "", it does so
 // for every subscription except the uplink's.
 func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
-	for _, sub := range t.Subscriptions() {
+	for _, sub := range t.Subscriptions().Subscriptions() {
 		if only != "" && sub != only || only == "" && t.Reserved(sub) {
 			continue
 		}
-		if err := t.SkipAll(ctx, sub); err != nil && !IsGone(err) {
+		if err := t.Subscriptions().SkipAll(ctx, sub); err != nil && !IsGone(err) {
 			return err
 		}
 	}

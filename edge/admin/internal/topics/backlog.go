@@ -61,7 +61,7 @@ func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, su
 	}
 	var b topic.Backlog
 	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) (err error) {
-		b, err = t.Analyze(r.Context(), subscription)
+		b, err = t.Subscriptions().Analyze(r.Context(), subscription)
 		return err
 	})
 	response := map[string]any{

@@ -29,7 +29,7 @@ func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subsc
 	}
 	for _, n := range s.Expand(name) {
 		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			return t.Expire(r.Context(), subscription, seconds)
+			return t.Subscriptions().Expire(r.Context(), subscription, seconds)
 		})
 		if err != nil {
 			return nil, rest.SubscriptionError(expiryError(err, "timestamp", n, subscription), n, subscription)
@@ -77,7 +77,7 @@ func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, s
 		upTo = upTo.Before()
 	}
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		return t.ExpireUpTo(r.Context(), subscription, upTo)
+		return t.Subscriptions().ExpireUpTo(r.Context(), subscription, upTo)
 	})
 	return nil, expiryError(err, "position", name, subscription)
 }
@@ -90,11 +90,11 @@ func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (a
 	for _, n := range s.Expand(name) {
 		var nothingExpired error
 		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			for _, sub := range t.Subscriptions() {
+			for _, sub := range t.Subscriptions().Subscriptions() {
 				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.Broker.Authorizer().AllowManage(rest.Role(r), n, sub) != nil {
 					continue
 				}
-				err := t.Expire(r.Context(), sub, seconds)
+				err := t.Subscriptions().Expire(r.Context(), sub, seconds)
 				if errors.Is(err, edge.ErrNothingToExpire) && nothingExpired == nil {
 					nothingExpired = expiryError(err, "timestamp", n, sub)
 				} else if err != nil && nothingExpired == nil {
@@ -119,6 +119,6 @@ func (s *subscriptionService) skip(r *http.Request, name edge.TopicName, subscri
 		return nil, rest.Errorf(http.StatusNotFound, "%q is not a number of messages", r.PathValue("n"))
 	}
 	return nil, s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		return t.Skip(r.Context(), subscription, int(n))
+		return t.Subscriptions().Skip(r.Context(), subscription, int(n))
 	})
 }

@@ -38,7 +38,7 @@ func (s *messageService) peek(r *http.Request, name edge.TopicName, subscription
 		return nil, edge.ErrMessageNotFound
 	}
 	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
-		e, err := t.Peek(r.Context(), subscription, int(n))
+		e, err := t.Subscriptions().Peek(r.Context(), subscription, int(n))
 		total, _, _ := t.Ledgers().Totals()
 		if errors.Is(err, edge.ErrSubscriptionNotFound) && 0 < n && n <= total {
 			first, _ := backend.NthPosition(t.Ledgers(), n, true)

@@ -23,7 +23,7 @@ func (s *topicService) propertyRoutes(rt *rest.Router) {
 func (s *topicService) subscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	all := map[string]string{}
 	return all, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
-		properties, err := t.SubscriptionProperties(r.Context(), subscription)
+		properties, err := t.Subscriptions().SubscriptionProperties(r.Context(), subscription)
 		maps.Copy(all, properties)
 		return err
 	})
@@ -36,7 +36,7 @@ func (s *topicService) putSubscriptionProperties(r *http.Request, name edge.Topi
 		return nil, err
 	}
 	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
-		return t.SetSubscriptionProperties(r.Context(), subscription, properties)
+		return t.Subscriptions().SetSubscriptionProperties(r.Context(), subscription, properties)
 	})
 }
 

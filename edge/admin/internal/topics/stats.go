@@ -71,7 +71,7 @@ func (s *statsService) addQuotaStats(r *http.Request, name edge.TopicName, view 
 		return nil
 	}
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		q, err := t.Quota()
+		q, err := t.Retention().Quota()
 		view.OldestAge, view.QuotaVerdict, view.QuotaCheck = int64(q.Oldest.Seconds()), q.Verdict, new(int64(q.NextCheck.Seconds()))
 		return err
 	})
@@ -85,7 +85,7 @@ func (s *statsService) addEarliestTimes(r *http.Request, name edge.TopicName, vi
 			if stats.Backlog == 0 || !stats.Durable {
 				continue
 			}
-			first, err := t.Peek(r.Context(), sub, 1)
+			first, err := t.Subscriptions().Peek(r.Context(), sub, 1)
 			if err != nil && !backend.IsGone(err) && !errors.Is(err, edge.ErrMessageNotFound) {
 				return err
 			}
@@ -332,7 +332,7 @@ func (s *statsService) countMessages(ctx context.Context, name edge.TopicName, v
 		ctx, cancel := context.WithTimeout(ctx, backend.CountTimeout)
 		defer cancel()
 		for subscription, stats := range view.Subscriptions {
-			stats.Backlog = t.BacklogMessages(ctx, subscription)
+			stats.Backlog = t.Subscriptions().BacklogMessages(ctx, subscription)
 			view.Subscriptions[subscription] = stats
 		}
 		return nil

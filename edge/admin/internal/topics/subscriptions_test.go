@@ -94,7 +94,7 @@ func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/e")
 	const base = "/admin/v2/persistent/public/default/e"
 	for _, sub := range []string{"s", "up"} {
-		if err := topic.CreateSubscription(t.Context(), sub, edge.Earliest); err != nil {
+		if err := topic.Subscriptions().CreateSubscription(t.Context(), sub, edge.Earliest); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -124,8 +124,8 @@ func TestWhatWaitsIsNotDeletedByTheWay(t *testing.T) {
 	const base, parts = "/admin/v2/persistent/public/default/e", "/admin/v2/persistent/public/default/p"
 	admintest.MustDo(t, server, http.MethodPut, parts+"/partitions", "2", http.StatusNoContent)
 	partition := admintest.OpenTopic(t, server, "persistent://public/default/p-partition-1")
-	if err := errors.Join(topic.CreateSubscription(t.Context(), "up", edge.Earliest), topic.CreateSubscription(t.Context(), "parked", edge.Earliest),
-		partition.CreateSubscription(t.Context(), "up", edge.Earliest)); err != nil {
+	if err := errors.Join(topic.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest), topic.Subscriptions().CreateSubscription(t.Context(), "parked", edge.Earliest),
+		partition.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest)); err != nil {
 		t.Fatal(err)
 	}
 	admintest.Produce(t, topic, "p", 0, "0", "1").Close(nil)

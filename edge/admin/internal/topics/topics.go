@@ -205,7 +205,7 @@ func (s *topicService) trimTopic(r *http.Request, name edge.TopicName) (any, err
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Trim on a non-persistent topic is not allowed")
 	}
 	for _, n := range s.Expand(name) {
-		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error { return t.TrimNow(r.Context(), false) })
+		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error { return t.Retention().TrimNow(r.Context(), false) })
 		if err != nil {
 			return nil, rest.TopicError(err, n)
 		}
@@ -224,7 +224,7 @@ func (s *topicService) truncateTopic(r *http.Request, name edge.TopicName) (any,
 			if err := backend.ClearBacklog(r.Context(), t, ""); err != nil {
 				return err
 			}
-			return t.TrimNow(r.Context(), true)
+			return t.Retention().TrimNow(r.Context(), true)
 		})
 		if err != nil {
 			return nil, rest.TopicError(err, n)

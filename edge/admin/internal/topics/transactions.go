@@ -58,7 +58,7 @@ func (s *txnService) topicTxnStats(stats func(t *topic.Topic, subscription strin
 		}
 		sub := r.PathValue("subscription")
 		err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-			if sub != "" && !slices.Contains(t.Subscriptions(), sub) {
+			if sub != "" && !slices.Contains(t.Subscriptions().Subscriptions(), sub) {
 				return edge.ErrSubscriptionNotFound
 			}
 			value = stats(t, sub)
