@@ -29,7 +29,7 @@ type ProducerOptions struct {
 	InitialSubscription string  // durable, made at the earliest message if missing
 	Schema              *Schema // nil without
 	Encrypted           bool    // its messages are, end to end
-	Own                 bool    // the broker's: what policies ask of messages does not bind it
+	System              bool    // the broker's: what policies ask of messages does not bind it
 	Deduplicate         bool    // drops what the name repeats also where the broker does not
 	// PeerKey identifies connection and producer id: a successor with an equal key and
 	// name and a higher Epoch replaces its predecessor.

@@ -53,7 +53,7 @@ type SubscriptionStats struct {
 	RateOut, ThroughputOut                float64
 	Consumers                             []ConsumerStats
 	MarkDelete, Read                      Position
-	Holes                                 []EntryRange
+	AckedRanges                           []EntryRange
 	Properties                            map[string]string
 	LastAck, LastFlow, LastSent, LastMove int64
 	OutOfOrder, Sticky                    bool
@@ -72,7 +72,7 @@ type ConsumerStats struct {
 	Name, Address, Version        string
 	Connected                     time.Time
 	Metadata                      map[string]string
-	Kind                          SubscriptionType
+	Type                          SubscriptionType
 	Permits, Unacked              int64
 	Blocked                       bool
 	MsgOut, BytesOut, Redelivered int64

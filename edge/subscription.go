@@ -54,7 +54,7 @@ type SubscribeOptions struct {
 	Schema        *Schema
 	AnySchema     bool   // takes whatever schema the topic has
 	AutoSubscribe bool   // a missing durable subscription may be made
-	Own           bool   // the broker's: whatever types of subscriptions are enabled
+	System        bool   // the broker's: whatever types of subscriptions are enabled
 	Follow        string // reads only what this other subscription has acknowledged
 }
 

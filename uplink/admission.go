@@ -52,7 +52,7 @@ func (a *admission) retain(r *route.Rule, key streamKey) {
 		defer func() { <-a.u.attaches }()
 		t, err := a.u.broker.Open(a.u.run, key.topic, false)
 		if err == nil {
-			err = t.Subscriptions().CreateSubscription(a.u.run, r.UplinkSubscription(), edge.Earliest)
+			err = t.Subscriptions().Create(a.u.run, r.UplinkSubscription(), edge.Earliest)
 		}
 		if err == nil || errors.Is(err, edge.ErrExists) || a.u.stopping() {
 			return

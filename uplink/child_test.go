@@ -114,7 +114,7 @@ func runChild(config string) error {
 		return err
 	}
 	bo := broker.DefaultOptions()
-	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved = log, true, true, up.InitialSubscriptions, up.SystemSubscription
+	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription = log, true, true, up.InitialSubscriptions, up.SystemSubscription
 	bo.Memory = memory.NewLimiter(32 << 20)
 	if c.Quota > 0 {
 		bo.WhenFull, bo.MaintenanceInterval = broker.FullDropOldest, 50*time.Millisecond

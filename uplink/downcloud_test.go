@@ -150,7 +150,7 @@ func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Opti
 	if err != nil {
 		t.Fatal(err)
 	}
-	bo.OnCreate, bo.Reserved, bo.Logger = up.InitialSubscriptions, up.SystemSubscription, o.Logger
+	bo.OnCreate, bo.SystemSubscription, bo.Logger = up.InitialSubscriptions, up.SystemSubscription, o.Logger
 	if r.broker, err = broker.New(r.store, bo); err != nil {
 		t.Fatal(err)
 	}

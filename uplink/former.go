@@ -197,7 +197,7 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 		}
 		var err error
 		r, err = u.orphans.forEachCursor(ctx, name, func(t *topic.Topic, subscription string) error {
-			err := t.Subscriptions().DropReserved(ctx, subscription)
+			err := t.Subscriptions().DeleteSystem(ctx, subscription)
 			switch {
 			case errors.Is(err, edge.ErrSubscriptionNotFound):
 				return nil

@@ -318,7 +318,7 @@ func (a *localConsumer) subscribe() error {
 	}
 	a.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
 		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
-		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.Subscription, Own: true,
+		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.Subscription, System: true,
 	}, a, local.Peer)
 	return err
 }

@@ -179,7 +179,7 @@ func TestForwardAcknowledged(t *testing.T) {
 	if s := r.status("in-a", inState(api.Waiting)); !strings.Contains(s.Reason, "worker") {
 		t.Errorf("%+v", s)
 	}
-	if err := topic.Subscriptions().CreateSubscription(r.context(), "worker", edge.Earliest); err != nil {
+	if err := topic.Subscriptions().Create(r.context(), "worker", edge.Earliest); err != nil {
 		t.Fatal(err)
 	}
 	r.status("in-a", inState(api.Idle))
@@ -226,7 +226,7 @@ func TestCursorSetBack(t *testing.T) {
 	r.publish("in-a", 0, 6)
 	first := r.expect("out-a", 6)
 	r.settled("in-a")
-	if err := r.topic("in-a").Subscriptions().ResetSubscription(r.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
+	if err := r.topic("in-a").Subscriptions().Reset(r.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
 	frames := r.cloud.frames(t, "out-a", 12)

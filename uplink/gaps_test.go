@@ -168,7 +168,7 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): let the uplink bring them, or delete by force") {
 		t.Fatalf("%v", err)
 	}
-	err = r.topic("in-a").Subscriptions().DeleteSubscription(r.context(), "wayside.uplink.in-any", true)
+	err = r.topic("in-a").Subscriptions().Delete(r.context(), "wayside.uplink.in-any", true)
 	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "wayside uplink routes delete") {
 		t.Fatalf("%v", err)
 	}

@@ -177,7 +177,7 @@ func TestParkingTwiceIsDropped(t *testing.T) {
 	o := r.up.opts
 	name := "wayside.uplink.in-any"
 	r.restart(o)
-	if err := r.topic("in-a").Subscriptions().ResetSubscription(r.context(), name, edge.SeekTarget{Position: edge.Earliest}); err != nil {
+	if err := r.topic("in-a").Subscriptions().Reset(r.context(), name, edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })

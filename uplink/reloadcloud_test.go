@@ -38,7 +38,7 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 	}
 	bo := broker.DefaultOptions()
 	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
-	bo.OnCreate, bo.Reserved, bo.Logger = l.up.InitialSubscriptions, l.up.SystemSubscription, l.log
+	bo.OnCreate, bo.SystemSubscription, bo.Logger = l.up.InitialSubscriptions, l.up.SystemSubscription, l.log
 	if l.broker, err = broker.New(l.disk, bo); err != nil {
 		t.Fatal(err)
 	}

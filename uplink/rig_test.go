@@ -73,7 +73,7 @@ func (r *fixture) start(o Options) {
 		r.t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
-	bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved, bo.OnClockStep, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
+	bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription, bo.OnClockStep, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
 	if r.core != nil {
 		r.core(&bo)
 	}

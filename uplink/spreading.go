@@ -70,7 +70,7 @@ func nextIndex(t *topic.Topic) uint64 {
 func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
 	for k := range st.Width() {
 		name := r.UplinkSubscription() + shard.ID{st.Lane, k}.Suffix()
-		if err := t.Subscriptions().CreateSubscription(a.u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
+		if err := t.Subscriptions().Create(a.u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
 			return err
 		}
 	}

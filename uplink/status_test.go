@@ -30,7 +30,7 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	waits(8)
-	if err := r.topic("in-a").Subscriptions().ResetSubscription(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
+	if err := r.topic("in-a").Subscriptions().Reset(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
 	r.batch("in-a", 103, 200)

@@ -229,7 +229,7 @@ func (sh *sharder) removeStaleCursors() {
 }
 
 func (sh *sharder) removeCursor(t *topic.Topic, name string) {
-	err := t.Subscriptions().DropReserved(sh.f.up.run, name)
+	err := t.Subscriptions().DeleteSystem(sh.f.up.run, name)
 	if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) && sh.f.up.run.Err() == nil {
 		sh.f.up.opts.Logger.Warn("a cursor that is not needed any more cannot be removed: it holds what is stored until the next start",
 			"topic", sh.f.name.String(), "subscription", name, "error", err)

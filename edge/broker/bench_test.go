@@ -169,7 +169,7 @@ func BenchmarkFanOut(b *testing.B) {
 func BenchmarkPublishUnread(b *testing.B) {
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
 	for i := range 100 {
-		if err := topic.Subscriptions().CreateSubscription(context.Background(), fmt.Sprint("s", i), edge.Earliest); err != nil {
+		if err := topic.Subscriptions().Create(context.Background(), fmt.Sprint("s", i), edge.Earliest); err != nil {
 			b.Fatal(err)
 		}
 	}

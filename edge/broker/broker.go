@@ -87,7 +87,7 @@ func (b *Broker) loadMetadata() error {
 		o.Logger.Error("the namespaces of the configuration cannot be stored; the next start tries again", "error", err)
 	}
 	b.auth = catalog.NewAuthorizer(b.catalog, catalog.AuthorizerConfig{
-		Enabled: o.Authorize, Superusers: o.Superusers, InternalTopic: o.InternalTopic, SystemSubscription: o.Reserved,
+		Enabled: o.Authorize, Superusers: o.Superusers, InternalTopic: o.InternalTopic, SystemSubscription: o.SystemSubscription,
 	})
 	b.schemas = schema.NewRegistry(schema.Config{
 		Store: b.store, Catalog: b.catalog, Checker: o.SchemaChecker, Now: o.Clock,

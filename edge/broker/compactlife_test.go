@@ -38,7 +38,7 @@ func TestOldCompactedFormsGo(t *testing.T) {
 	if names := k.broker.Names(""); len(names) != 1 {
 		t.Errorf("topics %v", names)
 	}
-	if err := topic.Subscriptions().DeleteSubscription(t.Context(), edge.CompactionSubscription, false); err != nil {
+	if err := topic.Subscriptions().Delete(t.Context(), edge.CompactionSubscription, false); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the form goes with its subscription", func() bool { return hidden() == 0 })
@@ -92,7 +92,7 @@ func TestCompactionByThreshold(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	set(20)
 	k.broker.RunMaintenance(0)
-	if subs := topic.Subscriptions().Subscriptions(); !slices.Equal(subs, []string{edge.CompactionSubscription}) {
+	if subs := topic.Subscriptions().Names(); !slices.Equal(subs, []string{edge.CompactionSubscription}) {
 		t.Fatalf("what is not compacted is held by %v", subs)
 	}
 	k.put(p, "a=1", "a=2", "a=3")

@@ -12,7 +12,7 @@ import (
 )
 
 func tells(o *broker.Options) {
-	o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+	o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 		return edge.SystemSubscription{Protected: name == "up", AllowExpiry: true, TrackGaps: name == "up"}
 	}
 }
@@ -120,7 +120,7 @@ func TestASeekForwardLeavesAGapAndOneBackTakesItAway(t *testing.T) {
 	at := k.publishAll(p, messages(10, threes)...)
 	seek := func(to edge.Position, want ...edge.Gap) {
 		t.Helper()
-		if err := topic.Subscriptions().ResetSubscription(t.Context(), "up", edge.SeekTarget{Position: to}); err != nil {
+		if err := topic.Subscriptions().Reset(t.Context(), "up", edge.SeekTarget{Position: to}); err != nil {
 			t.Fatal(err)
 		}
 		c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))

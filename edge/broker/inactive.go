@@ -59,7 +59,7 @@ func (m *monitor) deleteInactive(now time.Time) {
 		switch {
 		case t != nil:
 			for _, name := range due {
-				m.logDeletion(t.Subscriptions().DeleteSubscription(m.broker.ctx, name, false), "subscription", r.Name, name)
+				m.logDeletion(t.Subscriptions().Delete(m.broker.ctx, name, false), "subscription", r.Name, name)
 			}
 		case (l.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round sees to it
 			opened++
@@ -77,7 +77,7 @@ func (l *inactivity) observe(t *topic.Topic, now time.Time) {
 	}
 	before := l.subsSince
 	l.subsSince = map[string]time.Time{}
-	for _, s := range t.Subscriptions().ExpirableSubscriptions() {
+	for _, s := range t.Subscriptions().Expirable() {
 		since, ok := before[s.Name]
 		switch {
 		case s.Connected || !ok:

@@ -19,7 +19,7 @@ func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 	for _, name := range []string{"empty", "subscribed"} {
 		k.topic(name)
 	}
-	if err := k.topic("subscribed").Subscriptions().CreateSubscription(t.Context(), "s", edge.Earliest); err != nil {
+	if err := k.topic("subscribed").Subscriptions().Create(t.Context(), "s", edge.Earliest); err != nil {
 		t.Fatal(err)
 	}
 	stay := func(when string, want ...string) {
@@ -51,18 +51,18 @@ func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 	k.rule("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
 	topic := k.topic("t")
 	for _, name := range []string{"left", "held"} {
-		if err := topic.Subscriptions().CreateSubscription(t.Context(), name, edge.Earliest); err != nil {
+		if err := topic.Subscriptions().Create(t.Context(), name, edge.Earliest); err != nil {
 			t.Fatal(err)
 		}
 	}
 	k.subscribe(topic, edge.SubscribeOptions{Name: "held", Durable: true, AutoSubscribe: true})
 	k.broker.RunMaintenance(0)
 	k.broker.RunMaintenance(9 * time.Minute)
-	if have := topic.Subscriptions().Subscriptions(); len(have) != 2 {
+	if have := topic.Subscriptions().Names(); len(have) != 2 {
 		t.Fatalf("before the time there are %v", have)
 	}
 	k.broker.RunMaintenance(11 * time.Minute)
-	if have := topic.Subscriptions().Subscriptions(); !slices.Equal(have, []string{"held"}) {
+	if have := topic.Subscriptions().Names(); !slices.Equal(have, []string{"held"}) {
 		t.Fatalf("after the time there are %v", have)
 	}
 }
@@ -70,7 +70,7 @@ func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 func TestSubscriptionsOfClosedTopicsExpire(t *testing.T) {
 	k := newKit(t, nil)
 	k.rule("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
-	if err := k.topic("t").Subscriptions().CreateSubscription(t.Context(), "s", edge.Earliest); err != nil {
+	if err := k.topic("t").Subscriptions().Create(t.Context(), "s", edge.Earliest); err != nil {
 		t.Fatal(err)
 	}
 	k.restart(nil)
@@ -83,7 +83,7 @@ func TestSubscriptionsOfClosedTopicsExpire(t *testing.T) {
 	for _, minutes := range []time.Duration{11, 11} { // it is opened, and looked at
 		k.broker.RunMaintenance(minutes * time.Minute)
 	}
-	if have := k.topic("t").Subscriptions().Subscriptions(); len(have) != 0 {
+	if have := k.topic("t").Subscriptions().Names(); len(have) != 0 {
 		t.Fatalf("after the time there are %v", have)
 	}
 }

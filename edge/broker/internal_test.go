@@ -17,7 +17,7 @@ func TestClientsCannotCrowdOutInternalSubscriptions(t *testing.T) {
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Subscriptions, p.Consumers = new(int64(1)), new(int64(1)) })
 	k.subscribe(topic, subscription("client", edge.Exclusive))
 	o := subscription("up", edge.Exclusive)
-	o.Own = true
+	o.System = true
 	k.subscribe(topic, o)
 }
 

@@ -140,7 +140,7 @@ func TestADeletionGoesOnWithoutItsCaller(t *testing.T) {
 	if n := created.Load(); n != 2 {
 		t.Fatalf("the topic was created %d times", n)
 	}
-	if got := k.topic("gone").Subscriptions().Subscriptions(); len(got) != 1 {
+	if got := k.topic("gone").Subscriptions().Names(); len(got) != 1 {
 		t.Fatalf("subscriptions of the new topic: %v", got)
 	}
 }
@@ -294,7 +294,7 @@ func TestPropertiesThatDoNotFitTheStateAreRefused(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("properties")
 	set := func(value string) error {
-		return topic.ChangeProperties(t.Context(), func(p map[string]string) { p["k"] = value })
+		return topic.UpdateProperties(t.Context(), func(p map[string]string) { p["k"] = value })
 	}
 	if err := set("v"); err != nil {
 		t.Fatal(err)

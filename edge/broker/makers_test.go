@@ -26,12 +26,12 @@ func TestARoleMakesSoMuch(t *testing.T) {
 	want(nil, k.broker.CreateTopic(pump, k.name("a")))
 	want(edge.ErrLimit, k.broker.CreatePartitions(pump, k.name("p"), 3))
 	want(nil, k.broker.CreatePartitions(pump, k.name("p"), 2))
-	want(nil, k.topic("a").Subscriptions().CreateSubscription(pump, "odd \"\n\xff", edge.Earliest))
+	want(nil, k.topic("a").Subscriptions().Create(pump, "odd \"\n\xff", edge.Earliest))
 	for range 2 {
 		want(edge.ErrLimit, k.broker.CreateTopic(pump, k.name("b")))
 		want(edge.ErrLimit, k.broker.CreateTopic(pump, k.name("non-persistent://public/default/b")))
 		want(edge.ErrLimit, k.broker.UpdatePartitions(pump, k.name("p"), 3))
-		want(edge.ErrLimit, k.topic("theirs").Subscriptions().CreateSubscription(pump, "s", edge.Earliest))
+		want(edge.ErrLimit, k.topic("theirs").Subscriptions().Create(pump, "s", edge.Earliest))
 		k.restart(few)
 	}
 	want(nil, k.broker.CreateTopic(catalog.WithRole(pump, "valve"), k.name("valve")))
@@ -39,12 +39,12 @@ func TestARoleMakesSoMuch(t *testing.T) {
 
 	want(nil, k.broker.Delete(pump, k.name("a"), true))
 	want(nil, k.broker.CreateTopic(pump, k.name("b")))
-	want(nil, k.topic("theirs").Subscriptions().CreateSubscription(pump, "s", edge.Earliest))
+	want(nil, k.topic("theirs").Subscriptions().Create(pump, "s", edge.Earliest))
 	want(nil, k.broker.Delete(pump, k.name("b"), true))
-	want(nil, k.topic("p-partition-0").Subscriptions().CreateSubscription(t.Context(), "away", edge.Earliest))
+	want(nil, k.topic("p-partition-0").Subscriptions().Create(t.Context(), "away", edge.Earliest))
 	want(nil, k.broker.UpdatePartitions(pump, k.name("p"), 3))
-	want(edge.ErrExists, k.topic("p-partition-2").Subscriptions().CreateSubscription(t.Context(), "away", edge.Earliest))
-	want(nil, k.topic("theirs").Subscriptions().DropReserved(pump, "s"))
+	want(edge.ErrExists, k.topic("p-partition-2").Subscriptions().Create(t.Context(), "away", edge.Earliest))
+	want(nil, k.topic("theirs").Subscriptions().DeleteSystem(pump, "s"))
 	k.restart(few)
-	want(nil, k.topic("theirs").Subscriptions().CreateSubscription(pump, "another", edge.Earliest))
+	want(nil, k.topic("theirs").Subscriptions().Create(pump, "another", edge.Earliest))
 }

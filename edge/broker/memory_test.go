@@ -276,7 +276,7 @@ func TestSubscriptionPropertiesAreChargedAlsoAfterRestart(t *testing.T) {
 	k := newKit(t, withMemory(4<<20))
 	large := map[string]string{"k": strings.Repeat("v", 60_000)}
 	create := func(topic string, i int) error {
-		return k.topic(topic).Subscriptions().CreateSubscriptionWith(t.Context(), fmt.Sprint(i), edge.Latest, large)
+		return k.topic(topic).Subscriptions().CreateWithProperties(t.Context(), fmt.Sprint(i), edge.Latest, large)
 	}
 	const fit = 8 // into the 960 KiB of one topic
 	for _, topic := range numbers(0, 6) {

@@ -40,11 +40,11 @@ func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 			}
 		}
 	}
-	if err := topic.Subscriptions().CreateSubscription(t.Context(), "by hand", edge.Latest); err != nil {
+	if err := topic.Subscriptions().Create(t.Context(), "by hand", edge.Latest); err != nil {
 		t.Error(err)
 	}
 	own := subscription("the broker's", edge.Exclusive)
-	own.Own = true
+	own.System = true
 	k.subscribe(topic, own)
 	old.Close()
 }
@@ -74,7 +74,7 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("t")
 			p, e := k.producer(topic, edge.ProducerOptions{Encrypted: true})
-			bound, _ := k.producer(topic, edge.ProducerOptions{Own: true, Encrypted: true})
+			bound, _ := k.producer(topic, edge.ProducerOptions{System: true, Encrypted: true})
 			k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = x.rules.EncryptionRequired })
 			k.rule(topic.Name().String(), func(p *catalog.Policies) {
 				p.MessageSize, p.DelayedDelivery = x.rules.MessageSize, x.rules.DelayedDelivery

@@ -85,7 +85,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	if err != nil {
 		return err
 	}
-	subs := first.Subscriptions().Subscriptions()
+	subs := first.Subscriptions().Names()
 	if err := b.catalog.GrowPartitioned(ctx, base, n); err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func (b *Broker) createWithSubscriptions(ctx context.Context, name edge.TopicNam
 		return err
 	}
 	for _, s := range subs { // they are not of whoever adds partitions, and no limit of that role may leave one out
-		if err := t.Subscriptions().EnsureSubscription(catalog.WithRole(ctx, ""), s); err != nil {
+		if err := t.Subscriptions().Ensure(catalog.WithRole(ctx, ""), s); err != nil {
 			return err
 		}
 	}

@@ -16,7 +16,7 @@ import (
 func (k *kit) route(name string) *topic.Topic {
 	k.Helper()
 	topic, o := k.topic(name), subscription("up", edge.Exclusive)
-	o.Own = true
+	o.System = true
 	c, _ := k.subscribe(topic, o)
 	return c.Topic()
 }
@@ -39,7 +39,7 @@ func (k *kit) fillWithSubscriptions(topic *topic.Topic) {
 	k.Helper()
 	var err error
 	for i := 0; (err == nil || k.reopened(&topic, err)) && i < 1000; i++ {
-		err = topic.Subscriptions().CreateSubscriptionWith(k.Context(), fmt.Sprint(i), edge.Latest, largeProperties)
+		err = topic.Subscriptions().CreateWithProperties(k.Context(), fmt.Sprint(i), edge.Latest, largeProperties)
 	}
 	wantMemoryRefusal(k.T, err)
 }

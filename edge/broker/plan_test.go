@@ -104,7 +104,7 @@ func TestWhatSubscribeRefuses(t *testing.T) {
 	if _, err := topic.Subscribe(t.Context(), subscription("d", edge.Shared), &inbox{}, &peer{}); !errors.Is(err, edge.ErrNotAllowed) {
 		t.Errorf("a subscription too many: %v", err)
 	}
-	if err := topic.Subscriptions().CreateSubscription(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {
+	if err := topic.Subscriptions().Create(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {
 		t.Errorf("the same again: %v", err)
 	}
 }
@@ -116,7 +116,7 @@ func TestARefusalStandsInLine(t *testing.T) {
 	answers := make(chan string, 2)
 	p.Publish(message("a"), func(edge.Receipt, error) { answers <- "stored" })
 	grant, _ := k.broker.Memory().TryAcquire(memory.PoolPublish, 100)
-	p.Refuse(edge.Message{Lease: grant}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
+	p.Reject(edge.Message{Lease: grant}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
 	k.store.Release()
 	for _, want := range []string{"stored", edge.ErrChecksum.Error()} {
 		if got := recv(t, answers); got != want {

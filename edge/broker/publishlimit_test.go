@@ -230,7 +230,7 @@ func TestOthersWaitBehindWhatIsHeldBack(t *testing.T) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{Name: "it"})
 		a := &answers{}
 		k.send(p, a, 1, 15, "m")
-		p.Refuse(message("bad"), edge.ErrBadMessage, a.to(16))
+		p.Reject(message("bad"), edge.ErrBadMessage, a.to(16))
 		var left atomic.Bool
 		p.Close(func() { left.Store(true) })
 		p.Publish(message("late"), func(edge.Receipt, error) {})
@@ -266,17 +266,17 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 		other, _ := k.producer(k.kit.topic("persistent://public/other/free"), edge.ProducerOptions{})
 		a := &answers{}
 		n := 0
-		for p.TryRoom() {
+		for p.MayRead() {
 			n++
 			k.send(p, a, n, 1, strings.Repeat("m", 100_000))
 		}
 		used, limit := k.broker.Memory().Usage(memory.PoolPublish)
-		if used < limit/5 || used > limit/4+100_000 || !other.TryRoom() {
-			t.Fatalf("%d of %d bytes are held, others may go on: %t", used, limit, other.TryRoom())
+		if used < limit/5 || used > limit/4+100_000 || !other.MayRead() {
+			t.Fatalf("%d of %d bytes are held, others may go on: %t", used, limit, other.MayRead())
 		}
 		var free atomic.Bool
 		go func() {
-			err := p.Room(k.Context())
+			err := p.WaitMayRead(k.Context())
 			free.Store(err == nil)
 		}()
 		pass(900 * time.Millisecond)

@@ -33,7 +33,7 @@ func TestSubscribeRate(t *testing.T) {
 func TestReplicatorRateHoldsTheUplinkAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, func(o *broker.Options) {
-			o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+			o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 				return edge.SystemSubscription{TrackGaps: name == "up"}
 			}
 		})

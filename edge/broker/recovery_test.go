@@ -74,7 +74,7 @@ var features = map[string]func(k *kit) (verify func()){
 	},
 	"transactions": func(k *kit) func() {
 		topic := k.topic("txn")
-		k.must(topic.Subscriptions().CreateSubscription(k.Context(), "s", edge.Earliest))
+		k.must(topic.Subscriptions().Create(k.Context(), "s", edge.Earliest))
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		for _, body := range []string{"aborted", "committed"} {
 			id := k.begin(time.Hour, []string{topic.Name().String()})
@@ -94,7 +94,7 @@ var features = map[string]func(k *kit) (verify func()){
 	},
 	"delays": func(k *kit) func() {
 		topic := k.topic("delayed")
-		k.must(topic.Subscriptions().CreateSubscription(k.Context(), "s", edge.Earliest))
+		k.must(topic.Subscriptions().Create(k.Context(), "s", edge.Earliest))
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		m := message("later")
 		m.Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
@@ -237,7 +237,7 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 	base := k.name("parts")
 	k.must(k.broker.CreatePartitions(t.Context(), base, 2))
 	first := k.topic("parts-partition-0")
-	k.must(first.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest))
+	k.must(first.Subscriptions().Create(t.Context(), "up", edge.Earliest))
 	k.must(k.broker.Unload(t.Context(), base.WithPartition(1)))
 	opening, published := make(chan struct{}), make(chan struct{})
 	pause := func(edge.TopicName) { close(opening); <-published }
@@ -261,7 +261,7 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 // TestDeleteWithoutForceKeepsTopicThatFailsToOpen: its backlog for the cloud is unknown.
 func TestDeleteWithoutForceKeepsTopicThatFailsToOpen(t *testing.T) {
 	k := newKit(t, reserve)
-	k.must(k.topic("t").Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest))
+	k.must(k.topic("t").Subscriptions().Create(t.Context(), "up", edge.Earliest))
 	p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
 	k.publish(p, "one")
 	k.restart(reserve)
@@ -354,7 +354,7 @@ func TestForcedDeleteRecordsGapOfUnloadedPartition(t *testing.T) {
 	base := k.name("parts")
 	k.must(k.broker.CreatePartitions(t.Context(), base, 2))
 	first := k.topic("parts-partition-0")
-	k.must(first.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest))
+	k.must(first.Subscriptions().Create(t.Context(), "up", edge.Earliest))
 	p, _ := k.producer(first, edge.ProducerOptions{})
 	k.publish(p, "one")
 	k.must(k.broker.Unload(t.Context(), base.WithPartition(1)))

@@ -14,7 +14,7 @@ import (
 // reserve has subscriptions "up…" treated as reserved ones, those that end in "!" with
 // expiry.
 func reserve(o *broker.Options) {
-	o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+	o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 		return edge.SystemSubscription{Protected: strings.HasPrefix(name, "up"), AllowExpiry: strings.HasSuffix(name, "!")}
 	}
 }

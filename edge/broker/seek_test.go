@@ -126,17 +126,17 @@ func TestASeekByTimeGoesToTheFirstPublishedThenOrLater(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(5, func(i int, m *edge.Message) { m.Meta.PublishTime = int64(100 + 10*i) })...)
 	for time, next := range map[int64]int{0: 0, 100: 0, 101: 1, 125: 3, 140: 4, 141: 5} {
-		if err := topic.Subscriptions().CreateSubscription(t.Context(), "s", edge.Latest); err != nil {
+		if err := topic.Subscriptions().Create(t.Context(), "s", edge.Latest); err != nil {
 			t.Fatal(err)
 		}
-		if err := topic.Subscriptions().ResetSubscription(t.Context(), "s", edge.SeekTarget{ByTime: true, Time: time}); err != nil {
+		if err := topic.Subscriptions().Reset(t.Context(), "s", edge.SeekTarget{ByTime: true, Time: time}); err != nil {
 			t.Fatal(err)
 		}
 		want := edge.Position{Ledger: at[0].Ledger, Entry: at[0].Entry + int64(next) - 1}
 		if got := topic.Stats().Subscriptions["s"].MarkDelete; got != want {
 			t.Errorf("time %d: mark-delete is %v, want %v", time, got, want)
 		}
-		if err := topic.Subscriptions().DeleteSubscription(t.Context(), "s", false); err != nil {
+		if err := topic.Subscriptions().Delete(t.Context(), "s", false); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -145,7 +145,7 @@ func (s *stress) drain(name edge.TopicName) {
 	for _, o := range s.subs {
 		kinds[o.Name] = o.Type
 	}
-	for _, sub := range topic.Subscriptions().Subscriptions() {
+	for _, sub := range topic.Subscriptions().Names() {
 		in := &stressInbox{s: s}
 		c, err := topic.Subscribe(s.Context(), subscription(sub, kinds[sub]), in, &peer{})
 		if err != nil {

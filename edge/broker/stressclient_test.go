@@ -181,13 +181,13 @@ func (c *stressClient) administrate() {
 	case n < 25 && name == c.names[1]:
 		_ = c.broker.Delete(c.ctx, name, c.rnd.IntN(2) == 0)
 	case n < 35:
-		_ = topic.Subscriptions().ResetSubscription(c.ctx, sub, edge.SeekTarget{Position: edge.Latest})
+		_ = topic.Subscriptions().Reset(c.ctx, sub, edge.SeekTarget{Position: edge.Latest})
 	case n < 40:
 		_ = topic.Subscriptions().SkipAll(c.ctx, sub)
 	case n < 50:
-		_ = topic.Subscriptions().DeleteSubscription(c.ctx, sub, true)
+		_ = topic.Subscriptions().Delete(c.ctx, sub, true)
 	case n < 60:
-		_ = topic.Subscriptions().CreateSubscription(c.ctx, sub, edge.Earliest)
+		_ = topic.Subscriptions().Create(c.ctx, sub, edge.Earliest)
 	case n < 64:
 		c.broker.RunMaintenance(time.Duration(c.rnd.IntN(2)) * time.Hour)
 	default:

@@ -30,7 +30,7 @@ func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
 		}
 	}
 	k.hooks.drop.Store(&hook)
-	if err := topic.Subscriptions().DeleteSubscription(t.Context(), "s", true); err != nil {
+	if err := topic.Subscriptions().Delete(t.Context(), "s", true); err != nil {
 		t.Fatal(err)
 	}
 	if err := recv(t, made); err != nil {
@@ -40,7 +40,7 @@ func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
-	if got := k.topic("again").Subscriptions().Subscriptions(); !slices.Equal(got, []string{"s"}) {
+	if got := k.topic("again").Subscriptions().Names(); !slices.Equal(got, []string{"s"}) {
 		t.Fatalf("subscriptions after the reload: %v", got)
 	}
 }
@@ -68,7 +68,7 @@ func TestNothingBringsARemovedSubscriptionBack(t *testing.T) {
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
-	if got := k.topic("ghost").Subscriptions().Subscriptions(); len(got) != 0 {
+	if got := k.topic("ghost").Subscriptions().Names(); len(got) != 0 {
 		t.Fatalf("subscriptions after the reload: %v", got)
 	}
 }
@@ -83,7 +83,7 @@ func TestAConsumerThatIsGoneCannotUnsubscribe(t *testing.T) {
 	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrConsumerNotFound) {
 		t.Fatalf("it got %v", err)
 	}
-	if got := topic.Subscriptions().Subscriptions(); len(got) != 1 {
+	if got := topic.Subscriptions().Names(); len(got) != 1 {
 		t.Fatalf("subscriptions %v", got)
 	}
 }
@@ -183,7 +183,7 @@ func TestAnInitialSubscriptionThatIsBeingMadeIsWaitedFor(t *testing.T) {
 	topic := k.topic("initial")
 	k.store.Hold()
 	made := outcome(func() error {
-		return topic.Subscriptions().CreateSubscription(context.Background(), "s", edge.Earliest)
+		return topic.Subscriptions().Create(context.Background(), "s", edge.Earliest)
 	})
 	eventually(t, "it is being made", func() bool { return len(topic.Stats().Subscriptions) == 1 })
 	added := outcome(func() error {

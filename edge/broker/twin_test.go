@@ -100,7 +100,7 @@ func (r *twinRun) start() {
 	r.must(err)
 	r.topic, err = r.broker.Open(r.t.Context(), twinTopic, true)
 	r.must(err)
-	if err := r.topic.Subscriptions().CreateSubscription(r.t.Context(), r.sub.Name, edge.Earliest); !errors.Is(err, edge.ErrExists) {
+	if err := r.topic.Subscriptions().Create(r.t.Context(), r.sub.Name, edge.Earliest); !errors.Is(err, edge.ErrExists) {
 		r.must(err)
 	}
 	r.producer, err = r.topic.AddProducer(r.t.Context(), edge.ProducerOptions{Name: "p"}, twinEnd{}, twinPeer{})

@@ -28,8 +28,8 @@ func TestOpenTransactionHoldsBack(t *testing.T) {
 		k.publishIn(p, x, "x2")
 		k.publish(p, "c")
 		in.await(t, 1)
-		if last := c.LastID().Last; last != a[0] || top.Readable() != a[0] {
-			t.Errorf("newest %v, readable %v, want %v", last, top.Readable(), a[0])
+		if last := c.LastID().Last; last != a[0] || top.ReadLimit() != a[0] {
+			t.Errorf("newest %v, readable %v, want %v", last, top.ReadLimit(), a[0])
 		}
 		k.mustEnd(x, commit)
 		want := []string{"a", "x1", "b"}
@@ -300,7 +300,7 @@ func TestWhoTakesNoPart(t *testing.T) {
 		t.Error(err)
 	}
 	k.publish(q, "x") // nothing holds back the other topic
-	if other.Readable() != other.Ledgers().End() {
+	if other.ReadLimit() != other.Ledgers().End() {
 		t.Error("the other topic is held back")
 	}
 }

@@ -43,7 +43,9 @@ func (b *Broker) Delete(ctx context.Context, name edge.TopicName, force bool) er
 // Without force it fails if a topic has clients or a backlog for the uplink, or if it cannot
 // be opened to find that out. The caller passes each slot to removeSealed or to unseal.
 func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool) (handles []*topicHandle, err error) {
-	mustOpen := func(name edge.TopicName) bool { return b.opts.Reserved != nil && name.IsPersistent() && b.Exists(name) }
+	mustOpen := func(name edge.TopicName) bool {
+		return b.opts.SystemSubscription != nil && name.IsPersistent() && b.Exists(name)
+	}
 	for _, name := range names { // first, so that no topic is unavailable while others load
 		if mustOpen(name) {
 			_, _ = b.Open(ctx, name, false) // a failure is handled below

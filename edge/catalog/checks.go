@@ -21,7 +21,7 @@ func (p *Policies) DelaysDelivery() bool { return p.DelayedDelivery == nil || p.
 
 // CheckProducer says why a producer is not let in.
 func (p *Policies) CheckProducer(t edge.TopicName, o *edge.ProducerOptions) error {
-	if p.requiresEncryption() && !o.Encrypted && !o.Own {
+	if p.requiresEncryption() && !o.Encrypted && !o.System {
 		return fmt.Errorf("%w: Encryption is required in %s", edge.ErrBadRequest, t)
 	}
 	return nil
@@ -43,7 +43,7 @@ func (p *Policies) CheckMessage(m *edge.Message) error {
 
 // CheckSubscriptionType says why a type of subscription is not allowed.
 func (p *Policies) CheckSubscriptionType(t edge.TopicName, o *edge.SubscribeOptions) error {
-	if p.SubscriptionTypes != nil && !o.Own && o.Type.Valid() && !slices.Contains(*p.SubscriptionTypes, o.Type.String()) {
+	if p.SubscriptionTypes != nil && !o.System && o.Type.Valid() && !slices.Contains(*p.SubscriptionTypes, o.Type.String()) {
 		text := fmt.Sprintf("Topic[{%s}] doesn't support %s sub type!", t, o.Type) // the reference's own words
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, text)
 	}

@@ -245,7 +245,7 @@ func statsResponse(st edge.ConsumerStats) *pulsarpb.CommandConsumerStatsResponse
 		BlockedConsumerOnUnackedMsgs: &st.Blocked,
 		Address:                      proto.String("/" + st.Address),
 		ConnectedSince:               proto.String(st.Connected.UTC().Format(time.RFC3339Nano)),
-		Type:                         proto.String(st.Kind.String()),
+		Type:                         proto.String(st.Type.String()),
 		MsgRateExpired:               proto.Float64(0),
 		MsgBacklog:                   proto.Uint64(uint64(st.Backlog)),
 		MessageAckRate:               proto.Float64(0),

@@ -61,7 +61,7 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 	}
 	done := p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, buf)
 	if err := h.fillMetadata(&m); err != nil {
-		p.core.Refuse(m, err, done)
+		p.core.Reject(m, err, done)
 		return nil
 	}
 	m.Meta.Producer = p.core.Name()
@@ -71,10 +71,10 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 
 // awaitThrottle pauses reading while the topic's throttled sends use their whole memory quota.
 func (h *producerHandler) awaitThrottle(p *producer) error {
-	if p.core.TryRoom() {
+	if p.core.MayRead() {
 		return nil
 	}
-	return h.s.reader.pause(func() error { return p.core.Room(h.s.ctx) })
+	return h.s.reader.pause(func() error { return p.core.WaitMayRead(h.s.ctx) })
 }
 
 // awaitStore pauses reading while this connection has a third of the publish memory queued for the
@@ -201,7 +201,7 @@ func (h *producerHandler) fillTxn(f *edge.EntryMetadata, w *wire.Message) {
 // runs on the store's goroutine.
 func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(edge.Receipt, error) {
 	bytes := cap(buf.data)
-	if p.core.HasRate() { // throttled sends have a separate limit and must not block other topics
+	if p.core.IsRateLimited() { // throttled sends have a separate limit and must not block other topics
 		bytes = 0
 	}
 	p.s.slots.storeBytes.Add(int64(bytes))

@@ -56,12 +56,12 @@ func (s *Subscription) ackPartsLocked(v *dispatch.Bounds, parts []edge.AckID, cu
 				continue
 			}
 			changed = s.ackLocked(v, p, rest) || changed
-			s.accountLocked()
+			s.chargeLocked()
 		}
 		return changed, refusal
 	}
 	// A position that nobody was given would acknowledge what nobody has seen.
-	if len(parts) != 1 || s.kind.IsShared() || v.Limit.Less(parts[0].Position) {
+	if len(parts) != 1 || s.subType.IsShared() || v.Limit.Less(parts[0].Position) {
 		return false, nil
 	}
 	p := parts[0].Position
@@ -100,7 +100,7 @@ func (s *Subscription) afterAckLocked(v *dispatch.Bounds, changed bool) bool {
 	if !changed {
 		return false
 	}
-	if s.topic.terminatedNow.Load() {
+	if s.topic.terminated.Load() {
 		s.notifyEndOfTopicLocked(v)
 	}
 	return s.pauses.reason.EndsWithAck() || s.dispatcher.Unblocked()

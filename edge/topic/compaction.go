@@ -28,19 +28,19 @@ func (t *Topic) compactIfDue(now time.Time) {
 		return
 	}
 	t.mu.Lock()
-	s, closed := t.subs.subs[edge.CompactionSubscription], t.closed
+	s, closed := t.subs.byName[edge.CompactionSubscription], t.closed
 	t.mu.Unlock()
 	if closed != nil {
 		return
 	}
 	if s == nil {
-		if err := t.subs.EnsureSubscription(t.env.ctx, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
+		if err := t.subs.Ensure(t.env.ctx, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
 			t.env.cfg.Logger.Warn("a topic cannot be prepared for compaction", "topic", t.name.String(), "error", err)
 		}
 		return // the next round sees to it
 	}
-	spans := t.ledger.Ledgers()
-	if spans.BytesBetween(*s.markDelete.Load(), spans.End()) > *threshold {
+	ledgers := t.log.Ledgers()
+	if ledgers.BytesBetween(*s.markDelete.Load(), ledgers.End()) > *threshold {
 		_ = t.Compact() // or it is closing, or somebody was quicker
 	}
 }
@@ -48,20 +48,20 @@ func (t *Topic) compactIfDue(now time.Time) {
 // switchCompactedLocked points the compaction cursor at a compacted ledger. done may be nil.
 func (s *Subscription) switchCompactedLocked(state compaction.State, done func(error)) {
 	s.cursor.SetAttachment(state.Encode())
-	s.cursor.AckCumulative(s.topic.ledger.Ledgers(), state.Horizon, nil)
+	s.cursor.AckCumulative(s.topic.log.Ledgers(), state.Horizon, nil)
 	s.cursorChangedLocked(done)
 }
 
 // loadCompacted restores the compacted ledger and the subscriptions' positions in it.
 func (t *Topic) loadCompacted() {
-	for _, s := range t.subs.subs {
+	for _, s := range t.subs.byName {
 		if c, found := compaction.DecodeCursor(s.cursor.Attachment()); found {
 			s.compacted.cursor = c
 			s.cursor.SetAttachment(nil)
 		}
 	}
 	var attachment []byte
-	s := t.subs.subs[edge.CompactionSubscription]
+	s := t.subs.byName[edge.CompactionSubscription]
 	if s != nil {
 		attachment = s.cursor.Attachment()
 	}
@@ -70,9 +70,9 @@ func (t *Topic) loadCompacted() {
 		return
 	}
 	if s == nil {
-		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
-		t.subs.subs[s.name] = s
-		t.subs.setWakesLocked()
+		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.log.Ledgers()))
+		t.subs.byName[s.name] = s
+		t.subs.updateSnapshotLocked()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,21 +84,21 @@ type compactionSource struct{ t *Topic }
 
 func (c compactionSource) Name() edge.TopicName { return c.t.name }
 
-func (c compactionSource) Log() edge.Log { return c.t.ledger }
+func (c compactionSource) Log() edge.Log { return c.t.log }
 
-func (c compactionSource) ReadLimit() edge.Position { return c.t.Readable() }
+func (c compactionSource) ReadLimit() edge.Position { return c.t.ReadLimit() }
 
-func (c compactionSource) MarkUsed() { c.t.touch() }
+func (c compactionSource) MarkUsed() { c.t.markUsed() }
 
 func (c compactionSource) Aborted(p edge.Position, meta *edge.EntryMetadata) bool {
-	return c.t.Aborted(p, meta)
+	return c.t.IsAborted(p, meta)
 }
 
 func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, error) {
-	if err := c.t.subs.EnsureSubscription(ctx, edge.CompactionSubscription); err != nil {
+	if err := c.t.subs.Ensure(ctx, edge.CompactionSubscription); err != nil {
 		return nil, err
 	}
-	s, err := c.t.subs.subscription(ctx, edge.CompactionSubscription)
+	s, err := c.t.subs.get(ctx, edge.CompactionSubscription)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, 
 		if s.closed != nil {
 			return s.closed
 		}
-		s.kind, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // as Pulsar's compactor leaves it
+		s.subType, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // as Pulsar's compactor leaves it
 		s.switchCompactedLocked(state, done)
 		return nil
 	}, nil
@@ -129,7 +129,7 @@ func (c compactionSource) CountLost(n int64) {
 }
 
 func (c compactionSource) WakeReaders() {
-	for _, s := range *c.t.subs.wakes.Load() {
+	for _, s := range *c.t.subs.snapshot.Load() {
 		s.wake()
 	}
 }
@@ -146,7 +146,7 @@ func (c compactionSource) WakeReaders() {
 // readLog reads what is planned from where it stands.
 func (l *readLoop) readLog(p *plannedRead) (b edge.ReadResult, err error) {
 	if p.compacted == nil {
-		return l.sub.topic.ledger.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
+		return l.sub.topic.log.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
 	}
 	b.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &l.sub.compacted.hint, p.MaxEntries, dispatch.MaxReadBytes)
 	return b, err
@@ -197,7 +197,7 @@ func (c *compactedReader) ackCompactedAwayLocked(v *dispatch.Bounds, from, to ed
 	const maxHoles = 5_000
 	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
 		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
-		s.accountLocked()
+		s.chargeLocked()
 	}
 }
 
@@ -213,7 +213,7 @@ func (c *compactedReader) isAckedLocked(v *dispatch.Bounds, p edge.Position) boo
 // if it wants only what the topic itself holds.
 func (t *Topic) compactedCursorAt(next edge.Position) *compaction.Cursor {
 	compacted := t.compactor.Ledger()
-	if compacted == nil || compacted.State().Entries == 0 || t.ledger.Ledgers().Start().Less(next) {
+	if compacted == nil || compacted.State().Entries == 0 || t.log.Ledgers().Start().Less(next) {
 		return nil
 	}
 	if next != edge.Earliest {

@@ -14,11 +14,11 @@ import (
 // Consumer is one receiver of a subscription, with its permits and what it has not
 // acknowledged yet.
 type Consumer struct {
-	sub      *Subscription
-	opts     edge.SubscribeOptions
-	receiver edge.Receiver
-	peer     edge.Peer
-	since    time.Time
+	sub       *Subscription
+	opts      edge.SubscribeOptions
+	receiver  edge.Receiver
+	peer      edge.Peer
+	connected time.Time
 
 	// guarded by sub.mu
 	flow        *dispatch.Consumer
@@ -28,7 +28,7 @@ type Consumer struct {
 
 	msgOut, bytesOut, redelivered atomic.Int64
 	lastAck, lastSent, lastFlow   atomic.Int64 // ms since 1970
-	rate                          rate
+	rate                          rateMeter
 }
 
 // Subscribe adds a consumer to a subscription, which it makes if need be. It may wait.
@@ -44,16 +44,16 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	if err := t.subs.checkSubscribeRate(&o, peer); err != nil {
 		return nil, err
 	}
-	if o.Own {
+	if o.System {
 		t.Pin()
 	} else if err := t.admitClient(subscriptionMemory(o.Name, o.Properties), "a consumer"); err != nil {
 		return nil, err
 	}
 	c := &Consumer{
 		opts: o, receiver: r, peer: peer, epoch: o.Epoch,
-		since: t.env.cfg.Clock(),
+		connected: t.env.cfg.Clock(),
 	}
-	c.flow = dispatch.NewConsumer(&c.opts, peer, t.env.joins.Add(1), consumerSink{c})
+	c.flow = dispatch.NewConsumer(&c.opts, peer, t.env.joinCount.Add(1), consumerSink{c})
 	for {
 		wait, err := t.subs.trySubscribe(ctx, c)
 		switch {
@@ -96,36 +96,36 @@ func (ss *SubscriptionSet) checkSubscribe(ctx context.Context, o *edge.Subscribe
 
 // trySubscribe joins, or returns a channel that closes when another try is worthwhile.
 func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{}, error) {
-	s, made, wait, err := ss.findSubscription(&c.opts)
+	s, made, wait, err := ss.findOrCreate(&c.opts)
 	if s == nil {
 		return wait, err
 	}
 	if made {
-		if err := s.firstSave(ctx, &c.opts); err != nil {
+		if err := s.saveNew(ctx, &c.opts); err != nil {
 			return nil, err
 		}
 	}
 	return s.addConsumer(c)
 }
 
-// findSubscription finds the subscription that a consumer wants, or puts a new one
+// findOrCreate finds the subscription that a consumer wants, or puts a new one
 // there, for which made is set.
-func (ss *SubscriptionSet) findSubscription(o *edge.SubscribeOptions) (s *Subscription, made bool, wait <-chan struct{}, err error) {
+func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscription, made bool, wait <-chan struct{}, err error) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
 	if ss.topic.closed != nil {
 		return nil, false, nil, ss.topic.closed
 	}
-	ss.topic.used = time.Now()
-	if most := ss.topic.policies.Load().Consumers; !o.Own && most != nil && *most > 0 && ss.consumersLocked() >= int(*most) {
+	ss.topic.lastUsed = time.Now()
+	if limit := ss.topic.policies.Load().Consumers; !o.System && limit != nil && *limit > 0 && ss.consumerCountLocked() >= int(*limit) {
 		return nil, false, nil, fmt.Errorf("%w: Topic reached max consumers limit", edge.ErrConsumerBusy)
 	}
 	other, err := ss.followedLocked(o.Follow)
 	if err != nil {
 		return nil, false, nil, err
 	}
-	if s = ss.subs[o.Name]; s == nil {
-		if s, err = ss.makeSubscriptionLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
+	if s = ss.byName[o.Name]; s == nil {
+		if s, err = ss.createLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
 			return nil, false, nil, err
 		}
 		made = true
@@ -147,7 +147,7 @@ func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.closed == edge.ErrClosed || s.follow != nil && s.follow.dropped.Load():
+	case s.closed == edge.ErrClosed || s.follow != nil && s.follow.removed.Load():
 		again := make(chan struct{})
 		close(again)
 		return again, nil
@@ -158,7 +158,7 @@ func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error
 	}
 	err = s.checkConsumerLocked(&c.opts)
 	if err == nil {
-		err = s.mayConsume(c)
+		err = s.authorize(c)
 	}
 	if err != nil {
 		return nil, err
@@ -176,7 +176,7 @@ func (ss *SubscriptionSet) followedLocked(name string) (*Subscription, error) {
 	if name == "" {
 		return nil, nil
 	}
-	if s := ss.subs[name]; s != nil && s.durable {
+	if s := ss.byName[name]; s != nil && s.durable {
 		return s, nil
 	}
 	return nil, fmt.Errorf("%w: %s, whose acknowledgements were to be followed", edge.ErrSubscriptionNotFound, name)
@@ -218,20 +218,20 @@ func (c *Consumer) Wake() { c.sub.wake() }
 // Close takes the consumer out for its client; Receiver.Closed is not called.
 func (c *Consumer) Close() {
 	s := c.sub
-	s.topic.touch()
+	s.topic.markUsed()
 	s.mu.Lock()
 	s.removeConsumerLocked(c)
 	last := len(s.consumers) == 0
 	s.mu.Unlock()
 	if last {
-		s.topic.subs.removeIfDone(s, time.Now())
+		s.topic.subs.removeIfAbandoned(s, time.Now())
 	}
 	s.wake()
 }
 
-func (t *Topic) touch() {
+func (t *Topic) markUsed() {
 	t.mu.Lock()
-	t.used = time.Now()
+	t.lastUsed = time.Now()
 	t.mu.Unlock()
 }
 
@@ -240,10 +240,10 @@ func (t *Topic) touch() {
 func (t *Topic) inUse() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if entries, _, _ := t.ledger.Ledgers().Totals(); entries > 0 || len(t.producers.producers)+len(t.producers.queue) > 0 {
+	if entries, _, _ := t.log.Ledgers().Totals(); entries > 0 || len(t.producers.byName)+len(t.producers.waiting) > 0 {
 		return true
 	}
-	for _, s := range t.subs.subs {
+	for _, s := range t.subs.byName {
 		if s.hasTypedConsumer() {
 			return true
 		}

@@ -11,18 +11,18 @@ import (
 // deduplicator keeps a topic's table of producer sequences in step with its producers, its policies
 // and its memory limit. Topic.mu guards it.
 type deduplicator struct {
-	topic     *Topic
-	sequences *dedup.Table
+	topic *Topic
+	table *dedup.Table
 }
 
-// loadSequences reads them also where the broker does not deduplicate: a single
+// load reads them also where the broker does not deduplicate: a single
 // producer may ask for it, and then they are stored.
-func (d *deduplicator) loadSequences() error {
-	states, err := d.topic.ledger.Sequences()
+func (d *deduplicator) load() error {
+	states, err := d.topic.log.Sequences()
 	if err != nil {
 		return fmt.Errorf("read sequences: %w", err)
 	}
-	d.sequences = dedup.NewTable(states)
+	d.table = dedup.NewTable(states)
 	return nil
 }
 
@@ -34,36 +34,36 @@ func (p *Producer) generated() bool { return p.opts.Name == "" || !p.opts.UserPr
 // Where it is not, what was known of the name holds no longer: what it publishes now
 // may count from the start.
 func (d *deduplicator) initSequenceLocked(p *Producer) {
-	off := !d.deduplicates() && !p.opts.Deduplicate || !d.topic.name.IsPersistent()
+	off := !d.enabled() && !p.opts.Deduplicate || !d.topic.name.IsPersistent()
 	// A newly generated name has a sequence only if a client guessed it in advance.
-	if (off || p.opts.Name == "") && d.sequences.Has(p.name) {
+	if (off || p.opts.Name == "") && d.table.Has(p.name) {
 		d.dropSequencesLocked([]string{p.name})
 	}
 	if off {
 		return
 	}
 	d.acquireSequenceLocked(p)
-	p.last = p.seq.LastPushed()
+	p.lastSequence = p.seq.LastPushed()
 }
 
 // acquireSequenceLocked lets what the producer publishes from now on count.
 func (d *deduplicator) acquireSequenceLocked(p *Producer) {
-	if !d.sequences.Has(p.name) {
+	if !d.table.Has(p.name) {
 		// Long names reach half of the topic's memory before they reach edge.MaxSequences.
-		d.evictSequencesLocked(d.sequences.Overflow(d.topic.account.Limit() / 2))
-		d.sequences.SetFrozen(d.pinnedMemoryFull())
+		d.evictSequencesLocked(d.table.Overflow(d.topic.account.Limit() / 2))
+		d.table.SetFrozen(d.pinnedMemoryFull())
 	}
-	p.seq = d.sequences.Acquire(p.name, p.generated())
-	d.topic.accountLocked()
+	p.seq = d.table.Acquire(p.name, p.generated())
+	d.topic.chargeLocked()
 }
 
-// adoptDeduplication lets a rule that was changed hold for the producers that are there.
+// applyPolicy lets a rule that was changed hold for the producers that are there.
 // What they published before it was switched on is not known.
-func (d *deduplicator) adoptDeduplication() {
+func (d *deduplicator) applyPolicy() {
 	d.topic.mu.Lock()
 	defer d.topic.mu.Unlock()
-	on := d.deduplicates() && d.topic.name.IsPersistent()
-	for _, p := range d.topic.producers.allProducersLocked() {
+	on := d.enabled() && d.topic.name.IsPersistent()
+	for _, p := range d.topic.producers.allLocked() {
 		switch {
 		case on && p.seq == nil:
 			d.acquireSequenceLocked(p)
@@ -74,8 +74,8 @@ func (d *deduplicator) adoptDeduplication() {
 	}
 }
 
-// deduplicates reports whether sequences count on this topic, whoever publishes.
-func (d *deduplicator) deduplicates() bool {
+// enabled reports whether sequences count on this topic, whoever publishes.
+func (d *deduplicator) enabled() bool {
 	if rule := d.topic.policies.Load().Deduplication; rule != nil {
 		return *rule
 	}
@@ -93,7 +93,7 @@ func (d *deduplicator) enforceSequenceLimitLocked() {
 	if d.topic.closed != nil || !d.pinnedMemoryFull() {
 		return
 	}
-	names := d.sequences.Excess()
+	names := d.table.Excess()
 	if len(names) == 0 {
 		return
 	}
@@ -108,7 +108,7 @@ func (d *deduplicator) enforceSequenceLimitLocked() {
 func (t *Topic) EvictGeneratedNames() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	names := t.dedup.sequences.StaleGenerated()
+	names := t.dedup.table.StaleGenerated()
 	if t.closed != nil || len(names) == 0 {
 		return
 	}
@@ -126,9 +126,9 @@ func (d *deduplicator) dropSequencesLocked(names []string) {
 	if len(names) == 0 {
 		return
 	}
-	d.sequences.Remove(names)
-	d.topic.accountLocked()
-	d.topic.ledger.DropSequences(names, func(error) {})
+	d.table.Remove(names)
+	d.topic.chargeLocked()
+	d.topic.log.DropSequences(names, func(error) {})
 }
 
 // recordDuplicate notes a duplicate that was dropped. mixed says that it is a batch with messages
@@ -153,7 +153,7 @@ func (p *Producer) recordDuplicate(f *edge.EntryMetadata, mixed bool) {
 	if !tell {
 		return
 	}
-	args := []any{"topic", p.topic.name.String(), "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "told", p.last}
+	args := []any{"topic", p.topic.name.String(), "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "told", p.lastSequence}
 	if kept > 0 {
 		args = append(args, "repeated", kept)
 	}

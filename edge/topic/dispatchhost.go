@@ -59,7 +59,7 @@ func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, 
 	c.lastSent.Store(v.WallMillis)
 	s.lastSent.Store(v.WallMillis)
 	size := int64(len(e.Data))
-	if !c.opts.Own { // small entries take more in a client's queue than their data
+	if !c.opts.System { // small entries take more in a client's queue than their data
 		size = max(size, queuedEntryBytes)
 	}
 	c.receiver.Deliver(edge.Delivery{
@@ -81,8 +81,8 @@ func (k consumerSink) Blocked() {
 	}
 }
 
-// adopt obeys the limits that hold now.
-func (s *Subscription) adopt() {
+// applyPolicies obeys the limits that hold now.
+func (s *Subscription) applyPolicies() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
@@ -106,9 +106,9 @@ func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, aga
 	c.flow.UsePermits(messages)
 	c.msgOut.Add(int64(messages))
 	c.bytesOut.Add(int64(bytes))
-	s.counts.out(int64(messages), int64(bytes))
-	s.topic.counts.out(int64(messages), int64(bytes))
-	s.topic.env.counts.out(int64(messages), int64(bytes))
+	s.counts.addOut(int64(messages), int64(bytes))
+	s.topic.counts.addOut(int64(messages), int64(bytes))
+	s.topic.env.counts.addOut(int64(messages), int64(bytes))
 	if again {
 		c.redelivered.Add(int64(messages))
 		s.redelivered.Add(int64(messages))

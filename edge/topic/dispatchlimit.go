@@ -30,15 +30,15 @@ func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *
 // subscriptions leave. It reports whether anything is left.
 func (l *readLoop) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	s := l.sub
-	rules := s.topic.policies.Load()
-	own := l.dispatchRate(rules)
-	if !rules.DispatchRate.Enabled() && !own.Enabled() {
+	policies := s.topic.policies.Load()
+	own := l.dispatchRate(policies)
+	if !policies.DispatchRate.Enabled() && !own.Enabled() {
 		return true
 	}
 	for _, x := range []struct {
 		rate    *catalog.DispatchRate
 		limiter *ratelimit.DispatchLimiter
-	}{{rules.DispatchRate, &s.topic.dispatchLimiter}, {own, &l.dispatchLimiter}} {
+	}{{policies.DispatchRate, &s.topic.dispatchLimiter}, {own, &l.dispatchLimiter}} {
 		if !x.rate.Enabled() {
 			continue
 		}
@@ -54,20 +54,20 @@ func (l *readLoop) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
 }
 
 // dispatchRate is the rate of this subscription alone.
-func (l *readLoop) dispatchRate(rules *catalog.Policies) *catalog.DispatchRate {
-	if rules.ReplicatorRate != nil && l.sub.topic.reservation(l.sub.name).TrackGaps {
-		return rules.ReplicatorRate
+func (l *readLoop) dispatchRate(policies *catalog.Policies) *catalog.DispatchRate {
+	if policies.ReplicatorRate != nil && l.sub.topic.systemSubscription(l.sub.name).TrackGaps {
+		return policies.ReplicatorRate
 	}
-	return rules.SubscriptionRate
+	return policies.SubscriptionRate
 }
 
 // consumeRateLocked counts a delivery against the rates.
 func (l *readLoop) consumeRateLocked(messages, bytes int) {
-	rules := l.sub.topic.policies.Load()
-	if rules.DispatchRate.Enabled() {
+	policies := l.sub.topic.policies.Load()
+	if policies.DispatchRate.Enabled() {
 		l.sub.topic.dispatchLimiter.Consume(int64(messages), int64(bytes))
 	}
-	if l.dispatchRate(rules).Enabled() {
+	if l.dispatchRate(policies).Enabled() {
 		l.dispatchLimiter.Consume(int64(messages), int64(bytes))
 	}
 }
@@ -75,7 +75,7 @@ func (l *readLoop) consumeRateLocked(messages, bytes int) {
 // checkSubscribeRate says why a consumer may not subscribe again so soon.
 func (ss *SubscriptionSet) checkSubscribeRate(o *edge.SubscribeOptions, peer edge.Peer) error {
 	rate := ss.topic.policies.Load().SubscribeRate
-	if rate == nil || rate.Times <= 0 || ss.topic.Reserved(o.Name) {
+	if rate == nil || rate.Times <= 0 || ss.topic.IsProtected(o.Name) {
 		return nil
 	}
 	host, _, _ := net.SplitHostPort(peer.Address())

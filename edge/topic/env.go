@@ -53,9 +53,9 @@ type Config struct {
 	BatchCodec edge.BatchCodec
 	// Marker encodes the payload of a transaction marker. Nil leaves it empty. Markers are never delivered.
 	Marker func(*edge.EntryMetadata) []byte
-	// Reserved describes the broker's own subscriptions. It must not block: locks may be held.
+	// SystemSubscription describes the broker's own subscriptions. It must not block: locks may be held.
 	// Nil means that there are none.
-	Reserved func(topic edge.TopicName, subscription string) edge.SystemSubscription
+	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription
 }
 
 // Host is what a topic needs from the broker, which sees all topics.
@@ -110,10 +110,10 @@ type Env struct {
 	cache        *entrycache.Cache[*Topic]
 
 	throttleQuota throttleQuota
-	shortage      shortage
+	diskFull      diskFullState
 	stopping      atomic.Bool   // the front ends are about to close
-	names         atomic.Int64  // number of generated producer names
-	joins         atomic.Uint64 // number of consumers that have joined, which orders them
+	nameCount     atomic.Int64  // number of generated producer names
+	joinCount     atomic.Uint64 // number of consumers that have joined, which orders them
 
 	counts       counters
 	archive      totalsArchive
@@ -152,5 +152,5 @@ func (env *Env) ClearCache() { env.cache.Clear() }
 
 // producerName generates a name that no producer has had in any run on this store.
 func (env *Env) producerName() string {
-	return fmt.Sprintf("%s-%d-%d", env.cfg.Cluster, env.StartCount, env.names.Add(1)-1)
+	return fmt.Sprintf("%s-%d-%d", env.cfg.Cluster, env.StartCount, env.nameCount.Add(1)-1)
 }

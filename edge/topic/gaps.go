@@ -14,9 +14,9 @@ import (
 // gap. With done, which may be nil, a commit is brought on. It may read.
 func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(error)) (dropped int64) {
 	defer s.wake() // it may have been blocked by what is dropped
-	spans := s.topic.ledger.Ledgers()
-	upTo = edge.Min(upTo, spans.End())
-	gap, tells := s.gaps.gapUpTo(spans, upTo)
+	ledgers := s.topic.log.Ledgers()
+	upTo = edge.Min(upTo, ledgers.End())
+	gap, tells := s.gaps.gapUpTo(ledgers, upTo)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed != nil {
@@ -25,12 +25,12 @@ func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(e
 		}
 		return 0
 	}
-	before, mark := s.cursor.Backlog(spans), s.cursor.MarkDelete()
-	if s.cursor.AckCumulative(spans, upTo, nil) {
-		dropped = before - s.cursor.Backlog(spans)
+	before, mark := s.cursor.Backlog(ledgers), s.cursor.MarkDelete()
+	if s.cursor.AckCumulative(ledgers, upTo, nil) {
+		dropped = before - s.cursor.Backlog(ledgers)
 		s.dispatcher.Drop(edge.Range{Last: upTo})
 		if tells {
-			gap.Bytes, gap.Why = spans.BytesBetween(mark, upTo), why
+			gap.Bytes, gap.Why = ledgers.BytesBetween(mark, upTo), why
 			s.gaps.addLocked(gap)
 		}
 	} else if done == nil {
@@ -52,49 +52,49 @@ type gapTracker struct {
 
 // gapUpTo says which messages a reserved subscription would not bring if all up to a position
 // were dropped. The first of them may be brought before that happens: then the gap begins behind.
-func (gt *gapTracker) gapUpTo(spans edge.LedgerList, upTo edge.Position) (g edge.Gap, some bool) {
+func (gt *gapTracker) gapUpTo(ledgers edge.LedgerList, upTo edge.Position) (g edge.Gap, some bool) {
 	s := gt.sub
-	if !s.topic.reservation(s.name).TrackGaps {
+	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return g, false
 	}
 	s.mu.Lock()
-	first, ok := s.cursor.FirstUnacked(spans)
+	first, ok := s.cursor.FirstUnacked(ledgers)
 	s.mu.Unlock()
-	last, _ := spans.AtOrBefore(upTo)
+	last, _ := ledgers.AtOrBefore(upTo)
 	if !ok || last.Less(first) {
 		return g, false
 	}
-	g.First, _ = s.topic.messageIndexes(spans, first)
-	_, g.Last = s.topic.messageIndexes(spans, last)
+	g.First, _ = s.topic.messageIndexes(ledgers, first)
+	_, g.Last = s.topic.messageIndexes(ledgers, last)
 	return g, true
 }
 
 // prepareSeek says what a seek does to the gaps of a reserved subscription: forward it makes one,
 // and behind its place back there are none. Nobody reads meanwhile.
-func (gt *gapTracker) prepareSeek(spans edge.LedgerList, next edge.Position) func(*cursor.Cursor) {
+func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) func(*cursor.Cursor) {
 	s := gt.sub
-	if !s.topic.reservation(s.name).TrackGaps {
+	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return func(*cursor.Cursor) {}
 	}
-	end := uint64(spans.MessagesUpTo(spans.End()))
+	end := uint64(ledgers.MessagesUpTo(ledgers.End()))
 	index := func(p edge.Position, ok bool) uint64 {
 		if !ok {
 			return end
 		}
-		first, _ := s.topic.messageIndexes(spans, p)
+		first, _ := s.topic.messageIndexes(ledgers, p)
 		return first
 	}
 	s.mu.Lock()
 	mark := s.cursor.MarkDelete()
-	was, some := s.cursor.FirstUnacked(spans)
+	was, some := s.cursor.FirstUnacked(ledgers)
 	s.mu.Unlock()
-	from, to := index(was, some), index(spans.AtOrAfter(next))
+	from, to := index(was, some), index(ledgers.AtOrAfter(next))
 	return func(c *cursor.Cursor) {
 		if to <= from {
 			c.Gaps.Rewind(to)
 			return
 		}
-		c.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: spans.BytesBetween(mark, next.Before()), Why: edge.DropSeek})
+		c.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: ledgers.BytesBetween(mark, next.Before()), Why: edge.DropSeek})
 	}
 }
 
@@ -102,7 +102,7 @@ func (gt *gapTracker) prepareSeek(spans edge.LedgerList, next edge.Position) fun
 // that were read before and behind.
 func (gt *gapTracker) addUnreadableLocked(v *dispatch.Bounds, b *edge.ReadResult) {
 	s := gt.sub
-	if !s.topic.reservation(s.name).TrackGaps {
+	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return
 	}
 	for _, r := range b.Lost {
@@ -129,14 +129,14 @@ func (gt *gapTracker) addUnreadableLocked(v *dispatch.Bounds, b *edge.ReadResult
 const indexReadTimeout = 5 * time.Second
 
 // messageIndexes are those of an entry's first and last message; an estimate if it cannot be read.
-func (t *Topic) messageIndexes(spans edge.LedgerList, p edge.Position) (first, last uint64) {
+func (t *Topic) messageIndexes(ledgers edge.LedgerList, p edge.Position) (first, last uint64) {
 	ctx, cancel := context.WithTimeout(t.env.ctx, indexReadTimeout)
 	defer cancel()
 	if e, err := t.Entry(ctx, p); err == nil {
 		return e.Index, e.LastIndex()
 	}
-	first = uint64(spans.MessagesUpTo(p.Before()))
-	return first, max(first+1, uint64(spans.MessagesUpTo(p))) - 1
+	first = uint64(ledgers.MessagesUpTo(p.Before()))
+	return first, max(first+1, uint64(ledgers.MessagesUpTo(p))) - 1
 }
 
 // addLocked notes a gap, without what its consumer has brought already.

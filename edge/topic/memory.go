@@ -38,16 +38,16 @@ func (t *Topic) admitClient(n int64, object string) error {
 
 func (t *Topic) MarkOpened() { t.lastOpened.Store(int64(time.Since(t.env.started))) }
 
-// accountLocked updates the topic's own charge. t.mu is held, or t is not shared yet.
-func (t *Topic) accountLocked() {
+// chargeLocked updates the topic's own charge. t.mu is held, or t is not shared yet.
+func (t *Topic) chargeLocked() {
 	if t.closed != nil {
 		return
 	}
-	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.dedup.sequences.Bytes())
+	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.dedup.table.Bytes())
 }
 
-// accountLocked updates the subscription's charge.
-func (s *Subscription) accountLocked() {
+// chargeLocked updates the subscription's charge.
+func (s *Subscription) chargeLocked() {
 	if s.closed != nil {
 		s.memory.Release()
 		return

@@ -19,75 +19,77 @@ import (
 // What is in flight is bounded by the answers that a connection may be owed, which is
 // less than the reference lets pass before it drops (1,000), and by the memory for reads.
 
-// fleeting is a ledger without entries. Its done functions run at once, on the caller's
+// nonPersistentLog is a ledger without entries. Its done functions run at once, on the caller's
 // goroutine and with the locks that this one holds.
-type fleeting struct{}
+type nonPersistentLog struct{}
 
-// nothing is what it holds: no entry, the next would be 0:0.
-var nothing = edge.LedgerList{Open: edge.LedgerInfo{Last: -1}}
+// emptyLedgers is what it holds: no entry, the next would be 0:0.
+var emptyLedgers = edge.LedgerList{Open: edge.LedgerInfo{Last: -1}}
 
-func (fleeting) Append(m edge.Message, done func(edge.Entry, error)) {
+func (nonPersistentLog) Append(m edge.Message, done func(edge.Entry, error)) {
 	m.Lease.Release()
 	done(edge.Entry{Meta: m.Meta, Data: m.Data}, nil)
 }
 
-func (fleeting) Barrier(done func(error)) { done(nil) }
+func (nonPersistentLog) Barrier(done func(error)) { done(nil) }
 
-func (fleeting) Recover(done func(error)) { done(nil) }
+func (nonPersistentLog) Recover(done func(error)) { done(nil) }
 
-func (fleeting) Read(want []edge.Range, _, _ int) (edge.ReadResult, error) {
+func (nonPersistentLog) Read(want []edge.Range, _, _ int) (edge.ReadResult, error) {
 	return edge.ReadResult{Lost: want}, nil
 }
 
-func (fleeting) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error { return nil }
+func (nonPersistentLog) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error {
+	return nil
+}
 
-func (fleeting) Find(edge.Position, int64) (edge.Position, bool, error) {
+func (nonPersistentLog) Find(edge.Position, int64) (edge.Position, bool, error) {
 	return edge.Position{}, false, nil
 }
 
-func (fleeting) Ledgers() edge.LedgerList { return nothing }
+func (nonPersistentLog) Ledgers() edge.LedgerList { return emptyLedgers }
 
-func (fleeting) IncarnationID() string { return "" }
+func (nonPersistentLog) IncarnationID() string { return "" }
 
-func (fleeting) Trim(_ edge.Position, done func(error)) { done(nil) }
+func (nonPersistentLog) Trim(_ edge.Position, done func(error)) { done(nil) }
 
-func (fleeting) Roll(done func(error)) { done(nil) }
+func (nonPersistentLog) Roll(done func(error)) { done(nil) }
 
-func (fleeting) Sequences() (map[string]edge.SequenceState, error) { return nil, nil }
+func (nonPersistentLog) Sequences() (map[string]edge.SequenceState, error) { return nil, nil }
 
-func (fleeting) DropSequences(_ []string, done func(error)) { done(nil) }
+func (nonPersistentLog) DropSequences(_ []string, done func(error)) { done(nil) }
 
-func (fleeting) Properties() ([]byte, error) { return nil, nil }
+func (nonPersistentLog) Properties() ([]byte, error) { return nil, nil }
 
-func (fleeting) SetProperties(_ []byte, done func(error)) { done(nil) }
+func (nonPersistentLog) SetProperties(_ []byte, done func(error)) { done(nil) }
 
-func (fleeting) Cursors() (map[string]edge.CursorState, error) { return nil, nil }
+func (nonPersistentLog) Cursors() (map[string]edge.CursorState, error) { return nil, nil }
 
-func (fleeting) DeleteCursor(_ string, done func(error)) { done(nil) }
+func (nonPersistentLog) DeleteCursor(_ string, done func(error)) { done(nil) }
 
-func (fleeting) Close(done func(error)) { done(nil) }
+func (nonPersistentLog) Close(done func(error)) { done(nil) }
 
-func (fleeting) SaveCursor(_ string, _ func() edge.CursorState, done func(error)) {
+func (nonPersistentLog) SaveCursor(_ string, _ func() edge.CursorState, done func(error)) {
 	if done != nil {
 		done(nil)
 	}
 }
 
-// pass gives a message to all subscriptions of a non-persistent topic. t.mu is held.
-func (t *Topic) pass(e *edge.Entry) {
+// deliverNonPersistent gives a message to all subscriptions of a non-persistent topic. t.mu is held.
+func (t *Topic) deliverNonPersistent(e *edge.Entry) {
 	if e.Meta.Marker != 0 {
 		return
 	}
-	for _, s := range *t.subs.wakes.Load() {
-		if !s.pass(e) {
+	for _, s := range *t.subs.snapshot.Load() {
+		if !s.deliverNonPersistent(e) {
 			t.counts.dropped.Add(int64(e.Meta.Messages))
 		}
 	}
 }
 
-// pass gives a message to the consumer whose it is, or drops it and returns false.
-func (s *Subscription) pass(e *edge.Entry) bool {
-	receiver := s.passTo(e)
+// deliverNonPersistent gives a message to the consumer whose it is, or drops it and returns false.
+func (s *Subscription) deliverNonPersistent(e *edge.Entry) bool {
+	receiver := s.tryDeliver(e)
 	if receiver == nil {
 		s.counts.dropped.Add(int64(e.Meta.Messages))
 		return false
@@ -96,8 +98,8 @@ func (s *Subscription) pass(e *edge.Entry) bool {
 	return true
 }
 
-// passTo delivers it and returns to whom, nil for nobody.
-func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
+// tryDeliver delivers it and returns to whom, nil for nobody.
+func (s *Subscription) tryDeliver(e *edge.Entry) edge.Receiver {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed != nil || s.fenced != nil || len(s.consumers) == 0 {
@@ -107,14 +109,14 @@ func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
 	if c == nil {
 		return nil
 	}
-	grant, ok := s.topic.env.limiter.TryAcquire(memory.PoolRead, int64(len(e.Data)))
+	lease, ok := s.topic.env.limiter.TryAcquire(memory.PoolRead, int64(len(e.Data)))
 	if !ok {
 		return nil
 	}
 	v := dispatch.Bounds{WallMillis: s.topic.env.cfg.Clock().UnixMilli()}
-	c.Sink().Deliver(&v, e, nil, 0, &grant)
+	c.Sink().Deliver(&v, e, nil, 0, &lease)
 	receiver := s.loop.unflushed[0] // the caller flushes it
 	s.loop.unflushed = slices.Delete(s.loop.unflushed, 0, 1)
-	grant.Release()
+	lease.Release()
 	return receiver
 }

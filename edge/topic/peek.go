@@ -3,8 +3,11 @@ package topic
 import (
 	"context"
 	"fmt"
+	"maps"
+	"math/bits"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
@@ -12,15 +15,15 @@ import (
 // Entry reads one stored entry for a person who looks; nothing is acknowledged or
 // counted by that. It may wait. ErrMessageNotFound if nothing is stored there.
 func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) {
-	if !t.ledger.Ledgers().Contains(p) {
+	if !t.log.Ledgers().Contains(p) {
 		return edge.Entry{}, fmt.Errorf("%w: %v of topic %s", edge.ErrMessageNotFound, p, t.name)
 	}
-	grant, err := t.env.limiter.Acquire(ctx, memory.PoolRead, dispatch.MaxReadBytes)
+	lease, err := t.env.limiter.Acquire(ctx, memory.PoolRead, dispatch.MaxReadBytes)
 	if err != nil {
 		return edge.Entry{}, err
 	}
-	defer grant.Release()
-	batch, err := t.ledger.Read([]edge.Range{{p, p}}, 1, dispatch.MaxReadBytes)
+	defer lease.Release()
+	batch, err := t.log.Read([]edge.Range{{p, p}}, 1, dispatch.MaxReadBytes)
 	if err != nil {
 		return edge.Entry{}, fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, p, t.name, err)
 	}
@@ -33,7 +36,7 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 // Peek reads the n-th unacknowledged entry of a subscription, counted from 1, as
 // Entry does.
 func (ss *SubscriptionSet) Peek(ctx context.Context, name string, n int) (edge.Entry, error) {
-	s, err := ss.subscription(ctx, name)
+	s, err := ss.get(ctx, name)
 	if err != nil {
 		return edge.Entry{}, err
 	}
@@ -51,17 +54,17 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	spans := s.topic.ledger.Ledgers()
+	ledgers := s.topic.log.Ledgers()
 	from, left := s.cursor.MarkDelete(), int64(n)
 	for {
-		ranges := s.cursor.Unacked(spans, from, dispatch.MaxReadRanges)
+		ranges := s.cursor.Unacked(ledgers, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {
 			return edge.Position{}, false
 		}
 		for _, r := range ranges {
-			count := spans.EntriesBetween(edge.Position{r.First.Ledger, r.First.Entry - 1}, r.Last)
+			count := ledgers.EntriesBetween(edge.Position{r.First.Ledger, r.First.Entry - 1}, r.Last)
 			if left <= count {
-				return spans.Nth(r.First, left)
+				return ledgers.Nth(r.First, left)
 			}
 			left -= count
 		}
@@ -71,26 +74,186 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 
 // Unacked lists up to most entries that a subscription has not acknowledged, from a
 // position on, that included, in order.
-func (ss *SubscriptionSet) Unacked(ctx context.Context, name string, from edge.Position, most int) ([]edge.Position, error) {
-	s, err := ss.subscription(ctx, name)
+func (ss *SubscriptionSet) Unacked(ctx context.Context, name string, from edge.Position, limit int) ([]edge.Position, error) {
+	s, err := ss.get(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all []edge.Position
-	spans := ss.topic.ledger.Ledgers()
-	for len(all) < most {
-		ranges := s.cursor.Unacked(spans, from, dispatch.MaxReadRanges)
+	ledgers := ss.topic.log.Ledgers()
+	for len(all) < limit {
+		ranges := s.cursor.Unacked(ledgers, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {
 			break
 		}
 		for _, r := range ranges {
-			for p, ok := r.First, true; ok && !r.Last.Less(p) && len(all) < most; p, ok = spans.After(p) {
+			for p, ok := r.First, true; ok && !r.Last.Less(p) && len(all) < limit; p, ok = ledgers.After(p) {
 				all = append(all, p)
 			}
 		}
 		from = ranges[len(ranges)-1].Last.Next()
 	}
 	return all, nil
+}
+
+// maxAnalyzed bounds the entries that one look at a backlog reads, as on 4.0.7.
+const maxAnalyzed = 10_000
+
+// Backlog is what a subscription has not acknowledged, by reading it.
+type Backlog struct {
+	Entries, Messages int64
+	First, Last       edge.Position // of the entries
+	Truncated         bool          // there are more than may be read in one go
+}
+
+// Analyze counts the unacknowledged messages of a subscription. It reads.
+func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog, err error) {
+	s, err := ss.get(ctx, name)
+	if err != nil {
+		return b, err
+	}
+	for from := (edge.Position{}); ; from = b.Last.Next() {
+		s.mu.Lock()
+		ranges := s.cursor.Unacked(ss.topic.log.Ledgers(), from, dispatch.MaxReadRanges)
+		s.mu.Unlock()
+		if len(ranges) == 0 {
+			return b, ctx.Err()
+		}
+		for _, r := range ranges {
+			err := ss.topic.log.Scan(r, func(p edge.Position, f edge.EntryMetadata) bool {
+				if b.Truncated = b.Entries == maxAnalyzed || ctx.Err() != nil; b.Truncated {
+					return false
+				}
+				if b.Entries == 0 {
+					b.First = p
+				}
+				b.Last = p
+				b.Entries++
+				b.Messages += int64(f.Messages)
+				return true
+			})
+			if err != nil {
+				return b, fmt.Errorf("%w: read the backlog of %s on %s: %w", edge.ErrStorage, name, ss.topic.name, err)
+			}
+			if b.Truncated {
+				return b, ctx.Err()
+			}
+			b.Last = r.Last
+		}
+	}
+}
+
+// FindByTime is the first entry that was published at a time or later, in ms since 1970, and
+// the place behind the last one if there is none. It reads.
+func (t *Topic) FindByTime(ms int64) (edge.Position, error) {
+	ledgers := t.log.Ledgers()
+	p, ok, err := t.log.Find(ledgers.Start(), ms)
+	if err != nil {
+		return p, fmt.Errorf("%w: find a time on %s: %w", edge.ErrStorage, t.name, err)
+	}
+	if !ok {
+		return ledgers.End().Next(), nil
+	}
+	return p, nil
+}
+
+// Properties are those that a subscription was made with, or was given since.
+// They are shared, do not write.
+func (ss *SubscriptionSet) Properties(ctx context.Context, name string) (map[string]string, error) {
+	s, err := ss.get(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.cursor.Properties(), nil
+}
+
+// SetProperties replaces them. It may wait.
+func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, properties map[string]string) error {
+	if err := checkPropertyKeys(properties); err != nil {
+		return err
+	}
+	s, err := ss.get(ctx, name)
+	if err != nil {
+		return err
+	}
+	properties = maps.Clone(properties)
+	return async.Wait(ctx, func(done func(error)) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		size := subscriptionMemory(s.name, properties)
+		if growth := size - s.fixedMemory; growth > 0 {
+			if err := ss.topic.env.Pressure.Refuse(ss.topic.account.Exceeded(growth), "subscription properties"); err != nil {
+				done(err)
+				return
+			}
+		}
+		s.fixedMemory = size
+		s.cursor.SetProperties(properties)
+		s.cursorChangedLocked(done)
+	})
+}
+
+// BacklogMessages returns a subscription's backlog in messages, where SubscriptionStats.Backlog
+// counts entries. It returns 0 if the subscription does not exist.
+//
+// If the ledger has batches it reads the first unacknowledged entry, and falls back to the average
+// batch size if ctx ends first. Entries acknowledged out of order count with that average too.
+func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription string) int64 {
+	ss.topic.mu.Lock()
+	s := ss.byName[subscription]
+	ss.topic.mu.Unlock()
+	if s == nil {
+		return 0
+	}
+	s.mu.Lock()
+	ledgers := ss.topic.log.Ledgers()
+	entries := s.cursor.Backlog(ledgers)
+	first, ok := s.cursor.FirstUnacked(ledgers)
+	var rest int64 // unacknowledged messages of a partly acknowledged first entry
+	for _, word := range s.cursor.AckSet(first) {
+		rest += int64(bits.OnesCount64(word))
+	}
+	s.mu.Unlock()
+	if !ok || entries == 0 {
+		return entries
+	}
+	index, acked := int64(-1), int64(0) // unknown
+	if span := ledgers.At(ledgers.Search(first.Ledger)); span.Messages > span.Entries() && (first.Entry > span.First || rest > 0) {
+		if e, ok := ss.topic.sampleEntry(ctx, first); ok {
+			index = int64(e.Index)
+			if size := int64(e.Meta.Messages); 0 < rest && rest < size {
+				acked = size - rest
+			}
+		}
+	}
+	messages := ledgers.MessagesBehind(first.Before(), index) - acked
+	if all := ledgers.EntriesBetween(first.Before(), ledgers.End()); entries < all {
+		messages = int64(float64(messages) * float64(entries) / float64(all))
+	}
+	return max(messages, entries)
+}
+
+// sampleEntry reads an entry for statistics. It returns when ctx ends, even if the disk hangs,
+// and only one such read runs at a time.
+func (t *Topic) sampleEntry(ctx context.Context, p edge.Position) (edge.Entry, bool) {
+	env := t.env
+	select {
+	case env.sampling <- struct{}{}:
+	case <-ctx.Done():
+		return edge.Entry{}, false
+	}
+	var e edge.Entry
+	err := env.Tasks.RunDetached(ctx, func(context.Context) (err error) {
+		defer func() { <-env.sampling }()
+		e, err = t.Entry(ctx, p)
+		return err
+	})
+	if err != nil {
+		return edge.Entry{}, false
+	}
+	return e, true
 }

@@ -52,9 +52,9 @@ func (h *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 	switch {
 	case p.closed:
 		return false
-	case p.leaving: // its client said so, and sends all the same
+	case p.closing: // its client said so, and sends all the same
 		m.Lease.Release()
-		h.t.ledger.Barrier(func(error) { done(edge.Receipt{}, edge.ErrClosed) })
+		h.t.log.Barrier(func(error) { done(edge.Receipt{}, edge.ErrClosed) })
 		return true
 	}
 	if len(h.queue) == 0 {
@@ -124,7 +124,7 @@ func (x *throttledSend) resume() {
 	case x.onClosed != nil:
 		x.p.closeLocked(x.onClosed)
 	case x.refusal != nil:
-		x.p.topic.ledger.Barrier(func(error) { x.done(edge.Receipt{}, x.refusal) })
+		x.p.topic.log.Barrier(func(error) { x.done(edge.Receipt{}, x.refusal) })
 	default:
 		x.p.publishLocked(x.m, x.done)
 	}
@@ -146,7 +146,7 @@ func (h *publishLimiter) dropProducer(p *Producer) {
 	}
 	clear(h.queue[len(rest):])
 	h.queue = rest
-	h.t.ledger.Barrier(func(error) {
+	h.t.log.Barrier(func(error) {
 		for _, x := range gone {
 			if x.onClosed != nil {
 				x.onClosed()
@@ -176,8 +176,8 @@ func (h *publishLimiter) afterDequeue(n int) {
 	}
 }
 
-// adoptPublishRate obeys the rate that holds now.
-func (t *Topic) adoptPublishRate() {
+// applyPublishRate obeys the rate that holds now.
+func (t *Topic) applyPublishRate() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h, rate := t.publishLimiter.Load(), t.policies.Load().PublishRate
@@ -245,20 +245,20 @@ func (r *throttleQuota) notify() {
 	}
 }
 
-// TryRoom reports whether another send of the producer may be read: always, unless
+// MayRead reports whether another send of the producer may be read: always, unless
 // sends of its topic are held back and all that is held takes its part of the publish
 // memory.
-func (p *Producer) TryRoom() bool {
+func (p *Producer) MayRead() bool {
 	h := p.topic.publishLimiter.Load()
 	return h == nil || h.queued.Load() == 0 || p.topic.env.throttleQuota.available()
 }
 
-// Room waits until TryRoom or the producer's end. The error is the context's.
-func (p *Producer) Room(ctx context.Context) error {
+// WaitMayRead waits until MayRead or the producer's end. The error is the context's.
+func (p *Producer) WaitMayRead(ctx context.Context) error {
 	room := &p.topic.env.throttleQuota
 	for {
 		freed := room.watch()
-		if p.TryRoom() || p.isClosed() {
+		if p.MayRead() || p.isClosed() {
 			return nil
 		}
 		select {
@@ -275,5 +275,5 @@ func (p *Producer) isClosed() bool {
 	return p.closed
 }
 
-// HasRate reports whether a publish rate may hold the producer's sends back.
-func (p *Producer) HasRate() bool { return p.topic.publishLimiter.Load() != nil }
+// IsRateLimited reports whether a publish rate may hold the producer's sends back.
+func (p *Producer) IsRateLimited() bool { return p.topic.publishLimiter.Load() != nil }

@@ -109,8 +109,8 @@ func (l *readLoop) boundsLocked() dispatch.Bounds {
 
 // boundsLocked is a view without the time.
 func (s *Subscription) boundsLocked() dispatch.Bounds {
-	v := dispatch.Bounds{Ledgers: s.topic.ledger.Ledgers()}
-	v.Limit = s.topic.tail.readable(v.Ledgers)
+	v := dispatch.Bounds{Ledgers: s.topic.log.Ledgers()}
+	v.Limit = s.topic.tail.readLimit(v.Ledgers)
 	if s.follow != nil {
 		v.Limit = edge.Min(v.Limit, *s.follow.markDelete.Load())
 	}
@@ -184,12 +184,12 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 		case s.cursor.Acked(e.Position): // since it was planned
 			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
 			p.Progressed = true
-		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.Aborted(e.Position, &e.Meta):
+		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.IsAborted(e.Position, &e.Meta):
 			s.ackLocked(v, e.Position, nil)
 			s.cursorChangedLocked(nil)
 			p.Progressed = true
 		case s.txnAcks.coversEntryLocked(e.Position):
-			if s.kind == edge.KeyShared {
+			if s.subType == edge.KeyShared {
 				s.txnAcks.pending.SetKeyHash(e.Position, e.Meta.KeyHash)
 			}
 			s.dispatcher.Skip(&p.Plan, e.Position)
@@ -221,7 +221,7 @@ func (l *readLoop) skipLostLocked(v *dispatch.Bounds, lost []edge.Range) {
 // notifyEndOfTopicLocked tells the consumers of a terminated topic, each once, that all is
 // acknowledged.
 func (s *Subscription) notifyEndOfTopicLocked(v *dispatch.Bounds) {
-	if !s.topic.terminatedNow.Load() || s.cursor.Backlog(v.Ledgers) > 0 {
+	if !s.topic.terminated.Load() || s.cursor.Backlog(v.Ledgers) > 0 {
 		return
 	}
 	for _, c := range s.consumers {
@@ -246,8 +246,8 @@ func (l *readLoop) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, m
 	if !ok {
 		return l.read(p, l.estimateBytes(v, p.Ranges[0].First))
 	}
-	grant, err := env.limiter.Acquire(env.ctx, memory.PoolRead, bytes)
-	return edge.ReadResult{Entries: entries}, grant, err
+	lease, err := env.limiter.Acquire(env.ctx, memory.PoolRead, bytes)
+	return edge.ReadResult{Entries: entries}, lease, err
 }
 
 // estimateBytes is about how many bytes a read from a position brings: where entries are
@@ -261,14 +261,14 @@ func (l *readLoop) estimateBytes(v *dispatch.Bounds, from edge.Position) int64 {
 // that overdraws the share at once, so that further readers wait. Concurrent reads can each
 // overdraw it by an entry, so they take turns while objects leave no room for that, and
 // once large entries are known to exist. A read that expects one has reserved its memory.
-func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, grant memory.Lease, err error) {
+func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, lease memory.Lease, err error) {
 	env := l.sub.topic.env
 	err = l.withReadSlot(func() error {
 		if env.limiter.UnderPressure(memory.PoolRead) || env.largeEntries.Load() && !env.limiter.IsLarge(memory.PoolRead, bytes) {
 			env.readMu.Lock()
 			defer env.readMu.Unlock()
 		}
-		if grant, err = env.limiter.Acquire(env.ctx, memory.PoolRead, bytes); err != nil {
+		if lease, err = env.limiter.Acquire(env.ctx, memory.PoolRead, bytes); err != nil {
 			return err
 		}
 		batch, err = l.readLog(p)
@@ -277,14 +277,14 @@ func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, gra
 			brought += int64(len(batch.Entries[i].Data))
 			env.noteEntrySize(len(batch.Entries[i].Data))
 		}
-		grant.GrowTo(brought)
+		lease.GrowTo(brought)
 		return err
 	})
 	if err != nil {
-		grant.Release()
+		lease.Release()
 		return edge.ReadResult{}, memory.Lease{}, err
 	}
-	return batch, grant, nil
+	return batch, lease, nil
 }
 
 // noteEntrySize records that an entry of n bytes was stored or read.
@@ -326,7 +326,7 @@ func (l *readLoop) readFailed(err error) {
 func (rl *readLoop) scanDelayed(ledgers []int64) bool {
 	for _, l := range ledgers {
 		all := edge.Range{edge.Position{l, 0}, edge.Position{l, math.MaxInt64}}
-		err := rl.withReadSlot(func() error { return rl.sub.topic.ledger.Scan(all, rl.restoreDelayed) })
+		err := rl.withReadSlot(func() error { return rl.sub.topic.log.Scan(all, rl.restoreDelayed) })
 		if err != nil {
 			rl.requestRescan(ledgers)
 			rl.readFailed(err)
@@ -419,7 +419,7 @@ func (p *pauseTracker) currentLocked() edge.PauseReason {
 
 // blockedByTransactionLocked reports whether an open transaction hides stored entries.
 func (l *readLoop) blockedByTransactionLocked(v *dispatch.Bounds) bool {
-	x := l.sub.topic.txns.txns.Load()
+	x := l.sub.topic.txns.buffer.Load()
 	if x == nil {
 		return false
 	}

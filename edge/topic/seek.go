@@ -42,7 +42,7 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	}
 	s.mu.Unlock()
 
-	next, err := s.target(to, by != nil && by.opts.ReadCompacted)
+	next, err := s.resolveSeek(to, by != nil && by.opts.ReadCompacted)
 	if err == nil {
 		err = async.Wait(ctx, func(done func(error)) { s.reset(next, to.AckSet, done) })
 	}
@@ -60,20 +60,20 @@ func (s *Subscription) consumersToDisconnectLocked() []*Consumer {
 	return slices.DeleteFunc(slices.Clone(s.consumers), func(c *Consumer) bool { return ok && c.flow != d.Active() })
 }
 
-// target finds the position of a seek by time, for who reads the compacted form also
+// resolveSeek finds the position of a seek by time, for who reads the compacted form also
 // among what only that still holds; it reads.
-func (s *Subscription) target(to edge.SeekTarget, readCompacted bool) (edge.Position, error) {
+func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge.Position, error) {
 	if !to.ByTime {
 		return to.Position, nil
 	}
-	spans := s.topic.ledger.Ledgers()
+	ledgers := s.topic.log.Ledgers()
 	if compacted := s.topic.compactor.Ledger(); compacted != nil && readCompacted {
 		p, ok, err := compacted.FindByTime(to.Time)
-		if err == nil && ok && !spans.Start().Less(p) {
+		if err == nil && ok && !ledgers.Start().Less(p) {
 			return p, nil
 		}
 	}
-	p, ok, err := s.topic.ledger.Find(spans.Start(), to.Time)
+	p, ok, err := s.topic.log.Find(ledgers.Start(), to.Time)
 	if err != nil {
 		return edge.Position{}, fmt.Errorf("find time: %w", err)
 	}
@@ -85,15 +85,15 @@ func (s *Subscription) target(to edge.SeekTarget, readCompacted bool) (edge.Posi
 
 // reset puts the cursor to its new place and makes that durable.
 func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)) {
-	spans := s.topic.ledger.Ledgers()
-	turn := s.gaps.prepareSeek(spans, next)
+	ledgers := s.topic.log.Ledgers()
+	turn := s.gaps.prepareSeek(ledgers, next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed != nil {
 		done(s.closed)
 		return
 	}
-	s.cursor.Reset(s.topic.ledger.Ledgers(), next, cursor.ClampAckSet(spans, next, rest))
+	s.cursor.Reset(s.topic.log.Ledgers(), next, cursor.ClampAckSet(ledgers, next, rest))
 	turn(s.cursor)
 	s.compacted.cursor = s.topic.compactedCursorAt(next)
 	s.dispatcher.Reset()
@@ -113,7 +113,7 @@ func (c *Consumer) LastID() edge.LastID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	id := edge.LastID{Last: edge.Earliest, MarkDelete: s.cursor.MarkDelete()}
-	if last, ok := s.topic.tail.lastStored(); ok {
+	if last, ok := s.topic.tail.lastVisible(); ok {
 		id.Last, id.Messages, id.Batch = last.Position, last.Messages, last.Batch
 	}
 	if c.opts.ReadCompacted {
@@ -122,9 +122,9 @@ func (c *Consumer) LastID() edge.LastID {
 	return id
 }
 
-// ResetSubscription seeks a subscription on behalf of an administrator. It may wait.
-func (ss *SubscriptionSet) ResetSubscription(ctx context.Context, name string, to edge.SeekTarget) error {
-	s, err := ss.subscription(ctx, name)
+// Reset seeks a subscription on behalf of an administrator. It may wait.
+func (ss *SubscriptionSet) Reset(ctx context.Context, name string, to edge.SeekTarget) error {
+	s, err := ss.get(ctx, name)
 	if err != nil {
 		return err
 	}

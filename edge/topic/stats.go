@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/dispatch"
+	"wayside/edge/memory"
 )
 
 // counters count what passes, since their owner was made.
@@ -16,87 +17,87 @@ type counters struct {
 	msgOut, bytesOut atomic.Int64
 	lost             atomic.Int64 // ranges that were gone or damaged
 	dropped          atomic.Int64 // entries that gave way when the store was full, messages that nobody could take
-	rate             rate
+	rate             rateMeter
 }
 
-func (c *counters) in(messages, bytes int64) {
+func (c *counters) addIn(messages, bytes int64) {
 	c.msgIn.Add(messages)
 	c.bytesIn.Add(bytes)
 }
 
-func (c *counters) out(messages, bytes int64) {
+func (c *counters) addOut(messages, bytes int64) {
 	c.msgOut.Add(messages)
 	c.bytesOut.Add(bytes)
 }
 
-// rate remembers counts of about a minute ago, to say how fast they grow. It takes
+// rateMeter remembers counts of about a minute ago, to say how fast they grow. It takes
 // memory only once somebody has asked.
-type rate struct{ past atomic.Pointer[rateState] }
+type rateMeter struct{ state atomic.Pointer[rateState] }
 
 type rateState struct {
-	mu       sync.Mutex
-	at, was  time.Time
-	now, old [5]int64
+	mu                    sync.Mutex
+	currentAt, previousAt time.Time
+	current, previous     [5]int64
 }
 
 // rateWindow is the least time that a rate is averaged over; Pulsar's is a minute.
 const rateWindow = time.Minute
 
-// per returns the growth per second of the given counts over the last minute or two.
-func (r *rate) per(t time.Time, counts [5]int64) (perSecond [5]float64) {
-	if r.past.Load() == nil {
-		r.past.CompareAndSwap(nil, &rateState{at: t, was: t, now: counts, old: counts})
+// perSecond returns the growth per second of the given counts over the last minute or two.
+func (r *rateMeter) perSecond(t time.Time, counts [5]int64) (perSecond [5]float64) {
+	if r.state.Load() == nil {
+		r.state.CompareAndSwap(nil, &rateState{currentAt: t, previousAt: t, current: counts, previous: counts})
 	}
-	return r.past.Load().per(t, counts)
+	return r.state.Load().perSecond(t, counts)
 }
 
-func (r *rateState) per(t time.Time, counts [5]int64) (perSecond [5]float64) {
+func (r *rateState) perSecond(t time.Time, counts [5]int64) (perSecond [5]float64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if t.Sub(r.at) >= rateWindow {
-		r.was, r.old = r.at, r.now
-		r.at, r.now = t, counts
+	if t.Sub(r.currentAt) >= rateWindow {
+		r.previousAt, r.previous = r.currentAt, r.current
+		r.currentAt, r.current = t, counts
 	}
-	if d := t.Sub(r.was).Seconds(); d >= 1 {
+	if d := t.Sub(r.previousAt).Seconds(); d >= 1 {
 		for i := range counts {
-			perSecond[i] = float64(counts[i]-r.old[i]) / d
+			perSecond[i] = float64(counts[i]-r.previous[i]) / d
 		}
 	}
 	return perSecond
 }
 
 func (c *counters) rates(t time.Time) [5]float64 {
-	return c.rate.per(t, [5]int64{c.msgIn.Load(), c.bytesIn.Load(), c.msgOut.Load(), c.bytesOut.Load(), c.dropped.Load()})
+	return c.rate.perSecond(t, [5]int64{c.msgIn.Load(), c.bytesIn.Load(), c.msgOut.Load(), c.bytesOut.Load(), c.dropped.Load()})
 }
 
 // Stats is a snapshot of the topic.
 func (t *Topic) Stats() edge.TopicStats {
 	now := time.Now()
-	spans := t.ledger.Ledgers()
+	ledgers := t.log.Ledgers()
 	c := &t.counts
 	r := c.rates(now)
 	st := edge.TopicStats{
-		Name: t.name, IncarnationID: t.ledger.IncarnationID(), Ledgers: spans,
+		Name: t.name, IncarnationID: t.log.IncarnationID(), Ledgers: ledgers,
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
 		RateIn: r[0], ThroughputIn: r[1], RateOut: r[2], ThroughputOut: r[3],
 		Dropped: c.dropped.Load(), DropRate: r[4],
-		Subscriptions: map[string]edge.SubscriptionStats{}, Deduplication: t.dedup.deduplicates(),
+		Subscriptions: map[string]edge.SubscriptionStats{}, Deduplication: t.dedup.enabled(),
 	}
-	st.Entries, _, st.StorageSize = spans.Totals()
-	st.Transactions, st.Committed, st.Aborted = t.txns.txnCounts()
+	st.Entries, _, st.StorageSize = ledgers.Totals()
+	st.Transactions, st.Committed, st.Aborted = t.txns.counts()
 	st.QuotaSize, st.QuotaTime = t.policies.Load().BacklogLimits()
 	st.Compaction = t.Compaction()
 	if compacted := t.compactor.Ledger(); compacted != nil {
 		st.CompactedEntries, st.CompactedBytes = compacted.State().Entries, compacted.Bytes()
 	}
-	t.tail.lastMu.Lock()
-	st.LastPublish = t.tail.published
-	t.tail.lastMu.Unlock()
+	t.tail.mu.Lock()
+	st.LastPublish = t.tail.lastPublishTime
+	t.tail.mu.Unlock()
 	t.mu.Lock()
 	st.Created = t.state.Created
-	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.producers.queue), t.state.Terminated, t.state.Epoch-1, t.state.Properties
-	producers := t.producers.allProducersLocked()
-	subs := *t.subs.wakes.Load()
+	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.producers.waiting), t.state.Terminated, t.state.Epoch-1, t.state.Properties
+	producers := t.producers.allLocked()
+	subs := *t.subs.snapshot.Load()
 	if h := t.publishLimiter.Load(); h != nil {
 		st.RateLimited = h.timesLimited
 	}
@@ -106,7 +107,7 @@ func (t *Topic) Stats() edge.TopicStats {
 		st.Publishers = append(st.Publishers, p.stats(now))
 	}
 	for _, s := range subs {
-		ss := s.stats(now, spans)
+		ss := s.stats(now, ledgers)
 		st.BacklogSize = max(st.BacklogSize, ss.BacklogBytes)
 		st.Subscriptions[s.name] = ss
 	}
@@ -114,23 +115,23 @@ func (t *Topic) Stats() edge.TopicStats {
 }
 
 func (p *Producer) stats(now time.Time) edge.ProducerStats {
-	r := p.rate.per(now, [5]int64{p.msgIn.Load(), p.bytesIn.Load()})
+	r := p.rate.perSecond(now, [5]int64{p.msgIn.Load(), p.bytesIn.Load()})
 	return edge.ProducerStats{
-		ID: p.opts.ID, Name: p.name, Address: p.peer.Address(), Version: p.peer.Version(), Connected: p.since,
+		ID: p.opts.ID, Name: p.name, Address: p.peer.Address(), Version: p.peer.Version(), Connected: p.connected,
 		Metadata: p.opts.Metadata, Access: p.opts.Access,
 		MsgIn: p.msgIn.Load(), BytesIn: p.bytesIn.Load(), RateIn: r[0], ThroughputIn: r[1],
 	}
 }
 
-func (s *Subscription) stats(now time.Time, spans edge.LedgerList) edge.SubscriptionStats {
+func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.SubscriptionStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.counts.rates(now)
 	st := edge.SubscriptionStats{
-		Type: s.kind, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
-		Backlog: s.cursor.Backlog(spans), BacklogBytes: s.cursor.BacklogBytes(spans),
+		Type: s.subType, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
+		Backlog: s.cursor.Backlog(ledgers), BacklogBytes: s.cursor.BacklogBytes(ledgers),
 		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), Redelivered: s.redelivered.Load(),
-		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), Holes: s.cursor.AckedRanges(),
+		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), AckedRanges: s.cursor.AckedRanges(),
 		Properties: s.cursor.Properties(), LastAck: s.lastAck.Load(), LastFlow: s.lastFlow.Load(),
 		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(),
 		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauses.currentLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
@@ -154,14 +155,14 @@ func (c *Consumer) Stats() edge.ConsumerStats {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return c.statsLocked(time.Now(), s.cursor.Backlog(s.topic.ledger.Ledgers()))
+	return c.statsLocked(time.Now(), s.cursor.Backlog(s.topic.log.Ledgers()))
 }
 
 func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats {
-	r := c.rate.per(now, [5]int64{c.msgOut.Load(), c.bytesOut.Load(), c.redelivered.Load()})
+	r := c.rate.perSecond(now, [5]int64{c.msgOut.Load(), c.bytesOut.Load(), c.redelivered.Load()})
 	st := edge.ConsumerStats{
-		ID: c.opts.ID, Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.since,
-		Metadata: c.opts.Metadata, Kind: c.opts.Type, Permits: int64(c.flow.Permits()), Unacked: int64(c.flow.Unacked()), Blocked: c.flow.Blocked(),
+		ID: c.opts.ID, Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.connected,
+		Metadata: c.opts.Metadata, Type: c.opts.Type, Permits: int64(c.flow.Permits()), Unacked: int64(c.flow.Unacked()), Blocked: c.flow.Blocked(),
 		MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(), Redelivered: c.redelivered.Load(),
 		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2],
 		LastAck: c.lastAck.Load(), LastSent: c.lastSent.Load(), LastFlow: c.lastFlow.Load(), Backlog: backlog,
@@ -209,8 +210,8 @@ func (env *Env) Rates() (msgIn, bytesIn, msgOut, bytesOut float64) {
 // Gauges describe the current state of a set of loaded topics.
 type Gauges struct {
 	Open, Producers, Consumers int
-	// OwnProducers and ReservedConsumers are the part of Producers and Consumers that belongs to the broker.
-	OwnProducers, ReservedConsumers int
+	// SystemProducers and SystemConsumers are the part of Producers and Consumers that belongs to the broker.
+	SystemProducers, SystemConsumers int
 	// Paused counts the subscriptions whose delivery is paused, by reason.
 	Paused [edge.PauseReasons]int
 }
@@ -220,24 +221,174 @@ func Measure(topics []*Topic) Gauges {
 	g := Gauges{Open: len(topics)}
 	for _, t := range topics {
 		t.mu.Lock()
-		g.Producers += len(t.producers.producers) + len(t.producers.queue)
-		for _, p := range t.producers.producers {
-			if p.opts.Own {
-				g.OwnProducers++
+		g.Producers += len(t.producers.byName) + len(t.producers.waiting)
+		for _, p := range t.producers.byName {
+			if p.opts.System {
+				g.SystemProducers++
 			}
 		}
 		t.mu.Unlock()
-		for _, s := range *t.subs.wakes.Load() {
+		for _, s := range *t.subs.snapshot.Load() {
 			s.mu.Lock()
 			n := len(s.consumers)
 			g.Paused[s.pauses.currentLocked()]++
 			s.mu.Unlock()
 			g.Consumers += n
-			if n > 0 && t.Reserved(s.name) {
-				g.ReservedConsumers += n
+			if n > 0 && t.IsProtected(s.name) {
+				g.SystemConsumers += n
 			}
 		}
 	}
 	g.Paused[edge.NotPaused] = 0
 	return g
 }
+
+// Totals are the counters of a topic since the process started or the topic was created.
+// They survive unloading.
+type Totals struct {
+	MsgIn, BytesIn, MsgOut, BytesOut int64
+	Subscriptions                    []SubscriptionTotals // durable ones with a nonzero counter; read-only
+
+	committed, aborted int64 // transactions
+}
+
+// SubscriptionTotals are the counters of a durable subscription.
+type SubscriptionTotals struct {
+	Name             string
+	MsgOut, BytesOut int64
+	Missing          [edge.NumDropReasons]int64 // as in SubscriptionStats
+
+	redelivered, expired int64
+}
+
+const (
+	// topicTotalsBytes is the size of an archive entry without its subscriptions.
+	topicTotalsBytes = 200
+	// subscriptionTotalsBytes is the size of a SubscriptionTotals without its name.
+	subscriptionTotalsBytes = 96
+	// maxSavedSubscriptionBytes limits the memory for the totals of clients' subscriptions on
+	// unloaded topics, enough for about 4,000. The counters of further ones restart at zero.
+	maxSavedSubscriptionBytes = 512 << 10
+)
+
+// totalsArchive holds the totals of topics that have been unloaded. It has at most one entry
+// for each existing topic.
+type totalsArchive struct {
+	mu          sync.Mutex // leaf
+	topics      map[edge.TopicName]*savedTotals
+	clientBytes int
+}
+
+type savedTotals struct {
+	Totals
+	clientBytes int
+	memory      memory.Charge
+}
+
+func (a *totalsArchive) get(name edge.TopicName) Totals {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if saved := a.topics[name]; saved != nil {
+		return saved.Totals
+	}
+	return Totals{}
+}
+
+func (a *totalsArchive) remove(name edge.TopicName) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.removeLocked(name)
+}
+
+func (a *totalsArchive) removeLocked(name edge.TopicName) {
+	if saved := a.topics[name]; saved != nil {
+		a.clientBytes -= saved.clientBytes
+		saved.memory.Release()
+		delete(a.topics, name)
+	}
+}
+
+// save replaces the entry of a topic that has been closed.
+func (a *totalsArchive) save(t *Topic) {
+	saved := &savedTotals{Totals: t.Totals()}
+	all := saved.Subscriptions
+	if !t.name.IsPersistent() || saved.MsgIn+saved.MsgOut+saved.committed+saved.aborted == 0 && len(all) == 0 {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.removeLocked(t.name)
+	saved.Subscriptions = nil
+	bytes := topicTotalsBytes
+	for _, s := range all {
+		size := subscriptionTotalsBytes + len(s.Name)
+		if !t.IsProtected(s.Name) {
+			if a.clientBytes+size > maxSavedSubscriptionBytes {
+				continue
+			}
+			a.clientBytes += size
+			saved.clientBytes += size
+		}
+		saved.Subscriptions = append(saved.Subscriptions, s)
+		bytes += size
+	}
+	saved.memory = t.env.limiter.Metadata().NewCharge()
+	saved.memory.Set(int64(bytes))
+	if a.topics == nil {
+		a.topics = map[edge.TopicName]*savedTotals{}
+	}
+	a.topics[t.name] = saved
+}
+
+func (t *Topic) Totals() Totals {
+	c := &t.counts
+	all := Totals{
+		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
+		committed: t.txns.committed.Load(), aborted: t.txns.aborted.Load(),
+	}
+	for _, s := range *t.subs.snapshot.Load() {
+		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), redelivered: s.redelivered.Load(), expired: s.expired.Load()}
+		s.mu.Lock()
+		one.Missing = s.gaps.reported
+		gaps := slices.Clone(s.cursor.Gaps)
+		if s.closed != nil {
+			gaps.AbandonInFlight() // the consumer can no longer deliver the messages that it held
+		}
+		gaps.Count(&one.Missing)
+		s.mu.Unlock()
+		if s.durable && one != (SubscriptionTotals{}) {
+			one.Name = s.name
+			all.Subscriptions = append(all.Subscriptions, one)
+		}
+	}
+	return all
+}
+
+// restoreTotals continues the counters of a topic that is being loaded.
+func (t *Topic) restoreTotals() {
+	all := t.env.archive.get(t.name)
+	t.counts.addIn(all.MsgIn, all.BytesIn)
+	t.counts.addOut(all.MsgOut, all.BytesOut)
+	t.txns.committed.Store(all.committed)
+	t.txns.aborted.Store(all.aborted)
+	for _, one := range all.Subscriptions {
+		s := t.subs.byName[one.Name]
+		if s == nil {
+			continue
+		}
+		s.counts.addOut(one.MsgOut, one.BytesOut)
+		s.redelivered.Store(one.redelivered)
+		s.expired.Store(one.expired)
+		var pending [edge.NumDropReasons]int64 // still in the cursor, and counted from there
+		s.cursor.Gaps.Count(&pending)
+		for why := range s.gaps.reported {
+			s.gaps.reported[why] = max(one.Missing[why]-pending[why], 0)
+		}
+	}
+}
+
+// SavedTotals returns the counters that a topic had when it was last unloaded.
+func (env *Env) SavedTotals(name edge.TopicName) Totals { return env.archive.get(name) }
+
+// ForgetTotals drops the saved counters of a deleted topic.
+func (env *Env) ForgetTotals(name edge.TopicName) { env.archive.remove(name) }

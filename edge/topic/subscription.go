@@ -25,14 +25,14 @@ type Subscription struct {
 	markDelete atomic.Pointer[edge.Position]
 	// followers read only up to marked; replaced as a whole under the topic's lock.
 	followers atomic.Pointer[[]*Subscription]
-	dropped   atomic.Bool // no longer the topic's: nobody may begin to follow it
+	removed   atomic.Bool // no longer the topic's: nobody may begin to follow it
 	save      func() edge.CursorState
 
 	mu             sync.Mutex
 	closed         error         // why nothing works any more
 	fenced         chan struct{} // open while being created or sought; waiters look again when it closes
 	cursor         *cursor.Cursor
-	kind           edge.SubscriptionType
+	subType        edge.SubscriptionType
 	typed          bool // kind is meant: a consumer came since the load
 	sticky         bool
 	outOfOrder     bool
@@ -80,7 +80,7 @@ func (s *Subscription) snapshot() edge.CursorState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	state := s.cursor.State()
-	state.Delivered = s.dispatcher.Delivered(s.topic.ledger.Ledgers())
+	state.Delivered = s.dispatcher.Delivered(s.topic.log.Ledgers())
 	if s.compacted.cursor != nil {
 		state.Attachment = s.compacted.cursor.Encode()
 	}
@@ -112,31 +112,31 @@ func (s *Subscription) publishMarkDeleteLocked() {
 // cursor may be deleted already.
 func (s *Subscription) cursorChangedLocked(done func(error)) {
 	s.publishMarkDeleteLocked()
-	s.accountLocked()
+	s.chargeLocked()
 	switch {
 	case s.closed != nil:
 		if done != nil {
 			done(s.closed)
 		}
 	case s.durable && done != nil:
-		s.topic.ledger.SaveCursor(s.name, s.save, func(err error) { s.saved(err); done(err) })
+		s.topic.log.SaveCursor(s.name, s.save, func(err error) { s.onSaved(err); done(err) })
 	case s.durable:
-		s.topic.ledger.SaveCursor(s.name, s.save, nil)
+		s.topic.log.SaveCursor(s.name, s.save, nil)
 	case done != nil:
 		done(nil)
 	}
 }
 
-// saved runs on the store's goroutine. What could not be written is to be written later:
+// onSaved runs on the store's goroutine. What could not be written is to be written later:
 // it has changed in memory, whatever its client was told.
-func (s *Subscription) saved(err error) {
+func (s *Subscription) onSaved(err error) {
 	if err == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed == nil {
-		s.topic.ledger.SaveCursor(s.name, s.save, nil)
+		s.topic.log.SaveCursor(s.name, s.save, nil)
 	}
 }
 
@@ -146,12 +146,12 @@ func (s *Subscription) consumerCount() int {
 	return len(s.consumers)
 }
 
-// clients counts the consumers that are not the broker's own.
-func (s *Subscription) clients() (n int) {
+// clientCount counts the consumers that are not the broker's own.
+func (s *Subscription) clientCount() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range s.consumers {
-		if !c.opts.Own {
+		if !c.opts.System {
 			n++
 		}
 	}
@@ -165,8 +165,8 @@ func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 		return fmt.Errorf("%w: subscription %s is durable: %t", edge.ErrNotAllowed, s.name, s.durable)
 	case len(s.consumers) == 0:
 		return nil
-	case s.kind != o.Type:
-		return fmt.Errorf("%w: Subscription is of different type: %s is %s", edge.ErrTypeMismatch, s.name, s.kind)
+	case s.subType != o.Type:
+		return fmt.Errorf("%w: Subscription is of different type: %s is %s", edge.ErrTypeMismatch, s.name, s.subType)
 	case o.Type == edge.Exclusive:
 		return &edge.InUseError{edge.ErrConsumerBusy, "Exclusive consumer is already connected", s.consumers[0].peer}
 	case o.Type == edge.KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
@@ -194,7 +194,7 @@ func (s *Subscription) addConsumerLocked(c *Consumer) error {
 // resetDispatcherLocked gives an empty subscription the shape that its first consumer wants. All
 // that is unacknowledged is read anew.
 func (s *Subscription) resetDispatcherLocked(o *edge.SubscribeOptions) {
-	s.kind, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
+	s.subType, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
 	s.dispatcher.Reset()
 	if o.Type.IsShared() {
 		s.dispatcher = dispatch.NewShared(dispatchHost{s}, s.cursor, s.topic.env.limiter, o)
@@ -220,7 +220,7 @@ func (s *Subscription) removeConsumerLocked(c *Consumer) {
 		s.gaps.forwarded = 0
 		s.dispatcher.Reset()
 		s.readGeneration++
-		if s.kind.IsShared() && !s.topic.env.stopping.Load() {
+		if s.subType.IsShared() && !s.topic.env.stopping.Load() {
 			s.cursor.ClearRedeliveryCounts()
 			s.cursorChangedLocked(nil)
 		}
@@ -238,7 +238,7 @@ func (s *Subscription) close(reason error) {
 // counts stay: a stop of the broker is not the last consumer's leave.
 func (s *Subscription) closeLocked(reason error, but *Consumer) {
 	s.closed = reason
-	s.accountLocked()
+	s.chargeLocked()
 	s.readGeneration++
 	s.dispatcher.Reset()
 	all := s.consumers

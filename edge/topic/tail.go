@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"fmt"
 	"sync"
 
 	"wayside/edge"
@@ -11,9 +12,131 @@ import (
 type logTail struct {
 	topic *Topic
 
-	lastMu    sync.Mutex    // leaf; guards the fields below
-	published int64         // publish time of the last entry, in Unix milliseconds
-	last      txn.EntryInfo // the last durable entry that is not a marker
-	// arrived is where readers stop. Entries after it may be durable, but are not in the entry cache yet.
-	arrived edge.Position
+	mu              sync.Mutex    // leaf; guards the fields below
+	lastPublishTime int64         // publish time of the last entry, in Unix milliseconds
+	last            txn.EntryInfo // the last durable entry that is not a marker
+	// visible is where readers stop. Entries after it may be durable, but are not in the entry cache yet.
+	visible edge.Position
+}
+
+func (l *logTail) setLast(p edge.Position, f *edge.EntryMetadata) {
+	if f.Marker == 0 {
+		l.mu.Lock()
+		l.last, l.lastPublishTime = txn.EntryInfo{p, f.Messages, f.Batch}, f.PublishTime
+		l.mu.Unlock()
+	}
+}
+
+// setVisible moves the place where readers stop.
+func (l *logTail) setVisible(p edge.Position) {
+	l.mu.Lock()
+	l.visible = p
+	l.mu.Unlock()
+}
+
+// lastEntry is the newest one that a user published, be it in an open transaction.
+func (l *logTail) lastEntry() txn.EntryInfo {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.last
+}
+
+// lastVisible is the newest durable entry that a user published, false if there is none
+// or it is trimmed away.
+func (l *logTail) lastVisible() (txn.EntryInfo, bool) {
+	last := l.lastEntry()
+	if x := l.topic.txns.buffer.Load(); x != nil {
+		x.mu.Lock()
+		if held, ok := x.buf.LastVisible(); ok {
+			last = held
+		}
+		x.mu.Unlock()
+	}
+	return last, l.topic.log.Ledgers().Contains(last.Position)
+}
+
+// load finds the newest entry that a user published.
+func (l *logTail) load() error {
+	last, err := l.findLast(l.topic.log.Ledgers().End())
+	if err == nil && last.Position.Ledger != 0 {
+		l.last = last
+	}
+	return err
+}
+
+// findLast finds the newest entry up to a position that a user published and nobody has
+// aborted, ledger 0 if there is none. It reads.
+func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
+	ledgers, piece := l.topic.log.Ledgers(), int64(1)
+	for p, ok := ledgers.AtOrBefore(upTo); ok && last.Position.Ledger == 0; piece = findLastBatch {
+		from := edge.Position{p.Ledger, max(p.Entry-piece+1, 0)}
+		err := l.topic.log.Scan(edge.Range{from, p}, func(p edge.Position, f edge.EntryMetadata) bool {
+			if f.Marker == 0 && !l.topic.IsAborted(p, &f) {
+				last = txn.EntryInfo{p, f.Messages, f.Batch}
+			}
+			return true
+		})
+		if err != nil {
+			return txn.EntryInfo{}, fmt.Errorf("look for the newest entry: %w", err)
+		}
+		p, ok = ledgers.AtOrBefore(edge.Position{from.Ledger, from.Entry - 1})
+	}
+	return last, nil
+}
+
+// repairLast finds the newest entries anew where what was thought to be one is aborted.
+func (l *logTail) repairLast() error {
+	x := l.topic.txns.buffer.Load()
+	seen := map[edge.Position]bool{{}: true}
+	for {
+		newest := l.lastEntry().Position
+		x.mu.Lock()
+		wrong, ok := x.buf.FindStaleLast(newest, seen)
+		x.mu.Unlock()
+		if !ok {
+			return nil
+		}
+		seen[wrong] = true
+		right, err := l.findLast(wrong)
+		if err != nil {
+			return err
+		}
+		x.mu.Lock()
+		x.buf.ReplaceLast(wrong, right)
+		x.mu.Unlock()
+		l.mu.Lock()
+		if l.last.Position == wrong {
+			l.last = right
+		}
+		l.mu.Unlock()
+	}
+}
+
+// readLimit is the last position that readers may reach: what has arrived, up to the one
+// before the first entry of the first open transaction.
+func (l *logTail) readLimit(s edge.LedgerList) edge.Position {
+	l.mu.Lock()
+	end := edge.Min(s.End(), l.visible)
+	l.mu.Unlock()
+	x := l.topic.txns.buffer.Load()
+	if x == nil {
+		return end
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.buf.ReadLimit(end)
+}
+
+// findLastBatch is how many facts are read at once to find the newest entry, when the very
+// last is none.
+const findLastBatch = 64
+
+// LastID tells the topic's last entry, as Consumer.LastID does. On an empty topic Last is
+// the position before the first entry to come, and MarkDelete is never set.
+func (t *Topic) LastID() edge.LastID {
+	last, ok := t.tail.lastVisible()
+	if !ok {
+		return edge.LastID{Last: t.log.Ledgers().End()}
+	}
+	return edge.LastID{Last: last.Position, Messages: last.Messages, Batch: last.Batch}
 }

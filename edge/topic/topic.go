@@ -2,8 +2,10 @@ package topic
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -25,17 +27,17 @@ type Topic struct {
 	env       *Env
 	name      edge.TopicName
 	partition int // index, or -1 if the topic is not a partition
-	ledger    edge.Log
+	log       edge.Log
 	counts    counters
 
 	account    *memory.Account // of the topic and its subscriptions
 	lastOpened atomic.Int64    // nanoseconds after Env.started
 
 	policies atomic.Pointer[catalog.Policies] // the effective policies; never nil
-	adoptMu  sync.Mutex                       // serializes ApplyPolicies, so that older policies never overwrite newer ones
+	policyMu sync.Mutex                       // serializes ApplyPolicies, so that older policies never overwrite newer ones
 
-	// terminatedNow is set once the topic is terminated and all its entries are durable.
-	terminatedNow atomic.Bool
+	// terminated is set once the topic is terminated and all its entries are durable.
+	terminated atomic.Bool
 
 	tail            logTail
 	txns            txnState
@@ -46,7 +48,7 @@ type Topic struct {
 
 	mu        sync.Mutex // guards the fields below
 	closed    error      // why the topic accepts no more clients
-	used      time.Time  // when a client last connected or left
+	lastUsed  time.Time  // when a client last connected or left
 	state     topicState
 	memory    memory.Charge                 // of the topic itself
 	peaks     struct{ producers, subs int } // for memory.ShrinkMap
@@ -57,11 +59,11 @@ type Topic struct {
 
 // Load reads the state, producers and cursors of a topic from its open log. It blocks on the store.
 // The caller must call InitPolicies before it hands the topic to clients.
-func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
-	t := &Topic{env: env, name: name, ledger: ledger, used: time.Now()}
-	t.tail = logTail{topic: t, arrived: ledger.Ledgers().End()}
-	t.producers = producerSet{topic: t, producers: map[string]*Producer{}}
-	t.subs = SubscriptionSet{topic: t, subs: map[string]*Subscription{}}
+func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
+	t := &Topic{env: env, name: name, log: log, lastUsed: time.Now()}
+	t.tail = logTail{topic: t, visible: log.Ledgers().End()}
+	t.producers = producerSet{topic: t, byName: map[string]*Producer{}}
+	t.subs = SubscriptionSet{topic: t, byName: map[string]*Subscription{}}
 	t.txns.topic, t.retention.topic, t.dedup.topic = t, t, t
 	t.account = env.limiter.NewTopicAccount()
 	t.memory = t.account.NewCharge()
@@ -70,71 +72,35 @@ func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
 	if err := t.loadState(); err != nil {
 		return nil, err
 	}
-	if err := t.dedup.loadSequences(); err != nil {
+	if err := t.dedup.load(); err != nil {
 		return nil, err
 	}
-	if err := t.txns.loadTxns(); err != nil {
+	if err := t.txns.loadBuffer(); err != nil {
 		return nil, err
 	}
-	if err := t.tail.loadLast(); err != nil {
+	if err := t.tail.load(); err != nil {
 		return nil, err
 	}
-	states, err := ledger.Cursors()
+	states, err := log.Cursors()
 	if err != nil {
 		return nil, fmt.Errorf("read cursors: %w", err)
 	}
 	for sub, state := range states {
-		t.subs.subs[sub] = newSubscription(t, sub, true, cursor.New(state, ledger.Ledgers()))
+		t.subs.byName[sub] = newSubscription(t, sub, true, cursor.New(state, log.Ledgers()))
 	}
-	t.subs.setWakesLocked()
+	t.subs.updateSnapshotLocked()
 	t.restoreTotals()
 	if err := t.txns.loadAcks(); err != nil {
 		return nil, err
 	}
 	t.loadCompacted()
 	t.MarkOpened()
-	t.accountLocked()
-	for _, s := range t.subs.subs {
-		s.accountLocked()
+	t.chargeLocked()
+	for _, s := range t.subs.byName {
+		s.chargeLocked()
 	}
 	env.Pressure.RequestReclaim()
 	return t, nil
-}
-
-func (l *logTail) noteLast(p edge.Position, f *edge.EntryMetadata) {
-	if f.Marker == 0 {
-		l.lastMu.Lock()
-		l.last, l.published = txn.EntryInfo{p, f.Messages, f.Batch}, f.PublishTime
-		l.lastMu.Unlock()
-	}
-}
-
-// arrive moves the place where readers stop.
-func (l *logTail) arrive(p edge.Position) {
-	l.lastMu.Lock()
-	l.arrived = p
-	l.lastMu.Unlock()
-}
-
-// newestEntry is the newest one that a user published, be it in an open transaction.
-func (l *logTail) newestEntry() txn.EntryInfo {
-	l.lastMu.Lock()
-	defer l.lastMu.Unlock()
-	return l.last
-}
-
-// lastStored is the newest durable entry that a user published, false if there is none
-// or it is trimmed away.
-func (l *logTail) lastStored() (txn.EntryInfo, bool) {
-	last := l.newestEntry()
-	if x := l.topic.txns.txns.Load(); x != nil {
-		x.mu.Lock()
-		if held, ok := x.buf.LastVisible(); ok {
-			last = held
-		}
-		x.mu.Unlock()
-	}
-	return last, l.topic.ledger.Ledgers().Contains(last.Position)
 }
 
 // Subscriptions returns the operations on the topic's subscriptions.
@@ -147,40 +113,40 @@ func (t *Topic) Retention() *Retention { return &t.retention }
 func (t *Topic) Name() edge.TopicName { return t.name }
 
 // IncarnationID differs for every creation of the topic.
-func (t *Topic) IncarnationID() string { return t.ledger.IncarnationID() }
+func (t *Topic) IncarnationID() string { return t.log.IncarnationID() }
 
 // Ledgers is what the topic's ledger holds now.
-func (t *Topic) Ledgers() edge.LedgerList { return t.ledger.Ledgers() }
+func (t *Topic) Ledgers() edge.LedgerList { return t.log.Ledgers() }
 
-// setWakesLocked refreshes what appended wakes. t.mu is held, or nobody knows t yet.
-func (ss *SubscriptionSet) setWakesLocked() {
-	list := make([]*Subscription, 0, len(ss.subs))
-	for _, s := range ss.subs {
+// updateSnapshotLocked refreshes what appended wakes. t.mu is held, or nobody knows t yet.
+func (ss *SubscriptionSet) updateSnapshotLocked() {
+	list := make([]*Subscription, 0, len(ss.byName))
+	for _, s := range ss.byName {
 		list = append(list, s)
 	}
-	ss.wakes.Store(&list)
+	ss.snapshot.Store(&list)
 }
 
-// appended runs on the store's goroutine when an entry is durable. It reports whether the
+// onAppended runs on the store's goroutine when an entry is durable. It reports whether the
 // entry's bytes are kept.
-func (t *Topic) appended(e *edge.Entry) (kept bool) {
+func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	if !t.name.IsPersistent() {
 		own := *e // else every entry of every topic would be memory of its own
-		t.pass(&own)
+		t.deliverNonPersistent(&own)
 		return true
 	}
 	if e.Meta.InTxn && e.Meta.Marker == 0 {
-		t.txns.txnCame(e)
+		t.txns.onAppended(e)
 	}
-	t.tail.noteLast(e.Position, &e.Meta)
+	t.tail.setLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
 	t.env.noteEntrySize(len(e.Data))
-	list := *t.subs.wakes.Load()
+	list := *t.subs.snapshot.Load()
 	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
-	t.tail.arrive(e.Position)
+	t.tail.setVisible(e.Position)
 	for _, s := range list {
 		if !s.loop.ignoreAppends.Load() {
 			s.wake()
@@ -189,13 +155,13 @@ func (t *Topic) appended(e *edge.Entry) (kept bool) {
 	return kept
 }
 
-// clientsLocked counts producers and consumers.
-func (t *Topic) clientsLocked() int {
-	return len(t.producers.producers) + len(t.producers.queue) + t.subs.consumersLocked()
+// clientCountLocked counts producers and consumers.
+func (t *Topic) clientCountLocked() int {
+	return len(t.producers.byName) + len(t.producers.waiting) + t.subs.consumerCountLocked()
 }
 
-func (ss *SubscriptionSet) consumersLocked() (n int) {
-	for _, s := range ss.subs {
+func (ss *SubscriptionSet) consumerCountLocked() (n int) {
+	for _, s := range ss.byName {
 		n += s.consumerCount()
 	}
 	return n
@@ -206,7 +172,7 @@ func (t *Topic) Seal(force bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !force {
-		if err := t.neededLocked(); err != nil {
+		if err := t.checkDeletableLocked(); err != nil {
 			return err
 		}
 	}
@@ -214,18 +180,18 @@ func (t *Topic) Seal(force bool) error {
 	return nil
 }
 
-// neededLocked says why the topic is not deleted without force: it has clients, beside the
+// checkDeletableLocked says why the topic is not deleted without force: it has clients, beside the
 // uplink, or messages that have to leave the device.
-func (t *Topic) neededLocked() error {
-	n := len(t.producers.producers) + len(t.producers.queue)
-	for _, s := range t.subs.subs {
-		n += s.clients()
+func (t *Topic) checkDeletableLocked() error {
+	n := len(t.producers.byName) + len(t.producers.waiting)
+	for _, s := range t.subs.byName {
+		n += s.clientCount()
 	}
 	if n > 0 {
 		return fmt.Errorf("%w: topic %s has %d connected producers/consumers", edge.ErrTopicInUse, t.name, n)
 	}
-	for _, s := range t.subs.subs {
-		if err := s.waits(); err != nil {
+	for _, s := range t.subs.byName {
+		if err := s.checkForwarded(); err != nil {
 			return err
 		}
 	}
@@ -236,7 +202,7 @@ func (t *Topic) neededLocked() error {
 func (t *Topic) SealIdle(now time.Time, long time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.idleLocked() || now.Sub(t.used) <= long {
+	if !t.idleLocked() || now.Sub(t.lastUsed) <= long {
 		return false
 	}
 	t.closed = edge.ErrUnloaded
@@ -248,18 +214,18 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	t.mu.Lock()
 	t.closed = reason
 	t.memory.Release()
-	subs := append(t.subs.ending, *t.subs.wakes.Load()...)
-	t.subs.ending = nil
-	for _, s := range *t.subs.wakes.Load() {
+	subs := append(t.subs.stopping, *t.subs.snapshot.Load()...)
+	t.subs.stopping = nil
+	for _, s := range *t.subs.snapshot.Load() {
 		s.close(reason)
 	}
-	t.producers.kickAllLocked(reason)
+	t.producers.disconnectAllLocked(reason)
 	t.mu.Unlock()
 	stopped := t.compactor.Stop(ctx)
 	for _, s := range subs {
 		s.loop.runner.StopAndWait()
 	}
-	err := errors.Join(stopped, async.Wait(ctx, t.ledger.Close))
+	err := errors.Join(stopped, async.Wait(ctx, t.log.Close))
 	if compacted := t.compactor.Ledger(); compacted != nil {
 		err = errors.Join(err, async.Wait(ctx, compacted.Close))
 	}
@@ -281,7 +247,7 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 	was := t.state.Terminated
 	if !was {
 		t.state.Terminated = true
-		t.producers.kickAllLocked(edge.ErrTerminated)
+		t.producers.disconnectAllLocked(edge.ErrTerminated)
 	}
 	t.mu.Unlock()
 	if err := t.saveState(ctx); err != nil {
@@ -290,29 +256,29 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 		t.mu.Unlock()
 		return edge.Position{}, err
 	}
-	err := async.Wait(ctx, t.ledger.Barrier) // behind all that was admitted
-	t.terminatedNow.Store(true)
-	for _, s := range *t.subs.wakes.Load() {
+	err := async.Wait(ctx, t.log.Barrier) // behind all that was admitted
+	t.terminated.Store(true)
+	for _, s := range *t.subs.snapshot.Load() {
 		s.wake()
 	}
 	if err != nil {
 		return edge.Position{}, fmt.Errorf("terminate topic %s: %w", t.name, err)
 	}
-	return t.ledger.Ledgers().End(), nil
+	return t.log.Ledgers().End(), nil
 }
 
 // IdleSince reports whether nobody uses the topic, and since when.
 func (t *Topic) IdleSince() (since time.Time, idle bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.used, t.idleLocked()
+	return t.lastUsed, t.idleLocked()
 }
 
 func (t *Topic) idleLocked() bool {
-	if t.closed != nil || t.clientsLocked() > 0 || t.compactor.Status().Running {
+	if t.closed != nil || t.clientCountLocked() > 0 || t.compactor.Status().Running {
 		return false
 	}
-	for _, s := range t.subs.subs {
+	for _, s := range t.subs.byName {
 		if !s.durable { // a sought position waits for its reader
 			return false
 		}
@@ -331,32 +297,161 @@ func (t *Topic) Unseal() {
 // under the lock that makes the topic visible, so that the topic cannot miss a change.
 func (t *Topic) InitPolicies() {
 	t.policies.Store(t.env.Catalog.Effective(t.name))
-	t.adoptPublishRate()
+	t.applyPublishRate()
 }
 
 // DisconnectProducers closes all producers with the given reason.
 func (t *Topic) DisconnectProducers(reason error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.producers.kickAllLocked(reason)
+	t.producers.disconnectAllLocked(reason)
 }
 
 // Maintain does the topic's periodic work: it removes abandoned readers, applies the TTL, backlog
 // quota and retention policies, and starts a compaction that is due. If storeFull is set, retention
 // keeps only half of its data. It may read from the store.
 func (t *Topic) Maintain(now time.Time, storeFull bool) {
-	for _, s := range *t.subs.wakes.Load() {
-		t.subs.removeIfDone(s, now)
+	for _, s := range *t.subs.snapshot.Load() {
+		t.subs.removeIfAbandoned(s, now)
 		s.pauses.log(now)
 	}
 	t.retention.ApplyTTL()
 	t.compactIfDue(now)
-	t.retention.enforceBacklog()
+	t.retention.enforceQuota()
 	t.retention.trimRetained(storeFull)
 	t.txns.trimAborted()
 }
 
 // NewNonPersistent returns a topic that stores nothing.
 func NewNonPersistent(env *Env, name edge.TopicName) (*Topic, error) {
-	return Load(env, name, fleeting{})
+	return Load(env, name, nonPersistentLog{})
+}
+
+// topicState is the topic's own small state, kept as JSON in its properties, where
+// later versions may add fields: unknown ones are refused by none.
+type topicState struct {
+	Created    int64             `json:"created,omitempty"` // ms since 1970, 0 if it is not known
+	Terminated bool              `json:"terminated,omitempty"`
+	Epoch      int64             `json:"epoch,omitempty"` // of exclusive producers, counted from 1 here: wire epoch + 1
+	Properties map[string]string `json:"properties,omitempty"`
+	Txns       *bufferSnapshot   `json:"txns,omitempty"` // nil without aborted transactions; replaced as a whole
+}
+
+// encode never fails: the type has nothing that JSON cannot say.
+func (s *topicState) encode() []byte {
+	raw, _ := json.Marshal(s)
+	return raw
+}
+
+func (t *Topic) loadState() error {
+	raw, err := t.log.Properties()
+	if errors.Is(err, edge.ErrCorrupt) {
+		return t.rebuildState()
+	}
+	if err != nil {
+		return fmt.Errorf("read topic state: %w", err)
+	}
+	if len(raw) == 0 {
+		return nil
+	}
+	if err := json.Unmarshal(raw, &t.state); err != nil {
+		return fmt.Errorf("read topic state: %w", err)
+	}
+	t.terminated.Store(t.state.Terminated)
+	return nil
+}
+
+// MarkCreated is for a new topic. Nobody waits for it: the time serves statistics alone.
+func (t *Topic) MarkCreated() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.Created = t.env.cfg.Clock().UnixMilli()
+	t.log.SetProperties(t.state.encode(), func(error) {})
+}
+
+// saveState makes the state durable. t.mu is not held; the newest state is written.
+func (t *Topic) saveState(ctx context.Context) error {
+	err := async.Wait(ctx, func(done func(error)) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.log.SetProperties(t.state.encode(), done)
+	})
+	if err != nil {
+		return fmt.Errorf("%w: save state of %s: %w", edge.ErrStorage, t.name, err)
+	}
+	return nil
+}
+
+// rebuildState replaces corrupt topic properties. It recovers the aborted transactions from
+// the markers in the topic. A transaction that has no marker and is unknown to the coordinator
+// never committed.
+func (t *Topic) rebuildState() error {
+	var buf txn.Buffer
+	err := t.log.Scan(edge.Range{edge.Earliest, edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
+		switch {
+		case !f.InTxn:
+		case f.Marker == 0:
+			buf.Restore(f.Txn, p)
+		case f.Marker == txn.MarkerAbort:
+			buf.Abort(f.Txn)
+			buf.AbortMarkerStored(p)
+			fallthrough
+		default:
+			buf.End(f.Txn)
+		}
+		return true
+	})
+	if err != nil {
+		return fmt.Errorf("rebuild topic state: %w", err)
+	}
+	for _, part := range t.env.Txns.PartsOf(t.name) {
+		buf.End(part.ID)
+	}
+	for _, id := range buf.OpenIDs() {
+		t.env.cfg.Logger.Error("aborting a transaction whose record is lost", "topic", t.name.String(), "transaction", id.String())
+		buf.Abort(id)
+	}
+	if buf.AbortedCount() > 0 {
+		t.state.Txns = &bufferSnapshot{Aborted: buf.Encode()}
+	}
+	t.log.SetProperties(t.state.encode(), func(error) {}) // after a failure, the next load rebuilds it again
+	return nil
+}
+
+// maxTopicProperties bounds a topic's properties in bytes as JSON, so that they fit the
+// state that a ledger keeps, and other things beside them.
+const maxTopicProperties = edge.MaxProperties / 2
+
+// Properties are what administrators noted with the topic. The map is a copy.
+func (t *Topic) Properties() map[string]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return maps.Clone(t.state.Properties)
+}
+
+// UpdateProperties lets change edit the topic's properties, with the topic locked, and
+// makes them durable. It may wait. ErrLimit if they become too large; then nothing changes.
+func (t *Topic) UpdateProperties(ctx context.Context, change func(map[string]string)) error {
+	t.mu.Lock()
+	if t.closed != nil {
+		defer t.mu.Unlock()
+		return t.closed
+	}
+	next := maps.Clone(t.state.Properties)
+	if next == nil {
+		next = map[string]string{}
+	}
+	change(next)
+	if size := len((&topicState{Properties: next}).encode()); size > maxTopicProperties {
+		defer t.mu.Unlock()
+		return fmt.Errorf("%w: properties of topic %s take %d bytes, at most %d", edge.ErrLimit, t.name, size, maxTopicProperties)
+	}
+	growth := storedPropertiesBytes(next) - storedPropertiesBytes(t.state.Properties)
+	if err := t.env.Pressure.Refuse(t.memory.TrySet(t.memory.Bytes()+growth), "topic properties"); err != nil {
+		t.mu.Unlock()
+		return err
+	}
+	t.state.Properties = next
+	t.mu.Unlock()
+	return t.saveState(ctx)
 }

@@ -56,7 +56,7 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 				return err
 			}
 			read += len(e.Data)
-			if e.Meta.Marker != 0 || t.Aborted(p, &e.Meta) || t.Readable().Less(p) {
+			if e.Meta.Marker != 0 || t.IsAborted(p, &e.Meta) || t.ReadLimit().Less(p) {
 				continue
 			}
 			m, err := wire.ParseMessage(e.Data)

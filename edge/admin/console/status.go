@@ -152,8 +152,8 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 	sum := TopicTotals{
 		Count:     len(summaries),
 		Open:      stats.Open,
-		Producers: stats.Producers - stats.OwnProducers,
-		Consumers: stats.Consumers - stats.ReservedConsumers,
+		Producers: stats.Producers - stats.SystemProducers,
+		Consumers: stats.Consumers - stats.SystemConsumers,
 		Clients:   s.opts.Clients(),
 		RateIn:    stats.RateIn,
 		RateOut:   stats.RateOut,

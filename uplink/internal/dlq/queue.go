@@ -410,7 +410,7 @@ func (e *Entry) RetryProducerName(edgeID string) string {
 // subscribeQueue joins the reserved subscription. Whoever reads it alone keeps others out.
 func subscribeQueue(ctx context.Context, t *topic.Topic) (*topic.Consumer, error) {
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
-		Name: route.DeadLetterSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
+		Name: route.DeadLetterSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, System: true,
 	}, inproc.Discard{}, local.Peer)
 	var busy *edge.InUseError
 	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {

@@ -118,7 +118,7 @@ func (s *server) brokerOptions() broker.Options {
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
 	o.InternalTopic, o.OnDelete = s.uplink.InternalTopic, s.uplink.TopicDeleted
-	o.OnCreate, o.Reserved, o.OnClockStep = s.uplinkSubscriptions(), s.uplink.SystemSubscription, s.uplink.ClockChanged
+	o.OnCreate, o.SystemSubscription, o.OnClockStep = s.uplinkSubscriptions(), s.uplink.SystemSubscription, s.uplink.ClockChanged
 	return o
 }
 

@@ -75,8 +75,8 @@ func IsGone(err error) bool {
 // ClearBacklog acknowledges all messages of the subscription named only. If only is "", it does so
 // for every subscription except the uplink's.
 func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
-	for _, sub := range t.Subscriptions().Subscriptions() {
-		if only != "" && sub != only || only == "" && t.Reserved(sub) {
+	for _, sub := range t.Subscriptions().Names() {
+		if only != "" && sub != only || only == "" && t.IsProtected(sub) {
 			continue
 		}
 		if err := t.Subscriptions().SkipAll(ctx, sub); err != nil && !IsGone(err) {

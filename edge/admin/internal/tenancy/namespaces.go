@@ -156,10 +156,10 @@ func (s *namespaceService) unsubscribeNamespace(r *http.Request) (any, error) {
 	sub := r.PathValue("subscription")
 	for _, name := range s.Broker.Names(ns) {
 		err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-			if !slices.Contains(t.Subscriptions().Subscriptions(), sub) {
+			if !slices.Contains(t.Subscriptions().Names(), sub) {
 				return nil
 			}
-			return t.Subscriptions().DeleteSubscription(r.Context(), sub, false)
+			return t.Subscriptions().Delete(r.Context(), sub, false)
 		})
 		if err != nil && !backend.IsGone(err) {
 			return nil, rest.SubscriptionError(err, name, sub)

@@ -30,7 +30,7 @@ func (s *messageService) messageIDByTime(r *http.Request, name edge.TopicName) (
 	}
 	var id messageID
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		p, err := t.Since(ms)
+		p, err := t.FindByTime(ms)
 		id = newMessageID(name, p)
 		return err
 	})
@@ -67,7 +67,7 @@ func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, su
 	response := map[string]any{
 		"entries": b.Entries, "filterAcceptedEntries": b.Entries, "filterRejectedEntries": 0, "filterRescheduledEntries": 0,
 		"messages": b.Messages, "filterAcceptedMessages": b.Messages, "filterRejectedMessages": 0, "filterRescheduledMessages": 0,
-		"aborted": b.Cut,
+		"aborted": b.Truncated,
 	}
 	if b.Entries > 0 {
 		response["firstMessageId"], response["lastMessageId"] = b.First.String(), b.Last.String()

@@ -90,7 +90,7 @@ func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (a
 	for _, n := range s.Expand(name) {
 		var nothingExpired error
 		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			for _, sub := range t.Subscriptions().Subscriptions() {
+			for _, sub := range t.Subscriptions().Names() {
 				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.Broker.Authorizer().AllowManage(rest.Role(r), n, sub) != nil {
 					continue
 				}

@@ -121,9 +121,9 @@ func (s *messageService) serveEntry(r *http.Request, name edge.TopicName, find f
 
 // setTxnHeaders sets the headers by which pulsar-admin hides entries that consumers do not receive.
 func setTxnHeaders(m *rest.Binary, t *topic.Topic, e *edge.Entry) {
-	aborted := t.Aborted(e.Position, &e.Meta)
+	aborted := t.IsAborted(e.Position, &e.Meta)
 	m.Header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
-	m.Header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.Readable().Less(e.Position)))
+	m.Header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.ReadLimit().Less(e.Position)))
 	if e.Meta.Marker != 0 {
 		m.Header.Set("X-Pulsar-marker-type", strconv.Itoa(int(e.Meta.Marker)))
 	}

@@ -23,7 +23,7 @@ func (s *topicService) propertyRoutes(rt *rest.Router) {
 func (s *topicService) subscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	all := map[string]string{}
 	return all, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
-		properties, err := t.Subscriptions().SubscriptionProperties(r.Context(), subscription)
+		properties, err := t.Subscriptions().Properties(r.Context(), subscription)
 		maps.Copy(all, properties)
 		return err
 	})
@@ -36,7 +36,7 @@ func (s *topicService) putSubscriptionProperties(r *http.Request, name edge.Topi
 		return nil, err
 	}
 	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
-		return t.Subscriptions().SetSubscriptionProperties(r.Context(), subscription, properties)
+		return t.Subscriptions().SetProperties(r.Context(), subscription, properties)
 	})
 }
 
@@ -74,6 +74,6 @@ func (s *topicService) changeProperties(r *http.Request, name edge.TopicName, ch
 		return s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, change)
 	}
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		return t.ChangeProperties(r.Context(), change)
+		return t.UpdateProperties(r.Context(), change)
 	})
 }

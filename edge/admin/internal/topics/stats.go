@@ -71,7 +71,7 @@ func (s *statsService) addQuotaStats(r *http.Request, name edge.TopicName, view 
 		return nil
 	}
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		q, err := t.Retention().Quota()
+		q, err := t.Retention().QuotaStatus()
 		view.OldestAge, view.QuotaVerdict, view.QuotaCheck = int64(q.Oldest.Seconds()), q.Verdict, new(int64(q.NextCheck.Seconds()))
 		return err
 	})
@@ -266,7 +266,7 @@ func newSubscriptionStats(sub edge.SubscriptionStats, o statsOptions) subscripti
 		IsDurable:     sub.Durable,
 		Durable:       sub.Durable,
 		OutOfOrder:    sub.OutOfOrder,
-		AckedRanges:   len(sub.Holes),
+		AckedRanges:   len(sub.AckedRanges),
 		Properties:    rest.NonNilMap(sub.Properties),
 		Paused:        sub.Paused,
 	}
@@ -316,7 +316,7 @@ func newConsumerStats(c edge.ConsumerStats) consumerStats {
 		LastAckedTime:    rest.FormatMillis(c.LastAck),
 		LastConsumedTime: rest.FormatMillis(c.LastSent),
 	}
-	if c.Kind == edge.KeyShared {
+	if c.Type == edge.KeyShared {
 		v.DrainingHashes = &[]struct{}{}
 		for _, r := range c.Ranges {
 			v.KeyRanges = append(v.KeyRanges, [2]int{int(r.First), int(r.Last)})

@@ -34,7 +34,7 @@ func (s *topicService) replicationStatus(r *http.Request, name edge.TopicName, s
 	}
 	status := map[string]bool{}
 	return status, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
-		if !slices.Contains(t.Subscriptions().Subscriptions(), subscription) {
+		if !slices.Contains(t.Subscriptions().Names(), subscription) {
 			return edge.ErrSubscriptionNotFound
 		}
 		status[t.Name().String()] = false

@@ -30,7 +30,7 @@ func (s *subscriptionService) listSubscriptions(r *http.Request, name edge.Topic
 	names := []string{}
 	for _, n := range s.Expand(name) {
 		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			names = append(names, t.Subscriptions().Subscriptions()...)
+			names = append(names, t.Subscriptions().Names()...)
 			return nil
 		})
 		if err != nil {
@@ -102,7 +102,7 @@ func (s *subscriptionService) createSubscription(r *http.Request, name edge.Topi
 	create := s.Broker.AutoCreates(name)
 	for _, n := range s.Expand(name) {
 		err := s.WithTopicOrCreate(r.Context(), n, create, func(t *topic.Topic) error {
-			return t.Subscriptions().CreateSubscriptionWith(r.Context(), subscription, at.firstEntry(), at.properties)
+			return t.Subscriptions().CreateWithProperties(r.Context(), subscription, at.firstEntry(), at.properties)
 		})
 		err = rest.Reword(err, edge.ErrExists, "Subscription already exists for topic")
 		if errors.Is(err, edge.ErrNotAllowed) && n.IsPersistent() { // the topic has reached its subscription limit
@@ -123,7 +123,7 @@ func (s *subscriptionService) deleteSubscription(r *http.Request, name edge.Topi
 	deleted := false
 	for _, n := range s.Expand(name) {
 		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			return t.Subscriptions().DeleteSubscription(r.Context(), subscription, rest.BoolParam(r, "force"))
+			return t.Subscriptions().Delete(r.Context(), subscription, rest.BoolParam(r, "force"))
 		})
 		switch {
 		case err == nil:
@@ -169,6 +169,6 @@ func (s *subscriptionService) skipAll(r *http.Request, name edge.TopicName, subs
 
 func (s *subscriptionService) reset(r *http.Request, name edge.TopicName, subscription string, to edge.SeekTarget) error {
 	return s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
-		return t.Subscriptions().ResetSubscription(r.Context(), subscription, to)
+		return t.Subscriptions().Reset(r.Context(), subscription, to)
 	})
 }

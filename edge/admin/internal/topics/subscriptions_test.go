@@ -87,14 +87,14 @@ func TestExpiryAndSkips(t *testing.T) {
 // What is asked for all subscriptions leaves alone what waits for the cloud.
 func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) {
-		o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+		o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 			return edge.SystemSubscription{Protected: name == "up"}
 		}
 	})
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/e")
 	const base = "/admin/v2/persistent/public/default/e"
 	for _, sub := range []string{"s", "up"} {
-		if err := topic.Subscriptions().CreateSubscription(t.Context(), sub, edge.Earliest); err != nil {
+		if err := topic.Subscriptions().Create(t.Context(), sub, edge.Earliest); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -116,7 +116,7 @@ func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 // What holds messages for the cloud is removed by force alone, and the refusal leads on.
 func TestWhatWaitsIsNotDeletedByTheWay(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) {
-		o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+		o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 			return edge.SystemSubscription{Protected: true, TrackGaps: name == "up"}
 		}
 	})
@@ -124,8 +124,8 @@ func TestWhatWaitsIsNotDeletedByTheWay(t *testing.T) {
 	const base, parts = "/admin/v2/persistent/public/default/e", "/admin/v2/persistent/public/default/p"
 	admintest.MustDo(t, server, http.MethodPut, parts+"/partitions", "2", http.StatusNoContent)
 	partition := admintest.OpenTopic(t, server, "persistent://public/default/p-partition-1")
-	if err := errors.Join(topic.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest), topic.Subscriptions().CreateSubscription(t.Context(), "parked", edge.Earliest),
-		partition.Subscriptions().CreateSubscription(t.Context(), "up", edge.Earliest)); err != nil {
+	if err := errors.Join(topic.Subscriptions().Create(t.Context(), "up", edge.Earliest), topic.Subscriptions().Create(t.Context(), "parked", edge.Earliest),
+		partition.Subscriptions().Create(t.Context(), "up", edge.Earliest)); err != nil {
 		t.Fatal(err)
 	}
 	admintest.Produce(t, topic, "p", 0, "0", "1").Close(nil)

@@ -29,7 +29,7 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 	rt.Handle("GET"+root+"transactionBufferStats"+topicPath, rest.TenantAdmin, s.topicTxnStats(func(t *topic.Topic, _ string) any {
 		stats := t.Stats()
 		return map[string]any{
-			"state": "Ready", "maxReadPosition": t.Readable().String(), "ongoingTxnSize": stats.Transactions,
+			"state": "Ready", "maxReadPosition": t.ReadLimit().String(), "ongoingTxnSize": stats.Transactions,
 			"totalAbortedTransactions": stats.Aborted,
 		}
 	}))
@@ -58,7 +58,7 @@ func (s *txnService) topicTxnStats(stats func(t *topic.Topic, subscription strin
 		}
 		sub := r.PathValue("subscription")
 		err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-			if sub != "" && !slices.Contains(t.Subscriptions().Subscriptions(), sub) {
+			if sub != "" && !slices.Contains(t.Subscriptions().Names(), sub) {
 				return edge.ErrSubscriptionNotFound
 			}
 			value = stats(t, sub)

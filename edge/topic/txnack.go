@@ -64,7 +64,7 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 	for i := range parts {
 		s.txnAcks.addLocked(id, &parts[i], cumulative)
 	}
-	s.accountLocked()
+	s.chargeLocked()
 	set.Waiters = append(set.Waiters, done)
 	if !set.Writing {
 		s.txnAcks.saveLocked(id, set)
@@ -85,12 +85,12 @@ func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cum
 		return nil, edge.ErrClosed
 	case !s.durable || !s.topic.name.IsPersistent():
 		return nil, fmt.Errorf("%w: Server don'a support transaction ack", edge.ErrNotAllowed)
-	case len(parts) == 0 || cumulative && (len(parts) != 1 || s.kind.IsShared()):
+	case len(parts) == 0 || cumulative && (len(parts) != 1 || s.subType.IsShared()):
 		return nil, nil
 	}
-	spans := s.topic.ledger.Ledgers()
+	ledgers := s.topic.log.Ledgers()
 	for i := range parts {
-		parts[i].AckSet = cursor.ClampAckSet(spans, parts[i].Position, parts[i].AckSet)
+		parts[i].AckSet = cursor.ClampAckSet(ledgers, parts[i].Position, parts[i].AckSet)
 		err := a.pending.CheckAck(s.cursor, id, &parts[i])
 		if cumulative {
 			err = a.pending.CheckCumulativeAck(s.cursor, id, &parts[i])

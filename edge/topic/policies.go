@@ -1,0 +1,82 @@
+package topic
+
+import (
+	"slices"
+	"time"
+)
+
+// ApplyPermissions closes exactly the producers and consumers that have lost their right. Who is
+// being added meanwhile is looked at under the same locks.
+func (t *Topic) ApplyPermissions() {
+	if !t.env.Auth.Enabled() {
+		return
+	}
+	t.mu.Lock()
+	for _, p := range t.producers.allLocked() {
+		if err := t.producers.authorize(p); err != nil {
+			t.producers.disconnectLocked(p, err)
+		}
+	}
+	t.mu.Unlock()
+	for _, s := range *t.subs.snapshot.Load() {
+		s.applyPermissions()
+	}
+}
+
+func (ps *producerSet) authorize(p *Producer) error {
+	if p.opts.System {
+		return nil
+	}
+	return ps.topic.env.Auth.AllowProduce(p.peer.Principal(), "Produce", ps.topic.name)
+}
+
+func (s *Subscription) applyPermissions() {
+	s.mu.Lock()
+	had := len(s.consumers)
+	for _, c := range slices.Clone(s.consumers) {
+		if err := s.authorize(c); err != nil {
+			s.removeConsumerLocked(c)
+			c.receiver.Closed(err)
+		}
+	}
+	left := len(s.consumers)
+	s.mu.Unlock()
+	if had > 0 && left == 0 {
+		s.topic.subs.removeIfAbandoned(s, time.Now())
+	}
+	if left < had {
+		s.wake() // what they held is for the others
+	}
+}
+
+func (s *Subscription) authorize(c *Consumer) error {
+	return s.topic.env.Auth.AllowSubscribe(c.peer.Principal(), s.topic.name, s.name)
+}
+
+// ApplyPolicies takes over the rules that hold now.
+func (t *Topic) ApplyPolicies() {
+	t.policyMu.Lock()
+	defer t.policyMu.Unlock()
+	t.policies.Store(t.env.Catalog.Effective(t.name))
+	t.dedup.applyPolicy()
+	t.applyPublishRate()
+	t.producers.applyEncryptionPolicy()
+	t.ApplyPermissions()
+	for _, s := range *t.subs.snapshot.Load() {
+		s.applyPolicies()
+		s.wake() // a rate may have gone
+	}
+}
+
+// applyEncryptionPolicy lets those go who may not publish any more: their clients come back and
+// are told why (watched on 4.0.7).
+func (ps *producerSet) applyEncryptionPolicy() {
+	ps.topic.mu.Lock()
+	defer ps.topic.mu.Unlock()
+	policies := ps.topic.policies.Load()
+	for _, p := range ps.allLocked() {
+		if err := policies.CheckProducer(ps.topic.name, &p.opts); err != nil {
+			ps.disconnectLocked(p, err)
+		}
+	}
+}

@@ -1,0 +1,387 @@
+package topic
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
+	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/ratelimit"
+	"wayside/edge/memory"
+)
+
+// SubscriptionSet holds the subscriptions of a topic. Its exported methods address them by name, and
+// block until their change is durable unless they say otherwise.
+type SubscriptionSet struct {
+	topic *Topic
+	// snapshot is an immutable copy of the values of subs, for readers that do not hold Topic.mu.
+	snapshot atomic.Pointer[[]*Subscription]
+
+	// guarded by Topic.mu
+	byName           map[string]*Subscription
+	stopping         []*Subscription // removed, but their read loop may still be running
+	subscribeLimiter ratelimit.SubscribeLimiter
+}
+
+// createLocked puts a new subscription into the topic, at the place that
+// start gives to its cursor, paused until its first state is durable. t.mu is held.
+func (ss *SubscriptionSet) createLocked(o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
+	switch {
+	case o.Durable && !o.AutoSubscribe:
+		return nil, fmt.Errorf("%w: Subscription does not exist", edge.ErrSubscriptionNotFound)
+	case !ss.topic.IsProtected(o.Name) && len(ss.byName) >= catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic):
+		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, ss.topic.name)
+	}
+	if !o.System {
+		if err := ss.topic.env.Pressure.Refuse(ss.topic.account.Exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
+			return nil, err
+		}
+	}
+	ledgers := ss.topic.log.Ledgers()
+	c := cursor.New(edge.CursorState{MarkDelete: ledgers.End()}, ledgers)
+	c.SetProperties(o.Properties)
+	start(c, ledgers)
+	s := newSubscription(ss.topic, o.Name, o.Durable, c)
+	s.chargeLocked()
+	s.compacted.cursor = ss.topic.initialCompactedCursor(o)
+	s.fenced = make(chan struct{})
+	ss.byName[o.Name] = s
+	ss.updateSnapshotLocked()
+	return s, nil
+}
+
+// placeCursor places a new cursor, which stands at the end (protocol 3.12). Of one that is not
+// durable the start's own entry is delivered; no start, or one beyond the end, goes by the
+// initial position (watched on 4.0.7), but exactly one beyond the last entry is the end.
+func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, s edge.LedgerList) {
+	switch {
+	case !o.Durable && o.Start != nil && !s.End().Next().Less(*o.Start):
+		c.Reset(s, *o.Start, nil)
+	case o.Initial == edge.InitialEarliest:
+		c.Reset(s, edge.Earliest, nil)
+	}
+}
+
+// saveNew makes a new subscription durable, at the place where a rollback wants it,
+// and lets others come. What fails leaves no trace.
+func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) error {
+	var refused error
+	if s.durable {
+		refused = s.topic.env.RoleQuota.Acquire(ctx, catalog.Resource{s.topic.name, s.name})
+	}
+	err := refused
+	if err == nil && o.Rollback > 0 {
+		err = s.rollBack(o.Rollback)
+	}
+	if err == nil && s.durable {
+		err = async.Wait(ctx, func(done func(error)) { s.topic.log.SaveCursor(s.name, s.save, done) })
+	}
+	s.mu.Lock()
+	closed := s.closed
+	failed := err != nil && closed == nil
+	if failed {
+		s.closeLocked(edge.ErrClosed, nil)
+	}
+	s.mu.Unlock()
+	if failed {
+		s.topic.subs.undoCreate(s, s.durable && refused == nil)
+	}
+	s.unfence()
+	switch {
+	case closed != nil:
+		return closed // with the topic: whatever is stored, the next to ask finds it
+	case refused != nil:
+		return refused
+	case err != nil:
+		return fmt.Errorf("%w: create subscription %s: %w", edge.ErrStorage, s.name, err)
+	}
+	return nil
+}
+
+// resume ends a pause: those who wait look again.
+func (s *Subscription) unfence() {
+	s.mu.Lock()
+	pause := s.fenced
+	s.fenced = nil
+	s.mu.Unlock()
+	close(pause)
+}
+
+func (s *Subscription) rollBack(by time.Duration) error {
+	at := s.topic.env.cfg.Clock().Add(-by).UnixMilli()
+	p, err := s.resolveSeek(edge.SeekTarget{ByTime: true, Time: at}, false)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cursor.Reset(s.topic.log.Ledgers(), p, nil)
+	return nil
+}
+
+// Names lists the durable subscriptions, sorted.
+func (ss *SubscriptionSet) Names() []string {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	durable := map[string]struct{}{}
+	for name, s := range ss.byName {
+		if s.durable {
+			durable[name] = struct{}{}
+		}
+	}
+	return slices.Sorted(maps.Keys(durable))
+}
+
+// Create makes a durable subscription whose next entry is the one at the
+// position, Earliest and Latest understood. It may wait. ErrExists if it is there.
+func (ss *SubscriptionSet) Create(ctx context.Context, name string, at edge.Position) error {
+	return ss.CreateWithProperties(ctx, name, at, nil)
+}
+
+// CreateWithProperties is Create with properties, as a subscriber gives them.
+func (ss *SubscriptionSet) CreateWithProperties(ctx context.Context, name string, at edge.Position, properties map[string]string) error {
+	o := edge.SubscribeOptions{Name: name, Durable: true, AutoSubscribe: true, Properties: properties}
+	if err := ss.checkSubscribe(ctx, &o); err != nil {
+		return err
+	}
+	ss.topic.env.Host.Reclaim(subscriptionMemory(name, properties), ss.topic)
+	o.System = ss.topic.IsProtected(name)
+	ss.topic.mu.Lock()
+	if ss.topic.closed != nil {
+		defer ss.topic.mu.Unlock()
+		return ss.topic.closed
+	}
+	ss.topic.lastUsed = time.Now() // also if it exists, so that reclaim does not wait for this caller
+	if ss.byName[name] != nil {
+		defer ss.topic.mu.Unlock()
+		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
+	}
+	s, err := ss.createLocked(&o, func(c *cursor.Cursor, s edge.LedgerList) { c.Reset(s, at, nil) })
+	ss.topic.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return s.saveNew(ctx, &o)
+}
+
+// AutoSubscribes reports whether clients may make durable subscriptions by subscribing.
+func (t *Topic) AutoSubscribes() bool {
+	rule := cmp.Or(t.policies.Load().AutoSubscriptions, t.env.Catalog.Policies(catalog.BrokerScope).AutoSubscriptions)
+	return rule == nil || rule.Allow
+}
+
+// Ensure makes a durable subscription at the earliest message if it is
+// missing, and waits until it is made if somebody else does.
+func (ss *SubscriptionSet) Ensure(ctx context.Context, name string) error {
+	err := ss.Create(ctx, name, edge.Earliest)
+	if errors.Is(err, edge.ErrExists) {
+		_, err = ss.get(ctx, name)
+	}
+	return err
+}
+
+// get finds one, once it is made and not being sought.
+func (ss *SubscriptionSet) get(ctx context.Context, name string) (*Subscription, error) {
+	for {
+		ss.topic.mu.Lock()
+		s := ss.byName[name]
+		ss.topic.mu.Unlock()
+		if s == nil {
+			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s", edge.ErrSubscriptionNotFound, name, ss.topic.name)
+		}
+		s.mu.Lock()
+		pause := s.fenced
+		s.mu.Unlock()
+		if pause == nil {
+			return s, nil
+		}
+		select {
+		case <-pause:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// SubscriptionUse describes how recently a subscription had consumers.
+type SubscriptionUse struct {
+	Name      string
+	Connected bool
+	// LastLeft is when its last consumer left. It is zero if it had none since the topic was loaded.
+	LastLeft time.Time
+}
+
+// Expirable lists the subscriptions to which an expiration policy applies: the durable
+// ones that belong to clients.
+func (ss *SubscriptionSet) Expirable() (list []SubscriptionUse) {
+	for _, s := range *ss.snapshot.Load() {
+		if s.durable && s.name != edge.CompactionSubscription && !ss.topic.IsProtected(s.name) {
+			s.mu.Lock()
+			list = append(list, SubscriptionUse{s.name, len(s.consumers) > 0, s.lastDisconnect})
+			s.mu.Unlock()
+		}
+	}
+	return list
+}
+
+// Delete removes a subscription and its cursor; with consumers, or messages that
+// have to leave the device, only if force, which tells them. It may wait.
+func (ss *SubscriptionSet) Delete(ctx context.Context, name string, force bool) error {
+	s, err := ss.get(ctx, name)
+	if err == nil {
+		err = s.checkDeletable(force)
+	}
+	if err != nil {
+		return err
+	}
+	_, backlog, _ := s.progress()
+	if err := ss.deleteAndWait(ctx, s, nil, force); err != nil {
+		return err
+	}
+	s.logDiscarded(ctx, backlog)
+	return nil
+}
+
+// Unsubscribe removes the subscription for its consumer, which leaves with it. Without
+// force it has to be the only one. It may wait.
+func (c *Consumer) Unsubscribe(ctx context.Context, force bool) error {
+	if !c.sub.durable {
+		c.Close()
+		return nil
+	}
+	if err := c.sub.checkDeletable(force); err != nil {
+		return err
+	}
+	return c.sub.topic.subs.deleteAndWait(ctx, c.sub, c, force)
+}
+
+// deleteAndWait deletes a subscription. by, if not nil, is the one consumer that may be
+// connected without force; it is not told.
+func (ss *SubscriptionSet) deleteAndWait(ctx context.Context, s *Subscription, by *Consumer, force bool) error {
+	err := async.Wait(ctx, func(done func(error)) { ss.beginDelete(s, by, force, done) })
+	if err != nil {
+		return fmt.Errorf("delete subscription %s: %w", s.name, err)
+	}
+	if s.name == edge.CompactionSubscription {
+		ss.topic.compactor.DeleteLedger()
+	}
+	return nil
+}
+
+// beginDelete takes the subscription out and has its cursor deleted in one step, so that
+// one of the same name that is made next is saved behind that.
+func (ss *SubscriptionSet) beginDelete(s *Subscription, by *Consumer, force bool, done func(error)) {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	s.mu.Lock()
+	err := s.checkRemoveLocked(by, force)
+	if err == nil {
+		s.closeLocked(edge.ErrClosed, by)
+		s.followLocked(nil)
+	}
+	s.mu.Unlock()
+	if err != nil {
+		done(err)
+		return
+	}
+	ss.removeLocked(s)
+	if !s.durable {
+		done(nil)
+		return
+	}
+	ss.topic.log.DeleteCursor(s.name, func(err error) {
+		if err != nil {
+			err = fmt.Errorf("%w: %w", edge.ErrStorage, err)
+		}
+		done(err)
+	})
+}
+
+// checkRemoveLocked says why a subscription is not removed.
+func (s *Subscription) checkRemoveLocked(by *Consumer, force bool) error {
+	others := len(s.consumers)
+	if by != nil {
+		others--
+	}
+	switch {
+	case s.closed != nil:
+		return s.closed
+	case by != nil && by.removed:
+		return edge.ErrConsumerNotFound
+	case others > 0 && !force:
+		return fmt.Errorf("%w: Subscription has active connected consumers", edge.ErrTopicInUse)
+	}
+	return nil
+}
+
+// removeLocked takes a subscription that is closed out of the topic, which still waits
+// for its dispatch goroutine. Whoever follows it has to look for another one. t.mu is held.
+func (ss *SubscriptionSet) removeLocked(s *Subscription) {
+	if ss.byName[s.name] != s {
+		return
+	}
+	delete(ss.byName, s.name)
+	ss.byName = memory.ShrinkMap(ss.byName, &ss.topic.peaks.subs)
+	ss.topic.env.RoleQuota.Release(catalog.Resource{ss.topic.name, s.name})
+	ss.updateSnapshotLocked()
+	ss.stopping = slices.DeleteFunc(append(ss.stopping, s), func(s *Subscription) bool { return s.loop.runner.Stop() })
+	s.removed.Store(true)
+	if list := s.followers.Load(); list != nil {
+		for _, f := range *list {
+			f.disconnectConsumers(edge.ErrUnloaded)
+		}
+	}
+}
+
+// disconnectConsumers lets all consumers go, who may come again.
+func (s *Subscription) disconnectConsumers(reason error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range slices.Clone(s.consumers) {
+		s.removeConsumerLocked(c)
+		c.receiver.Closed(reason)
+	}
+}
+
+// undoCreate takes back a subscription whose making failed; saved says that the store may have it.
+func (ss *SubscriptionSet) undoCreate(s *Subscription, saved bool) {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	if ss.byName[s.name] != s {
+		return
+	}
+	ss.removeLocked(s)
+	s.mu.Lock()
+	s.followLocked(nil)
+	s.mu.Unlock()
+	if saved {
+		ss.topic.log.DeleteCursor(s.name, func(error) {})
+	}
+}
+
+// removeIfAbandoned drops a non-durable subscription that nobody reads any more.
+func (ss *SubscriptionSet) removeIfAbandoned(s *Subscription, now time.Time) {
+	if s.durable {
+		return
+	}
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	s.mu.Lock()
+	done := len(s.consumers) == 0 && s.fenced == nil && !now.Before(s.keptUntil) && s.closed == nil
+	if done {
+		s.closeLocked(edge.ErrClosed, nil)
+		s.followLocked(nil)
+	}
+	s.mu.Unlock()
+	if done {
+		ss.removeLocked(s)
+	}
+}
