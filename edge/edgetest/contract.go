@@ -9,47 +9,45 @@ import (
 	"wayside/edge"
 )
 
-// Harness makes the stores that the contract suite runs on. All that it opens is
-// closed by the suite.
+// A Harness creates the stores that the contract tests run on. The tests close them.
 type Harness struct {
-	// Open makes an empty store that closes ledgers after RollAfter entries.
+	// Open returns an empty store that rolls a ledger over after RollAfter entries.
 	Open func(t *testing.T) edge.Store
-	// Reopen opens again what a closed store has stored.
+	// Reopen opens the data of a closed store.
 	Reopen func(t *testing.T, s edge.Store) edge.Store
-	// Fail lets commits of a store fail with err, nil lets them work again.
+	// Fail makes the store's commits fail with err, or succeed again if err is nil.
 	Fail      func(s edge.Store, err error)
 	RollAfter int
 }
 
-// TestStore runs the contract of edge.Store, edge.Log and edge.KV: what every
-// store has to do, and what the core relies on.
+// TestStore checks that a store fulfills the contracts of [edge.Store], [edge.Log] and [edge.KV].
 func TestStore(t *testing.T, h Harness) {
 	for _, c := range []struct {
 		name string
 		run  func(*testing.T, *bench)
 	}{
 		{"AppendKeepsOrderAndContent", testAppend},
-		{"BytesAreGivenBack", testBytes},
-		{"BarriersStandInLine", testBarrier},
-		{"GrantsComeBack", testGrants},
-		{"FailedAppendStopsThoseBehind", testFailure},
+		{"BuffersCanBeReused", testBytes},
+		{"CallbacksRunInOrder", testBarrier},
+		{"LeasesAreReleased", testGrants},
+		{"FailedAppendFailsLaterOnes", testFailure},
 		{"ReadByRanges", testRead},
 		{"ReadIsBounded", testReadBounds},
-		{"ReadNamesWhatIsGone", testReadLost},
+		{"ReadReportsLostRanges", testReadLost},
 		{"ScanAndFind", testScan},
 		{"LedgersRollAndTrim", testRollTrim},
-		{"SpansCount", testSpans},
+		{"LedgerTotals", testSpans},
 		{"CursorsAreSaved", testCursors},
 		{"CursorCallsActInOrder", testCursorOrder},
-		{"CursorStateIsAskedLate", testCursorLate},
+		{"CursorStateIsReadAtCommit", testCursorLate},
 		{"LargeCursors", testLargeCursor},
 		{"SequencesFollowEntries", testSequences},
 		{"SequencesAreBounded", testSequenceBound},
 		{"PropertiesAndValues", testSmallState},
-		{"TopicsAreReborn", testRebirth},
+		{"RecreatedTopicIsANewIncarnation", testRebirth},
 		{"LedgersCloseAndOpen", testLedgerClose},
 		{"StoreCloseDrains", testStoreClose},
-		{"RecordsTellOfTopics", testRecords},
+		{"SummariesDescribeTopics", testRecords},
 		{"RandomWalk", testRandomWalk},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -61,14 +59,14 @@ func TestStore(t *testing.T, h Harness) {
 	}
 }
 
-// bench is one store under test with what the tests do to it.
+// A fixture is a store under test.
 type bench struct {
 	*testing.T
 	h     Harness
 	store edge.Store
 }
 
-// answerTime is far beyond what any answer takes.
+// callbackTimeout bounds the wait for a completion callback.
 const answerTime = 30 * time.Second
 
 func (b *bench) check(err error) {
@@ -96,14 +94,13 @@ func (b *bench) open(local string, reserved ...string) edge.Log {
 	return l
 }
 
-// reopen closes the store and opens it again.
 func (b *bench) reopen() {
 	b.Helper()
 	b.check(b.store.Close())
 	b.store = b.h.Reopen(b.T, b.store)
 }
 
-// await runs a call with done and waits for the answer.
+// await calls an asynchronous method and waits for its completion callback.
 func await(call func(done func(error))) error {
 	answered := make(chan error, 1)
 	call(func(err error) { answered <- err })
@@ -111,17 +108,17 @@ func await(call func(done func(error))) error {
 	case err := <-answered:
 		return err
 	case <-time.After(answerTime):
-		return errors.New("no answer")
+		return errors.New("timed out waiting for the callback")
 	}
 }
 
-// do awaits a call that has to succeed.
+// do is like await, but fails the test on an error.
 func (b *bench) do(call func(done func(error))) {
 	b.Helper()
 	b.check(await(call))
 }
 
-// message is number i of a topic, different in size and facts from its neighbours.
+// message returns the i'th test message. Consecutive messages differ in size and metadata.
 func message(i int) edge.Message {
 	return edge.Message{
 		Meta: edge.EntryMetadata{
@@ -132,7 +129,7 @@ func message(i int) edge.Message {
 	}
 }
 
-// appendAll appends messages and waits for all answers.
+// appendAll appends messages and waits until all are stored.
 func (b *bench) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 	b.Helper()
 	entries := make([]edge.Entry, 0, len(messages))
@@ -148,13 +145,13 @@ func (b *bench) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 		case err := <-errs:
 			b.check(err)
 		case <-time.After(answerTime):
-			b.Fatal("no answer to append")
+			b.Fatal("timed out waiting for an append")
 		}
 	}
 	return entries
 }
 
-// fill appends messages from … from+n−1.
+// fill appends n test messages, starting at number from.
 func (b *bench) fill(l edge.Log, from, n int) []edge.Entry {
 	b.Helper()
 	messages := make([]edge.Message, n)
@@ -164,7 +161,7 @@ func (b *bench) fill(l edge.Log, from, n int) []edge.Entry {
 	return b.appendAll(l, messages...)
 }
 
-// all is the range that holds everything.
+// all is the range of all positions.
 var all = edge.Range{First: edge.Earliest, Last: edge.Latest}
 
 func (b *bench) readAll(l edge.Log) []edge.Entry {

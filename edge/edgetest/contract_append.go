@@ -11,7 +11,7 @@ import (
 	"wayside/edge/memory"
 )
 
-// fullFacts has every field set.
+// fullMetadata returns entry metadata with every field set.
 func fullFacts() edge.EntryMetadata {
 	return edge.EntryMetadata{
 		Producer: "sensor", SequenceID: -5, HighestSequenceID: 1 << 40, Messages: 7, Batch: true,
@@ -54,7 +54,7 @@ func testAppend(t *testing.T, b *bench) {
 	}
 }
 
-// What a message was made of is used again for others as soon as it is answered.
+// testBufferReuse checks that the caller may reuse a message's buffers in the callback.
 func testBytes(t *testing.T, b *bench) {
 	l := b.open("bytes")
 	full := edge.Message{Meta: fullFacts(), Data: []byte("full")}
@@ -95,7 +95,7 @@ func testBarrier(t *testing.T, b *bench) {
 	b.do(l.Barrier)
 	for i := range n {
 		if order[i] != i {
-			t.Fatalf("answers came as %v", order)
+			t.Fatalf("callbacks ran in order %v", order)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func testGrants(t *testing.T, b *bench) {
 			t.Logf("refused: %v", err)
 		}
 		if used, _ := budget.Usage(memory.PoolPublish); used != 0 {
-			t.Fatalf("%d bytes still granted", used)
+			t.Fatalf("%d bytes are still leased", used)
 		}
 	}
 	send()

@@ -66,7 +66,7 @@ func testCursorOrder(t *testing.T, b *bench) {
 	at := func(i int64) func() edge.CursorState {
 		return func() edge.CursorState { return edge.CursorState{MarkDelete: edge.Position{Ledger: 1 << 40, Entry: i}} }
 	}
-	// Large appends in between cut the line into several commits.
+	// Large appends split the queue into several commits.
 	big := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, 700<<10)}
 	push := func() { l.Append(big, func(edge.Entry, error) {}) }
 	none := func(error) {}
@@ -87,7 +87,7 @@ func testCursorOrder(t *testing.T, b *bench) {
 		l.DeleteCursor("gone", none)
 		b.do(l.Barrier)
 		b.save(l, "last", at(6)())
-		// saved has no done of its own: it is there with one of the next commits.
+		// "saved" has no callback, so it is written with some later commit.
 		waitFor(t, func() bool { return b.cursors(l)["saved"].MarkDelete.Entry == 2 })
 		got := b.cursors(l)
 		if len(got) != 3 || got["twice"].MarkDelete.Entry != 4 || got["last"].MarkDelete.Entry != 6 {
@@ -98,7 +98,7 @@ func testCursorOrder(t *testing.T, b *bench) {
 	}
 }
 
-// waitFor waits until a condition holds that comes true without a further call.
+// waitFor polls a condition until it holds.
 func waitFor(t *testing.T, holds func() bool) {
 	t.Helper()
 	deadline := time.After(answerTime)
@@ -108,7 +108,7 @@ func waitFor(t *testing.T, holds func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatal("it does not come true")
+			t.Fatal("timed out waiting for the condition")
 		}
 	}
 }
@@ -117,7 +117,7 @@ func testCursorLate(t *testing.T, b *bench) {
 	l := b.open("late")
 	var now atomic.Int64
 	state := func() edge.CursorState {
-		b.cursors(l) // no lock is held that reading needs
+		b.cursors(l) // must not deadlock: the store holds no lock that reads need
 		return edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: now.Load()}}
 	}
 	for i := range int64(100) {
@@ -130,7 +130,7 @@ func testCursorLate(t *testing.T, b *bench) {
 	b.do(l.Close)
 	l = b.open("late")
 	if got := b.cursors(l)["c"].MarkDelete.Entry; got != 200 {
-		t.Fatalf("closing wrote %d", got)
+		t.Fatalf("mark-delete entry after Close = %d, want 200", got)
 	}
 }
 
@@ -148,7 +148,7 @@ func testLargeCursor(t *testing.T, b *bench) {
 	expect := func() {
 		t.Helper()
 		if got := b.cursors(l)["c"]; !reflect.DeepEqual(got, s) {
-			t.Fatalf("a state of %d holes came back with %d", len(s.IndividuallyAcked), len(got.IndividuallyAcked))
+			t.Fatalf("saved %d acknowledged ranges, loaded a different state with %d", len(s.IndividuallyAcked), len(got.IndividuallyAcked))
 		}
 	}
 	b.save(l, "c", s)

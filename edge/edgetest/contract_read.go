@@ -38,8 +38,8 @@ func testRead(t *testing.T, b *bench) {
 	}{
 		{"one", []edge.Range{between(at(3), at(3))}, []int{3}},
 		{"ranges in the order given", []edge.Range{between(at(30), at(31)), between(at(2), at(3))}, []int{30, 31, 2, 3}},
-		{"over ledgers", []edge.Range{between(at(18), at(21))}, []int{18, 19, 20, 21}},
-		{"over two rolls", []edge.Range{between(at(39), edge.Latest)}, []int{39, 40, 41, 42, 43, 44}},
+		{"across ledgers", []edge.Range{between(at(18), at(21))}, []int{18, 19, 20, 21}},
+		{"across two rollovers", []edge.Range{between(at(39), edge.Latest)}, []int{39, 40, 41, 42, 43, 44}},
 		{"from earliest", []edge.Range{between(edge.Earliest, at(1))}, []int{0, 1}},
 		{"beyond the end", []edge.Range{between(at(44).Next(), edge.Latest)}, nil},
 		{"from beyond a ledger's end", []edge.Range{between(edge.Position{Ledger: at(19).Ledger, Entry: 500}, at(20))}, []int{20}},
@@ -62,20 +62,20 @@ func testReadBounds(t *testing.T, b *bench) {
 	l := b.open("bounds")
 	e := b.fill(l, 0, 30)
 	if got := b.read(l, 7, 1<<20, all).Entries; len(got) != 7 {
-		t.Errorf("%d entries, at most 7 were wanted", len(got))
+		t.Errorf("got %d entries, want 7", len(got))
 	}
 	if got := b.read(l, 7, 1<<20, between(e[0].Position, e[2].Position), between(e[10].Position, edge.Latest)).Entries; len(got) != 7 || got[3].Position != e[10].Position {
-		t.Errorf("bound over ranges: %v", positions(got))
+		t.Errorf("limit across ranges: got %v", positions(got))
 	}
 	if got := b.read(l, 0, 1<<20, all).Entries; len(got) != 0 {
-		t.Errorf("%d entries, none was wanted", len(got))
+		t.Errorf("got %d entries, want 0", len(got))
 	}
 	if got := b.read(l, 30, 1, all).Entries; len(got) != 1 {
-		t.Errorf("%d entries, one was wanted whatever its size", len(got))
+		t.Errorf("got %d entries, want 1 despite the byte limit", len(got))
 	}
 	size := len(e[0].Data) + len(e[1].Data)
 	if got := b.read(l, 30, size, all).Entries; len(got) != 2 {
-		t.Errorf("%d entries, two reach %d bytes", len(got), size)
+		t.Errorf("got %d entries, want 2 for a limit of %d bytes", len(got), size)
 	}
 }
 
@@ -97,7 +97,7 @@ func testReadLost(t *testing.T, b *bench) {
 	}{
 		{"trimmed", between(at(2), at(3)), nil, []edge.Range{between(at(2), at(3))}},
 		{"trimmed head", between(at(8), at(11)), []int{10, 11}, []edge.Range{between(at(8), at(9))}},
-		{"nothing was there", between(at(9).Next(), at(10)), []int{10}, nil},
+		{"between ledgers", between(at(9).Next(), at(10)), []int{10}, nil},
 		{"from earliest", between(edge.Earliest, at(10)), []int{10}, nil},
 		{"beyond a closed ledger", between(closed, closed), nil, []edge.Range{between(closed, closed)}},
 		{"beyond the end", between(at(22).Next(), at(22).Next()), nil, nil},
@@ -122,7 +122,7 @@ func testScan(t *testing.T, b *bench) {
 	e = append(e, b.fill(l, 15, 1500)...)
 	var got []edge.Entry
 	b.check(l.Scan(between(e[3].Position, e[1400].Position), func(p edge.Position, f edge.EntryMetadata) bool {
-		b.read(l, 1, 1, all) // a visitor may use the ledger
+		b.read(l, 1, 1, all) // the callback may use the log
 		got = append(got, edge.Entry{Position: p, Meta: f})
 		return p != e[1300].Position
 	}))
@@ -137,7 +137,7 @@ func testScan(t *testing.T, b *bench) {
 	for _, c := range []struct {
 		from    edge.Position
 		publish int64
-		want    int // index, −1 for none
+		want    int // entry index, or -1 if not found
 	}{
 		{edge.Earliest, 0, 0}, {edge.Earliest, 1000, 0}, {edge.Earliest, 1001, 1}, {edge.Earliest, 1015, 15},
 		{edge.Earliest, 2514, 1514}, {edge.Earliest, 2515, -1}, {e[20].Position, 1001, 20}, {edge.Latest, 0, -1},

@@ -28,7 +28,7 @@ func testRollTrim(t *testing.T, b *bench) {
 		}
 	}
 	trim := func(p edge.Position) { b.do(func(done func(error)) { l.Trim(p, done) }) }
-	trim(e[b.h.RollAfter-1].Position) // its own last entry stays
+	trim(e[b.h.RollAfter-1].Position) // the position itself is kept, and so is its ledger
 	if got := l.Ledgers().Len(); got != 4 {
 		t.Fatalf("%d ledgers after a trim inside the first", got)
 	}
@@ -38,7 +38,7 @@ func testRollTrim(t *testing.T, b *bench) {
 	}
 	trim(edge.Latest)
 	if got := l.Ledgers(); got.Len() != 1 || got.Open != s.Open {
-		t.Fatalf("the open ledger was touched: %+v, was %+v", got.Open, s.Open)
+		t.Fatalf("Trim changed the open ledger to %+v, want %+v", got.Open, s.Open)
 	}
 	b.do(l.Roll)
 	trim(edge.Latest)
@@ -75,7 +75,7 @@ func testSpans(t *testing.T, b *bench) {
 			t.Fatalf("ends %+v", s)
 		}
 		if got := s.EntriesBetween(e[10].Position, e[n-1].Position); got != int64(n-11) {
-			t.Fatalf("%d entries behind number 10, want %d", got, n-11)
+			t.Fatalf("%d entries after entry 10, want %d", got, n-11)
 		}
 		b.reopen()
 		l = b.open("spans")
@@ -156,7 +156,7 @@ func testSequenceBound(t *testing.T, b *bench) {
 		}
 	}
 	if named != n-1000 {
-		t.Fatalf("%d given names are kept of %d, though generated ones could have gone", named, n-1000)
+		t.Fatalf("kept %d of %d user-provided names; generated names must be evicted first", named, n-1000)
 	}
 }
 
@@ -217,18 +217,18 @@ func testRebirth(t *testing.T, b *bench) {
 		b.want(await(l.Barrier), edge.ErrClosed)
 		b.want(await(func(done func(error)) { l.Append(message(1), func(_ edge.Entry, err error) { done(err) }) }), edge.ErrClosed)
 		if n := len(b.store.Summaries()); n != 0 {
-			t.Fatalf("%d records after the deletion", n)
+			t.Fatalf("%d summaries after the deletion, want 0", n)
 		}
 		if round%2 == 1 {
 			b.reopen()
 		}
 		l = b.open("reborn")
 		if seen[l.IncarnationID()] || l.IncarnationID() == "" {
-			t.Fatalf("birth id %q again", l.IncarnationID())
+			t.Fatalf("incarnation ID %q is empty or reused", l.IncarnationID())
 		}
 		seen[l.IncarnationID()] = true
 		if now := l.Ledgers().Open; now.Ledger <= last.Ledger || now.Entries() != 0 || now.MessagesBefore != 0 {
-			t.Fatalf("reborn as %+v after %+v", now, last)
+			t.Fatalf("recreated topic has ledger %+v after %+v", now, last)
 		}
 		last = l.Ledgers().Open
 		if c, err := l.Cursors(); err != nil || len(c) != 0 {
@@ -252,7 +252,7 @@ func testLedgerClose(t *testing.T, b *bench) {
 	b.check(await(l.Close))
 	l = b.open("close", "ignored")
 	if l.IncarnationID() != birth {
-		t.Fatalf("birth id %q, was %q", l.IncarnationID(), birth)
+		t.Fatalf("incarnation ID = %q, want %q", l.IncarnationID(), birth)
 	}
 	c, err := l.Cursors()
 	b.check(err)
@@ -305,28 +305,28 @@ func testRecords(t *testing.T, b *bench) {
 	for round := range 2 {
 		r := b.store.Summaries()
 		if len(r) != 2 || r[0].Name.Local != "a" || r[1].Name.Local != "b" {
-			t.Fatalf("round %d: records %+v", round, r)
+			t.Fatalf("round %d: summaries %+v", round, r)
 		}
 		if r[0].Subscriptions != 1 || r[0].Entries != 0 || r[0].BacklogBytes != 0 {
-			t.Fatalf("record of the empty topic %+v", r[0])
+			t.Fatalf("summary of the empty topic: %+v", r[0])
 		}
 		got := r[1]
 		if got.Entries != 10 || got.End != e[9].Position || got.NextIndex != e[9].LastIndex()+1 || got.Subscriptions != 2 ||
 			got.IncarnationID == "" || got.LastAppend == 0 {
-			t.Fatalf("record %+v", got)
+			t.Fatalf("summary %+v", got)
 		}
 		if got.BacklogBytes <= 0 || got.BacklogBytes >= got.Bytes || b.store.Stats().BacklogBytes != got.BacklogBytes {
-			t.Fatalf("%d live of %d bytes, in all %d", got.BacklogBytes, got.Bytes, b.store.Stats().BacklogBytes)
+			t.Fatalf("backlog is %d of %d bytes; the store reports %d", got.BacklogBytes, got.Bytes, b.store.Stats().BacklogBytes)
 		}
 		b.reopen()
 	}
 	l = b.open("b")
 	b.do(func(done func(error)) { l.DeleteCursor("slow", done) })
 	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 {
-		t.Fatalf("record %+v", r)
+		t.Fatalf("summary %+v", r)
 	}
 	b.do(func(done func(error)) { l.DeleteCursor("fast", done) })
 	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 || r.Subscriptions != 0 {
-		t.Fatalf("record %+v", r)
+		t.Fatalf("summary %+v", r)
 	}
 }

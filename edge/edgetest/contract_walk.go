@@ -9,8 +9,8 @@ import (
 	"wayside/edge"
 )
 
-// walkTopic is what the random walk expects of one topic. Its entries are all that
-// were ever stored; trimmed ones lie at or before floor.
+// A walkTopic is the expected state of a topic. entries includes the trimmed entries, which are
+// those up to floor.
 type walkTopic struct {
 	ledger  edge.Log
 	entries []edge.Entry
@@ -19,12 +19,12 @@ type walkTopic struct {
 	seen    map[edge.Position]bool
 }
 
-// testRandomWalk does at random what callers do and compares with a plain list:
+// testRandomWalk applies random operations and checks these invariants:
 //
-//  1. What was confirmed is read back, in order and unchanged, until it is trimmed.
-//  2. Positions rise and none is used twice, whatever happens in between.
-//  3. Indexes count messages without gaps for the life of a birth id.
-//  4. Cursors are what was saved last.
+//  1. Stored entries are read back unchanged and in order until they are trimmed.
+//  2. Positions increase and are never reused.
+//  3. Message indexes have no gaps within an incarnation.
+//  4. Each cursor has the state that was saved last.
 func testRandomWalk(t *testing.T, b *bench) {
 	r := rand.New(rand.NewPCG(1, 2))
 	topics := map[string]*walkTopic{}
@@ -52,7 +52,7 @@ func testRandomWalk(t *testing.T, b *bench) {
 	}
 }
 
-// walk does one random step.
+// walk applies one random operation.
 func (b *bench) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]*walkTopic) {
 	b.Helper()
 	switch r.IntN(12) {
@@ -96,7 +96,7 @@ func (b *bench) walkAppend(w *walkTopic, n int) {
 	}
 	for _, e := range b.fill(w.ledger, len(w.entries), n) {
 		if w.seen[e.Position] || len(w.entries) > 0 && !w.entries[len(w.entries)-1].Position.Less(e.Position) {
-			b.Fatalf("position %v again", e.Position)
+			b.Fatalf("position %v is reused or out of order", e.Position)
 		}
 		if e.Index != next {
 			b.Fatalf("index %d at %v, want %d", e.Index, e.Position, next)
@@ -135,7 +135,7 @@ func (b *bench) compare(w *walkTopic) {
 	}
 }
 
-// tidy makes states comparable: an empty list is no list.
+// normalize replaces empty slices with nil, so that states can be compared.
 func tidy(states map[string]edge.CursorState) map[string]edge.CursorState {
 	out := make(map[string]edge.CursorState, len(states))
 	for name, s := range states {

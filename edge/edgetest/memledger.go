@@ -8,15 +8,15 @@ import (
 	"wayside/edge"
 )
 
-// memLedger is an open topic of a MemStore.
+// A memLog is an open topic of a MemStore.
 type memLedger struct {
 	store  *MemStore
 	topic  *memTopic
-	failed error // why appends are refused up to Recover
+	failed error // returned by appends until Recover
 	closed bool
 }
 
-// change puts an op on the topic in line; apply runs with the store locked.
+// change queues a change to the topic. apply runs with the store locked.
 func (l *memLedger) change(done func(error), apply func() error) {
 	s := l.store
 	s.submit(true, func() func() {
@@ -30,13 +30,13 @@ func (l *memLedger) change(done func(error), apply func() error) {
 	}, done)
 }
 
-// close makes later calls fail. The store is locked.
+// close makes later calls fail. The store must be locked.
 func (l *memLedger) close() {
 	l.closed = true
 	delete(l.store.ledgers, l.topic.name)
 }
 
-// state returns the error that stands in the line now. The store is locked.
+// state returns the error for the next operation, if any. The store must be locked.
 func (l *memLedger) state() error {
 	if l.closed {
 		return edge.ErrClosed

@@ -11,32 +11,31 @@ import (
 	"wayside/edge"
 )
 
-// MemStore is an edge.Store in memory. It commits on a goroutine of its own as a
-// real store does, so that callers meet the same order and the same delays; tests
-// can hold its commits back, let them fail and damage entries.
+// MemStore is an in-memory [edge.Store]. It commits asynchronously, with the same ordering and
+// cursor save delay as a real store. Tests can hold or fail its commits and damage its entries.
 type MemStore struct {
 	wake chan struct{} // capacity 1
-	gone chan struct{} // closed when the committer has ended
+	gone chan struct{} // closed when commitLoop has returned
 
-	mu      sync.Mutex // guards all below and every ledger's data
+	mu      sync.Mutex // guards the fields below and all topic data
 	queue   []memOp
 	disk    *memDisk
-	ledgers map[edge.TopicName]*memLedger // open ones
+	ledgers map[edge.TopicName]*memLedger // open logs
 	dirty   map[memCursor]func() edge.CursorState
-	urgent  bool // something queued wants a commit at once
+	urgent  bool // a queued operation needs an immediate commit
 	held    bool
 	fail    error
 	closed  bool
 	stats   edge.StoreStats
 }
 
-// memCursor names a cursor in all the store.
+// A memCursor identifies a cursor within the store.
 type memCursor struct {
 	topic *memTopic
 	name  string
 }
 
-// memDisk is what outlives the store.
+// A memDisk is the state that survives Close and Reopen.
 type memDisk struct {
 	topics     map[edge.TopicName]*memTopic
 	values     map[string][]byte
@@ -45,16 +44,16 @@ type memDisk struct {
 	rollAfter  int64
 }
 
-// memOp is one call in line. apply runs with mu held, at the op's turn; what it
-// returns runs without it, in call order.
+// A memOp is a queued operation. It runs with mu held. The function that it returns runs later,
+// without the lock and in queue order.
 type memOp func() (answer func())
 
 const memSaveInterval = time.Second
 
-// MemRollAfter is the number of entries after which a MemStore closes a ledger.
+// MemRollAfter is the number of entries after which a MemStore rolls a ledger over.
 const MemRollAfter = 1000
 
-// NewMemStore makes an empty store.
+// NewMemStore returns an empty store. The caller must close it.
 func NewMemStore() *MemStore {
 	return startMemStore(&memDisk{
 		topics:     map[edge.TopicName]*memTopic{},
@@ -76,20 +75,20 @@ func startMemStore(d *memDisk) *MemStore {
 	return s
 }
 
-// Reopen makes a new store on what this one had committed when it was closed.
+// Reopen waits until s is closed and returns a new store with the same data.
 func (s *MemStore) Reopen() *MemStore {
 	<-s.gone
 	return startMemStore(s.disk)
 }
 
-// Hold keeps commits back, as a slow disk does, until Release.
+// Hold delays all commits until Release, to simulate a slow disk.
 func (s *MemStore) Hold() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.held = true
 }
 
-// Release lets commits go on.
+// Release resumes commits.
 func (s *MemStore) Release() {
 	s.mu.Lock()
 	s.held = false
@@ -97,7 +96,7 @@ func (s *MemStore) Release() {
 	s.signal()
 }
 
-// Fail lets every change fail with err; nil heals the store.
+// Fail makes all changes fail with err, or succeed again if err is nil.
 func (s *MemStore) Fail(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -120,9 +119,9 @@ func (s *MemStore) signal() {
 	}
 }
 
-// submit puts an op in line. One that is not urgent waits for the next that is, or
-// for the save interval. After Close it is refused on a goroutine of its own, since
-// the caller may hold what the refusal needs.
+// submit queues an operation. Unless it is urgent, it is committed with the next urgent one or
+// after the save interval. After Close, refuse runs on a new goroutine, because the caller may hold
+// a lock that refuse needs.
 func (s *MemStore) submit(urgent bool, op memOp, refuse func(error)) {
 	s.mu.Lock()
 	if s.closed {
@@ -141,7 +140,7 @@ func (s *MemStore) submit(urgent bool, op memOp, refuse func(error)) {
 	}
 }
 
-// commitLoop commits until the store is closed and nothing is left.
+// commitLoop commits until the store is closed and the queue is empty.
 func (s *MemStore) commitLoop() {
 	defer close(s.gone)
 	for {
@@ -159,8 +158,8 @@ func (s *MemStore) commitLoop() {
 	}
 }
 
-// rest waits for a change, and reports whether the save interval has passed for
-// what is queued.
+// waitForWork blocks until the state changes. It reports whether the save interval has elapsed for
+// queued operations.
 func (s *MemStore) rest(queued bool) (due bool) {
 	if !queued {
 		<-s.wake
@@ -200,8 +199,8 @@ func (s *MemStore) commit() {
 	}
 }
 
-// saveDirty writes the dirty cursors, unless writing fails: then they stay dirty.
-// Their states are asked for without the lock.
+// saveDirty saves the dirty cursors, unless the store is failing. It calls their state functions
+// without the lock.
 func (s *MemStore) saveDirty() {
 	s.mu.Lock()
 	if s.fail != nil {
@@ -295,7 +294,7 @@ func (s *MemStore) PutValue(key string, value []byte, done func(error)) {
 	}, done)
 }
 
-// Retain implements edge.Store. Nothing but Trim takes entries away here.
+// Retain implements edge.Store. It does nothing, because only Trim removes entries from a MemStore.
 func (s *MemStore) Retain(func(edge.TopicName) bool) {}
 
 // Stats implements edge.Store.

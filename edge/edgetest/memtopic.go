@@ -9,11 +9,11 @@ import (
 	"wayside/edge"
 )
 
-// memTopic is what a MemStore keeps of a topic.
+// A memTopic is the stored state of a topic.
 type memTopic struct {
 	name       edge.TopicName
 	birth      string
-	chain      []*memSpan // ledgers in order, the open one last
+	chain      []*memSpan // in order; the last one is open
 	floor      edge.Position
 	damaged    map[edge.Position]bool
 	cursors    map[string]edge.CursorState
@@ -22,7 +22,7 @@ type memTopic struct {
 	lastAppend int64
 }
 
-// memSpan is one ledger with its entries from First on.
+// A memLedger is a ledger with its entries.
 type memSpan struct {
 	edge.LedgerInfo
 	entries []edge.Entry
@@ -91,7 +91,7 @@ func (t *memTopic) sequence(m *edge.Message) {
 	}
 }
 
-// forgetSequence forgets one name beside the given one, a generated one if there is any.
+// evictSequence removes one producer name other than keep, preferring a generated one.
 func (t *memTopic) forgetSequence(but string) {
 	var victim string
 	for name, s := range t.sequences {
@@ -142,8 +142,7 @@ func (t *memTopic) entry(p edge.Position) (edge.Entry, bool) {
 	return edge.Entry{}, false
 }
 
-// walk yields the stored positions of a range. What is gone is added to lost, if
-// that is not nil.
+// walk yields the stored positions in r. It appends missing ranges to lost, if that is not nil.
 func (t *memTopic) walk(r edge.Range, lost *[]edge.Range) iter.Seq[edge.Position] {
 	spans := t.spans()
 	if lost != nil {
@@ -157,8 +156,8 @@ func (t *memTopic) walk(r edge.Range, lost *[]edge.Range) iter.Seq[edge.Position
 	}
 }
 
-// gone names the part of a range that was trimmed away, and a range inside one
-// ledger that is not there, or beyond its end.
+// missing returns the part of r that was trimmed. For a range within one ledger, it also returns
+// the part beyond the end of that ledger.
 func (t *memTopic) gone(spans edge.LedgerList, r edge.Range) []edge.Range {
 	if !r.First.Less(spans.Open.Start()) || r.Empty() || r.First.Ledger < 1 {
 		return nil
@@ -183,7 +182,7 @@ func nonEmpty(r edge.Range) []edge.Range {
 	return []edge.Range{r}
 }
 
-// addLost joins a lost position with the range before it, if it follows on.
+// addLost appends r to lost, merging it with the last range if they are adjacent.
 func addLost(lost []edge.Range, r edge.Range) []edge.Range {
 	if n := len(lost); n > 0 && lost[n-1].Last.Next() == r.First {
 		lost[n-1].Last = r.Last

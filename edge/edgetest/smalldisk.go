@@ -13,17 +13,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// smallDisk names the test that a process was started for, on a file system of its own.
+// smallDiskEnv is the environment variable that names the test for which a child process was
+// started.
 const smallDisk = "WAYSIDE_SMALL_DISK"
 
-// OnSmallDisk runs a test in a process of its own, whose data directory is on a file
-// system in memory of so many bytes. Where namespaces are not to be had it is skipped.
+// OnSmallDisk runs test in a child process, with dir on a tmpfs of size bytes. It skips the test if
+// user namespaces are unavailable.
 func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) {
 	t.Helper()
 	if os.Getenv(smallDisk) == t.Name() {
 		dir := t.TempDir()
 		if err := unix.Mount("wayside", dir, "tmpfs", 0, fmt.Sprintf("size=%d", size)); err != nil {
-			t.Skip("no file system in memory: ", err)
+			t.Skip("cannot mount a tmpfs: ", err)
 		}
 		t.Cleanup(func() {
 			if err := unix.Unmount(dir, 0); err != nil {
@@ -44,7 +45,7 @@ func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) 
 	out, err := cmd.CombinedOutput()
 	switch ended := (*exec.ExitError)(nil); {
 	case err != nil && !errors.As(err, &ended):
-		t.Skip("no namespaces: ", err)
+		t.Skip("user namespaces are unavailable: ", err)
 	case bytes.Contains(out, []byte("--- SKIP")):
 		t.Skipf("%s", out)
 	case err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())):
@@ -54,8 +55,8 @@ func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) 
 	}
 }
 
-// FillDisk takes what is left of the file system of a directory, and returns what gives it
-// back. It may be called again: what has become free meanwhile is taken too.
+// FillDisk uses up the free space on the file system of dir, and returns a function that frees it
+// again. It may be called repeatedly.
 func FillDisk(t *testing.T, dir string) (free func()) {
 	t.Helper()
 	path := filepath.Join(filepath.Dir(dir), "filler")

@@ -8,37 +8,34 @@ import (
 	"wayside/edge"
 )
 
-// Twin is a deliberately dumb model of a subscription. A test tells it what it does
-// and what is delivered; the twin keeps plain lists and says which of these it broke:
+// A Model is a naive model of a subscription. A test reports its actions and all deliveries to the
+// model, which checks these invariants:
 //
-//  1. Nothing unacknowledged is lost: at rest, an entry that nobody has waits for a reason.
-//  2. Nothing acknowledged comes back but by a seek; of a partly acknowledged batch
-//     comes what is left.
-//  3. Permits are never exceeded: something comes only while there are any. The last
-//     batch may be larger than they are.
-//  4. Order holds: on Exclusive and Failover as published since the last rewind; on
-//     Shared as published the first time; on Key_Shared so for each slot, and no entry
-//     overtakes one of its slot that waits.
-//  5. On Shared and Key_Shared an entry has one holder, and a slot its owner; on the
-//     others only the active consumer is given anything.
-//  6. The mark-delete never retreats but by a seek, stands before the first entry that
-//     is not acknowledged and behind all in front of it; the backlog counts the others.
-//  7. The redelivery count is how often holders gave the entry back.
+//  1. No entry is lost: when idle, every undelivered entry has a reason to wait.
+//  2. Acknowledged messages are redelivered only after a seek. A partly acknowledged batch is
+//     delivered with its ack set.
+//  3. A consumer receives an entry only while it has permits. A batch may exceed them.
+//  4. Exclusive and Failover deliver in publish order since the last rewind. Shared makes first
+//     deliveries in publish order. Key_Shared keeps the order for each key hash.
+//  5. On Shared and Key_Shared, an entry is pending on one consumer, and a key hash has one owner.
+//     On the other types, only the active consumer receives entries.
+//  6. The mark-delete position directly precedes the first unacknowledged entry and moves back only
+//     on a seek. The backlog is the number of unacknowledged entries.
+//  7. The redelivery count is the number of negative acknowledgements.
 //
-// Batches have at most 64 messages. What takes something from a consumer is told
-// before it is done, so that no delivery is judged by a state that is not yet known;
-// the methods that acknowledge and seek do the deed themselves. All methods may be
-// called from any goroutine.
+// Batches must have at most 64 messages. Report an action that takes entries from a consumer before
+// performing it, so that the resulting deliveries are checked against the new state. Acked and Seek
+// perform the action themselves. A Model is safe for concurrent use.
 type Twin struct {
 	mu        sync.Mutex
 	kind      edge.SubscriptionType
 	unordered bool // Key_Shared with out-of-order delivery
 	loose     bool
-	limit     int // of unacknowledged messages per consumer, 0 for none
+	limit     int // unacknowledged messages per consumer; 0 is unlimited
 	entries   []*twinEntry
-	seats     []*twinSeat // in order of joining
+	seats     []*twinSeat // in join order
 	active    *twinSeat
-	last      edge.Position // single kinds: delivered last since the rewind; Shared: farthest
+	last      edge.Position // highest position delivered since the last rewind
 	mark      edge.Position
 	slots     twinSlots
 	broken    error
@@ -47,14 +44,14 @@ type Twin struct {
 type twinEntry struct {
 	position edge.Position
 	slot     uint16
-	due      int64  // ms since 1970, 0 for at once
-	all      uint64 // a bit for each message
-	left     uint64 // of these, not acknowledged
-	partly   bool   // by parts
-	leaving  bool   // an acknowledgement is under way
-	given    bool   // single kinds: since the last rewind; others: ever since all was read anew
+	due      int64  // Unix milliseconds; 0 if not delayed
+	all      uint64 // one bit per message
+	left     uint64 // the unacknowledged subset of all
+	partly   bool   // acknowledged by batch index
+	leaving  bool   // an acknowledgement is in progress
+	given    bool   // delivered since the last rewind
 	count    uint32
-	holder   *twinSeat // on kinds that share
+	holder   *twinSeat // Shared and Key_Shared only
 }
 
 type twinSeat struct {
@@ -63,10 +60,11 @@ type twinSeat struct {
 	stalled bool
 }
 
-// NewTwin models a subscription on which nothing is acknowledged.
+// NewModel returns a model of an empty subscription. limit is the maximum number of unacknowledged
+// messages per consumer, or 0.
 func NewTwin(limit int) *Twin { return &Twin{mark: edge.Earliest, last: edge.Earliest, limit: limit} }
 
-// Err is the first rule that was broken, nil if none was.
+// Err returns the first violation of an invariant, or nil.
 func (w *Twin) Err() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -79,22 +77,22 @@ func (w *Twin) object(format string, args ...any) {
 	}
 }
 
-// Loose says that the test acts while deliveries are under way: then it is not judged
-// what an entry overtakes, and who owns a slot.
+// Relax disables the checks of key order and key ownership. Use it while the test acts concurrently
+// with deliveries.
 func (w *Twin) Loose(on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.loose = on
 }
 
-// Published tells of an entry, at the latest before it is acknowledged.
+// Published records an entry. It must be called before the entry is acknowledged.
 func (w *Twin) Published(p edge.Position, f *edge.EntryMetadata) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.entry(p, f)
 }
 
-// entry finds an entry, or puts a new one in its place.
+// entry returns the entry at p. If there is none and f is not nil, it inserts one.
 func (w *Twin) entry(p edge.Position, f *edge.EntryMetadata) *twinEntry {
 	at := len(w.entries)
 	for at > 0 && !w.entries[at-1].position.Less(p) {
@@ -114,7 +112,8 @@ func (w *Twin) entry(p edge.Position, f *edge.EntryMetadata) *twinEntry {
 
 func (w *Twin) shares() bool { return w.kind == edge.Shared || w.kind == edge.KeyShared }
 
-// Joined tells of a consumer before it subscribes. The first one decides the kind.
+// Joined records a consumer that is about to subscribe. The first consumer sets the subscription
+// type.
 func (w *Twin) Joined(o *edge.SubscribeOptions) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -131,7 +130,7 @@ func (w *Twin) Joined(o *edge.SubscribeOptions) {
 	}
 }
 
-// rewind lets everything unacknowledged be read anew.
+// rewind makes all unacknowledged entries deliverable again.
 func (w *Twin) rewind() {
 	w.last = edge.Earliest
 	for _, e := range w.entries {
@@ -148,8 +147,8 @@ func (w *Twin) seat(name string) *twinSeat {
 	return nil
 }
 
-// Left tells of a consumer before it leaves. With unloading the topic goes as well,
-// and redelivery counts stay.
+// Left records a consumer that is about to leave. If unloading is set, the topic is being unloaded,
+// which keeps the redelivery counts.
 func (w *Twin) Left(name string, unloading bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -177,7 +176,7 @@ func (w *Twin) Left(name string, unloading bool) {
 	}
 }
 
-// ActiveChanged tells which consumer of a Failover subscription is the active one.
+// ActiveChanged records a change of the active Failover consumer.
 func (w *Twin) ActiveChanged(name string, active bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -187,21 +186,22 @@ func (w *Twin) ActiveChanged(name string, active bool) {
 	}
 }
 
-// Flowed tells of permits before they are given, Stalled whether there is room.
+// Flowed records permits that are about to be granted.
 func (w *Twin) Flowed(name string, permits int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.seat(name).permits += permits
 }
 
-// Stalled tells whether the consumer's receiver has no room.
+// Stalled records whether the consumer's receiver is full.
 func (w *Twin) Stalled(name string, on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.seat(name).stalled = on
 }
 
-// Acked acknowledges parts by do. A cumulative one has one part.
+// Acked records an acknowledgement and calls do to perform it. A cumulative acknowledgement has one
+// ID.
 func (w *Twin) Acked(parts []edge.AckID, cumulative bool, do func()) {
 	w.mu.Lock()
 	cumulative = cumulative && len(parts) == 1
@@ -247,7 +247,8 @@ func (e *twinEntry) ack(rest []uint64) {
 	}
 }
 
-// Nacked tells that a consumer gives entries back, nil for all, before it does.
+// Nacked records that a consumer is about to negatively acknowledge ids, or all its entries if ids
+// is nil.
 func (w *Twin) Nacked(name string, ids []edge.Position) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -270,7 +271,7 @@ func (w *Twin) Nacked(name string, ids []edge.Position) {
 	}
 }
 
-// GaveBack tells of deliveries that never reached the client, before they go back.
+// Returned records deliveries that never reached the client and are about to be returned.
 func (w *Twin) GaveBack(name string, ds []edge.Delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -287,7 +288,7 @@ func (w *Twin) GaveBack(name string, ds []edge.Delivery) {
 	}
 }
 
-// takeBack lets the single kinds read from p again.
+// rewindTo makes the entries from p on deliverable again, for Exclusive and Failover.
 func (w *Twin) takeBack(p edge.Position) {
 	w.last = edge.Earliest
 	for _, e := range w.entries {
@@ -314,8 +315,8 @@ func ones(words ...uint64) int {
 	return n
 }
 
-// Sought moves the subscription by do: next is the first entry that is wanted again,
-// with a rest of it. Nothing else may be going on.
+// Seek records a seek to next, with the ack set of that entry, and calls do to perform it. The
+// subscription must be idle.
 func (w *Twin) Sought(next edge.Position, rest []uint64, do func()) {
 	w.mu.Lock()
 	w.mark = edge.Earliest

@@ -7,19 +7,19 @@ import (
 	"wayside/edge"
 )
 
-// Delivered judges a delivery.
+// Delivered checks and records a delivery.
 func (w *Twin) Delivered(name string, d *edge.Delivery, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	seat, e := w.seat(name), w.entry(d.Entry.Position, &d.Entry.Meta)
 	if seat == nil {
 		if !w.loose {
-			w.object("%s has left and is given %v", name, e.position)
+			w.object("%s received %v after leaving", name, e.position)
 		}
 		return
 	}
 	if seat.permits <= 0 {
-		w.object("%s has %d permits and is given %v", name, seat.permits, e.position)
+		w.object("%s has %d permits but received %v", name, seat.permits, e.position)
 	}
 	seat.permits -= messagesOf(d)
 	w.judgeEntry(e, d)
@@ -33,7 +33,7 @@ func (w *Twin) Delivered(name string, d *edge.Delivery, now time.Time) {
 	w.last = edge.Max(w.last, e.position)
 }
 
-// judgeEntry looks at what comes, whoever gets it.
+// checkEntry checks the ack set and redelivery count of a delivery.
 func (w *Twin) judgeEntry(e *twinEntry, d *edge.Delivery) {
 	count := e.count
 	if !w.shares() {
@@ -45,31 +45,31 @@ func (w *Twin) judgeEntry(e *twinEntry, d *edge.Delivery) {
 	}
 	switch {
 	case e.left == 0:
-		w.object("%v is acknowledged and comes again", e.position)
+		w.object("%v was redelivered after its acknowledgement", e.position)
 	case d.Redelivered != count:
-		w.object("%v comes with count %d, was given back %d times", e.position, d.Redelivered, count)
+		w.object("%v has redelivery count %d, want %d", e.position, d.Redelivered, count)
 	case !e.leaving && !slices.Equal(d.AckSet, rest):
-		w.object("of %v comes %x, left is %x", e.position, d.AckSet, rest)
+		w.object("%v has ack set %x, want %x", e.position, d.AckSet, rest)
 	}
 }
 
 func (w *Twin) judgeSingle(seat *twinSeat, e *twinEntry) {
 	switch {
 	case seat != w.active:
-		w.object("%s is not active and is given %v", seat.name, e.position)
+		w.object("%s is not active but received %v", seat.name, e.position)
 	case !w.last.Less(e.position):
-		w.object("%v comes behind %v", e.position, w.last)
+		w.object("%v was delivered after %v", e.position, w.last)
 	}
 }
 
 func (w *Twin) judgeShared(seat *twinSeat, e *twinEntry, now time.Time) {
 	switch {
 	case e.holder != nil:
-		w.object("%s is given %v, which %s has", seat.name, e.position, e.holder.name)
+		w.object("%s received %v, which is pending on %s", seat.name, e.position, e.holder.name)
 	case e.due > now.UnixMilli():
 		w.object("%v is %d ms early", e.position, e.due-now.UnixMilli())
 	case w.kind == edge.Shared && !e.given && e.due == 0 && e.position.Less(w.last):
-		w.object("%v comes for the first time behind %v", e.position, w.last)
+		w.object("%v was first delivered after %v", e.position, w.last)
 	case w.kind == edge.KeyShared:
 		w.judgeKey(seat, e)
 	}
@@ -77,7 +77,7 @@ func (w *Twin) judgeShared(seat *twinSeat, e *twinEntry, now time.Time) {
 
 func (w *Twin) judgeKey(seat *twinSeat, e *twinEntry) {
 	if owner := w.slots.owner(e.slot); !w.loose && owner != seat.name {
-		w.object("%s is given %v, whose slot %d is %q's", seat.name, e.position, e.slot, owner)
+		w.object("%s received %v, but key hash %d belongs to %q", seat.name, e.position, e.slot, owner)
 	}
 	if w.unordered {
 		return
@@ -86,30 +86,31 @@ func (w *Twin) judgeKey(seat *twinSeat, e *twinEntry) {
 		switch {
 		case o == e || o.slot != e.slot || o.left == 0 || o.leaving:
 		case o.holder != nil && o.holder != seat:
-			w.object("%s is given %v, but %s has %v of its slot", seat.name, e.position, o.holder.name, o.position)
+			w.object("%s received %v while %s has %v pending with the same key hash", seat.name, e.position, o.holder.name, o.position)
 		case o.holder == nil && o.due == 0 && o.position.Less(e.position) && !w.loose:
-			w.object("%v overtakes %v of its slot", e.position, o.position)
+			w.object("%v overtook %v with the same key hash", e.position, o.position)
 		}
 	}
 }
 
-// twinLate is how late a delayed entry may come.
+// delayTolerance is how late a delayed entry may be delivered.
 const twinLate = 100 * time.Millisecond
 
-// Trimmed tells that nothing is stored any more up to a position.
+// Trimmed records that the entries up to and including upTo were deleted.
 func (w *Twin) Trimmed(upTo edge.Position) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.entries = slices.DeleteFunc(w.entries, func(e *twinEntry) bool {
 		gone := !upTo.Less(e.position)
 		if gone && e.left != 0 {
-			w.object("%v was trimmed away and is not acknowledged", e.position)
+			w.object("%v was trimmed before its acknowledgement", e.position)
 		}
 		return gone
 	})
 }
 
-// Settled judges a subscription at rest, by its mark-delete and backlog.
+// CheckIdle checks the mark-delete position and backlog of an idle subscription, and that no entry
+// is waiting without a reason.
 func (w *Twin) Settled(mark edge.Position, backlog int64, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -123,14 +124,14 @@ func (w *Twin) Settled(mark edge.Position, backlog int64, now time.Time) {
 		case e.left != 0:
 			open++
 			if !mark.Less(e.position) {
-				w.object("mark-delete %v passes %v", mark, e.position)
+				w.object("mark-delete %v is past unacknowledged entry %v", mark, e.position)
 			}
 		case open == 0 && mark.Less(e.position):
-			w.object("mark-delete %v stays in front of %v", mark, e.position)
+			w.object("mark-delete %v is before acknowledged entry %v", mark, e.position)
 		}
 	}
 	if open != backlog {
-		w.object("backlog is %d, %d entries are not acknowledged", backlog, open)
+		w.object("backlog = %d, want %d", backlog, open)
 	}
 	for _, e := range w.entries {
 		if e.left != 0 && e.holder == nil && (!w.shares() || e.due <= now.Add(-twinLate).UnixMilli()) {
@@ -139,7 +140,7 @@ func (w *Twin) Settled(mark edge.Position, backlog int64, now time.Time) {
 	}
 }
 
-// judgeWaiting objects to an entry that nobody has though somebody could.
+// checkUndelivered reports an undelivered entry that a consumer could receive.
 func (w *Twin) judgeWaiting(e *twinEntry, now time.Time) {
 	var taker *twinSeat
 	switch {
@@ -157,16 +158,17 @@ func (w *Twin) judgeWaiting(e *twinEntry, now time.Time) {
 	case e.given:
 		return
 	case !w.last.Less(e.position):
-		w.object("%v was left out", e.position)
+		w.object("%v was skipped", e.position)
 	default:
 		taker = w.active
 	}
 	if taker != nil && w.able(taker) {
-		w.object("%v waits though %s could have it", e.position, taker.name)
+		w.object("%v is undelivered although %s can receive it", e.position, taker.name)
 	}
 }
 
-// hindered reports whether another entry of the slot has to be seen to first.
+// blocked reports whether another entry with the same key hash must be delivered or acknowledged
+// first.
 func (w *Twin) hindered(e *twinEntry, taker *twinSeat, now time.Time) bool {
 	if w.unordered {
 		return false
@@ -182,7 +184,7 @@ func (w *Twin) hindered(e *twinEntry, taker *twinSeat, now time.Time) bool {
 	return false
 }
 
-// able reports whether a consumer has to be given something.
+// canReceive reports whether the subscription must deliver to s if it has an entry.
 func (w *Twin) able(s *twinSeat) bool {
 	held := 0
 	for _, e := range w.entries {
