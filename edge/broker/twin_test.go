@@ -26,7 +26,7 @@ var (
 )
 
 // Random operations on a real subscription, over a store in memory, are watched by
-// its dumb twin, which knows the rules (edgetest.Twin). Each seed is one kind of
+// its dumb twin, which knows the rules (edgetest.Model). Each seed is one kind of
 // subscription. Time is simulated.
 func TestSubscriptionAgainstTwin(t *testing.T) {
 	for seed := *twinFirst; seed < *twinFirst+*twinSeeds; seed++ {
@@ -45,7 +45,7 @@ type twinRun struct {
 	broker     *broker.Broker
 	topic      *topic.Topic
 	producer   *topic.Producer
-	twin       *edgetest.Twin
+	twin       *edgetest.Model
 	clients    []*twinClient
 	delays     bool
 	slow       slowReads
@@ -77,7 +77,7 @@ func newTwinRun(t *testing.T, seed uint64) *twinRun {
 	r.opts.UnackedPerConsumer = limit
 	r.opts.FailoverDelay = []time.Duration{0, time.Second}[rnd.IntN(2)]
 	r.slow.takes.Store(int64(rnd.IntN(3)) * int64(10*time.Millisecond))
-	r.twin = edgetest.NewTwin(limit)
+	r.twin = edgetest.NewModel(limit)
 	r.start()
 	return r
 }
@@ -134,7 +134,7 @@ func (r *twinRun) step() {
 			synctest.Wait()
 		}
 	case 1:
-		r.twin.Loose(true)
+		r.twin.Relax(true)
 		if r.rnd.IntN(3) == 0 {
 			r.store.Hold()
 		}
@@ -146,7 +146,7 @@ func (r *twinRun) step() {
 		r.one(atRest)
 	}
 	r.settle()
-	r.twin.Loose(false)
+	r.twin.Relax(false)
 }
 
 // moment says what goes on while something is done.
@@ -210,7 +210,7 @@ func (r *twinRun) settle() {
 	}
 	st := r.topic.Stats().Subscriptions[r.sub.Name]
 	r.twin.Trimmed(r.topic.Ledgers().Start())
-	r.twin.Settled(st.MarkDelete, st.Backlog, time.Now())
+	r.twin.CheckIdle(st.MarkDelete, st.Backlog, time.Now())
 	r.must(r.twin.Err())
 }
 
@@ -293,7 +293,7 @@ func (r *twinRun) seek() {
 		}
 	}
 	r.note("seek %s to %v %x", c.name, to.Position, to.AckSet)
-	r.twin.Sought(to.Position, to.AckSet, func() { r.must(c.c.Seek(r.t.Context(), to)) })
+	r.twin.Seek(to.Position, to.AckSet, func() { r.must(c.c.Seek(r.t.Context(), to)) })
 	r.dropClosed()
 }
 
@@ -353,12 +353,12 @@ func (r *twinRun) dropClosed() {
 
 // drain acknowledges everything, which therefore has to come.
 func (r *twinRun) drain() {
-	r.twin.Loose(true) // what one leaves behind goes to the next while that leaves
+	r.twin.Relax(true) // what one leaves behind goes to the next while that leaves
 	for len(r.clients) > 0 {
 		r.clients[0].leave()
 	}
 	r.settle()
-	r.twin.Loose(false)
+	r.twin.Relax(false)
 	for range 200 {
 		if r.topic.Stats().Subscriptions[r.sub.Name].Backlog == 0 {
 			return

@@ -140,7 +140,7 @@ func (c *twinClient) giveBack() {
 	c.unseen = c.unseen[:from:from]
 	c.mu.Unlock()
 	c.r.note("give back %s %d", c.name, len(back))
-	c.r.twin.GaveBack(c.name, back)
+	c.r.twin.Returned(c.name, back)
 	c.c.Return(back)
 }
 

@@ -24,19 +24,19 @@ type Harness struct {
 func TestStore(t *testing.T, h Harness) {
 	for _, c := range []struct {
 		name string
-		run  func(*testing.T, *bench)
+		run  func(*testing.T, *fixture)
 	}{
 		{"AppendKeepsOrderAndContent", testAppend},
-		{"BuffersCanBeReused", testBytes},
+		{"BuffersCanBeReused", testBufferReuse},
 		{"CallbacksRunInOrder", testBarrier},
-		{"LeasesAreReleased", testGrants},
+		{"LeasesAreReleased", testLeases},
 		{"FailedAppendFailsLaterOnes", testFailure},
 		{"ReadByRanges", testRead},
 		{"ReadIsBounded", testReadBounds},
 		{"ReadReportsLostRanges", testReadLost},
 		{"ScanAndFind", testScan},
 		{"LedgersRollAndTrim", testRollTrim},
-		{"LedgerTotals", testSpans},
+		{"LedgerTotals", testLedgerTotals},
 		{"CursorsAreSaved", testCursors},
 		{"CursorCallsActInOrder", testCursorOrder},
 		{"CursorStateIsReadAtCommit", testCursorLate},
@@ -44,15 +44,15 @@ func TestStore(t *testing.T, h Harness) {
 		{"SequencesFollowEntries", testSequences},
 		{"SequencesAreBounded", testSequenceBound},
 		{"PropertiesAndValues", testSmallState},
-		{"RecreatedTopicIsANewIncarnation", testRebirth},
+		{"RecreatedTopicIsANewIncarnation", testRecreate},
 		{"LedgersCloseAndOpen", testLedgerClose},
 		{"StoreCloseDrains", testStoreClose},
-		{"SummariesDescribeTopics", testRecords},
+		{"SummariesDescribeTopics", testSummaries},
 		{"RandomWalk", testRandomWalk},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			b := &bench{T: t, h: h, store: h.Open(t)}
+			b := &fixture{T: t, h: h, store: h.Open(t)}
 			t.Cleanup(func() { b.check(b.store.Close()) })
 			c.run(t, b)
 		})
@@ -60,23 +60,23 @@ func TestStore(t *testing.T, h Harness) {
 }
 
 // A fixture is a store under test.
-type bench struct {
+type fixture struct {
 	*testing.T
 	h     Harness
 	store edge.Store
 }
 
 // callbackTimeout bounds the wait for a completion callback.
-const answerTime = 30 * time.Second
+const callbackTimeout = 30 * time.Second
 
-func (b *bench) check(err error) {
+func (b *fixture) check(err error) {
 	b.Helper()
 	if err != nil {
 		b.Fatal(err)
 	}
 }
 
-func (b *bench) want(err, target error) {
+func (b *fixture) want(err, target error) {
 	b.Helper()
 	if !errors.Is(err, target) {
 		b.Fatalf("error %v, want %v", err, target)
@@ -87,14 +87,14 @@ func topicName(local string) edge.TopicName {
 	return edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}
 }
 
-func (b *bench) open(local string, reserved ...string) edge.Log {
+func (b *fixture) open(local string, reserved ...string) edge.Log {
 	b.Helper()
 	l, err := b.store.OpenLog(topicName(local), reserved)
 	b.check(err)
 	return l
 }
 
-func (b *bench) reopen() {
+func (b *fixture) reopen() {
 	b.Helper()
 	b.check(b.store.Close())
 	b.store = b.h.Reopen(b.T, b.store)
@@ -107,13 +107,13 @@ func await(call func(done func(error))) error {
 	select {
 	case err := <-answered:
 		return err
-	case <-time.After(answerTime):
+	case <-time.After(callbackTimeout):
 		return errors.New("timed out waiting for the callback")
 	}
 }
 
 // do is like await, but fails the test on an error.
-func (b *bench) do(call func(done func(error))) {
+func (b *fixture) do(call func(done func(error))) {
 	b.Helper()
 	b.check(await(call))
 }
@@ -130,7 +130,7 @@ func message(i int) edge.Message {
 }
 
 // appendAll appends messages and waits until all are stored.
-func (b *bench) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
+func (b *fixture) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 	b.Helper()
 	entries := make([]edge.Entry, 0, len(messages))
 	errs := make(chan error, len(messages))
@@ -144,7 +144,7 @@ func (b *bench) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 		select {
 		case err := <-errs:
 			b.check(err)
-		case <-time.After(answerTime):
+		case <-time.After(callbackTimeout):
 			b.Fatal("timed out waiting for an append")
 		}
 	}
@@ -152,7 +152,7 @@ func (b *bench) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 }
 
 // fill appends n test messages, starting at number from.
-func (b *bench) fill(l edge.Log, from, n int) []edge.Entry {
+func (b *fixture) fill(l edge.Log, from, n int) []edge.Entry {
 	b.Helper()
 	messages := make([]edge.Message, n)
 	for i := range messages {
@@ -164,7 +164,7 @@ func (b *bench) fill(l edge.Log, from, n int) []edge.Entry {
 // all is the range of all positions.
 var all = edge.Range{First: edge.Earliest, Last: edge.Latest}
 
-func (b *bench) readAll(l edge.Log) []edge.Entry {
+func (b *fixture) readAll(l edge.Log) []edge.Entry {
 	b.Helper()
 	var entries []edge.Entry
 	next := edge.Range{First: l.Ledgers().Start(), Last: edge.Latest}

@@ -12,7 +12,7 @@ import (
 )
 
 // fullMetadata returns entry metadata with every field set.
-func fullFacts() edge.EntryMetadata {
+func fullMetadata() edge.EntryMetadata {
 	return edge.EntryMetadata{
 		Producer: "sensor", SequenceID: -5, HighestSequenceID: 1 << 40, Messages: 7, Batch: true,
 		KeyHash: 65535, Encrypted: true, Downlink: true,
@@ -24,10 +24,10 @@ func fullFacts() edge.EntryMetadata {
 	}
 }
 
-func testAppend(t *testing.T, b *bench) {
+func testAppend(t *testing.T, b *fixture) {
 	l := b.open("append")
 	start := l.Ledgers().Open.Start()
-	full := edge.Message{Meta: fullFacts(), Data: []byte("full")}
+	full := edge.Message{Meta: fullMetadata(), Data: []byte("full")}
 	bare := edge.Message{Meta: edge.EntryMetadata{SequenceID: 1, HighestSequenceID: 1, Messages: 1, Schema: []byte{}}, Data: []byte{}}
 	entries := b.appendAll(l, full, bare)
 	entries = append(entries, b.fill(l, 0, 40)...)
@@ -55,9 +55,9 @@ func testAppend(t *testing.T, b *bench) {
 }
 
 // testBufferReuse checks that the caller may reuse a message's buffers in the callback.
-func testBytes(t *testing.T, b *bench) {
+func testBufferReuse(t *testing.T, b *fixture) {
 	l := b.open("bytes")
-	full := edge.Message{Meta: fullFacts(), Data: []byte("full")}
+	full := edge.Message{Meta: fullMetadata(), Data: []byte("full")}
 	b.do(func(done func(error)) {
 		l.Append(full, func(_ edge.Entry, err error) {
 			for _, part := range [][]byte{full.Data, full.Meta.Schema} {
@@ -67,12 +67,12 @@ func testBytes(t *testing.T, b *bench) {
 		})
 	})
 	got := b.readAll(l)
-	if len(got) != 1 || string(got[0].Data) != "full" || !reflect.DeepEqual(got[0].Meta, fullFacts()) {
+	if len(got) != 1 || string(got[0].Data) != "full" || !reflect.DeepEqual(got[0].Meta, fullMetadata()) {
 		t.Errorf("read %+v", got)
 	}
 }
 
-func testBarrier(t *testing.T, b *bench) {
+func testBarrier(t *testing.T, b *fixture) {
 	l := b.open("barrier")
 	var mu sync.Mutex
 	var order []int
@@ -100,18 +100,18 @@ func testBarrier(t *testing.T, b *bench) {
 	}
 }
 
-func testGrants(t *testing.T, b *bench) {
-	budget := memory.NewLimiter(1 << 20)
+func testLeases(t *testing.T, b *fixture) {
+	limiter := memory.NewLimiter(1 << 20)
 	l := b.open("grants")
 	send := func() {
 		m := message(1)
 		var err error
-		m.Lease, err = budget.Acquire(context.Background(), memory.PoolPublish, 1000)
+		m.Lease, err = limiter.Acquire(context.Background(), memory.PoolPublish, 1000)
 		b.check(err)
 		if err := await(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) }); err != nil {
 			t.Logf("refused: %v", err)
 		}
-		if used, _ := budget.Usage(memory.PoolPublish); used != 0 {
+		if used, _ := limiter.Usage(memory.PoolPublish); used != 0 {
 			t.Fatalf("%d bytes are still leased", used)
 		}
 	}
@@ -124,7 +124,7 @@ func testGrants(t *testing.T, b *bench) {
 	send()
 }
 
-func testFailure(t *testing.T, b *bench) {
+func testFailure(t *testing.T, b *fixture) {
 	l, other := b.open("failing"), b.open("other")
 	kept := b.fill(l, 0, 3)
 	cause := errors.New("cause")

@@ -9,14 +9,14 @@ import (
 	"wayside/edge"
 )
 
-func (b *bench) cursors(l edge.Log) map[string]edge.CursorState {
+func (b *fixture) cursors(l edge.Log) map[string]edge.CursorState {
 	b.Helper()
 	c, err := l.Cursors()
 	b.check(err)
 	return c
 }
 
-func (b *bench) save(l edge.Log, name string, s edge.CursorState) {
+func (b *fixture) save(l edge.Log, name string, s edge.CursorState) {
 	b.Helper()
 	b.do(func(done func(error)) { l.SaveCursor(name, func() edge.CursorState { return s }, done) })
 }
@@ -33,7 +33,7 @@ func fullCursor(p edge.Position) edge.CursorState {
 	}
 }
 
-func testCursors(t *testing.T, b *bench) {
+func testCursors(t *testing.T, b *fixture) {
 	l := b.open("cursors", "reserved", "other")
 	start := edge.CursorState{MarkDelete: l.Ledgers().Start()}
 	want := map[string]edge.CursorState{"reserved": start, "other": start}
@@ -61,7 +61,7 @@ func testCursors(t *testing.T, b *bench) {
 	expect()
 }
 
-func testCursorOrder(t *testing.T, b *bench) {
+func testCursorOrder(t *testing.T, b *fixture) {
 	l := b.open("order")
 	at := func(i int64) func() edge.CursorState {
 		return func() edge.CursorState { return edge.CursorState{MarkDelete: edge.Position{Ledger: 1 << 40, Entry: i}} }
@@ -101,7 +101,7 @@ func testCursorOrder(t *testing.T, b *bench) {
 // waitFor polls a condition until it holds.
 func waitFor(t *testing.T, holds func() bool) {
 	t.Helper()
-	deadline := time.After(answerTime)
+	deadline := time.After(callbackTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !holds() {
@@ -113,7 +113,7 @@ func waitFor(t *testing.T, holds func() bool) {
 	}
 }
 
-func testCursorLate(t *testing.T, b *bench) {
+func testCursorLate(t *testing.T, b *fixture) {
 	l := b.open("late")
 	var now atomic.Int64
 	state := func() edge.CursorState {
@@ -134,7 +134,7 @@ func testCursorLate(t *testing.T, b *bench) {
 	}
 }
 
-func testLargeCursor(t *testing.T, b *bench) {
+func testLargeCursor(t *testing.T, b *fixture) {
 	l := b.open("large")
 	e := b.fill(l, 0, 1)
 	s := edge.CursorState{MarkDelete: e[0].Position, Properties: map[string]string{"a": "b"}, Attachment: make([]byte, 3000)}

@@ -7,7 +7,7 @@ import (
 	"wayside/edge"
 )
 
-func (b *bench) read(l edge.Log, maxEntries, maxBytes int, want ...edge.Range) edge.ReadResult {
+func (b *fixture) read(l edge.Log, maxEntries, maxBytes int, want ...edge.Range) edge.ReadResult {
 	b.Helper()
 	batch, err := l.Read(want, maxEntries, maxBytes)
 	b.check(err)
@@ -23,7 +23,7 @@ func positions(entries []edge.Entry) (list []edge.Position) {
 
 func between(p, q edge.Position) edge.Range { return edge.Range{First: p, Last: q} }
 
-func testRead(t *testing.T, b *bench) {
+func testRead(t *testing.T, b *fixture) {
 	l := b.open("read")
 	e := b.fill(l, 0, 20)
 	b.do(l.Roll)
@@ -58,7 +58,7 @@ func testRead(t *testing.T, b *bench) {
 	}
 }
 
-func testReadBounds(t *testing.T, b *bench) {
+func testReadBounds(t *testing.T, b *fixture) {
 	l := b.open("bounds")
 	e := b.fill(l, 0, 30)
 	if got := b.read(l, 7, 1<<20, all).Entries; len(got) != 7 {
@@ -79,7 +79,7 @@ func testReadBounds(t *testing.T, b *bench) {
 	}
 }
 
-func testReadLost(t *testing.T, b *bench) {
+func testReadLost(t *testing.T, b *fixture) {
 	l := b.open("lost")
 	e := b.fill(l, 0, 10)
 	b.do(l.Roll)
@@ -115,7 +115,7 @@ func testReadLost(t *testing.T, b *bench) {
 	}
 }
 
-func testScan(t *testing.T, b *bench) {
+func testScan(t *testing.T, b *fixture) {
 	l := b.open("scan")
 	e := b.fill(l, 0, 15)
 	b.do(l.Roll)

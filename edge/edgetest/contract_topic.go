@@ -9,7 +9,7 @@ import (
 	"wayside/edge"
 )
 
-func testRollTrim(t *testing.T, b *bench) {
+func testRollTrim(t *testing.T, b *fixture) {
 	l := b.open("roll")
 	first := l.Ledgers().Open.Ledger
 	b.do(l.Roll)
@@ -57,7 +57,7 @@ func testRollTrim(t *testing.T, b *bench) {
 	}
 }
 
-func testSpans(t *testing.T, b *bench) {
+func testLedgerTotals(t *testing.T, b *fixture) {
 	l := b.open("spans")
 	n := b.h.RollAfter + b.h.RollAfter/2
 	e := b.fill(l, 0, n)
@@ -82,7 +82,7 @@ func testSpans(t *testing.T, b *bench) {
 	}
 }
 
-func testSequences(t *testing.T, b *bench) {
+func testSequences(t *testing.T, b *fixture) {
 	l := b.open("sequences")
 	send := func(f edge.EntryMetadata, sequenced, generated bool) {
 		b.appendAll(l, edge.Message{Meta: f, Data: []byte("x"), Sequenced: sequenced, Generated: generated})
@@ -129,7 +129,7 @@ func testSequences(t *testing.T, b *bench) {
 	expect()
 }
 
-func testSequenceBound(t *testing.T, b *bench) {
+func testSequenceBound(t *testing.T, b *fixture) {
 	l := b.open("many")
 	n := edge.MaxSequences + 500
 	messages := make([]edge.Message, n)
@@ -160,7 +160,7 @@ func testSequenceBound(t *testing.T, b *bench) {
 	}
 }
 
-func testSmallState(t *testing.T, b *bench) {
+func testSmallState(t *testing.T, b *fixture) {
 	l := b.open("small")
 	if p, err := l.Properties(); err != nil || len(p) != 0 {
 		t.Fatalf("a new topic has properties %q, %v", p, err)
@@ -207,7 +207,7 @@ func testSmallState(t *testing.T, b *bench) {
 	}
 }
 
-func testRebirth(t *testing.T, b *bench) {
+func testRecreate(t *testing.T, b *fixture) {
 	l := b.open("reborn")
 	seen := map[string]bool{l.IncarnationID(): true}
 	b.fill(l, 0, 5)
@@ -239,20 +239,20 @@ func testRebirth(t *testing.T, b *bench) {
 	b.check(await(func(done func(error)) { b.store.DeleteLog(topicName("unknown"), done) }))
 }
 
-func testLedgerClose(t *testing.T, b *bench) {
+func testLedgerClose(t *testing.T, b *fixture) {
 	l := b.open("close")
 	_, err := b.store.OpenLog(topicName("close"), nil)
 	b.want(err, edge.ErrExists)
 	e := b.fill(l, 0, 5)
-	birth := l.IncarnationID()
+	incarnation := l.IncarnationID()
 	l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{MarkDelete: e[2].Position} }, nil)
 	b.do(l.Close)
 	b.want(await(l.Barrier), edge.ErrClosed)
 	b.want(await(l.Roll), edge.ErrClosed)
 	b.check(await(l.Close))
 	l = b.open("close", "ignored")
-	if l.IncarnationID() != birth {
-		t.Fatalf("incarnation ID = %q, want %q", l.IncarnationID(), birth)
+	if l.IncarnationID() != incarnation {
+		t.Fatalf("incarnation ID = %q, want %q", l.IncarnationID(), incarnation)
 	}
 	c, err := l.Cursors()
 	b.check(err)
@@ -264,7 +264,7 @@ func testLedgerClose(t *testing.T, b *bench) {
 	}
 }
 
-func testStoreClose(t *testing.T, b *bench) {
+func testStoreClose(t *testing.T, b *fixture) {
 	l := b.open("drain")
 	const n = 200
 	answers := make(chan error, n)
@@ -293,7 +293,7 @@ func testStoreClose(t *testing.T, b *bench) {
 	}
 }
 
-func testRecords(t *testing.T, b *bench) {
+func testSummaries(t *testing.T, b *fixture) {
 	l, _ := b.open("b"), b.open("a", "reserved")
 	e := b.fill(l, 0, 10)
 	b.do(func(done func(error)) {

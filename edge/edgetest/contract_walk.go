@@ -12,7 +12,7 @@ import (
 // A walkTopic is the expected state of a topic. entries includes the trimmed entries, which are
 // those up to floor.
 type walkTopic struct {
-	ledger  edge.Log
+	log     edge.Log
 	entries []edge.Entry
 	floor   edge.Position
 	cursors map[string]edge.CursorState
@@ -25,7 +25,7 @@ type walkTopic struct {
 //  2. Positions increase and are never reused.
 //  3. Message indexes have no gaps within an incarnation.
 //  4. Each cursor has the state that was saved last.
-func testRandomWalk(t *testing.T, b *bench) {
+func testRandomWalk(t *testing.T, b *fixture) {
 	r := rand.New(rand.NewPCG(1, 2))
 	topics := map[string]*walkTopic{}
 	names := []string{"a", "b", "c"}
@@ -40,26 +40,26 @@ func testRandomWalk(t *testing.T, b *bench) {
 			w = &walkTopic{cursors: map[string]edge.CursorState{}, seen: map[edge.Position]bool{}}
 			topics[name] = w
 		}
-		if w.ledger == nil {
-			w.ledger = b.open(name)
+		if w.log == nil {
+			w.log = b.open(name)
 		}
 		b.walk(r, name, w, topics)
 		if step%20 == 0 {
-			for _, w := range topics {
-				b.compare(w)
+			for _, m := range topics {
+				b.compare(m)
 			}
 		}
 	}
 }
 
 // walk applies one random operation.
-func (b *bench) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]*walkTopic) {
+func (b *fixture) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]*walkTopic) {
 	b.Helper()
 	switch r.IntN(12) {
 	case 0, 1, 2, 3, 4:
 		b.walkAppend(w, r.IntN(120))
 	case 5:
-		b.do(w.ledger.Roll)
+		b.do(w.log.Roll)
 	case 6:
 		if len(w.entries) > 0 {
 			b.walkTrim(w, w.entries[r.IntN(len(w.entries))].Position)
@@ -68,75 +68,75 @@ func (b *bench) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]
 		if len(w.entries) > 0 {
 			s := fullCursor(w.entries[len(w.entries)-1].Position)
 			cursor := string(rune('x' + r.IntN(3)))
-			b.save(w.ledger, cursor, s)
+			b.save(w.log, cursor, s)
 			w.cursors[cursor] = s
 		}
 	case 9:
-		b.do(w.ledger.Close)
-		w.ledger = nil
+		b.do(w.log.Close)
+		w.log = nil
 	case 10:
 		b.reopen()
-		for _, w := range topics {
-			w.ledger = nil
+		for _, m := range topics {
+			m.log = nil
 		}
 	case 11:
 		if r.IntN(3) == 0 {
 			b.do(func(done func(error)) { b.store.DeleteLog(topicName(name), done) })
-			w.ledger, w.entries, w.floor = nil, nil, edge.Position{}
+			w.log, w.entries, w.floor = nil, nil, edge.Position{}
 			clear(w.cursors)
 		}
 	}
 }
 
-func (b *bench) walkAppend(w *walkTopic, n int) {
+func (b *fixture) walkAppend(m *walkTopic, n int) {
 	b.Helper()
 	next := uint64(0)
-	if len(w.entries) > 0 {
-		next = w.entries[len(w.entries)-1].LastIndex() + 1
+	if len(m.entries) > 0 {
+		next = m.entries[len(m.entries)-1].LastIndex() + 1
 	}
-	for _, e := range b.fill(w.ledger, len(w.entries), n) {
-		if w.seen[e.Position] || len(w.entries) > 0 && !w.entries[len(w.entries)-1].Position.Less(e.Position) {
+	for _, e := range b.fill(m.log, len(m.entries), n) {
+		if m.seen[e.Position] || len(m.entries) > 0 && !m.entries[len(m.entries)-1].Position.Less(e.Position) {
 			b.Fatalf("position %v is reused or out of order", e.Position)
 		}
 		if e.Index != next {
 			b.Fatalf("index %d at %v, want %d", e.Index, e.Position, next)
 		}
 		next = e.LastIndex() + 1
-		w.seen[e.Position] = true
-		w.entries = append(w.entries, e)
+		m.seen[e.Position] = true
+		m.entries = append(m.entries, e)
 	}
 }
 
-func (b *bench) walkTrim(w *walkTopic, before edge.Position) {
+func (b *fixture) walkTrim(m *walkTopic, before edge.Position) {
 	b.Helper()
-	for _, s := range w.ledger.Ledgers().Closed {
+	for _, s := range m.log.Ledgers().Closed {
 		if s.End().Less(before) {
-			w.floor = s.End()
+			m.floor = s.End()
 		}
 	}
-	b.do(func(done func(error)) { w.ledger.Trim(before, done) })
+	b.do(func(done func(error)) { m.log.Trim(before, done) })
 }
 
-func (b *bench) compare(w *walkTopic) {
+func (b *fixture) compare(m *walkTopic) {
 	b.Helper()
-	if w.ledger == nil {
+	if m.log == nil {
 		return
 	}
-	kept := slices.Clone(w.entries)
-	kept = slices.DeleteFunc(kept, func(e edge.Entry) bool { return !w.floor.Less(e.Position) })
-	if got := b.readAll(w.ledger); len(got) != len(kept) || len(kept) > 0 && !reflect.DeepEqual(got, kept) {
+	kept := slices.Clone(m.entries)
+	kept = slices.DeleteFunc(kept, func(e edge.Entry) bool { return !m.floor.Less(e.Position) })
+	if got := b.readAll(m.log); len(got) != len(kept) || len(kept) > 0 && !reflect.DeepEqual(got, kept) {
 		b.Fatalf("read %d entries, want %d", len(got), len(kept))
 	}
-	for name, s := range w.cursors {
-		w.cursors[name] = s.AdvancedTo(w.floor)
+	for name, s := range m.cursors {
+		m.cursors[name] = s.AdvancedTo(m.floor)
 	}
-	if got := b.cursors(w.ledger); !reflect.DeepEqual(tidy(got), tidy(w.cursors)) {
-		b.Fatalf("cursors %+v, want %+v", got, w.cursors)
+	if got := b.cursors(m.log); !reflect.DeepEqual(normalize(got), normalize(m.cursors)) {
+		b.Fatalf("cursors %+v, want %+v", got, m.cursors)
 	}
 }
 
 // normalize replaces empty slices with nil, so that states can be compared.
-func tidy(states map[string]edge.CursorState) map[string]edge.CursorState {
+func normalize(states map[string]edge.CursorState) map[string]edge.CursorState {
 	out := make(map[string]edge.CursorState, len(states))
 	for name, s := range states {
 		s.IndividuallyAcked, s.AckSets, s.RedeliveryCounts = slices.Clip(s.IndividuallyAcked), slices.Clip(s.AckSets), slices.Clip(s.RedeliveryCounts)

@@ -14,19 +14,19 @@ import (
 // MemStore is an in-memory [edge.Store]. It commits asynchronously, with the same ordering and
 // cursor save delay as a real store. Tests can hold or fail its commits and damage its entries.
 type MemStore struct {
-	wake chan struct{} // capacity 1
-	gone chan struct{} // closed when commitLoop has returned
+	wake    chan struct{} // capacity 1
+	stopped chan struct{} // closed when commitLoop has returned
 
-	mu      sync.Mutex // guards the fields below and all topic data
-	queue   []memOp
-	disk    *memDisk
-	ledgers map[edge.TopicName]*memLedger // open logs
-	dirty   map[memCursor]func() edge.CursorState
-	urgent  bool // a queued operation needs an immediate commit
-	held    bool
-	fail    error
-	closed  bool
-	stats   edge.StoreStats
+	mu     sync.Mutex // guards the fields below and all topic data
+	queue  []memOp
+	disk   *memDisk
+	logs   map[edge.TopicName]*memLog // open logs
+	dirty  map[memCursor]func() edge.CursorState
+	urgent bool // a queued operation needs an immediate commit
+	held   bool
+	fail   error
+	closed bool
+	stats  edge.StoreStats
 }
 
 // A memCursor identifies a cursor within the store.
@@ -37,11 +37,11 @@ type memCursor struct {
 
 // A memDisk is the state that survives Close and Reopen.
 type memDisk struct {
-	topics     map[edge.TopicName]*memTopic
-	values     map[string][]byte
-	nextLedger int64
-	births     int
-	rollAfter  int64
+	topics       map[edge.TopicName]*memTopic
+	values       map[string][]byte
+	nextLedger   int64
+	incarnations int
+	rollAfter    int64
 }
 
 // A memOp is a queued operation. It runs with mu held. The function that it returns runs later,
@@ -66,9 +66,9 @@ func NewMemStore() *MemStore {
 func startMemStore(d *memDisk) *MemStore {
 	s := &MemStore{
 		wake:    make(chan struct{}, 1),
-		gone:    make(chan struct{}),
+		stopped: make(chan struct{}),
 		disk:    d,
-		ledgers: map[edge.TopicName]*memLedger{},
+		logs:    map[edge.TopicName]*memLog{},
 		dirty:   map[memCursor]func() edge.CursorState{},
 	}
 	go s.commitLoop()
@@ -77,7 +77,7 @@ func startMemStore(d *memDisk) *MemStore {
 
 // Reopen waits until s is closed and returns a new store with the same data.
 func (s *MemStore) Reopen() *MemStore {
-	<-s.gone
+	<-s.stopped
 	return startMemStore(s.disk)
 }
 
@@ -142,7 +142,7 @@ func (s *MemStore) submit(urgent bool, op memOp, refuse func(error)) {
 
 // commitLoop commits until the store is closed and the queue is empty.
 func (s *MemStore) commitLoop() {
-	defer close(s.gone)
+	defer close(s.stopped)
 	for {
 		s.mu.Lock()
 		queued, urgent, held, closed := len(s.queue) > 0, s.urgent, s.held, s.closed
@@ -152,7 +152,7 @@ func (s *MemStore) commitLoop() {
 			s.commit()
 		case closed:
 			return
-		case s.rest(queued && !held):
+		case s.waitForWork(queued && !held):
 			s.commit()
 		}
 	}
@@ -160,7 +160,7 @@ func (s *MemStore) commitLoop() {
 
 // waitForWork blocks until the state changes. It reports whether the save interval has elapsed for
 // queued operations.
-func (s *MemStore) rest(queued bool) (due bool) {
+func (s *MemStore) waitForWork(queued bool) (due bool) {
 	if !queued {
 		<-s.wake
 		return false
@@ -221,7 +221,7 @@ func (s *MemStore) Summaries() []edge.TopicSummary {
 	defer s.mu.Unlock()
 	list := make([]edge.TopicSummary, 0, len(s.disk.topics))
 	for _, t := range s.disk.topics {
-		list = append(list, t.record())
+		list = append(list, t.summary())
 	}
 	slices.SortFunc(list, func(a, b edge.TopicSummary) int { return strings.Compare(a.Name.String(), b.Name.String()) })
 	return list
@@ -234,7 +234,7 @@ func (s *MemStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, er
 	switch {
 	case s.closed:
 		return nil, edge.ErrClosing
-	case s.ledgers[name] != nil:
+	case s.logs[name] != nil:
 		return nil, fmt.Errorf("open %s: %w", name, edge.ErrExists)
 	}
 	t := s.disk.topics[name]
@@ -244,8 +244,8 @@ func (s *MemStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, er
 		}
 		t = s.disk.create(name, reserved)
 	}
-	l := &memLedger{store: s, topic: t}
-	s.ledgers[name] = l
+	l := &memLog{store: s, topic: t}
+	s.logs[name] = l
 	return l, nil
 }
 
@@ -253,13 +253,13 @@ func (s *MemStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, er
 func (s *MemStore) DeleteLog(name edge.TopicName, done func(error)) {
 	s.submit(true, func() func() {
 		if s.fail != nil {
-			return answer(done, s.fail)
+			return completion(done, s.fail)
 		}
-		if l := s.ledgers[name]; l != nil {
+		if l := s.logs[name]; l != nil {
 			l.close()
 		}
 		delete(s.disk.topics, name)
-		return answer(done, nil)
+		return completion(done, nil)
 	}, done)
 }
 
@@ -282,15 +282,15 @@ func (s *MemStore) PutValue(key string, value []byte, done func(error)) {
 	s.submit(true, func() func() {
 		switch {
 		case s.fail != nil:
-			return answer(done, s.fail)
+			return completion(done, s.fail)
 		case len(key) == 0 || len(key) > edge.MaxValueKey || len(value) > edge.MaxValue:
-			return answer(done, edge.ErrBadRequest)
+			return completion(done, edge.ErrBadRequest)
 		case value == nil:
 			delete(s.disk.values, key)
 		default:
 			s.disk.values[key] = value
 		}
-		return answer(done, nil)
+		return completion(done, nil)
 	}, done)
 }
 
@@ -304,7 +304,7 @@ func (s *MemStore) Stats() edge.StoreStats {
 	st := s.stats
 	st.Failed, st.FreeBytes = s.fail, 1<<40
 	for _, t := range s.disk.topics {
-		r := t.record()
+		r := t.summary()
 		st.BacklogBytes += r.BacklogBytes
 		st.FileBytes += r.Bytes
 	}
@@ -317,11 +317,11 @@ func (s *MemStore) Close() error {
 	s.closed, s.held = true, false
 	s.mu.Unlock()
 	s.signal()
-	<-s.gone
+	<-s.stopped
 	return nil
 }
 
-func answer(done func(error), err error) func() {
+func completion(done func(error), err error) func() {
 	return func() {
 		if done != nil {
 			done(err)

@@ -11,46 +11,46 @@ import (
 
 // A memTopic is the stored state of a topic.
 type memTopic struct {
-	name       edge.TopicName
-	birth      string
-	chain      []*memSpan // in order; the last one is open
-	floor      edge.Position
-	damaged    map[edge.Position]bool
-	cursors    map[string]edge.CursorState
-	sequences  map[string]edge.SequenceState
-	properties []byte
-	lastAppend int64
+	name        edge.TopicName
+	incarnation string
+	ledgers     []*memLedger // in order; the last one is open
+	floor       edge.Position
+	damaged     map[edge.Position]bool
+	cursors     map[string]edge.CursorState
+	sequences   map[string]edge.SequenceState
+	properties  []byte
+	lastAppend  int64
 }
 
-// A memLedger is a ledger with its entries.
-type memSpan struct {
+// A memLog is a ledger with its entries.
+type memLedger struct {
 	edge.LedgerInfo
 	entries []edge.Entry
 }
 
 func (d *memDisk) create(name edge.TopicName, reserved []string) *memTopic {
-	d.births++
+	d.incarnations++
 	t := &memTopic{
-		name:      name,
-		birth:     fmt.Sprintf("birth-%d", d.births),
-		damaged:   map[edge.Position]bool{},
-		cursors:   map[string]edge.CursorState{},
-		sequences: map[string]edge.SequenceState{},
+		name:        name,
+		incarnation: fmt.Sprintf("birth-%d", d.incarnations),
+		damaged:     map[edge.Position]bool{},
+		cursors:     map[string]edge.CursorState{},
+		sequences:   map[string]edge.SequenceState{},
 	}
-	t.chain = []*memSpan{d.span()}
+	t.ledgers = []*memLedger{d.newLedger()}
 	for _, cursor := range reserved {
-		t.cursors[cursor] = edge.CursorState{MarkDelete: t.spans().Start()}
+		t.cursors[cursor] = edge.CursorState{MarkDelete: t.ledgerList().Start()}
 	}
 	d.topics[name] = t
 	return t
 }
 
-func (d *memDisk) span() *memSpan {
+func (d *memDisk) newLedger() *memLedger {
 	d.nextLedger++
-	return &memSpan{LedgerInfo: edge.LedgerInfo{Ledger: d.nextLedger - 1, Last: -1}}
+	return &memLedger{LedgerInfo: edge.LedgerInfo{Ledger: d.nextLedger - 1, Last: -1}}
 }
 
-func (t *memTopic) open() *memSpan { return t.chain[len(t.chain)-1] }
+func (t *memTopic) open() *memLedger { return t.ledgers[len(t.ledgers)-1] }
 
 func (t *memTopic) append(m edge.Message, d *memDisk) edge.Entry {
 	if t.open().Entries() >= d.rollAfter {
@@ -87,18 +87,18 @@ func (t *memTopic) sequence(m *edge.Message) {
 	state.Generated = m.Generated
 	t.sequences[m.Meta.Producer] = state
 	for len(t.sequences) > edge.MaxSequences {
-		t.forgetSequence(m.Meta.Producer)
+		t.evictSequence(m.Meta.Producer)
 	}
 }
 
 // evictSequence removes one producer name other than keep, preferring a generated one.
-func (t *memTopic) forgetSequence(but string) {
+func (t *memTopic) evictSequence(keep string) {
 	var victim string
 	for name, s := range t.sequences {
-		if name != but && (victim == "" || s.Generated) {
+		if name != keep && (victim == "" || s.Generated) {
 			victim = name
 		}
-		if name != but && s.Generated {
+		if name != keep && s.Generated {
 			break
 		}
 	}
@@ -110,23 +110,23 @@ func (t *memTopic) roll(d *memDisk) {
 	if old.Entries() == 0 {
 		return
 	}
-	s := d.span()
+	s := d.newLedger()
 	s.EntriesBefore = old.EntriesBefore + old.Entries()
 	s.MessagesBefore = old.MessagesBefore + old.Messages
 	s.BytesBefore = old.BytesBefore + old.Bytes
-	t.chain = append(t.chain, s)
+	t.ledgers = append(t.ledgers, s)
 }
 
 func (t *memTopic) trim(before edge.Position) {
-	for len(t.chain) > 1 && t.chain[0].End().Less(before) {
-		t.floor = t.chain[0].End()
-		t.chain = t.chain[1:]
+	for len(t.ledgers) > 1 && t.ledgers[0].End().Less(before) {
+		t.floor = t.ledgers[0].End()
+		t.ledgers = t.ledgers[1:]
 	}
 }
 
-func (t *memTopic) spans() edge.LedgerList {
+func (t *memTopic) ledgerList() edge.LedgerList {
 	var s edge.LedgerList
-	for _, closed := range t.chain[:len(t.chain)-1] {
+	for _, closed := range t.ledgers[:len(t.ledgers)-1] {
 		s.Closed = append(s.Closed, closed.LedgerInfo)
 	}
 	s.Open = t.open().LedgerInfo
@@ -134,7 +134,7 @@ func (t *memTopic) spans() edge.LedgerList {
 }
 
 func (t *memTopic) entry(p edge.Position) (edge.Entry, bool) {
-	for _, s := range t.chain {
+	for _, s := range t.ledgers {
 		if s.Ledger == p.Ledger && p.Entry >= 0 && p.Entry <= s.Last && !t.damaged[p] {
 			return s.entries[p.Entry], true
 		}
@@ -144,27 +144,27 @@ func (t *memTopic) entry(p edge.Position) (edge.Entry, bool) {
 
 // walk yields the stored positions in r. It appends missing ranges to lost, if that is not nil.
 func (t *memTopic) walk(r edge.Range, lost *[]edge.Range) iter.Seq[edge.Position] {
-	spans := t.spans()
+	ledgers := t.ledgerList()
 	if lost != nil {
-		*lost = append(*lost, t.gone(spans, r)...)
+		*lost = append(*lost, t.missing(ledgers, r)...)
 	}
 	return func(yield func(edge.Position) bool) {
-		p, ok := spans.AtOrAfter(r.First)
+		p, ok := ledgers.AtOrAfter(r.First)
 		for ok && r.Contains(p) && yield(p) {
-			p, ok = spans.After(p)
+			p, ok = ledgers.After(p)
 		}
 	}
 }
 
 // missing returns the part of r that was trimmed. For a range within one ledger, it also returns
 // the part beyond the end of that ledger.
-func (t *memTopic) gone(spans edge.LedgerList, r edge.Range) []edge.Range {
-	if !r.First.Less(spans.Open.Start()) || r.Empty() || r.First.Ledger < 1 {
+func (t *memTopic) missing(ledgers edge.LedgerList, r edge.Range) []edge.Range {
+	if !r.First.Less(ledgers.Open.Start()) || r.Empty() || r.First.Ledger < 1 {
 		return nil
 	}
 	if r.First.Ledger == r.Last.Ledger {
-		for i := range spans.Closed {
-			if span := spans.Closed[i]; span.Ledger == r.First.Ledger {
+		for i := range ledgers.Closed {
+			if span := ledgers.Closed[i]; span.Ledger == r.First.Ledger {
 				r.First.Entry = max(r.First.Entry, span.Last+1)
 				return nonEmpty(r)
 			}
@@ -198,23 +198,23 @@ func (t *memTopic) saveCursor(mu *sync.Mutex, name string, state edge.CursorStat
 	t.cursors[name] = state
 }
 
-func (t *memTopic) record() edge.TopicSummary {
-	spans := t.spans()
-	entries, _, bytes := spans.Totals()
+func (t *memTopic) summary() edge.TopicSummary {
+	ledgers := t.ledgerList()
+	entries, _, bytes := ledgers.Totals()
 	r := edge.TopicSummary{
 		Name:          t.name,
-		IncarnationID: t.birth,
-		End:           spans.End(),
+		IncarnationID: t.incarnation,
+		End:           ledgers.End(),
 		Entries:       entries,
 		Bytes:         bytes,
-		NextIndex:     uint64(spans.Open.MessagesBefore + spans.Open.Messages),
+		NextIndex:     uint64(ledgers.Open.MessagesBefore + ledgers.Open.Messages),
 		Subscriptions: len(t.cursors),
 		LastAppend:    t.lastAppend,
 	}
-	slowest := spans.End()
+	slowest := ledgers.End()
 	for _, c := range t.cursors {
 		slowest = edge.Min(slowest, c.MarkDelete)
 	}
-	r.BacklogBytes = spans.BytesBetween(slowest, spans.End())
+	r.BacklogBytes = ledgers.BytesBetween(slowest, ledgers.End())
 	return r
 }

@@ -15,13 +15,13 @@ import (
 
 // smallDiskEnv is the environment variable that names the test for which a child process was
 // started.
-const smallDisk = "WAYSIDE_SMALL_DISK"
+const smallDiskEnv = "WAYSIDE_SMALL_DISK"
 
 // OnSmallDisk runs test in a child process, with dir on a tmpfs of size bytes. It skips the test if
 // user namespaces are unavailable.
 func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) {
 	t.Helper()
-	if os.Getenv(smallDisk) == t.Name() {
+	if os.Getenv(smallDiskEnv) == t.Name() {
 		dir := t.TempDir()
 		if err := unix.Mount("wayside", dir, "tmpfs", 0, fmt.Sprintf("size=%d", size)); err != nil {
 			t.Skip("cannot mount a tmpfs: ", err)
@@ -35,7 +35,7 @@ func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) 
 		return
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=40s")
-	cmd.Env = append(os.Environ(), smallDisk+"="+t.Name())
+	cmd.Env = append(os.Environ(), smallDiskEnv+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS,
 		UidMappings: []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}},

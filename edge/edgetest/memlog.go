@@ -9,7 +9,7 @@ import (
 )
 
 // A memLog is an open topic of a MemStore.
-type memLedger struct {
+type memLog struct {
 	store  *MemStore
 	topic  *memTopic
 	failed error // returned by appends until Recover
@@ -17,27 +17,27 @@ type memLedger struct {
 }
 
 // change queues a change to the topic. apply runs with the store locked.
-func (l *memLedger) change(done func(error), apply func() error) {
+func (l *memLog) change(done func(error), apply func() error) {
 	s := l.store
 	s.submit(true, func() func() {
 		switch {
 		case l.closed:
-			return answer(done, edge.ErrClosed)
+			return completion(done, edge.ErrClosed)
 		case s.fail != nil:
-			return answer(done, s.fail)
+			return completion(done, s.fail)
 		}
-		return answer(done, apply())
+		return completion(done, apply())
 	}, done)
 }
 
 // close makes later calls fail. The store must be locked.
-func (l *memLedger) close() {
+func (l *memLog) close() {
 	l.closed = true
-	delete(l.store.ledgers, l.topic.name)
+	delete(l.store.logs, l.topic.name)
 }
 
 // state returns the error for the next operation, if any. The store must be locked.
-func (l *memLedger) state() error {
+func (l *memLog) state() error {
 	if l.closed {
 		return edge.ErrClosed
 	}
@@ -45,7 +45,7 @@ func (l *memLedger) state() error {
 }
 
 // Append implements edge.Log.
-func (l *memLedger) Append(m edge.Message, done func(edge.Entry, error)) {
+func (l *memLog) Append(m edge.Message, done func(edge.Entry, error)) {
 	s := l.store
 	refuse := func(err error) {
 		m.Lease.Release()
@@ -70,20 +70,20 @@ func (l *memLedger) Append(m edge.Message, done func(edge.Entry, error)) {
 }
 
 // Barrier implements edge.Log.
-func (l *memLedger) Barrier(done func(error)) {
-	l.store.submit(true, func() func() { return answer(done, l.state()) }, done)
+func (l *memLog) Barrier(done func(error)) {
+	l.store.submit(true, func() func() { return completion(done, l.state()) }, done)
 }
 
 // Recover implements edge.Log.
-func (l *memLedger) Recover(done func(error)) {
+func (l *memLog) Recover(done func(error)) {
 	l.store.submit(true, func() func() {
 		l.failed = nil
-		return answer(done, l.state())
+		return completion(done, l.state())
 	}, done)
 }
 
 // Read implements edge.Log.
-func (l *memLedger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
+func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	var b edge.ReadResult
@@ -106,7 +106,7 @@ func (l *memLedger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Read
 }
 
 // Scan implements edge.Log.
-func (l *memLedger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
+func (l *memLog) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	l.store.mu.Lock()
 	var found []edge.Entry
 	for p := range l.topic.walk(want, nil) {
@@ -124,7 +124,7 @@ func (l *memLedger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMe
 }
 
 // Find implements edge.Log.
-func (l *memLedger) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
+func (l *memLog) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	found, ok := edge.Position{}, false
 	err := l.Scan(edge.Range{First: from, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
 		found, ok = p, f.PublishTime >= publish
@@ -137,17 +137,17 @@ func (l *memLedger) Find(from edge.Position, publish int64) (edge.Position, bool
 }
 
 // Ledgers implements edge.Log.
-func (l *memLedger) Ledgers() edge.LedgerList {
+func (l *memLog) Ledgers() edge.LedgerList {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
-	return l.topic.spans()
+	return l.topic.ledgerList()
 }
 
 // IncarnationID implements edge.Log.
-func (l *memLedger) IncarnationID() string { return l.topic.birth }
+func (l *memLog) IncarnationID() string { return l.topic.incarnation }
 
 // Trim implements edge.Log.
-func (l *memLedger) Trim(before edge.Position, done func(error)) {
+func (l *memLog) Trim(before edge.Position, done func(error)) {
 	l.change(done, func() error {
 		l.topic.trim(before)
 		return nil
@@ -155,7 +155,7 @@ func (l *memLedger) Trim(before edge.Position, done func(error)) {
 }
 
 // Roll implements edge.Log.
-func (l *memLedger) Roll(done func(error)) {
+func (l *memLog) Roll(done func(error)) {
 	l.change(done, func() error {
 		l.topic.roll(l.store.disk)
 		return nil
@@ -163,14 +163,14 @@ func (l *memLedger) Roll(done func(error)) {
 }
 
 // Sequences implements edge.Log.
-func (l *memLedger) Sequences() (map[string]edge.SequenceState, error) {
+func (l *memLog) Sequences() (map[string]edge.SequenceState, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	return maps.Clone(l.topic.sequences), nil
 }
 
 // DropSequences implements edge.Log.
-func (l *memLedger) DropSequences(names []string, done func(error)) {
+func (l *memLog) DropSequences(names []string, done func(error)) {
 	names = slices.Clone(names)
 	l.change(done, func() error {
 		if names == nil {
@@ -184,14 +184,14 @@ func (l *memLedger) DropSequences(names []string, done func(error)) {
 }
 
 // Properties implements edge.Log.
-func (l *memLedger) Properties() ([]byte, error) {
+func (l *memLog) Properties() ([]byte, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	return slices.Clone(l.topic.properties), nil
 }
 
 // SetProperties implements edge.Log.
-func (l *memLedger) SetProperties(value []byte, done func(error)) {
+func (l *memLog) SetProperties(value []byte, done func(error)) {
 	value = slices.Clone(value)
 	l.change(done, func() error {
 		if len(value) > edge.MaxProperties {
@@ -203,7 +203,7 @@ func (l *memLedger) SetProperties(value []byte, done func(error)) {
 }
 
 // Cursors implements edge.Log.
-func (l *memLedger) Cursors() (map[string]edge.CursorState, error) {
+func (l *memLog) Cursors() (map[string]edge.CursorState, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	states := make(map[string]edge.CursorState, len(l.topic.cursors))
@@ -214,19 +214,19 @@ func (l *memLedger) Cursors() (map[string]edge.CursorState, error) {
 }
 
 // SaveCursor implements edge.Log.
-func (l *memLedger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
+func (l *memLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
 	s := l.store
 	s.submit(done != nil, func() func() {
 		if l.closed {
-			return answer(done, edge.ErrClosed)
+			return completion(done, edge.ErrClosed)
 		}
 		s.dirty[memCursor{l.topic, name}] = state
-		return answer(done, s.fail)
+		return completion(done, s.fail)
 	}, done)
 }
 
 // DeleteCursor implements edge.Log.
-func (l *memLedger) DeleteCursor(name string, done func(error)) {
+func (l *memLog) DeleteCursor(name string, done func(error)) {
 	l.change(done, func() error {
 		delete(l.store.dirty, memCursor{l.topic, name})
 		delete(l.topic.cursors, name)
@@ -235,12 +235,12 @@ func (l *memLedger) DeleteCursor(name string, done func(error)) {
 }
 
 // Close implements edge.Log.
-func (l *memLedger) Close(done func(error)) {
+func (l *memLog) Close(done func(error)) {
 	l.store.submit(true, func() func() {
 		if l.closed {
-			return answer(done, nil)
+			return completion(done, nil)
 		}
 		l.close()
-		return answer(done, l.store.fail)
+		return completion(done, l.store.fail)
 	}, done)
 }
