@@ -3,21 +3,26 @@ package boltstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 
 	"wayside/boltstore/fsck"
 	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
 	"wayside/edge"
 )
 
-// backedUp makes a backup of a stopped store.
-func backedUp(ctx context.Context, t testing.TB, dir, target string, progress backup.Progress) error {
+// backupStopped makes a backup of a stopped store.
+func backupStopped(ctx context.Context, t testing.TB, dir, target string, progress backup.Progress) error {
 	t.Helper()
 	i, err := fsck.Inspect(dir)
 	if err != nil {
@@ -28,28 +33,28 @@ func backedUp(ctx context.Context, t testing.TB, dir, target string, progress ba
 
 // A backup holds all that the original does, serves beside it and is not taken for it.
 func TestBackupStopped(t *testing.T) {
-	for form, o := range storeForms(t) {
-		stored := template(t, o)
+	for form, o := range storeLayouts(t) {
+		stored := populate(t, o)
 		target := filepath.Join(t.TempDir(), "b")
 		before := contents(t, o.Path)
-		if err := backedUp(t.Context(), t, o.Path, target, nil); err != nil {
+		if err := backupStopped(t.Context(), t, o.Path, target, nil); err != nil {
 			t.Fatal(err)
 		}
 		if !maps.Equal(before, contents(t, o.Path)) {
 			t.Error("the backup has changed the original")
 		}
-		if sum, found := checked(t, target); sum.Problems > 0 || sum.Entries != 123 {
+		if sum, found := checkDir(t, target); sum.Problems > 0 || sum.Entries != 123 {
 			t.Errorf("%s: %+v %v", form, sum, found)
 		}
 		s, b := mustOpen(t, o), mustOpen(t, withPath(o, target))
 		if r := b.Stats().RecoveryNotes; len(r) > 0 {
 			t.Errorf("%s: %v", form, r)
 		}
-		if n := look(t, b, stored); n != 123 {
+		if n := verifyEntries(t, b, stored); n != 123 {
 			t.Errorf("%s: %d entries", form, n)
 		}
 		for name := range stored {
-			here, there := mustLedger(t, s, name), mustLedger(t, b, name)
+			here, there := mustOpenLog(t, s, name), mustOpenLog(t, b, name)
 			if !edge.SameLineage(there.IncarnationID(), here.IncarnationID()) {
 				t.Errorf("%s: %s of birth %s is copied as %s", form, name, here.IncarnationID(), there.IncarnationID())
 			}
@@ -69,9 +74,9 @@ func TestBackupStopped(t *testing.T) {
 }
 
 // What is refused or given up leaves nothing behind.
-func TestBackupRefuses(t *testing.T) {
+func TestFailedBackupLeavesNothing(t *testing.T) {
 	o := testOptions(t)
-	template(t, o)
+	populate(t, o)
 	dir := t.TempDir()
 	full := filepath.Join(dir, "full")
 	if err := errors.Join(os.Mkdir(full, 0o700), os.WriteFile(filepath.Join(full, "x"), nil, 0o600), os.Mkdir(filepath.Join(dir, "busy"+backup.UnfinishedSuffix), 0o700)); err != nil {
@@ -85,13 +90,13 @@ func TestBackupRefuses(t *testing.T) {
 		"relative", full, filepath.Join(full, "x"), filepath.Join(dir, "none", "b"), filepath.Join(dir, "busy"),
 		o.Path, filepath.Join(o.Path, "b"), filepath.Join(dir, "link", "b"),
 	} {
-		if err := backedUp(t.Context(), t, o.Path, target, nil); !errors.Is(err, ErrTarget) {
+		if err := backupStopped(t.Context(), t, o.Path, target, nil); !errors.Is(err, ErrTarget) {
 			t.Errorf("%s: %v", target, err)
 		}
 	}
 	for part := range int64(3) {
 		ctx, cancel := context.WithCancel(t.Context())
-		err := backedUp(ctx, t, o.Path, filepath.Join(dir, "b"), func(done, total int64) {
+		err := backupStopped(ctx, t, o.Path, filepath.Join(dir, "b"), func(done, total int64) {
 			if done >= total*part/2 {
 				cancel()
 			}
@@ -108,7 +113,7 @@ func TestBackupRefuses(t *testing.T) {
 		t.Errorf("%v is left, %v", names, err)
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
-	if err := backedUp(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, fsck.ErrNeedsRepair) {
+	if err := backupStopped(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, fsck.ErrNeedsRepair) {
 		t.Error(err)
 	}
 	empty := filepath.Join(dir, "empty")
@@ -116,8 +121,8 @@ func TestBackupRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	o = testOptions(t)
-	template(t, o)
-	if err := backedUp(t.Context(), t, o.Path, empty, nil); err != nil {
+	populate(t, o)
+	if err := backupStopped(t.Context(), t, o.Path, empty, nil); err != nil {
 		t.Error(err)
 	}
 }
@@ -127,7 +132,7 @@ func TestBackupVolumes(t *testing.T) {
 	o := testOptions(t)
 	o.VolumeBytes, o.BatchBytes = 1<<20, 64<<10
 	s := mustOpen(t, o)
-	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 4<<20)
+	entries := fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -135,11 +140,241 @@ func TestBackupVolumes(t *testing.T) {
 		t.Fatalf("%d files", n)
 	}
 	target := filepath.Join(t.TempDir(), "b")
-	if err := backedUp(t.Context(), t, o.Path, target, nil); err != nil {
+	if err := backupStopped(t.Context(), t, o.Path, target, nil); err != nil {
 		t.Fatal(err)
 	}
-	got := readEntries(t, mustLedger(t, mustOpen(t, withPath(o, target)), "a"), entries[0].Position)
+	got := readEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), entries[0].Position)
 	if !slices.EqualFunc(got, entries, func(a, b edge.Entry) bool { return a.Position == b.Position && string(a.Data) == string(b.Data) }) {
 		t.Errorf("%d of %d entries", len(got), len(entries))
+	}
+}
+
+// A backup of a store that is written to is what stood at one moment: of entries that
+// went to three topics in turn, those up to one of them, and no cursor is ahead.
+func TestBackupRunning(t *testing.T) {
+	for form, o := range storeLayouts(t) {
+		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller one is recycled before it is copied
+		o.BatchBytes, o.LedgerBytes = 64<<10, 128<<10
+		o.hooks.maxSnapshotMain = 64 << 10
+		s := mustOpen(t, o)
+		names := []string{"a", "b", "c"}
+		var ledgers []edge.Log
+		for _, name := range names {
+			ledgers = append(ledgers, mustOpenLog(t, s, name, "sub"))
+		}
+		stop, started := make(chan struct{}), make(chan struct{})
+		var writing sync.WaitGroup
+		confirmed := 0
+		writing.Go(func() {
+			for n := 0; ; n++ {
+				select {
+				case <-stop:
+					confirmed = n
+					return
+				default:
+				}
+				l := ledgers[n%3]
+				e := mustAppend(t, l, fmt.Sprintf("%d %*d", n, 1500+n%7*100, n))[0]
+				if n%30 < 3 {
+					l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: e.Position} }, nil)
+				}
+				if n == 600 {
+					close(started)
+				}
+			}
+		})
+		<-started
+		before := len(dataFiles(t, o.Path))
+		dir := t.TempDir()
+		for round := range 3 {
+			target := filepath.Join(dir, fmt.Sprint(round))
+			if err := s.Backup(t.Context(), target, 0, nil); err != nil {
+				t.Fatalf("%s: %v", form, err)
+			}
+		}
+		close(stop)
+		writing.Wait()
+		last := 0
+		for round := range 3 {
+			n := verifyMoment(t, withPath(o, filepath.Join(dir, fmt.Sprint(round))), names)
+			if n < max(600, last) || n > confirmed {
+				t.Errorf("%s: backup of %d entries, %d before it, %d were written", form, n, last, confirmed)
+			}
+			last = n
+		}
+		if len(dataFiles(t, o.Path)) == before {
+			t.Errorf("%s: the main file did not turn over", form)
+		}
+		left, err := os.ReadDir(o.Path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range left {
+			if strings.HasSuffix(e.Name(), format.TempSuffix) {
+				t.Errorf("%s is left", e.Name())
+			}
+		}
+	}
+}
+
+// verifyMoment opens a backup and returns how many entries in turn it has.
+func verifyMoment(t *testing.T, o Options, names []string) (total int) {
+	t.Helper()
+	if sum, found := checkDir(t, o.Path); sum.Problems > 0 {
+		t.Errorf("%+v %v", sum, found)
+	}
+	s := mustOpen(t, o)
+	if r := s.Stats().RecoveryNotes; len(r) > 0 {
+		t.Error(r)
+	}
+	var counts []int
+	for k, name := range names {
+		l := mustOpenLog(t, s, name)
+		all := readAllEntries(t, l)
+		for i, e := range all {
+			if want := fmt.Sprintf("%d ", i*3+k); !strings.HasPrefix(string(e.Data), want) {
+				t.Fatalf("%s: entry %d is %.20q", name, i, e.Data)
+			}
+		}
+		states, err := l.Cursors()
+		if err != nil || len(states) != 1 {
+			t.Fatal(states, err)
+		}
+		if end := all[len(all)-1].Position; end.Less(states["sub"].MarkDelete) {
+			t.Errorf("%s: cursor at %v, last entry %v", name, states["sub"].MarkDelete, end)
+		}
+		counts = append(counts, len(all))
+		total += len(all)
+	}
+	for k := range counts {
+		if want := (total + 2 - k) / 3; counts[k] != want {
+			t.Errorf("%v is no one moment", counts)
+		}
+	}
+	return total
+}
+
+// One at a time; what ends early leaves nothing, and lets the store close.
+func TestCanceledBackupLeavesNothing(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	mustAppend(t, mustOpenLog(t, s, "a", "c"), numbered(0, 100)...)
+	dir := t.TempDir()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for _, end := range []func(){cancel, func() { go s.Close() }} {
+		under := make(chan struct{})
+		progress := sync.OnceFunc(func() { close(under) })
+		done := make(chan error, 1)
+		go func() {
+			done <- s.Backup(ctx, filepath.Join(dir, "b"), 1, func(int64, int64) { progress() })
+		}()
+		<-under
+		if err := s.Backup(t.Context(), filepath.Join(dir, "c"), 0, nil); !errors.Is(err, ErrBackupBusy) {
+			t.Error(err)
+		}
+		end()
+		if err := <-done; !errors.Is(err, context.Canceled) && !errors.Is(err, edge.ErrClosing) {
+			t.Error(err)
+		}
+		ctx = t.Context()
+	}
+	if names, err := os.ReadDir(dir); err != nil || len(names) > 0 {
+		t.Errorf("%v is left, %v", names, err)
+	}
+	if err := s.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+// The journal is not held longer than it can be: appends go on.
+func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	mustAppend(t, l, numbered(0, 50)...)
+	b, err := backup.New(t.Context(), o.Path, filepath.Join(t.TempDir(), "b"), 0, nil)
+	if err == nil {
+		err = s.snapshotter.take(t.Context(), b)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	failed := false
+	for range 2000 {
+		mustAppend(t, l, strings.Repeat("x", 1000))
+		if _, err := s.snapshotter.journalUrgent(); err != nil {
+			failed = true
+			break
+		}
+	}
+	if !failed {
+		t.Error("the journal grows without an end")
+	}
+	if err := b.Release(); err != nil {
+		t.Fatal(err)
+	}
+	for range 300 {
+		mustAppend(t, l, strings.Repeat("x", 1000))
+	}
+	if _, err := s.snapshotter.journalUrgent(); err != nil {
+		t.Error(err)
+	}
+}
+
+// A copy made by any means goes on under ids of its own; a directory that has another name or
+// time zone, and one that is started again, does not.
+func TestCopiedDirectoryIsDetected(t *testing.T) {
+	for form, o := range storeLayouts(t) {
+		stored := populate(t, o)
+		o.DeviceID, o.hooks.ignoreCopy = "cid 1", false
+		births := func(o Options) (ids map[edge.TopicName]string, end int64, copied bool) {
+			s := mustOpen(t, o)
+			defer s.Close()
+			ids = map[edge.TopicName]string{}
+			for _, r := range s.Summaries() {
+				ids[r.Name] = r.IncarnationID
+			}
+			end = s.ids.LeaseEnd
+			if n := verifyEntries(t, s, stored); n != 123 {
+				t.Errorf("%s: %d entries", form, n)
+			}
+			return ids, end, s.Copied()
+		}
+		first, last, _ := births(o)
+		same := func(how string, o Options) {
+			t.Helper()
+			if ids, _, copied := births(o); copied || !maps.Equal(ids, first) {
+				t.Errorf("%s: %s is taken for a copy", form, how)
+			}
+		}
+		same("another start", o)
+		moved := withPath(o, o.Path+"-moved")
+		if err := os.Rename(o.Path, moved.Path); err != nil {
+			t.Fatal(err)
+		}
+		same("another name", moved)
+		other := func(how string, o Options) {
+			t.Helper()
+			ids, end, copied := births(o)
+			for name, id := range ids {
+				if !copied || !edge.SameLineage(id, first[name]) {
+					t.Errorf("%s: %s: %s goes on as %s, was %s", form, how, name, id, first[name])
+				}
+			}
+			if end < last+identity.MinIDGap {
+				t.Errorf("%s: %s: ledgers from %d on follow %d", form, how, end, last)
+			}
+			if _, _, copied := births(o); copied {
+				t.Errorf("%s: %s: a copy at its second start too", form, how)
+			}
+		}
+		copied := withPath(o, o.Path+"-copy")
+		if out, err := exec.Command("cp", "-a", moved.Path, copied.Path).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		other("cp -a", copied)
+		moved.DeviceID = "cid 2"
+		other("the image on another card", moved)
 	}
 }

@@ -41,7 +41,7 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	limit := newLimit(b, group*size)
+	limit := newRawDisk(b, group*size)
 	if steady {
 		warm(b, l)
 	}
@@ -135,8 +135,8 @@ func appendTogether(l *topicLog, m edge.Message, n int) (err error) {
 	return err
 }
 
-// limit is a file of zeros that is written round and round.
-type limit struct {
+// rawDisk is a file of zeros that is written round and round.
+type rawDisk struct {
 	b    *testing.B
 	f    *os.File
 	data []byte
@@ -147,7 +147,7 @@ type limit struct {
 
 const limitSize = 16 << 20
 
-func newLimit(b *testing.B, size int) *limit {
+func newRawDisk(b *testing.B, size int) *rawDisk {
 	f, err := os.Create(filepath.Join(b.TempDir(), "limit"))
 	if err != nil {
 		b.Fatal(err)
@@ -163,10 +163,10 @@ func newLimit(b *testing.B, size int) *limit {
 	for i := range data {
 		data[i] = byte(i)
 	}
-	return &limit{b: b, f: f, data: data}
+	return &rawDisk{b: b, f: f, data: data}
 }
 
-func (l *limit) write() time.Duration {
+func (l *rawDisk) write() time.Duration {
 	if l.at+int64(len(l.data)) > limitSize {
 		l.at = 0
 	}
@@ -189,7 +189,7 @@ func BenchmarkRead(b *testing.B) {
 	o := DefaultOptions()
 	o.Path = b.TempDir()
 	s := mustOpen(b, o)
-	l := mustLedger(b, s, "a", "sub")
+	l := mustOpenLog(b, s, "a", "sub")
 	const n = 50_000
 	answers := make(chan error, n)
 	m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, 128)}
@@ -226,7 +226,7 @@ func BenchmarkPublishers(b *testing.B) {
 			o := DefaultOptions()
 			o.Path = b.TempDir()
 			s := mustOpen(b, o)
-			l := mustLedger(b, s, "a", "sub")
+			l := mustOpenLog(b, s, "a", "sub")
 			warm(b, l)
 			b.SetParallelism(max(1, n/runtime.GOMAXPROCS(0)))
 			before := s.Stats().Commits

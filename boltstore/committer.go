@@ -196,3 +196,60 @@ func (c *committer) commitEmpty() error {
 	}
 	return err
 }
+
+// uptimeStep is how often the uptime is written at most, seconds.
+const uptimeStep = 60
+
+// writeMeta brings the numbers that have moved into a transaction.
+func (c *committer) writeMeta(tx *bbolt.Tx) error {
+	b := tx.Bucket(format.BucketMeta)
+	if c.store.ids.LeaseEnd != c.savedLease {
+		if err := format.PutNumber(b, format.KeyLease, c.store.ids.LeaseEnd); err != nil {
+			return err
+		}
+	}
+	if up := c.store.uptime(); up >= c.savedUptime+uptimeStep {
+		return format.PutNumber(b, format.KeyUptime, up)
+	}
+	return nil
+}
+
+// markMetaSaved remembers what a durable commit holds of them.
+func (c *committer) markMetaSaved() {
+	c.savedLease = c.store.ids.LeaseEnd
+	if up := c.store.uptime(); up >= c.savedUptime+uptimeStep {
+		c.savedUptime = up
+	}
+}
+
+// update makes one transaction of the committer's own.
+func (c *committer) update(apply func(g *commitBatch) error) error {
+	g := c.newBatch(nil, nil)
+	if err := g.begin(); err != nil {
+		return err
+	}
+	err := boltfile.CatchTxFaults(g.tx, func() error {
+		if err := apply(g); err != nil {
+			return err
+		}
+		return g.apply()
+	})
+	if err != nil || !g.changed {
+		return joinRollback(c.store.table.Retrier.Classify(err), g.tx)
+	}
+	if err := c.commit(g.tx); err != nil {
+		return err
+	}
+	g.publish()
+	return nil
+}
+
+// ledgerBytes is where a ledger is closed: a quarter
+// of what the broker's quota leaves to each active topic, never more than the option.
+func (c *committer) ledgerBytes() int64 {
+	limit := min(c.store.opts.LedgerBytes, c.store.opts.Quota/(4*max(1, c.store.activeTopics)))
+	return max(limit, minLedgerBytes)
+}
+
+// minLedgerBytes keeps ledgers from becoming smaller than what they cost.
+const minLedgerBytes = 64 << 10

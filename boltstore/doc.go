@@ -1,57 +1,58 @@
-// Package boltstore keeps topics in bbolt files: it is the edge.Store of the broker.
+// Package boltstore implements [edge.Store] with a write-ahead journal and bbolt files. A change
+// is confirmed only after it has been synced, so a crash or a power cut loses no confirmed change.
+// The layout of the data directory is described in docs/on-disk-format.md.
 //
-// The way of a message: Ledger.Append puts an operation in the store's line and
-// returns. The committer, one goroutine, takes what has gathered while the last sync
-// ran (queue.go), makes one group of it (group.go, committer.go), has it synced and then
-// calls everybody back in call order. Nothing is confirmed before that, so a kill at any
-// moment loses no receipt. Publishers that were just answered are let come back before the next
-// sync, where that is seen to pay (company.go).
+// # Files
 //
-// What happens all the time, appends and states of cursors, goes to the journal
-// (journaled.go, package journal): one write and one sync. All else, and everything where
-// there is no journal, is a transaction of bbolt. What the journal has and the main file
-// has not is kept in memory: states and sequences whole (unsaved.go), of chunks where they
-// lie, so that they are read from there (loose.go). It is brought into the main file
-// between commits (settle.go): states when much of the journal is new (saving.go), chunks
-// when the journal has reached its size (filing.go). What was trimmed by then is never written again. A start
-// replays what is not in the main file yet (replaying.go). What it says of spans only
-// grows, and states are replayed in their order, so it may know more than it thinks.
+// The journal takes the frequent changes, appends and cursor updates, with one write and one
+// sync for each batch. The main file is the only bbolt file that is written. It holds the metadata
+// of all topics, and the entries that have left the journal. When the main file is full, it is
+// rotated: it becomes a read-only volume, and a new main file starts with a copy of the metadata.
+// Entries are stored in blocks, and each ledger lies in one file.
 //
-// What lies where in a file (layout.go): a bucket per topic; in it a bucket per
-// ledger; in that a bucket per chunk, holding one value, the entries that one commit
-// brought, or several small ones (chunk.go). A chunk alone in its bucket is never
-// written again by later commits. A ledger that is trimmed is crossed off at once and its pages are given
-// back in small steps (sweep.go). Beside the ledgers lie cursors (cursorstore.go),
-// producers' sequences and the topic's properties; in one bucket for all topics the
-// records, by which a store of ten thousand topics opens without a look at entries.
+// # Write path
 //
-// The files: the one with the highest number is the main file, the only one that is
-// written. When it is full of live data it becomes a read-only volume and a new main
-// file takes its place (turnover.go), after all of the ledgers that it has a part of has
-// come in from the journal; a volume without live ledgers is deleted, one that is mostly dead
-// is moved (compact.go), and what outages have left is given back when none needs it any more
-// (slack.go). Volumes are read by plain reads (tree.go), not through a map. The main file grows
-// by blocks that the committer asks for ahead, so that bbolt itself never makes a file larger and
-// never meets a full disk (space.go).
+//  1. A call such as Append puts an operation in a queue and returns.
+//  2. The committer takes the operations that have accumulated during the previous sync as one
+//     batch. It may delay the batch briefly for publishers that have just been answered (group commit).
+//  3. A batch of appends and cursor updates becomes one journal record. Any other batch, such as a
+//     topic creation or a trim, becomes one bbolt transaction.
+//  4. When the batch is durable, the committer publishes a new view to the readers of each topic
+//     and runs the callbacks in call order.
 //
-// Who holds what: the committer alone owns the write transaction, the ids, the list of
-// volumes and all that is marked so in Store. Store.mu guards the table of
-// topics for readers, the queue's lock the line and the dirty cursors; neither is held
-// while something is read, written or called. An open ledger's readers take its view,
-// which is replaced when a commit is durable.
+// # Background work
 //
-// What can go wrong: no space refuses appends until there is some; a failed sync
-// refuses them until the file has been taken back to the last confirmed transaction,
-// opened anew and checked, and the journal goes on in another segment (failure.go); a
-// topic whose pages are damaged is quarantined until the next start (giveup.go). Opening checks every page
-// header by plain reads before bbolt maps the file (check.go), falls back to the older of its two
-// states, sets aside what cannot be served and keeps the topics that can be read
-// (opening.go, salvage.go). Every start then repairs metadata from copies, chunks and the
-// journal (recovery.go), and each lost message is counted once (loss.go). A read that the system fails is an error, and damage only when it
-// lasts on a card that answers elsewhere (medium.go).
+// Between batches, the committer runs bounded steps of the following:
 //
-// A stopped store's directory is read without a change (inspection.go, picture.go), all of
-// it for a check (verify.go), and worked on in the steps of a running one (squeeze.go,
-// mend.go). Backups are copies with ids of their own (backup.go); for one of a running
-// store the committer holds it still for a step (freeze.go).
+//   - A checkpoint writes the state that only the journal holds (cursors, producer sequences,
+//     closed ledgers) to the main file.
+//   - A flush moves the blocks of the oldest journal segment to the main file, so that the segment
+//     can be recycled. Entries that are trimmed before that are written only once.
+//   - The reclaimer purges deleted ledgers. When space is short, it also relocates the live blocks of
+//     sparse volumes and deletes acknowledged blocks.
+//   - The allocator extends the main file ahead of need, so that bbolt never meets a full disk.
+//
+// # Concurrency
+//
+// The committer's goroutine is the only one that changes files. The table's mutex guards the set
+// of topics for other goroutines, and the queue's mutex guards the queue and the dirty cursors.
+// Neither is held during I/O or a callback. Readers use immutable views and never wait for a commit.
+//
+// # Failures
+//
+//   - A full disk rejects appends with [edge.ErrStoreFull]. Acknowledgements, trims and deletions
+//     use a reserve and still succeed.
+//   - After a failed sync, the store rejects changes until it has reverted the main file to the last
+//     confirmed transaction and started a new journal segment. It retries with backoff.
+//   - A read error is treated as transient until it has persisted for 30 seconds on a device that
+//     otherwise responds.
+//   - A topic with corrupt pages is quarantined until the next start. Other topics are unaffected.
+//   - [Open] repairs corruption instead of failing, and [Store.Stats] reports what was lost. If
+//     confirmed commits may be missing, or the directory is a copy, all topics get new incarnation
+//     IDs, and no position is used twice.
+//
+// # Stopped stores
+//
+// [Repair] and [Defragment] modify the directory of a stopped store. Package fsck inspects, checks
+// and backs it up without changing it.
 package boltstore

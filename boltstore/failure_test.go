@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -13,68 +14,9 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
-
-// tryAppend appends one message and returns what became of it.
-func tryAppend(l edge.Log, data string) (edge.Entry, error) {
-	type outcome struct {
-		e   edge.Entry
-		err error
-	}
-	done := make(chan outcome, 1)
-	l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(data)}, func(e edge.Entry, err error) { done <- outcome{e, err} })
-	o := <-done
-	return o.e, o.err
-}
-
-func await(call func(done func(error))) error {
-	done := make(chan error, 1)
-	call(func(err error) { done <- err })
-	return <-done
-}
-
-func mustLedger(t testing.TB, s *Store, name string, cursors ...string) edge.Log {
-	t.Helper()
-	l, err := s.OpenLog(crashName(name), cursors)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return l
-}
-
-func mustAppend(t testing.TB, l edge.Log, data ...string) (entries []edge.Entry) {
-	t.Helper()
-	for _, d := range data {
-		e, err := tryAppend(l, d)
-		if err != nil {
-			t.Fatal(err)
-		}
-		entries = append(entries, e)
-	}
-	return entries
-}
-
-func texts(t testing.TB, l edge.Log) (list []string) {
-	t.Helper()
-	for _, e := range readAllEntries(t, l) {
-		list = append(list, string(e.Data))
-	}
-	return list
-}
-
-func wantTexts(t testing.TB, l edge.Log, want ...string) {
-	t.Helper()
-	got := texts(t, l)
-	if len(got) != len(want) {
-		t.Fatalf("stored %q, want %q", got, want)
-	}
-	for i := range want {
-		if got[i] != want[i] {
-			t.Fatalf("stored %q, want %q", got, want)
-		}
-	}
-}
 
 // TestFailedSync lets a commit fail in the two ways that a sync can: the pages got
 // lost, or the whole transaction is in the file and only the confirmation failed.
@@ -105,7 +47,7 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 		return tx.Commit()
 	}
 	s := mustOpen(t, o)
-	l, other := mustLedger(t, s, "a", "c"), mustLedger(t, s, "b")
+	l, other := mustOpenLog(t, s, "a", "c"), mustOpenLog(t, s, "b")
 	first := mustAppend(t, l, "one", "two")
 	broken.Store(true)
 	if err := await(func(done func(error)) { l.SetProperties([]byte("lost"), done) }); !errors.Is(err, edge.ErrStorage) || !errors.Is(err, cause) {
@@ -154,12 +96,12 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Fatalf("remarks %v", r)
 	}
-	wantTexts(t, mustLedger(t, s, "a"), "one", "two", "three")
-	wantTexts(t, mustLedger(t, s, "b"))
+	wantTexts(t, mustOpenLog(t, s, "a"), "one", "two", "three")
+	wantTexts(t, mustOpenLog(t, s, "b"))
 }
 
-// TestRepairTriesAgain keeps the disk broken for some repairs.
-func TestRepairTriesAgain(t *testing.T) {
+// TestRepairIsRetriedWithBackoff keeps the disk broken for some repairs.
+func TestRepairIsRetriedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
 		var fails atomic.Bool
@@ -177,7 +119,7 @@ func TestRepairTriesAgain(t *testing.T) {
 			return nil
 		}
 		s := mustOpen(t, o)
-		l := mustLedger(t, s, "a")
+		l := mustOpenLog(t, s, "a")
 		mustAppend(t, l, "one")
 		fails.Store(true)
 		if err := await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }); err == nil {
@@ -218,7 +160,7 @@ func TestDiskFull(t *testing.T) {
 			return f.Truncate(to)
 		}
 		s := mustOpen(t, o)
-		l := mustLedger(t, s, "a", "c")
+		l := mustOpenLog(t, s, "a", "c")
 		mustAppend(t, l, "one")
 		full.Store(true)
 		stored := 1
@@ -267,7 +209,7 @@ func TestRemovedFileConfirmsNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := mustLedger(t, s, "removed", "c")
+	l := mustOpenLog(t, s, "removed", "c")
 	mustAppend(t, l, "a", "b")
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
@@ -291,5 +233,230 @@ func TestRemovedFileConfirmsNothing(t *testing.T) {
 	}
 	if err := s.Close(); err != nil {
 		t.Logf("close: %v", err)
+	}
+}
+
+// A sync of the journal that fails refuses changes until the store goes on in another
+// segment; what had failed is not there, then and after a start.
+func TestJournalSyncFails(t *testing.T) { synctest.Test(t, testJournalSyncFails) }
+
+func testJournalSyncFails(t *testing.T) {
+	o := testOptions(t)
+	var broken atomic.Bool
+	o.hooks.sync = func(f *os.File) error {
+		if broken.Load() {
+			return syscall.EIO
+		}
+		return f.Sync()
+	}
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	mustAppend(t, l, "one")
+	broken.Store(true)
+	if _, err := tryAppend(l, "lost"); !errors.Is(err, edge.ErrStorage) || !errors.Is(err, syscall.EIO) {
+		t.Fatalf("append on a broken disk: %v", err)
+	}
+	if s.Stats().Failed == nil {
+		t.Error("the store says that all is well")
+	}
+	wantTexts(t, l, "one")
+	broken.Store(false)
+	time.Sleep(2 * minRepairBackoff) // fake time
+	if err := s.Stats().Failed; err != nil {
+		t.Fatalf("not repaired: %v", err)
+	}
+	if err := await(l.Recover); err != nil {
+		t.Fatal(err)
+	}
+	mustAppend(t, l, "two")
+	wantTexts(t, l, "one", "two")
+	s = reopened(t, s, o)
+	wantTexts(t, mustOpenLog(t, s, "a"), "one", "two")
+}
+
+// A store whose main file fails for a while tries again in pauses. One that did not would
+// keep this clock from going on.
+func TestFailedCheckpointBacksOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var broken atomic.Bool
+		var tries atomic.Int64
+		o := testOptions(t)
+		o.hooks.commit = func(tx *bbolt.Tx) error {
+			if broken.Load() {
+				tries.Add(1)
+				return errors.Join(syscall.EIO, tx.Rollback())
+			}
+			return tx.Commit()
+		}
+		s := mustOpen(t, o)
+		l := mustOpenLog(t, s, "a", "c")
+		mustAppend(t, l, "one")
+		broken.Store(true)
+		time.Sleep(checkpointInterval + 30*time.Second)
+		if n := tries.Load(); n == 0 || n > 40 {
+			t.Errorf("%d tries in half a minute", n)
+		}
+		broken.Store(false)
+		time.Sleep(2 * maxRepairBackoff)
+		if err := s.Stats().Failed; err != nil {
+			t.Error(err)
+		}
+		mustAppend(t, l, "two")
+		wantTexts(t, l, "one", "two")
+	})
+}
+
+// A topic whose bucket is lost comes back from its record and the journal.
+func TestTopicWithoutBucketIsRestored(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	for _, name := range []string{"a", "b"} {
+		mustAppend(t, mustOpenLog(t, s, name, "c"), numbered(0, 20)...)
+	}
+	o.Path = copyDir(t, o.Path)
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopics).DeleteBucket(format.NumberKey(1)) })
+	s = mustOpen(t, o)
+	if st := s.Stats(); len(st.RecoveryNotes) != 1 || st.Damage.Messages != 0 {
+		t.Errorf("remarks %q, damage %+v", st.RecoveryNotes, st.Damage)
+	}
+	for _, name := range []string{"a", "b"} {
+		l := mustOpenLog(t, s, name)
+		wantTexts(t, l, numbered(0, 20)...)
+		if cursors, err := l.Cursors(); err != nil || len(cursors) != 1 {
+			t.Errorf("cursors of %s are %v: %v", name, cursors, err)
+		}
+	}
+}
+
+// A rotten place in the journal costs what lies there and is named; the rest is served.
+func TestCorruptJournalRecordIsSkipped(t *testing.T) {
+	o := testOptions(t)
+	o.JournalBytes = 4 << 20
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	mustAppend(t, l, numbered(0, 100)...)
+	s.opts.hooks.refuse.Store(new(error)) // the clean end must not save what the test is about
+	path := filepath.Join(o.Path, "journal-000001.seg")
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	copied := copyDir(t, o.Path)
+	b[8000] ^= 1
+	o.Path, o.hooks.refuse = copied, new(atomic.Pointer[error])
+	if err := os.WriteFile(filepath.Join(o.Path, filepath.Base(path)), b, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	damaged := mustOpen(t, o)
+	if st := damaged.Stats(); len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost commits") {
+		t.Errorf("remarks %q", st.RecoveryNotes)
+	}
+	d := mustOpenLog(t, damaged, "a")
+	batch, err := d.Read([]edge.Range{{First: d.Ledgers().Start(), Last: edge.Latest}}, 1000, 1<<20)
+	if err != nil || len(batch.Entries) != 99 || len(batch.Lost) != 1 {
+		t.Errorf("%d entries, lost %v: %v", len(batch.Entries), batch.Lost, err)
+	}
+	s.opts.hooks.refuse.Store(nil)
+	mustAppend(t, d, "behind")
+}
+
+// What the journal has lost may have brought entries to any topic: none goes on in the
+// ledger that it had, so that no position is given out twice.
+func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
+	o := testOptions(t)
+	o.JournalBytes = 4 << 20
+	s := mustOpen(t, o)
+	a, b := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "b")
+	mustAppend(t, b, "first of b")
+	lost := mustAppend(t, b, "lost of b")[0]
+	mustAppend(t, a, "behind it")
+	incarnation := b.IncarnationID()
+	o.Path = copyDir(t, o.Path) // as a crash would leave it
+	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(file []byte) []byte {
+		file[bytes.Index(file, []byte("lost of b"))] ^= 1
+		return file
+	})
+	s = mustOpen(t, o)
+	if st := s.Stats(); len(st.RecoveryNotes) != 1 {
+		t.Errorf("remarks %q", st.RecoveryNotes)
+	}
+	wantTexts(t, mustOpenLog(t, s, "a"), "behind it")
+	b = mustOpenLog(t, s, "b")
+	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == incarnation {
+		t.Errorf("%v again, birth id %s was %s", e.Position, b.IncarnationID(), incarnation)
+	}
+	batch, err := b.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 10, 1<<20)
+	if err != nil || len(batch.Entries) != 2 || len(batch.Lost) != 1 || batch.Lost[0].First != lost.Position {
+		t.Errorf("%d entries, lost %v: %v", len(batch.Entries), batch.Lost, err)
+	}
+}
+
+func TestDamageToTheLastCommitIsReported(t *testing.T) {
+	o := testOptions(t)
+	mustAppend(t, mustOpenLog(t, mustOpen(t, o), "a"), "first", "last"+strings.Repeat("x", 2000))
+	for _, torn := range []bool{false, true} {
+		crashed := o
+		crashed.Path = copyDir(t, o.Path)
+		edit(t, filepath.Join(crashed.Path, "journal-000001.seg"), func(b []byte) []byte {
+			if at := bytes.Index(b, []byte("lastx"))/512*512 + 512; torn {
+				clear(b[at : at+512])
+			} else {
+				b[at] ^= 1
+			}
+			return b
+		})
+		s := mustOpen(t, crashed)
+		if st := s.Stats(); st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.RecoveryNotes) == 0) != torn {
+			t.Errorf("torn %t: remarks %q, damage %+v", torn, st.RecoveryNotes, st.Damage)
+		}
+		must(t, s.Close())
+		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted || len(st.RecoveryNotes) > 0 {
+			t.Errorf("torn %t: the second start reports %q, %+v", torn, st.RecoveryNotes, st.Damage)
+		}
+	}
+}
+
+// A pulse writes nothing, waits behind a disk that does not answer, and tells what only a restart
+// ends.
+func TestPulse(t *testing.T) {
+	o := crashOptions(t.TempDir())
+	release := make(chan struct{})
+	held := make(chan struct{})
+	o.hooks.commit = func(tx *bbolt.Tx) error {
+		if held != nil {
+			close(held)
+			held = nil
+			<-release
+		}
+		return tx.Commit()
+	}
+	s := mustOpen(t, o)
+	hanging := held
+	syncs := s.Stats().Syncs
+	if err := await(s.Pulse); err != nil || s.Stats().Syncs != syncs {
+		t.Fatalf("a pulse took %d syncs: %v", s.Stats().Syncs-syncs, err)
+	}
+	s.PutValue("k", []byte("v"), func(error) {})
+	<-hanging
+	answer := make(chan error, 1)
+	s.Pulse(func(err error) { answer <- err })
+	select {
+	case err := <-answer:
+		t.Fatalf("a pulse while the disk does not answer: %v", err)
+	case <-time.After(20 * time.Millisecond):
+	}
+	close(release)
+	if err := <-answer; err != nil {
+		t.Fatal(err)
+	}
+
+	if err := os.Remove(s.main.Path); err != nil {
+		t.Fatal(err)
+	}
+	if err := await(func(done func(error)) { s.PutValue("k", []byte("w"), done) }); !errors.Is(err, edge.ErrStorage) {
+		t.Fatalf("a removed file takes a value: %v", err)
+	}
+	if err := await(s.Pulse); err == nil {
+		t.Error("the pulse of a store that needs a restart has no error")
 	}
 }

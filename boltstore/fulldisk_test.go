@@ -12,8 +12,8 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// onDisk are the files of a directory, to be put back as a kill would have left them.
-func onDisk(t *testing.T, dir string) map[string][]byte {
+// readDirFiles are the files of a directory, to be put back as a kill would have left them.
+func readDirFiles(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{}
 	list, err := os.ReadDir(dir)
@@ -33,7 +33,7 @@ func onDisk(t *testing.T, dir string) map[string][]byte {
 	return files
 }
 
-func putBack(t *testing.T, dir string, files map[string][]byte) {
+func restoreDirFiles(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
 	must(t, os.RemoveAll(dir))
 	must(t, os.Mkdir(dir, 0o750))
@@ -55,7 +55,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		stored := fillBytes(t, mustLedger(t, s, "a", "c"), 4<<20)
+		stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 		must(t, s.Close())
 		taken, marked := 0, 0
 		for round := range 50 {
@@ -63,7 +63,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 			if s, err = Open(o); err != nil {
 				t.Fatalf("start %d: %v", round, err)
 			}
-			l, err := s.OpenLog(crashName("a"), nil)
+			l, err := s.OpenLog(topicName("a"), nil)
 			if err != nil {
 				t.Fatalf("start %d: %v", round, err)
 			}
@@ -81,16 +81,16 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Fatalf("start %d: %q", round, r)
 			}
-			left := onDisk(t, dir)
+			left := readDirFiles(t, dir)
 			must(t, s.Close())
 			if round%2 == 1 {
-				putBack(t, dir, left)
+				restoreDirFiles(t, dir, left)
 			}
 		}
 		t.Logf("of 50 starts %d took a message and %d an acknowledgement", taken, marked)
 		free := edgetest.FillDisk(t, dir)
 		s = mustOpen(t, o)
-		l := mustLedger(t, s, "a")
+		l := mustOpenLog(t, s, "a")
 		free()
 		retry := time.NewTicker(20 * time.Millisecond)
 		defer retry.Stop()
@@ -120,7 +120,7 @@ func TestAcknowledgingOnAFullDisk(t *testing.T) {
 		o.JournalBytes, o.JournalSegment, o.BatchBytes = 8<<20, 512<<10, 256<<10
 		o.LedgerBytes = 256 << 10
 		s := mustOpen(t, o)
-		l := mustLedger(t, s, "a", "c")
+		l := mustOpenLog(t, s, "a", "c")
 		stored := fillBytes(t, l, 4<<20)
 		const acks = 30_000 // several segments
 		for round := range acks {

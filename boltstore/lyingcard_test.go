@@ -28,12 +28,12 @@ const slowStart = 10 * time.Second
 func TestLyingCard(t *testing.T) {
 	cuts := envNumber("WAYSIDE_LYING_CUTS", 30)
 	seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
-	total := lies{}
+	total := lyingCardStats{}
 	perRecord := min(500, (cuts+1)/2)
 	for round := uint64(0); cuts > 0; round++ {
 		n := min(cuts, perRecord)
 		cuts -= n
-		d := newDisk()
+		d := newSimulatedDisk()
 		d.lies = lieDepth
 		total.ids = round%2 == 1
 		if total.ids {
@@ -49,22 +49,22 @@ func TestLyingCard(t *testing.T) {
 	}
 }
 
-// lies counts what became of cuts.
-type lies struct {
+// lyingCardStats counts what became of cuts.
+type lyingCardStats struct {
 	Cuts, Named, Losing, Silent, Reused int
 	ids                                 bool // are kept
 }
 
 // look opens what a lying card has left.
-func (l *lies) look(dir string, known *crashKnown) error {
-	s, said, err := startSoon(dir)
+func (l *lyingCardStats) look(dir string, known *crashModel) error {
+	s, said, err := openPromptly(dir)
 	if err != nil {
 		return err
 	}
 	defer s.Close() //nolint:errcheck // the second of two, or behind a failure
 	missing, err := known.verifyServed(s)
 	named := said.damage(s)
-	if err != nil && (named == nil || !errors.Is(err, errUntold)) {
+	if err != nil && (named == nil || !errors.Is(err, errUnreported)) {
 		return errors.Join(err, named)
 	}
 	l.Cuts++
@@ -73,34 +73,34 @@ func (l *lies) look(dir string, known *crashKnown) error {
 	l.Silent += int(boolToInt(missing > 0 && named == nil))
 	if reused := known.reused(s); reused != nil {
 		l.Reused++
-		if doubt := s.Stats().RecoveryNotes; len(lasting(doubt)) > 0 && l.ids {
+		if doubt := s.Stats().RecoveryNotes; len(withoutPermanentNotes(doubt)) > 0 && l.ids {
 			return fmt.Errorf("%w, behind %q", reused, doubt)
 		}
 	}
 	if err := s.Close(); err != nil {
 		return err
 	}
-	again, _, err := startSoon(dir)
+	again, _, err := openPromptly(dir)
 	if err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
-	if now, err := known.verifyServed(again); err != nil && !errors.Is(err, errUntold) || now > missing {
+	if now, err := known.verifyServed(again); err != nil && !errors.Is(err, errUnreported) || now > missing {
 		return errors.Join(fmt.Errorf("second start: %d entries are missing, were %d: %w", now, missing, err), again.Close())
 	}
-	if remarks := lasting(again.Stats().RecoveryNotes); len(remarks) > 0 {
+	if remarks := withoutPermanentNotes(again.Stats().RecoveryNotes); len(remarks) > 0 {
 		return errors.Join(fmt.Errorf("second start: remarks again: %q", remarks), again.Close())
 	}
 	return again.Close()
 }
 
-// lasting leaves out what is missing for good and casts no doubt on the rest.
-func lasting(remarks []string) []string {
+// withoutPermanentNotes leaves out what is missing for good and casts no doubt on the rest.
+func withoutPermanentNotes(remarks []string) []string {
 	return slices.DeleteFunc(remarks, func(r string) bool { return strings.HasPrefix(r, "volume ") || strings.Contains(r, "damaged records") })
 }
 
-func startSoon(dir string) (*Store, *listener, error) {
+func openPromptly(dir string) (*Store, *errorLog, error) {
 	start := time.Now()
-	s, said, err := openListening(dir)
+	s, said, err := openWithErrorLog(dir)
 	if took := time.Since(start); err == nil && took > slowStart {
 		return nil, nil, errors.Join(fmt.Errorf("the start took %v", took), s.Close())
 	}
@@ -109,7 +109,7 @@ func startSoon(dir string) (*Store, *listener, error) {
 
 // verifyServed wants that what is served was stored where it is, and that readers are told
 // of what is missing up to a topic's end. It counts confirmed entries that are missing.
-func (k *crashKnown) verifyServed(s *Store) (missing int, err error) {
+func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 	var untold error
 	there := map[string]bool{}
 	for _, r := range s.Summaries() {
@@ -124,7 +124,7 @@ func (k *crashKnown) verifyServed(s *Store) (missing int, err error) {
 		}
 		n, err := k.verifyTopicServed(log, name)
 		missing += n
-		if errors.Is(err, errUntold) {
+		if errors.Is(err, errUnreported) {
 			untold, err = fmt.Errorf("%s: %w", name, err), nil
 		}
 		if err := errors.Join(err, await(log.Close)); err != nil {
@@ -145,7 +145,7 @@ func (k *crashKnown) verifyServed(s *Store) (missing int, err error) {
 	return missing, errors.Join(err, untold)
 }
 
-func (k *crashKnown) verifyTopicServed(log edge.Log, name string) (missing int, err error) {
+func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, err error) {
 	got, lost, err := collectServed(log)
 	if err != nil {
 		return 0, err
@@ -195,14 +195,14 @@ func (w *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range) 
 			told = told || !e.Position.Less(r.First) && !r.Last.Less(e.Position)
 		}
 		if !told && !end.Less(e.Position) {
-			err = fmt.Errorf("%w: %v, before %v, lost are %v", errUntold, e.Position, end, lost)
+			err = fmt.Errorf("%w: %v, before %v, lost are %v", errUnreported, e.Position, end, lost)
 		}
 	}
 	return n, err
 }
 
-// errUntold says that readers are not told of what is missing between what is there.
-var errUntold = errors.New("an entry is missing, and not among what is lost")
+// errUnreported says that readers are not told of what is missing between what is there.
+var errUnreported = errors.New("an entry is missing, and not among what is lost")
 
 // collectServed reads all that is there, and what is told of what is not.
 func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error) {
@@ -230,9 +230,9 @@ func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error
 }
 
 // reused appends to all topics and is an error if a position was used before.
-func (k *crashKnown) reused(s *Store) error {
+func (k *crashModel) reused(s *Store) error {
 	for name := range k.topics {
-		log, err := s.OpenLog(crashName(name), nil)
+		log, err := s.OpenLog(topicName(name), nil)
 		if err != nil {
 			continue
 		}

@@ -32,7 +32,7 @@ func TestPowerCut(t *testing.T) {
 		n := min(cuts, perRecord)
 		cuts -= n
 		meta := recordChild(t)
-		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), meta, n, newDisk(), startAfterCut); err != nil {
+		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), meta, n, newSimulatedDisk(), startAfterCut); err != nil {
 			t.Fatal(err)
 		}
 		t.Logf("%d cuts in %d events, %d names given", n, len(meta.events), meta.count(eventRename))
@@ -45,7 +45,7 @@ func recordChild(t *testing.T) *recording {
 	if testing.Short() {
 		t.Skip("slow, and needs strace; scripts/e2e/crash/run runs it")
 	}
-	if raced {
+	if raceEnabled {
 		t.Skip("a record takes minutes to play with the race detector: scripts/e2e/crash/run does it without")
 	}
 	strace, err := exec.LookPath("strace")
@@ -64,10 +64,10 @@ func recordChild(t *testing.T) *recording {
 
 // cutRecord cuts at n moments in the order of the record and shows look what is left, and
 // what was said by then. It returns the first error of look, and how many cuts there were.
-func cutRecord(r *rand.Rand, meta *recording, n int, disk *disk, look func(dir string, known *crashKnown) error) (cuts int, err error) {
-	known := newKnown()
+func cutRecord(r *rand.Rand, meta *recording, n int, disk *simulatedDisk, look func(dir string, known *crashModel) error) (cuts int, err error) {
+	known := newCrashModel()
 	next := 0
-	for _, cut := range moments(r, meta, n) {
+	for _, cut := range cutPoints(r, meta, n) {
 		for ; next < cut; next++ {
 			ev := meta.events[next]
 			if ev.kind != eventSay {
@@ -104,10 +104,10 @@ func (meta *recording) count(kind eventKind) (n int) {
 	return n
 }
 
-// moments chooses where to cut: a quarter of them soon behind a main file's name, where it
+// cutPoints chooses where to cut: a quarter of them soon behind a main file's name, where it
 // is made or turned over, a quarter soon behind any new name, a quarter where a meta page
 // has been written and is not synced, the others anywhere.
-func moments(r *rand.Rand, meta *recording, n int) []int {
+func cutPoints(r *rand.Rand, meta *recording, n int) []int {
 	var mains, names, metas []int
 	for i, ev := range meta.events {
 		switch {
@@ -143,8 +143,8 @@ func (ev event) ofMeta() bool {
 
 // startAfterCut wants a store that starts as if nothing had happened, holds what was
 // confirmed, goes on with positions that were never used, and starts again.
-func startAfterCut(dir string, known *crashKnown) error {
-	s, said, err := openListening(dir)
+func startAfterCut(dir string, known *crashModel) error {
+	s, said, err := openWithErrorLog(dir)
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func startAfterCut(dir string, known *crashKnown) error {
 	if err := errors.Join(said.damage(s), known.verify(s), known.goOn(s), s.Close()); err != nil {
 		return err
 	}
-	again, said, err := openListening(dir)
+	again, said, err := openWithErrorLog(dir)
 	if err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
@@ -162,28 +162,28 @@ func startAfterCut(dir string, known *crashKnown) error {
 	return nil
 }
 
-// openListening opens a store of the crash tests and keeps what it says of damage.
-func openListening(dir string) (*Store, *listener, error) {
-	said := &listener{}
+// openWithErrorLog opens a store of the crash tests and keeps what it says of damage.
+func openWithErrorLog(dir string) (*Store, *errorLog, error) {
+	said := &errorLog{}
 	o := crashOptions(dir)
 	o.Logger = said.logger()
 	s, err := Open(o)
 	return s, said, err
 }
 
-// listener is a log that keeps errors only.
-type listener struct {
+// errorLog is a log that keeps errors only.
+type errorLog struct {
 	mu   sync.Mutex
 	said []string
 }
 
-func (l *listener) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelError }
+func (l *errorLog) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelError }
 
-func (l *listener) WithAttrs([]slog.Attr) slog.Handler { return l }
+func (l *errorLog) WithAttrs([]slog.Attr) slog.Handler { return l }
 
-func (l *listener) WithGroup(string) slog.Handler { return l }
+func (l *errorLog) WithGroup(string) slog.Handler { return l }
 
-func (l *listener) Handle(_ context.Context, r slog.Record) error {
+func (l *errorLog) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	text := r.Message
@@ -195,19 +195,78 @@ func (l *listener) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-func (l *listener) logger() *slog.Logger { return slog.New(l) }
+func (l *errorLog) logger() *slog.Logger { return slog.New(l) }
 
 // all is what was said, once.
-func (l *listener) all() []string {
+func (l *errorLog) all() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.said)
 }
 
 // damage is an error if the store or its log have named any.
-func (l *listener) damage(s *Store) error {
+func (l *errorLog) damage(s *Store) error {
 	if said := append(s.Stats().RecoveryNotes, l.all()...); len(said) > 0 {
 		return fmt.Errorf("a power cut is no damage: %q", said)
 	}
 	return nil
+}
+
+// omittedSyncs are syncs that a broken store would leave out, by what breaks without them.
+var omittedSyncs = []struct {
+	name string
+	left func(ev event, meta bool) bool // meta: the file's last write was of a meta page
+}{
+	{"journal frames", func(ev event, _ bool) bool { return ev.kind == eventSync && strings.HasPrefix(ev.name, "journal-") }},
+	{"journal heads", func(ev event, _ bool) bool {
+		return ev.kind == eventSync && (strings.HasPrefix(ev.name, "next") || strings.HasPrefix(ev.name, "spare-"))
+	}},
+	{"main file", func(ev event, _ bool) bool { return ofMain(ev) }},
+	{"pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && !meta }},
+	{"meta pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && meta }},
+	{"directory", func(ev event, _ bool) bool { return ev.kind == eventSyncDir }},
+	{"files before they get their names", func(ev event, _ bool) bool {
+		return ev.kind == eventSync && strings.HasSuffix(ev.name, format.TempSuffix)
+	}},
+}
+
+func ofMain(ev event) bool {
+	return ev.kind == eventSync && strings.HasSuffix(ev.name, format.FileSuffix)
+}
+
+// TestPowerCutDetectsMissingSyncs leaves some syncs out of the record of a store, and wants
+// the power cuts of TestPowerCut to find what that breaks, within 100 of them.
+func TestPowerCutDetectsMissingSyncs(t *testing.T) {
+	meta := recordChild(t)
+	for _, c := range omittedSyncs {
+		t.Run(c.name, func(t *testing.T) {
+			broken := meta.without(c.left)
+			if n := len(meta.events) - len(broken.events); n == 0 {
+				t.Fatal("there is no such sync")
+			} else {
+				t.Logf("%d syncs are left out of %d events", n, len(meta.events))
+			}
+			seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
+			cuts, err := cutRecord(rand.New(rand.NewPCG(seed, 3)), broken, 100, newSimulatedDisk(), startAfterCut)
+			if err == nil {
+				t.Fatalf("%d cuts found nothing", cuts)
+			}
+			t.Logf("cut %d: %.300s", cuts, err.Error())
+		})
+	}
+}
+
+// without is the record of a child that has left syncs out.
+func (rec *recording) without(left func(ev event, meta bool) bool) *recording {
+	broken := &recording{dir: rec.dir}
+	meta := map[string]bool{}
+	for _, ev := range rec.events {
+		if ev.kind == eventWrite {
+			meta[ev.name] = ev.ofMeta()
+		}
+		if !left(ev, meta[ev.name]) {
+			broken.events = append(broken.events, ev)
+		}
+	}
+	return broken
 }

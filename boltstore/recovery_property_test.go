@@ -79,11 +79,6 @@ type storedEntry struct {
 	commit int // ordinal of the burst of appends that stored it
 }
 
-// onCommitter runs fn on the committer, between two commits.
-func onCommitter(s *Store, fn func() error) error {
-	return await(func(done func(error)) { s.Pulse(func(error) { done(fn()) }) })
-}
-
 // buildImage fills a store with a random workload.
 func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 	o := testOptions(t)
@@ -94,7 +89,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 	s := mustOpen(t, o)
 	ledgers := make([]edge.Log, 2+r.IntN(5))
 	for i := range ledgers {
-		ledgers[i] = mustLedger(t, s, fmt.Sprint("t", i), "sub")
+		ledgers[i] = mustOpenLog(t, s, fmt.Sprint("t", i), "sub")
 	}
 	const steps = 120
 	for step := range steps {
@@ -103,7 +98,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 		image.appendBurst(t, r, fmt.Sprint("t", i), l)
 		switch closed := l.Ledgers().Closed; {
 		case step == steps/3 || step == 2*steps/3:
-			must(t, onCommitter(s, func() error { return forceTurnover(s) }))
+			must(t, onCommitter(s, func() error { return forceRotation(s) }))
 		case r.IntN(15) == 0 && len(closed) > 1:
 			end := closed[0].End()
 			must(t, await(func(done func(error)) {
@@ -125,8 +120,8 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 	return image
 }
 
-// forceTurnover makes the main file a volume, whatever its size.
-func forceTurnover(s *Store) error {
+// forceRotation makes the main file a volume, whatever its size.
+func forceRotation(s *Store) error {
 	for s.table.PartlyFlushed() != nil {
 		if _, err := s.checkpointer.flushPartialStep(); err != nil {
 			return err
@@ -268,7 +263,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	sum.EntriesServed += len(served)
 
 	for _, record := range s.Summaries() {
-		l := mustLedger(t, s, record.Name.Local)
+		l := mustOpenLog(t, s, record.Name.Local)
 		if e := mustAppend(t, l, "new")[0]; served[e.Position] {
 			t.Errorf("position %v is used twice", e.Position)
 		}

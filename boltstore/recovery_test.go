@@ -2,8 +2,10 @@ package boltstore
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +14,7 @@ import (
 	"testing"
 
 	"go.etcd.io/bbolt"
+	berrors "go.etcd.io/bbolt/errors"
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
@@ -26,7 +29,7 @@ func spreadStore(t *testing.T) Options {
 	s := mustOpen(t, o)
 	var ledgers []edge.Log
 	for _, name := range []string{"a", "b", "c"} {
-		ledgers = append(ledgers, mustLedger(t, s, name, "sub"))
+		ledgers = append(ledgers, mustOpenLog(t, s, name, "sub"))
 	}
 	for i := range 30 {
 		for _, l := range ledgers {
@@ -116,7 +119,7 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 			stats := s.Stats()
 			lost := 0
 			for _, topic := range []string{"a", "b", "c"} {
-				l := mustLedger(t, s, topic)
+				l := mustOpenLog(t, s, topic)
 				entries, _, err := collectServed(l)
 				must(t, err)
 				if topic == "a" {
@@ -152,7 +155,7 @@ func TestCorruptEntryIsCountedOnce(t *testing.T) {
 	})
 	s := mustOpen(t, o)
 	for _, topic := range []string{"a", "b", "c"} {
-		l := mustLedger(t, s, topic)
+		l := mustOpenLog(t, s, topic)
 		for range 3 {
 			_, _, err := collectServed(l)
 			must(t, err)
@@ -168,10 +171,10 @@ func TestCorruptEntryIsCountedOnce(t *testing.T) {
 func TestTruncatedVolumeIsSkipped(t *testing.T) {
 	o := spreadStore(t)
 	s := mustOpen(t, o)
-	must(t, errors.Join(onCommitter(s, func() error { return forceTurnover(s) }), s.Close()))
+	must(t, errors.Join(onCommitter(s, func() error { return forceRotation(s) }), s.Close()))
 	must(t, os.Truncate(filepath.Join(o.Path, format.FileName(1)), 2*boltfile.PageSize))
 	s = mustOpen(t, o)
-	entries, _, err := collectServed(mustLedger(t, s, "a"))
+	entries, _, err := collectServed(mustOpenLog(t, s, "a"))
 	if d := s.Stats().Damage; err != nil || d.Entries == 0 || d.Entries != int64(120-len(entries)) {
 		t.Errorf("%d of 120 entries are served, damage %+v: %v", len(entries), d, err)
 	}
@@ -182,7 +185,7 @@ func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 	o := spreadStore(t)
 	s := mustOpen(t, o)
 	s.Retain(func(edge.TopicName) bool { return false })
-	l := mustLedger(t, s, "a")
+	l := mustOpenLog(t, s, "a")
 	state := edge.CursorState{MarkDelete: l.Ledgers().Closed[0].End().Before()}
 	must(t, await(func(done func(error)) { l.SaveCursor("sub", func() edge.CursorState { return state }, done) }))
 	must(t, onCommitter(s, func() error { _, err := s.reclaimer.deleteDeadBlocks(l.(*topicLog).Topic); return err }))
@@ -196,7 +199,7 @@ func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 func TestMissingJournalTailIsReported(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
-	mustAppend(t, mustLedger(t, s, "a", "sub"), "one", "two")
+	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one", "two")
 	must(t, onCommitter(s, s.table.Journal.Prepare))
 	for name, damage := range map[string]func(string) error{
 		"removed":   os.Remove,
@@ -215,7 +218,7 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
-	good, bad := mustLedger(t, s, "good", "sub"), mustLedger(t, s, "bad", "sub")
+	good, bad := mustOpenLog(t, s, "good", "sub"), mustOpenLog(t, s, "bad", "sub")
 	mustAppend(t, bad, "one", "two")
 	var page int64
 	must(t, s.table.ViewTopic(bad.(*topicLog).Topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
@@ -237,8 +240,8 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	}
 	must(t, s.Close())
 	s = mustOpen(t, o)
-	wantTexts(t, mustLedger(t, s, "bad"), "one", "two")
-	if n := len(texts(t, mustLedger(t, s, "good"))); n != stored {
+	wantTexts(t, mustOpenLog(t, s, "bad"), "one", "two")
+	if n := len(texts(t, mustOpenLog(t, s, "good"))); n != stored {
 		t.Errorf("the healthy topic has %d of %d entries", n, stored)
 	}
 }
@@ -254,7 +257,7 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 		return nil
 	}
 	s := mustOpen(t, o)
-	a, b := mustLedger(t, s, "a", "sub"), mustLedger(t, s, "b")
+	a, b := mustOpenLog(t, s, "a", "sub"), mustOpenLog(t, s, "b")
 	mustAppend(t, a, "one")
 	must(t, await(a.Roll))
 	mustAppend(t, a, "two")
@@ -270,15 +273,111 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 		t.Fatal("the repair succeeded")
 	}
 
-	a = mustLedger(t, s, "a")
+	a = mustOpenLog(t, s, "a")
 	wantTexts(t, a, "one", "two")
 	if cursors, err := a.Cursors(); err != nil || len(cursors) != 1 {
 		t.Errorf("cursors are %v: %v", cursors, err)
 	}
-	if _, err := s.OpenLog(crashName("new"), nil); !errors.Is(err, edge.ErrStorage) {
+	if _, err := s.OpenLog(topicName("new"), nil); !errors.Is(err, edge.ErrStorage) {
 		t.Errorf("creating a topic: %v", err)
 	}
 	if slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == "new" }) {
 		t.Error("the refused topic exists")
+	}
+}
+
+// TestCorruptValuesOnAFullDisk opens a store that has no space to commit their repair.
+func TestCorruptValuesOnAFullDisk(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	for _, key := range []string{"both copies", "key", "one copy"} {
+		must(t, await(func(done func(error)) { s.PutValue(key, []byte("value"), done) }))
+	}
+	must(t, onCommitter(s, func() error {
+		return s.committer.update(func(g *commitBatch) error {
+			g.changed = true
+			values := g.tx.Bucket(format.BucketCatalog)
+			return errors.Join(
+				corruptValue(values, []byte("one copy")),
+				corruptValue(values, []byte("both copies")), corruptValue(g.tx.Bucket(format.BucketCatalogMirror), []byte("both copies")),
+				values.Put([]byte("kez"), bytes.Clone(values.Get([]byte("key")))), values.Delete([]byte("key")))
+		})
+	}))
+	must(t, s.Close())
+
+	o.hooks.commit = func(tx *bbolt.Tx) error {
+		if tx.Bucket(format.BucketCatalog).Get([]byte("key")) != nil { // the repair
+			return berrors.ErrMaxSizeReached
+		}
+		return tx.Commit()
+	}
+	s = mustOpen(t, o)
+	got := map[string]string{}
+	must(t, s.ScanValues("", func(key string, value []byte) bool { got[key] = string(value); return true }))
+	if want := map[string]string{"one copy": "value"}; !maps.Equal(got, want) {
+		t.Errorf("values are %q, want %q", got, want)
+	}
+	if got, want := slices.Sorted(slices.Values(s.Stats().Damage.Values)), []string{"both copies", "key", "kez"}; !slices.Equal(got, want) {
+		t.Errorf("corrupt values are %q, want %q", got, want)
+	}
+}
+
+// TestDamagedIndexPageLosesNoEntries overwrites each page between the root of a file and the
+// chunks of a ledger. Two topics have chunks of the same sizes and message indexes.
+func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
+	o := testOptions(t)
+	o.hooks.sync = func(*os.File) error { return nil }
+	s := mustOpen(t, o)
+	stored := map[string][]edge.Entry{}
+	for _, topic := range []string{"a", "b"} {
+		l := mustOpenLog(t, s, topic, "sub")
+		for i := range 120 { // two leaves below a branch page
+			stored[topic] = append(stored[topic], mustAppend(t, l, fmt.Sprintf("%s%1200d", topic, i))...)
+			must(t, onCommitter(s, s.checkpointer.flushAll)) // one chunk for each append
+		}
+	}
+	must(t, s.Close())
+	drainJournal(t, o)
+	var topicsPage, topicPage, blocksPage, branch uint64
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		must(t, format.UnshareTopics(tx)) // as every commit of the store does
+		b := format.TopicBucket(tx, 1)
+		blocks := b.Bucket(format.BucketBlocks)
+		topicsPage, topicPage = uint64(tx.Bucket(format.BucketTopics).Root()), uint64(b.Root())
+		blocksPage, branch = uint64(blocks.Root()), uint64(blocks.Bucket(firstKey(blocks)).Root())
+		return nil
+	})
+	file, err := os.ReadFile(mainPath(t, o.Path))
+	must(t, err)
+	p := file[branch*boltfile.PageSize:]
+	flags, count := binary.NativeEndian.Uint16(p[8:]), int(binary.NativeEndian.Uint16(p[10:]))
+	if flags != 1 || count < 2 {
+		t.Fatalf("the ledger's root has flags %d and %d elements, want a branch page", flags, count)
+	}
+	pages := map[string]uint64{"topics": topicsPage, "topic": topicPage, "blocks": blocksPage, "branch": branch}
+	for i := range count {
+		pages[fmt.Sprint("leaf ", i)] = binary.NativeEndian.Uint64(p[boltPageHeader+i*boltElement+8:])
+	}
+	for name, id := range pages {
+		t.Run(name, func(t *testing.T) {
+			o := withPath(o, copyDir(t, o.Path))
+			edit(t, mainPath(t, o.Path), func(b []byte) []byte {
+				copy(b[id*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
+				return b
+			})
+			for range 2 {
+				s := mustOpen(t, o)
+				for topic, want := range stored {
+					l := mustOpenLog(t, s, topic)
+					for _, from := range []int{0, 60, 119} {
+						wantEntries(t, l, want[from:])
+					}
+				}
+				if d := s.Stats().Damage; d.Messages > 0 || d.Uncounted {
+					t.Errorf("damage %+v, want no lost messages", d)
+				}
+				must(t, s.Close())
+			}
+		})
 	}
 }

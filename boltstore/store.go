@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
 	"wayside/boltstore/internal/index"
@@ -154,3 +156,14 @@ func newStore(o Options, lock *os.File) *Store {
 	s.reclaimer = reclaimer{store: s, stuck: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff)}
 	return s
 }
+
+var (
+	// ErrLocked reports that another process, or another Store, has the directory open.
+	ErrLocked = vfs.ErrLocked
+	// ErrFormat reports a directory in an unsupported on-disk format. It has not been changed.
+	ErrFormat = format.ErrFormat
+	// ErrTarget reports a backup target that cannot be used.
+	ErrTarget = backup.ErrTarget
+	// ErrBackupBusy reports that another backup is in progress.
+	ErrBackupBusy = errors.New("another backup is under way")
+)

@@ -26,7 +26,6 @@ const (
 
 	flagBranch = 1
 	flagLeaf   = 2
-	flagMeta   = 4
 	flagBucket = 1
 
 	metaMagic   = 0xED0CDAED

@@ -13,7 +13,7 @@ import (
 	"wayside/edge"
 )
 
-func TestChunkSurvives(t *testing.T) {
+func TestBlockRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var entries []edge.Entry
 		p := edge.Position{Ledger: rapid.Int64Min(1).Draw(t, "ledger"), Entry: rapid.Int64Range(0, 1<<40).Draw(t, "entry")}
@@ -54,14 +54,14 @@ func TestChunkSurvives(t *testing.T) {
 	})
 }
 
-// TestDamagedChunk damages each byte of a chunk: it costs at most the entries up to
+// TestCorruptBlockLosesAtMostOneStride damages each byte of a chunk: it costs at most the entries up to
 // the next mark, and none comes back changed.
-func TestDamagedChunk(t *testing.T) {
-	t.Run("read by strides", func(t *testing.T) { damageChunk(t, 0) })
-	t.Run("read by frames", func(t *testing.T) { damageChunk(t, MaxStrideRead/blockStride) })
+func TestCorruptBlockLosesAtMostOneStride(t *testing.T) {
+	t.Run("read by strides", func(t *testing.T) { corruptEachByte(t, 0) })
+	t.Run("read by frames", func(t *testing.T) { corruptEachByte(t, MaxStrideRead/blockStride) })
 }
 
-func damageChunk(t *testing.T, padding int) {
+func corruptEachByte(t *testing.T, padding int) {
 	const n = 40
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
 		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
@@ -101,26 +101,26 @@ func damageChunk(t *testing.T, padding int) {
 	}
 }
 
-// metered is a value that counts what is read of it.
-type metered struct {
+// countingValue is a value that counts what is read of it.
+type countingValue struct {
 	BytesValue
 	bytes int
 }
 
-func (v *metered) Slice(buf []byte, offset, n int) ([]byte, error) {
+func (v *countingValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	v.bytes += n
 	return v.BytesValue.Slice(buf, offset, n)
 }
 
 // One of many large entries costs its own bytes, not those of its neighbours.
-func TestALargeEntryIsReadAlone(t *testing.T) {
+func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 	const n, size = 20, 50_000
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
 		return &edge.EntryMetadata{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
 	}
 	all := AppendBlock(nil, edge.Position{Ledger: 3}, 0, n, entry)
 	for i := range n {
-		v := &metered{BytesValue: all}
+		v := &countingValue{BytesValue: all}
 		c, err := OpenBlock(3, 0, v)
 		if err != nil {
 			t.Fatal(err)
@@ -135,7 +135,7 @@ func TestALargeEntryIsReadAlone(t *testing.T) {
 }
 
 // Stores in the field have these sums.
-func TestPlacedSumIsThatOfPlaceAndBytes(t *testing.T) {
+func TestPositionCRCCoversPositionAndBytes(t *testing.T) {
 	for _, p := range [][2]int64{{0, 0}, {1, 2}, {0x0102030405060708, -1}} {
 		all := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(p[0])), uint64(p[1]))
 		if got, want := PositionCRC(p[0], p[1], []byte("entry")), crc32.Checksum(append(all, "entry"...), castagnoli); got != want {

@@ -41,7 +41,7 @@ func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 	return f
 }
 
-func TestFactsSurvive(t *testing.T) {
+func TestEntryMetaRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := drawEntryMeta(t)
 		b := appendEntryMeta(nil, &f)
@@ -55,8 +55,8 @@ func TestFactsSurvive(t *testing.T) {
 	})
 }
 
-// TestFactsFormat pins the encoding: a change needs a new format number.
-func TestFactsFormat(t *testing.T) {
+// TestEntryMetaEncoding pins the encoding: a change needs a new format number.
+func TestEntryMetaEncoding(t *testing.T) {
 	f := edge.EntryMetadata{
 		Producer: "p", SequenceID: 1, HighestSequenceID: 3, Messages: 3, Batch: true, KeyHash: 300,
 		PublishTime: 1000, ReceiveTime: 1001, ReceiveMono: 5, Boot: 7, Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 2},
@@ -127,7 +127,7 @@ var decoders = map[string]func(b []byte) error{
 	"place":    func(b []byte) error { _, err := decodeLedgerMeta(AppendCRC(b)); return err },
 	"sequence": func(b []byte) error { _, err := DecodeProducer(AppendCRC(b)); return err },
 	"volume":   func(b []byte) error { _, err := decodeVolume(1, AppendCRC(b)); return err },
-	"chunk":    func(b []byte) error { return walkChunk(b) },
+	"chunk":    func(b []byte) error { return walkBlock(b) },
 }
 
 func same(a, b any, err error) error {
@@ -147,9 +147,9 @@ func decodePage(b []byte) error {
 	return d.err()
 }
 
-// walkChunk opens a value whose header sums are made right, so that what lies behind
+// walkBlock opens a value whose header sums are made right, so that what lies behind
 // them is reached.
-func walkChunk(b []byte) error {
+func walkBlock(b []byte) error {
 	c := Block{Ledger: 1, FirstEntry: 5}
 	if len(b) < 2 {
 		return edge.ErrCorrupt

@@ -11,7 +11,7 @@ import (
 )
 
 // A read that begins behind a damaged length names what that hides, and ends where it was to end.
-func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
+func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
 	v := format.AppendBlock(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
 	c, err := format.OpenBlock(3, 0, format.BytesValue(v))
@@ -29,16 +29,16 @@ func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
 	}
 }
 
-// copied is a value that is read as those in volumes and in the journal are.
-type copied struct{ format.BytesValue }
+// copyingValue is a value that is read as those in volumes and in the journal are.
+type copyingValue struct{ format.BytesValue }
 
-func (v copied) Slice(buf []byte, offset, n int) ([]byte, error) {
+func (v copyingValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	b, err := v.BytesValue.Slice(nil, offset, n)
 	return append(vfs.ReadBuffer(buf, len(b))[:0], b...), err
 }
 
 // The room that strides are read into is used again: nothing that a read returns lies in it, nor in the map.
-func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
+func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: reads 132 large chunks")
 	}
@@ -54,7 +54,7 @@ func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
 		stored := format.BytesValue(format.AppendBlock(nil, next, 0, 40, entry))
 		value := format.BlockValue(stored)
 		if k < len(sizes) {
-			value = copied{stored}
+			value = copyingValue{stored}
 		}
 		c, err := format.OpenBlock(3, 0, value)
 		r := readState{maxEntries: 100, maxBytes: 4 << 20, buffer: make([]byte, format.MaxStrideRead)}

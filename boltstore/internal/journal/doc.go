@@ -1,22 +1,22 @@
-// Package journal is a log of groups of bytes in segment files that are written ahead
-// with zeros and used again. It knows nothing of what the bytes mean.
+// Package journal is a write-ahead log of opaque records.
 //
-// The way of a group: one goroutine, the owner, calls Append. The group becomes one
-// frame behind the last, is written and synced, and only then does Append return. A
-// segment that has no room for the next group is followed by another, which was made
-// ready before (supply.go), so that this costs no sync of its own.
+// The log is a sequence of segment files that are preallocated with zeros and recycled, so that an
+// append costs one write and one fdatasync and changes no file metadata. One goroutine owns a [Log]
+// and calls [Log.Append], which returns when the record is durable. Records are numbered by a log
+// sequence number (LSN). Other goroutines pin a segment to read it, and [Log.Release] recycles
+// segments that are neither needed nor pinned.
 //
-// What a segment holds (segment.go, frame.go): a page of head, which gives it a number
-// that only grows and a random mark, then frames. Every frame bears the mark, so that
-// what an earlier use of the file has left is never taken for one, and the number of
-// its commit. The first frame of a segment is a link: it says where the log before it
-// ends. So what lies behind that end, torn or written by a commit that failed, never
-// comes back.
+// # Segments
 //
-// After a start the log is replayed (replay.go), then it goes on in a new segment. Only
-// the last group can be torn by a loss of power, since no two are under way: a frame that
-// is bad and has good ones behind it is damage, which is passed over and named. A bad
-// last frame is damage only if a power cut cannot explain it (tail.go).
+// A segment starts with a header page that holds its number and a random salt. Each record is
+// stored in a frame that repeats the salt, so that data from an earlier use of the file is never
+// mistaken for a record. The first frame is a link that gives the end of the log in the previous
+// segment. Anything after that end, such as the remains of a failed append, is never replayed.
 //
-// Segments that are needed no more are given back by Release; readers pin what they read.
+// # Replay
+//
+// After [Open], the owner calls [Log.Replay] and then [Log.Start], which continues in a new segment.
+// Only one append is in progress at a time, so a power cut can tear only the last record. An invalid
+// frame that is followed by valid ones is corruption: it is skipped and reported as a [Gap]. An
+// invalid last frame is reported only if a torn write cannot explain it.
 package journal

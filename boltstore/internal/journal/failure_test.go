@@ -13,7 +13,7 @@ import (
 
 // A failed append counts for nothing, now and after any later start, whatever of it
 // reached the disk.
-func TestWhatFailedNeverComesBack(t *testing.T) {
+func TestFailedAppendIsNeverReplayed(t *testing.T) {
 	broken := errors.New("broken")
 	for seed := range uint64(20) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
@@ -49,12 +49,12 @@ func TestWhatFailedNeverComesBack(t *testing.T) {
 				t.Fatalf("behind a failure: %v", err)
 			}
 			if rnd.IntN(3) == 0 {
-				if err := r.log.Restart(); !errors.Is(err, broken) {
+				if err := r.log.Start(); !errors.Is(err, broken) {
 					t.Fatalf("restart: %v", err)
 				}
 			}
 			fail = 0
-			if err := r.log.Restart(); err != nil {
+			if err := r.log.Start(); err != nil {
 				t.Fatal(err)
 			}
 			if rnd.IntN(4) == 0 {
@@ -106,7 +106,7 @@ func TestNoSpaceForASegment(t *testing.T) {
 }
 
 // However often it is tried on a disk that fails, tries leave no files behind.
-func TestTriesLeaveNothing(t *testing.T) {
+func TestFailedRestartsLeaveNoSegments(t *testing.T) {
 	var broken atomic.Bool
 	r := newRig(t, func(o *Options) {
 		o.Sync = func(f *os.File) error {
@@ -120,7 +120,7 @@ func TestTriesLeaveNothing(t *testing.T) {
 	broken.Store(true)
 	r.try(text(2, 100)) //nolint:errcheck // the disk is bad
 	for range 30 {
-		if err := r.log.Restart(); !errors.Is(err, syscall.EIO) {
+		if err := r.log.Start(); !errors.Is(err, syscall.EIO) {
 			t.Fatal(err)
 		}
 	}
@@ -128,7 +128,7 @@ func TestTriesLeaveNothing(t *testing.T) {
 		t.Errorf("%d files, %v", len(files), err)
 	}
 	broken.Store(false)
-	if err := r.log.Restart(); err != nil {
+	if err := r.log.Start(); err != nil {
 		t.Fatal(err)
 	}
 	r.add(text(3, 100))
@@ -147,7 +147,7 @@ func tear(rnd *rand.Rand, f *os.File, b []byte, at int64) {
 }
 
 // A cut amid a write leaves all before it, and no word of damage.
-func TestACutTearsOnlyWhatWasUnderWay(t *testing.T) {
+func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 	for seed := range uint64(60) {
 		rnd := rand.New(rand.NewPCG(seed, 2))
 		cut := false

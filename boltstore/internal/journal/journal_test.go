@@ -135,7 +135,7 @@ func text(i, n int) []byte {
 	return b[:n]
 }
 
-func TestWhatIsAppendedComesAgain(t *testing.T) {
+func TestAppendedRecordsAreReplayed(t *testing.T) {
 	r := newRig(t, nil)
 	r.reopen()
 	for i := range 400 {
@@ -150,7 +150,7 @@ func TestWhatIsAppendedComesAgain(t *testing.T) {
 	}
 }
 
-func TestALargeGroupHasASegmentOfItsOwn(t *testing.T) {
+func TestLargeRecordGetsItsOwnSegment(t *testing.T) {
 	r := newRig(t, nil)
 	r.add(text(1, 100))
 	r.add(text(2, 300_000))
@@ -165,7 +165,7 @@ func TestALargeGroupHasASegmentOfItsOwn(t *testing.T) {
 }
 
 // Groups that are larger than a segment come among others, and segments go.
-func TestGroupsOfAllSizes(t *testing.T) {
+func TestRecordsOfAllSizes(t *testing.T) {
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
 		r := newRig(t, nil)
@@ -201,7 +201,7 @@ func TestGroupsOfAllSizes(t *testing.T) {
 	}
 }
 
-func TestReleasedSegmentsAreUsedAgain(t *testing.T) {
+func TestReleasedSegmentsAreRecycled(t *testing.T) {
 	r := newRig(t, nil)
 	const rounds = 300
 	for i := range rounds {
@@ -230,7 +230,7 @@ func TestReleasedSegmentsAreUsedAgain(t *testing.T) {
 	}
 }
 
-func TestAPinnedSegmentStays(t *testing.T) {
+func TestPinnedSegmentIsNotReleased(t *testing.T) {
 	r := newRig(t, nil)
 	first := r.add(text(1, 1000))
 	pin := r.log.Pin(first.Segment)
@@ -252,4 +252,33 @@ func TestAPinnedSegmentStays(t *testing.T) {
 	if r.log.Pin(first.Segment) != nil {
 		t.Error("it is there still")
 	}
+}
+
+// A group touches no more pages than it needs, and a page that is new is written whole:
+// else the system reads it first.
+func TestWritesAreWholePages(t *testing.T) {
+	const size = 2500 // two do not fit a page
+	fresh := int64(-1)
+	segment := ""
+	r := newRig(t, func(o *Options) {
+		o.hooks.write = func(f *os.File, b []byte, at int64) error {
+			if segment != f.Name() {
+				segment, fresh = f.Name(), segmentHeaderSize
+			}
+			end := at + int64(len(b))
+			if pages := (roundUpToPage(end) - at/pageSize*pageSize) / pageSize; at != segmentHeaderSize && pages > 1 {
+				t.Errorf("a write at %d touches %d pages", at, pages)
+			}
+			if end > fresh && end%pageSize != 0 {
+				t.Errorf("a write from %d to %d leaves a part of a new page", at, end)
+			}
+			fresh = max(fresh, roundUpToPage(end))
+			return nil
+		}
+	})
+	for i := range 20 {
+		r.add(text(i, size))
+		r.add(text(i, 300))
+	}
+	r.reopen()
 }

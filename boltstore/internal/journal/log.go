@@ -14,7 +14,7 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// Log is a journal. Open, Replay, Start, Append, Restart, Release and Close are for one
+// Log is a journal. Open, Replay, Start, Append, Release and Close are for one
 // goroutine, its owner; Pin and Bytes are for all.
 type Log struct {
 	opts     Options
@@ -24,7 +24,7 @@ type Log struct {
 	current *segment
 	offset  int64  // end of what is durable in it
 	nextLSN uint64 // of the next group
-	failed  error  // why nothing is appended before Restart
+	failed  error  // why nothing is appended before Start
 	linkBuf []byte // scratch
 	damage  []string
 	newest  segmentID // the newest segment in use, according to the unused ones
@@ -165,7 +165,7 @@ func (l *Log) Damage() []string { return l.damage }
 
 // Start goes on in a new segment, behind where the replay has ended. It returns when
 // that is durable. On a full disk it goes on in the last one; if that is full too the next
-// Append tries again. After other errors Restart has to.
+// Append tries again. After other errors, and after a failed Append, Start has to be called again.
 func (l *Log) Start() error {
 	err := l.switchSegment(frameSize(0))
 	if errors.Is(err, syscall.ENOSPC) && l.resume() {
@@ -215,7 +215,7 @@ func (l *Log) endOfLog() link {
 // Append writes a group and returns where it lies when it is durable. The payload is
 // what stands in buf behind FrameHeaderSize bytes, which the log fills in; buf is the caller's
 // again, and is not copied if it has Padding bytes of capacity to spare. After an error
-// nothing of the group counts; if Failed says so nothing can be appended before Restart.
+// nothing of the group counts; if Failed says so nothing can be appended before Start.
 // Number is that of the commit.
 func (l *Log) Append(buf []byte) (at Offset, number uint64, err error) {
 	if l.failed != nil {
@@ -324,14 +324,10 @@ func (l *Log) addSegment(s *segment) {
 	l.prealloc.onSegmentAdded(s)
 }
 
-// Restart ends the state after a failed Append: it goes on in a new segment, whose link
-// leaves out what has failed.
-func (l *Log) Restart() error { return l.Start() }
-
 // errNoSegment says that no further segment could be made. Nothing was written.
 var errNoSegment = errors.New("no new segment")
 
-// Failed says why nothing is appended before Restart, nil if there is nothing.
+// Failed says why nothing is appended before Start, nil if there is nothing.
 func (l *Log) Failed() error { return l.failed }
 
 // Available is how much more fits into what is ready: the current segment and the one that is

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestMoreSuspectsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
+func TestAllFailingFilesAreEventuallyClassified(t *testing.T) {
 	m, now, left := NewReadRetrier("", 0, nil), time.Now(), map[uintptr]bool{}
 	for at := range uintptr(3 * maxFailingFiles) {
 		left[at] = true

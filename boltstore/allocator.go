@@ -1,0 +1,339 @@
+package boltstore
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
+	"wayside/boltstore/internal/volume"
+	"wayside/edge"
+)
+
+const (
+	// commitPages is what a commit writes beside chunks: meta, the paths to what it
+	// changes, records; topicPages the same for each topic that it touches.
+	commitPages = 32
+	topicPages  = 5
+
+	// fullBackoff is the pause after the disk refused space, before it is asked again.
+	fullBackoff = time.Second
+)
+
+// space is what the committer knows of the main file's room, bytes.
+type space struct {
+	size    int64 // size of the file, all of it written
+	used    int64 // the pages up to there have been used
+	free    int64 // of these, given back
+	reserve int64 // left to everything but appends
+	step    int64 // by which the file grows
+	retryAt time.Time
+	handle  *os.File // the main file, for extending it
+}
+
+// allocator manages the main file: it allocates disk space ahead of commits, and rotates the
+// file into a read-only volume when it is full.
+type allocator struct {
+	store *Store
+
+	availableBytes atomic.Int64 // bytes that appends find in the main file as it is
+	space          space
+}
+
+func (p *space) tail() int64 { return p.size - p.used }
+
+func (p *space) available() int64 { return p.tail() + p.free }
+
+// measure takes the main file's state after a transaction.
+func (a *allocator) measure() error {
+	a.store.main.LockMetaPages() // the map may be a new one
+	tx, err := a.store.main.DB.Begin(false)
+	if err != nil {
+		return err
+	}
+	a.space.used = tx.Size()
+	if err := tx.Rollback(); err != nil {
+		return err
+	}
+	st := a.store.main.DB.Stats()
+	a.space.free = int64(st.FreePageN+st.PendingPageN) * boltfile.PageSize
+	a.availableBytes.Store(a.space.available() - a.space.reserve)
+	return nil
+}
+
+// mainLimit is how large the main file may become. It has to fit into the map, which
+// is short on 32-bit machines.
+func (a *allocator) mainLimit() int64 {
+	limit := a.store.opts.FileLimit - a.volumeBytes() - a.journalShare()
+	if !a.store.serving && (a.store.mayHaveLostCommits || len(a.store.recoveryNotes) > 0) {
+		// A salvaged file counts as a volume. Recovery must not fail for lack of room beside it.
+		limit = a.store.opts.FileLimit + a.journalBytes()
+	}
+	if is32bit {
+		return min(limit, 512<<20)
+	}
+	return limit
+}
+
+// fits reports whether appends that take need bytes leave the reserve. Where the file
+// cannot grow any more a long free list is trusted to have the pieces.
+func (p *space) fits(need int64, growable bool) bool {
+	if p.available()-need < p.reserve {
+		return false
+	}
+	return p.tail() >= need || !growable && p.free >= 2*need
+}
+
+// reserve has as much written space as appends of that many bytes to that many topics
+// need, or returns edge.ErrStoreFull.
+func (a *allocator) reserve(bytes, topics int64) error {
+	need := bytes + bytes/16 + (commitPages+topicPages*topics)*boltfile.PageSize
+	if err := a.rotateIfDue(need); err != nil {
+		return err
+	}
+	p := &a.space
+	if p.fits(need, true) {
+		return nil
+	}
+	want := p.used + max(need, need+p.reserve-p.free) + p.step
+	limit := a.mainLimit()
+	err := a.growTo(min(want, limit))
+	if p.fits(need, want <= limit && err == nil) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: files take %d of %d bytes", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
+}
+
+// tryReserve grows the file, if it can, when what is not an append may not find pieces
+// large enough. It needs no success: then the reserve has to do.
+func (a *allocator) tryReserve(bytes int64) {
+	p := &a.space
+	need := bytes + commitPages*boltfile.PageSize
+	if p.tail() >= need || p.free >= p.reserve+2*need {
+		return
+	}
+	if err := a.growTo(min(p.used+need+p.step, a.mainLimit())); err != nil {
+		a.store.logger().Debug("main file does not grow", "error", err)
+	}
+}
+
+// growTo extends the main file up to a size.
+func (a *allocator) growTo(size int64) error {
+	p := &a.space
+	size = size / boltfile.PageSize * boltfile.PageSize
+	if size <= p.size {
+		return nil
+	}
+	if time.Now().Before(p.retryAt) {
+		return fmt.Errorf("%w: the disk is full", edge.ErrStoreFull)
+	}
+	if st, err := p.handle.Stat(); err != nil {
+		return fmt.Errorf("grow main file: %w", err)
+	} else {
+		p.size = max(p.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never over what is there
+	}
+	err := a.extend(p.handle, p.size, size)
+	if st, serr := p.handle.Stat(); serr == nil {
+		p.size = st.Size() / boltfile.PageSize * boltfile.PageSize
+	}
+	a.store.main.Size.Store(p.size)
+	a.store.main.DB.MaxSize = int(p.size) + boltfile.AllocSize
+	if err == nil {
+		return nil
+	}
+	p.retryAt = time.Now().Add(fullBackoff)
+	if vfs.IsFull(err) {
+		return fmt.Errorf("%w: %w", edge.ErrStoreFull, err)
+	}
+	return fmt.Errorf("grow main file: %w", err)
+}
+
+// shrink gives back what the main file has written ahead, but for so many bytes. The map
+// and bbolt never look behind the pages in use.
+func (a *allocator) shrink(keep int64) bool {
+	p := &a.space
+	size := max(p.used+keep, minMainBytes)
+	if p.size <= size || p.handle.Truncate(size) != nil {
+		return false
+	}
+	p.size = size
+	a.store.main.Size.Store(size)
+	a.store.main.DB.MaxSize = int(size) + boltfile.AllocSize
+	p.retryAt = time.Now().Add(fullBackoff)
+	return true
+}
+
+func (a *allocator) extend(f *os.File, from, to int64) error {
+	if grow := a.store.opts.hooks.grow; grow != nil {
+		return grow(f, to)
+	}
+	return vfs.Allocate(f, from, to)
+}
+
+// preallocate grows the file by a step when little written space is left in front of
+// a file that has been growing. It reports whether it did.
+func (a *allocator) preallocate() bool {
+	p := &a.space
+	if p.tail() >= 2*p.step || p.free > p.step || time.Now().Before(p.retryAt) {
+		return false
+	}
+	size := min(p.size+p.step, a.mainLimit(), a.store.opts.VolumeBytes+a.store.opts.VolumeBytes/4)
+	if size <= p.size {
+		return false
+	}
+	return a.growTo(size) == nil
+}
+
+// flushBytes is what all files take.
+func (a *allocator) fileBytes() int64 {
+	return a.store.main.Size.Load() + a.volumeBytes() + a.journalBytes()
+}
+
+// growthLimit is how much the files may still grow, as limit and disk stand.
+func (a *allocator) growthLimit() int64 {
+	return max(0, min(a.store.opts.FileLimit-a.store.table.Files.DiskBytes()-a.journalShare(), vfs.DiskFree(a.store.opts.Path)))
+}
+
+// journalShare is the number of bytes of the file limit that the other files cannot use.
+func (a *allocator) journalShare() int64 { return max(a.journalBytes(), a.store.opts.journalReserve()) }
+
+func (a *allocator) journalBytes() int64 {
+	if a.store.table.Journal == nil {
+		return 0
+	}
+	return a.store.table.Journal.DiskBytes()
+}
+
+// createMain makes an empty main file.
+func (a *allocator) createMain(number uint64) error {
+	return a.buildMain(number, func(*bbolt.DB) error { return nil })
+}
+
+// buildMain makes a main file under a temporary name, lets fill bring in what it
+// starts with, syncs it and gives it its name. A crash leaves nothing of it or all.
+func (a *allocator) buildMain(number uint64, fill func(db *bbolt.DB) error) error {
+	temp := a.store.path(number) + format.TempSuffix
+	err := a.writeMain(temp, fill)
+	if err == nil {
+		err = os.Rename(temp, a.store.path(number))
+	}
+	if err != nil {
+		return fmt.Errorf("create main file: %w", errors.Join(err, vfs.RemoveIfExists(temp)))
+	}
+	return vfs.SyncDir(a.store.opts.Path)
+}
+
+func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error {
+	db, err := boltfile.OpenWritable(temp, 0)
+	if err != nil {
+		return err
+	}
+	db.NoSync = true // one sync at the end makes all of it durable
+	err = db.Update(func(tx *bbolt.Tx) error {
+		for _, name := range format.RootBuckets {
+			if _, err := tx.CreateBucket(name); err != nil {
+				return err
+			}
+		}
+		return format.PutNumber(tx.Bucket(format.BucketMeta), format.KeyFormat, format.Version)
+	})
+	if err == nil {
+		err = fill(db)
+	}
+	if err = errors.Join(err, db.Close()); err != nil {
+		return err
+	}
+	return a.finishMain(temp)
+}
+
+// minMainBytes is the least size of a main file in service. Below the size of its own
+// steps bbolt would grow a file by itself.
+const minMainBytes = boltfile.AllocSize
+
+// maxMapped is what of a file can be mapped for certain on a machine of 32 bits.
+const maxMapped = 1 << 30
+
+// finishMain extends a new file up to the size that it starts with, and syncs all of it.
+func (a *allocator) finishMain(temp string) error {
+	f, err := os.OpenFile(temp, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	metas, err := boltfile.ReadMetas(f)
+	if err != nil {
+		return errors.Join(err, f.Close())
+	}
+	high := int64(metas[0].HighWater) * boltfile.PageSize
+	p := a.store.opts.space()
+	err = a.extend(f, high, max(high, minMainBytes)+p.reserve+p.step)
+	if err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+// openMain opens a file for writing and measures it.
+func (a *allocator) openMain(f *volume.File) error {
+	if st, err := os.Stat(f.Path); is32bit && err == nil && st.Size() > maxMapped {
+		return fmt.Errorf("%s is too large for a machine of 32 bits: %d bytes, at most %d; run wayside store compact on one of 64", filepath.Base(f.Path), st.Size(), maxMapped)
+	}
+	mapSize := a.store.opts.FileLimit
+	if is32bit {
+		mapSize = 2 * a.store.opts.VolumeBytes
+	}
+	db, err := boltfile.OpenWritable(f.Path, mapSize)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", filepath.Base(f.Path), err)
+	}
+	if err := f.SetDB(db); err != nil {
+		return err
+	}
+	if err := a.openHandle(f); err != nil {
+		return err
+	}
+	a.store.main = f
+	db.MaxSize = int(a.space.size) + boltfile.AllocSize
+	if err := a.growTo(minMainBytes); err != nil && !vfs.IsFull(err) {
+		return err
+	}
+	if a.store.committer.lastTxID, err = boltfile.NewestTxID(a.space.handle); err != nil {
+		return err
+	}
+	return a.measure()
+}
+
+// openHandle opens the file a second time, for extending it.
+func (a *allocator) openHandle(f *volume.File) error {
+	g, err := os.OpenFile(f.Path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	st, err := g.Stat()
+	if err != nil {
+		return errors.Join(err, g.Close())
+	}
+	if a.space.handle != nil {
+		if err := a.space.handle.Close(); err != nil {
+			return errors.Join(err, g.Close())
+		}
+	}
+	a.space = a.store.opts.space()
+	a.space.handle, a.space.size = g, st.Size()/boltfile.PageSize*boltfile.PageSize
+	f.Size.Store(st.Size())
+	return nil
+}
+
+// volumeBytes is what the volumes take on disk.
+func (a *allocator) volumeBytes() int64 {
+	return a.store.table.Files.DiskBytes() - a.store.main.Size.Load()
+}

@@ -1,0 +1,586 @@
+package boltstore
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// TestRottenPages damages files at random, page by page and bit by bit. Whatever it
+// hits, the store starts, serves nothing that was not stored, and does not loop.
+func TestRottenPages(t *testing.T) {
+	o := spreadOptions(t)
+	stored := populate(t, o)
+	clean := o.Path
+	r := rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_ROT_SEED", 1)), 0))
+	total, worst := 0, 1000
+	rounds := envNumber("WAYSIDE_ROT_ROUNDS", 40)
+	for range rounds {
+		o.Path = copyDir(t, clean)
+		edit(t, mainPath(t, o.Path), func(b []byte) []byte { return corruptRandomPages(r, b) })
+		s, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		found := verifyAndAppend(t, s, stored)
+		total += found
+		worst = min(worst, found)
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if s, err = Open(o); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Logf("on average %d of %d entries survive, at worst %d", total/rounds, 3*41, worst)
+}
+
+// corruptRandomPages changes a few places in the used part of a file, leaving one meta page alone.
+func corruptRandomPages(r *rand.Rand, b []byte) []byte {
+	used := usedPages(b)
+	for range 1 + r.IntN(4) {
+		page := b[(2+r.IntN(used-2))*boltfile.PageSize:][:boltfile.PageSize]
+		switch r.IntN(5) {
+		case 0:
+			clear(page)
+		case 1:
+			for i := range page {
+				page[i] = byte(r.Uint32())
+			}
+		case 2:
+			page[r.IntN(boltPageHeader+3*boltElement)] = byte(r.Uint32())
+		case 3:
+			page[r.IntN(boltfile.PageSize)] ^= 1 << r.IntN(8)
+		case 4:
+			copy(page, b[(2+r.IntN(used-2))*boltfile.PageSize:][:boltfile.PageSize])
+		}
+	}
+	return b
+}
+
+// TestRottenWhileOpen damages a file behind the back of a store that is open, and
+// reads. (A write can meet damage in bbolt's own walk after a failed commit, where
+// nobody can catch it: the process ends, and the next start checks the file.)
+func TestRottenWhileOpen(t *testing.T) {
+	o := spreadOptions(t)
+	stored := populate(t, o)
+	clean := o.Path
+	r := rand.New(rand.NewPCG(2, 0))
+	for range envNumber("WAYSIDE_ROT_ROUNDS", 40) / 2 {
+		o.Path = copyDir(t, clean)
+		s, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b, err := io.ReadAll(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		changed := corruptRandomPages(r, bytes.Clone(b))
+		for i := 2 * boltfile.PageSize; i < len(b); i += boltfile.PageSize {
+			if !bytes.Equal(b[i:i+boltfile.PageSize], changed[i:i+boltfile.PageSize]) {
+				if _, err := f.WriteAt(changed[i:i+boltfile.PageSize], int64(i)); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		f.Close()
+		verifyEntries(t, s, stored)
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestCorruptTopicIsQuarantined damages one topic's page under an open store: it is
+// refused, those that share its commits are not.
+func TestCorruptTopicIsQuarantined(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	good, bad := mustOpenLog(t, s, "good"), mustOpenLog(t, s, "bad")
+	mustAppend(t, good, "one")
+	mustAppend(t, bad, "one")
+	root := uint64(0)
+	err := s.table.ViewMain(func(tx *bbolt.Tx) error {
+		root = uint64(format.TopicBucket(tx, bad.(*topicLog).Topic.Number).Root())
+		return nil
+	})
+	if err != nil || root == 0 {
+		t.Fatalf("page %d, %v", root, err)
+	}
+	f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.WriteAt(make([]byte, boltfile.PageSize), int64(root)*boltfile.PageSize); err != nil {
+		t.Fatal(err)
+	}
+	must(t, onCommitter(s, s.checkpointer.checkpointStep)) // appends alone do not touch the main file
+	q := s.queue
+	done := make(chan error, 4)
+	q.mu.Lock()
+	for _, l := range []edge.Log{good, bad, good, bad} {
+		q.putLocked(&appendOp{topicLog: l.(*topicLog), msg: edge.Message{Data: []byte("two")}, done: func(_ edge.Entry, err error) { done <- err }})
+	}
+	q.mu.Unlock()
+	q.signal()
+	for i := range 4 {
+		if err := <-done; (err != nil) != (i%2 == 1) {
+			t.Fatalf("append %d: %v", i, err)
+		}
+	}
+	wantTexts(t, good, "one", "two", "two")
+	if err := await(bad.Recover); !errors.Is(err, edge.ErrStorage) {
+		t.Fatalf("recover: %v", err)
+	}
+	if err := errors.Join(await(bad.Close), s.Stats().Failed); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.OpenLog(topicName("bad"), nil); !errors.Is(err, edge.ErrStorage) {
+		t.Fatalf("open: %v", err)
+	}
+	if err := await(func(done func(error)) { s.DeleteLog(topicName("bad"), done) }); err != nil {
+		t.Fatal(err)
+	}
+	mustAppend(t, mustOpenLog(t, s, "bad"), "anew")
+	mustAppend(t, good, "three")
+}
+
+// TestEveryByteOfASmallStore changes a store of 160 KiB that has a volume, a main file and
+// a journal, one byte or one page at a time. It has to start soon, to serve what is whole
+// as it was stored, and to name what is missing: as a remark, in its log or to the reader.
+// A change in dead space may go unnoticed. With WAYSIDE_ROT_ALL it is each byte.
+func TestEveryByteOfASmallStore(t *testing.T) {
+	small := newSmallStore(t)
+	step := 997
+	if os.Getenv("WAYSIDE_ROT_ALL") != "" {
+		step = 1
+	}
+	for _, name := range small.names() {
+		b := small.files[name]
+		sum := corruptionStats{}
+		for at := 0; at < len(b); at += step {
+			bad := bytes.Clone(b)
+			bad[at] ^= 1 << (at % 8)
+			sum.add(t, small, name, bad, fmt.Sprintf("byte %d", at))
+		}
+		for at := 0; at < len(b); at += boltfile.PageSize {
+			bad := bytes.Clone(b)
+			clear(bad[at:min(at+boltfile.PageSize, len(b))])
+			sum.add(t, small, name, bad, fmt.Sprintf("page %d", at/boltfile.PageSize))
+		}
+		t.Logf("%s, %d bytes: %+v of %d entries", name, len(b), sum, small.entries())
+	}
+}
+
+// corruptionStats counts what became of damages.
+type corruptionStats struct {
+	Trials, Named, Losing, Worst, Faults int
+	Slowest                              time.Duration
+}
+
+// maxFaults is how many are shown.
+const maxFaults = 20
+
+func (sum *corruptionStats) add(t *testing.T, small *smallStore, name string, bad []byte, what string) {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "rot")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(dir) //nolint:errcheck // of the system's temporary directory
+	for other, b := range small.files {
+		if other == name {
+			b = bad
+		}
+		if err := os.WriteFile(filepath.Join(dir, other), b, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	start := time.Now()
+	missing, named, err := small.open(dir)
+	took := time.Since(start)
+	if err != nil || took > slowStart {
+		if t.Errorf("%s, %s: after %v: %v; named: %q", name, what, took, err, named); sum.Faults > maxFaults {
+			t.FailNow()
+		}
+		sum.Faults++
+	}
+	sum.Trials++
+	sum.Named += int(boolToInt(len(named) > 0))
+	sum.Losing += int(boolToInt(missing > 0))
+	sum.Worst = max(sum.Worst, missing)
+	sum.Slowest = max(sum.Slowest, took)
+}
+
+// smallStore is the files of a store, and what is in it.
+type smallStore struct {
+	o      Options
+	files  map[string][]byte
+	topics map[string]*smallTopic
+	values map[string][]byte
+}
+
+// smallTopic is what is in a topic.
+type smallTopic struct {
+	entries   []edge.Entry
+	cursors   map[string]edge.CursorState
+	props     []byte
+	sequences map[string]edge.SequenceState
+}
+
+// newSmallStore makes a volume and a main file, then a new journal, and takes
+// the files as a crash would leave them, without the zeros behind the last page.
+func newSmallStore(t *testing.T) *smallStore {
+	t.Helper()
+	o := testOptions(t)
+	small := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}, values: map[string][]byte{}}
+	s := mustOpen(t, o)
+	small.fill(t, s, 0)
+	must(t, onCommitter(s, func() error {
+		return errors.Join(s.checkpointer.checkpointStep(), s.checkpointer.flushAll(), s.allocator.rotate())
+	}))
+	small.fill(t, s, 1)
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	drainJournal(t, o)
+	small.o.JournalBytes, small.o.JournalSegment = 64<<10, 16<<10
+	s = mustOpen(t, small.o)
+	small.fill(t, s, 2)
+	small.look(t, s)
+	mustAppend(t, mustOpenLog(t, s, "z"), "the last group of the journal, which may be missing without a word")
+	total := 0
+	sizes := ""
+	err := filepath.WalkDir(o.Path, func(path string, d os.DirEntry, err error) error {
+		if err != nil || d.IsDir() || d.Name() == "journal-000002.seg" || strings.HasSuffix(d.Name(), ".new") { // made ahead, with a head only
+			return err
+		}
+		b, err := os.ReadFile(path)
+		if path == mainPath(t, o.Path) {
+			b = b[:usedPages(b)*boltfile.PageSize]
+		}
+		small.files[d.Name()] = b
+		total += len(b)
+		sizes += fmt.Sprintf(" %s %d", d.Name(), len(b))
+		return err
+	})
+	if err != nil || total > smallBytes || len(s.volumes) == 0 {
+		t.Fatalf("%s, %d volumes: %v", sizes, len(s.volumes), err)
+	}
+	return small
+}
+
+func (small *smallStore) names() (list []string) {
+	for name := range small.files {
+		list = append(list, name)
+	}
+	slices.Sort(list)
+	return list
+}
+
+func (small *smallStore) entries() (n int) {
+	for _, w := range small.topics {
+		n += len(w.entries)
+	}
+	return n
+}
+
+// smallBytes is what the files of the small store may have, and smallEntries what goes to
+// each topic in its parts.
+const smallBytes = 176 << 10
+
+var smallEntries = [3]int{3, 3, 6}
+
+// fill brings some more into a store, most of it in few commits.
+func (small *smallStore) fill(t *testing.T, s *Store, part int) {
+	t.Helper()
+	done := make(chan error, 100)
+	calls := 0
+	call := func(f func(done func(error))) {
+		calls++
+		f(func(err error) { done <- err })
+	}
+	for _, name := range []string{"a", "b"} {
+		l := mustOpenLog(t, s, name, "c")
+		at := l.Ledgers().End().Next()
+		for i := range smallEntries[part] {
+			seq := int64(10*part + i)
+			m := edge.Message{
+				Meta:      edge.EntryMetadata{Producer: fmt.Sprint("p", i%2), SequenceID: seq, HighestSequenceID: seq, Messages: int32(1 + i%3), Schema: []byte("k")},
+				Data:      fmt.Appendf(nil, "%s %d %d %*s", name, part, i, 20*i, ""),
+				Sequenced: true,
+			}
+			call(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) })
+			if i == 1 && part > 0 {
+				call(l.Roll)
+			}
+		}
+		for i, cursor := range crashCursors {
+			state := crashState(name+" "+cursor, stateVersion{n: uint64(100*part + i + 1), at: at})
+			call(func(done func(error)) { l.SaveCursor(cursor, func() edge.CursorState { return state }, done) })
+		}
+		if part == 0 {
+			call(func(done func(error)) { l.SetProperties([]byte("of "+name), done) })
+			call(func(done func(error)) { s.PutValue("small "+name, []byte("value of "+name), done) })
+		}
+		if part == 0 && name == "a" {
+			call(func(done func(error)) { s.PutValue("large", bytes.Repeat([]byte(name), format.MaxInlineValue+1), done) })
+		}
+		call(l.Close)
+	}
+	for range calls {
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// look notes what is in the store.
+func (small *smallStore) look(t *testing.T, s *Store) {
+	t.Helper()
+	for _, name := range []string{"a", "b"} {
+		l := mustOpenLog(t, s, name)
+		w := &smallTopic{}
+		var errs [4]error
+		w.entries, errs[0] = collectEntries(l, l.Ledgers().Start())
+		w.cursors, errs[1] = l.Cursors()
+		w.props, errs[2] = l.Properties()
+		w.sequences, errs[3] = l.Sequences()
+		if err := errors.Join(errs[:]...); err != nil || len(w.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(w.cursors) != 2 || len(w.props) == 0 || len(w.sequences) != 2 {
+			t.Fatalf("%+v: %v", w, err)
+		}
+		small.topics[name] = w
+		if err := await(l.Close); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err := s.ScanValues("", func(key string, value []byte) bool {
+		small.values[key] = value
+		return true
+	})
+	if err != nil || len(small.values) != 3 {
+		t.Fatalf("%d values: %v", len(small.values), err)
+	}
+}
+
+// open opens a damaged copy. It returns how many entries are missing, and what was named;
+// an error if something is other than it was, or missing without being named.
+func (small *smallStore) open(dir string) (missing int, named []string, err error) {
+	o, said := small.o, &errorLog{}
+	o.Path, o.Logger = dir, said.logger()
+	s, err := Open(o)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer func() { err = errors.Join(err, s.Close()) }()
+	unnamed := small.changedValues(s)
+	for name, w := range small.topics {
+		n, what, err := w.compare(s, name)
+		if err != nil {
+			return 0, nil, fmt.Errorf("%s: %w", name, err)
+		}
+		missing += n
+		unnamed = append(unnamed, what...)
+	}
+	if named = append(s.Stats().RecoveryNotes, said.all()...); len(named) == 0 && len(unnamed) > 0 {
+		return 0, nil, fmt.Errorf("missing, and not named: %q", unnamed)
+	}
+	return missing, named, small.goOn(s)
+}
+
+// changedValues lists values that are not as they were.
+func (small *smallStore) changedValues(s *Store) (unnamed []string) {
+	found := map[string][]byte{}
+	err := s.ScanValues("", func(key string, value []byte) bool {
+		found[key] = value
+		return true
+	})
+	for key, value := range small.values {
+		if !bytes.Equal(found[key], value) {
+			unnamed = append(unnamed, fmt.Sprintf("value %q: %v", key, err))
+		}
+	}
+	return unnamed
+}
+
+// compare compares a topic. unnamed is what is missing and was not told to who asked.
+func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []string, err error) {
+	if !slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name == topicName(name) }) {
+		return len(w.entries), []string{"topic " + name}, nil
+	}
+	l, err := s.OpenLog(topicName(name), nil)
+	if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
+		return len(w.entries), nil, nil // who asks is told
+	} else if err != nil {
+		return 0, nil, err
+	}
+	got, lost, err := collectServed(l)
+	if err != nil {
+		return 0, nil, err
+	}
+	for _, e := range w.entries {
+		i := slices.IndexFunc(got, func(g edge.Entry) bool { return g.Position == e.Position })
+		if i >= 0 {
+			if !reflect.DeepEqual(got[i], e) {
+				return 0, nil, fmt.Errorf("entry %+v, was %+v", got[i], e)
+			}
+			got = slices.Delete(got, i, i+1)
+			continue
+		}
+		missing++
+		if !slices.ContainsFunc(lost, func(r edge.Range) bool { return !e.Position.Less(r.First) && !r.Last.Less(e.Position) }) {
+			unnamed = append(unnamed, fmt.Sprintf("entry %v", e.Position))
+		}
+	}
+	if len(got) > 0 {
+		return 0, nil, fmt.Errorf("entries that were never stored: %v", got)
+	}
+	return missing, append(unnamed, w.compareState(l)...), await(l.Close)
+}
+
+func (w *smallTopic) compareState(l edge.Log) (unnamed []string) {
+	states, err := l.Cursors()
+	for cursor, state := range w.cursors {
+		if err == nil && !sameState(states[cursor], state) {
+			unnamed = append(unnamed, fmt.Sprintf("cursor %s: %v", cursor, states[cursor]))
+		}
+	}
+	if props, err := l.Properties(); err == nil && !bytes.Equal(props, w.props) {
+		unnamed = append(unnamed, fmt.Sprintf("properties %q", props))
+	}
+	sequences, err := l.Sequences()
+	for name, q := range w.sequences {
+		if err == nil && sequences[name].Highest != q.Highest {
+			unnamed = append(unnamed, fmt.Sprintf("sequence of %s: %v", name, sequences[name]))
+		}
+	}
+	return unnamed
+}
+
+// goOn appends to each topic and wants positions that were never used.
+func (small *smallStore) goOn(s *Store) error {
+	for name, w := range small.topics {
+		l, err := s.OpenLog(topicName(name), nil)
+		if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		e, err := tryAppend(l, "new")
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(w.entries, func(was edge.Entry) bool { return was.Position == e.Position }) {
+			return fmt.Errorf("%s: position %v is used again", name, e.Position)
+		}
+	}
+	return nil
+}
+
+// TestRandomCorruptionOfALargeStore does to a store of several volumes what TestEveryByteOfASmallStore
+// does to a small one, at random places: a bit, a page of zeros, a page from elsewhere.
+// WAYSIDE_ROT_ROUNDS sets how many, WAYSIDE_ROT_MIB the size of the store.
+func TestRandomCorruptionOfALargeStore(t *testing.T) {
+	large := newLargeStore(t, envNumber("WAYSIDE_ROT_MIB", 4))
+	r := rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_ROT_SEED", 1)), 5))
+	names, sum := large.names(), corruptionStats{}
+	for range envNumber("WAYSIDE_ROT_ROUNDS", 40) {
+		name := names[r.IntN(len(names))]
+		bad := bytes.Clone(large.files[name])
+		if len(bad) < boltfile.PageSize {
+			continue
+		}
+		at := r.IntN(len(bad)/boltfile.PageSize) * boltfile.PageSize
+		page, what := bad[at:][:boltfile.PageSize], fmt.Sprint("page ", at/boltfile.PageSize)
+		switch r.IntN(4) {
+		case 0:
+			clear(page)
+			what += " cleared"
+		case 1:
+			from := r.IntN(len(bad)/boltfile.PageSize) * boltfile.PageSize
+			copy(page, large.files[name][from:])
+			what += fmt.Sprint(" from ", from/boltfile.PageSize)
+		case 2: // where elements are
+			i := r.IntN(256)
+			page[i] ^= 1 << r.IntN(8)
+			what += fmt.Sprint(" byte ", i)
+		default:
+			i := r.IntN(boltfile.PageSize)
+			page[i] ^= 1 << r.IntN(8)
+			what += fmt.Sprint(" byte ", i)
+		}
+		sum.add(t, large, name, bad, what)
+	}
+	t.Logf("%d files: %+v of %d entries", len(names), sum, large.entries())
+}
+
+// newLargeStore makes a store of so many MiB of entries, in volumes of one.
+func newLargeStore(t *testing.T, mib int) *smallStore {
+	t.Helper()
+	o := testOptions(t)
+	o.Quota, o.VolumeBytes, o.BatchBytes = 1<<30, 1<<20, 64<<10
+	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	large := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}}
+	s := mustOpen(t, o)
+	const entry = 4 << 10
+	names, ledgers := []string{"a", "b", "c"}, []edge.Log{}
+	for _, name := range names {
+		large.topics[name] = &smallTopic{}
+		ledgers = append(ledgers, mustOpenLog(t, s, name, "c"))
+	}
+	for i := range mib * (1 << 20) / entry {
+		name, l := names[i%3], ledgers[i%3]
+		m := edge.Message{Data: fmt.Appendf(nil, "%s %d %*s", name, i, entry-20, ""), Meta: edge.EntryMetadata{Messages: 1}}
+		if err := await(func(done func(error)) {
+			l.Append(m, func(e edge.Entry, err error) {
+				large.topics[name].entries = append(large.topics[name].entries, e)
+				done(err)
+			})
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mustAppend(t, mustOpenLog(t, s, "z"), "the last group of the journal, which may be missing without a word")
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	volumes := 0
+	paths, err := filepath.Glob(filepath.Join(o.Path, "*"))
+	for _, path := range paths {
+		b, rerr := os.ReadFile(path)
+		if rerr != nil {
+			err = rerr
+		}
+		large.files[filepath.Base(path)] = b
+		volumes += int(boolToInt(strings.HasSuffix(path, format.FileSuffix)))
+	}
+	if err != nil || volumes < 3 {
+		t.Fatalf("%d files: %v", volumes, err)
+	}
+	return large
+}

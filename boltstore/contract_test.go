@@ -1,0 +1,51 @@
+package boltstore
+
+import (
+	"testing"
+
+	"wayside/edge"
+	"wayside/edge/edgetest"
+)
+
+// harness opens stores whose options change sets.
+func harness(change func(*Options)) edgetest.Harness {
+	open := func(t testing.TB, o Options) edge.Store {
+		s, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	return edgetest.Harness{
+		Open: func(t *testing.T) edge.Store {
+			o := testOptions(t)
+			change(&o)
+			return open(t, o)
+		},
+		Reopen:    func(t *testing.T, s edge.Store) edge.Store { return open(t, s.(*Store).opts) },
+		Fail:      func(s edge.Store, err error) { s.(*Store).failCommits(err) },
+		RollAfter: rollAfter,
+	}
+}
+
+// TestContract runs the contract on a store with a journal, of which little stays.
+func TestContract(t *testing.T) {
+	edgetest.TestStore(t, harness(func(o *Options) { o.JournalBytes, o.JournalSegment = 64<<20, 0 }))
+}
+
+func TestContractSmallJournal(t *testing.T) {
+	edgetest.TestStore(t, harness(func(o *Options) {
+		o.JournalBytes, o.JournalSegment = 128<<10, 64<<10
+		o.VolumeBytes = 1 << 20
+		o.BatchBytes = 64 << 10
+	}))
+}
+
+// TestContractWithFrequentFlushes moves entries into the main file and into volumes all the time.
+func TestContractWithFrequentFlushes(t *testing.T) {
+	edgetest.TestStore(t, harness(func(o *Options) {
+		o.JournalBytes, o.JournalSegment = 16<<10, 16<<10
+		o.VolumeBytes = 1 << 20
+		o.BatchBytes = 64 << 10
+	}))
+}

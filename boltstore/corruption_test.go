@@ -1,0 +1,639 @@
+package boltstore
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
+)
+
+// populate makes a directory with three topics of some entries, a cursor each and a
+// value, and returns what was confirmed by topic.
+func populate(t testing.TB, o Options) map[string][]edge.Entry {
+	t.Helper()
+	s, err := Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stored := map[string][]edge.Entry{}
+	for _, name := range []string{"a", "b", "c"} {
+		l := mustOpenLog(t, s, name, "sub")
+		for i := range 40 {
+			stored[name] = append(stored[name], mustAppend(t, l, fmt.Sprintf("%s %d %*s", name, i, i*97%3000, ""))...)
+		}
+		if err := await(l.Roll); err != nil {
+			t.Fatal(err)
+		}
+		stored[name] = append(stored[name], mustAppend(t, l, name+" last")...)
+	}
+	if err := await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return stored
+}
+
+// spreadOptions have a journal so small that most entries of a template reach the main file.
+func spreadOptions(t testing.TB) Options {
+	o := testOptions(t)
+	o.JournalBytes, o.JournalSegment = 32<<10, 16<<10
+	return o
+}
+
+// copyDir copies a store's directory for one damage.
+func copyDir(t testing.TB, from string) (dir string) {
+	t.Helper()
+	dir = t.TempDir()
+	list, err := os.ReadDir(from)
+	for _, e := range list {
+		b, rerr := os.ReadFile(filepath.Join(from, e.Name()))
+		if errors.Is(rerr, os.ErrNotExist) {
+			continue // an open store makes segments under another name
+		}
+		err = errors.Join(err, rerr, os.WriteFile(filepath.Join(dir, e.Name()), b, 0o600))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// mainPath is the newest data file of a directory.
+func mainPath(t testing.TB, dir string) string {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join(dir, format.FilePrefix+"*"+format.FileSuffix))
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("no data file: %v", err)
+	}
+	return paths[len(paths)-1]
+}
+
+func edit(t testing.TB, path string, change func(b []byte) []byte) {
+	t.Helper()
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, change(b), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// verifyAndAppend reads every topic of a store and compares with what was stored: entries may
+// be missing, but each that is there is the one that was stored at its place. It
+// returns how many are there, and appends one to every topic.
+func verifyAndAppend(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
+	t.Helper()
+	found = verifyEntries(t, s, stored)
+	for name, entries := range stored {
+		l := mustOpenLog(t, s, name)
+		e := mustAppend(t, l, "new")[0]
+		if slices.ContainsFunc(entries, func(was edge.Entry) bool { return was.Position == e.Position }) {
+			t.Fatalf("%s: position %v is used again", name, e.Position)
+		}
+	}
+	return found
+}
+
+// verifyEntries is the reading half of inspect. It leaves the topics closed.
+func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
+	t.Helper()
+	for name, entries := range stored {
+		l, err := s.OpenLog(topicName(name), nil)
+		if errors.Is(err, edge.ErrCorrupt) {
+			continue // its own page, hit behind the store's back
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		at := map[edge.Position]edge.Entry{}
+		for _, e := range entries {
+			at[e.Position] = e
+		}
+		next := l.Ledgers().Start()
+		for {
+			b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 10_000)
+			if err != nil {
+				t.Fatalf("read %s: %v", name, err)
+			}
+			for _, e := range b.Entries {
+				want, ok := at[e.Position]
+				if !ok || !bytes.Equal(want.Data, e.Data) || want.Index != e.Index {
+					t.Fatalf("%s: entry %v with index %d is not what was stored", name, e.Position, e.Index)
+				}
+				found++
+				next = edge.Max(next, e.Position.Next())
+			}
+			for _, r := range b.Lost {
+				next = edge.Max(next, r.Last.Next())
+			}
+			if len(b.Entries)+len(b.Lost) == 0 {
+				break
+			}
+		}
+		if _, err := l.Cursors(); err != nil && !errors.Is(err, edge.ErrCorrupt) {
+			t.Fatalf("cursors of %s: %v", name, err)
+		}
+		if err := l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool { return true }); err != nil {
+			t.Fatalf("scan %s: %v", name, err)
+		}
+		if err := await(l.Close); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return found
+}
+
+// TestDamagedFile damages a store in the ways that outages do. It has to start, to
+// say what happened, to keep the damaged file, and never to use an id again. A written
+// free list is PL-03 of the cases that people met with other brokers: one that is no list
+// makes bbolt panic when it opens the file, so that no file that has one is opened; nothing
+// of the messages is lost by that.
+func TestDamagedFile(t *testing.T) {
+	o := spreadOptions(t)
+	stored := populate(t, o)
+	all := 3 * 41
+	for _, c := range []struct {
+		name   string
+		damage func(b []byte) []byte
+		keeps  int // entries at least
+		aside  bool
+		reborn bool
+	}{
+		{"zeros", func(b []byte) []byte { return make([]byte, len(b)) }, 0, true, true},
+		{"empty", func(b []byte) []byte { return nil }, 0, true, true},
+		{"half", func(b []byte) []byte { return b[:usedPages(b)/2*boltfile.PageSize] }, 0, true, true},
+		{"foreign bytes", func(b []byte) []byte { return []byte(strings.Repeat("not a store ", 2000)) }, 0, true, true},
+		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b }, all - 3, false, true},
+		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1; return b }, all, false, true},
+		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, 0, true, true},
+		{"a written free list", withFreeList, all, true, true},
+		{"root page gone", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			o := o
+			o.Path = copyDir(t, o.Path)
+			path := mainPath(t, o.Path)
+			edit(t, path, c.damage)
+			damaged, _ := os.ReadFile(path)
+			s := mustOpen(t, o)
+			if len(s.Stats().RecoveryNotes) == 0 && c.name != "older meta page torn" {
+				t.Error("nobody is told")
+			}
+			if found := verifyAndAppend(t, s, stored); found < c.keeps {
+				t.Errorf("%d entries are left, want %d", found, c.keeps)
+			}
+			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*"))
+			if got := len(aside) > 0; got != c.aside {
+				t.Fatalf("set aside: %v, want %v", got, c.aside)
+			}
+			if c.aside {
+				if kept, err := os.ReadFile(aside[0]); err != nil || !bytes.Equal(kept, damaged) {
+					t.Errorf("the file set aside has %d bytes, was %d (%v)", len(kept), len(damaged), err)
+				}
+			}
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+			s = mustOpen(t, o)
+			if r := s.Stats().RecoveryNotes; len(r) > 0 {
+				t.Errorf("remarks again: %v", r)
+			}
+		})
+	}
+}
+
+// withFreeList lets both states name a page as their free list, as only those do that bbolt
+// makes a file with: what such a state leads to is not what was committed.
+func withFreeList(b []byte) []byte {
+	for slot := range 2 {
+		m := b[slot*boltfile.PageSize+boltPageHeader:]
+		binary.NativeEndian.PutUint64(m[32:], 2)
+		h := fnv.New64a()
+		h.Write(m[:56])
+		binary.NativeEndian.PutUint64(m[56:], h.Sum64())
+	}
+	return b
+}
+
+func newerMeta(b []byte) int {
+	if binary.NativeEndian.Uint64(b[boltPageHeader+48:]) > binary.NativeEndian.Uint64(b[boltfile.PageSize+boltPageHeader+48:]) {
+		return 0
+	}
+	return 1
+}
+
+func rootPage(b []byte) int {
+	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*boltfile.PageSize+boltPageHeader+16:]))
+}
+
+func usedPages(b []byte) int {
+	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*boltfile.PageSize+boltPageHeader+40:]))
+}
+
+// TestIncarnationsAreRenewedAfterCorruption gives topics new birth ids when it cannot be proven that the
+// state served is the last one that was confirmed.
+func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
+	o := spreadOptions(t)
+	populate(t, o)
+	s := mustOpen(t, o)
+	before := s.Summaries()
+	ends := map[string]edge.Position{}
+	for _, r := range before {
+		ends[r.Name.Local] = r.End
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b })
+	s = mustOpen(t, o)
+	for i, r := range s.Summaries() {
+		if r.IncarnationID == before[i].IncarnationID {
+			t.Errorf("%s keeps birth id %s", r.Name.Local, r.IncarnationID)
+		}
+		l := mustOpenLog(t, s, r.Name.Local)
+		if e := mustAppend(t, l, "x")[0]; e.Position.Ledger <= ends[r.Name.Local].Ledger {
+			t.Errorf("%s goes on at %v, it was at %v", r.Name.Local, e.Position, ends[r.Name.Local])
+		}
+	}
+}
+
+// TestDamagedEntry flips one byte in an entry: that one is lost, all others are
+// served, and no read comes back to it.
+func TestDamagedEntry(t *testing.T) {
+	o := spreadOptions(t)
+	stored := populate(t, o)
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
+		i := bytes.LastIndex(b, []byte("b 17 "))
+		b[i] ^= 0x20
+		return b
+	})
+	s := mustOpen(t, o)
+	if r := s.Stats().RecoveryNotes; len(r) > 0 {
+		t.Errorf("remarks %v", r)
+	}
+	l := mustOpenLog(t, s, "b")
+	b, err := l.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 100, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	bad := stored["b"][17].Position
+	if len(b.Entries) != 40 || len(b.Lost) != 1 || b.Lost[0] != (edge.Range{First: bad, Last: bad}) {
+		t.Fatalf("%d entries, lost %v", len(b.Entries), b.Lost)
+	}
+	if err := await(l.Close); err != nil {
+		t.Fatal(err)
+	}
+	if found := verifyAndAppend(t, s, stored); found != 3*41-1 {
+		t.Fatalf("%d entries are left", found)
+	}
+}
+
+// TestUnknownFormat refuses the files of other versions and changes nothing.
+func TestUnknownFormat(t *testing.T) {
+	o := spreadOptions(t)
+	populate(t, o)
+	stored := func(n int64) []byte {
+		return append(bytes.Clone(format.KeyFormat), format.AppendCRC(binary.AppendVarint(nil, n))...)
+	}
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
+		return bytes.ReplaceAll(b, stored(format.Version), stored(format.Version+1))
+	})
+	wantFormatError(t, o)
+	o.Path = t.TempDir()
+	populate(t, o)
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
+		for slot := range 2 {
+			m := b[slot*boltfile.PageSize+boltPageHeader:]
+			binary.NativeEndian.PutUint32(m[4:], 3)
+			h := fnv.New64a()
+			h.Write(m[:56])
+			binary.NativeEndian.PutUint64(m[56:], h.Sum64())
+		}
+		return b
+	})
+	wantFormatError(t, o)
+}
+
+func wantFormatError(t *testing.T, o Options) {
+	t.Helper()
+	before, err := os.ReadFile(mainPath(t, o.Path))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(o); !errors.Is(err, ErrFormat) {
+		t.Fatalf("open: %v", err)
+	}
+	if after, err := os.ReadFile(mainPath(t, o.Path)); err != nil || !bytes.Equal(before, after) {
+		t.Fatalf("the file was changed (%v)", err)
+	}
+}
+
+// TestLocked lets one store have a directory.
+func TestLocked(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	if _, err := Open(o); !errors.Is(err, ErrLocked) {
+		t.Fatalf("second open: %v", err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	mustOpen(t, o)
+}
+
+// TestIDsOutliveFiles loses each of the two notes of used ids.
+func TestIDsOutliveFiles(t *testing.T) {
+	for name, lose := range map[string]func(dir string) error{
+		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(1))) },
+		"side file": func(dir string) error { return os.Remove(filepath.Join(dir, identity.FileName)) },
+		"a slot": func(dir string) error {
+			f, err := os.OpenFile(filepath.Join(dir, identity.FileName), os.O_RDWR, 0)
+			if err != nil {
+				return err
+			}
+			_, err = f.WriteAt(binary.LittleEndian.AppendUint64(nil, 1), 16)
+			return errors.Join(err, f.Close())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := testOptions(t)
+			highest := int64(0)
+			for range 4 {
+				s := mustOpen(t, o)
+				l := mustOpenLog(t, s, "a")
+				for range identity.LeaseSize / 3 {
+					l.Append(edge.Message{Data: []byte("x")}, func(edge.Entry, error) {})
+					l.Roll(nil)
+				}
+				e := mustAppend(t, l, "x")[0]
+				if e.Position.Ledger <= highest {
+					t.Fatalf("ledger %d behind %d", e.Position.Ledger, highest)
+				}
+				highest = e.Position.Ledger
+				if err := errors.Join(s.Close(), lose(o.Path)); err != nil {
+					t.Fatal(err)
+				}
+				if name == "main file" {
+					lose = func(dir string) error { return os.Remove(mainPath(t, dir)) }
+				}
+			}
+		})
+	}
+}
+
+// TestOlderFormatIsRefusedUntouched opens directories as format 3 left them. The ID file alone
+// must be enough, because a start would otherwise replace a corrupt main file.
+func TestOlderFormatIsRefusedUntouched(t *testing.T) {
+	for _, state := range []string{"intact", "corrupt main file", "empty ID file"} {
+		t.Run(state, func(t *testing.T) {
+			o := testOptions(t)
+			write := func(name string, b []byte) { must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600)) }
+			write(vfs.LockFileName, nil)
+			db, err := boltfile.OpenWritable(filepath.Join(o.Path, format.FileName(1)), 0)
+			must(t, err)
+			must(t, errors.Join(db.Update(func(tx *bbolt.Tx) error {
+				for _, name := range []string{"meta", "records", "values", "mirror", "large", "dead"} {
+					_, err := tx.CreateBucket([]byte(name))
+					must(t, err)
+				}
+				return format.PutNumber(tx.Bucket([]byte("meta")), []byte("format"), 3)
+			}), db.Close()))
+			ids, note := make([]byte, 2*boltfile.PageSize), []byte(nil)
+			for _, n := range []uint64{0x73646977, 1, 1001, 1} { // magic, write count, lease, main file
+				note = binary.LittleEndian.AppendUint64(note, n)
+			}
+			if state != "empty ID file" {
+				copy(ids[boltfile.PageSize:], format.AppendCRC(note))
+			}
+			write(identity.FileName, ids)
+			if state == "corrupt main file" {
+				write(format.FileName(1), make([]byte, 4*boltfile.PageSize))
+			}
+
+			before := contents(t, o.Path)
+			_, openErr := Open(o)
+			_, inspectErr := fsck.Inspect(o.Path)
+			_, repairErr := Repair(o.Path, discardLogger, nil)
+			for _, err := range []error{openErr, inspectErr, repairErr} {
+				if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "with the build that wrote it") {
+					t.Errorf("got %v, want ErrFormat with advice", err)
+				}
+			}
+			if !maps.Equal(before, contents(t, o.Path)) {
+				t.Error("the directory was changed")
+			}
+		})
+	}
+}
+
+// Sizes in the pages of a bbolt file, in bytes.
+const (
+	boltPageHeader = 16
+	boltElement    = 16
+)
+
+// editMain changes a closed store's main file through bbolt.
+func editMain(t *testing.T, o Options, change func(tx *bbolt.Tx) error) {
+	t.Helper()
+	db, err := boltfile.OpenWritable(mainPath(t, o.Path), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := db.Update(change); err != nil {
+		t.Fatal(err)
+	}
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// topicBuckets are those of the topics of template, in order of their creation.
+func topicBuckets(tx *bbolt.Tx) (list []*bbolt.Bucket) {
+	for n := range uint64(3) {
+		list = append(list, format.TopicBucket(tx, n+1))
+	}
+	return list
+}
+
+// TestMisplacedValuesAreRejected puts sound values of one topic into the bucket of another, as a
+// disk does that gives back a page as it was before its last use: they are not served.
+func TestMisplacedValuesAreRejected(t *testing.T) {
+	o := spreadOptions(t)
+	populate(t, o)
+	s := mustOpen(t, o)
+	for _, name := range []string{"a", "b"} {
+		l := mustOpenLog(t, s, name)
+		at := l.Ledgers().End()
+		m := edge.Message{Meta: edge.EntryMetadata{Producer: "p", SequenceID: at.Ledger, HighestSequenceID: at.Ledger, Messages: 1}, Sequenced: true}
+		l.Append(m, func(edge.Entry, error) {})
+		for _, err := range []error{
+			await(func(done func(error)) {
+				l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: at} }, done)
+			}),
+			await(func(done func(error)) { l.SetProperties([]byte(name), done) }),
+		} {
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	// Move the journal's groups out of the way: recovery would restore the state from them.
+	drainJournal(t, o)
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		topics := topicBuckets(tx)
+		for _, bucket := range [][]byte{format.BucketCursors, format.BucketProperties, format.BucketProducers} {
+			k, v := topics[0].Bucket(bucket).Cursor().First()
+			if err := topics[1].Bucket(bucket).Put(bytes.Clone(k), bytes.Clone(v)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	said := &errorLog{}
+	o.Logger = said.logger()
+	s = mustOpen(t, o)
+	b := mustOpenLog(t, s, "b")
+	if states, err := b.Cursors(); err != nil || states["sub"].MarkDelete != b.Ledgers().Start() {
+		t.Errorf("cursors %v, %v", states, err)
+	}
+	if value, err := b.Properties(); err == nil {
+		t.Errorf("properties %q", value)
+	}
+	if states, err := b.Sequences(); err != nil || len(states) > 0 {
+		t.Errorf("sequences %v, %v", states, err)
+	}
+	if n := len(said.all()); n != 3 || s.Stats().Damage.Metadata != 3 {
+		t.Errorf("%d things are named: %q", n, said.all())
+	}
+}
+
+// TestValueInPlaceOfABucketIsRepaired costs the topic that it is in, and not the start.
+func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
+	o := testOptions(t)
+	o.JournalBytes = 4 << 20
+	s := mustOpen(t, o)
+	for _, name := range []string{"a", "b"} {
+		mustAppend(t, mustOpenLog(t, s, name, "sub"), "one "+name)
+	}
+	o.Path = copyDir(t, o.Path) // as a crash leaves it: the start has something to save
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		b := format.TopicBucket(tx, 1)
+		if err := b.DeleteBucket(format.BucketCursors); err != nil {
+			return err
+		}
+		return b.Put(format.BucketCursors, []byte("value"))
+	})
+	s = mustOpen(t, o)
+	if r := s.Stats().RecoveryNotes; len(r) != 1 {
+		t.Errorf("remarks %q", r)
+	}
+	b := mustOpenLog(t, s, "b")
+	mustAppend(t, b, "two b")
+	wantTexts(t, b, "one b", "two b")
+}
+
+// TestUnlistedVolumeIsKept stays as long as a topic needs it.
+func TestUnlistedVolumeIsKept(t *testing.T) {
+	small := newSmallStore(t)
+	o := small.o
+	o.Path = t.TempDir()
+	for name, b := range small.files {
+		if err := os.WriteFile(o.Path+"/"+name, b, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.VolumeKey(1)) })
+	missing, named, err := small.open(o.Path)
+	if err != nil || missing > 0 || len(named) == 0 {
+		t.Errorf("%d entries are missing, named %q: %v", missing, named, err)
+	}
+	if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
+		t.Errorf("remarks again: %q", r)
+	}
+}
+
+// TestMissingTopicMetaIsReported is named, and its number is not given to another.
+func TestMissingTopicMetaIsReported(t *testing.T) {
+	o := spreadOptions(t)
+	populate(t, o)
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(3)) })
+	s := mustOpen(t, o)
+	if r := s.Stats().RecoveryNotes; len(r) != 1 {
+		t.Errorf("remarks %q", r)
+	}
+	mustAppend(t, mustOpenLog(t, s, "d"), "one")
+}
+
+// A stale page can leave buckets where the topic metadata and its copy belong.
+func TestBucketsInPlaceOfTopicMetadataAreReplaced(t *testing.T) {
+	o := spreadOptions(t)
+	stored := populate(t, o)
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		_, err1 := format.EnsureBucket(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1))
+		_, err2 := format.EnsureBucket(format.TopicBucket(tx, 2), format.KeyTopicMeta)
+		return errors.Join(err1, err2)
+	})
+	if n := verifyEntries(t, mustOpen(t, o), stored); n != 123 {
+		t.Errorf("%d of 123 entries are served", n)
+	}
+}
+
+// FuzzCheckedFile changes a sound file: what the check accepts, bbolt and the store
+// must be able to open and read.
+func FuzzCheckedFile(f *testing.F) {
+	o := testOptions(f)
+	s := mustOpen(f, o)
+	l := mustOpenLog(f, s, "a", "sub")
+	mustAppend(f, l, "one", "two", string(make([]byte, 2000)))
+	if err := errors.Join(await(l.Roll), s.Close()); err != nil {
+		f.Fatal(err)
+	}
+	clean, err := os.ReadFile(mainPath(f, o.Path))
+	if err != nil {
+		f.Fatal(err)
+	}
+	clean = clean[:usedPages(clean)*boltfile.PageSize]
+	f.Add(uint32(2*boltfile.PageSize), []byte{0})
+	f.Add(uint32(5*boltfile.PageSize+16), []byte{1, 2, 3, 4})
+	path := filepath.Join(f.TempDir(), "file")
+	f.Fuzz(func(t *testing.T, at uint32, change []byte) {
+		b := bytes.Clone(clean)
+		copy(b[2*boltfile.PageSize+int(at)%(len(b)-2*boltfile.PageSize):], change)
+		if err := os.WriteFile(path, b, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		metas, err := boltfile.ReadMetas(bytes.NewReader(b))
+		if err != nil || boltfile.CheckState(bytes.NewReader(b), int64(len(b)), metas[0]) != nil {
+			return
+		}
+		db, err := boltfile.OpenWritable(path, 0)
+		if err != nil {
+			t.Fatalf("the check accepts what bbolt refuses: %v", err)
+		}
+		if err := db.Close(); err != nil {
+			t.Fatal(err)
+		}
+	})
+}

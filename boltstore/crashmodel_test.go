@@ -1,0 +1,446 @@
+package boltstore
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// crashModel is what the child said of its store, over all rounds.
+type crashModel struct {
+	topics   map[string]*crashTopic
+	values   map[string]*stateVersions
+	used     map[edge.Position]string // by what, in all topics that there ever were
+	receipts int
+}
+
+// crashTopic is what it said of a topic.
+type crashTopic struct {
+	birth    string
+	entries  []edge.Entry // confirmed, or seen after a crash
+	trimmed  edge.Position
+	cursors  map[string]*stateVersions
+	props    *stateVersions
+	deleting bool
+}
+
+func newCrashModel() *crashModel {
+	return &crashModel{topics: map[string]*crashTopic{}, values: map[string]*stateVersions{}, used: map[edge.Position]string{}}
+}
+
+// clone is for a look at what might have happened: what is known stays as it is.
+func (k *crashModel) clone() *crashModel {
+	c := &crashModel{topics: maps.Clone(k.topics), values: cloneVersions(k.values), used: maps.Clone(k.used), receipts: k.receipts}
+	for name, w := range c.topics {
+		t := *w
+		t.entries, t.cursors, t.props = slices.Clone(w.entries), cloneVersions(w.cursors), w.props.clone()
+		c.topics[name] = &t
+	}
+	return c
+}
+
+func newCrashTopic(incarnation string) *crashTopic {
+	w := &crashTopic{birth: incarnation, cursors: map[string]*stateVersions{}, props: &stateVersions{[]stateVersion{{gone: true}}}}
+	for i, name := range crashCursors {
+		w.cursors[name] = &stateVersions{[]stateVersion{{gone: i > 0}}}
+	}
+	return w
+}
+
+// note notes one line: what it is and of what, topic, birth id, and numbers.
+func (k *crashModel) note(line string) error {
+	var what, name, incarnation string
+	var p edge.Position
+	var n uint64
+	var seq int64
+	if _, err := fmt.Sscan(line, &what, &name, &incarnation, &p.Ledger, &p.Entry, &n, &seq); err != nil {
+		return fmt.Errorf("line %q: %v", line, err)
+	}
+	what, of, _ := strings.Cut(what, ":")
+	if k.noteValue(what, of, n) {
+		return nil
+	}
+	w := k.topics[name]
+	if w == nil || what == "birth" && w.birth != incarnation {
+		w = newCrashTopic(incarnation)
+		k.topics[name] = w
+	}
+	switch what {
+	case "birth":
+	case "append":
+		e := edge.Entry{Position: p, Index: n, Meta: edge.EntryMetadata{SequenceID: seq, Messages: 1}}
+		w.entries = append(w.entries, e)
+		k.receipts++
+		return k.use(name, w, e)
+	case "ask":
+		w.cursors[of].ask(stateVersion{n: n, at: p})
+	case "drop":
+		w.cursors[of].ask(stateVersion{n: n, gone: true})
+	case "saved":
+		w.cursors[of].confirm(n)
+	case "property":
+		w.props.ask(stateVersion{n: n})
+	case "propertied":
+		w.props.confirm(n)
+	case "trim":
+		w.trimmed = edge.Max(w.trimmed, p)
+	case "delete":
+		w.deleting = true
+	case "deleted":
+		*w = crashTopic{cursors: map[string]*stateVersions{}, props: &stateVersions{}}
+	default:
+		return fmt.Errorf("line %q", line)
+	}
+	return nil
+}
+
+func (k *crashModel) noteValue(what, key string, n uint64) bool {
+	v := k.values[key]
+	if v == nil {
+		v = &stateVersions{[]stateVersion{{gone: true}}}
+	}
+	switch what {
+	case "put":
+		v.ask(stateVersion{n: n})
+	case "unset":
+		v.ask(stateVersion{n: n, gone: true})
+	case "put-done":
+		v.confirm(n)
+	default:
+		return false
+	}
+	k.values[key] = v
+	return true
+}
+
+// use notes that a position was used. It is an error when it was for something else.
+func (k *crashModel) use(name string, w *crashTopic, e edge.Entry) error {
+	content := fmt.Sprint(name, " ", w.birth, " ", e.Meta.SequenceID)
+	if was, ok := k.used[e.Position]; ok && was != content {
+		return fmt.Errorf("position %v is used for %q and for %q", e.Position, was, content)
+	}
+	k.used[e.Position] = content
+	return nil
+}
+
+// verify compares a store with what is known of it.
+func (k *crashModel) verify(s *Store) error {
+	for name, w := range k.topics {
+		if err := k.verifyTopic(s, name, w); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return k.verifyValues(s)
+}
+
+func (k *crashModel) verifyTopic(s *Store, name string, w *crashTopic) error {
+	there := slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == name })
+	if !there {
+		if !w.deleting && w.birth != "" {
+			return fmt.Errorf("the topic is gone")
+		}
+		k.topics[name] = newCrashTopic("")
+		return nil
+	}
+	log, err := s.OpenLog(topicName(name), nil)
+	if err != nil {
+		return err
+	}
+	if log.IncarnationID() != w.birth {
+		*w = *newCrashTopic(log.IncarnationID()) // created, but not told of any more
+	}
+	w.deleting = false
+	for _, step := range []func(edge.Log, string, *crashTopic) error{k.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
+		if err := step(log, name, w); err != nil {
+			return err
+		}
+	}
+	return await(log.Close)
+}
+
+func (k *crashModel) verifyEntries(log edge.Log, name string, w *crashTopic) error {
+	got, err := collectEntries(log, log.Ledgers().Start())
+	if err != nil {
+		return err
+	}
+	at := map[edge.Position]edge.Entry{}
+	for i, e := range got {
+		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
+			return fmt.Errorf("entry %v has other data", e.Position)
+		}
+		if i > 0 && (e.Index != got[i-1].Index+1 || e.Meta.SequenceID != got[i-1].Meta.SequenceID+1) {
+			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d", e.Position, e.Index, e.Meta.SequenceID,
+				got[i-1].Position, got[i-1].Index, got[i-1].Meta.SequenceID)
+		}
+		at[e.Position] = e
+		if err := k.use(name, w, e); err != nil {
+			return err
+		}
+	}
+	for _, e := range w.entries {
+		g, ok := at[e.Position]
+		switch {
+		case !ok && e.Position.Less(w.trimmed) && !log.Ledgers().Start().Less(e.Position):
+		case !ok:
+			return fmt.Errorf("confirmed entry %v is gone", e.Position)
+		case g.Index != e.Index || g.Meta.SequenceID != e.Meta.SequenceID:
+			return fmt.Errorf("entry %v changed", e.Position)
+		}
+	}
+	w.entries = got
+	return nil
+}
+
+// verifyCursors wants each cursor as one of those that were asked for since the last that
+// was confirmed, with all that it holds: not behind, and never ahead.
+func verifyCursors(log edge.Log, name string, w *crashTopic) error {
+	states, err := log.Cursors()
+	if err != nil {
+		return err
+	}
+	for cursor, v := range w.cursors {
+		state, there := states[cursor]
+		x, err := v.found(crashVersion(&state), !there)
+		if err != nil {
+			return fmt.Errorf("cursor %s: %w", cursor, err)
+		}
+		if x.gone {
+			continue
+		}
+		if x.n == 0 {
+			x.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // where the topic began, or was trimmed
+			if floor := log.(*topicLog).CurrentView().LastTrimmed; floor != (edge.Position{}) {
+				x.at = floor
+			}
+		}
+		want := crashState(name+" "+cursor, x).AdvancedTo(log.(*topicLog).CurrentView().LastTrimmed)
+		if !sameState(state, want) {
+			return fmt.Errorf("cursor %s, version %d: %v, want %v", cursor, x.n, state, want)
+		}
+	}
+	return nil
+}
+
+func verifyProperties(log edge.Log, name string, w *crashTopic) error {
+	value, err := log.Properties()
+	if err != nil {
+		return err
+	}
+	if _, err := w.props.found(crashValueVersion(name, value), value == nil); err != nil {
+		return fmt.Errorf("properties: %w", err)
+	}
+	return nil
+}
+
+func verifySequence(log edge.Log, _ string, w *crashTopic) error {
+	sequences, err := log.Sequences()
+	if err != nil {
+		return err
+	}
+	if n := len(w.entries); n > 0 && sequences["p"].Highest != w.entries[n-1].Meta.SequenceID {
+		return fmt.Errorf("sequence %d behind entry %+v", sequences["p"].Highest, w.entries[n-1].Meta)
+	}
+	return nil
+}
+
+func (k *crashModel) verifyValues(s *Store) error {
+	found := map[string][]byte{}
+	err := s.ScanValues("", func(key string, value []byte) bool {
+		found[key] = value
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	for key, v := range k.values {
+		value, there := found[key]
+		if _, err := v.found(crashValueVersion(key, value), !there); err != nil {
+			return fmt.Errorf("value %s: %w", key, err)
+		}
+	}
+	return nil
+}
+
+// goOn appends to every topic and to a new one, and wants positions that were never used.
+func (k *crashModel) goOn(s *Store) error {
+	for _, name := range append(slices.Sorted(maps.Keys(k.topics)), "fresh") {
+		log, err := s.OpenLog(topicName(name), crashCursors[:1])
+		if err != nil {
+			return err
+		}
+		w := k.topics[name]
+		if w == nil || w.birth != log.IncarnationID() {
+			w = newCrashTopic(log.IncarnationID())
+			k.topics[name] = w
+		}
+		seq := int64(0)
+		if n := len(w.entries); n > 0 {
+			seq = w.entries[n-1].Meta.SequenceID + 1
+		} else if states, err := log.Sequences(); err != nil {
+			return err
+		} else if q, ok := states["p"]; ok {
+			seq = q.Highest + 1
+		}
+		e, err := appendCrash(log, name, seq)
+		if err != nil {
+			return err
+		}
+		if was, ok := k.used[e.Position]; ok {
+			return fmt.Errorf("%s: position %v was used for %q", name, e.Position, was)
+		}
+		w.entries = append(w.entries, e)
+		if err := await(log.Close); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func appendCrash(log edge.Log, name string, seq int64) (edge.Entry, error) {
+	type outcome struct {
+		e   edge.Entry
+		err error
+	}
+	done := make(chan outcome, 1)
+	log.Append(crashMessage(name, seq), func(e edge.Entry, err error) { done <- outcome{e, err} })
+	o := <-done
+	return o.e, o.err
+}
+
+func crashMessage(name string, seq int64) edge.Message {
+	return edge.Message{
+		Meta:      edge.EntryMetadata{Producer: "p", SequenceID: seq, HighestSequenceID: seq, Messages: 1},
+		Data:      []byte(crashData(name, seq)),
+		Sequenced: true,
+	}
+}
+
+// collectEntries reads all from a position on, and wants nothing lost.
+func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err error) {
+	for {
+		b, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
+		if err != nil {
+			return nil, err
+		}
+		if len(b.Lost) > 0 {
+			return nil, fmt.Errorf("lost %v", b.Lost)
+		}
+		if len(b.Entries) == 0 {
+			return all, nil
+		}
+		all = append(all, b.Entries...)
+		next = all[len(all)-1].Position.Next()
+	}
+}
+
+// stateVersion is what something small is to become: a cursor, a topic's properties, a
+// value. Its number says what it holds; later ones have higher numbers, over all lives
+// of the child.
+type stateVersion struct {
+	n    uint64
+	at   edge.Position // of a cursor
+	gone bool
+}
+
+// stateVersions are those of one thing that may be found after a crash: the last that was
+// confirmed, and all that were asked for since.
+type stateVersions struct{ asked []stateVersion }
+
+func (v *stateVersions) ask(x stateVersion) { v.asked = append(v.asked, x) }
+
+// confirm says that n, or a later one, is durable.
+func (v *stateVersions) confirm(n uint64) {
+	i := slices.IndexFunc(v.asked, func(x stateVersion) bool { return x.n == n })
+	v.asked = v.asked[max(i, 0):]
+}
+
+// found takes what was found as the one that counts from now on.
+func (v *stateVersions) found(n uint64, gone bool) (stateVersion, error) {
+	for _, x := range v.asked {
+		if x.gone == gone && (gone || x.n == n) {
+			v.asked = []stateVersion{x}
+			return x, nil
+		}
+	}
+	return stateVersion{}, fmt.Errorf("version %d (gone: %t) is none of those since the last confirmed: %v", n, gone, v.asked)
+}
+
+func (v *stateVersions) clone() *stateVersions { return &stateVersions{slices.Clone(v.asked)} }
+
+func cloneVersions(all map[string]*stateVersions) map[string]*stateVersions {
+	all = maps.Clone(all)
+	for k, v := range all {
+		all[k] = v.clone()
+	}
+	return all
+}
+
+// crashCursors are the cursors that the child works on, the first made with the topic.
+var crashCursors = []string{"c", "d"}
+
+// crashState is a version of a cursor. Few are so large that they lie in pages.
+func crashState(of string, x stateVersion) edge.CursorState {
+	s := edge.CursorState{MarkDelete: x.at}
+	if x.n == 0 {
+		return s // as it was made
+	}
+	s.Properties = map[string]string{"of": of, "v": strconv.FormatUint(x.n, 10)}
+	r := rand.New(rand.NewPCG(x.n, 1))
+	runs := r.IntN(6)
+	if r.IntN(40) == 0 {
+		runs = 1500
+	}
+	at := x.at.Entry
+	for range runs {
+		at += 2 + r.Int64N(9)
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: x.at.Ledger, First: at, Last: at + r.Int64N(3)})
+		at = s.IndividuallyAcked[len(s.IndividuallyAcked)-1].Last
+	}
+	for range r.IntN(4) {
+		at += 2
+		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: x.at.Ledger, First: at, Last: at})
+		p := edge.Position{Ledger: x.at.Ledger, Entry: at}
+		s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: []uint64{r.Uint64() | 1}})
+		s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: 1 + r.Uint32N(5)})
+	}
+	return s
+}
+
+// sameState compares states.
+func sameState(a, b edge.CursorState) bool {
+	return a.MarkDelete == b.MarkDelete && maps.Equal(a.Properties, b.Properties) &&
+		slices.Equal(a.IndividuallyAcked, b.IndividuallyAcked) && slices.Equal(a.RedeliveryCounts, b.RedeliveryCounts) &&
+		slices.Equal(a.Delivered, b.Delivered) &&
+		slices.EqualFunc(a.AckSets, b.AckSets, func(x, y edge.BatchAckSet) bool {
+			return x.Position == y.Position && slices.Equal(x.Words, y.Words)
+		})
+}
+
+// crashVersion reads the number of a cursor's version.
+func crashVersion(s *edge.CursorState) uint64 {
+	n, _ := strconv.ParseUint(s.Properties["v"], 10, 64)
+	return n
+}
+
+// crashValue is a version of a value, or of a topic's properties. Some lie in a bucket of
+// their own.
+func crashValue(of string, n uint64) []byte {
+	return fmt.Appendf(nil, "%s %d %*s", of, n, int(n%5)*format.MaxInlineValue/2, "")
+}
+
+// crashValueVersion reads the number of a value's version, 0 if it is none of of's.
+func crashValueVersion(of string, value []byte) uint64 {
+	rest, ok := strings.CutPrefix(string(value), of+" ")
+	digits, _, _ := strings.Cut(rest, " ")
+	n, err := strconv.ParseUint(digits, 10, 64)
+	if !ok || err != nil || string(crashValue(of, n)) != string(value) {
+		return 0
+	}
+	return n
+}

@@ -1,0 +1,196 @@
+package boltstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/backup"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
+	"wayside/edge/catalog"
+)
+
+// DefragReport is what compacting a directory did, bytes.
+type DefragReport struct {
+	Before, After int64 // of files
+	Live          int64
+	Freed         int // files that are gone
+}
+
+// Defragment wins all the space back in the directory of a stopped store that can be had:
+// what no ledger lists any more, and what every subscription has acknowledged and no
+// retention policy keeps, unless keepAcked is set. It goes in the steps of a running store:
+// a crash or the end of ctx leaves a directory as good as it was. The journal's content goes
+// into the files. tell counts the bytes that are moved, about.
+// edge.ErrStoreFull says that the disk had no room for the next step.
+func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress backup.Progress) (c DefragReport, err error) {
+	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
+		if list := i.Repairable(); len(list) > 0 {
+			return fmt.Errorf("%w: %v", fsck.ErrNeedsRepair, list[0])
+		}
+		sum := i.Summary()
+		c.Before, c.Live = sum.FileBytes, sum.LiveBytes
+		return nil
+	})
+	if err != nil {
+		return c, fmt.Errorf("compact store: %w", err)
+	}
+	o.JournalBytes, o.JournalSegment = minJournalSegment, minJournalSegment // it is removed below
+	s, err := prepare(o)
+	if err != nil {
+		return c, fmt.Errorf("compact store: %w", err)
+	}
+	s.table.Retrier.SetBlocking(true)
+	err = s.checkpointer.removeJournal()
+	files := len(s.volumes)
+	if err == nil && !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
+		s.retains, err = catalog.LoadRetention(s)
+	}
+	if err == nil {
+		err = s.reclaimer.defragment(ctx, progress)
+	}
+	c.Freed = max(0, files-len(s.volumes))
+	path, high := s.main.Path, s.allocator.space.used
+	err = errors.Join(err, s.table.Files.CloseAll())
+	if err == nil {
+		err = vfs.TruncateAndSync(path, high)
+	}
+	err = errors.Join(err, s.closeFiles())
+	if i, ierr := fsck.Inspect(dir); ierr == nil {
+		c.After = i.Summary().FileBytes
+		err = errors.Join(err, i.Close())
+	}
+	if err != nil {
+		return c, fmt.Errorf("compact store: %w", err)
+	}
+	return c, nil
+}
+
+// offlineOptions are the options to open a stopped store with for work on it: no limit but
+// the disk's, and the journal as it is. look sees the directory before.
+func offlineOptions(dir string, logger *slog.Logger, look func(i *fsck.Inspection) error) (Options, error) {
+	o := DefaultOptions()
+	o.Path, o.Logger = dir, logger
+	i, err := fsck.Inspect(dir)
+	if err != nil {
+		return o, err
+	}
+	names, err := os.ReadDir(dir)
+	err = errors.Join(err, look(i))
+	sum := int64(0)
+	for _, e := range names {
+		if info, err := e.Info(); err == nil {
+			sum += info.Size()
+		}
+	}
+	o.Quota += sum
+	o.FileLimit = 4 * o.Quota
+	o.JournalBytes, o.JournalSegment = sum+minJournalSegment, 4<<20
+	return o, errors.Join(err, i.Close())
+}
+
+// defragment runs the winning back of space to its end.
+func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) error {
+	if err := r.purgeAll(ctx); err != nil {
+		return err
+	}
+	upTo := r.store.main.Number
+	if err := r.rotateIfSparse(ctx, upTo); err != nil {
+		return err
+	}
+	var total int64
+	for moved := true; moved; {
+		c := r.newOfflinePass(upTo)
+		for more, stepped := true, int64(0); more; {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			var err error
+			r.pass = c
+			if more, err = r.advance(c); err != nil {
+				return err
+			}
+			if moved = c.relocation != nil; moved && progress != nil {
+				left := r.bytesToRelocate(c, stepped)
+				total, stepped = max(total, left), stepped+relocateBytes
+				progress(total-left, total)
+			}
+		}
+	}
+	return r.purgeAll(ctx)
+}
+
+// bytesToRelocate is what lives in volumes that are worth a move, less what the present move has done.
+func (r *reclaimer) bytesToRelocate(c *gcPass, done int64) (bytes int64) {
+	for _, v := range r.store.volumes {
+		switch f, live := r.store.table.Files.Get(v.Number), c.live[v.Number]; {
+		case v.Number == c.relocation.volume:
+			bytes += max(live-done, 0)
+		case f != nil && c.worthRelocating(v.Number, live, f.Size.Load()):
+			bytes += live
+		}
+	}
+	return bytes
+}
+
+// newOfflinePass starts a pass of a stopped store.
+func (r *reclaimer) newOfflinePass(upTo uint64) *gcPass {
+	c := &gcPass{live: map[uint64]int64{}, upTo: upTo}
+	r.startStage(c)
+	return c
+}
+
+// rotateIfSparse turns the main file over if that and a move leave less than it takes.
+func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
+	c := r.newOfflinePass(main)
+	for t := r.nextTopic(c); t != nil; t = r.nextTopic(c) {
+		if err := errors.Join(ctx.Err(), r.survey(c, t)); err != nil {
+			return err
+		}
+	}
+	rest := c.live[main] + c.live[main]/8 + int64(len(r.store.table.Topics))*bytesPerTopic
+	if gain := r.store.allocator.space.used - rest; gain < max(1<<20, r.store.allocator.space.used/8) {
+		return nil
+	}
+	if err := r.store.allocator.rotate(); err != nil {
+		return err
+	}
+	if r.store.main.Number == main {
+		return fmt.Errorf("%w: a new main file has no room", edge.ErrStoreFull)
+	}
+	return nil
+}
+
+// purgeAll gives back all that was crossed off.
+func (r *reclaimer) purgeAll(ctx context.Context) error {
+	for r.purging {
+		if err := errors.Join(ctx.Err(), r.purge()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeJournal moves the journal's contents into the main file and deletes its files. The
+// store accepts no appends or cursor changes afterwards.
+func (cp *checkpointer) removeJournal() error {
+	if err := cp.checkpointReplayed(); err != nil {
+		return err
+	}
+	if err := cp.flushAll(); err != nil {
+		return err
+	}
+	if err := cp.store.table.Journal.Remove(); err != nil {
+		return err
+	}
+	cp.lsn = 0
+	return cp.store.committer.update(func(g *commitBatch) error {
+		g.changed = true
+		return format.DeleteKey(g.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
+	})
+}

@@ -1,0 +1,275 @@
+package boltstore
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"os"
+	"strings"
+	"testing"
+
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+var discardLogger = slog.New(slog.DiscardHandler)
+
+// populateSparse makes a directory whose files hold two topics in equal parts, and deletes one.
+// The other has acknowledged all but every tenth of its entries, ten in a row.
+func populateSparse(t testing.TB, o Options, bytes int) (kept []edge.Entry, wanted map[edge.Position]bool) {
+	t.Helper()
+	o.BatchBytes = 64 << 10
+	s, err := Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, b := mustOpenLog(t, s, "a", "c"), mustOpenLog(t, s, "b", "c")
+	for range 8 {
+		kept = append(kept, fillBytes(t, a, bytes/8)...)
+		fillBytes(t, b, bytes/8)
+	}
+	wanted = map[edge.Position]bool{}
+	state := edge.CursorState{MarkDelete: kept[0].Position.Before()}
+	for n, e := range kept {
+		if wanted[e.Position] = n%100 < 10; wanted[e.Position] {
+			continue
+		}
+		if k := len(state.IndividuallyAcked) - 1; k >= 0 && state.IndividuallyAcked[k].Ledger == e.Position.Ledger && state.IndividuallyAcked[k].Last+1 == e.Position.Entry {
+			state.IndividuallyAcked[k].Last++
+			continue
+		}
+		state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
+	}
+	if err := await(func(done func(error)) { a.SaveCursor("c", func() edge.CursorState { return state }, done) }); err != nil {
+		t.Fatal(err)
+	}
+	if err := await(func(done func(error)) { s.DeleteLog(topicName("b"), done) }); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return kept, wanted
+}
+
+// verifyKept reads a topic: each entry that is there is what was stored, each that is
+// wanted is there.
+func verifyKept(t testing.TB, s *Store, kept []edge.Entry, wanted map[edge.Position]bool) (there int) {
+	t.Helper()
+	l := mustOpenLog(t, s, "a")
+	got := map[edge.Position]edge.Entry{}
+	for next := kept[0].Position; ; {
+		b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 100, 1<<20)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range b.Entries {
+			got[e.Position] = e
+			next = edge.Max(next, e.Position.Next())
+		}
+		for _, r := range b.Lost {
+			next = edge.Max(next, r.Last.Next())
+		}
+		if len(b.Entries)+len(b.Lost) == 0 {
+			break
+		}
+	}
+	for _, e := range kept {
+		g, ok := got[e.Position]
+		if ok && (string(g.Data) != string(e.Data) || g.Index != e.Index) {
+			t.Fatalf("%v is another", e.Position)
+		}
+		if !ok && wanted[e.Position] {
+			t.Fatalf("%v is gone", e.Position)
+		}
+	}
+	return len(got)
+}
+
+func TestDefragmentFreesSpace(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: compacts every store layout four times")
+	}
+	for form, o := range storeLayouts(t) {
+		for _, keep := range []bool{false, true} {
+			o := withPath(o, t.TempDir())
+			kept, wanted := populateSparse(t, o, 6<<20)
+			var far, all int64
+			c, err := Defragment(t.Context(), o.Path, keep, discardLogger, func(done, total int64) { far, all = done, total })
+			if err != nil || !keep && far == 0 || far > all {
+				t.Fatalf("%v, told %d of %d", err, far, all)
+			}
+			buf := int64(7 << 18) // a tenth of 6 MiB in chunks that hold others too
+			if keep {
+				buf = 8 << 20
+			}
+			if c.After > buf || c.Before < 8<<20 || c.After != fileSize(t, o.Path) {
+				t.Errorf("%s, keep %v: %+v, files take %d", form, keep, c, fileSize(t, o.Path))
+			}
+			if sum, found := checkDir(t, o.Path); sum.Problems > 0 {
+				t.Errorf("%s: %+v %v", form, sum, found)
+			}
+			s := mustOpen(t, o)
+			if n := verifyKept(t, s, kept, wanted); keep && n != len(kept) {
+				t.Errorf("%d of %d entries", n, len(kept))
+			}
+			if r := s.Stats().RecoveryNotes; len(r) > 0 {
+				t.Error(r)
+			}
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+			again, err := Defragment(t.Context(), o.Path, keep, discardLogger, nil)
+			if err != nil || again.After > c.After+64<<10 {
+				t.Errorf("again: %+v, %v", again, err)
+			}
+		}
+	}
+}
+
+// A ledger that is moved while the main file turns over is whole.
+func TestRelocationSurvivesRotation(t *testing.T) {
+	o := testOptions(t)
+	o.LedgerBytes = 8 << 20
+	kept, wanted := populateSparse(t, o, 12<<20)
+	o.VolumeBytes = 2 << 20
+	s, err := prepare(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	must(t, s.checkpointer.removeJournal())
+	before := s.main.Number
+	err = s.reclaimer.defragment(t.Context(), nil)
+	turns := s.main.Number - before
+	if err := errors.Join(err, s.closeFiles()); err != nil {
+		t.Fatal(err)
+	}
+	if turns < 3 {
+		t.Fatalf("the main file turned over %d times", turns)
+	}
+	if n := verifyKept(t, mustOpen(t, o), kept, wanted); n != len(kept) {
+		t.Fatalf("%d of %d entries", n, len(kept))
+	}
+}
+
+// cancelAfter is a context that ends when it has been asked so often.
+type cancelAfter struct {
+	context.Context
+	left int
+}
+
+func (c *cancelAfter) Err() error {
+	if c.left--; c.left < 0 {
+		return context.Canceled
+	}
+	return nil
+}
+
+// Wherever it is stopped, nothing is lost, and the rest can be done later.
+func TestDefragmentCanBeInterrupted(t *testing.T) {
+	o := testOptions(t)
+	o.VolumeBytes = 1 << 20
+	kept, wanted := populateSparse(t, o, 4<<20)
+	stops := 0
+	for left := 0; ; left += 2 {
+		_, err := Defragment(&cancelAfter{t.Context(), left}, o.Path, true, discardLogger, nil)
+		if err != nil && !errors.Is(err, context.Canceled) {
+			t.Fatal(err)
+		}
+		s := mustOpen(t, o)
+		if n := verifyKept(t, s, kept, wanted); n != len(kept) {
+			t.Fatalf("%d of %d entries", n, len(kept))
+		}
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if err == nil {
+			break
+		}
+		stops++
+	}
+	if stops < 3 {
+		t.Errorf("stopped %d times", stops)
+	}
+}
+
+// What is in use or damaged is left as it is.
+func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
+	o := testOptions(t)
+	populate(t, o)
+	s := mustOpen(t, o)
+	if _, err := Defragment(t.Context(), o.Path, false, discardLogger, nil); !errors.Is(err, ErrLocked) {
+		t.Error(err)
+	}
+	if _, err := Repair(o.Path, discardLogger, nil); !errors.Is(err, ErrLocked) {
+		t.Error(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
+	before := contents(t, o.Path)
+	if _, err := Defragment(t.Context(), o.Path, false, discardLogger, nil); !errors.Is(err, fsck.ErrNeedsRepair) {
+		t.Error(err)
+	}
+	if !maps.Equal(before, contents(t, o.Path)) {
+		t.Error("refusing has changed the directory")
+	}
+}
+
+func TestRepair(t *testing.T) {
+	o := testOptions(t)
+	stored := populate(t, o)
+	before := contents(t, o.Path)
+	if out, err := Repair(o.Path, discardLogger, nil); err != nil || len(out.Notes)+len(out.Remaining) > 0 || out.Check.Entries != 123 {
+		t.Errorf("%+v, %v", out, err)
+	}
+	if !maps.Equal(before, contents(t, o.Path)) {
+		t.Error("a sound directory was changed")
+	}
+	// Both states lose the root, the topics' pages stay.
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
+		m, err := boltfile.ReadMetas(strings.NewReader(string(b)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range m {
+			b[int64(m.Root)*boltfile.PageSize+boltPageHeader+8] = 0xff
+		}
+		return b
+	})
+	out, err := Repair(o.Path, discardLogger, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := strings.Join(out.Notes, "\n")
+	for _, want := range []string{"cannot be served", "is set aside as wayside-", "copied beside"} {
+		if !strings.Contains(text, want) {
+			t.Errorf("remarks lack %q: %s", want, text)
+		}
+	}
+	if sum, found := checkDir(t, o.Path); sum.Problems != len(out.Remaining) {
+		t.Errorf("%+v %v, told %v", sum, found, out.Remaining)
+	}
+	s := mustOpen(t, o)
+	if r := s.Stats().RecoveryNotes; len(r) > 0 {
+		t.Error(r)
+	}
+	verifyAndAppend(t, s, stored)
+	names, err := os.ReadDir(o.Path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	copies := 0
+	for _, e := range names {
+		if strings.Contains(e.Name(), ".seg"+format.SetAsideMark) {
+			copies++
+		}
+	}
+	if copies == 0 {
+		t.Error("no copy of the journal stays")
+	}
+}

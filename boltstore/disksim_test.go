@@ -1,0 +1,340 @@
+package boltstore
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/hex"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"wayside/boltstore/internal/boltfile"
+)
+
+// simulatedDisk is what a recorded child has written: to files, some of it synced, and to
+// their directory.
+type simulatedDisk struct {
+	lies    int                  // so many of a file's last synced writes may be lost too
+	honest  string               // but not of this one
+	names   map[string]*diskFile // durable
+	pending []event              // on names, since the directory was synced
+	now     map[string]*diskFile // as the child sees it
+}
+
+type diskFile struct {
+	synced  []byte
+	recent  []event // synced too, but a card that lies may have lost them
+	pending []event // writes and truncations since
+}
+
+func newSimulatedDisk() *simulatedDisk {
+	return &simulatedDisk{names: map[string]*diskFile{}, now: map[string]*diskFile{}}
+}
+
+func (d *simulatedDisk) apply(ev event) {
+	switch ev.kind {
+	case eventWrite, eventTruncate:
+		if f := d.now[ev.name]; f != nil {
+			f.pending = append(f.pending, ev)
+		}
+	case eventSync:
+		if f := d.now[ev.name]; f != nil {
+			f.recent = append(f.recent, f.pending...)
+			n := len(f.recent)
+			if ev.name != d.honest {
+				n = max(0, n-d.lies)
+			}
+			for _, p := range f.recent[:n] {
+				f.synced = p.on(f.synced)
+			}
+			f.recent = slices.Clone(f.recent[n:])
+			f.pending = nil
+		}
+	case eventSyncDir:
+		d.names, d.pending = maps.Clone(d.now), nil
+	default:
+		d.pending = append(d.pending, ev)
+		onNames(d.now, &d.pending[len(d.pending)-1])
+	}
+}
+
+// onNames changes names as an event does. A file that an event makes is the same one
+// whenever the event is applied.
+func onNames(names map[string]*diskFile, ev *event) {
+	switch ev.kind {
+	case eventCreate:
+		if names[ev.name] == nil {
+			if ev.file == nil {
+				ev.file = &diskFile{}
+			}
+			names[ev.name] = ev.file
+		}
+	case eventRename:
+		if f := names[ev.name]; f != nil {
+			names[ev.to] = f
+			delete(names, ev.name)
+		}
+	case eventUnlink:
+		delete(names, ev.name)
+	}
+}
+
+// cut writes what a power cut may leave into a directory.
+func (d *simulatedDisk) cut(r *rand.Rand, dir string) error {
+	names := maps.Clone(d.names)
+	for i := range r.IntN(len(d.pending) + 1) { // a journal keeps their order
+		onNames(names, &d.pending[i])
+	}
+	sector := []int64{512, 4096}[r.IntN(2)]
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		f := names[name]
+		b := f.kept(r)
+		for _, i := range r.Perm(len(f.pending)) {
+			b = f.pending[i].torn(r, b, sector)
+		}
+		if err := os.WriteFile(filepath.Join(dir, name), b, 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// kept is what is left of what was synced.
+func (f *diskFile) kept(r *rand.Rand) []byte {
+	b := bytes.Clone(f.synced)
+	rate, from := r.IntN(8), len(f.recent) // of writes that are lost, or all from one on
+	if len(f.recent) > 0 && r.IntN(4) == 0 {
+		from = r.IntN(len(f.recent))
+	}
+	for i, ev := range f.recent {
+		switch lost := i >= from || r.IntN(8) < rate && r.IntN(4) == 0; {
+		case !lost || ev.kind == eventTruncate:
+			b = ev.on(b)
+		case r.IntN(2) == 0:
+			b = ev.torn(r, b, boltfile.PageSize)
+		}
+	}
+	return b
+}
+
+// on applies an event to a file's bytes.
+func (ev event) on(b []byte) []byte {
+	if ev.kind == eventTruncate {
+		if int(ev.offset) <= len(b) {
+			return b[:ev.offset]
+		}
+		return append(b, make([]byte, int(ev.offset)-len(b))...)
+	}
+	if end := int(ev.offset) + len(ev.data); end > len(b) {
+		b = append(b, make([]byte, end-len(b))...)
+	}
+	copy(b[ev.offset:], ev.data)
+	return b
+}
+
+// torn applies some sectors of an event, or nothing, or all.
+func (ev event) torn(r *rand.Rand, b []byte, sector int64) []byte {
+	switch r.IntN(3) {
+	case 0:
+		return b
+	case 1:
+		return ev.on(b)
+	}
+	for at, end := ev.offset, ev.offset+int64(len(ev.data)); at < end; {
+		next := min((at/sector+1)*sector, end)
+		if r.IntN(2) == 0 {
+			part := ev
+			part.offset, part.data = at, ev.data[at-ev.offset:next-ev.offset]
+			b = part.on(b)
+		}
+		at = next
+	}
+	return b
+}
+
+type eventKind int
+
+const (
+	eventSay      eventKind = iota // on standard output
+	eventWrite                     // data at offset
+	eventTruncate                  // to offset
+	eventSync                      // of a file
+	eventSyncDir
+	eventCreate
+	eventRename
+	eventUnlink
+)
+
+// event is one recorded call that changes a disk, or says something.
+type event struct {
+	kind   eventKind
+	name   string
+	to     string
+	offset int64
+	data   []byte
+	file   *diskFile // that a creation made
+}
+
+// recording is a child's calls in order. A write counts from its start, a sync from
+// its end.
+type recording struct {
+	dir     string
+	events  []event
+	started map[string]string // calls by thread that strace has shown by half
+}
+
+var (
+	straceCall    = regexp.MustCompile(`^(\d+) +(\w+)\((.*)$`)
+	straceResumed = regexp.MustCompile(`^(\d+) +<\.\.\. (\w+) resumed>(.*)$`)
+	straceFD      = regexp.MustCompile(`^\d+<([^>]*)>`)
+)
+
+func parseRecord(t *testing.T, dir, log string) *recording {
+	t.Helper()
+	f, err := os.Open(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	r := &recording{dir: dir, started: map[string]string{}}
+	lines := bufio.NewReaderSize(f, 1<<20)
+	for {
+		line, err := lines.ReadString('\n')
+		if err == io.EOF {
+			break
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.line(strings.TrimSuffix(line, "\n"))
+	}
+	if len(r.events) < 100 {
+		t.Skipf("strace shows %d calls only", len(r.events))
+	}
+	return r
+}
+
+// line takes one line of strace's output. Calls that other threads interrupted come
+// in two.
+func (r *recording) line(line string) {
+	if m := straceResumed.FindStringSubmatch(line); m != nil {
+		if args, ok := r.started[m[1]]; ok {
+			delete(r.started, m[1])
+			r.ended(m[2], args, m[3])
+		}
+		return
+	}
+	m := straceCall.FindStringSubmatch(line)
+	if m == nil {
+		return
+	}
+	args, unfinished := strings.CutSuffix(m[3], " <unfinished ...>")
+	r.begun(m[2], args)
+	if unfinished {
+		r.started[m[1]] = args
+	} else {
+		r.ended(m[2], args, args)
+	}
+}
+
+// begun notes what counts from the start of a call.
+func (r *recording) begun(call, args string) {
+	switch call {
+	case "write":
+		if strings.HasPrefix(args, "1<") {
+			_, data := firstText(args)
+			r.events = append(r.events, event{kind: eventSay, data: data})
+		}
+	case "pwrite64":
+		rest, data := firstText(args)
+		fields := strings.Split(strings.TrimLeft(rest, ", "), ", ")
+		if len(fields) < 2 {
+			return
+		}
+		offset, err := strconv.ParseInt(strings.TrimRight(strings.Fields(fields[1])[0], ")"), 10, 64)
+		if name, ok := r.inside(args); ok && err == nil {
+			r.events = append(r.events, event{kind: eventWrite, name: name, offset: offset, data: data})
+		}
+	}
+}
+
+// ended notes what counts from the end of a successful call.
+func (r *recording) ended(call, args, result string) {
+	if strings.Contains(result, "= -1 ") {
+		return
+	}
+	switch call {
+	case "fdatasync", "fsync":
+		if m := straceFD.FindStringSubmatch(args); m != nil && unescape(m[1]) == r.dir {
+			r.events = append(r.events, event{kind: eventSyncDir})
+		} else if name, ok := r.inside(args); ok {
+			r.events = append(r.events, event{kind: eventSync, name: name})
+		}
+	case "fallocate":
+		if name, ok := r.inside(args); ok {
+			fields := strings.Split(args, ", ")
+			from, _ := strconv.ParseInt(fields[2], 10, 64)
+			size, _ := strconv.ParseInt(strings.TrimRight(strings.Fields(fields[3])[0], ")"), 10, 64)
+			r.events = append(r.events, event{kind: eventTruncate, name: name, offset: from + size})
+		}
+	case "ftruncate":
+		if name, ok := r.inside(args); ok {
+			fields := strings.Split(args, ", ")
+			size, _ := strconv.ParseInt(strings.TrimRight(strings.Fields(fields[1])[0], ")"), 10, 64)
+			r.events = append(r.events, event{kind: eventTruncate, name: name, offset: size})
+		}
+	case "openat":
+		if rest, path := firstText(args); strings.Contains(rest, "O_CREAT") && filepath.Dir(string(path)) == r.dir {
+			r.events = append(r.events, event{kind: eventCreate, name: filepath.Base(string(path))})
+		}
+	case "unlink", "unlinkat":
+		if _, path := firstText(args); filepath.Dir(string(path)) == r.dir {
+			r.events = append(r.events, event{kind: eventUnlink, name: filepath.Base(string(path))})
+		}
+	case "rename", "renameat":
+		rest, from := firstText(args)
+		if _, to := firstText(rest); filepath.Dir(string(to)) == r.dir {
+			r.events = append(r.events, event{kind: eventRename, name: filepath.Base(string(from)), to: filepath.Base(string(to))})
+		}
+	}
+}
+
+// inside returns the name of the file in the child's directory that a call's first
+// argument is open on.
+func (r *recording) inside(args string) (string, bool) {
+	m := straceFD.FindStringSubmatch(args)
+	if m == nil {
+		return "", false
+	}
+	path := unescape(m[1])
+	return filepath.Base(path), filepath.Dir(path) == r.dir
+}
+
+// firstText takes the first quoted text of arguments, and what follows it.
+func firstText(args string) (rest string, text []byte) {
+	_, args, _ = strings.Cut(args, `"`)
+	quoted, rest, _ := strings.Cut(args, `"`)
+	text, err := hex.DecodeString(strings.ReplaceAll(quoted, `\x`, ""))
+	if err != nil {
+		return rest, nil
+	}
+	return rest, text
+}
+
+// unescape reads a path that strace may have written in hexadecimal.
+func unescape(s string) string {
+	if !strings.HasPrefix(s, `\x`) {
+		return s
+	}
+	if b, err := hex.DecodeString(strings.ReplaceAll(s, `\x`, "")); err == nil {
+		return string(b)
+	}
+	return s
+}

@@ -1,0 +1,222 @@
+package boltstore
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// Readers go on while segments go and chunks move into the main file under them.
+func TestReadsDuringFlush(t *testing.T) {
+	o := testOptions(t)
+	o.VolumeBytes = 1 << 20
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	done := make(chan struct{})
+	failed := make(chan error, 2)
+	for range 2 {
+		go func() {
+			var err error
+			for err == nil {
+				select {
+				case <-done:
+					failed <- nil
+					return
+				default:
+				}
+				err = readWhole(l)
+			}
+			failed <- err
+		}()
+	}
+	text := strings.Repeat("x", 2000)
+	rounds := 60
+	if raceEnabled {
+		rounds = 20
+	}
+	for i := range rounds {
+		var texts []string
+		for j := range 20 {
+			texts = append(texts, fmt.Sprint(i*20+j, " ", text))
+		}
+		mustAppend(t, l, texts...)
+	}
+	close(done)
+	for range 2 {
+		if err := <-failed; err != nil {
+			t.Fatal(err)
+		}
+	}
+	if s.main.Number == 1 && !raceEnabled {
+		t.Error("the main file never turned over: little was tested")
+	}
+	if err := readWhole(l); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// readWhole wants all entries, in order.
+func readWhole(l edge.Log) error {
+	want := l.Ledgers()
+	next, n := want.Start(), 0
+	for !want.End().Less(next) {
+		b, err := l.Read([]edge.Range{{First: next, Last: want.End()}}, 100, 1<<20)
+		if err != nil || len(b.Lost) > 0 {
+			return fmt.Errorf("read from %v: lost %v: %w", next, b.Lost, err)
+		}
+		for _, e := range b.Entries {
+			if got, _, _ := strings.Cut(string(e.Data), " "); got != fmt.Sprint(n) {
+				return fmt.Errorf("entry %d is %s", n, got)
+			}
+			n++
+		}
+		if len(b.Entries) == 0 {
+			break
+		}
+		next = b.Entries[len(b.Entries)-1].Position.Next()
+	}
+	if total, _, _ := want.Totals(); int64(n) != total {
+		return fmt.Errorf("%d entries of %d", n, total)
+	}
+	return nil
+}
+
+// What is trimmed while it is in the journal never gets into the main file.
+func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
+	o := testOptions(t)
+	o.LedgerEntries = 20
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a")
+	text := strings.Repeat("x", 1000)
+	for range 3000 / 20 {
+		var last edge.Position
+		for range 20 {
+			last = mustAppend(t, l, text)[0].Position
+		}
+		if err := await(l.Roll); err != nil {
+			t.Fatal(err)
+		}
+		if err := await(func(done func(error)) { l.Trim(last.Next(), done) }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s = reopened(t, s, o)
+	found := 0
+	if err := s.table.ViewMain(func(tx *bbolt.Tx) error {
+		return format.ForEach(format.TopicBucket(tx, s.table.Topics[topicName("a")].Number).Bucket(format.BucketBlocks), func(_, _ []byte) { found++ })
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if found > 3 {
+		t.Errorf("%d ledgers are in the main file", found)
+	}
+	if st := s.Stats(); st.FileBytes > 9<<20 {
+		t.Errorf("the files take %d bytes", st.FileBytes)
+	}
+}
+
+// Whatever writes a topic's record writes what the record counts on: a ledger that was
+// closed in the journal is not forgotten because something else has moved the record on.
+func TestTopicMetaIsWrittenWithItsLedgers(t *testing.T) {
+	for name, change := range map[string]func(l edge.Log, done func(error)){
+		"properties": func(l edge.Log, done func(error)) { l.SetProperties([]byte("p"), done) },
+		"trim": func(l edge.Log, done func(error)) {
+			l.Trim(edge.Position{Ledger: l.Ledgers().Closed[1].Ledger}, done)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := testOptions(t)
+			s := mustOpen(t, o)
+			l := mustOpenLog(t, s, "a", "c")
+			for i := range 4 {
+				mustAppend(t, l, numbered(10*i, 10*i+10)...)
+				if err := await(l.Roll); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := await(func(done func(error)) { change(l, done) }); err != nil {
+				t.Fatal(err)
+			}
+			want := texts(t, l)
+			copied := filepath.Join(t.TempDir(), "s")
+			if err := os.CopyFS(copied, os.DirFS(o.Path)); err != nil {
+				t.Fatal(err)
+			}
+			o.Path = copied
+			wantTexts(t, mustOpenLog(t, mustOpen(t, o), "a"), want...)
+		})
+	}
+}
+
+// The bucket of a deleted topic stays until it is swept; a start in between gives no new
+// topic its number.
+func TestDeletedTopicNumbersAreNotReused(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	mustOpenLog(t, s, "a")
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	const dead = 5
+	db, err := boltfile.OpenWritable(filepath.Join(o.Path, format.FileName(1)), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = db.Update(func(tx *bbolt.Tx) error {
+		if _, err := format.MakeTopicBucket(tx, dead); err != nil {
+			return err
+		}
+		return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(dead), []byte{})
+	})
+	if err := errors.Join(err, db.Close()); err != nil {
+		t.Fatal(err)
+	}
+	s = mustOpen(t, o)
+	if s.nextTopic <= dead {
+		t.Errorf("the next topic has number %d", s.nextTopic)
+	}
+	for i := range 8 {
+		mustAppend(t, mustOpenLog(t, s, fmt.Sprint("new", i)), "x")
+	}
+}
+
+// A large entry is copied once for the journal and once for the main file, and arrives intact.
+func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
+	const entries, size = 4, 3 << 20
+	o := testOptions(t)
+	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	var want []string
+	for i := range entries {
+		want = append(want, strings.Repeat(string(rune('a'+i))+"12345", size/6))
+	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	last := mustAppend(t, l, want...)[entries-1].Position // its segment stays in the journal
+	for end := time.Now().Add(time.Minute); l.(*topicLog).CurrentView().FlushedTo.Less(last); time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("the entries were not moved to the main file")
+		}
+	}
+	runtime.ReadMemStats(&after)
+	// mustAppend makes one copy too.
+	if copies := float64(after.TotalAlloc-before.TotalAlloc)/(entries*size) - 1; copies > 2.4 {
+		t.Errorf("the store allocated %.1f times the size of the entries, want about 2", copies)
+	}
+	if !slices.Equal(texts(t, mustOpenLog(t, reopened(t, s, o), "a")), want) {
+		t.Error("the stored entries differ from those appended")
+	}
+}

@@ -1,0 +1,195 @@
+package boltstore
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// checkDir checks a directory, which has to stay as it is.
+func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
+	t.Helper()
+	before := contents(t, dir)
+	i, err := fsck.Inspect(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var found []fsck.Finding
+	sum, err := i.Check(func(f fsck.Finding) { found = append(found, f) })
+	if err := errors.Join(err, i.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if !maps.Equal(before, contents(t, dir)) {
+		t.Fatal("checking has changed the directory")
+	}
+	return sum, found
+}
+
+func TestCheckPassesIntactDirectories(t *testing.T) {
+	for form, o := range storeLayouts(t) {
+		stored := populate(t, o)
+		sum, found := checkDir(t, o.Path)
+		if sum.Problems != 0 || len(found) > 0 || sum.Topics != 3 || sum.Entries != 123 {
+			t.Errorf("%s: %+v %v", form, sum, found)
+		}
+		i, err := fsck.Inspect(o.Path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := i.Summary()
+		if err := i.Close(); err != nil {
+			t.Fatal(err)
+		}
+		s := mustOpen(t, o)
+		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
+			t.Errorf("%s: %+v, the store says %+v", form, got, st)
+		}
+		for n, r := range s.Summaries() {
+			if got.Topics[n] != r {
+				t.Errorf("%s: %+v, the store says %+v", form, got.Topics[n], r)
+			}
+		}
+		if n := verifyEntries(t, s, stored); n != 123 {
+			t.Errorf("%d entries", n)
+		}
+	}
+}
+
+// What was killed has most of it in the journal alone.
+func TestInspectKilled(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	at := mustAppend(t, l, numbered(0, 20)...)
+	if err := await(l.Roll); err != nil {
+		t.Fatal(err)
+	}
+	mustAppend(t, l, numbered(20, 30)...)
+	if err := await(func(done func(error)) {
+		l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{MarkDelete: at[9].Position} }, done)
+	}); err != nil {
+		t.Fatal(err)
+	}
+	dir := copyDir(t, o.Path)
+	sum, found := checkDir(t, dir)
+	if sum.Problems != 0 || sum.Entries != 30 {
+		t.Errorf("%+v %v", sum, found)
+	}
+	i, err := fsck.Inspect(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer i.Close()
+	if got, st := i.Summary(), s.Stats(); got.LiveBytes != st.BacklogBytes || got.Topics[0] != s.Summaries()[0] {
+		t.Errorf("%+v, the store says %+v", got, s.Summaries()[0])
+	}
+	if _, err := fsck.Inspect(o.Path); !errors.Is(err, ErrLocked) {
+		t.Errorf("a directory in use: %v", err)
+	}
+	if _, err := Open(Options(withPath(o, dir))); !errors.Is(err, ErrLocked) {
+		t.Errorf("open beside an inspection: %v", err)
+	}
+}
+
+func TestInspectEmptyDirectory(t *testing.T) {
+	if _, err := fsck.Inspect(t.TempDir()); !errors.Is(err, fsck.ErrNoStore) {
+		t.Error(err)
+	}
+	if _, err := fsck.Inspect(filepath.Join(t.TempDir(), "x")); !errors.Is(err, fs.ErrNotExist) {
+		t.Error(err)
+	}
+}
+
+// One rotten entry is named, and nothing else.
+func TestCheckReportsCorruptEntries(t *testing.T) {
+	for form, o := range storeLayouts(t) {
+		populate(t, o)
+		hit := false
+		paths, _ := filepath.Glob(filepath.Join(o.Path, "*"))
+		for _, path := range paths {
+			b, err := os.ReadFile(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			at := bytes.Index(b, []byte("b 7 "))
+			if at < 0 || bytes.Contains(b, []byte("waysegmt")) {
+				continue
+			}
+			hit = true
+			edit(t, path, func(b []byte) []byte { b[at] ^= 1; return b })
+		}
+		if !hit {
+			continue // it lies in the journal, whose frames TestCheckMissesNothing hits
+		}
+		sum, found := checkDir(t, o.Path)
+		if sum.Problems != 1 || !strings.Contains(found[0].String(), "/b, ledger ") || !strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
+			t.Errorf("%s: %+v %v", form, sum, found)
+		}
+	}
+}
+
+// Where a check finds nothing a start finds nothing either, and every entry is there;
+// what it finds is worth a word.
+func TestCheckMissesNothing(t *testing.T) {
+	rounds := scaledRounds(60)
+	if testing.Short() {
+		rounds = min(rounds, 15)
+	}
+	for form, o := range storeLayouts(t) {
+		random := rand.New(rand.NewPCG(7, 7)) // its own: the forms come in any order
+		stored := populate(t, o)
+		found := 0
+		for round := 0; round < rounds || found == 0 && round < 60; round++ { // a few may all miss
+			dir := copyDir(t, o.Path)
+			paths, _ := filepath.Glob(filepath.Join(dir, "*"))
+			path := paths[random.IntN(len(paths))]
+			what := fmt.Sprintf("%s, round %d: %s", form, round, filepath.Base(path))
+			edit(t, path, func(b []byte) []byte {
+				for range 1 + random.IntN(3) {
+					if len(b) > 0 {
+						at := random.IntN(min(len(b), 300<<10))
+						copy(b[at:], make([]byte, 512))
+					}
+				}
+				return b
+			})
+			sum, list := checkDir(t, dir)
+			s, err := Open(withPath(o, dir))
+			if err != nil {
+				t.Fatalf("%s: %v", what, err)
+			}
+			remarks := s.Stats().RecoveryNotes
+			there := verifyEntries(t, s, stored)
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+			if sum.Problems == 0 && (len(remarks) > 0 || there != 123) {
+				t.Fatalf("%s: found nothing, a start says %v and has %d entries", what, remarks, there)
+			}
+			if sum.Problems > 0 {
+				found++
+			}
+			mends := false
+			for _, f := range list {
+				mends = mends || f.Repairable
+			}
+			if len(remarks) > 0 && !mends {
+				t.Fatalf("%s: found %v, a start says %v", what, list, remarks)
+			}
+		}
+		if found == 0 {
+			t.Errorf("%s: no damage was ever met", form)
+		}
+	}
+}

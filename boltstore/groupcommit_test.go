@@ -1,0 +1,139 @@
+package boltstore
+
+import (
+	"math/rand/v2"
+	"os"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"wayside/edge"
+)
+
+// cardSync is what a sync takes in these tests, all of them in fake time.
+const cardSync = 20 * time.Millisecond
+
+// onSlowCard gives do a topic of a store whose syncs take so long.
+func onSlowCard(t *testing.T, do func(t *testing.T, s *Store, l edge.Log)) {
+	synctest.Test(t, func(t *testing.T) {
+		o := testOptions(t)
+		o.JournalBytes, o.LedgerEntries = 8<<20, 50_000
+		o.hooks.sync = func(*os.File) error {
+			time.Sleep(cardSync)
+			return nil
+		}
+		s := mustOpen(t, o)
+		do(t, s, mustOpenLog(t, s, "a", "c"))
+	})
+}
+
+// timedAppend appends one message, and tells how many syncs' time its receipt has taken.
+func timedAppend(t *testing.T, l edge.Log) float64 {
+	began := time.Now()
+	if _, err := tryAppend(l, "reading"); err != nil {
+		t.Error(err)
+	}
+	return float64(time.Since(began)) / float64(cardSync)
+}
+
+// publishSynchronously lets publishers send rounds messages each, the next a while after the last receipt. It returns
+// the mean of timed.
+func publishSynchronously(t *testing.T, l edge.Log, publishers, rounds int) (mean float64) {
+	var all sync.WaitGroup
+	sums := make([]float64, publishers)
+	for i := range publishers {
+		all.Go(func() {
+			for range rounds {
+				time.Sleep(time.Millisecond + time.Duration(i)*100*time.Microsecond)
+				sums[i] += timedAppend(t, l)
+			}
+		})
+	}
+	all.Wait()
+	for _, sum := range sums {
+		mean += sum / float64(publishers*rounds)
+	}
+	return mean
+}
+
+func TestSynchronousPublishersShareOneSync(t *testing.T) {
+	onSlowCard(t, func(t *testing.T, s *Store, l edge.Log) {
+		const publishers, rounds = 16, 50
+		before := s.Stats().Commits
+		if took := publishSynchronously(t, l, publishers, rounds); took > 1.1 {
+			t.Errorf("a receipt takes %.2f syncs", took)
+		}
+		if n := s.Stats().Commits - before; n > rounds+2 {
+			t.Errorf("%d commits for %d rounds", n, rounds)
+		}
+	})
+}
+
+func TestSinglePublisherIsNotDelayed(t *testing.T) {
+	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+		publishSynchronously(t, l, 16, 10)
+		if took := timedAppend(t, l); took > 1.5 {
+			t.Errorf("the first after the others have left takes %.2f syncs", took)
+		}
+		for range 20 {
+			if took := publishSynchronously(t, l, 1, 1); took != 1 {
+				t.Fatalf("a receipt takes %.2f syncs", took)
+			}
+		}
+	})
+}
+
+// Without any wait, what comes to a busy card by itself takes a sync and a half on average.
+func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
+	for _, apart := range []time.Duration{cardSync / 20, cardSync / 3, cardSync} {
+		onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+			r, times := rand.New(rand.NewPCG(1, 2)), make([]float64, 3000)
+			var all sync.WaitGroup
+			for i := range times {
+				time.Sleep(time.Duration(r.ExpFloat64() * float64(apart)))
+				all.Go(func() { times[i] = timedAppend(t, l) })
+			}
+			all.Wait()
+			mean := 0.0
+			for _, took := range times {
+				mean += took / float64(len(times))
+			}
+			if t.Log(mean); mean > 1.55 {
+				t.Errorf("%v apart a receipt takes %.2f syncs", apart, mean)
+			}
+		})
+	}
+}
+
+// Who sends some and then waits for all is not back before the last is answered: two syncs a round.
+func TestFlushedBurstsAreBarelyDelayed(t *testing.T) {
+	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+		const rounds = 200
+		began := time.Now()
+		for range rounds {
+			var all sync.WaitGroup
+			for range 20 {
+				time.Sleep(10 * time.Microsecond)
+				all.Go(func() { timedAppend(t, l) })
+			}
+			all.Wait()
+		}
+		if took := float64(time.Since(began)) / float64(rounds*cardSync); took > 2.05 {
+			t.Errorf("a round takes %.2f syncs", took)
+		}
+	})
+}
+
+func TestOtherOperationsEndTheGroupCommitDelay(t *testing.T) {
+	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+		publishSynchronously(t, l, 16, 10)
+		began := time.Now()
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading")}, func(edge.Entry, error) {})
+		synctest.Wait()
+		must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{} }, done) }))
+		if took := time.Since(began); took != cardSync {
+			t.Errorf("a cursor is saved after %v", took)
+		}
+	})
+}

@@ -1,0 +1,257 @@
+package boltstore
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"testing"
+
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// testOptions are small, so that tests meet every limit.
+func testOptions(t testing.TB) Options {
+	t.Helper()
+	o := DefaultOptions()
+	o.Path = t.TempDir()
+	o.Quota = 64 << 20
+	o.LedgerEntries = rollAfter
+	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	o.hooks.refuse, o.hooks.ignoreCopy = new(atomic.Pointer[error]), true
+	return o
+}
+
+const rollAfter = 500
+
+func mustOpen(t testing.TB, o Options) *Store {
+	t.Helper()
+	s, err := Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := s.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return s
+}
+
+// failCommits lets groups fail before they change anything.
+func (s *Store) failCommits(err error) {
+	if err == nil {
+		s.opts.hooks.refuse.Store(nil)
+		return
+	}
+	s.opts.hooks.refuse.Store(&err)
+}
+
+// drainJournal moves all that the journal holds into the main file of a stopped store, and
+// deletes the journal.
+func drainJournal(t testing.TB, o Options) {
+	t.Helper()
+	s, err := prepare(o)
+	must(t, err)
+	must(t, errors.Join(s.checkpointer.removeJournal(), s.closeFiles()))
+}
+
+// tryAppend appends one message and returns what became of it.
+func tryAppend(l edge.Log, data string) (edge.Entry, error) {
+	type outcome struct {
+		e   edge.Entry
+		err error
+	}
+	done := make(chan outcome, 1)
+	l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(data)}, func(e edge.Entry, err error) { done <- outcome{e, err} })
+	o := <-done
+	return o.e, o.err
+}
+
+func await(call func(done func(error))) error {
+	done := make(chan error, 1)
+	call(func(err error) { done <- err })
+	return <-done
+}
+
+func mustOpenLog(t testing.TB, s *Store, name string, cursors ...string) edge.Log {
+	t.Helper()
+	l, err := s.OpenLog(topicName(name), cursors)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+func mustAppend(t testing.TB, l edge.Log, data ...string) (entries []edge.Entry) {
+	t.Helper()
+	for _, d := range data {
+		e, err := tryAppend(l, d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		entries = append(entries, e)
+	}
+	return entries
+}
+
+func texts(t testing.TB, l edge.Log) (list []string) {
+	t.Helper()
+	for _, e := range readAllEntries(t, l) {
+		list = append(list, string(e.Data))
+	}
+	return list
+}
+
+func wantTexts(t testing.TB, l edge.Log, want ...string) {
+	t.Helper()
+	got := texts(t, l)
+	if len(got) != len(want) {
+		t.Fatalf("stored %q, want %q", got, want)
+	}
+	for i := range want {
+		if got[i] != want[i] {
+			t.Fatalf("stored %q, want %q", got, want)
+		}
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// reopened closes a store and opens it with other options.
+func reopened(t *testing.T, s *Store, o Options) *Store {
+	t.Helper()
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return mustOpen(t, o)
+}
+
+func numbered(from, to int) (list []string) {
+	for i := from; i < to; i++ {
+		list = append(list, fmt.Sprint(i))
+	}
+	return list
+}
+
+// contents are the bytes and the modes of all files of a directory.
+func contents(t testing.TB, dir string) map[string]string {
+	t.Helper()
+	all := map[string]string{}
+	err := fs.WalkDir(os.DirFS(dir), ".", func(name string, e fs.DirEntry, err error) error {
+		if err != nil || !e.Type().IsRegular() {
+			return err
+		}
+		b, err := os.ReadFile(filepath.Join(dir, name))
+		info, _ := e.Info()
+		all[name] = info.Mode().String() + info.ModTime().String() + string(b)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+// storeLayouts are directories of a stopped store by what they lack.
+func storeLayouts(t testing.TB) map[string]Options {
+	small := testOptions(t)
+	small.VolumeBytes = 1 << 20
+	return map[string]Options{"mostly in files": spreadOptions(t), "journal": testOptions(t), "small": small}
+}
+
+func withPath(o Options, dir string) Options {
+	o.Path = dir
+	return o
+}
+
+func dataFiles(t testing.TB, dir string) (names []string) {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join(dir, format.FilePrefix+"*"+format.FileSuffix))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range paths {
+		names = append(names, filepath.Base(p))
+	}
+	return names
+}
+
+// fillBytes appends about so many bytes in pieces of 10 KiB.
+func fillBytes(t testing.TB, l edge.Log, bytes int) (entries []edge.Entry) {
+	t.Helper()
+	done := make(chan error, bytes/10240+1)
+	n := 0
+	for ; n*10240 < bytes; n++ {
+		m := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Appendf(nil, "%d %10230d", n, n)}
+		l.Append(m, func(e edge.Entry, err error) {
+			entries = append(entries, e)
+			done <- err
+		})
+	}
+	for range n {
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+	}
+	return entries
+}
+
+func wantEntries(t testing.TB, l edge.Log, want []edge.Entry) {
+	t.Helper()
+	got := readEntries(t, l, want[0].Position)
+	if !slices.EqualFunc(got, want, func(a, b edge.Entry) bool {
+		return a.Position == b.Position && a.Index == b.Index && string(a.Data) == string(b.Data)
+	}) {
+		t.Fatalf("read %d entries, want %d", len(got), len(want))
+	}
+}
+
+func fileSize(t testing.TB, dir string) (n int64) {
+	t.Helper()
+	for _, name := range dataFiles(t, dir) {
+		st, err := os.Stat(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		n += st.Size()
+	}
+	return n
+}
+
+// onCommitter runs fn on the committer, between two commits.
+func onCommitter(s *Store, fn func() error) error {
+	return await(func(done func(error)) { s.Pulse(func(error) { done(fn()) }) })
+}
+
+func envNumber(name string, otherwise int) int {
+	if n, err := strconv.Atoi(os.Getenv(name)); err == nil {
+		return n
+	}
+	return otherwise
+}
+
+func readAllEntries(t testing.TB, log edge.Log) (all []edge.Entry) {
+	t.Helper()
+	return readEntries(t, log, log.Ledgers().Start())
+}
+
+// ReadEntries reads all from a position on.
+func readEntries(t testing.TB, log edge.Log, next edge.Position) []edge.Entry {
+	t.Helper()
+	all, err := collectEntries(log, next)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}

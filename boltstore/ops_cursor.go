@@ -1,0 +1,193 @@
+package boltstore
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/index"
+	"wayside/edge"
+)
+
+// cursorWrite is what a group does to one cursor in the end: a new state, or none.
+type cursorWrite struct {
+	log      *topicLog
+	name     string
+	getState func() edge.CursorState
+	state    *edge.CursorState
+	value    []byte // the state as the journal takes it; nil for one that is too large
+}
+
+// addCursorSave lets the group write a cursor; only its last fate in the group counts.
+func (g *commitBatch) addCursorSave(l *topicLog, name string, ask func() edge.CursorState) {
+	g.addCursorWrite(cursorWrite{log: l, name: name, getState: ask})
+}
+
+func (g *commitBatch) addCursorWrite(c cursorWrite) {
+	id := cursorID{c.log, c.name}
+	if i, ok := g.cursorAt[id]; ok {
+		g.cursors[i] = c
+		return
+	}
+	if g.cursorAt == nil {
+		g.cursorAt = map[cursorID]int{}
+	}
+	g.cursorAt[id] = len(g.cursors)
+	g.cursors = append(g.cursors, c)
+}
+
+type cursorID struct {
+	log  *topicLog
+	name string
+}
+
+// collectCursors asks every cursor once for its state. No lock and no transaction is held.
+func (g *commitBatch) collectCursors() {
+	for i := range g.cursors {
+		if c := &g.cursors[i]; c.getState != nil {
+			s := c.getState()
+			c.state = &s
+		}
+	}
+}
+
+// cursorWeight counts for a cursor's save in its group.
+const cursorWeight = 256
+
+// saveCursorOp is a save whose caller waits for it.
+type saveCursorOp struct {
+	topicLog *topicLog
+	name     string
+	state    func() edge.CursorState
+	done     func(error)
+}
+
+// SaveCursor implements edge.Log.
+func (l *topicLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
+	if done == nil {
+		l.store.queue.markDirty(l, name, state)
+		return
+	}
+	l.store.queue.put(&saveCursorOp{l, name, state, done})
+}
+
+func (op *saveCursorOp) log() *topicLog { return op.topicLog }
+
+func (op *saveCursorOp) size() int { return cursorWeight }
+
+func (op *saveCursorOp) apply(*commitBatch) error { return nil }
+
+func (op *saveCursorOp) finish(err error) { callDone(op.done, err) }
+
+func (op *saveCursorOp) prepare(g *commitBatch) error {
+	if err := op.topicLog.checkUsable("save cursor"); err != nil {
+		return err
+	}
+	g.addCursorSave(op.topicLog, op.name, op.state)
+	return nil
+}
+
+// deleteCursorOp removes a cursor.
+type deleteCursorOp struct {
+	topicLog *topicLog
+	name     string
+	done     func(error)
+}
+
+// DeleteCursor implements edge.Log.
+func (l *topicLog) DeleteCursor(name string, done func(error)) {
+	l.store.queue.putDelete(&deleteCursorOp{l, name, done})
+}
+
+func (op *deleteCursorOp) log() *topicLog { return op.topicLog }
+
+func (op *deleteCursorOp) size() int { return cursorWeight }
+
+func (op *deleteCursorOp) apply(*commitBatch) error { return nil }
+
+func (op *deleteCursorOp) finish(err error) { callDone(op.done, err) }
+
+func (op *deleteCursorOp) prepare(g *commitBatch) error {
+	if err := op.topicLog.checkUsable("delete cursor"); err != nil {
+		return err
+	}
+	g.addCursorWrite(cursorWrite{log: op.topicLog, name: op.name})
+	return nil
+}
+
+// writeCursor saves or deletes one cursor in the transaction.
+func (g *commitBatch) writeCursor(c cursorWrite) error {
+	w := g.delta(c.log.Topic)
+	if w.deleted {
+		return nil
+	}
+	b, err := g.bucket(w.topic)
+	if err != nil {
+		return err
+	}
+	if c.state == nil {
+		w.deleteMark(c.name)
+		err = format.DeleteCursor(b, c.name)
+	} else {
+		_, fits := format.EncodeCursor(c.state)
+		err = format.PutCursor(b, w.topic.Number, c.name, c.state)
+		w.setMark(format.CursorMark{c.name, c.state.MarkDelete, !fits})
+	}
+	if err != nil {
+		return fmt.Errorf("cursor %q of %s: %w", c.name, w.topic.Name, err)
+	}
+	return nil
+}
+
+func (w *topicDelta) setMark(m format.CursorMark) {
+	marks := w.cursorMarks()
+	i, ok := format.FindCursorMark(marks, m.Name)
+	if !ok {
+		marks = slices.Insert(marks, i, m)
+	}
+	marks[i] = m
+	w.marks = marks
+}
+
+func (w *topicDelta) deleteMark(name string) {
+	marks := w.cursorMarks()
+	if i, ok := format.FindCursorMark(marks, name); ok {
+		w.marks = slices.Delete(marks, i, i+1)
+	}
+}
+
+// loadMarks reads where a topic's cursors stand.
+func loadMarks(topic *bbolt.Bucket, key uint64, v *index.View) (marks []format.CursorMark, err error) {
+	err = format.EachCursor(topic, key, func(name string, s edge.CursorState, err error) {
+		i, _ := format.FindCursorMark(marks, name)
+		marks = slices.Insert(marks, i, format.CursorMark{Name: name, MarkDelete: v.UsableCursor(s, err).MarkDelete})
+	})
+	return marks, err
+}
+
+// Cursors implements edge.Log.
+func (l *topicLog) Cursors() (map[string]edge.CursorState, error) {
+	states := map[string]edge.CursorState{}
+	damaged := map[string]error{}
+	err := l.store.table.EachCursor(l.Topic, func(name string, s edge.CursorState, err error) {
+		states[name] = l.CurrentView().UsableCursor(s, err)
+		if err != nil {
+			damaged[name] = err
+		}
+	})
+	if err != nil {
+		return nil, fmt.Errorf("cursors of %s: %w", l.Topic.Name, err)
+	}
+	for name, err := range damaged {
+		l.store.loss.addMetadata(l.Topic.Name.String() + " subscription " + name)
+		if errors.Is(err, format.ErrPendingLost) {
+			l.store.logger().Error("pending set is corrupt; acknowledged parts of batches will be redelivered", "topic", l.Topic.Name.String(), "subscription", name)
+			continue
+		}
+		l.store.logger().Error("subscription state is damaged, it starts again at the first message", "topic", l.Topic.Name.String(), "subscription", name)
+	}
+	return states, nil
+}

@@ -1,0 +1,240 @@
+package boltstore
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// stateWithAckedRanges is a state with n runs.
+func stateWithAckedRanges(n int64) edge.CursorState {
+	s := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: n}}
+	for i := range n {
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 2, First: 3 * i, Last: 3 * i})
+	}
+	return s
+}
+
+// TestDirtyCursorsArePiggybacked holds when a cursor that nobody waits for is written: with the
+// next commit to its topic, but a large one only when the save interval has passed.
+func TestDirtyCursorsArePiggybacked(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		size  int64
+		rides bool
+	}{{"small", 10, true}, {"large", 20_000, false}} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := mustOpen(t, testOptions(t))
+				l, other := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "b")
+				saved := func() int64 {
+					states, err := l.Cursors()
+					if err != nil {
+						t.Fatal(err)
+					}
+					return states["c"].MarkDelete.Entry
+				}
+				state := func(n int64) func() edge.CursorState {
+					return func() edge.CursorState { return stateWithAckedRanges(n) }
+				}
+				if err := await(func(done func(error)) { l.SaveCursor("c", state(c.size), done) }); err != nil {
+					t.Fatal(err)
+				}
+				l.SaveCursor("c", state(c.size+1), nil)
+				mustAppend(t, other, "x")
+				if n := saved(); n != c.size {
+					t.Fatalf("a commit to another topic wrote state %d", n)
+				}
+				mustAppend(t, l, "x")
+				if n := saved(); (n == c.size+1) != c.rides {
+					t.Fatalf("a commit to the topic leaves state %d", n)
+				}
+				time.Sleep(s.opts.SaveInterval + time.Millisecond) // fake time
+				synctest.Wait()
+				if n := saved(); n != c.size+1 {
+					t.Fatalf("after the save interval state %d is there", n)
+				}
+			})
+		})
+	}
+}
+
+// TestSaveIntervalHolds writes a cursor in time while other topics keep the store busy.
+func TestSaveIntervalHolds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := testOptions(t)
+		o.CommitDelay = 10 * time.Millisecond
+		s := mustOpen(t, o)
+		l, busy := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "busy")
+		start := time.Now()
+		l.SaveCursor("c", func() edge.CursorState { return stateWithAckedRanges(7) }, nil)
+		for time.Since(start) < o.SaveInterval+5*o.CommitDelay {
+			mustAppend(t, busy, "x")
+		}
+		if states, err := l.Cursors(); err != nil || states["c"].MarkDelete.Entry != 7 {
+			t.Fatalf("cursors %v, %v", states, err)
+		}
+	})
+}
+
+// TestCommitDelay gathers what comes within the delay into one commit.
+func TestCommitDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := testOptions(t)
+		o.CommitDelay = 50 * time.Millisecond
+		s := mustOpen(t, o)
+		l := mustOpenLog(t, s, "a")
+		before := s.Stats().Commits
+		start := time.Now()
+		done := make(chan error, 10)
+		for i := range 10 {
+			l.Append(edge.Message{Data: fmt.Append(nil, i)}, func(_ edge.Entry, err error) { done <- err })
+			time.Sleep(2 * time.Millisecond)
+		}
+		for range 10 {
+			if err := <-done; err != nil {
+				t.Fatal(err)
+			}
+		}
+		if n := s.Stats().Commits - before; n != 1 || time.Since(start) < o.CommitDelay {
+			t.Fatalf("%d commits in %v", n, time.Since(start))
+		}
+	})
+}
+
+// TestAppendsDuringASyncShareACommit puts what comes while a sync runs into the next commit.
+func TestAppendsDuringASyncShareACommit(t *testing.T) {
+	gate, entered := make(chan struct{}), make(chan struct{}, 100)
+	var held atomic.Bool
+	o := testOptions(t)
+	o.hooks.sync = func(*os.File) error {
+		if held.Load() {
+			entered <- struct{}{}
+			<-gate
+		}
+		return nil
+	}
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a")
+	before := s.Stats().Commits
+	held.Store(true)
+	var order []string
+	done := make(chan error, 100)
+	push := func(i int) {
+		text := fmt.Sprint(i)
+		l.Append(edge.Message{Data: []byte(text)}, func(_ edge.Entry, err error) {
+			order = append(order, text)
+			done <- err
+		})
+	}
+	push(0)
+	<-entered
+	for i := range 49 {
+		push(i + 1)
+	}
+	held.Store(false)
+	close(gate)
+	for range 50 {
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := s.Stats().Commits - before; n != 2 {
+		t.Errorf("%d commits, want 2", n)
+	}
+	if got := texts(t, l); !slices.Equal(got, order) || len(got) != 50 || got[49] != "49" {
+		t.Errorf("stored %q, answered %q", got, order)
+	}
+}
+
+// pendingState returns a state with n delivered ranges of two entries each.
+func pendingState(n int64) edge.CursorState {
+	at := edge.Position{Ledger: 2, Entry: 1}
+	s := stateWithAckedRanges(3)
+	s.AckSets = []edge.BatchAckSet{{Position: at, Words: []uint64{5}}}
+	s.RedeliveryCounts = []edge.RedeliveryCount{{Position: at, Count: 2}}
+	for i := range n {
+		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: 2, First: 3*i + 1, Last: 3*i + 2})
+	}
+	return s
+}
+
+func saveCursor(t *testing.T, l edge.Log, name string, s edge.CursorState) {
+	t.Helper()
+	must(t, await(func(done func(error)) { l.SaveCursor(name, func() edge.CursorState { return s }, done) }))
+}
+
+func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
+	for _, ranges := range []int64{1, 10_000} {
+		o := testOptions(t)
+		s := mustOpen(t, o)
+		l, want := mustOpenLog(t, s, "a"), pendingState(ranges)
+		before := s.Stats().Syncs
+		saveCursor(t, l, "sub", want)
+		if n := s.Stats().Syncs - before; n != 1 {
+			t.Errorf("%d ranges: the save took %d syncs, want 1", ranges, n)
+		}
+		killed := copyDir(t, o.Path)
+		must(t, s.Close())
+		for _, dir := range []string{killed, o.Path} {
+			i, err := fsck.Inspect(dir)
+			must(t, err)
+			set := fsck.PendingSet{Topic: topicName("a"), Subscription: "sub", Entries: 2 * ranges, Ranges: int(ranges), PartialBatches: 1, Redelivered: 1}
+			if got := i.Summary().Pending; !slices.Equal(got, []fsck.PendingSet{set}) {
+				t.Errorf("pending sets are %+v, want %+v", got, set)
+			}
+			must(t, i.Close())
+			if got, err := mustOpenLog(t, mustOpen(t, withPath(o, dir)), "a").Cursors(); err != nil || !sameState(got["sub"], want) {
+				t.Errorf("%d ranges: the state has changed: %v", ranges, err)
+			}
+		}
+	}
+}
+
+func TestLostPendingSetKeepsTheCursor(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	saveCursor(t, mustOpenLog(t, s, "a"), "sub", pendingState(5))
+	must(t, s.Close())
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		return corruptValue(format.TopicBucket(tx, 1).Bucket(format.BucketPending), []byte("sub"))
+	})
+	s = mustOpen(t, o)
+	got, err := mustOpenLog(t, s, "a").Cursors()
+	if d := s.Stats().Damage; err != nil || !sameState(got["sub"], stateWithAckedRanges(3)) || d.Metadata != 1 {
+		t.Errorf("cursors %v, damage %+v: %v", got, d, err)
+	}
+}
+
+// A stale page can put foreign buckets among the cursors. They must not block the topic.
+func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	mustOpenLog(t, s, "a")
+	must(t, s.Close())
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		_, err := format.EnsureBucket(format.TopicBucket(tx, 1), format.BucketCursors, []byte("catalog"), []byte("nested"))
+		return err
+	})
+	s = mustOpen(t, o)
+	for _, name := range []string{"catalog", ""} {
+		l := mustOpenLog(t, s, "a")
+		saveCursor(t, l, name, stateWithAckedRanges(3))
+		s = reopened(t, s, o)
+		l = mustOpenLog(t, s, "a")
+		if got, err := l.Cursors(); err != nil || !sameState(got[name], stateWithAckedRanges(3)) || len(s.Stats().RecoveryNotes) > 0 {
+			t.Errorf("cursors %v, recovery notes %q: %v", got, s.Stats().RecoveryNotes, err)
+		}
+		must(t, await(l.Close))
+	}
+}

@@ -1,0 +1,255 @@
+package boltstore
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/gcplan"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
+)
+
+// flakyDevice fails reads: so many of them, after so many more.
+type flakyDevice struct{ after, fails atomic.Int64 }
+
+const forever = 1 << 40
+
+func (c *flakyDevice) set(after, fails int64) {
+	c.after.Store(after)
+	c.fails.Store(fails)
+}
+
+func (c *flakyDevice) read(f *os.File, b []byte, at int64) (int, error) {
+	if c.after.Add(-1) < 0 && c.fails.Add(-1) >= 0 {
+		return 0, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
+	}
+	return f.ReadAt(b, at)
+}
+
+// populateOnFlakyDevice is a closed store with entries in volumes, in the main file and in the journal.
+func populateOnFlakyDevice(t *testing.T) (Options, *flakyDevice, []edge.Entry) {
+	o, card := volumeOptions(t), new(flakyDevice)
+	o.JournalBytes, o.JournalSegment, o.hooks.read = 512<<10, 256<<10, card.read
+	s := mustOpen(t, o)
+	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 2<<20)
+	must(t, s.Close())
+	return o, card, stored
+}
+
+// Whichever read fails, alone or with all behind it: nothing is called lost or left out.
+func TestTransientReadErrorsLoseNothing(t *testing.T) {
+	o, card, stored := populateOnFlakyDevice(t)
+	o.JournalBytes = 8 << 20 // nobody else reads
+	o.hooks.readTimeout = time.Hour
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a")
+	all := edge.Range{First: stored[0].Position, Last: edge.Latest}
+	for name, read := range map[string]func() error{
+		"read": func() error { _, err := collectEntries(l, all.First); return err },
+		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
+	} {
+		for after := int64(0); ; after++ {
+			must(t, s.table.Files.Get(1).Close()) // a volume is opened by reads, too
+			card.set(after, 1+after%2*forever)
+			err := read()
+			if card.after.Load() >= 0 && after > 10 {
+				must(t, err)
+				break
+			}
+			if !errors.Is(err, vfs.ErrTransientRead) {
+				t.Fatalf("%s, failing after %d: %v", name, after, err)
+			}
+		}
+	}
+	card.set(0, 0)
+	wantEntries(t, l, stored)
+}
+
+func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
+	o, card, stored := populateOnFlakyDevice(t)
+	o.hooks.readTimeout = time.Nanosecond // time alone proves nothing
+	s, err := prepare(o)
+	must(t, err)
+	a := s.table.Topics[topicName("a")]
+	card.set(0, forever)
+	for range 2 * vfs.MinReadFailures {
+		if err := s.checkpointer.flushLedger(a); !errors.Is(err, vfs.ErrTransientRead) {
+			t.Errorf("out of the journal: %v", err)
+		}
+		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, target: s.main.Number, live: gcplan.NewLiveSet(nil)}
+		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, vfs.ErrTransientRead) {
+			t.Errorf("out of a volume: %v", err)
+		}
+	}
+	card.set(0, 0)
+	must(t, s.closeFiles())
+	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored)
+}
+
+// A page that the system cannot bring into the map is a signal, as is one behind the end of the file.
+func TestMmapFaultIsTransientAtFirst(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 100<<10)
+	must(t, s.Close())
+	s, err := prepare(o)
+	must(t, err)
+	a, whole := s.table.Topics[topicName("a")], readDirFiles(t, o.Path)[format.FileName(1)]
+	must(t, os.Truncate(s.main.Path, 2*boltfile.PageSize))
+	if err := s.table.ViewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, vfs.ErrTransientRead) {
+		t.Errorf("reading: %v", err)
+	}
+	change := func(g *commitBatch, at **index.Topic) (err error) {
+		if a.QuarantineErr == nil {
+			*at = a
+			_, err = g.bucket(a)
+		}
+		return err
+	}
+	if err := s.committer.updateSkippingCorrupt(change); !errors.Is(err, vfs.ErrTransientRead) || a.QuarantineErr != nil {
+		t.Errorf("changing: %v; the topic: %v", err, a.QuarantineErr)
+	}
+	must(t, os.WriteFile(s.main.Path, whole, 0o600))
+	must(t, s.committer.updateSkippingCorrupt(change))
+	must(t, s.closeFiles())
+}
+
+// A start waits for a card that is back soon, and else fails without a change.
+func TestOpenWithDeviceOffline(t *testing.T) {
+	o, card, stored := populateOnFlakyDevice(t)
+	o.hooks.readTimeout = time.Millisecond
+	for after := int64(0); ; after++ {
+		card.set(after, forever)
+		s, err := prepare(o)
+		if err == nil && card.after.Load() >= 0 && after > 10 {
+			must(t, s.closeFiles())
+			return
+		}
+		if !errors.Is(err, vfs.ErrTransientRead) {
+			t.Fatalf("away after %d reads: %v", after, err)
+		}
+		card.set(after, 5)
+		s, err = prepare(o)
+		must(t, err)
+		card.set(0, 0)
+		go s.committer.run()
+		wantEntries(t, mustOpenLog(t, s, "a"), stored)
+		must(t, s.Close())
+		if len(s.recoveryNotes) > 0 || after > 1000 {
+			t.Fatalf("after %d reads: %q", after, s.recoveryNotes)
+		}
+	}
+}
+
+// What stays unreadable on a card that works costs its entries, which are named, and no others.
+func TestBadSectorIsEventuallySkipped(t *testing.T) {
+	o, card, stored := populateOnFlakyDevice(t)
+	o.JournalBytes = 8 << 20 // nobody else reads
+	bad := int64(strings.Index(string(readDirFiles(t, o.Path)[format.FileName(1)]), string(stored[20].Data))) + 5000
+	o.hooks.readTimeout = time.Nanosecond
+	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
+		if filepath.Base(f.Name()) == format.FileName(1) && at <= bad && bad < at+int64(len(b)) {
+			n, _ := f.ReadAt(b[:bad-at], at)
+			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
+		}
+		if filepath.Base(f.Name()) == format.FileName(1) && len(b) > boltfile.PageSize {
+			return card.read(f, b, at)
+		}
+		return f.ReadAt(b, at)
+	}
+	l := mustOpenLog(t, mustOpen(t, o), "a")
+	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
+	for range vfs.MinReadFailures - 1 {
+		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, vfs.ErrTransientRead) {
+			t.Fatalf("at first: %v", err)
+		}
+	}
+	card.set(30, 1) // another place in the same file, but once
+	b, err := l.Read(all, 1000, 8<<20)
+	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
+		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
+	}
+}
+
+// Neither the start nor the journal waits for ever for files of which nothing can be read any more.
+func TestUnreadableFilesDoNotBlockTheStore(t *testing.T) {
+	o, _, _ := populateOnFlakyDevice(t)
+	bad := ".ids"
+	o.hooks.readTimeout = time.Microsecond
+	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
+		if strings.HasSuffix(f.Name(), bad) {
+			return 0, syscall.EIO
+		}
+		return f.ReadAt(b, at)
+	}
+	s, err := prepare(o)
+	must(t, err)
+	bad = ".seg"
+	for range vfs.MinReadFailures {
+		err = s.checkpointer.flushAll()
+	}
+	must(t, errors.Join(err, s.closeFiles()))
+}
+
+// In the main file too: its map is not used for entries any more once a page of it has failed.
+func TestBadSectorInMainFileLosesOnlyItsEntries(t *testing.T) {
+	t.Run("a reader meets it first", func(t *testing.T) { badSectorInTheMainFile(t, 0) })
+	t.Run("commits have proven it before", func(t *testing.T) { badSectorInTheMainFile(t, vfs.MinReadFailures) })
+}
+
+// badSectorInTheMainFile reads over a page that has failed so often already.
+func badSectorInTheMainFile(t *testing.T, failures int) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 500<<10)
+	must(t, errors.Join(onCommitter(s, s.checkpointer.flushAll), s.Close()))
+	whole := readDirFiles(t, o.Path)[format.FileName(1)]
+	bad := int64(strings.Index(string(whole), string(stored[20].Data))) + 5000
+	o.hooks.readTimeout = time.Nanosecond
+	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
+		if len(b) > boltfile.PageSize && at <= bad && bad < at+int64(len(b)) {
+			n, _ := f.ReadAt(b[:bad-at], at)
+			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
+		}
+		return f.ReadAt(b, at)
+	}
+	s = mustOpen(t, o)
+	l := mustOpenLog(t, s, "a")
+	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
+	page := s.main.DB.Info().Data + uintptr(bad&^int64(os.Getpagesize()-1))
+	if _, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE); errno != 0 { // it is a signal now
+		t.Fatal(errno)
+	}
+	for range failures {
+		_ = s.table.Retrier.Classify(&vfs.ReadError{Page: page / boltfile.PageSize, Cause: "a page of the main file cannot be read"})
+	}
+	b, err := l.Read(all, 1000, 8<<20)
+	for try := 0; errors.Is(err, vfs.ErrTransientRead) && try < 2*vfs.MinReadFailures; try++ {
+		b, err = l.Read(all, 1000, 8<<20)
+	}
+	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
+		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
+	}
+}
+
+// Memory that is short does not take them: the card need not give them again.
+func TestMetaPagesStayInMemory(t *testing.T) {
+	probe := make([]byte, boltfile.PageSize)
+	if err := errors.Join(syscall.Mlock(probe), syscall.Munlock(probe)); err != nil {
+		t.Skip("this process may keep nothing in memory: ", err)
+	}
+	s := mustOpen(t, testOptions(t))
+	mustAppend(t, mustOpenLog(t, s, "a"), "reading")
+	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize, syscall.MADV_DONTNEED); errno != syscall.EINVAL {
+		t.Errorf("letting them go: %v", errno)
+	}
+}

@@ -1,0 +1,174 @@
+package boltstore
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/journal"
+	"wayside/edge"
+)
+
+// journalTopic is what the journal tells of one that the main file does not know.
+type journalTopic struct {
+	index.Topic
+	marks []format.CursorMark
+}
+
+// rebuilder gathers topics that the main file has lost.
+type rebuilder struct {
+	known   map[uint64]bool
+	found   map[uint64]*journalTopic
+	deleted map[uint64]uint64 // birth ids of topics that were deleted
+	next    uint64            // number that no topic has had
+}
+
+// record looks for topics in a group.
+func (r *rebuilder) record(g journal.Record) error {
+	if g.Corrupt {
+		return nil
+	}
+	return format.EachChange(g.Data, func(c format.Change) {
+		kind, key, incarnation := c.Kind, c.Topic, c.Incarnation
+		r.next = max(r.next, key+1)
+		if kind == format.ChangeDeleteTopic {
+			r.deleted[key] = incarnation
+			delete(r.found, key)
+		}
+		if kind != format.ChangeTopicHeader || r.known[key] || r.found[key] != nil {
+			return
+		}
+		name, open, marks, ok := c.TopicHeader()
+		if !ok {
+			return
+		}
+		t := journalTopic{index.Topic{Number: key, Name: name}, marks}
+		t.Meta = metaFromJournal(open)
+		t.Meta.Incarnation = incarnation
+		r.found[key] = &t
+	})
+}
+
+// metaFromJournal returns the record of a topic of which only the open ledger is known.
+// The ledger keeps its span, so that readers get the entries outside the journal as lost.
+func metaFromJournal(open format.LedgerMeta) format.TopicMeta {
+	open.File = format.NoFile
+	return format.TopicMeta{Open: open, TrimmedTotals: open.TotalsBefore(), FlushedTo: open.Info.Start().Next()}
+}
+
+// rebuild makes topics anew that the main file has lost and the journal knows.
+func (rc *recovery) rebuild() error {
+	r := rebuilder{known: map[uint64]bool{}, found: map[uint64]*journalTopic{}, deleted: map[uint64]uint64{}}
+	for _, t := range rc.store.table.Topics {
+		r.known[t.Number] = true
+	}
+	if _, err := rc.store.table.Journal.Replay(0, r.record); err != nil {
+		return err
+	}
+	rc.store.nextTopic = max(rc.store.nextTopic, r.next)
+	if err := rc.redoDeletions(r.deleted); err != nil {
+		return fmt.Errorf("delete topics again: %w", err)
+	}
+	names := map[edge.TopicName]bool{}
+	for name := range rc.store.table.Topics {
+		names[name] = true
+	}
+	keys := slices.Sorted(maps.Keys(r.found))
+	slices.Reverse(keys) // of topics with one name the newest counts
+	var list []*journalTopic
+	for _, key := range keys {
+		if t := r.found[key]; !names[t.Name] {
+			names[t.Name] = true
+			list = append(list, t)
+		}
+	}
+	for batch := range slices.Chunk(list, topicsPerTx) {
+		if err := rc.createFromJournal(batch); err != nil {
+			return fmt.Errorf("rebuild topics from the journal: %w", err)
+		}
+	}
+	if len(list) > 0 {
+		rc.store.addRecoveryNote(fmt.Sprintf("%d topics were rebuilt from the journal, without what was in the lost file", len(list)))
+	}
+	return nil
+}
+
+// redoDeletions deletes topics that an older main file still has.
+func (rc *recovery) redoDeletions(ended map[uint64]uint64) error {
+	var list []*index.Topic
+	for _, t := range rc.store.table.Topics {
+		if incarnation, ok := ended[t.Number]; ok && identity.SameLineage(incarnation, t.Meta.Incarnation) {
+			list = append(list, t)
+		}
+	}
+	for batch := range slices.Chunk(list, topicsPerTx) {
+		err := rc.store.committer.update(func(g *commitBatch) error {
+			for _, t := range batch {
+				if err := (&deleteOp{store: rc.store, name: t.Name}).apply(g); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// createFromJournal writes topics into the main file.
+func (rc *recovery) createFromJournal(batch []*journalTopic) error {
+	rc.store.allocator.tryReserve(int64(len(batch)) * cursorBytes)
+	err := rc.store.committer.update(func(g *commitBatch) error {
+		g.changed = true
+		for _, t := range batch {
+			if err := rc.putFromJournal(g.tx, t); err != nil {
+				return err
+			}
+		}
+		// A crash must not keep the next start from replaying these topics in full.
+		return format.DeleteKey(g.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
+	})
+	if err != nil {
+		return err
+	}
+	for _, t := range batch {
+		rc.store.table.Topics[t.Name] = &t.Topic
+		rc.store.ids.SkipTo(t.Meta.Open.Info.Ledger + 1)
+		rc.intactCursors[&t.Topic] = nil
+	}
+	return nil
+}
+
+func (rc *recovery) putFromJournal(tx *bbolt.Tx, t *journalTopic) error {
+	if b := format.TopicBucket(tx, t.Number); b != nil { // only the record was lost
+		ledgers, _, err := format.ReadLedgers(b, t.Number)
+		for _, p := range slices.Backward(ledgers) {
+			if p.Info.Ledger >= t.Meta.Open.Info.Ledger {
+				err = errors.Join(err, format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(p.Info.Ledger))) // the replay adds it again
+			} else {
+				t.Meta.ClosedLedgers, t.Meta.TrimmedTotals, t.Meta.LastClosed = t.Meta.ClosedLedgers+1, p.TotalsBefore(), edge.Max(t.Meta.LastClosed, p.Info.End())
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	t.Meta.Cursors = len(t.marks)
+	if err := rc.completeTopic(tx, &t.Topic); err != nil {
+		return err
+	}
+	for _, m := range t.marks {
+		if err := format.PutCursor(format.TopicBucket(tx, t.Number), t.Number, m.Name, &edge.CursorState{MarkDelete: m.MarkDelete}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
