@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge/auth"
 	"wayside/edge/edgetest"
+	"wayside/edge/listener"
 	"wayside/uplink/api"
 )
 
@@ -107,7 +107,7 @@ func TestCloudLogin(t *testing.T) {
 		want string
 	}{
 		"expired token":   {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "our token for by-token expired on"},
-		"another's token": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "our token for by-token is valid until " + auth.FormatTime(hour)},
+		"another's token": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "our token for by-token is valid until " + listener.FormatTime(hour)},
 		"wrong password":  {Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials"},
 	} {
 		t.Run(name, func(t *testing.T) {

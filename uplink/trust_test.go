@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge/auth"
+	"wayside/edge/listener"
 )
 
 // TL-05 of the cases that people met with other brokers: a certificate that is no good shows
@@ -28,16 +28,16 @@ func TestFieldTL05CertificatesAreToldInWords(t *testing.T) {
 		client func(*Options)
 		want   []string
 	}{
-		{"expired", dated(-9*day, -day), nil, nil, []string{"certificate for 127.0.0.1 expired on " + auth.FormatTime(now.Add(-day)), "the system time is " + auth.FormatTime(now), "set the clock"}},
-		{"not yet valid", dated(day, 9*day), nil, nil, []string{"certificate for 127.0.0.1 is not valid before " + auth.FormatTime(now.Add(day)), "set the clock"}},
+		{"expired", dated(-9*day, -day), nil, nil, []string{"certificate for 127.0.0.1 expired on " + listener.FormatTime(now.Add(-day)), "the system time is " + listener.FormatTime(now), "set the clock"}},
+		{"not yet valid", dated(day, 9*day), nil, nil, []string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(day)), "set the clock"}},
 		{"by a clock that is wrong", nil, nil, func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
-			[]string{"certificate for 127.0.0.1 is not valid before " + auth.FormatTime(now.Add(-time.Hour)), "the system time is " + auth.FormatTime(now.AddDate(-3, 0, 0)), "set the clock"}},
+			[]string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(-time.Hour)), "the system time is " + listener.FormatTime(now.AddDate(-3, 0, 0)), "set the clock"}},
 		{"other host", func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} }, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
 		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"}},
 		{"no certificate of ours", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"it wants a certificate of ours", "uplink.auth.tls"}},
 		{"one that it does not know", nil, func(s *tls.Config) { s.ClientAuth, s.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool() },
 			func(o *Options) { o.Auth.Certificate = func() (*tls.Certificate, error) { return &good, nil } },
-			[]string{"does not accept us", "our certificate for 127.0.0.1 is valid until " + auth.FormatTime(good.Leaf.NotAfter), "here it is " + auth.FormatTime(now)}},
+			[]string{"does not accept us", "our certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter), "here it is " + listener.FormatTime(now)}},
 		{"old TLS", nil, func(s *tls.Config) { s.MinVersion, s.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }, nil, []string{"no TLS of 1.2 or later"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

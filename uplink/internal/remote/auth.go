@@ -14,7 +14,7 @@ import (
 
 	pulsarauth "github.com/apache/pulsar-client-go/pulsar/auth"
 
-	"wayside/edge/auth"
+	"wayside/edge/listener"
 )
 
 // authProvider is how the uplink proves who it is, in the way that the official client asks for
@@ -109,7 +109,7 @@ func (g *authProvider) certificate(*tls.CertificateRequestInfo) (*tls.Certificat
 		return nil, credentialError("our certificate", err)
 	}
 	if c := own.Leaf; c != nil {
-		g.setInfo(CredentialInfo{"our certificate for " + auth.CertificateName(c), c.NotBefore, c.NotAfter})
+		g.setInfo(CredentialInfo{"our certificate for " + listener.CertificateName(c), c.NotBefore, c.NotAfter})
 	}
 	return own, nil
 }
@@ -130,15 +130,15 @@ func (g *authProvider) currentInfo() CredentialInfo {
 // here or there, is found by the dates.
 func (g *authProvider) validityHint() string {
 	p, now := g.currentInfo(), g.cfg.Clock()
-	switch text := auth.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, now); {
+	switch text := listener.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, now); {
 	case p.Description == "":
 		return ""
 	case text != "":
 		return ": " + text
 	case p.NotAfter.IsZero():
-		return fmt.Sprintf(": %s has no end, and here it is %s", p.Description, auth.FormatTime(now))
+		return fmt.Sprintf(": %s has no end, and here it is %s", p.Description, listener.FormatTime(now))
 	}
-	return fmt.Sprintf(": %s is valid until %s, and here it is %s", p.Description, auth.FormatTime(p.NotAfter), auth.FormatTime(now))
+	return fmt.Sprintf(": %s is valid until %s, and here it is %s", p.Description, listener.FormatTime(p.NotAfter), listener.FormatTime(now))
 }
 
 func (g *authProvider) addSecret(secret string) {
@@ -204,9 +204,9 @@ func describeTLSError(err error, own string, now time.Time) string {
 	var alert *net.OpError
 	switch {
 	case errors.As(err, &name):
-		return fmt.Sprintf("its certificate is for %s, not for %s: check the address, or see uplink.tls.server_name", auth.CertificateName(name.Certificate), name.Host)
+		return fmt.Sprintf("its certificate is for %s, not for %s: check the address, or see uplink.tls.server_name", listener.CertificateName(name.Certificate), name.Host)
 	case errors.As(err, &chain):
-		return auth.ExplainVerifyError(chain, now, "uplink.tls.ca_file")
+		return listener.ExplainVerifyError(chain, now, "uplink.tls.ca_file")
 	case errors.As(err, &record):
 		return "it does not speak TLS: is this its port for pulsar+ssl://?"
 	case strings.Contains(err.Error(), "protocol version"):

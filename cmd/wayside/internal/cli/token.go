@@ -15,6 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/auth"
+	"wayside/edge/listener"
 )
 
 // maxKeyFile bounds what is read of a key or token, in bytes.
@@ -102,7 +103,7 @@ func (a *App) tokenVerifyCommand() *cobra.Command {
 		}
 		until := "for ever"
 		if !login.Expires.IsZero() {
-			until = "until " + auth.FormatTime(login.Expires)
+			until = "until " + listener.FormatTime(login.Expires)
 		}
 		fmt.Fprintf(a.Stdout, "role %s, %s\n", tty.Escape(login.Role), until)
 		return nil

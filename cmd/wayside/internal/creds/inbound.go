@@ -15,7 +15,7 @@ import (
 // Inbound is what clients and requests for admin pass: what TLS listeners show, and whom
 // they ask for a certificate.
 type Inbound struct {
-	TLS           auth.TLSConfig
+	TLS           listener.TLSConfig
 	Authenticator edge.Authenticator // nil: nobody is asked
 	Files         []*ReloadingFile
 	JWKS          *JWKSCache // nil without auth.token.jwks_url
@@ -31,7 +31,7 @@ func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 		w.Files = append(w.Files, f)
 		return f.Read
 	}
-	w.TLS = auth.TLSConfig{Clock: time.Now, Log: &listener.LogLimiter{Log: log}, RequireClientCert: !c.Auth.Enabled, HandshakeTimeout: handshakeTimeout}
+	w.TLS = listener.TLSConfig{Clock: time.Now, Log: &listener.LogLimiter{Log: log}, RequireClientCert: !c.Auth.Enabled, HandshakeTimeout: handshakeTimeout}
 	if c.TLS.CertFile != "" {
 		w.TLS.KeyPair = from("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}
@@ -78,7 +78,7 @@ func (w *Inbound) Certificate() *x509.Certificate {
 // Warnings are about files that cannot be used now, and a certificate whose time is not now.
 func (w *Inbound) Warnings() (all []string) {
 	if c := w.Certificate(); c != nil {
-		if text := auth.ExplainValidity("the certificate that clients are shown, for "+auth.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
+		if text := listener.ExplainValidity("the certificate that clients are shown, for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
 			all = append(all, text)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/edge/auth"
+	"wayside/edge/listener"
 )
 
 // listeners are bound before the data directory is touched, so that a port that is
@@ -64,7 +64,7 @@ func portOf(l net.Listener) int {
 }
 
 // wrapTLS makes a listener speak TLS.
-func (s *server) wrapTLS(l net.Listener) net.Listener { return auth.NewTLS(l, s.inbound.TLS) }
+func (s *server) wrapTLS(l net.Listener) net.Listener { return listener.NewTLS(l, s.inbound.TLS) }
 
 // advertised are the addresses that clients are told, "" for the one that each has dialled.
 // For those with TLS it is the same host, with the port that is listened on.

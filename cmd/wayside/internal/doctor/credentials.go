@@ -11,7 +11,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/creds"
-	"wayside/edge/auth"
+	"wayside/edge/listener"
 	"wayside/uplink"
 )
 
@@ -43,7 +43,7 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 		}
 	}
 	if c := w.Certificate(); c != nil {
-		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + auth.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
+		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + listener.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
 		d.checkCertificateHost(c)
 	}
 }
@@ -64,7 +64,7 @@ func (d *doctor) checkCertificateHost(c *x509.Certificate) {
 
 // checkExpiry tells until when something is valid.
 func (d *doctor) checkExpiry(check string, p uplink.CredentialInfo) {
-	dates := auth.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, time.Now())
+	dates := listener.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, time.Now())
 	switch until := p.NotAfter.UTC().Format(time.DateOnly); {
 	case p.NotAfter.IsZero():
 		d.report(OK, check, p.Description+" has no end", "")

@@ -1,4 +1,4 @@
-package auth
+package listener
 
 import (
 	"crypto/tls"
@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"wayside/edge/listener"
+	"wayside/wire/wiretest"
 )
 
 const testTimeout = 10 * time.Second
@@ -52,7 +52,7 @@ func startEcho(t *testing.T, d TLSConfig) (addr string, log *logBuffer) {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	log = &logBuffer{}
-	d.Log = &listener.LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
+	d.Log = &LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
 	if d.Clock == nil {
 		d.Clock = time.Now
 	}
@@ -114,8 +114,6 @@ func poolOf(c tls.Certificate) *x509.CertPool {
 	pool.AddCert(c.Leaf)
 	return pool
 }
-
-func static(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }
 
 func TestTLSHandshakeFailuresAreExplained(t *testing.T) {
 	now := time.Now()
@@ -238,3 +236,15 @@ func TestTLSHandshakeTimeout(t *testing.T) {
 	}
 	log.waitFor(t, "the handshake timed out after 100ms")
 }
+
+// newCert returns a self-signed certificate, and its PEM including the key.
+func newCert(t *testing.T, name string, change func(*x509.Certificate)) (tls.Certificate, []byte) {
+	t.Helper()
+	pair, pem, err := wiretest.SelfSignedCert(name, change)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pair, pem
+}
+
+func static(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }

@@ -3,6 +3,7 @@ package auth
 import (
 	"crypto"
 	"crypto/ecdsa"
+	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
 	"encoding/pem"
@@ -14,6 +15,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // minSecret is the minimum length of an HMAC key in bytes, the output size of SHA-256.
@@ -56,7 +58,7 @@ func (d *Provider) token(text string) (identity edge.Identity, err error) {
 	if identity.Expires, err = timeClaim(claims, "exp"); err != nil {
 		return identity, err
 	}
-	if problem := ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, d.cfg.Clock()); problem != "" {
+	if problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, d.cfg.Clock()); problem != "" {
 		return identity, errors.New(problem)
 	}
 	return identity, nil
@@ -157,4 +159,60 @@ func toDER(data []byte) []byte {
 		return block.Bytes
 	}
 	return data
+}
+
+// NewSecret returns a random HMAC key of the same size as "pulsar tokens create-secret-key" does.
+func NewSecret() []byte {
+	key := make([]byte, minSecret)
+	rand.Read(key)
+	return key
+}
+
+// Sign returns a token for role. key is an HMAC secret, or a PKCS #8 private key as DER or PEM. A
+// zero expires creates a token that never expires.
+func Sign(key []byte, role string, expires time.Time) (string, error) {
+	if role == "" || len(role) > maxRole {
+		return "", fmt.Errorf("role must have 1 to %d bytes", maxRole)
+	}
+	claims := jwt.MapClaims{"sub": role}
+	if !expires.IsZero() {
+		claims["exp"] = expires.Unix()
+	}
+	if CheckPublicKey(key) == nil {
+		return "", errors.New("cannot sign with a public key: use the private key")
+	}
+	switch private := privateKey(key).(type) {
+	case *rsa.PrivateKey:
+		return jwt.NewWithClaims(jwt.SigningMethodRS256, claims).SignedString(private)
+	case *ecdsa.PrivateKey:
+		return jwt.NewWithClaims(curveMethod(&private.PublicKey), claims).SignedString(private)
+	}
+	if err := CheckSecret(key); err != nil {
+		return "", err
+	}
+	return jwt.NewWithClaims(jwt.SigningMethodHS256, claims).SignedString(key)
+}
+
+// privateKey parses a supported private key. It returns nil for anything else, which may be a
+// secret.
+func privateKey(data []byte) crypto.Signer {
+	key, _ := x509.ParsePKCS8PrivateKey(toDER(data))
+	switch k := key.(type) {
+	case *rsa.PrivateKey:
+		return k
+	case *ecdsa.PrivateKey:
+		if curveMethod(&k.PublicKey) != nil {
+			return k
+		}
+	}
+	return nil
+}
+
+// ConfigForKey returns a Config that verifies tokens with key, which is a public key or a secret.
+func ConfigForKey(key []byte, clock func() time.Time) Config {
+	read := func() ([]byte, error) { return key, nil }
+	if CheckPublicKey(key) == nil {
+		return Config{Clock: clock, PublicKey: read}
+	}
+	return Config{Clock: clock, Secret: read}
 }

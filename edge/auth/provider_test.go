@@ -18,6 +18,8 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"wayside/edge"
+	"wayside/edge/listener"
+	"wayside/wire/wiretest"
 )
 
 // signed returns a token. claims alternates between names and values.
@@ -75,7 +77,7 @@ func TestTokens(t *testing.T) {
 		{"public key as HMAC secret, no secret configured", signed(t, hs, public, "sub", "admin"), "", "auth.token.secret_key_file is not set", byRSA},
 		{"unsigned", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "", "signed with an unknown key", m},
 		{"expired", signed(t, hs, secret, "sub", "rw", "exp", now.Add(-time.Hour).Unix()), "",
-			`token for role "rw" expired on ` + FormatTime(now.Add(-time.Hour)) + " and the system time is " + FormatTime(now), m},
+			`token for role "rw" expired on ` + listener.FormatTime(now.Add(-time.Hour)) + " and the system time is " + listener.FormatTime(now), m},
 		{"not yet valid", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "", "is not valid before", m},
 		{"non-numeric exp", signed(t, hs, secret, "sub", "rw", "exp", "soon"), "", "exp is not a number", m},
 		{"no subject", signed(t, hs, secret, "name", "rw"), "", "role has 0 bytes", m},
@@ -292,3 +294,15 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	now = now.Add(2 * time.Hour)
 	want("later", false, false, false, true)
 }
+
+// newCert returns a self-signed certificate, and its PEM including the key.
+func newCert(t *testing.T, name string, change func(*x509.Certificate)) (tls.Certificate, []byte) {
+	t.Helper()
+	pair, pem, err := wiretest.SelfSignedCert(name, change)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pair, pem
+}
+
+func static(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // Config configures a Provider. Each method is enabled by setting its function. The functions are
@@ -122,7 +123,7 @@ func (d *Provider) certificate(c edge.Credentials) (edge.Identity, error) {
 	}
 	// Verify again, because the CA may have been removed since the handshake.
 	if _, err := leaf.Verify(trusted); err != nil {
-		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w", CertificateName(leaf), err)
+		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w", listener.CertificateName(leaf), err)
 	}
 	return edge.Identity{Role: leaf.Subject.CommonName, Expires: leaf.NotAfter}, nil
 }

@@ -1,4 +1,4 @@
-package auth
+package listener
 
 import (
 	"bytes"
@@ -12,8 +12,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"wayside/edge/listener"
 )
 
 // TLSConfig configures a listener created by NewTLS.
@@ -33,7 +31,7 @@ type TLSConfig struct {
 	// Clock returns the time that log messages compare validity periods with.
 	Clock func() time.Time
 	// Log receives the reasons for failed handshakes.
-	Log *listener.LogLimiter
+	Log *LogLimiter
 }
 
 // maxHandshakes limits concurrent handshakes, each of which needs about 40 KiB.
@@ -42,7 +40,7 @@ const maxHandshakes = 32
 // NewTLS wraps l in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns a
 // *tls.Conn whose handshake is complete. Failed handshakes are logged with an explanation.
 func NewTLS(inner net.Listener, cfg TLSConfig) net.Listener {
-	l := &tlsListener{Listener: inner, cfg: cfg, results: make(chan acceptResult), admission: listener.NewAdmission(maxHandshakes, cfg.Log)}
+	l := &tlsListener{Listener: inner, cfg: cfg, results: make(chan acceptResult), admission: NewAdmission(maxHandshakes, cfg.Log)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.base = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: l.configForClient}
 	l.wg.Go(l.acceptLoop)
@@ -55,7 +53,7 @@ type tlsListener struct {
 	cfg       TLSConfig
 	base      *tls.Config
 	results   chan acceptResult
-	admission *listener.Admission
+	admission *Admission
 	ctx       context.Context // canceled by Close
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup
@@ -125,7 +123,7 @@ func (l *tlsListener) handshake(raw net.Conn) {
 		return
 	}
 	if l.ctx.Err() == nil && !isDisconnect(err) {
-		l.cfg.Log.Warn(listener.HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr(), "listener", l.Addr(),
+		l.cfg.Log.Warn(HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr(), "listener", l.Addr(),
 			"err", l.explain(err, conn.ConnectionState().ServerName))
 	}
 	_ = raw.Close()

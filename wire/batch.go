@@ -1,0 +1,414 @@
+package wire
+
+import (
+	"encoding/binary"
+	"fmt"
+	"runtime"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"wayside/wire/pulsarpb"
+)
+
+// Unpack is [BatchReader.Unpack] with temporary decoders. Use a BatchReader for many entries.
+func Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
+	var u BatchReader
+	defer u.Close()
+	return u.Unpack(data, limit, visit)
+}
+
+// Unpack calls visit for each message of an entry, in order. It validates the whole entry first, so
+// either all messages are visited or none. An error from visit stops the iteration and is returned.
+//
+// If the uncompressed payload exceeds limit bytes, Unpack returns ErrTooLarge before allocating it.
+// The same applies to a message with more than MaxListItems properties. The other errors are
+// ErrEncrypted, ErrCompression, ErrCount and those of ParseMessage.
+func (u *BatchReader) Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
+	m, err := ParseMessage(data)
+	if err != nil {
+		return err
+	}
+	return u.UnpackParsed(&m, limit, visit)
+}
+
+// UnpackParsed is like Unpack for an entry that has already been parsed.
+func (u *BatchReader) UnpackParsed(m *Message, limit int, visit func(SingleMessage) error) error {
+	it, err := u.Iterate(m, limit)
+	for err == nil && it.Next() {
+		err = visit(it.Message)
+	}
+	return err
+}
+
+// Iterator yields the messages of a validated entry one at a time, so that the caller can process a
+// large batch in steps. It refers to the entry's bytes.
+type Iterator struct {
+	// Payload is the entry's whole uncompressed payload, including a batch's framing.
+	Payload []byte
+	// Message is the current message. Its Properties are valid until the next call of Next.
+	Message SingleMessage
+
+	rest        []byte
+	next, count int
+	sequence    int64 // of the batch
+	batch       bool
+}
+
+// Iterate decompresses and validates an entry. limit and the errors are those of
+// [BatchReader.Unpack].
+func (u *BatchReader) Iterate(m *Message, limit int) (it Iterator, err error) {
+	if m.EncryptionKeys > 0 {
+		return Iterator{}, fmt.Errorf("wire: unpack entry: %w", ErrEncrypted)
+	}
+	if it.Payload, err = u.decompress(m, limit); err != nil {
+		return Iterator{}, err
+	}
+	if m.Batch {
+		it.rest, it.count, it.sequence, it.batch = it.Payload, int(m.NumMessages), m.SequenceID, true
+		err = m.checkBatch(it.Payload)
+	} else {
+		it.Message, err = m.AsSingle()
+		it.Message.Payload, it.count = it.Payload, 1
+	}
+	if err != nil {
+		return Iterator{}, err
+	}
+	return it, nil
+}
+
+// Remaining returns the number of messages that Next has yet to yield.
+func (it *Iterator) Remaining() int { return it.count - it.next }
+
+// Next advances Message to the next message and reports whether there was one.
+func (it *Iterator) Next() bool {
+	if it.next == it.count {
+		return false
+	}
+	if s := &it.Message; it.batch {
+		s.Index = it.next
+		it.rest, _ = cutSingle(it.rest, s) // validated by Iterate
+		if !s.hasOwnSequence {
+			s.SequenceID = it.sequence + int64(it.next)
+		}
+	}
+	it.next++
+	return true
+}
+
+// checkBatch verifies that payload holds exactly the messages that the metadata claims.
+func (m *Message) checkBatch(payload []byte) (err error) {
+	if m.NumMessages < 1 {
+		return fmt.Errorf("wire: batch claims %d messages: %w", m.NumMessages, ErrCount)
+	}
+	var s SingleMessage
+	for i := range int(m.NumMessages) {
+		if payload, err = cutSingle(payload, &s); err != nil {
+			return fmt.Errorf("wire: message %d of %d: %w", i, m.NumMessages, err)
+		}
+	}
+	if len(payload) > 0 {
+		return fmt.Errorf("wire: %d bytes after the last of %d messages: %w", len(payload), m.NumMessages, ErrCount)
+	}
+	return nil
+}
+
+// collectAbove is the uncompressed size from which garbage is collected before the buffer is
+// allocated. The concurrent collector would free the previous buffer only after the next exists,
+// and two or three of them exceed a small memory limit.
+const collectAbove = 4 << 20
+
+// decompress returns the uncompressed payload, which is m.Payload itself if there is no
+// compression. In that case uncompressed_size is ignored; official clients omit it or set it to the
+// payload's length.
+func (u *BatchReader) decompress(m *Message, limit int) ([]byte, error) {
+	size := uint64(len(m.Payload))
+	if m.Compression != pulsarpb.CompressionType_NONE {
+		size = uint64(m.UncompressedSize)
+	}
+	if size > uint64(max(limit, 0)) {
+		return nil, fmt.Errorf("wire: uncompressed payload of %d bytes, limit %d: %w", size, limit, ErrTooLarge)
+	}
+	if m.Compression == pulsarpb.CompressionType_NONE {
+		return m.Payload, nil
+	}
+	if size >= collectAbove {
+		runtime.GC()
+	}
+	plain, err := u.decode(m.Compression, m.Payload, int(size))
+	if err != nil {
+		return nil, fmt.Errorf("wire: %s: %w: %w", m.Compression, ErrCompression, err)
+	}
+	return plain, nil
+}
+
+// SingleMessage is one message of an entry, batched or not. Its slices refer to the entry or to a
+// decompression buffer that is never reused. The Properties slice itself is valid only until the
+// next message is read.
+type SingleMessage struct {
+	Index      int // in the batch, from 0
+	Payload    []byte
+	Properties []Property
+	SequenceID int64 // the entry's sequence ID plus Index, if the message has none
+	EventTime  int64 // Unix milliseconds; 0 if unset
+
+	Key            []byte
+	HasKey         bool
+	KeyB64         bool // the key is base64-encoded binary
+	NullKey        bool
+	OrderingKey    []byte
+	HasOrderingKey bool
+	NullValue      bool // a tombstone
+	CompactedOut   bool // removed by compaction
+
+	payloadSize     int32
+	hasPayloadSize  bool
+	hasOwnSequence  bool
+	malformedNested bool
+}
+
+// cutSingle parses the first message of a batch payload into s, reusing s.Properties, and returns
+// the rest of b.
+func cutSingle(b []byte, s *SingleMessage) (rest []byte, err error) {
+	if len(b) < sizeField {
+		return nil, fmt.Errorf("wire: truncated batch: %w", ErrCount)
+	}
+	size := binary.BigEndian.Uint32(b)
+	b = b[sizeField:]
+	if uint64(size) > uint64(len(b)) {
+		return nil, fmt.Errorf("wire: batched metadata of %d bytes, %d left: %w", size, len(b), ErrMetadata)
+	}
+	*s = SingleMessage{Index: s.Index, Properties: s.Properties[:0]}
+	if err := s.scan(b[:size]); err != nil {
+		return nil, err
+	}
+	b = b[size:]
+	if s.payloadSize < 0 || int64(s.payloadSize) > int64(len(b)) {
+		return nil, fmt.Errorf("wire: batched payload of %d bytes, %d left: %w", s.payloadSize, len(b), ErrMetadata)
+	}
+	s.Payload = b[:s.payloadSize:s.payloadSize]
+	return b[s.payloadSize:], nil
+}
+
+// scan parses SingleMessageMetadata. payload_size is required.
+func (s *SingleMessage) scan(b []byte) error {
+	var f field
+	for all := fields(b); ; {
+		ok, bad := all.next(&f)
+		if bad {
+			return fmt.Errorf("wire: batched message: %w", ErrMetadata)
+		}
+		if !ok {
+			break
+		}
+		if s.set(&f); len(s.Properties) > MaxListItems {
+			return errListItems
+		}
+	}
+	if !s.hasPayloadSize || s.malformedNested {
+		return fmt.Errorf("wire: batched message: %w", ErrMetadata)
+	}
+	return nil
+}
+
+func (s *SingleMessage) set(f *field) {
+	switch {
+	case f.bytes(1):
+		p, ok := parseProperty(f.b)
+		s.malformedNested = s.malformedNested || !ok
+		s.Properties = append(s.Properties, p)
+	case f.bytes(2):
+		s.Key, s.HasKey = f.b, true
+	case f.varint(3):
+		s.payloadSize, s.hasPayloadSize = int32(f.v), true
+	case f.varint(4):
+		s.CompactedOut = f.v != 0
+	case f.varint(5):
+		s.EventTime = int64(f.v)
+	case f.varint(6):
+		s.KeyB64 = f.v != 0
+	case f.bytes(7):
+		s.OrderingKey, s.HasOrderingKey = f.b, true
+	case f.varint(8):
+		s.SequenceID, s.hasOwnSequence = int64(f.v), true
+	case f.varint(9):
+		s.NullValue = f.v != 0
+	case f.varint(10):
+		s.NullKey = f.v != 0
+	}
+}
+
+var errListItems = fmt.Errorf("wire: more than %d properties: %w", MaxListItems, ErrTooLarge)
+
+// AsSingle returns the entry as one message with the fields of its metadata and the payload as
+// stored, which may be compressed, encrypted or a batch. It returns ErrTooLarge if the metadata has
+// more than MaxListItems list items.
+func (m *Message) AsSingle() (SingleMessage, error) {
+	if m.ListItems > MaxListItems {
+		return SingleMessage{}, errListItems
+	}
+	s := SingleMessage{
+		Payload:    m.Payload,
+		SequenceID: m.SequenceID, EventTime: m.EventTime,
+		Key: m.PartitionKey, HasKey: m.HasPartitionKey, KeyB64: m.PartitionKeyB64, NullKey: m.NullPartitionKey,
+		OrderingKey: m.OrderingKey, HasOrderingKey: m.HasOrderingKey,
+		NullValue: m.NullValue,
+	}
+	if m.ListItems == 0 {
+		return s, nil
+	}
+	var f field
+	for all := fields(m.Metadata); ; {
+		if ok, _ := all.next(&f); !ok {
+			return s, nil
+		}
+		if f.bytes(4) {
+			p, _ := parseProperty(f.b)
+			s.Properties = append(s.Properties, p)
+		}
+	}
+}
+
+// MessageKey is the part of a message that compaction needs.
+type MessageKey struct {
+	Index     int    // in the batch; 0 if not batched
+	Key       []byte // as in the metadata; refers to the entry or a decompression buffer
+	HasKey    bool   // the message has a key
+	Tombstone bool   // the payload is empty or null, which deletes the key
+}
+
+// Keys calls visit for each message of an entry that compaction has not removed. An encrypted batch
+// yields ErrEncrypted, but an encrypted single message is visited. The other errors are those of
+// [BatchReader.Unpack].
+func (u *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) error {
+	m, err := ParseMessage(data)
+	if err != nil {
+		return err
+	}
+	if !m.Batch {
+		visit(MessageKey{Key: m.PartitionKey, HasKey: m.HasPartitionKey, Tombstone: m.isTombstone()})
+		return nil
+	}
+	return u.UnpackParsed(&m, limit, func(s SingleMessage) error {
+		if !s.CompactedOut {
+			visit(MessageKey{Index: s.Index, Key: s.Key, HasKey: s.HasKey, Tombstone: s.NullValue || len(s.Payload) == 0})
+		}
+		return nil
+	})
+}
+
+// isTombstone reports whether a non-batched message is empty. If it is compressed or encrypted,
+// only its uncompressed size shows that.
+func (m *Message) isTombstone() bool {
+	if m.NullValue || len(m.Payload) == 0 {
+		return true
+	}
+	var f field
+	for all := fields(m.Metadata); ; {
+		if ok, _ := all.next(&f); !ok {
+			return false
+		}
+		if f.varint(fieldUncompressedSize) {
+			return f.v == 0
+		}
+	}
+}
+
+// fieldUncompressedSize is uncompressed_size of MessageMetadata.
+const fieldUncompressedSize = 9
+
+// FilterBatch returns a copy of a batch with only the messages for which keep returns true. As in
+// Pulsar, the others become empty placeholders marked compacted_out, so that batch indexes stay
+// valid. The compression type and all metadata except the uncompressed size are preserved,
+// including unknown fields.
+func (u *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) bool) ([]byte, error) {
+	m, err := ParseMessage(data)
+	if err != nil {
+		return nil, err
+	}
+	if !m.Batch || m.EncryptionKeys > 0 {
+		return nil, fmt.Errorf("wire: can filter only unencrypted batches: %w", ErrEncrypted)
+	}
+	payload, err := u.decompress(&m, limit)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.checkBatch(payload); err != nil {
+		return nil, err
+	}
+	plain, err := m.filter(payload, keep)
+	if err != nil {
+		return nil, err
+	}
+	packed, err := compress(m.Compression, plain)
+	if err != nil {
+		return nil, err
+	}
+	return assemble(m.metadataWithSize(len(plain)), packed), nil
+}
+
+func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {
+	// A decompressed payload is private, so it is rewritten in place as long as the output does not
+	// overtake the input.
+	out, inPlace, size := payload[:0], m.Compression != pulsarpb.CompressionType_NONE, len(payload)
+	if !inPlace {
+		out = make([]byte, 0, size+len(compactedOut))
+	}
+	var s SingleMessage
+	for i := range int(m.NumMessages) {
+		s.Index = i
+		rest, err := cutSingle(payload, &s)
+		if err != nil {
+			return nil, err
+		}
+		if keep(i) && !s.CompactedOut {
+			out = append(out, payload[:len(payload)-len(rest)]...)
+		} else {
+			if inPlace && len(out)+len(compactedOut) > size-len(rest) {
+				out, inPlace = slices.Clone(out), false
+			}
+			out = append(out, compactedOut...)
+		}
+		payload = rest
+	}
+	return out, nil
+}
+
+// compactedOut is the placeholder for a removed message: the metadata size, then payload_size=0 and
+// compacted_out=true.
+const compactedOut = "\x00\x00\x00\x04\x18\x00\x20\x01"
+
+// metadataWithSize returns the metadata with a new uncompressed size. The field is added only if it
+// was present or the entry is compressed.
+func (m *Message) metadataWithSize(size int) []byte {
+	out := make([]byte, 0, len(m.Metadata)+binary.MaxVarintLen32)
+	had := m.Compression != pulsarpb.CompressionType_NONE
+	var f field
+	for all := fields(m.Metadata); ; {
+		before := all
+		if ok, _ := all.next(&f); !ok {
+			break
+		}
+		if f.num == fieldUncompressedSize {
+			had = true
+			continue
+		}
+		out = append(out, before[:len(before)-len(all)]...)
+	}
+	if had {
+		out = protowire.AppendTag(out, fieldUncompressedSize, protowire.VarintType)
+		out = protowire.AppendVarint(out, uint64(size))
+	}
+	return out
+}
+
+// assemble returns an entry with a checksum for the given serialized metadata and payload.
+func assemble(metadata, payload []byte) []byte {
+	out := make([]byte, 0, checksumLength+sizeField+len(metadata)+len(payload))
+	out = binary.BigEndian.AppendUint16(out, magicChecksum)
+	out = binary.BigEndian.AppendUint32(out, 0)
+	out = binary.BigEndian.AppendUint32(out, uint32(len(metadata)))
+	out = append(append(out, metadata...), payload...)
+	binary.BigEndian.PutUint32(out[magicLength:], crc32c(out[checksumLength:]))
+	return out
+}

@@ -1,0 +1,169 @@
+package wire
+
+import (
+	"bytes"
+	"compress/zlib"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"sync"
+
+	"github.com/klauspost/compress/snappy"
+	"github.com/klauspost/compress/zstd"
+	"github.com/pierrec/lz4/v4"
+
+	"wayside/wire/pulsarpb"
+)
+
+// BatchReader decompresses entries and splits them into messages. It reuses its zstd and zlib
+// decoders between calls. The zero value is ready to use. It is safe for concurrent use and must
+// not be copied.
+type BatchReader struct {
+	zlib sync.Pool
+
+	mu   sync.Mutex // guards zstd
+	zstd *zstd.Decoder
+}
+
+// Close frees the decoders. The BatchReader remains usable.
+func (u *BatchReader) Close() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.zstd != nil {
+		u.zstd.Close()
+		u.zstd = nil
+	}
+}
+
+var (
+	errSizeMismatch       = errors.New("size differs from uncompressed_size")
+	errUnknownCompression = errors.New("unknown compression type")
+)
+
+// decode decompresses src to exactly size bytes. Clients use a raw LZ4 block, a zlib stream, a zstd
+// frame or a raw snappy block. Some do not compress an empty payload.
+func (u *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size int) ([]byte, error) {
+	if size == 0 && len(src) == 0 {
+		return nil, nil
+	}
+	if uint64(size) > maxDecodedSize(kind, src) {
+		return nil, errSizeMismatch
+	}
+	switch kind {
+	case pulsarpb.CompressionType_LZ4:
+		return exactly(size)(decodeLZ4(src, size))
+	case pulsarpb.CompressionType_ZLIB:
+		return u.decodeZlib(src, size)
+	case pulsarpb.CompressionType_ZSTD:
+		return exactly(size)(u.decodeZstd(src, size))
+	case pulsarpb.CompressionType_SNAPPY:
+		return decodeSnappy(src, size)
+	}
+	return nil, fmt.Errorf("%w %d", errUnknownCompression, kind)
+}
+
+// maxDecodedSize returns the most bytes that src can decompress to, so that a short entry cannot
+// cause a large allocation by overstating its size.
+func maxDecodedSize(kind pulsarpb.CompressionType, src []byte) uint64 {
+	n := uint64(len(src))
+	switch kind {
+	case pulsarpb.CompressionType_LZ4:
+		return n * 255 // each length byte adds at most 255
+	case pulsarpb.CompressionType_ZLIB:
+		return n * 1032 // 258 bytes for two bits
+	case pulsarpb.CompressionType_SNAPPY:
+		return n * 22 // 64 bytes for three
+	case pulsarpb.CompressionType_ZSTD:
+		var h zstd.Header
+		if h.Decode(src) != nil {
+			return 0
+		}
+		if h.HasFCS { // Pulsar clients write exactly one frame
+			return min(h.FrameContentSize, n<<15)
+		}
+		return n << 15 // a block of 128 KiB for four bytes
+	}
+	return math.MaxUint64
+}
+
+func exactly(size int) func([]byte, error) ([]byte, error) {
+	return func(b []byte, err error) ([]byte, error) {
+		if err == nil && len(b) != size {
+			return nil, errSizeMismatch
+		}
+		return b, err
+	}
+}
+
+func decodeLZ4(src []byte, size int) ([]byte, error) {
+	dst := make([]byte, size)
+	n, err := lz4.UncompressBlock(src, dst)
+	if err != nil {
+		return nil, err
+	}
+	return dst[:n], nil
+}
+
+func decodeSnappy(src []byte, size int) ([]byte, error) {
+	if n, err := snappy.DecodedLen(src); err != nil || n != size {
+		return nil, errors.Join(errSizeMismatch, err)
+	}
+	return snappy.Decode(make([]byte, size), src)
+}
+
+// decodeZlib decompresses exactly size bytes and verifies the checksum if there is one. The Java
+// client flushes its stream without finishing it, so its entries have neither a final block nor a
+// checksum.
+func (u *BatchReader) decodeZlib(src []byte, size int) ([]byte, error) {
+	r, err := u.zlibReader(src)
+	if err != nil {
+		return nil, err
+	}
+	defer u.zlib.Put(r)
+	dst := make([]byte, size)
+	if _, err := io.ReadFull(r, dst); err != nil {
+		return nil, err
+	}
+	var more [1]byte
+	if _, err := io.ReadFull(r, more[:]); err != io.EOF && err != io.ErrUnexpectedEOF {
+		return nil, errors.Join(errSizeMismatch, err)
+	}
+	return dst, nil
+}
+
+func (u *BatchReader) zlibReader(src []byte) (io.ReadCloser, error) {
+	if r, ok := u.zlib.Get().(io.ReadCloser); ok {
+		return r, r.(zlib.Resetter).Reset(bytes.NewReader(src), nil)
+	}
+	return zlib.NewReader(bytes.NewReader(src))
+}
+
+func (u *BatchReader) decodeZstd(src []byte, size int) ([]byte, error) {
+	d, err := u.zstdDecoder()
+	if err != nil {
+		return nil, err
+	}
+	return d.DecodeAll(src, make([]byte, 0, size))
+}
+
+// zstdDecoder returns the shared decoder. It starts no goroutines and never exceeds the capacity of
+// its destination.
+func (u *BatchReader) zstdDecoder() (d *zstd.Decoder, err error) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.zstd == nil {
+		u.zstd, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
+			zstd.WithDecodeAllCapLimit(true))
+	}
+	return u.zstd, err
+}
+
+// ZstdEncoder is the encoder type that the official Go client uses.
+type ZstdEncoder = zstd.Encoder
+
+// NewZstdEncoder returns an encoder with a window of the given size, a power of two. It has memory
+// for one payload at a time, so concurrent callers are serialized.
+func NewZstdEncoder(window int) (*ZstdEncoder, error) {
+	return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true))
+}
