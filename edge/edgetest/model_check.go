@@ -195,14 +195,14 @@ func (m *Model) canReceive(s *modelConsumer) bool {
 	return s.permits > 0 && !s.stalled && (m.limit == 0 || held <= m.limit/2)
 }
 
-// modelHashRanges says who owns a slot of Key_Shared, by walking a list.
+// modelHashRanges assigns Key_Shared hash ranges to consumers, with linear search.
 type modelHashRanges struct {
 	sticky bool
 	list   []modelHashRange // ascending
 }
 
 type modelHashRange struct {
-	first, last int // a split's first is the last of the one before, which it does not include
+	first, last int // first is exclusive unless the range is sticky or starts at 0
 	name        string
 }
 
