@@ -45,6 +45,7 @@ var layers = []struct {
 
 	// Front ends and the uplink never import each other or the store.
 	{"edge/pulsar", slices.Concat(core, codec, []string{"edge/inproc"})},
+	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "edge/edgetest"})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},
 	{"edge/inproc", slices.Concat(core, codec)},
@@ -65,7 +66,7 @@ var libraries = map[string][]string{
 	"github.com/apache/pulsar-client-go/...": {"uplink/...", "cmd/...", "docs/..."},
 	"github.com/spf13/...":                   {"cmd/..."},
 	"gopkg.in/yaml.v3":                       {"cmd/..."},
-	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/pulsar", "uplink/..."},
+	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/pulsar", "uplink/...", "edge/admin/internal/admintest"},
 	"github.com/klauspost/compress/...":      {"wire"},
 	"github.com/pierrec/lz4/...":             {"wire"},
 	"github.com/golang-jwt/jwt/...":          {"edge/auth"},

@@ -17,8 +17,7 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// FuzzRequest sends anything to a broker: no panic, never 500, and every refusal has its
-// reason.
+// FuzzRequest checks that no request causes a panic or a 500, and that every error has a reason.
 func FuzzRequest(f *testing.F) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -26,22 +25,22 @@ func FuzzRequest(f *testing.F) {
 	}
 	for _, file := range files {
 		for _, x := range readTranscript(f, file) {
-			f.Add(x.method, x.path, x.kind, x.body)
+			f.Add(x.method, x.path, x.contentType, x.body)
 		}
 	}
-	server := newFuzzed(f)
-	f.Fuzz(func(t *testing.T, method, path, kind, body string) {
+	server := newFuzzServer(f)
+	f.Fuzz(func(t *testing.T, method, path, contentType, body string) {
 		u, err := url.ParseRequestURI(path)
 		if err != nil || !isMethod(method) {
-			return // net/http answers these itself
+			return // net/http rejects these itself
 		}
 		defer server.begin(t)()
-		check(t, server.Server, method, u, kind, body)
+		checkRequest(t, server.Server, method, u, contentType, body)
 	})
 }
 
-// FuzzTopic puts anything into the places of a topic's path, and then does some things to
-// the topic, which order picks.
+// FuzzTopic fills the wildcards of topic paths with arbitrary values. Each byte of order selects a
+// request.
 func FuzzTopic(f *testing.F) {
 	f.Add("public", "default", "t", "s", "1796025803499", `{"ledgerId":1,"entryId":0}`, uint32(0x5040302))
 	f.Add("public", "default", "ü-partition-3", "a/b", "-5", `"latest"`, uint32(0xc0a0601))
@@ -62,28 +61,28 @@ func FuzzTopic(f *testing.F) {
 		{"POST", topics + "/subscription/{sub}/analyzeBacklog"}, {"GET", topics + "/subscription/{sub}/position/{n}"},
 		{"PUT", topics + "/subscription/{sub}/properties"}, {"GET", topics + "/subscription/{sub}/properties"},
 	}
-	server := newFuzzed(f)
+	server := newFuzzServer(f)
 	f.Fuzz(func(t *testing.T, tenant, namespace, topic, sub, n, body string, order uint32) {
 		defer server.begin(t)()
 		fill := strings.NewReplacer("{sub}", url.PathEscape(sub), "{n}", url.PathEscape(n),
 			"{at}", "/"+url.PathEscape(tenant)+"/"+url.PathEscape(namespace)+"/"+url.PathEscape(topic))
-		ask := func(method, path string) { askURL(t, server.Server, method, fill.Replace(path), body) }
+		send := func(method, path string) { checkPath(t, server.Server, method, fill.Replace(path), body) }
 		if order>>31 == 0 {
-			ask("PUT", topics)
+			send("PUT", topics)
 		}
 		for ; order > 0; order >>= 8 {
 			route := routes[int(order&0xff)%len(routes)]
-			ask(route.method, route.path)
+			send(route.method, route.path)
 		}
 		admintest.Scrape(t, server.Server)
-		ask("DELETE", topics+"?force=true")
+		send("DELETE", topics+"?force=true")
 	})
 }
 
-// FuzzRule sets a policy, which the number picks, to anything, and looks whether all that
-// tells of policies can still be read.
-func FuzzRule(f *testing.F) {
-	server := newFuzzed(f)
+// FuzzPolicy sets the policy that number selects to an arbitrary value, and checks that all
+// policies can still be read.
+func FuzzPolicy(f *testing.F) {
+	server := newFuzzServer(f)
 	const namespace, topic = admintest.NamespacePath, admintest.TopicPath
 	setter := regexp.MustCompile(`^(POST|PUT) /admin/v2/(namespaces/{tenant}/{namespace}|persistent/{tenant}/{namespace}/{topic})/[\w/]+$`)
 	fill := strings.NewReplacer("{tenant}", "public", "{namespace}", "default", "{topic}", "t")
@@ -103,25 +102,25 @@ func FuzzRule(f *testing.F) {
 		defer server.begin(t)()
 		verb, path, _ := strings.Cut(setters[int(number)%len(setters)], " ")
 		admintest.MustDo(t, server.Server, http.MethodPut, topic, "", http.StatusNoContent)
-		askURL(t, server.Server, verb, path, body)
+		checkPath(t, server.Server, verb, path, body)
 		for _, path := range []string{path, path + "?applied=true", namespace, topic + "/stats"} {
-			askURL(t, server.Server, http.MethodGet, path, "")
+			checkPath(t, server.Server, http.MethodGet, path, "")
 		}
 		admintest.MustDo(t, server.Server, http.MethodGet, namespace, "", http.StatusOK)
 	})
 }
 
-// fuzzed is a server that is made once, since that takes longer than what it is asked.
-// Every execution gives it a broker of its own.
-type fuzzed struct{ *admintest.Server }
+// fuzzServer is a server that is reused, because registering its routes is slower than a request.
+// Each execution gets a new broker.
+type fuzzServer struct{ *admintest.Server }
 
-func newFuzzed(f *testing.F) fuzzed {
+func newFuzzServer(f *testing.F) fuzzServer {
 	server, _ := admintest.NewServer(f)
-	return fuzzed{server}
+	return fuzzServer{server}
 }
 
-// begin puts a new broker in; end closes it.
-func (s fuzzed) begin(t *testing.T) (end func()) {
+// begin installs a new broker, which end closes.
+func (s fuzzServer) begin(t *testing.T) (end func()) {
 	store := edgetest.NewMemStore()
 	broker, err := broker.New(store, broker.DefaultOptions())
 	if err != nil {
@@ -139,7 +138,7 @@ func (s fuzzed) begin(t *testing.T) (end func()) {
 	}
 }
 
-// isMethod reports whether net/http lets s through as a method.
+// isMethod reports whether net/http accepts s as a method.
 func isMethod(s string) bool {
 	for _, r := range s {
 		if r <= ' ' || r >= 0x7f || strings.ContainsRune(`()<>@,;:\"/[]?={}`, r) {
@@ -149,20 +148,20 @@ func isMethod(s string) bool {
 	return s != ""
 }
 
-func askURL(t *testing.T, server *admintest.Server, method, path, body string) {
+func checkPath(t *testing.T, server *admintest.Server, method, path, body string) {
 	t.Helper()
 	u, err := url.ParseRequestURI(path)
 	if err != nil {
 		t.Fatalf("%s: %v", path, err)
 	}
-	check(t, server, method, u, "", body)
+	checkRequest(t, server, method, u, "", body)
 }
 
-func check(t *testing.T, server *admintest.Server, method string, u *url.URL, kind, body string) {
+func checkRequest(t *testing.T, server *admintest.Server, method string, u *url.URL, contentType, body string) {
 	t.Helper()
 	r := httptest.NewRequest(http.MethodGet, "/", strings.NewReader(body))
 	r.Method, r.URL, r.RequestURI = method, u, u.String()
-	r.Header.Set("Content-Type", kind)
+	r.Header.Set("Content-Type", contentType)
 	w := httptest.NewRecorder()
 	server.ServeHTTP(w, r)
 	switch {
@@ -171,6 +170,6 @@ func check(t *testing.T, server *admintest.Server, method string, u *url.URL, ki
 	case w.Code >= 400 && !admintest.IsErrorBody(w.Body.Bytes()):
 		t.Errorf("%s %s %q: %d %s has no reason", method, u, body, w.Code, w.Body)
 	case w.Code == http.StatusNoContent && w.Body.Len() > 0:
-		t.Errorf("%s %s: a body with 204", method, u)
+		t.Errorf("%s %s: status 204 with a body", method, u)
 	}
 }

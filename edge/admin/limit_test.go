@@ -10,8 +10,7 @@ import (
 	"wayside/edge/listener"
 )
 
-// A connection above the limit waits until another one ends.
-func TestConnectionsAreLimited(t *testing.T) {
+func TestConnectionAboveLimitWaits(t *testing.T) {
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -49,7 +48,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 	<-ended
 }
 
-func TestLimitedListener(t *testing.T) {
+func TestLimitListenerCloseUnblocksAccept(t *testing.T) {
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -77,7 +76,7 @@ func TestLimitedListener(t *testing.T) {
 	}()
 	select {
 	case <-second:
-		t.Fatal("a second connection is taken while the first is open")
+		t.Fatal("a second connection was accepted while the first was open")
 	default:
 	}
 	_, _ = first.Close(), first.Close()

@@ -34,7 +34,7 @@ func (tokenIsRole) Authenticate(_ context.Context, c edge.Credentials) (edge.Ide
 
 const permissionsHeader = `# The outcome of the permission check of every route. Update with: go test -run TestRoutePermissions -update
 #
-# Each group of six characters is one target:
+# Each group of characters is one target:
 #   an existing topic; a subscription that is reserved for another role; the compaction
 #   subscription of a missing topic; a missing tenant; an invalid topic name.
 # Each character is one role:

@@ -22,7 +22,7 @@ import (
 	"wayside/edge/inproc"
 )
 
-// serve runs a server on a port of its own until the test ends, and returns its URL.
+// serve runs a server on a free port until the test ends, and returns its URL.
 func serve(t *testing.T, change ...func(*admin.Options, *broker.Options)) (*admintest.Server, string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -45,8 +45,8 @@ func serve(t *testing.T, change ...func(*admin.Options, *broker.Options)) (*admi
 	return server, "http://" + l.Addr().String()
 }
 
-// client keeps no connections behind.
-func client(t *testing.T) *http.Client {
+// newClient returns a client whose connections are closed when the test ends.
+func newClient(t *testing.T) *http.Client {
 	transport := &http.Transport{}
 	t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport, Timeout: 10 * time.Second}
@@ -54,7 +54,7 @@ func client(t *testing.T) *http.Client {
 
 func TestServeAndClose(t *testing.T) {
 	_, url := serve(t)
-	got, err := client(t).Get(url + "/admin/v2/clusters")
+	got, err := newClient(t).Get(url + "/admin/v2/clusters")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,17 +96,16 @@ func TestServeEndsWithContext(t *testing.T) {
 	}
 }
 
-// A request that waits for a commit is cut when the deadline of Close has passed.
-func TestCloseCutsWhatWaits(t *testing.T) {
+func TestCloseAbortsRequestsAtItsDeadline(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	working := make(chan struct{})
 	var armed atomic.Bool
-	server, store := admintest.NewServer(t, func(o *admin.Options, eo *broker.Options) {
+	server, store := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
 		o.Listener = l
-		eo.Clock = func() time.Time { // asked for the time of a schema right before its commit
+		bo.Clock = func() time.Time { // called for the timestamp of a schema just before its commit
 			if armed.CompareAndSwap(true, false) {
 				close(working)
 			}
@@ -118,11 +117,11 @@ func TestCloseCutsWhatWaits(t *testing.T) {
 	store.Hold()
 	t.Cleanup(store.Release)
 	armed.Store(true)
-	asked := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(asked)
+		defer close(done)
 		url := "http://" + l.Addr().String() + "/admin/v2/schemas/public/default/t/schema"
-		if got, err := client(t).Post(url, "application/json", strings.NewReader(`{"type":"STRING","schema":""}`)); err == nil {
+		if got, err := newClient(t).Post(url, "application/json", strings.NewReader(`{"type":"STRING","schema":""}`)); err == nil {
 			_ = got.Body.Close()
 		}
 	}()
@@ -132,13 +131,13 @@ func TestCloseCutsWhatWaits(t *testing.T) {
 	if err := server.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("close: %v", err)
 	}
-	<-asked
+	<-done
 	if err := <-served; err != nil {
 		t.Errorf("serve: %v", err)
 	}
 }
 
-func TestIdleConnectionsKeepNobodyOut(t *testing.T) {
+func TestIdleConnectionsDoNotBlockNewOnes(t *testing.T) {
 	server, url := serve(t)
 	for i := range 2 * server.Options.Connections {
 		c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
@@ -146,7 +145,7 @@ func TestIdleConnectionsKeepNobodyOut(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = c.Close() })
-		if line := get(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
+		if line := getHealth(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
 			t.Fatalf("connection %d: %q", i, line)
 		}
 	}
@@ -163,8 +162,8 @@ func TestConnectionsAreBounded(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = c.Close() })
 		held = append(held, c)
-		if line := get(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
-			t.Fatalf("within the bound: %q", line)
+		if line := getHealth(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
+			t.Fatalf("response within the limit = %q, want 200", line)
 		}
 	}
 	third, err := net.Dial("tcp", address)
@@ -172,16 +171,16 @@ func TestConnectionsAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = third.Close() })
-	answered := make(chan string, 1)
-	go func() { answered <- get(t, third) }()
+	responses := make(chan string, 1)
+	go func() { responses <- getHealth(t, third) }()
 	_ = held[0].Close()
-	if line := <-answered; !strings.HasPrefix(line, "HTTP/1.1 200") {
-		t.Errorf("after one has gone: %q", line)
+	if line := <-responses; !strings.HasPrefix(line, "HTTP/1.1 200") {
+		t.Errorf("response after a connection closed = %q, want 200", line)
 	}
 }
 
-// get sends one request on a connection and reads the answer's head.
-func get(t *testing.T, c net.Conn) string {
+// getHealth sends one request on c and returns the start of the response.
+func getHealth(t *testing.T, c net.Conn) string {
 	if _, err := io.WriteString(c, "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 		t.Error(err)
 		return ""
@@ -236,10 +235,10 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 		t.Errorf("request %q was canceled first (%v), want the partial one", name, ctx.Err())
 	}
 }
-func TestHealth(t *testing.T) {
+func TestStoreFailureFailsReadinessButNotLiveness(t *testing.T) {
 	server, store := admintest.NewServer(t)
 	if got := string(admintest.Get(t, server, "/readyz")); got != `{"healthy":true,"ready":true,"problems":[],"reasons":[]}` {
-		t.Errorf("ready: %s", got)
+		t.Errorf("unexpected /readyz response %s", got)
 	}
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	store.Fail(errors.New("disk is broken"))
@@ -250,12 +249,12 @@ func TestHealth(t *testing.T) {
 	failed := make(chan error, 1)
 	p.Publish(edge.Message{Data: []byte("x"), Meta: edge.EntryMetadata{Producer: "p", Messages: 1}}, func(_ edge.Receipt, err error) { failed <- err })
 	if err := <-failed; err == nil {
-		t.Fatal("the store took a message")
+		t.Fatal("publish succeeded on a failed store")
 	}
 	var ready health.Report
 	got := admintest.Do(server, http.MethodGet, "/readyz", "", "")
 	if err := json.Unmarshal(got.Body.Bytes(), &ready); err != nil || got.Code != http.StatusServiceUnavailable || ready.Ready || len(ready.Reasons) == 0 {
-		t.Errorf("unready: %d %s", got.Code, got.Body)
+		t.Errorf("/readyz on a failed store = %d %s, want 503 with reasons", got.Code, got.Body)
 	}
 	for _, path := range []string{"/admin/v2/brokers/health", "/admin/v2/brokers/ready"} {
 		if got := admintest.Do(server, http.MethodGet, path, "", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), `{"reason":"`) {
@@ -263,7 +262,7 @@ func TestHealth(t *testing.T) {
 		}
 	}
 	if got := string(admintest.Get(t, server, "/healthz")); got != `{"alive":true}` {
-		t.Errorf("alive: %s", got)
+		t.Errorf("unexpected /healthz response %s", got)
 	}
 	store.Fail(nil)
 }

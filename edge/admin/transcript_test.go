@@ -21,14 +21,15 @@ import (
 	"wayside/edge/broker"
 )
 
-// The files in testdata are what Apache Pulsar 4.0.7 answered to plain requests:
+// TestTranscripts replays the requests in testdata/*.txt and compares the responses with those
+// recorded from Apache Pulsar 4.0.7:
 //
 //	> METHOD PATH [CONTENT TYPE] BODY
 //	< STATUS BODY
-//	= STATUS BODY    where this broker answers otherwise, on purpose
+//	= STATUS BODY    (only where this broker deliberately differs)
 //
-// "*" in JSON stands for any value, a body "(page)" for Jetty's own pages and stack
-// traces, in whose place {"reason"} has to stand.
+// "*" in JSON matches any value. The body "(page)" stands for an HTML page or a stack trace of
+// Pulsar's web server, and matches any {"reason": ...}.
 
 func TestTranscripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
@@ -41,28 +42,28 @@ func TestTranscripts(t *testing.T) {
 }
 
 type exchange struct {
-	line                 int
-	method, path, kind   string
-	body, status, answer string
+	line                      int
+	method, path, contentType string
+	body, status, response    string
 }
 
-var update = flag.Bool("update", false, "write the broker's own answers into the transcripts, to be reviewed as a diff")
+var update = flag.Bool("update", false, "update the transcripts, golden files and docs/http-api.md")
 
 func runTranscript(t *testing.T, file string) {
-	server, _ := admintest.NewServer(t, func(_ *admin.Options, eo *broker.Options) { eo.Deduplication = true }) // as it was there
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true }) // as in the recorded Pulsar
 	if *update {
-		rewrite(t, server, file)
+		updateTranscript(t, server, file)
 		return
 	}
 	for _, x := range readTranscript(t, file) {
-		got := admintest.Do(server, x.method, x.path, x.kind, x.body)
+		got := admintest.Do(server, x.method, x.path, x.contentType, x.body)
 		name := fmt.Sprintf("%s:%d: %s %s %s", file, x.line, x.method, x.path, x.body)
 		if strconv.Itoa(got.Code) != x.status {
-			t.Errorf("%s\n got %d %s\nwant %s %s", name, got.Code, got.Body, x.status, x.answer)
+			t.Errorf("%s\n got %d %s\nwant %s %s", name, got.Code, got.Body, x.status, x.response)
 			continue
 		}
-		if why := compare(x, got); why != "" {
-			t.Errorf("%s: %s\n got %s\nwant %s", name, why, got.Body, x.answer)
+		if diff := diffResponse(x, got); diff != "" {
+			t.Errorf("%s: %s\n got %s\nwant %s", name, diff, got.Body, x.response)
 		}
 	}
 }
@@ -87,10 +88,10 @@ func readTranscript(t testing.TB, file string) []exchange {
 			if m == nil {
 				t.Fatalf("%s:%d: not a request: %s", file, n, line)
 			}
-			all = append(all, exchange{line: n, method: m[1], path: m[2], kind: m[3], body: m[4]})
+			all = append(all, exchange{line: n, method: m[1], path: m[2], contentType: m[3], body: m[4]})
 		case strings.HasPrefix(line, "< "), strings.HasPrefix(line, "= "):
 			x := &all[len(all)-1]
-			x.status, x.answer, _ = strings.Cut(line[2:], " ")
+			x.status, x.response, _ = strings.Cut(line[2:], " ")
 		}
 	}
 	if err := lines.Err(); err != nil {
@@ -99,11 +100,11 @@ func readTranscript(t testing.TB, file string) []exchange {
 	return all
 }
 
-// changing are the values that differ from run to run.
-var changing = regexp.MustCompile(`"(timestamp|ledgerId)":\d+`)
+// volatileFields matches the values that differ between runs.
+var volatileFields = regexp.MustCompile(`"(timestamp|ledgerId)":\d+`)
 
-// rewrite asks everything and notes the answers that differ.
-func rewrite(t *testing.T, server *admintest.Server, file string) {
+// updateTranscript replays a transcript and records the responses that differ from Pulsar's.
+func updateTranscript(t *testing.T, server *admintest.Server, file string) {
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -115,13 +116,13 @@ func rewrite(t *testing.T, server *admintest.Server, file string) {
 	exchanges := readTranscript(t, file)
 	own := map[int]string{}
 	for _, x := range exchanges {
-		got := admintest.Do(server, x.method, x.path, x.kind, x.body)
-		if strconv.Itoa(got.Code) != x.status || compare(x, got) != "" {
-			body := changing.ReplaceAllString(got.Body.String(), `"$1":"*"`)
+		got := admintest.Do(server, x.method, x.path, x.contentType, x.body)
+		if strconv.Itoa(got.Code) != x.status || diffResponse(x, got) != "" {
+			body := volatileFields.ReplaceAllString(got.Body.String(), `"$1":"*"`)
 			own[x.line] = strings.TrimSpace(fmt.Sprintf("= %d %s", got.Code, body))
 		}
 	}
-	for _, x := range slices.Backward(exchanges) { // from the end, so that line numbers stay true
+	for _, x := range slices.Backward(exchanges) { // backward, so that the line numbers remain valid
 		if answer, ok := own[x.line]; ok {
 			lines = slices.Insert(lines, x.line+1, answer)
 		}
@@ -131,43 +132,43 @@ func rewrite(t *testing.T, server *admintest.Server, file string) {
 	}
 }
 
-// compare says how an answer differs, "" if it does not.
-func compare(x exchange, got *httptest.ResponseRecorder) string {
+// diffResponse describes how got differs from the expected response, or returns "".
+func diffResponse(x exchange, got *httptest.ResponseRecorder) string {
 	body := got.Body.String()
 	switch {
 	case x.method == http.MethodHead:
 		return ""
-	case x.answer == "":
+	case x.response == "":
 		if body != "" {
-			return "a body where there is none"
+			return "unexpected body"
 		}
-		if kind := got.Header().Get("Content-Type"); kind != "" {
-			return "a content type without a body: " + kind
+		if contentType := got.Header().Get("Content-Type"); contentType != "" {
+			return "a content type without a body: " + contentType
 		}
 		return ""
-	case x.answer == "(page)":
+	case x.response == "(page)":
 		var r map[string]string
 		if json.Unmarshal([]byte(body), &r) != nil || len(r) != 1 || r["reason"] == "" {
-			return "not a reason"
+			return "not an error body"
 		}
 		return ""
 	case got.Header().Get("Content-Type") != "application/json":
-		return "not called JSON: " + got.Header().Get("Content-Type")
+		return "content type is not JSON: " + got.Header().Get("Content-Type")
 	}
-	var want, have any
-	if json.Unmarshal([]byte(x.answer), &want) != nil {
-		if body != x.answer {
-			return "another text"
+	var want, gotValue any
+	if json.Unmarshal([]byte(x.response), &want) != nil {
+		if body != x.response {
+			return "different text"
 		}
 		return ""
 	}
-	if err := json.Unmarshal([]byte(body), &have); err != nil {
+	if err := json.Unmarshal([]byte(body), &gotValue); err != nil {
 		return err.Error()
 	}
-	return differs("", want, have)
+	return diffJSON("", want, gotValue)
 }
 
-// sortNames orders lists of names, whose order is nobody's promise.
+// sortNames sorts a list of names, whose order is unspecified.
 func sortNames(list []any) {
 	slices.SortFunc(list, func(a, b any) int {
 		x, okX := a.(string)
@@ -179,48 +180,48 @@ func sortNames(list []any) {
 	})
 }
 
-// differs names the first place where two JSON values differ.
-func differs(at string, want, have any) string {
+// diffJSON describes the first difference between two JSON values, or returns "".
+func diffJSON(at string, want, have any) string {
 	if want == "*" {
 		return ""
 	}
 	switch want := want.(type) {
 	case map[string]any:
-		have, ok := have.(map[string]any)
+		gotValue, ok := have.(map[string]any)
 		if !ok {
-			return at + " is no object"
+			return at + " is not an object"
 		}
-		for k := range have {
-			if _, ok := want[k]; !ok && k != "topicCreationTimeStamp" { // of later versions
-				return at + "." + k + " is too many"
+		for k := range gotValue {
+			if _, ok := want[k]; !ok && k != "topicCreationTimeStamp" { // added in Pulsar 4.1
+				return at + "." + k + " is unexpected"
 			}
 		}
 		for k, v := range want {
-			h, ok := have[k]
+			h, ok := gotValue[k]
 			if !ok {
 				return at + "." + k + " is missing"
 			}
-			if why := differs(at+"."+k, v, h); why != "" {
-				return why
+			if diff := diffJSON(at+"."+k, v, h); diff != "" {
+				return diff
 			}
 		}
 		return ""
 	case []any:
-		have, ok := have.([]any)
-		if !ok || len(have) != len(want) {
-			return at + " has another length"
+		gotValue, ok := have.([]any)
+		if !ok || len(gotValue) != len(want) {
+			return at + " has a different length"
 		}
 		sortNames(want)
-		sortNames(have)
+		sortNames(gotValue)
 		for i := range want {
-			if why := differs(fmt.Sprintf("%s[%d]", at, i), want[i], have[i]); why != "" {
-				return why
+			if diff := diffJSON(fmt.Sprintf("%s[%d]", at, i), want[i], gotValue[i]); diff != "" {
+				return diff
 			}
 		}
 		return ""
 	}
 	if !reflect.DeepEqual(want, have) {
-		return fmt.Sprintf("%s is %v, not %v", at, have, want)
+		return fmt.Sprintf("%s = %v, want %v", at, have, want)
 	}
 	return ""
 }

@@ -27,25 +27,26 @@ func TestDashboardMessagesAreBounded(t *testing.T) {
 			m.PartitionKey, m.Properties = &text, []*pulsarpb.KeyValue{admintest.Property("a", text), admintest.Property("b", text)}
 		})).Close(nil)
 	if body := admintest.Get(t, server, "/admin/v2/persistent/public/default/m/wayside/messages"); len(body) > 32<<10 {
-		t.Errorf("the response has %d bytes", len(body))
+		t.Errorf("response has %d bytes, want at most 32 KiB", len(body))
 	}
-	if list := recentOf(t, server, "m"); len(list) != 4 {
+	if list := getRecent(t, server, "m"); len(list) != 4 {
 		t.Errorf("%d entries were decoded, want the 4 that reach 8 MiB", len(list))
 	}
 	admintest.MustDo(t, server, http.MethodGet, "/admin/v2/persistent/public/default/m/examinemessage", "", http.StatusUnprocessableEntity)
 }
 
-// maxDashboard bounds all files together, in bytes: a phone loads them from a small device.
+// maxDashboard bounds the total size of the files in bytes, because a phone loads them from a small
+// device.
 const maxDashboard = 100 << 10
 
-// outside is what would make a browser ask somebody else, or take text for a part of the page.
-var outside = regexp.MustCompile(`https?://|["'(]//|innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|@import|<script>| on[a-z]+="| style="`)
+// unsafeContent matches code that would contact another host or interpret text as HTML or script.
+var unsafeContent = regexp.MustCompile(`https?://|["'(]//|innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|@import|<script>| on[a-z]+="| style="`)
 
-func TestDashboardFiles(t *testing.T) {
+func TestDashboardFilesAreSelfContained(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	sources, err := filepath.Glob("dashboard/*")
 	if err != nil || len(sources) == 0 {
-		t.Fatalf("the folder has %q, %v", sources, err)
+		t.Fatalf("dashboard files = %q, %v; want some", sources, err)
 	}
 	sum := 0
 	for _, source := range sources {
@@ -62,17 +63,17 @@ func TestDashboardFiles(t *testing.T) {
 		}
 		kind := map[string]string{".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}[path.Ext(source)]
 		if is, _, _ := strings.Cut(h.Get("Content-Type"), ";"); kind == "" || is != kind {
-			t.Errorf("%s is of type %q", url, is)
+			t.Errorf("%s has the unexpected content type %q", url, is)
 		}
 		if policy := h.Get("Content-Security-Policy"); !strings.HasPrefix(policy, "default-src 'none';") || strings.Contains(policy, "unsafe") || h.Get("X-Content-Type-Options") != "nosniff" {
-			t.Errorf("%s may load %q", url, policy)
+			t.Errorf("%s: Content-Security-Policy = %q, want a strict policy and nosniff", url, policy)
 		}
-		if at := outside.FindString(strings.ReplaceAll(string(want), "http://www.w3.org/2000/svg", "")); at != "" {
-			t.Errorf("%s has %q in it", url, at)
+		if at := unsafeContent.FindString(strings.ReplaceAll(string(want), "http://www.w3.org/2000/svg", "")); at != "" {
+			t.Errorf("%s contains %q", url, at)
 		}
 	}
 	if sum > maxDashboard {
-		t.Errorf("all files have %d bytes, more than %d", sum, maxDashboard)
+		t.Errorf("files have %d bytes, want at most %d", sum, maxDashboard)
 	}
 	for _, url := range []string{"/dashboard/none.js", "/dashboard/..%2fdashboard.go", "/dashboard/%2e%2e"} {
 		if got := admintest.Do(server, http.MethodGet, url, "", ""); got.Code != http.StatusNotFound || !admintest.IsErrorBody(got.Body.Bytes()) {
@@ -93,7 +94,7 @@ func TestTopicPage(t *testing.T) {
 	for _, test := range []struct {
 		query       string
 		total, from int
-		names       string // the first and the last
+		names       string // of the first and the last row
 		rows        int
 	}{
 		{"", 47, 0, "air line-Ib", 20},
@@ -113,18 +114,18 @@ func TestTopicPage(t *testing.T) {
 			names = path.Base(page.Topics[0].Name) + " " + path.Base(page.Topics[n-1].Name)
 		}
 		if page.Total != test.total || page.From != test.from || len(page.Topics) != test.rows || names != test.names {
-			t.Errorf("%q: %d from %d of %d, %s", test.query, len(page.Topics), page.From, page.Total, names)
+			t.Errorf("%q: got %d rows at offset %d of %d, with names %s", test.query, len(page.Topics), page.From, page.Total, names)
 		}
 		if test.query == "?sort=backlog" {
 			row := page.Topics[0]
 			if row.Backlog != 2 || row.BacklogBytes != 8 || row.StoredBytes != 8 || row.Subscriptions != 1 || row.LastAppend == "" {
-				t.Errorf("busy is %+v", row)
+				t.Errorf("row of topic busy = %+v", row)
 			}
 		}
 	}
 }
 
-func recentOf(t *testing.T, server *admintest.Server, topic string) []console.RecentMessage {
+func getRecent(t *testing.T, server *admintest.Server, topic string) []console.RecentMessage {
 	t.Helper()
 	var list []console.RecentMessage
 	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+topic+"/wayside/messages"), &list); err != nil {
@@ -133,39 +134,39 @@ func recentOf(t *testing.T, server *admintest.Server, topic string) []console.Re
 	return list
 }
 
-func TestPublishAndLookAtMessages(t *testing.T) {
+func TestPublishAndListRecentMessages(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.OpenTopic(t, server, "persistent://public/default/t")
 	const at = "/admin/v2/persistent/public/default/t/wayside/messages"
-	if list := recentOf(t, server, "t"); list == nil || len(list) != 0 {
-		t.Errorf("an empty topic has %+v", list)
+	if list := getRecent(t, server, "t"); list == nil || len(list) != 0 {
+		t.Errorf("messages of an empty topic = %+v, want []", list)
 	}
 	long := strings.Repeat("x", 3*console.MaxRecentPayload)
 	for _, body := range []string{`{"payload":"first"}`, `{"payload":"` + long + `","key":"k"}`} {
 		admintest.MustDo(t, server, http.MethodPost, at, body, http.StatusOK)
 	}
-	list := recentOf(t, server, "t")
+	list := getRecent(t, server, "t")
 	if len(list) != 2 || string(list[1].Payload) != "first" || list[1].Size != 5 || list[1].Key != "" || list[1].Problem != "" {
-		t.Fatalf("the messages are %+v", list)
+		t.Fatalf("messages = %+v, want the two published ones", list)
 	}
 	if m := list[0]; m.Size != len(long) || len(m.Payload) != console.MaxRecentPayload || m.Key != "k" || m.Published == "" || m.Producer == "" {
-		t.Errorf("the long one is %+v", m)
+		t.Errorf("long message = %+v, want a truncated payload", m)
 	}
 	for range 2 * console.MaxRecentMessages {
 		admintest.MustDo(t, server, http.MethodPost, at, `{"payload":"last"}`, http.StatusOK)
 	}
-	if list := recentOf(t, server, "t"); len(list) != console.MaxRecentMessages {
-		t.Errorf("%d messages are shown, want %d", len(list), console.MaxRecentMessages)
+	if list := getRecent(t, server, "t"); len(list) != console.MaxRecentMessages {
+		t.Errorf("got %d messages, want %d", len(list), console.MaxRecentMessages)
 	}
 	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/broken"), "p", 0, "no message").Close(nil)
-	if list := recentOf(t, server, "broken"); len(list) != 1 || list[0].Problem == "" {
-		t.Errorf("a damaged message is %+v", list)
+	if list := getRecent(t, server, "broken"); len(list) != 1 || list[0].Problem == "" {
+		t.Errorf("corrupt message = %+v, want one with a problem", list)
 	}
 	admintest.MustDo(t, server, http.MethodPost, at, "", http.StatusBadRequest)
 	admintest.MustDo(t, server, http.MethodPost, strings.Replace(at, "/t/", "/none/", 1), `{"payload":"x"}`, http.StatusNotFound)
 }
 
-func TestLastMessagesOfABatch(t *testing.T) {
+func TestRecentMessagesSplitBatches(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.Produce(t, topic, "p", 2, admintest.Entry(t, admintest.Batch(t), func(m *pulsarpb.MessageMetadata) { m.NumMessagesInBatch = proto.Int32(2) })).Close(nil)
@@ -173,15 +174,15 @@ func TestLastMessagesOfABatch(t *testing.T) {
 		m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}}
 	})).Close(nil)
 	var got []string
-	for _, m := range recentOf(t, server, "t") {
+	for _, m := range getRecent(t, server, "t") {
 		got = append(got, m.ID[strings.Index(m.ID, ":"):]+" "+string(m.Payload)+m.Problem+m.Properties["n"])
 	}
-	if want := []string{":1 it is encrypted end to end", ":0:1 second1", ":0:0 first0"}; !slices.Equal(got, want) {
-		t.Errorf("the messages are %q, want %q", got, want)
+	if want := []string{":1 the message is end-to-end encrypted", ":0:1 second1", ":0:0 first0"}; !slices.Equal(got, want) {
+		t.Errorf("messages = %q, want %q", got, want)
 	}
 }
 
-func TestAccessWithoutRoles(t *testing.T) {
+func TestAccessWithoutAuthorization(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	var got console.Access
 	if err := json.Unmarshal(admintest.Get(t, server, console.AccessPath+"?topic=t"), &got); err != nil || got != (console.Access{Superuser: true, Produce: true, Consume: true}) {

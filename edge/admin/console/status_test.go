@@ -36,31 +36,31 @@ func TestStatus(t *testing.T) {
 		t.Errorf("uplink section = %+v, want state connected", up)
 	}
 	if got.Version != "1.2.3" || got.Time != "2026-11-30T08:00:00Z" || !got.Healthy || got.Reasons == nil || len(got.Reasons) != 0 {
-		t.Errorf("head is wrong: %+v", got)
+		t.Errorf("unexpected version, time or health in %+v", got)
 	}
 	topics := got.Topics
 	if topics.Count != 4 || topics.Open != 4 || topics.Subscriptions != 4 || topics.BacklogBytes != 51 || topics.Omitted != 1 || topics.Clients != -1 {
-		t.Errorf("topics are %+v", topics)
+		t.Errorf("unexpected topic totals %+v", topics)
 	}
 	var names []string
 	for _, l := range topics.Largest {
 		names = append(names, fmt.Sprint(l.Name[len("persistent://public/default/"):], l.BacklogBytes))
 	}
 	if fmt.Sprint(names) != "[large30 middle20]" {
-		t.Errorf("largest are %v", names)
+		t.Errorf("largest backlogs = %v, want [large30 middle20]", names)
 	}
 	if l := topics.Lags; len(l) != 2 || l[0] != (console.SubscriptionLag{Topic: "persistent://public/default/large", Subscription: "s", Backlog: 1, BacklogBytes: 30}) {
-		t.Errorf("lags are %+v", l)
+		t.Errorf("unexpected lags %+v", l)
 	}
 	if got.Disk.LiveBytes != 51 || got.Disk.Commits == 0 || got.Disk.RecoveryNotes == nil {
-		t.Errorf("disk is %+v", got.Disk)
+		t.Errorf("unexpected disk status %+v", got.Disk)
 	}
 	if len(got.Memory.Shares) != 9 || got.Memory.Heap == 0 || got.Memory.System < got.Memory.Heap {
-		t.Errorf("memory is %+v", got.Memory)
+		t.Errorf("unexpected memory status %+v", got.Memory)
 	}
 }
 
-func TestStatusWithBadSection(t *testing.T) {
+func TestUnencodableStatusIsAnInternalError(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
 		o.Sections = func() console.Sections { return console.Sections{Uplink: &api.Status{Rate: math.NaN()}} } // not encodable
 	})

@@ -16,8 +16,8 @@ import (
 	"wayside/edge/broker"
 )
 
-// labels are those of a metric, without values, in their order.
-func labels(m *dto.Metric) string {
+// labelNames returns the sorted label names of a series, separated by commas.
+func labelNames(m *dto.Metric) string {
 	var names []string
 	for _, l := range m.GetLabel() {
 		names = append(names, l.GetName())
@@ -26,7 +26,7 @@ func labels(m *dto.Metric) string {
 	return strings.Join(names, ",")
 }
 
-func TestMetricsHavePulsarsNames(t *testing.T) {
+func TestMetricsMatchPulsarNames(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.AttachClients(t, admintest.OpenTopic(t, server, "persistent://public/default/t"))
 	families := admintest.Scrape(t, server)
@@ -46,21 +46,21 @@ func TestMetricsHavePulsarsNames(t *testing.T) {
 		known[name] = true
 		f := families[name]
 		if f == nil {
-			t.Errorf("%s is not there", name)
+			t.Errorf("%s is missing", name)
 			continue
 		}
 		want := strings.Split(strings.Trim(label, "{}"), ",")
 		slices.Sort(want)
-		if got := labels(f.GetMetric()[0]); got != strings.Join(want, ",") || strings.ToLower(f.GetType().String()) != kind {
+		if got := labelNames(f.GetMetric()[0]); got != strings.Join(want, ",") || strings.ToLower(f.GetType().String()) != kind {
 			t.Errorf("%s is a %s with %s, want a %s with %s", name, f.GetType(), got, kind, want)
 		}
 	}
 	for name := range families {
 		if strings.HasPrefix(name, "pulsar_") && !known[name] {
-			t.Errorf("%s is no name of Pulsar's", name)
+			t.Errorf("%s is not a metric of Pulsar", name)
 		}
 		if !strings.HasPrefix(name, "pulsar_") && !strings.HasPrefix(name, "wayside_") && !strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
-			t.Errorf("%s has no prefix of ours", name)
+			t.Errorf("%s has an unknown prefix", name)
 		}
 	}
 }
@@ -103,10 +103,10 @@ func TestMetricsValues(t *testing.T) {
 		}
 	}
 	if _, ok := admintest.MetricValue(families["pulsar_subscription_back_log"], "subscription=look-fctvo"); ok {
-		t.Error("a reader has metrics of its own")
+		t.Error("a reader has subscription metrics")
 	}
 	if got, _ := admintest.MetricValue(families["wayside_memory_share_limit_bytes"], "share=publish"); got <= 0 {
-		t.Errorf("share has limit %v", got)
+		t.Errorf("limit of the publish share = %v, want > 0", got)
 	}
 }
 
@@ -122,20 +122,20 @@ func TestMetricsAreBounded(t *testing.T) {
 	}
 	count := func(name string) int { return len(admintest.Scrape(t, server)[name].GetMetric()) }
 	if n := count("pulsar_storage_size"); n != 3 {
-		t.Errorf("%d topics, want each of 3", n)
+		t.Errorf("got %d topic series, want 3", n)
 	}
 	if n := count("pulsar_subscription_back_log"); n != 2 {
-		t.Errorf("%d subscriptions, want each of 2", n)
+		t.Errorf("got %d subscription series, want 2", n)
 	}
 	admintest.MustDo(t, server, http.MethodPut, sub+"2", "", http.StatusNoContent)
 	if n := count("pulsar_subscription_back_log"); n != 0 {
-		t.Errorf("%d subscriptions, want none above the bound", n)
+		t.Errorf("got %d subscription series above the limit, want 0", n)
 	}
 	admintest.OpenTopic(t, server, "persistent://public/other/d")
 	families := admintest.Scrape(t, server)
 	sums := families["pulsar_storage_size"]
-	if got := labels(sums.GetMetric()[0]); got != "cluster,namespace" || len(sums.GetMetric()) != 2 {
-		t.Errorf("%d sums with %s", len(sums.GetMetric()), got)
+	if got := labelNames(sums.GetMetric()[0]); got != "cluster,namespace" || len(sums.GetMetric()) != 2 {
+		t.Errorf("got %d series with labels %s, want 2 with cluster,namespace", len(sums.GetMetric()), got)
 	}
 	if got, _ := admintest.MetricValue(sums, "namespace=public/default"); got != 10 {
 		t.Errorf("sum of public/default is %v, want 10", got)
@@ -145,7 +145,7 @@ func TestMetricsAreBounded(t *testing.T) {
 	}
 }
 
-func TestMetricsOpenNoTopic(t *testing.T) {
+func TestScrapeLoadsNoTopic(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	const name = "persistent://public/default/t"
 	topic := admintest.OpenTopic(t, server, name)
@@ -165,7 +165,7 @@ func TestMetricsOpenNoTopic(t *testing.T) {
 	}
 }
 
-func TestMetricsThatContradict(t *testing.T) {
+func TestConflictingCollectorsAreRejected(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	o := server.Options
 	gauge := func() metrics.Collector {
@@ -173,6 +173,6 @@ func TestMetricsThatContradict(t *testing.T) {
 	}
 	o.Collectors = []metrics.Collector{gauge(), gauge()}
 	if _, err := admin.New(o); err == nil {
-		t.Error("two collectors with one name are taken")
+		t.Error("New accepted two collectors with the same metric")
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"wayside/edge"
 )
 
-// sentinels reads the texts of all exported errors of the core from its source.
+// sentinels parses package edge and returns the text of each exported error, by name.
 func sentinels(t *testing.T) map[string]string {
 	t.Helper()
 	files, err := filepath.Glob("../../*.go")
@@ -39,7 +39,7 @@ func sentinels(t *testing.T) map[string]string {
 			}
 			call, ok := spec.Values[0].(*ast.CallExpr)
 			if !ok || len(call.Args) != 1 {
-				t.Fatalf("%s: %s is made in another way", file, spec.Names[0].Name)
+				t.Fatalf("%s: %s is not created by a call with one string", file, spec.Names[0].Name)
 			}
 			text, err := strconv.Unquote(call.Args[0].(*ast.BasicLit).Value)
 			if err != nil {
@@ -52,7 +52,7 @@ func sentinels(t *testing.T) map[string]string {
 	return texts
 }
 
-func TestEveryErrorHasItsVerdict(t *testing.T) {
+func TestEverySentinelHasAMapping(t *testing.T) {
 	all := sentinels(t)
 	if len(all) < 30 {
 		t.Fatalf("only %d sentinels found", len(all))
@@ -74,7 +74,7 @@ func TestEveryErrorHasItsVerdict(t *testing.T) {
 	}
 }
 
-func TestJudge(t *testing.T) {
+func TestAsError(t *testing.T) {
 	topic := edge.TopicName{Domain: edge.Persistent, Tenant: "a", Namespace: "b", Local: "c"}
 	secret := errors.New("/data/store.db: bad page 7")
 	for _, test := range []struct {
@@ -86,25 +86,24 @@ func TestJudge(t *testing.T) {
 		{secret, http.StatusInternalServerError, "Internal error: see the broker's log"},
 		{Errorf(http.StatusTeapot, "no %s", "tea"), http.StatusTeapot, "no tea"},
 		{TopicError(fmt.Errorf("open: %w", edge.ErrTopicNotFound), topic), http.StatusNotFound, "Topic persistent://a/b/c not found"},
-		{TopicError(Errorf(http.StatusNotFound, "first word"), topic), http.StatusNotFound, "first word"},
+		{TopicError(Errorf(http.StatusNotFound, "original reason"), topic), http.StatusNotFound, "original reason"},
 		{SubscriptionError(edge.ErrTopicInUse, topic, "s"), http.StatusPreconditionFailed, "Subscription has active connected consumers"},
 		{SubscriptionError(edge.ErrSubscriptionNotFound, topic, "s"), http.StatusNotFound, "Subscription s not found for topic persistent://a/b/c"},
 		{&edge.InUseError{Err: edge.ErrConsumerBusy, Resource: "s"}, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
-		{fmt.Errorf("wait: %w", context.DeadlineExceeded), http.StatusServiceUnavailable, "The request took too long: it may still be carried out"},
+		{fmt.Errorf("wait: %w", context.DeadlineExceeded), http.StatusServiceUnavailable, "The request timed out; it may still take effect"},
 	} {
 		if got := asError(test.err); got.Status != test.status || got.Reason != test.reason {
 			t.Errorf("%v: %d %q, want %d %q", test.err, got.Status, got.Reason, test.status, test.reason)
 		}
 	}
 	if err := TopicError(nil, topic); err != nil {
-		t.Errorf("nil became %v", err)
+		t.Errorf("TopicError(nil) = %v, want nil", err)
 	}
 	if err := TopicError(edge.ErrTopicNotFound, topic); !errors.Is(err, edge.ErrTopicNotFound) {
-		t.Errorf("%v is no longer what it was", err)
+		t.Errorf("%v does not match ErrTopicNotFound", err)
 	}
 }
 
-// Reasons hold names as they are.
 func TestReasonsAreNotEscaped(t *testing.T) {
 	text, err := Marshal(ErrorBody{Reason: "a<b>&c"})
 	if err != nil || string(text) != `{"reason":"a<b>&c"}` {

@@ -13,8 +13,7 @@ import (
 	"wayside/edge/broker"
 )
 
-// Names are decoded once, and what is in them belongs to them.
-func TestNamesInPaths(t *testing.T) {
+func TestPathNamesAreDecodedOnce(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	for path, name := range map[string]string{
 		"sp%20ace":           "sp ace",
@@ -30,7 +29,7 @@ func TestNamesInPaths(t *testing.T) {
 	} {
 		admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/"+path, "", http.StatusNoContent)
 		if !server.Broker.Exists(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: name}) {
-			t.Errorf("%s is not %q", path, name)
+			t.Errorf("%s did not create topic %q", path, name)
 		}
 		sub := "/admin/v2/persistent/public/default/" + path + "/subscription/"
 		admintest.MustDo(t, server, http.MethodPut, sub+"a%2Fb%2F", "", http.StatusNoContent)
@@ -44,7 +43,7 @@ func TestNamesInPaths(t *testing.T) {
 	}
 }
 
-func TestBodies(t *testing.T) {
+func TestInvalidBodies(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.MaxBody = 64 })
 	const path = "/admin/v2/persistent/public/default/x/partitions"
 	for _, test := range []struct {
@@ -54,14 +53,14 @@ func TestBodies(t *testing.T) {
 	}{
 		{"", "", 406, "Number of partitions should be more than 0"},
 		{"", strings.Repeat(" ", 65), 413, "Body is larger than 64 bytes"},
-		{"application/json", "2 3", 400, "Body is not what is expected here: invalid character '3' after top-level value"},
-		{"application/json", "2.5", 400, "Body is not what is expected here: a whole number is expected"},
-		{"application/json", `"x"`, 400, "Body is not what is expected here: a whole number is expected"},
-		{"application/json", "1e300", 400, "Body is not what is expected here: a whole number is expected"},
+		{"application/json", "2 3", 400, "Body is invalid: invalid character '3' after top-level value"},
+		{"application/json", "2.5", 400, "Body is invalid: expected an integer"},
+		{"application/json", `"x"`, 400, "Body is invalid: expected an integer"},
+		{"application/json", "1e300", 400, "Body is invalid: expected an integer"},
 		{"application/json", "1e3", 204, ""},
-		{"application/json", `{"partitions":[]}`, 400, `Body is not what is expected here: a whole number is expected`},
-		{"application/x-www-form-urlencoded", "2", 415, "Content type has to be application/json"},
-		{"multipart/form-data; boundary=", "2", 415, "Content type has to be application/json"},
+		{"application/json", `{"partitions":[]}`, 400, `Body is invalid: expected an integer`},
+		{"application/x-www-form-urlencoded", "2", 415, "Content type must be application/json"},
+		{"multipart/form-data; boundary=", "2", 415, "Content type must be application/json"},
 	} {
 		got := admintest.Do(server, http.MethodPut, path, test.kind, test.body)
 		want := ""
@@ -77,15 +76,14 @@ func TestBodies(t *testing.T) {
 		}
 	}
 	got := admintest.Do(server, http.MethodPut, "/admin/v2/tenants/t", "", `{"adminRoles":"x"}`)
-	if want := `{"reason":"Body is not what is expected here: \"adminRoles\" cannot be a string"}`; got.Code != 400 || got.Body.String() != want {
+	if want := `{"reason":"Body is invalid: \"adminRoles\" cannot be a string"}`; got.Code != 400 || got.Body.String() != want {
 		t.Errorf("%d %s, want %s", got.Code, got.Body, want)
 	}
 }
 
-// A body that breaks off is the client's fault.
-func TestBodyBreaksOff(t *testing.T) {
+func TestTruncatedBodyIsABadRequest(t *testing.T) {
 	server, _ := admintest.NewServer(t)
-	r, err := http.NewRequest(http.MethodPut, "http://broker.test:8080/admin/v2/tenants/t", io.MultiReader(strings.NewReader("{"), broken{}))
+	r, err := http.NewRequest(http.MethodPut, "http://broker.test:8080/admin/v2/tenants/t", io.MultiReader(strings.NewReader("{"), failingReader{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,9 +94,9 @@ func TestBodyBreaksOff(t *testing.T) {
 	}
 }
 
-type broken struct{}
+type failingReader struct{}
 
-func (broken) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
+func (failingReader) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
 
 type recorder struct {
 	header http.Header
@@ -115,7 +113,7 @@ func (r *recorder) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func TestMisunderstoodBodiesAreRefused(t *testing.T) {
+func TestUnknownFieldsAreRejected(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/subscription/s", "", http.StatusNoContent)
@@ -134,6 +132,6 @@ func TestMisunderstoodBodiesAreRefused(t *testing.T) {
 		t.Errorf("%d messages stored, want 0", n)
 	}
 	admintest.MustDo(t, server, http.MethodPost, publish, `{"payload":""}`, http.StatusOK)
-	// Newer clients may send more members than this broker knows.
+	// Newer clients may send more fields than this broker knows.
 	admintest.MustDo(t, server, http.MethodPost, admintest.NamespacePath+"/retention", `{"retentionTimeInMinutes":5,"retentionSizeInMB":5,"new":1}`, http.StatusNoContent)
 }

@@ -65,34 +65,34 @@ func TestMethodsAndPaths(t *testing.T) {
 	}
 }
 
-func TestRequestTakesTooLong(t *testing.T) {
+func TestRequestTimeout(t *testing.T) {
 	server, store := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.RequestTimeout = time.Millisecond })
 	store.Hold()
 	defer store.Release()
 	got := admintest.Do(server, http.MethodPut, "/admin/v2/namespaces/public/slow", "", "")
-	if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "too long") {
+	if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "timed out") {
 		t.Errorf("%d %s", got.Code, got.Body)
 	}
 }
 
-// logged keeps what is logged.
-type logged struct {
+// logRecorder records the level and message of each log record.
+type logRecorder struct {
 	slog.Handler
 	mu   sync.Mutex
 	seen []string
 }
 
-func (l *logged) Enabled(context.Context, slog.Level) bool { return true }
+func (l *logRecorder) Enabled(context.Context, slog.Level) bool { return true }
 
-func (l *logged) Handle(_ context.Context, r slog.Record) error {
+func (l *logRecorder) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.seen = append(l.seen, fmt.Sprint(r.Level, " ", r.Message))
 	return nil
 }
 
-func TestWhatIsLogged(t *testing.T) {
-	log := &logged{}
+func TestLogLevels(t *testing.T) {
+	log := &logRecorder{}
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
 		o.Logger = slog.New(log)
 		o.Sections = func() console.Sections { return console.Sections{Uplink: &api.Status{Rate: math.NaN()}} } // not encodable
@@ -107,9 +107,7 @@ func TestWhatIsLogged(t *testing.T) {
 	}
 }
 
-// A page of another site, open in a browser near the broker, may not change anything, whatever
-// type it gives its body.
-func TestOtherSitesChangeNothing(t *testing.T) {
+func TestCrossOriginWritesAreRejected(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	for site, status := range map[string]int{"http://broker.test:8080": http.StatusNoContent, "http://evil.test": http.StatusForbidden, "null": http.StatusForbidden} {
 		r := httptest.NewRequest(http.MethodPut, "http://broker.test:8080/admin/v2/persistent/public/default/t", nil)

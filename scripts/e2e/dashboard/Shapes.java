@@ -9,14 +9,14 @@ import org.apache.pulsar.client.api.*;
 import org.apache.pulsar.common.schema.KeyValue;
 import org.apache.pulsar.common.schema.KeyValueEncodingType;
 
-/** Publishes with each kind of schema as the official client encodes it; look.js knows what has to be shown. */
+/** Publishes a message of each schema type with the official client. check.js has the text that the dashboard must show. */
 public class Shapes {
     public enum State { OFF, ON }
 
     public static class Reading {
         public float celsius = 21.3f;
         public long count = -9007199254740993L;
-        public Reading former;
+        public Reading previous;
         public Map<String, List<Integer>> limits = Map.of("°C", List.of(-5, 300));
         public State state = State.ON;
     }
@@ -30,7 +30,7 @@ public class Shapes {
     public static void main(String[] args) throws Exception {
         try (PulsarClient c = client = PulsarClient.builder().serviceUrl(args[0]).build()) {
             Reading second = new Reading();
-            second.former = new Reading();
+            second.previous = new Reading();
             Field field = Field.newBuilder().setKind(Field.Kind.TYPE_BOOL).setNumber(-7).setName("on").setPacked(true).build();
             send("avro", Schema.AVRO(Reading.class), second);
             send("double", Schema.DOUBLE, -0.25);
@@ -39,8 +39,8 @@ public class Shapes {
             send("local", Schema.LOCAL_DATE_TIME, LocalDateTime.parse("2026-03-04T05:06:07"));
             send("native", Schema.PROTOBUF_NATIVE(Type.class), Type.newBuilder().setName("pump").addFields(field).build());
             send("listed", Schema.PROTOBUF(SourceCodeInfo.Location.class), SourceCodeInfo.Location.newBuilder().addPath(1).addPath(300).build());
-            for (KeyValueEncodingType how : KeyValueEncodingType.values()) {
-                send(how.name(), Schema.KeyValue(Schema.STRING, Schema.AVRO(Reading.class), how), new KeyValue<>("pump", new Reading()));
+            for (KeyValueEncodingType encoding : KeyValueEncodingType.values()) {
+                send(encoding.name(), Schema.KeyValue(Schema.STRING, Schema.AVRO(Reading.class), encoding), new KeyValue<>("pump", new Reading()));
             }
             c.newProducer(Schema.AUTO_PRODUCE_BYTES()).topic("shape-avro").create()
                     .newMessage(Schema.NATIVE_AVRO(Schema.AVRO(Reading.class).getNativeSchema().get())).value(new byte[] {1, 2}).send();

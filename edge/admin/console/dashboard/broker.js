@@ -1,43 +1,46 @@
-// Asks the broker. The token stays in this tab.
+// The client of the broker's HTTP API. The token is kept in sessionStorage, so it ends with the tab.
 
-const patience = 8000 // milliseconds for an answer
-const place = 'wayside.token'
+const timeoutMillis = 8000
+const tokenKey = 'wayside.token'
 
-export const token = () => sessionStorage.getItem(place) ?? ''
+export const token = () => sessionStorage.getItem(tokenKey) ?? ''
 
 export function setToken(text) {
-  const clean = text.replace(/[^!-~]/g, '') // what no token has, and no header may have
-  if (clean) sessionStorage.setItem(place, clean)
-  else sessionStorage.removeItem(place)
+  const clean = text.replace(/[^!-~]/g, '') // other characters are invalid in a token and in a header
+  if (clean) sessionStorage.setItem(tokenKey, clean)
+  else sessionStorage.removeItem(tokenKey)
 }
 
-/** Refusal is an answer that is no. */
-export class Refusal extends Error {
+/** HTTPError is a response with an error status. */
+export class HTTPError extends Error {
   constructor(status, reason) {
     super(reason)
     this.status = status
   }
 }
 
-/** time is the broker's clock as of its last answer, in milliseconds since 1970. */
-export let time = Date.now()
+/** brokerTime is the broker's clock at its latest response, in Unix milliseconds. */
+export let brokerTime = Date.now()
 
-/** ask gets JSON. It throws a Refusal, or another error where nobody answers. */
-export async function ask(path, { post, also } = {}) {
+/**
+ * request sends a GET, or a POST with the body post, and returns the JSON response. It throws an HTTPError for an error
+ * status other than acceptStatus, and another error if the broker is unreachable.
+ */
+export async function request(path, { post, acceptStatus } = {}) {
   const headers = {}
   if (token()) headers.Authorization = `Bearer ${token()}`
   if (post) headers['Content-Type'] = 'application/json'
-  const answer = await fetch(path, {
-    method: post ? 'POST' : 'GET', headers, body: post && JSON.stringify(post), cache: 'no-store', signal: AbortSignal.timeout(patience),
+  const response = await fetch(path, {
+    method: post ? 'POST' : 'GET', headers, body: post && JSON.stringify(post), cache: 'no-store', signal: AbortSignal.timeout(timeoutMillis),
   })
-  time = Date.parse(answer.headers.get('Date')) || Date.now()
-  if (answer.ok || answer.status === also) return answer.json()
-  const said = await answer.json().catch(() => ({}))
-  throw new Refusal(answer.status, said.reason ?? `The answer was ${answer.status}.`)
+  brokerTime = Date.parse(response.headers.get('Date')) || Date.now()
+  if (response.ok || response.status === acceptStatus) return response.json()
+  const body = await response.json().catch(() => ({}))
+  throw new HTTPError(response.status, body.reason ?? `The request failed with status ${response.status}.`)
 }
 
-/** pathOf is where Pulsar's interface has a topic. */
-export function pathOf(topic) {
+/** topicPath returns the path of a topic in Pulsar's admin API. */
+export function topicPath(topic) {
   const [domain, rest] = topic.split('://')
   const [tenant, namespace, ...local] = rest.split('/')
   return `admin/v2/${domain}/${[tenant, namespace, local.join('/')].map(encodeURIComponent).join('/')}`

@@ -1,21 +1,23 @@
-// Keeps the page in step with the broker: which page it is, when to ask, what to say when nobody answers.
+// The entry point of the dashboard: routing, polling, the health banner and the token form.
+//
+// Each page is a module with load(key, access), which fetches its data, and view(state), which returns its elements.
 
-import { ask, Refusal, setToken, token } from './broker.js'
+import { HTTPError, request, setToken, token } from './broker.js'
 import { clock, duration } from './format.js'
-import { findings, headline } from './health.js'
+import { headline, problems } from './health.js'
 import * as overview from './overview.js'
-import { h, show } from './render.js'
+import { h, render } from './render.js'
 import * as topic from './topic.js'
 
-const pause = 2000 // milliseconds between an answer and the next question, more where answers are slow
+const pollMillis = 2000 // from a response to the next request; longer if the broker is slow
 
 const main = document.getElementById('main')
 const head = document.getElementById('head')
-const state = { asks: 0, pages: {}, entering: false }
+const state = { generation: 0, pages: {}, editingToken: false }
 let timer
 
-/** place is what the address names: all, or one topic. */
-function place() {
+/** route returns the page that the URL selects, and its key: a topic name, or '' for the overview. */
+function route() {
   const name = location.hash.match(/^#\/topic\/(.+)/)?.[1]
   try {
     return name ? { page: topic, key: decodeURIComponent(name) } : { page: overview, key: '' }
@@ -24,119 +26,118 @@ function place() {
   }
 }
 
-/** look asks for everything that the page shows, once, and again later unless nobody looks. */
-async function look() {
+/** refresh fetches the data of the current page, and schedules the next refresh unless the tab is hidden. */
+async function refresh() {
   clearTimeout(timer)
-  const turn = ++state.asks
-  const { page, key } = place()
-  const next = {}
-  const began = Date.now()
+  const generation = ++state.generation
+  const { page, key } = route()
+  const result = {}
+  const start = Date.now()
   try {
-    next.ready = await ask('readyz', { also: 503 })
-    next.access = await ask(`admin/v2/wayside/access?${new URLSearchParams(key && { topic: key })}`)
-    const [status, more] = await Promise.all([next.access.super ? ask('admin/v2/wayside/status') : null, page.load(key, next.access)])
-    Object.assign(next, { status, more })
+    result.ready = await request('readyz', { acceptStatus: 503 })
+    result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(key && { topic: key })}`)
+    const [status, data] = await Promise.all([result.access.super ? request('admin/v2/wayside/status') : null, page.load(key, result.access)])
+    Object.assign(result, { status, data })
   } catch (error) {
-    next.error = error
+    result.error = error
   }
-  if (turn !== state.asks) return // somebody asked for something else meanwhile
-  take(next, key)
+  if (generation !== state.generation) return // a newer refresh has started
+  update(result, key)
   draw()
-  if (!document.hidden) timer = setTimeout(look, Math.max(pause, 4 * (Date.now() - began)))
+  if (!document.hidden) timer = setTimeout(refresh, Math.max(pollMillis, 4 * (Date.now() - start)))
 }
 
-function take(next, key) {
-  if (next.error && !(next.error instanceof Refusal)) {
-    state.gone ??= Date.now() // the last figures stay, marked as old
+function update(result, key) {
+  if (result.error && !(result.error instanceof HTTPError)) {
+    state.offlineSince ??= Date.now() // the previous data stays, marked as stale
     return
   }
-  Object.assign(state, { ready: next.ready, access: next.access, refusal: next.error, gone: undefined, at: Date.now() })
-  if (next.error) return
-  state.status = next.status
-  state.pages = { '': state.pages[''], [key]: next.more }
+  Object.assign(state, { ready: result.ready, access: result.access, error: result.error, offlineSince: undefined, updatedAt: Date.now() })
+  if (result.error) return
+  state.status = result.status
+  state.pages = { '': state.pages[''], [key]: result.data }
 }
 
 function draw() {
-  const { page, key } = place()
-  const status = state.refusal ? null : state.status
-  const found = findings(state.ready, status)
-  const title = state.gone ? 'The broker cannot be reached' : headline(state.ready, status)
+  const { page, key } = route()
+  const status = state.error ? null : state.status
+  const list = problems(state.ready, status)
+  const title = state.offlineSince ? 'Broker unreachable' : headline(state.ready, status)
   const device = state.status?.sections?.data?.edgeId
-  const sign = state.gone || found[0]?.grave > 1 ? '⚠ ' : ''
-  document.title = sign + [key ? page.title(key) : title, device, 'Wayside'].filter(Boolean).join(' · ')
-  show(head,
+  const icon = state.offlineSince || list[0]?.level > 1 ? '⚠ ' : ''
+  document.title = icon + [key ? page.title(key) : title, device, 'Wayside'].filter(Boolean).join(' · ')
+  render(head,
     h('a', { class: 'brand', href: '#/' }, 'Wayside'),
     h('span', { class: 'device' }, device),
-    state.access?.asked && h('button', { type: 'button', class: 'plain', onclick: leave },
-      state.access.role ? `${state.access.role}: use another token` : 'Use a token'))
-  show(main, state.gone ? gone(title) : well(title, found, key), body(page, key))
-  main.classList.toggle('old', Boolean(state.gone))
+    state.access?.asked && h('button', { type: 'button', class: 'plain', onclick: changeToken },
+      state.access.role ? `${state.access.role}: change token` : 'Sign in with a token'))
+  render(main, state.offlineSince ? offlineBanner(title) : healthBanner(title, list, key), content(page, key))
+  main.classList.toggle('stale', Boolean(state.offlineSince))
 }
 
-function gone(title) {
-  const last = state.at ? `The figures below are those of ${clock(state.at)}. ` : ''
-  return h('section', { class: 'health grave3', 'aria-label': 'Health' },
+function offlineBanner(title) {
+  const age = state.updatedAt ? `The data below is from ${clock(state.updatedAt)}. ` : ''
+  return h('section', { class: 'health level3', 'aria-label': 'Health' },
     h('div', { role: 'status' }, h('h1', null, title)),
-    h('p', null, `No answer since ${clock(state.gone)}, for ${duration((Date.now() - state.gone) / 1000)}. ${last}This page goes on asking.`),
-    h('p', { class: 'remedy' }, 'Has the device power, is it on this network, and does “wayside serve” run there?'))
+    h('p', null, `No response since ${clock(state.offlineSince)} (${duration((Date.now() - state.offlineSince) / 1000)}). ${age}Retrying.`),
+    h('p', { class: 'detail' }, 'Check that the device has power, is on this network, and is running “wayside serve”.'))
 }
 
-function well(title, found, key) {
-  const grave = found[0]?.grave ?? 0
-  if (key && grave < 2) return null // on a topic's page only what is urgent
-  return h('section', { class: `health grave${grave}`, 'aria-label': 'Health' },
+function healthBanner(title, list, key) {
+  const level = list[0]?.level ?? 0
+  if (key && level < 2) return null // a topic page shows only warnings and errors
+  return h('section', { class: `health level${level}`, 'aria-label': 'Health' },
     h('div', { role: 'status' }, h(key ? 'p' : 'h1', { class: 'title' }, title)),
-    found.length > 0 && h('ul', null, found.map((f) => h('li', null, h('p', null, f.what), f.remedy && h('p', { class: 'remedy' }, f.remedy)))))
+    list.length > 0 && h('ul', null, list.map((p) => h('li', null, h('p', null, p.message), h('p', { class: 'detail' }, p.detail)))))
 }
 
-function body(page, key) {
-  if (state.refusal?.status === 401 || state.entering) return entrance()
-  if (state.refusal) {
-    return h('section', null, h('h2', null, state.refusal.status === 403 ? 'Not for this role' : 'This cannot be shown'),
-      h('p', null, state.refusal.message), h('p', null, h('a', { href: '#/' }, 'All topics')))
+function content(page, key) {
+  if (state.error?.status === 401 || state.editingToken) return tokenForm()
+  if (state.error) {
+    return h('section', null, h('h2', null, state.error.status === 403 ? 'Permission denied' : 'Request failed'),
+      h('p', null, state.error.message), h('p', null, h('a', { href: '#/' }, 'All topics')))
   }
-  if (!state.pages[key]) return state.gone ? null : h('p', { class: 'quiet' }, 'Asking the broker…')
-  return page.view({ ...state, key, more: state.pages[key], again: look, draw })
+  if (!state.pages[key]) return state.offlineSince ? null : h('p', { class: 'muted' }, 'Loading…')
+  return page.view({ ...state, key, data: state.pages[key], refresh, draw })
 }
 
-/** entrance is where a token is entered. It is kept until this tab is closed. */
-function entrance() {
-  return h('section', { class: 'entrance' },
-    h('h2', null, 'Who are you?'),
-    h('p', null, token() && state.refusal
-      ? 'The broker does not take this token: it may have ended, or be of another device.'
-      : 'This broker shows its figures to those it knows.'),
-    h('form', { onsubmit: enter },
+function tokenForm() {
+  return h('section', null,
+    h('h2', null, 'Sign in'),
+    h('p', null, token() && state.error
+      ? 'The broker rejected this token. It may have expired or belong to another device.'
+      : 'This broker requires authentication.'),
+    h('form', { onsubmit: submitToken },
       h('label', { for: 'token' }, 'Token'),
       h('input', { id: 'token', name: 'token', type: 'password', autocomplete: 'off', required: true, spellcheck: 'false' }),
-      h('button', { type: 'submit' }, 'Show the figures')),
-    h('p', { class: 'quiet' }, 'It stays in this tab. “wayside token create” makes one.'))
+      h('button', { type: 'submit' }, 'Sign in')),
+    h('p', { class: 'muted' }, 'The token is kept until you close this tab. Create one with “wayside token create”.'))
 }
 
-function enter(event) {
+function submitToken(event) {
   event.preventDefault()
   setToken(new FormData(event.target).get('token'))
   event.target.reset()
-  Object.assign(state, { entering: false, refusal: undefined, status: undefined, pages: {} })
+  Object.assign(state, { editingToken: false, error: undefined, status: undefined, pages: {} })
   draw()
-  look()
+  refresh()
 }
 
-function leave() {
+function changeToken() {
   setToken('')
-  Object.assign(state, { entering: !state.entering, status: undefined, pages: {} })
+  Object.assign(state, { editingToken: !state.editingToken, status: undefined, pages: {} })
   draw()
   document.getElementById('token')?.focus()
-  look()
+  refresh()
 }
 
 addEventListener('hashchange', () => {
-  state.refusal = undefined
-  state.entering = false
+  state.error = undefined
+  state.editingToken = false
   draw()
   scrollTo(0, 0)
   main.focus({ preventScroll: true })
-  look()
+  refresh()
 })
-document.addEventListener('visibilitychange', () => (document.hidden ? clearTimeout(timer) : look()))
-look()
+document.addEventListener('visibilitychange', () => (document.hidden ? clearTimeout(timer) : refresh()))
+refresh()

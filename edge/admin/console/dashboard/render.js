@@ -1,43 +1,43 @@
-// Puts descriptions of elements on the page. What is the same stays untouched, so that an update takes neither focus nor
-// selection nor scroll position, and strings only ever become text.
+// A minimal virtual DOM. Unchanged nodes are not touched, so an update preserves focus, selection and scroll position.
+// Strings always become text nodes, never HTML.
 
-/** h describes an element. Handlers are named as properties (onclick), all else is an attribute. */
-export function h(tag, props, ...kids) {
-  return { tag, props: props ?? {}, kids: kids.flat(Infinity).filter((kid) => kid != null && kid !== false && kid !== '') }
+/** h describes an element. Props that start with "on" are event handlers, key identifies the node, and all others are attributes. */
+export function h(tag, props, ...children) {
+  return { tag, props: props ?? {}, children: children.flat(Infinity).filter((child) => child != null && child !== false && child !== '') }
 }
 
-/** show makes an element's content what is described. Who has the focus keeps it, also when its row has moved. */
-export function show(element, ...kids) {
+/** render updates the children of an element. A focused element with a data-name keeps the focus even if it has moved. */
+export function render(element, ...children) {
   const name = document.activeElement?.dataset.name
-  patch(element, h('', null, ...kids).kids)
+  patch(element, h('', null, ...children).children)
   if (name !== undefined && document.activeElement?.dataset.name !== name) {
     const moved = [...element.querySelectorAll('[data-name]')].find((e) => e.dataset.name === name)
     moved?.focus({ preventScroll: true })
   }
 }
 
-function patch(parent, kids) {
-  kids.forEach((kid, i) => {
+function patch(parent, children) {
+  children.forEach((child, i) => {
     let node = parent.childNodes[i]
-    const isText = typeof kid !== 'object'
-    if (isText ? node?.nodeType !== Node.TEXT_NODE : node?.localName !== kid.tag || node.key !== kid.props.key) {
-      const fresh = isText ? document.createTextNode('') : document.createElement(kid.tag)
-      if (node) node.replaceWith(fresh)
-      else parent.append(fresh)
-      node = fresh
+    const isText = typeof child !== 'object'
+    if (isText ? node?.nodeType !== Node.TEXT_NODE : node?.localName !== child.tag || node.key !== child.props.key) {
+      const created = isText ? document.createTextNode('') : document.createElement(child.tag)
+      if (node) node.replaceWith(created)
+      else parent.append(created)
+      node = created
     }
     if (isText) {
-      if (node.data !== String(kid)) node.data = kid
+      if (node.data !== String(child)) node.data = child
       return
     }
-    adjust(node, kid.props)
-    patch(node, kid.kids)
+    patchProps(node, child.props)
+    patch(node, child.children)
   })
-  while (parent.childNodes.length > kids.length) parent.lastChild.remove()
+  while (parent.childNodes.length > children.length) parent.lastChild.remove()
 }
 
-function adjust(node, props) {
-  const before = node.given ?? {}
+function patchProps(node, props) {
+  const before = node.appliedProps ?? {}
   for (const name of Object.keys({ ...before, ...props })) {
     const value = props[name]
     if (name === 'key' || name.startsWith('on')) node[name] = value ?? null
@@ -45,5 +45,5 @@ function adjust(node, props) {
     else if (value == null || value === false) node.removeAttribute(name)
     else node.setAttribute(name, value === true ? '' : value)
   }
-  node.given = props
+  node.appliedProps = props
 }

@@ -1,58 +1,58 @@
-// Reads a message by the schema that it was published with. That is done here, where memory is cheap.
+// Decodes a message with its schema. This runs in the browser to save the broker's memory.
 
-import { avro } from './avro.js'
-import { Bytes, bytesOf, hexOf, textOf } from './bytes.js'
-import { indented, payload, size } from './format.js'
-import { listed, native } from './protobuf.js'
+import { decodeAvro } from './avro.js'
+import { ByteReader, bytesOf, hexOf, textOf } from './bytes.js'
+import { indentJSON, payload, size } from './format.js'
+import { decodeProtobuf, decodeProtobufNative } from './protobuf.js'
 
 const numbers = { INT8: 'Int8', INT16: 'Int16', INT32: 'Int32', INT64: 'BigInt64', FLOAT: 'Float32', DOUBLE: 'Float64' }
 const iso = (ms) => new Date(Number(ms)).toISOString()
 
-// Numbers are big-endian, as the Java client has them. The Go client turns whole ones round, so their bytes are told too.
-function read(from, { type, data, properties }, key) {
-  const long = () => from.number('BigInt64')
-  const all = () => from.take(from.rest.length)
+// Numbers are big-endian, as in the Java client. The Go client writes integers little-endian, so the page also shows their bytes.
+function read(reader, { type, data, properties }, key) {
+  const long = () => reader.number('BigInt64')
+  const all = () => reader.take(reader.rest.length)
   const definition = () => (typeof data === 'string' ? JSON.parse(data) : data)
   switch (type) {
     case 'STRING': case 'JSON': return textOf(all())
-    case 'BOOLEAN': return from.number('Int8') !== 0
+    case 'BOOLEAN': return reader.number('Int8') !== 0
     case 'DATE': case 'TIME': case 'TIMESTAMP': return iso(long())
-    case 'INSTANT': return iso(Number(long()) * 1e3 + from.number('Int32') / 1e6)
+    case 'INSTANT': return iso(Number(long()) * 1e3 + reader.number('Int32') / 1e6)
     case 'LOCAL_DATE': return iso(long() * 86400000n).slice(0, 10)
     case 'LOCAL_TIME': return iso(long() / 1000000n).slice(11, -1)
     case 'LOCAL_DATE_TIME': return iso(long() * 86400000n + long() / 1000000n).slice(0, -1)
-    case 'AVRO': return avro(from, definition())
-    case 'PROTOBUF': return listed(all(), properties)
-    case 'PROTOBUF_NATIVE': return native(all(), definition())
-    case 'KEY_VALUE': return pair(from, definition(), properties, key)
-    default: return numbers[type] ? from.number(numbers[type]) : hexOf(all())
+    case 'AVRO': return decodeAvro(reader, definition())
+    case 'PROTOBUF': return decodeProtobuf(all(), properties)
+    case 'PROTOBUF_NATIVE': return decodeProtobufNative(all(), definition())
+    case 'KEY_VALUE': return readKeyValue(reader, definition(), properties, key)
+    default: return numbers[type] ? reader.number(numbers[type]) : hexOf(all())
   }
 }
 
-/** pair has both halves behind their lengths, −1 for none, or else the key apart in base64. */
-function pair(from, definition, properties, key) {
+/** readKeyValue reads a length-prefixed key and value, where -1 means null. With SEPARATED, the key is the message key in base64. */
+function readKeyValue(reader, definition, properties, key) {
   const inline = () => {
-    const length = from.number('Int32')
-    return length < 0 ? null : from.take(length)
+    const length = reader.number('Int32')
+    return length < 0 ? null : reader.take(length)
   }
-  const halves = properties['kv.encoding.type'] === 'SEPARATED' ? [key ? bytesOf(key) : null, from.take(from.rest.length)] : [inline(), inline()]
-  return new Map(['key', 'value'].map((half, i) => [half, halves[i] && decode(halves[i], {
-    type: properties[`${half}.schema.type`], data: definition[half], properties: JSON.parse(properties[`${half}.schema.properties`] ?? '{}'),
+  const parts = properties['kv.encoding.type'] === 'SEPARATED' ? [key ? bytesOf(key) : null, reader.take(reader.rest.length)] : [inline(), inline()]
+  return new Map(['key', 'value'].map((part, i) => [part, parts[i] && decode(parts[i], {
+    type: properties[`${part}.schema.type`], data: definition[part], properties: JSON.parse(properties[`${part}.schema.properties`] ?? '{}'),
   })]))
 }
 
 function decode(bytes, schema, key) {
-  const from = new Bytes(bytes)
-  const value = read(from, schema, key)
-  if (from.rest.length > 0) throw new RangeError('bytes are left')
+  const reader = new ByteReader(bytes)
+  const value = read(reader, schema, key)
+  if (reader.rest.length > 0) throw new RangeError('trailing bytes')
   return value
 }
 
-// A few bytes can stand for a million fields with long names.
-const mostText = 50000
+// A few bytes can expand to a million fields with long names.
+const maxText = 50000
 
-/** json ends where the room does. */
-function json(whole) {
+/** toJSON formats a decoded value, truncated to maxText characters. */
+function toJSON(root) {
   let text = ''
   const write = (value) => {
     const map = value instanceof Map
@@ -63,28 +63,28 @@ function json(whole) {
     let comma = ''
     text += map ? '{' : '['
     for (const [name, member] of value.entries()) {
-      if (text.length > mostText) return
+      if (text.length > maxText) return
       text += map ? `${comma}${JSON.stringify(name)}: ` : comma
       comma = ', '
       write(member)
     }
     text += map ? '}' : ']'
   }
-  write(whole)
-  return text.length > mostText ? `${text.slice(0, mostText)}…` : text
+  write(root)
+  return text.length > maxText ? `${text.slice(0, maxText)}…` : text
 }
 
-/** readable is text and note of one of the last messages. What does not fit its schema is shown as it is, and said so. */
-export function readable(m, schema) {
+/** formatMessage returns the text and a note for a recent message. It falls back to the raw payload if decoding fails. */
+export function formatMessage(m, schema) {
   if (m.problem) return { note: `${size(m.size)}, not shown: ${m.problem}` }
   const [bytes, plain] = [bytesOf(m.payload), payload(m.payload, m.size)]
   if (!schema || ['STRING', 'JSON', 'BYTES', 'NONE'].includes(schema.type)) return plain
-  const by = `${schema.type} schema, version ${schema.version}`
-  if (bytes.length < m.size) return { ...plain, note: `${plain.note}: too long to be read by its ${by}` }
+  const label = `${schema.type} schema, version ${schema.version}`
+  if (bytes.length < m.size) return { ...plain, note: `${plain.note}: too long to decode with its ${label}` }
   try {
-    const text = json(decode(bytes, schema, m.key))
-    return { text: text.length > 160 ? indented(text) : text, note: `${numbers[schema.type] ? hexOf(bytes) : size(m.size)}, by its ${by}` }
+    const text = toJSON(decode(bytes, schema, m.key))
+    return { text: text.length > 160 ? indentJSON(text) : text, note: `${numbers[schema.type] ? hexOf(bytes) : size(m.size)}, decoded with its ${label}` }
   } catch {
-    return { ...plain, note: `${plain.note}: it does not fit its ${by}` }
+    return { ...plain, note: `${plain.note}: does not match its ${label}` }
   }
 }

@@ -1,53 +1,53 @@
-// The page of one topic: figures, subscriptions, the last messages, and a way to publish one.
+// The page of one topic: statistics, subscriptions, recent messages and a form to publish a test message.
 
-import { ask, pathOf, Refusal } from './broker.js'
+import { request, topicPath, HTTPError } from './broker.js'
 import { clock, count, number, rate, shortName, size } from './format.js'
-import { facts, reader, states, table } from './overview.js'
+import { figures, subscriptionLabel, stateLabels, table } from './overview.js'
 import { h } from './render.js'
-import { readable } from './schema.js'
+import { formatMessage } from './schema.js'
 
 export const title = shortName
 
-const stored = (topic) => topic.startsWith('persistent://')
+const isPersistent = (topic) => topic.startsWith('persistent://')
 
-// What was shown and said of the topic on the page.
-let here = {}
+// The messages and the publish result of the topic that is displayed.
+let current = {}
 
-function at(topic) {
-  if (here.topic !== topic) here = { topic }
-  return here
+function stateOf(topic) {
+  if (current.topic !== topic) current = { topic }
+  return current
 }
 
-/** load leaves the messages as they are until somebody wants newer ones: who reads is not to lose the line. */
+/** load fetches messages only once, until the user requests newer ones, so that the list does not move while it is read. */
 export async function load(topic, access) {
-  const mine = at(topic)
-  const stats = await ask(`${pathOf(topic)}/stats?waysideCountMessages=true`)
-  mine.now = `${stats.msgInCounter} ${stats.storageSize}`
-  if (!mine.messages && access.consume && stored(topic)) {
-    mine.messages = await last(topic)
-    mine.shown = mine.now
+  const own = stateOf(topic)
+  const stats = await request(`${topicPath(topic)}/stats?waysideCountMessages=true`)
+  own.version = `${stats.msgInCounter} ${stats.storageSize}`
+  if (!own.messages && access.consume && isPersistent(topic)) {
+    own.messages = await fetchMessages(topic)
+    own.shownVersion = own.version
   }
   return { stats }
 }
 
-/** last are the last messages, each read by its schema, unless that has been deleted. */
-async function last(topic) {
-  const list = await ask(`${pathOf(topic)}/wayside/messages`)
+/** fetchMessages returns the recent messages, each decoded with its schema unless that was deleted. */
+async function fetchMessages(topic) {
+  const list = await request(`${topicPath(topic)}/wayside/messages`)
   const schemas = new Map([[undefined, null]])
   for (const { schemaVersion: v } of list) {
-    if (!schemas.has(v)) schemas.set(v, await ask(`${pathOf(topic).replace('persistent', 'schemas')}/schema/${v}`).catch(() => null))
+    if (!schemas.has(v)) schemas.set(v, await request(`${topicPath(topic).replace('persistent', 'schemas')}/schema/${v}`).catch(() => null))
   }
-  return list.map((m) => ({ ...m, shown: readable(m, schemas.get(m.schemaVersion)) }))
+  return list.map((m) => ({ ...m, formatted: formatMessage(m, schemas.get(m.schemaVersion)) }))
 }
 
-export function view({ key, more, access, status, again, draw }) {
-  const { stats } = more
-  at(key)
+export function view({ key, data, access, status, refresh, draw }) {
+  const { stats } = data
+  stateOf(key)
   const up = status?.sections?.uplink?.topics?.filter((t) => t.topic === key) ?? []
   return [
-    h('nav', { class: 'back', 'aria-label': 'Way back' }, h('a', { href: '#/' }, '← All topics')),
+    h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/' }, '← All topics')),
     h('h1', { class: 'name' }, shortName(key)),
-    facts(
+    figures(
       ['In', `${rate(stats.msgRateIn)}/s`, `${size(stats.msgThroughputIn)}/s`],
       ['Out', `${rate(stats.msgRateOut)}/s`, `${size(stats.msgThroughputOut)}/s`],
       ['Backlog', size(stats.backlogSize), 'of the slowest subscription'],
@@ -55,74 +55,74 @@ export function view({ key, more, access, status, again, draw }) {
       ['Producers', number(stats.publishers.length)],
     ),
     up.map((t) => h('p', { class: 'notice name' },
-      `To the cloud as ${shortName(t.target)}: `, h('strong', null, states[t.state] ?? t.state), `, ${count(t.backlog, 'message')} waiting`,
+      `Forwarded to ${shortName(t.target)}: `, h('strong', null, stateLabels[t.state] ?? t.state), `, ${count(t.backlog, 'message')} in the backlog`,
       t.reason && ` (${t.reason})`)),
     subscriptions(stats.subscriptions),
-    messages(key, access, again),
-    access.produce && stored(key) && form(key, again, draw),
+    messages(key, access, refresh),
+    access.produce && isPersistent(key) && publishForm(key, refresh, draw),
   ]
 }
 
 function subscriptions(all) {
   const list = Object.entries(all).sort(([a, x], [b, y]) => y.msgBacklog - x.msgBacklog || (a < b ? -1 : 1))
-  const most = 100
+  const maxRows = 100
   return h('section', { 'aria-labelledby': 'subscriptions' }, h('h2', { id: 'subscriptions' }, 'Subscriptions'),
-    list.length === 0 ? h('p', { class: 'empty' }, 'None: nobody has asked to be kept messages.')
-      : table('Subscriptions', ['Subscription', '-Type', '#Lag', '#-Size', '#Out/s', '#-Consumers'], list.slice(0, most).map(([name, s]) => [
-        h('span', { class: 'name' }, reader(name)), s.type === 'None' ? '–' : s.type.replace('_', ' '),
+    list.length === 0 ? h('p', { class: 'empty' }, 'No subscriptions.')
+      : table('Subscriptions', ['Subscription', '-Type', '#Lag', '#-Size', '#Out/s', '#-Consumers'], list.slice(0, maxRows).map(([name, s]) => [
+        h('span', { class: 'name' }, subscriptionLabel(name)), s.type === 'None' ? '–' : s.type.replace('_', ' '),
         number(s.msgBacklog), size(s.backlogSize), rate(s.msgRateOut), s.consumers.length || 'none',
       ])),
-    list.length > most && h('p', { class: 'quiet' }, `and ${number(list.length - most)} with a smaller lag`))
+    list.length > maxRows && h('p', { class: 'muted' }, `and ${number(list.length - maxRows)} more with less lag`))
 }
 
-function messages(topic, access, again) {
-  const section = (...kids) => h('section', { 'aria-labelledby': 'messages' }, h('h2', { id: 'messages' }, 'Last messages'), kids)
-  if (!stored(topic)) return section(h('p', { class: 'empty' }, 'This topic is not persistent: its messages are passed on, not kept.'))
-  if (!access.consume) return section(h('p', { class: 'empty' }, `${access.role || 'Who shows no token'} has no right to read them.`))
-  const newer = here.shown !== here.now
+function messages(topic, access, refresh) {
+  const section = (...children) => h('section', { 'aria-labelledby': 'messages' }, h('h2', { id: 'messages' }, 'Recent messages'), children)
+  if (!isPersistent(topic)) return section(h('p', { class: 'empty' }, 'A non-persistent topic stores no messages.'))
+  if (!access.consume) return section(h('p', { class: 'empty' }, `${access.role || 'The anonymous role'} has no permission to read messages.`))
+  const newer = current.shownVersion !== current.version
   return section(
-    h('button', { type: 'button', 'aria-disabled': String(!newer), onclick: () => newer && renew(again) }, newer ? 'Show newer ones' : 'None is newer'),
-    here.messages?.length === 0 ? h('p', { class: 'empty' }, 'None is stored.') : h('ol', { class: 'messages' }, here.messages?.map(message)))
+    h('button', { type: 'button', 'aria-disabled': String(!newer), onclick: () => newer && reloadMessages(refresh) }, newer ? 'Show newer messages' : 'No newer messages'),
+    current.messages?.length === 0 ? h('p', { class: 'empty' }, 'No messages are stored.') : h('ol', { class: 'messages' }, current.messages?.map(message)))
 }
 
-function renew(again) {
-  here.messages = undefined
-  again()
+function reloadMessages(refresh) {
+  current.messages = undefined
+  refresh()
 }
 
 function message(m) {
-  const { shown } = m
+  const { formatted } = m
   const properties = Object.entries(m.properties ?? {})
   return h('li', { key: m.id },
-    h('p', { class: 'quiet' },
+    h('p', { class: 'muted' },
       h('time', { datetime: m.published }, clock(m.published)), m.key && h('span', { class: 'name' }, `key ${m.key}`),
-      h('span', null, shown.note), h('span', { class: 'name' }, `from ${m.producer}`)),
-    shown.text && h('pre', { tabindex: shown.text.length > 400 || shown.text.includes('\n') ? 0 : null }, shown.text),
-    properties.length > 0 && h('p', { class: 'quiet name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))
+      h('span', null, formatted.note), h('span', { class: 'name' }, `from ${m.producer}`)),
+    formatted.text && h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
+    properties.length > 0 && h('p', { class: 'muted name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))
 }
 
-function form(topic, again, draw) {
-  const mine = here
+function publishForm(topic, refresh, draw) {
+  const own = current
   const send = async (event) => {
     event.preventDefault()
     const { target } = event
-    const say = (text, failed) => { mine.sent = { text, failed }; draw(); }
-    const given = Object.fromEntries(new FormData(target))
-    say('Publishing…')
+    const setResult = (text, failed) => { own.sent = { text, failed }; draw(); }
+    const fields = Object.fromEntries(new FormData(target))
+    setResult('Publishing…')
     try {
-      const { id } = await ask(`${pathOf(topic)}/wayside/messages`, { post: given })
+      const { id } = await request(`${topicPath(topic)}/wayside/messages`, { post: fields })
       target.reset()
-      say(`Published and on disk, as ${id}.`)
-      renew(again)
+      setResult(`Published and stored with ID ${id}.`)
+      reloadMessages(refresh)
     } catch (error) {
-      say(error instanceof Refusal ? error.message : 'The broker did not answer. The message may have arrived: look above before you send it again.', true)
+      setResult(error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored: check the recent messages before you retry.', true)
     }
   }
   return h('section', { 'aria-labelledby': 'publish' }, h('h2', { id: 'publish' }, 'Publish a test message'),
-    h('p', { class: 'quiet' }, 'All who read this topic get it, the cloud too if the topic is sent there.'),
+    h('p', { class: 'muted' }, 'Every subscription receives it, and so does the cloud if the topic is forwarded.'),
     h('form', { class: 'publish', onsubmit: send },
       h('label', { for: 'payload' }, 'Text'), h('textarea', { id: 'payload', name: 'payload', rows: 3, required: true, spellcheck: 'false' }),
-      h('label', { for: 'key' }, 'Key, if it needs one'), h('input', { id: 'key', name: 'key', autocomplete: 'off', spellcheck: 'false' }),
+      h('label', { for: 'key' }, 'Key (optional)'), h('input', { id: 'key', name: 'key', autocomplete: 'off', spellcheck: 'false' }),
       h('button', { type: 'submit' }, 'Publish')),
-    h('p', { role: 'status', class: mine.sent?.failed ? 'failed' : null }, mine.sent?.text))
+    h('p', { role: 'status', class: own.sent?.failed ? 'failed' : null }, own.sent?.text))
 }

@@ -6,8 +6,8 @@ import (
 	"wayside/edge"
 )
 
-// The n-th entry, over several ledgers of which one is empty and one lost its head.
-func TestNthOf(t *testing.T) {
+// One of the ledgers is empty, and one is trimmed.
+func TestNthPosition(t *testing.T) {
 	ledgers := edge.LedgerList{
 		Closed: []edge.LedgerInfo{
 			{Ledger: 1, First: 2, Last: 3, EntriesBefore: 2},
@@ -24,10 +24,10 @@ func TestNthOf(t *testing.T) {
 		{1, false, "6:1"}, {2, false, "6:0"}, {3, false, "1:3"}, {4, false, "1:2"}, {9, false, "1:2"},
 	} {
 		if p, ok := NthPosition(ledgers, test.n, test.fromStart); !ok || p.String() != test.want {
-			t.Errorf("%d from start %v: %v, %v, want %s", test.n, test.fromStart, p, ok, test.want)
+			t.Errorf("NthPosition(%d, %v) = %v, %v; want %s", test.n, test.fromStart, p, ok, test.want)
 		}
 	}
 	if _, ok := NthPosition(edge.LedgerList{Open: edge.LedgerInfo{Ledger: 1, Last: -1}}, 1, true); ok {
-		t.Error("an empty topic has a first entry")
+		t.Error("NthPosition found an entry in an empty topic")
 	}
 }

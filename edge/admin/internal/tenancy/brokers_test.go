@@ -12,17 +12,17 @@ import (
 
 const autoSubscriptions = "allowAutoSubscriptionCreation"
 
-func TestSettingOverHTTPActs(t *testing.T) {
+func TestDynamicSettingTakesEffect(t *testing.T) {
 	const settings = "/admin/v2/brokers/configuration/"
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.MustDo(t, server, http.MethodPost, settings+"superUserRoles/me", "", 412)
 	admintest.MustDo(t, server, http.MethodPost, settings+autoSubscriptions+"/false", "", 200)
 	if got := string(admintest.Get(t, server, settings+"values")); topic.AutoSubscribes() || got != `{"allowAutoSubscriptionCreation":"false"}` {
-		t.Errorf("subscriptions are made: %v, with %s", topic.AutoSubscribes(), got)
+		t.Errorf("AutoSubscribes = %v with values %s, want false", topic.AutoSubscribes(), got)
 	}
 	if admintest.MustDo(t, server, http.MethodDelete, settings+autoSubscriptions, "", 200); !topic.AutoSubscribes() {
-		t.Error("it is not taken back")
+		t.Error("AutoSubscribes = false after DELETE, want true")
 	}
 }
 
@@ -44,7 +44,7 @@ func TestLoadSheddingExclusionsAreStored(t *testing.T) {
 }
 
 func TestRuntimeConfiguration(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(o *admin.Options, eo *broker.Options) { o.Cluster, eo.MaxMessageSize = "gateway", 1<<20 })
+	server, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) { o.Cluster, bo.MaxMessageSize = "gateway", 1<<20 })
 	var got map[string]string
 	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/brokers/configuration/runtime"), &got); err != nil {
 		t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// Pulsar accepts booleans and numbers as JSON strings, and the Go admin client sends some so.
+// Pulsar accepts booleans and numbers as JSON strings, and the Go admin client sends some that way.
 func TestPoliciesAcceptQuotedValues(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.OpenTopic(t, server, "persistent://public/default/t")
@@ -41,7 +41,7 @@ func TestPoliciesAcceptQuotedValues(t *testing.T) {
 	admintest.MustDo(t, server, http.MethodPost, admintest.NamespacePath+"/deduplication", `"yes"`, http.StatusBadRequest)
 }
 
-func TestTrap87WhatIsNotSetIsNotMissing(t *testing.T) {
+func TestUnsetPolicyReturns200WithoutBody(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.OpenTopic(t, server, "persistent://public/default/t")
 	for _, path := range []string{
@@ -54,7 +54,7 @@ func TestTrap87WhatIsNotSetIsNotMissing(t *testing.T) {
 	}
 }
 
-func TestTrap88NullsInPoliciesAreNotSet(t *testing.T) {
+func TestNullPoliciesAreUnset(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/namespaces/public/nulls", `{"bundles":{"boundaries":null,"numBundles":2},
 		"backlog_quota_map":null,"retention_policies":null,"message_ttl_in_seconds":null,"topicDispatchRate":null,"auth_policies":null,
@@ -64,7 +64,7 @@ func TestTrap88NullsInPoliciesAreNotSet(t *testing.T) {
 	}
 }
 
-func TestTrap89TheTTLOfATopicIsAParameter(t *testing.T) {
+func TestTopicTTLIsAQueryParameter(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.OpenTopic(t, server, "persistent://public/default/t")
 	const path = "/admin/v2/persistent/public/default/t/messageTTL"
@@ -74,17 +74,17 @@ func TestTrap89TheTTLOfATopicIsAParameter(t *testing.T) {
 	}
 }
 
-// What has no effect is kept only where somebody has asked for that, and never what promises safety.
-func TestMootPoliciesAreKeptOnRequestAlone(t *testing.T) {
+// Policies that promise security or durability are rejected even with the option.
+func TestUnsupportedPoliciesAreStoredOnlyIfConfigured(t *testing.T) {
 	const ns = "/admin/v2/namespaces/public/default/"
-	for keep, want := range map[bool]struct {
+	for ignore, want := range map[bool]struct {
 		policy, setting int
 		told            string
 	}{false: {501, 412, "-1"}, true: {204, 200, "60"}} {
-		server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.IgnoreUnsupportedPolicies = keep })
+		server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.IgnoreUnsupportedPolicies = ignore })
 		admintest.MustDo(t, server, http.MethodPut, ns+"offloadThresholdInSeconds", "60", want.policy)
 		if got := string(admintest.Get(t, server, ns+"offloadThresholdInSeconds")); got != want.told {
-			t.Errorf("keep %v: %s is told", keep, got)
+			t.Errorf("IgnoreUnsupportedPolicies = %v: unexpected value %s", ignore, got)
 		}
 		admintest.MustDo(t, server, http.MethodPost, "/admin/v2/brokers/configuration/"+autoSubscriptions+"/perhaps", "", want.setting)
 		admintest.MustDo(t, server, http.MethodPost, ns+"subscriptionAuthMode", `"Prefix"`, 501)

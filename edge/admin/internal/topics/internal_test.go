@@ -18,8 +18,7 @@ type (
 	LookupData = lookupData
 )
 
-// What is excluded is the message that is named; a batch of which it is one stays wanted.
-func TestPlaceNext(t *testing.T) {
+func TestResetPositionFirstEntry(t *testing.T) {
 	for body, want := range map[string]edge.Position{
 		`{"ledgerId":4,"entryId":5}`:                                   {Ledger: 4, Entry: 5},
 		`{"ledgerId":4,"entryId":5,"isExcluded":true}`:                 {Ledger: 4, Entry: 6},
@@ -38,14 +37,13 @@ func TestPlaceNext(t *testing.T) {
 	}
 }
 
-// However many holes a cursor has, so many are written out.
-func TestHolesAreBounded(t *testing.T) {
+func TestAckedRangesAreBounded(t *testing.T) {
 	runs := make([]edge.EntryRange, maxAckedRanges+1)
 	for i := range runs {
 		runs[i] = edge.EntryRange{Ledger: 1, First: int64(2*i + 1), Last: int64(2*i + 1)}
 	}
 	if n := strings.Count(formatAckedRanges(runs), "("); n != maxAckedRanges {
-		t.Errorf("%d holes, want %d", n, maxAckedRanges)
+		t.Errorf("got %d ranges, want %d", n, maxAckedRanges)
 	}
 }
 

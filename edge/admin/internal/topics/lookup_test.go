@@ -16,17 +16,16 @@ import (
 	"wayside/edge/broker"
 )
 
-// at is a listener of which nothing but the port matters.
-type at struct{ port int }
+// fakeListener has a port and accepts nothing.
+type fakeListener struct{ port int }
 
-func (a at) Addr() net.Addr { return &net.TCPAddr{Port: a.port} }
+func (a fakeListener) Addr() net.Addr { return &net.TCPAddr{Port: a.port} }
 
-func (at) Accept() (net.Conn, error) { return nil, net.ErrClosed }
+func (fakeListener) Accept() (net.Conn, error) { return nil, net.ErrClosed }
 
-func (at) Close() error { return nil }
+func (fakeListener) Close() error { return nil }
 
-// Clients stay on the address that they dialled, unless another one is advertised.
-func TestAddresses(t *testing.T) {
+func TestLookupUsesDialedOrAdvertisedAddress(t *testing.T) {
 	local := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 9), Port: 8080}
 	for _, test := range []struct {
 		name   string
@@ -34,7 +33,7 @@ func TestAddresses(t *testing.T) {
 		change func(*admin.Options)
 		want   topics.LookupData
 	}{
-		{"by name", "gateway.lan:8080", nil, topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:8080"}},
+		{"host name", "gateway.lan:8080", nil, topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:8080"}},
 		{"forwarded port", "gateway.lan:9080", nil, topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:9080"}},
 		{"default port", "gateway.lan", nil, topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", HTTPURL: "http://gateway.lan:8080"}},
 		{"IPv6", "[fe80::1]:8080", nil, topics.LookupData{BrokerURL: "pulsar://[fe80::1]:6650", HTTPURL: "http://[fe80::1]:8080"}},
@@ -48,19 +47,19 @@ func TestAddresses(t *testing.T) {
 			topics.LookupData{BrokerURL: "pulsar://[fe80::2]:6650", HTTPURL: "http://[fe80::2]:8080"}},
 		{"advertised IPv6 in brackets", "gateway.lan:8080", func(o *admin.Options) { o.Advertised = "[fe80::2]" },
 			topics.LookupData{BrokerURL: "pulsar://[fe80::2]:6650", HTTPURL: "http://[fe80::2]:8080"}},
-		{"advertised host and port, TLS too", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort, o.Advertised = 6651, "edge.example:16650" },
+		{"advertised host and port with TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort, o.Advertised = 6651, "edge.example:16650" },
 			topics.LookupData{BrokerURL: "pulsar://edge.example:16650", BrokerURLTLS: "pulsar+ssl://edge.example:6651", HTTPURLTLS: "https://edge.example:8443"}},
 		{"advertised URL", "gateway.lan:8080", func(o *admin.Options) { o.Advertised = "pulsar://edge.example:16650" },
 			topics.LookupData{BrokerURL: "pulsar://edge.example:16650", HTTPURL: "http://gateway.lan:8080"}},
 		{"TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort = 6651 },
 			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURLTLS: "https://gateway.lan:8443"}},
-		{"TLS alone, advertised", "gateway.lan:8443", func(o *admin.Options) {
+		{"only TLS, advertised", "gateway.lan:8443", func(o *admin.Options) {
 			o.PulsarPort, o.PulsarTLSPort, o.AdvertisedTLS = 0, 6651, "pulsar+ssl://edge.example:16651"
 		},
 			topics.LookupData{BrokerURLTLS: "pulsar+ssl://edge.example:16651", HTTPURLTLS: "https://gateway.lan:8443"}},
-		{"both", "gateway.lan:8080", func(o *admin.Options) { o.PulsarTLSPort, o.TLSListener = 6651, at{8443} },
+		{"both", "gateway.lan:8080", func(o *admin.Options) { o.PulsarTLSPort, o.TLSListener = 6651, fakeListener{8443} },
 			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURL: "http://gateway.lan:8080", HTTPURLTLS: "https://gateway.lan:8443"}},
-		{"both, by TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort, o.Listener = 6651, at{8080} },
+		{"both, over TLS", "gateway.lan:8443", func(o *admin.Options) { o.PulsarTLSPort, o.Listener = 6651, fakeListener{8080} },
 			topics.LookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURL: "http://gateway.lan:8080", HTTPURLTLS: "https://gateway.lan:8443"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -70,7 +69,7 @@ func TestAddresses(t *testing.T) {
 				}
 			})
 			r := httptest.NewRequest(http.MethodGet, "/lookup/v2/topic/persistent/public/default/x", nil)
-			r = r.WithContext(contextWith(r, local))
+			r = r.WithContext(withLocalAddr(r, local))
 			r.Host = test.host
 			if strings.HasSuffix(test.host, ":8443") {
 				r.TLS = &tls.ConnectionState{}
@@ -90,7 +89,7 @@ func TestAddresses(t *testing.T) {
 }
 
 func TestWithoutAutoCreation(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(_ *admin.Options, eo *broker.Options) { eo.AutoCreate = false })
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.AutoCreate = false })
 	for _, test := range []struct {
 		method, path string
 		status       int
@@ -110,6 +109,6 @@ func TestWithoutAutoCreation(t *testing.T) {
 	}
 }
 
-func contextWith(r *http.Request, local net.Addr) context.Context {
+func withLocalAddr(r *http.Request, local net.Addr) context.Context {
 	return context.WithValue(r.Context(), http.LocalAddrContextKey, local)
 }

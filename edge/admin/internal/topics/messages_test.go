@@ -16,7 +16,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-func TestMessages(t *testing.T) {
+func TestPeekAndExamineMessages(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/m")
 	batch := admintest.Batch(t)
@@ -55,13 +55,13 @@ func TestMessages(t *testing.T) {
 			"Message-Id": fmt.Sprint(ledger, ":1"), "Num-Batch-Message": "2", "Batch-Size": fmt.Sprint(10 + len(compressed)), "PROPERTY": `{"n":"0"}`,
 		}},
 		{"/subscription/s/position/3", 200, "secret", map[string]string{"Is-Encrypted": "true"}},
-		{"/subscription/s/position/4", 422, `{"reason":"Message cannot be opened"}`, nil},
-		{"/subscription/s/position/5", 422, `{"reason":"Message cannot be opened"}`, nil},
+		{"/subscription/s/position/4", 422, `{"reason":"Message cannot be decoded"}`, nil},
+		{"/subscription/s/position/5", 422, `{"reason":"Message cannot be decoded"}`, nil},
 		{"/subscription/s/position/6", 404, `{"reason":"Message not found"}`, nil},
 		{"/subscription/s/position/0", 404, `{"reason":"Message not found"}`, nil},
 		{"/subscription/s/position/-1", 404, `{"reason":"Message not found"}`, nil},
 		{"/subscription/s/position/x", 404, `{"reason":"Message not found"}`, nil},
-		{"/subscription/none/position/1", 200, "plain", nil}, // as if it were made now
+		{"/subscription/none/position/1", 200, "plain", nil}, // as if it started at the earliest entry
 		{"/subscription/none/position/7", 404, `{"reason":"Message not found"}`, nil},
 		{fmt.Sprintf("/ledger/%d/entry/0", ledger), 200, "plain", map[string]string{"Message-Id": fmt.Sprint(ledger, ":0")}},
 		{fmt.Sprintf("/ledger/%d/entry/99", ledger), 404, `{"reason":"Message id not found"}`, nil},
@@ -70,7 +70,7 @@ func TestMessages(t *testing.T) {
 		{"/examinemessage?initialPosition=earliest&messagePosition=2", 200, string(batch), nil},
 		{"/examinemessage?initialPosition=latest&messagePosition=3", 200, "secret", nil},
 		{"/examinemessage?messagePosition=100", 200, "plain", nil},
-		{"/examinemessage?messagePosition=-100", 422, `{"reason":"Message cannot be opened"}`, nil},
+		{"/examinemessage?messagePosition=-100", 422, `{"reason":"Message cannot be decoded"}`, nil},
 		{"/examinemessage?messagePosition=x", 404, `{"reason":"Message not found"}`, nil},
 	} {
 		got := admintest.Do(server, http.MethodGet, "/admin/v2/persistent/public/default/m"+test.rest, "", "")
@@ -78,19 +78,19 @@ func TestMessages(t *testing.T) {
 			t.Errorf("%s: %d %q, want %d %q", test.rest, got.Code, got.Body, test.status, test.body)
 		}
 		for name, want := range test.header {
-			if current := strings.Join(got.Header()["X-Pulsar-"+name], "|"); current != want { // in this very spelling
-				t.Errorf("%s: %s is %q, want %q", test.rest, name, current, want)
+			if actual := strings.Join(got.Header()["X-Pulsar-"+name], "|"); actual != want { // with this exact capitalization
+				t.Errorf("%s: %s is %q, want %q", test.rest, name, actual, want)
 			}
 		}
 		var properties map[string]string
-		spelled := "PROPERTY" // as the official tool looks for it, not as Go writes headers
+		spelled := "PROPERTY" // pulsar-admin's capitalization, not Go's canonical one
 		if text := strings.Join(got.Header()["X-Pulsar-"+spelled], ""); text != "" && json.Unmarshal([]byte(text), &properties) != nil {
-			t.Errorf("%s: properties are no JSON: %s", test.rest, text)
+			t.Errorf("%s: properties are not JSON: %s", test.rest, text)
 		}
 	}
 }
 
-func TestMessagesElsewhere(t *testing.T) {
+func TestPeekOnPartitionedAndMissingTopics(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2", http.StatusNoContent)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "", http.StatusNoContent)
@@ -103,13 +103,13 @@ func TestMessagesElsewhere(t *testing.T) {
 		"p-partition-0/subscription/s/position/1": `404 {"reason":"Message not found"}`,
 	} {
 		got := admintest.Do(server, http.MethodGet, "/admin/v2/persistent/public/default/"+path, "", "")
-		if current := strings.TrimSpace(fmt.Sprint(got.Code, " ", got.Body)); current != want {
-			t.Errorf("%s: %s, want %s", path, current, want)
+		if actual := strings.TrimSpace(fmt.Sprint(got.Code, " ", got.Body)); actual != want {
+			t.Errorf("%s: %s, want %s", path, actual, want)
 		}
 	}
 }
 
-func TestTrap90APeekBeyondTheEndIsNotFound(t *testing.T) {
+func TestPeekBeyondEndIsNotFound(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/subscription/s", `"earliest"`, http.StatusNoContent)
@@ -117,7 +117,7 @@ func TestTrap90APeekBeyondTheEndIsNotFound(t *testing.T) {
 	for n, want := range map[int]int{1: http.StatusOK, 2: http.StatusOK, 3: http.StatusNotFound, 1000: http.StatusNotFound} {
 		got := admintest.Do(server, http.MethodGet, fmt.Sprintf("/admin/v2/persistent/public/default/t/subscription/s/position/%d", n), "", "")
 		if got.Code != want {
-			t.Errorf("position %d: %d", n, got.Code)
+			t.Errorf("position %d: unexpected status %d", n, got.Code)
 		}
 	}
 }
@@ -160,7 +160,7 @@ func TestPeekHoldsOneLargeEntryAtATime(t *testing.T) {
 	}
 }
 
-func TestInspect(t *testing.T) {
+func TestBacklogEndpoints(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/i")
 	admintest.Produce(t, topic, "maker", 0, admintest.Entry(t, []byte("one"), nil), admintest.Entry(t, []byte("two"), nil), admintest.Entry(t, []byte("three"), nil)).Close(nil)

@@ -18,42 +18,42 @@ import (
 	"wayside/edge/broker"
 )
 
-// The objects in testdata were answered by 4.0.7 for a topic with a producer, consumers
-// of all types and a reader. Ours for the like have to have the same members in the same
-// order, deep down, whatever the values.
+// The files in testdata are the responses of Pulsar 4.0.7 for a topic with a producer, consumers of
+// every type and a reader. The values may differ, but the fields and their order must match at
+// every level.
 
-func TestStatsMembers(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(_ *admin.Options, eo *broker.Options) { eo.Deduplication = true })
+func TestStatsFieldsMatchPulsar(t *testing.T) {
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
 	admintest.AttachClients(t, topic)
-	sameMembers(t, "testdata/stats-clients.json", ofOld(admintest.Get(t, server, "/admin/v2/persistent/public/default/t/stats")))
-	sameMembers(t, "testdata/internal-clients.json", admintest.Get(t, server, "/admin/v2/persistent/public/default/t/internalStats"))
+	checkSameFields(t, "testdata/stats-clients.json", withoutNewerFields(admintest.Get(t, server, "/admin/v2/persistent/public/default/t/stats")))
+	checkSameFields(t, "testdata/internal-clients.json", admintest.Get(t, server, "/admin/v2/persistent/public/default/t/internalStats"))
 }
 
-// ofOld takes out what versions after 4.0 have added.
-func ofOld(stats []byte) []byte {
+// withoutNewerFields removes the fields that Pulsar added after 4.0.
+func withoutNewerFields(stats []byte) []byte {
 	return regexp.MustCompile(`,"(topicCreation|lastPublish)TimeStamp":\d+`).ReplaceAll(stats, nil)
 }
 
 func TestStatsOfEmptyTopic(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(_ *admin.Options, eo *broker.Options) { eo.Deduplication = true })
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
 	admintest.OpenTopic(t, server, "persistent://public/default/e")
-	want := compact(t, "testdata/stats-empty.json")
-	got := ofOld(admintest.Get(t, server, "/admin/v2/persistent/public/default/e/stats"))
+	want := readCompactJSON(t, "testdata/stats-empty.json")
+	got := withoutNewerFields(admintest.Get(t, server, "/admin/v2/persistent/public/default/e/stats"))
 	if string(got) != want {
-		t.Errorf("to the byte\n got %s\nwant %s", got, want)
+		t.Errorf("response differs:\n got %s\nwant %s", got, want)
 	}
 }
 
 func TestPartitionedStats(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(_ *admin.Options, eo *broker.Options) { eo.Deduplication = true })
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true })
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2", http.StatusNoContent)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "", http.StatusNoContent)
 	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/p-partition-0"), "a", 0, "one").Close(nil)
 	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/p-partition-1"), "a", 0, "one", "two", "three").Close(nil)
 	path := "/admin/v2/persistent/public/default/p/partitioned-stats"
 	got := admintest.Get(t, server, path)
-	sameMembers(t, "testdata/stats-partitioned.json", ofOld(got))
+	checkSameFields(t, "testdata/stats-partitioned.json", withoutNewerFields(got))
 	var sum struct {
 		MsgInCounter  int64
 		Subscriptions map[string]struct{ MsgBacklog, BacklogSize int64 }
@@ -63,18 +63,18 @@ func TestPartitionedStats(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s := sum.Subscriptions["s"]; sum.MsgInCounter != 4 || s.MsgBacklog != 4 || s.BacklogSize != 14 || len(sum.Partitions) != 2 {
-		t.Errorf("sums are wrong: %s", got)
+		t.Errorf("unexpected sums in %s", got)
 	}
 	sum.Partitions = nil
 	if err := json.Unmarshal(admintest.Get(t, server, path+"?perPartition=false"), &sum); err != nil || sum.Partitions == nil || len(sum.Partitions) != 0 {
-		t.Errorf("partitions are to be left out, but the member stays: %v, %v", sum.Partitions, err)
+		t.Errorf("partitions = %v, %v; want an empty object", sum.Partitions, err)
 	}
 }
 
 func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2", http.StatusNoContent)
-	for i, names := range [][]string{{"a", "b", "b"}, {"b", "a"}} { // they come in any order, and not to all at once
+	for i, names := range [][]string{{"a", "b", "b"}, {"b", "a"}} { // consumers attach in any order, and not to every partition
 		topic := admintest.OpenTopic(t, server, fmt.Sprintf("persistent://public/default/p-partition-%d", i))
 		for _, name := range names {
 			admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Consumer: name, Type: edge.Shared, Durable: true, Initial: edge.InitialEarliest}, 0)
@@ -96,7 +96,7 @@ func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 	}
 	for _, member := range []string{"address", "connectedSince", "clientVersion", `"metadata":{}`, "producerName", "accessMode"} {
 		if strings.Contains(string(response), member) {
-			t.Errorf("%q of one connection is in the sum: %s", member, response)
+			t.Errorf("the sum contains the per-connection field %q: %s", member, response)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestStatsValues(t *testing.T) {
 	}
 }
 
-func compact(t testing.TB, file string) string {
+func readCompactJSON(t testing.TB, file string) string {
 	t.Helper()
 	raw, err := os.ReadFile(file)
 	if err != nil {
@@ -160,29 +160,29 @@ func compact(t testing.TB, file string) string {
 	return out.String()
 }
 
-// sameMembers compares names and order of all members, with names that are data left out.
-func sameMembers(t *testing.T, file string, got []byte) {
+// checkSameFields compares the names and the order of all fields, except for map keys.
+func checkSameFields(t *testing.T, file string, got []byte) {
 	t.Helper()
-	want, current := members(t, []byte(compact(t, file))), members(t, got)
-	delete(want, "/cursors/pulsar.dedup") // deduplication needs no cursor here
+	want, actual := fieldsByPath(t, []byte(readCompactJSON(t, file))), fieldsByPath(t, got)
+	delete(want, "/cursors/pulsar.dedup") // deduplication uses no cursor here
 	for path, names := range want {
-		if current[path] == "" {
-			t.Errorf("%s: nothing at %s", file, path)
-		} else if current[path] != names {
-			t.Errorf("%s: at %s\n got %s\nwant %s", file, path, current[path], names)
+		if actual[path] == "" {
+			t.Errorf("%s: no object at %s", file, path)
+		} else if actual[path] != names {
+			t.Errorf("%s: at %s\n got %s\nwant %s", file, path, actual[path], names)
 		}
 	}
 }
 
-// byName are objects whose members are named by the data; each may be any of them.
-var byName = map[string]bool{
+// mapFields are the fields whose values are maps, so that their keys are data.
+var mapFields = map[string]bool{
 	"subscriptions": true, "partitions": true, "cursors": true, "metadata": true, "subscriptionProperties": true, "properties": true,
 }
 
-// members lists, for every place in a JSON value, the members there in order. In lists
-// and in objects by name the places are merged: the last one counts, but those of
-// subscriptions keep their names, since their types have different members.
-func members(t *testing.T, raw []byte) map[string]string {
+// fieldsByPath returns the field names, in order, of every object in a JSON value. The elements of
+// an array, and all partitions, share one path, for which the last object counts. Each subscription
+// has a separate path, because the types have different fields.
+func fieldsByPath(t *testing.T, raw []byte) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	walk(t, json.NewDecoder(bytes.NewReader(raw)), "", "", all)
@@ -210,7 +210,7 @@ func walk(t *testing.T, d *json.Decoder, path, name string, all map[string]strin
 			}
 			walk(t, d, path+"/"+next, next, all)
 		}
-		if !byName[name] && len(names) > 0 {
+		if !mapFields[name] && len(names) > 0 {
 			all[path] = strings.Join(names, " ")
 		}
 		_, err = d.Token()
@@ -230,7 +230,7 @@ func TestCountersSurviveUnloading(t *testing.T) {
 	const name = "persistent://public/default/t"
 	want := func(when string, n float64) {
 		t.Helper()
-		families := admintest.Scrape(t, server) // first, because stats load the topic
+		families := admintest.Scrape(t, server) // first, because a stats request loads the topic
 		for _, metric := range []string{"pulsar_in_messages_total", "pulsar_out_messages_total"} {
 			if got, _ := admintest.MetricValue(families[metric], "topic="+name); got != n {
 				t.Errorf("%s: %s is %v, want %v", when, metric, got, n)

@@ -13,8 +13,8 @@ import (
 	"wayside/edge/broker"
 )
 
-// One subscription too many is a conflict (watched on 4.0.7).
-func TestOneSubscriptionTooMany(t *testing.T) {
+// Pulsar 4.0.7 also answers 409.
+func TestSubscriptionLimitIsAConflict(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) { o.SubscriptionsPerTopic = 1 })
 	const topic = "/admin/v2/persistent/public/default/t"
 	for i, want := range []int{204, 409} {
@@ -40,8 +40,8 @@ func TestExpiryAndSkips(t *testing.T) {
 	for _, x := range []struct {
 		path, body string
 		status     int
-		part       string // of the reason
-		left       int64  // backlog of s, or of read, then
+		part       string // a substring of the reason
+		left       int64  // the resulting backlog of subscription s or read
 	}{
 		{"e/subscription/s/skip/2", "", 204, "", 4},
 		{"e/subscription/s/skip/0", "", 204, "", 4},
@@ -49,7 +49,7 @@ func TestExpiryAndSkips(t *testing.T) {
 		{"e/subscription/s/skip/x", "", 404, "", 4},
 		{"e/subscription/none/skip/1", "", 404, "Subscription none not found for topic", 4},
 		{"pt/subscription/s/skip/1", "", 405, "Skip messages on a partitioned topic is not allowed", 4},
-		{"e/subscription/s/expireMessages/3600", "", 204, "", 4}, // nobody reads
+		{"e/subscription/s/expireMessages/3600", "", 204, "", 4}, // s has no consumer
 		{"e/subscription/s/expireMessages/0", "", 204, "", 4},
 		{"e/subscription/read/expireMessages/3600", "", 409, "Expire message by timestamp not issued on topic persistent://public/default/e for subscription read", 6},
 		{"e/subscription/none/expireMessages/1", "", 404, "Subscription none not found", 4},
@@ -57,13 +57,13 @@ func TestExpiryAndSkips(t *testing.T) {
 		{"pt/subscription/s/expireMessages/1", "", 409, "on topic persistent://public/default/pt-partition-0 for subscription s", 4},
 		{"e/subscription/s/expireMessages", fmt.Sprintf(`{"ledgerId":%d,"entryId":2}`, ledger), 204, "", 3},
 		{"e/subscription/s/expireMessages", fmt.Sprintf(`{"ledgerId":%d,"entryId":4,"isExcluded":true}`, ledger), 204, "", 2},
-		{"e/subscription/s/expireMessages", "", 400, "A message id is expected", 2},
+		{"e/subscription/s/expireMessages", "", 400, "Body must be a message ID", 2},
 		{"pt/subscription/s/expireMessages", `{"ledgerId":1,"entryId":2}`, 405, "not supported for partitioned-topic", 2},
 		{"e/subscription/s/skip/100", "", 204, "", 0},
 		{"e/subscription/s/expireMessages/1", "", 409, "for subscription s due to", 0},
 		{"e/all_subscription/expireMessages/3600", "", 409, "for subscription read due to", 6},
 		{"e/all_subscription/expireMessages/-1", "", 409, "for subscription s due to", 0},
-		{"e/subscription/read/expireMessages/1", "", 409, "", 0}, // the call before has done it
+		{"e/subscription/read/expireMessages/1", "", 409, "", 0}, // the previous request expired them
 		{"none/all_subscription/expireMessages/1", "", 404, "not found", 0},
 		{"e/all_subscription/expireMessages/x", "", 404, "", 0},
 	} {
@@ -75,8 +75,8 @@ func TestExpiryAndSkips(t *testing.T) {
 		if strings.Contains(x.path, "/read/") || strings.Contains(x.part, "subscription read") {
 			sub = "read"
 		}
-		if current := topic.Stats().Subscriptions[sub].Backlog; current != x.left {
-			t.Errorf("%s: backlog of %s is %d, want %d", x.path, sub, current, x.left)
+		if actual := topic.Stats().Subscriptions[sub].Backlog; actual != x.left {
+			t.Errorf("%s: backlog of %s is %d, want %d", x.path, sub, actual, x.left)
 		}
 	}
 	if st := topic.Stats().Subscriptions["read"]; st.Expired != 6 || st.LastExpire == 0 {
@@ -84,8 +84,7 @@ func TestExpiryAndSkips(t *testing.T) {
 	}
 }
 
-// What is asked for all subscriptions leaves alone what waits for the cloud.
-func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
+func TestBulkRequestsSkipProtectedSubscriptions(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) {
 		o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 			return edge.SystemSubscription{Protected: name == "up"}
@@ -104,7 +103,7 @@ func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 		admintest.MustDo(t, server, http.MethodPost, path, "", http.StatusNoContent)
 		subs := topic.Stats().Subscriptions
 		if subs["s"].Backlog != s || subs["up"].Backlog != up {
-			t.Errorf("%s: %d of s and %d of up are left", path, subs["s"].Backlog, subs["up"].Backlog)
+			t.Errorf("%s: unexpected backlogs s = %d, up = %d", path, subs["s"].Backlog, subs["up"].Backlog)
 		}
 	}
 	left(base+"/all_subscription/expireMessages/-1", 0, 2)
@@ -113,8 +112,7 @@ func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 	left("/admin/v2/namespaces/public/default/clearBacklog/up", 0, 0)
 }
 
-// What holds messages for the cloud is removed by force alone, and the refusal leads on.
-func TestWhatWaitsIsNotDeletedByTheWay(t *testing.T) {
+func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) {
 		o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 			return edge.SystemSubscription{Protected: true, TrackGaps: name == "up"}

@@ -12,8 +12,7 @@ import (
 	"wayside/edge/broker"
 )
 
-// Only a partition that the metadata promises may be created by name.
-func TestPromisedPartitions(t *testing.T) {
+func TestOnlyDeclaredPartitionsCanBeCreated(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(*admin.Options, *broker.Options) {})
 	const topic = "/admin/v2/persistent/public/default/p"
 	for _, c := range []struct {
@@ -24,7 +23,7 @@ func TestPromisedPartitions(t *testing.T) {
 		{"DELETE", topic + "-partition-2", "", 204},
 		{"PUT", topic + "-partition-2", "", 204},
 		{"PUT", topic + "-partition-3", "", 412},
-		{"PUT", topic + "-partition-x/partitions", "1", 412}, // no partition's name, but near enough
+		{"PUT", topic + "-partition-x/partitions", "1", 412}, // not a partition name, but it contains "-partition-"
 	} {
 		if got := admintest.Do(server, c.method, c.path, "application/json", c.body); got.Code != c.status {
 			t.Errorf("%s %s: %d %s, want %d", c.method, c.path, got.Code, got.Body, c.status)
@@ -32,7 +31,7 @@ func TestPromisedPartitions(t *testing.T) {
 	}
 }
 
-// TestTrim: the answers as watched on 4.0.7, and what it does.
+// The responses are those of Pulsar 4.0.7.
 func TestTrim(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	base := "/admin/v2/persistent/public/default/"
@@ -45,7 +44,7 @@ func TestTrim(t *testing.T) {
 		}
 	}
 	if n, _, _ := topic.Ledgers().Totals(); n != 0 {
-		t.Errorf("%d entries are there that nobody wants", n)
+		t.Errorf("%d entries remain after the trim, want 0", n)
 	}
 	admintest.MustDo(t, server, http.MethodPost, base+"none/trim", "", http.StatusNotFound)
 	admintest.OpenTopic(t, server, "non-persistent://public/default/fleeting")
@@ -70,18 +69,18 @@ func TestLastMessageID(t *testing.T) {
 	}
 }
 
-// oneKey has every entry be a message of one key.
-type oneKey struct{}
+// singleKeyCodec treats every entry as one message with the same key.
+type singleKeyCodec struct{}
 
-func (oneKey) Keys(data []byte, visit func(edge.MessageKey)) error {
+func (singleKeyCodec) Keys(data []byte, visit func(edge.MessageKey)) error {
 	visit(edge.MessageKey{Key: []byte("k"), HasKey: true})
 	return nil
 }
 
-func (oneKey) FilterBatch(data []byte, _ func(int) bool) ([]byte, error) { return data, nil }
+func (singleKeyCodec) FilterBatch(data []byte, _ func(int) bool) ([]byte, error) { return data, nil }
 
 func TestCompaction(t *testing.T) {
-	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) { o.BatchCodec = oneKey{} })
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) { o.BatchCodec = singleKeyCodec{} })
 	topic := admintest.OpenTopic(t, server, "persistent://public/default/c")
 	admintest.Produce(t, topic, "p", 0, "0", "1", "2").Close(nil)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2", http.StatusNoContent)
@@ -91,24 +90,24 @@ func TestCompaction(t *testing.T) {
 	}
 	const never, good = `{"status":"NOT_RUN","lastError":""}`, `{"status":"SUCCESS","lastError":""}`
 	if got := status("c"); got != never {
-		t.Errorf("before: %s", got)
+		t.Errorf("status before compaction = %s, want NOT_RUN", got)
 	}
-	ends := func(name string) {
+	awaitSuccess := func(name string) {
 		t.Helper()
 		for deadline := time.Now().Add(10 * time.Second); strings.Contains(status(name), "RUNNING"); {
 			if time.Now().After(deadline) {
-				t.Fatal("it does not end")
+				t.Fatal("compaction did not finish")
 			}
 		}
 		if got := status(name); got != good {
-			t.Errorf("%s after it: %s", name, got)
+			t.Errorf("status of %s after compaction = %s, want SUCCESS", name, got)
 		}
 	}
 	admintest.MustDo(t, server, http.MethodPut, base+"c/compaction", "", http.StatusNoContent)
-	ends("c")
+	awaitSuccess("c")
 	admintest.MustDo(t, server, http.MethodPut, base+"pt/compaction", "", http.StatusNoContent)
-	ends("pt-partition-0")
-	ends("pt-partition-1")
+	awaitSuccess("pt-partition-0")
+	awaitSuccess("pt-partition-1")
 	admintest.MustDo(t, server, http.MethodGet, base+"pt/compaction", "", http.StatusNotFound)
 	admintest.MustDo(t, server, http.MethodGet, base+"none/compaction", "", http.StatusNotFound)
 	admintest.MustDo(t, server, http.MethodPut, base+"none/compaction", "", http.StatusNotFound)
@@ -119,12 +118,11 @@ func TestCompaction(t *testing.T) {
 		}
 	}
 	if all := string(admintest.Get(t, server, base+"c/internalStats")); !strings.Contains(all, `"compactedLedger":{"ledgerId":0,"entries":1,`) {
-		t.Errorf("internal stats %s", all)
+		t.Errorf("no compacted ledger in %s", all)
 	}
 }
 
-// TestCompactionNeedsAnOpener: a broker without one says so.
-func TestCompactionNeedsAnOpener(t *testing.T) {
+func TestCompactionWithoutBatchCodecFails(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	admintest.OpenTopic(t, server, "persistent://public/default/c")
 	got := admintest.Do(server, http.MethodPut, "/admin/v2/persistent/public/default/c/compaction", "", "")
