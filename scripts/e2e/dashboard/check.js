@@ -47,7 +47,7 @@ async function audit(page, name) {
   const serious = found.violations.filter((v) => ['serious', 'critical'].includes(v.impact))
   assert.deepEqual(serious.map((v) => `${v.id}: ${v.nodes.map((n) => n.target)}`), [], `${name}: serious axe-core violations`)
   const [contentWidth, viewportWidth] = await page.evaluate(() => [document.documentElement.scrollWidth, document.documentElement.clientWidth])
-  assert(contentWidth <= viewportWidth, `${name}: the page is ${contentWidth} contentWidth in ${viewportWidth}`)
+  assert(contentWidth <= viewportWidth, `${name}: the page is ${contentWidth} px wide in a viewport of ${viewportWidth} px`)
 }
 
 const waitForText = (page, text) => page.getByText(text).first().waitFor()
@@ -82,7 +82,7 @@ const checks = {
       for (let i = 0; i < 40; i++) {
         await page.keyboard.press('Tab')
         const now = await focused()
-        assert(now.ring, `nobody waitForText that ${JSON.stringify(now)} has the focus`)
+        assert(now.ring, `${JSON.stringify(now)} has no focus ring`)
         if (now.id === wanted || now.text === wanted) return
       }
       assert.fail(`the keyboard does not reach ${wanted}`)

@@ -157,7 +157,7 @@ function disk({ disk: d, sections }) {
       ['Files', size(d.fileBytes), d.fileLimit > 0 && `of ${size(d.fileLimit)}`],
       data && ['Free', size(data.free), `on ${data.fileSystem}`],
       perDay && ['Written per day', size(perDay), 'by all programs'],
-      perDay && ['Flash lifetime', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this perDay, if it bears ${size(data.flashTbw)}`],
+      perDay && ['Flash lifetime', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this rate, if rated for ${size(data.flashTbw)}`],
     ))
 }
 
