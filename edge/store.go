@@ -40,14 +40,6 @@ type KV interface {
 	PutValue(key string, value []byte, done func(error))
 }
 
-// TimeNotes is what a Store may have beside: a place for the last known time, in ms since 1970,
-// that costs less to write than a value.
-type TimeNotes interface {
-	NotedTime() int64 // 0 for none
-	// NoteTime never waits. done runs like those of Append.
-	NoteTime(ms int64, done func(error))
-}
-
 // Log is one topic's ordered list of ledgers, together with its cursors and producer state.
 //
 // Methods that take a done callback queue a change and return without waiting. The callback

@@ -1,6 +1,7 @@
 package listener
 
 import (
+	"context"
 	"hash/crc32"
 	"log/slog"
 	"slices"
@@ -47,8 +48,33 @@ func (c *LogLimiter) Warn(host, message string, args ...any) {
 // WarnObject is like Warn for a message that concerns an object, such as a topic. It logs each
 // object once a minute, and at most 8 objects a minute per host and message.
 func (c *LogLimiter) WarnObject(host, message, object string, args ...any) {
+	if suppressed, ok := c.allow(host, message, object); ok {
+		c.Log.Warn(message, withRepeated(args, suppressed)...)
+	}
+}
+
+// LogAt is like Warn with another level, and for any source of repeated messages, such as a topic.
+// Messages with the same source and kind count as repetitions. It reports whether it has logged.
+func (c *LogLimiter) LogAt(level slog.Level, source, kind, message string, args ...any) bool {
+	suppressed, ok := c.allow(source, kind, "")
+	if ok {
+		c.Log.Log(context.Background(), level, message, withRepeated(args, suppressed)...)
+	}
+	return ok
+}
+
+func withRepeated(args []any, suppressed int) []any {
+	if suppressed > 0 {
+		return append(args, "repeated", suppressed)
+	}
+	return args
+}
+
+// allow reports whether a message is to be logged now, and how many repetitions were suppressed before it.
+func (c *LogLimiter) allow(host, message, object string) (suppressed int, ok bool) {
 	sum := crc32.ChecksumIEEE([]byte(object))
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	now, key := time.Now(), logKey{host, message}
 	switch full := len(c.seen) >= maxLogKeys; {
 	case c.seen == nil, full && now.Sub(c.since) >= logInterval:
@@ -57,7 +83,6 @@ func (c *LogLimiter) WarnObject(host, message, object string, args ...any) {
 		key = logKey{message: message}
 	}
 	s := c.seen[key]
-	suppressed := 0
 	switch {
 	case s == nil || !now.Before(s.until):
 		if s != nil {
@@ -68,12 +93,7 @@ func (c *LogLimiter) WarnObject(host, message, object string, args ...any) {
 		s.objects = append(s.objects, sum)
 	default:
 		s.suppressed++
-		c.mu.Unlock()
-		return
+		return 0, false
 	}
-	c.mu.Unlock()
-	if suppressed > 0 {
-		args = append(args, "repeated", suppressed)
-	}
-	c.Log.Warn(message, args...)
+	return suppressed, true
 }

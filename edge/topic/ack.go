@@ -182,7 +182,7 @@ func (s *Subscription) ackExceedsLocked(v *dispatch.Bounds, p edge.Position, res
 // disconnectAfterRefusedAckLocked closes a consumer whose client cannot be told that its
 // acknowledgement was refused. The client reconnects and receives the messages again.
 func (s *Subscription) disconnectAfterRefusedAckLocked(c *Consumer, err error) {
-	s.topic.env.refusedAcks.Warn(s.topic.name.String(), "acknowledgement refused; closing the consumer so that its messages are redelivered",
+	s.topic.env.logLimiter.Warn(s.topic.name.String(), "acknowledgement refused; closing the consumer so that its messages are redelivered",
 		"topic", s.topic.name.String(), "subscription", s.name, "peer", c.peer.Address(), "err", err)
 	s.removeConsumerLocked(c)
 	c.receiver.Closed(err)

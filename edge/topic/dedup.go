@@ -2,7 +2,6 @@ package topic
 
 import (
 	"fmt"
-	"time"
 
 	"wayside/edge"
 	"wayside/edge/internal/dedup"
@@ -98,7 +97,7 @@ func (d *deduplicator) enforceSequenceLimitLocked() {
 		return
 	}
 	d.evictSequencesLocked(names)
-	d.topic.env.droppedNames.Warn(d.topic.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
+	d.topic.env.logLimiter.Warn(d.topic.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
 		"topic", d.topic.name.String(), "names", len(names))
 }
 
@@ -143,19 +142,11 @@ func (p *Producer) recordDuplicate(f *edge.EntryMetadata, mixed bool) {
 	if p.opts.Deduplicate || p.opts.Epoch > 0 && !mixed {
 		return
 	}
-	what, line := "what a producer publishes is dropped: its sequences are stored already", &p.duplicateLog
+	what := "what a producer publishes is dropped: its sequences are stored already"
 	if mixed {
-		what, line = "a batch is dropped with new messages in it: it begins with sequences that are stored already", &p.mixedBatchLog
+		what = "a batch is dropped with new messages in it: it begins with sequences that are stored already"
 	}
-	p.topic.mu.Lock()
-	kept, tell := line.again(time.Now())
-	p.topic.mu.Unlock()
-	if !tell {
-		return
-	}
-	args := []any{"topic", p.topic.name.String(), "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "told", p.lastSequence}
-	if kept > 0 {
-		args = append(args, "repeated", kept)
-	}
-	env.cfg.Logger.Warn(what, args...)
+	name := p.topic.name.String()
+	env.logLimiter.Warn(name+" "+p.name, what,
+		"topic", name, "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "told", p.lastSequence)
 }

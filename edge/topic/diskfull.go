@@ -2,6 +2,7 @@ package topic
 
 import (
 	"errors"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,8 +17,6 @@ const (
 	// diskFullBackoff is how long no producer is admitted after a refusal. The store asks
 	// the disk again only after as long.
 	diskFullBackoff = time.Second
-	// failurePause is how long further failures of the same kind are only counted.
-	failurePause = time.Minute
 )
 
 // diskFullState knows whether the store lately had no room for what was published.
@@ -26,7 +25,6 @@ type diskFullState struct {
 
 	mu            sync.Mutex
 	lastRejection time.Time // of the last refusal
-	told          quietly
 }
 
 // clear notes that something was stored.
@@ -48,50 +46,25 @@ func (s *diskFullState) since() time.Duration {
 	return time.Since(s.lastRejection)
 }
 
-// noteRejection notes a refusal, and tells whether it is to be logged and how many were not.
-func (s *diskFullState) noteRejection() (kept int, tell bool) {
+// noteRejection records that the store had no space for an append.
+func (s *diskFullState) noteRejection() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.lastRejection = time.Now()
 	s.active.Store(true)
-	return s.told.again(s.lastRejection)
 }
 
-// quietly lets a line into the log once in a while. Whoever uses it holds a lock.
-type quietly struct {
-	until time.Time
-	kept  int
-}
-
-// again tells whether to log now, and how many times it was not done since the last.
-func (q *quietly) again(now time.Time) (kept int, tell bool) {
-	if now.Before(q.until) {
-		q.kept++
-		return 0, false
-	}
-	kept, q.kept = q.kept, 0
-	q.until = now.Add(failurePause)
-	return kept, true
-}
-
-// logFailureLocked logs that an append failed: once in a while for each topic, and for
-// all together where there was no room. Clients come back several times a second.
+// logFailureLocked logs a failed append at a limited rate, because clients retry several times per
+// second. The limit is per topic, except that all topics share one while the disk is full.
 func (ps *producerSet) logFailureLocked(producers int, cause error) {
-	var kept int
-	var tell bool
+	env, name := ps.topic.env, ps.topic.name.String()
+	source := name
 	if errors.Is(cause, edge.ErrStoreFull) {
-		kept, tell = ps.topic.env.diskFull.noteRejection()
-	} else {
-		kept, tell = ps.failures.again(time.Now())
+		env.diskFull.noteRejection()
+		source = ""
 	}
-	if !tell {
-		return
-	}
-	args := []any{"topic", ps.topic.name.String(), "producers", producers, "error", cause}
-	if kept > 0 {
-		args = append(args, "repeated", kept)
-	}
-	ps.topic.env.cfg.Logger.Error("publishing failed, producers are closed and may come again", args...)
+	env.logLimiter.LogAt(slog.LevelError, source, "append", "publishing failed, producers are closed and may come again",
+		"topic", name, "producers", producers, "error", cause)
 }
 
 // DiskFull reports whether the store has recently rejected an append for lack of space and has

@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"log/slog"
 	"math"
 	"time"
 
@@ -75,10 +76,7 @@ func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, 
 // keep the subscription from being paused.
 func (k consumerSink) Blocked() {
 	c, s := k.c, k.c.sub
-	if _, tell := s.pauses.logLimit.again(time.Now()); tell {
-		s.topic.env.cfg.Logger.Warn("delivery is paused: "+edge.PausedConsumerUnacked.String(), "topic", s.topic.name.String(), "subscription", s.name,
-			"reason", edge.PausedConsumerUnacked.Label(), "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
-	}
+	s.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked, "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
 }
 
 // applyPolicies obeys the limits that hold now.

@@ -121,7 +121,7 @@ type Env struct {
 	evictedNames atomic.Int64 // producer names whose deduplication state was dropped because of a limit
 	pauses       [edge.PauseReasons]atomic.Int64
 
-	refusedAcks, droppedNames listener.LogLimiter
+	logLimiter listener.LogLimiter
 }
 
 // NewEnv returns the environment for the topics of one broker.
@@ -130,7 +130,7 @@ func NewEnv(cfg Config, services Services) *Env {
 	env := &Env{
 		Services: services, cfg: cfg, ctx: services.Tasks.Context(), limiter: limiter, started: time.Now(),
 		reads: make(chan struct{}, max(cfg.ConcurrentReads, 1)), sampling: make(chan struct{}, 1), cache: entrycache.New[*Topic](limiter),
-		refusedAcks: listener.LogLimiter{Log: cfg.Logger}, droppedNames: listener.LogLimiter{Log: cfg.Logger},
+		logLimiter: listener.LogLimiter{Log: cfg.Logger},
 	}
 	if cfg.RelativeDelays {
 		env.arrival = services.Clock.ReceivedAt

@@ -27,15 +27,14 @@ type Producer struct {
 	rate          rateMeter
 
 	// guarded by topic.mu
-	closed                      bool
-	closeReason                 error // why our side closed it
-	epoch                       int64 // topic epoch, −1 for a shared producer
-	seq                         *dedup.Sequence
-	epochPending                bool    // its new topic epoch is being written
-	duplicateLog, mixedBatchLog quietly // lines about what was dropped, see dropped
-	creating                    bool    // so for the first time: nobody has it yet
-	throttled                   int     // sends of it that are held back, see throttle
-	closing                     bool    // its end waits behind them
+	closed       bool
+	closeReason  error // why our side closed it
+	epoch        int64 // topic epoch, −1 for a shared producer
+	seq          *dedup.Sequence
+	epochPending bool // its new topic epoch is being written
+	creating     bool // so for the first time: nobody has it yet
+	throttled    int  // sends of it that are held back, see throttle
+	closing      bool // its end waits behind them
 }
 
 // Name is the producer's name, given or made up.

@@ -17,7 +17,6 @@ type producerSet struct {
 	waiting   []*Producer // waiting to become exclusive
 	exclusive *Producer   // the exclusive producer, or nil
 	failing   bool        // an append has failed and Log.Recover is queued
-	failures  quietly
 }
 
 // acquireAccessLocked admits a producer by its mode, or puts it into the queue. becoming is

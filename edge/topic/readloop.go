@@ -367,11 +367,10 @@ const transactionLogDelay = 5 * time.Second
 
 // pauseTracker records, counts and logs why a subscription delivers no new messages. sub.mu guards it.
 type pauseTracker struct {
-	sub      *Subscription
-	reason   edge.PauseReason // as of the last plan
-	since    time.Time
-	logged   bool
-	logLimit quietly
+	sub    *Subscription
+	reason edge.PauseReason // as of the last plan
+	since  time.Time
+	logged bool
 }
 
 // updateLocked records the outcome of a plan, which has set s.paused. previous is the
@@ -399,15 +398,11 @@ func (p *pauseTracker) logLocked(now time.Time) {
 	if reason == edge.NotPaused || p.logged || reason == edge.PausedTransaction && now.Sub(p.since) < transactionLogDelay {
 		return
 	}
-	if _, p.logged = p.logLimit.again(now); !p.logged {
-		return
-	}
 	level := slog.LevelWarn
 	if reason == edge.PausedDispatchRate { // configured on purpose
 		level = slog.LevelInfo
 	}
-	env := s.topic.env
-	env.cfg.Logger.Log(env.ctx, level, "delivery is paused: "+reason.String(), "topic", s.topic.name.String(), "subscription", s.name, "reason", reason.Label())
+	p.logged = p.logLimited(level, reason)
 }
 
 func (p *pauseTracker) currentLocked() edge.PauseReason {
@@ -426,4 +421,12 @@ func (l *readLoop) blockedByTransactionLocked(v *dispatch.Bounds) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.buf.ReadLimit(v.Ledgers.End()).Less(v.Ledgers.End())
+}
+
+// logLimited logs a pause unless one was logged for the subscription within the last minute, and
+// reports whether it did.
+func (p *pauseTracker) logLimited(level slog.Level, reason edge.PauseReason, args ...any) bool {
+	s, name := p.sub, p.sub.topic.name.String()
+	args = append([]any{"topic", name, "subscription", s.name, "reason", reason.Label()}, args...)
+	return s.topic.env.logLimiter.LogAt(level, name+" "+s.name, "pause", "delivery is paused: "+reason.String(), args...)
 }
