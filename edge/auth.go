@@ -29,3 +29,7 @@ type Identity struct {
 	Expires     time.Time // by the wall clock, zero for ever
 	Fingerprint [32]byte  // stands for what it was judged by
 }
+
+// SystemPrincipal is the role of the broker's own clients, such as the uplink. It is a superuser.
+// An Authenticator must never return it.
+const SystemPrincipal = "wayside:system"

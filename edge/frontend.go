@@ -15,7 +15,8 @@ type Peer interface {
 	Alive(ctx context.Context) bool
 	// Address is "ip:port" of the far side.
 	Address() string
-	// Principal is the authenticated role, "" without authentication.
+	// Principal is the authenticated role, SystemPrincipal for the broker's own clients, or "" if
+	// authentication is off.
 	Principal() string
 	// Version is what the client calls itself.
 	Version() string

@@ -71,6 +71,8 @@ func (d *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 	switch {
 	case err != nil:
 		return edge.Identity{}, err
+	case identity.Role == edge.SystemPrincipal:
+		return edge.Identity{}, fmt.Errorf("role %q is reserved for the broker", identity.Role)
 	case identity.Role == "" || len(identity.Role) > maxRole:
 		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(identity.Role), maxRole)
 	}

@@ -114,7 +114,7 @@ func (p *peer) Alive(context.Context) bool { return !p.dead }
 
 func (p *peer) Address() string { return "127.0.0.1:1" }
 
-func (p *peer) Principal() string { return "" }
+func (p *peer) Principal() string { return edge.SystemPrincipal }
 
 func (p *peer) Version() string { return "test" }
 

@@ -107,7 +107,7 @@ func (b *Broker) createWithSubscriptions(ctx context.Context, name edge.TopicNam
 		return err
 	}
 	for _, s := range subs { // they are not of whoever adds partitions, and no limit of that role may leave one out
-		if err := t.Subscriptions().Ensure(catalog.WithRole(ctx, ""), s); err != nil {
+		if err := t.Subscriptions().Ensure(catalog.WithRole(ctx, edge.SystemPrincipal), s); err != nil {
 			return err
 		}
 	}

@@ -49,10 +49,10 @@ func NewAuthorizer(c *Catalog, cfg AuthorizerConfig) *Authorizer { return &Autho
 // Enabled reports whether authorization is on.
 func (a *Authorizer) Enabled() bool { return a.cfg.Enabled }
 
-// IsSuperuser reports whether a role may do everything. So may all without authorization, and the
-// broker itself, whose role is "".
+// IsSuperuser reports whether a role may do everything. That is true of the configured superusers,
+// of edge.SystemPrincipal, and of every role if authorization is off.
 func (a *Authorizer) IsSuperuser(role string) bool {
-	return !a.cfg.Enabled || role == "" || slices.Contains(a.cfg.Superusers, role)
+	return !a.cfg.Enabled || role == edge.SystemPrincipal || slices.Contains(a.cfg.Superusers, role)
 }
 
 // IsTenantAdmin reports whether a role may do everything in a tenant.

@@ -21,10 +21,13 @@ func WithRole(ctx context.Context, role string) context.Context {
 	return context.WithValue(ctx, roleKey{}, role)
 }
 
-// RoleFrom is what WithRole has said, or "", the broker itself.
+// RoleFrom returns the role that WithRole has attached to ctx. A context without one belongs to the
+// broker itself, and RoleFrom returns edge.SystemPrincipal.
 func RoleFrom(ctx context.Context) string {
-	role, _ := ctx.Value(roleKey{}).(string)
-	return role
+	if role, ok := ctx.Value(roleKey{}).(string); ok {
+		return role
+	}
+	return edge.SystemPrincipal
 }
 
 // Resource is a topic, or with a name one of its durable subscriptions.

@@ -13,7 +13,7 @@ import (
 // Peer is the [edge.Peer] of an in-process client. Its fields appear in topic statistics.
 type Peer struct {
 	Addr          string // a network address, or the name of the component
-	Role          string // the authenticated role, or ""
+	Role          string // see edge.Peer.Principal
 	ClientVersion string
 }
 

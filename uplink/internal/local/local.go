@@ -12,7 +12,7 @@ import (
 )
 
 // Peer identifies the uplink in the statistics of local topics.
-var Peer = inproc.Peer{Addr: "uplink", ClientVersion: "wayside uplink"}
+var Peer = inproc.Peer{Addr: "uplink", Role: edge.SystemPrincipal, ClientVersion: "wayside uplink"}
 
 // OpenProducer adds a deduplicating producer to a local topic, which is created if necessary.
 func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, name string) (*inproc.Producer, error) {

@@ -11,7 +11,7 @@ import (
 	"wayside/edge/topic"
 )
 
-var peer = inproc.Peer{Addr: "127.0.0.1:57704", ClientVersion: "Pulsar-Go-v0.19.0"}
+var peer = inproc.Peer{Addr: "127.0.0.1:57704", Role: edge.SystemPrincipal, ClientVersion: "Pulsar-Go-v0.19.0"}
 
 // Receiver records the deliveries to a consumer.
 type Receiver struct {
