@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/apache/pulsar-client-go/pulsar/log"
-
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
@@ -22,9 +20,9 @@ type channelReceiver struct {
 func (r channelReceiver) WritableBytes() int      { return 1 << 20 }
 func (r channelReceiver) Deliver(d edge.Delivery) { r.deliveries <- d } // must not block: one slot per permit
 
-func exitOnError(err error) {
+func must(err error) {
 	if err != nil {
-		log.Fatal(err)
+		panic(err)
 	}
 }
 
@@ -34,34 +32,34 @@ func Example() {
 	store := edgetest.NewMemStore() // a server uses boltstore.Open
 	defer store.Close()
 	b, err := broker.New(store, broker.DefaultOptions())
-	exitOnError(err)
+	must(err)
 	defer b.Close(ctx)
 
 	name, err := edge.ParseTopicName("sensors")
-	exitOnError(err)
+	must(err)
 	t, err := b.Open(ctx, name, true)
-	exitOnError(err)
+	must(err)
 	peer := inproc.Peer{Addr: "example", Role: edge.SystemPrincipal}
 
 	receiver := channelReceiver{deliveries: make(chan edge.Delivery, 1)}
 	options := edge.SubscribeOptions{Name: "logger", Type: edge.Exclusive, Durable: true, AutoSubscribe: true, Epoch: -1}
 	consumer, err := t.Subscribe(ctx, options, receiver, peer)
-	exitOnError(err)
+	must(err)
 	consumer.Flow(1)
 
 	producer, err := t.AddProducer(ctx, edge.ProducerOptions{}, inproc.Discard{}, peer)
-	exitOnError(err)
+	must(err)
 	done := make(chan error, 1)
 	message := edge.Message{Data: []byte("21.5 °C"), Meta: edge.EntryMetadata{Producer: producer.Name(), Messages: 1}}
 	b.Clock().Stamp(&message.Meta)
 	producer.Publish(message, func(_ edge.Receipt, err error) { done <- err })
-	exitOnError(<-done) // the message is durable
+	must(<-done) // the message is durable
 
 	d := <-receiver.deliveries
 	fmt.Printf("received %s\n", d.Entry.Data)
 	d.Lease.Release()
 	consumer.Ack([]edge.AckID{{Position: d.Entry.Position}}, false, func(err error) { done <- err })
-	exitOnError(<-done) // the acknowledgement is durable
+	must(<-done) // the acknowledgement is durable
 	fmt.Println("backlog:", consumer.Stats().Backlog)
 	// Output:
 	// received 21.5 °C
@@ -73,17 +71,17 @@ func ExampleBroker_UpdatePolicies() {
 	store := edgetest.NewMemStore()
 	defer store.Close()
 	b, err := broker.New(store, broker.DefaultOptions())
-	exitOnError(err)
+	must(err)
 	defer b.Close(ctx)
 
-	exitOnError(b.UpdatePolicies(ctx, "public/default", func(p *catalog.Policies) error {
+	must(b.UpdatePolicies(ctx, "public/default", func(p *catalog.Policies) error {
 		p.TTL = new(int64(3600))
 		return nil
 	}))
 
 	// Topics inherit the policies of their namespace.
 	name, err := edge.ParseTopicName("public/default/sensors")
-	exitOnError(err)
+	must(err)
 	fmt.Println("TTL in seconds:", *b.Catalog().Effective(name).TTL)
 	// Output: TTL in seconds: 3600
 }

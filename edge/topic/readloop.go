@@ -393,7 +393,6 @@ func (p *pauseTracker) log(now time.Time) {
 
 // logLocked logs each pause once, and at most one per minute for a subscription.
 func (p *pauseTracker) logLocked(now time.Time) {
-	s := p.sub
 	reason := p.currentLocked()
 	if reason == edge.NotPaused || p.logged || reason == edge.PausedTransaction && now.Sub(p.since) < transactionLogDelay {
 		return
