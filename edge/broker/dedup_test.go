@@ -1,13 +1,17 @@
 package broker_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/topic"
 )
 
@@ -151,4 +155,110 @@ func TestAKickWhileBecomingIsTheErrorAlone(t *testing.T) {
 	if reason := e.reason(); reason != nil {
 		t.Errorf("its end was told %v", reason)
 	}
+}
+
+// DD-05: "cannot tell yet whether this is a duplicate": the resend storm never ends.
+func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
+	const n = 4000
+	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
+	to := k.topic("dd05")
+	resend := func(p *topic.Producer) <-chan answer {
+		answers := make(chan answer, n)
+		for i := range int64(n) {
+			m := numbered(i)
+			m.Meta.Producer = p.Name()
+			p.Publish(m, func(r edge.Receipt, err error) { answers <- answer{r, err} })
+		}
+		return answers
+	}
+	k.store.Hold() // commits take their time
+	p := dd(k, to)
+	first := resend(p)
+	p.Close(nil) // its connection is cut
+	second := resend(dd(k, to))
+	select {
+	case a := <-second:
+		t.Fatalf("answered before the first one was stored: %+v", a)
+	default:
+	}
+	k.store.Release()
+	for i := range n {
+		if a := recv(t, first); a.err != nil || a.Duplicate {
+			t.Fatalf("message %d: %+v, %v", i, a, a.err)
+		}
+		if a := recv(t, second); a.err != nil || !a.Duplicate {
+			t.Fatalf("message %d again: %+v, %v", i, a, a.err)
+		}
+	}
+	if stored := to.Stats().Entries; stored != n {
+		t.Errorf("%d are stored", stored)
+	}
+}
+
+// DD-07: a device restarts and counts from the start again under the same name; all new
+// data are confirmed and dropped.
+func TestProducerThatRestartsItsSequenceIsLogged(t *testing.T) {
+	var log bytes.Buffer
+	k := newKit(t, func(o *broker.Options) {
+		o.Deduplication = true
+		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	})
+	to := k.topic("dd07")
+	run := func(from func(p *topic.Producer) int64) (duplicates int) {
+		p := dd(k, to)
+		defer p.Close(nil)
+		for i := range int64(100) {
+			if k.send(p, numbered(from(p)+i)).Duplicate {
+				duplicates++
+			}
+		}
+		return duplicates
+	}
+	next := func(p *topic.Producer) int64 { return p.LastSequence() + 1 }
+	for range 2 { // automatic ids go on where the name stands
+		if n := run(next); n != 0 {
+			t.Errorf("%d of new messages were dropped", n)
+		}
+	}
+	if log.Len() > 0 || k.broker.Stats().Duplicates != 0 {
+		t.Errorf("%d duplicates, log: %s", k.broker.Stats().Duplicates, log.String())
+	}
+	if n := run(func(*topic.Producer) int64 { return 0 }); n != 100 {
+		t.Errorf("%d were dropped of those that count from the start", n)
+	}
+	if n := k.broker.Stats().Duplicates; n != 100 {
+		t.Errorf("%d are counted", n)
+	}
+	text := log.String()
+	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "producer=meter") || !strings.Contains(text, to.Name().String()) {
+		t.Errorf("the log says: %s", text)
+	}
+}
+
+// DD-01, its last part: deduplication that is switched on counts for who is there.
+func TestDeduplicationPolicyAppliesToConnectedProducers(t *testing.T) {
+	k := newKit(t, nil)
+	topic := k.topic("dedup")
+	p, _ := k.producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
+	same := func() bool {
+		m := message("x")
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "meter", 7, 7
+		a := recv(t, send(p, m))
+		if a.err != nil {
+			t.Fatal(a.err)
+		}
+		return a.Duplicate
+	}
+	if first, second := same(), same(); first || second {
+		t.Fatal("dropped while nobody asked for it")
+	}
+	k.rule(own, func(p *catalog.Policies) { p.Deduplication = new(true) })
+	if first, second := same(), same(); first || !second {
+		t.Error("not dropped once it is on")
+	}
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Deduplication = new(false) })
+	if first, second := same(), same(); first || second {
+		t.Error("dropped though the topic has it off")
+	}
+	k.rule(own, func(p *catalog.Policies) { *p = catalog.Policies{} })
 }

@@ -4,14 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 
+	"wayside/boltstore"
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/edgetest"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -325,4 +329,200 @@ func numbers(from, n int) []string {
 		s[i] = fmt.Sprint(from + i)
 	}
 	return s
+}
+
+// hooks are what a test does between a broker and its store. Each may be set while
+// the broker runs; nil does nothing.
+type hooks struct {
+	read   atomic.Pointer[func([]edge.Range) error] // before each read, whose error it may give
+	open   atomic.Pointer[func(edge.TopicName)]     // before a ledger is opened
+	closed atomic.Pointer[func(edge.TopicName)]     // before a ledger's Close is handed on
+	refuse atomic.Pointer[func(*edge.Message) bool] // appends that the store does not take
+	find   atomic.Pointer[func()]                   // before a search by time
+	scan   atomic.Pointer[func() error]             // before a scan, whose error it may give
+	save   atomic.Pointer[func() error]             // before a save that is waited for, which its error fails
+	drop   atomic.Pointer[func(string)]             // before a cursor's deletion is handed on
+	stats  atomic.Pointer[func(*edge.StoreStats)]
+
+	keeps func(edge.TopicName) bool // what the broker has told of retention
+}
+
+type hookedStore struct {
+	edge.Store
+	h *hooks
+}
+
+func (s hookedStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	if hook := s.h.open.Load(); hook != nil {
+		(*hook)(name)
+	}
+	l, err := s.Store.OpenLog(name, reserved)
+	if err != nil {
+		return nil, err
+	}
+	return hookedLedger{l, name, s.h}, nil
+}
+
+func (s hookedStore) Retain(keeps func(edge.TopicName) bool) {
+	s.h.keeps = keeps
+	s.Store.Retain(keeps)
+}
+
+func (s hookedStore) Stats() edge.StoreStats {
+	st := s.Store.Stats()
+	if hook := s.h.stats.Load(); hook != nil {
+		(*hook)(&st)
+	}
+	return st
+}
+
+type hookedLedger struct {
+	edge.Log
+	name edge.TopicName
+	h    *hooks
+}
+
+func (l hookedLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
+	if hook := l.h.read.Load(); hook != nil {
+		if err := (*hook)(want); err != nil {
+			return edge.ReadResult{}, err
+		}
+	}
+	return l.Log.Read(want, entries, bytes)
+}
+
+func (l hookedLedger) Close(done func(error)) {
+	if hook := l.h.closed.Load(); hook != nil {
+		(*hook)(l.name)
+	}
+	l.Log.Close(done)
+}
+
+func (l hookedLedger) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
+	if hook := l.h.find.Load(); hook != nil {
+		(*hook)()
+	}
+	return l.Log.Find(from, publish)
+}
+
+func (l hookedLedger) DeleteCursor(name string, done func(error)) {
+	if hook := l.h.drop.Load(); hook != nil {
+		(*hook)(name)
+	}
+	l.Log.DeleteCursor(name, done)
+}
+
+func (l hookedLedger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
+	if hook := l.h.scan.Load(); hook != nil {
+		if err := (*hook)(); err != nil {
+			return err
+		}
+	}
+	return l.Log.Scan(want, visit)
+}
+
+func (l hookedLedger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
+	if hook := l.h.save.Load(); hook != nil && done != nil {
+		if err := (*hook)(); err != nil {
+			go done(err) // it may be called with locks held
+			return
+		}
+	}
+	l.Log.SaveCursor(name, state, done)
+}
+
+func (l hookedLedger) Append(m edge.Message, done func(edge.Entry, error)) {
+	if hook := l.h.refuse.Load(); hook != nil && (*hook)(&m) {
+		m.Lease.Release()
+		l.Log.Barrier(func(error) { done(edge.Entry{}, edge.ErrBadRequest) })
+		return
+	}
+	l.Log.Append(m, done)
+}
+
+// testStore is the store under a test broker. By default it is an edgetest.MemStore. With
+// WAYSIDE_STORE=bolt the tests of this package run on boltstore with its journal, as the
+// server does.
+type testStore interface {
+	edge.Store
+	Hold()
+	Release()
+	Fail(error)
+	Damage(edge.TopicName, edge.Position)
+	// reopen returns a new store with the contents of this one, which must be closed.
+	reopen() testStore
+}
+
+func newTestStore(t *testing.T) testStore {
+	if os.Getenv("WAYSIDE_STORE") == "bolt" {
+		return openBoltStore(t, t.TempDir())
+	}
+	return newMemStore()
+}
+
+func newMemStore() testStore { return memStore{edgetest.NewMemStore()} }
+
+type memStore struct{ *edgetest.MemStore }
+
+func (s memStore) reopen() testStore { return memStore{s.Reopen()} }
+
+type boltStore struct {
+	*boltstore.Store
+	t   *testing.T
+	dir string
+
+	mu   sync.Mutex
+	held chan struct{} // closed by Release; nil while commits run
+}
+
+// openBoltStore opens a store whose journal is small, so that entries also reach the main file.
+func openBoltStore(t *testing.T, dir string) *boltStore {
+	t.Helper()
+	o := boltstore.DefaultOptions()
+	o.Path, o.Quota, o.LedgerEntries = dir, 256<<20, edgetest.MemRollAfter
+	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	s, err := boltstore.Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &boltStore{Store: s, t: t, dir: dir}
+}
+
+func (s *boltStore) reopen() testStore { return openBoltStore(s.t, s.dir) }
+
+// Hold blocks the committer until Release.
+func (s *boltStore) Hold() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.held != nil {
+		return
+	}
+	held, blocked := make(chan struct{}), make(chan struct{})
+	s.held = held
+	s.Pulse(func(error) { close(blocked); <-held })
+	<-blocked
+}
+
+func (s *boltStore) Release() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.held != nil {
+		close(s.held)
+		s.held = nil
+	}
+}
+
+func (s *boltStore) Close() error {
+	s.Release()
+	return s.Store.Close()
+}
+
+func (s *boltStore) Fail(err error) {
+	if err != nil {
+		s.t.Skip("only MemStore can inject write failures")
+	}
+}
+
+func (s *boltStore) Damage(edge.TopicName, edge.Position) {
+	s.t.Skip("only MemStore can damage an entry by its position")
 }

@@ -1,7 +1,9 @@
 package broker_test
 
 import (
+	"context"
 	"errors"
+	"slices"
 	"testing"
 
 	"wayside/edge"
@@ -219,4 +221,47 @@ func TestAMessageThatTheStoreRefusesFailsAlone(t *testing.T) {
 	if e.reason() != nil {
 		t.Fatalf("its producer was closed: %v", e.reason())
 	}
+}
+
+// BI-05: acked messages return after the consumer or broker dies; the state in memory ran
+// ahead of the saved one.
+func TestOnlyConfirmedMessagesSurvive(t *testing.T) {
+	k := &kit{T: t, store: newMemStore(), hooks: &hooks{}}
+	k.start(nil)
+	topic := k.topic("bi05")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.publishAll(p, messages(100, nil)...)
+	c, in := k.subscribe(topic, subscription("s", edge.Shared))
+	c.Flow(1000)
+	in.await(t, 100)
+	k.ack(c, at[:40]...)
+	broken := errors.New("read-only file system")
+	k.store.Fail(broken)
+	for _, p := range at[40:] {
+		done := make(chan error, 1)
+		c.Ack(parts(p), false, func(err error) { done <- err })
+		if err := recv(t, done); err == nil {
+			t.Fatalf("the acknowledgement of %v was confirmed", p)
+		}
+	}
+	// The disk is lost now, and the broker with it: another one finds what is on it.
+	k.store.Close()                      //nolint:errcheck // it cannot store any more
+	k.broker.Close(context.Background()) //nolint:errcheck // as above
+	after := &kit{T: t, store: k.store.reopen(), hooks: &hooks{}}
+	after.start(nil)
+	c, in = after.subscribe(after.topic("bi05"), subscription("s", edge.Shared))
+	c.Flow(1000)
+	if got := in.await(t, 60); !slices.Equal(got, numbers(40, 60)) {
+		t.Errorf("after the crash came %v", got)
+	}
+	after.stop()
+}
+
+// Cases that people met with other brokers, by the numbers that they have among ours:
+// what was confirmed, and what was not.
+
+// dd is a producer name that counts for duplicates.
+func dd(k *kit, topic *topic.Topic) *topic.Producer {
+	p, _ := k.producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
+	return p
 }

@@ -1,6 +1,7 @@
 package broker_test
 
 import (
+	"slices"
 	"testing"
 
 	"wayside/edge"
@@ -139,5 +140,34 @@ func TestTrimmingKeepsUpWithPublishers(t *testing.T) {
 	}
 	if topic.Ledgers().Start().Ledger == 0 && topic.Ledgers().Start().Entry == 0 {
 		t.Error("nothing was trimmed")
+	}
+}
+
+// What is acknowledged stays as long as its ledger is open, for readers and seeks to come.
+func TestAcknowledgedEntriesCanBeReadAgain(t *testing.T) {
+	k := newKit(t, nil)
+	topic := k.topic("kept")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.publish(p, numbers(0, 5)...)
+	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
+	c.Flow(10)
+	in.await(t, 5)
+	k.ack(c, at...)
+	for range 3 { // a ledger that is closed by one round would go with the next
+		k.broker.RunMaintenance(0)
+		barrier(t, k, topic)
+	}
+	r, got := k.subscribe(topic, edge.SubscribeOptions{Name: "r", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1})
+	r.Flow(10)
+	if bodies := got.await(t, 5); !slices.Equal(bodies, numbers(0, 5)) {
+		t.Errorf("a reader got %v", bodies)
+	}
+	if err := c.Seek(t.Context(), edge.SeekTarget{Position: edge.Earliest}); err != nil {
+		t.Fatal(err)
+	}
+	c, in = k.subscribe(topic, subscription("s", edge.Exclusive))
+	c.Flow(10)
+	if bodies := in.await(t, 5); !slices.Equal(bodies, numbers(0, 5)) {
+		t.Errorf("after a seek came %v", bodies)
 	}
 }

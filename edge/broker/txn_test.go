@@ -8,8 +8,94 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/edge/txn"
 )
+
+// begin opens a transaction that takes part on topics, and on subscriptions "TOPIC SUB".
+func (k *kit) begin(ttl time.Duration, topics []string, subs ...txn.Member) edge.TxnID {
+	k.Helper()
+	type begun struct {
+		id  edge.TxnID
+		err error
+	}
+	ch := make(chan begun, 1)
+	co := k.broker.Coordinator()
+	co.Begin("", ttl, func(id edge.TxnID, err error) { ch <- begun{id, err} })
+	b := recv(k.T, ch)
+	if b.err != nil {
+		k.Fatal(b.err)
+	}
+	done := make(chan error, 2)
+	co.AddTopics(b.id, topics, func(err error) { done <- err })
+	co.AddSubscriptions(b.id, subs, func(err error) { done <- err })
+	for range 2 {
+		if err := recv(k.T, done); err != nil {
+			k.Fatal(err)
+		}
+	}
+	return b.id
+}
+
+func (k *kit) end(id edge.TxnID, commit bool) error {
+	k.Helper()
+	done := make(chan error, 1)
+	k.broker.Coordinator().End(id, commit, func(err error) { done <- err })
+	return recv(k.T, done)
+}
+
+func (k *kit) mustEnd(id edge.TxnID, commit bool) {
+	k.Helper()
+	if err := k.end(id, commit); err != nil {
+		k.Fatal(err)
+	}
+}
+
+// publishIn stores messages in a transaction.
+func (k *kit) publishIn(p *topic.Producer, id edge.TxnID, bodies ...string) (at []edge.Position) {
+	k.Helper()
+	for _, b := range bodies {
+		a := recv(k.T, sendIn(p, id, b))
+		if a.err != nil {
+			k.Fatal(a.err)
+		}
+		at = append(at, a.Position)
+	}
+	return at
+}
+
+func sendIn(p *topic.Producer, id edge.TxnID, body string) <-chan answer {
+	m := message(body)
+	m.Meta.Producer, m.Meta.InTxn, m.Meta.Txn = p.Name(), true, id
+	return send(p, m)
+}
+
+func ackIn(c *topic.Consumer, id edge.TxnID, cumulative bool, at ...edge.Position) <-chan error {
+	done := make(chan error, 1)
+	parts := make([]edge.AckID, len(at))
+	for i, p := range at {
+		parts[i].Position = p
+	}
+	c.AckIn(id, parts, cumulative, func(err error) { done <- err })
+	return done
+}
+
+func (k *kit) mustAckIn(c *topic.Consumer, id edge.TxnID, at ...edge.Position) {
+	k.Helper()
+	if err := recv(k.T, ackIn(c, id, false, at...)); err != nil {
+		k.Fatal(err)
+	}
+}
+
+// quiet makes sure that nothing more comes: what is published behind it would come after.
+func (k *kit) onlyThen(t *topic.Topic, p *topic.Producer, in *inbox, want ...string) {
+	k.Helper()
+	k.publish(p, "then")
+	if got := in.await(k.T, len(want)+1); !slices.Equal(got, append(slices.Clone(want), "then")) {
+		k.Fatalf("came %q, want %q", got, want)
+	}
+}
 
 // Nobody reads past the first entry of an open transaction, whatever is behind it; the
 // newest message is the one before.
@@ -357,5 +443,37 @@ func TestOpenTransactionSurvives(t *testing.T) {
 		if z := k.begin(time.Minute, nil); z.Least <= y.Least {
 			t.Errorf("id %v is given again", z)
 		}
+	}
+}
+
+// A topic takes transactions however many were aborted, as long as it is consumed: what is only kept
+// for late readers gives way. What somebody still waits for stays, and what is aborted in it is not read.
+func TestAbortedTransactionsAreForgottenOnceConsumed(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 1 << 30 })
+	top := k.topic("t")
+	p, _ := k.producer(top, edge.ProducerOptions{Name: "p"})
+	c, in := k.subscribe(top, subscription("s", edge.Exclusive))
+	const each = 600
+	for round := 1; round <= 2; round++ {
+		var last edge.Position
+		for range each {
+			x := k.begin(time.Minute, []string{"t"})
+			k.publishIn(p, x, "aborted")
+			k.mustEnd(x, false)
+			last = k.publish(p, "plain")[0]
+		}
+		k.broker.RunMaintenance(0)
+		c.Flow(each)
+		for _, got := range in.await(t, round*each) {
+			if got != "plain" {
+				t.Fatalf("%q has come", got)
+			}
+		}
+		x := k.begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
+		if err := recv(t, ackIn(c, x, true, last)); err != nil {
+			t.Fatal(err)
+		}
+		k.mustEnd(x, true)
+		k.broker.RunMaintenance(0)
 	}
 }

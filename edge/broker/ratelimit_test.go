@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
@@ -288,5 +289,46 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 			t.Fatal("there is room, and nobody was told")
 		}
 		p.Close(nil)
+	})
+}
+
+func TestSubscribeRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, nil)
+		topic := k.topic("t")
+		k.rule("public/default", func(p *catalog.Policies) { p.SubscribeRate = &catalog.SubscribeRate{Times: 2, Period: 30} })
+		eager, other := subscription("s", edge.Shared), subscription("s", edge.Shared)
+		other.Consumer = "other"
+		for range 2 {
+			k.subscribe(topic, eager)
+			k.subscribe(topic, eager)
+			if _, err := topic.Subscribe(t.Context(), eager, &inbox{}, &peer{}); !errors.Is(err, edge.ErrNotAllowed) {
+				t.Errorf("the third time: %v", err)
+			}
+			k.subscribe(topic, other)
+			time.Sleep(30 * time.Second)
+		}
+	})
+}
+
+func TestReplicatorRateHoldsTheUplinkAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, func(o *broker.Options) {
+			o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
+				return edge.SystemSubscription{TrackGaps: name == "up"}
+			}
+		})
+		topic := k.topic("t")
+		k.rule("public/default", func(p *catalog.Policies) { p.ReplicatorRate = &catalog.DispatchRate{Messages: 3, Period: 10} })
+		up, cloud := k.subscribe(topic, subscription("up", edge.Exclusive))
+		client, here := k.subscribe(topic, subscription("client", edge.Exclusive))
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		k.publish(p, numbers(0, 10)...)
+		up.Flow(10)
+		client.Flow(10)
+		time.Sleep(15 * time.Second)
+		if cloud.count() != 6 || here.count() != 10 {
+			t.Errorf("in two periods the uplink got %d, a client %d", cloud.count(), here.count())
+		}
 	})
 }

@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/clock"
 )
 
 // machine has a clock that jumps, and a time since its start that does not.
@@ -134,7 +136,7 @@ func TestTheTimeBecomesKnownLater(t *testing.T) {
 }
 
 // CK-09: the clock is ten days behind, and still passes for sane.
-func TestFieldCK09AClockBehindTheLastTimeKnown(t *testing.T) {
+func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: aDay})
 	c.left("at the start", 0)
 	for range 24 * 6 {
@@ -186,4 +188,109 @@ func TestTheFutureIsForgottenAgain(t *testing.T) {
 	if r := c.k.broker.Clock().Status(); !r.Trusted {
 		t.Errorf("a start later: %+v", r)
 	}
+}
+
+// CK-03: the client's clock is a year ahead, its messages never expire and the disk fills.
+func TestTTLUsesBrokerReceiveTime(t *testing.T) {
+	now := &wall{}
+	k := newKit(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.time, 0 })
+	topic := k.topic("ck03")
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
+	k.subscribe(topic, subscription("s", edge.Shared))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	ahead := func(_ int, m *edge.Message) {
+		m.Meta.ReceiveTime = now.time().UnixMilli()
+		m.Meta.PublishTime = now.time().AddDate(1, 0, 0).UnixMilli()
+	}
+	k.publishAll(p, messages(2_500, ahead)...)
+	k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+	now.pass(5 * time.Second)
+	k.broker.RunMaintenance(0)
+	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
+		t.Errorf("%d are left after 5 s", n)
+	}
+	now.pass(time.Second)
+	k.broker.RunMaintenance(0)
+	if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
+		t.Errorf("%d are left, %d expired", st.Backlog, st.Expired)
+	}
+	eventually(t, "their ledgers go", func() bool {
+		k.broker.RunMaintenance(0)
+		return topic.Stats().Entries < 1_000
+	})
+}
+
+// CK-07: a restart sets the timers of expiry back to their full length.
+func TestRestartDoesNotExtendTTL(t *testing.T) {
+	now := &wall{}
+	clock := func(o *broker.Options) { o.Clock = now.time }
+	k := newKit(t, clock)
+	topic := k.topic("ck07")
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
+	k.subscribe(topic, subscription("s", edge.Shared))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+	now.pass(30 * time.Second)
+	k.restart(clock)
+	topic = k.topic("ck07")
+	now.pass(30 * time.Second)
+	k.broker.RunMaintenance(0)
+	if n := topic.Stats().Subscriptions["s"].Backlog; n != 10 {
+		t.Errorf("%d are left at 60 s", n)
+	}
+	now.pass(time.Second)
+	k.broker.RunMaintenance(0)
+	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
+		t.Errorf("%d are left at 61 s", n)
+	}
+}
+
+// CK-05: a delay is reckoned by the sensor's clock, so a slow one means none and a fast one a long one.
+func TestDelaysFromProducersWithWrongClocks(t *testing.T) {
+	const delay, off = 3 * time.Second, 5 * time.Minute
+	for _, c := range []struct {
+		relative   bool
+		clock, due time.Duration
+	}{{true, -off, delay}, {true, off, delay}, {false, -off, 0}, {false, off, off + delay}} {
+		synctest.Test(t, func(t *testing.T) {
+			k := newKit(t, func(o *broker.Options) { o.RelativeDelays = c.relative })
+			consumer, in := k.subscribe(k.topic("t"), subscription("s", edge.Shared))
+			consumer.Flow(1)
+			p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
+			m, began := message("later"), time.Now()
+			m.Meta.PublishTime, m.Meta.DeliverAt = began.Add(c.clock).UnixMilli(), began.Add(c.clock+delay).UnixMilli()
+			k.broker.Clock().Stamp(&m.Meta)
+			k.publishAll(p, m)
+			for in.count() == 0 && time.Since(began) < time.Hour {
+				time.Sleep(100 * time.Millisecond)
+			}
+			if late := time.Since(began) - c.due; late < 0 || late > 200*time.Millisecond {
+				t.Errorf("%+v: came after %v", c, time.Since(began))
+			}
+		})
+	}
+}
+
+// How long something was ago goes by the machine's own time; over its restart by a clock that
+// is right now, or it is not known.
+func TestSince(t *testing.T) {
+	c := newClockCase(t, &machine{boot: 1, wall: aDay})
+	want := func(when string, i clock.Timestamp, d time.Duration, known bool) {
+		t.Helper()
+		if got, ok := c.k.broker.Clock().Since(i); ok != known || known && got != d {
+			t.Errorf("%s: %v, %v", when, got, ok)
+		}
+	}
+	then := c.k.broker.Clock().Now()
+	c.m.pass(time.Hour)
+	c.m.step(-24 * time.Hour)
+	want("an hour later, the clock moved", then, time.Hour, true)
+	want("never", clock.Timestamp{}, 0, false)
+	c.m.step(24 * time.Hour)
+	c.saved()
+	c.reboot(&machine{boot: 2, wall: aDay.Add(8 * time.Hour)})
+	want("after a restart", then, 0, false)
+	c.m.synced = true
+	want("after a restart, the time known", then, 8*time.Hour, true)
+	want("in the future", clock.Timestamp{Wall: then.Wall + 1e9, Up: 1, Boot: 3}, 0, false)
 }

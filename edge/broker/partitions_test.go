@@ -9,14 +9,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/edge/catalog"
 	"wayside/edge/topic"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours.
 
 // PT-01: the same name ends up both partitioned and not.
-func TestPT01ANameIsPartitionedOrNotNeverBoth(t *testing.T) {
+func TestTopicIsEitherPartitionedOrPlain(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoPartitions = 1 })
 	if n, err := k.broker.PartitionMetadata(t.Context(), k.name("auto"), true); n != 1 || err != nil {
 		t.Fatalf("%d partitions: %v", n, err)
@@ -40,7 +39,7 @@ func TestPT01ANameIsPartitionedOrNotNeverBoth(t *testing.T) {
 }
 
 // PT-03: messages in new partitions, sent before consumers noticed, are missed.
-func TestPT03NewPartitionsHaveTheSubscriptionsFromTheStart(t *testing.T) {
+func TestNewPartitionsInheritSubscriptions(t *testing.T) {
 	k := newKit(t, nil)
 	base := k.name("grows")
 	if err := k.broker.CreatePartitions(t.Context(), base, 3); err != nil {
@@ -74,7 +73,7 @@ func TestPT03NewPartitionsHaveTheSubscriptionsFromTheStart(t *testing.T) {
 }
 
 // PT-05: idle clean-up removes one partition; clients of the parent can no longer start.
-func TestPT05AnIdlePartitionComesBackOnDemand(t *testing.T) {
+func TestDeletedPartitionIsRecreatedOnDemand(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreate = false })
 	if err := k.broker.CreatePartitions(t.Context(), k.name("p"), 2); err != nil {
 		t.Fatal(err)
@@ -104,32 +103,4 @@ func TestPT05AnIdlePartitionComesBackOnDemand(t *testing.T) {
 	if !errors.Is(err, edge.ErrTopicNotFound) {
 		t.Errorf("beyond the count: %v", err)
 	}
-}
-
-// DD-01, its last part: deduplication that is switched on counts for who is there.
-func TestDD01DeduplicationIsSwitchedUnderItsProducers(t *testing.T) {
-	k := newKit(t, nil)
-	topic := k.topic("dedup")
-	p, _ := k.producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
-	same := func() bool {
-		m := message("x")
-		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "meter", 7, 7
-		a := recv(t, send(p, m))
-		if a.err != nil {
-			t.Fatal(a.err)
-		}
-		return a.Duplicate
-	}
-	if first, second := same(), same(); first || second {
-		t.Fatal("dropped while nobody asked for it")
-	}
-	k.rule(own, func(p *catalog.Policies) { p.Deduplication = new(true) })
-	if first, second := same(), same(); first || !second {
-		t.Error("not dropped once it is on")
-	}
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Deduplication = new(false) })
-	if first, second := same(), same(); first || second {
-		t.Error("dropped though the topic has it off")
-	}
-	k.rule(own, func(p *catalog.Policies) { *p = catalog.Policies{} })
 }

@@ -1,0 +1,731 @@
+package broker_test
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/compaction"
+	"wayside/edge/topic"
+)
+
+// words is an opener of entries that are texts: messages apart by spaces, each a key, "="
+// and a value. One without "=" has no key, "-" was taken out, "sealed" cannot be opened.
+type words struct{}
+
+func (words) Keys(data []byte, visit func(edge.MessageKey)) error {
+	if string(data) == "sealed" {
+		return errors.New("sealed")
+	}
+	for i, w := range strings.Split(string(data), " ") {
+		if w == "-" {
+			continue
+		}
+		key, value, has := strings.Cut(w, "=")
+		visit(edge.MessageKey{Index: i, Key: []byte(key), HasKey: has, Tombstone: value == "" && has})
+	}
+	return nil
+}
+
+func (words) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
+	all := strings.Split(string(data), " ")
+	for i := range all {
+		if !keep(i) {
+			all[i] = "-"
+		}
+	}
+	return []byte(strings.Join(all, " ")), nil
+}
+
+func compacting(o *broker.Options) { o.BatchCodec = words{} }
+
+// put publishes entries; several words make a batch.
+func (k *kit) put(p *topic.Producer, entries ...string) (at []edge.Position) {
+	k.Helper()
+	for _, e := range entries {
+		m := message(e)
+		m.Meta.Messages = int32(strings.Count(e, " ") + 1)
+		m.Meta.Batch = m.Meta.Messages > 1
+		a := recv(k.T, send(p, m))
+		if a.err != nil {
+			k.Fatal(a.err)
+		}
+		at = append(at, a.Position)
+	}
+	return at
+}
+
+// compact has a topic compacted and waits for the end.
+func (k *kit) compact(t *topic.Topic) edge.CompactionStatus {
+	k.Helper()
+	if err := t.Compact(); err != nil {
+		k.Fatal(err)
+	}
+	eventually(k.T, "the compaction ends", func() bool { return !t.Compaction().Running })
+	return t.Compaction()
+}
+
+func (k *kit) mustCompact(t *topic.Topic) {
+	k.Helper()
+	if st := k.compact(t); st.Err != nil || !st.Ran {
+		k.Fatalf("compaction: %+v", st)
+	}
+}
+
+func compactedReader(name string) edge.SubscribeOptions {
+	return edge.SubscribeOptions{Name: name, Type: edge.Exclusive, Start: &edge.Earliest, ReadCompacted: true, Epoch: -1}
+}
+
+// readAll reads a topic as a reader does, up to its last id.
+func (k *kit) readAll(t *topic.Topic, o edge.SubscribeOptions) []string {
+	k.Helper()
+	c, in := k.subscribe(t, o)
+	defer c.Close()
+	last := c.LastID().Last
+	c.Flow(1 << 20)
+	var got []string
+	for from := *o.Start; from.Less(last); {
+		in.await(k.T, len(got)+1)
+		all := in.all()
+		got = bodiesOf(all)
+		from = all[len(all)-1].Entry.Position
+	}
+	return got
+}
+
+func TestCompactionKeepsTheNewestOfEachKey(t *testing.T) {
+	for _, tc := range []struct {
+		name      string
+		in        []string
+		want      []string
+		lastIndex int32 // messages up to the last one, 0 for no batch
+	}{
+		{"newest", []string{"a=1", "b=1", "a=2"}, []string{"b=1", "a=2"}, 0},
+		{"null voids", []string{"a=1", "b=1", "a="}, []string{"b=1"}, 0},
+		{"null, then new", []string{"a=1", "a=", "a=2"}, []string{"a=2"}, 0},
+		{"no key", []string{"x", "a=1", "y"}, []string{"a=1"}, 0},
+		{"all gone", []string{"x", "a=1", "a="}, nil, 0},
+		{"batch", []string{"a=1 b=1 a=2 y", "b=2"}, []string{"- - a=2 -", "b=2"}, 0},
+		{"batch whole", []string{"a=1 b=1"}, []string{"a=1 b=1"}, 2},
+		{"batch gone", []string{"a=1 b=1", "a=2", "b="}, []string{"a=2"}, 0},
+		{"last of a batch", []string{"a=1 b=1 b=", "c=1 d=1 y"}, []string{"a=1 - -", "c=1 d=1 -"}, 2},
+		{"sealed", []string{"a=1", "sealed", "a=2"}, []string{"sealed", "a=2"}, 0},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			k := newKit(t, compacting)
+			topic := k.topic("compact")
+			p, _ := k.producer(topic, edge.ProducerOptions{})
+			at := k.put(p, tc.in...)
+			k.mustCompact(topic)
+			o := compactedReader("r")
+			if got := k.readAll(topic, o); !slices.Equal(got, tc.want) {
+				t.Errorf("compacted %q, want %q", got, tc.want)
+			}
+			c, _ := k.subscribe(topic, o)
+			if id := c.LastID(); id.Batch && id.Messages != tc.lastIndex || (tc.want == nil) != (id.Last == edge.Earliest) {
+				t.Errorf("last id %+v", id)
+			}
+			c.Close()
+			o.ReadCompacted = false
+			if got := k.readAll(topic, o); !slices.Equal(got, tc.in) {
+				t.Errorf("the topic itself holds %q", got)
+			}
+			if got := topic.Stats().Subscriptions[edge.CompactionSubscription]; got.MarkDelete != at[len(at)-1] {
+				t.Errorf("%s stands at %v", edge.CompactionSubscription, got.MarkDelete)
+			}
+		})
+	}
+}
+
+func TestACompactedReaderGoesOnBehindTheHorizon(t *testing.T) {
+	k := newKit(t, compacting)
+	topic := k.topic("live")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.put(p, "a=1", "b=1", "a=2")
+	k.mustCompact(topic)
+	k.put(p, "b=2")
+	c, in := k.subscribe(topic, compactedReader("r"))
+	c.Flow(100)
+	in.await(t, 3)
+	k.put(p, "b=3", "x")
+	want := []string{"b=1", "a=2", "b=2", "b=3", "x"}
+	if got := in.await(t, 5); !slices.Equal(got, want) {
+		t.Fatalf("got %q, want %q", got, want)
+	}
+	k.mustCompact(topic) // under a reader's feet
+	k.put(p, "c=1")
+	if got := in.await(t, 6); !slices.Equal(got, append(want, "c=1")) {
+		t.Fatalf("got %q", got)
+	}
+}
+
+func TestWhatIsCompactedAwayIsNoBacklog(t *testing.T) {
+	k := newKit(t, compacting)
+	topic := k.topic("backlog")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.put(p, "a=1", "b=1", "a=2", "x", "b=2", "a=3", "y")
+	k.mustCompact(topic)
+	o := subscription("s", edge.Exclusive)
+	o.ReadCompacted = true
+	c, in := k.subscribe(topic, o)
+	c.Flow(100)
+	in.await(t, 2)
+	k.ack(c, in.all()[0].Entry.Position)
+	c.Redeliver(nil, -1)
+	if got := in.await(t, 3); got[2] != "a=3" {
+		t.Fatalf("%q came again", got[2])
+	}
+	k.ack(c, in.all()[1].Entry.Position)
+	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
+		t.Fatalf("backlog of %d", n)
+	}
+}
+
+// trimmed lets the topic's own ledgers go as far as they may.
+func (k *kit) trimmed(topic *topic.Topic) {
+	k.Helper()
+	start := topic.Ledgers().Start()
+	eventually(k.T, "the topic is trimmed", func() bool {
+		k.broker.RunMaintenance(0)
+		return start.Less(topic.Ledgers().Start())
+	})
+}
+
+func TestTheCompactedFormOutlivesTheTopicsEntries(t *testing.T) {
+	keepNothing := func(o *broker.Options) { compacting(o); o.KeepAcked = 0 }
+	k := newKit(t, keepNothing)
+	topic := k.topic("trim")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.put(p, "a=1", "b=1", "a=2", "c=1")
+	k.mustCompact(topic)
+	k.trimmed(topic)
+	want := []string{"b=1", "a=2", "c=1"}
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
+		t.Fatalf("got %q, want %q", got, want)
+	}
+
+	o := subscription("s", edge.Exclusive)
+	o.ReadCompacted = true
+	c, in := k.subscribe(topic, o)
+	if mark := c.LastID().MarkDelete; mark != at[0] {
+		t.Errorf("mark-delete %v, want the place before %v", mark, at[1])
+	}
+	c.Flow(100)
+	in.await(t, 3)
+	k.ack(c, at[1], at[3])
+	c.Close()
+	k.put(p, "d=1", "d=2")
+	k.restart(keepNothing)
+	topic = k.topic("trim")
+	c, in = k.subscribe(topic, o)
+	c.Flow(100)
+	if got := in.await(t, 4); !slices.Equal(got, []string{"a=2", "c=1", "d=1", "d=2"}) {
+		t.Fatalf("after a restart %q", got)
+	}
+	done := make(chan error, 1)
+	c.Ack(parts(in.all()[3].Entry.Position), true, func(err error) { done <- err })
+	if err := recv(t, done); err != nil {
+		t.Fatal(err)
+	}
+	k.mustCompact(topic)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, append(want, "d=2")) {
+		t.Fatalf("compacted again %q", got)
+	}
+	c.Close()
+	c, _ = k.subscribe(topic, o)
+	c.Flow(100)
+	if id := c.LastID(); id.Last != id.MarkDelete {
+		t.Fatalf("nothing is left, but %+v", id)
+	}
+}
+
+func TestSeeksIntoTheCompactedForm(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { compacting(o); o.KeepAcked = 0 })
+	topic := k.topic("seek")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.put(p, "a=1", "b=1", "a=2", "c=1")
+	k.mustCompact(topic)
+	k.trimmed(topic)
+	k.put(p, "d=1")
+	for _, tc := range []struct {
+		name string
+		to   edge.SeekTarget
+		want []string
+	}{
+		{"earliest", edge.SeekTarget{Position: edge.Earliest}, []string{"b=1", "a=2", "c=1", "d=1"}},
+		{"an entry", edge.SeekTarget{Position: at[2]}, []string{"a=2", "c=1", "d=1"}},
+		{"one compacted away", edge.SeekTarget{Position: at[0]}, []string{"b=1", "a=2", "c=1", "d=1"}},
+		{"the begin of time", edge.SeekTarget{ByTime: true, Time: 1}, []string{"b=1", "a=2", "c=1", "d=1"}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			c, _ := k.subscribe(topic, compactedReader("s"))
+			if err := c.Seek(t.Context(), tc.to); err != nil {
+				t.Fatal(err)
+			}
+			c.Close()
+			c, in := k.subscribe(topic, compactedReader("s"))
+			defer c.Close()
+			c.Flow(100)
+			if got := in.await(t, len(tc.want)); !slices.Equal(got, tc.want) {
+				t.Errorf("got %q, want %q", got, tc.want)
+			}
+			done := make(chan error, 1)
+			c.Ack(parts(in.all()[len(tc.want)-1].Entry.Position), true, func(err error) { done <- err })
+			if err := recv(t, done); err != nil {
+				t.Fatal(err)
+			}
+			eventually(t, "a reader that has all is let go", func() bool {
+				c.Close()
+				k.broker.RunMaintenance(time.Hour)
+				return topic.Stats().Subscriptions["s"].Type == 0 && len(topic.Stats().Subscriptions) == 1
+			})
+		})
+	}
+}
+
+// TestManyKeys needs several rounds: more keys than are looked at in one.
+func TestManyKeys(t *testing.T) {
+	k := newKit(t, compacting)
+	topic := k.topic("many")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	const entries, each = 70, 1000
+	for pass := range 2 {
+		for e := range entries {
+			var b strings.Builder
+			for i := range each {
+				fmt.Fprintf(&b, " k%d=%d", e*each+i, pass)
+			}
+			k.put(p, b.String()[1:])
+		}
+	}
+	k.mustCompact(topic)
+	got := k.readAll(topic, compactedReader("r"))
+	if len(got) != entries {
+		t.Fatalf("%d entries are left, want %d", len(got), entries)
+	}
+	for i, e := range got {
+		if strings.Contains(e, "=0") || strings.Contains(e, "-") || !strings.HasPrefix(e, fmt.Sprintf("k%d=", i*each)) {
+			t.Fatalf("entry %d begins with %.40q", i, e)
+		}
+	}
+	if st := topic.Compaction(); st.Removed < entries*each {
+		t.Errorf("%d messages removed, want %d or more", st.Removed, entries*each)
+	}
+}
+
+// chunked publishes a chunk of a message with a key.
+func (k *kit) chunk(p *topic.Producer, body, uuid string, id, of int32) {
+	k.Helper()
+	m := message(body)
+	m.Meta.Chunk = edge.Chunk{UUID: uuid, ID: id, Total: of}
+	if a := recv(k.T, send(p, m)); a.err != nil {
+		k.Fatal(a.err)
+	}
+}
+
+func TestAChunkedMessageIsKeptAsAWhole(t *testing.T) {
+	k := newKit(t, compacting)
+	topic := k.topic("chunks")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.chunk(p, "a=old0", "u1", 0, 2)
+	k.chunk(p, "a=old1", "u1", 1, 2)
+	k.chunk(p, "a=new0", "u2", 0, 3)
+	k.chunk(p, "a=new1", "u2", 1, 3)
+	k.put(p, "b=1")
+	k.mustCompact(topic) // the second message is not complete
+	want := []string{"a=old0", "a=old1", "a=new0", "a=new1", "b=1"}
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
+		t.Fatalf("before its end %q, want %q", got, want)
+	}
+	k.chunk(p, "a=new2", "u2", 2, 3)
+	k.mustCompact(topic)
+	want = []string{"a=new0", "a=new1", "b=1", "a=new2"}
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
+		t.Fatalf("when it is complete %q, want %q", got, want)
+	}
+	k.put(p, "a=")
+	k.mustCompact(topic)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1"}) {
+		t.Fatalf("when it is void %q", got)
+	}
+}
+
+func TestOldCompactedFormsGo(t *testing.T) {
+	k := newKit(t, compacting)
+	topic := k.topic("old")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	hidden := func() (n int) {
+		for _, r := range k.store.Summaries() {
+			if r.Name.Domain != edge.Persistent {
+				n++
+			}
+		}
+		return n
+	}
+	for range 3 {
+		k.put(p, "a=1", "b=1")
+		k.mustCompact(topic)
+		eventually(t, "one form is left", func() bool { return hidden() == 1 })
+	}
+	if n := len(k.broker.Summaries()); n != 1 {
+		t.Errorf("%d topics are told of", n)
+	}
+	if names := k.broker.Names(""); len(names) != 1 {
+		t.Errorf("topics %v", names)
+	}
+	if err := topic.Subscriptions().Delete(t.Context(), edge.CompactionSubscription, false); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the form goes with its subscription", func() bool { return hidden() == 0 })
+	if got := k.readAll(topic, compactedReader("r")); len(got) != 6 {
+		t.Errorf("without it %q", got)
+	}
+	k.mustCompact(topic)
+	if err := k.broker.Delete(t.Context(), topic.Name(), true); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the form goes with its topic", func() bool { return hidden() == 0 })
+}
+
+// TestACompactionThatFails tells so, leaves the old form, and succeeds later.
+func TestACompactionThatFails(t *testing.T) {
+	k := newKit(t, compacting)
+	topic := k.topic("fails")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.put(p, "a=1", "b=1")
+	k.mustCompact(topic)
+	k.put(p, "a=2")
+	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
+	k.hooks.refuse.Store(&refuse)
+	if st := k.compact(topic); st.Err == nil || st.Failed == 0 {
+		t.Fatalf("status %+v", st)
+	}
+	k.hooks.refuse.Store(nil)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=1", "b=1", "a=2"}) {
+		t.Fatalf("after it %q", got)
+	}
+	k.restart(compacting) // a leftover of the one that failed is nobody's
+	topic = k.topic("fails")
+	k.mustCompact(topic)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1", "a=2"}) {
+		t.Fatalf("when it succeeds %q", got)
+	}
+}
+
+func TestCompactionByThreshold(t *testing.T) {
+	k := newKit(t, compacting)
+	topic := k.topic("threshold")
+	set := func(bytes int64) {
+		err := k.broker.UpdatePolicies(t.Context(), topic.Name().String(), func(p *catalog.Policies) error {
+			p.CompactionThreshold = &bytes
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	set(20)
+	k.broker.RunMaintenance(0)
+	if subs := topic.Subscriptions().Names(); !slices.Equal(subs, []string{edge.CompactionSubscription}) {
+		t.Fatalf("what is not compacted is held by %v", subs)
+	}
+	k.put(p, "a=1", "a=2", "a=3")
+	k.broker.RunMaintenance(0)
+	if st := topic.Compaction(); st.Running || st.Ran {
+		t.Fatalf("below the threshold: %+v", st)
+	}
+	k.put(p, "a=4", "a=5", "a=6", "a=7")
+	k.broker.RunMaintenance(0)
+	eventually(t, "it is compacted", func() bool { return topic.Compaction().Ran })
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=7"}) {
+		t.Fatalf("compacted %q", got)
+	}
+}
+
+func TestACompactionEndsWithItsTopic(t *testing.T) {
+	k := newKit(t, compacting)
+	to, waits := k.topic("ends"), k.topic("waits")
+	for _, at := range []*topic.Topic{to, waits} {
+		p, _ := k.producer(at, edge.ProducerOptions{})
+		k.put(p, "a=1", "a=2")
+	}
+	blocked, release := make(chan struct{}, 8), make(chan struct{})
+	hook := func([]edge.Range) error {
+		blocked <- struct{}{}
+		<-release
+		return nil
+	}
+	k.hooks.read.Store(&hook)
+	for _, at := range []*topic.Topic{to, waits} {
+		if err := at.Compact(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	recv(t, blocked)
+	if err := to.Compact(); !errors.Is(err, edge.ErrExists) {
+		t.Errorf("a second one: %v", err)
+	}
+	if err := k.broker.Unload(t.Context(), waits.Name()); err != nil {
+		t.Fatal(err) // it does not wait for the other topic's
+	}
+	gone := make(chan error, 1)
+	go func() { gone <- k.broker.Delete(t.Context(), to.Name(), true) }()
+	eventually(t, "the topic is closing", func() bool { return to.Compact() != nil && !errors.Is(to.Compact(), edge.ErrExists) })
+	k.hooks.read.Store(nil)
+	close(release)
+	if err := recv(t, gone); err != nil {
+		t.Fatal(err)
+	}
+	if st := to.Compaction(); st.Running || st.Err == nil {
+		t.Errorf("status %+v", st)
+	}
+	eventually(t, "nothing is left of it", func() bool {
+		return !slices.ContainsFunc(k.store.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Domain != edge.Persistent })
+	})
+}
+
+// TestCompactionAgainstAModel publishes at random, compacts, trims and starts anew, and
+// reads what a map of keys would hold.
+func TestCompactionAgainstAModel(t *testing.T) {
+	seed := uint64(time.Now().UnixNano())
+	t.Logf("seed %d", seed)
+	rnd := rand.New(rand.NewPCG(seed, 0))
+	change := func(o *broker.Options) { compacting(o); o.KeepAcked = 0 }
+	k := newKit(t, change)
+	topic := k.topic("model")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	newest, tail, n := map[string]int{}, []string(nil), 0
+	word := func() string {
+		n++
+		key := fmt.Sprintf("k%d", rnd.IntN(12))
+		switch rnd.IntN(8) {
+		case 0:
+			newest[key] = 0
+			return key + "="
+		case 1:
+			return "none"
+		}
+		newest[key] = n
+		return fmt.Sprintf("%s=%d", key, n)
+	}
+	for range 300 {
+		switch rnd.IntN(12) {
+		case 0:
+			k.mustCompact(topic)
+			tail = nil
+			if rnd.IntN(2) == 0 {
+				k.broker.RunMaintenance(0)
+				k.broker.RunMaintenance(0)
+			}
+		case 1:
+			if rnd.IntN(6) == 0 {
+				k.restart(change)
+				topic = k.topic("model")
+				p, _ = k.producer(topic, edge.ProducerOptions{})
+			}
+		default:
+			e := word()
+			for range rnd.IntN(4) {
+				e += " " + word()
+			}
+			k.put(p, e)
+			tail = append(tail, e)
+		}
+		checkModel(t, k.readAll(topic, compactedReader("r")), newest, tail)
+	}
+}
+
+// checkModel compares what a compacted reader got with what it has to get.
+func checkModel(t *testing.T, got []string, newest map[string]int, tail []string) {
+	t.Helper()
+	if len(got) < len(tail) || !slices.Equal(got[len(got)-len(tail):], tail) {
+		t.Fatalf("read %q, the tail is %q", got, tail)
+	}
+	have := map[string]int{}
+	last := 0
+	for i, e := range got {
+		for _, w := range strings.Split(e, " ") {
+			key, value, has := strings.Cut(w, "=")
+			if !has {
+				if w != "-" && i < len(got)-len(tail) {
+					t.Fatalf("%q has no key and is compacted", w)
+				}
+				continue
+			}
+			v := 0
+			if value != "" {
+				if _, err := fmt.Sscan(value, &v); err != nil {
+					t.Fatal(err)
+				}
+				if v <= last {
+					t.Fatalf("%q comes behind %d", w, last)
+				}
+				last = v
+			}
+			if _, twice := have[key]; twice && i < len(got)-len(tail) {
+				t.Fatalf("key %s is there twice: %q", key, got)
+			}
+			have[key] = v
+		}
+	}
+	for key, v := range newest {
+		if have[key] != v {
+			t.Fatalf("key %s is %d, want %d: %q", key, have[key], v, got)
+		}
+	}
+}
+
+// damageCopy corrupts the compacted ledger's copy of the entry at origin. The ledger must not be open.
+func (k *kit) damageCopy(origin edge.Position) {
+	k.Helper()
+	var hidden []edge.TopicName
+	eventually(k.T, "one compacted ledger is left", func() bool {
+		hidden = nil
+		for _, r := range k.store.Summaries() {
+			if r.Name.Domain != edge.Persistent {
+				hidden = append(hidden, r.Name)
+			}
+		}
+		return len(hidden) == 1
+	})
+	l, err := k.store.OpenLog(hidden[0], nil)
+	k.must(err)
+	found := false
+	k.must(l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
+		if found = f.Source.Position == origin; found {
+			k.store.Damage(hidden[0], p)
+		}
+		return !found
+	}))
+	closed := make(chan error, 1)
+	l.Close(func(err error) { closed <- err })
+	k.must(recv(k.T, closed))
+	if !found {
+		k.Fatalf("no copy of %v", origin)
+	}
+}
+
+func TestDamagedCompactedLedgerIsRepairedFromOriginals(t *testing.T) {
+	t.Parallel()
+	entries := []string{"a=1", "gone=1", "keyless", "b=1 c=1", "d=1", "c=2", "e=1", "gone="}
+	want := []string{"a=1", "b=1 -", "d=1", "c=2", "e=1"}
+	for _, c := range []struct {
+		name              string
+		copies, originals []int // indexes of the damaged entries
+		compact           bool
+	}{
+		{name: "by a reader", copies: []int{3, 6}},
+		{name: "by a compaction", copies: []int{0, 3}, compact: true},
+		{name: "keeping copies of damaged originals", copies: []int{3}, originals: []int{0, 4, 6, 2}, compact: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			k := newKit(t, compacting)
+			topic := k.topic("t")
+			p, _ := k.producer(topic, edge.ProducerOptions{})
+			at := k.put(p, entries...)
+			k.mustCompact(topic)
+			k.put(p, "f=1", "f=2")
+			k.restart(compacting)
+			for _, i := range c.copies {
+				k.damageCopy(at[i])
+			}
+			for _, i := range c.originals {
+				k.store.Damage(k.name("t"), at[i])
+			}
+			topic = k.topic("t")
+			want := append(slices.Clone(want), "f=1", "f=2")
+			if c.compact {
+				k.mustCompact(topic)
+				want = slices.Delete(want, 5, 6)
+			}
+			for range 2 {
+				if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
+					t.Fatalf("got %q, want %q", got, want)
+				}
+				k.restart(compacting)
+				topic = k.topic("t")
+			}
+		})
+	}
+}
+
+func TestCompactedRepairKeepsCopiesOfTrimmedEntries(t *testing.T) {
+	t.Parallel()
+	keepNothing := func(o *broker.Options) { compacting(o); o.KeepAcked = 0 }
+	k := newKit(t, keepNothing)
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	trimmed := k.put(p, "a=1", "b=1", "c=1")
+	k.mustCompact(topic)
+	k.trimmed(topic)
+	k.subscribe(topic, subscription("retains", edge.Exclusive))
+	at := k.put(p, "c=2", "d=1")
+	k.mustCompact(topic)
+	k.restart(keepNothing)
+	k.damageCopy(trimmed[0])
+	k.damageCopy(at[0])
+	topic = k.topic("t")
+	k.mustCompact(topic)
+	if got, want := k.readAll(topic, compactedReader("r")), []string{"b=1", "c=2", "d=1"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if lost := k.broker.Stats().Lost; lost != 1 {
+		t.Errorf("%d losses counted, want 1", lost)
+	}
+}
+
+func TestCompactedRepairWithMoreKeysThanTheTableHolds(t *testing.T) {
+	t.Parallel()
+	k := newKit(t, compacting)
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.put(p, "first=1", "gone=1")
+	for i := range compaction.MaxKeysPerRound/1000 + 2 {
+		batch := make([]string, 1000)
+		for j := range batch {
+			batch[j] = fmt.Sprintf("%d.%d=1", i, j)
+		}
+		k.put(p, strings.Join(batch, " "))
+	}
+	last := k.put(p, "gone=", "last=1")[1]
+	k.mustCompact(topic)
+	want := k.readAll(topic, compactedReader("r"))
+	k.restart(compacting)
+	k.damageCopy(at[0])
+	k.damageCopy(last)
+	topic = k.topic("t")
+	k.mustCompact(topic)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
+		t.Errorf("got %d entries, want the same %d as before the damage", len(got), len(want))
+	}
+}
+
+func TestCompactedReaderSkipsDamageThatCannotBeRepaired(t *testing.T) {
+	t.Parallel()
+	k := newKit(t, compacting)
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.put(p, "a=1", "b=1")
+	k.mustCompact(topic)
+	k.restart(compacting)
+	k.damageCopy(at[0])
+	topic = k.topic("t")
+	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
+	k.hooks.refuse.Store(&refuse)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1"}) || k.broker.Stats().Lost == 0 {
+		t.Errorf("got %q with %d losses counted", got, k.broker.Stats().Lost)
+	}
+	k.hooks.refuse.Store(nil)
+	k.mustCompact(topic)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=1", "b=1"}) {
+		t.Errorf("after the next compaction: %q", got)
+	}
+}
