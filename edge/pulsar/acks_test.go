@@ -10,8 +10,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// ackRig has a topic of six single messages, a batch of 10 and one of 70, all
-// delivered to consumers 1 (Exclusive) and 2 (Shared).
+// newAckFixture publishes six single messages and batches of 10 and 70, and delivers them to
+// consumers 1 (Exclusive) and 2 (Shared). It also returns the ledger ID.
 func ackRig(t *testing.T, tweaks ...tweak) (*rig, *client, int64) {
 	r := serve(t, tweaks...)
 	c := r.connect().producing("acks").consuming("acks", "ex", exclusive, 1).consuming("acks", "sh", shared, 2)
@@ -30,7 +30,8 @@ func ackRig(t *testing.T, tweaks ...tweak) (*rig, *client, int64) {
 	return r, c, int64(last.GetMessageId().GetLedgerId())
 }
 
-// hearEntries wants the MESSAGEs of entries first to last, without counts and ack sets.
+// expectEntries expects the MESSAGEs for entries first to last, without redelivery counts or ack
+// sets.
 func (c *client) hearEntries(consumer, first, last int) {
 	c.t.Helper()
 	for i := first; i <= last; i++ {
@@ -71,7 +72,7 @@ func TestEveryAckIsAnswered(t *testing.T) {
 		fmt.Sprintf("GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:%d entryId:7 partition:-1 batch_index:69} request_id:19 consumer_mark_delete_position {ledgerId:%d entryId:5}}", l, l),
 		fmt.Sprintf("GET_LAST_MESSAGE_ID_RESPONSE {last_message_id {ledgerId:%d entryId:7 partition:-1 batch_index:69} request_id:20 consumer_mark_delete_position {ledgerId:%d entryId:18446744073709551615}}", l, l),
 	)
-	// A new consumer of the Exclusive subscription gets what remains.
+	// A new consumer of the Exclusive subscription gets the unacknowledged messages.
 	c.say(closeConsumerCmd(1, 21))
 	c.hear("SUCCESS {request_id:21}")
 	c.consuming("acks", "ex", exclusive, 3)
@@ -80,7 +81,7 @@ func TestEveryAckIsAnswered(t *testing.T) {
 		"MESSAGE {consumer_id:3 message_id {ledgerId:* entryId:6 partition:-1} ack_set:1008} *",
 		"MESSAGE {consumer_id:3 message_id {ledgerId:* entryId:7 partition:-1} ack_set:0 ack_set:32} *",
 	)
-	// REDELIVER with an epoch: all that is left again, and the epoch comes back.
+	// Redelivery with an epoch resends all of them with that epoch.
 	c.say(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(3), MessageIds: []*pulsarpb.MessageIdData{id(l, 7)}, ConsumerEpoch: num(1)})
 	c.hear(
 		"MESSAGE {consumer_id:3 message_id {ledgerId:* entryId:6 partition:-1} ack_set:1008 consumer_epoch:1} *",
@@ -88,7 +89,7 @@ func TestEveryAckIsAnswered(t *testing.T) {
 	)
 	c.sync()
 	slots := r.only().slots
-	eventually(t, "all slots are home", func() bool { return slots.used.Load() == 0 })
+	eventually(t, "all reply slots are released", func() bool { return slots.used.Load() == 0 })
 }
 
 func TestAcksAndRedeliveryOnShared(t *testing.T) {
@@ -107,7 +108,7 @@ func TestAcksAndRedeliveryOnShared(t *testing.T) {
 		"MESSAGE {consumer_id:2 message_id {ledgerId:* entryId:1 partition:-1} redelivery_count:1} *",
 		"MESSAGE {consumer_id:2 message_id {ledgerId:* entryId:2 partition:-1} redelivery_count:1} *",
 	)
-	// Consumer 2 leaves: what it held goes to consumer 4, counts kept, not raised.
+	// When consumer 2 closes, its messages go to consumer 4 with unchanged counts.
 	c.say(closeConsumerCmd(2, 26))
 	c.hear("SUCCESS {request_id:26}")
 	c.say(flowCmd(4, 1000))
@@ -116,7 +117,7 @@ func TestAcksAndRedeliveryOnShared(t *testing.T) {
 		"MESSAGE {consumer_id:4 message_id {ledgerId:* entryId:2 partition:-1} redelivery_count:1} *",
 	)
 	c.hearEntries(4, 3, 7)
-	// The last one leaves and comes back: the counts are gone.
+	// The counts are reset when the last consumer closes.
 	c.say(closeConsumerCmd(4, 27))
 	c.hear("SUCCESS {request_id:27}")
 	c.consuming("acks", "sh", shared, 5)

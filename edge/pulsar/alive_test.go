@@ -48,7 +48,7 @@ func TestTrap38And39AMuteHolderLosesItsSeat(t *testing.T) {
 	c.say(m)
 	c.hear("PRODUCER_SUCCESS *")
 	d := r.connect()
-	// Two challengers at once: one probe serves both.
+	// Two competing requests share one probe.
 	d.say(subscribeCmd("seat", "s", exclusive, 7, 18), m)
 	d.hearInAnyOrder("SUCCESS {request_id:18}", `PRODUCER_SUCCESS {request_id:1 producer_name:"same" *`)
 	pings := 0
@@ -62,7 +62,7 @@ func TestTrap38And39AMuteHolderLosesItsSeat(t *testing.T) {
 		}
 	}
 	if pings != 1 {
-		t.Errorf("the mute holder got %d PINGs, want 1", pings)
+		t.Errorf("the unresponsive holder got %d PINGs, want 1", pings)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestNameOfALivingProducerIsTaken(t *testing.T) {
 	m.ProducerName = proto.String("same")
 	c.say(m)
 	c.hear("PRODUCER_SUCCESS *")
-	// The same connection counts as a holder like any other.
+	// The name is also in use on the same connection.
 	m.ProducerId, m.RequestId, m.Epoch = num(2), num(21), num(1)
 	c.say(m)
 	c.hear(`ERROR {request_id:21 error:ProducerBusy message:"Producer with name 'same' is already connected to topic 'persistent://public/default/seat'"}`)
@@ -96,7 +96,6 @@ func TestTrap38And39AClosedSocketFreesEverythingAtOnce(t *testing.T) {
 	}
 }
 
-// A client that we hold back is alive, however mute.
 func TestHeldClientCountsAsAlive(t *testing.T) {
 	r := serve(t, probeWithin(50*time.Millisecond), func(o *Options, _ *broker.Options) { o.Replies = 2 })
 	c := r.connect()
@@ -110,7 +109,7 @@ func TestHeldClientCountsAsAlive(t *testing.T) {
 	for i := range 5 {
 		c.publish(1, uint64(i), "m")
 	}
-	eventually(t, "the reader is held", func() bool { return holder.reader.paused.Load() })
+	eventually(t, "reading is paused", func() bool { return holder.reader.paused.Load() })
 	d := r.connect()
 	d.say(m)
 	d.hear("ERROR {request_id:1 error:ProducerBusy *")
@@ -120,7 +119,6 @@ func TestHeldClientCountsAsAlive(t *testing.T) {
 	}
 }
 
-// One client that sends all it can leaves most of the memory for publishes to others.
 func TestOneClientDoesNotFillTheLine(t *testing.T) {
 	const n = 100
 	r := serve(t)
@@ -133,9 +131,9 @@ func TestOneClientDoesNotFillTheLine(t *testing.T) {
 			c.publish(1, i, string(make([]byte, 100_000)))
 		}
 	})
-	eventually(t, "the reader is held", func() bool { return r.only().reader.paused.Load() })
+	eventually(t, "reading is paused", func() bool { return r.only().reader.paused.Load() })
 	if used, limit := r.broker.Memory().Usage(memory.PoolPublish); used > limit/2 {
-		t.Errorf("it has %d of %d bytes", used, limit)
+		t.Errorf("one client holds %d of %d bytes", used, limit)
 	}
 	r.store.Release()
 	for i := range n {
@@ -143,7 +141,7 @@ func TestOneClientDoesNotFillTheLine(t *testing.T) {
 	}
 }
 
-// pipe is a listener for connections in memory, so that time may be faked.
+// pipeListener accepts in-memory connections, which work with synctest's fake clock.
 type pipe struct {
 	conns chan net.Conn
 	once  sync.Once
@@ -168,7 +166,7 @@ func (p *pipe) Close() error {
 
 func (p *pipe) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
-// inBubble runs a test on a fake clock, with a function that dials.
+// inBubble runs test in a synctest bubble. dial opens an in-memory connection.
 func inBubble(t *testing.T, test func(t *testing.T, r *rig, dial func() *client)) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
@@ -197,7 +195,7 @@ func TestKeepAlive(t *testing.T) {
 		wg.Go(func() {
 			silent.closed()
 			if since() != 30*time.Second {
-				t.Errorf("who never logged in was closed after %v", since())
+				t.Errorf("the client without CONNECT was closed after %v, want 30s", since())
 			}
 		})
 		wg.Go(func() {
@@ -216,7 +214,7 @@ func TestKeepAlive(t *testing.T) {
 		}
 		mute.closed()
 		if since() != 60*time.Second {
-			t.Errorf("who was mute was closed after %v", since())
+			t.Errorf("the client without PONG was closed after %v, want 60s", since())
 		}
 		wg.Wait()
 	})
@@ -249,7 +247,7 @@ func TestHeldClientIsNotTimedOut(t *testing.T) {
 		r.only().slots.limit = 1
 		c.publish(1, 0, "taken")
 		written := make(chan struct{})
-		go func() { // the second is not read
+		go func() { // blocks, because the second SEND is not read
 			defer close(written)
 			c.publish(1, 1, "waits")
 		}()
@@ -265,9 +263,9 @@ func TestHeldClientIsNotTimedOut(t *testing.T) {
 	})
 }
 
-// A client may be slow within a frame, but not silent, and not slower than the least rate.
+// Within a frame, a client may be slow but may not pause too long or fall below minRate.
 func TestPausesWithinAFrame(t *testing.T) {
-	const size = 1 << 20 // has 10 s and 16 s more
+	const size = 1 << 20 // allowed FrameTimeout (10 s) plus 16 s
 	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
 		for _, test := range []struct {
 			name  string
@@ -288,7 +286,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			answer := make(chan pulsarpb.BaseCommand_Type, 1) // of the frame; 0 if closed
+			answer := make(chan pulsarpb.BaseCommand_Type, 1) // 0 if the connection was closed
 			go func() {
 				for {
 					got, err := c.Next()
@@ -310,7 +308,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 				time.Sleep(test.pause)
 			}
 			if got := <-answer; (got == pulsarpb.BaseCommand_SEND_RECEIPT) != test.lives {
-				t.Errorf("%s: answered by %s", test.name, got)
+				t.Errorf("%s: got response %s", test.name, got)
 			}
 			c.Close()
 			synctest.Wait()

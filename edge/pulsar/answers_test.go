@@ -13,8 +13,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// hoarding sends the same request again and again on connections that read nothing, until
-// no more is read from them, and returns how many bytes of answers wait.
+// floodUnread repeats a request on connections that never read, until the broker pauses them. It
+// returns the bytes of queued responses.
 func hoarding(t *testing.T, r *rig, dial func() *client, m proto.Message) (waiting int64) {
 	frame, err := wire.AppendCommand(nil, wire.Wrap(m))
 	if err != nil {
@@ -45,8 +45,6 @@ func hoarding(t *testing.T, r *rig, dial func() *client, m proto.Message) (waiti
 	return waiting
 }
 
-// Answers to clients that do not read them are bounded by their bytes, not only by their
-// number.
 func TestAnswersThatNobodyReadsAreBounded(t *testing.T) {
 	const schema = 100 << 10
 	for name, test := range map[string]struct {
@@ -74,7 +72,7 @@ func TestAnswersThatNobodyReadsAreBounded(t *testing.T) {
 					c.hear("PRODUCER_SUCCESS *")
 				}
 				if waiting := hoarding(t, r, dial, test.m); waiting > test.most || waiting < maxReplyBytes {
-					t.Errorf("%d bytes of answers wait, want %d at most", waiting, test.most)
+					t.Errorf("%d bytes of responses are queued, want at most %d", waiting, test.most)
 				}
 				synctest.Wait()
 				if held := r.reads(); held != 0 {
@@ -102,15 +100,15 @@ func TestLongTextsAreShortened(t *testing.T) {
 	for _, text := range []string{strings.Repeat("a", maxDetail+1), strings.Repeat("ä", maxDetail), "a" + strings.Repeat("ä", maxDetail)} {
 		got := truncate(text)
 		if len(got) > maxDetail+len("…") || len(got) < maxDetail || !strings.HasPrefix(text, strings.TrimSuffix(got, "…")) {
-			t.Errorf("%q became %q", text, got)
+			t.Errorf("truncate(%q) = %q", text, got)
 		}
 	}
 	if got := truncate("short"); got != "short" {
-		t.Errorf("short became %q", got)
+		t.Errorf("truncate(short) = %q", got)
 	}
 }
 
-// What a client may choose freely makes no new line in the log.
+// A client cannot defeat the log's rate limit by varying the command type.
 func TestUnknownCommandsAreLoggedOnce(t *testing.T) {
 	r := serve(t)
 	for _, number := range []byte{71, 72, 73, 90, 100} {

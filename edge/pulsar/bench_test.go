@@ -17,7 +17,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// benchRig serves a broker in memory.
+// newBenchFixture serves an in-memory broker.
 func benchRig(b *testing.B) *rig {
 	b.Helper()
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
@@ -53,7 +53,7 @@ func frameOf(b *testing.B, sub proto.Message, entry []byte) []byte {
 	return frame
 }
 
-// wired is a connection that does as little as a client can.
+// dialProducer returns a raw connection with one producer, which avoids the overhead of a Peer.
 func (r *rig) wired(b *testing.B, topic string) (net.Conn, *bufio.Reader) {
 	b.Helper()
 	c, err := net.Dial("tcp", r.addr)
@@ -83,7 +83,7 @@ func skipFrame(b *testing.B, in *bufio.Reader) {
 	}
 }
 
-// BenchmarkPublish sends without waiting for each answer, as fast as one connection takes it.
+// BenchmarkPublish pipelines SENDs on one connection.
 func BenchmarkPublish(b *testing.B) {
 	for _, size := range []int{128, 1024} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
@@ -117,7 +117,7 @@ func BenchmarkPublish(b *testing.B) {
 	}
 }
 
-// BenchmarkDeliver lets one consumer take what is there, without acknowledging it.
+// BenchmarkDeliver delivers a backlog to one consumer that does not acknowledge.
 func BenchmarkDeliver(b *testing.B) {
 	r := benchRig(b)
 	c, in := r.wired(b, "bench")
@@ -167,8 +167,8 @@ func BenchmarkDeliver(b *testing.B) {
 	}
 }
 
-// BenchmarkIdleSession reports what a client costs that does nothing: objects and
-// goroutine stacks, in bytes. Both ends live in this process; the client's end is small.
+// BenchmarkIdleSession reports the heap and stack bytes of an idle connection. They include the
+// client's end, which is small.
 func BenchmarkIdleSession(b *testing.B) {
 	r := benchRig(b)
 	var before, after runtime.MemStats
@@ -191,7 +191,7 @@ func BenchmarkIdleSession(b *testing.B) {
 	}
 }
 
-// wiredBare is a connection after its login, with a reader as small as can be.
+// dialIdle returns a raw connection after the handshake, with a minimal read buffer.
 func (r *rig) wiredBare(b *testing.B) (net.Conn, *bufio.Reader) {
 	b.Helper()
 	c, err := net.Dial("tcp", r.addr)

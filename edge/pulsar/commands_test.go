@@ -12,8 +12,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Every command that the protocol has is either handled or refused for a stated
-// reason, and stands in the table of doc.go as that.
+// Every command of the protocol is either handled or refused, as the table in doc.go says.
 func TestNoCommandIsForgotten(t *testing.T) {
 	table := commandTable(t)
 	for number, name := range pulsarpb.BaseCommand_Type_name {
@@ -35,13 +34,13 @@ func TestNoCommandIsForgotten(t *testing.T) {
 		}
 		if file := regexp.MustCompile(`\w+\.go`).FindString(line); file != "" {
 			if _, err := os.Stat(file); err != nil {
-				t.Errorf("%s: doc.go names %s, which is not there", name, file)
+				t.Errorf("%s: doc.go names %s, which does not exist", name, file)
 			}
 		}
 	}
 	for name := range table {
 		if _, ok := pulsarpb.BaseCommand_Type_value[name]; !ok {
-			t.Errorf("doc.go has %s, which the protocol has not", name)
+			t.Errorf("doc.go lists %s, which is not in the protocol", name)
 		}
 	}
 }
@@ -59,7 +58,6 @@ func commandTable(t *testing.T) map[string]string {
 	return table
 }
 
-// Every file with a handler opens with what its commands do and where it deviates.
 func TestHandlersStateTheirFacts(t *testing.T) {
 	files, err := os.ReadDir(".")
 	if err != nil {
@@ -76,12 +74,11 @@ func TestHandlersStateTheirFacts(t *testing.T) {
 		text := strings.ReplaceAll(string(raw), "\n//", "")
 		if regexp.MustCompile(`(?m)^func \(\w+ \*(session|\w+Handler)\) handle\w+\(`).MatchString(text) &&
 			(!strings.Contains(text, "Deviations: ") || !strings.Contains(text, "protocol version ")) {
-			t.Errorf("%s has a handler and does not say since when and where it deviates", f.Name())
+			t.Errorf("%s has a handler but does not document its protocol version and deviations", f.Name())
 		}
 	}
 }
 
-// The table from errors to codes has every error of the core.
 func TestErrorTableIsComplete(t *testing.T) {
 	text := map[string]bool{}
 	for _, f := range errorMappings() {
@@ -94,7 +91,7 @@ func TestErrorTableIsComplete(t *testing.T) {
 	}
 }
 
-// sentinels reads the exported errors of the core out of its source.
+// sentinels returns the messages of the exported errors in package edge, by name.
 func sentinels(t *testing.T) map[string]string {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), "../errors.go", nil, 0)
@@ -109,7 +106,7 @@ func sentinels(t *testing.T) map[string]string {
 		}
 		call, ok := spec.Values[0].(*ast.CallExpr)
 		if !ok {
-			t.Fatalf("%s is no call of errors.New", spec.Names[0].Name)
+			t.Fatalf("%s is not initialized by errors.New", spec.Names[0].Name)
 		}
 		found[spec.Names[0].Name] = strings.Trim(call.Args[0].(*ast.BasicLit).Value, `"`)
 		return true

@@ -50,39 +50,39 @@ func TestConnectTakesProxiedAndUnknownMethods(t *testing.T) {
 func TestBreachesCloseTheConnection(t *testing.T) {
 	connected := true
 	for name, test := range map[string]struct {
-		after      bool // the login
+		after      bool // send the frame after CONNECT
 		frame, why string
 	}{
-		"LOOKUP before CONNECT":       {!connected, "0000000e 0000000a 0817 ba0105 0a0178 1001", "LOOKUP before CONNECT"},
-		"SEND before CONNECT":         {!connected, "00000010 00000008 0806 3204 0800 1000 00000000", "SEND before CONNECT"},
-		"a large frame before":        {!connected, "00010000 00000005 0812920100", "too large"},
-		"AUTH_RESPONSE before":        {!connected, "00000009 00000005 0825 aa0200", "AUTH_RESPONSE before CONNECT"},
-		"CONNECT":                     {connected, "0000000d 00000009 0802 1205 0a0178 2015", "duplicate CONNECT"},
-		"CONNECTED":                   {connected, "0000000b 00000007 0803 1a03 0a0178", "CONNECTED is sent only by brokers"},
-		"SEND_RECEIPT":                {connected, "0000000c 00000008 0807 3a04 0801 1001", "SEND_RECEIPT is sent only by brokers"},
-		"MESSAGE":                     {connected, "00000010 0000000c 0809 4a08 0801 1204 0801 1001", "MESSAGE is sent only by brokers"},
-		"SUCCESS":                     {connected, "0000000a 00000006 080d 6a02 0807", "SUCCESS is sent only by brokers"},
-		"AUTH_RESPONSE without any":   {connected, "00000009 00000005 0825 aa0200", "without a response"},
-		"type 90":                     {connected, "0000000b 00000007 085a d205020801", "90 is not a known command"},
-		"type 71":                     {connected, "0000000b 00000007 0847 ba04020801", "71 is not a known command"},
-		"a type that is not first":    {connected, "00000009 00000005 920100 0812", "is not a known command"},
-		"a type said twice":           {connected, "00000013 0000000f 0812 920100 0817 ba0105 0a01781001", "PING has a second type LOOKUP"},
-		"FLOW without its permits":    {connected, "0000000a 00000006 080b 5a02 0801", "messagePermits missing"},
-		"FLOW of none":                {connected, "0000000c 00000008 080b 5a04 0801 1000", "FLOW without permits"},
-		"not protobuf":                {connected, "00000008 00000004 ffffffff", "is not a known command"},
-		"LOOKUP without its command":  {connected, "00000006 00000002 0817", "without its command"},
-		"LOOKUP without its topic":    {connected, "0000000b 00000007 0817 ba0102 1001", "malformed"},
-		"commandSize over the frame":  {connected, "00000009 00000032 0812920100", "malformed"},
-		"commandSize 0":               {connected, "00000004 00000000", "malformed"},
-		"totalSize 0":                 {connected, "00000000", "malformed"},
-		"totalSize 2":                 {connected, "00000002 0101", "malformed"},
-		"totalSize ffffffff":          {connected, "ffffffff", "too large"},
-		"one over the limit":          {connected, "001027fd", "too large"},
-		"a command over its limit":    {connected, "00100005 00100001 0817ba", "too large"},
-		"HTTP":                        {connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "too large"},
-		"HTTP at once":                {!connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "HTTP"},
-		"TLS at once":                 {!connected, "160301020001000155", "TLS"},
-		"SEND to an unknown producer": {connected, "00000011 00000008 0806 3204 0807 1000 0000000000", "SEND for an unknown producer"},
+		"LOOKUP before CONNECT":         {!connected, "0000000e 0000000a 0817 ba0105 0a0178 1001", "LOOKUP before CONNECT"},
+		"SEND before CONNECT":           {!connected, "00000010 00000008 0806 3204 0800 1000 00000000", "SEND before CONNECT"},
+		"large frame before CONNECT":    {!connected, "00010000 00000005 0812920100", "too large"},
+		"AUTH_RESPONSE before CONNECT":  {!connected, "00000009 00000005 0825 aa0200", "AUTH_RESPONSE before CONNECT"},
+		"CONNECT":                       {connected, "0000000d 00000009 0802 1205 0a0178 2015", "duplicate CONNECT"},
+		"CONNECTED":                     {connected, "0000000b 00000007 0803 1a03 0a0178", "CONNECTED is sent only by brokers"},
+		"SEND_RECEIPT":                  {connected, "0000000c 00000008 0807 3a04 0801 1001", "SEND_RECEIPT is sent only by brokers"},
+		"MESSAGE":                       {connected, "00000010 0000000c 0809 4a08 0801 1204 0801 1001", "MESSAGE is sent only by brokers"},
+		"SUCCESS":                       {connected, "0000000a 00000006 080d 6a02 0807", "SUCCESS is sent only by brokers"},
+		"empty AUTH_RESPONSE":           {connected, "00000009 00000005 0825 aa0200", "without a response"},
+		"type 90":                       {connected, "0000000b 00000007 085a d205020801", "90 is not a known command"},
+		"type 71":                       {connected, "0000000b 00000007 0847 ba04020801", "71 is not a known command"},
+		"type is not the first field":   {connected, "00000009 00000005 920100 0812", "is not a known command"},
+		"conflicting types":             {connected, "00000013 0000000f 0812 920100 0817 ba0105 0a01781001", "PING has a second type LOOKUP"},
+		"FLOW without permits field":    {connected, "0000000a 00000006 080b 5a02 0801", "messagePermits missing"},
+		"FLOW with zero permits":        {connected, "0000000c 00000008 080b 5a04 0801 1000", "FLOW without permits"},
+		"not protobuf":                  {connected, "00000008 00000004 ffffffff", "is not a known command"},
+		"LOOKUP without its command":    {connected, "00000006 00000002 0817", "without its command"},
+		"LOOKUP without its topic":      {connected, "0000000b 00000007 0817 ba0102 1001", "malformed"},
+		"commandSize over the frame":    {connected, "00000009 00000032 0812920100", "malformed"},
+		"commandSize 0":                 {connected, "00000004 00000000", "malformed"},
+		"totalSize 0":                   {connected, "00000000", "malformed"},
+		"totalSize 2":                   {connected, "00000002 0101", "malformed"},
+		"totalSize ffffffff":            {connected, "ffffffff", "too large"},
+		"frame one byte over the limit": {connected, "001027fd", "too large"},
+		"command over the limit":        {connected, "00100005 00100001 0817ba", "too large"},
+		"HTTP":                          {connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "too large"},
+		"HTTP as first frame":           {!connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "HTTP"},
+		"TLS as first frame":            {!connected, "160301020001000155", "TLS"},
+		"SEND to an unknown producer":   {connected, "00000011 00000008 0806 3204 0807 1000 0000000000", "SEND for an unknown producer"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := serve(t)
@@ -106,7 +106,7 @@ func TestBreachesCloseTheConnection(t *testing.T) {
 			r.stop()
 			lines := r.log.with("WARN")
 			if len(lines) != 1 || !strings.Contains(lines[0], test.why) || !strings.Contains(lines[0], "peer="+c.Conn().LocalAddr().String()) {
-				t.Errorf("want one line in the log about %q and who did it, got %q", test.why, lines)
+				t.Errorf("want one log line with %q and the peer, got %q", test.why, lines)
 			}
 		})
 	}
@@ -140,7 +140,7 @@ func TestPingIsAnsweredAtAnyTime(t *testing.T) {
 	if _, err := c.Connect(); err != nil {
 		t.Fatal(err)
 	}
-	// Bytes behind a simple command are ignored.
+	// Bytes after a command without payload are ignored.
 	if err := c.SendFrame([]byte("\x00\x00\x00\x0d\x00\x00\x00\x05\x08\x12\x92\x01\x00more")); err != nil {
 		t.Fatal(err)
 	}
@@ -168,11 +168,11 @@ func TestLoginHasToComeInTime(t *testing.T) {
 	trickling.closed()
 	used, _ := r.broker.Memory().Usage(memory.PoolPublish)
 	if used != 0 {
-		t.Errorf("publishers' memory was taken before a login: %d bytes", used)
+		t.Errorf("%d bytes of publish memory were leased before CONNECT", used)
 	}
 	r.stop()
 	if lines := r.log.with("too slow"); len(lines) != 1 {
-		t.Errorf("want one line for both, got %q", lines)
+		t.Errorf("want one log line for both clients, got %q", lines)
 	}
 }
 
@@ -189,7 +189,7 @@ func TestFrameHasToComeInTime(t *testing.T) {
 	c.closed()
 	r.stop()
 	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
-		t.Errorf("memory of a frame that never came is still held: %d bytes", used)
+		t.Errorf("an incomplete frame still holds %d bytes", used)
 	}
 }
 

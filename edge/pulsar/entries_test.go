@@ -2,7 +2,7 @@ package pulsar
 
 import "testing"
 
-// A buffer has room for what is asked of it and for little more, whichever one it is.
+// A buffer has the requested length and at most 25% spare capacity.
 func TestEntryBuffersFit(t *testing.T) {
 	var e entryPool
 	for size := range 300 << 10 {
@@ -11,7 +11,7 @@ func TestEntryBuffersFit(t *testing.T) {
 		}
 		b := e.get(size)
 		if len(b.data) != size || size > 1<<minClassShift && cap(b.data) > size+size/4 {
-			t.Fatalf("%d bytes: %d of %d", size, len(b.data), cap(b.data))
+			t.Fatalf("get(%d) has len %d, cap %d", size, len(b.data), cap(b.data))
 		}
 		e.put(b)
 	}

@@ -25,13 +25,13 @@ func TestExplain(t *testing.T) {
 		{fmt.Errorf("%w: write /var/lib/x: input/output error", edge.ErrStorage), pulsarpb.ServerError_PersistenceError, "The broker cannot write to its storage"},
 		{fmt.Errorf("seek: %w", context.Canceled), pulsarpb.ServerError_ServiceNotReady, "The request was canceled"},
 		{errors.New("surprise in /var/lib"), pulsarpb.ServerError_UnknownError, "Internal broker error"},
-		// What the Go client searches for in whole texts stands in no other error's.
+		// Messages never contain the name of another error, which the Go client searches for.
 		{fmt.Errorf("%w: Topic not found TopicTerminatedError", edge.ErrTopicNotFound), pulsarpb.ServerError_TopicNotFound, "Topic not found"},
 		{fmt.Errorf("%w: subscription ProducerFenced", edge.ErrNotAllowed), pulsarpb.ServerError_NotAllowedError, "Not allowed"},
 	} {
 		code, text, known := mapError(test.err)
 		if code != test.code || text != test.text || known != (code != pulsarpb.ServerError_UnknownError) {
-			t.Errorf("explain(%v) = %s, %q, %t; want %s, %q", test.err, code, text, known, test.code, test.text)
+			t.Errorf("mapError(%v) = %s, %q, %t; want %s, %q", test.err, code, text, known, test.code, test.text)
 		}
 	}
 }
@@ -42,7 +42,7 @@ func TestFixedTextsNameNoOtherError(t *testing.T) {
 			t.Errorf("%q names another error", f.text)
 		}
 		if f.text == "" || strings.ContainsAny(f.text, "\n") {
-			t.Errorf("%v has no plain sentence", f.err)
+			t.Errorf("%v has no single-line message", f.err)
 		}
 	}
 }

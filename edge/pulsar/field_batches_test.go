@@ -12,13 +12,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// Cases that people met with other brokers, by the numbers that they have among ours:
-// acknowledgements within batches. The clients' part is played as they play it.
-
-// batchRig has a topic with a single message, a batch of ten and one of ten more.
+// newBatchFixture publishes a single message and two batches of ten. It also returns the ledger ID.
 func batchRig(t *testing.T, tweaks ...tweak) (*rig, *client, int64) {
 	r := serve(t, tweaks...)
-	c := r.connect().producing("bi")
+	c := r.connect().producing("batches")
 	c.publish(1, 0, "single")
 	c.hear("SEND_RECEIPT *")
 	c.publishBatch(1, 1, 10)
@@ -27,10 +24,10 @@ func batchRig(t *testing.T, tweaks ...tweak) (*rig, *client, int64) {
 	return r, c, int64(c.receive().GetSendReceipt().GetMessageId().GetLedgerId())
 }
 
-// backlog wants so many entries to be left of subscription s of topic bi.
+// checkBacklog checks the backlog of subscription s on topic "batches".
 func (r *rig) backlog(want int64) {
 	r.t.Helper()
-	topic, err := r.broker.Open(r.t.Context(), topicName(r.t, "bi"), false)
+	topic, err := r.broker.Open(r.t.Context(), topicName(r.t, "batches"), false)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -43,19 +40,18 @@ func nackCmd(consumer uint64, ids ...*pulsarpb.MessageIdData) *pulsarpb.CommandR
 	return &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &consumer, MessageIds: ids}
 }
 
-const lastOfTen = 1 << 9 // an ack_set of which the last message is left
+const lastOfTen = 1 << 9 // ack_set with only the last of ten messages unacknowledged
 
-// BI-01: nacking one of a batch brings the already acked ones back.
 func TestFieldBI01OnlyWhatIsNotAcknowledgedOfABatchComesBack(t *testing.T) {
 	r, c, l := batchRig(t)
-	c.consuming("bi", "s", shared, 1)
+	c.consuming("batches", "s", shared, 1)
 	c.say(flowCmd(1, 100))
 	c.hearEntries(1, 0, 2)
-	// With batch index acknowledgement: 0 to 8 are acknowledged, 9 is not.
+	// With batch index acknowledgment: 0 to 8 are acknowledged, 9 is not.
 	c.say(ackCmd(1, 2, id(l, 1, lastOfTen)), nackCmd(1, id(l, 1)))
 	c.hearInAnyOrder("ACK_RESPONSE {consumer_id:1 request_id:2}",
 		fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:1 ack_set:512} *", l))
-	// Without: the client says nothing before all are done, and the whole batch comes.
+	// Without it, the client acknowledges only complete batches, so the whole batch is redelivered.
 	c.say(nackCmd(1, id(l, 2)))
 	c.hear(fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:2 partition:-1} redelivery_count:1} *", l))
 	c.sync()
@@ -64,14 +60,12 @@ func TestFieldBI01OnlyWhatIsNotAcknowledgedOfABatchComesBack(t *testing.T) {
 	r.backlog(0)
 }
 
-// BI-03: cumulative ack inside a batch: the consumer resumes at the next batch or acks
-// the wrong one.
 func TestFieldBI03ACumulativeAckWithinABatchLeavesItsRest(t *testing.T) {
 	r, c, l := batchRig(t)
 	again := func(consumer uint64, want ...string) {
 		t.Helper()
 		c.Reset()
-		c = r.connect().consuming("bi", "s", exclusive, consumer)
+		c = r.connect().consuming("batches", "s", exclusive, consumer)
 		c.say(flowCmd(consumer, 100))
 		for _, w := range want {
 			c.hear(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {ledgerId:%d entryId:%s *", consumer, l, w))
@@ -79,14 +73,14 @@ func TestFieldBI03ACumulativeAckWithinABatchLeavesItsRest(t *testing.T) {
 		c.sync()
 	}
 	again(1, "0 partition:-1}}", "1 partition:-1}}", "2 partition:-1}}")
-	// Without batch index acknowledgement a client acknowledges what is before the batch.
+	// Without batch index acknowledgment, the client acknowledges the entry before the batch.
 	c.say(cumulative(ackCmd(1, 2, id(l, 0))))
 	c.hear("ACK_RESPONSE {consumer_id:1 request_id:2}")
 	again(2, "1 partition:-1}}", "2 partition:-1}}")
-	c.say(cumulative(ackCmd(2, 3, id(l, 1, 0x3E0)))) // with it: index 4, five to nine are left
+	c.say(cumulative(ackCmd(2, 3, id(l, 1, 0x3E0)))) // with it: up to index 4
 	c.hear("ACK_RESPONSE {consumer_id:2 request_id:3}")
 	again(3, "1 partition:-1} ack_set:992}", "2 partition:-1}}")
-	r.unload("bi")
+	r.unload("batches")
 	c.hear("CLOSE_CONSUMER *")
 	again(4, "1 partition:-1} ack_set:992}", "2 partition:-1}}")
 	c.say(cumulative(ackCmd(4, 5, id(l, 2, 0x3FE))))
@@ -94,11 +88,11 @@ func TestFieldBI03ACumulativeAckWithinABatchLeavesItsRest(t *testing.T) {
 	again(5, "2 partition:-1} ack_set:1022}")
 }
 
-// BI-07: a message acked in its last round still lands in the dead letter topic. Clients
-// move there what a delivery with a count of more than so many brings.
+// Clients dead-letter every message of a delivery whose count exceeds their limit, so acknowledged
+// messages must not be part of it.
 func TestFieldBI07TheLastRoundOfABatchBringsOnlyWhatFailed(t *testing.T) {
 	r, c, l := batchRig(t)
-	c.consuming("bi", "s", shared, 1)
+	c.consuming("batches", "s", shared, 1)
 	c.say(flowCmd(1, 1000))
 	c.hearEntries(1, 0, 2)
 	for round := 1; round <= 2; round++ {
@@ -116,10 +110,8 @@ func TestFieldBI07TheLastRoundOfABatchBringsOnlyWhatFailed(t *testing.T) {
 	r.backlog(0)
 }
 
-// BI-09: an ack lost in a network cut; redelivered messages are then refused as
-// duplicates and stay unacked.
 func TestFieldBI09WhatALostAckLeavesComesAgain(t *testing.T) {
-	r, c, l := batchRig(t)
+	r, _, l := batchRig(t)
 	proxy, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: r.addr})
 	if err != nil {
 		t.Fatal(err)
@@ -137,28 +129,28 @@ func TestFieldBI09WhatALostAckLeavesComesAgain(t *testing.T) {
 		}
 		return c
 	}
-	d := through().consuming("bi", "s", exclusive, 1)
+	d := through().consuming("batches", "s", exclusive, 1)
 	d.say(flowCmd(1, 100))
 	d.hearEntries(1, 0, 2)
 	proxy.DropFrames(wiretest.NextOf(1, pulsarpb.BaseCommand_ACK))
 	d.say(cumulative(ackCmd(1, 2, id(l, 1))))
-	d.sync() // behind the lost one
+	d.sync() // the PING follows the dropped ACK
 	proxy.ResetAll()
-	d = through().consuming("bi", "s", exclusive, 1)
+	d = through().consuming("batches", "s", exclusive, 1)
 	d.say(flowCmd(1, 100))
 	d.hearEntries(1, 0, 2)
 	d.say(cumulative(ackCmd(1, 3, id(l, 2))))
 	d.hear("ACK_RESPONSE {consumer_id:1 request_id:3}")
 	r.backlog(0)
-	_ = c
+
 }
 
-// DD-03: a batch that holds old and new ids is dropped whole. It is, as in the reference,
-// by its first id; whoever sent it is named in the log, with the ids that went with it.
+// As in Pulsar, a batch is deduplicated by its first sequence ID. If that drops new messages, the
+// producer is logged.
 func TestFieldDD03ABatchOfOldAndNewIsDroppedAndNamed(t *testing.T) {
 	r := serve(t, func(o *Options, e *broker.Options) { e.Deduplication, e.Logger = true, o.Logger })
 	c := r.connect()
-	m := producerCmd("dd03", 1, 1)
+	m := producerCmd("mixed", 1, 1)
 	m.ProducerName = proto.String("meter")
 	c.say(m)
 	c.hear("PRODUCER_SUCCESS *")
@@ -174,10 +166,10 @@ func TestFieldDD03ABatchOfOldAndNewIsDroppedAndNamed(t *testing.T) {
 	send(7, 8, dropped)
 	send(7, 10, dropped)
 	send(12, 15, "ledgerId:* entryId:2")
-	if lines := r.log.with("with new messages in it"); len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "dd03") {
+	if lines := r.log.with("with new messages in it"); len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
 		t.Errorf("%q", lines)
 	}
 	if n := r.broker.Stats().Duplicates; n != 6 {
-		t.Errorf("%d duplicates are counted", n)
+		t.Errorf("Duplicates = %d, want 6", n)
 	}
 }

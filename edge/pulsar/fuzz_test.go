@@ -22,9 +22,8 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// FuzzSession feeds a session whatever comes after the login. It must end by itself
-// when its client has gone, show no defect, hold no memory, and leave nothing in the
-// core.
+// FuzzSession sends arbitrary bytes after CONNECT. The session must end when the client
+// disconnects, must not panic, and must leave nothing in the core.
 func FuzzSession(f *testing.F) {
 	seeds(f)
 	r := fuzzRig(f)
@@ -68,8 +67,8 @@ func FuzzSession(f *testing.F) {
 	})
 }
 
-// FuzzHandshake feeds a session whatever a stranger may send. Without the one right token
-// it is told nothing but that it is refused, and what was taken for it is given back.
+// FuzzHandshake sends arbitrary bytes before authentication. Without the valid token, the only
+// responses are ERROR and PONG, and all memory is released.
 func FuzzHandshake(f *testing.F) {
 	seeds(f)
 	for _, token := range []string{oneToken, "wrong", strings.Repeat("long", smallPreAuthCommand/3)} {
@@ -92,18 +91,18 @@ func FuzzHandshake(f *testing.F) {
 			t.Fatal(lines[0])
 		}
 		if n := r.server.preAuthMemory.used.Load(); n != 0 {
-			t.Fatalf("%d bytes for logins are not given back", n)
+			t.Fatalf("%d bytes of pre-authentication memory were not released", n)
 		}
 		if bytes.Contains(data, []byte(oneToken)) {
 			return
 		}
 		if s.stage.Load() != stageStart {
-			t.Fatal("a stranger is logged in")
+			t.Fatal("authenticated without the token")
 		}
 		for rest := conn.heard; len(rest) > 0; {
 			size := 4 + binary.BigEndian.Uint32(rest)
 			if frame, err := wire.SplitFrame(rest[:size]); err != nil || frame.Type != pulsarpb.BaseCommand_ERROR && frame.Type != pulsarpb.BaseCommand_PONG {
-				t.Fatalf("a stranger is told %v, %v", frame.Type, err)
+				t.Fatalf("an unauthenticated client received %v, %v", frame.Type, err)
 			}
 			rest = rest[size:]
 		}
@@ -123,7 +122,7 @@ func (byOneToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Iden
 	return edge.Identity{Role: "known", Method: c.Method}, nil
 }
 
-// recital is a client that says its bytes, whatever it hears, and leaves.
+// replayConn reads from a fixed input and records what is written.
 type recital struct {
 	net.Conn // for its addresses
 	says     io.Reader
@@ -143,7 +142,7 @@ func (r *recital) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// fuzzRig has a broker whose topics are few, so that it does not grow with the inputs.
+// newFuzzFixture limits topics and subscriptions, so that the broker does not grow with the inputs.
 func fuzzRig(f *testing.F) *rig {
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
@@ -161,7 +160,7 @@ func fuzzRig(f *testing.F) *rig {
 	return r
 }
 
-// seeds are recorded frames of official clients, alone and as a session.
+// addSeeds adds frames recorded from official clients, and some command sequences.
 func seeds(f *testing.F) {
 	golden, err := wiretest.ReadGolden("../../wire/testdata/golden.txt")
 	if err != nil {

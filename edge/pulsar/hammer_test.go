@@ -14,9 +14,8 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// Many clients do everything at once, on few topics, and leave in every way, while the
-// topics are unloaded under them. Afterwards nothing is left: no defect in the log, no
-// client in the core, no memory held.
+// Several clients send random commands on two topics and disconnect abruptly while one topic is
+// unloaded repeatedly. There must be no panic, and no client or memory may remain afterwards.
 func TestHammer(t *testing.T) {
 	r := serve(t, probeWithin(5*time.Millisecond), func(o *Options, b *broker.Options) {
 		o.Replies, o.Requests, o.DeliveryBytes = 20, 4, 4<<10
@@ -61,20 +60,20 @@ func TestHammer(t *testing.T) {
 	if lines := r.log.with("panic"); len(lines) > 0 {
 		t.Error(lines[0])
 	}
-	if lines := r.log.with("unknown producer"); len(lines) > 0 { // an id was closed on a client that had done nothing wrong
+	if lines := r.log.with("unknown producer"); len(lines) > 0 { // a valid producer ID was rejected
 		t.Error(lines[0])
 	}
 }
 
-// visitor is one connection that does random things and reads what comes.
+// randomClient is a connection that sends random commands and reads the responses.
 type visitor struct {
 	*wiretest.Peer
 	random *rand.Rand
-	alive  bool // it answers PINGs
+	alive  bool // answers PINGs
 
 	mu       sync.Mutex
 	changed  *sync.Cond
-	answered map[uint64]bool // requests of producers: whether they succeeded
+	answered map[uint64]bool // by request ID: whether a PRODUCER succeeded
 	over     bool
 }
 
@@ -127,7 +126,7 @@ func (v *visitor) read() {
 	}
 }
 
-// success waits for the answer to a PRODUCER.
+// success waits for the response to a PRODUCER.
 func (v *visitor) success(request uint64) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -139,8 +138,8 @@ func (v *visitor) success(request uint64) bool {
 	}
 }
 
-// act does one thing, on ids from 0 to 3. SENDs go to ids of their own, which this
-// client never closes.
+// act sends one random command for an ID from 0 to 3. SENDs use separate IDs, which the client
+// never closes.
 func (v *visitor) act(t *testing.T) error {
 	one, request := uint64(v.random.IntN(4)), v.random.Uint64()
 	topic := "hammer" + string(rune('0'+v.random.IntN(2)))
@@ -173,10 +172,10 @@ func (v *visitor) act(t *testing.T) error {
 	return v.Send(flowCmd(one, 1+uint32(v.random.IntN(20))))
 }
 
-// burst makes a producer and sends.
+// burst creates a producer and sends ten messages.
 func (v *visitor) burst(t *testing.T, topic string, producer, request uint64) error {
 	if err := v.Send(producerCmd(topic, producer, request)); err != nil || !v.success(request) {
-		return err // refused where an exclusive producer is
+		return err // refused if there is an exclusive producer
 	}
 	for i := range uint64(10) {
 		send := &pulsarpb.CommandSend{ProducerId: &producer, SequenceId: &i}

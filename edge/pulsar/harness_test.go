@@ -24,10 +24,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// patient is how long a test waits for what has to come.
+// testTimeout limits every wait for an expected event.
 const patientFor = 10 * time.Second
 
-// rig is a server on a broker in memory, reached over loopback.
+// fixture is a server with an in-memory broker.
 type rig struct {
 	t      *testing.T
 	store  *edgetest.MemStore
@@ -37,7 +37,7 @@ type rig struct {
 	log    *logged
 }
 
-// logged keeps what was logged.
+// logBuffer collects log lines.
 type logged struct {
 	mu    sync.Mutex
 	lines []string
@@ -106,7 +106,7 @@ func (r *rig) listen() *rig {
 	return r
 }
 
-// stop closes server, broker and store, once.
+// stop closes the server, the broker and the store. It is idempotent.
 func (r *rig) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), patientFor)
 	defer cancel()
@@ -128,7 +128,7 @@ type client struct {
 	t *testing.T
 }
 
-// story is how the conversation went lately.
+// transcript returns the most recent frames, for failure messages.
 func (c *client) story() string {
 	lines := strings.Split(c.Transcript(), "\n")
 	lines = lines[max(0, len(lines)-16):]
@@ -149,7 +149,7 @@ func (r *rig) dial() *client {
 	return &client{p, r.t}
 }
 
-// connect opens one with a handshake.
+// connect opens a connection and completes the handshake.
 func (r *rig) connect() *client {
 	r.t.Helper()
 	c := r.dial()
@@ -159,7 +159,6 @@ func (r *rig) connect() *client {
 	return c
 }
 
-// say sends commands.
 func (c *client) say(subs ...proto.Message) {
 	c.t.Helper()
 	for _, sub := range subs {
@@ -169,7 +168,8 @@ func (c *client) say(subs ...proto.Message) {
 	}
 }
 
-// hear wants frames, PINGs answered on the way. A * stands for anything.
+// expect checks the next frames against patterns in wire.Dump format, in which * matches anything.
+// It answers PINGs.
 func (c *client) hear(want ...string) *client {
 	c.t.Helper()
 	for _, w := range want {
@@ -180,7 +180,7 @@ func (c *client) hear(want ...string) *client {
 	return c
 }
 
-// hearInAnyOrder wants these frames, in whatever order.
+// expectAnyOrder is like expect but ignores the order.
 func (c *client) hearInAnyOrder(want ...string) {
 	c.t.Helper()
 	for range want {
@@ -220,7 +220,7 @@ func (c *client) receive() *wiretest.Received {
 	}
 }
 
-// closed wants the end of the connection, and nothing before it.
+// expectClosed expects the connection to close without another frame.
 func (c *client) closed() {
 	c.t.Helper()
 	if err := c.ExpectClose(); err != nil {
@@ -228,7 +228,8 @@ func (c *client) closed() {
 	}
 }
 
-// sync wants that nothing but an answer to this PING is on its way.
+// sync sends PING and expects PONG as the next frame, which shows that no other response is
+// pending.
 func (c *client) sync() {
 	c.t.Helper()
 	c.say(&pulsarpb.CommandPing{})
@@ -243,7 +244,7 @@ func (c *client) sync() {
 		case pulsarpb.BaseCommand_PING:
 			c.say(&pulsarpb.CommandPong{})
 		default:
-			c.t.Fatalf("want PONG alone, got %s\n%s", wire.Dump(got.Frame), c.story())
+			c.t.Fatalf("want PONG, got %s\n%s", wire.Dump(got.Frame), c.story())
 		}
 	}
 }
@@ -252,11 +253,9 @@ func like(want, got string) bool {
 	return regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(want), `\*`, `.*`) + "$").MatchString(got)
 }
 
-// Commands, as short as they can be said.
-
 const public = "persistent://public/default/"
 
-// publish sends a message of its own.
+// publish sends a single message.
 func (c *client) publish(producer, sequence uint64, text string) {
 	c.t.Helper()
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: &producer, SequenceId: &sequence}, entryOf(c.t, sequence, 0, []byte(text)))
@@ -285,7 +284,7 @@ func (c *client) sendEntry(m *pulsarpb.CommandSend, entry []byte) {
 	}
 }
 
-// entryOf builds an entry, a batch if n is not 0.
+// entryOf builds an entry, which is a batch if n is not 0.
 func entryOf(t testing.TB, sequence uint64, n int, payload []byte) []byte {
 	t.Helper()
 	m := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: &sequence, PublishTime: num(uint64(time.Now().UnixMilli()))}
@@ -299,14 +298,14 @@ func entryOf(t testing.TB, sequence uint64, n int, payload []byte) []byte {
 	return data
 }
 
-// producing makes producer 1 of a topic.
+// withProducer creates producer 1 on a topic.
 func (c *client) producing(topic string) *client {
 	c.t.Helper()
 	c.say(producerCmd(topic, 1, 1))
 	return c.hear("PRODUCER_SUCCESS {request_id:1 *")
 }
 
-// consuming makes consumer id of a subscription.
+// withConsumer subscribes a consumer with the given ID.
 func (c *client) consuming(topic, sub string, kind pulsarpb.CommandSubscribe_SubType, id uint64) *client {
 	c.t.Helper()
 	c.say(subscribeCmd(topic, sub, kind, id, 1000+id))
@@ -333,7 +332,7 @@ func (r *rig) unload(topic string) {
 	}
 }
 
-// only is the one session that there is.
+// onlySession returns the server's session. There must be exactly one.
 func (r *rig) only() *session {
 	r.t.Helper()
 	r.server.mu.Lock()
@@ -347,7 +346,7 @@ func (r *rig) only() *session {
 	return nil
 }
 
-// eventually waits for something that is told by no frame.
+// eventually polls for a condition that no frame reports.
 func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
@@ -357,7 +356,7 @@ func eventually(t *testing.T, what string, is func() bool) {
 		select {
 		case <-tick.C:
 		case <-limit:
-			t.Fatalf("waited in vain: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }

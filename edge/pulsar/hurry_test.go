@@ -12,10 +12,10 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// soonEnough is when others have to have what slow clients kept from them.
+// maxContentionDelay is the longest that slow clients may delay others.
 const soonEnough = 5 * time.Second
 
-// A frame that comes slowly holds memory. It may, until others have to wait for it.
+// A slowly arriving frame may hold memory only until others need it.
 func TestSlowSendersGiveWay(t *testing.T) {
 	const size = 1 << 20
 	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
@@ -33,7 +33,7 @@ func TestSlowSendersGiveWay(t *testing.T) {
 		other := login("other")
 		trickle := func(i int) *client {
 			c := login(fmt.Sprint("slow", i))
-			quick := 100 + i%2*size/2 // what comes at once earns no patience for later
+			quick := 100 + i%2*size/2 // a fast start does not excuse later slowness
 			go func() {
 				if c.SendFrame(frame[:quick]) != nil {
 					return
@@ -54,9 +54,9 @@ func TestSlowSendersGiveWay(t *testing.T) {
 		time.Sleep(2 * soonEnough)
 		synctest.Wait()
 		if n := r.server.Sessions(); n != 7 {
-			t.Fatalf("%d sessions are left though nobody had to wait", n)
+			t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 		}
-		slow = append(slow, trickle(6)) // for which there is no memory
+		slow = append(slow, trickle(6)) // exhausts the memory
 		synctest.Wait()
 		start := time.Now()
 		other.publish(1, 0, "m")
@@ -67,7 +67,7 @@ func TestSlowSendersGiveWay(t *testing.T) {
 		for _, c := range slow {
 			c.Close()
 		}
-		time.Sleep(2 * time.Second) // the trickles end
+		time.Sleep(2 * time.Second) // let the senders exit
 		synctest.Wait()
 		if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 			t.Errorf("%d bytes are held", used)
@@ -78,7 +78,7 @@ func TestSlowSendersGiveWay(t *testing.T) {
 	})
 }
 
-// A client that takes a large entry slowly holds memory too.
+// A client that reads a large entry slowly also holds memory.
 func TestSlowReadersGiveWay(t *testing.T) {
 	const size = 1 << 20
 	for _, drip := range []int{0, 1} {
@@ -94,7 +94,7 @@ func TestSlowReadersGiveWay(t *testing.T) {
 			}
 			for i, c := range all {
 				go func() {
-					// What is taken at once earns no patience for later.
+					// A fast start does not excuse later slowness.
 					if quick := i % 2 * size / 2; quick > 0 {
 						if _, err := io.ReadFull(c.Conn(), make([]byte, quick)); err != nil {
 							return
@@ -110,9 +110,9 @@ func TestSlowReadersGiveWay(t *testing.T) {
 			time.Sleep(2 * soonEnough)
 			synctest.Wait()
 			if n := r.server.Sessions(); n != len(all) {
-				t.Fatalf("%d sessions are left though nobody had to wait", n)
+				t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 			}
-			all = append(all, consume("slow", 5)) // for whom there is no memory
+			all = append(all, consume("slow", 5)) // exhausts the memory
 			synctest.Wait()
 			p := dial().producing("other")
 			other := dial().consuming("other", "s", exclusive, 1)
@@ -125,12 +125,12 @@ func TestSlowReadersGiveWay(t *testing.T) {
 			}
 			time.Sleep(soonEnough)
 			if lines := r.log.with("reads too slowly"); len(lines) == 0 {
-				t.Error("nobody has given way")
+				t.Error("no slow reader was disconnected")
 			}
 			for _, c := range append(all, p, other) {
 				c.Close()
 			}
-			time.Sleep(2 * time.Second) // the drips end
+			time.Sleep(2 * time.Second) // let the readers exit
 			synctest.Wait()
 			if held := r.reads(); held != 0 {
 				t.Errorf("%d bytes are held", held)

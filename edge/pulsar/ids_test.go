@@ -8,8 +8,6 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// What is said to ids that do not exist, or exist already.
-
 func TestUnknownIDs(t *testing.T) {
 	r := serve(t)
 	c := r.connect()
@@ -87,7 +85,7 @@ func TestCloseCancelsTheMaking(t *testing.T) {
 	exclusiveProducer.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
 	c.say(exclusiveProducer, closeProducerCmd(3, 65), subscribeCmd("ids4", "s", exclusive, 3, 66), closeConsumerCmd(3, 67))
 	c.hear("SUCCESS {request_id:65}", "SUCCESS {request_id:67}")
-	// The same ids again: the cancelled ones are undone first.
+	// Reusing the IDs waits until the canceled requests are rolled back.
 	exclusiveProducer.RequestId = num(68)
 	c.say(exclusiveProducer, subscribeCmd("ids4", "s", exclusive, 3, 69))
 	c.sync()

@@ -16,7 +16,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// dated takes "role" and "role until-ms" as tokens, and tells the time.
+// expiringAuth accepts tokens of the form "role" or "role expiry-ms", and has a settable clock.
 type dated struct{ now atomic.Int64 }
 
 func (d *dated) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
@@ -24,7 +24,7 @@ func (d *dated) Authenticate(_ context.Context, c edge.Credentials) (edge.Identi
 	ms, _ := strconv.ParseInt(until, 10, 64)
 	switch {
 	case c.Method != "token" || role == "bad":
-		return edge.Identity{}, errors.New("no good token")
+		return edge.Identity{}, errors.New("invalid token")
 	case ms == 0:
 		return edge.Identity{Role: role, Method: c.Method}, nil
 	case ms <= d.now.Load():
@@ -46,22 +46,22 @@ func loginCmd(token string, refreshes bool) *pulsarpb.CommandConnect {
 	return m
 }
 
-// What a client is told whose token ends while it is connected, as 4.0.7 does (captures
-// raw-auth-refresh). Until it answers everything goes on. TL-03: the answer is not checked.
+// As in Pulsar 4.0.7, a client whose token expires is challenged, and can continue until it
+// responds.
 func TestTrap84ExpiredTokensAreRefreshed(t *testing.T) {
 	for name, test := range map[string]struct {
-		answer, method string // "" for none
+		answer, method string // no response if empty
 		mute           bool   // without supports_auth_refresh
-		told           string // "" for silence
+		told           string // expected frame, if any
 		stays          bool
 	}{
-		"a new one":          {answer: "rw 3000", method: "token", stays: true},
-		"changes the role":   {answer: "admin 3000", method: "token"},
-		"expired too":        {answer: "rw 1500", method: "token", told: failedLogin},
-		"a wrong one":        {answer: "bad", method: "token", told: failedLogin},
-		"another method":     {answer: "rw", method: "basic", told: failedLogin},
-		"no answer":          {},
-		"it cannot be asked": {mute: true},
+		"valid token":           {answer: "rw 3000", method: "token", stays: true},
+		"changes the role":      {answer: "admin 3000", method: "token"},
+		"expired token":         {answer: "rw 1500", method: "token", told: failedLogin},
+		"invalid token":         {answer: "bad", method: "token", told: failedLogin},
+		"different method":      {answer: "rw", method: "basic", told: failedLogin},
+		"no response":           {},
+		"refresh not supported": {mute: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := &dated{}
@@ -93,13 +93,12 @@ func TestTrap84ExpiredTokensAreRefreshed(t *testing.T) {
 			}
 			c.publish(1, 1, "after")
 			c.hear("SEND_RECEIPT *")
-			d.now.Store(4000) // and asked again
+			d.now.Store(4000) // the new token expires too
 			c.hear("AUTH_CHALLENGE *")
 		})
 	}
 }
 
-// Nobody speaks for others.
 func TestOriginalPrincipalIsRefused(t *testing.T) {
 	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = &dated{} })
 	c := r.dial()

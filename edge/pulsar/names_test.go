@@ -54,7 +54,7 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 	ask("persistent://public/nowhere/m", proto.Bool(false), missing)
 	ask("persistent://public/nowhere/m", nil, `request_id:1 response:Failed error:TopicNotFound message:"Namespace not found"`)
 	if r.broker.Exists(topicName(t, "m")) {
-		t.Error("asking for metadata made the topic")
+		t.Error("PARTITIONED_METADATA created the topic")
 	}
 	if err := r.broker.CreatePartitions(t.Context(), topicName(t, "parts"), 3); err != nil {
 		t.Fatal(err)
@@ -216,7 +216,7 @@ func TestListsOfTopics(t *testing.T) {
 	c.hear("ERROR {request_id:5 error:MetadataError *")
 }
 
-// The value that a real broker gave for the list with a non-persistent topic in it.
+// The expected hash comes from Apache Pulsar.
 func TestTopicsHashWithBothDomains(t *testing.T) {
 	names := []string{
 		"non-persistent://public/lists/np", "persistent://public/lists/a", "persistent://public/lists/b-partition-0",

@@ -12,10 +12,10 @@ import (
 	"wayside/edge/broker"
 )
 
-// The Go client can write what it sent for the old producer behind its request for the new one.
-// Stored there, it would make duplicates of those that were not answered.
+// The Go client can write SENDs meant for the old producer after its request for the new one.
+// Storing them would turn the unanswered messages into duplicates.
 func TestNothingOvertakesWhatWasNotAnswered(t *testing.T) {
-	for _, late := range []bool{false, true} { // the store refuses them, or the broker has closed the producer before
+	for _, late := range []bool{false, true} { // whether the SEND arrives after the broker has closed the producer
 		r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
 		c := r.connect()
 		m := producerCmd("overtaken", 1, 1)
@@ -59,8 +59,8 @@ func TestNothingOvertakesWhatWasNotAnswered(t *testing.T) {
 	}
 }
 
-// The same while the store's goroutine is still on its way to the answer: the client has been told of
-// the end, and what it sent in between is not known yet to be owed.
+// The client has received CLOSE_PRODUCER, but the store has not yet processed the SEND that
+// preceded it.
 func TestASuccessorWaitsForTheAnswersBeforeIt(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("overtaken")
@@ -79,13 +79,13 @@ func TestASuccessorWaitsForTheAnswersBeforeIt(t *testing.T) {
 	other.Publish(edge.Message{Data: []byte("m"), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) { close(failed); <-sent })
 	<-failed
 	r.store.Fail(nil)
-	other.Close(func() { <-late.Done() }) // behind the word of the end, before the answer
+	other.Close(func() { <-late.Done() }) // blocks the store between CLOSE_PRODUCER and the SEND's callback
 	c.publish(1, 0, "0")
 	c.sync()
 	close(sent)
 	c.hear("CLOSE_PRODUCER {producer_id:1 *")
 	c.say(producerCmd("overtaken", 1, 2))
-	for range 50 { // an answer would come among these
+	for range 50 { // a premature response would arrive here
 		c.sync()
 	}
 	goOn()
@@ -94,7 +94,7 @@ func TestASuccessorWaitsForTheAnswersBeforeIt(t *testing.T) {
 	c.closed()
 }
 
-// bystander is a producer without a connection.
+// stubProducer is a producer without a connection.
 type bystander struct{}
 
 func (bystander) Ready(int64) {}

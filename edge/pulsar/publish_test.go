@@ -71,7 +71,7 @@ func TestTrap53And54EntriesPassUnchanged(t *testing.T) {
 		for range 2 {
 			got := c.receive()
 			if got.GetMessage() != nil && string(got.Entry) != string(data) {
-				t.Fatalf("entry of %d bytes came back changed, %d bytes", len(data), len(got.Entry))
+				t.Fatalf("an entry of %d bytes was modified; got %d bytes", len(data), len(got.Entry))
 			}
 		}
 	}
@@ -98,14 +98,14 @@ func TestRefusedMessages(t *testing.T) {
 		set   func(*pulsarpb.CommandSend)
 		want  string
 	}{
-		"most messages":           {batch(math.MaxInt32, make([]byte, 10), false, 0), nil, lie},
-		"no messages":             {batch(0, make([]byte, 10), false, 0), nil, lie},
-		"less than none":          {batch(-1, make([]byte, 10), false, 0), nil, lie},
-		"more than there is room": {batch(2, make([]byte, 10), false, 0), nil, lie},
-		"compressed lie":          {batch(math.MaxInt32, make([]byte, 10), true, math.MaxUint32), nil, lie},
-		"no metadata":             {[]byte("\x00\x00\x00\x02\xff\xff"), nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
-		"nothing at all":          {nil, nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
-		"cut off":                 {[]byte("\x00\x00\xff\x02\xff"), nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
+		"maximum count":              {batch(math.MaxInt32, make([]byte, 10), false, 0), nil, lie},
+		"zero count":                 {batch(0, make([]byte, 10), false, 0), nil, lie},
+		"negative count":             {batch(-1, make([]byte, 10), false, 0), nil, lie},
+		"count exceeds payload":      {batch(2, make([]byte, 10), false, 0), nil, lie},
+		"compressed with false size": {batch(math.MaxInt32, make([]byte, 10), true, math.MaxUint32), nil, lie},
+		"invalid metadata":           {[]byte("\x00\x00\x00\x02\xff\xff"), nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
+		"empty entry":                {nil, nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
+		"truncated metadata":         {[]byte("\x00\x00\xff\x02\xff"), nil, `SEND_ERROR {producer_id:1 sequence_id:5 error:MetadataError message:"Metadata cannot be read"}`},
 		"message id": {entryOf(t, 3, 0, nil), func(m *pulsarpb.CommandSend) { m.MessageId = id(1, 1) },
 			`SEND_ERROR {producer_id:1 sequence_id:5 error:NotAllowedError message:"Only shadow topic supports sending messages with messageId"}`},
 	} {
@@ -299,7 +299,7 @@ func TestMemoryHoldsTheReader(t *testing.T) {
 	<-sent
 }
 
-// Behind these errors comes CLOSE_PRODUCER, which says it all.
+// After these errors, CLOSE_PRODUCER replaces the SEND_ERROR.
 func TestWhatACloseAnswersIsNotAnsweredTwice(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("unanswered")
@@ -319,5 +319,5 @@ func TestWhatACloseAnswersIsNotAnsweredTwice(t *testing.T) {
 	p.sendCallback(7, 9, s.srv.entryBuffers.get(1))(edge.Receipt{}, edge.ErrUnauthorized)
 	c.hear(`SEND_ERROR {producer_id:1 sequence_id:9 error:AuthorizationError message:"Client is not authorized"}`)
 	c.sync()
-	eventually(t, "all slots are home", func() bool { return s.slots.used.Load() == 0 })
+	eventually(t, "all reply slots are released", func() bool { return s.slots.used.Load() == 0 })
 }

@@ -7,8 +7,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// The Go client would lose what comes right behind the answer to its SUBSCRIBE or
-// PRODUCER: pushed frames wait for its first command about the id, or a short time.
+// The Go client drops notifications that arrive right after the response to SUBSCRIBE or PRODUCER.
+// They wait for its first command for the ID, or for confirmDelay.
 func TestPushedFramesWaitUntilTheClientKnows(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
 		c := dial()
@@ -26,14 +26,14 @@ func TestPushedFramesWaitUntilTheClientKnows(t *testing.T) {
 		c.sync()
 		c.hear("ACTIVE_CONSUMER_CHANGE {consumer_id:2 is_active:true}")
 		if waited := time.Since(start); waited != confirmDelay {
-			t.Errorf("without a command it came after %v", waited)
+			t.Errorf("without a command, the notification took %v, want confirmDelay", waited)
 		}
 
 		c.consuming("known", "c", shared, 3).producing("known")
 		r.unload("known")
-		c.hearInAnyOrder(closeConsumer, closeConsumer) // of 1 and 2, which are known
+		c.hearInAnyOrder(closeConsumer, closeConsumer) // consumers 1 and 2 are confirmed
 		c.sync()
-		c.say(flowCmd(3, 10)) // to an id that is gone already
+		c.say(flowCmd(3, 10)) // confirms an ID that is already closed
 		c.hear("CLOSE_CONSUMER {consumer_id:3 *")
 		c.publish(1, 0, "lost")
 		c.hear("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}")
@@ -41,7 +41,7 @@ func TestPushedFramesWaitUntilTheClientKnows(t *testing.T) {
 	})
 }
 
-// Of several changes that were not told yet, the last one counts.
+// Only the last of several pending changes is sent.
 func TestPushedChangesAreMerged(t *testing.T) {
 	r := serve(t)
 	c := r.connect().consuming("merged", "s", shared, 1)

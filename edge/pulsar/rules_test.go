@@ -16,7 +16,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// rule sets policies of a topic, or of its namespace for "".
+// setPolicies changes the policies of a topic, or of its namespace if topic is empty.
 func (r *rig) rule(topic string, change func(*catalog.Policies)) {
 	r.t.Helper()
 	of := "public/default"
@@ -37,8 +37,7 @@ func receiptOf(sequence int) string {
 	return fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", sequence)
 }
 
-// What is held back holds nothing else on its connection: PINGs, acknowledgements and
-// another topic's sends go on, and errors keep their place.
+// Throttled sends do not delay PINGs or other topics on the connection, and errors stay in order.
 func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("slow").consuming("slow", "s", shared, 1)
@@ -74,18 +73,18 @@ func TestPublishersGetTheirRate(t *testing.T) {
 		c.hear(receiptOf(i))
 	}
 	if elapsed := time.Since(begun); elapsed < 950*time.Millisecond || elapsed > 3*time.Second {
-		t.Errorf("100 messages took %v at 50 a second", elapsed)
+		t.Errorf("100 messages took %v at 50 per second", elapsed)
 	}
 }
 
-// All that a connection may be owed is held back: it is not read from until some goes,
-// and an end finds it as well.
+// Throttled sends use all reply slots, which pauses reading. Their memory is released however the
+// wait ends.
 func TestHeldBackSendsAreBounded(t *testing.T) {
 	for name, end := range map[string]func(r *rig, c *client){
-		"the client goes": func(r *rig, c *client) {
+		"client disconnects": func(r *rig, c *client) {
 			c.Close()
-			r.only().fail(errKeepaliveTimeout) // who is not read from is found dead by a write
-			eventually(r.t, "its session ends", func() bool { return r.server.Sessions() == 0 })
+			r.only().fail(errKeepaliveTimeout) // a paused session notices only when a write fails
+			eventually(r.t, "the session has ended", func() bool { return r.server.Sessions() == 0 })
 		},
 		"the topic is closed": func(r *rig, c *client) {
 			r.unload("slow")
@@ -117,7 +116,7 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 			}
 			c.hear(receiptOf(0))
 			s := r.only()
-			eventually(t, "the reader waits", s.reader.paused.Load)
+			eventually(t, "reading is paused", s.reader.paused.Load)
 			end(r, c)
 			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%d bytes are held", used)
@@ -126,8 +125,7 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 	}
 }
 
-// Large sends that are held back leave memory to other topics, and their connections wait
-// without taking any.
+// Large throttled sends leave memory for other topics.
 func TestHeldBackSendsLeaveMemory(t *testing.T) {
 	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
 	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
@@ -142,7 +140,7 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 		}
 		sent <- err
 	}()
-	eventually(t, "its part of the memory is held", func() bool { used, _ := r.broker.Memory().Usage(memory.PoolPublish); return used > limit/5 })
+	eventually(t, "the throttle's memory quota is used", func() bool { used, _ := r.broker.Memory().Usage(memory.PoolPublish); return used > limit/5 })
 	for i := range 50 {
 		free.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, entryOf(t, uint64(i), 0, body))
 		free.hear(receiptOf(i))
@@ -159,7 +157,7 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 	}
 }
 
-// Where encryption is required clients are told so (watched on 4.0.7).
+// The responses match Pulsar 4.0.7.
 func TestEncryptionThatIsRequired(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("e")
@@ -184,7 +182,7 @@ func TestEncryptionThatIsRequired(t *testing.T) {
 	c.hear("SEND_RECEIPT {producer_id:3 sequence_id:8 *")
 }
 
-// A request that policies refuse is refused alone (watched on 4.0.7).
+// A policy violation fails only that request, as in Pulsar 4.0.7.
 func TestWhatPoliciesRefuse(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("m")

@@ -10,8 +10,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// seekRig has a topic with entries 0 to 4 single, 5 a batch of 4, 6 single. Entry i
-// was published at second i.
+// newSeekFixture publishes entries 0 to 6, of which 5 is a batch of 4. Entry i has publish time i
+// seconds. It also returns the ledger ID.
 func seekRig(t *testing.T) (*rig, *client, int64) {
 	r := serve(t)
 	c := r.connect().producing("seeks")
@@ -70,7 +70,7 @@ func TestTrap36And46Seeks(t *testing.T) {
 			test.seek.ConsumerId, test.seek.RequestId = num(consumer), num(3)
 			c.say(test.seek)
 			c.hear(fmt.Sprintf("CLOSE_CONSUMER {consumer_id:%d request_id:18446744073709551615}", consumer), "SUCCESS {request_id:3}")
-			// What Go sends to the old id is ignored.
+			// The Go client's FLOW for the old ID is ignored.
 			c.say(flowCmd(consumer, 1))
 			c.consuming("seeks", sub, test.kind, consumer+1)
 			c.say(lastIDCmd(consumer+1, 5))
@@ -197,7 +197,7 @@ func TestTrap35QueuedEntriesAreNotSentBehindASeek(t *testing.T) {
 			if got.GetCloseConsumer() != nil {
 				closed = true
 			} else if got.GetMessage() != nil && closed {
-				t.Fatalf("a MESSAGE behind CLOSE_CONSUMER\n%s", c.story())
+				t.Fatalf("MESSAGE after CLOSE_CONSUMER\n%s", c.story())
 			} else if got.GetSuccess() != nil {
 				break
 			}
@@ -227,7 +227,7 @@ func TestUnsubscribe(t *testing.T) {
 	c.hear("SUCCESS {request_id:9}")
 }
 
-// The mark-delete positions and last ids that a real broker gave.
+// The expected values come from Apache Pulsar.
 func TestTrap43And44And45LastIDs(t *testing.T) {
 	r := serve(t)
 	c := r.connect().consuming("lastid", "e", exclusive, 1)

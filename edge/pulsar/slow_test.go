@@ -11,9 +11,8 @@ import (
 	"wayside/wire"
 )
 
-// slowly runs a test on a fake clock, over connections that buffer nothing: a topic has
-// n entries of a size, and the slow client, consumer 1 of a Shared subscription, has
-// permits for all and does not read.
+// withSlowConsumer runs test in a bubble with n entries of the given size in topic "slow". The slow
+// client is consumer 1 of a Shared subscription; it has enough permits but does not read.
 func slowly(t *testing.T, n, size int, test func(t *testing.T, r *rig, slow *client, dial func() *client)) {
 	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
 		login := filled(t, dial, "slow", n, size)
@@ -24,7 +23,7 @@ func slowly(t *testing.T, n, size int, test func(t *testing.T, r *rig, slow *cli
 	})
 }
 
-// filled publishes n entries of a size to a topic, and returns what logs a client in.
+// fillTopic publishes n entries of the given size, and returns a function that connects a client.
 func filled(t *testing.T, dial func() *client, topic string, n, size int) (login func() *client) {
 	login = func() *client {
 		c := dial()
@@ -42,7 +41,7 @@ func filled(t *testing.T, dial func() *client, topic string, n, size int) (login
 	return login
 }
 
-// reads is what is held of the share of reads.
+// readMemory returns the bytes in use in the read memory pool.
 func (r *rig) reads() int64 {
 	used, _ := r.broker.Memory().Usage(memory.PoolRead)
 	return used
@@ -53,12 +52,12 @@ func TestStandstillHoldsLittleAndGoesOn(t *testing.T) {
 	slowly(t, n, size, func(t *testing.T, r *rig, slow *client, _ func() *client) {
 		limit := r.server.deliveryBytes
 		if held := r.reads(); held < limit/2 || held > limit+256<<10 {
-			t.Errorf("%d bytes wait for the client, want about %d", held, limit)
+			t.Errorf("%d bytes are queued for the client, want about %d", held, limit)
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if held := r.reads(); held > size+1<<10 {
-			t.Errorf("%d bytes are held for a client that takes nothing", held)
+			t.Errorf("%d bytes are held for a stalled client", held)
 		}
 		slow.hearEntries(1, 0, n-1)
 		synctest.Wait()
@@ -74,7 +73,7 @@ func TestWhatASlowClientDoesNotTakeGoesToOthers(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		other := dial().consuming("slow", "s", shared, 1)
 		other.say(flowCmd(1, 10_000))
-		other.hearEntries(1, 1, n-1) // all but the one in hand
+		other.hearEntries(1, 1, n-1) // all but the frame being written
 		slow.hearEntries(1, 0, 0)
 		slow.say(closeConsumerCmd(1, 7))
 		slow.hear("SUCCESS {request_id:7}")
@@ -98,12 +97,11 @@ func TestClientThatNeverReadsIsClosed(t *testing.T) {
 		other.say(flowCmd(1, 10_000))
 		other.hearEntries(1, 0, 99)
 		if lines := r.log.with("is not reading"); len(lines) != 1 {
-			t.Errorf("want one line about it, got %q", lines)
+			t.Errorf("want one log line, got %q", lines)
 		}
 	})
 }
 
-// A seek while the client stands still: nothing of before comes behind CLOSE_CONSUMER.
 func TestTrap35NothingComesBehindASeekAmidAStandstill(t *testing.T) {
 	slowly(t, 50, 16<<10, func(t *testing.T, r *rig, slow *client, dial func() *client) {
 		other := dial().consuming("slow", "s", shared, 2)
@@ -115,7 +113,7 @@ func TestTrap35NothingComesBehindASeekAmidAStandstill(t *testing.T) {
 			other.hear("CLOSE_CONSUMER {consumer_id:2 *", "SUCCESS {request_id:3}")
 		}()
 		<-sought
-		taken := 0 // those that were in hand come first: one write's worth
+		taken := 0 // frames of the current write arrive first
 		for got := slow.receive(); got.GetCloseConsumer() == nil; got = slow.receive() {
 			if taken++; got.GetMessage() == nil || taken > batchBytes/(16<<10) {
 				t.Fatalf("unexpected frame\n%s", slow.story())
@@ -139,7 +137,7 @@ func TestSlowClientDelaysNobody(t *testing.T) {
 	})
 }
 
-// Over TCP, where one write takes several entries at once.
+// This test uses TCP, where one write carries several entries.
 func TestDeliveryIsBoundedAndComplete(t *testing.T) {
 	const most = 1500
 	for _, size := range []int{10, maxCopiedEntry - 100, 2 * maxCopiedEntry, 100 << 10} {

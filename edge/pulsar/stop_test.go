@@ -44,8 +44,7 @@ func TestCloseAnswersWhatIsOwed(t *testing.T) {
 	}
 }
 
-// What has come of a frame when the server stops is owed no answer, and the end does not
-// wait for one.
+// Close does not wait for an incomplete frame.
 func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 	send, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}),
 		entryOf(t, 0, 0, make([]byte, 1000)))
@@ -72,7 +71,7 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 				go r.server.Close(context.Background())
 				c.closed()
 				if elapsed := time.Since(start); elapsed != 0 {
-					t.Errorf("the end took %v", elapsed)
+					t.Errorf("Close took %v", elapsed)
 				}
 			})
 		})
@@ -99,7 +98,7 @@ func TestCloseCutsAfterItsTime(t *testing.T) {
 	}
 }
 
-// brokenListener has run out of descriptors once, and is closed by somebody then.
+// brokenListener returns the errors in fails from Accept.
 type brokenListener struct{ fails chan error }
 
 func (l brokenListener) Accept() (net.Conn, error) { return nil, <-l.fails }

@@ -13,8 +13,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Producers and consumers are refused with a reason at the memory limit. Closing them makes
-// room at once, also for other connections.
+// Producers and consumers are refused with a reason at the memory limit. Closing them frees memory
+// immediately, also for other connections.
 func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	objects := r.broker.Memory().Objects()
@@ -25,7 +25,7 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 		return m
 	}
 	c, d := r.connect(), r.connect()
-	for i := range uint64(9) { // of 64 KiB each, in 640 KiB
+	for i := range uint64(9) { // 64 KiB each, in 640 KiB
 		c.say(producer(i))
 		c.hear("PRODUCER_SUCCESS *")
 	}
@@ -59,7 +59,6 @@ func TestCommandWithTooManyElementsClosesTheConnection(t *testing.T) {
 	c.closed()
 }
 
-// Those who are logging in hold little memory, however many they are.
 func TestLongLoginsShareTheirMemory(t *testing.T) {
 	r := serve(t)
 	login, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: make([]byte, maxPreAuthFrame-100)}))
@@ -71,7 +70,7 @@ func TestLongLoginsShareTheirMemory(t *testing.T) {
 		if err := r.dial().SendFrame(login[:len(login)-1]); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it has begun", func() bool { return r.server.preAuthMemory.used.Load() >= int64(i+1)*2*(maxPreAuthFrame-200) })
+		eventually(t, "the CONNECT is being read", func() bool { return r.server.preAuthMemory.used.Load() >= int64(i+1)*2*(maxPreAuthFrame-200) })
 	}
 	for range 3 {
 		c := r.dial()
@@ -79,18 +78,18 @@ func TestLongLoginsShareTheirMemory(t *testing.T) {
 			c.closed()
 		}
 	}
-	eventually(t, "they have gone", func() bool { return r.server.Sessions() == many })
+	eventually(t, "the excess connections are closed", func() bool { return r.server.Sessions() == many })
 	if lines := r.log.with("too many concurrent large CONNECT commands"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
 	}
-	r.connect() // a short one is let in
+	r.connect() // a small CONNECT is still accepted
 	for s := range r.all() {
 		s.fail(edge.ErrClosing)
 	}
 	eventually(t, "their memory is free", func() bool { return r.server.preAuthMemory.used.Load() == 0 })
 }
 
-// all lists the sessions there are.
+// sessions returns a copy of the server's sessions.
 func (r *rig) all() map[*session]struct{} {
 	r.server.mu.Lock()
 	defer r.server.mu.Unlock()

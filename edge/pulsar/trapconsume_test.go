@@ -10,10 +10,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Traps of protocol.md, section 4, that have to do with consumers. testdata/traps.txt
-// lists all of them.
-
-// Go clients wait for these answers in their event loop.
+// The Go client blocks its event loop until these responses arrive.
 func TestTrap32And33EveryCloseIsAnswered(t *testing.T) {
 	r := serve(t)
 	c := r.connect()
@@ -22,21 +19,21 @@ func TestTrap32And33EveryCloseIsAnswered(t *testing.T) {
 		c.say(closeProducerCmd(1, request), closeConsumerCmd(1, request+1))
 		c.hearInAnyOrder(fmt.Sprintf("SUCCESS {request_id:%d}", request), fmt.Sprintf("SUCCESS {request_id:%d}", request+1))
 	}
-	closeAll(10) // never there
+	closeAll(10) // unknown IDs
 	c.producing("close").consuming("close", "s", shared, 1)
 	closeAll(20)
-	closeAll(30) // gone
+	closeAll(30) // already closed
 	c.producing("close").consuming("close", "s", shared, 1)
 	c.say(flowCmd(1, 1))
 	c.sync()
 	r.unload("close")
 	c.hearInAnyOrder("CLOSE_PRODUCER *", "CLOSE_CONSUMER *")
-	closeAll(40) // closed from our side
+	closeAll(40) // closed by the broker
 	r.store.Hold()
 	p := producerCmd("close", 1, 50)
 	p.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
 	c.say(p, subscribeCmd("close", "t", shared, 1, 51))
-	closeAll(52) // being made
+	closeAll(52) // being created
 	r.store.Release()
 	c.consuming("close", "s", shared, 2)
 	r.store.Fail(errors.New("no space"))
@@ -59,7 +56,7 @@ func TestTrap34SuccessComesBeforeTheMessages(t *testing.T) {
 		sub := fmt.Sprint("s", i)
 		c.say(subscribeCmd("first", sub, shared, i, i))
 		for range 3 {
-			c.say(flowCmd(i, 1)) // as soon as it may have become ready
+			c.say(flowCmd(i, 1)) // races with the creation
 		}
 		c.hear(fmt.Sprintf("SUCCESS {request_id:%d}", i))
 		c.say(closeConsumerCmd(i, 999))
@@ -71,11 +68,10 @@ func TestTrap34SuccessComesBeforeTheMessages(t *testing.T) {
 	}
 }
 
-// What waits in the outbox for a client that reads slowly does not come behind the close.
 func TestTrap35NothingComesBehindAClose(t *testing.T) {
 	slowly(t, 100, 16<<10, func(t *testing.T, r *rig, slow *client, dial func() *client) {
 		slow.say(closeConsumerCmd(1, 7))
-		taken := 0 // those that were in hand
+		taken := 0 // frames of the current write
 		for got := slow.receive(); got.GetSuccess() == nil; got = slow.receive() {
 			if taken++; got.GetMessage() == nil {
 				t.Fatalf("%v", got.BaseCommand)
@@ -83,7 +79,7 @@ func TestTrap35NothingComesBehindAClose(t *testing.T) {
 		}
 		slow.sync()
 		if taken == 100 {
-			t.Error("nothing was waiting")
+			t.Error("no entries were queued")
 		}
 	})
 }
@@ -94,7 +90,7 @@ func TestTrap40And41And42AcksAreAnsweredAlways(t *testing.T) {
 		t.Helper()
 		a := c.answered(m).GetAckResponse()
 		if a == nil || a.RequestId == nil || a.GetRequestId() != m.GetRequestId() || a.GetConsumerId() != m.GetConsumerId() {
-			t.Fatalf("%v was answered by %v", m, a)
+			t.Fatalf("response to %v = %v", m, a)
 		}
 		return a
 	}
@@ -109,11 +105,11 @@ func TestTrap40And41And42AcksAreAnsweredAlways(t *testing.T) {
 	}
 	r.store.Fail(errors.New("no space"))
 	if a := answered(ackCmd(1, 200, id(l, 1))); a.Error == nil || a.GetMessage() == "" {
-		t.Errorf("it was not stored, and the answer is %v", a)
+		t.Errorf("response after a storage failure = %v, want an error", a)
 	}
 	r.store.Fail(nil)
 	if a := answered(ackCmd(1, 201, id(l, 1))); a.Error != nil {
-		t.Errorf("again: %v", a)
+		t.Errorf("retry: %v", a)
 	}
 }
 
@@ -123,7 +119,7 @@ func TestTrap48CountsRiseByNacksOnSharedAlone(t *testing.T) {
 		c.say(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &consumer, MessageIds: []*pulsarpb.MessageIdData{id(l, 0)}})
 	}
 	again(1)
-	for i := range 8 { // Exclusive: all of them come again
+	for i := range 8 { // Exclusive redelivers everything
 		if m := c.receive().GetMessage(); m.GetConsumerId() != 1 || m.RedeliveryCount != nil {
 			t.Fatalf("message %d: %v", i, m)
 		}
@@ -138,7 +134,7 @@ func TestTrap48CountsRiseByNacksOnSharedAlone(t *testing.T) {
 	c.say(closeConsumerCmd(2, 9))
 	c.hear("SUCCESS *")
 	c.say(flowCmd(4, 1000))
-	for i := range 8 { // the holder has left: no count has risen
+	for i := range 8 { // closing a consumer does not increment the counts
 		want := uint32(0)
 		if i == 0 {
 			want = 3
@@ -164,7 +160,7 @@ func TestTrap49MessagesCarryTheEpochThatTheClientIsIn(t *testing.T) {
 	for epoch := range uint64(4) {
 		for range 3 {
 			if m := c.receive().GetMessage(); m.ConsumerEpoch == nil || m.GetConsumerEpoch() != epoch {
-				t.Fatalf("in epoch %d came %v", epoch, m)
+				t.Fatalf("in epoch %d: got %v", epoch, m)
 			}
 		}
 		c.say(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1), ConsumerEpoch: num(epoch + 1)})
@@ -194,7 +190,7 @@ func TestTrap50And51And52PermitsAndAckSetsAreInMessages(t *testing.T) {
 	c.sync() // ten messages for ten permits
 	c.say(flowCmd(1, 5))
 	c.hearEntries(1, 1, 1)
-	c.sync() // five are owed
+	c.sync() // the permits are now -5
 	c.say(flowCmd(1, 5))
 	c.sync()
 	c.say(ackCmd(1, 3, id(l, 0, 0x3FF&^0x0F0))) // six of entry 0 are left
@@ -203,7 +199,7 @@ func TestTrap50And51And52PermitsAndAckSetsAreInMessages(t *testing.T) {
 	if m := c.receive().GetMessage(); m.GetMessageId().GetEntryId() != 0 || len(m.AckSet) != 1 || m.AckSet[0] != 0x30F {
 		t.Fatalf("%v", m)
 	}
-	c.sync() // six came for six
+	c.sync() // six messages for six permits
 	c.say(flowCmd(1, 1))
 	if m := c.receive().GetMessage(); m.GetMessageId().GetEntryId() != 2 || m.AckSet != nil {
 		t.Fatalf("%v", m)
@@ -216,7 +212,7 @@ func TestTrap55And56EverybodyIsToldWhoIsActiveBehindSuccess(t *testing.T) {
 	if err := r.broker.CreatePartitions(t.Context(), topicName(t, "active"), 1); err != nil {
 		t.Fatal(err)
 	}
-	for i, name := range []string{"A", "B", "C"} { // the first by name stays the active one
+	for i, name := range []string{"A", "B", "C"} { // the first by name stays active
 		c := r.connect()
 		m := subscribeCmd("active-partition-0", "f", failover, 1, 5)
 		m.ConsumerName = &name
@@ -233,7 +229,7 @@ func TestTrap71PermitsOfBeforeDoNotCount(t *testing.T) {
 	c.hearInAnyOrder("SEND_RECEIPT *", "MESSAGE *")
 	c.say(seekTo(1, 3, 0, 0))
 	c.hear("CLOSE_CONSUMER *", "SUCCESS {request_id:3}")
-	c.say(flowCmd(1, 1000)) // Go's, for the id that is gone
+	c.say(flowCmd(1, 1000)) // the Go client sends FLOW for the closed ID
 	c.consuming("permits", "s", shared, 1)
 	c.sync()
 	c.say(flowCmd(1, 1))
@@ -255,13 +251,13 @@ func TestTrap76CommandsForIDsThatAreGoneAreIgnored(t *testing.T) {
 	c := r.connect().consuming("gone", "s", shared, 1)
 	c.say(closeConsumerCmd(1, 2))
 	c.hear("SUCCESS {request_id:2}")
-	for _, consumer := range []uint64{1, 9} { // gone, and never there
+	for _, consumer := range []uint64{1, 9} { // closed and unknown
 		c.say(flowCmd(consumer, 10), ackCmd(consumer, 3, id(1, 1)), &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: &consumer})
 		c.sync()
 	}
 }
 
-// Go acknowledges single messages without a payload itself, as unreadable.
+// The Go client acknowledges single messages without a payload as unreadable.
 func TestTrap80AnEmptyMessageIsNoCorruption(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("empty").consuming("empty", "s", exclusive, 1)

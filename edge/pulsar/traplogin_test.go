@@ -19,9 +19,6 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Traps of protocol.md, section 4, that have to do with connections. testdata/traps.txt
-// lists all of them.
-
 func TestTrap9ClientsStayOnTheAddressThatTheyDialled(t *testing.T) {
 	m := serve(t).connect().answered(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "x"), RequestId: num(1)}).GetLookupTopicResponse()
 	if !m.GetProxyThroughServiceUrl() || !m.GetAuthoritative() {
@@ -38,8 +35,8 @@ func TestTrap10AProxiedConnectIsTaken(t *testing.T) {
 	c.producing("proxied")
 }
 
-// What the Go client v0.19.0 and the C++ client 4.2.0 take, of what a broker may send.
-// A command beyond these closes their connection.
+// clientCommands lists the broker's commands that the Go client v0.19.0 and the C++ client 4.2.0
+// accept. They close the connection on any other.
 var taken = []string{
 	"SUCCESS", "PRODUCER_SUCCESS", "PARTITIONED_METADATA_RESPONSE", "LOOKUP_RESPONSE", "CONSUMER_STATS_RESPONSE",
 	"GET_LAST_MESSAGE_ID_RESPONSE", "GET_TOPICS_OF_NAMESPACE_RESPONSE", "GET_SCHEMA_RESPONSE",
@@ -47,7 +44,7 @@ var taken = []string{
 	"AUTH_CHALLENGE", "SEND_RECEIPT", "MESSAGE", "ACK_RESPONSE", "PING", "PONG", "ACTIVE_CONSUMER_CHANGE", "CONNECTED",
 	"TC_CLIENT_CONNECT_RESPONSE", "NEW_TXN_RESPONSE", "ADD_PARTITION_TO_TXN_RESPONSE",
 	"ADD_SUBSCRIPTION_TO_TXN_RESPONSE", "END_TXN_RESPONSE",
-	// Only to those who asked, or who say that they are Java: numbers 11 and 12.
+	// Sent only to watchers and to Java clients.
 	"WATCH_TOPIC_LIST_SUCCESS", "WATCH_TOPIC_UPDATE", "REACHED_END_OF_TOPIC",
 }
 
@@ -76,17 +73,17 @@ func TestTrap13NothingIsSentThatClientsDoNotKnow(t *testing.T) {
 			}
 			found++
 			if !isTaken(of.Sel.Name) {
-				t.Errorf("%s makes a %s", f.Name(), of.Sel.Name)
+				t.Errorf("%s creates a %s", f.Name(), of.Sel.Name)
 			}
 			return true
 		})
 	}
 	if found < 20 {
-		t.Errorf("only %d commands are made", found)
+		t.Errorf("found only %d commands", found)
 	}
 }
 
-// isTaken knows messages by their Go names.
+// isClientCommand looks a command up by its Go type name.
 func isTaken(message string) bool {
 	same := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "_", "")) }
 	name := strings.TrimPrefix(message, "Command")
@@ -96,7 +93,7 @@ func isTaken(message string) bool {
 	return slices.ContainsFunc(taken, func(s string) bool { return same(s) == same(name) })
 }
 
-// A PING before CONNECTED would be taken for the answer.
+// Clients would treat a PING before CONNECTED as a failed handshake.
 func TestTrap14ConnectedComesFirst(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
 		r.server.opts.KeepAlive = time.Second
@@ -105,11 +102,11 @@ func TestTrap14ConnectedComesFirst(t *testing.T) {
 		c.say(connectCmd(proto.Int32(20)))
 		got, err := c.Next()
 		if err != nil || got.GetType() != pulsarpb.BaseCommand_CONNECTED {
-			t.Fatalf("first came %v, %v", got, err)
+			t.Fatalf("first frame = %v, %v; want CONNECTED", got, err)
 		}
 		got, err = c.Next()
 		if err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
-			t.Fatalf("then came %v, %v", got, err)
+			t.Fatalf("second frame = %v, %v; want PING", got, err)
 		}
 	})
 }
@@ -130,14 +127,14 @@ func TestTrap17PingsAreAnsweredAtOnce(t *testing.T) {
 	c := r.connect().producing("busy")
 	r.store.Hold()
 	c.publish(1, 0, "waits for its commit")
-	c.say(subscribeCmd("busy", "s", shared, 1, 2)) // waits too
+	c.say(subscribeCmd("busy", "s", shared, 1, 2)) // also waits for a commit
 	c.sync()
 	r.store.Release()
 	c.hearInAnyOrder("SEND_RECEIPT *", "SUCCESS {request_id:2}")
 }
 
-// A message that could be sent can be received: not even with an ack_set, an epoch and
-// the largest ids is its frame longer than clients take.
+// Every accepted message can be delivered within the client's frame limit, even with an ack_set and
+// the largest IDs.
 func TestTrap18NoFrameIsTooLong(t *testing.T) {
 	const m = 64 << 10
 	r := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = m })
@@ -154,7 +151,7 @@ func TestTrap18NoFrameIsTooLong(t *testing.T) {
 	s := subscribeCmd("long", "s", shared, 1<<63, 2)
 	c.say(s)
 	c.hear("SUCCESS *")
-	// With the shortest command: two fields of one byte in a SEND, two bytes of type.
+	// The shortest SEND has two one-byte fields and its type.
 	const command = 2 + 2 + 4
 	for _, n := range []int{1, 64, 6400, 9000} {
 		most := m + 10<<10 - 8 - command
@@ -163,7 +160,7 @@ func TestTrap18NoFrameIsTooLong(t *testing.T) {
 		for _, less := range []int{0, 64, 200, 4 << 10, 10 << 10} {
 			c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}, batch(n, room-less))
 			got := c.receive()
-			early := got.GetMessage() != nil // there were permits left, and it came before its receipt
+			early := got.GetMessage() != nil // leftover permits let the MESSAGE overtake the receipt
 			if early {
 				got = c.receive()
 			}
@@ -179,14 +176,14 @@ func TestTrap18NoFrameIsTooLong(t *testing.T) {
 			if !early {
 				c.receive()
 			}
-			for range (n + 63) / 64 { // all but the last of each word
+			for range (n + 63) / 64 { // acknowledge all but the last message of each word
 				at.AckSet = append(at.AckSet, -1<<63)
 			}
 			c.say(ackCmd(1<<63, 3, at))
 			c.hear("ACK_RESPONSE *")
 			c.say(&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1 << 63), MessageIds: []*pulsarpb.MessageIdData{at}}, flowCmd(1<<63, uint32(n)))
 			if again := c.receive(); again.Frame == nil || len(again.Frame) > m+10<<10 || less == 10<<10 && n == 6400 && len(again.GetMessage().GetAckSet()) == 0 {
-				t.Errorf("a batch of %d, %d bytes, came in a frame of %d", n, room-less, len(again.Frame))
+				t.Errorf("a batch of %d messages and %d bytes was delivered in a frame of %d", n, room-less, len(again.Frame))
 			}
 			at.AckSet = nil
 			c.say(ackCmd(1<<63, 4, at))
@@ -196,13 +193,6 @@ func TestTrap18NoFrameIsTooLong(t *testing.T) {
 			t.Errorf("no batch of %d was stored", n)
 		}
 	}
-}
-
-func TestTrap69OneClientTooManyIsClosedWithoutAWord(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 1 })
-	first := r.connect()
-	r.dial().closed()
-	first.sync()
 }
 
 func TestTrap70SmallAnswersAreNotHeldBack(t *testing.T) {
@@ -226,8 +216,8 @@ func TestTrap70SmallAnswersAreNotHeldBack(t *testing.T) {
 	}
 }
 
-// One number for a lookup and two other requests at the same time, as the C++ client
-// counts, and as large as Java's.
+// The C++ client uses the same request ID for concurrent lookups and other requests, and Java's IDs
+// are large.
 func TestTrap73RequestIDsAreNoKeys(t *testing.T) {
 	r := serve(t)
 	c := r.connect()

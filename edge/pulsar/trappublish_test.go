@@ -13,9 +13,6 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Traps of protocol.md, section 4, that have to do with producers. testdata/traps.txt
-// lists all of them.
-
 func TestTrap1ProducersAreToldASchemaVersion(t *testing.T) {
 	c := serve(t).connect()
 	if m := c.answered(producerCmd("plain", 1, 1)).GetProducerSuccess(); m.SchemaVersion == nil || len(m.SchemaVersion) != 0 {
@@ -28,7 +25,6 @@ func TestTrap1ProducersAreToldASchemaVersion(t *testing.T) {
 	}
 }
 
-// Whatever becomes of them, SENDs are answered one after the other.
 func TestTrap20And24AnswersComeInTheOrderOfTheSends(t *testing.T) {
 	r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
 	c := r.connect()
@@ -43,7 +39,7 @@ func TestTrap20And24AnswersComeInTheOrderOfTheSends(t *testing.T) {
 	}
 	r.store.Hold()
 	c.publish(1, 0, "a")
-	c.publish(1, 0, "a") // repeats what is not durable yet
+	c.publish(1, 0, "a") // duplicates a message that is not durable yet
 	broken(1)
 	c.publish(1, 2, "c")
 	c.publish(1, 2, "c")
@@ -57,7 +53,7 @@ func TestTrap20And24AnswersComeInTheOrderOfTheSends(t *testing.T) {
 		"SEND_RECEIPT {producer_id:1 sequence_id:2 message_id {ledgerId:* entryId:1} *",
 		"SEND_RECEIPT {producer_id:1 sequence_id:2 message_id "+duplicate+" *",
 	)
-	c.publish(1, 1, "late") // below what is stored
+	c.publish(1, 1, "late") // below the stored sequence ID
 	c.hear("SEND_RECEIPT {producer_id:1 sequence_id:1 message_id " + duplicate + " *")
 }
 
@@ -79,9 +75,9 @@ func TestTrap23EveryReceiptHasAnID(t *testing.T) {
 	}
 }
 
-// What happens to a topic is told by CLOSE_PRODUCER, not by SEND_ERRORs, which would
-// cost the Go and C++ clients the whole connection or the answers to come. Of what was
-// sent before the client knew nothing is answered, and nothing is taken amiss.
+// Topic events are reported by CLOSE_PRODUCER, because the Go and C++ clients react to SEND_ERROR
+// by closing the connection or dropping later responses. SENDs in flight are ignored without a
+// response.
 func TestTrap25And26And27And28CloseComesInPlaceOfSendErrors(t *testing.T) {
 	ctx, name := t.Context(), topicName(t, "t")
 	for what, happen := range map[string]func(r *rig, other *client){
@@ -110,7 +106,7 @@ func TestTrap25And26And27And28CloseComesInPlaceOfSendErrors(t *testing.T) {
 			c.sync()
 			r.store.Release()
 			got := c.receive()
-			if got.GetSendReceipt() != nil { // of the one before
+			if got.GetSendReceipt() != nil { // for the first message
 				got = c.receive()
 			}
 			if got.GetCloseProducer() == nil {
@@ -126,8 +122,8 @@ func TestTrap25And26And27And28CloseComesInPlaceOfSendErrors(t *testing.T) {
 	}
 }
 
-// meanwhile begins something that ends the shared producer of topic t, and waits until
-// the core has sent that away. Its client need not know.
+// evictProducer runs begin in the background and waits until the core has removed the shared
+// producer of topic t. The client may not have been notified yet.
 func (r *rig) meanwhile(begin func()) {
 	r.t.Helper()
 	topic, err := r.broker.Open(r.t.Context(), topicName(r.t, "t"), false)
@@ -140,7 +136,7 @@ func (r *rig) meanwhile(begin func()) {
 		begin()
 	}()
 	r.t.Cleanup(func() { <-done })
-	eventually(r.t, "the producer is sent away", func() bool {
+	eventually(r.t, "the producer is removed", func() bool {
 		for _, p := range topic.Stats().Publishers {
 			if p.Access == edge.AccessShared {
 				return false
@@ -160,7 +156,6 @@ func TestTrap29ASendErrorNamesTheEndOfTheBatch(t *testing.T) {
 	c.hear("SEND_RECEIPT {producer_id:1 sequence_id:6 *")
 }
 
-// A producer that came back under its old id gets no receipts of its former life.
 func TestTrap30And31TheFormerLifeOfAProducerIsOver(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("life")
@@ -172,7 +167,7 @@ func TestTrap30And31TheFormerLifeOfAProducerIsOver(t *testing.T) {
 	r.store.Fail(errors.New("no space"))
 	r.store.Release()
 	c.hear("CLOSE_PRODUCER {producer_id:1 *")
-	for i := range uint64(100) { // still on their way
+	for i := range uint64(100) { // still in flight
 		c.publish(1, 5+i, "m")
 	}
 	c.sync()
@@ -201,12 +196,12 @@ func TestTrap57And58AWaitingProducerIsToldAtOnceAndUnderItsNumber(t *testing.T) 
 	m = producerCmd("turns", 1, 77)
 	m.ProducerAccessMode = pulsarpb.ProducerAccessMode_WaitForExclusive.Enum()
 	if got := c.answered(m).GetProducerSuccess(); got == nil || got.GetProducerReady() || got.GetRequestId() != 77 {
-		t.Fatalf("first %v", got)
+		t.Fatalf("first response = %v", got)
 	}
 	owner.say(closeProducerCmd(1, 2))
 	owner.hear("SUCCESS {request_id:2}")
 	if got := c.receive().GetProducerSuccess(); !got.GetProducerReady() || got.GetRequestId() != 77 || got.TopicEpoch == nil || got.SchemaVersion == nil {
-		t.Fatalf("then %v", got)
+		t.Fatalf("second response = %v", got)
 	}
 }
 
@@ -222,9 +217,9 @@ func TestTrap59FencedAndBusyAreNotTheSame(t *testing.T) {
 	}
 	const sharedMode, exclusiveMode = pulsarpb.ProducerAccessMode_Shared, pulsarpb.ProducerAccessMode_Exclusive
 	for want, got := range map[string]string{
-		"Shared beside Exclusive: ProducerBusy":      "Shared beside Exclusive: " + refusal("a", exclusiveMode, sharedMode),
-		"Exclusive beside Shared: ProducerFenced":    "Exclusive beside Shared: " + refusal("b", sharedMode, exclusiveMode),
-		"Exclusive beside Exclusive: ProducerFenced": "Exclusive beside Exclusive: " + refusal("c", exclusiveMode, exclusiveMode),
+		"Shared after Exclusive: ProducerBusy":      "Shared after Exclusive: " + refusal("a", exclusiveMode, sharedMode),
+		"Exclusive after Shared: ProducerFenced":    "Exclusive after Shared: " + refusal("b", sharedMode, exclusiveMode),
+		"Exclusive after Exclusive: ProducerFenced": "Exclusive after Exclusive: " + refusal("c", exclusiveMode, exclusiveMode),
 	} {
 		if got != want {
 			t.Errorf("got %s, want %s", got, want)
@@ -232,7 +227,8 @@ func TestTrap59FencedAndBusyAreNotTheSame(t *testing.T) {
 	}
 }
 
-// The Go client searches for these words in whole texts, names that clients chose in them.
+// The Go client searches whole messages for these words, and messages can contain names chosen by
+// clients.
 func TestTrap60NoTextHoldsTheNameOfAnotherError(t *testing.T) {
 	r := serve(t)
 	c := r.connect()

@@ -9,9 +9,6 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Traps of protocol.md, section 4, that have to do with schemas and transactions.
-// testdata/traps.txt lists all of them.
-
 func TestTrap63And64And65And79SchemaAnswersAreComplete(t *testing.T) {
 	c := serve(t).connect().producing("schemas")
 	topic := proto.String(public + "schemas")
@@ -28,7 +25,7 @@ func TestTrap63And64And65And79SchemaAnswersAreComplete(t *testing.T) {
 		}
 	}
 	missing("without a schema")
-	// What the Java client asks before a message to a retry or dead letter topic.
+	// The Java client sends this before publishing to a retry or dead letter topic.
 	if m := create(schemaOf(pulsarpb.Schema_None, "")); m.ErrorCode != nil || m.SchemaVersion == nil || len(m.SchemaVersion) != 0 {
 		t.Errorf("type None: %v", m)
 	}
@@ -43,12 +40,12 @@ func TestTrap63And64And65And79SchemaAnswersAreComplete(t *testing.T) {
 		}
 	}
 	if got := get([]byte{0, 0, 0, 0, 0, 0, 0, 9}); got.Schema != nil || got.ErrorCode == nil || got.ErrorMessage == nil {
-		t.Errorf("a version that is not there: %v", got)
+		t.Errorf("unknown version: %v", got)
 	}
 }
 
-// The Java client finds who waits for an answer about a transaction by the upper half of
-// its id, and for an ERROR by its request id.
+// The Java client routes transaction responses by the upper half of the transaction ID, and ERROR
+// by its request ID.
 func TestTrap66AnswersAboutTransactionsAreFound(t *testing.T) {
 	for _, on := range []bool{true, false} {
 		answersAreFound(t, serve(t, func(_ *Options, o *broker.Options) { o.Transactions = on }).connect())

@@ -11,9 +11,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Traps of protocol.md, section 4, that have to do with topics, by their numbers there.
-
-// answered asks for something and returns the answer's command.
+// roundTrip sends a command and returns the next frame's command.
 func (c *client) answered(m proto.Message) *pulsarpb.BaseCommand {
 	c.t.Helper()
 	c.say(m)
@@ -52,7 +50,7 @@ func TestTrap6And7NoLookupCostsTheConnection(t *testing.T) {
 	costly := map[pulsarpb.ServerError]bool{pulsarpb.ServerError_ServiceNotReady: true, pulsarpb.ServerError_TooManyRequests: true}
 	for _, f := range errorMappings() {
 		if code, _ := mapLookupError(f.err); costly[code] {
-			t.Errorf("%v is answered by %v", f.err, code)
+			t.Errorf("%v maps to %v", f.err, code)
 		}
 	}
 	r := serve(t)
@@ -62,7 +60,7 @@ func TestTrap6And7NoLookupCostsTheConnection(t *testing.T) {
 	}
 	m := c.answered(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "x"), RequestId: num(1)}).GetPartitionMetadataResponse()
 	if m.Error != nil && costly[m.GetError()] {
-		t.Errorf("a broker that stops answers %v", m)
+		t.Errorf("response of a closed broker = %v", m)
 	}
 }
 
@@ -97,12 +95,12 @@ func TestTrap61PartitionsAreListedOneByOne(t *testing.T) {
 	}
 }
 
-// What a real broker told for these names.
+// The expected hash comes from Apache Pulsar.
 func TestTrap62TheHashOfAListIsTheReferences(t *testing.T) {
 	r := serve(t)
 	for _, name := range []string{"a", "b-partition-0", "b-partition-1", "ccc"} {
 		if _, err := r.broker.Open(t.Context(), listed(name), true); err == nil {
-			t.Fatal("a namespace came into being")
+			t.Fatal("Open created a namespace")
 		}
 	}
 	if err := r.broker.Catalog().CreateNamespace(t.Context(), "public/lists", nil); err != nil {
@@ -126,7 +124,7 @@ func TestTrap67And68NeitherQuestionsNorLookupsCreateTopics(t *testing.T) {
 	c.answered(&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: num(1), MetadataAutoCreationEnabled: proto.Bool(false)})
 	c.answered(&pulsarpb.CommandLookupTopic{Topic: topic, RequestId: num(2)})
 	if names := r.broker.Names(""); len(names) > 0 || len(r.broker.Catalog().PartitionedTopics("public/default")) > 0 {
-		t.Errorf("there are %v", names)
+		t.Errorf("topics were created: %v", names)
 	}
 }
 
@@ -139,7 +137,7 @@ func TestTrap75ShortAndFullNamesAreTheSame(t *testing.T) {
 	c.say(full, short)
 	c.hearInAnyOrder("PRODUCER_SUCCESS {request_id:1 *", "PRODUCER_SUCCESS {request_id:2 *")
 	if names := r.broker.Names(""); len(names) != 1 {
-		t.Errorf("there are %v", names)
+		t.Errorf("topics = %v, want one", names)
 	}
 }
 
@@ -155,8 +153,7 @@ func TestTrap78AnchoredPatternsWithSchemeMatch(t *testing.T) {
 	}
 }
 
-// A client that comes back while its topic is being deleted waits, or is told what it
-// tries again upon.
+// A client that reconnects while its topic is being deleted must not get a permanent error.
 func TestTrap81NothingFinalIsToldDuringADeletion(t *testing.T) {
 	r := serve(t)
 	c := r.connect().consuming("going", "s", shared, 1)

@@ -8,8 +8,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// A transaction as a real broker has it on the wire (captured from 4.0.7): the receipt
-// comes at once, what is behind waits, the last id stands before it.
+// As in Pulsar 4.0.7, a transactional SEND gets its receipt immediately, later messages are
+// withheld, and the last message ID stays before the transaction.
 func TestTransactionOnTheWire(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		c := serve(t).connect()
@@ -24,7 +24,7 @@ func TestTransactionOnTheWire(t *testing.T) {
 		c.say(flowCmd(1, 100))
 		c.publish(1, 0, "plain 0")
 		l := int64(0)
-		for range 2 { // receipt and message, in whatever order
+		for range 2 { // receipt and message, in any order
 			if r := c.receive().GetSendReceipt(); r != nil {
 				l = int64(r.GetMessageId().GetLedgerId())
 			}

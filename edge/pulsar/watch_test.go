@@ -21,7 +21,7 @@ func listed(local string) edge.TopicName {
 	return edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: local}
 }
 
-// The hashes are those that a real broker told for the same names.
+// The expected hashes come from Apache Pulsar.
 func TestWatchersAreToldWhatComesAndGoes(t *testing.T) {
 	r := serve(t)
 	ctx := t.Context()
@@ -64,7 +64,7 @@ func TestWatchersAreToldWhatComesAndGoes(t *testing.T) {
 	c.say(&pulsarpb.CommandWatchTopicListClose{RequestId: num(23), WatcherId: num(5)})
 	c.hear("SUCCESS {request_id:23}")
 	must(r.broker.CreateTopic(ctx, listed("w4")))
-	c.say(&pulsarpb.CommandPing{}) // whatever came of it would come before
+	c.say(&pulsarpb.CommandPing{}) // an update would arrive before the PONG
 	c.hear("PONG {}")
 }
 
@@ -89,7 +89,7 @@ func TestWatchersThatAreRefused(t *testing.T) {
 	}
 	c.say(watchCmd(4, maxWatchersPerConnection, ".*"))
 	c.hear(`ERROR {request_id:4 error:NotAllowedError *`)
-	c.say(watchCmd(5, 0, ".*")) // in an old one's place
+	c.say(watchCmd(5, 0, ".*")) // replaces an existing watcher
 	c.hear("WATCH_TOPIC_LIST_SUCCESS *")
 	r.server.watchers.Add(maxWatchersPerBroker)
 	c.say(watchCmd(6, 0, ".*"))
@@ -109,7 +109,6 @@ func TestExpensiveWatchPatternsAreRefused(t *testing.T) {
 	c.hear("WATCH_TOPIC_LIST_SUCCESS {request_id:2 *")
 }
 
-// A watcher that cannot keep up is told all there is.
 func TestAWatcherThatMissedSomeIsToldAll(t *testing.T) {
 	r := serve(t)
 	ctx := t.Context()
@@ -125,7 +124,7 @@ func TestAWatcherThatMissedSomeIsToldAll(t *testing.T) {
 	}
 	c.say(watchCmd(1, 1, "public/lists/t.*"))
 	c.hear("WATCH_TOPIC_LIST_SUCCESS *")
-	if err := r.server.listLock.acquire(ctx); err != nil { // it waits for its turn while they go
+	if err := r.server.listLock.acquire(ctx); err != nil { // block the watcher while topics are deleted
 		t.Fatal(err)
 	}
 	for i := range many {
