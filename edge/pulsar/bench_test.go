@@ -18,9 +18,9 @@ import (
 )
 
 // newBenchFixture serves an in-memory broker.
-func benchRig(b *testing.B) *rig {
+func newBenchFixture(b *testing.B) *fixture {
 	b.Helper()
-	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
+	r := &fixture{store: edgetest.NewMemStore(), log: &logBuffer{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.Memory = memory.NewLimiter(64 << 20)
 	var err error
@@ -54,7 +54,7 @@ func frameOf(b *testing.B, sub proto.Message, entry []byte) []byte {
 }
 
 // dialProducer returns a raw connection with one producer, which avoids the overhead of a Peer.
-func (r *rig) wired(b *testing.B, topic string) (net.Conn, *bufio.Reader) {
+func (r *fixture) dialProducer(b *testing.B, topic string) (net.Conn, *bufio.Reader) {
 	b.Helper()
 	c, err := net.Dial("tcp", r.addr)
 	if err != nil {
@@ -87,8 +87,8 @@ func skipFrame(b *testing.B, in *bufio.Reader) {
 func BenchmarkPublish(b *testing.B) {
 	for _, size := range []int{128, 1024} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
-			r := benchRig(b)
-			c, in := r.wired(b, "bench")
+			r := newBenchFixture(b)
+			c, in := r.dialProducer(b, "bench")
 			meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(0), PublishTime: num(1)}
 			entry, err := wire.Build(meta, make([]byte, size))
 			if err != nil {
@@ -119,8 +119,8 @@ func BenchmarkPublish(b *testing.B) {
 
 // BenchmarkDeliver delivers a backlog to one consumer that does not acknowledge.
 func BenchmarkDeliver(b *testing.B) {
-	r := benchRig(b)
-	c, in := r.wired(b, "bench")
+	r := newBenchFixture(b)
+	c, in := r.dialProducer(b, "bench")
 	const stored = 10_000
 	meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(0), PublishTime: num(1)}
 	entry, err := wire.Build(meta, make([]byte, 128))
@@ -170,13 +170,13 @@ func BenchmarkDeliver(b *testing.B) {
 // BenchmarkIdleSession reports the heap and stack bytes of an idle connection. They include the
 // client's end, which is small.
 func BenchmarkIdleSession(b *testing.B) {
-	r := benchRig(b)
+	r := newBenchFixture(b)
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	const clients = 500
 	for range clients {
-		c, in := r.wiredBare(b)
+		c, in := r.dialIdle(b)
 		if _, err := c.Write([]byte(wire.PingFrame)); err != nil {
 			b.Fatal(err)
 		}
@@ -192,7 +192,7 @@ func BenchmarkIdleSession(b *testing.B) {
 }
 
 // dialIdle returns a raw connection after the handshake, with a minimal read buffer.
-func (r *rig) wiredBare(b *testing.B) (net.Conn, *bufio.Reader) {
+func (r *fixture) dialIdle(b *testing.B) (net.Conn, *bufio.Reader) {
 	b.Helper()
 	c, err := net.Dial("tcp", r.addr)
 	if err != nil {

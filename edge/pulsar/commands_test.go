@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,7 +14,7 @@ import (
 )
 
 // Every command of the protocol is either handled or refused, as the table in doc.go says.
-func TestNoCommandIsForgotten(t *testing.T) {
+func TestCommandTableIsComplete(t *testing.T) {
 	table := commandTable(t)
 	for number, name := range pulsarpb.BaseCommand_Type_name {
 		c := new(session).commandFor(pulsarpb.BaseCommand_Type(number))
@@ -58,7 +59,7 @@ func commandTable(t *testing.T) map[string]string {
 	return table
 }
 
-func TestHandlersStateTheirFacts(t *testing.T) {
+func TestHandlersDocumentVersionAndDeviations(t *testing.T) {
 	files, err := os.ReadDir(".")
 	if err != nil {
 		t.Fatal(err)
@@ -115,4 +116,62 @@ func sentinels(t *testing.T) map[string]string {
 		t.Fatalf("only %d errors found", len(found))
 	}
 	return found
+}
+
+// clientCommands lists the broker's commands that the Go client v0.19.0 and the C++ client 4.2.0
+// accept. They close the connection on any other.
+var clientCommands = []string{
+	"SUCCESS", "PRODUCER_SUCCESS", "PARTITIONED_METADATA_RESPONSE", "LOOKUP_RESPONSE", "CONSUMER_STATS_RESPONSE",
+	"GET_LAST_MESSAGE_ID_RESPONSE", "GET_TOPICS_OF_NAMESPACE_RESPONSE", "GET_SCHEMA_RESPONSE",
+	"GET_OR_CREATE_SCHEMA_RESPONSE", "ERROR", "SEND_ERROR", "CLOSE_PRODUCER", "CLOSE_CONSUMER", "TOPIC_MIGRATED",
+	"AUTH_CHALLENGE", "SEND_RECEIPT", "MESSAGE", "ACK_RESPONSE", "PING", "PONG", "ACTIVE_CONSUMER_CHANGE", "CONNECTED",
+	"TC_CLIENT_CONNECT_RESPONSE", "NEW_TXN_RESPONSE", "ADD_PARTITION_TO_TXN_RESPONSE",
+	"ADD_SUBSCRIPTION_TO_TXN_RESPONSE", "END_TXN_RESPONSE",
+	// Sent only to watchers and to Java clients.
+	"WATCH_TOPIC_LIST_SUCCESS", "WATCH_TOPIC_UPDATE", "REACHED_END_OF_TOPIC",
+}
+
+func TestBrokerSendsOnlyCommandsThatClientsKnow(t *testing.T) {
+	files, err := os.ReadDir(".")
+	if err != nil {
+		t.Fatal(err)
+	}
+	found := 0
+	for _, f := range files {
+		if !strings.HasSuffix(f.Name(), ".go") || strings.HasSuffix(f.Name(), "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), f.Name(), nil, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ast.Inspect(file, func(n ast.Node) bool {
+			lit, ok := n.(*ast.CompositeLit)
+			if !ok {
+				return true
+			}
+			of, ok := lit.Type.(*ast.SelectorExpr)
+			if !ok || !strings.HasPrefix(of.Sel.Name, "Command") {
+				return true
+			}
+			found++
+			if !isClientCommand(of.Sel.Name) {
+				t.Errorf("%s creates a %s", f.Name(), of.Sel.Name)
+			}
+			return true
+		})
+	}
+	if found < 20 {
+		t.Errorf("found only %d commands", found)
+	}
+}
+
+// isClientCommand looks a command up by its Go type name.
+func isClientCommand(message string) bool {
+	same := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "_", "")) }
+	name := strings.TrimPrefix(message, "Command")
+	for long, short := range map[string]string{"LookupTopic": "Lookup", "PartitionedTopicMetadata": "PartitionedMetadata", "WatchTopicListSuccess": "WatchTopicListSuccess"} {
+		name = strings.Replace(name, long, short, 1)
+	}
+	return slices.ContainsFunc(clientCommands, func(s string) bool { return same(s) == same(name) })
 }

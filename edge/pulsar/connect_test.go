@@ -4,7 +4,11 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"net"
+	"strconv"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -21,7 +25,7 @@ func connectCmd(version *int32) *pulsarpb.CommandConnect {
 	return &pulsarpb.CommandConnect{ClientVersion: proto.String("Hand-made-1.0"), ProtocolVersion: version}
 }
 
-func TestConnectAnswersTheLowerVersion(t *testing.T) {
+func TestConnectNegotiatesProtocolVersion(t *testing.T) {
 	r := serve(t)
 	for _, test := range []struct {
 		version *int32
@@ -30,24 +34,24 @@ func TestConnectAnswersTheLowerVersion(t *testing.T) {
 		{nil, "0"}, {proto.Int32(0), "0"}, {proto.Int32(5), "5"}, {proto.Int32(19), "19"}, {proto.Int32(21), "21"}, {proto.Int32(99), "21"}, {proto.Int32(-3), "0"},
 	} {
 		c := r.dial()
-		c.say(connectCmd(test.version))
-		c.hear(`CONNECTED {server_version:"Wayside" protocol_version:` + test.want + ` max_message_size:1048576 feature_flags {supports_topic_watchers:true supports_get_partitioned_metadata_without_auto_creation:true}}`)
+		c.send(connectCmd(test.version))
+		c.expect(`CONNECTED {server_version:"Wayside" protocol_version:` + test.want + ` max_message_size:1048576 feature_flags {supports_topic_watchers:true supports_get_partitioned_metadata_without_auto_creation:true}}`)
 	}
 }
 
-func TestConnectTakesProxiedAndUnknownMethods(t *testing.T) {
+func TestConnectIgnoresProxyURLAndUnknownAuthMethod(t *testing.T) {
 	r := serve(t)
 	c := r.dial()
-	c.say(&pulsarpb.CommandConnect{
+	c.send(&pulsarpb.CommandConnect{
 		ClientVersion: proto.String("Hand-made-1.0"), ProtocolVersion: proto.Int32(21), ProxyToBrokerUrl: proto.String("elsewhere:6650"),
 		AuthMethodName: proto.String("magic"), AuthData: []byte("abc"),
 	})
-	c.hear("CONNECTED *")
-	c.say(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "x"), RequestId: num(1), AdvertisedListenerName: proto.String("nope")})
-	c.hear(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://` + r.addr + `" response:Connect request_id:1 authoritative:true proxy_through_service_url:true}`)
+	c.expect("CONNECTED *")
+	c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "x"), RequestId: num(1), AdvertisedListenerName: proto.String("nope")})
+	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://` + r.addr + `" response:Connect request_id:1 authoritative:true proxy_through_service_url:true}`)
 }
 
-func TestBreachesCloseTheConnection(t *testing.T) {
+func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 	connected := true
 	for name, test := range map[string]struct {
 		after      bool // send the frame after CONNECT
@@ -86,7 +90,7 @@ func TestBreachesCloseTheConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := serve(t)
-			other := r.connect().producing("bystander")
+			other := r.connect().withProducer("bystander")
 			c := r.dial()
 			if test.after {
 				if _, err := c.Connect(); err != nil {
@@ -100,11 +104,11 @@ func TestBreachesCloseTheConnection(t *testing.T) {
 			if err := c.SendFrame(raw); err != nil {
 				t.Fatal(err)
 			}
-			c.closed()
+			c.expectClosed()
 			other.publish(1, 0, "undisturbed")
-			other.hear("SEND_RECEIPT *")
+			other.expect("SEND_RECEIPT *")
 			r.stop()
-			lines := r.log.with("WARN")
+			lines := r.log.matching("WARN")
 			if len(lines) != 1 || !strings.Contains(lines[0], test.why) || !strings.Contains(lines[0], "peer="+c.Conn().LocalAddr().String()) {
 				t.Errorf("want one log line with %q and the peer, got %q", test.why, lines)
 			}
@@ -115,19 +119,19 @@ func TestBreachesCloseTheConnection(t *testing.T) {
 func TestSecondConnectCloses(t *testing.T) {
 	r := serve(t)
 	c := r.connect()
-	c.say(connectCmd(proto.Int32(21)))
-	c.closed()
+	c.send(connectCmd(proto.Int32(21)))
+	c.expectClosed()
 }
 
-func TestForeignProtocolsAreNamedInTheLog(t *testing.T) {
+func TestWrongProtocolIsLogged(t *testing.T) {
 	r := serve(t)
 	c := r.dial()
 	if err := c.SendFrame([]byte("GET /admin HTTP/1.1\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
-	c.closed()
+	c.expectClosed()
 	r.stop()
-	if lines := r.log.with("HTTP"); len(lines) != 1 {
+	if lines := r.log.matching("HTTP"); len(lines) != 1 {
 		t.Errorf("want one line about HTTP, got %q", lines)
 	}
 }
@@ -135,8 +139,8 @@ func TestForeignProtocolsAreNamedInTheLog(t *testing.T) {
 func TestPingIsAnsweredAtAnyTime(t *testing.T) {
 	r := serve(t)
 	c := r.dial()
-	c.say(&pulsarpb.CommandPing{})
-	c.hear("PONG {}")
+	c.send(&pulsarpb.CommandPing{})
+	c.expect("PONG {}")
 	if _, err := c.Connect(); err != nil {
 		t.Fatal(err)
 	}
@@ -144,41 +148,41 @@ func TestPingIsAnsweredAtAnyTime(t *testing.T) {
 	if err := c.SendFrame([]byte("\x00\x00\x00\x0d\x00\x00\x00\x05\x08\x12\x92\x01\x00more")); err != nil {
 		t.Fatal(err)
 	}
-	c.hear("PONG {}")
-	c.say(&pulsarpb.CommandPong{})
+	c.expect("PONG {}")
+	c.send(&pulsarpb.CommandPong{})
 	c.sync()
 }
 
-func TestUnaskedAuthResponseIsRefused(t *testing.T) {
+func TestUnsolicitedAuthResponseIsRefused(t *testing.T) {
 	r := serve(t)
 	c := r.connect()
-	c.say(&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: proto.String("none")}})
-	c.hear(`ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`)
-	c.closed()
+	c.send(&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: proto.String("none")}})
+	c.expect(`ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`)
+	c.expectClosed()
 }
 
-func TestLoginHasToComeInTime(t *testing.T) {
+func TestHandshakeTimeout(t *testing.T) {
 	r := serve(t, func(o *Options, _ *broker.Options) { o.HandshakeTimeout = 30 * time.Millisecond })
 	silent := r.dial()
-	silent.closed()
+	silent.expectClosed()
 	trickling := r.dial() // announces 64 KiB and never sends them
 	if err := trickling.SendFrame([]byte("\x00\x00\xff\xf0\x00\x00\xff\x00\x08\x02")); err != nil {
 		t.Fatal(err)
 	}
-	trickling.closed()
+	trickling.expectClosed()
 	used, _ := r.broker.Memory().Usage(memory.PoolPublish)
 	if used != 0 {
 		t.Errorf("%d bytes of publish memory were leased before CONNECT", used)
 	}
 	r.stop()
-	if lines := r.log.with("too slow"); len(lines) != 1 {
+	if lines := r.log.matching("too slow"); len(lines) != 1 {
 		t.Errorf("want one log line for both clients, got %q", lines)
 	}
 }
 
-func TestFrameHasToComeInTime(t *testing.T) {
+func TestFrameTimeout(t *testing.T) {
 	r := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout = 20 * time.Millisecond })
-	c := r.connect().producing("late")
+	c := r.connect().withProducer("late")
 	frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, []byte("x")))
 	if err != nil {
 		t.Fatal(err)
@@ -186,7 +190,7 @@ func TestFrameHasToComeInTime(t *testing.T) {
 	if err := c.SendFrame(frame[:len(frame)-1]); err != nil {
 		t.Fatal(err)
 	}
-	c.closed()
+	c.expectClosed()
 	r.stop()
 	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("an incomplete frame still holds %d bytes", used)
@@ -196,47 +200,224 @@ func TestFrameHasToComeInTime(t *testing.T) {
 func TestConnectionsAreLimited(t *testing.T) {
 	r := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 1 })
 	first := r.connect()
-	r.dial().closed()
+	r.dial().expectClosed()
 	first.sync()
 }
 
-type onlyToken struct{ token, role string }
+type staticToken struct{ token, role string }
 
-func (a onlyToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+func (a staticToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
 	if c.Method != "token" || string(c.Data) != a.token {
 		return edge.Identity{}, errors.New("wrong token")
 	}
 	return edge.Identity{Role: a.role}, nil
 }
 
-func (onlyToken) Valid(edge.Identity) bool { return true }
+func (staticToken) Valid(edge.Identity) bool { return true }
 
-func TestAuthenticatorDecides(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = onlyToken{"secret", "sensor"} })
+func TestConnectUsesAuthenticator(t *testing.T) {
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = staticToken{"secret", "sensor"} })
 	c := r.dial()
-	c.say(connectCmd(proto.Int32(21)))
-	c.hear(`ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`)
-	c.closed()
+	c.send(connectCmd(proto.Int32(21)))
+	c.expect(`ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`)
+	c.expectClosed()
 	c = r.dial()
 	m := connectCmd(proto.Int32(21))
 	m.AuthMethodName, m.AuthData = proto.String("token"), []byte("secret")
-	c.say(m)
-	c.hear("CONNECTED *")
-	c.producing("authenticated")
-	if lines := r.log.with("authentication failed"); len(lines) != 1 {
+	c.send(m)
+	c.expect("CONNECTED *")
+	c.withProducer("authenticated")
+	if lines := r.log.matching("authentication failed"); len(lines) != 1 {
 		t.Errorf("want one line about the refusal, got %q", lines)
 	}
 }
 
-func TestComplaintsAreNotRepeated(t *testing.T) {
+func TestWarningsAreRateLimited(t *testing.T) {
 	r := serve(t)
 	for range 5 {
 		c := r.connect()
-		c.say(flowCmd(1, 0))
-		c.closed()
+		c.send(flowCmd(1, 0))
+		c.expectClosed()
 	}
 	r.stop()
-	if lines := r.log.with("FLOW without permits"); len(lines) != 1 {
+	if lines := r.log.matching("FLOW without permits"); len(lines) != 1 {
 		t.Errorf("want one line for five clients of one host, got %q", lines)
+	}
+}
+
+// expiringAuth accepts tokens of the form "role" or "role expiry-ms", and has a settable clock.
+type expiringAuth struct{ now atomic.Int64 }
+
+func (d *expiringAuth) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+	role, until, _ := strings.Cut(string(c.Data), " ")
+	ms, _ := strconv.ParseInt(until, 10, 64)
+	switch {
+	case c.Method != "token" || role == "bad":
+		return edge.Identity{}, errors.New("invalid token")
+	case ms == 0:
+		return edge.Identity{Role: role, Method: c.Method}, nil
+	case ms <= d.now.Load():
+		return edge.Identity{}, errors.New("expired")
+	}
+	return edge.Identity{Role: role, Method: c.Method, Expires: time.UnixMilli(ms)}, nil
+}
+
+func (d *expiringAuth) Valid(l edge.Identity) bool {
+	return l.Expires.IsZero() || d.now.Load() < l.Expires.UnixMilli()
+}
+
+const authFailed = `ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`
+
+func tokenConnectCmd(token string, refreshes bool) *pulsarpb.CommandConnect {
+	m := connectCmd(proto.Int32(21))
+	m.AuthMethodName, m.AuthData = proto.String("token"), []byte(token)
+	m.FeatureFlags = &pulsarpb.FeatureFlags{SupportsAuthRefresh: &refreshes}
+	return m
+}
+
+// As in Pulsar 4.0.7, a client whose token expires is challenged, and can continue until it
+// responds.
+func TestExpiredTokensAreChallenged(t *testing.T) {
+	for name, test := range map[string]struct {
+		answer, method string // no response if empty
+		noRefresh      bool   // without supports_auth_refresh
+		want           string // expected frame, if any
+		stays          bool
+	}{
+		"valid token":           {answer: "rw 3000", method: "token", stays: true},
+		"changes the role":      {answer: "admin 3000", method: "token"},
+		"expired token":         {answer: "rw 1500", method: "token", want: authFailed},
+		"invalid token":         {answer: "bad", method: "token", want: authFailed},
+		"different method":      {answer: "rw", method: "basic", want: authFailed},
+		"no response":           {},
+		"refresh not supported": {noRefresh: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := &expiringAuth{}
+			d.now.Store(1)
+			r := serve(t, func(o *Options, _ *broker.Options) {
+				o.Authenticator, o.KeepAlive = d, 400*time.Millisecond
+			})
+			c := r.dial()
+			c.send(tokenConnectCmd("rw 1000", !test.noRefresh))
+			c.expect("CONNECTED *")
+			c.withProducer("t")
+			d.now.Store(2000)
+			if test.noRefresh {
+				c.expectClosed()
+				return
+			}
+			c.expect(`AUTH_CHALLENGE {server_version:"Wayside" challenge {auth_method_name:"token" auth_data:<17 bytes>} protocol_version:21}`)
+			c.publish(1, 0, "with an expired token")
+			c.expect("SEND_RECEIPT *")
+			if test.answer != "" {
+				c.send(&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: &test.method, AuthData: []byte(test.answer)}})
+			}
+			if test.want != "" {
+				c.expect(test.want)
+			}
+			if !test.stays {
+				c.expectClosed()
+				return
+			}
+			c.publish(1, 1, "after")
+			c.expect("SEND_RECEIPT *")
+			d.now.Store(4000) // the new token expires too
+			c.expect("AUTH_CHALLENGE *")
+		})
+	}
+}
+
+func TestOriginalPrincipalIsRefused(t *testing.T) {
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = &expiringAuth{} })
+	c := r.dial()
+	m := tokenConnectCmd("rw", true)
+	m.OriginalPrincipal = proto.String("admin")
+	c.send(m)
+	c.expect(`ERROR {request_id:18446744073709551615 error:AuthorizationError message:"Invalid roles."}`)
+	c.expectClosed()
+}
+
+func TestProxiedConnectIsAccepted(t *testing.T) {
+	c := serve(t).dial()
+	m := connectCmd(proto.Int32(20))
+	m.ProxyToBrokerUrl = proto.String("192.0.2.1:6650")
+	c.send(m)
+	c.expect("CONNECTED *")
+	c.withProducer("proxied")
+}
+
+// Clients would treat a PING before CONNECTED as a failed handshake.
+func TestNoPingBeforeConnected(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+		r.server.opts.KeepAlive = time.Second
+		c := dial()
+		time.Sleep(5 * time.Second)
+		c.send(connectCmd(proto.Int32(20)))
+		got, err := c.Next()
+		if err != nil || got.GetType() != pulsarpb.BaseCommand_CONNECTED {
+			t.Fatalf("first frame = %v, %v; want CONNECTED", got, err)
+		}
+		got, err = c.Next()
+		if err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
+			t.Fatalf("second frame = %v, %v; want PING", got, err)
+		}
+	})
+}
+
+func TestConnectedFields(t *testing.T) {
+	r := serve(t)
+	for _, version := range []int32{1, 20, 21} {
+		c := r.dial()
+		m := c.roundTrip(connectCmd(&version)).GetConnected()
+		if m.GetServerVersion() == "" || m.GetProtocolVersion() != version || m.GetMaxMessageSize() <= 0 {
+			t.Errorf("%v", m)
+		}
+	}
+}
+
+func TestPongDoesNotWaitForStore(t *testing.T) {
+	r := serve(t)
+	c := r.connect().withProducer("busy")
+	r.store.Hold()
+	c.publish(1, 0, "waits for its commit")
+	c.send(subscribeCmd("busy", "s", shared, 1, 2)) // also waits for a commit
+	c.sync()
+	r.store.Release()
+	c.expectAnyOrder("SEND_RECEIPT *", "SUCCESS {request_id:2}")
+}
+
+func TestConnectionsUseTCPNoDelay(t *testing.T) {
+	r := serve(t)
+	c := r.connect()
+	c.sync()
+	conn, ok := r.onlySession().conn.(*net.TCPConn)
+	if !ok {
+		t.Fatalf("%T", r.onlySession().conn)
+	}
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	set := 0
+	if e := raw.Control(func(fd uintptr) { set, err = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_NODELAY) }); e != nil || err != nil {
+		t.Fatal(e, err)
+	}
+	if set == 0 {
+		t.Error("TCP_NODELAY is not set")
+	}
+}
+
+func TestRepeatedAuthFailuresAreLoggedOnce(t *testing.T) {
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = staticToken{"secret", "sensor"} })
+	for range 20 {
+		c := r.dial()
+		c.send(connectCmd(proto.Int32(20)))
+		c.expect("ERROR *")
+		c.expectClosed()
+	}
+	r.stop()
+	if lines := r.log.matching("authentication failed"); len(lines) != 1 {
+		t.Errorf("%d lines", len(lines))
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-func TestExplain(t *testing.T) {
+func TestMapError(t *testing.T) {
 	for _, test := range []struct {
 		err  error
 		code pulsarpb.ServerError
@@ -36,7 +36,7 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-func TestFixedTextsNameNoOtherError(t *testing.T) {
+func TestErrorMessagesNameNoOtherError(t *testing.T) {
 	for _, f := range errorMappings() {
 		if misleading(f.code, f.text) {
 			t.Errorf("%q names another error", f.text)
@@ -47,11 +47,47 @@ func TestFixedTextsNameNoOtherError(t *testing.T) {
 	}
 }
 
-func TestLookupsNeverCostTheConnection(t *testing.T) {
+func TestMapLookupErrorAvoidsFatalCodes(t *testing.T) {
 	for _, f := range errorMappings() {
 		code, text := mapLookupError(f.err)
 		if code == pulsarpb.ServerError_ServiceNotReady || code == pulsarpb.ServerError_TooManyRequests || text == "" {
 			t.Errorf("%v in a lookup: %s %q", f.err, code, text)
+		}
+	}
+}
+
+func TestTruncate(t *testing.T) {
+	for _, text := range []string{strings.Repeat("a", maxDetail+1), strings.Repeat("ä", maxDetail), "a" + strings.Repeat("ä", maxDetail)} {
+		got := truncate(text)
+		if len(got) > maxDetail+len("…") || len(got) < maxDetail || !strings.HasPrefix(text, strings.TrimSuffix(got, "…")) {
+			t.Errorf("truncate(%q) = %q", text, got)
+		}
+	}
+	if got := truncate("short"); got != "short" {
+		t.Errorf("truncate(short) = %q", got)
+	}
+}
+
+// The Go client searches whole messages for these words, and messages can contain names chosen by
+// clients.
+func TestClientNamesCannotInjectErrorNames(t *testing.T) {
+	r := serve(t)
+	c := r.connect()
+	for _, word := range []string{"TopicNotFound", "TopicTerminatedError", "ProducerBlockedQuotaExceededException", "ProducerFenced"} {
+		p := producerCmd("names", 1, 1)
+		p.ProducerName = &word
+		c.send(p)
+		c.expect("PRODUCER_SUCCESS *")
+		p.ProducerId, p.RequestId = num(2), num(2)
+		if m := c.roundTrip(p).GetError(); m.GetError() != pulsarpb.ServerError_ProducerBusy || strings.Contains(m.GetMessage(), word) || m.GetMessage() == "" {
+			t.Errorf("%v", m)
+		}
+		c.send(closeProducerCmd(1, 3))
+		c.expect("SUCCESS *")
+	}
+	for _, f := range errorMappings() {
+		if misleading(f.code, f.text) {
+			t.Errorf("%q names another error", f.text)
 		}
 	}
 }

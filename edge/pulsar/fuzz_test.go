@@ -25,8 +25,8 @@ import (
 // FuzzSession sends arbitrary bytes after CONNECT. The session must end when the client
 // disconnects, must not panic, and must leave nothing in the core.
 func FuzzSession(f *testing.F) {
-	seeds(f)
-	r := fuzzRig(f)
+	addSeeds(f)
+	r := newFuzzFixture(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		a, b := net.Pipe()
 		s := newSession(r.server, b)
@@ -41,11 +41,11 @@ func FuzzSession(f *testing.F) {
 			io.Copy(io.Discard, a)
 		}()
 		a.SetWriteDeadline(time.Now().Add(10 * time.Second))
-		login, err := wire.AppendCommand(nil, wire.Wrap(connectCmd(proto.Int32(21))))
+		connect, err := wire.AppendCommand(nil, wire.Wrap(connectCmd(proto.Int32(21))))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := a.Write(append(login, data...)); err == nil {
+		if _, err := a.Write(append(connect, data...)); err == nil {
 			a.Write([]byte(wire.PingFrame))
 		}
 		a.Close()
@@ -55,7 +55,7 @@ func FuzzSession(f *testing.F) {
 			t.Fatal("the session does not end")
 		}
 		<-drained
-		if lines := r.log.with("panic"); len(lines) > 0 {
+		if lines := r.log.matching("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
 		if n := s.slots.used.Load(); len(s.producerCmds.producers.entries)+len(s.consumerCmds.consumers.entries) > 0 || n < 0 {
@@ -70,8 +70,8 @@ func FuzzSession(f *testing.F) {
 // FuzzHandshake sends arbitrary bytes before authentication. Without the valid token, the only
 // responses are ERROR and PONG, and all memory is released.
 func FuzzHandshake(f *testing.F) {
-	seeds(f)
-	for _, token := range []string{oneToken, "wrong", strings.Repeat("long", smallPreAuthCommand/3)} {
+	addSeeds(f)
+	for _, token := range []string{validToken, "wrong", strings.Repeat("long", smallPreAuthCommand/3)} {
 		connect := connectCmd(proto.Int32(21))
 		connect.AuthMethodName, connect.AuthData = new("token"), []byte(token)
 		frame, err := wire.AppendCommand(nil, wire.Wrap(connect))
@@ -80,26 +80,26 @@ func FuzzHandshake(f *testing.F) {
 		}
 		f.Add(append(frame, wire.PingFrame...))
 	}
-	r := fuzzRig(f)
-	r.server.opts.Authenticator = byOneToken{}
+	r := newFuzzFixture(f)
+	r.server.opts.Authenticator = fuzzAuth{}
 	pipe, _ := net.Pipe()
 	f.Fuzz(func(t *testing.T, data []byte) {
-		conn := &recital{Conn: pipe, says: bytes.NewReader(data)}
+		conn := &replayConn{Conn: pipe, input: bytes.NewReader(data)}
 		s := newSession(r.server, conn)
 		s.serve()
-		if lines := r.log.with("panic"); len(lines) > 0 {
+		if lines := r.log.matching("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
 		if n := r.server.preAuthMemory.used.Load(); n != 0 {
 			t.Fatalf("%d bytes of pre-authentication memory were not released", n)
 		}
-		if bytes.Contains(data, []byte(oneToken)) {
+		if bytes.Contains(data, []byte(validToken)) {
 			return
 		}
 		if s.stage.Load() != stageStart {
 			t.Fatal("authenticated without the token")
 		}
-		for rest := conn.heard; len(rest) > 0; {
+		for rest := conn.output; len(rest) > 0; {
 			size := 4 + binary.BigEndian.Uint32(rest)
 			if frame, err := wire.SplitFrame(rest[:size]); err != nil || frame.Type != pulsarpb.BaseCommand_ERROR && frame.Type != pulsarpb.BaseCommand_PONG {
 				t.Fatalf("an unauthenticated client received %v, %v", frame.Type, err)
@@ -109,42 +109,42 @@ func FuzzHandshake(f *testing.F) {
 	})
 }
 
-const oneToken = "the one token"
+const validToken = "the one token"
 
-type byOneToken struct{}
+type fuzzAuth struct{}
 
-func (byOneToken) Valid(edge.Identity) bool { return true }
+func (fuzzAuth) Valid(edge.Identity) bool { return true }
 
-func (byOneToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
-	if string(c.Data) != oneToken {
+func (fuzzAuth) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+	if string(c.Data) != validToken {
 		return edge.Identity{}, edge.ErrUnauthorized
 	}
 	return edge.Identity{Role: "known", Method: c.Method}, nil
 }
 
 // replayConn reads from a fixed input and records what is written.
-type recital struct {
+type replayConn struct {
 	net.Conn // for its addresses
-	says     io.Reader
-	heard    []byte
+	input    io.Reader
+	output   []byte
 }
 
-func (r *recital) Read(p []byte) (int, error) { return r.says.Read(p) }
+func (r *replayConn) Read(p []byte) (int, error) { return r.input.Read(p) }
 
-func (r *recital) Close() error { return nil }
+func (r *replayConn) Close() error { return nil }
 
-func (r *recital) SetReadDeadline(time.Time) error { return nil }
+func (r *replayConn) SetReadDeadline(time.Time) error { return nil }
 
-func (r *recital) SetWriteDeadline(time.Time) error { return nil }
+func (r *replayConn) SetWriteDeadline(time.Time) error { return nil }
 
-func (r *recital) Write(p []byte) (int, error) {
-	r.heard = append(r.heard, p...)
+func (r *replayConn) Write(p []byte) (int, error) {
+	r.output = append(r.output, p...)
 	return len(p), nil
 }
 
 // newFuzzFixture limits topics and subscriptions, so that the broker does not grow with the inputs.
-func fuzzRig(f *testing.F) *rig {
-	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
+func newFuzzFixture(f *testing.F) *fixture {
+	r := &fixture{store: edgetest.NewMemStore(), log: &logBuffer{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.Memory, bo.Topics, bo.SubscriptionsPerTopic = memory.NewLimiter(8<<20), 20, 20
 	so.Logger = slog.New(slog.NewTextHandler(r.log, &slog.HandlerOptions{Level: slog.LevelError}))
@@ -161,7 +161,7 @@ func fuzzRig(f *testing.F) *rig {
 }
 
 // addSeeds adds frames recorded from official clients, and some command sequences.
-func seeds(f *testing.F) {
+func addSeeds(f *testing.F) {
 	golden, err := wiretest.ReadGolden("../../wire/testdata/golden.txt")
 	if err != nil {
 		f.Fatal(err)
@@ -186,7 +186,7 @@ func seeds(f *testing.F) {
 	}
 	f.Add(append(frames(producerCmd("f", 1, 1), closeProducerCmd(1, 2)), send(entryOf(f, 0, 0, []byte("x")))...))
 	f.Add(append(frames(producerCmd("f", 1, 1)), send(entryOf(f, 0, 3, make([]byte, 40)))...))
-	for _, kind := range []pulsarpb.CommandSubscribe_SubType{exclusive, shared, failover, keyShared_} {
+	for _, kind := range []pulsarpb.CommandSubscribe_SubType{exclusive, shared, failover, keyShared} {
 		f.Add(frames(
 			subscribeCmd("f", "s"+kind.String(), kind, 1, 1), flowCmd(1, 100), ackCmd(1, 2, id(1, 0, 5)), cumulative(ackCmd(1, 2, id(1, 1))),
 			&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(1)}, lastIDCmd(1, 3), seekTo(1, 4, 1, 0), closeConsumerCmd(1, 5),

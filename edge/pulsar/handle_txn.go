@@ -98,16 +98,16 @@ func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
-	most := m.GetTcId()
+	limit := m.GetTcId()
 	answer := func(id edge.TxnID, err error) {
-		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &most}
+		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &limit}
 		if r.Error, r.Message = h.errorFields(id, err); err == nil {
 			r.TxnidLeastBits = &id.Least
 		}
 		h.s.out.reply(r)
 	}
-	if most != 0 || !h.s.srv.coordinatorConnected.Load() {
-		answer(edge.TxnID{}, errNoCoordinator(most))
+	if limit != 0 || !h.s.srv.coordinatorConnected.Load() {
+		answer(edge.TxnID{}, errNoCoordinator(limit))
 		return nil
 	}
 	ttl := time.Duration(min(m.GetTxnTtlSeconds(), maxTxnTimeoutMillis)) * time.Millisecond

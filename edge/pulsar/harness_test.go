@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -25,32 +26,32 @@ import (
 )
 
 // testTimeout limits every wait for an expected event.
-const patientFor = 10 * time.Second
+const testTimeout = 10 * time.Second
 
 // fixture is a server with an in-memory broker.
-type rig struct {
+type fixture struct {
 	t      *testing.T
 	store  *edgetest.MemStore
 	broker *broker.Broker
 	server *Server
 	addr   string
-	log    *logged
+	log    *logBuffer
 }
 
 // logBuffer collects log lines.
-type logged struct {
+type logBuffer struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (l *logged) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lines = append(l.lines, string(p))
 	return len(p), nil
 }
 
-func (l *logged) with(part string) (found []string) {
+func (l *logBuffer) matching(part string) (found []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, line := range l.lines {
@@ -61,20 +62,20 @@ func (l *logged) with(part string) (found []string) {
 	return found
 }
 
-type tweak func(*Options, *broker.Options)
+type option func(*Options, *broker.Options)
 
-func newRig(t *testing.T, tweaks ...tweak) *rig {
+func newFixture(t *testing.T, opts ...option) *fixture {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
-	r := &rig{t: t, store: edgetest.NewMemStore(), log: &logged{}}
+	r := &fixture{t: t, store: edgetest.NewMemStore(), log: &logBuffer{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.FailoverDelay = time.Millisecond
 	bo.Memory = memory.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(r.log, nil))
 	so.MaxMessageSize = 1 << 20
-	for _, tweak := range tweaks {
-		tweak(&so, &bo)
+	for _, opt := range opts {
+		opt(&so, &bo)
 	}
 	var err error
 	if r.broker, err = broker.New(r.store, bo); err != nil {
@@ -88,7 +89,7 @@ func newRig(t *testing.T, tweaks ...tweak) *rig {
 }
 
 // listen serves on loopback.
-func (r *rig) listen() *rig {
+func (r *fixture) listen() *fixture {
 	r.t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -107,8 +108,8 @@ func (r *rig) listen() *rig {
 }
 
 // stop closes the server, the broker and the store. It is idempotent.
-func (r *rig) stop() {
-	ctx, cancel := context.WithTimeout(context.Background(), patientFor)
+func (r *fixture) stop() {
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	r.store.Release()
 	if err := r.server.Close(ctx); err != nil {
@@ -120,7 +121,7 @@ func (r *rig) stop() {
 	r.store.Close()
 }
 
-func serve(t *testing.T, tweaks ...tweak) *rig { return newRig(t, tweaks...).listen() }
+func serve(t *testing.T, opts ...option) *fixture { return newFixture(t, opts...).listen() }
 
 // client is a scripted client.
 type client struct {
@@ -129,7 +130,7 @@ type client struct {
 }
 
 // transcript returns the most recent frames, for failure messages.
-func (c *client) story() string {
+func (c *client) transcript() string {
 	lines := strings.Split(c.Transcript(), "\n")
 	lines = lines[max(0, len(lines)-16):]
 	for i, line := range lines {
@@ -139,9 +140,9 @@ func (c *client) story() string {
 }
 
 // dial opens a connection without a handshake.
-func (r *rig) dial() *client {
+func (r *fixture) dial() *client {
 	r.t.Helper()
-	p, err := wiretest.Dial(r.addr, patientFor)
+	p, err := wiretest.Dial(r.addr, testTimeout)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -150,7 +151,7 @@ func (r *rig) dial() *client {
 }
 
 // connect opens a connection and completes the handshake.
-func (r *rig) connect() *client {
+func (r *fixture) connect() *client {
 	r.t.Helper()
 	c := r.dial()
 	if _, err := c.Connect(); err != nil {
@@ -159,40 +160,40 @@ func (r *rig) connect() *client {
 	return c
 }
 
-func (c *client) say(subs ...proto.Message) {
+func (c *client) send(subs ...proto.Message) {
 	c.t.Helper()
 	for _, sub := range subs {
 		if err := c.Send(sub); err != nil {
-			c.t.Fatalf("send %s: %v\n%s", wire.Wrap(sub).GetType(), err, c.story())
+			c.t.Fatalf("send %s: %v\n%s", wire.Wrap(sub).GetType(), err, c.transcript())
 		}
 	}
 }
 
 // expect checks the next frames against patterns in wire.Dump format, in which * matches anything.
 // It answers PINGs.
-func (c *client) hear(want ...string) *client {
+func (c *client) expect(want ...string) *client {
 	c.t.Helper()
 	for _, w := range want {
-		if got := c.frame(); !like(w, got) {
-			c.t.Fatalf("want %s\ngot  %s\n%s", w, got, c.story())
+		if got := c.frame(); !matchesPattern(w, got) {
+			c.t.Fatalf("want %s\ngot  %s\n%s", w, got, c.transcript())
 		}
 	}
 	return c
 }
 
 // expectAnyOrder is like expect but ignores the order.
-func (c *client) hearInAnyOrder(want ...string) {
+func (c *client) expectAnyOrder(want ...string) {
 	c.t.Helper()
 	for range want {
 		got, found := c.frame(), false
 		for i, w := range want {
-			if w != "" && like(w, got) {
+			if w != "" && matchesPattern(w, got) {
 				want[i], found = "", true
 				break
 			}
 		}
 		if !found {
-			c.t.Fatalf("unexpected %s, wanted %q\n%s", got, want, c.story())
+			c.t.Fatalf("unexpected %s, wanted %q\n%s", got, want, c.transcript())
 		}
 	}
 }
@@ -207,12 +208,12 @@ func (c *client) receive() *wiretest.Received {
 	for {
 		got, err := c.Next()
 		if err != nil {
-			c.t.Fatalf("wait for a frame: %v\n%s", err, c.story())
+			c.t.Fatalf("wait for a frame: %v\n%s", err, c.transcript())
 		}
 		switch got.GetType() {
 		case pulsarpb.BaseCommand_PING:
 			if !c.IgnorePings {
-				c.say(&pulsarpb.CommandPong{})
+				c.send(&pulsarpb.CommandPong{})
 			}
 		default:
 			return got
@@ -221,10 +222,10 @@ func (c *client) receive() *wiretest.Received {
 }
 
 // expectClosed expects the connection to close without another frame.
-func (c *client) closed() {
+func (c *client) expectClosed() {
 	c.t.Helper()
 	if err := c.ExpectClose(); err != nil {
-		c.t.Fatalf("%v\n%s", err, c.story())
+		c.t.Fatalf("%v\n%s", err, c.transcript())
 	}
 }
 
@@ -232,24 +233,24 @@ func (c *client) closed() {
 // pending.
 func (c *client) sync() {
 	c.t.Helper()
-	c.say(&pulsarpb.CommandPing{})
+	c.send(&pulsarpb.CommandPing{})
 	for {
 		got, err := c.Next()
 		if err != nil {
-			c.t.Fatalf("wait for PONG: %v\n%s", err, c.story())
+			c.t.Fatalf("wait for PONG: %v\n%s", err, c.transcript())
 		}
 		switch got.GetType() {
 		case pulsarpb.BaseCommand_PONG:
 			return
 		case pulsarpb.BaseCommand_PING:
-			c.say(&pulsarpb.CommandPong{})
+			c.send(&pulsarpb.CommandPong{})
 		default:
-			c.t.Fatalf("want PONG, got %s\n%s", wire.Dump(got.Frame), c.story())
+			c.t.Fatalf("want PONG, got %s\n%s", wire.Dump(got.Frame), c.transcript())
 		}
 	}
 }
 
-func like(want, got string) bool {
+func matchesPattern(want, got string) bool {
 	return regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(want), `\*`, `.*`) + "$").MatchString(got)
 }
 
@@ -280,7 +281,7 @@ func (c *client) publishBatch(producer, sequence uint64, n int) {
 func (c *client) sendEntry(m *pulsarpb.CommandSend, entry []byte) {
 	c.t.Helper()
 	if err := c.SendEntry(m, entry); err != nil {
-		c.t.Fatalf("send: %v\n%s", err, c.story())
+		c.t.Fatalf("send: %v\n%s", err, c.transcript())
 	}
 }
 
@@ -299,20 +300,20 @@ func entryOf(t testing.TB, sequence uint64, n int, payload []byte) []byte {
 }
 
 // withProducer creates producer 1 on a topic.
-func (c *client) producing(topic string) *client {
+func (c *client) withProducer(topic string) *client {
 	c.t.Helper()
-	c.say(producerCmd(topic, 1, 1))
-	return c.hear("PRODUCER_SUCCESS {request_id:1 *")
+	c.send(producerCmd(topic, 1, 1))
+	return c.expect("PRODUCER_SUCCESS {request_id:1 *")
 }
 
 // withConsumer subscribes a consumer with the given ID.
-func (c *client) consuming(topic, sub string, kind pulsarpb.CommandSubscribe_SubType, id uint64) *client {
+func (c *client) withConsumer(topic, sub string, kind pulsarpb.CommandSubscribe_SubType, id uint64) *client {
 	c.t.Helper()
-	c.say(subscribeCmd(topic, sub, kind, id, 1000+id))
-	return c.hear(fmt.Sprintf("SUCCESS {request_id:%d}", 1000+id))
+	c.send(subscribeCmd(topic, sub, kind, id, 1000+id))
+	return c.expect(fmt.Sprintf("SUCCESS {request_id:%d}", 1000+id))
 }
 
-func limits(producers, consumers int) tweak {
+func limits(producers, consumers int) option {
 	return func(o *Options, _ *broker.Options) { o.Producers, o.Consumers = producers, consumers }
 }
 
@@ -325,7 +326,7 @@ func topicName(t testing.TB, local string) edge.TopicName {
 	return name
 }
 
-func (r *rig) unload(topic string) {
+func (r *fixture) unload(topic string) {
 	r.t.Helper()
 	if err := r.broker.Unload(r.t.Context(), topicName(r.t, topic)); err != nil {
 		r.t.Fatal(err)
@@ -333,7 +334,7 @@ func (r *rig) unload(topic string) {
 }
 
 // onlySession returns the server's session. There must be exactly one.
-func (r *rig) only() *session {
+func (r *fixture) onlySession() *session {
 	r.t.Helper()
 	r.server.mu.Lock()
 	defer r.server.mu.Unlock()
@@ -347,12 +348,12 @@ func (r *rig) only() *session {
 }
 
 // eventually polls for a condition that no frame reports.
-func eventually(t *testing.T, what string, is func() bool) {
+func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	limit := time.After(patientFor)
-	for !is() {
+	limit := time.After(testTimeout)
+	for !cond() {
 		select {
 		case <-tick.C:
 		case <-limit:
@@ -363,4 +364,134 @@ func eventually(t *testing.T, what string, is func() bool) {
 
 func seekTo(consumer, request uint64, ledger, entry int64) *pulsarpb.CommandSeek {
 	return &pulsarpb.CommandSeek{ConsumerId: &consumer, RequestId: &request, MessageId: id(ledger, entry)}
+}
+
+// pipeListener accepts in-memory connections, which work with synctest's fake clock.
+type pipeListener struct {
+	conns chan net.Conn
+	once  sync.Once
+	done  chan struct{}
+}
+
+func newPipeListener() *pipeListener {
+	return &pipeListener{conns: make(chan net.Conn), done: make(chan struct{})}
+}
+
+func (p *pipeListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-p.conns:
+		return c, nil
+	case <-p.done:
+		return nil, net.ErrClosed
+	}
+}
+
+func (p *pipeListener) Close() error {
+	p.once.Do(func() { close(p.done) })
+	return nil
+}
+
+func (p *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
+
+// inBubble runs test in a synctest bubble. dial opens an in-memory connection.
+func inBubble(t *testing.T, test func(t *testing.T, r *fixture, dial func() *client)) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t)
+		p := newPipeListener()
+		go r.server.Serve(p)
+		test(t, r, func() *client {
+			a, b := net.Pipe()
+			p.conns <- b
+			t.Cleanup(func() { a.Close() })
+			return &client{wiretest.NewPeer(a, time.Hour), t}
+		})
+	})
+}
+
+// roundTrip sends a command and returns the next frame's command.
+func (c *client) roundTrip(m proto.Message) *pulsarpb.BaseCommand {
+	c.t.Helper()
+	c.send(m)
+	return c.receive().BaseCommand
+}
+
+func publicTopic(local string) edge.TopicName {
+	return edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}
+}
+
+// expectEntries expects the MESSAGEs for entries first to last, without redelivery counts or ack
+// sets.
+func (c *client) expectEntries(consumer, first, last int) {
+	c.t.Helper()
+	for i := first; i <= last; i++ {
+		c.expect(fmt.Sprintf("MESSAGE {consumer_id:%d message_id {ledgerId:* entryId:%d partition:-1}} *", consumer, i))
+	}
+}
+
+// readMemory returns the bytes in use in the read memory pool.
+func (r *fixture) readMemory() int64 {
+	used, _ := r.broker.Memory().Usage(memory.PoolRead)
+	return used
+}
+
+// sessions returns a copy of the server's sessions.
+func (r *fixture) sessions() map[*session]struct{} {
+	r.server.mu.Lock()
+	defer r.server.mu.Unlock()
+	all := map[*session]struct{}{}
+	for s := range r.server.sessions {
+		all[s] = struct{}{}
+	}
+	return all
+}
+
+func num(n uint64) *uint64 { return &n }
+
+func producerCmd(topic string, id, request uint64) *pulsarpb.CommandProducer {
+	return &pulsarpb.CommandProducer{Topic: proto.String(public + topic), ProducerId: &id, RequestId: &request}
+}
+
+func subscribeCmd(topic, sub string, kind pulsarpb.CommandSubscribe_SubType, id, request uint64) *pulsarpb.CommandSubscribe {
+	return &pulsarpb.CommandSubscribe{
+		Topic: proto.String(public + topic), Subscription: &sub, SubType: kind.Enum(), ConsumerId: &id, RequestId: &request,
+		InitialPosition: pulsarpb.CommandSubscribe_Earliest.Enum(),
+	}
+}
+
+const (
+	exclusive = pulsarpb.CommandSubscribe_Exclusive
+	shared    = pulsarpb.CommandSubscribe_Shared
+	failover  = pulsarpb.CommandSubscribe_Failover
+	keyShared = pulsarpb.CommandSubscribe_Key_Shared
+)
+
+func flowCmd(id uint64, permits uint32) *pulsarpb.CommandFlow {
+	return &pulsarpb.CommandFlow{ConsumerId: &id, MessagePermits: &permits}
+}
+
+func closeConsumerCmd(id, request uint64) *pulsarpb.CommandCloseConsumer {
+	return &pulsarpb.CommandCloseConsumer{ConsumerId: &id, RequestId: &request}
+}
+
+func closeProducerCmd(id, request uint64) *pulsarpb.CommandCloseProducer {
+	return &pulsarpb.CommandCloseProducer{ProducerId: &id, RequestId: &request}
+}
+
+func id(ledger, entry int64, set ...int64) *pulsarpb.MessageIdData {
+	return &pulsarpb.MessageIdData{LedgerId: num(uint64(ledger)), EntryId: num(uint64(entry)), AckSet: set}
+}
+
+func ackCmd(consumer, request uint64, ids ...*pulsarpb.MessageIdData) *pulsarpb.CommandAck {
+	return &pulsarpb.CommandAck{
+		ConsumerId: &consumer, AckType: pulsarpb.CommandAck_Individual.Enum(), MessageId: ids, RequestId: &request,
+	}
+}
+
+func cumulative(m *pulsarpb.CommandAck) *pulsarpb.CommandAck {
+	m.AckType = pulsarpb.CommandAck_Cumulative.Enum()
+	return m
+}
+
+func lastIDCmd(consumer, request uint64) *pulsarpb.CommandGetLastMessageId {
+	return &pulsarpb.CommandGetLastMessageId{ConsumerId: &consumer, RequestId: &request}
 }

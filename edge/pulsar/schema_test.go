@@ -18,21 +18,21 @@ func TestSchemas(t *testing.T) {
 	topic := proto.String(public + "schemas")
 	get := func(version []byte, want string) {
 		t.Helper()
-		c.say(&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: topic, SchemaVersion: version})
-		c.hear("GET_SCHEMA_RESPONSE {request_id:1 " + want + "}")
+		c.send(&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: topic, SchemaVersion: version})
+		c.expect("GET_SCHEMA_RESPONSE {request_id:1 " + want + "}")
 	}
 	put := func(s *pulsarpb.Schema, want string) {
 		t.Helper()
-		c.say(&pulsarpb.CommandGetOrCreateSchema{RequestId: num(2), Topic: topic, Schema: s})
-		c.hear("GET_OR_CREATE_SCHEMA_RESPONSE {request_id:2 " + want + "}")
+		c.send(&pulsarpb.CommandGetOrCreateSchema{RequestId: num(2), Topic: topic, Schema: s})
+		c.expect("GET_OR_CREATE_SCHEMA_RESPONSE {request_id:2 " + want + "}")
 	}
 	get(nil, `error_code:TopicNotFound error_message:"Topic not found or no-schema persistent://public/default/schemas"`)
 	put(schemaOf(pulsarpb.Schema_String, ""), `error_code:TopicNotFound error_message:"Topic not found persistent://public/default/schemas"`)
 
 	m := producerCmd("schemas", 1, 1)
 	m.Schema = schemaOf(pulsarpb.Schema_Json, `{"type":"record","name":"R","fields":[]}`)
-	c.say(m)
-	c.hear(`PRODUCER_SUCCESS {request_id:1 producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00" producer_ready:true}`)
+	c.send(m)
+	c.expect(`PRODUCER_SUCCESS {request_id:1 producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00" producer_ready:true}`)
 	const zero = `schema {name:"public/default/schemas" schema_data:"{\"type\":\"record\",\"name\":\"R\",\"fields\":[]}" type:Json} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x00"`
 	get(nil, zero)
 	get([]byte{0, 0, 0, 0, 0, 0, 0, 0}, zero)
@@ -46,19 +46,54 @@ func TestSchemas(t *testing.T) {
 
 	m = producerCmd("schemas", 2, 3)
 	m.Schema = schemaOf(pulsarpb.Schema_Int32, "")
-	c.say(m)
-	c.hear("ERROR {request_id:3 error:IncompatibleSchema message:*")
+	c.send(m)
+	c.expect("ERROR {request_id:3 error:IncompatibleSchema message:*")
 	m.Schema = schemaOf(pulsarpb.Schema_AutoConsume, "")
-	c.say(m)
-	c.hear(`ERROR {request_id:3 error:IncompatibleSchema message:"Schema AUTO_CONSUME is a client-side schema type"}`)
+	c.send(m)
+	c.expect(`ERROR {request_id:3 error:IncompatibleSchema message:"Schema AUTO_CONSUME is a client-side schema type"}`)
 
 	s := subscribeCmd("schemas", "s", shared, 1, 4)
 	s.Schema = schemaOf(pulsarpb.Schema_AutoConsume, "")
-	c.say(s)
-	c.hear("SUCCESS {request_id:4}")
+	c.send(s)
+	c.expect("SUCCESS {request_id:4}")
 
 	if _, err := r.broker.Schemas().Delete(t.Context(), topicName(t, "schemas")); err != nil {
 		t.Fatal(err)
 	}
 	get(nil, `schema {name:"public/default/schemas" schema_data:"" type:None} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x01"`)
+}
+
+func TestSchemaResponseFields(t *testing.T) {
+	c := serve(t).connect().withProducer("schemas")
+	topic := proto.String(public + "schemas")
+	get := func(version []byte) *pulsarpb.CommandGetSchemaResponse {
+		return c.roundTrip(&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: topic, SchemaVersion: version}).GetGetSchemaResponse()
+	}
+	create := func(s *pulsarpb.Schema) *pulsarpb.CommandGetOrCreateSchemaResponse {
+		return c.roundTrip(&pulsarpb.CommandGetOrCreateSchema{RequestId: num(2), Topic: topic, Schema: s}).GetGetOrCreateSchemaResponse()
+	}
+	missing := func(when string) {
+		t.Helper()
+		if m := get(nil); m.Schema != nil || m.GetErrorCode() != pulsarpb.ServerError_TopicNotFound || m.ErrorMessage == nil {
+			t.Errorf("%s: %v", when, m)
+		}
+	}
+	missing("without a schema")
+	// The Java client sends this before publishing to a retry or dead letter topic.
+	if m := create(schemaOf(pulsarpb.Schema_None, "")); m.ErrorCode != nil || m.SchemaVersion == nil || len(m.SchemaVersion) != 0 {
+		t.Errorf("type None: %v", m)
+	}
+	missing("after type None")
+	m := create(schemaOf(pulsarpb.Schema_String, ""))
+	if m.ErrorCode != nil || len(m.SchemaVersion) != 8 {
+		t.Fatalf("type String: %v", m)
+	}
+	for _, version := range [][]byte{nil, m.SchemaVersion} {
+		if got := get(version); got.Schema == nil || len(got.SchemaVersion) != 8 || got.ErrorCode != nil {
+			t.Errorf("version %x: %v", version, got)
+		}
+	}
+	if got := get([]byte{0, 0, 0, 0, 0, 0, 0, 9}); got.Schema != nil || got.ErrorCode == nil || got.ErrorMessage == nil {
+		t.Errorf("unknown version: %v", got)
+	}
 }

@@ -2,7 +2,6 @@ package pulsar
 
 import (
 	"fmt"
-	"net"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -14,16 +13,15 @@ import (
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
-	"wayside/wire/wiretest"
 )
 
-func probeWithin(d time.Duration) tweak {
+func livenessTimeout(d time.Duration) option {
 	return func(o *Options, _ *broker.Options) { o.LivenessTimeout = d }
 }
 
-func TestLivingHolderKeepsItsSeat(t *testing.T) {
+func TestResponsiveConsumerKeepsExclusiveAccess(t *testing.T) {
 	r := serve(t)
-	c := r.connect().consuming("seat", "s", exclusive, 4)
+	c := r.connect().withConsumer("seat", "s", exclusive, 4)
 	d := r.connect()
 	answered := make(chan struct{})
 	go func() { // answers the PING
@@ -32,25 +30,25 @@ func TestLivingHolderKeepsItsSeat(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	d.say(subscribeCmd("seat", "s", exclusive, 4, 15))
-	d.hear(`ERROR {request_id:15 error:ConsumerBusy message:"Exclusive consumer is already connected"}`)
-	d.say(subscribeCmd("seat", "s", shared, 5, 16))
-	d.hear(`ERROR {request_id:16 error:ConsumerBusy message:"Subscription is of different type*`)
+	d.send(subscribeCmd("seat", "s", exclusive, 4, 15))
+	d.expect(`ERROR {request_id:15 error:ConsumerBusy message:"Exclusive consumer is already connected"}`)
+	d.send(subscribeCmd("seat", "s", shared, 5, 16))
+	d.expect(`ERROR {request_id:16 error:ConsumerBusy message:"Subscription is of different type*`)
 	<-answered
 	c.sync()
 }
 
-func TestTrap38And39AMuteHolderLosesItsSeat(t *testing.T) {
-	r := serve(t, probeWithin(50*time.Millisecond))
-	c := r.connect().consuming("seat", "s", exclusive, 4)
+func TestUnresponsiveHolderIsEvicted(t *testing.T) {
+	r := serve(t, livenessTimeout(50*time.Millisecond))
+	c := r.connect().withConsumer("seat", "s", exclusive, 4)
 	m := producerCmd("seat", 1, 1)
 	m.ProducerName = proto.String("same")
-	c.say(m)
-	c.hear("PRODUCER_SUCCESS *")
+	c.send(m)
+	c.expect("PRODUCER_SUCCESS *")
 	d := r.connect()
 	// Two competing requests share one probe.
-	d.say(subscribeCmd("seat", "s", exclusive, 7, 18), m)
-	d.hearInAnyOrder("SUCCESS {request_id:18}", `PRODUCER_SUCCESS {request_id:1 producer_name:"same" *`)
+	d.send(subscribeCmd("seat", "s", exclusive, 7, 18), m)
+	d.expectAnyOrder("SUCCESS {request_id:18}", `PRODUCER_SUCCESS {request_id:1 producer_name:"same" *`)
 	pings := 0
 	for {
 		got, err := c.Next()
@@ -66,28 +64,28 @@ func TestTrap38And39AMuteHolderLosesItsSeat(t *testing.T) {
 	}
 }
 
-func TestNameOfALivingProducerIsTaken(t *testing.T) {
+func TestNameOfResponsiveProducerIsBusy(t *testing.T) {
 	r := serve(t)
 	c := r.connect()
 	m := producerCmd("seat", 1, 19)
 	m.ProducerName = proto.String("same")
-	c.say(m)
-	c.hear("PRODUCER_SUCCESS *")
+	c.send(m)
+	c.expect("PRODUCER_SUCCESS *")
 	// The name is also in use on the same connection.
 	m.ProducerId, m.RequestId, m.Epoch = num(2), num(21), num(1)
-	c.say(m)
-	c.hear(`ERROR {request_id:21 error:ProducerBusy message:"Producer with name 'same' is already connected to topic 'persistent://public/default/seat'"}`)
+	c.send(m)
+	c.expect(`ERROR {request_id:21 error:ProducerBusy message:"Producer with name 'same' is already connected to topic 'persistent://public/default/seat'"}`)
 }
 
-func TestTrap38And39AClosedSocketFreesEverythingAtOnce(t *testing.T) {
+func TestDisconnectFreesNamesImmediately(t *testing.T) {
 	r := serve(t)
 	for round := range 10 {
 		c := r.connect()
 		m := producerCmd("cut", 1, 1)
 		m.ProducerName = proto.String("named")
-		c.say(m)
-		c.hear("PRODUCER_SUCCESS *")
-		c.consuming("cut", "ex", exclusive, 2)
+		c.send(m)
+		c.expect("PRODUCER_SUCCESS *")
+		c.withConsumer("cut", "ex", exclusive, 2)
 		if round%2 == 0 {
 			c.Close()
 		} else {
@@ -96,33 +94,33 @@ func TestTrap38And39AClosedSocketFreesEverythingAtOnce(t *testing.T) {
 	}
 }
 
-func TestHeldClientCountsAsAlive(t *testing.T) {
-	r := serve(t, probeWithin(50*time.Millisecond), func(o *Options, _ *broker.Options) { o.Replies = 2 })
+func TestPausedClientCountsAsAlive(t *testing.T) {
+	r := serve(t, livenessTimeout(50*time.Millisecond), func(o *Options, _ *broker.Options) { o.Replies = 2 })
 	c := r.connect()
 	c.IgnorePings = true
 	m := producerCmd("held", 1, 1)
 	m.ProducerName = proto.String("same")
-	c.say(m)
-	c.hear("PRODUCER_SUCCESS *")
-	holder := r.only()
+	c.send(m)
+	c.expect("PRODUCER_SUCCESS *")
+	holder := r.onlySession()
 	r.store.Hold()
 	for i := range 5 {
 		c.publish(1, uint64(i), "m")
 	}
 	eventually(t, "reading is paused", func() bool { return holder.reader.paused.Load() })
 	d := r.connect()
-	d.say(m)
-	d.hear("ERROR {request_id:1 error:ProducerBusy *")
+	d.send(m)
+	d.expect("ERROR {request_id:1 error:ProducerBusy *")
 	r.store.Release()
 	for i := range 5 {
-		c.hear(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
+		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
 }
 
-func TestOneClientDoesNotFillTheLine(t *testing.T) {
+func TestOneClientLeavesPublishMemoryForOthers(t *testing.T) {
 	const n = 100
 	r := serve(t)
-	c := r.connect().producing("flood")
+	c := r.connect().withProducer("flood")
 	r.store.Hold()
 	var sending sync.WaitGroup
 	defer sending.Wait()
@@ -131,88 +129,48 @@ func TestOneClientDoesNotFillTheLine(t *testing.T) {
 			c.publish(1, i, string(make([]byte, 100_000)))
 		}
 	})
-	eventually(t, "reading is paused", func() bool { return r.only().reader.paused.Load() })
+	eventually(t, "reading is paused", func() bool { return r.onlySession().reader.paused.Load() })
 	if used, limit := r.broker.Memory().Usage(memory.PoolPublish); used > limit/2 {
 		t.Errorf("one client holds %d of %d bytes", used, limit)
 	}
 	r.store.Release()
 	for i := range n {
-		c.hear(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
+		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
-}
-
-// pipeListener accepts in-memory connections, which work with synctest's fake clock.
-type pipe struct {
-	conns chan net.Conn
-	once  sync.Once
-	done  chan struct{}
-}
-
-func newPipe() *pipe { return &pipe{conns: make(chan net.Conn), done: make(chan struct{})} }
-
-func (p *pipe) Accept() (net.Conn, error) {
-	select {
-	case c := <-p.conns:
-		return c, nil
-	case <-p.done:
-		return nil, net.ErrClosed
-	}
-}
-
-func (p *pipe) Close() error {
-	p.once.Do(func() { close(p.done) })
-	return nil
-}
-
-func (p *pipe) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
-
-// inBubble runs test in a synctest bubble. dial opens an in-memory connection.
-func inBubble(t *testing.T, test func(t *testing.T, r *rig, dial func() *client)) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t)
-		p := newPipe()
-		go r.server.Serve(p)
-		test(t, r, func() *client {
-			a, b := net.Pipe()
-			p.conns <- b
-			t.Cleanup(func() { a.Close() })
-			return &client{wiretest.NewPeer(a, time.Hour), t}
-		})
-	})
 }
 
 func TestKeepAlive(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
+	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
 		start := time.Now()
 		since := func() time.Duration { return time.Since(start) }
-		silent, mute, lively := dial(), dial(), dial()
-		for _, c := range []*client{mute, lively} {
+		silent, unresponsive, responsive := dial(), dial(), dial()
+		for _, c := range []*client{unresponsive, responsive} {
 			if _, err := c.Connect(); err != nil {
 				t.Fatal(err)
 			}
 		}
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			silent.closed()
+			silent.expectClosed()
 			if since() != 30*time.Second {
 				t.Errorf("the client without CONNECT was closed after %v, want 30s", since())
 			}
 		})
 		wg.Go(func() {
 			for i := 1; i <= 3; i++ {
-				got, err := lively.Next()
+				got, err := responsive.Next()
 				if err != nil || got.GetType() != pulsarpb.BaseCommand_PING || since() != time.Duration(i)*30*time.Second {
 					t.Errorf("after %v: %v, %v; want PING", since(), got, err)
 					return
 				}
-				lively.say(&pulsarpb.CommandPong{})
+				responsive.send(&pulsarpb.CommandPong{})
 			}
 		})
-		got, err := mute.Next()
+		got, err := unresponsive.Next()
 		if err != nil || got.GetType() != pulsarpb.BaseCommand_PING || since() != 30*time.Second {
 			t.Errorf("after %v: %v, %v; want PING", since(), got, err)
 		}
-		mute.closed()
+		unresponsive.expectClosed()
 		if since() != 60*time.Second {
 			t.Errorf("the client without PONG was closed after %v, want 60s", since())
 		}
@@ -220,8 +178,8 @@ func TestKeepAlive(t *testing.T) {
 	})
 }
 
-func TestAnythingReceivedIsASignOfLife(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
+func TestAnyFrameSatisfiesKeepalive(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
 		c := dial()
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
@@ -231,20 +189,20 @@ func TestAnythingReceivedIsASignOfLife(t *testing.T) {
 			if err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
 				t.Fatalf("%v, %v", got, err)
 			}
-			c.say(flowCmd(9, 1))
+			c.send(flowCmd(9, 1))
 		}
 	})
 }
 
-func TestHeldClientIsNotTimedOut(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
+func TestPausedClientIsNotTimedOut(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
 		c := dial()
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
-		c.producing("held")
+		c.withProducer("held")
 		r.store.Hold()
-		r.only().slots.limit = 1
+		r.onlySession().slots.limit = 1
 		c.publish(1, 0, "taken")
 		written := make(chan struct{})
 		go func() { // blocks, because the second SEND is not read
@@ -258,7 +216,7 @@ func TestHeldClientIsNotTimedOut(t *testing.T) {
 			}
 		}
 		r.store.Release()
-		c.hear("SEND_RECEIPT {producer_id:1 sequence_id:0 *", "SEND_RECEIPT {producer_id:1 sequence_id:1 *")
+		c.expect("SEND_RECEIPT {producer_id:1 sequence_id:0 *", "SEND_RECEIPT {producer_id:1 sequence_id:1 *")
 		<-written
 	})
 }
@@ -266,7 +224,7 @@ func TestHeldClientIsNotTimedOut(t *testing.T) {
 // Within a frame, a client may be slow but may not pause too long or fall below minRate.
 func TestPausesWithinAFrame(t *testing.T) {
 	const size = 1 << 20 // allowed FrameTimeout (10 s) plus 16 s
-	inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
+	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
 		for _, test := range []struct {
 			name  string
 			pause time.Duration
@@ -281,7 +239,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			if _, err := c.Connect(); err != nil {
 				t.Fatal(err)
 			}
-			c.producing(test.name)
+			c.withProducer(test.name)
 			frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, make([]byte, size)))
 			if err != nil {
 				t.Fatal(err)

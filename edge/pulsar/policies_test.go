@@ -17,7 +17,7 @@ import (
 )
 
 // setPolicies changes the policies of a topic, or of its namespace if topic is empty.
-func (r *rig) rule(topic string, change func(*catalog.Policies)) {
+func (r *fixture) setPolicies(topic string, change func(*catalog.Policies)) {
 	r.t.Helper()
 	of := "public/default"
 	if topic != "" {
@@ -28,9 +28,9 @@ func (r *rig) rule(topic string, change func(*catalog.Policies)) {
 	}
 }
 
-func (r *rig) publishRate(topic string, rate *catalog.PublishRate) {
+func (r *fixture) publishRate(topic string, rate *catalog.PublishRate) {
 	r.t.Helper()
-	r.rule(topic, func(p *catalog.Policies) { p.PublishRate = rate })
+	r.setPolicies(topic, func(p *catalog.Policies) { p.PublishRate = rate })
 }
 
 func receiptOf(sequence int) string {
@@ -38,11 +38,11 @@ func receiptOf(sequence int) string {
 }
 
 // Throttled sends do not delay PINGs or other topics on the connection, and errors stay in order.
-func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
+func TestThrottledSendsDoNotBlockTheConnection(t *testing.T) {
 	r := serve(t)
-	c := r.connect().producing("slow").consuming("slow", "s", shared, 1)
-	c.say(producerCmd("free", 2, 2))
-	c.hear("PRODUCER_SUCCESS {request_id:2 *")
+	c := r.connect().withProducer("slow").withConsumer("slow", "s", shared, 1)
+	c.send(producerCmd("free", 2, 2))
+	c.expect("PRODUCER_SUCCESS {request_id:2 *")
 	r.publishRate("slow", &catalog.PublishRate{Messages: 2})
 	for i := range 6 {
 		c.publish(1, uint64(i), "m")
@@ -50,27 +50,27 @@ func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 	bad := entryOf(t, 6, 0, []byte("bad"))
 	bad[len(bad)-1] ^= 1
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(6)}, bad)
-	c.hear(receiptOf(0), receiptOf(1))
+	c.expect(receiptOf(0), receiptOf(1))
 	c.sync()
 	c.publish(2, 0, "m")
-	c.hear("SEND_RECEIPT {producer_id:2 *")
-	c.say(closeProducerCmd(1, 9))
+	c.expect("SEND_RECEIPT {producer_id:2 *")
+	c.send(closeProducerCmd(1, 9))
 	c.sync()
 	r.publishRate("slow", &catalog.PublishRate{})
-	c.hear(receiptOf(2), receiptOf(3), receiptOf(4), receiptOf(5),
+	c.expect(receiptOf(2), receiptOf(3), receiptOf(4), receiptOf(5),
 		"SEND_ERROR {producer_id:1 sequence_id:6 error:ChecksumError *", "SUCCESS {request_id:9}")
 }
 
-func TestPublishersGetTheirRate(t *testing.T) {
+func TestPublishRateLimit(t *testing.T) {
 	r := serve(t)
-	c := r.connect().producing("slow")
+	c := r.connect().withProducer("slow")
 	r.publishRate("slow", &catalog.PublishRate{Messages: 50})
 	begun := time.Now()
 	for i := range 100 {
 		c.publish(1, uint64(i), "m")
 	}
 	for i := range 100 {
-		c.hear(receiptOf(i))
+		c.expect(receiptOf(i))
 	}
 	if elapsed := time.Since(begun); elapsed < 950*time.Millisecond || elapsed > 3*time.Second {
 		t.Errorf("100 messages took %v at 50 per second", elapsed)
@@ -79,43 +79,43 @@ func TestPublishersGetTheirRate(t *testing.T) {
 
 // Throttled sends use all reply slots, which pauses reading. Their memory is released however the
 // wait ends.
-func TestHeldBackSendsAreBounded(t *testing.T) {
-	for name, end := range map[string]func(r *rig, c *client){
-		"client disconnects": func(r *rig, c *client) {
+func TestThrottledSendsAreBounded(t *testing.T) {
+	for name, end := range map[string]func(r *fixture, c *client){
+		"client disconnects": func(r *fixture, c *client) {
 			c.Close()
-			r.only().fail(errKeepaliveTimeout) // a paused session notices only when a write fails
+			r.onlySession().fail(errKeepaliveTimeout) // a paused session notices only when a write fails
 			eventually(r.t, "the session has ended", func() bool { return r.server.Sessions() == 0 })
 		},
-		"the topic is closed": func(r *rig, c *client) {
+		"the topic is closed": func(r *fixture, c *client) {
 			r.unload("slow")
-			c.hear("CLOSE_PRODUCER {producer_id:1 *").sync()
+			c.expect("CLOSE_PRODUCER {producer_id:1 *").sync()
 		},
-		"the rate is removed": func(r *rig, c *client) {
+		"the rate is removed": func(r *fixture, c *client) {
 			r.publishRate("slow", nil)
 			for i := range 20 {
-				c.hear(receiptOf(i + 1))
+				c.expect(receiptOf(i + 1))
 			}
 		},
-		"the server stops": func(r *rig, c *client) {
-			ctx, cancel := context.WithTimeout(context.Background(), patientFor)
+		"the server stops": func(r *fixture, c *client) {
+			ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 			defer cancel()
 			if err := r.server.Close(ctx); err != nil {
 				r.t.Error(err)
 			}
 			for i := range 4 {
-				c.hear(receiptOf(i + 1))
+				c.expect(receiptOf(i + 1))
 			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
-			c := r.connect().producing("slow")
+			c := r.connect().withProducer("slow")
 			r.publishRate("slow", &catalog.PublishRate{Bytes: 1})
 			for i := range 21 {
 				c.publish(1, uint64(i), "m")
 			}
-			c.hear(receiptOf(0))
-			s := r.only()
+			c.expect(receiptOf(0))
+			s := r.onlySession()
 			eventually(t, "reading is paused", s.reader.paused.Load)
 			end(r, c)
 			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
@@ -126,10 +126,10 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 }
 
 // Large throttled sends leave memory for other topics.
-func TestHeldBackSendsLeaveMemory(t *testing.T) {
+func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
 	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
 	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
-	c, free := r.connect().producing("slow"), r.connect().producing("free")
+	c, free := r.connect().withProducer("slow"), r.connect().withProducer("free")
 	r.publishRate("slow", &catalog.PublishRate{Messages: 1})
 	body := bytes.Repeat([]byte("m"), 100<<10)
 	sent := make(chan error, 1)
@@ -143,14 +143,14 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 	eventually(t, "the throttle's memory quota is used", func() bool { used, _ := r.broker.Memory().Usage(memory.PoolPublish); return used > limit/5 })
 	for i := range 50 {
 		free.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, entryOf(t, uint64(i), 0, body))
-		free.hear(receiptOf(i))
+		free.expect(receiptOf(i))
 	}
 	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > limit/4+300<<10 {
 		t.Errorf("%d of %d bytes are held", used, limit)
 	}
 	r.publishRate("slow", nil)
 	for i := range 40 {
-		c.hear(receiptOf(i))
+		c.expect(receiptOf(i))
 	}
 	if err := <-sent; err != nil {
 		t.Error(err)
@@ -158,19 +158,19 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 }
 
 // The responses match Pulsar 4.0.7.
-func TestEncryptionThatIsRequired(t *testing.T) {
+func TestEncryptionRequiredPolicy(t *testing.T) {
 	r := serve(t)
-	c := r.connect().producing("e")
-	r.rule("", func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
-	c.hear("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}")
-	c.say(producerCmd("e", 2, 2))
-	c.hear(`ERROR {request_id:2 error:MetadataError message:"Encryption is required in ` + public + `e"}`)
+	c := r.connect().withProducer("e")
+	r.setPolicies("", func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
+	c.expect("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}")
+	c.send(producerCmd("e", 2, 2))
+	c.expect(`ERROR {request_id:2 error:MetadataError message:"Encryption is required in ` + public + `e"}`)
 	encrypted := producerCmd("e", 3, 3)
 	encrypted.Encrypted = proto.Bool(true)
-	c.say(encrypted)
-	c.hear("PRODUCER_SUCCESS {request_id:3 *")
+	c.send(encrypted)
+	c.expect("PRODUCER_SUCCESS {request_id:3 *")
 	c.publish(3, 7, "plain")
-	c.hear(`SEND_ERROR {producer_id:3 sequence_id:7 error:MetadataError message:"Messages must be encrypted"}`)
+	c.expect(`SEND_ERROR {producer_id:3 sequence_id:7 error:MetadataError message:"Messages must be encrypted"}`)
 	data, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName: proto.String("p"), SequenceId: num(8), PublishTime: num(1),
 		EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}},
@@ -179,28 +179,28 @@ func TestEncryptionThatIsRequired(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(3), SequenceId: num(8)}, data)
-	c.hear("SEND_RECEIPT {producer_id:3 sequence_id:8 *")
+	c.expect("SEND_RECEIPT {producer_id:3 sequence_id:8 *")
 }
 
 // A policy violation fails only that request, as in Pulsar 4.0.7.
-func TestWhatPoliciesRefuse(t *testing.T) {
+func TestPolicyViolationsAreRefused(t *testing.T) {
 	r := serve(t)
-	c := r.connect().producing("m")
-	r.rule("m", func(p *catalog.Policies) {
+	c := r.connect().withProducer("m")
+	r.setPolicies("m", func(p *catalog.Policies) {
 		p.SubscriptionTypes = &[]string{"Shared"}
 		p.MessageSize = new(int64(100))
 		p.DelayedDelivery = &catalog.DelayedDelivery{Active: true, MaxDelay: 5000}
 	})
-	c.say(subscribeCmd("m", "s", exclusive, 1, 11))
-	c.hear(`ERROR {request_id:11 error:NotAllowedError message:"Topic[{` + public + `m}] doesn't support Exclusive sub type!"}`)
-	c.consuming("m", "s", shared, 1)
+	c.send(subscribeCmd("m", "s", exclusive, 1, 11))
+	c.expect(`ERROR {request_id:11 error:NotAllowedError message:"Topic[{` + public + `m}] doesn't support Exclusive sub type!"}`)
+	c.withConsumer("m", "s", shared, 1)
 	plain := len(entryOf(t, 1, 0, nil))
 	for size, answer := range map[int]string{
 		100: "SEND_RECEIPT {producer_id:1 *",
 		101: `SEND_ERROR {producer_id:1 sequence_id:101 error:NotAllowedError message:"Exceed maximum message size"}`,
 	} {
 		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(size))}, entryOf(t, 1, 0, make([]byte, size-plain)))
-		c.hear(answer)
+		c.expect(answer)
 	}
 	late, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName: proto.String("p"), SequenceId: num(1), PublishTime: num(1000), DeliverAtTime: proto.Int64(6001),
@@ -209,5 +209,5 @@ func TestWhatPoliciesRefuse(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(102)}, late)
-	c.hear(`SEND_ERROR {producer_id:1 sequence_id:102 error:NotAllowedError message:"Exceeds max allowed delivery delay of 5000 milliseconds"}`)
+	c.expect(`SEND_ERROR {producer_id:1 sequence_id:102 error:NotAllowedError message:"Exceeds max allowed delivery delay of 5000 milliseconds"}`)
 }

@@ -15,30 +15,30 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-func TestCloseAnswersWhatIsOwed(t *testing.T) {
+func TestCloseWritesOutstandingResponses(t *testing.T) {
 	r := serve(t)
-	c := r.connect().producing("stopping").consuming("stopping", "s", exclusive, 1)
+	c := r.connect().withProducer("stopping").withConsumer("stopping", "s", exclusive, 1)
 	idle := r.connect()
 	early := r.dial()
 	r.store.Hold()
 	for i := range 10 {
 		c.publish(1, uint64(i), "m")
 	}
-	c.say(ackCmd(1, 7, id(1, 0)))
+	c.send(ackCmd(1, 7, id(1, 0)))
 	c.sync()
 	closed := make(chan error)
 	go func() { closed <- r.server.Close(t.Context()) }()
-	idle.closed()
-	early.closed()
+	idle.expectClosed()
+	early.expectClosed()
 	if _, err := net.Dial("tcp", r.addr); err == nil {
 		t.Error("the listener is still open")
 	}
 	r.store.Release()
 	for range 10 {
-		c.hear("SEND_RECEIPT *")
+		c.expect("SEND_RECEIPT *")
 	}
-	c.hear("ACK_RESPONSE *")
-	c.closed()
+	c.expect("ACK_RESPONSE *")
+	c.expectClosed()
 	if err := <-closed; err != nil {
 		t.Error(err)
 	}
@@ -57,19 +57,19 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 	}
 	for name, begun := range map[string][]byte{"entry": send[:500], "command": lookup[:len(lookup)-1]} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
+			inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
 				c := dial()
 				if _, err := c.Connect(); err != nil {
 					t.Fatal(err)
 				}
-				c.producing("stopping")
+				c.withProducer("stopping")
 				if err := c.SendFrame(begun); err != nil {
 					t.Fatal(err)
 				}
 				synctest.Wait()
 				start := time.Now()
 				go r.server.Close(context.Background())
-				c.closed()
+				c.expectClosed()
 				if elapsed := time.Since(start); elapsed != 0 {
 					t.Errorf("Close took %v", elapsed)
 				}
@@ -78,9 +78,9 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 	}
 }
 
-func TestCloseCutsAfterItsTime(t *testing.T) {
+func TestCloseAbortsWhenContextEnds(t *testing.T) {
 	r := serve(t)
-	c := r.connect().producing("stopping")
+	c := r.connect().withProducer("stopping")
 	r.store.Hold()
 	c.publish(1, 0, "m")
 	c.sync()
@@ -89,7 +89,7 @@ func TestCloseCutsAfterItsTime(t *testing.T) {
 	if err := r.server.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Close: %v", err)
 	}
-	c.closed()
+	c.expectClosed()
 	if n := r.server.Sessions(); n != 0 {
 		t.Errorf("%d sessions are left", n)
 	}
@@ -107,8 +107,8 @@ func (l brokenListener) Close() error { return nil }
 
 func (l brokenListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-func TestServeBearsPassingFailures(t *testing.T) {
-	r := newRig(t)
+func TestServeRetriesAcceptErrors(t *testing.T) {
+	r := newFixture(t)
 	l := brokenListener{make(chan error, 3)}
 	l.fails <- errors.New("too many open files")
 	l.fails <- errors.New("too many open files")
@@ -116,22 +116,22 @@ func TestServeBearsPassingFailures(t *testing.T) {
 	if err := r.server.Serve(l); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("Serve: %v", err)
 	}
-	if lines := r.log.with("too many open files"); len(lines) != 1 {
+	if lines := r.log.matching("too many open files"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
 	}
 }
 
-func TestIdleSessionHoldsLittle(t *testing.T) {
+func TestIdleSessionHoldsNoBuffers(t *testing.T) {
 	r := serve(t)
-	c := r.connect().producing("idle")
+	c := r.connect().withProducer("idle")
 	for i := range 300 {
 		c.publish(1, uint64(i), "m")
 	}
 	for range 300 {
-		c.hear("SEND_RECEIPT *")
+		c.expect("SEND_RECEIPT *")
 	}
 	c.sync()
-	s := r.only()
+	s := r.onlySession()
 	s.out.mu.Lock()
 	defer s.out.mu.Unlock()
 	if s.out.control.pooled || !s.out.queue.empty() || cap(s.out.notifiers) > 64 {

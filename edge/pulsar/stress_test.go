@@ -16,8 +16,8 @@ import (
 
 // Several clients send random commands on two topics and disconnect abruptly while one topic is
 // unloaded repeatedly. There must be no panic, and no client or memory may remain afterwards.
-func TestHammer(t *testing.T) {
-	r := serve(t, probeWithin(5*time.Millisecond), func(o *Options, b *broker.Options) {
+func TestRandomConcurrentClients(t *testing.T) {
+	r := serve(t, livenessTimeout(5*time.Millisecond), func(o *Options, b *broker.Options) {
 		o.Replies, o.Requests, o.DeliveryBytes = 20, 4, 4<<10
 		o.StallTimeout = 5 * time.Millisecond
 		b.Memory = memory.NewLimiter(4 << 20)
@@ -28,7 +28,7 @@ func TestHammer(t *testing.T) {
 		wg.Go(func() {
 			random := rand.New(rand.NewPCG(seed, 1))
 			for range rounds {
-				if err := r.visit(random); err != nil {
+				if err := r.runRandomClient(random); err != nil {
 					t.Errorf("client %d: %v", seed, err)
 				}
 			}
@@ -55,18 +55,18 @@ func TestHammer(t *testing.T) {
 	})
 	eventually(t, "all memory is free", func() bool {
 		used, _ := r.broker.Memory().Usage(memory.PoolPublish)
-		return used == 0 && r.reads() == 0
+		return used == 0 && r.readMemory() == 0
 	})
-	if lines := r.log.with("panic"); len(lines) > 0 {
+	if lines := r.log.matching("panic"); len(lines) > 0 {
 		t.Error(lines[0])
 	}
-	if lines := r.log.with("unknown producer"); len(lines) > 0 { // a valid producer ID was rejected
+	if lines := r.log.matching("unknown producer"); len(lines) > 0 { // a valid producer ID was rejected
 		t.Error(lines[0])
 	}
 }
 
 // randomClient is a connection that sends random commands and reads the responses.
-type visitor struct {
+type randomClient struct {
 	*wiretest.Peer
 	random *rand.Rand
 	alive  bool // answers PINGs
@@ -74,18 +74,18 @@ type visitor struct {
 	mu       sync.Mutex
 	changed  *sync.Cond
 	answered map[uint64]bool // by request ID: whether a PRODUCER succeeded
-	over     bool
+	closed   bool
 }
 
-func (r *rig) visit(random *rand.Rand) error {
-	p, err := wiretest.Dial(r.addr, patientFor)
+func (r *fixture) runRandomClient(random *rand.Rand) error {
+	p, err := wiretest.Dial(r.addr, testTimeout)
 	if err != nil {
 		return err
 	}
 	if _, err := p.Connect(); err != nil {
 		return err
 	}
-	v := &visitor{Peer: p, random: random, alive: random.IntN(4) > 0, answered: map[uint64]bool{}}
+	v := &randomClient{Peer: p, random: random, alive: random.IntN(4) > 0, answered: map[uint64]bool{}}
 	v.changed = sync.NewCond(&v.mu)
 	var reading sync.WaitGroup
 	reading.Go(v.read)
@@ -103,13 +103,13 @@ func (r *rig) visit(random *rand.Rand) error {
 	return err
 }
 
-func (v *visitor) read() {
+func (v *randomClient) read() {
 	for {
 		m, err := v.Next()
 		v.mu.Lock()
 		switch {
 		case err != nil:
-			v.over = true
+			v.closed = true
 		case m.GetProducerSuccess() != nil:
 			v.answered[m.GetProducerSuccess().GetRequestId()] = true
 		case m.GetError() != nil:
@@ -127,11 +127,11 @@ func (v *visitor) read() {
 }
 
 // success waits for the response to a PRODUCER.
-func (v *visitor) success(request uint64) bool {
+func (v *randomClient) success(request uint64) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for {
-		if ok, answered := v.answered[request]; answered || v.over {
+		if ok, answered := v.answered[request]; answered || v.closed {
 			return ok
 		}
 		v.changed.Wait()
@@ -140,10 +140,10 @@ func (v *visitor) success(request uint64) bool {
 
 // act sends one random command for an ID from 0 to 3. SENDs use separate IDs, which the client
 // never closes.
-func (v *visitor) act(t *testing.T) error {
+func (v *randomClient) act(t *testing.T) error {
 	one, request := uint64(v.random.IntN(4)), v.random.Uint64()
 	topic := "hammer" + string(rune('0'+v.random.IntN(2)))
-	kinds := []pulsarpb.CommandSubscribe_SubType{exclusive, shared, failover, keyShared_}
+	kinds := []pulsarpb.CommandSubscribe_SubType{exclusive, shared, failover, keyShared}
 	kind := kinds[v.random.IntN(len(kinds))]
 	ledger, entry := int64(1+v.random.IntN(2)), int64(v.random.IntN(30))
 	switch v.random.IntN(12) {
@@ -173,7 +173,7 @@ func (v *visitor) act(t *testing.T) error {
 }
 
 // burst creates a producer and sends ten messages.
-func (v *visitor) burst(t *testing.T, topic string, producer, request uint64) error {
+func (v *randomClient) burst(t *testing.T, topic string, producer, request uint64) error {
 	if err := v.Send(producerCmd(topic, producer, request)); err != nil || !v.success(request) {
 		return err // refused if there is an exclusive producer
 	}
