@@ -12,7 +12,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// ackOf makes an ACK with ids of the given ack sets.
+// ackOf returns an ACK with one message ID per ack set.
 func ackOf(sets ...[]int64) *pulsarpb.CommandAck {
 	a := &pulsarpb.CommandAck{ConsumerId: proto.Uint64(1), AckType: pulsarpb.CommandAck_Individual.Enum()}
 	for i, set := range sets {
@@ -36,11 +36,11 @@ func TestParseAckReuse(t *testing.T) {
 		compareIDs(t, a.IDs, c.MessageId)
 	}
 	if cap(a.IDs) < 300 {
-		t.Error("the room for ids was not used again")
+		t.Error("the IDs slice was not reused")
 	}
 	a.Shrink()
 	if cap(a.IDs) > 8 {
-		t.Errorf("room for %d ids after Shrink", cap(a.IDs))
+		t.Errorf("cap(IDs) = %d after Shrink", cap(a.IDs))
 	}
 }
 
@@ -50,7 +50,7 @@ func TestParseAckPacked(t *testing.T) {
 	for _, w := range set {
 		words = protowire.AppendVarint(words, uint64(w))
 	}
-	cmd := packedAck(words, 5<<3, 9) // and one more that is not packed
+	cmd := packedAck(words, 5<<3, 9) // followed by one unpacked word
 	var a wire.Ack
 	if err := wire.ParseAck(cmd, &a); err != nil {
 		t.Fatal(err)
@@ -61,14 +61,13 @@ func TestParseAckPacked(t *testing.T) {
 	compareHot(t, cmd)
 }
 
-// packedAck makes an ACK of one id whose ack_set is packed; more follows it.
+// packedAck returns an ACK for one ID with a packed ack_set, followed by the bytes in more.
 func packedAck(words []byte, more ...byte) []byte {
 	id := protowire.AppendBytes([]byte{8, 1, 16, 2, 5<<3 | 2}, words)
 	body := protowire.AppendBytes([]byte{8, 1, 16, 0, 3<<3 | 2}, append(id, more...))
 	return protowire.AppendBytes([]byte{8, 10, 10<<3 | 2}, body)
 }
 
-// TestParseHalfTxn: only both fields make a transaction.
 func TestParseHalfTxn(t *testing.T) {
 	for _, both := range []bool{false, true} {
 		ack := ackOf(nil)
@@ -86,41 +85,41 @@ func TestParseHalfTxn(t *testing.T) {
 	}
 }
 
-// TestParseAckLimits: counts are bounded, and ids are counted before there is room.
+// IDs are counted before anything is allocated for them.
 func TestParseAckLimits(t *testing.T) {
 	var a wire.Ack
 	ids := make([][]int64, wire.MaxIDs)
 	if err := wire.ParseAck(commandBytes(t, ackOf(ids...)), &a); err != nil || len(a.IDs) != wire.MaxIDs {
-		t.Errorf("as many as may be: %d, %v", len(a.IDs), err)
+		t.Errorf("at the limit: %d IDs, error %v", len(a.IDs), err)
 	}
 	a = wire.Ack{}
 	tooMany := commandBytes(t, ackOf(append(ids, nil)...))
 	if err := wire.ParseAck(tooMany, &a); !errors.Is(err, wire.ErrTooLarge) || cap(a.IDs) != 0 {
-		t.Errorf("one id more: %v, room for %d", err, cap(a.IDs))
+		t.Errorf("over the limit: error %v, cap(IDs) = %d", err, cap(a.IDs))
 	}
 	words := make([]int64, wire.MaxAckWords)
 	if err := wire.ParseAck(commandBytes(t, ackOf(words)), &a); err != nil {
 		t.Errorf("words: %v", err)
 	}
 	if err := wire.ParseAck(commandBytes(t, ackOf(words, []int64{1})), &a); !errors.Is(err, wire.ErrTooLarge) {
-		t.Errorf("one word more, in another id: %v", err)
+		t.Errorf("one word over the limit, in another ID: %v", err)
 	}
 	packed := make([]byte, wire.MaxAckWords+1)
 	if err := wire.ParseAck(packedAck(packed[1:]), &a); err != nil || len(a.IDs[0].AckSet) != wire.MaxAckWords {
 		t.Errorf("packed words: %v", err)
 	}
 	if err := wire.ParseAck(packedAck(packed), &a); !errors.Is(err, wire.ErrTooLarge) {
-		t.Errorf("one packed word more: %v", err)
+		t.Errorf("one packed word over the limit: %v", err)
 	}
 	many := commandBytes(t, ackOf(make([]int64, 1000)))
-	for range wire.MaxAckWords/1000 + 1 { // words of former commands do not count
+	for range wire.MaxAckWords/1000 + 1 { // the limit applies per command
 		if err := wire.ParseAck(many, &a); err != nil {
 			t.Fatal(err)
 		}
 	}
 	r := wire.Redeliver{IDs: make([]wire.MessageID, 100)}
 	if r.Shrink(); cap(r.IDs) > 8 {
-		t.Errorf("room for %d ids after Shrink", cap(r.IDs))
+		t.Errorf("cap(IDs) = %d after Shrink", cap(r.IDs))
 	}
 	redeliver := &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: proto.Uint64(1), MessageIds: ackOf(append(ids, nil)...).MessageId}
 	if err := wire.ParseRedeliver(commandBytes(t, redeliver), &r); !errors.Is(err, wire.ErrTooLarge) {

@@ -10,7 +10,6 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// TestNoGarbage: what happens for every message allocates nothing.
 func TestNoGarbage(t *testing.T) {
 	set := []int64{-1, 5}
 	send := goldenFrame(t, "send-batch-highest")
@@ -31,16 +30,16 @@ func TestNoGarbage(t *testing.T) {
 		head = wire.MessageCommand{ConsumerID: 1, Ledger: 5, Entry: -1, Partition: -1, RedeliveryCount: 2, AckSet: set, HasEpoch: true}
 	)
 	for name, run := range map[string]func() error{
-		"ParseSend":      func() error { return wire.ParseSend(send.CommandBytes, &s) },
-		"ParseFlow":      func() error { return wire.ParseFlow(flowCommand, &f) },
-		"ParseAck":       func() error { return wire.ParseAck(ackCommand, &a) },
-		"ParseRedeliver": func() error { return wire.ParseRedeliver(redeliverCommand, &r) },
-		"ParseMessage":   func() (err error) { m, err = wire.ParseMessage(send.Entry); return err },
-		"Check":          func() error { return m.CheckBatchCount(1000) },
-		"Slot": func() error {
+		"ParseSend":       func() error { return wire.ParseSend(send.CommandBytes, &s) },
+		"ParseFlow":       func() error { return wire.ParseFlow(flowCommand, &f) },
+		"ParseAck":        func() error { return wire.ParseAck(ackCommand, &a) },
+		"ParseRedeliver":  func() error { return wire.ParseRedeliver(redeliverCommand, &r) },
+		"ParseMessage":    func() (err error) { m, err = wire.ParseMessage(send.Entry); return err },
+		"CheckBatchCount": func() error { return m.CheckBatchCount(1000) },
+		"KeyHash": func() error {
 			k, err := wire.ParseMessage(keyedEntry)
 			if k.KeyHash() == 0 || m.KeyHash() == 0 {
-				t.Error("slot 0")
+				t.Error("KeyHash = 0")
 			}
 			return err
 		},
@@ -51,7 +50,7 @@ func TestNoGarbage(t *testing.T) {
 			return nil
 		},
 	} {
-		if err := run(); err != nil { // the first time makes room
+		if err := run(); err != nil { // the first call may grow slices
 			t.Errorf("%s: %v", name, err)
 		}
 		allocated := testing.AllocsPerRun(100, func() {
@@ -65,7 +64,6 @@ func TestNoGarbage(t *testing.T) {
 	}
 }
 
-// TestNoGarbageReader reads frames of all sizes into a buffer of the caller's.
 func TestNoGarbageReader(t *testing.T) {
 	var stream []byte
 	for _, g := range golden(t) {

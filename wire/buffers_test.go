@@ -6,13 +6,13 @@ import (
 	"testing"
 )
 
-// bursts gives its parts one read after the other, as much as fits, and records
-// which reader buffers were lent out during each read.
+// bursts returns its parts in separate reads, and records for each read whether the pool's buffer
+// was borrowed.
 type bursts struct {
 	t     *testing.T
 	parts [][]byte
 	pool  *BufferPool
-	reads []int // lengths given
+	reads []int // bytes returned by each read
 	lent  []bool
 }
 
@@ -53,8 +53,7 @@ func readAll(t *testing.T, src *bursts) (frames int) {
 	}
 }
 
-// TestBuffersBurst: pipelined small frames cost few reads, and the buffer is back
-// when the reader waits for more.
+// Pipelined small frames need few reads, and the buffer is returned before the Reader blocks.
 func TestBuffersBurst(t *testing.T) {
 	burst := bytes.Repeat([]byte(PingFrame), 2000) // 26,000 bytes
 	src := &bursts{t: t, parts: [][]byte{burst, burst}, pool: NewBufferPool(1, 32<<10)}
@@ -69,7 +68,6 @@ func TestBuffersBurst(t *testing.T) {
 	}
 }
 
-// TestBuffersQuiet: frames that come one by one never borrow.
 func TestBuffersQuiet(t *testing.T) {
 	src := &bursts{t: t, pool: NewBufferPool(1, 32<<10)}
 	for range 100 {
@@ -79,12 +77,11 @@ func TestBuffersQuiet(t *testing.T) {
 		t.Errorf("%d frames", frames)
 	}
 	if src.pool.unallocated != 1 {
-		t.Error("a buffer was made for single small frames")
+		t.Error("a buffer was allocated for single small frames")
 	}
 }
 
-// TestBuffersExhausted: without a buffer to be had all works, with more reads; and
-// a large body is read straight into its place.
+// With an exhausted pool the Reader needs more reads, but still reads a large body directly.
 func TestBuffersExhausted(t *testing.T) {
 	large := make([]byte, 100<<10)
 	putPrefix(large, 2, len(large)-prefixLength-2)
@@ -98,7 +95,6 @@ func TestBuffersExhausted(t *testing.T) {
 	}
 }
 
-// TestBuffersLargeBody: a body above the buffer's size is not copied through it.
 func TestBuffersLargeBody(t *testing.T) {
 	large := make([]byte, 1<<20)
 	putPrefix(large, 2, len(large)-prefixLength-2)
@@ -116,8 +112,7 @@ func TestBuffersLargeBody(t *testing.T) {
 	}
 }
 
-// TestBuffersRest: when a burst ends inside a frame, the few bytes that are there
-// wait in the reader's own buffer.
+// When a burst ends inside a frame, the partial frame moves to the inline buffer.
 func TestBuffersRest(t *testing.T) {
 	burst := bytes.Repeat([]byte(PingFrame), 1000)
 	for cut := 1; cut < len(PingFrame); cut++ {
@@ -131,8 +126,8 @@ func TestBuffersRest(t *testing.T) {
 	}
 }
 
-// TestBuffersMiddling: bodies larger than a reader's own buffer and smaller than
-// the pool's come through the latter while more is waiting.
+// Bodies larger than the inline buffer are read through the pooled one while more data is
+// available.
 func TestBuffersMiddling(t *testing.T) {
 	frame := make([]byte, 1<<10)
 	putPrefix(frame, 2, len(frame)-prefixLength-2)
@@ -145,7 +140,6 @@ func TestBuffersMiddling(t *testing.T) {
 	}
 }
 
-// TestBuffersDrained: who is busy with the last frame of a burst holds no buffer.
 func TestBuffersDrained(t *testing.T) {
 	src := &bursts{t: t, parts: [][]byte{bytes.Repeat([]byte(PingFrame), 1000)}, pool: NewBufferPool(1, 32<<10)}
 	r := NewReader(src, 1<<20)
@@ -159,11 +153,11 @@ func TestBuffersDrained(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i == 500 && !r.pooled() {
-			t.Error("nothing borrowed in the middle")
+			t.Error("no buffer is borrowed during the burst")
 		}
 	}
 	if r.pooled() || len(src.pool.free) != 1 {
-		t.Error("the buffer is not back")
+		t.Error("the buffer was not returned")
 	}
 }
 
@@ -171,11 +165,11 @@ func TestBuffersBounded(t *testing.T) {
 	pool := NewBufferPool(2, 4<<10)
 	a, b := pool.Get(), pool.Get()
 	if len(a) != 4<<10 || len(b) != 4<<10 || pool.Get() != nil {
-		t.Error("not two buffers")
+		t.Error("want exactly two buffers")
 	}
 	pool.Put(a)
 	if again := pool.Get(); again == nil || &again[0] != &a[0] || pool.Get() != nil {
-		t.Error("what was put back is not lent again")
+		t.Error("a returned buffer is not reused")
 	}
 }
 
@@ -191,10 +185,10 @@ func TestBuffersRelease(t *testing.T) {
 		}
 	}
 	if !r.pooled() {
-		t.Fatal("nothing borrowed in the middle of a burst")
+		t.Fatal("no buffer is borrowed during the burst")
 	}
 	r.Release()
 	if len(pool.free) != 1 {
-		t.Error("Release did not give the buffer back")
+		t.Error("Release did not return the buffer")
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// TestCommandTable walks every command: its field number is its type, Wrap knows
-// it, and Decode refuses its type alone.
+// For every command, the field number equals the type, Wrap recognizes it, and Decode rejects the
+// type without the command.
 func TestCommandTable(t *testing.T) {
 	all := (&pulsarpb.BaseCommand{}).ProtoReflect().Descriptor().Fields()
 	types := new(pulsarpb.BaseCommand).ProtoReflect().Descriptor().Fields().ByName("type").Enum().Values()
@@ -59,19 +59,17 @@ func TestDecodeRefuses(t *testing.T) {
 		{"negative type", append([]byte{8, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1}, success...)},
 		{"type of another command", append([]byte{8, 14}, success...)},
 		{"required field missing", []byte{8, 13, 13<<3 | 2, 0}},
-		{"command cut off", []byte{8, 13, 13<<3 | 2, 2, 8}},
+		{"truncated command", []byte{8, 13, 13<<3 | 2, 2, 8}},
 	} {
 		if got, err := wire.Decode(c.cmd); !errors.Is(err, wire.ErrMalformed) {
 			t.Errorf("%s: %v, %v", c.name, got, err)
 		}
 	}
 	if _, err := wire.Decode(append([]byte{8, 13}, success...)); err != nil {
-		t.Errorf("good one: %v", err)
+		t.Errorf("valid command: %v", err)
 	}
 }
 
-// TestDecodeNewerFields: what later protocol versions add does no harm and is not
-// kept.
 func TestDecodeNewerFields(t *testing.T) {
 	cmd := commandBytes(t, &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)})
 	cmd = protowire.AppendTag(cmd, 500, protowire.BytesType)
@@ -104,8 +102,7 @@ func TestAppendCommandRefuses(t *testing.T) {
 	}
 }
 
-// TestAppendByHand compares hand encoding with the generated code at the borders
-// of what varints and lengths can be.
+// The values are at the boundaries of varint lengths.
 func TestAppendByHand(t *testing.T) {
 	for _, n := range []int64{0, 1, 127, 128, 1 << 14, 1 << 32, -1, 1<<63 - 1} {
 		compareEncoding(t, wire.AppendSendReceipt(nil, uint64(n), n, n, n, n), &pulsarpb.CommandSendReceipt{
@@ -153,7 +150,6 @@ func compareEncoding(t *testing.T, got []byte, sub proto.Message, entry []byte) 
 	}
 }
 
-// TestHotRefuses: what the hot commands require must be there.
 func TestHotRefuses(t *testing.T) {
 	parse := map[pulsarpb.BaseCommand_Type]func([]byte) error{
 		pulsarpb.BaseCommand_SEND:                              func(b []byte) error { return wire.ParseSend(b, new(wire.Send)) },

@@ -19,7 +19,6 @@ func frameOf(t testing.TB, sub proto.Message, entry []byte) []byte {
 	return b
 }
 
-// TestDumpSecrets: credentials never get into a log.
 func TestDumpSecrets(t *testing.T) {
 	const token = "eyJhbGciOiJIUzI1NiJ9"
 	for _, sub := range []proto.Message{
@@ -42,20 +41,20 @@ func TestDumpBroken(t *testing.T) {
 		want  []string
 	}{
 		{"nothing", nil, []string{"? wire: frame of 0 bytes"}},
-		{"cut off", []byte(wire.PingFrame)[:10], []string{"?", "malformed", "00000009"}},
-		{"longer than it says", []byte(wire.PingFrame + "x"), []string{"?", "malformed"}},
+		{"truncated", []byte(wire.PingFrame)[:10], []string{"?", "malformed", "00000009"}},
+		{"trailing bytes", []byte(wire.PingFrame + "x"), []string{"?", "malformed"}},
 		{"not protobuf", sizes(7, 3, 0xff, 0xff, 0xff), []string{"?", "ffffff"}},
 		{"unknown type", sizes(6, 2, 8, 99), []string{"99 {}"}},
 		{"unknown field", sizes(13, 9, 8, 13, 0x6a, 5, 8, 7, 0x98, 6, 5), []string{"SUCCESS {request_id:7 99:5}"}},
 		{"packed list", framed(packedAck([]byte{5, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})), []string{"entryId:2 ack_set:[5, -1]}"}},
 		{"packed garbage", framed(packedAck([]byte{5, 0xff})), []string{"ack_set:[5 ?]"}},
 		{"fixed numbers", sizes(20, 16, 8, 13, 0x6a, 12, 8, 7, 0x99, 6, 0, 0, 0, 0, 0, 0, 0xf0, 0x3f), []string{"SUCCESS {request_id:7 99:1}"}},
-		{"field cut off", sizes(10, 6, 8, 13, 0x6a, 2, 8, 0xff), []string{"SUCCESS {", "malformed"}},
+		{"truncated field", sizes(10, 6, 8, 13, 0x6a, 2, 8, 0xff), []string{"SUCCESS {", "malformed"}},
 		{"no metadata", frameOf(t, send, []byte{1, 2}), []string{"SEND {producer_id:1 sequence_id:2} crc=absent ? ", "malformed metadata"}},
-		{"broker entry cut off", frameOf(t, send, []byte{0x0e, 2, 0, 0, 0, 9}), []string{"SEND {", "broker entry metadata"}},
-		{"batch cut off", frameOf(t, send, build(t, batchMetadata(2, 0, 0), "\x00\x00\x00\x02\x18\x01a\x00\x00")), []string{"[0]{payload_size:1} \"a\" ? "}},
+		{"truncated broker entry metadata", frameOf(t, send, []byte{0x0e, 2, 0, 0, 0, 9}), []string{"SEND {", "broker entry metadata"}},
+		{"truncated batch", frameOf(t, send, build(t, batchMetadata(2, 0, 0), "\x00\x00\x00\x02\x18\x01a\x00\x00")), []string{"[0]{payload_size:1} \"a\" ? "}},
 		{"compressed", frameOf(t, send, build(t, batchMetadata(2, pulsarpb.CompressionType_LZ4, 9), "zzz")), []string{"compression:LZ4", "payload=3"}},
-		{"many in a batch", frameOf(t, send, build(t, batchMetadata(20, 0, 0), string(batch(t, 20)))), []string{"[11]{", " ..."}},
+		{"large batch", frameOf(t, send, build(t, batchMetadata(20, 0, 0), string(batch(t, 20)))), []string{"[11]{", " ..."}},
 	} {
 		got := wire.Dump(c.frame)
 		for _, want := range c.want {
@@ -69,12 +68,11 @@ func TestDumpBroken(t *testing.T) {
 	}
 }
 
-// framed puts any bytes into a frame as its command.
+// framed returns a frame with cmd as its command.
 func framed(cmd []byte) []byte {
 	return append(sizes(uint32(4+len(cmd)), uint32(len(cmd))), cmd...)
 }
 
-// TestDumpBounded: a line stays readable whatever the frame holds.
 func TestDumpBounded(t *testing.T) {
 	topics := make([]string, 100_000)
 	for i := range topics {

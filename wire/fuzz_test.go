@@ -12,11 +12,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Findings of the fuzzer are kept in testdata/fuzz. The seeds are the golden frames
-// and what the tables of the other tests make.
-
-// FuzzReader: frames of any bytes, read whole, in two parts or not at all, are the
-// bytes themselves; the limit holds; all errors are of a known kind.
+// FuzzReader checks that frames are returned unchanged, that the limit holds, and that only
+// documented errors occur.
 func FuzzReader(f *testing.F) {
 	var stream []byte
 	for _, g := range golden(f) {
@@ -67,8 +64,8 @@ func checkReaderEnd(t *testing.T, err error, left int) {
 	t.Fatalf("%d bytes left: %v", left, err)
 }
 
-// FuzzDecode: what is accepted can be encoded and means the same again; the hand
-// scanners agree with the generated code; a dump is one bounded line.
+// FuzzDecode checks that accepted commands survive a round trip, that the hand-written parsers
+// agree with the generated code, and that a dump is one bounded line.
 func FuzzDecode(f *testing.F) {
 	for _, g := range golden(f) {
 		s, err := wire.SplitFrame(g.Frame)
@@ -92,7 +89,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		again, err := wire.Decode(frame[8:])
 		if err != nil || !proto.Equal(c, again) {
-			t.Fatalf("%v again is %v, %v", c, again, err)
+			t.Fatalf("round trip of %v = %v, %v", c, again, err)
 		}
 		if text := wire.Dump(frame); len(text) > 8<<10 || bytes.ContainsRune([]byte(text), '\n') {
 			t.Fatalf("dump of %d characters", len(text))
@@ -100,9 +97,8 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// FuzzAck: the scanners of commands with ids take any bytes, agree with the
-// generated code where that accepts them, and are not disturbed by what was in the
-// struct before.
+// FuzzAck checks that the ACK and redelivery parsers agree with the generated code and do not
+// depend on the previous content of their struct.
 func FuzzAck(f *testing.F) {
 	for _, a := range []*pulsarpb.CommandAck{ackOf(), ackOf(nil), ackOf([]int64{-1, 2}, nil, []int64{5})} {
 		f.Add(commandBytes(f, a))
@@ -132,8 +128,8 @@ func FuzzAck(f *testing.F) {
 	})
 }
 
-// FuzzParseMessage: any metadata under a good checksum is refused or accepted as
-// the generated code does, and says the same.
+// FuzzParseMessage checks that ParseMessage accepts the same metadata as the generated code, with
+// the same values.
 func FuzzParseMessage(f *testing.F) {
 	for _, g := range golden(f) {
 		s, err := wire.SplitFrame(g.Frame)
@@ -148,7 +144,7 @@ func FuzzParseMessage(f *testing.F) {
 		official := proto.Unmarshal(meta, new(pulsarpb.MessageMetadata))
 		m, err := wire.ParseMessage(raw(meta, string(payload)))
 		if (err == nil) != (official == nil) {
-			t.Fatalf("%x: %v, the generated code says %v", meta, err, official)
+			t.Fatalf("%x: error %v, generated code: %v", meta, err, official)
 		}
 		if err != nil {
 			if !errors.Is(err, wire.ErrMetadata) {
@@ -158,10 +154,10 @@ func FuzzParseMessage(f *testing.F) {
 		}
 		compareMessage(t, &m)
 		if !bytes.Equal(m.Payload, payload) || !bytes.Equal(m.Metadata, meta) {
-			t.Fatal("metadata or payload is not what was framed")
+			t.Fatal("metadata or payload differs from the input")
 		}
 		if m.KeyHash() == 0 {
-			t.Fatal("slot 0")
+			t.Fatal("KeyHash = 0")
 		}
 		if m.CheckBatchCount(100) == nil && (m.NumMessages < 1 && m.Batch || m.NumMessages > 100 && m.Batch) {
 			t.Fatalf("%d messages passed", m.NumMessages)
@@ -169,8 +165,7 @@ func FuzzParseMessage(f *testing.F) {
 	})
 }
 
-// FuzzEntry: whole entries of any bytes, checksum and broker metadata included,
-// and their dump.
+// FuzzEntry parses and dumps arbitrary entries, including checksum and broker entry metadata.
 func FuzzEntry(f *testing.F) {
 	for _, g := range golden(f) {
 		if s, err := wire.SplitFrame(g.Frame); err == nil && len(s.Entry) > 0 {
@@ -190,8 +185,8 @@ func FuzzEntry(f *testing.F) {
 	})
 }
 
-// FuzzUnpack: any payload in any compression gives exactly the messages that its
-// header claims, within the limit, or none; Check refuses no batch that opens.
+// FuzzUnpack checks that an entry yields exactly the claimed messages or none, and that
+// CheckBatchCount accepts every batch that can be unpacked.
 func FuzzUnpack(f *testing.F) {
 	plain := batch(f, 5)
 	for _, kind := range kinds {
@@ -220,7 +215,7 @@ func FuzzUnpack(f *testing.F) {
 			t.Fatal(parse)
 		}
 		if err == nil && m.CheckBatchCount(limit) != nil {
-			t.Fatalf("opens, but: %v", m.CheckBatchCount(limit))
+			t.Fatalf("Unpack succeeded, but CheckBatchCount = %v", m.CheckBatchCount(limit))
 		}
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// golden reads the frames recorded between official clients and a real broker; see
+// golden returns the frames recorded between official clients and Apache Pulsar; see
 // testdata/README.md.
 func golden(t testing.TB) []wiretest.Golden {
 	t.Helper()
@@ -44,7 +44,6 @@ func goldenFrame(t testing.TB, name string) wire.Frame {
 	return wire.Frame{}
 }
 
-// TestGolden decodes each frame and encodes it to the same bytes.
 func TestGolden(t *testing.T) {
 	for _, g := range golden(t) {
 		t.Run(g.Name, func(t *testing.T) {
@@ -73,7 +72,7 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// appendHot encodes by hand what can be, nil for the rest.
+// appendByHand encodes c with its hand-written encoder. It returns nil if there is none.
 func appendHot(c *pulsarpb.BaseCommand, entry []byte) []byte {
 	switch c.GetType() {
 	case pulsarpb.BaseCommand_SEND_RECEIPT:
@@ -102,7 +101,7 @@ func headOf(m *pulsarpb.CommandMessage) wire.MessageCommand {
 	}
 }
 
-// TestGoldenReader reads all frames as one stream, in chunks of all kinds.
+// TestGoldenReader reads all frames as one stream, with various read sizes.
 func TestGoldenReader(t *testing.T) {
 	var stream []byte
 	for _, g := range golden(t) {
@@ -139,7 +138,7 @@ func TestGoldenReader(t *testing.T) {
 	}
 }
 
-// TestGoldenDump compares the dump with what an independent decoder wrote.
+// The expected text was written by an independent decoder.
 func TestGoldenDump(t *testing.T) {
 	const cut = 400
 	for _, g := range golden(t) {
@@ -153,7 +152,6 @@ func TestGoldenDump(t *testing.T) {
 	}
 }
 
-// TestGoldenHot scans hot commands by hand and compares with the generated code.
 func TestGoldenHot(t *testing.T) {
 	seen := map[pulsarpb.BaseCommand_Type]int{}
 	for _, g := range golden(t) {
@@ -172,7 +170,7 @@ func TestGoldenHot(t *testing.T) {
 	}
 }
 
-// TestGoldenEntries checks header and messages of every entry.
+// TestGoldenEntries checks the metadata and messages of every entry.
 func TestGoldenEntries(t *testing.T) {
 	for _, g := range golden(t) {
 		f, err := wire.SplitFrame(g.Frame)
@@ -202,7 +200,7 @@ func TestGoldenEntries(t *testing.T) {
 		}
 		payloads := unpack(t, g.Name, entry)
 		if len(payloads) != int(m.NumMessages) {
-			t.Errorf("%s: %d messages, header says %d", g.Name, len(payloads), m.NumMessages)
+			t.Errorf("%s: %d messages, metadata claims %d", g.Name, len(payloads), m.NumMessages)
 		}
 		if strings.HasPrefix(g.Name, "send-batch-") && m.NumMessages == 5 {
 			checkCompressionRun(t, g.Name, payloads)
@@ -225,7 +223,7 @@ func unpack(t *testing.T, name string, entry []byte) (payloads []string) {
 	return payloads
 }
 
-// checkCompressionRun knows the payloads: compression-KIND-INDEX.
+// checkCompressionRun checks that the payloads are compression-KIND-INDEX.
 func checkCompressionRun(t *testing.T, name string, payloads []string) {
 	t.Helper()
 	for i, p := range payloads {
@@ -235,7 +233,6 @@ func checkCompressionRun(t *testing.T, name string, payloads []string) {
 	}
 }
 
-// TestPing checks the constants against the encoder.
 func TestPing(t *testing.T) {
 	for frame, sub := range map[string]proto.Message{
 		wire.PingFrame: &pulsarpb.CommandPing{},

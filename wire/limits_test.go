@@ -114,7 +114,7 @@ func TestThinKeepsBatchCompressed(t *testing.T) {
 	}
 }
 
-// The marker of a removed message is longer than an empty message.
+// The placeholder for a removed message is longer than an empty message.
 func TestThinOfEmptyMessagesKeepsTheOthers(t *testing.T) {
 	var plain []byte
 	for _, payload := range []string{"", "", "kept", "", "removed, and long enough", "also kept"} {

@@ -28,7 +28,7 @@ func build(t testing.TB, meta *pulsarpb.MessageMetadata, payload string) []byte 
 	return entry
 }
 
-// raw frames any bytes as metadata, with a good checksum.
+// raw returns an entry with arbitrary metadata bytes and a valid checksum.
 func raw(meta []byte, payload string) []byte {
 	rest := binary.BigEndian.AppendUint32(nil, uint32(len(meta)))
 	rest = append(append(rest, meta...), payload...)
@@ -44,7 +44,7 @@ func TestParseMessageChecksum(t *testing.T) {
 	if m, err := wire.ParseMessage(good[6:]); err != nil || m.HasChecksum || string(m.Payload) != "hello" {
 		t.Errorf("without checksum: %+v, %v", m, err)
 	}
-	for i := 2; i < len(good); i++ { // every bit behind the magic counts
+	for i := 2; i < len(good); i++ { // the checksum covers every bit after the magic
 		for bit := range 8 {
 			bad := append([]byte(nil), good...)
 			bad[i] ^= 1 << bit
@@ -60,7 +60,8 @@ func TestParseMessageChecksum(t *testing.T) {
 	}
 }
 
-// Of a stored entry all is told alike, whatever was parsed before, and only its checksum is not looked at.
+// ParseStored overwrites every field and gives the same result as ParseMessage, but ignores the
+// checksum.
 func TestParseStored(t *testing.T) {
 	data := build(t, metadata(), "hello")
 	want, err := wire.ParseMessage(data)
@@ -70,7 +71,7 @@ func TestParseStored(t *testing.T) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	if err := got.ParseStored(data[:12]); !errors.Is(err, wire.ErrMetadata) {
-		t.Errorf("cut: %v", err)
+		t.Errorf("truncated: %v", err)
 	}
 }
 
@@ -80,19 +81,19 @@ func TestParseMessageMetadata(t *testing.T) {
 		name, meta string
 		good       bool
 	}{
-		{"required alone", required, true},
+		{"required fields only", required, true},
 		{"empty", "", false},
 		{"no producer", "1003 1801", false},
 		{"no sequence", "0a0170 1801", false},
 		{"no publish time", "0a0170 1003", false},
 		{"producer as number", "0801 1003 1801", false},
 		{"sequence as bytes", "0a0170 120103 1801", false},
-		{"cut off", required + "0a05", false},
+		{"truncated", required + "0a05", false},
 		{"endless varint", required + "48 ffffffffffffffffffffff", false},
 		{"field 0", required + "0000", false},
 		{"field 2^29", required + "80808080 10 00", false},
 		{"field 2^29-1", required + "f8ffffff0f 00", true},
-		{"group never ended", required + "fb01", false},
+		{"unterminated group", required + "fb01", false},
 		{"group", required + "a306 0801 a406", true},
 		{"fixed32 and fixed64", required + "a50600000000 a1060000000000000000", true},
 		{"fields of newer versions", required + "f80101 820204aabbccdd 880205", true},
@@ -113,7 +114,7 @@ func TestParseMessageMetadata(t *testing.T) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 		if official := proto.Unmarshal(meta, new(pulsarpb.MessageMetadata)); (official == nil) != c.good {
-			t.Errorf("%s: the generated code says %v", c.name, official)
+			t.Errorf("%s: generated code: %v", c.name, official)
 		}
 		if err == nil {
 			compareMessage(t, &m)
@@ -125,10 +126,10 @@ func TestParseMessageSizes(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"nothing":                 nil,
 		"magic alone":             {0x0e, 0x01},
-		"size cut off":            {0, 0, 0},
+		"truncated size":          {0, 0, 0},
 		"size beyond entry":       {0, 0, 0, 10, 1, 2, 3},
 		"size 4 GiB":              {0xff, 0xff, 0xff, 0xff, 1, 2, 3},
-		"size behind checksum":    raw(nil, "")[:6],
+		"checksum only":           raw(nil, "")[:6],
 		"no metadata":             raw(nil, ""),
 		"broker entry metadata":   {0x0e, 0x02, 0, 0, 0, 1, 0},
 		"checksum, size too long": {0x0e, 0x01, 0x52, 0x7d, 0x53, 0x51, 0xff},
@@ -169,7 +170,7 @@ func TestParseMessageFacts(t *testing.T) {
 	}
 	m.TxnidMostBits = nil
 	if got, err = wire.ParseMessage(build(t, m, "")); err != nil || got.HasTxn {
-		t.Errorf("half a transaction: %+v, %v", got, err)
+		t.Errorf("only one transaction field: %+v, %v", got, err)
 	}
 }
 
@@ -187,10 +188,10 @@ func TestCheck(t *testing.T) {
 		{"ten bytes, 0", 0, 0, 10, false},
 		{"ten bytes, -1", -1, 0, 10, false},
 		{"as many as fit", 100, 0, 600, true},
-		{"one more", 101, 0, 600, false},
+		{"one too many", 101, 0, 600, false},
 		{"empty payload", 1, 0, 0, false},
 		{"compressed", 100, 600, 10, true},
-		{"compressed, one more", 101, 600, 10, false},
+		{"compressed, one too many", 101, 600, 10, false},
 		{"compressed, claims 4 GiB", 1000, 1<<32 - 1, 10, true},
 		{"compressed, claims 4 GiB, over the limit", 1001, 1<<32 - 1, 10, false},
 		{"over the limit", 1001, 0, 1 << 20, false},
@@ -229,7 +230,7 @@ func TestSplitBrokerEntry(t *testing.T) {
 		t.Error(err)
 	}
 	if meta, same, err := wire.SplitBrokerEntry(entry); meta != nil || len(same) != len(entry) || err != nil {
-		t.Errorf("entry without: %x, %v", meta, err)
+		t.Errorf("without broker entry metadata: %x, %v", meta, err)
 	}
 	for _, bad := range [][]byte{{0x0e, 0x02}, {0x0e, 0x02, 0, 0, 0}, {0x0e, 0x02, 0, 0, 0, 2, 1}, {0x0e, 0x02, 255, 255, 255, 255}} {
 		if _, _, err := wire.SplitBrokerEntry(bad); !errors.Is(err, wire.ErrMetadata) {

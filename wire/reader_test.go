@@ -17,7 +17,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// sizes begins a frame with any two size fields.
+// sizes returns the start of a frame with arbitrary size fields.
 func sizes(total, command uint32, more ...byte) []byte {
 	b := binary.BigEndian.AppendUint32(nil, total)
 	return append(binary.BigEndian.AppendUint32(b, command), more...)
@@ -31,8 +31,8 @@ func TestReaderBounds(t *testing.T) {
 		want  error // nil: accepted
 	}{
 		{"largest", sizes(limit-4, 2, 8, 18), nil},
-		{"one more", sizes(limit-3, 2, 8, 18), wire.ErrTooLarge},
-		{"one more, sizes cut off", sizes(limit-3, 0)[:4], wire.ErrTooLarge},
+		{"over the limit", sizes(limit-3, 2, 8, 18), wire.ErrTooLarge},
+		{"over the limit, truncated", sizes(limit-3, 0)[:4], wire.ErrTooLarge},
 		{"4 GiB", sizes(math.MaxUint32, 2, 8, 18), wire.ErrTooLarge},
 		{"total 0", sizes(0, 0), wire.ErrMalformed},
 		{"total 3", sizes(3, 0), wire.ErrMalformed},
@@ -59,14 +59,14 @@ func TestReaderLimitBeforeLogin(t *testing.T) {
 	frame := sizes(70<<10, 2, 8, 18)
 	r := wire.NewReader(bytes.NewReader(frame), 64<<10)
 	if _, err := r.Next(); !errors.Is(err, wire.ErrTooLarge) {
-		t.Errorf("before login: %v", err)
+		t.Errorf("before SetLimit: %v", err)
 	}
 	r = wire.NewReader(bytes.NewReader(frame), 64<<10)
 	r.SetLimit(wire.MaxFrame(1 << 20))
 	if _, err := r.Next(); err != nil {
-		t.Errorf("after login: %v", err)
+		t.Errorf("after SetLimit: %v", err)
 	}
-	// 1058812 passes and 1058813 does not on a real broker with 1 MiB messages.
+	// With maxMessageSize of 1 MiB, Pulsar accepts 1058812 and rejects 1058813.
 	for total, want := range map[uint32]error{1058812: nil, 1058813: wire.ErrTooLarge} {
 		r = wire.NewReader(bytes.NewReader(sizes(total, 2, 8, 18)), wire.MaxFrame(1<<20))
 		if _, err := r.Next(); !errors.Is(err, want) {
@@ -133,11 +133,10 @@ func TestReaderSkipsWhatIsLeft(t *testing.T) {
 		t.Errorf("%+v, %v, want PING", h, err)
 	}
 	if err := r.ReadBody(make([]byte, 6)); err == nil {
-		t.Error("more was read than the frame has")
+		t.Error("ReadBody read past the end of the frame")
 	}
 }
 
-// TestReaderAfterDeadline: a wait that was broken off between bytes can go on.
 func TestReaderAfterDeadline(t *testing.T) {
 	var parts []io.Reader
 	for _, b := range []byte(wire.PingFrame + wire.PongFrame) {
@@ -161,7 +160,7 @@ func TestReaderAfterDeadline(t *testing.T) {
 	}
 }
 
-// sequence reads once from each part and passes on what comes.
+// sequence reads once from each part in turn.
 type sequence struct{ parts []io.Reader }
 
 func (s *sequence) Read(p []byte) (int, error) {
@@ -183,7 +182,7 @@ func TestReaderForeign(t *testing.T) {
 		{"TLS 1.2 hello", string(tls), "TLS"},
 		{"HTTP GET", "GET / HTTP/1.1\r\nHost: x\r\n\r\n", "HTTP"},
 		{"HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP"},
-		{"HTTP POST cut off", "POST", "HTTP"},
+		{"HTTP POST, truncated", "POST", "HTTP"},
 		{"MQTT 3.1.1", "\x10\x0c\x00\x04MQTT\x04\x02\x00\x3c\x00\x00", "MQTT"},
 		{"MQTT, long", "\x10\xff\x01\x00\x04MQTT\x05\x02\x00\x3c", "MQTT"},
 		{"MQTT 3.1", "\x10\x0e\x00\x06MQIsdp\x03\x02\x00\x3c\x00\x00", "MQTT"},
@@ -203,26 +202,25 @@ func TestReaderForeign(t *testing.T) {
 			t.Errorf("%s: %q does not name %s", c.name, err, c.want)
 		}
 		if !errors.Is(err, wire.ErrTooLarge) {
-			t.Errorf("%s: %v, want ErrTooLarge below", c.name, err)
+			t.Errorf("%s: %v, want it to wrap ErrTooLarge", c.name, err)
 		}
 	}
-	// Behind a first good frame it is garbage, whatever it looks like.
+	// Only the first frame is sniffed.
 	r := wire.NewReader(strings.NewReader(wire.PingFrame+"GET / HTTP/1.1"), 1000)
 	r.Next()
 	_, err := r.Next()
 	if foreign := (*wire.WrongProtocolError)(nil); errors.As(err, &foreign) || !errors.Is(err, wire.ErrTooLarge) {
-		t.Errorf("HTTP behind PING: %v", err)
+		t.Errorf("HTTP after PING: %v", err)
 	}
 }
 
-// TestReaderIdleSize holds the promise of doc comments and of the memory budget.
+// The estimate of memory per connection depends on this size.
 func TestReaderIdleSize(t *testing.T) {
 	if size := unsafe.Sizeof(wire.Reader{}); size > 1024 {
 		t.Errorf("an idle reader has %d bytes", size)
 	}
 }
 
-// TestReaderAnnouncedSize: what a frame announces costs nothing until it comes.
 func TestReaderAnnouncedSize(t *testing.T) {
 	frame := sizes(5<<20, 4<<20, 8, 6)
 	src := &endless{frame: frame}
@@ -238,7 +236,7 @@ func TestReaderAnnouncedSize(t *testing.T) {
 	}
 }
 
-// endless repeats a frame, cut off to its head, with a body of zeros.
+// endless repeats a frame that consists of the given prefix followed by zeros.
 type endless struct {
 	frame []byte
 	at    int
@@ -255,8 +253,8 @@ func (e *endless) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// TestReaderKeepsErrors: an error that comes together with bytes is told once they
-// are used up, also by a source that would not tell it again.
+// An error returned together with data is reported after the data, even if the source would not
+// repeat it.
 func TestReaderKeepsErrors(t *testing.T) {
 	broken := errors.New("broken")
 	large := append(sizes(4+3000, 2, 8, 6), make([]byte, 2998)...)
@@ -275,7 +273,7 @@ func TestReaderKeepsErrors(t *testing.T) {
 	}
 }
 
-// together gives all its bytes, and the error with the last of them.
+// dataErrReader returns err together with the last bytes of b.
 type together struct {
 	b   []byte
 	err error
@@ -289,7 +287,6 @@ func (g *together) Read(p []byte) (int, error) {
 	return n, g.err
 }
 
-// TestReaderStubborn: a source that gives neither bytes nor an error ends.
 func TestReaderStubborn(t *testing.T) {
 	r := wire.NewReader(mute{}, 100)
 	if _, err := r.Next(); err != io.ErrNoProgress {

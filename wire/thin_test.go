@@ -14,7 +14,7 @@ import (
 
 const thinLimit = 1 << 20
 
-// keyed makes a batch whose messages have keys, some none, one nothing in it.
+// keyedBatch returns a batch of five messages, one without a key and one empty.
 func keyed(t testing.TB, kind pulsarpb.CompressionType) []byte {
 	t.Helper()
 	var payload []byte
@@ -72,7 +72,7 @@ func TestThin(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if thin, err = u.FilterBatch(thin, thinLimit, func(i int) bool { return i != 3 }); err != nil { // once more
+			if thin, err = u.FilterBatch(thin, thinLimit, func(i int) bool { return i != 3 }); err != nil { // filter a filtered batch
 				t.Fatal(err)
 			}
 			if got := seenKeys(t, thin); !slices.Equal(got, want[2:3]) {
@@ -83,7 +83,7 @@ func TestThin(t *testing.T) {
 	}
 }
 
-// checkThin compares what stays of a batch with the batch.
+// checkFiltered compares a filtered batch with the original.
 func checkThin(t *testing.T, entry, thin []byte) {
 	t.Helper()
 	before, err := wire.ParseMessage(entry)
@@ -149,10 +149,10 @@ func TestThinRefuses(t *testing.T) {
 	defer u.Close()
 	entry := keyed(t, pulsarpb.CompressionType_LZ4)
 	if _, err := u.FilterBatch(entry, 10, func(int) bool { return true }); !errors.Is(err, wire.ErrTooLarge) {
-		t.Errorf("beyond the limit: %v", err)
+		t.Errorf("over the limit: %v", err)
 	}
 	if err := u.Keys(entry, 10, func(wire.MessageKey) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
-		t.Errorf("keys beyond the limit: %v", err)
+		t.Errorf("Keys over the limit: %v", err)
 	}
 	alone, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName: proto.String("p"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(7),
@@ -161,6 +161,6 @@ func TestThinRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := u.FilterBatch(alone, thinLimit, func(int) bool { return true }); err == nil {
-		t.Error("a message alone was thinned out")
+		t.Error("FilterBatch accepted a single message")
 	}
 }

@@ -10,18 +10,17 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// What is scanned by hand has a twin in the generated code: both must accept the
-// same bytes and say the same. Two differences are wanted and left out here: the
-// scanners take a command that comes twice for malformed, where protobuf merges,
-// and do not look into messages that they do not use.
+// The hand-written parsers must agree with the generated code, with two intended exceptions. They
+// reject a repeated command, which protobuf merges, and they do not validate nested messages that
+// they do not use.
 
 var hotTypes = []pulsarpb.BaseCommand_Type{
 	pulsarpb.BaseCommand_SEND, pulsarpb.BaseCommand_ACK, pulsarpb.BaseCommand_FLOW,
 	pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES,
 }
 
-// compareHot scans cmd with the scanner for its type, if there is one, and compares
-// the outcome with the generated code's wherever that accepts the bytes.
+// compareParsers compares the hand-written parser for cmd with the generated code. It returns false
+// if there is no such parser or the generated code rejects cmd.
 func compareHot(t testing.TB, cmd []byte) bool {
 	t.Helper()
 	c, err := wire.Decode(cmd)
@@ -49,8 +48,7 @@ func compareHot(t testing.TB, cmd []byte) bool {
 	return true
 }
 
-// repeated tells whether the bytes have more than one value for a field that is
-// not a list: encoding what was decoded gives fewer bytes then.
+// repeated reports whether cmd repeats a singular field, in which case re-encoding it is shorter.
 func repeated(cmd []byte) bool {
 	var c pulsarpb.BaseCommand
 	if proto.Unmarshal(cmd, &c) != nil {
@@ -134,8 +132,7 @@ func compareIDs(t testing.TB, got []wire.MessageID, want []*pulsarpb.MessageIdDa
 	}
 }
 
-// compareMessage compares the facts of an entry with its metadata as the generated
-// code reads them, and fails when that does not accept them.
+// compareMessage compares m with the result of the generated code, which must accept its metadata.
 func compareMessage(t testing.TB, m *wire.Message) {
 	t.Helper()
 	var c pulsarpb.MessageMetadata

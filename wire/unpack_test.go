@@ -20,7 +20,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// compress does what the official clients do for each kind.
+// compress compresses b as the official clients do.
 func compress(t testing.TB, kind pulsarpb.CompressionType, b []byte) []byte {
 	t.Helper()
 	switch kind {
@@ -55,7 +55,7 @@ func compress(t testing.TB, kind pulsarpb.CompressionType, b []byte) []byte {
 	return b
 }
 
-// zstdStream compresses without the content's size in the frame.
+// zstdStream compresses b into a frame without a content size.
 func zstdStream(t testing.TB, b []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -77,7 +77,7 @@ var kinds = []pulsarpb.CompressionType{
 	pulsarpb.CompressionType_ZSTD, pulsarpb.CompressionType_SNAPPY,
 }
 
-// batch makes the payload of n messages with all that a single header can say.
+// batch returns the payload of a batch of n messages. The odd ones set every metadata field.
 func batch(t testing.TB, n int) []byte {
 	t.Helper()
 	var out []byte
@@ -114,7 +114,7 @@ func TestUnpackBatch(t *testing.T) {
 	plain := batch(t, n)
 	var u wire.BatchReader
 	defer u.Close()
-	for _, kind := range append(kinds, kinds...) { // twice, with the decoders of the first round
+	for _, kind := range append(kinds, kinds...) { // the second round reuses the decoders
 		entry := build(t, batchMetadata(n, kind, int64(len(plain))), string(compress(t, kind, plain)))
 		i := 0
 		err := u.Unpack(entry, len(plain), func(s wire.SingleMessage) error {
@@ -134,7 +134,7 @@ func TestUnpackBatch(t *testing.T) {
 func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.SingleMessage) {
 	t.Helper()
 	odd := i%2 == 1
-	sequence := int64(3 + i) // counted from the batch's
+	sequence := int64(3 + i) // derived from the batch's sequence ID
 	if odd {
 		sequence = int64(1000 + i)
 	}
@@ -158,7 +158,7 @@ func TestUnpackAlone(t *testing.T) {
 			compressed := []byte(payload)
 			if kind != pulsarpb.CompressionType_NONE && payload != "" {
 				meta.Compression, meta.UncompressedSize = &kind, proto.Uint32(uint32(len(payload)))
-				if kind != pulsarpb.CompressionType_LZ4 || len(payload) > 1 { // which never compresses a single byte
+				if kind != pulsarpb.CompressionType_LZ4 || len(payload) > 1 { // lz4 does not compress a single byte
 					compressed = compress(t, kind, compressed)
 				} else {
 					compressed = []byte{0x10, 'x'}
@@ -179,7 +179,7 @@ func TestUnpackAlone(t *testing.T) {
 	}
 }
 
-// TestUnpackEmpty: an empty payload, compressed or left as it is.
+// An empty payload may or may not be compressed.
 func TestUnpackEmpty(t *testing.T) {
 	for _, kind := range kinds {
 		for name, payload := range map[string][]byte{"": nil, "compressed": emptyOf(t, kind)} {
@@ -215,7 +215,7 @@ func TestUnpackZstdStream(t *testing.T) {
 	}
 }
 
-// TestUnpackRefuses: nothing is visited of what is not whole.
+// No message of an invalid entry is visited.
 func TestUnpackRefuses(t *testing.T) {
 	const n = 3
 	plain := batch(t, n)
@@ -227,12 +227,12 @@ func TestUnpackRefuses(t *testing.T) {
 		payload []byte
 		want    error
 	}{
-		{"one message less", batchMetadata(n+1, 0, 0), plain, wire.ErrCount},
-		{"one message more", batchMetadata(n-1, 0, 0), plain, wire.ErrCount},
+		{"too few messages", batchMetadata(n+1, 0, 0), plain, wire.ErrCount},
+		{"too many messages", batchMetadata(n-1, 0, 0), plain, wire.ErrCount},
 		{"count 0", batchMetadata(0, 0, 0), plain, wire.ErrCount},
 		{"count -1", batchMetadata(-1, 0, 0), plain, wire.ErrCount},
 		{"count 2^31-1", batchMetadata(1<<31-1, 0, 0), []byte("ten bytes "), wire.ErrMetadata},
-		{"payload cut off", batchMetadata(n, 0, 0), plain[:len(plain)-1], wire.ErrMetadata},
+		{"truncated payload", batchMetadata(n, 0, 0), plain[:len(plain)-1], wire.ErrMetadata},
 		{"single size beyond", batchMetadata(1, 0, 0), []byte{0, 0, 0, 9, 1}, wire.ErrMetadata},
 		{"no payload size", batchMetadata(1, 0, 0), []byte{0, 0, 0, 2, 0x28, 1}, wire.ErrMetadata},
 		{"negative payload size", batchMetadata(1, 0, 0), unhex(t, "0000000b 18ffffffffffffffffff01"), wire.ErrMetadata},
@@ -250,13 +250,13 @@ func TestUnpackRefuses(t *testing.T) {
 			payload []byte
 			want    error
 		}{
-			"claims less":    {size - 1, squeezed, wire.ErrCompression},
-			"claims more":    {size + 1, squeezed, wire.ErrCompression},
-			"claims 4 GiB":   {1<<32 - 1, squeezed, wire.ErrTooLarge},
-			"claims nothing": {0, squeezed, wire.ErrCompression},
-			"cut off":        {size, squeezed[:len(squeezed)-10], wire.ErrCompression},
-			"nothing there":  {size, nil, wire.ErrCompression},
-			"garbage":        {size, []byte{0xff, 0x13, 0x37, 0, 0xff}, wire.ErrCompression},
+			"claims less":   {size - 1, squeezed, wire.ErrCompression},
+			"claims more":   {size + 1, squeezed, wire.ErrCompression},
+			"claims 4 GiB":  {1<<32 - 1, squeezed, wire.ErrTooLarge},
+			"claims zero":   {0, squeezed, wire.ErrCompression},
+			"truncated":     {size, squeezed[:len(squeezed)-10], wire.ErrCompression},
+			"empty payload": {size, nil, wire.ErrCompression},
+			"garbage":       {size, []byte{0xff, 0x13, 0x37, 0, 0xff}, wire.ErrCompression},
 		} {
 			cases = append(cases, struct {
 				name    string
@@ -291,7 +291,6 @@ func TestUnpackStops(t *testing.T) {
 	}
 }
 
-// TestUnpackerShared: one Unpacker serves several goroutines.
 func TestUnpackerShared(t *testing.T) {
 	plain := batch(t, 50)
 	var u wire.BatchReader
@@ -313,8 +312,7 @@ func TestUnpackerShared(t *testing.T) {
 	all.Wait()
 }
 
-// TestUnpackBomb: a payload that claims little and gives much allocates no more
-// than it claims.
+// A payload that decompresses to far more than it claims allocates only the claimed size.
 func TestUnpackBomb(t *testing.T) {
 	bomb := make([]byte, 8<<20)
 	for _, kind := range kinds[1:] {
@@ -322,7 +320,7 @@ func TestUnpackBomb(t *testing.T) {
 		entry := build(t, batchMetadata(1, kind, 1000), string(squeezed))
 		var u wire.BatchReader
 		var before, after runtime.MemStats
-		for i := range 2 { // the first time makes decoders
+		for i := range 2 { // the first call creates the decoders
 			runtime.ReadMemStats(&before)
 			if err := u.Unpack(entry, 1<<20, nil); !errors.Is(err, wire.ErrCompression) {
 				t.Errorf("%s: %v", kind, err)

@@ -13,7 +13,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Known values that do not come from this code.
+// The expected values in this file come from other implementations.
 
 func unhex(t testing.TB, s string) []byte {
 	t.Helper()
@@ -56,7 +56,7 @@ func TestSlot(t *testing.T) {
 		"": 1, "a": 27058, "key-1": 5536, "NONE_KEY": 48803, "order-42": 41358,
 	} {
 		if got := wire.KeyHash([]byte(key)); got != want {
-			t.Errorf("slot of %q: %d, want %d", key, got, want)
+			t.Errorf("KeyHash(%q) = %d, want %d", key, got, want)
 		}
 	}
 }
@@ -81,19 +81,18 @@ func TestStickyKey(t *testing.T) {
 			t.Errorf("%s: %q, want %q", c.name, got[1:], c.want)
 		}
 		if got, want := c.m.KeyHash(), wire.KeyHash([]byte(c.want)); got != want {
-			t.Errorf("%s: slot %d, want %d", c.name, got, want)
+			t.Errorf("%s: KeyHash = %d, want %d", c.name, got, want)
 		}
 	}
 }
 
-// TestAckSetVectors reads the words as the protocol's examples give them.
 func TestAckSetVectors(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		set  []int64
 		open []int // messages not acknowledged
 	}{
-		{"ten less 0, 1 and 5", []int64{988}, []int{2, 3, 4, 6, 7, 8, 9}},
+		{"ten with 0, 1 and 5 acknowledged", []int64{988}, []int{2, 3, 4, 6, 7, 8, 9}},
 		{"only 69 of seventy", []int64{0, 32}, []int{69}},
 	} {
 		cmd := commandBytes(t, &pulsarpb.CommandAck{
@@ -111,12 +110,12 @@ func TestAckSetVectors(t *testing.T) {
 			}
 		}
 		if !slices.Equal(open, c.open) {
-			t.Errorf("%s: open %v, want %v", c.name, open, c.open)
+			t.Errorf("%s: unacknowledged %v, want %v", c.name, open, c.open)
 		}
 	}
 }
 
-// commandBytes gives the serialized BaseCommand.
+// commandBytes returns the serialized BaseCommand for sub.
 func commandBytes(t testing.TB, sub proto.Message) []byte {
 	t.Helper()
 	b, err := proto.Marshal(wire.Wrap(sub))

@@ -10,11 +10,11 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// That this test binary starts at all proves that the official client's types and
-// ours can be linked together: a name registered twice panics before any test.
+// This binary links the official client's types too. A name registered twice would panic before any
+// test runs.
 
-// TestSameAsOfficial compares every message and enum of ours with the official
-// client's: same numbers, names, types, labels and defaults.
+// TestSameAsOfficial compares the numbers, names, types, labels and defaults of every message and
+// enum with the official client's.
 func TestSameAsOfficial(t *testing.T) {
 	ours := pulsarpb.File_wayside_wire_pulsar_proto
 	messages := ours.Messages()
@@ -31,8 +31,7 @@ func TestSameAsOfficial(t *testing.T) {
 	}
 }
 
-// newer lists what protocol version 21 has and the official Go client, which stops
-// at 20, does not know.
+// newer lists the additions of protocol version 21. The official Go client supports version 20.
 var newer = map[protoreflect.FullName]bool{
 	"Schema.AutoConsume":           true,
 	"v21":                          true,
@@ -42,7 +41,7 @@ var newer = map[protoreflect.FullName]bool{
 	"CommandPartitionedTopicMetadata.metadata_auto_creation_enabled":       true,
 }
 
-// isNewer takes a field or enum value of ours.
+// isNewer reports whether a field or enum value is listed in newer.
 func isNewer(d protoreflect.Descriptor) bool {
 	const prefix = len("wayside.wire.v1.")
 	return newer[d.FullName()[prefix:]]
@@ -75,7 +74,7 @@ func compareMessages(t *testing.T, ours, theirs protoreflect.MessageDescriptor) 
 			t.Errorf("%s: default %v, theirs %v", f.Name(), f.Default(), g.Default())
 		}
 		if f.Message() != nil && f.Message().Name() != g.Message().Name() || f.Enum() != nil && f.Enum().Name() != g.Enum().Name() {
-			t.Errorf("%s: other type than theirs", f.Name())
+			t.Errorf("%s: type differs from the official client's", f.Name())
 		}
 	}
 	for i := range theirs.Fields().Len() {

@@ -10,8 +10,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// TestProxyHammer changes modes at random under load: nothing hangs, nothing is
-// left behind, and what arrives is what was said, in order, only with gaps.
+// Under random mode changes, nothing hangs or leaks, and frames are never reordered.
 func TestProxyHammer(t *testing.T) {
 	s := newStage(t, false)
 	s.client.Close()
@@ -36,7 +35,7 @@ func TestProxyHammer(t *testing.T) {
 	all.Wait()
 }
 
-// talkCounting says 1, 2, 3 … on one connection after another.
+// sendCounting sends increasing numbers on one connection after another.
 func talkCounting(addr string, done <-chan struct{}) {
 	for n := uint64(1); ; {
 		select {
@@ -57,7 +56,7 @@ func talkCounting(addr string, done <-chan struct{}) {
 	}
 }
 
-// serveCounting wants numbers to grow on each connection.
+// serveCounting checks that the numbers on each connection increase.
 func serveCounting(t *testing.T, ln *wiretest.Listener) {
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -74,7 +73,7 @@ func serveCounting(t *testing.T, ln *wiretest.Listener) {
 					return
 				}
 				if n := got.GetSuccess().GetRequestId(); n <= last {
-					t.Errorf("%d behind %d", n, last)
+					t.Errorf("got %d after %d", n, last)
 				} else {
 					last = n
 				}

@@ -12,7 +12,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// pair connects a client and a broker end without anything between.
+// pair returns the two ends of a direct connection.
 func pair(t *testing.T) (client, broker *wiretest.Peer) {
 	t.Helper()
 	ln, err := wiretest.Listen(patience)
@@ -68,7 +68,7 @@ func TestPeerConversation(t *testing.T) {
 		t.Error(err)
 	}
 	if pong, err := broker.Next(); err != nil || pong.GetType() != pulsarpb.BaseCommand_PONG {
-		t.Errorf("a PING got %v, %v", pong, err)
+		t.Errorf("response to PING = %v, %v", pong, err)
 	}
 	broker.Close()
 	if err := client.ExpectClose(); err != nil {
@@ -84,7 +84,6 @@ func TestPeerConversation(t *testing.T) {
 	}
 }
 
-// TestPeerDisappointed: each expectation fails when it should.
 func TestPeerDisappointed(t *testing.T) {
 	client, broker := pair(t)
 	success := &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)}
@@ -105,16 +104,16 @@ func TestPeerDisappointed(t *testing.T) {
 	}
 	hasty := wiretest.NewPeer(client.Conn(), time.Millisecond)
 	if err := hasty.ExpectClose(); err == nil {
-		t.Error("an open connection counts as closed")
+		t.Error("ExpectClose succeeded on an open connection")
 	}
 	if _, err := hasty.Expect(pulsarpb.BaseCommand_SUCCESS); err == nil {
-		t.Error("nothing counts as SUCCESS")
+		t.Error("Expect succeeded without a frame")
 	}
 	if err := broker.Reset(); err != nil {
 		t.Fatal(err)
 	}
 	if err := client.ExpectQuiet(patience); err == nil {
-		t.Error("a reset counts as quiet")
+		t.Error("ExpectQuiet succeeded on a reset connection")
 	}
 }
 
@@ -129,6 +128,6 @@ func TestReadGolden(t *testing.T) {
 		}
 	}
 	if _, err := wiretest.ReadGolden("../doc.go"); err == nil {
-		t.Error("a file of other content was read")
+		t.Error("ReadGolden accepted a file in another format")
 	}
 }

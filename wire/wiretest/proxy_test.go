@@ -30,11 +30,11 @@ func TestProxyPass(t *testing.T) {
 			s.hear(s.server, i)
 			s.hear(s.client, i)
 		}
-		s.eventually(func() bool { // a frame is counted when it has been passed on
+		s.eventually(func() bool { // a frame is counted after it is forwarded
 			c := s.proxy.Counts(wiretest.Pass)
 			return (raw || c.Frames == [2]int64{100, 100}) && c.Bytes[0] == c.Bytes[1] && c.Accepted == 1
 		}, "%+v", s.proxy.Counts(wiretest.Pass))
-		// An end goes one way; the other direction stays open.
+		// A half-close leaves the other direction open.
 		if err := s.client.Conn().(*net.TCPConn).CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
@@ -47,7 +47,7 @@ func TestProxyPass(t *testing.T) {
 		if err := s.client.ExpectClose(); err != nil {
 			t.Error(err)
 		}
-		s.eventually(func() bool { return s.proxy.Open() == 0 }, "link stays")
+		s.eventually(func() bool { return s.proxy.Open() == 0 }, "the link is still open")
 	}
 }
 
@@ -76,7 +76,7 @@ func TestProxyReset(t *testing.T) {
 		}
 	}
 	late, err := wiretest.Dial(s.proxy.Addr(), patience)
-	if err == nil { // else it was reset while connecting
+	if err == nil { // otherwise it was reset while connecting
 		defer late.Close()
 		_, err = late.Next()
 	}
@@ -88,7 +88,7 @@ func TestProxyReset(t *testing.T) {
 	s.say(c, 2)
 	s.hear(s.accept(), 2)
 	for end := time.Now().Add(patience); s.proxy.Open() > 1 && time.Now().Before(end); {
-		runtime.Gosched() // those that were reset are on their way out
+		runtime.Gosched() // wait until the reset links are removed
 	}
 	if n := s.proxy.ResetAll(); n != 1 {
 		t.Errorf("%d connections reset", n)
@@ -111,12 +111,11 @@ func TestProxyAcceptClose(t *testing.T) {
 	}
 }
 
-// TestProxySwallowing: what is said in a mode that swallows never arrives, what
-// comes after it does.
+// Frames sent in a dropping mode are lost; frames sent after it arrive.
 func TestProxySwallowing(t *testing.T) {
 	for _, c := range []struct {
 		mode     wiretest.Mode
-		up, down bool // swallowed
+		up, down bool // dropped
 	}{
 		{wiretest.Blackhole, true, true}, {wiretest.DropUp, true, false}, {wiretest.DropDown, false, true},
 	} {
@@ -140,7 +139,7 @@ func TestProxySwallowing(t *testing.T) {
 	}
 }
 
-// TestProxyBlackholeEnd: an end is not told either, until the mode changes.
+// A close is not propagated until the mode changes.
 func TestProxyBlackholeEnd(t *testing.T) {
 	s := newStage(t, false)
 	s.mode(wiretest.Blackhole)
@@ -152,7 +151,7 @@ func TestProxyBlackholeEnd(t *testing.T) {
 	if err := s.server.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
-	lonely := s.dial() // comes nowhere, is not told
+	lonely := s.dial() // never reaches the server
 	s.say(lonely, 1)
 	s.lost(wiretest.Blackhole, 2, 1)
 	s.mode(wiretest.Pass)
@@ -161,9 +160,9 @@ func TestProxyBlackholeEnd(t *testing.T) {
 	}
 	late := s.dial()
 	s.say(late, 5)
-	s.hear(s.accept(), 5) // the next that the server gets, behind the first
+	s.hear(s.accept(), 5) // the server's second connection
 	s.say(lonely, 2)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).Dropped[wiretest.Up] == 1 }, "not swallowed")
+	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).Dropped[wiretest.Up] == 1 }, "the frame was not dropped")
 }
 
 func TestProxyHalfOpen(t *testing.T) {
@@ -175,13 +174,13 @@ func TestProxyHalfOpen(t *testing.T) {
 	s.say(s.client, 1)
 	s.lost(wiretest.HalfOpen, 1, 0)
 	s.mode(wiretest.Pass)
-	s.say(s.client, 2) // still nobody there
+	s.say(s.client, 2) // the link stays severed
 	s.lost(wiretest.Pass, 1, 0)
 	if err := s.client.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
 	s.client.Close()
-	s.eventually(func() bool { return s.proxy.Open() == 0 }, "link stays")
+	s.eventually(func() bool { return s.proxy.Open() == 0 }, "the link is still open")
 }
 
 func TestProxyStall(t *testing.T) {
@@ -213,9 +212,9 @@ func TestProxySlow(t *testing.T) {
 		t.Fatal(err)
 	}
 	if took := time.Since(start); took < 150*time.Millisecond {
-		t.Errorf("4000 bytes at 20,000 a second took %s", took)
+		t.Errorf("4000 bytes at 20,000 per second took %s", took)
 	}
-	s.proxy.SetRate(1) // hours; Close ends it
+	s.proxy.SetRate(1) // would take an hour; Close interrupts it
 	if err := s.client.Send(long); err != nil {
 		t.Fatal(err)
 	}
@@ -252,15 +251,15 @@ func TestProxySwallow(t *testing.T) {
 	s.hear(s.server, 2)
 }
 
-// TestProxyRawMute: bytes that were lost from a stream cannot be made good; the other direction goes on.
+// In raw mode, a direction that has lost data stays dead while the other continues.
 func TestProxyRawMute(t *testing.T) {
 	s := newStage(t, true)
 	s.mode(wiretest.DropUp)
 	s.say(s.client, 1)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.DropUp).DroppedBytes[wiretest.Up] > 0 }, "nothing lost")
+	s.eventually(func() bool { return s.proxy.Counts(wiretest.DropUp).DroppedBytes[wiretest.Up] > 0 }, "nothing was dropped")
 	s.mode(wiretest.Pass)
 	s.say(s.client, 2)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).DroppedBytes[wiretest.Up] > 0 }, "not mute")
+	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).DroppedBytes[wiretest.Up] > 0 }, "later data was not dropped")
 	s.say(s.server, 2)
 	s.hear(s.client, 2)
 	c := s.dial()
@@ -317,10 +316,10 @@ func TestProxyClosed(t *testing.T) {
 		t.Error(err)
 	}
 	if err := s.proxy.SetMode(wiretest.Pass); err == nil {
-		t.Error("a closed proxy takes a mode")
+		t.Error("SetMode succeeded on a closed proxy")
 	}
 	if _, err := net.Dial("tcp", s.proxy.Addr()); err == nil {
-		t.Error("a closed proxy takes connections")
+		t.Error("a closed proxy accepts connections")
 	}
 }
 
@@ -331,6 +330,6 @@ func TestModeNames(t *testing.T) {
 		}
 	}
 	if _, err := wiretest.ParseMode("vanish"); err == nil {
-		t.Error("unknown mode")
+		t.Error("ParseMode accepted an unknown name")
 	}
 }

@@ -8,10 +8,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// patience is how long anything may take.
+// testTimeout limits every wait.
 const patience = 10 * time.Second
 
-// stage is a client, the proxy and a server, and the connection through all.
+// fixture is a client connected to a server through a proxy.
 type stage struct {
 	t              *testing.T
 	proxy          *wiretest.Proxy
@@ -66,11 +66,11 @@ func (s *stage) mode(m wiretest.Mode) {
 	}
 }
 
-// say sends a SUCCESS with a number, hear wants one with that number.
+// send sends SUCCESS with request ID n, and expect expects it.
 func (s *stage) say(p *wiretest.Peer, n uint64) {
 	s.t.Helper()
 	if err := p.Send(&pulsarpb.CommandSuccess{RequestId: &n}); err != nil {
-		s.t.Fatalf("say %d: %v", n, err)
+		s.t.Fatalf("send %d: %v", n, err)
 	}
 }
 
@@ -78,14 +78,14 @@ func (s *stage) hear(p *wiretest.Peer, n uint64) {
 	s.t.Helper()
 	got, err := p.Expect(pulsarpb.BaseCommand_SUCCESS)
 	if err != nil {
-		s.t.Fatalf("hear %d: %v", n, err)
+		s.t.Fatalf("expect %d: %v", n, err)
 	}
 	if got.GetSuccess().GetRequestId() != n {
-		s.t.Fatalf("heard %d, want %d", got.GetSuccess().GetRequestId(), n)
+		s.t.Fatalf("got %d, want %d", got.GetSuccess().GetRequestId(), n)
 	}
 }
 
-// lost waits until so many frames were swallowed.
+// waitDropped waits until the given numbers of frames have been dropped in mode m.
 func (s *stage) lost(m wiretest.Mode, up, down int64) {
 	s.t.Helper()
 	s.eventually(func() bool { return s.proxy.Counts(m).Dropped == [2]int64{up, down} }, "%+v", s.proxy.Counts(m))
