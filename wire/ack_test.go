@@ -58,7 +58,7 @@ func TestParseAckPacked(t *testing.T) {
 	if want := append(set, 9); !slices.Equal(a.IDs[0].AckSet, want) {
 		t.Errorf("%v, want %v", a.IDs[0].AckSet, want)
 	}
-	compareHot(t, cmd)
+	compareParsers(t, cmd)
 }
 
 // packedAck returns an ACK for one ID with a packed ack_set, followed by the bytes in more.
@@ -68,7 +68,7 @@ func packedAck(words []byte, more ...byte) []byte {
 	return protowire.AppendBytes([]byte{8, 10, 10<<3 | 2}, body)
 }
 
-func TestParseHalfTxn(t *testing.T) {
+func TestTxnNeedsBothFields(t *testing.T) {
 	for _, both := range []bool{false, true} {
 		ack := ackOf(nil)
 		send := &pulsarpb.CommandSend{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(2), TxnidLeastBits: proto.Uint64(3)}

@@ -10,7 +10,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-func TestNoGarbage(t *testing.T) {
+func TestHotPathDoesNotAllocate(t *testing.T) {
 	set := []int64{-1, 5}
 	send := goldenFrame(t, "send-batch-highest")
 	keyed := metadata()
@@ -64,7 +64,7 @@ func TestNoGarbage(t *testing.T) {
 	}
 }
 
-func TestNoGarbageReader(t *testing.T) {
+func TestReaderDoesNotAllocate(t *testing.T) {
 	var stream []byte
 	for _, g := range golden(t) {
 		stream = append(stream, g.Frame...)

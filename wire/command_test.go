@@ -70,7 +70,7 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 }
 
-func TestDecodeNewerFields(t *testing.T) {
+func TestDecodeDropsUnknownFields(t *testing.T) {
 	cmd := commandBytes(t, &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)})
 	cmd = protowire.AppendTag(cmd, 500, protowire.BytesType)
 	cmd = protowire.AppendBytes(cmd, make([]byte, 1000))
@@ -103,7 +103,7 @@ func TestAppendCommandRefuses(t *testing.T) {
 }
 
 // The values are at the boundaries of varint lengths.
-func TestAppendByHand(t *testing.T) {
+func TestEncodersMatchGeneratedCode(t *testing.T) {
 	for _, n := range []int64{0, 1, 127, 128, 1 << 14, 1 << 32, -1, 1<<63 - 1} {
 		compareEncoding(t, wire.AppendSendReceipt(nil, uint64(n), n, n, n, n), &pulsarpb.CommandSendReceipt{
 			ProducerId: proto.Uint64(uint64(n)), SequenceId: proto.Uint64(uint64(n)), HighestSequenceId: proto.Uint64(uint64(n)),
@@ -150,7 +150,7 @@ func compareEncoding(t *testing.T, got []byte, sub proto.Message, entry []byte) 
 	}
 }
 
-func TestHotRefuses(t *testing.T) {
+func TestParsersRejectMalformedCommands(t *testing.T) {
 	parse := map[pulsarpb.BaseCommand_Type]func([]byte) error{
 		pulsarpb.BaseCommand_SEND:                              func(b []byte) error { return wire.ParseSend(b, new(wire.Send)) },
 		pulsarpb.BaseCommand_ACK:                               func(b []byte) error { return wire.ParseAck(b, new(wire.Ack)) },

@@ -19,7 +19,7 @@ func frameOf(t testing.TB, sub proto.Message, entry []byte) []byte {
 	return b
 }
 
-func TestDumpSecrets(t *testing.T) {
+func TestDumpOmitsCredentials(t *testing.T) {
 	const token = "eyJhbGciOiJIUzI1NiJ9"
 	for _, sub := range []proto.Message{
 		&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: []byte(token), OriginalAuthData: proto.String(token)},
@@ -33,7 +33,7 @@ func TestDumpSecrets(t *testing.T) {
 	}
 }
 
-func TestDumpBroken(t *testing.T) {
+func TestDumpMalformedFrames(t *testing.T) {
 	send := &pulsarpb.CommandSend{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(2)}
 	for _, c := range []struct {
 		name  string
@@ -73,7 +73,7 @@ func framed(cmd []byte) []byte {
 	return append(sizes(uint32(4+len(cmd)), uint32(len(cmd))), cmd...)
 }
 
-func TestDumpBounded(t *testing.T) {
+func TestDumpLengthIsBounded(t *testing.T) {
 	topics := make([]string, 100_000)
 	for i := range topics {
 		topics[i] = strings.Repeat("topic", 10)

@@ -82,7 +82,7 @@ func FuzzDecode(f *testing.F) {
 			}
 			return
 		}
-		compareHot(t, cmd)
+		compareParsers(t, cmd)
 		frame, err := wire.AppendCommand(nil, c)
 		if err != nil {
 			t.Fatal(err)
@@ -124,7 +124,7 @@ func FuzzAck(f *testing.F) {
 		if err := wire.ParseRedeliver(cmd, &r); err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, wire.ErrTooLarge) {
 			t.Fatal(err)
 		}
-		compareHot(t, cmd)
+		compareParsers(t, cmd)
 	})
 }
 

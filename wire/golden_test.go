@@ -44,7 +44,7 @@ func goldenFrame(t testing.TB, name string) wire.Frame {
 	return wire.Frame{}
 }
 
-func TestGolden(t *testing.T) {
+func TestGoldenRoundTrip(t *testing.T) {
 	for _, g := range golden(t) {
 		t.Run(g.Name, func(t *testing.T) {
 			f, err := wire.SplitFrame(g.Frame)
@@ -65,7 +65,7 @@ func TestGolden(t *testing.T) {
 			if want := "before" + string(g.Frame); string(got) != want {
 				t.Errorf("encoded\n%x, want\n%x", got, want)
 			}
-			if hot := appendHot(c, f.Entry); hot != nil && !bytes.Equal(hot, g.Frame) {
+			if hot := appendByHand(c, f.Entry); hot != nil && !bytes.Equal(hot, g.Frame) {
 				t.Errorf("encoded by hand\n%x, want\n%x", hot, g.Frame)
 			}
 		})
@@ -73,7 +73,7 @@ func TestGolden(t *testing.T) {
 }
 
 // appendByHand encodes c with its hand-written encoder. It returns nil if there is none.
-func appendHot(c *pulsarpb.BaseCommand, entry []byte) []byte {
+func appendByHand(c *pulsarpb.BaseCommand, entry []byte) []byte {
 	switch c.GetType() {
 	case pulsarpb.BaseCommand_SEND_RECEIPT:
 		r := c.GetSendReceipt()
@@ -83,13 +83,13 @@ func appendHot(c *pulsarpb.BaseCommand, entry []byte) []byte {
 		a := c.GetAckResponse()
 		return wire.AppendAckResponse(nil, a.GetConsumerId(), a.GetRequestId(), a.GetError(), a.GetMessage())
 	case pulsarpb.BaseCommand_MESSAGE:
-		h := headOf(c.GetMessage())
+		h := messageCommandOf(c.GetMessage())
 		return append(wire.AppendMessage(nil, &h, len(entry)), entry...)
 	}
 	return nil
 }
 
-func headOf(m *pulsarpb.CommandMessage) wire.MessageCommand {
+func messageCommandOf(m *pulsarpb.CommandMessage) wire.MessageCommand {
 	return wire.MessageCommand{
 		ConsumerID: m.GetConsumerId(),
 		Ledger:     int64(m.GetMessageId().GetLedgerId()), Entry: int64(m.GetMessageId().GetEntryId()),
@@ -152,18 +152,18 @@ func TestGoldenDump(t *testing.T) {
 	}
 }
 
-func TestGoldenHot(t *testing.T) {
+func TestGoldenParsersMatchGeneratedCode(t *testing.T) {
 	seen := map[pulsarpb.BaseCommand_Type]int{}
 	for _, g := range golden(t) {
 		f, err := wire.SplitFrame(g.Frame)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if compareHot(t, f.CommandBytes) {
+		if compareParsers(t, f.CommandBytes) {
 			seen[f.Type]++
 		}
 	}
-	for _, typ := range hotTypes {
+	for _, typ := range handParsedTypes {
 		if seen[typ] == 0 {
 			t.Errorf("no golden %s", typ)
 		}
@@ -233,7 +233,7 @@ func checkCompressionRun(t *testing.T, name string, payloads []string) {
 	}
 }
 
-func TestPing(t *testing.T) {
+func TestPingAndPongFrames(t *testing.T) {
 	for frame, sub := range map[string]proto.Message{
 		wire.PingFrame: &pulsarpb.CommandPing{},
 		wire.PongFrame: &pulsarpb.CommandPong{},

@@ -140,7 +140,7 @@ func TestParseMessageSizes(t *testing.T) {
 	}
 }
 
-func TestParseMessageFacts(t *testing.T) {
+func TestParseMessageFields(t *testing.T) {
 	m := metadata()
 	m.Properties = []*pulsarpb.KeyValue{{Key: proto.String("a"), Value: proto.String("1")}}
 	m.PartitionKey = proto.String("")
@@ -174,7 +174,7 @@ func TestParseMessageFacts(t *testing.T) {
 	}
 }
 
-func TestCheck(t *testing.T) {
+func TestCheckBatchCount(t *testing.T) {
 	const limit = 1000
 	for _, c := range []struct {
 		name       string

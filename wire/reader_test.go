@@ -55,7 +55,7 @@ func TestReaderBounds(t *testing.T) {
 	}
 }
 
-func TestReaderLimitBeforeLogin(t *testing.T) {
+func TestReaderSetLimit(t *testing.T) {
 	frame := sizes(70<<10, 2, 8, 18)
 	r := wire.NewReader(bytes.NewReader(frame), 64<<10)
 	if _, err := r.Next(); !errors.Is(err, wire.ErrTooLarge) {
@@ -96,7 +96,7 @@ func TestReaderType(t *testing.T) {
 	}
 }
 
-func TestReaderEnds(t *testing.T) {
+func TestReaderEOF(t *testing.T) {
 	frame := []byte(wire.PingFrame)
 	for cut := range len(frame) {
 		r := wire.NewReader(iotest.OneByteReader(bytes.NewReader(frame[:cut])), 100)
@@ -114,7 +114,7 @@ func TestReaderEnds(t *testing.T) {
 	}
 }
 
-func TestReaderSkipsWhatIsLeft(t *testing.T) {
+func TestNextSkipsRestOfFrame(t *testing.T) {
 	long := append(sizes(4+3000, 2, 8, 6), make([]byte, 2998)...)
 	stream := append(bytes.Repeat(long, 3), wire.PingFrame...)
 	r := wire.NewReader(bytes.NewReader(stream), 1<<16)
@@ -137,7 +137,7 @@ func TestReaderSkipsWhatIsLeft(t *testing.T) {
 	}
 }
 
-func TestReaderAfterDeadline(t *testing.T) {
+func TestReaderResumesAfterTimeout(t *testing.T) {
 	var parts []io.Reader
 	for _, b := range []byte(wire.PingFrame + wire.PongFrame) {
 		parts = append(parts, iotest.ErrReader(os.ErrDeadlineExceeded), bytes.NewReader([]byte{b}))
@@ -168,13 +168,13 @@ func (s *sequence) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	part := s.parts[0]
-	if g, ok := part.(*together); !ok || len(g.b) <= len(p) {
+	if g, ok := part.(*dataErrReader); !ok || len(g.b) <= len(p) {
 		s.parts = s.parts[1:]
 	}
 	return part.Read(p)
 }
 
-func TestReaderForeign(t *testing.T) {
+func TestReaderRecognizesOtherProtocols(t *testing.T) {
 	tls := append([]byte{0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3}, make([]byte, 200)...)
 	for _, c := range []struct {
 		name, bytes, want string
@@ -195,8 +195,8 @@ func TestReaderForeign(t *testing.T) {
 	} {
 		r := wire.NewReader(strings.NewReader(c.bytes), wire.MaxFrame(wire.DefaultMaxMessageSize))
 		_, err := r.Next()
-		var foreign *wire.WrongProtocolError
-		if found := errors.As(err, &foreign); found != (c.want != "") {
+		var wrongProtocol *wire.WrongProtocolError
+		if found := errors.As(err, &wrongProtocol); found != (c.want != "") {
 			t.Errorf("%s: %v", c.name, err)
 		} else if found && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %q does not name %s", c.name, err, c.want)
@@ -209,7 +209,7 @@ func TestReaderForeign(t *testing.T) {
 	r := wire.NewReader(strings.NewReader(wire.PingFrame+"GET / HTTP/1.1"), 1000)
 	r.Next()
 	_, err := r.Next()
-	if foreign := (*wire.WrongProtocolError)(nil); errors.As(err, &foreign) || !errors.Is(err, wire.ErrTooLarge) {
+	if wrongProtocol := (*wire.WrongProtocolError)(nil); errors.As(err, &wrongProtocol) || !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("HTTP after PING: %v", err)
 	}
 }
@@ -221,7 +221,7 @@ func TestReaderIdleSize(t *testing.T) {
 	}
 }
 
-func TestReaderAnnouncedSize(t *testing.T) {
+func TestDeclaredSizeAllocatesNothing(t *testing.T) {
 	frame := sizes(5<<20, 4<<20, 8, 6)
 	src := &endless{frame: frame}
 	r := wire.NewReader(src, wire.MaxFrame(5<<20))
@@ -259,7 +259,7 @@ func TestReaderKeepsErrors(t *testing.T) {
 	broken := errors.New("broken")
 	large := append(sizes(4+3000, 2, 8, 6), make([]byte, 2998)...)
 	for name, frame := range map[string][]byte{"buffered": []byte(wire.PingFrame), "straight": large} {
-		r := wire.NewReader(&sequence{[]io.Reader{&together{frame, broken}, strings.NewReader(wire.PingFrame)}}, 1<<20)
+		r := wire.NewReader(&sequence{[]io.Reader{&dataErrReader{frame, broken}, strings.NewReader(wire.PingFrame)}}, 1<<20)
 		h, err := r.Next()
 		if err == nil {
 			err = r.ReadBody(make([]byte, h.Body()))
@@ -274,12 +274,12 @@ func TestReaderKeepsErrors(t *testing.T) {
 }
 
 // dataErrReader returns err together with the last bytes of b.
-type together struct {
+type dataErrReader struct {
 	b   []byte
 	err error
 }
 
-func (g *together) Read(p []byte) (int, error) {
+func (g *dataErrReader) Read(p []byte) (int, error) {
 	n := copy(p, g.b)
 	if g.b = g.b[n:]; len(g.b) > 0 {
 		return n, nil
@@ -287,13 +287,13 @@ func (g *together) Read(p []byte) (int, error) {
 	return n, g.err
 }
 
-func TestReaderStubborn(t *testing.T) {
-	r := wire.NewReader(mute{}, 100)
+func TestReaderFailsWithoutProgress(t *testing.T) {
+	r := wire.NewReader(emptyReader{}, 100)
 	if _, err := r.Next(); err != io.ErrNoProgress {
 		t.Errorf("%v, want ErrNoProgress", err)
 	}
 }
 
-type mute struct{}
+type emptyReader struct{}
 
-func (mute) Read([]byte) (int, error) { return 0, nil }
+func (emptyReader) Read([]byte) (int, error) { return 0, nil }

@@ -51,7 +51,7 @@ func TestVectorFrames(t *testing.T) {
 	}
 }
 
-func TestSlot(t *testing.T) {
+func TestKeyHash(t *testing.T) {
 	for key, want := range map[string]uint16{
 		"": 1, "a": 27058, "key-1": 5536, "NONE_KEY": 48803, "order-42": 41358,
 	} {

@@ -15,12 +15,12 @@ import (
 // pair returns the two ends of a direct connection.
 func pair(t *testing.T) (client, broker *wiretest.Peer) {
 	t.Helper()
-	ln, err := wiretest.Listen(patience)
+	ln, err := wiretest.Listen(testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	if client, err = wiretest.Dial(ln.Addr(), patience); err != nil {
+	if client, err = wiretest.Dial(ln.Addr(), testTimeout); err != nil {
 		t.Fatal(err)
 	}
 	if broker, err = ln.Accept(); err != nil {
@@ -84,35 +84,35 @@ func TestPeerConversation(t *testing.T) {
 	}
 }
 
-func TestPeerDisappointed(t *testing.T) {
+func TestPeerExpectationsFail(t *testing.T) {
 	client, broker := pair(t)
 	success := &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)}
-	say := func() {
+	send := func() {
 		if err := broker.Send(success); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for name, expect := range map[string]func() error{
 		"other type": func() error { _, err := client.Expect(pulsarpb.BaseCommand_ERROR); return err },
-		"quiet":      func() error { return client.ExpectQuiet(patience) },
+		"quiet":      func() error { return client.ExpectQuiet(testTimeout) },
 		"close":      func() error { return client.ExpectClose() },
 	} {
-		say()
+		send()
 		if err := expect(); err == nil || !strings.Contains(err.Error(), "SUCCESS {request_id:7}") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	hasty := wiretest.NewPeer(client.Conn(), time.Millisecond)
-	if err := hasty.ExpectClose(); err == nil {
+	impatient := wiretest.NewPeer(client.Conn(), time.Millisecond)
+	if err := impatient.ExpectClose(); err == nil {
 		t.Error("ExpectClose succeeded on an open connection")
 	}
-	if _, err := hasty.Expect(pulsarpb.BaseCommand_SUCCESS); err == nil {
+	if _, err := impatient.Expect(pulsarpb.BaseCommand_SUCCESS); err == nil {
 		t.Error("Expect succeeded without a frame")
 	}
 	if err := broker.Reset(); err != nil {
 		t.Fatal(err)
 	}
-	if err := client.ExpectQuiet(patience); err == nil {
+	if err := client.ExpectQuiet(testTimeout); err == nil {
 		t.Error("ExpectQuiet succeeded on a reset connection")
 	}
 }

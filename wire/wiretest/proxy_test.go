@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"runtime"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -19,16 +21,110 @@ import (
 	"wayside/wire/wiretest"
 )
 
+// testTimeout limits every wait.
+const testTimeout = 10 * time.Second
+
+// fixture is a client connected to a server through a proxy.
+type fixture struct {
+	t              *testing.T
+	proxy          *wiretest.Proxy
+	listener       *wiretest.Listener
+	client, server *wiretest.Peer
+}
+
+func newFixture(t *testing.T, raw bool) *fixture {
+	t.Helper()
+	ln, err := wiretest.Listen(testTimeout)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: ln.Addr(), Raw: raw})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &fixture{t: t, proxy: p, listener: ln}
+	t.Cleanup(func() {
+		p.Close()
+		ln.Close()
+	})
+	s.client = s.dial()
+	s.server = s.accept()
+	return s
+}
+
+func (s *fixture) dial() *wiretest.Peer {
+	s.t.Helper()
+	c, err := wiretest.Dial(s.proxy.Addr(), testTimeout)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { c.Close() })
+	return c
+}
+
+func (s *fixture) accept() *wiretest.Peer {
+	s.t.Helper()
+	c, err := s.listener.Accept()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { c.Close() })
+	return c
+}
+
+func (s *fixture) setMode(m wiretest.Mode) {
+	s.t.Helper()
+	if err := s.proxy.SetMode(m); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// send sends SUCCESS with request ID n, and expect expects it.
+func (s *fixture) send(p *wiretest.Peer, n uint64) {
+	s.t.Helper()
+	if err := p.Send(&pulsarpb.CommandSuccess{RequestId: &n}); err != nil {
+		s.t.Fatalf("send %d: %v", n, err)
+	}
+}
+
+func (s *fixture) expect(p *wiretest.Peer, n uint64) {
+	s.t.Helper()
+	got, err := p.Expect(pulsarpb.BaseCommand_SUCCESS)
+	if err != nil {
+		s.t.Fatalf("expect %d: %v", n, err)
+	}
+	if got.GetSuccess().GetRequestId() != n {
+		s.t.Fatalf("got %d, want %d", got.GetSuccess().GetRequestId(), n)
+	}
+}
+
+// waitDropped waits until the given numbers of frames have been dropped in mode m.
+func (s *fixture) waitDropped(m wiretest.Mode, up, down int64) {
+	s.t.Helper()
+	s.eventually(func() bool { return s.proxy.Counts(m).Dropped == [2]int64{up, down} }, "%+v", s.proxy.Counts(m))
+}
+
+func (s *fixture) eventually(cond func() bool, format string, args ...any) {
+	s.t.Helper()
+	tick := time.NewTicker(time.Millisecond)
+	defer tick.Stop()
+	for end := time.Now().Add(testTimeout); !cond(); <-tick.C {
+		if time.Now().After(end) {
+			s.t.Fatalf(format, args...)
+		}
+	}
+}
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestProxyPass(t *testing.T) {
 	for _, raw := range []bool{false, true} {
-		s := newStage(t, raw)
+		s := newFixture(t, raw)
 		for i := range uint64(100) {
-			s.say(s.client, i)
-			s.say(s.server, i)
-			s.hear(s.server, i)
-			s.hear(s.client, i)
+			s.send(s.client, i)
+			s.send(s.server, i)
+			s.expect(s.server, i)
+			s.expect(s.client, i)
 		}
 		s.eventually(func() bool { // a frame is counted after it is forwarded
 			c := s.proxy.Counts(wiretest.Pass)
@@ -41,8 +137,8 @@ func TestProxyPass(t *testing.T) {
 		if err := s.server.ExpectClose(); err != nil {
 			t.Error(err)
 		}
-		s.say(s.server, 7)
-		s.hear(s.client, 7)
+		s.send(s.server, 7)
+		s.expect(s.client, 7)
 		s.server.Close()
 		if err := s.client.ExpectClose(); err != nil {
 			t.Error(err)
@@ -52,30 +148,30 @@ func TestProxyPass(t *testing.T) {
 }
 
 func TestProxyRefuse(t *testing.T) {
-	s := newStage(t, false)
-	s.mode(wiretest.Refuse)
+	s := newFixture(t, false)
+	s.setMode(wiretest.Refuse)
 	if c, err := net.Dial("tcp", s.proxy.Addr()); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("%v, %v", c, err)
 	}
-	s.say(s.client, 1)
-	s.hear(s.server, 1)
-	s.mode(wiretest.Pass)
+	s.send(s.client, 1)
+	s.expect(s.server, 1)
+	s.setMode(wiretest.Pass)
 	c := s.dial()
-	s.say(c, 2)
-	s.hear(s.accept(), 2)
+	s.send(c, 2)
+	s.expect(s.accept(), 2)
 }
 
 func TestProxyReset(t *testing.T) {
-	s := newStage(t, false)
-	s.say(s.client, 1)
-	s.hear(s.server, 1)
-	s.mode(wiretest.Reset)
+	s := newFixture(t, false)
+	s.send(s.client, 1)
+	s.expect(s.server, 1)
+	s.setMode(wiretest.Reset)
 	for name, p := range map[string]*wiretest.Peer{"client": s.client, "server": s.server} {
 		if _, err := p.Next(); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	late, err := wiretest.Dial(s.proxy.Addr(), patience)
+	late, err := wiretest.Dial(s.proxy.Addr(), testTimeout)
 	if err == nil { // otherwise it was reset while connecting
 		defer late.Close()
 		_, err = late.Next()
@@ -83,11 +179,11 @@ func TestProxyReset(t *testing.T) {
 	if !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("new connection: %v", err)
 	}
-	s.mode(wiretest.Pass)
+	s.setMode(wiretest.Pass)
 	c := s.dial()
-	s.say(c, 2)
-	s.hear(s.accept(), 2)
-	for end := time.Now().Add(patience); s.proxy.Open() > 1 && time.Now().Before(end); {
+	s.send(c, 2)
+	s.expect(s.accept(), 2)
+	for end := time.Now().Add(testTimeout); s.proxy.Open() > 1 && time.Now().Before(end); {
 		runtime.Gosched() // wait until the reset links are removed
 	}
 	if n := s.proxy.ResetAll(); n != 1 {
@@ -99,83 +195,83 @@ func TestProxyReset(t *testing.T) {
 }
 
 func TestProxyAcceptClose(t *testing.T) {
-	s := newStage(t, false)
-	s.mode(wiretest.AcceptClose)
+	s := newFixture(t, false)
+	s.setMode(wiretest.AcceptClose)
 	if _, err := s.dial().Next(); err != io.EOF && !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("new connection: %v", err)
 	}
-	s.say(s.client, 1)
-	s.hear(s.server, 1)
+	s.send(s.client, 1)
+	s.expect(s.server, 1)
 	if c := s.proxy.Counts(wiretest.AcceptClose); c.Accepted != 1 {
 		t.Errorf("%+v", c)
 	}
 }
 
 // Frames sent in a dropping mode are lost; frames sent after it arrive.
-func TestProxySwallowing(t *testing.T) {
+func TestProxyDroppingModes(t *testing.T) {
 	for _, c := range []struct {
 		mode     wiretest.Mode
 		up, down bool // dropped
 	}{
 		{wiretest.Blackhole, true, true}, {wiretest.DropUp, true, false}, {wiretest.DropDown, false, true},
 	} {
-		s := newStage(t, false)
-		s.mode(c.mode)
-		s.say(s.client, 1)
-		s.say(s.server, 1)
+		s := newFixture(t, false)
+		s.setMode(c.mode)
+		s.send(s.client, 1)
+		s.send(s.server, 1)
 		if !c.up {
-			s.hear(s.server, 1)
+			s.expect(s.server, 1)
 		}
 		if !c.down {
-			s.hear(s.client, 1)
+			s.expect(s.client, 1)
 		}
 		count := map[bool]int64{true: 1}
-		s.lost(c.mode, count[c.up], count[c.down])
-		s.mode(wiretest.Pass)
-		s.say(s.client, 2)
-		s.say(s.server, 2)
-		s.hear(s.server, 2)
-		s.hear(s.client, 2)
+		s.waitDropped(c.mode, count[c.up], count[c.down])
+		s.setMode(wiretest.Pass)
+		s.send(s.client, 2)
+		s.send(s.server, 2)
+		s.expect(s.server, 2)
+		s.expect(s.client, 2)
 	}
 }
 
 // A close is not propagated until the mode changes.
-func TestProxyBlackholeEnd(t *testing.T) {
-	s := newStage(t, false)
-	s.mode(wiretest.Blackhole)
-	s.say(s.client, 1)
+func TestProxyBlackholeHidesClose(t *testing.T) {
+	s := newFixture(t, false)
+	s.setMode(wiretest.Blackhole)
+	s.send(s.client, 1)
 	s.client.Close()
-	s.lost(wiretest.Blackhole, 1, 0)
-	s.say(s.server, 1)
-	s.lost(wiretest.Blackhole, 1, 1)
+	s.waitDropped(wiretest.Blackhole, 1, 0)
+	s.send(s.server, 1)
+	s.waitDropped(wiretest.Blackhole, 1, 1)
 	if err := s.server.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
-	lonely := s.dial() // never reaches the server
-	s.say(lonely, 1)
-	s.lost(wiretest.Blackhole, 2, 1)
-	s.mode(wiretest.Pass)
+	blackholed := s.dial() // never reaches the server
+	s.send(blackholed, 1)
+	s.waitDropped(wiretest.Blackhole, 2, 1)
+	s.setMode(wiretest.Pass)
 	if err := s.server.ExpectClose(); err != nil {
 		t.Error(err)
 	}
 	late := s.dial()
-	s.say(late, 5)
-	s.hear(s.accept(), 5) // the server's second connection
-	s.say(lonely, 2)
+	s.send(late, 5)
+	s.expect(s.accept(), 5) // the server's second connection
+	s.send(blackholed, 2)
 	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).Dropped[wiretest.Up] == 1 }, "the frame was not dropped")
 }
 
 func TestProxyHalfOpen(t *testing.T) {
-	s := newStage(t, false)
-	s.mode(wiretest.HalfOpen)
+	s := newFixture(t, false)
+	s.setMode(wiretest.HalfOpen)
 	if err := s.server.ExpectClose(); err != nil {
 		t.Error(err)
 	}
-	s.say(s.client, 1)
-	s.lost(wiretest.HalfOpen, 1, 0)
-	s.mode(wiretest.Pass)
-	s.say(s.client, 2) // the link stays severed
-	s.lost(wiretest.Pass, 1, 0)
+	s.send(s.client, 1)
+	s.waitDropped(wiretest.HalfOpen, 1, 0)
+	s.setMode(wiretest.Pass)
+	s.send(s.client, 2) // the link stays severed
+	s.waitDropped(wiretest.Pass, 1, 0)
 	if err := s.client.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
@@ -184,23 +280,23 @@ func TestProxyHalfOpen(t *testing.T) {
 }
 
 func TestProxyStall(t *testing.T) {
-	s := newStage(t, false)
-	s.mode(wiretest.Stall)
-	s.say(s.client, 1)
-	s.say(s.server, 1)
+	s := newFixture(t, false)
+	s.setMode(wiretest.Stall)
+	s.send(s.client, 1)
+	s.send(s.server, 1)
 	late := s.dial()
-	s.say(late, 3)
+	s.send(late, 3)
 	if err := s.server.ExpectQuiet(50 * time.Millisecond); err != nil {
 		t.Error(err)
 	}
-	s.mode(wiretest.Pass)
-	s.hear(s.server, 1)
-	s.hear(s.client, 1)
-	s.hear(s.accept(), 3)
+	s.setMode(wiretest.Pass)
+	s.expect(s.server, 1)
+	s.expect(s.client, 1)
+	s.expect(s.accept(), 3)
 }
 
-func TestProxySlow(t *testing.T) {
-	s := newStage(t, false)
+func TestProxyRateLimit(t *testing.T) {
+	s := newFixture(t, false)
 	s.proxy.SetRate(20_000)
 	start := time.Now()
 	long := &pulsarpb.CommandError{RequestId: proto.Uint64(1), Error: pulsarpb.ServerError_UnknownError.Enum(),
@@ -220,8 +316,8 @@ func TestProxySlow(t *testing.T) {
 	}
 }
 
-func TestProxySwallow(t *testing.T) {
-	s := newStage(t, false)
+func TestProxyDropFrames(t *testing.T) {
+	s := newFixture(t, false)
 	receipt := func(n int64) {
 		t.Helper()
 		if err := s.server.SendFrame(wire.AppendSendReceipt(nil, 1, n, 0, 5, n)); err != nil {
@@ -230,45 +326,45 @@ func TestProxySwallow(t *testing.T) {
 	}
 	s.proxy.DropFrames(wiretest.NextOf(2, pulsarpb.BaseCommand_SEND_RECEIPT))
 	receipt(0)
-	s.say(s.server, 0)
+	s.send(s.server, 0)
 	receipt(1)
 	receipt(2)
-	s.hear(s.client, 0)
+	s.expect(s.client, 0)
 	got, err := s.client.Expect(pulsarpb.BaseCommand_SEND_RECEIPT)
 	if err != nil || got.GetSendReceipt().GetSequenceId() != 2 {
 		t.Errorf("%v, %v", got, err)
 	}
-	s.lost(wiretest.Pass, 0, 2)
+	s.waitDropped(wiretest.Pass, 0, 2)
 	s.proxy.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
 		return d == wiretest.Up && f.Type == pulsarpb.BaseCommand_SUCCESS
 	})
-	s.say(s.client, 1)
-	s.say(s.server, 1)
-	s.hear(s.client, 1)
-	s.lost(wiretest.Pass, 1, 2)
+	s.send(s.client, 1)
+	s.send(s.server, 1)
+	s.expect(s.client, 1)
+	s.waitDropped(wiretest.Pass, 1, 2)
 	s.proxy.DropFrames(nil)
-	s.say(s.client, 2)
-	s.hear(s.server, 2)
+	s.send(s.client, 2)
+	s.expect(s.server, 2)
 }
 
 // In raw mode, a direction that has lost data stays dead while the other continues.
-func TestProxyRawMute(t *testing.T) {
-	s := newStage(t, true)
-	s.mode(wiretest.DropUp)
-	s.say(s.client, 1)
+func TestProxyRawDropsRestOfStream(t *testing.T) {
+	s := newFixture(t, true)
+	s.setMode(wiretest.DropUp)
+	s.send(s.client, 1)
 	s.eventually(func() bool { return s.proxy.Counts(wiretest.DropUp).DroppedBytes[wiretest.Up] > 0 }, "nothing was dropped")
-	s.mode(wiretest.Pass)
-	s.say(s.client, 2)
+	s.setMode(wiretest.Pass)
+	s.send(s.client, 2)
 	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).DroppedBytes[wiretest.Up] > 0 }, "later data was not dropped")
-	s.say(s.server, 2)
-	s.hear(s.client, 2)
+	s.send(s.server, 2)
+	s.expect(s.client, 2)
 	c := s.dial()
-	s.say(c, 3)
-	s.hear(s.accept(), 3)
+	s.send(c, 3)
+	s.expect(s.accept(), 3)
 }
 
 func TestProxyUnreachable(t *testing.T) {
-	s := newStage(t, false)
+	s := newFixture(t, false)
 	s.listener.Close()
 	if err := s.dial().ExpectClose(); err != nil {
 		t.Error(err)
@@ -278,8 +374,8 @@ func TestProxyUnreachable(t *testing.T) {
 	}
 }
 
-func TestProxyWatch(t *testing.T) {
-	ln, err := wiretest.Listen(patience)
+func TestProxyOnFrame(t *testing.T) {
+	ln, err := wiretest.Listen(testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -292,7 +388,7 @@ func TestProxyWatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	c, err := wiretest.Dial(p.Addr(), patience)
+	c, err := wiretest.Dial(p.Addr(), testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -306,9 +402,9 @@ func TestProxyWatch(t *testing.T) {
 }
 
 func TestProxyClosed(t *testing.T) {
-	s := newStage(t, false)
-	s.mode(wiretest.Stall)
-	s.say(s.client, 1)
+	s := newFixture(t, false)
+	s.setMode(wiretest.Stall)
+	s.send(s.client, 1)
 	if err := s.proxy.Close(); err != nil {
 		t.Error(err)
 	}
@@ -331,5 +427,77 @@ func TestModeNames(t *testing.T) {
 	}
 	if _, err := wiretest.ParseMode("vanish"); err == nil {
 		t.Error("ParseMode accepted an unknown name")
+	}
+}
+
+// Under random mode changes, nothing hangs or leaks, and frames are never reordered.
+func TestProxyRandomModeChanges(t *testing.T) {
+	s := newFixture(t, false)
+	s.client.Close()
+	random := rand.New(rand.NewPCG(1, 2))
+	var all sync.WaitGroup
+	done := make(chan struct{})
+	all.Go(func() { serveCounting(t, s.listener) })
+	for range 4 {
+		all.Go(func() { sendCounting(s.proxy.Addr(), done) })
+	}
+	for range 300 {
+		m := wiretest.Mode(random.IntN(9))
+		if err := s.proxy.SetMode(m); err != nil {
+			t.Fatalf("%s: %v", m, err)
+		}
+		s.proxy.Open()
+	}
+	s.setMode(wiretest.Pass)
+	close(done)
+	s.listener.Close()
+	s.proxy.Close()
+	all.Wait()
+}
+
+// sendCounting sends increasing numbers on one connection after another.
+func sendCounting(addr string, done <-chan struct{}) {
+	for n := uint64(1); ; {
+		select {
+		case <-done:
+			return
+		default:
+		}
+		c, err := wiretest.Dial(addr, 100*time.Millisecond)
+		if err != nil {
+			continue
+		}
+		for err == nil && n%50 > 0 {
+			err = c.Send(&pulsarpb.CommandSuccess{RequestId: &n})
+			n++
+		}
+		n++
+		c.Close()
+	}
+}
+
+// serveCounting checks that the numbers on each connection increase.
+func serveCounting(t *testing.T, ln *wiretest.Listener) {
+	var all sync.WaitGroup
+	defer all.Wait()
+	for {
+		p, err := ln.Accept()
+		if err != nil {
+			return
+		}
+		all.Go(func() {
+			defer p.Close()
+			for last := uint64(0); ; {
+				got, err := p.Next()
+				if err != nil {
+					return
+				}
+				if n := got.GetSuccess().GetRequestId(); n <= last {
+					t.Errorf("got %d after %d", n, last)
+				} else {
+					last = n
+				}
+			}
+		})
 	}
 }

@@ -9,16 +9,16 @@ import (
 // bursts returns its parts in separate reads, and records for each read whether the pool's buffer
 // was borrowed.
 type bursts struct {
-	t     *testing.T
-	parts [][]byte
-	pool  *BufferPool
-	reads []int // bytes returned by each read
-	lent  []bool
+	t        *testing.T
+	parts    [][]byte
+	pool     *BufferPool
+	reads    []int // bytes returned by each read
+	borrowed []bool
 }
 
 func (b *bursts) Read(p []byte) (int, error) {
 	b.pool.mu.Lock()
-	b.lent = append(b.lent, b.pool.unallocated == 0 && len(b.pool.free) == 0)
+	b.borrowed = append(b.borrowed, b.pool.unallocated == 0 && len(b.pool.free) == 0)
 	b.pool.mu.Unlock()
 	if len(b.parts) == 0 {
 		return 0, io.EOF
@@ -54,7 +54,7 @@ func readAll(t *testing.T, src *bursts) (frames int) {
 }
 
 // Pipelined small frames need few reads, and the buffer is returned before the Reader blocks.
-func TestBuffersBurst(t *testing.T) {
+func TestReaderBorrowsBufferForBurst(t *testing.T) {
 	burst := bytes.Repeat([]byte(PingFrame), 2000) // 26,000 bytes
 	src := &bursts{t: t, parts: [][]byte{burst, burst}, pool: NewBufferPool(1, 32<<10)}
 	if frames := readAll(t, src); frames != 4000 {
@@ -63,12 +63,12 @@ func TestBuffersBurst(t *testing.T) {
 	if len(src.reads) > 4 {
 		t.Errorf("%d reads for two bursts: %v", len(src.reads), src.reads)
 	}
-	if src.lent[len(src.lent)-1] {
+	if src.borrowed[len(src.borrowed)-1] {
 		t.Error("the last read waited with a borrowed buffer")
 	}
 }
 
-func TestBuffersQuiet(t *testing.T) {
+func TestReaderDoesNotBorrowForSingleFrames(t *testing.T) {
 	src := &bursts{t: t, pool: NewBufferPool(1, 32<<10)}
 	for range 100 {
 		src.parts = append(src.parts, []byte(PingFrame))
@@ -82,7 +82,7 @@ func TestBuffersQuiet(t *testing.T) {
 }
 
 // With an exhausted pool the Reader needs more reads, but still reads a large body directly.
-func TestBuffersExhausted(t *testing.T) {
+func TestReaderWithExhaustedPool(t *testing.T) {
 	large := make([]byte, 100<<10)
 	putPrefix(large, 2, len(large)-prefixLength-2)
 	burst := append(bytes.Repeat([]byte(PingFrame), 100), large...)
@@ -95,7 +95,7 @@ func TestBuffersExhausted(t *testing.T) {
 	}
 }
 
-func TestBuffersLargeBody(t *testing.T) {
+func TestLargeBodyBypassesBuffer(t *testing.T) {
 	large := make([]byte, 1<<20)
 	putPrefix(large, 2, len(large)-prefixLength-2)
 	src := &bursts{t: t, parts: [][]byte{large, []byte(PingFrame)}, pool: NewBufferPool(1, 32<<10)}
@@ -105,30 +105,30 @@ func TestBuffersLargeBody(t *testing.T) {
 	if len(src.reads) != 3 {
 		t.Errorf("reads of %v", src.reads)
 	}
-	for i, lent := range src.lent {
-		if lent {
-			t.Errorf("read %d of %d waited with a borrowed buffer", i, len(src.lent))
+	for i, borrowed := range src.borrowed {
+		if borrowed {
+			t.Errorf("read %d of %d waited with a borrowed buffer", i, len(src.borrowed))
 		}
 	}
 }
 
 // When a burst ends inside a frame, the partial frame moves to the inline buffer.
-func TestBuffersRest(t *testing.T) {
+func TestPartialFrameDoesNotHoldBuffer(t *testing.T) {
 	burst := bytes.Repeat([]byte(PingFrame), 1000)
 	for cut := 1; cut < len(PingFrame); cut++ {
 		src := &bursts{t: t, parts: [][]byte{burst[:len(burst)-cut], burst[len(burst)-cut:]}, pool: NewBufferPool(1, 32<<10)}
 		if frames := readAll(t, src); frames != 1000 {
 			t.Errorf("cut %d: %d frames", cut, frames)
 		}
-		if len(src.reads) != 3 || src.lent[2] {
-			t.Errorf("cut %d: reads of %v, lent in %v", cut, src.reads, src.lent)
+		if len(src.reads) != 3 || src.borrowed[2] {
+			t.Errorf("cut %d: reads of %v, lent in %v", cut, src.reads, src.borrowed)
 		}
 	}
 }
 
 // Bodies larger than the inline buffer are read through the pooled one while more data is
 // available.
-func TestBuffersMiddling(t *testing.T) {
+func TestMediumBodiesUsePooledBuffer(t *testing.T) {
 	frame := make([]byte, 1<<10)
 	putPrefix(frame, 2, len(frame)-prefixLength-2)
 	src := &bursts{t: t, parts: [][]byte{bytes.Repeat(frame, 60)}, pool: NewBufferPool(1, 32<<10)}
@@ -140,7 +140,7 @@ func TestBuffersMiddling(t *testing.T) {
 	}
 }
 
-func TestBuffersDrained(t *testing.T) {
+func TestBufferIsReturnedWithLastFrame(t *testing.T) {
 	src := &bursts{t: t, parts: [][]byte{bytes.Repeat([]byte(PingFrame), 1000)}, pool: NewBufferPool(1, 32<<10)}
 	r := NewReader(src, 1<<20)
 	r.SetBufferPool(src.pool)
@@ -161,7 +161,7 @@ func TestBuffersDrained(t *testing.T) {
 	}
 }
 
-func TestBuffersBounded(t *testing.T) {
+func TestBufferPoolIsBounded(t *testing.T) {
 	pool := NewBufferPool(2, 4<<10)
 	a, b := pool.Get(), pool.Get()
 	if len(a) != 4<<10 || len(b) != 4<<10 || pool.Get() != nil {
@@ -173,7 +173,7 @@ func TestBuffersBounded(t *testing.T) {
 	}
 }
 
-func TestBuffersRelease(t *testing.T) {
+func TestReleaseReturnsBuffer(t *testing.T) {
 	pool := NewBufferPool(1, 4<<10)
 	burst := bytes.Repeat([]byte(PingFrame), 1000)
 	src := &bursts{t: t, parts: [][]byte{burst}, pool: pool}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -149,7 +150,7 @@ func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.Sing
 	}
 }
 
-func TestUnpackAlone(t *testing.T) {
+func TestUnpackSingleMessage(t *testing.T) {
 	for _, kind := range kinds {
 		for _, payload := range []string{"", "x", strings.Repeat("a payload that can be compressed ", 100)} {
 			meta := metadata()
@@ -244,17 +245,17 @@ func TestUnpackRefuses(t *testing.T) {
 	}
 	size := int64(len(plain))
 	for _, kind := range kinds[1:] {
-		squeezed := compress(t, kind, plain)
+		compressed := compress(t, kind, plain)
 		for name, c := range map[string]struct {
 			size    int64
 			payload []byte
 			want    error
 		}{
-			"claims less":   {size - 1, squeezed, wire.ErrCompression},
-			"claims more":   {size + 1, squeezed, wire.ErrCompression},
-			"claims 4 GiB":  {1<<32 - 1, squeezed, wire.ErrTooLarge},
-			"claims zero":   {0, squeezed, wire.ErrCompression},
-			"truncated":     {size, squeezed[:len(squeezed)-10], wire.ErrCompression},
+			"claims less":   {size - 1, compressed, wire.ErrCompression},
+			"claims more":   {size + 1, compressed, wire.ErrCompression},
+			"claims 4 GiB":  {1<<32 - 1, compressed, wire.ErrTooLarge},
+			"claims zero":   {0, compressed, wire.ErrCompression},
+			"truncated":     {size, compressed[:len(compressed)-10], wire.ErrCompression},
 			"empty payload": {size, nil, wire.ErrCompression},
 			"garbage":       {size, []byte{0xff, 0x13, 0x37, 0, 0xff}, wire.ErrCompression},
 		} {
@@ -291,7 +292,7 @@ func TestUnpackStops(t *testing.T) {
 	}
 }
 
-func TestUnpackerShared(t *testing.T) {
+func TestBatchReaderIsConcurrencySafe(t *testing.T) {
 	plain := batch(t, 50)
 	var u wire.BatchReader
 	defer u.Close()
@@ -316,8 +317,8 @@ func TestUnpackerShared(t *testing.T) {
 func TestUnpackBomb(t *testing.T) {
 	bomb := make([]byte, 8<<20)
 	for _, kind := range kinds[1:] {
-		squeezed := compress(t, kind, bomb)
-		entry := build(t, batchMetadata(1, kind, 1000), string(squeezed))
+		compressed := compress(t, kind, bomb)
+		entry := build(t, batchMetadata(1, kind, 1000), string(compressed))
 		var u wire.BatchReader
 		var before, after runtime.MemStats
 		for i := range 2 { // the first call creates the decoders
@@ -331,5 +332,277 @@ func TestUnpackBomb(t *testing.T) {
 			}
 		}
 		u.Close()
+	}
+}
+
+const unpackLimit = 1 << 20
+
+// keyedBatch returns a batch of five messages, one without a key and one empty.
+func keyedBatch(t testing.TB, kind pulsarpb.CompressionType) []byte {
+	t.Helper()
+	var payload []byte
+	var err error
+	for i, key := range []string{"a", "", "b", "a", "c"} {
+		s := &pulsarpb.SingleMessageMetadata{SequenceId: proto.Uint64(uint64(i))}
+		if key != "" {
+			s.PartitionKey = proto.String(key)
+		}
+		content := fmt.Sprintf("content %d", i)
+		if key == "c" {
+			content = ""
+		}
+		if payload, err = wire.AppendSingle(payload, s, []byte(content)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	meta := &pulsarpb.MessageMetadata{
+		ProducerName: proto.String("p"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(7),
+		NumMessagesInBatch: proto.Int32(5), Compression: kind.Enum(), UncompressedSize: proto.Uint32(uint32(len(payload))),
+	}
+	meta.ProtoReflect().SetUnknown([]byte("\xc2\x3e\x02hi")) // field 1000
+	entry, err := wire.Build(meta, compress(t, kind, payload))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return entry
+}
+
+func seenKeys(t testing.TB, entry []byte) (all []string) {
+	t.Helper()
+	var u wire.BatchReader
+	defer u.Close()
+	err := u.Keys(entry, unpackLimit, func(k wire.MessageKey) {
+		all = append(all, fmt.Sprintf("%d %s has:%t null:%t", k.Index, k.Key, k.HasKey, k.Tombstone))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func TestFilterBatch(t *testing.T) {
+	for _, kind := range kinds {
+		t.Run(kind.String(), func(t *testing.T) {
+			var u wire.BatchReader
+			defer u.Close()
+			entry := keyedBatch(t, kind)
+			want := []string{"0 a has:true null:false", "1  has:false null:false", "2 b has:true null:false",
+				"3 a has:true null:false", "4 c has:true null:true"}
+			if got := seenKeys(t, entry); !slices.Equal(got, want) {
+				t.Fatalf("keys %q, want %q", got, want)
+			}
+			filtered, err := u.FilterBatch(entry, unpackLimit, func(i int) bool { return i == 2 || i == 3 })
+			if err != nil {
+				t.Fatal(err)
+			}
+			if filtered, err = u.FilterBatch(filtered, unpackLimit, func(i int) bool { return i != 3 }); err != nil { // filter a filtered batch
+				t.Fatal(err)
+			}
+			if got := seenKeys(t, filtered); !slices.Equal(got, want[2:3]) {
+				t.Errorf("keys of the rest %q, want %q", got, want[2:3])
+			}
+			checkFiltered(t, entry, filtered)
+		})
+	}
+}
+
+// checkFiltered compares a filtered batch with the original.
+func checkFiltered(t *testing.T, entry, filtered []byte) {
+	t.Helper()
+	before, err := wire.ParseMessage(entry)
+	if err != nil {
+		t.Fatal(err)
+	}
+	after, err := wire.ParseMessage(filtered)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if after.NumMessages != before.NumMessages || after.Compression != before.Compression || !after.HasChecksum {
+		t.Errorf("header %+v, before %+v", after, before)
+	}
+	var m pulsarpb.MessageMetadata
+	if err := proto.Unmarshal(after.Metadata, &m); err != nil || len(m.ProtoReflect().GetUnknown()) == 0 {
+		t.Errorf("the unknown field is gone: %v", err)
+	}
+	var got []string
+	err = wire.Unpack(filtered, unpackLimit, func(s wire.SingleMessage) error {
+		got = append(got, fmt.Sprintf("%d %q out:%t", s.Index, s.Payload, s.CompactedOut))
+		return nil
+	})
+	want := []string{`0 "" out:true`, `1 "" out:true`, `2 "content 2" out:false`, `3 "" out:true`, `4 "" out:true`}
+	if err != nil || !slices.Equal(got, want) {
+		t.Errorf("messages %q, %v", got, err)
+	}
+}
+
+func TestKeysOfSingleMessage(t *testing.T) {
+	type meta = pulsarpb.MessageMetadata
+	encryptionKeys := []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}}
+	for _, tc := range []struct {
+		name    string
+		set     func(*meta)
+		payload string
+		want    string
+	}{
+		{"plain", func(m *meta) {}, "x", "0  has:false null:false"},
+		{"with a key", func(m *meta) { m.PartitionKey = proto.String("k") }, "x", "0 k has:true null:false"},
+		{"empty", func(m *meta) { m.PartitionKey = proto.String("k") }, "", "0 k has:true null:true"},
+		{"null", func(m *meta) { m.PartitionKey, m.NullValue = proto.String("k"), proto.Bool(true) }, "x", "0 k has:true null:true"},
+		{"encrypted", func(m *meta) { m.PartitionKey, m.EncryptionKeys = proto.String("k"), encryptionKeys }, "x", "0 k has:true null:false"},
+		{"encrypted and empty", func(m *meta) {
+			m.PartitionKey, m.EncryptionKeys, m.UncompressedSize = proto.String("k"), encryptionKeys, proto.Uint32(0)
+		}, "x", "0 k has:true null:true"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			m := &meta{ProducerName: proto.String("p"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(7)}
+			tc.set(m)
+			entry, err := wire.Build(m, []byte(tc.payload))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := seenKeys(t, entry); !slices.Equal(got, []string{tc.want}) {
+				t.Errorf("got %q, want %q", got, tc.want)
+			}
+		})
+	}
+}
+
+func TestFilterBatchErrors(t *testing.T) {
+	var u wire.BatchReader
+	defer u.Close()
+	entry := keyedBatch(t, pulsarpb.CompressionType_LZ4)
+	if _, err := u.FilterBatch(entry, 10, func(int) bool { return true }); !errors.Is(err, wire.ErrTooLarge) {
+		t.Errorf("over the limit: %v", err)
+	}
+	if err := u.Keys(entry, 10, func(wire.MessageKey) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
+		t.Errorf("Keys over the limit: %v", err)
+	}
+	alone, err := wire.Build(&pulsarpb.MessageMetadata{
+		ProducerName: proto.String("p"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(7),
+	}, []byte("x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := u.FilterBatch(alone, unpackLimit, func(int) bool { return true }); err == nil {
+		t.Error("FilterBatch accepted a single message")
+	}
+}
+
+// allocated returns the number of bytes that fn allocates.
+func allocated(fn func()) uint64 {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	fn()
+	runtime.ReadMemStats(&after)
+	return after.TotalAlloc - before.TotalAlloc
+}
+
+// The Java client flushes its zlib stream but never finishes it.
+func TestUnpackAcceptsUnfinishedZlibStream(t *testing.T) {
+	const n = 20
+	plain := batch(t, n)
+	var stream bytes.Buffer
+	w := zlib.NewWriter(&stream)
+	if _, err := w.Write(plain); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	for extra, want := range map[int]error{0: nil, -1: wire.ErrCompression, 1: wire.ErrCompression} {
+		entry := build(t, batchMetadata(n, pulsarpb.CompressionType_ZLIB, int64(len(plain)+extra)), stream.String())
+		seen := 0
+		err := wire.Unpack(entry, 1<<20, func(wire.SingleMessage) error { seen++; return nil })
+		if !errors.Is(err, want) || err == nil && seen != n {
+			t.Errorf("size off by %d: %d messages, error %v, want %v", extra, seen, err, want)
+		}
+	}
+}
+
+func TestUnpackDoesNotAllocateForImpossibleSize(t *testing.T) {
+	const claimed = 8 << 20
+	for _, kind := range kinds[1:] {
+		payload := compress(t, kind, batch(t, 3))
+		if kind == pulsarpb.CompressionType_SNAPPY {
+			payload = []byte{0x80, 0x80, 0x80, 0x04, 0, 'x'} // the block's own header repeats the claim
+		}
+		entry := build(t, batchMetadata(3, kind, claimed), string(payload))
+		var err error
+		n := allocated(func() { err = wire.Unpack(entry, claimed, nil) })
+		if !errors.Is(err, wire.ErrCompression) || n > claimed/8 {
+			t.Errorf("%s: allocated %d bytes for an entry of %d, error %v", kind, n, len(entry), err)
+		}
+	}
+}
+
+func TestUnpackAcceptsHighestCompressionRatios(t *testing.T) {
+	zeros := make([]byte, 4<<20)
+	for _, kind := range kinds[1:] {
+		meta := metadata()
+		meta.Compression, meta.UncompressedSize = &kind, proto.Uint32(uint32(len(zeros)))
+		if err := wire.Unpack(build(t, meta, string(compress(t, kind, zeros))), len(zeros), func(wire.SingleMessage) error { return nil }); err != nil {
+			t.Errorf("%s: %v", kind, err)
+		}
+	}
+}
+
+func TestUnpackLimitsProperties(t *testing.T) {
+	properties := make([]*pulsarpb.KeyValue, 100_000)
+	for i := range properties {
+		properties[i] = &pulsarpb.KeyValue{Key: new(""), Value: new("")}
+	}
+	single, err := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{Properties: properties}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta := metadata()
+	meta.Properties = properties
+	for name, entry := range map[string][]byte{
+		"batched":   build(t, batchMetadata(1, pulsarpb.CompressionType_NONE, 0), string(single)),
+		"unbatched": build(t, meta, ""),
+	} {
+		n := allocated(func() { err = wire.Unpack(entry, 1<<20, func(wire.SingleMessage) error { return nil }) })
+		if !errors.Is(err, wire.ErrTooLarge) || n > 4<<20 {
+			t.Errorf("%s: allocated %d bytes, error %v", name, n, err)
+		}
+	}
+}
+
+// A batch that fit into a frame when compressed must still fit after compaction.
+func TestFilterBatchKeepsCompression(t *testing.T) {
+	var plain []byte
+	for range 2 {
+		var err error
+		if plain, err = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(strings.Repeat("reading ", 20_000))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var u wire.BatchReader
+	defer u.Close()
+	for _, kind := range kinds[1:] {
+		entry := build(t, batchMetadata(2, kind, int64(len(plain))), string(compress(t, kind, plain)))
+		filtered, err := u.FilterBatch(entry, len(plain), func(i int) bool { return i == 1 })
+		if err != nil || len(filtered) > len(plain)/10 {
+			t.Errorf("%s: %d bytes became %d, error %v", kind, len(entry), len(filtered), err)
+		}
+	}
+}
+
+// The placeholder for a removed message is longer than an empty message.
+func TestFilterBatchOfEmptyMessages(t *testing.T) {
+	var plain []byte
+	for _, payload := range []string{"", "", "kept", "", "removed, and long enough", "also kept"} {
+		plain, _ = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(payload))
+	}
+	var u wire.BatchReader
+	defer u.Close()
+	entry := build(t, batchMetadata(6, pulsarpb.CompressionType_ZLIB, int64(len(plain))), string(compress(t, pulsarpb.CompressionType_ZLIB, plain)))
+	filtered, err := u.FilterBatch(entry, 1<<20, func(i int) bool { return i == 2 || i == 5 })
+	got := ""
+	if err == nil {
+		err = u.Unpack(filtered, 1<<20, func(s wire.SingleMessage) error { got += string(s.Payload) + ";"; return nil })
+	}
+	if want := ";;kept;;;also kept;"; err != nil || got != want {
+		t.Errorf("got %q, error %v, want %q", got, err, want)
 	}
 }

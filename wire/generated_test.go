@@ -14,14 +14,14 @@ import (
 // reject a repeated command, which protobuf merges, and they do not validate nested messages that
 // they do not use.
 
-var hotTypes = []pulsarpb.BaseCommand_Type{
+var handParsedTypes = []pulsarpb.BaseCommand_Type{
 	pulsarpb.BaseCommand_SEND, pulsarpb.BaseCommand_ACK, pulsarpb.BaseCommand_FLOW,
 	pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES,
 }
 
 // compareParsers compares the hand-written parser for cmd with the generated code. It returns false
 // if there is no such parser or the generated code rejects cmd.
-func compareHot(t testing.TB, cmd []byte) bool {
+func compareParsers(t testing.TB, cmd []byte) bool {
 	t.Helper()
 	c, err := wire.Decode(cmd)
 	if err != nil || repeated(cmd) {
