@@ -83,6 +83,7 @@ type forwarder struct {
 	reporter  reporter
 }
 
+// reporter keeps the snapshot of a forwarder that other goroutines read for Status.
 type reporter struct {
 	f *forwarder
 
@@ -91,6 +92,8 @@ type reporter struct {
 	snapshot           snapshot // guarded by mu
 }
 
+// sharder keeps a forwarder's shard in step with the partitions of the cloud topic and with
+// the lanes of its route.
 type sharder struct {
 	f *forwarder
 
@@ -100,6 +103,8 @@ type sharder struct {
 	done       atomic.Bool // nothing is left for the strand, nor will be
 }
 
+// sender owns a forwarder's producer in the cloud: it opens and closes it, sends what the
+// planner says, and handles the results.
 type sender struct {
 	f *forwarder
 
@@ -130,12 +135,14 @@ type sender struct {
 	shortfall        shortfall // of the budget, at the last decision
 }
 
+// assembler joins the chunks of chunked messages.
 type assembler struct {
 	f *forwarder
 
 	chunks []*chunkAssembly // messages of which not all is there
 }
 
+// reader decodes the entries that the broker delivers into items of the planner's window.
 type reader struct {
 	f *forwarder
 

@@ -73,12 +73,15 @@ type Uplink struct {
 	assignments assignmentStore
 }
 
+// assignmentStore holds the shard assignment of each routed topic, and saves it. Uplink.mu guards
+// byStream.
 type assignmentStore struct {
 	u *Uplink
 
 	byStream map[streamKey]*shard.Assignment // likewise
 }
 
+// admission tracks the routed topics that wait for memory. Uplink.mu guards retained.
 type admission struct {
 	u *Uplink
 

@@ -14,7 +14,7 @@ func at(text string) time.Time {
 	return t
 }
 
-func TestTariffHours(t *testing.T) {
+func TestSchedule(t *testing.T) {
 	p, err := Limits{Schedule: "22:00-06:30, 12:00-13:00,23:59-24:00"}.parse()
 	if err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func TestTariffHours(t *testing.T) {
 	}
 }
 
-func TestTariffMonth(t *testing.T) {
+func TestMonthBoundaries(t *testing.T) {
 	for _, c := range []struct {
 		day       int
 		now, ends string
@@ -64,7 +64,7 @@ func TestTariffMonth(t *testing.T) {
 	}
 }
 
-func TestTariffRefuses(t *testing.T) {
+func TestInvalidLimits(t *testing.T) {
 	_, err := Limits{Monthly: 1000, ResetDay: 32, Schedule: "22-6, 08:00-08:00, 24:00-02:00,"}.parse()
 	for _, want := range []string{"1000 bytes a month", "32 is no day", `"22-6"`, `"08:00-08:00"`, `"24:00-02:00"`, `""`} {
 		if err == nil || !strings.Contains(err.Error(), want) {

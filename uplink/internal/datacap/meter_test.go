@@ -162,7 +162,7 @@ func onSocket(t *testing.T, c net.Conn, f func(fd int) error) {
 }
 
 // A provider counts what TCP sends again too. Here the far end loses every tenth packet.
-func TestWhatIsSentAgainCounts(t *testing.T) {
+func TestRetransmissionsAreCounted(t *testing.T) {
 	const payload, random = 300_000, 0xfffff000 + 56 // where a filter reads a random number
 	link := netnstest.New(t)
 	var near, far net.Conn

@@ -61,7 +61,7 @@ func wantNearlySpent(t *testing.T, spent, budget int64) {
 }
 
 // After a crash what may have been sent counts as sent. Each costs a part of a hundredth.
-func TestAccountCrash(t *testing.T) {
+func TestUsageSurvivesCrash(t *testing.T) {
 	store := edgetest.NewMemStore()
 	tariff := Limits{Monthly: 100 << 20}
 	sum := int64(0)
@@ -93,7 +93,7 @@ func TestAccountCrash(t *testing.T) {
 }
 
 // A clock that is a month ahead for a while brings no second budget.
-func TestAccountClockAhead(t *testing.T) {
+func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 	store := edgetest.NewMemStore()
 	defer store.Close()
 	p := openUsage(t, store, Limits{Monthly: 10 << 20})
@@ -111,7 +111,7 @@ func TestAccountClockAhead(t *testing.T) {
 }
 
 // What is on its way counts until the kernel has counted it, and once.
-func TestAccountExpects(t *testing.T) {
+func TestInFlightBytesCountOnce(t *testing.T) {
 	var none edge.KV
 	p, _ := Limits{Monthly: 10 << 20}.parse()
 	a, err := loadUsage(newMeter(nil), none, p)

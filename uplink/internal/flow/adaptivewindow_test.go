@@ -7,7 +7,7 @@ import (
 
 // Over a link that takes its time for each byte, and delays all of them, what is on the way grows until
 // the link is never idle, and not much beyond: who comes last would wait for it.
-func TestBreadthFitsTheLink(t *testing.T) {
+func TestWindowAdaptsToLink(t *testing.T) {
 	const first = 192 << 10 // bytes, before they are packed
 	for _, c := range []struct {
 		name        string

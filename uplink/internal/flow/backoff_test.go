@@ -6,7 +6,7 @@ import (
 )
 
 // Pauses are drawn evenly between nothing and a bound that doubles.
-func TestPauses(t *testing.T) {
+func TestBackoff(t *testing.T) {
 	p := Backoff{Min: time.Second}
 	for try, bound := range []time.Duration{1, 2, 4, 8, 10, 10, 10} {
 		bound *= time.Second
@@ -31,7 +31,7 @@ func TestPauses(t *testing.T) {
 	}
 }
 
-func TestRation(t *testing.T) {
+func TestReconnectLimiter(t *testing.T) {
 	now := time.Now()
 	r := ReconnectLimiter{Limit: 3, Window: time.Minute}
 	for i := range 3 {

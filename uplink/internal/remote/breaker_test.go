@@ -12,13 +12,13 @@ import (
 	"wayside/uplink/internal/netlink/netnstest"
 )
 
-func testGate() *CircuitBreaker { return newCircuitBreaker(new(testConfig("pulsar://c:1"))) }
+func testBreaker() *CircuitBreaker { return newCircuitBreaker(new(testConfig("pulsar://c:1"))) }
 
 // While the cloud cannot be reached one at a time may try, and five topics cost no more
 // than one: in five minutes at most ten tries a minute.
-func TestGateRationsTries(t *testing.T) {
+func TestBreakerLimitsAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := testGate()
+		g := testBreaker()
 		tries := 0
 		var mu sync.Mutex
 		var wg sync.WaitGroup
@@ -50,9 +50,9 @@ func TestGateRationsTries(t *testing.T) {
 	})
 }
 
-func TestGateOpensWithAReceipt(t *testing.T) {
+func TestBreakerResetsOnReceipt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := testGate()
+		g := testBreaker()
 		begin := time.Now()
 		for range 8 {
 			g.OnFailure(time.Now(), time.Now(), false, "gone")
@@ -87,8 +87,8 @@ func TestGateOpensWithAReceipt(t *testing.T) {
 
 // Whoever has had the last receipt of all, and none behind it, has a silent link: its connection must not be
 // handed out again.
-func TestGateIsQuietBehindTheLastReceipt(t *testing.T) {
-	g, now := testGate(), time.Now()
+func TestNoReceiptSinceLastReceipt(t *testing.T) {
+	g, now := testBreaker(), time.Now()
 	g.OnReceipt(now)
 	if !g.NoReceiptSince(now) || g.NoReceiptSince(now.Add(-time.Second)) {
 		t.Error("the last receipt itself counts as one behind it")
@@ -96,9 +96,9 @@ func TestGateIsQuietBehindTheLastReceipt(t *testing.T) {
 }
 
 // A cloud that accepts and then closes is no progress: pauses stay long.
-func TestGateNeedsAReceipt(t *testing.T) {
+func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := testGate()
+		g := testBreaker()
 		longest := time.Duration(0)
 		for range 60 {
 			now := time.Now()
@@ -119,7 +119,7 @@ func TestGateNeedsAReceipt(t *testing.T) {
 // beginning, and they stay few.
 func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
 	for _, wait := range []time.Duration{0, 3 * time.Second, 5 * time.Second, 10 * time.Second} {
-		g, now, tries := testGate(), time.Now(), 0
+		g, now, tries := testBreaker(), time.Now(), 0
 		for end := now.Add(time.Hour); now.Before(end); tries++ {
 			if ok, _, _ := g.Allow(now); !ok {
 				t.Fatalf("tries of %v: shut behind the pause", wait)
@@ -141,7 +141,7 @@ func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
 
 // trippedBreaker has tried in vain, and does so again in an hour.
 func trippedBreaker(now time.Time) *CircuitBreaker {
-	g := testGate()
+	g := testBreaker()
 	g.Allow(now)
 	g.onUnreachable(now, now, "no route")
 	g.until = now.Add(time.Hour)
@@ -184,7 +184,7 @@ func TestWhichRoutesLeadOut(t *testing.T) {
 	}
 }
 
-func TestTheGateHearsOfANewRoute(t *testing.T) {
+func TestNewRouteWakesBreaker(t *testing.T) {
 	island, g := netnstest.New(t), trippedBreaker(time.Now())
 	run, stop := context.WithCancel(t.Context())
 	news, ended := listenRoutesIn(island), make(chan struct{})

@@ -13,7 +13,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
-func TestClientLinesAreFolded(t *testing.T) {
+func TestClientLogIsDeduplicated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		var seen []string

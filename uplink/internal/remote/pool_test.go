@@ -20,7 +20,7 @@ func testConfig(url string) Config {
 	}
 }
 
-func TestLinkReadsTheLog(t *testing.T) {
+func TestPoolTakesHintsFromClientLog(t *testing.T) {
 	l := NewPool(testConfig("pulsar://c:1"), new(sync.WaitGroup))
 	before := time.Now().Add(-time.Second)
 	if hint, _ := l.HintSince(before); hint != "" {

@@ -132,7 +132,7 @@ func TestReserved(t *testing.T) {
 	}
 }
 
-func TestGlobsMeet(t *testing.T) {
+func TestGlobsOverlap(t *testing.T) {
 	for _, c := range []struct {
 		a, b string
 		want bool

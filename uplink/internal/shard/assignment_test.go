@@ -18,7 +18,7 @@ func randomLayout(rng *rand.Rand) Layout {
 }
 
 // Each message is exactly one strand's, whatever it is routed by.
-func TestEachMessageHasOneStrand(t *testing.T) {
+func TestEachMessageHasOneShard(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
 		w := randomLayout(rng)
@@ -52,7 +52,7 @@ func TestKeysGoWhereOthersPutThem(t *testing.T) {
 }
 
 // Dividing leaves what is settled as it is and keeps the lanes.
-func TestDividing(t *testing.T) {
+func TestRepartition(t *testing.T) {
 	w := Layout{{0, 0, 0}, {100, 1, 0}, {200, 2, 0}}
 	got := w.repartition(3, func(lane int) uint64 { return []uint64{120, 130, 0}[lane] })
 	if want := (Layout{{0, 0, 0}, {100, 1, 0}, {130, 1, 3}, {200, 2, 3}}); !reflect.DeepEqual(got, want) {
@@ -60,7 +60,7 @@ func TestDividing(t *testing.T) {
 	}
 }
 
-func TestSpreadsSurvive(t *testing.T) {
+func TestAssignmentRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(2, 2))
 	for range 200 {
 		s := NewAssignment("persistent://a/b/c")
@@ -72,7 +72,7 @@ func TestSpreadsSurvive(t *testing.T) {
 	}
 }
 
-func FuzzSpread(f *testing.F) {
+func FuzzAssignment(f *testing.F) {
 	f.Add([]byte("1 birth 3 persistent://a/b/c\n0 0 0\n12 1 3\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := Decode(b)

@@ -1,0 +1,449 @@
+package uplink
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"wayside/edge/edgetest"
+	"wayside/edge/listener"
+	"wayside/uplink/api"
+	"wayside/wire/wiretest"
+)
+
+// selfSigned makes a certificate for the loopback, as key pair and as PEM.
+func selfSigned(t *testing.T) (tls.Certificate, []byte) { return certified(t, nil) }
+
+// certified makes one that differs from that.
+func certified(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, []byte) {
+	t.Helper()
+	pair, pem, err := wiretest.SelfSignedCert("stub", func(c *x509.Certificate) {
+		c.DNSNames = nil
+		if change != nil {
+			change(c)
+		}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pair, pem
+}
+
+// tlsRig is a rig whose cloud speaks TLS, and wants a certificate if clients is set.
+func tlsRig(t *testing.T, clients bool, change func(*Options, tls.Certificate, []byte)) *fixture {
+	cert, roots := selfSigned(t)
+	config := &tls.Config{Certificates: []tls.Certificate{cert}}
+	if clients {
+		config.ClientAuth = tls.RequireAndVerifyClientCert
+		config.ClientCAs = x509.NewCertPool()
+		config.ClientCAs.AppendCertsFromPEM(roots)
+	}
+	l, err := tls.Listen("tcp", "127.0.0.1:0", config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
+	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+	change(&o, cert, roots)
+	r.start(o)
+	t.Cleanup(r.stop)
+	return r
+}
+
+func TestTokenOverTLS(t *testing.T) {
+	var asked atomic.Int64
+	r := tlsRig(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
+		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
+		o.Auth.Token = func() (string, error) { return fmt.Sprint("token-", asked.Add(1)), nil }
+	})
+	r.publish("in-a", 0, 3)
+	r.expect("out-a", 3)
+	r.cloud.cut()
+	r.publish("in-a", 3, 6)
+	r.expect("out-a", 6)
+	r.cloud.set(func() {
+		// Asked again for the second connection: a renewed token takes effect.
+		if n := len(r.cloud.shown); n < 2 || r.cloud.shown[0] == r.cloud.shown[n-1] || !strings.HasPrefix(r.cloud.shown[0], "token token-") {
+			t.Errorf("%q", r.cloud.shown)
+		}
+	})
+}
+
+func TestClientCertificate(t *testing.T) {
+	r := tlsRig(t, true, func(o *Options, cert tls.Certificate, roots []byte) {
+		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
+		o.Auth.Certificate = func() (*tls.Certificate, error) { return &cert, nil }
+	})
+	r.publish("in-a", 0, 3)
+	r.expect("out-a", 3)
+}
+
+// A cloud that cannot prove who it is gets nothing, and status says why.
+func TestStrangerIsNotTrusted(t *testing.T) {
+	r := tlsRig(t, false, func(*Options, tls.Certificate, []byte) {})
+	r.publish("in-a", 0, 1)
+	s := r.status("in-a", inState(api.Refused))
+	if want := "TLS with " + r.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"; s.Reason != want {
+		t.Errorf("%+v", s)
+	}
+}
+
+// basic is a user with a password that never changes.
+func basic(user, password string) func() (string, string, error) {
+	return func() (string, string, error) { return user, password, nil }
+}
+
+// Refused credentials are told apart from no network.
+func TestDeniedLogin(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
+	r.cloud.set(func() { r.cloud.deny = "Failed to authenticate" })
+	r.publish("in-a", 0, 1)
+	s := r.status("in-a", inState(api.Refused))
+	if s.Reason != "the cloud does not accept the credentials (Failed to authenticate)" {
+		t.Errorf("%+v", s)
+	}
+	r.cloud.set(func() { r.cloud.deny = "" })
+	r.expect("out-a", 1)
+	if got := r.cloud.shown[len(r.cloud.shown)-1]; got != "basic me:wrong" {
+		t.Errorf("%q", got)
+	}
+}
+
+// What cannot be read is told with its reason, and read again.
+func TestUnreadableCredentials(t *testing.T) {
+	var there atomic.Bool
+	read := func() error {
+		if there.Load() {
+			return nil
+		}
+		return errors.New("/etc/x: there is no such file")
+	}
+	for name, change := range map[string]func(*Auth, *tls.Certificate, []byte){
+		"the credentials": func(a *Auth, _ *tls.Certificate, _ []byte) {
+			a.Token = func() (string, error) { return "t", read() }
+		},
+		"our certificate": func(a *Auth, c *tls.Certificate, _ []byte) {
+			a.Certificate = func() (*tls.Certificate, error) { return c, read() }
+		},
+		"the trusted certificates": func(a *Auth, _ *tls.Certificate, pem []byte) {
+			a.Roots = func() ([]byte, error) { return pem, read() }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			there.Store(false)
+			r := tlsRig(t, name == "our certificate", func(o *Options, cert tls.Certificate, roots []byte) {
+				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
+				change(&o.Auth, &cert, roots)
+			})
+			r.publish("in-a", 0, 1)
+			if s := r.status("in-a", inState(api.Refused)); s.Reason != name+" cannot be used: /etc/x: there is no such file" {
+				t.Errorf("%+v", s)
+			}
+			there.Store(true)
+			r.expect("out-a", 1)
+		})
+	}
+}
+
+// Other certificates may be trusted while running: what the cloud has renewed is taken by
+// the next connection, and who is no longer trusted gets none.
+func TestRenewedTrust(t *testing.T) {
+	var shown atomic.Pointer[tls.Certificate]
+	var trusted atomic.Pointer[[]byte]
+	first, firstPEM := selfSigned(t)
+	second, secondPEM := selfSigned(t)
+	shown.Store(&first)
+	trusted.Store(&firstPEM)
+	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return shown.Load(), nil }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
+	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+	o.Auth.Roots = func() ([]byte, error) { return *trusted.Load(), nil }
+	r.start(o)
+	t.Cleanup(r.stop)
+	r.publish("in-a", 0, 1)
+	r.expect("out-a", 1)
+	shown.Store(&second)
+	r.cloud.cut()
+	r.publish("in-a", 1, 2)
+	r.status("in-a", inState(api.Refused))
+	trusted.Store(&secondPEM)
+	r.expect("out-a", 2)
+	trusted.Store(&firstPEM)
+	r.cloud.cut()
+	r.publish("in-a", 2, 3)
+	r.status("in-a", inState(api.Refused))
+	trusted.Store(&secondPEM)
+	r.expect("out-a", 3)
+}
+
+// Whoever has renewed what was refused need not wait for the end of a long pause.
+func TestReloadTriesAgain(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
+	r.cloud.set(func() { r.cloud.deny = "expired" })
+	r.publish("in-a", 0, 1)
+	r.status("in-a", inState(api.Refused))
+	r.cloud.set(func() { r.cloud.deny = "" })
+	if err := r.up.Reload(r.up.opts.Routes, 0); err != nil {
+		t.Fatal(err)
+	}
+	r.expect("out-a", 1)
+}
+
+// tokens is an issuer for tests. It gives tokens that say whose they are and until when.
+type tokens struct {
+	*httptest.Server
+	mu     sync.Mutex
+	issued int
+	forms  []string
+	life   time.Duration
+	token  func() string // makes them, nil for ones without a good signature
+	refuse string        // body of a refusal, "" gives tokens
+	down   bool
+}
+
+func startIssuer(t *testing.T) *tokens {
+	i := &tokens{life: time.Hour}
+	i.Server = httptest.NewServer(i)
+	t.Cleanup(i.Close)
+	return i
+}
+
+func (i *tokens) set(change func()) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	change()
+}
+
+func (i *tokens) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	w.Header().Set("Content-Type", "application/json")
+	switch {
+	case i.down:
+		w.WriteHeader(http.StatusServiceUnavailable)
+	case r.URL.Path == "/realm/.well-known/openid-configuration":
+		fmt.Fprintf(w, `{"token_endpoint": %q}`, i.URL+"/token")
+	case r.URL.Path != "/token" || r.ParseForm() != nil:
+		w.WriteHeader(http.StatusNotFound)
+	case i.refuse != "":
+		w.WriteHeader(http.StatusUnauthorized)
+		fmt.Fprint(w, i.refuse)
+	default:
+		i.issued++
+		i.forms = append(i.forms, r.PostForm.Encode())
+		made := jwt(fmt.Sprint("device-", i.issued), time.Now().Add(i.life))
+		if i.token != nil {
+			made = i.token()
+		}
+		fmt.Fprintf(w, `{"access_token": %q, "expires_in": %d}`, made, int(i.life.Seconds()))
+	}
+}
+
+// jwt is a token without a good signature, which only the cloud would look at.
+func jwt(subject string, until time.Time) string {
+	text := fmt.Sprintf(`{"sub":%q,"exp":%d}`, subject, until.Unix())
+	return "e30." + base64.RawURLEncoding.EncodeToString([]byte(text)) + ".c2lnbmVkLWJ5LW5vYm9keQ"
+}
+
+// key is a key file as Pulsar's clients want it.
+func (i *tokens) key(secret string) []byte {
+	data, _ := json.Marshal(map[string]string{"type": "client_credentials", "client_id": "pump-7", "client_secret": secret, "issuer_url": i.URL + "/realm"})
+	return data
+}
+
+// A token is got once and used for all connections, until it ends, the cloud refuses it or
+// the key file is another one.
+func TestOAuth2(t *testing.T) {
+	is := startIssuer(t)
+	var secret sync.Map
+	secret.Store(0, "s1")
+	r := newFixture(t, func(o *Options) {
+		o.Auth.OAuth2 = &OAuth2{Audience: "urn:cloud", Scope: "send", Key: func() ([]byte, error) {
+			s, _ := secret.Load(0)
+			return is.key(s.(string)), nil
+		}}
+	})
+	n := 0
+	next := func(wantIssued int) {
+		t.Helper()
+		r.publish("in-a", n, n+1)
+		n++
+		r.expect("out-a", n)
+		is.set(func() {
+			if is.issued != wantIssued {
+				t.Errorf("%d tokens, want %d", is.issued, wantIssued)
+			}
+		})
+	}
+	next(1)
+	is.set(func() {
+		if want := "audience=urn%3Acloud&client_id=pump-7&client_secret=s1&grant_type=client_credentials&scope=send"; is.forms[0] != want {
+			t.Errorf("asked with %s", is.forms[0])
+		}
+	})
+	r.cloud.set(func() {
+		if len(r.cloud.shown) != 2 || r.cloud.shown[0] != r.cloud.shown[1] || !strings.HasPrefix(r.cloud.shown[0], "token e30.") {
+			t.Errorf("%q", r.cloud.shown)
+		}
+	})
+	r.cloud.cut()
+	next(1)
+	secret.Store(0, "s2")
+	r.cloud.cut()
+	next(2)
+	// Refused by the cloud: the next try is with a new one.
+	r.cloud.set(func() { r.cloud.deny = "expired" })
+	r.cloud.cut()
+	r.publish("in-a", n, n+1)
+	s := r.status("in-a", inState(api.Refused))
+	if !strings.Contains(s.Reason, "(expired): our token for device-") || !strings.Contains(s.Reason, "here it is") {
+		t.Errorf("%+v", s)
+	}
+	r.cloud.set(func() { r.cloud.deny = "" })
+	r.expect("out-a", n+1)
+	is.set(func() {
+		if is.issued < 3 {
+			t.Errorf("%d tokens after a refusal", is.issued)
+		}
+	})
+}
+
+// An issuer that is down is no refusal: it is asked again soon. One that refuses is.
+func TestIssuerTroubles(t *testing.T) {
+	is := startIssuer(t)
+	is.set(func() { is.down = true })
+	r := newFixture(t, func(o *Options) {
+		o.Auth.OAuth2 = &OAuth2{Key: func() ([]byte, error) { return is.key("hunter2"), nil }}
+	})
+	r.publish("in-a", 0, 1)
+	if s := r.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
+		t.Errorf("%+v", s)
+	}
+	is.set(func() {
+		is.down, is.refuse = false, `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
+	})
+	if s := r.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "gives no token: 401 Unauthorized invalid_client *** is not its secret") {
+		t.Errorf("%+v", s)
+	}
+	is.set(func() { is.refuse = "" })
+	r.expect("out-a", 1)
+}
+
+// TL-05 of the cases that people met with other brokers: a certificate that is no good shows
+// as a number nobody can read. Here whose it is, its dates, the host and the time here are
+// told, and the clock is named where it is the reason.
+func TestCertificateErrorsAreExplained(t *testing.T) {
+	now := time.Now()
+	day := 24 * time.Hour
+	dated := func(from, until time.Duration) func(*x509.Certificate) {
+		return func(c *x509.Certificate) { c.NotBefore, c.NotAfter = now.Add(from), now.Add(until) }
+	}
+	good, goodPEM := selfSigned(t)
+	for _, c := range []struct {
+		name   string
+		cert   func(*x509.Certificate)
+		server func(*tls.Config)
+		client func(*Options)
+		want   []string
+	}{
+		{"expired", dated(-9*day, -day), nil, nil, []string{"certificate for 127.0.0.1 expired on " + listener.FormatTime(now.Add(-day)), "the system time is " + listener.FormatTime(now), "set the clock"}},
+		{"not yet valid", dated(day, 9*day), nil, nil, []string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(day)), "set the clock"}},
+		{"by a clock that is wrong", nil, nil, func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
+			[]string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(-time.Hour)), "the system time is " + listener.FormatTime(now.AddDate(-3, 0, 0)), "set the clock"}},
+		{"other host", func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} }, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
+		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"}},
+		{"no certificate of ours", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"it wants a certificate of ours", "uplink.auth.tls"}},
+		{"one that it does not know", nil, func(s *tls.Config) { s.ClientAuth, s.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool() },
+			func(o *Options) { o.Auth.Certificate = func() (*tls.Certificate, error) { return &good, nil } },
+			[]string{"does not accept us", "our certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter), "here it is " + listener.FormatTime(now)}},
+		{"old TLS", nil, func(s *tls.Config) { s.MinVersion, s.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }, nil, []string{"no TLS of 1.2 or later"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			cert, pem := certified(t, c.cert)
+			server := &tls.Config{Certificates: []tls.Certificate{cert}}
+			if c.server != nil {
+				c.server(server)
+			}
+			l, err := tls.Listen("tcp", "127.0.0.1:0", server)
+			if err != nil {
+				t.Fatal(err)
+			}
+			cloud := startFakeCloudOn(t, l, "pulsar+ssl")
+			o := testOptions(cloud.url(), Route{From: "a"})
+			o.Clock = func() time.Time { return now }
+			o.Auth.Roots = func() ([]byte, error) { return pem, nil }
+			if c.client != nil {
+				c.client(&o)
+			}
+			_, err = Probe(context.Background(), o)
+			if err == nil {
+				t.Fatal("is let in")
+			}
+			for _, want := range append(c.want, "TLS with "+l.Addr().String()) {
+				if !strings.Contains(err.Error(), want) {
+					t.Errorf("%v\nlacks %q", err, want)
+				}
+			}
+		})
+	}
+}
+
+// A plain URL for a port with TLS, and the other way round, are told from a dead link.
+func TestWrongPort(t *testing.T) {
+	cert, _ := selfSigned(t)
+	secure, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		cloud       *fakeCloud
+		scheme, say string
+	}{
+		{startFakeCloudOn(t, secure, "pulsar+ssl"), "pulsar://", "its port for pulsar://?"},
+		{startFakeCloud(t), "pulsar+ssl://", "its port for pulsar+ssl://?"},
+	} {
+		_, err := Probe(context.Background(), testOptions(c.scheme+c.cloud.l.Addr().String(), Route{From: "a"}))
+		if err == nil || !strings.Contains(err.Error(), c.say) {
+			t.Errorf("%s: %v", c.scheme, err)
+		}
+	}
+}
+
+// Through a tunnel or proxy the host that is dialled is not the one that answers: its name is
+// told to the proxy and looked for in the certificate.
+func TestServerName(t *testing.T) {
+	cert, pem := certified(t, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} })
+	told := make(chan string, 10)
+	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetCertificate: func(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		told <- h.ServerName
+		return &cert, nil
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	o := testOptions(startFakeCloudOn(t, l, "pulsar+ssl").url(), Route{From: "a"})
+	o.Auth.Roots = func() ([]byte, error) { return pem, nil }
+	o.Auth.ServerName = "pulsar.example.com"
+	if _, err := Probe(context.Background(), o); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // ours, and the official client's
+		if name := <-told; name != "pulsar.example.com" {
+			t.Errorf("told %q", name)
+		}
+	}
+}

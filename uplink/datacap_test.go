@@ -1,0 +1,91 @@
+package uplink
+
+import (
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/wire/pulsarpb"
+)
+
+// clockAt is a wall clock that the test sets.
+func clockAt(text string) (clock *atomic.Int64, read func() time.Time) {
+	clock = &atomic.Int64{}
+	clock.Store(mustTime(text).Unix())
+	return clock, func() time.Time { return time.Unix(clock.Load(), 0).UTC() }
+}
+
+// At the end of the budget all waits with its connections closed, and status says for what;
+// the rest goes in the next month, once and in order.
+func TestDataCap(t *testing.T) {
+	clock, read := clockAt("2026-12-30 10:00")
+	r := newFixture(t, func(o *Options) {
+		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 2 << 20}
+	})
+	long := strings.Repeat("x", 30_000)
+	for range 100 {
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte(long))
+	}
+	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && strings.Contains(s.Reason, "used up") })
+	if s.Sent < 55 || s.Sent > 70 || s.Reason != "the month's budget is used up: goes on 2027-01-01 00:00 UTC" {
+		t.Errorf("%+v", s)
+	}
+	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
+	st := r.up.Status()
+	if st.State != api.Waiting || st.Reason != s.Reason || st.DataCap.Spent > 2<<20 || st.DataCap.Spent < 2<<20*97/100 {
+		t.Errorf("%+v", st)
+	}
+	if wait := (100 - s.Sent) * 30_000; st.DataCap.Later < wait*9/10 || st.DataCap.Later > wait*11/10 {
+		t.Errorf("%d bytes are for the next month, %d messages", st.DataCap.Later, 100-s.Sent)
+	}
+	clock.Store(mustTime("2027-01-01 00:01").Unix())
+	if s := r.settled("in-a"); s.Duplicates != 0 || s.Sent != 100 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// A message that is larger than what is left waits alone.
+func TestDataCapHoldsBackLargeMessage(t *testing.T) {
+	_, read := clockAt("2026-12-30 10:00")
+	r := newFixture(t, func(o *Options) {
+		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 1 << 20}
+	})
+	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
+	r.status("in-a", func(s TopicStatus) bool {
+		return s.State == api.Waiting && strings.Contains(s.Reason, "next message does not fit")
+	})
+	r.publish("in-b", 0, 10)
+	r.expect("out-b", 10)
+	if err := r.up.SetDataCap(DataCap{Monthly: 5 << 20}); err != nil {
+		t.Fatal(err)
+	}
+	r.settled("in-a")
+	if err := r.up.SetDataCap(DataCap{Monthly: 5}); err == nil {
+		t.Error("a budget of 5 bytes is taken over")
+	}
+}
+
+// Outside its hours the link is not touched.
+func TestSchedule(t *testing.T) {
+	clock, read := clockAt("2026-12-30 10:00")
+	r := newFixture(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
+	r.publish("in-a", 0, 10)
+	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
+	if s.Reason != "the link may be used at 22:00-06:00: goes on 2026-12-30 22:00 UTC" {
+		t.Errorf("%+v", s)
+	}
+	r.cloud.set(func() {
+		if len(r.cloud.peers) != 0 || r.cloud.creations != 0 {
+			t.Errorf("%d connections, %d producers", len(r.cloud.peers), r.cloud.creations)
+		}
+	})
+	clock.Store(mustTime("2026-12-30 22:00").Unix())
+	r.expect("out-a", 10)
+	clock.Store(mustTime("2026-12-31 06:00").Unix())
+	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
+	r.publish("in-a", 10, 20)
+	r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
+}

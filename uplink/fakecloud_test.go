@@ -1,0 +1,521 @@
+package uplink
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// fakeCloud plays a cloud with deduplication by script, in this process.
+type fakeCloud struct {
+	l       net.Listener
+	scheme  string
+	told    string // URL that lookups name, "" for its own; guarded by mu
+	proxied bool   // lookups tell the client to connect through its service URL; guarded by mu
+	running sync.WaitGroup
+
+	mu         sync.Mutex
+	changed    chan struct{} // closed and replaced with every frame that is taken
+	peers      map[*wiretest.Peer]*hangUp
+	topics     map[string]*fakeTopic
+	names      map[string]*wiretest.Peer // owner of topic and producer name
+	accepts    int
+	creations  int
+	shown      []string          // method and data of each login
+	deny       string            // why logins are refused, {data} repeats what was shown; "" lets all in
+	owners     map[string]string // URL that lookups name, by topic
+	writeOnly  bool              // subscriptions are refused
+	partitions uint32
+	schemas    []*pulsarpb.Schema
+	largest    int32                                                    // message size told to clients, 0 for the default
+	refuse     func(topic string) (code pulsarpb.ServerError, bad bool) // of producers
+	judge      func(s *fakeSend) fakeAnswer                             // nil answers all
+
+	refuseSchema func(*pulsarpb.Schema) string // returns the error message, "" to accept
+}
+
+type fakeTopic struct {
+	highest map[string]int64
+	frames  []fakeEntry
+}
+
+// fakeEntry is an entry that was stored.
+type fakeEntry struct {
+	entry    []byte
+	producer string
+	meta     *pulsarpb.MessageMetadata
+	messages []fakeMessage
+}
+
+type fakeMessage struct {
+	key, payload string
+	properties   map[string]string
+	sequence     int64
+	event        int64 // ms since 1970
+	null         bool
+}
+
+// fakeSend is a SEND to judge.
+type fakeSend struct {
+	topic, producer string
+	sequence        int64
+	count           int // that came so far, this one included
+}
+
+type fakeAnswer int
+
+const (
+	answerReceipt   fakeAnswer = iota
+	answerNothing              // stored, without a receipt
+	answerLoss                 // neither
+	answerDuplicate            // not stored and called a duplicate
+	answerRefusal              // SEND_ERROR NotAllowed
+	answerClose                // the connection ends
+	answerLongDelay            // SEND_ERROR NotAllowed, in Pulsar's words for maxDeliveryDelayInMillis
+)
+
+// withholdFrom stores every send but acknowledges only those below a sequence ID. The uplink
+// pipelines only after the cloud has accepted a send of the same size.
+func withholdFrom(sequence int64) func(*fakeSend) fakeAnswer {
+	return func(s *fakeSend) fakeAnswer {
+		if s.sequence < sequence {
+			return answerReceipt
+		}
+		return answerNothing
+	}
+}
+
+func startFakeCloud(t *testing.T) *fakeCloud {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return startFakeCloudOn(t, l, "pulsar")
+}
+
+func startFakeCloudOn(t *testing.T, l net.Listener, scheme string) *fakeCloud {
+	s := &fakeCloud{
+		l: l, scheme: scheme, changed: make(chan struct{}), peers: map[*wiretest.Peer]*hangUp{},
+		topics: map[string]*fakeTopic{}, names: map[string]*wiretest.Peer{},
+	}
+	s.running.Go(s.accept)
+	t.Cleanup(s.stop)
+	return s
+}
+
+func (s *fakeCloud) url() string { return s.scheme + "://" + s.l.Addr().String() }
+
+func (s *fakeCloud) accept() {
+	for {
+		conn, err := s.l.Accept()
+		if err != nil {
+			return
+		}
+		p := wiretest.NewPeer(conn, time.Hour)
+		h := &hangUp{peer: p, starting: map[uint64]bool{}}
+		s.mu.Lock()
+		s.accepts++
+		s.peers[p] = h
+		s.mu.Unlock()
+		s.running.Go(func() {
+			s.serve(p, h)
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			delete(s.peers, p)
+		})
+	}
+}
+
+func (s *fakeCloud) stop() {
+	s.l.Close()
+	s.cut()
+	s.running.Wait()
+}
+
+// cut ends all connections.
+func (s *fakeCloud) cut() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range s.peers {
+		h.close()
+	}
+}
+
+// conn is one connection of the uplink.
+type fakeConn struct {
+	*fakeCloud
+	p      *wiretest.Peer
+	owned  map[uint64][2]string // topic and name by producer id
+	sends  int
+	unread []fakeEntry // of the connection's reader
+	readAt int64       // entry ID of unread[0]
+}
+
+func (s *fakeCloud) serve(p *wiretest.Peer, h *hangUp) {
+	c := &fakeConn{fakeCloud: s, p: p, owned: map[uint64][2]string{}}
+	defer c.leave()
+	for {
+		got, err := p.Next()
+		if err != nil {
+			return
+		}
+		if !h.discards(got) && c.handle(got) != nil {
+			h.close()
+		}
+	}
+}
+
+func (c *fakeConn) leave() {
+	c.p.Close()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.peers, c.p)
+	for _, o := range c.owned {
+		delete(c.names, o[0]+o[1])
+	}
+	c.noteLocked()
+}
+
+func (c *fakeConn) handle(got *wiretest.Received) error {
+	c.mu.Lock()
+	largest, partitions := c.largest, c.partitions
+	c.mu.Unlock()
+	switch got.GetType() {
+	case pulsarpb.BaseCommand_CONNECT:
+		c.mu.Lock()
+		c.shown = append(c.shown, got.GetConnect().GetAuthMethodName()+" "+string(got.GetConnect().GetAuthData()))
+		deny := strings.ReplaceAll(c.deny, "{data}", string(got.GetConnect().GetAuthData()))
+		c.mu.Unlock()
+		if deny != "" {
+			return c.p.Send(&pulsarpb.CommandError{RequestId: proto.Uint64(0), Error: pulsarpb.ServerError_AuthenticationError.Enum(), Message: &deny})
+		}
+		if largest == 0 {
+			largest = wire.DefaultMaxMessageSize
+		}
+		return c.p.Send(&pulsarpb.CommandConnected{ServerVersion: proto.String("stub"), ProtocolVersion: proto.Int32(20), MaxMessageSize: &largest})
+	case pulsarpb.BaseCommand_PING:
+		return c.p.Send(&pulsarpb.CommandPong{})
+	case pulsarpb.BaseCommand_PARTITIONED_METADATA:
+		if strings.Contains(got.GetPartitionMetadata().GetTopic(), "-partition-") {
+			partitions = 0
+		}
+		return c.p.Send(&pulsarpb.CommandPartitionedTopicMetadataResponse{
+			Partitions: &partitions, RequestId: got.GetPartitionMetadata().RequestId,
+			Response: pulsarpb.CommandPartitionedTopicMetadataResponse_Success.Enum(),
+		})
+	case pulsarpb.BaseCommand_LOOKUP:
+		told, proxied := c.url(), false
+		c.set(func() {
+			proxied = c.proxied
+			if c.told != "" {
+				told = c.told
+			}
+			if owner, ok := c.owners[got.GetLookupTopic().GetTopic()]; ok {
+				told = owner
+			}
+		})
+		return c.p.Send(&pulsarpb.CommandLookupTopicResponse{
+			BrokerServiceUrl: &told, BrokerServiceUrlTls: &told, Authoritative: proto.Bool(true), ProxyThroughServiceUrl: &proxied,
+			Response: pulsarpb.CommandLookupTopicResponse_Connect.Enum(), RequestId: got.GetLookupTopic().RequestId,
+		})
+	case pulsarpb.BaseCommand_PRODUCER:
+		return c.producer(got.GetProducer())
+	case pulsarpb.BaseCommand_CLOSE_PRODUCER:
+		c.mu.Lock()
+		o := c.owned[got.GetCloseProducer().GetProducerId()]
+		delete(c.names, o[0]+o[1])
+		delete(c.owned, got.GetCloseProducer().GetProducerId())
+		c.noteLocked()
+		c.mu.Unlock()
+		return c.p.Send(&pulsarpb.CommandSuccess{RequestId: got.GetCloseProducer().RequestId})
+	case pulsarpb.BaseCommand_SUBSCRIBE, pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID, pulsarpb.BaseCommand_FLOW:
+		return c.read(got)
+	case pulsarpb.BaseCommand_GET_OR_CREATE_SCHEMA:
+		return c.schema(got.GetGetOrCreateSchema())
+	case pulsarpb.BaseCommand_SEND:
+		return c.send(got)
+	}
+	return nil
+}
+
+func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer c.noteLocked()
+	c.creations++
+	name := q.GetProducerName()
+	var code pulsarpb.ServerError
+	bad := false
+	if c.refuse != nil {
+		code, bad = c.refuse(q.GetTopic())
+	}
+	if owner := c.names[q.GetTopic()+name]; !bad && owner != nil {
+		code, bad = pulsarpb.ServerError_ProducerBusy, true
+	}
+	if bad {
+		if code == pulsarpb.ServerError_UnknownError {
+			return fmt.Errorf("hang up")
+		}
+		return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: &code, Message: proto.String("by script")})
+	}
+	c.peers[c.p].confirm(q.GetProducerId())
+	c.names[q.GetTopic()+name] = c.p
+	c.owned[q.GetProducerId()] = [2]string{q.GetTopic(), name}
+	highest := int64(-1)
+	if t := c.topics[q.GetTopic()]; t != nil {
+		if high, known := t.highest[name]; known {
+			highest = high
+		}
+	}
+	return c.p.Send(&pulsarpb.CommandProducerSuccess{RequestId: q.RequestId, ProducerName: &name, LastSequenceId: &highest, ProducerReady: proto.Bool(true)})
+}
+
+// read serves a read-back. Entries are in ledger 1, numbered from 0.
+func (c *fakeConn) read(got *wiretest.Received) error {
+	if q := got.GetSubscribe(); q != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.writeOnly || q.GetDurable() {
+			return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: pulsarpb.ServerError_AuthorizationError.Enum(), Message: proto.String("by script")})
+		}
+		if t := c.topics[q.GetTopic()]; t != nil {
+			c.readAt = min(max(int64(q.GetStartMessageId().GetEntryId()), 0), int64(len(t.frames)))
+			c.unread = t.frames[c.readAt:]
+		}
+		return c.p.Send(&pulsarpb.CommandSuccess{RequestId: q.RequestId})
+	}
+	if q := got.GetGetLastMessageId(); q != nil {
+		last := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(1), EntryId: proto.Uint64(uint64(c.readAt + int64(len(c.unread)) - 1))}
+		return c.p.Send(&pulsarpb.CommandGetLastMessageIdResponse{RequestId: q.RequestId, LastMessageId: last})
+	}
+	for ; len(c.unread) > 0; c.unread, c.readAt = c.unread[1:], c.readAt+1 {
+		entry := c.unread[0].entry
+		head := wire.AppendMessage(nil, &wire.MessageCommand{Partition: -1, Ledger: 1, Entry: c.readAt}, len(entry))
+		if err := c.p.SendFrame(append(head, entry...)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *fakeConn) schema(q *pulsarpb.CommandGetOrCreateSchema) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.refuseSchema != nil {
+		if text := c.refuseSchema(q.GetSchema()); text != "" {
+			return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: q.RequestId, ErrorCode: pulsarpb.ServerError_UnknownError.Enum(), ErrorMessage: &text})
+		}
+	}
+	c.schemas = append(c.schemas, q.GetSchema())
+	return c.p.Send(&pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: q.RequestId, SchemaVersion: []byte{0, 0, 0, 0, 0, 0, 0, byte(len(c.schemas))}})
+}
+
+func (c *fakeConn) send(got *wiretest.Received) error {
+	var q wire.Send
+	f, err := wire.SplitFrame(got.Frame)
+	if err != nil {
+		return err
+	}
+	if err := wire.ParseSend(f.CommandBytes, &q); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer c.noteLocked()
+	o, ok := c.owned[q.ProducerID]
+	if !ok {
+		return nil
+	}
+	c.sends++
+	answer := answerReceipt
+	if c.judge != nil {
+		answer = c.judge(&fakeSend{o[0], o[1], q.SequenceID, c.sends})
+	}
+	ledger, entry := int64(-1), int64(-1)
+	switch answer {
+	case answerReceipt, answerNothing:
+		if stored, err := c.storeLocked(o[0], o[1], got.Entry, q.SequenceID); err != nil {
+			return err
+		} else if stored {
+			ledger, entry = 1, int64(len(c.topics[o[0]].frames)-1)
+		}
+	case answerRefusal:
+		return c.p.Send(&pulsarpb.CommandSendError{ProducerId: &q.ProducerID, SequenceId: proto.Uint64(uint64(q.SequenceID)),
+			Error: pulsarpb.ServerError_NotAllowedError.Enum(), Message: proto.String("by script")})
+	case answerLongDelay:
+		return c.p.Send(&pulsarpb.CommandSendError{ProducerId: &q.ProducerID, SequenceId: proto.Uint64(uint64(q.SequenceID)),
+			Error: pulsarpb.ServerError_NotAllowedError.Enum(), Message: proto.String("Exceeds max allowed delivery delay of 10000 milliseconds")})
+	case answerClose:
+		return fmt.Errorf("hang up")
+	}
+	if answer == answerNothing || answer == answerLoss {
+		return nil
+	}
+	return c.p.SendFrame(wire.AppendSendReceipt(nil, q.ProducerID, q.SequenceID, 0, ledger, entry))
+}
+
+// storeLocked keeps an entry unless its first id is known: the rule of deduplication
+// for clients that state no highest one.
+func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence int64) (bool, error) {
+	t := c.topics[topic]
+	if t == nil {
+		t = &fakeTopic{highest: map[string]int64{}}
+		c.topics[topic] = t
+	}
+	if high, ok := t.highest[producer]; ok && sequence <= high {
+		return false, nil
+	}
+	t.highest[producer] = sequence
+	m, err := wire.ParseMessage(entry)
+	if err != nil {
+		return false, err
+	}
+	frame := fakeEntry{entry: bytes.Clone(entry), producer: producer, meta: &pulsarpb.MessageMetadata{}}
+	if err := proto.Unmarshal(m.Metadata, frame.meta); err != nil {
+		return false, err
+	}
+	if m.EncryptionKeys > 0 { // the ciphertext stands for the message
+		m.EncryptionKeys, m.Batch, m.Compression = 0, false, pulsarpb.CompressionType_NONE
+	}
+	var unpacker wire.BatchReader
+	defer unpacker.Close()
+	err = unpacker.UnpackParsed(&m, 10<<20, func(s wire.SingleMessage) error {
+		properties := map[string]string{}
+		for _, p := range s.Properties {
+			properties[string(p.Key)] = string(p.Value)
+		}
+		frame.messages = append(frame.messages, fakeMessage{string(s.Key), string(s.Payload), properties, s.SequenceID, s.EventTime, s.NullValue})
+		return nil
+	})
+	t.frames = append(t.frames, frame)
+	return true, err
+}
+
+func (s *fakeCloud) noteLocked() {
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+// frames waits until a topic holds so many messages, and returns its entries.
+func (s *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntry {
+	t.Helper()
+	var found []fakeEntry
+	s.until(t, fmt.Sprintf("%d messages on %s", messages, topic), func() bool {
+		n := 0
+		found = nil
+		if held := s.topics["persistent://public/default/"+topic]; held != nil {
+			found = held.frames
+		}
+		for _, f := range found {
+			n += len(f.messages)
+		}
+		return n >= messages
+	})
+	return found
+}
+
+// texts are the payloads of entries, in order.
+func texts(frames []fakeEntry) string {
+	var all []string
+	for _, f := range frames {
+		for _, m := range f.messages {
+			all = append(all, m.payload)
+		}
+	}
+	return strings.Join(all, " ")
+}
+
+// until waits for a condition, which is looked at with the stub locked, after each frame.
+func (s *fakeCloud) until(t *testing.T, what string, is func() bool) {
+	t.Helper()
+	deadline := time.After(60 * time.Second)
+	for {
+		s.mu.Lock()
+		ok, changed := is(), s.changed
+		s.mu.Unlock()
+		if ok {
+			return
+		}
+		select {
+		case <-changed:
+		case <-time.After(50 * time.Millisecond): // the condition may look at other things
+		case <-deadline:
+			t.Fatalf("waited in vain for %s", what)
+		}
+	}
+}
+
+// set changes the script.
+func (s *fakeCloud) set(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+}
+
+// hangUp closes a connection of the stub without triggering a data race in the official client.
+//
+// In pulsar-client-go v0.21.0, newPartitionProducer replaces the producer's logger after the
+// broker has confirmed the producer, and ConnectionClosed reads it without a lock. Under the race
+// detector, a connection therefore stays open until each confirmed producer has sent a command,
+// which proves that its constructor has returned. Without the race detector it closes at once.
+type hangUp struct {
+	peer *wiretest.Peer
+
+	mu       sync.Mutex
+	starting map[uint64]bool // IDs of confirmed producers that have not sent a command yet
+	closing  bool
+}
+
+// confirm records that the stub is about to confirm a producer.
+func (h *hangUp) confirm(id uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if raced {
+		h.starting[id] = true
+	}
+}
+
+// close closes the connection as soon as no producer is starting.
+func (h *hangUp) close() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.closing = true
+	if len(h.starting) == 0 {
+		h.peer.Close()
+		return
+	}
+	time.AfterFunc(time.Second, func() { h.peer.Close() }) // for a producer with nothing to send
+}
+
+// discards records a received command and reports whether the stub must ignore it because the
+// connection is closing.
+func (h *hangUp) discards(got *wiretest.Received) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch got.GetType() {
+	case pulsarpb.BaseCommand_SEND:
+		var send wire.Send
+		if f, err := wire.SplitFrame(got.Frame); err == nil && wire.ParseSend(f.CommandBytes, &send) == nil {
+			delete(h.starting, send.ProducerID)
+		}
+	case pulsarpb.BaseCommand_CLOSE_PRODUCER:
+		delete(h.starting, got.GetCloseProducer().GetProducerId())
+	case pulsarpb.BaseCommand_PRODUCER:
+	default:
+		return false
+	}
+	if h.closing && len(h.starting) == 0 {
+		h.peer.Close()
+	}
+	return h.closing
+}

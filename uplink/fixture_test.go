@@ -1,0 +1,373 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/boltstore"
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/edgetest"
+	"wayside/edge/inproc"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// fixture is a broker on a store in memory, with an uplink to a stub.
+type fixture struct {
+	t         *testing.T
+	cloud     *fakeCloud
+	store     *edgetest.MemStore
+	broker    *broker.Broker
+	up        *Uplink
+	edgeID    string
+	producers map[string]*topic.Producer
+	next      map[string]int64
+	padding   int                         // bytes of a property that each message of a batch has
+	packer    *wire.ZstdEncoder           // of batches, nil for none
+	core      func(*broker.Options)       // changes the broker's, nil for none
+	disk      func(edge.Store) edge.Store // stands before the store, nil for nothing
+}
+
+// testOptions have every time scaled down.
+func testOptions(url string, routes ...route.Route) Options {
+	o := DefaultOptions()
+	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
+	o.ReceiptTimeout, o.OperationTimeout = 500*time.Millisecond, time.Second
+	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
+	o.ReconnectsPerMinute = 0
+	o.IdleTimeout, o.GapInterval = time.Hour, 20*time.Millisecond
+	return o
+}
+
+func newFixture(t *testing.T, change func(*Options)) *fixture {
+	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
+	if change != nil {
+		change(&o)
+	}
+	r.start(o)
+	t.Cleanup(r.stop)
+	return r
+}
+
+func (r *fixture) start(o Options) {
+	if o.Logger == nil || testing.Verbose() {
+		o.Logger = slog.New(slog.NewTextHandler(writer{r.t}, nil))
+	}
+	up, err := New(o)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	bo := broker.DefaultOptions()
+	bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription, bo.OnClockStep, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
+	if r.core != nil {
+		r.core(&bo)
+	}
+	var disk edge.Store = r.store
+	if r.disk != nil {
+		disk = r.disk(disk)
+	}
+	if r.broker, err = broker.New(disk, bo); err != nil {
+		r.t.Fatal(err)
+	}
+	r.up = up
+	r.producers = map[string]*topic.Producer{}
+	r.next = map[string]int64{}
+	up.Start(r.broker)
+}
+
+// writer sends log lines to the test.
+type writer struct{ t *testing.T }
+
+func (w writer) Write(b []byte) (int, error) {
+	w.t.Logf("%s", b)
+	return len(b), nil
+}
+
+func (r *fixture) context() context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	r.t.Cleanup(cancel)
+	return ctx
+}
+
+// stop ends uplink and broker, cleanly.
+func (r *fixture) stop() {
+	if r.up == nil {
+		return
+	}
+	if err := r.up.Close(r.context()); err != nil {
+		r.t.Error(err)
+	}
+	if err := r.broker.Close(r.context()); err != nil {
+		r.t.Error(err)
+	}
+	if err := r.store.Close(); err != nil {
+		r.t.Error(err)
+	}
+	if n := r.up.heldBytes.Load(); n != 0 {
+		r.t.Errorf("%d bytes count as held behind the end", n)
+	}
+	r.up = nil
+}
+
+// restart begins a new life on the same store.
+func (r *fixture) restart(o Options) {
+	if r.up != nil {
+		r.stop()
+		r.store = r.store.Reopen()
+	}
+	r.start(o)
+}
+
+func (r *fixture) topic(name string) *topic.Topic {
+	n, err := edge.ParseTopicName(name)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	t, err := r.broker.Open(r.context(), n, true)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return t
+}
+
+// put stores an entry and waits for it.
+func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.EntryMetadata, payload []byte) {
+	r.t.Helper()
+	p := r.producers[topic]
+	if p == nil {
+		var err error
+		if p, err = r.topic(topic).AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer); err != nil {
+			r.t.Fatal(err)
+		}
+		r.producers[topic] = p
+	}
+	sequence := r.next[topic]
+	r.next[topic]++
+	meta.ProducerName, meta.SequenceId = proto.String("sensor"), proto.Uint64(uint64(sequence))
+	if meta.PublishTime == nil {
+		meta.PublishTime = proto.Uint64(uint64(time.Now().UnixMilli()))
+	}
+	data, err := wire.Build(meta, payload)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	facts.Producer, facts.SequenceID, facts.HighestSequenceID = "sensor", sequence, sequence
+	facts.PublishTime = int64(meta.GetPublishTime())
+	if facts.Messages == 0 {
+		facts.Messages = 1
+	}
+	grant, err := r.broker.Memory().Acquire(r.context(), memory.PoolPublish, int64(len(data)))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	done := make(chan error, 1)
+	p.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { done <- err })
+	if err := <-done; err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// publish stores plain messages "from" … "to−1".
+func (r *fixture) publish(topic string, from, to int) {
+	r.t.Helper()
+	for i := from; i < to; i++ {
+		r.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
+	}
+}
+
+// batch stores one entry of several messages.
+func (r *fixture) batch(topic string, from, to int) {
+	r.t.Helper()
+	var payload []byte
+	single := &pulsarpb.SingleMessageMetadata{}
+	if r.padding > 0 {
+		single.Properties = []*pulsarpb.KeyValue{{Key: proto.String("padding"), Value: proto.String(strings.Repeat("x", r.padding))}}
+	}
+	for i := from; i < to; i++ {
+		var err error
+		if payload, err = wire.AppendSingle(payload, single, []byte(fmt.Sprint(i))); err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	n := int32(to - from)
+	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
+	if r.packer != nil {
+		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
+		payload = r.packer.EncodeAll(payload, nil)
+	}
+	r.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
+}
+
+// count is "from … to−1" as texts gives it.
+func count(from, to int) string {
+	s := ""
+	for i := from; i < to; i++ {
+		s += fmt.Sprint(i, " ")
+	}
+	return s[:max(len(s)-1, 0)]
+}
+
+// expect waits until the cloud topic holds the numbers up to n, and wants exactly them.
+func (r *fixture) expect(topic string, n int) []fakeEntry {
+	r.t.Helper()
+	frames := r.cloud.frames(r.t, topic, n)
+	if got := texts(frames); got != count(0, n) {
+		r.t.Fatalf("the cloud has %q", got)
+	}
+	return frames
+}
+
+// status waits until the status of a topic is as wanted.
+func (r *fixture) status(topic string, is func(TopicStatus) bool) TopicStatus {
+	r.t.Helper()
+	var last TopicStatus
+	r.cloud.until(r.t, "a status of "+topic, func() bool {
+		for _, s := range r.up.Status().Topics {
+			if s.Topic == "persistent://public/default/"+topic {
+				last = s
+				return is(s)
+			}
+		}
+		return false
+	})
+	return last
+}
+
+func inState(want api.State) func(TopicStatus) bool {
+	return func(s TopicStatus) bool { return s.State == want }
+}
+
+// settled waits until nothing of a topic waits any more.
+func (r *fixture) settled(topic string) TopicStatus {
+	r.t.Helper()
+	return r.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
+}
+
+// errNotYet makes a polling loop try again.
+var errNotYet = errors.New("not yet")
+
+func mustName(t *testing.T, s string) edge.TopicName {
+	t.Helper()
+	n, err := edge.ParseTopicName(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+// visitDescriptors implements Options.Descriptors.
+func visitDescriptors(visit func(fd int)) error {
+	entries, err := os.ReadDir("/proc/self/fd")
+	for _, e := range entries {
+		if fd, err := strconv.Atoi(e.Name()); err == nil {
+			visit(fd)
+		}
+	}
+	return err
+}
+
+func mustTime(text string) time.Time {
+	t, err := time.ParseInLocation("2006-01-02 15:04", text, time.UTC)
+	if err != nil {
+		panic(err)
+	}
+	return t
+}
+
+// life is a broker in this process on a store on disk, with an uplink to a real Pulsar.
+type life struct {
+	*fixture
+	disk *boltstore.Store
+	log  *slog.Logger
+}
+
+func beginLife(t *testing.T, dir string, o Options) *life {
+	l := &life{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(writer{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	so := boltstore.DefaultOptions()
+	so.Path, so.Logger, so.JournalBytes = dir, l.log, 16<<20
+	var err error
+	if l.disk, err = boltstore.Open(so); err != nil {
+		t.Fatal(err)
+	}
+	o.Logger, o.Store = l.log, l.disk
+	if l.up, err = New(o); err != nil {
+		t.Fatal(err)
+	}
+	bo := broker.DefaultOptions()
+	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
+	bo.OnCreate, bo.SystemSubscription, bo.Logger = l.up.InitialSubscriptions, l.up.SystemSubscription, l.log
+	if l.broker, err = broker.New(l.disk, bo); err != nil {
+		t.Fatal(err)
+	}
+	l.producers, l.next = map[string]*topic.Producer{}, map[string]int64{}
+	l.up.Start(l.broker)
+	t.Cleanup(l.end)
+	return l
+}
+
+func (l *life) end() {
+	if l.up == nil {
+		return
+	}
+	for _, c := range []func(context.Context) error{l.up.Close, l.broker.Close} {
+		if err := c(l.context()); err != nil {
+			l.t.Error(err)
+		}
+	}
+	if err := l.disk.Close(); err != nil {
+		l.t.Error(err)
+	}
+	l.up = nil
+}
+
+// drained waits until nothing of the uplink waits.
+func (l *life) drained() {
+	l.t.Helper()
+	deadline := time.After(2 * time.Minute)
+	for {
+		left, status := int64(0), l.up.Status()
+		for _, s := range status.Topics {
+			left += s.Backlog
+		}
+		if left == 0 && status.Uncounted == 0 {
+			return
+		}
+		select {
+		case <-time.After(50 * time.Millisecond):
+		case <-deadline:
+			l.t.Fatalf("%d messages are left: %+v", left, l.up.Status())
+		}
+	}
+}
+
+// freeAddress is an address that stays free while no life of the broker listens there:
+// below the range from which the kernel takes ports of outgoing connections.
+func freeAddress(t *testing.T) string {
+	for range 100 {
+		l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10000+rand.IntN(5000)))
+		if err == nil {
+			defer l.Close()
+			return l.Addr().String()
+		}
+	}
+	t.Fatal("no free port between 10000 and 15000")
+	return ""
+}

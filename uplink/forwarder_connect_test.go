@@ -1,0 +1,313 @@
+package uplink
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// A topic that the cloud does not want waits with its reason, and others go on.
+func TestRefusedTopicWaits(t *testing.T) {
+	r := newFixture(t, nil)
+	r.cloud.set(func() {
+		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+			return pulsarpb.ServerError_AuthorizationError, topic == "persistent://public/default/out-a"
+		}
+	})
+	r.publish("in-a", 0, 5)
+	r.publish("in-b", 0, 5)
+	r.expect("out-b", 5)
+	s := r.status("in-a", inState(api.Refused))
+	if s.Reason != "the cloud does not allow producing to this topic (by script)" || s.Backlog != 5 || s.OldestAge < 0 {
+		t.Errorf("%+v", s)
+	}
+	if all := r.up.Status(); all.State != api.Refused || all.Reason != s.Reason {
+		t.Errorf("%+v", all)
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	r.expect("out-a", 5)
+	r.settled("in-a")
+}
+
+// As long as the first topic's try of a new link lasts, no other one that has something
+// to send says that it is idle.
+func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
+	mute, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mute.Close()
+	r := newFixture(t, func(o *Options) { o.URL, o.OperationTimeout = "pulsar://"+mute.Addr().String(), 2*time.Second })
+	for _, topic := range []string{"in-a", "in-b", "in-c"} {
+		r.publish(topic, 0, 1)
+	}
+	for _, topic := range []string{"in-a", "in-b", "in-c"} {
+		r.status(topic, inState(api.Connecting))
+	}
+}
+
+// A cloud that accepts and hangs up is not hammered, however many topics wait.
+func TestHangingUpIsNotHammered(t *testing.T) {
+	r := newFixture(t, func(o *Options) {
+		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
+		o.ReconnectsPerMinute, o.ReconnectWindow = 5, time.Second
+	})
+	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_UnknownError) })
+	for i := range 5 {
+		r.publish(fmt.Sprint("in-", i), 0, 3)
+	}
+	begin := time.Now()
+	r.cloud.until(t, "11 producers tried", func() bool { return r.cloud.creations >= 11 })
+	if took := time.Since(begin); took < 900*time.Millisecond { // six of them after half the longest pause at least
+		t.Errorf("11 tries in %v", took)
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	for i := range 5 {
+		r.expect(fmt.Sprint("out-", i), 3)
+	}
+}
+
+// The rate limit holds over all topics.
+func TestRateLimit(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
+	begin := time.Now()
+	payload := make([]byte, 900)
+	for range 8 {
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
+		r.put("in-b", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
+	}
+	r.cloud.frames(t, "out-a", 8)
+	r.cloud.frames(t, "out-b", 8)
+	if took := time.Since(begin); took < 400*time.Millisecond { // 15,400 bytes, of which the burst is free
+		t.Errorf("16 messages in %v", took)
+	}
+}
+
+// Stopping waits for what is in flight.
+func TestStopWaitsForReceipts(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r.cloud.set(func() {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer { return answerNothing }
+	})
+	r.publish("in-a", 0, 1)
+	r.cloud.frames(t, "out-a", 1)
+	ctx, cancel := testContext(200 * time.Millisecond)
+	defer cancel()
+	begin := time.Now()
+	_ = r.up.Close(ctx)
+	if took := time.Since(begin); took < 200*time.Millisecond {
+		t.Errorf("closed after %v without the receipt", took)
+	}
+	o := r.up.opts
+	r.crash()
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.restart(o)
+	r.settled("in-a")
+	r.expect("out-a", 1)
+}
+
+// However many topics wait, a cloud that had let them in and does not any more, or that we do
+// not trust any more, is tried by one connection after a pause that grows: in the first five
+// minutes, here three seconds, far less than 60 times.
+func TestRefusalsAreNotHammered(t *testing.T) {
+	const topics = 60
+	for _, fault := range []string{"credentials", "trust"} {
+		t.Run(fault, func(t *testing.T) {
+			t.Parallel()
+			var stranger atomic.Bool
+			_, others := selfSigned(t)
+			r := tlsRig(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
+				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
+				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
+				o.Auth.Token = func() (string, error) { return "t", nil }
+				o.Auth.Roots = func() ([]byte, error) {
+					if stranger.Load() {
+						return others, nil
+					}
+					return roots, nil
+				}
+			})
+			for i := range topics {
+				r.publish(fmt.Sprint("in-", i), 0, 1)
+			}
+			for i := range topics {
+				r.expect(fmt.Sprint("out-", i), 1)
+			}
+			before := 0
+			r.cloud.set(func() {
+				if stranger.Store(fault == "trust"); fault == "credentials" {
+					r.cloud.deny = "expired"
+				}
+				before = r.cloud.accepts
+			})
+			r.cloud.cut()
+			for i := range topics {
+				r.publish(fmt.Sprint("in-", i), 1, 2)
+			}
+			time.Sleep(3 * time.Second) // in which little is to happen
+			r.cloud.set(func() {
+				if n := r.cloud.accepts - before; n < 2 || n > 25 {
+					t.Errorf("%d connections for %d topics", n, topics)
+				}
+			})
+		})
+	}
+}
+
+func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
+	const topics = 10
+	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
+	r.cloud.set(func() {
+		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
+	})
+	for i := range topics {
+		r.publish(fmt.Sprint("in-", i), 0, 3)
+		r.status(fmt.Sprint("in-", i), inState(api.Refused))
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	first := r.up.forwarders()[0] // as if its backoff had elapsed
+	first.retryNow.Store(true)
+	r.up.start(first, first.mailbox.signal())
+	for i := range topics {
+		r.expect(fmt.Sprint("out-", i), 3)
+	}
+}
+
+// A name that the official client cannot parse is that topic's problem, not an outage.
+func TestUnparsableTargetIsRefused(t *testing.T) {
+	r := newFixture(t, nil)
+	r.publish("in-partition-north", 0, 1)
+	s := r.status("in-partition-north", func(s TopicStatus) bool { return s.State.Failing() })
+	if s.State != api.Refused || !strings.Contains(s.Reason, `"-partition-"`) {
+		t.Errorf("state is %s: %s", s.State, s.Reason)
+	}
+}
+
+// deadHost is an address on which nothing listens.
+const deadHost = "127.0.0.1:1"
+
+// proxyTo starts a proxy in front of a host.
+func proxyTo(t *testing.T, host string) *wiretest.Proxy {
+	t.Helper()
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: host, Raw: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { p.Close() })
+	return p
+}
+
+// silentHost returns an address that accepts connections and never answers.
+func silentHost(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	return l.Addr().String()
+}
+
+// proxiedRig forwards to a cloud that, like a Pulsar proxy, is reached only
+// through the hosts of the service URL.
+func proxiedRig(t *testing.T, hosts func(live string) string) *fixture {
+	return newFixture(t, func(o *Options) {
+		o.URL = "pulsar://" + hosts(strings.TrimPrefix(o.URL, "pulsar://"))
+	})
+}
+
+func TestLiveHostIsUsed(t *testing.T) {
+	silent := silentHost(t)
+	for name, hosts := range map[string]string{
+		"dead first":   deadHost + ",LIVE",
+		"dead last":    "LIVE," + deadHost,
+		"silent first": silent + "," + silent + ",LIVE",
+		"IPv6":         "[::1]:1,[::1]:2;LIVE",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := proxiedRig(t, func(live string) string { return strings.Replace(hosts, "LIVE", live, 1) })
+			r.cloud.set(func() { r.cloud.proxied = true })
+			r.publish("in-a", 0, 10)
+			r.expect("out-a", 10)
+			if _, err := Probe(t.Context(), r.up.opts); err != nil {
+				t.Errorf("Probe: %v", err)
+			}
+		})
+	}
+}
+
+func TestFailoverBetweenHosts(t *testing.T) {
+	var hosts [2]*wiretest.Proxy
+	r := proxiedRig(t, func(live string) string {
+		hosts = [2]*wiretest.Proxy{proxyTo(t, live), proxyTo(t, live)}
+		return hosts[0].Addr() + "," + hosts[1].Addr()
+	})
+	r.cloud.set(func() { r.cloud.proxied = true })
+	for i, failure := range []wiretest.Mode{wiretest.Reset, wiretest.Reset, wiretest.HalfOpen} {
+		if err := hosts[i%2].SetMode(wiretest.Pass); err != nil {
+			t.Fatal(err)
+		}
+		if err := hosts[1-i%2].SetMode(failure); err != nil {
+			t.Fatal(err)
+		}
+		r.publish("in-a", 10*i, 10*i+10)
+		r.expect("out-a", 10*i+10)
+	}
+}
+
+func TestHostWithUntrustedCertificateIsSkipped(t *testing.T) {
+	listen := func(cert tls.Certificate) *fakeCloud {
+		l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return startFakeCloudOn(t, l, "pulsar+ssl")
+	}
+	trusted, roots := selfSigned(t)
+	untrusted, _ := selfSigned(t)
+	good, bad := listen(trusted), listen(untrusted)
+	good.set(func() { good.proxied = true })
+	r := newFixture(t, func(o *Options) {
+		o.URL, o.OperationTimeout = bad.url()+","+good.l.Addr().String(), 10*time.Second
+		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
+	})
+	r.cloud = good
+	r.publish("in-a", 0, 10)
+	r.expect("out-a", 10)
+}
+
+func TestErrorNamesEveryHost(t *testing.T) {
+	_, err := Probe(t.Context(), testOptions("pulsar://127.0.0.1:1,127.0.0.1:2", Route{From: "a"}))
+	if err == nil || !strings.Contains(err.Error(), "127.0.0.1:1") || !strings.Contains(err.Error(), "127.0.0.1:2") {
+		t.Errorf("Probe = %v, want an error that names both hosts", err)
+	}
+}
+
+// A host that completes the handshake but answers no lookup is given up.
+func TestHostThatCannotServeIsSkipped(t *testing.T) {
+	r := proxiedRig(t, func(live string) string {
+		broken, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: live})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { broken.Close() })
+		broken.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool {
+			c, err := wire.Decode(f.CommandBytes)
+			return err == nil && c.GetType() == pulsarpb.BaseCommand_LOOKUP
+		})
+		return broken.Addr() + "," + live
+	})
+	r.publish("in-a", 0, 10)
+	r.expect("out-a", 10)
+}

@@ -1,0 +1,275 @@
+package uplink
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/memory"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/plan"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// A batch has one ordering key, as Key_Shared consumers in the cloud need it, unless its route says otherwise.
+func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
+	const n, run = 60, 15 // of one key
+	for _, mix := range []bool{false, true} {
+		r := newFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].MixOrderingKeys = 10, mix })
+		if err := r.up.Pause(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		for i := range n {
+			r.put("in-a", &pulsarpb.MessageMetadata{OrderingKey: fmt.Append(nil, i/run)}, edge.EntryMetadata{}, fmt.Append(nil, i))
+		}
+		if err := r.up.Resume(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		first, batches, mixed := 0, 0, false
+		for _, f := range r.expect("out-a", n) {
+			behind := first + len(f.messages)
+			if len(f.messages) > 1 {
+				batches++
+			}
+			first, mixed = behind, mixed || first/run != (behind-1)/run
+		}
+		if batches == 0 || mixed != mix {
+			t.Errorf("allowed %v: %d batches, mixed %v", mix, batches, mixed)
+		}
+	}
+}
+
+// What was on its way when the edge id changed goes again under the old name, by which the cloud knows it; the rest under a new one.
+func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
+	const n = 200
+	var o Options
+	r := newFixture(t, func(given *Options) {
+		given.BatchMessages, given.WindowMessages, given.ReceiptTimeout = 10, 30, time.Minute
+		o = *given
+	})
+	r.cloud.set(func() { r.cloud.judge = withholdFrom(20) })
+	r.batch("in-a", 0, n/2)
+	old := r.cloud.frames(t, "out-a", 40)[0].producer
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	r.cloud.cut()
+	r.cloud.set(func() { r.cloud.judge = nil })
+	o.EdgeID = "edge-2"
+	r.restart(o)
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	r.batch("in-a", n/2, n)
+	frames := r.expect("out-a", n)
+	if s := r.settled("in-a"); s.Duplicates < 20 || frames[len(frames)-1].producer == old {
+		t.Errorf("%d went again, the last came from %s", s.Duplicates, frames[len(frames)-1].producer)
+	}
+}
+
+// Topics have more in planned batches than all memory that is given after a restart. They go one after the other, and
+// what is planned behind them keeps to the new bounds.
+func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
+	const topics, wide, n = 12, 200, 600
+	packer, err := wire.NewZstdEncoder(1 << 16)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := newFixture(t, nil)
+	r.padding, r.core = 1000, func(bo *broker.Options) { bo.Memory = memory.NewLimiter(256 << 20) }
+	o := r.up.opts
+	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 8<<20, time.Minute
+	r.restart(o)
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing } })
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		if r.packer = nil; i%2 == 1 { // these take their memory only when they are opened
+			r.packer = packer
+		}
+		for k := 0; k < wide; k += 10 {
+			r.batch(fmt.Sprint("in-", i), k, k+10)
+		}
+	}
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	planned := 0
+	for i := range topics {
+		if len(r.cloud.frames(t, fmt.Sprint("out-", i), 1)[0].messages) == wide {
+			planned++
+		}
+	}
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	r.cloud.cut()
+	r.stop()
+	t.Logf("%d of %d have a wide batch open; where reading was slow, singles", planned, topics)
+	r.store = r.store.Reopen()
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.core = func(bo *broker.Options) { bo.Memory = memory.NewLimiter(2 << 20) }
+	o.BatchMessages, o.WindowMessages, o.BatchBytes, o.WindowBytes = wide/4, wide, 64<<10, 256<<10
+	r.start(o)
+	for k := wide; k < n; k += 10 {
+		r.batch("in-0", k, k+10)
+	}
+	for i := range topics {
+		r.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.Backlog == 0 && s.Duplicates > 0 })
+	}
+	for _, f := range r.expect("out-0", n)[1:] {
+		if len(f.messages) > o.BatchMessages {
+			t.Errorf("a new batch of %d messages", len(f.messages))
+		}
+	}
+}
+
+// Pictures, each more than half a window, do not wait for each other's receipts.
+func TestLargeMessagesShareTheWay(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r.padding = r.up.opts.WindowBytes * 9 / 10
+	r.cloud.set(func() { r.cloud.judge = withholdFrom(1) })
+	for i := range 5 {
+		r.batch("in-a", i, i+1)
+	}
+	r.status("in-a", func(s TopicStatus) bool { return s.Handed-s.SentBytes > int64(r.up.opts.WindowBytes) })
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.cut()
+	r.expect("out-a", 5)
+}
+
+// farRig has a slow or far link on the way to the stub, and is paused.
+func farRig(t *testing.T, l *slowLink, change func(*Options)) *fixture {
+	r := newFixture(t, func(o *Options) {
+		o.URL = l.serve(t, strings.TrimPrefix(o.URL, "pulsar://")+"=127.0.0.1:0")
+		o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute
+		change(o)
+	})
+	r.cloud.set(func() { r.cloud.told = r.up.opts.URL })
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// Many topics with a backlog put no more before a slow link than one may.
+func TestManyTopicsShareOneWindow(t *testing.T) {
+	const topics, each, window = 25, 30, 24 << 10
+	l := &slowLink{rate: 250_000}
+	r := farRig(t, l, func(o *Options) { o.WindowBytes, o.BatchBytes = window, window/6 })
+	for i := range topics {
+		r.waited(fmt.Sprint("in-", i), each, shape{}.order)
+	}
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		r.cloud.frames(t, fmt.Sprint("out-", i), each)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var longest time.Duration
+	for _, s := range l.sends {
+		longest = max(longest, s.sent.Sub(s.taken))
+	}
+	if most := l.needs(window*flow.MaxGrowth + topics*trickleBytes); longest > most {
+		t.Errorf("a send has waited %v for the link, want at most %v", longest, most)
+	}
+}
+
+// The cloud refuses one send and stores those after it. It also denies reading, so the uplink
+// cannot find out which arrived: it must resend them all, and count that.
+func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
+	r := newFixture(t, nil)
+	r.publish("in-a", 10, 11)
+	r.settled("in-a")
+	lost := false
+	r.cloud.set(func() {
+		r.cloud.writeOnly = true
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+			if s.sequence == 1 && !lost {
+				lost = true
+				return answerLoss
+			}
+			return answerReceipt
+		}
+	})
+	r.batch("in-a", 11, 14)
+	s := r.status("in-a", func(s TopicStatus) bool { return s.Backlog == 0 && s.Sent+s.Duplicates >= 4 })
+	got := strings.Fields(texts(r.cloud.frames(t, "out-a", 1)))
+	if distinct := slices.Compact(slices.Sorted(slices.Values(got))); strings.Join(distinct, " ") != count(10, 14) {
+		t.Fatalf("the cloud has %v", got)
+	}
+	if twice := int64(len(got) - 4); twice == 0 || s.Repeated < twice {
+		t.Errorf("the cloud has %v, and %d are counted as repeated", got, s.Repeated)
+	}
+	status := r.up.Status()
+	if !slices.ContainsFunc(status.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_possible_duplicates" }) {
+		t.Errorf("health reports %+v", status.Problems())
+	}
+}
+
+// Retrying would cost a backoff for each such message.
+func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerLongDelay } })
+	r.publish("in-a", 0, 1)
+	if s := r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 }); s.Reconnects != 0 {
+		t.Errorf("dead-lettered after %d reconnects", s.Reconnects)
+	}
+}
+
+// A send that is not allowed concerns its topic. The link works, so other topics need not wait.
+func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerRefusal } })
+	r.publish("in-a", 0, 1)
+	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
+	gate := r.up.pool.Breaker
+	if reason, _, _ := gate.State(); strings.Contains(reason, "NotAllowedError") {
+		t.Errorf("all topics had to wait because %s", reason)
+	}
+}
+
+func TestReadBackRetriesErrorsOtherThanDenial(t *testing.T) {
+	for code, final := range map[pulsarpb.ServerError]bool{pulsarpb.ServerError_AuthorizationError: true, pulsarpb.ServerError_MetadataError: false} {
+		if f := plan.NewScan(&plan.ReadbackQuery{To: 1}, nil).Result(markDenied(fmt.Errorf("server error: %v: no", code))); (f.Err == nil) != final || (f.Inconclusive != "") != final {
+			t.Errorf("%v: %+v", code, f)
+		}
+	}
+}
+
+// Topics that are connected and have sent singles and batches hold no compressor of their own, and go on when
+// another's producer has been closed. Of zstd it tells only without cgo, as the program is built: scripts/ci/test runs it so.
+func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
+	const topics, each, most = 20, 250, 400 << 10
+	for _, how := range []Compression{CompressionZstd, CompressionLZ4} {
+		t.Run(string(how), func(t *testing.T) {
+			r := newFixture(t, func(o *Options) { o.Routes[0].Compression = how })
+			pass := func(i int) {
+				r.publish(fmt.Sprint("in-", i), 0, 1)
+				r.expect(fmt.Sprint("out-", i), 1)
+				r.batch(fmt.Sprint("in-", i), 1, each)
+				r.expect(fmt.Sprint("out-", i), each)
+			}
+			pass(topics)
+			first := r.up.forwarders()[0]
+			first.requestStop()
+			r.cloud.until(t, "the first producer's end", func() bool { return len(r.cloud.names) == 0 })
+			before := resident()
+			for i := range topics {
+				pass(i)
+			}
+			r.cloud.set(func() { clear(r.cloud.topics) })
+			if costs := (resident() - before) / topics; costs > most {
+				t.Errorf("%d bytes for a topic", costs)
+			}
+		})
+	}
+}

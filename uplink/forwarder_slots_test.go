@@ -1,0 +1,317 @@
+package uplink
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/memory"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/shard"
+	"wayside/wire/pulsarpb"
+)
+
+// fewProducers is the limit of open producers in these tests.
+const fewProducers = 2
+
+func newCrowdedRig(t *testing.T, change func(*Options)) *fixture {
+	t.Parallel()
+	return newFixture(t, func(o *Options) {
+		o.MaxProducers, o.ReceiptTimeout, o.OperationTimeout = fewProducers, time.Minute, time.Minute
+		if change != nil {
+			change(o)
+		}
+	})
+}
+
+// awaitFewActive waits until no more forwarders run or hold entries than have a slot or are on standby.
+func (r *fixture) awaitFewActive() {
+	r.t.Helper()
+	r.cloud.until(r.t, "all but a few forwarders to be suspended", func() bool {
+		active := 0
+		for _, f := range r.up.forwarders() {
+			f.mailbox.mu.Lock()
+			if f.mailbox.running || f.heldBytes.Load() > 0 {
+				active++
+			}
+			f.mailbox.mu.Unlock()
+		}
+		return active <= 2*fewProducers
+	})
+}
+
+func TestTopicsShareFewProducers(t *testing.T) {
+	const topics = 20
+	r := newCrowdedRig(t, nil)
+	r.cloud.set(func() { r.cloud.deny = "not yet" })
+	for i := range topics {
+		r.publish(fmt.Sprint("in-", i), 0, 3)
+		r.batch(fmt.Sprint("in-", i), 3, 250)
+	}
+	for i := range topics {
+		r.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.State == api.Refused && s.Backlog == 250 && s.OldestAge > 0 })
+	}
+	r.awaitFewActive()
+	r.cloud.set(func() { r.cloud.deny = "" })
+	for i := range topics {
+		r.publish(fmt.Sprint("in-", i), 250, 255)
+	}
+	for i := range topics {
+		r.expect(fmt.Sprint("out-", i), 255)
+		if s := r.settled(fmt.Sprint("in-", i)); s.Duplicates+s.Conflicts+s.Repeated != 0 {
+			t.Errorf("%+v", s)
+		}
+	}
+	r.cloud.until(t, "the other producers to close", func() bool { return len(r.cloud.names) <= fewProducers })
+}
+
+func TestBlockedTopicsHoldNoProducer(t *testing.T) {
+	const topics = 10
+	r := newCrowdedRig(t, func(o *Options) {
+		o.Routes = append(o.Routes, Route{Name: "paused", From: "paused-*", To: "out-paused-{1}"})
+	})
+	r.cloud.set(func() {
+		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+			return pulsarpb.ServerError_AuthorizationError, strings.Contains(topic, "refused")
+		}
+	})
+	if err := r.up.Pause(r.context(), "paused"); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		r.publish(fmt.Sprint("paused-", i), 0, 3)
+	}
+	r.awaitFewActive()
+	for i := range topics {
+		r.publish(fmt.Sprint("in-refused-", i), 0, 3)
+		r.status(fmt.Sprint("in-refused-", i), inState(api.Refused))
+	}
+	r.publish("in-healthy", 0, 3)
+	r.expect("out-healthy", 3)
+
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	if err := r.up.Resume(r.context(), "paused"); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		r.expect(fmt.Sprint("out-refused-", i), 3)
+		r.expect(fmt.Sprint("out-paused-", i), 3)
+	}
+}
+
+// Connections fail for some topics, as when one broker of the cloud is down.
+func TestTopicsThatCannotConnectGiveUpTheirSlots(t *testing.T) {
+	r := newCrowdedRig(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
+	owners, dead := map[string]string{}, "pulsar://"+freeAddress(t)
+	for i := range fewProducers {
+		owners[fmt.Sprint("persistent://public/default/out-down-", i)] = dead
+	}
+	r.cloud.set(func() { r.cloud.owners = owners })
+	for i := range fewProducers {
+		r.publish(fmt.Sprint("in-down-", i), 0, 3)
+		r.status(fmt.Sprint("in-down-", i), inState(api.BackingOff))
+	}
+	r.publish("in-healthy", 0, 3)
+	r.expect("out-healthy", 3)
+}
+
+// During an outage, large entries of many topics leave memory for local consumers.
+func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
+	const topics = 40
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
+	r.cloud.set(func() { r.cloud.deny = "not yet" })
+	for i := range topics {
+		r.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
+	}
+	for i := range topics {
+		r.status(fmt.Sprint("in-", i), inState(api.Refused))
+	}
+	r.cloud.until(t, "half of the memory for reads to be free", func() bool {
+		used, limit := r.broker.Memory().Usage(memory.PoolRead)
+		return used < limit/2
+	})
+	r.cloud.set(func() { r.cloud.deny = "" })
+	for i := range topics {
+		r.cloud.frames(t, fmt.Sprint("out-", i), 1)
+	}
+}
+
+// Routed topics stay loaded, so their number is limited before clients run out of memory.
+func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
+	r := newFixture(t, nil)
+	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
+	r.restart(r.up.opts)
+	r.cloud.set(func() { r.cloud.partitions = shard.MaxPartitions })
+	topics := 0
+	for ; ; topics++ {
+		name := fmt.Sprint("in-", topics)
+		if _, err := r.broker.Open(r.context(), mustName(t, name), true); err != nil {
+			if !errors.Is(err, edge.ErrLimit) || !strings.Contains(err.Error(), "uplink route") {
+				t.Fatalf("topic %d: %v", topics, err)
+			}
+			break
+		}
+		r.publish(name, 0, 2)
+		r.expect(fmt.Sprint("out-", topics, "-partition-0"), 2) // no memory for the other partitions
+	}
+	r.publish("not-routed", 0, 1)
+	if err := r.broker.Delete(r.context(), mustName(t, "in-0"), true); err != nil {
+		t.Fatal(err)
+	}
+	r.cloud.until(t, "room for a new routed topic", func() bool {
+		_, err := r.broker.Open(r.context(), mustName(t, "in-new"), true)
+		return err == nil
+	})
+}
+
+// Topics whose backlog takes long to drain do not keep others from the cloud.
+func TestBusyTopicsTakeTurns(t *testing.T) {
+	const topics, each = 3 * fewProducers, 200
+	r := newCrowdedRig(t, func(o *Options) {
+		o.ProducerTurn, o.BatchMessages, o.BatchBytes, o.WindowBytes = 20*time.Millisecond, 10, 1<<10, 2<<10
+		o.Routes[0].RateLimit = 1
+		o.Routes = append(o.Routes, Route{From: "urgent"})
+	})
+	for i := range topics {
+		r.batch(fmt.Sprint("in-", i), 0, each)
+	}
+	r.cloud.until(t, "a busy topic to send", func() bool { return len(r.cloud.topics) > 0 })
+	r.publish("urgent", 0, 1)
+	r.expect("urgent", 1)
+
+	routes := r.up.opts.Routes
+	routes[0].RateLimit = 0
+	if err := r.up.Reload(routes, 0); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		r.expect(fmt.Sprint("out-", i), each)
+	}
+}
+
+// resident is what the heap and all stacks take now, in bytes.
+func resident() int64 {
+	runtime.GC()
+	runtime.GC() // what finalizers held
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc + m.StackInuse)
+}
+
+// Five hundred topics, each with a route of its own, go as soon as the cloud is there again, and
+// cost little when nothing is left.
+func TestFiveHundredTopics(t *testing.T) {
+	const each, soon, small = 10, 5 * time.Second, 60 << 10
+	topics := 500
+	if raced {
+		topics = 50
+	}
+	r := newFixture(t, func(o *Options) {
+		o.Routes, o.IdleTimeout = nil, 500*time.Millisecond
+		for i := range topics {
+			o.Routes = append(o.Routes, Route{From: fmt.Sprint("in-", i), To: fmt.Sprint("out-", i)})
+		}
+	})
+	empty := resident()
+	r.cloud.set(func() { r.cloud.deny = "not yet" })
+	for i := range topics {
+		r.publish(fmt.Sprint("in-", i), 0, each)
+	}
+	r.cloud.set(func() { r.cloud.deny = "" })
+	begin, worked := time.Now(), cpuTime()
+	for i := range topics {
+		r.expect(fmt.Sprint("out-", i), each)
+	}
+	took, worked := time.Since(begin), cpuTime()-worked
+	r.cloud.until(t, "all to rest", func() bool {
+		for _, f := range r.up.forwarders() {
+			if f.reporter.status().State != api.Idle {
+				return false
+			}
+		}
+		return len(r.cloud.names) == 0
+	})
+	r.cloud.set(func() { clear(r.cloud.topics) })
+	costs := (resident() - empty) / int64(topics)
+	t.Logf("%d messages on %d topics after %v, of which %v work, %d bytes for an idle topic",
+		topics*each, topics, took.Round(time.Millisecond), worked.Round(time.Millisecond), costs)
+	if raced {
+		return
+	}
+	if worked > soon || costs > small { // a machine that has more to do takes longer
+		t.Errorf("%v are too long, or %d bytes too much", worked, costs)
+	}
+}
+
+// counter counts the lines of a log.
+type counter struct{ lines atomic.Int64 }
+
+func (c *counter) Write(b []byte) (int, error) {
+	c.lines.Add(1)
+	return len(b), nil
+}
+
+// A cloud that refuses topics for an hour, here four seconds, is asked a few times each, and neither
+// the log nor memory grow with the attempts.
+func TestAnHourOfRefusals(t *testing.T) {
+	const each, short, hour = 10, 300 * time.Millisecond, 12 * 300 * time.Millisecond // short stands for five minutes
+	reasons := map[string]pulsarpb.ServerError{
+		"forbidden": pulsarpb.ServerError_AuthorizationError, "full": pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
+		"fenced": pulsarpb.ServerError_ProducerFenced, "terminated": pulsarpb.ServerError_TopicTerminatedError,
+	}
+	var said counter
+	r := newFixture(t, func(o *Options) {
+		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = time.Millisecond, 10*time.Millisecond, short
+		o.Logger = slog.New(slog.NewTextHandler(&said, nil))
+	})
+	asked := map[string]int{}
+	r.cloud.set(func() {
+		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+			asked[topic]++
+			reason, _, _ := strings.Cut(strings.TrimPrefix(topic, "persistent://public/default/out-"), "-")
+			code, bad := reasons[reason]
+			return code, bad
+		}
+	})
+	for reason := range reasons {
+		for i := range each {
+			r.publish(fmt.Sprint("in-", reason, "-", i), 0, 20)
+		}
+	}
+	r.publish("in-welcome", 0, 20)
+	r.expect("out-welcome", 20)
+	time.Sleep(hour / 2) // the pauses are long by now
+	before, lines := resident(), said.lines.Load()
+	time.Sleep(hour)
+	grown, more := resident()-before, said.lines.Load()-lines
+	r.cloud.set(func() {
+		for topic, n := range asked {
+			if n > 60 { // some ten at first, and then one in two and a half minutes
+				t.Errorf("%s was asked for %d times", topic, n)
+			}
+		}
+		r.cloud.refuse = nil
+	})
+	t.Logf("%d lines at first, %d in the hour, %d bytes more", lines, more, grown)
+	if more > 20 || grown > 1<<20 { // the stub remembers what was said
+		t.Errorf("%d lines and %d bytes more", more, grown)
+	}
+	for reason := range reasons {
+		r.expect(fmt.Sprint("out-", reason, "-", 0), 20)
+	}
+}
+
+// cpuTime returns the CPU time that this process has used.
+func cpuTime() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // fails only on bad arguments
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}

@@ -1,0 +1,613 @@
+package uplink
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
+	"wayside/wire/pulsarpb"
+)
+
+// What waits leaves in batches of exactly the planned bounds. This is the proof that
+// the client cuts where we do: full batches by the next message, the last by a flush.
+func TestBacklogLeavesInPlannedBatches(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 50, 100<<10 })
+	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	r.publish("in-a", 0, 730)
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	full := 0
+	for _, f := range r.expect("out-a", 730) {
+		if len(f.messages) == 50 {
+			full++
+		}
+		if f.meta.NumMessagesInBatch != nil && int(f.meta.GetNumMessagesInBatch()) != len(f.messages) {
+			t.Errorf("a batch of %d says %d", len(f.messages), f.meta.GetNumMessagesInBatch())
+		}
+		if got, want := fmt.Sprint(f.meta.GetSequenceId()), f.messages[0].payload; got != want {
+			t.Errorf("sequence %s of message %s", got, want)
+		}
+	}
+	if full < 10 {
+		t.Errorf("%d full batches", full)
+	}
+	if s := r.settled("in-a"); s.Sent != 730 || s.Duplicates != 0 || s.Reconnects != 0 {
+		t.Errorf("%+v", s)
+	}
+}
+
+func deny(code pulsarpb.ServerError) func(string) (pulsarpb.ServerError, bool) {
+	return func(string) (pulsarpb.ServerError, bool) { return code, true }
+}
+
+// Live messages go at once, each by itself and no batch, through the same producer.
+func TestLiveMessagesGoSingly(t *testing.T) {
+	r := newFixture(t, nil)
+	for i := range 20 {
+		r.publish("in-a", i, i+1)
+		r.expect("out-a", i+1)
+	}
+	for i, f := range r.expect("out-a", 20) {
+		m := f.messages[0]
+		if f.meta.NumMessagesInBatch != nil || f.meta.DeliverAtTime != nil {
+			t.Errorf("message %d: %v", i, f.meta)
+		}
+		if m.key != fmt.Sprint("k", i%3) || f.meta.GetEventTime() == 0 {
+			t.Errorf("message %d: key %q, event time %d", i, m.key, f.meta.GetEventTime())
+		}
+	}
+	r.cloud.set(func() {
+		if r.cloud.creations != 1 {
+			t.Errorf("%d producers", r.cloud.creations)
+		}
+	})
+}
+
+// Messages of an entry are counted one by one: the cloud's ids are topic-wide indexes.
+func TestBatchedEntriesAreOpened(t *testing.T) {
+	r := newFixture(t, nil)
+	for i := range 10 {
+		r.batch("in-a", i*7, i*7+7)
+	}
+	for _, f := range r.expect("out-a", 70) {
+		for k, m := range f.messages {
+			if want := fmt.Sprint(int64(f.meta.GetSequenceId()) + int64(k)); m.payload != want {
+				t.Errorf("message %s has index %s", m.payload, want)
+			}
+		}
+	}
+	r.settled("in-a")
+}
+
+// A receipt that never comes: the producer is given up, everything goes again, and what
+// the cloud has already it calls duplicate.
+func TestMissingReceipt(t *testing.T) {
+	r := newFixture(t, nil)
+	first := true
+	r.cloud.set(func() {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+			if first && s.sequence >= 5 {
+				first = false
+				return answerNothing
+			}
+			return answerReceipt
+		}
+	})
+	r.publish("in-a", 0, 40)
+	r.expect("out-a", 40)
+	if s := r.settled("in-a"); s.Duplicates == 0 {
+		t.Errorf("no duplicates: %+v", s)
+	}
+}
+
+// The connection is reset again and again while messages flow.
+func TestCutsLoseNothing(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
+	for i := range 30 {
+		r.publish("in-a", i*30, i*30+30)
+		r.cloud.cut()
+	}
+	r.expect("out-a", 900)
+	r.settled("in-a")
+}
+
+// Planned batches keep their bounds when the settings change with a restart.
+func TestRestartKeepsBounds(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 40, time.Minute })
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing } })
+	for i := range 8 {
+		r.batch("in-a", i*50, i*50+50)
+	}
+	r.cloud.until(t, "a batch", func() bool {
+		held := r.cloud.topics["persistent://public/default/out-a"]
+		return held != nil && len(held.frames) > 0 && len(held.frames[0].messages) > 1
+	})
+	o := r.up.opts
+	o.BatchMessages, o.ReceiptTimeout = 7, 500*time.Millisecond
+	r.cloud.cut()
+	r.crash()
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.restart(o)
+	r.expect("out-a", 400)
+	if s := r.settled("in-a"); s.Duplicates == 0 {
+		t.Errorf("nothing was sent again: %+v", s)
+	}
+}
+
+// A message that the cloud calls a duplicate although it was never sent is not taken
+// for sent: it goes under another name.
+func TestForeignDuplicateIsNoReceipt(t *testing.T) {
+	// A try that a slow machine gives up would make the duplicate a receipt.
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r.publish("in-a", 0, 3)
+	r.expect("out-a", 3)
+	lie := true
+	r.cloud.set(func() {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+			if s.sequence == 3 && lie {
+				lie = false
+				return answerDuplicate
+			}
+			return answerReceipt
+		}
+	})
+	r.publish("in-a", 3, 4)
+	r.expect("out-a", 4)
+	r.publish("in-a", 4, 6)
+	frames := r.expect("out-a", 6)
+	if frames[0].producer == frames[3].producer {
+		t.Errorf("both under %s", frames[0].producer)
+	}
+	if s := r.settled("in-a"); s.Conflicts != 1 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// What a subscription has not acknowledged waits.
+func TestForwardAcknowledged(t *testing.T) {
+	r := newFixture(t, func(o *Options) {
+		o.Routes[0].Forward, o.Routes[0].Subscription = ForwardAcknowledged, "worker"
+	})
+	topic := r.topic("in-a")
+	if s := r.status("in-a", inState(api.Waiting)); !strings.Contains(s.Reason, "worker") {
+		t.Errorf("%+v", s)
+	}
+	if err := topic.Subscriptions().Create(r.context(), "worker", edge.Earliest); err != nil {
+		t.Fatal(err)
+	}
+	r.status("in-a", inState(api.Idle))
+	r.publish("in-a", 0, 10)
+	got := make(receiver, 100)
+	worker, err := topic.Subscribe(r.context(), edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, local.Peer)
+	if err != nil {
+		t.Fatal(err)
+	}
+	worker.Flow(100)
+	for i := range 10 {
+		d := <-got
+		d.Lease.Release()
+		if i == 3 {
+			worker.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, nil)
+			r.expect("out-a", 4)
+		}
+		if i == 9 {
+			worker.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, nil)
+		}
+	}
+	r.expect("out-a", 10)
+	worker.Close()
+}
+
+type receiver chan edge.Delivery
+
+func (r receiver) WritableBytes() int { return 1 << 20 }
+
+func (receiver) Flush() {}
+
+func (r receiver) Deliver(d edge.Delivery) { r <- d }
+
+func (receiver) ActiveChanged(bool) {}
+
+func (receiver) EndReached() {}
+
+func (receiver) Closed(error) {}
+
+// A cursor that is set back sends again, under a new name, or the cloud would drop it
+// all as duplicates.
+func TestCursorSetBack(t *testing.T) {
+	r := newFixture(t, nil)
+	r.publish("in-a", 0, 6)
+	first := r.expect("out-a", 6)
+	r.settled("in-a")
+	if err := r.topic("in-a").Subscriptions().Reset(r.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
+		t.Fatal(err)
+	}
+	frames := r.cloud.frames(t, "out-a", 12)
+	if got := texts(frames); got != count(0, 6)+" "+count(0, 6) {
+		t.Errorf("the cloud has %q", got)
+	}
+	if last := frames[len(frames)-1]; last.producer == first[0].producer {
+		t.Errorf("both under %s", last.producer)
+	}
+}
+
+// A topic that is deleted and comes again is another one.
+func TestTopicIsBornAnew(t *testing.T) {
+	r := newFixture(t, nil)
+	r.publish("in-a", 0, 3)
+	r.expect("out-a", 3)
+	r.settled("in-a")
+	name, _ := edge.ParseTopicName("in-a")
+	if err := r.broker.Delete(r.context(), name, true); err != nil {
+		t.Fatal(err)
+	}
+	delete(r.producers, "in-a")
+	r.publish("in-a", 3, 6)
+	r.expect("out-a", 6)
+}
+
+// Topics that are older than the route are sent from their beginning.
+func TestOlderTopics(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.Routes[0].From = "other-*" })
+	r.publish("in-a", 0, 5)
+	o := r.up.opts
+	o.Routes = []Route{{From: "in-*", To: "out-{1}"}}
+	r.restart(o)
+	r.expect("out-a", 5)
+}
+
+// An idle topic closes its producer and keeps no goroutine; the next message wakes it.
+func TestIdleTopicCostsNothing(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.IdleTimeout = 30 * time.Millisecond })
+	r.publish("in-a", 0, 3)
+	r.expect("out-a", 3)
+	r.cloud.until(t, "the producer closed", func() bool { return len(r.cloud.names) == 0 })
+	f := r.up.forwarders()[0]
+	r.cloud.until(t, "the goroutine ended", func() bool {
+		f.mailbox.mu.Lock()
+		defer f.mailbox.mu.Unlock()
+		return !f.mailbox.running
+	})
+	if s := r.up.Status().Topics[0]; s.State != api.Idle {
+		t.Errorf("%+v", s)
+	}
+	r.publish("in-a", 3, 5)
+	r.expect("out-a", 5)
+}
+
+// Delivery times are kept, and such messages go by themselves.
+func TestDeliveryTimesAreKept(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BatchMessages = 5 })
+	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	r.publish("in-a", 0, 20)
+	at := time.Now().Add(time.Hour).UnixMilli()
+	r.put("in-a", &pulsarpb.MessageMetadata{DeliverAtTime: &at}, edge.EntryMetadata{DeliverAt: at}, []byte("20"))
+	r.publish("in-a", 21, 40)
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	for _, f := range r.expect("out-a", 40) {
+		if f.messages[0].payload == "20" && (f.meta.GetDeliverAtTime() != at || len(f.messages) != 1) {
+			t.Errorf("%v with %d messages", f.meta, len(f.messages))
+		} else if f.messages[0].payload != "20" && f.meta.DeliverAtTime != nil {
+			t.Errorf("%v", f.meta)
+		}
+	}
+}
+
+// A time in the wrong unit, or none of this world, holds nothing up.
+func TestTimesThatTheClientCannotTell(t *testing.T) {
+	const latest = 9223372036854
+	for given, want := range map[int64]int64{-1: 0, math.MinInt64: 0, latest: latest, latest + 1: latest, math.MaxInt64: latest} {
+		r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Hour })
+		meta := &pulsarpb.MessageMetadata{DeliverAtTime: &given, EventTime: proto.Uint64(uint64(given))}
+		r.put("in-a", meta, edge.EntryMetadata{DeliverAt: given}, []byte("0"))
+		r.publish("in-a", 1, 3)
+		if m := r.expect("out-a", 3)[0].meta; m.GetDeliverAtTime() != want || int64(m.GetEventTime()) != want {
+			t.Errorf("%d arrives as %v", given, m)
+		}
+	}
+}
+
+// What a message is from is added as the route says.
+func TestProvenance(t *testing.T) {
+	for _, c := range []struct {
+		how  Provenance
+		want int
+	}{{ProvenanceNone, 1}, {ProvenanceID, 2}, {ProvenanceFull, 8}} {
+		t.Run(string(c.how), func(t *testing.T) {
+			r := newFixture(t, func(o *Options) { o.Routes[0].Provenance = c.how })
+			r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
+			got := r.expect("out-a", 1)[0].messages[0].properties
+			if len(got) != c.want || got["own"] != "1" {
+				t.Errorf("%v", got)
+			}
+			if id := r.topic("in-a").IncarnationID() + ":0"; c.how != ProvenanceNone && got["wayside"] != id {
+				t.Errorf("%v, want %s", got, id)
+			}
+		})
+	}
+}
+
+// Payload schemas go along, without the payload being touched.
+func TestSchemas(t *testing.T) {
+	r := newFixture(t, nil)
+	name, _ := edge.ParseTopicName("in-a")
+	if _, err := r.broker.Schemas().Register(r.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false); err != nil {
+		t.Fatal(err)
+	}
+	version := make([]byte, 8)
+	for i := range 30 {
+		r.put("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, edge.EntryMetadata{Schema: version}, []byte(fmt.Sprint(i)))
+	}
+	for _, f := range r.expect("out-a", 30) {
+		if len(f.meta.GetSchemaVersion()) == 0 {
+			t.Errorf("no schema version: %v", f.meta)
+		}
+	}
+	r.cloud.set(func() {
+		if s := r.cloud.schemas; len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record","name":"r","fields":[]}` || s[0].GetType() != pulsarpb.Schema_Json {
+			t.Errorf("%v", s)
+		}
+	})
+}
+
+// Nothing leaves before the plan that it leaves by is durable.
+func TestNothingLeavesUnsaved(t *testing.T) {
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	r.publish("in-a", 0, 300)
+	r.store.Fail(errors.New("the disk is gone"))
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	s := r.status("in-a", inState(api.Waiting))
+	if s.Reason != "the plan cannot be saved: the disk is gone" {
+		t.Errorf("%+v", s)
+	}
+	r.cloud.set(func() {
+		if held := r.cloud.topics["persistent://public/default/out-a"]; held != nil {
+			t.Errorf("%d entries have left", len(held.frames))
+		}
+	})
+	r.store.Fail(nil)
+	r.expect("out-a", 300)
+	r.settled("in-a")
+	r.status("in-a", inState(api.Connected))
+}
+
+// begin opens a transaction that publishes on a topic.
+func (r *fixture) begin(topic string) edge.TxnID {
+	r.t.Helper()
+	var id edge.TxnID
+	co, done := r.broker.Coordinator(), make(chan error, 1)
+	co.Begin("", time.Minute, func(x edge.TxnID, err error) { id = x; done <- err })
+	if err := <-done; err != nil {
+		r.t.Fatal(err)
+	}
+	co.AddTopics(id, []string{topic}, func(err error) { done <- err })
+	if err := <-done; err != nil {
+		r.t.Fatal(err)
+	}
+	return id
+}
+
+func (r *fixture) end(id edge.TxnID, commit bool) {
+	r.t.Helper()
+	done := make(chan error, 1)
+	r.broker.Coordinator().End(id, commit, func(err error) { done <- err })
+	if err := <-done; err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// Only what is committed goes to the cloud, in the topic's order, and nothing past an open
+// transaction; what was aborted, and markers, count as settled. Sequences go on rising,
+// over a restart too.
+func TestOnlyCommittedMessagesGo(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 4, 100<<10 })
+	n := 0
+	put := func(id *edge.TxnID) {
+		facts := edge.EntryMetadata{}
+		if id != nil {
+			facts.InTxn, facts.Txn = true, *id
+		}
+		r.put("in-a", &pulsarpb.MessageMetadata{}, facts, []byte(fmt.Sprint(n)))
+		n++
+	}
+	lost := func(id *edge.TxnID) {
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{InTxn: true, Txn: *id}, []byte("lost"))
+	}
+	put(nil)
+	for round := range 6 {
+		good, bad := r.begin("in-a"), r.begin("in-a")
+		put(&good)
+		lost(&bad)
+		put(nil)
+		lost(&bad)
+		put(&good)
+		if round == 3 { // what is open goes on in the next life
+			o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
+			o.BatchMessages, o.BatchBytes = 4, 100<<10
+			r.restart(o)
+		}
+		if got := texts(r.cloud.frames(t, "out-a", n-3)); got != count(0, n-3) {
+			t.Fatalf("round %d: the cloud has %q while transactions are open", round, got)
+		}
+		if round%2 == 0 {
+			r.end(bad, false)
+			r.end(good, true)
+		} else {
+			r.end(good, true)
+			r.end(bad, false)
+		}
+		r.expect("out-a", n)
+	}
+	if s := r.settled("in-a"); s.DeadLetters != 0 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// A window that has become smaller than a planned batch still takes it whole.
+func TestBatchWiderThanTheWindow(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 50, time.Minute })
+	r.cloud.set(func() {
+		r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
+		r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
+	})
+	payload := make([]byte, 800)
+	for range 60 {
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	r.cloud.until(t, "a batch", func() bool {
+		held := r.cloud.topics["persistent://public/default/out-a"]
+		return held != nil && len(held.frames) > 0 && len(held.frames[len(held.frames)-1].messages) > 20
+	})
+	o := r.up.opts
+	o.WindowBytes, o.WindowMessages, o.BatchMessages, o.BatchBytes, o.ReceiptTimeout = 3000, 4, 2, 1000, 500*time.Millisecond
+	r.cloud.cut()
+	r.crash()
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.restart(o)
+	r.settled("in-a")
+	n := 0
+	for _, f := range r.cloud.frames(t, "out-a", 60) {
+		n += len(f.messages)
+	}
+	if n != 60 {
+		t.Errorf("%d messages", n)
+	}
+}
+
+// A plan that cannot be read leads to a name that was never used.
+func TestUnreadablePlan(t *testing.T) {
+	r := newFixture(t, nil)
+	r.publish("in-a", 0, 3)
+	first := r.expect("out-a", 3)
+	r.settled("in-a")
+	o := r.up.opts
+	r.stop()
+	r.store = r.store.Reopen()
+	spoil(t, r, "in-a", "wayside.uplink.in-any")
+	r.restart(o)
+	r.publish("in-a", 3, 5)
+	if frames := r.expect("out-a", 5); frames[len(frames)-1].producer == first[0].producer {
+		t.Errorf("both under %s", first[0].producer)
+	}
+}
+
+// spoil puts another plan into a cursor.
+func spoil(t *testing.T, r *fixture, topic, subscription string) {
+	t.Helper()
+	ledger, err := r.store.OpenLog(mustName(t, topic), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, err := ledger.Cursors()
+	if err != nil {
+		t.Fatal(err)
+	}
+	state := all[subscription]
+	state.Attachment = []byte("what is this")
+	saved := make(chan error, 2)
+	ledger.SaveCursor(subscription, func() edge.CursorState { return state }, func(err error) { saved <- err })
+	ledger.Close(func(err error) { saved <- err })
+	for range 2 {
+		if err := <-saved; err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// Each partition of a topic leads to the partition of the same number.
+func TestPartitionsAreMirrored(t *testing.T) {
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.partitions = 3 })
+	for i := range 3 {
+		r.publish(fmt.Sprint("in-a-partition-", i), 0, 3)
+		r.expect(fmt.Sprint("out-a-partition-", i), 3)
+	}
+}
+
+// Many idle topics keep no goroutines, and one more message finds its way.
+func TestManyTopics(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.IdleTimeout = 20 * time.Millisecond })
+	const topics = 300
+	for i := range topics {
+		r.publish(fmt.Sprint("in-", i), 0, 1)
+	}
+	for i := range topics {
+		r.expect(fmt.Sprint("out-", i), 1)
+	}
+	r.cloud.until(t, "all to rest", func() bool {
+		for _, f := range r.up.forwarders() {
+			f.mailbox.mu.Lock()
+			running := f.mailbox.running
+			f.mailbox.mu.Unlock()
+			if running {
+				return false
+			}
+		}
+		return len(r.cloud.names) == 0
+	})
+	r.publish("in-7", 1, 2)
+	r.expect("out-7", 2)
+}
+
+// returning stores a message as a downlink does.
+func (r *fixture) returning(topic string, i int) {
+	r.put(topic, &pulsarpb.MessageMetadata{}, edge.EntryMetadata{Downlink: true}, []byte(fmt.Sprint(i)))
+}
+
+// What came down from this cloud does not go up, and is settled, but never before what is
+// ahead of it.
+func TestReturningMessagesAreLeftOut(t *testing.T) {
+	r := newFixture(t, nil)
+	r.cloud.set(func() {
+		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
+	})
+	r.returning("in-b", 0) // nothing else: no producer is needed
+	r.returning("in-b", 1)
+	left := func(s TopicStatus) bool { return s.Returned == 2 && s.Backlog == 0 } // at first nobody has looked yet
+	if s := r.status("in-b", left); s.State != api.Idle {
+		t.Errorf("%+v", s)
+	}
+	r.publish("in-a", 0, 1)
+	r.returning("in-a", 99)
+	r.returning("in-a", 98)
+	r.publish("in-a", 1, 3)
+	if s := r.status("in-a", inState(api.Refused)); s.Backlog != 5 || s.Sent != 0 {
+		t.Errorf("something is settled behind what was not sent: %+v", s)
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	r.expect("out-a", 3)
+	if s := r.settled("in-a"); s.Returned != 2 || s.Sent != 3 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// While something is under way without a receipt, nothing behind it is settled.
+func TestReturningMessagesWaitTheirTurn(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = 2 * time.Second })
+	r.publish("in-a", 0, 1)
+	r.expect("out-a", 1)
+	r.settled("in-a")
+	lost := make(chan struct{}, 100)
+	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { lost <- struct{}{}; return answerLoss } })
+	r.publish("in-a", 1, 2)
+	<-lost
+	r.returning("in-a", 99)
+	r.returning("in-a", 98)
+	if s := r.status("in-a", func(s TopicStatus) bool { return s.Returned == 2 }); s.Backlog != 3 {
+		t.Errorf("%+v", s)
+	}
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.expect("out-a", 2)
+	if s := r.settled("in-a"); s.Sent != 2 {
+		t.Errorf("%+v", s)
+	}
+}

@@ -1,0 +1,709 @@
+//go:build integration
+
+package uplink
+
+import (
+	"bytes"
+	"context"
+	cryptorand "crypto/rand"
+	"crypto/rsa"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/crypto"
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/edgetest"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/downlink"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// fresh is a name that no earlier test has used.
+func fresh(name string) string { return name + "-" + strconv.FormatInt(time.Now().UnixNano(), 36) }
+
+// cloudClient is a client of the cloud itself, not through the proxy.
+func (p *realPulsar) client(t *testing.T) pulsar.Client {
+	c, err := quietClient(p.url, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
+}
+
+// Everything that was published in the cloud is here once, in order and with all its
+// fields, whatever happened to the broker, the link and the cloud.
+func TestCloudDownlink(t *testing.T) {
+	cloud := findPulsar(t)
+	kills, cuts, count := 4, 2, 6000
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		kills, cuts, count = 24, 12, 40_000
+	}
+	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_DOWN_KILLS")); err == nil {
+		kills, cuts, count = n, n/2, 1500*n
+	}
+	seed := seedOf(t)
+	t.Logf("seed %d", seed)
+	topic, dir := fresh("down"), t.TempDir()
+	log, err := os.Create(filepath.Join(dir, "broker.log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	r := &trial{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
+		Data: filepath.Join(dir, "data"), Listen: freeAddress(t), URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener,
+		Downlinks: []Downlink{{From: topic, To: "landed-{topic}", Start: StartEarliest}},
+	}}
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+	defer cancel()
+	r.revive()
+	published := make(chan error, 1)
+	c := cloud.client(t)
+	spread := time.Duration(kills+cuts) * 1500 * time.Millisecond
+	go func() {
+		l := load{topic: topic, count: count, batched: true, seed: seed, spread: spread}
+		published <- l.run(ctx, c)
+	}()
+	var troubles []func()
+	for range kills {
+		troubles = append(troubles, func() { r.kill(); r.revive() })
+	}
+	modes := []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen}
+	for i := range cuts {
+		troubles = append(troubles, func() { r.cut(modes[i%len(modes)]) })
+	}
+	troubles = append(troubles, func() {
+		if err := cloud.restart([]string{"stop", "kill"}[r.rng.IntN(2)]); err != nil {
+			t.Error(err)
+		}
+	})
+	r.rng.Shuffle(len(troubles), func(i, j int) { troubles[i], troubles[j] = troubles[j], troubles[i] })
+	for _, x := range troubles {
+		select {
+		case <-time.After(time.Duration(r.rng.IntN(2000)) * time.Millisecond):
+		case <-ctx.Done():
+		}
+		x()
+	}
+	if err := <-published; err != nil {
+		t.Fatal(err)
+	}
+	local, err := quietClient("pulsar://"+r.config.Listen, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer local.Close()
+	got, err := compare(ctx, local, "landed-"+topic, topic, count)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("%d messages, %d kills, %d cuts, 1 restart of the cloud: %v", count, kills, cuts, &got)
+	if !got.clean() {
+		r.showLog()
+		t.Errorf("%v", &got)
+	}
+	if err := r.life.stop(); err != nil {
+		t.Errorf("the broker did not stop cleanly: %v", err)
+	}
+	awaitSettled(ctx, t, c, topic, "wayside.edge-under-test")
+}
+
+// awaitSettled wants nothing of a subscription to be left: what is here is acknowledged
+// there. Another consumer gets nothing but a mark that is published now.
+func awaitSettled(ctx context.Context, t *testing.T, c pulsar.Client, topic, subscription string) {
+	t.Helper()
+	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: topic, SendTimeout: -1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	if _, err := p.Send(ctx, &pulsar.ProducerMessage{Payload: []byte("mark")}); err != nil {
+		t.Fatal(err)
+	}
+	var held pulsar.Consumer
+	if err := retry(ctx, func() (err error) {
+		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: subscription})
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	defer held.Close()
+	m, err := held.Receive(ctx)
+	if err != nil || string(m.Payload()) != "mark" {
+		t.Errorf("still unacknowledged in the cloud: %v, %v", m, err)
+	}
+}
+
+// downRig is a rig whose cloud is a real Pulsar.
+func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *fixture {
+	r := &fixture{t: t, store: edgetest.NewMemStore()}
+	o := testOptions("pulsar://" + cloud.proxy.Addr())
+	o.Listener, o.OperationTimeout, o.EdgeID = edgeListener, 5*time.Second, fresh("e")
+	bo := broker.DefaultOptions()
+	bo.AutoCreateNamespaces = true
+	change(&o, &bo)
+	up, err := New(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	bo.OnCreate, bo.SystemSubscription, bo.Logger = up.InitialSubscriptions, up.SystemSubscription, o.Logger
+	if r.broker, err = broker.New(r.store, bo); err != nil {
+		t.Fatal(err)
+	}
+	r.edgeID = o.EdgeID
+	r.up, r.producers, r.next = up, map[string]*topic.Producer{}, map[string]int64{}
+	up.Start(r.broker)
+	t.Cleanup(r.stop)
+	return r
+}
+
+func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
+	t.Helper()
+	o.SendTimeout = -1
+	p, err := c.CreateProducer(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	for _, m := range all {
+		if _, err := p.Send(t.Context(), m); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// What an edge sent up does not come down, and what came down does not go up, though
+// routes and downlinks touch the same topics; the rest goes its way.
+func TestCloudDownlinkDoesNotLoop(t *testing.T) {
+	cloud := findPulsar(t)
+	c := cloud.client(t)
+	above, other := fresh("above"), fresh("other")
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+		o.Downlinks = []Downlink{{From: above, To: "x", Start: StartEarliest}, {From: other, To: "y", Start: StartEarliest}}
+		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: ProvenanceNone}}
+	})
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	send(t, c, pulsar.ProducerOptions{Topic: above}, &pulsar.ProducerMessage{Payload: []byte("from above")})
+	r.down(received(1))
+	r.publish("x", 0, 3)
+	r.publish("y", 0, 2)
+	own := func(i int, n int64) {
+		ctx := r.context()
+		for r.up.Status().Downlinks[i].Own != n {
+			select {
+			case <-ctx.Done():
+				t.Fatalf("%+v", r.up.Status())
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+	}
+	own(1, 3) // what x sent to other
+	own(0, 2) // what y sent to above
+	st := r.up.Status()
+	returned := int64(0)
+	for _, s := range st.Topics {
+		returned += s.Returned
+		if s.Backlog != 0 && s.State != api.Idle && s.State != api.Connected {
+			t.Errorf("%+v", s)
+		}
+	}
+	if returned != 1 || st.Downlinks[0].Received != 1 || st.Downlinks[1].Received != 0 {
+		t.Errorf("%d returned, %+v", returned, st.Downlinks)
+	}
+	if got := fmt.Sprint(len(r.entries("x")), " ", len(r.entries("y"))); got != "4 2" {
+		t.Errorf("x and y have %s entries", got)
+	}
+}
+
+// A downlink whose local quota is full waits with its reason, and goes on by itself.
+func TestCloudDownlinkWaitsForRoom(t *testing.T) {
+	cloud := findPulsar(t)
+	c, topic := cloud.client(t), fresh("full")
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+	})
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	boom := fmt.Errorf("disk: %w", edge.ErrStoreFull)
+	r.store.Fail(boom)
+	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("1")}, &pulsar.ProducerMessage{Payload: []byte("2")})
+	s := r.down(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
+	if !strings.Contains(s.Reason, edge.ErrStoreFull.Error()) && !strings.Contains(s.Reason, edge.ErrQuotaHold.Error()) || s.Received != 0 {
+		t.Errorf("%+v", s)
+	}
+	r.store.Fail(nil)
+	r.down(received(2))
+	if n := len(r.entries("landing")); n != 2 {
+		t.Errorf("%d entries", n)
+	}
+}
+
+// What is not on disk here is not acknowledged there, even when the downlink ends.
+func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
+	cloud := findPulsar(t)
+	c, topic := cloud.client(t), fresh("durable")
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+	})
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("first")})
+	r.down(received(1))
+	r.store.Hold()
+	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("held")})
+	for ctx := r.context(); ; {
+		if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > 0 {
+			break
+		}
+		select {
+		case <-ctx.Done():
+			t.Fatal("nothing was handed to the store")
+		case <-time.After(time.Millisecond):
+		}
+	}
+	hurry, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	_ = r.up.Close(hurry) // it says whether the cloud's answer came in time, which is not the question
+	var held pulsar.Consumer
+	if err := retry(r.context(), func() (err error) {
+		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "wayside." + r.edgeID})
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	m, err := held.Receive(r.context())
+	if err != nil || string(m.Payload()) != "held" {
+		t.Errorf("%v, %v", m, err)
+	}
+	held.Close()
+	r.store.Release()
+}
+
+// cloudEntries returns the first n entries of a topic on the real Pulsar as it stores them.
+func cloudEntries(t *testing.T, url, topic string, n int) (all []wire.Message) {
+	p, err := wiretest.Dial(strings.TrimPrefix(url, "pulsar://"), 30*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	expect := func(sendErr error, typ pulsarpb.BaseCommand_Type) []byte {
+		if sendErr != nil {
+			t.Fatal(sendErr)
+		}
+		got, err := p.Expect(typ)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return got.Entry
+	}
+	if _, err := p.Connect(); err != nil {
+		t.Fatal(err)
+	}
+	id := proto.Uint64(1)
+	expect(p.Send(&pulsarpb.CommandSubscribe{
+		Topic: proto.String("persistent://public/default/" + topic), Subscription: proto.String("witness"), SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
+		ConsumerId: id, RequestId: id, InitialPosition: pulsarpb.CommandSubscribe_Earliest.Enum(),
+	}), pulsarpb.BaseCommand_SUCCESS)
+	err = p.Send(&pulsarpb.CommandFlow{ConsumerId: id, MessagePermits: proto.Uint32(100_000)})
+	for range n {
+		m, err := wire.ParseMessage(expect(err, pulsarpb.BaseCommand_MESSAGE))
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, m)
+	}
+	return all
+}
+
+func cloudAdmin(t *testing.T, method, path, body string) {
+	t.Helper()
+	q, err := http.NewRequestWithContext(t.Context(), method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/"+path, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	q.Header.Set("Content-Type", "application/json")
+	q.Close = true
+	reply, err := http.DefaultClient.Do(q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if reply.Body.Close(); reply.StatusCode/100 != 2 {
+		t.Fatalf("%s %s: %s", method, path, reply.Status)
+	}
+}
+
+// Each local entry equals the cloud's in its payload bytes and in every metadata field. The
+// only differences are the wayside.down property and the number of the schema version.
+func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
+	url, topic := directPulsar(t), fresh("fidelity")
+	c := (&realPulsar{url: url}).client(t)
+	r := newDownlinkFixture(t, url, topic, nil)
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	var total int64
+	produce := func(o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
+		o.Topic, o.BatchingMaxPublishDelay, o.SendTimeout = topic, time.Hour, -1
+		p, err := c.CreateProducer(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer p.Close()
+		for _, m := range all {
+			p.SendAsync(t.Context(), m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+				if err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		if err := p.FlushWithCtx(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		total += int64(len(all))
+	}
+	noise := make([]byte, 2500<<10)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
+	for _, codec := range []pulsar.CompressionType{pulsar.NoCompression, pulsar.LZ4, pulsar.ZLib, pulsar.ZSTD, pulsar.SNAPPY} {
+		for _, unbatched := range []bool{false, true} {
+			produce(pulsar.ProducerOptions{CompressionType: codec, DisableBatching: unbatched},
+				&pulsar.ProducerMessage{Payload: bytes.Repeat([]byte("all "), 99), Key: "k", OrderingKey: "o", EventTime: time.UnixMilli(1_700_000_000_123), Properties: map[string]string{"p": "1"}},
+				&pulsar.ProducerMessage{Key: "null"},
+				&pulsar.ProducerMessage{Payload: []byte{}})
+		}
+		// Sent behind an open batch, it could overtake it, and the cloud would drop the batch as a duplicate.
+		produce(pulsar.ProducerOptions{CompressionType: codec}, &pulsar.ProducerMessage{Payload: []byte("delayed"), DeliverAfter: time.Hour})
+	}
+	produce(pulsar.ProducerOptions{DisableBatching: true, EnableChunking: true, CompressionType: pulsar.LZ4}, &pulsar.ProducerMessage{Payload: noise, Key: "chunked"})
+	produce(pulsar.ProducerOptions{CompressionType: pulsar.ZSTD, DisableBatching: true}, &pulsar.ProducerMessage{Payload: bytes.Repeat([]byte(`{"a":1},`), 6_200_000/8)})
+	rawProducer(t, url, topic)(
+		cloudEntry(&pulsarpb.MessageMetadata{PartitionKey: proto.String("AP8="), PartitionKeyB64Encoded: proto.Bool(true), NullPartitionKey: proto.Bool(false)}, []byte("binary key")),
+		cloudEntry(&pulsarpb.MessageMetadata{
+			EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte{1}}}, EncryptionParam: []byte{2}, NumMessagesInBatch: proto.Int32(2),
+		}, []byte("an encrypted batch")))
+	total += 3
+	// The cloud's version 0 has no messages, so its version 1 is the first local one.
+	const record = `{"type":"record","name":"r","fields":[{"name":"a","type":"int"}%s]}`
+	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, ""), nil)})
+	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil)}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
+	if s := r.down(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total }); s.DeadLetters+s.WithoutSchema > 0 {
+		t.Fatalf("%+v", s)
+	}
+
+	local, typed := r.entries("landing"), 0
+	for i, original := range cloudEntries(t, url, topic, len(local)) {
+		want := &pulsarpb.MessageMetadata{}
+		if err := proto.Unmarshal(original.Metadata, want); err != nil {
+			t.Fatal(err)
+		}
+		if len(want.SchemaVersion) > 0 {
+			typed++
+			want.SchemaVersion = make([]byte, 8)
+		}
+		m, got := opened(t, &local[i])
+		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == downlink.SourceProperty })
+		if !proto.Equal(got, want) || !bytes.Equal(m.Payload, original.Payload) || local[i].Meta.DeliverAt != want.GetDeliverAtTime() {
+			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes", i, got, len(m.Payload), want, len(original.Payload))
+		}
+	}
+	if s, _, err := r.broker.Schemas().Get(r.context(), mustName(t, "landing"), 0); err != nil || typed != 1 || !strings.Contains(string(s.Data), `"name":"b"`) {
+		t.Errorf("%d entries have a schema; local version 0 is %s, %v", typed, s.Data, err)
+	}
+}
+
+func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
+	url, topic := directPulsar(t), fresh("growing")
+	c := (&realPulsar{url: url}).client(t)
+	setPartitions(t, http.MethodPut, topic, 1)
+	r := newDownlinkFixture(t, url, topic, func(o *Options) {
+		o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond
+	})
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	put := func(partition int, payload string) {
+		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)}, &pulsar.ProducerMessage{Payload: []byte(payload)})
+	}
+	put(0, "first")
+	r.down(received(1))
+	cloudAdmin(t, http.MethodPut, "persistent/public/default/"+topic+"/unload", "")
+	put(0, "after unload")
+	r.down(received(2))
+	setPartitions(t, http.MethodPost, topic, 2)
+	put(1, "new partition")
+	r.down(received(3))
+	r.wantPayloads("landing", "first", "after unload", "new partition")
+}
+
+// The downlink authenticates over TLS with each method, and reports a missing permission.
+func TestCloudDownlinkAuthenticates(t *testing.T) {
+	url, s := directPulsar(t), secrets{t, os.Getenv("WAYSIDE_PULSAR_KEYS")}
+	device, err := tls.LoadX509KeyPair(filepath.Join(s.dir, "device.pem"), filepath.Join(s.dir, "device.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, roots, hour := s.read("secret"), s.read("cloud.pem"), time.Now().Add(time.Hour)
+	issuer := startIssuer(t)
+	issuer.token = func() string { return token(key, "by-issuer", hour) }
+	topic := fresh("guarded")
+	send(t, (&realPulsar{url: url}).client(t), pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("x")})
+	for role, auth := range map[string]Auth{
+		"by-token":       {Token: func() (string, error) { return token(key, "by-token", hour), nil }},
+		"by-certificate": {Certificate: func() (*tls.Certificate, error) { return &device, nil }},
+		"by-password":    {Basic: basic("by-password", strings.TrimSpace(string(s.read("password"))))},
+		"by-issuer":      {OAuth2: &OAuth2{Key: func() ([]byte, error) { return issuer.key("x"), nil }}},
+	} {
+		t.Run(role, func(t *testing.T) {
+			r := newDownlinkFixture(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
+				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedBackoffMax = role, auth, 200*time.Millisecond, time.Second
+				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
+			})
+			if st := r.down(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {
+				t.Errorf("%+v", st)
+			}
+			cloudAdmin(t, http.MethodPost, "persistent/public/default/"+topic+"/permissions/"+role, `["consume"]`)
+			r.down(received(1))
+		})
+	}
+}
+
+// directPulsar returns the URL of the real Pulsar, without a proxy.
+func directPulsar(t *testing.T) string {
+	url := os.Getenv("WAYSIDE_PULSAR")
+	if url == "" {
+		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
+	}
+	return url
+}
+
+// rawProducer returns a function that publishes entries on the real Pulsar as they are.
+func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
+	p, err := wiretest.Dial(strings.TrimPrefix(url, "pulsar://"), 30*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { p.Close() })
+	exchange := func(cmd proto.Message, entry []byte, want pulsarpb.BaseCommand_Type) {
+		t.Helper()
+		if err := p.SendEntry(cmd, entry); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := p.Expect(want); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := p.Connect(); err != nil {
+		t.Fatal(err)
+	}
+	topic, id := "persistent://public/default/"+topic, uint64(0)
+	return func(entries ...[]byte) {
+		t.Helper()
+		for _, entry := range entries { // a producer each, so that deduplication drops nothing
+			id++
+			exchange(&pulsarpb.CommandProducer{Topic: &topic, ProducerId: &id, RequestId: &id}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
+			exchange(&pulsarpb.CommandSend{ProducerId: &id, SequenceId: proto.Uint64(0)}, entry, pulsarpb.BaseCommand_SEND_RECEIPT)
+		}
+	}
+}
+
+func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
+	url, topic := directPulsar(t), fresh("hostile")
+	r := newDownlinkFixture(t, url, topic, nil)
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	publish := rawProducer(t, url, topic)
+	cases := slices.DeleteFunc(hostileEntries(), func(c hostileEntry) bool { return c.scripted })
+	checkHostile(t, r, cases, publish)
+
+	// Schema versions that the cloud never assigned do not stall the topic either.
+	versions := []string{"abc", "\x00\x00\x00\x00\x00\x00\x03\x00", "\xff\xff\xff\xff\xff\xff\xff\x00"}
+	for _, v := range versions {
+		publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: []byte(v)}, []byte("x")))
+	}
+	if s := r.down(received(int64(len(cases) + len(versions)))); s.WithoutSchema != int64(len(versions)) {
+		t.Errorf("%d messages counted as stored without a schema, want %d", s.WithoutSchema, len(versions))
+	}
+}
+
+// What the client shows of a message is here too: key, ordering key, event and publish
+// time, properties, an empty payload, the schema under its version here.
+func TestCloudDownlinkCarriesOver(t *testing.T) {
+	cloud := findPulsar(t)
+	c, topic := cloud.client(t), fresh("fields")
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+	})
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	at := time.UnixMilli(1_700_000_000_123)
+	before := time.Now().UnixMilli()
+	schema := pulsar.NewJSONSchema(`{"type":"record","name":"r","fields":[{"name":"a","type":"int"}]}`, nil)
+	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true},
+		&pulsar.ProducerMessage{Payload: []byte("all"), Key: "k", OrderingKey: "o", EventTime: at, Properties: map[string]string{"p": "1", "wayside": "b:7"}},
+		&pulsar.ProducerMessage{Payload: []byte{}, Key: "gone", Properties: map[string]string{"p": "2"}})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: schema}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
+	r.down(received(3))
+	all := r.entries("landing")
+	m, meta := opened(t, &all[0])
+	if string(m.Payload) != "all" || meta.GetPartitionKey() != "k" || string(meta.GetOrderingKey()) != "o" || int64(meta.GetEventTime()) != at.UnixMilli() ||
+		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
+		t.Errorf("%v %q", meta, m.Payload)
+	}
+	if f := all[0].Meta; f.KeyHash != wire.KeyHash([]byte("o")) {
+		t.Errorf("%+v", f)
+	}
+	if m, meta := opened(t, &all[1]); len(m.Payload) != 0 || meta.GetPartitionKey() != "gone" {
+		t.Errorf("%v %q", meta, m.Payload)
+	}
+	m, meta = opened(t, &all[2])
+	s, _, err := r.broker.Schemas().Get(r.context(), mustName(t, "landing"), 0)
+	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) || string(meta.GetSchemaVersion()) != "\x00\x00\x00\x00\x00\x00\x00\x00" || r.storedPayloads("landing")[2] != `{"a":5}` {
+		t.Errorf("schema %+v, %v; %v %q", s, err, meta, m.Payload)
+	}
+}
+
+// A message whose schema may not be here is set aside with its reason, and acknowledged;
+// those behind it come.
+func TestCloudDownlinkDeadLetters(t *testing.T) {
+	cloud := findPulsar(t)
+	c, topic := cloud.client(t), fresh("park")
+	r := downRig(t, cloud, func(o *Options, b *broker.Options) {
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+		b.SchemaAutoUpdate = false
+	})
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("1")})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "2"})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "3"})
+	s := r.down(func(s api.DownlinkStatus) bool { return s.DeadLetters == 2 })
+	if s.Received != 1 || s.State != api.Connected {
+		t.Errorf("%+v", s)
+	}
+	all := r.entries("wayside.dlq")
+	if m, meta := opened(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
+		t.Errorf("%v %q", meta, m.Payload)
+	}
+	// Sent again they go to the local topic once that takes their schema.
+	page := r.list(api.DeadLetterQuery{})
+	if len(page.Messages) != 2 || !page.Messages[0].Downlink || page.Messages[0].NotRetryable != "" {
+		t.Fatalf("%+v", page)
+	}
+	if _, _, err := r.up.RetryDeadLetter(r.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
+		t.Errorf("refused again: %v", err)
+	}
+	if _, err := r.broker.Schemas().Register(r.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range page.Messages {
+		if to, _, err := r.up.RetryDeadLetter(r.context(), m.DeadLetterTopic, m.ID); err != nil || to != mustName(t, "landing").String() {
+			t.Errorf("%q, %v", to, err)
+		}
+	}
+	landed := r.entries("landing")
+	for i, want := range []string{"1", "2", "3"} {
+		m, meta := opened(t, &landed[i])
+		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.dlq.reason") != "" || property(meta, downlink.SourceProperty) == "" {
+			t.Errorf("%v %q", meta, m.Payload)
+		}
+	}
+	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
+		t.Errorf("left: %+v", left)
+	}
+	r.stop()
+	awaitSettled(t.Context(), t, c, topic, "wayside."+r.edgeID)
+}
+
+// What is larger than a message may be here comes in chunks; all partitions of a topic
+// come, each in its order, also one that is added later.
+func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
+	cloud := findPulsar(t)
+	c, topic := cloud.client(t), fresh("parts")
+	setPartitions(t, http.MethodPut, topic, 2)
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+		o.Downlinks = []Downlink{{From: topic, To: "landing"}}
+		o.MaxMessageSize = 10_000
+	})
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	put := func(part, from, to int) {
+		var all []*pulsar.ProducerMessage
+		for i := from; i < to; i++ {
+			all = append(all, &pulsar.ProducerMessage{Payload: []byte(fmt.Sprint(part, " ", i))})
+		}
+		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", part), DisableBatching: true}, all...)
+	}
+	put(0, 0, 50)
+	put(1, 0, 50)
+	r.down(received(100))
+	setPartitions(t, http.MethodPost, topic, 3)
+	put(2, 0, 5)
+	cloud.proxy.ResetAll() // else it is found out after some minutes
+	r.down(received(105))
+	send(t, c, pulsar.ProducerOptions{Topic: topic + "-partition-0"}, &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("z", 25_000))})
+	r.down(received(106))
+	next, chunked := map[string]int{}, ""
+	for _, e := range r.entries("landing") {
+		m, _ := opened(t, &e)
+		if m.IsChunk() {
+			chunked += string(m.Payload)
+			if len(e.Data) > 10_000 || !e.Meta.Chunk.IsChunk() {
+				t.Errorf("%d bytes, %+v", len(e.Data), e.Meta.Chunk)
+			}
+			continue
+		}
+		part, number, _ := strings.Cut(string(m.Payload), " ")
+		if number != fmt.Sprint(next[part]) {
+			t.Errorf("partition %s: %s behind %d", part, number, next[part])
+		}
+		next[part]++
+	}
+	if chunked != strings.Repeat("z", 25_000) {
+		t.Errorf("%d bytes in chunks", len(chunked))
+	}
+}
+
+// What is encrypted end to end arrives as it is, with what its key's owner needs.
+func TestCloudDownlinkLeavesEncrypted(t *testing.T) {
+	cloud := findPulsar(t)
+	c, topic, dir := cloud.client(t), fresh("sealed"), t.TempDir()
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+	})
+	pair, err := rsa.GenerateKey(cryptorand.Reader, 2048)
+	if err != nil {
+		t.Fatal(err)
+	}
+	public, err := x509.MarshalPKIXPublicKey(&pair.PublicKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(dir, "public")
+	if err := os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	seal := &pulsar.ProducerEncryptionInfo{KeyReader: crypto.NewFileKeyReader(file, file), Keys: []string{"mine"}}
+	send(t, c, pulsar.ProducerOptions{Topic: topic, Encryption: seal, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("secret"), Key: "k"})
+	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("plain")})
+	r.down(received(2))
+	all := r.entries("landing")
+	m, meta := opened(t, &all[0])
+	keys := meta.GetEncryptionKeys()
+	if !all[0].Meta.Encrypted || len(keys) != 1 || keys[0].GetKey() != "mine" || len(keys[0].GetValue()) == 0 || len(meta.GetEncryptionParam()) == 0 ||
+		meta.GetPartitionKey() != "k" || strings.Contains(string(m.Payload), "secret") || len(m.Payload) < len("secret") {
+		t.Errorf("%v %q", meta, m.Payload)
+	}
+	if m, _ := opened(t, &all[1]); string(m.Payload) != "plain" {
+		t.Errorf("%q", m.Payload)
+	}
+	r.stop()
+	awaitSettled(t.Context(), t, c, topic, "wayside."+r.edgeID)
+}

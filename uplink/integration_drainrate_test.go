@@ -1,0 +1,126 @@
+//go:build integration
+
+package uplink
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"testing"
+	"time"
+)
+
+// backlog is an uplink that is paused, for which n messages wait.
+func (s shape) backlog(t *testing.T, url, topic string, n int) *life {
+	o := DefaultOptions()
+	o.URL, o.EdgeID = url, "rate"
+	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
+	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l.up.pool.Breaker.RetryNow() // a fleet's first moments after power are not what is measured
+	if err := l.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	for i := range s.topics {
+		l.waited(fmt.Sprint("in-", i), n/s.topics, s.order)
+	}
+	return l
+}
+
+// drain lets n more messages go, and returns how many went in a second behind the first tenth.
+func (l *life) drain(n int) float64 {
+	before := l.reach(0)
+	if err := l.up.Resume(l.t.Context(), ""); err != nil {
+		l.t.Fatal(err)
+	}
+	first, begin := l.reach(before+n/10), time.Now()
+	rate := float64(l.reach(before+n)-first) / time.Since(begin).Seconds()
+	if err := l.up.Pause(l.t.Context(), ""); err != nil {
+		l.t.Fatal(err)
+	}
+	return rate
+}
+
+// reach waits until the cloud has confirmed so many messages, and returns how many it has.
+func (r *fixture) reach(most int) int {
+	for late := time.After(10 * time.Minute); ; {
+		sent := 0
+		for _, f := range r.up.forwarders() {
+			sent += int(f.counters.sent.Load() + f.counters.duplicates.Load())
+		}
+		if sent >= most {
+			return sent
+		}
+		select {
+		case <-time.After(10 * time.Millisecond):
+		case <-late:
+			r.t.Fatalf("%d of %d messages after ten minutes", sent, most)
+		}
+	}
+}
+
+// repetitions is how often a rate is measured.
+func repetitions() int {
+	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {
+		return n
+	}
+	return 3
+}
+
+// TestDrainRateOverLinks tells how much of a narrow link a drain fills, and how long receipts take then.
+func TestDrainRateOverLinks(t *testing.T) {
+	cloud := findPulsar(t)
+	warm := shape{true, CompressionNone, 1}.backlog(t, cloud.url, fresh("warm"), 200_000)
+	warm.drain(200_000) // Java gets faster for a while
+	warm.end()
+	for i, l := range []*slowLink{
+		{name: "10 Mbit 40 ms", rate: 10_000_000 / 8, delay: 20 * time.Millisecond},
+		{name: "256 kbit 600 ms", rate: 256_000 / 8, delay: 300 * time.Millisecond},
+	} {
+		t.Run(l.name, func(t *testing.T) {
+			t.Parallel()
+			url := l.serve(t, waysToCloud()[i])
+			for _, s := range []shape{{true, CompressionNone, 1}, {false, CompressionNone, 1}, {false, CompressionZstd, 1}, {false, CompressionNone, 25}} {
+				n := max(l.rate/100, 1000, 100*s.topics) // ten seconds, or some windows
+				if s.compression != CompressionNone {
+					n *= 6
+				}
+				for range repetitions() {
+					device := s.backlog(t, url, fresh(fmt.Sprint("link", i)), n)
+					rate := device.drain(n / s.topics * s.topics)
+					device.end()
+					share, ages, travel := l.use()
+					t.Logf("%-14v %2d topics %5.0f msg/s, %.3f of the link; receipts after %v, 99 in 100 within %v, at most %v (%v without the cloud's own time), where 200 KB take %v", s, s.topics, rate, share,
+						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond),
+						travel.Round(time.Millisecond), l.needs(200_000))
+				}
+			}
+		})
+	}
+}
+
+// TestDrainRateOfFiveHundredTopics tells how soon all have receipts, beside one that the cloud refuses: first while it makes
+// their topics, then when it has them.
+func TestDrainRateOfFiveHundredTopics(t *testing.T) {
+	const topics, each = 500, 10
+	cloud, o := findPulsar(t), DefaultOptions()
+	o.URL, o.EdgeID = cloud.url, "many"
+	o.Routes = []Route{{From: "in-*", To: fresh("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
+	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l.up.pool.Breaker.RetryNow()
+	for round := range 1 + repetitions() {
+		if err := l.up.Pause(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		l.publish("refused", round, round+1)
+		for i := range topics {
+			l.publish(fmt.Sprint("in-", i), round*each, (round+1)*each)
+		}
+		if err := l.up.Resume(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		begin := time.Now()
+		l.reach((round + 1) * topics * each)
+		t.Logf("round %d: all are there after %v", round, time.Since(begin).Round(time.Millisecond))
+	}
+}

@@ -1,0 +1,781 @@
+//go:build integration
+
+package uplink
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// These tests run against a real Pulsar, which scripts/e2e/uplink/run starts:
+//
+//	WAYSIDE_PULSAR      its service URL
+//	WAYSIDE_PULSAR_RUN  a program that starts, stops and kills it
+//	WAYSIDE_PULSAR_EDGE host:port, free, that its listener "edge" advertises
+//	WAYSIDE_RUN         short or full
+//	WAYSIDE_SEED        what the order of events is drawn from
+
+// extent is how much a run does.
+type extent struct {
+	topics, messages int
+	spread           time.Duration
+	cuts             int // of each kind
+	kills, restarts  int
+	limit            time.Duration
+}
+
+// extents are those of the proper run and of the one that must be caught.
+func extents() (proper, caught extent) {
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		proper = extent{topics: 10, messages: 100_000, spread: 8 * time.Minute, cuts: 10, kills: 20, restarts: 3, limit: 40 * time.Minute}
+		return proper, proper
+	}
+	proper = extent{topics: 4, messages: 12_000, spread: 40 * time.Second, cuts: 1, kills: 3, restarts: 1, limit: 4 * time.Minute}
+	return proper, extent{topics: 4, messages: 8_000, spread: 20 * time.Second, kills: 8, limit: 4 * time.Minute}
+}
+
+func seedOf(t *testing.T) uint64 {
+	if s := os.Getenv("WAYSIDE_SEED"); s != "" {
+		seed, err := strconv.ParseUint(s, 10, 64)
+		if err != nil {
+			t.Fatalf("WAYSIDE_SEED: %v", err)
+		}
+		return seed
+	}
+	return uint64(time.Now().UnixNano()) % 1_000_000
+}
+
+// trial is one run: a broker under test that is killed, a link that is cut, a cloud
+// that is restarted.
+type trial struct {
+	t      *testing.T
+	extent extent
+	seed   uint64
+	rng    *rand.Rand
+	cloud  *realPulsar
+	config childConfig
+	log    *os.File
+
+	mu    sync.Mutex
+	life  *child
+	begun int // lives
+
+	stamp  string   // of the cloud topics' names
+	shapes []string // of topics, in turn
+}
+
+// shapes of a topic's way: all in one line, by partitions of the target, new messages first.
+const (
+	plain       = "plain"
+	partitioned = "partitioned"
+	liveFirst   = "live"
+)
+
+func newTrial(t *testing.T, cloud *realPulsar, e extent, fault bool) *trial {
+	seed := seedOf(t)
+	r := &trial{t: t, extent: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, plain, liveFirst}}
+	if fault {
+		r.shapes = []string{plain}
+	}
+	dir := t.TempDir()
+	log, err := os.Create(filepath.Join(dir, "broker.log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.log = log
+	t.Cleanup(func() { log.Close() })
+	r.config = childConfig{
+		Data: filepath.Join(dir, "data"), Listen: freeAddress(t),
+		URL: "pulsar://" + r.cloud.proxy.Addr(), Listener: edgeListener, Fault: fault,
+	}
+	stamp := strconv.FormatInt(time.Now().UnixNano(), 36)
+	for _, shape := range []string{plain, partitioned, liveFirst} {
+		ro := Route{Name: shape, From: shape + "-*", To: "{edge}-" + stamp + "-" + shape + "-{1}"}
+		if shape == liveFirst {
+			ro.Order = OrderLiveFirst
+		}
+		if fault { // else what the cloud has is read back, and nothing is wrong
+			ro.Provenance = ProvenanceNone
+		}
+		r.config.Routes = append(r.config.Routes, ro)
+	}
+	r.stamp = stamp
+	t.Logf("seed %d", seed)
+	return r
+}
+
+// revive starts a new life, with other bounds of batches than the last.
+func (r *trial) revive() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.begun++
+	r.config.Messages = 10 + r.rng.IntN(150)
+	r.config.Bytes = 8<<10 + r.rng.IntN(60<<10)
+	life, err := startChild(r.config, r.log)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.life = life
+}
+
+func (r *trial) kill() {
+	r.mu.Lock()
+	life := r.life
+	r.mu.Unlock()
+	if err := life.kill(); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// mishap is one thing that happens to the link, the broker or the cloud.
+type mishap struct {
+	name string
+	do   func(*trial)
+}
+
+func (r *trial) troubles() []mishap {
+	var all []mishap
+	add := func(n int, name string, do func(*trial)) {
+		for range n {
+			all = append(all, mishap{name, do})
+		}
+	}
+	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen} {
+		add(r.extent.cuts, mode.String(), func(r *trial) { r.cut(mode) })
+	}
+	add(r.extent.cuts, "slow", (*trial).slow)
+	add(r.extent.kills, "kill -9", func(r *trial) { r.kill(); r.revive() })
+	add(r.extent.restarts, "restart of Pulsar", func(r *trial) {
+		if err := r.cloud.restart([]string{"stop", "kill"}[r.rng.IntN(2)]); err != nil {
+			r.t.Fatal(err)
+		}
+	})
+	r.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+// cut breaks the link in a mode for a moment or some seconds.
+func (r *trial) cut(mode wiretest.Mode) {
+	if err := r.cloud.proxy.SetMode(mode); err != nil {
+		r.t.Error(err)
+	}
+	if mode == wiretest.Refuse {
+		r.cloud.proxy.ResetAll()
+	}
+	time.Sleep(time.Duration(r.rng.IntN(4000)) * time.Millisecond)
+	if err := retry(context.Background(), func() error { return r.cloud.proxy.SetMode(wiretest.Pass) }); err != nil {
+		r.t.Error(err)
+	}
+}
+
+// slow lets some KiB a second through.
+func (r *trial) slow() {
+	r.cloud.proxy.SetRate(20<<10 + r.rng.IntN(100<<10))
+	time.Sleep(time.Duration(2000+r.rng.IntN(4000)) * time.Millisecond)
+	r.cloud.proxy.SetRate(0)
+}
+
+// suffer spreads the troubles over the time that the load takes.
+func (r *trial) suffer() {
+	all := r.troubles()
+	count := map[string]int{}
+	begin := time.Now()
+	for i, x := range all {
+		due := begin.Add(r.extent.spread * time.Duration(i) / time.Duration(len(all)))
+		time.Sleep(time.Until(due))
+		time.Sleep(time.Duration(r.rng.IntN(500)) * time.Millisecond)
+		count[x.name]++
+		x.do(r)
+	}
+	r.t.Logf("%v", count)
+}
+
+// publish sends the whole load; it returns when everything has its receipt.
+func (r *trial) publish(ctx context.Context) error {
+	c, err := quietClient("pulsar://"+r.config.Listen, false)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var wg sync.WaitGroup
+	errs := make(chan error, r.extent.topics)
+	for i := range r.extent.topics {
+		wg.Go(func() {
+			l := load{topic: r.topic(i), count: r.count(), batched: i%2 == 1, seed: r.seed + uint64(i), spread: r.extent.spread}
+			errs <- l.run(ctx, c)
+		})
+	}
+	wg.Wait()
+	for range r.extent.topics {
+		if err := <-errs; err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *trial) shape(i int) string { return r.shapes[i%len(r.shapes)] }
+
+func (r *trial) topic(i int) string { return fmt.Sprintf("%s-%d", r.shape(i), i) }
+
+func (r *trial) target(i int) string { return "edge-under-test-" + r.stamp + "-" + r.topic(i) }
+
+func (r *trial) count() int { return r.extent.messages / r.extent.topics }
+
+// run does it all and compares both sides with what was published.
+func (r *trial) run() (cloud, local tally) {
+	ctx, cancel := context.WithTimeout(context.Background(), r.extent.limit)
+	defer cancel()
+	r.holdAll(ctx)
+	r.revive()
+	published := make(chan error, 1)
+	begin := time.Now()
+	go func() { published <- r.publish(ctx) }()
+	r.suffer()
+	if err := <-published; err != nil {
+		r.t.Fatal(err)
+	}
+	r.t.Logf("published and receipted %d messages in %v, %d lives", r.count()*r.extent.topics, time.Since(begin).Round(time.Second), r.begun)
+	cloud = r.compareAll(ctx, r.cloud.url, r.target)
+	local = r.compareAll(ctx, "pulsar://"+r.config.Listen, r.topic)
+	r.t.Logf("cloud: %v; local: %v; after %v", &cloud, &local, time.Since(begin).Round(time.Second))
+	if err := r.life.stop(); err != nil {
+		r.t.Errorf("the broker did not stop cleanly: %v", err)
+	}
+	return cloud, local
+}
+
+// holdAll subscribes to every topic of the cloud, which throws away what nobody wants.
+func (r *trial) holdAll(ctx context.Context) {
+	c, err := quietClient(r.cloud.url, true)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer c.Close()
+	for i := range r.extent.topics {
+		if r.shape(i) == partitioned {
+			setPartitions(r.t, http.MethodPut, r.target(i), 3)
+		}
+		err := retry(ctx, func() error {
+			held, err := c.Subscribe(pulsar.ConsumerOptions{
+				Topic: r.target(i), SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+			})
+			if err == nil {
+				held.Close()
+			}
+			return err
+		})
+		if err != nil {
+			r.t.Fatal(err)
+		}
+	}
+}
+
+func (r *trial) compareAll(ctx context.Context, service string, topic func(int) string) tally {
+	c, err := quietClient(service, true)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer c.Close()
+	var sum tally
+	for i := range r.extent.topics {
+		t, err := compare(ctx, c, topic(i), r.topic(i), r.count())
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		sum.add(t)
+	}
+	return sum
+}
+
+// showLog prints what the broker's log says of note, and its end.
+func (r *trial) showLog() {
+	b, err := os.ReadFile(r.log.Name())
+	if err != nil {
+		return
+	}
+	for line := range strings.Lines(string(b)) {
+		for _, word := range []string{"level=ERROR", "local < remote", "set aside", "set back", "cannot be read", "damaged", "panic"} {
+			if strings.Contains(line, word) {
+				r.t.Log(strings.TrimSpace(line))
+			}
+		}
+	}
+	r.t.Logf("the broker's last words:\n%s", b[max(0, len(b)-20_000):])
+}
+
+// Everything that was receipted here is in the cloud once, in order and unchanged,
+// whatever happened to the link, the broker and the cloud. A build that keeps no plan
+// and has other bounds after each restart must be caught by the same run, or it proves
+// nothing.
+func TestCloud(t *testing.T) {
+	pulsar := findPulsar(t)
+	proper, caught := extents()
+	t.Run("once in order", func(t *testing.T) {
+		r := newTrial(t, pulsar, proper, false)
+		if cloud, local := r.run(); !cloud.clean() || !local.clean() {
+			r.showLog()
+			t.Errorf("cloud: %v; local: %v", &cloud, &local)
+		}
+	})
+	t.Run("at least once without deduplication", func(t *testing.T) {
+		r := newTrial(t, pulsar, caught, false)
+		r.shapes = []string{plain}
+		r.holdAll(t.Context())
+		for i := range r.extent.topics {
+			pulsar.deduplicate(t, r.target(i), 0, false)
+		}
+		cloud, local := r.run()
+		// What is on the way, and what was confirmed since the mark of singles was last synced.
+		window := 2 * DefaultOptions().WindowMessages
+		t.Logf("at most %d came again at once", cloud.repeat)
+		if cloud.doubled = 0; !cloud.clean() || !local.clean() || cloud.repeat > window {
+			r.showLog()
+			t.Errorf("want none lost or out of order, and at most %d again", window)
+		}
+	})
+	t.Run("missing plan is caught", func(t *testing.T) {
+		r := newTrial(t, pulsar, caught, true)
+		cloud, local := r.run()
+		if !local.clean() {
+			t.Errorf("local: %v", &local)
+		}
+		if cloud.clean() {
+			t.Errorf("without a plan nothing was lost or doubled: %v", &cloud)
+		}
+	})
+}
+
+// Pictures that a client sends in chunks, beside another one's readings, through kills -9 and cut
+// links: in the cloud each is one message, whole and once.
+func TestCloudChunks(t *testing.T) {
+	cloud := findPulsar(t)
+	r := newTrial(t, cloud, extent{topics: 1, messages: 6_000, spread: 15 * time.Second, limit: 2 * time.Minute}, false)
+	ctx, cancel := context.WithTimeout(t.Context(), r.extent.limit)
+	defer cancel()
+	r.holdAll(ctx)
+	r.revive()
+	const pictures = 60
+	picture := func(i int) []byte {
+		return bytes.Repeat(fmt.Appendf(nil, "picture %d ", i), 5_000+i)
+	}
+	done := make(chan error, 2)
+	go func() { done <- r.publish(ctx) }()
+	go func() {
+		done <- func() error {
+			c, err := quietClient("pulsar://"+r.config.Listen, false)
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			var p pulsar.Producer
+			err = retry(ctx, func() (err error) {
+				p, err = c.CreateProducer(pulsar.ProducerOptions{
+					Topic: r.topic(0), Name: "camera", SendTimeout: -1, DisableBatching: true, EnableChunking: true, ChunkMaxMessageSize: 20_000,
+				})
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			defer p.Close()
+			for i := range pictures {
+				if _, err := p.Send(ctx, &pulsar.ProducerMessage{Payload: picture(i), Properties: map[string]string{"picture": fmt.Sprint(i)}}); err != nil {
+					return err
+				}
+				time.Sleep(100 * time.Millisecond)
+			}
+			return nil
+		}()
+	}()
+	for range 6 {
+		r.cut(wiretest.Reset)
+		r.kill()
+		r.revive()
+	}
+	for range 2 {
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+	}
+	c, err := quietClient(cloud.url, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	held, err := c.Subscribe(pulsar.ConsumerOptions{Topic: r.target(0), SubscriptionName: "hold"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer held.Close()
+	seen := map[string]int{}
+	for len(seen) < pictures+r.count() {
+		m, err := held.Receive(ctx)
+		if err != nil {
+			t.Fatalf("after %d of %d messages: %v", len(seen), pictures+r.count(), err)
+		}
+		name := m.Properties()["n"]
+		if text, ok := m.Properties()["picture"]; ok {
+			var i int
+			fmt.Sscan(text, &i)
+			if name = "picture " + text; !bytes.Equal(m.Payload(), picture(i)) {
+				t.Errorf("%s has %d bytes", name, len(m.Payload()))
+			}
+		}
+		if seen[name]++; seen[name] > 1 {
+			t.Errorf("%s is there %d times", name, seen[name])
+		}
+	}
+	if err := r.life.stop(); err != nil {
+		t.Errorf("the broker did not stop cleanly: %v", err)
+	}
+}
+
+// books compare what the cloud has of a topic with what it was told to miss.
+type books struct {
+	there, named   []bool
+	last, open     int // number that came last; messages of which nothing is known
+	doubled, turns int
+	both, records  int
+}
+
+func (b *books) came(i int) {
+	switch {
+	case b.there[i]:
+		b.doubled++
+	case i < b.last:
+		b.turns++
+	case !b.named[i]:
+		b.open--
+	default:
+		b.both++
+	}
+	b.there[i], b.last = true, max(b.last, i)
+}
+
+func (b *books) told(g *gapRecord) {
+	b.records++
+	for i := g.From; i <= g.To; i++ {
+		switch {
+		case b.there[i]:
+			b.both++
+		case !b.named[i]:
+			b.open--
+		}
+		b.named[i] = true
+	}
+}
+
+// A long outage with a small quota that lets the oldest messages give way, kills -9 all the while,
+// and moments of link in between: in the end each message is in the cloud once and in order, or
+// the cloud was told that it is missing.
+func TestCloudGaps(t *testing.T) {
+	cloud := findPulsar(t)
+	r := newTrial(t, cloud, extent{topics: 1, messages: 30_000, spread: 30 * time.Second, limit: 3 * time.Minute}, false)
+	r.config.Quota = 2 << 20
+	ctx, cancel := context.WithTimeout(t.Context(), r.extent.limit)
+	defer cancel()
+	c, err := quietClient(cloud.url, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	inbox := make(chan pulsar.ConsumerMessage, 100)
+	for _, topic := range []string{r.target(0), gapTopic} {
+		s, err := c.Subscribe(pulsar.ConsumerOptions{
+			Topic: topic, SubscriptionName: "books-" + r.stamp, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, MessageChannel: inbox,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+	}
+	r.revive()
+	published := make(chan error, 1)
+	go func() { published <- r.publish(ctx) }()
+	for range 12 {
+		r.cut(wiretest.Refuse) // up to 4 s, then the link is there for a moment
+		time.Sleep(time.Duration(r.rng.IntN(400)) * time.Millisecond)
+		r.kill()
+		r.revive()
+	}
+	if err := <-published; err != nil {
+		t.Fatal(err)
+	}
+	n := r.count()
+	lost := -1
+	b := books{there: make([]bool, n), named: make([]bool, n), last: -1, open: n}
+	for b.open > 0 && ctx.Err() == nil {
+		select {
+		case m := <-inbox:
+			var g gapRecord
+			if i, err := strconv.Atoi(m.Properties()["n"]); err == nil {
+				b.came(i)
+				if _, at, _ := strings.Cut(m.Properties()["wayside"], ":"); at != strconv.Itoa(i) && lost < 0 {
+					lost = i
+					t.Errorf("message %d has index %s: one before it was receipted and not stored", i, at)
+				}
+			} else if json.Unmarshal(m.Payload(), &g) == nil && g.Target == "persistent://public/default/"+r.target(0) {
+				b.told(&g)
+			}
+			_ = m.Ack(m)
+		case <-ctx.Done():
+		}
+	}
+	for i, from := 0, -1; i <= n; i++ {
+		missing := i < n && !b.there[i] && !b.named[i]
+		if missing && from < 0 {
+			from = i
+		} else if !missing && from >= 0 {
+			t.Logf("messages %d to %d are neither there nor named", from, i-1)
+			from = -1
+		}
+	}
+	t.Logf("of %d messages %d are neither there nor named, %d doubled, %d out of order, %d there and named; %d records, %d lives",
+		n, b.open, b.doubled, b.turns, b.both, b.records, r.begun)
+	if b.open+b.doubled+b.turns > 0 || b.records == 0 {
+		r.showLog()
+		t.Error("see above")
+	}
+	if err := r.life.stop(); err != nil {
+		t.Errorf("the broker did not stop cleanly: %v", err)
+	}
+}
+
+// What a real cloud refused goes there when it is retried: as it was to go, each once,
+// whatever the order of the retries, and with its schema. A retry whose receipt is lost
+// leaves the message parked and does not double it.
+func TestCloudDeadLetters(t *testing.T) {
+	cloud := findPulsar(t)
+	c := cloud.client(t)
+	target, shaped := fresh("retried"), fresh("shaped")
+	holdTopics(t, c, target)
+	person := `{"type":"record","name":"P","fields":[{"name":"a","type":"%s"}]}`
+	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: shaped, SendTimeout: -1, Schema: pulsar.NewJSONSchema(fmt.Sprintf(person, "int"), nil)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Close()
+
+	child := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, Routes: []Route{
+		{Name: "plain", From: "plain", To: target}, {Name: "shaped", From: "shaped", To: shaped},
+	}}
+	o := child.options()
+	o.ReceiptTimeout = 3 * time.Second
+	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l.publish("plain", 0, 3)
+	l.put("plain", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, bytes.Repeat([]byte("x"), 2<<20))
+	at, err := l.broker.Schemas().Register(l.context(), l.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	version := binary.BigEndian.AppendUint64(nil, uint64(at))
+	l.put("shaped", &pulsarpb.MessageMetadata{PartitionKey: proto.String("k"), EventTime: proto.Uint64(1234567890123), SchemaVersion: version,
+		Properties: []*pulsarpb.KeyValue{local.Property("unit", "C")}}, edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
+	l.drained()
+	page := l.list(api.DeadLetterQuery{})
+	if len(page.Messages) != 2 {
+		t.Fatalf("parked: %+v", page)
+	}
+	large, odd := page.Messages[0], page.Messages[1]
+	if large.Index != "3" {
+		large, odd = odd, large
+	}
+	t.Logf("%s: %s, %s: %s", large.ID, large.Reason, odd.ID, odd.Reason)
+	retry := func(id string) (bool, error) {
+		_, hopeless, err := l.up.RetryDeadLetter(l.context(), "", id)
+		return hopeless, err
+	}
+	if _, err := retry(large.ID); err == nil || err.Error() != "larger than the cloud takes" {
+		t.Errorf("too large once more: %v", err)
+	}
+	if _, err := retry(odd.ID); err == nil || err.Error() != "the cloud topic has another schema" || !strings.Contains(odd.Reason, "IncompatibleSchema") {
+		t.Errorf("of another schema once more: %v", err)
+	}
+	request, err := http.NewRequest(http.MethodDelete, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+shaped+"?force=true&deleteSchema=true", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	answer, err := http.DefaultClient.Do(request)
+	if err != nil || answer.StatusCode >= 300 {
+		t.Fatalf("%v, %v", answer, err)
+	}
+	answer.Body.Close()
+	http.DefaultClient.CloseIdleConnections()
+	holdTopics(t, c, shaped)
+	if _, err := retry(odd.ID); err != nil {
+		t.Fatalf("its schema is welcome now: %v", err)
+	}
+	all := everything(t, c, shaped)
+	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" || all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
+		t.Fatalf("%d came: %+v", len(all), all)
+	}
+	if got := all[0].Properties(); len(got) != 2 || got["unit"] != "C" || got["wayside"] != l.topic("shaped").IncarnationID()+":0" {
+		t.Errorf("properties %v", got)
+	}
+
+	// Three more, as the uplink parks them: the last one first, and the first one twice, as
+	// after a crash between its receipt and its acknowledgement here.
+	for _, i := range []int{7, 8, 9} {
+		l.put("wayside.dlq", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
+			local.Property("wayside.dlq.topic", "persistent://public/default/plain"), local.Property("wayside.dlq.target", "persistent://public/default/"+target),
+			local.Property("wayside.dlq.index", fmt.Sprint(i)), local.Property("wayside.dlq.reason", "by hand"), local.Property("wayside.dlq.route", "plain"),
+		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
+	}
+	ids := idsOf(l.list(api.DeadLetterQuery{Reason: "by hand"}))
+	if _, err := retry(ids[2]); err != nil {
+		t.Fatal(err)
+	}
+	e, err := l.up.deadLetters.Load(l.context(), "", ids[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := l.up.resend(l.context(), e); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := retry(ids[0]); err != nil {
+		t.Fatalf("the second time: %v", err)
+	}
+	mode := func(m wiretest.Mode) {
+		if err := cloud.proxy.SetMode(m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mode(wiretest.Blackhole)
+	if hopeless, err := retry(ids[1]); err == nil || !hopeless {
+		t.Errorf("without a link: %v, %v", hopeless, err)
+	}
+	mode(wiretest.Pass)
+	if len(l.list(api.DeadLetterQuery{Reason: "by hand"}).Messages) != 1 {
+		t.Errorf("parked: %+v", l.list(api.DeadLetterQuery{}))
+	}
+	end := time.Now().Add(time.Minute)
+	for err = errNotYet; err != nil && time.Now().Before(end); {
+		_, err = retry(ids[1])
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, m := range everything(t, c, target) {
+		got = append(got, string(m.Payload()))
+	}
+	if text := strings.Join(got, " "); text != "0 1 2 9 7 8" {
+		t.Errorf("the cloud has %s", text)
+	}
+	if left := l.list(api.DeadLetterQuery{}); len(left.Messages) != 1 || left.Messages[0].ID != large.ID {
+		t.Errorf("left: %+v", left)
+	}
+}
+
+// cloudRig forwards in-a to a new topic of the real Pulsar at url, and returns that topic's name.
+func cloudRig(t *testing.T, url string) (r *fixture, target string) {
+	target = fmt.Sprint("link-", time.Now().UnixNano())
+	return newFixture(t, func(o *Options) {
+		o.URL, o.Routes = url, []Route{{From: "in-a", To: target}}
+		o.OperationTimeout, o.ReceiptTimeout = 30*time.Second, 30*time.Second
+	}), target
+}
+
+// realPulsarURL skips the test unless a real Pulsar is running.
+func realPulsarURL(t *testing.T) string {
+	url := os.Getenv("WAYSIDE_PULSAR")
+	if url == "" {
+		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
+	}
+	return url
+}
+
+// subscribeInCloud subscribes to all partitions of a topic of the real Pulsar.
+func subscribeInCloud(t *testing.T, topic string) pulsar.Consumer {
+	t.Helper()
+	client, err := quietClient(realPulsarURL(t), true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+	c, err := client.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "check", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// receiveInOrder receives the numbers below total, each once, and in order
+// where they come from one of the local partitions and have the same key.
+func receiveInOrder(t *testing.T, c pulsar.Consumer, local, total int) {
+	t.Helper()
+	ctx, cancel := testContext(time.Minute)
+	defer cancel()
+	seen, last := map[int]bool{}, map[string]int{}
+	for len(seen) < total {
+		m, err := c.Receive(ctx)
+		if err != nil {
+			t.Fatalf("%d of %d messages arrived: %v", len(seen), total, err)
+		}
+		i, _ := strconv.Atoi(string(m.Payload()))
+		stream := fmt.Sprint(i%max(local, 1), m.Key())
+		if seen[i] || m.Key() != "" && i < last[stream] {
+			t.Fatalf("message %d arrived twice or out of order", i)
+		}
+		seen[i], last[stream] = true, i
+	}
+}
+
+func TestCloudPartitionCounts(t *testing.T) {
+	url := realPulsarURL(t)
+	const missing = -1
+	for _, c := range []struct{ local, cloud int }{{3, missing}, {3, 0}, {3, 1}, {3, 2}, {3, 3}, {2, 4}, {0, 1}, {0, 2}} {
+		t.Run(fmt.Sprintf("%d to %d", c.local, c.cloud), func(t *testing.T) {
+			r, target := cloudRig(t, url)
+			switch c.cloud {
+			case missing:
+				r.publishToPartitions(c.local, 0, c.local)
+				for k := range c.local {
+					r.status(sourceTopic(c.local, k), func(s TopicStatus) bool { return s.Sent == 1 })
+				}
+				if stats := new(realPulsar).admin(t, http.MethodGet, target+"/stats", ""); !strings.Contains(stats, `"msgInCounter":3,`) {
+					t.Errorf("the cloud topic has not received 3 messages: %s", stats)
+				}
+				return
+			case 0:
+			default:
+				setPartitions(t, http.MethodPut, target, c.cloud)
+			}
+			consumer := subscribeInCloud(t, target)
+			r.publishToPartitions(c.local, 0, 60)
+			receiveInOrder(t, consumer, c.local, 60)
+		})
+	}
+}
+
+func TestCloudBehindDeadHost(t *testing.T) {
+	live := strings.TrimPrefix(realPulsarURL(t), "pulsar://")
+	for _, hosts := range []string{deadHost + "," + live, live + "," + deadHost} {
+		r, target := cloudRig(t, "pulsar://"+hosts)
+		consumer := subscribeInCloud(t, target)
+		r.publishToPartitions(0, 0, 10)
+		receiveInOrder(t, consumer, 0, 10)
+	}
+}

@@ -1,0 +1,571 @@
+//go:build integration
+
+package uplink
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/log"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/goleak"
+
+	"wayside/boltstore"
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/memory"
+	frontend "wayside/edge/pulsar"
+	"wayside/uplink/internal/downlink"
+	"wayside/uplink/internal/plan"
+	"wayside/wire/wiretest"
+)
+
+// realPulsar is the cloud, and the way to it through a meddling proxy.
+type realPulsar struct {
+	url   string
+	run   string // program that controls it
+	proxy *wiretest.Proxy
+}
+
+// edgeListener is the listener that the cloud advertises to those behind the proxy.
+const edgeListener = "edge"
+
+// findPulsar puts a proxy in front of the cloud, where the cloud tells the uplink to
+// go: else the first lookup would lead around it.
+func findPulsar(t *testing.T) *realPulsar {
+	service, address := os.Getenv("WAYSIDE_PULSAR"), os.Getenv("WAYSIDE_PULSAR_EDGE")
+	if service == "" {
+		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
+	}
+	u, err := url.Parse(service)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Raw, for the sake of TCP: a connection that has lost bytes never goes on behind
+	// them. Else what was sent later could be stored first, and the rest dropped.
+	proxy, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: u.Host, Listen: address, Raw: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { proxy.Close() })
+	p := &realPulsar{url: service, run: os.Getenv("WAYSIDE_PULSAR_RUN"), proxy: proxy}
+	if p.run == "" || address == "" {
+		t.Fatal("WAYSIDE_PULSAR_RUN and WAYSIDE_PULSAR_EDGE are missing")
+	}
+	return p
+}
+
+// SetPartitions makes a partitioned topic of the cloud (PUT), or gives it more (POST).
+func setPartitions(t *testing.T, method, topic string, n int) {
+	t.Helper()
+	q, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+topic+"/partitions", strings.NewReader(strconv.Itoa(n)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	q.Header.Set("Content-Type", "application/json")
+	answer, err := http.DefaultClient.Do(q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer http.DefaultClient.CloseIdleConnections()
+	defer answer.Body.Close()
+	if text, _ := io.ReadAll(answer.Body); answer.StatusCode/100 != 2 {
+		t.Fatalf("%s: %s %s", method, answer.Status, text)
+	}
+}
+
+func (p *realPulsar) restart(how string) error {
+	for _, verb := range []string{how, "start"} {
+		cmd := exec.Command(p.run, verb)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("%s %s: %w: %s", p.run, verb, err, out)
+		}
+	}
+	return nil
+}
+
+// waysToCloud are those that scripts/e2e/uplink/run has made, apart from each other.
+func waysToCloud() []string { return strings.Fields(os.Getenv("WAYSIDE_PULSAR_SITES")) }
+
+// startWay puts a proxy into one of them that knows frames.
+func startWay(t *testing.T, way string, watch func(wiretest.Direction, []byte)) *wiretest.Proxy {
+	t.Helper()
+	target, listen, _ := strings.Cut(way, "=")
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, DropRest: true, OnFrame: watch})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { p.Close() })
+	return p
+}
+
+// childVariable holds a childConfig where the test binary is to be a broker.
+const childVariable = "WAYSIDE_UPLINK_CHILD"
+
+func TestMain(m *testing.M) {
+	if config := os.Getenv(childVariable); config != "" {
+		if err := runChild(config); err != nil {
+			fmt.Fprintln(os.Stderr, "child:", err)
+			os.Exit(1)
+		}
+		return
+	}
+	// The client's consumer, closed when it had just been connected, waits for ever to say so.
+	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/apache/pulsar-client-go/pulsar.(*partitionConsumer).grabConn.func1"))
+}
+
+// childConfig is what a life of the broker under test differs in.
+type childConfig struct {
+	Data, Listen  string
+	URL, Listener string
+	Routes        []Route
+	Downlinks     []Downlink
+	Fault         bool          // no plan is kept
+	Messages      int           // of a batch
+	Bytes         int           // of a batch
+	Memory        time.Duration // of the cloud, 0 for the default
+	Quota         int64         // bytes, beyond which the oldest messages give way; 0 for the default
+	Budget        int64
+	Clock         string // file that holds the time, "" for the true one
+	Inherits      bool   // the listener, from whoever starts it
+
+	listener *os.File
+}
+
+// now is the time by a clock that the test sets.
+func (c *childConfig) now() time.Time {
+	if c.Clock == "" {
+		return time.Now()
+	}
+	var t time.Time
+	text, err := os.ReadFile(c.Clock)
+	if err = errors.Join(err, t.UnmarshalText(text)); err != nil {
+		panic(err)
+	}
+	return t
+}
+
+// childOptions are the uplink's with all times scaled down.
+func (c *childConfig) options() Options {
+	o := DefaultOptions()
+	o.URL, o.Listener, o.Routes, o.EdgeID = c.URL, c.Listener, c.Routes, "edge-under-test"
+	o.Downlinks = c.Downlinks
+	if c.Messages > 0 {
+		o.BatchMessages, o.BatchBytes = c.Messages, c.Bytes
+	}
+	o.ReceiptTimeout = 2 * time.Second
+	o.ConnectTimeout, o.OperationTimeout, o.KeepAlive = time.Second, 2*time.Second, 2*time.Second
+	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 50*time.Millisecond, 500*time.Millisecond, 2*time.Second
+	o.ReconnectWindow = 2 * time.Second
+	o.IdleTimeout, o.GapInterval = 2*time.Second, 300*time.Millisecond
+	if c.Memory > 0 {
+		o.DedupWindow = c.Memory
+	}
+	o.Clock, o.Descriptors, o.DataCap.Monthly = c.now, visitDescriptors, c.Budget
+	return o
+}
+
+// runChild is a broker with an uplink, up to the end of its standard input.
+func runChild(config string) error {
+	var c childConfig
+	if err := json.Unmarshal([]byte(config), &c); err != nil {
+		return err
+	}
+	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	o := c.options()
+	o.Logger = log
+	so := boltstore.DefaultOptions()
+	so.Path, so.Logger, so.SaveInterval = c.Data, log, 100*time.Millisecond
+	if c.Quota > 0 {
+		so.Quota = c.Quota
+	}
+	store, err := boltstore.Open(so)
+	if err != nil {
+		return err
+	}
+	o.Store = store
+	up, err := New(o)
+	if err != nil {
+		return err
+	}
+	bo := broker.DefaultOptions()
+	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription = log, true, true, up.InitialSubscriptions, up.SystemSubscription
+	bo.Memory = memory.NewLimiter(32 << 20)
+	if c.Quota > 0 {
+		bo.WhenFull, bo.MaintenanceInterval = broker.FullDropOldest, 50*time.Millisecond
+	}
+	var disk edge.Store = store
+	if c.Fault {
+		disk = planlessStore{store}
+	}
+	broker, err := broker.New(disk, bo)
+	if err != nil {
+		return err
+	}
+	po := frontend.DefaultOptions()
+	po.Logger = log
+	server, err := frontend.New(broker, po)
+	if err != nil {
+		return err
+	}
+	listener, err := c.listen()
+	if err != nil {
+		return err
+	}
+	served := make(chan error, 1)
+	go func() { served <- server.Serve(listener) }()
+	up.Start(broker)
+	fmt.Println("ready")
+	_, _ = io.Copy(io.Discard, os.Stdin)
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	err = errors.Join(server.Close(ctx), up.Close(ctx), broker.Close(ctx), store.Close())
+	<-served
+	return err
+}
+
+func (c *childConfig) listen() (net.Listener, error) {
+	if c.Inherits {
+		return net.FileListener(os.NewFile(3, "listener"))
+	}
+	return net.Listen("tcp", c.Listen)
+}
+
+// child is a running life.
+type child struct {
+	cmd   *exec.Cmd
+	stdin io.WriteCloser
+	ended chan error
+}
+
+// startChild runs a broker and waits until it serves. Its log goes to out.
+func startChild(c childConfig, out *os.File) (*child, error) {
+	config, err := json.Marshal(c)
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.Command(os.Args[0], "-test.run=^$")
+	cmd.Env = append(os.Environ(), childVariable+"="+string(config))
+	cmd.Stderr = out
+	if c.Inherits {
+		cmd.ExtraFiles = []*os.File{c.listener}
+	}
+	stdin, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, err
+	}
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
+		return nil, err
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	if _, err := io.ReadFull(stdout, make([]byte, len("ready\n"))); err != nil {
+		return nil, fmt.Errorf("child did not come up: %w", errors.Join(err, cmd.Wait()))
+	}
+	k := &child{cmd: cmd, stdin: stdin, ended: make(chan error, 1)}
+	go func() { k.ended <- cmd.Wait() }()
+	return k, nil
+}
+
+// kill ends it as a power cut ends a process.
+func (k *child) kill() error {
+	if err := k.cmd.Process.Kill(); err != nil {
+		return err
+	}
+	<-k.ended
+	return nil
+}
+
+// stop ends it cleanly.
+func (k *child) stop() error {
+	k.stdin.Close()
+	return <-k.ended
+}
+
+// planlessStore loses the open segments of every plan that it loads. The tests must notice that.
+type planlessStore struct{ edge.Store }
+
+type planlessLog struct{ edge.Log }
+
+func (s planlessStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := s.Store.OpenLog(name, reserved)
+	if err != nil {
+		return nil, err
+	}
+	return planlessLog{l}, nil
+}
+
+func (l planlessLog) Cursors() (map[string]edge.CursorState, error) {
+	cursors, err := l.Log.Cursors()
+	for name, state := range cursors {
+		if p, err := plan.Decode(state.Attachment); err == nil && len(state.Attachment) > 0 {
+			next := p.Next
+			p.Commit(math.MaxInt64)
+			p.Next = next
+			state.Attachment = p.Encode()
+			cursors[name] = state
+		}
+	}
+	return cursors, err
+}
+
+// numbered is message i of a topic: everything about it follows from its number.
+type numbered struct {
+	topic string
+	i     int
+}
+
+func (n numbered) rng() *rand.Rand { return rand.New(rand.NewPCG(uint64(n.i), uint64(len(n.topic)))) }
+
+func (n numbered) message() *pulsar.ProducerMessage {
+	r := n.rng()
+	sequence := int64(n.i)
+	m := &pulsar.ProducerMessage{
+		Payload:    []byte(fmt.Sprintf("%s %d %s", n.topic, n.i, strings.Repeat("x", r.IntN(200)))),
+		Properties: map[string]string{"n": fmt.Sprint(n.i)},
+		SequenceID: &sequence,
+	}
+	if r.IntN(100) == 0 {
+		m.Payload = append(m.Payload, strings.Repeat("y", r.IntN(20_000))...)
+	}
+	if r.IntN(3) > 0 {
+		m.Key = fmt.Sprint("key-", r.IntN(20))
+	}
+	if r.IntN(5) == 0 {
+		m.OrderingKey = fmt.Sprint("order-", r.IntN(5))
+	}
+	if r.IntN(4) == 0 {
+		m.EventTime = time.UnixMilli(1_700_000_000_000 + int64(n.i))
+	}
+	for k := range r.IntN(3) {
+		m.Properties[fmt.Sprint("p", k)] = fmt.Sprint(r.IntN(1000))
+	}
+	return m
+}
+
+// load publishes numbered messages to one topic of the broker under test, in bursts and
+// trickles, and comes back after every kill: the client resends what has no receipt,
+// and the broker drops what it has already.
+type load struct {
+	topic   string
+	count   int
+	batched bool
+	seed    uint64
+	spread  time.Duration // aim of the whole
+}
+
+func quietClient(url string, patient bool) (pulsar.Client, error) {
+	o := pulsar.ClientOptions{
+		URL: url, Logger: log.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
+		ConnectionTimeout: 2 * time.Second, OperationTimeout: 5 * time.Second, KeepAliveInterval: 2 * time.Second,
+	}
+	if patient {
+		o.OperationTimeout = 30 * time.Second
+	}
+	return pulsar.NewClient(o)
+}
+
+// run returns when every message has its receipt.
+func (l *load) run(ctx context.Context, c pulsar.Client) error {
+	var p pulsar.Producer
+	err := retry(ctx, func() (err error) {
+		p, err = c.CreateProducer(pulsar.ProducerOptions{
+			Topic: l.topic, Name: "sensor-" + l.topic, SendTimeout: -1, MaxPendingMessages: 500,
+			DisableBatching: !l.batched, BatchingMaxPublishDelay: 5 * time.Millisecond, BatchingMaxMessages: 60,
+		})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	rng := rand.New(rand.NewPCG(l.seed, 3))
+	var wg sync.WaitGroup
+	failed := make(chan error, 1)
+	begin := time.Now()
+	for i := range l.count {
+		wg.Add(1)
+		p.SendAsync(ctx, numbered{l.topic, i}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+			if err != nil {
+				select {
+				case failed <- fmt.Errorf("%s: message %d: %w", l.topic, i, err):
+				default:
+				}
+			}
+			wg.Done()
+		})
+		l.pause(ctx, rng, begin, i)
+	}
+	wg.Wait()
+	select {
+	case err := <-failed:
+		return err
+	default:
+		return nil
+	}
+}
+
+// pause keeps to the aim: now single messages, now bursts of some hundred.
+func (l *load) pause(ctx context.Context, rng *rand.Rand, begin time.Time, i int) {
+	if rng.IntN(100) > 1 && i%300 < 290 {
+		return
+	}
+	due := begin.Add(l.spread * time.Duration(i) / time.Duration(l.count))
+	if wait := time.Until(due); wait > 0 {
+		select {
+		case <-time.After(wait):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// retry tries again until it succeeds or ctx ends.
+func retry(ctx context.Context, try func() error) error {
+	for {
+		err := try()
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-time.After(200 * time.Millisecond):
+		case <-ctx.Done():
+			return fmt.Errorf("%w; last: %w", ctx.Err(), err)
+		}
+	}
+}
+
+// tally is the outcome of a comparison.
+type tally struct {
+	arrived, lost, doubled, disordered, changed int
+	lines                                       int    // partitions and lanes
+	repeat                                      int    // by how many messages a line was set back at most
+	first                                       string // of what is wrong
+}
+
+func (t *tally) wrong(format string, args ...any) {
+	if t.first == "" {
+		t.first = fmt.Sprintf(format, args...)
+	}
+}
+
+func (t *tally) add(o tally) {
+	t.arrived += o.arrived
+	t.lines += o.lines
+	t.lost += o.lost
+	t.doubled += o.doubled
+	t.disordered += o.disordered
+	t.changed += o.changed
+	t.repeat = max(t.repeat, o.repeat)
+	if t.first == "" {
+		t.first = o.first
+	}
+}
+
+func (t *tally) clean() bool { return t.lost+t.doubled+t.disordered+t.changed == 0 }
+
+func (t *tally) String() string {
+	return fmt.Sprintf("%d arrived by %d lines, %d lost, %d doubled, %d out of order, %d changed %s",
+		t.arrived, t.lines, t.lost, t.doubled, t.disordered, t.changed, t.first)
+}
+
+// compare reads a topic from its beginning, waiting for the last of count numbered
+// messages, and compares each with what was published under name. Where the uplink has
+// added properties they are left out.
+func compare(ctx context.Context, c pulsar.Client, topic, name string, count int) (tally, error) {
+	var t tally
+	var r pulsar.Reader
+	err := retry(ctx, func() (err error) {
+		r, err = c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
+		return err
+	})
+	if err != nil {
+		return t, err
+	}
+	defer r.Close()
+	seen := make([]int, count)
+	last, distinct := -1, 0
+	lines := map[string]int{} // the last of each partition and lane
+	for distinct < count && (last < count-1 || len(lines) > 1) || r.HasNext() {
+		wait, cancel := context.WithTimeout(ctx, time.Minute)
+		m, err := r.Next(wait)
+		cancel()
+		if err != nil {
+			t.wrong("%s: nothing behind %d: %v", topic, last, err)
+			break
+		}
+		i := -1
+		if _, err := fmt.Sscan(m.Properties()["n"], &i); err != nil || i < 0 || i >= count {
+			return t, fmt.Errorf("%s: a message of no number: %v", topic, m.Properties())
+		}
+		t.arrived++
+		if seen[i]++; seen[i] == 1 {
+			distinct++
+		}
+		line := fmt.Sprint(m.ID().PartitionIdx(), " ", m.Properties()["wayside.lane"])
+		if before, ok := lines[line]; seen[i] > 1 {
+			t.repeat = max(t.repeat, before-i+1)
+		} else if ok && i <= before {
+			t.disordered++
+			t.wrong("%s: %d behind %d", topic, i, before)
+		}
+		lines[line] = max(lines[line], i)
+		last = max(last, i)
+		if err := differs(m, numbered{name, i}.message()); err != nil {
+			t.changed++
+			t.wrong("%s: message %d: %v", topic, i, err)
+		}
+	}
+	t.lines = len(lines)
+	for i, n := range seen {
+		switch {
+		case n == 0:
+			t.lost++
+			t.wrong("%s: %d is lost", topic, i)
+		case n > 1:
+			t.doubled += n - 1
+			t.wrong("%s: %d is there %d times", topic, i, n)
+		}
+	}
+	return t, nil
+}
+
+func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
+	properties := maps.Clone(got.Properties())
+	delete(properties, "wayside")
+	delete(properties, downlink.SourceProperty)
+	delete(properties, "wayside.lane")
+	switch {
+	case !bytes.Equal(got.Payload(), want.Payload):
+		return fmt.Errorf("payload %.40q", got.Payload())
+	case got.Key() != want.Key:
+		return fmt.Errorf("key %q instead of %q", got.Key(), want.Key)
+	case got.OrderingKey() != want.OrderingKey:
+		return fmt.Errorf("ordering key %q instead of %q", got.OrderingKey(), want.OrderingKey)
+	case !maps.Equal(properties, want.Properties):
+		return fmt.Errorf("properties %v instead of %v", properties, want.Properties)
+	case !want.EventTime.IsZero() && !got.EventTime().Equal(want.EventTime):
+		return fmt.Errorf("event time %v instead of %v", got.EventTime(), want.EventTime)
+	}
+	return nil
+}

@@ -1,0 +1,437 @@
+//go:build integration
+
+package uplink
+
+import (
+	"bytes"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/edge/edgetest"
+	"wayside/edge/listener"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/netlink/netnstest"
+	"wayside/wire/wiretest"
+)
+
+// metered is a trial behind a link whose every byte is counted, on a clock that the test sets.
+type metered struct {
+	*trial
+	link *netnstest.Namespace
+	now  time.Time
+	said int // bytes of the log that were read
+}
+
+func newMetered(t *testing.T, budget int64) *metered {
+	service, address := os.Getenv("WAYSIDE_PULSAR"), os.Getenv("WAYSIDE_PULSAR_EDGE")
+	if service == "" {
+		t.Fatal("WAYSIDE_PULSAR is not set; run the integration tests with scripts/e2e/uplink/run")
+	}
+	u, err := url.Parse(service)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &metered{link: netnstest.New(t)}
+	cloud := &realPulsar{url: service}
+	m.link.Do(func() error {
+		cloud.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: u.Host, Listen: address, Raw: true})
+		return err
+	})
+	t.Cleanup(func() { cloud.proxy.Close() })
+	m.trial = newTrial(t, cloud, extent{topics: 2, messages: 32_000, limit: 3 * time.Minute}, false)
+	listener, err := net.Listen("tcp", m.config.Listen)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	if m.config.listener, err = listener.(*net.TCPListener).File(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { m.config.listener.Close() })
+	m.config.Inherits, m.config.Budget = true, budget
+	m.config.Clock = filepath.Join(t.TempDir(), "clock")
+	return m
+}
+
+func (m *metered) set(now time.Time) {
+	text, err := now.MarshalText()
+	if err = errors.Join(err, os.WriteFile(m.config.Clock+"+", text, 0o600), os.Rename(m.config.Clock+"+", m.config.Clock)); err != nil {
+		m.t.Fatal(err)
+	}
+	m.now = now
+}
+
+func (m *metered) live() { m.link.Do(func() error { m.revive(); return nil }) }
+
+// pass lets the month go by, three days at a time, until the log says something; the last days
+// wait for it.
+func (m *metered) pass(ctx context.Context, word string) {
+	m.t.Helper()
+	for {
+		text, err := os.ReadFile(m.log.Name())
+		if err != nil {
+			m.t.Fatal(err)
+		}
+		if i := bytes.Index(text[m.said:], []byte(word)); i >= 0 {
+			m.said += i + len(word)
+			return
+		}
+		if m.now.Day() < 26 {
+			m.set(m.now.AddDate(0, 0, 3))
+		}
+		select {
+		case <-time.After(100 * time.Millisecond):
+		case <-ctx.Done():
+			m.showLog()
+			m.t.Fatalf("the log does not say %q", word)
+		}
+	}
+}
+
+// await waits until so much has gone over the wire.
+func (m *metered) await(ctx context.Context, bytes int64) {
+	for m.link.Transferred() < bytes {
+		select {
+		case <-time.After(5 * time.Millisecond):
+		case <-ctx.Done():
+			m.showLog()
+			m.t.Fatalf("only %d bytes went over the wire, not %d", m.link.Transferred(), bytes)
+		}
+	}
+}
+
+// Months on a scaled clock: what the interface counted in each is at most the budget and
+// within 3 % of it, through cuts too, and all is there once and in order in the end. A kill
+// costs what may have been in flight, and a step of the stored bound.
+func TestCloudDataCap(t *testing.T) {
+	const budget, usedUp = 4 << 20, "budget is used up"
+	m := newMetered(t, budget)
+	ctx, cancel := context.WithTimeout(context.Background(), m.extent.limit)
+	defer cancel()
+	m.holdAll(ctx)
+	if err := m.cloud.proxy.SetMode(wiretest.Reset); err != nil {
+		t.Fatal(err)
+	}
+	m.set(time.Date(2026, time.December, 1, 0, 0, 0, 0, time.UTC))
+	m.live()
+	if err := errors.Join(m.publish(ctx), m.life.stop(), m.cloud.proxy.SetMode(wiretest.Pass)); err != nil {
+		t.Fatal(err)
+	}
+	for month := range 2 {
+		before, least := m.link.Transferred(), int64(budget*97/100)
+		m.set(time.Date(2027, time.January+time.Month(month), 1, 0, 0, 0, 0, time.UTC))
+		if month == 0 {
+			m.live()
+			for cut := range int64(5) {
+				m.await(ctx, before+budget*(cut+1)/8)
+				m.cloud.proxy.ResetAll()
+			}
+		} else {
+			m.await(ctx, before+budget/4)
+			m.kill()
+			m.live()
+			least -= int64(m.extent.topics)*192<<10 + 100<<10
+		}
+		m.pass(ctx, usedUp)
+		time.Sleep(300 * time.Millisecond) // for what comes in spite of it
+		spent := m.link.Transferred() - before
+		t.Logf("month %d: %d of %d bytes, %.2f %%", month+1, spent, budget, 100*float64(spent)/budget)
+		if spent > budget || spent < least {
+			t.Errorf("month %d: %d bytes went over the wire, the budget is %d", month+1, spent, budget)
+		}
+	}
+	m.config.Budget = 0
+	if err := m.life.stop(); err != nil {
+		t.Error(err)
+	}
+	m.live()
+	if cloud := m.compareAll(ctx, m.cloud.url, m.target); !cloud.clean() {
+		m.showLog()
+		t.Errorf("cloud: %v", &cloud)
+	}
+	if err := m.life.stop(); err != nil {
+		t.Error(err)
+	}
+}
+
+// secrets are what scripts/e2e/uplink/run has made for the cloud and this device.
+type secrets struct {
+	t   *testing.T
+	dir string
+}
+
+func (s secrets) read(name string) []byte {
+	data, err := os.ReadFile(filepath.Join(s.dir, name))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return data
+}
+
+// token is one that the cloud takes, if the key is its own.
+func token(key []byte, subject string, until time.Time) string {
+	encode := base64.RawURLEncoding.EncodeToString
+	text := encode([]byte(`{"alg":"HS256"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, subject, until.Unix()))
+	sign := hmac.New(sha256.New, key)
+	sign.Write([]byte(text))
+	return text + "." + encode(sign.Sum(nil))
+}
+
+// grant lets a role produce in a namespace of a real Pulsar.
+func grant(t *testing.T, namespace, role string) {
+	t.Helper()
+	request, err := http.NewRequest(http.MethodPost, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/namespaces/"+namespace+"/permissions/"+role, strings.NewReader(`["produce"]`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	request.Header.Set("Content-Type", "application/json")
+	answer, err := http.DefaultClient.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	answer.Body.Close()
+	if answer.StatusCode/100 != 2 {
+		t.Fatalf("granting %s: %s", role, answer.Status)
+	}
+}
+
+// A real Pulsar knows who we are by each way, over TLS: it refuses a role that has no right,
+// and lets it produce once that is granted.
+func TestCloudLogin(t *testing.T) {
+	cloud := os.Getenv("WAYSIDE_PULSAR_TLS")
+	if cloud == "" {
+		t.Fatal("WAYSIDE_PULSAR_TLS is not set; run the integration tests with scripts/e2e/uplink/run")
+	}
+	s := secrets{t, os.Getenv("WAYSIDE_PULSAR_KEYS")}
+	device, err := tls.LoadX509KeyPair(filepath.Join(s.dir, "device.pem"), filepath.Join(s.dir, "device.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, hour := s.read("secret"), time.Now().Add(time.Hour)
+	is := startIssuer(t)
+	is.token = func() string { return token(key, "by-issuer", hour) }
+	options := func(a Auth) Options {
+		o := testOptions(cloud, Route{From: "in-*", To: fresh("login")})
+		o.OperationTimeout, o.ReceiptTimeout, o.BackoffMin, o.RefusedBackoffMax = 10*time.Second, 10*time.Second, 100*time.Millisecond, time.Second
+		o.Auth = a
+		o.Auth.Roots = func() ([]byte, error) { return s.read("cloud.pem"), nil }
+		return o
+	}
+	for role, a := range map[string]Auth{
+		"by-token":       {Token: func() (string, error) { return token(key, "by-token", hour), nil }},
+		"by-certificate": {Certificate: func() (*tls.Certificate, error) { return &device, nil }},
+		"by-password":    {Basic: basic("by-password", strings.TrimSpace(string(s.read("password"))))},
+		"by-issuer":      {OAuth2: &OAuth2{Key: func() ([]byte, error) { return is.key("x"), nil }}},
+	} {
+		t.Run(role, func(t *testing.T) {
+			r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+			r.start(options(a))
+			defer r.stop()
+			r.publish("in-a", 0, 3)
+			if st := r.status("in-a", inState(api.Refused)); !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
+				t.Errorf("%+v", st)
+			}
+			grant(t, "public/default", role)
+			if st := r.settled("in-a"); st.Sent != 3 {
+				t.Errorf("%+v", st)
+			}
+		})
+	}
+	for name, c := range map[string]struct {
+		a    Auth
+		want string
+	}{
+		"expired token":   {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "our token for by-token expired on"},
+		"another's token": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "our token for by-token is valid until " + listener.FormatTime(hour)},
+		"wrong password":  {Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, err := Probe(context.Background(), options(c.a))
+			if err == nil || !strings.Contains(err.Error(), c.want) || !strings.HasPrefix(err.Error(), "the cloud does not accept the credentials") {
+				t.Errorf("%v", err)
+			}
+		})
+	}
+	stranger := options(Auth{Certificate: func() (*tls.Certificate, error) { c, _ := selfSigned(t); return &c, nil }})
+	if _, err := Probe(context.Background(), stranger); err == nil || !strings.Contains(err.Error(), "our certificate for 127.0.0.1 is valid until") {
+		t.Errorf("a certificate that the cloud does not know: %v", err)
+	}
+}
+
+// holdTopics subscribes to topics of the cloud, which throws away what nobody wants.
+func holdTopics(t *testing.T, c pulsar.Client, topics ...string) {
+	t.Helper()
+	ctx, cancel := testContext(time.Minute)
+	defer cancel()
+	for _, topic := range topics {
+		err := retry(ctx, func() error {
+			s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest})
+			if err == nil {
+				s.Close()
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// everything reads a topic of the cloud from its beginning to its present end.
+func everything(t *testing.T, c pulsar.Client, topic string) (all []pulsar.Message) {
+	t.Helper()
+	r, err := c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	ctx, cancel := testContext(time.Minute)
+	defer cancel()
+	for r.HasNext() {
+		m, err := r.Next(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, m)
+	}
+	return all
+}
+
+// While three topics are published to, the routes are reloaded 20 times: the target of
+// one goes to and fro, another changes how it sends, a third stays as it is, and the
+// whole is paused over a restart in the middle. Nothing is lost, doubled or out of order;
+// between two targets each message is on one, in order there.
+func TestCloudReload(t *testing.T) {
+	cloud := findPulsar(t)
+	c, err := quietClient(cloud.url, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	rng := rand.New(rand.NewPCG(seedOf(t), 7))
+	stamp := fmt.Sprintf("reload-%d-", time.Now().UnixNano())
+	targets := []string{stamp + "moving-0", stamp + "moving-1", stamp + "dressed", stamp + "still"}
+	holdTopics(t, c, targets...)
+	routes := func(i int) []Route {
+		all := []Route{
+			{Name: "moving", From: "moving", To: targets[i%2]},
+			{Name: "dressed", From: "dressed", To: targets[2], Compression: []Compression{CompressionNone, CompressionLZ4, CompressionZstd}[i%3]},
+			{Name: "still", From: "still", To: targets[3]},
+		}
+		if i%4 == 3 {
+			all[1].DeadLetterTopic = "elsewhere"
+		}
+		return all
+	}
+	dir := filepath.Join(t.TempDir(), "data")
+	child := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: routes(0), Messages: 50, Bytes: 32 << 10}
+	const each, reloads = 3_000, 20
+	l := beginLife(t, dir, child.options())
+	sent := 0
+	part := func(n int) { // entries of one message, and of ten
+		for _, topic := range []string{"moving", "dressed", "still"} {
+			if sent/n%2 == 0 {
+				l.publish(topic, sent, sent+n)
+				continue
+			}
+			for i := sent; i < sent+n; i += 10 {
+				l.batch(topic, i, i+10)
+			}
+		}
+		sent += n
+	}
+	const parts = each / 100
+	half := func(from, to int) {
+		published := make(chan struct{}, parts)
+		go func() {
+			defer close(published)
+			for range parts {
+				part(each / (2 * parts))
+				published <- struct{}{}
+			}
+		}()
+		for i := from; i < to; i++ { // each somewhere in what is published meanwhile
+			for range 1 + rng.IntN(parts/(reloads/2)) {
+				<-published
+			}
+			if err := l.up.Reload(routes(i), 0); err != nil {
+				t.Error(err)
+			}
+		}
+		for range published { // to the end
+		}
+	}
+	half(1, 1+reloads/2)
+	if err := l.up.Pause(l.context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	l.end()
+	child.Routes = routes(reloads / 2)
+	l = beginLife(t, dir, child.options())
+	before := len(everything(t, c, targets[3]))
+	half(1+reloads/2, 1+reloads)
+	if now := len(everything(t, c, targets[3])); now != before {
+		t.Errorf("while paused %d messages came", now-before)
+	}
+	if err := l.up.Resume(l.context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	l.drained()
+	for i := range 3 { // and some more in the new life, under way
+		part(each / 60)
+		if err := l.up.Reload(routes(i), 0); err != nil {
+			t.Error(err)
+		}
+	}
+	l.drained()
+	seen := map[string]map[string]int{}
+	for i, target := range targets {
+		topic := []string{"moving", "moving", "dressed", "still"}[i]
+		if seen[topic] == nil {
+			seen[topic] = map[string]int{}
+		}
+		last, n := -1, 0
+		for _, m := range everything(t, c, target) {
+			var k int
+			if _, err := fmt.Sscan(string(m.Payload()), &k); err != nil {
+				t.Fatal(err)
+			}
+			if k <= last {
+				t.Errorf("%s: %d behind %d", target, k, last)
+			}
+			last = k
+			seen[topic][string(m.Payload())]++
+			n++
+		}
+		t.Logf("%s: %d messages", target, n)
+	}
+	for topic, numbers := range seen {
+		if len(numbers) != sent {
+			t.Errorf("%s: %d of %d messages", topic, len(numbers), sent)
+		}
+		for k, n := range numbers {
+			if n != 1 {
+				t.Errorf("%s: %s is there %d times", topic, k, n)
+			}
+		}
+	}
+	for _, s := range l.up.Status().Topics {
+		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d parked", s.Topic, s.Sent, s.Duplicates, s.Conflicts, s.DeadLetters)
+	}
+}

@@ -1,0 +1,489 @@
+//go:build integration
+
+package uplink
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/edge"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// ask sends a request to the cloud's admin interface and returns the answer's body.
+func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
+	t.Helper()
+	request, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+path, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	request.Header.Set("Content-Type", "application/json")
+	answer, err := http.DefaultClient.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer http.DefaultClient.CloseIdleConnections()
+	defer answer.Body.Close()
+	text := new(strings.Builder)
+	if err := answer.Write(text); err != nil || answer.StatusCode >= 300 {
+		t.Fatalf("%s %s: %v: %s", method, path, err, text)
+	}
+	return text.String()
+}
+
+// forget empties what the cloud knows of the producers of a topic, as it does hours after the
+// last of them has gone.
+func (p *realPulsar) forget(t *testing.T, topic string, partitions int) {
+	t.Helper()
+	p.deduplicate(t, topic, partitions, false)
+	p.deduplicate(t, topic, partitions, true)
+}
+
+// deduplicate sets whether a topic does, and waits until that holds.
+func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on bool) {
+	t.Helper()
+	ctx, cancel := testContext(20 * time.Second)
+	defer cancel()
+	p.admin(t, http.MethodPost, topic+"/deduplicationEnabled", fmt.Sprint(on))
+	err := retry(ctx, func() error {
+		for i := range max(1, partitions) {
+			name := topic
+			if partitions > 0 {
+				name += fmt.Sprint("-partition-", i)
+			}
+			if strings.Contains(p.admin(t, http.MethodGet, name+"/internalStats", ""), `"pulsar.dedup"`) != on {
+				return errNotYet
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The cloud forgets its producers while the link is away, and has some of what was on its way
+// then, with its receipts lost: everything is there once and in order, also after a power cut.
+func TestCloudForgets(t *testing.T) {
+	cloud := findPulsar(t)
+	rounds, topics := 5, 2
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		rounds, topics = 100, 4
+	}
+	r := newTrial(t, cloud, extent{topics: topics, messages: 1600 * rounds, spread: time.Duration(rounds) * 1500 * time.Millisecond}, false)
+	r.config.Memory = 1
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rounds)*10*time.Second)
+	defer cancel()
+	r.holdAll(ctx)
+	r.revive()
+	published := make(chan error, 1)
+	go func() { published <- r.publish(ctx) }()
+	mode := func(m wiretest.Mode) {
+		if err := retry(ctx, func() error { return cloud.proxy.SetMode(m) }); err != nil {
+			t.Error(err)
+		}
+	}
+	// Else all rounds may pass within the pause behind a first handshake that was cut, and nothing is ever in doubt.
+	if err := retry(ctx, func() error {
+		if strings.Contains(cloud.admin(t, http.MethodGet, r.target(0)+"/internalStats", ""), `"entriesAddedCounter":0,`) {
+			return errNotYet
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	for range rounds {
+		time.Sleep(time.Duration(r.rng.IntN(500)) * time.Millisecond)
+		if r.rng.IntN(2) == 0 {
+			cloud.proxy.SetRate(20<<10 + r.rng.IntN(100<<10))
+		}
+		mode(wiretest.DropDown)
+		time.Sleep(time.Duration(r.rng.IntN(700)) * time.Millisecond)
+		cloud.proxy.ResetAll()
+		mode(wiretest.Refuse)
+		cloud.proxy.SetRate(0)
+		if r.rng.IntN(2) == 0 {
+			r.kill()
+			r.revive()
+		}
+		for i := range r.extent.topics {
+			partitions := 0
+			if r.shape(i) == partitioned {
+				partitions = 3
+			}
+			cloud.forget(t, r.target(i), partitions)
+		}
+		mode(wiretest.Pass)
+	}
+	if err := <-published; err != nil {
+		t.Fatal(err)
+	}
+	got := r.compareAll(ctx, cloud.url, r.target)
+	said, err := os.ReadFile(r.log.Name())
+	if err != nil {
+		t.Fatal(err)
+	}
+	read, vague := strings.Count(string(said), "read back the cloud topic"), strings.Count(string(said), "at least once")
+	t.Logf("%v; read back %d times, in vain %d times", &got, read, vague)
+	// Where nothing was confirmed before the first cut it cannot tell, and says so.
+	if got.lost+got.changed > 0 || !got.clean() && vague == 0 || read+vague == 0 {
+		r.showLog()
+		t.Error("not once and in order, and nothing was said of it")
+	}
+	if err := r.life.stop(); err != nil {
+		t.Error(err)
+	}
+}
+
+// The very first messages are in doubt, and nothing was ever confirmed before them: the cloud topic
+// is read from its beginning, and what is there does not go again.
+func TestCloudForgetsTheFirst(t *testing.T) {
+	cloud, topic := findPulsar(t), fresh("first")
+	p := startWay(t, waysToCloud()[0], nil)
+	holdTopics(t, cloud.client(t), topic)
+	o := (&childConfig{URL: "pulsar://" + p.Addr(), Messages: 50, Bytes: 32 << 10, Memory: 1, Routes: []Route{{From: "in", To: topic}}}).options()
+	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	p.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
+	l.publish("in", 0, 100)
+	l.cloudHas(cloud, topic, 1)
+	if err := p.SetMode(wiretest.Refuse); err != nil {
+		t.Fatal(err)
+	}
+	p.ResetAll()
+	p.DropFrames(nil)
+	cloud.forget(t, topic, 0)
+	if err := p.SetMode(wiretest.Pass); err != nil {
+		t.Fatal(err)
+	}
+	l.publish("in", 100, 120)
+	l.drained()
+	if got, _ := payloads(t, cloud.client(t), topic); got != count(0, 120) {
+		t.Errorf("it has %s", got)
+	}
+	if s := l.up.Status().Topics[0]; s.Repeated > 0 || s.Duplicates == 0 {
+		t.Errorf("%+v", s)
+	}
+	l.end()
+}
+
+// replace has another cloud answer under the address, which knows nothing of anybody.
+func (p *realPulsar) replace(t *testing.T) {
+	t.Helper()
+	for _, verb := range []string{"kill", "start"} {
+		cmd := exec.Command(p.run, verb)
+		cmd.Env = append(os.Environ(), "PULSAR_KEEP=0")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", verb, err, out)
+		}
+	}
+}
+
+// The cloud topic is deleted while messages are on their way, and made anew; in a full run the
+// whole cloud is too. What had no receipt and what comes later is in the new one, once and in
+// order, whether the cloud remembers its producers or may have forgotten them.
+func TestCloudRecreated(t *testing.T) {
+	cloud := findPulsar(t)
+	anew := map[string]func(topic string){"topic": func(topic string) {
+		cloud.admin(t, http.MethodDelete, topic+"?force=true", "")
+	}}
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		anew["cloud"] = func(string) { cloud.replace(t) }
+	}
+	for what, remove := range anew {
+		for _, memory := range []time.Duration{1, 5 * time.Hour} {
+			t.Run(fmt.Sprint(what, " ", memory), func(t *testing.T) {
+				topic := fresh("recreated")
+				holdTopics(t, cloud.client(t), topic)
+				config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, Memory: memory,
+					Routes: []Route{{From: "in", To: topic}}}
+				l := beginLife(t, filepath.Join(t.TempDir(), "data"), config.options())
+				l.publish("in", 0, 20)
+				l.drained()
+				mode := func(m wiretest.Mode) {
+					if err := cloud.proxy.SetMode(m); err != nil {
+						t.Fatal(err)
+					}
+				}
+				mode(wiretest.DropDown)
+				l.publish("in", 20, 120)
+				l.cloudHas(cloud, topic, 21)
+				cloud.proxy.ResetAll()
+				mode(wiretest.Refuse)
+				remove(topic)
+				holdTopics(t, cloud.client(t), topic)
+				mode(wiretest.Pass)
+				l.publish("in", 120, 150)
+				l.drained()
+				if got, _ := payloads(t, cloud.client(t), topic); got != count(20, 150) {
+					t.Errorf("made anew with the link cut, it has %s", got)
+				}
+				if s := l.up.Status().Topics[0]; s.Repeated == 0 || s.Rivals > 0 {
+					t.Errorf("%+v", s)
+				}
+
+				remove(topic)
+				holdTopics(t, cloud.client(t), topic)
+				l.publish("in", 150, 300)
+				l.drained()
+				if got, _ := payloads(t, cloud.client(t), topic); got != count(150, 300) {
+					t.Errorf("made anew under a producer, it has %s", got)
+				}
+				l.end()
+			})
+		}
+	}
+}
+
+// cloudHas waits until a cloud topic has so many messages.
+func (l *life) cloudHas(cloud *realPulsar, topic string, n int) {
+	l.t.Helper()
+	ctx, cancel := testContext(20 * time.Second)
+	defer cancel()
+	c := cloud.client(l.t)
+	if err := retry(ctx, func() error {
+		if len(everything(l.t, c, topic)) < n {
+			return errNotYet
+		}
+		return nil
+	}); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+// picture holds the files of a data directory.
+func picture(t *testing.T, dir string) map[string][]byte {
+	t.Helper()
+	files := map[string][]byte{}
+	names, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range names {
+		if files[e.Name()], err = os.ReadFile(filepath.Join(dir, e.Name())); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return files
+}
+
+// putBack writes them over what is there, as an image is written back onto its card: the files
+// are the same ones to whoever looks at them.
+func putBack(t *testing.T, dir string, files map[string][]byte) {
+	t.Helper()
+	for name := range picture(t, dir) {
+		if files[name] == nil {
+			if err := os.Remove(filepath.Join(dir, name)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for name, data := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A store comes back as it was: an old image written over its card, a backup, or a copy. The messages
+// that wait in it went to the cloud since, and others after them, whose indexes new ones have
+// now: the former are not sent again, the latter are not taken for those that are there.
+func TestCloudPutBack(t *testing.T) {
+	cloud := findPulsar(t)
+	for how, rivals := range map[string]int64{"image": 1, "backup": 0, "copy": 0} {
+		t.Run(how, func(t *testing.T) {
+			c, topic, dir := cloud.client(t), fresh("put-back"), filepath.Join(t.TempDir(), "data")
+			holdTopics(t, c, topic)
+			config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, Routes: []Route{{From: "in", To: topic}}}
+			l := beginLife(t, dir, config.options())
+			l.publish("in", 0, 20)
+			l.drained()
+			mode := func(m wiretest.Mode) {
+				if err := cloud.proxy.SetMode(m); err != nil {
+					t.Fatal(err)
+				}
+			}
+			mode(wiretest.Reset)
+			l.publish("in", 20, 120)
+			l.end()
+			image, backup, other := picture(t, dir), backUp(t, dir), dir+"-copy"
+			if out, err := exec.Command("cp", "-a", dir, other).CombinedOutput(); err != nil {
+				t.Fatalf("%v: %s", err, out)
+			}
+			mode(wiretest.Pass)
+
+			l = beginLife(t, dir, config.options())
+			l.publish("in", 120, 180)
+			l.drained()
+			l.end()
+
+			switch how {
+			case "image":
+				putBack(t, dir, image)
+			case "backup":
+				dir = backup
+			case "copy":
+				dir = other
+			}
+			l = beginLife(t, dir, config.options())
+			l.publish("in", 1000, 1090)
+			l.drained()
+			got, twice := payloads(t, c, topic)
+			if want := count(0, 180) + " " + count(1000, 1090); got != want || len(twice) > 0 {
+				t.Errorf("the cloud has %s; twice %v", got, twice)
+			}
+			if s := l.up.Status().Topics[0]; s.Rivals != rivals || s.Repeated != 0 {
+				t.Errorf("%+v", s)
+			}
+			l.end()
+		})
+	}
+}
+
+// Somebody else is connected under the device's name and stays: it goes on under another.
+func TestCloudTwin(t *testing.T) {
+	cloud := findPulsar(t)
+	c, topic := cloud.client(t), fresh("twin")
+	holdTopics(t, c, topic)
+	config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: []Route{{From: "in", To: topic}}}
+	o := config.options()
+	o.KeepAlive, o.IdleTimeout = 400*time.Millisecond, 100*time.Millisecond
+	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l.publish("in", 0, 3)
+	l.drained()
+	name := everything(t, c, topic)[2].ProducerName()
+	ctx, cancel := testContext(20 * time.Second)
+	defer cancel()
+	var twin pulsar.Producer
+	if err := retry(ctx, func() (err error) {
+		twin, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, Name: name, DisableBatching: true, SendTimeout: -1})
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	defer twin.Close()
+	l.publish("in", 3, 4)
+	sequence := int64(4)
+	if _, err := twin.Send(ctx, &pulsar.ProducerMessage{Payload: []byte("of the twin"), SequenceID: &sequence}); err != nil {
+		t.Fatal(err)
+	}
+	l.publish("in", 4, 9)
+	l.drained()
+	got, _ := payloads(t, c, topic)
+	if want := "0 1 2 of the twin " + count(3, 9); got != want {
+		t.Errorf("the cloud has %s", got)
+	}
+	if s := l.up.Status().Topics[0]; s.Rivals != 1 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// One message exceeds the cloud topic's MaxMessageSize, which the cloud reveals only by refusing.
+func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
+	cloud := findPulsar(t)
+	for name, r := range map[string]Route{"plain": {}, "zstd": {Compression: CompressionZstd}} {
+		t.Run(name, func(t *testing.T) {
+			c, topic := cloud.client(t), fresh("size-limit")
+			holdTopics(t, c, topic)
+			cloud.admin(t, http.MethodPost, topic+"/maxMessageSize", "20000")
+			if err := retry(t.Context(), func() error { // the policy is applied asynchronously
+				if !strings.HasSuffix(cloud.admin(t, http.MethodGet, topic+"/maxMessageSize", ""), "20000") {
+					return errNotYet
+				}
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+			r.From, r.To = "in", topic
+			o := DefaultOptions()
+			o.URL, o.EdgeID, o.Routes = cloud.url, "edge-under-test", []Route{r}
+			l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+			if err := l.up.Pause(t.Context(), ""); err != nil {
+				t.Fatal(err)
+			}
+			large := make([]byte, 25_000)
+			rand.Read(large)
+			l.publish("in", 0, 150)
+			l.put("in", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, large)
+			l.publish("in", 151, 600)
+			if err := l.up.Resume(t.Context(), ""); err != nil {
+				t.Fatal(err)
+			}
+			begin := time.Now()
+			l.drained()
+			t.Logf("drained in %v", time.Since(begin).Round(time.Millisecond))
+			if got, _ := payloads(t, c, topic); got != count(0, 150)+" "+count(151, 600) {
+				t.Errorf("the cloud has %s", got)
+			}
+			// Without a reconnect there was no backoff and no receipt timeout to wait for.
+			if s := l.up.Status().Topics[0]; s.DeadLetters != 1 || s.Reconnects+s.Repeated+s.Reordered > 0 {
+				t.Errorf("%+v", s)
+			}
+			l.end()
+		})
+	}
+}
+
+// A backup is made before the topic has a route. The original then drains, and the backup is restored.
+func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
+	cloud := findPulsar(t)
+	for _, partitions := range []int{0, 3} {
+		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
+			c, topic, dir := cloud.client(t), fresh("restored"), filepath.Join(t.TempDir(), "data")
+			if partitions > 0 {
+				setPartitions(t, http.MethodPut, topic, partitions)
+			}
+			holdTopics(t, c, topic)
+			config := childConfig{URL: cloud.url, Routes: []Route{{From: "other", To: "other"}}}
+			l := beginLife(t, dir, config.options())
+			l.publish("in", 0, 300)
+			l.end()
+			backup := backUp(t, dir)
+			config.Routes = []Route{{From: "in", To: topic}}
+			for _, dir := range []string{dir, backup} {
+				l = beginLife(t, dir, config.options())
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				if err := retry(ctx, func() error {
+					if s := l.up.Status().Topics; len(s) != 1 || s[0].Sent+s[0].Duplicates < 300 {
+						return fmt.Errorf("not drained: %+v", s)
+					}
+					return nil
+				}); err != nil {
+					t.Fatal(err)
+				}
+				l.end()
+			}
+			if all := everything(t, c, topic); len(all) != 300 {
+				t.Errorf("the cloud has %d messages, want 300", len(all))
+			}
+		})
+	}
+}
+
+// payloads of a cloud topic, with how often each is there.
+func payloads(t *testing.T, c pulsar.Client, topic string) (text string, twice []string) {
+	t.Helper()
+	var all []string
+	seen := map[string]bool{}
+	for _, m := range everything(t, c, topic) {
+		p := string(m.Payload())
+		if seen[p] {
+			twice = append(twice, p)
+		}
+		seen[p] = true
+		all = append(all, p)
+	}
+	return strings.Join(all, " "), twice
+}

@@ -1,0 +1,345 @@
+package uplink
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/remote"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// Cases that people met with the bridges of other brokers, by the numbers that they have among ours.
+// What needs a real cloud is elsewhere: BR-09 is TestCloudPutBack, and all ways in which a link fails
+// are in TestCloudStorm.
+
+// troubledRig has a proxy on the way to the stub.
+func troubledRig(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy) {
+	var p *wiretest.Proxy
+	r := newFixture(t, func(o *Options) {
+		var err error
+		if p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true}); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { p.Close() })
+		o.URL = "pulsar://" + p.Addr()
+		if change != nil {
+			change(o)
+		}
+	})
+	r.cloud.set(func() { r.cloud.told = "pulsar://" + p.Addr() })
+	return r, p
+}
+
+func setMode(t *testing.T, p *wiretest.Proxy, m wiretest.Mode) {
+	t.Helper()
+	if err := p.SetMode(m); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// RC-01: however many first tries fail, the next one that can works.
+func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
+	r, p := troubledRig(t, nil)
+	sent := 0
+	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.AcceptClose} {
+		for _, tries := range []int{1, 2, 3, 10} {
+			setMode(t, p, mode)
+			p.ResetAll()
+			before := p.Counts(mode).Accepted
+			r.publish("in-a", sent, sent+5)
+			r.cloud.until(t, fmt.Sprint(tries, " tries"), func() bool { return p.Counts(mode).Accepted-before >= tries })
+			setMode(t, p, wiretest.Pass)
+			begin := time.Now()
+			sent += 5
+			r.expect("out-a", sent)
+			if took := time.Since(begin); took > 5*time.Second {
+				t.Errorf("%v, %d tries: %v until it went on", mode, tries, took)
+			}
+		}
+	}
+}
+
+// A link that is back is found within seven seconds, however long it was away.
+func TestRetriesSoonAfterLongOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for outage := time.Second; outage < 5*time.Minute; outage += 1700 * time.Millisecond {
+			g := defaultBreaker()
+			back := time.Now().Add(outage)
+			for time.Now().Before(back) {
+				now := time.Now()
+				g.Allow(now)
+				g.OnFailure(now, now, false, "gone")
+				_, _, until := g.State()
+				time.Sleep(time.Until(until))
+			}
+			if late := time.Since(back); late > 7*time.Second {
+				t.Errorf("after an outage of %v it took %v", outage, late)
+			}
+		}
+	})
+}
+
+// So is one that comes and goes every few seconds, and brings receipts between.
+func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
+	g, now := defaultBreaker(), time.Now()
+	for i := range 50 {
+		g.Allow(now)
+		g.OnConnected()
+		g.OnReceipt(now.Add(time.Millisecond))
+		now = now.Add(time.Second)
+		g.OnFailure(now, now, false, "gone")
+		_, _, until := g.State()
+		if pause := until.Sub(now); pause > 7*time.Second {
+			t.Fatalf("a pause of %v after %d cuts", pause, i+1)
+		}
+		now = until
+	}
+}
+
+// RC-03: a cloud that lets us in and hangs up at the first producer, or at the first message, is asked
+// less and less, however many topics wait. Three seconds stand for five minutes.
+func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
+	for _, at := range []string{"producer", "message"} {
+		t.Run(at, func(t *testing.T) {
+			t.Parallel()
+			r := newFixture(t, func(o *Options) {
+				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
+				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
+			})
+			r.cloud.set(func() {
+				if at == "producer" {
+					r.cloud.refuse = deny(pulsarpb.ServerError_UnknownError)
+				}
+				r.cloud.judge = func(*fakeSend) fakeAnswer { return answerClose }
+			})
+			for i := range 5 {
+				r.publish(fmt.Sprint("in-", i), 0, 5)
+			}
+			time.Sleep(3 * time.Second) // in which little is to happen
+			r.cloud.set(func() {
+				t.Logf("%d connections", r.cloud.accepts)
+				if n := r.cloud.accepts; n < 5 || n > 60 {
+					t.Errorf("%d connections", n)
+				}
+				r.cloud.refuse, r.cloud.judge = nil, nil
+			})
+			for i := range 5 {
+				r.expect(fmt.Sprint("out-", i), 5)
+			}
+		})
+	}
+}
+
+// RC-05: a fleet loses the cloud in one moment, and it is back after a minute. No second sees more than a
+// fifth of the devices.
+func TestFleetReconnectsAreSpreadOut(t *testing.T) {
+	const fleet, away = 5000, time.Minute
+	lost, bins := time.Now(), map[time.Duration]int{}
+	for range fleet {
+		g, now := defaultBreaker(), lost
+		for now.Before(lost.Add(away)) {
+			g.Allow(now)
+			g.OnFailure(now, now, false, "gone")
+			_, _, now = g.State()
+		}
+		bins[now.Sub(lost).Truncate(time.Second)]++
+	}
+	for at, n := range bins {
+		if n > fleet/5 {
+			t.Errorf("%d of %d come within the second after %v", n, fleet, at)
+		}
+	}
+}
+
+// RC-05 at the start: power is back for a whole street, and all begin within a second.
+func TestFleetConnectsAreSpreadOutAfterBoot(t *testing.T) {
+	const fleet = 5000
+	now, bins := time.Now(), map[time.Duration]int{}
+	for range fleet {
+		g := defaultBreaker()
+		g.DelayAfterBoot(time.Minute, now)
+		ok, pause, _ := g.Allow(now)
+		if ok {
+			t.Fatal("a try at once")
+		}
+		bins[pause.Truncate(time.Second)]++
+	}
+	for at, n := range bins {
+		if n > fleet/5 {
+			t.Errorf("%d of %d come within the second after %v", n, fleet, at)
+		}
+	}
+	g := defaultBreaker()
+	g.DelayAfterBoot(time.Hour, now)
+	if ok, _, _ := g.Allow(now); !ok {
+		t.Error("a restart of the program alone has to wait")
+	}
+}
+
+// RC-09: thousands of attempts that fail leave no socket behind, and clients here are served.
+func TestFailedAttemptsLeakNoSockets(t *testing.T) {
+	open := func() int {
+		names, err := os.ReadDir("/proc/self/fd")
+		if err != nil {
+			t.Skip("no /proc tells what is open")
+		}
+		return len(names)
+	}
+	r, p := troubledRig(t, func(o *Options) { o.BackoffMin, o.BackoffMax = time.Microsecond, 100*time.Microsecond })
+	r.publish("in-a", 0, 1)
+	r.expect("out-a", 1)
+	before := open()
+	for _, mode := range []wiretest.Mode{wiretest.AcceptClose, wiretest.Reset} {
+		setMode(t, p, mode)
+		p.ResetAll()
+		r.publish("in-a", 1, 2)
+		r.next["in-a"] = 1
+		r.cloud.until(t, "2000 tries", func() bool { return p.Counts(mode).Accepted >= 2000 })
+		if now := open(); now > before+10 {
+			t.Errorf("%v: %d files open before, %d after", mode, before, now)
+		}
+	}
+	setMode(t, p, wiretest.Refuse)
+	time.Sleep(200 * time.Millisecond) // some hundred more
+	if now := open(); now > before+10 {
+		t.Errorf("refused: %d files open before, %d after", before, now)
+	}
+	setMode(t, p, wiretest.Pass)
+	r.cloud.frames(t, "out-a", 2)
+}
+
+// BR-01: the link dies without a word in the middle of a drain.
+func TestDrainSurvivesSilentDisconnect(t *testing.T) {
+	r, p := troubledRig(t, func(o *Options) { o.BatchMessages = 10 })
+	setMode(t, p, wiretest.Refuse)
+	r.publish("in-a", 0, 500)
+	if s := r.up.Status().Topics[0]; s.Backlog != 500 {
+		t.Errorf("%+v", s)
+	}
+	p.SetRate(20 << 10)
+	setMode(t, p, wiretest.Pass)
+	r.cloud.frames(t, "out-a", 20)
+	setMode(t, p, wiretest.Blackhole)
+	p.SetRate(0)
+	r.status("in-a", inState(api.BackingOff))
+	r.cloud.cut() // which notices by its own PINGs
+	setMode(t, p, wiretest.Pass)
+	r.expect("out-a", 500)
+	r.settled("in-a")
+}
+
+// slowDisk reads nothing in less than 20 ms.
+type slowDisk struct{ edge.Store }
+
+type slowLedger struct{ edge.Log }
+
+func (d slowDisk) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := d.Store.OpenLog(name, reserved)
+	if err != nil {
+		return nil, err
+	}
+	return slowLedger{l}, nil
+}
+
+func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
+	time.Sleep(20 * time.Millisecond)
+	return l.Log.Read(want, entries, bytes)
+}
+
+// BR-03: sends fail while reads are under way. The place in the topic does not move past what has
+// not arrived, and nothing stands still.
+func TestSendsFailWhileReadsAreSlow(t *testing.T) {
+	const n = 10_000
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	r.publish("in-a", 0, n)
+	o := r.up.opts
+	r.stop()
+	r.store = r.store.Reopen()
+	r.disk = func(s edge.Store) edge.Store { return slowDisk{s} }
+	sends := 0
+	r.cloud.set(func() {
+		r.cloud.refuse = nil
+		r.cloud.judge = func(*fakeSend) fakeAnswer {
+			if sends++; sends%20 == 0 { // batches, of up to a hundred
+				return answerClose
+			}
+			return answerReceipt
+		}
+	})
+	r.start(o)
+	r.expect("out-a", n)
+	r.settled("in-a")
+}
+
+// BR-05: the connection stays, and one answer never comes.
+func TestOneLostReceipt(t *testing.T) {
+	for _, kind := range []pulsarpb.BaseCommand_Type{pulsarpb.BaseCommand_SEND_RECEIPT, pulsarpb.BaseCommand_PRODUCER_SUCCESS,
+		pulsarpb.BaseCommand_CONNECTED, pulsarpb.BaseCommand_LOOKUP_RESPONSE} {
+		for _, messages := range []int{1, 100} {
+			t.Run(fmt.Sprint(kind, " ", messages), func(t *testing.T) {
+				t.Parallel()
+				r, p := troubledRig(t, nil)
+				p.DropFrames(wiretest.NextOf(1, kind))
+				r.publish("in-a", 0, messages)
+				r.expect("out-a", messages)
+				r.settled("in-a")
+			})
+		}
+	}
+}
+
+// BR-07: a long backlog goes over a far link while new messages come. It goes oldest first and in batches;
+// the new ones follow, and those of another topic do not wait for it.
+func TestBacklogDrainsBesideLiveMessages(t *testing.T) {
+	const backlog = 50_000
+	l := &slowLink{delay: 25 * time.Millisecond}
+	r := farRig(t, l, func(*Options) {})
+	r.padding = 1024
+	for i := 0; i < backlog; i += 100 {
+		r.batch("in-a", i, i+100)
+	}
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	live, begin := 0, time.Now()
+	for sent := int64(0); sent < backlog; live++ {
+		r.publish("in-a", backlog+live, backlog+live+1)
+		r.publish("in-b", live, live+1)
+		r.expect("out-b", live+1)
+		sent = r.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
+	}
+	frames := r.expect("out-a", backlog+live)
+	t.Logf("%.0f messages a second in %d frames, beside %d round trips of the other topic", backlog/time.Since(begin).Seconds(), len(frames), live)
+	if len(frames) > backlog/10 || live < 5 {
+		t.Error("the backlog goes singly, or holds the other topic up")
+	}
+}
+
+// BR-11: what is published after the link has died, and before anybody has noticed, arrives.
+func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
+	r, p := troubledRig(t, nil)
+	r.publish("in-a", 0, 1)
+	r.expect("out-a", 1)
+	setMode(t, p, wiretest.Blackhole)
+	for i := 1; i < 60; i++ {
+		r.publish("in-a", i, i+1)
+		time.Sleep(10 * time.Millisecond) // the watchdog bites within
+	}
+	r.cloud.cut() // which notices by its own PINGs
+	setMode(t, p, wiretest.Pass)
+	r.expect("out-a", 60)
+	r.settled("in-a")
+}
+
+// defaultBreaker returns a circuit breaker with the default settings.
+func defaultBreaker() *remote.CircuitBreaker {
+	return defaultPool("pulsar://c:1", Auth{}).Breaker
+}

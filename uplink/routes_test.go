@@ -1,0 +1,223 @@
+package uplink
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/wire/pulsarpb"
+)
+
+// All errors of a wrong set are told at once, and nothing changes.
+func TestWrongRoutesChangeNothing(t *testing.T) {
+	r := newFixture(t, nil)
+	r.publish("in-a", 0, 3)
+	r.expect("out-a", 3)
+	before := r.up.routes.Load()
+	err := r.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}, {From: "c", RateLimit: -1}}, -5)
+	for _, want := range []string{"x/y", "{b}", "route c: rate limit: -1", "rate limit: -5"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v lacks %q", err, want)
+		}
+	}
+	if r.up.routes.Load() != before || r.up.RateLimit() != 0 {
+		t.Error("it has changed")
+	}
+	r.publish("in-a", 3, 5)
+	r.expect("out-a", 5)
+	r.cloud.set(func() {
+		if r.cloud.creations != 1 {
+			t.Errorf("%d producers", r.cloud.creations)
+		}
+	})
+}
+
+// A route that is added begins at the earliest message, one that is changed goes on
+// where it was with its counts, one that is removed keeps its cursor, and one that is the
+// same keeps its producer.
+func TestReload(t *testing.T) {
+	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
+	same := Route{Name: "same", From: "same-*", To: "same-out-{1}", Provenance: ProvenanceNone}
+	other := Route{Name: "other", From: "other-*", To: "other-out-{1}", Provenance: ProvenanceNone}
+	r := newFixture(t, func(o *Options) { o.Routes = []Route{in, same} })
+	r.publish("in-a", 0, 5)
+	r.publish("same-a", 0, 5)
+	r.publish("other-a", 0, 5)
+	r.expect("out-a", 5)
+	r.expect("same-out-a", 5)
+	r.settled("in-a")
+	in.To = "new-{1}"
+	if err := r.up.Reload([]Route{same, in, other}, 0); err != nil {
+		t.Fatal(err)
+	}
+	r.expect("other-out-a", 5)
+	r.publish("in-a", 5, 9)
+	if got := texts(r.cloud.frames(t, "new-a", 4)); got != count(5, 9) {
+		t.Errorf("the new target has %q", got)
+	}
+	if s := r.settled("in-a"); s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
+		t.Errorf("%+v", s)
+	}
+	if err := r.up.Reload([]Route{same, other}, 0); err != nil {
+		t.Fatal(err)
+	}
+	r.cloud.until(t, "the end of a route", func() bool { return len(r.up.forwarders()) == 2 })
+	r.publish("in-a", 9, 12)
+	if b := r.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 3 {
+		t.Errorf("%d wait on the cursor that was kept", b)
+	}
+	if names := r.up.InitialSubscriptions(r.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
+		t.Errorf("reserved: %v", names)
+	}
+	r.publish("same-a", 5, 6)
+	r.expect("same-out-a", 6)
+	if err := r.up.Reload([]Route{same, other, in}, 0); err != nil {
+		t.Fatal(err)
+	}
+	if got := texts(r.cloud.frames(t, "new-a", 7)); got != count(5, 12) {
+		t.Errorf("the route that came back brought %q", got)
+	}
+	r.cloud.set(func() {
+		names := map[string]bool{}
+		for _, f := range r.cloud.topics["persistent://public/default/same-out-a"].frames {
+			names[f.producer] = true
+		}
+		if len(names) != 1 || r.cloud.creations != 5 {
+			t.Errorf("%d names, %d producers", len(names), r.cloud.creations)
+		}
+	})
+}
+
+// What has no receipt when its route is changed ends unanswered, and goes again to
+// where it was planned for, under the old name; only what follows goes to the new place.
+func TestReloadKeepsWhatWasPlanned(t *testing.T) {
+	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
+	r := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
+	mute := true
+	r.cloud.set(func() {
+		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+			if mute && s.sequence > 0 {
+				return answerNothing
+			}
+			return answerReceipt
+		}
+	})
+	r.publish("in-a", 0, 7)
+	r.cloud.frames(t, "out-a", 7)
+	in.To, in.Compression = "new-{1}", CompressionLZ4
+	if err := r.up.Reload([]Route{in}, 0); err != nil {
+		t.Fatal(err)
+	}
+	r.cloud.until(t, "the first forwarder's end", func() bool {
+		for _, f := range r.up.forwarders() {
+			return f.target.Local == "new-a"
+		}
+		return false
+	})
+	r.cloud.set(func() { mute = false })
+	s := r.settled("in-a")
+	if s.Duplicates != 6 || s.Conflicts != 0 {
+		t.Errorf("%+v", s)
+	}
+	r.expect("out-a", 7)
+	r.publish("in-a", 7, 9)
+	if got := texts(r.cloud.frames(t, "new-a", 2)); got != count(7, 9) {
+		t.Errorf("the new target has %q", got)
+	}
+	r.expect("out-a", 7)
+}
+
+// A topic whose cloud does not answer at all can be reloaded and closed all the same.
+func TestReloadWhileUnreachable(t *testing.T) {
+	r := newFixture(t, nil)
+	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	r.publish("in-a", 0, 30)
+	for i := range 20 {
+		if err := r.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: ProvenanceNone}}, 0); err != nil {
+			t.Fatal(err)
+		}
+		if i%5 == 0 {
+			r.status("in-a", inState(api.BackingOff))
+		}
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	r.expect("out-1-a", 30)
+	r.settled("in-a")
+}
+
+func TestReservations(t *testing.T) {
+	u, err := New(testOptions("pulsar://c:1", Route{From: "a-*", Name: "a"}, Route{From: "b-*", Name: "b", ApplyTTL: true}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var off *Uplink
+	for _, c := range []struct {
+		u            *Uplink
+		subscription string
+		want         edge.SystemSubscription
+	}{
+		{u, "wayside.uplink.a", edge.SystemSubscription{Protected: true, TrackGaps: true, Active: true}},
+		{u, "wayside.uplink.b", edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true}},
+		{u, "wayside.uplink.b/1.0", edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true}},
+		{u, "wayside.uplink.former", edge.SystemSubscription{Protected: true, TrackGaps: true}},
+		{u, "wayside.dlq", edge.SystemSubscription{Protected: true}},
+		{u, "archive", edge.SystemSubscription{}},
+		{off, "wayside.uplink.b", edge.SystemSubscription{Protected: true, TrackGaps: true}},
+		{off, "archive", edge.SystemSubscription{}},
+	} {
+		if got := c.u.SystemSubscription(mustName(t, "a-1"), c.subscription); got != c.want {
+			t.Errorf("%s: %+v, want %+v", c.subscription, got, c.want)
+		}
+	}
+}
+
+func TestOptionsAreChecked(t *testing.T) {
+	good := func() Options { return testOptions("pulsar://c:1", Route{From: "a"}) }
+	if _, err := New(good()); err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		change func(*Options)
+		want   string
+	}{
+		"scheme":  {func(o *Options) { o.URL = "http://c:1" }, `url: "http://c:1"`},
+		"no host": {func(o *Options) { o.URL = "pulsar://" }, "url:"},
+		"no id":   {func(o *Options) { o.EdgeID = "" }, "edge id:"},
+		"long id": {func(o *Options) { o.EdgeID = strings.Repeat("x", 300) }, "edge id: 300 bytes"},
+		"rate":    {func(o *Options) { o.RateLimit = -1 }, "rate limit"},
+		"batch":   {func(o *Options) { o.BatchMessages = 5000 }, "batch of 5000 messages"},
+		"bytes":   {func(o *Options) { o.BatchBytes = 1 << 20 }, "batch of 1048576 bytes"},
+		"time":    {func(o *Options) { o.IdleTimeout = 0 }, "a time of 0s"},
+		"route":   {func(o *Options) { o.Routes = []Route{{From: ""}} }, "from is missing"},
+		"ways": {func(o *Options) {
+			o.Auth.Basic, o.Auth.OAuth2 = basic("a", "b"), &OAuth2{}
+		}, "auth: 2 ways at once"},
+	} {
+		o := good()
+		c.change(&o)
+		if _, err := New(o); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestValidateRoutesFindsLoopsOnlyThroughThisBroker(t *testing.T) {
+	for url, loop := range map[string]bool{"pulsar://c:1": false, "pulsar://c:1,self:6650": true, "": false} {
+		o := Options{URL: url, EdgeID: "e", SelfAddresses: []string{"self:6650"}, Routes: []Route{{From: "a"}}}
+		if err := ValidateRoutes(o); (err != nil) != loop {
+			t.Errorf("URL %q: ValidateRoutes = %v", url, err)
+		}
+	}
+}
+
+// A star in a topic's name is an ordinary character. Read as a wildcard it
+// would make the topic pass for the dead-letter topic, which is not forwarded.
+func TestTopicNamesAreNotPatterns(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "*"}} })
+	for _, name := range []string{"*", "wayside.*", strings.Repeat("*", 60) + "x"} {
+		r.publish(name, 0, 3)
+		r.expect(name, 3)
+	}
+}

@@ -1,0 +1,488 @@
+package uplink
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/boltstore/fsck"
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/inproc"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/shard"
+	"wayside/wire/pulsarpb"
+)
+
+// keyed stores messages with keys of their own, one in three without.
+func (r *fixture) keyed(topic string, from, to int) {
+	r.t.Helper()
+	for i := from; i < to; i++ {
+		m := &pulsarpb.MessageMetadata{}
+		if i%3 > 0 {
+			m.PartitionKey = proto.String(keyOf(i))
+		}
+		r.put(topic, m, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
+	}
+}
+
+func keyOf(i int) string { return fmt.Sprint("key-", i%7) }
+
+// expectPartitions waits until the partitions hold the numbers below n, each once, those of
+// a key in one of them, and all in order.
+func (r *fixture) expectPartitions(topic string, partitions, n int) {
+	r.t.Helper()
+	held := func() (all [][]fakeMessage, sum int) {
+		for k := range partitions {
+			var one []fakeMessage
+			if t := r.cloud.topics[fmt.Sprintf("persistent://public/default/%s-partition-%d", topic, k)]; t != nil {
+				for _, f := range t.frames {
+					one = append(one, f.messages...)
+				}
+			}
+			all, sum = append(all, one), sum+len(one)
+		}
+		return all, sum
+	}
+	r.cloud.until(r.t, fmt.Sprint(n, " messages on the partitions"), func() bool { _, sum := held(); return sum >= n })
+	r.cloud.mu.Lock()
+	defer r.cloud.mu.Unlock()
+	all, _ := held()
+	seen := map[int]bool{}
+	for k, one := range all {
+		last := -1
+		for _, m := range one {
+			var i int
+			fmt.Sscan(m.payload, &i)
+			if seen[i] || i <= last {
+				r.t.Fatalf("%d comes twice or late on partition %d", i, k)
+			}
+			seen[i], last = true, i
+		}
+	}
+	if len(seen) != n {
+		r.t.Fatalf("%d of %d messages", len(seen), n)
+	}
+}
+
+// withSpread has a store's values, so that ways survive.
+func withSpread(r *fixture, change func(*Options)) func(*Options) {
+	return func(o *Options) {
+		o.Store = r.store
+		o.PartitionCheckInterval = 30 * time.Millisecond
+		if change != nil {
+			change(o)
+		}
+	}
+}
+
+func newSpreadRig(t *testing.T, change func(*Options)) (*fixture, func() Options) {
+	r := newFixture(t, nil)
+	options := func() Options {
+		o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+		withSpread(r, change)(&o)
+		return o
+	}
+	r.stop()
+	r.store = r.store.Reopen()
+	r.start(options())
+	return r, options
+}
+
+// A partitioned target: what waited and what comes is divided by key, over restarts, cuts
+// and more partitions.
+func TestPartitionedTarget(t *testing.T) {
+	r, options := newSpreadRig(t, nil)
+	r.cloud.set(func() { r.cloud.partitions = 3 })
+	r.keyed("in-a", 0, 200)
+	r.expectPartitions("out-a", 3, 200)
+	if s := r.settled("in-a"); s.Sent != 200 || s.Shards != 3 || s.Conflicts != 0 {
+		t.Errorf("%+v", s)
+	}
+	for i := range 3 {
+		r.stop()
+		r.store = r.store.Reopen()
+		r.start(options())
+		r.keyed("in-a", 200+100*i, 300+100*i)
+		r.cloud.cut()
+	}
+	r.expectPartitions("out-a", 3, 500)
+	before := r.partitionsOfKeys(3)
+	r.cloud.set(func() { r.cloud.partitions = 5 })
+	r.status("in-a", func(s TopicStatus) bool { r.keyed("in-a", r.sum("in-a"), r.sum("in-a")+1); return s.Shards == 5 })
+	n := r.sum("in-a")
+	r.keyed("in-a", n, n+200)
+	r.expectPartitions("out-a", 5, n+200)
+	r.settled("in-a")
+	for key, k := range before {
+		if want := int(shard.KeyHash([]byte(key)) % 3); k != want {
+			t.Errorf("%s was on partition %d, is %d for others", key, k, want)
+		}
+	}
+	if len(r.cloud.topics) != 5 {
+		t.Errorf("%d topics in the cloud", len(r.cloud.topics))
+	}
+}
+
+func (r *fixture) sum(topic string) int { return int(nextIndex(r.topic(topic))) }
+
+// partitionsOfKeys tells where each key is.
+func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
+	r.cloud.mu.Lock()
+	defer r.cloud.mu.Unlock()
+	where := map[string]int{}
+	for k := range partitions {
+		for _, f := range r.cloud.topics[fmt.Sprint("persistent://public/default/out-a-partition-", k)].frames {
+			for _, m := range f.messages {
+				if m.key != "" {
+					where[m.key] = k
+				}
+			}
+		}
+	}
+	return where
+}
+
+// With lanes live-first, what comes after an outage does not wait for what came during it,
+// and what waited comes once and in order all the same. The lane goes when it is done.
+func TestLiveFirst(t *testing.T) {
+	const waited = 900
+	r, options := newSpreadRig(t, func(o *Options) {
+		o.Routes[0].Order, o.WindowMessages, o.BatchMessages, o.WindowBytes = OrderLiveFirst, 100, 10, 16<<10
+		o.BatchBytes = 4 << 10
+	})
+	r.cloud.set(func() { r.cloud.deny = "not now" })
+	r.keyed("in-a", 0, waited)
+	r.up.SetRateLimit(60 << 10)
+	r.cloud.set(func() { r.cloud.deny = "" })
+	r.status("in-a", func(s TopicStatus) bool { return s.Shards == 2 })
+	from := r.sum("in-a")
+	r.keyed("in-a", from, from+20)
+	r.stop() // amid the drain
+	r.store = r.store.Reopen()
+	o := options()
+	o.RateLimit = 60 << 10
+	r.start(o)
+	r.keyed("in-a", from+20, from+40)
+	r.cloud.until(t, "the new messages", func() bool { return liveOf(r, from) == 40 })
+	if n := r.status("in-a", func(TopicStatus) bool { return true }).Backlog; n == 0 {
+		t.Error("the new ones came last")
+	}
+	r.up.SetRateLimit(0)
+	frames := r.cloud.frames(t, "out-a", from+40)
+	seen, last := map[string]bool{}, map[string]int{} // by lane: there may be a third
+	for _, f := range frames {
+		for _, m := range f.messages {
+			var i int
+			fmt.Sscan(m.payload, &i)
+			lane := m.properties["wayside.lane"]
+			if before, ok := last[lane]; seen[m.payload] || ok && i <= before {
+				t.Fatalf("%d comes twice (%t) or late on lane %s", i, seen[m.payload], lane)
+			}
+			seen[m.payload], last[lane] = true, i
+		}
+	}
+	r.settled("in-a")
+	// The next outage: the lane that is free takes what comes then.
+	r.cloud.set(func() { r.cloud.deny = "again" })
+	r.cloud.cut()
+	n := r.sum("in-a")
+	r.keyed("in-a", n, n+waited)
+	r.cloud.set(func() { r.cloud.deny = "" })
+	r.keyed("in-a", n+waited, n+waited+10)
+	r.cloud.frames(t, "out-a", n+waited+10)
+	r.settled("in-a")
+	r.status("in-a", func(s TopicStatus) bool { return s.Shards <= 2 })
+	if subs := len(r.topic("in-a").Stats().Subscriptions); subs > 2 {
+		t.Errorf("%d cursors", subs)
+	}
+	// A lane that was done is not begun anew.
+	r.stop()
+	r.store = r.store.Reopen()
+	r.start(options())
+	n = r.sum("in-a")
+	r.keyed("in-a", n, n+10)
+	r.cloud.frames(t, "out-a", n+10)
+	if s := r.settled("in-a"); s.Conflicts != 0 || s.Sent != 10 {
+		t.Errorf("%+v behind a restart", s)
+	}
+}
+
+func liveOf(r *fixture, from int) (n int) {
+	if t := r.cloud.topics["persistent://public/default/out-a"]; t != nil {
+		for _, f := range t.frames {
+			for _, m := range f.messages {
+				var i int
+				fmt.Sscan(m.payload, &i)
+				if i >= from {
+					n++
+				}
+			}
+		}
+	}
+	return n
+}
+
+// sourceTopic is the name of local partition k of in-a, which has n partitions.
+func sourceTopic(n, k int) string {
+	if n == 0 {
+		return "in-a"
+	}
+	return fmt.Sprint("in-a-partition-", k)
+}
+
+// publishToPartitions publishes the numbers from to to−1 round-robin on the n partitions of in-a.
+func (r *fixture) publishToPartitions(n, from, to int) {
+	r.t.Helper()
+	for i := from; i < to; i++ {
+		r.keyed(sourceTopic(n, i%max(n, 1)), i, i+1)
+	}
+}
+
+// expectOnce waits until the cloud has the numbers below total, each once, and
+// returns the local names of the topics that hold them.
+func (r *fixture) expectOnce(total int) (topics []string) {
+	r.t.Helper()
+	var seen map[string]int
+	r.cloud.until(r.t, fmt.Sprint(total, " different messages"), func() bool {
+		seen, topics = map[string]int{}, nil
+		for _, name := range slices.Sorted(maps.Keys(r.cloud.topics)) {
+			topics = append(topics, strings.TrimPrefix(name, "persistent://public/default/"))
+			for _, payload := range strings.Fields(texts(r.cloud.topics[name].frames)) {
+				seen[payload]++
+			}
+		}
+		return len(seen) >= total
+	})
+	for payload, n := range seen {
+		if n != 1 {
+			r.t.Fatalf("message %s arrived %d times", payload, n)
+		}
+	}
+	return topics
+}
+
+// wantExisting fails unless all topics are part of out-a with n partitions.
+func wantExisting(t *testing.T, topics []string, n int) {
+	t.Helper()
+	for _, topic := range topics {
+		base, k := mustName(t, topic).Partition()
+		if base.Local != "out-a" || k >= n || k < 0 && n > 0 {
+			t.Errorf("messages went to %s, but out-a has %d partitions", topic, n)
+		}
+	}
+}
+
+func TestEveryCombinationOfPartitionCounts(t *testing.T) {
+	for _, local := range []int{0, 1, 3} {
+		for _, cloud := range []int{0, 1, 2, 3, 5, shard.MaxPartitions + 6} {
+			t.Run(fmt.Sprintf("%d to %d", local, cloud), func(t *testing.T) {
+				t.Parallel()
+				r, options := newSpreadRig(t, nil)
+				r.cloud.set(func() { r.cloud.partitions = uint32(cloud) })
+				r.publishToPartitions(local, 0, 30)
+				r.expectOnce(30)
+				r.restart(options())
+				r.publishToPartitions(local, 30, 60)
+				topics := r.expectOnce(60)
+				wantExisting(t, topics, cloud)
+				if local > 0 && len(topics) != max(1, min(local, cloud)) {
+					t.Errorf("messages went to %v", topics)
+				}
+			})
+		}
+	}
+}
+
+// Messages that the cloud stored without a receipt are not sent to another
+// partition when the partition count has grown in the meantime.
+func TestPartitionCountGrowsWhileSendsAreUnconfirmed(t *testing.T) {
+	for _, c := range []struct{ local, before, after int }{{0, 1, 3}, {3, 1, 3}, {3, 2, 4}} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			t.Parallel()
+			r, _ := newSpreadRig(t, nil)
+			r.cloud.set(func() {
+				r.cloud.partitions = uint32(c.before)
+				r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
+			})
+			unconfirmed := max(c.local, 1) // a producer's first send is the only one in flight
+			r.publishToPartitions(c.local, 0, unconfirmed)
+			r.expectOnce(unconfirmed)
+			r.cloud.set(func() { r.cloud.partitions, r.cloud.judge = uint32(c.after), nil })
+			r.cloud.cut()
+			for total := unconfirmed; !slices.Contains(r.expectOnce(total), "out-a-partition-2"); total += 300 {
+				if total > 10_000 {
+					t.Fatal("the new partition is not used")
+				}
+				r.publishToPartitions(c.local, total, total+300)
+			}
+		})
+	}
+}
+
+// A cloud topic that is created again with fewer partitions gets no messages
+// on partitions that it no longer has.
+func TestTargetIsRecreatedWithFewerPartitions(t *testing.T) {
+	for _, c := range []struct{ local, after int }{{0, 0}, {0, 2}, {3, 0}, {3, 2}} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			t.Parallel()
+			r, options := newSpreadRig(t, nil)
+			r.cloud.set(func() { r.cloud.partitions = 4 })
+			r.publishToPartitions(c.local, 0, 30)
+			r.expectOnce(30)
+			for k := range max(c.local, 1) {
+				r.settled(sourceTopic(c.local, k))
+			}
+			r.cloud.set(func() { r.cloud.partitions = uint32(c.after); clear(r.cloud.topics) })
+			if c.after == 0 {
+				r.restart(options())
+			}
+			r.cloud.cut()
+			r.publishToPartitions(c.local, 30, 60)
+			wantExisting(t, r.expectOnce(30), c.after)
+		})
+	}
+}
+
+// backUp copies the data directory of a life that has ended.
+func backUp(t *testing.T, dir string) (target string) {
+	t.Helper()
+	target = filepath.Join(t.TempDir(), "backup")
+	i, err := fsck.Inspect(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer i.Close()
+	if err := i.Backup(t.Context(), target, 0, nil); err != nil {
+		t.Fatal(err)
+	}
+	return target
+}
+
+// What waited for one partition when a backup was made goes from there, though the others had
+// had theirs.
+func TestRestoredPartitions(t *testing.T) {
+	cloud := startFakeCloud(t)
+	cloud.set(func() { cloud.partitions = 3 })
+	dir := filepath.Join(t.TempDir(), "data")
+	l := beginLife(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
+	l.cloud = cloud
+	l.keyed("in", 0, 60)
+	l.expectPartitions("out", 3, 60) // while the topic is being divided no line may tell of a backlog
+	l.drained()
+	cloud.set(func() {
+		cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+			return pulsarpb.ServerError_ServiceNotReady, strings.HasSuffix(topic, "-partition-1")
+		}
+	})
+	cloud.cut()
+	l.keyed("in", 60, 120)
+	others := 0
+	for i := range 120 {
+		if i < 60 || !(shard.Layout{{Partitions: 3}}).Owns(shard.ID{Partition: 1}, uint64(i), nil, keyIf(i)) {
+			others++
+		}
+	}
+	cloud.until(t, "the others to have theirs", func() bool {
+		n := 0
+		for _, held := range cloud.topics {
+			for _, f := range held.frames {
+				n += len(f.messages)
+			}
+		}
+		return n == others
+	})
+	l.end()
+	dir = backUp(t, dir)
+	cloud.set(func() { cloud.refuse = nil })
+	l = beginLife(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
+	l.cloud = cloud
+	l.expectPartitions("out", 3, 120)
+}
+
+// keyIf is the key that keyed gives a message, nil for none.
+func keyIf(i int) []byte {
+	if i%3 == 0 {
+		return nil
+	}
+	return []byte(keyOf(i))
+}
+
+// PT-07 of the cases that people met with other brokers: the forwarding of one partition
+// stops for good after a burst, others go on. Here each drains by itself, over cuts too;
+// one that the cloud does not have waits alone, its lag told, until it is there.
+func TestPartitionsDrainIndependently(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
+	r.cloud.set(func() {
+		r.cloud.partitions = 4
+		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+			return pulsarpb.ServerError_TopicNotFound, strings.HasSuffix(topic, "out-a-partition-3")
+		}
+	})
+	in := func(i int) string { return fmt.Sprint("in-a-partition-", i) }
+	out := func(i int) string { return fmt.Sprint("out-a-partition-", i) }
+	const burst = 600
+	for i := range 4 {
+		r.publish(in(i), 0, 10)
+	}
+	for n := 10; n < burst; n += 118 {
+		r.publish(in(2), n, n+118)
+		if n == 128 || n == 364 {
+			r.cloud.cut()
+		}
+	}
+	for i, want := range []int{10, 10, burst} {
+		r.expect(out(i), want)
+		r.settled(in(i))
+	}
+	if s := r.status(in(3), inState(api.Refused)); s.Backlog != 10 {
+		t.Errorf("the one that is missing: %+v", s)
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	r.expect(out(3), 10)
+	r.settled(in(3))
+}
+
+// DF-07: a full stream that refuses new data is expected to take some again as soon as old ones
+// are with the cloud, while most still wait.
+func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.RateLimit = 200 << 10 })
+	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	const most, n = 400_000, 900
+	err := r.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+		p.BacklogSize = &catalog.BacklogQuota{Size: most, Policy: catalog.QuotaFail}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range n { // half a KB each
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 450))
+	}
+	admitted := func() bool {
+		p, err := r.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, local.Peer)
+		if err != nil && !errors.Is(err, edge.ErrQuotaFail) {
+			t.Fatal(err)
+		}
+		if err == nil {
+			p.Close(func() {})
+		}
+		return err == nil
+	}
+	if admitted() {
+		t.Fatal("the topic is not full")
+	}
+	r.cloud.set(func() { r.cloud.refuse = nil })
+	s := r.status("in-a", func(s TopicStatus) bool { return admitted() })
+	if s.Backlog < n/2 || s.Missing[edge.DropFull] != 0 {
+		t.Errorf("it takes more only now: %+v", s)
+	}
+}
