@@ -3,6 +3,7 @@ package uplink
 import (
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"wayside/edge"
 	"wayside/uplink/internal/route"
@@ -81,4 +82,12 @@ func (a *admission) forgetRetained() {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
 	a.retained = map[streamKey]bool{}
+}
+
+// admission tracks the routed topics that wait for memory. Uplink.mu guards retained.
+type admission struct {
+	u *Uplink
+
+	deferred atomic.Int64       // topics that wait for memory; see admission.go
+	retained map[streamKey]bool // deferred topics whose subscription exists or is being created
 }

@@ -2,7 +2,6 @@ package uplink
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/plan"
-	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
 )
@@ -81,80 +79,6 @@ type forwarder struct {
 	sender    sender
 	sharder   sharder
 	reporter  reporter
-}
-
-// reporter keeps the snapshot of a forwarder that other goroutines read for Status.
-type reporter struct {
-	f *forwarder
-
-	deadLetterLoggedAt time.Time // when a parked message was last logged
-	mu                 sync.Mutex
-	snapshot           snapshot // guarded by mu
-}
-
-// sharder keeps a forwarder's shard in step with the partitions of the cloud topic and with
-// the lanes of its route.
-type sharder struct {
-	f *forwarder
-
-	id         shard.ID
-	assignment *shard.Assignment
-	checkAt    time.Time   // when the target's partitions are counted again
-	done       atomic.Bool // nothing is left for the strand, nor will be
-}
-
-// sender owns a forwarder's producer in the cloud: it opens and closes it, sends what the
-// planner says, and handles the results.
-type sender struct {
-	f *forwarder
-
-	confirmed        bool // a receipt has arrived since the start or the last failure
-	producer         *remote.Producer
-	previous         *remote.ClosingProducer // the one before, perhaps still closing
-	bloated          bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
-	config           producerConfig          // of the producer that is open or being opened
-	opening          bool
-	reconnects       flow.ReconnectLimiter // of producers that ended
-	breakerChanged   <-chan struct{}
-	breakerRetryAt   time.Time
-	nextSendAt       time.Time // no send before: rate limit
-	watchdog         flow.Watchdog
-	window           flow.AdaptiveWindow
-	busySince        time.Time // since when another connection holds the producer's name, zero for not
-	readBackFailures int       // how often in a row reading back has failed
-	lateBelow        uint64    // recovery.ahead when a reordering was last logged
-	suspect          uint64    // sequence ID of the last send refused with NotAllowedError
-	strikes          int       // how often in a row
-	lastUsed         time.Time // last send or receipt
-	ackedBytes       int       // bytes that receipts came for since the last look
-	lastAcked        uint64    // the last of these sends, as the link's flight counts
-	lastSend         uint64    // and the last of all
-	queued           bool      // for its turn on the link, at the last decision
-	draining         bool      // it has had more than a trickle, and not sent all since
-	reserved         int64     // of the budget, for the send that is next
-	shortfall        shortfall // of the budget, at the last decision
-}
-
-// assembler joins the chunks of chunked messages.
-type assembler struct {
-	f *forwarder
-
-	chunks []*chunkAssembly // messages of which not all is there
-}
-
-// reader decodes the entries that the broker delivers into items of the planner's window.
-type reader struct {
-	f *forwarder
-
-	undecoded       []edge.Delivery // not opened yet
-	scratch         []item          // room to open entries in
-	decoding        decoding
-	turn            oversizedTurn
-	begun           bool          // the first entry since attaching is in the line
-	memoryRetryAt   time.Time     // when to look for memory again
-	decodedBelow    uint64        // every index below was opened, or is another strand's
-	lastPosition    edge.Position // the last entry that was opened
-	lastReceiveTime int64         // its arrival time, ms since 1970
 }
 
 // localConsumer is a forwarder's seat on its reserved subscription, from joining to

@@ -73,22 +73,6 @@ type Uplink struct {
 	assignments assignmentStore
 }
 
-// assignmentStore holds the shard assignment of each routed topic, and saves it. Uplink.mu guards
-// byStream.
-type assignmentStore struct {
-	u *Uplink
-
-	byStream map[streamKey]*shard.Assignment // likewise
-}
-
-// admission tracks the routed topics that wait for memory. Uplink.mu guards retained.
-type admission struct {
-	u *Uplink
-
-	deferred atomic.Int64       // topics that wait for memory; see admission.go
-	retained map[streamKey]bool // deferred topics whose subscription exists or is being created
-}
-
 // streamKey is one strand of a topic on a route. Without a strand it stands for all of them.
 type streamKey struct {
 	route string

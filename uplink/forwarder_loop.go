@@ -65,21 +65,6 @@ func (f *forwarder) drainMailbox(m *mailboxContents, now time.Time) {
 	f.commit()
 }
 
-// noteReceipts notes that receipts came.
-func (se *sender) noteReceipts(now time.Time) {
-	if se.ackedBytes == 0 {
-		return
-	}
-	se.watchdog.OnAck(now, se.ackedBytes)
-	se.ackedBytes, se.lastUsed = 0, now
-	se.f.planner.Plan.LastContact = se.f.up.broker.Clock().Now()
-	se.f.releaseOverdraft()
-	se.f.backoff.Reset()
-	se.noteSuccess()
-	se.f.up.pool.Breaker.OnReceipt(now)
-	se.f.up.window.OnAck(se.lastAcked, now)
-}
-
 func (f *forwarder) handle(e *event, now time.Time) {
 	switch e.kind {
 	case consumerAttached:
@@ -190,18 +175,6 @@ func (f *forwarder) onDeadLetterStored(e *event, now time.Time) {
 	f.planner.OnDeadLetterFailed()
 	f.retryAt = now.Add(f.backoff.Next(f.up.opts.BackoffMax))
 	f.reporter.setState(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
-}
-
-// countDeadLetter counts a message that is set aside. Of many in a row the first in a minute
-// is logged.
-func (re *reporter) countDeadLetter(it *item, now time.Time) {
-	n := re.f.counters.deadLetters.Add(1)
-	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
-		return
-	}
-	re.deadLetterLoggedAt = now
-	re.f.up.opts.Logger.Warn("a message cannot go to the cloud and is set aside", "topic", re.f.name.String(),
-		"index", it.First, "reason", it.DeadLetter, "on", re.f.deadLetterTopic.String(), "so_far", n)
 }
 
 // work does what the planner says until it has nothing to say.
@@ -331,3 +304,207 @@ func (f *forwarder) requestEntries() {
 
 // encode is the plan as it is stored.
 func (f *forwarder) encode() []byte { return f.planner.Plan.EncodeFor(f.incarnation) }
+
+// execute does one step. It returns false when the rest has to wait.
+func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
+	switch s.Action {
+	case plan.ActionOpen:
+		return f.sender.connect(s.Producer, now)
+	case plan.ActionSave:
+		seat := f.consumer
+		seat.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
+			f.post(event{kind: planSaved, consumer: seat, err: err})
+		})
+		f.ackUpTo = nil
+	case plan.ActionSend:
+		return f.sender.send(s, now)
+	case plan.ActionFlush:
+		f.sender.producer.Flush()
+	case plan.ActionReadBack:
+		f.sender.readBack()
+	case plan.ActionCommit:
+		f.commit()
+	case plan.ActionDeadLetter:
+		if f.deadLetters.busy || now.Before(f.retryAt) {
+			f.planner.OnDeadLetterFailed()
+			return false
+		}
+		f.deadLetters.start(f.planner.DeadLetterItem())
+	}
+	return true
+}
+
+// backOff keeps the topic from trying for a pause that grows up to most; for 0 the gate
+// alone decides.
+func (f *forwarder) backOff(now time.Time, most time.Duration, state api.State, reason string) {
+	if most > 0 {
+		f.retryAt = now.Add(f.backoff.Next(most))
+	}
+	f.sender.confirmed = false
+	f.reporter.setState(state, reason)
+}
+
+// idle reports whether nothing is in the line and nothing under way.
+func (f *forwarder) idle() bool {
+	return f.planner.Window.Empty() && len(f.reader.undecoded) == 0 && !f.sender.opening && !f.attaching && !f.deadLetters.busy && !f.planner.Saving
+}
+
+// canExit reports whether the goroutine may end. The seat stays: the next delivery, or
+// the loss of the seat, starts it anew.
+func (f *forwarder) canExit() bool {
+	if f.deleted {
+		return f.idle() && f.sender.producer == nil
+	}
+	return f.consumer != nil && f.idle() && f.sender.producer == nil && f.slot.state.Load() < slotHeld && f.skipAt.IsZero() && len(f.assembler.chunks) == 0
+}
+
+// nextTimeout is how long there is nothing to do unless something happens; 0 for ever. What
+// was not due when it was last looked at counts, though it may be due by now.
+func (f *forwarder) nextTimeout() time.Duration {
+	now := f.now
+	var next time.Time
+	consider := func(t time.Time, when bool) {
+		if when && (next.IsZero() || t.Before(next)) {
+			next = t
+		}
+	}
+	waiting := f.consumer != nil && !f.planner.Window.Empty() && !f.sender.opening
+	consider(f.attachAt, f.consumer == nil && !f.attaching && !f.deleted)
+	consider(f.retryAt, waiting && f.sender.producer == nil && now.Before(f.retryAt))
+	consider(f.sender.breakerRetryAt, waiting && f.sender.producer == nil && f.sender.breakerChanged != nil && !now.Before(f.retryAt))
+	consider(f.retryAt, waiting && f.sender.producer != nil && now.Before(f.retryAt))
+	consider(f.sender.nextSendAt, waiting && now.Before(f.sender.nextSendAt))
+	consider(now.Add(f.up.window.RetryInterval()), f.sender.queued)
+	consider(f.slot.readBy, now.Before(f.slot.readBy))
+	consider(f.slot.turnEnd, f.sender.producer != nil && !f.slot.offered && now.Before(f.slot.turnEnd))
+	consider(f.stopDeadline, now.Before(f.stopDeadline))
+	consider(f.saveAt, !f.saveAt.IsZero())
+	consider(f.flushAt, !f.flushAt.IsZero())
+	consider(f.reader.memoryRetryAt, !f.reader.memoryRetryAt.IsZero())
+	consider(f.skipAt, !f.skipAt.IsZero())
+	due := f.assembler.deadline()
+	consider(due, !due.IsZero())
+	if f.sender.producer != nil {
+		consider(f.sender.receiptDeadline(now), f.planner.Window.InFlight > 0 && !f.planner.DeadLettering)
+		consider(f.sender.lastUsed.Add(f.up.opts.IdleTimeout), f.idle())
+	}
+	if next.IsZero() {
+		return 0
+	}
+	return max(time.Until(next), time.Millisecond)
+}
+
+// sleep waits for something to happen, at most for a pause, 0 for ever.
+func (f *forwarder) sleep(pause time.Duration) {
+	var timer <-chan time.Time
+	if pause > 0 {
+		t := time.NewTimer(pause)
+		defer t.Stop()
+		timer = t.C
+	}
+	select {
+	case <-f.mailbox.wake:
+	case <-timer:
+	case <-f.sender.breakerChanged:
+		f.sender.breakerChanged = nil
+	case <-f.stopped:
+		f.stopped = nil
+	case <-f.aborted:
+		f.aborted = nil
+	}
+}
+
+// requestStop stops a forwarder in order, and has the watch look whether its topic goes on by
+// another route.
+func (f *forwarder) requestStop() {
+	f.stopRequested.Store(true)
+	f.up.start(f, f.mailbox.signal())
+}
+
+// stopping reports whether the forwarder is to stop.
+func (f *forwarder) stopping() bool { return f.up.stopping() || f.stopRequested.Load() }
+
+// finish ends the forwarder with its uplink or its route: what is in flight is waited
+// for as long as there is time, then the last plan goes to the core. It returns true at
+// the end.
+func (f *forwarder) finish(now time.Time) bool {
+	if f.stopDeadline.IsZero() && f.stopRequested.Load() {
+		f.stopDeadline = now.Add(f.up.opts.ReceiptTimeout)
+	}
+	late := f.up.aborted() || !f.stopDeadline.IsZero() && !now.Before(f.stopDeadline)
+	if late {
+		f.cancel()
+	}
+	if f.consumer != nil && f.sender.producer != nil && !late {
+		f.planner.Hold = true
+		for s := f.planner.Next(); s.Action == plan.ActionSave || s.Action == plan.ActionFlush; s = f.planner.Next() {
+			f.execute(&s, now)
+		}
+		if f.planner.Window.InFlight > 0 {
+			return false
+		}
+	}
+	if f.sender.opening || f.attaching || f.deadLetters.busy {
+		return false
+	}
+	if f.sender.producer != nil {
+		f.sender.closeProducer()
+	}
+	f.deadLetters.release()
+	f.planner.Plan.Trim()
+	if f.consumer != nil && !f.up.stopping() && !f.saveFinalPlan(now) {
+		return false
+	}
+	if f.consumer != nil {
+		f.consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, nil)
+		f.consumer.consumer.Close()
+		f.releaseConsumer()
+	}
+	return true
+}
+
+// saveFinalPlan syncs the last plan before the next forwarder takes it over: that one takes
+// everything in it for durable.
+func (f *forwarder) saveFinalPlan(now time.Time) bool {
+	if f.savedFinal || f.savingFinal || now.Before(f.saveAt) {
+		return f.savedFinal
+	}
+	f.savingFinal = true
+	seat := f.consumer
+	seat.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
+		f.post(event{kind: finalPlanSaved, consumer: seat, err: err})
+	})
+	f.ackUpTo = nil
+	return false
+}
+
+func (f *forwarder) onFinalPlanSaved(e *event, now time.Time) {
+	if e.consumer != f.consumer {
+		return
+	}
+	f.savingFinal, f.savedFinal = false, e.err == nil
+	if e.err != nil {
+		f.saveAt = now.Add(saveRetry)
+		f.reporter.setState(api.Waiting, "the plan cannot be saved: "+e.err.Error())
+	}
+}
+
+// exit is the end of a forwarder that has finished. The inbox counts it as running, so
+// that nothing starts it any more. The cloud allows a producer's name but once: the next
+// one comes when this one's is free.
+func (f *forwarder) exit() {
+	f.slot.leavePool()
+	f.cancel()
+	late := f.mailbox.take(mailboxContents{}).deliveries
+	for i := range late {
+		late[i].Lease.Release()
+		f.addHeldBytes(-int64(len(late[i].Entry.Data)))
+	}
+	if f.stopRequested.Load() && !f.up.stopping() {
+		f.sender.previous.AwaitClose(f.up.opts.OperationTimeout)
+		if f.sharder.done.Load() {
+			f.sharder.removeCursor(f.topic, f.subscription())
+		}
+		f.up.unregister(f, false)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"wayside/edge"
@@ -12,6 +13,21 @@ import (
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
+
+// reader decodes the entries that the broker delivers into items of the planner's window.
+type reader struct {
+	f *forwarder
+
+	undecoded       []edge.Delivery // not opened yet
+	scratch         []item          // room to open entries in
+	decoding        decoding
+	turn            oversizedTurn
+	begun           bool          // the first entry since attaching is in the line
+	memoryRetryAt   time.Time     // when to look for memory again
+	decodedBelow    uint64        // every index below was opened, or is another strand's
+	lastPosition    edge.Position // the last entry that was opened
+	lastReceiveTime int64         // its arrival time, ms since 1970
+}
 
 // decodeStep is the most messages of an entry that become items at once. An item takes
 // some 300 bytes, a message in a batch as few as 6, so a large batch is decoded in steps
@@ -226,4 +242,187 @@ func (r *reader) dropUndecoded() {
 	}
 	r.undecoded, r.decoding = nil, decoding{}
 	r.f.up.oversized.leave(r.f)
+}
+
+// begin tells the planner of the first entry of a seat. One that is a chunk may lie before what
+// has gone already.
+func (r *reader) begin(e *edge.Entry) {
+	if r.begun {
+		return
+	}
+	r.begun = true
+	first, last := e.Index, e.LastIndex()
+	if e.Meta.Chunk.IsChunk() {
+		last = max(last, r.f.planner.Plan.Next)
+	}
+	if r.f.planner.Begin(first, last) {
+		r.f.up.opts.Logger.Warn("the cursor of a topic was set back: what it holds goes again, under a new name",
+			"topic", r.f.name.String(), "route", r.f.route.Name, "from", first)
+	}
+}
+
+// addItems puts an entry's items into the line, and gives back the permits that the core
+// took for what it has no items for.
+func (r *reader) addItems(h *entryRef, permits int, items []item, now time.Time) {
+	taken := 0
+	for i := range items {
+		taken += int(items[i].Last - items[i].First + 1)
+		r.f.planner.Window.Add(&items[i])
+	}
+	clear(r.scratch)
+	h.refs, h.through = len(items), r.f.assembler.ackLimit(h.position)
+	r.f.permits += permits - taken
+	if h.refs > 0 {
+		return
+	}
+	r.skipTo(h.position, now)
+	if !h.isChunk {
+		r.f.drop(h)
+	}
+}
+
+// skipTo lets the cursor go up to an entry that has nothing for the cloud, not before what is
+// in the line.
+func (r *reader) skipTo(p edge.Position, now time.Time) {
+	p = r.f.assembler.ackLimit(p)
+	if w := &r.f.planner.Window; w.Empty() {
+		r.f.through, r.f.ackUpTo = p, &r.f.through
+		r.f.skip(now)
+	} else {
+		last := w.Newest().Msg.entry
+		last.through = edge.Max(last.through, p)
+	}
+}
+
+// filterShard leaves out what other strands take.
+func (r *reader) filterShard(w shard.Layout, items []item) []item {
+	if len(w) == 1 && w[0].Lane == r.f.sharder.id.Lane && w[0].Width() == 1 {
+		return items
+	}
+	kept := items[:0]
+	for i := range items {
+		if it := &items[i]; w.Owns(r.f.sharder.id, it.First, it.Msg.orderingKey, it.Msg.key) {
+			kept = append(kept, *it)
+		}
+	}
+	return kept
+}
+
+// oversizedQueue orders the forwarders whose next entry, with the copies that forwarding
+// makes of it, does not fit into the uplink's memory pool. Only the first may decode and send
+// such an entry, so the pool is exceeded by the copies of one entry and no topic starves.
+type oversizedQueue struct {
+	mu         sync.Mutex
+	forwarders []*forwarder
+}
+
+// oversizedRetry is how often a queued forwarder checks whether the pool has room again.
+const oversizedRetry = time.Second
+
+// enter adds f unless it is queued already, and reports whether it is first.
+func (q *oversizedQueue) enter(f *forwarder) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !f.reader.turn.queued {
+		f.reader.turn.queued = true
+		q.forwarders = append(q.forwarders, f)
+	}
+	return q.forwarders[0] == f
+}
+
+// leave removes f, if it is queued, and wakes the next forwarder. It must be called on the
+// goroutine of f.
+func (q *oversizedQueue) leave(f *forwarder) {
+	if !f.reader.turn.queued {
+		return
+	}
+	f.reader.turn = oversizedTurn{}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	i := slices.Index(q.forwarders, f)
+	if q.forwarders = slices.Delete(q.forwarders, i, i+1); i == 0 && len(q.forwarders) > 0 {
+		q.forwarders[0].wake()
+	}
+}
+
+func (q *oversizedQueue) contended() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.forwarders) > 1
+}
+
+// oversizedTurn is a forwarder's state in the oversizedQueue.
+type oversizedTurn struct {
+	queued   bool
+	progress time.Time // when it took its turn or last settled a message; zero while it waits
+	next     uint64    // plan.next at that time
+}
+
+// takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or
+// assembled from chunks, or takes a turn in the oversizedQueue. It returns false if the entry has to wait.
+func (r *reader) takeMemory(h *entryRef, e *edge.Entry, m *wire.Message, now time.Time) bool {
+	more := int64(0)
+	if m.Compression != 0 && !r.exceedsMemory(m) {
+		more = max(int64(m.UncompressedSize)-int64(len(m.Payload)), 0)
+	}
+	if c := e.Meta.Chunk; c.IsChunk() {
+		if !c.Last() {
+			return true
+		}
+		more += int64(min(max(int(m.TotalChunkSize), 0), r.f.assembler.maxSize()))
+	}
+	// The pool admits any size while it is unused, which must not make a second oversized entry.
+	_, pool := r.f.up.broker.Memory().Usage(memory.PoolUplink)
+	fits := copiesOfEntry*(int64(len(e.Data))+more) <= pool
+	if fits && more == 0 {
+		return true
+	}
+	var g memory.Lease
+	ok := false
+	if fed := r.f.planner.Starved && r.f.up.overdraftHolder.Load() == r.f; fits || fed {
+		g, ok = r.f.acquireMemory(copiesOfEntry*more, fed)
+	}
+	switch {
+	case ok:
+		if r.turn.progress.IsZero() {
+			r.f.up.oversized.leave(r.f)
+		}
+	case !r.f.planner.Window.Empty():
+		r.memoryRetryAt = now.Add(memoryRetry)
+		return false
+	case !r.f.up.oversized.enter(r.f):
+		r.memoryRetryAt = now.Add(oversizedRetry)
+		return false
+	default:
+		h.oversized, r.turn.progress, r.turn.next = r.f, now, r.f.planner.Plan.Next
+	}
+	h.decodedLease = g
+	h.bytes += more
+	r.f.addHeldBytes(more)
+	return true
+}
+
+// yieldOversized releases an oversized entry that makes no progress while other topics wait
+// for their turn, for example because the cloud refuses this topic or its route is paused.
+// The forwarder subscribes again and rereads the entry.
+func (r *reader) yieldOversized(now time.Time) {
+	t := &r.turn
+	if t.progress.IsZero() {
+		return
+	}
+	if t.next != r.f.planner.Plan.Next {
+		t.progress, t.next = now, r.f.planner.Plan.Next
+	}
+	if r.memoryRetryAt.IsZero() {
+		r.memoryRetryAt = now.Add(min(oversizedRetry, r.f.up.opts.ReceiptTimeout))
+	}
+	busy := r.f.planner.Window.InFlight > 0 || r.f.sender.opening || r.f.planner.Saving || r.f.deadLetters.busy
+	if busy || now.Sub(t.progress) < r.f.up.opts.ReceiptTimeout || !r.f.up.oversized.contended() {
+		return
+	}
+	r.f.up.opts.Logger.Debug("releasing a large entry so that another topic can use the memory", "topic", r.f.name.String(), "route", r.f.route.Name)
+	if r.f.sender.producer != nil {
+		r.f.sender.closeProducer()
+	}
+	r.f.slot.suspend(now)
 }

@@ -1,68 +1,20 @@
 package uplink
 
 import (
+	"errors"
+	"fmt"
 	"math/rand/v2"
 	"time"
 
-	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/datacap"
 	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
+	"wayside/wire/pulsarpb"
 )
 
 // memoryRetry is when to look again for memory that others hold.
 const memoryRetry = 200 * time.Millisecond
-
-// begin tells the planner of the first entry of a seat. One that is a chunk may lie before what
-// has gone already.
-func (r *reader) begin(e *edge.Entry) {
-	if r.begun {
-		return
-	}
-	r.begun = true
-	first, last := e.Index, e.LastIndex()
-	if e.Meta.Chunk.IsChunk() {
-		last = max(last, r.f.planner.Plan.Next)
-	}
-	if r.f.planner.Begin(first, last) {
-		r.f.up.opts.Logger.Warn("the cursor of a topic was set back: what it holds goes again, under a new name",
-			"topic", r.f.name.String(), "route", r.f.route.Name, "from", first)
-	}
-}
-
-// addItems puts an entry's items into the line, and gives back the permits that the core
-// took for what it has no items for.
-func (r *reader) addItems(h *entryRef, permits int, items []item, now time.Time) {
-	taken := 0
-	for i := range items {
-		taken += int(items[i].Last - items[i].First + 1)
-		r.f.planner.Window.Add(&items[i])
-	}
-	clear(r.scratch)
-	h.refs, h.through = len(items), r.f.assembler.ackLimit(h.position)
-	r.f.permits += permits - taken
-	if h.refs > 0 {
-		return
-	}
-	r.skipTo(h.position, now)
-	if !h.isChunk {
-		r.f.drop(h)
-	}
-}
-
-// skipTo lets the cursor go up to an entry that has nothing for the cloud, not before what is
-// in the line.
-func (r *reader) skipTo(p edge.Position, now time.Time) {
-	p = r.f.assembler.ackLimit(p)
-	if w := &r.f.planner.Window; w.Empty() {
-		r.f.through, r.f.ackUpTo = p, &r.f.through
-		r.f.skip(now)
-	} else {
-		last := w.Newest().Msg.entry
-		last.through = edge.Max(last.through, p)
-	}
-}
 
 // send hands messages to the producer. After a failure that shows at once the rest is
 // not handed over: it ends unanswered like the others.
@@ -211,4 +163,86 @@ func (se *sender) reserveDataCap(bytes, frames int) bool {
 		se.shortfall = shortfallBrief
 	}
 	return granted
+}
+
+// trickleBytes is up to how many bytes in its window a topic waits for no turn, if that is all it has. The end of a
+// backlog does wait: many may end together.
+const trickleBytes = 4 << 10
+
+// fitsWindow reports whether the topic's own window has room for a send. A large one may pass its end: else
+// each would travel alone, and nothing would show that the link has room for more.
+func (se *sender) fitsWindow(bytes, frames int) bool {
+	w, window := &se.f.planner.Window, se.windowBytes()
+	if se.window.Draining && w.InFlight > 0 {
+		se.f.planner.FlushDue = true // no next batch comes that would close an open one
+		return false
+	}
+	if frames == 1 && (w.InFlight <= se.f.planner.OpenBatch || bytes > window/4 && w.SentBytes < window) {
+		return true
+	}
+	return w.SentBytes+bytes <= window
+}
+
+// maySend reports whether window, link and budget have room for a send.
+func (se *sender) maySend(bytes, frames int) bool {
+	if !se.fitsWindow(bytes, frames) {
+		return false
+	}
+	se.draining = se.draining || se.f.planner.Window.Bytes > trickleBytes || se.f.full.Load()
+	if se.queued || se.draining && !se.f.up.window.Admit(se.f.mailbox.wake, bytes, se.f.now) {
+		se.queued, se.f.planner.FlushDue = true, true // no next batch comes soon that would close an open one
+		return false
+	}
+	se.f.planner.LinkSaturated = se.f.up.window.Saturated(bytes)
+	return se.reserveDataCap(bytes, frames)
+}
+
+// maxStrikes is how many times in a row the cloud must answer a send with NotAllowedError, for an
+// unknown reason, before the refusal is taken as permanent.
+const maxStrikes = 3
+
+// sendFailed handles the first failure of a session, which ends it.
+func (se *sender) sendFailed(e *event, now time.Time) {
+	kind, reason := remote.Classify(e.err), remote.DescribeError(e.err, "")
+	tooLarge := remote.IsTooLarge(e.err)
+	if refusal, ok := errors.AsType[*remote.SendError](e.err); ok {
+		se.f.counters.refusals.Add(1)
+		kind, reason = se.classifySendError(refusal)
+	}
+	if kind != remote.ClassPoison {
+		se.fail(kind, reason, now)
+		return
+	}
+	se.f.up.window.OnLoss(se.lastSend) // no receipt will free its share of the send window
+	se.closeProducer()
+	se.f.planner.OnRejected(e.index, reason, tooLarge)
+}
+
+// classifySendError classifies a SEND_ERROR and describes it.
+func (se *sender) classifySendError(e *remote.SendError) (kind remote.ErrorClass, reason string) {
+	reason = fmt.Sprintf("the cloud refused a send with %v: %s", e.Code, e.Message)
+	switch {
+	case e.TooLarge():
+		return remote.ClassPoison, "larger than the maxMessageSize of the cloud topic"
+	case e.DelayTooLong():
+		return remote.ClassPoison, reason
+	case e.Code != pulsarpb.ServerError_NotAllowedError:
+		return remote.ClassifyServerError(e.Code.String()), reason
+	case se.suspect != e.Sequence:
+		se.suspect, se.strikes = e.Sequence, 0
+	}
+	if se.strikes++; se.strikes < maxStrikes {
+		return remote.ClassRefused, reason
+	}
+	se.strikes = 0
+	return remote.ClassPoison, reason
+}
+
+// windowBytes bounds what is sent and not confirmed. What waited leaves room on the link for
+// what comes.
+func (se *sender) windowBytes() int {
+	if se.f.route.Order == OrderLiveFirst && se.f.sharder.assignment.Current().Last().Lane != se.f.sharder.id.Lane {
+		return se.f.up.opts.WindowBytes / 4
+	}
+	return se.window.Scale(se.f.up.opts.WindowBytes)
 }

@@ -13,6 +13,13 @@ import (
 	"wayside/wire"
 )
 
+// assembler joins the chunks of chunked messages.
+type assembler struct {
+	f *forwarder
+
+	chunks []*chunkAssembly // messages of which not all is there
+}
+
 // Messages in chunks are put together here and go as one, whose index is that of the last
 // chunk: what came between them goes before. Until all are there the cursor stays before the
 // first, while others go on; after a restart the plan knows which of those have gone. What is

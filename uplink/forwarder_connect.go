@@ -1,0 +1,360 @@
+package uplink
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"wayside/uplink/api"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/plan"
+	"wayside/uplink/internal/remote"
+)
+
+// sender owns a forwarder's producer in the cloud: it opens and closes it, sends what the
+// planner says, and handles the results.
+type sender struct {
+	f *forwarder
+
+	confirmed        bool // a receipt has arrived since the start or the last failure
+	producer         *remote.Producer
+	previous         *remote.ClosingProducer // the one before, perhaps still closing
+	bloated          bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
+	config           producerConfig          // of the producer that is open or being opened
+	opening          bool
+	reconnects       flow.ReconnectLimiter // of producers that ended
+	breakerChanged   <-chan struct{}
+	breakerRetryAt   time.Time
+	nextSendAt       time.Time // no send before: rate limit
+	watchdog         flow.Watchdog
+	window           flow.AdaptiveWindow
+	busySince        time.Time // since when another connection holds the producer's name, zero for not
+	readBackFailures int       // how often in a row reading back has failed
+	lateBelow        uint64    // recovery.ahead when a reordering was last logged
+	suspect          uint64    // sequence ID of the last send refused with NotAllowedError
+	strikes          int       // how often in a row
+	lastUsed         time.Time // last send or receipt
+	ackedBytes       int       // bytes that receipts came for since the last look
+	lastAcked        uint64    // the last of these sends, as the link's flight counts
+	lastSend         uint64    // and the last of all
+	queued           bool      // for its turn on the link, at the last decision
+	draining         bool      // it has had more than a trickle, and not sent all since
+	reserved         int64     // of the budget, for the send that is next
+	shortfall        shortfall // of the budget, at the last decision
+}
+
+// connect creates a producer in the background, if it may be tried now.
+func (se *sender) connect(by plan.ProducerSpec, now time.Time) bool {
+	if se.producer != nil {
+		se.closeProducer() // another identity's turn
+	}
+	if se.opening || now.Before(se.f.retryAt) {
+		return false
+	}
+	if why := se.f.up.blockedReason(); why != "" {
+		se.f.backOff(now, se.f.up.opts.BackoffMax, api.Waiting, why)
+		return false
+	}
+	if !se.f.slot.acquire() {
+		return false
+	}
+	ok, pause, changed := se.f.up.pool.Breaker.Allow(now)
+	if !ok {
+		se.breakerChanged, se.breakerRetryAt = changed, now.Add(pause)
+		se.f.reporter.setBreakerState()
+		return false
+	}
+	se.breakerChanged, se.opening = nil, true
+	se.f.reporter.setState(api.Connecting, "")
+	before, known := se.previous, se.f.sharder.assignment.Partitions()
+	config := se.configure()
+	opts := remote.ProducerOptions{
+		Topic: by.Topic, Name: by.Name, BatchSize: by.BatchSize, Encoding: config.Encoding, Schema: config.schema,
+		MaxPending: max(se.f.up.opts.WindowMessages, se.f.planner.LargestBatch()),
+	}
+	se.f.up.wg.Go(func() {
+		before.AwaitClose(se.f.up.opts.OperationTimeout)
+		var s *remote.Producer
+		n, err := se.f.sharder.fetchPartitionCount(by.Topic)
+		if err == nil && n == known && !se.f.sharder.obsolete(by.Topic, n) {
+			s, err = se.f.up.pool.OpenProducer(se.f.run, opts, se.postResult)
+		}
+		se.f.post(event{kind: producerOpened, producer: s, spec: by, began: now, err: err, partitions: n})
+	})
+	return false
+}
+
+func (se *sender) onOpened(e *event, now time.Time) {
+	se.opening = false
+	s := e.producer
+	if e.err != nil {
+		if !se.handleSchemaRequired(e.err, now) {
+			se.openFailed(e.err, e.began, now)
+		}
+		return
+	}
+	se.f.up.pool.Breaker.OnConnected()
+	n, recounted := e.partitions, s == nil
+	if s != nil && s.Partitions() > 1 {
+		n, recounted = s.Partitions(), true
+		s.Close()
+	}
+	if s == nil && n == se.f.sharder.assignment.Partitions() && !se.f.sharder.obsolete(e.spec.Topic, n) {
+		return // the new count became known during this attempt; the plan is still valid
+	}
+	if recounted {
+		se.onPartitionsDiscovered(n, now)
+		return
+	}
+	if se.f.consumer == nil || se.f.stopping() {
+		s.Close()
+		return
+	}
+	se.producer, se.lastUsed, se.busySince, se.bloated = s, now, time.Time{}, false
+	se.f.slot.beginTurn(now)
+	se.watchdog.Start(now)
+	away, known := se.f.up.broker.Clock().Since(se.f.planner.Plan.LastContact)
+	se.f.planner.OnOpened(e.spec, s.LastSequenceID, !known || away >= se.f.up.opts.DedupWindow)
+	if se.f.planner.Recovery.NameTaken() {
+		se.onSequenceConflict(uint64(s.LastSequenceID), now)
+		return
+	}
+	if !se.f.planner.Recovery.Needed {
+		se.f.planner.Plan.LastContact = se.f.up.broker.Clock().Now()
+	}
+	se.f.open.Store(true)
+	se.f.consumer.consumer.Wake()
+	se.nextSendAt = now.Add(lingerTime) // until the window shows whether there is a backlog
+	se.f.sharder.checkAt = now.Add(se.f.up.opts.PartitionCheckInterval)
+	se.f.reporter.setState(api.Connected, "")
+	se.f.sharder.openLiveLane()
+	if s.ConnectionLost() {
+		se.fail(remote.ClassUnreachable, "", now)
+	}
+}
+
+// onPartitionsDiscovered deals with a target that has n partitions, which was not known.
+func (se *sender) onPartitionsDiscovered(n int, now time.Time) {
+	switch {
+	case se.f.consumer == nil || se.f.stopping():
+	case n == se.f.sharder.assignment.Partitions(): // the plan was made for another partition count
+		se.f.planner.Retarget(se.f.sharder.cloudTopic(n).String())
+		se.f.planner.BumpEpoch()
+	default:
+		se.f.sharder.setPartitionCount(n, now)
+	}
+}
+
+// OpenFailed sorts out why no producer could be created.
+func (se *sender) openFailed(err error, since, now time.Time) {
+	se.f.slot.release() // other topics may be on a cloud broker that is reachable
+	state, reason, most := se.f.up.pool.OpenFailed(err, since, now)
+	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" || se.f.consumer == nil {
+		se.busySince = time.Time{}
+	} else if se.busySince.IsZero() {
+		se.busySince = now
+	} else if now.Sub(se.busySince) > busyPings*se.f.up.opts.KeepAlive {
+		se.busySince = time.Time{}
+		se.onNameConflict(now, "somebody else is connected under this device's name")
+		return
+	}
+	se.f.backOff(now, most, state, reason)
+}
+
+// busyPings is for how many of its own PINGs a connection that is dead holds a producer's name
+// at most: the cloud notices after two.
+const busyPings = 6
+
+// closeProducer lets the producer go. Everything that is unanswered has ended so.
+func (se *sender) closeProducer() {
+	se.f.commit()
+	se.f.open.Store(false)
+	se.f.releaseOverdraft()
+	if se.producer.Disconnected() {
+		se.f.up.window.OnLoss(se.lastSend)
+	}
+	se.previous, se.producer = se.producer.Close(), nil
+	se.f.up.window.Leave(se.f.mailbox.wake)
+	se.f.planner.OnLost()
+	se.window.Reset()
+	se.f.planner.Limits.MaxSingles = se.f.up.opts.BatchMessages
+}
+
+// fail ends the session after trouble and decides about the pause: a session that
+// brought receipts is replaced soon, one that did not counts against the link unless
+// other topics fare better.
+func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
+	if se.producer == nil {
+		return
+	}
+	s := se.producer
+	se.closeProducer()
+	if reason == "" {
+		reason, _ = se.f.up.pool.HintSince(s.OpenedAt)
+	}
+	if reason == "" {
+		reason = "the connection has ended"
+	}
+	most := se.f.up.opts.BackoffMax
+	state := api.BackingOff
+	if kind == remote.ClassRefused || kind == remote.ClassCredentials {
+		most, state = se.f.up.opts.RefusedBackoffMax, api.Refused
+	}
+	if kind == remote.ClassUnreachable && se.f.up.pool.Breaker.NoReceiptSince(s.OpenedAt) {
+		se.f.up.pool.Breaker.OnFailure(now, s.OpenedAt, false, reason)
+	}
+	se.f.counters.reconnects.Add(1)
+	se.reconnects.Record(now)
+	se.f.backOff(now, most, state, reason)
+	se.f.retryAt = flow.Later(se.f.retryAt, now.Add(se.reconnects.Delay(now, se.f.up.opts.BackoffMax)))
+}
+
+// postResult passes a result of the producer to the forwarder's goroutine.
+func (se *sender) postResult(r remote.Result) {
+	what := sendCompleted
+	if r.Disconnected {
+		what = producerLost
+	}
+	se.f.post(event{kind: what, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{r.ID.Ledger, r.ID.Entry}, err: r.Err})
+}
+
+// checkTimeouts does what is due by time: the watchdog, and the end of an idle producer.
+func (se *sender) checkTimeouts(now time.Time) {
+	if se.producer == nil {
+		return
+	}
+	if w := &se.f.planner.Window; w.InFlight > 0 && !se.f.planner.DeadLettering {
+		se.watchdog.Start(flow.Later(se.watchdog.Since, se.f.up.window.LastAckBefore(w.Oldest().Msg.sendEnd)))
+		if !now.Before(se.receiptDeadline(now)) {
+			se.onReceiptTimeout(now)
+			return
+		}
+	}
+	if se.bloated && se.f.planner.Window.InFlight == 0 {
+		se.closeProducer()
+		se.f.reporter.setState(api.Idle, "")
+		return
+	}
+	if se.f.idle() && !now.Before(se.lastUsed.Add(se.f.up.opts.IdleTimeout)) {
+		se.closeProducer()
+		se.f.deadLetters.release()
+		se.f.reporter.setState(api.Idle, "")
+	}
+}
+
+// onReceiptTimeout ends a session whose next receipt is overdue.
+func (se *sender) onReceiptTimeout(now time.Time) {
+	since := se.watchdog.Since
+	se.watchdog.OnTimeout()
+	se.f.up.pool.OnTimeout(since)
+	se.fail(remote.ClassUnreachable, "no receipt for "+now.Sub(since).Round(time.Second).String(), now)
+}
+
+// receiptDeadline is when the watchdog is worth asking: what is on the way is counted only once a receipt for nothing would be late.
+func (se *sender) receiptDeadline(now time.Time) time.Time {
+	if soonest := se.watchdog.Deadline(0); now.Before(soonest) {
+		return soonest
+	}
+	return se.watchdog.Deadline(se.f.planner.HeadBytes())
+}
+
+// noteReceipts notes that receipts came.
+func (se *sender) noteReceipts(now time.Time) {
+	if se.ackedBytes == 0 {
+		return
+	}
+	se.watchdog.OnAck(now, se.ackedBytes)
+	se.ackedBytes, se.lastUsed = 0, now
+	se.f.planner.Plan.LastContact = se.f.up.broker.Clock().Now()
+	se.f.releaseOverdraft()
+	se.f.backoff.Reset()
+	se.noteSuccess()
+	se.f.up.pool.Breaker.OnReceipt(now)
+	se.f.up.window.OnAck(se.lastAcked, now)
+}
+
+// noteSuccess is called for each receipt. The first one after the start or after a
+// failure suggests that the cloud has recovered for other topics too.
+func (se *sender) noteSuccess() {
+	if se.confirmed {
+		return
+	}
+	se.confirmed = true
+	select {
+	case se.f.up.succeeded <- struct{}{}:
+	default:
+	}
+}
+
+// Limits of a read-back.
+const (
+	readWindows         = 4 // bytes of other producers' entries, in send windows
+	readReceipts        = 3 // duration, in receipt timeouts
+	maxReadBackAttempts = 5 // failed attempts before the result counts as inconclusive
+	maxReadBacks        = 2 // at the same time; each has a connection and holds one entry
+)
+
+// ask reads the cloud topic. It blocks until it has a result or ctx ends.
+func (u *Uplink) ask(ctx context.Context, q *plan.ReadbackQuery) plan.ReadbackResult {
+	if q.Contested && q.Incarnation == "" {
+		return plan.ReadbackResult{Inconclusive: "the route has provenance: none, so messages from a copy of this store cannot be recognized"}
+	}
+	select {
+	case u.readBacks <- struct{}{}:
+		defer func() { <-u.readBacks }()
+	case <-ctx.Done():
+		return plan.ReadbackResult{Err: ctx.Err()}
+	}
+	ctx, cancel := context.WithTimeout(ctx, readReceipts*u.opts.ReceiptTimeout)
+	defer cancel()
+	s := plan.NewScan(q, u.entries.Open)
+	visit := func(at remote.MessageID, entry []byte) bool {
+		return s.Visit(plan.MessageID{at.Ledger, at.Entry}, entry)
+	}
+	return s.Result(markDenied(u.pool.ReadTail(ctx, u.entries, q.Topic, remote.MessageID{Ledger: q.Start.Ledger, Entry: q.Start.Entry}, visit)))
+}
+
+// readBack starts a read-back. The session stays open meanwhile: while it holds the producer
+// name, no earlier connection can add entries under that name.
+func (se *sender) readBack() {
+	s, q := se.producer, se.f.planner.Recovery.Query()
+	q.MaxBytes = readWindows * flow.MaxGrowth * se.f.up.opts.WindowBytes
+	if se.f.route.Provenance != ProvenanceNone {
+		q.Incarnation = se.f.incarnation
+	}
+	se.f.up.wg.Go(func() {
+		se.f.post(event{kind: readBackDone, producer: s, readback: new(se.f.up.ask(s.ConnContext(), q))})
+	})
+}
+
+// OnReadBack applies the result of a read-back, or ends the session to retry it.
+func (se *sender) onReadBack(a *plan.ReadbackResult, now time.Time) {
+	if se.producer.ConnectionLost() { // producerLost follows; this does not count as an attempt
+		return
+	}
+	if a.Err != nil {
+		a.Inconclusive = "failed to read the cloud topic: " + se.f.up.pool.Redact(a.Err.Error())
+		if se.readBackFailures++; se.readBackFailures < maxReadBackAttempts {
+			se.fail(remote.ClassUnreachable, a.Inconclusive, now)
+			return
+		}
+	}
+	se.readBackFailures = 0
+	log := se.f.up.opts.Logger.With("topic", se.f.name.String(), "route", se.f.route.Name,
+		"from", se.f.planner.Plan.Next, "to", se.f.planner.Recovery.DoubtEnd()-1, "found", len(a.Found))
+	se.f.planner.Recovery.OnReadBack(a.Found, a.Inconclusive == "")
+	se.f.planner.Plan.LastContact = se.f.up.broker.Clock().Now()
+	if a.Inconclusive == "" {
+		log.Info("read back the cloud topic; resending only the unconfirmed messages that are missing")
+		return
+	}
+	log.Warn("read-back is inconclusive; unconfirmed messages are delivered at least once", "reason", a.Inconclusive)
+}
+
+// markDenied replaces an authentication or authorization error by ErrReadDenied.
+func markDenied(err error) error {
+	if err != nil && (remote.Classify(err) == remote.ClassCredentials || strings.Contains(err.Error(), "AuthorizationError")) {
+		return plan.ErrReadDenied
+	}
+	return err
+}

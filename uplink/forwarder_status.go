@@ -1,0 +1,190 @@
+package uplink
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/topic"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/flow"
+)
+
+// countDeadLetter counts a message that is set aside. Of many in a row the first in a minute
+// is logged.
+func (re *reporter) countDeadLetter(it *item, now time.Time) {
+	n := re.f.counters.deadLetters.Add(1)
+	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
+		return
+	}
+	re.deadLetterLoggedAt = now
+	re.f.up.opts.Logger.Warn("a message cannot go to the cloud and is set aside", "topic", re.f.name.String(),
+		"index", it.First, "reason", it.DeadLetter, "on", re.f.deadLetterTopic.String(), "so_far", n)
+}
+
+// reporter keeps the snapshot of a forwarder that other goroutines read for Status.
+type reporter struct {
+	f *forwarder
+
+	deadLetterLoggedAt time.Time // when a parked message was last logged
+	mu                 sync.Mutex
+	snapshot           snapshot // guarded by mu
+}
+
+// counters are a topic's counters since the start of the program.
+type counters struct {
+	localOnly, altered atomic.Int64
+	alteredBy          [NumAlterations]atomic.Int64
+
+	sent, sentBytes, duplicates, deadLetters atomic.Int64
+	handed, reconnects, conflicts            atomic.Int64
+	returned, refusals, rivals               atomic.Int64
+	repeated, reordered                      atomic.Int64
+}
+
+// snapshot is what a forwarder says about itself.
+type snapshot struct {
+	state               api.State
+	since               time.Time // wall clock
+	until               time.Time // when it is tried again, monotonic; zero if not by time
+	reason              string
+	consumer            *localConsumer
+	next                uint64 // of the plan
+	reordered, repeated uint64 // of the plan
+	oldest              int64  // publish time of the head of the line, ms since 1970, 0 for none
+	rate                float64
+	last                int64 // sent bytes at the last look
+	lastAt              time.Time
+}
+
+// setState notes a change of state.
+func (re *reporter) setState(state api.State, reason string) {
+	re.mu.Lock()
+	old := re.snapshot
+	if state == api.Connecting && old.state != api.Idle {
+		re.mu.Unlock()
+		return // of trouble more is known, and another producer of a connected topic is no news
+	}
+	if old.state != state {
+		re.snapshot.since = re.f.up.opts.Clock()
+	}
+	re.snapshot.state, re.snapshot.reason = state, reason
+	re.snapshot.until = time.Time{}
+	if state.Failing() {
+		_, _, gated := re.f.up.pool.Breaker.State()
+		re.snapshot.until = flow.Later(re.f.retryAt, gated)
+	}
+	again := max(0, time.Until(re.snapshot.until)).Round(time.Second)
+	re.mu.Unlock()
+	re.f.up.stateChanged(state, old.state, re.f.name, reason,
+		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", again.String())
+}
+
+// setBreakerState tells why a topic waits for the link.
+func (re *reporter) setBreakerState() {
+	reason, refused, until := re.f.up.pool.Breaker.State()
+	if reason == "" { // another topic is the first to try
+		re.setState(api.Connecting, "")
+		return
+	}
+	state := api.BackingOff
+	if refused {
+		state = api.Refused
+	}
+	re.setState(state, reason)
+	re.mu.Lock()
+	re.snapshot.until = until
+	re.mu.Unlock()
+}
+
+// publish refreshes what others may read.
+func (re *reporter) publish(now time.Time) {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	r := &re.snapshot
+	r.next, r.reordered, r.repeated = re.f.planner.Plan.Next, re.f.planner.Plan.Reordered, re.f.planner.Plan.Repeated
+	if !re.f.slot.suspended.Load() {
+		r.oldest = 0
+	}
+	if w := &re.f.planner.Window; !w.Empty() {
+		r.oldest = w.Oldest().Msg.entry.publishTime
+	}
+	if passed := now.Sub(r.lastAt); passed >= time.Second {
+		sent := re.f.counters.sentBytes.Load()
+		if !r.lastAt.IsZero() {
+			r.rate = float64(sent-r.last) / passed.Seconds()
+		}
+		r.last, r.lastAt = sent, now
+	}
+}
+
+// backlog is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
+// next is the first index that is not settled.
+func (re *reporter) backlog(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
+	spans := t.Ledgers()
+	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
+	all := spans.MessagesBehind(sub.MarkDelete, int64(max(next, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
+	if sub.Backlog == 0 || all <= 0 {
+		return 0, 0
+	}
+	if re.f.sharder.assignment.Unsharded() {
+		return all, sub.BacklogBytes
+	}
+	messages = min(all, int64(re.f.sharder.assignment.Remaining(re.f.sharder.id, nextIndex(t))))
+	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
+}
+
+func (re *reporter) status() TopicStatus {
+	re.mu.Lock()
+	r := re.snapshot
+	re.mu.Unlock()
+	var sub edge.SubscriptionStats
+	var backlog, backlogBytes int64 // before the counters, so that what has left the backlog is counted
+	if r.consumer != nil {
+		topic := r.consumer.consumer.Topic()
+		sub = topic.Stats().Subscriptions[re.f.subscription()]
+		backlog, backlogBytes = re.backlog(topic, &sub, r.next)
+	} else {
+		sub.Missing = re.savedMissing()
+	}
+	c := re.f.counters
+	t := TopicStatus{
+		TopicStatus: api.TopicStatus{
+			Route: re.f.route.Name, Topic: re.f.name.String(), Target: re.f.target.String(),
+			State: r.state, Since: api.NewTime(r.since), RetrySeconds: secondsUntil(r.until), Reason: r.reason,
+			Backlog: backlog, BacklogBytes: backlogBytes,
+			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
+			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Rivals: c.rivals.Load(),
+			Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
+		},
+		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.consumer != nil,
+		newRepeated: c.repeated.Load(), newReordered: c.reordered.Load(),
+	}
+	t.LocalOnly, t.Altered = c.localOnly.Load(), c.altered.Load()
+	for a := range t.AlteredBy {
+		t.AlteredBy[a] = c.alteredBy[a].Load()
+	}
+	re.f.slot.describeQueued(&t)
+	if shortfall(re.f.shortfall.Load()) == shortfallMonth {
+		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message does not fit into what is left of the month's budget"
+		t.overBudget = true
+	}
+	if r.oldest > 0 {
+		t.OldestAge = max(0, re.f.up.opts.Clock().Sub(time.UnixMilli(r.oldest)).Seconds())
+	}
+	if time.Since(r.lastAt) < 5*time.Second {
+		t.Rate = r.rate
+	}
+	return t
+}
+
+// savedMissing returns the losses of a forwarder that is not attached to its topic.
+func (re *reporter) savedMissing() (missing [edge.NumDropReasons]int64) {
+	for _, sub := range re.f.up.broker.Totals(re.f.name).Subscriptions {
+		if sub.Name == re.f.subscription() {
+			return sub.Missing
+		}
+	}
+	return missing
+}
