@@ -82,7 +82,7 @@ func TestFanOutComparesCost(t *testing.T) {
 func TestEveryTargetNamesAScenarioAndAPeer(t *testing.T) {
 	peers := candidates(programs{}, "")
 	for _, want := range targets() {
-		if _, err := selectScenarios(want.cell); err != nil {
+		if _, err := selectScenarios(want.scenario); err != nil {
 			t.Error(err)
 		}
 		if names := candidateNames(peers); !regexp.MustCompile(`\b` + want.peer + `(,|$)`).MatchString(names) {

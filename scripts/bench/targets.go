@@ -2,9 +2,9 @@ package main
 
 // A target is the ratio by which Wayside aims to outperform a peer.
 type target struct {
-	cell, peer string
-	size       int
-	ratio      float64
+	scenario, peer string
+	size           int
+	ratio          float64
 }
 
 // targets apply to ext4 without a journal. With a journal, peers that extend their files pay twice
@@ -27,9 +27,9 @@ func targets() []target {
 }
 
 // targetRatio returns the target for a scenario and a peer, or 0 if there is none.
-func targetRatio(cell, peer string, size int) float64 {
+func targetRatio(scenario, peer string, size int) float64 {
 	for _, t := range targets() {
-		if t.cell == cell && t.peer == peer && t.size == size {
+		if t.scenario == scenario && t.peer == peer && t.size == size {
 			return t.ratio
 		}
 	}

@@ -30,7 +30,7 @@ func TestBuiltPrometheus(t *testing.T) {
 	startWithUplink := func(url, topic string, more ...string) *harness.Broker {
 		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, frequentChecks, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
-	healthy := startWithUplink(cloud.URL, "well", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
+	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
 	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
 	refused := startWithUplink(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
 	metered := startWithUplink(cloud.URL, "metered", "uplink.data_cap.monthly=4MiB")
@@ -39,8 +39,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	harness.Must(t, os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")))
 	alertsByInstance := map[string]string{
 		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed UplinkDown",
-		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "BudgetNearlyUsed MessagesParked",
-		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk CardWearsOut ClockWrong CertificateEnds",
+		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed MessagesDeadLettered",
+		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk FlashWear ClockWrong CertificateExpiring",
 	}
 	p := startPrometheus(t, alertsByInstance)
 	publishN(t, healthy, 1, 10)
@@ -54,7 +54,7 @@ func TestBuiltPrometheus(t *testing.T) {
 	tried := 0
 	for instance, alerts := range alertsByInstance {
 		for alert := range strings.FieldsSeq(alerts) {
-			if tried++; alert != "CardWearsOut" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
+			if tried++; alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
 				p.await(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}
