@@ -13,11 +13,11 @@ import (
 
 func TestPositionSteps(t *testing.T) {
 	for _, c := range []struct{ p, next, before edge.Position }{
-		{edge.Position{3, 0}, edge.Position{3, 1}, edge.Position{3, -1}},
-		{edge.Position{3, -1}, edge.Position{3, 0}, edge.Position{3, -1}},
-		{edge.Position{3, 7}, edge.Position{3, 8}, edge.Position{3, 6}},
-		{edge.Latest, edge.Latest, edge.Position{math.MaxInt64, math.MaxInt64 - 1}},
-		{edge.Position{3, math.MaxInt64}, edge.Position{3, math.MaxInt64}, edge.Position{3, math.MaxInt64 - 1}},
+		{edge.Position{Ledger: 3, Entry: 0}, edge.Position{Ledger: 3, Entry: 1}, edge.Position{Ledger: 3, Entry: -1}},
+		{edge.Position{Ledger: 3, Entry: -1}, edge.Position{Ledger: 3, Entry: 0}, edge.Position{Ledger: 3, Entry: -1}},
+		{edge.Position{Ledger: 3, Entry: 7}, edge.Position{Ledger: 3, Entry: 8}, edge.Position{Ledger: 3, Entry: 6}},
+		{edge.Latest, edge.Latest, edge.Position{Ledger: math.MaxInt64, Entry: math.MaxInt64 - 1}},
+		{edge.Position{Ledger: 3, Entry: math.MaxInt64}, edge.Position{Ledger: 3, Entry: math.MaxInt64}, edge.Position{Ledger: 3, Entry: math.MaxInt64 - 1}},
 	} {
 		if got := c.p.Next(); got != c.next {
 			t.Errorf("%v.Next() = %v, want %v", c.p, got, c.next)
@@ -40,19 +40,19 @@ func TestPositionOrder(t *testing.T) {
 			}
 		}
 	}
-	if s := (edge.Position{12, -1}).String(); s != "12:-1" {
+	if s := (edge.Position{Ledger: 12, Entry: -1}).String(); s != "12:-1" {
 		t.Errorf("String() = %q", s)
 	}
 }
 
 func TestRange(t *testing.T) {
-	r := edge.Range{edge.Position{1, 5}, edge.Position{2, 1}}
+	r := edge.Range{First: edge.Position{Ledger: 1, Entry: 5}, Last: edge.Position{Ledger: 2, Entry: 1}}
 	for p, want := range map[edge.Position]bool{{1, 4}: false, {1, 5}: true, {1, 99}: true, {2, 1}: true, {2, 2}: false} {
 		if r.Contains(p) != want {
 			t.Errorf("%v contains %v: %v", r, p, !want)
 		}
 	}
-	if r.Empty() || !(edge.Range{edge.Position{1, 5}, edge.Position{1, 4}}).Empty() {
+	if r.Empty() || !(edge.Range{First: edge.Position{Ledger: 1, Entry: 5}, Last: edge.Position{Ledger: 1, Entry: 4}}).Empty() {
 		t.Error("Empty is wrong")
 	}
 }
@@ -70,11 +70,11 @@ func TestLedgerListEnds(t *testing.T) {
 		start, end edge.Position
 		any        bool
 	}{
-		{"never written", ledgertest.ModelOf(0), edge.Position{1, -1}, edge.Position{1, -1}, false},
-		{"one ledger", ledgertest.ModelOf(3), edge.Position{1, -1}, edge.Position{1, 2}, true},
-		{"rolled", rolled, edge.Position{1, -1}, edge.Position{2, 1}, true},
-		{"all trimmed", trimmed, edge.Position{2, -1}, edge.Position{2, -1}, false},
-		{"head lost", beheaded, edge.Position{1, 1}, edge.Position{2, 1}, true},
+		{"never written", ledgertest.ModelOf(0), edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 1, Entry: -1}, false},
+		{"one ledger", ledgertest.ModelOf(3), edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 1, Entry: 2}, true},
+		{"rolled", rolled, edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 2, Entry: 1}, true},
+		{"all trimmed", trimmed, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: -1}, false},
+		{"head lost", beheaded, edge.Position{Ledger: 1, Entry: 1}, edge.Position{Ledger: 2, Entry: 1}, true},
 	} {
 		s := c.topic.Ledgers
 		last, ok := s.Last()
@@ -154,11 +154,11 @@ func TestLedgerListCountsUpTo(t *testing.T) {
 		entries int64
 	}{
 		{edge.Earliest, 4},
-		{edge.Position{1, 2}, 4},
-		{edge.Position{2, -1}, 4},
-		{edge.Position{2, 0}, 5},
-		{edge.Position{2, 99}, 7},
-		{edge.Position{3, 1}, 9},
+		{edge.Position{Ledger: 1, Entry: 2}, 4},
+		{edge.Position{Ledger: 2, Entry: -1}, 4},
+		{edge.Position{Ledger: 2, Entry: 0}, 5},
+		{edge.Position{Ledger: 2, Entry: 99}, 7},
+		{edge.Position{Ledger: 3, Entry: 1}, 9},
 		{edge.Latest, 9},
 	} {
 		if got := topic.Ledgers.EntriesUpTo(c.p); got != c.entries {

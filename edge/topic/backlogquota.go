@@ -53,7 +53,7 @@ func (re *Retention) backlogAge() (ms int64, err error) {
 		return 0, nil
 	}
 	now := re.topic.env.Clock.Snapshot()
-	err = re.topic.log.Scan(edge.Range{p, p}, func(_ edge.Position, f edge.EntryMetadata) bool {
+	err = re.topic.log.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, f edge.EntryMetadata) bool {
 		ms = now.Age(&f)
 		return false
 	})

@@ -195,7 +195,7 @@ func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *ed
 func (c *compactedReader) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.Position) {
 	s := c.sub
 	const maxHoles = 5_000
-	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
+	if gap := (edge.Range{First: from, Last: to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
 		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
 		s.chargeLocked()
 	}

@@ -135,7 +135,7 @@ func (re *Retention) lastOlderThan(ledgers edge.LedgerList, after edge.Position,
 	if after == ledgers.End() {
 		return edge.Position{}, false
 	}
-	err := re.topic.log.Scan(edge.Range{after.Next(), ledgers.End()}, func(p edge.Position, f edge.EntryMetadata) bool {
+	err := re.topic.log.Scan(edge.Range{First: after.Next(), Last: ledgers.End()}, func(p edge.Position, f edge.EntryMetadata) bool {
 		if now.Age(&f) <= ms {
 			return false
 		}

@@ -23,7 +23,7 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 		return edge.Entry{}, err
 	}
 	defer lease.Release()
-	batch, err := t.log.Read([]edge.Range{{p, p}}, 1, dispatch.MaxReadBytes)
+	batch, err := t.log.Read([]edge.Range{{First: p, Last: p}}, 1, dispatch.MaxReadBytes)
 	if err != nil {
 		return edge.Entry{}, fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, p, t.name, err)
 	}
@@ -62,7 +62,7 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 			return edge.Position{}, false
 		}
 		for _, r := range ranges {
-			count := ledgers.EntriesBetween(edge.Position{r.First.Ledger, r.First.Entry - 1}, r.Last)
+			count := ledgers.EntriesBetween(edge.Position{Ledger: r.First.Ledger, Entry: r.First.Entry - 1}, r.Last)
 			if left <= count {
 				return ledgers.Nth(r.First, left)
 			}

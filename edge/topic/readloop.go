@@ -325,7 +325,7 @@ func (l *readLoop) readFailed(err error) {
 // delayed to keep them all in memory. Those that are due by now are among them.
 func (rl *readLoop) scanDelayed(ledgers []int64) bool {
 	for _, l := range ledgers {
-		all := edge.Range{edge.Position{l, 0}, edge.Position{l, math.MaxInt64}}
+		all := edge.Range{First: edge.Position{Ledger: l, Entry: 0}, Last: edge.Position{Ledger: l, Entry: math.MaxInt64}}
 		err := rl.withReadSlot(func() error { return rl.sub.topic.log.Scan(all, rl.restoreDelayed) })
 		if err != nil {
 			rl.requestRescan(ledgers)

@@ -59,7 +59,7 @@ func (re *Retention) ledgerOlderThan(s *edge.LedgerInfo, now *clock.Snapshot, ms
 		return false
 	}
 	end := s.End()
-	err := re.topic.log.Scan(edge.Range{end, end}, func(_ edge.Position, f edge.EntryMetadata) bool {
+	err := re.topic.log.Scan(edge.Range{First: end, Last: end}, func(_ edge.Position, f edge.EntryMetadata) bool {
 		old = now.Age(&f) > ms
 		return false
 	})

@@ -168,7 +168,7 @@ func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 	case s.subType != o.Type:
 		return fmt.Errorf("%w: Subscription is of different type: %s is %s", edge.ErrTypeMismatch, s.name, s.subType)
 	case o.Type == edge.Exclusive:
-		return &edge.InUseError{edge.ErrConsumerBusy, "Exclusive consumer is already connected", s.consumers[0].peer}
+		return &edge.InUseError{Err: edge.ErrConsumerBusy, Resource: "Exclusive consumer is already connected", Holder: s.consumers[0].peer}
 	case o.Type == edge.KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
 		return fmt.Errorf("%w: Subscription is of different type: another key-shared mode", edge.ErrTypeMismatch)
 	case len(s.consumers) >= catalog.EffectiveLimit(s.topic.policies.Load().ConsumersPerSubscription, s.topic.env.cfg.ConsumersPerSubscription):

@@ -75,7 +75,7 @@ func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, s edge.LedgerList) 
 func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) error {
 	var refused error
 	if s.durable {
-		refused = s.topic.env.RoleQuota.Acquire(ctx, catalog.Resource{s.topic.name, s.name})
+		refused = s.topic.env.RoleQuota.Acquire(ctx, catalog.Resource{Topic: s.topic.name, Subscription: s.name})
 	}
 	err := refused
 	if err == nil && o.Rollback > 0 {
@@ -330,7 +330,7 @@ func (ss *SubscriptionSet) removeLocked(s *Subscription) {
 	}
 	delete(ss.byName, s.name)
 	ss.byName = memory.ShrinkMap(ss.byName, &ss.topic.peaks.subs)
-	ss.topic.env.RoleQuota.Release(catalog.Resource{ss.topic.name, s.name})
+	ss.topic.env.RoleQuota.Release(catalog.Resource{Topic: ss.topic.name, Subscription: s.name})
 	ss.updateSnapshotLocked()
 	ss.stopping = slices.DeleteFunc(append(ss.stopping, s), func(s *Subscription) bool { return s.loop.runner.Stop() })
 	s.removed.Store(true)

@@ -22,7 +22,7 @@ type logTail struct {
 func (l *logTail) setLast(p edge.Position, f *edge.EntryMetadata) {
 	if f.Marker == 0 {
 		l.mu.Lock()
-		l.last, l.lastPublishTime = txn.EntryInfo{p, f.Messages, f.Batch}, f.PublishTime
+		l.last, l.lastPublishTime = txn.EntryInfo{Position: p, Messages: f.Messages, Batch: f.Batch}, f.PublishTime
 		l.mu.Unlock()
 	}
 }
@@ -69,17 +69,17 @@ func (l *logTail) load() error {
 func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
 	ledgers, piece := l.topic.log.Ledgers(), int64(1)
 	for p, ok := ledgers.AtOrBefore(upTo); ok && last.Position.Ledger == 0; piece = findLastBatch {
-		from := edge.Position{p.Ledger, max(p.Entry-piece+1, 0)}
-		err := l.topic.log.Scan(edge.Range{from, p}, func(p edge.Position, f edge.EntryMetadata) bool {
+		from := edge.Position{Ledger: p.Ledger, Entry: max(p.Entry-piece+1, 0)}
+		err := l.topic.log.Scan(edge.Range{First: from, Last: p}, func(p edge.Position, f edge.EntryMetadata) bool {
 			if f.Marker == 0 && !l.topic.IsAborted(p, &f) {
-				last = txn.EntryInfo{p, f.Messages, f.Batch}
+				last = txn.EntryInfo{Position: p, Messages: f.Messages, Batch: f.Batch}
 			}
 			return true
 		})
 		if err != nil {
 			return txn.EntryInfo{}, fmt.Errorf("look for the newest entry: %w", err)
 		}
-		p, ok = ledgers.AtOrBefore(edge.Position{from.Ledger, from.Entry - 1})
+		p, ok = ledgers.AtOrBefore(edge.Position{Ledger: from.Ledger, Entry: from.Entry - 1})
 	}
 	return last, nil
 }

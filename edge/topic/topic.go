@@ -387,7 +387,7 @@ func (t *Topic) saveState(ctx context.Context) error {
 // never committed.
 func (t *Topic) rebuildState() error {
 	var buf txn.Buffer
-	err := t.log.Scan(edge.Range{edge.Earliest, edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
+	err := t.log.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
 		switch {
 		case !f.InTxn:
 		case f.Marker == 0:

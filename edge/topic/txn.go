@@ -305,7 +305,7 @@ func (t *txnState) loadBuffer() error {
 	if len(open) == 0 {
 		return nil
 	}
-	err := t.topic.log.Scan(edge.Range{from.Next(), t.topic.log.Ledgers().End()}, func(p edge.Position, f edge.EntryMetadata) bool {
+	err := t.topic.log.Scan(edge.Range{First: from.Next(), Last: t.topic.log.Ledgers().End()}, func(p edge.Position, f edge.EntryMetadata) bool {
 		if open[f.Txn] && f.InTxn && f.Marker == 0 {
 			t.bufferLocked().buf.Restore(f.Txn, p)
 		}

@@ -132,7 +132,7 @@ func (b *Buffer) Abort(id edge.TxnID) {
 	switch {
 	case x == nil || x.entries.Last.Ledger == 0:
 	case x.contiguous:
-		b.abortedRanges.AddRange(edge.EntryRange{x.entries.First.Ledger, x.entries.First.Entry, x.entries.Last.Entry})
+		b.abortedRanges.AddRange(edge.EntryRange{Ledger: x.entries.First.Ledger, First: x.entries.First.Entry, Last: x.entries.Last.Entry})
 	default:
 		if b.abortedIDs == nil {
 			b.abortedIDs = map[edge.TxnID]edge.Range{}
@@ -241,20 +241,20 @@ func (b *Buffer) Decode(text string) error {
 	for n := r.uvarint(); n > 0 && !r.bad; n-- {
 		first := r.position(last)
 		length := int64(r.uvarint())
-		last = edge.Position{first.Ledger, first.Entry + length - 1}
+		last = edge.Position{Ledger: first.Ledger, Entry: first.Entry + length - 1}
 		if length <= 0 || last.Entry < first.Entry {
 			return errCorruptAborted
 		}
-		b.abortedRanges.AddRange(edge.EntryRange{first.Ledger, first.Entry, last.Entry})
+		b.abortedRanges.AddRange(edge.EntryRange{Ledger: first.Ledger, First: first.Entry, Last: last.Entry})
 	}
 	last = edge.Position{}
 	for len(r.b) > 0 && !r.bad {
-		id := edge.TxnID{r.uvarint(), r.uvarint()}
+		id := edge.TxnID{Most: r.uvarint(), Least: r.uvarint()}
 		first := r.position(last)
 		if b.abortedIDs == nil {
 			b.abortedIDs = map[edge.TxnID]edge.Range{}
 		}
-		b.abortedIDs[id] = edge.Range{first, r.position(first)}
+		b.abortedIDs[id] = edge.Range{First: first, Last: r.position(first)}
 		last = first
 	}
 	if r.bad {
@@ -288,7 +288,7 @@ func (r *deltaReader) position(from edge.Position) edge.Position {
 	if ledger == from.Ledger {
 		entry += from.Entry
 	}
-	return edge.Position{ledger, entry}
+	return edge.Position{Ledger: ledger, Entry: entry}
 }
 
 // Admits reports whether the buffer has room for an entry of the transaction.

@@ -22,7 +22,7 @@ type bufferTwin struct {
 }
 
 func (w *bufferTwin) end() edge.Position {
-	end := edge.Position{1, -1}
+	end := edge.Position{Ledger: 1, Entry: -1}
 	for _, e := range w.entries {
 		end = e.at
 	}
@@ -66,7 +66,7 @@ func TestTxnBufferTwin(t *testing.T) {
 				ledger, entry = ledger+1+rnd.Int64N(3), -1
 			}
 			entry++
-			p := edge.Position{ledger, entry}
+			p := edge.Position{Ledger: ledger, Entry: entry}
 			w.entries = append(w.entries, bufferEntry{at: p, facts: f})
 			return p
 		}
@@ -151,15 +151,15 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 	b := &Buffer{}
 	at := int64(0)
 	entry := func(id edge.TxnID) {
-		b.BeginAppend(id, edge.Position{1, at - 1}, EntryInfo{})
-		b.Appended(id, edge.Position{1, at}, EntryInfo{})
+		b.BeginAppend(id, edge.Position{Ledger: 1, Entry: at - 1}, EntryInfo{})
+		b.Appended(id, edge.Position{Ledger: 1, Entry: at}, EntryInfo{})
 		at++
 	}
 	for i := range uint64(2000) {
 		entry(edge.TxnID{Least: i})
 		entry(edge.TxnID{Least: i})
 		b.Abort(edge.TxnID{Least: i})
-		b.AbortMarkerStored(edge.Position{1, at})
+		b.AbortMarkerStored(edge.Position{Ledger: 1, Entry: at})
 		at++
 		b.End(edge.TxnID{Least: i})
 	}
@@ -180,15 +180,15 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 	if n := len(b.Encode()); n > edge.MaxProperties/2-1024 {
 		t.Errorf("%d bytes to keep", n)
 	}
-	b.Trim(edge.Position{1, at})
+	b.Trim(edge.Position{Ledger: 1, Entry: at})
 	if b.abortedRanges.NumRanges()+len(b.abortedIDs) != 0 || b.full() {
 		t.Error("what is trimmed is not forgotten")
 	}
 }
 
 func TestAbortedThatIsDamagedIsRefused(t *testing.T) {
-	whole := &Buffer{abortedIDs: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{3, 4}, edge.Position{5, 6}}}}
-	whole.abortedRanges.AddRange(edge.EntryRange{1, 2, 3})
+	whole := &Buffer{abortedIDs: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{Ledger: 3, Entry: 4}, edge.Position{Ledger: 5, Entry: 6}}}}
+	whole.abortedRanges.AddRange(edge.EntryRange{Ledger: 1, First: 2, Last: 3})
 	text := whole.Encode()
 	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {
 		if err := new(Buffer).Decode(bad); err == nil {

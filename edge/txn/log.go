@@ -182,7 +182,7 @@ func (x *transaction) part(topic string) Part {
 		case who.Topic != topic:
 		case who.Subscription == "":
 			t := x.record.Topics[place]
-			p.Published, p.After = true, edge.Position{t.Ledger, t.Entry}
+			p.Published, p.After = true, edge.Position{Ledger: t.Ledger, Entry: t.Entry}
 		default:
 			p.Acks = append(p.Acks, AckParticipant{who.Subscription, acksKey(x.id, place)})
 		}

@@ -302,15 +302,15 @@ func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
 	x := a.Of(id)
 	x.Key = key
 	for _, r := range v.Whole {
-		run := edge.EntryRange{r[0], r[1], r[2]}
+		run := edge.EntryRange{Ledger: r[0], First: r[1], Last: r[2]}
 		x.Whole.AddRange(run)
 		a.whole.AddRange(run)
 	}
 	for _, p := range v.Parts {
-		a.Add(id, edge.Position{p.Ledger, p.Entry}, slices.Clone(p.AckSet))
+		a.Add(id, edge.Position{Ledger: p.Ledger, Entry: p.Entry}, slices.Clone(p.AckSet))
 	}
 	if v.UpTo != nil {
-		a.SetCumulative(x, &edge.AckID{Position: edge.Position{v.UpTo.Ledger, v.UpTo.Entry}, AckSet: v.UpTo.AckSet})
+		a.SetCumulative(x, &edge.AckID{Position: edge.Position{Ledger: v.UpTo.Ledger, Entry: v.UpTo.Entry}, AckSet: v.UpTo.AckSet})
 	}
 	return nil
 }

@@ -17,37 +17,37 @@ func TestTxnAckConflicts(t *testing.T) {
 	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
 	spans := ackSpans(20)
 	c := cursor.New(edge.CursorState{MarkDelete: spans.Start()}, spans)
-	c.Ack(spans, edge.Position{1, 0}, nil)
-	c.Ack(spans, edge.Position{1, 7}, nil)
-	c.Ack(spans, edge.Position{1, 8}, []uint64{0b1110})
+	c.Ack(spans, edge.Position{Ledger: 1, Entry: 0}, nil)
+	c.Ack(spans, edge.Position{Ledger: 1, Entry: 7}, nil)
+	c.Ack(spans, edge.Position{Ledger: 1, Entry: 8}, []uint64{0b1110})
 	a := &PendingAcks{}
-	a.Add(x, edge.Position{1, 1}, nil)
-	a.Add(x, edge.Position{1, 2}, []uint64{0b1110})
-	a.Add(y, edge.Position{1, 3}, []uint64{0b1011})
-	a.Add(x, edge.Position{1, 3}, []uint64{0b0111})
+	a.Add(x, edge.Position{Ledger: 1, Entry: 1}, nil)
+	a.Add(x, edge.Position{Ledger: 1, Entry: 2}, []uint64{0b1110})
+	a.Add(y, edge.Position{Ledger: 1, Entry: 3}, []uint64{0b1011})
+	a.Add(x, edge.Position{Ledger: 1, Entry: 3}, []uint64{0b0111})
 	for name, test := range map[string]struct {
 		id   edge.TxnID
 		part edge.AckID
 		ok   bool
 	}{
-		"acknowledged":                {x, edge.AckID{Position: edge.Position{1, 0}}, false},
-		"acknowledged in a hole":      {x, edge.AckID{Position: edge.Position{1, 7}}, false},
-		"acknowledged by a part":      {x, edge.AckID{Position: edge.Position{1, 8}, AckSet: []uint64{0b1110}, Size: 4}, false},
-		"another part of that batch":  {x, edge.AckID{Position: edge.Position{1, 8}, AckSet: []uint64{0b1101}, Size: 4}, true},
-		"all that is left of it":      {x, edge.AckID{Position: edge.Position{1, 8}}, true},
-		"free":                        {y, edge.AckID{Position: edge.Position{1, 5}}, true},
-		"in another transaction":      {y, edge.AckID{Position: edge.Position{1, 1}}, false},
-		"in the same one":             {x, edge.AckID{Position: edge.Position{1, 1}}, false},
-		"a part of what is in one":    {y, edge.AckID{Position: edge.Position{1, 1}, AckSet: []uint64{0b10}, Size: 2}, false},
-		"the same message of a batch": {y, edge.AckID{Position: edge.Position{1, 2}, AckSet: []uint64{0b1110}, Size: 4}, false},
-		"another message of it":       {y, edge.AckID{Position: edge.Position{1, 2}, AckSet: []uint64{0b1101}, Size: 4}, true},
-		"one too many":                {y, edge.AckID{Position: edge.Position{1, 2}, AckSet: []uint64{0b1100}, Size: 4}, false},
-		"the whole batch":             {y, edge.AckID{Position: edge.Position{1, 2}, Size: 4}, false},
-		"the same, size not told":     {x, edge.AckID{Position: edge.Position{1, 2}, AckSet: []uint64{0b1110}}, true},
-		"more, size not told":         {y, edge.AckID{Position: edge.Position{1, 2}, AckSet: []uint64{0b1100}}, true},
-		"the rest, size not told":     {x, edge.AckID{Position: edge.Position{1, 2}}, true},
-		"that of another one":         {y, edge.AckID{Position: edge.Position{1, 2}}, false},
-		"that of two":                 {x, edge.AckID{Position: edge.Position{1, 3}}, false},
+		"acknowledged":                {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 0}}, false},
+		"acknowledged in a hole":      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 7}}, false},
+		"acknowledged by a part":      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1110}, Size: 4}, false},
+		"another part of that batch":  {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1101}, Size: 4}, true},
+		"all that is left of it":      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, true},
+		"free":                        {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, true},
+		"in another transaction":      {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
+		"in the same one":             {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
+		"a part of what is in one":    {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}, AckSet: []uint64{0b10}, Size: 2}, false},
+		"the same message of a batch": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}, Size: 4}, false},
+		"another message of it":       {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1101}, Size: 4}, true},
+		"one too many":                {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}, Size: 4}, false},
+		"the whole batch":             {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, Size: 4}, false},
+		"the same, size not told":     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}}, true},
+		"more, size not told":         {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}}, true},
+		"the rest, size not told":     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, true},
+		"that of another one":         {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, false},
+		"that of two":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
 	} {
 		if err := a.CheckAck(c, test.id, &test.part); (err == nil) != test.ok || err != nil && !errors.Is(err, edge.ErrTxnConflict) {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
@@ -58,22 +58,22 @@ func TestTxnAckConflicts(t *testing.T) {
 func TestTxnCumulativeConflicts(t *testing.T) {
 	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
 	spans := ackSpans(20)
-	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{1, 3}}, spans)
+	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 3}}, spans)
 	a := &PendingAcks{}
-	a.Of(x).Cumulative = &edge.AckID{Position: edge.Position{1, 9}, AckSet: []uint64{0b1100}}
+	a.Of(x).Cumulative = &edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}
 	for name, test := range map[string]struct {
 		id   edge.TxnID
 		part edge.AckID
 		ok   bool
 	}{
-		"acknowledged":         {x, edge.AckID{Position: edge.Position{1, 3}}, false},
-		"less":                 {x, edge.AckID{Position: edge.Position{1, 8}}, false},
-		"the same":             {x, edge.AckID{Position: edge.Position{1, 9}, AckSet: []uint64{0b1100}}, false},
-		"more of the batch":    {x, edge.AckID{Position: edge.Position{1, 9}, AckSet: []uint64{0b1000}}, true},
-		"all of the batch":     {x, edge.AckID{Position: edge.Position{1, 9}}, true},
-		"more":                 {x, edge.AckID{Position: edge.Position{1, 10}}, true},
-		"in another one":       {y, edge.AckID{Position: edge.Position{1, 10}}, false},
-		"less, in another one": {y, edge.AckID{Position: edge.Position{1, 5}}, false},
+		"acknowledged":         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
+		"less":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, false},
+		"the same":             {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}, false},
+		"more of the batch":    {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1000}}, true},
+		"all of the batch":     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}}, true},
+		"more":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, true},
+		"in another one":       {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, false},
+		"less, in another one": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, false},
 	} {
 		if err := a.CheckCumulativeAck(c, test.id, &test.part); (err == nil) != test.ok {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
@@ -93,7 +93,7 @@ func TestTxnAcksTwin(t *testing.T) {
 		held, acked := map[message]edge.TxnID{}, map[message]bool{}
 		for range 80 {
 			id := edge.TxnID{Least: uint64(rnd.IntN(4))}
-			p := edge.Position{1, rnd.Int64N(entries)}
+			p := edge.Position{Ledger: 1, Entry: rnd.Int64N(entries)}
 			if rnd.IntN(8) == 0 { // one ends
 				set, commit := a.Remove(id), rnd.IntN(2) == 0
 				if set != nil && commit {
@@ -152,18 +152,18 @@ func TestTxnAcksTwin(t *testing.T) {
 				a = again
 			}
 			for e := range int64(entries) {
-				left, none := a.Unacked(edge.Position{1, e}, c.AckSet(edge.Position{1, e}))
+				left, none := a.Unacked(edge.Position{Ledger: 1, Entry: e}, c.AckSet(edge.Position{Ledger: 1, Entry: e}))
 				some := false
 				for i := range size {
 					_, h := held[message{int(e), i}]
 					want := !h && !acked[message{int(e), i}]
-					got := !none && !c.Acked(edge.Position{1, e}) && (left == nil || word(left, i/64)&(1<<(i%64)) != 0)
+					got := !none && !c.Acked(edge.Position{Ledger: 1, Entry: e}) && (left == nil || word(left, i/64)&(1<<(i%64)) != 0)
 					some = some || want
 					if got != want {
 						t.Fatalf("seed %d: message %d of entry %d is left: %t, want %t", seed, i, e, got, want)
 					}
 				}
-				if !some && !none && !c.Acked(edge.Position{1, e}) {
+				if !some && !none && !c.Acked(edge.Position{Ledger: 1, Entry: e}) {
 					t.Fatalf("seed %d: nothing is left of entry %d, and it is not known", seed, e)
 				}
 			}
