@@ -5,10 +5,8 @@ import (
 	"wayside/wire"
 )
 
-const (
-	// maxChunkUUID is the longest UUID, in bytes, for which an entry is treated as a chunk.
-	maxChunkUUID = 1 << 10
-)
+// maxChunkUUID is the longest UUID, in bytes, for which an entry is treated as a chunk.
+const maxChunkUUID = 1 << 10
 
 // EntryMetadata returns the entry metadata that follows from m. Its byte slices alias m.
 //

@@ -19,26 +19,26 @@ const (
 // backlogQuotaType selects the type and defaults to size. GET returns both types.
 func (s *policyService) backlogQuotaRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	rt.Handle("GET"+ns+"backlogQuotaMap", rest.TenantAdmin, func(q *http.Request) (any, error) {
-		name, err := s.ExistingNamespace(q)
+	rt.Handle("GET"+ns+"backlogQuotaMap", rest.TenantAdmin, func(r *http.Request) (any, error) {
+		name, err := s.ExistingNamespace(r)
 		if err != nil {
 			return nil, err
 		}
 		return quotaMap(s.Broker.Catalog().Policies(name)), nil
 	})
 	for _, method := range []string{"POST", "DELETE"} {
-		rt.Handle(method+ns+"backlogQuota", rest.TenantAdmin, func(q *http.Request) (any, error) {
-			name, err := s.ExistingNamespace(q)
+		rt.Handle(method+ns+"backlogQuota", rest.TenantAdmin, func(r *http.Request) (any, error) {
+			name, err := s.ExistingNamespace(r)
 			if err != nil {
 				return nil, err
 			}
-			return nil, s.changeQuota(q, func(change func(*catalog.Policies) error) error { return s.updatePolicies(q, name, change) })
+			return nil, s.changeQuota(r, func(change func(*catalog.Policies) error) error { return s.updatePolicies(r, name, change) })
 		})
 	}
 	rt.HandlePersistentTopic("GET", "/backlogQuotaMap", rest.TenantAdmin, s.topicQuotas)
 	for _, method := range []string{"POST", "DELETE"} {
-		rt.HandlePersistentTopic(method, "/backlogQuota", rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) {
-			return nil, s.changeQuota(q, func(change func(*catalog.Policies) error) error { return s.updateTopicPolicies(q, name, change) })
+		rt.HandlePersistentTopic(method, "/backlogQuota", rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
+			return nil, s.changeQuota(r, func(change func(*catalog.Policies) error) error { return s.updateTopicPolicies(r, name, change) })
 		})
 	}
 }
@@ -61,11 +61,11 @@ func quotaMap(p *catalog.Policies) map[string]backlogQuota {
 	return m
 }
 
-func (s *policyService) topicQuotas(q *http.Request, name edge.TopicName) (any, error) {
+func (s *policyService) topicQuotas(r *http.Request, name edge.TopicName) (any, error) {
 	if err := s.checkPolicyTarget(name); err != nil {
 		return nil, err
 	}
-	if !rest.BoolParam(q, "applied") {
+	if !rest.BoolParam(r, "applied") {
 		return quotaMap(s.Broker.Catalog().Policies(name.String())), nil
 	}
 	m := map[string]backlogQuota{}
@@ -80,15 +80,15 @@ func (s *policyService) topicQuotas(q *http.Request, name edge.TopicName) (any, 
 
 // changeQuota sets or removes the quota that the request selects. It calls update to edit the
 // policies of the namespace or topic.
-func (s *policyService) changeQuota(q *http.Request, update func(func(*catalog.Policies) error) error) error {
-	field, err := quotaField(q.URL.Query().Get("backlogQuotaType"))
+func (s *policyService) changeQuota(r *http.Request, update func(func(*catalog.Policies) error) error) error {
+	field, err := quotaField(r.URL.Query().Get("backlogQuotaType"))
 	if err != nil {
 		return err
 	}
-	if q.Method == http.MethodDelete {
+	if r.Method == http.MethodDelete {
 		return update(func(p *catalog.Policies) error { *field(p) = nil; return nil })
 	}
-	data, err := rest.DecodeValue(q)
+	data, err := rest.DecodeValue(r)
 	if err != nil {
 		return err
 	}

@@ -104,50 +104,50 @@ var unsupportedFields = []string{
 // which is nil without a body, and the policies. Fields that are null or have their default count
 // as absent, because clients send all fields. Any other value of an unsupported field is an error.
 func (s *policyService) decodeNamespace(r *http.Request) ([]byte, *catalog.Policies, error) {
-	rules := &catalog.Policies{}
+	policies := &catalog.Policies{}
 	var fields map[string]json.RawMessage
 	present, err := rest.DecodeBody(r, &fields)
 	if err != nil || !present {
-		return nil, rules, err
+		return nil, policies, err
 	}
 	for _, name := range unsupportedFields {
 		if value, ok := fields[name]; ok && !isDefault(value) {
 			return nil, nil, rest.Errorf(http.StatusPreconditionFailed, "Policy %s cannot be enforced by this broker", name)
 		}
 	}
-	if err := s.parsePolicies(fields, rules); err != nil {
+	if err := s.parsePolicies(fields, policies); err != nil {
 		return nil, nil, err
 	}
 	data, err := s.encodeNamespaceData(r.PathValue("tenant"), fields)
-	return data, rules, err
+	return data, policies, err
 }
 
 // parsePolicies sets policies from the fields of a policies object.
-func (s *policyService) parsePolicies(fields map[string]json.RawMessage, rules *catalog.Policies) error {
-	for _, r := range s.policyTable() {
-		data := fields[r.field]
-		if r.byCluster && data != nil {
+func (s *policyService) parsePolicies(fields map[string]json.RawMessage, policies *catalog.Policies) error {
+	for _, pol := range s.policyTable() {
+		data := fields[pol.field]
+		if pol.byCluster && data != nil {
 			var perCluster map[string]json.RawMessage
 			if err := json.Unmarshal(data, &perCluster); err != nil {
 				return rest.InvalidBody(err)
 			}
 			data = perCluster[s.Cluster]
 		}
-		if data == nil || string(data) == "null" || string(data) == "false" && r.noDelete || isNonPositive(data) {
+		if data == nil || string(data) == "null" || string(data) == "false" && pol.noDelete || isNonPositive(data) {
 			continue
 		}
-		if err := r.apply(rules, data); err != nil {
+		if err := pol.apply(policies, data); err != nil {
 			return err
 		}
 	}
-	if err := parseSchemaPolicies(fields, rules); err != nil {
+	if err := parseSchemaPolicies(fields, policies); err != nil {
 		return err
 	}
 	var auth authPolicies
 	if data := fields["auth_policies"]; data != nil && json.Unmarshal(data, &auth) != nil {
 		return rest.Errorf(http.StatusBadRequest, "auth_policies must be an object of permissions")
 	}
-	if err := applyAuthPolicies(&auth, rules); err != nil {
+	if err := applyAuthPolicies(&auth, policies); err != nil {
 		return err
 	}
 	var quotas map[string]json.RawMessage
@@ -159,7 +159,7 @@ func (s *policyService) parsePolicies(fields map[string]json.RawMessage, rules *
 		if err != nil {
 			return err
 		}
-		if *field(rules), err = parseQuota(data); err != nil {
+		if *field(policies), err = parseQuota(data); err != nil {
 			return err
 		}
 	}
@@ -194,7 +194,7 @@ func (s *policyService) encodeNamespaceData(tenant string, fields map[string]jso
 }
 
 // policiesObject returns the policies object of a namespace. The caller sets Auth and Bundles.
-func (s *policyService) policiesObject(stored []byte, rules *catalog.Policies) (namespacePolicies, error) {
+func (s *policyService) policiesObject(stored []byte, policies *catalog.Policies) (namespacePolicies, error) {
 	var k namespaceData
 	if err := json.Unmarshal(stored, &k); err != nil {
 		return namespacePolicies{}, fmt.Errorf("read stored policies: %w", err)
@@ -205,26 +205,26 @@ func (s *policyService) policiesObject(stored []byte, rules *catalog.Policies) (
 		SubscriptionAuthMode:    "None",
 		OffloadThreshold:        -1,
 		OffloadThresholdSeconds: -1,
-		EncryptionRequired:      rules.EncryptionRequired != nil && *rules.EncryptionRequired,
+		EncryptionRequired:      policies.EncryptionRequired != nil && *policies.EncryptionRequired,
 		SubscriptionTypes:       []string{},
 		Properties:              k.Properties,
-		BacklogQuota:            quotaMap(rules),
-		TopicDispatchRate:       byCluster(s, rules.DispatchRate),
-		SubscriptionDispatch:    byCluster(s, rules.SubscriptionRate),
-		ReplicatorDispatchRate:  byCluster(s, rules.ReplicatorRate),
-		ClusterSubscribeRate:    byCluster(s, rules.SubscribeRate),
-		PublishMaxMessageRate:   byCluster(s, rules.PublishRate),
+		BacklogQuota:            quotaMap(policies),
+		TopicDispatchRate:       byCluster(s, policies.DispatchRate),
+		SubscriptionDispatch:    byCluster(s, policies.SubscriptionRate),
+		ReplicatorDispatchRate:  byCluster(s, policies.ReplicatorRate),
+		ClusterSubscribeRate:    byCluster(s, policies.SubscribeRate),
+		PublishMaxMessageRate:   byCluster(s, policies.PublishRate),
 		optionalPolicies: optionalPolicies{
-			rules.Retention, rules.TTL, rules.Deduplication, rules.Producers, rules.Consumers,
-			rules.ConsumersPerSubscription, rules.Subscriptions, rules.UnackedPerConsumer, rules.UnackedPerSubscription,
-			rules.DelayedDelivery, rules.Topics, rules.AutoTopics, rules.AutoSubscriptions, rules.InactiveTopics, rules.SubscriptionExpiry,
-			opaqueValue(rules, "persistence"), opaqueValue(rules, "deduplicationSnapshotInterval"),
+			policies.Retention, policies.TTL, policies.Deduplication, policies.Producers, policies.Consumers,
+			policies.ConsumersPerSubscription, policies.Subscriptions, policies.UnackedPerConsumer, policies.UnackedPerSubscription,
+			policies.DelayedDelivery, policies.Topics, policies.AutoTopics, policies.AutoSubscriptions, policies.InactiveTopics, policies.SubscriptionExpiry,
+			opaqueValue(policies, "persistence"), opaqueValue(policies, "deduplicationSnapshotInterval"),
 		},
 	}
-	if rules.SubscriptionTypes != nil {
-		p.SubscriptionTypes = *rules.SubscriptionTypes
+	if policies.SubscriptionTypes != nil {
+		p.SubscriptionTypes = *policies.SubscriptionTypes
 	}
-	formatSchemaPolicies(&p, rules, s.Broker.Options().SchemaAutoUpdate)
+	formatSchemaPolicies(&p, policies, s.Broker.Options().SchemaAutoUpdate)
 	if p.Properties == nil {
 		p.Properties = map[string]string{}
 	}

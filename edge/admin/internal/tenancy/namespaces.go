@@ -69,7 +69,7 @@ func (s *namespaceService) putNamespace(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw, rules, err := s.policies.decodeNamespace(r)
+	raw, policies, err := s.policies.decodeNamespace(r)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (s *namespaceService) putNamespace(r *http.Request) (any, error) {
 		if err := s.Broker.Catalog().CreateNamespace(ctx, ns, raw); err != nil {
 			return rest.Reword(err, edge.ErrExists, "Namespace already exists")
 		}
-		return s.policies.updatePolicies(r.WithContext(ctx), ns, func(p *catalog.Policies) error { *p = *rules; return nil })
+		return s.policies.updatePolicies(r.WithContext(ctx), ns, func(p *catalog.Policies) error { *p = *policies; return nil })
 	})
 }
 

@@ -148,15 +148,15 @@ func (s *policyService) authPolicies(ns string) authPolicies {
 }
 
 // applyAuthPolicies copies the permissions with which a namespace is created to policies.
-func applyAuthPolicies(auth *authPolicies, rules *catalog.Policies) error {
+func applyAuthPolicies(auth *authPolicies, policies *catalog.Policies) error {
 	if len(auth.Destination) > 0 {
 		return rest.Errorf(http.StatusPreconditionFailed, "Topic permissions cannot be set when a namespace is created")
 	}
 	if len(auth.Namespace) > 0 {
-		rules.Permissions = &auth.Namespace
+		policies.Permissions = &auth.Namespace
 	}
 	if len(auth.Subscription) > 0 {
-		rules.SubscriptionRoles = &auth.Subscription
+		policies.SubscriptionRoles = &auth.Subscription
 	}
 	return nil
 }

@@ -57,39 +57,39 @@ func newPolicy[T any](namespace, topic, jsonField string, field func(*catalog.Po
 	}
 }
 
-func (r policy) withUnsetStatus(status int) policy {
-	r.unsetStatus = status
-	return r
+func (pol policy) withUnsetStatus(status int) policy {
+	pol.unsetStatus = status
+	return pol
 }
 
-func (r policy) withDefault(value any) policy {
-	r.defaultValue = value
-	return r
+func (pol policy) withDefault(value any) policy {
+	pol.defaultValue = value
+	return pol
 }
 
-func (r policy) withUnsetValue(value any) policy {
-	r.unsetValue = value
-	return r
+func (pol policy) withUnsetValue(value any) policy {
+	pol.unsetValue = value
+	return pol
 }
 
-func (r policy) unsetOnEmptyBody() policy {
-	r.emptyUnsets = true
-	return r
+func (pol policy) unsetOnEmptyBody() policy {
+	pol.emptyUnsets = true
+	return pol
 }
 
-func (r policy) withoutDelete() policy {
-	r.noDelete = true
-	return r
+func (pol policy) withoutDelete() policy {
+	pol.noDelete = true
+	return pol
 }
 
-func (r policy) withNamespacePut() policy {
-	r.namespaceMethod = http.MethodPut
-	return r
+func (pol policy) withNamespacePut() policy {
+	pol.namespaceMethod = http.MethodPut
+	return pol
 }
 
-func (r policy) keyedByCluster() policy {
-	r.byCluster = true
-	return r
+func (pol policy) keyedByCluster() policy {
+	pol.byCluster = true
+	return pol
 }
 
 func acceptAny[T any](*T) error { return nil }
@@ -108,26 +108,26 @@ func limitPolicy(namespace, topic, jsonField string, field func(*catalog.Policie
 func (s *policyService) policyRoutes(rt *rest.Router) {
 	rt.HandlePersistentTopic("DELETE", "/policies", rest.TenantAdmin, s.deleteTopicPolicies)
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	for _, r := range s.policyTable() {
-		if r.namespace != "" {
-			rt.Handle("GET"+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.getNamespacePolicy(q, r) })
-			rt.Handle(r.namespaceMethod+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.setNamespacePolicy(q, r) })
-			if !r.noDelete {
-				rt.Handle("DELETE"+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.deleteNamespacePolicy(q, r) })
+	for _, pol := range s.policyTable() {
+		if pol.namespace != "" {
+			rt.Handle("GET"+ns+pol.namespace, rest.TenantAdmin, func(r *http.Request) (any, error) { return s.getNamespacePolicy(r, pol) })
+			rt.Handle(pol.namespaceMethod+ns+pol.namespace, rest.TenantAdmin, func(r *http.Request) (any, error) { return s.setNamespacePolicy(r, pol) })
+			if !pol.noDelete {
+				rt.Handle("DELETE"+ns+pol.namespace, rest.TenantAdmin, func(r *http.Request) (any, error) { return s.deleteNamespacePolicy(r, pol) })
 			}
 		}
-		if r.namespace == "offloadPolicies" { // Pulsar uses a separate path to delete this policy
-			rt.Handle("DELETE"+ns+"removeOffloadPolicies", rest.TenantAdmin, func(q *http.Request) (any, error) { return s.deleteNamespacePolicy(q, r) })
+		if pol.namespace == "offloadPolicies" { // Pulsar uses a separate path to delete this policy
+			rt.Handle("DELETE"+ns+"removeOffloadPolicies", rest.TenantAdmin, func(r *http.Request) (any, error) { return s.deleteNamespacePolicy(r, pol) })
 		}
-		if r.topic != "" {
-			s.topicPolicyRoutes(rt, r)
+		if pol.topic != "" {
+			s.topicPolicyRoutes(rt, pol)
 		}
 	}
 }
 
 // deleteTopicPolicies unsets all policies of a topic except its permissions.
-func (s *policyService) deleteTopicPolicies(q *http.Request, name edge.TopicName) (any, error) {
-	return nil, s.updateTopicPolicies(q, name, func(p *catalog.Policies) error {
+func (s *policyService) deleteTopicPolicies(r *http.Request, name edge.TopicName) (any, error) {
+	return nil, s.updateTopicPolicies(r, name, func(p *catalog.Policies) error {
 		*p = catalog.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
 		return nil
 	})
@@ -135,71 +135,71 @@ func (s *policyService) deleteTopicPolicies(q *http.Request, name edge.TopicName
 
 // decodePolicyBody returns the JSON value that a request sets, or nil if it unsets the policy.
 // Numbers and booleans may be quoted.
-func decodePolicyBody(q *http.Request, r policy) ([]byte, error) {
-	if r.plainText {
-		data, err := io.ReadAll(q.Body)
+func decodePolicyBody(r *http.Request, pol policy) ([]byte, error) {
+	if pol.plainText {
+		data, err := io.ReadAll(r.Body)
 		if err != nil {
 			return nil, rest.Errorf(http.StatusBadRequest, "Body could not be read")
 		}
 		return rest.Marshal(string(data))
 	}
-	data, err := rest.DecodeValue(q)
-	if r.emptyUnsets && errors.Is(err, rest.ErrEmptyBody) {
+	data, err := rest.DecodeValue(r)
+	if pol.emptyUnsets && errors.Is(err, rest.ErrEmptyBody) {
 		return nil, nil
 	}
 	return data, err
 }
 
-func (s *policyService) getNamespacePolicy(q *http.Request, r policy) (any, error) {
-	ns, err := s.ExistingNamespace(q)
+func (s *policyService) getNamespacePolicy(r *http.Request, pol policy) (any, error) {
+	ns, err := s.ExistingNamespace(r)
 	if err != nil {
 		return nil, err
 	}
-	if v := r.get(s.Broker.Catalog().Policies(ns)); v != nil {
+	if v := pol.get(s.Broker.Catalog().Policies(ns)); v != nil {
 		return v, nil
 	}
 	switch {
-	case r.unsetValue != nil:
-		return r.unsetValue, nil
-	case r.topic == "" && r.defaultValue != nil:
-		return r.defaultValue, nil
+	case pol.unsetValue != nil:
+		return pol.unsetValue, nil
+	case pol.topic == "" && pol.defaultValue != nil:
+		return pol.defaultValue, nil
 	}
 	return rest.Empty{}, nil
 }
 
-func (s *policyService) setNamespacePolicy(q *http.Request, r policy) (any, error) {
-	ns, err := s.ExistingNamespace(q)
+func (s *policyService) setNamespacePolicy(r *http.Request, pol policy) (any, error) {
+	ns, err := s.ExistingNamespace(r)
 	if err != nil {
 		return nil, err
 	}
-	data, err := decodePolicyBody(q, r)
+	data, err := decodePolicyBody(r, pol)
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.updatePolicies(q, ns, func(p *catalog.Policies) error { return r.apply(p, data) })
+	return nil, s.updatePolicies(r, ns, func(p *catalog.Policies) error { return pol.apply(p, data) })
 }
 
 // apply sets the policy to data, or unsets it if data is nil or an empty list.
-func (r policy) apply(p *catalog.Policies, data []byte) error {
+func (pol policy) apply(p *catalog.Policies, data []byte) error {
 	if data == nil || string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
-		r.unset(p)
+		pol.unset(p)
 		return nil
 	}
-	return r.set(p, data)
+	return pol.set(p, data)
 }
 
-func (s *policyService) deleteNamespacePolicy(q *http.Request, r policy) (any, error) {
-	ns, err := s.ExistingNamespace(q)
+func (s *policyService) deleteNamespacePolicy(r *http.Request, pol policy) (any, error) {
+	ns, err := s.ExistingNamespace(r)
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.updatePolicies(q, ns, func(p *catalog.Policies) error { r.unset(p); return nil })
+	return nil, s.updatePolicies(r, ns, func(p *catalog.Policies) error { pol.unset(p); return nil })
 }
 
 // updatePolicies applies change to the policies of scope, which is a namespace or a topic. It
 // rejects a result whose retention size does not exceed its backlog quota.
-func (s *policyService) updatePolicies(q *http.Request, scope string, change func(*catalog.Policies) error) error {
-	return s.Broker.UpdatePolicies(q.Context(), scope, func(p *catalog.Policies) error {
+func (s *policyService) updatePolicies(r *http.Request, scope string, change func(*catalog.Policies) error) error {
+	return s.Broker.UpdatePolicies(r.Context(), scope, func(p *catalog.Policies) error {
 		before := *p
 		if err := change(p); err != nil {
 			return err
@@ -214,30 +214,30 @@ func (s *policyService) updatePolicies(q *http.Request, scope string, change fun
 	})
 }
 
-func (s *policyService) topicPolicyRoutes(rt *rest.Router, r policy) {
-	rt.HandleTopic("GET", "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) { return s.getTopicPolicy(q, name, r) })
-	rt.HandleTopic(r.topicMethod, "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) {
-		data, err := decodeTopicPolicy(q, r)
+func (s *policyService) topicPolicyRoutes(rt *rest.Router, pol policy) {
+	rt.HandleTopic("GET", "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) { return s.getTopicPolicy(r, name, pol) })
+	rt.HandleTopic(pol.topicMethod, "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
+		data, err := decodeTopicPolicy(r, pol)
 		if err != nil {
 			return nil, err
 		}
-		return nil, s.updateTopicPolicies(q, name, func(p *catalog.Policies) error { return r.apply(p, data) })
+		return nil, s.updateTopicPolicies(r, name, func(p *catalog.Policies) error { return pol.apply(p, data) })
 	})
-	rt.HandleTopic("DELETE", "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) {
-		return nil, s.updateTopicPolicies(q, name, func(p *catalog.Policies) error { r.unset(p); return nil })
+	rt.HandleTopic("DELETE", "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
+		return nil, s.updateTopicPolicies(r, name, func(p *catalog.Policies) error { pol.unset(p); return nil })
 	})
 }
 
 // decodeTopicPolicy is like decodePolicyBody, but prefers a query parameter with the name of the
 // policy. Pulsar's clients send messageTTL that way.
-func decodeTopicPolicy(q *http.Request, r policy) ([]byte, error) {
-	if text := q.URL.Query().Get(r.topic); text != "" {
+func decodeTopicPolicy(r *http.Request, pol policy) ([]byte, error) {
+	if text := r.URL.Query().Get(pol.topic); text != "" {
 		if _, err := strconv.ParseInt(text, 10, 64); err != nil {
 			return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", text)
 		}
 		return []byte(text), nil
 	}
-	return decodePolicyBody(q, r)
+	return decodePolicyBody(r, pol)
 }
 
 // checkPolicyTarget returns an error if name does not exist or is a partition. Partitions use the
@@ -256,31 +256,31 @@ func (s *policyService) checkPolicyTarget(name edge.TopicName) error {
 	return nil
 }
 
-func (s *policyService) getTopicPolicy(q *http.Request, name edge.TopicName, r policy) (any, error) {
+func (s *policyService) getTopicPolicy(r *http.Request, name edge.TopicName, pol policy) (any, error) {
 	if err := s.checkPolicyTarget(name); err != nil {
 		return nil, err
 	}
-	rules := s.Broker.Catalog().Policies(name.String())
-	if rest.BoolParam(q, "applied") {
-		rules = s.Broker.Catalog().Effective(name)
+	policies := s.Broker.Catalog().Policies(name.String())
+	if rest.BoolParam(r, "applied") {
+		policies = s.Broker.Catalog().Effective(name)
 	}
-	v := r.get(rules)
+	v := pol.get(policies)
 	switch {
 	case v != nil:
 		return v, nil
-	case rest.BoolParam(q, "applied") && r.defaultValue != nil:
-		return r.defaultValue, nil
-	case r.unsetValue != nil:
-		return r.unsetValue, nil
-	case r.unsetStatus == http.StatusNoContent:
+	case rest.BoolParam(r, "applied") && pol.defaultValue != nil:
+		return pol.defaultValue, nil
+	case pol.unsetValue != nil:
+		return pol.unsetValue, nil
+	case pol.unsetStatus == http.StatusNoContent:
 		return nil, nil
 	}
 	return rest.Empty{}, nil
 }
 
-func (s *policyService) updateTopicPolicies(q *http.Request, name edge.TopicName, change func(*catalog.Policies) error) error {
+func (s *policyService) updateTopicPolicies(r *http.Request, name edge.TopicName, change func(*catalog.Policies) error) error {
 	if err := s.checkPolicyTarget(name); err != nil {
 		return err
 	}
-	return s.updatePolicies(q, name.String(), change)
+	return s.updatePolicies(r, name.String(), change)
 }

@@ -70,7 +70,7 @@ func (s *policyService) unsupportedPolicyTable() []policy {
 
 func (s *policyService) newUnsupportedPolicy(m *unsupportedPolicy) policy {
 	name := cmp.Or(m.namespace, m.topic)
-	r := policy{
+	pol := policy{
 		namespace: m.namespace, topic: m.topic, field: m.field, topicMethod: http.MethodPost, namespaceMethod: http.MethodPost,
 		unsetStatus: http.StatusOK, emptyUnsets: true, unsetValue: m.unsetValue, defaultValue: m.defaultValue, plainText: m.plainText,
 		get: func(p *catalog.Policies) any { return opaqueValue(p, name) },
@@ -90,16 +90,16 @@ func (s *policyService) newUnsupportedPolicy(m *unsupportedPolicy) policy {
 		unset: func(p *catalog.Policies) { setOpaqueValue(p, name, nil) },
 	}
 	if m.put {
-		r.namespaceMethod = http.MethodPut
+		pol.namespaceMethod = http.MethodPut
 	}
-	return r
+	return pol
 }
 
 // clusterListPolicy returns a policy whose value is a list of clusters that contains no other than
 // this one.
 func (s *policyService) clusterListPolicy(m *unsupportedPolicy) policy {
-	r := s.newUnsupportedPolicy(m)
-	r.set = func(p *catalog.Policies, data []byte) error {
+	pol := s.newUnsupportedPolicy(m)
+	pol.set = func(p *catalog.Policies, data []byte) error {
 		var clusters []string
 		if json.Unmarshal(data, &clusters) != nil {
 			return rest.Errorf(http.StatusBadRequest, "Body must be a list of clusters")
@@ -112,7 +112,7 @@ func (s *policyService) clusterListPolicy(m *unsupportedPolicy) policy {
 		}
 		return nil
 	}
-	return r
+	return pol
 }
 
 // opaqueValue returns the JSON that was stored for a policy that the core does not interpret, or

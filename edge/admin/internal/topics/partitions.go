@@ -94,7 +94,7 @@ func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (a
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions %d is too large", count.n)
 	}
 	if err == nil && len(count.properties) > 0 {
-		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(actual map[string]string) { maps.Copy(actual, count.properties) })
+		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(current map[string]string) { maps.Copy(current, count.properties) })
 	}
 	return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
 }
@@ -104,13 +104,13 @@ func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (a
 	if _, err := rest.DecodeBody(r, &count); err != nil {
 		return nil, err
 	}
-	actual, ok := s.Broker.Catalog().Partitions(name)
+	current, ok := s.Broker.Catalog().Partitions(name)
 	switch {
 	case !ok:
 		return nil, rest.Errorf(http.StatusConflict, "Topic %s is not the partitioned topic.", name)
-	case int64(count.n) < int64(actual):
+	case int64(count.n) < int64(current):
 		return nil, rest.Errorf(http.StatusUnprocessableEntity,
-			"Desired partitions %d can't be less than the current partitions %d.", count.n, actual)
+			"Desired partitions %d can't be less than the current partitions %d.", count.n, current)
 	}
 	err := s.Broker.UpdatePartitions(r.Context(), name, int(count.n))
 	if errors.Is(err, edge.ErrBadRequest) {

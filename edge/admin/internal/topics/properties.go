@@ -61,12 +61,12 @@ func (s *topicService) putProperties(r *http.Request, name edge.TopicName) (any,
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeProperties(r, name, func(actual map[string]string) { maps.Copy(actual, properties) })
+	return nil, s.changeProperties(r, name, func(current map[string]string) { maps.Copy(current, properties) })
 }
 
 func (s *topicService) deleteProperty(r *http.Request, name edge.TopicName) (any, error) {
 	key := r.URL.Query().Get("key")
-	return nil, s.changeProperties(r, name, func(actual map[string]string) { delete(actual, key) })
+	return nil, s.changeProperties(r, name, func(current map[string]string) { delete(current, key) })
 }
 
 func (s *topicService) changeProperties(r *http.Request, name edge.TopicName, change func(map[string]string)) error {

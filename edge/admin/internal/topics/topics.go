@@ -105,7 +105,7 @@ func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, e
 	if len(properties) == 0 {
 		return nil, nil
 	}
-	return nil, s.changeProperties(r, name, func(actual map[string]string) { maps.Copy(actual, properties) })
+	return nil, s.changeProperties(r, name, func(current map[string]string) { maps.Copy(current, properties) })
 }
 
 // checkPartitionName rejects a name with a partition suffix unless a partitioned topic has that
