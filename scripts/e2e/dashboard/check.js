@@ -137,7 +137,7 @@ const checks = {
   },
 
   async 'messages are decoded with their schemas'(browser) {
-    const reading = (previous) => `{"celsius":21.3,"count":-9007199254740993,"previous":${previous},"limits":{"°C":[-5,300]},"state":"ON"}`
+    const reading = (previous) => `{"celsius":21.3,"count":-9007199254740993,"limits":{"°C":[-5,300]},"previous":${previous},"state":"ON"}`
     const pair = `{"key":"pump","value":${reading(null)}}`
     const page = await open(browser, small)
     for (const [shape, wanted] of Object.entries({
