@@ -8,15 +8,15 @@ import (
 	"wayside/edge"
 )
 
-// Action is something that a role may be allowed to do with topics. Who has one of the two
-// may look topics up too (protocol 2.3).
+// Action is an operation on topics that can be granted to a role. Either action also allows
+// lookups.
 type Action string
 
-// Permissions are the rights of roles on a namespace or topic. A value that is in use is not
-// changed any more.
+// Permissions maps roles to the actions they are granted on a namespace or topic. A published value
+// is immutable.
 type Permissions map[string][]Action
 
-// The rights, as Pulsar names them.
+// The actions, named as in Pulsar.
 const (
 	Produce Action = "produce"
 	Consume Action = "consume"
@@ -55,7 +55,7 @@ func (a *Authorizer) IsSuperuser(role string) bool {
 	return !a.cfg.Enabled || role == edge.SystemPrincipal || slices.Contains(a.cfg.Superusers, role)
 }
 
-// IsTenantAdmin reports whether a role may do everything in a tenant.
+// IsTenantAdmin reports whether role has every permission within tenant.
 func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 	if a.IsSuperuser(role) {
 		return true
@@ -64,8 +64,8 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 	return slices.Contains(t.AdminRoles, role)
 }
 
-// Allow says why a role may not do something, what, that one of the rights on a topic is
-// enough for. It looks at memory only.
+// Allow returns an error unless role is granted one of actions on the topic. operation names the
+// request in the error. It does not block.
 func (a *Authorizer) Allow(role, what string, name edge.TopicName, actions ...Action) error {
 	base, _ := name.Partition()
 	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() || a.catalog.isGranted(name.NamespaceName(), role, actions) || a.catalog.isGranted(base.String(), role, actions) {
@@ -74,8 +74,8 @@ func (a *Authorizer) Allow(role, what string, name edge.TopicName, actions ...Ac
 	return a.denial(name.Tenant, what)
 }
 
-// AllowNamespace is Allow for what concerns all topics of a tenant/namespace: a right on a
-// single one is not enough.
+// AllowNamespace is like Allow for a request that covers all topics in the namespace ns. A grant on
+// a single topic is not enough.
 func (a *Authorizer) AllowNamespace(role, what, tenant, ns string) error {
 	if a.IsTenantAdmin(role, tenant) || a.catalog.isGranted(ns, role, []Action{Produce, Consume}) {
 		return nil
@@ -92,7 +92,8 @@ func (a *Authorizer) denial(tenant, what string) error {
 	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, what)
 }
 
-// AllowSubscribe is Allow for a consumer. A subscription that has roles of its own is theirs.
+// AllowSubscribe is like Allow for a consumer. If roles are set for the subscription, role must
+// also be one of them.
 func (a *Authorizer) AllowSubscribe(role string, name edge.TopicName, subscription string) error {
 	own := a.catalog.Policies(name.NamespaceName()).SubscriptionRoles
 	if own != nil && !a.IsTenantAdmin(role, name.Tenant) {
@@ -130,7 +131,7 @@ func (a *Authorizer) AllowManage(role string, name edge.TopicName, subscription 
 }
 
 // AllowConsume returns an error wrapping ErrUnauthorized if role may not create, consume or
-// acknowledge on a subscription. No role may on one that Options.Reserved holds, because
+// acknowledge on a subscription. No role may do so on a protected system subscription, because
 // acknowledgements leave no gap record. It does not block.
 func (a *Authorizer) AllowConsume(role string, name edge.TopicName, subscription string) error {
 	if a.isProtected(name, subscription) {
@@ -144,18 +145,18 @@ func (a *Authorizer) IsInternalTopic(name edge.TopicName) bool {
 	return a.cfg.InternalTopic != nil && a.cfg.InternalTopic(name)
 }
 
-// isProtected reports whether a subscription is reserved through Options.Reserved.
+// isProtected reports whether a subscription is a protected system subscription.
 func (a *Authorizer) isProtected(name edge.TopicName, subscription string) bool {
 	return a.cfg.SystemSubscription != nil && a.cfg.SystemSubscription(name, subscription).Protected
 }
 
-// isGranted reports whether a role has one of the rights by what is set for a namespace or topic.
+// isGranted reports whether the policies of scope, a namespace or topic, grant role one of actions.
 func (c *Catalog) isGranted(of, role string, any []Action) bool {
 	set := c.Policies(of).Permissions
 	return set != nil && slices.ContainsFunc((*set)[role], func(r Action) bool { return slices.Contains(any, r) })
 }
 
-// TopicPermissions are the grants on single topics of a namespace, by their full names.
+// TopicPermissions returns the topic-level grants in the namespace ns, by full topic name.
 func (c *Catalog) TopicPermissions(ns string) map[string]Permissions {
 	c.mu.RLock()
 	defer c.mu.RUnlock()

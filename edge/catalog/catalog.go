@@ -17,33 +17,32 @@ import (
 	"wayside/edge/internal/pressure"
 )
 
-// Catalog is what exists besides messages: tenants, namespaces, partition counts,
-// schemas. All but the schemas is in memory, and each change is durable before it is
-// answered.
+// Catalog holds tenants, namespaces, partition counts and policies. It is safe for concurrent use.
+// A method that changes it blocks until the change is durable.
 type Catalog struct {
 	store    edge.KV
-	static   map[string]*Policies // of the configuration, by namespace; not changed
-	shadowed map[string]*Policies // what was stored for these at the start
+	static   map[string]*Policies // from the configuration file, by namespace; read-only
+	shadowed map[string]*Policies // the stored policies of the static namespaces at startup
 
-	writeMu sync.Mutex // one change at a time, held over its commit
+	writeMu sync.Mutex // serializes changes; held until the commit
 
 	pressure *pressure.Monitor // limits changes; nil while loading
 
-	mu              sync.RWMutex     // leaf
+	mu              sync.RWMutex     // leaf lock
 	sizes           map[string]int64 // see entryBytes
 	tenants         map[string]Tenant
 	namespaces      map[string][]byte
 	partitionCounts map[edge.TopicName]int
-	policies        map[string]*Policies // by namespace, or by a topic's base name
+	policies        map[string]*Policies // by namespace or base topic name
 }
 
-// Tenant is the top of a topic's name.
+// Tenant holds the settings of a Pulsar tenant.
 type Tenant struct {
 	AdminRoles      []string `json:"adminRoles"`
 	AllowedClusters []string `json:"allowedClusters"`
 }
 
-// Bounds of the catalog; each entry is held in memory.
+// Limits that bound the catalog's memory.
 const (
 	maxTenants       = 1_000
 	maxNamespaces    = 10_000
@@ -52,14 +51,14 @@ const (
 	maxNamespaceData = 64 << 10 // bytes of a namespace's policies
 )
 
-// Keys of the catalog among the store's values.
+// Key prefixes in the store's key-value space.
 const (
 	keyTenant     = "catalog/tenant/"
 	keyNamespace  = "catalog/namespace/"
 	keyPartitions = "catalog/partitions/"
 )
 
-// Load reads everything, and makes public/default in a new store.
+// Load reads the catalog from store. In a new store it creates the namespace public/default.
 func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 	c := &Catalog{
 		store:   store,
@@ -133,13 +132,13 @@ func (c *Catalog) load(key string, value []byte) error {
 		err = c.loadPolicies(key[len(keyPolicies):], value)
 	}
 	if err != nil {
-		return fmt.Errorf("value %q: %w", key, err)
+		return fmt.Errorf("load catalog key %q: %w", key, err)
 	}
 	return nil
 }
 
-// put makes a value durable, and visible by apply once it is, even if the caller has
-// gone meanwhile. c.change is held.
+// put stores a value, or deletes it if value is nil. Once that is durable it calls apply under
+// c.mu, even if ctx has been canceled. The caller must hold c.writeMu.
 func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func()) error {
 	size := entryBytes(key, value)
 	c.mu.RLock()
@@ -170,14 +169,14 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 	return nil
 }
 
-// Tenants lists the names, sorted.
+// Tenants returns the sorted names of all tenants.
 func (c *Catalog) Tenants() []string {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return slices.Sorted(maps.Keys(c.tenants))
 }
 
-// Tenant returns one tenant, or false.
+// Tenant returns the named tenant and whether it exists.
 func (c *Catalog) Tenant(name string) (Tenant, bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -185,7 +184,7 @@ func (c *Catalog) Tenant(name string) (Tenant, bool) {
 	return t, ok
 }
 
-// PutTenant creates or changes a tenant. It may wait.
+// PutTenant creates or replaces a tenant.
 func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 	if !edge.ValidPart(name) {
 		return fmt.Errorf("%w: tenant %q", edge.ErrInvalidTopicName, name)
@@ -193,7 +192,7 @@ func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	if _, ok := c.Tenant(name); !ok && len(c.Tenants()) >= maxTenants {
-		return fmt.Errorf("%w: %d tenants exist", edge.ErrLimit, maxTenants)
+		return fmt.Errorf("%w: at most %d tenants are allowed", edge.ErrLimit, maxTenants)
 	}
 	raw, err := json.Marshal(t)
 	if err != nil {
@@ -202,7 +201,7 @@ func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 	return c.put(ctx, keyTenant+name, raw, func() { c.tenants[name] = t })
 }
 
-// DeleteTenant removes a tenant without namespaces. It may wait.
+// DeleteTenant deletes a tenant. The error wraps edge.ErrNotEmpty if it still has namespaces.
 func (c *Catalog) DeleteTenant(ctx context.Context, name string) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
@@ -215,7 +214,7 @@ func (c *Catalog) DeleteTenant(ctx context.Context, name string) error {
 	return c.put(ctx, keyTenant+name, nil, func() { delete(c.tenants, name) })
 }
 
-// Namespaces lists a tenant's namespaces as tenant/namespace, sorted.
+// Namespaces returns the sorted namespaces of a tenant, each as "tenant/namespace".
 func (c *Catalog) Namespaces(tenant string) []string {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -229,7 +228,7 @@ func (c *Catalog) Namespaces(tenant string) []string {
 	return names
 }
 
-// HasNamespace reports whether tenant/namespace exists.
+// HasNamespace reports whether the namespace ns, given as "tenant/namespace", exists.
 func (c *Catalog) HasNamespace(ns string) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -245,14 +244,15 @@ func (c *Catalog) NamespaceData(ns string) ([]byte, bool) {
 	return raw, ok
 }
 
-// CreateNamespace makes tenant/namespace. It may wait.
+// CreateNamespace creates the namespace ns, given as "tenant/namespace". The tenant must exist.
+// policies is JSON or nil, and is retained.
 func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byte) error {
 	tenant, local, ok := strings.Cut(ns, "/")
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(local) {
 		return fmt.Errorf("%w: namespace %q", edge.ErrInvalidTopicName, ns)
 	}
 	if len(policies) > maxNamespaceData {
-		return fmt.Errorf("%w: policies of %d bytes", edge.ErrLimit, len(policies))
+		return fmt.Errorf("%w: namespace policies of %d bytes are too large", edge.ErrLimit, len(policies))
 	}
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
@@ -266,7 +266,7 @@ func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byt
 	n := len(c.namespaces)
 	c.mu.RUnlock()
 	if n >= maxNamespaces {
-		return fmt.Errorf("%w: %d namespaces exist", edge.ErrLimit, n)
+		return fmt.Errorf("%w: at most %d namespaces are allowed", edge.ErrLimit, n)
 	}
 	if policies == nil {
 		policies = []byte("{}")
@@ -274,8 +274,8 @@ func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byt
 	return c.put(ctx, keyNamespace+ns, policies, func() { c.namespaces[ns] = policies })
 }
 
-// UpdateNamespaceData lets change replace what a namespace was created with. It may wait.
-// What change refuses is returned and nothing changes.
+// UpdateNamespaceData replaces the data of a namespace with the result of change. If change fails,
+// its error is returned and the data is unchanged.
 func (c *Catalog) UpdateNamespaceData(ctx context.Context, ns string, change func([]byte) ([]byte, error)) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
@@ -288,18 +288,20 @@ func (c *Catalog) UpdateNamespaceData(ctx context.Context, ns string, change fun
 		return err
 	}
 	if len(next) > maxPolicyBytes {
-		return fmt.Errorf("%w: what is noted with namespace %s takes %d bytes, at most %d", edge.ErrLimit, ns, len(next), maxPolicyBytes)
+		return fmt.Errorf("%w: the data of namespace %s is %d bytes, but the maximum is %d", edge.ErrLimit, ns, len(next), maxPolicyBytes)
 	}
 	return c.put(ctx, keyNamespace+ns, next, func() { c.namespaces[ns] = next })
 }
 
+// DeleteNamespace deletes the record of a namespace. The caller must delete its topics and
+// policies.
 func (c *Catalog) DeleteNamespace(ctx context.Context, ns string) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	return c.put(ctx, keyNamespace+ns, nil, func() { delete(c.namespaces, ns) })
 }
 
-// EnsureNamespace makes a namespace, and its tenant, where they are missing.
+// EnsureNamespace creates a namespace and its tenant if they do not exist.
 func (c *Catalog) EnsureNamespace(ctx context.Context, tenant, ns string) error {
 	if c.HasNamespace(ns) {
 		return nil
@@ -340,8 +342,8 @@ func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte
 	return nil, "deleted"
 }
 
-// LoadRetention reads from a store's values of which topics a policy keeps what is acknowledged.
-// It is for work on a store that no broker has.
+// LoadRetention reads the policies from a store that no broker is using. It returns a function that
+// reports whether a topic has a retention policy.
 func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
 	c := &Catalog{policies: map[string]*Policies{}, sizes: map[string]int64{}}
 	var bad error
@@ -353,17 +355,18 @@ func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
 	return c.Retains, errors.Join(err, bad, unread, json.Unmarshal(fixed, &c.policies))
 }
 
-// Retains reports whether something acknowledged is kept of a topic.
+// Retains reports whether a retention policy keeps the acknowledged messages of a topic.
 func (c *Catalog) Retains(name edge.TopicName) bool {
 	return c.HasPolicies() && c.Effective(name).Retention.Enabled()
 }
 
 type systemTopicKey struct{}
 
-// WithSystemTopic marks a context with which the broker creates a topic that it needs itself,
-// such as a dead-letter topic. Open and Metadata do not refuse such a topic for lack of memory.
+// WithSystemTopic marks a context with which the broker creates a topic that it needs itself, such
+// as a dead-letter topic. Such a topic is not rejected for lack of memory.
 func WithSystemTopic(ctx context.Context) context.Context {
 	return context.WithValue(ctx, systemTopicKey{}, true)
 }
 
+// IsSystemTopic reports whether ctx was marked by WithSystemTopic.
 func IsSystemTopic(ctx context.Context) bool { return ctx.Value(systemTopicKey{}) != nil }

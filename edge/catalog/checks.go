@@ -8,18 +8,15 @@ import (
 	"wayside/edge"
 )
 
-// What policies say of single messages, of who publishes them and of who subscribes
-// (protocol 3.11). What is refused is refused alone, its client goes on.
-
-// requiresEncryption reports whether what is not encrypted end to end is refused.
+// requiresEncryption reports whether messages must be end-to-end encrypted.
 func (p *Policies) requiresEncryption() bool {
 	return p.EncryptionRequired != nil && *p.EncryptionRequired
 }
 
-// DelaysDelivery reports whether messages wait for their time.
+// DelaysDelivery reports whether delayed delivery is enabled.
 func (p *Policies) DelaysDelivery() bool { return p.DelayedDelivery == nil || p.DelayedDelivery.Active }
 
-// CheckProducer says why a producer is not let in.
+// CheckProducer returns an error if the policies reject a producer on topic t.
 func (p *Policies) CheckProducer(t edge.TopicName, o *edge.ProducerOptions) error {
 	if p.requiresEncryption() && !o.Encrypted && !o.System {
 		return fmt.Errorf("%w: Encryption is required in %s", edge.ErrBadRequest, t)
@@ -27,7 +24,8 @@ func (p *Policies) CheckProducer(t edge.TopicName, o *edge.ProducerOptions) erro
 	return nil
 }
 
-// CheckMessage says why a message is not taken. A chunk may be as large as any.
+// CheckMessage returns an error if the policies reject a message. The error affects only that
+// message, not its producer. Chunks are exempt from the size limit.
 func (p *Policies) CheckMessage(m *edge.Message) error {
 	f, d := &m.Meta, p.DelayedDelivery
 	switch {
@@ -41,21 +39,16 @@ func (p *Policies) CheckMessage(m *edge.Message) error {
 	return nil
 }
 
-// CheckSubscriptionType says why a type of subscription is not allowed.
+// CheckSubscriptionType returns an error if the policies do not allow the subscription type.
 func (p *Policies) CheckSubscriptionType(t edge.TopicName, o *edge.SubscribeOptions) error {
 	if p.SubscriptionTypes != nil && !o.System && o.Type.Valid() && !slices.Contains(*p.SubscriptionTypes, o.Type.String()) {
-		text := fmt.Sprintf("Topic[{%s}] doesn't support %s sub type!", t, o.Type) // the reference's own words
+		text := fmt.Sprintf("Topic[{%s}] doesn't support %s sub type!", t, o.Type) // Pulsar's wording
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, text)
 	}
 	return nil
 }
 
-// Backlog quotas of topics and namespaces (protocol 3.11). The store's own quota stands
-// in housekeeper.go. Until a round of housekeeping sees that a quota is exceeded
-// producers go on; a new one is looked at when it comes. What is evicted by age is what
-// is too old, where the reference drops whole closed ledgers only.
-
-// BacklogLimits are the limits in bytes and seconds, −1 for none.
+// BacklogLimits returns the backlog quotas in bytes and seconds. -1 means no limit.
 func (p *Policies) BacklogLimits() (size, seconds int64) {
 	size, seconds = -1, -1
 	if p.BacklogSize != nil && p.BacklogSize.Size >= 0 {
@@ -67,7 +60,7 @@ func (p *Policies) BacklogLimits() (size, seconds int64) {
 	return size, seconds
 }
 
-// Err is what producers are told by the quota's policy, nil if they are not.
+// Err returns the error for producers while the quota is exceeded, or nil if the policy evicts.
 func (q *BacklogQuota) Err() error {
 	switch q.Policy {
 	case QuotaHold:
@@ -78,7 +71,7 @@ func (q *BacklogQuota) Err() error {
 	return nil
 }
 
-// Enabled reports whether anything is kept that is acknowledged.
+// Enabled reports whether acknowledged messages are retained. r may be nil.
 func (r *Retention) Enabled() bool { return r != nil && r.Minutes != 0 && r.MiB != 0 }
 
 // Covers reports whether a topic that has been inactive for the given time is still within its
@@ -87,13 +80,13 @@ func (r *Retention) Covers(inactive time.Duration) bool {
 	return r.Enabled() && (r.Minutes < 0 || int64(inactive/time.Minute) < r.Minutes)
 }
 
-// Applies reports whether a topic goes when it has no clients.
+// Applies reports whether the policy deletes a topic once it has no clients. p may be nil.
 func (p *InactiveTopics) Applies(r *edge.TopicSummary) bool {
 	return p != nil && p.Delete && (r.Subscriptions == 0 || p.Mode == InactiveCaughtUp && r.BacklogBytes == 0)
 }
 
-// Enabled reports whether the rate bounds anything.
+// Enabled reports whether r sets a limit. r may be nil.
 func (r *DispatchRate) Enabled() bool { return r != nil && (r.Messages > 0 || r.Bytes > 0) }
 
-// Enabled reports whether the rate bounds anything.
+// Enabled reports whether r sets a limit. r may be nil.
 func (r *PublishRate) Enabled() bool { return r != nil && (r.Messages > 0 || r.Bytes > 0) }

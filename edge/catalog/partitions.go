@@ -10,7 +10,7 @@ import (
 	"wayside/edge"
 )
 
-// Partitions returns the partition count of a base name, or false.
+// Partitions returns the partition count of a topic and whether it is partitioned.
 func (c *Catalog) Partitions(base edge.TopicName) (int, bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -18,7 +18,7 @@ func (c *Catalog) Partitions(base edge.TopicName) (int, bool) {
 	return n, ok
 }
 
-// PartitionedTopics lists the base names in a namespace, sorted.
+// PartitionedTopics returns the sorted base names of the partitioned topics in a namespace.
 func (c *Catalog) PartitionedTopics(namespace string) []edge.TopicName {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -38,13 +38,13 @@ const keyPartitionProperties = "catalog/properties/"
 // maxPartitionProperties is the size limit of the properties as JSON, the same as for a plain topic.
 const maxPartitionProperties = edge.MaxProperties / 2
 
-// PartitionProperties are what administrators noted with a partitioned topic, nil where
-// nothing ever was. They are in the store and not in memory.
+// PartitionProperties reads the properties of a partitioned topic from the store. It returns nil if
+// none were ever set.
 func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[string]string, err error) {
 	key := keyPartitionProperties + base.String()
 	var bad error
 	err = c.store.ScanValues(key, func(found string, value []byte) bool {
-		if found == key { // else a longer name: this one has nothing
+		if found == key { // the scan also matches longer keys
 			bad = json.Unmarshal(value, &properties)
 		}
 		return false
@@ -58,8 +58,8 @@ func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[strin
 	return properties, nil
 }
 
-// UpdatePartitionProperties lets change edit the properties of a partitioned topic and
-// makes them durable. It may wait. ErrLimit if they become too large; then nothing changes.
+// UpdatePartitionProperties applies change to the properties of a partitioned topic and saves them.
+// If they become too large, it returns an error wrapping edge.ErrLimit and changes nothing.
 func (c *Catalog) UpdatePartitionProperties(ctx context.Context, base edge.TopicName, change func(map[string]string)) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
@@ -76,16 +76,16 @@ func (c *Catalog) UpdatePartitionProperties(ctx context.Context, base edge.Topic
 	change(next)
 	raw, err := json.Marshal(next)
 	if err != nil {
-		return fmt.Errorf("write properties of %s: %w", base, err)
+		return fmt.Errorf("encode properties of %s: %w", base, err)
 	}
 	if len(raw) > maxPartitionProperties {
-		return fmt.Errorf("%w: properties of topic %s take %d bytes, at most %d", edge.ErrLimit, base, len(raw), maxPartitionProperties)
+		return fmt.Errorf("%w: the properties of topic %s are %d bytes, but the maximum is %d", edge.ErrLimit, base, len(raw), maxPartitionProperties)
 	}
 	return c.put(ctx, keyPartitionProperties+base.String(), raw, func() {})
 }
 
-// deletePartitionProperties drops them, before their topic goes: the next of its name
-// begins without. c.change is held.
+// deletePartitionProperties runs before the topic is deleted, so that a new topic with the same
+// name does not inherit the properties. The caller must hold c.writeMu.
 func (c *Catalog) deletePartitionProperties(ctx context.Context, base edge.TopicName) error {
 	if have, err := c.PartitionProperties(base); err == nil && have == nil {
 		return nil
@@ -105,7 +105,7 @@ func (c *Catalog) AddPartitioned(ctx context.Context, base edge.TopicName, n int
 	count := len(c.partitionCounts)
 	c.mu.RUnlock()
 	if count >= maxPartitioned {
-		return fmt.Errorf("%w: %d partitioned topics exist", edge.ErrLimit, count)
+		return fmt.Errorf("%w: at most %d partitioned topics are allowed", edge.ErrLimit, count)
 	}
 	return c.setPartitions(ctx, base, n)
 }
@@ -113,10 +113,10 @@ func (c *Catalog) AddPartitioned(ctx context.Context, base edge.TopicName, n int
 // CheckPartitioned returns an error if base cannot name a new topic with n partitions.
 func CheckPartitioned(base edge.TopicName, n int) error {
 	if n < 1 || n > maxPartitions {
-		return fmt.Errorf("%w: number of partitions has to be from 1 to %d", edge.ErrBadRequest, maxPartitions)
+		return fmt.Errorf("%w: number of partitions must be between 1 and %d", edge.ErrBadRequest, maxPartitions)
 	}
 	if _, i := base.Partition(); i >= 0 {
-		return fmt.Errorf("%w: %s names a partition", edge.ErrInvalidTopicName, base)
+		return fmt.Errorf("%w: %s is the name of a partition", edge.ErrInvalidTopicName, base)
 	}
 	if len(keyPartitions)+len(base.String()) > edge.MaxValueKey {
 		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic", edge.ErrInvalidTopicName, len(base.String()))

@@ -9,96 +9,98 @@ import (
 	"wayside/edge"
 )
 
-// Policies are rules that somebody set for a namespace or a topic (protocol 3.11). What
-// is nil says nothing: then the next wider rule holds, at last the broker's options. A
-// value handed out is shared and is not changed any more. The names in JSON are Pulsar's.
+// Policies are the settings of a namespace or topic. A nil field inherits from the namespace, and
+// then from the broker's options. A value returned by the Catalog is shared and must not be
+// modified. The JSON names are Pulsar's.
 type Policies struct {
 	BacklogSize *BacklogQuota `json:"destination_storage,omitempty"`
 	BacklogAge  *BacklogQuota `json:"message_age,omitempty"`
 	Retention   *Retention    `json:"retention_policies,omitempty"`
-	TTL         *int64        `json:"message_ttl_in_seconds,omitempty"` // 0 for none
+	TTL         *int64        `json:"message_ttl_in_seconds,omitempty"` // 0 disables the TTL
 
-	CompactionThreshold *int64 `json:"compaction_threshold,omitempty"` // bytes not compacted yet, 0 for by hand alone
+	CompactionThreshold *int64 `json:"compaction_threshold,omitempty"` // uncompacted bytes; 0 means manual compaction only
 
 	Deduplication *bool `json:"deduplicationEnabled,omitempty"`
 
-	// Counts that may exist, 0 for no limit but the broker's own.
+	// Maximum counts. With 0, only the broker's limit applies.
 	Producers                *int64 `json:"max_producers_per_topic,omitempty"`
 	Consumers                *int64 `json:"max_consumers_per_topic,omitempty"`
 	ConsumersPerSubscription *int64 `json:"max_consumers_per_subscription,omitempty"`
 	Subscriptions            *int64 `json:"max_subscriptions_per_topic,omitempty"`
-	Topics                   *int64 `json:"max_topics_per_namespace,omitempty"` // of a namespace
+	Topics                   *int64 `json:"max_topics_per_namespace,omitempty"` // namespace only
 
-	// Messages that may be out without an acknowledgement, 0 for no limit: where they say
-	// nothing the options hold.
+	// Maximum numbers of unacknowledged messages. 0 means no limit.
 	UnackedPerConsumer     *int64 `json:"max_unacked_messages_per_consumer,omitempty"`
 	UnackedPerSubscription *int64 `json:"max_unacked_messages_per_subscription,omitempty"`
 
 	PublishRate      *PublishRate   `json:"publishMaxMessageRate,omitempty"`
 	DispatchRate     *DispatchRate  `json:"topicDispatchRate,omitempty"`
 	SubscriptionRate *DispatchRate  `json:"subscriptionDispatchRate,omitempty"`
-	ReplicatorRate   *DispatchRate  `json:"replicatorDispatchRate,omitempty"` // in its place for the uplink's subscriptions
+	ReplicatorRate   *DispatchRate  `json:"replicatorDispatchRate,omitempty"` // replaces SubscriptionRate for the uplink
 	SubscribeRate    *SubscribeRate `json:"clusterSubscribeRate,omitempty"`
 
-	// SubscriptionTypes are those that consumers may have, by SubscriptionType's names; all if nil.
+	// SubscriptionTypes lists the allowed subscription types by name. Nil allows all.
 	SubscriptionTypes  *[]string        `json:"subscription_types_enabled,omitempty"`
-	MessageSize        *int64           `json:"maxMessageSize,omitempty"`      // bytes of an entry, 0 for none but the broker's; of a topic
-	EncryptionRequired *bool            `json:"encryption_required,omitempty"` // of a namespace
+	MessageSize        *int64           `json:"maxMessageSize,omitempty"`      // bytes per entry, 0 for the broker's limit; topic only
+	EncryptionRequired *bool            `json:"encryption_required,omitempty"` // namespace only
 	DelayedDelivery    *DelayedDelivery `json:"delayed_delivery_policies,omitempty"`
 
-	// Schemas (see Policy). The older strategy is a namespace's; both are names.
+	// Schema settings; see schema.Policy. SchemaAutoUpdateStrategy is Pulsar's deprecated form of
+	// SchemaStrategy and applies to namespaces only.
 	SchemaStrategy           *string `json:"schema_compatibility_strategy,omitempty"`
 	SchemaAutoUpdateStrategy *string `json:"schema_auto_update_compatibility_strategy,omitempty"`
-	SchemaAutoUpdate         *bool   `json:"is_allow_auto_update_schema,omitempty"` // of a namespace
+	SchemaAutoUpdate         *bool   `json:"is_allow_auto_update_schema,omitempty"` // namespace only
 	SchemaEnforced           *bool   `json:"schema_validation_enforced,omitempty"`
 
-	// What comes into being by itself, and what goes again (inactive.go). Topics and the
-	// expiration are a namespace's.
+	// Automatic creation and deletion. AutoTopics and SubscriptionExpiry apply to namespaces only.
 	AutoTopics         *AutoTopics        `json:"autoTopicCreationOverride,omitempty"`
 	AutoSubscriptions  *AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
 	InactiveTopics     *InactiveTopics    `json:"inactive_topic_policies,omitempty"`
-	SubscriptionExpiry *int64             `json:"subscription_expiration_time_minutes,omitempty"` // without consumers; 0 for never
+	SubscriptionExpiry *int64             `json:"subscription_expiration_time_minutes,omitempty"` // minutes without consumers; 0 means never
 
-	// Who may do what. Those of a topic are beside those of its namespace, not in their place.
+	// Authorization. A topic's permissions add to those of its namespace.
 	Permissions       *Permissions         `json:"grants,omitempty"`
-	SubscriptionRoles *map[string][]string `json:"subscription_auth_roles,omitempty"` // of a namespace
+	SubscriptionRoles *map[string][]string `json:"subscription_auth_roles,omitempty"` // namespace only
 
-	// Noted are values in JSON, by name, that change nothing here and are only told back.
+	// Passthrough holds JSON values, by name, that the admin API stores and returns but that have
+	// no effect.
 	Noted *map[string]string `json:"noted,omitempty"`
 }
 
-// BrokerScope is what policies are set for that hold where a namespace says nothing. Of these
-// only AutoSubscriptions counts.
+// BrokerScope is the scope of the policies that apply when a namespace sets none. Only
+// AutoSubscriptions is read from it.
 const BrokerScope = "*"
 
-// BacklogQuota bounds what waits to be acknowledged.
+// BacklogQuota limits the backlog of a topic. Producers may exceed it until the broker's next
+// periodic check; a new producer is checked when it connects. Eviction by age drops exactly the
+// expired entries, whereas Pulsar drops only whole closed ledgers.
 type BacklogQuota struct {
-	Size   int64  `json:"limitSize"` // bytes; below 0 for no limit
-	Time   int64  `json:"limitTime"` // seconds; ≤ 0 for no limit
-	Policy string `json:"policy"`    // one of the three below
+	Size   int64  `json:"limitSize"` // bytes; < 0 means no limit
+	Time   int64  `json:"limitTime"` // seconds; <= 0 means no limit
+	Policy string `json:"policy"`    // QuotaHold, QuotaFail or QuotaEvict
 }
 
-// What happens beyond a backlog quota.
+// Values of BacklogQuota.Policy.
 const (
 	QuotaHold  = "producer_request_hold"
 	QuotaFail  = "producer_exception"
 	QuotaEvict = "consumer_backlog_eviction"
 )
 
-// Retention keeps acknowledged entries readable as long as they are younger than the one
-// and together smaller than the other; −1 is no limit, and 0 with 0 keeps nothing.
+// Retention keeps acknowledged entries readable while they are within both the age and the size
+// limit. -1 means no limit, and 0 retains nothing.
 type Retention struct {
 	Minutes int64 `json:"retentionTimeInMinutes"`
 	MiB     int64 `json:"retentionSizeInMB"`
 }
 
-// PublishRate bounds what all producers of a topic publish in a second; ≤ 0 is no limit.
+// PublishRate limits what all producers of a topic may publish per second. <= 0 means no limit.
 type PublishRate struct {
 	Messages int64 `json:"publishThrottlingRateInMsg"`
 	Bytes    int64 `json:"publishThrottlingRateInByte"`
 }
 
-// UnmarshalJSON leaves what is not said without a limit.
+// UnmarshalJSON decodes a rate. An omitted field means no limit.
 func (r *PublishRate) UnmarshalJSON(data []byte) error {
 	type plain PublishRate
 	p := plain{Messages: -1, Bytes: -1}
@@ -109,62 +111,62 @@ func (r *PublishRate) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// DelayedDelivery says whether messages wait for the time that their publisher wants.
+// DelayedDelivery controls whether the broker honors the delivery time of messages.
 type DelayedDelivery struct {
-	Tick     int64 `json:"tickTime"` // ms, kept and not used: delays are exact
+	Tick     int64 `json:"tickTime"` // ms; stored but unused, because delays are exact
 	Active   bool  `json:"active"`
-	MaxDelay int64 `json:"maxDeliveryDelayInMillis"` // that a publisher may ask for; ≤ 0 is no limit
+	MaxDelay int64 `json:"maxDeliveryDelayInMillis"` // longest delay a producer may request; <= 0 means no limit
 }
 
-// DispatchRate bounds what is delivered in a period; ≤ 0 is no limit.
+// DispatchRate limits deliveries per period. <= 0 means no limit.
 type DispatchRate struct {
 	Messages int64 `json:"dispatchThrottlingRateInMsg"`
 	Bytes    int64 `json:"dispatchThrottlingRateInByte"`
-	Relative bool  `json:"relativeToPublishRate"` // the limits come on top of what is published
-	Period   int64 `json:"ratePeriodInSecond"`    // seconds, ≥ 1
+	Relative bool  `json:"relativeToPublishRate"` // the limits are added to the publish rate
+	Period   int64 `json:"ratePeriodInSecond"`    // seconds, >= 1
 }
 
-// AutoTopics says what becomes of a topic that a client names and that is missing.
+// AutoTopics controls the automatic creation of topics.
 type AutoTopics struct {
 	Allow      bool   `json:"allowAutoTopicCreation"`
-	Type       string `json:"topicType,omitempty"`            // one of the two below, "" for the broker's
-	Partitions int64  `json:"defaultNumPartitions,omitempty"` // of a partitioned one
+	Type       string `json:"topicType,omitempty"`            // AutoPartitioned, AutoPlain, or "" for the broker's default
+	Partitions int64  `json:"defaultNumPartitions,omitempty"` // for AutoPartitioned
 }
 
-// Types of topics that come into being by themselves.
+// Values of AutoTopics.Type.
 const (
 	AutoPartitioned = "partitioned"
 	AutoPlain       = "non-partitioned"
 )
 
-// AutoSubscriptions says whether a missing durable subscription comes into being.
+// AutoSubscriptions controls the automatic creation of durable subscriptions.
 type AutoSubscriptions struct {
 	Allow bool `json:"allowAutoSubscriptionCreation"`
 }
 
-// InactiveTopics says when a topic goes that has no clients.
+// InactiveTopics controls the deletion of topics that have no clients.
 type InactiveTopics struct {
-	Mode    string `json:"inactiveTopicDeleteMode"`    // one of the two below
-	Seconds int64  `json:"maxInactiveDurationSeconds"` // without clients, ≥ 1
-	Delete  bool   `json:"deleteWhileInactive"`        // false: it stays
+	Mode    string `json:"inactiveTopicDeleteMode"`    // InactiveUnsubscribed or InactiveCaughtUp
+	Seconds int64  `json:"maxInactiveDurationSeconds"` // time without clients, >= 1
+	Delete  bool   `json:"deleteWhileInactive"`        // false disables deletion
 }
 
-// Which topics without clients go.
+// Values of InactiveTopics.Mode.
 const (
 	InactiveUnsubscribed = "delete_when_no_subscriptions"
 	InactiveCaughtUp     = "delete_when_subscriptions_caught_up"
 )
 
-// Bounds of policies: each value is held in memory.
+// Limits that bound the memory of policies.
 const (
-	maxPolicyOwners = 10_000 // namespaces and topics that have some of their own
+	maxPolicyOwners = 10_000 // namespaces and topics with policies
 	maxPolicyBytes  = 16 << 10
 )
 
-// keyPolicies is followed by tenant/namespace, or by a topic's full name without partition.
+// keyPolicies is followed by "tenant/namespace" or by a topic's full name without partition suffix.
 const keyPolicies = "catalog/policies/"
 
-// inherit gives the rules of a topic with those of its namespace where it has none.
+// inherit returns a copy of a topic's policies with unset fields taken from its namespace.
 func (p *Policies) inherit(wide *Policies) *Policies {
 	m := *p
 	m.BacklogSize, m.BacklogAge = cmp.Or(p.BacklogSize, wide.BacklogSize), cmp.Or(p.BacklogAge, wide.BacklogAge)
@@ -190,7 +192,8 @@ func (p *Policies) inherit(wide *Policies) *Policies {
 	return &m
 }
 
-// EffectiveLimit gives the smaller of a limit that is set, and not 0, and the broker's own.
+// EffectiveLimit returns the smaller of a policy limit and the broker's limit. A nil or
+// non-positive policy limit is ignored.
 func EffectiveLimit(set *int64, own int) int {
 	if set == nil || *set <= 0 {
 		return own
@@ -198,18 +201,19 @@ func EffectiveLimit(set *int64, own int) int {
 	return int(min(*set, int64(own)))
 }
 
-// Policies returns what is set for a namespace or a topic's base name itself, never nil.
+// Policies returns the policies set directly on scope, a namespace or base topic name. It never
+// returns nil.
 func (c *Catalog) Policies(of string) *Policies {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return cmp.Or(c.policies[of], &emptyPolicies)
 }
 
-// emptyPolicies is shared by all that have none. It is never written.
+// emptyPolicies is shared by all scopes without policies. It is never modified.
 var emptyPolicies Policies
 
-// Effective are the rules for a topic. The same value is given to all topics that have
-// none of their own.
+// Effective returns the policies of a topic, including inherited ones. Topics without policies
+// share the value of their namespace.
 func (c *Catalog) Effective(name edge.TopicName) *Policies {
 	base, _ := name.Partition()
 	wide, own := c.Policies(name.NamespaceName()), c.Policies(base.String())
@@ -228,7 +232,7 @@ func (c *Catalog) loadPolicies(of string, value []byte) error {
 	return nil
 }
 
-// UpdatePolicies lets change edit a copy of what is set, and makes it durable.
+// UpdatePolicies applies change to a copy of the policies of scope and saves the result.
 func (c *Catalog) UpdatePolicies(ctx context.Context, of string, change func(*Policies) error) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
@@ -237,7 +241,7 @@ func (c *Catalog) UpdatePolicies(ctx context.Context, of string, change func(*Po
 		return err
 	}
 	if len(keyPolicies)+len(of) > edge.MaxValueKey {
-		return fmt.Errorf("%w: a name of %d bytes is too long for policies of its own", edge.ErrBadRequest, len(of))
+		return fmt.Errorf("%w: cannot set policies: a name of %d bytes is too long", edge.ErrBadRequest, len(of))
 	}
 	stored, err := c.withoutStatic(of, next)
 	if err != nil {
@@ -245,7 +249,7 @@ func (c *Catalog) UpdatePolicies(ctx context.Context, of string, change func(*Po
 	}
 	raw, err := json.Marshal(&stored)
 	if err != nil {
-		return fmt.Errorf("write policies of %s: %w", of, err)
+		return fmt.Errorf("encode policies of %s: %w", of, err)
 	}
 	if next == emptyPolicies {
 		return c.put(ctx, keyPolicies+of, nil, func() { delete(c.policies, of) })
@@ -254,12 +258,12 @@ func (c *Catalog) UpdatePolicies(ctx context.Context, of string, change func(*Po
 	n, known := len(c.policies), c.policies[of] != nil
 	c.mu.RUnlock()
 	if !known && n >= maxPolicyOwners || len(raw) > maxPolicyBytes {
-		return fmt.Errorf("%w: %d namespaces and topics have policies, these take %d bytes", edge.ErrLimit, n, len(raw))
+		return fmt.Errorf("%w: too many or too large policies: %d namespaces and topics have policies, and these are %d bytes", edge.ErrLimit, n, len(raw))
 	}
 	return c.put(ctx, keyPolicies+of, raw, func() { c.policies[of] = &next })
 }
 
-// DeletePolicies drops what is set for a namespace or topic that goes.
+// DeletePolicies removes the policies of a namespace or topic that is being deleted.
 func (c *Catalog) DeletePolicies(ctx context.Context, of string) error {
 	if c.Policies(of) == &emptyPolicies {
 		return nil
@@ -267,13 +271,14 @@ func (c *Catalog) DeletePolicies(ctx context.Context, of string) error {
 	return c.UpdatePolicies(ctx, of, func(p *Policies) error { *p = Policies{}; return nil })
 }
 
-// SubscribeRate bounds how often one consumer may subscribe to a topic in a period; ≤ 0 is no limit.
+// SubscribeRate limits how often one consumer may subscribe to a topic per period. <= 0 means no
+// limit.
 type SubscribeRate struct {
 	Times  int64 `json:"subscribeThrottlingRatePerConsumer"`
-	Period int64 `json:"ratePeriodInSecond"` // seconds, ≥ 1
+	Period int64 `json:"ratePeriodInSecond"` // seconds, >= 1
 }
 
-// HasPolicies reports whether any namespace or topic has rules of its own.
+// HasPolicies reports whether any namespace or topic has policies.
 func (c *Catalog) HasPolicies() bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()

@@ -9,14 +9,13 @@ import (
 	"wayside/edge"
 )
 
-// keyOwner is followed by a hash of what was made: names may be longer than keys.
+// keyOwner is followed by a hash of the resource, because names can exceed the maximum key length.
 const keyOwner = "made/"
 
 type roleKey struct{}
 
-// WithRole says for whom the broker is asked with this context. Topics and durable
-// subscriptions that come into being by it count against Options.TopicsPerRole and
-// SubscriptionsPerRole.
+// WithRole returns a context for requests made on behalf of role. Topics and durable subscriptions
+// created with it count against the role's RoleLimits.
 func WithRole(ctx context.Context, role string) context.Context {
 	return context.WithValue(ctx, roleKey{}, role)
 }
@@ -30,7 +29,7 @@ func RoleFrom(ctx context.Context) string {
 	return edge.SystemPrincipal
 }
 
-// Resource is a topic, or with a name one of its durable subscriptions.
+// Resource identifies a topic or, if Subscription is set, one of its durable subscriptions.
 type Resource struct {
 	Topic        edge.TopicName
 	Subscription string
@@ -41,14 +40,15 @@ func (m Resource) key() string {
 	return fmt.Sprintf("%s%x", keyOwner, sum[:16])
 }
 
-// quotaKey names one of a role's two counts.
+// quotaKey selects a role's topic count or subscription count.
 type quotaKey struct {
 	role          string
 	subscriptions bool
 }
 
-// RoleQuota remembers which role has made what, for as long as that exists, so that one device gone
-// wrong cannot use up what all may have. Nothing is noted of superusers, nor without authorization.
+// RoleQuota tracks which role created each topic and durable subscription, so that one faulty
+// device cannot exhaust the broker's limits. Superusers are not tracked. It is safe for concurrent
+// use.
 type RoleQuota struct {
 	auth   *Authorizer
 	limits RoleLimits
@@ -86,12 +86,12 @@ func LoadRoleQuota(auth *Authorizer, limits RoleLimits, exists func(edge.TopicNa
 	return q, err
 }
 
-// save is not waited for: what a failing disk loses of it makes a count wrong by one.
+// save does not wait for the write. A lost write makes a count wrong by one.
 func (q *RoleQuota) save(key string, value []byte) {
 	q.auth.catalog.store.PutValue(key, value, func(error) {})
 }
 
-// CheckTopics says why the context's role may not make so many more topics.
+// CheckTopics returns an error if the role in ctx may not create that many more topics.
 func (q *RoleQuota) CheckTopics(ctx context.Context, topics int) error {
 	role := RoleFrom(ctx)
 	if q.auth.IsSuperuser(role) {
@@ -108,12 +108,13 @@ func (q *RoleQuota) checkLocked(a quotaKey, more int) error {
 		most, of = q.limits.Subscriptions, "subscriptions"
 	}
 	if q.counts[a]+more > most {
-		return edge.WithHint(edge.ErrLimit, "Role %s has made %d of the %d %s that it may: delete some, or raise limits.%[4]s_per_role", a.role, q.counts[a], most, of)
+		return edge.WithHint(edge.ErrLimit, "Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", a.role, q.counts[a], most, of)
 	}
 	return nil
 }
 
-// Acquire counts what is about to be made for the context's role, or says why it may not be.
+// Acquire charges a resource that is about to be created to the role in ctx. The error wraps
+// edge.ErrLimit if the role is at its limit.
 func (q *RoleQuota) Acquire(ctx context.Context, what Resource) error {
 	role := RoleFrom(ctx)
 	if q.auth.IsSuperuser(role) {
@@ -121,7 +122,7 @@ func (q *RoleQuota) Acquire(ctx context.Context, what Resource) error {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.removeLocked(what) // left by a crash
+	q.removeLocked(what) // a crash may have left a stale record
 	if err := q.checkLocked(quotaKey{role, what.Subscription != ""}, 1); err != nil {
 		return err
 	}
@@ -137,7 +138,8 @@ func (q *RoleQuota) addLocked(what Resource, role string) {
 	q.counts[quotaKey{role, what.Subscription != ""}]++
 }
 
-// Release gives back what is gone, with a topic its subscriptions.
+// Release removes the charge for a deleted resource. Releasing a topic also releases its
+// subscriptions.
 func (q *RoleQuota) Release(what Resource) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

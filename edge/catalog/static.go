@@ -11,14 +11,14 @@ import (
 	"wayside/edge"
 )
 
-// Namespaces of the configuration (Options.Namespaces). What that says of one lies over what is
-// stored and does not replace it, so a key that leaves the file holds no more.
-
-// keyStaticRetention has their retention by namespace as of the last start, for Retained alone.
+// keyStaticRetention stores the retention of the static namespaces as of the last startup. Only
+// LoadRetention uses it.
 const keyStaticRetention = "fixed/retention"
 
-// ApplyStatic makes the namespaces and lays their policies over, also where it returns that the store does
-// not take something. Nobody else knows the catalog yet.
+// ApplyStatic creates the namespaces from the configuration file and overlays their policies on the
+// stored ones. The stored policies are kept, so removing a key from the file restores them. The
+// overlay takes effect even if a storage error is returned. It must be called before the catalog is
+// shared.
 func (c *Catalog) ApplyStatic(ctx context.Context, namespaces map[string]*Policies) (err error) {
 	c.static, c.shadowed = namespaces, map[string]*Policies{}
 	retentions := map[string]*Policies{}
@@ -34,14 +34,14 @@ func (c *Catalog) ApplyStatic(ctx context.Context, namespaces map[string]*Polici
 			retentions[ns] = &Policies{Retention: f.Retention}
 		}
 	}
-	now, _ := json.Marshal(retentions) // of numbers
+	now, _ := json.Marshal(retentions) // cannot fail
 	if was, _ := readStaticRetention(c.store); !bytes.Equal(was, now) {
 		err = errors.Join(err, c.put(ctx, keyStaticRetention, now, func() {}))
 	}
 	return err
 }
 
-// readStaticRetention reads that value, which is JSON.
+// readStaticRetention returns the JSON value of keyStaticRetention.
 func readStaticRetention(values edge.KV) (raw []byte, err error) {
 	raw = []byte("{}")
 	err = values.ScanValues(keyStaticRetention, func(_ string, value []byte) bool {
@@ -51,7 +51,8 @@ func readStaticRetention(values edge.KV) (raw []byte, err error) {
 	return raw, err
 }
 
-// withoutStatic is what is stored of changed policies, or why they may not be so.
+// withoutStatic returns p as it is stored, without the static overlay. It fails if p changes a
+// static value.
 func (c *Catalog) withoutStatic(of string, p Policies) (Policies, error) {
 	f, under := c.static[of], c.shadowed[of]
 	if f == nil {
@@ -65,7 +66,8 @@ func (c *Catalog) withoutStatic(of string, p Policies) (Policies, error) {
 	return p, nil
 }
 
-// restoreShadowed puts back what lies under a fixed value, or returns key where the field has another.
+// restoreShadowed replaces a static value in field with the stored value that it shadows. It
+// returns key if the field no longer has the static value, and otherwise "".
 func restoreShadowed[T comparable](field **T, fixed, under *T, key string) string {
 	if fixed == nil {
 		return ""

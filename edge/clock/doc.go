@@ -1,4 +1,4 @@
-// Package clock tells the time and the age of entries on devices without a real-time clock.
+// Package clock provides the time and the age of entries on devices without a real-time clock.
 //
 // After a power cut the wall clock of such a device starts at an arbitrary time and is stepped
 // later, when NTP becomes reachable. The time since boot is monotonic, but means nothing after a

@@ -29,46 +29,46 @@ type Config struct {
 const (
 	keyTimes = "catalog/times"
 
-	// stepTolerance is how far the clock may be moved without a word, in ms.
+	// stepTolerance is the largest change of the wall clock, in ms, that is not reported as a step.
 	stepTolerance = 2_000
-	// behindTolerance is how far the clock may lie below the last time noted, in ms: noting and
-	// putting a clock back at a start are not exact.
+	// behindTolerance is how far, in ms, the clock may be behind the last known time. Saving the
+	// time and restoring the clock at boot are both inexact.
 	behindTolerance = 60_000
-	// settleTime is how long the clock is not believed after it was moved by more than
-	// behindTolerance: whoever moves it may move it again. A synchronized clock needs none.
+	// settleTime is how long the clock is untrusted after a step larger than behindTolerance,
+	// because another step may follow. It does not apply to a synchronized clock.
 	settleTime = 10 * time.Minute
-	// saveInterval is how often the time is noted in the store, one small write.
+	// saveInterval is how often the time is written to the store.
 	saveInterval = 10 * time.Minute
-	// maxBoots bounds the starts of the machine that are remembered. What came before
-	// them and had no believable time counts as received at this start.
+	// maxBoots bounds the stored boot records. An entry from an older boot that has no plausible
+	// receive time counts as received at the current boot.
 	maxBoots = 64
 )
 
-// Status tells how far the wall clock is believed.
+// Status describes the state of the wall clock.
 type Status struct {
 	Trusted  bool
-	Reason   string        // why it is not, "" if it is
-	Lost     bool          // it is certainly wrong: earlier than what has passed
-	Behind   time.Duration // how far it lies below the last time that the store knows, 0 if it does not
-	Steps    int64         // times that it was moved since the start
-	LastStep time.Duration // the last of these, below zero if it went back
+	Reason   string        // why the clock is untrusted; "" if it is trusted
+	Lost     bool          // the clock is certainly wrong: it is before a time known to have passed
+	Behind   time.Duration // how far the clock is behind the last known time, or 0
+	Steps    int64         // steps since startup
+	LastStep time.Duration // size of the last step; negative if backward
 }
 
-// Monitor compares the wall clock with the time since the machine's start, and keeps
-// in the store what time it was last and when the machine's starts were.
+// Monitor detects steps of the wall clock by comparing it with the time since boot. It persists the
+// last trusted time and the times of recent boots. It is safe for concurrent use.
 type Monitor struct {
 	cfg   Config
 	store edge.KV
 
 	mu          sync.Mutex
-	boots       []bootRecord  // of other starts, oldest first
-	lastKnown   int64         // the latest time that was believed, ms since 1970
-	bootTime    int64         // wall clock less the time since the machine's start at the last look, in ms
-	settledAt   time.Duration // since the machine's start: before that the clock is not believed
-	steppedBack bool          // back, in this life: once calm that is the time
-	savedAt     time.Duration // since the machine's start: when the store was last told, 0 for not yet
+	boots       []bootRecord  // earlier boots, oldest first
+	lastKnown   int64         // latest trusted time, in Unix ms
+	bootTime    int64         // wall clock minus uptime at the last check, in Unix ms
+	settledAt   time.Duration // uptime before which the clock is untrusted
+	steppedBack bool          // accept the clock once it has settled, even if it is before lastKnown
+	savedAt     time.Duration // uptime at the last save; 0 if a save is due
 	saving      bool
-	status      Status // at the last look
+	status      Status // as of the last check
 }
 
 // Load reads the last known time and the boot records from a store and checks the clock
@@ -88,14 +88,14 @@ func Load(values edge.KV, o Config) (*Monitor, error) {
 		return nil, err
 	}
 	if bad != nil {
-		o.Logger.Warn("the times noted in the store cannot be read and are begun anew", "error", bad)
+		o.Logger.Warn("stored clock state is corrupt; resetting it", "error", bad)
 		m.lastKnown, m.boots = 0, nil
 	}
 	wall, up := m.read()
 	m.bootTime = wall - up.Milliseconds()
 	m.evaluateLocked(wall, up, m.synchronized())
 	if !m.status.Trusted {
-		o.Logger.Warn("the clock is not believed", "reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
+		o.Logger.Warn("wall clock is not trusted", "reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 	return m, nil
 }
@@ -106,8 +106,8 @@ func (m *Monitor) read() (wall int64, up time.Duration) {
 
 func (m *Monitor) synchronized() bool { return m.cfg.Synchronized != nil && m.cfg.Synchronized() }
 
-// Check notices steps of the clock, and notes the time when that is due. It is called
-// every few seconds.
+// Check detects steps of the wall clock and saves the time when a save is due. Call it every few
+// seconds.
 func (m *Monitor) Check() {
 	synchronized := m.synchronized()
 	m.mu.Lock()
@@ -118,7 +118,7 @@ func (m *Monitor) Check() {
 	if moved {
 		m.status.Steps++
 		m.status.LastStep = milliseconds(step)
-		m.cfg.Logger.Warn("the clock was moved", "by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
+		m.cfg.Logger.Warn("wall clock was stepped", "by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 	if step > behindTolerance || step < -behindTolerance {
 		m.settledAt = up + settleTime
@@ -135,15 +135,15 @@ func (m *Monitor) Check() {
 	}
 }
 
-// advanceLocked takes the time as known if it is believed, and reports whether the store is to
-// have it now.
+// advanceLocked updates the last known time if the clock is trusted. It reports whether a save is
+// due.
 func (m *Monitor) advanceLocked(wall int64, up time.Duration, synchronized bool) bool {
 	switch {
 	case wall < m.cfg.EarliestTime.UnixMilli() || up < m.settledAt && !synchronized:
 		return false
 	case synchronized || m.steppedBack:
 		if wall < m.lastKnown {
-			m.savedAt = 0 // the store is not to believe the future at the next start
+			m.savedAt = 0 // replace the stored future time before the next startup reads it
 		}
 		m.lastKnown, m.steppedBack = wall, false
 	case wall < m.lastKnown-behindTolerance:
@@ -165,15 +165,15 @@ func (m *Monitor) save() {
 	m.store.PutValue(keyTimes, value, m.onSaved)
 }
 
-// onSaved runs on the store's goroutine. What failed is tried again when it is next due.
+// onSaved runs on the store's goroutine. A failed save is retried at the next interval.
 func (m *Monitor) onSaved(error) {
 	m.mu.Lock()
 	m.saving = false
 	m.mu.Unlock()
 }
 
-// Snapshot is what is known of the time now. A clock that was moved since the last look is
-// not believed before the next one.
+// Snapshot returns the current state of the clocks. If the wall clock was stepped since the last
+// Check, the snapshot does not trust it.
 func (m *Monitor) Snapshot() Snapshot {
 	wall, up := m.read()
 	m.mu.Lock()
@@ -182,11 +182,11 @@ func (m *Monitor) Snapshot() Snapshot {
 	return Snapshot{
 		Wall: wall, uptime: up.Milliseconds(), boot: m.cfg.Boot, floor: m.cfg.EarliestTime.UnixMilli(),
 		trusted: m.status.Trusted && step <= behindTolerance && step >= -behindTolerance,
-		boots:   m.boots, // replaced as a whole, never changed
+		boots:   m.boots, // immutable
 	}
 }
 
-// evaluateLocked says how far the clock is believed from now on.
+// evaluateLocked updates m.status.
 func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool) {
 	r := Status{Steps: m.status.Steps, LastStep: m.status.LastStep}
 	if behind := m.lastKnown - wall; behind > behindTolerance && !synchronized {
@@ -195,12 +195,12 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 	floor := m.cfg.EarliestTime
 	switch {
 	case wall < floor.UnixMilli():
-		r.Reason = "clock is before " + floor.UTC().Format(time.DateOnly) + ", which has passed: set it, or let it be synchronized"
+		r.Reason = "clock is before " + floor.UTC().Format(time.DateOnly) + ": set it or enable NTP"
 	case r.Behind > 0:
-		r.Reason = fmt.Sprintf("clock is %v behind the last time known: set it, or let it be synchronized; if it is right, say so by wayside clock trust",
+		r.Reason = fmt.Sprintf("clock is %v behind the last known time: set it or enable NTP; if it is correct, run wayside clock trust",
 			r.Behind.Round(time.Second))
 	case up < m.settledAt && !synchronized:
-		r.Reason = fmt.Sprintf("clock was moved by %v a short while ago", r.LastStep.Round(time.Second))
+		r.Reason = fmt.Sprintf("clock was recently stepped by %v", r.LastStep.Round(time.Second))
 	}
 	r.Trusted = r.Reason == ""
 	r.Lost = wall < floor.UnixMilli() || r.Behind > 0
@@ -209,8 +209,8 @@ func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool
 
 func milliseconds(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// The stored form: last time known, then each start of the machine by id and time, the
-// present one last; all but the ids as varints.
+// encodeLocked returns the stored state: the last known time, then the ID and time of each boot,
+// the current one last. IDs are 8 bytes, little-endian; times are varints.
 func (m *Monitor) encodeLocked() []byte {
 	b := binary.AppendVarint(nil, m.lastKnown)
 	starts := m.boots
@@ -227,34 +227,33 @@ func (m *Monitor) encodeLocked() []byte {
 func (m *Monitor) decode(b []byte) error {
 	known, n := binary.Varint(b)
 	if n <= 0 {
-		return fmt.Errorf("%d bytes", len(b))
+		return fmt.Errorf("invalid last known time in %d bytes", len(b))
 	}
 	m.lastKnown = known
 	for b = b[n:]; len(b) > 0 && len(m.boots) < maxBoots; b = b[n:] {
 		if len(b) < 9 {
-			return fmt.Errorf("%d bytes at its end", len(b))
+			return fmt.Errorf("truncated boot record of %d bytes", len(b))
 		}
 		s := bootRecord{boot: binary.LittleEndian.Uint64(b)}
 		b = b[8:]
 		if s.time, n = binary.Varint(b); n <= 0 {
-			return fmt.Errorf("%d bytes at its end", len(b))
+			return fmt.Errorf("invalid boot time in %d bytes", len(b))
 		}
-		if s.boot != m.cfg.Boot { // the present one is found out anew
+		if s.boot != m.cfg.Boot { // the current boot's time is recomputed
 			m.boots = append(m.boots, s)
 		}
 	}
 	return nil
 }
 
-// Stamp states when an entry is received: by the wall clock, and by the time since the
-// machine's start, which can mend that.
+// Stamp sets the receive time of an entry, with the uptime and boot ID that can correct it later.
 func (m *Monitor) Stamp(f *edge.EntryMetadata) {
 	wall, up := m.read()
 	f.ReceiveTime, f.ReceiveMono, f.Boot = wall, up.Milliseconds(), m.cfg.Boot
 }
 
-// ReceivedAt is when an entry was received, in ms since 1970, mended by what has become
-// known of that start of the machine. It asks no clock.
+// ReceivedAt returns the receive time of an entry in Unix ms, corrected by the known time of its
+// boot. It does not read the clock.
 func (m *Monitor) ReceivedAt(f *edge.EntryMetadata) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -267,10 +266,10 @@ func (m *Monitor) ReceivedAt(f *edge.EntryMetadata) int64 {
 	return m.bootTime + f.ReceiveMono
 }
 
-// Trust takes the wall clock for right on somebody's word: for one that was ahead, and was
-// corrected while the broker did not run. One before Config.EarliestTime stays wrong.
+// Trust declares the wall clock correct. An operator needs it when a clock that was ahead was
+// corrected while the broker was stopped. A clock before Config.EarliestTime remains untrusted.
 func (m *Monitor) Trust() Status {
-	m.Check() // a step just now is not to bring doubt later
+	m.Check() // consume a recent step, so that it does not revoke the trust later
 	m.mu.Lock()
 	m.steppedBack, m.settledAt = true, 0
 	m.mu.Unlock()
@@ -281,28 +280,28 @@ func (m *Monitor) Trust() Status {
 	return m.Status()
 }
 
-// Status tells how far the wall clock is believed, as of the last round of housekeeping.
+// Status returns the state of the wall clock as of the last Check.
 func (m *Monitor) Status() Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.status
 }
 
-// Timestamp is a moment by this machine's clocks. The zero value is no moment.
+// Timestamp is an instant as read from the machine's clocks. The zero value means unset.
 type Timestamp struct {
-	Wall int64  // ms since 1970
-	Up   int64  // ms since the machine's start
-	Boot uint64 // id of that start
+	Wall int64  // Unix ms
+	Up   int64  // ms since boot
+	Boot uint64 // boot ID
 }
 
-// Now is the present moment.
+// Now returns the current instant.
 func (m *Monitor) Now() Timestamp {
 	wall, up := m.read()
 	return Timestamp{wall, up.Milliseconds(), m.cfg.Boot}
 }
 
-// Since is how long ago a moment was. It returns false where that is not certain: over a
-// restart of the machine it takes a clock that is synchronized now.
+// Since returns the time elapsed since t, or false if that is uncertain. Across a reboot it
+// requires a synchronized clock.
 func (m *Monitor) Since(i Timestamp) (time.Duration, bool) {
 	now := m.Now()
 	passed := now.Up - i.Up

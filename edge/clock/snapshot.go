@@ -2,26 +2,25 @@ package clock
 
 import "wayside/edge"
 
-// bootRecord is when a start of the machine was, as far as a believable clock could tell.
+// bootRecord is the wall-clock time of a boot, derived from a trusted clock.
 type bootRecord struct {
-	boot uint64 // the machine's id of it
-	time int64  // ms since 1970
+	boot uint64 // boot ID
+	time int64  // Unix ms
 }
 
-// Snapshot is what is known of the time at one moment (pure). The wall clock of a machine
-// that keeps none over a power cut begins anywhere and jumps later, so ages go by the
-// time since the machine's start where that is possible.
+// Snapshot is the state of the clocks at one instant. It computes ages from the uptime where
+// possible, because the wall clock may have been stepped.
 type Snapshot struct {
-	Wall    int64  // ms since 1970, as the clock has it
-	uptime  int64  // ms since the machine's start
-	boot    uint64 // id of that start, 0 if the machine gives none
-	floor   int64  // ms since 1970: no clock that tells less is believed
-	trusted bool   // the wall clock is
+	Wall    int64  // the wall clock in Unix ms, trusted or not
+	uptime  int64  // ms since boot
+	boot    uint64 // boot ID; 0 if the machine has none
+	floor   int64  // Config.EarliestTime in Unix ms
+	trusted bool   // whether Wall is trusted
 	boots   []bootRecord
 }
 
-// Age is how long ago an entry was received, in ms; at least so long where that is not
-// known for certain, so that nothing goes too early.
+// Age returns the time since an entry was received, in ms. If that is uncertain it returns a lower
+// bound, so that nothing expires early.
 func (m *Snapshot) Age(f *edge.EntryMetadata) int64 {
 	stamped := f.Boot != 0 && f.ReceiveMono > 0
 	if stamped && f.Boot == m.boot {
@@ -29,7 +28,7 @@ func (m *Snapshot) Age(f *edge.EntryMetadata) int64 {
 	}
 	least := int64(0)
 	if stamped && m.boot != 0 {
-		least = m.uptime // it came before this start
+		least = m.uptime // the entry predates this boot
 	}
 	received := correctedReceiveTime(m.boots, f)
 	if !m.trusted || received < m.floor || received > m.Wall {
@@ -38,8 +37,8 @@ func (m *Snapshot) Age(f *edge.EntryMetadata) int64 {
 	return max(m.Wall-received, least)
 }
 
-// correctedReceiveTime is when an entry came in, in ms since 1970, mended where the clock of that
-// start of the machine has become known later.
+// correctedReceiveTime returns the receive time of an entry in Unix ms, corrected by the record of
+// its boot if there is one.
 func correctedReceiveTime(earlier []bootRecord, f *edge.EntryMetadata) int64 {
 	if f.Boot != 0 && f.ReceiveMono > 0 {
 		for i := len(earlier) - 1; i >= 0; i-- {

@@ -24,8 +24,8 @@ type Source interface {
 	Aborted(p edge.Position, meta *edge.EntryMetadata) bool
 	// OpenCursor creates the compaction subscription if necessary. It may block.
 	OpenCursor(ctx context.Context) (SaveFunc, error)
-	// IfOpen calls fn and returns its error, or returns why the topic is closed. The topic cannot
-	// close during fn.
+	// IfOpen calls fn and returns its error, or returns the error that closed the topic. The topic
+	// cannot close during fn.
 	IfOpen(fn func() error) error
 	// CountLost adds n to the counters of unreadable data.
 	CountLost(n int64)
@@ -100,7 +100,7 @@ func (c *Compactor) Load(attachment []byte) (unsaved *State) {
 // Ledger returns the current compacted ledger, or nil.
 func (c *Compactor) Ledger() *Ledger { return c.current.Load() }
 
-// DeleteLedger deletes the compacted ledger as soon as nobody reads it.
+// DeleteLedger deletes the compacted ledger as soon as it has no readers.
 func (c *Compactor) DeleteLedger() { c.replace(nil) }
 
 func (c *Compactor) replace(l *Ledger) {
@@ -133,9 +133,9 @@ func (c *Compactor) Start() error { return c.start(false) }
 func (c *Compactor) start(repairOnly bool) error {
 	switch {
 	case !c.topic.Name().IsPersistent():
-		return fmt.Errorf("%w: a non-persistent topic holds nothing to compact", edge.ErrNotAllowed)
+		return fmt.Errorf("%w: cannot compact a non-persistent topic", edge.ErrNotAllowed)
 	case c.svc.cfg.Codec == nil:
-		return fmt.Errorf("%w: this broker cannot look into messages", edge.ErrNotAllowed)
+		return fmt.Errorf("%w: compaction is disabled because the broker has no batch codec", edge.ErrNotAllowed)
 	}
 	if err := c.topic.IfOpen(func() error { return c.begin(repairOnly) }); err != nil {
 		return err
@@ -201,7 +201,7 @@ func (c *Compactor) compact() {
 	began := time.Now()
 	err := r.compactAll()
 	if err != nil && ctx.Err() == nil {
-		c.svc.cfg.Logger.Error("compacting a topic failed", "topic", c.topic.Name().String(), "error", err)
+		c.svc.cfg.Logger.Error("compaction failed", "topic", c.topic.Name().String(), "error", err)
 		if l := c.current.Load(); l != nil && l.damaged.Load() {
 			l.repairFailed.Store(true)
 		}

@@ -9,27 +9,31 @@ import (
 	"wayside/edge"
 )
 
-// Cursor is where a subscription stands among the entries that only the compacted form
-// still holds: the cursor knows stored positions alone.
+// Cursor tracks a subscription's progress through entries that exist only in the compacted ledger.
+// The regular cursor covers only positions that the topic still stores. The subscription's lock
+// guards it.
 type Cursor struct {
-	markDelete    edge.Position   // acknowledged up to here
+	markDelete    edge.Position   // acknowledged up to and including this position
 	lastDelivered edge.Position   // delivered up to here
-	pending       []edge.Position // delivered and not acknowledged, ascending, at most maxPending
-	overflowed    bool            // there were more: what is acknowledged one by one is not known
+	pending       []edge.Position // delivered but unacknowledged; ascending, at most maxPending
+	overflowed    bool            // pending is incomplete, so individual acknowledgements are unknown
 }
 
-// maxPending bounds what is known of single entries.
+// maxPending bounds Cursor.pending.
 const maxPending = 10_000
 
+// NewCursor returns a cursor with the given mark-delete position.
 func NewCursor(mark edge.Position) *Cursor { return &Cursor{markDelete: mark, lastDelivered: mark} }
 
-// cursorPrefix goes before a position in a cursor's plan.
+// cursorPrefix marks an attachment that holds an encoded Cursor.
 const cursorPrefix = "below "
 
+// Encode returns the mark-delete position as a cursor attachment.
 func (b *Cursor) Encode() []byte {
 	return fmt.Appendf(nil, "%s%d %d", cursorPrefix, b.markDelete.Ledger, b.markDelete.Entry)
 }
 
+// Acked reports whether the entry at p is known to be acknowledged.
 func (b *Cursor) Acked(p edge.Position) bool {
 	if !b.markDelete.Less(p) {
 		return true
@@ -38,6 +42,7 @@ func (b *Cursor) Acked(p edge.Position) bool {
 	return !b.overflowed && !b.lastDelivered.Less(p) && !waits
 }
 
+// MarkDelivered records the delivery of the entry at p. It ignores redeliveries.
 func (b *Cursor) MarkDelivered(p edge.Position) {
 	if !b.lastDelivered.Less(p) {
 		return
@@ -48,7 +53,7 @@ func (b *Cursor) MarkDelivered(p edge.Position) {
 	}
 }
 
-// Ack acknowledges one entry, or all up to it.
+// Ack acknowledges the entry at p and, if cumulative is set, all earlier entries.
 func (b *Cursor) Ack(p edge.Position, cumulative bool) {
 	i, found := slices.BinarySearchFunc(b.pending, p, edge.Position.Compare)
 	switch {

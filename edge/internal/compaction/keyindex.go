@@ -2,17 +2,16 @@ package compaction
 
 import "hash/maphash"
 
-// MaxKeysPerRound bounds the keys that a round of compaction looks at: the table takes
-// indexBytes then, whatever the number of keys and their length.
+// Size of the key index. MaxKeysPerRound bounds the keys of one round, so the index takes
+// indexBytes regardless of the number and length of the topic's keys.
 const (
 	MaxKeysPerRound = 28_000
 	indexSlots      = 1 << 15
 	indexBytes      = indexSlots * 24
 )
 
-// keyIndex holds the newest message of each key, of so many as it has room for. Keys are
-// told apart by 128 bits of hash with seeds of this run: two that meet are nothing to
-// wait for, and nobody can make them.
+// keyIndex is a fixed-size hash table from a key to the ID of its newest message. It identifies
+// keys by a 128-bit hash with random seeds, so collisions are negligible and cannot be crafted.
 type keyIndex struct {
 	seeds [2]maphash.Seed
 	slots []indexSlot
@@ -31,7 +30,7 @@ func newKeyIndex() *keyIndex {
 	}
 }
 
-// hasRoom reports whether so many more keys surely find room.
+// hasRoom reports whether that many more keys fit.
 func (t *keyIndex) hasRoom(more int) bool { return t.n+more <= MaxKeysPerRound }
 
 func (t *keyIndex) clear() {
@@ -39,7 +38,7 @@ func (t *keyIndex) clear() {
 	t.n = 0
 }
 
-// slot is the one of a key, or the free one where it belongs.
+// slot returns the slot of a key, or the free slot for it, and the key's hash.
 func (t *keyIndex) slot(key []byte) (*indexSlot, [2]uint64) {
 	hash := [2]uint64{maphash.Bytes(t.seeds[0], key), maphash.Bytes(t.seeds[1], key)}
 	for i := hash[0] % indexSlots; ; i = (i + 1) % indexSlots {
@@ -49,7 +48,7 @@ func (t *keyIndex) slot(key []byte) (*indexSlot, [2]uint64) {
 	}
 }
 
-// put notes the newest message of a key, which is not 0. There must be room.
+// put sets the newest message of a key. newest must not be 0, and the index must have room.
 func (t *keyIndex) put(key []byte, newest uint64) {
 	s, hash := t.slot(key)
 	if s.newest == 0 {
@@ -58,7 +57,7 @@ func (t *keyIndex) put(key []byte, newest uint64) {
 	*s = indexSlot{hash, newest}
 }
 
-// get is the newest message of a key, 0 if there is none.
+// get returns the newest message of a key, or 0.
 func (t *keyIndex) get(key []byte) uint64 {
 	s, _ := t.slot(key)
 	return s.newest

@@ -12,19 +12,13 @@ import (
 	"wayside/edge"
 )
 
-// Ledger is a topic's compacted form: of everything up to its horizon the newest
-// message of each key, as copies in a ledger of their own, which know where they come
-// from (Facts.Origin).
+// Ledger is the compacted ledger of a topic. It holds a copy of the newest message of each key up
+// to the horizon. Each copy records its original position in edge.EntryMetadata.Source.
 //
-// Why a ledger of the store under a name that no client can say, and not a bucket in the
-// topic: appends, rolling, volumes, damage, quota and deletion are there already, with
-// the tests that prove them, and one compaction's copies go as a whole by DeleteLog.
-// A reserved cursor at its start lets all of it count as live, so that a full store does
-// not thin it out. There are two names for each topic: a compaction writes the one that
-// is not in use and then says so in the plan of the subscription's cursor, in one durable
-// value with the mark-delete. So a crash leaves either the old or the new form, and a
-// leftover, which goes when the topic is opened next. A complete ledger also has its state in
-// its own properties, so it can be found again without the cursor.
+// The ledger is a regular log in the store, under a name that clients cannot use. It therefore gets
+// rollover, corruption handling, quota and deletion from the store. A reserved cursor at its start
+// keeps a full store from trimming it. A complete ledger also has its State in its properties, so
+// that it can be recovered without the compaction cursor.
 type Ledger struct {
 	owner *Compactor
 	state State
@@ -32,29 +26,29 @@ type Ledger struct {
 	damaged      atomic.Bool // a reader has found copies missing
 	repairFailed atomic.Bool // readers skip the damage instead of waiting for a repair
 
-	openMu sync.Mutex // held while the ledger is opened, with no other lock
+	openMu sync.Mutex // held while opening the log; acquired with no other lock held
 
 	mu      sync.Mutex
-	log     edge.Log      // nil until it is needed
-	failed  error         // why it cannot be used
-	pins    int           // who reads it now
-	retired bool          // a newer one has taken its place: it goes with the last pin
-	deleted chan struct{} // closed once a retired one is deleted, or cannot be
+	log     edge.Log      // opened on first use
+	failed  error         // why the ledger is unusable
+	pins    int           // active readers
+	retired bool          // replaced by a newer ledger; the last unpin deletes it
+	deleted chan struct{} // closed when the deletion of a retired ledger has finished or failed
 }
 
 func newLedger(owner *Compactor, state State, l edge.Log) *Ledger {
 	return &Ledger{owner: owner, state: state, log: l, deleted: make(chan struct{})}
 }
 
-// State is what the cursor's plan tells of a compacted form.
+// State describes a compacted ledger. It is saved as the attachment of the compaction cursor.
 type State struct {
-	Side          int           `json:"side"`  // which of the two names
-	IncarnationID string        `json:"birth"` // of its ledger
+	Side          int           `json:"side"`  // 0 or 1: selects one of the topic's two log names
+	IncarnationID string        `json:"birth"` // of the ledger's log
 	Horizon       edge.Position `json:"horizon"`
 	Entries       int64         `json:"entries"`
-	First         edge.Position `json:"first"` // of its entries, in the topic
+	First         edge.Position `json:"first"` // original position of the first copy
 	Last          edge.Position `json:"last"`
-	LastIndex     int           `json:"lastIndex"` // of the last message in a batch, −1 if Last is none
+	LastIndex     int           `json:"lastIndex"` // batch index of the last message; -1 if Last is not a batch
 	// Repairs counts the rewrites at this horizon.
 	Repairs int `json:"repairs,omitempty"`
 }
@@ -64,11 +58,12 @@ func (s *State) olderThan(other *State) bool {
 	return s.Horizon.Less(other.Horizon) || s.Horizon == other.Horizon && s.Repairs < other.Repairs
 }
 
-// statePrefix goes before a state in a cursor's plan.
+// statePrefix marks an attachment that holds an encoded State.
 var statePrefix = []byte("compacted ")
 
+// Encode returns the state as a cursor attachment.
 func (s *State) Encode() []byte {
-	raw, _ := json.Marshal(s) // numbers and a text
+	raw, _ := json.Marshal(s) // cannot fail
 	return append(bytes.Clone(statePrefix), raw...)
 }
 
@@ -77,16 +72,16 @@ func decodeState(attachment []byte) (s State, ok bool) {
 	return s, ok && json.Unmarshal(raw, &s) == nil
 }
 
-// retainCursor is the cursor that lets all of a compacted form count as live.
+// retainCursor is the cursor that keeps a compacted ledger from being trimmed.
 const retainCursor = "kept"
 
 // ErrLedgerGone is returned by reads of a ledger that has been lost or replaced in the store.
-var ErrLedgerGone = errors.New("the compacted form is damaged or gone")
+var ErrLedgerGone = errors.New("the compacted ledger is corrupt or missing")
 
 // State describes the ledger. The caller must not modify it.
 func (c *Ledger) State() *State { return &c.state }
 
-// pin returns the ledger, which stays until unpin. It may wait for the disk.
+// pin opens the log if necessary and prevents its deletion until unpin. It may block on I/O.
 func (c *Ledger) pin() (edge.Log, error) {
 	c.openMu.Lock()
 	defer c.openMu.Unlock()
@@ -101,7 +96,7 @@ func (c *Ledger) pin() (edge.Log, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil && !errors.Is(err, ErrLedgerGone) {
-		return nil, err // another try may succeed
+		return nil, err // a retry may succeed
 	}
 	c.log, c.failed = l, err
 	return c.pinLocked()
@@ -118,20 +113,20 @@ func (c *Ledger) pinLocked() (edge.Log, error) {
 	return c.log, nil
 }
 
-// open opens the ledger and looks whether it is the right one.
+// open opens the log and verifies its incarnation ID.
 func (c *Ledger) open() (edge.Log, error) {
 	cfg := &c.owner.svc.cfg
 	name := c.owner.topic.Name().CompactedLogName(c.state.Side)
 	l, err := cfg.Store.OpenLog(name, []string{retainCursor})
 	if err != nil {
-		return nil, fmt.Errorf("open compacted form of %s: %w: %w", c.owner.topic.Name(), edge.ErrStorage, err)
+		return nil, fmt.Errorf("open compacted ledger of %s: %w: %w", c.owner.topic.Name(), edge.ErrStorage, err)
 	}
 	entries, _, _ := l.Ledgers().Totals()
 	if incarnation := l.IncarnationID(); incarnation == c.state.IncarnationID || edge.SameLineage(incarnation, c.state.IncarnationID) { // a restore or a recovery changes the ID
 		return l, nil
 	}
 	cfg.Store.DeleteLog(name, func(error) {})
-	cfg.Logger.Error("the compacted form of a topic is damaged and is dropped; readers get what the topic itself still has",
+	cfg.Logger.Error("dropped corrupt compacted ledger; readers receive only the entries that the topic still stores",
 		"topic", c.owner.topic.Name().String(), "entries", entries, "expected", c.state.Entries)
 	c.owner.topic.CountLost(1)
 	c.owner.current.CompareAndSwap(c, nil)
@@ -147,8 +142,8 @@ func (c *Ledger) unpin() {
 	}
 }
 
-// retire deletes the form once nobody reads it any more. The next but one to be written
-// takes its name and has to wait for gone.
+// retire deletes the ledger once it has no readers. A compaction that reuses its name must wait for
+// the deleted channel.
 func (c *Ledger) retire() {
 	c.owner.mu.Lock()
 	c.owner.retiring = c
@@ -163,14 +158,14 @@ func (c *Ledger) retire() {
 func (c *Ledger) deleteLocked() {
 	c.log, c.failed = nil, edge.ErrClosed
 	c.owner.svc.cfg.Store.DeleteLog(c.owner.topic.Name().CompactedLogName(c.state.Side), func(err error) {
-		if err != nil { // the next opening of the topic does it
-			c.owner.svc.cfg.Logger.Warn("an old compacted form cannot be deleted", "topic", c.owner.topic.Name().String(), "error", err)
+		if err != nil { // retried when the topic is next loaded
+			c.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", c.owner.topic.Name().String(), "error", err)
 		}
 		close(c.deleted)
 	})
 }
 
-// Bytes is what the form takes, 0 as long as nobody has used it.
+// Bytes returns the size of the ledger, or 0 if it has not been opened yet.
 func (c *Ledger) Bytes() (n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -180,7 +175,7 @@ func (c *Ledger) Bytes() (n int64) {
 	return n
 }
 
-// Close closes the ledger. Nobody reads it any more.
+// Close closes the ledger, which must have no readers, and then calls done.
 func (c *Ledger) Close(done func(error)) {
 	c.mu.Lock()
 	l := c.log
@@ -195,17 +190,16 @@ func (c *Ledger) Close(done func(error)) {
 	l.Close(done)
 }
 
-// ReadHint is where a reader goes on in a compacted form, so that it need not
-// look for its place each time.
+// ReadHint caches a reader's position in a Ledger, so that sequential reads need no search.
 type ReadHint struct {
 	ledger  *Ledger
 	from    edge.Position // in the topic
-	copyPos edge.Position // of the first copy that is not before it
+	copyPos edge.Position // of the first copy at or after from
 }
 
-// Read returns copies from a position of the topic on, under their own positions and
-// indexes. Everything up to passed is in them or was compacted away. It reads.
-// It returns ErrRepairPending instead of skipping damaged copies that may be restored.
+// Read returns the copies at or after the topic position from, with their original positions and
+// indexes. Every entry up to passed is either in list or was removed by compaction. Read blocks on
+// I/O. It returns ErrRepairPending instead of skipping damaged copies that may be restored.
 func (c *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes int) (list []edge.Entry, passed edge.Position, err error) {
 	l, err := c.pin()
 	if err != nil {
@@ -244,7 +238,8 @@ func (c *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes i
 	return list, passed, nil
 }
 
-// nextReadPosition is where reading goes on behind a batch: past the end if it brought nothing.
+// nextReadPosition returns the position after a read result, or the one after end if the result is
+// empty.
 func nextReadPosition(b *edge.ReadResult, end edge.Position) edge.Position {
 	switch e, l := len(b.Entries), len(b.Lost); {
 	case e > 0:
@@ -255,16 +250,16 @@ func nextReadPosition(b *edge.ReadResult, end edge.Position) edge.Position {
 	return end.Next()
 }
 
-// countLost counts copies that are damaged. Nobody gets them.
+// countLost counts and logs the damaged copies that a read has skipped.
 func (c *Ledger) countLost(b *edge.ReadResult) {
 	if len(b.Lost) == 0 {
 		return
 	}
 	c.owner.topic.CountLost(int64(len(b.Lost)))
-	c.owner.svc.cfg.Logger.Warn("entries of a compacted form are damaged and are skipped", "topic", c.owner.topic.Name().String())
+	c.owner.svc.cfg.Logger.Warn("skipped damaged entries in compacted ledger", "topic", c.owner.topic.Name().String())
 }
 
-// toSourcePositions gives copies the place that they have in the topic, and drops those before from.
+// toSourcePositions restores the original positions of copies in place and drops those before from.
 func toSourcePositions(list []edge.Entry, from edge.Position) []edge.Entry {
 	kept := list[:0]
 	for _, e := range list {
@@ -276,8 +271,8 @@ func toSourcePositions(list []edge.Entry, from edge.Position) []edge.Entry {
 	return kept
 }
 
-// findCopy finds the first copy of an entry at or behind a position. One that cannot be
-// read counts as behind it, so that none is passed over.
+// findCopy returns the position of the first copy whose original is at or after from. An unreadable
+// copy counts as a match, so that no copy is skipped.
 func findCopy(l edge.Log, from edge.Position) (edge.Position, error) {
 	ledgers := l.Ledgers()
 	n, _, _ := ledgers.Totals()
@@ -304,7 +299,7 @@ func findCopy(l edge.Log, from edge.Position) (edge.Position, error) {
 	return p, nil
 }
 
-// FindByTime is the first entry of the compacted form that was published at a time or later.
+// FindByTime returns the original position of the first copy published at or after ms, a Unix time.
 func (c *Ledger) FindByTime(ms int64) (at edge.Position, ok bool, err error) {
 	l, err := c.pin()
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"wayside/edge"
 )
 
-// ErrRepairPending tells a reader to retry, because the compacted ledger is being repaired.
+// ErrRepairPending means that the compacted ledger is being repaired and the reader should retry.
 var ErrRepairPending = errors.New("the compacted ledger is damaged and is being repaired")
 
 // requestRepair is called by a reader that has found copies missing. It reports whether a repair

@@ -10,32 +10,32 @@ import (
 	"wayside/edge/memory"
 )
 
-// run is one compaction of a topic. It works in rounds, of which each is complete
-// in itself: the first pass notes the newest message of each key behind the old horizon,
-// up to the end or until the table of keys is full; the second writes a new form of the
-// old one and of what was looked at, without all that is void by then. So the memory is
-// bounded whatever the number of keys, and a crash costs no more than a round.
+// run is one compaction of a topic. It works in rounds. Phase one indexes the newest message of
+// each key after the old horizon, until the topic ends or the index is full. Phase two writes a new
+// ledger from the old one and the indexed range. Memory is therefore bounded, and a crash loses at
+// most one round.
 //
-// What is kept (watched on 4.0.7): of each key the newest message, unless it has no
-// content; of a batch, as long as one of its messages is kept, the batch with the others
-// taken out; no message without a key. What nobody here can open, a batch that is
-// encrypted above all, is kept whole.
+// As in Pulsar 4.0.7, the newest message of each key is kept unless its payload is empty, and
+// messages without a key are dropped. A batch is kept, with its superseded messages removed, as
+// long as one of its messages is. The deliberate differences from Pulsar are:
 //
-// Deliberate differences: a null value alone voids its key too, also where the client
-// does not say that the content's size is 0 (4.0.7 keeps those of C++ clients); a chunked
-// message is kept or dropped as a whole (4.0.7 keeps its last chunk, which nobody can
-// use); and so is an encrypted batch (4.0.7 drops it or goes by its first message's key).
+//   - A null value deletes its key even if the client does not set the payload size to 0. Pulsar
+//     keeps such messages from C++ clients.
+//   - A chunked message is kept or dropped as a whole. Pulsar keeps only the last chunk, which is
+//     unusable.
+//   - An entry that cannot be decoded, such as an encrypted batch, is kept whole. Pulsar drops an
+//     encrypted batch or uses the key of its first message.
 type run struct {
 	c           *Compactor
 	ctx         context.Context
 	save        SaveFunc
 	index       *keyIndex
-	chunkSeed   maphash.Seed        // of chunked messages' identities
-	openChunked map[uint64]struct{} // chunked messages that are not complete
+	chunkSeed   maphash.Seed        // for chunkedID
+	openChunked map[uint64]struct{} // incomplete chunked messages
 	removed     int64               // messages
 
 	repairOnly bool // stop after repairIfDamaged
-	repairing  bool // old copies are kept regardless of the table
+	repairing  bool // old copies are kept regardless of the index
 }
 
 // Limits of one read.
@@ -44,16 +44,16 @@ const (
 	readBytes   = 128 << 10
 )
 
-// tombstone is the newest message of a key that a null value has voided.
+// tombstone is the index value of a key that a null value has deleted.
 const tombstone = ^uint64(0)
 
 // maxOpenChunked bounds the incomplete chunked messages that a compaction tracks.
 const maxOpenChunked = 1_000
 
-// chunkedBit tells the identities of chunked messages from ordinals.
+// chunkedBit distinguishes the IDs of chunked messages from message indexes.
 const chunkedBit = 1 << 63
 
-// compactAll compacts up to the present end.
+// compactAll compacts the topic up to its current read limit.
 func (r *run) compactAll() error {
 	var err error
 	if r.save, err = r.c.topic.OpenCursor(r.ctx); err != nil {
@@ -77,7 +77,7 @@ func (r *run) compactAll() error {
 	}
 }
 
-// round compacts a piece. It returns false when there is nothing left.
+// round runs one round and reports whether entries up to target remain.
 func (r *run) round(target edge.Position) (more bool, err error) {
 	old := r.c.current.Load()
 	dirty := edge.Range{First: r.c.topic.Log().Ledgers().Start().Next(), Last: target}
@@ -104,8 +104,8 @@ func (r *run) round(target edge.Position) (more bool, err error) {
 	return dirty.Last != target, nil
 }
 
-// forEach visits the entries of a range until visit returns false. It returns the last one
-// that it has passed, lost ones included.
+// forEach visits the entries in a range until visit returns false. It returns the last position
+// that it has passed, including lost entries.
 func (r *run) forEach(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool, error)) (last edge.Position, err error) {
 	last = all.First.Before()
 	for !all.Empty() {
@@ -133,7 +133,7 @@ func (r *run) forEach(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool,
 	return last, nil
 }
 
-// growLease lets a grant count what has come.
+// growLease grows a lease to the size of the entries that were read.
 func growLease(g *memory.Lease, list []edge.Entry) {
 	n := int64(0)
 	for i := range list {
@@ -152,7 +152,7 @@ func visitAll(list []edge.Entry, visit func(*edge.Entry) (bool, error)) (last ed
 	return last, true, nil
 }
 
-// scanChunks finds the chunked messages that the old form has the begin of alone.
+// scanChunks finds the chunked messages that are incomplete in the old ledger.
 func (r *run) scanChunks(old *Ledger) error {
 	l, err := old.pin()
 	if err != nil {
@@ -166,7 +166,7 @@ func (r *run) scanChunks(old *Ledger) error {
 	})
 }
 
-// trackChunk notes which chunked messages are under way.
+// trackChunk updates the set of incomplete chunked messages.
 func (r *run) trackChunk(meta *edge.EntryMetadata) {
 	switch {
 	case !meta.Chunk.IsChunk():
@@ -181,7 +181,7 @@ func (r *run) chunkedID(meta *edge.EntryMetadata) uint64 {
 	return maphash.String(r.chunkSeed, meta.Chunk.UUID) | chunkedBit
 }
 
-// messageID tells a message, or all of a chunked one, from the others.
+// messageID returns a nonzero ID for a message. All chunks of a message have the same ID.
 func (r *run) messageID(e *edge.Entry, index int) uint64 {
 	if e.Meta.Chunk.IsChunk() {
 		return r.chunkedID(&e.Meta)
@@ -189,17 +189,17 @@ func (r *run) messageID(e *edge.Entry, index int) uint64 {
 	return e.Index + uint64(index) + 1
 }
 
-// exceedsIndex reports whether an entry is never opened: it has more messages than the table
-// holds keys.
+// exceedsIndex reports whether an entry has more messages than the index can hold. Such an entry is
+// kept whole.
 func exceedsIndex(e *edge.Entry) bool { return e.Meta.Messages > MaxKeysPerRound }
 
-// isInvisible reports whether an entry is nobody's: a marker, or what was aborted.
+// isInvisible reports whether an entry is a marker or belongs to an aborted transaction.
 func (r *run) isInvisible(e *edge.Entry) bool {
 	return e.Meta.Marker != 0 || r.c.topic.Aborted(e.Position, &e.Meta)
 }
 
-// buildIndex fills the table from a range, and returns how far it came. Without addKeys it only
-// updates the keys that the table already has.
+// buildIndex fills the index from a range and returns the last position indexed. Without addKeys it
+// only updates keys that are already in the index.
 func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) {
 	return r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) {
 		meta := &e.Meta
@@ -210,7 +210,7 @@ func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) 
 		case addKeys && !r.index.hasRoom(int(meta.Messages)):
 			return false, nil
 		}
-		_ = r.c.svc.cfg.Codec.Keys(e.Data, func(k edge.MessageKey) { // what cannot be opened voids nothing
+		_ = r.c.svc.cfg.Codec.Keys(e.Data, func(k edge.MessageKey) { // an undecodable entry supersedes nothing
 			switch {
 			case !k.HasKey, !addKeys && r.index.get(k.Key) == 0:
 			case k.Tombstone:
@@ -223,7 +223,7 @@ func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) 
 	})
 }
 
-// write makes the new form and puts it in the place of the old one.
+// write is phase two: it writes the new ledger and replaces the old one with it.
 func (r *run) write(old *Ledger, dirty edge.Range) error {
 	w, err := r.newWriter(old, dirty.Last)
 	if err != nil {
@@ -272,8 +272,8 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 	return err
 }
 
-// copyEntry writes what is left of an entry. fresh says that it comes from behind the old
-// horizon: then its keys are in the table.
+// copyEntry writes the surviving messages of an entry. fresh means that the entry is after the old
+// horizon, so its keys are in the index.
 func (r *run) copyEntry(w *writer, e *edge.Entry, fresh bool) error {
 	if r.isInvisible(e) {
 		return nil
@@ -309,7 +309,7 @@ func (r *run) copyEntry(w *writer, e *edge.Entry, fresh bool) error {
 	return w.append(r.ctx, e, data, last)
 }
 
-// filterBatch writes a batch with only some of its messages, in ascending order.
+// filterBatch re-encodes a batch with only the messages in keep, which must be ascending.
 func (r *run) filterBatch(e *edge.Entry, keep []int) ([]byte, error) {
 	data, err := r.c.svc.cfg.Codec.FilterBatch(e.Data, func(i int) bool {
 		for len(keep) > 0 && keep[0] < i {
@@ -318,12 +318,12 @@ func (r *run) filterBatch(e *edge.Entry, keep []int) ([]byte, error) {
 		return len(keep) > 0 && keep[0] == i
 	})
 	if err != nil {
-		return nil, fmt.Errorf("thin batch %s out: %w", e.Position, err)
+		return nil, fmt.Errorf("filter batch %s: %w", e.Position, err)
 	}
 	return data, nil
 }
 
-// keeps reports whether a message is the newest of its key, as far as is known.
+// keeps reports whether a message is the newest known one of its key.
 func (r *run) keeps(e *edge.Entry, k edge.MessageKey, fresh bool) bool {
 	if !k.HasKey {
 		return false

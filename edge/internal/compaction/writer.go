@@ -10,23 +10,23 @@ import (
 	"wayside/edge/memory"
 )
 
-// writer writes the ledger of a new compacted form.
+// writer writes a new compacted ledger.
 type writer struct {
 	c        *Compactor
 	name     edge.TopicName
 	log      edge.Log
 	state    State
-	inFlight chan struct{} // one for each append under way
+	inFlight chan struct{} // semaphore for pending appends
 
 	mu  sync.Mutex
-	err error // of the first append that failed
+	err error // first append error
 }
 
-// maxAppendsInFlight bounds the appends of a compaction that are in the store's line, so that
-// publishers do not wait behind it.
+// maxAppendsInFlight bounds a compaction's appends in the store's queue, so that it does not delay
+// producers.
 const maxAppendsInFlight = 32
 
-// newWriter opens the ledger that is not in use, without what may be left in it.
+// newWriter creates an empty log under the topic's unused ledger name.
 func (r *run) newWriter(old *Ledger, horizon edge.Position) (*writer, error) {
 	w := &writer{c: r.c, inFlight: make(chan struct{}, maxAppendsInFlight)}
 	if old != nil {
@@ -42,13 +42,13 @@ func (r *run) newWriter(old *Ledger, horizon edge.Position) (*writer, error) {
 		w.log, err = store.OpenLog(w.name, []string{retainCursor})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make a compacted form: %w: %w", edge.ErrStorage, err)
+		return nil, fmt.Errorf("create compacted ledger: %w: %w", edge.ErrStorage, err)
 	}
 	w.state.IncarnationID, w.state.Horizon, w.state.LastIndex = w.log.IncarnationID(), horizon, -1
 	return w, nil
 }
 
-// awaitRetired waits until the name is free again that the new form takes.
+// awaitRetired waits until the previous ledger with the new ledger's name is deleted.
 func (r *run) awaitRetired() error {
 	r.c.mu.Lock()
 	last := r.c.retiring
@@ -64,7 +64,8 @@ func (r *run) awaitRetired() error {
 	}
 }
 
-// append adds the copy of an entry, of which data is left.
+// append adds a copy of e with the payload data. last is the batch index of its last message, or
+// -1.
 func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last int) error {
 	if err := w.failure(); err != nil {
 		return err
@@ -97,7 +98,7 @@ func (w *writer) recordError(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err == nil && err != nil {
-		w.err = fmt.Errorf("write a compacted form: %w", err)
+		w.err = fmt.Errorf("write compacted ledger: %w", err)
 	}
 }
 
@@ -107,7 +108,7 @@ func (w *writer) failure() error {
 	return w.err
 }
 
-// wait waits until all that was appended is durable, whatever has failed.
+// wait waits for all pending appends. It returns err or, if that is nil, the first append error.
 func (w *writer) wait(err error) error {
 	for range maxAppendsInFlight {
 		w.inFlight <- struct{}{}
@@ -118,7 +119,7 @@ func (w *writer) wait(err error) error {
 	return err
 }
 
-// discard deletes what was written.
+// discard deletes the unfinished ledger.
 func (w *writer) discard() {
 	w.c.svc.cfg.Store.DeleteLog(w.name, func(error) {})
 }

@@ -7,19 +7,19 @@ import (
 	"wayside/edge/internal/rangeset"
 )
 
-// AckResult tells what an acknowledgement changed.
+// AckResult describes the effect of an acknowledgement.
 type AckResult struct {
-	Complete bool // the entry is now wholly acknowledged and was not before
-	Changed  bool // anything changed at all
-	Moved    bool // the mark-delete moved
-	// Freed is how many messages were acknowledged by this. The cursor knows it only
-	// of entries that were partly acknowledged before: −1 says that it was none, so
-	// that all of the entry's messages but Left are freed.
+	Complete bool // the entry became fully acknowledged
+	Changed  bool // the cursor changed
+	Moved    bool // the mark-delete position advanced
+	// Freed is the number of newly acknowledged messages. The cursor knows it only for an entry
+	// that already had an ack set. Otherwise it is -1; see FreedOf.
 	Freed     int
-	Remaining int // messages of the entry that are still unacknowledged, 0 with Entry
+	Remaining int // unacknowledged messages in the entry; 0 if Complete
 }
 
-// FreedOf is Freed of an entry that has so many messages.
+// FreedOf returns the number of newly acknowledged messages, given the number of messages in the
+// entry.
 func (o AckResult) FreedOf(messages int) int {
 	if o.Freed < 0 {
 		return max(0, messages-o.Remaining)
@@ -27,10 +27,9 @@ func (o AckResult) FreedOf(messages int) int {
 	return o.Freed
 }
 
-// Ack acknowledges the entry at p: all of it with a nil rest, or else all but the
-// messages whose bits are set in rest and in what was left before. Words missing at
-// the end of a rest are zero. Positions that are not stored or acknowledged already
-// change nothing. The rest is not kept by reference.
+// Ack acknowledges the entry at p, except for the messages whose bits are set in ackSet. A nil
+// ackSet acknowledges the whole entry, and missing trailing words are zero. Ack ignores positions
+// that are not stored or are already acknowledged. It does not retain ackSet.
 func (c *Cursor) Ack(s edge.LedgerList, p edge.Position, ackSet []uint64) AckResult {
 	if !s.Contains(p) || c.Acked(p) {
 		return AckResult{}
@@ -60,10 +59,10 @@ func (c *Cursor) Ack(s edge.LedgerList, p edge.Position, ackSet []uint64) AckRes
 	return out
 }
 
-// AckCumulative acknowledges everything up to p, or with a rest everything before p and of
-// p all but what the rest leaves. It reports whether that changed anything. It never
-// goes backwards. A p beyond the end counts as the end; the caller has to refuse what
-// a client cannot have been given. Entry −1 stands before the ledger's first entry.
+// AckCumulative acknowledges all entries before p, and p itself as Ack does. It reports whether the
+// cursor changed, and never moves it backward. A position beyond the end counts as the end, so the
+// caller must reject positions that were never delivered. Entry ID -1 is the position before a
+// ledger's first entry.
 func (c *Cursor) AckCumulative(s edge.LedgerList, p edge.Position, ackSet []uint64) bool {
 	whole := len(TrimAckSet(ackSet)) == 0 || !s.Contains(p)
 	upTo := p
@@ -77,7 +76,7 @@ func (c *Cursor) AckCumulative(s edge.LedgerList, p edge.Position, ackSet []uint
 	return c.Ack(s, p, ackSet).Changed || moved
 }
 
-// advanceTo moves the mark-delete forward to the last stored entry up to p.
+// advanceTo advances the mark-delete position to the last stored entry at or before p.
 func (c *Cursor) advanceTo(s edge.LedgerList, p edge.Position) bool {
 	p, ok := s.AtOrBefore(p)
 	if !ok || !c.markDelete.Less(p) {
@@ -88,7 +87,7 @@ func (c *Cursor) advanceTo(s edge.LedgerList, p edge.Position) bool {
 	return true
 }
 
-// setMarkDelete sets the mark-delete and forgets what is known of entries up to it.
+// setMarkDelete sets the mark-delete position and drops the per-entry state up to it.
 func (c *Cursor) setMarkDelete(p edge.Position) {
 	c.markDelete = p
 	c.individuallyAcked.RemoveUpTo(p)
@@ -100,8 +99,8 @@ func (c *Cursor) setMarkDelete(p edge.Position) {
 	c.redeliveryCounts.RemoveBefore(c.redeliveryCounts.Search(func(n *edge.RedeliveryCount) bool { return p.Less(n.Position) }))
 }
 
-// skipAcked moves the mark-delete over the acknowledged entries that follow it
-// without a stored one between, and reports whether it did.
+// skipAcked advances the mark-delete position over the individually acknowledged entries that
+// directly follow it, and reports whether it moved.
 func (c *Cursor) skipAcked(s edge.LedgerList) bool {
 	to := c.markDelete
 	for acked := range c.individuallyAcked.From(to) {
@@ -117,10 +116,9 @@ func (c *Cursor) skipAcked(s edge.LedgerList) bool {
 	return true
 }
 
-// Reset is a seek: next becomes the next entry, or the first one stored behind it;
-// beyond the end it is the next to come. All that was known of single entries is
-// forgotten. A rest tells which messages of next are still wanted; one without a
-// bit, or for an entry that is not stored, is ignored.
+// Reset seeks to the first stored entry at or after next, or to the end if there is none. It drops
+// all per-entry state. ackSet selects the messages of next that remain unacknowledged; it is
+// ignored if it is empty or next is not stored.
 func (c *Cursor) Reset(s edge.LedgerList, next edge.Position, ackSet []uint64) {
 	c.individuallyAcked.Clear()
 	c.ackSets, c.ackSetWords = rangeset.BlockList[edge.BatchAckSet]{}, 0
@@ -136,8 +134,8 @@ func (c *Cursor) Reset(s edge.LedgerList, next edge.Position, ackSet []uint64) {
 	}
 }
 
-// AdvanceToTrimmed adapts the cursor to spans from which ledgers have gone: what is gone
-// counts as acknowledged.
+// AdvanceToTrimmed updates the cursor after ledgers were removed from s. Their entries count as
+// acknowledged.
 func (c *Cursor) AdvanceToTrimmed(s edge.LedgerList) {
 	c.setMarkDelete(edge.Max(c.markDelete, s.Start()))
 	for i := 0; i+1 < s.Len(); i++ {
@@ -147,14 +145,14 @@ func (c *Cursor) AdvanceToTrimmed(s edge.LedgerList) {
 	c.skipAcked(s)
 }
 
-// prune forgets what lies behind gap.First up to gap.Last, where nothing is stored.
+// prune drops the state after gap.First up to gap.Last, a range without stored entries.
 func (c *Cursor) prune(s edge.LedgerList, gap edge.Range) {
 	gap.First = gap.First.Next()
 	c.dropEntryState(gap)
 	c.individuallyAcked.RemoveRange(gap)
 }
 
-// AckLost counts entries as acknowledged that cannot be read any more.
+// AckLost acknowledges entries that are no longer readable.
 func (c *Cursor) AckLost(s edge.LedgerList, lost []edge.Range) {
 	for _, r := range lost {
 		r.First = edge.Max(r.First, c.markDelete.Next())
@@ -169,9 +167,8 @@ func (c *Cursor) AckLost(s edge.LedgerList, lost []edge.Range) {
 	c.skipAcked(s)
 }
 
-// AckSet returns which messages of a partly acknowledged batch are left, bit i for
-// message i, least significant first; nil if the entry is untouched or acknowledged.
-// It is shared: do not write.
+// AckSet returns the ack set of a partly acknowledged batch, or nil for any other entry. Bit i,
+// least significant first, is set while message i is unacknowledged. The caller must not modify it.
 func (c *Cursor) AckSet(p edge.Position) []uint64 {
 	if r := c.ackSets.At(c.ackSetIndex(p)); r != nil && r.Position == p {
 		return r.Words
@@ -183,7 +180,7 @@ func (c *Cursor) ackSetIndex(p edge.Position) rangeset.Index {
 	return c.ackSets.Search(func(r *edge.BatchAckSet) bool { return !r.Position.Less(p) })
 }
 
-// setAckSet keeps words, which must have a bit set and not change any more.
+// setAckSet retains words, which must have a bit set and must not be modified afterward.
 func (c *Cursor) setAckSet(p edge.Position, words []uint64) {
 	c.ackSetWords += len(words)
 	at := c.ackSetIndex(p)
@@ -195,7 +192,7 @@ func (c *Cursor) setAckSet(p edge.Position, words []uint64) {
 	c.ackSets.Insert(at, edge.BatchAckSet{Position: p, Words: words})
 }
 
-// dropEntryState drops rests and counts of the entries in r.
+// dropEntryState drops the ack sets and redelivery counts of the entries in r.
 func (c *Cursor) dropEntryState(r edge.Range) {
 	for at := c.ackSetIndex(r.First); ; at = c.ackSetIndex(r.First) {
 		if ackSet := c.ackSets.At(at); ackSet == nil || r.Last.Less(ackSet.Position) {

@@ -7,8 +7,8 @@ import (
 	"wayside/edge"
 )
 
-// IntersectAckSets returns a fresh AND of two rests without zero words at the end; a nil
-// old is one with all bits set.
+// IntersectAckSets returns the bitwise AND of two ack sets as a new, trimmed slice. A nil old has
+// all bits set.
 func IntersectAckSets(old, ackSet []uint64) []uint64 {
 	if old == nil {
 		return slices.Clone(TrimAckSet(ackSet))
@@ -23,6 +23,7 @@ func IntersectAckSets(old, ackSet []uint64) []uint64 {
 	return left
 }
 
+// TrimAckSet returns words without its trailing zero words.
 func TrimAckSet(words []uint64) []uint64 {
 	for len(words) > 0 && words[len(words)-1] == 0 {
 		words = words[:len(words)-1]
@@ -30,6 +31,7 @@ func TrimAckSet(words []uint64) []uint64 {
 	return words
 }
 
+// AckSetLen returns the number of unacknowledged messages in an ack set.
 func AckSetLen(words []uint64) int {
 	n := 0
 	for _, w := range words {
@@ -38,9 +40,9 @@ func AckSetLen(words []uint64) int {
 	return n
 }
 
-// ClampAckSet shortens an ack set that is longer than the batch at p can be. The bits beyond
-// the batch are replaced by a single one, so an entry never counts as acknowledged because of
-// the shortening. rest is not modified.
+// ClampAckSet shortens an ack set that is longer than the batch at p can be. The bits beyond the
+// batch are replaced by a single one, so an entry never counts as acknowledged because of the
+// shortening. ackSet is not modified.
 func ClampAckSet(s edge.LedgerList, p edge.Position, ackSet []uint64) []uint64 {
 	if len(ackSet) <= 2 {
 		return ackSet

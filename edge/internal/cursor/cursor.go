@@ -8,31 +8,28 @@ import (
 	"wayside/edge/internal/rangeset"
 )
 
-// maxRedeliveryCounts bounds the redelivery counts: the default number of unacknowledged
-// messages that a subscription may have out. Beyond it new ones are not kept.
+// maxRedeliveryCounts bounds the redelivery counts; further ones are not kept. It equals the
+// default limit of unacknowledged messages per subscription.
 const maxRedeliveryCounts = 200_000
 
-// Cursor is the durable part of a subscription: what is acknowledged and what was
-// given back how often. It is a pure value; the subscription's lock guards it.
+// Cursor is the durable state of a subscription. The subscription's lock guards it.
 //
-// Everything up to the mark-delete is acknowledged, and so is what lies in a hole
-// above it. Holes lie in stored positions only, so that the backlog is arithmetic;
-// therefore Follow has to be called when ledgers have gone from the spans. Entries
-// that are added, and ledgers that are rolled, need no call.
+// Individually acknowledged ranges cover only stored positions, so the backlog can be computed by
+// subtraction. To keep that invariant, the caller must call AdvanceToTrimmed after ledgers are
+// removed. Appends and rollovers need no call.
 type Cursor struct {
 	markDelete        edge.Position
 	individuallyAcked rangeset.Set
-	ackSets           rangeset.BlockList[edge.BatchAckSet]     // of entries that are not acknowledged
-	ackSetWords       int                                      // in all of rests
-	redeliveryCounts  rangeset.BlockList[edge.RedeliveryCount] // the same
-	props             map[string]string                        // replaced as a whole
-	attachment        []byte                                   // replaced as a whole
+	ackSets           rangeset.BlockList[edge.BatchAckSet]     // of partly acknowledged entries
+	ackSetWords       int                                      // total length of ackSets
+	redeliveryCounts  rangeset.BlockList[edge.RedeliveryCount] // of unacknowledged entries
+	props             map[string]string                        // copy-on-write
+	attachment        []byte                                   // copy-on-write
 	Gaps              GapList                                  // used by subscriptions that track gaps
 }
 
-// New goes on from a state, which it takes over. A mark-delete below what the
-// topic still holds is raised to that, one beyond its end is lowered to the end, and
-// what the state says of entries that are not stored is dropped.
+// New returns a cursor that takes ownership of state. It clamps the mark-delete position to the
+// stored range and drops the state of entries that are not stored.
 func New(state edge.CursorState, s edge.LedgerList) *Cursor {
 	c := &Cursor{markDelete: edge.Min(state.MarkDelete, s.Open.End()), attachment: state.Attachment}
 	c.props, c.Gaps = decodeGaps(state.Properties)
@@ -51,7 +48,7 @@ func New(state edge.CursorState, s edge.LedgerList) *Cursor {
 	return c
 }
 
-// State copies the cursor for the store; later changes do not show in it.
+// State returns a snapshot for the store. Later changes to the cursor do not affect it.
 func (c *Cursor) State() edge.CursorState {
 	return edge.CursorState{
 		MarkDelete:        c.markDelete,
@@ -63,25 +60,25 @@ func (c *Cursor) State() edge.CursorState {
 	}
 }
 
-// MarkDelete is the position up to which everything is acknowledged. It need not
-// exist: after a seek it is the one before the sought entry in its own ledger.
+// MarkDelete returns the position up to which all entries are acknowledged. No entry need exist
+// there: after a seek it is the position before the target, in the target's ledger.
 func (c *Cursor) MarkDelete() edge.Position { return c.markDelete }
 
-// Acked reports whether all of the entry at p is acknowledged.
+// Acked reports whether the entry at p is fully acknowledged.
 func (c *Cursor) Acked(p edge.Position) bool {
 	return !c.markDelete.Less(p) || c.individuallyAcked.Contains(p)
 }
 
-// Properties are those that the subscriber gave at creation; shared, do not write.
+// Properties returns the subscription's properties. The caller must not modify them.
 func (c *Cursor) Properties() map[string]string { return c.props }
 
-// SetProperties replaces them by a copy of p.
+// SetProperties replaces the properties with a copy of p.
 func (c *Cursor) SetProperties(p map[string]string) { c.props = maps.Clone(p) }
 
-// Attachment is the uplink's own small state; shared, do not write.
+// Attachment returns the opaque state that is saved with the cursor. The caller must not modify it.
 func (c *Cursor) Attachment() []byte { return c.attachment }
 
-// SetAttachment replaces it by a copy of p.
+// SetAttachment replaces the attachment with a copy of p.
 func (c *Cursor) SetAttachment(p []byte) { c.attachment = slices.Clone(p) }
 
 // FirstUnacked returns the first stored entry that is not acknowledged, or false if
@@ -100,9 +97,8 @@ func (c *Cursor) FirstUnacked(s edge.LedgerList) (edge.Position, bool) {
 	return p, ok
 }
 
-// Unacked returns the ranges of stored entries that are ≥ from
-// and not acknowledged, in order and at most maxRanges of them. Both ends of a range are
-// stored; it may reach over ledgers.
+// Unacked returns up to maxRanges ascending ranges of unacknowledged entries at or after from. Both
+// ends of a range are stored entries, and a range may span ledgers.
 func (c *Cursor) Unacked(s edge.LedgerList, from edge.Position, maxRanges int) (out []edge.Range) {
 	p, ok := s.AtOrAfter(edge.Max(from, c.markDelete.Next()))
 	if !ok {
@@ -125,13 +121,13 @@ func (c *Cursor) Unacked(s edge.LedgerList, from edge.Position, maxRanges int) (
 	return out
 }
 
-// Backlog counts the stored entries that are not wholly acknowledged.
+// Backlog returns the number of stored entries that are not fully acknowledged.
 func (c *Cursor) Backlog(s edge.LedgerList) int64 {
 	return max(0, s.EntriesBetween(c.markDelete, s.End())-c.individuallyAcked.Len())
 }
 
-// BacklogBytes estimates their bytes, by the average size of the entries behind the
-// mark-delete.
+// BacklogBytes estimates the size of the backlog from the average size of the entries after the
+// mark-delete position.
 func (c *Cursor) BacklogBytes(s edge.LedgerList) int64 {
 	entries := s.EntriesBetween(c.markDelete, s.End())
 	if entries == 0 {
@@ -141,7 +137,7 @@ func (c *Cursor) BacklogBytes(s edge.LedgerList) int64 {
 	return int64(float64(bytes) * float64(c.Backlog(s)) / float64(entries))
 }
 
-// RedeliveryCount is how often the entry at p was given back.
+// RedeliveryCount returns the redelivery count of the entry at p.
 func (c *Cursor) RedeliveryCount(p edge.Position) uint32 {
 	if n := c.redeliveryCounts.At(c.redeliveryCountIndex(p)); n != nil && n.Position == p {
 		return n.Count
@@ -149,8 +145,8 @@ func (c *Cursor) RedeliveryCount(p edge.Position) uint32 {
 	return 0
 }
 
-// IncRedeliveryCount adds one to the count of an entry and returns the new one; of an
-// acknowledged entry it is 0 and stays so.
+// IncRedeliveryCount increments the redelivery count of an entry and returns it. For an
+// acknowledged entry it returns 0.
 func (c *Cursor) IncRedeliveryCount(p edge.Position) uint32 {
 	if c.Acked(p) {
 		return 0
@@ -160,7 +156,7 @@ func (c *Cursor) IncRedeliveryCount(p edge.Position) uint32 {
 	return n
 }
 
-// ClearRedeliveryCounts forgets all redelivery counts.
+// ClearRedeliveryCounts resets all redelivery counts.
 func (c *Cursor) ClearRedeliveryCounts() {
 	c.redeliveryCounts = rangeset.BlockList[edge.RedeliveryCount]{}
 }
@@ -178,7 +174,7 @@ func (c *Cursor) setRedeliveryCount(p edge.Position, count uint32) {
 	}
 }
 
-// AckedRanges are the acknowledged runs above the mark-delete, ascending; a copy.
+// AckedRanges returns a copy of the individually acknowledged ranges, in ascending order.
 func (c *Cursor) AckedRanges() []edge.EntryRange { return c.individuallyAcked.All() }
 
 // Estimated memory in bytes, including the copy in the snapshot that the store saves.

@@ -9,29 +9,27 @@ import (
 // sequenceBytes estimates the memory of a sequence and its map entry, without strings.
 const sequenceBytes = 160
 
-// Sequence is what deduplication knows of a producer name (protocol 3.18).
+// Sequence is the deduplication state of one producer name.
 type Sequence struct {
-	pushed    int64 // highest handed to the ledger
-	persisted int64 // highest that is durable
+	pushed    int64 // highest sequence ID passed to the log
+	persisted int64 // highest durable sequence ID
 	chunk     chunkProgress
-	generated bool  // the broker made the name up
-	users     int   // producers that have it
-	lastUsed  int64 // when the last one came, in the order of coming; below zero before the load
+	generated bool  // the broker generated the name
+	users     int   // connected producers with the name
+	lastUsed  int64 // Table.lruClock at the last Acquire; negative if not used since loading
 }
 
-// Release goes with a producer that has the name.
+// Release undoes Table.Acquire when a producer closes.
 func (s *Sequence) Release() { s.users-- }
 
-// chunkProgress is the newest chunk that was pushed and the newest that is durable.
+// chunkProgress holds the last pushed and the last durable chunk ID of a chunked message.
 type chunkProgress struct {
 	uuid              string
 	pushed, persisted int32
 }
 
-// admit decides whether a message is new for its producer name and notes it as
-// pushed. A duplicate is told by the sequence that has to be durable before it may
-// be called one. Only the last chunk of a message moves the sequence; the others
-// are told apart by their number.
+// admit reports whether a message is a duplicate, and otherwise records it as pushed. Only the last
+// chunk of a message advances the sequence; earlier chunks are compared by chunk ID.
 func (s *Sequence) admit(meta *edge.EntryMetadata) (duplicate bool) {
 	if meta.Marker != 0 {
 		return false
@@ -57,12 +55,13 @@ func (s *Sequence) admit(meta *edge.EntryMetadata) (duplicate bool) {
 	return false
 }
 
-// HasNewMessages reports whether a duplicate is a batch that does not end with what is known.
+// HasNewMessages reports whether a duplicate is a batch that extends beyond the last pushed
+// sequence ID.
 func (s *Sequence) HasNewMessages(meta *edge.EntryMetadata) bool {
 	return !meta.Chunk.IsChunk() && meta.HighestSequenceID > s.pushed
 }
 
-// MarkPersisted notes a message as durable.
+// MarkPersisted records that a message is durable.
 func (s *Sequence) MarkPersisted(meta *edge.EntryMetadata) {
 	if meta.Marker != 0 {
 		return
@@ -76,7 +75,7 @@ func (s *Sequence) MarkPersisted(meta *edge.EntryMetadata) {
 	s.persisted = max(s.persisted, meta.HighestSequenceID, meta.SequenceID)
 }
 
-// IsPersisted reports whether what a message repeats is durable.
+// IsPersisted reports whether the original of a duplicate is durable.
 func (s *Sequence) IsPersisted(meta *edge.EntryMetadata) bool {
 	if meta.SequenceID <= s.persisted {
 		return true
@@ -84,13 +83,13 @@ func (s *Sequence) IsPersisted(meta *edge.EntryMetadata) bool {
 	return meta.Chunk.SharesSequence() && s.chunk.uuid == meta.Chunk.UUID && meta.Chunk.ID <= s.chunk.persisted
 }
 
-// Rollback forgets what was pushed and did not become durable.
+// Rollback forgets the messages that were pushed but not persisted.
 func (s *Sequence) Rollback() {
 	s.pushed = s.persisted
 	s.chunk.pushed = s.chunk.persisted
 }
 
-// compare orders names by how soon they are to be forgotten.
+// compare orders sequences for eviction.
 func (s *Sequence) compare(o *Sequence) int {
 	switch {
 	case s.generated && !o.generated:

@@ -8,25 +8,25 @@ import (
 	"wayside/edge/internal/rangeset"
 )
 
-// chunkOwners keeps the chunks of a message with one consumer (protocol 3.7), and
-// remembers the chunks whose owner could not take them when they were read, so that
-// they hold nobody up. The zero value is empty; the subscription's lock guards it.
+// chunkOwners routes all chunks of a message to the same consumer. Chunks whose owner is not ready
+// are deferred, so that they do not block other consumers. The zero value is empty. The
+// subscription's lock guards it.
 type chunkOwners struct {
 	owners   map[uint64]*Consumer        // by chunkKey
-	deferred map[*Consumer]*rangeset.Set // read, and waiting for their owner
+	deferred map[*Consumer]*rangeset.Set // chunks waiting for their owner
 }
 
-// chunkKey hashes the id of a chunked message, whose length the client chooses.
+// chunkKey hashes the UUID of a chunked message, because the client controls its length.
 func chunkKey(id string) uint64 {
 	sum := sha256.Sum256([]byte(id))
 	return binary.LittleEndian.Uint64(sum[:])
 }
 
-// maxChunkOwners bounds the chunked messages that are under way (protocol 3.7).
+// maxChunkOwners bounds the chunked messages in progress.
 const maxChunkOwners = 1_000
 
-// assign makes a consumer the owner. At the bound some message loses its own: one whose
-// last chunk never came, most likely.
+// assign makes c the owner of a message. At the limit it evicts an arbitrary message, most likely
+// one whose last chunk never arrived.
 func (o *chunkOwners) assign(id uint64, c *Consumer) {
 	if o.owners == nil {
 		o.owners = map[uint64]*Consumer{}
@@ -40,7 +40,7 @@ func (o *chunkOwners) assign(id uint64, c *Consumer) {
 	o.owners[id] = c
 }
 
-// deferEntry keeps an entry for its owner.
+// deferEntry holds an entry until its owner c is ready.
 func (o *chunkOwners) deferEntry(c *Consumer, p edge.Position) {
 	if o.deferred == nil {
 		o.deferred = map[*Consumer]*rangeset.Set{}
@@ -53,7 +53,7 @@ func (o *chunkOwners) deferEntry(c *Consumer, p edge.Position) {
 	r.Add(p)
 }
 
-// takeDeferred takes out what waits for an owner.
+// takeDeferred removes and visits the entries deferred for c.
 func (o *chunkOwners) takeDeferred(c *Consumer, visit func(edge.Position)) {
 	r := o.deferred[c]
 	if r == nil {
@@ -65,7 +65,7 @@ func (o *chunkOwners) takeDeferred(c *Consumer, visit func(edge.Position)) {
 	}
 }
 
-// removeConsumer forgets a consumer as owner.
+// removeConsumer releases the messages that c owns.
 func (o *chunkOwners) removeConsumer(c *Consumer) {
 	for id, owner := range o.owners {
 		if owner == c {
@@ -74,7 +74,7 @@ func (o *chunkOwners) removeConsumer(c *Consumer) {
 	}
 }
 
-// drop forgets entries that wait for their owner.
+// drop removes the deferred entries in a range.
 func (o *chunkOwners) drop(gone edge.Range) {
 	for c, r := range o.deferred {
 		if r.RemoveRange(gone); r.Len() == 0 {
@@ -83,7 +83,7 @@ func (o *chunkOwners) drop(gone edge.Range) {
 	}
 }
 
-// numDeferred is the number of entries that wait for their owner.
+// numDeferred returns the number of deferred entries.
 func (o *chunkOwners) numDeferred() int {
 	n := int64(0)
 	for _, r := range o.deferred {

@@ -8,10 +8,7 @@ import (
 	"wayside/edge/memory"
 )
 
-// How a subscription that shares deals with delayed entries (protocol 3.17). Which they
-// are is Delayed's matter.
-
-// queueDue moves delayed entries whose time has come to those that are served first.
+// queueDue moves the delayed entries that are due to the redelivery queue.
 func (d *Shared) queueDue(bounds *Bounds) {
 	for _, p := range d.delayed.Due(bounds.DueMillis, MaxReadEntries) {
 		if !d.cursor.Acked(p) {
@@ -21,7 +18,7 @@ func (d *Shared) queueDue(bounds *Bounds) {
 	}
 }
 
-// delay keeps an entry until its time.
+// delay holds an entry until it is due.
 func (d *Shared) delay(p edge.Position, keyHash uint16, due int64) {
 	if d.keys != nil {
 		d.delayedHashes[p] = keyHash
@@ -34,9 +31,9 @@ func (d *Shared) delay(p edge.Position, keyHash uint16, due int64) {
 // minDelayed is the number of delayed entries that a subscription holds even without memory.
 const minDelayed = 16
 
-// delayedLimit is how many delayed entries may be held now; the others are found again by a
-// scan. They grow only into the first half of the share, because they may stay for days and
-// must not keep other messages from being delivered.
+// delayedLimit returns how many delayed entries may be tracked now; a scan finds the others later.
+// They may use only the first half of the memory pool, because they can stay for days and must not
+// block the delivery of other messages.
 func (d *Shared) delayedLimit() int {
 	used, limit := d.limiter.Usage(memory.PoolSubscription)
 	if held := d.delayed.Len(); used > limit/2 || d.reserveMemory(1) < 1 {
@@ -45,20 +42,21 @@ func (d *Shared) delayedLimit() int {
 	return maxDelayed
 }
 
-// maxDelayWait is after how long dispatch looks for delayed entries at the latest.
+// maxDelayWait is the longest interval between checks for due entries.
 const maxDelayWait = time.Minute
 
-// nextDue is when the next delayed entry wants to go.
+// nextDue returns when to check for due entries next, or the zero time if none are delayed.
 func (d *Shared) nextDue(bounds *Bounds) time.Time {
 	due, ok := d.delayed.Next()
 	if !ok {
 		return time.Time{}
 	}
-	wait := min(max(due-bounds.DueMillis, 1), maxDelayWait.Milliseconds()) // the wall clock may be set, too
+	wait := min(max(due-bounds.DueMillis, 1), maxDelayWait.Milliseconds()) // capped because the wall clock may be stepped
 	return bounds.Now.Add(time.Duration(wait) * time.Millisecond)
 }
 
-// RestoreDelayed takes a delayed entry in again that a scan came upon.
+// RestoreDelayed tracks a delayed entry that a scan has found, unless it is already pending,
+// queued, acknowledged or still unread.
 func (d *Shared) RestoreDelayed(p edge.Position, meta *edge.EntryMetadata) {
 	if _, held := d.pending[p]; held || d.redeliveries.Contains(p) || !p.Less(d.readPos) || d.cursor.Acked(p) {
 		return
@@ -66,13 +64,13 @@ func (d *Shared) RestoreDelayed(p edge.Position, meta *edge.EntryMetadata) {
 	d.delay(p, meta.KeyHash, meta.DeliverAt)
 }
 
-// DueTime is when an entry may be delivered, 0 for at once. With arrival its delay counts from
-// when that says it came.
+// DueTime returns the Unix ms at which an entry may be delivered, or 0 for immediately. If arrival
+// is not nil, the delay counts from the time it returns instead of from the publish time.
 func DueTime(meta *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64 {
 	if arrival == nil || meta.DeliverAt == 0 || meta.PublishTime == 0 {
 		return meta.DeliverAt
 	}
-	own := *meta // else the facts of every entry would be memory of their own
+	own := *meta // a copy, so that meta does not escape to the heap for every entry
 	return arrival(&own) + min(meta.DeliverAt-meta.PublishTime, math.MaxInt64/2)
 }
 

@@ -8,19 +8,17 @@ import (
 	"wayside/edge/internal/rangeset"
 )
 
-// maxDelayed bounds the delayed entries of a subscription that are held one by one:
-// in two lists they take half a megabyte.
+// maxDelayed bounds the individually tracked delayed entries of a subscription to about 0.5 MB.
 const maxDelayed = 10_000
 
-// delayTracker keeps entries that are not to be delivered before their time (protocol
-// 3.17): the soonest maxDelayed ones themselves, of the others the earliest due time
-// per ledger. Those come back by a scan of the ledger's facts, when Refill asks for
-// it. Due times are ms since 1970. The zero value is empty; the subscription's lock
-// guards it.
+// delayTracker holds the entries that are not due yet. It tracks the earliest maxDelayed entries
+// individually. For the rest it keeps only the earliest due time per ledger, and LedgersToScan
+// reports when to scan a ledger for them. Due times are Unix ms. The zero value is empty. The
+// subscription's lock guards it.
 type delayTracker struct {
 	byDue      rangeset.BlockList[delayedEntry]
 	byPosition rangeset.BlockList[delayedEntry]
-	overflow   map[int64]int64 // ledger → earliest due time of an entry that is not held
+	overflow   map[int64]int64 // earliest due time of an untracked entry, by ledger ID
 }
 
 type delayedEntry struct {
@@ -32,14 +30,13 @@ func (e *delayedEntry) compareDue(f delayedEntry) int {
 	return cmp.Or(cmp.Compare(e.due, f.due), e.position.Compare(f.position))
 }
 
-// Add puts an entry in that is due at the given time; one that is held already gets
-// the new time. If there are too many, full is true and out is not held any more, or
-// was not taken.
+// Add tracks an entry or updates its due time. If the tracker is full, full is true and out is the
+// entry that was evicted, which may be p.
 func (d *delayTracker) Add(p edge.Position, due int64) (out edge.Position, full bool) {
 	return d.addWithin(p, due, maxDelayed)
 }
 
-// addWithin is Add with another bound, which must be positive.
+// addWithin is like Add with a custom limit, which must be positive.
 func (d *delayTracker) addWithin(p edge.Position, due int64, limit int) (out edge.Position, full bool) {
 	d.Remove(p)
 	e := delayedEntry{due, p}
@@ -59,8 +56,7 @@ func (d *delayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 	return out, full
 }
 
-// AddOverflow says that some entry of the ledger is due then and is not held: for a ledger
-// that Refill has given and that could not be scanned.
+// AddOverflow records that a ledger has an untracked entry with the given due time.
 func (d *delayTracker) AddOverflow(ledger, due int64) {
 	if old, ok := d.overflow[ledger]; ok && old <= due {
 		return
@@ -71,7 +67,7 @@ func (d *delayTracker) AddOverflow(ledger, due int64) {
 	d.overflow[ledger] = due
 }
 
-// Remove takes an entry out, due or not, if it is held.
+// Remove stops tracking an entry.
 func (d *delayTracker) Remove(p edge.Position) {
 	at := d.positionIndex(p)
 	e := d.byPosition.At(at)
@@ -82,8 +78,8 @@ func (d *delayTracker) Remove(p edge.Position) {
 	d.byPosition.Remove(at)
 }
 
-// Due takes out up to limit entries whose time has come, the soonest ones, and returns
-// their positions in ascending order.
+// Due removes up to limit due entries, earliest first, and returns their positions in ascending
+// order.
 func (d *delayTracker) Due(now int64, limit int) []edge.Position {
 	var out []edge.Position
 	for len(out) < limit {
@@ -98,8 +94,7 @@ func (d *delayTracker) Due(now int64, limit int) []edge.Position {
 	return out
 }
 
-// Next is the time when Due or Refill has something to give, or false if nothing is
-// delayed.
+// Next returns the earliest due time, including untracked entries, or false if nothing is delayed.
 func (d *delayTracker) Next() (due int64, ok bool) {
 	if e := d.byDue.At(rangeset.Index{}); e != nil {
 		due, ok = e.due, true
@@ -112,10 +107,9 @@ func (d *delayTracker) Next() (due int64, ok bool) {
 	return due, ok
 }
 
-// LedgersToScan returns, ascending, the ledgers with noted entries that are due before all
-// that are held, and forgets what it knew of them. Of such a ledger every entry that
-// still waits for its time has to be added again; those that are held do not mind.
-// Called again after the scan it may return more, at last none.
+// LedgersToScan returns, in ascending order, the ledgers whose untracked entries are due before all
+// tracked ones, and removes their overflow records. The caller must add all delayed entries of
+// those ledgers again, and repeat the call until it returns none.
 func (d *delayTracker) LedgersToScan() []int64 {
 	due, ok := d.Next()
 	if e := d.byDue.At(rangeset.Index{}); !ok || e != nil && e.due == due {
@@ -132,10 +126,10 @@ func (d *delayTracker) LedgersToScan() []int64 {
 	return out
 }
 
-// Clear forgets everything.
+// Clear empties the tracker.
 func (d *delayTracker) Clear() { *d = delayTracker{} }
 
-// Len is the number of entries that are held.
+// Len returns the number of individually tracked entries.
 func (d *delayTracker) Len() int { return d.byDue.Len() }
 
 func (d *delayTracker) dueIndex(e delayedEntry) rangeset.Index {
