@@ -6,28 +6,28 @@ import (
 	"time"
 )
 
-// Authenticator tells who a client is. It may wait. Its error is for the log; a client is
-// told no more than that it failed.
+// Authenticator establishes the identity of clients. Authenticate may block. Its error is for the
+// log only and must not be sent to the client.
 type Authenticator interface {
 	Authenticate(ctx context.Context, c Credentials) (Identity, error)
-	// Valid reports whether a client need not show anything again: its time is not over, and
-	// the keys, passwords or authorities that it was judged by are the same. It never waits.
+	// Valid reports whether an identity needs no reauthentication: it has not expired, and the
+	// keys, passwords or CAs that verified it are unchanged. It does not block.
 	Valid(l Identity) bool
 }
 
-// Credentials are what a client shows of itself.
+// Credentials are what a client presents for authentication.
 type Credentials struct {
-	Method string // "token", "basic", "tls"; "none" or "" for nothing
+	Method string // "token", "basic" or "tls"; "none" or "" for an anonymous client
 	Data   []byte
 	TLS    *tls.ConnectionState // nil on a plain connection
 }
 
-// Identity is who a client is.
+// Identity is the result of a successful authentication.
 type Identity struct {
 	Role        string    // never empty
 	Method      string    // as in its Credentials
-	Expires     time.Time // by the wall clock, zero for ever
-	Fingerprint [32]byte  // stands for what it was judged by
+	Expires     time.Time // wall-clock time; zero means never
+	Fingerprint [32]byte  // identifies the keys, passwords or CAs that verified it
 }
 
 // SystemPrincipal is the role of the broker's own clients, such as the uplink. It is a superuser.

@@ -1,22 +1,21 @@
 package edge
 
-// BatchCodec looks into entries, which the core itself never does: compaction has to know
-// the key of each message, also of those in a batch. It may be called by one goroutine
-// at a time.
+// BatchCodec decodes entries for compaction, which needs the key of each message in a batch. Its
+// methods are called by one goroutine at a time.
 type BatchCodec interface {
-	// Keys visits the messages of an entry in order, but those that compaction has
-	// taken out before. A key is borrowed for the call. The error says that the entry
-	// cannot be opened: a batch encrypted end to end, above all.
+	// Keys visits the messages of an entry in order, except those that compaction has already
+	// removed. A key is valid only during the visit. Keys fails if the entry cannot be decoded, as
+	// with an encrypted batch.
 	Keys(data []byte, visit func(MessageKey)) error
-	// FilterBatch writes a batch anew in which only the messages stay that keep wants; all
-	// keep their indexes.
+	// FilterBatch re-encodes a batch with only the messages that keep selects. They retain their
+	// batch indexes.
 	FilterBatch(data []byte, keep func(index int) bool) ([]byte, error)
 }
 
-// MessageKey is what compaction knows of a message.
+// MessageKey describes a message for compaction.
 type MessageKey struct {
-	Index     int // in its batch, 0 for one that is alone
+	Index     int // batch index; 0 outside a batch
 	Key       []byte
-	HasKey    bool // it has a key
-	Tombstone bool // it has no content: it voids its key
+	HasKey    bool
+	Tombstone bool // the message has no payload and deletes its key
 }

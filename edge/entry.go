@@ -6,53 +6,52 @@ import (
 	"wayside/edge/memory"
 )
 
-// EntryMetadata are what the broker must know of an entry without opening it. Whoever
-// brings a message in states them; they are stored whole beside the entry's bytes.
+// EntryMetadata is what the broker needs to know about an entry without parsing it. The front end
+// fills it in, and the store saves it with the entry's bytes. Times are Unix milliseconds.
 type EntryMetadata struct {
-	Producer          string // its name
-	SequenceID        int64  // sequence id of the first message
-	HighestSequenceID int64  // of the last one; equal to Sequence where the producer did not say
-	Messages          int32  // in the entry, ≥ 1: what permits, backlog and indexes count
-	Batch             bool   // the entry is a batch, be it of one
+	Producer          string // producer name
+	SequenceID        int64  // of the first message
+	HighestSequenceID int64  // of the last message; SequenceID if the producer did not set it
+	Messages          int32  // >= 1; the unit of permits and indexes
+	Batch             bool   // the entry is a batch, possibly of one message
 
-	KeyHash   uint16 // of the sticky key in Pulsar's 65536 (protocol 3.8)
-	Encrypted bool   // end to end: nobody here can open it
+	KeyHash   uint16 // hash of the sticky key, for Key_Shared
+	Encrypted bool   // end-to-end encrypted
 
 	// Downlink marks an entry that a downlink copied from the cloud. The uplink does not
 	// forward it. Clients cannot set it.
 	Downlink bool
 
-	Chunk  Chunk // part of a chunked message; the zero value if not
+	Chunk  Chunk // the zero value unless the entry is a chunk
 	Marker int32 // marker type of server-only entries, 0 for user messages
-	Txn    TxnID // transaction of the entry; the zero value if none
-	InTxn  bool  // Txn is meant, whatever its value
+	Txn    TxnID // valid if InTxn
+	InTxn  bool
 
-	PublishTime int64 // producer's clock, ms since 1970
-	DeliverAt   int64 // ms since 1970, 0 for at once
+	PublishTime int64 // by the producer's clock
+	DeliverAt   int64 // 0 for immediate delivery
 
-	ReceiveTime int64  // own wall clock when it came in, ms since 1970
-	ReceiveMono int64  // ms since boot at that moment: with Boot it can mend Receive
-	Boot        uint64 // id of that boot of the machine
+	ReceiveTime int64  // by the broker's wall clock
+	ReceiveMono int64  // ms since boot at receipt; with Boot, it can correct ReceiveTime
+	Boot        uint64 // boot ID at receipt
 
-	Schema []byte // schema version of the metadata, nil if none
+	Schema []byte // schema version, or nil
 
-	Source *SourcePosition // of an entry in a topic's compacted form, nil elsewhere
+	Source *SourcePosition // set only in a compacted ledger
 }
 
-// SourcePosition is where an entry of a compacted form comes from (see compacted). It is not
-// changed any more.
+// SourcePosition locates the original of an entry in a compacted ledger. It is immutable.
 type SourcePosition struct {
-	Position Position // in the topic's own ledgers
-	Index    uint64   // of its first message there
+	Position Position // in the topic's log
+	Index    uint64   // index of the original's first message
 }
 
-// Chunk tells a part of a chunked message from the others.
+// Chunk identifies a part of a chunked message.
 type Chunk struct {
 	UUID  string // of the whole message
-	ID    int32  // 0 … Of−1
-	Total int32  // number of chunks, 0 when the entry is none
-	// Sequenced means that the chunk has a sequence ID of its own and is deduplicated like a
-	// whole message. Clients send all chunks of a message with one sequence ID.
+	ID    int32  // 0 to Total-1
+	Total int32  // number of chunks; 0 if the entry is not a chunk
+	// Sequenced means that the chunk has a distinct sequence ID and is deduplicated like a whole
+	// message. Clients send all chunks of a message with one sequence ID.
 	Sequenced bool
 }
 
@@ -62,36 +61,35 @@ func (c Chunk) SharesSequence() bool { return c.IsChunk() && !c.Last() && !c.Seq
 // IsChunk reports whether the entry is a part of a chunked message.
 func (c Chunk) IsChunk() bool { return c.Total > 0 }
 
-// Last reports whether it is the one that completes the message.
+// Last reports whether c is the final chunk of its message.
 func (c Chunk) Last() bool { return c.Total > 0 && c.ID == c.Total-1 }
 
-// TxnID names a transaction as Pulsar does, by two 64-bit halves.
+// TxnID is Pulsar's 128-bit transaction ID.
 type TxnID struct{ Most, Least uint64 }
 
-// Message is an entry on its way into a ledger: the producer's own bytes, from the
-// checksum's magic on, and what is known of them. Data must not change any more.
+// Message is an entry that has not been stored yet. Data holds the producer's bytes, starting at
+// the checksum's magic number, and must not be modified.
 type Message struct {
 	Meta  EntryMetadata
 	Data  []byte
-	Lease memory.Lease // memory that Data takes; the ledger releases it when the write has ended
-	// Sequenced asks the ledger to note the producer's sequence in the same commit:
-	// deduplication is on.
+	Lease memory.Lease // covers Data; the log releases it when the append ends
+	// Sequenced makes the log update the producer's deduplication state in the same commit.
 	Sequenced bool
-	// Generated says that the broker made the producer's name up: of the sequences
-	// kept it is the first to be forgotten.
+	// Generated means that the broker chose the producer name. Such names are evicted first from
+	// the deduplication state.
 	Generated bool
 }
 
-// Entry is a message in its ledger.
+// Entry is a stored message or batch.
 type Entry struct {
 	Position Position
-	Index    uint64 // ordinal of its first message in the topic, counted from 0 for the life of the ledger's birth id
+	Index    uint64 // ordinal of its first message in the topic, from 0 for each incarnation
 	Meta     EntryMetadata
-	Data     []byte // shared by all readers and written by nobody
+	Data     []byte // shared by all readers; read-only
 }
 
-// LastIndex is the ordinal of the entry's last message.
+// LastIndex returns the index of the entry's last message.
 func (e *Entry) LastIndex() uint64 { return e.Index + uint64(e.Meta.Messages) - 1 }
 
-// String is the form that Pulsar's texts have.
+// String formats the ID as Pulsar does.
 func (id TxnID) String() string { return fmt.Sprintf("(%d,%d)", id.Most, id.Least) }

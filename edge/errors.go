@@ -5,15 +5,15 @@ import (
 	"fmt"
 )
 
-// Errors that callers tell apart. Those that come from the core wrap one of them
-// with the step that failed; front ends map them to codes of their protocol.
+// Sentinel errors. Errors from the core wrap one of them, and front ends map them to protocol
+// codes.
 var (
-	// A name or a request is wrong in itself.
+	// Invalid requests.
 	ErrInvalidTopicName = errors.New("invalid topic name")
 	ErrBadRequest       = errors.New("bad request")
 	ErrNotAllowed       = errors.New("not allowed")
 
-	// Something is not there.
+	// Missing objects.
 	ErrNamespaceNotFound    = errors.New("namespace not found")
 	ErrTenantNotFound       = errors.New("tenant not found")
 	ErrTopicNotFound        = errors.New("topic not found")
@@ -23,7 +23,7 @@ var (
 	ErrMessageNotFound      = errors.New("message not found")
 	ErrNothingToExpire      = errors.New("nothing to expire")
 
-	// Something is there already, or in use.
+	// Objects that already exist or are in use.
 	ErrExists             = errors.New("already exists")
 	ErrNotEmpty           = errors.New("not empty")
 	ErrTopicInUse         = errors.New("topic has connected producers or consumers")
@@ -31,9 +31,9 @@ var (
 	ErrProducerBusy       = errors.New("producer name is taken")
 	ErrTypeMismatch       = errors.New("subscription is of different type")
 	ErrHashRangeConflict  = errors.New("key ranges conflict")
-	ErrUnforwardedBacklog = errors.New("messages wait there") // that have to leave the device
+	ErrUnforwardedBacklog = errors.New("topic has messages that are not forwarded yet")
 
-	// Ends of a producer or a topic.
+	// Rejected producers, consumers and messages.
 	ErrFenced             = errors.New("producer is fenced")
 	ErrTerminated         = errors.New("topic is terminated")
 	ErrQuotaHold          = errors.New("backlog quota exceeded, producer has to wait")
@@ -43,10 +43,10 @@ var (
 	ErrInvalidSchema      = errors.New("invalid schema")
 	ErrUnauthorized       = errors.New("not authorized")
 
-	// States that pass.
+	// Transient states.
 	ErrUnloaded = errors.New("topic was unloaded")
 	ErrClosing  = errors.New("broker is stopping")
-	ErrClosed   = errors.New("closed meanwhile")
+	ErrClosed   = errors.New("already closed")
 
 	// Transactions.
 	ErrTxnNotFound    = errors.New("transaction not found")
@@ -54,44 +54,45 @@ var (
 	ErrTxnStatus      = errors.New("invalid transaction status")
 	ErrTxnConflict    = errors.New("transaction conflict")
 
-	// The disk.
+	// Storage.
 	ErrStorage   = errors.New("storage failed")
 	ErrStoreFull = errors.New("no space left in the store")
 	ErrCorrupt   = errors.New("damaged") // stored bytes are corrupt; a retry does not help
 	ErrLogFailed = errors.New("an earlier write failed")
 
-	// A message itself.
+	// Individual messages.
 	ErrDuplicate  = errors.New("duplicate")
 	ErrChecksum   = errors.New("checksum mismatch")
 	ErrBadMessage = errors.New("message metadata is unusable")
 )
 
-// HintError is a sentinel with a sentence for people that says what to do about it.
+// HintError wraps a sentinel error with a sentence that advises the user.
 type HintError struct {
 	Err  error
 	Hint string
 }
 
+// WithHint returns a *HintError with a formatted hint.
 func WithHint(sentinel error, format string, args ...any) error {
 	return &HintError{sentinel, fmt.Sprintf(format, args...)}
 }
 
-// Error says both.
+// Error returns the sentinel's message followed by the hint.
 func (e *HintError) Error() string { return e.Err.Error() + ": " + e.Hint }
 
-// Unwrap gives the sentinel.
+// Unwrap returns the sentinel.
 func (e *HintError) Unwrap() error { return e.Err }
 
-// InUseError says that a name or a seat is held by a peer. Whoever gets it asks
-// the holder for a sign of life and tries again if there is none.
+// InUseError reports that a peer holds a producer name, an exclusive subscription or a hash range.
+// The caller should probe Holder with Alive and retry if it is dead.
 type InUseError struct {
 	Err      error // ErrConsumerBusy, ErrProducerBusy or ErrHashRangeConflict
 	Resource string
 	Holder   Peer
 }
 
-// Error says what is taken.
+// Error returns the sentinel's message followed by the resource.
 func (e *InUseError) Error() string { return fmt.Sprintf("%v: %s", e.Err, e.Resource) }
 
-// Unwrap gives the sentinel.
+// Unwrap returns the sentinel.
 func (e *InUseError) Unwrap() error { return e.Err }

@@ -6,58 +6,57 @@ import (
 	"wayside/edge/memory"
 )
 
-// Peer is the connection behind a producer or a consumer.
+// Peer is the connection of a producer or consumer.
 type Peer interface {
-	// Alive asks for a sign of life and waits for it for a bounded time; one probe
-	// serves all who ask. A peer that shows none is closed, its producers and
-	// consumers removed, before false is returned. A peer that the broker itself
-	// holds back counts as alive.
+	// Alive probes the peer and waits a bounded time for a response. Concurrent callers share one
+	// probe. Before Alive returns false, the peer is closed and its producers and consumers are
+	// removed. A peer that the broker is throttling counts as alive.
 	Alive(ctx context.Context) bool
-	// Address is "ip:port" of the far side.
+	// Address returns the remote "ip:port".
 	Address() string
-	// Principal is the authenticated role, SystemPrincipal for the broker's own clients, or "" if
+	// Principal returns the authenticated role, SystemPrincipal for the broker's own clients, or "" if
 	// authentication is off.
 	Principal() string
-	// Version is what the client calls itself.
+	// Version returns the version string that the client reported.
 	Version() string
 }
 
-// Receiver takes what a consumer is given. Its methods are called with the
-// subscription locked: they must neither block nor call back.
+// Receiver receives the deliveries and events of a consumer. Except for Flush, its methods are
+// called with the subscription's lock held, and must not block or call the consumer.
 type Receiver interface {
-	// WritableBytes is how many bytes of deliveries are welcome now, ≤ 0 for none. Whoever
-	// said none calls Consumer.Wake when that has changed.
+	// WritableBytes returns how many bytes the receiver accepts now. After returning <= 0, the
+	// receiver must call the consumer's Wake method when it has room again.
 	WritableBytes() int
-	// Deliver hands over an entry. The receiver releases its grant once the bytes are
-	// written, or gives the delivery back by Consumer.Return. It may keep the entry
-	// until Flush, which follows soon: several go out together then.
+	// Deliver passes an entry. The receiver must release its lease after writing it, or pass the
+	// delivery to the consumer's Return method. It may buffer deliveries until Flush.
 	Deliver(d Delivery)
-	// Flush sends off what was delivered. The subscription is not locked here, and
-	// Consumer.Wake may be called.
+	// Flush sends the buffered deliveries. It is called without the subscription's lock and may
+	// call Wake.
 	Flush()
-	// ActiveChanged tells a Failover consumer whether it is the active one.
+	// ActiveChanged reports whether a Failover consumer is the active one.
 	ActiveChanged(active bool)
-	// EndReached says that the topic is terminated and everything acknowledged.
+	// EndReached reports that the topic is terminated and fully acknowledged.
 	EndReached()
-	// Closed says that the consumer is removed; nothing is delivered any more.
+	// Closed reports that the consumer was removed. No deliveries follow.
 	Closed(reason error)
 }
 
-// ProducerListener is told what happens to a producer; same rules as Receiver.
+// ProducerListener receives the events of a producer. Its methods must not block or call the
+// producer.
 type ProducerListener interface {
-	// Ready says that a producer which waited has become the exclusive one.
+	// Ready reports that a waiting producer has become the exclusive one.
 	Ready(topicEpoch int64)
-	// Closed says that the producer is removed. It comes behind the answers to all
-	// that was published before, and not for one whose adding has failed: the end may
-	// be used to try again.
+	// Closed reports that the producer was removed. It is called after the callbacks of all earlier
+	// publishes. It is not called if adding the producer failed, so the listener can be reused for
+	// a retry.
 	Closed(reason error)
 }
 
-// Delivery is one entry on its way to a consumer.
+// Delivery is an entry that is dispatched to a consumer.
 type Delivery struct {
 	Entry       Entry
 	Redelivered uint32       // redelivery count, 0 for the first time
 	AckSet      []uint64     // unacknowledged messages of a batch, nil for all
-	Epoch       int64        // consumer epoch of Exclusive and Failover, −1 if unknown
+	Epoch       int64        // consumer epoch for Exclusive and Failover; -1 if unknown
 	Lease       memory.Lease // memory of Entry.Data
 }

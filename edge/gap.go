@@ -1,36 +1,35 @@
 package edge
 
-// Gap is a range of messages that a reserved subscription will never bring where they
-// were to go. It stands in the cursor from the commit that drops them until its holder has
-// told of it.
+// Gap is a range of messages that a system subscription dropped without forwarding them. It is
+// saved in the cursor by the commit that drops them, and stays until the consumer has reported it.
 type Gap struct {
-	First uint64     `json:"f"` // topic-wide indexes of messages, both included
+	First uint64     `json:"f"` // First and Last are message indexes, inclusive
 	Last  uint64     `json:"l"`
-	Bytes int64      `json:"b"` // about, as stored
+	Bytes int64      `json:"b"` // estimated stored size
 	Why   DropReason `json:"w"`
-	// Unsure is behind those that may have been brought all the same: their consumer had them when it
-	// went. Up to First there are none.
+	// Unsure is the exclusive end of the messages that may have been forwarded anyway, because the
+	// consumer held them when it disconnected. There are none if Unsure <= First.
 	Unsure uint64 `json:"u,omitempty"`
 }
 
-// Messages is how many are missing.
+// Messages returns the number of messages in the gap.
 func (g *Gap) Messages() int64 { return int64(g.Last - g.First + 1) }
 
-// DropReason is why messages are dropped.
+// DropReason is the cause of a Gap.
 type DropReason int
 
-// The reasons.
+// The drop reasons.
 const (
-	DropFull       DropReason = iota // the oldest gave way to new ones
-	DropAge                          // they became too old
-	DropSkip                         // somebody has let them be skipped or expire
-	DropSeek                         // somebody has moved the subscription
-	DropDamage                       // they cannot be read any more
-	DropDeleted                      // somebody has deleted the topic
-	NumDropReasons                   // how many reasons there are
+	DropFull       DropReason = iota // evicted to make room for new messages
+	DropAge                          // exceeded the maximum age
+	DropSkip                         // skipped or expired on request
+	DropSeek                         // passed over by a seek
+	DropDamage                       // unreadable
+	DropDeleted                      // the topic was deleted
+	NumDropReasons                   // the number of reasons
 )
 
-// String is the reason's name in stats and for whoever is told.
+// String returns the reason's name in stats and gap records.
 func (l DropReason) String() string {
 	return [...]string{"full", "expired", "skipped", "moved", "damaged", "deleted"}[l]
 }

@@ -5,44 +5,44 @@ import (
 	"sort"
 )
 
-// LedgerInfo is one ledger of a topic: which entries it has and what lies before them.
+// LedgerInfo describes one ledger of a topic.
 type LedgerInfo struct {
 	Ledger int64
-	First  int64 // entry id of its first entry, 0 unless its head was lost
-	Last   int64 // of its last; First−1 when it is empty
+	First  int64 // ID of the first entry; 0 unless leading entries were removed
+	Last   int64 // ID of the last entry; First-1 if the ledger is empty
 
-	// Sums over the topic up to this ledger's first entry, counted for the life of
-	// the birth id. They only grow, and count what was lost since.
+	// Totals of the topic's incarnation before this ledger's first entry. They include removed
+	// entries, so they never decrease.
 	EntriesBefore  int64
 	MessagesBefore int64 // the index of its first message
 	BytesBefore    int64
 
 	Messages int64 // in the ledger
 	Bytes    int64 // in the ledger, data only
-	Created  int64 // wall clock, ms since 1970
-	LastTime int64 // publish time of the last entry, ms since 1970
+	Created  int64 // wall clock, Unix ms
+	LastTime int64 // publish time of the last entry, Unix ms
 }
 
-// Entries is the number of entries in the span.
+// Entries returns the number of entries in the ledger.
 func (s LedgerInfo) Entries() int64 { return s.Last - s.First + 1 }
 
-// Start is the position before the span's first entry.
+// Start returns the position before the first entry.
 func (s LedgerInfo) Start() Position { return Position{s.Ledger, s.First - 1} }
 
-// End is the position of its last entry, or Start when it is empty.
+// End returns the position of the last entry, or Start if the ledger is empty.
 func (s LedgerInfo) End() Position { return Position{s.Ledger, s.Last} }
 
-// LedgerList is the list of a topic's ledgers in order, the open one last. It is
-// immutable: rolling and trimming replace it as a whole, appending replaces Open.
+// LedgerList is a snapshot of a topic's ledgers in order, the open one last. Closed is shared
+// between snapshots and must not be modified.
 type LedgerList struct {
 	Closed []LedgerInfo
 	Open   LedgerInfo
 }
 
-// Len is the number of ledgers, the open one included.
+// Len returns the number of ledgers, including the open one.
 func (s LedgerList) Len() int { return len(s.Closed) + 1 }
 
-// At returns ledger i of Len.
+// At returns the ledger at index i, which must be less than Len.
 func (s LedgerList) At(i int) LedgerInfo {
 	if i == len(s.Closed) {
 		return s.Open
@@ -50,11 +50,11 @@ func (s LedgerList) At(i int) LedgerInfo {
 	return s.Closed[i]
 }
 
-// Start is the position before the first entry that the topic holds.
+// Start returns the position before the first stored entry.
 func (s LedgerList) Start() Position { return s.At(0).Start() }
 
-// Last is the position of the last entry. Without any it is the position before the
-// first one to come, and ok is false.
+// Last returns the position of the last entry. If there is none, it returns the start of the open
+// ledger and false.
 func (s LedgerList) Last() (p Position, ok bool) {
 	for i := s.Len() - 1; i >= 0; i-- {
 		if span := s.At(i); span.Entries() > 0 {
@@ -64,16 +64,15 @@ func (s LedgerList) Last() (p Position, ok bool) {
 	return s.Open.Start(), false
 }
 
-// End is the position of the last entry, or the one before the first to come: the
-// mark-delete of a cursor that has acknowledged everything.
+// End is like Last without the flag. It is the mark-delete position of a cursor with no backlog.
 func (s LedgerList) End() Position {
 	p, _ := s.Last()
 	return p
 }
 
-// Search returns the index of the first span whose ledger is ≥ ledger.
+// Search returns the index of the first ledger whose ID is >= ledger, or Len.
 func (s LedgerList) Search(ledger int64) int {
-	if ledger >= s.Open.Ledger { // most are asked for there
+	if ledger >= s.Open.Ledger { // fast path for the open ledger
 		return len(s.Closed) + int(min(ledger-s.Open.Ledger, 1))
 	}
 	return sort.Search(s.Len(), func(i int) bool { return s.At(i).Ledger >= ledger })
@@ -89,7 +88,7 @@ func (s LedgerList) Contains(p Position) bool {
 	return span.Ledger == p.Ledger && p.Entry >= span.First && p.Entry <= span.Last
 }
 
-// AtOrAfter returns the first stored position that is ≥ p, or false if there is none.
+// AtOrAfter returns the first stored position >= p, or false if there is none.
 func (s LedgerList) AtOrAfter(p Position) (Position, bool) {
 	for i := s.Search(p.Ledger); i < s.Len(); i++ {
 		span := s.At(i)
@@ -104,10 +103,10 @@ func (s LedgerList) AtOrAfter(p Position) (Position, bool) {
 	return Position{}, false
 }
 
-// After returns the first stored position behind p, or false if there is none.
+// After returns the first stored position after p, or false if there is none.
 func (s LedgerList) After(p Position) (Position, bool) { return s.AtOrAfter(p.Next()) }
 
-// AtOrBefore returns the last stored position that is ≤ p, or false if there is none.
+// AtOrBefore returns the last stored position <= p, or false if there is none.
 func (s LedgerList) AtOrBefore(p Position) (Position, bool) {
 	for i := min(s.Search(p.Ledger), s.Len()-1); i >= 0; i-- {
 		span := s.At(i)
@@ -125,12 +124,11 @@ func (s LedgerList) AtOrBefore(p Position) (Position, bool) {
 	return Position{}, false
 }
 
-// MarkBefore is the mark-delete that leaves p as the next entry: the position just
-// before it in its own ledger (protocol 3.13).
+// MarkBefore returns the mark-delete position that makes p the next entry. As in Pulsar, it is in
+// the same ledger as p.
 func (s LedgerList) MarkBefore(p Position) Position { return p.Before() }
 
-// EntriesUpTo counts the entries ever stored up to p, p included, be they there still
-// or not.
+// EntriesUpTo counts the entries ever stored at or before p, including removed ones.
 func (s LedgerList) EntriesUpTo(p Position) int64 {
 	i := s.Search(p.Ledger)
 	if i == s.Len() {
@@ -143,8 +141,8 @@ func (s LedgerList) EntriesUpTo(p Position) int64 {
 	return span.EntriesBefore + max(0, min(p.Entry, span.Last)-span.First+1)
 }
 
-// BytesUpTo is the same for bytes; inside a ledger it is an estimate from the average
-// size of its entries.
+// BytesUpTo is like EntriesUpTo for bytes. Inside a ledger it estimates from the average entry
+// size.
 func (s LedgerList) BytesUpTo(p Position) int64 {
 	i := s.Search(p.Ledger)
 	if i == s.Len() {
@@ -154,7 +152,8 @@ func (s LedgerList) BytesUpTo(p Position) int64 {
 	return span.BytesBefore + span.bytesOf(s.EntriesUpTo(p)-span.EntriesBefore)
 }
 
-// MessagesUpTo is the same for messages: the index of the one behind p.
+// MessagesUpTo is like BytesUpTo for messages. The result is the index of the first message after
+// p.
 func (s LedgerList) MessagesUpTo(p Position) int64 {
 	i := s.Search(p.Ledger)
 	if i == s.Len() {
@@ -167,8 +166,8 @@ func (s LedgerList) MessagesUpTo(p Position) int64 {
 	return span.MessagesBefore + int64(float64(span.Messages)*float64(n)/float64(span.Entries()))
 }
 
-// MessagesBehind counts the stored messages behind p. Within a ledger that takes the index of
-// the first of them; where the one that is given cannot be it, it is an estimate.
+// MessagesAfter counts the stored messages after p, given the index of the first of them. If that
+// index is impossible, the result is an estimate.
 func (s LedgerList) MessagesBehind(p Position, index int64) int64 {
 	first, ok := s.After(p)
 	if !ok {
@@ -182,7 +181,7 @@ func (s LedgerList) MessagesBehind(p Position, index int64) int64 {
 	return s.Open.MessagesBefore + s.Open.Messages - index
 }
 
-// bytesOf estimates the bytes of n of the span's entries; of all it is exact.
+// bytesOf estimates the size of n of the ledger's entries. It is exact for all of them.
 func (s LedgerInfo) bytesOf(n int64) int64 {
 	if n == s.Entries() {
 		return s.Bytes
@@ -199,8 +198,8 @@ func (s LedgerList) EntriesBetween(after, upTo Position) int64 {
 	return n
 }
 
-// BytesBetween is the same for bytes; of a ledger that lies in it by a part it is
-// an estimate from the average size of its entries.
+// BytesBetween is like EntriesBetween for bytes. For a partly covered ledger it estimates from the
+// average entry size.
 func (s LedgerList) BytesBetween(after, upTo Position) int64 {
 	var n int64
 	for i := s.Search(after.Ledger); i < s.Len() && s.At(i).Ledger <= upTo.Ledger; i++ {
@@ -210,7 +209,7 @@ func (s LedgerList) BytesBetween(after, upTo Position) int64 {
 	return n
 }
 
-// between counts the span's entries in (after, upTo].
+// between counts the ledger's entries in (after, upTo].
 func (s LedgerInfo) between(after, upTo Position) int64 {
 	first, last := s.First, s.Last
 	if after.Ledger == s.Ledger {
@@ -222,7 +221,7 @@ func (s LedgerInfo) between(after, upTo Position) int64 {
 	return max(0, last-first+1)
 }
 
-// Totals counts what is stored now.
+// Totals returns the entries, messages and bytes that are currently stored.
 func (s LedgerList) Totals() (entries, messages, bytes int64) {
 	for i := range s.Len() {
 		span := s.At(i)
@@ -233,8 +232,8 @@ func (s LedgerList) Totals() (entries, messages, bytes int64) {
 	return entries, messages, bytes
 }
 
-// PositionAfterBytes is the last entry of about so many bytes behind a position. The
-// estimate goes by each ledger's average and may be one entry more.
+// PositionAfterBytes returns the position that is about that many bytes past after. It estimates
+// from each ledger's average entry size and may include one extra entry.
 func (s LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
 	at := after
 	for i := s.Search(after.Ledger); i < s.Len() && bytes > 0; i++ {
@@ -255,7 +254,7 @@ func (s LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
 	return at
 }
 
-// Nth is the n-th stored position from p on, counted from 1.
+// Nth returns the nth stored position at or after p, counting from 1, or false if there is none.
 func (s LedgerList) Nth(p Position, n int64) (Position, bool) {
 	for i := s.Search(p.Ledger); i < s.Len(); i++ {
 		span := s.At(i)

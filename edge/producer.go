@@ -1,6 +1,6 @@
 package edge
 
-// AccessMode is how a producer wants to have its topic (protocol 3.10).
+// AccessMode is a Pulsar producer access mode (PIP-68).
 type AccessMode int
 
 // The modes, numbered as on the wire.
@@ -11,42 +11,38 @@ const (
 	AccessFence
 )
 
-// String is the name that stats show.
+// String returns Pulsar's name for the mode.
 func (m AccessMode) String() string {
 	return [...]string{"Shared", "Exclusive", "WaitForExclusive", "ExclusiveWithFencing"}[m]
 }
 
-// ProducerOptions is what a client asks for (protocol 2.7).
+// ProducerOptions are the settings of a new producer.
 type ProducerOptions struct {
-	ID                  uint64 // the client's id, for stats
-	Name                string // "" lets the broker make one up
+	ID                  uint64 // chosen by the client; for stats
+	Name                string // "" makes the broker generate one
 	UserProvided        bool
 	Epoch               int64 // the client's reconnect counter
 	Access              AccessMode
-	TopicEpoch          int64 // with HasTopicEpoch
+	TopicEpoch          int64 // valid if HasTopicEpoch
 	HasTopicEpoch       bool
 	Metadata            map[string]string
-	InitialSubscription string  // durable, made at the earliest message if missing
-	Schema              *Schema // nil without
-	Encrypted           bool    // its messages are, end to end
-	System              bool    // the broker's: what policies ask of messages does not bind it
-	Deduplicate         bool    // drops what the name repeats also where the broker does not
-	// PeerKey identifies connection and producer id: a successor with an equal key and
-	// name and a higher Epoch replaces its predecessor.
+	InitialSubscription string  // durable; created at the earliest position if missing
+	Schema              *Schema // may be nil
+	Encrypted           bool    // its messages are end-to-end encrypted
+	System              bool    // the broker's own producer, exempt from message policies
+	Deduplicate         bool    // deduplicate even if the topic does not
+	// PeerKey identifies the connection and producer ID. A producer with the same key and name and
+	// a higher Epoch replaces the existing one.
 	PeerKey any
 }
 
-// Receipt says where a message is stored.
+// Receipt is the result of a publish.
 type Receipt struct {
 	Position  Position
 	Index     uint64
-	Duplicate bool // nothing was stored: the sequence is known
-	Kept      bool // somebody goes on reading the message's bytes
+	Duplicate bool // the message is a duplicate and was not stored
+	Kept      bool // the broker still references the message's bytes
 }
-
-// The broker owns some subscriptions, topics, producer names and properties. A client that
-// changed them could discard messages or forge records, so the permissions produce and
-// consume do not extend to them.
 
 // InternalProducerPrefix starts the names of the broker's own producers on ordinary topics.
 // A client that published under such a name would make deduplication drop their messages.

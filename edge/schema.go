@@ -1,26 +1,26 @@
 package edge
 
-// Schema is one version of a topic's schema (protocol 3.15). Versions count from 0.
+// Schema is one version of a topic's schema. Versions are numbered from 0.
 type Schema struct {
 	Name       string            `json:"name"`
 	Type       int32             `json:"type"` // number of Pulsar's Schema.Type
 	Data       []byte            `json:"data"`
 	Properties map[string]string `json:"properties,omitempty"`
-	Created    int64             `json:"created"`           // ms since 1970
+	Created    int64             `json:"created"`           // Unix ms
 	Deleted    bool              `json:"deleted,omitempty"` // this version is a deletion
 }
 
 // MaxSchemaBytes limits the size of one schema definition with its properties.
 const MaxSchemaBytes = 128 << 10
 
-// schemaTypes are the names of Pulsar's Schema.Type by its number (protocol 6.4).
+// schemaTypes holds the names of Pulsar's Schema.Type values, by number.
 var schemaTypes = []string{
 	"NONE", "STRING", "JSON", "PROTOBUF", "AVRO", "BOOLEAN", "INT8", "INT16", "INT32", "INT64",
 	"FLOAT", "DOUBLE", "DATE", "TIME", "TIMESTAMP", "KEY_VALUE", "INSTANT", "LOCAL_DATE",
 	"LOCAL_TIME", "LOCAL_DATE_TIME", "PROTOBUF_NATIVE", "AUTO_CONSUME",
 }
 
-// SchemaTypeName is the name of Schema.Type's number, NONE for an unknown one.
+// SchemaTypeName returns the name of a schema type, or "NONE" if it is unknown.
 func SchemaTypeName(number int32) string {
 	if number < 0 || int(number) >= len(schemaTypes) {
 		return schemaTypes[0]
@@ -28,7 +28,7 @@ func SchemaTypeName(number int32) string {
 	return schemaTypes[number]
 }
 
-// SchemaTypeNumber is the number of a name. BYTES has NONE's.
+// SchemaTypeNumber returns the number of a schema type. "BYTES" is an alias of "NONE".
 func SchemaTypeNumber(name string) (int32, bool) {
 	if name == "BYTES" {
 		return 0, true
@@ -41,20 +41,20 @@ func SchemaTypeNumber(name string) (int32, bool) {
 	return 0, false
 }
 
-// SchemaStrategy says which schemas may follow which (protocol 3.15).
+// SchemaStrategy is a Pulsar schema compatibility strategy.
 type SchemaStrategy int
 
-// The strategies. StrategyUndefined leaves it to the next wider policy.
+// The strategies. StrategyUndefined inherits from the namespace or the broker.
 const (
 	StrategyUndefined SchemaStrategy = iota
 	AlwaysIncompatible
 	AlwaysCompatible
-	Backward // the new one reads what the latest wrote
-	Forward  // the latest reads what the new one writes
+	Backward // the new schema can read data written with the latest
+	Forward  // the latest schema can read data written with the new one
 	Full     // both
 	BackwardTransitive
 	ForwardTransitive
-	FullTransitive // both, for all that there are
+	FullTransitive // Full, against all versions
 )
 
 var strategyNames = []string{
@@ -62,10 +62,10 @@ var strategyNames = []string{
 	"BACKWARD_TRANSITIVE", "FORWARD_TRANSITIVE", "FULL_TRANSITIVE",
 }
 
-// SchemaStrategyNames are the names of all strategies but StrategyUndefined.
+// SchemaStrategyNames returns the names of all strategies except StrategyUndefined.
 func SchemaStrategyNames() []string { return strategyNames[1:] }
 
-// ParseSchemaStrategy knows the names that Pulsar uses.
+// ParseSchemaStrategy returns the strategy with the given Pulsar name, if there is one.
 func ParseSchemaStrategy(name string) (SchemaStrategy, bool) {
 	for n, known := range strategyNames {
 		if known == name {
@@ -75,7 +75,7 @@ func ParseSchemaStrategy(name string) (SchemaStrategy, bool) {
 	return StrategyUndefined, false
 }
 
-// String is the strategy's name.
+// String returns Pulsar's name for the strategy.
 func (s SchemaStrategy) String() string {
 	if s < 0 || int(s) >= len(strategyNames) {
 		return strategyNames[0]
@@ -83,28 +83,29 @@ func (s SchemaStrategy) String() string {
 	return strategyNames[s]
 }
 
-// Transitive reports whether all schemas count, not the latest alone.
+// Transitive reports whether the strategy checks all versions instead of only the latest.
 func (s SchemaStrategy) Transitive() bool { return s >= BackwardTransitive }
 
-// Backward reports whether the new schema has to read what others wrote.
+// Backward reports whether the new schema must be able to read existing data.
 func (s SchemaStrategy) Backward() bool {
 	return s == Backward || s == Full || s == BackwardTransitive || s == FullTransitive
 }
 
-// Forward reports whether the others have to read what the new schema writes.
+// Forward reports whether existing schemas must be able to read new data.
 func (s SchemaStrategy) Forward() bool {
 	return s == Forward || s == Full || s == ForwardTransitive || s == FullTransitive
 }
 
-// SchemaChecker knows what definitions mean. Its methods are called without locks and by one
-// at a time, so they may take a while and much memory. Those that refuse wrap ErrIncompatibleSchema or ErrInvalidSchema.
+// SchemaChecker validates and compares schema definitions. Calls are serialized, so they may be
+// slow and use much memory. Errors wrap ErrIncompatibleSchema or ErrInvalidSchema.
 type SchemaChecker interface {
-	// Validate says what is wrong with a definition in itself.
+	// Validate returns an error if a definition is malformed.
 	Validate(s *Schema) error
-	// Find is the place of a schema that means the same, −1 for none.
+	// Find returns the index of an equivalent schema in among, or -1.
 	Find(s *Schema, among []Schema) int
-	// CheckCompatible says why a schema may not be added to those that a topic has, oldest first.
+	// CheckCompatible returns an error if s may not follow the versions in have, oldest first.
 	CheckCompatible(s *Schema, have []Schema, strategy SchemaStrategy) error
-	// CheckReadable says why a consumer's schema does not fit those that a topic has, oldest first.
+	// CheckReadable returns an error if a consumer with schema s cannot read the versions in have,
+	// oldest first.
 	CheckReadable(s *Schema, have []Schema, strategy SchemaStrategy) error
 }

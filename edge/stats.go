@@ -4,7 +4,7 @@ import "time"
 
 // TopicStats is a snapshot of a topic.
 type TopicStats struct {
-	Created, LastPublish int64 // ms since 1970, 0 for not known
+	Created, LastPublish int64 // Unix ms; 0 if unknown
 
 	Name                                         TopicName
 	IncarnationID                                string
@@ -17,15 +17,15 @@ type TopicStats struct {
 	Waiting                                      int // producers that wait to become exclusive
 	Subscriptions                                map[string]SubscriptionStats
 	Deduplication, Terminated                    bool
-	Epoch                                        int64 // of exclusive producers, −1 for none yet
+	Epoch                                        int64 // topic epoch of exclusive producers; -1 if there was none
 	Properties                                   map[string]string
-	QuotaSize, QuotaTime                         int64 // of the backlog: bytes and seconds, −1 for none
-	Transactions, Committed, Aborted             int64 // with entries that are open; that have ended since the process started
-	Dropped                                      int64 // messages that nobody could take, of a non-persistent topic
+	QuotaSize, QuotaTime                         int64 // backlog quotas in bytes and seconds; -1 means no limit
+	Transactions, Committed, Aborted             int64 // currently open; ended since the process started
+	Dropped                                      int64 // non-persistent topics: messages that no consumer could take
 	DropRate                                     float64
-	RateLimited                                  int64 // how often its publish rate began to hold sends back
+	RateLimited                                  int64 // times that the publish rate limit started throttling
 	Compaction                                   CompactionStatus
-	CompactedEntries, CompactedBytes             int64 // of the compacted form, 0 without one; bytes 0 before its first use
+	CompactedEntries, CompactedBytes             int64 // of the compacted ledger; CompactedBytes is 0 until it is first opened
 }
 
 // ProducerStats is a snapshot of a producer.
@@ -39,16 +39,16 @@ type ProducerStats struct {
 	RateIn, ThroughputIn   float64
 }
 
-// SubscriptionStats is a snapshot of a subscription. Times are ms since 1970, 0 for never.
+// SubscriptionStats is a snapshot of a subscription. Times are Unix ms, and 0 means never.
 type SubscriptionStats struct {
 	Type                                  SubscriptionType
-	Typed                                 bool // a consumer came since the load, so Kind is meant
+	Typed                                 bool // Type is valid, because a consumer has subscribed since the topic was loaded
 	Durable                               bool
 	Backlog, BacklogBytes                 int64 // entries, bytes
 	Unacked                               int64
 	Blocked                               bool
 	Replay, Delayed                       int64
-	Active                                string // name of the active consumer of the single kinds
+	Active                                string // name of the active Exclusive or Failover consumer
 	MsgOut, BytesOut, Redelivered         int64
 	RateOut, ThroughputOut                float64
 	Consumers                             []ConsumerStats
@@ -57,13 +57,13 @@ type SubscriptionStats struct {
 	Properties                            map[string]string
 	LastAck, LastFlow, LastSent, LastMove int64
 	OutOfOrder, Sticky                    bool
-	Expired, LastExpire                   int64 // entries past their time to live, and when some were
-	Dropped                               int64 // messages that nobody could take, on a non-persistent topic
+	Expired, LastExpire                   int64 // entries expired by the TTL, and the time of the last expiry
+	Dropped                               int64 // non-persistent topics: messages that no consumer could take
 	DropRate                              float64
 	Paused                                string                // why new entries are not dispatched
-	Missing                               [NumDropReasons]int64 // messages that a reserved one will never bring, since the process started and what was not told before
-	Gaps                                  int                   // of them, not told of yet
-	BehindGaps                            uint64                // index of the message behind the last of these, 0 without any
+	Missing                               [NumDropReasons]int64 // messages in gaps since the process started, including gaps unreported at startup
+	Gaps                                  int                   // gaps that are not reported yet
+	BehindGaps                            uint64                // index of the message after the last of those gaps, or 0
 }
 
 // ConsumerStats is a snapshot of a consumer.
@@ -79,17 +79,17 @@ type ConsumerStats struct {
 	RateOut, ThroughputOut        float64
 	RateRedeliver                 float64
 	LastAck, LastSent, LastFlow   int64
-	Ranges                        []HashRange // of Key_Shared
-	Backlog                       int64       // of the subscription, entries
+	Ranges                        []HashRange // Key_Shared only
+	Backlog                       int64       // of the subscription, in entries
 }
 
-// CompactionStatus tells of a topic's compaction (protocol 5.2).
+// CompactionStatus describes the current or last compaction of a topic.
 type CompactionStatus struct {
 	Running bool
-	Ran     bool  // since the topic was loaded
-	Err     error // of the last one
+	Ran     bool  // one has finished since the topic was loaded
+	Err     error // result of the last one
 
-	Removed           int64 // messages taken out by the last that succeeded
-	Succeeded, Failed int64 // when, ms since 1970, 0 for never
+	Removed           int64 // messages removed by the last successful one
+	Succeeded, Failed int64 // Unix ms; 0 means never
 	Took              time.Duration
 }

@@ -2,26 +2,26 @@ package edge
 
 import "strconv"
 
-// Store keeps the logs of all topics durable. Its methods are safe for concurrent use.
-// Those that take a done callback never wait for the disk.
+// Store durably stores the logs of all topics. Its methods are safe for concurrent use. Those that
+// take a done callback never wait for the disk.
 type Store interface {
-	// Summaries tells of every topic, open or not.
+	// Summaries returns a summary of every log, open or not.
 	Summaries() []TopicSummary
-	// OpenLog opens a topic's ledger and creates it, with a new birth id, if
-	// need be. A ledger is opened once; Ledger.Close lets it be opened again.
-	// reserved names cursors that the creating commit makes at the earliest position.
+	// OpenLog opens a topic's log, creating it with a new incarnation ID if necessary. It must not
+	// be called again for the log before Log.Close. The commit that creates the log also creates
+	// the cursors named in reserved, at the earliest position.
 	OpenLog(name TopicName, reserved []string) (Log, error)
-	// DeleteLog removes a topic with everything in it, open or not. Ids handed
-	// out before are not handed out again. Unknown names are no error.
+	// DeleteLog deletes a log, open or not, with all its state. Its positions are never reused. An
+	// unknown name is not an error.
 	DeleteLog(name TopicName, done func(error))
-	// Retain tells whose entries have to stay though every cursor has acknowledged them;
-	// before that is known all do. Trim lets them go all the same. keeps is asked on the
-	// store's goroutine and must not wait.
+	// Retain sets the function that reports whether a topic's fully acknowledged entries must be
+	// kept. Until it is set, all are kept. Log.Trim deletes them regardless. keeps runs on the
+	// store's goroutine and must not block.
 	Retain(keeps func(TopicName) bool)
 	KV
-	// Stats is a snapshot of the whole store.
+	// Stats returns a snapshot of the store's statistics.
 	Stats() StoreStats
-	// Close drains what is queued, commits and closes the files.
+	// Close commits the queued changes and closes the files.
 	Close() error
 }
 
@@ -31,12 +31,12 @@ const (
 	MaxValue    = 1 << 20
 )
 
-// KV are small values by key, for what exists besides messages. What is beyond
-// MaxValueKey or MaxValue is refused with ErrBadRequest.
+// KV stores small metadata values by key. A key or value beyond MaxValueKey or MaxValue is rejected
+// with ErrBadRequest.
 type KV interface {
 	// ScanValues visits keys with the prefix in order until visit returns false.
 	ScanValues(prefix string, visit func(key string, value []byte) bool) error
-	// PutValue sets a value, or removes it when value is nil. done runs like those of Append.
+	// PutValue sets a value, or deletes it if value is nil. done runs as described for Log.
 	PutValue(key string, value []byte, done func(error))
 }
 
@@ -122,29 +122,29 @@ type ProducerStore interface {
 // ReadResult is the outcome of a read.
 type ReadResult struct {
 	Entries []Entry
-	// Lost are ranges that were wanted and exist no longer, or are damaged. They
-	// count as acknowledged for whoever wanted them.
+	// Lost lists the requested ranges that were removed or are corrupt. The reader treats them as
+	// acknowledged.
 	Lost []Range
 }
 
-// MaxProperties bounds a topic's own small state, in bytes. MaxSequences is the
-// number of producer names kept for a topic.
+// MaxProperties bounds the value of Log.SetProperties, in bytes. MaxSequences bounds the producer
+// names stored per topic.
 const (
 	MaxProperties = 64 << 10
 	MaxSequences  = 10_000
 )
 
-// SequenceState is what deduplication knows of a producer name (protocol 3.18).
+// SequenceState is the stored deduplication state of a producer name.
 type SequenceState struct {
-	Highest   int64  // highest persisted sequence id, −1 for none
-	ChunkUUID string // chunked message that is under way, "" for none
+	Highest   int64  // highest persisted sequence ID, or -1
+	ChunkUUID string // the incomplete chunked message, or ""
 	ChunkID   int32  // its last stored chunk
 	Idle      int64  // seconds of broker uptime since the name was last used
-	Generated bool   // the broker made the name up: first to be forgotten
+	Generated bool   // the broker chose the name, so it is evicted first
 }
 
-// Advance is the state after an entry of the producer was stored. Only the last chunk
-// of a chunked message moves the sequence; markers move nothing.
+// Advance returns the state after an entry of the producer was stored. Only the last chunk of a
+// message advances the sequence ID, and markers change nothing.
 func (s SequenceState) Advance(f *EntryMetadata) SequenceState {
 	switch {
 	case f.Marker != 0:
@@ -163,20 +163,20 @@ func (s SequenceState) Advance(f *EntryMetadata) SequenceState {
 // stored set may be out of date, and the broker ignores it when it loads a cursor.
 const MaxDeliveredRanges = 256
 
-// CursorState is the durable part of a subscription. A state handed to the store is
-// not changed any more.
+// CursorState is the durable state of a subscription. It must not be modified once it is passed to
+// the store.
 type CursorState struct {
-	MarkDelete        Position          // everything up to it is acknowledged; Entry −1 stands before a ledger's first
-	IndividuallyAcked []EntryRange      // acknowledged above it: ascending, apart from each other
+	MarkDelete        Position          // all entries up to and including it are acknowledged
+	IndividuallyAcked []EntryRange      // acknowledged after MarkDelete; ascending and disjoint
 	AckSets           []BatchAckSet     // partly acknowledged batches, ascending
 	RedeliveryCounts  []RedeliveryCount // entries that were redelivered, ascending
 	Delivered         []EntryRange      // the pending set; see MaxDeliveredRanges
-	Properties        map[string]string // given by the subscriber at creation
-	Attachment        []byte            // the uplink's own small state, opaque here
+	Properties        map[string]string // subscription properties
+	Attachment        []byte            // opaque state of the subscription's owner, such as the uplink
 }
 
-// AdvancedTo is the state of a cursor when everything up to floor is gone: it counts as
-// acknowledged. The lists are shared with s as far as they stay.
+// AdvancedTo returns the state with all entries up to floor acknowledged. The result shares its
+// slices with s.
 func (s CursorState) AdvancedTo(floor Position) CursorState {
 	if !s.MarkDelete.Less(floor) {
 		return s
@@ -197,72 +197,73 @@ func (s CursorState) AdvancedTo(floor Position) CursorState {
 	return s
 }
 
-// EntryRange is a piece of one ledger, entries First to Last.
+// EntryRange is the entries First to Last, inclusive, of one ledger.
 type EntryRange struct{ Ledger, First, Last int64 }
 
-// BatchAckSet tells which messages of a batch are still unacknowledged.
+// BatchAckSet records the unacknowledged messages of a partly acknowledged batch.
 type BatchAckSet struct {
 	Position Position
 	Words    []uint64 // bit i set: message i is unacknowledged; least significant first
 }
 
-// RedeliveryCount is how often an entry was given back by a negative acknowledgement.
+// RedeliveryCount records how often the redelivery of an entry was requested.
 type RedeliveryCount struct {
 	Position Position
 	Count    uint32
 }
 
-// TopicSummary is what is known of every topic without opening it, at most 500 bytes
-// of memory. The store keeps it with each commit.
+// TopicSummary describes a log without opening it, in at most 500 bytes of memory. The store
+// updates it with each commit.
 type TopicSummary struct {
 	Name          TopicName
 	IncarnationID string
-	End           Position // last entry, or one before the first of an empty ledger
-	Entries       int64    // stored now
-	Bytes         int64    // stored now, data only
-	BacklogBytes  int64    // of these, not acknowledged by the slowest cursor
-	NextIndex     uint64   // ordinal of the next message
+	End           Position // last entry, or the start of the open ledger if there is none
+	Entries       int64    // currently stored
+	Bytes         int64    // currently stored, data only
+	BacklogBytes  int64    // the part of Bytes that the slowest cursor has not acknowledged
+	NextIndex     uint64   // index of the next message
 	Subscriptions int
-	LastAppend    int64 // wall clock of the last commit to it, ms since 1970
+	LastAppend    int64 // wall clock of the last commit, Unix ms
 }
 
 // StoreStats describes the store as a whole.
 type StoreStats struct {
-	BacklogBytes  int64 // what the quota counts
-	FileBytes     int64 // what the files take on disk
+	BacklogBytes  int64 // bytes that count against Quota
+	FileBytes     int64 // size of the files on disk
 	Quota         int64
 	FileLimit     int64
-	FreeBytes     int64 // bytes that can about still be stored, as limit and disk stand
+	FreeBytes     int64 // estimated remaining capacity, given the limits and the free disk space
 	Commits       int64
 	Syncs         int64
-	WrittenData   int64    // bytes of entries committed since start
-	Failed        error    // why publishes are refused, nil when all is well
-	RecoveryNotes []string // what happened to the files at opening, in plain words
+	WrittenData   int64    // bytes of entries committed since startup
+	Failed        error    // why publishes are rejected, or nil
+	RecoveryNotes []string // human-readable descriptions of the recovery steps at startup
 	Damage        Damage
 }
 
-// SameLineage reports whether a ledger goes on from another, whose entries, cursors and indexes it
-// has, and is no topic made anew: the ids of a family have the first half in common.
+// SameLineage reports whether id is a successor of the incarnation ID former: the log was restored
+// or repaired, and kept its entries, cursors and indexes. Such IDs differ, but share their first
+// half.
 func SameLineage(birth, former string) bool {
 	const digits = 16
 	return len(birth) == digits && len(former) == digits && birth != former && birth[:digits/2] == former[:digits/2]
 }
 
-// Restored reports whether a birth ID was given to an existing ledger when its store was restored
-// from a copy or repaired. Such IDs are odd; those of new ledgers are even.
+// Restored reports whether an incarnation ID was given to an existing log when its store was
+// restored from a copy or repaired. Such IDs are odd; those of new logs are even.
 func Restored(birth string) bool {
 	n, err := strconv.ParseUint(birth, 16, 64)
 	return err == nil && n&1 == 1
 }
 
-// Start and End are the first and the last position of the run.
+// Start returns the first position of the range.
 func (r EntryRange) Start() Position { return Position{r.Ledger, r.First} }
 
-// End is the last position of the run.
+// End returns the last position of the range.
 func (r EntryRange) End() Position { return Position{r.Ledger, r.Last} }
 
-// Len is the number of positions in the run, 0 for one that ends before it begins.
+// Len returns the number of positions in the range, or 0 if Last < First.
 func (r EntryRange) Len() int64 { return max(0, r.Last-r.First+1) }
 
-// Range is the run as a range.
+// Range converts r to a Range.
 func (r EntryRange) Range() Range { return Range{r.Start(), r.End()} }

@@ -2,10 +2,10 @@ package edge
 
 import "time"
 
-// SubscriptionType is how the consumers of a subscription share its messages.
+// SubscriptionType determines how the consumers of a subscription share its messages.
 type SubscriptionType int
 
-// The kinds, numbered as on the wire.
+// The subscription types, numbered as on the wire.
 const (
 	Exclusive SubscriptionType = iota
 	Shared
@@ -13,15 +13,15 @@ const (
 	KeyShared
 )
 
-// String is the name that stats and errors show.
+// String returns Pulsar's name for the type.
 func (k SubscriptionType) String() string {
 	return [...]string{"Exclusive", "Shared", "Failover", "Key_Shared"}[k]
 }
 
+// Valid reports whether k is one of the four types.
 func (k SubscriptionType) Valid() bool { return k >= Exclusive && k <= KeyShared }
 
-// IsShared reports whether several consumers get different entries, so that what each
-// of them holds has to be known.
+// IsShared reports whether k is Shared or KeyShared, which deliver to several consumers at once.
 func (k SubscriptionType) IsShared() bool { return k == Shared || k == KeyShared }
 
 // InitialPosition is where a new durable subscription begins.
@@ -33,71 +33,73 @@ const (
 	InitialEarliest
 )
 
-// SubscribeOptions is what a client asks for (protocol 2.9).
+// SubscribeOptions are the settings of a new consumer and, if it is created, of its subscription.
 type SubscribeOptions struct {
-	ID            uint64 // the client's id, for stats
+	ID            uint64 // chosen by the client; for stats
 	Name          string // of the subscription
 	Type          SubscriptionType
 	Durable       bool
-	Consumer      string // name of the consumer, may be empty or taken
-	Priority      int    // 0 is the best
+	Consumer      string // consumer name; may be empty and need not be unique
+	Priority      int    // 0 is the highest
 	Initial       InitialPosition
-	Start         *Position // where a new non-durable subscription begins, that entry included
+	Start         *Position // first entry of a new non-durable subscription
 	Rollback      time.Duration
 	ReadCompacted bool
 	Metadata      map[string]string
-	Properties    map[string]string // of the subscription, set when it is made
-	Sticky        bool              // Key_Shared with ranges of its own
+	Properties    map[string]string // of the subscription; set at creation
+	Sticky        bool              // Key_Shared with explicit Ranges
 	Ranges        []HashRange
-	OutOfOrder    bool  // Key_Shared may reorder a key when it moves
-	Epoch         int64 // consumer epoch, −1 for none
+	OutOfOrder    bool  // Key_Shared may reorder a key when its consumer changes
+	Epoch         int64 // consumer epoch, or -1
 	Schema        *Schema
-	AnySchema     bool   // takes whatever schema the topic has
-	AutoSubscribe bool   // a missing durable subscription may be made
-	System        bool   // the broker's: whatever types of subscriptions are enabled
-	Follow        string // reads only what this other subscription has acknowledged
+	AnySchema     bool   // accept any schema (AUTO_CONSUME)
+	AutoSubscribe bool   // a missing durable subscription may be created
+	System        bool   // the broker's own consumer, exempt from the subscription type policy
+	Follow        string // if set, read only entries that the named subscription has acknowledged
 }
 
 // AckID is an entry that a client acknowledges.
 type AckID struct {
 	Position Position
-	// AckSet are the messages of a batch that stay unacknowledged, bit i for message i,
-	// least significant first. Nil acknowledges the whole entry.
+	// AckSet has bit i set, least significant first, if message i of a batch stays unacknowledged.
+	// Nil acknowledges the whole entry.
 	AckSet []uint64
-	Size   int // messages of the batch, 0 if the client does not say
+	Size   int // batch size; 0 if the client omits it
 }
 
-// SeekTarget is where a subscription is to go on.
+// SeekTarget is the destination of a seek.
 type SeekTarget struct {
-	Position Position // this entry comes next; Earliest and Latest are understood
-	AckSet   []uint64 // of a batch: the messages that are still wanted
-	Time     int64    // ms since 1970, with ByTime
-	ByTime   bool     // the first entry published at Time or later comes next
+	Position Position // the next entry to deliver; may be Earliest or Latest
+	AckSet   []uint64 // the messages of a batch to deliver
+	Time     int64    // Unix ms; valid if ByTime
+	ByTime   bool     // seek to the first entry published at or after Time
 }
 
-// LastID is the answer to GET_LAST_MESSAGE_ID.
+// LastID is the response to GET_LAST_MESSAGE_ID.
 type LastID struct {
-	Last       Position // Earliest if the topic holds nothing
+	Last       Position // Earliest if the topic is empty
 	Messages   int32    // of the last entry
 	Batch      bool     // the last entry is a batch
 	MarkDelete Position // of the subscription
 }
 
-// SystemSubscription says how the broker's rules treat a subscription.
+// SystemSubscription describes the special rules for one of the broker's own subscriptions. The
+// zero value describes a client's subscription.
 type SystemSubscription struct {
-	// Protected is set of one that is not a client's, but holds what has to leave the device, or
-	// waits for a person. What is asked for all subscriptions at once leaves it alone.
+	// Protected means that the subscription holds messages to forward, or messages that await an
+	// operator. Operations on all subscriptions skip it.
 	Protected bool
-	// AllowExpiry lets messages become too old for it all the same.
+	// AllowExpiry lets messages expire even if the subscription is protected.
 	AllowExpiry bool
-	// TrackGaps keeps what is dropped of it as gaps, until its consumer has told of them.
+	// TrackGaps records dropped messages as gaps until the consumer has reported them.
 	TrackGaps bool
-	// Active is set while somebody is at work on it, or will be: then nobody else removes it.
+	// Active means that the broker is consuming the subscription or will do so. Only its owner may
+	// then delete it.
 	Active bool
 }
 
-// HashRange is a piece of the slots of Key_Shared, First to Last, both included.
-// Clients and stats may name a slot 65536, which no key has.
+// HashRange is the Key_Shared key hashes from First to Last, inclusive. Clients and stats may use
+// 65536, which is not the hash of any key.
 type HashRange struct{ First, Last int }
 
 // PauseReason is why a subscription with a backlog and permits is sent no new messages.
@@ -121,12 +123,12 @@ var pauseTexts = [PauseReasons]struct{ label, description string }{
 	PausedSubscriptionUnacked: {"subscription_unacked", "the subscription has reached its limit of unacknowledged messages"},
 	PausedPendingMemory:       {"pending_memory", "the memory for unacknowledged messages is used up; acknowledge them or raise limits.memory"},
 	PausedAckMemory:           {"ack_memory", "the memory for individually acknowledged ranges is used up; acknowledge the oldest messages or raise limits.memory"},
-	PausedReplayLimit:         {"replay_limit", "too many messages are queued for a consumer that does not take them"},
+	PausedReplayLimit:         {"replay_limit", "too many messages are queued for a slow consumer"},
 	PausedTransaction:         {"transaction", "an open transaction holds back later messages until it ends or times out"},
 	PausedDispatchRate:        {"dispatch_rate", "the dispatch rate limit is reached"},
 }
 
-// Label is the reason's value in metrics and logs.
+// Label returns the reason's value in metrics and logs.
 func (r PauseReason) Label() string { return pauseTexts[r].label }
 
 // String describes the reason. It is empty for NotPaused.
@@ -141,6 +143,6 @@ func (r PauseReason) EndsWithAck() bool {
 // MaxBatchMessages is the largest number of messages in an entry.
 const MaxBatchMessages = 1 << 18
 
-// CompactionSubscription is the subscription whose mark-delete says up to where a topic
-// is compacted, as on a real Pulsar. It keeps what is not compacted yet.
+// CompactionSubscription is the subscription whose mark-delete position is the compaction horizon,
+// as in Pulsar. It retains the entries that are not compacted yet.
 const CompactionSubscription = "__compaction"

@@ -7,7 +7,7 @@ import (
 
 // Account limits the memory of a group of objects. It is safe for concurrent use.
 type Account struct {
-	mu      sync.Mutex // makes add atomic with respect to Limiter.Pin
+	mu      sync.Mutex // makes Add atomic with respect to Limiter.Pin
 	parent  atomic.Pointer[Account]
 	purpose string // completes "the memory for ..."
 	limit   int64
@@ -49,9 +49,9 @@ func (a *Account) Exceeded(n int64) *Account {
 	return nil
 }
 
-// ExceededWithGrace is like exceeded, but tolerates an eighth more than each limit. Acknowledgements
-// may use that margin, so that messages delivered before the limit was reached can be
-// acknowledged.
+// ExceededWithGrace is like Exceeded, but tolerates an eighth more than each limit.
+// Acknowledgements may use that margin, so that messages delivered before the limit was reached can
+// be acknowledged.
 func (a *Account) ExceededWithGrace(n int64) *Account {
 	for ; a != nil; a = a.parent.Load() {
 		if a.used.Load()+n > a.limit+a.limit/8 {
@@ -96,8 +96,8 @@ func (c *Charge) TrySet(n int64) (full *Account) {
 // Release returns the memory to the account. Further calls do nothing.
 func (c *Charge) Release() { c.Set(0) }
 
-// FitsClients reports whether clients may use n more bytes: if objects stay within their limit,
-// or if what is neither pinned nor exempt stays within an eighth of it.
+// FitsClients reports whether clients may use n more bytes. They may if Objects stays within its
+// limit, or if the memory that is neither pinned nor exempt stays within an eighth of that limit.
 func (l *Limiter) FitsClients(n, exempt int64) bool {
 	used, limit := l.objects.Usage()
 	return used+n <= max(limit, l.pinned.used.Load()+exempt+limit/8)

@@ -5,7 +5,7 @@
 // # Buffers
 //
 // Buffers are short-lived. A caller acquires a [Lease] from a [Pool] before it allocates a buffer,
-// and whoever ends the buffer's life releases the lease. A caller that finds a pool exhausted
+// and the last user of the buffer releases the lease. A caller that finds a pool exhausted
 // waits, which is how backpressure reaches clients.
 //
 // # Objects

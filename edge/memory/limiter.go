@@ -7,21 +7,20 @@ import (
 	"sync"
 )
 
-// Pool names a part of the memory limit.
+// Pool identifies a share of the memory limit that is reserved for buffers.
 type Pool int
 
-// The shares of limits.memory. Fixed cost (runtime, code's own data) has no share.
+// The pools. The fixed cost of the runtime and the program has none.
 const (
 	PoolPublish      Pool = iota // frames between the socket and the disk
-	PoolRead                     // entries read for dispatch, and all outboxes
-	PoolSubscription             // pending entries and replay sets, 50 bytes each
-	PoolCache                    // entries kept for readers of the tail
-	PoolUplink                   // windows of the uplink
+	PoolRead                     // entries read for dispatch, and connections' write queues
+	PoolSubscription             // pending acks and redelivery queues, 50 bytes per entry
+	PoolCache                    // the entry cache
+	PoolUplink                   // the uplink's in-flight messages
 	numPools
 )
 
-// Limiter divides the memory limit. A grant is taken before a buffer is made and
-// released once by whoever ends the buffer's life.
+// Limiter divides the memory limit into pools and accounts. It is safe for concurrent use.
 type Limiter struct {
 	pools      [numPools]poolState
 	limit      int64
@@ -32,13 +31,13 @@ type Limiter struct {
 }
 
 type poolState struct {
-	objects *Account // borrows from this share; nil if it does not
+	objects *Account // borrows from this pool; may be nil
 
 	mu      sync.Mutex
 	limit   int64
 	used    int64
-	large   int64     // of used, what large grants hold
-	waiters []*waiter // first come, first served; but see admit
+	large   int64     // the part of used that large leases hold
+	waiters []*waiter // FIFO, except for canOvertake
 }
 
 type waiter struct {
@@ -46,10 +45,10 @@ type waiter struct {
 	ready chan struct{}
 }
 
-// NewLimiter makes a budget of limit bytes: a quarter is fixed cost, the rest is
-// divided 4 : 4 : 2 : 1 : 3 between publishes, reads, subscriptions, tail and uplink.
-// Objects may use five eighths of limit. What they use beyond the fixed cost is
-// borrowed from the shares of publishes, reads and tail.
+// NewLimiter returns a limiter for limit bytes. A quarter is set aside as fixed cost, and the rest
+// is divided 4:4:2:1:3 among PoolPublish, PoolRead, PoolSubscription, PoolCache and PoolUplink.
+// Objects may use five eighths of limit, and borrow their excess from PoolPublish, PoolRead and
+// PoolCache.
 func NewLimiter(limit int64) *Limiter {
 	l := &Limiter{limit: limit}
 	rest := limit - limit/4
@@ -69,24 +68,24 @@ func NewLimiter(limit int64) *Limiter {
 	return l
 }
 
-// Limit is the memory limit that the budget was made with, in bytes.
+// Limit returns the total memory limit in bytes.
 func (l *Limiter) Limit() int64 { return l.limit }
 
-// Objects is the account of all objects that clients create.
+// Objects returns the account of all objects that clients create.
 func (l *Limiter) Objects() *Account { return &l.objects }
 
-// Pinned is the part of Objects that stays in memory when all clients have left: Metadata,
-// Forwarding, and the topics that the broker's own producers and consumers keep loaded.
+// Pinned returns the part of Objects that stays in memory without clients: Metadata, Forwarding,
+// and the topics that the broker's own producers and consumers keep loaded.
 func (l *Limiter) Pinned() *Account { return &l.pinned }
 
-// Metadata is the part of Objects that holds topic records, the catalog and open transactions.
+// Metadata returns the part of Objects that holds topic records, the catalog and open transactions.
 func (l *Limiter) Metadata() *Account { return &l.metadata }
 
-// Forwarding is the part of Objects that the uplink holds for routed topics.
+// Forwarding returns the part of Objects that the uplink holds for routed topics.
 func (l *Limiter) Forwarding() *Account { return &l.forwarding }
 
-// borrowed is how much of the share objects have borrowed: nothing while they use up to a third
-// of their limit, rising to seven eighths of the share at their limit.
+// borrowed returns how much of the pool objects have borrowed: nothing while they use up to a third
+// of their limit, rising linearly to seven eighths of the pool at their limit.
 func (st *poolState) borrowed() int64 {
 	if st.objects == nil {
 		return 0
@@ -98,32 +97,31 @@ func (st *poolState) borrowed() int64 {
 	return int64(float64(st.limit/8*7) * float64(min(used, limit)-limit/3) / float64(limit-limit/3))
 }
 
-// UnderPressure reports whether objects have borrowed more than half of the share.
+// UnderPressure reports whether objects have borrowed more than half of the pool.
 func (l *Limiter) UnderPressure(s Pool) bool { return l.pools[s].borrowed() > l.pools[s].limit/2 }
 
 // IsLarge reports whether a request for n bytes counts as large: more than a quarter of the pool.
 func (l *Limiter) IsLarge(s Pool, n int64) bool { return l.pools[s].isLarge(n) }
 
-// Lease is memory that somebody holds. The zero value holds nothing.
+// Lease is a reservation of bytes in a Pool. The zero value holds nothing.
 type Lease struct {
 	pool  *poolState
 	n     int64
-	large bool // taken as more than a quarter of the share
+	large bool // acquired as more than a quarter of the pool
 }
 
-// Bytes is what the grant holds.
+// Bytes returns the size of the lease.
 func (lease Lease) Bytes() int64 { return lease.n }
 
-// Release gives the memory back. It is called once for each grant.
+// Release returns the memory to the pool. It must be called exactly once.
 func (lease Lease) Release() {
 	if lease.pool != nil && lease.n > 0 {
 		lease.pool.release(lease.n, lease.large)
 	}
 }
 
-// Split takes n bytes out of the grant, which shrinks by them, into one of their
-// own. n may be larger than the grant: the share is then overdrawn by the
-// difference until it comes back, at most by one entry per reader.
+// Split moves n bytes into a new lease. If n exceeds the lease, the pool is overdrawn by the
+// difference; callers keep that to one entry per reader.
 func (lease *Lease) Split(n int64) Lease {
 	if lease.pool == nil {
 		return Lease{}
@@ -133,8 +131,8 @@ func (lease *Lease) Split(n int64) Lease {
 	return Lease{lease.pool, n, lease.large}
 }
 
-// GrowTo makes the grant as large as what is there already: the share is overdrawn by
-// what it lacked.
+// GrowTo grows the lease to n bytes without blocking, even above the pool's limit. Use it for
+// memory that is already allocated.
 func (lease *Lease) GrowTo(n int64) {
 	if lease.pool == nil || n <= lease.n {
 		return
@@ -145,10 +143,10 @@ func (lease *Lease) GrowTo(n int64) {
 	lease.n = n
 }
 
-// Acquire waits until n bytes of the share are free and takes them. A wish larger than
-// the whole share is granted when the share is unused, so that the largest message
-// still passes a small broker. Large ones, of more than a quarter, leave a quarter to
-// others, and do not keep those from it that come behind.
+// Acquire blocks until n bytes of the pool are free and reserves them, or returns an error wrapping
+// ctx.Err(). A request larger than the pool is granted when the pool is unused, so that a small
+// broker can still handle the largest message. A large request (see IsLarge) must leave a quarter
+// of the pool free, and small requests may overtake it while another large lease is held.
 func (l *Limiter) Acquire(ctx context.Context, s Pool, n int64) (Lease, error) {
 	st := &l.pools[s]
 	st.mu.Lock()
@@ -167,7 +165,7 @@ func (l *Limiter) Acquire(ctx context.Context, s Pool, n int64) (Lease, error) {
 	}
 }
 
-// TryAcquire takes n bytes if they are free now and nobody waits for them, as Take sees it.
+// TryAcquire is like Acquire, but returns false instead of blocking.
 func (l *Limiter) TryAcquire(s Pool, n int64) (Lease, bool) {
 	st := &l.pools[s]
 	st.mu.Lock()
@@ -178,15 +176,16 @@ func (l *Limiter) TryAcquire(s Pool, n int64) (Lease, bool) {
 	return st.acquire(n), true
 }
 
-// ForceAcquire takes n bytes whatever is free, for somebody who is alone in that and cannot give anything back without them.
+// ForceAcquire reserves n bytes without blocking, even above the pool's limit. It is for a single
+// caller that cannot release memory until it gets more.
 func (l *Limiter) ForceAcquire(s Pool, n int64) Lease {
 	lease := Lease{pool: &l.pools[s]}
 	lease.GrowTo(n)
 	return lease
 }
 
-// Contended reports whether somebody waits for the share. Whoever holds some of it
-// and makes no use of it should give it up.
+// Contended reports whether a caller is waiting for the pool. Holders of idle leases should then
+// release them.
 func (l *Limiter) Contended(s Pool) bool {
 	st := &l.pools[s]
 	st.mu.Lock()
@@ -194,7 +193,7 @@ func (l *Limiter) Contended(s Pool) bool {
 	return len(st.waiters) > 0
 }
 
-// Usage returns what is taken of a share and what it has in all, in bytes.
+// Usage returns the reserved bytes and the limit of a pool.
 func (l *Limiter) Usage(s Pool) (used, limit int64) {
 	st := &l.pools[s]
 	st.mu.Lock()
@@ -212,7 +211,7 @@ func (st *poolState) fits(n int64) bool {
 	return st.used+n <= limit || st.used == 0
 }
 
-// canGrantNow reports whether a wish is the next to be granted, and fits.
+// canGrantNow reports whether a request for n bytes fits and need not queue behind a waiter.
 func (st *poolState) canGrantNow(n int64) bool {
 	for _, w := range st.waiters {
 		if st.isLarge(n) || !st.canOvertake(w) {
@@ -222,9 +221,9 @@ func (st *poolState) canGrantNow(n int64) bool {
 	return st.fits(n)
 }
 
-// canOvertake reports whether small wishes may pass one that waits: a large one while
-// another large one is held. Where it is slow to come back, others would wait for
-// nothing; when it has, what is large and first in line is waited for.
+// canOvertake reports whether small requests may pass w: they may if w is large and another large
+// lease is held, because that lease can take long to return. Once it has, w cannot be overtaken and
+// so does not starve.
 func (st *poolState) canOvertake(w *waiter) bool { return st.large > 0 && st.isLarge(w.n) }
 
 func (st *poolState) acquire(n int64) Lease {
@@ -233,7 +232,7 @@ func (st *poolState) acquire(n int64) Lease {
 	return lease
 }
 
-// add counts n bytes more, or less, as taken.
+// add adds n bytes, which may be negative, to the usage.
 func (st *poolState) add(n int64, large bool) {
 	st.used += n
 	if large {
@@ -248,8 +247,8 @@ func (st *poolState) release(n int64, large bool) {
 	st.wakeWaiters()
 }
 
-// wakeWaiters wakes those first in line that fit, and small ones behind large ones that may be
-// passed. The lock is held.
+// wakeWaiters grants the waiting requests that fit, in order, subject to canOvertake. The caller
+// must hold st.mu.
 func (st *poolState) wakeWaiters() {
 	passed := 0
 	for passed < len(st.waiters) {
@@ -267,7 +266,7 @@ func (st *poolState) wakeWaiters() {
 	}
 }
 
-// cancelWait takes a waiter out of the line; if it was served meanwhile its bytes go back.
+// cancelWait removes a waiter from the queue, or releases its bytes if they were already granted.
 func (st *poolState) cancelWait(w *waiter, cause error) error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -283,13 +282,14 @@ func (st *poolState) cancelWait(w *waiter, cause error) error {
 	return fmt.Errorf("wait for memory: %w", cause)
 }
 
-// Join adds another grant of the same share to g; o is used up by that.
+// Join merges o, which must be from the same pool, into the lease. The caller must not use o
+// afterward.
 func (lease *Lease) Join(o Lease) {
 	if lease.pool == nil {
 		*lease = o
 		return
 	}
-	if o.pool != nil && lease.large != o.large { // together they count as large
+	if o.pool != nil && lease.large != o.large { // the merged lease counts as large
 		small := lease
 		if lease.large {
 			small = &o
@@ -302,7 +302,7 @@ func (lease *Lease) Join(o Lease) {
 	lease.n += o.n
 }
 
-// JoinOrRelease adds another grant to g, so that both are released at once. One of another share or kind is released now.
+// JoinOrRelease is like Join, but releases o if it is from another pool or size class.
 func (lease *Lease) JoinOrRelease(o Lease) {
 	if lease.pool != nil && (lease.pool != o.pool || lease.large != o.large) {
 		o.Release()

@@ -51,34 +51,33 @@ func (r *Registry) put(ctx context.Context, key string, value []byte) error {
 	return nil
 }
 
-// Bounds of schemas. They are in the store and not in memory; a topic's are read, and
-// written, together.
+// Limits of schemas. All versions of a topic are read and written as one value.
 const (
 	maxSchemaVersions   = 100
-	maxStoredBytes      = 512 << 10 // all versions of a topic as stored: half of what a value may have
+	maxStoredBytes      = 512 << 10 // all versions of a topic; half of edge.MaxValue
 	maxSchemaProperties = 100
 )
 
-// checkSchemaSize says what of a schema is too large.
+// checkSchemaSize returns an error if a schema is too large.
 func checkSchemaSize(s *edge.Schema) error {
 	size := len(s.Data)
 	for k, v := range s.Properties {
 		size += len(k) + len(v)
 	}
 	if size > edge.MaxSchemaBytes || len(s.Properties) > maxSchemaProperties {
-		return fmt.Errorf("%w: a schema has at most %d bytes and %d properties", edge.ErrInvalidSchema, edge.MaxSchemaBytes, maxSchemaProperties)
+		return fmt.Errorf("%w: a schema may have at most %d bytes and %d properties", edge.ErrInvalidSchema, edge.MaxSchemaBytes, maxSchemaProperties)
 	}
 	return nil
 }
 
-// withVersions hands out all versions of a topic's schema, deletions among them, and the
-// time to judge them, to one at a time: lists and what is parsed of them are large.
+// withVersions calls fn with all versions of a topic's schema, including deletions. Only one call
+// runs at a time, because the list and the parsed schemas are large.
 func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, look func(list []edge.Schema) error) error {
 	select {
 	case r.readSem <- struct{}{}:
 		defer func() { <-r.readSem }()
 	case <-ctx.Done():
-		return fmt.Errorf("look at schemas of %s: %w", name, ctx.Err())
+		return fmt.Errorf("wait to read schemas of %s: %w", name, ctx.Err())
 	}
 	base, _ := name.Partition()
 	list, err := r.readVersions(base)
@@ -88,12 +87,12 @@ func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, look f
 	return look(list)
 }
 
-// readVersions asks the store.
+// readVersions reads all versions of a topic's schema from the store.
 func (r *Registry) readVersions(base edge.TopicName) (list []edge.Schema, err error) {
 	key := keySchema + base.String()
 	var bad error
 	err = r.cfg.Store.ScanValues(key, func(found string, value []byte) bool {
-		if found == key { // else a longer name: this one has nothing
+		if found == key { // the scan also matches longer keys
 			bad = json.Unmarshal(value, &list)
 		}
 		return false
@@ -107,7 +106,7 @@ func (r *Registry) readVersions(base edge.TopicName) (list []edge.Schema, err er
 	return list, nil
 }
 
-// liveVersions are the versions behind the last deletion, the first of which has number first.
+// liveVersions returns the versions after the last deletion and the number of the first.
 func liveVersions(list []edge.Schema) (live []edge.Schema, first int64) {
 	n := len(list)
 	for n > 0 && !list[n-1].Deleted {
@@ -116,9 +115,9 @@ func liveVersions(list []edge.Schema) (live []edge.Schema, first int64) {
 	return list[n:], int64(n)
 }
 
-// Get returns a version of a topic's schema, the latest for −1, and its number. A
-// deletion is a version too, and only found as the latest; what was before it is still
-// found. ErrSchemaNotFound if there is none. It may wait.
+// Get returns a version of a topic's schema and its number; -1 selects the latest. A deletion is a
+// version too, but is returned only as the latest. Versions before a deletion remain accessible.
+// The error wraps edge.ErrSchemaNotFound if there is no such version.
 func (r *Registry) Get(ctx context.Context, name edge.TopicName, version int64) (s edge.Schema, at int64, err error) {
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
 		latest := int64(len(list)) - 1
@@ -134,7 +133,7 @@ func (r *Registry) Get(ctx context.Context, name edge.TopicName, version int64) 
 	return s, at, err
 }
 
-// GetLive is Schema for those who may not see what was before a deletion, as clients.
+// GetLive is like Get, but hides the versions before the last deletion, as required for clients.
 func (r *Registry) GetLive(ctx context.Context, name edge.TopicName, version int64) (s edge.Schema, at int64, err error) {
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
 		live, first := liveVersions(list)
@@ -151,8 +150,7 @@ func (r *Registry) GetLive(ctx context.Context, name edge.TopicName, version int
 	return s, at, err
 }
 
-// History returns the versions since the last deletion, oldest first, and the number
-// of the first. It may wait.
+// History returns the versions since the last deletion, oldest first, and the number of the first.
 func (r *Registry) History(ctx context.Context, name edge.TopicName) (live []edge.Schema, first int64, err error) {
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
 		live, first = liveVersions(list)
@@ -161,8 +159,8 @@ func (r *Registry) History(ctx context.Context, name edge.TopicName) (live []edg
 	return live, first, err
 }
 
-// Delete ends a topic's schema; the count of versions goes on. It returns the
-// number of the deletion's own version. It may wait.
+// Delete appends a deletion to a topic's history and returns its version number. Later versions
+// continue the numbering.
 func (r *Registry) Delete(ctx context.Context, base edge.TopicName) (int64, error) {
 	base, _ = base.Partition()
 	r.writeMu.Lock()
@@ -177,7 +175,8 @@ func (r *Registry) Delete(ctx context.Context, base edge.TopicName) (int64, erro
 	return r.appendLocked(ctx, base, list, edge.Schema{Deleted: true})
 }
 
-// appendIfUnchanged appends a version if the topic still has so many; else it returns false.
+// appendIfUnchanged appends a version if the topic still has the given number of versions, and
+// otherwise returns false.
 func (r *Registry) appendIfUnchanged(ctx context.Context, base edge.TopicName, s edge.Schema, have int) (version int64, ok bool, err error) {
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
@@ -189,7 +188,7 @@ func (r *Registry) appendIfUnchanged(ctx context.Context, base edge.TopicName, s
 	return version, true, err
 }
 
-// appendLocked adds a version. r.change is held.
+// appendLocked adds a version. The caller must hold r.writeMu.
 func (r *Registry) appendLocked(ctx context.Context, base edge.TopicName, list []edge.Schema, s edge.Schema) (int64, error) {
 	if len(list) >= maxSchemaVersions {
 		return 0, fmt.Errorf("%w: topic %s has %d schema versions", edge.ErrLimit, base, len(list))
@@ -200,13 +199,12 @@ func (r *Registry) appendLocked(ctx context.Context, base edge.TopicName, list [
 		return 0, err
 	}
 	if len(raw) > maxStoredBytes {
-		return 0, fmt.Errorf("%w: schemas of topic %s take %d bytes", edge.ErrLimit, base, len(raw))
+		return 0, fmt.Errorf("%w: the schemas of topic %s are too large (%d bytes)", edge.ErrLimit, base, len(raw))
 	}
 	return int64(len(list)), r.put(ctx, keySchema+base.String(), raw)
 }
 
-// Purge drops a topic's schemas and their count, as deleting the topic does:
-// the next one is version 0. It may wait.
+// Purge removes a topic's whole history, so that its next schema is version 0.
 func (r *Registry) Purge(ctx context.Context, base edge.TopicName) error {
 	base, _ = base.Partition()
 	r.writeMu.Lock()
@@ -217,12 +215,12 @@ func (r *Registry) Purge(ctx context.Context, base edge.TopicName) error {
 	return r.put(ctx, keySchema+base.String(), nil)
 }
 
-// Register returns the version of a schema, which is added to a topic that does not have
-// it, if it may follow those there. With upload it is an administrator's, who may do so
-// where clients may not. ErrIncompatibleSchema, ErrInvalidSchema or ErrLimit if not. It may wait.
+// Register returns the version of a schema, which it adds if it is new and compatible. upload marks
+// an administrator's request, which is allowed even if automatic updates are disabled. A rejection
+// wraps edge.ErrIncompatibleSchema, edge.ErrInvalidSchema or edge.ErrLimit.
 func (r *Registry) Register(ctx context.Context, name edge.TopicName, s edge.Schema, upload bool) (int64, error) {
 	base, _ := name.Partition()
-	for { // until nobody else adds one meanwhile, of which a topic has at most maxSchemaVersions
+	for { // retry after a concurrent addition, at most maxSchemaVersions times
 		version, have, err := r.findOrCheck(ctx, base, &s, upload)
 		if err != nil || version >= 0 {
 			return version, err
@@ -233,14 +231,14 @@ func (r *Registry) Register(ctx context.Context, name edge.TopicName, s edge.Sch
 	}
 }
 
-// CheckUpload says why Register would refuse an administrator's schema. It may wait.
+// CheckUpload returns an error if an uploaded schema is invalid or incompatible.
 func (r *Registry) CheckUpload(ctx context.Context, name edge.TopicName, s *edge.Schema) error {
 	_, _, err := r.findOrCheck(ctx, name, s, true)
 	return err
 }
 
-// findOrCheck returns the version that a schema has, or −1 if it may become one behind the
-// versions that there are.
+// findOrCheck returns the version of an existing schema, or -1 if it is new and may be added. have
+// is the current number of versions.
 func (r *Registry) findOrCheck(ctx context.Context, name edge.TopicName, s *edge.Schema, upload bool) (version int64, have int, err error) {
 	if err := checkSchemaSize(s); err != nil {
 		return -1, 0, err
@@ -264,7 +262,7 @@ func (r *Registry) findOrCheck(ctx context.Context, name edge.TopicName, s *edge
 	return version, have, err
 }
 
-// Version is the version of a schema that the topic has, −1 for none. It may wait.
+// Version returns the version of a schema in a topic's live history, or -1.
 func (r *Registry) Version(ctx context.Context, name edge.TopicName, s *edge.Schema) (version int64, err error) {
 	version = -1
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
@@ -277,8 +275,8 @@ func (r *Registry) Version(ctx context.Context, name edge.TopicName, s *edge.Sch
 	return version, err
 }
 
-// RegisterProducer is the version under which somebody publishes with a schema, which is
-// added if it may be, or without one, −1. It may wait.
+// RegisterProducer registers a producer's schema and returns its version. For a producer without a
+// schema it returns -1, and an error if the topic enforces one.
 func (r *Registry) RegisterProducer(ctx context.Context, name edge.TopicName, s *edge.Schema) (int64, error) {
 	if s != nil {
 		return r.Register(ctx, name, *s, false)
@@ -293,8 +291,8 @@ func (r *Registry) RegisterProducer(ctx context.Context, name edge.TopicName, s 
 	return -1, err
 }
 
-// CheckConsumer compares a consumer's schema with the topic's. A topic that has none and
-// is not in use takes it over.
+// CheckConsumer returns an error if a consumer's schema is incompatible with the topic's. A topic
+// that has no schema and is not in use adopts it.
 func (r *Registry) CheckConsumer(ctx context.Context, name edge.TopicName, s *edge.Schema, inUse bool) error {
 	add, strategy := false, r.Policy(name).Strategy
 	err := r.withVersions(ctx, name, func(list []edge.Schema) error {

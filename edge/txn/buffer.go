@@ -11,43 +11,42 @@ import (
 	"wayside/edge/internal/rangeset"
 )
 
-// EntryInfo is what GET_LAST_MESSAGE_ID needs to know of it, ledger 0 if there is none.
+// EntryInfo describes an entry for GET_LAST_MESSAGE_ID. Ledger 0 means that there is no entry.
 type EntryInfo struct {
 	Position edge.Position
 	Messages int32
 	Batch    bool
 }
 
-// Buffer is what a topic knows of the transactions that publish on it: up to where it
-// may be read, and which of its entries were aborted. It is a pure value.
+// Buffer is the transaction state of a topic: how far it may be read, and which entries are
+// aborted. The zero value is empty. The topic's lock guards it.
 //
-// What is aborted is remembered as a run of positions where the transaction's entries lie
-// together, the marker behind them included, so that one aborted transaction after the
-// other is one run; or else by the transaction's id.
+// An aborted transaction with contiguous entries is stored as a range that includes its marker, so
+// that consecutive aborted transactions merge into one range. Any other is stored by ID.
 type Buffer struct {
 	open          map[edge.TxnID]*openTxn
-	oldest        *openTxn // of the open ones, whose entries come first
+	oldest        *openTxn // the open transaction with the earliest entry
 	abortedRanges rangeset.Set
 	abortedIDs    map[edge.TxnID]edge.Range // first to last entry
 }
 
-// openTxn is a transaction that has published, or is about to.
+// openTxn is a transaction with stored or pending entries on the topic.
 type openTxn struct {
-	after      edge.Position // it lets everything up to here be read
-	before     EntryInfo     // the newest entry of a user up to there
-	entries    edge.Range    // its first and last entry; ledger 0: none yet
-	contiguous bool          // nothing lies between these two but its own
-	inFlight   int           // handed to the ledger and not answered
+	after      edge.Position // last position that it allows to be read
+	before     EntryInfo     // last user entry at or before after
+	entries    edge.Range    // first to last entry; ledger 0 if none is stored yet
+	contiguous bool          // the range holds no other entries
+	inFlight   int           // pending appends
 }
 
-// full reports whether one transaction more would be too many.
+// full reports whether the buffer has no room for another transaction.
 func (b *Buffer) full() bool { return len(b.open)+b.AbortedCount() >= maxAborted }
 
-// AbortedCount counts what is known of aborted ones.
+// AbortedCount returns the number of ranges and IDs that record aborted transactions.
 func (b *Buffer) AbortedCount() int { return len(b.abortedIDs) + b.abortedRanges.NumRanges() }
 
-// BeginAppend notes that an entry of a transaction was handed to the ledger, which ends at end
-// so far, with its newest user's entry.
+// BeginAppend records a pending append of a transaction. end is the current end of the log, and
+// last is its last user entry.
 func (b *Buffer) BeginAppend(id edge.TxnID, end edge.Position, last EntryInfo) {
 	x := b.open[id]
 	if x == nil {
@@ -56,14 +55,14 @@ func (b *Buffer) BeginAppend(id edge.TxnID, end edge.Position, last EntryInfo) {
 		}
 		x = &openTxn{after: end, before: last}
 		b.open[id] = x
-		if b.oldest == nil { // else it has begun earlier
+		if b.oldest == nil { // otherwise an earlier transaction is open
 			b.oldest = x
 		}
 	}
 	x.inFlight++
 }
 
-// Appended notes that an entry is stored at p, behind the user's entry last.
+// Appended records that an entry was stored at p. last is the user entry before it.
 func (b *Buffer) Appended(id edge.TxnID, p edge.Position, last EntryInfo) {
 	x := b.open[id]
 	if x == nil {
@@ -83,7 +82,7 @@ func (x *openTxn) add(p edge.Position, last EntryInfo) {
 	x.entries.Last = p
 }
 
-// AppendFailed notes that an entry was not stored.
+// AppendFailed records that a pending append has failed.
 func (b *Buffer) AppendFailed(id edge.TxnID) {
 	x := b.open[id]
 	if x == nil {
@@ -95,7 +94,7 @@ func (b *Buffer) AppendFailed(id edge.TxnID) {
 	}
 }
 
-// End lets go what a transaction held back.
+// End removes an open transaction, so that it no longer holds back readers.
 func (b *Buffer) End(id edge.TxnID) {
 	delete(b.open, id)
 	b.updateOldest()
@@ -110,7 +109,7 @@ func (b *Buffer) updateOldest() {
 	}
 }
 
-// ReadLimit is the last position that may be read of a topic that ends at end.
+// ReadLimit returns the last readable position of a topic that ends at end.
 func (b *Buffer) ReadLimit(end edge.Position) edge.Position {
 	if b.oldest == nil {
 		return end
@@ -118,7 +117,7 @@ func (b *Buffer) ReadLimit(end edge.Position) edge.Position {
 	return edge.Min(end, b.oldest.after)
 }
 
-// LastVisible is the newest user's entry that may be read, false if nothing is held back.
+// LastVisible returns the last readable user entry, or false if no transaction is open.
 func (b *Buffer) LastVisible() (EntryInfo, bool) {
 	if b.oldest == nil {
 		return EntryInfo{}, false
@@ -126,7 +125,7 @@ func (b *Buffer) LastVisible() (EntryInfo, bool) {
 	return b.oldest.before, true
 }
 
-// Abort notes that the entries of a transaction are never to be read. It stays open.
+// Abort marks the entries of a transaction as aborted. The transaction stays open until End.
 func (b *Buffer) Abort(id edge.TxnID) {
 	x := b.open[id]
 	switch {
@@ -141,14 +140,14 @@ func (b *Buffer) Abort(id edge.TxnID) {
 	}
 }
 
-// AbortMarkerStored notes the place of the marker behind an aborted transaction.
+// AbortMarkerStored adds the abort marker at p to the aborted range that it follows, if any.
 func (b *Buffer) AbortMarkerStored(p edge.Position) {
 	if b.abortedRanges.Contains(p.Before()) {
 		b.abortedRanges.Add(p)
 	}
 }
 
-// IsAborted reports whether an entry is never to be read.
+// IsAborted reports whether an entry belongs to an aborted transaction.
 func (b *Buffer) IsAborted(p edge.Position, f *edge.EntryMetadata) bool {
 	if b.abortedRanges.Contains(p) {
 		return true
@@ -157,8 +156,8 @@ func (b *Buffer) IsAborted(p edge.Position, f *edge.EntryMetadata) bool {
 	return ok && f.InTxn
 }
 
-// FindStaleLast returns a position that is taken for a newest entry's, the topic's or one in front
-// of an open transaction, and may be aborted; none that was seen.
+// FindStaleLast returns a cached last-entry position that may be aborted and is not in seen. It
+// checks last, the topic's own, and the one before each open transaction.
 func (b *Buffer) FindStaleLast(last edge.Position, seen map[edge.Position]bool) (edge.Position, bool) {
 	if !seen[last] && b.mayBeAborted(last) {
 		return last, true
@@ -183,7 +182,7 @@ func (b *Buffer) mayBeAborted(p edge.Position) bool {
 	return false
 }
 
-// Trim forgets what lies before the topic's start.
+// Trim drops the records of aborted entries at or before start.
 func (b *Buffer) Trim(start edge.Position) {
 	b.abortedRanges.RemoveUpTo(start)
 	for id, r := range b.abortedIDs {
@@ -193,7 +192,7 @@ func (b *Buffer) Trim(start edge.Position) {
 	}
 }
 
-// Encode writes what is aborted, as text.
+// Encode returns the aborted transactions as base64 text.
 func (b *Buffer) Encode() string {
 	runs := b.abortedRanges.All()
 	v := binary.AppendUvarint(nil, uint64(len(runs)))
@@ -219,7 +218,7 @@ func (b *Buffer) Encode() string {
 	return base64.StdEncoding.EncodeToString(v)
 }
 
-// appendDelta writes a position by what it is behind another one.
+// appendDelta appends a position, encoded relative to from.
 func appendDelta(v []byte, from, to edge.Position) []byte {
 	v = binary.AppendVarint(v, to.Ledger-from.Ledger)
 	if to.Ledger == from.Ledger {
@@ -228,9 +227,9 @@ func appendDelta(v []byte, from, to edge.Position) []byte {
 	return binary.AppendVarint(v, to.Entry)
 }
 
-var errCorruptAborted = errors.New("aborted transactions cannot be read")
+var errCorruptAborted = errors.New("corrupt list of aborted transactions")
 
-// Decode reads what encode wrote.
+// Decode adds the aborted transactions that Encode has written.
 func (b *Buffer) Decode(text string) error {
 	raw, err := base64.StdEncoding.DecodeString(text)
 	if err != nil {

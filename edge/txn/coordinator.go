@@ -40,17 +40,16 @@ type Config struct {
 	Logger      *slog.Logger
 }
 
-// Coordinator begins and ends transactions (protocol 2.12), with the id 0 among
-// coordinators. What it decides is durable before it is done: a record of each
-// transaction, with all that takes part, stands in the store until it has ended
-// everywhere. Its methods never wait; done runs when the change is durable or has failed.
+// Coordinator begins and ends transactions. It is the broker's only coordinator and has ID 0. It is
+// safe for concurrent use. Its methods do not wait for writes: the done callback runs when the
+// change is durable or has failed.
 type Coordinator struct {
 	cfg Config
 
-	mu        sync.Mutex // leaf; held while records are handed to the store, for their order
+	mu        sync.Mutex // leaf lock; held while queuing writes, to keep them in order
 	open      map[uint64]*transaction
-	next      uint64 // id of the next one
-	leased    uint64 // ids below are given away, whatever happens
+	next      uint64 // next transaction ID
+	leased    uint64 // IDs below this are reserved in the store
 	nameBytes int    // bytes of names in all records
 	closed    bool
 }
@@ -60,7 +59,7 @@ type transaction struct {
 	id           edge.TxnID
 	record       record
 	state        State
-	members      map[Member]int          // who takes part, with its place in the record; a topic has Subscription ""
+	members      map[Member]int          // index of each participant in the record; Subscription is "" for a topic
 	ended        map[edge.TopicName]bool // topics that have ended their part
 	nameBytes    int
 	memory       memory.Charge
@@ -68,10 +67,10 @@ type transaction struct {
 	pendingJoins []func(error) // wait for the next such write
 	opened       time.Time
 	timer        *time.Timer
-	endWaiters   []func(error) // for its end
+	endWaiters   []func(error) // callbacks of End
 }
 
-// Begin opens a transaction of a role that is aborted when so much time has passed.
+// Begin opens a transaction owned by role. The transaction is aborted after timeout.
 func (c *Coordinator) Begin(role string, timeout time.Duration, done func(edge.TxnID, error)) {
 	if err := c.begin(role, timeout, done); err != nil {
 		done(edge.TxnID{}, err)
@@ -104,7 +103,7 @@ func (c *Coordinator) begin(role string, timeout time.Duration, done func(edge.T
 	return nil
 }
 
-// disabledMessage is what the reference says where transactions are switched off.
+// disabledMessage is Pulsar's error text for disabled transactions.
 const disabledMessage = "Transactions are not enabled."
 
 func (c *Coordinator) checkBeginLocked() error {
@@ -119,7 +118,7 @@ func (c *Coordinator) checkBeginLocked() error {
 	return nil
 }
 
-// addLocked takes a transaction in and lets its time run.
+// addLocked registers a transaction and, if it is open, starts its timeout.
 func (c *Coordinator) addLocked(x *transaction) {
 	x.opened, x.members, x.ended = c.cfg.Now(), map[Member]int{}, map[edge.TopicName]bool{}
 	c.open[x.id.Least] = x
@@ -132,10 +131,10 @@ func (c *Coordinator) armLocked(x *transaction, after time.Duration) {
 	x.timer = time.AfterFunc(after, func() { c.expire(x) })
 }
 
-// expireRetry is when the end of a transaction whose time is over is tried again.
+// expireRetry is the delay before retrying the abort of a timed-out transaction.
 const expireRetry = time.Second
 
-// expire aborts a transaction whose time is over.
+// expire aborts a transaction that has timed out.
 func (c *Coordinator) expire(x *transaction) {
 	c.End(x.id, false, func(err error) {
 		if err == nil {
@@ -171,8 +170,8 @@ func (c *Coordinator) findOpenLocked(id edge.TxnID) (*transaction, error) {
 	return x, err
 }
 
-// Allow says why a role may not change a transaction: its ids can be guessed. One that is not
-// there is for whoever asks next to find.
+// Allow returns an error if role may not change a transaction; the check is needed because IDs are
+// guessable. It returns nil for an unknown transaction, which the operation itself reports.
 func (c *Coordinator) Allow(role string, id edge.TxnID) error {
 	c.mu.Lock()
 	x, err := c.findLocked(id)
@@ -183,7 +182,7 @@ func (c *Coordinator) Allow(role string, id edge.TxnID) error {
 	return fmt.Errorf("%w: Client is not authorized to change transaction %v", edge.ErrUnauthorized, id)
 }
 
-// AddTopics lets a transaction publish on topics, which are named as clients name them.
+// AddTopics adds topics, in any form that clients use, to those a transaction may publish on.
 func (c *Coordinator) AddTopics(id edge.TxnID, topics []string, done func(error)) {
 	adds := make([]participant, len(topics))
 	for i, t := range topics {
@@ -192,7 +191,7 @@ func (c *Coordinator) AddTopics(id edge.TxnID, topics []string, done func(error)
 	c.join(id, adds, done)
 }
 
-// AddSubscriptions lets a transaction acknowledge on subscriptions.
+// AddSubscriptions adds subscriptions to those a transaction may acknowledge on.
 func (c *Coordinator) AddSubscriptions(id edge.TxnID, subs []Member, done func(error)) {
 	adds := make([]participant, len(subs))
 	for i, s := range subs {
@@ -207,11 +206,11 @@ func (c *Coordinator) join(id edge.TxnID, adds []participant, done func(error)) 
 	}
 }
 
-// participant is a topic or a subscription that is about to take part.
+// participant is a topic or subscription that is joining a transaction.
 type participant struct {
 	Member
 	name edge.TopicName
-	end  edge.Position // where the topic ends now
+	end  edge.Position // the topic's current end
 }
 
 func (c *Coordinator) add(id edge.TxnID, adds []participant, done func(error)) error {
@@ -260,14 +259,14 @@ func (x *transaction) bytes(members, text int) int64 {
 	return int64(txnBytes + len(x.record.Owner) + (len(x.members)+members)*txnMemberBytes + 4*(x.nameBytes+text))
 }
 
-// addMembersLocked notes who takes part, or says why that is too much.
+// addMembersLocked adds participants to x, or returns an error if that exceeds a limit.
 func (c *Coordinator) addMembersLocked(x *transaction, adds []participant) error {
 	text := 0
 	for _, a := range adds {
 		text += len(a.Topic) + len(a.Subscription)
 	}
 	if len(x.members)+len(adds) > maxParticipants || x.nameBytes+text > maxNameBytes || c.nameBytes+text > maxTotalNameBytes {
-		return fmt.Errorf("%w: too many topics and subscriptions take part in transactions", edge.ErrLimit)
+		return fmt.Errorf("%w: too many topics and subscriptions in open transactions", edge.ErrLimit)
 	}
 	if err := c.cfg.Pressure.Refuse(x.memory.TrySet(x.bytes(len(adds), text)), "a transaction's topics"); err != nil {
 		return err
@@ -287,8 +286,7 @@ func (c *Coordinator) addMembersLocked(x *transaction, adds []participant) error
 	return nil
 }
 
-// addMember notes a member whose place in the record is the next one. It returns false if it is
-// one already.
+// addMember assigns a member the next index in the record. It returns false for an existing member.
 func (x *transaction) addMember(who Member, name edge.TopicName) bool {
 	member := Member{name.String(), who.Subscription}
 	if _, ok := x.members[member]; ok {
@@ -303,15 +301,15 @@ func (x *transaction) addMember(who Member, name edge.TopicName) bool {
 	return true
 }
 
-// CheckPublish says why a transaction may not publish on a topic. The topic is locked, so
-// that what is let through stands in front of the transaction's end.
+// CheckPublish returns an error if a transaction may not publish on a topic. The caller must hold
+// the topic's lock, so that an accepted entry precedes the transaction's end marker.
 func (c *Coordinator) CheckPublish(id edge.TxnID, topic edge.TopicName) error {
 	_, err := c.member(id, Member{Topic: topic.String()})
 	return err
 }
 
-// CheckAck returns the key under which what a transaction acknowledges on a subscription is
-// stored, or says why it may not. The subscription is locked.
+// CheckAck returns the store key for a transaction's acknowledgements on a subscription, or an
+// error if it may not acknowledge there. The caller must hold the subscription's lock.
 func (c *Coordinator) CheckAck(id edge.TxnID, topic edge.TopicName, sub string) (key string, err error) {
 	place, err := c.member(id, Member{topic.String(), sub})
 	return acksKey(id, place), err
@@ -325,16 +323,16 @@ func (c *Coordinator) member(id edge.TxnID, who Member) (place int, err error) {
 	defer c.mu.Unlock()
 	x, err := c.findOpenLocked(id)
 	if err != nil {
-		return 0, fmt.Errorf("%w: Transaction %v has been ended or never was. Please use a new transaction", edge.ErrNotAllowed, id)
+		return 0, fmt.Errorf("%w: Transaction %v has ended or does not exist. Please use a new transaction", edge.ErrNotAllowed, id)
 	}
 	place, ok := x.members[who]
 	if !ok {
-		return 0, fmt.Errorf("%w: %s takes no part in transaction %v", edge.ErrNotAllowed, who.Topic, id)
+		return 0, fmt.Errorf("%w: %s was not added to transaction %v", edge.ErrNotAllowed, who.Topic, id)
 	}
 	return place, nil
 }
 
-// Info tells of a transaction that has not ended.
+// Info describes a transaction that has not ended.
 func (c *Coordinator) Info(id edge.TxnID) (Info, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -345,7 +343,7 @@ func (c *Coordinator) Info(id edge.TxnID) (Info, error) {
 	return x.info(), nil
 }
 
-// All tells of all transactions that have not ended, in no order.
+// All describes all transactions that have not ended, in no particular order.
 func (c *Coordinator) All() []Info {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -356,7 +354,7 @@ func (c *Coordinator) All() []Info {
 	return all
 }
 
-// info is what is told of it. The coordinator is locked.
+// info requires the coordinator's lock.
 func (x *transaction) info() Info {
 	info := Info{
 		ID: x.id, State: x.state, Opened: x.opened, Timeout: time.Duration(x.record.Timeout) * time.Millisecond,

@@ -9,9 +9,9 @@ import (
 	"wayside/edge"
 )
 
-// End commits or aborts a transaction. done runs when that is durable and everywhere
-// done; ErrTxnStatus if the opposite was decided before. Once it is decided it is brought
-// to its end, over any restart.
+// End commits or aborts a transaction. done runs when the decision is durable and all participants
+// have applied it. The error wraps edge.ErrTxnStatus if the opposite was already decided. A durable
+// decision is completed even across restarts.
 func (c *Coordinator) End(id edge.TxnID, commit bool, done func(error)) {
 	if err := c.end(id, commit, done); err != nil {
 		done(err)
@@ -36,7 +36,7 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 		return fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, x.state)
 	}
 	x.timer.Stop()
-	x.state, x.record.State = want, want // from here on nothing more takes part
+	x.state, x.record.State = want, want // no participant can join from here on
 	x.endWaiters = append(x.endWaiters, done)
 	if len(x.members) == 0 {
 		c.cfg.Store.PutValue(recordKey(x.id), nil, func(err error) { c.onDecisionSaved(x, err) })
@@ -53,8 +53,8 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 	return nil
 }
 
-// onDecisionSaved runs on the store's goroutine when the decision is durable, or could not be
-// made so: then the transaction is open again.
+// onDecisionSaved runs on the store's goroutine after the write of the decision. If the write
+// failed, it reopens the transaction.
 func (c *Coordinator) onDecisionSaved(x *transaction, err error) {
 	if err == nil && c.cfg.Tasks.Go(func() { c.finish(x) }) {
 		return
@@ -78,8 +78,7 @@ func (c *Coordinator) onDecisionSaved(x *transaction, err error) {
 // maxConcurrentEnds bounds the topics that end their part at once.
 const maxConcurrentEnds = 8
 
-// finish ends a decided transaction on all its topics, however often that has to be
-// tried, and then forgets it.
+// finish ends a decided transaction on all its topics, retrying as needed, and then deletes it.
 func (c *Coordinator) finish(x *transaction) {
 	c.mu.Lock()
 	topics := map[edge.TopicName]Part{}
@@ -124,7 +123,7 @@ func (c *Coordinator) removeLocked(x *transaction) {
 	}
 }
 
-// discard lets go a transaction whose beginning could not be stored.
+// discard removes a transaction whose first record could not be stored.
 func (c *Coordinator) discard(x *transaction) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -132,10 +131,10 @@ func (c *Coordinator) discard(x *transaction) {
 	c.removeLocked(x)
 }
 
-// finishRetry is the pause before a topic's part is tried again.
+// finishRetry is the delay before retrying EndTxn.
 const finishRetry = time.Second
 
-// finishOn ends a topic's part. It comes back when that is done or the broker stops.
+// finishOn ends a topic's part. It retries until that succeeds or the broker closes.
 func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 	for said := false; ; {
 		err := c.cfg.Topics.EndTxn(c.cfg.Tasks.Context(), name, part)
@@ -143,10 +142,10 @@ func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 		case err == nil || c.cfg.Tasks.Context().Err() != nil:
 			return
 		case errors.Is(err, edge.ErrUnloaded):
-			continue // it waits for the topic to be loaded anew
+			continue // the next call waits for the topic to load again
 		case !said:
 			said = true
-			c.cfg.Logger.Error("a transaction cannot be ended on a topic, trying again",
+			c.cfg.Logger.Error("failed to end transaction on topic; retrying",
 				"transaction", part.ID.String(), "topic", name.String(), "error", err)
 		}
 		select {
@@ -157,7 +156,7 @@ func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 	}
 }
 
-// MarkEnded notes that a topic has ended its part.
+// MarkEnded records that a topic has ended its part.
 func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -166,7 +165,7 @@ func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 	}
 }
 
-// Resume brings to their end, after a start, the transactions that were decided.
+// Resume completes the transactions that were decided before startup. It does not block.
 func (c *Coordinator) Resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -177,8 +176,8 @@ func (c *Coordinator) Resume() {
 	}
 }
 
-// Stop lets no transaction change any more. What is open or decided goes on with the
-// next start.
+// Stop rejects further changes and stops the timeouts. Open and decided transactions continue after
+// the next startup.
 func (c *Coordinator) Stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -9,16 +9,16 @@ import (
 	"wayside/edge"
 )
 
-// record is a transaction as it is stored, in JSON, where later versions may add fields.
+// record is the stored form of a transaction. It is JSON, so that later versions can add fields.
 type record struct {
 	Timeout       int64         `json:"timeout"` // ms
 	Owner         string        `json:"owner,omitempty"`
 	State         State         `json:"state,omitempty"`
 	Topics        []topicRecord `json:"topics,omitempty"`
-	Subscriptions []Member      `json:"subscriptions,omitempty"` // only added to: their place is part of a key
+	Subscriptions []Member      `json:"subscriptions,omitempty"` // append-only: the index is part of acksKey
 }
 
-// topicRecord is a topic that is published on, and where it ended before that.
+// topicRecord is a participating topic and its end position when it joined.
 type topicRecord struct {
 	Name   string `json:"name"`
 	Ledger int64  `json:"l"`
@@ -30,18 +30,18 @@ type Part struct {
 	ID        edge.TxnID
 	Commit    bool
 	Published bool
-	After     edge.Position // nothing was published up to there
+	After     edge.Position // the transaction has no entries at or before this position
 	Acks      []AckParticipant
 }
 
 // AckParticipant is a subscription that the transaction acknowledges on.
 type AckParticipant struct{ Subscription, Key string }
 
-// leaseStep is how many ids are set aside at once.
+// leaseStep is the number of IDs reserved per write.
 const leaseStep = 1_000
 
-// leaseLocked sees that no id is given twice, not after a crash either: what is set aside
-// becomes durable in front of the record that uses it.
+// leaseLocked reserves IDs in the store, so that none is reused after a crash. The reservation
+// becomes durable before any record that uses it.
 func (c *Coordinator) leaseLocked() {
 	if c.next <= c.leased {
 		return
@@ -50,9 +50,9 @@ func (c *Coordinator) leaseLocked() {
 	c.cfg.Store.PutValue(keyTxnNext, strconv.AppendUint(nil, c.leased, 10), func(error) {})
 }
 
-// saveLocked hands a transaction's record to the store.
+// saveLocked queues a write of a transaction's record.
 func (c *Coordinator) saveLocked(x *transaction, done func(error)) {
-	raw, _ := json.Marshal(x.record) // has nothing that JSON cannot say
+	raw, _ := json.Marshal(x.record) // cannot fail
 	c.cfg.Store.PutValue(recordKey(x.id), raw, func(err error) {
 		if err != nil {
 			err = fmt.Errorf("%w: save transaction %v: %w", edge.ErrStorage, x.id, err)
@@ -61,7 +61,7 @@ func (c *Coordinator) saveLocked(x *transaction, done func(error)) {
 	})
 }
 
-// deleteRecordsLocked takes back all that is stored of a transaction.
+// deleteRecordsLocked queues the deletion of all stored state of a transaction.
 func (c *Coordinator) deleteRecordsLocked(x *transaction) {
 	for i := range x.record.Subscriptions {
 		c.cfg.Store.PutValue(acksKey(x.id, i), nil, func(error) {})
@@ -69,7 +69,7 @@ func (c *Coordinator) deleteRecordsLocked(x *transaction) {
 	c.cfg.Store.PutValue(recordKey(x.id), nil, func(error) {})
 }
 
-// ReadAcks reads one of the store's values, nil if it is not there.
+// ReadAcks reads the stored acknowledgements under key. It returns nil if there are none.
 func (c *Coordinator) ReadAcks(key string) (raw []byte, err error) {
 	err = c.cfg.Store.ScanValues(key, func(k string, v []byte) bool {
 		if k == key {
@@ -80,8 +80,7 @@ func (c *Coordinator) ReadAcks(key string) (raw []byte, err error) {
 	return raw, err
 }
 
-// Load reads all transactions that had not ended. One that was open goes on,
-// with all its time before it.
+// Load returns a coordinator with the stored transactions. The timeouts of open ones restart.
 func Load(cfg Config) (*Coordinator, error) {
 	c := &Coordinator{cfg: cfg, open: map[uint64]*transaction{}}
 	acks := map[string]bool{}
@@ -109,7 +108,7 @@ func Load(cfg Config) (*Coordinator, error) {
 			delete(acks, acksKey(x.id, i))
 		}
 	}
-	for key := range acks { // of transactions that have ended
+	for key := range acks { // left by transactions that have ended
 		c.cfg.Store.PutValue(key, nil, func(error) {})
 	}
 	if cfg.StoreDamaged {
@@ -127,7 +126,7 @@ func (c *Coordinator) load(id string, value []byte) error {
 		err = json.Unmarshal(value, &x.record)
 	}
 	if err != nil {
-		return fmt.Errorf("transaction %s: %w", id, err)
+		return fmt.Errorf("load transaction %s: %w", id, err)
 	}
 	x.state = min(max(x.record.State, Open), Aborting)
 	c.next = max(c.next, least+1)
@@ -141,7 +140,7 @@ func (c *Coordinator) load(id string, value []byte) error {
 	return nil
 }
 
-// restoreMembers finds out from the record who takes part.
+// restoreMembers rebuilds x.members from the record.
 func (x *transaction) restoreMembers() {
 	for i, t := range x.record.Topics {
 		x.addMemberAt(Member{Topic: t.Name}, i)
@@ -158,7 +157,7 @@ func (x *transaction) addMemberAt(who Member, place int) {
 	}
 }
 
-// PartsOf lists the parts of a topic in transactions that it has not ended yet.
+// PartsOf returns the topic's parts in the transactions that it has not ended yet.
 func (c *Coordinator) PartsOf(topic edge.TopicName) (parts []Part) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -174,7 +173,7 @@ func (c *Coordinator) PartsOf(topic edge.TopicName) (parts []Part) {
 	return parts
 }
 
-// part is a topic's part in the transaction.
+// part returns a topic's part in the transaction.
 func (x *transaction) part(topic string) Part {
 	p := Part{ID: x.id, Commit: x.state == Committing}
 	for who, place := range x.members {

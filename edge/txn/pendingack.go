@@ -11,29 +11,30 @@ import (
 	"wayside/edge/internal/rangeset"
 )
 
-// PendingAcks is what open transactions have acknowledged on a subscription (protocol 2.12):
-// it is neither delivered nor counted as acknowledged until they end. No message is in
-// two of them. It is a pure value; the subscription's lock guards it.
+// PendingAcks holds the acknowledgements of open transactions on a subscription. Until its
+// transaction ends, such a message is neither delivered nor acknowledged in the cursor. No message
+// is in two transactions. The zero value is empty. The subscription's lock guards it.
 type PendingAcks struct {
 	sets               map[edge.TxnID]*AckSet
-	whole              rangeset.Set               // entries that are in a transaction as a whole
-	batches            map[edge.Position][]uint64 // of batches: the messages that are in none
-	words              int                        // of all parts
-	setParts, setWords int                        // in the parts and cumulative acknowledgements of all sets
-	keyHashes          map[edge.Position]uint16   // of entries with keys, on Key_Shared
+	whole              rangeset.Set               // entries that a transaction holds entirely
+	batches            map[edge.Position][]uint64 // for partly held batches, the messages that no transaction holds
+	words              int                        // total length of the values of batches
+	setParts, setWords int                        // number and total length of the ack sets of all transactions
+	keyHashes          map[edge.Position]uint16   // key hashes of held entries; Key_Shared only
 }
 
-// AckSet is the part of one transaction.
+// AckSet holds the acknowledgements of one transaction.
 type AckSet struct {
 	Whole      rangeset.Set
-	Batches    map[edge.Position][]uint64 // of batches: the messages that are not in it
-	Cumulative *edge.AckID                // acknowledged cumulatively
+	Batches    map[edge.Position][]uint64 // for partly held batches, the messages that it does not hold
+	Cumulative *edge.AckID                // its cumulative acknowledgement, or nil
 
-	Key     string // under which it is stored
+	Key     string // store key
 	Writing bool
-	Waiters []func(error) // for the next write
+	Waiters []func(error) // callbacks for the next write
 }
 
+// Of returns the acknowledgements of a transaction, creating an empty set if necessary.
 func (a *PendingAcks) Of(id edge.TxnID) *AckSet {
 	x := a.sets[id]
 	if x == nil {
@@ -46,11 +47,11 @@ func (a *PendingAcks) Of(id edge.TxnID) *AckSet {
 	return x
 }
 
-// Full reports whether the bound is reached.
+// Full reports whether the subscription has reached its limit of pending acknowledgements.
 func (a *PendingAcks) Full() bool { return a.whole.NumRanges()+len(a.batches)+a.words >= maxTxnAcks }
 
-// Unacked narrows the rest of a batch, nil for all of an entry, to what is in no
-// transaction. none says that nothing of it is.
+// Unacked removes the messages that transactions hold from an entry's ack set, where nil means all
+// messages. none reports that no message remains. a may be nil.
 func (a *PendingAcks) Unacked(p edge.Position, rest []uint64) (left []uint64, none bool) {
 	if a == nil {
 		return rest, false
@@ -66,7 +67,7 @@ func (a *PendingAcks) Unacked(p edge.Position, rest []uint64) (left []uint64, no
 	return left, len(left) == 0
 }
 
-// Add takes an acknowledgement of an entry: of all of it, or of all but rest.
+// Add records a transaction's acknowledgement of an entry, except for the messages in ackSet.
 func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, rest []uint64) {
 	x := a.Of(id)
 	if rest = cursor.TrimAckSet(rest); len(rest) > 0 {
@@ -105,7 +106,7 @@ func (a *PendingAcks) SetCumulative(x *AckSet, upTo *edge.AckID) {
 	a.count(upTo.AckSet, 1)
 }
 
-// setPart keeps what is in no transaction; nil: nothing is known of the entry.
+// setPart sets a.batches[p], or deletes it if words is nil.
 func (a *PendingAcks) setPart(p edge.Position, words []uint64) {
 	a.words -= len(a.batches[p])
 	if words == nil {
@@ -119,7 +120,8 @@ func (a *PendingAcks) setPart(p edge.Position, words []uint64) {
 	a.words += len(words)
 }
 
-// Remove removes what a transaction holds, nil if that is nothing.
+// Remove removes and returns the acknowledgements of a transaction, or nil if it has none. a may be
+// nil.
 func (a *PendingAcks) Remove(id edge.TxnID) *AckSet {
 	if a == nil || a.sets[id] == nil {
 		return nil
@@ -142,7 +144,8 @@ func (a *PendingAcks) Remove(id edge.TxnID) *AckSet {
 	return x
 }
 
-// mergeBatches is what the transactions that are left leave of a batch.
+// mergeBatches returns the messages of a batch that no remaining transaction holds, or nil if none
+// holds any.
 func (a *PendingAcks) mergeBatches(p edge.Position) (words []uint64) {
 	for _, x := range a.sets {
 		if part, ok := x.Batches[p]; ok {
@@ -155,14 +158,14 @@ func (a *PendingAcks) mergeBatches(p edge.Position) (words []uint64) {
 	return words
 }
 
-// CheckAck says why a transaction may not acknowledge a part: a message of it is
-// acknowledged, or is in a transaction, be it the same. A client that does not say how
-// large the batch is tells all that it has acknowledged of it, in whatever transaction, as
-// the Go client does: of that only what is new counts.
+// CheckAck returns an error wrapping edge.ErrTxnConflict if ack covers a message that is already
+// acknowledged or is held by any transaction, including this one. A client that omits the batch
+// size, such as the Go client, repeats its earlier acknowledgements of the batch; those do not
+// conflict. a may be nil.
 func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
 	p, rest := part.Position, cursor.TrimAckSet(part.AckSet)
 	if c.Acked(p) || len(rest) > 0 && overlap(c.AckSet(p), rest, part.Size) {
-		return fmt.Errorf("%w: message %v is acknowledged already", edge.ErrTxnConflict, p)
+		return fmt.Errorf("%w: message %v is already acknowledged", edge.ErrTxnConflict, p)
 	}
 	if a == nil {
 		return nil
@@ -178,7 +181,7 @@ func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID
 	return fmt.Errorf("%w: message %v is in pending ack status", edge.ErrTxnConflict, p)
 }
 
-// heldOnlyBy reports whether all that is held of a batch is in one transaction.
+// heldOnlyBy reports whether no other transaction holds messages of the batch at p.
 func (a *PendingAcks) heldOnlyBy(id edge.TxnID, p edge.Position) bool {
 	for other, x := range a.sets {
 		if _, ok := x.Batches[p]; ok && other != id {
@@ -188,8 +191,8 @@ func (a *PendingAcks) heldOnlyBy(id edge.TxnID, p edge.Position) bool {
 	return true
 }
 
-// overlap reports whether two rests of a batch, the first nil for all of it, leave out
-// the same message. Of a batch of unknown size, 0, that is not known.
+// overlap reports whether two ack sets acknowledge a common message. It returns false if old is nil
+// or size is 0, meaning unknown.
 func overlap(old, rest []uint64, size int) bool {
 	if old == nil {
 		return false
@@ -213,7 +216,8 @@ func word(words []uint64, i int) uint64 {
 	return 0
 }
 
-// Narrow narrows an acknowledgement, which leaves rest, to the messages in left.
+// Narrow returns ackSet changed so that it acknowledges only messages in left. A nil left means all
+// messages.
 func Narrow(rest, left []uint64) []uint64 {
 	if left == nil {
 		return rest
@@ -229,7 +233,7 @@ func Narrow(rest, left []uint64) []uint64 {
 	return out
 }
 
-// bitLen is the number of messages that a rest shows there to be.
+// bitLen returns the index of the highest set bit plus one.
 func bitLen(words []uint64) int {
 	words = cursor.TrimAckSet(words)
 	if len(words) == 0 {
@@ -238,12 +242,12 @@ func bitLen(words []uint64) int {
 	return 64*(len(words)-1) + bits.Len64(words[len(words)-1])
 }
 
-// CheckCumulativeAck is conflict for an acknowledgement of everything up to a part: only
-// one transaction may have one, and it only grows.
+// CheckCumulativeAck is like CheckAck for a cumulative acknowledgement. Only one transaction may
+// have one, and it can only advance.
 func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
 	p := part.Position
 	if !c.MarkDelete().Less(p) {
-		return fmt.Errorf("%w: position %v is acknowledged already", edge.ErrTxnConflict, p)
+		return fmt.Errorf("%w: position %v is already acknowledged", edge.ErrTxnConflict, p)
 	}
 	if a == nil {
 		return nil
@@ -256,7 +260,7 @@ func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, part *
 	return nil
 }
 
-// acksLess reports whether a cumulative acknowledgement takes in less than another one.
+// acksLess reports whether the cumulative acknowledgement p covers fewer messages than o.
 func acksLess(p, o *edge.AckID) bool {
 	if p.Position != o.Position {
 		return p.Position.Less(o.Position)
@@ -264,7 +268,7 @@ func acksLess(p, o *edge.AckID) bool {
 	return len(p.AckSet) > 0 && (len(o.AckSet) == 0 || cursor.AckSetLen(o.AckSet) < cursor.AckSetLen(p.AckSet))
 }
 
-// ackRecord is a AckSet as it is stored, in JSON, where later versions may add fields.
+// ackRecord is the stored form of an AckSet. It is JSON, so that later versions can add fields.
 type ackRecord struct {
 	Whole [][3]int64       `json:"whole,omitempty"` // ledger, first entry, last entry
 	Parts []batchAckRecord `json:"parts,omitempty"`
@@ -277,7 +281,7 @@ type batchAckRecord struct {
 	AckSet []uint64 `json:"r,omitempty"`
 }
 
-// Encode never fails: the type has nothing that JSON cannot say.
+// Encode returns the stored form of x.
 func (x *AckSet) Encode() []byte {
 	var v ackRecord
 	for run := range x.Whole.From(edge.Position{}) {
@@ -293,11 +297,12 @@ func (x *AckSet) Encode() []byte {
 	return raw
 }
 
-// Load takes what encode wrote.
+// Load restores a transaction's acknowledgements from the result of AckSet.Encode, stored under
+// key.
 func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
 	var v ackRecord
 	if err := json.Unmarshal(raw, &v); err != nil {
-		return fmt.Errorf("acknowledgements of transaction %v: %w", id, err)
+		return fmt.Errorf("decode acknowledgements of transaction %v: %w", id, err)
 	}
 	x := a.Of(id)
 	x.Key = key
@@ -350,6 +355,7 @@ const (
 	txnAckWordBytes = 64
 )
 
+// SetKeyHash records the key hash of a held entry, for its redelivery after an abort.
 func (a *PendingAcks) SetKeyHash(p edge.Position, slot uint16) {
 	if a.keyHashes == nil {
 		a.keyHashes = map[edge.Position]uint16{}
@@ -357,7 +363,7 @@ func (a *PendingAcks) SetKeyHash(p edge.Position, slot uint16) {
 	a.keyHashes[p] = slot
 }
 
-// DropKeyHashes forgets the slots of what a transaction held and no other one holds.
+// DropKeyHashes drops the key hashes of entries that no transaction holds.
 func (a *PendingAcks) DropKeyHashes(set *AckSet) {
 	for p := range a.keyHashes {
 		if _, ok := a.batches[p]; !ok && !a.whole.Contains(p) {

@@ -8,17 +8,17 @@ import (
 	"wayside/edge"
 )
 
-// State is how far a transaction has come.
+// State is the state of a transaction.
 type State int
 
-// A transaction that has ended is forgotten, so the last two states pass quickly.
+// The states. An ended transaction is deleted, so the last two are transient.
 const (
 	Open       State = iota
-	Committing       // decided and durable: it will be committed, whatever happens
+	Committing       // the commit is decided and will complete
 	Aborting
 )
 
-// String is the name that Pulsar's admin interface shows.
+// String returns the state's name in Pulsar's admin API.
 func (s State) String() string { return [...]string{"OPEN", "COMMITTING", "ABORTING"}[s] }
 
 // Types of the markers that end a transaction's entries on a topic.
@@ -27,48 +27,45 @@ const (
 	MarkerAbort  = 22
 )
 
-// Member names a subscription that a transaction acknowledges on.
+// Member names a participant of a transaction: a subscription, or a topic if Subscription is "".
 type Member struct{ Topic, Subscription string }
 
-// Info is what is told of a transaction that has not ended.
+// Info describes a transaction that has not ended.
 type Info struct {
 	ID            edge.TxnID
 	State         State
-	Opened        time.Time     // of this run of the broker, if it is older
+	Opened        time.Time     // the broker's startup time if the transaction is older
 	Timeout       time.Duration // after which it is aborted
 	Topics        []string      // as the client named them
 	Subscriptions []Member
 }
 
-// Bounds of transactions. All that is open is in memory and on disk until it ends, and
-// is given up at the latest when its time is over.
+// Limits of transactions, which occupy memory and storage until they end or time out.
 const (
-	// maxTxns bounds the open ones; the Go client has at most 1,000 requests under way.
+	// maxTxns bounds the open transactions. The Go client has at most 1,000 requests in flight.
 	maxTxns = 2_000
-	// maxParticipants bounds the topics and subscriptions of one transaction, whose record is
-	// written anew with each.
+	// maxParticipants bounds the topics and subscriptions of one transaction, because each addition
+	// rewrites its record.
 	maxParticipants = 1_000
-	// maxNameBytes bounds the names that one record holds, in bytes, maxTotalNameBytes those of all.
+	// maxNameBytes bounds the bytes of names in one record, and maxTotalNameBytes in all records.
 	maxNameBytes      = 256 << 10
 	maxTotalNameBytes = 4 << 20
-	// maxTxnAcks bounds, in pieces, what transactions hold acknowledged on a subscription:
-	// a run of entries, a part of a batch or 64 of its messages. Each piece takes at most
-	// 60 bytes in the value that keeps them over a restart.
+	// maxTxnAcks bounds the pending acknowledgements of a subscription. A range, a partly held
+	// batch and an ack set word each count as one, and take at most 60 bytes in the store.
 	maxTxnAcks = 10_000
-	// maxAborted bounds the aborted transactions that a topic remembers as long as it
-	// holds their entries, together with the open ones: what it keeps of itself stays
-	// below 32 KiB. Neighbours count as one.
+	// maxAborted bounds the open and aborted transactions of a topic, so that its stored state
+	// stays below 32 KiB. Adjacent aborted transactions count as one.
 	maxAborted = 1_000
-	// maxTimeout bounds a time to live: what is longer is as good as this.
+	// maxTimeout caps the timeout of a transaction.
 	maxTimeout = 10 * 365 * 24 * time.Hour
 )
 
-// Keys of transactions among the store's values.
+// Keys in the store's key-value space.
 const (
 	keyTxn     = "txn/"
-	keyTxnNext = "txn/next"  // an id that was never given
-	keyTxnOpen = "txn/open/" // records, by id
-	keyTxnAcks = "txn/acks/" // what is acknowledged, by id and place of the subscription in its record
+	keyTxnNext = "txn/next"  // the end of the reserved IDs
+	keyTxnOpen = "txn/open/" // records, by ID
+	keyTxnAcks = "txn/acks/" // acknowledgements, by ID and the subscription's index in the record
 )
 
 func recordKey(id edge.TxnID) string { return fmt.Sprintf("%s%016x", keyTxnOpen, id.Least) }

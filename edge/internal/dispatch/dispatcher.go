@@ -10,8 +10,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// Limits of one read. ReadBytes is about what a slow link can be given at once. A single larger
-// entry is still read, alone.
+// Limits of one read. MaxReadBytes is about what a slow link accepts at once. A single larger entry
+// is still read, alone.
 const (
 	MaxReadEntries = 100
 	MaxReadBytes   = 128 << 10
@@ -19,7 +19,7 @@ const (
 )
 
 // A Dispatcher decides which entries of a subscription to read and which consumer receives each.
-// The implementations are single and shared. The caller holds the subscription's lock.
+// The implementations are SingleActive and Shared. The caller holds the subscription's lock.
 type Dispatcher interface {
 	// AddConsumer adds a consumer. It fails only for Key_Shared, if no hash range can be assigned.
 	AddConsumer(c *Consumer) error
@@ -43,7 +43,8 @@ type Dispatcher interface {
 	// Redeliver handles a consumer's request to deliver the given entries again, or all of its
 	// entries if ids is nil. It reports whether redelivery counts in the cursor have changed.
 	Redeliver(c *Consumer, ids []edge.Position) (cursorChanged bool)
-	// Return takes back a delivery that never reached the client. Its redelivery count stays.
+	// Return takes back a delivery that never reached the client. Its redelivery count is
+	// unchanged.
 	Return(c *Consumer, p edge.Position)
 	// Reset forgets all deliveries, so that reading restarts at the first unacknowledged entry.
 	Reset()
@@ -164,7 +165,7 @@ func (d *base) pausedByAckMemory(bounds *Bounds, read edge.Position) bool {
 	return !ok || p.Less(read)
 }
 
-// UnackedMessages is the number of messages of an entry that are not acknowledged.
+// UnackedMessages returns the number of unacknowledged messages in an entry with the given ack set.
 func UnackedMessages(e *edge.Entry, ackSet []uint64) int {
 	if ackSet == nil {
 		return int(e.Meta.Messages)

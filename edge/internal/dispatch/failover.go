@@ -9,32 +9,32 @@ import (
 	"github.com/twmb/murmur3"
 )
 
-// ringPoints is how often a candidate stands on the ring, as in the reference: a
-// broker that takes over or hands back a topic chooses the same consumer.
+// ringPoints is the number of points per consumer on the hash ring. It matches Pulsar, so that both
+// brokers choose the same consumer.
 const ringPoints = 100
 
 // candidate is a consumer that may become the active one of a Failover subscription.
 type candidate struct {
-	priority  int    // lower is better
-	name      string // the consumer's
-	joinOrder uint64 // order of joining
+	priority  int    // lower is preferred
+	name      string // the consumer name
+	joinOrder uint64
 	ring      *ringDistance
 }
 
-// ringDistance remembers how far a consumer stands from its topic on the ring, since every
-// joining and leaving asks for that of all. It is the consumer's.
+// ringDistance caches a consumer's distance from its topic on the hash ring, because every election
+// needs it for all consumers.
 type ringDistance struct {
 	known    bool
 	distance uint32
 }
 
-// chooseActive returns the index of the seat that is to be active, −1 without any
-// (protocol 3.6). Only those with the best priority are candidates. Of a partition
-// it is the one whose rank by name is the partition's index, modulo their number;
-// partition is −1 for other topics, there a hash ring decides. current is the index
-// of the active seat or −1: it keeps the role against a namesake.
+// chooseActive returns the index of the candidate to activate, or -1 if there is none. Only
+// candidates with the best priority are eligible. For a partition, it picks the one whose rank by
+// name is the partition index modulo their number. For other topics partition is -1 and a hash ring
+// decides. current is the index of the active candidate, or -1; it wins ties against consumers with
+// the same name.
 func chooseActive(topic string, partition int, candidates []candidate, current int) int {
-	var best []int // indexes of the candidates
+	var best []int // indexes into candidates
 	for i, s := range candidates {
 		if len(best) > 0 && s.priority > candidates[best[0]].priority {
 			continue
@@ -56,9 +56,8 @@ func chooseActive(topic string, partition int, candidates []candidate, current i
 	return best[partition%len(best)]
 }
 
-// chooseByHashRing returns the candidate that owns the first point at the topic's hash or
-// behind, going round; of those with the same point the current one or the last to
-// have joined.
+// chooseByHashRing returns the eligible candidate that owns the first point at or after the topic's
+// hash. On a tie it prefers the current one, then the last to join.
 func chooseByHashRing(topic string, seats []candidate, candidates []int, current int) int {
 	target := ringHash([]byte(topic))
 	chosen, nearest := -1, uint32(0)
@@ -73,7 +72,7 @@ func chooseByHashRing(topic string, seats []candidate, candidates []int, current
 	return chosen
 }
 
-// distance is how far the first point of the seat's lies behind the target, going round.
+// distance returns the distance along the ring from target to the candidate's next point.
 func (s *candidate) distance(target uint32) uint32 {
 	if s.ring != nil && s.ring.known {
 		return s.ring.distance

@@ -9,15 +9,15 @@ import (
 	"wayside/edge"
 )
 
-// hashRangeSize is the number of hash slots of Key_Shared (protocol 3.8).
+// hashRangeSize is the size of the Key_Shared hash space.
 const hashRangeSize = 65536
 
-// hashRangeSelector tells which consumer owns which of Key_Shared's slots. Consumers either
-// all split or all stick; a consumer that is in already must not come again. The
-// zero value has no owners. The subscription's lock guards it.
+// hashRangeSelector maps key hashes to the consumers of a Key_Shared subscription. The consumers
+// must be all AUTO_SPLIT or all STICKY, and none may be added twice. The zero value is empty. The
+// subscription's lock guards it.
 type hashRangeSelector[C comparable] struct {
 	sticky bool
-	owned  []ownedRange[C] // ascending, apart from each other; after a split without gaps
+	owned  []ownedRange[C] // ascending and disjoint; without gaps for AUTO_SPLIT
 }
 
 type ownedRange[C comparable] struct {
@@ -25,28 +25,24 @@ type ownedRange[C comparable] struct {
 	owner C
 }
 
-// rangeError is a refused wish for slots, in the reference's own sentence.
+// rangeError rejects a request for hash ranges, in Pulsar's wording.
 type rangeError string
 
-// Error is that sentence.
 func (e rangeError) Error() string { return string(e) }
 
-// Unwrap gives the sentinel.
 func (e rangeError) Unwrap() error { return edge.ErrHashRangeConflict }
 
-// rangeConflict says who owns slots that another consumer wants for itself.
+// rangeConflict names the consumer that already owns a requested range. Its message is Pulsar's.
 type rangeConflict[C comparable] struct{ holder C }
 
-// Error is the reference's sentence, with the consumer as it prints itself.
 func (e *rangeConflict[C]) Error() string {
 	return fmt.Sprintf("Range conflict with consumer %v", e.holder)
 }
 
-// Unwrap gives the sentinel.
 func (e *rangeConflict[C]) Unwrap() error { return edge.ErrHashRangeConflict }
 
-// addAutoSplit gives c the lower half of the biggest range, of equal ones the lowest
-// (AUTO_SPLIT by range halving). It fails with ErrHashRangeConflict if none can be halved.
+// addAutoSplit gives c the lower half of the largest range, choosing the lowest on a tie. The error
+// wraps edge.ErrHashRangeConflict if no range can be split.
 func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
 	o.sticky = false
 	if len(o.owned) == 0 {
@@ -55,7 +51,7 @@ func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
 	}
 	biggest, size, lower := 0, 0, 0
 	for i, r := range o.owned {
-		// Slot 0, which no key has, does not count: ranges are (lower, upper].
+		// No key hashes to 0, so ranges are measured as (lower, upper].
 		if n := r.Last - lower; n > size {
 			biggest, size = i, n
 		}
@@ -71,8 +67,8 @@ func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
 	return nil
 }
 
-// addSticky gives c exactly the ranges that it asks for (STICKY), or nothing. The error
-// wraps ErrHashRangeConflict; it is a rangeConflict if another consumer owns some of them.
+// addSticky gives c all of the requested ranges or none. The error wraps edge.ErrHashRangeConflict,
+// and is a rangeConflict if another consumer owns part of them.
 func (o *hashRangeSelector[C]) addSticky(c C, ranges []edge.HashRange) error {
 	if len(ranges) == 0 {
 		return rangeError("Ranges for KeyShared policy must not be empty.")
@@ -93,8 +89,8 @@ func (o *hashRangeSelector[C]) addSticky(c C, ranges []edge.HashRange) error {
 	return nil
 }
 
-// union returns what the ranges cover of the slots, ascending and apart from each
-// other; so a consumer's ranges are bounded, however many it names.
+// union clamps ranges to the hash space and merges them into ascending, disjoint ranges. That
+// bounds the ranges of a consumer, however many it requests.
 func union(ranges []edge.HashRange) []edge.HashRange {
 	sorted := slices.Clone(ranges)
 	slices.SortFunc(sorted, func(a, b edge.HashRange) int { return cmp.Compare(a.First, b.First) })
@@ -112,8 +108,8 @@ func union(ranges []edge.HashRange) []edge.HashRange {
 	return out
 }
 
-// remove takes c out. After a split the next higher neighbour takes its range over,
-// or of the highest range the next lower one; ranges that were asked for stay free.
+// remove removes c. With AUTO_SPLIT its range passes to the next higher consumer, or to the next
+// lower one if it was the highest. STICKY ranges become unowned.
 func (o *hashRangeSelector[C]) remove(c C) {
 	kept := o.owned[:0]
 	first := 0
@@ -133,7 +129,7 @@ func (o *hashRangeSelector[C]) remove(c C) {
 	}
 }
 
-// owner returns the consumer that owns a slot, or false if nobody does.
+// owner returns the consumer that owns a key hash, if any.
 func (o *hashRangeSelector[C]) owner(keyHash uint16) (C, bool) {
 	i := o.search(int(keyHash))
 	if i == len(o.owned) || o.owned[i].First > int(keyHash) {
@@ -143,12 +139,12 @@ func (o *hashRangeSelector[C]) owner(keyHash uint16) (C, bool) {
 	return o.owned[i].owner, true
 }
 
-// search returns the index of the first range that ends at the slot or behind.
+// search returns the index of the first range that ends at or after keyHash.
 func (o *hashRangeSelector[C]) search(keyHash int) int {
 	return sort.Search(len(o.owned), func(i int) bool { return o.owned[i].Last >= keyHash })
 }
 
-// ranges returns what c owns, ascending.
+// ranges returns the ranges that c owns, in ascending order.
 func (o *hashRangeSelector[C]) ranges(c C) []edge.HashRange {
 	var out []edge.HashRange
 	for _, r := range o.owned {

@@ -7,18 +7,19 @@ import (
 	"wayside/edge/internal/rangeset"
 )
 
-// keySharedState keeps the order of each key on Key_Shared (protocol 3.8): a slot's entries
-// go to its owner, one consumer at a time, and none overtakes an earlier one of its slot.
+// keySharedState preserves per-key order on a Key_Shared subscription. Only one consumer at a time
+// has pending entries with a given key hash, and no entry overtakes an earlier one with the same
+// hash.
 type keySharedState struct {
 	selector      hashRangeSelector[*Consumer]
 	sticky        bool
 	outOfOrder    bool
-	queued        map[edge.Position]uint16 // entries of the replay set
-	queuedPerHash map[uint16]int           // how many of them have a slot
-	owners        map[uint16]hashOwner     // slots with delivered, unacknowledged entries
-	blockedHashes map[uint16]struct{}      // slots whose entry could not go in this round
-	unblocked     bool                     // since it was asked, a slot was freed that others wait for
-	allBlocked    bool                     // of the replay set nothing can go, until somebody is ready that was not, or a slot is free
+	queued        map[edge.Position]uint16 // key hashes of the entries in the redelivery queue
+	queuedPerHash map[uint16]int           // number of queued entries per hash
+	owners        map[uint16]hashOwner     // hashes with pending entries
+	blockedHashes map[uint16]struct{}      // hashes with an undeliverable entry in this round
+	unblocked     bool                     // a hash with queued entries was released since the last Unblocked call
+	allBlocked    bool                     // no queued entry is deliverable until a consumer becomes ready or a hash is released
 }
 
 type hashOwner struct {
@@ -52,7 +53,7 @@ func (k *keySharedState) removeConsumer(c *Consumer) {
 	k.allBlocked = false
 }
 
-// addQueued notes that an entry of the replay set has a slot.
+// addQueued records the key hash of an entry in the redelivery queue.
 func (k *keySharedState) addQueued(p edge.Position, keyHash uint16) {
 	if _, ok := k.queued[p]; !ok {
 		k.queued[p] = keyHash
@@ -79,7 +80,7 @@ func (k *keySharedState) removeQueuedRange(r edge.Range) {
 	}
 }
 
-// addPending and free count what the owner of a slot has not acknowledged.
+// addPending counts an entry that was delivered to c and is not acknowledged yet.
 func (k *keySharedState) addPending(keyHash uint16, c *Consumer) {
 	h := k.owners[keyHash]
 	h.consumer = c
@@ -99,7 +100,7 @@ func (k *keySharedState) removePending(keyHash uint16) {
 	k.owners[keyHash] = h
 }
 
-// readyConsumer is the consumer that may have an entry of the slot now, nil if none.
+// readyConsumer returns the consumer that can receive an entry with keyHash now, or nil.
 func (k *keySharedState) readyConsumer(keyHash uint16) *Consumer {
 	c, ok := k.selector.owner(keyHash)
 	if !ok {
@@ -115,7 +116,8 @@ func (k *keySharedState) readyConsumer(keyHash uint16) *Consumer {
 	return c
 }
 
-// choose is taker for one entry, which may not overtake another of its slot.
+// choose is like readyConsumer, but returns nil if the entry would overtake another with the same
+// hash.
 func (k *keySharedState) choose(p edge.Position, keyHash uint16, redelivery bool) *Consumer {
 	if !k.outOfOrder {
 		if _, ok := k.blockedHashes[keyHash]; ok {
@@ -132,7 +134,8 @@ func (k *keySharedState) choose(p edge.Position, keyHash uint16, redelivery bool
 	return c
 }
 
-// nextRedeliveries returns up to n entries of the replay set that could go now. It begins a round.
+// nextRedeliveries starts a round and returns up to n ranges of queued entries that are deliverable
+// now.
 func (k *keySharedState) nextRedeliveries(queue *rangeset.Set, n int) []edge.Range {
 	clear(k.blockedHashes)
 	if k.allBlocked {

@@ -6,11 +6,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// What a subscription that shares remembers of entries one by one: who holds them, and
-// which came back. How it chooses is in shared.go.
-
-// requeue puts an entry among those that are served first. With keys it makes a
-// running read stale, or later entries of its key would overtake it.
+// requeue adds an entry to the redelivery queue. On Key_Shared it invalidates the read in progress,
+// whose entries could otherwise overtake it.
 func (d *Shared) requeue(p edge.Position, keyHash uint16) {
 	if d.redeliveries.Add(p) && d.keys != nil {
 		d.keys.addQueued(p, keyHash)
@@ -19,14 +16,14 @@ func (d *Shared) requeue(p edge.Position, keyHash uint16) {
 	}
 }
 
-// dequeue takes an entry out of them.
+// dequeue removes an entry from the redelivery queue.
 func (d *Shared) dequeue(p edge.Position) {
 	if d.redeliveries.Remove(p) && d.keys != nil {
 		d.keys.removeQueued(p)
 	}
 }
 
-// removePending forgets that a consumer holds an entry.
+// removePending removes the pending ack of an entry.
 func (d *Shared) removePending(p edge.Position, h pendingAck) {
 	delete(d.pending, p)
 	d.delivered.Remove(p)
@@ -36,7 +33,7 @@ func (d *Shared) removePending(p edge.Position, h pendingAck) {
 	}
 }
 
-// reduceUnacked lowers the counts of what is unacknowledged.
+// reduceUnacked lowers the unacknowledged counts and unblocks c at half its limit.
 func (d *Shared) reduceUnacked(c *Consumer, messages int) {
 	d.unacked -= messages
 	c.unacked -= messages
@@ -45,19 +42,22 @@ func (d *Shared) reduceUnacked(c *Consumer, messages int) {
 	}
 }
 
-// unblockConsumer lets a blocked consumer go on with the permits that came meanwhile.
+// unblockConsumer unblocks c and adds the permits that it sent while blocked.
 func (d *Shared) unblockConsumer(c *Consumer) {
 	c.blocked, d.unblocked = false, true
 	c.permits = addPermits(c.permits, c.permitsWhileBlocked)
 	c.permitsWhileBlocked = 0
 }
 
+// UpdateBlocked unblocks the subscription once it is below half its limit of unacknowledged
+// messages.
 func (d *Shared) UpdateBlocked() {
 	if _, perSubscription := d.host.UnackedLimits(); d.blocked && d.unacked < max(perSubscription/2, 1) {
 		d.blocked, d.unblocked = false, true
 	}
 }
 
+// Acked implements Dispatcher.
 func (d *Shared) Acked(p edge.Position, out cursor.AckResult) {
 	h, held := d.pending[p]
 	switch {
@@ -78,6 +78,7 @@ func (d *Shared) Acked(p edge.Position, out cursor.AckResult) {
 	d.UpdateBlocked()
 }
 
+// Drop implements Dispatcher.
 func (d *Shared) Drop(r edge.Range) {
 	for p, h := range d.pending {
 		if r.Contains(p) {
@@ -92,8 +93,8 @@ func (d *Shared) Drop(r edge.Range) {
 	d.UpdateBlocked()
 }
 
-// Reset forgets all deliveries; only without consumers, or when they are told to
-// come back.
+// Reset implements Dispatcher. The subscription must have no consumers, or be about to disconnect
+// them.
 func (d *Shared) Reset() {
 	for p, h := range d.pending {
 		d.removePending(p, h)
@@ -112,6 +113,7 @@ func (d *Shared) Reset() {
 	d.shrinkMaps()
 }
 
+// RemoveConsumer implements Dispatcher.
 func (d *Shared) RemoveConsumer(c *Consumer) {
 	d.deleteConsumer(c)
 	d.turnRemaining = 0
@@ -129,7 +131,7 @@ func (d *Shared) RemoveConsumer(c *Consumer) {
 	d.UpdateBlocked()
 }
 
-// tracked is how many entries are remembered one by one.
+// tracked returns the number of per-entry records that use memory.
 func (d *Shared) tracked() int {
 	return d.outstanding() + d.delayed.Len() + len(d.delayedHashes) + len(d.chunks.owners)
 }
@@ -139,7 +141,7 @@ func (d *Shared) outstanding() int {
 	return len(d.pending) + int(d.redeliveries.Len()) + d.chunks.numDeferred()
 }
 
-// reserveMemory reserves memory for so many more entries, and returns for how many there is.
+// reserveMemory tries to reserve memory for that many more entries, and returns how many fit.
 func (d *Shared) reserveMemory(more int) int {
 	kept := d.tracked()
 	for kept+more > d.reserved {
@@ -153,8 +155,8 @@ func (d *Shared) reserveMemory(more int) int {
 	return d.reserved - kept
 }
 
-// releaseMemory gives memory back once half of it is not needed any more; with nothing kept all of it.
-// Until then the maps keep their size, and stay charged.
+// releaseMemory shrinks the reservation once half of it is unused, and frees it if no entry is
+// tracked. Until then the maps keep their size and stay charged.
 func (d *Shared) releaseMemory() {
 	need := 0
 	if kept := d.tracked(); kept > 0 {
@@ -175,7 +177,7 @@ func (d *Shared) shrinkMaps() {
 	}
 }
 
-// Redeliver takes entries from a consumer that wants them delivered again.
+// Redeliver implements Dispatcher.
 func (d *Shared) Redeliver(c *Consumer, ids []edge.Position) bool {
 	if ids == nil {
 		for p, h := range d.pending {
@@ -202,8 +204,8 @@ func (d *Shared) Redeliver(c *Consumer, ids []edge.Position) bool {
 	return changed
 }
 
-// RedeliverAborted lets an entry be delivered again that a transaction had acknowledged. What was
-// not read yet comes by itself.
+// RedeliverAborted queues an entry that an aborted transaction had acknowledged. It ignores entries
+// that have not been read yet.
 func (d *Shared) RedeliverAborted(p edge.Position, keyHash uint16) {
 	if d.cursor.Acked(p) || !p.Less(d.readPos) || len(d.consumers) == 0 {
 		return
@@ -215,7 +217,7 @@ func (d *Shared) RedeliverAborted(p edge.Position, keyHash uint16) {
 	d.requeue(p, keyHash)
 }
 
-// Return implements dispatcher.
+// Return implements Dispatcher.
 func (d *Shared) Return(c *Consumer, p edge.Position) {
 	if h, ok := d.pending[p]; ok && h.consumer == c {
 		d.removePending(p, h)

@@ -9,8 +9,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// Shared dispatches entries one by one to several consumers: Shared and Key_Shared.
-// It knows who holds what, and serves what comes back before anything new.
+// Shared is the Dispatcher for Shared and Key_Shared subscriptions. It tracks which consumer holds
+// each entry, and serves redeliveries before new entries.
 type Shared struct {
 	base
 	limiter *memory.Limiter
@@ -18,35 +18,35 @@ type Shared struct {
 	readPos       edge.Position // the next new entry to read
 	pending       map[edge.Position]pendingAck
 	delivered     rangeset.Set // the keys of pending, in order
-	redeliveries  rangeset.Set // entries that came back or wait for their key's owner
+	redeliveries  rangeset.Set // entries that were returned or that wait for their key's owner
 	delayed       delayTracker
-	delayedHashes map[edge.Position]uint16 // of delayed entries, with keys only
-	keys          *keySharedState          // of Key_Shared, nil for Shared
+	delayedHashes map[edge.Position]uint16 // key hashes of delayed entries; Key_Shared only
+	keys          *keySharedState          // nil unless Key_Shared
 	chunks        chunkOwners
 	unacked       int  // messages held by all consumers
 	blocked       bool // at the subscription's unacked limit
-	unblocked     bool // a consumer, a key or the subscription was freed since freed was asked
-	turn          int  // index of the consumer whose turn it is or was last, −1 at first
-	turnRemaining int  // messages left of its turn
+	unblocked     bool // a consumer or the subscription was unblocked since the last Unblocked call
+	turn          int  // round robin: index of the current or last consumer, initially -1
+	turnRemaining int  // messages left in the current turn
 	lease         memory.Lease
-	reserved      int // entries that memory is good for
+	reserved      int // number of entries that lease covers
 }
 
-// pendingAck is an entry that a consumer holds.
+// pendingAck is a delivered entry that is not acknowledged yet.
 type pendingAck struct {
 	consumer *Consumer
-	messages int32 // unacknowledged ones
+	messages int32 // unacknowledged messages
 	keyHash  uint16
 }
 
-// Bounds of what a subscription that shares may remember.
+// Limits of a Shared dispatcher.
 const (
-	turnMessages         = 20     // messages to one consumer before the next gets some (protocol 3.7)
-	maxQueued            = 20_000 // entries in replay, beyond which nothing new is read (protocol 3.8)
-	maxQueuedPerConsumer = 2_000  // the same for each consumer
-	pendingAckBytes      = 50     // memory of a pending entry, as the budget counts it
+	turnMessages         = 20     // messages per consumer in one round-robin turn
+	maxQueued            = 20_000 // queued entries at which reading of new entries pauses
+	maxQueuedPerConsumer = 2_000  // the same limit per consumer
+	pendingAckBytes      = 50     // estimated memory of a tracked entry
 	minOutstanding       = 8      // entries that may be outstanding even if other subscriptions hold all memory
-	reserveStep          = 64     // entries that the budget is asked for at once
+	reserveStep          = 64     // entries per memory reservation
 )
 
 // NewShared returns a dispatcher for the Shared or Key_Shared subscription that o describes.
@@ -63,7 +63,7 @@ func NewShared(host Host, c *cursor.Cursor, limiter *memory.Limiter, o *edge.Sub
 	return d
 }
 
-// AddConsumer implements dispatcher. It ends the current round-robin turn, so a new consumer is
+// AddConsumer implements Dispatcher. It ends the current round-robin turn, so a new consumer is
 // next if only those before it have been served, as in Pulsar 4.0.7.
 func (d *Shared) AddConsumer(c *Consumer) error {
 	if d.keys != nil {
@@ -76,7 +76,7 @@ func (d *Shared) AddConsumer(c *Consumer) error {
 	return nil
 }
 
-// Skip implements dispatcher.
+// Skip implements Dispatcher.
 func (d *Shared) Skip(p *Plan, pos edge.Position) {
 	p.Progressed = true
 	if p.redelivery {
@@ -94,6 +94,7 @@ func (d *Shared) HashRanges(c *Consumer) []edge.HashRange {
 	return d.keys.selector.ranges(c)
 }
 
+// Unblocked implements Dispatcher.
 func (d *Shared) Unblocked() bool {
 	was := d.unblocked
 	d.unblocked = false
@@ -103,9 +104,10 @@ func (d *Shared) Unblocked() bool {
 	return was
 }
 
+// Plan implements Dispatcher.
 func (d *Shared) Plan(bounds *Bounds) Plan {
 	d.releaseMemory()
-	d.turnRemaining = 0 // every read begins with the next consumer, as in the reference
+	d.turnRemaining = 0 // as in Pulsar, every read starts with the next consumer
 	permits, blocked := 0, false
 	for _, c := range d.consumers {
 		if c.ready() {
@@ -137,14 +139,14 @@ func (d *Shared) Plan(bounds *Bounds) Plan {
 	return p
 }
 
-// limitToMemory lowers the number of entries to what there is memory for.
+// limitToMemory lowers p.MaxEntries to the number of entries that there is memory to track.
 func (d *Shared) limitToMemory(p *Plan) {
 	if p.MaxEntries = min(p.MaxEntries, max(d.reserveMemory(p.MaxEntries), minOutstanding-d.outstanding())); p.MaxEntries <= 0 {
 		p.Paused = edge.PausedPendingMemory
 	}
 }
 
-// resume lets what waited for a consumer be tried again, which is ready now.
+// resume makes the entries that waited for c, which is now ready, eligible again.
 func (d *Shared) resume(c *Consumer) {
 	if c.missedEntry {
 		c.missedEntry = false
@@ -153,7 +155,7 @@ func (d *Shared) resume(c *Consumer) {
 	d.chunks.takeDeferred(c, func(p edge.Position) { d.requeue(p, 0) })
 }
 
-// nextRedeliveries are entries of the replay set that somebody could take now.
+// nextRedeliveries returns the queued entries that are deliverable now.
 func (d *Shared) nextRedeliveries(n int) []edge.Range {
 	if d.keys != nil {
 		return d.keys.nextRedeliveries(&d.redeliveries, n)
@@ -161,7 +163,7 @@ func (d *Shared) nextRedeliveries(n int) []edge.Range {
 	return d.redeliveries.Head(n)
 }
 
-// pauseReason says why new entries have to wait, if they do.
+// pauseReason returns why new entries must not be read, or edge.NotPaused.
 func (d *Shared) pauseReason(bounds *Bounds) edge.PauseReason {
 	waiting := int(d.redeliveries.Len()) + d.chunks.numDeferred()
 	switch {
@@ -175,10 +177,11 @@ func (d *Shared) pauseReason(bounds *Bounds) edge.PauseReason {
 	return edge.NotPaused
 }
 
+// Offer implements Dispatcher.
 func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
 	at := e.Position
 	if p.redelivery && !d.redeliveries.Contains(at) {
-		return true // acknowledged or taken meanwhile
+		return true // acknowledged or delivered during the read
 	}
 	if due := DueTime(&e.Meta, bounds.ReceivedAt); due > bounds.DueMillis && !p.redelivery {
 		p.Progressed, d.readPos = true, at.Next()
@@ -186,7 +189,7 @@ func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lea
 		return true
 	}
 	if d.blocked && !p.redelivery {
-		return false // since it was planned: the limit holds for each entry
+		return false // blocked by an earlier entry of this read
 	}
 	c, owner := d.choose(e, p.redelivery)
 	if c == nil {
@@ -202,8 +205,9 @@ func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lea
 	return true
 }
 
-// setAside keeps an entry that nobody can take now. Shared waits with it in its place,
-// unless it is a chunk that waits for its owner; with keys it goes on behind it.
+// setAside handles an entry that no consumer can take now, and reports whether the read may
+// continue. A chunk is deferred for its owner, and a Key_Shared entry is queued. Any other entry
+// stops the read.
 func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *Consumer) bool {
 	switch {
 	case owner != nil:
@@ -215,8 +219,7 @@ func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *Consumer) bool {
 		d.redeliveries.Add(e.Position)
 		d.keys.addQueued(e.Position, e.Meta.KeyHash)
 	}
-	// Of the replay set only those were planned that could go: now that one cannot, the
-	// next plan leaves it out, and comes to the others.
+	// This is progress even for a redelivery: the next plan omits the entry and reaches later ones.
 	p.Progressed = true
 	if !p.redelivery {
 		d.readPos = e.Position.Next()
@@ -224,7 +227,7 @@ func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *Consumer) bool {
 	return true
 }
 
-// deliver gives an entry to a consumer and remembers that it holds it.
+// deliver sends an entry to c and records its pending ack.
 func (d *Shared) deliver(bounds *Bounds, c *Consumer, e *edge.Entry, lease *memory.Lease) {
 	ackSet := d.host.AckSet(e.Position)
 	messages := UnackedMessages(e, ackSet)
@@ -246,8 +249,8 @@ func (d *Shared) deliver(bounds *Bounds, c *Consumer, e *edge.Entry, lease *memo
 	}
 }
 
-// choose picks the consumer for an entry, nil if it has to wait: for owner, if that is
-// not nil.
+// choose returns the consumer for an entry, or nil if the entry must wait. In that case owner, if
+// not nil, is the consumer that it waits for.
 func (d *Shared) choose(e *edge.Entry, redelivery bool) (c, owner *Consumer) {
 	switch {
 	case d.keys != nil:
@@ -258,7 +261,7 @@ func (d *Shared) choose(e *edge.Entry, redelivery bool) (c, owner *Consumer) {
 	return d.chooseRoundRobin(int(e.Meta.Messages)), nil
 }
 
-// chooseForChunk keeps the chunks of a message together with one consumer.
+// chooseForChunk is like choose, and keeps the chunks of a message with one consumer.
 func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
 	id := chunkKey(chunk.UUID)
 	c, ok := d.chunks.owners[id]
@@ -277,8 +280,8 @@ func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
 	return c, nil
 }
 
-// chooseRoundRobin goes round the consumers of the best priority that has one ready. The
-// turn is charged with so many messages.
+// chooseRoundRobin returns the next ready consumer of the best priority level that has one, or nil.
+// It deducts messages from that consumer's turn.
 func (d *Shared) chooseRoundRobin(messages int) *Consumer {
 	list := d.consumers
 	first := slices.IndexFunc(list, (*Consumer).ready)
@@ -304,7 +307,7 @@ func (d *Shared) chooseRoundRobin(messages int) *Consumer {
 	return nil
 }
 
-// SelectConsumer goes round message by message (watched on 4.0.7), or by the key's slot.
+// SelectConsumer implements Dispatcher. As in Pulsar 4.0.7, Shared rotates after every entry.
 func (d *Shared) SelectConsumer(e *edge.Entry) *Consumer {
 	if d.keys == nil {
 		d.turnRemaining = 0
@@ -317,6 +320,7 @@ func (d *Shared) SelectConsumer(e *edge.Entry) *Consumer {
 	return c
 }
 
+// FillStats implements Dispatcher.
 func (d *Shared) FillStats(st *edge.SubscriptionStats) {
 	st.Read, st.Unacked, st.Blocked = d.readPos, int64(d.unacked), d.blocked
 	st.Replay, st.Delayed = d.redeliveries.Len(), int64(d.delayed.Len())

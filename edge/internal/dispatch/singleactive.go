@@ -8,21 +8,20 @@ import (
 	"wayside/edge/memory"
 )
 
-// SingleActive dispatches to one consumer at a time: Exclusive, and Failover, of which
-// Exclusive is the case with one seat. It keeps no pending entries: redelivery is
-// reading anew, and the order is the topic's.
+// SingleActive is the Dispatcher for Exclusive and Failover subscriptions. It delivers in topic
+// order to one active consumer and keeps no pending acks: a redelivery rewinds the read position.
 type SingleActive struct {
 	base
 	failover FailoverConfig
 
 	readPos      edge.Position // the next entry to read
-	deliveredEnd uint64        // index behind what the active one was given, 0 for nothing yet
+	deliveredEnd uint64        // see DeliveredEnd
 	active       *Consumer
 	successor    *Consumer // takes over at switchAt
 	switchAt     time.Time
 }
 
-// FailoverConfig is what a single needs to choose among Failover consumers.
+// FailoverConfig configures the choice of the active Failover consumer.
 type FailoverConfig struct {
 	Topic edge.TopicName
 	Delay time.Duration // before a connected active consumer is replaced
@@ -33,13 +32,14 @@ func NewSingleActive(host Host, c *cursor.Cursor, failover FailoverConfig) *Sing
 	return &SingleActive{base: base{host: host, cursor: c}, failover: failover}
 }
 
-// AddConsumer implements dispatcher.
+// AddConsumer implements Dispatcher.
 func (d *SingleActive) AddConsumer(c *Consumer) error {
 	d.insertConsumer(c)
 	d.electActive()
 	return nil
 }
 
+// RemoveConsumer implements Dispatcher.
 func (d *SingleActive) RemoveConsumer(c *Consumer) {
 	d.deleteConsumer(c)
 	if d.active == c {
@@ -51,13 +51,12 @@ func (d *SingleActive) RemoveConsumer(c *Consumer) {
 	d.electActive()
 }
 
-// electActive chooses the active consumer anew. A living one is replaced after the
-// failover delay, so that what it is just acknowledging does not come twice; a seat
-// that is empty is filled at once (4.0.7 waits for the delay there too), unless a seek
-// has emptied it: who was sent away comes back, and a standby would be given for
-// nothing what is then read anew. It waits for the delay (4.0.7: until somebody joins).
+// electActive chooses the active consumer. A connected one is replaced only after the failover
+// delay, so that messages it is acknowledging are not delivered twice. A vacancy is filled at once,
+// whereas Pulsar 4.0.7 delays that too. During a seek the delay also applies to a vacancy, because
+// the disconnected consumer will return and deliveries to a standby would be repeated.
 //
-// A newcomer that will take over is told when it does, not that it is not active yet.
+// A new consumer that will take over is first notified when it does.
 func (d *SingleActive) electActive() {
 	best := d.preferredConsumer()
 	switch {
@@ -104,7 +103,7 @@ func (d *SingleActive) preferredConsumer() *Consumer {
 	return d.consumers[i]
 }
 
-// activate gives a consumer the turn and tells all of the subscription.
+// activate makes c the active consumer, rewinds, and notifies all Failover consumers.
 func (d *SingleActive) activate(c *Consumer) {
 	d.active, d.successor = c, nil
 	d.Rewind()
@@ -116,6 +115,7 @@ func (d *SingleActive) activate(c *Consumer) {
 	}
 }
 
+// Plan implements Dispatcher.
 func (d *SingleActive) Plan(bounds *Bounds) Plan {
 	if d.successor != nil {
 		if bounds.Now.Before(d.switchAt) {
@@ -136,6 +136,7 @@ func (d *SingleActive) Plan(bounds *Bounds) Plan {
 	return Plan{Ranges: d.unread(bounds, d.readPos), MaxEntries: bounds.EntriesFor(c.permits), writableBytes: c.sink.WritableBytes()}
 }
 
+// Offer implements Dispatcher.
 func (d *SingleActive) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
 	c := d.active
 	if c == nil || !c.ready() {
@@ -147,20 +148,22 @@ func (d *SingleActive) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memo
 	return true
 }
 
+// Acked implements Dispatcher. It does nothing.
 func (d *SingleActive) Acked(edge.Position, cursor.AckResult) {}
 
+// Unblocked implements Dispatcher. It always returns false.
 func (d *SingleActive) Unblocked() bool { return false }
 
-// Rewind reads from the first unacknowledged entry again. What a running read brings
-// is stale from now on.
+// Rewind restarts reading at the first unacknowledged entry and invalidates the read in progress.
 func (d *SingleActive) Rewind() {
 	d.Reset()
 	d.host.InvalidateRead()
 }
 
+// Reset implements Dispatcher.
 func (d *SingleActive) Reset() { d.readPos, d.deliveredEnd = d.host.RewindPosition(), 0 }
 
-// Return implements dispatcher. Reading continues at p.
+// Return implements Dispatcher. Reading continues at p.
 func (d *SingleActive) Return(c *Consumer, p edge.Position) {
 	if c == d.active && p.Less(d.readPos) {
 		d.readPos, d.deliveredEnd = p, 0
@@ -168,6 +171,7 @@ func (d *SingleActive) Return(c *Consumer, p edge.Position) {
 	}
 }
 
+// SelectConsumer implements Dispatcher.
 func (d *SingleActive) SelectConsumer(*edge.Entry) *Consumer {
 	if d.active == nil || !d.active.ready() {
 		return nil
@@ -175,6 +179,7 @@ func (d *SingleActive) SelectConsumer(*edge.Entry) *Consumer {
 	return d.active
 }
 
+// FillStats implements Dispatcher.
 func (d *SingleActive) FillStats(st *edge.SubscriptionStats) {
 	st.Read = d.readPos
 	if d.active != nil {
@@ -182,13 +187,13 @@ func (d *SingleActive) FillStats(st *edge.SubscriptionStats) {
 	}
 }
 
-// Skip implements dispatcher.
+// Skip implements Dispatcher.
 func (d *SingleActive) Skip(p *Plan, pos edge.Position) { p.Progressed, d.readPos = true, pos.Next() }
 
-// Drop implements dispatcher. It does nothing, because reads skip acknowledged entries.
+// Drop implements Dispatcher. It does nothing, because reads skip acknowledged entries.
 func (d *SingleActive) Drop(edge.Range) {}
 
-// Redeliver implements dispatcher. It ignores the positions and rewinds, which preserves the order.
+// Redeliver implements Dispatcher. It ignores the positions and rewinds, which preserves the order.
 func (d *SingleActive) Redeliver(c *Consumer, _ []edge.Position) (cursorChanged bool) {
 	if c == d.active {
 		d.Rewind()

@@ -16,30 +16,29 @@ import (
 // use and never waits for memory.
 type Cache[K comparable] struct {
 	limiter       *memory.Limiter
-	maxEntryBytes int64 // entry that is kept, with its overhead
+	maxEntryBytes int64 // largest cached entry, including overhead
 
 	mu     sync.Mutex
 	topics map[K]*topicCache
-	fifo   []cachedEntry[K] // in the order of arrival, from head on
+	fifo   []cachedEntry[K] // fifo[head:] is in arrival order
 	head   int
-	stale  int // entries that were in line at the last age, and are still
+	stale  int // entries that were already cached at the last EvictStale
 }
 
-// topicCache is one topic's newest entries: consecutive ones of one ledger.
+// topicCache holds a topic's newest entries, which are consecutive and in one ledger.
 type topicCache struct{ entries []edge.Entry }
 
-// cachedEntry is one entry's place in the line of all.
+// cachedEntry is an entry's record in the eviction queue.
 type cachedEntry[K comparable] struct {
 	topic    K
 	position edge.Position
 	lease    memory.Lease
 }
 
-// entryOverhead is what an entry takes in the tail beside its data.
+// entryOverhead estimates the memory of a cached entry without its data.
 const entryOverhead = 768
 
-// maxEntryDivisor is the part of the share that one entry may take: a larger one is read
-// back.
+// maxEntryDivisor limits a cached entry to this fraction of the pool.
 const maxEntryDivisor = 4
 
 // New returns an empty cache that takes its memory from memory.PoolCache.
@@ -48,7 +47,7 @@ func New[K comparable](b *memory.Limiter) *Cache[K] {
 	return &Cache[K]{limiter: b, maxEntryBytes: limit / maxEntryDivisor, topics: map[K]*topicCache{}}
 }
 
-// Put takes the newest entry of a topic. It runs on the store's goroutine.
+// Put caches the newest entry of a topic and retains its data. It runs on the store's goroutine.
 func (c *Cache[K]) Put(topic K, e *edge.Entry) {
 	size := int64(len(e.Data)) + entryOverhead
 	c.mu.Lock()
@@ -78,7 +77,7 @@ func (c *Cache[K]) Put(topic K, e *edge.Entry) {
 	c.fifo = append(c.fifo, cachedEntry[K]{topic, e.Position, lease})
 }
 
-// DropOldest lets the oldest entry go, and returns false if there is none.
+// evictOldest evicts the oldest entry and reports whether there was one. The caller must hold c.mu.
 func (c *Cache[K]) evictOldest() bool {
 	if c.head == len(c.fifo) {
 		return false
@@ -87,7 +86,7 @@ func (c *Cache[K]) evictOldest() bool {
 	c.fifo[c.head] = cachedEntry[K]{}
 	c.head++
 	c.stale = max(0, c.stale-1)
-	if c.head > len(c.fifo)/2 { // the line is moved up at the price of a step for each entry
+	if c.head > len(c.fifo)/2 { // compacting costs amortized O(1) per entry
 		c.fifo = c.fifo[:copy(c.fifo, c.fifo[c.head:])]
 		c.head = 0
 	}
@@ -101,7 +100,8 @@ func (c *Cache[K]) evictOldest() bool {
 	return true
 }
 
-// EvictStale lets go what was there at the last call already: whoever waited has it by now.
+// EvictStale evicts the entries that were already cached at the previous call. Subscriptions that
+// are caught up have read them by now.
 func (c *Cache[K]) EvictStale() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,7 +111,7 @@ func (c *Cache[K]) EvictStale() {
 	c.stale = len(c.fifo) - c.head
 }
 
-// Clear lets everything go.
+// Clear evicts all entries.
 func (c *Cache[K]) Clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -119,7 +119,7 @@ func (c *Cache[K]) Clear() {
 	}
 }
 
-// RemoveTopic lets a topic's entries go.
+// RemoveTopic makes a topic's entries unreadable. Their memory is released when they are evicted.
 func (c *Cache[K]) RemoveTopic(topic K) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,8 +128,8 @@ func (c *Cache[K]) RemoveTopic(topic K) {
 
 func (c *Cache[K]) removeTopicLocked(topic K) { delete(c.topics, topic) }
 
-// Read is Ledger.Read of what is kept. It returns false
-// if the first entry that is wanted is not kept, and ends early where a further one is not.
+// Read is like edge.Reader.Read for cached entries. It stops at the first entry that is not cached,
+// and ok is false if it found none.
 func (c *Cache[K]) Read(topic K, want []edge.Range, maxEntries, maxBytes int) (list []edge.Entry, bytes int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -153,7 +153,7 @@ func (c *Cache[K]) Read(topic K, want []edge.Range, maxEntries, maxBytes int) (l
 	return list, bytes, len(list) > 0
 }
 
-// at is the entry at a position, nil if it is not kept.
+// at returns the cached entry at p, or nil.
 func (tc *topicCache) at(p edge.Position) *edge.Entry {
 	first := tc.entries[0].Position
 	if i := p.Entry - first.Entry; p.Ledger == first.Ledger && i >= 0 && i < int64(len(tc.entries)) {
@@ -162,7 +162,7 @@ func (tc *topicCache) at(p edge.Position) *edge.Entry {
 	return nil
 }
 
-// maxMatches is how many entries a read may find at most.
+// maxMatches returns an upper bound on the number of entries that a read finds.
 func (tc *topicCache) maxMatches(want []edge.Range, maxEntries int) int {
 	newest := tc.entries[len(tc.entries)-1].Position
 	n := int64(0)

@@ -9,18 +9,19 @@ import (
 	"wayside/edge"
 )
 
-// Model is a topic's ledgers on paper: every stored position in a list, beside the
-// spans that a ledger would give for it.
+// Model holds a list of every stored position and the equivalent edge.LedgerList.
 type Model struct {
 	Ledgers edge.LedgerList
 	Stored  []edge.Position
 }
 
+// NewModel returns a model with one empty ledger that has the given ID.
 func NewModel(ledger int64) *Model {
 	return &Model{Ledgers: edge.LedgerList{Open: edge.LedgerInfo{Ledger: ledger, Last: -1}}}
 }
 
-// ModelOf has one ledger for each count, the last one open, ledger ids from 1.
+// ModelOf returns a model with one ledger per entry count. Ledger IDs start at 1, and the last
+// ledger is open.
 func ModelOf(counts ...int) *Model {
 	t := NewModel(1)
 	for i, n := range counts {
@@ -42,6 +43,7 @@ func (t *Model) Append(n int) {
 	t.Ledgers.Open.Bytes += 10 * int64(n)
 }
 
+// Roll closes the open ledger and opens the next one.
 func (t *Model) Roll() {
 	old := t.Ledgers.Open
 	t.Ledgers = edge.LedgerList{
@@ -55,14 +57,14 @@ func (t *Model) Roll() {
 	}
 }
 
-// DropLedger takes the closed ledger i away, which is a trim when it is the first.
+// DropLedger removes the closed ledger at index i.
 func (t *Model) DropLedger(i int) {
 	gone := t.Ledgers.Closed[i].Ledger
 	t.Ledgers.Closed = slices.Delete(slices.Clone(t.Ledgers.Closed), i, i+1)
 	t.Stored = slices.DeleteFunc(slices.Clone(t.Stored), func(p edge.Position) bool { return p.Ledger == gone })
 }
 
-// DropHead takes the first n entries of the closed ledger i away.
+// DropHead removes the first n entries of the closed ledger at index i.
 func (t *Model) DropHead(i, n int) {
 	t.Ledgers.Closed = slices.Clone(t.Ledgers.Closed)
 	span := &t.Ledgers.Closed[i]
@@ -78,7 +80,7 @@ func (t *Model) DropHead(i, n int) {
 	})
 }
 
-// Mutate does something at random to the ledgers and reports whether any went away.
+// Mutate applies a random change and reports whether it removed entries or ledgers.
 func (t *Model) Mutate(r *rapid.T) (lost bool) {
 	closed := len(t.Ledgers.Closed)
 	switch kind := rapid.IntRange(0, 9).Draw(r, "change"); {

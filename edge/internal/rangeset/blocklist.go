@@ -2,19 +2,20 @@ package rangeset
 
 import "slices"
 
-// blockLen bounds a block of an ordered list: a change moves at most so many
-// elements, 6 KiB of runs, and 200,000 elements make a table of some 800 blocks.
+// blockLen bounds the elements that one change moves: 6 KiB of ranges. 200,000 elements need about
+// 800 blocks.
 const blockLen = 256
 
-// BlockList is a sorted list in blocks. Finding costs two binary searches, a change
-// moves one block's elements, appending at the end moves none. Where an element
-// belongs is the user's matter. The zero value is empty and holds no memory.
+// BlockList is a sorted list that is split into blocks. A search costs two binary searches, a
+// change moves at most one block's elements, and an append moves none. The caller maintains the
+// order. The zero value is empty and holds no memory.
 type BlockList[T any] struct {
 	blocks [][]T // none is empty
 	n      int
 }
 
-// Index names an element of an ordered list, or its end; any change makes it stale.
+// Index identifies an element of a BlockList, or its end. The zero value is the first element. Any
+// change to the list invalidates it.
 type Index struct{ block, i int }
 
 // Len returns the number of elements.
@@ -23,8 +24,8 @@ func (o *BlockList[T]) Len() int { return o.n }
 // End returns the index after the last element.
 func (o *BlockList[T]) End() Index { return Index{len(o.blocks), 0} }
 
-// Search returns the place of the first element for which match holds. Once match
-// holds, it must hold for all elements behind.
+// Search returns the index of the first element for which match is true, or End. As with
+// sort.Search, match must then be true for all later elements.
 func (o *BlockList[T]) Search(match func(*T) bool) Index {
 	lo, hi := 0, len(o.blocks) // the first block whose last element matches
 	for lo < hi {
@@ -51,7 +52,7 @@ func (o *BlockList[T]) Search(match func(*T) bool) Index {
 	return Index{lo, i}
 }
 
-// At returns the element at a place, which stays in the list, or nil at the end.
+// At returns a pointer to the element at p, or nil at the end.
 func (o *BlockList[T]) At(p Index) *T {
 	if p.block >= len(o.blocks) {
 		return nil
@@ -59,7 +60,7 @@ func (o *BlockList[T]) At(p Index) *T {
 	return &o.blocks[p.block][p.i]
 }
 
-// Next is the place behind p, which must not be the end.
+// Next returns the index after p, which must not be the end.
 func (o *BlockList[T]) Next(p Index) Index {
 	if p.i+1 < len(o.blocks[p.block]) {
 		return Index{p.block, p.i + 1}
@@ -67,7 +68,7 @@ func (o *BlockList[T]) Next(p Index) Index {
 	return Index{p.block + 1, 0}
 }
 
-// Before returns the element in front of p and its place, or nil if p is the first.
+// Before returns the element before p and its index, or nil if p is the first.
 func (o *BlockList[T]) Before(p Index) (*T, Index) {
 	if p.i > 0 {
 		p.i--
@@ -81,7 +82,7 @@ func (o *BlockList[T]) Before(p Index) (*T, Index) {
 	return o.At(p), p
 }
 
-// Insert puts v in front of p.
+// Insert inserts v before p.
 func (o *BlockList[T]) Insert(p Index, v T) {
 	o.n++
 	if p.block == len(o.blocks) {
@@ -98,7 +99,7 @@ func (o *BlockList[T]) Insert(p Index, v T) {
 	o.blocks[p.block] = slices.Insert(o.blocks[p.block], p.i, v)
 }
 
-// split halves the block of p and returns where p is now.
+// split halves the block of p and returns the updated index.
 func (o *BlockList[T]) split(p Index) Index {
 	block := o.blocks[p.block]
 	half := len(block) / 2
@@ -112,14 +113,14 @@ func (o *BlockList[T]) split(p Index) Index {
 	return p
 }
 
-// Remove takes out the element at p.
+// Remove removes the element at p.
 func (o *BlockList[T]) Remove(p Index) {
 	o.n--
 	o.blocks[p.block] = slices.Delete(o.blocks[p.block], p.i, p.i+1)
 	o.shrinkBlock(p.block)
 }
 
-// RemoveBefore takes out all elements in front of p.
+// RemoveBefore removes all elements before p.
 func (o *BlockList[T]) RemoveBefore(p Index) {
 	for _, b := range o.blocks[:p.block] {
 		o.n -= len(b)
@@ -132,7 +133,7 @@ func (o *BlockList[T]) RemoveBefore(p Index) {
 	o.shrinkBlock(0)
 }
 
-// shrinkBlock gives back the memory of a block that has shrunk.
+// shrinkBlock frees the spare memory of block b.
 func (o *BlockList[T]) shrinkBlock(b int) {
 	if o.n == 0 {
 		o.blocks = nil
@@ -151,7 +152,7 @@ func (o *BlockList[T]) shrinkBlock(b int) {
 	}
 }
 
-// All copies the elements in order.
+// All returns a copy of the elements, in order.
 func (o *BlockList[T]) All() []T {
 	if o.n == 0 {
 		return nil

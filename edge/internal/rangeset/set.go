@@ -6,24 +6,20 @@ import (
 	"wayside/edge"
 )
 
-// Set is a set of positions kept as runs of neighbours, in order. The zero value
-// is empty. It is not safe for concurrent use: the owner's lock guards it.
-//
-// A run takes 24 bytes. The runs lie in an ordered list of small blocks, so that a
-// change in the middle costs the same with ten runs and with 200,000.
+// Set is a set of positions, stored as sorted ranges of 24 bytes each. The zero value is empty.
 type Set struct {
 	list BlockList[edge.EntryRange]
 	n    int64 // positions
 }
 
-// firstEndingAtOrAfter finds the first run that ends at p or behind.
+// firstEndingAtOrAfter returns the index of the first range that ends at or after p.
 func (r *Set) firstEndingAtOrAfter(p edge.Position) Index {
 	return r.list.Search(func(rng *edge.EntryRange) bool {
 		return rng.Ledger > p.Ledger || rng.Ledger == p.Ledger && rng.Last >= p.Entry
 	})
 }
 
-// Add puts p in and reports whether it was not there before.
+// Add adds p and reports whether it was absent.
 func (r *Set) Add(p edge.Position) bool {
 	at := r.firstEndingAtOrAfter(p)
 	next := r.list.At(at)
@@ -47,7 +43,7 @@ func (r *Set) Add(p edge.Position) bool {
 	return true
 }
 
-// AddRange puts all positions of a run in; one that ends before it begins adds nothing.
+// AddRange adds all positions in rng, which may be empty.
 func (r *Set) AddRange(rng edge.EntryRange) {
 	if rng.Len() == 0 {
 		return
@@ -70,7 +66,7 @@ func (r *Set) AddRange(rng edge.EntryRange) {
 	r.list.Insert(at, rng)
 }
 
-// Remove takes p out and reports whether it was there.
+// Remove removes p and reports whether it was present.
 func (r *Set) Remove(p edge.Position) bool {
 	at := r.firstEndingAtOrAfter(p)
 	rng := r.list.At(at)
@@ -93,7 +89,7 @@ func (r *Set) Remove(p edge.Position) bool {
 	return true
 }
 
-// RemoveUpTo takes out every position that is ≤ p.
+// RemoveUpTo removes all positions <= p.
 func (r *Set) RemoveUpTo(p edge.Position) {
 	at := r.firstEndingAtOrAfter(p)
 	for _, b := range r.list.blocks[:at.block] {
@@ -122,7 +118,7 @@ func (r *Set) uncount(runs []edge.EntryRange) {
 	}
 }
 
-// RemoveRange takes out every position that lies in the range.
+// RemoveRange removes all positions in a range.
 func (r *Set) RemoveRange(gone edge.Range) {
 	for {
 		at := r.firstEndingAtOrAfter(gone.First)
@@ -158,7 +154,7 @@ func (r *Set) First() (edge.Position, bool) {
 	return rng.Start(), true
 }
 
-// AtOrAfter returns the first position of the set that is ≥ p, or false if there is none.
+// AtOrAfter returns the lowest position >= p, or false if there is none.
 func (r *Set) AtOrAfter(p edge.Position) (edge.Position, bool) {
 	rng := r.list.At(r.firstEndingAtOrAfter(p))
 	if rng == nil {
@@ -167,17 +163,17 @@ func (r *Set) AtOrAfter(p edge.Position) (edge.Position, bool) {
 	return edge.Max(p, rng.Start()), true
 }
 
-// Len is the number of positions.
+// Len returns the number of positions.
 func (r *Set) Len() int64 { return r.n }
 
-// NumRanges is the number of runs.
+// NumRanges returns the number of ranges.
 func (r *Set) NumRanges() int { return r.list.n }
 
-// All returns the runs in ascending order; the caller owns the slice.
+// All returns the ranges in ascending order. The caller owns the slice.
 func (r *Set) All() []edge.EntryRange { return r.list.All() }
 
-// From visits, in order, the runs that end at p or behind; the first may begin
-// before p. The set must not be changed meanwhile.
+// From yields the ranges that end at or after p, in order. The first may start before p. The set
+// must not change during the iteration.
 func (r *Set) From(p edge.Position) iter.Seq[edge.EntryRange] {
 	return func(yield func(edge.EntryRange) bool) {
 		for at := r.firstEndingAtOrAfter(p); ; at = r.list.Next(at) {
@@ -189,10 +185,10 @@ func (r *Set) From(p edge.Position) iter.Seq[edge.EntryRange] {
 	}
 }
 
-// Clear takes everything out.
+// Clear empties the set.
 func (r *Set) Clear() { *r = Set{} }
 
-// Head returns the first count positions as ranges, one for each run, and leaves them in.
+// Head returns the lowest count positions as ranges, without removing them.
 func (r *Set) Head(count int) []edge.Range {
 	var out []edge.Range
 	left := int64(count)
@@ -209,7 +205,7 @@ func (r *Set) Head(count int) []edge.Range {
 	return out
 }
 
-// Positions goes through a set in order.
+// Positions yields the positions of r in order.
 func Positions(r *Set) iter.Seq[edge.Position] {
 	return func(yield func(edge.Position) bool) {
 		for rng := range r.From(edge.Position{}) {
