@@ -93,7 +93,6 @@ func TestMarkBefore(t *testing.T) {
 	}
 }
 
-// Every question to Spans is answered as the plain list of positions would.
 func TestLedgerListAgainstModel(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		topic := ledgertest.NewModel(1)
@@ -145,7 +144,6 @@ func checkLedgersAt(r *rapid.T, topic *ledgertest.Model, p edge.Position) {
 	}
 }
 
-// Counts since the topic's birth include what is gone.
 func TestLedgerListCountsUpTo(t *testing.T) {
 	topic := ledgertest.ModelOf(4, 3, 2)
 	topic.DropLedger(0)

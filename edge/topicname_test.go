@@ -35,14 +35,14 @@ func TestParseTopicName(t *testing.T) {
 		"t/n\xff/l":                       "",
 		"t/n/l\xff":                       "",
 		strings.Repeat("x", 3000):         "",
-		strings.Repeat("x", 2048):         "", // short, but its full name is not
+		strings.Repeat("x", 2048):         "", // exceeds the limit only when fully qualified
 	} {
 		got, err := ParseTopicName(in)
 		switch {
 		case want == "" && !errors.Is(err, ErrInvalidTopicName):
-			t.Errorf("%q is %v, %v", in, got, err)
+			t.Errorf("ParseTopicName(%q) = %v, %v, want ErrInvalidTopicName", in, got, err)
 		case want != "" && (err != nil || got.String() != want):
-			t.Errorf("%q is %v, %v, want %s", in, got, err, want)
+			t.Errorf("ParseTopicName(%q) = %v, %v, want %s", in, got, err, want)
 		}
 	}
 	longest := "persistent://t/n/" + strings.Repeat("x", maxTopicName-17)
@@ -50,7 +50,7 @@ func TestParseTopicName(t *testing.T) {
 		t.Errorf("the longest name: %v", err)
 	}
 	if _, err := NewTopicName(Persistent, "t", "n", strings.Repeat("x", maxTopicName-16)); !errors.Is(err, ErrInvalidTopicName) {
-		t.Errorf("one byte more: %v", err)
+		t.Errorf("one byte too long: got %v, want ErrInvalidTopicName", err)
 	}
 }
 
@@ -88,15 +88,14 @@ func TestPartition(t *testing.T) {
 		n := TopicName{Persistent, "t", "n", local}
 		base, index := n.Partition()
 		if index != want {
-			t.Errorf("%s is partition %d, want %d", local, index, want)
+			t.Errorf("%s: partition index %d, want %d", local, index, want)
 		}
 		if index >= 0 && base.WithPartition(index) != n || index < 0 && base != n {
-			t.Errorf("%s is of %v", local, base)
+			t.Errorf("%s: wrong base name %v", local, base)
 		}
 	}
 }
 
-// Whatever is accepted reads back from its full name; nothing panics.
 func TestTopicNameReadsBack(t *testing.T) {
 	part := rapid.OneOf(rapid.StringMatching(`[a-z0-9_=:.-]{1,4}`), rapid.String())
 	rapid.Check(t, func(r *rapid.T) {
@@ -106,7 +105,7 @@ func TestTopicNameReadsBack(t *testing.T) {
 			return
 		}
 		if again, err := ParseTopicName(n.String()); err != nil || again != n {
-			r.Fatalf("%q reads back as %q, %v", n, again, err)
+			r.Fatalf("%q parses as %q, %v", n, again, err)
 		}
 	})
 }
@@ -125,7 +124,7 @@ func TestNamesAreInTheOrderOfTheFullNames(t *testing.T) {
 	for _, x := range names {
 		for _, y := range names {
 			if got, want := x.Compare(y), strings.Compare(x.String(), y.String()); got != want {
-				t.Fatalf("%s to %s: %d, want %d", x, y, got, want)
+				t.Fatalf("Compare(%s, %s) = %d, want %d", x, y, got, want)
 			}
 		}
 	}

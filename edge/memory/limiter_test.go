@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 )
 
-// used returns what is taken of the publish share.
+// used returns the reserved bytes of PoolPublish.
 func used(l *Limiter) int64 {
 	n, _ := l.Usage(PoolPublish)
 	return n
@@ -17,7 +17,7 @@ func mustAcquire(t *testing.T, l *Limiter, n int64) Lease {
 	t.Helper()
 	lease, err := l.Acquire(t.Context(), PoolPublish, n)
 	if err != nil || lease.Bytes() != n {
-		t.Fatalf("take %d: %d, %v", n, lease.Bytes(), err)
+		t.Fatalf("Acquire(%d) = %d bytes, %v", n, lease.Bytes(), err)
 	}
 	return lease
 }
@@ -26,25 +26,25 @@ func TestPoolSizes(t *testing.T) {
 	l := NewLimiter(5600)
 	for s, want := range map[Pool]int64{PoolPublish: 1200, PoolRead: 1200, PoolSubscription: 600, PoolCache: 300, PoolUplink: 900} {
 		if used, limit := l.Usage(s); used != 0 || limit != want {
-			t.Errorf("share %d: %d of %d, want 0 of %d", s, used, limit, want)
+			t.Errorf("pool %d: %d of %d used, want 0 of %d", s, used, limit, want)
 		}
 	}
 	mustAcquire(t, l, 1200).Release()
 	lease := mustAcquire(t, l, 1000)
 	if _, ok := l.TryAcquire(PoolPublish, 201); ok {
-		t.Error("more than is free was given")
+		t.Error("acquired more than is free")
 	}
 	if _, ok := l.TryAcquire(PoolRead, 1200); !ok {
-		t.Error("another share is not free")
+		t.Error("failed to acquire from an unused pool")
 	}
 	h, ok := l.TryAcquire(PoolPublish, 200)
 	if !ok || used(l) != 1200 {
-		t.Errorf("the rest: %v, %d used", ok, used(l))
+		t.Errorf("acquiring the remainder: %v with %d used, want true with 1200", ok, used(l))
 	}
 	lease.Release()
 	h.Release()
 	if used(l) != 0 {
-		t.Errorf("%d used after all came back", used(l))
+		t.Errorf("%d bytes used after all releases, want 0", used(l))
 	}
 	(Lease{}).Release()
 }
@@ -53,12 +53,12 @@ func TestAcquireLargerThanPool(t *testing.T) {
 	l := NewLimiter(5600)
 	lease := mustAcquire(t, l, 5000)
 	if _, ok := l.TryAcquire(PoolPublish, 1); ok {
-		t.Error("given beside an oversized one")
+		t.Error("acquired while an oversized lease is held")
 	}
 	lease.Release()
 	small := mustAcquire(t, l, 1)
 	if _, ok := l.TryAcquire(PoolPublish, 5000); ok {
-		t.Error("an oversized one was given beside another")
+		t.Error("acquired an oversized lease from a pool in use")
 	}
 	small.Release()
 }
@@ -68,25 +68,24 @@ func TestLeaseSplit(t *testing.T) {
 	lease := mustAcquire(t, l, 1000)
 	part := lease.Split(300)
 	if lease.Bytes() != 700 || part.Bytes() != 300 || used(l) != 1000 {
-		t.Errorf("%d and %d, %d used", lease.Bytes(), part.Bytes(), used(l))
+		t.Errorf("leases of %d and %d bytes, %d used; want 700, 300 and 1000", lease.Bytes(), part.Bytes(), used(l))
 	}
-	large := lease.Split(900) // more than is left: overdrawn
+	large := lease.Split(900) // overdraws the pool
 	if lease.Bytes() != 0 || large.Bytes() != 900 || used(l) != 1200 {
-		t.Errorf("%d and %d, %d used", lease.Bytes(), large.Bytes(), used(l))
+		t.Errorf("leases of %d and %d bytes, %d used; want 0, 900 and 1200", lease.Bytes(), large.Bytes(), used(l))
 	}
 	lease.Release()
 	part.Release()
 	large.Release()
 	if used(l) != 0 {
-		t.Errorf("%d used after all came back", used(l))
+		t.Errorf("%d bytes used after all releases, want 0", used(l))
 	}
 	var none Lease
 	if none.Split(5).Bytes() != 0 {
-		t.Error("nothing was split into something")
+		t.Error("splitting the zero lease returned bytes")
 	}
 }
 
-// The first in line is served first, also when a later one would fit.
 func TestAcquireIsFIFO(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(5600)
@@ -102,10 +101,10 @@ func TestAcquireIsFIFO(t *testing.T) {
 		}
 		first, second := wait(1100), wait(150)
 		if len(first)+len(second) > 0 {
-			t.Fatal("somebody overtook the large one, though no other is held")
+			t.Fatal("a request was granted although a large one is first and no large lease is held")
 		}
 		if _, ok := l.TryAcquire(PoolPublish, 1); ok {
-			t.Fatal("TryTake overtook")
+			t.Fatal("TryAcquire overtook a waiter")
 		}
 		held.Release()
 		synctest.Wait()
@@ -115,12 +114,12 @@ func TestAcquireIsFIFO(t *testing.T) {
 		(<-first).Release()
 		(<-second).Release()
 		if used(l) != 0 {
-			t.Errorf("%d used after all came back", used(l))
+			t.Errorf("%d bytes used after all releases, want 0", used(l))
 		}
 	})
 }
 
-// Whoever gives up waiting lets those behind it go on, and leaves nothing taken.
+// Canceling a request unblocks later ones and leaks no memory.
 func TestAcquireCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(5600)
@@ -137,21 +136,21 @@ func TestAcquireCanceled(t *testing.T) {
 		synctest.Wait()
 		cancel()
 		if err := <-gaveUp; !errors.Is(err, context.Canceled) {
-			t.Errorf("the one who gave up got %v", err)
+			t.Errorf("canceled Acquire returned %v, want context.Canceled", err)
 		}
 		if lease := <-behind; lease.Bytes() != 200 || used(l) != 1200 {
-			t.Errorf("the one behind got %d, %d used", lease.Bytes(), used(l))
+			t.Errorf("the next waiter got %d bytes with %d used, want 200 and 1200", lease.Bytes(), used(l))
 		} else {
 			lease.Release()
 		}
 		held.Release()
 		if used(l) != 0 {
-			t.Errorf("%d used after all came back", used(l))
+			t.Errorf("%d bytes used after all releases, want 0", used(l))
 		}
 	})
 }
 
-// A grant that arrives together with the end of waiting is not lost.
+// A grant that races with cancellation must not leak.
 func TestAcquireCanceledWhileGranted(t *testing.T) {
 	for range 200 {
 		synctest.Test(t, func(t *testing.T) {
@@ -171,14 +170,14 @@ func TestAcquireCanceledWhileGranted(t *testing.T) {
 			<-done
 			synctest.Wait()
 			if used(l) != 0 {
-				t.Fatalf("%d used after all came back", used(l))
+				t.Fatalf("%d bytes used after all releases, want 0", used(l))
 			}
 		})
 	}
 }
 
-// While a large grant is held, large wishes that wait do not keep small ones from what is
-// left; they keep their own order, and when it is back nobody passes them any more.
+// Small requests overtake large waiters only while a large lease is held. Large requests keep their
+// order.
 func TestSmallRequestsOvertakeLarge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(5600)
@@ -195,30 +194,30 @@ func TestSmallRequestsOvertakeLarge(t *testing.T) {
 		}
 		small, ok := l.TryAcquire(PoolPublish, 200)
 		if !ok {
-			t.Fatal("TryTake of a small one was refused")
+			t.Fatal("a small TryAcquire failed")
 		}
 		if _, ok := l.TryAcquire(PoolPublish, 301); ok {
-			t.Fatal("TryTake of a large one overtook")
+			t.Fatal("a large TryAcquire overtook a waiter")
 		}
 		fourth := wait(100)
 		if len(fourth) != 0 || !l.Contended(PoolPublish) {
-			t.Fatal("more than there is was given")
+			t.Fatal("acquired more than is free")
 		}
 		small.Release()
 		if synctest.Wait(); len(fourth) != 1 {
-			t.Fatal("what came back was not given to the small one")
+			t.Fatal("released memory was not granted to the small waiter")
 		}
 		part := held.Split(300)
 		held.Release()
 		if synctest.Wait(); len(first)+len(second) != 0 {
-			t.Fatal("a large one was served too early")
+			t.Fatal("a large request was granted too early")
 		}
 		part.Release()
 		if synctest.Wait(); len(first)+len(second) != 0 {
-			t.Fatal("a large one did not leave a quarter")
+			t.Fatal("a large request did not leave a quarter of the pool free")
 		}
 		if _, ok := l.TryAcquire(PoolPublish, 1); ok {
-			t.Fatal("a small one passed a large one though no other was held")
+			t.Fatal("a small request overtook a large one although no large lease is held")
 		}
 		(<-third).Release()
 		if synctest.Wait(); len(first) != 1 || len(second) != 0 {
@@ -228,12 +227,12 @@ func TestSmallRequestsOvertakeLarge(t *testing.T) {
 		(<-fourth).Release()
 		(<-second).Release()
 		if used(l) != 0 || l.pools[PoolPublish].large != 0 {
-			t.Errorf("%d used, %d large, after all came back", used(l), l.pools[PoolPublish].large)
+			t.Errorf("%d bytes used and %d large after all releases, want 0", used(l), l.pools[PoolPublish].large)
 		}
 	})
 }
 
-// Memory that was taken as small and as large counts as large once it is together.
+// A small lease joined with a large one counts as large.
 func TestLeaseJoin(t *testing.T) {
 	l := NewLimiter(5600)
 	for _, sizes := range [][2]int64{{100, 500}, {500, 100}, {100, 100}, {0, 500}} {
@@ -245,16 +244,15 @@ func TestLeaseJoin(t *testing.T) {
 		}
 		lease.Join(Lease{})
 		if lease.Bytes() != sizes[0]+sizes[1] {
-			t.Errorf("%v make %d", sizes, lease.Bytes())
+			t.Errorf("joining %v gives %d bytes", sizes, lease.Bytes())
 		}
 		lease.Release()
 		if used(l) != 0 || l.pools[PoolPublish].large != 0 {
-			t.Errorf("%v: %d used, %d large, after all came back", sizes, used(l), l.pools[PoolPublish].large)
+			t.Errorf("%v: %d bytes used and %d large after all releases, want 0", sizes, used(l), l.pools[PoolPublish].large)
 		}
 	}
 }
 
-// Whatever is gathered, each share has all back in the end, and no more.
 func TestLeaseJoinOrRelease(t *testing.T) {
 	l := NewLimiter(32 << 20)
 	var all Lease
@@ -267,12 +265,12 @@ func TestLeaseJoinOrRelease(t *testing.T) {
 		all.JoinOrRelease(Lease{})
 	}
 	if all.Bytes() != 400 {
-		t.Errorf("%d bytes are gathered", all.Bytes())
+		t.Errorf("joined %d bytes, want 400", all.Bytes())
 	}
 	all.Release()
 	for s := range numPools {
 		if st := &l.pools[s]; st.used != 0 || st.large != 0 {
-			t.Errorf("share %d: %d bytes are used, %d by large ones", s, st.used, st.large)
+			t.Errorf("pool %d: %d bytes used and %d large, want 0", s, st.used, st.large)
 		}
 	}
 }

@@ -8,16 +8,16 @@ import (
 	"wayside/edge"
 )
 
-// twinEntry is an entry of a topic as a list of all entries knows it.
+// bufferEntry is an entry in a bufferModel.
 type bufferEntry struct {
 	at    edge.Position
 	facts edge.EntryMetadata
 }
 
-// bufferTwin says the same as a Buffer by looking through everything.
+// bufferModel is a naive Buffer that scans all entries.
 type bufferTwin struct {
 	entries []bufferEntry
-	begun   map[edge.TxnID]edge.Position // end of the topic when the first entry came along
+	begun   map[edge.TxnID]edge.Position // end of the topic at the first BeginAppend
 	aborted map[edge.TxnID]bool
 }
 
@@ -38,8 +38,7 @@ func (w *bufferTwin) last(upTo edge.Position) (last EntryInfo) {
 	return last
 }
 
-// limit is the position before the first entry of the first open transaction, or where the
-// topic ended when it was about to publish.
+// limit returns the expected ReadLimit.
 func (w *bufferTwin) limit() edge.Position {
 	limit := w.end()
 	for id, end := range w.begun {
@@ -54,7 +53,6 @@ func (w *bufferTwin) limit() edge.Position {
 	return limit
 }
 
-// The buffer and its twin agree whatever happens, and after a restart.
 func TestTxnBufferTwin(t *testing.T) {
 	for seed := range uint64(300) {
 		rnd := rand.New(rand.NewPCG(seed, 7))
@@ -85,7 +83,7 @@ func TestTxnBufferTwin(t *testing.T) {
 				b.BeginAppend(id, w.end(), w.last(w.end()))
 				w.begun[id] = w.end()
 				flying[id]++
-			case op < 7: // an entry comes
+			case op < 7: // an append succeeds
 				id := ids[rnd.IntN(len(ids))]
 				if flying[id] == 0 || rnd.IntN(3) == 0 {
 					b.BeginAppend(id, w.end(), w.last(w.end()))
@@ -94,7 +92,7 @@ func TestTxnBufferTwin(t *testing.T) {
 				flying[id]--
 				last := w.last(w.end())
 				b.Appended(id, place(edge.EntryMetadata{InTxn: true, Txn: id}), last)
-			case op == 7: // or fails
+			case op == 7: // an append fails
 				id := ids[rnd.IntN(len(ids))]
 				if flying[id] == 0 {
 					continue
@@ -105,7 +103,7 @@ func TestTxnBufferTwin(t *testing.T) {
 				if flying[id] == 0 && !some {
 					delete(w.begun, id)
 				}
-			default: // one ends
+			default: // a transaction ends
 				id := ids[rnd.IntN(len(ids))]
 				if flying[id] > 0 {
 					continue
@@ -118,7 +116,7 @@ func TestTxnBufferTwin(t *testing.T) {
 				b.End(id)
 				delete(w.begun, id)
 			}
-			if rnd.IntN(20) == 0 { // a restart keeps what is aborted
+			if rnd.IntN(20) == 0 { // simulate a restart
 				again := &Buffer{}
 				if err := again.Decode(b.Encode()); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
@@ -133,20 +131,19 @@ func TestTxnBufferTwin(t *testing.T) {
 func (w *bufferTwin) check(t *testing.T, seed uint64, b *Buffer) {
 	t.Helper()
 	if got, want := b.ReadLimit(w.end()), w.limit(); got != want {
-		t.Fatalf("seed %d: may be read up to %v, want %v", seed, got, want)
+		t.Fatalf("seed %d: ReadLimit() = %v, want %v", seed, got, want)
 	}
 	if got, ok := b.LastVisible(); ok && got.Position != w.last(w.limit()).Position {
-		t.Fatalf("seed %d: newest entry %v, want %v", seed, got.Position, w.last(w.limit()).Position)
+		t.Fatalf("seed %d: LastVisible() = %v, want %v", seed, got.Position, w.last(w.limit()).Position)
 	}
 	for _, e := range w.entries {
 		want := e.facts.InTxn && e.facts.Marker == 0 && w.aborted[e.facts.Txn]
 		if got := b.IsAborted(e.at, &e.facts); got != want && e.facts.Marker == 0 {
-			t.Fatalf("seed %d: entry %v is aborted: %t, want %t", seed, e.at, got, want)
+			t.Fatalf("seed %d: IsAborted(%v) = %t, want %t", seed, e.at, got, want)
 		}
 	}
 }
 
-// One aborted transaction after the other takes the room of one; others take one each.
 func TestAbortedNeighboursAreOne(t *testing.T) {
 	b := &Buffer{}
 	at := int64(0)
@@ -164,9 +161,9 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 		b.End(edge.TxnID{Least: i})
 	}
 	if n := b.abortedRanges.NumRanges() + len(b.abortedIDs); n != 1 || b.full() {
-		t.Errorf("%d pieces, full: %t", n, b.full())
+		t.Errorf("%d records, full = %t; want 1, false", n, b.full())
 	}
-	for i := range uint64(maxAborted) - 1 { // with a plain entry between its own
+	for i := range uint64(maxAborted) - 1 { // interleaved with plain entries
 		id := edge.TxnID{Least: 10_000 + i}
 		entry(id)
 		at++
@@ -175,14 +172,14 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 		b.End(id)
 	}
 	if !b.full() {
-		t.Errorf("%d and %d pieces, not full", b.abortedRanges.NumRanges(), len(b.abortedIDs))
+		t.Errorf("not full with %d ranges and %d IDs", b.abortedRanges.NumRanges(), len(b.abortedIDs))
 	}
 	if n := len(b.Encode()); n > edge.MaxProperties/2-1024 {
-		t.Errorf("%d bytes to keep", n)
+		t.Errorf("the encoded state is too large: %d bytes", n)
 	}
 	b.Trim(edge.Position{Ledger: 1, Entry: at})
 	if b.abortedRanges.NumRanges()+len(b.abortedIDs) != 0 || b.full() {
-		t.Error("what is trimmed is not forgotten")
+		t.Error("records remain after Trim")
 	}
 }
 
@@ -192,7 +189,7 @@ func TestAbortedThatIsDamagedIsRefused(t *testing.T) {
 	text := whole.Encode()
 	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {
 		if err := new(Buffer).Decode(bad); err == nil {
-			t.Errorf("%q is taken", bad)
+			t.Errorf("Decode(%q) succeeded, want an error", bad)
 		}
 	}
 	if err := new(Buffer).Decode(text); err != nil {

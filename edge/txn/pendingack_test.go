@@ -30,24 +30,24 @@ func TestTxnAckConflicts(t *testing.T) {
 		part edge.AckID
 		ok   bool
 	}{
-		"acknowledged":                {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 0}}, false},
-		"acknowledged in a hole":      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 7}}, false},
-		"acknowledged by a part":      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1110}, Size: 4}, false},
-		"another part of that batch":  {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1101}, Size: 4}, true},
-		"all that is left of it":      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, true},
-		"free":                        {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, true},
-		"in another transaction":      {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
-		"in the same one":             {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
-		"a part of what is in one":    {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}, AckSet: []uint64{0b10}, Size: 2}, false},
-		"the same message of a batch": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}, Size: 4}, false},
-		"another message of it":       {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1101}, Size: 4}, true},
-		"one too many":                {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}, Size: 4}, false},
-		"the whole batch":             {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, Size: 4}, false},
-		"the same, size not told":     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}}, true},
-		"more, size not told":         {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}}, true},
-		"the rest, size not told":     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, true},
-		"that of another one":         {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, false},
-		"that of two":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
+		"acknowledged":                                      {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 0}}, false},
+		"individually acknowledged":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 7}}, false},
+		"acknowledged message of a batch":                   {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1110}, Size: 4}, false},
+		"unacknowledged message of a batch":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}, AckSet: []uint64{0b1101}, Size: 4}, true},
+		"remainder of a batch":                              {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, true},
+		"free":                                              {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, true},
+		"in another transaction":                            {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
+		"in the same transaction":                           {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}}, false},
+		"message of a held entry":                           {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 1}, AckSet: []uint64{0b10}, Size: 2}, false},
+		"held message of a batch":                           {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}, Size: 4}, false},
+		"free message of a batch":                           {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1101}, Size: 4}, true},
+		"held and free messages":                            {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}, Size: 4}, false},
+		"whole of a partly held batch":                      {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, Size: 4}, false},
+		"no size, repeated message":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1110}}, true},
+		"no size, additional message":                       {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}, AckSet: []uint64{0b1100}}, true},
+		"no size, remainder of own batch":                   {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, true},
+		"no size, remainder of another transaction's batch": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 2}}, false},
+		"no size, remainder of a shared batch":              {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
 	} {
 		if err := a.CheckAck(c, test.id, &test.part); (err == nil) != test.ok || err != nil && !errors.Is(err, edge.ErrTxnConflict) {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
@@ -66,14 +66,14 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 		part edge.AckID
 		ok   bool
 	}{
-		"acknowledged":         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
-		"less":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, false},
-		"the same":             {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}, false},
-		"more of the batch":    {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1000}}, true},
-		"all of the batch":     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}}, true},
-		"more":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, true},
-		"in another one":       {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, false},
-		"less, in another one": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, false},
+		"acknowledged":                 {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 3}}, false},
+		"less":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 8}}, false},
+		"the same":                     {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}, false},
+		"more of the batch":            {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1000}}, true},
+		"all of the batch":             {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}}, true},
+		"more":                         {x, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, true},
+		"more, in another transaction": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 10}}, false},
+		"less, in another transaction": {y, edge.AckID{Position: edge.Position{Ledger: 1, Entry: 5}}, false},
 	} {
 		if err := a.CheckCumulativeAck(c, test.id, &test.part); (err == nil) != test.ok {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
@@ -81,8 +81,8 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 	}
 }
 
-// What transactions hold, and what they leave, agrees with a map of single messages,
-// whoever ends in whatever order, and after a restart.
+// The model is a map of single messages. Transactions end in random order, and restarts are
+// simulated.
 func TestTxnAcksTwin(t *testing.T) {
 	const entries, size = 12, 70
 	type message struct{ entry, index int }
@@ -94,7 +94,7 @@ func TestTxnAcksTwin(t *testing.T) {
 		for range 80 {
 			id := edge.TxnID{Least: uint64(rnd.IntN(4))}
 			p := edge.Position{Ledger: 1, Entry: rnd.Int64N(entries)}
-			if rnd.IntN(8) == 0 { // one ends
+			if rnd.IntN(8) == 0 { // a transaction ends
 				set, commit := a.Remove(id), rnd.IntN(2) == 0
 				if set != nil && commit {
 					for run := range set.Whole.From(edge.Position{}) {
@@ -160,18 +160,18 @@ func TestTxnAcksTwin(t *testing.T) {
 					got := !none && !c.Acked(edge.Position{Ledger: 1, Entry: e}) && (left == nil || word(left, i/64)&(1<<(i%64)) != 0)
 					some = some || want
 					if got != want {
-						t.Fatalf("seed %d: message %d of entry %d is left: %t, want %t", seed, i, e, got, want)
+						t.Fatalf("seed %d: message %d of entry %d is deliverable: %t, want %t", seed, i, e, got, want)
 					}
 				}
 				if !some && !none && !c.Acked(edge.Position{Ledger: 1, Entry: e}) {
-					t.Fatalf("seed %d: nothing is left of entry %d, and it is not known", seed, e)
+					t.Fatalf("seed %d: entry %d has no deliverable message, but Unacked does not report that", seed, e)
 				}
 			}
 		}
 	}
 }
 
-// The Go client tells of a batch all that it has acknowledged, in any transaction.
+// The Go client repeats its earlier acknowledgements of a batch, from any transaction.
 func TestOnlyNewMessagesOfABatchCount(t *testing.T) {
 	for name, test := range map[string]struct{ rest, left, want []uint64 }{
 		"nothing before":    {[]uint64{0b1101}, nil, []uint64{0b1101}},

@@ -38,42 +38,42 @@ func TestAckCrossesLedgerBoundaries(t *testing.T) {
 	}
 }
 
-// protocol 6.5: a batch of 10 with messages 0, 1 and 5 acknowledged has 0x3DC left, a
-// batch of 70 with only message 69 left has [0, 32].
+// A batch of 10 with messages 0, 1 and 5 acknowledged has the ack set 0x3DC. A batch of 70 with
+// only message 69 unacknowledged has [0, 32].
 func TestAckPartOfBatch(t *testing.T) {
 	s := ledgertest.ModelOf(3).Ledgers
 	p := edge.Position{Ledger: 1, Entry: 1}
 	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
 	for i, step := range []struct {
-		rest []uint64
-		want AckResult
-		left []uint64
+		ackSet []uint64
+		want   AckResult
+		left   []uint64
 	}{
 		{[]uint64{0x3FE}, AckResult{Changed: true, Freed: -1, Remaining: 9}, []uint64{0x3FE}},
-		{[]uint64{0x3DD}, AckResult{Changed: true, Freed: 2, Remaining: 7}, []uint64{0x3DC}}, // it claims message 0 again
+		{[]uint64{0x3DD}, AckResult{Changed: true, Freed: 2, Remaining: 7}, []uint64{0x3DC}}, // sets the bit of message 0 again
 		{[]uint64{0x3FF}, AckResult{Freed: 0, Remaining: 7}, []uint64{0x3DC}},
 		{[]uint64{0x3DC, 1}, AckResult{Freed: 0, Remaining: 7}, []uint64{0x3DC}},
 		{[]uint64{0x008, 0}, AckResult{Changed: true, Freed: 6, Remaining: 1}, []uint64{0x008}},
 		{[]uint64{0x3F7}, AckResult{Complete: true, Changed: true, Freed: 1}, nil},
 		{[]uint64{0x3F7}, AckResult{}, nil},
 	} {
-		if got := c.Ack(s, p, step.rest); got != step.want || !slices.Equal(c.AckSet(p), step.left) {
-			t.Errorf("step %d: %+v and rest %x, want %+v and %x", i, got, c.AckSet(p), step.want, step.left)
+		if got := c.Ack(s, p, step.ackSet); got != step.want || !slices.Equal(c.AckSet(p), step.left) {
+			t.Errorf("step %d: got %+v and ack set %x, want %+v and %x", i, got, c.AckSet(p), step.want, step.left)
 		}
 	}
 	long := []uint64{0, 32}
 	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{Ledger: 1, Entry: 2}), long) {
-		t.Errorf("of 70 messages %d were freed, rest %x", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
+		t.Errorf("freed %d of 70 messages with ack set %x, want 69 and [0 20]", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
 	long[1] = 0
 	if c.AckSet(edge.Position{Ledger: 1, Entry: 2})[1] != 32 {
 		t.Error("the cursor kept the caller's slice")
 	}
 	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, nil); got.FreedOf(70) != 1 || c.AckSet(edge.Position{Ledger: 1, Entry: 2}) != nil {
-		t.Errorf("the whole entry freed %d, rest %x", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
+		t.Errorf("acknowledging the whole entry freed %d with ack set %x, want 1 and none", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
 	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 0}, []uint64{}); !got.Complete || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{Ledger: 1, Entry: 2}) {
-		t.Errorf("an empty rest: %+v, mark-delete %v", got, c.MarkDelete())
+		t.Errorf("empty ack set: got %+v and mark-delete %v, want a complete entry and 1:2", got, c.MarkDelete())
 	}
 }
 
@@ -81,31 +81,31 @@ func TestAckCumulative(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		p       edge.Position
-		rest    []uint64
+		ackSet  []uint64
 		changed bool
 		mark    edge.Position
 		left    []uint64
 	}{
 		{"an entry", edge.Position{Ledger: 1, Entry: 3}, nil, true, edge.Position{Ledger: 1, Entry: 3}, nil},
-		{"up to a hole", edge.Position{Ledger: 1, Entry: 4}, nil, true, edge.Position{Ledger: 1, Entry: 5}, nil},
-		{"a hole itself", edge.Position{Ledger: 1, Entry: 5}, nil, true, edge.Position{Ledger: 1, Entry: 5}, nil},
-		{"at the mark", edge.Position{Ledger: 1, Entry: 1}, nil, false, edge.Position{Ledger: 1, Entry: 1}, nil},
+		{"up to an acknowledged range", edge.Position{Ledger: 1, Entry: 4}, nil, true, edge.Position{Ledger: 1, Entry: 5}, nil},
+		{"inside an acknowledged range", edge.Position{Ledger: 1, Entry: 5}, nil, true, edge.Position{Ledger: 1, Entry: 5}, nil},
+		{"at the mark-delete position", edge.Position{Ledger: 1, Entry: 1}, nil, false, edge.Position{Ledger: 1, Entry: 1}, nil},
 		{"backwards", edge.Position{Ledger: 1, Entry: 0}, nil, false, edge.Position{Ledger: 1, Entry: 1}, nil},
 		{"before the next ledger", edge.Position{Ledger: 2, Entry: -1}, nil, true, edge.Position{Ledger: 1, Entry: 9}, nil},
-		{"behind a ledger's end", edge.Position{Ledger: 1, Entry: 77}, nil, true, edge.Position{Ledger: 1, Entry: 9}, nil},
+		{"after a ledger's end", edge.Position{Ledger: 1, Entry: 77}, nil, true, edge.Position{Ledger: 1, Entry: 9}, nil},
 		{"the end", edge.Position{Ledger: 2, Entry: 9}, nil, true, edge.Position{Ledger: 2, Entry: 9}, nil},
 		{"beyond the end", edge.Position{Ledger: 7, Entry: 0}, nil, true, edge.Position{Ledger: 2, Entry: 9}, nil},
 		{"latest", edge.Latest, nil, true, edge.Position{Ledger: 2, Entry: 9}, nil},
 		{"earliest", edge.Earliest, nil, false, edge.Position{Ledger: 1, Entry: 1}, nil},
 		{"part of a batch", edge.Position{Ledger: 1, Entry: 7}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 6}, []uint64{12}},
-		{"part of the next one", edge.Position{Ledger: 1, Entry: 2}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 1}, []uint64{12}},
-		{"part of a ledger's first", edge.Position{Ledger: 2, Entry: 0}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 9}, []uint64{12}},
-		{"more of a part", edge.Position{Ledger: 1, Entry: 8}, []uint64{6}, true, edge.Position{Ledger: 1, Entry: 7}, []uint64{2}},
-		{"the last of a part", edge.Position{Ledger: 1, Entry: 8}, []uint64{4}, true, edge.Position{Ledger: 1, Entry: 8}, nil},
-		{"part of an acknowledged one", edge.Position{Ledger: 1, Entry: 5}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 5}, nil},
-		{"part of one behind", edge.Position{Ledger: 1, Entry: 1}, []uint64{12}, false, edge.Position{Ledger: 1, Entry: 1}, nil},
-		{"nothing of a batch left", edge.Position{Ledger: 1, Entry: 7}, []uint64{0, 0}, true, edge.Position{Ledger: 1, Entry: 7}, nil},
-		{"part of none", edge.Position{Ledger: 7, Entry: 0}, []uint64{12}, true, edge.Position{Ledger: 2, Entry: 9}, nil},
+		{"part of the next entry", edge.Position{Ledger: 1, Entry: 2}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 1}, []uint64{12}},
+		{"part of a ledger's first entry", edge.Position{Ledger: 2, Entry: 0}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 9}, []uint64{12}},
+		{"more of a partly acknowledged batch", edge.Position{Ledger: 1, Entry: 8}, []uint64{6}, true, edge.Position{Ledger: 1, Entry: 7}, []uint64{2}},
+		{"remainder of a partly acknowledged batch", edge.Position{Ledger: 1, Entry: 8}, []uint64{4}, true, edge.Position{Ledger: 1, Entry: 8}, nil},
+		{"part of an acknowledged entry", edge.Position{Ledger: 1, Entry: 5}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 5}, nil},
+		{"part of the mark-delete entry", edge.Position{Ledger: 1, Entry: 1}, []uint64{12}, false, edge.Position{Ledger: 1, Entry: 1}, nil},
+		{"all-zero ack set", edge.Position{Ledger: 1, Entry: 7}, []uint64{0, 0}, true, edge.Position{Ledger: 1, Entry: 7}, nil},
+		{"part of a missing entry", edge.Position{Ledger: 7, Entry: 0}, []uint64{12}, true, edge.Position{Ledger: 2, Entry: 9}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := ledgertest.ModelOf(10, 10).Ledgers
@@ -114,12 +114,12 @@ func TestAckCumulative(t *testing.T) {
 				IndividuallyAcked: []edge.EntryRange{{1, 5, 5}},
 				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 8}, []uint64{3}}},
 			}, s)
-			changed := cursor.AckCumulative(s, c.p, c.rest)
+			changed := cursor.AckCumulative(s, c.p, c.ackSet)
 			if changed != c.changed || cursor.MarkDelete() != c.mark {
 				t.Errorf("changed %v, mark-delete %v, want %v, %v", changed, cursor.MarkDelete(), c.changed, c.mark)
 			}
 			if !slices.Equal(cursor.AckSet(c.p), c.left) {
-				t.Errorf("rest %x, want %x", cursor.AckSet(c.p), c.left)
+				t.Errorf("ack set %x, want %x", cursor.AckSet(c.p), c.left)
 			}
 		})
 	}
@@ -127,22 +127,22 @@ func TestAckCumulative(t *testing.T) {
 
 func TestCursorReset(t *testing.T) {
 	for _, c := range []struct {
-		name  string
-		next  edge.Position
-		rest  []uint64
-		mark  edge.Position
-		first edge.Position // unacknowledged, zero for none
-		left  []uint64
+		name   string
+		next   edge.Position
+		ackSet []uint64
+		mark   edge.Position
+		first  edge.Position // unacknowledged, zero for none
+		left   []uint64
 	}{
 		{"an entry", edge.Position{Ledger: 1, Entry: 3}, nil, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, nil},
-		{"a ledger's first", edge.Position{Ledger: 2, Entry: 0}, nil, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
+		{"a ledger's first entry", edge.Position{Ledger: 2, Entry: 0}, nil, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
 		{"earliest", edge.Earliest, nil, edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 1, Entry: 0}, nil},
 		{"latest", edge.Latest, nil, edge.Position{Ledger: 2, Entry: 4}, edge.Position{}, nil},
-		{"behind the last", edge.Position{Ledger: 2, Entry: 5}, nil, edge.Position{Ledger: 2, Entry: 4}, edge.Position{}, nil},
-		{"none in its ledger", edge.Position{Ledger: 1, Entry: 50}, nil, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
+		{"after the last entry", edge.Position{Ledger: 2, Entry: 5}, nil, edge.Position{Ledger: 2, Entry: 4}, edge.Position{}, nil},
+		{"after a ledger's end", edge.Position{Ledger: 1, Entry: 50}, nil, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
 		{"into a batch", edge.Position{Ledger: 1, Entry: 3}, []uint64{6}, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, []uint64{6}},
-		{"into a batch that is not there", edge.Position{Ledger: 1, Entry: 50}, []uint64{6}, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
-		{"with an empty rest", edge.Position{Ledger: 1, Entry: 3}, []uint64{0}, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, nil},
+		{"into a missing batch", edge.Position{Ledger: 1, Entry: 50}, []uint64{6}, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
+		{"with an empty ack set", edge.Position{Ledger: 1, Entry: 3}, []uint64{0}, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := ledgertest.ModelOf(5, 5).Ledgers
@@ -152,23 +152,22 @@ func TestCursorReset(t *testing.T) {
 				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 2}, []uint64{3}}},
 				RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 2, Entry: 3}, 4}},
 			}, s)
-			cursor.Reset(s, c.next, c.rest)
+			cursor.Reset(s, c.next, c.ackSet)
 			first, ok := cursor.FirstUnacked(s)
 			if cursor.MarkDelete() != c.mark || first != c.first || ok != (c.first != edge.Position{}) {
 				t.Errorf("mark-delete %v, first %v %v", cursor.MarkDelete(), first, ok)
 			}
 			if !slices.Equal(cursor.AckSet(first), c.left) {
-				t.Errorf("rest %x, want %x", cursor.AckSet(first), c.left)
+				t.Errorf("ack set %x, want %x", cursor.AckSet(first), c.left)
 			}
 			state := cursor.State()
 			if len(state.IndividuallyAcked) > 0 || len(state.RedeliveryCounts) > 0 || len(state.AckSets) != len(c.left) {
-				t.Errorf("left over: %+v", state)
+				t.Errorf("per-entry state remains after Reset: %+v", state)
 			}
 		})
 	}
 }
 
-// storage decision 14: what a state says of entries that are gone is dropped.
 func TestNewClampsStateToLedgers(t *testing.T) {
 	topic := ledgertest.ModelOf(5, 5, 5, 5)
 	topic.DropLedger(2)
@@ -231,7 +230,7 @@ func TestCursorStateIsACopy(t *testing.T) {
 		t.Errorf("state became %+v, want %+v", before, want)
 	}
 	if string(c.Attachment()) != "two" || c.Properties()["k"] != "w" {
-		t.Errorf("plan %q, properties %v", c.Attachment(), c.Properties())
+		t.Errorf("attachment %q, properties %v, want two and k=w", c.Attachment(), c.Properties())
 	}
 }
 
@@ -240,11 +239,11 @@ func TestRedeliveryCounts(t *testing.T) {
 	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, s)
 	p := edge.Position{Ledger: 1, Entry: 5}
 	if c.RedeliveryCount(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.RedeliveryCount(p) != 2 {
-		t.Errorf("count of %v is %d after two", p, c.RedeliveryCount(p))
+		t.Errorf("RedeliveryCount(%v) = %d, want 2", p, c.RedeliveryCount(p))
 	}
 	for _, acked := range []edge.Position{{1, 0}, {1, 1}, {1, 8}} {
 		if n := c.IncRedeliveryCount(acked); n != 0 || c.RedeliveryCount(acked) != 0 {
-			t.Errorf("acknowledged %v was raised to %d", acked, n)
+			t.Errorf("IncRedeliveryCount(%v) = %d, want 0 for an acknowledged entry", acked, n)
 		}
 	}
 	c.Ack(s, p, nil)
@@ -256,7 +255,7 @@ func TestRedeliveryCounts(t *testing.T) {
 	}
 	c.ClearRedeliveryCounts()
 	if c.RedeliveryCount(edge.Position{Ledger: 1, Entry: 6}) != 0 {
-		t.Error("counts are left")
+		t.Error("a count remains after ClearRedeliveryCounts")
 	}
 }
 
@@ -279,7 +278,7 @@ func TestAckLost(t *testing.T) {
 	}
 }
 
-// Questions may come between a loss and Follow.
+// Queries must be correct between the removal of a ledger and the call of AdvanceToTrimmed.
 func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 	topic := ledgertest.ModelOf(5, 5, 5)
 	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 4}, IndividuallyAcked: []edge.EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.Ledgers)
@@ -287,10 +286,10 @@ func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 	want := edge.Range{First: edge.Position{Ledger: 3, Entry: 2}, Last: edge.Position{Ledger: 3, Entry: 4}}
 	for _, when := range []string{"before", "after"} {
 		if p, ok := c.FirstUnacked(topic.Ledgers); p != want.First || !ok {
-			t.Errorf("%s Follow the first is %v, %v", when, p, ok)
+			t.Errorf("%s AdvanceToTrimmed: FirstUnacked() = %v, %v", when, p, ok)
 		}
 		if got := c.Unacked(topic.Ledgers, edge.Earliest, 9); !slices.Equal(got, []edge.Range{want}) {
-			t.Errorf("%s Follow the ranges are %v", when, got)
+			t.Errorf("%s AdvanceToTrimmed: Unacked() = %v", when, got)
 		}
 		c.AdvanceToTrimmed(topic.Ledgers)
 	}

@@ -9,9 +9,11 @@ import (
 	"wayside/edge"
 )
 
-// Gaps against a set of indexes. Rules: what was dropped and not brought is in a gap, with the
-// reason that it had first; nothing else is, as long as there is room for all of them; they are
-// in order and apart; and they come back as they were.
+// The model is a set of message indexes. The invariants are:
+//
+//   - Every dropped message that was not forwarded is in a gap, with its first reason.
+//   - No other message is, unless the list has been full.
+//   - The gaps are ascending and disjoint, and survive encoding.
 func TestGapListAgainstModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
@@ -20,10 +22,10 @@ func TestGapListAgainstModel(t *testing.T) {
 		mark, given, full := uint64(0), uint64(0), false
 		for range 60 {
 			switch rng.IntN(6) {
-			case 0, 1: // the consumer is given more
+			case 0, 1: // the consumer receives messages
 				mark = max(mark, given)
 				given = mark + uint64(rng.IntN(10))
-			case 2: // and brings some of what it has
+			case 2: // the consumer forwards them
 				next := given
 				for i := range next {
 					if held[i] {
@@ -33,11 +35,11 @@ func TestGapListAgainstModel(t *testing.T) {
 				}
 				l.MarkForwarded(next)
 				mark = max(mark, next)
-			case 3: // it goes
+			case 3: // the consumer disconnects
 				l.AbandonInFlight()
 				clear(held)
 				given = mark
-			case 4: // a message cannot be read, behind what was given
+			case 4: // an undelivered message is unreadable
 				i := max(mark, given) + uint64(rng.IntN(5))
 				if _, known := why[i]; !known {
 					l.Add(edge.Gap{First: i, Last: i, Why: edge.DropDamage})
@@ -63,12 +65,12 @@ func TestGapListAgainstModel(t *testing.T) {
 		l.AbandonInFlight()
 		l.Report()
 		if len(l) > 0 && !reflect.DeepEqual(l, again) {
-			t.Fatalf("seed %d: %+v came back as %+v", seed, l, again)
+			t.Fatalf("seed %d: %+v was decoded as %+v", seed, l, again)
 		}
 		got := map[uint64]edge.DropReason{}
 		for i, g := range l {
 			if i > 0 && g.First <= l[i-1].Last || g.First > g.Last {
-				t.Fatalf("seed %d: %+v", seed, l)
+				t.Fatalf("seed %d: gaps are not ascending and disjoint: %+v", seed, l)
 			}
 			for at := g.First; at <= g.Last; at++ {
 				got[at] = g.Why
@@ -76,11 +78,11 @@ func TestGapListAgainstModel(t *testing.T) {
 		}
 		for i, reason := range why {
 			if have, ok := got[i]; !ok || have != reason && !full {
-				t.Fatalf("seed %d: message %d was dropped (%v) and is not named so in %+v", seed, i, reason, l)
+				t.Fatalf("seed %d: message %d was dropped (%v), but has no such gap in %+v", seed, i, reason, l)
 			}
 		}
 		if !full && len(got) != len(why) {
-			t.Fatalf("seed %d: %d messages named, %d missing: %+v", seed, len(got), len(why), l)
+			t.Fatalf("seed %d: gaps cover %d messages, want %d: %+v", seed, len(got), len(why), l)
 		}
 	}
 }
@@ -92,11 +94,11 @@ func TestGapListRewindAndRemove(t *testing.T) {
 	} {
 		got := slices.Clone(l)
 		if got.Rewind(next); !slices.Equal(got, want) {
-			t.Errorf("back to %d: %+v", next, got)
+			t.Errorf("after Rewind(%d): %+v", next, got)
 		}
 	}
 	got := slices.Clone(l)
 	if got.Remove(l[0].Gap); !slices.Equal(got, l[1:]) {
-		t.Errorf("after the first was told: %+v", got)
+		t.Errorf("after removing the first gap: %+v", got)
 	}
 }

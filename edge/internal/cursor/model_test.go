@@ -12,7 +12,7 @@ import (
 	"wayside/edge/internal/ledgertest"
 )
 
-// modelCursor is a cursor that lists what is acknowledged.
+// modelCursor is a naive cursor that lists every acknowledged entry.
 type modelCursor struct {
 	acked  map[edge.Position]bool
 	rests  map[edge.Position]uint64
@@ -35,7 +35,7 @@ func (n *modelCursor) unacked(topic *ledgertest.Model, from edge.Position) []edg
 	return out
 }
 
-// ackPart takes the batches as of up to 64 messages, so that a rest is one word.
+// ackPart assumes batches of at most 64 messages, so that an ack set is one word.
 func (n *modelCursor) ackPart(p edge.Position, ackSet uint64) {
 	if n.acked[p] {
 		return
@@ -50,13 +50,12 @@ func (n *modelCursor) ackPart(p edge.Position, ackSet uint64) {
 	n.rests[p] = ackSet
 }
 
-// Against the naive cursor, with ledgers growing, rolling and vanishing below it:
+// While ledgers grow, roll over and are removed, the cursor must satisfy these invariants:
 //
-//  1. an entry is acknowledged in both or in neither, and so are rests and counts;
-//  2. backlog, first unacknowledged and unacknowledged ranges are the naive list's;
-//  3. the mark-delete never retreats but by a reset, never passes an unacknowledged
-//     entry, and the entry behind it is unacknowledged;
-//  4. what State gives makes the same cursor again.
+//   - Acknowledgements, ack sets, redelivery counts and the backlog match the model.
+//   - The mark-delete position moves backward only in Reset, and is directly before the first
+//     unacknowledged entry.
+//   - State and New round-trip.
 func TestCursorAgainstModel(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		topic := ledgertest.NewModel(1)
@@ -64,7 +63,7 @@ func TestCursorAgainstModel(t *testing.T) {
 		c := New(edge.CursorState{MarkDelete: topic.Ledgers.Start()}, topic.Ledgers)
 		n := &modelCursor{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
 		mark := c.MarkDelete()
-		word := func(r *rapid.T) uint64 { return rapid.Uint64Range(0, 15).Draw(r, "rest") }
+		word := func(r *rapid.T) uint64 { return rapid.Uint64Range(0, 15).Draw(r, "ackSet") }
 		r.Repeat(map[string]func(*rapid.T){
 			"change ledgers": func(r *rapid.T) {
 				if topic.Mutate(r) {
@@ -88,12 +87,12 @@ func TestCursorAgainstModel(t *testing.T) {
 					n.ackPart(p, ackSet)
 				}
 			},
-			"ack up to": func(r *rapid.T) {
+			"ack cumulative": func(r *rapid.T) {
 				p := topic.DrawPosition(r)
 				c.AckCumulative(topic.Ledgers, p, nil)
 				n.ackUpTo(topic, p)
 			},
-			"ack up to part": func(r *rapid.T) {
+			"ack cumulative part": func(r *rapid.T) {
 				p, ackSet := topic.DrawPosition(r), word(r)
 				c.AckCumulative(topic.Ledgers, p, []uint64{ackSet})
 				n.ackUpTo(topic, p.Before())
@@ -119,13 +118,13 @@ func TestCursorAgainstModel(t *testing.T) {
 					}
 				}
 			},
-			"raise": func(r *rapid.T) {
+			"redeliver": func(r *rapid.T) {
 				if len(topic.Stored) == 0 {
 					return
 				}
 				p := rapid.SampledFrom(topic.Stored).Draw(r, "position")
 				if got := c.IncRedeliveryCount(p); n.acked[p] && got != 0 || !n.acked[p] && got != n.counts[p]+1 {
-					r.Fatalf("Raise(%v) = %d of %d", p, got, n.counts[p])
+					r.Fatalf("IncRedeliveryCount(%v) = %d, previous count %d", p, got, n.counts[p])
 				}
 				if !n.acked[p] {
 					n.counts[p]++
@@ -172,10 +171,10 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor)
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
 		if ackSet := c.AckSet(p); n.rests[p] == 0 && ackSet != nil || n.rests[p] != 0 && !slices.Equal(ackSet, []uint64{n.rests[p]}) {
-			r.Fatalf("Rest(%v) = %x, want %x", p, ackSet, n.rests[p])
+			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, n.rests[p])
 		}
 		if c.RedeliveryCount(p) != n.counts[p] {
-			r.Fatalf("Count(%v) = %d, want %d", p, c.RedeliveryCount(p), n.counts[p])
+			r.Fatalf("RedeliveryCount(%v) = %d, want %d", p, c.RedeliveryCount(p), n.counts[p])
 		}
 	}
 	unacked := n.unacked(topic, edge.Earliest)
@@ -195,7 +194,7 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor)
 	checkUnacked(r, topic, c, n)
 }
 
-// checkUnacked lists the ranges' stored positions. Ranges are as long as can be.
+// checkUnacked verifies that Unacked returns maximal ranges that match the model.
 func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor) {
 	from := topic.DrawPosition(r)
 	limit := rapid.IntRange(0, 6).Draw(r, "ranges")
@@ -207,7 +206,7 @@ func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor
 		}
 		if i > 0 {
 			if next, _ := topic.Ledgers.After(ranges[i-1].Last); next == g.First {
-				r.Fatalf("ranges %v and %v are one", ranges[i-1], g)
+				r.Fatalf("ranges %v and %v are adjacent, want them merged", ranges[i-1], g)
 			}
 		}
 		for _, p := range topic.Stored {
@@ -234,7 +233,7 @@ func BenchmarkCursorAckInOrder(b *testing.B) {
 	}
 }
 
-// Acknowledgements come in random order within windows of 20,000.
+// Acknowledgements arrive in random order within windows of 20,000.
 func BenchmarkCursorAckShuffled(b *testing.B) {
 	const window = 20_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(window)

@@ -12,31 +12,31 @@ import (
 func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	var d delayTracker
 	if _, ok := d.Next(); ok || d.Due(99, 9) != nil || d.LedgersToScan() != nil {
-		t.Error("nothing is delayed")
+		t.Error("the zero tracker is not empty")
 	}
 	for p, due := range map[edge.Position]int64{{1, 4}: 30, {1, 1}: 50, {2, 0}: 10, {1, 7}: 20, {1, 9}: 20} {
 		d.Add(p, due)
 	}
-	d.Add(edge.Position{Ledger: 1, Entry: 7}, 40) // once more: the later word counts
+	d.Add(edge.Position{Ledger: 1, Entry: 7}, 40) // replaces the due time
 	d.Remove(edge.Position{Ledger: 1, Entry: 9})
 	d.Remove(edge.Position{Ledger: 1, Entry: 9})
 	if due, ok := d.Next(); due != 10 || !ok || d.Len() != 4 {
-		t.Errorf("next %d %v, %d held", due, ok, d.Len())
+		t.Errorf("Next() = %d, %v and Len() = %d, want 10, true and 4", due, ok, d.Len())
 	}
 	if got := d.Due(9, 9); got != nil {
-		t.Errorf("early: %v", got)
+		t.Errorf("Due(9, 9) = %v, want none", got)
 	}
 	if got, want := d.Due(40, 2), []edge.Position{{1, 4}, {2, 0}}; !slices.Equal(got, want) {
-		t.Errorf("the two soonest: %v, want %v", got, want)
+		t.Errorf("Due(40, 2) = %v, want %v", got, want)
 	}
 	if got, want := d.Due(60, 9), []edge.Position{{1, 1}, {1, 7}}; !slices.Equal(got, want) || d.Len() != 0 {
-		t.Errorf("the others: %v, want %v", got, want)
+		t.Errorf("Due(60, 9) = %v, want %v", got, want)
 	}
 	d.Add(edge.Position{Ledger: 1, Entry: 1}, 5)
 	d.AddOverflow(3, 6)
 	d.Clear()
 	if _, ok := d.Next(); ok || d.Len() != 0 {
-		t.Error("something is left after Clear")
+		t.Error("the tracker is not empty after Clear")
 	}
 }
 
@@ -45,35 +45,35 @@ func TestDelayTrackerOverflow(t *testing.T) {
 	for i := range int64(maxDelayed) {
 		d.Add(edge.Position{Ledger: 1, Entry: i}, 1000+i)
 	}
-	d.Add(edge.Position{Ledger: 2, Entry: 0}, 500_000) // too late to be held
-	d.Add(edge.Position{Ledger: 3, Entry: 0}, 10)      // sooner than all: the latest has to go
+	d.Add(edge.Position{Ledger: 2, Entry: 0}, 500_000) // overflows
+	d.Add(edge.Position{Ledger: 3, Entry: 0}, 10)      // evicts the latest entry
 	if d.Len() != maxDelayed {
-		t.Fatalf("%d held", d.Len())
+		t.Fatalf("Len() = %d, want maxDelayed", d.Len())
 	}
 	if due, _ := d.Next(); due != 10 {
-		t.Errorf("next %d, want 10", due)
+		t.Errorf("Next() = %d, want 10", due)
 	}
 	if got := d.LedgersToScan(); got != nil {
-		t.Errorf("refill of %v while sooner ones are held", got)
+		t.Errorf("LedgersToScan() = %v, want none while earlier entries are tracked", got)
 	}
-	d.Due(1000+maxDelayed-2, maxDelayed) // all that are held
+	d.Due(1000+maxDelayed-2, maxDelayed) // removes all tracked entries
 	if due, _ := d.Next(); due != 1000+maxDelayed-1 || d.Len() != 0 {
-		t.Errorf("next %d with %d held", due, d.Len())
+		t.Errorf("Next() = %d and Len() = %d, want the evicted entry's time and 0", due, d.Len())
 	}
 	if got := d.LedgersToScan(); !slices.Equal(got, []int64{1}) {
-		t.Errorf("refill of %v, want ledger 1", got)
+		t.Errorf("LedgersToScan() = %v, want [1]", got)
 	}
-	d.AddOverflow(1, 20_000) // could not be scanned
+	d.AddOverflow(1, 20_000) // the scan failed
 	if got := d.LedgersToScan(); !slices.Equal(got, []int64{1}) {
-		t.Errorf("refill of %v, want ledger 1 again", got)
+		t.Errorf("LedgersToScan() = %v, want [1] again", got)
 	}
 	d.Add(edge.Position{Ledger: 1, Entry: maxDelayed - 1}, 1000+maxDelayed-1)
 	if got := d.LedgersToScan(); got != nil {
-		t.Errorf("refill of %v while a sooner one is held", got)
+		t.Errorf("LedgersToScan() = %v, want none while an earlier entry is tracked", got)
 	}
 }
 
-// Entries that are all due at once do not make Refill ask for ever.
+// Equal due times must not make LedgersToScan request scans forever.
 func TestDelayTrackerEqualDueTimes(t *testing.T) {
 	var d delayTracker
 	waiting := map[edge.Position]int64{}
@@ -85,16 +85,16 @@ func TestDelayTrackerEqualDueTimes(t *testing.T) {
 	}
 	drain(t, &d, waiting, 7)
 	if len(waiting) > 0 {
-		t.Errorf("%d are left", len(waiting))
+		t.Errorf("%d entries remain, want 0", len(waiting))
 	}
 }
 
-// drain takes what is due, scanning ledgers when asked, and fails on anything early,
-// unknown or endless.
+// drain removes all due entries and simulates the requested scans. It fails if an entry is early or
+// unknown, or if the scans do not terminate.
 func drain(t *testing.T, d *delayTracker, waiting map[edge.Position]int64, now int64) {
 	for rounds := 0; ; rounds++ {
 		if rounds > 10_000 {
-			t.Fatalf("no end: %d held, notes %v", d.Len(), d.overflow)
+			t.Fatalf("scans do not terminate: %d tracked, overflow %v", d.Len(), d.overflow)
 		}
 		scanned := d.LedgersToScan()
 		for _, ledger := range scanned {
@@ -108,7 +108,7 @@ func drain(t *testing.T, d *delayTracker, waiting map[edge.Position]int64, now i
 		for _, p := range got {
 			due, ok := waiting[p]
 			if !ok || due > now {
-				t.Fatalf("at %d came %v, due %d, %v", now, p, due, ok)
+				t.Fatalf("at %d: Due returned %v (due %d, known %v)", now, p, due, ok)
 			}
 			delete(waiting, p)
 		}
@@ -118,7 +118,7 @@ func drain(t *testing.T, d *delayTracker, waiting map[edge.Position]int64, now i
 	}
 }
 
-// However many are delayed, at any time exactly those come whose time has come.
+// Exactly the due entries are returned, even when the tracker overflows.
 func TestDelayTrackerAgainstMap(t *testing.T) {
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
@@ -149,7 +149,7 @@ func TestDelayTrackerAgainstMap(t *testing.T) {
 				t.Fatalf("seed %d: next %d, %v", seed, due, ok)
 			}
 			if d.Len() > maxDelayed {
-				t.Fatalf("seed %d: %d held", seed, d.Len())
+				t.Fatalf("seed %d: Len() = %d, want at most maxDelayed", seed, d.Len())
 			}
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// protocol 6.5: slots before the zero rule, and whole hashes where given.
+// The cases give the full Murmur3 hash and its value modulo 65536.
 func TestRingHash(t *testing.T) {
 	for _, c := range []struct {
 		key  string
@@ -27,7 +27,7 @@ func TestRingHash(t *testing.T) {
 	}
 }
 
-// What Pulsar 4.0.7 chose, watched on the wire (raw, Go and Java clients).
+// The expected consumers were observed on Pulsar 4.0.7 with raw, Go and Java clients.
 func TestChooseActiveMatchesPulsar(t *testing.T) {
 	raw, goClient := "persistent://public/default/failover-plain", "persistent://public/default/go-failover"
 	for _, c := range []struct {
@@ -69,7 +69,7 @@ func TestChooseActiveMatchesPulsar(t *testing.T) {
 
 func TestChooseActiveWithEqualNames(t *testing.T) {
 	if got := chooseActive("t", -1, nil, -1); got != -1 {
-		t.Errorf("of nobody: %d", got)
+		t.Errorf("without candidates: got %d, want -1", got)
 	}
 	twins := []candidate{{name: "same", joinOrder: 5}, {name: "same", joinOrder: 3}, {name: "same", joinOrder: 4}}
 	for current, want := range map[int]int{-1: 0, 0: 0, 1: 1, 2: 2} {
@@ -84,12 +84,12 @@ func TestChooseActiveWithEqualNames(t *testing.T) {
 	}
 }
 
-// Whoever is chosen has the best priority, whatever the order of the seats, and
-// nobody's leaving but its own takes the role away on a plain topic.
+// The chosen consumer has the best priority and does not depend on the order of the candidates. On
+// a non-partitioned topic it stays active when another consumer leaves.
 func TestChooseActiveIsStable(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		var candidates []candidate
-		for i := range rapid.IntRange(2, 8).Draw(r, "seats") {
+		for i := range rapid.IntRange(2, 8).Draw(r, "candidates") {
 			candidates = append(candidates, candidate{
 				priority:  rapid.IntRange(0, 2).Draw(r, "priority"),
 				name:      rapid.StringMatching(`[a-c]{1,3}`).Draw(r, "name") + string(rune('0'+i)),
@@ -119,7 +119,6 @@ func TestChooseActiveIsStable(t *testing.T) {
 	})
 }
 
-// Joining and leaving ask all seats where they stand; that is worked out once for each.
 func TestRingDistanceIsCached(t *testing.T) {
 	var candidates, fresh []candidate
 	for i := range 100 {

@@ -11,7 +11,6 @@ import (
 	"wayside/edge"
 )
 
-// protocol 6.5: halving with three joins, then the first one leaves.
 func TestAutoSplitHalvesLargestRange(t *testing.T) {
 	var o hashRangeSelector[string]
 	check := func(when string, want map[string]edge.HashRange) {
@@ -22,7 +21,7 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 			}
 			for _, keyHash := range []int{r.First, (r.First + r.Last) / 2, min(r.Last, 65535)} {
 				if got, ok := o.owner(uint16(keyHash)); got != c || !ok {
-					t.Errorf("%s slot %d is %s's, want %s's", when, keyHash, got, c)
+					t.Errorf("%s: owner(%d) = %s, want %s", when, keyHash, got, c)
 				}
 			}
 		}
@@ -36,7 +35,7 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 		}
 	}
 	if _, ok := o.owner(7); ok {
-		t.Error("nobody owns a slot")
+		t.Error("the zero selector has an owner")
 	}
 	join("A")
 	check("alone", map[string]edge.HashRange{"A": {0, 65536}})
@@ -50,10 +49,10 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 	o.remove("C")
 	check("without C", map[string]edge.HashRange{"B": {0, 65536}})
 	o.remove("B")
-	check("at last", nil)
+	check("without consumers", nil)
 }
 
-// splitModel is the rule word for word: a map from upper bound to consumer.
+// splitModel is a naive AUTO_SPLIT selector: a map from upper bound to consumer.
 type splitModel map[int]int
 
 func (h splitModel) uppers() []int {
@@ -101,7 +100,7 @@ func TestAutoSplitAgainstModel(t *testing.T) {
 		var in []int
 		for i := range rapid.IntRange(1, 60).Draw(r, "steps") {
 			if len(in) > 0 && rapid.IntRange(0, 2).Draw(r, "leave") == 0 {
-				k := rapid.IntRange(0, len(in)-1).Draw(r, "who")
+				k := rapid.IntRange(0, len(in)-1).Draw(r, "consumer")
 				o.remove(in[k])
 				h.leave(in[k])
 				in = slices.Delete(in, k, k+1)
@@ -118,12 +117,12 @@ func TestAutoSplitAgainstModel(t *testing.T) {
 					continue
 				}
 				if got, ok := o.owner(keyHash); got != h[u] || !ok {
-					r.Fatalf("slot %d is %d's, want %d's: %v", keyHash, got, h[u], o.owned)
+					r.Fatalf("owner(%d) = %d, want %d: %v", keyHash, got, h[u], o.owned)
 				}
 				break
 			}
 			if len(o.owned) != len(in) {
-				r.Fatalf("%d in, %v", len(in), o.owned)
+				r.Fatalf("%d consumers, but ranges %v", len(in), o.owned)
 			}
 		}
 	})
@@ -135,14 +134,14 @@ func TestAutoSplitRunsOutOfRanges(t *testing.T) {
 		o.owned = append(o.owned, ownedRange[int]{edge.HashRange{First: keyHash, Last: keyHash}, keyHash})
 	}
 	if err := o.addAutoSplit(-1); !errors.Is(err, edge.ErrHashRangeConflict) {
-		t.Errorf("ranges of one slot were split: %v", err)
+		t.Errorf("splitting ranges of size 1: got %v, want ErrHashRangeConflict", err)
 	}
 	o.remove(7)
 	if err := o.addAutoSplit(-1); err != nil {
-		t.Errorf("a range of two slots: %v", err)
+		t.Errorf("splitting a range of size 2: %v", err)
 	}
 	if got := o.ranges(-1); !slices.Equal(got, []edge.HashRange{{7, 7}}) {
-		t.Errorf("the newcomer owns %v", got)
+		t.Errorf("the new consumer owns %v, want [{7 7}]", got)
 	}
 }
 
@@ -156,7 +155,7 @@ func TestStickyRanges(t *testing.T) {
 	}{
 		{"A", nil, "Ranges for KeyShared policy must not be empty.", ""},
 		{"A", []edge.HashRange{{0, 9}, {10, 5}}, "Fixed hash range start > end for range: [10,5]", ""},
-		{"A", []edge.HashRange{{10, 20}, {100, 100}, {15, 30}}, "", ""}, // its own may overlap
+		{"A", []edge.HashRange{{10, 20}, {100, 100}, {15, 30}}, "", ""}, // one consumer's ranges may overlap
 		{"B", []edge.HashRange{{0, 5}, {30, 40}}, "Range conflict with consumer A", "A"},
 		{"B", []edge.HashRange{{25, 26}}, "Range conflict with consumer A", "A"},
 		{"B", []edge.HashRange{{0, 65535}}, "Range conflict with consumer A", "A"},
@@ -168,16 +167,16 @@ func TestStickyRanges(t *testing.T) {
 		err := o.addSticky(step.consumer, step.ranges)
 		if step.text == "" {
 			if err != nil {
-				t.Errorf("%s wants %v: %v", step.consumer, step.ranges, err)
+				t.Errorf("addSticky(%s, %v) = %v, want nil", step.consumer, step.ranges, err)
 			}
 			continue
 		}
 		if !errors.Is(err, edge.ErrHashRangeConflict) || err.Error() != step.text {
-			t.Errorf("%s wants %v: %v, want %q", step.consumer, step.ranges, err, step.text)
+			t.Errorf("addSticky(%s, %v) = %v, want %q", step.consumer, step.ranges, err, step.text)
 		}
 		var conflict *rangeConflict[string]
 		if errors.As(err, &conflict) != (step.holder != "") || conflict != nil && conflict.holder != step.holder {
-			t.Errorf("%s wants %v: conflict %v", step.consumer, step.ranges, conflict)
+			t.Errorf("addSticky(%s, %v): unexpected conflict %v", step.consumer, step.ranges, conflict)
 		}
 	}
 	owners := func(want string) {
@@ -201,12 +200,11 @@ func TestStickyRanges(t *testing.T) {
 	o.remove("A")
 	owners("BB---BB-D--CC")
 	if err := o.addSticky("E", []edge.HashRange{{10, 30}}); err != nil {
-		t.Errorf("a freed range: %v", err)
+		t.Errorf("adding a released range: %v", err)
 	}
 	owners("BBEEEBB-D--CC")
 }
 
-// However many ranges a consumer names, what is kept fits the slots.
 func TestStickyRangesAreBounded(t *testing.T) {
 	var o hashRangeSelector[int]
 	var many []edge.HashRange

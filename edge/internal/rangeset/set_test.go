@@ -11,16 +11,16 @@ import (
 	"wayside/edge"
 )
 
-// checkSet compares a set with its naive twin and looks at its inner order.
+// checkSet compares a set with a map and checks its internal invariants.
 func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Position]bool) {
 	var got []edge.Position
 	var before *edge.EntryRange
 	for _, rng := range r.All() {
 		if rng.Len() == 0 {
-			t.Fatalf("empty run %v", rng)
+			t.Fatalf("empty range %v", rng)
 		}
 		if before != nil && !before.End().Next().Less(rng.Start()) {
-			t.Fatalf("run %v is not apart from %v", rng, *before)
+			t.Fatalf("range %v overlaps or touches %v", rng, *before)
 		}
 		before = &rng
 		for e := rng.First; e <= rng.Last; e++ {
@@ -28,10 +28,10 @@ func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Posit
 		}
 	}
 	if wanted := slices.SortedFunc(maps.Keys(want), edge.Position.Compare); !slices.Equal(got, wanted) {
-		t.Fatalf("holds %v, want %v", got, wanted)
+		t.Fatalf("positions %v, want %v", got, wanted)
 	}
 	if r.Len() != int64(len(want)) || r.NumRanges() != len(r.All()) {
-		t.Fatalf("Len %d, Count %d of %d in %d runs", r.Len(), r.NumRanges(), len(want), len(r.All()))
+		t.Fatalf("Len() = %d and NumRanges() = %d, want %d and %d", r.Len(), r.NumRanges(), len(want), len(r.All()))
 	}
 	for i, b := range r.list.blocks {
 		if len(b) == 0 || len(b) > blockLen {
@@ -64,7 +64,7 @@ func TestSetAgainstMap(t *testing.T) {
 					want[p] = true
 				}
 			},
-			"add run": func(r *rapid.T) {
+			"add range": func(r *rapid.T) {
 				rng := drawRange(r, 20)
 				runs.AddRange(rng)
 				for e := rng.First; e <= rng.Last; e++ {
@@ -128,11 +128,11 @@ func checkQueries(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.Pos
 		}
 	}
 	if want := sorted[:min(limit, len(sorted))]; !slices.Equal(picked, want) {
-		r.Fatalf("Pick(%d) = %v, want %v", limit, picked, want)
+		r.Fatalf("Head(%d) = %v, want %v", limit, picked, want)
 	}
 }
 
-// With thousands of runs the blocks split, join and shrink.
+// Thousands of ranges make the blocks split, merge and shrink.
 func TestSetWithManyBlocks(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	var runs Set
@@ -149,7 +149,7 @@ func TestSetWithManyBlocks(t *testing.T) {
 		}
 		checkSet(t, &runs, want)
 		if round == 6 && len(runs.list.blocks) < 4 {
-			t.Fatalf("%d runs in %d blocks: nothing was split", runs.NumRanges(), len(runs.list.blocks))
+			t.Fatalf("%d ranges in %d blocks, want at least 4 blocks", runs.NumRanges(), len(runs.list.blocks))
 		}
 		p := edge.Position{Ledger: 1, Entry: int64(round) * 100}
 		runs.RemoveUpTo(p)
@@ -162,7 +162,6 @@ func TestSetWithManyBlocks(t *testing.T) {
 	checkSet(t, &runs, nil)
 }
 
-// A set that was large once holds little memory afterwards.
 func TestSetFreesMemory(t *testing.T) {
 	var runs Set
 	const n = 100_000
@@ -179,22 +178,22 @@ func TestSetFreesMemory(t *testing.T) {
 		room += cap(b)
 	}
 	if runs.NumRanges() != n/1000 || room > 20*runs.NumRanges() {
-		t.Fatalf("%d runs hold room for %d", runs.NumRanges(), room)
+		t.Fatalf("%d ranges use a capacity of %d", runs.NumRanges(), room)
 	}
 }
 
 func BenchmarkSetAppend(b *testing.B) {
 	var runs Set
 	for i := range int64(b.N) {
-		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i}) // a run of its own each
+		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i}) // each is a separate range
 		if runs.NumRanges() == 200_000 {
 			runs.Clear()
 		}
 	}
 }
 
-// One op removes a member of a set of 200,000 in one run, in random order, so that
-// up to 67,000 runs stand between.
+// Each operation removes a random position from a range of 200,000, which fragments it into up to
+// 67,000 ranges.
 func BenchmarkSetRemoveRandom(b *testing.B) {
 	const n = 200_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(n)

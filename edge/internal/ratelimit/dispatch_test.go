@@ -15,18 +15,18 @@ func TestDispatchLimiter(t *testing.T) {
 	for _, x := range []struct {
 		name            string
 		rate            *catalog.DispatchRate
-		messages, bytes int64 // taken at once
+		messages, bytes int64 // consumed at the start
 		later           time.Duration
 		left            int64
 		wait            time.Duration // from the start
 	}{
-		{"nothing taken", five, 0, 0, 0, 5, 0},
-		{"some taken", five, 3, 900, 0, 2, 0},
-		{"all taken", five, 5, 0, 999 * time.Millisecond, 0, time.Second},
+		{"unused", five, 0, 0, 0, 5, 0},
+		{"partly used", five, 3, 900, 0, 2, 0},
+		{"used up", five, 5, 0, 999 * time.Millisecond, 0, time.Second},
 		{"the next period", five, 5, 0, time.Second, 5, 0},
-		{"a batch of thirteen", five, 13, 0, 1500 * time.Millisecond, 0, 2 * time.Second},
-		{"what is left of it", five, 13, 0, 2 * time.Second, 2, 0},
-		{"long after", five, 13, 0, time.Hour, 5, 0},
+		{"overdraft blocks the next period", five, 13, 0, 1500 * time.Millisecond, 0, 2 * time.Second},
+		{"overdraft carries over", five, 13, 0, 2 * time.Second, 2, 0},
+		{"overdraft expires", five, 13, 0, time.Hour, 5, 0},
 		{"bytes", kilo, 100, 1000, time.Second, 0, 2 * time.Second},
 		{"bytes of the next period", kilo, 100, 1500, 2 * time.Second, 1<<63 - 1, 0},
 	} {
@@ -35,7 +35,7 @@ func TestDispatchLimiter(t *testing.T) {
 		p.Consume(x.messages, x.bytes)
 		left, until := p.Available(x.rate, at(x.later))
 		if left != x.left || left == 0 && !until.Equal(at(x.wait)) {
-			t.Errorf("%s: %d left, to wait %v, want %d and %v", x.name, left, until.Sub(start), x.left, x.wait)
+			t.Errorf("%s: %d available, wait %v, want %d and %v", x.name, left, until.Sub(start), x.left, x.wait)
 		}
 	}
 }
