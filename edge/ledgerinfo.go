@@ -57,8 +57,8 @@ func (s LedgerList) Start() Position { return s.At(0).Start() }
 // ledger and false.
 func (s LedgerList) Last() (p Position, ok bool) {
 	for i := s.Len() - 1; i >= 0; i-- {
-		if span := s.At(i); span.Entries() > 0 {
-			return span.End(), true
+		if info := s.At(i); info.Entries() > 0 {
+			return info.End(), true
 		}
 	}
 	return s.Open.Start(), false
@@ -84,20 +84,20 @@ func (s LedgerList) Contains(p Position) bool {
 	if i == s.Len() {
 		return false
 	}
-	span := s.At(i)
-	return span.Ledger == p.Ledger && p.Entry >= span.First && p.Entry <= span.Last
+	info := s.At(i)
+	return info.Ledger == p.Ledger && p.Entry >= info.First && p.Entry <= info.Last
 }
 
 // AtOrAfter returns the first stored position >= p, or false if there is none.
 func (s LedgerList) AtOrAfter(p Position) (Position, bool) {
 	for i := s.Search(p.Ledger); i < s.Len(); i++ {
-		span := s.At(i)
-		first := span.First
-		if span.Ledger == p.Ledger {
+		info := s.At(i)
+		first := info.First
+		if info.Ledger == p.Ledger {
 			first = max(first, p.Entry)
 		}
-		if first <= span.Last {
-			return Position{span.Ledger, first}, true
+		if first <= info.Last {
+			return Position{info.Ledger, first}, true
 		}
 	}
 	return Position{}, false
@@ -109,16 +109,16 @@ func (s LedgerList) After(p Position) (Position, bool) { return s.AtOrAfter(p.Ne
 // AtOrBefore returns the last stored position <= p, or false if there is none.
 func (s LedgerList) AtOrBefore(p Position) (Position, bool) {
 	for i := min(s.Search(p.Ledger), s.Len()-1); i >= 0; i-- {
-		span := s.At(i)
-		last := span.Last
+		info := s.At(i)
+		last := info.Last
 		switch {
-		case span.Ledger > p.Ledger:
+		case info.Ledger > p.Ledger:
 			continue
-		case span.Ledger == p.Ledger:
+		case info.Ledger == p.Ledger:
 			last = min(last, p.Entry)
 		}
-		if last >= span.First {
-			return Position{span.Ledger, last}, true
+		if last >= info.First {
+			return Position{info.Ledger, last}, true
 		}
 	}
 	return Position{}, false
@@ -134,11 +134,11 @@ func (s LedgerList) EntriesUpTo(p Position) int64 {
 	if i == s.Len() {
 		return s.Open.EntriesBefore + s.Open.Entries()
 	}
-	span := s.At(i)
-	if span.Ledger != p.Ledger {
-		return span.EntriesBefore
+	info := s.At(i)
+	if info.Ledger != p.Ledger {
+		return info.EntriesBefore
 	}
-	return span.EntriesBefore + max(0, min(p.Entry, span.Last)-span.First+1)
+	return info.EntriesBefore + max(0, min(p.Entry, info.Last)-info.First+1)
 }
 
 // BytesUpTo is like EntriesUpTo for bytes. Inside a ledger it estimates from the average entry
@@ -148,8 +148,8 @@ func (s LedgerList) BytesUpTo(p Position) int64 {
 	if i == s.Len() {
 		return s.Open.BytesBefore + s.Open.Bytes
 	}
-	span := s.At(i)
-	return span.BytesBefore + span.bytesOf(s.EntriesUpTo(p)-span.EntriesBefore)
+	info := s.At(i)
+	return info.BytesBefore + info.bytesOf(s.EntriesUpTo(p)-info.EntriesBefore)
 }
 
 // MessagesUpTo is like BytesUpTo for messages. The result is the index of the first message after
@@ -159,22 +159,22 @@ func (s LedgerList) MessagesUpTo(p Position) int64 {
 	if i == s.Len() {
 		return s.Open.MessagesBefore + s.Open.Messages
 	}
-	span, n := s.At(i), s.EntriesUpTo(p)-s.At(i).EntriesBefore
-	if n == 0 || n == span.Entries() {
-		return span.MessagesBefore + span.Messages*min(n, 1)
+	info, n := s.At(i), s.EntriesUpTo(p)-s.At(i).EntriesBefore
+	if n == 0 || n == info.Entries() {
+		return info.MessagesBefore + info.Messages*min(n, 1)
 	}
-	return span.MessagesBefore + int64(float64(span.Messages)*float64(n)/float64(span.Entries()))
+	return info.MessagesBefore + int64(float64(info.Messages)*float64(n)/float64(info.Entries()))
 }
 
 // MessagesAfter counts the stored messages after p, given the index of the first of them. If that
 // index is impossible, the result is an estimate.
-func (s LedgerList) MessagesBehind(p Position, index int64) int64 {
+func (s LedgerList) MessagesAfter(p Position, index int64) int64 {
 	first, ok := s.After(p)
 	if !ok {
 		return 0
 	}
-	span := s.At(s.Search(first.Ledger))
-	least, most := span.MessagesBefore+first.Entry-span.First, span.MessagesBefore+span.Messages-(span.Last-first.Entry+1)
+	info := s.At(s.Search(first.Ledger))
+	least, most := info.MessagesBefore+first.Entry-info.First, info.MessagesBefore+info.Messages-(info.Last-first.Entry+1)
 	if index < least || index > most {
 		index = s.MessagesUpTo(first.Before())
 	}
@@ -203,8 +203,8 @@ func (s LedgerList) EntriesBetween(after, upTo Position) int64 {
 func (s LedgerList) BytesBetween(after, upTo Position) int64 {
 	var n int64
 	for i := s.Search(after.Ledger); i < s.Len() && s.At(i).Ledger <= upTo.Ledger; i++ {
-		span := s.At(i)
-		n += span.bytesOf(span.between(after, upTo))
+		info := s.At(i)
+		n += info.bytesOf(info.between(after, upTo))
 	}
 	return n
 }
@@ -224,10 +224,10 @@ func (s LedgerInfo) between(after, upTo Position) int64 {
 // Totals returns the entries, messages and bytes that are currently stored.
 func (s LedgerList) Totals() (entries, messages, bytes int64) {
 	for i := range s.Len() {
-		span := s.At(i)
-		entries += span.Entries()
-		messages += span.Messages
-		bytes += span.Bytes
+		info := s.At(i)
+		entries += info.Entries()
+		messages += info.Messages
+		bytes += info.Bytes
 	}
 	return entries, messages, bytes
 }
@@ -237,18 +237,18 @@ func (s LedgerList) Totals() (entries, messages, bytes int64) {
 func (s LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
 	at := after
 	for i := s.Search(after.Ledger); i < s.Len() && bytes > 0; i++ {
-		span := s.At(i)
-		from := span.First
-		if span.Ledger == after.Ledger {
+		info := s.At(i)
+		from := info.First
+		if info.Ledger == after.Ledger {
 			from = max(from, after.Entry+1)
 		}
-		n := span.Last - from + 1
+		n := info.Last - from + 1
 		if n <= 0 {
 			continue
 		}
-		each := max(span.Bytes/span.Entries(), 1)
+		each := max(info.Bytes/info.Entries(), 1)
 		take := min(n, bytes/each+1)
-		at = Position{span.Ledger, from + take - 1}
+		at = Position{info.Ledger, from + take - 1}
 		bytes -= take * each
 	}
 	return at
@@ -257,16 +257,16 @@ func (s LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
 // Nth returns the nth stored position at or after p, counting from 1, or false if there is none.
 func (s LedgerList) Nth(p Position, n int64) (Position, bool) {
 	for i := s.Search(p.Ledger); i < s.Len(); i++ {
-		span := s.At(i)
-		first := span.First
-		if span.Ledger == p.Ledger {
+		info := s.At(i)
+		first := info.First
+		if info.Ledger == p.Ledger {
 			first = max(first, p.Entry)
 		}
-		if count := span.Last - first + 1; n > max(count, 0) {
+		if count := info.Last - first + 1; n > max(count, 0) {
 			n -= max(count, 0)
 			continue
 		}
-		return Position{span.Ledger, first + n - 1}, true
+		return Position{info.Ledger, first + n - 1}, true
 	}
 	return Position{}, false
 }

@@ -62,8 +62,8 @@ func TestLedgerListEnds(t *testing.T) {
 	rolled.Roll()
 	trimmed := ledgertest.ModelOf(3, 0)
 	trimmed.DropLedger(0)
-	beheaded := ledgertest.ModelOf(3, 2, 0)
-	beheaded.DropHead(0, 2)
+	headDropped := ledgertest.ModelOf(3, 2, 0)
+	headDropped.DropHead(0, 2)
 	for _, c := range []struct {
 		name       string
 		topic      *ledgertest.Model
@@ -74,7 +74,7 @@ func TestLedgerListEnds(t *testing.T) {
 		{"one ledger", ledgertest.ModelOf(3), edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 1, Entry: 2}, true},
 		{"rolled", rolled, edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 2, Entry: 1}, true},
 		{"all trimmed", trimmed, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: -1}, false},
-		{"head lost", beheaded, edge.Position{Ledger: 1, Entry: 1}, edge.Position{Ledger: 2, Entry: 1}, true},
+		{"head lost", headDropped, edge.Position{Ledger: 1, Entry: 1}, edge.Position{Ledger: 2, Entry: 1}, true},
 	} {
 		s := c.topic.Ledgers
 		last, ok := s.Last()

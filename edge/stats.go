@@ -63,7 +63,7 @@ type SubscriptionStats struct {
 	Paused                                string                // why new entries are not dispatched
 	Missing                               [NumDropReasons]int64 // messages in gaps since the process started, including gaps unreported at startup
 	Gaps                                  int                   // gaps that are not reported yet
-	BehindGaps                            uint64                // index of the message after the last of those gaps, or 0
+	GapsEnd                               uint64                // index of the message after the last of those gaps, or 0
 }
 
 // ConsumerStats is a snapshot of a consumer.

@@ -145,13 +145,13 @@ type SequenceState struct {
 
 // Advance returns the state after an entry of the producer was stored. Only the last chunk of a
 // message advances the sequence ID, and markers change nothing.
-func (s SequenceState) Advance(f *EntryMetadata) SequenceState {
+func (s SequenceState) Advance(meta *EntryMetadata) SequenceState {
 	switch {
-	case f.Marker != 0:
-	case f.Chunk.SharesSequence():
-		s.ChunkUUID, s.ChunkID = f.Chunk.UUID, f.Chunk.ID
+	case meta.Marker != 0:
+	case meta.Chunk.SharesSequence():
+		s.ChunkUUID, s.ChunkID = meta.Chunk.UUID, meta.Chunk.ID
 	default:
-		s.Highest = max(s.Highest, f.HighestSequenceID, f.SequenceID)
+		s.Highest = max(s.Highest, meta.HighestSequenceID, meta.SequenceID)
 		s.ChunkUUID, s.ChunkID = "", 0
 	}
 	return s
@@ -244,15 +244,15 @@ type StoreStats struct {
 // SameLineage reports whether id is a successor of the incarnation ID former: the log was restored
 // or repaired, and kept its entries, cursors and indexes. Such IDs differ, but share their first
 // half.
-func SameLineage(birth, former string) bool {
+func SameLineage(id, former string) bool {
 	const digits = 16
-	return len(birth) == digits && len(former) == digits && birth != former && birth[:digits/2] == former[:digits/2]
+	return len(id) == digits && len(former) == digits && id != former && id[:digits/2] == former[:digits/2]
 }
 
 // Restored reports whether an incarnation ID was given to an existing log when its store was
 // restored from a copy or repaired. Such IDs are odd; those of new logs are even.
-func Restored(birth string) bool {
-	n, err := strconv.ParseUint(birth, 16, 64)
+func Restored(id string) bool {
+	n, err := strconv.ParseUint(id, 16, 64)
 	return err == nil && n&1 == 1
 }
 

@@ -115,10 +115,10 @@ const (
 	PausedReplayLimit
 	PausedTransaction
 	PausedDispatchRate
-	PauseReasons // the number of values
+	NumPauseReasons // the number of values
 )
 
-var pauseTexts = [PauseReasons]struct{ label, description string }{
+var pauseTexts = [NumPauseReasons]struct{ label, description string }{
 	PausedConsumerUnacked:     {"consumer_unacked", "a consumer has reached its limit of unacknowledged messages"},
 	PausedSubscriptionUnacked: {"subscription_unacked", "the subscription has reached its limit of unacknowledged messages"},
 	PausedPendingMemory:       {"pending_memory", "the memory for unacknowledged messages is used up; acknowledge them or raise limits.memory"},

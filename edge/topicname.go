@@ -22,7 +22,7 @@ const (
 	NonPersistent = "non-persistent"
 )
 
-const partitionMark = "-partition-"
+const partitionSuffix = "-partition-"
 
 // maxTopicName bounds the full name in bytes, so that it fits in a bucket key.
 const maxTopicName = 2048
@@ -87,7 +87,7 @@ func (t TopicName) String() string {
 }
 
 // LikePartition reports whether the local name contains "-partition-", even without a valid index.
-func (t TopicName) LikePartition() bool { return strings.Contains(t.Local, partitionMark) }
+func (t TopicName) LikePartition() bool { return strings.Contains(t.Local, partitionSuffix) }
 
 // Compare orders names as their strings are ordered, without allocating.
 func (t TopicName) Compare(o TopicName) int {
@@ -120,11 +120,11 @@ func (t TopicName) IsPersistent() bool { return t.Domain == Persistent }
 // Partition returns the base name and index of a partition, or t and -1 for any other topic. The
 // index must be decimal without leading zeros.
 func (t TopicName) Partition() (base TopicName, index int) {
-	i := strings.LastIndex(t.Local, partitionMark)
+	i := strings.LastIndex(t.Local, partitionSuffix)
 	if i <= 0 {
 		return t, -1
 	}
-	digits := t.Local[i+len(partitionMark):]
+	digits := t.Local[i+len(partitionSuffix):]
 	n, err := strconv.ParseInt(digits, 10, 32) // message IDs have a 32-bit partition index
 	if err != nil || n < 0 || strconv.FormatInt(n, 10) != digits {
 		return t, -1
@@ -136,7 +136,7 @@ func (t TopicName) Partition() (base TopicName, index int) {
 
 // WithPartition returns the name of partition i of t.
 func (t TopicName) WithPartition(i int) TopicName {
-	t.Local += partitionMark + strconv.Itoa(i)
+	t.Local += partitionSuffix + strconv.Itoa(i)
 	return t
 }
 

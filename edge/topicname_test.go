@@ -96,7 +96,7 @@ func TestPartition(t *testing.T) {
 	}
 }
 
-func TestTopicNameReadsBack(t *testing.T) {
+func TestTopicNameRoundTrips(t *testing.T) {
 	part := rapid.OneOf(rapid.StringMatching(`[a-z0-9_=:.-]{1,4}`), rapid.String())
 	rapid.Check(t, func(r *rapid.T) {
 		domain := rapid.SampledFrom([]string{Persistent, NonPersistent}).Draw(r, "domain")
@@ -110,7 +110,7 @@ func TestTopicNameReadsBack(t *testing.T) {
 	})
 }
 
-func TestNamesAreInTheOrderOfTheFullNames(t *testing.T) {
+func TestTopicNameCompareMatchesStringOrder(t *testing.T) {
 	var names []TopicName
 	for _, domain := range []string{Persistent, NonPersistent} {
 		for _, tenant := range []string{"a", "a-b", "a.b", "a0", "aa", "b"} {

@@ -124,7 +124,7 @@ func (re *reporter) publish(now time.Time) {
 func (re *reporter) backlog(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
 	spans := t.Ledgers()
 	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
-	all := spans.MessagesBehind(sub.MarkDelete, int64(max(next, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
+	all := spans.MessagesAfter(sub.MarkDelete, int64(max(next, sub.GapsEnd))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}

@@ -66,38 +66,38 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 
 // Allow returns an error unless role is granted one of actions on the topic. operation names the
 // request in the error. It does not block.
-func (a *Authorizer) Allow(role, what string, name edge.TopicName, actions ...Action) error {
+func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions ...Action) error {
 	base, _ := name.Partition()
 	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() || a.catalog.isGranted(name.NamespaceName(), role, actions) || a.catalog.isGranted(base.String(), role, actions) {
 		return nil
 	}
-	return a.denial(name.Tenant, what)
+	return a.denial(name.Tenant, operation)
 }
 
 // AllowNamespace is like Allow for a request that covers all topics in the namespace ns. A grant on
 // a single topic is not enough.
-func (a *Authorizer) AllowNamespace(role, what, tenant, ns string) error {
+func (a *Authorizer) AllowNamespace(role, operation, tenant, ns string) error {
 	if a.IsTenantAdmin(role, tenant) || a.catalog.isGranted(ns, role, []Action{Produce, Consume}) {
 		return nil
 	}
-	return a.denial(tenant, what)
+	return a.denial(tenant, operation)
 }
 
 // denial is the error for a role that lacks a permission. As on Pulsar, an unknown tenant is
 // reported to every role as not found.
-func (a *Authorizer) denial(tenant, what string) error {
+func (a *Authorizer) denial(tenant, operation string) error {
 	if _, ok := a.catalog.Tenant(tenant); !ok {
 		return fmt.Errorf("%w: tenant %s does not exist", edge.ErrNamespaceNotFound, tenant)
 	}
-	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, what)
+	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, operation)
 }
 
 // AllowSubscribe is like Allow for a consumer. If roles are set for the subscription, role must
 // also be one of them.
 func (a *Authorizer) AllowSubscribe(role string, name edge.TopicName, subscription string) error {
-	own := a.catalog.Policies(name.NamespaceName()).SubscriptionRoles
-	if own != nil && !a.IsTenantAdmin(role, name.Tenant) {
-		if roles := (*own)[subscription]; len(roles) > 0 && !slices.Contains(roles, role) {
+	allowed := a.catalog.Policies(name.NamespaceName()).SubscriptionRoles
+	if allowed != nil && !a.IsTenantAdmin(role, name.Tenant) {
+		if roles := (*allowed)[subscription]; len(roles) > 0 && !slices.Contains(roles, role) {
 			return fmt.Errorf("%w: Client is not authorized to subscribe", edge.ErrUnauthorized)
 		}
 	}
@@ -151,9 +151,9 @@ func (a *Authorizer) isProtected(name edge.TopicName, subscription string) bool 
 }
 
 // isGranted reports whether the policies of scope, a namespace or topic, grant role one of actions.
-func (c *Catalog) isGranted(of, role string, any []Action) bool {
-	set := c.Policies(of).Permissions
-	return set != nil && slices.ContainsFunc((*set)[role], func(r Action) bool { return slices.Contains(any, r) })
+func (c *Catalog) isGranted(scope, role string, actions []Action) bool {
+	set := c.Policies(scope).Permissions
+	return set != nil && slices.ContainsFunc((*set)[role], func(r Action) bool { return slices.Contains(actions, r) })
 }
 
 // TopicPermissions returns the topic-level grants in the namespace ns, by full topic name.
@@ -161,9 +161,9 @@ func (c *Catalog) TopicPermissions(ns string) map[string]Permissions {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	all := map[string]Permissions{}
-	for of, p := range c.policies {
-		if name, err := edge.ParseTopicName(of); p.Permissions != nil && strings.Contains(of, "://") && err == nil && name.NamespaceName() == ns {
-			all[of] = *p.Permissions
+	for scope, p := range c.policies {
+		if name, err := edge.ParseTopicName(scope); p.Permissions != nil && strings.Contains(scope, "://") && err == nil && name.NamespaceName() == ns {
+			all[scope] = *p.Permissions
 		}
 	}
 	return all

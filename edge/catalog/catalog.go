@@ -65,13 +65,13 @@ func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 		tenants: map[string]Tenant{}, namespaces: map[string][]byte{},
 		sizes: map[string]int64{}, partitionCounts: map[edge.TopicName]int{}, policies: map[string]*Policies{},
 	}
-	var bad error
+	var decodeErr error
 	err := store.ScanValues("catalog/", func(key string, value []byte) bool {
-		bad = c.load(key, value)
-		return bad == nil
+		decodeErr = c.load(key, value)
+		return decodeErr == nil
 	})
 	if err == nil {
-		err = bad
+		err = decodeErr
 	}
 	if err != nil {
 		return nil, err
@@ -346,13 +346,13 @@ func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte
 // reports whether a topic has a retention policy.
 func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
 	c := &Catalog{policies: map[string]*Policies{}, sizes: map[string]int64{}}
-	var bad error
+	var decodeErr error
 	err := values.ScanValues(keyPolicies, func(key string, value []byte) bool {
-		bad = c.load(key, value)
-		return bad == nil
+		decodeErr = c.load(key, value)
+		return decodeErr == nil
 	})
-	fixed, unread := readStaticRetention(values)
-	return c.Retains, errors.Join(err, bad, unread, json.Unmarshal(fixed, &c.policies))
+	static, staticErr := readStaticRetention(values)
+	return c.Retains, errors.Join(err, decodeErr, staticErr, json.Unmarshal(static, &c.policies))
 }
 
 // Retains reports whether a retention policy keeps the acknowledged messages of a topic.

@@ -42,15 +42,15 @@ const maxPartitionProperties = edge.MaxProperties / 2
 // none were ever set.
 func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[string]string, err error) {
 	key := keyPartitionProperties + base.String()
-	var bad error
+	var decodeErr error
 	err = c.store.ScanValues(key, func(found string, value []byte) bool {
 		if found == key { // the scan also matches longer keys
-			bad = json.Unmarshal(value, &properties)
+			decodeErr = json.Unmarshal(value, &properties)
 		}
 		return false
 	})
 	if err == nil {
-		err = bad
+		err = decodeErr
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: read properties of %s: %w", edge.ErrStorage, base, err)

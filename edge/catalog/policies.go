@@ -64,7 +64,7 @@ type Policies struct {
 
 	// Passthrough holds JSON values, by name, that the admin API stores and returns but that have
 	// no effect.
-	Noted *map[string]string `json:"noted,omitempty"`
+	Passthrough *map[string]string `json:"noted,omitempty"`
 }
 
 // BrokerScope is the scope of the policies that apply when a namespace sets none. Only
@@ -167,46 +167,46 @@ const (
 const keyPolicies = "catalog/policies/"
 
 // inherit returns a copy of a topic's policies with unset fields taken from its namespace.
-func (p *Policies) inherit(wide *Policies) *Policies {
+func (p *Policies) inherit(ns *Policies) *Policies {
 	m := *p
-	m.BacklogSize, m.BacklogAge = cmp.Or(p.BacklogSize, wide.BacklogSize), cmp.Or(p.BacklogAge, wide.BacklogAge)
-	m.Retention, m.TTL = cmp.Or(p.Retention, wide.Retention), cmp.Or(p.TTL, wide.TTL)
-	m.CompactionThreshold = cmp.Or(p.CompactionThreshold, wide.CompactionThreshold)
-	m.Deduplication = cmp.Or(p.Deduplication, wide.Deduplication)
-	m.Producers, m.Consumers = cmp.Or(p.Producers, wide.Producers), cmp.Or(p.Consumers, wide.Consumers)
-	m.ConsumersPerSubscription = cmp.Or(p.ConsumersPerSubscription, wide.ConsumersPerSubscription)
-	m.Subscriptions, m.Topics = cmp.Or(p.Subscriptions, wide.Subscriptions), wide.Topics
-	m.UnackedPerConsumer = cmp.Or(p.UnackedPerConsumer, wide.UnackedPerConsumer)
-	m.UnackedPerSubscription = cmp.Or(p.UnackedPerSubscription, wide.UnackedPerSubscription)
-	m.PublishRate = cmp.Or(p.PublishRate, wide.PublishRate)
-	m.SubscriptionTypes = cmp.Or(p.SubscriptionTypes, wide.SubscriptionTypes)
-	m.EncryptionRequired, m.DelayedDelivery = wide.EncryptionRequired, cmp.Or(p.DelayedDelivery, wide.DelayedDelivery)
-	m.DispatchRate = cmp.Or(p.DispatchRate, wide.DispatchRate)
-	m.SubscriptionRate = cmp.Or(p.SubscriptionRate, wide.SubscriptionRate)
-	m.ReplicatorRate, m.SubscribeRate = cmp.Or(p.ReplicatorRate, wide.ReplicatorRate), cmp.Or(p.SubscribeRate, wide.SubscribeRate)
-	m.SchemaStrategy = cmp.Or(p.SchemaStrategy, wide.SchemaStrategy)
-	m.SchemaAutoUpdateStrategy = wide.SchemaAutoUpdateStrategy
-	m.SchemaAutoUpdate, m.SchemaEnforced = wide.SchemaAutoUpdate, cmp.Or(p.SchemaEnforced, wide.SchemaEnforced)
-	m.AutoTopics, m.AutoSubscriptions = wide.AutoTopics, cmp.Or(p.AutoSubscriptions, wide.AutoSubscriptions)
-	m.InactiveTopics, m.SubscriptionExpiry = cmp.Or(p.InactiveTopics, wide.InactiveTopics), wide.SubscriptionExpiry
+	m.BacklogSize, m.BacklogAge = cmp.Or(p.BacklogSize, ns.BacklogSize), cmp.Or(p.BacklogAge, ns.BacklogAge)
+	m.Retention, m.TTL = cmp.Or(p.Retention, ns.Retention), cmp.Or(p.TTL, ns.TTL)
+	m.CompactionThreshold = cmp.Or(p.CompactionThreshold, ns.CompactionThreshold)
+	m.Deduplication = cmp.Or(p.Deduplication, ns.Deduplication)
+	m.Producers, m.Consumers = cmp.Or(p.Producers, ns.Producers), cmp.Or(p.Consumers, ns.Consumers)
+	m.ConsumersPerSubscription = cmp.Or(p.ConsumersPerSubscription, ns.ConsumersPerSubscription)
+	m.Subscriptions, m.Topics = cmp.Or(p.Subscriptions, ns.Subscriptions), ns.Topics
+	m.UnackedPerConsumer = cmp.Or(p.UnackedPerConsumer, ns.UnackedPerConsumer)
+	m.UnackedPerSubscription = cmp.Or(p.UnackedPerSubscription, ns.UnackedPerSubscription)
+	m.PublishRate = cmp.Or(p.PublishRate, ns.PublishRate)
+	m.SubscriptionTypes = cmp.Or(p.SubscriptionTypes, ns.SubscriptionTypes)
+	m.EncryptionRequired, m.DelayedDelivery = ns.EncryptionRequired, cmp.Or(p.DelayedDelivery, ns.DelayedDelivery)
+	m.DispatchRate = cmp.Or(p.DispatchRate, ns.DispatchRate)
+	m.SubscriptionRate = cmp.Or(p.SubscriptionRate, ns.SubscriptionRate)
+	m.ReplicatorRate, m.SubscribeRate = cmp.Or(p.ReplicatorRate, ns.ReplicatorRate), cmp.Or(p.SubscribeRate, ns.SubscribeRate)
+	m.SchemaStrategy = cmp.Or(p.SchemaStrategy, ns.SchemaStrategy)
+	m.SchemaAutoUpdateStrategy = ns.SchemaAutoUpdateStrategy
+	m.SchemaAutoUpdate, m.SchemaEnforced = ns.SchemaAutoUpdate, cmp.Or(p.SchemaEnforced, ns.SchemaEnforced)
+	m.AutoTopics, m.AutoSubscriptions = ns.AutoTopics, cmp.Or(p.AutoSubscriptions, ns.AutoSubscriptions)
+	m.InactiveTopics, m.SubscriptionExpiry = cmp.Or(p.InactiveTopics, ns.InactiveTopics), ns.SubscriptionExpiry
 	return &m
 }
 
 // EffectiveLimit returns the smaller of a policy limit and the broker's limit. A nil or
 // non-positive policy limit is ignored.
-func EffectiveLimit(set *int64, own int) int {
-	if set == nil || *set <= 0 {
-		return own
+func EffectiveLimit(policy *int64, brokerLimit int) int {
+	if policy == nil || *policy <= 0 {
+		return brokerLimit
 	}
-	return int(min(*set, int64(own)))
+	return int(min(*policy, int64(brokerLimit)))
 }
 
 // Policies returns the policies set directly on scope, a namespace or base topic name. It never
 // returns nil.
-func (c *Catalog) Policies(of string) *Policies {
+func (c *Catalog) Policies(scope string) *Policies {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return cmp.Or(c.policies[of], &emptyPolicies)
+	return cmp.Or(c.policies[scope], &emptyPolicies)
 }
 
 // emptyPolicies is shared by all scopes without policies. It is never modified.
@@ -216,59 +216,59 @@ var emptyPolicies Policies
 // share the value of their namespace.
 func (c *Catalog) Effective(name edge.TopicName) *Policies {
 	base, _ := name.Partition()
-	wide, own := c.Policies(name.NamespaceName()), c.Policies(base.String())
-	if own == &emptyPolicies {
-		return wide
+	ns, topic := c.Policies(name.NamespaceName()), c.Policies(base.String())
+	if topic == &emptyPolicies {
+		return ns
 	}
-	return own.inherit(wide)
+	return topic.inherit(ns)
 }
 
-func (c *Catalog) loadPolicies(of string, value []byte) error {
+func (c *Catalog) loadPolicies(scope string, value []byte) error {
 	p := &Policies{}
 	if err := json.Unmarshal(value, p); err != nil {
 		return err
 	}
-	c.policies[of] = p
+	c.policies[scope] = p
 	return nil
 }
 
 // UpdatePolicies applies change to a copy of the policies of scope and saves the result.
-func (c *Catalog) UpdatePolicies(ctx context.Context, of string, change func(*Policies) error) error {
+func (c *Catalog) UpdatePolicies(ctx context.Context, scope string, change func(*Policies) error) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
-	next := *c.Policies(of)
+	next := *c.Policies(scope)
 	if err := change(&next); err != nil {
 		return err
 	}
-	if len(keyPolicies)+len(of) > edge.MaxValueKey {
-		return fmt.Errorf("%w: cannot set policies: a name of %d bytes is too long", edge.ErrBadRequest, len(of))
+	if len(keyPolicies)+len(scope) > edge.MaxValueKey {
+		return fmt.Errorf("%w: cannot set policies: a name of %d bytes is too long", edge.ErrBadRequest, len(scope))
 	}
-	stored, err := c.withoutStatic(of, next)
+	stored, err := c.withoutStatic(scope, next)
 	if err != nil {
 		return err
 	}
 	raw, err := json.Marshal(&stored)
 	if err != nil {
-		return fmt.Errorf("encode policies of %s: %w", of, err)
+		return fmt.Errorf("encode policies of %s: %w", scope, err)
 	}
 	if next == emptyPolicies {
-		return c.put(ctx, keyPolicies+of, nil, func() { delete(c.policies, of) })
+		return c.put(ctx, keyPolicies+scope, nil, func() { delete(c.policies, scope) })
 	}
 	c.mu.RLock()
-	n, known := len(c.policies), c.policies[of] != nil
+	n, known := len(c.policies), c.policies[scope] != nil
 	c.mu.RUnlock()
 	if !known && n >= maxPolicyOwners || len(raw) > maxPolicyBytes {
 		return fmt.Errorf("%w: too many or too large policies: %d namespaces and topics have policies, and these are %d bytes", edge.ErrLimit, n, len(raw))
 	}
-	return c.put(ctx, keyPolicies+of, raw, func() { c.policies[of] = &next })
+	return c.put(ctx, keyPolicies+scope, raw, func() { c.policies[scope] = &next })
 }
 
 // DeletePolicies removes the policies of a namespace or topic that is being deleted.
-func (c *Catalog) DeletePolicies(ctx context.Context, of string) error {
-	if c.Policies(of) == &emptyPolicies {
+func (c *Catalog) DeletePolicies(ctx context.Context, scope string) error {
+	if c.Policies(scope) == &emptyPolicies {
 		return nil
 	}
-	return c.UpdatePolicies(ctx, of, func(p *Policies) error { *p = Policies{}; return nil })
+	return c.UpdatePolicies(ctx, scope, func(p *Policies) error { *p = Policies{}; return nil })
 }
 
 // SubscribeRate limits how often one consumer may subscribe to a topic per period. <= 0 means no

@@ -68,13 +68,13 @@ func LoadRoleQuota(auth *Authorizer, limits RoleLimits, exists func(edge.TopicNa
 	var stale []string
 	err := auth.catalog.store.ScanValues(keyOwner, func(key string, value []byte) bool {
 		var role, topic string
-		var what Resource
-		_, err := fmt.Sscanf(string(value), "%q %q %q", &role, &topic, &what.Subscription)
+		var res Resource
+		_, err := fmt.Sscanf(string(value), "%q %q %q", &role, &topic, &res.Subscription)
 		if err == nil {
-			what.Topic, err = edge.ParseTopicName(topic)
+			res.Topic, err = edge.ParseTopicName(topic)
 		}
-		if err == nil && exists(what.Topic) {
-			q.addLocked(what, role)
+		if err == nil && exists(res.Topic) {
+			q.addLocked(res, role)
 		} else {
 			stale = append(stale, key)
 		}
@@ -103,68 +103,68 @@ func (q *RoleQuota) CheckTopics(ctx context.Context, topics int) error {
 }
 
 func (q *RoleQuota) checkLocked(a quotaKey, more int) error {
-	most, of := q.limits.Topics, "topics"
+	limit, kind := q.limits.Topics, "topics"
 	if a.subscriptions {
-		most, of = q.limits.Subscriptions, "subscriptions"
+		limit, kind = q.limits.Subscriptions, "subscriptions"
 	}
-	if q.counts[a]+more > most {
-		return edge.WithHint(edge.ErrLimit, "Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", a.role, q.counts[a], most, of)
+	if q.counts[a]+more > limit {
+		return edge.WithHint(edge.ErrLimit, "Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", a.role, q.counts[a], limit, kind)
 	}
 	return nil
 }
 
 // Acquire charges a resource that is about to be created to the role in ctx. The error wraps
 // edge.ErrLimit if the role is at its limit.
-func (q *RoleQuota) Acquire(ctx context.Context, what Resource) error {
+func (q *RoleQuota) Acquire(ctx context.Context, res Resource) error {
 	role := RoleFrom(ctx)
 	if q.auth.IsSuperuser(role) {
 		return nil
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.removeLocked(what) // a crash may have left a stale record
-	if err := q.checkLocked(quotaKey{role, what.Subscription != ""}, 1); err != nil {
+	q.removeLocked(res) // a crash may have left a stale record
+	if err := q.checkLocked(quotaKey{role, res.Subscription != ""}, 1); err != nil {
 		return err
 	}
-	q.addLocked(what, role)
-	if what.Topic.IsPersistent() {
-		q.save(what.key(), fmt.Appendf(nil, "%q %q %q", role, what.Topic.String(), what.Subscription))
+	q.addLocked(res, role)
+	if res.Topic.IsPersistent() {
+		q.save(res.key(), fmt.Appendf(nil, "%q %q %q", role, res.Topic.String(), res.Subscription))
 	}
 	return nil
 }
 
-func (q *RoleQuota) addLocked(what Resource, role string) {
-	q.owners[what] = role
-	q.counts[quotaKey{role, what.Subscription != ""}]++
+func (q *RoleQuota) addLocked(res Resource, role string) {
+	q.owners[res] = role
+	q.counts[quotaKey{role, res.Subscription != ""}]++
 }
 
 // Release removes the charge for a deleted resource. Releasing a topic also releases its
 // subscriptions.
-func (q *RoleQuota) Release(what Resource) {
+func (q *RoleQuota) Release(res Resource) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if what.Subscription != "" {
-		q.removeLocked(what)
+	if res.Subscription != "" {
+		q.removeLocked(res)
 		return
 	}
-	for each := range q.owners {
-		if each.Topic == what.Topic {
-			q.removeLocked(each)
+	for owned := range q.owners {
+		if owned.Topic == res.Topic {
+			q.removeLocked(owned)
 		}
 	}
 }
 
-func (q *RoleQuota) removeLocked(what Resource) {
-	role, ok := q.owners[what]
+func (q *RoleQuota) removeLocked(res Resource) {
+	role, ok := q.owners[res]
 	if !ok {
 		return
 	}
-	delete(q.owners, what)
-	a := quotaKey{role, what.Subscription != ""}
+	delete(q.owners, res)
+	a := quotaKey{role, res.Subscription != ""}
 	if q.counts[a]--; q.counts[a] == 0 {
 		delete(q.counts, a)
 	}
-	if what.Topic.IsPersistent() {
-		q.save(what.key(), nil)
+	if res.Topic.IsPersistent() {
+		q.save(res.key(), nil)
 	}
 }

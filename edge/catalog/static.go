@@ -34,9 +34,9 @@ func (c *Catalog) ApplyStatic(ctx context.Context, namespaces map[string]*Polici
 			retentions[ns] = &Policies{Retention: f.Retention}
 		}
 	}
-	now, _ := json.Marshal(retentions) // cannot fail
-	if was, _ := readStaticRetention(c.store); !bytes.Equal(was, now) {
-		err = errors.Join(err, c.put(ctx, keyStaticRetention, now, func() {}))
+	encoded, _ := json.Marshal(retentions) // cannot fail
+	if stored, _ := readStaticRetention(c.store); !bytes.Equal(stored, encoded) {
+		err = errors.Join(err, c.put(ctx, keyStaticRetention, encoded, func() {}))
 	}
 	return err
 }
@@ -53,29 +53,29 @@ func readStaticRetention(values edge.KV) (raw []byte, err error) {
 
 // withoutStatic returns p as it is stored, without the static overlay. It fails if p changes a
 // static value.
-func (c *Catalog) withoutStatic(of string, p Policies) (Policies, error) {
-	f, under := c.static[of], c.shadowed[of]
+func (c *Catalog) withoutStatic(scope string, p Policies) (Policies, error) {
+	f, shadowed := c.static[scope], c.shadowed[scope]
 	if f == nil {
 		return p, nil
 	}
-	key := cmp.Or(restoreShadowed(&p.TTL, f.TTL, under.TTL, "ttl"), restoreShadowed(&p.Retention, f.Retention, under.Retention, "retention"),
-		restoreShadowed(&p.BacklogSize, f.BacklogSize, under.BacklogSize, "quota"), restoreShadowed(&p.Deduplication, f.Deduplication, under.Deduplication, "deduplication"))
+	key := cmp.Or(restoreShadowed(&p.TTL, f.TTL, shadowed.TTL, "ttl"), restoreShadowed(&p.Retention, f.Retention, shadowed.Retention, "retention"),
+		restoreShadowed(&p.BacklogSize, f.BacklogSize, shadowed.BacklogSize, "quota"), restoreShadowed(&p.Deduplication, f.Deduplication, shadowed.Deduplication, "deduplication"))
 	if key != "" {
-		return p, edge.WithHint(edge.ErrNotAllowed, "The %s of %s is set in the configuration file, under namespaces: change it there", key, of)
+		return p, edge.WithHint(edge.ErrNotAllowed, "The %s of %s is set in the configuration file, under namespaces: change it there", key, scope)
 	}
 	return p, nil
 }
 
 // restoreShadowed replaces a static value in field with the stored value that it shadows. It
 // returns key if the field no longer has the static value, and otherwise "".
-func restoreShadowed[T comparable](field **T, fixed, under *T, key string) string {
-	if fixed == nil {
+func restoreShadowed[T comparable](field **T, static, shadowed *T, key string) string {
+	if static == nil {
 		return ""
 	}
-	if *field == nil || **field != *fixed {
+	if *field == nil || **field != *static {
 		return key
 	}
-	*field = under
+	*field = shadowed
 	return ""
 }
 

@@ -27,7 +27,7 @@ type Config struct {
 }
 
 const (
-	keyTimes = "catalog/times"
+	keyState = "catalog/times"
 
 	// stepTolerance is the largest change of the wall clock, in ms, that is not reported as a step.
 	stepTolerance = 2_000
@@ -73,29 +73,29 @@ type Monitor struct {
 
 // Load reads the last known time and the boot records from a store and checks the clock
 // against them. The caller must call Check every few seconds.
-func Load(values edge.KV, o Config) (*Monitor, error) {
-	if o.SinceBoot == nil {
-		began := o.Now()
-		o.SinceBoot = func() time.Duration { return o.Now().Sub(began) }
+func Load(values edge.KV, cfg Config) (*Monitor, error) {
+	if cfg.SinceBoot == nil {
+		began := cfg.Now()
+		cfg.SinceBoot = func() time.Duration { return cfg.Now().Sub(began) }
 	}
-	m := &Monitor{cfg: o, store: values}
-	var bad error
-	err := values.ScanValues(keyTimes, func(_ string, value []byte) bool {
-		bad = m.decode(value)
+	m := &Monitor{cfg: cfg, store: values}
+	var decodeErr error
+	err := values.ScanValues(keyState, func(_ string, value []byte) bool {
+		decodeErr = m.decode(value)
 		return false
 	})
 	if err != nil {
 		return nil, err
 	}
-	if bad != nil {
-		o.Logger.Warn("stored clock state is corrupt; resetting it", "error", bad)
+	if decodeErr != nil {
+		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "error", decodeErr)
 		m.lastKnown, m.boots = 0, nil
 	}
 	wall, up := m.read()
 	m.bootTime = wall - up.Milliseconds()
 	m.evaluateLocked(wall, up, m.synchronized())
 	if !m.status.Trusted {
-		o.Logger.Warn("wall clock is not trusted", "reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
+		cfg.Logger.Warn("wall clock is not trusted", "reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 	return m, nil
 }
@@ -114,8 +114,8 @@ func (m *Monitor) Check() {
 	wall, up := m.read()
 	step := wall - up.Milliseconds() - m.bootTime
 	m.bootTime += step
-	moved := step > stepTolerance || step < -stepTolerance
-	if moved {
+	stepped := step > stepTolerance || step < -stepTolerance
+	if stepped {
 		m.status.Steps++
 		m.status.LastStep = milliseconds(step)
 		m.cfg.Logger.Warn("wall clock was stepped", "by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
@@ -130,7 +130,7 @@ func (m *Monitor) Check() {
 	if due {
 		m.save()
 	}
-	if moved && m.cfg.OnStep != nil {
+	if stepped && m.cfg.OnStep != nil {
 		m.cfg.OnStep()
 	}
 }
@@ -162,7 +162,7 @@ func (m *Monitor) save() {
 	m.mu.Lock()
 	value := m.encodeLocked()
 	m.mu.Unlock()
-	m.store.PutValue(keyTimes, value, m.onSaved)
+	m.store.PutValue(keyState, value, m.onSaved)
 }
 
 // onSaved runs on the store's goroutine. A failed save is retried at the next interval.
@@ -213,11 +213,11 @@ func milliseconds(n int64) time.Duration { return time.Duration(n) * time.Millis
 // the current one last. IDs are 8 bytes, little-endian; times are varints.
 func (m *Monitor) encodeLocked() []byte {
 	b := binary.AppendVarint(nil, m.lastKnown)
-	starts := m.boots
+	boots := m.boots
 	if m.cfg.Boot != 0 {
-		starts = append(starts[max(0, len(starts)-maxBoots+1):len(starts):len(starts)], bootRecord{m.cfg.Boot, m.bootTime})
+		boots = append(boots[max(0, len(boots)-maxBoots+1):len(boots):len(boots)], bootRecord{m.cfg.Boot, m.bootTime})
 	}
-	for _, s := range starts {
+	for _, s := range boots {
 		b = binary.LittleEndian.AppendUint64(b, s.boot)
 		b = binary.AppendVarint(b, s.time)
 	}
@@ -247,23 +247,23 @@ func (m *Monitor) decode(b []byte) error {
 }
 
 // Stamp sets the receive time of an entry, with the uptime and boot ID that can correct it later.
-func (m *Monitor) Stamp(f *edge.EntryMetadata) {
+func (m *Monitor) Stamp(meta *edge.EntryMetadata) {
 	wall, up := m.read()
-	f.ReceiveTime, f.ReceiveMono, f.Boot = wall, up.Milliseconds(), m.cfg.Boot
+	meta.ReceiveTime, meta.ReceiveMono, meta.Boot = wall, up.Milliseconds(), m.cfg.Boot
 }
 
 // ReceivedAt returns the receive time of an entry in Unix ms, corrected by the known time of its
 // boot. It does not read the clock.
-func (m *Monitor) ReceivedAt(f *edge.EntryMetadata) int64 {
+func (m *Monitor) ReceivedAt(meta *edge.EntryMetadata) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if f.Boot != m.cfg.Boot || f.Boot == 0 || f.ReceiveMono <= 0 {
-		return correctedReceiveTime(m.boots, f)
+	if meta.Boot != m.cfg.Boot || meta.Boot == 0 || meta.ReceiveMono <= 0 {
+		return correctedReceiveTime(m.boots, meta)
 	}
 	if m.status.Lost {
-		return f.ReceiveTime
+		return meta.ReceiveTime
 	}
-	return m.bootTime + f.ReceiveMono
+	return m.bootTime + meta.ReceiveMono
 }
 
 // Trust declares the wall clock correct. An operator needs it when a clock that was ahead was
@@ -302,14 +302,14 @@ func (m *Monitor) Now() Timestamp {
 
 // Since returns the time elapsed since t, or false if that is uncertain. Across a reboot it
 // requires a synchronized clock.
-func (m *Monitor) Since(i Timestamp) (time.Duration, bool) {
+func (m *Monitor) Since(t Timestamp) (time.Duration, bool) {
 	now := m.Now()
-	passed := now.Up - i.Up
-	if i.Boot != now.Boot {
+	passed := now.Up - t.Up
+	if t.Boot != now.Boot {
 		if !m.synchronized() {
 			return 0, false
 		}
-		passed = now.Wall - m.ReceivedAt(&edge.EntryMetadata{ReceiveTime: i.Wall, ReceiveMono: i.Up, Boot: i.Boot})
+		passed = now.Wall - m.ReceivedAt(&edge.EntryMetadata{ReceiveTime: t.Wall, ReceiveMono: t.Up, Boot: t.Boot})
 	}
-	return milliseconds(passed), i != Timestamp{} && passed >= 0
+	return milliseconds(passed), t != Timestamp{} && passed >= 0
 }

@@ -21,31 +21,31 @@ type Snapshot struct {
 
 // Age returns the time since an entry was received, in ms. If that is uncertain it returns a lower
 // bound, so that nothing expires early.
-func (m *Snapshot) Age(f *edge.EntryMetadata) int64 {
-	stamped := f.Boot != 0 && f.ReceiveMono > 0
-	if stamped && f.Boot == m.boot {
-		return max(m.uptime-f.ReceiveMono, 0)
+func (s *Snapshot) Age(meta *edge.EntryMetadata) int64 {
+	stamped := meta.Boot != 0 && meta.ReceiveMono > 0
+	if stamped && meta.Boot == s.boot {
+		return max(s.uptime-meta.ReceiveMono, 0)
 	}
-	least := int64(0)
-	if stamped && m.boot != 0 {
-		least = m.uptime // the entry predates this boot
+	minAge := int64(0)
+	if stamped && s.boot != 0 {
+		minAge = s.uptime // the entry predates this boot
 	}
-	received := correctedReceiveTime(m.boots, f)
-	if !m.trusted || received < m.floor || received > m.Wall {
-		return least
+	received := correctedReceiveTime(s.boots, meta)
+	if !s.trusted || received < s.floor || received > s.Wall {
+		return minAge
 	}
-	return max(m.Wall-received, least)
+	return max(s.Wall-received, minAge)
 }
 
 // correctedReceiveTime returns the receive time of an entry in Unix ms, corrected by the record of
 // its boot if there is one.
-func correctedReceiveTime(earlier []bootRecord, f *edge.EntryMetadata) int64 {
-	if f.Boot != 0 && f.ReceiveMono > 0 {
+func correctedReceiveTime(earlier []bootRecord, meta *edge.EntryMetadata) int64 {
+	if meta.Boot != 0 && meta.ReceiveMono > 0 {
 		for i := len(earlier) - 1; i >= 0; i-- {
-			if earlier[i].boot == f.Boot {
-				return earlier[i].time + f.ReceiveMono
+			if earlier[i].boot == meta.Boot {
+				return earlier[i].time + meta.ReceiveMono
 			}
 		}
 	}
-	return f.ReceiveTime
+	return meta.ReceiveTime
 }

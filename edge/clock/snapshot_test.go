@@ -11,7 +11,7 @@ const (
 	today = int64(2_000_000_000_000)
 )
 
-func TestAgesGoByTheMachinesOwnTime(t *testing.T) {
+func TestAgeIsRobustAgainstWrongWallClock(t *testing.T) {
 	now := Snapshot{
 		Wall: today, uptime: 7_200_000, boot: 9, floor: today - 1000*day, trusted: true,
 		boots: []bootRecord{{boot: 7, time: today - 10*day}, {boot: 8, time: today - 5*day}},

@@ -98,10 +98,12 @@ func (st *poolState) borrowed() int64 {
 }
 
 // UnderPressure reports whether objects have borrowed more than half of the pool.
-func (l *Limiter) UnderPressure(s Pool) bool { return l.pools[s].borrowed() > l.pools[s].limit/2 }
+func (l *Limiter) UnderPressure(pool Pool) bool {
+	return l.pools[pool].borrowed() > l.pools[pool].limit/2
+}
 
 // IsLarge reports whether a request for n bytes counts as large: more than a quarter of the pool.
-func (l *Limiter) IsLarge(s Pool, n int64) bool { return l.pools[s].isLarge(n) }
+func (l *Limiter) IsLarge(pool Pool, n int64) bool { return l.pools[pool].isLarge(n) }
 
 // Lease is a reservation of bytes in a Pool. The zero value holds nothing.
 type Lease struct {
@@ -147,8 +149,8 @@ func (lease *Lease) GrowTo(n int64) {
 // ctx.Err(). A request larger than the pool is granted when the pool is unused, so that a small
 // broker can still handle the largest message. A large request (see IsLarge) must leave a quarter
 // of the pool free, and small requests may overtake it while another large lease is held.
-func (l *Limiter) Acquire(ctx context.Context, s Pool, n int64) (Lease, error) {
-	st := &l.pools[s]
+func (l *Limiter) Acquire(ctx context.Context, pool Pool, n int64) (Lease, error) {
+	st := &l.pools[pool]
 	st.mu.Lock()
 	if st.canGrantNow(n) {
 		defer st.mu.Unlock()
@@ -166,8 +168,8 @@ func (l *Limiter) Acquire(ctx context.Context, s Pool, n int64) (Lease, error) {
 }
 
 // TryAcquire is like Acquire, but returns false instead of blocking.
-func (l *Limiter) TryAcquire(s Pool, n int64) (Lease, bool) {
-	st := &l.pools[s]
+func (l *Limiter) TryAcquire(pool Pool, n int64) (Lease, bool) {
+	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if !st.canGrantNow(n) {
@@ -178,24 +180,24 @@ func (l *Limiter) TryAcquire(s Pool, n int64) (Lease, bool) {
 
 // ForceAcquire reserves n bytes without blocking, even above the pool's limit. It is for a single
 // caller that cannot release memory until it gets more.
-func (l *Limiter) ForceAcquire(s Pool, n int64) Lease {
-	lease := Lease{pool: &l.pools[s]}
+func (l *Limiter) ForceAcquire(pool Pool, n int64) Lease {
+	lease := Lease{pool: &l.pools[pool]}
 	lease.GrowTo(n)
 	return lease
 }
 
 // Contended reports whether a caller is waiting for the pool. Holders of idle leases should then
 // release them.
-func (l *Limiter) Contended(s Pool) bool {
-	st := &l.pools[s]
+func (l *Limiter) Contended(pool Pool) bool {
+	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return len(st.waiters) > 0
 }
 
 // Usage returns the reserved bytes and the limit of a pool.
-func (l *Limiter) Usage(s Pool) (used, limit int64) {
-	st := &l.pools[s]
+func (l *Limiter) Usage(pool Pool) (used, limit int64) {
+	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.used, st.limit

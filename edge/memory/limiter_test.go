@@ -125,20 +125,20 @@ func TestAcquireCanceled(t *testing.T) {
 		l := NewLimiter(5600)
 		held := mustAcquire(t, l, 1000)
 		ctx, cancel := context.WithCancel(t.Context())
-		gaveUp := make(chan error, 1)
+		canceled := make(chan error, 1)
 		go func() {
 			_, err := l.Acquire(ctx, PoolPublish, 1100)
-			gaveUp <- err
+			canceled <- err
 		}()
 		synctest.Wait()
-		behind := make(chan Lease, 1)
-		go func() { lease, _ := l.Acquire(t.Context(), PoolPublish, 200); behind <- lease }()
+		next := make(chan Lease, 1)
+		go func() { lease, _ := l.Acquire(t.Context(), PoolPublish, 200); next <- lease }()
 		synctest.Wait()
 		cancel()
-		if err := <-gaveUp; !errors.Is(err, context.Canceled) {
+		if err := <-canceled; !errors.Is(err, context.Canceled) {
 			t.Errorf("canceled Acquire returned %v, want context.Canceled", err)
 		}
-		if lease := <-behind; lease.Bytes() != 200 || used(l) != 1200 {
+		if lease := <-next; lease.Bytes() != 200 || used(l) != 1200 {
 			t.Errorf("the next waiter got %d bytes with %d used, want 200 and 1200", lease.Bytes(), used(l))
 		} else {
 			lease.Release()
@@ -256,11 +256,11 @@ func TestLeaseJoin(t *testing.T) {
 func TestLeaseJoinOrRelease(t *testing.T) {
 	l := NewLimiter(32 << 20)
 	var all Lease
-	for _, wish := range []struct {
+	for _, req := range []struct {
 		share Pool
 		n     int64
 	}{{PoolUplink, 0}, {PoolUplink, 100}, {PoolRead, 200}, {PoolUplink, 2 << 20}, {PoolUplink, 300}} {
-		lease, _ := l.TryAcquire(wish.share, wish.n)
+		lease, _ := l.TryAcquire(req.share, req.n)
 		all.JoinOrRelease(lease)
 		all.JoinOrRelease(Lease{})
 	}

@@ -72,7 +72,7 @@ func checkSchemaSize(s *edge.Schema) error {
 
 // withVersions calls fn with all versions of a topic's schema, including deletions. Only one call
 // runs at a time, because the list and the parsed schemas are large.
-func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, look func(list []edge.Schema) error) error {
+func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, fn func(list []edge.Schema) error) error {
 	select {
 	case r.readSem <- struct{}{}:
 		defer func() { <-r.readSem }()
@@ -84,21 +84,21 @@ func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, look f
 	if err != nil {
 		return err
 	}
-	return look(list)
+	return fn(list)
 }
 
 // readVersions reads all versions of a topic's schema from the store.
 func (r *Registry) readVersions(base edge.TopicName) (list []edge.Schema, err error) {
 	key := keySchema + base.String()
-	var bad error
+	var decodeErr error
 	err = r.cfg.Store.ScanValues(key, func(found string, value []byte) bool {
 		if found == key { // the scan also matches longer keys
-			bad = json.Unmarshal(value, &list)
+			decodeErr = json.Unmarshal(value, &list)
 		}
 		return false
 	})
-	if err == nil && bad != nil {
-		err = bad
+	if err == nil && decodeErr != nil {
+		err = decodeErr
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: read schemas of %s: %w", edge.ErrStorage, base, err)

@@ -119,7 +119,7 @@ type Env struct {
 	archive      totalsArchive
 	duplicates   atomic.Int64 // messages dropped by deduplication
 	evictedNames atomic.Int64 // producer names whose deduplication state was dropped because of a limit
-	pauses       [edge.PauseReasons]atomic.Int64
+	pauses       [edge.NumPauseReasons]atomic.Int64
 
 	logLimiter listener.LogLimiter
 }

@@ -230,7 +230,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 			}
 		}
 	}
-	messages := ledgers.MessagesBehind(first.Before(), index) - acked
+	messages := ledgers.MessagesAfter(first.Before(), index) - acked
 	if all := ledgers.EntriesBetween(first.Before(), ledgers.End()); entries < all {
 		messages = int64(float64(messages) * float64(entries) / float64(all))
 	}

@@ -139,7 +139,7 @@ func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.Subscr
 	}
 	st.Missing, st.Gaps = s.gaps.reported, len(s.cursor.Gaps)
 	if st.Gaps > 0 {
-		st.BehindGaps = s.cursor.Gaps[st.Gaps-1].Last + 1
+		st.GapsEnd = s.cursor.Gaps[st.Gaps-1].Last + 1
 	}
 	s.cursor.Gaps.Count(&st.Missing)
 	s.dispatcher.FillStats(&st)
@@ -185,7 +185,7 @@ type Counters struct {
 	// EvictedProducerNames counts unused names whose deduplication state was dropped because of a limit.
 	EvictedProducerNames int64
 	// Pauses counts how often delivery was paused, by reason.
-	Pauses [edge.PauseReasons]int64
+	Pauses [edge.NumPauseReasons]int64
 }
 
 // Counters returns the current counters. It takes no lock.
@@ -213,7 +213,7 @@ type Gauges struct {
 	// SystemProducers and SystemConsumers are the part of Producers and Consumers that belongs to the broker.
 	SystemProducers, SystemConsumers int
 	// Paused counts the subscriptions whose delivery is paused, by reason.
-	Paused [edge.PauseReasons]int
+	Paused [edge.NumPauseReasons]int
 }
 
 // Measure returns the gauges of topics. It locks each topic and subscription briefly.

@@ -194,10 +194,10 @@ func (b *Buffer) Trim(start edge.Position) {
 
 // Encode returns the aborted transactions as base64 text.
 func (b *Buffer) Encode() string {
-	runs := b.abortedRanges.All()
-	v := binary.AppendUvarint(nil, uint64(len(runs)))
+	ranges := b.abortedRanges.All()
+	v := binary.AppendUvarint(nil, uint64(len(ranges)))
 	var last edge.Position
-	for _, r := range runs {
+	for _, r := range ranges {
 		v = appendDelta(v, last, r.Start())
 		v = binary.AppendUvarint(v, uint64(r.Len()))
 		last = r.End()
@@ -237,7 +237,7 @@ func (b *Buffer) Decode(text string) error {
 	}
 	r := deltaReader{b: raw}
 	var last edge.Position
-	for n := r.uvarint(); n > 0 && !r.bad; n-- {
+	for n := r.uvarint(); n > 0 && !r.failed; n-- {
 		first := r.position(last)
 		length := int64(r.uvarint())
 		last = edge.Position{Ledger: first.Ledger, Entry: first.Entry + length - 1}
@@ -247,7 +247,7 @@ func (b *Buffer) Decode(text string) error {
 		b.abortedRanges.AddRange(edge.EntryRange{Ledger: first.Ledger, First: first.Entry, Last: last.Entry})
 	}
 	last = edge.Position{}
-	for len(r.b) > 0 && !r.bad {
+	for len(r.b) > 0 && !r.failed {
 		id := edge.TxnID{Most: r.uvarint(), Least: r.uvarint()}
 		first := r.position(last)
 		if b.abortedIDs == nil {
@@ -256,7 +256,7 @@ func (b *Buffer) Decode(text string) error {
 		b.abortedIDs[id] = edge.Range{First: first, Last: r.position(first)}
 		last = first
 	}
-	if r.bad {
+	if r.failed {
 		return errCorruptAborted
 	}
 	return nil
@@ -264,21 +264,21 @@ func (b *Buffer) Decode(text string) error {
 
 // deltaReader reads what appendDelta wrote.
 type deltaReader struct {
-	b   []byte
-	bad bool
+	b      []byte
+	failed bool
 }
 
 func (r *deltaReader) uvarint() uint64 {
 	v, n := binary.Uvarint(r.b)
 	r.b = r.b[max(n, 0):]
-	r.bad = r.bad || n <= 0
+	r.failed = r.failed || n <= 0
 	return v
 }
 
 func (r *deltaReader) varint() int64 {
 	v, n := binary.Varint(r.b)
 	r.b = r.b[max(n, 0):]
-	r.bad = r.bad || n <= 0
+	r.failed = r.failed || n <= 0
 	return v
 }
 

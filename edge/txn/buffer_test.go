@@ -10,18 +10,18 @@ import (
 
 // bufferEntry is an entry in a bufferModel.
 type bufferEntry struct {
-	at    edge.Position
-	facts edge.EntryMetadata
+	at   edge.Position
+	meta edge.EntryMetadata
 }
 
 // bufferModel is a naive Buffer that scans all entries.
-type bufferTwin struct {
+type bufferModel struct {
 	entries []bufferEntry
 	begun   map[edge.TxnID]edge.Position // end of the topic at the first BeginAppend
 	aborted map[edge.TxnID]bool
 }
 
-func (w *bufferTwin) end() edge.Position {
+func (w *bufferModel) end() edge.Position {
 	end := edge.Position{Ledger: 1, Entry: -1}
 	for _, e := range w.entries {
 		end = e.at
@@ -29,9 +29,9 @@ func (w *bufferTwin) end() edge.Position {
 	return end
 }
 
-func (w *bufferTwin) last(upTo edge.Position) (last EntryInfo) {
+func (w *bufferModel) last(upTo edge.Position) (last EntryInfo) {
 	for _, e := range w.entries {
-		if !upTo.Less(e.at) && e.facts.Marker == 0 {
+		if !upTo.Less(e.at) && e.meta.Marker == 0 {
 			last.Position = e.at
 		}
 	}
@@ -39,11 +39,11 @@ func (w *bufferTwin) last(upTo edge.Position) (last EntryInfo) {
 }
 
 // limit returns the expected ReadLimit.
-func (w *bufferTwin) limit() edge.Position {
+func (w *bufferModel) limit() edge.Position {
 	limit := w.end()
 	for id, end := range w.begun {
 		for _, e := range w.entries {
-			if e.facts.InTxn && e.facts.Txn == id && e.facts.Marker == 0 {
+			if e.meta.InTxn && e.meta.Txn == id && e.meta.Marker == 0 {
 				end = e.at.Before()
 				break
 			}
@@ -53,19 +53,19 @@ func (w *bufferTwin) limit() edge.Position {
 	return limit
 }
 
-func TestTxnBufferTwin(t *testing.T) {
+func TestBufferAgainstModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rnd := rand.New(rand.NewPCG(seed, 7))
-		b, w := &Buffer{}, &bufferTwin{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
+		b, w := &Buffer{}, &bufferModel{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
 		next, ledger, entry := uint64(0), int64(1), int64(-1)
-		flying := map[edge.TxnID]int{}
-		place := func(f edge.EntryMetadata) edge.Position {
+		inFlight := map[edge.TxnID]int{}
+		index := func(f edge.EntryMetadata) edge.Position {
 			if rnd.IntN(12) == 0 {
 				ledger, entry = ledger+1+rnd.Int64N(3), -1
 			}
 			entry++
 			p := edge.Position{Ledger: ledger, Entry: entry}
-			w.entries = append(w.entries, bufferEntry{at: p, facts: f})
+			w.entries = append(w.entries, bufferEntry{at: p, meta: f})
 			return p
 		}
 		for range 120 {
@@ -76,42 +76,42 @@ func TestTxnBufferTwin(t *testing.T) {
 			slices.SortFunc(ids, func(x, y edge.TxnID) int { return int(x.Least) - int(y.Least) })
 			switch op := rnd.IntN(10); {
 			case op < 2: // a plain entry
-				place(edge.EntryMetadata{})
+				index(edge.EntryMetadata{})
 			case op < 4 || len(ids) == 0: // a transaction publishes for the first time
 				id := edge.TxnID{Most: next % 2, Least: next}
 				next++
 				b.BeginAppend(id, w.end(), w.last(w.end()))
 				w.begun[id] = w.end()
-				flying[id]++
+				inFlight[id]++
 			case op < 7: // an append succeeds
 				id := ids[rnd.IntN(len(ids))]
-				if flying[id] == 0 || rnd.IntN(3) == 0 {
+				if inFlight[id] == 0 || rnd.IntN(3) == 0 {
 					b.BeginAppend(id, w.end(), w.last(w.end()))
-					flying[id]++
+					inFlight[id]++
 				}
-				flying[id]--
+				inFlight[id]--
 				last := w.last(w.end())
-				b.Appended(id, place(edge.EntryMetadata{InTxn: true, Txn: id}), last)
+				b.Appended(id, index(edge.EntryMetadata{InTxn: true, Txn: id}), last)
 			case op == 7: // an append fails
 				id := ids[rnd.IntN(len(ids))]
-				if flying[id] == 0 {
+				if inFlight[id] == 0 {
 					continue
 				}
-				flying[id]--
+				inFlight[id]--
 				b.AppendFailed(id)
-				some := slices.ContainsFunc(w.entries, func(e bufferEntry) bool { return e.facts.InTxn && e.facts.Txn == id })
-				if flying[id] == 0 && !some {
+				some := slices.ContainsFunc(w.entries, func(e bufferEntry) bool { return e.meta.InTxn && e.meta.Txn == id })
+				if inFlight[id] == 0 && !some {
 					delete(w.begun, id)
 				}
 			default: // a transaction ends
 				id := ids[rnd.IntN(len(ids))]
-				if flying[id] > 0 {
+				if inFlight[id] > 0 {
 					continue
 				}
 				if rnd.IntN(2) == 0 {
 					b.Abort(id)
 					w.aborted[id] = true
-					b.AbortMarkerStored(place(edge.EntryMetadata{InTxn: true, Txn: id, Marker: MarkerAbort}))
+					b.AbortMarkerStored(index(edge.EntryMetadata{InTxn: true, Txn: id, Marker: MarkerAbort}))
 				}
 				b.End(id)
 				delete(w.begun, id)
@@ -128,7 +128,7 @@ func TestTxnBufferTwin(t *testing.T) {
 	}
 }
 
-func (w *bufferTwin) check(t *testing.T, seed uint64, b *Buffer) {
+func (w *bufferModel) check(t *testing.T, seed uint64, b *Buffer) {
 	t.Helper()
 	if got, want := b.ReadLimit(w.end()), w.limit(); got != want {
 		t.Fatalf("seed %d: ReadLimit() = %v, want %v", seed, got, want)
@@ -137,14 +137,14 @@ func (w *bufferTwin) check(t *testing.T, seed uint64, b *Buffer) {
 		t.Fatalf("seed %d: LastVisible() = %v, want %v", seed, got.Position, w.last(w.limit()).Position)
 	}
 	for _, e := range w.entries {
-		want := e.facts.InTxn && e.facts.Marker == 0 && w.aborted[e.facts.Txn]
-		if got := b.IsAborted(e.at, &e.facts); got != want && e.facts.Marker == 0 {
+		want := e.meta.InTxn && e.meta.Marker == 0 && w.aborted[e.meta.Txn]
+		if got := b.IsAborted(e.at, &e.meta); got != want && e.meta.Marker == 0 {
 			t.Fatalf("seed %d: IsAborted(%v) = %t, want %t", seed, e.at, got, want)
 		}
 	}
 }
 
-func TestAbortedNeighboursAreOne(t *testing.T) {
+func TestAdjacentAbortedTransactionsMerge(t *testing.T) {
 	b := &Buffer{}
 	at := int64(0)
 	entry := func(id edge.TxnID) {
@@ -183,7 +183,7 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 	}
 }
 
-func TestAbortedThatIsDamagedIsRefused(t *testing.T) {
+func TestDecodeRejectsCorruptInput(t *testing.T) {
 	whole := &Buffer{abortedIDs: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{Ledger: 3, Entry: 4}, edge.Position{Ledger: 5, Entry: 6}}}}
 	whole.abortedRanges.AddRange(edge.EntryRange{Ledger: 1, First: 2, Last: 3})
 	text := whole.Encode()

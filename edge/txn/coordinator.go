@@ -184,24 +184,24 @@ func (c *Coordinator) Allow(role string, id edge.TxnID) error {
 
 // AddTopics adds topics, in any form that clients use, to those a transaction may publish on.
 func (c *Coordinator) AddTopics(id edge.TxnID, topics []string, done func(error)) {
-	adds := make([]participant, len(topics))
+	joining := make([]participant, len(topics))
 	for i, t := range topics {
-		adds[i].Member = Member{Topic: t}
+		joining[i].Member = Member{Topic: t}
 	}
-	c.join(id, adds, done)
+	c.join(id, joining, done)
 }
 
 // AddSubscriptions adds subscriptions to those a transaction may acknowledge on.
 func (c *Coordinator) AddSubscriptions(id edge.TxnID, subs []Member, done func(error)) {
-	adds := make([]participant, len(subs))
+	joining := make([]participant, len(subs))
 	for i, s := range subs {
-		adds[i].Member = s
+		joining[i].Member = s
 	}
-	c.join(id, adds, done)
+	c.join(id, joining, done)
 }
 
-func (c *Coordinator) join(id edge.TxnID, adds []participant, done func(error)) {
-	if err := c.add(id, adds, done); err != nil {
+func (c *Coordinator) join(id edge.TxnID, joining []participant, done func(error)) {
+	if err := c.add(id, joining, done); err != nil {
 		done(err)
 	}
 }
@@ -213,21 +213,21 @@ type participant struct {
 	end  edge.Position // the topic's current end
 }
 
-func (c *Coordinator) add(id edge.TxnID, adds []participant, done func(error)) error {
-	for i := range adds {
+func (c *Coordinator) add(id edge.TxnID, joining []participant, done func(error)) error {
+	for i := range joining {
 		var err error
-		if adds[i].name, err = edge.ParseTopicName(adds[i].Topic); err != nil {
+		if joining[i].name, err = edge.ParseTopicName(joining[i].Topic); err != nil {
 			return err
 		}
-		if adds[i].Subscription == "" {
-			adds[i].end = c.cfg.Topics.LastPosition(adds[i].name)
+		if joining[i].Subscription == "" {
+			joining[i].end = c.cfg.Topics.LastPosition(joining[i].name)
 		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	x, err := c.findOpenLocked(id)
 	if err == nil {
-		err = c.addMembersLocked(x, adds)
+		err = c.addMembersLocked(x, joining)
 	}
 	if err == nil {
 		if x.pendingJoins = append(x.pendingJoins, done); !x.saving {
@@ -255,24 +255,24 @@ func (c *Coordinator) saveMembersLocked(x *transaction) {
 }
 
 // bytes estimates the memory of x with more members, whose names have text bytes.
-func (x *transaction) bytes(members, text int) int64 {
-	return int64(txnBytes + len(x.record.Owner) + (len(x.members)+members)*txnMemberBytes + 4*(x.nameBytes+text))
+func (x *transaction) bytes(members, nameBytes int) int64 {
+	return int64(txnBytes + len(x.record.Owner) + (len(x.members)+members)*txnMemberBytes + 4*(x.nameBytes+nameBytes))
 }
 
 // addMembersLocked adds participants to x, or returns an error if that exceeds a limit.
-func (c *Coordinator) addMembersLocked(x *transaction, adds []participant) error {
-	text := 0
-	for _, a := range adds {
-		text += len(a.Topic) + len(a.Subscription)
+func (c *Coordinator) addMembersLocked(x *transaction, joining []participant) error {
+	nameBytes := 0
+	for _, a := range joining {
+		nameBytes += len(a.Topic) + len(a.Subscription)
 	}
-	if len(x.members)+len(adds) > maxParticipants || x.nameBytes+text > maxNameBytes || c.nameBytes+text > maxTotalNameBytes {
+	if len(x.members)+len(joining) > maxParticipants || x.nameBytes+nameBytes > maxNameBytes || c.nameBytes+nameBytes > maxTotalNameBytes {
 		return fmt.Errorf("%w: too many topics and subscriptions in open transactions", edge.ErrLimit)
 	}
-	if err := c.cfg.Pressure.Refuse(x.memory.TrySet(x.bytes(len(adds), text)), "a transaction's topics"); err != nil {
+	if err := c.cfg.Pressure.Refuse(x.memory.TrySet(x.bytes(len(joining), nameBytes)), "a transaction's topics"); err != nil {
 		return err
 	}
 	defer func() { x.memory.Set(x.bytes(0, 0)) }() // some may be members already
-	for _, a := range adds {
+	for _, a := range joining {
 		if !x.addMember(a.Member, a.name) {
 			continue
 		}
@@ -287,17 +287,17 @@ func (c *Coordinator) addMembersLocked(x *transaction, adds []participant) error
 }
 
 // addMember assigns a member the next index in the record. It returns false for an existing member.
-func (x *transaction) addMember(who Member, name edge.TopicName) bool {
-	member := Member{name.String(), who.Subscription}
+func (x *transaction) addMember(m Member, name edge.TopicName) bool {
+	member := Member{name.String(), m.Subscription}
 	if _, ok := x.members[member]; ok {
 		return false
 	}
-	place := len(x.record.Topics)
-	if who.Subscription != "" {
-		place = len(x.record.Subscriptions)
+	index := len(x.record.Topics)
+	if m.Subscription != "" {
+		index = len(x.record.Subscriptions)
 	}
-	x.members[member] = place
-	x.nameBytes += len(who.Topic) + len(who.Subscription)
+	x.members[member] = index
+	x.nameBytes += len(m.Topic) + len(m.Subscription)
 	return true
 }
 
@@ -311,11 +311,11 @@ func (c *Coordinator) CheckPublish(id edge.TxnID, topic edge.TopicName) error {
 // CheckAck returns the store key for a transaction's acknowledgements on a subscription, or an
 // error if it may not acknowledge there. The caller must hold the subscription's lock.
 func (c *Coordinator) CheckAck(id edge.TxnID, topic edge.TopicName, sub string) (key string, err error) {
-	place, err := c.member(id, Member{topic.String(), sub})
-	return acksKey(id, place), err
+	index, err := c.member(id, Member{topic.String(), sub})
+	return acksKey(id, index), err
 }
 
-func (c *Coordinator) member(id edge.TxnID, who Member) (place int, err error) {
+func (c *Coordinator) member(id edge.TxnID, m Member) (index int, err error) {
 	if !c.cfg.Enabled {
 		return 0, fmt.Errorf("%w: %s", edge.ErrNotAllowed, disabledMessage)
 	}
@@ -325,11 +325,11 @@ func (c *Coordinator) member(id edge.TxnID, who Member) (place int, err error) {
 	if err != nil {
 		return 0, fmt.Errorf("%w: Transaction %v has ended or does not exist. Please use a new transaction", edge.ErrNotAllowed, id)
 	}
-	place, ok := x.members[who]
+	index, ok := x.members[m]
 	if !ok {
-		return 0, fmt.Errorf("%w: %s was not added to transaction %v", edge.ErrNotAllowed, who.Topic, id)
+		return 0, fmt.Errorf("%w: %s was not added to transaction %v", edge.ErrNotAllowed, m.Topic, id)
 	}
-	return place, nil
+	return index, nil
 }
 
 // Info describes a transaction that has not ended.

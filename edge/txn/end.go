@@ -82,19 +82,19 @@ const maxConcurrentEnds = 8
 func (c *Coordinator) finish(x *transaction) {
 	c.mu.Lock()
 	topics := map[edge.TopicName]Part{}
-	for who := range x.members {
-		if name, err := edge.ParseTopicName(who.Topic); err == nil && !x.ended[name] {
-			topics[name] = x.part(who.Topic)
+	for m := range x.members {
+		if name, err := edge.ParseTopicName(m.Topic); err == nil && !x.ended[name] {
+			topics[name] = x.part(m.Topic)
 		}
 	}
 	c.mu.Unlock()
 	var wg sync.WaitGroup
-	turns := make(chan struct{}, maxConcurrentEnds)
+	sem := make(chan struct{}, maxConcurrentEnds)
 	for name, part := range topics {
-		turns <- struct{}{}
+		sem <- struct{}{}
 		wg.Go(func() {
 			c.finishOn(name, &part)
-			<-turns
+			<-sem
 		})
 	}
 	wg.Wait()
@@ -136,15 +136,15 @@ const finishRetry = time.Second
 
 // finishOn ends a topic's part. It retries until that succeeds or the broker closes.
 func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
-	for said := false; ; {
+	for logged := false; ; {
 		err := c.cfg.Topics.EndTxn(c.cfg.Tasks.Context(), name, part)
 		switch {
 		case err == nil || c.cfg.Tasks.Context().Err() != nil:
 			return
 		case errors.Is(err, edge.ErrUnloaded):
 			continue // the next call waits for the topic to load again
-		case !said:
-			said = true
+		case !logged:
+			logged = true
 			c.cfg.Logger.Error("failed to end transaction on topic; retrying",
 				"transaction", part.ID.String(), "topic", name.String(), "error", err)
 		}

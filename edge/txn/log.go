@@ -84,21 +84,21 @@ func (c *Coordinator) ReadAcks(key string) (raw []byte, err error) {
 func Load(cfg Config) (*Coordinator, error) {
 	c := &Coordinator{cfg: cfg, open: map[uint64]*transaction{}}
 	acks := map[string]bool{}
-	var bad error
+	var loadErr error
 	err := cfg.Store.ScanValues(keyTxn, func(key string, value []byte) bool {
 		switch {
 		case key == keyTxnNext:
 			n, _ := strconv.ParseUint(string(value), 10, 64)
 			c.next = max(c.next, n)
 		case strings.HasPrefix(key, keyTxnOpen):
-			bad = c.load(key[len(keyTxnOpen):], value)
+			loadErr = c.load(key[len(keyTxnOpen):], value)
 		case strings.HasPrefix(key, keyTxnAcks):
 			acks[key] = true
 		}
-		return bad == nil
+		return loadErr == nil
 	})
 	if err == nil {
-		err = bad
+		err = loadErr
 	}
 	if err != nil {
 		return nil, err
@@ -150,10 +150,10 @@ func (x *transaction) restoreMembers() {
 	}
 }
 
-func (x *transaction) addMemberAt(who Member, place int) {
-	x.nameBytes += len(who.Topic) + len(who.Subscription)
-	if name, err := edge.ParseTopicName(who.Topic); err == nil {
-		x.members[Member{name.String(), who.Subscription}] = place
+func (x *transaction) addMemberAt(m Member, index int) {
+	x.nameBytes += len(m.Topic) + len(m.Subscription)
+	if name, err := edge.ParseTopicName(m.Topic); err == nil {
+		x.members[Member{name.String(), m.Subscription}] = index
 	}
 }
 
@@ -176,14 +176,14 @@ func (c *Coordinator) PartsOf(topic edge.TopicName) (parts []Part) {
 // part returns a topic's part in the transaction.
 func (x *transaction) part(topic string) Part {
 	p := Part{ID: x.id, Commit: x.state == Committing}
-	for who, place := range x.members {
+	for m, index := range x.members {
 		switch {
-		case who.Topic != topic:
-		case who.Subscription == "":
-			t := x.record.Topics[place]
+		case m.Topic != topic:
+		case m.Subscription == "":
+			t := x.record.Topics[index]
 			p.Published, p.After = true, edge.Position{Ledger: t.Ledger, Entry: t.Entry}
 		default:
-			p.Acks = append(p.Acks, AckParticipant{who.Subscription, acksKey(x.id, place)})
+			p.Acks = append(p.Acks, AckParticipant{m.Subscription, acksKey(x.id, index)})
 		}
 	}
 	return p

@@ -15,12 +15,12 @@ import (
 // transaction ends, such a message is neither delivered nor acknowledged in the cursor. No message
 // is in two transactions. The zero value is empty. The subscription's lock guards it.
 type PendingAcks struct {
-	sets               map[edge.TxnID]*AckSet
-	whole              rangeset.Set               // entries that a transaction holds entirely
-	batches            map[edge.Position][]uint64 // for partly held batches, the messages that no transaction holds
-	words              int                        // total length of the values of batches
-	setParts, setWords int                        // number and total length of the ack sets of all transactions
-	keyHashes          map[edge.Position]uint16   // key hashes of held entries; Key_Shared only
+	sets                    map[edge.TxnID]*AckSet
+	whole                   rangeset.Set               // entries that a transaction holds entirely
+	batches                 map[edge.Position][]uint64 // for partly held batches, the messages that no transaction holds
+	words                   int                        // total length of the values of batches
+	numAckSets, ackSetWords int                        // number and total length of the ack sets of all transactions
+	keyHashes               map[edge.Position]uint16   // key hashes of held entries; Key_Shared only
 }
 
 // AckSet holds the acknowledgements of one transaction.
@@ -52,48 +52,48 @@ func (a *PendingAcks) Full() bool { return a.whole.NumRanges()+len(a.batches)+a.
 
 // Unacked removes the messages that transactions hold from an entry's ack set, where nil means all
 // messages. none reports that no message remains. a may be nil.
-func (a *PendingAcks) Unacked(p edge.Position, rest []uint64) (left []uint64, none bool) {
+func (a *PendingAcks) Unacked(p edge.Position, ackSet []uint64) (left []uint64, none bool) {
 	if a == nil {
-		return rest, false
+		return ackSet, false
 	}
 	if a.whole.Contains(p) {
 		return nil, true
 	}
 	part, ok := a.batches[p]
 	if !ok {
-		return rest, false
+		return ackSet, false
 	}
-	left = cursor.IntersectAckSets(rest, part)
+	left = cursor.IntersectAckSets(ackSet, part)
 	return left, len(left) == 0
 }
 
 // Add records a transaction's acknowledgement of an entry, except for the messages in ackSet.
-func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, rest []uint64) {
+func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, ackSet []uint64) {
 	x := a.Of(id)
-	if rest = cursor.TrimAckSet(rest); len(rest) > 0 {
-		rest = cursor.IntersectAckSets(x.Batches[p], rest)
+	if ackSet = cursor.TrimAckSet(ackSet); len(ackSet) > 0 {
+		ackSet = cursor.IntersectAckSets(x.Batches[p], ackSet)
 	}
 	a.count(x.Batches[p], -1)
-	a.count(rest, 1)
-	if len(rest) == 0 {
+	a.count(ackSet, 1)
+	if len(ackSet) == 0 {
 		delete(x.Batches, p)
 		x.Whole.Add(p)
 		a.whole.Add(p)
-		a.setPart(p, nil)
+		a.setBatch(p, nil)
 		return
 	}
 	if x.Batches == nil {
 		x.Batches = map[edge.Position][]uint64{}
 	}
-	x.Batches[p] = rest
-	a.setPart(p, cursor.IntersectAckSets(a.batches[p], rest))
+	x.Batches[p] = ackSet
+	a.setBatch(p, cursor.IntersectAckSets(a.batches[p], ackSet))
 }
 
 // count adds an ack set to the totals, or with sign -1 subtracts it.
 func (a *PendingAcks) count(words []uint64, sign int) {
 	if len(words) > 0 {
-		a.setParts += sign
-		a.setWords += sign * len(words)
+		a.numAckSets += sign
+		a.ackSetWords += sign * len(words)
 	}
 }
 
@@ -106,8 +106,8 @@ func (a *PendingAcks) SetCumulative(x *AckSet, upTo *edge.AckID) {
 	a.count(upTo.AckSet, 1)
 }
 
-// setPart sets a.batches[p], or deletes it if words is nil.
-func (a *PendingAcks) setPart(p edge.Position, words []uint64) {
+// setBatch sets a.batches[p], or deletes it if words is nil.
+func (a *PendingAcks) setBatch(p edge.Position, words []uint64) {
 	a.words -= len(a.batches[p])
 	if words == nil {
 		delete(a.batches, p)
@@ -128,12 +128,12 @@ func (a *PendingAcks) Remove(id edge.TxnID) *AckSet {
 	}
 	x := a.sets[id]
 	delete(a.sets, id)
-	for run := range x.Whole.From(edge.Position{}) {
-		a.whole.RemoveRange(run.Range())
+	for rng := range x.Whole.From(edge.Position{}) {
+		a.whole.RemoveRange(rng.Range())
 	}
-	for p, rest := range x.Batches {
-		a.count(rest, -1)
-		a.setPart(p, a.mergeBatches(p))
+	for p, ackSet := range x.Batches {
+		a.count(ackSet, -1)
+		a.setBatch(p, a.mergeBatches(p))
 	}
 	if x.Cumulative != nil {
 		a.count(x.Cumulative.AckSet, -1)
@@ -162,9 +162,9 @@ func (a *PendingAcks) mergeBatches(p edge.Position) (words []uint64) {
 // acknowledged or is held by any transaction, including this one. A client that omits the batch
 // size, such as the Go client, repeats its earlier acknowledgements of the batch; those do not
 // conflict. a may be nil.
-func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
-	p, rest := part.Position, cursor.TrimAckSet(part.AckSet)
-	if c.Acked(p) || len(rest) > 0 && overlap(c.AckSet(p), rest, part.Size) {
+func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, ack *edge.AckID) error {
+	p, ackSet := ack.Position, cursor.TrimAckSet(ack.AckSet)
+	if c.Acked(p) || len(ackSet) > 0 && overlap(c.AckSet(p), ackSet, ack.Size) {
 		return fmt.Errorf("%w: message %v is already acknowledged", edge.ErrTxnConflict, p)
 	}
 	if a == nil {
@@ -173,8 +173,8 @@ func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID
 	held, ok := a.batches[p]
 	switch {
 	case a.whole.Contains(p):
-	case ok && len(rest) > 0 && overlap(held, rest, part.Size):
-	case ok && len(rest) == 0 && (part.Size > 0 || !a.heldOnlyBy(id, p)):
+	case ok && len(ackSet) > 0 && overlap(held, ackSet, ack.Size):
+	case ok && len(ackSet) == 0 && (ack.Size > 0 || !a.heldOnlyBy(id, p)):
 	default:
 		return nil
 	}
@@ -193,12 +193,12 @@ func (a *PendingAcks) heldOnlyBy(id edge.TxnID, p edge.Position) bool {
 
 // overlap reports whether two ack sets acknowledge a common message. It returns false if old is nil
 // or size is 0, meaning unknown.
-func overlap(old, rest []uint64, size int) bool {
+func overlap(old, ackSet []uint64, size int) bool {
 	if old == nil {
 		return false
 	}
 	for i := range (size + 63) / 64 {
-		out := ^word(old, i) &^ word(rest, i)
+		out := ^word(old, i) &^ word(ackSet, i)
 		if n := size - 64*i; n < 64 {
 			out &= 1<<n - 1
 		}
@@ -218,14 +218,14 @@ func word(words []uint64, i int) uint64 {
 
 // Narrow returns ackSet changed so that it acknowledges only messages in left. A nil left means all
 // messages.
-func Narrow(rest, left []uint64) []uint64 {
+func Narrow(ackSet, left []uint64) []uint64 {
 	if left == nil {
-		return rest
+		return ackSet
 	}
-	last := max(bitLen(rest), bitLen(left))
+	last := max(bitLen(ackSet), bitLen(left))
 	out := make([]uint64, (last+63)/64)
 	for i := range out {
-		out[i] = word(rest, i) | ^word(left, i)
+		out[i] = word(ackSet, i) | ^word(left, i)
 		if n := last - 64*i; n < 64 {
 			out[i] &= 1<<n - 1
 		}
@@ -244,8 +244,8 @@ func bitLen(words []uint64) int {
 
 // CheckCumulativeAck is like CheckAck for a cumulative acknowledgement. Only one transaction may
 // have one, and it can only advance.
-func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
-	p := part.Position
+func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, ack *edge.AckID) error {
+	p := ack.Position
 	if !c.MarkDelete().Less(p) {
 		return fmt.Errorf("%w: position %v is already acknowledged", edge.ErrTxnConflict, p)
 	}
@@ -253,7 +253,7 @@ func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, part *
 		return nil
 	}
 	for other, x := range a.sets {
-		if x.Cumulative != nil && (other != id || !acksLess(x.Cumulative, part)) {
+		if x.Cumulative != nil && (other != id || !acksLess(x.Cumulative, ack)) {
 			return fmt.Errorf("%w: position %v is within range of position %v", edge.ErrTxnConflict, p, x.Cumulative.Position)
 		}
 	}
@@ -284,11 +284,11 @@ type batchAckRecord struct {
 // Encode returns the stored form of x.
 func (x *AckSet) Encode() []byte {
 	var v ackRecord
-	for run := range x.Whole.From(edge.Position{}) {
-		v.Whole = append(v.Whole, [3]int64{run.Ledger, run.First, run.Last})
+	for rng := range x.Whole.From(edge.Position{}) {
+		v.Whole = append(v.Whole, [3]int64{rng.Ledger, rng.First, rng.Last})
 	}
-	for p, rest := range x.Batches {
-		v.Parts = append(v.Parts, batchAckRecord{p.Ledger, p.Entry, rest})
+	for p, ackSet := range x.Batches {
+		v.Parts = append(v.Parts, batchAckRecord{p.Ledger, p.Entry, ackSet})
 	}
 	if x.Cumulative != nil {
 		v.UpTo = &batchAckRecord{x.Cumulative.Position.Ledger, x.Cumulative.Position.Entry, x.Cumulative.AckSet}
@@ -307,9 +307,9 @@ func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
 	x := a.Of(id)
 	x.Key = key
 	for _, r := range v.Whole {
-		run := edge.EntryRange{Ledger: r[0], First: r[1], Last: r[2]}
-		x.Whole.AddRange(run)
-		a.whole.AddRange(run)
+		rng := edge.EntryRange{Ledger: r[0], First: r[1], Last: r[2]}
+		x.Whole.AddRange(rng)
+		a.whole.AddRange(rng)
 	}
 	for _, p := range v.Parts {
 		a.Add(id, edge.Position{Ledger: p.Ledger, Entry: p.Entry}, slices.Clone(p.AckSet))
@@ -331,7 +331,7 @@ func AcksBytes(acks []edge.AckID) int64 {
 	n := int64(txnBytes)
 	for i := range acks {
 		if words := len(acks[i].AckSet); words > 0 {
-			n += txnAckPartBytes + int64(words)*txnAckWordBytes
+			n += txnAckSetBytes + int64(words)*txnAckWordBytes
 		} else {
 			n += txnAckBytes
 		}
@@ -344,23 +344,23 @@ func (a *PendingAcks) Bytes() int64 {
 	if a == nil || len(a.sets) == 0 {
 		return 0
 	}
-	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.keyHashes))*txnAckBytes + int64(a.setParts)*txnAckPartBytes + int64(a.setWords)*txnAckWordBytes
+	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.keyHashes))*txnAckBytes + int64(a.numAckSets)*txnAckSetBytes + int64(a.ackSetWords)*txnAckWordBytes
 }
 
 // Sizes of acknowledgements in a transaction, in bytes. Each is kept for the transaction, for
 // the subscription, and as JSON while it is saved.
 const (
 	txnAckBytes     = 150
-	txnAckPartBytes = 400
+	txnAckSetBytes  = 400
 	txnAckWordBytes = 64
 )
 
 // SetKeyHash records the key hash of a held entry, for its redelivery after an abort.
-func (a *PendingAcks) SetKeyHash(p edge.Position, slot uint16) {
+func (a *PendingAcks) SetKeyHash(p edge.Position, keyHash uint16) {
 	if a.keyHashes == nil {
 		a.keyHashes = map[edge.Position]uint16{}
 	}
-	a.keyHashes[p] = slot
+	a.keyHashes[p] = keyHash
 }
 
 // DropKeyHashes drops the key hashes of entries that no transaction holds.

@@ -9,17 +9,17 @@ import (
 	"wayside/edge/internal/cursor"
 )
 
-func ackSpans(entries int64) edge.LedgerList {
+func singleLedger(entries int64) edge.LedgerList {
 	return edge.LedgerList{Open: edge.LedgerInfo{Ledger: 1, Last: entries - 1, Messages: entries}}
 }
 
 func TestTxnAckConflicts(t *testing.T) {
 	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
-	spans := ackSpans(20)
-	c := cursor.New(edge.CursorState{MarkDelete: spans.Start()}, spans)
-	c.Ack(spans, edge.Position{Ledger: 1, Entry: 0}, nil)
-	c.Ack(spans, edge.Position{Ledger: 1, Entry: 7}, nil)
-	c.Ack(spans, edge.Position{Ledger: 1, Entry: 8}, []uint64{0b1110})
+	ledgers := singleLedger(20)
+	c := cursor.New(edge.CursorState{MarkDelete: ledgers.Start()}, ledgers)
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 0}, nil)
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 7}, nil)
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 8}, []uint64{0b1110})
 	a := &PendingAcks{}
 	a.Add(x, edge.Position{Ledger: 1, Entry: 1}, nil)
 	a.Add(x, edge.Position{Ledger: 1, Entry: 2}, []uint64{0b1110})
@@ -57,8 +57,8 @@ func TestTxnAckConflicts(t *testing.T) {
 
 func TestTxnCumulativeConflicts(t *testing.T) {
 	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
-	spans := ackSpans(20)
-	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 3}}, spans)
+	ledgers := singleLedger(20)
+	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 3}}, ledgers)
 	a := &PendingAcks{}
 	a.Of(x).Cumulative = &edge.AckID{Position: edge.Position{Ledger: 1, Entry: 9}, AckSet: []uint64{0b1100}}
 	for name, test := range map[string]struct {
@@ -83,13 +83,13 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 
 // The model is a map of single messages. Transactions end in random order, and restarts are
 // simulated.
-func TestTxnAcksTwin(t *testing.T) {
+func TestPendingAcksAgainstModel(t *testing.T) {
 	const entries, size = 12, 70
 	type message struct{ entry, index int }
-	spans := ackSpans(entries)
+	ledgers := singleLedger(entries)
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		a, c := &PendingAcks{}, cursor.New(edge.CursorState{MarkDelete: spans.Start()}, spans)
+		a, c := &PendingAcks{}, cursor.New(edge.CursorState{MarkDelete: ledgers.Start()}, ledgers)
 		held, acked := map[message]edge.TxnID{}, map[message]bool{}
 		for range 80 {
 			id := edge.TxnID{Least: uint64(rnd.IntN(4))}
@@ -97,13 +97,13 @@ func TestTxnAcksTwin(t *testing.T) {
 			if rnd.IntN(8) == 0 { // a transaction ends
 				set, commit := a.Remove(id), rnd.IntN(2) == 0
 				if set != nil && commit {
-					for run := range set.Whole.From(edge.Position{}) {
-						for p := run.Start(); !run.End().Less(p); p = p.Next() {
-							c.Ack(spans, p, nil)
+					for rng := range set.Whole.From(edge.Position{}) {
+						for p := rng.Start(); !rng.End().Less(p); p = p.Next() {
+							c.Ack(ledgers, p, nil)
 						}
 					}
-					for p, rest := range set.Batches {
-						c.Ack(spans, p, rest)
+					for p, ackSet := range set.Batches {
+						c.Ack(ledgers, p, ackSet)
 					}
 				}
 				for m, by := range held {
@@ -116,16 +116,16 @@ func TestTxnAcksTwin(t *testing.T) {
 			}
 			part := edge.AckID{Position: p, Size: size}
 			whole := rnd.IntN(3) == 0
-			rest := []uint64{^uint64(0), 1<<(size-64) - 1}
+			ackSet := []uint64{^uint64(0), 1<<(size-64) - 1}
 			var of []message
 			for i := range size {
 				if whole || rnd.IntN(20) == 0 {
 					of = append(of, message{int(p.Entry), i})
-					rest[i/64] &^= 1 << (i % 64)
+					ackSet[i/64] &^= 1 << (i % 64)
 				}
 			}
 			if !whole {
-				part.AckSet = rest
+				part.AckSet = ackSet
 			}
 			free := len(of) > 0
 			for _, m := range of {
@@ -172,7 +172,7 @@ func TestTxnAcksTwin(t *testing.T) {
 }
 
 // The Go client repeats its earlier acknowledgements of a batch, from any transaction.
-func TestOnlyNewMessagesOfABatchCount(t *testing.T) {
+func TestNarrowKeepsOnlyNewAcks(t *testing.T) {
 	for name, test := range map[string]struct{ rest, left, want []uint64 }{
 		"nothing before":    {[]uint64{0b1101}, nil, []uint64{0b1101}},
 		"one before":        {[]uint64{0b1001}, []uint64{0b1101}, []uint64{0b1011}},

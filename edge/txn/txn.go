@@ -70,8 +70,8 @@ const (
 
 func recordKey(id edge.TxnID) string { return fmt.Sprintf("%s%016x", keyTxnOpen, id.Least) }
 
-func acksKey(id edge.TxnID, place int) string {
-	return fmt.Sprintf("%s%016x/", keyTxnAcks, id.Least) + strconv.Itoa(place)
+func acksKey(id edge.TxnID, index int) string {
+	return fmt.Sprintf("%s%016x/", keyTxnAcks, id.Least) + strconv.Itoa(index)
 }
 
 // Estimated memory of a transaction and of each participant, in bytes, without their strings.

@@ -133,7 +133,7 @@ func (c *brokerCollector) collect(out *Scrape) {
 		out.Put(c.families[memoryUsed], float64(u.Used), u.Name)
 		out.Put(c.families[memoryLimit], float64(u.Limit), u.Name)
 	}
-	for reason := edge.NotPaused + 1; reason < edge.PauseReasons; reason++ {
+	for reason := edge.NotPaused + 1; reason < edge.NumPauseReasons; reason++ {
 		out.Put(c.families[pausedCount], float64(snapshot.stats.Paused[reason]), reason.Label())
 		out.Put(c.families[pausesTotal], float64(snapshot.stats.Pauses[reason]), reason.Label())
 	}

@@ -23,7 +23,9 @@ type Cursor struct {
 const maxPending = 10_000
 
 // NewCursor returns a cursor with the given mark-delete position.
-func NewCursor(mark edge.Position) *Cursor { return &Cursor{markDelete: mark, lastDelivered: mark} }
+func NewCursor(markDelete edge.Position) *Cursor {
+	return &Cursor{markDelete: markDelete, lastDelivered: markDelete}
+}
 
 // cursorPrefix marks an attachment that holds an encoded Cursor.
 const cursorPrefix = "below "
@@ -38,8 +40,8 @@ func (b *Cursor) Acked(p edge.Position) bool {
 	if !b.markDelete.Less(p) {
 		return true
 	}
-	_, waits := slices.BinarySearchFunc(b.pending, p, edge.Position.Compare)
-	return !b.overflowed && !b.lastDelivered.Less(p) && !waits
+	_, pending := slices.BinarySearchFunc(b.pending, p, edge.Position.Compare)
+	return !b.overflowed && !b.lastDelivered.Less(p) && !pending
 }
 
 // MarkDelivered records the delivery of the entry at p. It ignores redeliveries.

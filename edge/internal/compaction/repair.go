@@ -123,14 +123,14 @@ func (r *run) copyRange(old edge.Log, w *writer, origins edge.Range) error {
 		return err
 	}
 	_, err = r.forEach(old, edge.Range{First: first, Last: old.Ledgers().End()}, func(e *edge.Entry) (bool, error) {
-		own := toSourcePositions([]edge.Entry{*e}, origins.First)
+		restored := toSourcePositions([]edge.Entry{*e}, origins.First)
 		switch {
-		case len(own) == 0:
+		case len(restored) == 0:
 			return true, nil
-		case origins.Last.Less(own[0].Position):
+		case origins.Last.Less(restored[0].Position):
 			return false, nil
 		}
-		return true, r.copyEntry(w, &own[0], false)
+		return true, r.copyEntry(w, &restored[0], false)
 	})
 	return err
 }

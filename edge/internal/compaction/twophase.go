@@ -260,11 +260,11 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 	missing := old.state.Entries
 	_, err = r.forEach(l, edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()}, func(e *edge.Entry) (bool, error) {
 		missing--
-		own := []edge.Entry{*e}
-		if own = toSourcePositions(own, edge.Earliest); len(own) == 0 {
+		restored := []edge.Entry{*e}
+		if restored = toSourcePositions(restored, edge.Earliest); len(restored) == 0 {
 			return true, nil
 		}
-		return true, r.copyEntry(w, &own[0], false)
+		return true, r.copyEntry(w, &restored[0], false)
 	})
 	if err == nil && missing > 0 { // since repairIfDamaged
 		return fmt.Errorf("%w: %d compacted entries became unreadable; compact again to repair them", edge.ErrStorage, missing)
@@ -333,7 +333,7 @@ func (r *run) keeps(e *edge.Entry, k edge.MessageKey, fresh bool) bool {
 	}
 	id := r.messageID(e, k.Index)
 	chunk := e.Meta.Chunk.IsChunk()
-	if _, begun := r.openChunked[id]; chunk && begun {
+	if _, incomplete := r.openChunked[id]; chunk && incomplete {
 		return true
 	}
 	newest := r.index.get(k.Key)

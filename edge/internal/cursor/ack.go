@@ -30,27 +30,27 @@ func (o AckResult) FreedOf(messages int) int {
 // Ack acknowledges the entry at p, except for the messages whose bits are set in ackSet. A nil
 // ackSet acknowledges the whole entry, and missing trailing words are zero. Ack ignores positions
 // that are not stored or are already acknowledged. It does not retain ackSet.
-func (c *Cursor) Ack(s edge.LedgerList, p edge.Position, ackSet []uint64) AckResult {
-	if !s.Contains(p) || c.Acked(p) {
+func (c *Cursor) Ack(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) AckResult {
+	if !ledgers.Contains(p) || c.Acked(p) {
 		return AckResult{}
 	}
 	old := c.AckSet(p)
-	left := IntersectAckSets(old, ackSet)
-	out := AckResult{Freed: -1, Remaining: AckSetLen(left), Changed: true}
+	remaining := IntersectAckSets(old, ackSet)
+	out := AckResult{Freed: -1, Remaining: AckSetLen(remaining), Changed: true}
 	if old != nil {
 		out.Freed = AckSetLen(old) - out.Remaining
 		out.Changed = out.Freed > 0
 	}
-	if len(left) > 0 {
+	if len(remaining) > 0 {
 		if out.Changed {
-			c.setAckSet(p, left)
+			c.setAckSet(p, remaining)
 		}
 		return out
 	}
 	out.Complete, out.Changed = true, true
-	if next, _ := s.After(c.markDelete); next == p {
+	if next, _ := ledgers.After(c.markDelete); next == p {
 		c.setMarkDelete(p)
-		c.skipAcked(s)
+		c.skipAcked(ledgers)
 		out.Moved = true
 		return out
 	}
@@ -63,27 +63,27 @@ func (c *Cursor) Ack(s edge.LedgerList, p edge.Position, ackSet []uint64) AckRes
 // cursor changed, and never moves it backward. A position beyond the end counts as the end, so the
 // caller must reject positions that were never delivered. Entry ID -1 is the position before a
 // ledger's first entry.
-func (c *Cursor) AckCumulative(s edge.LedgerList, p edge.Position, ackSet []uint64) bool {
-	whole := len(TrimAckSet(ackSet)) == 0 || !s.Contains(p)
+func (c *Cursor) AckCumulative(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) bool {
+	whole := len(TrimAckSet(ackSet)) == 0 || !ledgers.Contains(p)
 	upTo := p
 	if !whole {
 		upTo = p.Before()
 	}
-	moved := c.advanceTo(s, upTo)
+	moved := c.advanceTo(ledgers, upTo)
 	if whole {
 		return moved
 	}
-	return c.Ack(s, p, ackSet).Changed || moved
+	return c.Ack(ledgers, p, ackSet).Changed || moved
 }
 
 // advanceTo advances the mark-delete position to the last stored entry at or before p.
-func (c *Cursor) advanceTo(s edge.LedgerList, p edge.Position) bool {
-	p, ok := s.AtOrBefore(p)
+func (c *Cursor) advanceTo(ledgers edge.LedgerList, p edge.Position) bool {
+	p, ok := ledgers.AtOrBefore(p)
 	if !ok || !c.markDelete.Less(p) {
 		return false
 	}
 	c.setMarkDelete(p)
-	c.skipAcked(s)
+	c.skipAcked(ledgers)
 	return true
 }
 
@@ -101,10 +101,10 @@ func (c *Cursor) setMarkDelete(p edge.Position) {
 
 // skipAcked advances the mark-delete position over the individually acknowledged entries that
 // directly follow it, and reports whether it moved.
-func (c *Cursor) skipAcked(s edge.LedgerList) bool {
+func (c *Cursor) skipAcked(ledgers edge.LedgerList) bool {
 	to := c.markDelete
 	for acked := range c.individuallyAcked.From(to) {
-		if next, ok := s.After(to); !ok || next.Less(acked.Start()) {
+		if next, ok := ledgers.After(to); !ok || next.Less(acked.Start()) {
 			break
 		}
 		to = acked.End()
@@ -119,16 +119,16 @@ func (c *Cursor) skipAcked(s edge.LedgerList) bool {
 // Reset seeks to the first stored entry at or after next, or to the end if there is none. It drops
 // all per-entry state. ackSet selects the messages of next that remain unacknowledged; it is
 // ignored if it is empty or next is not stored.
-func (c *Cursor) Reset(s edge.LedgerList, next edge.Position, ackSet []uint64) {
+func (c *Cursor) Reset(ledgers edge.LedgerList, next edge.Position, ackSet []uint64) {
 	c.individuallyAcked.Clear()
 	c.ackSets, c.ackSetWords = rangeset.BlockList[edge.BatchAckSet]{}, 0
 	c.ClearRedeliveryCounts()
-	p, ok := s.AtOrAfter(next)
+	p, ok := ledgers.AtOrAfter(next)
 	if !ok {
-		c.markDelete = s.End()
+		c.markDelete = ledgers.End()
 		return
 	}
-	c.markDelete = s.MarkBefore(p)
+	c.markDelete = ledgers.MarkBefore(p)
 	if words := TrimAckSet(ackSet); p == next && len(words) > 0 {
 		c.setAckSet(p, slices.Clone(words))
 	}
@@ -136,35 +136,35 @@ func (c *Cursor) Reset(s edge.LedgerList, next edge.Position, ackSet []uint64) {
 
 // AdvanceToTrimmed updates the cursor after ledgers were removed from s. Their entries count as
 // acknowledged.
-func (c *Cursor) AdvanceToTrimmed(s edge.LedgerList) {
-	c.setMarkDelete(edge.Max(c.markDelete, s.Start()))
-	for i := 0; i+1 < s.Len(); i++ {
-		c.prune(s, edge.Range{First: s.At(i).End(), Last: s.At(i + 1).Start()})
+func (c *Cursor) AdvanceToTrimmed(ledgers edge.LedgerList) {
+	c.setMarkDelete(edge.Max(c.markDelete, ledgers.Start()))
+	for i := 0; i+1 < ledgers.Len(); i++ {
+		c.prune(ledgers, edge.Range{First: ledgers.At(i).End(), Last: ledgers.At(i + 1).Start()})
 	}
-	c.prune(s, edge.Range{First: s.Open.End(), Last: edge.Latest})
-	c.skipAcked(s)
+	c.prune(ledgers, edge.Range{First: ledgers.Open.End(), Last: edge.Latest})
+	c.skipAcked(ledgers)
 }
 
 // prune drops the state after gap.First up to gap.Last, a range without stored entries.
-func (c *Cursor) prune(s edge.LedgerList, gap edge.Range) {
+func (c *Cursor) prune(ledgers edge.LedgerList, gap edge.Range) {
 	gap.First = gap.First.Next()
 	c.dropEntryState(gap)
 	c.individuallyAcked.RemoveRange(gap)
 }
 
 // AckLost acknowledges entries that are no longer readable.
-func (c *Cursor) AckLost(s edge.LedgerList, lost []edge.Range) {
+func (c *Cursor) AckLost(ledgers edge.LedgerList, lost []edge.Range) {
 	for _, r := range lost {
 		r.First = edge.Max(r.First, c.markDelete.Next())
 		if r.Empty() {
 			continue
 		}
 		c.dropEntryState(r)
-		for stored := range s.Split(r) {
+		for stored := range ledgers.Split(r) {
 			c.individuallyAcked.AddRange(stored)
 		}
 	}
-	c.skipAcked(s)
+	c.skipAcked(ledgers)
 }
 
 // AckSet returns the ack set of a partly acknowledged batch, or nil for any other entry. Bit i,
@@ -195,7 +195,7 @@ func (c *Cursor) setAckSet(p edge.Position, words []uint64) {
 // dropEntryState drops the ack sets and redelivery counts of the entries in r.
 func (c *Cursor) dropEntryState(r edge.Range) {
 	for at := c.ackSetIndex(r.First); ; at = c.ackSetIndex(r.First) {
-		if ackSet := c.ackSets.At(at); ackSet == nil || r.Last.Less(ackSet.Position) {
+		if set := c.ackSets.At(at); set == nil || r.Last.Less(set.Position) {
 			break
 		}
 		c.ackSetWords -= len(c.ackSets.At(at).Words)

@@ -13,14 +13,14 @@ func IntersectAckSets(old, ackSet []uint64) []uint64 {
 	if old == nil {
 		return slices.Clone(TrimAckSet(ackSet))
 	}
-	left := slices.Clone(ackSet[:min(len(ackSet), len(old))])
-	for i := range left {
-		left[i] &= old[i]
+	remaining := slices.Clone(ackSet[:min(len(ackSet), len(old))])
+	for i := range remaining {
+		remaining[i] &= old[i]
 	}
-	if trimmed := TrimAckSet(left); len(trimmed) < len(left) {
+	if trimmed := TrimAckSet(remaining); len(trimmed) < len(remaining) {
 		return slices.Clone(trimmed) // frees the words that were cut off
 	}
-	return left
+	return remaining
 }
 
 // TrimAckSet returns words without its trailing zero words.
@@ -43,14 +43,14 @@ func AckSetLen(words []uint64) int {
 // ClampAckSet shortens an ack set that is longer than the batch at p can be. The bits beyond the
 // batch are replaced by a single one, so an entry never counts as acknowledged because of the
 // shortening. ackSet is not modified.
-func ClampAckSet(s edge.LedgerList, p edge.Position, ackSet []uint64) []uint64 {
+func ClampAckSet(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) []uint64 {
 	if len(ackSet) <= 2 {
 		return ackSet
 	}
 	messages := int64(1)
-	if i := s.Search(p.Ledger); i < s.Len() {
-		span := s.At(i) // every other entry of the ledger has at least one message
-		messages = min(max(span.Messages-span.Entries()+1, 1), edge.MaxBatchMessages)
+	if i := ledgers.Search(p.Ledger); i < ledgers.Len() {
+		info := ledgers.At(i) // every other entry of the ledger has at least one message
+		messages = min(max(info.Messages-info.Entries()+1, 1), edge.MaxBatchMessages)
 	}
 	words := int(messages+63) / 64
 	if len(TrimAckSet(ackSet)) <= words+1 {

@@ -30,8 +30,8 @@ type Cursor struct {
 
 // New returns a cursor that takes ownership of state. It clamps the mark-delete position to the
 // stored range and drops the state of entries that are not stored.
-func New(state edge.CursorState, s edge.LedgerList) *Cursor {
-	c := &Cursor{markDelete: edge.Min(state.MarkDelete, s.Open.End()), attachment: state.Attachment}
+func New(state edge.CursorState, ledgers edge.LedgerList) *Cursor {
+	c := &Cursor{markDelete: edge.Min(state.MarkDelete, ledgers.Open.End()), attachment: state.Attachment}
 	c.props, c.Gaps = decodeGaps(state.Properties)
 	for _, r := range state.IndividuallyAcked {
 		c.individuallyAcked.AddRange(r)
@@ -44,7 +44,7 @@ func New(state edge.CursorState, s edge.LedgerList) *Cursor {
 	for _, n := range state.RedeliveryCounts {
 		c.setRedeliveryCount(n.Position, n.Count)
 	}
-	c.AdvanceToTrimmed(s)
+	c.AdvanceToTrimmed(ledgers)
 	return c
 }
 
@@ -83,8 +83,8 @@ func (c *Cursor) SetAttachment(p []byte) { c.attachment = slices.Clone(p) }
 
 // FirstUnacked returns the first stored entry that is not acknowledged, or false if
 // there is none.
-func (c *Cursor) FirstUnacked(s edge.LedgerList) (edge.Position, bool) {
-	p, ok := s.After(c.markDelete)
+func (c *Cursor) FirstUnacked(ledgers edge.LedgerList) (edge.Position, bool) {
+	p, ok := ledgers.After(c.markDelete)
 	if !ok {
 		return p, false
 	}
@@ -92,15 +92,15 @@ func (c *Cursor) FirstUnacked(s edge.LedgerList) (edge.Position, bool) {
 		if !ok || p.Less(acked.Start()) {
 			break
 		}
-		p, ok = s.After(acked.End())
+		p, ok = ledgers.After(acked.End())
 	}
 	return p, ok
 }
 
 // Unacked returns up to maxRanges ascending ranges of unacknowledged entries at or after from. Both
 // ends of a range are stored entries, and a range may span ledgers.
-func (c *Cursor) Unacked(s edge.LedgerList, from edge.Position, maxRanges int) (out []edge.Range) {
-	p, ok := s.AtOrAfter(edge.Max(from, c.markDelete.Next()))
+func (c *Cursor) Unacked(ledgers edge.LedgerList, from edge.Position, maxRanges int) (out []edge.Range) {
+	p, ok := ledgers.AtOrAfter(edge.Max(from, c.markDelete.Next()))
 	if !ok {
 		return out
 	}
@@ -109,32 +109,32 @@ func (c *Cursor) Unacked(s edge.LedgerList, from edge.Position, maxRanges int) (
 			return out
 		}
 		if start := acked.Start(); p.Less(start) {
-			last, _ := s.AtOrBefore(start.Before())
+			last, _ := ledgers.AtOrBefore(start.Before())
 			out = append(out, edge.Range{First: p, Last: last})
 		}
-		p, ok = s.After(acked.End())
+		p, ok = ledgers.After(acked.End())
 	}
 	if ok && len(out) < maxRanges {
-		last, _ := s.Last()
+		last, _ := ledgers.Last()
 		out = append(out, edge.Range{First: p, Last: last})
 	}
 	return out
 }
 
 // Backlog returns the number of stored entries that are not fully acknowledged.
-func (c *Cursor) Backlog(s edge.LedgerList) int64 {
-	return max(0, s.EntriesBetween(c.markDelete, s.End())-c.individuallyAcked.Len())
+func (c *Cursor) Backlog(ledgers edge.LedgerList) int64 {
+	return max(0, ledgers.EntriesBetween(c.markDelete, ledgers.End())-c.individuallyAcked.Len())
 }
 
 // BacklogBytes estimates the size of the backlog from the average size of the entries after the
 // mark-delete position.
-func (c *Cursor) BacklogBytes(s edge.LedgerList) int64 {
-	entries := s.EntriesBetween(c.markDelete, s.End())
+func (c *Cursor) BacklogBytes(ledgers edge.LedgerList) int64 {
+	entries := ledgers.EntriesBetween(c.markDelete, ledgers.End())
 	if entries == 0 {
 		return 0
 	}
-	bytes := s.BytesBetween(c.markDelete, s.End())
-	return int64(float64(bytes) * float64(c.Backlog(s)) / float64(entries))
+	bytes := ledgers.BytesBetween(c.markDelete, ledgers.End())
+	return int64(float64(bytes) * float64(c.Backlog(ledgers)) / float64(entries))
 }
 
 // RedeliveryCount returns the redelivery count of the entry at p.
@@ -197,13 +197,13 @@ func (c *Cursor) MemoryBytes() int64 {
 func (c *Cursor) NumAckedRanges() int { return c.individuallyAcked.NumRanges() }
 
 // AckGrowsState reports whether acknowledging p adds a range or an ack set to the cursor.
-func (c *Cursor) AckGrowsState(s edge.LedgerList, p edge.Position, ackSet []uint64) bool {
-	if !s.Contains(p) || c.Acked(p) || c.AckSet(p) != nil {
+func (c *Cursor) AckGrowsState(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) bool {
+	if !ledgers.Contains(p) || c.Acked(p) || c.AckSet(p) != nil {
 		return false
 	}
 	if len(TrimAckSet(ackSet)) > 0 {
 		return true
 	}
-	next, _ := s.After(c.markDelete)
+	next, _ := ledgers.After(c.markDelete)
 	return next != p && !c.individuallyAcked.Contains(p.Before()) && !c.individuallyAcked.Contains(p.Next())
 }

@@ -10,8 +10,8 @@ import (
 )
 
 func TestAckCrossesLedgerBoundaries(t *testing.T) {
-	s := ledgertest.ModelOf(2, 2, 2).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
+	ledgers := ledgertest.ModelOf(2, 2, 2).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, ledgers)
 	for _, step := range []struct {
 		p    edge.Position
 		want AckResult
@@ -29,11 +29,11 @@ func TestAckCrossesLedgerBoundaries(t *testing.T) {
 		{edge.Earliest, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
 		{edge.Position{Ledger: 2, Entry: 1}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{Ledger: 2, Entry: 1}},
 	} {
-		if got := c.Ack(s, step.p, nil); got != step.want || c.MarkDelete() != step.mark {
+		if got := c.Ack(ledgers, step.p, nil); got != step.want || c.MarkDelete() != step.mark {
 			t.Errorf("Ack(%v) = %+v and mark-delete %v, want %+v and %v", step.p, got, c.MarkDelete(), step.want, step.mark)
 		}
 	}
-	if n := c.Backlog(s); n != 2 {
+	if n := c.Backlog(ledgers); n != 2 {
 		t.Errorf("backlog %d, want 2", n)
 	}
 }
@@ -41,9 +41,9 @@ func TestAckCrossesLedgerBoundaries(t *testing.T) {
 // A batch of 10 with messages 0, 1 and 5 acknowledged has the ack set 0x3DC. A batch of 70 with
 // only message 69 unacknowledged has [0, 32].
 func TestAckPartOfBatch(t *testing.T) {
-	s := ledgertest.ModelOf(3).Ledgers
+	ledgers := ledgertest.ModelOf(3).Ledgers
 	p := edge.Position{Ledger: 1, Entry: 1}
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, ledgers)
 	for i, step := range []struct {
 		ackSet []uint64
 		want   AckResult
@@ -57,22 +57,22 @@ func TestAckPartOfBatch(t *testing.T) {
 		{[]uint64{0x3F7}, AckResult{Complete: true, Changed: true, Freed: 1}, nil},
 		{[]uint64{0x3F7}, AckResult{}, nil},
 	} {
-		if got := c.Ack(s, p, step.ackSet); got != step.want || !slices.Equal(c.AckSet(p), step.left) {
+		if got := c.Ack(ledgers, p, step.ackSet); got != step.want || !slices.Equal(c.AckSet(p), step.left) {
 			t.Errorf("step %d: got %+v and ack set %x, want %+v and %x", i, got, c.AckSet(p), step.want, step.left)
 		}
 	}
 	long := []uint64{0, 32}
-	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{Ledger: 1, Entry: 2}), long) {
+	if got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{Ledger: 1, Entry: 2}), long) {
 		t.Errorf("freed %d of 70 messages with ack set %x, want 69 and [0 20]", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
 	long[1] = 0
 	if c.AckSet(edge.Position{Ledger: 1, Entry: 2})[1] != 32 {
 		t.Error("the cursor kept the caller's slice")
 	}
-	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, nil); got.FreedOf(70) != 1 || c.AckSet(edge.Position{Ledger: 1, Entry: 2}) != nil {
+	if got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, nil); got.FreedOf(70) != 1 || c.AckSet(edge.Position{Ledger: 1, Entry: 2}) != nil {
 		t.Errorf("acknowledging the whole entry freed %d with ack set %x, want 1 and none", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
-	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 0}, []uint64{}); !got.Complete || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{Ledger: 1, Entry: 2}) {
+	if got := c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 0}, []uint64{}); !got.Complete || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{Ledger: 1, Entry: 2}) {
 		t.Errorf("empty ack set: got %+v and mark-delete %v, want a complete entry and 1:2", got, c.MarkDelete())
 	}
 }
@@ -108,13 +108,13 @@ func TestAckCumulative(t *testing.T) {
 		{"part of a missing entry", edge.Position{Ledger: 7, Entry: 0}, []uint64{12}, true, edge.Position{Ledger: 2, Entry: 9}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := ledgertest.ModelOf(10, 10).Ledgers
+			ledgers := ledgertest.ModelOf(10, 10).Ledgers
 			cursor := New(edge.CursorState{
 				MarkDelete:        edge.Position{Ledger: 1, Entry: 1},
 				IndividuallyAcked: []edge.EntryRange{{1, 5, 5}},
 				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 8}, []uint64{3}}},
-			}, s)
-			changed := cursor.AckCumulative(s, c.p, c.ackSet)
+			}, ledgers)
+			changed := cursor.AckCumulative(ledgers, c.p, c.ackSet)
 			if changed != c.changed || cursor.MarkDelete() != c.mark {
 				t.Errorf("changed %v, mark-delete %v, want %v, %v", changed, cursor.MarkDelete(), c.changed, c.mark)
 			}
@@ -145,15 +145,15 @@ func TestCursorReset(t *testing.T) {
 		{"with an empty ack set", edge.Position{Ledger: 1, Entry: 3}, []uint64{0}, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := ledgertest.ModelOf(5, 5).Ledgers
+			ledgers := ledgertest.ModelOf(5, 5).Ledgers
 			cursor := New(edge.CursorState{
 				MarkDelete:        edge.Position{Ledger: 1, Entry: 3},
 				IndividuallyAcked: []edge.EntryRange{{2, 1, 1}},
 				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 2}, []uint64{3}}},
 				RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 2, Entry: 3}, 4}},
-			}, s)
-			cursor.Reset(s, c.next, c.ackSet)
-			first, ok := cursor.FirstUnacked(s)
+			}, ledgers)
+			cursor.Reset(ledgers, c.next, c.ackSet)
+			first, ok := cursor.FirstUnacked(ledgers)
 			if cursor.MarkDelete() != c.mark || first != c.first || ok != (c.first != edge.Position{}) {
 				t.Errorf("mark-delete %v, first %v %v", cursor.MarkDelete(), first, ok)
 			}
@@ -204,12 +204,12 @@ func TestNewClampsStateToLedgers(t *testing.T) {
 }
 
 func TestCursorStateIsACopy(t *testing.T) {
-	s := ledgertest.ModelOf(10).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
+	ledgers := ledgertest.ModelOf(10).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, ledgers)
 	c.SetProperties(map[string]string{"k": "v"})
 	c.SetAttachment([]byte("one"))
-	c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, nil)
-	c.Ack(s, edge.Position{Ledger: 1, Entry: 4}, []uint64{7})
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, nil)
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 4}, []uint64{7})
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 5})
 	before := c.State()
 	want := edge.CursorState{
@@ -220,12 +220,12 @@ func TestCursorStateIsACopy(t *testing.T) {
 		Properties:        map[string]string{"k": "v"},
 		Attachment:        []byte("one"),
 	}
-	c.Ack(s, edge.Position{Ledger: 1, Entry: 3}, nil)
-	c.Ack(s, edge.Position{Ledger: 1, Entry: 4}, []uint64{3})
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 3}, nil)
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 4}, []uint64{3})
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 5})
 	c.SetAttachment([]byte("two"))
 	c.SetProperties(map[string]string{"k": "w"})
-	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 4}, nil)
+	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 4}, nil)
 	if !reflect.DeepEqual(before, want) {
 		t.Errorf("state became %+v, want %+v", before, want)
 	}
@@ -235,8 +235,8 @@ func TestCursorStateIsACopy(t *testing.T) {
 }
 
 func TestRedeliveryCounts(t *testing.T) {
-	s := ledgertest.ModelOf(10).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, s)
+	ledgers := ledgertest.ModelOf(10).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, ledgers)
 	p := edge.Position{Ledger: 1, Entry: 5}
 	if c.RedeliveryCount(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.RedeliveryCount(p) != 2 {
 		t.Errorf("RedeliveryCount(%v) = %d, want 2", p, c.RedeliveryCount(p))
@@ -246,10 +246,10 @@ func TestRedeliveryCounts(t *testing.T) {
 			t.Errorf("IncRedeliveryCount(%v) = %d, want 0 for an acknowledged entry", acked, n)
 		}
 	}
-	c.Ack(s, p, nil)
+	c.Ack(ledgers, p, nil)
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 3})
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 6})
-	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 4}, nil)
+	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 4}, nil)
 	if want := []edge.RedeliveryCount{{edge.Position{Ledger: 1, Entry: 6}, 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
 		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
 	}
@@ -299,18 +299,18 @@ func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 }
 
 func TestCursorCountsTheWordsOfItsAckSets(t *testing.T) {
-	s := ledgertest.ModelOf(10).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
+	ledgers := ledgertest.ModelOf(10).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, ledgers)
 	for i := range int64(4) {
-		c.Ack(s, edge.Position{Ledger: 1, Entry: i}, []uint64{1, 1, 1})
+		c.Ack(ledgers, edge.Position{Ledger: 1, Entry: i}, []uint64{1, 1, 1})
 	}
-	c.Ack(s, edge.Position{Ledger: 1, Entry: 3}, []uint64{1})   // shortens one
-	c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, nil)           // removes one
-	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 0}, nil) // passes one
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 3}, []uint64{1})   // shortens one
+	c.Ack(ledgers, edge.Position{Ledger: 1, Entry: 2}, nil)           // removes one
+	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 0}, nil) // passes one
 	if c.ackSetWords != 4 {
 		t.Errorf("counted %d words, want 4", c.ackSetWords)
 	}
-	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 9}, nil)
+	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 9}, nil)
 	if n := c.MemoryBytes(); n != 0 {
 		t.Errorf("a cursor without backlog takes %d bytes, want 0", n)
 	}

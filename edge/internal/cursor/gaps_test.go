@@ -18,18 +18,18 @@ func TestGapListAgainstModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		var l GapList
-		why, held := map[uint64]edge.DropReason{}, map[uint64]bool{}
-		mark, given, full := uint64(0), uint64(0), false
+		why, inFlight := map[uint64]edge.DropReason{}, map[uint64]bool{}
+		mark, delivered, full := uint64(0), uint64(0), false
 		for range 60 {
 			switch rng.IntN(6) {
 			case 0, 1: // the consumer receives messages
-				mark = max(mark, given)
-				given = mark + uint64(rng.IntN(10))
+				mark = max(mark, delivered)
+				delivered = mark + uint64(rng.IntN(10))
 			case 2: // the consumer forwards them
-				next := given
+				next := delivered
 				for i := range next {
-					if held[i] {
-						delete(held, i)
+					if inFlight[i] {
+						delete(inFlight, i)
 						delete(why, i)
 					}
 				}
@@ -37,25 +37,25 @@ func TestGapListAgainstModel(t *testing.T) {
 				mark = max(mark, next)
 			case 3: // the consumer disconnects
 				l.AbandonInFlight()
-				clear(held)
-				given = mark
+				clear(inFlight)
+				delivered = mark
 			case 4: // an undelivered message is unreadable
-				i := max(mark, given) + uint64(rng.IntN(5))
+				i := max(mark, delivered) + uint64(rng.IntN(5))
 				if _, known := why[i]; !known {
 					l.Add(edge.Gap{First: i, Last: i, Why: edge.DropDamage})
 					why[i] = edge.DropDamage
 				}
 			case 5:
 				g := edge.Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Why: edge.DropFull}
-				inFlightEnd := min(max(given, g.First), g.Last+1)
+				inFlightEnd := min(max(delivered, g.First), g.Last+1)
 				for i := g.First; i <= g.Last; i++ {
 					if _, known := why[i]; !known {
-						why[i], held[i] = g.Why, i < inFlightEnd
+						why[i], inFlight[i] = g.Why, i < inFlightEnd
 					}
 				}
-				l.AddInFlight(g, given, 0)
+				l.AddInFlight(g, delivered, 0)
 				mark = g.Last + 1
-				given = max(given, mark)
+				delivered = max(delivered, mark)
 			}
 			if full = full || len(l) == maxGaps; len(l) > maxGaps {
 				t.Fatalf("seed %d: %d gaps", seed, len(l))

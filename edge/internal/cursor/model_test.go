@@ -14,14 +14,14 @@ import (
 
 // modelCursor is a naive cursor that lists every acknowledged entry.
 type modelCursor struct {
-	acked  map[edge.Position]bool
-	rests  map[edge.Position]uint64
-	counts map[edge.Position]uint32
+	acked   map[edge.Position]bool
+	ackSets map[edge.Position]uint64
+	counts  map[edge.Position]uint32
 }
 
 func (n *modelCursor) ack(p edge.Position) {
 	n.acked[p] = true
-	delete(n.rests, p)
+	delete(n.ackSets, p)
 	delete(n.counts, p)
 }
 
@@ -40,14 +40,14 @@ func (n *modelCursor) ackPart(p edge.Position, ackSet uint64) {
 	if n.acked[p] {
 		return
 	}
-	if old, ok := n.rests[p]; ok {
+	if old, ok := n.ackSets[p]; ok {
 		ackSet &= old
 	}
 	if ackSet == 0 {
 		n.ack(p)
 		return
 	}
-	n.rests[p] = ackSet
+	n.ackSets[p] = ackSet
 }
 
 // While ledgers grow, roll over and are removed, the cursor must satisfy these invariants:
@@ -165,30 +165,30 @@ func (n *modelCursor) ackBelow(topic *ledgertest.Model, p edge.Position) {
 }
 
 func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor) {
-	s := topic.Ledgers
+	ledgers := topic.Ledgers
 	for _, p := range topic.Stored {
 		if c.Acked(p) != n.acked[p] {
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
-		if ackSet := c.AckSet(p); n.rests[p] == 0 && ackSet != nil || n.rests[p] != 0 && !slices.Equal(ackSet, []uint64{n.rests[p]}) {
-			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, n.rests[p])
+		if ackSet := c.AckSet(p); n.ackSets[p] == 0 && ackSet != nil || n.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{n.ackSets[p]}) {
+			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, n.ackSets[p])
 		}
 		if c.RedeliveryCount(p) != n.counts[p] {
 			r.Fatalf("RedeliveryCount(%v) = %d, want %d", p, c.RedeliveryCount(p), n.counts[p])
 		}
 	}
 	unacked := n.unacked(topic, edge.Earliest)
-	if got := c.Backlog(s); got != int64(len(unacked)) {
+	if got := c.Backlog(ledgers); got != int64(len(unacked)) {
 		r.Fatalf("Backlog() = %d, want %d", got, len(unacked))
 	}
-	if got := c.BacklogBytes(s); got != 10*int64(len(unacked)) {
+	if got := c.BacklogBytes(ledgers); got != 10*int64(len(unacked)) {
 		r.Fatalf("BacklogBytes() = %d, want %d", got, 10*len(unacked))
 	}
-	first, ok := c.FirstUnacked(s)
+	first, ok := c.FirstUnacked(ledgers)
 	if ok != (len(unacked) > 0) || ok && first != unacked[0] {
 		r.Fatalf("FirstUnacked() = %v, %v of %v", first, ok, unacked)
 	}
-	if next, ok := s.After(c.MarkDelete()); ok && next != first {
+	if next, ok := ledgers.After(c.MarkDelete()); ok && next != first {
 		r.Fatalf("mark-delete %v, but first unacknowledged is %v", c.MarkDelete(), first)
 	}
 	checkUnacked(r, topic, c, n)
@@ -225,11 +225,11 @@ func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor
 }
 
 func BenchmarkCursorAckInOrder(b *testing.B) {
-	s := ledgertest.ModelOf(1).Ledgers
-	s.Open.Last = int64(b.N)
-	c := New(edge.CursorState{MarkDelete: s.Start()}, s)
+	ledgers := ledgertest.ModelOf(1).Ledgers
+	ledgers.Open.Last = int64(b.N)
+	c := New(edge.CursorState{MarkDelete: ledgers.Start()}, ledgers)
 	for i := range int64(b.N) {
-		c.Ack(s, edge.Position{Ledger: 1, Entry: i}, nil)
+		c.Ack(ledgers, edge.Position{Ledger: 1, Entry: i}, nil)
 	}
 }
 
@@ -237,10 +237,10 @@ func BenchmarkCursorAckInOrder(b *testing.B) {
 func BenchmarkCursorAckShuffled(b *testing.B) {
 	const window = 20_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(window)
-	s := ledgertest.ModelOf(1).Ledgers
-	s.Open.Last = int64(b.N) + window
-	c := New(edge.CursorState{MarkDelete: s.Start()}, s)
+	ledgers := ledgertest.ModelOf(1).Ledgers
+	ledgers.Open.Last = int64(b.N) + window
+	c := New(edge.CursorState{MarkDelete: ledgers.Start()}, ledgers)
 	for i := range b.N {
-		c.Ack(s, edge.Position{Ledger: 1, Entry: int64(i/window*window + order[i%window])}, nil)
+		c.Ack(ledgers, edge.Position{Ledger: 1, Entry: int64(i/window*window + order[i%window])}, nil)
 	}
 }

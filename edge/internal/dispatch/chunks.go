@@ -75,9 +75,9 @@ func (o *chunkOwners) removeConsumer(c *Consumer) {
 }
 
 // drop removes the deferred entries in a range.
-func (o *chunkOwners) drop(gone edge.Range) {
+func (o *chunkOwners) drop(dropped edge.Range) {
 	for c, r := range o.deferred {
-		if r.RemoveRange(gone); r.Len() == 0 {
+		if r.RemoveRange(dropped); r.Len() == 0 {
 			delete(o.deferred, c)
 		}
 	}

@@ -36,8 +36,8 @@ const minDelayed = 16
 // block the delivery of other messages.
 func (d *Shared) delayedLimit() int {
 	used, limit := d.limiter.Usage(memory.PoolSubscription)
-	if held := d.delayed.Len(); used > limit/2 || d.reserveMemory(1) < 1 {
-		return min(max(held, minDelayed), maxDelayed)
+	if tracked := d.delayed.Len(); used > limit/2 || d.reserveMemory(1) < 1 {
+		return min(max(tracked, minDelayed), maxDelayed)
 	}
 	return maxDelayed
 }
@@ -70,8 +70,8 @@ func DueTime(meta *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) 
 	if arrival == nil || meta.DeliverAt == 0 || meta.PublishTime == 0 {
 		return meta.DeliverAt
 	}
-	own := *meta // a copy, so that meta does not escape to the heap for every entry
-	return arrival(&own) + min(meta.DeliverAt-meta.PublishTime, math.MaxInt64/2)
+	clone := *meta // a copy, so that meta does not escape to the heap for every entry
+	return arrival(&clone) + min(meta.DeliverAt-meta.PublishTime, math.MaxInt64/2)
 }
 
 // Rescan requests another scan of ledgers from a plan that could not be scanned. now is in Unix milliseconds.

@@ -99,9 +99,9 @@ func (d *delayTracker) Next() (due int64, ok bool) {
 	if e := d.byDue.At(rangeset.Index{}); e != nil {
 		due, ok = e.due, true
 	}
-	for _, noted := range d.overflow {
-		if !ok || noted < due {
-			due, ok = noted, true
+	for _, overflowDue := range d.overflow {
+		if !ok || overflowDue < due {
+			due, ok = overflowDue, true
 		}
 	}
 	return due, ok

@@ -58,13 +58,13 @@ func chooseActive(topic string, partition int, candidates []candidate, current i
 
 // chooseByHashRing returns the eligible candidate that owns the first point at or after the topic's
 // hash. On a tie it prefers the current one, then the last to join.
-func chooseByHashRing(topic string, seats []candidate, candidates []int, current int) int {
+func chooseByHashRing(topic string, candidates []candidate, eligible []int, current int) int {
 	target := ringHash([]byte(topic))
 	chosen, nearest := -1, uint32(0)
-	for _, i := range candidates {
-		distance := seats[i].distance(target)
+	for _, i := range eligible {
+		distance := candidates[i].distance(target)
 		tie := chosen >= 0 && distance == nearest && chosen != current &&
-			(i == current || seats[i].joinOrder > seats[chosen].joinOrder)
+			(i == current || candidates[i].joinOrder > candidates[chosen].joinOrder)
 		if chosen < 0 || distance < nearest || tie {
 			chosen, nearest = i, distance
 		}

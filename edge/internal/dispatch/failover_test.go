@@ -71,14 +71,14 @@ func TestChooseActiveWithEqualNames(t *testing.T) {
 	if got := chooseActive("t", -1, nil, -1); got != -1 {
 		t.Errorf("without candidates: got %d, want -1", got)
 	}
-	twins := []candidate{{name: "same", joinOrder: 5}, {name: "same", joinOrder: 3}, {name: "same", joinOrder: 4}}
+	sameName := []candidate{{name: "same", joinOrder: 5}, {name: "same", joinOrder: 3}, {name: "same", joinOrder: 4}}
 	for current, want := range map[int]int{-1: 0, 0: 0, 1: 1, 2: 2} {
-		if got := chooseActive("t", -1, twins, current); got != want {
+		if got := chooseActive("t", -1, sameName, current); got != want {
 			t.Errorf("with %d active: %d, want %d", current, got, want)
 		}
 	}
 	for partition, want := range []int{1, 2, 0, 1} {
-		if got := chooseActive("t", partition, twins, -1); got != want {
+		if got := chooseActive("t", partition, sameName, -1); got != want {
 			t.Errorf("partition %d: %d, want %d", partition, got, want)
 		}
 	}
@@ -112,9 +112,9 @@ func TestChooseActiveIsStable(t *testing.T) {
 		if partition >= 0 || order[leaver] == candidates[chosen] {
 			return
 		}
-		ackSet := append(order[:leaver:leaver], order[leaver+1:]...)
-		if again := chooseActive("topic", -1, ackSet, -1); ackSet[again] != candidates[chosen] {
-			r.Fatalf("%v, after another left %v", candidates[chosen], ackSet[again])
+		remaining := append(order[:leaver:leaver], order[leaver+1:]...)
+		if again := chooseActive("topic", -1, remaining, -1); remaining[again] != candidates[chosen] {
+			r.Fatalf("%v, after another left %v", candidates[chosen], remaining[again])
 		}
 	})
 }

@@ -58,17 +58,17 @@ func (d *Shared) UpdateBlocked() {
 }
 
 // Acked implements Dispatcher.
-func (d *Shared) Acked(p edge.Position, out cursor.AckResult) {
+func (d *Shared) Acked(p edge.Position, result cursor.AckResult) {
 	h, held := d.pending[p]
 	switch {
-	case held && out.Complete:
+	case held && result.Complete:
 		d.removePending(p, h)
 	case held:
-		freed := out.FreedOf(int(h.messages))
+		freed := result.FreedOf(int(h.messages))
 		h.messages -= int32(freed)
 		d.pending[p] = h
 		d.reduceUnacked(h.consumer, freed)
-	case out.Complete:
+	case result.Complete:
 		d.dequeue(p)
 		d.chunks.drop(edge.Range{First: p, Last: p})
 		d.delayed.Remove(p)

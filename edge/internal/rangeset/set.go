@@ -112,28 +112,28 @@ func (r *Set) RemoveUpTo(p edge.Position) {
 	first.First = p.Entry + 1
 }
 
-func (r *Set) uncount(runs []edge.EntryRange) {
-	for _, rng := range runs {
+func (r *Set) uncount(ranges []edge.EntryRange) {
+	for _, rng := range ranges {
 		r.n -= rng.Len()
 	}
 }
 
 // RemoveRange removes all positions in a range.
-func (r *Set) RemoveRange(gone edge.Range) {
+func (r *Set) RemoveRange(drop edge.Range) {
 	for {
-		at := r.firstEndingAtOrAfter(gone.First)
+		at := r.firstEndingAtOrAfter(drop.First)
 		rng := r.list.At(at)
-		if rng == nil || gone.Last.Less(rng.Start()) {
+		if rng == nil || drop.Last.Less(rng.Start()) {
 			return
 		}
 		old := *rng
 		r.n -= old.Len()
 		r.list.Remove(at)
-		if old.Start().Less(gone.First) {
-			r.AddRange(edge.EntryRange{Ledger: old.Ledger, First: old.First, Last: gone.First.Entry - 1})
+		if old.Start().Less(drop.First) {
+			r.AddRange(edge.EntryRange{Ledger: old.Ledger, First: old.First, Last: drop.First.Entry - 1})
 		}
-		if gone.Last.Less(old.End()) {
-			r.AddRange(edge.EntryRange{Ledger: old.Ledger, First: gone.Last.Entry + 1, Last: old.Last})
+		if drop.Last.Less(old.End()) {
+			r.AddRange(edge.EntryRange{Ledger: old.Ledger, First: drop.Last.Entry + 1, Last: old.Last})
 			return
 		}
 	}

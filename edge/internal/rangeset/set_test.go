@@ -50,7 +50,7 @@ func drawRange(r *rapid.T, entries int64) edge.EntryRange {
 
 func TestSetAgainstMap(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		var runs Set
+		var set Set
 		want := map[edge.Position]bool{}
 		position := func(r *rapid.T) edge.Position { return drawRange(r, 20).Start() }
 		removed := func(gone func(edge.Position) bool) {
@@ -58,7 +58,7 @@ func TestSetAgainstMap(t *testing.T) {
 		}
 		r.Repeat(map[string]func(*rapid.T){
 			"add": func(r *rapid.T) {
-				if p := position(r); runs.Add(p) == want[p] {
+				if p := position(r); set.Add(p) == want[p] {
 					r.Fatalf("Add(%v) = %v", p, want[p])
 				} else {
 					want[p] = true
@@ -66,54 +66,54 @@ func TestSetAgainstMap(t *testing.T) {
 			},
 			"add range": func(r *rapid.T) {
 				rng := drawRange(r, 20)
-				runs.AddRange(rng)
+				set.AddRange(rng)
 				for e := rng.First; e <= rng.Last; e++ {
 					want[edge.Position{Ledger: rng.Ledger, Entry: e}] = true
 				}
 			},
 			"remove": func(r *rapid.T) {
 				p := position(r)
-				if runs.Remove(p) != want[p] {
+				if set.Remove(p) != want[p] {
 					r.Fatalf("Remove(%v) = %v", p, !want[p])
 				}
 				delete(want, p)
 			},
 			"remove up to": func(r *rapid.T) {
 				p := position(r)
-				runs.RemoveUpTo(p)
+				set.RemoveUpTo(p)
 				removed(func(q edge.Position) bool { return !p.Less(q) })
 			},
 			"remove range": func(r *rapid.T) {
 				gone := edge.Range{First: position(r), Last: position(r)}
-				runs.RemoveRange(gone)
+				set.RemoveRange(gone)
 				removed(gone.Contains)
 			},
 			"clear": func(*rapid.T) {
-				runs.Clear()
+				set.Clear()
 				clear(want)
 			},
 			"": func(r *rapid.T) {
-				checkSet(r, &runs, want)
-				checkQueries(r, &runs, want, position(r))
+				checkSet(r, &set, want)
+				checkQueries(r, &set, want, position(r))
 			},
 		})
 	})
 }
 
-func checkQueries(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.Position) {
+func checkQueries(r *rapid.T, set *Set, want map[edge.Position]bool, p edge.Position) {
 	sorted := slices.SortedFunc(maps.Keys(want), edge.Position.Compare)
-	if runs.Contains(p) != want[p] {
+	if set.Contains(p) != want[p] {
 		r.Fatalf("Contains(%v) = %v", p, !want[p])
 	}
-	if first, ok := runs.First(); ok != (len(sorted) > 0) || ok && first != sorted[0] {
+	if first, ok := set.First(); ok != (len(sorted) > 0) || ok && first != sorted[0] {
 		r.Fatalf("First() = %v, %v", first, ok)
 	}
 	i, _ := slices.BinarySearchFunc(sorted, p, edge.Position.Compare)
-	if q, ok := runs.AtOrAfter(p); ok != (i < len(sorted)) || ok && q != sorted[i] {
+	if q, ok := set.AtOrAfter(p); ok != (i < len(sorted)) || ok && q != sorted[i] {
 		r.Fatalf("AtOrAfter(%v) = %v, %v", p, q, ok)
 	}
-	from := slices.Collect(runs.From(p))
-	all := runs.All()
+	from := slices.Collect(set.From(p))
+	all := set.All()
 	if want := all[len(all)-len(from):]; !slices.Equal(from, want) {
 		r.Fatalf("From(%v) = %v of %v", p, from, all)
 	}
@@ -122,7 +122,7 @@ func checkQueries(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.Pos
 	}
 	limit := rapid.IntRange(0, 12).Draw(r, "limit")
 	var picked []edge.Position
-	for _, g := range runs.Head(limit) {
+	for _, g := range set.Head(limit) {
 		for q := g.First; g.Contains(q); q = q.Next() {
 			picked = append(picked, q)
 		}
@@ -135,59 +135,59 @@ func checkQueries(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.Pos
 // Thousands of ranges make the blocks split, merge and shrink.
 func TestSetWithManyBlocks(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
-	var runs Set
+	var set Set
 	want := map[edge.Position]bool{}
 	position := func() edge.Position { return edge.Position{Ledger: 1 + rnd.Int64N(2), Entry: rnd.Int64N(6000)} }
 	steps := []func(){
-		func() { p := position(); runs.Add(p); want[p] = true },
-		func() { p := position(); runs.Remove(p); delete(want, p) },
+		func() { p := position(); set.Add(p); want[p] = true },
+		func() { p := position(); set.Remove(p); delete(want, p) },
 	}
 	for round := range 8 {
 		for range 8000 {
 			more := rnd.IntN(10) < 7 // grow in even rounds, shrink in odd ones
 			steps[(round+map[bool]int{true: 0, false: 1}[more])%2]()
 		}
-		checkSet(t, &runs, want)
-		if round == 6 && len(runs.list.blocks) < 4 {
-			t.Fatalf("%d ranges in %d blocks, want at least 4 blocks", runs.NumRanges(), len(runs.list.blocks))
+		checkSet(t, &set, want)
+		if round == 6 && len(set.list.blocks) < 4 {
+			t.Fatalf("%d ranges in %d blocks, want at least 4 blocks", set.NumRanges(), len(set.list.blocks))
 		}
 		p := edge.Position{Ledger: 1, Entry: int64(round) * 100}
-		runs.RemoveUpTo(p)
+		set.RemoveUpTo(p)
 		maps.DeleteFunc(want, func(q edge.Position, _ bool) bool { return !p.Less(q) })
-		checkSet(t, &runs, want)
+		checkSet(t, &set, want)
 	}
 	for p := range want {
-		runs.Remove(p)
+		set.Remove(p)
 	}
-	checkSet(t, &runs, nil)
+	checkSet(t, &set, nil)
 }
 
 func TestSetFreesMemory(t *testing.T) {
-	var runs Set
+	var set Set
 	const n = 100_000
 	for i := range int64(n) {
-		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i})
+		set.Add(edge.Position{Ledger: 1, Entry: 2 * i})
 	}
 	for i := range int64(n) {
 		if i%1000 != 0 {
-			runs.Remove(edge.Position{Ledger: 1, Entry: 2 * i})
+			set.Remove(edge.Position{Ledger: 1, Entry: 2 * i})
 		}
 	}
 	room := 0
-	for _, b := range runs.list.blocks {
+	for _, b := range set.list.blocks {
 		room += cap(b)
 	}
-	if runs.NumRanges() != n/1000 || room > 20*runs.NumRanges() {
-		t.Fatalf("%d ranges use a capacity of %d", runs.NumRanges(), room)
+	if set.NumRanges() != n/1000 || room > 20*set.NumRanges() {
+		t.Fatalf("%d ranges use a capacity of %d", set.NumRanges(), room)
 	}
 }
 
 func BenchmarkSetAppend(b *testing.B) {
-	var runs Set
+	var set Set
 	for i := range int64(b.N) {
-		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i}) // each is a separate range
-		if runs.NumRanges() == 200_000 {
-			runs.Clear()
+		set.Add(edge.Position{Ledger: 1, Entry: 2 * i}) // each is a separate range
+		if set.NumRanges() == 200_000 {
+			set.Clear()
 		}
 	}
 }
@@ -197,37 +197,37 @@ func BenchmarkSetAppend(b *testing.B) {
 func BenchmarkSetRemoveRandom(b *testing.B) {
 	const n = 200_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(n)
-	var runs Set
+	var set Set
 	for i := range b.N {
 		if i%n == 0 {
-			runs.Clear()
-			runs.AddRange(edge.EntryRange{Ledger: 1, First: 0, Last: n - 1})
+			set.Clear()
+			set.AddRange(edge.EntryRange{Ledger: 1, First: 0, Last: n - 1})
 		}
-		runs.Remove(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
+		set.Remove(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
 	}
 }
 
 func BenchmarkSetAddRandom(b *testing.B) {
 	const n = 200_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(n)
-	var runs Set
+	var set Set
 	for i := range b.N {
 		if i%n == 0 {
-			runs.Clear()
+			set.Clear()
 		}
-		runs.Add(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
+		set.Add(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
 	}
 }
 
 func BenchmarkSetContains(b *testing.B) {
-	var runs Set
+	var set Set
 	const maxHoles = 10_000
 	for i := range int64(maxHoles) {
-		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i})
+		set.Add(edge.Position{Ledger: 1, Entry: 2 * i})
 	}
 	i := int64(0)
 	for b.Loop() {
-		runs.Contains(edge.Position{Ledger: 1, Entry: i * 7919 % (2 * maxHoles)})
+		set.Contains(edge.Position{Ledger: 1, Entry: i * 7919 % (2 * maxHoles)})
 		i++
 	}
 }

@@ -118,23 +118,23 @@ func (s *policyService) clusterListPolicy(m *unsupportedPolicy) policy {
 // opaqueValue returns the JSON that was stored for a policy that the core does not interpret, or
 // nil.
 func opaqueValue(p *catalog.Policies, name string) any {
-	if p.Noted == nil || (*p.Noted)[name] == "" {
+	if p.Passthrough == nil || (*p.Passthrough)[name] == "" {
 		return nil
 	}
-	return json.RawMessage((*p.Noted)[name])
+	return json.RawMessage((*p.Passthrough)[name])
 }
 
 // setOpaqueValue stores data for such a policy, or deletes it if data is nil. It copies the map,
 // which is shared.
 func setOpaqueValue(p *catalog.Policies, name string, data []byte) {
 	all := map[string]string{}
-	if p.Noted != nil {
-		maps.Copy(all, *p.Noted)
+	if p.Passthrough != nil {
+		maps.Copy(all, *p.Passthrough)
 	}
 	if all[name] = string(data); data == nil {
 		delete(all, name)
 	}
-	if p.Noted = &all; len(all) == 0 {
-		p.Noted = nil
+	if p.Passthrough = &all; len(all) == 0 {
+		p.Passthrough = nil
 	}
 }
