@@ -61,9 +61,9 @@ var layers = []struct {
 // libraries lists the only packages that may import a library.
 var libraries = map[string][]string{
 	"flag":                                   nil,
-	"net/http/...":                           {"edge/admin/...", "cmd/...", "uplink/..."},
+	"net/http/...":                           {"edge/admin/...", "cmd/...", "uplink/internal/remote"},
 	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
-	"github.com/apache/pulsar-client-go/...": {"uplink/...", "cmd/...", "docs/..."},
+	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/..."},
 	"github.com/spf13/...":                   {"cmd/..."},
 	"gopkg.in/yaml.v3":                       {"cmd/..."},
 	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/pulsar", "uplink/...", "edge/admin/internal/admintest"},
