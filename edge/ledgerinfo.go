@@ -174,8 +174,8 @@ func (s LedgerList) MessagesAfter(p Position, index int64) int64 {
 		return 0
 	}
 	info := s.At(s.Search(first.Ledger))
-	least, most := info.MessagesBefore+first.Entry-info.First, info.MessagesBefore+info.Messages-(info.Last-first.Entry+1)
-	if index < least || index > most {
+	lowest, highest := info.MessagesBefore+first.Entry-info.First, info.MessagesBefore+info.Messages-(info.Last-first.Entry+1)
+	if index < lowest || index > highest {
 		index = s.MessagesUpTo(first.Before())
 	}
 	return s.Open.MessagesBefore + s.Open.Messages - index

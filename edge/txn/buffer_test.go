@@ -184,7 +184,7 @@ func TestAdjacentAbortedTransactionsMerge(t *testing.T) {
 }
 
 func TestDecodeRejectsCorruptInput(t *testing.T) {
-	whole := &Buffer{abortedIDs: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{Ledger: 3, Entry: 4}, edge.Position{Ledger: 5, Entry: 6}}}}
+	whole := &Buffer{abortedIDs: map[edge.TxnID]edge.Range{{Most: 1, Least: 2}: {First: edge.Position{Ledger: 3, Entry: 4}, Last: edge.Position{Ledger: 5, Entry: 6}}}}
 	whole.abortedRanges.AddRange(edge.EntryRange{Ledger: 1, First: 2, Last: 3})
 	text := whole.Encode()
 	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {

@@ -217,7 +217,7 @@ func (c *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes i
 	}
 	end := l.Ledgers().End()
 	for !end.Less(at) {
-		b, err := l.Read([]edge.Range{{at, end}}, maxEntries, maxBytes)
+		b, err := l.Read([]edge.Range{{First: at, Last: end}}, maxEntries, maxBytes)
 		if err != nil {
 			return nil, edge.Position{}, err
 		}

@@ -111,8 +111,8 @@ func TestAckCumulative(t *testing.T) {
 			ledgers := ledgertest.ModelOf(10, 10).Ledgers
 			cursor := New(edge.CursorState{
 				MarkDelete:        edge.Position{Ledger: 1, Entry: 1},
-				IndividuallyAcked: []edge.EntryRange{{1, 5, 5}},
-				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 8}, []uint64{3}}},
+				IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 5, Last: 5}},
+				AckSets:           []edge.BatchAckSet{{Position: edge.Position{Ledger: 1, Entry: 8}, Words: []uint64{3}}},
 			}, ledgers)
 			changed := cursor.AckCumulative(ledgers, c.p, c.ackSet)
 			if changed != c.changed || cursor.MarkDelete() != c.mark {
@@ -148,9 +148,9 @@ func TestCursorReset(t *testing.T) {
 			ledgers := ledgertest.ModelOf(5, 5).Ledgers
 			cursor := New(edge.CursorState{
 				MarkDelete:        edge.Position{Ledger: 1, Entry: 3},
-				IndividuallyAcked: []edge.EntryRange{{2, 1, 1}},
-				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 2}, []uint64{3}}},
-				RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 2, Entry: 3}, 4}},
+				IndividuallyAcked: []edge.EntryRange{{Ledger: 2, First: 1, Last: 1}},
+				AckSets:           []edge.BatchAckSet{{Position: edge.Position{Ledger: 2, Entry: 2}, Words: []uint64{3}}},
+				RedeliveryCounts:  []edge.RedeliveryCount{{Position: edge.Position{Ledger: 2, Entry: 3}, Count: 4}},
 			}, ledgers)
 			cursor.Reset(ledgers, c.next, c.ackSet)
 			first, ok := cursor.FirstUnacked(ledgers)
@@ -175,17 +175,17 @@ func TestNewClampsStateToLedgers(t *testing.T) {
 	ackSet := []uint64{3}
 	state := edge.CursorState{
 		MarkDelete:        edge.Position{Ledger: 1, Entry: 2},
-		IndividuallyAcked: []edge.EntryRange{{1, 4, 4}, {2, 0, 1}, {2, 3, 9}, {3, 1, 2}, {4, 2, 3}, {4, 7, 9}, {5, 0, 0}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 3}, ackSet}, {edge.Position{Ledger: 2, Entry: 1}, ackSet}, {edge.Position{Ledger: 2, Entry: 2}, ackSet}, {edge.Position{Ledger: 3, Entry: 0}, ackSet}, {edge.Position{Ledger: 4, Entry: 0}, []uint64{0}}, {edge.Position{Ledger: 9, Entry: 0}, ackSet}},
-		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 1, Entry: 3}, 1}, {edge.Position{Ledger: 2, Entry: 2}, 2}, {edge.Position{Ledger: 3, Entry: 0}, 3}, {edge.Position{Ledger: 9, Entry: 0}, 4}},
+		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 4, Last: 4}, {Ledger: 2, First: 0, Last: 1}, {Ledger: 2, First: 3, Last: 9}, {Ledger: 3, First: 1, Last: 2}, {Ledger: 4, First: 2, Last: 3}, {Ledger: 4, First: 7, Last: 9}, {Ledger: 5, First: 0, Last: 0}},
+		AckSets:           []edge.BatchAckSet{{Position: edge.Position{Ledger: 1, Entry: 3}, Words: ackSet}, {Position: edge.Position{Ledger: 2, Entry: 1}, Words: ackSet}, {Position: edge.Position{Ledger: 2, Entry: 2}, Words: ackSet}, {Position: edge.Position{Ledger: 3, Entry: 0}, Words: ackSet}, {Position: edge.Position{Ledger: 4, Entry: 0}, Words: []uint64{0}}, {Position: edge.Position{Ledger: 9, Entry: 0}, Words: ackSet}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{Position: edge.Position{Ledger: 1, Entry: 3}, Count: 1}, {Position: edge.Position{Ledger: 2, Entry: 2}, Count: 2}, {Position: edge.Position{Ledger: 3, Entry: 0}, Count: 3}, {Position: edge.Position{Ledger: 9, Entry: 0}, Count: 4}},
 		Properties:        map[string]string{"a": "b"},
 		Attachment:        []byte("plan"),
 	}
 	want := edge.CursorState{
 		MarkDelete:        edge.Position{Ledger: 2, Entry: 1},
-		IndividuallyAcked: []edge.EntryRange{{2, 3, 4}, {4, 2, 3}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 2}, ackSet}},
-		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 2, Entry: 2}, 2}},
+		IndividuallyAcked: []edge.EntryRange{{Ledger: 2, First: 3, Last: 4}, {Ledger: 4, First: 2, Last: 3}},
+		AckSets:           []edge.BatchAckSet{{Position: edge.Position{Ledger: 2, Entry: 2}, Words: ackSet}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{Position: edge.Position{Ledger: 2, Entry: 2}, Count: 2}},
 		Properties:        map[string]string{"a": "b"},
 		Attachment:        []byte("plan"),
 	}
@@ -214,9 +214,9 @@ func TestCursorStateIsACopy(t *testing.T) {
 	before := c.State()
 	want := edge.CursorState{
 		MarkDelete:        edge.Position{Ledger: 1, Entry: -1},
-		IndividuallyAcked: []edge.EntryRange{{1, 2, 2}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 4}, []uint64{7}}},
-		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 1, Entry: 5}, 1}},
+		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 2, Last: 2}},
+		AckSets:           []edge.BatchAckSet{{Position: edge.Position{Ledger: 1, Entry: 4}, Words: []uint64{7}}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{Position: edge.Position{Ledger: 1, Entry: 5}, Count: 1}},
 		Properties:        map[string]string{"k": "v"},
 		Attachment:        []byte("one"),
 	}
@@ -236,12 +236,12 @@ func TestCursorStateIsACopy(t *testing.T) {
 
 func TestRedeliveryCounts(t *testing.T) {
 	ledgers := ledgertest.ModelOf(10).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, ledgers)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 1}, IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 8, Last: 8}}}, ledgers)
 	p := edge.Position{Ledger: 1, Entry: 5}
 	if c.RedeliveryCount(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.RedeliveryCount(p) != 2 {
 		t.Errorf("RedeliveryCount(%v) = %d, want 2", p, c.RedeliveryCount(p))
 	}
-	for _, acked := range []edge.Position{{1, 0}, {1, 1}, {1, 8}} {
+	for _, acked := range []edge.Position{{Ledger: 1, Entry: 0}, {Ledger: 1, Entry: 1}, {Ledger: 1, Entry: 8}} {
 		if n := c.IncRedeliveryCount(acked); n != 0 || c.RedeliveryCount(acked) != 0 {
 			t.Errorf("IncRedeliveryCount(%v) = %d, want 0 for an acknowledged entry", acked, n)
 		}
@@ -250,7 +250,7 @@ func TestRedeliveryCounts(t *testing.T) {
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 3})
 	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 6})
 	c.AckCumulative(ledgers, edge.Position{Ledger: 1, Entry: 4}, nil)
-	if want := []edge.RedeliveryCount{{edge.Position{Ledger: 1, Entry: 6}, 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
+	if want := []edge.RedeliveryCount{{Position: edge.Position{Ledger: 1, Entry: 6}, Count: 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
 		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
 	}
 	c.ClearRedeliveryCounts()
@@ -261,18 +261,18 @@ func TestRedeliveryCounts(t *testing.T) {
 
 func TestAckLost(t *testing.T) {
 	topic := ledgertest.ModelOf(5, 5, 5)
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 0}, AckSets: []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 1}, []uint64{1}}}}, topic.Ledgers)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 0}, AckSets: []edge.BatchAckSet{{Position: edge.Position{Ledger: 2, Entry: 1}, Words: []uint64{1}}}}, topic.Ledgers)
 	c.IncRedeliveryCount(edge.Position{Ledger: 3, Entry: 0})
-	c.AckLost(topic.Ledgers, []edge.Range{{edge.Position{Ledger: 3, Entry: 0}, edge.Position{Ledger: 3, Entry: 1}}, {edge.Position{Ledger: 1, Entry: 3}, edge.Position{Ledger: 2, Entry: 2}}, {edge.Earliest, edge.Position{Ledger: 1, Entry: 0}}, {edge.Position{Ledger: 8, Entry: 0}, edge.Latest}})
-	want := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 0}, IndividuallyAcked: []edge.EntryRange{{1, 3, 4}, {2, 0, 2}, {3, 0, 1}}}
+	c.AckLost(topic.Ledgers, []edge.Range{{First: edge.Position{Ledger: 3, Entry: 0}, Last: edge.Position{Ledger: 3, Entry: 1}}, {First: edge.Position{Ledger: 1, Entry: 3}, Last: edge.Position{Ledger: 2, Entry: 2}}, {First: edge.Earliest, Last: edge.Position{Ledger: 1, Entry: 0}}, {First: edge.Position{Ledger: 8, Entry: 0}, Last: edge.Latest}})
+	want := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 0}, IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 3, Last: 4}, {Ledger: 2, First: 0, Last: 2}, {Ledger: 3, First: 0, Last: 1}}}
 	if got := c.State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
-	c.AckLost(topic.Ledgers, []edge.Range{{edge.Earliest, edge.Position{Ledger: 1, Entry: 2}}})
+	c.AckLost(topic.Ledgers, []edge.Range{{First: edge.Earliest, Last: edge.Position{Ledger: 1, Entry: 2}}})
 	if c.MarkDelete() != (edge.Position{Ledger: 2, Entry: 2}) {
 		t.Errorf("mark-delete %v, want 2:2", c.MarkDelete())
 	}
-	c.AckLost(topic.Ledgers, []edge.Range{{edge.Earliest, edge.Latest}})
+	c.AckLost(topic.Ledgers, []edge.Range{{First: edge.Earliest, Last: edge.Latest}})
 	if c.MarkDelete() != topic.Ledgers.End() || c.Backlog(topic.Ledgers) != 0 {
 		t.Errorf("with all lost, mark-delete %v and backlog %d", c.MarkDelete(), c.Backlog(topic.Ledgers))
 	}
@@ -281,7 +281,7 @@ func TestAckLost(t *testing.T) {
 // Queries must be correct between the removal of a ledger and the call of AdvanceToTrimmed.
 func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 	topic := ledgertest.ModelOf(5, 5, 5)
-	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 4}, IndividuallyAcked: []edge.EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.Ledgers)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 4}, IndividuallyAcked: []edge.EntryRange{{Ledger: 2, First: 2, Last: 2}, {Ledger: 3, First: 0, Last: 1}}}, topic.Ledgers)
 	topic.DropLedger(1)
 	want := edge.Range{First: edge.Position{Ledger: 3, Entry: 2}, Last: edge.Position{Ledger: 3, Entry: 4}}
 	for _, when := range []string{"before", "after"} {

@@ -14,7 +14,7 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	if _, ok := d.Next(); ok || d.Due(99, 9) != nil || d.LedgersToScan() != nil {
 		t.Error("the zero tracker is not empty")
 	}
-	for p, due := range map[edge.Position]int64{{1, 4}: 30, {1, 1}: 50, {2, 0}: 10, {1, 7}: 20, {1, 9}: 20} {
+	for p, due := range map[edge.Position]int64{{Ledger: 1, Entry: 4}: 30, {Ledger: 1, Entry: 1}: 50, {Ledger: 2, Entry: 0}: 10, {Ledger: 1, Entry: 7}: 20, {Ledger: 1, Entry: 9}: 20} {
 		d.Add(p, due)
 	}
 	d.Add(edge.Position{Ledger: 1, Entry: 7}, 40) // replaces the due time
@@ -26,10 +26,10 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	if got := d.Due(9, 9); got != nil {
 		t.Errorf("Due(9, 9) = %v, want none", got)
 	}
-	if got, want := d.Due(40, 2), []edge.Position{{1, 4}, {2, 0}}; !slices.Equal(got, want) {
+	if got, want := d.Due(40, 2), []edge.Position{{Ledger: 1, Entry: 4}, {Ledger: 2, Entry: 0}}; !slices.Equal(got, want) {
 		t.Errorf("Due(40, 2) = %v, want %v", got, want)
 	}
-	if got, want := d.Due(60, 9), []edge.Position{{1, 1}, {1, 7}}; !slices.Equal(got, want) || d.Len() != 0 {
+	if got, want := d.Due(60, 9), []edge.Position{{Ledger: 1, Entry: 1}, {Ledger: 1, Entry: 7}}; !slices.Equal(got, want) || d.Len() != 0 {
 		t.Errorf("Due(60, 9) = %v, want %v", got, want)
 	}
 	d.Add(edge.Position{Ledger: 1, Entry: 1}, 5)

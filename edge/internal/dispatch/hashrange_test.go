@@ -38,16 +38,16 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 		t.Error("the zero selector has an owner")
 	}
 	join("A")
-	check("alone", map[string]edge.HashRange{"A": {0, 65536}})
+	check("alone", map[string]edge.HashRange{"A": {First: 0, Last: 65536}})
 	join("B")
-	check("with B", map[string]edge.HashRange{"B": {0, 32768}, "A": {32769, 65536}})
+	check("with B", map[string]edge.HashRange{"B": {First: 0, Last: 32768}, "A": {First: 32769, Last: 65536}})
 	join("C")
-	check("with C", map[string]edge.HashRange{"C": {0, 16384}, "B": {16385, 32768}, "A": {32769, 65536}})
+	check("with C", map[string]edge.HashRange{"C": {First: 0, Last: 16384}, "B": {First: 16385, Last: 32768}, "A": {First: 32769, Last: 65536}})
 	o.remove("X")
 	o.remove("A")
-	check("without A", map[string]edge.HashRange{"C": {0, 16384}, "B": {16385, 65536}})
+	check("without A", map[string]edge.HashRange{"C": {First: 0, Last: 16384}, "B": {First: 16385, Last: 65536}})
 	o.remove("C")
-	check("without C", map[string]edge.HashRange{"B": {0, 65536}})
+	check("without C", map[string]edge.HashRange{"B": {First: 0, Last: 65536}})
 	o.remove("B")
 	check("without consumers", nil)
 }
@@ -140,7 +140,7 @@ func TestAutoSplitRunsOutOfRanges(t *testing.T) {
 	if err := o.addAutoSplit(-1); err != nil {
 		t.Errorf("splitting a range of size 2: %v", err)
 	}
-	if got := o.ranges(-1); !slices.Equal(got, []edge.HashRange{{7, 7}}) {
+	if got := o.ranges(-1); !slices.Equal(got, []edge.HashRange{{First: 7, Last: 7}}) {
 		t.Errorf("the new consumer owns %v, want [{7 7}]", got)
 	}
 }
@@ -154,15 +154,15 @@ func TestStickyRanges(t *testing.T) {
 		holder   string
 	}{
 		{"A", nil, "Ranges for KeyShared policy must not be empty.", ""},
-		{"A", []edge.HashRange{{0, 9}, {10, 5}}, "Fixed hash range start > end for range: [10,5]", ""},
-		{"A", []edge.HashRange{{10, 20}, {100, 100}, {15, 30}}, "", ""}, // one consumer's ranges may overlap
-		{"B", []edge.HashRange{{0, 5}, {30, 40}}, "Range conflict with consumer A", "A"},
-		{"B", []edge.HashRange{{25, 26}}, "Range conflict with consumer A", "A"},
-		{"B", []edge.HashRange{{0, 65535}}, "Range conflict with consumer A", "A"},
-		{"B", []edge.HashRange{{0, 9}, {31, 99}}, "", ""},
-		{"C", []edge.HashRange{{99, 99}}, "Range conflict with consumer B", "B"},
-		{"C", []edge.HashRange{{60000, 70000}}, "", ""},
-		{"D", []edge.HashRange{{-5, -1}, {101, 101}}, "", ""},
+		{"A", []edge.HashRange{{First: 0, Last: 9}, {First: 10, Last: 5}}, "Fixed hash range start > end for range: [10,5]", ""},
+		{"A", []edge.HashRange{{First: 10, Last: 20}, {First: 100, Last: 100}, {First: 15, Last: 30}}, "", ""}, // one consumer's ranges may overlap
+		{"B", []edge.HashRange{{First: 0, Last: 5}, {First: 30, Last: 40}}, "Range conflict with consumer A", "A"},
+		{"B", []edge.HashRange{{First: 25, Last: 26}}, "Range conflict with consumer A", "A"},
+		{"B", []edge.HashRange{{First: 0, Last: 65535}}, "Range conflict with consumer A", "A"},
+		{"B", []edge.HashRange{{First: 0, Last: 9}, {First: 31, Last: 99}}, "", ""},
+		{"C", []edge.HashRange{{First: 99, Last: 99}}, "Range conflict with consumer B", "B"},
+		{"C", []edge.HashRange{{First: 60000, Last: 70000}}, "", ""},
+		{"D", []edge.HashRange{{First: -5, Last: -1}, {First: 101, Last: 101}}, "", ""},
 	} {
 		err := o.addSticky(step.consumer, step.ranges)
 		if step.text == "" {
@@ -199,7 +199,7 @@ func TestStickyRanges(t *testing.T) {
 	}
 	o.remove("A")
 	owners("BB---BB-D--CC")
-	if err := o.addSticky("E", []edge.HashRange{{10, 30}}); err != nil {
+	if err := o.addSticky("E", []edge.HashRange{{First: 10, Last: 30}}); err != nil {
 		t.Errorf("adding a released range: %v", err)
 	}
 	owners("BBEEEBB-D--CC")
