@@ -38,9 +38,9 @@ func (b *BufferPool) Get() []byte {
 	return make([]byte, b.size)
 }
 
-// Put returns a buffer obtained from Get.
+// Put returns a buffer obtained from Get. It may have been shortened.
 func (b *BufferPool) Put(buf []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.free = append(b.free, buf)
+	b.free = append(b.free, buf[:b.size])
 }

@@ -279,7 +279,7 @@ const inlineBytes = 256
 // controlFrames buffers frames without payload (responses and notifications) until they are
 // written. It is double-buffered, so one half can be written while the other fills.
 type controlFrames struct {
-	pool      *bufferPool
+	pool      *wire.BufferPool
 	buf       []byte
 	pooled    bool // buf belongs to pool
 	half      int  // index of the inline buffer being filled
@@ -299,7 +299,7 @@ func (c *controlFrames) grow(n int) {
 	var larger []byte
 	pooled := false
 	if len(c.buf)+n <= bufferSize && !c.pooled {
-		larger = c.pool.get()
+		larger = c.pool.Get()[:0]
 		pooled = larger != nil
 	}
 	if larger == nil {
@@ -307,7 +307,7 @@ func (c *controlFrames) grow(n int) {
 	}
 	larger = append(larger, c.buf...)
 	if c.pooled {
-		c.pool.put(c.buf)
+		c.pool.Put(c.buf)
 	}
 	c.buf, c.pooled = larger, pooled
 }
@@ -337,7 +337,7 @@ func (c *controlFrames) take() controlBatch {
 // release returns the buffer of g to the pool.
 func (c *controlFrames) release(g controlBatch) {
 	if g.pooled {
-		c.pool.put(g.buf)
+		c.pool.Put(g.buf)
 	}
 }
 

@@ -26,7 +26,7 @@ type Server struct {
 	deliveryBytes        int64
 	maxStoreBytes        int64 // per connection: bytes of entries queued for the store
 	readBuffers          *wire.BufferPool
-	writeBuffers         *bufferPool
+	writeBuffers         *wire.BufferPool
 	entryBuffers         entryPool
 	queueChunks          sync.Pool // of *queueChunk
 	batches              sync.Pool
@@ -68,7 +68,7 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 	s := &Server{
 		broker: broker, opts: o,
 		readBuffers:  wire.NewBufferPool(o.Buffers, bufferSize),
-		writeBuffers: newBufferPool(o.Buffers),
+		writeBuffers: wire.NewBufferPool(o.Buffers, bufferSize),
 		queueChunks:  sync.Pool{New: func() any { return new(queueChunk) }},
 		batches:      sync.Pool{New: func() any { return new(writeBatch) }},
 		ackScratch:   sync.Pool{New: func() any { return new(ackScratch) }},

@@ -209,7 +209,7 @@ func (w *writer) finish(b *writeBatch, ok bool) []*consumer {
 	o.slots.written(b.control.responses, len(b.control.buf))
 	b.control.lease.Release()
 	if b.pooled != nil {
-		o.control.pool.put(b.pooled)
+		o.control.pool.Put(b.pooled)
 	}
 	w.recycle(b)
 	return wake
@@ -262,8 +262,8 @@ type writeBatch struct {
 	vecArray [2*batchFrames + 2][]byte // backing array of vec
 }
 
-func (b *writeBatch) allocBuffer(pool *bufferPool) {
-	if b.pooled = pool.get(); b.pooled != nil {
+func (b *writeBatch) allocBuffer(pool *wire.BufferPool) {
+	if b.pooled = pool.Get()[:0]; b.pooled != nil {
 		b.buf = b.pooled
 		return
 	}
@@ -388,7 +388,7 @@ func (w *writer) stall(b *writeBatch) {
 	}
 	o.mu.Unlock()
 	if b.pooled != nil {
-		o.control.pool.put(b.pooled)
+		o.control.pool.Put(b.pooled)
 		b.pooled = nil
 	}
 	// Deliveries dispatched before the pause can still arrive while the others are being returned.
