@@ -13,9 +13,9 @@ import (
 
 // Unpack is [BatchReader.Unpack] with temporary decoders. Use a BatchReader for many entries.
 func Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
-	var u BatchReader
-	defer u.Close()
-	return u.Unpack(data, limit, visit)
+	var br BatchReader
+	defer br.Close()
+	return br.Unpack(data, limit, visit)
 }
 
 // Unpack calls visit for each message of an entry, in order. It validates the whole entry first, so
@@ -24,17 +24,17 @@ func Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
 // If the uncompressed payload exceeds limit bytes, Unpack returns ErrTooLarge before allocating it.
 // The same applies to a message with more than MaxListItems properties. The other errors are
 // ErrEncrypted, ErrCompression, ErrCount and those of ParseMessage.
-func (u *BatchReader) Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
+func (br *BatchReader) Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
 	m, err := ParseMessage(data)
 	if err != nil {
 		return err
 	}
-	return u.UnpackParsed(&m, limit, visit)
+	return br.UnpackParsed(&m, limit, visit)
 }
 
 // UnpackParsed is like Unpack for an entry that has already been parsed.
-func (u *BatchReader) UnpackParsed(m *Message, limit int, visit func(SingleMessage) error) error {
-	it, err := u.Iterate(m, limit)
+func (br *BatchReader) UnpackParsed(m *Message, limit int, visit func(SingleMessage) error) error {
+	it, err := br.Iterate(m, limit)
 	for err == nil && it.Next() {
 		err = visit(it.Message)
 	}
@@ -57,11 +57,11 @@ type Iterator struct {
 
 // Iterate decompresses and validates an entry. limit and the errors are those of
 // [BatchReader.Unpack].
-func (u *BatchReader) Iterate(m *Message, limit int) (it Iterator, err error) {
+func (br *BatchReader) Iterate(m *Message, limit int) (it Iterator, err error) {
 	if m.EncryptionKeys > 0 {
 		return Iterator{}, fmt.Errorf("wire: unpack entry: %w", ErrEncrypted)
 	}
-	if it.Payload, err = u.decompress(m, limit); err != nil {
+	if it.Payload, err = br.decompress(m, limit); err != nil {
 		return Iterator{}, err
 	}
 	if m.Batch {
@@ -121,7 +121,7 @@ const collectAbove = 4 << 20
 // decompress returns the uncompressed payload, which is m.Payload itself if there is no
 // compression. In that case uncompressed_size is ignored; official clients omit it or set it to the
 // payload's length.
-func (u *BatchReader) decompress(m *Message, limit int) ([]byte, error) {
+func (br *BatchReader) decompress(m *Message, limit int) ([]byte, error) {
 	size := uint64(len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE {
 		size = uint64(m.UncompressedSize)
@@ -135,7 +135,7 @@ func (u *BatchReader) decompress(m *Message, limit int) ([]byte, error) {
 	if size >= collectAbove {
 		runtime.GC()
 	}
-	plain, err := u.decode(m.Compression, m.Payload, int(size))
+	plain, err := br.decode(m.Compression, m.Payload, int(size))
 	if err != nil {
 		return nil, fmt.Errorf("wire: %s: %w: %w", m.Compression, ErrCompression, err)
 	}
@@ -280,7 +280,7 @@ type MessageKey struct {
 // Keys calls visit for each message of an entry that compaction has not removed. An encrypted batch
 // yields ErrEncrypted, but an encrypted single message is visited. The other errors are those of
 // [BatchReader.Unpack].
-func (u *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) error {
+func (br *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) error {
 	m, err := ParseMessage(data)
 	if err != nil {
 		return err
@@ -289,7 +289,7 @@ func (u *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) error
 		visit(MessageKey{Key: m.PartitionKey, HasKey: m.HasPartitionKey, Tombstone: m.isTombstone()})
 		return nil
 	}
-	return u.UnpackParsed(&m, limit, func(s SingleMessage) error {
+	return br.UnpackParsed(&m, limit, func(s SingleMessage) error {
 		if !s.CompactedOut {
 			visit(MessageKey{Index: s.Index, Key: s.Key, HasKey: s.HasKey, Tombstone: s.NullValue || len(s.Payload) == 0})
 		}
@@ -321,7 +321,7 @@ const fieldUncompressedSize = 9
 // Pulsar, the others become empty placeholders marked compacted_out, so that batch indexes stay
 // valid. The compression type and all metadata except the uncompressed size are preserved,
 // including unknown fields.
-func (u *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) bool) ([]byte, error) {
+func (br *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) bool) ([]byte, error) {
 	m, err := ParseMessage(data)
 	if err != nil {
 		return nil, err
@@ -329,7 +329,7 @@ func (u *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) b
 	if !m.Batch || m.EncryptionKeys > 0 {
 		return nil, fmt.Errorf("wire: can filter only unencrypted batches: %w", ErrEncrypted)
 	}
-	payload, err := u.decompress(&m, limit)
+	payload, err := br.decompress(&m, limit)
 	if err != nil {
 		return nil, err
 	}

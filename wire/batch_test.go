@@ -113,12 +113,12 @@ func batchMetadata(n int, kind pulsarpb.CompressionType, size int64) *pulsarpb.M
 func TestUnpackBatch(t *testing.T) {
 	const n = 20
 	plain := batch(t, n)
-	var u wire.BatchReader
-	defer u.Close()
+	var br wire.BatchReader
+	defer br.Close()
 	for _, kind := range append(kinds, kinds...) { // the second round reuses the decoders
 		entry := build(t, batchMetadata(n, kind, int64(len(plain))), string(compress(t, kind, plain)))
 		i := 0
-		err := u.Unpack(entry, len(plain), func(s wire.SingleMessage) error {
+		err := br.Unpack(entry, len(plain), func(s wire.SingleMessage) error {
 			checkSingle(t, kind, i, s)
 			i++
 			return nil
@@ -126,7 +126,7 @@ func TestUnpackBatch(t *testing.T) {
 		if err != nil || i != n {
 			t.Errorf("%s: %d messages, %v", kind, i, err)
 		}
-		if err := u.Unpack(entry, len(plain)-1, nil); !errors.Is(err, wire.ErrTooLarge) {
+		if err := br.Unpack(entry, len(plain)-1, nil); !errors.Is(err, wire.ErrTooLarge) {
 			t.Errorf("%s above the limit: %v", kind, err)
 		}
 	}
@@ -294,8 +294,8 @@ func TestUnpackStops(t *testing.T) {
 
 func TestBatchReaderIsConcurrencySafe(t *testing.T) {
 	plain := batch(t, 50)
-	var u wire.BatchReader
-	defer u.Close()
+	var br wire.BatchReader
+	defer br.Close()
 	var all sync.WaitGroup
 	for i := range 8 {
 		all.Go(func() {
@@ -303,7 +303,7 @@ func TestBatchReaderIsConcurrencySafe(t *testing.T) {
 			entry := build(t, batchMetadata(50, kind, int64(len(plain))), string(compress(t, kind, plain)))
 			for range 50 {
 				n := 0
-				if err := u.Unpack(entry, 1<<20, func(wire.SingleMessage) error { n++; return nil }); err != nil || n != 50 {
+				if err := br.Unpack(entry, 1<<20, func(wire.SingleMessage) error { n++; return nil }); err != nil || n != 50 {
 					t.Errorf("%s: %d, %v", kind, n, err)
 					return
 				}
@@ -319,11 +319,11 @@ func TestUnpackBomb(t *testing.T) {
 	for _, kind := range kinds[1:] {
 		compressed := compress(t, kind, bomb)
 		entry := build(t, batchMetadata(1, kind, 1000), string(compressed))
-		var u wire.BatchReader
+		var br wire.BatchReader
 		var before, after runtime.MemStats
 		for i := range 2 { // the first call creates the decoders
 			runtime.ReadMemStats(&before)
-			if err := u.Unpack(entry, 1<<20, nil); !errors.Is(err, wire.ErrCompression) {
+			if err := br.Unpack(entry, 1<<20, nil); !errors.Is(err, wire.ErrCompression) {
 				t.Errorf("%s: %v", kind, err)
 			}
 			runtime.ReadMemStats(&after)
@@ -331,7 +331,7 @@ func TestUnpackBomb(t *testing.T) {
 				t.Errorf("%s: %d bytes allocated", kind, got)
 			}
 		}
-		u.Close()
+		br.Close()
 	}
 }
 
@@ -369,9 +369,9 @@ func keyedBatch(t testing.TB, kind pulsarpb.CompressionType) []byte {
 
 func seenKeys(t testing.TB, entry []byte) (all []string) {
 	t.Helper()
-	var u wire.BatchReader
-	defer u.Close()
-	err := u.Keys(entry, unpackLimit, func(k wire.MessageKey) {
+	var br wire.BatchReader
+	defer br.Close()
+	err := br.Keys(entry, unpackLimit, func(k wire.MessageKey) {
 		all = append(all, fmt.Sprintf("%d %s has:%t null:%t", k.Index, k.Key, k.HasKey, k.Tombstone))
 	})
 	if err != nil {
@@ -383,19 +383,19 @@ func seenKeys(t testing.TB, entry []byte) (all []string) {
 func TestFilterBatch(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind.String(), func(t *testing.T) {
-			var u wire.BatchReader
-			defer u.Close()
+			var br wire.BatchReader
+			defer br.Close()
 			entry := keyedBatch(t, kind)
 			want := []string{"0 a has:true null:false", "1  has:false null:false", "2 b has:true null:false",
 				"3 a has:true null:false", "4 c has:true null:true"}
 			if got := seenKeys(t, entry); !slices.Equal(got, want) {
 				t.Fatalf("keys %q, want %q", got, want)
 			}
-			filtered, err := u.FilterBatch(entry, unpackLimit, func(i int) bool { return i == 2 || i == 3 })
+			filtered, err := br.FilterBatch(entry, unpackLimit, func(i int) bool { return i == 2 || i == 3 })
 			if err != nil {
 				t.Fatal(err)
 			}
-			if filtered, err = u.FilterBatch(filtered, unpackLimit, func(i int) bool { return i != 3 }); err != nil { // filter a filtered batch
+			if filtered, err = br.FilterBatch(filtered, unpackLimit, func(i int) bool { return i != 3 }); err != nil { // filter a filtered batch
 				t.Fatal(err)
 			}
 			if got := seenKeys(t, filtered); !slices.Equal(got, want[2:3]) {
@@ -468,13 +468,13 @@ func TestKeysOfSingleMessage(t *testing.T) {
 }
 
 func TestFilterBatchErrors(t *testing.T) {
-	var u wire.BatchReader
-	defer u.Close()
+	var br wire.BatchReader
+	defer br.Close()
 	entry := keyedBatch(t, pulsarpb.CompressionType_LZ4)
-	if _, err := u.FilterBatch(entry, 10, func(int) bool { return true }); !errors.Is(err, wire.ErrTooLarge) {
+	if _, err := br.FilterBatch(entry, 10, func(int) bool { return true }); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("over the limit: %v", err)
 	}
-	if err := u.Keys(entry, 10, func(wire.MessageKey) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
+	if err := br.Keys(entry, 10, func(wire.MessageKey) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("Keys over the limit: %v", err)
 	}
 	alone, err := wire.Build(&pulsarpb.MessageMetadata{
@@ -483,7 +483,7 @@ func TestFilterBatchErrors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := u.FilterBatch(alone, unpackLimit, func(int) bool { return true }); err == nil {
+	if _, err := br.FilterBatch(alone, unpackLimit, func(int) bool { return true }); err == nil {
 		t.Error("FilterBatch accepted a single message")
 	}
 }
@@ -577,11 +577,11 @@ func TestFilterBatchKeepsCompression(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var u wire.BatchReader
-	defer u.Close()
+	var br wire.BatchReader
+	defer br.Close()
 	for _, kind := range kinds[1:] {
 		entry := build(t, batchMetadata(2, kind, int64(len(plain))), string(compress(t, kind, plain)))
-		filtered, err := u.FilterBatch(entry, len(plain), func(i int) bool { return i == 1 })
+		filtered, err := br.FilterBatch(entry, len(plain), func(i int) bool { return i == 1 })
 		if err != nil || len(filtered) > len(plain)/10 {
 			t.Errorf("%s: %d bytes became %d, error %v", kind, len(entry), len(filtered), err)
 		}
@@ -594,13 +594,13 @@ func TestFilterBatchOfEmptyMessages(t *testing.T) {
 	for _, payload := range []string{"", "", "kept", "", "removed, and long enough", "also kept"} {
 		plain, _ = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(payload))
 	}
-	var u wire.BatchReader
-	defer u.Close()
+	var br wire.BatchReader
+	defer br.Close()
 	entry := build(t, batchMetadata(6, pulsarpb.CompressionType_ZLIB, int64(len(plain))), string(compress(t, pulsarpb.CompressionType_ZLIB, plain)))
-	filtered, err := u.FilterBatch(entry, 1<<20, func(i int) bool { return i == 2 || i == 5 })
+	filtered, err := br.FilterBatch(entry, 1<<20, func(i int) bool { return i == 2 || i == 5 })
 	got := ""
 	if err == nil {
-		err = u.Unpack(filtered, 1<<20, func(s wire.SingleMessage) error { got += string(s.Payload) + ";"; return nil })
+		err = br.Unpack(filtered, 1<<20, func(s wire.SingleMessage) error { got += string(s.Payload) + ";"; return nil })
 	}
 	if want := ";;kept;;;also kept;"; err != nil || got != want {
 		t.Errorf("got %q, error %v, want %q", got, err, want)

@@ -27,12 +27,12 @@ type BatchReader struct {
 }
 
 // Close frees the decoders. The BatchReader remains usable.
-func (u *BatchReader) Close() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.zstd != nil {
-		u.zstd.Close()
-		u.zstd = nil
+func (br *BatchReader) Close() {
+	br.mu.Lock()
+	defer br.mu.Unlock()
+	if br.zstd != nil {
+		br.zstd.Close()
+		br.zstd = nil
 	}
 }
 
@@ -43,7 +43,7 @@ var (
 
 // decode decompresses src to exactly size bytes. Clients use a raw LZ4 block, a zlib stream, a zstd
 // frame or a raw snappy block. Some do not compress an empty payload.
-func (u *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size int) ([]byte, error) {
+func (br *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size int) ([]byte, error) {
 	if size == 0 && len(src) == 0 {
 		return nil, nil
 	}
@@ -54,9 +54,9 @@ func (u *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size int
 	case pulsarpb.CompressionType_LZ4:
 		return exactly(size)(decodeLZ4(src, size))
 	case pulsarpb.CompressionType_ZLIB:
-		return u.decodeZlib(src, size)
+		return br.decodeZlib(src, size)
 	case pulsarpb.CompressionType_ZSTD:
-		return exactly(size)(u.decodeZstd(src, size))
+		return exactly(size)(br.decodeZstd(src, size))
 	case pulsarpb.CompressionType_SNAPPY:
 		return decodeSnappy(src, size)
 	}
@@ -115,12 +115,12 @@ func decodeSnappy(src []byte, size int) ([]byte, error) {
 // decodeZlib decompresses exactly size bytes and verifies the checksum if there is one. The Java
 // client flushes its stream without finishing it, so its entries have neither a final block nor a
 // checksum.
-func (u *BatchReader) decodeZlib(src []byte, size int) ([]byte, error) {
-	r, err := u.zlibReader(src)
+func (br *BatchReader) decodeZlib(src []byte, size int) ([]byte, error) {
+	r, err := br.zlibReader(src)
 	if err != nil {
 		return nil, err
 	}
-	defer u.zlib.Put(r)
+	defer br.zlib.Put(r)
 	dst := make([]byte, size)
 	if _, err := io.ReadFull(r, dst); err != nil {
 		return nil, err
@@ -132,15 +132,15 @@ func (u *BatchReader) decodeZlib(src []byte, size int) ([]byte, error) {
 	return dst, nil
 }
 
-func (u *BatchReader) zlibReader(src []byte) (io.ReadCloser, error) {
-	if r, ok := u.zlib.Get().(io.ReadCloser); ok {
+func (br *BatchReader) zlibReader(src []byte) (io.ReadCloser, error) {
+	if r, ok := br.zlib.Get().(io.ReadCloser); ok {
 		return r, r.(zlib.Resetter).Reset(bytes.NewReader(src), nil)
 	}
 	return zlib.NewReader(bytes.NewReader(src))
 }
 
-func (u *BatchReader) decodeZstd(src []byte, size int) ([]byte, error) {
-	d, err := u.zstdDecoder()
+func (br *BatchReader) decodeZstd(src []byte, size int) ([]byte, error) {
+	d, err := br.zstdDecoder()
 	if err != nil {
 		return nil, err
 	}
@@ -149,14 +149,14 @@ func (u *BatchReader) decodeZstd(src []byte, size int) ([]byte, error) {
 
 // zstdDecoder returns the shared decoder. It starts no goroutines and never exceeds the capacity of
 // its destination.
-func (u *BatchReader) zstdDecoder() (d *zstd.Decoder, err error) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.zstd == nil {
-		u.zstd, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
+func (br *BatchReader) zstdDecoder() (d *zstd.Decoder, err error) {
+	br.mu.Lock()
+	defer br.mu.Unlock()
+	if br.zstd == nil {
+		br.zstd, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 			zstd.WithDecodeAllCapLimit(true))
 	}
-	return u.zstd, err
+	return br.zstd, err
 }
 
 // ZstdEncoder is the encoder type that the official Go client uses.

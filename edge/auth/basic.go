@@ -39,11 +39,11 @@ const maxPassword = 256
 // maxCached limits the remembered credentials. The cache is cleared when it is full.
 const maxCached = 1024
 
-func (d *Provider) password(ctx context.Context, credentials string) (string, error) {
-	if d.cfg.Htpasswd == nil {
+func (p *Provider) verifyPassword(ctx context.Context, credentials string) (string, error) {
+	if p.cfg.Htpasswd == nil {
 		return "", errors.New("basic authentication is disabled: auth.basic.htpasswd_file is not set")
 	}
-	data, err := d.cfg.Htpasswd()
+	data, err := p.cfg.Htpasswd()
 	if err != nil {
 		return "", err
 	}
@@ -51,56 +51,56 @@ func (d *Provider) password(ctx context.Context, credentials string) (string, er
 	if !ok || len(password) > maxPassword {
 		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes", maxPassword)
 	}
-	hash, exists, digest, accepted := d.passwords.find(data, user, credentials)
+	hash, exists, digest, accepted := p.passwords.find(data, user, credentials)
 	if accepted {
 		return user, nil
 	}
 	select {
-	case d.passwords.hashing <- struct{}{}:
-		defer func() { <-d.passwords.hashing }()
+	case p.passwords.hashing <- struct{}{}:
+		defer func() { <-p.passwords.hashing }()
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
 	if !matches(hash, password) || !exists {
 		return "", fmt.Errorf("wrong user or password for user %.64q", user)
 	}
-	d.passwords.remember(data, digest)
+	p.passwords.remember(data, digest)
 	return user, nil
 }
 
 // find returns the hash of a user, and whether exactly these credentials were accepted before.
 // For a user that does not exist it returns the hash of another, always the same one, so that
 // the time of the check does not reveal which users exist.
-func (b *passwordCache) find(data []byte, user, credentials string) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.users == nil || !bytes.Equal(data, b.source) {
-		b.source, b.users, b.accepted = data, parseHtpasswd(data), map[[sha256.Size]byte]struct{}{}
-		b.hashes = slices.Sorted(maps.Values(b.users))
-		b.key = make([]byte, sha256.Size)
-		rand.Read(b.key)
+func (c *passwordCache) find(data []byte, user, credentials string) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.users == nil || !bytes.Equal(data, c.source) {
+		c.source, c.users, c.accepted = data, parseHtpasswd(data), map[[sha256.Size]byte]struct{}{}
+		c.hashes = slices.Sorted(maps.Values(c.users))
+		c.key = make([]byte, sha256.Size)
+		rand.Read(c.key)
 	}
-	mac := hmac.New(sha256.New, b.key)
+	mac := hmac.New(sha256.New, c.key)
 	mac.Write([]byte(credentials))
 	mac.Sum(digest[:0])
-	_, accepted = b.accepted[digest]
-	if hash, exists = b.users[user]; !exists && len(b.hashes) > 0 {
-		pick := sha256.Sum256(slices.Concat(b.key, []byte(user)))
-		hash = b.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(b.hashes))]
+	_, accepted = c.accepted[digest]
+	if hash, exists = c.users[user]; !exists && len(c.hashes) > 0 {
+		pick := sha256.Sum256(slices.Concat(c.key, []byte(user)))
+		hash = c.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(c.hashes))]
 	}
 	return hash, exists, digest, accepted
 }
 
-func (b *passwordCache) remember(data []byte, digest [sha256.Size]byte) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if !bytes.Equal(data, b.source) {
+func (c *passwordCache) remember(data []byte, digest [sha256.Size]byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !bytes.Equal(data, c.source) {
 		return // the file has changed
 	}
-	if len(b.accepted) >= maxCached {
-		clear(b.accepted)
+	if len(c.accepted) >= maxCached {
+		clear(c.accepted)
 	}
-	b.accepted[digest] = struct{}{}
+	c.accepted[digest] = struct{}{}
 }
 
 // parseHtpasswd returns the hash of each user. It skips empty lines and comments.

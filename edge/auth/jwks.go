@@ -59,8 +59,8 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 }
 
 // verifyIssued returns an error unless the issuer has signed t for this broker.
-func (d *Provider) verifyIssued(t *jwt.Token) error {
-	data, err := d.cfg.JWKS()
+func (p *Provider) verifyIssued(t *jwt.Token) error {
+	data, err := p.cfg.JWKS()
 	if err != nil {
 		return err
 	}
@@ -71,25 +71,25 @@ func (d *Provider) verifyIssued(t *jwt.Token) error {
 	id, _ := t.Header["kid"].(string)
 	for _, k := range keys {
 		if (k.id == id || k.id == "" || id == "") && signedWith(t, k.key) {
-			return d.checkAudience(t)
+			return p.checkAudience(t)
 		}
 	}
-	if d.cfg.OnUnknownKey != nil {
-		d.cfg.OnUnknownKey()
+	if p.cfg.OnUnknownKey != nil {
+		p.cfg.OnUnknownKey()
 	}
 	return errUnknownKey
 }
 
 // checkAudience checks the "iss" and "aud" claims. An issuer signs tokens for other services, and
 // sometimes for other customers, with the same keys.
-func (d *Provider) checkAudience(t *jwt.Token) error {
+func (p *Provider) checkAudience(t *jwt.Token) error {
 	claims, _ := t.Claims.(jwt.MapClaims)
-	if d.cfg.Issuer != "" && claims["iss"] != d.cfg.Issuer {
+	if p.cfg.Issuer != "" && claims["iss"] != p.cfg.Issuer {
 		return errors.New("token issuer does not match auth.token.issuer")
 	}
 	audiences, _ := claims["aud"].([]any)
 	for _, a := range append(audiences, claims["aud"]) {
-		if a == d.cfg.Audience {
+		if a == p.cfg.Audience {
 			return nil
 		}
 	}

@@ -29,9 +29,9 @@ var (
 // algorithms are the accepted JWS algorithms (RFC 7518, section 3.1).
 var algorithms = []string{"HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "ES256", "ES384", "ES512"}
 
-// token verifies a JWT. The subject is the role; of several subjects the first counts, as in Pulsar.
-func (d *Provider) token(text string) (identity edge.Identity, err error) {
-	if d.cfg.Secret == nil && d.cfg.PublicKey == nil && d.cfg.JWKS == nil {
+// verifyToken verifies a JWT. The subject is the role; of several subjects the first counts, as in Pulsar.
+func (p *Provider) verifyToken(text string) (identity edge.Identity, err error) {
+	if p.cfg.Secret == nil && p.cfg.PublicKey == nil && p.cfg.JWKS == nil {
 		return identity, errors.New("token authentication is disabled: no auth.token key is set")
 	}
 	claims := jwt.MapClaims{}
@@ -44,7 +44,7 @@ func (d *Provider) token(text string) (identity edge.Identity, err error) {
 	case t.Header["crit"] != nil:
 		return identity, errors.New("token has a crit header, and no extensions are supported")
 	}
-	if err := d.verify(t); err != nil {
+	if err := p.verifySignature(t); err != nil {
 		return identity, err
 	}
 	identity.Role, _ = claims["sub"].(string)
@@ -58,21 +58,21 @@ func (d *Provider) token(text string) (identity edge.Identity, err error) {
 	if identity.Expires, err = timeClaim(claims, "exp"); err != nil {
 		return identity, err
 	}
-	if problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, d.cfg.Clock()); problem != "" {
+	if problem := listener.ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, p.cfg.Clock()); problem != "" {
 		return identity, errors.New(problem)
 	}
 	return identity, nil
 }
 
-// verify returns an error unless t is signed with a configured key or by the issuer.
-func (d *Provider) verify(t *jwt.Token) error {
+// verifySignature returns an error unless t is signed with a configured key or by the issuer.
+func (p *Provider) verifySignature(t *jwt.Token) error {
 	_, symmetric := t.Method.(*jwt.SigningMethodHMAC)
-	key, err := d.tokenKey(symmetric)
+	key, err := p.tokenKey(symmetric)
 	switch {
 	case err == nil && signedWith(t, key):
 		return nil
-	case d.cfg.JWKS != nil && !symmetric:
-		return d.verifyIssued(t)
+	case p.cfg.JWKS != nil && !symmetric:
+		return p.verifyIssued(t)
 	case err != nil:
 		return err
 	}
@@ -103,10 +103,10 @@ func timeClaim(claims jwt.MapClaims, name string) (time.Time, error) {
 }
 
 // tokenKey returns the configured secret or public key.
-func (d *Provider) tokenKey(symmetric bool) (key any, err error) {
-	read, name := d.cfg.PublicKey, "auth.token.public_key_file"
+func (p *Provider) tokenKey(symmetric bool) (key any, err error) {
+	read, name := p.cfg.PublicKey, "auth.token.public_key_file"
 	if symmetric {
-		read, name = d.cfg.Secret, "auth.token.secret_key_file"
+		read, name = p.cfg.Secret, "auth.token.secret_key_file"
 	}
 	if read == nil {
 		return nil, fmt.Errorf("cannot verify the token's algorithm: %s is not set", name)

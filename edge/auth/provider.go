@@ -53,18 +53,18 @@ type Provider struct {
 
 // Authenticate verifies credentials and returns the client's identity. Errors never contain
 // secrets. It can block while another password is being checked.
-func (d *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identity edge.Identity, err error) {
+func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identity edge.Identity, err error) {
 	user, _, _ := strings.Cut(string(c.Data), ":")
-	fingerprint := d.fingerprint(c.Method, user) // before verifying, so that Valid detects a concurrent change
+	fingerprint := p.fingerprint(c.Method, user) // before verifying, so that Valid detects a concurrent change
 	switch c.Method {
 	case "token":
-		identity, err = d.token(strings.TrimSpace(string(c.Data)))
+		identity, err = p.verifyToken(strings.TrimSpace(string(c.Data)))
 	case "basic":
-		identity.Role, err = d.password(ctx, string(c.Data))
+		identity.Role, err = p.verifyPassword(ctx, string(c.Data))
 	case "tls":
-		identity, err = d.certificate(c)
+		identity, err = p.verifyCertificate(c)
 	default:
-		if identity.Role = d.cfg.AnonymousRole; identity.Role == "" {
+		if identity.Role = p.cfg.AnonymousRole; identity.Role == "" {
 			return identity, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
 		}
 	}
@@ -82,12 +82,12 @@ func (d *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 
 // Valid reports whether the identity has not expired and the keys, password or CAs that verified it
 // are unchanged.
-func (d *Provider) Valid(l edge.Identity) bool {
-	return (l.Expires.IsZero() || d.cfg.Clock().Before(l.Expires)) && l.Fingerprint == d.fingerprint(l.Method, l.Role)
+func (p *Provider) Valid(id edge.Identity) bool {
+	return (id.Expires.IsZero() || p.cfg.Clock().Before(id.Expires)) && id.Fingerprint == p.fingerprint(id.Method, id.Role)
 }
 
 // fingerprint hashes the material that verifies the given method and user.
-func (d *Provider) fingerprint(method, user string) [sha256.Size]byte {
+func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 	var all []byte
 	add := func(read func() ([]byte, error)) {
 		if read != nil {
@@ -97,28 +97,28 @@ func (d *Provider) fingerprint(method, user string) [sha256.Size]byte {
 	}
 	switch method {
 	case "token":
-		add(d.cfg.Secret)
-		add(d.cfg.PublicKey)
-		add(d.cfg.JWKS)
+		add(p.cfg.Secret)
+		add(p.cfg.PublicKey)
+		add(p.cfg.JWKS)
 	case "tls":
-		add(d.cfg.ClientCAs)
+		add(p.cfg.ClientCAs)
 	case "basic":
-		add(d.cfg.Htpasswd)
+		add(p.cfg.Htpasswd)
 		all = []byte(parseHtpasswd(all)[user])
 	}
 	return sha256.Sum256(all)
 }
 
-func (d *Provider) certificate(c edge.Credentials) (edge.Identity, error) {
-	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || d.cfg.ClientCAs == nil {
+func (p *Provider) verifyCertificate(c edge.Credentials) (edge.Identity, error) {
+	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || p.cfg.ClientCAs == nil {
 		return edge.Identity{}, errors.New("no client certificate was verified: connect to the TLS port and set tls.client_ca_file")
 	}
 	leaf := c.TLS.PeerCertificates[0]
-	roots, err := d.cfg.ClientCAs()
+	roots, err := p.cfg.ClientCAs()
 	if err != nil {
 		return edge.Identity{}, err
 	}
-	trusted := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: d.cfg.Clock(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	trusted := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: p.cfg.Clock(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	trusted.Roots.AppendCertsFromPEM(roots)
 	for _, c := range c.TLS.PeerCertificates[1:] {
 		trusted.Intermediates.AddCert(c)

@@ -62,24 +62,24 @@ func NewAdmission(slots int, log *LogLimiter) *Admission {
 // Enter takes a slot for a newly accepted connection, blocking if necessary. Until leave is called,
 // conn may be closed to make room for another connection. leave is idempotent. If conn is rejected
 // or ctx ends, Enter closes conn and returns nil.
-func (l *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
+func (a *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 	c := &pendingConn{conn: conn, host: HostOf(conn.RemoteAddr())}
 	for waited := time.Duration(0); ; {
-		admitted, victim := l.tryEnter(c, waited)
+		admitted, victim := a.tryEnter(c, waited)
 		if victim != nil {
 			_ = victim.conn.Close()
-			l.log.Warn(victim.host, "connection closed: too many pending connections from this host",
+			a.log.Warn(victim.host, "connection closed: too many pending connections from this host",
 				"peer", victim.conn.RemoteAddr(), "listener", victim.conn.LocalAddr())
 		}
 		switch {
 		case admitted:
-			return func() { l.leave(c) }
+			return func() { a.leave(c) }
 		case victim == c:
 			return nil
 		}
 		began := time.Now()
 		select {
-		case <-l.freed:
+		case <-a.freed:
 		case <-time.After(overloadAfter / 4):
 		case <-ctx.Done():
 			_ = conn.Close()
@@ -90,42 +90,42 @@ func (l *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 }
 
 // tryEnter tries to take a slot for c, and returns the connection to close, which may be c.
-func (l *Admission) tryEnter(c *pendingConn, waited time.Duration) (admitted bool, victim *pendingConn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.waited += waited; time.Since(l.lastFull) > recoverAfter {
-		l.waited = 0
+func (a *Admission) tryEnter(c *pendingConn, waited time.Duration) (admitted bool, victim *pendingConn) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.waited += waited; time.Since(a.lastFull) > recoverAfter {
+		a.waited = 0
 	}
-	if len(l.conns) >= l.slots {
-		l.lastFull = time.Now()
-		if victim = l.victimLocked(c); victim == nil || victim == c {
+	if len(a.conns) >= a.slots {
+		a.lastFull = time.Now()
+		if victim = a.victimLocked(c); victim == nil || victim == c {
 			return false, victim
 		}
-		l.removeLocked(victim)
+		a.removeLocked(victim)
 	}
-	l.conns = append(l.conns, c)
-	l.hosts[c.host]++
+	a.conns = append(a.conns, c)
+	a.hosts[c.host]++
 	return true, victim
 }
 
 // victimLocked returns c or the admitted connection to evict for it, or nil if c must wait.
-func (l *Admission) victimLocked(g *pendingConn) (victim *pendingConn) {
-	if l.waited < overloadAfter {
+func (a *Admission) victimLocked(c *pendingConn) (victim *pendingConn) {
+	if a.waited < overloadAfter {
 		return nil
 	}
-	most := l.hosts[g.host] + 1
+	most := a.hosts[c.host] + 1
 	if most > 1 {
-		victim = g
+		victim = c
 	}
-	for _, other := range l.conns {
-		if n := l.hosts[other.host]; n > most {
+	for _, other := range a.conns {
+		if n := a.hosts[other.host]; n > most {
 			victim, most = other, n
 		}
 	}
 	if victim == nil {
 		return nil
 	}
-	for _, other := range l.conns {
+	for _, other := range a.conns {
 		if e, ok := other.conn.(Evictable); ok && other.host == victim.host && !e.Busy() {
 			return other
 		}
@@ -133,24 +133,24 @@ func (l *Admission) victimLocked(g *pendingConn) (victim *pendingConn) {
 	return victim
 }
 
-func (l *Admission) leave(c *pendingConn) {
-	l.mu.Lock()
-	l.removeLocked(c)
-	l.mu.Unlock()
+func (a *Admission) leave(c *pendingConn) {
+	a.mu.Lock()
+	a.removeLocked(c)
+	a.mu.Unlock()
 	select {
-	case l.freed <- struct{}{}:
+	case a.freed <- struct{}{}:
 	default:
 	}
 }
 
-func (l *Admission) removeLocked(c *pendingConn) {
-	i := slices.Index(l.conns, c)
+func (a *Admission) removeLocked(c *pendingConn) {
+	i := slices.Index(a.conns, c)
 	if i < 0 {
 		return
 	}
-	l.conns = slices.Delete(l.conns, i, i+1)
-	if l.hosts[c.host]--; l.hosts[c.host] == 0 {
-		delete(l.hosts, c.host)
+	a.conns = slices.Delete(a.conns, i, i+1)
+	if a.hosts[c.host]--; a.hosts[c.host] == 0 {
+		delete(a.hosts, c.host)
 	}
 }
 

@@ -12,14 +12,14 @@ import (
 // FormatTime formats t in UTC to the minute, for messages about validity periods.
 func FormatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
 
-// ExplainValidity describes why the certificate or token named by what is not valid at now. It
+// ExplainValidity describes why the certificate or token named by subject is not valid at now. It
 // returns "" if it is valid. A zero notBefore or notAfter sets no limit.
-func ExplainValidity(what string, notBefore, notAfter, now time.Time) string {
+func ExplainValidity(subject string, notBefore, notAfter, now time.Time) string {
 	switch {
 	case notBefore.Sub(now) > time.Minute: // tolerate clock skew
-		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock", what, FormatTime(notBefore), FormatTime(now))
+		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock", subject, FormatTime(notBefore), FormatTime(now))
 	case !notAfter.IsZero() && now.After(notAfter):
-		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong", what, FormatTime(notAfter), FormatTime(now))
+		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong", subject, FormatTime(notAfter), FormatTime(now))
 	}
 	return ""
 }

@@ -41,24 +41,24 @@ type logState struct {
 
 // Warn logs a warning unless it was logged recently for host. args are slog attributes. The number
 // of suppressed repetitions is added to the next line as "repeated".
-func (c *LogLimiter) Warn(host, message string, args ...any) {
-	c.WarnObject(host, message, "", args...)
+func (l *LogLimiter) Warn(host, message string, args ...any) {
+	l.WarnObject(host, message, "", args...)
 }
 
 // WarnObject is like Warn for a message that concerns an object, such as a topic. It logs each
 // object once a minute, and at most 8 objects a minute per host and message.
-func (c *LogLimiter) WarnObject(host, message, object string, args ...any) {
-	if suppressed, ok := c.allow(host, message, object); ok {
-		c.Log.Warn(message, withRepeated(args, suppressed)...)
+func (l *LogLimiter) WarnObject(host, message, object string, args ...any) {
+	if suppressed, ok := l.allow(host, message, object); ok {
+		l.Log.Warn(message, withRepeated(args, suppressed)...)
 	}
 }
 
 // LogAt is like Warn with another level, and for any source of repeated messages, such as a topic.
 // Messages with the same source and kind count as repetitions. It reports whether it has logged.
-func (c *LogLimiter) LogAt(level slog.Level, source, kind, message string, args ...any) bool {
-	suppressed, ok := c.allow(source, kind, "")
+func (l *LogLimiter) LogAt(level slog.Level, source, kind, message string, args ...any) bool {
+	suppressed, ok := l.allow(source, kind, "")
 	if ok {
-		c.Log.Log(context.Background(), level, message, withRepeated(args, suppressed)...)
+		l.Log.Log(context.Background(), level, message, withRepeated(args, suppressed)...)
 	}
 	return ok
 }
@@ -71,24 +71,24 @@ func withRepeated(args []any, suppressed int) []any {
 }
 
 // allow reports whether a message is to be logged now, and how many repetitions were suppressed before it.
-func (c *LogLimiter) allow(host, message, object string) (suppressed int, ok bool) {
+func (l *LogLimiter) allow(host, message, object string) (suppressed int, ok bool) {
 	sum := crc32.ChecksumIEEE([]byte(object))
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	now, key := time.Now(), logKey{host, message}
-	switch full := len(c.seen) >= maxLogKeys; {
-	case c.seen == nil, full && now.Sub(c.since) >= logInterval:
-		c.seen, c.since = map[logKey]*logState{}, now
-	case full && c.seen[key] == nil:
+	switch full := len(l.seen) >= maxLogKeys; {
+	case l.seen == nil, full && now.Sub(l.since) >= logInterval:
+		l.seen, l.since = map[logKey]*logState{}, now
+	case full && l.seen[key] == nil:
 		key = logKey{message: message}
 	}
-	s := c.seen[key]
+	s := l.seen[key]
 	switch {
 	case s == nil || !now.Before(s.until):
 		if s != nil {
 			suppressed = s.suppressed
 		}
-		c.seen[key] = &logState{until: now.Add(logInterval), objects: []uint32{sum}}
+		l.seen[key] = &logState{until: now.Add(logInterval), objects: []uint32{sum}}
 	case len(s.objects) < maxObjects && !slices.Contains(s.objects, sum):
 		s.objects = append(s.objects, sum)
 	default:

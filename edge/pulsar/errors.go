@@ -74,35 +74,35 @@ func errorMappings() []errorMapping {
 // mapError returns the code and message to send to a client for err. known is false if err has no
 // mapping.
 func mapError(err error) (code pulsarpb.ServerError, text string, known bool) {
-	for _, f := range errorMappings() {
-		if errors.Is(err, f.err) {
-			return f.code, f.message(err), true
+	for _, m := range errorMappings() {
+		if errors.Is(err, m.err) {
+			return m.code, m.message(err), true
 		}
 	}
 	return pulsarpb.ServerError_UnknownError, "Internal broker error", false
 }
 
 // message returns the client's message for err.
-func (f *errorMapping) message(err error) string {
+func (m *errorMapping) message(err error) string {
 	var errno syscall.Errno
-	if f.code == pulsarpb.ServerError_PersistenceError && errors.As(err, &errno) {
-		return f.text + ": " + errno.Error() // the cause, without file paths
+	if m.code == pulsarpb.ServerError_PersistenceError && errors.As(err, &errno) {
+		return m.text + ": " + errno.Error() // the cause, without file paths
 	}
-	if !f.details {
-		return f.text
+	if !m.details {
+		return m.text
 	}
 	var busy *edge.InUseError
 	detail := ""
 	if errors.As(err, &busy) {
 		detail = busy.Resource
-	} else if _, after, ok := strings.Cut(err.Error(), f.err.Error()+": "); ok {
+	} else if _, after, ok := strings.Cut(err.Error(), m.err.Error()+": "); ok {
 		detail = truncate(after)
 	}
 	switch {
-	case detail == "" || misleading(f.code, detail):
-		return f.text
-	case errors.Is(f.err, edge.ErrInvalidTopicName):
-		return f.text + ": " + detail
+	case detail == "" || misleading(m.code, detail):
+		return m.text
+	case errors.Is(m.err, edge.ErrInvalidTopicName):
+		return m.text + ": " + detail
 	}
 	return detail
 }
@@ -140,4 +140,4 @@ func misleading(code pulsarpb.ServerError, text string) bool {
 // protocolError is a protocol violation by the client. It closes the connection.
 type protocolError string
 
-func (b protocolError) Error() string { return string(b) }
+func (e protocolError) Error() string { return string(e) }

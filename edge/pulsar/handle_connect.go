@@ -101,7 +101,7 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 	if method == "" && m.AuthMethod != nil {
 		method = legacyAuthMethod(m.GetAuthMethod())
 	}
-	l, err := s.authenticate(method, m.GetAuthData())
+	identity, err := s.authenticate(method, m.GetAuthData())
 	if err != nil {
 		return s.rejectAuth(err)
 	}
@@ -110,8 +110,8 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 		s.rejectConnect(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
-	s.auth.role, s.auth.canRefresh = l.Role, m.GetFeatureFlags().GetSupportsAuthRefresh()
-	s.auth.identity.Store(&l)
+	s.auth.role, s.auth.canRefresh = identity.Role, m.GetFeatureFlags().GetSupportsAuthRefresh()
+	s.auth.identity.Store(&identity)
 	return nil
 }
 
@@ -153,12 +153,12 @@ func legacyAuthMethod(m pulsarpb.AuthMethod) string {
 // again without a challenge. An expired or no longer trusted certificate closes the connection,
 // because replacing it needs a new TLS handshake.
 func (s *session) checkCredentials() error {
-	l := s.auth.identity.Load()
-	if l == nil || s.srv.opts.Authenticator.Valid(*l) {
+	identity := s.auth.identity.Load()
+	if identity == nil || s.srv.opts.Authenticator.Valid(*identity) {
 		return nil
 	}
-	if l.Method == "tls" {
-		renewed, err := s.authenticate(l.Method, nil)
+	if identity.Method == "tls" {
+		renewed, err := s.authenticate(identity.Method, nil)
 		if err != nil {
 			return fmt.Errorf("%w: %w", errCredentialsExpired, err)
 		}
@@ -170,7 +170,7 @@ func (s *session) checkCredentials() error {
 	}
 	s.out.notifyLarge(&pulsarpb.CommandAuthChallenge{
 		ServerVersion:   &s.srv.opts.ServerVersion,
-		Challenge:       &pulsarpb.AuthData{AuthMethodName: &l.Method, AuthData: []byte("PulsarAuthRefresh")},
+		Challenge:       &pulsarpb.AuthData{AuthMethodName: &identity.Method, AuthData: []byte("PulsarAuthRefresh")},
 		ProtocolVersion: &s.protocol,
 	}, memory.Lease{})
 	return nil
@@ -192,14 +192,14 @@ func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	if m.GetAuthMethodName() != method {
 		return s.rejectAuth(fmt.Errorf("connected with method %.64q but responded with %.64q", method, m.GetAuthMethodName()))
 	}
-	l, err := s.authenticate(method, m.GetAuthData())
+	identity, err := s.authenticate(method, m.GetAuthData())
 	switch {
 	case err != nil:
 		return s.rejectAuth(err)
-	case l.Role != s.auth.role:
+	case identity.Role != s.auth.role:
 		return protocolError("AUTH_RESPONSE changes the role")
 	}
-	s.auth.identity.Store(&l)
+	s.auth.identity.Store(&identity)
 	s.auth.challenged.Store(false)
 	s.slots.release(1) // there is no response
 	return nil

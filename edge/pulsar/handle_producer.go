@@ -54,28 +54,28 @@ type producer struct {
 type firstUnanswered struct{ atomic.Int64 }
 
 func newFirstUnanswered() *firstUnanswered {
-	o := &firstUnanswered{}
-	o.Store(-1)
-	return o
+	u := &firstUnanswered{}
+	u.Store(-1)
+	return u
 }
 
 // note records a SEND that gets no response.
-func (o *firstUnanswered) note(sequence int64) {
+func (u *firstUnanswered) note(sequence int64) {
 	for {
-		current := o.Load()
-		if current >= 0 && current <= sequence || o.CompareAndSwap(current, sequence) {
+		current := u.Load()
+		if current >= 0 && current <= sequence || u.CompareAndSwap(current, sequence) {
 			return
 		}
 	}
 }
 
 // inOrder reports whether a SEND does not overtake an unanswered one.
-func (o *firstUnanswered) inOrder(sequence int64) bool {
-	first := o.Load()
+func (u *firstUnanswered) inOrder(sequence int64) bool {
+	first := u.Load()
 	if first < 0 {
 		return true
 	}
-	return sequence <= first && o.CompareAndSwap(first, -1)
+	return sequence <= first && u.CompareAndSwap(first, -1)
 }
 
 // producerKey identifies a producer to the core across reconnects on the same connection.

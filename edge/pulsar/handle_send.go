@@ -158,14 +158,14 @@ func (h *producerHandler) fillMetadata(m *edge.Message) error {
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)
 	}
 	m.Meta = inproc.EntryMetadata(&w)
-	f := &m.Meta
-	f.SequenceID = h.send.SequenceID
-	f.HighestSequenceID = max(f.SequenceID, h.send.HighestSequenceID)
+	meta := &m.Meta
+	meta.SequenceID = h.send.SequenceID
+	meta.HighestSequenceID = max(meta.SequenceID, h.send.HighestSequenceID)
 	if w.HasMarker {
-		f.Marker = w.Marker
+		meta.Marker = w.Marker
 	}
-	h.fillTxn(f, &w)
-	h.stamp(f)
+	h.fillTxn(meta, &w)
+	h.stamp(meta)
 	return nil
 }
 
@@ -176,24 +176,24 @@ type receiveTime struct {
 	boot       uint64
 }
 
-// stamp sets the receive time in f. Entries from the same socket read share one clock reading.
-func (h *producerHandler) stamp(f *edge.EntryMetadata) {
+// stamp sets the receive time in meta. Entries from the same socket read share one clock reading.
+func (h *producerHandler) stamp(meta *edge.EntryMetadata) {
 	a := &h.received
 	if read := h.s.reader.src.reads.Load(); read != a.read {
-		h.s.srv.broker.Clock().Stamp(f)
-		*a = receiveTime{read, f.ReceiveTime, f.ReceiveMono, f.Boot}
+		h.s.srv.broker.Clock().Stamp(meta)
+		*a = receiveTime{read, meta.ReceiveTime, meta.ReceiveMono, meta.Boot}
 	}
-	f.ReceiveTime, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot
+	meta.ReceiveTime, meta.ReceiveMono, meta.Boot = a.wall, a.mono, a.boot
 }
 
-// fillTxn sets the transaction in f. The Go client names it only in the command and not in the
+// fillTxn sets the transaction in meta. The Go client names it only in the command and not in the
 // metadata, which makes Pulsar 4.0.7 deliver aborted messages.
-func (h *producerHandler) fillTxn(f *edge.EntryMetadata, w *wire.Message) {
+func (h *producerHandler) fillTxn(meta *edge.EntryMetadata, w *wire.Message) {
 	switch {
 	case h.send.HasTxn:
-		f.InTxn, f.Txn = true, edge.TxnID{Most: h.send.TxnMost, Least: h.send.TxnLeast}
+		meta.InTxn, meta.Txn = true, edge.TxnID{Most: h.send.TxnMost, Least: h.send.TxnLeast}
 	case w.HasTxn && !w.HasMarker:
-		f.InTxn, f.Txn = true, edge.TxnID{Most: w.TxnMost, Least: w.TxnLeast}
+		meta.InTxn, meta.Txn = true, edge.TxnID{Most: w.TxnMost, Least: w.TxnLeast}
 	}
 }
 

@@ -26,10 +26,10 @@ type txnHandler struct {
 
 // Marker returns the entry data of a transaction commit or abort marker, in Pulsar's format.
 // Markers are never delivered to clients.
-func Marker(f *edge.EntryMetadata) []byte {
+func Marker(meta *edge.EntryMetadata) []byte {
 	raw, err := wire.Build(&pulsarpb.MessageMetadata{
-		ProducerName: proto.String(""), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(f.PublishTime)),
-		MarkerType: &f.Marker, TxnidLeastBits: &f.Txn.Least, TxnidMostBits: &f.Txn.Most,
+		ProducerName: proto.String(""), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(meta.PublishTime)),
+		MarkerType: &meta.Marker, TxnidLeastBits: &meta.Txn.Least, TxnidMostBits: &meta.Txn.Most,
 	}, nil)
 	if err != nil { // not expected: all required fields are set
 		return nil

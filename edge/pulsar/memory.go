@@ -64,16 +64,16 @@ func (m *preAuthMemory) add(n int64) bool {
 // semaphore is a counting semaphore whose capacity is that of the channel.
 type semaphore chan struct{}
 
-func (t semaphore) acquire(ctx context.Context) error {
+func (s semaphore) acquire(ctx context.Context) error {
 	select {
-	case t <- struct{}{}:
+	case s <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
-func (t semaphore) release() { <-t }
+func (s semaphore) release() { <-s }
 
 // bufferSize is the size of a pooled read or write buffer.
 const bufferSize = 64 << 10

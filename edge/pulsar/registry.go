@@ -54,77 +54,77 @@ const confirmDelay = 200 * time.Millisecond
 
 // notifyLocked schedules the notifications of n, the owner of the handle, as soon as the ID is
 // confirmed.
-func (p *handle) notifyLocked(o *outbox, n notifier) {
+func (h *handle) notifyLocked(o *outbox, n notifier) {
 	switch {
-	case !p.responded || p.notifying || !n.hasNotifications():
-	case p.confirmed.Load():
-		p.notifying = true
+	case !h.responded || h.notifying || !n.hasNotifications():
+	case h.confirmed.Load():
+		h.notifying = true
 		o.notifyLocked(n)
-	case p.timer == nil:
-		p.timer = time.AfterFunc(confirmDelay, func() { p.confirm(o, n) })
+	case h.timer == nil:
+		h.timer = time.AfterFunc(confirmDelay, func() { h.confirm(o, n) })
 	}
 }
 
 // confirm records that the client has registered the ID.
-func (p *handle) confirm(o *outbox, n notifier) {
-	if p.confirmed.Load() {
+func (h *handle) confirm(o *outbox, n notifier) {
+	if h.confirmed.Load() {
 		return
 	}
 	o.mu.Lock()
-	p.confirmed.Store(true)
-	p.stopTimerLocked()
-	p.notifyLocked(o, n)
+	h.confirmed.Store(true)
+	h.stopTimerLocked()
+	h.notifyLocked(o, n)
 	o.mu.Unlock()
 	o.wake()
 }
 
-func (p *handle) stopTimer(o *outbox) {
+func (h *handle) stopTimer(o *outbox) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	p.stopTimerLocked()
+	h.stopTimerLocked()
 }
 
-func (p *handle) stopTimerLocked() {
-	if p.timer != nil {
-		p.timer.Stop()
+func (h *handle) stopTimerLocked() {
+	if h.timer != nil {
+		h.timer.Stop()
 	}
 }
 
-func (p *handle) init(id uint64, cancel context.CancelFunc) {
+func (h *handle) init(id uint64, cancel context.CancelFunc) {
 	done := make(chan struct{})
-	p.id, p.cancel, p.done = id, cancel, done
-	p.markDone = sync.OnceFunc(func() { close(done) })
+	h.id, h.cancel, h.done = id, cancel, done
+	h.markDone = sync.OnceFunc(func() { close(done) })
 }
 
 // created finishes a successful creation. Clearing the functions is safe because their other users
 // have lost the transition from stateCreating.
-func (p *handle) created() {
-	p.markDone()
-	p.markDone, p.cancel = nil, nil
+func (h *handle) created() {
+	h.markDone()
+	h.markDone, h.cancel = nil, nil
 }
 
-func (p *handle) transition(from, to int32) bool { return p.state.CompareAndSwap(from, to) }
+func (h *handle) transition(from, to int32) bool { return h.state.CompareAndSwap(from, to) }
 
 // forget closes the handle and frees its ID. It returns false if the state was not from.
-func (p *handle) forget(from int32) bool {
-	if !p.transition(from, stateClosed) {
+func (h *handle) forget(from int32) bool {
+	if !h.transition(from, stateClosed) {
 		return false
 	}
-	p.forgotten.Store(true)
-	p.removeIfDone()
+	h.forgotten.Store(true)
+	h.removeIfDone()
 	return true
 }
 
 // removeIfDone removes the handle from its registry if it is forgotten and its creation has ended.
-func (p *handle) removeIfDone() {
-	if p.forgotten.Load() && p.isDone() {
-		p.remove()
+func (h *handle) removeIfDone() {
+	if h.forgotten.Load() && h.isDone() {
+		h.remove()
 	}
 }
 
-func (p *handle) isDone() bool {
+func (h *handle) isDone() bool {
 	select {
-	case <-p.done:
+	case <-h.done:
 		return true
 	default:
 		return false
@@ -132,14 +132,14 @@ func (p *handle) isDone() bool {
 }
 
 // stale reports whether the handle may be removed from its registry.
-func (p *handle) stale(now time.Time) bool {
-	return p.state.Load() == stateClosed && (p.forgotten.Load() || now.Sub(p.closedAt) >= closedIDRetention)
+func (h *handle) stale(now time.Time) bool {
+	return h.state.Load() == stateClosed && (h.forgotten.Load() || now.Sub(h.closedAt) >= closedIDRetention)
 }
 
 // hasHandle is implemented by types that embed handle.
 type hasHandle interface{ base() *handle }
 
-func (p *handle) base() *handle { return p }
+func (h *handle) base() *handle { return h }
 
 // registry holds a connection's producers or consumers by ID. Only the reader goroutine adds
 // entries.
@@ -152,96 +152,96 @@ type registry[E hasHandle] struct {
 	sweepAt int // size at which checkLimit next removes stale entries
 }
 
-func (t *registry[E]) get(id uint64) (e E, ok bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	e, ok = t.entries[id]
+func (r *registry[E]) get(id uint64) (e E, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	e, ok = r.entries[id]
 	return e, ok
 }
 
 // all returns a copy of the entries.
-func (t *registry[E]) all() []E {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return slices.Collect(maps.Values(t.entries))
+func (r *registry[E]) all() []E {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Collect(maps.Values(r.entries))
 }
 
 // find returns the entry for id unless it is stale.
-func (t *registry[E]) find(id uint64) (e E, ok bool) {
-	e, ok = t.get(id)
+func (r *registry[E]) find(id uint64) (e E, ok bool) {
+	e, ok = r.get(id)
 	return e, ok && (e.base().state.Load() != stateClosed || !e.base().stale(time.Now()))
 }
 
 // prior returns a channel that is closed when the creation of the current entry for id has ended,
 // or nil if there is no entry.
-func (t *registry[E]) prior(id uint64) <-chan struct{} {
-	if e, ok := t.get(id); ok {
+func (r *registry[E]) prior(id uint64) <-chan struct{} {
+	if e, ok := r.get(id); ok {
 		return e.base().done
 	}
 	return nil
 }
 
 // checkLimit returns edge.ErrLimit if the registry is full after removing stale entries.
-func (t *registry[E]) checkLimit(kind string) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.entries) >= min(t.sweepAt, t.limit) {
-		t.sweepLocked()
+func (r *registry[E]) checkLimit(kind string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.entries) >= min(r.sweepAt, r.limit) {
+		r.sweepLocked()
 	}
-	if len(t.entries) >= t.limit {
-		return fmt.Errorf("%w: at most %d %s per connection", edge.ErrLimit, t.limit, kind)
+	if len(r.entries) >= r.limit {
+		return fmt.Errorf("%w: at most %d %s per connection", edge.ErrLimit, r.limit, kind)
 	}
 	return nil
 }
 
 // sweep removes the entries that the broker closed more than closedIDRetention ago.
-func (t *registry[E]) sweep() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.sweepLocked()
+func (r *registry[E]) sweep() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.sweepLocked()
 }
 
-func (t *registry[E]) sweepLocked() {
+func (r *registry[E]) sweepLocked() {
 	now := time.Now()
-	for _, e := range t.entries {
-		if p := e.base(); p.isDone() && p.stale(now) {
-			t.removeLocked(p)
+	for _, e := range r.entries {
+		if h := e.base(); h.isDone() && h.stale(now) {
+			r.removeLocked(h)
 		}
 	}
-	t.sweepAt = max(16, 2*len(t.entries))
+	r.sweepAt = max(16, 2*len(r.entries))
 }
 
 // put adds or replaces an entry.
-func (t *registry[E]) put(e E) {
-	p := e.base()
-	p.remove = func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.removeLocked(p)
+func (r *registry[E]) put(e E) {
+	h := e.base()
+	h.remove = func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.removeLocked(h)
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if old, ok := t.entries[p.id]; ok {
-		t.removeLocked(old.base())
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if old, ok := r.entries[h.id]; ok {
+		r.removeLocked(old.base())
 	}
-	if t.entries == nil {
-		t.entries = map[uint64]E{}
+	if r.entries == nil {
+		r.entries = map[uint64]E{}
 	}
-	t.entries[p.id] = e
+	r.entries[h.id] = e
 }
 
-// removeLocked removes p and releases its memory, unless another entry has replaced it.
-func (t *registry[E]) removeLocked(p *handle) {
-	if e, ok := t.entries[p.id]; ok && e.base() == p {
-		p.memory.Release()
-		delete(t.entries, p.id)
-		t.entries = memory.ShrinkMap(t.entries, &t.peak)
+// removeLocked removes h and releases its memory, unless another entry has replaced it.
+func (r *registry[E]) removeLocked(h *handle) {
+	if e, ok := r.entries[h.id]; ok && e.base() == h {
+		h.memory.Release()
+		delete(r.entries, h.id)
+		r.entries = memory.ShrinkMap(r.entries, &r.peak)
 	}
 }
 
 // clear removes all entries.
-func (t *registry[E]) clear() {
-	for _, e := range t.all() {
+func (r *registry[E]) clear() {
+	for _, e := range r.all() {
 		e.base().remove()
 	}
 }
