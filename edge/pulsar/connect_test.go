@@ -74,7 +74,7 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 		"FLOW without permits field":    {connected, "0000000a 00000006 080b 5a02 0801", "messagePermits missing"},
 		"FLOW with zero permits":        {connected, "0000000c 00000008 080b 5a04 0801 1000", "FLOW without permits"},
 		"not protobuf":                  {connected, "00000008 00000004 ffffffff", "is not a known command"},
-		"LOOKUP without its command":    {connected, "00000006 00000002 0817", "without its command"},
+		"LOOKUP without its command":    {connected, "00000006 00000002 0817", "missing command"},
 		"LOOKUP without its topic":      {connected, "0000000b 00000007 0817 ba0102 1001", "malformed"},
 		"commandSize over the frame":    {connected, "00000009 00000032 0812920100", "malformed"},
 		"commandSize 0":                 {connected, "00000004 00000000", "malformed"},
@@ -175,7 +175,7 @@ func TestHandshakeTimeout(t *testing.T) {
 		t.Errorf("%d bytes of publish memory were leased before CONNECT", used)
 	}
 	r.stop()
-	if lines := r.log.matching("too slow"); len(lines) != 1 {
+	if lines := r.log.matching("read timed out"); len(lines) != 1 {
 		t.Errorf("want one log line for both clients, got %q", lines)
 	}
 }
@@ -285,7 +285,7 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 		stays          bool
 	}{
 		"valid token":           {answer: "rw 3000", method: "token", stays: true},
-		"changes the role":      {answer: "admin 3000", method: "token"},
+		"different role":        {answer: "admin 3000", method: "token"},
 		"expired token":         {answer: "rw 1500", method: "token", want: authFailed},
 		"invalid token":         {answer: "bad", method: "token", want: authFailed},
 		"different method":      {answer: "rw", method: "basic", want: authFailed},

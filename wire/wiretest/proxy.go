@@ -251,7 +251,7 @@ const (
 )
 
 func modeNames() [modes]string {
-	return [modes]string{"pass", "refuse", "reset", "accept-close", "blackhole", "swallow-up", "swallow-down",
+	return [modes]string{"pass", "refuse", "reset", "accept-close", "blackhole", "drop-up", "drop-down",
 		"half-open", "stall"}
 }
 
