@@ -18,24 +18,24 @@ import (
 )
 
 const (
-	// commitPages is what a commit writes beside chunks: meta, the paths to what it
-	// changes, records; topicPages the same for each topic that it touches.
+	// commitPages estimates the pages that a commit writes in addition to blocks: meta pages,
+	// branch pages and metadata. topicPages is the overhead for each topic in the commit.
 	commitPages = 32
 	topicPages  = 5
 
-	// fullBackoff is the pause after the disk refused space, before it is asked again.
+	// fullBackoff is the delay before an allocation is retried on a full disk.
 	fullBackoff = time.Second
 )
 
-// space is what the committer knows of the main file's room, bytes.
+// space tracks the space in the main file. All sizes are in bytes.
 type space struct {
-	size    int64 // size of the file, all of it written
-	used    int64 // the pages up to there have been used
-	free    int64 // of these, given back
-	reserve int64 // left to everything but appends
-	step    int64 // by which the file grows
+	size    int64 // file size, all of it allocated on disk
+	used    int64 // bbolt's high-water mark
+	free    int64 // free pages below used
+	reserve int64 // unavailable to appends
+	step    int64 // growth increment
 	retryAt time.Time
-	handle  *os.File // the main file, for extending it
+	handle  *os.File // second handle, used to extend the file
 }
 
 // allocator manages the main file: it allocates disk space ahead of commits, and rotates the
@@ -43,7 +43,7 @@ type space struct {
 type allocator struct {
 	store *Store
 
-	availableBytes atomic.Int64 // bytes that appends find in the main file as it is
+	availableBytes atomic.Int64 // space that appends can use without growing the main file
 	space          space
 }
 
@@ -51,9 +51,9 @@ func (p *space) tail() int64 { return p.size - p.used }
 
 func (p *space) available() int64 { return p.tail() + p.free }
 
-// measure takes the main file's state after a transaction.
+// measure updates the space accounting after a transaction.
 func (a *allocator) measure() error {
-	a.store.main.LockMetaPages() // the map may be a new one
+	a.store.main.LockMetaPages() // bbolt may have remapped the file
 	tx, err := a.store.main.DB.Begin(false)
 	if err != nil {
 		return err
@@ -68,12 +68,12 @@ func (a *allocator) measure() error {
 	return nil
 }
 
-// mainLimit is how large the main file may become. It has to fit into the map, which
-// is short on 32-bit machines.
+// mainLimit returns the maximum size of the main file. The file must fit into its memory map, which
+// is limited on 32-bit systems.
 func (a *allocator) mainLimit() int64 {
 	limit := a.store.opts.FileLimit - a.volumeBytes() - a.journalShare()
 	if !a.store.serving && (a.store.mayHaveLostCommits || len(a.store.recoveryNotes) > 0) {
-		// A salvaged file counts as a volume. Recovery must not fail for lack of room beside it.
+		// A salvaged file counts as a volume, but must not make recovery run out of space.
 		limit = a.store.opts.FileLimit + a.journalBytes()
 	}
 	if is32bit {
@@ -82,8 +82,8 @@ func (a *allocator) mainLimit() int64 {
 	return limit
 }
 
-// fits reports whether appends that take need bytes leave the reserve. Where the file
-// cannot grow any more a long free list is trusted to have the pieces.
+// fits reports whether need bytes can be written without using the reserve. If the file cannot
+// grow, a large freelist is assumed to have enough contiguous pages.
 func (p *space) fits(need int64, growable bool) bool {
 	if p.available()-need < p.reserve {
 		return false
@@ -91,8 +91,8 @@ func (p *space) fits(need int64, growable bool) bool {
 	return p.tail() >= need || !growable && p.free >= 2*need
 }
 
-// reserve has as much written space as appends of that many bytes to that many topics
-// need, or returns edge.ErrStoreFull.
+// reserve allocates space for the given number of entry bytes and topics. It returns
+// edge.ErrStoreFull if there is not enough.
 func (a *allocator) reserve(bytes, topics int64) error {
 	need := bytes + bytes/16 + (commitPages+topicPages*topics)*boltfile.PageSize
 	if err := a.rotateIfDue(need); err != nil {
@@ -111,11 +111,11 @@ func (a *allocator) reserve(bytes, topics int64) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: files take %d of %d bytes", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
+	return fmt.Errorf("%w: data files use %d of %d bytes", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
 }
 
-// tryReserve grows the file, if it can, when what is not an append may not find pieces
-// large enough. It needs no success: then the reserve has to do.
+// tryReserve grows the file if a metadata write might not find enough contiguous pages. If that
+// fails, the write uses the reserve.
 func (a *allocator) tryReserve(bytes int64) {
 	p := &a.space
 	need := bytes + commitPages*boltfile.PageSize
@@ -123,11 +123,11 @@ func (a *allocator) tryReserve(bytes int64) {
 		return
 	}
 	if err := a.growTo(min(p.used+need+p.step, a.mainLimit())); err != nil {
-		a.store.logger().Debug("main file does not grow", "error", err)
+		a.store.logger().Debug("failed to grow the main file", "error", err)
 	}
 }
 
-// growTo extends the main file up to a size.
+// growTo extends the main file to size bytes, rounded down to whole pages.
 func (a *allocator) growTo(size int64) error {
 	p := &a.space
 	size = size / boltfile.PageSize * boltfile.PageSize
@@ -140,7 +140,7 @@ func (a *allocator) growTo(size int64) error {
 	if st, err := p.handle.Stat(); err != nil {
 		return fmt.Errorf("grow main file: %w", err)
 	} else {
-		p.size = max(p.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never over what is there
+		p.size = max(p.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never overwrite existing pages
 	}
 	err := a.extend(p.handle, p.size, size)
 	if st, serr := p.handle.Stat(); serr == nil {
@@ -158,8 +158,8 @@ func (a *allocator) growTo(size int64) error {
 	return fmt.Errorf("grow main file: %w", err)
 }
 
-// shrink gives back what the main file has written ahead, but for so many bytes. The map
-// and bbolt never look behind the pages in use.
+// shrink truncates the preallocated tail of the main file to keep bytes and reports whether it
+// freed any space. bbolt never accesses pages above its high-water mark.
 func (a *allocator) shrink(keep int64) bool {
 	p := &a.space
 	size := max(p.used+keep, minMainBytes)
@@ -180,8 +180,8 @@ func (a *allocator) extend(f *os.File, from, to int64) error {
 	return vfs.Allocate(f, from, to)
 }
 
-// preallocate grows the file by a step when little written space is left in front of
-// a file that has been growing. It reports whether it did.
+// preallocate grows the file by one step if both its tail and its freelist are small. It reports
+// whether the file grew.
 func (a *allocator) preallocate() bool {
 	p := &a.space
 	if p.tail() >= 2*p.step || p.free > p.step || time.Now().Before(p.retryAt) {
@@ -194,12 +194,13 @@ func (a *allocator) preallocate() bool {
 	return a.growTo(size) == nil
 }
 
-// flushBytes is what all files take.
+// fileBytes returns the total size of the main file, the volumes and the journal.
 func (a *allocator) fileBytes() int64 {
 	return a.store.main.Size.Load() + a.volumeBytes() + a.journalBytes()
 }
 
-// growthLimit is how much the files may still grow, as limit and disk stand.
+// growthLimit returns how many bytes the files may still grow, given FileLimit and the free disk
+// space.
 func (a *allocator) growthLimit() int64 {
 	return max(0, min(a.store.opts.FileLimit-a.store.table.Files.DiskBytes()-a.journalShare(), vfs.DiskFree(a.store.opts.Path)))
 }
@@ -214,13 +215,13 @@ func (a *allocator) journalBytes() int64 {
 	return a.store.table.Journal.DiskBytes()
 }
 
-// createMain makes an empty main file.
+// createMain creates an empty main file.
 func (a *allocator) createMain(number uint64) error {
 	return a.buildMain(number, func(*bbolt.DB) error { return nil })
 }
 
-// buildMain makes a main file under a temporary name, lets fill bring in what it
-// starts with, syncs it and gives it its name. A crash leaves nothing of it or all.
+// buildMain creates a main file atomically: it lets fill populate a temporary file, then syncs and
+// renames it.
 func (a *allocator) buildMain(number uint64, fill func(db *bbolt.DB) error) error {
 	temp := a.store.path(number) + format.TempSuffix
 	err := a.writeMain(temp, fill)
@@ -238,7 +239,7 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 	if err != nil {
 		return err
 	}
-	db.NoSync = true // one sync at the end makes all of it durable
+	db.NoSync = true // finishMain syncs once at the end
 	err = db.Update(func(tx *bbolt.Tx) error {
 		for _, name := range format.RootBuckets {
 			if _, err := tx.CreateBucket(name); err != nil {
@@ -256,14 +257,14 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 	return a.finishMain(temp)
 }
 
-// minMainBytes is the least size of a main file in service. Below the size of its own
-// steps bbolt would grow a file by itself.
+// minMainBytes is the minimum size of an open main file. Below its allocation size, bbolt would
+// grow the file itself.
 const minMainBytes = boltfile.AllocSize
 
-// maxMapped is what of a file can be mapped for certain on a machine of 32 bits.
+// maxMapped is the largest file that can reliably be mapped on a 32-bit system.
 const maxMapped = 1 << 30
 
-// finishMain extends a new file up to the size that it starts with, and syncs all of it.
+// finishMain extends a new main file to its initial size and syncs it.
 func (a *allocator) finishMain(temp string) error {
 	f, err := os.OpenFile(temp, os.O_RDWR, 0)
 	if err != nil {
@@ -282,10 +283,10 @@ func (a *allocator) finishMain(temp string) error {
 	return errors.Join(err, f.Close())
 }
 
-// openMain opens a file for writing and measures it.
+// openMain opens f for writing and makes it the main file.
 func (a *allocator) openMain(f *volume.File) error {
 	if st, err := os.Stat(f.Path); is32bit && err == nil && st.Size() > maxMapped {
-		return fmt.Errorf("%s is too large for a machine of 32 bits: %d bytes, at most %d; run wayside store compact on one of 64", filepath.Base(f.Path), st.Size(), maxMapped)
+		return fmt.Errorf("%s is too large for a 32-bit system (%d bytes, limit %d); run wayside store compact on a 64-bit system", filepath.Base(f.Path), st.Size(), maxMapped)
 	}
 	mapSize := a.store.opts.FileLimit
 	if is32bit {
@@ -312,7 +313,7 @@ func (a *allocator) openMain(f *volume.File) error {
 	return a.measure()
 }
 
-// openHandle opens the file a second time, for extending it.
+// openHandle opens the second handle of the main file and resets the space accounting.
 func (a *allocator) openHandle(f *volume.File) error {
 	g, err := os.OpenFile(f.Path, os.O_RDWR, 0)
 	if err != nil {
@@ -333,7 +334,7 @@ func (a *allocator) openHandle(f *volume.File) error {
 	return nil
 }
 
-// volumeBytes is what the volumes take on disk.
+// volumeBytes returns the total size of the volumes.
 func (a *allocator) volumeBytes() int64 {
 	return a.store.table.Files.DiskBytes() - a.store.main.Size.Load()
 }

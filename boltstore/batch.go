@@ -16,37 +16,37 @@ import (
 	"wayside/edge/memory"
 )
 
-// commitBatch is the operations of one transaction and what they make of the topics they
-// touch. Until the commit is durable nothing outside the group is changed.
+// commitBatch holds the operations of one commit and their effects on topics. The effects become
+// visible only when the commit is durable.
 type commitBatch struct {
 	store *Store
 	tx    *bbolt.Tx
 	ops   []operation
-	errs  []error // why an operation alone was refused
+	errs  []error // result of each operation
 
 	deltas      []*topicDelta
 	byTopic     map[*index.Topic]*topicDelta
 	cursors     []cursorWrite
 	piggybacked []dirtyCursor
-	now         int64 // ms since 1970
+	now         int64 // Unix milliseconds
 
-	appends      int   // appends that were admitted
-	appendBytes  int   // bytes that these add to files, with overhead
-	otherBytes   int   // the same of all else
-	dataBytes    int64 // bytes of entries
+	appends      int   // number of accepted appends
+	appendBytes  int   // their size on disk, including overhead
+	otherBytes   int   // the same for all other operations
+	dataBytes    int64 // size of the appended entries
 	checkpointed map[*index.Topic]bool
-	errNoSpace   error        // why appends find no space
-	enlarged     int          // times
-	needsCommit  bool         // a transaction is needed
-	current      *index.Topic // whose bucket is being worked on
-	changed      bool         // and has changed something
-	journaled    bool         // it goes to the journal, not to the main file
+	errNoSpace   error        // set if there is no space for appends
+	enlarged     int          // retries after growing the main file
+	needsCommit  bool         // an operation has something to write
+	current      *index.Topic // topic to quarantine if a page is corrupt
+	changed      bool         // the transaction has changes
+	journaled    bool         // written to the journal instead of the main file
 
-	cursorAt  map[cursorID]int                // index in cursors
-	created   map[edge.TopicName]*index.Topic // nil for deleted ones
-	volumes   map[uint64]*format.VolumeMeta   // volumes as the group leaves them
-	onCommit  []func()                        // run once the commit is durable, before anybody is answered
-	onFailure []func()                        // run when it has failed
+	cursorAt  map[cursorID]int                // index into cursors
+	created   map[edge.TopicName]*index.Topic // a nil value marks a deleted topic
+	volumes   map[uint64]*format.VolumeMeta   // updated volume metadata
+	onCommit  []func()                        // run when the commit is durable, before the callbacks
+	onFailure []func()                        // run if the commit fails
 }
 
 func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch {
@@ -58,8 +58,7 @@ func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch 
 	}
 }
 
-// run takes the group from line to disk and answers everybody. What goes wrong is
-// told to the callers.
+// run commits the batch and passes each operation its result.
 func (g *commitBatch) run() {
 	g.prepare()
 	err := g.reserveSpace()
@@ -92,7 +91,7 @@ func (g *commitBatch) prepare() {
 	}
 }
 
-// addSize counts what an operation adds to the file.
+// addSize adds the size of op to the batch's totals.
 func (g *commitBatch) addSize(op operation) {
 	if _, ok := op.(*appendOp); ok {
 		g.appendBytes += op.size()
@@ -102,14 +101,15 @@ func (g *commitBatch) addSize(op operation) {
 	}
 }
 
-// cursorBytes is what a cursor is expected to take with the path to it.
+// cursorBytes estimates the space that a cursor write needs, including its branch page.
 const cursorBytes = 2 * boltfile.PageSize
 
-// maxStepsWhenFull is how many steps of giving pages back a group waits for before its
-// appends are refused.
+// maxStepsWhenFull is the number of steps to free space that a batch waits for before its appends
+// are rejected.
 const maxStepsWhenFull = 16
 
-// reserveSpace makes room for the group, or refuses its appends. All else may use the reserve.
+// reserveSpace allocates space for the batch, or sets errNoSpace to reject its appends. Other
+// operations may use the reserve.
 func (g *commitBatch) reserveSpace() error {
 	if !g.needsCommit && len(g.cursors) == 0 {
 		return nil
@@ -130,8 +130,8 @@ func (g *commitBatch) reserveSpace() error {
 	return nil
 }
 
-// propagateFailures decides in order which appends are tried, and what barriers say: behind a
-// failed one all fail, up to the next Recover.
+// propagateFailures preserves the order of appends: after a failed append, all appends and barriers
+// of that log fail until the next Recover.
 func (g *commitBatch) propagateFailures() {
 	for i, op := range g.ops {
 		if g.errs[i] != nil {
@@ -153,12 +153,12 @@ func (g *commitBatch) propagateFailures() {
 	}
 }
 
-// fail makes the appends that follow fail too.
+// fail rejects further appends until Recover.
 func (l *topicLog) fail(cause error) {
 	l.failed = fmt.Errorf("%w: %w", edge.ErrLogFailed, cause)
 }
 
-// fail gives every operation the error of the transaction that it was part of.
+// fail records the error of a failed commit as the result of its operations.
 func (g *commitBatch) fail(cause error) {
 	switch {
 	case errors.Is(cause, edge.ErrStoreFull):
@@ -192,7 +192,7 @@ func (g *commitBatch) fail(cause error) {
 	g.store.queue.requeue(g.piggybacked)
 }
 
-// write makes the changes and commits them.
+// write applies the operations and commits them.
 func (g *commitBatch) write() error {
 	if !g.needsCommit && len(g.cursors) == 0 {
 		return nil
@@ -211,8 +211,8 @@ func (g *commitBatch) write() error {
 	}
 }
 
-// growAndRetry makes the file larger after a transaction that took more than was expected
-// of it. It reports whether the group can be tried again.
+// growAndRetry grows the main file after a transaction needed more space than estimated. It reports
+// whether the batch can be retried.
 func (g *commitBatch) growAndRetry(err error) bool {
 	p := &g.store.allocator.space
 	if !errors.Is(err, errNoContiguousSpace) || g.enlarged >= maxGrowRetries {
@@ -227,7 +227,7 @@ func (g *commitBatch) growAndRetry(err error) bool {
 	return true
 }
 
-// maxGrowRetries is how often a group is tried again in a larger file.
+// maxGrowRetries limits how often a batch is retried after growing the main file.
 const maxGrowRetries = 4
 
 func (g *commitBatch) attempt() error {
@@ -249,7 +249,7 @@ func (g *commitBatch) attempt() error {
 func (g *commitBatch) begin() (err error) {
 	g.tx, err = g.store.main.DB.Begin(true)
 	if err != nil {
-		return fmt.Errorf("begin: %w", err)
+		return fmt.Errorf("begin transaction: %w", err)
 	}
 	return nil
 }
@@ -262,14 +262,14 @@ func (c *committer) resetPayload(expected int) {
 	c.payload = slices.Grow(c.payload[:0], expected)
 }
 
-// dropLargePayload releases an arena that has grown for a large message.
+// dropLargePayload releases a buffer that has grown for a large message.
 func (c *committer) dropLargePayload() {
 	if cap(c.payload) > 2*c.store.opts.BatchBytes {
 		c.payload = nil
 	}
 }
 
-// applyAll lets the operations that were not refused make their changes.
+// applyAll applies the operations that have not been rejected.
 func (g *commitBatch) applyAll() error {
 	for i, op := range g.ops {
 		if g.errs[i] != nil {
@@ -300,7 +300,7 @@ func (g *commitBatch) apply() error {
 	return nil
 }
 
-// publish shows the durable state to everybody.
+// publish makes the committed state visible to readers.
 func (g *commitBatch) publish() {
 	s := g.store
 	s.table.Mu.Lock()
@@ -341,25 +341,25 @@ func boolToInt(b bool) int64 {
 	return 0
 }
 
-// topicDelta is a topic as the group under way will leave it.
+// topicDelta is the state that a topic will have after the current batch.
 type topicDelta struct {
 	topic         *index.Topic
 	log           *topicLog // nil when the topic is not open
 	meta          format.TopicMeta
-	pending       []*appendOp               // behind the last chunk that was written
-	closed        []format.LedgerMeta       // all closed ledgers, once they changed
-	closedChanged bool                      // closed is meant
-	marks         []format.CursorMark       // all cursors, once they changed
-	marksChanged  bool                      // marks is meant
-	sequenced     map[string][]*appendOp    // appends by producer name, for its sequence
-	journalRefs   []index.JournalRef        // in the group's payload
-	flushedRefs   int                       // loose chunks, from the first, that are not loose any more
-	dirtyUpdates  []func(*index.DirtyState) // what the main file will have to be told
+	pending       []*appendOp         // appends that are not yet in a block
+	closed        []format.LedgerMeta // all closed ledgers, if closedChanged
+	closedChanged bool
+	marks         []format.CursorMark // all cursors, if marksChanged
+	marksChanged  bool
+	sequenced     map[string][]*appendOp    // deduplicated appends by producer name
+	journalRefs   []index.JournalRef        // blocks in the batch's journal record
+	flushedRefs   int                       // number of leading topic.JournalRefs to drop
+	dirtyUpdates  []func(*index.DirtyState) // changes for the next checkpoint
 	deleted       bool
-	hasHeader     bool // by the payload
+	hasHeader     bool // the journal record includes a topic header
 }
 
-// delta returns the group's picture of a topic.
+// delta returns the batch's state for t, creating it if necessary.
 func (g *commitBatch) delta(t *index.Topic) *topicDelta {
 	g.current = t
 	if w := g.byTopic[t]; w != nil {
@@ -372,7 +372,8 @@ func (g *commitBatch) delta(t *index.Topic) *topicDelta {
 	return w
 }
 
-// ClosedLedgers lists the closed ledgers as the group has them by now, as a copy.
+// closedLedgers returns the closed ledgers as of this point in the batch. The caller may modify the
+// slice.
 func (w *topicDelta) closedLedgers() []format.LedgerMeta {
 	if w.closedChanged {
 		return w.closed
@@ -397,7 +398,8 @@ func (w *topicDelta) setClosed(list []format.LedgerMeta) {
 	}
 }
 
-// cursorMarks lists the cursors' marks as the group has them by now, as a copy.
+// cursorMarks returns the mark-delete positions as of this point in the batch. The caller may
+// modify the slice.
 func (w *topicDelta) cursorMarks() []format.CursorMark {
 	if !w.marksChanged {
 		w.marks, w.marksChanged = slices.Clone(w.log.marks), true
@@ -405,7 +407,7 @@ func (w *topicDelta) cursorMarks() []format.CursorMark {
 	return w.marks
 }
 
-// bucket is the topic's, which exists.
+// bucket returns the bucket of t, or edge.ErrCorrupt if it is missing.
 func (g *commitBatch) bucket(t *index.Topic) (*bbolt.Bucket, error) {
 	g.current = t
 	b := format.TopicBucket(g.tx, t.Number)
@@ -415,7 +417,7 @@ func (g *commitBatch) bucket(t *index.Topic) (*bbolt.Bucket, error) {
 	return b, nil
 }
 
-// roll closes the open ledger and starts another.
+// roll closes the open ledger and starts a new one.
 func (g *commitBatch) roll(w *topicDelta) error {
 	g.journalBlocks(w)
 	old := w.meta.Open
@@ -437,13 +439,13 @@ func (g *commitBatch) roll(w *topicDelta) error {
 	return format.PutLedger(b, w.topic.Number, &old)
 }
 
-// writeDelta writes what the group has gathered for a topic.
+// writeDelta writes a topic's dirty state and metadata to the transaction.
 func (g *commitBatch) writeDelta(w *topicDelta) error {
 	if w.deleted {
 		return nil
 	}
 	g.current = w.topic
-	if err := g.writeDirtyState(w.topic); err != nil { // what the record counts on
+	if err := g.writeDirtyState(w.topic); err != nil { // the metadata depends on it
 		return err
 	}
 	w.meta.BacklogBytes = w.backlogBytes()
@@ -454,7 +456,8 @@ func (g *commitBatch) writeTopicMeta(w *topicDelta) error {
 	return format.PutTopicMeta(g.tx, w.topic.Number, w.meta.Encode(w.topic.Name))
 }
 
-// BacklogBytes are those behind the slowest cursor; without a cursor there are none.
+// backlogBytes returns the size of the entries after the slowest cursor, or 0 if there is no
+// cursor.
 func (w *topicDelta) backlogBytes() int64 {
 	if w.marksChanged {
 		w.meta.Cursors, w.meta.Slowest = len(w.marks), format.SlowestMark(w.marks)
@@ -487,7 +490,7 @@ func (w *topicDelta) activeAfter() int64 {
 	return boolToInt(!w.deleted && w.meta.Open.Info.Entries() > 0)
 }
 
-// publishView replaces what readers of the open ledger see.
+// publishView updates the view that readers of the topic use.
 func (w *topicDelta) publishView() {
 	if w.log == nil || w.deleted || w.log.store.logs[w.topic] != w.log {
 		return
@@ -503,9 +506,8 @@ func (w *topicDelta) publishView() {
 	}
 }
 
-// quarantineAndRetry keeps one topic whose pages are damaged from failing the others of its
-// group, and of all groups to come: its operations are refused from now on, until the
-// next start has looked at the file. It reports whether the group can be tried again.
+// quarantineAndRetry quarantines the current topic if err reports corruption, so that it cannot
+// fail other topics in this or later batches. It reports whether the batch can be retried.
 func (g *commitBatch) quarantineAndRetry(err error) bool {
 	t := g.current
 	if t == nil || t.QuarantineErr != nil || !errors.Is(err, edge.ErrCorrupt) {
@@ -521,7 +523,7 @@ func (g *commitBatch) quarantineAndRetry(err error) bool {
 	return true
 }
 
-// isOnTopic reports whether an operation is one on a topic.
+// isOnTopic reports whether op applies to t.
 func isOnTopic(op operation, t *index.Topic) bool {
 	switch op := op.(type) {
 	case *openOp:
@@ -533,7 +535,7 @@ func isOnTopic(op operation, t *index.Topic) bool {
 	return l != nil && l.Topic == t
 }
 
-// reset forgets what a failed attempt has made of the group.
+// reset discards the effects of a failed attempt.
 func (g *commitBatch) reset() {
 	for _, undo := range g.onFailure {
 		undo()
@@ -543,9 +545,8 @@ func (g *commitBatch) reset() {
 	clear(g.created)
 }
 
-// loadDelta is touch for a topic that may not be open: it is then given what an open
-// one has in memory for the length of the group. What the journal knows of it is saved,
-// or would be saved later over what the group does.
+// loadDelta is like delta, but loads a temporary log if t is not open. It also writes the topic's
+// dirty state, which a later checkpoint would otherwise write over the batch's changes.
 func (g *commitBatch) loadDelta(t *index.Topic) (*topicDelta, error) {
 	w := g.delta(t)
 	if err := g.writeDirtyState(t); err != nil {
@@ -561,8 +562,8 @@ func (g *commitBatch) loadDelta(t *index.Topic) (*topicDelta, error) {
 	return w, nil
 }
 
-// removeFromVolume takes a ledger that goes out of its volume's count. The volume's file
-// goes with its last ledger, once the commit that says so is durable.
+// removeFromVolume subtracts a ledger from its volume's totals. The volume is deleted once the
+// removal of its last ledger is durable.
 func (g *commitBatch) removeFromVolume(p *format.LedgerMeta) error {
 	v := g.store.volumes[p.File]
 	if v == nil || p.Info.Entries() == 0 {
@@ -581,7 +582,7 @@ func (g *commitBatch) removeFromVolume(p *format.LedgerMeta) error {
 	return nil
 }
 
-// writeVolumes writes the counts that the group changed.
+// writeVolumes writes the volume metadata that the batch has changed.
 func (g *commitBatch) writeVolumes() error {
 	meta := g.tx.Bucket(format.BucketMeta)
 	for number, v := range g.volumes {
@@ -596,7 +597,7 @@ func (g *commitBatch) writeVolumes() error {
 		g.onCommit = append(g.onCommit, func() {
 			g.store.volumes[number] = v
 			if err := g.store.reclaimer.dropIfEmpty(v); err != nil {
-				g.store.logger().Warn("empty volume stays", "error", err)
+				g.store.logger().Warn("failed to delete an empty volume", "error", err)
 			}
 		})
 	}

@@ -13,49 +13,51 @@ import (
 	"wayside/edge"
 )
 
-// What the journal holds is brought into the files in two ways, both in steps between
-// commits. Saving writes what a start would have to find out again: cursors, sequences,
-// ledgers and records; it is due when much of that is new, and before a segment can go.
-// Filing moves chunks from the oldest segment into the main file, when the journal has
-// reached its size; those of ledgers that were trimmed meanwhile never touch it.
+// The journal's contents reach the main file in two ways, both in steps between commits.
+//
+// A checkpoint writes the state that recovery would otherwise replay: cursors, producer sequences,
+// and ledger and topic metadata. It runs when enough state is dirty, and before a segment is
+// released.
+//
+// A flush moves the blocks of the oldest segment once the journal exceeds its size. Blocks that
+// have been trimmed by then are skipped.
 const (
-	checkpointBytes    = 8 << 20 // of journal between two savings
+	checkpointBytes    = 8 << 20 // journal bytes between checkpoints
 	checkpointInterval = time.Minute
-	checkpointTopics   = 128       // in one transaction
-	maxDirtyTopics     = 4096      // topics
-	checkpointMemory   = 1 << 20   // bytes of unsaved cursors and sequences that force a saving
-	flushBytes         = 512 << 10 // moved in one transaction
-	flushTopics        = 64        // in one transaction
+	checkpointTopics   = 128       // per transaction
+	maxDirtyTopics     = 4096      // dirty topics that trigger a checkpoint
+	checkpointMemory   = 1 << 20   // bytes of dirty state that force a checkpoint
+	flushBytes         = 512 << 10 // per transaction
+	flushTopics        = 64        // per transaction
 	maxJournalBlocks   = 48 << 10
-	// maxMergedBlock is where chunks that are put together end, minUnmergedBlock where one is not
-	// put together with others.
+	// A flush merges blocks smaller than minUnmergedBlock into blocks of about maxMergedBlock
+	// bytes.
 	maxMergedBlock   = 256 << 10
 	minUnmergedBlock = 16 << 10
 )
 
-// checkpointer moves what the journal holds into the main file, so that segments can be recycled.
+// checkpointer moves the journal's contents to the main file, so that segments can be recycled.
 type checkpointer struct {
 	store *Store
 
-	lsn             uint64      // commits up to it are saved
-	dirtyBytes      int64       // bytes of the journal that are not saved
-	dirtyMemory     int         // bytes by which unsaved has grown since the last saving began
-	dirtySince      time.Time   // of the first of them
-	running         *checkpoint // nil when none is under way
-	flushBuf        []byte      // values that are moved
-	lastFlushTxID   uint64      // the last bbolt transaction that moved chunks out of the journal
-	rotationPending bool        // the main file is to turn over
-	retryAt         time.Time   // until then nothing is settled, after a failure
-	refillAt        time.Time   // until then no segment is made for acknowledgements alone
+	lsn             uint64      // last record covered by a checkpoint
+	dirtyBytes      int64       // journal bytes since the last checkpoint began
+	dirtyMemory     int         // growth of the dirty state since then, in bytes
+	dirtySince      time.Time   // time of the first record since then
+	running         *checkpoint // nil if no checkpoint is in progress
+	flushBuf        []byte      // reused for the blocks of a flush
+	lastFlushTxID   uint64      // last bbolt transaction that flushed blocks
+	rotationPending bool        // rotation waits for partly flushed ledgers
+	retryAt         time.Time   // end of the backoff after a failed step
+	refillAt        time.Time   // end of the backoff for refillReserve
 }
 
-// checkpointDue reports whether it is time to save.
 func (cp *checkpointer) checkpointDue() bool {
 	return cp.dirtyBytes >= checkpointBytes || cp.dirtyBytes > 0 && time.Since(cp.dirtySince) >= checkpointInterval || len(cp.store.table.Dirty) >= maxDirtyTopics || cp.dirtyMemory >= checkpointMemory
 }
 
-// nextCheckpointIn is how long it is until then, negative for ever. After a failure of the store it
-// comes with the repair.
+// nextCheckpointIn returns the time until the next periodic checkpoint. It is negative if nothing
+// is dirty or the store has failed.
 func (cp *checkpointer) nextCheckpointIn() time.Duration {
 	if cp.dirtyBytes == 0 || cp.store.committer.failure() != nil {
 		return -1
@@ -63,17 +65,17 @@ func (cp *checkpointer) nextCheckpointIn() time.Duration {
 	return max(0, checkpointInterval-time.Since(cp.dirtySince), time.Until(cp.retryAt))
 }
 
-// flushDue reports whether chunks have to leave the journal.
+// flushDue reports whether the journal exceeds its size or block limit.
 func (cp *checkpointer) flushDue() bool {
 	return cp.store.table.Journal.UsedBytes() > cp.store.opts.JournalBytes || cp.store.table.JournalBlocks > maxJournalBlocks
 }
 
-// urgent reports whether settling cannot wait until the store is quiet.
+// urgent reports whether the next step must run even though the store is busy.
 func (cp *checkpointer) urgent() bool {
 	return cp.rotationPending || cp.running != nil || cp.dirtyBytes >= 2*checkpointBytes || cp.dirtyMemory >= checkpointMemory || cp.flushDue()
 }
 
-// step does one step of saving or filing, if one is due, and reports whether it did.
+// step runs one checkpoint or flush step if one is due, and reports whether it made progress.
 func (cp *checkpointer) step() (did bool) {
 	if cp.store.committer.failure() != nil || time.Now().Before(cp.retryAt) {
 		return false
@@ -91,23 +93,23 @@ func (cp *checkpointer) step() (did bool) {
 	}
 	if err != nil {
 		cp.retryAt = time.Now().Add(checkpointBackoff)
-		cp.store.logger().Warn("bringing the journal into the files failed", "error", err)
+		cp.store.logger().Warn("checkpoint or flush failed; retrying", "error", err)
 		return false
 	}
 	return did
 }
 
-// checkpointBackoff is how long settling waits after a failure.
+// checkpointBackoff is the delay after a failed checkpoint or flush step.
 const checkpointBackoff = time.Second
 
-// checkpointAll leaves nothing for a replay.
+// checkpointAll writes all dirty state, so that the next start has none to replay.
 func (cp *checkpointer) checkpointAll() {
 	if cp.store.committer.failure() != nil {
 		return
 	}
 	for len(cp.store.table.Dirty) > 0 || cp.running != nil {
 		if err := cp.checkpointStep(); err != nil {
-			cp.store.logger().Warn("state stays in the journal", "error", err)
+			cp.store.logger().Warn("final checkpoint failed; the next start will replay the journal", "error", err)
 			return
 		}
 		if cp.running == nil && cp.store.table.DirtyQuarantined() != nil {
@@ -116,8 +118,8 @@ func (cp *checkpointer) checkpointAll() {
 	}
 }
 
-// prepareSegment sees to it that appends leave acknowledgements some room even if the disk
-// gives no further segment.
+// prepareSegment allocates the next segment if appending the given number of bytes would use the
+// space reserved for acknowledgements. It returns edge.ErrStoreFull if the disk is full.
 func (cp *checkpointer) prepareSegment(appends int) error {
 	reserve := cp.store.opts.JournalSegment / 8
 	if cp.store.table.Journal.Available() >= int64(appends)+reserve {
@@ -128,14 +130,13 @@ func (cp *checkpointer) prepareSegment(appends int) error {
 		err = cp.store.table.Journal.Prepare()
 	}
 	if vfs.IsFull(err) {
-		return fmt.Errorf("%w: no room for another segment of the journal: %w", edge.ErrStoreFull, err)
+		return fmt.Errorf("%w: no space for another journal segment: %w", edge.ErrStoreFull, err)
 	}
 	return nil
 }
 
-// freeDiskSpace gives something of the disk back for another segment: what the main file has
-// written ahead, or what the oldest segment takes once nothing in it is needed. It reports
-// whether it did some of that.
+// freeDiskSpace tries to free space for another segment by truncating the main file's preallocated
+// tail or by flushing the oldest segment. It reports whether it made progress.
 func (cp *checkpointer) freeDiskSpace() bool {
 	if cp.store.allocator.shrink(cp.store.allocator.space.step) {
 		return true
@@ -144,8 +145,8 @@ func (cp *checkpointer) freeDiskSpace() bool {
 	return did && err == nil
 }
 
-// refillReserve sees to it that acknowledgements go on in a full store to which nobody
-// appends: once half of their reserve is used up, another segment is made for them.
+// refillReserve allocates another segment once half of the reserve for acknowledgements is used.
+// This keeps acknowledgements working in a full store that receives no appends.
 func (cp *checkpointer) refillReserve() {
 	if cp.store.table.Journal.Available() >= cp.store.opts.JournalSegment/16 || time.Now().Before(cp.refillAt) {
 		return
@@ -155,7 +156,8 @@ func (cp *checkpointer) refillReserve() {
 	}
 }
 
-// reserveJournal says why appends have no room in the journal.
+// reserveJournal makes room in the journal for the given number of appended bytes, or returns
+// edge.ErrStoreFull.
 func (cp *checkpointer) reserveJournal(appends int) error {
 	if appends == 0 {
 		cp.refillReserve()
@@ -173,7 +175,7 @@ func (cp *checkpointer) reserveJournal(appends int) error {
 			break
 		}
 	}
-	// What is only behind, or has its oldest segment in a reader's hands, catches up.
+	// Allow more if flushing merely lags, or a reader has pinned the oldest segment.
 	if cp.store.committer.failure() == nil && !time.Now().Before(cp.retryAt) {
 		limit *= 2
 	}
@@ -181,16 +183,16 @@ func (cp *checkpointer) reserveJournal(appends int) error {
 	if cp.store.table.Journal.UsedBytes() <= limit || len(cp.store.table.Journal.Segments()) == 1 {
 		return nil
 	}
-	return fmt.Errorf("%w: the journal takes %d bytes and cannot be brought into the files", edge.ErrStoreFull, cp.store.table.Journal.UsedBytes())
+	return fmt.Errorf("%w: the journal uses %d bytes and cannot be flushed", edge.ErrStoreFull, cp.store.table.Journal.UsedBytes())
 }
 
-// checkpoint is one under way.
+// checkpoint is the state of a checkpoint in progress.
 type checkpoint struct {
 	upTo   uint64
 	topics []*index.Topic
 }
 
-// onJournalAppend counts what a commit brought to the journal.
+// onJournalAppend accounts for a record that was appended to the journal.
 func (cp *checkpointer) onJournalAppend(at journal.Offset, number uint64, bytes int) {
 	if cp.dirtyBytes == 0 {
 		cp.dirtySince = time.Now()
@@ -199,8 +201,8 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, number uint64, bytes 
 	cp.store.table.LastLSN[at.Segment] = number
 }
 
-// checkpointStep saves some topics. The step after the last of them notes how far the main
-// file knows everything.
+// checkpointStep writes the dirty state of up to checkpointTopics topics. The last step of a
+// checkpoint also records its LSN.
 func (cp *checkpointer) checkpointStep() error {
 	if cp.running == nil {
 		cp.running = &checkpoint{upTo: cp.store.table.Journal.NextLSN() - 1}
@@ -222,7 +224,7 @@ func (cp *checkpointer) checkpointStep() error {
 		}
 		*at = nil
 		if cp.store.table.DirtyQuarantined() != nil {
-			v.upTo = cp.lsn // the next start has to replay what follows
+			v.upTo = cp.lsn // the next start must replay the later records
 		}
 		if !last {
 			return nil
@@ -233,7 +235,7 @@ func (cp *checkpointer) checkpointStep() error {
 	if err != nil {
 		cp.running = nil
 		cp.dirtyBytes = max(cp.dirtyBytes, 1)
-		return fmt.Errorf("save state of topics: %w", err)
+		return fmt.Errorf("checkpoint: %w", err)
 	}
 	v.topics = v.topics[n:]
 	if last {
@@ -243,20 +245,20 @@ func (cp *checkpointer) checkpointStep() error {
 	return nil
 }
 
-// checkpointTopic brings a topic's record up to date, and all that writeDirtyState does.
+// checkpointTopic writes the metadata and the dirty state of t.
 func (g *commitBatch) checkpointTopic(t *index.Topic) error {
 	if g.store.table.Topics[t.Name] != t || t.QuarantineErr != nil {
 		return nil
 	}
 	w, err := g.loadDelta(t)
-	if err == nil && g.store.logs[t] == nil { // nobody has counted its cursors
+	if err == nil && g.store.logs[t] == nil { // recount the cursors of a topic that is not open
 		w.marks, w.marksChanged = w.log.marks, true
 	}
 	return err
 }
 
-// writeDirtyState writes what the main file does not know of a topic, but for its record and
-// its chunks, into a transaction.
+// writeDirtyState writes the closed ledgers, cursors and producer sequences of t that only the
+// journal holds. It does not write the topic metadata or blocks.
 func (g *commitBatch) writeDirtyState(t *index.Topic) error {
 	s := g.store
 	u := s.table.Dirty[t]
@@ -340,7 +342,7 @@ func (g *commitBatch) writeDirtyProducers(w *topicDelta, u *index.DirtyState) er
 			q.Highest = max(q.Highest, old.Highest)
 		}
 		if err := format.PutKeyed(b, w.topic.Number, []byte(name), q.Encode()); err != nil {
-			return fmt.Errorf("sequence of %s: %w", w.topic.Name, err)
+			return fmt.Errorf("write producer sequence of %s: %w", w.topic.Name, err)
 		}
 	}
 	if w.meta.Producers > edge.MaxSequences {
@@ -349,7 +351,7 @@ func (g *commitBatch) writeDirtyProducers(w *topicDelta, u *index.DirtyState) er
 	return nil
 }
 
-// checkpointReplayed saves until the main file knows every commit of the journal.
+// checkpointReplayed runs checkpoints until they cover every journal record.
 func (cp *checkpointer) checkpointReplayed() error {
 	for len(cp.store.table.Dirty) > 0 || cp.running != nil || cp.lsn+1 < cp.store.table.Journal.NextLSN() {
 		if err := cp.checkpointStep(); err != nil {
@@ -359,8 +361,8 @@ func (cp *checkpointer) checkpointReplayed() error {
 	return nil
 }
 
-// startJournal goes on in a new segment of the journal, for which a full disk is given back all
-// but what a commit takes.
+// startJournal starts a new journal segment. On a full disk, it shrinks the main file's tail to the
+// size of one commit and retries.
 func (cp *checkpointer) startJournal() error {
 	err := cp.store.table.Journal.Start()
 	if vfs.IsFull(err) && cp.store.allocator.shrink(commitPages*boltfile.PageSize) {

@@ -16,8 +16,7 @@ import (
 	"wayside/edge"
 )
 
-// backgroundStepInterval is how many commits of a busy store pass between two steps of what is
-// done beside: giving back pages, writing ahead, moving ledgers out of volumes.
+// backgroundStepInterval is the number of batches between background steps in a busy store.
 const backgroundStepInterval = 8
 
 // committer takes batches from the queue and makes them durable. Its goroutine is the only one
@@ -29,15 +28,14 @@ type committer struct {
 	lastTxID    uint64
 	batches     int
 	delay       groupCommitDelay
-	lastSegment uint64 // segment of the last group, 0 before the first
-	fatal       bool   // a failure that only a restart ends
-	savedLease  int64  // the lease that the main file has
+	lastSegment uint64 // segment of the last record, 0 before the first
+	fatal       bool   // the failure lasts until a restart
+	savedLease  int64  // ledger ID lease stored in the main file
 	savedUptime int64
-	payload     []byte // values of the transaction under way
+	payload     []byte // buffer for the current journal record
 }
 
-// run is the committer: the only goroutine that changes files. It ends when the queue
-// is closed and empty.
+// run is the committer's main loop. It returns when the queue is closed and empty.
 func (c *committer) run() {
 	defer close(c.store.done)
 	for {
@@ -59,25 +57,25 @@ func (c *committer) run() {
 	}
 }
 
-// groupDelay is how long the line still waits for publishers that are about to come back.
+// groupDelay returns how long to delay the next batch for group commit.
 func (c *committer) groupDelay() time.Duration {
 	inLine, ripe := c.store.queue.setWakeThreshold(c.delay.expected, c.store.opts.BatchBytes)
 	return c.delay.wait(inLine, ripe, time.Now())
 }
 
-// commitNext takes one group through.
+// commitNext commits the next batch.
 func (c *committer) commitNext() {
 	if d := c.store.opts.CommitDelay; d > 0 {
 		c.waitCommitDelay(d)
 	}
 	ops, saves := c.store.queue.take(c.store.opts.BatchBytes, c.store.opts.SaveInterval)
 	if len(saves) > 0 && len(ops) > 0 && !isJournaled(ops[0]) {
-		c.newBatch(nil, saves).run() // cursors go to the journal, these operations do not
+		c.newBatch(nil, saves).run() // cursors are journaled, but these operations are not
 		saves = nil
 	}
 	c.newBatch(ops, saves).run()
-	clear(ops)        // the line shares the array, and would keep what is done
-	runtime.Gosched() // the answers are written before anything else is done here
+	clear(ops)        // the queue shares the array and would retain the operations
+	runtime.Gosched() // let connections send their receipts first
 	if c.store.checkpointer.urgent() {
 		c.store.checkpointer.step()
 	}
@@ -86,7 +84,7 @@ func (c *committer) commitNext() {
 	}
 }
 
-// waitCommitDelay lets a group grow for the commit delay.
+// waitCommitDelay waits for d or until the store is closing.
 func (c *committer) waitCommitDelay(d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -96,7 +94,8 @@ func (c *committer) waitCommitDelay(d time.Duration) {
 	}
 }
 
-// idle waits for work, for the next save (none if negative), or for a retry.
+// idle waits for new work, a retry, a checkpoint or the next cursor save. A negative save means
+// that no cursor is dirty.
 func (c *committer) idle(save time.Duration) {
 	wait := save
 	if retry, ok := c.retryIn(); ok && (wait < 0 || retry < wait) {
@@ -108,7 +107,7 @@ func (c *committer) idle(save time.Duration) {
 	c.sleep(wait)
 }
 
-// sleep waits for a wake, and at most so long unless that is negative.
+// sleep waits until the queue signals or the timeout expires. A negative timeout never expires.
 func (c *committer) sleep(most time.Duration) {
 	if most < 0 {
 		<-c.store.queue.wake
@@ -122,8 +121,7 @@ func (c *committer) sleep(most time.Duration) {
 	}
 }
 
-// backgroundStep does one bounded step of what waits beside commits, and reports whether
-// there was one.
+// backgroundStep runs one bounded step of background work and reports whether there was any.
 func (c *committer) backgroundStep() bool {
 	switch {
 	case c.failure() != nil:
@@ -134,7 +132,7 @@ func (c *committer) backgroundStep() bool {
 		return true
 	case c.store.reclaimer.purging:
 		if err := c.store.reclaimer.purge(); err != nil {
-			c.store.logger().Warn("giving back pages failed", "error", err)
+			c.store.logger().Warn("failed to purge deleted ledgers", "error", err)
 		}
 		return true
 	case c.store.allocator.preallocate():
@@ -143,8 +141,8 @@ func (c *committer) backgroundStep() bool {
 	return c.store.reclaimer.step()
 }
 
-// commit makes a transaction durable. After an error that leaves the file's state in
-// doubt the store refuses changes until it has been repaired.
+// commit makes a transaction durable. After an error that leaves the file's state uncertain, the
+// store rejects changes until it has been repaired.
 func (c *committer) commit(tx *bbolt.Tx) error {
 	id := tx.ID()
 	commit := tx.Commit
@@ -175,10 +173,12 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 	return err
 }
 
-// errNoContiguousSpace says that a transaction did not fit into the file. Nothing was written.
-var errNoContiguousSpace = fmt.Errorf("%w: no piece large enough", edge.ErrStoreFull)
+// errNoContiguousSpace reports that a transaction did not fit into the main file. Nothing was
+// written.
+var errNoContiguousSpace = fmt.Errorf("%w: not enough contiguous free pages", edge.ErrStoreFull)
 
-// syncsPerCommit is what bbolt does: the pages, then the meta page that names them.
+// syncsPerCommit is the number of syncs in a bbolt commit: one for the data pages and one for the
+// meta page.
 const syncsPerCommit = 2
 
 // commitEmpty commits a transaction that changes nothing. bbolt keeps two states, and a
@@ -197,10 +197,10 @@ func (c *committer) commitEmpty() error {
 	return err
 }
 
-// uptimeStep is how often the uptime is written at most, seconds.
+// uptimeStep is the minimum interval between writes of the uptime, in seconds.
 const uptimeStep = 60
 
-// writeMeta brings the numbers that have moved into a transaction.
+// writeMeta writes the ledger ID lease and the uptime if they have changed.
 func (c *committer) writeMeta(tx *bbolt.Tx) error {
 	b := tx.Bucket(format.BucketMeta)
 	if c.store.ids.LeaseEnd != c.savedLease {
@@ -214,7 +214,7 @@ func (c *committer) writeMeta(tx *bbolt.Tx) error {
 	return nil
 }
 
-// markMetaSaved remembers what a durable commit holds of them.
+// markMetaSaved records that the values from writeMeta are durable.
 func (c *committer) markMetaSaved() {
 	c.savedLease = c.store.ids.LeaseEnd
 	if up := c.store.uptime(); up >= c.savedUptime+uptimeStep {
@@ -222,7 +222,8 @@ func (c *committer) markMetaSaved() {
 	}
 }
 
-// update makes one transaction of the committer's own.
+// update runs apply in a transaction that has no queued operations, and commits it if anything
+// changed.
 func (c *committer) update(apply func(g *commitBatch) error) error {
 	g := c.newBatch(nil, nil)
 	if err := g.begin(); err != nil {
@@ -244,12 +245,12 @@ func (c *committer) update(apply func(g *commitBatch) error) error {
 	return nil
 }
 
-// ledgerBytes is where a ledger is closed: a quarter
-// of what the broker's quota leaves to each active topic, never more than the option.
+// ledgerBytes returns the size at which a ledger is closed: a quarter of each active topic's share
+// of the quota, up to Options.LedgerBytes.
 func (c *committer) ledgerBytes() int64 {
 	limit := min(c.store.opts.LedgerBytes, c.store.opts.Quota/(4*max(1, c.store.activeTopics)))
 	return max(limit, minLedgerBytes)
 }
 
-// minLedgerBytes keeps ledgers from becoming smaller than what they cost.
+// minLedgerBytes keeps the overhead of a ledger small relative to its size.
 const minLedgerBytes = 64 << 10

@@ -15,19 +15,20 @@ import (
 	"wayside/edge/catalog"
 )
 
-// DefragReport is what compacting a directory did, bytes.
+// DefragReport is the result of [Defragment].
 type DefragReport struct {
-	Before, After int64 // of files
+	Before, After int64 // total file size in bytes
 	Live          int64
-	Freed         int // files that are gone
+	Freed         int // number of files deleted
 }
 
-// Defragment wins all the space back in the directory of a stopped store that can be had:
-// what no ledger lists any more, and what every subscription has acknowledged and no
-// retention policy keeps, unless keepAcked is set. It goes in the steps of a running store:
-// a crash or the end of ctx leaves a directory as good as it was. The journal's content goes
-// into the files. tell counts the bytes that are moved, about.
-// edge.ErrStoreFull says that the disk had no room for the next step.
+// Defragment reclaims space in the directory of a stopped store. It flushes the journal and removes
+// trimmed ledgers. Unless keepAcked is set, it also removes entries that every subscription has
+// acknowledged and no retention policy keeps.
+//
+// It uses the same steps as a running store, so a crash or the cancellation of ctx leaves the
+// directory consistent. progress, if not nil, receives an estimate of the bytes moved. Defragment
+// returns [edge.ErrStoreFull] if the disk has no space for the next step.
 func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress backup.Progress) (c DefragReport, err error) {
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		if list := i.Repairable(); len(list) > 0 {
@@ -71,8 +72,9 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 	return c, nil
 }
 
-// offlineOptions are the options to open a stopped store with for work on it: no limit but
-// the disk's, and the journal as it is. look sees the directory before.
+// offlineOptions returns the options for opening a stopped store for maintenance. Their limits are
+// high enough for the existing files and journal. It calls inspect before the directory is
+// modified.
 func offlineOptions(dir string, logger *slog.Logger, look func(i *fsck.Inspection) error) (Options, error) {
 	o := DefaultOptions()
 	o.Path, o.Logger = dir, logger
@@ -94,7 +96,7 @@ func offlineOptions(dir string, logger *slog.Logger, look func(i *fsck.Inspectio
 	return o, errors.Join(err, i.Close())
 }
 
-// defragment runs the winning back of space to its end.
+// defragment purges and relocates until no more space can be reclaimed.
 func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) error {
 	if err := r.purgeAll(ctx); err != nil {
 		return err
@@ -125,7 +127,8 @@ func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) er
 	return r.purgeAll(ctx)
 }
 
-// bytesToRelocate is what lives in volumes that are worth a move, less what the present move has done.
+// bytesToRelocate returns the live bytes in volumes that are worth relocating, minus those that the
+// current relocation has copied.
 func (r *reclaimer) bytesToRelocate(c *gcPass, done int64) (bytes int64) {
 	for _, v := range r.store.volumes {
 		switch f, live := r.store.table.Files.Get(v.Number), c.live[v.Number]; {
@@ -138,14 +141,14 @@ func (r *reclaimer) bytesToRelocate(c *gcPass, done int64) (bytes int64) {
 	return bytes
 }
 
-// newOfflinePass starts a pass of a stopped store.
+// newOfflinePass starts a pass over the files of a stopped store, up to file number upTo.
 func (r *reclaimer) newOfflinePass(upTo uint64) *gcPass {
 	c := &gcPass{live: map[uint64]int64{}, upTo: upTo}
 	r.startStage(c)
 	return c
 }
 
-// rotateIfSparse turns the main file over if that and a move leave less than it takes.
+// rotateIfSparse rotates the main file if relocating its live blocks would save enough space.
 func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
 	c := r.newOfflinePass(main)
 	for t := r.nextTopic(c); t != nil; t = r.nextTopic(c) {
@@ -161,12 +164,12 @@ func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
 		return err
 	}
 	if r.store.main.Number == main {
-		return fmt.Errorf("%w: a new main file has no room", edge.ErrStoreFull)
+		return fmt.Errorf("%w: no space for a new main file", edge.ErrStoreFull)
 	}
 	return nil
 }
 
-// purgeAll gives back all that was crossed off.
+// purgeAll frees the pages of all deleted topics and ledgers.
 func (r *reclaimer) purgeAll(ctx context.Context) error {
 	for r.purging {
 		if err := errors.Join(ctx.Err(), r.purge()); err != nil {

@@ -246,7 +246,7 @@ func TestRepair(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := strings.Join(out.Notes, "\n")
-	for _, want := range []string{"cannot be served", "is set aside as wayside-", "copied beside"} {
+	for _, want := range []string{"is unusable", "was set aside as wayside-", "journal files were copied"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("remarks lack %q: %s", want, text)
 		}

@@ -4,11 +4,11 @@
 //
 // # Files
 //
-// The journal takes the frequent changes, appends and cursor updates, with one write and one
+// The journal receives the frequent changes, appends and cursor updates, with one write and one
 // sync for each batch. The main file is the only bbolt file that is written. It holds the metadata
 // of all topics, and the entries that have left the journal. When the main file is full, it is
 // rotated: it becomes a read-only volume, and a new main file starts with a copy of the metadata.
-// Entries are stored in blocks, and each ledger lies in one file.
+// Entries are stored in blocks, and a ledger never spans two files.
 //
 // # Write path
 //
@@ -30,7 +30,7 @@
 //     can be recycled. Entries that are trimmed before that are written only once.
 //   - The reclaimer purges deleted ledgers. When space is short, it also relocates the live blocks of
 //     sparse volumes and deletes acknowledged blocks.
-//   - The allocator extends the main file ahead of need, so that bbolt never meets a full disk.
+//   - The allocator extends the main file ahead of need, so that bbolt never encounters a full disk.
 //
 // # Concurrency
 //

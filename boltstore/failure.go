@@ -11,7 +11,7 @@ import (
 	"wayside/edge"
 )
 
-// failure is why changes are refused, and when a repair is tried next.
+// failure holds the error with which changes are rejected, and the time of the next repair attempt.
 type failure struct {
 	err     error
 	next    time.Time
@@ -19,14 +19,13 @@ type failure struct {
 }
 
 const (
-	// minRepairBackoff is the pause before the first try, which doubles up to the second.
-	// A failed commit has cost bbolt a walk of its whole file, so the first is no
-	// shorter than this.
+	// The backoff between repair attempts doubles from minRepairBackoff to maxRepairBackoff. The
+	// minimum is long because bbolt scans the whole file after a failed commit.
 	minRepairBackoff = time.Second
 	maxRepairBackoff = 30 * time.Second
 )
 
-// failure returns why changes are refused, or nil.
+// failure returns the error with which changes are rejected, or nil.
 func (c *committer) failure() error {
 	if f := c.failing.Load(); f != nil {
 		return f.err
@@ -34,15 +33,15 @@ func (c *committer) failure() error {
 	return nil
 }
 
-// setFailure refuses changes from now on. Reads go on.
+// setFailure rejects changes until a repair succeeds. Reads are unaffected.
 func (c *committer) setFailure(err error) {
 	c.failing.Store(&failure{err: err, next: time.Now().Add(minRepairBackoff), backoff: minRepairBackoff})
-	c.store.logger().Error("store refuses changes until its file is repaired", "error", err)
+	c.store.logger().Error("write failed; the store rejects changes until it is repaired", "error", err)
 }
 
-// checkNotUnlinked makes sure that the main file still has a name. What is written to one that
-// was removed is gone with the process, so nothing of that may be confirmed; what it
-// holds stays readable until then, and so it is not closed for a repair.
+// checkNotUnlinked fails the store if the main file has been deleted. Writes to such a file are
+// lost when the process exits, so they must not be confirmed. No repair is attempted, because the
+// data is readable only while the file stays open.
 func (c *committer) checkNotUnlinked() error {
 	removed, err := vfs.IsUnlinked(c.store.allocator.space.handle)
 	if err != nil {
@@ -59,11 +58,11 @@ func (c *committer) checkNotUnlinked() error {
 func (c *committer) failUntilRestart(err error) error {
 	c.fatal = true
 	c.failing.Store(&failure{err: err})
-	c.store.logger().Error("store refuses changes until a restart", "error", err)
+	c.store.logger().Error("store rejects changes until the broker is restarted", "error", err)
 	return err
 }
 
-// retryIn tells how long to wait for the next repair.
+// retryIn returns the time until the next repair attempt, or false if none is scheduled.
 func (c *committer) retryIn() (time.Duration, bool) {
 	f := c.failing.Load()
 	if f == nil || c.fatal {
@@ -72,7 +71,7 @@ func (c *committer) retryIn() (time.Duration, bool) {
 	return max(0, time.Until(f.next)), true
 }
 
-// repairIfDue tries to bring a failed main file back, and reports whether it is.
+// repairIfDue attempts a repair if the backoff has expired, and reports whether it succeeded.
 func (c *committer) repairIfDue() bool {
 	f := c.failing.Load()
 	if time.Now().Before(f.next) || c.fatal {
@@ -92,10 +91,9 @@ func (c *committer) repairIfDue() bool {
 	return false
 }
 
-// repair closes the main file, takes it back to the last transaction that was
-// confirmed, checks it and opens it anew. The pages of that state have not been
-// written since, so what the system may have dropped of the failed transaction does
-// not matter; nothing of it is called good.
+// repair reverts the main file to the last confirmed transaction, verifies it and reopens it. The
+// failed transaction did not overwrite the pages of that state, so it does not matter which of its
+// writes reached the disk.
 func (c *committer) repair() error {
 	if hook := c.store.opts.hooks.reopen; hook != nil {
 		if err := hook(); err != nil {
@@ -115,12 +113,12 @@ func (c *committer) repair() error {
 	return nil
 }
 
-// joinRollback ends a transaction that failed before its commit.
+// joinRollback rolls tx back and joins any error with err.
 func joinRollback(err error, tx interface{ Rollback() error }) error {
 	return errors.Join(err, boltfile.CatchFaults(tx.Rollback))
 }
 
-// forgetTopic drops the journal state of a deleted topic. The caller holds mu.
+// forgetTopic drops the journal state of a deleted topic. The caller holds the table's mutex.
 func (c *committer) forgetTopic(t *index.Topic) {
 	delete(c.store.table.Dirty, t)
 	delete(c.store.logs, t)
@@ -130,8 +128,9 @@ func (c *committer) forgetTopic(t *index.Topic) {
 	}
 }
 
-// updateSkippingCorrupt makes a transaction on several topics. One whose pages are damaged, at says
-// which is worked on, is given up, and it is tried again without that one.
+// updateSkippingCorrupt is like update for a transaction on several topics. apply must set *at to
+// the topic that it is working on. If that topic is corrupt, it is quarantined and the transaction
+// is retried.
 func (c *committer) updateSkippingCorrupt(apply func(g *commitBatch, at **index.Topic) error) error {
 	for {
 		var at *index.Topic
@@ -143,13 +142,13 @@ func (c *committer) updateSkippingCorrupt(apply func(g *commitBatch, at **index.
 	}
 }
 
-// quarantine quarantines a topic whose pages are damaged: it refuses changes until the next start
-// has repaired the file. Its entries and cursors stay in the journal, and stay readable.
+// quarantine makes a topic with corrupt pages reject changes until the next start has repaired the
+// file. Its entries and cursors stay in the journal and remain readable.
 func (c *committer) quarantine(t *index.Topic, cause error) {
 	t.QuarantineErr = fmt.Errorf("%w: topic %s: %w", edge.ErrStorage, t.Name, cause)
 	c.store.quarantined.Add(1)
 	if c.store.serving {
-		c.store.logger().Error("topic is damaged and refuses writes; restart the broker to repair it", "topic", t.Name.String(), "error", cause)
+		c.store.logger().Error("topic is damaged and rejects writes; restart the broker to repair it", "topic", t.Name.String(), "error", cause)
 		return
 	}
 	// Recovery itself has failed on this topic, so another start would not free the journal.
@@ -161,8 +160,8 @@ func (c *committer) quarantine(t *index.Topic, cause error) {
 	c.store.table.DropJournalRefs(t, len(t.JournalRefs))
 }
 
-// blockedBy stops the store, because it cannot make room without dropping what the journal
-// holds of the quarantined topic t.
+// blockedBy fails the store, because it cannot free journal space without dropping data of the
+// quarantined topic t.
 func (c *committer) blockedBy(t *index.Topic) error {
 	return c.failUntilRestart(fmt.Errorf("the journal is full and holds data of a damaged topic; restart the broker to repair it: %w", t.QuarantineErr))
 }

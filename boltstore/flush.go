@@ -15,8 +15,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// flushStep files some of the oldest segment's chunks, or gives the segment back when
-// none are left. It reports whether there was something to do.
+// flushStep flushes some blocks of the oldest segment, or releases the segment if none are left. It
+// reports whether there was any work.
 func (cp *checkpointer) flushStep() (bool, error) {
 	segments := cp.store.table.Journal.Segments()
 	if len(segments) < 2 {
@@ -40,7 +40,7 @@ func (cp *checkpointer) flushStep() (bool, error) {
 			}
 		}
 		if err := cp.store.table.Journal.Release(oldest + 1); err != nil || cp.store.table.Journal.Segments()[0] == oldest {
-			return false, err // somebody reads it
+			return false, err // a reader has pinned the segment
 		}
 		delete(cp.store.table.LastLSN, oldest)
 		cp.flushBuf = nil
@@ -49,7 +49,8 @@ func (cp *checkpointer) flushStep() (bool, error) {
 	return true, cp.flushTopics(batch, oldest)
 }
 
-// flushTopics moves chunks of some topics that lie in segments up to one into the main file.
+// flushTopics flushes about flushBytes of the topics' blocks from segments up to and including
+// upTo.
 func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
 	var moves []flush
 	bytes := 0
@@ -88,31 +89,31 @@ func (cp *checkpointer) writeFlushes(moves []flush, bytes int) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("move entries from the journal: %w", err)
+		return fmt.Errorf("flush journal: %w", err)
 	}
 	cp.lastFlushTxID = cp.store.committer.lastTxID
 	return nil
 }
 
-// resetFlushBuf frees the values of the last transaction for use by the next. Large ones,
-// of a large message, are given back.
+// resetFlushBuf empties flushBuf for the next transaction, and replaces it if it has grown for a
+// large message.
 func (cp *checkpointer) resetFlushBuf() {
 	if cp.flushBuf = cp.flushBuf[:0]; cap(cp.flushBuf) == 0 || cap(cp.flushBuf) > 2*cp.store.opts.BatchBytes {
 		cp.flushBuf = make([]byte, 0, flushBytes+flushBytes/8)
 	}
 }
 
-// flush is what of one topic is moved.
+// flush holds the blocks of one topic that are being moved to the main file.
 type flush struct {
 	topic  *index.Topic
-	refs   int // loose chunks that it stands for
+	refs   int // number of journal references covered
 	blocks []flushedBlock
 	bytes  int
 	last   edge.Position
 	unmaps []func() // see mapBlock
 }
 
-// release invalidates the values of the chunks. It is called once, after the transaction.
+// release invalidates the values of the blocks. It is called once, after the transaction.
 func (f *flush) release() {
 	for _, unmap := range f.unmaps {
 		unmap()
@@ -146,8 +147,8 @@ type flushedBlock struct {
 	format.RawBlock
 }
 
-// readBlocks reads the first loose chunks of a topic that are wanted, about so many bytes,
-// and puts small ones together. The caller must release the result, also after an error.
+// readBlocks reads about maxBytes of a topic's oldest journal blocks, as long as wanted accepts
+// them, and merges small ones. The caller must release the result, even after an error.
 func (cp *checkpointer) readBlocks(t *index.Topic, most int, wanted func(*index.JournalRef) bool) (flush, error) {
 	f := flush{topic: t}
 	m := blockMerger{buf: cp.flushBuf}
@@ -185,7 +186,7 @@ func (cp *checkpointer) readBlocks(t *index.Topic, most int, wanted func(*index.
 			return m.add(&opened)
 		})
 		if errors.Is(err, edge.ErrCorrupt) {
-			cp.store.logger().Error("entries are damaged in the journal and lost", "topic", t.Name.String(), "entry", edge.Position{Ledger: c.Ledger, Entry: c.First}.String(), "count", c.Count)
+			cp.store.logger().Error("journal entries are damaged and lost", "topic", t.Name.String(), "entry", edge.Position{Ledger: c.Ledger, Entry: c.First}.String(), "count", c.Count)
 			continue
 		}
 		if err != nil {
@@ -196,8 +197,8 @@ func (cp *checkpointer) readBlocks(t *index.Topic, most int, wanted func(*index.
 	return f, nil
 }
 
-// flushBlocks puts what was read into the transaction. A ledger whose first entries these are
-// lies in the main file from now on.
+// flushBlocks writes the blocks of f to the transaction. A ledger that had no file is assigned to
+// the main file.
 func (g *commitBatch) flushBlocks(f *flush) error {
 	t, main := f.topic, g.store.main.Number
 	w, err := g.loadDelta(t)
@@ -222,7 +223,7 @@ func (g *commitBatch) flushBlocks(f *flush) error {
 	return nil
 }
 
-// assignFile notes the file of a ledger that had none.
+// assignFile assigns a ledger to the main file unless it already has a file.
 func (g *commitBatch) assignFile(w *topicDelta, b *bbolt.Bucket, ledger int64, main uint64) error {
 	if w.meta.Open.Info.Ledger == ledger {
 		if w.meta.Open.File == format.NoFile {
@@ -240,8 +241,8 @@ func (g *commitBatch) assignFile(w *topicDelta, b *bbolt.Bucket, ledger int64, m
 	return format.PutLedger(b, w.topic.Number, &list[i])
 }
 
-// flushPartialStep brings some more of the ledgers in that lie partly in the main file, so that
-// it can turn over. It reports false when there are none.
+// flushPartialStep flushes more blocks of a ledger that is partly in the main file, so that the
+// file can be rotated. It reports false if there is no such ledger.
 func (cp *checkpointer) flushPartialStep() (bool, error) {
 	t := cp.store.table.PartlyFlushed()
 	if t == nil {
@@ -259,7 +260,7 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 	return true, cp.flushLedger(t)
 }
 
-// flushLedger files chunks of the ledger of a topic's first.
+// flushLedger flushes about flushBytes of the topic's oldest ledger in the journal.
 func (cp *checkpointer) flushLedger(t *index.Topic) error {
 	cp.resetFlushBuf()
 	id := t.JournalRefs[0].Ledger
@@ -271,7 +272,7 @@ func (cp *checkpointer) flushLedger(t *index.Topic) error {
 	return cp.writeFlushes([]flush{f}, f.bytes)
 }
 
-// flushAll empties the journal.
+// flushAll flushes all blocks and releases the old segments.
 func (cp *checkpointer) flushAll() error {
 	for len(cp.store.table.Unflushed) > 0 {
 		if cp.rotationPending {
@@ -287,8 +288,8 @@ func (cp *checkpointer) flushAll() error {
 	return cp.releaseFlushed()
 }
 
-// releaseFlushed gives back all segments but the current one, when the main file knows all
-// that is in them: the next start need not meet what is damaged there.
+// releaseFlushed releases all segments except the current one if the main file has all their
+// contents. The next start then does not encounter corruption in them again.
 func (cp *checkpointer) releaseFlushed() error {
 	list := cp.store.table.Journal.Segments()
 	if len(list) == 0 || len(cp.store.table.Dirty) > 0 || cp.running != nil || cp.lsn+1 < cp.store.table.Journal.NextLSN() || cp.store.committer.failure() != nil {
@@ -303,10 +304,10 @@ func (cp *checkpointer) releaseFlushed() error {
 	return cp.store.table.Journal.Release(list[len(list)-1])
 }
 
-// blockMerger puts chunks that follow each other together.
+// blockMerger merges consecutive small blocks.
 type blockMerger struct {
 	out     []flushedBlock
-	buf     []byte // values; what does not fit gets memory of its own
+	buf     []byte // backs the values; one that does not fit is allocated separately
 	entries []edge.Entry
 	bytes   int
 }
@@ -331,7 +332,7 @@ func (m *blockMerger) add(c *format.Block) error {
 	return nil
 }
 
-// copy takes a chunk as it is. What in it is rotten stays so: readers see it.
+// copy adds a copy of a block without decoding it. Corruption is preserved for readers to detect.
 func (m *blockMerger) copy(c *format.Block) error {
 	m.flush()
 	value := m.alloc(c.Value.Size())
@@ -349,13 +350,13 @@ func (m *blockMerger) put(c *format.Block, value []byte) {
 	m.out = append(m.out, flushedBlock{c.Ledger, format.RawBlock{FirstEntry: c.FirstEntry, Value: value}})
 }
 
-// alloc is memory for a value: of the arena, unless that is used up.
+// alloc returns n bytes for a value, from buf if possible.
 func (m *blockMerger) alloc(n int) []byte {
 	start := len(m.buf)
 	switch {
 	case start+n <= cap(m.buf):
 	case start == 0 && n <= memory.Large:
-		m.buf = make([]byte, 0, n) // the next one is as large
+		m.buf = make([]byte, 0, n) // the next value is probably as large
 	default:
 		memory.MakeRoom(n)
 		return make([]byte, n)

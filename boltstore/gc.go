@@ -18,28 +18,31 @@ import (
 	"wayside/edge/memory"
 )
 
-// Space that few messages pin is won back when files take three quarters of what limit
-// and disk leave them. A survey of all topics finds the volume with the least data that some
-// cursor still wants; its ledgers are moved into the main file, and what nobody wants
-// is left behind (move.go). When no volume is worth it, the closed ledgers of the
-// main file are thinned (thin.go). All goes in steps between commits: surveyTopics
-// topics, or a transaction of at most relocateBytes.
+// Garbage collection reclaims space that a few unacknowledged entries pin. A pass starts when the
+// files use three quarters of the space that FileLimit and the disk allow.
+//
+// It surveys all topics to find the volume with the least live data, which is data that some cursor
+// has not acknowledged. It then relocates that volume's live blocks to the main file. If no volume
+// is worth relocating, it deletes dead blocks from the main file's closed ledgers instead.
+//
+// Each step runs between commits, and covers surveyTopics topics or one transaction of about
+// relocateBytes.
 const (
 	relocateBytes     = 1 << 20
 	surveyTopics      = 256
-	gcBackoff         = 10 * time.Second // after a pass that could do nothing more
-	gcBackoffWhenFull = time.Second      // the same while appends are refused
+	gcBackoff         = 10 * time.Second // after a pass that freed nothing
+	gcBackoffWhenFull = time.Second      // the same while appends are rejected
 )
 
-// gcPass is one pass under way.
+// gcPass is the state of a garbage collection pass.
 type gcPass struct {
 	byKey      map[uint64]*index.Topic
-	keys       []uint64         // topics that the present stage has still to look at
-	live       map[uint64]int64 // bytes by volume that some cursor wants, at most
+	keys       []uint64         // topics that the current stage has yet to visit
+	live       map[uint64]int64 // upper bound of the live bytes in each volume
 	relocation *relocation
-	inPlace    bool // the last stage
+	inPlace    bool // deleting dead blocks from the main file
 	freed      bool
-	upTo       uint64 // of a stopped store: files up to it are looked at, 0 for a running one
+	upTo       uint64 // last file to consider in a stopped store, 0 in a running one
 }
 
 // reclaimer frees the space of deleted ledgers and, when space is short, of acknowledged entries.
@@ -47,20 +50,20 @@ type reclaimer struct {
 	store *Store
 
 	purging  bool
-	pass     *gcPass         // nil when none is under way
-	stuck    map[uint64]bool // volumes that cannot be moved
+	pass     *gcPass         // nil if no pass is in progress
+	stuck    map[uint64]bool // volumes that cannot be relocated
 	nextPass time.Time
 	backoff  time.Duration
 }
 
-// spaceIsShort reports whether files take so much that space has to be won back.
+// spaceIsShort reports whether a garbage collection pass is needed.
 func (r *reclaimer) spaceIsShort() bool {
 	files := r.store.table.Files.DiskBytes()
 	limit := min(r.store.opts.FileLimit-r.store.opts.journalReserve(), files+r.store.allocator.growthLimit())
 	return files-r.store.allocator.space.tail()-r.store.allocator.space.free > limit/4*3
 }
 
-// step does one step and reports whether it did.
+// step runs one step of garbage collection if one is due, and reports whether it did.
 func (r *reclaimer) step() bool {
 	c := r.pass
 	if c == nil {
@@ -73,7 +76,7 @@ func (r *reclaimer) step() bool {
 	}
 	more, err := r.advance(c)
 	if err != nil && !errors.Is(err, edge.ErrStoreFull) {
-		r.store.logger().Warn("winning back space failed", "error", err)
+		r.store.logger().Warn("failed to reclaim space", "error", err)
 	}
 	if err != nil || !more {
 		r.pass = nil
@@ -85,14 +88,14 @@ func (r *reclaimer) step() bool {
 	return true
 }
 
-// expedite brings the next pass on, because appends find no space.
+// expedite schedules the next pass earlier because appends are being rejected.
 func (r *reclaimer) expedite() {
 	if soon := time.Now().Add(min(gcBackoffWhenFull, r.backoff)); soon.Before(r.nextPass) {
 		r.nextPass = soon
 	}
 }
 
-// advance does a step of the present stage; more is false at the end of the pass.
+// advance runs one step of the current stage. more is false at the end of the pass.
 func (r *reclaimer) advance(c *gcPass) (more bool, err error) {
 	switch {
 	case c.relocation != nil:
@@ -124,7 +127,7 @@ func (r *reclaimer) startStage(c *gcPass) {
 	c.keys = slices.Sorted(maps.Keys(c.byKey))
 }
 
-// nextTopic is the next topic that still exists, or nil at the end.
+// nextTopic returns the stage's next topic that still exists, or nil at the end.
 func (r *reclaimer) nextTopic(c *gcPass) *index.Topic {
 	for len(c.keys) > 0 {
 		t := c.byKey[c.keys[0]]
@@ -136,7 +139,7 @@ func (r *reclaimer) nextTopic(c *gcPass) *index.Topic {
 	return nil
 }
 
-// survey adds what a topic has in volumes.
+// survey adds the live bytes of t to the totals of its volumes.
 func (r *reclaimer) survey(c *gcPass, t *index.Topic) error {
 	ledgers, states, err := r.ledgersAndCursors(t)
 	if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) {
@@ -154,7 +157,8 @@ func (r *reclaimer) survey(c *gcPass, t *index.Topic) error {
 	return nil
 }
 
-// chooseVolume ends the survey: with the volume to move, or else with thinning.
+// chooseVolume ends the survey. It starts a relocation or, failing that, the deletion of dead
+// blocks in place.
 func (r *reclaimer) chooseVolume(c *gcPass) {
 	var best *format.VolumeMeta
 	for _, v := range r.store.volumes {
@@ -175,7 +179,8 @@ func (r *reclaimer) chooseVolume(c *gcPass) {
 	c.relocation = &relocation{volume: best.Number}
 }
 
-// worthRelocating reports whether a volume with so much that lives is worth a move.
+// worthRelocating reports whether relocating a volume with the given live bytes and size frees
+// enough space.
 func (c *gcPass) worthRelocating(number uint64, live, size int64) bool {
 	if c.upTo > 0 {
 		return number <= c.upTo && live+live/8 <= size/8*7
@@ -183,7 +188,8 @@ func (c *gcPass) worthRelocating(number uint64, live, size int64) bool {
 	return live <= size/2
 }
 
-// ledgersAndCursors reads a topic's closed ledgers and, unless all of it has to stay, its cursors.
+// ledgersAndCursors reads a topic's closed ledgers and, unless it retains acknowledged entries, its
+// cursors.
 func (r *reclaimer) ledgersAndCursors(t *index.Topic) (ledgers []format.LedgerMeta, states []edge.CursorState, err error) {
 	err = r.store.table.ViewTopic(t, func(b *bbolt.Bucket) error {
 		ledgers, _, err = format.ReadLedgers(b, t.Number)
@@ -197,25 +203,25 @@ func (r *reclaimer) ledgersAndCursors(t *index.Topic) (ledgers []format.LedgerMe
 	}
 	err = r.store.table.EachCursor(t, func(_ string, c edge.CursorState, err error) {
 		if err != nil {
-			c = edge.CursorState{} // wants everything
+			c = edge.CursorState{} // treat every entry as live
 		}
 		states = append(states, c)
 	})
 	return ledgers, states, err
 }
 
-// relocation is a volume being moved into the main file.
+// relocation is the state of moving a volume's live blocks to the main file.
 type relocation struct {
 	volume    uint64
 	topic     *index.Topic
-	ledger    int64 // ledger under way, 0 for none
+	ledger    int64 // current ledger, 0 for none
 	nextEntry int64 // entries before it have been copied
 	target    uint64
 	live      *gcplan.LiveSet
-	dead      format.Amount // acknowledged chunks before after, which were not copied
+	dead      format.Amount // acknowledged blocks before nextEntry, which were not copied
 }
 
-// relocateStep does one step of moving a volume; more is false at its end.
+// relocateStep runs one step of a relocation. more is false at its end.
 func (r *reclaimer) relocateStep(c *gcPass) (more bool, err error) {
 	m := c.relocation
 	for range surveyTopics {
@@ -225,7 +231,7 @@ func (r *reclaimer) relocateStep(c *gcPass) (more bool, err error) {
 		if m.topic == nil {
 			if m.topic = r.nextTopic(c); m.topic == nil {
 				if r.store.volumes[m.volume] != nil {
-					r.stuck[m.volume] = true // its count is off: it stays
+					r.stuck[m.volume] = true // its ledger count is wrong, so it cannot be deleted
 				}
 				return false, nil
 			}
@@ -237,7 +243,8 @@ func (r *reclaimer) relocateStep(c *gcPass) (more bool, err error) {
 	return true, nil
 }
 
-// pickLedger finds a ledger of the topic that lies in the volume, or ends the topic.
+// pickLedger selects the current topic's next ledger in the volume, or clears the topic if there is
+// none.
 func (r *reclaimer) pickLedger(m *relocation) error {
 	t := m.topic
 	if t.Meta.Open.File == m.volume && t.Meta.Open.Info.Entries() > 0 {
@@ -258,7 +265,7 @@ func (r *reclaimer) pickLedger(m *relocation) error {
 	return nil
 }
 
-// forceRoll closes a topic's open ledger because of the file that it lies in.
+// forceRoll closes a topic's open ledger so that it can be relocated or its file rotated.
 func (r *reclaimer) forceRoll(t *index.Topic) error {
 	return r.store.committer.update(func(g *commitBatch) error {
 		w, err := g.loadDelta(t)
@@ -269,8 +276,8 @@ func (r *reclaimer) forceRoll(t *index.Topic) error {
 	})
 }
 
-// relocateBlocks copies some chunks of the ledger under way into the main file. With the
-// last of them the topic's list names the main file as the ledger's place.
+// relocateBlocks copies some blocks of the current ledger to the main file. The transaction with
+// the last blocks also assigns the ledger to the main file.
 func (r *reclaimer) relocateBlocks(m *relocation) error {
 	blocks, next, dead, done, err := r.readLiveBlocks(m)
 	if err != nil {
@@ -284,7 +291,7 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 		return err
 	}
 	if m.target != r.store.main.Number {
-		m.ledger = 0 // its file turned over: again, into the new one
+		m.ledger = 0 // the main file was rotated: restart the ledger in the new one
 		return nil
 	}
 	err = r.store.committer.update(func(g *commitBatch) error {
@@ -293,7 +300,7 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 			return err
 		}
 		if format.GetValue(b.Bucket(format.BucketLedgers), format.LedgerKey(m.ledger)) == nil {
-			done = true // trimmed meanwhile
+			done = true // trimmed in the meantime
 			return nil
 		}
 		if err := format.PutBlocks(b, m.ledger, blocks); err != nil {
@@ -306,7 +313,7 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("move ledger %d: %w", m.ledger, err)
+		return fmt.Errorf("relocate ledger %d: %w", m.ledger, err)
 	}
 	if done {
 		m.ledger = 0
@@ -316,8 +323,8 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 	return nil
 }
 
-// readLiveBlocks copies the next chunks that a cursor still needs out of the volume. It returns
-// the entry to continue at, and the acknowledged chunks that it skipped on the way.
+// readLiveBlocks copies the next live blocks out of the volume. It returns the entry to continue
+// at, and the totals of the acknowledged blocks that it skipped.
 func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
 	size := 0
 	rest := wholeLedger(m.ledger)
@@ -337,7 +344,7 @@ func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []format.RawBlock, nex
 				return err
 			}
 			if _, borrowed := c.Value.(format.BytesValue); borrowed || len(v) <= memory.Large {
-				v = slices.Clone(v) // a large value that was read has a buffer of its own already
+				v = slices.Clone(v) // only a large value that was read has a private buffer
 			}
 			blocks = append(blocks, format.RawBlock{FirstEntry: c.FirstEntry, Value: v})
 			size += len(v)
@@ -348,13 +355,13 @@ func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []format.RawBlock, nex
 	case errors.Is(err, index.ErrStop):
 		return blocks, next, dead, false, nil
 	case errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed):
-		r.store.logger().Warn("part of a ledger cannot be moved and is lost", "ledger", m.ledger, "error", err)
+		r.store.logger().Warn("part of a ledger cannot be relocated and is lost", "ledger", m.ledger, "error", err)
 		err = nil
 	}
 	return blocks, 0, dead, true, err
 }
 
-// relocate notes that a closed ledger lies in the main file now.
+// relocate assigns a closed ledger to the main file.
 func (g *commitBatch) relocate(t *index.Topic, id int64) error {
 	w, err := g.loadDelta(t)
 	if err != nil {
@@ -382,8 +389,8 @@ func (g *commitBatch) relocate(t *index.Topic, id int64) error {
 	return nil
 }
 
-// deleteDeadStep deletes dead chunks of a topic's closed ledgers in the main file, up to a
-// bound. It reports false when a pass over all topics has ended.
+// deleteDeadStep deletes a bounded number of dead blocks from closed ledgers in the main file. It
+// reports false after the last topic.
 func (r *reclaimer) deleteDeadStep(c *gcPass) (more bool, err error) {
 	for range surveyTopics {
 		t := r.nextTopic(c)
@@ -401,8 +408,8 @@ func (r *reclaimer) deleteDeadStep(c *gcPass) (more bool, err error) {
 	return true, nil
 }
 
-// deleteDeadBlocks deletes dead chunks of a topic in one transaction; when the bound is met the
-// topic comes up again in the next pass.
+// deleteDeadBlocks deletes dead blocks of one ledger of t in one transaction. Any others are left
+// for the next pass.
 func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 	ledgers, states, err := r.ledgersAndCursors(t)
 	if err != nil {
@@ -433,7 +440,7 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 	return false, nil
 }
 
-// deadBlocks lists at most purgeBlocks dead chunks of a ledger.
+// deadBlocks returns the keys of at most purgeBlocks dead blocks of a ledger.
 func (r *reclaimer) deadBlocks(t *index.Topic, id int64, live *gcplan.LiveSet) (keys [][]byte, dead format.Amount, err error) {
 	err = r.store.table.ViewLedger(t, r.store.main.Number, id, func(src volume.BlockIter) error {
 		for src.SeekEntry(0); len(keys) < purgeBlocks; src.Next() {

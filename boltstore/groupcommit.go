@@ -2,35 +2,37 @@ package boltstore
 
 import "time"
 
-// Publishers that wait for their receipts fall into two halves: the next sync begins before those
-// who were just answered are back, so each of them waits for two. Where a sync takes long, or
-// messages come so fast that syncs take much of the processor, the committer therefore lets them
-// come back first. One publisher alone is never kept waiting, nor is what comes to a quiet store.
+// Synchronous publishers tend to split into two alternating groups: the next sync starts before
+// those that just got their receipts publish again, so each message waits for two syncs. If syncs
+// are slow, or frequent enough to use much CPU, the committer therefore delays the next batch until
+// those publishers are back. A single publisher is never delayed, nor is an append to an idle
+// store.
 //
-// Whether messages come because others were answered cannot be seen, only tried: after a wait in
-// vain there is none for some commits, and for more each time.
+// The store cannot know whether publishers are synchronous. After a delay that did not pay off, it
+// commits some batches without delay, with exponential backoff.
 const (
-	delayPerAppend  = 100 * time.Microsecond // is waited for each that is expected,
-	maxDelay        = 4 * time.Millisecond   // up to that, or for half a commit if that is longer
-	minDelay        = 500 * time.Microsecond // a shorter wait is none: timers are not so fine
-	maxDelayBackoff = 32                     // commits without a wait, at most
+	delayPerAppend  = 100 * time.Microsecond // delay for each expected append
+	maxDelay        = 4 * time.Millisecond   // cap, unless half a commit takes longer
+	minDelay        = 500 * time.Microsecond // shorter delays are below timer resolution
+	maxDelayBackoff = 32                     // maximum number of commits without a delay
 )
 
-// groupCommitDelay decides whether appends wait for others. It is pure, and the committer's.
+// groupCommitDelay decides how long appends wait for others. It does no I/O and is owned by the
+// committer.
 type groupCommitDelay struct {
-	answered   int           // appends of the last commit
-	expected   int           // these and those that came while it ran; 0 when nobody is waited for
-	commitTime time.Duration // by commits of late
+	answered   int           // appends in the last commit
+	expected   int           // answered plus those queued during it; 0 for no delay
+	commitTime time.Duration // estimate from recent commits
 	until      time.Time
 	waiting    bool
-	backoff    int // commits without a wait after the last one in vain
-	skip       int // of these, still to come
+	backoff    int // commits to skip after the last useless delay
+	skip       int // commits still to skip
 }
 
-// committed is told of a commit of some appends, and how many are in line at its end.
+// committed records a commit of answered appends, at the end of which queued more were waiting.
 func (c *groupCommitDelay) committed(answered, inLine int, began, ended time.Time) {
 	took := ended.Sub(began)
-	c.commitTime = min(took, c.commitTime+took/4) // one slow sync says nothing of the next
+	c.commitTime = min(took, c.commitTime+took/4) // damp the effect of one slow sync
 	c.answered, c.expected = answered, answered+inLine
 	patience := max(c.commitTime/2, min(time.Duration(c.expected)*delayPerAppend, maxDelay))
 	c.until = ended.Add(patience)
@@ -39,8 +41,8 @@ func (c *groupCommitDelay) committed(answered, inLine int, began, ended time.Tim
 	}
 }
 
-// wait tells how much longer so many appends in line wait for the others, 0 for not. ripe says
-// that the line cannot wait, whoever is missing.
+// wait returns how much longer the queued appends should wait, or 0 to commit now. ready means that
+// the batch must not be delayed.
 func (c *groupCommitDelay) wait(inLine int, ripe bool, now time.Time) time.Duration {
 	missing, left := c.expected-inLine, c.until.Sub(now)
 	switch {

@@ -9,10 +9,10 @@ import (
 	"wayside/edge"
 )
 
-// payloadHeaderSize is what stands before the records: room for the journal's own head, the time.
+// payloadHeaderSize is the space before a record's changes: the frame header and the time.
 const payloadHeaderSize = journal.FrameHeaderSize + 8
 
-// isJournaled reports whether operations of this kind go to the journal.
+// isJournaled reports whether op is written to the journal instead of the main file.
 func isJournaled(op operation) bool {
 	switch op.(type) {
 	case *appendOp, *barrierOp, *saveCursorOp, *deleteCursorOp, *closeOp, *rollOp, *dropProducersOp:
@@ -21,20 +21,21 @@ func isJournaled(op operation) bool {
 	return false
 }
 
-// beginPayload starts the payload of a group.
+// beginPayload starts the batch's journal record.
 func (g *commitBatch) beginPayload() {
-	// The sizes exclude the headers of records. Without spare room for those, append would copy the payload.
+	// The sizes exclude the change headers. Without spare room for those, append would copy the
+	// payload.
 	g.store.committer.resetPayload(g.appendBytes + g.appendBytes/64 + g.otherBytes + payloadHeaderSize + journal.Padding)
 	b := append(g.store.committer.payload[:0], make([]byte, journal.FrameHeaderSize)...)
 	g.store.committer.payload = format.AppendRecordTime(b, g.now)
 }
 
-// AppendChange appends one to the payload. body appends its body.
+// appendChange appends a change to the journal record. body appends the change's body.
 func (g *commitBatch) appendChange(kind byte, w *topicDelta, body func(b []byte) []byte) {
 	g.store.committer.payload = format.AppendChange(g.store.committer.payload, kind, w.topic.Number, w.meta.Incarnation, body)
 }
 
-// writeJournal makes a group durable by the journal.
+// writeJournal commits the batch as one journal record.
 func (g *commitBatch) writeJournal() error {
 	if err := g.writeLargeCursors(); err != nil {
 		return err
@@ -52,7 +53,7 @@ func (g *commitBatch) writeJournal() error {
 		w.meta.BacklogBytes = w.backlogBytes()
 	}
 	if len(s.committer.payload) == payloadHeaderSize {
-		g.publish() // nothing that has to be kept
+		g.publish() // nothing to write
 		return nil
 	}
 	g.journalTopicHeaders()
@@ -71,7 +72,7 @@ func (g *commitBatch) writeJournal() error {
 	return nil
 }
 
-// JournalBlocks moves the pending appends of a topic into the payload.
+// journalBlocks encodes a topic's pending appends into the journal record.
 func (g *commitBatch) journalBlocks(w *topicDelta) {
 	for len(w.pending) > 0 {
 		ops := w.pending[:min(len(w.pending), format.MaxBlockEntries)]
@@ -91,7 +92,7 @@ func (g *commitBatch) journalBlocks(w *topicDelta) {
 	w.pending = nil
 }
 
-// journalRoll notes that the open ledger was closed.
+// journalRoll records that the open ledger was closed.
 func (g *commitBatch) journalRoll(w *topicDelta, old format.LedgerMeta, next int64) {
 	g.appendChange(format.ChangeRoll, w, func(b []byte) []byte { return format.AppendRoll(b, &old, next) })
 	w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.Closed = append(u.Closed, old) })
@@ -116,14 +117,14 @@ func (g *commitBatch) journalCursor(c cursorWrite) {
 	}
 }
 
-// journalDropProducers notes that producers' names are forgotten, all for nil.
+// journalDropProducers records that the named producers were dropped. nil means all.
 func (g *commitBatch) journalDropProducers(w *topicDelta, names []string) {
 	g.appendChange(format.ChangeDropProducers, w, func(b []byte) []byte { return format.AppendProducers(b, names) })
 	w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.DropProducers(names) })
 }
 
-// writeLargeCursors writes states that are too large for the journal into the main file
-// first, so that a record can say that they are there.
+// writeLargeCursors encodes the batch's cursors. Those that are too large for the journal are
+// committed to the main file first, so that the record can refer to them.
 func (g *commitBatch) writeLargeCursors() error {
 	var big []cursorWrite
 	for i := range g.cursors {
@@ -153,15 +154,15 @@ func (g *commitBatch) writeLargeCursors() error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("large cursor: %w", err)
+		return fmt.Errorf("write large cursor: %w", err)
 	}
 	return nil
 }
 
-// largeCursorBytes is about what a state in pages changes in a file.
+// largeCursorBytes estimates the space that an update of a paged cursor needs.
 const largeCursorBytes = 64 << 10
 
-// setJournalOffset notes where a group lies.
+// setJournalOffset completes the batch's block references with the location of its record.
 func (g *commitBatch) setJournalOffset(at journal.Offset) {
 	g.store.committer.lastSegment = at.Segment
 	for _, w := range g.deltas {
@@ -175,7 +176,8 @@ func (g *commitBatch) setJournalOffset(at journal.Offset) {
 	}
 }
 
-// applyToDirty notes in memory what the main file does not know yet. It is a part of publish.
+// applyToDirty adds a topic's journaled changes to its dirty state. The caller holds the table's
+// mutex.
 func (g *commitBatch) applyToDirty(w *topicDelta) {
 	s := g.store
 	s.table.AddJournalRefs(w.topic, w.journalRefs...)
@@ -188,7 +190,7 @@ func (g *commitBatch) applyToDirty(w *topicDelta) {
 		event(u)
 	}
 	uptime := s.uptime()
-	for _, ops := range w.sequenced { // of names that were forgotten, those behind it
+	for _, ops := range w.sequenced { // excludes appends that precede a drop of their producer
 		for _, op := range ops {
 			u.AdvanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
 		}
@@ -205,16 +207,12 @@ func flagsOf(op *appendOp) (f byte) {
 	return f
 }
 
-// Every segment of the journal tells the names of the topics that it has records of, so
-// that topics whose main file was lost come back with what the journal has of them:
-// ChangeTopicHeader is told once in a segment, with the topic as it stood before that group.
-// Entries that lay in the lost file are lost, and acknowledgements that were only there are
-// forgotten. Deletions are told too, or what was deleted not long ago would come back.
+// journalTopicHeaders adds a header for each topic of the batch that has none in the current
+// segment yet. A header has the topic's name, open ledger and mark-delete positions as of before
+// the batch.
 //
-// Its body is the four parts of the name, the open ledger, and names and mark-deletes of
-// cursors, as far as maxHeaderCursors allows.
-
-// journalTopicHeaders adds to the payload what its segment does not tell yet.
+// The headers let recovery rebuild topics from the journal if the main file is lost. Entries and
+// acknowledgements that only that file held are not recovered.
 func (g *commitBatch) journalTopicHeaders() {
 	s := g.store
 	turns := s.table.Journal.SegmentAvailable() < int64(len(s.committer.payload)+topicHeaderBytes*len(g.deltas))
@@ -226,7 +224,7 @@ func (g *commitBatch) journalTopicHeaders() {
 	}
 }
 
-// topicHeaderBytes is about what is told of a topic.
+// topicHeaderBytes estimates the size of a topic header.
 const topicHeaderBytes = 256
 
 // appendHeader appends the body of a ChangeTopicHeader.
@@ -238,7 +236,8 @@ func (w *topicDelta) appendHeader(b []byte) []byte {
 	return format.AppendTopicHeader(b, w.topic.Name, &w.topic.Meta.Open, marks)
 }
 
-// journalDeletions tells which topics the group has deleted, before anybody is answered.
+// journalDeletions records the batch's topic deletions before the callbacks run, so that a rebuild
+// from the journal does not restore those topics.
 func (g *commitBatch) journalDeletions() {
 	s := g.store
 	if !s.serving {
@@ -252,7 +251,7 @@ func (g *commitBatch) journalDeletions() {
 	}
 	at, number, err := s.table.Journal.Append(s.committer.payload)
 	if err != nil {
-		s.logger().Warn("a deletion is not in the journal: the topic would come back if the main file were lost", "error", err)
+		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost", "error", err)
 		if s.table.Journal.Failed() != nil {
 			s.committer.setFailure(err)
 		}

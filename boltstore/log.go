@@ -13,13 +13,13 @@ type topicLog struct {
 
 	// Guarded by the queue's lock.
 	dirty        map[string]func() edge.CursorState
-	deletes      map[string]uint64 // order numbers of deletions in line
-	queuedDirty  bool              // is in the queue's list of late ledgers
-	largeCursors bool              // its cursors are too large to ride with every commit
+	deletes      map[string]uint64 // queue index of each pending cursor deletion
+	queuedDirty  bool              // listed in queue.dirtyLogs
+	largeCursors bool              // cursors are too large to piggyback on every commit
 
-	// The committer's.
-	marks  []format.CursorMark // mark-delete of every cursor, by name
-	failed error               // why appends are refused up to Recover
+	// Owned by the committer.
+	marks  []format.CursorMark // mark-delete positions, sorted by cursor name
+	failed error               // rejects appends until Recover
 	closed bool
 }
 

@@ -16,18 +16,18 @@ import (
 	"wayside/edge"
 )
 
-// Loss is counted per ledger, by one formula: what the ledger's span says was stored, minus
-// what can be read, minus what was deleted on purpose to reclaim space. A read that finds
-// entries missing audits their whole ledger once. The count is therefore exact for batches
-// too, and does not depend on how many subscriptions run into the gap. The result is
-// stored with the ledger, so that later runs do not report the same loss again.
+// Loss is counted per ledger: the totals in its metadata, minus the readable entries, minus those
+// deleted to reclaim space. A read that finds entries missing audits their whole ledger once. The
+// count is therefore exact even for batched messages, and does not depend on how many subscriptions
+// encounter the gap. The result is stored with the ledger, so that later runs do not report the
+// same loss again.
 
 // lossTable holds the damage found since opening. It is safe for concurrent use.
 type lossTable struct {
 	mu         sync.Mutex
 	ledgers    map[ledgerID]*ledgerLoss
 	metadata   map[string]bool // descriptions of lost metadata, at most maxLostMetadata
-	values     []string        // keys that were corrupt at opening
+	values     []string        // catalog keys that were corrupt at startup
 	uncounted  bool
 	tornCommit bool // set only while opening
 }
@@ -40,8 +40,8 @@ type ledgerID struct {
 // ledgerLoss is the result of a ledger's audit.
 type ledgerLoss struct {
 	topic   edge.TopicName
-	lost    format.Amount // without earlier
-	earlier format.Amount // what earlier runs have reported
+	lost    format.Amount // excludes earlier
+	earlier format.Amount // reported by earlier runs
 	missing []edge.Range  // ascending; the last may cover intact entries too
 }
 
@@ -94,7 +94,7 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 	return l.lost != old
 }
 
-// trimmed frees what is not needed of a trimmed ledger's audit. Its loss stays counted.
+// trimmed frees the audit details of a trimmed ledger. Its loss stays counted.
 func (t *lossTable) trimmed(id ledgerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -178,8 +178,8 @@ func (l *topicLog) audit(id int64) error {
 	}
 }
 
-// stale reports whether l's view is no longer kept up to date, because it was closed or
-// its topic deleted. Entries that it cannot find may then have been moved or swept.
+// stale reports whether l's view is no longer kept up to date, because it was closed or its topic
+// deleted. Entries that it cannot find may then have been relocated or purged.
 func (l *topicLog) stale() bool {
 	s := l.store
 	s.table.Mu.RLock()

@@ -95,7 +95,9 @@ func (l *lyingCardStats) look(dir string, known *crashModel) error {
 
 // withoutPermanentNotes leaves out what is missing for good and casts no doubt on the rest.
 func withoutPermanentNotes(remarks []string) []string {
-	return slices.DeleteFunc(remarks, func(r string) bool { return strings.HasPrefix(r, "volume ") || strings.Contains(r, "damaged records") })
+	return slices.DeleteFunc(remarks, func(r string) bool {
+		return strings.HasPrefix(r, "volume ") || strings.Contains(r, "lost because their metadata is damaged")
+	})
 }
 
 func openPromptly(dir string) (*Store, *errorLog, error) {

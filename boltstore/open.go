@@ -20,9 +20,9 @@ import (
 	"wayside/boltstore/internal/volume"
 )
 
-// Open takes a directory, makes it if need be, and starts the committer. ErrLocked
-// says that somebody else has it, ErrFormat that another version wrote it. A damaged
-// file is no error: what happened to it is told by Stats().Remarks.
+// Open opens the store in o.Path, creating the directory if necessary. It returns [ErrLocked] if
+// the directory is in use and [ErrFormat] if it has an unsupported format. Corruption is not an
+// error: Open repairs it, and [Store.Stats] reports the repairs and any loss.
 func Open(o Options) (*Store, error) {
 	s, err := prepare(o)
 	if err != nil {
@@ -32,7 +32,7 @@ func Open(o Options) (*Store, error) {
 	return s, nil
 }
 
-// prepare is Open without the committer: whoever called it is the committer.
+// prepare is like Open but does not start the committer's goroutine. The caller takes its role.
 func prepare(o Options) (*Store, error) {
 	o, err := o.withLimits()
 	if err != nil {
@@ -69,7 +69,7 @@ func makeDir(dir string) error {
 	return vfs.SyncDir(filepath.Dir(dir))
 }
 
-// closeFiles closes whatever has been opened.
+// closeFiles closes all open files and releases the directory lock.
 func (s *Store) closeFiles() error {
 	err := s.table.Files.CloseAll()
 	if s.table.Journal != nil {
@@ -84,14 +84,14 @@ func (s *Store) closeFiles() error {
 	return errors.Join(err, s.lock.Close())
 }
 
-// directory is what lies in the store's directory.
+// directory lists the bbolt files in the data directory.
 type directory struct {
-	files []uint64 // numbers of the files in service, ascending
-	next  uint64   // number that no file has had
+	files []uint64 // file numbers, ascending, except files set aside
+	next  uint64   // next unused file number
 }
 
-// openFiles brings a main file into service: the newest that can be served. Files
-// that cannot are set aside, and topics salvaged from them.
+// openFiles opens the newest usable file as the main file. Corrupt files are set aside and
+// salvaged.
 func (rc *recovery) openFiles() (err error) {
 	// The ID file comes first: it has the format number, and nothing has been changed yet.
 	if rc.store.ids, err = identity.Open(rc.store.opts.Path, rc.store.opts.DeviceID, rc.store.table.Retrier); err != nil {
@@ -109,7 +109,7 @@ func (rc *recovery) openFiles() (err error) {
 		}
 	}
 	if rc.store.ids.MainFile > 0 {
-		rc.store.addRecoveryNote("no data file can be served, the store starts empty")
+		rc.store.addRecoveryNote("no usable data file was found; the store starts empty")
 		rc.store.loss.addUncounted()
 	}
 	rc.metadataLost = true
@@ -119,19 +119,19 @@ func (rc *recovery) openFiles() (err error) {
 	return rc.openMain(dir.next, len(dir.files) > 0 || rc.store.ids.MainFile > 0)
 }
 
-// tryMain takes a file as the main file if it can be served, or else what can be
-// salvaged from it.
+// tryMain opens a file as the main file, or salvages it if it is corrupt. It reports whether the
+// store now has a main file.
 func (rc *recovery) tryMain(number uint64, dir *directory) (served bool, err error) {
 	older, err := rc.checkFile(number)
 	switch {
 	case err == nil:
 		renew := older
 		if older {
-			rc.store.addRecoveryNote(fmt.Sprintf("%s: one of its two last states is damaged, the other is served", format.FileName(number)))
+			rc.store.addRecoveryNote(fmt.Sprintf("%s: one of its last two states is damaged; using the other", format.FileName(number)))
 			rc.metadataLost = true // the lost commit may have created a topic
 		}
 		if number < rc.store.ids.MainFile {
-			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing, the older %s is served", format.FileName(rc.store.ids.MainFile), format.FileName(number)))
+			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing; using the older %s", format.FileName(rc.store.ids.MainFile), format.FileName(number)))
 			renew, rc.metadataLost = true, true
 			rc.store.loss.addUncounted()
 		}
@@ -141,16 +141,16 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (served bool, err err
 	case rc.store.table.Retrier.CheckOffline(err) != nil:
 		return false, rc.store.table.Retrier.Offline()
 	}
-	rc.store.addRecoveryNote(fmt.Sprintf("%s cannot be served: %v", format.FileName(number), err))
+	rc.store.addRecoveryNote(fmt.Sprintf("%s is unusable: %v", format.FileName(number), err))
 	name, err := rc.setAside(number)
 	if err != nil {
 		return false, err
 	}
-	rc.store.ids.MainFile = max(rc.store.ids.MainFile, number) // noted or not: an older file is not the whole truth
+	rc.store.ids.MainFile = max(rc.store.ids.MainFile, number) // even if the ID file lags: an older file is incomplete
 	next := dir.next
 	dir.next++
 	if ok, err := rc.salvage(name, next); err != nil || !ok {
-		if rc.store.table.Retrier.Offline() != nil { // the next start tries anew
+		if rc.store.table.Retrier.Offline() != nil { // let the next start retry
 			err = errors.Join(rc.store.table.Retrier.Offline(), os.Rename(filepath.Join(rc.store.opts.Path, name), rc.store.path(number)))
 		}
 		return false, err
@@ -159,19 +159,17 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (served bool, err err
 	return true, rc.openMain(next, true)
 }
 
-// addRecoveryNote notes what happened to the files, for stats and the log.
+// addRecoveryNote records a repair or a loss for Stats and the log.
 func (s *Store) addRecoveryNote(text string) { s.recoveryNotes = append(s.recoveryNotes, text) }
 
-// logNotes logs what happened to the files, in one line: it is one event to whoever
-// looks after the device.
+// logNotes logs the recovery notes as one line, because they are one event to an operator.
 func (rc *recovery) logNotes() {
 	if len(rc.store.recoveryNotes) > 0 {
-		rc.store.logger().Error("store damaged", "remark", strings.ReplaceAll(strings.Join(rc.store.recoveryNotes, "; "), "\n", ", "))
+		rc.store.logger().Error("store damaged", "notes", strings.ReplaceAll(strings.Join(rc.store.recoveryNotes, "; "), "\n", ", "))
 	}
 }
 
-// listFiles returns the store's files in order, and removes what an interrupted
-// creation left.
+// listFiles lists the bbolt files and deletes leftover temporary files.
 func (rc *recovery) listFiles() (dir directory, err error) {
 	names, err := os.ReadDir(rc.store.opts.Path)
 	if err != nil {
@@ -180,7 +178,7 @@ func (rc *recovery) listFiles() (dir directory, err error) {
 	for _, e := range names {
 		if strings.HasPrefix(e.Name(), format.FilePrefix) && strings.HasSuffix(e.Name(), format.TempSuffix) {
 			if err := os.Remove(filepath.Join(rc.store.opts.Path, e.Name())); err != nil {
-				return dir, fmt.Errorf("remove unfinished file: %w", err)
+				return dir, fmt.Errorf("remove temporary file: %w", err)
 			}
 			continue
 		}
@@ -201,8 +199,8 @@ func (s *Store) path(number uint64) string {
 	return filepath.Join(s.opts.Path, format.FileName(number))
 }
 
-// checkFile checks a main file before bbolt maps it. When only the older of its two
-// states is sound the newer one is crossed out and older is true.
+// checkFile verifies a main file before bbolt maps it. If only the older of its two states is
+// intact, it invalidates the newer one. older reports that a commit may have been lost.
 func (rc *recovery) checkFile(number uint64) (older bool, err error) {
 	f, err := os.OpenFile(rc.store.path(number), os.O_RDWR, 0)
 	if err != nil {
@@ -219,20 +217,19 @@ func (rc *recovery) checkFile(number uint64) (older bool, err error) {
 	return volume.MayHaveLostState(metas, i), err
 }
 
-// setAside renames a file that cannot be served. It is never deleted.
+// setAside renames a file so that it is neither used as the main file nor deleted.
 func (rc *recovery) setAside(number uint64) (name string, err error) {
 	stem := strings.TrimSuffix(format.FileName(number), format.FileSuffix)
 	name = stem + format.SetAsideMark + rc.store.opts.Clock().UTC().Format("20060102T150405") + format.FileSuffix
 	if err := os.Rename(rc.store.path(number), filepath.Join(rc.store.opts.Path, name)); err != nil {
 		return "", fmt.Errorf("set %s aside: %w", format.FileName(number), err)
 	}
-	rc.store.addRecoveryNote(fmt.Sprintf("%s is set aside as %s", format.FileName(number), name))
+	rc.store.addRecoveryNote(fmt.Sprintf("%s was set aside as %s", format.FileName(number), name))
 	return name, vfs.SyncDir(rc.store.opts.Path)
 }
 
-// openMain opens a checked file as the main file and loads what it says of topics.
-// With rebirth it cannot be proven that it holds all that was confirmed: every topic
-// then gets a new ledger and a new birth id.
+// openMain opens a verified file as the main file and runs the recovery stages. renew means that
+// the file may lack confirmed commits, so every topic gets a new ledger and incarnation ID.
 func (rc *recovery) openMain(number uint64, renew bool) error {
 	f := &volume.File{Number: number, Path: rc.store.path(number)}
 	if err := rc.store.allocator.openMain(f); err != nil {
@@ -261,7 +258,7 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 	return rc.store.ids.SetMainFile(number)
 }
 
-// loadMain reads the store's numbers, its volumes and the records of all topics.
+// loadMain loads the metadata of the store, its volumes and all topics.
 func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	meta, err := format.ReadStoreMeta(tx.Bucket(format.BucketMeta))
 	if err != nil {
@@ -275,8 +272,8 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	return rc.loadTopics(tx)
 }
 
-// loadDeleted sees to it that what waits to be swept goes, and that no new topic gets the
-// number of one whose bucket is still there.
+// loadDeleted resumes an interrupted purge and prevents the reuse of topic numbers whose buckets
+// still exist.
 func (rc *recovery) loadDeleted(tx *bbolt.Tx) error {
 	return tx.Bucket(format.BucketDeleted).ForEach(func(path, _ []byte) error {
 		rc.store.reclaimer.purging = true
@@ -287,7 +284,7 @@ func (rc *recovery) loadDeleted(tx *bbolt.Tx) error {
 	})
 }
 
-// intern returns the one copy of a text that all topics use.
+// intern returns the shared copy of text.
 func intern(texts map[string]string, text string) string {
 	if t, ok := texts[text]; ok {
 		return t
@@ -296,7 +293,7 @@ func intern(texts map[string]string, text string) string {
 	return text
 }
 
-// openJournal replays what the main file does not know, and saves it.
+// openJournal opens and replays the journal, then runs a checkpoint.
 func (rc *recovery) openJournal() error {
 	o := journal.DefaultOptions()
 	o.Dir, o.Logger, o.SegmentBytes = rc.store.opts.Path, rc.store.opts.Logger, rc.store.opts.JournalSegment
@@ -326,24 +323,24 @@ func (rc *recovery) openJournal() error {
 		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", rc.store.table.Journal.NextLSN())
 	}
 	if err := rc.store.checkpointer.startJournal(); vfs.IsFull(err) {
-		rc.store.logger().Warn("disk is full: all is served, nothing is taken until there is space", "error", err)
+		rc.store.logger().Warn("disk is full; stored messages are readable, but new ones are rejected until space is freed", "error", err)
 	} else if err != nil {
 		return err
 	}
 	if err := rc.store.checkpointer.checkpointReplayed(); !vfs.IsFull(err) {
 		return err
 	}
-	return nil // it is in memory, and saved when there is space
+	return nil // the state stays in memory until there is space
 }
 
-// replay brings the journal into the table, and notes what is missing from it.
+// replay applies the journal to the table and records any gaps.
 func (rc *recovery) replay() error {
 	result, err := rc.store.table.Replay(index.ReplayOptions{Checkpoint: rc.store.checkpointer.lsn, Uptime: rc.store.uptimeBase, IntactCursors: rc.intactCursors, Logger: rc.store.logger()})
 	if err != nil {
 		return err
 	}
 	for _, gap := range result.Gaps {
-		rc.store.addRecoveryNote(fmt.Sprintf("the journal has lost %s: what they brought is missing", gap))
+		rc.store.addRecoveryNote(fmt.Sprintf("the journal has lost %s; the changes are missing", gap))
 		rc.store.mayHaveLostCommits = true
 		rc.store.loss.addUncounted()
 	}
@@ -358,9 +355,9 @@ func (rc *recovery) replay() error {
 	return nil
 }
 
-// openVolumes puts the listed volumes on the shelf. What is listed and not there is
-// lost; what is there, older than the main file and not listed was left by a crash
-// behind its last trim, and goes if the main file is known to be sound.
+// openVolumes registers the listed volumes and reports missing ones as lost. An unlisted file that
+// is older than the main file was usually left by a crash after its last trim. intact means that
+// the main file has all confirmed commits, so such a file can be deleted.
 func (rc *recovery) openVolumes(sound bool) error {
 	for number, v := range rc.store.volumes {
 		path := filepath.Join(rc.store.opts.Path, v.Name)
@@ -369,7 +366,7 @@ func (rc *recovery) openVolumes(sound bool) error {
 			if away := rc.store.table.Retrier.CheckOffline(err); away != nil {
 				return away
 			}
-			rc.store.addRecoveryNote(fmt.Sprintf("volume %s is missing, its ledgers are lost: %v", v.Name, err))
+			rc.store.addRecoveryNote(fmt.Sprintf("volume %s is missing and its ledgers are lost: %v", v.Name, err))
 			continue // it stays listed until its last ledger is trimmed
 		}
 		f := volume.NewFile(number, path, st.Size())
@@ -383,8 +380,8 @@ func (rc *recovery) openVolumes(sound bool) error {
 	return rc.resolveUnlisted(unlisted, sound)
 }
 
-// resolveUnlisted lists files again that topics have ledgers in: the list was damaged, or is
-// that of an older main file. The others are deleted if the main file is sound.
+// resolveUnlisted adds files that topics refer to back to the volume list, which was corrupt or
+// outdated. It deletes the other files if the main file is intact.
 func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
 	found := map[uint64]*format.VolumeMeta{}
 	for _, n := range numbers {
@@ -403,8 +400,8 @@ func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
 			}
 			continue
 		}
-		rc.store.addRecoveryNote(fmt.Sprintf("%s is not in the list of volumes, though topics need it", v.Name))
-		rc.store.mayHaveLostCommits = true // the list may be as old as the rest of the main file
+		rc.store.addRecoveryNote(fmt.Sprintf("%s is missing from the list of volumes, but topics refer to it", v.Name))
+		rc.store.mayHaveLostCommits = true // the rest of the main file may be outdated too
 		st, err := os.Stat(rc.store.path(n))
 		if err == nil {
 			err = rc.store.committer.update(func(g *commitBatch) error {
@@ -413,7 +410,7 @@ func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
 			})
 		}
 		if err != nil {
-			return fmt.Errorf("list volume: %w", err)
+			return fmt.Errorf("register volume: %w", err)
 		}
 		f := volume.NewFile(n, rc.store.path(n), st.Size())
 		rc.store.volumes[n] = v
@@ -422,8 +419,8 @@ func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
 	return nil
 }
 
-// countLedgers counts what topics have in files. Of a topic whose ledgers are not all
-// known some may lie in any.
+// countLedgers counts the ledgers in each of the files. If a topic's ledger list is incomplete, all
+// counts become unknown.
 func (rc *recovery) countLedgers(files map[uint64]*format.VolumeMeta) {
 	for _, t := range rc.store.table.Topics {
 		var ledgers []format.LedgerMeta

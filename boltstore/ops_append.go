@@ -7,7 +7,7 @@ import (
 	"wayside/edge"
 )
 
-// appendOp is a message on its way.
+// appendOp appends one entry.
 type appendOp struct {
 	topicLog *topicLog
 	msg      edge.Message
@@ -16,7 +16,8 @@ type appendOp struct {
 	index    uint64 // index of its first message
 }
 
-// frameOverhead is what an entry takes in a chunk beside its data and variable facts.
+// frameOverhead estimates the size of an entry in a block, excluding its data and variable-length
+// metadata.
 const frameOverhead = 80
 
 // Append implements edge.Log.
@@ -76,8 +77,8 @@ func (op *appendOp) finish(err error) {
 	}
 }
 
-// rollIfDue closes the open ledger when the next entry does not belong into it: it is
-// full, or it lies in a file that is not written any more.
+// rollIfDue closes the open ledger if it has no room for an entry of the given size, or if it is in
+// a read-only volume.
 func (g *commitBatch) rollIfDue(w *topicDelta, size int64) error {
 	open := &w.meta.Open
 	if open.Info.Entries() == 0 {
@@ -91,7 +92,8 @@ func (g *commitBatch) rollIfDue(w *topicDelta, size int64) error {
 	return g.roll(w)
 }
 
-// barrierOp keeps a place in line; as a recovery it ends the failed state there.
+// barrierOp completes after all earlier operations. If recover is set, it also clears the log's
+// failed state.
 type barrierOp struct {
 	topicLog *topicLog
 	recover  bool
@@ -118,7 +120,7 @@ func (op *barrierOp) apply(*commitBatch) error { return nil }
 
 func (op *barrierOp) finish(err error) { callDone(op.done, err) }
 
-// checkUsable is ErrGone for a ledger that was closed, or says why its topic is unusable.
+// checkUsable returns edge.ErrClosed if the log is closed, or the error of a quarantined topic.
 func (l *topicLog) checkUsable(step string) error {
 	if l.closed {
 		return fmt.Errorf("%s on %s: %w", step, l.Topic.Name, edge.ErrClosed)

@@ -11,7 +11,7 @@ import (
 	"wayside/edge"
 )
 
-// valueOp sets or removes a small value of the broker.
+// valueOp sets a catalog value, or deletes it if value is nil.
 type valueOp struct {
 	key   string
 	value []byte
@@ -62,7 +62,7 @@ func (op *valueOp) apply(g *commitBatch) error {
 	return format.PutCatalogValue(g.tx, key, format.AppendCRC([]byte{format.ValueLarge}))
 }
 
-// scanBytes bounds what one read transaction of a scan collects.
+// scanBytes limits the data that ScanValues collects in one read transaction.
 const scanBytes = 256 << 10
 
 // ScanValues implements edge.KV. It skips corrupt values, which Stats lists.
@@ -99,7 +99,7 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 		}
 		for _, key := range damaged {
 			s.loss.addMetadata("value " + key)
-			s.logger().Error("a value is damaged and lost", "key", key)
+			s.logger().Error("catalog value is damaged and lost", "key", key)
 		}
 		for _, p := range piece {
 			if !visit(p.key, p.value) {

@@ -12,16 +12,16 @@ import (
 	"wayside/edge"
 )
 
-// cursorWrite is what a group does to one cursor in the end: a new state, or none.
+// cursorWrite is a batch's final change to one cursor. A nil state deletes the cursor.
 type cursorWrite struct {
 	log      *topicLog
 	name     string
 	getState func() edge.CursorState
 	state    *edge.CursorState
-	value    []byte // the state as the journal takes it; nil for one that is too large
+	value    []byte // state encoded for the journal; nil if too large
 }
 
-// addCursorSave lets the group write a cursor; only its last fate in the group counts.
+// addCursorSave adds a cursor save to the batch, replacing any earlier change to that cursor.
 func (g *commitBatch) addCursorSave(l *topicLog, name string, ask func() edge.CursorState) {
 	g.addCursorWrite(cursorWrite{log: l, name: name, getState: ask})
 }
@@ -44,7 +44,7 @@ type cursorID struct {
 	name string
 }
 
-// collectCursors asks every cursor once for its state. No lock and no transaction is held.
+// collectCursors calls each cursor's getState once, outside any lock or transaction.
 func (g *commitBatch) collectCursors() {
 	for i := range g.cursors {
 		if c := &g.cursors[i]; c.getState != nil {
@@ -54,10 +54,10 @@ func (g *commitBatch) collectCursors() {
 	}
 }
 
-// cursorWeight counts for a cursor's save in its group.
+// cursorWeight is the size that a cursor operation counts toward the batch limit.
 const cursorWeight = 256
 
-// saveCursorOp is a save whose caller waits for it.
+// saveCursorOp is a cursor save with a completion callback.
 type saveCursorOp struct {
 	topicLog *topicLog
 	name     string
@@ -159,7 +159,7 @@ func (w *topicDelta) deleteMark(name string) {
 	}
 }
 
-// loadMarks reads where a topic's cursors stand.
+// loadMarks reads the mark-delete positions of a topic's cursors.
 func loadMarks(topic *bbolt.Bucket, key uint64, v *index.View) (marks []format.CursorMark, err error) {
 	err = format.EachCursor(topic, key, func(name string, s edge.CursorState, err error) {
 		i, _ := format.FindCursorMark(marks, name)
@@ -187,7 +187,7 @@ func (l *topicLog) Cursors() (map[string]edge.CursorState, error) {
 			l.store.logger().Error("pending set is corrupt; acknowledged parts of batches will be redelivered", "topic", l.Topic.Name.String(), "subscription", name)
 			continue
 		}
-		l.store.logger().Error("subscription state is damaged, it starts again at the first message", "topic", l.Topic.Name.String(), "subscription", name)
+		l.store.logger().Error("subscription state is damaged; delivery restarts at the first message", "topic", l.Topic.Name.String(), "subscription", name)
 	}
 	return states, nil
 }

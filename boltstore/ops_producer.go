@@ -12,7 +12,7 @@ import (
 	"wayside/edge"
 )
 
-// addSequenced remembers the appends of each producer, to write their last state once.
+// addSequenced records an append that advances its producer's sequence ID.
 func (w *topicDelta) addSequenced(op *appendOp) {
 	if w.sequenced == nil {
 		w.sequenced = map[string][]*appendOp{}
@@ -21,7 +21,7 @@ func (w *topicDelta) addSequenced(op *appendOp) {
 	w.sequenced[name] = append(w.sequenced[name], op)
 }
 
-// subBucket is a bucket in a topic's bucket, made if an older state lacks it.
+// subBucket returns a bucket nested in the bucket of t, creating it if necessary.
 func (g *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, error) {
 	b, err := g.bucket(t)
 	if err != nil {
@@ -30,7 +30,7 @@ func (g *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, erro
 	return format.EnsureBucket(b, key)
 }
 
-// evictProducers forgets names of a topic that has too many.
+// evictProducers evicts deduplication state from a topic that has too many producers.
 func (g *commitBatch) evictProducers(w *topicDelta, b *bbolt.Bucket) error {
 	var all []format.NamedProducer
 	err := b.ForEach(func(k, v []byte) error {
@@ -56,7 +56,7 @@ func (g *commitBatch) evictProducers(w *topicDelta, b *bbolt.Bucket) error {
 
 // Sequences implements edge.Log.
 func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
-	newer := l.store.table.DirtyProducers(l.Topic) // before the file is read
+	newer := l.store.table.DirtyProducers(l.Topic) // must precede the read, which a checkpoint may overlap
 	stored := map[string]format.ProducerState{}
 	damaged := 0
 	err := l.store.table.ViewTopic(l.Topic, func(b *bbolt.Bucket) error {
@@ -73,7 +73,7 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 	}
 	if damaged > 0 {
 		l.store.loss.addMetadata(l.Topic.Name.String() + " producer sequences")
-		l.store.logger().Error("sequences of producers are damaged, what these send again is not known as such", "topic", l.Topic.Name.String(), "count", damaged)
+		l.store.logger().Error("producer sequences are damaged; resent messages may be duplicated", "topic", l.Topic.Name.String(), "count", damaged)
 	}
 	newer.ApplyProducers(stored)
 	now := l.store.uptime()
@@ -85,7 +85,7 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 	return states, nil
 }
 
-// dropProducersOp forgets producer names.
+// dropProducersOp deletes the deduplication state of producers.
 type dropProducersOp struct {
 	topicLog *topicLog
 	all      bool
@@ -121,7 +121,7 @@ func (op *dropProducersOp) apply(g *commitBatch) error {
 	return nil
 }
 
-// dropAllProducers forgets all names of a topic.
+// dropAllProducers deletes the deduplication state of all producers of a topic.
 func (g *commitBatch) dropAllProducers(w *topicDelta) error {
 	w.meta.Producers = 0
 	b, err := g.bucket(w.topic)
@@ -131,7 +131,7 @@ func (g *commitBatch) dropAllProducers(w *topicDelta) error {
 	return b.DeleteBucket(format.BucketProducers)
 }
 
-// DropProducers forgets some.
+// dropProducers deletes the named producers from the producers bucket b.
 func dropProducers(w *topicDelta, b *bbolt.Bucket, names iter.Seq[string]) error {
 	for name := range names {
 		if b.Get([]byte(name)) == nil {

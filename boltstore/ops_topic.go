@@ -14,7 +14,8 @@ import (
 	"wayside/edge"
 )
 
-// openOp opens a topic's ledger, in line behind what may still be on its way to it.
+// openOp opens or creates a topic. It is queued so that it follows earlier operations on that
+// topic.
 type openOp struct {
 	store    *Store
 	name     edge.TopicName
@@ -23,16 +24,16 @@ type openOp struct {
 	done     chan error // capacity 1
 }
 
-// openBytes counts for a topic's opening in its group, as if it were created: a group
-// then holds so many that its transaction stays small.
+// openBytes is the size that an openOp counts toward the batch limit. It assumes that the topic is
+// created, which keeps the transaction small.
 const openBytes = 4 * boltfile.PageSize
 
-// OpenLog implements edge.Store. It waits for its place in line.
+// OpenLog implements edge.Store. It blocks until the operations queued before it are committed.
 func (s *Store) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
 	op := &openOp{store: s, name: name, reserved: reserved, done: make(chan error, 1)}
 	s.queue.put(op)
 	if err := <-op.done; err != nil {
-		return nil, fmt.Errorf("open ledger %s: %w", name, err)
+		return nil, fmt.Errorf("open log %s: %w", name, err)
 	}
 	return op.opened, nil
 }
@@ -71,7 +72,7 @@ func (op *openOp) apply(g *commitBatch) error {
 	return nil
 }
 
-// reject gives one operation an error of its own while the group goes on.
+// reject fails op without failing the batch.
 func (g *commitBatch) reject(op operation, err error) {
 	for i := range g.ops {
 		if g.ops[i] == op {
@@ -80,7 +81,7 @@ func (g *commitBatch) reject(op operation, err error) {
 	}
 }
 
-// find looks a topic up, with what the group has created and deleted.
+// find looks up a topic, taking the batch's creations and deletions into account.
 func (g *commitBatch) find(name edge.TopicName) *index.Topic {
 	if t, ok := g.created[name]; ok {
 		return t
@@ -88,7 +89,7 @@ func (g *commitBatch) find(name edge.TopicName) *index.Topic {
 	return g.store.table.Topics[name]
 }
 
-// create makes a topic with its bucket, its first ledger and the reserved cursors.
+// create creates a topic with its bucket, its first ledger and the reserved cursors.
 func (g *commitBatch) create(op *openOp) error {
 	s := g.store
 	id, err := s.ids.Next()
@@ -119,7 +120,7 @@ func (g *commitBatch) create(op *openOp) error {
 	return nil
 }
 
-// registerLog makes led the open one of a topic, and takes it back if the group fails.
+// registerLog registers log as the open log of t, and undoes that if the batch fails.
 func (g *commitBatch) registerLog(t *index.Topic, log *topicLog) {
 	s := g.store
 	s.table.Mu.Lock()
@@ -136,8 +137,8 @@ func (g *commitBatch) registerLog(t *index.Topic, log *topicLog) {
 	})
 }
 
-// loadLog reads what an open ledger keeps in memory: its closed ledgers and where its
-// cursors stand.
+// loadLog writes the dirty state of t, then returns a log with its closed ledgers and mark-delete
+// positions.
 func (g *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
 	meta := &t.Meta
 	if w := g.byTopic[t]; w != nil {
@@ -162,7 +163,7 @@ func (g *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
 	return log, err
 }
 
-// loadLog is like load, but writes nothing. Only the committer may call it.
+// loadLog is like commitBatch.loadLog, but writes nothing. Only the committer may call it.
 func (s *Store) loadLog(t *index.Topic) (*topicLog, error) {
 	closed, err := s.table.ClosedLedgers(t)
 	if err != nil {
@@ -176,8 +177,8 @@ func (s *Store) loadLog(t *index.Topic) (*topicLog, error) {
 	return log, err
 }
 
-// openReadOnly completes op without a commit, after its group has failed with cause. An
-// existing topic stays readable while the storage device refuses writes.
+// openReadOnly completes op without a commit, after its batch has failed with cause. An existing
+// topic stays readable while the storage device rejects writes.
 func (op *openOp) openReadOnly(cause error) error {
 	s := op.store
 	t := s.table.Topics[op.name]
@@ -194,7 +195,7 @@ func (op *openOp) openReadOnly(cause error) error {
 	return nil
 }
 
-// closeOp lets an open ledger go, behind its last dirty cursors.
+// closeOp closes a log after saving its dirty cursors.
 type closeOp struct {
 	topicLog *topicLog
 	done     func(error)
@@ -219,7 +220,7 @@ func (op *closeOp) finish(err error) {
 	callDone(op.done, err)
 }
 
-// unregister forgets a closed ledger, so that its topic can be opened again.
+// unregister removes a closed log, so that its topic can be opened again.
 func (l *topicLog) unregister() {
 	s := l.store
 	s.table.Mu.Lock()
@@ -283,8 +284,8 @@ func (op *deleteOp) apply(g *commitBatch) error {
 	return g.markDeleted(format.NumberKey(t.Number))
 }
 
-// allLedgers lists a topic's ledgers with the open one. A damaged topic's are not
-// known: its volumes then keep a count that is too high, and stay.
+// allLedgers returns a topic's ledgers, including the open one. It returns none for a quarantined
+// topic, so the ledger counts of that topic's volumes stay too high and the volumes are kept.
 func (g *commitBatch) allLedgers(w *topicDelta) ([]format.LedgerMeta, error) {
 	if w.topic.QuarantineErr != nil {
 		return nil, nil
@@ -303,7 +304,7 @@ func (s *Store) isOpen(t *index.Topic) bool {
 	return l != nil && !l.closed
 }
 
-// trimOp crosses off closed ledgers that lie before a position.
+// trimOp removes the closed ledgers that end before a position.
 type trimOp struct {
 	topicLog *topicLog
 	before   edge.Position
@@ -326,8 +327,7 @@ func (op *trimOp) prepare(g *commitBatch) error {
 	return op.topicLog.checkUsable("trim")
 }
 
-// apply takes the ledgers out of the topic's list. Their pages are given back later,
-// in small steps.
+// apply removes the ledgers from the topic's list. The reclaimer purges their blocks later.
 func (op *trimOp) apply(g *commitBatch) error {
 	w := g.byTopic[op.topicLog.Topic]
 	if w == nil {
@@ -358,7 +358,7 @@ func (op *trimOp) apply(g *commitBatch) error {
 	return nil
 }
 
-// dropLedger takes one closed ledger out of a topic's bucket.
+// dropLedger deletes the metadata of a closed ledger and schedules the removal of its blocks.
 func (g *commitBatch) dropLedger(w *topicDelta, p *format.LedgerMeta) error {
 	b, err := g.bucket(w.topic)
 	if err != nil {
@@ -377,7 +377,7 @@ func (g *commitBatch) dropLedger(w *topicDelta, p *format.LedgerMeta) error {
 		}
 		if format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(p.Info.Ledger)) == nil {
 			return nil
-		} // or else it was on its way out of the volume
+		} // otherwise a relocation has already copied some blocks
 	}
 	return g.markDeleted(append(format.NumberKey(w.topic.Number), format.LedgerKey(p.Info.Ledger)...))
 }
@@ -416,7 +416,7 @@ func (op *rollOp) apply(g *commitBatch) error {
 	return g.roll(w)
 }
 
-// propertiesOp sets a topic's own small state.
+// propertiesOp sets a topic's properties.
 type propertiesOp struct {
 	topicLog *topicLog
 	value    []byte
@@ -474,8 +474,8 @@ func (l *topicLog) Properties() (value []byte, err error) {
 // pingOp belongs to no topic and changes nothing.
 type pingOp struct{ done func(error) }
 
-// Pulse writes nothing: done runs when the committer has come to it, which shows that it gets
-// on. Its error is edge.ErrClosing, or a failure that only a restart ends.
+// Pulse is a liveness check that writes nothing: done runs when the committer reaches it in the
+// queue. Its error is nil, [edge.ErrClosing], or a failure that lasts until a restart.
 func (s *Store) Pulse(done func(error)) { s.queue.put(&pingOp{done}) }
 
 func (op *pingOp) log() *topicLog { return nil }

@@ -14,59 +14,59 @@ import (
 	"wayside/boltstore/internal/boltfile"
 )
 
-// Options configure a Store. DefaultOptions fills in all but Path.
+// Options configures a [Store]. Start from [DefaultOptions] and set Path.
 type Options struct {
-	Path     string           // directory, made if it does not exist
-	DeviceID string           // what names the card or disk that it is on, "" if that is not known
-	Clock    func() time.Time // wall clock of times kept in the store
+	Path     string           // data directory, created if it does not exist
+	DeviceID string           // identifies the storage device; "" if unknown
+	Clock    func() time.Time // source of stored timestamps
 	Logger   *slog.Logger
 
-	// Quota is what live bytes are held against: data that some cursor has not
-	// acknowledged. The store states it in its stats and sizes ledgers by it; whom to
-	// refuse at it is the broker's decision.
+	// Quota is the backlog limit in bytes. The store reports it in Stats and uses it to size
+	// ledgers; the broker enforces it.
 	Quota int64
-	// FileLimit bounds what the files take on disk, bytes; 0 is twice the quota.
-	// Appends beyond it fail with edge.ErrStoreFull.
+	// FileLimit limits the total size of the files, in bytes. 0 means twice the quota. Appends that
+	// would exceed it fail with [edge.ErrStoreFull].
 	FileLimit int64
 
-	// BatchBytes caps the data of one transaction, unless one message is larger.
+	// BatchBytes limits the size of a batch, except for a single larger message.
 	BatchBytes int
-	// CommitDelay lets a group gather for that long before it is written. 0 commits
-	// at once, and gathers only while a sync runs or those come back whom the last has answered.
+	// CommitDelay is a fixed delay before each commit, which makes batches larger. 0 selects
+	// adaptive group commit.
 	CommitDelay time.Duration
-	// SaveInterval is the longest that a cursor saved without done stays unwritten.
+	// SaveInterval is the maximum time that a cursor saved without a callback stays unwritten.
 	SaveInterval time.Duration
 
 	// VolumeBytes is the size at which the main file becomes a read-only volume.
 	VolumeBytes int64
-	// JournalBytes is what of the journal stays before its oldest segments are moved into
-	// the files. JournalSegment is the size of a segment,
-	// 0 for a quarter of it, 16 MiB at most.
+	// JournalBytes is the journal size above which the oldest segments are flushed. JournalSegment
+	// is the size of a segment, a multiple of 4 KiB. 0 means a quarter of JournalBytes, up to 16
+	// MiB.
 	JournalBytes   int64
 	JournalSegment int64
 
-	// LedgerEntries and LedgerBytes close a ledger, so that it can be trimmed.
+	// A ledger is closed when it reaches LedgerEntries or LedgerBytes. Only closed ledgers can be
+	// trimmed.
 	LedgerEntries int64
 	LedgerBytes   int64
 
 	hooks hooks
 }
 
-// hooks let tests of this package stand in for a bad disk. Nil functions do nothing.
+// hooks lets this package's tests inject faults. Zero values have no effect.
 type hooks struct {
-	refuse          *atomic.Pointer[error]                            // why groups fail before anything is written
-	commit          func(tx *bbolt.Tx) error                          // instead of tx.Commit
-	grow            func(f *os.File, to int64) error                  // instead of extending it up to that size
-	reopen          func() error                                      // before a failed main file is opened anew
-	sync            func(f *os.File) error                            // instead of fdatasync of the journal
-	read            func(f *os.File, b []byte, at int64) (int, error) // instead of f.ReadAt
-	readTimeout     time.Duration                                     // instead of defaultReadTimeout, unless 0
-	gcBackoff       time.Duration                                     // instead of backoff, unless 0
-	ignoreCopy      bool                                              // a copied directory is taken for the original, as after a power cut
-	maxSnapshotMain int64                                             // instead of maxSnapshotMain, unless 0
+	refuse          *atomic.Pointer[error]                            // fails batches before they write
+	commit          func(tx *bbolt.Tx) error                          // replaces tx.Commit
+	grow            func(f *os.File, to int64) error                  // replaces vfs.Allocate
+	reopen          func() error                                      // runs before a failed main file is repaired
+	sync            func(f *os.File) error                            // replaces the journal's fdatasync
+	read            func(f *os.File, b []byte, at int64) (int, error) // replaces f.ReadAt
+	readTimeout     time.Duration                                     // overrides the timeout for read retries
+	gcBackoff       time.Duration                                     // overrides gcBackoff
+	ignoreCopy      bool                                              // treats a copied directory as the original
+	maxSnapshotMain int64                                             // overrides maxSnapshotMain
 }
 
-// DefaultOptions are the values of an installation that configures nothing.
+// DefaultOptions returns the default options, with an empty Path.
 func DefaultOptions() Options {
 	volume := int64(256 << 20)
 	if is32bit {
@@ -88,49 +88,49 @@ func DefaultOptions() Options {
 const (
 	is32bit = math.MaxInt == math.MaxInt32
 
-	// minFileLimit leaves room for a reserve and some data in front of it.
+	// minFileLimit leaves room for the reserve and some data.
 	minFileLimit = 2 << 20
 
-	// minVolume keeps the turning over of small stores from costing more than it gives.
+	// minVolume keeps small stores from rotating too often.
 	minVolume = 32 << 20
 
-	// minJournalSegment keeps what a segment costs, its head and the syncs that make it,
-	// small beside what it holds.
+	// minJournalSegment keeps the cost of a segment, its header and syncs, small relative to its
+	// size.
 	minJournalSegment = 64 << 10
 
-	// maxBatchBytes bounds what one transaction holds in memory.
+	// maxBatchBytes limits the memory of one batch.
 	maxBatchBytes = 64 << 20
 )
 
-// withLimits checks the options and fills in what follows from others.
+// withLimits validates the options and computes derived values.
 func (o Options) withLimits() (Options, error) {
 	if o.FileLimit == 0 {
 		o.FileLimit = 2 * o.Quota
 	}
 	switch {
 	case o.Path == "":
-		return o, errors.New("store: no path")
+		return o, errors.New("store: Path is required")
 	case o.Clock == nil || o.Logger == nil:
-		return o, errors.New("store: no clock or no logger")
+		return o, errors.New("store: Clock and Logger are required")
 	case o.Quota <= 0:
-		return o, fmt.Errorf("store: quota of %d bytes", o.Quota)
+		return o, fmt.Errorf("store: Quota must be positive, got %d", o.Quota)
 	case o.FileLimit < minFileLimit:
-		return o, fmt.Errorf("store: file limit of %d bytes, at least %d", o.FileLimit, minFileLimit)
+		return o, fmt.Errorf("store: FileLimit is %d bytes, but must be at least %d", o.FileLimit, minFileLimit)
 	case o.BatchBytes < boltfile.PageSize || o.BatchBytes > maxBatchBytes:
-		return o, fmt.Errorf("store: groups of %d bytes", o.BatchBytes)
+		return o, fmt.Errorf("store: BatchBytes must be between 4 KiB and 64 MiB, got %d", o.BatchBytes)
 	case o.CommitDelay < 0 || o.SaveInterval <= 0:
-		return o, errors.New("store: negative delay or no save interval")
+		return o, errors.New("store: CommitDelay must not be negative, and SaveInterval must be positive")
 	case o.VolumeBytes < 1<<20 || o.LedgerEntries < 1 || o.LedgerBytes < 1:
-		return o, errors.New("store: volumes under 1 MiB, or ledgers without size")
+		return o, errors.New("store: VolumeBytes must be at least 1 MiB, and LedgerEntries and LedgerBytes must be positive")
 	}
 	if o.JournalSegment == 0 {
 		o.JournalSegment = min(max(o.JournalBytes/4/boltfile.PageSize*boltfile.PageSize, minJournalSegment), 16<<20)
 	}
 	if o.JournalBytes <= 0 || o.JournalSegment < 0 || o.JournalSegment%boltfile.PageSize != 0 {
-		return o, fmt.Errorf("store: journal of %d bytes in segments of %d", o.JournalBytes, o.JournalSegment)
+		return o, fmt.Errorf("store: JournalBytes (%d) must be positive, and JournalSegment (%d) a positive multiple of 4 KiB", o.JournalBytes, o.JournalSegment)
 	}
-	o.SaveInterval += o.CommitDelay // so that cursors ride with the group that waits
-	// A main file that turns over needs room for others beside it.
+	o.SaveInterval += o.CommitDelay // so that cursors can piggyback on a delayed batch
+	// Rotation needs room for several files within the limit.
 	if quarter := o.FileLimit / 4; o.VolumeBytes > quarter {
 		o.VolumeBytes = max(quarter, min(minVolume, o.VolumeBytes))
 	}
@@ -143,9 +143,8 @@ func (o Options) journalReserve() int64 {
 	return min(o.JournalBytes+4*o.JournalSegment, max(o.JournalBytes, o.FileLimit/4))
 }
 
-// space is what follows from the limits for a main file: the reserve, which appends
-// leave alone, so that acknowledgements, trims and deletes still find room when the
-// disk or the limit is full, and the step of growth.
+// space returns the main file's reserve and growth step. Appends cannot use the reserve, so
+// acknowledgements, trims and deletions still succeed when the store or the disk is full.
 func (o Options) space() space {
 	return space{
 		reserve: min(max(o.FileLimit/32, 256<<10), 16<<20) / boltfile.PageSize * boltfile.PageSize,

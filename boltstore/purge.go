@@ -13,23 +13,21 @@ import (
 	"wayside/edge"
 )
 
-// What a trim or a deletion crosses off is noted in the bucket of the dead, under
-// the path of the bucket to delete: a topic's key, or a topic's and a ledger's. The
-// committer gives the pages back between commits, in steps of purgeBlocks, so that
-// no transaction becomes long. What a crash interrupts goes on after the restart.
+// A trim or a topic deletion only adds a key to the "deleted" bucket: the topic number, followed by
+// the ledger ID for a trim. The reclaimer frees the pages between commits, in steps of purgeBlocks,
+// which keeps transactions short. An interrupted purge resumes at the next start.
 
-// purgeBlocks is the number of chunks that one step gives back: a few milliseconds.
+// purgeBlocks is the number of blocks that one step deletes. That takes a few milliseconds.
 const purgeBlocks = 1000
 
-// markDeleted notes a path for the sweeper.
+// markDeleted schedules the topic or ledger at path for purging.
 func (g *commitBatch) markDeleted(path []byte) error {
 	g.changed = true
 	g.onCommit = append(g.onCommit, func() { g.store.reclaimer.purging = true })
 	return format.PutValue(g.tx.Bucket(format.BucketDeleted), path, []byte{})
 }
 
-// purge gives back one step of pages in a transaction of its own. The store stops
-// sweeping when nothing is left.
+// purge runs one purge step in a separate transaction. It clears r.purging when nothing is left.
 func (r *reclaimer) purge() error {
 	tx, err := r.store.main.DB.Begin(true)
 	if err != nil {
@@ -51,8 +49,8 @@ func (r *reclaimer) purge() error {
 	return r.store.committer.commit(tx)
 }
 
-// skipDeleted gives up the first dead bucket, which cannot be walked: its pages stay
-// taken, and those behind it in line come up.
+// skipDeleted abandons the first deleted bucket, which is corrupt, so that the others can be
+// purged. Its pages are leaked.
 func (r *reclaimer) skipDeleted() error {
 	return r.store.committer.update(func(g *commitBatch) error {
 		dead := g.tx.Bucket(format.BucketDeleted)
@@ -66,8 +64,8 @@ func (r *reclaimer) skipDeleted() error {
 	})
 }
 
-// purgeStep deletes at most budget chunks of the first dead bucket, and the bucket
-// itself with the last. It reports whether there was one.
+// purgeStep deletes at most budget blocks of the first deleted topic or ledger, and its bucket once
+// it is empty. It reports whether there was anything to purge.
 func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	dead := tx.Bucket(format.BucketDeleted)
 	path, _ := dead.Cursor().First()
@@ -109,9 +107,9 @@ func purgeTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (boo
 	return true, tx.Bucket(format.BucketTopics).DeleteBucket(key)
 }
 
-// purgeLedger deletes chunks of a ledger, and the ledger when none are left. It
-// returns the rest of the budget. Keys are collected before anything is deleted: a
-// cursor skips when its bucket changes.
+// purgeLedger deletes at most budget blocks of a ledger, and its bucket once it is empty. It
+// returns the remaining budget and whether the ledger is gone. It collects the keys first, because
+// a bbolt cursor skips keys if its bucket changes.
 func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
 	log := format.LookupBucket(blocks, key)
 	if log == nil {
@@ -129,8 +127,7 @@ func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error
 	return 0, false, deleteBuckets(log, keys)
 }
 
-// dropIfEmpty deletes the file of a volume that no topic has a ledger in. One that
-// was set aside is only left alone.
+// dropIfEmpty deletes a volume that has no ledgers. A file that was set aside is closed but kept.
 func (r *reclaimer) dropIfEmpty(v *format.VolumeMeta) error {
 	if v.Ledgers > 0 {
 		return nil

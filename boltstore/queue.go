@@ -7,62 +7,63 @@ import (
 	"wayside/edge"
 )
 
-// operation is one call in the store's line. The committer runs its steps; those of
-// all operations of a group come in call order.
+// operation is a queued call to the store. The committer runs each phase for all operations of a
+// batch in call order.
 type operation interface {
-	// log is the open topic that it belongs to, or nil.
+	// log returns the log that the operation belongs to, or nil.
 	log() *topicLog
-	// size is what it adds to the group's data, bytes.
+	// size returns the number of bytes that it adds to the batch.
 	size() int
-	// prepare refuses it, or prepares it, before there is a transaction.
+	// prepare validates it before the commit begins. An error rejects only this operation.
 	prepare(g *commitBatch) error
-	// apply changes the transaction. An error fails the whole group.
+	// apply adds its changes to the batch. An error fails the whole batch.
 	apply(g *commitBatch) error
-	// finish answers the caller, after the commit.
+	// finish reports the result to the caller after the commit.
 	finish(err error)
 }
 
-// dirtyCursor is a cursor that waits to be written.
+// dirtyCursor is a cursor with unwritten changes.
 type dirtyCursor struct {
 	log   *topicLog
 	name  string
 	state func() edge.CursorState
 }
 
-// queue is the line of operations, and the cursors that wait for the save interval.
-// It is bounded by the grants of those who append.
+// queue holds the pending operations and the dirty cursors. It has no limit itself: the memory
+// leases of the appended messages bound its size.
 type queue struct {
 	wake chan struct{} // capacity 1
 
-	mu        sync.Mutex // guards what follows, and the dirty sets of all ledgers
+	mu        sync.Mutex // guards the fields below and each log's dirty cursors
 	ops       []operation
-	seen      map[*topicLog]bool // scratch of prefix
-	taken     uint64             // operations taken so far: the order number of ops[0]
+	seen      map[*topicLog]bool // scratch space for batchLen
+	taken     uint64             // operations taken so far, the queue index of ops[0]
 	dirtyLogs []dirtyLog
 	closed    bool
 
-	appends     int // of ops
-	bytes       int // of these
-	wakeAppends int // appends in line below which one wakes nobody
-	wakeBytes   int // bytes of them from which it does
+	appends     int // number of appends in ops
+	bytes       int // their total size
+	wakeAppends int // an append wakes the committer at this count
+	wakeBytes   int // or at this total size
 }
 
-// dirtyLog is a ledger with dirty cursors and when the first became so.
+// dirtyLog is a log with dirty cursors and the time at which the first became dirty.
 type dirtyLog struct {
 	log   *topicLog
 	since time.Time
 }
 
-// maxBatchTopics bounds the topics of one group: each costs a few pages of its own,
-// however little is appended to it.
+// maxBatchTopics limits the topics in a batch, because each costs a few pages however little is
+// appended to it.
 const maxBatchTopics = 256
 
-// maxOverdueCursors bounds the cursors that one group takes because their interval has
-// passed, so that ten thousand of them do not become one long commit.
+// maxOverdueCursors limits the cursors that a batch takes because their save interval has expired,
+// so that thousands of them do not make one long commit.
 const maxOverdueCursors = 256
 
-// maxPiggybacked is how many dirty cursors of a topic ride with every commit of it. More wait
-// for their interval: with a hundred subscriptions they would be most of what is written.
+// maxPiggybacked is the maximum number of a topic's dirty cursors that are saved with each of its
+// commits. If there are more, they wait for the save interval, because they would dominate the
+// writes.
 const maxPiggybacked = 4
 
 func newQueue() *queue {
@@ -76,7 +77,7 @@ func (q *queue) signal() {
 	}
 }
 
-// put appends an operation, or refuses it when the store is closed.
+// put enqueues op, or fails it with edge.ErrClosing if the queue is closed.
 func (q *queue) put(op operation) {
 	q.mu.Lock()
 	if !q.closed {
@@ -89,7 +90,7 @@ func (q *queue) put(op operation) {
 		return
 	}
 	q.mu.Unlock()
-	// Not on the caller's goroutine: it may hold what the answer needs.
+	// The caller may hold a lock that the callback needs.
 	go op.finish(edge.ErrClosing)
 }
 
@@ -98,7 +99,7 @@ func (q *queue) putLocked(op operation) {
 	q.countLocked(op, 1)
 }
 
-// countLocked counts an operation in, or with −1 out.
+// countLocked adds op to the append totals (sign 1) or subtracts it (sign -1).
 func (q *queue) countLocked(op operation, sign int) {
 	if a, ok := op.(*appendOp); ok {
 		q.appends += sign
@@ -106,8 +107,9 @@ func (q *queue) countLocked(op operation, sign int) {
 	}
 }
 
-// setWakeThreshold lets appends wake nobody until so many, or so many bytes, are in line, or the next group
-// is taken. It tells how many are, and whether the line is ripe without more.
+// setWakeThreshold keeps appends from waking the committer until the given count or size is queued,
+// or the next batch is taken. It returns the number of queued appends and the result of
+// readyLocked.
 func (q *queue) setWakeThreshold(appends, bytes int) (inLine int, ripe bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -115,20 +117,21 @@ func (q *queue) setWakeThreshold(appends, bytes int) (inLine int, ripe bool) {
 	return q.appends, q.readyLocked()
 }
 
-// readyLocked reports whether the line has a whole group, or something that is not an append.
+// readyLocked reports whether the next batch must not be delayed: it is full, an operation other
+// than an append is queued, or the queue is closed.
 func (q *queue) readyLocked() bool {
 	return q.bytes >= q.wakeBytes || q.appends < len(q.ops) || q.closed
 }
 
-// queuedAppends counts the appends that wait.
+// queuedAppends returns the number of appends in the queue.
 func (q *queue) queuedAppends() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.appends
 }
 
-// putDelete appends the deletion of a cursor. It clears the cursor's dirty mark and
-// keeps later saves from overtaking it.
+// putDelete enqueues the deletion of a cursor. It discards the cursor's unwritten changes and keeps
+// later saves from overtaking the deletion.
 func (q *queue) putDelete(op *deleteCursorOp) {
 	q.mu.Lock()
 	if q.closed {
@@ -147,7 +150,7 @@ func (q *queue) putDelete(op *deleteCursorOp) {
 	q.signal()
 }
 
-// markDirty notes a cursor to be written within the save interval.
+// markDirty schedules a cursor to be written within the save interval.
 func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorState) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -167,8 +170,7 @@ func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorStat
 	}
 }
 
-// take removes the operations of one group from the head of the line, together with
-// the dirty cursors of the ledgers they touch and those whose interval has passed.
+// take dequeues the next batch, along with the dirty cursors that piggyback on it or are overdue.
 func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -190,7 +192,7 @@ func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, sav
 	return ops, q.takeOverdue(interval, saves)
 }
 
-// batchLen is the number of operations that make the next group.
+// batchLen returns the number of operations in the next batch.
 func (q *queue) batchLen(maxBytes int) int {
 	bytes := 0
 	var last *topicLog
@@ -216,7 +218,7 @@ func (q *queue) batchLen(maxBytes int) int {
 	return len(q.ops)
 }
 
-// flushesCursors tells operations that have to take all of a topic's dirty cursors along.
+// flushesCursors reports whether all dirty cursors of a topic must be saved before op.
 func flushesCursors(op operation) bool {
 	switch op.(type) {
 	case *closeOp, *trimOp:
@@ -234,7 +236,7 @@ func (q *queue) takeOverdue(interval time.Duration, saves []dirtyCursor) []dirty
 		q.dirtyLogs = q.dirtyLogs[1:]
 		l.queuedDirty = false
 		saves = q.takeDirty(l, saves)
-		if len(l.dirty) > 0 { // held back by a deletion in line
+		if len(l.dirty) > 0 { // blocked by a queued deletion
 			l.queuedDirty = true
 			q.dirtyLogs = append(q.dirtyLogs, dirtyLog{l, time.Now()})
 			break
@@ -243,8 +245,7 @@ func (q *queue) takeOverdue(interval time.Duration, saves []dirtyCursor) []dirty
 	return saves
 }
 
-// takeDirty moves a ledger's dirty cursors to saves, but for those whose deletion is
-// still in line.
+// takeDirty moves a log's dirty cursors to saves, except those whose deletion is still queued.
 func (q *queue) takeDirty(l *topicLog, saves []dirtyCursor) []dirtyCursor {
 	for name, order := range l.deletes {
 		if order < q.taken {
@@ -261,8 +262,8 @@ func (q *queue) takeDirty(l *topicLog, saves []dirtyCursor) []dirtyCursor {
 	return saves
 }
 
-// requeue makes cursors dirty again whose write failed, unless they have been saved
-// or deleted meanwhile.
+// requeue marks cursors dirty again after a failed write, unless they have been saved or deleted
+// since.
 func (q *queue) requeue(saves []dirtyCursor) {
 	for _, d := range saves {
 		q.mu.Lock()
@@ -275,15 +276,15 @@ func (q *queue) requeue(saves []dirtyCursor) {
 	}
 }
 
-// setLargeCursors notes whether a ledger's cursors are too large to ride with every commit.
+// setLargeCursors records whether a log's cursors are too large to piggyback on every commit.
 func (q *queue) setLargeCursors(l *topicLog, heavy bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l.largeCursors = heavy
 }
 
-// next tells what the committer has to wait for: nothing (work is there), the time
-// of the next save, or a wake.
+// next reports whether operations are queued, the time until the next cursor save (negative if none
+// is dirty), and whether the queue is closed.
 func (q *queue) next(interval time.Duration) (work bool, save time.Duration, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -294,7 +295,8 @@ func (q *queue) next(interval time.Duration) (work bool, save time.Duration, clo
 	return len(q.ops) > 0, save, q.closed
 }
 
-// close refuses what comes from now on. What is in line will still be taken.
+// close rejects further operations. Those already queued are still committed. It reports whether
+// this was the first call.
 func (q *queue) close() (first bool) {
 	q.mu.Lock()
 	first = !q.closed

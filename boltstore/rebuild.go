@@ -15,21 +15,21 @@ import (
 	"wayside/edge"
 )
 
-// journalTopic is what the journal tells of one that the main file does not know.
+// journalTopic is a topic as described by its header in the journal.
 type journalTopic struct {
 	index.Topic
 	marks []format.CursorMark
 }
 
-// rebuilder gathers topics that the main file has lost.
+// rebuilder collects the topics that are in the journal but not in the main file.
 type rebuilder struct {
 	known   map[uint64]bool
 	found   map[uint64]*journalTopic
-	deleted map[uint64]uint64 // birth ids of topics that were deleted
-	next    uint64            // number that no topic has had
+	deleted map[uint64]uint64 // incarnation IDs of deleted topics
+	next    uint64            // next unused topic number
 }
 
-// record looks for topics in a group.
+// record collects the topic headers and deletions in a journal record.
 func (r *rebuilder) record(g journal.Record) error {
 	if g.Corrupt {
 		return nil
@@ -55,14 +55,14 @@ func (r *rebuilder) record(g journal.Record) error {
 	})
 }
 
-// metaFromJournal returns the record of a topic of which only the open ledger is known.
-// The ledger keeps its span, so that readers get the entries outside the journal as lost.
+// metaFromJournal returns the metadata of a topic of which only the open ledger is known. The
+// ledger keeps its totals, so that entries outside the journal are reported as lost.
 func metaFromJournal(open format.LedgerMeta) format.TopicMeta {
 	open.File = format.NoFile
 	return format.TopicMeta{Open: open, TrimmedTotals: open.TotalsBefore(), FlushedTo: open.Info.Start().Next()}
 }
 
-// rebuild makes topics anew that the main file has lost and the journal knows.
+// rebuild recreates lost topics from their headers in the journal.
 func (rc *recovery) rebuild() error {
 	r := rebuilder{known: map[uint64]bool{}, found: map[uint64]*journalTopic{}, deleted: map[uint64]uint64{}}
 	for _, t := range rc.store.table.Topics {
@@ -73,14 +73,14 @@ func (rc *recovery) rebuild() error {
 	}
 	rc.store.nextTopic = max(rc.store.nextTopic, r.next)
 	if err := rc.redoDeletions(r.deleted); err != nil {
-		return fmt.Errorf("delete topics again: %w", err)
+		return fmt.Errorf("replay topic deletions: %w", err)
 	}
 	names := map[edge.TopicName]bool{}
 	for name := range rc.store.table.Topics {
 		names[name] = true
 	}
 	keys := slices.Sorted(maps.Keys(r.found))
-	slices.Reverse(keys) // of topics with one name the newest counts
+	slices.Reverse(keys) // the newest topic with a given name wins
 	var list []*journalTopic
 	for _, key := range keys {
 		if t := r.found[key]; !names[t.Name] {
@@ -94,12 +94,12 @@ func (rc *recovery) rebuild() error {
 		}
 	}
 	if len(list) > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d topics were rebuilt from the journal, without what was in the lost file", len(list)))
+		rc.store.addRecoveryNote(fmt.Sprintf("%d topics were rebuilt from the journal, without the data in the lost file", len(list)))
 	}
 	return nil
 }
 
-// redoDeletions deletes topics that an older main file still has.
+// redoDeletions repeats journaled topic deletions that an outdated main file lacks.
 func (rc *recovery) redoDeletions(ended map[uint64]uint64) error {
 	var list []*index.Topic
 	for _, t := range rc.store.table.Topics {
@@ -148,7 +148,7 @@ func (rc *recovery) createFromJournal(batch []*journalTopic) error {
 }
 
 func (rc *recovery) putFromJournal(tx *bbolt.Tx, t *journalTopic) error {
-	if b := format.TopicBucket(tx, t.Number); b != nil { // only the record was lost
+	if b := format.TopicBucket(tx, t.Number); b != nil { // only the topic metadata was lost
 		ledgers, _, err := format.ReadLedgers(b, t.Number)
 		for _, p := range slices.Backward(ledgers) {
 			if p.Info.Ledger >= t.Meta.Open.Info.Ledger {

@@ -21,34 +21,35 @@ import (
 	"wayside/edge"
 )
 
-// Every start runs these stages on the main file, after salvage if that was needed. Each
-// stage detects its work from the files alone, so a crash during recovery is harmless.
+// Every start runs these stages on the main file, after salvage if that was needed. Each stage
+// detects its work from the files alone, so a crash during recovery is harmless.
 //
-//  1. loadTopics and repairTopics restore topic records from their copies and recreate
-//     missing buckets. repairCatalog restores values from their mirror (mirror.go).
-//  2. The journal is replayed (replaying.go).
-//  3. relinkLedgers lists the ledgers whose metadata is lost (relink.go).
-//  4. rejoinLedgers moves ledgers that continue in the journal into the main file.
-//  5. If any stage found damage, auditRecent counts the loss (loss.go).
+//  1. loadTopics and repairTopics restore topic metadata and recreate missing buckets.
+//  2. repairCatalog restores catalog values from their mirror.
+//  3. openJournal rebuilds lost topics and replays the journal.
+//  4. relinkLedgers restores lost ledger metadata.
+//  5. rejoinLedgers moves ledgers that continue in the journal to the main file.
+//  6. auditRecent counts the loss if any stage found corruption.
+//  7. renewIdentity assigns new incarnation IDs if positions could otherwise be reused.
 
 // recovery loads and repairs the files. It is used only while the store opens.
 type recovery struct {
 	store *Store
 
-	staleKeys [][]byte       // keys in the records bucket that are corrupt or misplaced
-	restored  []*index.Topic // topics whose record was read from its copy
-	// IntactCursors holds, for each topic with lost or corrupt cursors, the names of the
-	// others. The whole journal is then replayed, to restore as many as possible.
+	staleKeys [][]byte       // corrupt or misplaced keys in the topic-meta bucket
+	restored  []*index.Topic // topics whose metadata was read from its copy
+	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
+	// The whole journal is then replayed, to restore as many as possible.
 	intactCursors     map[*index.Topic]map[string]bool
 	wantCursors       map[*index.Topic]int // number of cursors that such a topic had
-	needsAudit        bool                 // a journal group or a ledger is incomplete
+	needsAudit        bool                 // a journal record or a ledger is incomplete
 	formerMain        uint64               // number of the file that was salvaged, 0 for none
-	incarnationsValid bool                 // no giving of new birth ids was interrupted
-	metadataLost      bool                 // the main file has been lost, or records in it
+	incarnationsValid bool                 // no renewal of incarnation IDs was interrupted
+	metadataLost      bool                 // topics may be missing from the main file
 }
 
-// loadTopics fills the table of topics from the records and, where a record is missing or
-// corrupt, from the copy in the topic's bucket.
+// loadTopics fills the table from the topic-meta bucket. Missing or corrupt metadata is read from
+// the copy in the topic's bucket.
 func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	parts := map[string]string{}
 	used, recorded := rc.store.committer.savedLease, map[uint64]bool{}
@@ -85,7 +86,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 			lost++
 			continue
 		}
-		if other != nil { // the same record under a corrupt key
+		if other != nil { // the same metadata under a corrupt key
 			rc.staleKeys = append(rc.staleKeys, format.NumberKey(other.Number))
 		}
 		rc.restored = append(rc.restored, add(n, name, meta))
@@ -96,18 +97,18 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		rc.store.activeTopics += boolToInt(t.Meta.Open.Info.Entries() > 0)
 	}
 	if len(rc.restored) > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d topic records were restored from their copies", len(rc.restored)))
+		rc.store.addRecoveryNote(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
 	}
 	if lost = max(lost, len(rc.staleKeys)-len(rc.restored)); lost > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d topics have damaged records and are lost", lost))
+		rc.store.addRecoveryNote(fmt.Sprintf("%d topics are lost because their metadata is damaged", lost))
 		rc.store.loss.addUncounted()
 		rc.metadataLost = true
 	}
 	return err
 }
 
-// misplacedTopicMeta reports whether an intact record lies under a corrupt key: the key is that
-// of another topic, or it has no bucket while the same name is known already.
+// misplacedTopicMeta reports whether intact metadata is stored under a corrupt key: the key belongs
+// to another topic, or it has no bucket and the name is already known.
 func misplacedTopicMeta(tx *bbolt.Tx, n uint64, name edge.TopicName, known *index.Topic) bool {
 	b := format.TopicBucket(tx, n)
 	owner, _, err := format.ReadTopicMetaCopy(b, n)
@@ -119,7 +120,7 @@ func hasKey(b *bbolt.Bucket, key []byte) bool {
 	return bytes.Equal(k, key)
 }
 
-// repairTopics gives every topic a complete bucket and both copies of its record.
+// repairTopics gives every topic a complete bucket and both copies of its metadata.
 func (rc *recovery) repairTopics() error {
 	rc.intactCursors, rc.wantCursors = map[*index.Topic]map[string]bool{}, map[*index.Topic]int{}
 	todo := slices.Clone(rc.restored)
@@ -170,7 +171,7 @@ func (rc *recovery) repairTopics() error {
 	return nil
 }
 
-// checkCursors notes whether cursors of t are lost or corrupt. b may be nil.
+// checkCursors records whether cursors of t are lost or corrupt. b may be nil.
 func (rc *recovery) checkCursors(t *index.Topic, b *bbolt.Bucket) {
 	intact, corrupt := map[string]bool{}, false
 	if b != nil {
@@ -184,7 +185,7 @@ func (rc *recovery) checkCursors(t *index.Topic, b *bbolt.Bucket) {
 	}
 }
 
-// completeTopic creates what is missing of a topic's bucket and writes its record.
+// completeTopic creates a topic's missing buckets and writes its metadata.
 func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
 	b, err := format.EnsureBucket(format.RootBucket(tx), format.BucketTopics, format.NumberKey(t.Number))
 	if err != nil {
@@ -236,8 +237,8 @@ func (rc *recovery) recoverLedgers() error {
 	return nil
 }
 
-// rejoinLedgers restores the invariant that a ledger with chunks in the journal lies in the
-// main file or in no file. Salvage breaks it by turning the main file into a volume.
+// rejoinLedgers restores the invariant that a ledger with blocks in the journal is assigned to the
+// main file or to no file. Salvage breaks it by turning the main file into a volume.
 func (rc *recovery) rejoinLedgers() error {
 	for t := range rc.store.table.Unflushed {
 		l, err := rc.store.loadLog(t)
@@ -263,8 +264,8 @@ func (rc *recovery) rejoinLedgers() error {
 	return nil
 }
 
-// auditRecent counts the loss in the main file, in the journal and in missing volumes. It
-// leaves intact volumes to their readers, which bounds the time that a start takes.
+// auditRecent counts the loss in the main file, in the journal and in missing volumes. Other
+// volumes are audited by their readers, which bounds the startup time.
 func (rc *recovery) auditRecent() error {
 	for _, t := range rc.store.table.Topics {
 		if t.QuarantineErr != nil {
@@ -286,8 +287,8 @@ func (rc *recovery) auditRecent() error {
 	return nil
 }
 
-// repairCatalog restores corrupt values from the mirror, brings the mirror up to date, and
-// notes the keys that have no intact copy.
+// repairCatalog restores corrupt values from the mirror, updates the mirror, and records the keys
+// that have no intact copy.
 func (rc *recovery) repairCatalog() error {
 	var restorable []string
 	err := rc.store.committer.update(func(g *commitBatch) error {
@@ -318,13 +319,13 @@ func (rc *recovery) repairCatalog() error {
 		err = rc.store.table.ViewMain(func(tx *bbolt.Tx) error { return rc.noteLostValues(tx, restorable) })
 	}
 	if err != nil {
-		return fmt.Errorf("repair values: %w", err)
+		return fmt.Errorf("repair catalog: %w", err)
 	}
 	return nil
 }
 
-// noteLostValues notes the keys that ScanValues skips: those without an intact copy, and those
-// of restorable that are still missing because their repair was not committed.
+// noteLostValues records the keys that ScanValues skips: those without an intact copy, and those in
+// restorable that are still missing because their repair was not committed.
 func (rc *recovery) noteLostValues(tx *bbolt.Tx, restorable []string) error {
 	note := func(key string) {
 		rc.store.loss.values = append(rc.store.loss.values, key)
@@ -344,9 +345,8 @@ func (rc *recovery) noteLostValues(tx *bbolt.Tx, restorable []string) error {
 	})
 }
 
-// salvage makes a new main file of what can be read from one that was set aside. The
-// entries stay where they are: the file serves as a volume under its new name. It
-// reports false when nothing can be had from it.
+// salvage copies the readable metadata of a file that was set aside to a new main file. The entries
+// stay in the old file, which becomes a volume. It reports false if no topic could be salvaged.
 func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 	f, err := os.Open(filepath.Join(rc.store.opts.Path, name))
 	if err != nil {
@@ -355,7 +355,7 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 	defer f.Close()
 	t, err := volume.OpenCorrupt(rc.store.table.Retrier.Reader(f))
 	if err != nil {
-		return false, nil // not even its root can be read
+		return false, nil // the root page is unreadable
 	}
 	t.LimitReads()
 	held, err := rc.volumeCandidates()
@@ -365,7 +365,7 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 	if f, err := volume.ReadVersion(t); err == nil && format.CheckVersion(f) != nil {
 		return false, nil
 	}
-	meta, _ := format.ReadStoreMeta(t.RootBucket().Bucket(format.BucketMeta)) // whatever is readable
+	meta, _ := format.ReadStoreMeta(t.RootBucket().Bucket(format.BucketMeta)) // best effort
 	rc.store.ids.LeaseEnd, rc.store.uptimeBase, rc.store.checkpointer.lsn = max(rc.store.ids.LeaseEnd, meta.Lease), meta.Uptime, meta.Checkpoint
 	var report salvage.Report
 	err = rc.store.allocator.buildMain(next, func(db *bbolt.DB) (err error) {
@@ -392,7 +392,7 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 	return true, nil
 }
 
-// volumeCandidates lists the files that may serve as volumes, the damaged one too.
+// volumeCandidates lists the files that may serve as volumes, including those set aside.
 func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 	names, err := os.ReadDir(rc.store.opts.Path)
 	held := map[uint64]*format.VolumeMeta{}
@@ -404,9 +404,8 @@ func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 	return slices.Collect(maps.Values(held)), err
 }
 
-// renewIncarnations gives every topic a new ledger and a new birth id, so that no id or index
-// that a lost state had handed out is used again. What a crash interrupts is done
-// again at the next start.
+// renewIncarnations gives every topic a new ledger and incarnation ID, so that no position or index
+// from a lost commit is reused. If it is interrupted, the next start repeats it.
 func (rc *recovery) renewIncarnations() error {
 	all := slices.Collect(maps.Values(rc.store.table.Topics))
 	err := rc.store.committer.update(func(g *commitBatch) error {
@@ -425,13 +424,12 @@ func (rc *recovery) renewIncarnations() error {
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("give new birth ids: %w", err)
+		return fmt.Errorf("renew incarnation IDs: %w", err)
 	}
 	return nil
 }
 
-// renewBatch does so for some topics in one transaction. A topic that is damaged stays as
-// it is, and takes no changes.
+// renewBatch renews some topics in one transaction. A corrupt topic is quarantined instead.
 func (rc *recovery) renewBatch(batch []*index.Topic) error {
 	return rc.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **index.Topic) error {
 		for _, t := range batch {
@@ -461,9 +459,9 @@ func (g *commitBatch) renewIncarnation(t *index.Topic) error {
 	return err
 }
 
-// renewIdentity gives topics new ids where the old ones may not go on: something may be missing, or
-// the directory is a copy, whose original may have gone on. A copy on a full disk waits for its
-// next start with that.
+// renewIdentity renews the incarnation IDs if confirmed commits may be missing, or if the directory
+// is a copy whose original may still be in use. For a copy on a full disk, this is postponed to the
+// next start.
 func (rc *recovery) renewIdentity() error {
 	damaged := rc.store.mayHaveLostCommits
 	var commit func()
@@ -482,12 +480,12 @@ func (rc *recovery) renewIdentity() error {
 		return err
 	case err == nil:
 		commit()
-		rc.store.logger().Warn("data directory is a copy: its topics go on under new ids, so that nothing takes it for the original", "path", rc.store.opts.Path)
+		rc.store.logger().Warn("data directory is a copy; its topics have new incarnation IDs to distinguish them from the original", "path", rc.store.opts.Path)
 	case damaged || !vfs.IsFull(err):
 		return err
 	default:
 		rc.store.copied = false
-		rc.store.logger().Warn("data directory is a copy, and goes on under the ids of the original: the disk is too full for new ones", "path", rc.store.opts.Path)
+		rc.store.logger().Warn("data directory is a copy, but keeps the original's incarnation IDs because the disk is too full to renew them", "path", rc.store.opts.Path)
 	}
 	return nil
 }

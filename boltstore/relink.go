@@ -18,12 +18,12 @@ import (
 	"wayside/edge"
 )
 
-// Each ledger's span records the index of its first message, so lost ledger metadata shows
-// as a jump in the indexes between two neighbors. relinkLedgers fills such a hole with the
-// ledgers whose chunks it finds in any file or in the journal. A placeholder ledger without
-// chunks stands for the rest: readers get it as lost, and the uplink reports it as a gap.
+// A ledger's metadata includes the index of its first message, so lost metadata shows as a jump in
+// the indexes between two neighbors. relinkLedgers fills such a gap with the ledgers whose blocks
+// it finds in any file or in the journal. A placeholder ledger without blocks represents the rest:
+// readers see it as lost, and the uplink reports it as a gap.
 
-// relinkLedgers repairs the ledger list of every topic that has a hole.
+// relinkLedgers repairs every ledger list that has a gap.
 func (rc *recovery) relinkLedgers() (err error) {
 	var files []*volume.File
 	defer func() {
@@ -130,7 +130,7 @@ func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, file
 				if err != nil && !errors.Is(err, edge.ErrCorrupt) {
 					return err
 				}
-				// After an interrupted move, two files have chunks of the same ledger.
+				// After an interrupted relocation, two files have blocks of the same ledger.
 				if other := found[id]; l.Entries > 0 && (other == nil || other.Entries <= l.Entries) {
 					found[id] = l
 				}
@@ -168,7 +168,7 @@ func belongsToOther(tree *boltfile.File, t *index.Topic) bool {
 	return err == nil && !identity.SameLineage(meta.Incarnation, t.Meta.Incarnation)
 }
 
-// replaceLedgers replaces the ledger list of t. The last place is the open ledger.
+// replaceLedgers replaces the ledger list of t. The last element is the open ledger.
 func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, files []*volume.File) error {
 	rc.store.allocator.tryReserve(int64(len(list)) * boltfile.PageSize)
 	return rc.store.committer.update(func(g *commitBatch) error {
@@ -214,7 +214,7 @@ func (rc *recovery) recountVolumes() error {
 	rc.countLedgers(counted)
 	for n, v := range counted {
 		if v.Ledgers == 0 && rc.store.loss.uncounted && v.Name == format.FileName(n) && rc.store.table.Files.Get(n) != nil {
-			// The file may hold entries of a topic whose record is lost.
+			// The file may hold entries of a topic whose metadata is lost.
 			if _, err := rc.setAside(n); err != nil {
 				return err
 			}

@@ -15,18 +15,19 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// RepairReport is what salvaging a directory did.
+// RepairReport is the result of [Repair].
 type RepairReport struct {
-	Notes     []string       // what happened to the files
-	Remaining []fsck.Finding // what a check says behind it, notes left out
+	Notes     []string       // repairs and losses
+	Remaining []fsck.Finding // problems that the final check found, at most 1,000
 	Check     fsck.CheckReport
 }
 
-// Repair does with the directory of a stopped store what a start does with a damaged
-// one: files that cannot be served are set aside, what can be read of them is kept, the
-// journal is replayed. A directory that is not damaged so is left as it is. Copies of the
-// journal's files stay beside those that are set aside. tell counts the entries of the
-// check at the end; how long the mending before it takes is not known.
+// Repair runs the recovery of [Open] on the directory of a stopped store and then checks it.
+// Recovery sets corrupt files aside, salvages their readable data and replays the journal. A
+// directory with nothing to repair is not modified. If the main file is corrupt, Repair first keeps
+// a copy of the journal.
+//
+// progress counts the entries of the final check only.
 func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out RepairReport, err error) {
 	mends := false
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
@@ -36,7 +37,7 @@ func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out Repa
 		}
 		kept, err := keepJournal(dir)
 		if len(kept) > 0 {
-			out.Notes = append(out.Notes, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), format.SetAsideMark))
+			out.Notes = append(out.Notes, fmt.Sprintf("%d journal files were copied to *%s*", len(kept), format.SetAsideMark))
 		}
 		return err
 	})
@@ -52,11 +53,11 @@ func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out Repa
 		}
 	}
 	if err != nil {
-		return out, fmt.Errorf("salvage store: %w", err)
+		return out, fmt.Errorf("repair store: %w", err)
 	}
 	i, err := fsck.Inspect(dir)
 	if err != nil {
-		return out, fmt.Errorf("check what was salvaged: %w", err)
+		return out, fmt.Errorf("check repaired store: %w", err)
 	}
 	i.Progress = progress
 	out.Check, err = i.Check(func(f fsck.Finding) {
@@ -67,11 +68,11 @@ func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out Repa
 	return out, errors.Join(err, i.Close())
 }
 
-// maxRemaining bounds the findings that are kept.
+// maxRemaining limits the length of RepairReport.Remaining.
 const maxRemaining = 1000
 
-// keepJournal copies the files of the journal under names that no start looks at: what
-// they hold of topics whose names are lost goes with the first start.
+// copyJournal copies the journal segments to names that Open ignores. Recovery discards the records
+// of topics whose names are lost.
 func keepJournal(dir string) (names []string, err error) {
 	mark := format.SetAsideMark + time.Now().UTC().Format("20060102T150405")
 	list, err := os.ReadDir(dir)

@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// topicsPerTx is the number of topics that one transaction carries over.
+	// topicsPerTx is the number of topics that rotation and recovery write in one transaction.
 	topicsPerTx = 200
 
-	// bytesPerTopic is what a topic is expected to take in a new main file.
+	// bytesPerTopic estimates the size of a topic's metadata in a new main file.
 	bytesPerTopic = 2 << 10
 )
 
-// rotateIfDue turns the main file over when the next appends would make it larger
-// than a volume is to be and it is full of data that lives.
+// rotateIfDue rotates the main file if need more bytes would make it exceed VolumeBytes and it has
+// few free pages.
 func (a *allocator) rotateIfDue(need int64) error {
 	p := &a.space
 	size := a.store.opts.VolumeBytes
@@ -36,20 +36,20 @@ func (a *allocator) rotateIfDue(need int64) error {
 		return nil
 	}
 	if c := a.store.reclaimer.pass; c != nil && c.relocation != nil && c.relocation.nextEntry > 0 {
-		return nil // a ledger lies in one file
+		return nil // a ledger must not span two files
 	}
 	if a.store.table.PartlyFlushed() != nil {
-		a.store.checkpointer.rotationPending = true // first what belongs to its ledgers comes in
+		a.store.checkpointer.rotationPending = true // flush the rest of those ledgers first
 		return nil
 	}
 	if err := a.rotate(); err != nil {
-		return fmt.Errorf("turn main file over: %w", err)
+		return fmt.Errorf("rotate main file: %w", err)
 	}
 	return nil
 }
 
-// rotate makes the main file a read-only volume. A new main file starts with all
-// that is not entries; its rename is the moment at which it counts.
+// rotate turns the main file into a read-only volume. The new main file starts with a copy of
+// everything except the entries. Its rename is the commit point.
 func (a *allocator) rotate() error {
 	old := a.store.main
 	next := old.Number + 1
@@ -57,7 +57,7 @@ func (a *allocator) rotate() error {
 	err := a.buildMain(next, func(db *bbolt.DB) error { return a.copyMetadata(&c, db) })
 	if err != nil {
 		if vfs.IsFull(err) {
-			return nil // goes on in the old one as long as that has room
+			return nil // keep using the old file while it has room
 		}
 		return err
 	}
@@ -69,12 +69,12 @@ func (a *allocator) rotate() error {
 	a.store.volumes[old.Number] = &c.volume
 	a.store.reclaimer.purging, a.store.reclaimer.pass = false, nil
 	a.store.table.Files.Put(f, true)
-	a.store.logger().Info("main file becomes a volume, a new one takes its place", "volume", format.FileName(old.Number), "main", format.FileName(next))
+	a.store.logger().Info("rotated the main file", "volume", format.FileName(old.Number), "main", format.FileName(next))
 	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))
 }
 
-// abortRotation takes a new main file away that could not be opened. If that fails too, two
-// files would both be the main one: nothing is changed any more until a restart.
+// abortRotation deletes a new main file that could not be opened. If that fails too, there would be
+// two main files, so the store rejects changes until a restart.
 func (a *allocator) abortRotation(f *volume.File, cause error) error {
 	err := errors.Join(f.Close(), os.Remove(f.Path), vfs.SyncDir(a.store.opts.Path))
 	if err == nil {
@@ -88,23 +88,23 @@ func (a *allocator) abortRotation(f *volume.File, cause error) error {
 	return cause
 }
 
-// closeAsVolume closes the writing handle of what is a volume now, and gives the space
-// behind its last page back. The next reader opens it read-only.
+// closeAsVolume closes the former main file and truncates its preallocated tail. The next reader
+// opens it read-only.
 func (a *allocator) closeAsVolume(f *volume.File, high int64) error {
 	if err := f.Close(); err != nil {
 		return fmt.Errorf("close volume: %w", err)
 	}
 	if err := os.Truncate(f.Path, high); err != nil {
-		return fmt.Errorf("cut volume: %w", err)
+		return fmt.Errorf("truncate volume: %w", err)
 	}
 	f.Size.Store(high)
 	return nil
 }
 
-// metadataCopier carries what is not entries from the main file into the one that follows.
+// metadataCopier copies everything except the entries to a new main file.
 type metadataCopier struct {
 	from   *volume.File
-	volume format.VolumeMeta // what from will be
+	volume format.VolumeMeta // metadata for the volume that the old file becomes
 }
 
 // copyMetadata fills a new main file.
@@ -127,7 +127,7 @@ func (a *allocator) copyMetadata(c *metadataCopier, db *bbolt.DB) error {
 	return db.Update(func(tx *bbolt.Tx) error { return a.writeStoreMeta(tx, list) })
 }
 
-// writeStoreMeta writes the store's numbers and the volumes that hold something.
+// writeStoreMeta fills the meta bucket of a new main file. It omits empty volumes.
 func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) error {
 	meta := tx.Bucket(format.BucketMeta)
 	for _, v := range volumes {
@@ -149,7 +149,7 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) e
 	return errors.Join(format.PutNumber(meta, format.KeyLease, a.store.ids.LeaseEnd), format.UnshareTopics(tx))
 }
 
-// copyCatalog copies the broker's small values.
+// copyCatalog copies the catalog and rebuilds its mirror.
 func (c *metadataCopier) copyCatalog(db *bbolt.DB) error {
 	return db.Update(func(tx *bbolt.Tx) error {
 		return c.from.View(func(old *bbolt.Tx) error {
@@ -186,8 +186,8 @@ func (c *metadataCopier) copyTopics(db *bbolt.DB, keys [][]byte) error {
 	})
 }
 
-// copyTopic copies one topic's record, and its bucket without the entries. A record that
-// is damaged has been reported when it was loaded, and ends here.
+// copyTopic copies a topic's metadata and its bucket without the blocks. It drops corrupt metadata,
+// which recovery has already reported.
 func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
 	v := old.Bucket(format.BucketTopicMeta).Get(key)
 	_, meta, err := format.DecodeTopicMeta(v)
@@ -216,7 +216,7 @@ func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
 	return format.PutTopicMeta(tx, n, bytes.Clone(v))
 }
 
-// copyTopic copies a topic's bucket but for its ledgers.
+// copyTopicBucket copies a topic's bucket without the blocks.
 func copyTopic(to, from *bbolt.Bucket) error {
 	return from.ForEach(func(k, v []byte) error {
 		if bytes.Equal(k, format.BucketBlocks) {
@@ -226,7 +226,7 @@ func copyTopic(to, from *bbolt.Bucket) error {
 	})
 }
 
-// copyBucket copies all of a bucket, nested ones too.
+// copyBucket copies a bucket recursively.
 func copyBucket(to, from *bbolt.Bucket) error {
 	return from.ForEach(func(k, v []byte) error { return copyKey(to, from, k, v) })
 }
@@ -242,7 +242,7 @@ func copyKey(to, from *bbolt.Bucket, k, v []byte) error {
 	return copyBucket(sub, from.Bucket(k))
 }
 
-// newMainBytes is what a new main file takes before anything is stored in it.
+// newMainBytes estimates the initial size of a new main file.
 func (a *allocator) newMainBytes() int64 {
 	return int64(len(a.store.table.Topics))*bytesPerTopic + a.space.reserve + a.space.step + minMainBytes
 }

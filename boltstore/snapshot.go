@@ -16,22 +16,22 @@ import (
 	"wayside/edge"
 )
 
-// A running store is backed up as it stands behind one commit. The committer holds it
-// still for one bounded step, in which it copies a small main file beside itself, opens
-// the volumes and pins the journal; a large main file becomes a volume first, so that
-// only what is not entries is left. All else is copied by whoever asked.
+// A backup of a running store is a snapshot between two commits. In one bounded step, the committer
+// pins the journal, copies the main file within the data directory and opens the volumes. A large
+// main file is rotated first, so that only metadata has to be copied. The caller of Backup then
+// copies the files to the target.
 
-// snapshotRequest is asked of the committer.
+// snapshotRequest asks the committer for a snapshot.
 type snapshotRequest struct {
 	b    *backup.Backup
 	done chan error // capacity 1
 }
 
 const (
-	// maxSnapshotMain is the largest main file, bytes in use, that one step copies, but for what
-	// its topics take.
+	// maxSnapshotMain is the maximum number of used bytes, excluding topic metadata, in a main file
+	// that is copied without rotation.
 	maxSnapshotMain = 8 << 20
-	// snapshotFileName is the copy of the main file in the directory, which a start removes.
+	// snapshotFileName names the temporary copy of the main file. Open deletes a leftover one.
 	snapshotFileName = format.FilePrefix + "frozen" + format.TempSuffix
 )
 
@@ -39,12 +39,13 @@ const (
 type snapshotter struct {
 	store *Store
 
-	request atomic.Pointer[snapshotRequest] // asked for, and not yet answered
-	mu      sync.Mutex                      // held as long as a backup is made
+	request atomic.Pointer[snapshotRequest] // pending request, or nil
+	mu      sync.Mutex                      // held for the duration of a backup
 }
 
-// Backup copies the store as it stands to target, as Inspection.Backup does. ErrBackupBusy
-// says that another one is under way.
+// Backup copies a consistent snapshot of the running store to target and blocks until it is
+// complete. rate limits the copy in bytes per second; 0 means no limit. Backup returns
+// [ErrBackupBusy] if another backup is in progress and [ErrTarget] if target cannot be used.
 func (s *Store) Backup(ctx context.Context, target string, rate int64, progress backup.Progress) error {
 	if !s.snapshotter.mu.TryLock() {
 		return ErrBackupBusy
@@ -79,14 +80,14 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 		err = b.Write()
 	}
 	err = errors.Join(err, b.Release())
-	s.queue.signal() // the journal's segments can go
+	s.queue.signal() // the pinned segments can now be released
 	if err != nil {
 		return fmt.Errorf("back up store: %w", err)
 	}
 	return nil
 }
 
-// take has the committer note what belongs to the backup.
+// take asks the committer to add a snapshot to b, and waits for it.
 func (s *snapshotter) take(ctx context.Context, b *backup.Backup) error {
 	f := &snapshotRequest{b: b, done: make(chan error, 1)}
 	s.request.Store(f)
@@ -100,10 +101,10 @@ func (s *snapshotter) take(ctx context.Context, b *backup.Backup) error {
 	if s.request.CompareAndSwap(f, nil) {
 		return errors.Join(context.Cause(ctx), edge.ErrClosing)
 	}
-	return errors.Join(<-f.done, context.Cause(ctx)) // it is being answered
+	return errors.Join(<-f.done, context.Cause(ctx)) // the committer has already taken the request
 }
 
-// step does one step towards what is asked, and reports whether there was one.
+// step runs one step of a pending request and reports whether there was one.
 func (s *snapshotter) step() bool {
 	f := s.request.Load()
 	if f == nil {
@@ -114,7 +115,7 @@ func (s *snapshotter) step() bool {
 		return true
 	}
 	if !s.request.CompareAndSwap(f, nil) {
-		return true // given up meanwhile
+		return true // canceled in the meantime
 	}
 	if err == nil {
 		err = s.pinFiles(f.b)
@@ -123,19 +124,19 @@ func (s *snapshotter) step() bool {
 	return true
 }
 
-// maxMainBytes is what the main file may have in use for one step.
+// maxMainBytes returns the maximum used size of a main file that one step copies.
 func (s *snapshotter) maxMainBytes() int64 {
 	return cmp.Or(s.store.opts.hooks.maxSnapshotMain, maxSnapshotMain) + int64(len(s.store.table.Topics))*bytesPerTopic
 }
 
-// shrinkMain makes a main file that is too large a volume, after what belongs to its
-// ledgers has come in from the journal.
+// shrinkMain runs one step toward rotating a main file that is too large to copy. ready reports
+// that the file is small enough.
 func (s *snapshotter) shrinkMain() (ready bool, err error) {
 	if s.store.allocator.space.used <= s.maxMainBytes() {
 		return true, nil
 	}
 	if c := s.store.reclaimer.pass; c != nil && c.relocation != nil && c.relocation.nextEntry > 0 {
-		s.store.reclaimer.step() // the ledger that is being moved comes in first
+		s.store.reclaimer.step() // finish relocating the current ledger first
 		return false, nil
 	}
 	if s.store.table.PartlyFlushed() != nil {
@@ -148,26 +149,26 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 		return false, err
 	}
 	if s.store.main.Number == was || s.store.allocator.space.used > s.maxMainBytes() {
-		return false, fmt.Errorf("%w: the main file cannot be made small enough to be held still", edge.ErrStoreFull)
+		return false, fmt.Errorf("%w: the main file cannot be made small enough for a snapshot", edge.ErrStoreFull)
 	}
 	return true, nil
 }
 
-// pinFiles notes the files of a backup as they stand.
+// pinFiles adds the store's current files to b.
 func (s *snapshotter) pinFiles(b *backup.Backup) (err error) {
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, b.Release())
 		}
 	}()
-	b.AddJournal(s.store.table.Journal.Snapshot(), s.journalUrgent) // first: it is wanted again
+	b.AddJournal(s.store.table.Journal.Snapshot(), s.journalUrgent) // copied first, because it blocks segment recycling
 	if err := s.copyMain(b); err != nil {
 		return err
 	}
 	return b.AddVolumes(s.store.volumes)
 }
 
-// copyMain copies the main file in the directory: the target's disk may be slow.
+// copyMain copies the main file within the data directory, because the target may be slow.
 func (s *snapshotter) copyMain(b *backup.Backup) error {
 	path := filepath.Join(s.store.opts.Path, snapshotFileName)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -179,12 +180,13 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 	return err
 }
 
-// journalUrgent lets a backup copy the journal without regard to its rate while segments
-// have to go, and fails it before appends find no room: it is what holds them.
+// journalUrgent reports whether the backup should ignore its rate limit because the segments that
+// it pins are due for release. It fails the backup before those segments would cause appends to be
+// rejected.
 func (s *snapshotter) journalUrgent() (now bool, err error) {
 	used := s.store.table.Journal.UsedBytes()
 	if used > s.store.opts.JournalBytes+s.store.opts.JournalSegment {
-		return true, errors.New("the journal was needed again before it was copied: the target is slower than what is published, name another")
+		return true, errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
 	}
 	return used > s.store.opts.JournalBytes, nil
 }

@@ -35,7 +35,7 @@ type Store struct {
 	retains func(edge.TopicName) bool  // nil until Retain is called
 
 	// Statistics.
-	backlogBytes atomic.Int64 // backlog in bytes
+	backlogBytes atomic.Int64
 	commits      atomic.Int64
 	syncs        atomic.Int64
 	written      atomic.Int64 // bytes of entries
@@ -43,11 +43,11 @@ type Store struct {
 	loss         lossTable
 
 	// Set while the store opens, and constant afterwards.
-	recoveryNotes      []string // recovery notes
-	copied             bool     // the directory is a copy that has not been opened here before
-	mayHaveLostCommits bool     // confirmed commits may be lost, so IDs must not continue from the files
-	serving            bool     // opening has finished
-	uptimeBase         int64    // uptime of earlier runs, in seconds
+	recoveryNotes      []string
+	copied             bool  // the directory is a copy that has not been opened here before
+	mayHaveLostCommits bool  // confirmed commits may be lost, so IDs must not continue from the files
+	serving            bool  // opening has finished
+	uptimeBase         int64 // uptime of earlier runs, in seconds
 
 	// Owned by the committer's goroutine.
 	main         *volume.File
@@ -87,7 +87,7 @@ func (s *Store) Retain(keeps func(edge.TopicName) bool) {
 	s.retains = keeps
 }
 
-// retainsAcked reports whether what is acknowledged of a topic has to stay.
+// retainsAcked reports whether the acknowledged entries of a topic must be kept.
 func (s *Store) retainsAcked(name edge.TopicName) bool {
 	s.table.Mu.RLock()
 	retains := s.retains
@@ -114,13 +114,13 @@ func (s *Store) Stats() edge.StoreStats {
 	return st
 }
 
-// Close implements edge.Store. Reads that still run are waited for.
+// Close implements edge.Store. It waits for reads in progress.
 func (s *Store) Close() error {
 	if s.queue.close() {
 		close(s.closing)
 	}
 	<-s.done
-	s.snapshotter.mu.Lock() // none begins any more, since it is closing
+	s.snapshotter.mu.Lock() // wait for a running backup; no new one can start
 	defer s.snapshotter.mu.Unlock()
 	s.table.Mu.Lock()
 	defer s.table.Mu.Unlock()
@@ -135,13 +135,13 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Copied reports whether the directory was found to be a copy or a backup of another at this
-// start, the first one that it has had.
+// Copied reports whether this is the first start of a directory that was copied or restored from a
+// backup.
 func (s *Store) Copied() bool { return s.copied }
 
 func (s *Store) logger() *slog.Logger { return s.opts.Logger }
 
-// uptime counts the seconds that brokers have run on this store.
+// uptime returns the total number of seconds that brokers have run on this store.
 func (s *Store) uptime() int64 { return s.uptimeBase + int64(time.Since(s.started)/time.Second) }
 
 // newStore returns a store that has the directory's lock, but no open files.
@@ -165,5 +165,5 @@ var (
 	// ErrTarget reports a backup target that cannot be used.
 	ErrTarget = backup.ErrTarget
 	// ErrBackupBusy reports that another backup is in progress.
-	ErrBackupBusy = errors.New("another backup is under way")
+	ErrBackupBusy = errors.New("another backup is in progress")
 )

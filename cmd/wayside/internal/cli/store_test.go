@@ -94,7 +94,7 @@ func TestStoreDamaged(t *testing.T) {
 	for _, args := range [][]string{{"compact", dir}, {"backup", dir, "--to", filepath.Join(t.TempDir(), "b")}} {
 		run(t, "", append([]string{"store"}, args...)...).want(t, exit.Failure, "", "run wayside store repair first")
 	}
-	run(t, "", "store", "repair", dir).want(t, exit.OK, "is set aside as wayside-000001.damaged-", "")
+	run(t, "", "store", "repair", dir).want(t, exit.OK, "was set aside as wayside-000001.damaged-", "")
 	run(t, "", "store", "check", dir).want(t, exit.OK, "a damaged file was set aside: wayside-000001.damaged-", "")
 	b := serve(t, dir)
 	b.stop()
