@@ -151,17 +151,17 @@ func TestGoldenGapRecord(t *testing.T) {
 	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	o := r.up.opts
 	o.Clock = func() time.Time { return time.UnixMilli(1_800_000_000_000) }
-	r.restart(o)
-	if err := r.up.Pause(t.Context(), ""); err != nil {
-		t.Fatal(err)
-	}
 	for i := range 3 {
 		r.publishFixed("a", "k", fmt.Sprint(i))
 	}
+	// Without the route there is no forwarder that would hold a message and send it anyway.
+	withoutRoute := o
+	withoutRoute.Routes = nil
+	r.restart(withoutRoute)
 	if err := r.topic("a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.r"); err != nil {
 		t.Fatal(err)
 	}
-	r.resume()
+	r.restart(o)
 	wantGolden(t, r.cloud.frames(t, "wayside.gaps", 1), `
 producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
   sequence=2 key=persistent://public/default/a event=1800000000000 payload={"edge":"e","topic":"persistent://public/default/a","birth":"00112233445566a0","target":"persistent://public/default/out","from":0,"to":2,"messages":3,"bytes":93,"reason":"skipped"} map[]
