@@ -47,9 +47,9 @@ type allocator struct {
 	space          space
 }
 
-func (p *space) tail() int64 { return p.size - p.used }
+func (sp *space) tail() int64 { return sp.size - sp.used }
 
-func (p *space) available() int64 { return p.tail() + p.free }
+func (sp *space) available() int64 { return sp.tail() + sp.free }
 
 // measure updates the space accounting after a transaction.
 func (a *allocator) measure() error {
@@ -84,11 +84,11 @@ func (a *allocator) mainLimit() int64 {
 
 // fits reports whether need bytes can be written without using the reserve. If the file cannot
 // grow, a large freelist is assumed to have enough contiguous pages.
-func (p *space) fits(need int64, growable bool) bool {
-	if p.available()-need < p.reserve {
+func (sp *space) fits(need int64, growable bool) bool {
+	if sp.available()-need < sp.reserve {
 		return false
 	}
-	return p.tail() >= need || !growable && p.free >= 2*need
+	return sp.tail() >= need || !growable && sp.free >= 2*need
 }
 
 // reserve allocates space for the given number of entry bytes and topics. It returns
@@ -98,14 +98,14 @@ func (a *allocator) reserve(bytes, topics int64) error {
 	if err := a.rotateIfDue(need); err != nil {
 		return err
 	}
-	p := &a.space
-	if p.fits(need, true) {
+	sp := &a.space
+	if sp.fits(need, true) {
 		return nil
 	}
-	want := p.used + max(need, need+p.reserve-p.free) + p.step
+	want := sp.used + max(need, need+sp.reserve-sp.free) + sp.step
 	limit := a.mainLimit()
 	err := a.growTo(min(want, limit))
-	if p.fits(need, want <= limit && err == nil) {
+	if sp.fits(need, want <= limit && err == nil) {
 		return nil
 	}
 	if err != nil {
@@ -117,41 +117,41 @@ func (a *allocator) reserve(bytes, topics int64) error {
 // tryReserve grows the file if a metadata write might not find enough contiguous pages. If that
 // fails, the write uses the reserve.
 func (a *allocator) tryReserve(bytes int64) {
-	p := &a.space
+	sp := &a.space
 	need := bytes + commitPages*boltfile.PageSize
-	if p.tail() >= need || p.free >= p.reserve+2*need {
+	if sp.tail() >= need || sp.free >= sp.reserve+2*need {
 		return
 	}
-	if err := a.growTo(min(p.used+need+p.step, a.mainLimit())); err != nil {
+	if err := a.growTo(min(sp.used+need+sp.step, a.mainLimit())); err != nil {
 		a.store.logger().Debug("failed to grow the main file", "error", err)
 	}
 }
 
 // growTo extends the main file to size bytes, rounded down to whole pages.
 func (a *allocator) growTo(size int64) error {
-	p := &a.space
+	sp := &a.space
 	size = size / boltfile.PageSize * boltfile.PageSize
-	if size <= p.size {
+	if size <= sp.size {
 		return nil
 	}
-	if time.Now().Before(p.retryAt) {
+	if time.Now().Before(sp.retryAt) {
 		return fmt.Errorf("%w: the disk is full", edge.ErrStoreFull)
 	}
-	if st, err := p.handle.Stat(); err != nil {
+	if st, err := sp.handle.Stat(); err != nil {
 		return fmt.Errorf("grow main file: %w", err)
 	} else {
-		p.size = max(p.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never overwrite existing pages
+		sp.size = max(sp.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never overwrite existing pages
 	}
-	err := a.extend(p.handle, p.size, size)
-	if st, serr := p.handle.Stat(); serr == nil {
-		p.size = st.Size() / boltfile.PageSize * boltfile.PageSize
+	err := a.extend(sp.handle, sp.size, size)
+	if st, serr := sp.handle.Stat(); serr == nil {
+		sp.size = st.Size() / boltfile.PageSize * boltfile.PageSize
 	}
-	a.store.main.Size.Store(p.size)
-	a.store.main.DB.MaxSize = int(p.size) + boltfile.AllocSize
+	a.store.main.Size.Store(sp.size)
+	a.store.main.DB.MaxSize = int(sp.size) + boltfile.AllocSize
 	if err == nil {
 		return nil
 	}
-	p.retryAt = time.Now().Add(fullBackoff)
+	sp.retryAt = time.Now().Add(fullBackoff)
 	if vfs.IsFull(err) {
 		return fmt.Errorf("%w: %w", edge.ErrStoreFull, err)
 	}
@@ -161,15 +161,15 @@ func (a *allocator) growTo(size int64) error {
 // shrink truncates the preallocated tail of the main file to keep bytes and reports whether it
 // freed any space. bbolt never accesses pages above its high-water mark.
 func (a *allocator) shrink(keep int64) bool {
-	p := &a.space
-	size := max(p.used+keep, minMainBytes)
-	if p.size <= size || p.handle.Truncate(size) != nil {
+	sp := &a.space
+	size := max(sp.used+keep, minMainBytes)
+	if sp.size <= size || sp.handle.Truncate(size) != nil {
 		return false
 	}
-	p.size = size
+	sp.size = size
 	a.store.main.Size.Store(size)
 	a.store.main.DB.MaxSize = int(size) + boltfile.AllocSize
-	p.retryAt = time.Now().Add(fullBackoff)
+	sp.retryAt = time.Now().Add(fullBackoff)
 	return true
 }
 
@@ -183,12 +183,12 @@ func (a *allocator) extend(f *os.File, from, to int64) error {
 // preallocate grows the file by one step if both its tail and its freelist are small. It reports
 // whether the file grew.
 func (a *allocator) preallocate() bool {
-	p := &a.space
-	if p.tail() >= 2*p.step || p.free > p.step || time.Now().Before(p.retryAt) {
+	sp := &a.space
+	if sp.tail() >= 2*sp.step || sp.free > sp.step || time.Now().Before(sp.retryAt) {
 		return false
 	}
-	size := min(p.size+p.step, a.mainLimit(), a.store.opts.VolumeBytes+a.store.opts.VolumeBytes/4)
-	if size <= p.size {
+	size := min(sp.size+sp.step, a.mainLimit(), a.store.opts.VolumeBytes+a.store.opts.VolumeBytes/4)
+	if size <= sp.size {
 		return false
 	}
 	return a.growTo(size) == nil
@@ -275,8 +275,8 @@ func (a *allocator) finishMain(temp string) error {
 		return errors.Join(err, f.Close())
 	}
 	high := int64(metas[0].HighWater) * boltfile.PageSize
-	p := a.store.opts.space()
-	err = a.extend(f, high, max(high, minMainBytes)+p.reserve+p.step)
+	sp := a.store.opts.space()
+	err = a.extend(f, high, max(high, minMainBytes)+sp.reserve+sp.step)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -315,21 +315,21 @@ func (a *allocator) openMain(f *volume.File) error {
 
 // openHandle opens the second handle of the main file and resets the space accounting.
 func (a *allocator) openHandle(f *volume.File) error {
-	g, err := os.OpenFile(f.Path, os.O_RDWR, 0)
+	handle, err := os.OpenFile(f.Path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	st, err := g.Stat()
+	st, err := handle.Stat()
 	if err != nil {
-		return errors.Join(err, g.Close())
+		return errors.Join(err, handle.Close())
 	}
 	if a.space.handle != nil {
 		if err := a.space.handle.Close(); err != nil {
-			return errors.Join(err, g.Close())
+			return errors.Join(err, handle.Close())
 		}
 	}
 	a.space = a.store.opts.space()
-	a.space.handle, a.space.size = g, st.Size()/boltfile.PageSize*boltfile.PageSize
+	a.space.handle, a.space.size = handle, st.Size()/boltfile.PageSize*boltfile.PageSize
 	f.Size.Store(st.Size())
 	return nil
 }

@@ -36,17 +36,17 @@ type commitBatch struct {
 	dataBytes    int64 // size of the appended entries
 	checkpointed map[*index.Topic]bool
 	errNoSpace   error        // set if there is no space for appends
-	enlarged     int          // retries after growing the main file
+	growRetries  int          // retries after growing the main file
 	needsCommit  bool         // an operation has something to write
 	current      *index.Topic // topic to quarantine if a page is corrupt
 	changed      bool         // the transaction has changes
 	journaled    bool         // written to the journal instead of the main file
 
-	cursorAt  map[cursorID]int                // index into cursors
-	created   map[edge.TopicName]*index.Topic // a nil value marks a deleted topic
-	volumes   map[uint64]*format.VolumeMeta   // updated volume metadata
-	onCommit  []func()                        // run when the commit is durable, before the callbacks
-	onFailure []func()                        // run if the commit fails
+	cursorIndex map[cursorID]int                // index into cursors
+	created     map[edge.TopicName]*index.Topic // a nil value marks a deleted topic
+	volumes     map[uint64]*format.VolumeMeta   // updated volume metadata
+	onCommit    []func()                        // run when the commit is durable, before the callbacks
+	onFailure   []func()                        // run if the commit fails
 }
 
 func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch {
@@ -59,45 +59,45 @@ func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch 
 }
 
 // run commits the batch and passes each operation its result.
-func (g *commitBatch) run() {
-	g.prepare()
-	err := g.reserveSpace()
+func (cb *commitBatch) run() {
+	cb.prepare()
+	err := cb.reserveSpace()
 	if err == nil {
-		g.propagateFailures()
-		g.collectCursors()
+		cb.propagateFailures()
+		cb.collectCursors()
 		began := time.Now()
-		if err = g.write(); g.appends > 0 && g.store.opts.CommitDelay == 0 {
-			g.store.committer.delay.committed(g.appends, g.store.queue.queuedAppends(), began, time.Now())
+		if err = cb.write(); cb.appends > 0 && cb.store.opts.CommitDelay == 0 {
+			cb.store.committer.delay.committed(cb.appends, cb.store.queue.queuedAppends(), began, time.Now())
 		}
 	}
-	g.store.committer.dropLargePayload()
+	cb.store.committer.dropLargePayload()
 	if err != nil {
-		g.fail(err)
+		cb.fail(err)
 	}
-	for i, op := range g.ops {
-		op.finish(g.errs[i])
+	for i, op := range cb.ops {
+		op.finish(cb.errs[i])
 	}
 }
 
-func (g *commitBatch) prepare() {
-	g.piggybacked = slices.DeleteFunc(g.piggybacked, func(d dirtyCursor) bool { return d.log.closed })
-	for i, op := range g.ops {
-		if g.errs[i] = op.prepare(g); g.errs[i] == nil {
-			g.addSize(op)
+func (cb *commitBatch) prepare() {
+	cb.piggybacked = slices.DeleteFunc(cb.piggybacked, func(d dirtyCursor) bool { return d.log.closed })
+	for i, op := range cb.ops {
+		if cb.errs[i] = op.prepare(cb); cb.errs[i] == nil {
+			cb.addSize(op)
 		}
 	}
-	for _, d := range g.piggybacked {
-		g.addCursorSave(d.log, d.name, d.state)
+	for _, d := range cb.piggybacked {
+		cb.addCursorSave(d.log, d.name, d.state)
 	}
 }
 
 // addSize adds the size of op to the batch's totals.
-func (g *commitBatch) addSize(op operation) {
+func (cb *commitBatch) addSize(op operation) {
 	if _, ok := op.(*appendOp); ok {
-		g.appendBytes += op.size()
-		g.appends++
+		cb.appendBytes += op.size()
+		cb.appends++
 	} else {
-		g.otherBytes += op.size()
+		cb.otherBytes += op.size()
 	}
 }
 
@@ -110,45 +110,45 @@ const maxStepsWhenFull = 16
 
 // reserveSpace allocates space for the batch, or sets errNoSpace to reject its appends. Other
 // operations may use the reserve.
-func (g *commitBatch) reserveSpace() error {
-	if !g.needsCommit && len(g.cursors) == 0 {
+func (cb *commitBatch) reserveSpace() error {
+	if !cb.needsCommit && len(cb.cursors) == 0 {
 		return nil
 	}
-	if err := g.store.committer.failure(); err != nil {
+	if err := cb.store.committer.failure(); err != nil {
 		return err
 	}
-	if err := g.store.committer.checkNotUnlinked(); err != nil {
+	if err := cb.store.committer.checkNotUnlinked(); err != nil {
 		return err
 	}
-	if g.journaled {
-		if g.errNoSpace = g.store.checkpointer.reserveJournal(g.appendBytes); g.errNoSpace != nil {
-			g.store.reclaimer.expedite()
+	if cb.journaled {
+		if cb.errNoSpace = cb.store.checkpointer.reserveJournal(cb.appendBytes); cb.errNoSpace != nil {
+			cb.store.reclaimer.expedite()
 		}
 		return nil
 	}
-	g.store.allocator.tryReserve(int64(g.otherBytes))
+	cb.store.allocator.tryReserve(int64(cb.otherBytes))
 	return nil
 }
 
 // propagateFailures preserves the order of appends: after a failed append, all appends and barriers
 // of that log fail until the next Recover.
-func (g *commitBatch) propagateFailures() {
-	for i, op := range g.ops {
-		if g.errs[i] != nil {
+func (cb *commitBatch) propagateFailures() {
+	for i, op := range cb.ops {
+		if cb.errs[i] != nil {
 			continue
 		}
 		switch op := op.(type) {
 		case *appendOp:
-			g.errs[i] = op.topicLog.failed
-			if g.errs[i] == nil && g.errNoSpace != nil {
-				g.errs[i] = fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, g.errNoSpace)
-				op.topicLog.fail(g.errNoSpace)
+			cb.errs[i] = op.topicLog.failed
+			if cb.errs[i] == nil && cb.errNoSpace != nil {
+				cb.errs[i] = fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, cb.errNoSpace)
+				op.topicLog.fail(cb.errNoSpace)
 			}
 		case *barrierOp:
 			if op.recover {
 				op.topicLog.failed = nil
 			}
-			g.errs[i] = op.topicLog.failed
+			cb.errs[i] = op.topicLog.failed
 		}
 	}
 }
@@ -159,7 +159,7 @@ func (l *topicLog) fail(cause error) {
 }
 
 // fail records the error of a failed commit as the result of its operations.
-func (g *commitBatch) fail(cause error) {
+func (cb *commitBatch) fail(cause error) {
 	switch {
 	case errors.Is(cause, edge.ErrStoreFull):
 	case vfs.IsFull(cause):
@@ -167,45 +167,45 @@ func (g *commitBatch) fail(cause error) {
 	default:
 		cause = fmt.Errorf("%w: %w", edge.ErrStorage, cause)
 	}
-	for _, undo := range g.onFailure {
+	for _, undo := range cb.onFailure {
 		undo()
 	}
-	for i, op := range g.ops {
-		if g.errs[i] != nil {
+	for i, op := range cb.ops {
+		if cb.errs[i] != nil {
 			continue
 		}
 		switch op := op.(type) {
 		case *appendOp:
-			g.errs[i] = cause
+			cb.errs[i] = cause
 			op.topicLog.fail(cause)
 		case *barrierOp:
-			g.errs[i] = op.topicLog.failed
+			cb.errs[i] = op.topicLog.failed
 			if op.recover {
-				g.errs[i], op.topicLog.failed = nil, nil
+				cb.errs[i], op.topicLog.failed = nil, nil
 			}
 		case *openOp:
-			g.errs[i] = op.openReadOnly(cause)
+			cb.errs[i] = op.openReadOnly(cause)
 		default:
-			g.errs[i] = cause
+			cb.errs[i] = cause
 		}
 	}
-	g.store.queue.requeue(g.piggybacked)
+	cb.store.queue.requeue(cb.piggybacked)
 }
 
 // write applies the operations and commits them.
-func (g *commitBatch) write() error {
-	if !g.needsCommit && len(g.cursors) == 0 {
+func (cb *commitBatch) write() error {
+	if !cb.needsCommit && len(cb.cursors) == 0 {
 		return nil
 	}
-	if why := g.store.opts.hooks.refuse; why != nil && why.Load() != nil {
-		return *why.Load()
+	if injected := cb.store.opts.hooks.failBatch; injected != nil && injected.Load() != nil {
+		return *injected.Load()
 	}
-	if g.journaled {
-		return g.writeJournal()
+	if cb.journaled {
+		return cb.writeJournal()
 	}
 	for {
-		err := g.attempt()
-		if err == nil || !g.quarantineAndRetry(err) && !g.growAndRetry(err) {
+		err := cb.attempt()
+		if err == nil || !cb.quarantineAndRetry(err) && !cb.growAndRetry(err) {
 			return err
 		}
 	}
@@ -213,41 +213,41 @@ func (g *commitBatch) write() error {
 
 // growAndRetry grows the main file after a transaction needed more space than estimated. It reports
 // whether the batch can be retried.
-func (g *commitBatch) growAndRetry(err error) bool {
-	p := &g.store.allocator.space
-	if !errors.Is(err, errNoContiguousSpace) || g.enlarged >= maxGrowRetries {
+func (cb *commitBatch) growAndRetry(err error) bool {
+	sp := &cb.store.allocator.space
+	if !errors.Is(err, errNoContiguousSpace) || cb.growRetries >= maxGrowRetries {
 		return false
 	}
-	g.enlarged++
-	size := p.size + max(p.step, int64(g.otherBytes))<<g.enlarged
-	if err := g.store.allocator.growTo(min(size, g.store.allocator.mainLimit())); err != nil || p.tail() < p.step {
+	cb.growRetries++
+	size := sp.size + max(sp.step, int64(cb.otherBytes))<<cb.growRetries
+	if err := cb.store.allocator.growTo(min(size, cb.store.allocator.mainLimit())); err != nil || sp.tail() < sp.step {
 		return false
 	}
-	g.reset()
+	cb.reset()
 	return true
 }
 
 // maxGrowRetries limits how often a batch is retried after growing the main file.
 const maxGrowRetries = 4
 
-func (g *commitBatch) attempt() error {
-	if err := g.begin(); err != nil {
+func (cb *commitBatch) attempt() error {
+	if err := cb.begin(); err != nil {
 		return err
 	}
-	err := g.store.table.Retrier.Classify(boltfile.CatchTxFaults(g.tx, g.apply))
-	if err != nil || !g.changed {
-		return joinRollback(err, g.tx)
+	err := cb.store.table.Retrier.Classify(boltfile.CatchTxFaults(cb.tx, cb.apply))
+	if err != nil || !cb.changed {
+		return joinRollback(err, cb.tx)
 	}
-	g.current = nil
-	if err := g.store.committer.commit(g.tx); err != nil {
+	cb.current = nil
+	if err := cb.store.committer.commit(cb.tx); err != nil {
 		return err
 	}
-	g.publish()
+	cb.publish()
 	return nil
 }
 
-func (g *commitBatch) begin() (err error) {
-	g.tx, err = g.store.main.DB.Begin(true)
+func (cb *commitBatch) begin() (err error) {
+	cb.tx, err = cb.store.main.DB.Begin(true)
 	if err != nil {
 		return fmt.Errorf("begin transaction: %w", err)
 	}
@@ -270,46 +270,46 @@ func (c *committer) dropLargePayload() {
 }
 
 // applyAll applies the operations that have not been rejected.
-func (g *commitBatch) applyAll() error {
-	for i, op := range g.ops {
-		if g.errs[i] != nil {
+func (cb *commitBatch) applyAll() error {
+	for i, op := range cb.ops {
+		if cb.errs[i] != nil {
 			continue
 		}
-		if err := op.apply(g); err != nil {
+		if err := op.apply(cb); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (g *commitBatch) apply() error {
-	if err := g.applyAll(); err != nil {
+func (cb *commitBatch) apply() error {
+	if err := cb.applyAll(); err != nil {
 		return err
 	}
-	for _, t := range g.deltas {
-		if err := g.writeDelta(t); err != nil {
+	for _, t := range cb.deltas {
+		if err := cb.writeDelta(t); err != nil {
 			return err
 		}
 	}
-	if err := g.writeVolumes(); err != nil {
+	if err := cb.writeVolumes(); err != nil {
 		return err
 	}
-	if g.changed {
-		return g.store.committer.writeMeta(g.tx)
+	if cb.changed {
+		return cb.store.committer.writeMeta(cb.tx)
 	}
 	return nil
 }
 
 // publish makes the committed state visible to readers.
-func (g *commitBatch) publish() {
-	s := g.store
+func (cb *commitBatch) publish() {
+	s := cb.store
 	s.table.Mu.Lock()
-	for _, t := range g.deltas {
-		was := s.table.Topics[t.topic.Name] == t.topic
-		s.activeTopics += t.activeAfter() - boolToInt(was && t.topic.Meta.Open.Info.Entries() > 0)
-		s.backlogBytes.Add(t.backlogAfter() - t.topic.Meta.BacklogBytes*boolToInt(was))
+	for _, t := range cb.deltas {
+		existed := s.table.Topics[t.topic.Name] == t.topic
+		s.activeTopics += t.activeAfter() - boolToInt(existed && t.topic.Meta.Open.Info.Entries() > 0)
+		s.backlogBytes.Add(t.backlogAfter() - t.topic.Meta.BacklogBytes*boolToInt(existed))
 		t.topic.Meta = t.meta
-		g.applyToDirty(t)
+		cb.applyToDirty(t)
 		if t.flushedRefs > 0 {
 			s.table.DropJournalRefs(t.topic, t.flushedRefs)
 		}
@@ -322,15 +322,15 @@ func (g *commitBatch) publish() {
 		}
 	}
 	s.table.Mu.Unlock()
-	for _, t := range g.deltas {
+	for _, t := range cb.deltas {
 		t.publishView()
 	}
-	s.written.Add(g.dataBytes)
-	for _, fn := range g.onCommit {
+	s.written.Add(cb.dataBytes)
+	for _, fn := range cb.onCommit {
 		fn()
 	}
-	if slices.ContainsFunc(g.deltas, func(w *topicDelta) bool { return w.deleted }) {
-		g.journalDeletions()
+	if slices.ContainsFunc(cb.deltas, func(td *topicDelta) bool { return td.deleted }) {
+		cb.journalDeletions()
 	}
 }
 
@@ -360,25 +360,25 @@ type topicDelta struct {
 }
 
 // delta returns the batch's state for t, creating it if necessary.
-func (g *commitBatch) delta(t *index.Topic) *topicDelta {
-	g.current = t
-	if w := g.byTopic[t]; w != nil {
-		return w
+func (cb *commitBatch) delta(t *index.Topic) *topicDelta {
+	cb.current = t
+	if td := cb.byTopic[t]; td != nil {
+		return td
 	}
-	w := &topicDelta{topic: t, log: g.store.logs[t], meta: t.Meta}
-	g.byTopic[t] = w
-	g.deltas = append(g.deltas, w)
-	g.changed = true
-	return w
+	td := &topicDelta{topic: t, log: cb.store.logs[t], meta: t.Meta}
+	cb.byTopic[t] = td
+	cb.deltas = append(cb.deltas, td)
+	cb.changed = true
+	return td
 }
 
 // closedLedgers returns the closed ledgers as of this point in the batch. The caller may modify the
 // slice.
-func (w *topicDelta) closedLedgers() []format.LedgerMeta {
-	if w.closedChanged {
-		return w.closed
+func (td *topicDelta) closedLedgers() []format.LedgerMeta {
+	if td.closedChanged {
+		return td.closed
 	}
-	v := w.log.CurrentView()
+	v := td.log.CurrentView()
 	list := make([]format.LedgerMeta, len(v.Locations), len(v.Locations)+1)
 	for i := range list {
 		list[i] = v.ClosedLedger(i)
@@ -386,31 +386,31 @@ func (w *topicDelta) closedLedgers() []format.LedgerMeta {
 	return list
 }
 
-func (w *topicDelta) setClosed(list []format.LedgerMeta) {
-	w.closed, w.closedChanged = list, true
-	w.meta.ClosedLedgers = len(list)
-	w.meta.TrimmedTotals = format.Totals{w.meta.Open.Info.EntriesBefore, w.meta.Open.Info.MessagesBefore, w.meta.Open.Info.BytesBefore}
-	w.meta.LastClosed = edge.Position{}
+func (td *topicDelta) setClosed(list []format.LedgerMeta) {
+	td.closed, td.closedChanged = list, true
+	td.meta.ClosedLedgers = len(list)
+	td.meta.TrimmedTotals = format.Totals{td.meta.Open.Info.EntriesBefore, td.meta.Open.Info.MessagesBefore, td.meta.Open.Info.BytesBefore}
+	td.meta.LastClosed = edge.Position{}
 	if len(list) > 0 {
 		s := list[0].Info
-		w.meta.TrimmedTotals = format.Totals{s.EntriesBefore, s.MessagesBefore, s.BytesBefore}
-		w.meta.LastClosed = list[len(list)-1].Info.End()
+		td.meta.TrimmedTotals = format.Totals{s.EntriesBefore, s.MessagesBefore, s.BytesBefore}
+		td.meta.LastClosed = list[len(list)-1].Info.End()
 	}
 }
 
 // cursorMarks returns the mark-delete positions as of this point in the batch. The caller may
 // modify the slice.
-func (w *topicDelta) cursorMarks() []format.CursorMark {
-	if !w.marksChanged {
-		w.marks, w.marksChanged = slices.Clone(w.log.marks), true
+func (td *topicDelta) cursorMarks() []format.CursorMark {
+	if !td.marksChanged {
+		td.marks, td.marksChanged = slices.Clone(td.log.marks), true
 	}
-	return w.marks
+	return td.marks
 }
 
 // bucket returns the bucket of t, or edge.ErrCorrupt if it is missing.
-func (g *commitBatch) bucket(t *index.Topic) (*bbolt.Bucket, error) {
-	g.current = t
-	b := format.TopicBucket(g.tx, t.Number)
+func (cb *commitBatch) bucket(t *index.Topic) (*bbolt.Bucket, error) {
+	cb.current = t
+	b := format.TopicBucket(cb.tx, t.Number)
 	if b == nil {
 		return nil, fmt.Errorf("topic %s has no bucket: %w", t.Name, edge.ErrCorrupt)
 	}
@@ -418,108 +418,108 @@ func (g *commitBatch) bucket(t *index.Topic) (*bbolt.Bucket, error) {
 }
 
 // roll closes the open ledger and starts a new one.
-func (g *commitBatch) roll(w *topicDelta) error {
-	g.journalBlocks(w)
-	old := w.meta.Open
-	id, err := g.store.ids.Next()
+func (cb *commitBatch) roll(td *topicDelta) error {
+	cb.journalBlocks(td)
+	old := td.meta.Open
+	id, err := cb.store.ids.Next()
 	if err != nil {
 		return err
 	}
-	list := append(w.closedLedgers(), old)
-	w.meta.Open = old.Next(id, g.now)
-	w.setClosed(list)
-	if g.journaled {
-		g.journalRoll(w, old, id)
+	list := append(td.closedLedgers(), old)
+	td.meta.Open = old.Next(id, cb.now)
+	td.setClosed(list)
+	if cb.journaled {
+		cb.journalRoll(td, old, id)
 		return nil
 	}
-	b, err := g.bucket(w.topic)
+	b, err := cb.bucket(td.topic)
 	if err != nil {
 		return err
 	}
-	return format.PutLedger(b, w.topic.Number, &old)
+	return format.PutLedger(b, td.topic.Number, &old)
 }
 
 // writeDelta writes a topic's dirty state and metadata to the transaction.
-func (g *commitBatch) writeDelta(w *topicDelta) error {
-	if w.deleted {
+func (cb *commitBatch) writeDelta(td *topicDelta) error {
+	if td.deleted {
 		return nil
 	}
-	g.current = w.topic
-	if err := g.writeDirtyState(w.topic); err != nil { // the metadata depends on it
+	cb.current = td.topic
+	if err := cb.writeDirtyState(td.topic); err != nil { // the metadata depends on it
 		return err
 	}
-	w.meta.BacklogBytes = w.backlogBytes()
-	return g.writeTopicMeta(w)
+	td.meta.BacklogBytes = td.backlogBytes()
+	return cb.writeTopicMeta(td)
 }
 
-func (g *commitBatch) writeTopicMeta(w *topicDelta) error {
-	return format.PutTopicMeta(g.tx, w.topic.Number, w.meta.Encode(w.topic.Name))
+func (cb *commitBatch) writeTopicMeta(td *topicDelta) error {
+	return format.PutTopicMeta(cb.tx, td.topic.Number, td.meta.Encode(td.topic.Name))
 }
 
 // backlogBytes returns the size of the entries after the slowest cursor, or 0 if there is no
 // cursor.
-func (w *topicDelta) backlogBytes() int64 {
-	if w.marksChanged {
-		w.meta.Cursors, w.meta.Slowest = len(w.marks), format.SlowestMark(w.marks)
+func (td *topicDelta) backlogBytes() int64 {
+	if td.marksChanged {
+		td.meta.Cursors, td.meta.Slowest = len(td.marks), format.SlowestMark(td.marks)
 	}
 	switch {
-	case w.meta.Cursors == 0:
+	case td.meta.Cursors == 0:
 		return 0
-	case w.log == nil:
-		return w.meta.BacklogBytes
+	case td.log == nil:
+		return td.meta.BacklogBytes
 	}
-	spans := edge.LedgerList{Open: w.meta.Open.Info}
-	if w.closedChanged {
-		for i := range w.closed {
-			spans.Closed = append(spans.Closed, w.closed[i].Info)
+	ledgers := edge.LedgerList{Open: td.meta.Open.Info}
+	if td.closedChanged {
+		for i := range td.closed {
+			ledgers.Closed = append(ledgers.Closed, td.closed[i].Info)
 		}
 	} else {
-		spans.Closed = w.log.CurrentView().Ledgers.Closed
+		ledgers.Closed = td.log.CurrentView().Ledgers.Closed
 	}
-	return spans.BytesBetween(w.meta.Slowest, spans.End())
+	return ledgers.BytesBetween(td.meta.Slowest, ledgers.End())
 }
 
-func (w *topicDelta) backlogAfter() int64 {
-	if w.deleted {
+func (td *topicDelta) backlogAfter() int64 {
+	if td.deleted {
 		return 0
 	}
-	return w.meta.BacklogBytes
+	return td.meta.BacklogBytes
 }
 
-func (w *topicDelta) activeAfter() int64 {
-	return boolToInt(!w.deleted && w.meta.Open.Info.Entries() > 0)
+func (td *topicDelta) activeAfter() int64 {
+	return boolToInt(!td.deleted && td.meta.Open.Info.Entries() > 0)
 }
 
 // publishView updates the view that readers of the topic use.
-func (w *topicDelta) publishView() {
-	if w.log == nil || w.deleted || w.log.store.logs[w.topic] != w.log {
+func (td *topicDelta) publishView() {
+	if td.log == nil || td.deleted || td.log.store.logs[td.topic] != td.log {
 		return
 	}
-	if w.marksChanged {
-		w.log.marks = w.marks
-		w.log.store.queue.setLargeCursors(w.log, slices.ContainsFunc(w.marks, func(m format.CursorMark) bool { return m.Large }))
+	if td.marksChanged {
+		td.log.marks = td.marks
+		td.log.store.queue.setLargeCursors(td.log, slices.ContainsFunc(td.marks, func(m format.CursorMark) bool { return m.Large }))
 	}
-	if w.closedChanged {
-		w.log.SetView(w.closed, &w.meta)
+	if td.closedChanged {
+		td.log.SetView(td.closed, &td.meta)
 	} else {
-		w.log.AdvanceView(&w.meta)
+		td.log.AdvanceView(&td.meta)
 	}
 }
 
 // quarantineAndRetry quarantines the current topic if err reports corruption, so that it cannot
 // fail other topics in this or later batches. It reports whether the batch can be retried.
-func (g *commitBatch) quarantineAndRetry(err error) bool {
-	t := g.current
+func (cb *commitBatch) quarantineAndRetry(err error) bool {
+	t := cb.current
 	if t == nil || t.QuarantineErr != nil || !errors.Is(err, edge.ErrCorrupt) {
 		return false
 	}
-	g.store.committer.quarantine(t, err)
-	for i, op := range g.ops {
-		if g.errs[i] == nil && isOnTopic(op, t) {
-			g.errs[i] = t.QuarantineErr
+	cb.store.committer.quarantine(t, err)
+	for i, op := range cb.ops {
+		if cb.errs[i] == nil && isOnTopic(op, t) {
+			cb.errs[i] = t.QuarantineErr
 		}
 	}
-	g.reset()
+	cb.reset()
 	return true
 }
 
@@ -536,56 +536,56 @@ func isOnTopic(op operation, t *index.Topic) bool {
 }
 
 // reset discards the effects of a failed attempt.
-func (g *commitBatch) reset() {
-	for _, undo := range g.onFailure {
+func (cb *commitBatch) reset() {
+	for _, undo := range cb.onFailure {
 		undo()
 	}
-	g.onFailure, g.onCommit, g.deltas, g.volumes, g.checkpointed, g.dataBytes, g.changed = nil, nil, nil, nil, nil, 0, false
-	clear(g.byTopic)
-	clear(g.created)
+	cb.onFailure, cb.onCommit, cb.deltas, cb.volumes, cb.checkpointed, cb.dataBytes, cb.changed = nil, nil, nil, nil, nil, 0, false
+	clear(cb.byTopic)
+	clear(cb.created)
 }
 
 // loadDelta is like delta, but loads a temporary log if t is not open. It also writes the topic's
 // dirty state, which a later checkpoint would otherwise write over the batch's changes.
-func (g *commitBatch) loadDelta(t *index.Topic) (*topicDelta, error) {
-	w := g.delta(t)
-	if err := g.writeDirtyState(t); err != nil {
+func (cb *commitBatch) loadDelta(t *index.Topic) (*topicDelta, error) {
+	td := cb.delta(t)
+	if err := cb.writeDirtyState(t); err != nil {
 		return nil, err
 	}
-	if w.log == nil {
-		log, err := g.loadLog(t)
+	if td.log == nil {
+		log, err := cb.loadLog(t)
 		if err != nil {
 			return nil, err
 		}
-		w.log = log
+		td.log = log
 	}
-	return w, nil
+	return td, nil
 }
 
 // removeFromVolume subtracts a ledger from its volume's totals. The volume is deleted once the
 // removal of its last ledger is durable.
-func (g *commitBatch) removeFromVolume(p *format.LedgerMeta) error {
-	v := g.store.volumes[p.File]
-	if v == nil || p.Info.Entries() == 0 {
+func (cb *commitBatch) removeFromVolume(lm *format.LedgerMeta) error {
+	v := cb.store.volumes[lm.File]
+	if v == nil || lm.Info.Entries() == 0 {
 		return nil
 	}
-	if g.volumes == nil {
-		g.volumes = map[uint64]*format.VolumeMeta{}
+	if cb.volumes == nil {
+		cb.volumes = map[uint64]*format.VolumeMeta{}
 	}
-	after := g.volumes[p.File]
+	after := cb.volumes[lm.File]
 	if after == nil {
 		after = &format.VolumeMeta{Number: v.Number, Name: v.Name, Ledgers: v.Ledgers, Bytes: v.Bytes}
-		g.volumes[p.File] = after
+		cb.volumes[lm.File] = after
 	}
 	after.Ledgers--
-	after.Bytes -= p.Info.Bytes
+	after.Bytes -= lm.Info.Bytes
 	return nil
 }
 
 // writeVolumes writes the volume metadata that the batch has changed.
-func (g *commitBatch) writeVolumes() error {
-	meta := g.tx.Bucket(format.BucketMeta)
-	for number, v := range g.volumes {
+func (cb *commitBatch) writeVolumes() error {
+	meta := cb.tx.Bucket(format.BucketMeta)
+	for number, v := range cb.volumes {
 		key := format.VolumeKey(number)
 		if v.Ledgers <= 0 {
 			if err := format.DeleteKey(meta, key); err != nil {
@@ -594,10 +594,10 @@ func (g *commitBatch) writeVolumes() error {
 		} else if err := format.PutValue(meta, key, v.Encode()); err != nil {
 			return err
 		}
-		g.onCommit = append(g.onCommit, func() {
-			g.store.volumes[number] = v
-			if err := g.store.reclaimer.dropIfEmpty(v); err != nil {
-				g.store.logger().Warn("failed to delete an empty volume", "error", err)
+		cb.onCommit = append(cb.onCommit, func() {
+			cb.store.volumes[number] = v
+			if err := cb.store.reclaimer.dropIfEmpty(v); err != nil {
+				cb.store.logger().Warn("failed to delete an empty volume", "error", err)
 			}
 		})
 	}

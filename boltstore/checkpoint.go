@@ -120,9 +120,9 @@ func (cp *checkpointer) checkpointAll() {
 
 // prepareSegment allocates the next segment if appending the given number of bytes would use the
 // space reserved for acknowledgements. It returns edge.ErrStoreFull if the disk is full.
-func (cp *checkpointer) prepareSegment(appends int) error {
+func (cp *checkpointer) prepareSegment(appendBytes int) error {
 	reserve := cp.store.opts.JournalSegment / 8
-	if cp.store.table.Journal.Available() >= int64(appends)+reserve {
+	if cp.store.table.Journal.Available() >= int64(appendBytes)+reserve {
 		return nil
 	}
 	err := cp.store.table.Journal.Prepare()
@@ -158,15 +158,15 @@ func (cp *checkpointer) refillReserve() {
 
 // reserveJournal makes room in the journal for the given number of appended bytes, or returns
 // edge.ErrStoreFull.
-func (cp *checkpointer) reserveJournal(appends int) error {
-	if appends == 0 {
+func (cp *checkpointer) reserveJournal(appendBytes int) error {
+	if appendBytes == 0 {
 		cp.refillReserve()
 		return nil
 	}
-	if err := cp.prepareSegment(appends); err != nil {
+	if err := cp.prepareSegment(appendBytes); err != nil {
 		return err
 	}
-	limit := cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appends))
+	limit := cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appendBytes))
 	for range maxStepsWhenFull {
 		if cp.store.table.Journal.UsedBytes() <= limit {
 			return nil
@@ -193,12 +193,12 @@ type checkpoint struct {
 }
 
 // onJournalAppend accounts for a record that was appended to the journal.
-func (cp *checkpointer) onJournalAppend(at journal.Offset, number uint64, bytes int) {
+func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int) {
 	if cp.dirtyBytes == 0 {
 		cp.dirtySince = time.Now()
 	}
 	cp.dirtyBytes += int64(bytes)
-	cp.store.table.LastLSN[at.Segment] = number
+	cp.store.table.LastLSN[at.Segment] = lsn
 }
 
 // checkpointStep writes the dirty state of up to checkpointTopics topics. The last step of a
@@ -216,9 +216,9 @@ func (cp *checkpointer) checkpointStep() error {
 	batch := v.topics[:n]
 	last := n == len(v.topics)
 	cp.store.allocator.tryReserve(int64(n) * cursorBytes)
-	err := cp.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **index.Topic) error {
+	err := cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
 		for _, *at = range batch {
-			if err := g.checkpointTopic(*at); err != nil {
+			if err := cb.checkpointTopic(*at); err != nil {
 				return err
 			}
 		}
@@ -229,8 +229,8 @@ func (cp *checkpointer) checkpointStep() error {
 		if !last {
 			return nil
 		}
-		g.changed = true
-		return format.PutNumber(g.tx.Bucket(format.BucketMeta), format.KeyCheckpoint, int64(v.upTo))
+		cb.changed = true
+		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint, int64(v.upTo))
 	})
 	if err != nil {
 		cp.running = nil
@@ -246,50 +246,50 @@ func (cp *checkpointer) checkpointStep() error {
 }
 
 // checkpointTopic writes the metadata and the dirty state of t.
-func (g *commitBatch) checkpointTopic(t *index.Topic) error {
-	if g.store.table.Topics[t.Name] != t || t.QuarantineErr != nil {
+func (cb *commitBatch) checkpointTopic(t *index.Topic) error {
+	if cb.store.table.Topics[t.Name] != t || t.QuarantineErr != nil {
 		return nil
 	}
-	w, err := g.loadDelta(t)
-	if err == nil && g.store.logs[t] == nil { // recount the cursors of a topic that is not open
-		w.marks, w.marksChanged = w.log.marks, true
+	td, err := cb.loadDelta(t)
+	if err == nil && cb.store.logs[t] == nil { // recount the cursors of a topic that is not open
+		td.marks, td.marksChanged = td.log.marks, true
 	}
 	return err
 }
 
 // writeDirtyState writes the closed ledgers, cursors and producer sequences of t that only the
 // journal holds. It does not write the topic metadata or blocks.
-func (g *commitBatch) writeDirtyState(t *index.Topic) error {
-	s := g.store
-	u := s.table.Dirty[t]
-	if u == nil || g.checkpointed[t] {
+func (cb *commitBatch) writeDirtyState(t *index.Topic) error {
+	s := cb.store
+	dirty := s.table.Dirty[t]
+	if dirty == nil || cb.checkpointed[t] {
 		return nil
 	}
-	b, err := g.bucket(t)
+	b, err := cb.bucket(t)
 	if err != nil {
 		return err
 	}
-	w := g.delta(t)
-	for i := range u.Closed {
-		p := &u.Closed[i]
-		if !w.meta.LastTrimmed.Less(p.Info.End()) {
+	td := cb.delta(t)
+	for i := range dirty.Closed {
+		lm := &dirty.Closed[i]
+		if !td.meta.LastTrimmed.Less(lm.Info.End()) {
 			continue // trimmed
 		}
-		if err := format.PutLedger(b, t.Number, p); err != nil {
+		if err := format.PutLedger(b, t.Number, lm); err != nil {
 			return err
 		}
 	}
-	if err := g.writeDirtyCursors(t, u); err != nil {
+	if err := cb.writeDirtyCursors(t, dirty); err != nil {
 		return err
 	}
-	if g.checkpointed == nil {
-		g.checkpointed = map[*index.Topic]bool{}
+	if cb.checkpointed == nil {
+		cb.checkpointed = map[*index.Topic]bool{}
 	}
-	g.checkpointed[t] = true
-	if err := g.writeDirtyProducers(w, u); err != nil {
+	cb.checkpointed[t] = true
+	if err := cb.writeDirtyProducers(td, dirty); err != nil {
 		return err
 	}
-	g.onCommit = append(g.onCommit, func() {
+	cb.onCommit = append(cb.onCommit, func() {
 		s.table.Mu.Lock()
 		defer s.table.Mu.Unlock()
 		delete(s.table.Dirty, t)
@@ -297,15 +297,15 @@ func (g *commitBatch) writeDirtyState(t *index.Topic) error {
 	return nil
 }
 
-func (g *commitBatch) writeDirtyCursors(t *index.Topic, u *index.DirtyState) error {
-	b, err := g.bucket(t)
+func (cb *commitBatch) writeDirtyCursors(t *index.Topic, dirty *index.DirtyState) error {
+	b, err := cb.bucket(t)
 	if err == nil { // reads the topic's page, so that corruption in it is attributed to t
 		_, err = format.EnsureBucket(b, format.BucketCursors)
 	}
 	if err != nil {
 		return err
 	}
-	for name, value := range u.Cursors {
+	for name, value := range dirty.Cursors {
 		var state edge.CursorState
 		if value == nil {
 			err = format.DeleteCursor(b, name)
@@ -319,34 +319,34 @@ func (g *commitBatch) writeDirtyCursors(t *index.Topic, u *index.DirtyState) err
 	return nil
 }
 
-func (g *commitBatch) writeDirtyProducers(w *topicDelta, u *index.DirtyState) error {
-	if !u.DroppedAll && len(u.Dropped)+len(u.Producers) == 0 {
+func (cb *commitBatch) writeDirtyProducers(td *topicDelta, dirty *index.DirtyState) error {
+	if !dirty.DroppedAll && len(dirty.Dropped)+len(dirty.Producers) == 0 {
 		return nil
 	}
-	if u.DroppedAll {
-		if err := g.dropAllProducers(w); err != nil {
+	if dirty.DroppedAll {
+		if err := cb.dropAllProducers(td); err != nil {
 			return err
 		}
 	}
-	b, err := g.subBucket(w.topic, format.BucketProducers)
+	b, err := cb.subBucket(td.topic, format.BucketProducers)
 	if err == nil {
-		err = dropProducers(w, b, maps.Keys(u.Dropped))
+		err = dropProducers(td, b, maps.Keys(dirty.Dropped))
 	}
 	if err != nil {
 		return err
 	}
-	for name, q := range u.Producers {
+	for name, q := range dirty.Producers {
 		if v := b.Get([]byte(name)); v == nil {
-			w.meta.Producers++
-		} else if old, err := format.DecodeProducer(format.UnkeyCRC(w.topic.Number, []byte(name), v)); err == nil {
+			td.meta.Producers++
+		} else if old, err := format.DecodeProducer(format.UnkeyCRC(td.topic.Number, []byte(name), v)); err == nil {
 			q.Highest = max(q.Highest, old.Highest)
 		}
-		if err := format.PutKeyed(b, w.topic.Number, []byte(name), q.Encode()); err != nil {
-			return fmt.Errorf("write producer sequence of %s: %w", w.topic.Name, err)
+		if err := format.PutKeyed(b, td.topic.Number, []byte(name), q.Encode()); err != nil {
+			return fmt.Errorf("write producer sequence of %s: %w", td.topic.Name, err)
 		}
 	}
-	if w.meta.Producers > edge.MaxSequences {
-		return g.evictProducers(w, b)
+	if td.meta.Producers > edge.MaxSequences {
+		return cb.evictProducers(td, b)
 	}
 	return nil
 }

@@ -59,8 +59,8 @@ func (c *committer) run() {
 
 // groupDelay returns how long to delay the next batch for group commit.
 func (c *committer) groupDelay() time.Duration {
-	inLine, ripe := c.store.queue.setWakeThreshold(c.delay.expected, c.store.opts.BatchBytes)
-	return c.delay.wait(inLine, ripe, time.Now())
+	queued, ready := c.store.queue.setWakeThreshold(c.delay.expected, c.store.opts.BatchBytes)
+	return c.delay.wait(queued, ready, time.Now())
 }
 
 // commitNext commits the next batch.
@@ -108,12 +108,12 @@ func (c *committer) idle(save time.Duration) {
 }
 
 // sleep waits until the queue signals or the timeout expires. A negative timeout never expires.
-func (c *committer) sleep(most time.Duration) {
-	if most < 0 {
+func (c *committer) sleep(timeout time.Duration) {
+	if timeout < 0 {
 		<-c.store.queue.wake
 		return
 	}
-	t := time.NewTimer(most)
+	t := time.NewTimer(timeout)
 	defer t.Stop()
 	select {
 	case <-c.store.queue.wake:
@@ -186,10 +186,10 @@ const syncsPerCommit = 2
 // refers to a journal segment or a volume that the previous commit has made obsolete.
 func (c *committer) commitEmpty() error {
 	c.store.allocator.tryReserve(0)
-	err := c.update(func(g *commitBatch) error {
-		g.changed = true
+	err := c.update(func(cb *commitBatch) error {
+		cb.changed = true
 		// The write gives the new state a root page of its own.
-		return format.PutNumber(g.tx.Bucket(format.BucketMeta), format.KeyLease, c.store.ids.LeaseEnd)
+		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyLease, c.store.ids.LeaseEnd)
 	})
 	if vfs.IsFull(err) {
 		return nil // the caller is about to free space
@@ -224,24 +224,24 @@ func (c *committer) markMetaSaved() {
 
 // update runs apply in a transaction that has no queued operations, and commits it if anything
 // changed.
-func (c *committer) update(apply func(g *commitBatch) error) error {
-	g := c.newBatch(nil, nil)
-	if err := g.begin(); err != nil {
+func (c *committer) update(apply func(cb *commitBatch) error) error {
+	cb := c.newBatch(nil, nil)
+	if err := cb.begin(); err != nil {
 		return err
 	}
-	err := boltfile.CatchTxFaults(g.tx, func() error {
-		if err := apply(g); err != nil {
+	err := boltfile.CatchTxFaults(cb.tx, func() error {
+		if err := apply(cb); err != nil {
 			return err
 		}
-		return g.apply()
+		return cb.apply()
 	})
-	if err != nil || !g.changed {
-		return joinRollback(c.store.table.Retrier.Classify(err), g.tx)
+	if err != nil || !cb.changed {
+		return joinRollback(c.store.table.Retrier.Classify(err), cb.tx)
 	}
-	if err := c.commit(g.tx); err != nil {
+	if err := c.commit(cb.tx); err != nil {
 		return err
 	}
-	g.publish()
+	cb.publish()
 	return nil
 }
 

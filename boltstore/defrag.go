@@ -29,22 +29,22 @@ type DefragReport struct {
 // It uses the same steps as a running store, so a crash or the cancellation of ctx leaves the
 // directory consistent. progress, if not nil, receives an estimate of the bytes moved. Defragment
 // returns [edge.ErrStoreFull] if the disk has no space for the next step.
-func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress backup.Progress) (c DefragReport, err error) {
+func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress backup.Progress) (report DefragReport, err error) {
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		if list := i.Repairable(); len(list) > 0 {
 			return fmt.Errorf("%w: %v", fsck.ErrNeedsRepair, list[0])
 		}
 		sum := i.Summary()
-		c.Before, c.Live = sum.FileBytes, sum.LiveBytes
+		report.Before, report.Live = sum.FileBytes, sum.LiveBytes
 		return nil
 	})
 	if err != nil {
-		return c, fmt.Errorf("compact store: %w", err)
+		return report, fmt.Errorf("compact store: %w", err)
 	}
 	o.JournalBytes, o.JournalSegment = minJournalSegment, minJournalSegment // it is removed below
 	s, err := prepare(o)
 	if err != nil {
-		return c, fmt.Errorf("compact store: %w", err)
+		return report, fmt.Errorf("compact store: %w", err)
 	}
 	s.table.Retrier.SetBlocking(true)
 	err = s.checkpointer.removeJournal()
@@ -55,7 +55,7 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 	if err == nil {
 		err = s.reclaimer.defragment(ctx, progress)
 	}
-	c.Freed = max(0, files-len(s.volumes))
+	report.Freed = max(0, files-len(s.volumes))
 	path, high := s.main.Path, s.allocator.space.used
 	err = errors.Join(err, s.table.Files.CloseAll())
 	if err == nil {
@@ -63,19 +63,19 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 	}
 	err = errors.Join(err, s.closeFiles())
 	if i, ierr := fsck.Inspect(dir); ierr == nil {
-		c.After = i.Summary().FileBytes
+		report.After = i.Summary().FileBytes
 		err = errors.Join(err, i.Close())
 	}
 	if err != nil {
-		return c, fmt.Errorf("compact store: %w", err)
+		return report, fmt.Errorf("compact store: %w", err)
 	}
-	return c, nil
+	return report, nil
 }
 
 // offlineOptions returns the options for opening a stopped store for maintenance. Their limits are
 // high enough for the existing files and journal. It calls inspect before the directory is
 // modified.
-func offlineOptions(dir string, logger *slog.Logger, look func(i *fsck.Inspection) error) (Options, error) {
+func offlineOptions(dir string, logger *slog.Logger, inspect func(i *fsck.Inspection) error) (Options, error) {
 	o := DefaultOptions()
 	o.Path, o.Logger = dir, logger
 	i, err := fsck.Inspect(dir)
@@ -83,7 +83,7 @@ func offlineOptions(dir string, logger *slog.Logger, look func(i *fsck.Inspectio
 		return o, err
 	}
 	names, err := os.ReadDir(dir)
-	err = errors.Join(err, look(i))
+	err = errors.Join(err, inspect(i))
 	sum := int64(0)
 	for _, e := range names {
 		if info, err := e.Info(); err == nil {
@@ -107,18 +107,18 @@ func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) er
 	}
 	var total int64
 	for moved := true; moved; {
-		c := r.newOfflinePass(upTo)
+		pass := r.newOfflinePass(upTo)
 		for more, stepped := true, int64(0); more; {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
 			var err error
-			r.pass = c
-			if more, err = r.advance(c); err != nil {
+			r.pass = pass
+			if more, err = r.advance(pass); err != nil {
 				return err
 			}
-			if moved = c.relocation != nil; moved && progress != nil {
-				left := r.bytesToRelocate(c, stepped)
+			if moved = pass.relocation != nil; moved && progress != nil {
+				left := r.bytesToRelocate(pass, stepped)
 				total, stepped = max(total, left), stepped+relocateBytes
 				progress(total-left, total)
 			}
@@ -129,12 +129,12 @@ func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) er
 
 // bytesToRelocate returns the live bytes in volumes that are worth relocating, minus those that the
 // current relocation has copied.
-func (r *reclaimer) bytesToRelocate(c *gcPass, done int64) (bytes int64) {
+func (r *reclaimer) bytesToRelocate(pass *gcPass, done int64) (bytes int64) {
 	for _, v := range r.store.volumes {
-		switch f, live := r.store.table.Files.Get(v.Number), c.live[v.Number]; {
-		case v.Number == c.relocation.volume:
+		switch f, live := r.store.table.Files.Get(v.Number), pass.live[v.Number]; {
+		case v.Number == pass.relocation.volume:
 			bytes += max(live-done, 0)
-		case f != nil && c.worthRelocating(v.Number, live, f.Size.Load()):
+		case f != nil && pass.worthRelocating(v.Number, live, f.Size.Load()):
 			bytes += live
 		}
 	}
@@ -143,20 +143,20 @@ func (r *reclaimer) bytesToRelocate(c *gcPass, done int64) (bytes int64) {
 
 // newOfflinePass starts a pass over the files of a stopped store, up to file number upTo.
 func (r *reclaimer) newOfflinePass(upTo uint64) *gcPass {
-	c := &gcPass{live: map[uint64]int64{}, upTo: upTo}
-	r.startStage(c)
-	return c
+	pass := &gcPass{live: map[uint64]int64{}, upTo: upTo}
+	r.startStage(pass)
+	return pass
 }
 
 // rotateIfSparse rotates the main file if relocating its live blocks would save enough space.
 func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
-	c := r.newOfflinePass(main)
-	for t := r.nextTopic(c); t != nil; t = r.nextTopic(c) {
-		if err := errors.Join(ctx.Err(), r.survey(c, t)); err != nil {
+	pass := r.newOfflinePass(main)
+	for t := r.nextTopic(pass); t != nil; t = r.nextTopic(pass) {
+		if err := errors.Join(ctx.Err(), r.survey(pass, t)); err != nil {
 			return err
 		}
 	}
-	rest := c.live[main] + c.live[main]/8 + int64(len(r.store.table.Topics))*bytesPerTopic
+	rest := pass.live[main] + pass.live[main]/8 + int64(len(r.store.table.Topics))*bytesPerTopic
 	if gain := r.store.allocator.space.used - rest; gain < max(1<<20, r.store.allocator.space.used/8) {
 		return nil
 	}
@@ -192,8 +192,8 @@ func (cp *checkpointer) removeJournal() error {
 		return err
 	}
 	cp.lsn = 0
-	return cp.store.committer.update(func(g *commitBatch) error {
-		g.changed = true
-		return format.DeleteKey(g.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
+	return cp.store.committer.update(func(cb *commitBatch) error {
+		cb.changed = true
+		return format.DeleteKey(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
 	})
 }

@@ -86,8 +86,8 @@ func (c *committer) repairIfDue() bool {
 	if f.backoff == minRepairBackoff { // the first attempt
 		c.store.logger().Warn("failed to repair the store; retrying", "error", err)
 	}
-	pause := min(2*f.backoff, maxRepairBackoff)
-	c.failing.Store(&failure{err: f.err, next: time.Now().Add(pause), backoff: pause})
+	backoff := min(2*f.backoff, maxRepairBackoff)
+	c.failing.Store(&failure{err: f.err, next: time.Now().Add(backoff), backoff: backoff})
 	return false
 }
 
@@ -131,10 +131,10 @@ func (c *committer) forgetTopic(t *index.Topic) {
 // updateSkippingCorrupt is like update for a transaction on several topics. apply must set *at to
 // the topic that it is working on. If that topic is corrupt, it is quarantined and the transaction
 // is retried.
-func (c *committer) updateSkippingCorrupt(apply func(g *commitBatch, at **index.Topic) error) error {
+func (c *committer) updateSkippingCorrupt(apply func(cb *commitBatch, at **index.Topic) error) error {
 	for {
 		var at *index.Topic
-		err := c.update(func(g *commitBatch) error { return apply(g, &at) })
+		err := c.update(func(cb *commitBatch) error { return apply(cb, &at) })
 		if at == nil || !errors.Is(err, edge.ErrCorrupt) {
 			return err
 		}

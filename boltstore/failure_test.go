@@ -335,7 +335,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	mustAppend(t, l, numbered(0, 100)...)
-	s.opts.hooks.refuse.Store(new(error)) // the clean end must not save what the test is about
+	s.opts.hooks.failBatch.Store(new(error)) // the clean end must not save what the test is about
 	path := filepath.Join(o.Path, "journal-000001.seg")
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -343,7 +343,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	}
 	copied := copyDir(t, o.Path)
 	b[8000] ^= 1
-	o.Path, o.hooks.refuse = copied, new(atomic.Pointer[error])
+	o.Path, o.hooks.failBatch = copied, new(atomic.Pointer[error])
 	if err := os.WriteFile(filepath.Join(o.Path, filepath.Base(path)), b, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -356,7 +356,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	if err != nil || len(batch.Entries) != 99 || len(batch.Lost) != 1 {
 		t.Errorf("%d entries, lost %v: %v", len(batch.Entries), batch.Lost, err)
 	}
-	s.opts.hooks.refuse.Store(nil)
+	s.opts.hooks.failBatch.Store(nil)
 	mustAppend(t, d, "behind")
 }
 

@@ -52,7 +52,7 @@ func (cp *checkpointer) flushStep() (bool, error) {
 // flushTopics flushes about flushBytes of the topics' blocks from segments up to and including
 // upTo.
 func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
-	var moves []flush
+	var flushes []flush
 	bytes := 0
 	cp.resetFlushBuf()
 	for _, t := range batch {
@@ -61,7 +61,7 @@ func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
 		if err != nil {
 			return err
 		}
-		moves = append(moves, f)
+		flushes = append(flushes, f)
 		if bytes += f.bytes; bytes >= flushBytes {
 			break
 		}
@@ -69,19 +69,19 @@ func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
 	if err := cp.store.allocator.rotateIfDue(int64(bytes)); err != nil || cp.rotationPending {
 		return err
 	}
-	return cp.writeFlushes(moves, bytes)
+	return cp.writeFlushes(flushes, bytes)
 }
 
-func (cp *checkpointer) writeFlushes(moves []flush, bytes int) error {
-	if err := cp.store.allocator.reserve(int64(bytes), int64(len(moves))); err != nil {
+func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
+	if err := cp.store.allocator.reserve(int64(bytes), int64(len(flushes))); err != nil {
 		return err
 	}
-	err := cp.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **index.Topic) error {
-		for i := range moves {
-			if *at = moves[i].topic; (*at).QuarantineErr != nil {
+	err := cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
+		for i := range flushes {
+			if *at = flushes[i].topic; (*at).QuarantineErr != nil {
 				continue
 			}
-			if err := g.flushBlocks(&moves[i]); err != nil {
+			if err := cb.flushBlocks(&flushes[i]); err != nil {
 				return err
 			}
 		}
@@ -149,13 +149,13 @@ type flushedBlock struct {
 
 // readBlocks reads about maxBytes of a topic's oldest journal blocks, as long as wanted accepts
 // them, and merges small ones. The caller must release the result, even after an error.
-func (cp *checkpointer) readBlocks(t *index.Topic, most int, wanted func(*index.JournalRef) bool) (flush, error) {
+func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*index.JournalRef) bool) (flush, error) {
 	f := flush{topic: t}
 	m := blockMerger{buf: cp.flushBuf}
 	defer func() { cp.flushBuf = m.buf }()
 	for i := range t.JournalRefs {
 		c := &t.JournalRefs[i]
-		if !wanted(c) || f.refs > 0 && f.bytes+int(c.Length) > most {
+		if !wanted(c) || f.refs > 0 && f.bytes+int(c.Length) > maxBytes {
 			break
 		}
 		f.refs++
@@ -199,13 +199,13 @@ func (cp *checkpointer) readBlocks(t *index.Topic, most int, wanted func(*index.
 
 // flushBlocks writes the blocks of f to the transaction. A ledger that had no file is assigned to
 // the main file.
-func (g *commitBatch) flushBlocks(f *flush) error {
-	t, main := f.topic, g.store.main.Number
-	w, err := g.loadDelta(t)
+func (cb *commitBatch) flushBlocks(f *flush) error {
+	t, main := f.topic, cb.store.main.Number
+	td, err := cb.loadDelta(t)
 	if err != nil {
 		return err
 	}
-	b, err := g.bucket(t)
+	b, err := cb.bucket(t)
 	if err != nil {
 		return err
 	}
@@ -214,31 +214,31 @@ func (g *commitBatch) flushBlocks(f *flush) error {
 		if err := format.PutBlocks(b, c.ledger, []format.RawBlock{c.RawBlock}); err != nil {
 			return err
 		}
-		if err := g.assignFile(w, b, c.ledger, main); err != nil {
+		if err := cb.assignFile(td, b, c.ledger, main); err != nil {
 			return err
 		}
 	}
-	w.meta.FlushedTo = edge.Max(w.meta.FlushedTo, f.last.Next())
-	w.flushedRefs = f.refs
+	td.meta.FlushedTo = edge.Max(td.meta.FlushedTo, f.last.Next())
+	td.flushedRefs = f.refs
 	return nil
 }
 
 // assignFile assigns a ledger to the main file unless it already has a file.
-func (g *commitBatch) assignFile(w *topicDelta, b *bbolt.Bucket, ledger int64, main uint64) error {
-	if w.meta.Open.Info.Ledger == ledger {
-		if w.meta.Open.File == format.NoFile {
-			w.meta.Open.File = main
+func (cb *commitBatch) assignFile(td *topicDelta, b *bbolt.Bucket, ledger int64, main uint64) error {
+	if td.meta.Open.Info.Ledger == ledger {
+		if td.meta.Open.File == format.NoFile {
+			td.meta.Open.File = main
 		}
 		return nil
 	}
-	list := w.closedLedgers()
-	i := slices.IndexFunc(list, func(p format.LedgerMeta) bool { return p.Info.Ledger == ledger })
+	list := td.closedLedgers()
+	i := slices.IndexFunc(list, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == ledger })
 	if i < 0 || list[i].File != format.NoFile {
 		return nil
 	}
 	list[i].File = main
-	w.setClosed(list)
-	return format.PutLedger(b, w.topic.Number, &list[i])
+	td.setClosed(list)
+	return format.PutLedger(b, td.topic.Number, &list[i])
 }
 
 // flushPartialStep flushes more blocks of a ledger that is partly in the main file, so that the

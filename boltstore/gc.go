@@ -65,23 +65,23 @@ func (r *reclaimer) spaceIsShort() bool {
 
 // step runs one step of garbage collection if one is due, and reports whether it did.
 func (r *reclaimer) step() bool {
-	c := r.pass
-	if c == nil {
+	pass := r.pass
+	if pass == nil {
 		if time.Now().Before(r.nextPass) || !r.spaceIsShort() {
 			return false
 		}
-		c = &gcPass{live: map[uint64]int64{}}
-		r.pass = c
-		r.startStage(c)
+		pass = &gcPass{live: map[uint64]int64{}}
+		r.pass = pass
+		r.startStage(pass)
 	}
-	more, err := r.advance(c)
+	more, err := r.advance(pass)
 	if err != nil && !errors.Is(err, edge.ErrStoreFull) {
 		r.store.logger().Warn("failed to reclaim space", "error", err)
 	}
 	if err != nil || !more {
 		r.pass = nil
 		r.nextPass = time.Now()
-		if err != nil || !c.freed {
+		if err != nil || !pass.freed {
 			r.nextPass = r.nextPass.Add(r.backoff)
 		}
 	}
@@ -96,22 +96,22 @@ func (r *reclaimer) expedite() {
 }
 
 // advance runs one step of the current stage. more is false at the end of the pass.
-func (r *reclaimer) advance(c *gcPass) (more bool, err error) {
+func (r *reclaimer) advance(pass *gcPass) (more bool, err error) {
 	switch {
-	case c.relocation != nil:
-		more, err = r.relocateStep(c)
-		c.freed = true
+	case pass.relocation != nil:
+		more, err = r.relocateStep(pass)
+		pass.freed = true
 		return more, err
-	case c.inPlace:
-		return r.deleteDeadStep(c)
+	case pass.inPlace:
+		return r.deleteDeadStep(pass)
 	}
 	for range surveyTopics {
-		t := r.nextTopic(c)
+		t := r.nextTopic(pass)
 		if t == nil {
-			r.chooseVolume(c)
-			return c.relocation != nil || c.inPlace, nil
+			r.chooseVolume(pass)
+			return pass.relocation != nil || pass.inPlace, nil
 		}
-		if err := r.survey(c, t); err != nil {
+		if err := r.survey(pass, t); err != nil {
 			return false, err
 		}
 	}
@@ -119,19 +119,19 @@ func (r *reclaimer) advance(c *gcPass) (more bool, err error) {
 }
 
 // startStage starts a stage at the first topic.
-func (r *reclaimer) startStage(c *gcPass) {
-	c.byKey = make(map[uint64]*index.Topic, len(r.store.table.Topics))
+func (r *reclaimer) startStage(pass *gcPass) {
+	pass.byKey = make(map[uint64]*index.Topic, len(r.store.table.Topics))
 	for _, t := range r.store.table.Topics {
-		c.byKey[t.Number] = t
+		pass.byKey[t.Number] = t
 	}
-	c.keys = slices.Sorted(maps.Keys(c.byKey))
+	pass.keys = slices.Sorted(maps.Keys(pass.byKey))
 }
 
 // nextTopic returns the stage's next topic that still exists, or nil at the end.
-func (r *reclaimer) nextTopic(c *gcPass) *index.Topic {
-	for len(c.keys) > 0 {
-		t := c.byKey[c.keys[0]]
-		c.keys = c.keys[1:]
+func (r *reclaimer) nextTopic(pass *gcPass) *index.Topic {
+	for len(pass.keys) > 0 {
+		t := pass.byKey[pass.keys[0]]
+		pass.keys = pass.keys[1:]
 		if r.store.table.Topics[t.Name] == t {
 			return t
 		}
@@ -140,7 +140,7 @@ func (r *reclaimer) nextTopic(c *gcPass) *index.Topic {
 }
 
 // survey adds the live bytes of t to the totals of its volumes.
-func (r *reclaimer) survey(c *gcPass, t *index.Topic) error {
+func (r *reclaimer) survey(pass *gcPass, t *index.Topic) error {
 	ledgers, states, err := r.ledgersAndCursors(t)
 	if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) {
 		return nil
@@ -148,10 +148,10 @@ func (r *reclaimer) survey(c *gcPass, t *index.Topic) error {
 	if err != nil {
 		return err
 	}
-	w := gcplan.NewLiveSet(states)
-	for _, p := range append(ledgers, t.Meta.Open) {
-		if (p.File != r.store.main.Number || c.upTo > 0) && p.Info.Entries() > 0 {
-			c.live[p.File] += p.Info.Bytes * w.LiveEntries(p.Info) / p.Info.Entries()
+	live := gcplan.NewLiveSet(states)
+	for _, lm := range append(ledgers, t.Meta.Open) {
+		if (lm.File != r.store.main.Number || pass.upTo > 0) && lm.Info.Entries() > 0 {
+			pass.live[lm.File] += lm.Info.Bytes * live.LiveEntries(lm.Info) / lm.Info.Entries()
 		}
 	}
 	return nil
@@ -159,31 +159,31 @@ func (r *reclaimer) survey(c *gcPass, t *index.Topic) error {
 
 // chooseVolume ends the survey. It starts a relocation or, failing that, the deletion of dead
 // blocks in place.
-func (r *reclaimer) chooseVolume(c *gcPass) {
+func (r *reclaimer) chooseVolume(pass *gcPass) {
 	var best *format.VolumeMeta
 	for _, v := range r.store.volumes {
 		f := r.store.table.Files.Get(v.Number)
-		if f == nil || r.stuck[v.Number] || !c.worthRelocating(v.Number, c.live[v.Number], f.Size.Load()) {
+		if f == nil || r.stuck[v.Number] || !pass.worthRelocating(v.Number, pass.live[v.Number], f.Size.Load()) {
 			continue
 		}
-		if best == nil || c.live[v.Number] < c.live[best.Number] {
+		if best == nil || pass.live[v.Number] < pass.live[best.Number] {
 			best = v
 		}
 	}
-	r.startStage(c)
-	pressed := c.upTo == 0
-	if best == nil || pressed && r.store.allocator.space.available()-r.store.allocator.space.reserve < c.live[best.Number]+c.live[best.Number]/4 {
-		c.inPlace = pressed
+	r.startStage(pass)
+	online := pass.upTo == 0
+	if best == nil || online && r.store.allocator.space.available()-r.store.allocator.space.reserve < pass.live[best.Number]+pass.live[best.Number]/4 {
+		pass.inPlace = online
 		return
 	}
-	c.relocation = &relocation{volume: best.Number}
+	pass.relocation = &relocation{volume: best.Number}
 }
 
 // worthRelocating reports whether relocating a volume with the given live bytes and size frees
 // enough space.
-func (c *gcPass) worthRelocating(number uint64, live, size int64) bool {
-	if c.upTo > 0 {
-		return number <= c.upTo && live+live/8 <= size/8*7
+func (pass *gcPass) worthRelocating(number uint64, live, size int64) bool {
+	if pass.upTo > 0 {
+		return number <= pass.upTo && live+live/8 <= size/8*7
 	}
 	return live <= size/2
 }
@@ -222,21 +222,21 @@ type relocation struct {
 }
 
 // relocateStep runs one step of a relocation. more is false at its end.
-func (r *reclaimer) relocateStep(c *gcPass) (more bool, err error) {
-	m := c.relocation
+func (r *reclaimer) relocateStep(pass *gcPass) (more bool, err error) {
+	rel := pass.relocation
 	for range surveyTopics {
-		if m.ledger != 0 {
-			return true, r.relocateBlocks(m)
+		if rel.ledger != 0 {
+			return true, r.relocateBlocks(rel)
 		}
-		if m.topic == nil {
-			if m.topic = r.nextTopic(c); m.topic == nil {
-				if r.store.volumes[m.volume] != nil {
-					r.stuck[m.volume] = true // its ledger count is wrong, so it cannot be deleted
+		if rel.topic == nil {
+			if rel.topic = r.nextTopic(pass); rel.topic == nil {
+				if r.store.volumes[rel.volume] != nil {
+					r.stuck[rel.volume] = true // its ledger count is wrong, so it cannot be deleted
 				}
 				return false, nil
 			}
 		}
-		if err := r.pickLedger(m); err != nil {
+		if err := r.pickLedger(rel); err != nil {
 			return false, err
 		}
 	}
@@ -245,41 +245,41 @@ func (r *reclaimer) relocateStep(c *gcPass) (more bool, err error) {
 
 // pickLedger selects the current topic's next ledger in the volume, or clears the topic if there is
 // none.
-func (r *reclaimer) pickLedger(m *relocation) error {
-	t := m.topic
-	if t.Meta.Open.File == m.volume && t.Meta.Open.Info.Entries() > 0 {
+func (r *reclaimer) pickLedger(rel *relocation) error {
+	t := rel.topic
+	if t.Meta.Open.File == rel.volume && t.Meta.Open.Info.Entries() > 0 {
 		return r.forceRoll(t)
 	}
 	ledgers, states, err := r.ledgersAndCursors(t)
 	if err != nil {
 		return err
 	}
-	for _, p := range ledgers {
-		if p.File == m.volume {
-			m.ledger, m.nextEntry, m.live, m.target = p.Info.Ledger, 0, gcplan.NewLiveSet(states), r.store.main.Number
-			m.dead = format.Amount{}
+	for _, lm := range ledgers {
+		if lm.File == rel.volume {
+			rel.ledger, rel.nextEntry, rel.live, rel.target = lm.Info.Ledger, 0, gcplan.NewLiveSet(states), r.store.main.Number
+			rel.dead = format.Amount{}
 			return nil
 		}
 	}
-	m.topic = nil
+	rel.topic = nil
 	return nil
 }
 
 // forceRoll closes a topic's open ledger so that it can be relocated or its file rotated.
 func (r *reclaimer) forceRoll(t *index.Topic) error {
-	return r.store.committer.update(func(g *commitBatch) error {
-		w, err := g.loadDelta(t)
+	return r.store.committer.update(func(cb *commitBatch) error {
+		td, err := cb.loadDelta(t)
 		if err != nil {
 			return err
 		}
-		return g.roll(w)
+		return cb.roll(td)
 	})
 }
 
 // relocateBlocks copies some blocks of the current ledger to the main file. The transaction with
 // the last blocks also assigns the ledger to the main file.
-func (r *reclaimer) relocateBlocks(m *relocation) error {
-	blocks, next, dead, done, err := r.readLiveBlocks(m)
+func (r *reclaimer) relocateBlocks(rel *relocation) error {
+	blocks, next, dead, done, err := r.readLiveBlocks(rel)
 	if err != nil {
 		return err
 	}
@@ -290,49 +290,49 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 	if err := r.store.allocator.reserve(int64(size), 1); err != nil {
 		return err
 	}
-	if m.target != r.store.main.Number {
-		m.ledger = 0 // the main file was rotated: restart the ledger in the new one
+	if rel.target != r.store.main.Number {
+		rel.ledger = 0 // the main file was rotated: restart the ledger in the new one
 		return nil
 	}
-	err = r.store.committer.update(func(g *commitBatch) error {
-		b, err := g.bucket(m.topic)
+	err = r.store.committer.update(func(cb *commitBatch) error {
+		b, err := cb.bucket(rel.topic)
 		if err != nil {
 			return err
 		}
-		if format.GetValue(b.Bucket(format.BucketLedgers), format.LedgerKey(m.ledger)) == nil {
+		if format.GetValue(b.Bucket(format.BucketLedgers), format.LedgerKey(rel.ledger)) == nil {
 			done = true // trimmed in the meantime
 			return nil
 		}
-		if err := format.PutBlocks(b, m.ledger, blocks); err != nil {
+		if err := format.PutBlocks(b, rel.ledger, blocks); err != nil {
 			return err
 		}
-		g.changed = true
+		cb.changed = true
 		if done {
-			return errors.Join(format.AddReclaimed(b, m.topic.Number, m.ledger, m.dead.Plus(dead)), g.relocate(m.topic, m.ledger))
+			return errors.Join(format.AddReclaimed(b, rel.topic.Number, rel.ledger, rel.dead.Plus(dead)), cb.relocate(rel.topic, rel.ledger))
 		}
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("relocate ledger %d: %w", m.ledger, err)
+		return fmt.Errorf("relocate ledger %d: %w", rel.ledger, err)
 	}
 	if done {
-		m.ledger = 0
+		rel.ledger = 0
 	} else {
-		m.nextEntry, m.dead = next, m.dead.Plus(dead)
+		rel.nextEntry, rel.dead = next, rel.dead.Plus(dead)
 	}
 	return nil
 }
 
 // readLiveBlocks copies the next live blocks out of the volume. It returns the entry to continue
 // at, and the totals of the acknowledged blocks that it skipped.
-func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
+func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
 	size := 0
-	rest := wholeLedger(m.ledger)
-	rest.First.Entry = m.nextEntry
-	err = r.store.table.ViewLedger(m.topic, m.volume, m.ledger, func(src volume.BlockIter) error {
+	rest := wholeLedger(rel.ledger)
+	rest.First.Entry = rel.nextEntry
+	err = r.store.table.ViewLedger(rel.topic, rel.volume, rel.ledger, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, rest, func(c *format.Block, _ edge.Range) error {
 			switch {
-			case m.live.IsDead(c):
+			case rel.live.IsDead(c):
 				dead = dead.Plus(c.Totals())
 				return nil
 			case size > 0 && size+c.Value.Size() > relocateBytes:
@@ -355,45 +355,45 @@ func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []format.RawBlock, nex
 	case errors.Is(err, index.ErrStop):
 		return blocks, next, dead, false, nil
 	case errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed):
-		r.store.logger().Warn("part of a ledger cannot be relocated and is lost", "ledger", m.ledger, "error", err)
+		r.store.logger().Warn("part of a ledger cannot be relocated and is lost", "ledger", rel.ledger, "error", err)
 		err = nil
 	}
 	return blocks, 0, dead, true, err
 }
 
 // relocate assigns a closed ledger to the main file.
-func (g *commitBatch) relocate(t *index.Topic, id int64) error {
-	w, err := g.loadDelta(t)
+func (cb *commitBatch) relocate(t *index.Topic, id int64) error {
+	td, err := cb.loadDelta(t)
 	if err != nil {
 		return err
 	}
-	list := w.closedLedgers()
+	list := td.closedLedgers()
 	for i := range list {
-		p := &list[i]
-		if p.Info.Ledger != id {
+		lm := &list[i]
+		if lm.Info.Ledger != id {
 			continue
 		}
-		if err := g.removeFromVolume(p); err != nil {
+		if err := cb.removeFromVolume(lm); err != nil {
 			return err
 		}
-		p.File = g.store.main.Number
-		b, err := g.bucket(t)
+		lm.File = cb.store.main.Number
+		b, err := cb.bucket(t)
 		if err != nil {
 			return err
 		}
-		if err := format.PutLedger(b, t.Number, p); err != nil {
+		if err := format.PutLedger(b, t.Number, lm); err != nil {
 			return err
 		}
 	}
-	w.setClosed(list)
+	td.setClosed(list)
 	return nil
 }
 
 // deleteDeadStep deletes a bounded number of dead blocks from closed ledgers in the main file. It
 // reports false after the last topic.
-func (r *reclaimer) deleteDeadStep(c *gcPass) (more bool, err error) {
+func (r *reclaimer) deleteDeadStep(pass *gcPass) (more bool, err error) {
 	for range surveyTopics {
-		t := r.nextTopic(c)
+		t := r.nextTopic(pass)
 		if t == nil {
 			return false, nil
 		}
@@ -401,7 +401,7 @@ func (r *reclaimer) deleteDeadStep(c *gcPass) (more bool, err error) {
 			continue
 		}
 		found, err := r.deleteDeadBlocks(t)
-		if c.freed = c.freed || found; found || err != nil {
+		if pass.freed = pass.freed || found; found || err != nil {
 			return true, err
 		}
 	}
@@ -416,25 +416,25 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 		return false, err
 	}
 	live := gcplan.NewLiveSet(states)
-	for _, p := range ledgers {
-		if p.File != r.store.main.Number || len(live.States) == 0 {
+	for _, lm := range ledgers {
+		if lm.File != r.store.main.Number || len(live.States) == 0 {
 			continue
 		}
-		keys, dead, err := r.deadBlocks(t, p.Info.Ledger, live)
+		keys, dead, err := r.deadBlocks(t, lm.Info.Ledger, live)
 		if err != nil || len(keys) == 0 {
 			continue
 		}
-		return true, r.store.committer.update(func(g *commitBatch) error {
-			b, err := g.bucket(t)
+		return true, r.store.committer.update(func(cb *commitBatch) error {
+			b, err := cb.bucket(t)
 			if err != nil {
 				return err
 			}
-			log := format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(p.Info.Ledger))
-			if log == nil {
+			ledger := format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(lm.Info.Ledger))
+			if ledger == nil {
 				return nil
 			}
-			g.changed = true
-			return errors.Join(deleteBuckets(log, keys), format.AddReclaimed(b, t.Number, p.Info.Ledger, dead))
+			cb.changed = true
+			return errors.Join(deleteBuckets(ledger, keys), format.AddReclaimed(b, t.Number, lm.Info.Ledger, dead))
 		})
 	}
 	return false, nil

@@ -30,26 +30,26 @@ type groupCommitDelay struct {
 }
 
 // committed records a commit of answered appends, at the end of which queued more were waiting.
-func (c *groupCommitDelay) committed(answered, inLine int, began, ended time.Time) {
+func (c *groupCommitDelay) committed(answered, queued int, began, ended time.Time) {
 	took := ended.Sub(began)
 	c.commitTime = min(took, c.commitTime+took/4) // damp the effect of one slow sync
-	c.answered, c.expected = answered, answered+inLine
-	patience := max(c.commitTime/2, min(time.Duration(c.expected)*delayPerAppend, maxDelay))
-	c.until = ended.Add(patience)
-	if c.skip = max(c.skip-1, 0); c.skip > 0 || patience < minDelay {
+	c.answered, c.expected = answered, answered+queued
+	delay := max(c.commitTime/2, min(time.Duration(c.expected)*delayPerAppend, maxDelay))
+	c.until = ended.Add(delay)
+	if c.skip = max(c.skip-1, 0); c.skip > 0 || delay < minDelay {
 		c.expected = 0
 	}
 }
 
 // wait returns how much longer the queued appends should wait, or 0 to commit now. ready means that
 // the batch must not be delayed.
-func (c *groupCommitDelay) wait(inLine int, ripe bool, now time.Time) time.Duration {
-	missing, left := c.expected-inLine, c.until.Sub(now)
+func (c *groupCommitDelay) wait(queued int, ready bool, now time.Time) time.Duration {
+	missing, left := c.expected-queued, c.until.Sub(now)
 	switch {
-	case !ripe && missing > 0 && left > 0:
+	case !ready && missing > 0 && left > 0:
 		c.waiting = true
 		return left
-	case !c.waiting || ripe:
+	case !c.waiting || ready:
 	case 4*missing > c.answered:
 		c.backoff = min(2*c.backoff+2, maxDelayBackoff)
 		c.skip = c.backoff

@@ -23,7 +23,7 @@ func testOptions(t testing.TB) Options {
 	o.Quota = 64 << 20
 	o.LedgerEntries = rollAfter
 	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
-	o.hooks.refuse, o.hooks.ignoreCopy = new(atomic.Pointer[error]), true
+	o.hooks.failBatch, o.hooks.ignoreCopy = new(atomic.Pointer[error]), true
 	return o
 }
 
@@ -46,10 +46,10 @@ func mustOpen(t testing.TB, o Options) *Store {
 // failCommits lets groups fail before they change anything.
 func (s *Store) failCommits(err error) {
 	if err == nil {
-		s.opts.hooks.refuse.Store(nil)
+		s.opts.hooks.failBatch.Store(nil)
 		return
 	}
-	s.opts.hooks.refuse.Store(&err)
+	s.opts.hooks.failBatch.Store(&err)
 }
 
 // drainJournal moves all that the journal holds into the main file of a stopped store, and

@@ -22,42 +22,42 @@ func isJournaled(op operation) bool {
 }
 
 // beginPayload starts the batch's journal record.
-func (g *commitBatch) beginPayload() {
+func (cb *commitBatch) beginPayload() {
 	// The sizes exclude the change headers. Without spare room for those, append would copy the
 	// payload.
-	g.store.committer.resetPayload(g.appendBytes + g.appendBytes/64 + g.otherBytes + payloadHeaderSize + journal.Padding)
-	b := append(g.store.committer.payload[:0], make([]byte, journal.FrameHeaderSize)...)
-	g.store.committer.payload = format.AppendRecordTime(b, g.now)
+	cb.store.committer.resetPayload(cb.appendBytes + cb.appendBytes/64 + cb.otherBytes + payloadHeaderSize + journal.Padding)
+	b := append(cb.store.committer.payload[:0], make([]byte, journal.FrameHeaderSize)...)
+	cb.store.committer.payload = format.AppendRecordTime(b, cb.now)
 }
 
 // appendChange appends a change to the journal record. body appends the change's body.
-func (g *commitBatch) appendChange(kind byte, w *topicDelta, body func(b []byte) []byte) {
-	g.store.committer.payload = format.AppendChange(g.store.committer.payload, kind, w.topic.Number, w.meta.Incarnation, body)
+func (cb *commitBatch) appendChange(kind byte, td *topicDelta, body func(b []byte) []byte) {
+	cb.store.committer.payload = format.AppendChange(cb.store.committer.payload, kind, td.topic.Number, td.meta.Incarnation, body)
 }
 
 // writeJournal commits the batch as one journal record.
-func (g *commitBatch) writeJournal() error {
-	if err := g.writeLargeCursors(); err != nil {
+func (cb *commitBatch) writeJournal() error {
+	if err := cb.writeLargeCursors(); err != nil {
 		return err
 	}
-	g.beginPayload()
-	if err := g.applyAll(); err != nil {
+	cb.beginPayload()
+	if err := cb.applyAll(); err != nil {
 		return err
 	}
-	s := g.store
-	for _, c := range g.cursors {
-		g.journalCursor(c)
+	s := cb.store
+	for _, c := range cb.cursors {
+		cb.journalCursor(c)
 	}
-	for _, w := range g.deltas {
-		g.journalBlocks(w)
-		w.meta.BacklogBytes = w.backlogBytes()
+	for _, td := range cb.deltas {
+		cb.journalBlocks(td)
+		td.meta.BacklogBytes = td.backlogBytes()
 	}
 	if len(s.committer.payload) == payloadHeaderSize {
-		g.publish() // nothing to write
+		cb.publish() // nothing to write
 		return nil
 	}
-	g.journalTopicHeaders()
-	at, number, err := s.table.Journal.Append(s.committer.payload)
+	cb.journalTopicHeaders()
+	at, lsn, err := s.table.Journal.Append(s.committer.payload)
 	if err != nil {
 		if s.table.Journal.Failed() != nil {
 			s.committer.setFailure(err)
@@ -66,88 +66,88 @@ func (g *commitBatch) writeJournal() error {
 	}
 	s.commits.Add(1)
 	s.syncs.Add(1)
-	s.checkpointer.onJournalAppend(at, number, len(s.committer.payload))
-	g.setJournalOffset(at)
-	g.publish()
+	s.checkpointer.onJournalAppend(at, lsn, len(s.committer.payload))
+	cb.setJournalOffset(at)
+	cb.publish()
 	return nil
 }
 
 // journalBlocks encodes a topic's pending appends into the journal record.
-func (g *commitBatch) journalBlocks(w *topicDelta) {
-	for len(w.pending) > 0 {
-		ops := w.pending[:min(len(w.pending), format.MaxBlockEntries)]
-		w.pending = w.pending[len(ops):]
+func (cb *commitBatch) journalBlocks(td *topicDelta) {
+	for len(td.pending) > 0 {
+		ops := td.pending[:min(len(td.pending), format.MaxBlockEntries)]
+		td.pending = td.pending[len(ops):]
 		first, in := ops[0].position, ops[0].index
 		var at int
-		g.appendChange(format.ChangeBlock, w, func(b []byte) []byte {
+		cb.appendChange(format.ChangeBlock, td, func(b []byte) []byte {
 			b = format.AppendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
 			at = len(b)
 			return format.AppendBlock(b, first, in, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data })
 		})
-		w.journalRefs = append(w.journalRefs, index.JournalRef{
+		td.journalRefs = append(td.journalRefs, index.JournalRef{
 			Ledger: first.Ledger, First: first.Entry, Count: int32(len(ops)),
-			Offset: int64(at - journal.FrameHeaderSize), Length: int32(len(g.store.committer.payload) - at),
+			Offset: int64(at - journal.FrameHeaderSize), Length: int32(len(cb.store.committer.payload) - at),
 		})
 	}
-	w.pending = nil
+	td.pending = nil
 }
 
 // journalRoll records that the open ledger was closed.
-func (g *commitBatch) journalRoll(w *topicDelta, old format.LedgerMeta, next int64) {
-	g.appendChange(format.ChangeRoll, w, func(b []byte) []byte { return format.AppendRoll(b, &old, next) })
-	w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.Closed = append(u.Closed, old) })
+func (cb *commitBatch) journalRoll(td *topicDelta, old format.LedgerMeta, next int64) {
+	cb.appendChange(format.ChangeRoll, td, func(b []byte) []byte { return format.AppendRoll(b, &old, next) })
+	td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.Closed = append(dirty.Closed, old) })
 }
 
-func (g *commitBatch) journalCursor(c cursorWrite) {
-	w := g.delta(c.log.Topic)
+func (cb *commitBatch) journalCursor(c cursorWrite) {
+	td := cb.delta(c.log.Topic)
 	name := c.name
 	switch {
 	case c.state == nil:
-		w.deleteMark(name)
-		g.appendChange(format.ChangeDeleteCursor, w, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
-		w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.SetCursor(name, nil) })
+		td.deleteMark(name)
+		cb.appendChange(format.ChangeDeleteCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
+		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.SetCursor(name, nil) })
 	case c.value == nil:
-		w.setMark(format.CursorMark{name, c.state.MarkDelete, true})
-		g.appendChange(format.ChangeLargeCursor, w, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
-		w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { delete(u.Cursors, name) })
+		td.setMark(format.CursorMark{name, c.state.MarkDelete, true})
+		cb.appendChange(format.ChangeLargeCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
+		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { delete(dirty.Cursors, name) })
 	default:
-		w.setMark(format.CursorMark{name, c.state.MarkDelete, len(c.value) > format.MaxInlineCursor})
-		g.appendChange(format.ChangeCursor, w, func(b []byte) []byte { return format.AppendCursorChange(b, name, c.value) })
-		w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.SetCursor(name, c.value) })
+		td.setMark(format.CursorMark{name, c.state.MarkDelete, len(c.value) > format.MaxInlineCursor})
+		cb.appendChange(format.ChangeCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, c.value) })
+		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.SetCursor(name, c.value) })
 	}
 }
 
 // journalDropProducers records that the named producers were dropped. nil means all.
-func (g *commitBatch) journalDropProducers(w *topicDelta, names []string) {
-	g.appendChange(format.ChangeDropProducers, w, func(b []byte) []byte { return format.AppendProducers(b, names) })
-	w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.DropProducers(names) })
+func (cb *commitBatch) journalDropProducers(td *topicDelta, names []string) {
+	cb.appendChange(format.ChangeDropProducers, td, func(b []byte) []byte { return format.AppendProducers(b, names) })
+	td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.DropProducers(names) })
 }
 
 // writeLargeCursors encodes the batch's cursors. Those that are too large for the journal are
 // committed to the main file first, so that the record can refer to them.
-func (g *commitBatch) writeLargeCursors() error {
-	var big []cursorWrite
-	for i := range g.cursors {
-		c := &g.cursors[i]
+func (cb *commitBatch) writeLargeCursors() error {
+	var large []cursorWrite
+	for i := range cb.cursors {
+		c := &cb.cursors[i]
 		if c.state == nil {
 			continue
 		}
 		if value, fits := format.EncodeCursor(c.state); fits {
 			c.value = value
 		} else {
-			big = append(big, *c)
+			large = append(large, *c)
 		}
 	}
-	if len(big) == 0 {
+	if len(large) == 0 {
 		return nil
 	}
-	g.store.allocator.tryReserve(int64(len(big)) * largeCursorBytes)
-	err := g.store.committer.update(func(f *commitBatch) error {
-		for _, c := range big {
-			if _, err := f.loadDelta(c.log.Topic); err != nil {
+	cb.store.allocator.tryReserve(int64(len(large)) * largeCursorBytes)
+	err := cb.store.committer.update(func(txBatch *commitBatch) error {
+		for _, c := range large {
+			if _, err := txBatch.loadDelta(c.log.Topic); err != nil {
 				return err
 			}
-			if err := f.writeCursor(c); err != nil {
+			if err := txBatch.writeCursor(c); err != nil {
 				return err
 			}
 		}
@@ -163,36 +163,36 @@ func (g *commitBatch) writeLargeCursors() error {
 const largeCursorBytes = 64 << 10
 
 // setJournalOffset completes the batch's block references with the location of its record.
-func (g *commitBatch) setJournalOffset(at journal.Offset) {
-	g.store.committer.lastSegment = at.Segment
-	for _, w := range g.deltas {
-		if w.hasHeader {
-			w.topic.HeaderSegment = at.Segment
+func (cb *commitBatch) setJournalOffset(at journal.Offset) {
+	cb.store.committer.lastSegment = at.Segment
+	for _, td := range cb.deltas {
+		if td.hasHeader {
+			td.topic.HeaderSegment = at.Segment
 		}
-		for i := range w.journalRefs {
-			w.journalRefs[i].Segment = at.Segment
-			w.journalRefs[i].Offset += at.Pos
+		for i := range td.journalRefs {
+			td.journalRefs[i].Segment = at.Segment
+			td.journalRefs[i].Offset += at.Pos
 		}
 	}
 }
 
 // applyToDirty adds a topic's journaled changes to its dirty state. The caller holds the table's
 // mutex.
-func (g *commitBatch) applyToDirty(w *topicDelta) {
-	s := g.store
-	s.table.AddJournalRefs(w.topic, w.journalRefs...)
-	if len(w.dirtyUpdates)+len(w.journalRefs) == 0 {
+func (cb *commitBatch) applyToDirty(td *topicDelta) {
+	s := cb.store
+	s.table.AddJournalRefs(td.topic, td.journalRefs...)
+	if len(td.dirtyUpdates)+len(td.journalRefs) == 0 {
 		return
 	}
-	u := s.table.DirtyOf(w.topic)
-	defer func(before int) { s.checkpointer.dirtyMemory += u.Bytes - before }(u.Bytes)
-	for _, event := range w.dirtyUpdates {
-		event(u)
+	dirty := s.table.DirtyOf(td.topic)
+	defer func(before int) { s.checkpointer.dirtyMemory += dirty.Bytes - before }(dirty.Bytes)
+	for _, update := range td.dirtyUpdates {
+		update(dirty)
 	}
 	uptime := s.uptime()
-	for _, ops := range w.sequenced { // excludes appends that precede a drop of their producer
+	for _, ops := range td.sequenced { // excludes appends that precede a drop of their producer
 		for _, op := range ops {
-			u.AdvanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
+			dirty.AdvanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
 		}
 	}
 }
@@ -213,13 +213,13 @@ func flagsOf(op *appendOp) (f byte) {
 //
 // The headers let recovery rebuild topics from the journal if the main file is lost. Entries and
 // acknowledgements that only that file held are not recovered.
-func (g *commitBatch) journalTopicHeaders() {
-	s := g.store
-	turns := s.table.Journal.SegmentAvailable() < int64(len(s.committer.payload)+topicHeaderBytes*len(g.deltas))
-	for _, w := range g.deltas {
-		if turns || s.committer.lastSegment == 0 || w.topic.HeaderSegment != s.committer.lastSegment {
-			g.appendChange(format.ChangeTopicHeader, w, w.appendHeader)
-			w.hasHeader = true
+func (cb *commitBatch) journalTopicHeaders() {
+	s := cb.store
+	newSegment := s.table.Journal.SegmentAvailable() < int64(len(s.committer.payload)+topicHeaderBytes*len(cb.deltas))
+	for _, td := range cb.deltas {
+		if newSegment || s.committer.lastSegment == 0 || td.topic.HeaderSegment != s.committer.lastSegment {
+			cb.appendChange(format.ChangeTopicHeader, td, td.appendHeader)
+			td.hasHeader = true
 		}
 	}
 }
@@ -228,28 +228,28 @@ func (g *commitBatch) journalTopicHeaders() {
 const topicHeaderBytes = 256
 
 // appendHeader appends the body of a ChangeTopicHeader.
-func (w *topicDelta) appendHeader(b []byte) []byte {
+func (td *topicDelta) appendHeader(b []byte) []byte {
 	var marks []format.CursorMark
-	if w.log != nil {
-		marks = w.log.marks
+	if td.log != nil {
+		marks = td.log.marks
 	}
-	return format.AppendTopicHeader(b, w.topic.Name, &w.topic.Meta.Open, marks)
+	return format.AppendTopicHeader(b, td.topic.Name, &td.topic.Meta.Open, marks)
 }
 
 // journalDeletions records the batch's topic deletions before the callbacks run, so that a rebuild
 // from the journal does not restore those topics.
-func (g *commitBatch) journalDeletions() {
-	s := g.store
+func (cb *commitBatch) journalDeletions() {
+	s := cb.store
 	if !s.serving {
 		return
 	}
-	g.beginPayload()
-	for _, w := range g.deltas {
-		if w.deleted {
-			g.appendChange(format.ChangeDeleteTopic, w, func(b []byte) []byte { return b })
+	cb.beginPayload()
+	for _, td := range cb.deltas {
+		if td.deleted {
+			cb.appendChange(format.ChangeDeleteTopic, td, func(b []byte) []byte { return b })
 		}
 	}
-	at, number, err := s.table.Journal.Append(s.committer.payload)
+	at, lsn, err := s.table.Journal.Append(s.committer.payload)
 	if err != nil {
 		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost", "error", err)
 		if s.table.Journal.Failed() != nil {
@@ -258,6 +258,6 @@ func (g *commitBatch) journalDeletions() {
 		return
 	}
 	s.syncs.Add(1)
-	s.checkpointer.onJournalAppend(at, number, len(s.committer.payload))
+	s.checkpointer.onJournalAppend(at, lsn, len(s.committer.payload))
 	s.committer.lastSegment = at.Segment
 }

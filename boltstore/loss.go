@@ -201,20 +201,20 @@ func (op *lossOp) size() int { return boltfile.PageSize }
 
 func (op *lossOp) finish(error) {}
 
-func (op *lossOp) prepare(g *commitBatch) error {
-	g.needsCommit = true
+func (op *lossOp) prepare(cb *commitBatch) error {
+	cb.needsCommit = true
 	return nil
 }
 
-func (op *lossOp) apply(g *commitBatch) error {
+func (op *lossOp) apply(cb *commitBatch) error {
 	t := op.topic
-	if g.find(t.Name) != t || t.QuarantineErr != nil || op.id <= t.Meta.LastTrimmed.Ledger {
+	if cb.find(t.Name) != t || t.QuarantineErr != nil || op.id <= t.Meta.LastTrimmed.Ledger {
 		return nil
 	}
-	b, err := g.bucket(t)
+	b, err := cb.bucket(t)
 	if err != nil {
 		return err
 	}
-	g.changed = true
+	cb.changed = true
 	return format.PutAmount(b, t.Number, format.LostKey(op.id), op.lost)
 }

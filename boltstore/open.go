@@ -103,8 +103,8 @@ func (rc *recovery) openFiles() (err error) {
 	}
 	dir.next = max(dir.next, rc.store.ids.MainFile+1)
 	for _, number := range slices.Backward(dir.files) {
-		served, err := rc.tryMain(number, &dir)
-		if err != nil || served {
+		opened, err := rc.tryMain(number, &dir)
+		if err != nil || opened {
 			return err
 		}
 	}
@@ -121,7 +121,7 @@ func (rc *recovery) openFiles() (err error) {
 
 // tryMain opens a file as the main file, or salvages it if it is corrupt. It reports whether the
 // store now has a main file.
-func (rc *recovery) tryMain(number uint64, dir *directory) (served bool, err error) {
+func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err error) {
 	older, err := rc.checkFile(number)
 	switch {
 	case err == nil:
@@ -358,13 +358,13 @@ func (rc *recovery) replay() error {
 // openVolumes registers the listed volumes and reports missing ones as lost. An unlisted file that
 // is older than the main file was usually left by a crash after its last trim. intact means that
 // the main file has all confirmed commits, so such a file can be deleted.
-func (rc *recovery) openVolumes(sound bool) error {
+func (rc *recovery) openVolumes(intact bool) error {
 	for number, v := range rc.store.volumes {
 		path := filepath.Join(rc.store.opts.Path, v.Name)
 		st, err := os.Stat(path)
 		if err != nil {
-			if away := rc.store.table.Retrier.CheckOffline(err); away != nil {
-				return away
+			if offlineErr := rc.store.table.Retrier.CheckOffline(err); offlineErr != nil {
+				return offlineErr
 			}
 			rc.store.addRecoveryNote(fmt.Sprintf("volume %s is missing and its ledgers are lost: %v", v.Name, err))
 			continue // it stays listed until its last ledger is trimmed
@@ -377,12 +377,12 @@ func (rc *recovery) openVolumes(sound bool) error {
 		return err
 	}
 	unlisted := slices.DeleteFunc(dir.files, func(n uint64) bool { return n >= rc.store.main.Number || rc.store.volumes[n] != nil })
-	return rc.resolveUnlisted(unlisted, sound)
+	return rc.resolveUnlisted(unlisted, intact)
 }
 
 // resolveUnlisted adds files that topics refer to back to the volume list, which was corrupt or
 // outdated. It deletes the other files if the main file is intact.
-func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
+func (rc *recovery) resolveUnlisted(numbers []uint64, intact bool) error {
 	found := map[uint64]*format.VolumeMeta{}
 	for _, n := range numbers {
 		found[n] = &format.VolumeMeta{Number: n, Name: format.FileName(n)}
@@ -391,7 +391,7 @@ func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
 		rc.countLedgers(found)
 	}
 	for n, v := range found {
-		if v.Ledgers == 0 && !sound {
+		if v.Ledgers == 0 && !intact {
 			continue
 		}
 		if v.Ledgers == 0 {
@@ -404,9 +404,9 @@ func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
 		rc.store.mayHaveLostCommits = true // the rest of the main file may be outdated too
 		st, err := os.Stat(rc.store.path(n))
 		if err == nil {
-			err = rc.store.committer.update(func(g *commitBatch) error {
-				g.changed = true
-				return format.PutValue(g.tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode())
+			err = rc.store.committer.update(func(cb *commitBatch) error {
+				cb.changed = true
+				return format.PutValue(cb.tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode())
 			})
 		}
 		if err != nil {
@@ -431,8 +431,8 @@ func (rc *recovery) countLedgers(files map[uint64]*format.VolumeMeta) {
 			return err
 		})
 		for _, v := range files {
-			for _, p := range append(ledgers, t.Meta.Open) {
-				v.AddLedger(&p)
+			for _, lm := range append(ledgers, t.Meta.Open) {
+				v.AddLedger(&lm)
 			}
 			if err != nil || len(ledgers) < t.Meta.ClosedLedgers {
 				v.Ledgers = format.UnknownLedgers

@@ -28,11 +28,11 @@ func (l *topicLog) Append(m edge.Message, done func(edge.Entry, error)) {
 func (op *appendOp) log() *topicLog { return op.topicLog }
 
 func (op *appendOp) size() int {
-	f := &op.msg.Meta
-	return len(op.msg.Data) + len(f.Producer) + len(f.Chunk.UUID) + len(f.Schema) + frameOverhead
+	meta := &op.msg.Meta
+	return len(op.msg.Data) + len(meta.Producer) + len(meta.Chunk.UUID) + len(meta.Schema) + frameOverhead
 }
 
-func (op *appendOp) prepare(g *commitBatch) error {
+func (op *appendOp) prepare(cb *commitBatch) error {
 	size := op.size()
 	switch {
 	case op.topicLog.closed || op.topicLog.Topic.QuarantineErr != nil:
@@ -40,30 +40,30 @@ func (op *appendOp) prepare(g *commitBatch) error {
 	case size-len(op.msg.Data) > format.MaxEntryMetaSize || len(op.msg.Data) > format.MaxEntrySize:
 		return fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, edge.ErrBadRequest)
 	}
-	g.needsCommit = true
+	cb.needsCommit = true
 	return nil
 }
 
-func (op *appendOp) apply(g *commitBatch) error {
-	w := g.delta(op.topicLog.Topic)
-	if err := g.rollIfDue(w, int64(len(op.msg.Data))); err != nil {
+func (op *appendOp) apply(cb *commitBatch) error {
+	td := cb.delta(op.topicLog.Topic)
+	if err := cb.rollIfDue(td, int64(len(op.msg.Data))); err != nil {
 		return err
 	}
-	s := &w.meta.Open.Info
-	op.position, op.index = s.End().Next(), uint64(s.MessagesBefore+s.Messages)
-	w.pending = append(w.pending, op)
-	f := &op.msg.Meta
-	if s.Entries() == 0 || f.PublishTime > w.meta.Open.MaxPublishTime {
-		w.meta.Open.MaxPublishTime = f.PublishTime
+	info := &td.meta.Open.Info
+	op.position, op.index = info.End().Next(), uint64(info.MessagesBefore+info.Messages)
+	td.pending = append(td.pending, op)
+	meta := &op.msg.Meta
+	if info.Entries() == 0 || meta.PublishTime > td.meta.Open.MaxPublishTime {
+		td.meta.Open.MaxPublishTime = meta.PublishTime
 	}
-	s.Last++
-	s.Messages += int64(max(f.Messages, 1))
-	s.Bytes += int64(len(op.msg.Data))
-	s.LastTime = f.PublishTime
-	w.meta.LastAppend = g.now
-	g.dataBytes += int64(len(op.msg.Data))
-	if op.msg.Sequenced && f.Producer != "" {
-		w.addSequenced(op)
+	info.Last++
+	info.Messages += int64(max(meta.Messages, 1))
+	info.Bytes += int64(len(op.msg.Data))
+	info.LastTime = meta.PublishTime
+	td.meta.LastAppend = cb.now
+	cb.dataBytes += int64(len(op.msg.Data))
+	if op.msg.Sequenced && meta.Producer != "" {
+		td.addSequenced(op)
 	}
 	return nil
 }
@@ -79,17 +79,17 @@ func (op *appendOp) finish(err error) {
 
 // rollIfDue closes the open ledger if it has no room for an entry of the given size, or if it is in
 // a read-only volume.
-func (g *commitBatch) rollIfDue(w *topicDelta, size int64) error {
-	open := &w.meta.Open
+func (cb *commitBatch) rollIfDue(td *topicDelta, size int64) error {
+	open := &td.meta.Open
 	if open.Info.Entries() == 0 {
 		open.File = format.NoFile
 		return nil
 	}
-	full := open.Info.Entries() >= g.store.opts.LedgerEntries || open.Info.Bytes+size > g.store.committer.ledgerBytes()
-	if !full && (open.File == g.store.main.Number || open.File == format.NoFile) {
+	full := open.Info.Entries() >= cb.store.opts.LedgerEntries || open.Info.Bytes+size > cb.store.committer.ledgerBytes()
+	if !full && (open.File == cb.store.main.Number || open.File == format.NoFile) {
 		return nil
 	}
-	return g.roll(w)
+	return cb.roll(td)
 }
 
 // barrierOp completes after all earlier operations. If recover is set, it also clears the log's

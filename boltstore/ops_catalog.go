@@ -11,8 +11,8 @@ import (
 	"wayside/edge"
 )
 
-// valueOp sets a catalog value, or deletes it if value is nil.
-type valueOp struct {
+// catalogOp sets a catalog value, or deletes it if value is nil.
+type catalogOp struct {
 	key   string
 	value []byte
 	done  func(error)
@@ -20,27 +20,27 @@ type valueOp struct {
 
 // PutValue implements edge.KV.
 func (s *Store) PutValue(key string, value []byte, done func(error)) {
-	s.queue.put(&valueOp{key, slices.Clone(value), done})
+	s.queue.put(&catalogOp{key, slices.Clone(value), done})
 }
 
-func (op *valueOp) log() *topicLog { return nil }
+func (op *catalogOp) log() *topicLog { return nil }
 
-func (op *valueOp) size() int { return len(op.value) }
+func (op *catalogOp) size() int { return len(op.value) }
 
-func (op *valueOp) finish(err error) { callDone(op.done, err) }
+func (op *catalogOp) finish(err error) { callDone(op.done, err) }
 
-func (op *valueOp) prepare(g *commitBatch) error {
+func (op *catalogOp) prepare(cb *commitBatch) error {
 	if op.key == "" || len(op.key) > edge.MaxValueKey || len(op.value) > edge.MaxValue {
 		return fmt.Errorf("value %.40q of %d bytes: %w", op.key, len(op.value), edge.ErrBadRequest)
 	}
-	g.needsCommit = true
+	cb.needsCommit = true
 	return nil
 }
 
-func (op *valueOp) apply(g *commitBatch) error {
-	g.changed = true
+func (op *catalogOp) apply(cb *commitBatch) error {
+	cb.changed = true
 	key := []byte(op.key)
-	large := g.tx.Bucket(format.BucketCatalogLarge)
+	large := cb.tx.Bucket(format.BucketCatalogLarge)
 	if large.Bucket(key) != nil {
 		if err := large.DeleteBucket(key); err != nil {
 			return err
@@ -48,9 +48,9 @@ func (op *valueOp) apply(g *commitBatch) error {
 	}
 	switch {
 	case op.value == nil:
-		return format.PutCatalogValue(g.tx, key, nil)
+		return format.PutCatalogValue(cb.tx, key, nil)
 	case len(op.value) <= format.MaxInlineValue:
-		return format.PutCatalogValue(g.tx, key, format.AppendCRC(append([]byte{format.ValueInline}, op.value...)))
+		return format.PutCatalogValue(cb.tx, key, format.AppendCRC(append([]byte{format.ValueInline}, op.value...)))
 	}
 	b, err := format.EnsureBucket(large, key)
 	if err != nil {
@@ -59,7 +59,7 @@ func (op *valueOp) apply(g *commitBatch) error {
 	if err := format.PutValue(b, format.KeyValue, format.KeyCRC(0, key, format.AppendCRC(slices.Clone(op.value)))); err != nil {
 		return err
 	}
-	return format.PutCatalogValue(g.tx, key, format.AppendCRC([]byte{format.ValueLarge}))
+	return format.PutCatalogValue(cb.tx, key, format.AppendCRC([]byte{format.ValueLarge}))
 }
 
 // scanBytes limits the data that ScanValues collects in one read transaction.
@@ -73,10 +73,10 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 	}
 	from, more := []byte(prefix), true
 	for more {
-		var piece []pair
+		var page []pair
 		var damaged []string
 		err := s.table.ViewMain(func(tx *bbolt.Tx) error {
-			piece, damaged, more = piece[:0], nil, false
+			page, damaged, more = page[:0], nil, false
 			size := 0
 			c := tx.Bucket(format.BucketCatalog).Cursor()
 			for k, v := c.Seek(from); bytes.HasPrefix(k, []byte(prefix)) && k != nil; k, v = c.Next() {
@@ -89,7 +89,7 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 					damaged = append(damaged, string(k))
 					continue
 				}
-				piece = append(piece, pair{string(k), value})
+				page = append(page, pair{string(k), value})
 				size += len(k) + len(value)
 			}
 			return nil
@@ -101,7 +101,7 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 			s.loss.addMetadata("value " + key)
 			s.logger().Error("catalog value is damaged and lost", "key", key)
 		}
-		for _, p := range piece {
+		for _, p := range page {
 			if !visit(p.key, p.value) {
 				return nil
 			}

@@ -22,21 +22,21 @@ type cursorWrite struct {
 }
 
 // addCursorSave adds a cursor save to the batch, replacing any earlier change to that cursor.
-func (g *commitBatch) addCursorSave(l *topicLog, name string, ask func() edge.CursorState) {
-	g.addCursorWrite(cursorWrite{log: l, name: name, getState: ask})
+func (cb *commitBatch) addCursorSave(l *topicLog, name string, getState func() edge.CursorState) {
+	cb.addCursorWrite(cursorWrite{log: l, name: name, getState: getState})
 }
 
-func (g *commitBatch) addCursorWrite(c cursorWrite) {
+func (cb *commitBatch) addCursorWrite(c cursorWrite) {
 	id := cursorID{c.log, c.name}
-	if i, ok := g.cursorAt[id]; ok {
-		g.cursors[i] = c
+	if i, ok := cb.cursorIndex[id]; ok {
+		cb.cursors[i] = c
 		return
 	}
-	if g.cursorAt == nil {
-		g.cursorAt = map[cursorID]int{}
+	if cb.cursorIndex == nil {
+		cb.cursorIndex = map[cursorID]int{}
 	}
-	g.cursorAt[id] = len(g.cursors)
-	g.cursors = append(g.cursors, c)
+	cb.cursorIndex[id] = len(cb.cursors)
+	cb.cursors = append(cb.cursors, c)
 }
 
 type cursorID struct {
@@ -45,9 +45,9 @@ type cursorID struct {
 }
 
 // collectCursors calls each cursor's getState once, outside any lock or transaction.
-func (g *commitBatch) collectCursors() {
-	for i := range g.cursors {
-		if c := &g.cursors[i]; c.getState != nil {
+func (cb *commitBatch) collectCursors() {
+	for i := range cb.cursors {
+		if c := &cb.cursors[i]; c.getState != nil {
 			s := c.getState()
 			c.state = &s
 		}
@@ -82,11 +82,11 @@ func (op *saveCursorOp) apply(*commitBatch) error { return nil }
 
 func (op *saveCursorOp) finish(err error) { callDone(op.done, err) }
 
-func (op *saveCursorOp) prepare(g *commitBatch) error {
+func (op *saveCursorOp) prepare(cb *commitBatch) error {
 	if err := op.topicLog.checkUsable("save cursor"); err != nil {
 		return err
 	}
-	g.addCursorSave(op.topicLog, op.name, op.state)
+	cb.addCursorSave(op.topicLog, op.name, op.state)
 	return nil
 }
 
@@ -110,52 +110,52 @@ func (op *deleteCursorOp) apply(*commitBatch) error { return nil }
 
 func (op *deleteCursorOp) finish(err error) { callDone(op.done, err) }
 
-func (op *deleteCursorOp) prepare(g *commitBatch) error {
+func (op *deleteCursorOp) prepare(cb *commitBatch) error {
 	if err := op.topicLog.checkUsable("delete cursor"); err != nil {
 		return err
 	}
-	g.addCursorWrite(cursorWrite{log: op.topicLog, name: op.name})
+	cb.addCursorWrite(cursorWrite{log: op.topicLog, name: op.name})
 	return nil
 }
 
 // writeCursor saves or deletes one cursor in the transaction.
-func (g *commitBatch) writeCursor(c cursorWrite) error {
-	w := g.delta(c.log.Topic)
-	if w.deleted {
+func (cb *commitBatch) writeCursor(c cursorWrite) error {
+	td := cb.delta(c.log.Topic)
+	if td.deleted {
 		return nil
 	}
-	b, err := g.bucket(w.topic)
+	b, err := cb.bucket(td.topic)
 	if err != nil {
 		return err
 	}
 	if c.state == nil {
-		w.deleteMark(c.name)
+		td.deleteMark(c.name)
 		err = format.DeleteCursor(b, c.name)
 	} else {
 		_, fits := format.EncodeCursor(c.state)
-		err = format.PutCursor(b, w.topic.Number, c.name, c.state)
-		w.setMark(format.CursorMark{c.name, c.state.MarkDelete, !fits})
+		err = format.PutCursor(b, td.topic.Number, c.name, c.state)
+		td.setMark(format.CursorMark{c.name, c.state.MarkDelete, !fits})
 	}
 	if err != nil {
-		return fmt.Errorf("cursor %q of %s: %w", c.name, w.topic.Name, err)
+		return fmt.Errorf("cursor %q of %s: %w", c.name, td.topic.Name, err)
 	}
 	return nil
 }
 
-func (w *topicDelta) setMark(m format.CursorMark) {
-	marks := w.cursorMarks()
+func (td *topicDelta) setMark(m format.CursorMark) {
+	marks := td.cursorMarks()
 	i, ok := format.FindCursorMark(marks, m.Name)
 	if !ok {
 		marks = slices.Insert(marks, i, m)
 	}
 	marks[i] = m
-	w.marks = marks
+	td.marks = marks
 }
 
-func (w *topicDelta) deleteMark(name string) {
-	marks := w.cursorMarks()
+func (td *topicDelta) deleteMark(name string) {
+	marks := td.cursorMarks()
 	if i, ok := format.FindCursorMark(marks, name); ok {
-		w.marks = slices.Delete(marks, i, i+1)
+		td.marks = slices.Delete(marks, i, i+1)
 	}
 }
 

@@ -13,17 +13,17 @@ import (
 )
 
 // addSequenced records an append that advances its producer's sequence ID.
-func (w *topicDelta) addSequenced(op *appendOp) {
-	if w.sequenced == nil {
-		w.sequenced = map[string][]*appendOp{}
+func (td *topicDelta) addSequenced(op *appendOp) {
+	if td.sequenced == nil {
+		td.sequenced = map[string][]*appendOp{}
 	}
 	name := op.msg.Meta.Producer
-	w.sequenced[name] = append(w.sequenced[name], op)
+	td.sequenced[name] = append(td.sequenced[name], op)
 }
 
 // subBucket returns a bucket nested in the bucket of t, creating it if necessary.
-func (g *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, error) {
-	b, err := g.bucket(t)
+func (cb *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, error) {
+	b, err := cb.bucket(t)
 	if err != nil {
 		return nil, err
 	}
@@ -31,10 +31,10 @@ func (g *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, erro
 }
 
 // evictProducers evicts deduplication state from a topic that has too many producers.
-func (g *commitBatch) evictProducers(w *topicDelta, b *bbolt.Bucket) error {
+func (cb *commitBatch) evictProducers(td *topicDelta, b *bbolt.Bucket) error {
 	var all []format.NamedProducer
 	err := b.ForEach(func(k, v []byte) error {
-		q, err := format.DecodeProducer(format.UnkeyCRC(w.topic.Number, k, v))
+		q, err := format.DecodeProducer(format.UnkeyCRC(td.topic.Number, k, v))
 		if err != nil {
 			q.LastUsed, q.Generated = 0, true
 		}
@@ -44,13 +44,13 @@ func (g *commitBatch) evictProducers(w *topicDelta, b *bbolt.Bucket) error {
 	if err != nil {
 		return err
 	}
-	gone := format.ProducersToEvict(all)
-	for _, q := range gone {
+	evicted := format.ProducersToEvict(all)
+	for _, q := range evicted {
 		if err := format.DeleteKey(b, []byte(q.Name)); err != nil {
 			return err
 		}
 	}
-	w.meta.Producers = len(all) - len(gone)
+	td.meta.Producers = len(all) - len(evicted)
 	return nil
 }
 
@@ -104,27 +104,27 @@ func (op *dropProducersOp) size() int { return 0 }
 
 func (op *dropProducersOp) finish(err error) { callDone(op.done, err) }
 
-func (op *dropProducersOp) prepare(g *commitBatch) error {
-	g.needsCommit = true
+func (op *dropProducersOp) prepare(cb *commitBatch) error {
+	cb.needsCommit = true
 	return op.topicLog.checkUsable("drop sequences")
 }
 
-func (op *dropProducersOp) apply(g *commitBatch) error {
-	w := g.delta(op.topicLog.Topic)
+func (op *dropProducersOp) apply(cb *commitBatch) error {
+	td := cb.delta(op.topicLog.Topic)
 	if op.all {
-		w.sequenced = nil
+		td.sequenced = nil
 	}
 	for _, name := range op.names {
-		delete(w.sequenced, name)
+		delete(td.sequenced, name)
 	}
-	g.journalDropProducers(w, op.names)
+	cb.journalDropProducers(td, op.names)
 	return nil
 }
 
 // dropAllProducers deletes the deduplication state of all producers of a topic.
-func (g *commitBatch) dropAllProducers(w *topicDelta) error {
-	w.meta.Producers = 0
-	b, err := g.bucket(w.topic)
+func (cb *commitBatch) dropAllProducers(td *topicDelta) error {
+	td.meta.Producers = 0
+	b, err := cb.bucket(td.topic)
 	if err != nil || b.Bucket(format.BucketProducers) == nil {
 		return err
 	}
@@ -132,12 +132,12 @@ func (g *commitBatch) dropAllProducers(w *topicDelta) error {
 }
 
 // dropProducers deletes the named producers from the producers bucket b.
-func dropProducers(w *topicDelta, b *bbolt.Bucket, names iter.Seq[string]) error {
+func dropProducers(td *topicDelta, b *bbolt.Bucket, names iter.Seq[string]) error {
 	for name := range names {
 		if b.Get([]byte(name)) == nil {
 			continue
 		}
-		w.meta.Producers--
+		td.meta.Producers--
 		if err := format.DeleteKey(b, []byte(name)); err != nil {
 			return err
 		}

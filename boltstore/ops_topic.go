@@ -44,76 +44,76 @@ func (op *openOp) size() int { return openBytes }
 
 func (op *openOp) finish(err error) { op.done <- err }
 
-func (op *openOp) prepare(g *commitBatch) error {
-	g.needsCommit = true
+func (op *openOp) prepare(cb *commitBatch) error {
+	cb.needsCommit = true
 	return nil
 }
 
-func (op *openOp) apply(g *commitBatch) error {
-	t := g.find(op.name)
+func (op *openOp) apply(cb *commitBatch) error {
+	t := cb.find(op.name)
 	if t == nil {
-		return g.create(op)
+		return cb.create(op)
 	}
 	if t.QuarantineErr != nil {
-		g.reject(op, t.QuarantineErr)
+		cb.reject(op, t.QuarantineErr)
 		return nil
 	}
-	if g.store.isOpen(t) {
-		g.reject(op, edge.ErrExists)
+	if cb.store.isOpen(t) {
+		cb.reject(op, edge.ErrExists)
 		return nil
 	}
-	log, err := g.loadLog(t)
+	log, err := cb.loadLog(t)
 	if err != nil {
-		g.reject(op, err)
+		cb.reject(op, err)
 		return nil
 	}
 	op.opened = log
-	g.registerLog(t, log)
+	cb.registerLog(t, log)
 	return nil
 }
 
 // reject fails op without failing the batch.
-func (g *commitBatch) reject(op operation, err error) {
-	for i := range g.ops {
-		if g.ops[i] == op {
-			g.errs[i] = err
+func (cb *commitBatch) reject(op operation, err error) {
+	for i := range cb.ops {
+		if cb.ops[i] == op {
+			cb.errs[i] = err
 		}
 	}
 }
 
 // find looks up a topic, taking the batch's creations and deletions into account.
-func (g *commitBatch) find(name edge.TopicName) *index.Topic {
-	if t, ok := g.created[name]; ok {
+func (cb *commitBatch) find(name edge.TopicName) *index.Topic {
+	if t, ok := cb.created[name]; ok {
 		return t
 	}
-	return g.store.table.Topics[name]
+	return cb.store.table.Topics[name]
 }
 
 // create creates a topic with its bucket, its first ledger and the reserved cursors.
-func (g *commitBatch) create(op *openOp) error {
-	s := g.store
+func (cb *commitBatch) create(op *openOp) error {
+	s := cb.store
 	id, err := s.ids.Next()
 	if err != nil {
 		return err
 	}
 	t := &index.Topic{Number: s.nextTopic, Name: op.name}
 	s.nextTopic++
-	if format.TopicBucket(g.tx, t.Number) != nil {
+	if format.TopicBucket(cb.tx, t.Number) != nil {
 		return fmt.Errorf("topic number %d is in use: %w", t.Number, edge.ErrCorrupt)
 	}
-	if _, err := format.MakeTopicBucket(g.tx, t.Number); err != nil {
+	if _, err := format.MakeTopicBucket(cb.tx, t.Number); err != nil {
 		return err
 	}
-	w := g.delta(t)
-	w.meta.Incarnation = identity.NewIncarnation()
-	w.meta.Open = format.LedgerMeta{Info: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}}
-	log := s.newLog(t, nil, &w.meta)
-	w.log, op.opened = log, log
-	g.created[op.name] = t
-	g.registerLog(t, log)
+	td := cb.delta(t)
+	td.meta.Incarnation = identity.NewIncarnation()
+	td.meta.Open = format.LedgerMeta{Info: edge.LedgerInfo{Ledger: id, Last: -1, Created: cb.now}}
+	log := s.newLog(t, nil, &td.meta)
+	td.log, op.opened = log, log
+	cb.created[op.name] = t
+	cb.registerLog(t, log)
 	for _, name := range op.reserved {
-		state := edge.CursorState{MarkDelete: w.meta.Open.Info.Start()}
-		if err := g.writeCursor(cursorWrite{log: log, name: name, state: &state}); err != nil {
+		state := edge.CursorState{MarkDelete: td.meta.Open.Info.Start()}
+		if err := cb.writeCursor(cursorWrite{log: log, name: name, state: &state}); err != nil {
 			return err
 		}
 	}
@@ -121,15 +121,15 @@ func (g *commitBatch) create(op *openOp) error {
 }
 
 // registerLog registers log as the open log of t, and undoes that if the batch fails.
-func (g *commitBatch) registerLog(t *index.Topic, log *topicLog) {
-	s := g.store
+func (cb *commitBatch) registerLog(t *index.Topic, log *topicLog) {
+	s := cb.store
 	s.table.Mu.Lock()
 	s.logs[t] = log
 	s.table.Mu.Unlock()
-	if w := g.byTopic[t]; w != nil {
-		w.log = log
+	if td := cb.byTopic[t]; td != nil {
+		td.log = log
 	}
-	g.onFailure = append(g.onFailure, func() {
+	cb.onFailure = append(cb.onFailure, func() {
 		log.closed = true
 		s.table.Mu.Lock()
 		delete(s.logs, t)
@@ -139,26 +139,26 @@ func (g *commitBatch) registerLog(t *index.Topic, log *topicLog) {
 
 // loadLog writes the dirty state of t, then returns a log with its closed ledgers and mark-delete
 // positions.
-func (g *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
+func (cb *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
 	meta := &t.Meta
-	if w := g.byTopic[t]; w != nil {
-		meta = &w.meta
+	if td := cb.byTopic[t]; td != nil {
+		meta = &td.meta
 	}
-	b, err := g.bucket(t)
+	b, err := cb.bucket(t)
 	if err != nil {
 		return nil, err
 	}
-	if err := g.writeDirtyState(t); err != nil {
+	if err := cb.writeDirtyState(t); err != nil {
 		return nil, err
 	}
 	closed, _, err := format.ReadLedgers(b, t.Number)
 	if err != nil {
 		return nil, err
 	}
-	if len(closed) < meta.ClosedLedgers && g.store.serving {
-		g.store.lostMetadata(t, "ledger list, which the next start rebuilds")
+	if len(closed) < meta.ClosedLedgers && cb.store.serving {
+		cb.store.lostMetadata(t, "ledger list, which the next start rebuilds")
 	}
-	log := g.store.newLog(t, closed, meta)
+	log := cb.store.newLog(t, closed, meta)
 	log.marks, err = loadMarks(b, t.Number, log.CurrentView())
 	return log, err
 }
@@ -210,7 +210,7 @@ func (op *closeOp) size() int { return 0 }
 
 func (op *closeOp) apply(*commitBatch) error { return nil }
 
-func (op *closeOp) prepare(g *commitBatch) error {
+func (op *closeOp) prepare(cb *commitBatch) error {
 	op.topicLog.closed = true
 	return nil
 }
@@ -248,54 +248,54 @@ func (op *deleteOp) size() int { return boltfile.PageSize }
 
 func (op *deleteOp) finish(err error) { callDone(op.done, err) }
 
-func (op *deleteOp) prepare(g *commitBatch) error {
-	if l := g.store.logs[g.store.table.Topics[op.name]]; l != nil {
+func (op *deleteOp) prepare(cb *commitBatch) error {
+	if l := cb.store.logs[cb.store.table.Topics[op.name]]; l != nil {
 		l.closed = true
 	}
-	g.needsCommit = true
+	cb.needsCommit = true
 	return nil
 }
 
-func (op *deleteOp) apply(g *commitBatch) error {
-	t := g.find(op.name)
+func (op *deleteOp) apply(cb *commitBatch) error {
+	t := cb.find(op.name)
 	if t == nil {
 		return nil
 	}
-	w := g.delta(t)
-	w.deleted = true
-	g.created[op.name] = nil
-	ledgers, err := g.allLedgers(w)
+	td := cb.delta(t)
+	td.deleted = true
+	cb.created[op.name] = nil
+	ledgers, err := cb.allLedgers(td)
 	if err != nil {
 		return err
 	}
-	for _, p := range ledgers {
-		if err := g.removeFromVolume(&p); err != nil {
+	for _, lm := range ledgers {
+		if err := cb.removeFromVolume(&lm); err != nil {
 			return err
 		}
 	}
-	if err := format.DeleteKey(g.tx.Bucket(format.BucketTopicMeta), format.NumberKey(t.Number)); err != nil {
+	if err := format.DeleteKey(cb.tx.Bucket(format.BucketTopicMeta), format.NumberKey(t.Number)); err != nil {
 		return err
 	}
 	if t.QuarantineErr == nil { // without this, recovery could restore the topic
-		if err := format.DeleteKey(format.TopicBucket(g.tx, t.Number), format.KeyTopicMeta); err != nil {
+		if err := format.DeleteKey(format.TopicBucket(cb.tx, t.Number), format.KeyTopicMeta); err != nil {
 			return err
 		}
 	}
-	return g.markDeleted(format.NumberKey(t.Number))
+	return cb.markDeleted(format.NumberKey(t.Number))
 }
 
 // allLedgers returns a topic's ledgers, including the open one. It returns none for a quarantined
 // topic, so the ledger counts of that topic's volumes stay too high and the volumes are kept.
-func (g *commitBatch) allLedgers(w *topicDelta) ([]format.LedgerMeta, error) {
-	if w.topic.QuarantineErr != nil {
+func (cb *commitBatch) allLedgers(td *topicDelta) ([]format.LedgerMeta, error) {
+	if td.topic.QuarantineErr != nil {
 		return nil, nil
 	}
-	b, err := g.bucket(w.topic)
+	b, err := cb.bucket(td.topic)
 	if err != nil {
 		return nil, err
 	}
-	ledgers, _, err := format.ReadLedgers(b, w.topic.Number)
-	return append(ledgers, w.meta.Open), err
+	ledgers, _, err := format.ReadLedgers(b, td.topic.Number)
+	return append(ledgers, td.meta.Open), err
 }
 
 // isOpen reports whether t has a log that has not been closed. Only the committer may call it.
@@ -322,21 +322,21 @@ func (op *trimOp) size() int { return boltfile.PageSize }
 
 func (op *trimOp) finish(err error) { callDone(op.done, err) }
 
-func (op *trimOp) prepare(g *commitBatch) error {
-	g.needsCommit = true
+func (op *trimOp) prepare(cb *commitBatch) error {
+	cb.needsCommit = true
 	return op.topicLog.checkUsable("trim")
 }
 
 // apply removes the ledgers from the topic's list. The reclaimer purges their blocks later.
-func (op *trimOp) apply(g *commitBatch) error {
-	w := g.byTopic[op.topicLog.Topic]
-	if w == nil {
+func (op *trimOp) apply(cb *commitBatch) error {
+	td := cb.byTopic[op.topicLog.Topic]
+	if td == nil {
 		if v := op.topicLog.CurrentView(); len(v.Locations) == 0 || !v.Ledgers.Closed[0].End().Less(op.before) {
 			return nil
 		}
-		w = g.delta(op.topicLog.Topic)
+		td = cb.delta(op.topicLog.Topic)
 	}
-	list := w.closedLedgers()
+	list := td.closedLedgers()
 	n := 0
 	for n < len(list) && list[n].Info.End().Less(op.before) {
 		n++
@@ -345,41 +345,41 @@ func (op *trimOp) apply(g *commitBatch) error {
 		return nil
 	}
 	for i := range list[:n] {
-		if err := g.dropLedger(w, &list[i]); err != nil {
+		if err := cb.dropLedger(td, &list[i]); err != nil {
 			return err
 		}
 	}
-	w.meta.LastTrimmed = list[n-1].Info.End()
-	w.meta.FlushedTo = edge.Max(w.meta.FlushedTo, w.meta.LastTrimmed.Next())
-	for w.flushedRefs = 0; w.flushedRefs < len(w.topic.JournalRefs) && !w.meta.LastTrimmed.Less(w.topic.JournalRefs[w.flushedRefs].Last()); {
-		w.flushedRefs++
+	td.meta.LastTrimmed = list[n-1].Info.End()
+	td.meta.FlushedTo = edge.Max(td.meta.FlushedTo, td.meta.LastTrimmed.Next())
+	for td.flushedRefs = 0; td.flushedRefs < len(td.topic.JournalRefs) && !td.meta.LastTrimmed.Less(td.topic.JournalRefs[td.flushedRefs].Last()); {
+		td.flushedRefs++
 	}
-	w.setClosed(list[n:])
+	td.setClosed(list[n:])
 	return nil
 }
 
 // dropLedger deletes the metadata of a closed ledger and schedules the removal of its blocks.
-func (g *commitBatch) dropLedger(w *topicDelta, p *format.LedgerMeta) error {
-	b, err := g.bucket(w.topic)
+func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
+	b, err := cb.bucket(td.topic)
 	if err != nil {
 		return err
 	}
-	for _, key := range [][]byte{format.LedgerKey(p.Info.Ledger), format.ReclaimedKey(p.Info.Ledger), format.LostKey(p.Info.Ledger)} {
+	for _, key := range [][]byte{format.LedgerKey(lm.Info.Ledger), format.ReclaimedKey(lm.Info.Ledger), format.LostKey(lm.Info.Ledger)} {
 		if err := format.DeleteKey(b.Bucket(format.BucketLedgers), key); err != nil {
 			return err
 		}
 	}
-	id := ledgerID{w.topic.Number, p.Info.Ledger}
-	g.onCommit = append(g.onCommit, func() { g.store.loss.trimmed(id) })
-	if p.File != g.store.main.Number {
-		if err := g.removeFromVolume(p); err != nil {
+	id := ledgerID{td.topic.Number, lm.Info.Ledger}
+	cb.onCommit = append(cb.onCommit, func() { cb.store.loss.trimmed(id) })
+	if lm.File != cb.store.main.Number {
+		if err := cb.removeFromVolume(lm); err != nil {
 			return err
 		}
-		if format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(p.Info.Ledger)) == nil {
+		if format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(lm.Info.Ledger)) == nil {
 			return nil
 		} // otherwise a relocation has already copied some blocks
 	}
-	return g.markDeleted(append(format.NumberKey(w.topic.Number), format.LedgerKey(p.Info.Ledger)...))
+	return cb.markDeleted(append(format.NumberKey(td.topic.Number), format.LedgerKey(lm.Info.Ledger)...))
 }
 
 // rollOp closes the open ledger.
@@ -397,23 +397,23 @@ func (op *rollOp) size() int { return boltfile.PageSize }
 
 func (op *rollOp) finish(err error) { callDone(op.done, err) }
 
-func (op *rollOp) prepare(g *commitBatch) error {
-	g.needsCommit = true
+func (op *rollOp) prepare(cb *commitBatch) error {
+	cb.needsCommit = true
 	return op.topicLog.checkUsable("roll")
 }
 
-func (op *rollOp) apply(g *commitBatch) error {
-	w := g.byTopic[op.topicLog.Topic]
-	if w == nil {
+func (op *rollOp) apply(cb *commitBatch) error {
+	td := cb.byTopic[op.topicLog.Topic]
+	if td == nil {
 		if op.topicLog.Topic.Meta.Open.Info.Entries() == 0 {
 			return nil
 		}
-		w = g.delta(op.topicLog.Topic)
+		td = cb.delta(op.topicLog.Topic)
 	}
-	if w.meta.Open.Info.Entries() == 0 {
+	if td.meta.Open.Info.Entries() == 0 {
 		return nil
 	}
-	return g.roll(w)
+	return cb.roll(td)
 }
 
 // propertiesOp sets a topic's properties.
@@ -434,17 +434,17 @@ func (op *propertiesOp) size() int { return len(op.value) }
 
 func (op *propertiesOp) finish(err error) { callDone(op.done, err) }
 
-func (op *propertiesOp) prepare(g *commitBatch) error {
+func (op *propertiesOp) prepare(cb *commitBatch) error {
 	if len(op.value) > edge.MaxProperties {
 		return fmt.Errorf("properties of %s, %d bytes: %w", op.topicLog.Topic.Name, len(op.value), edge.ErrBadRequest)
 	}
-	g.needsCommit = true
+	cb.needsCommit = true
 	return op.topicLog.checkUsable("set properties")
 }
 
-func (op *propertiesOp) apply(g *commitBatch) error {
-	g.delta(op.topicLog.Topic)
-	b, err := g.subBucket(op.topicLog.Topic, format.BucketProperties)
+func (op *propertiesOp) apply(cb *commitBatch) error {
+	cb.delta(op.topicLog.Topic)
+	b, err := cb.subBucket(op.topicLog.Topic, format.BucketProperties)
 	if err != nil {
 		return err
 	}
@@ -471,24 +471,24 @@ func (l *topicLog) Properties() (value []byte, err error) {
 	return value, nil
 }
 
-// pingOp belongs to no topic and changes nothing.
-type pingOp struct{ done func(error) }
+// pulseOp belongs to no topic and changes nothing.
+type pulseOp struct{ done func(error) }
 
 // Pulse is a liveness check that writes nothing: done runs when the committer reaches it in the
 // queue. Its error is nil, [edge.ErrClosing], or a failure that lasts until a restart.
-func (s *Store) Pulse(done func(error)) { s.queue.put(&pingOp{done}) }
+func (s *Store) Pulse(done func(error)) { s.queue.put(&pulseOp{done}) }
 
-func (op *pingOp) log() *topicLog { return nil }
+func (op *pulseOp) log() *topicLog { return nil }
 
-func (op *pingOp) size() int { return 0 }
+func (op *pulseOp) size() int { return 0 }
 
-func (op *pingOp) apply(*commitBatch) error { return nil }
+func (op *pulseOp) apply(*commitBatch) error { return nil }
 
-func (op *pingOp) finish(err error) { op.done(err) }
+func (op *pulseOp) finish(err error) { op.done(err) }
 
-func (op *pingOp) prepare(g *commitBatch) error {
-	if g.store.committer.fatal {
-		return g.store.committer.failure()
+func (op *pulseOp) prepare(cb *commitBatch) error {
+	if cb.store.committer.fatal {
+		return cb.store.committer.failure()
 	}
 	return nil
 }

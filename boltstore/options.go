@@ -54,7 +54,7 @@ type Options struct {
 
 // hooks lets this package's tests inject faults. Zero values have no effect.
 type hooks struct {
-	refuse          *atomic.Pointer[error]                            // fails batches before they write
+	failBatch       *atomic.Pointer[error]                            // fails batches before they write
 	commit          func(tx *bbolt.Tx) error                          // replaces tx.Commit
 	grow            func(f *os.File, to int64) error                  // replaces vfs.Allocate
 	reopen          func() error                                      // runs before a failed main file is repaired

@@ -21,10 +21,10 @@ import (
 const purgeBlocks = 1000
 
 // markDeleted schedules the topic or ledger at path for purging.
-func (g *commitBatch) markDeleted(path []byte) error {
-	g.changed = true
-	g.onCommit = append(g.onCommit, func() { g.store.reclaimer.purging = true })
-	return format.PutValue(g.tx.Bucket(format.BucketDeleted), path, []byte{})
+func (cb *commitBatch) markDeleted(path []byte) error {
+	cb.changed = true
+	cb.onCommit = append(cb.onCommit, func() { cb.store.reclaimer.purging = true })
+	return format.PutValue(cb.tx.Bucket(format.BucketDeleted), path, []byte{})
 }
 
 // purge runs one purge step in a separate transaction. It clears r.purging when nothing is left.
@@ -52,23 +52,23 @@ func (r *reclaimer) purge() error {
 // skipDeleted abandons the first deleted bucket, which is corrupt, so that the others can be
 // purged. Its pages are leaked.
 func (r *reclaimer) skipDeleted() error {
-	return r.store.committer.update(func(g *commitBatch) error {
-		dead := g.tx.Bucket(format.BucketDeleted)
-		path, _ := dead.Cursor().First()
+	return r.store.committer.update(func(cb *commitBatch) error {
+		deleted := cb.tx.Bucket(format.BucketDeleted)
+		path, _ := deleted.Cursor().First()
 		if path == nil {
 			return nil
 		}
-		g.changed = true
-		g.onCommit = append(g.onCommit, func() { r.purging = true })
-		return format.DeleteKey(dead, bytes.Clone(path))
+		cb.changed = true
+		cb.onCommit = append(cb.onCommit, func() { r.purging = true })
+		return format.DeleteKey(deleted, bytes.Clone(path))
 	})
 }
 
 // purgeStep deletes at most budget blocks of the first deleted topic or ledger, and its bucket once
 // it is empty. It reports whether there was anything to purge.
 func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
-	dead := tx.Bucket(format.BucketDeleted)
-	path, _ := dead.Cursor().First()
+	deleted := tx.Bucket(format.BucketDeleted)
+	path, _ := deleted.Cursor().First()
 	if path == nil {
 		return false, nil
 	}
@@ -76,7 +76,7 @@ func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	const keyLen = 8
 	topic := format.LookupBucket(tx.Bucket(format.BucketTopics), path[:min(keyLen, len(path))])
 	if topic == nil || len(path) != keyLen && len(path) != 2*keyLen {
-		return true, format.DeleteKey(dead, path)
+		return true, format.DeleteKey(deleted, path)
 	}
 	var done bool
 	var err error
@@ -88,7 +88,7 @@ func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	if err != nil || !done {
 		return true, err
 	}
-	return true, format.DeleteKey(dead, path)
+	return true, format.DeleteKey(deleted, path)
 }
 
 // purgeTopic deletes the ledgers in blocks, which may be nil, one by one, and then the topic.
@@ -111,12 +111,12 @@ func purgeTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (boo
 // returns the remaining budget and whether the ledger is gone. It collects the keys first, because
 // a bbolt cursor skips keys if its bucket changes.
 func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
-	log := format.LookupBucket(blocks, key)
-	if log == nil {
+	ledger := format.LookupBucket(blocks, key)
+	if ledger == nil {
 		return budget, true, format.DeleteKey(blocks, key)
 	}
 	var keys [][]byte
-	c := log.Cursor()
+	c := ledger.Cursor()
 	k, _ := c.First()
 	for ; k != nil && len(keys) < budget; k, _ = c.Next() {
 		keys = append(keys, bytes.Clone(k))
@@ -124,7 +124,7 @@ func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error
 	if k == nil {
 		return budget - len(keys), true, blocks.DeleteBucket(key)
 	}
-	return 0, false, deleteBuckets(log, keys)
+	return 0, false, deleteBuckets(ledger, keys)
 }
 
 // dropIfEmpty deletes a volume that has no ledgers. A file that was set aside is closed but kept.

@@ -110,7 +110,7 @@ func (q *queue) countLocked(op operation, sign int) {
 // setWakeThreshold keeps appends from waking the committer until the given count or size is queued,
 // or the next batch is taken. It returns the number of queued appends and the result of
 // readyLocked.
-func (q *queue) setWakeThreshold(appends, bytes int) (inLine int, ripe bool) {
+func (q *queue) setWakeThreshold(appends, bytes int) (queued int, ready bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.wakeAppends, q.wakeBytes = appends, bytes
@@ -184,8 +184,8 @@ func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, sav
 	q.wakeAppends = 0
 	for _, op := range ops {
 		q.countLocked(op, -1)
-		last := flushesCursors(op)
-		if l := op.log(); l != nil && len(l.dirty) > 0 && (last || !l.largeCursors && len(l.dirty) <= maxPiggybacked) {
+		flushAll := flushesCursors(op)
+		if l := op.log(); l != nil && len(l.dirty) > 0 && (flushAll || !l.largeCursors && len(l.dirty) <= maxPiggybacked) {
 			saves = q.takeDirty(l, saves)
 		}
 	}
@@ -277,10 +277,10 @@ func (q *queue) requeue(saves []dirtyCursor) {
 }
 
 // setLargeCursors records whether a log's cursors are too large to piggyback on every commit.
-func (q *queue) setLargeCursors(l *topicLog, heavy bool) {
+func (q *queue) setLargeCursors(l *topicLog, large bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	l.largeCursors = heavy
+	l.largeCursors = large
 }
 
 // next reports whether operations are queued, the time until the next cursor save (negative if none

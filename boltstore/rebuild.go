@@ -30,11 +30,11 @@ type rebuilder struct {
 }
 
 // record collects the topic headers and deletions in a journal record.
-func (r *rebuilder) record(g journal.Record) error {
-	if g.Corrupt {
+func (r *rebuilder) record(rec journal.Record) error {
+	if rec.Corrupt {
 		return nil
 	}
-	return format.EachChange(g.Data, func(c format.Change) {
+	return format.EachChange(rec.Data, func(c format.Change) {
 		kind, key, incarnation := c.Kind, c.Topic, c.Incarnation
 		r.next = max(r.next, key+1)
 		if kind == format.ChangeDeleteTopic {
@@ -100,17 +100,17 @@ func (rc *recovery) rebuild() error {
 }
 
 // redoDeletions repeats journaled topic deletions that an outdated main file lacks.
-func (rc *recovery) redoDeletions(ended map[uint64]uint64) error {
+func (rc *recovery) redoDeletions(deleted map[uint64]uint64) error {
 	var list []*index.Topic
 	for _, t := range rc.store.table.Topics {
-		if incarnation, ok := ended[t.Number]; ok && identity.SameLineage(incarnation, t.Meta.Incarnation) {
+		if incarnation, ok := deleted[t.Number]; ok && identity.SameLineage(incarnation, t.Meta.Incarnation) {
 			list = append(list, t)
 		}
 	}
 	for batch := range slices.Chunk(list, topicsPerTx) {
-		err := rc.store.committer.update(func(g *commitBatch) error {
+		err := rc.store.committer.update(func(cb *commitBatch) error {
 			for _, t := range batch {
-				if err := (&deleteOp{store: rc.store, name: t.Name}).apply(g); err != nil {
+				if err := (&deleteOp{store: rc.store, name: t.Name}).apply(cb); err != nil {
 					return err
 				}
 			}
@@ -126,15 +126,15 @@ func (rc *recovery) redoDeletions(ended map[uint64]uint64) error {
 // createFromJournal writes topics into the main file.
 func (rc *recovery) createFromJournal(batch []*journalTopic) error {
 	rc.store.allocator.tryReserve(int64(len(batch)) * cursorBytes)
-	err := rc.store.committer.update(func(g *commitBatch) error {
-		g.changed = true
+	err := rc.store.committer.update(func(cb *commitBatch) error {
+		cb.changed = true
 		for _, t := range batch {
-			if err := rc.putFromJournal(g.tx, t); err != nil {
+			if err := rc.putFromJournal(cb.tx, t); err != nil {
 				return err
 			}
 		}
 		// A crash must not keep the next start from replaying these topics in full.
-		return format.DeleteKey(g.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
+		return format.DeleteKey(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
 	})
 	if err != nil {
 		return err
@@ -150,11 +150,11 @@ func (rc *recovery) createFromJournal(batch []*journalTopic) error {
 func (rc *recovery) putFromJournal(tx *bbolt.Tx, t *journalTopic) error {
 	if b := format.TopicBucket(tx, t.Number); b != nil { // only the topic metadata was lost
 		ledgers, _, err := format.ReadLedgers(b, t.Number)
-		for _, p := range slices.Backward(ledgers) {
-			if p.Info.Ledger >= t.Meta.Open.Info.Ledger {
-				err = errors.Join(err, format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(p.Info.Ledger))) // the replay adds it again
+		for _, lm := range slices.Backward(ledgers) {
+			if lm.Info.Ledger >= t.Meta.Open.Info.Ledger {
+				err = errors.Join(err, format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(lm.Info.Ledger))) // the replay adds it again
 			} else {
-				t.Meta.ClosedLedgers, t.Meta.TrimmedTotals, t.Meta.LastClosed = t.Meta.ClosedLedgers+1, p.TotalsBefore(), edge.Max(t.Meta.LastClosed, p.Info.End())
+				t.Meta.ClosedLedgers, t.Meta.TrimmedTotals, t.Meta.LastClosed = t.Meta.ClosedLedgers+1, lm.TotalsBefore(), edge.Max(t.Meta.LastClosed, lm.Info.End())
 			}
 		}
 		if err != nil {

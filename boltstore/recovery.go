@@ -144,10 +144,10 @@ func (rc *recovery) repairTopics() error {
 		rc.store.addRecoveryNote(fmt.Sprintf("%d topics have damaged metadata", incomplete))
 	}
 	if err == nil && len(rc.staleKeys) > 0 {
-		err = rc.store.committer.update(func(g *commitBatch) (err error) {
-			g.changed = true
+		err = rc.store.committer.update(func(cb *commitBatch) (err error) {
+			cb.changed = true
 			for _, k := range rc.staleKeys {
-				err = errors.Join(err, format.DeleteKey(g.tx.Bucket(format.BucketTopicMeta), k))
+				err = errors.Join(err, format.DeleteKey(cb.tx.Bucket(format.BucketTopicMeta), k))
 			}
 			return err
 		})
@@ -157,10 +157,10 @@ func (rc *recovery) repairTopics() error {
 			break
 		}
 		rc.store.allocator.tryReserve(int64(len(batch)) * cursorBytes)
-		err = rc.store.committer.update(func(g *commitBatch) (err error) {
-			g.changed = true
+		err = rc.store.committer.update(func(cb *commitBatch) (err error) {
+			cb.changed = true
 			for _, t := range batch {
-				err = errors.Join(err, rc.completeTopic(g.tx, t))
+				err = errors.Join(err, rc.completeTopic(cb.tx, t))
 			}
 			return err
 		})
@@ -255,8 +255,8 @@ func (rc *recovery) rejoinLedgers() error {
 				return err
 			}
 		}
-		for m := (&relocation{volume: v.File(i), topic: t, ledger: id, target: rc.store.main.Number, live: &gcplan.LiveSet{}}); m.ledger != 0; {
-			if err := rc.store.reclaimer.relocateBlocks(m); err != nil {
+		for rel := (&relocation{volume: v.File(i), topic: t, ledger: id, target: rc.store.main.Number, live: &gcplan.LiveSet{}}); rel.ledger != 0; {
+			if err := rc.store.reclaimer.relocateBlocks(rel); err != nil {
 				return err
 			}
 		}
@@ -291,9 +291,9 @@ func (rc *recovery) auditRecent() error {
 // that have no intact copy.
 func (rc *recovery) repairCatalog() error {
 	var restorable []string
-	err := rc.store.committer.update(func(g *commitBatch) error {
-		values := g.tx.Bucket(format.BucketCatalog)
-		mirror, err := format.EnsureBucket(format.RootBucket(g.tx), format.BucketCatalogMirror)
+	err := rc.store.committer.update(func(cb *commitBatch) error {
+		values := cb.tx.Bucket(format.BucketCatalog)
+		mirror, err := format.EnsureBucket(format.RootBucket(cb.tx), format.BucketCatalogMirror)
 		if err != nil {
 			return err
 		}
@@ -305,11 +305,11 @@ func (rc *recovery) repairCatalog() error {
 			if stored != nil {
 				stored = format.UnkeyCRC(0, []byte(key), bytes.Clone(stored))
 			}
-			if err := format.PutCatalogValue(g.tx, []byte(key), stored); err != nil {
+			if err := format.PutCatalogValue(cb.tx, []byte(key), stored); err != nil {
 				return err
 			}
 		}
-		g.changed = len(fixes) > 0
+		cb.changed = len(fixes) > 0
 		return nil
 	})
 	if len(restorable) > 0 {
@@ -358,7 +358,7 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 		return false, nil // the root page is unreadable
 	}
 	t.LimitReads()
-	held, err := rc.volumeCandidates()
+	volumes, err := rc.volumeCandidates()
 	if err != nil {
 		return false, err
 	}
@@ -370,7 +370,7 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 	var report salvage.Report
 	err = rc.store.allocator.buildMain(next, func(db *bbolt.DB) (err error) {
 		if report, err = salvage.Copy(db, t); err == nil {
-			err = db.Update(func(tx *bbolt.Tx) error { return rc.store.allocator.writeStoreMeta(tx, held) })
+			err = db.Update(func(tx *bbolt.Tx) error { return rc.store.allocator.writeStoreMeta(tx, volumes) })
 		}
 		return errors.Join(err, rc.store.table.Retrier.Offline())
 	})
@@ -395,22 +395,22 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 // volumeCandidates lists the files that may serve as volumes, including those set aside.
 func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 	names, err := os.ReadDir(rc.store.opts.Path)
-	held := map[uint64]*format.VolumeMeta{}
+	volumes := map[uint64]*format.VolumeMeta{}
 	for _, e := range names {
 		if n, _, ok := format.ParseFileName(e.Name()); ok {
-			held[n] = &format.VolumeMeta{Number: n, Name: e.Name(), Ledgers: format.UnknownLedgers}
+			volumes[n] = &format.VolumeMeta{Number: n, Name: e.Name(), Ledgers: format.UnknownLedgers}
 		}
 	}
-	return slices.Collect(maps.Values(held)), err
+	return slices.Collect(maps.Values(volumes)), err
 }
 
 // renewIncarnations gives every topic a new ledger and incarnation ID, so that no position or index
 // from a lost commit is reused. If it is interrupted, the next start repeats it.
 func (rc *recovery) renewIncarnations() error {
 	all := slices.Collect(maps.Values(rc.store.table.Topics))
-	err := rc.store.committer.update(func(g *commitBatch) error {
-		g.changed = true
-		return format.PutNumber(g.tx.Bucket(format.BucketMeta), format.KeyRenewIncarnations, 1)
+	err := rc.store.committer.update(func(cb *commitBatch) error {
+		cb.changed = true
+		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyRenewIncarnations, 1)
 	})
 	for batch := range slices.Chunk(all, topicsPerTx) {
 		if err == nil {
@@ -418,9 +418,9 @@ func (rc *recovery) renewIncarnations() error {
 		}
 	}
 	if err == nil {
-		err = rc.store.committer.update(func(g *commitBatch) error {
-			g.changed = true
-			return g.tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations)
+		err = rc.store.committer.update(func(cb *commitBatch) error {
+			cb.changed = true
+			return cb.tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations)
 		})
 	}
 	if err != nil {
@@ -431,13 +431,13 @@ func (rc *recovery) renewIncarnations() error {
 
 // renewBatch renews some topics in one transaction. A corrupt topic is quarantined instead.
 func (rc *recovery) renewBatch(batch []*index.Topic) error {
-	return rc.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **index.Topic) error {
+	return rc.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
 		for _, t := range batch {
 			if t.QuarantineErr != nil {
 				continue
 			}
 			*at = t
-			if err := g.renewIncarnation(t); err != nil {
+			if err := cb.renewIncarnation(t); err != nil {
 				return err
 			}
 		}
@@ -446,16 +446,16 @@ func (rc *recovery) renewBatch(batch []*index.Topic) error {
 	})
 }
 
-func (g *commitBatch) renewIncarnation(t *index.Topic) error {
-	w, err := g.loadDelta(t)
+func (cb *commitBatch) renewIncarnation(t *index.Topic) error {
+	td, err := cb.loadDelta(t)
 	if err != nil {
 		return err
 	}
-	w.meta.Incarnation = identity.RenewIncarnation(w.meta.Incarnation)
-	if w.meta.Open.Info.Entries() > 0 {
-		return g.roll(w)
+	td.meta.Incarnation = identity.RenewIncarnation(td.meta.Incarnation)
+	if td.meta.Open.Info.Entries() > 0 {
+		return cb.roll(td)
 	}
-	w.meta.Open.Info.Ledger, err = g.store.ids.Next()
+	td.meta.Open.Info.Ledger, err = cb.store.ids.Next()
 	return err
 }
 

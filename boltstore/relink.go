@@ -68,9 +68,9 @@ func (rc *recovery) relinkLedgers() (err error) {
 // journalIncomplete reports whether entries of t that belong in the journal are missing there.
 func journalIncomplete(t *index.Topic, ledgers []format.LedgerMeta) bool {
 	missing := int64(0)
-	for _, p := range ledgers {
-		if first := edge.Max(p.Info.Start().Next(), t.Meta.FlushedTo); first.Ledger == p.Info.Ledger {
-			missing += max(0, p.Info.Last-first.Entry+1)
+	for _, lm := range ledgers {
+		if first := edge.Max(lm.Info.Start().Next(), t.Meta.FlushedTo); first.Ledger == lm.Info.Ledger {
+			missing += max(0, lm.Info.Last-first.Entry+1)
 		}
 	}
 	for _, c := range t.JournalRefs {
@@ -109,7 +109,7 @@ func wholeLedger(id int64) edge.Range {
 func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, files []*volume.File) (map[int64]*salvage.FoundLedger, error) {
 	found := map[int64]*salvage.FoundLedger{}
 	unlisted := func(id int64) bool {
-		return id > t.Meta.LastTrimmed.Ledger && !slices.ContainsFunc(listed, func(p format.LedgerMeta) bool { return p.Info.Ledger == id })
+		return id > t.Meta.LastTrimmed.Ledger && !slices.ContainsFunc(listed, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
 	}
 	for _, f := range files {
 		err := f.Pread(rc.store.table.Retrier, func(tree *boltfile.File, w *vfs.TolerantReader) error {
@@ -171,26 +171,26 @@ func belongsToOther(tree *boltfile.File, t *index.Topic) bool {
 // replaceLedgers replaces the ledger list of t. The last element is the open ledger.
 func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, files []*volume.File) error {
 	rc.store.allocator.tryReserve(int64(len(list)) * boltfile.PageSize)
-	return rc.store.committer.update(func(g *commitBatch) error {
-		w, err := g.loadDelta(t)
+	return rc.store.committer.update(func(cb *commitBatch) error {
+		td, err := cb.loadDelta(t)
 		if err != nil {
 			return err
 		}
-		b, err := g.bucket(t)
+		b, err := cb.bucket(t)
 		if err != nil {
 			return err
 		}
-		w.meta.Open = list[len(list)-1]
-		w.setClosed(list[:len(list)-1])
-		for _, p := range w.closed {
-			if err := format.PutLedger(b, t.Number, &p); err != nil {
+		td.meta.Open = list[len(list)-1]
+		td.setClosed(list[:len(list)-1])
+		for _, lm := range td.closed {
+			if err := format.PutLedger(b, t.Number, &lm); err != nil {
 				return err
 			}
 		}
-		g.volumes = map[uint64]*format.VolumeMeta{}
+		cb.volumes = map[uint64]*format.VolumeMeta{}
 		for _, f := range files {
-			if f.Number != rc.store.main.Number && slices.ContainsFunc(list, func(p format.LedgerMeta) bool { return p.File == f.Number }) {
-				g.volumes[f.Number] = &format.VolumeMeta{Number: f.Number, Name: f.Name(), Ledgers: format.UnknownLedgers}
+			if f.Number != rc.store.main.Number && slices.ContainsFunc(list, func(lm format.LedgerMeta) bool { return lm.File == f.Number }) {
+				cb.volumes[f.Number] = &format.VolumeMeta{Number: f.Number, Name: f.Name(), Ledgers: format.UnknownLedgers}
 				if rc.store.table.Files.Get(f.Number) == nil {
 					rc.store.table.Files.Put(volume.NewFile(f.Number, f.Path, f.Size.Load()), false)
 				}
@@ -220,8 +220,8 @@ func (rc *recovery) recountVolumes() error {
 			}
 		}
 	}
-	return rc.store.committer.update(func(g *commitBatch) error {
-		g.changed, g.volumes = true, counted
+	return rc.store.committer.update(func(cb *commitBatch) error {
+		cb.changed, cb.volumes = true, counted
 		return nil
 	})
 }

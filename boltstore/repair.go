@@ -29,19 +29,19 @@ type RepairReport struct {
 //
 // progress counts the entries of the final check only.
 func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out RepairReport, err error) {
-	mends := false
+	repairable := false
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
-		mends = len(i.Repairable()) > 0
+		repairable = len(i.Repairable()) > 0
 		if !i.MainFileCorrupt() {
 			return nil
 		}
-		kept, err := keepJournal(dir)
+		kept, err := copyJournal(dir)
 		if len(kept) > 0 {
 			out.Notes = append(out.Notes, fmt.Sprintf("%d journal files were copied to *%s*", len(kept), format.SetAsideMark))
 		}
 		return err
 	})
-	if err == nil && mends {
+	if err == nil && repairable {
 		var s *Store
 		// Without the committer the loss is not marked as reported, so the broker reports it too.
 		if s, err = prepare(o); err == nil {
@@ -73,7 +73,7 @@ const maxRemaining = 1000
 
 // copyJournal copies the journal segments to names that Open ignores. Recovery discards the records
 // of topics whose names are lost.
-func keepJournal(dir string) (names []string, err error) {
+func copyJournal(dir string) (names []string, err error) {
 	mark := format.SetAsideMark + time.Now().UTC().Format("20060102T150405")
 	list, err := os.ReadDir(dir)
 	for _, e := range list {

@@ -27,15 +27,15 @@ const (
 // rotateIfDue rotates the main file if need more bytes would make it exceed VolumeBytes and it has
 // few free pages.
 func (a *allocator) rotateIfDue(need int64) error {
-	p := &a.space
+	sp := &a.space
 	size := a.store.opts.VolumeBytes
-	if p.used+need <= size || p.free >= size/4 && p.used+need <= size+size/4 || p.free >= size/2 {
+	if sp.used+need <= size || sp.free >= size/4 && sp.used+need <= size+size/4 || sp.free >= size/2 {
 		return nil
 	}
-	if a.store.table.Files.DiskBytes()-p.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
+	if a.store.table.Files.DiskBytes()-sp.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
 		return nil
 	}
-	if c := a.store.reclaimer.pass; c != nil && c.relocation != nil && c.relocation.nextEntry > 0 {
+	if pass := a.store.reclaimer.pass; pass != nil && pass.relocation != nil && pass.relocation.nextEntry > 0 {
 		return nil // a ledger must not span two files
 	}
 	if a.store.table.PartlyFlushed() != nil {
@@ -186,7 +186,7 @@ func (c *metadataCopier) copyTopics(db *bbolt.DB, keys [][]byte) error {
 	})
 }
 
-// copyTopic copies a topic's metadata and its bucket without the blocks. It drops corrupt metadata,
+// copyTopicBucket copies a topic's metadata and its bucket without the blocks. It drops corrupt metadata,
 // which recovery has already reported.
 func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
 	v := old.Bucket(format.BucketTopicMeta).Get(key)
@@ -203,21 +203,21 @@ func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := copyTopic(to, from); err != nil {
+	if err := copyTopicBucket(to, from); err != nil {
 		return err
 	}
 	ledgers, _, err := format.ReadLedgers(from, n)
 	if err != nil {
 		return err
 	}
-	for _, p := range append(ledgers, meta.Open) {
-		c.volume.AddLedger(&p)
+	for _, lm := range append(ledgers, meta.Open) {
+		c.volume.AddLedger(&lm)
 	}
 	return format.PutTopicMeta(tx, n, bytes.Clone(v))
 }
 
 // copyTopicBucket copies a topic's bucket without the blocks.
-func copyTopic(to, from *bbolt.Bucket) error {
+func copyTopicBucket(to, from *bbolt.Bucket) error {
 	return from.ForEach(func(k, v []byte) error {
 		if bytes.Equal(k, format.BucketBlocks) {
 			return nil

@@ -89,38 +89,38 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 
 // take asks the committer to add a snapshot to b, and waits for it.
 func (s *snapshotter) take(ctx context.Context, b *backup.Backup) error {
-	f := &snapshotRequest{b: b, done: make(chan error, 1)}
-	s.request.Store(f)
+	req := &snapshotRequest{b: b, done: make(chan error, 1)}
+	s.request.Store(req)
 	s.store.queue.signal()
 	select {
-	case err := <-f.done:
+	case err := <-req.done:
 		return err
 	case <-ctx.Done():
 	case <-s.store.done:
 	}
-	if s.request.CompareAndSwap(f, nil) {
+	if s.request.CompareAndSwap(req, nil) {
 		return errors.Join(context.Cause(ctx), edge.ErrClosing)
 	}
-	return errors.Join(<-f.done, context.Cause(ctx)) // the committer has already taken the request
+	return errors.Join(<-req.done, context.Cause(ctx)) // the committer has already taken the request
 }
 
 // step runs one step of a pending request and reports whether there was one.
 func (s *snapshotter) step() bool {
-	f := s.request.Load()
-	if f == nil {
+	req := s.request.Load()
+	if req == nil {
 		return false
 	}
 	ready, err := s.shrinkMain()
 	if err == nil && !ready {
 		return true
 	}
-	if !s.request.CompareAndSwap(f, nil) {
+	if !s.request.CompareAndSwap(req, nil) {
 		return true // canceled in the meantime
 	}
 	if err == nil {
-		err = s.pinFiles(f.b)
+		err = s.pinFiles(req.b)
 	}
-	f.done <- err
+	req.done <- err
 	return true
 }
 
@@ -135,7 +135,7 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 	if s.store.allocator.space.used <= s.maxMainBytes() {
 		return true, nil
 	}
-	if c := s.store.reclaimer.pass; c != nil && c.relocation != nil && c.relocation.nextEntry > 0 {
+	if pass := s.store.reclaimer.pass; pass != nil && pass.relocation != nil && pass.relocation.nextEntry > 0 {
 		s.store.reclaimer.step() // finish relocating the current ledger first
 		return false, nil
 	}
@@ -144,11 +144,11 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 		_, err := s.store.checkpointer.flushPartialStep()
 		return false, err
 	}
-	was := s.store.main.Number
+	oldMain := s.store.main.Number
 	if err := s.store.allocator.rotate(); err != nil {
 		return false, err
 	}
-	if s.store.main.Number == was || s.store.allocator.space.used > s.maxMainBytes() {
+	if s.store.main.Number == oldMain || s.store.allocator.space.used > s.maxMainBytes() {
 		return false, fmt.Errorf("%w: the main file cannot be made small enough for a snapshot", edge.ErrStoreFull)
 	}
 	return true, nil
@@ -183,7 +183,7 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 // journalUrgent reports whether the backup should ignore its rate limit because the segments that
 // it pins are due for release. It fails the backup before those segments would cause appends to be
 // rejected.
-func (s *snapshotter) journalUrgent() (now bool, err error) {
+func (s *snapshotter) journalUrgent() (urgent bool, err error) {
 	used := s.store.table.Journal.UsedBytes()
 	if used > s.store.opts.JournalBytes+s.store.opts.JournalSegment {
 		return true, errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
