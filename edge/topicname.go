@@ -55,7 +55,7 @@ func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 	case domain != Persistent && domain != NonPersistent:
 		return TopicName{}, fmt.Errorf("%w: unknown domain %q", ErrInvalidTopicName, domain)
 	case !ValidPart(tenant) || !ValidPart(namespace):
-		return TopicName{}, fmt.Errorf("%w: tenant %q and namespace %q must consist of letters, digits and the characters _-=:.", ErrInvalidTopicName, tenant, namespace)
+		return TopicName{}, fmt.Errorf("%w: tenant %q and namespace %q may contain only _-=:. as well as letters and digits", ErrInvalidTopicName, tenant, namespace)
 	case strings.TrimSpace(local) == "":
 		return TopicName{}, fmt.Errorf("%w: empty topic in %s/%s", ErrInvalidTopicName, tenant, namespace)
 	case strings.Contains(local, "/"):

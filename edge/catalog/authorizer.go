@@ -111,7 +111,7 @@ func (a *Authorizer) AllowProduce(role, action string, name edge.TopicName) erro
 	if err := a.Allow(role, action, name, Produce); err != nil {
 		return err
 	}
-	if a.IsInternalTopic(name) && !(a.cfg.Enabled && a.IsTenantAdmin(role, name.Tenant)) {
+	if a.IsInternalTopic(name) && (!a.cfg.Enabled || !a.IsTenantAdmin(role, name.Tenant)) {
 		return edge.WithHint(edge.ErrUnauthorized, "Topic %s is reserved for the broker's own records: publish to another topic", name)
 	}
 	return nil

@@ -15,9 +15,9 @@
 // all ancestors:
 //
 //	objects           connections, producers, consumers, watchers, and:
-//	├─ each topic     what is loaded with it: subscriptions, acknowledgement state,
+//	├─ each topic     its loaded state: subscriptions, acknowledgement state,
 //	│                 properties, deduplication state
-//	└─ pinned         what stays in memory without any client:
+//	└─ pinned         state that stays in memory without clients:
 //	   ├─ metadata    topic records, tenants, namespaces, policies, open transactions
 //	   ├─ forwarding  the uplink's state of routed topics
 //	   └─ each topic  that the uplink or a downlink keeps loaded

@@ -29,8 +29,8 @@ type AckSet struct {
 	Batches    map[edge.Position][]uint64 // for partly held batches, the messages that it does not hold
 	Cumulative *edge.AckID                // its cumulative acknowledgement, or nil
 
-	Key     string // store key
-	Writing bool
+	Key     string        // store key
+	Writing bool          // a write is in progress
 	Waiters []func(error) // callbacks for the next write
 }
 
