@@ -43,7 +43,7 @@ func New(url string, credentials Credentials) *Client {
 func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (status int, raw []byte, err error) {
 	request, err := http.NewRequestWithContext(ctx, method, c.URL, body)
 	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
-		return 0, nil, exit.New(exit.Usage, "wrong usage", "--admin "+c.URL, "write http://HOST:PORT")
+		return 0, nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
 	}
 	path, query, _ := strings.Cut(path, "?")
 	request.URL.Path, request.URL.RawQuery = strings.TrimSuffix(request.URL.Path, "/")+path, query
@@ -61,18 +61,18 @@ func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (s
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: tlsConfig}
 	response, err := (&http.Client{Transport: transport}).Do(request)
 	if err != nil {
-		return 0, nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; is it running, and is this its listen.admin?", exit.NetCause(err)))
+		return 0, nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; check that it is running and that the address matches listen.admin", exit.NetCause(err)))
 	}
 	defer response.Body.Close()
 	raw, err = io.ReadAll(io.LimitReader(response.Body, maxResponseSize+1))
 	if err == nil && len(raw) > maxResponseSize {
-		err = errors.New("the answer is too long")
+		err = errors.New("response too large")
 	}
 	if err != nil {
-		return 0, nil, exit.New(exit.Unreachable, "no status of a Wayside", c.URL, err.Error())
+		return 0, nil, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())
 	}
 	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
-		return 0, nil, exit.New(exit.Failure, "not let in by the broker", c.URL, fmt.Sprintf("it said %s; name a file with a superuser's token by --token-file", response.Status))
+		return 0, nil, exit.New(exit.Failure, "access denied", c.URL, fmt.Sprintf("the broker returned %s; pass a superuser token with --token-file", response.Status))
 	}
 	return response.StatusCode, raw, nil
 }
@@ -88,7 +88,7 @@ func (c *Client) Status(ctx context.Context) ([]byte, error) {
 	return raw, err
 }
 
-// Call sends a control request and decodes the response into answer, unless answer is nil. If the
+// Call sends a control request and decodes the response into result, unless result is nil. If the
 // broker rejects the request, the error has one line for each line of its reason.
 func (c *Client) Call(ctx context.Context, method, path string, body []byte, result any) error {
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
@@ -103,11 +103,11 @@ func (c *Client) Call(ctx context.Context, method, path string, body []byte, res
 			return unexpectedStatus(c.URL, status)
 		}
 		rejected := &exit.Error{Code: exit.Failure}
-		if status == http.StatusUnprocessableEntity { // a configuration
+		if status == http.StatusUnprocessableEntity { // invalid configuration
 			rejected.Code = exit.Usage
 		}
 		for line := range strings.Lines(refusal.Reason) {
-			rejected.Lines = append(rejected.Lines, "refused by the broker: "+c.URL+": "+strings.TrimSpace(line))
+			rejected.Lines = append(rejected.Lines, "request rejected: "+c.URL+": "+strings.TrimSpace(line))
 		}
 		return rejected
 	}
@@ -115,7 +115,7 @@ func (c *Client) Call(ctx context.Context, method, path string, body []byte, res
 		return nil
 	}
 	if err := json.Unmarshal(raw, result); err != nil {
-		return exit.New(exit.Unreachable, "no answer of a Wayside", c.URL, err.Error())
+		return exit.New(exit.Unreachable, "invalid response", c.URL, err.Error())
 	}
 	return nil
 }
@@ -133,10 +133,10 @@ func (c *Client) Backup(ctx context.Context, method string, body []byte) (s cons
 		if json.Unmarshal(raw, &refusal) != nil || refusal.Reason == "" || status == http.StatusNotFound {
 			return s, unexpectedStatus(c.URL, status)
 		}
-		return s, exit.New(exit.Failure, "the broker makes no backup", c.URL, refusal.Reason)
+		return s, exit.New(exit.Failure, "backup request rejected", c.URL, refusal.Reason)
 	}
 	if err := json.Unmarshal(raw, &s); err != nil {
-		return s, exit.New(exit.Unreachable, "no status of a Wayside", c.URL, err.Error())
+		return s, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())
 	}
 	return s, nil
 }
@@ -150,11 +150,11 @@ func (c *Client) GetUplink(ctx context.Context, path string, result any) error {
 func (c *Client) PostUplink(ctx context.Context, path string, request, result any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
-		return exit.New(exit.Failure, "cannot ask the broker", c.URL, err.Error())
+		return exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
 	}
 	return c.Call(ctx, http.MethodPost, api.Path+"/"+path, body, result)
 }
 
 func unexpectedStatus(url string, status int) error {
-	return exit.New(exit.Unreachable, "no Wayside answers", url, fmt.Sprintf("it said %d %s", status, http.StatusText(status)))
+	return exit.New(exit.Unreachable, "not a Wayside admin endpoint", url, fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
 }

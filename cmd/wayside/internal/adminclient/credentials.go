@@ -16,7 +16,7 @@ type Credentials struct {
 	CAFile    string // contains the CA certificates in PEM; the default is the system's
 }
 
-// ReadToken returns the token, "" for none.
+// ReadToken returns the content of TokenFile, or "" if TokenFile is not set.
 func (p Credentials) ReadToken() (string, error) {
 	if p.TokenFile == "" {
 		return "", nil
@@ -26,24 +26,24 @@ func (p Credentials) ReadToken() (string, error) {
 		return "", exit.New(exit.Usage, "cannot read the token", p.TokenFile, exit.OSReason(err))
 	}
 	text := strings.TrimSpace(string(token))
-	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) { // and is not to be sent anywhere
-		return "", exit.New(exit.Usage, "no token", p.TokenFile, "if that is the key, wayside token create makes one with it")
+	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) { // may be a secret key, which must not be sent
+		return "", exit.New(exit.Usage, "invalid token", p.TokenFile, "if this is a key file, create a token from it with wayside token create")
 	}
 	return text, nil
 }
 
-// tlsConfig is whom to believe, nil for the system's authorities.
+// tlsConfig returns a configuration that trusts CAFile, or nil to use the system roots.
 func (p Credentials) tlsConfig() (*tls.Config, error) {
 	if p.CAFile == "" {
 		return nil, nil
 	}
 	pem, err := os.ReadFile(p.CAFile)
 	if err != nil {
-		return nil, exit.New(exit.Usage, "cannot read the authorities", p.CAFile, exit.OSReason(err))
+		return nil, exit.New(exit.Usage, "cannot read the CA file", p.CAFile, exit.OSReason(err))
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
-		return nil, exit.New(exit.Usage, "no certificate", p.CAFile, "name a file with authorities in PEM")
+		return nil, exit.New(exit.Usage, "no certificate found", p.CAFile, "specify a file with PEM-encoded CA certificates")
 	}
 	return &tls.Config{RootCAs: pool}, nil
 }

@@ -14,22 +14,22 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 )
 
-// App is the program without its process: whoever starts it brings arguments,
-// streams, environment and signals. Several may run in one process.
+// App runs commands with the given streams, environment and signals. Several Apps may run in one
+// process.
 type App struct {
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
 	Env    func(string) (string, bool)
-	// Signals brings SIGINT and SIGTERM, which end a command, a second one at
-	// once, and SIGHUP, which makes serve read its file again. May be nil.
+	// Signals delivers process signals and may be nil. SIGINT and SIGTERM stop a command, and a
+	// second one aborts its shutdown. SIGHUP makes serve reload its configuration.
 	Signals <-chan os.Signal
 
 	credentials adminclient.Credentials // set by --token-file and --ca-file
 }
 
-// Run runs one command, args without the program's name, and returns its exit code.
-// The end of ctx ends the command like a signal.
+// Run runs one command and returns its exit code. args excludes the program name. Canceling ctx
+// stops the command as a signal does.
 func (a *App) Run(ctx context.Context, args []string) int {
 	safe := *a
 	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: a.Stdout}, tty.EscapingWriter{W: a.Stderr}
@@ -42,7 +42,7 @@ func (a *App) Run(ctx context.Context, args []string) int {
 func (a *App) Command() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "wayside",
-		Short: "A lean edge broker that speaks Pulsar and forwards topics to the cloud",
+		Short: "A store-and-forward edge broker for Apache Pulsar",
 		Long: "Wayside is a store-and-forward message broker. It speaks the Apache Pulsar protocol and forwards topics to a cloud cluster.\n\n" +
 			"Exit status: 0 success, 1 failure (for status: degraded), 2 invalid usage or configuration, 3 broker unreachable, 4 data directory in use.",
 		Args: unknownCommand,
@@ -65,7 +65,8 @@ func (a *App) Command() *cobra.Command {
 	return root
 }
 
-// signalContext ends the context at the first SIGINT or SIGTERM. stop has to be called.
+// signalContext returns a context that is canceled by SIGINT or SIGTERM. The caller must call the
+// cancel function.
 func (a *App) signalContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
@@ -84,12 +85,12 @@ func (a *App) signalContext(ctx context.Context) (context.Context, context.Cance
 	return ctx, cancel
 }
 
-// addAuthFlags gives commands that ask a broker their flags for that.
+// addAuthFlags adds --token-file and --ca-file to commands.
 func (a *App) addAuthFlags(commands ...*cobra.Command) {
 	for _, c := range commands {
 		flags := c.PersistentFlags()
-		flags.StringVar(&a.credentials.TokenFile, "token-file", "", "`FILE` with the token that shows the broker who you are")
-		flags.StringVar(&a.credentials.CAFile, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
+		flags.StringVar(&a.credentials.TokenFile, "token-file", "", "read the authentication token from `FILE`")
+		flags.StringVar(&a.credentials.CAFile, "ca-file", "", "verify the broker's TLS certificate with the CAs in `FILE` instead of the system roots")
 	}
 }
 
@@ -105,7 +106,7 @@ func (a *App) adminCommand(c *cobra.Command, run func(ctx context.Context, clien
 	return c
 }
 
-// sleep waits, or returns early with the context.
+// sleep blocks for d or until ctx ends.
 func sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -24,30 +24,30 @@ import (
 const (
 	dialTimeout       = 5 * time.Second  // to connect to a broker
 	operationTimeout  = 15 * time.Second // to create a producer or a consumer
-	closeTimeout      = 5 * time.Second  // to say goodbye after a signal
-	clientMemoryLimit = 8 << 20          // bytes of messages on their way
+	closeTimeout      = 5 * time.Second  // to flush and close after a signal
+	clientMemoryLimit = 8 << 20          // bytes of pending messages
 )
 
-// clientFlags are the flags of every command that is a client of a broker.
+// clientFlags holds the flags of commands that use the Pulsar protocol.
 type clientFlags struct {
 	url     string
 	verbose bool
 }
 
 func (f *clientFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.url, "url", "pulsar://localhost:6650", "`URL` of the broker, Wayside or any Pulsar")
-	c.Flags().BoolVarP(&f.verbose, "verbose", "v", false, "log what the client does, to standard error")
+	c.Flags().StringVar(&f.url, "url", "pulsar://localhost:6650", "service `URL` of a Wayside or Pulsar broker")
+	c.Flags().BoolVarP(&f.verbose, "verbose", "v", false, "write client logs to standard error")
 }
 
-// connect returns an official client. Whether somebody listens is asked first: the
-// client itself would try for a long time.
+// connect returns a Pulsar client. It dials the broker first in order to fail fast, because the
+// client library would retry for a long time.
 func (f *clientFlags) connect(ctx context.Context, credentials adminclient.Credentials, stderr io.Writer) (pulsar.Client, error) {
 	hosts, err := uplink.Hosts(f.url)
 	if err != nil {
-		return nil, exit.New(exit.Usage, "wrong usage", "--url "+f.url, "write pulsar://HOST:PORT")
+		return nil, exit.New(exit.Usage, "invalid usage", "--url "+f.url, "expected pulsar://HOST:PORT")
 	}
 	if err := host.DialAny(ctx, hosts...); err != nil {
-		return nil, exit.New(exit.Unreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", exit.NetCause(err)))
+		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url, fmt.Sprintf("%v; start a broker with wayside serve, or set --url", exit.NetCause(err)))
 	}
 	hostURL, err := f.handshake(ctx, credentials)
 	if err != nil {
@@ -75,13 +75,13 @@ func (f *clientFlags) connect(ctx context.Context, credentials adminclient.Crede
 		Description:       "wayside",
 	})
 	if err != nil {
-		return nil, exit.New(exit.Failure, "cannot use the broker", f.url, err.Error())
+		return nil, exit.New(exit.Failure, "cannot create the client", f.url, err.Error())
 	}
 	return client, nil
 }
 
-// handshake finds out at once, and in words, why the broker would not let the client in.
-// It returns the URL of a host that works.
+// handshake verifies TLS and the credentials, and explains a failure better than the client library
+// does. It returns the URL of a working host.
 func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Credentials) (string, error) {
 	if _, err := credentials.ReadToken(); err != nil {
 		return "", err
@@ -90,19 +90,19 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 	defer cancel()
 	hostURL, err := uplink.Handshake(ctx, f.url, credentials.PulsarAuth())
 	if err != nil {
-		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "by --token-file", "uplink.tls.ca_file", "--ca-file")
-		return "", exit.New(exit.Failure, "not let in", f.url, words.Replace(err.Error()))
+		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "with --token-file", "uplink.tls.ca_file", "--ca-file")
+		return "", exit.New(exit.Failure, "connection rejected", f.url, words.Replace(err.Error()))
 	}
 	return hostURL, nil
 }
 
-// withAdvice is what the official client says of a topic, and what to do where it is usual.
+// withAdvice returns the text of a client error, with advice for common causes.
 func withAdvice(err error) string {
 	switch text := err.Error(); {
 	case strings.Contains(text, "AuthorizationError"):
-		return text + "; this role lacks the right: an administrator grants it by POST /admin/v2/namespaces/TENANT/NAMESPACE/permissions/ROLE"
+		return text + "; the role lacks permission: grant it with POST /admin/v2/namespaces/TENANT/NAMESPACE/permissions/ROLE"
 	case strings.Contains(text, "TopicNotFound"):
-		return text + "; is the name right, and does its namespace exist?"
+		return text + "; check the topic name and that its namespace exists"
 	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err, pulsar.ErrSendTimeout):
 		return text + "; the broker may be full or unable to write: see wayside status"
 	default:
@@ -110,20 +110,20 @@ func withAdvice(err error) string {
 	}
 }
 
-// parseTopic accepts a topic in any form that people write.
+// parseTopic expands a short or fully qualified topic name.
 func parseTopic(s string) (string, error) {
 	name, err := edge.ParseTopicName(s)
 	if err != nil && strings.Count(s, "/") == 2 {
-		return "", exit.New(exit.Usage, "wrong topic", s, err.Error())
+		return "", exit.New(exit.Usage, "invalid topic", s, err.Error())
 	}
 	if err != nil {
-		return "", exit.New(exit.Usage, "wrong topic", s, "write temperature, tenant/namespace/topic or persistent://tenant/namespace/topic")
+		return "", exit.New(exit.Usage, "invalid topic", s, "expected TOPIC, TENANT/NAMESPACE/TOPIC or persistent://TENANT/NAMESPACE/TOPIC")
 	}
 	return name.String(), nil
 }
 
-// withGracePeriod ends closeTimeout after ctx does. Sends get it, so that a signal does not take
-// back what is on its way.
+// withGracePeriod returns a context that ends closeTimeout after ctx, so that a signal does not
+// cancel sends in flight.
 func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
@@ -136,8 +136,8 @@ func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) 
 	}
 }
 
-// closeWithTimeout closes something of the client's, which may wait for a broker that is gone,
-// and does not wait for ever.
+// closeWithTimeout calls closers in order and waits at most closeTimeout. The client's Close
+// methods can block if the broker is gone.
 func closeWithTimeout(closers ...func()) {
 	done := make(chan struct{})
 	go func() {

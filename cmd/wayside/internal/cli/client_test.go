@@ -57,7 +57,7 @@ func TestServeProduceConsume(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
-		want(t, exit.Usage, "", "wayside: wrong usage: --from elsewhere: write earliest or latest")
+		want(t, exit.Usage, "", "wayside: invalid usage: --from elsewhere: write earliest or latest")
 	run(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.OK, "2 confirmed", "")
 	run(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.OK, "3 confirmed", "")
 	b.stop()
@@ -147,7 +147,7 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 			run(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "", c.want)
 		}
 	}
-	run(t, "", "status", "--admin", g.url).want(t, exit.Usage, "", "write http://")
+	run(t, "", "status", "--admin", g.url).want(t, exit.Usage, "", "expected http://")
 }
 
 // The uplink, doctor and the client commands all use the one host of a service

@@ -17,14 +17,14 @@ func (a *App) clockCommand() *cobra.Command {
 func (a *App) clockTrustCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "trust",
-		Short: "Say that the clock is right, though the broker knows of a later time",
+		Short: "Trust the system clock even though the broker has recorded a later time",
 		Args:  noArgs,
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {
 			return err
 		}
-		fmt.Fprintln(a.Stdout, "the clock is believed")
+		fmt.Fprintln(a.Stdout, "the clock is now trusted")
 		return nil
 	})
 }

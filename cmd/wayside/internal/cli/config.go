@@ -12,7 +12,7 @@ import (
 	"wayside/configs"
 )
 
-// configFlags are the flags of every command that reads the configuration.
+// configFlags holds the flags of commands that load the configuration.
 type configFlags struct {
 	file                string
 	data, listen, admin string
@@ -21,14 +21,14 @@ type configFlags struct {
 
 func (f *configFlags) add(c *cobra.Command) {
 	flags := c.Flags()
-	flags.StringVarP(&f.file, "config", "c", "", "configuration `FILE`; without it the defaults hold")
-	flags.StringVar(&f.data, "data", "", "data `DIR`ectory (storage.path)")
-	flags.StringVar(&f.listen, "listen", "", "`ADDR`ess for Pulsar clients (listen.pulsar)")
-	flags.StringVar(&f.admin, "admin", "", "`ADDR`ess of admin and metrics (listen.admin)")
-	flags.StringArrayVar(&f.sets, "set", nil, "set any key, as `KEY=VALUE`; may be repeated")
+	flags.StringVarP(&f.file, "config", "c", "", "read the configuration from `FILE` (default: built-in defaults)")
+	flags.StringVar(&f.data, "data", "", "store data in `DIR` (storage.path)")
+	flags.StringVar(&f.listen, "listen", "", "listen for Pulsar clients on `ADDR` (listen.pulsar)")
+	flags.StringVar(&f.admin, "admin", "", "serve the admin API and metrics on `ADDR` (listen.admin)")
+	flags.StringArrayVar(&f.sets, "set", nil, "override a configuration key with `KEY=VALUE` (repeatable)")
 }
 
-// load reads the file named by -c and lays the flags over it, --set last.
+// load reads the file named by -c and applies the flags to it, --set last.
 func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (config.Loaded, error) {
 	overrides := []config.Override{}
 	for _, o := range []config.Override{
@@ -44,12 +44,12 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 	for _, set := range f.sets {
 		path, value, ok := strings.Cut(set, "=")
 		if !ok {
-			return config.Loaded{}, exit.New(exit.Usage, "wrong usage", "--set "+set, "write --set KEY=VALUE")
+			return config.Loaded{}, exit.New(exit.Usage, "invalid usage", "--set "+set, "expected --set KEY=VALUE")
 		}
 		overrides = append(overrides, config.Override{Flag: "--set", Path: path, Value: value})
 	}
 	if f.file == "" && c.Flags().Changed("config") {
-		return config.Loaded{}, exit.New(exit.Usage, "wrong usage", "-c", "name a file, or leave -c away for the defaults")
+		return config.Loaded{}, exit.New(exit.Usage, "invalid usage", "-c", "specify a file, or omit -c to use the defaults")
 	}
 	s, err := config.Load(f.file, overrides, env)
 	if err == nil {
@@ -59,9 +59,9 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 }
 
 func (a *App) configCommand() *cobra.Command {
-	return group("config", "Print, check or explain the configuration", &cobra.Command{
+	return group("config", "Print and validate the configuration", &cobra.Command{
 		Use:   "default",
-		Short: "Print the default file: every key, its default and what it does",
+		Short: "Print the default configuration file with comments",
 		Args:  noArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			_, err := io.WriteString(c.OutOrStdout(), configs.Default())
@@ -72,7 +72,7 @@ func (a *App) configCommand() *cobra.Command {
 
 func (a *App) configCheckCommand() *cobra.Command {
 	var f configFlags
-	c := &cobra.Command{Use: "check", Short: "Check a configuration; all errors in one go, exit 2", Args: noArgs}
+	c := &cobra.Command{Use: "check", Short: "Validate a configuration and report all errors", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, a.Env)
@@ -86,7 +86,7 @@ func (a *App) configCheckCommand() *cobra.Command {
 
 func (a *App) configShowCommand() *cobra.Command {
 	var f configFlags
-	c := &cobra.Command{Use: "show", Short: "Show the values in effect and where each comes from, secrets masked", Args: noArgs}
+	c := &cobra.Command{Use: "show", Short: "Show the effective configuration and the source of each value, with secrets masked", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, a.Env)

@@ -30,20 +30,19 @@ type consumeFlags struct {
 func (a *App) consumeCommand() *cobra.Command {
 	f := &consumeFlags{}
 	c := &cobra.Command{
-		Use:   "consume TOPIC",
-		Short: "Subscribe, print and acknowledge",
-		Long: "With -s the subscription is durable: what it has not acknowledged waits for it. Without -s a reader is used, which " +
-			"creates nothing and waits if the topic does not exist yet. On a terminal, control characters in payloads are escaped.",
+		Use:     "consume TOPIC",
+		Short:   "Print the messages of a topic",
+		Long:    "With -s, consume uses a durable subscription and acknowledges each message after printing it. Without -s, it uses a reader, which creates nothing and waits if the topic does not exist yet. On a terminal, control characters in payloads are escaped.",
 		Example: "  wayside consume temperature\n  wayside consume temperature -s display --from earliest -n 10 --json",
 		Args:    exactlyOne("TOPIC"),
 	}
 	f.add(c)
 	flags := c.Flags()
-	flags.StringVarP(&f.subscription, "subscription", "s", "", "durable subscription `NAME`")
-	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive", "`TYPE` of the subscription: exclusive, shared, failover or key_shared")
-	flags.IntVarP(&f.count, "count", "n", 0, "end after `COUNT` messages")
-	flags.StringVar(&f.from, "from", "latest", "where a reader or a new subscription begins: earliest or latest")
-	flags.BoolVar(&f.asJSON, "json", false, "print each message with everything it has, as a line of JSON")
+	flags.StringVarP(&f.subscription, "subscription", "s", "", "use the durable subscription `NAME`")
+	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive", "subscription `TYPE`: exclusive, shared, failover or key_shared")
+	flags.IntVarP(&f.count, "count", "n", 0, "exit after `COUNT` messages")
+	flags.StringVar(&f.from, "from", "latest", "initial position of a reader or a new subscription: earliest or latest")
+	flags.BoolVar(&f.asJSON, "json", false, "print each message and its metadata as a line of JSON")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if err := f.check(c.Flags().Changed("type")); err != nil {
 			return err
@@ -53,8 +52,7 @@ func (a *App) consumeCommand() *cobra.Command {
 	return c
 }
 
-// source is where messages come from: a durable subscription, or a reader, which leaves
-// nothing behind.
+// source abstracts over a consumer and a reader.
 type source struct {
 	next  func(context.Context) (pulsar.Message, error)
 	ack   func(pulsar.Message) error
@@ -65,13 +63,13 @@ func (f *consumeFlags) check(kindGiven bool) error {
 	_, kindOK := subscriptionTypes()[f.subscriptionType]
 	switch {
 	case !kindOK:
-		return exit.New(exit.Usage, "wrong usage", "-t "+f.subscriptionType, "write exclusive, shared, failover or key_shared")
+		return exit.New(exit.Usage, "invalid usage", "-t "+f.subscriptionType, "expected exclusive, shared, failover or key_shared")
 	case kindGiven && f.subscription == "":
-		return exit.New(exit.Usage, "wrong usage", "-t "+f.subscriptionType, "it goes with -s, the subscription's name")
+		return exit.New(exit.Usage, "invalid usage", "-t "+f.subscriptionType, "requires -s")
 	case f.from != "earliest" && f.from != "latest":
-		return exit.New(exit.Usage, "wrong usage", "--from "+f.from, "write earliest or latest")
+		return exit.New(exit.Usage, "invalid usage", "--from "+f.from, "expected earliest or latest")
 	case f.count < 0:
-		return exit.New(exit.Usage, "wrong usage", "-n", "write a number that is not negative")
+		return exit.New(exit.Usage, "invalid usage", "-n", "must not be negative")
 	}
 	return nil
 }
@@ -136,7 +134,7 @@ func (a *App) consume(ctx context.Context, topicArg string, f *consumeFlags) err
 	}
 	defer closeWithTimeout(in.close, client.Close)
 	if tty.IsTerminal(a.Stderr) {
-		fmt.Fprintf(a.Stderr, "reading %s; if nothing comes, wayside top shows which topics have messages\n", topic)
+		fmt.Fprintf(a.Stderr, "reading %s; use wayside top to see which topics have messages\n", topic)
 	}
 	return f.receive(ctx, in, topic, a.Stdout)
 }
@@ -151,11 +149,11 @@ func (a *App) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (wa
 		attempt, cancel := context.WithTimeout(ctx, operationTimeout)
 		missing, err := uplink.TopicMissing(attempt, f.url, a.credentials.PulsarAuth(), topic)
 		cancel()
-		if !missing && (err == nil || !waited) { // a broker that restarts meanwhile is waited for
+		if !missing && (err == nil || !waited) { // keep waiting across a broker restart
 			break
 		}
 		if !waited {
-			fmt.Fprintf(a.Stderr, "topic %s does not exist yet; waiting for it (Ctrl-C ends)\n", tty.Escape(topic))
+			fmt.Fprintf(a.Stderr, "topic %s does not exist yet; waiting for it (press Ctrl-C to stop)\n", tty.Escape(topic))
 		}
 		waited = true
 		sleep(ctx, topicPollInterval)
@@ -163,7 +161,8 @@ func (a *App) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (wa
 	return waited
 }
 
-// receive prints, then acknowledges: what could not be printed comes again.
+// receive acknowledges each message after printing it, so that a message that could not be printed
+// is redelivered.
 func (f *consumeFlags) receive(ctx context.Context, in *source, topic string, w io.Writer) error {
 	for n := 0; f.count == 0 || n < f.count; n++ {
 		message, err := in.next(ctx)
@@ -183,7 +182,8 @@ func (f *consumeFlags) receive(ctx context.Context, in *source, topic string, w 
 	return nil
 }
 
-// jsonMessage is a message as --json shows it. A payload that is no text goes into Base64.
+// jsonMessage is the --json form of a message. A payload that is not valid UTF-8 is stored in
+// Base64.
 type jsonMessage struct {
 	ID          string            `json:"id"`
 	Topic       string            `json:"topic"`

@@ -28,11 +28,11 @@ type demoFlags struct {
 	seconds int
 }
 
-// sensorKind is what a kind of sensor measures; the topic has its name.
+// sensorKind describes a simulated quantity. Its name is also the topic name.
 type sensorKind struct {
 	name, unit      string
 	mean, amplitude float64
-	noise, period   float64 // clock: seconds of one swing
+	noise, period   float64 // period is in seconds
 }
 
 func sensorKinds() []sensorKind {
@@ -47,22 +47,21 @@ func (a *App) demoCommand() *cobra.Command {
 	f := &demoFlags{}
 	c := &cobra.Command{
 		Use:   "demo",
-		Short: "Play sensors on a running broker, so that data moves",
-		Long: "The sensors publish JSON readings to the topics temperature, humidity and vibration in public/default, each with " +
-			"its name as key. A consumer of the same topics shows what arrives. It goes on until it is interrupted.",
-		Args: noArgs,
+		Short: "Publish simulated sensor readings to a running broker",
+		Long:  "Simulated sensors publish JSON readings to the topics temperature, humidity and vibration in public/default, keyed by sensor name. A consumer reads them back, and statistics are printed every second until the demo is interrupted.",
+		Args:  noArgs,
 	}
 	f.add(c)
-	c.Flags().IntVar(&f.sensors, "sensors", 12, "number `N` of sensors")
-	c.Flags().Float64Var(&f.rate, "rate", 1, "readings `R` of each sensor a second")
-	c.Flags().IntVar(&f.seconds, "seconds", 0, "end after `N` seconds")
+	c.Flags().IntVar(&f.sensors, "sensors", 12, "simulate `N` sensors")
+	c.Flags().Float64Var(&f.rate, "rate", 1, "publish `R` readings per second per sensor")
+	c.Flags().IntVar(&f.seconds, "seconds", 0, "exit after `N` seconds")
 	c.RunE = func(c *cobra.Command, _ []string) error { return a.demo(c.Context(), f) }
 	return c
 }
 
 func (a *App) demo(ctx context.Context, f *demoFlags) error {
 	if f.sensors < 1 || f.sensors > maxSensors || f.rate <= 0 || f.rate > 1000 || f.seconds < 0 {
-		return exit.New(exit.Usage, "wrong usage", "--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings a second each", maxSensors))
+		return exit.New(exit.Usage, "invalid usage", "--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings per second each", maxSensors))
 	}
 	ctx, cancel := a.signalContext(ctx)
 	defer cancel()
@@ -78,12 +77,12 @@ func (a *App) demo(ctx context.Context, f *demoFlags) error {
 	closers, err := s.run(ctx, f)
 	closeWithTimeout(append(closers, client.Close)...)
 	if err == nil {
-		fmt.Fprintf(a.Stdout, "%d published, %d confirmed, %d seen\n", s.published.Load(), s.confirmed.Load(), s.received.Load())
+		fmt.Fprintf(a.Stdout, "%d published, %d confirmed, %d received\n", s.published.Load(), s.confirmed.Load(), s.received.Load())
 	}
 	return err
 }
 
-// demoRun is a demo under way.
+// demoRun holds the state of a running demo.
 type demoRun struct {
 	client pulsar.Client
 	out    io.Writer
@@ -91,13 +90,13 @@ type demoRun struct {
 	published atomic.Int64
 	confirmed atomic.Int64
 	received  atomic.Int64
-	latency   atomic.Int64 // of the last arrival since its reading, ns
+	latency   atomic.Int64 // end-to-end latency of the latest message, in nanoseconds
 
 	mu      sync.Mutex
-	failure error // the last one of a publish since the last line
+	failure error // latest error since the previous line of statistics
 }
 
-// reading is a message of the demo.
+// reading is the payload of a demo message.
 type reading struct {
 	Sensor string  `json:"sensor"`
 	Number int     `json:"number"`
@@ -106,8 +105,7 @@ type reading struct {
 	Time   string  `json:"time"`
 }
 
-// run goes on until the context ends. What it has opened is to be closed in the order
-// that it returns, also after an error.
+// run blocks until ctx ends. The caller must call closers in order, even after an error.
 func (s *demoRun) run(ctx context.Context, f *demoFlags) (closers []func(), err error) {
 	consumer, err := s.client.Subscribe(s.consumerOptions())
 	if err != nil {
@@ -121,7 +119,7 @@ func (s *demoRun) run(ctx context.Context, f *demoFlags) (closers []func(), err 
 	if err != nil {
 		return closers, err
 	}
-	fmt.Fprintf(s.out, "%d sensors publish %g readings a second each to temperature, humidity and vibration; Ctrl-C ends\n", f.sensors, f.rate)
+	fmt.Fprintf(s.out, "%d sensors each publish %g readings/s to temperature, humidity and vibration; press Ctrl-C to stop\n", f.sensors, f.rate)
 	sending, cancel := withGracePeriod(ctx)
 	closers = append(closers, cancel)
 	var group sync.WaitGroup
@@ -134,7 +132,7 @@ func (s *demoRun) run(ctx context.Context, f *demoFlags) (closers []func(), err 
 	return closers, nil
 }
 
-// consumerOptions is a subscription that leaves nothing behind.
+// consumerOptions returns the options for a non-durable subscription to all demo topics.
 func (s *demoRun) consumerOptions() pulsar.ConsumerOptions {
 	var topics []string
 	for _, q := range sensorKinds() {
@@ -158,8 +156,8 @@ func (s *demoRun) producers() ([]pulsar.Producer, error) {
 	return made, nil
 }
 
-// runSensor is the life of one sensor, which ends with ctx; sending is for what it has sent.
-// Sensors start apart, like real ones.
+// runSensor publishes the readings of sensor i until ctx ends, after a random initial delay. Sends
+// in flight use the sending context.
 func (s *demoRun) runSensor(ctx, sending context.Context, i int, p pulsar.Producer, perSecond float64) {
 	q := sensorKinds()[i%len(sensorKinds())]
 	name := fmt.Sprintf("sensor-%02d", i+1)
@@ -217,7 +215,7 @@ func (s *demoRun) printStats(ctx context.Context) {
 			return
 		case now := <-ticker.C:
 			published := s.published.Load()
-			fmt.Fprintf(s.out, "%s  %d/s published, %d in all, %d confirmed, %d seen by a consumer %v after the reading%s\n",
+			fmt.Fprintf(s.out, "%s  %d msg/s, %d published, %d confirmed, %d received, latency %v%s\n",
 				now.Format(time.TimeOnly), published-before, published, s.confirmed.Load(), s.received.Load(),
 				time.Duration(s.latency.Load()).Round(100*time.Microsecond), s.lastFailure())
 			before = published
@@ -231,7 +229,7 @@ func (s *demoRun) lastFailure() string {
 	if s.failure == nil {
 		return ""
 	}
-	text := "; not confirmed: " + s.failure.Error()
+	text := "; last error: " + s.failure.Error()
 	s.failure = nil
 	return text
 }
@@ -239,6 +237,6 @@ func (s *demoRun) lastFailure() string {
 func flushWithTimeout(p pulsar.Producer) {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-	// What is not confirmed by now is counted as such in the last line.
+	// The final summary shows any unconfirmed messages.
 	_ = p.FlushWithCtx(ctx)
 }

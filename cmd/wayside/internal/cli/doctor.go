@@ -19,10 +19,9 @@ func (a *App) doctorCommand() *cobra.Command {
 	f, asJSON, cloudAdmin := &configFlags{}, false, ""
 	c := &cobra.Command{
 		Use:   "doctor",
-		Short: "Check what breaks in the field before it breaks",
-		Long: "Checks the configuration, the file system and how fast it syncs, space, the stored data, clock, ports, limits and the way to\n" +
-			"the cloud, beside a running broker too. Exit status 0: nothing is wrong, 1: something is, 2: the configuration is.",
-		Args: noArgs,
+		Short: "Diagnose the installation and the connection to the cloud",
+		Long:  "Checks the configuration, the file system and its fsync latency, free space, stored data, the clock, ports, resource limits and the cloud connection. It is safe to run while a broker is running.\n\nExit status: 0 no check failed, 1 a check failed, 2 invalid configuration.",
+		Args:  noArgs,
 	}
 	f.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
@@ -44,7 +43,7 @@ func (a *App) doctorCommand() *cobra.Command {
 
 // doctorReport is the output of doctor --json.
 type doctorReport struct {
-	OK       bool            `json:"ok"` // no finding is bad
+	OK       bool            `json:"ok"` // no check failed
 	Findings []reportFinding `json:"findings"`
 }
 
@@ -79,7 +78,7 @@ func (a *App) doctor(ctx context.Context, cfg config.Loaded, opts doctor.Options
 		}
 	}
 	if bad > 0 {
-		return exit.New(exit.Failure, "something is wrong", units.Count(bad, "finding"), "see the lines marked BAD")
+		return exit.New(exit.Failure, "checks failed", units.Count(bad, "finding"), "see the lines marked BAD")
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-// maxLine bounds a line of standard input, in bytes: the default limit of a message.
+// maxLine bounds a line of standard input, in bytes. It is the default message size limit.
 const maxLine = 5 << 20
 
 type produceFlags struct {
@@ -33,20 +33,19 @@ type produceFlags struct {
 func (a *App) produceCommand() *cobra.Command {
 	f := &produceFlags{}
 	c := &cobra.Command{
-		Use:   "produce TOPIC",
-		Short: "Publish lines of standard input, or the texts given",
-		Long: "Each line, or each -m, becomes a message. With -n the texts are gone through again and again " +
-			"until COUNT messages are sent; of standard input at most COUNT lines are read.",
+		Use:     "produce TOPIC",
+		Short:   "Publish messages from standard input or from flags",
+		Long:    "Each -m value, or else each line of standard input, becomes one message. With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.",
 		Example: "  wayside produce temperature -m 21.5\n  sensor | wayside produce plant/line-1/vibration -k motor-7",
 		Args:    exactlyOne("TOPIC"),
 	}
 	f.add(c)
 	flags := c.Flags()
-	flags.StringArrayVarP(&f.texts, "message", "m", nil, "`TEXT` to publish; may be repeated")
-	flags.StringVarP(&f.key, "key", "k", "", "`KEY` of every message")
-	flags.StringArrayVarP(&f.properties, "property", "p", nil, "property `NAME=VALUE` of every message; may be repeated")
+	flags.StringArrayVarP(&f.texts, "message", "m", nil, "publish `TEXT` as a message (repeatable)")
+	flags.StringVarP(&f.key, "key", "k", "", "set the message `KEY`")
+	flags.StringArrayVarP(&f.properties, "property", "p", nil, "set the message property `NAME=VALUE` (repeatable)")
 	flags.IntVarP(&f.count, "count", "n", 0, "publish `COUNT` messages")
-	flags.Float64Var(&f.rate, "rate", 0, "at most `N` messages a second; 0 for no limit")
+	flags.Float64Var(&f.rate, "rate", 0, "publish at most `N` messages per second (0: unlimited)")
 	c.RunE = func(c *cobra.Command, args []string) error { return a.produce(c.Context(), args[0], f) }
 	return c
 }
@@ -61,7 +60,7 @@ func (a *App) produce(ctx context.Context, topicArg string, f *produceFlags) err
 		return err
 	}
 	if f.count < 0 || f.rate < 0 {
-		return exit.New(exit.Usage, "wrong usage", "-n and --rate", "write numbers that are not negative")
+		return exit.New(exit.Usage, "invalid usage", "-n and --rate", "must not be negative")
 	}
 	ctx, cancel := a.signalContext(ctx)
 	defer cancel()
@@ -109,14 +108,14 @@ func parseProperties(list []string) (map[string]string, error) {
 	for _, s := range list {
 		name, value, ok := strings.Cut(s, "=")
 		if !ok || name == "" {
-			return nil, exit.New(exit.Usage, "wrong usage", "-p "+s, "write -p NAME=VALUE")
+			return nil, exit.New(exit.Usage, "invalid usage", "-p "+s, "expected -p NAME=VALUE")
 		}
 		properties[name] = value
 	}
 	return properties, nil
 }
 
-// newRateLimiter lets perSecond messages pass, 0 for all of them.
+// newRateLimiter returns a limiter for perSecond messages per second. Zero means unlimited.
 func newRateLimiter(perSecond float64) *rate.Limiter {
 	if perSecond == 0 {
 		return rate.NewLimiter(rate.Inf, 0)
@@ -124,14 +123,14 @@ func newRateLimiter(perSecond float64) *rate.Limiter {
 	return rate.NewLimiter(rate.Limit(perSecond), 1)
 }
 
-// inputLine is one thing to publish, or why there is none.
+// inputLine is a line of input or a read error.
 type inputLine struct {
 	data []byte
 	err  error
 }
 
-// payloads returns a function that gives the next payload, or io.EOF at the end of all
-// or of the context.
+// payloads returns a function that yields the next payload. It returns an error, normally io.EOF,
+// when the input is exhausted or ctx ends.
 func (f *produceFlags) payloads(ctx context.Context, stdin io.Reader) func() ([]byte, error) {
 	given, limit := 0, f.count
 	next := func() ([]byte, error) { return []byte(f.texts[given%len(f.texts)]), ctx.Err() }
@@ -164,8 +163,8 @@ func nextLine(ctx context.Context, lines <-chan inputLine) func() ([]byte, error
 	}
 }
 
-// readLines reads ahead by one line. Its goroutine ends with the input or, as a read
-// cannot be broken off, at the first line behind the end of the context.
+// readLines reads one line ahead. A read cannot be interrupted, so its goroutine exits at the end
+// of the input or at the first line after ctx ends.
 func readLines(ctx context.Context, r io.Reader) <-chan inputLine {
 	lines := make(chan inputLine)
 	go func() {
@@ -191,12 +190,12 @@ func readLines(ctx context.Context, r io.Reader) <-chan inputLine {
 
 func inputError(err error) error {
 	if errors.Is(err, bufio.ErrTooLong) {
-		return exit.New(exit.Failure, "line too long", "standard input", "at most "+units.FormatSize(maxLine))
+		return exit.New(exit.Failure, "line too long", "standard input", "the limit is "+units.FormatSize(maxLine))
 	}
 	return exit.New(exit.Failure, "cannot read", "standard input", exit.OSReason(err))
 }
 
-// publisher sends and counts receipts.
+// publisher sends messages and counts receipts.
 type publisher struct {
 	producer   pulsar.Producer
 	key        string
@@ -206,10 +205,10 @@ type publisher struct {
 	mu        sync.Mutex
 	confirmed int
 	failed    int
-	failure   error // the first one
+	failure   error // first send error
 }
 
-// publishAll sends until next ends or the context does, and waits for the receipts.
+// publishAll sends until next is exhausted or ctx ends, and then waits for the receipts.
 func (p *publisher) publishAll(ctx context.Context, next func() ([]byte, error)) error {
 	sending, cancel := withGracePeriod(ctx)
 	defer cancel()
@@ -237,7 +236,7 @@ func (p *publisher) flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), operationTimeout)
 	defer cancel()
 	if err := p.producer.FlushWithCtx(ctx); err != nil {
-		return exit.New(exit.Failure, "not everything is confirmed", p.producer.Topic(), withAdvice(err))
+		return exit.New(exit.Failure, "some messages were not confirmed", p.producer.Topic(), withAdvice(err))
 	}
 	return nil
 }

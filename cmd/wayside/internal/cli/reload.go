@@ -14,8 +14,8 @@ import (
 func (a *App) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reload",
-		Short: "Read the configuration again, as SIGHUP does",
-		Long:  "Every error is told, and then nothing changes. What changed and needs a restart is named.",
+		Short: "Reload the configuration of a running broker",
+		Long:  "Equivalent to sending SIGHUP. If the configuration is invalid, all errors are reported and nothing changes. Changed keys that require a restart are listed.",
 		Args:  noArgs,
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
@@ -25,7 +25,7 @@ func (a *App) reloadCommand() *cobra.Command {
 		}
 		fmt.Fprintf(a.Stdout, "%s: reloaded\n", r.From)
 		if len(r.Waiting) > 0 {
-			fmt.Fprintf(a.Stdout, "changed, but takes effect only after a restart: %s\n", strings.Join(r.Waiting, ", "))
+			fmt.Fprintf(a.Stdout, "restart required to apply: %s\n", strings.Join(r.Waiting, ", "))
 		}
 		return nil
 	})

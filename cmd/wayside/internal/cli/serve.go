@@ -10,10 +10,9 @@ import (
 func (a *App) serveCommand() *cobra.Command {
 	var f configFlags
 	c := &cobra.Command{
-		Use:   "serve",
-		Short: "Run the broker",
-		Long: "Flags beat the file, the file beats the defaults. SIGTERM and SIGINT stop it cleanly, a second one at once; " +
-			"SIGHUP reads the file again and applies what can be changed while running.",
+		Use:     "serve",
+		Short:   "Run the broker",
+		Long:    "Flags override the configuration file, which overrides the defaults. SIGTERM or SIGINT shuts the broker down gracefully, and a second signal aborts the shutdown. SIGHUP reloads the configuration.",
 		Example: "  wayside serve\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
 		Args:    noArgs,
 	}

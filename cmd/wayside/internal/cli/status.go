@@ -25,10 +25,10 @@ func (a *App) statusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show health, topics, backlog, disk and uplink of a running broker",
-		Long:  "Exit status 0: healthy, 1: degraded, 3: not reachable.",
+		Long:  "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
 		Args:  noArgs,
 	}
-	asJSON := c.Flags().Bool("json", false, "print everything as JSON")
+	asJSON := c.Flags().Bool("json", false, "print the full status as JSON")
 	c.AddCommand(a.acknowledgeCommand())
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		return a.status(ctx, client, *asJSON)
@@ -61,7 +61,7 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 	}
 	var s console.Status
 	if err := json.Unmarshal(raw, &s); err != nil {
-		return exit.New(exit.Unreachable, "no status of a Wayside", url, err.Error())
+		return exit.New(exit.Unreachable, "invalid status response", url, err.Error())
 	}
 	w := printer{a.Stdout}
 	if asJSON {
@@ -76,14 +76,14 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 	return nil
 }
 
-// printer lays a status out for people.
+// printer formats a status as text.
 type printer struct{ io.Writer }
 
 func (p printer) line(name, format string, args ...any) {
 	fmt.Fprintf(p, "%-9s%s\n", name, tty.Escape(fmt.Sprintf(format, args...)))
 }
 
-// header says who answers and whether all is well.
+// header prints the broker's version, address and health.
 func (p printer) header(url string, s *console.Status) {
 	p.line("wayside", "%s at %s, up %v", s.Version, url, time.Duration(s.UptimeSeconds)*time.Second)
 	if s.Healthy {
@@ -116,7 +116,7 @@ func (p printer) status(url string, s *console.Status) {
 	t := s.Topics
 	p.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	p.clients(t)
-	p.line("rates", "%.1f messages a second in, %.1f out", t.RateIn, t.RateOut)
+	p.line("rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
 	p.backlog(t)
 	p.disk(s.Disk)
 	p.line("memory", "%s heap, %s stacks", units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
@@ -145,16 +145,16 @@ func (p printer) backlog(t console.TopicTotals) {
 		p.line("", "%10s  %s, %s", units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
 	}
 	if t.Omitted > 0 {
-		p.line("", "and %s more", units.Count(t.Omitted, "topic"))
+		p.line("", "%s omitted", units.Count(t.Omitted, "topic"))
 	}
 }
 
 func (p printer) disk(d console.DiskStatus) {
 	quota := ""
 	if d.Quota > 0 {
-		quota = fmt.Sprintf(" of %s quota (%.0f %%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
+		quota = fmt.Sprintf(" of %s quota (%.0f%%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
 	}
-	p.line("disk", "%s not acknowledged%s, files take %s", units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
+	p.line("disk", "%s unacknowledged%s, %s on disk", units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
 	for _, loss := range d.LostByTopic {
 		p.line("", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), loss.Topic)
 	}
@@ -165,5 +165,5 @@ func describeFlashLife(r *console.DataDirStatus) string {
 	if r.Years >= 20 {
 		lasts = "over 20 years"
 	}
-	return fmt.Sprintf("%s written a day by all programs: a card that bears %s lasts %s", units.HumanBytes(r.PerDay), units.HumanBytes(r.Endurance), lasts)
+	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s", units.HumanBytes(r.PerDay), units.HumanBytes(r.Endurance), lasts)
 }

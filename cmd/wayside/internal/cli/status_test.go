@@ -28,7 +28,7 @@ func TestStatus(t *testing.T) {
 	}
 	b.stop()
 	run(t, "", "status", "--admin", b.admin).want(t, exit.Unreachable, "", "wayside: broker not reachable: "+b.admin+": connect: connection refused")
-	run(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "write http://HOST:PORT")
+	run(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "expected http://HOST:PORT")
 }
 
 // A broker that is not well, or whose uplink the cloud refuses, is degraded: exit 1,

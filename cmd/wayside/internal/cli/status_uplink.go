@@ -15,7 +15,7 @@ import (
 	"wayside/uplink/api"
 )
 
-// uplink lays the uplink's section of a status out.
+// uplink prints the uplink section of a status.
 func (p printer) uplink(r *api.Status) {
 	if r == nil {
 		return
@@ -37,7 +37,7 @@ func (p printer) uplink(r *api.Status) {
 		}
 	}
 	if r.Omitted > 0 {
-		p.line("", "and %s more", units.Count(r.Omitted, "topic"))
+		p.line("", "%s omitted", units.Count(r.Omitted, "topic"))
 	}
 	for i := range r.Downlinks {
 		d := &r.Downlinks[i]
@@ -45,17 +45,17 @@ func (p printer) uplink(r *api.Status) {
 	}
 }
 
-// unmatchedRoutes tells of routes that no topic takes, as happens by a slip in one.
+// unmatchedRoutes returns a warning for each route that matches no topic, which suggests a typo.
 func unmatchedRoutes(r *api.Status) (texts []string) {
 	for _, route := range r.ByRoute {
 		if route.Topics == 0 && r.Uncounted == 0 {
-			texts = append(texts, "route "+route.Name+" matches no topic so far: is its from right?")
+			texts = append(texts, "route "+route.Name+" matches no topic yet; check its from pattern")
 		}
 	}
 	return texts
 }
 
-// uplinkSummary tells how the uplink as a whole stands.
+// uplinkSummary prints the uplink's state and totals.
 func (p printer) uplinkSummary(r *api.Status) {
 	if r.State == api.Off {
 		p.line("uplink", "off")
@@ -69,22 +69,22 @@ func (p printer) uplinkSummary(r *api.Status) {
 	if r.Reason != "" {
 		p.line("", "%s", r.Reason)
 	} else if r.LastError != "" {
-		p.line("", "well again; last trouble at %s, %s", r.LastErrorAt, r.LastError)
+		p.line("", "recovered; last error at %s: %s", r.LastErrorAt, r.LastError)
 	}
 	for _, text := range r.Credentials {
 		p.line("", "%s", text)
 	}
-	p.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), describeDrain(r.OldestAge, r.Rate, r.Drain))
-	p.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.DeadLetters)
+	p.line("", "backlog: %s (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), describeDrain(r.OldestAge, r.Rate, r.Drain))
+	p.line("", "since start: %d forwarded, %d deduplicated, %d dead-lettered", r.Sent, r.Duplicates, r.DeadLetters)
 }
 
 func describeTopic(t *api.TopicStatus) string {
-	text := string(t.State) + ", " + units.Count(int(t.Backlog), "message") + " waiting" + describeDrain(t.OldestAge, t.Rate, t.Drain)
+	text := string(t.State) + ", " + units.Count(int(t.Backlog), "message") + " in backlog" + describeDrain(t.OldestAge, t.Rate, t.Drain)
 	if t.RetrySeconds > 0 {
-		text += ", next try in " + units.Seconds(t.RetrySeconds)
+		text += ", retry in " + units.Seconds(t.RetrySeconds)
 	}
 	if t.Repeated > 0 {
-		text += ", " + units.Count(int(t.Repeated), "message") + " at least once"
+		text += ", " + units.Count(int(t.Repeated), "message") + " possibly duplicated"
 	}
 	if t.Reordered > 0 {
 		text += ", " + units.Count(int(t.Reordered), "message") + " out of order"
@@ -93,29 +93,30 @@ func describeTopic(t *api.TopicStatus) string {
 		text += ", " + units.Count(int(t.Altered), "message") + " altered"
 	}
 	if t.DeadLetters > 0 {
-		text += ", " + units.Count(int(t.DeadLetters), "message") + " parked"
+		text += ", " + units.Count(int(t.DeadLetters), "message") + " dead-lettered"
 	}
 	return text
 }
 
-// describeDrain tells of a backlog how old it is, at what rate it goes, and for how long still.
+// describeDrain formats a backlog's age in seconds, its drain rate in bytes per second and the
+// remaining seconds.
 func describeDrain(oldest, rate, drain float64) (text string) {
 	if oldest > 0 {
-		text += ", the oldest for " + units.Seconds(oldest)
+		text += ", oldest " + units.Seconds(oldest)
 	}
 	if rate > 0 {
 		text += ", " + units.HumanBytes(int64(rate)) + "/s"
 	}
 	if drain >= 1 {
-		text += ", done in " + units.Seconds(drain)
+		text += ", time to drain " + units.Seconds(drain)
 	}
 	return text
 }
 
-// routes shows what is paused, and each route where there are several.
+// routes prints limits and paused routes, and a table if there are several routes.
 func (p printer) routes(r *api.Status) {
 	if r.RateLimit > 0 {
-		p.line("", "at most %s/s over all routes", units.HumanBytes(r.RateLimit))
+		p.line("", "global rate limit: %s/s", units.HumanBytes(r.RateLimit))
 	}
 	for _, text := range describeDataCap(&r.DataCap) {
 		p.line("", "%s", text)
@@ -129,7 +130,7 @@ func (p printer) routes(r *api.Status) {
 	}
 	for i := range r.ByRoute {
 		if item := &r.ByRoute[i]; !item.PausedSince.IsZero() {
-			p.line("", "route %s is paused since %s", item.Name, item.PausedSince)
+			p.line("", "route %s paused since %s", item.Name, item.PausedSince)
 		}
 	}
 }
@@ -153,23 +154,23 @@ func routeRows(all []api.RouteStatus) [][]string {
 	return rows
 }
 
-// describeDataCap say what bounds the use of the link, a line each.
+// describeDataCap returns a line each for the data cap and the schedule, if they are set.
 func describeDataCap(t *api.DataCapStatus) (all []string) {
 	if t.Monthly > 0 {
 		day := t.Ends.Format(time.DateOnly)
-		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", units.HumanBytes(t.Spent), units.HumanBytes(t.Monthly), day)
+		text := fmt.Sprintf("data cap: %s of %s used, resets on %s", units.HumanBytes(t.Spent), units.HumanBytes(t.Monthly), day)
 		if t.Later > 0 {
-			text += fmt.Sprintf("; about %s of what waits are for that one", units.HumanBytes(t.Later))
+			text += fmt.Sprintf("; about %s of backlog must wait for the reset", units.HumanBytes(t.Later))
 		}
 		all = append(all, text)
 	}
 	if t.Schedule != "" {
-		all = append(all, "the link is used at "+t.Schedule)
+		all = append(all, "schedule: "+t.Schedule)
 	}
 	return all
 }
 
-// lost shows it, the reasons in their order.
+// lost prints the number of dropped messages by reason.
 func (p printer) lost(r *api.Losses) {
 	if r == nil {
 		return
@@ -182,12 +183,12 @@ func (p printer) lost(r *api.Losses) {
 			parts = append(parts, fmt.Sprintf("%d %s", n, why))
 		}
 	}
-	text := units.Count(int(sum), "message") + " will never arrive (" + strings.Join(parts, ", ") + ")"
+	text := units.Count(int(sum), "message") + " dropped before forwarding (" + strings.Join(parts, ", ") + ")"
 	switch {
 	case r.Untold != "":
-		text += ", and the cloud cannot be told which: " + r.Untold
+		text += "; cannot send gap records: " + r.Untold
 	case r.Gaps > 0:
-		text += ": the cloud is still to be told which"
+		text += "; gap records are pending"
 	}
 	p.line("", "%s", text)
 }
@@ -207,15 +208,15 @@ func (p printer) altered(r *api.Status) {
 }
 
 func describeDownlink(d *api.DownlinkStatus) string {
-	text := string(d.State) + ", " + units.Count(int(d.Received), "message") + " received since the start"
+	text := string(d.State) + ", " + units.Count(int(d.Received), "message") + " received since start"
 	if d.RetrySeconds > 0 {
-		text += ", next try in " + units.Seconds(d.RetrySeconds)
+		text += ", retry in " + units.Seconds(d.RetrySeconds)
 	}
 	if d.DeadLetters > 0 {
 		text += ", " + units.Count(int(d.DeadLetters), "message") + " dead-lettered (latest: " + d.DeadLetterReason + ")"
 	}
 	if d.Own > 0 {
-		text += ", " + units.Count(int(d.Own), "message") + " of this device skipped"
+		text += ", " + units.Count(int(d.Own), "message") + " from this device skipped"
 	}
 	if d.WithoutSchema > 0 {
 		text += ", " + units.Count(int(d.WithoutSchema), "message") + " stored without a schema"

@@ -23,11 +23,12 @@ import (
 func (a *App) storeCommand() *cobra.Command {
 	backup := a.storeBackupCommand()
 	a.addAuthFlags(backup)
-	return group("store", "Look at, check, mend, compact and back up a data directory",
+	return group("store", "Inspect, check, repair, compact and back up a data directory",
 		a.storeStatCommand(), a.storeCheckCommand(), a.storeRepairCommand(), a.storeCompactCommand(), backup)
 }
 
-// inspect reads a stopped directory.
+// inspectStore opens the data directory of a stopped broker read-only. running is appended to the
+// error if the directory is in use.
 func inspectStore(path, running string) (host.DataDir, *fsck.Inspection, error) {
 	d, err := host.UnusedDataDir(path, running)
 	if err != nil {
@@ -40,7 +41,7 @@ func inspectStore(path, running string) (host.DataDir, *fsck.Inspection, error) 
 	return d, i, nil
 }
 
-// storeReport is what store stat says as JSON.
+// storeReport is the output of store stat --json.
 type storeReport struct {
 	Path         string             `json:"path"`
 	Format       int64              `json:"format"`
@@ -52,7 +53,7 @@ type storeReport struct {
 	Volumes      int                `json:"volumes"`
 	Remarks      []string           `json:"remarks"`
 	Largest      []storeTopicReport `json:"largest"`
-	Left         int                `json:"left"` // topics that are not in the list
+	Left         int                `json:"left"` // topics omitted from Largest
 }
 
 type storeTopicReport struct {
@@ -79,17 +80,17 @@ func (a *App) storeStatCommand() *cobra.Command {
 	var n int
 	c := &cobra.Command{
 		Use:   "stat DIR",
-		Short: "Show what the data directory of a stopped broker holds",
-		Long:  "Changes nothing. A running broker is asked with wayside status.",
+		Short: "Show the contents of a stopped broker's data directory",
+		Long:  "The directory is not modified. For a running broker, use wayside status.",
 		Args:  exactlyOne("DIR"),
 	}
-	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
-	c.Flags().IntVarP(&n, "topics", "n", 20, "topics named, those that take most first")
+	c.Flags().BoolVar(&asJSON, "json", false, "print the report as JSON")
+	c.Flags().IntVarP(&n, "topics", "n", 20, "list the `N` largest topics")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if n < 0 {
-			return exit.New(exit.Usage, "wrong usage", fmt.Sprint("-n ", n), "not below 0")
+			return exit.New(exit.Usage, "invalid usage", fmt.Sprint("-n ", n), "must not be negative")
 		}
-		d, i, err := inspectStore(args[0], ", or ask it with wayside status")
+		d, i, err := inspectStore(args[0], " or use wayside status")
 		if err != nil {
 			return err
 		}
@@ -132,15 +133,15 @@ func (r *storeReport) print(w printer) {
 	w.line("data", "%s, format %d", r.Path, r.Format)
 	w.line("topics", "%s, %s", units.Count(r.Topics, "topic"), units.Count(r.Entries, "entry"))
 	for _, t := range r.Largest {
-		w.line("", "%10s  %s, %s, %s not acknowledged, %s", units.HumanBytes(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
+		w.line("", "%10s  %s, %s, %s unacknowledged, %s", units.HumanBytes(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
 		for _, p := range t.Pending {
 			w.line("", "%10s    %s: %s pending in %s, %d partly acknowledged, %d redelivered", "", p.Subscription, units.Count(p.Entries, "entry"), units.Count(p.Ranges, "range"), p.PartialBatches, p.Redelivered)
 		}
 	}
 	if r.Left > 0 {
-		w.line("", "and %s more", units.Count(r.Left, "topic"))
+		w.line("", "%s omitted", units.Count(r.Left, "topic"))
 	}
-	w.line("disk", "%s not acknowledged, files take %s, of these the journal %s, %s", units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes), units.Count(r.Volumes, "volume"))
+	w.line("disk", "%s unacknowledged, %s on disk (journal %s), %s", units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes), units.Count(r.Volumes, "volume"))
 	for _, remark := range r.Remarks {
 		w.line("", "%s", remark)
 	}
@@ -149,10 +150,9 @@ func (r *storeReport) print(w printer) {
 func (a *App) storeCheckCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "check DIR",
-		Short: "Verify everything in the data directory of a stopped broker",
-		Long: "Changes nothing. Reads every page, entry, cursor and frame, and prints a line for each finding: what is damaged, " +
-			"which topic, ledger and entries, and what to do. Exit status 0: sound, 1: damaged, 4: in use.",
-		Args: exactlyOne("DIR"),
+		Short: "Verify the integrity of a stopped broker's data directory",
+		Long:  "Reads every page, entry, cursor and journal frame without modifying the directory. Each finding names the damage, the affected topic, ledger and entries, and the remedy.\n\nExit status: 0 intact, 1 damaged, 4 data directory in use.",
+		Args:  exactlyOne("DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			d, i, err := inspectStore(args[0], "")
 			if err != nil {
@@ -162,11 +162,11 @@ func (a *App) storeCheckCommand() *cobra.Command {
 			if err = errors.Join(err, i.Close()); err != nil {
 				return d.StoreError("cannot check the data directory", err)
 			}
-			read := fmt.Sprintf("%s, %s read", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
+			read := fmt.Sprintf("%s, %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
 			if sum.Problems > 0 {
 				return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Problems, "finding"), read))
 			}
-			fmt.Fprintf(a.Stdout, "%s: sound, %s\n", d.Path, read)
+			fmt.Fprintf(a.Stdout, "%s: ok, %s\n", d.Path, read)
 			return nil
 		},
 	}
@@ -175,10 +175,9 @@ func (a *App) storeCheckCommand() *cobra.Command {
 func (a *App) storeRepairCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "repair DIR",
-		Short: "Do with a damaged data directory what a start would do",
-		Long: "Sets aside under a dated name what cannot be served, keeps what can be read of it, and replays the journal. Nothing is " +
-			"deleted. Says what was set aside and what is lost. A sound directory is left as it is. Exit status 0: what is left is whole.",
-		Args: exactlyOne("DIR"),
+		Short: "Repair a damaged data directory",
+		Long:  "Performs the same recovery as a broker start: renames damaged files with a date suffix, salvages their readable data and replays the journal. It reports what was quarantined and what was lost. No file is deleted, and an intact directory is not changed.\n\nExit status: 0 if the remaining data is consistent.",
+		Args:  exactlyOne("DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			d, err := host.UnusedDataDir(args[0], "")
 			if err != nil {
@@ -198,7 +197,8 @@ func (a *App) storeRepairCommand() *cobra.Command {
 	}
 }
 
-// printRepairResult says what is left. What is lost and cannot be mended is no reason to fail.
+// printRepairResult prints the outcome of a repair. Only repairable findings that remain are an
+// error; unrecoverable data is not.
 func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) error {
 	broken := 0
 	for _, f := range out.Remaining {
@@ -208,13 +208,13 @@ func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) er
 		}
 	}
 	if broken > 0 {
-		return exit.New(exit.Failure, "data directory is still damaged", path, units.Count(broken, "finding")+" as told; restore it from a backup")
+		return exit.New(exit.Failure, "data directory is still damaged", path, units.Count(broken, "finding")+" listed above; restore it from a backup")
 	}
-	what := "is whole"
+	what := "repaired"
 	if len(out.Remaining) > 0 {
-		what = "can be served without what is lost"
+		what = "usable, with data loss"
 	} else if len(out.Notes) == 0 {
-		what = "had nothing to repair"
+		what = "nothing to repair"
 	}
 	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, units.Count(out.Check.Topics, "topic"), units.Count(out.Check.Entries, "entry"))
 	return nil
@@ -224,14 +224,11 @@ func (a *App) storeCompactCommand() *cobra.Command {
 	var keep bool
 	c := &cobra.Command{
 		Use:   "compact DIR",
-		Short: "Give back all space in the data directory of a stopped broker",
-		Long: "Rewrites the files in which little is still needed, in the small steps of a running broker: it may be stopped at any " +
-			"moment, by a power cut too. What all subscriptions of a topic have acknowledged goes, even where a reader may want it, " +
-			"unless a retention policy keeps it; --keep-acked leaves all of it. Topics without a subscription stay as they are. Needs as much free space as the " +
-			"largest file holds of what is needed.",
-		Args: exactlyOne("DIR"),
+		Short: "Reclaim unused space in a stopped broker's data directory",
+		Long:  "Rewrites files that hold little live data. It is safe to interrupt at any time, even by a power cut. It needs as much free space as the live data of the largest file.\n\nMessages that all subscriptions have acknowledged are deleted and can no longer be read by readers, unless a retention policy or --keep-acked keeps them. Topics without a subscription are not changed.",
+		Args:  exactlyOne("DIR"),
 	}
-	c.Flags().BoolVar(&keep, "keep-acked", false, "keep what is acknowledged and not yet trimmed")
+	c.Flags().BoolVar(&keep, "keep-acked", false, "keep acknowledged messages that have not been trimmed yet")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		d, err := host.UnusedDataDir(args[0], "")
 		if err != nil {
@@ -245,7 +242,7 @@ func (a *App) storeCompactCommand() *cobra.Command {
 		if err != nil {
 			return d.StoreError("cannot compact the data directory", err)
 		}
-		fmt.Fprintf(a.Stdout, "%s: files took %s and take %s, %s not acknowledged\n", d.Path, units.HumanBytes(r.Before), units.HumanBytes(r.After), units.HumanBytes(r.Live))
+		fmt.Fprintf(a.Stdout, "%s: compacted from %s to %s, %s unacknowledged\n", d.Path, units.HumanBytes(r.Before), units.HumanBytes(r.After), units.HumanBytes(r.Live))
 		return nil
 	}
 	return c

@@ -30,12 +30,8 @@ func (a *App) storeBackupCommand() *cobra.Command {
 	f := &backupFlags{}
 	c := &cobra.Command{
 		Use:   "backup [DIR] --to TARGET",
-		Short: "Copy a data directory as it stands at one moment",
-		Long: "Of a stopped broker DIR is copied. A running one makes the backup itself, of its own directory, with --admin instead of " +
-			"DIR: TARGET is a path on its machine. TARGET must not exist, or be empty. It is complete or not there, and is a data directory itself: wayside serve --data " +
-			"TARGET. What is published after the backup is not in it. A broker on it serves the same topics under the same edge id; it " +
-			"takes new ledger and birth ids, so that nothing takes it for the original, and its uplink sends again what the original " +
-			"had sent after the backup.",
+		Short: "Create a point-in-time copy of a data directory",
+		Long:  "To back up a stopped broker, pass its DIR. To back up a running broker, pass --admin instead; TARGET is then a path on the broker's host. TARGET must be empty or not exist. A failed backup leaves no partial copy.\n\nTo restore, run wayside serve --data TARGET. The restored broker has the same topics and edge ID, but uses new ledger and incarnation IDs so that it is not mistaken for the original. It lacks messages published after the backup, and its uplink resends messages that the original forwarded after the backup.",
 		Example: "  wayside store backup /var/lib/wayside --to /media/usb/wayside-monday\n" +
 			"  wayside store backup --admin http://127.0.0.1:8080 --to /media/usb/wayside-monday --rate 2MiB",
 		Args: func(c *cobra.Command, args []string) error {
@@ -45,8 +41,8 @@ func (a *App) storeBackupCommand() *cobra.Command {
 			return noArgs(c, args)
 		},
 	}
-	c.Flags().StringVar(&f.to, "to", "", "`DIRECTORY` that the backup becomes")
-	c.Flags().StringVar(&f.rate, "rate", "0", "bytes copied per second at most, as 4MiB; 0 for no limit")
+	c.Flags().StringVar(&f.to, "to", "", "write the backup to `DIRECTORY`")
+	c.Flags().StringVar(&f.rate, "rate", "0", "copy at most `SIZE` per second, such as 4MiB (0: unlimited)")
 	c.Flags().StringVar(&f.admin, "admin", "", "`URL` of a running broker's admin listener")
 	c.RunE = func(c *cobra.Command, args []string) error { return a.storeBackup(c, f, args) }
 	return c
@@ -55,24 +51,24 @@ func (a *App) storeBackupCommand() *cobra.Command {
 func (a *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error {
 	rate, err := units.ParseSize(f.rate)
 	if err != nil {
-		return exit.New(exit.Usage, "wrong usage", "--rate "+f.rate, err.Error())
+		return exit.New(exit.Usage, "invalid usage", "--rate "+f.rate, err.Error())
 	}
 	if f.to == "" {
-		return usageError(c, "no --to", "")
+		return usageError(c, "missing --to", "")
 	}
 	ctx, cancel := a.signalContext(c.Context())
 	defer cancel()
 	if f.admin != "" {
 		if !filepath.IsAbs(f.to) {
-			return exit.New(exit.Usage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
+			return exit.New(exit.Usage, "invalid usage", "--to "+f.to, "expected an absolute path on the broker's host")
 		}
 		return a.backupOnline(ctx, adminclient.New(f.admin, a.credentials), console.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {
-		return exit.New(exit.Usage, "wrong usage", "--to "+f.to, err.Error())
+		return exit.New(exit.Usage, "invalid usage", "--to "+f.to, err.Error())
 	}
-	d, i, err := inspectStore(args[0], ", or have it make one with --admin URL")
+	d, i, err := inspectStore(args[0], " or back it up online with --admin URL")
 	if err != nil {
 		return err
 	}
@@ -94,28 +90,29 @@ func backupError(d *host.DataDir, target string, err error) error {
 	case errors.Is(err, boltstore.ErrTarget):
 		return exit.New(exit.Failure, "cannot back up the data directory", d.Path, err.Error())
 	case errors.Is(err, context.Canceled):
-		return exit.New(exit.Failure, "backup was given up", target, "stopped by a signal, nothing of it is left")
+		return exit.New(exit.Failure, "backup canceled", target, "interrupted by a signal; the partial copy was removed")
 	}
 	return d.StoreError("cannot back up the data directory", err)
 }
 
-// backupPollInterval is how often the command asks how far a running broker is.
+// backupPollInterval is how often the progress of an online backup is polled.
 const backupPollInterval = 500 * time.Millisecond
 
-// backupOnline has a running broker make a backup and waits for it. A signal gives it up.
+// backupOnline starts a backup on a running broker and waits for it. A signal cancels the backup.
 func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r console.BackupRequest) error {
 	request, err := json.Marshal(r)
 	if err != nil {
-		return exit.New(exit.Failure, "cannot ask for a backup", client.URL, err.Error())
+		return exit.New(exit.Failure, "cannot request a backup", client.URL, err.Error())
 	}
-	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
+	// A signal must not interrupt this request: only the response shows whether the running backup
+	// is ours to cancel.
 	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
 	running := func() bool { return err == nil && s.State == console.BackupRunning }
 	start, bar := running(), tty.StartProgress(a.Stderr, "backup")
 	for running() {
 		bar.Set(s.Copied, s.Total)
 		sleep(ctx, backupPollInterval)
-		s, err = client.Backup(ctx, http.MethodGet, nil) // fails behind a signal
+		s, err = client.Backup(ctx, http.MethodGet, nil) // fails after a signal
 	}
 	bar.Stop()
 	switch {
@@ -124,7 +121,7 @@ func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r co
 	case err != nil:
 		return err
 	case s.State != console.BackupDone || s.To != r.To:
-		return exit.New(exit.Failure, "the broker made no backup", r.To, s.Error)
+		return exit.New(exit.Failure, "backup failed", r.To, s.Error)
 	}
 	fmt.Fprintf(a.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, units.HumanBytes(s.Copied))
 	return nil
@@ -136,5 +133,5 @@ func cancelBackup(ctx context.Context, client *adminclient.Client, to string) er
 	if _, err := client.Backup(ctx, http.MethodDelete, nil); err != nil {
 		return err
 	}
-	return exit.New(exit.Failure, "backup was given up", to, "stopped by a signal, the broker takes away what it had")
+	return exit.New(exit.Failure, "backup canceled", to, "interrupted by a signal; the broker removes the partial copy")
 }

@@ -123,7 +123,7 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	backup := []string{"store", "backup", "--admin", b.admin, "--to"}
 	run(t, "", append(backup, target)...).want(t, exit.OK, target+": backup of the broker at "+b.admin, "")
 	run(t, "", append(backup, target)...).want(t, exit.Failure, "", "it is not empty")
-	run(t, "", append(backup, "b")...).want(t, exit.Usage, "", "write an absolute path")
+	run(t, "", append(backup, "b")...).want(t, exit.Usage, "", "expected an absolute path")
 	run(t, "", append(backup, target, "x")...).want(t, exit.Usage, "", "takes flags only")
 	run(t, "", "store", "check", target).want(t, exit.OK, "sound, 1 topic, ", "")
 	run(t, "", "produce", "pump", "-m", "two", "--url", b.url).want(t, exit.OK, anything, anything)

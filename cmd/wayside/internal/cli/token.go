@@ -18,14 +18,14 @@ import (
 	"wayside/edge/listener"
 )
 
-// maxKeyFile bounds what is read of a key or token, in bytes.
+// maxKeyFile bounds the size of a key or token file, in bytes.
 const maxKeyFile = 64 << 10
 
 func (a *App) tokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
-		Short: "Make and check the tokens by which clients show who they are",
-		Long:  "Keys and tokens are those of any Pulsar: what is made here is taken there, and the reverse.",
+		Short: "Create and verify authentication tokens (JWT)",
+		Long:  "Keys and tokens are interchangeable with those of Apache Pulsar.",
 		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
@@ -35,10 +35,9 @@ func (a *App) tokenCommand() *cobra.Command {
 
 func (a *App) tokenKeygenCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "keygen FILE",
-		Short: "Make a secret that signs tokens, for auth.token.secret_key_file",
-		Long: "The secret is written to FILE, which must not be there yet. A broker that shall check tokens and not be able to make\n" +
-			"any takes the public one of a pair, from openssl or Pulsar's own tools.",
+		Use:     "keygen FILE",
+		Short:   "Generate a secret key for auth.token.secret_key_file",
+		Long:    "Writes the key to FILE, which must not exist. To let a broker verify tokens without being able to create them, generate a key pair with openssl or Pulsar's tools instead and set auth.token.public_key_file.",
 		Example: "  wayside token keygen /etc/wayside/token.key",
 		Args:    exactlyOne("FILE"),
 		RunE:    func(_ *cobra.Command, args []string) error { return writeKey(args[0], auth.NewSecret()) },
@@ -49,18 +48,18 @@ func (a *App) tokenCreateCommand() *cobra.Command {
 	key, expires := "", ""
 	c := &cobra.Command{
 		Use:     "create ROLE",
-		Short:   "Print a token for a role",
+		Short:   "Create a token for a role",
 		Example: "  wayside token create pump-7 --key /etc/wayside/token.key --expires 365d > pump-7.token",
 		Args:    exactlyOne("ROLE"),
 	}
-	c.Flags().StringVar(&key, "key", "", "`FILE` with the secret or private key that signs it")
-	c.Flags().StringVar(&expires, "expires", "", "how long it holds, such as 36h or 365d; without it for ever")
+	c.Flags().StringVar(&key, "key", "", "sign with the secret or private key in `FILE`")
+	c.Flags().StringVar(&expires, "expires", "", "token lifetime as a `DURATION`, such as 36h or 365d (default: no expiry)")
 	c.RunE = func(_ *cobra.Command, args []string) error {
 		var until time.Time
 		if expires != "" {
 			d, err := units.ParseDuration(expires)
 			if err != nil || d <= 0 {
-				return exit.New(exit.Usage, "wrong usage", "--expires "+expires, "write a duration such as 36h or 365d")
+				return exit.New(exit.Usage, "invalid usage", "--expires "+expires, "expected a duration such as 36h or 365d")
 			}
 			until = time.Now().Add(d)
 		}
@@ -70,7 +69,7 @@ func (a *App) tokenCreateCommand() *cobra.Command {
 		}
 		token, err := auth.Sign(secret, args[0], until)
 		if err != nil {
-			return exit.New(exit.Usage, "cannot make a token", key, err.Error())
+			return exit.New(exit.Usage, "cannot create a token", key, err.Error())
 		}
 		fmt.Fprintln(a.Stdout, token)
 		return nil
@@ -82,12 +81,12 @@ func (a *App) tokenVerifyCommand() *cobra.Command {
 	key := ""
 	c := &cobra.Command{
 		Use:     "verify FILE",
-		Short:   "Tell the role of a token and until when it holds; exit 1 if a broker would refuse it",
-		Long:    "FILE holds the token; - reads it from standard input.",
+		Short:   "Verify a token and print its role and expiry",
+		Long:    "FILE contains the token. Use - to read standard input.\n\nExit status: 1 if a broker with this key would reject the token.",
 		Example: "  wayside token verify pump-7.token --key /etc/wayside/token.key",
 		Args:    exactlyOne("FILE"),
 	}
-	c.Flags().StringVar(&key, "key", "", "`FILE` with the secret or the public key")
+	c.Flags().StringVar(&key, "key", "", "verify with the secret or public key in `FILE`")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		secret, err := a.readKey(key, "--key")
 		if err != nil {
@@ -99,11 +98,11 @@ func (a *App) tokenVerifyCommand() *cobra.Command {
 		}
 		login, err := auth.New(auth.ConfigForKey(secret, time.Now)).Authenticate(c.Context(), edge.Credentials{Method: "token", Data: token})
 		if err != nil {
-			return exit.New(exit.Failure, "a broker with this key would refuse it", args[0], err.Error())
+			return exit.New(exit.Failure, "invalid token", args[0], err.Error())
 		}
-		until := "for ever"
+		until := "no expiry"
 		if !login.Expires.IsZero() {
-			until = "until " + listener.FormatTime(login.Expires)
+			until = "expires " + listener.FormatTime(login.Expires)
 		}
 		fmt.Fprintf(a.Stdout, "role %s, %s\n", tty.Escape(login.Role), until)
 		return nil
@@ -114,7 +113,7 @@ func (a *App) tokenVerifyCommand() *cobra.Command {
 // readKey reads a small file, or standard input for "-".
 func (a *App) readKey(name, flag string) ([]byte, error) {
 	if name == "" {
-		return nil, exit.New(exit.Usage, "wrong usage", "no "+flag, "name the file")
+		return nil, exit.New(exit.Usage, "invalid usage", "missing "+flag, "specify a file")
 	}
 	in := a.Stdin
 	if name != "-" {
@@ -135,7 +134,7 @@ func (a *App) readKey(name, flag string) ([]byte, error) {
 func writeKey(name string, data []byte) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return exit.New(exit.Failure, "file is there already", name, "tokens may have been made with it: name another one, or take it away")
+		return exit.New(exit.Failure, "file already exists", name, "existing tokens may depend on it; choose another name or remove it")
 	}
 	if err == nil {
 		_, err = f.Write(data)

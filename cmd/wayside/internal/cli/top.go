@@ -18,29 +18,28 @@ import (
 	"wayside/edge/admin/console"
 )
 
-// topInterval is between two screens, more on a line that takes longer for one.
+// topInterval is the delay between refreshes, in addition to the time to fetch and draw.
 const topInterval = time.Second
 
 func (a *App) topCommand() *cobra.Command {
 	frames := 0
 	c := &cobra.Command{
 		Use:   "top",
-		Short: "Show rates, backlog, subscriptions, disk and uplink of a running broker, live",
-		Long: "In a terminal q or Ctrl-C ends it, and only what has changed is sent, for slow lines. Elsewhere a screen is " +
-			"printed every second.",
-		Args: noArgs,
+		Short: "Show a live view of rates, backlog, subscriptions, disk and uplink",
+		Long:  "On a terminal, only changes are redrawn, which suits slow links. Press q or Ctrl-C to quit. Otherwise a full screen is printed every second.",
+		Args:  noArgs,
 	}
-	c.Flags().IntVarP(&frames, "count", "n", 0, "end after so many screens, 0 for never")
+	c.Flags().IntVarP(&frames, "count", "n", 0, "exit after `N` refreshes (0: never)")
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if frames < 0 {
-			return usageError(c, "-n", "a count is not negative, ")
+			return usageError(c, "-n", "must not be negative; ")
 		}
 		return a.top(ctx, client, frames)
 	})
 }
 
-// top shows screens until somebody has seen enough. A broker that goes away is waited for, one
-// that was never there is an error.
+// top redraws the screen frames times, or until ctx ends if frames is 0. Only a failure of the
+// first request is an error; later failures are displayed and retried.
 func (a *App) top(ctx context.Context, client *adminclient.Client, frames int) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -80,7 +79,7 @@ type snapshot struct {
 	url        string
 	time       time.Time
 	status     console.Status
-	fetchError string // why there is no newer one
+	fetchError string // error of the latest refresh, if it failed
 }
 
 func takeSnapshot(ctx context.Context, client *adminclient.Client) (*snapshot, error) {
@@ -90,12 +89,12 @@ func takeSnapshot(ctx context.Context, client *adminclient.Client) (*snapshot, e
 	}
 	l := &snapshot{url: client.URL, time: time.Now()}
 	if err := json.Unmarshal(raw, &l.status); err != nil {
-		return nil, exit.New(exit.Unreachable, "no status of a Wayside", client.URL, err.Error())
+		return nil, exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
 	}
 	return l, nil
 }
 
-// lines are a screen of so many columns and lines; a height of 0 has room for all.
+// lines renders the screen, cropped to width and height. A height of 0 means unlimited.
 func (l *snapshot) lines(before *snapshot, width, height int) []string {
 	var out bytes.Buffer
 	w := printer{&out}
@@ -128,19 +127,19 @@ func (l *snapshot) lines(before *snapshot, width, height int) []string {
 	return all
 }
 
-// rate is what was counted since the look before, per second.
+// rate formats the rate since the previous snapshot, or the totals if there is none.
 func (l *snapshot) rate(before *snapshot, of func(*console.TopicTotals) (messages, bytes int64)) string {
 	messages, bytes := of(&l.status.Topics)
 	if before == nil || l.time.Sub(before.time) <= 0 {
-		return fmt.Sprintf("%d messages since the start (%s)", messages, units.HumanBytes(bytes))
+		return fmt.Sprintf("%d messages since start (%s)", messages, units.HumanBytes(bytes))
 	}
 	seconds := l.time.Sub(before.time).Seconds()
 	m, b := of(&before.status.Topics)
-	// After a restart of the broker they begin anew.
+	// The counters reset when the broker restarts.
 	return fmt.Sprintf("%.1f messages/s, %s/s", max(float64(messages-m), 0)/seconds, units.HumanBytes(int64(max(float64(bytes-b), 0)/seconds)))
 }
 
-// maxSubscriptionWidth is what the table has room for before the topic's name.
+// maxSubscriptionWidth is the width at which subscription names are truncated.
 const maxSubscriptionWidth = 28
 
 func (l *snapshot) lagRows(before *snapshot) [][]string {

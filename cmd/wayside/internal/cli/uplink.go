@@ -18,7 +18,6 @@ import (
 	"wayside/uplink/api"
 )
 
-// uplinkCommand is the group of what controls a running uplink.
 func (a *App) uplinkCommand() *cobra.Command {
 	return group("uplink", "Control the uplink of a running broker",
 		a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
@@ -28,12 +27,12 @@ func (a *App) uplinkCommand() *cobra.Command {
 func (a *App) uplinkPauseCommand(what string) *cobra.Command {
 	c := &cobra.Command{
 		Use:   what + " [ROUTE]",
-		Short: "Stop sending, on one route or on all",
-		Long:  "What is in flight is waited for, the rest is kept and waits, over a restart too, until wayside uplink resume.",
+		Short: "Pause forwarding on one route or on all routes",
+		Long:  "Waits for sends in flight to complete. Other messages stay in the backlog until wayside uplink resume. A pause persists across restarts.",
 		Args:  atMost(1, "ROUTE"),
 	}
 	if what == "resume" {
-		c.Short, c.Long = "End a pause, of one route or of all", "Without ROUTE every pause ends."
+		c.Short, c.Long = "Resume forwarding on one route or on all routes", "Without ROUTE, all paused routes are resumed."
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		name, route := "all routes", ""
@@ -50,21 +49,20 @@ func (a *App) uplinkPauseCommand(what string) *cobra.Command {
 
 func (a *App) uplinkRateCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "rate BYTES|off",
-		Short: "Limit what all routes together send in a second",
-		Long: "It holds until the next reload or restart, which put uplink.rate_limit in force again. BYTES are counted before " +
-			"compression and may have a unit: 64KiB, 1MB.",
+		Use:     "rate BYTES|off",
+		Short:   "Set the global uplink rate limit in bytes per second",
+		Long:    "The limit applies until the next reload or restart, which restores uplink.rate_limit. BYTES is measured before compression and may have a unit, such as 64KiB or 1MB.",
 		Example: "  wayside uplink rate 64KiB\n  wayside uplink rate off",
-		Args:    exactlyOne("BYTES, or off"),
+		Args:    exactlyOne("BYTES|off"),
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		limit, err := int64(0), error(nil)
 		if args[0] != "off" {
 			if limit, err = units.ParseSize(args[0]); err == nil && limit < 1 {
-				err = errors.New("write off for no limit")
+				err = errors.New("use off to remove the limit")
 			}
 			if err != nil {
-				return exit.New(exit.Usage, "wrong usage", args[0], err.Error())
+				return exit.New(exit.Usage, "invalid usage", args[0], err.Error())
 			}
 		}
 		if err := client.PostUplink(ctx, "rate", api.Request{Rate: &limit}, nil); err != nil {
@@ -72,7 +70,7 @@ func (a *App) uplinkRateCommand() *cobra.Command {
 		}
 		text := "no limit"
 		if limit > 0 {
-			text = "at most " + units.HumanBytes(limit) + "/s"
+			text = "limited to " + units.HumanBytes(limit) + "/s"
 		}
 		fmt.Fprintf(a.Stdout, "all routes: %s, until the next reload or restart\n", text)
 		return nil
@@ -82,7 +80,7 @@ func (a *App) uplinkRateCommand() *cobra.Command {
 func (a *App) uplinkRoutesCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "routes",
-		Short: "Show each route with its backlog, rate, limit and pause",
+		Short: "List routes with their state, backlog, rate and limit",
 		Args:  noArgs,
 	}
 	c.AddCommand(a.routesDeleteCommand())
@@ -96,7 +94,7 @@ func (a *App) uplinkRoutesCommand() *cobra.Command {
 			fmt.Fprintln(a.Stdout, daemon.DescribeOrphanedRoute(orphaned))
 		}
 		if r.RateLimit > 0 {
-			fmt.Fprintf(a.Stdout, "all routes together: at most %s/s\n", units.HumanBytes(r.RateLimit))
+			fmt.Fprintf(a.Stdout, "global rate limit: %s/s\n", units.HumanBytes(r.RateLimit))
 		}
 		for _, line := range describeDataCap(&r.DataCap) {
 			fmt.Fprintln(a.Stdout, line)
@@ -108,36 +106,35 @@ func (a *App) uplinkRoutesCommand() *cobra.Command {
 func (a *App) routesDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "delete ROUTE",
-		Short: "Give up what a route that is no longer configured has not sent",
-		Long: "A route that is taken out of the configuration keeps its place in each topic, and with it what it has not sent, so that it " +
-			"can go on if it comes back. This removes its subscriptions. A route of that name then begins at the earliest message.",
-		Args: exactlyOne("ROUTE"),
+		Short: "Discard the backlog of a route that is no longer configured",
+		Long:  "A route that is removed from the configuration keeps its subscriptions and backlog, so that it can resume if it is added again. This command deletes those subscriptions. A new route with the same name then starts at the earliest message.",
+		Args:  exactlyOne("ROUTE"),
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var r api.OrphanedRoute
 		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
 			return err
 		}
-		fmt.Fprintf(a.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
+		fmt.Fprintf(a.Stdout, "route %s deleted, discarding %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
 		return nil
 	})
 }
 
-// drainPollInterval is how often the broker is asked what still waits.
+// drainPollInterval is how often uplink wait polls the backlog.
 const drainPollInterval = 500 * time.Millisecond
 
 func (a *App) uplinkWaitCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "wait",
-		Short: "Wait until nothing waits for the cloud, and show how far that is",
-		Long:  "Changes nothing. For before a device is switched off or its card is changed: stop its publishers first.",
+		Short: "Wait until the uplink backlog is empty",
+		Long:  "Shows progress and changes nothing. Run it before you decommission a device or replace its storage, after stopping the producers.",
 		Args:  noArgs,
 	}
 	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		limit, err := units.ParseDuration(*timeout)
 		if err != nil {
-			return exit.New(exit.Usage, "wrong usage", "--timeout", err.Error())
+			return exit.New(exit.Usage, "invalid usage", "--timeout", err.Error())
 		}
 		if limit > 0 {
 			var cancel context.CancelFunc
@@ -150,7 +147,7 @@ func (a *App) uplinkWaitCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(a.Stdout, "nothing waits for the cloud; wayside uplink dlq list shows what it would not take")
+		fmt.Fprintln(a.Stdout, "the uplink backlog is empty; run wayside uplink dlq list to check for dead letters")
 		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(a.Stdout, text)
 		}
@@ -171,11 +168,11 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
 			return nil, exit.New(exit.Failure, "timed out before the backlog was forwarded", client.URL, "see wayside status")
 		case ctx.Err() != nil:
-			return nil, exit.New(exit.Failure, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
+			return nil, exit.New(exit.Failure, "interrupted", client.URL, "see wayside status for the remaining backlog")
 		case err != nil:
 			return nil, err
 		case decodeErr != nil || r == nil:
-			return nil, exit.New(exit.Unreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
+			return nil, exit.New(exit.Unreachable, "invalid status response", client.URL, "check that the address matches listen.admin")
 		case r.State == api.Off:
 			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
 		case r.Backlog == 0 && r.Uncounted == 0:
@@ -183,11 +180,11 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
 			return nil, exit.New(exit.Failure, "limits.memory has no room to forward "+units.Count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
 		case r.State == api.Refused:
-			return nil, exit.New(exit.Failure, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
+			return nil, exit.New(exit.Failure, "the cloud refused the uplink", r.URL, r.Reason+"; fix the cause, then run wayside reload")
 		}
 		detail := r.Reason
 		if r.Uncounted > 0 {
-			detail = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; if that lasts, the log says why"
+			detail = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; check the log if this persists"
 		} else if detail == "" && r.Drain > 0 {
 			detail = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
 		}

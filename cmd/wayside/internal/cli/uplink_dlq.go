@@ -19,7 +19,7 @@ import (
 	"wayside/uplink/api"
 )
 
-// dlqFlags choose parked messages.
+// dlqFlags holds the flags that select dead letters.
 type dlqFlags struct {
 	topic, from, reason string
 	limit               int
@@ -27,31 +27,30 @@ type dlqFlags struct {
 }
 
 func (a *App) dlqCommand() *cobra.Command {
-	return group("dlq", "Look after what the uplink has set aside",
+	return group("dlq", "Manage dead letters",
 		a.dlqListCommand(), a.dlqShowCommand(), a.dlqRetryCommand(), a.dlqDropCommand())
 }
 
 func (f *dlqFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.topic, "topic", "", "only of this parking `TOPIC`; all by default")
+	c.Flags().StringVar(&f.topic, "topic", "", "use only this dead-letter `TOPIC` (default: all)")
 }
 
-// defaultDLQListSize is how many messages a list has by default.
 const defaultDLQListSize = 20
 
 func (a *App) dlqListCommand() *cobra.Command {
 	var p dlqFlags
 	c := &cobra.Command{
 		Use:   "list",
-		Short: "List parked messages, the oldest first",
+		Short: "List dead letters, oldest first",
 		Args:  noArgs,
 	}
 	p.add(c)
-	c.Flags().IntVarP(&p.limit, "count", "n", defaultDLQListSize, "`NUMBER` of messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
-	c.Flags().StringVar(&p.from, "from", "", "begin with this `ID`")
-	c.Flags().StringVar(&p.reason, "reason", "", "only those whose reason has this `TEXT`")
+	c.Flags().IntVarP(&p.limit, "count", "n", defaultDLQListSize, "list `N` messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
+	c.Flags().StringVar(&p.from, "from", "", "start at this message `ID`")
+	c.Flags().StringVar(&p.reason, "reason", "", "select only messages whose reason contains `TEXT`")
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if p.limit < 1 || p.limit > api.MaxDeadLetterPage {
-			return exit.New(exit.Usage, "wrong usage", "-n "+strconv.Itoa(p.limit), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
+			return exit.New(exit.Usage, "invalid usage", "-n "+strconv.Itoa(p.limit), "expected 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
 		}
 		page, err := p.page(ctx, client, "", p.from, p.limit)
 		if err != nil {
@@ -60,10 +59,10 @@ func (a *App) dlqListCommand() *cobra.Command {
 		if len(page.Messages) > 0 {
 			tty.Table(a.Stdout, "", deadLetterRows(page.Messages))
 		} else if page.Next == "" {
-			fmt.Fprintln(a.Stdout, "nothing is parked")
+			fmt.Fprintln(a.Stdout, "no dead letters")
 		}
 		if page.Next != "" {
-			fmt.Fprintf(a.Stdout, "there are more: --from %s\n", page.Next)
+			fmt.Fprintf(a.Stdout, "more results: continue with --from %s\n", page.Next)
 		}
 		return nil
 	})
@@ -85,7 +84,7 @@ func deadLetterRows(all []api.DeadLetter) [][]string {
 	return rows
 }
 
-// page asks for a page.
+// page fetches up to limit dead letters, starting at ID from in the dead-letter topic at.
 func (p *dlqFlags) page(ctx context.Context, client *adminclient.Client, at, from string, limit int) (page api.DeadLetterPage, err error) {
 	v := url.Values{}
 	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(limit)} {
@@ -100,7 +99,7 @@ func (a *App) dlqShowCommand() *cobra.Command {
 	var p dlqFlags
 	c := &cobra.Command{
 		Use:   "show ID",
-		Short: "Show a parked message with its properties and the beginning of its payload",
+		Short: "Show a dead letter's properties and the start of its payload",
 		Args:  exactlyOne("ID"),
 	}
 	p.add(c)
@@ -118,7 +117,7 @@ func (a *App) printDeadLetter(r *api.DeadLetter) {
 	rows := [][]string{{"id", r.ID}, {"on", r.DeadLetterTopic}, {"from", r.Topic}, {"to", r.Target}, {"index", r.Index}, {"key", r.Key},
 		{"reason", r.Reason}, {"since", r.Time.String()}}
 	if r.Downlink {
-		rows = append(rows, []string{"way", "it came from the cloud, to a local topic"})
+		rows = append(rows, []string{"direction", "downlink"})
 	}
 	if r.NotRetryable != "" {
 		rows = append(rows, []string{"retry", "not possible: " + r.NotRetryable})
@@ -130,17 +129,16 @@ func (a *App) printDeadLetter(r *api.DeadLetter) {
 	if r.Hex {
 		kind = "hex"
 	}
-	rows = append(rows, []string{"payload", fmt.Sprintf("%d bytes, %d of them as %s:", r.Size, r.Shown, kind)})
+	rows = append(rows, []string{"payload", fmt.Sprintf("%d bytes, first %d shown as %s:", r.Size, r.Shown, kind)})
 	tty.Table(a.Stdout, "", rows)
 	fmt.Fprintln(a.Stdout, r.Payload)
 }
 
 func (a *App) dlqRetryCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "retry ID... | --all",
-		Short: "Send parked messages again to where they were to go",
-		Long: "Each is taken off the parking topic when it has arrived. One that is refused again stays, with the reason told. What was " +
-			"parked as it was (encrypted, in chunks, unreadable) cannot be sent again. --all ends where the cloud cannot be reached.",
+		Use:     "retry ID... | --all",
+		Short:   "Resend dead letters to their original destination",
+		Long:    "Each message is removed from the dead-letter topic once it has been delivered. A message that is rejected again is kept, and the reason is printed. Messages that were dead-lettered as raw entries (encrypted, chunked or unreadable) cannot be resent. --all stops if the cloud is unreachable.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
 	}
 	return a.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
@@ -151,7 +149,7 @@ func (a *App) dlqRetryCommand() *cobra.Command {
 				return done, errors.Join(append(errs, err, errAbort)...)
 			}
 			if r.Reason != "" {
-				errs = append(errs, exit.New(exit.Failure, "not sent, it stays", id, r.Reason))
+				errs = append(errs, exit.New(exit.Failure, "retry failed, message kept", id, r.Reason))
 				if r.LinkDown {
 					return done, errors.Join(append(errs, errAbort)...)
 				}
@@ -167,7 +165,7 @@ func (a *App) dlqRetryCommand() *cobra.Command {
 func (a *App) dlqDropCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "drop ID... | --all",
-		Short:   "Give parked messages up for good",
+		Short:   "Delete dead letters permanently",
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
 	}
 	return a.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
@@ -178,27 +176,28 @@ func (a *App) dlqDropCommand() *cobra.Command {
 	})
 }
 
-// errAbort says that what follows would fail alike. It is nothing to tell.
-var errAbort = errors.New("no more of them")
+// errAbort stops a batch whose remaining requests would also fail. It is not printed.
+var errAbort = errors.New("batch aborted")
 
-// dlqPageSize is how many messages of --all are asked for, and dropped, at once.
+// dlqPageSize is the number of dead letters that --all processes per request.
 const dlqPageSize = 100
 
-// maxReportedFailures bounds the pages of which all that failed is told.
+// maxReportedFailures bounds the number of pages whose errors are reported.
 const maxReportedFailures = 10
 
-// dlqBatchCommand is a command on messages by id, or on all. do says how many are done.
+// dlqBatchCommand completes c as a command that applies do to the given IDs or to all dead letters.
+// do returns the number of messages that it processed.
 func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
 	var p dlqFlags
 	p.add(c)
-	c.Flags().BoolVar(&p.all, "all", false, "all parked messages that there are now")
-	c.Flags().StringVar(&p.reason, "reason", "", "with --all only those whose reason has this `TEXT`")
+	c.Flags().BoolVar(&p.all, "all", false, "select all current dead letters")
+	c.Flags().StringVar(&p.reason, "reason", "", "with --all, select only messages whose reason contains `TEXT`")
 	c.Args = func(c *cobra.Command, args []string) error {
 		switch {
 		case len(args) == 0 && !p.all:
-			return usageError(c, "no ID", "name some, or write --all: ")
+			return usageError(c, "missing ID", "specify IDs or --all; ")
 		case len(args) > 0 && (p.all || p.reason != ""):
-			return usageError(c, strings.Join(args, " "), "--all and --reason do not go with an ID, ")
+			return usageError(c, strings.Join(args, " "), "--all and --reason cannot be combined with IDs; ")
 		}
 		return nil
 	}
@@ -206,7 +205,7 @@ func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, cli
 		var errs []error
 		done, page := 0, api.DeadLetterPage{}
 		for first := true; first || page.Next != ""; first = false {
-			groups := map[string][]string{p.topic: args} // ids by parking topic
+			groups := map[string][]string{p.topic: args} // IDs by dead-letter topic
 			if p.all {
 				var err error
 				if page, err = p.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
@@ -228,12 +227,12 @@ func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, cli
 				break
 			}
 		}
-		fmt.Fprintf(a.Stdout, "%s: done\n", units.Count(done, "message"))
+		fmt.Fprintf(a.Stdout, "%s processed\n", units.Count(done, "message"))
 		return errors.Join(errs...)
 	})
 }
 
-// eachGroup goes through groups in the order of their names.
+// eachGroup calls do for each group in name order, until errAbort.
 func eachGroup(groups map[string][]string, do func(string, []string) (int, error)) (done int, err error) {
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		n, failure := do(name, groups[name])

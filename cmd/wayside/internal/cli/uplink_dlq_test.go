@@ -45,7 +45,7 @@ func TestDLQCommands(t *testing.T) {
 		t.Errorf("from %s:\n%s", third, o.stdout)
 	}
 	dlq("list", "--reason", "nothing of it").want(t, exit.OK, "nothing is parked\n", "")
-	dlq("list", "-n", "0").want(t, exit.Usage, "", "write 1 to 1000")
+	dlq("list", "-n", "0").want(t, exit.Usage, "", "expected 1 to 1000")
 	dlq("list", "--topic", "none").want(t, exit.Failure, "", "wayside: refused by the broker: "+b.admin+": topic not found")
 	dlq("show", first[0]).want(t, exit.OK, "payload   9 bytes, 9 of them as text:\ntoo\nlarge\n", "")
 	dlq("show", first[0]).want(t, exit.OK, "property  unit=C\n", "")

@@ -116,7 +116,7 @@ func TestUplinkControl(t *testing.T) {
 		t.Errorf("without a limit:\n%s", o.stdout)
 	}
 	up("rate", "64kib").want(t, exit.Usage, "", "did you mean KiB?")
-	up("rate", "0").want(t, exit.Usage, "", "write off for no limit")
+	up("rate", "0").want(t, exit.Usage, "", "expected off for no limit")
 	up("rate").want(t, exit.Usage, "", "no BYTES, or off: see wayside uplink rate --help")
 	up("pause", "a", "b").want(t, exit.Usage, "", "a b: wayside uplink pause takes one ROUTE at most, see wayside uplink pause --help")
 

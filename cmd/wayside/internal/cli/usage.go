@@ -16,12 +16,12 @@ func group(name, short string, commands ...*cobra.Command) *cobra.Command {
 	return c
 }
 
-// noArgs is for commands that take nothing beside flags.
+// noArgs rejects positional arguments.
 func noArgs(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes flags only, ")
+	return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes no arguments; ")
 }
 
 // renamedCommands maps former command names, which are rejected, to the names to suggest.
@@ -35,8 +35,8 @@ var renamedCommands = map[string]string{
 	"uplink trust-clock": "clock trust",
 }
 
-// unknownCommand is for commands that are nothing but groups of others. What cobra finds no
-// command for comes here.
+// unknownCommand rejects the arguments of a command group, which cobra passes when no subcommand
+// matches.
 func unknownCommand(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
@@ -64,28 +64,28 @@ func flagError(c *cobra.Command, err error) error {
 }
 
 func usageError(c *cobra.Command, what, why string) error {
-	return exit.New(exit.Usage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
+	return exit.New(exit.Usage, "invalid usage", what, why+"see "+c.CommandPath()+" --help")
 }
 
-// atMost is for commands that take up to so many things.
+// atMost accepts up to n positional arguments. what names them in errors.
 func atMost(n int, what string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) <= n {
 			return nil
 		}
-		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+" at most, ")
+		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes at most one "+what+"; ")
 	}
 }
 
-// exactlyOne is for commands that take one thing.
+// exactlyOne requires one non-empty positional argument. what names it in errors.
 func exactlyOne(what string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) == 1 && args[0] != "" {
 			return nil
 		}
 		if len(args) == 0 {
-			return usageError(c, "no "+what, "")
+			return usageError(c, "missing "+what, "")
 		}
-		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+", ")
+		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes exactly one "+what+"; ")
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// Env is a set of variables for tests.
+// Env returns an environment lookup function for alternating names and values.
 func Env(pairs ...string) func(string) (string, bool) {
 	return func(name string) (string, bool) {
 		for i := 0; i < len(pairs); i += 2 {
@@ -31,8 +31,8 @@ func Env(pairs ...string) func(string) (string, bool) {
 	}
 }
 
-// ChdirWithConfig makes a file f.yaml in a directory of its own and goes there, so that
-// messages name it shortly.
+// ChdirWithConfig changes to a temporary directory and writes text to f.yaml, so that error
+// messages contain a short, fixed file name.
 func ChdirWithConfig(t *testing.T, text string) {
 	t.Helper()
 	t.Chdir(t.TempDir())
@@ -41,19 +41,19 @@ func ChdirWithConfig(t *testing.T, text string) {
 	}
 }
 
-// WantExitError compares code and lines.
+// WantExitError checks that err is an *exit.Error with the given code and lines.
 func WantExitError(t *testing.T, err error, code int, want string) {
 	t.Helper()
 	f, ok := err.(*exit.Error)
 	if !ok {
-		t.Fatalf("error %v is no fault, want %q", err, want)
+		t.Fatalf("got error %v, want an *exit.Error with %q", err, want)
 	}
 	if got := strings.Join(f.Lines, "\n"); got != want || f.Code != code {
 		t.Errorf("exit %d:\n%s\nwant exit %d:\n%s", f.Code, got, code, want)
 	}
 }
 
-// YAMLComment returns what stands above a key, "" if the key is not there.
+// YAMLComment returns the comment above the key at path, or "" if the key is missing.
 func YAMLComment(n *yaml.Node, path []string) string {
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		if n.Content[i].Value == path[0] {
@@ -66,6 +66,7 @@ func YAMLComment(n *yaml.Node, path []string) string {
 	return ""
 }
 
+// writes a file or fails the test.
 func WriteFile(t *testing.T, name string, text []byte) {
 	t.Helper()
 	if err := os.WriteFile(name, text, 0o600); err != nil {
@@ -73,7 +74,7 @@ func WriteFile(t *testing.T, name string, text []byte) {
 	}
 }
 
-// SelfSignedCert makes a certificate and its key as PEM.
+// SelfSignedCert returns a PEM-encoded certificate for 127.0.0.1 and its key.
 func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -93,17 +94,17 @@ func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
 }
 
-// Eventually waits until something holds.
+// Eventually polls condition until it is true, and fails the test after Timeout.
 func Eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(Timeout); !condition(); <-tick.C {
 		if time.Now().After(end) {
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
 
-// Timeout bounds every wait for something that should happen at once.
+// Timeout bounds waits for events that should happen promptly.
 const Timeout = 60 * time.Second

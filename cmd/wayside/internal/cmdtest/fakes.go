@@ -13,13 +13,14 @@ import (
 	"wayside/uplink/api"
 )
 
-// NotifySocket plays the service manager's end of sd_notify.
+// NotifySocket is a fake of systemd's sd_notify socket.
 type NotifySocket struct {
 	t    *testing.T
 	conn *net.UnixConn
 	env  map[string]string
 }
 
+// opens a NotifySocket that is closed when the test ends.
 func ListenNotifySocket(t *testing.T, watchdogUsec string) *NotifySocket {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "notify")
@@ -31,12 +32,13 @@ func ListenNotifySocket(t *testing.T, watchdogUsec string) *NotifySocket {
 	return &NotifySocket{t, conn, map[string]string{"NOTIFY_SOCKET": name, "WATCHDOG_USEC": watchdogUsec}}
 }
 
+// looks up the environment variables that systemd would set.
 func (m *NotifySocket) Env(name string) (string, bool) {
 	value, ok := m.env[name]
 	return value, ok
 }
 
-// Receive returns the next message, "" if none comes within the time.
+// Receive returns the next message, or "" on timeout.
 func (m *NotifySocket) Receive(within time.Duration) string {
 	m.t.Helper()
 	_ = m.conn.SetReadDeadline(time.Now().Add(within))
@@ -48,8 +50,8 @@ func (m *NotifySocket) Receive(within time.Duration) string {
 	return string(b[:n])
 }
 
-// UplinkStatus is an uplink with so many topics, half of them in another namespace. The last
-// one is refused, the one before it backs off.
+// UplinkStatus returns a status with n topics in two namespaces. The last topic is refused, and the
+// one before it is backing off.
 func UplinkStatus(n int) uplink.Status {
 	st := uplink.Status{Cluster: "cloud", State: api.Refused, Reason: "no"}
 	for i := range n {

@@ -6,11 +6,11 @@ import (
 	"wayside/edge"
 )
 
-// Config is what the broker runs on: defaults, overlaid by the file, overlaid by
-// flags. Sizes are in bytes. keys.go names the fields as people write them.
+// Config is the broker's configuration. Sizes are in bytes. configs/wayside.yaml documents the
+// keys, and fields.go binds them to these fields.
 type Config struct {
 	Edge struct {
-		ID string // "" until the store has given the frozen one
+		ID string // empty: use the ID saved in the store
 	}
 	Storage struct {
 		Path        string
@@ -19,20 +19,20 @@ type Config struct {
 		KeepAcked   int64
 		WhenFull    string // hold, fail or drop-oldest
 		CommitDelay time.Duration
-		FlashTBW    int64 // 0: guessed from the volume's size
-		SegmentSize int64 // 0: by the journal's size
+		FlashTBW    int64 // 0: estimated from the volume size
+		SegmentSize int64 // 0: derived from the journal size
 	}
 	Listen struct {
-		Pulsar, PulsarTLS string // one of them may be "": none
-		Admin, AdminTLS   string // "": none
-		Advertised        string // "": clients stay on the address they dialled
+		Pulsar, PulsarTLS string // at most one may be empty (disabled)
+		Admin, AdminTLS   string // empty: disabled
+		Advertised        string // empty: clients keep the address they dialed
 
 		AdminHosts []string // DNS names accepted in unauthenticated admin requests
 	}
 	TLS  struct{ CertFile, KeyFile, ClientCAFile string }
 	Auth struct {
 		Enabled                                    bool
-		Anonymous                                  string // role, "": none
+		Anonymous                                  string // role of clients without credentials; empty rejects them
 		SecretKeyFile, PublicKeyFile, PasswordFile string
 		JWKSFile, JWKSURL, Audience, Issuer        string
 		Superusers                                 []string // roles
@@ -42,7 +42,7 @@ type Config struct {
 		MessageSize                   int64
 		Memory                        int64
 		Connections                   int64
-		PerAddress                    int64 // connections
+		PerAddress                    int64 // connections per remote address
 		RoleTopics, RoleSubscriptions int64
 	}
 	Topics struct {
@@ -62,8 +62,8 @@ type Config struct {
 		Required      bool
 	}
 	Uplink struct {
-		URL string // "": no uplink
-		// One way to prove who we are: a token, a certificate, a password or OAuth2's client credentials.
+		URL string // empty: uplink disabled
+		// At most one authentication method is set: token, certificate, password or OAuth2.
 		Token, TokenFile                       string
 		CertFile, KeyFile                      string
 		User, Password, PasswordFile           string
@@ -71,14 +71,14 @@ type Config struct {
 
 		CAFile      string
 		ServerName  string
-		RateLimit   int64         // bytes per second, 0 for none
-		DedupWindow time.Duration // of the cloud
-		BatchCount  int64         // messages at most
-		BatchSize   int64         // bytes that a batch aims at
-		InFlight    int64         // batches of a window
-		MonthlyCap  int64         // bytes a month, 0 for none
-		CapResetDay int64         // of the month, on which it begins anew
-		Schedule    string        // "": always
+		RateLimit   int64         // bytes per second; 0: unlimited
+		DedupWindow time.Duration // how long the cloud remembers sequence IDs
+		BatchCount  int64         // maximum messages per batch
+		BatchSize   int64         // target bytes per batch
+		InFlight    int64         // maximum unconfirmed batches
+		MonthlyCap  int64         // bytes per month; 0: unlimited
+		CapResetDay int64         // day of the month
+		Schedule    string        // empty: always
 		Routes      []Route
 		Downlinks   []Downlink
 	}
@@ -90,18 +90,18 @@ type Config struct {
 
 // Route is one entry of uplink.routes.
 type Route struct {
-	Name            string // "": made of From by the uplink
+	Name            string // empty: derived from From
 	From            string
 	To              string
 	Forward         string // stored or acknowledged
-	Subscription    string // subscription, with acknowledged only
+	Subscription    string // only if Forward is acknowledged
 	Compression     string
 	Provenance      string
 	Order           string // fifo or live-first
 	MixOrderingKeys bool
 	DeadLetterTopic string
 	ApplyTTL        bool
-	RateLimit       int64 // bytes per second, 0 for none
+	RateLimit       int64 // bytes per second; 0: unlimited
 }
 
 // Downlink is one entry of uplink.downlinks.
@@ -112,8 +112,7 @@ type Downlink struct {
 	Start        string // earliest or latest
 }
 
-// Default is what holds where neither file nor flag say otherwise. The same
-// values stand in configs/wayside.yaml; a test compares them.
+// Default returns the default configuration. A test checks that it matches configs/wayside.yaml.
 func Default() Config {
 	var c Config
 	c.Storage.Path = "/var/lib/wayside"
@@ -153,7 +152,7 @@ func defaultRoute() Route {
 	}
 }
 
-// FileLimit is what the files may take, in bytes.
+// FileLimit returns the effective limit on the total size of the store's files, in bytes.
 func (c *Config) FileLimit() int64 {
 	if c.Storage.FileLimit > 0 {
 		return c.Storage.FileLimit

@@ -9,10 +9,10 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Position is where a value was written: a line of a file, or a flag.
+// Position is the source of a value: a location in a file, or a flag.
 type Position struct {
 	source string
-	line   int // from 1; 0 for a flag
+	line   int // 1-based; 0 for a flag
 	column int
 }
 
@@ -23,7 +23,7 @@ func (p Position) String() string {
 	return fmt.Sprintf("%s:%d:%d", p.source, p.line, p.column)
 }
 
-// FieldError is one thing wrong with the configuration.
+// FieldError is a configuration error at a position.
 type FieldError struct {
 	pos     Position
 	path    string
@@ -37,12 +37,12 @@ func (p FieldError) String() string {
 	return fmt.Sprintf("%v: %s: %s", p.pos, p.path, p.message)
 }
 
-// decoder overlays a configuration with what a document says. It goes on after a
-// problem, so that all of them are told in one go.
+// decoder applies a YAML document or a flag to a configuration. It collects all errors instead of
+// stopping at the first.
 type decoder struct {
 	source  string
 	env     func(string) (string, bool)
-	origins map[string]Position // of every value that was set, by path
+	origins map[string]Position // by key path, for every value that was set
 	errs    []FieldError
 }
 
@@ -57,14 +57,13 @@ func (r *decoder) position(n *yaml.Node) Position {
 	return Position{r.source, n.Line, n.Column}
 }
 
-// readGroup reads a mapping whose members are keys, or groups of keys, of a T.
-// An empty group says nothing.
+// readGroup decodes a mapping of keys and nested groups into to. A null node changes nothing.
 func readGroup[T any](r *decoder, to T, n *yaml.Node, prefix, group string, keys []field[T]) {
 	if n.Kind == yaml.ScalarNode && n.Tag == "!!null" {
 		return
 	}
 	if n.Kind != yaml.MappingNode {
-		r.report(n, strings.TrimSuffix(prefix+group, "."), "wants a group of keys, has %s", describe(n))
+		r.report(n, strings.TrimSuffix(prefix+group, "."), "expected a mapping, got %s", describe(n))
 		return
 	}
 	seen := map[string]int{}
@@ -72,7 +71,7 @@ func readGroup[T any](r *decoder, to T, n *yaml.Node, prefix, group string, keys
 		name, value := n.Content[i], n.Content[i+1]
 		path := join(group, name.Value)
 		if first, ok := seen[name.Value]; ok {
-			r.report(name, prefix+path, "is repeated, first in line %d", first)
+			r.report(name, prefix+path, "duplicate key, first set on line %d", first)
 			continue
 		}
 		seen[name.Value] = name.Line
@@ -84,7 +83,7 @@ func readMember[T any](r *decoder, to T, name, value *yaml.Node, prefix, path st
 	at := slices.IndexFunc(keys, func(k field[T]) bool { return k.path == path })
 	switch {
 	case value.Kind == yaml.AliasNode || value.Anchor != "":
-		r.report(value, prefix+path, "has an anchor or alias, write the value out")
+		r.report(value, prefix+path, "YAML anchors and aliases are not supported")
 	case at >= 0:
 		readKey(r, to, value, prefix+path, keys[at])
 	case isGroup(keys, path):
@@ -94,17 +93,18 @@ func readMember[T any](r *decoder, to T, name, value *yaml.Node, prefix, path st
 	}
 }
 
-// readKey checks the written type before the text, so that `id: 12` is told from `id: "12"`.
+// readKey decodes one value. It checks the YAML type first, to distinguish `id: 12` from `id:
+// "12"`.
 func readKey[T any](r *decoder, to T, n *yaml.Node, path string, k field[T]) {
 	switch {
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
-		r.report(n, path, "has no value, remove the line or write one: wants %s", k.expected)
+		r.report(n, path, "missing value, expected %s", k.expected)
 		return
-	case !slices.Contains(k.tags, n.Tag) && k.secret: // a password of digits is not to be repeated
-		r.report(n, path, "is a secret, wants %s", k.expected)
+	case !slices.Contains(k.tags, n.Tag) && k.secret: // do not print a numeric password
+		r.report(n, path, "invalid secret, expected %s", k.expected)
 		return
 	case !slices.Contains(k.tags, n.Tag):
-		r.report(n, path, "wants %s, has %s", k.expected, describe(n))
+		r.report(n, path, "expected %s, got %s", k.expected, describe(n))
 		return
 	}
 	r.origins[path] = r.position(n)
@@ -123,17 +123,17 @@ func readKey[T any](r *decoder, to T, n *yaml.Node, path string, k field[T]) {
 
 var envReference = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)\}$`)
 
-// expand takes ${NAME} from the environment, for a secret and for nothing else. A
-// secret that is written out is refused: files and command lines are read by many.
+// expand resolves a ${NAME} environment reference, which only secrets may use. Literal secrets are
+// rejected, because configuration files and command lines are often readable by other users.
 func (r *decoder) expand(text string, secret bool) (string, error) {
 	match := envReference.FindStringSubmatch(text)
 	switch {
 	case !secret && match != nil:
-		return "", fmt.Errorf("%s: only secrets are taken from the environment", text)
+		return "", fmt.Errorf("%s: environment references are allowed only for secrets", text)
 	case !secret || text == "":
 		return text, nil
 	case match == nil:
-		return "", fmt.Errorf("is a secret, write ${NAME} and put it into the environment, or use a file")
+		return "", fmt.Errorf("literal secrets are not allowed; use a ${NAME} environment reference or a file")
 	}
 	value, ok := r.env(match[1])
 	if !ok || value == "" {
@@ -142,7 +142,7 @@ func (r *decoder) expand(text string, secret bool) (string, error) {
 	return value, nil
 }
 
-// readRoutes reads the list of routes. Each starts from the defaults.
+// readRoutes reads uplink.routes. Each route starts from the defaults.
 func readRoutes(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Uplink.Routes = nil
 	for i, item := range n.Content {
@@ -157,12 +157,12 @@ func readRoutes(r *decoder, to *Config, n *yaml.Node, path string) {
 	}
 }
 
-// readRoles reads a list of names.
+// readRoles reads auth.superuser_roles.
 func readRoles(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Auth.Superusers = nil
 	for i, item := range n.Content {
 		if item.Tag != "!!str" || item.Value == "" {
-			r.report(item, fmt.Sprintf("%s[%d]", path, i), "wants a name, has %s", describe(item))
+			r.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a role name, got %s", describe(item))
 		}
 		to.Auth.Superusers = append(to.Auth.Superusers, item.Value)
 	}
@@ -173,13 +173,13 @@ func readAdminHosts(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Listen.AdminHosts = nil
 	for i, item := range n.Content {
 		if item.Tag != "!!str" || item.Value == "" || checkHost(item.Value) != nil || strings.Contains(item.Value, "*") {
-			r.report(item, fmt.Sprintf("%s[%d]", path, i), "wants a host name without port or wildcard, has %s", describe(item))
+			r.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a host name without port or wildcard, got %s", describe(item))
 		}
 		to.Listen.AdminHosts = append(to.Listen.AdminHosts, item.Value)
 	}
 }
 
-// readDownlinks reads the list of downlinks in the same way.
+// readDownlinks reads uplink.downlinks. Each downlink starts from the defaults.
 func readDownlinks(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Uplink.Downlinks = nil
 	for i, item := range n.Content {
@@ -187,7 +187,7 @@ func readDownlinks(r *decoder, to *Config, n *yaml.Node, path string) {
 		before := len(r.errs)
 		readGroup(r, &d, item, prefix+".", "", downlinkFields())
 		if len(r.errs) == before && d.From == "" {
-			r.report(item, prefix, "lacks from, the topic of the cloud that is to come down")
+			r.report(item, prefix, "missing from, the cloud topic to read")
 		}
 		r.origins[prefix] = r.position(item)
 		to.Uplink.Downlinks = append(to.Uplink.Downlinks, d)
@@ -197,11 +197,11 @@ func readDownlinks(r *decoder, to *Config, n *yaml.Node, path string) {
 func (r *decoder) checkRoute(n *yaml.Node, path string, route Route) {
 	switch {
 	case route.From == "":
-		r.report(n, path, "lacks from, the topic or pattern to forward")
+		r.report(n, path, "missing from, the topic or pattern to forward")
 	case route.Forward == "acknowledged" && route.Subscription == "":
-		r.report(n, path, "lacks subscription, the local one whose acknowledgements are meant")
+		r.report(n, path, "missing subscription, which forward: acknowledged requires")
 	case route.Forward != "acknowledged" && route.Subscription != "":
-		r.report(n, path+".subscription", "goes with forward: acknowledged only")
+		r.report(n, path+".subscription", "requires forward: acknowledged")
 	}
 }
 
@@ -235,8 +235,8 @@ var renamedKeys = map[string]string{
 	"park":   "dead_letter_topic",
 }
 
-// suggestKey names the known key that is meant: one beside it that looks alike, one of
-// the same name in another group, or any that looks alike.
+// suggestKey returns a "did you mean" suffix for an unknown key, or "". In order, it tries the
+// key's new name, a similar sibling, the same name in another group, and any similar key.
 func suggestKey[T any](keys []field[T], prefix, path string) string {
 	group, name := "", path
 	if i := strings.LastIndex(path, "."); i >= 0 {
@@ -270,15 +270,15 @@ func suggestKey[T any](keys []field[T], prefix, path string) string {
 	return ", did you mean " + prefix + suggestion + "?"
 }
 
-// describe names what a node is, in words of people.
+// describe describes a node's type and value for error messages.
 func describe(n *yaml.Node) string {
 	switch n.Kind {
 	case yaml.MappingNode:
-		return "a group of keys"
+		return "a mapping"
 	case yaml.SequenceNode:
 		return "a list"
 	}
-	names := map[string]string{"!!str": "the text", "!!int": "the number", "!!float": "the number", "!!bool": "the switch", "!!timestamp": "the date"}
+	names := map[string]string{"!!str": "the string", "!!int": "the number", "!!float": "the number", "!!bool": "the boolean", "!!timestamp": "the date"}
 	if name, ok := names[n.Tag]; ok {
 		return fmt.Sprintf("%s %s", name, n.Value)
 	}

@@ -12,48 +12,49 @@ import (
 	"wayside/uplink"
 )
 
-// Bounds of what may be set, each where a larger or smaller value could not work.
+// Bounds on configuration values.
 const (
-	maxEdgeID       = 128              // it stands in every producer's and many topics' names
-	minQuota        = 1 << 20          // room for one commit group
-	maxDisk         = 1 << 50          // beyond any disk of an edge device: a slip of the unit
-	maxFlashTBW     = 1 << 56          // beyond any flash memory
-	minMessageSize  = 1 << 10          //
-	maxMessageSize  = 64 << 20         // one message is held in memory whole
-	minMemory       = 16 << 20         // the program itself, idle, needs half of it
-	maxMemory       = 1 << 40          //
-	maxConnections  = 100_000          // descriptors
-	maxPerRole      = 100_000          // as many topics as the core has
-	maxPartitions   = 1_024            // as the core has it
-	maxCommitDelay  = 10 * time.Second // clients wait for a receipt 30 s
-	minSegment      = 64 << 10         // making one costs three syncs
-	maxSegment      = 256 << 20        // two of them are there at least
+	maxEdgeID       = 128     // the ID is part of every producer name and many topic names
+	minQuota        = 1 << 20 // one commit group
+	maxDisk         = 1 << 50 // larger values are almost certainly a wrong unit
+	maxFlashTBW     = 1 << 56
+	minMessageSize  = 1 << 10
+	maxMessageSize  = 64 << 20 // a message must fit in memory
+	minMemory       = 16 << 20 // the idle process needs half of this
+	maxMemory       = 1 << 40
+	maxConnections  = 100_000          // limited by file descriptors
+	maxPerRole      = 100_000          // the broker's topic limit
+	maxPartitions   = 1_024            // the broker's partition limit
+	maxCommitDelay  = 10 * time.Second // the clients' default send timeout is 30s
+	minSegment      = 64 << 10         // creating a segment costs three fsyncs
+	maxSegment      = 256 << 20        // the journal has at least two segments
 	minBacklogCheck = 100 * time.Millisecond
 	maxBacklogCheck = time.Hour
 	maxDedupWindow  = 365 * 24 * time.Hour
-	minBatchCount   = 10        //
-	maxBatchCount   = 1_000     // as the official clients have it
-	minBatchSize    = 8 << 10   //
-	maxBatchSize    = 512 << 10 // twice that passes 256 kbit/s before a connection is taken for dead
-	minInFlight     = 4         // a full batch leaves when the next begins, and a lane of backlog has a quarter of the window
-	maxInFlight     = 32        //
-	// Of limits.memory for each byte and message of a window: the default one then fits the least memory.
+	minBatchCount   = 10
+	maxBatchCount   = 1_000 // the default of the official clients
+	minBatchSize    = 8 << 10
+	maxBatchSize    = 512 << 10 // two batches must cross a 256 kbit/s link within the keepalive timeout
+	minInFlight     = 4         // a full batch is sent when the next starts, and a backlog lane gets a quarter of the window
+	maxInFlight     = 32
+	// Bytes of limits.memory required per byte and per message of the send window. The default
+	// window fits in minMemory.
 	memoryPerByte, memoryPerMessage = 80, 24 << 10
 )
 
-// field is one setting of a T: where it stands and how it is read and written. T is a pointer, so that
-// all share one copy of the code that reads them.
+// field describes one configuration key of T. T is a pointer type, so that all instantiations share
+// one copy of the generic code.
 type field[T any] struct {
 	path       string
-	secret     bool // only from the environment, never shown
+	secret     bool // read only from the environment, never printed
 	tags       []string
 	expected   string
 	set        func(T, string) error
 	get        func(T) string
-	decodeList func(r *decoder, to T, n *yaml.Node, path string) // in place of set, for a list
+	decodeList func(r *decoder, to T, n *yaml.Node, path string) // replaces set for lists
 }
 
-// bind ties a path to a field.
+// bind returns the field for a key path, given its value type and an accessor.
 func bind[T, V any](path string, k valueType[V], f func(T) *V) field[T] {
 	return field[T]{
 		path: path, tags: k.tags, expected: k.expected,
@@ -68,7 +69,7 @@ func bind[T, V any](path string, k valueType[V], f func(T) *V) field[T] {
 	}
 }
 
-// allFields lists every setting, in the order in which they are shown.
+// allFields returns all keys in display order.
 func allFields() []field[*Config] {
 	return slices.Concat(storageFields(), brokerFields(), schemaFields(), uplinkFields(), []field[*Config]{
 		bind("log.level", enumType("debug", "info", "warn", "error"), func(c *Config) *string { return &c.Log.Level }),
@@ -81,13 +82,13 @@ func addressField(path string, field func(*Config) *string) field[*Config] {
 }
 
 func fileField(path string, field func(*Config) *string) field[*Config] {
-	return bind(path, stringType("a file", anyString), field)
+	return bind(path, stringType("a file path", anyString), field)
 }
 
 func storageFields() []field[*Config] {
 	return []field[*Config]{
 		bind("edge.id", stringType("a name", checkEdgeID), func(c *Config) *string { return &c.Edge.ID }),
-		bind("storage.path", stringType("a directory", checkPath), func(c *Config) *string { return &c.Storage.Path }),
+		bind("storage.path", stringType("a directory path", checkPath), func(c *Config) *string { return &c.Storage.Path }),
 		bind("storage.quota", sizeType(minQuota, maxDisk, false), func(c *Config) *int64 { return &c.Storage.Quota }),
 		bind("storage.file_limit", sizeType(minQuota, maxDisk, true), func(c *Config) *int64 { return &c.Storage.FileLimit }),
 		bind("storage.keep_acked", sizeType(0, maxDisk, true), func(c *Config) *int64 { return &c.Storage.KeepAcked }),
@@ -136,7 +137,7 @@ func brokerFields() []field[*Config] {
 		bind("topics.transactions", boolType(), func(c *Config) *bool { return &c.Topics.Transactions }),
 		bind("topics.delayed_delivery", enumType("absolute", "relative"), func(c *Config) *string { return &c.Topics.DelayedDelivery }),
 		bind("topics.ignore_unsupported_policies", boolType(), func(c *Config) *bool { return &c.Topics.IgnoreUnsupportedPolicies }),
-		{path: "namespaces", tags: []string{"!!map"}, expected: "a group for each TENANT/NAMESPACE", decodeList: readNamespaces},
+		{path: "namespaces", tags: []string{"!!map"}, expected: "a mapping of TENANT/NAMESPACE to policies", decodeList: readNamespaces},
 	}
 }
 
@@ -153,7 +154,7 @@ func uplinkFields() []field[*Config] {
 		bind("uplink.url", stringType("a pulsar:// or pulsar+ssl:// URL", checkUplinkURL), func(c *Config) *string { return &c.Uplink.URL }),
 	}, uplinkAuthFields(), []field[*Config]{
 		fileField("uplink.tls.ca_file", func(c *Config) *string { return &c.Uplink.CAFile }),
-		bind("uplink.tls.server_name", stringType("a host's name", checkHost), func(c *Config) *string { return &c.Uplink.ServerName }),
+		bind("uplink.tls.server_name", stringType("a host name", checkHost), func(c *Config) *string { return &c.Uplink.ServerName }),
 		bind("uplink.rate_limit", sizeType(1<<10, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.RateLimit }),
 		bind("uplink.batch.messages", intType(minBatchCount, maxBatchCount), func(c *Config) *int64 { return &c.Uplink.BatchCount }),
 		bind("uplink.batch.size", sizeType(minBatchSize, maxBatchSize, false), func(c *Config) *int64 { return &c.Uplink.BatchSize }),
@@ -161,16 +162,16 @@ func uplinkFields() []field[*Config] {
 		bind("uplink.dedup_window", durationType(time.Minute, maxDedupWindow), func(c *Config) *time.Duration { return &c.Uplink.DedupWindow }),
 		bind("uplink.data_cap.monthly", sizeType(uplink.MinDataCap, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.MonthlyCap }),
 		bind("uplink.data_cap.reset_day", intType(1, 31), func(c *Config) *int64 { return &c.Uplink.CapResetDay }),
-		bind("uplink.schedule", stringType("times of day such as 22:00-06:00", checkSchedule), func(c *Config) *string { return &c.Uplink.Schedule }),
+		bind("uplink.schedule", stringType("time ranges such as 22:00-06:00", checkSchedule), func(c *Config) *string { return &c.Uplink.Schedule }),
 		{path: "uplink.routes", tags: []string{"!!seq"}, expected: "a list of routes", decodeList: readRoutes},
 		{path: "uplink.downlinks", tags: []string{"!!seq"}, expected: "a list of downlinks", decodeList: readDownlinks},
 	})
 }
 
-// uplinkAuthFields are the ways to prove who we are, of which one is used.
+// uplinkAuthFields returns the keys of the uplink's authentication methods.
 func uplinkAuthFields() []field[*Config] {
 	secret := func(path string, field func(*Config) *string) field[*Config] {
-		k := bind(path, stringType("${NAME} from the environment", anyString), field)
+		k := bind(path, stringType("a ${NAME} environment reference", anyString), field)
 		k.secret = true
 		return k
 	}
@@ -196,7 +197,7 @@ func checkSchedule(s string) error { return uplink.DataCap{Schedule: s}.Validate
 
 func required(s string) error {
 	if s == "" {
-		return errors.New("is empty")
+		return errors.New("must not be empty")
 	}
 	return nil
 }
@@ -204,8 +205,8 @@ func required(s string) error {
 // downlinkFields lists the settings of one downlink.
 func downlinkFields() []field[*Downlink] {
 	return []field[*Downlink]{
-		bind("from", stringType("a topic of the cloud", required), func(d *Downlink) *string { return &d.From }),
-		bind("to", stringType("a topic, with {…} for what varies", required), func(d *Downlink) *string { return &d.To }),
+		bind("from", stringType("a cloud topic", required), func(d *Downlink) *string { return &d.From }),
+		bind("to", stringType("a topic template", required), func(d *Downlink) *string { return &d.To }),
 		bind("subscription", stringType("a name", required), func(d *Downlink) *string { return &d.Subscription }),
 		bind("start", enumType("latest", "earliest"), func(d *Downlink) *string { return &d.Start }),
 	}
@@ -216,14 +217,14 @@ func routeFields() []field[*Route] {
 	return []field[*Route]{
 		bind("name", stringType("a name", required), func(r *Route) *string { return &r.Name }),
 		bind("from", stringType("a topic or pattern", required), func(r *Route) *string { return &r.From }),
-		bind("to", stringType("a topic, with {…} for what varies", required), func(r *Route) *string { return &r.To }),
+		bind("to", stringType("a topic template", required), func(r *Route) *string { return &r.To }),
 		bind("forward", enumType("stored", "acknowledged"), func(r *Route) *string { return &r.Forward }),
-		bind("subscription", stringType("a subscription", required), func(r *Route) *string { return &r.Subscription }),
+		bind("subscription", stringType("a subscription name", required), func(r *Route) *string { return &r.Subscription }),
 		bind("compression", enumType("none", "lz4", "zstd"), func(r *Route) *string { return &r.Compression }),
 		bind("provenance", enumType("none", "id", "full"), func(r *Route) *string { return &r.Provenance }),
 		bind("order", enumType("fifo", "live-first"), func(r *Route) *string { return &r.Order }),
 		bind("mix_ordering_keys", boolType(), func(r *Route) *bool { return &r.MixOrderingKeys }),
-		bind("dead_letter_topic", stringType("a topic, with {…} for what varies", required), func(r *Route) *string { return &r.DeadLetterTopic }),
+		bind("dead_letter_topic", stringType("a topic template", required), func(r *Route) *string { return &r.DeadLetterTopic }),
 		bind("apply_ttl", boolType(), func(r *Route) *bool { return &r.ApplyTTL }),
 		bind("rate_limit", sizeType(1<<10, maxDisk, true), func(r *Route) *int64 { return &r.RateLimit }),
 	}

@@ -35,20 +35,20 @@ func (d *ListenerSpec) RemoteHint(c *Config, reach string) string {
 	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
 }
 
-// AuthMode says whether those who come by a door are asked who they are.
+// AuthMode describes how this listener authenticates clients. reach is its host.Scope.
 func (d *ListenerSpec) AuthMode(c *Config, reach string) string {
 	switch {
 	case c.Auth.Enabled:
 		return "on"
 	case d.TLS && c.TLS.ClientCAFile != "":
-		return "by certificate, who has one may do everything"
+		return "client certificate, any valid one has full access"
 	case reach != host.ScopeLocal:
-		return "off, who gets here may do everything"
+		return "off, all clients have full access"
 	}
 	return "off"
 }
 
-// AdvertisedHost is listen.advertised without scheme and port.
+// AdvertisedHost strips the scheme and port from a listen.advertised value.
 func AdvertisedHost(configured string) string {
 	host := strings.TrimSuffix(strings.TrimPrefix(configured, "pulsar://"), "/")
 	if name, _, err := net.SplitHostPort(host); err == nil {
@@ -57,7 +57,7 @@ func AdvertisedHost(configured string) string {
 	return strings.Trim(host, "[]")
 }
 
-// WithPort completes an advertised host without a port by the one that is listened on.
+// WithPort adds port to an advertised host that has none.
 func WithPort(advertised string, port int) string {
 	if advertised == "" || strings.Contains(advertised, "://") {
 		return advertised
@@ -68,8 +68,8 @@ func WithPort(advertised string, port int) string {
 	return net.JoinHostPort(strings.Trim(advertised, "[]"), strconv.Itoa(port))
 }
 
-// selfAddresses are the host:port forms by which this broker may be named in a URL, as
-// far as the configuration and the machine's own interfaces tell.
+// selfAddresses returns the host:port addresses that refer to this broker, according to the
+// configuration and the local interfaces.
 func selfAddresses(c *Config) (all []string) {
 	for _, address := range []string{c.Listen.Pulsar, c.Listen.PulsarTLS} {
 		hostName, port, err := net.SplitHostPort(address)
@@ -87,7 +87,7 @@ func selfAddresses(c *Config) (all []string) {
 			all = append(all, net.JoinHostPort(h, port))
 		}
 		if c.Listen.Advertised != "" {
-			number, _ := strconv.Atoi(port) // checked when the configuration was read
+			number, _ := strconv.Atoi(port) // validated by Load
 			all = append(all, strings.TrimPrefix(WithPort(c.Listen.Advertised, number), "pulsar://"))
 		}
 	}

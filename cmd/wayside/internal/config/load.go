@@ -20,13 +20,13 @@ import (
 func (s *Loaded) DataDir() (host.DataDir, error) {
 	if s.perUser {
 		if err := os.MkdirAll(filepath.Dir(s.Storage.Path), 0o700); err != nil {
-			return host.DataDir{}, exit.New(exit.Failure, "cannot create the data directory", s.Storage.Path, exit.OSReason(err)+"; name another directory with --data")
+			return host.DataDir{}, exit.New(exit.Failure, "cannot create the data directory", s.Storage.Path, exit.OSReason(err)+"; choose another directory with --data")
 		}
 	}
 	return host.InspectDataDir(s.Storage.Path)
 }
 
-// maxConfigFile bounds what is read of a configuration file, in bytes.
+// maxConfigFile bounds the size of a configuration file, in bytes.
 const maxConfigFile = 1 << 20
 
 // Override is a value given by a flag.
@@ -36,16 +36,16 @@ type Override struct {
 	Value string
 }
 
-// Loaded is a whole configuration and where each of its values comes from.
+// Loaded is a configuration with the source of each value.
 type Loaded struct {
 	Config
-	file    string // "" without one
+	file    string // empty if there is none
 	origins map[string]Position
 	perUser bool // Storage.Path is the per-user default, whose parents are created on demand
 }
 
-// Load overlays the defaults with the file, unless its name is empty, and
-// with the overrides. The error is a *fault that lists every problem.
+// Load applies file, unless it is empty, and then overrides to the defaults. The error is an
+// *exit.Error that lists every problem.
 func Load(file string, overrides []Override, env func(string) (string, bool)) (Loaded, error) {
 	s := Loaded{Config: Default(), file: file, origins: map[string]Position{}}
 	var errs []FieldError
@@ -78,7 +78,8 @@ func exitError(errs []FieldError) error {
 	return &exit.Error{Code: exit.Usage, Lines: lines}
 }
 
-// readFile returns an error if there is no document to read at all.
+// readFile returns an error if the file is unreadable or empty. Other errors are collected in
+// r.errs.
 func (r *decoder) readFile(to *Config) error {
 	data, err := readBounded(r.source)
 	if err != nil {
@@ -93,14 +94,14 @@ func (r *decoder) readText(to *Config, data []byte) error {
 	err := decoder.Decode(&document)
 	switch {
 	case errors.Is(err, io.EOF):
-		return exit.New(exit.Usage, "configuration file is empty", r.source, "write at least one key, or leave -c away to run on the defaults")
+		return exit.New(exit.Usage, "configuration file is empty", r.source, "set at least one key, or omit -c to use the defaults")
 	case err != nil:
 		r.errs = syntaxErrors(r.source, string(data), err)
 		return nil
 	}
 	readGroup(r, to, document.Content[0], "", "", allFields())
 	if err := decoder.Decode(&second); err == nil {
-		r.report(&second, "", "a second document begins here, one is all that is read")
+		r.report(&second, "", "multiple YAML documents are not supported")
 	}
 	return nil
 }
@@ -116,19 +117,19 @@ func readBounded(name string) ([]byte, error) {
 	case err != nil:
 		return nil, exit.New(exit.Usage, "cannot read the configuration", name, exit.OSReason(err))
 	case len(data) > maxConfigFile:
-		return nil, exit.New(exit.Usage, "configuration file is too large", name, "at most "+units.FormatSize(maxConfigFile))
+		return nil, exit.New(exit.Usage, "configuration file is too large", name, "the limit is "+units.FormatSize(maxConfigFile))
 	}
 	return data, nil
 }
 
-// syntaxErrors turns the parser's error into places. Indentation by tabs, which it
-// reports in words nobody understands and one at a time, is found by ourselves.
+// syntaxErrors converts a parser error to positioned errors. It detects tab indentation itself,
+// because the parser reports only the first tab, and obscurely.
 func syntaxErrors(source, text string, err error) []FieldError {
 	var found []FieldError
 	for i, line := range strings.Split(text, "\n") {
 		indent := line[:len(line)-len(strings.TrimLeft(line, " \t"))]
 		if at := strings.IndexByte(indent, '\t'); at >= 0 && indent != line {
-			found = append(found, FieldError{Position{source, i + 1, at + 1}, "", "a tab, indent with spaces"})
+			found = append(found, FieldError{Position{source, i + 1, at + 1}, "", "tab in indentation; use spaces"})
 		}
 	}
 	if len(found) > 0 {
@@ -139,17 +140,16 @@ func syntaxErrors(source, text string, err error) []FieldError {
 	if n, err := strconv.Atoi(line); err == nil {
 		at.line, message = n, rest
 	}
-	return []FieldError{{at, "", "is not YAML: " + message}}
+	return []FieldError{{at, "", "invalid YAML: " + message}}
 }
 
-// readOverride sets one key from a flag. A scalar is taken as typed, without YAML's
-// quoting; a list is YAML.
+// readOverride sets one key from a flag. A scalar is used verbatim, and a list is parsed as YAML.
 func (r *decoder) readOverride(to *Config, o Override) {
 	keys, at := allFields(), &yaml.Node{}
 	i := slices.IndexFunc(keys, func(k field[*Config]) bool { return k.path == o.Path })
 	switch {
 	case i < 0 && isGroup(keys, o.Path):
-		r.report(at, o.Path, "is a group, name one of its keys")
+		r.report(at, o.Path, "is a section; specify one of its keys")
 		return
 	case i < 0:
 		r.report(at, o.Path, "unknown key%s", suggestKey(keys, "", o.Path))
@@ -160,7 +160,7 @@ func (r *decoder) readOverride(to *Config, o Override) {
 	if k.decodeList != nil {
 		var document yaml.Node
 		if err := yaml.Unmarshal([]byte(o.Value), &document); err != nil || len(document.Content) == 0 {
-			r.report(at, o.Path, "wants %s, written as YAML", k.expected)
+			r.report(at, o.Path, "expected %s in YAML syntax", k.expected)
 			return
 		}
 		value = document.Content[0]
@@ -169,7 +169,7 @@ func (r *decoder) readOverride(to *Config, o Override) {
 	readKey(r, to, value, o.Path, k)
 }
 
-// clearPositions drops lines and columns, which mean nothing inside a flag.
+// clearPositions removes line and column numbers, which are meaningless for a flag.
 func clearPositions(n *yaml.Node) {
 	n.Line, n.Column = 0, 0
 	for _, c := range n.Content {
@@ -177,7 +177,7 @@ func clearPositions(n *yaml.Node) {
 	}
 }
 
-// origin tells where a value was set.
+// origin returns the position at which a key was set.
 func (s *Loaded) origin(path string) Position {
 	if at, ok := s.origins[path]; ok {
 		return at
@@ -197,7 +197,7 @@ func (s *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 	}
 }
 
-// Source is what people call the configuration.
+// Source returns the configuration's file name, or "built-in defaults".
 func (s *Loaded) Source() string {
 	if s.file == "" {
 		return "built-in defaults"

@@ -15,16 +15,16 @@ import (
 	"wayside/edge/catalog"
 )
 
-// maxAge bounds times to live and retention; Pulsar's tools hold such seconds in 32 bits.
+// maxAge bounds TTLs and retention times, which Pulsar's tools store as 32-bit seconds.
 const maxAge = 50 * 365 * 24 * time.Hour
 
-// Namespace is one member of namespaces.
+// Namespace is one entry of the namespaces key.
 type Namespace struct {
 	Name                 string   // tenant/namespace
-	ExplicitKeys         []string // keys that the file has; the others are the store's
+	ExplicitKeys         []string // keys set in the file; the stored policies apply to the others
 	TTL, Retention       time.Duration
 	RetentionSize, Quota int64
-	WhenFull             string // "": as storage.when_full
+	WhenFull             string // empty: use storage.when_full
 	Deduplication        bool
 }
 
@@ -52,11 +52,11 @@ func readNamespaces(r *decoder, to *Config, n *yaml.Node, path string) {
 		slices.Sort(ns.ExplicitKeys)
 		switch tenant, local, _ := strings.Cut(ns.Name, "/"); {
 		case !edge.ValidPart(tenant) || !edge.ValidPart(local):
-			r.report(name, prefix, "is not TENANT/NAMESPACE, of letters, digits and '_-=:.'")
+			r.report(name, prefix, "expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'")
 		case seen[ns.Name]:
-			r.report(name, prefix, "is repeated")
+			r.report(name, prefix, "duplicate namespace")
 		case ns.isSet("when_full") && !ns.isSet("quota"):
-			r.report(name, prefix+".when_full", "wants quota beside it")
+			r.report(name, prefix+".when_full", "requires quota")
 		}
 		seen[ns.Name], r.origins[prefix] = true, r.position(name)
 		to.Namespaces = append(to.Namespaces, ns)
@@ -82,8 +82,8 @@ func (s *Loaded) printNamespaces(w io.Writer, name string) {
 	}
 }
 
-// StaticPolicies are the namespaces as the core takes them. Its units are coarser: nothing goes
-// earlier than the file says.
+// StaticPolicies converts the configured namespaces to broker policies. Values are rounded up to
+// the policies' coarser units, so that no message is deleted earlier than configured.
 func (c *Config) StaticPolicies() map[string]*catalog.Policies {
 	whole := func(n, unit int64) int64 { return (n + unit - 1) / unit }
 	policy := map[string]string{"hold": catalog.QuotaHold, "fail": catalog.QuotaFail, "drop-oldest": catalog.QuotaEvict}

@@ -9,7 +9,7 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Print writes every key in effect as YAML, each with its origin behind it.
+// Print writes the effective configuration as YAML, with the source of each value in a comment.
 func (s *Loaded) Print(w io.Writer) {
 	group := ""
 	for _, k := range allFields() {
@@ -47,7 +47,7 @@ func (s *Loaded) printField(w io.Writer, name string, k field[*Config]) {
 	printLine(w, name+" "+value, s.origin(k.path))
 }
 
-// printList shows a list of groups, one a line.
+// printList prints a list of mappings, one per line.
 func printList[T any](s *Loaded, w io.Writer, name, path string, list []T, keys []field[*T]) {
 	if len(list) == 0 {
 		printLine(w, name+" []", s.origin(path))
@@ -75,8 +75,7 @@ func printLine(w io.Writer, text string, from Position) {
 	fmt.Fprintf(w, "%-42s # %s\n", text, from.source)
 }
 
-// yamlScalar writes a scalar as YAML would have it: texts that could be read as something
-// else are quoted.
+// yamlScalar formats a scalar, quoting strings that YAML could misread.
 func yamlScalar(tags []string, text string) string {
 	if len(tags) > 1 || tags[0] != "!!str" || isPlainScalar(text) {
 		return text
@@ -84,8 +83,7 @@ func yamlScalar(tags []string, text string) string {
 	return strconv.Quote(text)
 }
 
-// isPlainScalar reports whether YAML reads a text without quotes as that very text. It
-// knows fewer such texts than YAML does.
+// isPlainScalar reports whether s needs no quotes in YAML. It may return false negatives.
 func isPlainScalar(s string) bool {
 	if s == "" || strings.ContainsAny(s, "{}[],#\"'`\\ \n\t") || strings.HasSuffix(s, ":") {
 		return false

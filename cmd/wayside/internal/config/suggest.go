@@ -2,8 +2,8 @@ package config
 
 import "strings"
 
-// Suggest returns the known name that looks most like the given one, or "" when
-// none does. One slip in three letters is forgiven.
+// Suggest returns the known name that is closest to name, or "" if none is within about one edit
+// per three characters.
 func Suggest(name string, known []string) string {
 	best, minimum := "", len(name)/3+1
 	for _, k := range known {
@@ -14,8 +14,8 @@ func Suggest(name string, known []string) string {
 	return best
 }
 
-// editDistance counts the letters to insert, drop, replace or swap with their
-// neighbour to turn a into b.
+// editDistance returns the number of insertions, deletions, substitutions and adjacent
+// transpositions that turn a into b.
 func editDistance(a, b string) int {
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range last {

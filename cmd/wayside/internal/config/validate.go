@@ -8,20 +8,20 @@ import (
 	"wayside/uplink"
 )
 
-// validate looks at what only several values together tell.
+// validate checks the constraints that involve more than one key.
 func (s *Loaded) validate() []FieldError {
 	var found []FieldError
 	report := func(path, format string, args ...any) {
 		found = append(found, FieldError{s.origin(path), path, fmt.Sprintf(format, args...)})
 	}
 	if s.Storage.FileLimit != 0 && s.Storage.FileLimit < s.Storage.Quota {
-		report("storage.file_limit", "%s is less than storage.quota, %s", units.FormatSize(s.Storage.FileLimit), units.FormatSize(s.Storage.Quota))
+		report("storage.file_limit", "%s is less than storage.quota (%s)", units.FormatSize(s.Storage.FileLimit), units.FormatSize(s.Storage.Quota))
 	}
 	if s.Limits.MessageSize > s.Limits.Memory/4 {
-		report("limits.message_size", "%s is more than a quarter of limits.memory, %s", units.FormatSize(s.Limits.MessageSize), units.FormatSize(s.Limits.Memory))
+		report("limits.message_size", "%s exceeds a quarter of limits.memory (%s)", units.FormatSize(s.Limits.MessageSize), units.FormatSize(s.Limits.Memory))
 	}
 	if minimum := s.Uplink.InFlight * max(s.Uplink.BatchSize*memoryPerByte, s.Uplink.BatchCount*memoryPerMessage); minimum > s.Limits.Memory {
-		report("limits.memory", "%s is too little for uplink.batch, which needs %dMiB", units.FormatSize(s.Limits.Memory), (minimum-1)>>20+1)
+		report("limits.memory", "%s is too small for uplink.batch, which needs %dMiB", units.FormatSize(s.Limits.Memory), (minimum-1)>>20+1)
 	}
 	s.checkListeners(report)
 	s.checkAuth(report)
@@ -34,11 +34,11 @@ func (s *Loaded) checkUplink(report func(path, format string, args ...any)) {
 	_, urlGiven := s.origins["uplink.url"]
 	switch {
 	case len(u.Routes) > 0 && !urlGiven:
-		report("uplink.routes", "leads nowhere, set uplink.url (\"\" keeps the routes at rest)")
+		report("uplink.routes", "requires uplink.url (set it to \"\" to disable the uplink)")
 	case len(u.Downlinks) > 0 && !urlGiven:
-		report("uplink.downlinks", "come from nowhere, set uplink.url (\"\" keeps them at rest)")
+		report("uplink.downlinks", "requires uplink.url (set it to \"\" to disable the uplink)")
 	case u.URL != "" && len(u.Routes)+len(u.Downlinks) == 0:
-		report("uplink.url", "is set, but uplink.routes names nothing to forward, and uplink.downlinks nothing to fetch")
+		report("uplink.url", "requires at least one entry in uplink.routes or uplink.downlinks")
 	}
 	if len(u.Routes)+len(u.Downlinks) > 0 {
 		s.checkRoutes(report)
@@ -46,12 +46,12 @@ func (s *Loaded) checkUplink(report func(path, format string, args ...any)) {
 	s.checkUplinkAuth(report)
 }
 
-// checkListeners sees to it that addresses differ, and that TLS has what it needs.
+// checkListeners checks that addresses are distinct and that the TLS keys match the listeners.
 func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
 	taken, byTLS := map[string]string{}, ""
 	for _, d := range s.Listeners() {
 		if other := taken[d.Address]; other != "" && !strings.HasSuffix(d.Address, ":0") {
-			report(d.Key, "%s is the address of %s too", d.Address, other)
+			report(d.Key, "%s is already used by %s", d.Address, other)
 		}
 		taken[d.Address] = d.Key
 		if d.TLS {
@@ -59,27 +59,27 @@ func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
 		}
 	}
 	if s.Listen.Pulsar == "" && s.Listen.PulsarTLS == "" {
-		report("listen.pulsar", "is empty, and so is listen.pulsar_tls: no client could connect")
+		report("listen.pulsar", "must be set unless listen.pulsar_tls is set")
 	}
 	for _, f := range []struct{ path, value string }{{"tls.cert_file", s.TLS.CertFile}, {"tls.key_file", s.TLS.KeyFile}} {
 		if byTLS != "" && f.value == "" {
-			report(byTLS, "wants %s beside it", f.path)
+			report(byTLS, "requires %s", f.path)
 		}
 	}
 	for _, f := range []struct{ path, value string }{
 		{"tls.cert_file", s.TLS.CertFile}, {"tls.key_file", s.TLS.KeyFile}, {"tls.client_ca_file", s.TLS.ClientCAFile},
 	} {
 		if byTLS == "" && f.value != "" {
-			report(f.path, "has no use without listen.pulsar_tls or listen.admin_tls")
+			report(f.path, "requires listen.pulsar_tls or listen.admin_tls")
 		}
 	}
 }
 
-// checkAuth sees to it that clients can come in, and that nobody only seems to be kept out.
+// checkAuth checks that some client can authenticate, and that no auth key is silently ignored.
 func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 	a := &s.Auth
 	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+s.TLS.ClientCAFile == "" {
-		report("auth.enabled", "lets nobody in: set auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
+		report("auth.enabled", "requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
 	}
 	if a.Metrics && !a.Enabled {
 		report("auth.authenticate_metrics", "requires auth.enabled: true")
@@ -94,19 +94,19 @@ func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 		{"auth.basic.htpasswd_file", a.PasswordFile}, {"auth.superuser_roles", strings.Join(a.Superusers, ",")},
 	} {
 		if f.value != "" {
-			report(f.path, "has no use without auth.enabled: true")
+			report(f.path, "requires auth.enabled: true")
 		}
 	}
 }
 
 func (s *Loaded) checkJWKS(report func(path, format string, args ...any)) {
-	const useless = "has no use without auth.token.jwks_file or auth.token.jwks_url"
+	const useless = "requires auth.token.jwks_file or auth.token.jwks_url"
 	switch a := &s.Auth; {
 	case a.JWKSFile != "" && a.JWKSURL != "":
-		report("auth.token.jwks_url", "and auth.token.jwks_file are both set, keep one")
+		report("auth.token.jwks_url", "cannot be combined with auth.token.jwks_file")
 	case a.JWKSFile+a.JWKSURL != "":
 		if a.Audience == "" {
-			report("auth.token.audience", "is needed with a key set, or tokens that are meant for other services would count here")
+			report("auth.token.audience", "is required with a JWKS, to reject tokens issued for other services")
 		}
 	case a.Audience != "":
 		report("auth.token.audience", useless)
@@ -115,8 +115,7 @@ func (s *Loaded) checkJWKS(report func(path, format string, args ...any)) {
 	}
 }
 
-// uplinkAuthMethods are the groups of keys by which the uplink can prove who it is, each with the key
-// that it cannot do without.
+// uplinkAuthMethods lists the key prefix and the required key of each uplink authentication method.
 var uplinkAuthMethods = []struct{ group, must string }{
 	{"uplink.auth.token_file", "uplink.auth.token_file"},
 	{"uplink.auth.token", "uplink.auth.token"},
@@ -125,7 +124,7 @@ var uplinkAuthMethods = []struct{ group, must string }{
 	{"uplink.auth.oauth2.", "uplink.auth.oauth2.key_file"},
 }
 
-// checkUplinkAuth sees to it that there is one way, and that nothing of it is missing.
+// checkUplinkAuth checks that at most one authentication method is set and that it is complete.
 func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) {
 	set := map[string]bool{}
 	var order []string
@@ -142,10 +141,10 @@ func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 				continue
 			}
 			if before != "" {
-				report(path, "and %s are both set, keep one", before)
+				report(path, "cannot be combined with %s", before)
 			}
 			if !set[way.must] {
-				report(path, "wants %s beside it", way.must)
+				report(path, "requires %s", way.must)
 			}
 			before = path
 			break
@@ -153,24 +152,24 @@ func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 	}
 	switch u := &s.Uplink; {
 	case u.CertFile != "" && u.KeyFile == "":
-		report("uplink.auth.tls.cert_file", "wants uplink.auth.tls.key_file beside it")
+		report("uplink.auth.tls.cert_file", "requires uplink.auth.tls.key_file")
 	case u.Password != "" && u.PasswordFile != "":
-		report("uplink.auth.basic.password", "and uplink.auth.basic.password_file are both set, keep one")
+		report("uplink.auth.basic.password", "cannot be combined with uplink.auth.basic.password_file")
 	case u.User != "" && u.Password+u.PasswordFile == "":
-		report("uplink.auth.basic.user", "wants uplink.auth.basic.password_file beside it")
+		report("uplink.auth.basic.user", "requires uplink.auth.basic.password_file")
 	}
 	if s.Uplink.URL == "" || strings.HasPrefix(s.Uplink.URL, "pulsar+ssl://") {
 		return
 	}
 	for _, path := range []string{"uplink.auth.tls.cert_file", "uplink.tls.ca_file", "uplink.tls.server_name"} {
 		if set[path] {
-			report(path, "has no use with %s, which is not pulsar+ssl://", s.Uplink.URL)
+			report(path, "requires a pulsar+ssl:// URL, but uplink.url is %s", s.Uplink.URL)
 		}
 	}
 }
 
-// checkRoutes has the uplink itself look at the routes and downlinks: each alone, so that the place
-// of a mistake is known, then all together for names and loops.
+// checkRoutes validates each route and downlink alone, so that errors have a position, and then all
+// together to detect duplicate names and loops.
 func (s *Loaded) checkRoutes(report func(path, format string, args ...any)) {
 	o := UplinkOptions(&s.Config, "edge")
 	if s.Edge.ID != "" {
@@ -205,7 +204,7 @@ func (s *Loaded) checkRoutes(report func(path, format string, args ...any)) {
 	}
 }
 
-// uplinkErrors are the texts of everything that is wrong with the options.
+// uplinkErrors returns one message for each validation error in o.
 func uplinkErrors(o uplink.Options) []string {
 	err := uplink.ValidateRoutes(o)
 	if err == nil {

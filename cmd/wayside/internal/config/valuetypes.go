@@ -14,10 +14,10 @@ import (
 	"wayside/uplink"
 )
 
-// valueType is a type of value: how it is written in YAML, read from text and written back.
+// valueType defines how a configuration value is parsed and formatted.
 type valueType[T any] struct {
-	tags     []string // YAML types that it may be written as
-	expected string   // for messages: "wants …"
+	tags     []string // accepted YAML tags
+	expected string   // describes valid values in error messages
 	parse    func(string) (T, error)
 	format   func(T) string
 }
@@ -36,7 +36,7 @@ func enumType(choices ...string) valueType[string] {
 			}
 		}
 		if near := Suggest(s, choices); near != "" {
-			return fmt.Errorf("%q is not known, did you mean %s?", s, near)
+			return fmt.Errorf("unknown value %q, did you mean %s?", s, near)
 		}
 		return fmt.Errorf("%q is not %s", s, expected)
 	})
@@ -45,26 +45,26 @@ func enumType(choices ...string) valueType[string] {
 func boolType() valueType[bool] {
 	parse := func(s string) (bool, error) {
 		if s != "true" && s != "false" {
-			return false, fmt.Errorf("%q is neither true nor false", s)
+			return false, fmt.Errorf("expected true or false, got %q", s)
 		}
 		return s == "true", nil
 	}
 	return valueType[bool]{[]string{"!!bool"}, "true or false", parse, strconv.FormatBool}
 }
 
-// intType is a whole number within bounds.
+// intType is an integer in [minimum, maximum].
 func intType(minimum, maximum int64) valueType[int64] {
 	parse := func(s string) (int64, error) {
 		n, err := strconv.ParseInt(s, 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("%q is not a whole number", s)
+			return 0, fmt.Errorf("%q is not an integer", s)
 		}
 		return n, checkRange(n, minimum, maximum, func(n int64) string { return strconv.FormatInt(n, 10) })
 	}
-	return valueType[int64]{[]string{"!!int"}, "a whole number", parse, func(n int64) string { return strconv.FormatInt(n, 10) }}
+	return valueType[int64]{[]string{"!!int"}, "an integer", parse, func(n int64) string { return strconv.FormatInt(n, 10) }}
 }
 
-// sizeType is a number of bytes within bounds; orZero admits 0 below them.
+// sizeType is a byte count in [minimum, maximum]. If orZero is set, 0 is also valid.
 func sizeType(minimum, maximum int64, orZero bool) valueType[int64] {
 	parse := func(s string) (int64, error) {
 		n, err := units.ParseSize(s)
@@ -90,9 +90,9 @@ func durationType(minimum, maximum time.Duration) valueType[time.Duration] {
 func checkRange[N int64 | time.Duration](n, minimum, maximum N, format func(N) string) error {
 	switch {
 	case n < minimum:
-		return fmt.Errorf("%s is too small, at least %s", format(n), format(minimum))
+		return fmt.Errorf("%s is below the minimum of %s", format(n), format(minimum))
 	case n > maximum:
-		return fmt.Errorf("%s is too large, at most %s", format(n), format(maximum))
+		return fmt.Errorf("%s exceeds the maximum of %s", format(n), format(maximum))
 	}
 	return nil
 }
@@ -101,18 +101,19 @@ func anyString(string) error { return nil }
 
 func checkPath(s string) error {
 	if s == "" {
-		return errors.New("is empty, name a directory")
+		return errors.New("must not be empty")
 	}
 	return nil
 }
 
-// checkEdgeID admits what can stand in a topic's name: routes put the id there.
+// checkEdgeID accepts only IDs that are valid in a topic name, because routes substitute the ID
+// there.
 func checkEdgeID(s string) error {
 	if s != "" && !edge.ValidPart(s) {
-		return fmt.Errorf("%q has other characters than letters, digits and '_-=:.': take the others out", s)
+		return fmt.Errorf("%q must contain only letters, digits and '_-=:.'", s)
 	}
 	if len(s) > maxEdgeID {
-		return fmt.Errorf("is %d bytes long, at most %d", len(s), maxEdgeID)
+		return fmt.Errorf("length %d exceeds the maximum of %d bytes", len(s), maxEdgeID)
 	}
 	return nil
 }
@@ -123,10 +124,10 @@ func checkAddress(s string) error {
 		return fmt.Errorf("%q is not HOST:PORT or :PORT", s)
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < 0 || n > 65535 {
-		return fmt.Errorf("%q has no port between 0 and 65535", s)
+		return fmt.Errorf("%q has an invalid port, expected 0 to 65535", s)
 	}
 	if strings.ContainsAny(host, " /@") {
-		return fmt.Errorf("%q has no usable host", s)
+		return fmt.Errorf("%q has an invalid host", s)
 	}
 	return nil
 }
@@ -138,7 +139,7 @@ func checkAddressOrNone(s string) error {
 	return checkAddress(s)
 }
 
-// checkAdvertised admits a host, a host with port, or a pulsar:// URL.
+// checkAdvertised accepts a host, HOST:PORT or a pulsar:// URL.
 func checkAdvertised(s string) error {
 	switch {
 	case s == "":
@@ -153,19 +154,19 @@ func checkAdvertised(s string) error {
 	return nil
 }
 
-// checkHost admits a name, without a port.
+// checkHost accepts a host name without a port.
 func checkHost(s string) error {
 	if strings.ContainsAny(s, " /:@,") {
-		return fmt.Errorf("%q is not a host's name alone", s)
+		return fmt.Errorf("expected a host name without scheme or port, got %q", s)
 	}
 	return nil
 }
 
-// checkIssuer admits http too: an issuer may be on this very machine.
+// checkIssuer also accepts http, because the issuer may be local.
 func checkIssuer(s string) error {
 	u, err := url.Parse(s)
 	if s != "" && (err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http") {
-		return errors.New("is not a URL such as https://HOST/PATH, without a name or password in it")
+		return errors.New("expected a URL such as https://HOST/PATH, without a user name or password")
 	}
 	return nil
 }
@@ -194,19 +195,20 @@ func checkAdvertisedURL(s string) error {
 // checkNoUserInfo must run before other checks, whose errors would print the password.
 func checkNoUserInfo(s string) error {
 	if strings.Contains(s, "@") {
-		return errors.New("holds a name or password, which have no place in it")
+		return errors.New("must not contain a user name or password")
 	}
 	return nil
 }
 
-// checkJWKSURL admits http on this machine alone: who can change the keys can be anybody.
+// checkJWKSURL accepts http only on loopback, because an attacker who can replace the keys can
+// assume any role.
 func checkJWKSURL(s string) error {
 	if err := checkIssuer(s); err != nil || s == "" {
 		return err
 	}
-	u, _ := url.Parse(s) // as it was checked
+	u, _ := url.Parse(s) // validated by checkIssuer
 	if u.Scheme == "http" && u.Hostname() != "localhost" && !net.ParseIP(u.Hostname()).IsLoopback() {
-		return errors.New("has to be https://, unless the issuer is on this machine")
+		return errors.New("must use https:// unless the host is a loopback address")
 	}
 	return nil
 }

@@ -15,21 +15,22 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// ReloadingFile is a file that may be replaced while the broker runs, or two that belong together.
-// It is read for each connection to the cloud, and each of a client that it is about. Whoever replaces it may be half done then, or
-// may lose power: what is missing, torn or does not match leaves in force what was read before.
+// ReloadingFile is a credential file, or a certificate and key pair, that may be replaced while the
+// broker runs. It is read for each connection that needs it. A replacement may be incomplete or cut
+// off by a power loss, so missing or invalid content leaves the last valid content in use.
 type ReloadingFile struct {
-	Key   string // in the configuration
+	Key   string // configuration key
 	Paths []string
 	check func(data []byte) error
 	log   *slog.Logger
 
 	mu        sync.Mutex
-	lastGood  []byte // what was read last, nil for nothing yet
-	lastError string // with what is there now, "" for none
+	lastGood  []byte // nil before the first successful read
+	lastError string // problem with the current content, if any
 }
 
-// Read returns the last good content. An error names the file.
+// Read reads the files and returns their concatenated content, or the last valid content. It fails
+// only if there has never been valid content.
 func (f *ReloadingFile) Read() ([]byte, error) {
 	var data []byte
 	var err error
@@ -39,7 +40,7 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 			err = fmt.Errorf("%s: %s", name, exit.OSReason(bad))
 			break
 		}
-		if data != nil { // behind the last there is nothing: a key may be any bytes
+		if data != nil { // no trailing newline: a secret key may be binary
 			data = append(data, '\n')
 		}
 		data = append(data, part...)
@@ -54,7 +55,7 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 	switch {
 	case err == nil:
 		if f.lastGood != nil && !bytes.Equal(data, f.lastGood) {
-			f.log.Info("a renewed file is taken", "key", f.Key, "file", f.Paths[0])
+			f.log.Info("reloaded credential file", "key", f.Key, "file", f.Paths[0])
 		}
 		if f.lastError = ""; !bytes.Equal(data, f.lastGood) {
 			f.lastGood = data
@@ -63,32 +64,32 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		return nil, err
 	case f.lastError != err.Error():
 		f.lastError = err.Error()
-		f.log.Warn("a renewed file cannot be used, what it held before stays in force", "key", f.Key, "problem", f.lastError)
+		f.log.Warn("invalid credential file; keeping the previous content", "key", f.Key, "problem", f.lastError)
 	}
 	return f.lastGood, nil
 }
 
-// Warning says what is wrong with the file that is there now, "" for nothing.
+// Warning returns the problem with the file's current content, or "".
 func (f *ReloadingFile) Warning() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.lastError == "" {
 		return ""
 	}
-	return f.Key + ": " + f.lastError + "; what it held before stays in force"
+	return f.Key + ": " + f.lastError + "; using the previous content"
 }
 
 func checkSecret(data []byte) error {
 	if len(bytes.TrimSpace(data)) == 0 {
-		return errors.New("is empty")
+		return errors.New("file is empty")
 	}
 	return nil
 }
 
-// checkCompletePEM finds a file of certificates that was not written to its end.
+// checkCompletePEM detects a truncated PEM file.
 func checkCompletePEM(data []byte) error {
 	if bytes.Count(data, []byte("-----BEGIN ")) != bytes.Count(data, []byte("-----END ")) {
-		return errors.New("ends in the middle of a certificate or key")
+		return errors.New("truncated PEM block")
 	}
 	return nil
 }
@@ -106,7 +107,7 @@ func checkCABundle(data []byte) error {
 		return err
 	}
 	if !x509.NewCertPool().AppendCertsFromPEM(data) {
-		return errors.New("holds no certificate")
+		return errors.New("no certificate found")
 	}
 	return nil
 }
@@ -117,7 +118,7 @@ func checkOAuth2KeyFile(data []byte) error {
 		Secret string `json:"client_secret"`
 	}
 	if json.Unmarshal(data, &key) != nil || key.ID == "" || key.Secret == "" {
-		return errors.New("is no key file: JSON with client_id and client_secret")
+		return errors.New("invalid key file: expected JSON with client_id and client_secret")
 	}
 	return nil
 }

@@ -12,19 +12,19 @@ import (
 	"wayside/edge/listener"
 )
 
-// Inbound is what clients and requests for admin pass: what TLS listeners show, and whom
-// they ask for a certificate.
+// Inbound holds the TLS configuration and the authenticator for Pulsar and admin listeners.
 type Inbound struct {
 	TLS           listener.TLSConfig
-	Authenticator edge.Authenticator // nil: nobody is asked
+	Authenticator edge.Authenticator // nil if authentication is disabled
 	Files         []*ReloadingFile
 	JWKS          *JWKSCache // nil without auth.token.jwks_url
 }
 
-// handshakeTimeout is for TLS with clients: a small machine with many at once takes seconds.
+// handshakeTimeout bounds a client's TLS handshake. Many concurrent handshakes take seconds on a
+// small device.
 const handshakeTimeout = 10 * time.Second
 
-// NewInbound reads nothing yet.
+// NewInbound returns the inbound credentials of c. It does not read any file.
 func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
 		f := &ReloadingFile{Key: key, Paths: names, check: check, log: log}
@@ -62,23 +62,24 @@ func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 	return w
 }
 
-// Certificate is the certificate that clients are shown, nil for none.
+// Certificate returns the server certificate, or nil.
 func (w *Inbound) Certificate() *x509.Certificate {
 	if w.TLS.KeyPair == nil {
 		return nil
 	}
 	pem, err := w.TLS.KeyPair()
 	if err != nil {
-		return nil // told already
+		return nil // reported when the files were first read
 	}
-	pair, _ := tls.X509KeyPair(pem, pem) // as it was checked
+	pair, _ := tls.X509KeyPair(pem, pem) // validated by checkKeyPair
 	return pair.Leaf
 }
 
-// Warnings are about files that cannot be used now, and a certificate whose time is not now.
+// Warnings reports invalid files, JWKS fetch errors and a server certificate that is expired or not
+// yet valid.
 func (w *Inbound) Warnings() (all []string) {
 	if c := w.Certificate(); c != nil {
-		if text := listener.ExplainValidity("the certificate that clients are shown, for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
+		if text := listener.ExplainValidity("the server certificate for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
 			all = append(all, text)
 		}
 	}

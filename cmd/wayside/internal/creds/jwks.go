@@ -17,20 +17,21 @@ import (
 )
 
 const (
-	// jwksStoreKey is the store's value with the URL, a line break and the set.
+	// jwksStoreKey is the store key of the cached set. Its value is the URL, a newline and the
+	// JWKS.
 	jwksStoreKey = "auth/key-set"
 	maxJWKSSize  = 64 << 10 // bytes
-	// jwksRefreshInterval is how soon a key that the issuer has withdrawn stops counting.
+	// jwksRefreshInterval bounds how long a key that the issuer has revoked is still accepted.
 	jwksRefreshInterval = time.Hour
-	// jwksMinFetchInterval lies between two fetches at least: anybody can show a token of an unknown key,
-	// and the link may be metered. Pauses after failures grow to it from jwksInitialBackoff.
+	// jwksMinFetchInterval is the minimum time after a successful fetch, because any client can
+	// present an unknown key ID and the link may be metered. It also caps the retry backoff.
 	jwksMinFetchInterval = 5 * time.Minute
 	jwksInitialBackoff   = time.Second
 	jwksFetchTimeout     = 30 * time.Second
 )
 
-// JWKSCache is the key set at auth.token.jwks_url. No client waits for it to be fetched,
-// and the last good one is kept in the store, so that clients come in after a start without a link.
+// JWKSCache caches the key set at auth.token.jwks_url. Clients never wait for a fetch. The last
+// valid set is saved in the store, so that clients can authenticate after an offline restart.
 type JWKSCache struct {
 	url       string
 	log       *slog.Logger
@@ -38,8 +39,8 @@ type JWKSCache struct {
 	refresh   chan struct{} // a token was signed with an unknown key
 
 	mu        sync.Mutex
-	lastGood  []byte // nil for none yet
-	lastError string // of the last fetch, "" for none
+	lastGood  []byte // nil until loaded or fetched
+	lastError string // empty if the latest fetch succeeded
 }
 
 func newJWKSCache(url string, log *slog.Logger) *JWKSCache {
@@ -51,7 +52,7 @@ func (k *JWKSCache) read() ([]byte, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.lastGood == nil {
-		return nil, errors.New("the keys at auth.token.jwks_url have not been fetched yet")
+		return nil, errors.New("the JWKS at auth.token.jwks_url has not been fetched yet")
 	}
 	return k.lastGood, nil
 }
@@ -69,7 +70,8 @@ func (k *JWKSCache) warning() string {
 	return k.lastError
 }
 
-// Load takes what an earlier life has fetched from the same URL. Nobody reads yet.
+// Load restores the set that an earlier run fetched from the same URL. It must be called before the
+// cache is used concurrently.
 func (k *JWKSCache) Load(store edge.KV) {
 	err := store.ScanValues(jwksStoreKey, func(_ string, value []byte) bool {
 		if set, same := bytes.CutPrefix(value, []byte(k.url+"\n")); same {
@@ -78,10 +80,11 @@ func (k *JWKSCache) Load(store edge.KV) {
 		return false
 	})
 	if err != nil {
-		k.log.Warn("the issuer's keys cannot be read from the store and have to be fetched", "error", err)
+		k.log.Warn("failed to read the cached JWKS", "error", err)
 	}
 }
 
+// refreshes the set and saves changes in store until ctx ends.
 func (k *JWKSCache) Run(ctx context.Context, store edge.KV) {
 	pause := func(d time.Duration, or <-chan struct{}) {
 		select {
@@ -108,7 +111,8 @@ func (k *JWKSCache) Run(ctx context.Context, store edge.KV) {
 	}
 }
 
-// Fetch follows no redirection: that could lead away from TLS.
+// Fetch downloads and validates the set. It does not follow redirects, which could downgrade from
+// TLS.
 func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, jwksFetchTimeout)
 	defer cancel()
@@ -126,9 +130,9 @@ func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case answer.StatusCode != http.StatusOK:
-		return nil, fmt.Errorf("answers %d %s", answer.StatusCode, http.StatusText(answer.StatusCode))
+		return nil, fmt.Errorf("server returned %d %s", answer.StatusCode, http.StatusText(answer.StatusCode))
 	case len(set) > maxJWKSSize:
-		return nil, fmt.Errorf("answers more than %s", units.FormatSize(maxJWKSSize))
+		return nil, fmt.Errorf("response exceeds %s", units.FormatSize(maxJWKSSize))
 	}
 	return set, auth.CheckJWKS(set)
 }
@@ -136,13 +140,13 @@ func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 func (k *JWKSCache) recordFailure(err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	first, meanwhile := k.lastError == "", "the keys that were fetched before stay in force"
+	first, meanwhile := k.lastError == "", "using the cached keys"
 	if k.lastGood == nil {
-		meanwhile = "the issuer's tokens are refused until it answers"
+		meanwhile = "the issuer's tokens are rejected until a fetch succeeds"
 	}
 	k.lastError = fmt.Sprintf("auth.token.jwks_url: %v; %s", err, meanwhile)
 	if first {
-		k.log.Warn("the issuer's keys cannot be fetched", "problem", k.lastError)
+		k.log.Warn("failed to fetch the JWKS", "problem", k.lastError)
 	}
 }
 
@@ -156,8 +160,8 @@ func (k *JWKSCache) update(set []byte, store edge.KV) {
 	}
 	store.PutValue(jwksStoreKey, append([]byte(k.url+"\n"), set...), func(err error) {
 		if err != nil {
-			k.log.Warn("the issuer's keys cannot be kept for the next start", "error", err)
+			k.log.Warn("failed to save the JWKS", "error", err)
 		}
 	})
-	k.log.Info("the issuer's keys are taken")
+	k.log.Info("updated the JWKS")
 }

@@ -10,7 +10,8 @@ import (
 	"wayside/uplink"
 )
 
-// UplinkAuth is how the uplink proves who it is, and whom it trusts, with the files for that.
+// UplinkAuth returns the uplink's credentials and trusted CAs, and the files that they are read
+// from.
 func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*ReloadingFile) {
 	u := c.Uplink
 	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
@@ -53,14 +54,14 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 	return a, files
 }
 
-// trimSecret is a secret without the line's end that editors add.
+// trimSecret removes surrounding white space, such as the newline that editors add.
 func trimSecret(data []byte, err error) (string, error) { return strings.TrimSpace(string(data)), err }
 
-// expiryWarning is how long before its end a certificate or token is worth a word.
+// expiryWarning is the earliest that an upcoming expiry is reported.
 const expiryWarning = 30 * 24 * time.Hour
 
-// ExpiresSoon reports whether a certificate or token ought to have been renewed: what lives for
-// days only is renewed later than what lives for years.
+// ExpiresSoon reports whether a certificate or token expires within 30 days and, if its start is
+// known, is in the last quarter of its lifetime.
 func ExpiresSoon(p uplink.CredentialInfo) bool {
 	left := time.Until(p.NotAfter)
 	return !p.NotAfter.IsZero() && left < expiryWarning && (p.NotBefore.IsZero() || left < p.NotAfter.Sub(p.NotBefore)/4)

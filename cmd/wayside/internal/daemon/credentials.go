@@ -13,7 +13,7 @@ import (
 )
 
 var certificateExpiry = &metrics.Family{
-	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", NoCluster: true,
+	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "Expiry time of the server's TLS certificate, in seconds since the Unix epoch.", NoCluster: true,
 }
 
 func (s *server) certificateCollector() metrics.Collector {
@@ -24,17 +24,18 @@ func (s *server) certificateCollector() metrics.Collector {
 	}}
 }
 
-// loadInboundCredentials looks at the files. Where the data directory is there already, a start goes on
-// without them: who needs them is not let in until they are in place, all others are served.
+// loadInboundCredentials reads the credential files of the listeners.
 func (s *server) loadInboundCredentials() error {
 	s.inbound = creds.NewInbound(&s.Config, s.log)
 	if s.Auth.Enabled && len(s.Auth.Superusers) == 0 {
-		s.log.Warn("auth.superuser_roles names nobody: no role can grant rights or see the status")
+		s.log.Warn("auth.superuser_roles is empty; no client can grant permissions or read the status")
 	}
-	return s.loadFiles(s.inbound.Files, "clients that need this file are not let in, others are")
+	return s.loadFiles(s.inbound.Files, "failed to load a credential file; clients that need it are rejected")
 }
 
-// loadFiles reads files for the first time. Only on a first start somebody is there to help.
+// loadFiles reads files for the first time. A failure is fatal only on the first start, when an
+// operator is present. Later starts log message and continue, so that an unattended device keeps
+// serving.
 func (s *server) loadFiles(files []*creds.ReloadingFile, message string) error {
 	for _, f := range files {
 		if _, err := f.Read(); err != nil {
@@ -47,7 +48,7 @@ func (s *server) loadFiles(files []*creds.ReloadingFile, message string) error {
 	return nil
 }
 
-// startJWKSRefresh keeps the set fresh while the broker runs.
+// startJWKSRefresh refreshes the JWKS in the background until shutdown.
 func (s *server) startJWKSRefresh() error {
 	k := s.inbound.JWKS
 	if k == nil {
@@ -57,7 +58,7 @@ func (s *server) startJWKSRefresh() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	var following sync.WaitGroup
 	following.Go(func() { k.Run(ctx, s.store) })
-	s.push("key set", func(context.Context) error {
+	s.push("JWKS refresh", func(context.Context) error {
 		cancel()
 		following.Wait()
 		return nil
@@ -72,8 +73,8 @@ func (s *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string)
 			warnings = append(warnings, text)
 		}
 	}
-	if s.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2's tokens renew themselves
-		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
+	if s.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2 tokens are renewed automatically
+		warnings = append(warnings, fmt.Sprintf("%s expires on %s; renew it", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
 	}
 	return warnings
 }

@@ -10,16 +10,16 @@ import (
 )
 
 const (
-	// defaultFullWrites is how often a cheap card can be written whole: 1,000 cycles of its cells, of
-	// which it makes four out of one. scripts/bench/wear reckons the same.
+	// defaultFullWrites estimates how many full-device writes a cheap SD card survives: 1,000 erase
+	// cycles at a write amplification of 4. scripts/bench/wear uses the same figure.
 	defaultFullWrites = 250
-	// minUptimeForForecast is how long the machine has to be up before what it has written says anything.
+	// minUptimeForForecast is the system uptime needed for a meaningful write rate.
 	minUptimeForForecast = 10 * time.Minute
 )
 
 func (s *server) dataDirStatus() console.DataDirStatus {
 	now := s.dataDir
-	// What cannot be asked any more stays as it was at the start.
+	// On failure, report the values from startup.
 	if err := now.StatFileSystem(now.Path); err != nil {
 		now = s.dataDir
 	}
@@ -28,7 +28,8 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 	return r
 }
 
-// forecastWear guesses the endurance where it is 0.
+// forecastWear fills in the write rate and the expected flash lifetime. If tbw is 0, it is
+// estimated from the volume size.
 func forecastWear(r *console.DataDirStatus, written int64, up time.Duration, tbw int64) {
 	r.Written, r.UpSeconds, r.Endurance = written, int64(up.Seconds()), cmp.Or(tbw, r.Volume*defaultFullWrites)
 	if written > 0 && up >= minUptimeForForecast {
@@ -38,10 +39,10 @@ func forecastWear(r *console.DataDirStatus, written int64, up time.Duration, tbw
 }
 
 var (
-	diskFree     = &metrics.Family{Name: "wayside_disk_free_bytes", Help: "Room on the data directory's file system."}
-	diskWritten  = &metrics.Family{Name: "wayside_disk_written_bytes_total", Help: "Written to its device by all programs.", Counter: true}
-	diskFlashTBW = &metrics.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "What that device bears in its life."}
-	diskWarnings = &metrics.Family{Name: "wayside_disk_warnings", Help: "Things about the data directory that may lose data; status names them."}
+	diskFree     = &metrics.Family{Name: "wayside_disk_free_bytes", Help: "Free bytes on the data directory's file system."}
+	diskWritten  = &metrics.Family{Name: "wayside_disk_written_bytes_total", Help: "Bytes written to the data directory's device by all processes since boot.", Counter: true}
+	diskFlashTBW = &metrics.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "Configured or estimated write endurance of the data directory's device, in bytes."}
+	diskWarnings = &metrics.Family{Name: "wayside_disk_warnings", Help: "Number of data directory conditions that risk data loss. See wayside status for details."}
 )
 
 func (s *server) diskCollector() metrics.Collector {

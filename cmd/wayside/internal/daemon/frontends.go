@@ -29,7 +29,7 @@ func (s *server) startFrontEnds() error {
 func (s *server) startPulsar() (*pulsar.Server, error) {
 	server, err := pulsar.New(s.broker, s.pulsarOptions())
 	if err != nil {
-		return nil, exit.New(exit.Usage, "wrong configuration", "listen.advertised", err.Error())
+		return nil, exit.New(exit.Usage, "invalid configuration", "listen.advertised", err.Error())
 	}
 	var serving sync.WaitGroup
 	serve := func(l net.Listener) {
@@ -53,14 +53,15 @@ func (s *server) startPulsar() (*pulsar.Server, error) {
 	return server, nil
 }
 
-// closeClients lets clients have what they are owed. Those that do not take it are cut
-// in time for the steps behind this one; what is theirs comes again.
+// closeClients gives clients clientsTimeout to read their pending responses, and then disconnects
+// them so that the remaining shutdown steps have time. Unacknowledged messages are redelivered
+// later.
 func (s *server) closeClients(ctx context.Context, closing func(context.Context) error) error {
 	own, cancel := context.WithTimeout(ctx, clientsTimeout)
 	defer cancel()
 	err := closing(own)
 	if err != nil && own.Err() != nil && ctx.Err() == nil {
-		s.log.Warn("clients that did not take what they are owed were cut", "after", clientsTimeout)
+		s.log.Warn("disconnected clients that did not read their pending responses", "after", clientsTimeout)
 		return nil
 	}
 	return err
@@ -98,7 +99,7 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Collectors = s.collectors()
 	server, err := admin.New(o)
 	if err != nil {
-		return exit.New(exit.Failure, "cannot start admin", s.Listen.Admin, err.Error())
+		return exit.New(exit.Failure, "cannot start the admin server", s.Listen.Admin, err.Error())
 	}
 	ended := make(chan struct{})
 	go func() {

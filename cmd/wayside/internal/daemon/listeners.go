@@ -11,8 +11,8 @@ import (
 	"wayside/edge/listener"
 )
 
-// listeners are bound before the data directory is touched, so that a port that is
-// taken leaves nothing behind. Each may be nil.
+// listeners holds the bound sockets; each may be nil. They are bound before the data directory is
+// created, so that a port conflict leaves no files.
 type listeners struct{ pulsar, pulsarTLS, admin, adminTLS net.Listener }
 
 // byKey returns the field for the listener with the given configuration key.
@@ -35,12 +35,12 @@ func listen(s *config.Loaded) (l listeners, err error) {
 func (l *listeners) close() {
 	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS} {
 		if each != nil {
-			_ = each.Close() // nobody has connected that would be told
+			_ = each.Close() // best-effort cleanup
 		}
 	}
 }
 
-// logAddresses logs where clients are awaited, and whether from elsewhere too.
+// logAddresses logs each listener's address, scope and authentication mode.
 func (l *listeners) logAddresses(log *slog.Logger, c *config.Config) {
 	for _, d := range c.Listeners() {
 		at := (*l.byKey(d.Key)).Addr()
@@ -52,7 +52,7 @@ func (l *listeners) logAddresses(log *slog.Logger, c *config.Config) {
 	}
 }
 
-// portOf is the port of a listener, 0 for none.
+// portOf returns the port of l, or 0 if l is nil.
 func portOf(l net.Listener) int {
 	if l == nil {
 		return 0
@@ -63,11 +63,10 @@ func portOf(l net.Listener) int {
 	return 0
 }
 
-// wrapTLS makes a listener speak TLS.
 func (s *server) wrapTLS(l net.Listener) net.Listener { return listener.NewTLS(l, s.inbound.TLS) }
 
-// advertised are the addresses that clients are told, "" for the one that each has dialled.
-// For those with TLS it is the same host, with the port that is listened on.
+// advertised returns the addresses for lookup responses. Empty means the address that the client
+// dialed. The TLS address has the same host and the TLS listener's port.
 func (s *server) advertised() (plain, tls string) {
 	configured := s.Listen.Advertised
 	if configured == "" {

@@ -15,7 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 )
 
-// newLogger writes in the configured format. Its level may be changed later.
+// newLogger returns a rate-limited logger in the given format.
 func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string) (string, bool)) *slog.Logger {
 	options := &slog.HandlerOptions{Level: level}
 	switch {
@@ -27,8 +27,8 @@ func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string
 	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options)))
 }
 
-// isJournalStream reports whether the system's journal reads what is written, which notes the time by
-// itself. It names the file that it has given us: systemd.exec(5).
+// isJournalStream reports whether w is connected to journald, which adds timestamps itself. See
+// JOURNAL_STREAM in systemd.exec(5).
 func isJournalStream(w io.Writer, env func(string) (string, bool)) bool {
 	name, _ := env("JOURNAL_STREAM")
 	f, ok := tty.Unescaped(w).(*os.File)
@@ -39,7 +39,7 @@ func isJournalStream(w io.Writer, env func(string) (string, bool)) bool {
 	return syscall.Fstat(int(f.Fd()), &st) == nil && name == journalStreamID(&st)
 }
 
-// journalStreamID is what the journal calls a file.
+// journalStreamID formats a file's identity as JOURNAL_STREAM does.
 func journalStreamID(st *syscall.Stat_t) string { return fmt.Sprintf("%d:%d", st.Dev, st.Ino) }
 
 func withoutTime(groups []string, a slog.Attr) slog.Attr {
@@ -49,8 +49,8 @@ func withoutTime(groups []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// journalWriter puts a line's level where the journal looks for it, so that journalctl -p finds it:
-// sd-daemon(3).
+// journalWriter replaces each line's level with a syslog priority prefix, so that journalctl -p
+// works. See sd-daemon(3).
 type journalWriter struct{ w io.Writer }
 
 func (j journalWriter) Write(line []byte) (int, error) {
@@ -62,7 +62,7 @@ func (j journalWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// logLevel knows the names that log.level admits.
+// logLevel converts a validated log.level value.
 func logLevel(name string) slog.Level {
 	return map[string]slog.Level{
 		"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn, "error": slog.LevelError,

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// limitMemory sets the runtime's limits. They are the process's, so the stop puts them
-// back.
+// limitMemory sets the Go runtime's memory limit and GC percentage. Both are process-wide, so
+// shutdown restores them.
 func (s *server) limitMemory() error {
 	limit := debug.SetMemoryLimit(s.Limits.Memory)
 	restore := func() { debug.SetMemoryLimit(limit) }
@@ -30,13 +30,15 @@ func (s *server) limitMemory() error {
 	return nil
 }
 
-// gcPercent is GOGC for a limits.memory, while the environment does not say otherwise. With little memory the heap grows by
-// half of what is alive before it is cleared, which is a third of a fast drain's work. What is given beyond 64 MiB buys speed.
+// gcPercent returns the default GOGC for a limits.memory. Small limits get 50, at which garbage
+// collection takes a third of the CPU time of a fast drain. Memory above 64 MiB raises it, trading
+// memory for speed.
 func gcPercent(memory int64) int { return min(max(2*(int(memory>>20)-64), 50), 400) }
 
-// memLimitTuner keeps the runtime's memory limit a little above what is needed. By GOGC alone a busy machine lets the heap
-// run megabytes past its goal while it is cleared, and these go back to the system slowly. A limit that was low for
-// good would have the collector run all the time when the memory is needed.
+// memLimitTuner keeps the runtime's memory limit slightly above current needs. With GOGC alone, the
+// heap overshoots its goal by megabytes on a busy machine, and that memory returns to the OS
+// slowly. A fixed low limit would make the collector run continuously when the memory is really
+// needed.
 type memLimitTuner struct {
 	maxLimit int64 // limits.memory
 
@@ -45,13 +47,15 @@ type memLimitTuner struct {
 	stopped    bool
 }
 
-// tuneInterval is how often the heap is looked at at most: that stops everything for a moment.
+// tuneInterval is the minimum time between calls to ReadMemStats, which stops the world.
 const tuneInterval = 250 * time.Millisecond
 
-// minHeadroom is how far it lies above the heap's goal at least: more than the MiB that the runtime keeps below a limit.
+// minHeadroom is the minimum distance from the heap goal to the limit. It exceeds the 1 MiB that
+// the runtime reserves below a limit.
 const minHeadroom = 3 << 19
 
-// update sets the limit, and has itself called behind the next collection: nothing runs while all is idle.
+// update sets the limit and uses a finalizer to run again after the next collection, so that an
+// idle process does no work.
 func (l *memLimitTuner) update() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -67,14 +71,15 @@ func (l *memLimitTuner) update() {
 	runtime.SetFinalizer(&struct{ *memLimitTuner }{l}, func(garbage *struct{ *memLimitTuner }) { garbage.update() })
 }
 
-// memLimitFor is an eighth above the heap's goal, with all that is not heap, and from two thirds of most to all of it. A
-// goal that the limit has lowered thus rises again from look to look.
+// memLimitFor returns the non-heap memory plus the heap goal plus an eighth, clamped to between two
+// thirds of maxLimit and maxLimit. A goal that the limit has lowered can therefore grow with each
+// update.
 func memLimitFor(m *runtime.MemStats, maxLimit int64) int64 {
 	nonHeap := m.Sys - m.HeapIdle - m.HeapAlloc
 	return min(max(int64(nonHeap+m.NextGC+max(m.NextGC/8, minHeadroom)), maxLimit/3*2), maxLimit)
 }
 
-// stop ends it. The limit is not changed any more.
+// stop prevents further changes to the limit.
 func (l *memLimitTuner) stop() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

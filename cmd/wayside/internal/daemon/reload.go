@@ -8,8 +8,8 @@ import (
 	"wayside/uplink/api"
 )
 
-// reload applies what can be changed while running and says what needs a restart. A
-// configuration with errors changes nothing.
+// reload applies the reloadable keys of cfg and reports the changed keys that need a restart. If
+// err is not nil, it is logged and nothing changes.
 func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) {
 	r := api.ReloadResult{Waiting: []string{}}
 	if err == nil {
@@ -17,7 +17,7 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 	}
 	if err != nil {
 		for _, line := range exit.Lines(err) {
-			s.log.Error("configuration not reloaded", "problem", line)
+			s.log.Error("failed to reload the configuration", "problem", line)
 		}
 		return r, err
 	}
@@ -26,12 +26,12 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 	r.From = cfg.Source()
 	s.log.Info("configuration reloaded", "from", r.From)
 	if len(r.Waiting) > 0 {
-		s.log.Warn("changed, but takes effect only after a restart", "keys", strings.Join(r.Waiting, ", "))
+		s.log.Warn("some configuration changes require a restart", "keys", strings.Join(r.Waiting, ", "))
 	}
 	return r, nil
 }
 
-// reloadUplink hands routes, rate limit and tariff over.
+// reloadUplink applies the routes, the rate limit and the data cap.
 func (s *server) reloadUplink(from *config.Config) error {
 	if s.uplink == nil {
 		return nil
@@ -39,5 +39,5 @@ func (s *server) reloadUplink(from *config.Config) error {
 	if err := s.uplink.Reload(config.UplinkRoutes(from), from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return s.uplink.SetDataCap(from.DataCap()) // checked as it was read
+	return s.uplink.SetDataCap(from.DataCap()) // validated by config.Load
 }

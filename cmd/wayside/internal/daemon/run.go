@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	// stopTimeout is for all steps of a clean stop together.
+	// stopTimeout bounds the whole graceful shutdown.
 	stopTimeout = 10 * time.Second
-	// clientsTimeout is for the clients' part of it.
+	// clientsTimeout bounds the part of it that closes client connections.
 	clientsTimeout = stopTimeout / 2
-	// abortGrace is how long they may take to notice that they were cut.
+	// abortGrace is how long the shutdown steps may take to return after an abort.
 	abortGrace = 2 * time.Second
 )
 
@@ -57,13 +57,13 @@ func Run(ctx context.Context, opts Options) error {
 	return errors.Join(err, s.shutdown(opts.Signals))
 }
 
-// waitForSignal waits for what ends the broker, and reloads meanwhile when asked to.
+// waitForSignal handles reload requests until the broker must stop.
 func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, load func() (config.Loaded, error)) error {
 	for {
 		select {
 		case sig := <-signals:
 			if sig == syscall.SIGHUP {
-				_, _ = s.reload(load()) // it has logged what is wrong
+				_, _ = s.reload(load()) // reload logs its errors
 				continue
 			}
 			s.log.Info("stopping", "signal", sig.String())
@@ -75,14 +75,14 @@ func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, lo
 			s.log.Info("stopping")
 			return nil
 		case err := <-s.listenerErrs:
-			s.log.Error("stopping, a listener failed", "err", err)
-			return exit.New(exit.Failure, "a listener failed", "the broker has stopped", err.Error())
+			s.log.Error("listener failed; stopping", "err", err)
+			return exit.New(exit.Failure, "listener failed", "the broker has stopped", err.Error())
 		}
 	}
 }
 
-// shutdown ends the broker in order. A second signal, or the deadline, cuts what has not
-// ended: nothing that was confirmed is lost by it.
+// shutdown stops the components in order. A second signal or the deadline aborts it, which loses no
+// acknowledged message.
 func (s *server) shutdown(signals <-chan os.Signal) error {
 	start := time.Now()
 	ctx, abort := context.WithTimeout(context.Background(), stopTimeout)
@@ -93,13 +93,13 @@ func (s *server) shutdown(signals <-chan os.Signal) error {
 		select {
 		case err := <-done:
 			if err != nil {
-				return exit.New(exit.Failure, "did not stop cleanly", s.dataDir.Path, err.Error())
+				return exit.New(exit.Failure, "shutdown failed", s.dataDir.Path, err.Error())
 			}
 			s.log.Info("stopped", "took", time.Since(start).Round(time.Millisecond))
 			return nil
 		case sig := <-signals:
 			if sig != syscall.SIGHUP {
-				s.log.Warn("cut short by a second signal", "signal", sig.String())
+				s.log.Warn("second signal received; aborting shutdown", "signal", sig.String())
 				abort()
 			}
 		case <-ctx.Done():
@@ -114,24 +114,24 @@ func waitAfterAbort(done <-chan error, path string) error {
 		if err == nil {
 			return nil
 		}
-		return exit.New(exit.Failure, "was cut short", path, fmt.Sprintf("%v; everything confirmed is on disk", err))
+		return exit.New(exit.Failure, "shutdown aborted", path, fmt.Sprintf("%v; all acknowledged messages are on disk", err))
 	case <-time.After(abortGrace):
-		return exit.New(exit.Failure, "was cut short", path, "the disk does not answer; everything confirmed is on disk")
+		return exit.New(exit.Failure, "shutdown aborted", path, "the disk is not responding; all acknowledged messages are on disk")
 	}
 }
 
-// rollback undoes a start that failed half way.
+// rollback stops the components of a failed start.
 func (s *server) rollback() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if err := s.stop(ctx); err != nil {
-		return exit.New(exit.Failure, "could not undo the start", s.Storage.Path, err.Error())
+		return exit.New(exit.Failure, "cannot clean up after the failed start", s.Storage.Path, err.Error())
 	}
 	return nil
 }
 
-// shutdownStack is what was started. It is stopped in reverse order, all steps under one
-// deadline; each returns when its goroutines have ended.
+// shutdownStack holds the stop functions of started components. Each returns after its goroutines
+// have exited.
 type shutdownStack struct{ steps []shutdownStep }
 
 type shutdownStep struct {
@@ -143,7 +143,7 @@ func (k *shutdownStack) push(name string, stop func(context.Context) error) {
 	k.steps = append(k.steps, shutdownStep{name, stop})
 }
 
-// stop calls every step, also behind one that failed, and once only.
+// stop calls each step once, in reverse order, and continues after errors.
 func (k *shutdownStack) stop(ctx context.Context) error {
 	var errs []error
 	for len(k.steps) > 0 {

@@ -9,16 +9,16 @@ import (
 	"time"
 )
 
-// sdNotifier is a service manager that wants to know how this process is: systemd, by the protocol of
-// sd_notify(3).
+// sdNotifier reports the process state to systemd. See sd_notify(3).
 type sdNotifier struct {
 	conn net.Conn
 	log  *slog.Logger
-	// watchdogTimeout is how long it waits for a sign of life before it kills and restarts, 0 for ever.
+	// watchdogTimeout is how long systemd waits for a keepalive before it restarts the service.
+	// Zero disables the watchdog.
 	watchdogTimeout time.Duration
 }
 
-// newSDNotifier is nil where there is none.
+// newSDNotifier returns nil if NOTIFY_SOCKET is unset or unreachable.
 func newSDNotifier(env func(string) (string, bool), log *slog.Logger) *sdNotifier {
 	name, _ := env("NOTIFY_SOCKET")
 	if name == "" {
@@ -26,7 +26,7 @@ func newSDNotifier(env func(string) (string, bool), log *slog.Logger) *sdNotifie
 	}
 	conn, err := net.Dial("unixgram", name)
 	if err != nil {
-		log.Warn("the service manager cannot be told that the broker runs", "err", err)
+		log.Warn("failed to connect to the systemd notification socket", "err", err)
 		return nil
 	}
 	v := &sdNotifier{conn: conn, log: log}
@@ -40,11 +40,11 @@ func newSDNotifier(env func(string) (string, bool), log *slog.Logger) *sdNotifie
 
 func (v *sdNotifier) notify(state string) {
 	if _, err := v.conn.Write([]byte(state)); err != nil {
-		v.log.Warn("the service manager does not listen", "state", state, "err", err)
+		v.log.Warn("failed to notify systemd", "state", state, "err", err)
 	}
 }
 
-// runWatchdog gives signs of life as long as pulse answers without an error.
+// runWatchdog sends a keepalive after each successful ping until ctx ends.
 func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error))) {
 	if v.watchdogTimeout <= 0 {
 		return
@@ -70,8 +70,8 @@ func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error)
 	}
 }
 
-// notifyReady tells the service manager, if there is one, that the broker serves, and from then on
-// that its store gets on: one that hangs is restarted.
+// notifyReady reports readiness to systemd, if present, and starts the watchdog, so that a broker
+// whose store hangs is restarted.
 func (s *server) notifyReady() error {
 	v := newSDNotifier(s.env, s.log)
 	if v == nil {
@@ -84,7 +84,7 @@ func (s *server) notifyReady() error {
 		defer close(ended)
 		v.runWatchdog(ctx, s.store.Pulse)
 	}()
-	s.push("service manager", func(context.Context) error {
+	s.push("systemd notifier", func(context.Context) error {
 		v.notify("STOPPING=1")
 		cancel()
 		<-ended

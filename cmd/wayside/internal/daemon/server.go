@@ -18,23 +18,23 @@ import (
 	"wayside/wire"
 )
 
-// server is a running broker: everything, wired together.
+// server holds the components of a running broker.
 type server struct {
 	config.Loaded
 	shutdownStack
 	log          *slog.Logger
 	level        *slog.LevelVar
 	env          func(string) (string, bool)
-	listenerErrs chan error // a front end that ended by itself
+	listenerErrs chan error // errors of front ends that stopped unexpectedly
 
-	reloads  chan chan reloadOutcome // to the goroutine that has the configuration
-	stopping chan struct{}           // closed when that takes no more of them
+	reloads  chan chan reloadOutcome // requests to the goroutine that owns the configuration
+	stopping chan struct{}           // closed when reloads is no longer read
 
 	dataDir   host.DataDir
 	listeners listeners
 	store     *boltstore.Store
 	broker    *broker.Broker
-	uplink    *uplink.Uplink // nil for none
+	uplink    *uplink.Uplink // nil if disabled
 	health    *healthMonitor
 	edgeID    string
 
@@ -42,14 +42,13 @@ type server struct {
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
-	uplinkFiles []*creds.ReloadingFile // that the uplink reads
+	uplinkFiles []*creds.ReloadingFile // the uplink's credential files
 	inbound     creds.Inbound
-	ready       bool // the start has succeeded: what it made stays
+	ready       bool // start succeeded; keep the data directory
 }
 
-// start goes from the store up to the front ends. What it has started when it fails is
-// on the stack. Ports are bound before the directory is made: a start that fails leaves
-// nothing behind.
+// start starts the components in the order that the package comment describes. After a failure,
+// those that were started are on the shutdown stack.
 func (s *server) start() error {
 	build := host.ReadBuild()
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
@@ -71,7 +70,7 @@ func (s *server) checkDataDir() (err error) {
 		return err
 	}
 	if s.dataDir.Exists && s.dataDir.InUse() {
-		return s.dataDir.InUseError(" or name another directory with --data")
+		return s.dataDir.InUseError(" or choose another directory with --data")
 	}
 	return nil
 }
@@ -122,10 +121,10 @@ func (s *server) brokerOptions() broker.Options {
 	return o
 }
 
-// batchCodec lets the core look into entries for compaction.
+// batchCodec gives topic compaction access to the messages in an entry.
 type batchCodec struct {
 	unpacker wire.BatchReader
-	limit    int // bytes that a batch may have uncompressed; what is larger is kept whole
+	limit    int // maximum uncompressed bytes; larger batches are kept whole
 }
 
 // Keys implements edge.BatchCodec.

@@ -26,7 +26,7 @@ func (s *server) openStore() error {
 		return s.openStoreError(err)
 	}
 	s.push("store", func(context.Context) error { return s.store.Close() })
-	s.dataDir.Opened, _ = os.Stat(s.dataDir.Path) // without it nothing is compared
+	s.dataDir.Opened, _ = os.Stat(s.dataDir.Path) // if this fails, a moved directory is not detected
 	s.logDataDir()
 	return nil
 }
@@ -35,11 +35,11 @@ func (s *server) storeOptions() boltstore.Options {
 	o := boltstore.DefaultOptions()
 	o.Path, o.Logger, o.DeviceID = s.dataDir.Path, s.log, host.DeviceSerial(s.dataDir.Path)
 	o.Quota, o.FileLimit = s.Storage.Quota, s.FileLimit()
-	if s.dataDir.Capacity > 0 { // reserves are parts of what there can be
+	if s.dataDir.Capacity > 0 { // the store's reserves are fractions of the limit, so it must be attainable
 		o.FileLimit = min(o.FileLimit, s.dataDir.Capacity)
 	}
 	o.CommitDelay = s.Storage.CommitDelay
-	// Acknowledged data goes by whole ledgers: quarters of what is to stay readable.
+	// Trimming deletes whole ledgers, so limit a ledger to a quarter of keep_acked.
 	o.LedgerBytes = min(o.LedgerBytes, max(min(s.Storage.KeepAcked/4, o.FileLimit/32), 1<<20))
 	o.JournalBytes = journalBytes(s.Storage.KeepAcked, o.FileLimit)
 	o.JournalSegment = s.Storage.SegmentSize / segmentAlignment * segmentAlignment
@@ -49,11 +49,11 @@ func (s *server) storeOptions() boltstore.Options {
 func (s *server) openStoreError(err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
-		return s.dataDir.InUseError(" or name another directory with --data")
+		return s.dataDir.InUseError(" or choose another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
 		return exit.New(exit.Failure, "data directory was written by another version", s.dataDir.Path, "drain it with the build that wrote it, then start with an empty directory")
 	case errors.Is(err, os.ErrPermission):
-		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error()+"; its files belong to somebody else, change their owner")
+		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error()+"; change the owner of its files to this user")
 	}
 	return exit.New(exit.Failure, "cannot open the data directory", s.dataDir.Path, err.Error())
 }
@@ -66,7 +66,7 @@ func (s *server) logDataDir() {
 	}
 }
 
-// resolveEdgeID finds the name of this device: the configured one, or the store's.
+// resolveEdgeID sets the edge ID from the configuration or the store.
 func (s *server) resolveEdgeID() error {
 	id, err := host.ResolveEdgeID(s.store, s.Edge.ID, s.store.Copied(), host.ThisMachine(), host.Hostname(s.log))
 	if err != nil {
@@ -79,16 +79,15 @@ func (s *server) resolveEdgeID() error {
 	return nil
 }
 
-// segmentAlignment is what the size of a segment is a multiple of.
+// segmentAlignment is the granularity of journal segment sizes, in bytes.
 const segmentAlignment = 4096
 
-// journalOverhead is what the journal holds beside the acknowledged data that is to stay
-// readable, so that this never has to be moved: a ledger and a segment that go as a whole,
-// what comes between two trims, and what frames take.
+// journalOverhead is the journal space needed in addition to keep_acked, so that acknowledged data
+// never has to be copied out of the journal. It covers one ledger and one segment, which are freed
+// only whole, the writes between two trims, and frame headers.
 const journalOverhead = 40 << 20
 
-// journalBytes is the size of the journal: never more than an eighth of what the files
-// may take.
+// journalBytes returns the journal size, which is at most an eighth of the file limit.
 func journalBytes(keep, limit int64) int64 {
 	return min(keep+journalOverhead, limit/8)
 }

@@ -14,8 +14,8 @@ import (
 	"wayside/uplink/api"
 )
 
-// newUplink checks everything that the uplink needs, before the broker is opened: the
-// broker asks it for the subscriptions that a new topic has from its beginning.
+// newUplink creates the uplink without starting it. It must run before openBroker, because the
+// broker asks the uplink for the initial subscriptions of new topics.
 func (s *server) newUplink() (err error) {
 	if s.Uplink.URL == "" {
 		return nil
@@ -30,17 +30,17 @@ func (s *server) newUplink() (err error) {
 		}
 	}
 	o.Auth, s.uplinkFiles = creds.UplinkAuth(&s.Config, s.log)
-	if err := s.loadFiles(s.uplinkFiles, "the uplink waits for a file, topics are served meanwhile"); err != nil {
+	if err := s.loadFiles(s.uplinkFiles, "failed to load an uplink credential file; forwarding waits until it is valid"); err != nil {
 		return err
 	}
 	o.Store = s.store
 	if s.uplink, err = uplink.New(o); err != nil {
-		return exit.New(exit.Usage, "wrong configuration", "uplink", err.Error())
+		return exit.New(exit.Usage, "invalid configuration", "uplink", err.Error())
 	}
 	return nil
 }
 
-// startUplink lets it forward. It stops before the broker does.
+// startUplink starts forwarding. The uplink stops before the broker.
 func (s *server) startUplink() error {
 	if s.uplink == nil {
 		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
@@ -74,8 +74,8 @@ func (s *server) uplinkSubscriptions() func(edge.TopicName) []string {
 	return s.uplink.InitialSubscriptions
 }
 
-// maxUplinkTopics bounds the topics of the uplink that are told by name: in the status the
-// worst of them, in the metrics all or none.
+// maxUplinkTopics bounds per-topic output. Above it, the status lists only the worst topics and the
+// metrics are summed by namespace.
 const maxUplinkTopics = 100
 
 // uplinkStatus returns the uplink section of the status.
@@ -89,8 +89,8 @@ func (s *server) uplinkStatus() *api.Status {
 	return r
 }
 
-// DescribeOrphanedRoute says of a route that is no more what to do about it.
+// DescribeOrphanedRoute describes the backlog of a removed route and how to discard it.
 func DescribeOrphanedRoute(f api.OrphanedRoute) string {
-	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s: wayside uplink routes delete %s",
+	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s; discard with: wayside uplink routes delete %s",
 		f.Name, units.Count(int(f.Messages), "message"), units.HumanBytes(f.Bytes), units.Count(f.Topics, "topic"), f.Name)
 }

@@ -15,31 +15,31 @@ import (
 	"wayside/uplink"
 )
 
-// checkFiles looks at those that prove something.
+// checkFiles checks that credential files are valid and that secrets are not world-readable.
 func (d *doctor) checkFiles(files []*creds.ReloadingFile, advice string) {
 	for _, f := range files {
 		if _, err := f.Read(); err != nil {
 			d.report(Fail, "credentials", fmt.Sprintf("%s: %v", f.Key, err), advice)
 			continue
 		}
-		d.report(OK, "credentials", f.Key+" can be used", "")
-		secret := f.Paths[len(f.Paths)-1] // a key stands behind its certificate
+		d.report(OK, "credentials", f.Key+" is valid", "")
+		secret := f.Paths[len(f.Paths)-1] // a key follows its certificate
 		public := strings.HasSuffix(f.Key, "ca_file") || f.Key == "auth.token.public_key_file" || f.Key == "auth.token.jwks_file"
 		if info, err := os.Stat(secret); err == nil && !public && info.Mode()&0o004 != 0 {
-			d.report(Warn, "credentials", secret+" can be read by everybody on this machine", "chmod o-r "+secret)
+			d.report(Warn, "credentials", secret+" is world-readable", "chmod o-r "+secret)
 		}
 	}
 }
 
-// checkInboundAuth looks at what clients are shown, and at what they are judged by.
+// checkInboundAuth checks the server certificate and the files that authenticate clients.
 func (d *doctor) checkInboundAuth(ctx context.Context) {
 	w := creds.NewInbound(&d.Config, slog.New(slog.DiscardHandler))
-	d.checkFiles(w.Files, "put it in place: clients that need it are not let in")
+	d.checkFiles(w.Files, "install a valid file; until then, clients that need it are rejected")
 	if w.JWKS != nil {
 		if _, err := w.JWKS.Fetch(ctx); err != nil {
-			d.report(Fail, "credentials", "auth.token.jwks_url: "+err.Error(), "check the URL and the link")
+			d.report(Fail, "credentials", "auth.token.jwks_url: "+err.Error(), "check the URL and the network connection")
 		} else {
-			d.report(OK, "credentials", "auth.token.jwks_url can be used", "")
+			d.report(OK, "credentials", "auth.token.jwks_url is valid", "")
 		}
 	}
 	if c := w.Certificate(); c != nil {
@@ -62,16 +62,16 @@ func (d *doctor) checkCertificateHost(c *x509.Certificate) {
 	d.report(OK, "certificate", "tls.cert_file covers "+host+", the host of listen.advertised", "")
 }
 
-// checkExpiry tells until when something is valid.
+// checkExpiry reports when a certificate or token expires.
 func (d *doctor) checkExpiry(check string, p uplink.CredentialInfo) {
 	dates := listener.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, time.Now())
 	switch until := p.NotAfter.UTC().Format(time.DateOnly); {
 	case p.NotAfter.IsZero():
-		d.report(OK, check, p.Description+" has no end", "")
+		d.report(OK, check, p.Description+" does not expire", "")
 	case dates != "":
 		d.report(Fail, check, dates, "")
 	case creds.ExpiresSoon(p):
-		d.report(Warn, check, fmt.Sprintf("%s is valid until %s, %d days from now", p.Description, until, int(time.Until(p.NotAfter).Hours()/24)), "have it renewed")
+		d.report(Warn, check, fmt.Sprintf("%s is valid until %s, %d days from now", p.Description, until, int(time.Until(p.NotAfter).Hours()/24)), "renew it")
 	default:
 		d.report(OK, check, fmt.Sprintf("%s is valid until %s", p.Description, until), "")
 	}

@@ -18,7 +18,7 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-// checkDataDir looks at where the store is, or will be.
+// checkDataDir checks the data directory, or its parent if it does not exist yet.
 func (d *doctor) checkDataDir(ctx context.Context) {
 	dir, err := d.DataDir()
 	if err != nil {
@@ -31,23 +31,23 @@ func (d *doctor) checkDataDir(ctx context.Context) {
 	}
 	d.report(OK, "data directory", fmt.Sprintf("%s on %s", dir.Path, dir.FileSystem), "")
 	for _, w := range dir.Warnings() {
-		d.report(Fail, "data directory", w, "name another with storage.path")
+		d.report(Fail, "data directory", w, "choose another directory with storage.path")
 	}
 	d.checkMount(at, &dir)
 	d.checkSpace(&dir)
 	d.checkSyncLatency(ctx, at, &dir)
 }
 
-// isUnsafeFileSystem are file systems that do not keep what a store relies on: rights, atomic renames,
-// or syncs that reach the disk.
+// isUnsafeFileSystem reports whether a file system may lack permissions, atomic renames or durable
+// fsync.
 func isUnsafeFileSystem(name string) bool {
 	return slices.Contains([]string{"vfat", "nfs", "fuse", "9p"}, name)
 }
 
-// checkMount looks at how the file system is mounted.
+// checkMount checks the file system type and the mount options.
 func (d *doctor) checkMount(at string, dir *host.DataDir) {
 	if isUnsafeFileSystem(dir.FileSystem) {
-		d.report(Warn, "file system", dir.FileSystem+" does not promise that what was synced is there after a power cut", "use ext4 or f2fs")
+		d.report(Warn, "file system", dir.FileSystem+" does not guarantee that synced data survives a power cut", "use ext4 or f2fs")
 	}
 	text, err := os.ReadFile("/proc/self/mountinfo")
 	var st unix.Stat_t
@@ -55,22 +55,22 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 		err = unix.Stat(at, &st)
 	}
 	if err != nil {
-		d.report(Note, "mount", "cannot be looked at: "+err.Error(), "")
+		d.report(Note, "mount", "cannot read the mount options: "+err.Error(), "")
 		return
 	}
 	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))))
 	switch {
 	case slices.Contains(options, "ro"):
-		d.report(Fail, "mount", "read-only", "mount it writable; if the kernel did that after an error, the card is failing")
+		d.report(Fail, "mount", "read-only", "remount it read-write; if the kernel made it read-only after an error, the device is failing")
 	case slices.Contains(options, "nobarrier") || slices.Contains(options, "barrier=0"):
-		d.report(Fail, "mount", "without barriers: a power cut loses what was confirmed", "mount it without nobarrier")
+		d.report(Fail, "mount", "write barriers are disabled: a power cut can lose acknowledged messages", "mount it without nobarrier")
 	default:
 		d.report(OK, "mount", strings.Join(options, ","), "")
 	}
 }
 
-// mountOptions finds a device in the kernel's list of mounts, whose lines read "36 35 98:0
-// /root /mountpoint rw,noatime - ext4 /dev/root rw,errors=continue".
+// mountOptions returns the options of a device from /proc/self/mountinfo, whose lines look like "36
+// 35 98:0 /root /mountpoint rw,noatime - ext4 /dev/root rw,errors=continue".
 func mountOptions(mounts, device string) []string {
 	for line := range strings.Lines(mounts) {
 		head, tail, _ := strings.Cut(line, " - ")
@@ -93,31 +93,31 @@ func directorySize(path string) (size int64) {
 	return size
 }
 
-// checkSpace sets what is free against what the store may take.
+// checkSpace compares the free space with the store's limits.
 func (d *doctor) checkSpace(dir *host.DataDir) {
 	limit := d.FileLimit()
 	taken := directorySize(dir.Path)
-	text := fmt.Sprintf("%s free of %s; the store has %s and may take %s", units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(taken), units.HumanBytes(limit))
+	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s", units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(taken), units.HumanBytes(limit))
 	switch {
 	case dir.Free+taken < d.Storage.Quota:
-		d.report(Warn, "space", text, "lower storage.quota to what is there, or make room: publishers wait when the disk is full")
+		d.report(Warn, "space", text, "lower storage.quota or free some space; producers block when the disk is full")
 	case dir.Free+taken < limit:
-		d.report(Note, "space", text, "set storage.file_limit to what is there")
+		d.report(Note, "space", text, "set storage.file_limit to the available space")
 	default:
 		d.report(OK, "space", text, "")
 	}
 }
 
-// Bounds of what a sync takes.
+// Parameters of the fsync probe.
 const (
-	slowSync         = 100 * time.Millisecond // slower is no pleasure
-	minPlausibleSync = 15 * time.Microsecond  // faster is none: nothing of flash or disk is
+	slowSync         = 100 * time.Millisecond // slower syncs are reported
+	minPlausibleSync = 15 * time.Microsecond  // no real device is faster
 	probeSyncs       = 64
 	probePageSize    = 4096
 )
 
-// checkSyncLatency writes as the journal does: over a file that was written through, each page
-// synced; and as an appending log would, for the difference.
+// checkSyncLatency measures fsync when overwriting a preallocated file, as the journal does, and
+// compares it with appending.
 func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.DataDir) {
 	overwrite, err := measureSyncs(ctx, at, true)
 	var appends []time.Duration
@@ -125,27 +125,27 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 		appends, err = measureSyncs(ctx, at, false)
 	}
 	if err != nil {
-		d.report(Fail, "sync", "a file cannot be written and synced in "+at+": "+exit.NetCause(err).Error(), "see whether the disk is full or failing")
+		d.report(Fail, "sync", "cannot write and sync a file in "+at+": "+exit.NetCause(err).Error(), "check whether the disk is full or failing")
 		return
 	}
 	median, worst := overwrite[len(overwrite)/2], overwrite[len(overwrite)-1]
-	text := fmt.Sprintf("a page in %v, %v at worst", median.Round(time.Microsecond), worst.Round(time.Microsecond))
+	text := fmt.Sprintf("fsync latency: median %v, max %v", median.Round(time.Microsecond), worst.Round(time.Microsecond))
 	switch {
 	case median < minPlausibleSync && !dir.Volatile:
-		d.report(Warn, "sync", text+": no disk is so fast, what is confirmed may not be on it", "see whether the device or its virtual machine honours flushes")
+		d.report(Warn, "sync", text+"; implausibly fast, so acknowledged messages may not be durable", "check that the device or hypervisor honors cache flushes")
 	case worst > slowSync:
-		d.report(Warn, "sync", text, "publishers wait as long; a better card helps, or storage.commit_delay for its life")
+		d.report(Warn, "sync", text, "this adds to publish latency; use faster storage, or set storage.commit_delay to reduce wear")
 	default:
 		d.report(OK, "sync", text, "")
 	}
 	if appended := appends[len(appends)/2]; median*11/10 < appended {
-		d.report(OK, "recycling", fmt.Sprintf("pays here: a new page at a file's end takes %v", appended.Round(time.Microsecond)), "")
+		d.report(OK, "recycling", fmt.Sprintf("reusing journal segments is faster than appending, which takes %v", appended.Round(time.Microsecond)), "")
 	} else {
-		d.report(Note, "recycling", fmt.Sprintf("does not pay here: a new page at a file's end takes %v; all works the same", appended.Round(time.Microsecond)), "")
+		d.report(Note, "recycling", fmt.Sprintf("reusing journal segments is no faster than appending, which takes %v; no action needed", appended.Round(time.Microsecond)), "")
 	}
 }
 
-// measureSyncs measures syncs, the shortest first.
+// measureSyncs returns the latencies of one-page synced writes in ascending order.
 func measureSyncs(ctx context.Context, at string, overwrite bool) (latencies []time.Duration, err error) {
 	f, err := os.CreateTemp(at, ".wayside-doctor-")
 	if err != nil {

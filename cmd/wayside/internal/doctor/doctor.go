@@ -8,22 +8,22 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// Severity is how bad a finding is.
+// Severity classifies a finding.
 type Severity string
 
 const (
 	OK   Severity = "ok"
-	Note Severity = "note" // worth knowing
-	Warn Severity = "warn" // will do harm some day
-	Fail Severity = "BAD"  // does harm
+	Note Severity = "note" // informational
+	Warn Severity = "warn" // likely to cause a problem later
+	Fail Severity = "BAD"  // causes a problem now
 )
 
-// Finding is what doctor sees of one thing.
+// Finding is the result of one check.
 type Finding struct {
 	Severity Severity
 	Check    string
 	Message  string
-	Advice   string // what to do, "" for nothing
+	Advice   string // may be empty
 }
 
 // Options configures a run of the checks.

@@ -17,16 +17,16 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-// checkLimits are the machine's and the process's own.
+// checkLimits checks the open file limit and the available memory.
 func (d *doctor) checkLimits(context.Context) {
-	const spare = 100 // files of the store, listeners, the uplink's connections
+	const spare = 100 // for the store, the listeners and the uplink
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
 		if need := uint64(d.Limits.Connections) + spare; files.Cur < need {
-			d.report(Fail, "open files", fmt.Sprintf("%d may be open, %d clients and the store want %d", files.Cur, d.Limits.Connections, need),
+			d.report(Fail, "open files", fmt.Sprintf("the limit is %d, but %d clients and the store need %d", files.Cur, d.Limits.Connections, need),
 				"raise LimitNOFILE of the service, or lower limits.connections")
 		} else {
-			d.report(OK, "open files", fmt.Sprintf("%d may be open", files.Cur), "")
+			d.report(OK, "open files", fmt.Sprintf("the limit is %d", files.Cur), "")
 		}
 	}
 	free := memoryAvailable()
@@ -34,13 +34,13 @@ func (d *doctor) checkLimits(context.Context) {
 		return
 	}
 	if free < d.Limits.Memory {
-		d.report(Warn, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory)), "lower limits.memory, or stop something else")
+		d.report(Warn, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory)), "lower limits.memory, or free some memory")
 		return
 	}
 	d.report(OK, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory)), "")
 }
 
-// memoryAvailable is what the kernel would give to programs, 0 if it does not tell.
+// memoryAvailable returns the kernel's MemAvailable, or 0 if it is unknown.
 func memoryAvailable() (bytes int64) {
 	text, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
@@ -57,9 +57,9 @@ func (d *doctor) checkClock(context.Context) {
 	timestamp := now.UTC().Format(time.RFC3339)
 	switch {
 	case now.Before(host.EarliestTime()):
-		d.report(Fail, "clock", timestamp+" has passed long ago: no certificate of the cloud is valid then, and messages get wrong stamps", "set it, or have a time service set it")
+		d.report(Fail, "clock", timestamp+" is in the past: TLS certificates will be rejected and messages will get wrong timestamps", "set the clock or enable NTP")
 	case !host.ClockSynchronized():
-		d.report(Note, "clock", timestamp+", kept right by nobody that the kernel knows of", "run a time service where there is a network (systemd-timesyncd, chrony)")
+		d.report(Note, "clock", timestamp+", not synchronized", "enable NTP if a network is available (systemd-timesyncd, chrony)")
 	default:
 		d.report(OK, "clock", timestamp+", synchronized", "")
 	}
@@ -70,9 +70,9 @@ func (d *doctor) checkPorts(context.Context) {
 		state, reach := " is free, ", ""
 		if l, err := host.Listen(p.Address, p.Key, p.Flag); err == nil {
 			reach = host.Scope(l.Addr())
-			_ = l.Close() // nobody has connected that would be told
+			_ = l.Close() // only a probe
 		} else if at, bad := net.ResolveTCPAddr("tcp", p.Address); bad == nil && d.brokerRuns() {
-			state, reach = " is in use, as is the data directory: a broker runs; ", host.Scope(at)
+			state, reach = " is in use by the running broker, ", host.Scope(at)
 		} else {
 			d.report(Fail, p.Key, err.Error(), "")
 			continue
@@ -85,26 +85,26 @@ func (d *doctor) checkPorts(context.Context) {
 	}
 }
 
-// checkAdvertised looks where clients are sent.
+// checkAdvertised checks that listen.advertised resolves to this machine.
 func (d *doctor) checkAdvertised(ctx context.Context) {
-	const key, advice = "advertised", "correct listen.advertised, or leave it empty: then clients stay on the address that they dialled"
+	const key, advice = "advertised", "correct listen.advertised, or leave it empty so that clients keep the address they dialed"
 	if d.Listen.Advertised == "" {
 		return
 	}
 	hostName := config.AdvertisedHost(d.Listen.Advertised)
 	found, err := net.DefaultResolver.LookupHost(ctx, hostName)
 	if err != nil {
-		d.report(Fail, key, fmt.Sprintf("clients are sent to %s, which cannot be resolved here: %v", hostName, exit.NetCause(err)), advice)
+		d.report(Fail, key, fmt.Sprintf("clients are directed to %s, which does not resolve on this machine: %v", hostName, exit.NetCause(err)), advice)
 		return
 	}
 	for _, address := range found {
 		if l, err := net.Listen("tcp", net.JoinHostPort(address, "0")); err == nil {
-			d.report(OK, key, "clients are sent to "+hostName+", which is here: "+host.Scope(l.Addr()), "")
-			_ = l.Close() // nobody has connected that would be told
+			d.report(OK, key, "clients are directed to "+hostName+", which is a local address: "+host.Scope(l.Addr()), "")
+			_ = l.Close() // only a probe
 			return
 		}
 	}
-	d.report(Warn, key, "clients are sent to "+hostName+", which is not this machine: that is right only if it forwards to here", advice)
+	d.report(Warn, key, "clients are directed to "+hostName+", which is not a local address; this works only if it forwards to this machine", advice)
 }
 
 // brokerRuns reports whether a broker has the data directory open.

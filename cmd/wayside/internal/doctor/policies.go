@@ -185,7 +185,7 @@ func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
 	status, raw, err := adminclient.New(d.CloudAdmin, d.CloudCredentials).Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
 	switch {
 	case err != nil:
-		return errors.New(strings.NewReplacer("--admin", "--cloud-admin", "; is it running, and is this its listen.admin?", "").Replace(err.Error()))
+		return errors.New(strings.NewReplacer("--admin", "--cloud-admin", "; check that it is running and that the address matches listen.admin", "").Replace(err.Error()))
 	case status == http.StatusNotFound:
 		return fmt.Errorf("%s: %w", path, errNotFound)
 	case status != http.StatusOK && status != http.StatusNoContent:

@@ -28,7 +28,7 @@ const maxVerifiedStore = 512 << 20
 // broker for its health.
 func (d *doctor) checkStore(ctx context.Context) {
 	dir, err := host.InspectDataDir(d.Storage.Path)
-	if err != nil || !dir.Exists { // reported by directory
+	if err != nil || !dir.Exists { // reported by checkDataDir
 		return
 	}
 	i, err := fsck.Inspect(dir.Path)

@@ -16,7 +16,7 @@ import (
 	"wayside/uplink"
 )
 
-// checkUplink tries the way that the uplink will go, step by step.
+// checkUplink checks credentials, DNS, TCP and the Pulsar handshake in turn.
 func (d *doctor) checkUplink(ctx context.Context) {
 	if d.Uplink.URL == "" {
 		d.report(OK, "uplink", "off", "")
@@ -38,40 +38,41 @@ func (d *doctor) checkUplink(ctx context.Context) {
 	if reached {
 		d.checkConnection(ctx, auth)
 	} else if len(hosts) > 1 {
-		d.report(Fail, "uplink", "no host of uplink.url answers", "check names, ports, firewall and link")
+		d.report(Fail, "uplink", "no host in uplink.url is reachable", "check the host names, ports, firewall and network connection")
 	}
 }
 
-// checkHost resolves and dials one host:port of the cloud, and reports a failure with the given grade.
+// checkHost resolves and dials one host:port of the cloud, and reports a failure with the given
+// severity.
 func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severity) bool {
 	name, _, _ := net.SplitHostPort(hostName) // uplink.Hosts has validated it
 	start := time.Now()
 	addresses, err := net.DefaultResolver.LookupHost(ctx, name)
 	if err != nil {
-		d.report(failure, "name", fmt.Sprintf("%s cannot be resolved: %v", name, exit.NetCause(err)), "check the name in uplink.url, the link and /etc/resolv.conf")
+		d.report(failure, "name", fmt.Sprintf("%s cannot be resolved: %v", name, exit.NetCause(err)), "check the host name in uplink.url, the network connection and /etc/resolv.conf")
 		return false
 	}
-	d.report(OK, "name", fmt.Sprintf("%s is %s, found in %v", name, strings.Join(addresses, ", "), time.Since(start).Round(time.Millisecond)), "")
+	d.report(OK, "name", fmt.Sprintf("%s resolved to %s in %v", name, strings.Join(addresses, ", "), time.Since(start).Round(time.Millisecond)), "")
 	start = time.Now()
 	if err := host.DialAny(ctx, hostName); err != nil {
-		d.report(failure, "uplink", fmt.Sprintf("%s does not answer: %v", hostName, exit.NetCause(err)), "check port, firewall and link")
+		d.report(failure, "uplink", fmt.Sprintf("%s is not reachable: %v", hostName, exit.NetCause(err)), "check the port, firewall and network connection")
 		return false
 	}
-	d.report(OK, "uplink", fmt.Sprintf("%s answers in %v", hostName, time.Since(start).Round(time.Millisecond)), "")
+	d.report(OK, "uplink", fmt.Sprintf("connected to %s in %v", hostName, time.Since(start).Round(time.Millisecond)), "")
 	return true
 }
 
-// checkUplinkCredentials looks at what proves who we are, before anything is dialled.
+// checkUplinkCredentials checks the uplink's credential files without connecting.
 func (d *doctor) checkUplinkCredentials() uplink.Auth {
 	auth, files := creds.UplinkAuth(&d.Config, slog.New(slog.DiscardHandler))
-	d.checkFiles(files, "put it in place: without it the uplink sends nothing")
+	d.checkFiles(files, "install a valid file; until then, nothing is forwarded")
 	if strings.HasPrefix(d.Uplink.URL, "pulsar://") && (auth.Token != nil || auth.Basic != nil || auth.OAuth2 != nil) {
-		d.report(Warn, "credentials", "go to "+d.Uplink.URL+" for everybody on the way to read", "use pulsar+ssl://")
+		d.report(Warn, "credentials", "sent to "+d.Uplink.URL+" without encryption", "use pulsar+ssl://")
 	}
 	return auth
 }
 
-// checkConnection goes all the way: TLS, who we are, and a question about a topic.
+// checkConnection checks TLS, authentication and a topic lookup.
 func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	o := config.UplinkOptions(&d.Config, cmp.Or(d.Edge.ID, "doctor"))
 	o.Auth = auth
@@ -79,19 +80,19 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	if seen.Subject != "" {
 		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "the cloud's certificate for " + seen.Subject, NotAfter: seen.Expires})
 	}
-	if seen.Credentials.Description != "" && auth.OAuth2 == nil { // whose tokens renew themselves
+	if seen.Credentials.Description != "" && auth.OAuth2 == nil { // OAuth2 tokens are renewed automatically
 		d.checkExpiry("credentials", seen.Credentials)
 	}
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"
 		if seen.Topic != "" {
-			advice = "in the cloud its namespace has to exist, and this role has to have the right to produce there; or correct the route's to"
+			advice = "create the namespace in the cloud and grant this role the produce permission, or correct the route's to"
 		}
 		if time.Now().Before(host.EarliestTime()) {
-			advice = "set the clock first: by it no certificate is valid"
+			advice = "set the clock first; certificates cannot be verified with the current time"
 		}
 		d.report(Fail, "uplink", err.Error(), advice)
 		return
 	}
-	d.report(OK, "uplink", "the cloud lets us in, and knows "+seen.Topic, "")
+	d.report(OK, "uplink", "the cloud accepted the connection and a lookup of "+seen.Topic, "")
 }

@@ -2,7 +2,7 @@
 //
 // A user-facing failure is an [Error]. Each of its lines has the form "summary: subject: advice":
 //
-//	wayside: port is taken: :6650: another program listens there, stop it or set listen.pulsar
+//	wayside: invalid usage: --from first: expected earliest or latest
 //
 // Commands return such errors, possibly combined with [errors.Join]. [Print] writes them and
 // returns the exit code of the first.

@@ -15,16 +15,16 @@ import (
 // Exit codes of every command.
 const (
 	OK          = 0
-	Failure     = 1 // status: degraded
-	Usage       = 2 // wrong usage or configuration
-	Unreachable = 3 // no broker answers
-	InUse       = 4 // another process has the data directory
+	Failure     = 1 // for status: the broker is degraded
+	Usage       = 2 // invalid usage or configuration
+	Unreachable = 3 // the broker cannot be reached
+	InUse       = 4 // another process has locked the data directory
 )
 
-// Error is an error for people, with the exit code that it means.
+// Error is a user-facing error with an exit code.
 type Error struct {
 	Code  int
-	Lines []string // each "what happened: to which thing: what to do"
+	Lines []string // each "summary: subject: advice"
 	Cause error    // for errors.Is, may be nil
 }
 
@@ -32,20 +32,20 @@ func (e *Error) Error() string { return e.Lines[0] }
 
 func (e *Error) Unwrap() error { return e.Cause }
 
-// New is a fault of one line.
+// New returns an Error with one line.
 func New(code int, summary, subject, advice string) *Error {
 	return &Error{Code: code, Lines: []string{fmt.Sprintf("%s: %s: %s", summary, subject, advice)}}
 }
 
-// Print writes an error to people and returns the exit code it stands for, the first one
-// of several. Errors that are no fault come from the command line's parser.
+// Print writes err to w and returns the exit code of the first *Error in it. If there is none, err
+// comes from the command-line parser and is reported as invalid usage.
 func Print(w io.Writer, err error) int {
 	if err == nil {
 		return OK
 	}
 	errs := errorsIn(err)
 	if len(errs) == 0 {
-		errs = []*Error{New(Usage, "wrong usage", err.Error(), "see wayside --help")}
+		errs = []*Error{New(Usage, "invalid usage", err.Error(), "see wayside --help")}
 	}
 	for _, e := range errs {
 		for _, line := range e.Lines {
@@ -55,7 +55,7 @@ func Print(w io.Writer, err error) int {
 	return errs[0].Code
 }
 
-// errorsIn takes joined errors apart.
+// errorsIn returns the *Error values in a possibly joined error.
 func errorsIn(err error) []*Error {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		var all []*Error
@@ -71,13 +71,12 @@ func errorsIn(err error) []*Error {
 	return nil
 }
 
-// OSReason cuts an error of the operating system down to what it says, without the
-// call and the path, which the message has already.
+// OSReason returns the text of an operating system error without the operation and the path.
 func OSReason(err error) string {
 	var errno syscall.Errno
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return "there is no such file"
+		return "no such file or directory"
 	case errors.As(err, &errno):
 		return errno.Error()
 	}
@@ -88,7 +87,7 @@ func OSReason(err error) string {
 	return err.Error()
 }
 
-// NetCause is what a network error says without its wrapping of addresses.
+// NetCause unwraps a *net.OpError, dropping the operation and addresses.
 func NetCause(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Err != nil {
@@ -97,6 +96,7 @@ func NetCause(err error) error {
 	return err
 }
 
+// returns the lines of an *Error, or the text of any other error.
 func Lines(err error) []string {
 	var e *Error
 	if errors.As(err, &e) {

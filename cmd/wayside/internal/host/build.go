@@ -6,12 +6,12 @@ import (
 	"runtime/debug"
 )
 
-// Build is what the binary knows of its own making.
+// Build describes the running binary.
 type Build struct {
 	Version   string
 	Commit    string
 	modified  bool
-	GoVersion string // Go's version
+	GoVersion string
 	Platform  string
 }
 
@@ -42,7 +42,7 @@ func ReadBuild() Build {
 func (b Build) String() string {
 	commit := b.Commit
 	if b.modified {
-		commit += " with changes"
+		commit += " (modified)"
 	}
 	return fmt.Sprintf("wayside %s, commit %s, %s, %s", b.Version, commit, b.GoVersion, b.Platform)
 }

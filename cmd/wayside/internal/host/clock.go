@@ -6,10 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// EarliestTime had passed when this program was written.
+// EarliestTime returns a time before this program was written. A clock that shows an earlier time
+// is wrong.
 func EarliestTime() time.Time { return time.Date(2026, time.November, 1, 0, 0, 0, 0, time.UTC) }
 
-// SinceBoot is the time since the machine's start, sleep included.
+// SinceBoot returns the time since boot, including suspend, or 0 if it is unknown.
 func SinceBoot() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
@@ -18,8 +19,8 @@ func SinceBoot() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// ClockSynchronized reports whether the kernel holds the clock for right, which is so after a
-// time service has told it.
+// ClockSynchronized reports whether the kernel considers the clock synchronized, for example by
+// NTP.
 func ClockSynchronized() bool {
 	var x unix.Timex
 	state, err := unix.Adjtimex(&x)

@@ -20,18 +20,18 @@ import (
 	"wayside/edge"
 )
 
-// DataDir is a directory that was found usable. Nothing in it has been touched.
+// DataDir describes a data directory, which need not exist yet.
 type DataDir struct {
 	Path         string // absolute
 	Exists       bool
 	FileSystem   string
-	Free         int64       // bytes that this process may use
+	Free         int64       // bytes available to this process
 	Capacity     int64       // bytes of the whole file system
-	Volatile     bool        // gone after a reboot
-	foreignOwner string      // its owner, if that is somebody else
-	unmounted    string      // a place above it that lacks its volume, "" for none
-	Opened       fs.FileInfo // what the store was opened in, nil before that
-	CloneWarning string      // what to do about it as a copy, "" for nothing
+	Volatile     bool        // contents are lost on reboot
+	foreignOwner string      // owner's user ID, if it is not this process's
+	unmounted    string      // mount point at or above Path that is in fstab but not mounted
+	Opened       fs.FileInfo // the directory when the store was opened; nil before that
+	CloneWarning string      // set if the directory is a copy from another machine
 }
 
 // UserDataDir returns the data directory of an ordinary user who cannot use the system-wide one,
@@ -51,8 +51,7 @@ func UserDataDir(system string, uid int, env func(string) (string, bool)) string
 	return ""
 }
 
-// InspectDataDir finds out whether the directory can be used, or made, without
-// touching anything.
+// InspectDataDir checks that the directory can be used or created. It modifies nothing.
 func InspectDataDir(path string) (DataDir, error) {
 	full, err := filepath.Abs(path)
 	if err != nil {
@@ -66,7 +65,7 @@ func InspectDataDir(path string) (DataDir, error) {
 	case err != nil:
 		return d, exit.New(exit.Failure, "cannot use the data directory", full, exit.OSReason(err))
 	case !info.IsDir():
-		return d, exit.New(exit.Failure, "data directory is a file", full, "name a directory with --data or storage.path")
+		return d, exit.New(exit.Failure, "data directory is a file", full, "specify a directory with --data or storage.path")
 	}
 	d.Exists = true
 	if err := unix.Access(full, unix.R_OK|unix.W_OK|unix.X_OK); err != nil {
@@ -76,35 +75,35 @@ func InspectDataDir(path string) (DataDir, error) {
 	return d, d.StatFileSystem(full)
 }
 
-// inspectParent is for a directory that does not exist yet.
+// inspectParent checks that the directory can be created.
 func (d *DataDir) inspectParent() error {
 	parent := filepath.Dir(d.Path)
 	info, err := os.Stat(parent)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return exit.New(exit.Failure, "parent of the data directory is missing", parent, "make it, or mount what belongs there")
+		return exit.New(exit.Failure, "parent of the data directory is missing", parent, "create it, or mount the missing volume")
 	case err != nil:
 		return exit.New(exit.Failure, "cannot use the data directory", d.Path, exit.OSReason(err))
 	case !info.IsDir():
-		return exit.New(exit.Failure, "parent of the data directory is a file", parent, "name another directory with --data or storage.path")
+		return exit.New(exit.Failure, "parent of the data directory is a file", parent, "choose another directory with --data or storage.path")
 	}
 	if err := unix.Access(parent, unix.W_OK|unix.X_OK); err != nil {
-		return exit.New(exit.Failure, "cannot make the data directory", d.Path, permissionAdvice(err, parent, info, "create "+d.Path+" as root and give it to this user"))
+		return exit.New(exit.Failure, "cannot create the data directory", d.Path, permissionAdvice(err, parent, info, "create "+d.Path+" as root and chown it to this user"))
 	}
 	return d.StatFileSystem(parent)
 }
 
-// permissionAdvice says what to do about a refusal of the file system at a directory. advice applies if
-// another user owns it.
+// permissionAdvice explains how to fix denied access to directory. advice applies if another user
+// owns it.
 func permissionAdvice(err error, directory string, info fs.FileInfo, advice string) string {
 	if errors.Is(err, syscall.EROFS) {
-		return "the file system is mounted read-only, mount it writable"
+		return "the file system is read-only; remount it read-write"
 	}
 	owner, what := ownerOf(info), advice
 	if owner == os.Geteuid() {
 		what = "change its mode"
 	}
-	return fmt.Sprintf("%s belongs to user %d with mode %v, wayside runs as user %d: %s, or name another directory with --data",
+	return fmt.Sprintf("%s is owned by user %d with mode %v, but wayside runs as user %d; %s, or choose another directory with --data",
 		directory, owner, info.Mode().Perm(), os.Geteuid(), what)
 }
 
@@ -115,8 +114,8 @@ func ownerOf(info fs.FileInfo) int {
 	return -1
 }
 
-// foreignOwner is the user to whom the directory belongs if that is not ours: root may
-// write there, but the files it makes shut the owner out.
+// foreignOwner returns the owner's user ID if it is not this process's, and otherwise "". Root can
+// write to such a directory, but the owner cannot use the files that root creates.
 func foreignOwner(info fs.FileInfo) string {
 	if owner := ownerOf(info); owner >= 0 && owner != os.Geteuid() {
 		return strconv.Itoa(owner)
@@ -124,6 +123,7 @@ func foreignOwner(info fs.FileInfo) string {
 	return ""
 }
 
+// updates the file system's name, free space and capacity from the path at.
 func (d *DataDir) StatFileSystem(at string) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(at, &st); err != nil {
@@ -135,8 +135,8 @@ func (d *DataDir) StatFileSystem(at string) error {
 	return nil
 }
 
-// fileSystemName knows those that edge devices have; volatile ones lose everything
-// with the power.
+// fileSystemName names the file systems that are common on edge devices. A volatile one loses its
+// contents on reboot.
 func fileSystemName(magic int64) (name string, volatile bool) {
 	names := map[int64]string{
 		unix.EXT4_SUPER_MAGIC: "ext4", unix.BTRFS_SUPER_MAGIC: "btrfs", unix.XFS_SUPER_MAGIC: "xfs", unix.F2FS_SUPER_MAGIC: "f2fs",
@@ -154,7 +154,7 @@ func fileSystemName(magic int64) (name string, volatile bool) {
 	return fmt.Sprintf("file system 0x%x", magic), false
 }
 
-// Warnings are what may lose data later, though everything works now.
+// Warnings returns the messages of Problems. The result is never nil.
 func (d *DataDir) Warnings() []string {
 	list := []string{}
 	for _, p := range d.Problems() {
@@ -168,16 +168,16 @@ func (d *DataDir) Warnings() []string {
 func (d *DataDir) Problems() (l edge.Problems) {
 	const risk, misplaced = "data_dir_risk", "data_dir_misplaced"
 	if d.Volatile {
-		l.Add(risk, edge.SeverityInfo, "data directory is on %s: everything in it is lost at the next restart of the machine", d.FileSystem)
+		l.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents will be lost on reboot", d.FileSystem)
 	}
 	if d.unmounted != "" {
-		l.Add(misplaced, edge.SeverityWarning, "data directory is not on the volume that /etc/fstab has for %s: mount that, and start again", d.unmounted)
+		l.Add(misplaced, edge.SeverityWarning, "data directory is not on its volume: %s is in /etc/fstab but not mounted; mount it and restart the broker", d.unmounted)
 	}
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
-		l.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted: the next start will not find what is written now; put it back")
+		l.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
 	}
 	if d.foreignOwner != "" {
-		l.Add(risk, edge.SeverityInfo, "data directory belongs to user %s, who will not be able to use the files made now", d.foreignOwner)
+		l.Add(risk, edge.SeverityInfo, "data directory is owned by user %s, who will not be able to use newly created files", d.foreignOwner)
 	}
 	if d.CloneWarning != "" {
 		l.Add(risk, edge.SeverityInfo, "%s", d.CloneWarning)
@@ -185,20 +185,20 @@ func (d *DataDir) Problems() (l edge.Problems) {
 	return l
 }
 
-// Create creates the directory if need be. undo removes what it made, with all that has
-// come into it: it is for a start that fails before anybody could publish.
+// Create creates the directory if it does not exist. undo removes a newly created directory with
+// its contents, so it must be called only before any client could publish.
 func (d *DataDir) Create() (undo func() error, err error) {
 	if d.Exists {
 		return func() error { return nil }, nil
 	}
 	if err := os.Mkdir(d.Path, 0o750); err != nil {
-		return nil, exit.New(exit.Failure, "cannot make the data directory", d.Path, exit.OSReason(err))
+		return nil, exit.New(exit.Failure, "cannot create the data directory", d.Path, exit.OSReason(err))
 	}
 	return func() error { return os.RemoveAll(d.Path) }, nil
 }
 
-// InUse reports whether another process has the store open: it holds a lock on one of
-// the files. Asking takes a shared lock for a moment and leaves nothing behind.
+// InUse reports whether another process holds an exclusive lock on a file in the directory. It
+// briefly takes a shared lock on each file.
 func (d *DataDir) InUse() bool {
 	entries, err := os.ReadDir(d.Path)
 	if err != nil {
@@ -221,15 +221,15 @@ func locked(name string) bool {
 // InUseError returns the error for a directory that another process has open. alternative
 // continues the advice "stop it" and may be empty.
 func (d *DataDir) InUseError(alternative string) error {
-	who := "another process has it"
+	who := "locked by another process"
 	if pid := d.lockHolder(); pid != "" && pid != "0" {
-		who = "process " + pid + " has it"
+		who = "locked by process " + pid
 	}
-	return exit.New(exit.InUse, "data directory is in use", d.Path, who+", stop it"+alternative)
+	return exit.New(exit.InUse, "data directory is in use", d.Path, who+"; stop it"+alternative)
 }
 
-// lockHolder returns the process that has a lock on a file of the directory, "" when
-// nobody has. Processes of other namespaces show as 0.
+// lockHolder returns the ID of the process that has locked a file in the directory, or "". A
+// process in another PID namespace appears as 0.
 func (d *DataDir) lockHolder() string {
 	entries, err := os.ReadDir(d.Path)
 	if err != nil {
@@ -251,8 +251,8 @@ func (d *DataDir) lockHolder() string {
 	return ""
 }
 
-// lockOwner looks a file up in the kernel's list, whose lines read
-// "1: FLOCK  ADVISORY  WRITE 1234 08:01:5678 0 EOF": process, device and inode.
+// lockOwner returns the process ID for a file from /proc/locks, whose lines look like "1: FLOCK
+// ADVISORY WRITE 1234 08:01:5678 0 EOF" (process ID, then device and inode).
 func lockOwner(locks string, info fs.FileInfo) string {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
@@ -269,8 +269,8 @@ func lockOwner(locks string, info fs.FileInfo) string {
 	return ""
 }
 
-// UnusedDataDir finds a directory that nobody has open. running says what serves where a broker
-// has.
+// UnusedDataDir checks that path is a directory that no process has locked. alternative is passed
+// to InUseError.
 func UnusedDataDir(path, alternative string) (DataDir, error) {
 	d := DataDir{Path: path}
 	info, err := os.Stat(path)
@@ -278,31 +278,31 @@ func UnusedDataDir(path, alternative string) (DataDir, error) {
 	case err != nil:
 		return d, exit.New(exit.Failure, "cannot read the data directory", path, exit.OSReason(err))
 	case !info.IsDir():
-		return d, exit.New(exit.Failure, "data directory is a file", path, "name a directory")
+		return d, exit.New(exit.Failure, "data directory is a file", path, "specify a directory")
 	case d.InUse():
 		return d, d.InUseError(alternative)
 	}
 	return d, nil
 }
 
-// StoreError says for people why a store's directory was not worked on.
+// StoreError converts an error of an offline store operation to an *exit.Error with advice.
 func (d *DataDir) StoreError(what string, err error) error {
 	code, advice := exit.Failure, err.Error()
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
 		return d.InUseError("")
 	case errors.Is(err, fsck.ErrNoStore):
-		what, advice = "no data directory of a Wayside", "name the one that storage.path or --data has"
+		what, advice = "not a Wayside data directory", "specify the directory given by storage.path or --data"
 	case errors.Is(err, boltstore.ErrFormat):
 		what, advice = "data directory was written by another version", "drain it with the build that wrote it, then start with an empty directory"
 	case errors.Is(err, os.ErrPermission):
-		advice += "; its files belong to somebody else, do this as that user"
+		advice += "; run this command as the owner of its files"
 	case errors.Is(err, fsck.ErrNeedsRepair):
 		advice += "; run wayside store repair first"
 	case errors.Is(err, edge.ErrStoreFull):
-		advice += "; make room on its disk and run this again, nothing is lost"
+		advice += "; free some disk space and try again, no data was lost"
 	case errors.Is(err, context.Canceled):
-		advice = "stopped by a signal, nothing is lost"
+		advice = "interrupted by a signal; no data was lost"
 	}
 	f := exit.New(code, what, d.Path, advice)
 	f.Cause = err

@@ -12,57 +12,58 @@ import (
 	"wayside/edge"
 )
 
-// edgeIDKey is where the store keeps the edge id that was made at its first start.
+// edgeIDKey is the store key of the generated edge ID.
 const edgeIDKey = "cmd/edge-id"
 
-// maxHostnameLen keeps a long machine name from filling producer names, in bytes.
+// maxHostnameLen bounds the host name part of a generated ID, in bytes, to keep producer names
+// short.
 const maxHostnameLen = 48
 
-// machineKey is where the store keeps on which machine it was started last.
+// machineKey is the store key of the machine on which the store was last opened.
 const machineKey = "cmd/machine"
 
-// EdgeID is the name of this device, with what is to be said about it.
+// EdgeID is the name of this device, with an optional warning for the operator.
 type EdgeID struct{ Name, Warning string }
 
-// ResolveEdgeID returns the configured id, or the one that the store has kept since its first start.
-// In a new store it puts one: the machine's name, and random digits because a flashed fleet
-// shares its machine name. So it does in a copy that is started on another machine, for the
-// original may run on. A card that was put into another machine is no copy.
+// ResolveEdgeID returns the configured ID, or else the stored one. For a new store it generates and
+// saves an ID from the host name and random digits, because devices flashed from one image share a
+// host name. It also generates one if the store is a copy and the machine differs, because the
+// original may still be running. A storage card that was moved to another machine is not a copy.
 func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machine, name string) (EdgeID, error) {
 	stored, err := LoadValue(values, edgeIDKey)
 	if err != nil {
-		return EdgeID{}, fmt.Errorf("read the edge id: %w", err)
+		return EdgeID{}, fmt.Errorf("read edge ID: %w", err)
 	}
 	previous, err := LoadValue(values, machineKey)
 	if err != nil {
-		return EdgeID{}, fmt.Errorf("read the machine's id: %w", err)
+		return EdgeID{}, fmt.Errorf("read machine ID: %w", err)
 	}
 	cloned := copied && current.differs(previous)
 	id := EdgeID{Name: configured}
 	switch {
 	case configured != "" && cloned:
-		id.Warning = "data directory is a copy from another machine: if that runs on, give one of the two another edge.id than " + configured
+		id.Warning = "data directory is a copy from another machine; if the original is still running, only one of them may use edge.id " + configured
 	case configured != "":
 	case stored != "" && !cloned:
 		id.Name = stored
 	default:
 		id.Name = newEdgeID(name)
 		if stored != "" {
-			id.Warning = fmt.Sprintf("data directory is a copy from another machine: this device is %s now; if that is gone, and this one takes its place, set edge.id to %s", id.Name, stored)
+			id.Warning = fmt.Sprintf("data directory is a copy from another machine, so the edge ID is now %s; if this device replaces the original, set edge.id to %s", id.Name, stored)
 		}
 		if err := StoreValue(values, edgeIDKey, id.Name); err != nil {
-			return EdgeID{}, fmt.Errorf("keep the edge id: %w", err)
+			return EdgeID{}, fmt.Errorf("save edge ID: %w", err)
 		}
 	}
 	if text := current.encode(); text != previous && current != (Machine{}) {
 		if err := StoreValue(values, machineKey, text); err != nil {
-			return EdgeID{}, fmt.Errorf("keep the machine's id: %w", err)
+			return EdgeID{}, fmt.Errorf("save machine ID: %w", err)
 		}
 	}
 	return id, nil
 }
 
-// LoadValue is "" where there is none.
+// LoadValue returns the value of key, or "" if it is not set.
 func LoadValue(values edge.KV, key string) (stored string, err error) {
 	err = values.ScanValues(key, func(found string, value []byte) bool {
 		if found == key {
@@ -73,6 +74,7 @@ func LoadValue(values edge.KV, key string) (stored string, err error) {
 	return stored, err
 }
 
+// sets key and waits for the commit.
 func StoreValue(values edge.KV, key, value string) error {
 	done := make(chan error, 1)
 	values.PutValue(key, []byte(value), func(err error) { done <- err })
@@ -94,20 +96,20 @@ func newEdgeID(machine string) string {
 		name = "edge"
 	}
 	var digits [4]byte
-	rand.Read(digits[:]) // never fails, says its documentation
+	rand.Read(digits[:]) // documented never to fail
 	return name + "-" + hex.EncodeToString(digits[:])
 }
 
+// returns the host name. On failure it logs a warning and returns "".
 func Hostname(log *slog.Logger) string {
 	name, err := os.Hostname()
 	if err != nil {
-		log.Warn("machine has no name", "err", err)
+		log.Warn("failed to read the host name", "err", err)
 	}
 	return name
 }
 
-// parseBootID is a number that differs from one start of the machine to the next: half of
-// the kernel's random id. It is 0 where the kernel gives none.
+// parseBootID returns the first 64 bits of the kernel's random boot ID, or 0 if text is invalid.
 func parseBootID(text string) uint64 {
 	digits := strings.ReplaceAll(strings.TrimSpace(text), "-", "")
 	if len(digits) < 16 {
@@ -120,10 +122,11 @@ func parseBootID(text string) uint64 {
 	return n
 }
 
+// returns a number that changes with every boot, or 0 if it is unknown.
 func BootID(log *slog.Logger) uint64 {
 	text, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		log.Warn("machine has no boot id, time stamps cannot be mended later", "err", err)
+		log.Warn("failed to read the boot ID; timestamps cannot be corrected after a clock step", "err", err)
 	}
 	return parseBootID(string(text))
 }

@@ -10,12 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Machine tells one from another, as far as it gives itself away; "" is not known.
+// Machine identifies a device. Unknown fields are empty.
 type Machine struct {
-	boardSerial string // serial number, which no image of a card takes along
-	machineID   string // id that the operating system was given when it was installed
+	boardSerial string // hardware serial number; not copied with a disk image
+	machineID   string // assigned when the operating system was installed
 }
 
+// returns the identity of the local machine.
 func ThisMachine() Machine {
 	return Machine{
 		boardSerial: firstWord("/sys/firmware/devicetree/base/serial-number", "/sys/class/dmi/id/product_uuid"),
@@ -25,8 +26,8 @@ func ThisMachine() Machine {
 
 func (m Machine) encode() string { return m.boardSerial + "\n" + m.machineID }
 
-// differs reports whether another one was noted. A board is the better witness: where only the
-// system is a new one, the same device was installed anew.
+// differs reports whether stored encodes another machine. The board serial takes precedence,
+// because reinstalling the operating system changes the machine ID.
 func (m Machine) differs(stored string) bool {
 	board, system, _ := strings.Cut(stored, "\n")
 	if board != "" && m.boardSerial != "" {
@@ -35,10 +36,10 @@ func (m Machine) differs(stored string) bool {
 	return system != "" && m.machineID != "" && system != m.machineID
 }
 
-// firstWord reads the first of some files that says something.
+// firstWord returns the first word of the first file that is readable and not empty.
 func firstWord(files ...string) string {
 	for _, name := range files {
-		text, _ := os.ReadFile(name) // what is not there, or not for us, tells nothing
+		text, _ := os.ReadFile(name) // try the next file
 		if words := strings.Fields(strings.ReplaceAll(string(text), "\x00", " ")); len(words) > 0 {
 			return words[0]
 		}
@@ -46,18 +47,17 @@ func firstWord(files ...string) string {
 	return ""
 }
 
-// DeviceSerial is the number of the memory card or drive that a directory is on, "" if it has none.
+// DeviceSerial returns the serial number of the storage device that holds path, or "".
 func DeviceSerial(path string) string {
 	device := sysfsDevice(path)
 	if device == "" {
 		return ""
 	}
-	disk := filepath.Dir(device) // of a partition
+	disk := filepath.Dir(device) // if device is a partition
 	return firstWord(device+"/device/cid", disk+"/device/cid", device+"/device/serial", disk+"/device/serial")
 }
 
-// sysfsDevice is the folder in which the system tells of the device that holds a path, "" where
-// it does not.
+// sysfsDevice returns the sysfs directory of the block device that holds path, or "".
 func sysfsDevice(path string) string {
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil {
@@ -71,10 +71,10 @@ func sysfsDevice(path string) string {
 	return device
 }
 
-// DeviceBytesWritten is how many bytes the device under a path was told to write since the machine's start,
-// by whatever program; 0 if nobody counts.
+// DeviceBytesWritten returns the bytes that all processes have written since boot to the device
+// that holds path, or 0 if that is unknown.
 func DeviceBytesWritten(path string) int64 {
-	const sectors, sector = 6, 512 // the seventh figure, in units of so many bytes whatever the device has
+	const sectors, sector = 6, 512 // the seventh field counts 512-byte sectors on every device
 	text, err := os.ReadFile(sysfsDevice(path) + "/stat")
 	if figures := strings.Fields(string(text)); err == nil && len(figures) > sectors {
 		n, _ := strconv.ParseInt(figures[sectors], 10, 64)

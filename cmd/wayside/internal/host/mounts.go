@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// missingMount is a place at or above a path where the machine means to have a volume, and has
-// none; "" if there is no such place, or no way to tell.
+// missingMount returns the mount point at or above path that is in /etc/fstab but not mounted. It
+// returns "" if there is none or the mounts cannot be read.
 func missingMount(path string) string {
 	fstab, _ := os.ReadFile("/etc/fstab")
 	mounted, err := os.ReadFile("/proc/self/mounts")
@@ -17,7 +17,7 @@ func missingMount(path string) string {
 	return findUnmounted(path, string(fstab), string(mounted))
 }
 
-// findUnmounted compares two tables in the form of fstab(5).
+// findUnmounted implements missingMount for two tables in fstab(5) format.
 func findUnmounted(path, fstab, mounted string) string {
 	if want := mountPointOf(path, fstab); want != "" && mountPointOf(want, mounted) != want {
 		if real, err := filepath.EvalSymlinks(want); err != nil || mountPointOf(real, mounted) != real {
@@ -27,7 +27,7 @@ func findUnmounted(path, fstab, mounted string) string {
 	return ""
 }
 
-// mountPointOf is the nearest one, "" for the root.
+// mountPointOf returns the nearest mount point of path in table, or "" for the root.
 func mountPointOf(path, table string) (nearest string) {
 	for line := range strings.Lines(table) {
 		fields := strings.Fields(line)

@@ -12,24 +12,26 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
+// binds a TCP address. Its errors name the configuration key and the flag that change the address.
 func Listen(address, key, flag string) (net.Listener, error) {
 	l, err := net.Listen("tcp", address)
 	switch {
 	case err == nil:
 		return l, nil
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, exit.New(exit.Failure, "port is taken", address, fmt.Sprintf("another program listens there, stop it or set %s with %s", key, flag))
+		return nil, exit.New(exit.Failure, "address already in use", address, fmt.Sprintf("stop the process that listens there, or set %s with %s", key, flag))
 	case errors.Is(err, syscall.EACCES):
-		return nil, exit.New(exit.Failure, "may not listen", address, "ports under 1024 need the right to, set "+key+" with "+flag)
+		return nil, exit.New(exit.Failure, "permission denied", address, "ports below 1024 require CAP_NET_BIND_SERVICE; set "+key+" with "+flag)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return nil, exit.New(exit.Failure, "no such address on this machine", address, "set "+key+" with "+flag)
+		return nil, exit.New(exit.Failure, "address not available on this machine", address, "set "+key+" with "+flag)
 	}
-	return nil, exit.New(exit.Failure, "cannot listen", address, fmt.Sprintf("%v, set %s with %s", exit.NetCause(err), key, flag))
+	return nil, exit.New(exit.Failure, "cannot listen", address, fmt.Sprintf("%v; set %s with %s", exit.NetCause(err), key, flag))
 }
 
-// ScopeLocal is the reach of a listener on loopback.
+// ScopeLocal is the Scope of a loopback address.
 const ScopeLocal = "this machine only"
 
+// describes on which interfaces a listener accepts connections.
 func Scope(a net.Addr) string {
 	tcp, ok := a.(*net.TCPAddr)
 	switch {
@@ -41,7 +43,8 @@ func Scope(a net.Addr) string {
 	return "one address"
 }
 
-// DialAny dials the hosts of a URL in turn until one takes the connection.
+// DialAny dials hosts in order until one accepts a TCP connection. If none does, it returns the
+// last error.
 func DialAny(ctx context.Context, hosts ...string) error {
 	var last error
 	for _, host := range hosts {
@@ -55,8 +58,8 @@ func DialAny(ctx context.Context, hosts ...string) error {
 	return last
 }
 
-// Addresses are the machine's name and the addresses of its interfaces; what
-// cannot be asked is left out, for it only sharpens a warning.
+// Addresses returns the host name and the interface addresses. Errors are ignored, because the
+// result only improves loop detection.
 func Addresses() []string {
 	var hosts []string
 	if name, err := os.Hostname(); err == nil {

@@ -13,7 +13,7 @@ import (
 // newlines, and invisible formatting characters become \uXXXX; invalid UTF-8 becomes \xXX.
 func Escape(text string) string { return escapeExcept(text, "") }
 
-// escapeExcept is escape, but leaves the characters in keep unchanged. Escapes have JSON's
+// escapeExcept is like Escape but leaves the characters in keep unchanged. Escapes use JSON's
 // syntax, so escaping a JSON document does not change its values.
 func escapeExcept(text, keep string) string {
 	var b strings.Builder
@@ -40,9 +40,9 @@ func escapeExcept(text, keep string) string {
 	return b.String() + text[done:]
 }
 
-// EscapingWriter escapes everything but newlines and tabs. Main.Run puts one in front of both
-// output streams, so that no command can pass an escape sequence to a terminal by mistake.
-// Each Write must consist of whole characters.
+// EscapingWriter escapes everything but newlines and tabs. The CLI wraps both output streams in
+// one, so that no command can pass an escape sequence to a terminal by mistake. Each Write must
+// consist of whole characters.
 type EscapingWriter struct{ W io.Writer }
 
 func (e EscapingWriter) Write(p []byte) (int, error) {
@@ -52,7 +52,8 @@ func (e EscapingWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Unescaped returns the stream behind an EscapingWriter. Callers escape untrusted text themselves.
+// Unescaped returns the stream that an EscapingWriter wraps. Callers escape untrusted text
+// themselves.
 func Unescaped(w io.Writer) io.Writer {
 	if e, ok := w.(EscapingWriter); ok {
 		return e.W

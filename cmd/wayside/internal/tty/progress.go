@@ -13,8 +13,7 @@ const (
 	redrawInterval = 200 * time.Millisecond
 )
 
-// Progress shows in one line of a terminal how far long work is. Where standard error is no
-// terminal it shows nothing.
+// Progress is a one-line progress bar. It prints nothing unless the output is a terminal.
 type Progress struct {
 	label   string
 	start   time.Time
@@ -22,11 +21,11 @@ type Progress struct {
 	drawing sync.WaitGroup
 
 	mu          sync.Mutex
-	done, total int64 // in any unit; total is 0 while it is not known
+	done, total int64 // in any unit; total is 0 if unknown
 	status      string
 }
 
-// StartProgress begins; end has to be called before anything else is printed.
+// StartProgress starts drawing a bar. The caller must call Stop before it prints anything else.
 func StartProgress(out io.Writer, what string) *Progress {
 	p := &Progress{label: what, start: time.Now(), stopped: make(chan struct{})}
 	if t := (&Screen{out: Unescaped(out), outFD: terminalFD(out)}); t.outFD >= 0 {
@@ -49,13 +48,14 @@ func (p *Progress) draw(t *Screen) {
 	}
 }
 
+// updates the completed and the total amount of work.
 func (p *Progress) Set(done, total int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.done, p.total = min(done, total), total
 }
 
-// SetStatus puts a remark in place of the time that has passed.
+// SetStatus displays text instead of the elapsed time.
 func (p *Progress) SetStatus(remark string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -76,7 +76,7 @@ func (p *Progress) line(passed time.Duration) string {
 	return fmt.Sprintf("%s [%-*s] %5s  %s", p.label, barWidth, bar, percent, remark)
 }
 
-// Stop takes the line away.
+// Stop erases the bar.
 func (p *Progress) Stop() {
 	close(p.stopped)
 	p.drawing.Wait()

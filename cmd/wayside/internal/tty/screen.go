@@ -9,19 +9,19 @@ import (
 	"golang.org/x/term"
 )
 
-// Screen shows one screen after the other: in place on a terminal, of which it needs no more
-// than a VT100 has, or one below the other elsewhere.
+// Screen displays a sequence of frames: in place on a terminal, using only basic ANSI sequences,
+// and one after another otherwise.
 type Screen struct {
 	out        io.Writer
 	width      int
 	height     int
-	inFD       int         // descriptor that keys come from, −1 for none
+	inFD       int         // -1 if the input is not a terminal
 	savedState *term.State // input mode to restore, nil if unchanged
-	outFD      int         // of the output, −1 if it is no terminal
-	displayed  []string    // what stands there
+	outFD      int         // -1 if the output is not a terminal
+	displayed  []string    // the current frame
 }
 
-// A terminal that does not tell its size, as on a serial line, has this one.
+// The size of a terminal that does not report one, such as a serial console.
 const (
 	defaultWidth  = 80
 	defaultHeight = 24
@@ -48,7 +48,7 @@ func OpenScreen(in io.Reader, out io.Writer, quit func()) (t *Screen, err error)
 	return t, nil
 }
 
-// terminalFD is the descriptor of a stream that is a terminal, −1 for others.
+// terminalFD returns the file descriptor of stream, or -1 if it is not a terminal.
 func terminalFD(stream any) int {
 	if w, ok := stream.(io.Writer); ok {
 		stream = Unescaped(w)
@@ -60,7 +60,7 @@ func terminalFD(stream any) int {
 	return int(f.Fd())
 }
 
-// Close leaves the last screen, the cursor below it, and the terminal as it was.
+// Close restores the terminal mode and moves the cursor below the last frame.
 func (t *Screen) Close() error {
 	if t.outFD >= 0 && t.displayed != nil {
 		fmt.Fprintf(t.out, "\x1b[%d;1H\x1b[?25h\r\n", max(len(t.displayed), 1))
@@ -71,7 +71,7 @@ func (t *Screen) Close() error {
 	return term.Restore(t.inFD, t.savedState)
 }
 
-// Size is 0, 0 where there is no terminal.
+// Size returns the terminal's size, or 0, 0 if the output is not a terminal.
 func (t *Screen) Size() (width, height int) {
 	if t.outFD < 0 {
 		return 0, 0
@@ -86,7 +86,7 @@ func (t *Screen) Size() (width, height int) {
 	return width, height
 }
 
-// Draw writes a screen: on a terminal the lines that differ from those that stand there.
+// Draw displays a frame. On a terminal it rewrites only the lines that changed.
 func (t *Screen) Draw(lines []string) error {
 	var b strings.Builder
 	switch {

@@ -14,7 +14,7 @@ type unit struct {
 	size int64
 }
 
-// sizeUnits go from small to large. KiB counts in powers of two, KB in powers of ten.
+// sizeUnits returns the size units in ascending order.
 func sizeUnits() []unit {
 	return []unit{
 		{"B", 1}, {"kB", 1e3}, {"KB", 1e3}, {"KiB", 1 << 10}, {"MB", 1e6}, {"MiB", 1 << 20},
@@ -29,7 +29,7 @@ func durationUnits() []unit {
 	}
 }
 
-// ParseSize reads a number of bytes: "512KiB", "1.5GiB", "2MB", or a bare number.
+// ParseSize parses a byte count such as "512KiB", "1.5GiB", "2MB" or "100".
 func ParseSize(s string) (int64, error) {
 	number, name := splitQuantity(s)
 	if name == "" && number != "" {
@@ -42,8 +42,8 @@ func ParseSize(s string) (int64, error) {
 	return scale(number, u.size)
 }
 
-// ParseDuration reads "500ms", "90s", "36h", "7d", or several of these in a row; a
-// bare 0 needs no unit.
+// ParseDuration parses "500ms", "90s", "36h", "7d" or a sequence such as "1d12h". Zero needs no
+// unit.
 func ParseDuration(s string) (time.Duration, error) {
 	const expected = "a duration such as 500ms, 90s, 36h or 7d"
 	if s == "0" {
@@ -68,7 +68,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 }
 
-// splitQuantity parts the leading decimal number from what follows it.
+// splitQuantity splits s after its leading decimal number.
 func splitQuantity(s string) (number, rest string) {
 	i := strings.IndexFunc(s, func(r rune) bool { return (r < '0' || r > '9') && r != '.' })
 	if i < 0 {
@@ -94,7 +94,7 @@ func findUnit(units []unit, name string) (unit, bool) {
 	return unit{}, false
 }
 
-// scale multiplies in integers where it can, so that large sizes stay exact.
+// scale multiplies number by a unit, using integers if possible so that large sizes stay exact.
 func scale(number string, by int64) (int64, error) {
 	if n, err := strconv.ParseInt(number, 10, 64); err == nil {
 		if n > math.MaxInt64/by {
@@ -112,8 +112,7 @@ func scale(number string, by int64) (int64, error) {
 	return int64(f * float64(by)), nil
 }
 
-// quantityError says what is wrong with s and, when only the unit's case is off, which
-// units may be meant.
+// quantityError returns the error for an invalid quantity, suggesting units that resemble name.
 func quantityError(s, number, name string, units []unit, expected string) error {
 	if number == "" || name == "" {
 		return fmt.Errorf("%q is not %s", s, expected)
@@ -129,10 +128,10 @@ func quantityError(s, number, name string, units []unit, expected string) error 
 	if len(candidates) == 0 {
 		return fmt.Errorf("%q is not %s", s, expected)
 	}
-	return fmt.Errorf("%q has no known unit, did you mean %s?", s, strings.Join(candidates, " or "))
+	return fmt.Errorf("%q has an unknown unit, did you mean %s?", s, strings.Join(candidates, " or "))
 }
 
-// FormatSize writes bytes in the largest unit that divides them, binary units first.
+// FormatSize formats n in the largest unit that divides it, preferring binary units.
 func FormatSize(n int64) string {
 	units := sizeUnits()
 	for _, binary := range []bool{true, false} {
@@ -146,7 +145,7 @@ func FormatSize(n int64) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// FormatDuration writes a duration in the largest unit that divides it.
+// FormatDuration formats d in the largest unit that divides it.
 func FormatDuration(d time.Duration) string {
 	units := durationUnits()
 	for i := len(units) - 1; i >= 0; i-- {
@@ -160,7 +159,7 @@ func FormatDuration(d time.Duration) string {
 	return d.String()
 }
 
-// HumanBytes writes bytes for people, with one digit behind the point.
+// HumanBytes formats n in binary units with one decimal place.
 func HumanBytes(n int64) string {
 	value, names := float64(n), []string{"B", "KiB", "MiB", "GiB", "TiB"}
 	i := 0
@@ -174,7 +173,7 @@ func HumanBytes(n int64) string {
 	return strconv.FormatFloat(value, 'f', 1, 64) + " " + names[i]
 }
 
-// Count writes "1 topic", "2 topics" and "2 entries".
+// Count formats a count with a noun: "1 topic", "2 topics", "2 entries".
 func Count[N int | int64](n N, noun string) string {
 	if n == 1 {
 		return "1 " + noun
@@ -185,6 +184,7 @@ func Count[N int | int64](n N, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
+// formats a number of seconds as a duration, rounded to a second.
 func Seconds(s float64) string {
 	return (time.Duration(s * float64(time.Second))).Round(time.Second).String()
 }
