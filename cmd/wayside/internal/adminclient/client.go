@@ -98,15 +98,15 @@ func (c *Client) Call(ctx context.Context, method, path string, body []byte, res
 		return err
 	}
 	if status != http.StatusOK && status != http.StatusNoContent {
-		var refusal struct{ Reason string }
-		if json.Unmarshal(raw, &refusal) != nil || refusal.Reason == "" || status == http.StatusNotFound {
+		var rejection struct{ Reason string }
+		if json.Unmarshal(raw, &rejection) != nil || rejection.Reason == "" || status == http.StatusNotFound {
 			return unexpectedStatus(c.URL, status)
 		}
 		rejected := &exit.Error{Code: exit.Failure}
 		if status == http.StatusUnprocessableEntity { // invalid configuration
 			rejected.Code = exit.Usage
 		}
-		for line := range strings.Lines(refusal.Reason) {
+		for line := range strings.Lines(rejection.Reason) {
 			rejected.Lines = append(rejected.Lines, "request rejected: "+c.URL+": "+strings.TrimSpace(line))
 		}
 		return rejected
@@ -129,11 +129,11 @@ func (c *Client) Backup(ctx context.Context, method string, body []byte) (s cons
 		return s, err
 	}
 	if status != http.StatusOK {
-		var refusal struct{ Reason string }
-		if json.Unmarshal(raw, &refusal) != nil || refusal.Reason == "" || status == http.StatusNotFound {
+		var rejection struct{ Reason string }
+		if json.Unmarshal(raw, &rejection) != nil || rejection.Reason == "" || status == http.StatusNotFound {
 			return s, unexpectedStatus(c.URL, status)
 		}
-		return s, exit.New(exit.Failure, "backup request rejected", c.URL, refusal.Reason)
+		return s, exit.New(exit.Failure, "backup request rejected", c.URL, rejection.Reason)
 	}
 	if err := json.Unmarshal(raw, &s); err != nil {
 		return s, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())

@@ -32,11 +32,11 @@ func tokenFor(t *testing.T, secret []byte, role string, until time.Time) string 
 	return text
 }
 
-// authBroker is a broker that asks who everybody is. The roles may, in plant/line: maker
-// produce, taker consume, boss everything as the tenant's; root is the superuser.
+// authBroker is a broker with authentication. In plant/line, the role producer may produce and the
+// role consumer may consume. The role tenantadmin administers the tenant, and root is a superuser.
 type authBroker struct {
 	*testBroker
-	tokens map[string]string // "" for none
+	tokens map[string]string // by role; empty sends no credentials
 }
 
 func serveWithAuth(t *testing.T, args ...string) *authBroker {
@@ -48,14 +48,14 @@ func serveWithAuth(t *testing.T, args ...string) *authBroker {
 		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}, args...)...)
 	t.Cleanup(g.stop)
 	hour := time.Now().Add(time.Hour)
-	for _, role := range []string{"maker", "taker", "boss", "root", "other"} {
+	for _, role := range []string{"producer", "consumer", "tenantadmin", "root", "other"} {
 		g.tokens[role] = tokenFor(t, testSecret, role, hour)
 	}
 	g.tokens["wrong"] = tokenFor(t, []byte(strings.Repeat("x", 32)), "root", hour)
 	g.tokens["expired"] = tokenFor(t, testSecret, "root", time.Now().Add(-time.Hour))
 	for _, step := range []string{
-		`PUT /admin/v2/tenants/plant {"adminRoles":["boss"],"allowedClusters":["standalone"]}`, "PUT /admin/v2/namespaces/plant/line",
-		`POST /admin/v2/namespaces/plant/line/permissions/maker ["produce"]`, `POST /admin/v2/namespaces/plant/line/permissions/taker ["consume"]`,
+		`PUT /admin/v2/tenants/plant {"adminRoles":["tenantadmin"],"allowedClusters":["standalone"]}`, "PUT /admin/v2/namespaces/plant/line",
+		`POST /admin/v2/namespaces/plant/line/permissions/producer ["produce"]`, `POST /admin/v2/namespaces/plant/line/permissions/consumer ["consume"]`,
 		"PUT /admin/v2/persistent/plant/line/t", `POST /admin/v2/schemas/plant/line/t/schema {"type":"STRING","schema":"","properties":{}}`,
 		"PUT /admin/v2/persistent/plant/line/t/subscription/s",
 	} {
@@ -92,7 +92,7 @@ func (g *authBroker) request(role, request string) (status int, text string) {
 	return response.StatusCode, string(raw)
 }
 
-// dial connects with a role's token, and returns what the broker says to that.
+// dial connects with a role's token and returns the broker's response.
 func (g *authBroker) dial(role string) (*wiretest.Peer, string) {
 	g.t.Helper()
 	p, err := wiretest.Dial(strings.TrimPrefix(g.url, "pulsar://"), cmdtest.Timeout)
@@ -107,7 +107,7 @@ func (g *authBroker) dial(role string) (*wiretest.Peer, string) {
 	return p, g.roundTrip(p, m)
 }
 
-// roundTrip sends a command and returns the answer as wire.Dump writes it.
+// roundTrip sends a command and returns the response in wire.Dump format.
 func (g *authBroker) roundTrip(p *wiretest.Peer, m proto.Message) string {
 	g.t.Helper()
 	if err := p.Send(m); err != nil {
@@ -124,11 +124,11 @@ func (g *authBroker) roundTrip(p *wiretest.Peer, m proto.Message) string {
 	}
 }
 
-// roles are the roles of the two tables below: "+" may, "-" may not, "!" does not even come in.
-var roles = []string{"none", "wrong", "expired", "other", "maker", "taker", "boss", "root"}
+// roles names the columns of the permission tables below: "+" is allowed, "-" is not authorized and
+// "!" is not authenticated.
+var roles = []string{"none", "wrong", "expired", "other", "producer", "consumer", "tenantadmin", "root"}
 
-// Each role does everything by the binary protocol. What is refused is refused alone: the
-// connection goes on.
+// A denied command must not close the connection.
 func TestPulsarPermissionsByRole(t *testing.T) {
 	g := serveWithAuth(t)
 	const topic = "persistent://plant/line/t"
@@ -140,22 +140,22 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 	reader.Durable, reader.ConsumerId = proto.Bool(false), id(2)
 	text := &pulsarpb.Schema{Name: proto.String("t"), Type: pulsarpb.Schema_String.Enum(), SchemaData: []byte{}}
 	for _, action := range []struct {
-		name, may string
-		command   proto.Message
+		name, allowed string
+		command       proto.Message
 	}{
 		{"partitions", "!!!-++++", &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(topic), RequestId: id(7)}},
 		{"lookup", "!!!-++++", &pulsarpb.CommandLookupTopic{Topic: proto.String(topic), RequestId: id(7)}},
 		{"lookup of a missing namespace", "!!!-----", &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://plant/none/t"), RequestId: id(7)}},
 		{"produce", "!!!-+-++", &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: id(1), RequestId: id(7)}},
 		{"produce to a new topic", "!!!-+-++", &pulsarpb.CommandProducer{Topic: proto.String("persistent://plant/line/new"), ProducerId: id(2), RequestId: id(7)}},
-		{"produce, and subscribe for others", "!!!---++", &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: id(3), RequestId: id(7), InitialSubscriptionName: proto.String("i")}},
-		{"produce elsewhere", "!!!----+", &pulsarpb.CommandProducer{Topic: proto.String("persistent://public/default/t"), ProducerId: id(4), RequestId: id(7)}},
+		{"produce with an initial subscription", "!!!---++", &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: id(3), RequestId: id(7), InitialSubscriptionName: proto.String("i")}},
+		{"produce in another tenant", "!!!----+", &pulsarpb.CommandProducer{Topic: proto.String("persistent://public/default/t"), ProducerId: id(4), RequestId: id(7)}},
 		{"subscribe", "!!!--+++", subscribe("s")},
 		{"read", "!!!--+++", reader},
 		{"list topics", "!!!-++++", &pulsarpb.CommandGetTopicsOfNamespace{RequestId: id(7), Namespace: proto.String("plant/line")}},
 		{"watch topics", "!!!-++++", &pulsarpb.CommandWatchTopicList{RequestId: id(7), WatcherId: id(1), Namespace: proto.String("plant/line"), TopicsPattern: proto.String("persistent://plant/line/none")}},
 		{"read a schema", "!!!-++++", &pulsarpb.CommandGetSchema{RequestId: id(7), Topic: proto.String(topic)}},
-		{"bring a schema", "!!!-+-++", &pulsarpb.CommandGetOrCreateSchema{RequestId: id(7), Topic: proto.String(topic), Schema: text}},
+		{"register a schema", "!!!-+-++", &pulsarpb.CommandGetOrCreateSchema{RequestId: id(7), Topic: proto.String(topic), Schema: text}},
 	} {
 		for i, role := range roles {
 			p, hello := g.dial(role)
@@ -167,28 +167,27 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 					got = '-'
 				}
 				denied := strings.Contains(answer, "AuthorizationError")
-				if missing := strings.Contains(action.name, "missing") && (role == "boss" || role == "root"); got == '-' && denied == missing {
+				if missing := strings.Contains(action.name, "missing") && (role == "tenantadmin" || role == "root"); got == '-' && denied == missing {
 					t.Errorf("%s as %s: %s", action.name, role, answer)
 				}
 				if answer := g.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(answer, "PONG") {
-					t.Errorf("%s as %s: the connection is gone, %s", action.name, role, answer)
+					t.Errorf("%s as %s: got %s, want PONG", action.name, role, answer)
 				}
 			} else if !strings.Contains(hello, "AuthenticationError") {
 				t.Errorf("%s: %s", role, hello)
 			}
-			if got != action.may[i] {
-				t.Errorf("%s as %s: %c, want %c", action.name, role, got, action.may[i])
+			if got != action.allowed[i] {
+				t.Errorf("%s as %s: %c, want %c", action.name, role, got, action.allowed[i])
 			}
 			_ = p.Close()
 		}
 	}
 }
 
-// Each role does everything over HTTP.
 func TestHTTPPermissionsByRole(t *testing.T) {
 	g := serveWithAuth(t)
 	const topic = "/admin/v2/persistent/plant/line/t"
-	for _, action := range []struct{ request, may string }{
+	for _, action := range []struct{ request, allowed string }{
 		{"GET /healthz", "++++++++"},
 		{"GET /readyz", "++++++++"},
 		{"GET /metrics", "++++++++"},
@@ -206,7 +205,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 		{"POST /admin/v2/wayside/uplink/pause {}", "!!!----+"},
 		{"GET /admin/v2/tenants", "!!!----+"},
 		{"GET /admin/v2/tenants/plant", "!!!---++"},
-		{`POST /admin/v2/tenants/plant {"adminRoles":["boss"],"allowedClusters":["standalone"]}`, "!!!----+"},
+		{`POST /admin/v2/tenants/plant {"adminRoles":["tenantadmin"],"allowedClusters":["standalone"]}`, "!!!----+"},
 		{"DELETE /admin/v2/tenants/none", "!!!----+"},
 		{"GET /admin/v2/namespaces/plant", "!!!---++"},
 		{"GET /admin/v2/namespaces/public", "!!!----+"},
@@ -240,7 +239,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 	} {
 		for i, role := range roles {
 			status, text := g.request(role, action.request)
-			got := byte('+') // whatever else it says: it was carried out, or found wanting
+			got := byte('+') // any other status means that the request passed authorization
 			switch status {
 			case http.StatusUnauthorized:
 				got = '!'
@@ -249,16 +248,15 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 			case http.StatusInternalServerError:
 				t.Errorf("%s as %s: %s", action.request, role, text)
 			}
-			if got != action.may[i] {
-				t.Errorf("%s as %s: %d %s, want %c", action.request, role, status, text, action.may[i])
+			if got != action.allowed[i] {
+				t.Errorf("%s as %s: %d %s, want %c", action.request, role, status, text, action.allowed[i])
 			}
 		}
 	}
 }
 
-// Rights that are taken close exactly what lost them, right behind the HTTP answer; the
-// connection stays, and what is still allowed goes on (captures raw-auth-revoke).
-// TL-07; users and authorities that go are in TestLoginsHoldAsLongAsTheirBasis.
+// Revoking a permission closes exactly the producers and consumers that needed it. The connection
+// stays open, as in Pulsar.
 func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
 	g := serveWithAuth(t)
 	const ns, topic = "/admin/v2/namespaces/plant/line", "persistent://plant/line/t"
@@ -299,7 +297,7 @@ func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
 	want(subscribe(1, "a"), "SUCCESS")
 	want(subscribe(2, "b"), "SUCCESS")
 
-	ask(`POST ` + ns + `/permissions/subscription/b ["taker"]`) // b is for somebody else now
+	ask(`POST ` + ns + `/permissions/subscription/b ["consumer"]`) // restrict b to another role
 	next("CLOSE_CONSUMER {consumer_id:2 ")
 	want(subscribe(3, "b"), "ERROR {request_id:4 error:AuthorizationError")
 
@@ -307,21 +305,21 @@ func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
 	next("CLOSE_CONSUMER {consumer_id:1 ")
 	want(subscribe(4, "a"), "ERROR {request_id:5 error:AuthorizationError")
 
-	ask(`POST /admin/v2/persistent/plant/line/t/permissions/other ["produce"]`) // of its own
+	ask(`POST /admin/v2/persistent/plant/line/t/permissions/other ["produce"]`) // a topic-level grant
 	ask("DELETE " + ns + "/permissions/other")
 	want(g.roundTrip(p, &pulsarpb.CommandPing{}), "PONG") // nothing was closed
 	ask("DELETE /admin/v2/persistent/plant/line/t/permissions/other")
 	next("CLOSE_PRODUCER {producer_id:1 ")
 	want(produce(2), "ERROR {request_id:6 error:AuthorizationError")
 
-	ask(`POST /admin/v2/tenants/plant {"adminRoles":["boss","other"],"allowedClusters":["standalone"]}`)
+	ask(`POST /admin/v2/tenants/plant {"adminRoles":["tenantadmin","other"],"allowedClusters":["standalone"]}`)
 	want(produce(3), "PRODUCER_SUCCESS")
-	ask(`POST /admin/v2/tenants/plant {"adminRoles":["boss"],"allowedClusters":["standalone"]}`)
+	ask(`POST /admin/v2/tenants/plant {"adminRoles":["tenantadmin"],"allowedClusters":["standalone"]}`)
 	next("CLOSE_PRODUCER {producer_id:3 ")
 	want(g.roundTrip(p, &pulsarpb.CommandPing{}), "PONG")
 }
 
-// Grants are there again after a restart, and go with what they were for.
+// Grants survive a restart and are deleted with their topic.
 func TestPermissionsSurviveRestart(t *testing.T) {
 	dir := t.TempDir()
 	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
@@ -348,16 +346,16 @@ func TestPermissionsSurviveRestart(t *testing.T) {
 	}
 }
 
-// A transaction is its owner's: others may neither add to it nor end it, though its id is
-// easily guessed, and it reaches no further than the owner may.
+// Transaction IDs are easy to guess, so other roles must not extend or end a transaction. The owner
+// is limited to its own permissions.
 func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 	g := serveWithAuth(t)
 	id := func(n uint64) *uint64 { return &n }
-	maker, _ := g.dial("maker")
-	if got := g.roundTrip(maker, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
+	owner, _ := g.dial("producer")
+	if got := g.roundTrip(owner, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
-	if got := g.roundTrip(maker, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
+	if got := g.roundTrip(owner, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
 	add := func(topic string) proto.Message {
@@ -369,13 +367,13 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 	for _, step := range []struct {
 		role    string
 		command proto.Message
-		may     bool
+		allowed bool
 	}{
-		{"boss", add("plant/line/t"), false}, {"boss", end, false}, {"other", end, false},
-		{"maker", add("public/default/t"), false}, {"maker", subscribed, false}, {"maker", add("plant/line/t"), true}, {"maker", end, true},
+		{"tenantadmin", add("plant/line/t"), false}, {"tenantadmin", end, false}, {"other", end, false},
+		{"producer", add("public/default/t"), false}, {"producer", subscribed, false}, {"producer", add("plant/line/t"), true}, {"producer", end, true},
 	} {
 		p, _ := g.dial(step.role)
-		if got := g.roundTrip(p, step.command); strings.Contains(got, "AuthorizationError") == step.may || step.may && strings.Contains(got, "error") {
+		if got := g.roundTrip(p, step.command); strings.Contains(got, "AuthorizationError") == step.allowed || step.allowed && strings.Contains(got, "error") {
 			t.Errorf("%s: %s", step.role, got)
 		}
 		_ = p.Close()
@@ -400,7 +398,7 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 			t.Fatal(got)
 		}
 	}
-	for role, want := range map[string][2]int{"root": {2, 1}, "boss": {2, 0}, "taker": {2, 0}, "other": {0, 0}} {
+	for role, want := range map[string][2]int{"root": {2, 1}, "tenantadmin": {2, 0}, "consumer": {2, 0}, "other": {0, 0}} {
 		status, text := g.request(role, "GET /admin/v3/transactions/transactionMetadata/0/0")
 		if got := [2]int{strings.Count(text, "plant/line/t"), strings.Count(text, "secret")}; status != http.StatusOK || got != want {
 			t.Errorf("%s: %d %s, want the two topics named %v times", role, status, text, want)
@@ -409,7 +407,7 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 	if status, _ := g.request("none", "GET /admin/v3/transactions/transactionMetadata/0/0"); status != http.StatusUnauthorized {
 		t.Errorf("without credentials: %d", status)
 	}
-	if status, _ := g.request("boss", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
+	if status, _ := g.request("tenantadmin", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
 		t.Errorf("abort by another role: %d", status)
 	}
 }
@@ -418,7 +416,7 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 	t.Parallel()
 	g := serveWithAuth(t)
 	id, topic := proto.Uint64(1), proto.String("persistent://nobody/line/t")
-	for _, role := range []string{"other", "maker", "boss", "root"} {
+	for _, role := range []string{"other", "producer", "tenantadmin", "root"} {
 		p, _ := g.dial(role)
 		for _, command := range []proto.Message{
 			&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: id},
@@ -439,29 +437,28 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 	}
 }
 
-// The dashboard offers a role what it may do, and lists the topics that it has a right on.
 func TestDashboardReflectsRolePermissions(t *testing.T) {
 	g := serveWithAuth(t)
 	for role, want := range map[string]struct {
 		topics int
 		access console.Access
 	}{
-		"other": {0, console.Access{}},
-		"maker": {1, console.Access{Produce: true}},
-		"taker": {1, console.Access{Consume: true}},
-		"boss":  {1, console.Access{Produce: true, Consume: true}},
-		"root":  {1, console.Access{Produce: true, Consume: true, Superuser: true}},
+		"other":       {0, console.Access{}},
+		"producer":    {1, console.Access{Produce: true}},
+		"consumer":    {1, console.Access{Consume: true}},
+		"tenantadmin": {1, console.Access{Produce: true, Consume: true}},
+		"root":        {1, console.Access{Produce: true, Consume: true, Superuser: true}},
 	} {
 		want.access.Enabled, want.access.Role = true, role
 		var page console.TopicPage
 		status, text := g.request(role, "GET "+console.TopicPagePath)
 		if err := json.Unmarshal([]byte(text), &page); err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {
-			t.Errorf("%s sees %s, want %d topics", role, text, want.topics)
+			t.Errorf("%s: got %s, want %d topics", role, text, want.topics)
 		}
 		var access console.Access
 		status, text = g.request(role, "GET "+console.AccessPath+"?topic=persistent://plant/line/t")
 		if err := json.Unmarshal([]byte(text), &access); err != nil || status != 200 || access != want.access {
-			t.Errorf("%s may %s, want %+v", role, text, want.access)
+			t.Errorf("%s: got access %s, want %+v", role, text, want.access)
 		}
 	}
 }

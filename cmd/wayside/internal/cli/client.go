@@ -57,13 +57,13 @@ func (f *clientFlags) connect(ctx context.Context, credentials adminclient.Crede
 	if f.verbose {
 		logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
-	var login pulsar.Authentication
+	var authentication pulsar.Authentication
 	if credentials.TokenFile != "" {
-		login = pulsar.NewAuthenticationTokenFromFile(credentials.TokenFile)
+		authentication = pulsar.NewAuthenticationTokenFromFile(credentials.TokenFile)
 	}
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL:            hostURL,
-		Authentication: login,
+		Authentication: authentication,
 
 		TLSTrustCertsFilePath: credentials.CAFile, TLSValidateHostname: true,
 
@@ -90,8 +90,8 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 	defer cancel()
 	hostURL, err := uplink.Handshake(ctx, f.url, credentials.PulsarAuth())
 	if err != nil {
-		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "with --token-file", "uplink.tls.ca_file", "--ca-file")
-		return "", exit.New(exit.Failure, "connection rejected", f.url, words.Replace(err.Error()))
+		replacer := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "with --token-file", "uplink.tls.ca_file", "--ca-file")
+		return "", exit.New(exit.Failure, "connection rejected", f.url, replacer.Replace(err.Error()))
 	}
 	return hostURL, nil
 }
@@ -125,12 +125,12 @@ func parseTopic(s string) (string, error) {
 // withGracePeriod returns a context that ends closeTimeout after ctx, so that a signal does not
 // cancel sends in flight.
 func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
-	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
 		timer := time.AfterFunc(closeTimeout, cancel)
-		context.AfterFunc(late, func() { timer.Stop() })
+		context.AfterFunc(graceCtx, func() { timer.Stop() })
 	})
-	return late, func() {
+	return graceCtx, func() {
 		stop()
 		cancel()
 	}

@@ -14,8 +14,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// Nobody listens at a port that was free a moment ago.
-func TestUnreachable(t *testing.T) {
+func TestClientCommandsReportAnUnreachableBroker(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -24,40 +23,39 @@ func TestUnreachable(t *testing.T) {
 	l.Close()
 	for _, args := range [][]string{{"produce", "x", "-m", "y"}, {"consume", "x"}, {"demo"}} {
 		run(t, "", append(args, "--url", url)...).
-			want(t, exit.Unreachable, "", "wayside: no broker answers: "+url+": connect: connection refused; start one with wayside serve")
+			want(t, exit.Unreachable, "", "wayside: broker not reachable: "+url+": connect: connection refused; start a broker with wayside serve")
 	}
 }
 
-// A consumer in the background sees what the demo's sensors say, and a signal ends both.
+// The demo receives its own readings and prints a summary after SIGINT.
 func TestDemo(t *testing.T) {
 	b := serve(t, t.TempDir())
 	d := start(t, cmdtest.Env(), "demo", "--url", b.url, "--sensors", "6", "--rate", "50")
-	d.waitFor("a line of the demo", func() bool { return strings.Contains(d.stdout.String(), "seen by a consumer") })
+	d.waitFor("a line of statistics", func() bool { return strings.Contains(d.stdout.String(), "received, latency") })
 	d.signals <- syscall.SIGINT
 	if code := d.wait(); code != exit.OK {
 		t.Errorf("exit %d: %s", code, d.stderr())
 	}
 	var published, confirmed, seen int
 	lines := strings.Split(strings.TrimSpace(d.stdout.String()), "\n")
-	if _, err := scan(lines[len(lines)-1], &published, &confirmed, &seen); err != nil {
+	if _, err := parseDemoSummary(lines[len(lines)-1], &published, &confirmed, &seen); err != nil {
 		t.Fatal(err)
 	}
 	if published == 0 || confirmed != published || seen == 0 {
-		t.Errorf("%d published, %d confirmed, %d seen", published, confirmed, seen)
+		t.Errorf("%d published, %d confirmed, %d received", published, confirmed, seen)
 	}
 }
 
-func scan(line string, published, confirmed, seen *int) (int, error) {
-	return fmt.Sscanf(line, "%d published, %d confirmed, %d seen", published, confirmed, seen)
+func parseDemoSummary(line string, published, confirmed, seen *int) (int, error) {
+	return fmt.Sscanf(line, "%d published, %d confirmed, %d received", published, confirmed, seen)
 }
 
-// The whole way in one process: publish, restart, consume what was acknowledged to the
-// publisher, acknowledge, restart, nothing comes again.
+// Messages and acknowledgments both survive restarts.
 func TestServeProduceConsume(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
-		want(t, exit.Usage, "", "wayside: invalid usage: --from elsewhere: write earliest or latest")
+		want(t, exit.Usage, "", "wayside: invalid usage: --from elsewhere: expected earliest or latest")
 	run(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.OK, "2 confirmed", "")
 	run(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.OK, "3 confirmed", "")
 	b.stop()
@@ -115,7 +113,7 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 			t.Fatalf("reading created topics: %d %s", code, topics)
 		}
 		if !strings.Contains(c.stderr(), "persistent://public/default/temprature does not exist yet") {
-			t.Errorf("consume says %q", c.stderr())
+			t.Errorf("stderr = %q, want a notice that the topic is missing", c.stderr())
 		}
 		run(t, "", "produce", "temprature", "-m", "first", "--url", b.url).want(t, exit.OK, anything, "")
 		if code := c.wait(); code != exit.OK || c.stdout.String() != "first\n" {
@@ -123,8 +121,6 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 		}
 	}
 }
-
-// The wrong steps of a newcomer are each answered by something that leads on.
 
 func TestClientErrorsIncludeAdvice(t *testing.T) {
 	g, dir := serveWithAuth(t), t.TempDir()
@@ -134,11 +130,11 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 		code             int
 		want             string
 	}{
-		{g.url, "none", "t", exit.Failure, "none are set by --token-file"},
+		{g.url, "none", "t", exit.Failure, "with --token-file"},
 		{g.url, "wrong", "t", exit.Failure, "the broker does not accept the credentials"},
 		{g.url, "key", "t", exit.Usage, "wayside token create"},
 		{g.url, "other", "t", exit.Failure, "/permissions/ROLE"},
-		{g.url, "root", "public/defualt/t", exit.Failure, "does its namespace exist?"},
+		{g.url, "root", "public/defualt/t", exit.Failure, "that its namespace exists"},
 		{"pulsar+ssl://" + g.address("pulsar"), "root", "t", exit.Failure, "its port for pulsar+ssl://?"},
 		{"pulsar://" + g.address("admin"), "root", "t", exit.Failure, "its port for pulsar://?"},
 	} {
@@ -161,7 +157,7 @@ func TestServiceURLWithDeadHosts(t *testing.T) {
 	args := setFlags("uplink.url="+url, "uplink.routes=[{from: in}]")
 
 	report := runDoctor(t, exit.OK, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0")...)
-	wantLine(t, report, "warn", "uplink", "127.0.0.1:1 does not answer")
+	wantLine(t, report, "warn", "uplink", "127.0.0.1:1 is not reachable")
 
 	run(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.OK, anything, anything)
 	b := serve(t, t.TempDir(), args...)

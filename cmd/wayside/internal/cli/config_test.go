@@ -32,14 +32,14 @@ func TestConfigCommands(t *testing.T) {
 		}
 	}
 	if strings.Contains(o.stdout, "s3cret") {
-		t.Error("shows the secret")
+		t.Error("the output contains the secret")
 	}
 }
 
-// What config show prints is a configuration, the same one.
+// The output of config show loads as the same configuration.
 func TestShownConfigReadsBack(t *testing.T) {
-	shown := run(t, "", "config", "show", "--set", "uplink.url=pulsar://c:1", "--set", "uplink.routes=[{from: 'x*', to: 'y-{1}'}]").stdout
-	cmdtest.ChdirWithConfig(t, shown)
+	output := run(t, "", "config", "show", "--set", "uplink.url=pulsar://c:1", "--set", "uplink.routes=[{from: 'x*', to: 'y-{1}'}]").stdout
+	cmdtest.ChdirWithConfig(t, output)
 	run(t, "", "config", "check", "-c", "f.yaml").want(t, exit.OK, "f.yaml: ok\n", "")
 	again := run(t, "", "config", "show", "-c", "f.yaml").stdout
 	strip := func(s string) string {
@@ -50,12 +50,12 @@ func TestShownConfigReadsBack(t *testing.T) {
 		}
 		return strings.Join(lines, "\n")
 	}
-	if strip(again) != strip(shown) {
-		t.Errorf("read back as\n%s\nwas\n%s", again, shown)
+	if strip(again) != strip(output) {
+		t.Errorf("read back as\n%s\nwas\n%s", again, output)
 	}
 }
 
-// What the file says of a namespace holds and is the file's; the rest is the store's.
+// Policies set in the file cannot be changed through the API. Other policies are stored as usual.
 func TestConfiguredNamespacePoliciesAreReadOnly(t *testing.T) {
 	const ns = " /admin/v2/namespaces/plant/line"
 	cmdtest.ChdirWithConfig(t, "namespaces:\n  plant/line: {ttl: 1h, retention: 90s, quota: 1KiB, when_full: fail}\n  plant/bare:\n")
@@ -73,18 +73,18 @@ func TestConfiguredNamespacePoliciesAreReadOnly(t *testing.T) {
 	b = serve(t, "data")
 	b.wantResponse("GET"+ns+"/deduplication", 200, "true")
 	if _, ttl := b.get(ns[1:] + "/messageTTL"); ttl != "" {
-		t.Errorf("a time to live of %s outlives its line in the file", ttl)
+		t.Errorf("TTL = %s after its removal from the file, want none", ttl)
 	}
 	b.wantResponse("POST"+ns+"/messageTTL 77", 204, "")
 	b.stop()
 	b = serve(t, "data", "-c", "f.yaml")
 	b.wantResponse("DELETE"+ns+"/deduplication", 204, "")
 	b.stop()
-	serve(t, "data").wantResponse("GET"+ns+"/messageTTL", 200, "77") // it lay under the file's
+	serve(t, "data").wantResponse("GET"+ns+"/messageTTL", 200, "77") // the file only shadowed the stored value
 
 	cmdtest.WriteFile(t, "shown.yaml", []byte(run(t, "", "config", "show", "-c", "f.yaml").stdout))
 	written, _ := config.Load("f.yaml", nil, cmdtest.Env())
-	if shown, err := config.Load("shown.yaml", nil, cmdtest.Env()); err != nil || !reflect.DeepEqual(shown.Namespaces, written.Namespaces) {
-		t.Errorf("shown as %+v, %v", shown.Namespaces, err)
+	if output, err := config.Load("shown.yaml", nil, cmdtest.Env()); err != nil || !reflect.DeepEqual(output.Namespaces, written.Namespaces) {
+		t.Errorf("shown as %+v, %v", output.Namespaces, err)
 	}
 }

@@ -59,12 +59,12 @@ type source struct {
 	close func()
 }
 
-func (f *consumeFlags) check(kindGiven bool) error {
-	_, kindOK := subscriptionTypes()[f.subscriptionType]
+func (f *consumeFlags) check(typeSet bool) error {
+	_, validType := subscriptionTypes()[f.subscriptionType]
 	switch {
-	case !kindOK:
+	case !validType:
 		return exit.New(exit.Usage, "invalid usage", "-t "+f.subscriptionType, "expected exclusive, shared, failover or key_shared")
-	case kindGiven && f.subscription == "":
+	case typeSet && f.subscription == "":
 		return exit.New(exit.Usage, "invalid usage", "-t "+f.subscriptionType, "requires -s")
 	case f.from != "earliest" && f.from != "latest":
 		return exit.New(exit.Usage, "invalid usage", "--from "+f.from, "expected earliest or latest")

@@ -145,15 +145,15 @@ func (s *demoRun) consumerOptions() pulsar.ConsumerOptions {
 }
 
 func (s *demoRun) producers() ([]pulsar.Producer, error) {
-	var made []pulsar.Producer
+	var created []pulsar.Producer
 	for _, q := range sensorKinds() {
 		p, err := s.client.CreateProducer(pulsar.ProducerOptions{Topic: q.name})
 		if err != nil {
-			return made, exit.New(exit.Failure, "cannot publish", q.name, err.Error())
+			return created, exit.New(exit.Failure, "cannot publish", q.name, err.Error())
 		}
-		made = append(made, p)
+		created = append(created, p)
 	}
-	return made, nil
+	return created, nil
 }
 
 // runSensor publishes the readings of sensor i until ctx ends, after a random initial delay. Sends

@@ -17,21 +17,20 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// DF-01: the store hits "no space", and every client's connection is torn down in a loop.
 func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir, "--set", "topics.backlog_check_interval=100ms", "--set", "storage.when_full=fail")
 		c := b.client()
-		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "df01", SubscriptionName: "s", ReceiverQueueSize: 10, AckWithResponse: true})
+		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "full", SubscriptionName: "s", ReceiverQueueSize: 10, AckWithResponse: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		o := producerOptions("df01")
+		o := producerOptions("full")
 		o.DisableBatching, o.SendTimeout = true, 20*time.Second
 		p := newProducer(t, c, o)
 		sent, err := publishUntilRejected(t, p)
 		if !errors.Is(err, pulsar.ErrProducerBlockedQuotaExceeded) {
-			t.Errorf("refused with %v", err)
+			t.Errorf("got %v, want a quota error", err)
 		}
 		if raceEnabled {
 			p.Close()
@@ -42,27 +41,28 @@ func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 		}
 		receive(t, s, sent)
 		again := &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("y", 10<<10))}
-		if !raceEnabled { // the official client's way to come back is a race of its own
-			cmdtest.Eventually(t, "the same producer goes on", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
+		if !raceEnabled { // the client library's reconnect has a data race
+			cmdtest.Eventually(t, "the same producer resumes", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
 			receive(t, s, 1)
 		}
-		cmdtest.Eventually(t, "a producer is admitted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
+		cmdtest.Eventually(t, "a new producer is accepted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
 		for range 100 {
 			if _, err := p.Send(t.Context(), again); err != nil {
 				t.Fatal(err)
 			}
 		}
 		receive(t, s, 100)
-		cmdtest.Eventually(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Eventually(t, "the broker is ready", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		if n := strings.Count(b.stderr(), "publishing failed"); n != 1 {
-			t.Errorf("that publishing failed is told %d times", n)
+			t.Errorf("the failure was logged %d times, want 1", n)
 		}
 		c.Close()
 		b.stop()
 	})
 }
 
-// publishUntilRejected sends 10 KiB at a time and returns how many went, and the error of the next.
+// publishUntilRejected sends 10 KiB messages and returns the number that succeeded and the first
+// error.
 func publishUntilRejected(t *testing.T, p pulsar.Producer) (sent int, err error) {
 	t.Helper()
 	body := []byte(strings.Repeat("x", 10<<10))
@@ -71,19 +71,18 @@ func publishUntilRejected(t *testing.T, p pulsar.Producer) (sent int, err error)
 			return sent, err
 		}
 	}
-	t.Fatal("never refused")
+	t.Fatal("no send was rejected")
 	return 0, nil
 }
 
-// DF-09: a volume that is full at the start is a crash loop, and after the fix what was
-// stored is removed.
+// A full disk must cause neither a crash loop nor data loss.
 func TestStartsOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir)
 		c := b.client()
-		o := producerOptions("df09")
+		o := producerOptions("full")
 		o.DisableBatching = true
-		s := newConsumer(t, c, "df09", "s")
+		s := newConsumer(t, c, "full", "s")
 		publish(t, newProducer(t, c, o), bodies("stored", 200)...)
 		s.Close()
 		c.Close()
@@ -92,11 +91,11 @@ func TestStartsOnAFullDisk(t *testing.T) {
 		for again := range 2 {
 			b = serve(t, dir, "--set", "storage.when_full=fail", "--set", "topics.backlog_check_interval=100ms")
 			c = b.client()
-			s = newConsumer(t, c, "df09", "s")
+			s = newConsumer(t, c, "full", "s")
 			if got := receive(t, s, 50); !slices.Equal(got, bodies("stored", 200)[50*again:50*(again+1)]) {
-				t.Errorf("%q came", got)
+				t.Errorf("received unexpected messages: %q", got)
 			}
-			if status, body := b.get("/admin/v2/persistent/public/default/df09/stats"); status != http.StatusOK {
+			if status, body := b.get("/admin/v2/persistent/public/default/full/stats"); status != http.StatusOK {
 				t.Errorf("stats: %d %s", status, body)
 			}
 			s.Close()
@@ -108,14 +107,14 @@ func TestStartsOnAFullDisk(t *testing.T) {
 		p := newProducer(t, c, o)
 		_, err := publishUntilRejected(t, p)
 		if !errors.Is(err, pulsar.ErrProducerBlockedQuotaExceeded) {
-			t.Errorf("refused with %v", err)
+			t.Errorf("got %v, want a quota error", err)
 		}
 		p.Close()
 		if status, why := b.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(why, "publishing is refused") {
 			t.Errorf("health %d %s", status, why)
 		}
 		free()
-		cmdtest.Eventually(t, "a producer is admitted", func() (ok bool) {
+		cmdtest.Eventually(t, "a new producer is accepted", func() (ok bool) {
 			if p, err = c.CreateProducer(o); err != nil {
 				return false
 			}
@@ -123,22 +122,21 @@ func TestStartsOnAFullDisk(t *testing.T) {
 			_, err = p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte("new")})
 			return err == nil
 		})
-		cmdtest.Eventually(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Eventually(t, "the broker is ready", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		c.Close()
-		after := crashImage(t, dir) // what was acknowledged meanwhile is durable
+		after := crashImage(t, dir) // acknowledgments made while the disk was full must be durable
 		b.stop()
 		b = serve(t, after)
 		c = b.client()
-		if got := receive(t, newConsumer(t, c, "df09", "s"), 100); !slices.Equal(got, bodies("stored", 200)[100:]) {
-			t.Errorf("%q came", got)
+		if got := receive(t, newConsumer(t, c, "full", "s"), 100); !slices.Equal(got, bodies("stored", 200)[100:]) {
+			t.Errorf("received unexpected messages: %q", got)
 		}
 		c.Close()
 		b.stop()
 	})
 }
 
-// What is acknowledged is kept as long as there is room, and so no publisher ever finds a
-// small disk full of it.
+// Acknowledged messages are kept only while there is space, so they never block producers.
 func TestAcknowledgedDataDoesNotFillASmallDisk(t *testing.T) {
 	for _, size := range []int64{16 << 20, 32 << 20} {
 		t.Run(units.FormatSize(size), func(t *testing.T) {
@@ -163,18 +161,17 @@ func TestAcknowledgedDataDoesNotFillASmallDisk(t *testing.T) {
 	}
 }
 
-// UX-09: the data path is not the mounted volume, and nobody knows before a reboot wipes all.
-// What is fatal at the start is in TestBadDataDirectory and TestDeniedDirectory.
+// Both conditions would otherwise go unnoticed until the next reboot.
 func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir)
 		defer b.stop()
-		b.waitLog("data directory is on tmpfs: everything in it is lost at the next restart of the machine")
+		b.waitLog("data directory is on tmpfs; its contents will be lost on reboot")
 		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "WARNING: data directory is on tmpfs", "")
 		if err := os.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)
 		}
-		defer os.Rename(dir+".gone", dir) //nolint:errcheck // the stop tells
+		defer os.Rename(dir+".gone", dir) //nolint:errcheck // stop reports a missing directory
 		if got := run(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
 			t.Error(got)
 		}

@@ -16,8 +16,7 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// runDoctor examines a new installation with ports that are free, and returns the line of
-// each thing, advice included.
+// runDoctor runs doctor with free ports, checks its exit code and returns its output.
 func runDoctor(t *testing.T, code int, args ...string) string {
 	t.Helper()
 	o := run(t, "", append([]string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"}, args...)...)
@@ -36,17 +35,17 @@ func wantLine(t *testing.T, text string, words ...string) {
 	}
 }
 
-func TestDoctorFindsNothingWrong(t *testing.T) {
+func TestDoctorPassesOnAFreshInstallation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	text := runDoctor(t, exit.OK, "--data", dir)
 	for _, thing := range []string{"data directory", "mount", "space", "sync", "recycling", "open files", "memory", "clock", "listen.pulsar", "listen.admin", "uplink"} {
 		wantLine(t, text, thing)
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("it has made the data directory: %v", err)
+		t.Errorf("doctor created the data directory: %v", err)
 	}
 	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(dir), ".*")); len(left) > 0 {
-		t.Errorf("left behind: %q", left)
+		t.Errorf("doctor left files: %q", left)
 	}
 }
 
@@ -55,11 +54,11 @@ func TestDoctorWithARunningBroker(t *testing.T) {
 	b := serve(t, dir)
 	defer b.stop()
 	address := strings.TrimPrefix(b.url, "pulsar://")
-	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar", "a broker runs")
-	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD", "listen.pulsar", "port is taken")
+	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar", "in use by the running broker")
+	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD", "listen.pulsar", "address already in use")
 	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", ":0"), "warn", "all addresses", "without authentication")
 
-	// As the cloud it is as good as any.
+	// The running broker also serves as the cloud.
 	cloud := filepath.Join(dir, "cloud.yaml")
 	write := func(url string) {
 		text := "uplink: {url: \"" + url + "\", routes: [{from: a/b/c, to: public/default/up}]}\n"
@@ -68,14 +67,14 @@ func TestDoctorWithARunningBroker(t *testing.T) {
 		}
 	}
 	write(b.url)
-	wantLine(t, runDoctor(t, exit.OK, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink", "lets us in", "public/default/up")
+	wantLine(t, runDoctor(t, exit.OK, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink", "accepted the connection", "public/default/up")
 	write("pulsar://localhost:1")
-	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "does not answer")
+	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "is not reachable")
 	write("pulsar://cloud.invalid:6650")
 	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "cloud.invalid cannot be resolved")
 }
 
-// Who answers but does not speak the protocol, or not TLS, is told from nobody.
+// A server that does not speak TLS is distinguished from an unreachable one.
 func TestDoctorDetectsAWrongProtocol(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -104,15 +103,15 @@ func TestDoctorDetectsAWrongProtocol(t *testing.T) {
 func TestDoctorOnBadDisks(t *testing.T) {
 	// Root passes the permission check on /proc, so only the trial write fails.
 	if text := runDoctor(t, exit.Failure, "--data", "/proc/none"); unix.Access("/proc", unix.W_OK) == nil {
-		wantLine(t, text, "BAD", "sync", "cannot be written")
+		wantLine(t, text, "BAD", "sync", "cannot write and sync")
 	} else {
-		wantLine(t, text, "BAD", "cannot make the data directory")
+		wantLine(t, text, "BAD", "cannot create the data directory")
 	}
 	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD", "parent of the data directory is missing")
-	wantLine(t, runDoctor(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"), "warn", "space", "may take")
+	wantLine(t, runDoctor(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"), "warn", "space", "may grow to")
 	edgetest.OnSmallDisk(t, 1<<20, func(t *testing.T, dir string) {
 		text := runDoctor(t, exit.Failure, "--data", dir)
-		wantLine(t, text, "BAD", "tmpfs", "lost at the next restart")
+		wantLine(t, text, "BAD", "tmpfs", "lost on reboot")
 		edgetest.FillDisk(t, dir)
 		wantLine(t, runDoctor(t, exit.Failure, "--data", dir), "BAD", "sync", "no space left")
 	})
@@ -154,7 +153,7 @@ func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
 	wantLine(t, runDoctor(t, exit.Failure, append(args, "listen.advertised=localhost")...), "BAD", "certificate", "does not cover localhost")
 }
 
-func TestDoctorSaysWhichCloudPoliciesItCouldNotVerify(t *testing.T) {
+func TestDoctorReportsUnverifiedCloudPolicies(t *testing.T) {
 	cloud := serve(t, t.TempDir())
 	args := append(setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]"), "--data", t.TempDir())
 	for _, extra := range [][]string{nil, {"--cloud-admin", "http://" + unusedAddress(t)}} {
@@ -166,18 +165,17 @@ func TestDoctorSaysWhichCloudPoliciesItCouldNotVerify(t *testing.T) {
 	}
 }
 
-// The doctor looks at the files before he dials.
 func TestDoctorChecksCredentialFiles(t *testing.T) {
 	root := t.TempDir()
 	token := filepath.Join(root, "token")
 	args := []string{"--data", filepath.Join(root, "data"), "--set", "uplink.url=pulsar://localhost:1", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.auth.token_file=" + token}
-	wantLine(t, runDoctor(t, exit.Failure, args...), "BAD", "credentials", "uplink.auth.token_file: "+token+": there is no such file")
+	wantLine(t, runDoctor(t, exit.Failure, args...), "BAD", "credentials", "uplink.auth.token_file: "+token+": no such file or directory")
 	cmdtest.WriteFile(t, token, []byte("x"))
 	if err := os.Chmod(token, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	text := runDoctor(t, exit.Failure, args...)
-	wantLine(t, text, "ok", "uplink.auth.token_file can be used")
-	wantLine(t, text, "warn", "can be read by everybody on this machine")
-	wantLine(t, text, "warn", "go to pulsar://localhost:1 for everybody on the way to read")
+	wantLine(t, text, "ok", "uplink.auth.token_file is valid")
+	wantLine(t, text, "warn", "is world-readable")
+	wantLine(t, text, "warn", "sent to pulsar://localhost:1 without encryption")
 }

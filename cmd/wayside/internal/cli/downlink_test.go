@@ -16,35 +16,35 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// One broker brings down what is published on another that plays the cloud, also what was
-// published while it was away; status and metrics tell.
+// A downlink delivers messages from a second broker, including those published while the edge was
+// stopped.
 func TestDownlink(t *testing.T) {
 	root := t.TempDir()
 	cloud := serve(t, filepath.Join(root, "cloud"))
-	ru := func() *testBroker {
+	startEdge := func() *testBroker {
 		return serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url="+cloud.url,
 			"--set", "uplink.downlinks=[{from: settings, to: \"{edge}-{topic}\", start: earliest}]")
 	}
 	run(t, "1\n2\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "2 confirmed", "")
-	run(t, "", "consume", "settings", "--url", cloud.url, "-s", "keeper", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
-	e := ru()
+	run(t, "", "consume", "settings", "--url", cloud.url, "-s", "retain", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
+	e := startEdge()
 	if line := e.waitLog("uplink"); line["downlinks"] != 1.0 || line["routes"] != 0.0 {
 		t.Errorf("start line %v", line)
 	}
 	run(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t, exit.OK, "1\n2\n", "")
 	var r api.Status
-	for late := time.Now().Add(cmdtest.Timeout); time.Now().Before(late); { // it is counted behind its receipt
+	for late := time.Now().Add(cmdtest.Timeout); time.Now().Before(late); { // the counter lags the receipt
 		if statusSection(t, e, "uplink", &r); len(r.Downlinks) == 1 && r.Downlinks[0].Received == 2 {
 			break
 		}
 	}
 	if len(r.Downlinks) != 1 || r.Downlinks[0].Received != 2 || r.Downlinks[0].State != "connected" || r.Downlinks[0].Subscription != "wayside.pump-7" || r.State != "connected" {
-		t.Errorf("status says %+v", r)
+		t.Errorf("unexpected status: %+v", r)
 	}
-	run(t, "", "status", "--admin", e.admin).want(t, exit.OK, "persistent://public/default/pump-7-settings <- persistent://public/default/settings: connected, 2 messages received since the start", "")
+	run(t, "", "status", "--admin", e.admin).want(t, exit.OK, "persistent://public/default/pump-7-settings <- persistent://public/default/settings: connected, 2 messages received since start", "")
 	e.stop()
 	run(t, "3\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "1 confirmed", "")
-	e = ru()
+	e = startEdge()
 	run(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "-n", "1").want(t, exit.OK, "3\n", "")
 	e.stop()
 	cloud.stop()
@@ -71,7 +71,7 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 	}
 	id, sequence := proto.Uint64(1), uint64(0)
 	exchange(&pulsarpb.CommandProducer{
-		Topic: proto.String("persistent://public/default/commands"), ProducerId: id, RequestId: id, InitialSubscriptionName: proto.String("keeper"),
+		Topic: proto.String("persistent://public/default/commands"), ProducerId: id, RequestId: id, InitialSubscriptionName: proto.String("retain"),
 	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
 	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
 		sequence++

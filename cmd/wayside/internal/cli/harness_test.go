@@ -27,25 +27,25 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// The official client leaves goroutines behind: a producer's looks at its timer again when
-// the send timeout is over, half a minute after it was closed; a consumer's that was closed
-// when it had just been connected waits for ever to say so.
+// TestMain checks for goroutine leaks, except for two in the client library: a closed producer's
+// timeout goroutine lingers for the send timeout, and a consumer that is closed right after
+// connecting blocks forever.
 func TestMain(m *testing.M) {
 	const client = "github.com/apache/pulsar-client-go/pulsar."
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction(client+"(*partitionProducer).failTimeoutMessages"),
 		goleak.IgnoreTopFunction(client+"(*partitionConsumer).grabConn.func1"))
 }
 
-// anything is right.
+// anything matches any output in result.want.
 const anything = "*"
 
-// result is what a command left behind.
+// result is the exit code and output of a command.
 type result struct {
 	code           int
 	stdout, stderr string
 }
 
-// run runs a command to its end.
+// run runs a command to completion.
 func run(t *testing.T, stdin string, args ...string) result {
 	t.Helper()
 	return runWithEnv(t, cmdtest.Env(), stdin, args...)
@@ -59,13 +59,13 @@ func runWithEnv(t *testing.T, env func(string) (string, bool), stdin string, arg
 	m := &App{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
 	code := m.Run(ctx, args)
 	if ctx.Err() != nil {
-		t.Errorf("wayside %s did not end", strings.Join(args, " "))
+		t.Errorf("wayside %s timed out", strings.Join(args, " "))
 	}
 	return result{code, stdout.String(), stderr.String()}
 }
 
-// want fails the test unless the command ended so; texts are looked for, "" admits none
-// and anything admits all.
+// want checks the exit code and that each stream contains the given text. An empty text requires
+// empty output.
 func (o result) want(t *testing.T, code int, stdout, stderr string) {
 	t.Helper()
 	if o.code != code {
@@ -81,8 +81,8 @@ func (o result) want(t *testing.T, code int, stdout, stderr string) {
 	}
 }
 
-// process is a command under way. Its standard error is a stream of JSON log lines,
-// followed by errors for people.
+// process is a command that runs in the background. Its standard error consists of JSON log lines
+// followed by error messages.
 type process struct {
 	t       *testing.T
 	signals chan os.Signal
@@ -97,13 +97,13 @@ type process struct {
 	stdout  bytes.Buffer
 }
 
-// start runs a command in the background; the test's end stops it.
+// start runs a command in the background until the test ends.
 func start(t *testing.T, env func(string) (string, bool), args ...string) *process {
 	t.Helper()
 	return startFunc(t, env, func(ctx context.Context, m *App) int { return m.Run(ctx, args) })
 }
 
-// startFunc is start of anything that takes a program's streams and signals.
+// startFunc is like start but runs a function.
 func startFunc(t *testing.T, env func(string) (string, bool), run func(context.Context, *App) int) *process {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -149,7 +149,7 @@ func (b *process) collect(r io.Reader) {
 	b.mu.Unlock()
 }
 
-// waitFor waits for a condition on lines and output, both locked.
+// waitFor blocks until condition, which is called with b.mu held, is true.
 func (b *process) waitFor(what string, condition func() bool) {
 	b.t.Helper()
 	timer := time.AfterFunc(cmdtest.Timeout, func() {
@@ -163,7 +163,7 @@ func (b *process) waitFor(what string, condition func() bool) {
 	defer b.mu.Unlock()
 	for !condition() {
 		if b.closed {
-			b.t.Fatalf("%s has not come; standard error:\n%s\nstandard output:\n%s", what, strings.Join(b.lines, "\n"), b.stdout.String())
+			b.t.Fatalf("gave up waiting for %s; standard error:\n%s\nstandard output:\n%s", what, strings.Join(b.lines, "\n"), b.stdout.String())
 		}
 		b.changed.Wait()
 	}
@@ -193,7 +193,7 @@ func (b *process) wait() int {
 	select {
 	case <-b.ended:
 	case <-time.After(cmdtest.Timeout):
-		b.t.Error("the command does not end")
+		b.t.Error("the command did not exit")
 	}
 	return b.code
 }
@@ -207,8 +207,8 @@ func (b *process) stderr() string {
 // testBroker is a wayside serve in the background.
 type testBroker struct {
 	*process
-	url   string // of its Pulsar listener
-	admin string // of its admin listener
+	url   string // Pulsar service URL
+	admin string // admin URL
 }
 
 // serve starts a broker on free ports of the loopback interface and waits until it is
@@ -218,25 +218,25 @@ func serve(t *testing.T, dir string, args ...string) *testBroker {
 	return start(t, cmdtest.Env(), serveArgs(dir, args...)...).ready()
 }
 
-// serveArgs are the arguments of such a broker.
+// serveArgs returns the arguments that serve uses.
 func serveArgs(dir string, args ...string) []string {
 	return append([]string{"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json"}, args...)
 }
 
-// ready waits until what was started serves.
+// ready waits until the broker is serving.
 func (b *process) ready() *testBroker {
 	b.t.Helper()
 	b.waitLog("ready")
 	return &testBroker{b, "pulsar://" + b.address("pulsar"), "http://" + b.address("admin")}
 }
 
-// address is where a listener is, by its name in the log.
+// address returns the address of the named listener from the log.
 func (b *process) address(of string) string {
 	b.t.Helper()
 	return b.waitLog("listening", "for", of)["address"].(string)
 }
 
-// stop stops it with SIGTERM.
+// stop sends SIGTERM and checks for a clean exit.
 func (b *testBroker) stop() {
 	b.t.Helper()
 	b.signals <- syscall.SIGTERM
@@ -244,9 +244,6 @@ func (b *testBroker) stop() {
 		b.t.Errorf("exit %d after SIGTERM:\n%s", code, b.stderr())
 	}
 }
-
-// Cases that people met with other brokers, by the numbers that they have among ours:
-// what they share, a whole broker under the official client.
 
 // client connects the official client.
 func (b *testBroker) client() pulsar.Client {
@@ -275,7 +272,7 @@ func newProducer(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions) pulsar
 	return p
 }
 
-// newConsumer makes a Shared consumer that begins at the earliest message.
+// newConsumer creates a Shared consumer that starts at the earliest message.
 func newConsumer(t *testing.T, c pulsar.Client, topic, name string) pulsar.Consumer {
 	t.Helper()
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
@@ -312,7 +309,7 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 	return ids
 }
 
-// receive receives and acknowledges so many messages.
+// receive receives and acknowledges n messages.
 func receive(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
 	t.Helper()
 	for range n {
@@ -323,13 +320,13 @@ func receive(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
 			}
 			bodies = append(bodies, string(m.Payload()))
 		case <-time.After(cmdtest.Timeout):
-			t.Fatalf("%d of %d messages came", len(bodies), n)
+			t.Fatalf("received %d messages, want %d", len(bodies), n)
 		}
 	}
 	return bodies
 }
 
-// bodies are so many different texts.
+// bodies returns n distinct payloads.
 func bodies(prefix string, n int) (list []string) {
 	for i := range n {
 		list = append(list, fmt.Sprintf("%s-%04d.", prefix, i))
@@ -337,7 +334,7 @@ func bodies(prefix string, n int) (list []string) {
 	return list
 }
 
-// get asks the admin listener.
+// get sends a GET request to the admin listener.
 func (b *testBroker) get(path string) (status int, body string) {
 	b.t.Helper()
 	defer http.DefaultClient.CloseIdleConnections()
@@ -353,7 +350,7 @@ func (b *testBroker) get(path string) (status int, body string) {
 	return response.StatusCode, string(raw)
 }
 
-// getJSON is get of something in JSON.
+// getJSON decodes the response to a GET request.
 func (b *testBroker) getJSON(path string, to any) {
 	b.t.Helper()
 	status, body := b.get(path)
@@ -362,7 +359,7 @@ func (b *testBroker) getJSON(path string, to any) {
 	}
 }
 
-// metric is the value of a metric of the whole broker.
+// metric returns the value of the first series of a metric.
 func (b *testBroker) metric(name string) string {
 	b.t.Helper()
 	_, text := b.get("/metrics")
@@ -375,7 +372,7 @@ func (b *testBroker) metric(name string) string {
 	return ""
 }
 
-// errorLines are the error lines of the log.
+// errorLines returns the log lines at level ERROR.
 func (b *testBroker) errorLines() (lines []string) {
 	for line := range strings.Lines(b.stderr()) {
 		if strings.Contains(line, `"level":"ERROR"`) {
@@ -385,7 +382,7 @@ func (b *testBroker) errorLines() (lines []string) {
 	return lines
 }
 
-// crashImage is a copy of a broker's directory, as kill -9 would leave it now.
+// crashImage copies a running broker's directory, to simulate kill -9.
 func crashImage(t *testing.T, dir string) string {
 	t.Helper()
 	to := t.TempDir()
@@ -396,7 +393,7 @@ func crashImage(t *testing.T, dir string) string {
 	for _, e := range names {
 		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
 		if os.IsNotExist(err) {
-			continue // segments are made under another name
+			continue // a new segment was renamed meanwhile
 		}
 		if err == nil {
 			err = os.WriteFile(filepath.Join(to, e.Name()), b, 0o600)
@@ -408,7 +405,7 @@ func crashImage(t *testing.T, dir string) string {
 	return to
 }
 
-// editFiles changes the files of a stopped broker that match and returns how many it changed.
+// editFiles applies change to the files that match a glob and returns how many were modified.
 func editFiles(t *testing.T, dir, match string, change func(b []byte) []byte) (changed int) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, match))
@@ -436,7 +433,7 @@ func producerOptions(topic string) pulsar.ProducerOptions {
 	return pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Timeout, DisableBlockIfQueueFull: false}
 }
 
-// idLess reports whether an id lies before another.
+// idLess reports whether a precedes b.
 func idLess(a, b pulsar.MessageID) bool {
 	if a.LedgerID() != b.LedgerID() {
 		return a.LedgerID() < b.LedgerID()
@@ -444,7 +441,7 @@ func idLess(a, b pulsar.MessageID) bool {
 	return a.EntryID() < b.EntryID()
 }
 
-// setFlags are flags for KEY=VALUE.
+// setFlags returns a --set flag for each KEY=VALUE.
 func setFlags(pairs ...string) (args []string) {
 	for _, pair := range pairs {
 		args = append(args, "--set", pair)
@@ -452,7 +449,7 @@ func setFlags(pairs ...string) (args []string) {
 	return args
 }
 
-// wantResponse fails the test unless "METHOD PATH BODY" is answered with the status and a part of the text.
+// wantResponse sends "METHOD PATH BODY" and checks the status and a substring of the response.
 func (b *testBroker) wantResponse(request string, status int, part string) {
 	b.t.Helper()
 	if got, text := (&authBroker{testBroker: b}).request("", request); got != status || !strings.Contains(text, part) {
@@ -510,7 +507,7 @@ func listDir(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// statusSection reads a part of the status.
+// statusSection decodes one section of status --json.
 func statusSection(t *testing.T, b *testBroker, name string, to any) {
 	t.Helper()
 	o := run(t, "", "status", "--json", "--admin", b.admin)

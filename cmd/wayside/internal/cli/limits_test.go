@@ -35,17 +35,17 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 	}
 	first := from(2)
 	if first == nil || from(2) != nil || from(3) == nil || from(1) == nil || from(1) == nil {
-		t.Fatal("want one of each other host, and any of this machine")
+		t.Fatal("want one connection per remote address and no limit for the local one")
 	}
 	b.waitLog("connection refused: too many connections", "key", "limits.connections_per_address")
 	_ = first.Close()
-	cmdtest.Eventually(t, "its place is free", func() bool { return from(2) != nil })
+	cmdtest.Eventually(t, "the slot is released", func() bool { return from(2) != nil })
 }
 
-// Both doors count what a role makes.
+// The limits apply to both the Pulsar protocol and the admin API.
 func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
 	g := serveWithAuth(t, setFlags("limits.topics_per_role=1", "limits.subscriptions_per_role=1")...)
-	p, _ := g.dial("boss")
+	p, _ := g.dial("tenantadmin")
 	for i, step := range []struct{ topic, subscription, want string }{
 		{"a", "", "PRODUCER_SUCCESS"}, {"b", "", "limits.topics_per_role"}, {"b", "s", "limits.topics_per_role"},
 		{"a", "s", "SUCCESS"}, {"a", "other", "limits.subscriptions_per_role"}, {"t", "s", "SUCCESS"},
@@ -60,11 +60,11 @@ func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
 			t.Errorf("%+v: %s", step, got)
 		}
 	}
-	if status, _ := g.request("maker", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
-		t.Errorf("a producer's schema for a topic that is not there: %d", status)
+	if status, _ := g.request("producer", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
+		t.Errorf("schema upload to a missing topic: got %d, want 403", status)
 	}
 	for _, what := range []string{"b", "b/partitions 2", "a/subscription/other"} {
-		if got := fmt.Sprint(g.request("boss", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
+		if got := fmt.Sprint(g.request("tenantadmin", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
 			t.Errorf("%s: %s", what, got)
 		}
 	}
@@ -147,14 +147,12 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 	b.waitLog("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
 }
 
-// MG-03: one subscriber is away for long, memory grows and the one that is there slows to a
-// crawl.
 func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 	const rounds, each = 30, 1000
 	b := serve(t, t.TempDir())
 	c := b.client()
 	subscribe := func(name string) pulsar.Consumer {
-		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "mg03", SubscriptionName: name})
+		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "fanout", SubscriptionName: name})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -162,7 +160,7 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 	}
 	subscribe("away").Close()
 	here := subscribe("here")
-	p := newProducer(t, c, producerOptions("mg03"))
+	p := newProducer(t, c, producerOptions("fanout"))
 	padding := strings.Repeat("x", 1000)
 	var took []time.Duration
 	for round := range rounds {
@@ -170,7 +168,7 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 		start := time.Now()
 		publish(t, p, want...)
 		if got := receive(t, here, each); !slices.Equal(got, want) {
-			t.Fatalf("round %d: not what was published, or not in order", round)
+			t.Fatalf("round %d: received messages differ from those published", round)
 		}
 		took = append(took, time.Since(start))
 		b.wantPoolsWithinLimits()
@@ -178,19 +176,19 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 	first, last := slices.Min(took[:rounds/3]), slices.Min(took[rounds*2/3:])
 	t.Logf("the fastest %d messages took %v at the beginning, %v at the end", each, first, last)
 	if last > 3*first {
-		t.Errorf("the one that is there slows down: %d messages took %v, and %v at the end", each, first, last)
+		t.Errorf("the online consumer slowed down: %d messages took %v at first and %v at the end", each, first, last)
 	}
 	var stats struct {
 		Subscriptions map[string]struct{ MsgBacklog int }
 	}
-	b.getJSON("/admin/v2/persistent/public/default/mg03/stats", &stats)
+	b.getJSON("/admin/v2/persistent/public/default/fanout/stats", &stats)
 	if n := stats.Subscriptions["away"].MsgBacklog; n < rounds {
-		t.Errorf("%d entries wait for the one that is away", n)
+		t.Errorf("offline subscription's backlog = %d entries, want at least one per round", n)
 	}
 	away := subscribe("away")
 	for round := range rounds {
 		if got := receive(t, away, each); !slices.Equal(got, bodies(fmt.Sprintf("%s%02d", padding, round), each)) {
-			t.Fatalf("round %d: not what was published, or not in order", round)
+			t.Fatalf("round %d: received messages differ from those published", round)
 		}
 	}
 	b.wantPoolsWithinLimits()
@@ -198,19 +196,18 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 	b.stop()
 }
 
-// wantPoolsWithinLimits fails if a share of memory is larger than it may be.
+// wantPoolsWithinLimits checks that no memory pool exceeds its limit.
 func (b *testBroker) wantPoolsWithinLimits() {
 	b.t.Helper()
 	var st console.Status
 	b.getJSON(console.StatusPath, &st)
 	for _, s := range st.Memory.Shares {
 		if s.Used > s.Limit {
-			b.t.Errorf("%s: %d bytes are taken of %d", s.Name, s.Used, s.Limit)
+			b.t.Errorf("pool %s uses %d bytes, want at most %d", s.Name, s.Used, s.Limit)
 		}
 	}
 }
 
-// UX-11: a quota seems not to be enforced, or is so without evidence.
 func TestStatsReportAnExceededQuota(t *testing.T) {
 	const topic = "/admin/v2/persistent/public/default/"
 	b := serve(t, t.TempDir(), setFlags("topics.backlog_check_interval=1h")...)
@@ -224,7 +221,7 @@ func TestStatsReportAnExceededQuota(t *testing.T) {
 			BacklogQuotaVerdict                                                       string
 			BacklogSize, OldestBacklogMessageAgeSeconds, BacklogQuotaNextCheckSeconds int64
 		}
-		cmdtest.Eventually(t, "the stats tell", func() bool {
+		cmdtest.Eventually(t, "the stats report the exceeded quota", func() bool {
 			b.getJSON(topic+name+"/stats", &stats)
 			return stats.BacklogQuotaVerdict == name+" exceeded: producer_exception" && stats.OldestBacklogMessageAgeSeconds >= 1
 		})
@@ -232,7 +229,7 @@ func TestStatsReportAnExceededQuota(t *testing.T) {
 			t.Errorf("%+v", stats)
 		}
 		if _, err := c.CreateProducer(pulsar.ProducerOptions{Topic: name}); err == nil || !strings.Contains(err.Error(), "Quota") {
-			t.Errorf("a new producer: %v", err)
+			t.Errorf("new producer: got %v, want a quota error", err)
 		}
 		receive(t, s, 1)
 		newProducer(t, c, producerOptions(name))

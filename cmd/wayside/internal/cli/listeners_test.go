@@ -52,14 +52,13 @@ func newTLSClient(t *testing.T, url, roots string, change func(*pulsar.ClientOpt
 	return c
 }
 
-// Plain clients and those with TLS meet on the same topics, whichever way they look for them;
-// a renewed certificate counts for the next client and cuts nobody off (TL-01; pairs that are
-// broken are in TestRenewedPair).
+// Plain and TLS clients share topics with either lookup protocol. A renewed certificate applies to
+// new connections and does not close existing ones.
 func TestTLSAndPlainClientsShareTopics(t *testing.T) {
 	dir := t.TempDir()
 	roots := filepath.Join(dir, "cert")
 	b, url, admin := serveTLS(t, dir)
-	t.Cleanup(b.stop) // behind the clients
+	t.Cleanup(b.stop) // after the clients are closed
 	s := newConsumer(t, b.client(), "meet", "s")
 	p := newProducer(t, newTLSClient(t, url, roots, nil), producerOptions("meet"))
 	publish(t, p, "by TLS")
@@ -77,14 +76,13 @@ func TestTLSAndPlainClientsShareTopics(t *testing.T) {
 	publish(t, p, "still there")
 	end, err := strconv.ParseFloat(b.metric("wayside_certificate_expiry_timestamp_seconds"), 64)
 	if left := time.Until(time.Unix(int64(end), 0)); err != nil || left < 55*time.Minute || left > time.Hour {
-		t.Errorf("the certificate ends in %v, %v", left, err)
+		t.Errorf("the certificate expires in %v (%v), want about 1h", left, err)
 	}
 	if got := strings.Join(receive(t, s, 4), ","); got != "by TLS,found by https,renewed,still there" {
 		t.Errorf("got %s", got)
 	}
 }
 
-// Lookups over HTTP tell both addresses, with an advertised host too.
 func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 	for _, advertised := range []string{"", "edge.example", "pulsar://edge.example:16650"} {
 		dir := t.TempDir()
@@ -120,24 +118,21 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 	}
 }
 
-// A first start names a file that is no good; a later one serves who does not need it.
 func TestMissingCertificateFailsOnlyTheFirstStart(t *testing.T) {
 	dir := t.TempDir()
 	none := filepath.Join(dir, "none")
 	args := []string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.cert_file=" + none, "--set", "tls.key_file=" + none}
 	run(t, "", append([]string{"serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.level=error"}, args...)...).
-		want(t, exit.Usage, "", "wayside: cannot use tls.cert_file: "+none+": there is no such file\n")
+		want(t, exit.Usage, "", "wayside: cannot use tls.cert_file: "+none+": no such file or directory\n")
 	if err := os.Mkdir(filepath.Join(dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	b := serve(t, filepath.Join(dir, "data"), args...)
 	t.Cleanup(b.stop)
-	b.waitLog("clients that need this file are not let in, others are", "key", "tls.cert_file")
+	b.waitLog("failed to load a credential file; clients that need it are rejected", "key", "tls.cert_file")
 	publish(t, newProducer(t, b.client(), producerOptions("a")), "served")
 }
 
-// TL-09 of the cases that people met with other brokers: a signal to read the configuration
-// again drops who came by certificate or token. Here nobody notices it.
 func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	dir := t.TempDir()
 	device, key := cmdtest.SelfSignedCert(t, "root")
@@ -161,7 +156,7 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	if got := g.roundTrip(secure, hello); !strings.HasPrefix(got, "CONNECTED") {
 		t.Fatal(got)
 	}
-	plain, _ := g.dial("maker")
+	plain, _ := g.dial("producer")
 	for range 20 {
 		g.signals <- syscall.SIGHUP
 		for _, p := range []*wiretest.Peer{secure, plain} {
@@ -173,8 +168,8 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	g.waitLog("configuration reloaded")
 }
 
-// What is advertised is told over HTTP as it was written, a host alone with the port that
-// is listened on, which the binary protocol tells too.
+// HTTP lookups return the advertised address verbatim. A host without a port gets the listener's
+// port.
 func TestAdvertisedOverHTTP(t *testing.T) {
 	for _, advertised := range []string{"edge.example", "edge.example:16650", "pulsar://edge.example:16650", "fe80::1", "[fe80::1]:7"} {
 		b := serve(t, filepath.Join(t.TempDir(), "data"), "--set", "listen.advertised="+advertised)
@@ -184,13 +179,13 @@ func TestAdvertisedOverHTTP(t *testing.T) {
 			want = strings.TrimPrefix(advertised, "pulsar://")
 		}
 		if got := lookupOverHTTP(t, b.admin); got != "pulsar://"+want {
-			t.Errorf("advertised %q is told as %q, want pulsar://%s", advertised, got, want)
+			t.Errorf("advertised %q: got %q, want pulsar://%s", advertised, got, want)
 		}
 		b.stop()
 	}
 }
 
-// lookupOverHTTP asks for a topic as clients with an http:// service URL do.
+// lookupOverHTTP looks up a topic as clients with an http:// service URL do.
 func lookupOverHTTP(t *testing.T, admin string) string {
 	t.Helper()
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
@@ -206,7 +201,7 @@ func lookupOverHTTP(t *testing.T, admin string) string {
 	return answer.BrokerURL
 }
 
-// UX-05: a client reaches the broker, and is then sent to a name that it cannot resolve.
+// Lookups must not redirect a client to an address that it cannot reach.
 func TestClientsWorkThroughAForwardedPort(t *testing.T) {
 	b := serve(t, t.TempDir(), setFlags("topics.auto_partitions=3")...)
 	forward, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: b.address("pulsar"), Raw: true})
@@ -221,7 +216,7 @@ func TestClientsWorkThroughAForwardedPort(t *testing.T) {
 	if all := b.metricValue("wayside_connections"); all != float64(forward.Open()) {
 		t.Errorf("%d of %v connections go through the forwarded port", forward.Open(), all)
 	}
-	for advertised, want := range map[string]string{"192.0.2.1": "which is not this machine", "no..name": "cannot be resolved", "pulsar://127.0.0.1:1": "which is here"} {
+	for advertised, want := range map[string]string{"192.0.2.1": "which is not a local address", "no..name": "does not resolve", "pulsar://127.0.0.1:1": "which is a local address"} {
 		got := run(t, "", append([]string{"doctor"}, serveArgs(t.TempDir(), setFlags("listen.advertised="+advertised)...)[1:]...)...)
 		if !strings.Contains(got.stdout, want) {
 			t.Errorf("%s: want %q in %s", advertised, want, got.stdout)
@@ -229,8 +224,9 @@ func TestClientsWorkThroughAForwardedPort(t *testing.T) {
 	}
 }
 
-// RC-07: the connection of a producer with a fixed name dies without a word. It gets its name back long before the
-// broker's own PINGs would have shown that, and what it had sent meanwhile is stored. A living one keeps its name.
+// A named producer's connection dies silently. The producer regains its name long before the
+// broker's keepalive would detect that, and its pending message is stored. A live producer keeps
+// its name.
 func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir())
@@ -253,17 +249,17 @@ func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 	}
 	pending := make(chan error, 1)
 	p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("lost")}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { pending <- err })
-	cmdtest.Eventually(t, "it is swallowed", func() bool { return link.Counts(wiretest.Blackhole).DroppedBytes[wiretest.Up] > 0 })
-	if err := link.SetMode(wiretest.Pass); err != nil { // the old connection stays mute
+	cmdtest.Eventually(t, "the proxy drops the message", func() bool { return link.Counts(wiretest.Blackhole).DroppedBytes[wiretest.Up] > 0 })
+	if err := link.SetMode(wiretest.Pass); err != nil { // the old connection stays blackholed
 		t.Fatal(err)
 	}
 	if err := <-pending; err != nil {
 		t.Fatal(err)
 	}
 	if n := link.Counts(wiretest.Pass).Accepted; n < 2 {
-		t.Errorf("%d connections", n)
+		t.Errorf("got %d connections, want at least 2", n)
 	}
 	if _, err := b.client().CreateProducer(named); err == nil || !strings.Contains(err.Error(), "ProducerBusy") {
-		t.Errorf("a second of that name: %v", err)
+		t.Errorf("second producer with the same name: got %v, want ProducerBusy", err)
 	}
 }

@@ -86,7 +86,7 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 	}
 }
 
-func TestOutageIsLoggedOnceAndSoIsRecovery(t *testing.T) {
+func TestOutageAndRecoveryAreLoggedOnce(t *testing.T) {
 	address := unusedAddress(t)
 	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://"+address, "uplink.routes=[{from: t-*}]")...)
 	for _, topic := range []string{"t-1", "t-2", "t-3"} {

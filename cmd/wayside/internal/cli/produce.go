@@ -132,19 +132,19 @@ type inputLine struct {
 // payloads returns a function that yields the next payload. It returns an error, normally io.EOF,
 // when the input is exhausted or ctx ends.
 func (f *produceFlags) payloads(ctx context.Context, stdin io.Reader) func() ([]byte, error) {
-	given, limit := 0, f.count
-	next := func() ([]byte, error) { return []byte(f.texts[given%len(f.texts)]), ctx.Err() }
+	sent, limit := 0, f.count
+	next := func() ([]byte, error) { return []byte(f.texts[sent%len(f.texts)]), ctx.Err() }
 	if len(f.texts) == 0 {
 		next = nextLine(ctx, readLines(ctx, stdin))
 	} else if limit == 0 {
 		limit = len(f.texts)
 	}
 	return func() ([]byte, error) {
-		if limit > 0 && given == limit {
+		if limit > 0 && sent == limit {
 			return nil, io.EOF
 		}
 		data, err := next()
-		given++
+		sent++
 		return data, err
 	}
 }

@@ -2,4 +2,4 @@
 
 package cli
 
-const raced = true
+const raceEnabled = true

@@ -18,8 +18,7 @@ import (
 	"wayside/edge/admin/health"
 )
 
-// PL-01: after outages the whole store file reads as zero bytes and the broker refuses to
-// start, again and again.
+// A power cut can leave a store file zeroed or truncated. The broker must still start.
 func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
@@ -30,7 +29,7 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 	for name, damage := range map[string]func([]byte) []byte{
 		"zeros": func(b []byte) []byte { return make([]byte, len(b)) },
 		"empty": func([]byte) []byte { return nil },
-		"half":  func(b []byte) []byte { return b[:len(bytes.TrimRight(b, "\x00"))/8192*4096] }, // of what is written
+		"half":  func(b []byte) []byte { return b[:len(bytes.TrimRight(b, "\x00"))/8192*4096] }, // half of the written part
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := crashImage(t, dir)
@@ -41,41 +40,40 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			if took := time.Since(start); took > 5*time.Second {
 				t.Errorf("ready after %s", took)
 			}
-			aside, err := filepath.Glob(filepath.Join(dir, "wayside-000001.damaged-*.db"))
-			if err != nil || len(aside) != 1 {
-				t.Fatalf("set aside: %q in\n%s", aside, listDir(t, dir))
+			quarantined, err := filepath.Glob(filepath.Join(dir, "wayside-000001.damaged-*.db"))
+			if err != nil || len(quarantined) != 1 {
+				t.Fatalf("quarantined files = %q, want one, in\n%s", quarantined, listDir(t, dir))
 			}
-			if kept, err := os.ReadFile(aside[0]); err != nil || !bytes.Equal(kept, damaged) {
+			if kept, err := os.ReadFile(quarantined[0]); err != nil || !bytes.Equal(kept, damaged) {
 				t.Errorf("%d of %d bytes were kept: %v", len(kept), len(damaged), err)
 			}
 			told := b.errorLines()
-			if len(told) != 1 || !strings.Contains(told[0], filepath.Base(aside[0])) || !strings.Contains(told[0], "lost") && !strings.Contains(told[0], "starts empty") {
-				t.Errorf("it says %q", told)
+			if len(told) != 1 || !strings.Contains(told[0], filepath.Base(quarantined[0])) || !strings.Contains(told[0], "lost") && !strings.Contains(told[0], "starts empty") {
+				t.Errorf("error lines = %q, want one that names the quarantined file", told)
 			}
 			var ready health.Report
 			b.getJSON("/readyz", &ready)
-			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(aside[0])) || b.metric("wayside_store_recovery_notes") == "0" {
+			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(quarantined[0])) || b.metric("wayside_store_recovery_notes") == "0" {
 				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_recovery_notes"))
 			}
 			run(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
 			run(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, anything, "")
 			b.stop()
 			b = serve(t, dir)
-			if told := b.errorLines(); len(told) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
-				t.Errorf("again it says %q", told)
+			if logged := b.errorLines(); len(logged) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
+				t.Errorf("error lines after the second start = %q, want none", logged)
 			}
-			if again, err := filepath.Glob(filepath.Join(dir, "*damaged*")); err != nil || !slices.Equal(again, aside) {
-				t.Errorf("set aside now: %q", again)
+			if again, err := filepath.Glob(filepath.Join(dir, "*damaged*")); err != nil || !slices.Equal(again, quarantined) {
+				t.Errorf("quarantined files changed to %q", again)
 			}
 			b.stop()
 		})
 	}
 }
 
-// PL-05: after an abrupt stop ids begin anew, and consumers that remember higher ones get
-// nothing more.
+// If IDs were reused after a crash, consumers that remember a higher ID would ignore new messages.
 func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
-	const topic = "persistent://public/default/pl05"
+	const topic = "persistent://public/default/ids"
 	dir := filepath.Join(t.TempDir(), "data")
 	quick := []string{"--set", "storage.keep_acked=0", "--set", "topics.backlog_check_interval=100ms"}
 	b := serve(t, dir, quick...)
@@ -87,11 +85,11 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 	receive(t, s, 1000)
 	var stats struct{ StorageSize int64 }
 	cmdtest.Eventually(t, "the topic is empty", func() bool {
-		b.getJSON("/admin/v2/persistent/public/default/pl05/stats", &stats)
+		b.getJSON("/admin/v2/persistent/public/default/ids/stats", &stats)
 		return stats.StorageSize == 0
 	})
 	cut, torn := crashImage(t, dir), crashImage(t, dir)
-	// The last commit is what stands behind the last that is not zero.
+	// Tear the last commit, which ends at the last nonzero byte.
 	editFiles(t, torn, "journal-*.seg", func(b []byte) []byte {
 		if end := len(bytes.TrimRight(b, "\x00")); end > 4096 {
 			clear(b[max(4096, end-20):end])
@@ -110,10 +108,10 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 				t.Errorf("%v after %v", next[0], last)
 			}
 			if got := receive(t, s, 10); !slices.Equal(got, bodies("second", 10)) {
-				t.Errorf("%q came", got)
+				t.Errorf("received unexpected messages: %q", got)
 			}
 			c.Close()
-			request, err := http.NewRequest(http.MethodDelete, b.admin+"/admin/v2/persistent/public/default/pl05?force=true", nil)
+			request, err := http.NewRequest(http.MethodDelete, b.admin+"/admin/v2/persistent/public/default/ids?force=true", nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -121,14 +119,14 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 			if err != nil || response.StatusCode != http.StatusNoContent {
 				t.Fatal(response, err)
 			}
-			response.Body.Close() //nolint:errcheck // there is none
+			response.Body.Close() //nolint:errcheck // the body is empty
 			http.DefaultClient.CloseIdleConnections()
 			again := crashImage(t, dir)
 			b.stop()
 			b = serve(t, again, quick...)
 			c = b.client()
 			if third := publish(t, newProducer(t, c, producerOptions(topic)), "third"); !idLess(next[9], third[0]) {
-				t.Errorf("made again: %v after %v", third[0], next[9])
+				t.Errorf("recreated topic: got ID %v, want one after %v", third[0], next[9])
 			}
 			c.Close()
 			b.stop()
@@ -136,8 +134,6 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 	}
 }
 
-// PL-07: one bad record stops the whole process from starting, or the process is "up" but
-// moves no data.
 func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
@@ -146,7 +142,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 	for _, topic := range topics {
 		s := newConsumer(t, c, topic, "s")
 		o := producerOptions(topic)
-		o.DisableBatching = true // records of their own
+		o.DisableBatching = true // one record per message
 		publish(t, newProducer(t, c, o), bodies(topic, 100)...)
 		s.Close()
 	}
@@ -163,7 +159,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 		}
 	})
 	if flipped == 0 {
-		t.Fatal("the message is nowhere")
+		t.Fatal("the message was not found in any file")
 	}
 	b = serve(t, dir)
 	healthy := func(when string) {
@@ -182,20 +178,20 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 			want = slices.Delete(want, 17, 18)
 		}
 		if got := receive(t, s, len(want)); !slices.Equal(got, want) {
-			t.Errorf("%s: %d came: %q", topic, len(got), got)
+			t.Errorf("%s: received %d unexpected messages: %q", topic, len(got), got)
 		}
 		healthy(topic)
 	}
 	if n := b.metric("wayside_lost_ranges_total"); n != "1" {
-		t.Errorf("%s ranges are lost", n)
+		t.Errorf("lost ranges = %s, want 1", n)
 	}
 	c.Close()
 	b.stop()
 }
 
-// TestDamagedPageCostsOnlyItsTopicAndIsReported fills one page of the main file with 0xFF while
-// the topics lie partly in that file and partly in the journal.
-func TestDamagedPageCostsOnlyItsTopicAndIsReported(t *testing.T) {
+// The test fills one page of the main file with 0xFF while the topics are stored partly in that
+// file and partly in the journal.
+func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 	const topics, perTopic = 4, 700
 	dir, settings := t.TempDir(), setFlags("storage.quota=4MiB")
 	b := serve(t, dir, settings...)

@@ -55,7 +55,7 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 	g.expect("root", "PUT /admin/v2/persistent/plant/line/empty", http.StatusNoContent)
 	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
 	for range 20 {
-		g.expect("maker", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
+		g.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
 	}
 	for _, name := range []string{uplinkSubscription, uplinkSubscription + "%2F1.0", "wayside.dlq", "__compaction"} {
 		sub := routedPath + "/subscription/" + name
@@ -65,12 +65,12 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 			"PUT " + sub + `/properties {"a":"b"}`, "PUT " + sub, "DELETE " + sub + "?force=true",
 			"POST /admin/v2/namespaces/plant/line/clearBacklog/" + name, "POST /admin/v2/namespaces/plant/line/unsubscribe/" + name,
 		} {
-			g.expect("taker", request, http.StatusForbidden)
+			g.expect("consumer", request, http.StatusForbidden)
 		}
 	}
-	g.expect("taker", "DELETE "+routedPath+"/truncate", http.StatusForbidden)
-	g.expect("taker", "POST "+routedPath+"/all_subscription/expireMessages/-1", http.StatusNoContent)
-	g.expect("taker", "GET "+sub+"/position/1", http.StatusOK)
+	g.expect("consumer", "DELETE "+routedPath+"/truncate", http.StatusForbidden)
+	g.expect("consumer", "POST "+routedPath+"/all_subscription/expireMessages/-1", http.StatusNoContent)
+	g.expect("consumer", "GET "+sub+"/position/1", http.StatusOK)
 
 	// These would lose messages without a gap record, so not even a superuser may.
 	g.expect("root", "PUT "+routedPath+"/subscription/wayside.uplink.future", http.StatusForbidden)
@@ -78,7 +78,7 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 	g.expect("root", "PUT "+routedPath+`/subscription/s/properties {"wayside.gaps":"[{\"f\":0,\"l\":9}]"}`, http.StatusBadRequest)
 
 	cmdtest.Eventually(t, "the backlog is intact", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 20 })
-	g.expect("boss", "POST "+sub+"/skip_all", http.StatusNoContent)
+	g.expect("tenantadmin", "POST "+sub+"/skip_all", http.StatusNoContent)
 	// The uplink may already hold the first message, and then still delivers it.
 	cmdtest.Eventually(t, "the skipped messages are recorded as a gap", func() bool { return g.metricSum("wayside_uplink_missing_total", `"skipped"`) >= 19 })
 }
@@ -144,13 +144,13 @@ func TestLossCounterSurvivesUnloadingAndDeletion(t *testing.T) {
 	g := serveWithAuth(t, offlineRoute()...)
 	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
 	for range 20 {
-		g.expect("maker", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
+		g.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
 	}
-	g.expect("boss", "POST "+routedPath+"/subscription/"+uplinkSubscription+"/skip/10", http.StatusNoContent)
-	g.expect("boss", "PUT "+routedPath+"/unload", http.StatusNoContent)
+	g.expect("tenantadmin", "POST "+routedPath+"/subscription/"+uplinkSubscription+"/skip/10", http.StatusNoContent)
+	g.expect("tenantadmin", "PUT "+routedPath+"/unload", http.StatusNoContent)
 	missing := func(reason string) float64 { return g.metricSum("wayside_uplink_missing_total", reason) }
 	cmdtest.Eventually(t, "the skipped messages are counted", func() bool { return missing(`"skipped"`) == 10 })
-	g.expect("boss", "DELETE "+routedPath+"?force=true", http.StatusNoContent)
+	g.expect("tenantadmin", "DELETE "+routedPath+"?force=true", http.StatusNoContent)
 	cmdtest.Eventually(t, "the topic has left the uplink", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 0 })
 	cmdtest.Eventually(t, "all messages are counted once", func() bool { return missing(`"skipped"`) == 10 && missing(`"deleted"`) == 10 })
 }

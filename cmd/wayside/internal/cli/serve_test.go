@@ -18,7 +18,6 @@ import (
 	"wayside/uplink/api"
 )
 
-// What the broker says at its start, a line each. UX-03: nobody knows that it is for this machine only.
 func TestStartupLogLines(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
@@ -37,15 +36,15 @@ func TestStartupLogLines(t *testing.T) {
 		}
 	}
 	if got := b.waitLog("listening", "for", "admin")["reach"]; got != "this machine only" {
-		t.Errorf("loopback reaches %v", got)
+		t.Errorf("reach = %v, want this machine only", got)
 	}
 }
 
-// UX-07: a second instance on the same data directory hangs without a word.
-func TestSecondInstance(t *testing.T) {
+// A second instance on the same data directory fails at once and changes nothing.
+func TestSecondInstanceFailsOnALockedDataDir(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
-	second := filepath.Join(dir, "journal-000002.seg") // made beside, once it serves
+	second := filepath.Join(dir, "journal-000002.seg") // preallocated in the background after startup
 	for end := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
 		if _, err := os.Stat(second); err == nil {
 			break
@@ -55,11 +54,11 @@ func TestSecondInstance(t *testing.T) {
 	}
 	before := listDir(t, dir)
 	o := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
-	o.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": process ")
-	if !strings.Contains(o.stderr, fmt.Sprintf("process %d has it", os.Getpid())) {
-		t.Errorf("it does not say which process: %s", o.stderr)
+	o.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
+	if !strings.Contains(o.stderr, fmt.Sprintf("locked by process %d;", os.Getpid())) {
+		t.Errorf("the error does not name the process: %s", o.stderr)
 	}
-	// The same ports too, as with the same file: the directory is what it names.
+	// If the port is also taken, the error is still about the directory.
 	run(t, "", "serve", "--data", dir, "--listen", strings.TrimPrefix(b.url, "pulsar://"), "--set", "log.level=error").
 		want(t, exit.InUse, "", "data directory is in use")
 	if after := listDir(t, dir); after != before {
@@ -68,7 +67,7 @@ func TestSecondInstance(t *testing.T) {
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "healthy", "")
 }
 
-func TestTakenPort(t *testing.T) {
+func TestStartFailsIfAPortIsInUse(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -78,13 +77,13 @@ func TestTakenPort(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{{"--listen", taken, "--admin", "127.0.0.1:0"}, {"--listen", "127.0.0.1:0", "--admin", taken}} {
 		o := run(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
-		o.want(t, exit.Failure, "", "wayside: port is taken: "+taken+": another program listens there, stop it or set listen.")
+		o.want(t, exit.Failure, "", "wayside: address already in use: "+taken+": stop the process that listens there, or set listen.")
 		if strings.Count(o.stderr, "\n") != 1 {
 			t.Errorf("more than one line: %s", o.stderr)
 		}
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("the data directory was made: %v", err)
+		t.Errorf("the data directory was created: %v", err)
 	}
 }
 
@@ -95,29 +94,29 @@ func TestBadDataDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ dir, want string }{
-		{filepath.Join(root, "missing", "data"), "wayside: parent of the data directory is missing: " + filepath.Join(root, "missing") + ": make it, or mount what belongs there\n"},
-		{file, "wayside: data directory is a file: " + file + ": name a directory with --data or storage.path\n"},
+		{filepath.Join(root, "missing", "data"), "wayside: parent of the data directory is missing: " + filepath.Join(root, "missing") + ": create it, or mount the missing volume\n"},
+		{file, "wayside: data directory is a file: " + file + ": specify a directory with --data or storage.path\n"},
 		{filepath.Join(file, "data"), "wayside: cannot use the data directory: " + filepath.Join(file, "data") + ": not a directory\n"},
-		{"/proc/wayside", "wayside: cannot make the data directory: /proc/wayside: "},
+		{"/proc/wayside", "wayside: cannot create the data directory: /proc/wayside: "},
 		{"/sys/kernel", "wayside: cannot "},
 	} {
 		o := run(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
 		o.want(t, exit.Failure, "", c.want)
 	}
 	if got := listDir(t, root); strings.Count(got, "\n") != 1 {
-		t.Errorf("something was made:\n%s", got)
+		t.Errorf("the failed starts left files:\n%s", got)
 	}
 }
 
-// A start that fails behind the making of the directory takes it away again.
-func TestFailedStartLeavesNothing(t *testing.T) {
+// A failed first start removes the data directory that it created.
+func TestFailedStartRemovesTheDataDir(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "data")
 	o := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
 		"--set", "uplink.url=pulsar+ssl://cloud:6651", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.tls.ca_file="+filepath.Join(root, "none.pem"))
-	o.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": there is no such file")
+	o.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": no such file or directory")
 	if got := listDir(t, root); got != "" {
-		t.Errorf("left behind:\n%s", got)
+		t.Errorf("the failed start left files:\n%s", got)
 	}
 }
 
@@ -134,11 +133,11 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("the data directory was made: %v", err)
+		t.Errorf("the data directory was created: %v", err)
 	}
 }
 
-// The edge id is made once and stays with the store; a configured one wins.
+// The edge ID is generated once and saved in the store. A configured ID overrides it.
 func TestEdgeIDIsPersistent(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	first := edgeIDOf(t, dir)
@@ -156,7 +155,7 @@ func TestEdgeIDIsPersistent(t *testing.T) {
 		t.Errorf("edge id %q, configured is pump-7", got)
 	}
 	if other := edgeIDOf(t, filepath.Join(t.TempDir(), "data")); other == first {
-		t.Errorf("two devices are called %q", first)
+		t.Errorf("two devices have the ID %q", first)
 	}
 }
 
@@ -169,8 +168,7 @@ func edgeIDOf(t *testing.T, dir string, args ...string) string {
 	return data.EdgeID
 }
 
-// SIGINT ends it like SIGTERM, and so does the end of the context.
-func TestStop(t *testing.T) {
+func TestSIGINTAndCancellationStopTheBroker(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	b.signals <- syscall.SIGINT
@@ -181,12 +179,11 @@ func TestStop(t *testing.T) {
 	b = serve(t, dir)
 	b.cancel()
 	if code := b.wait(); code != exit.OK {
-		t.Errorf("exit %d after the end of the context", code)
+		t.Errorf("exit %d after the context was canceled", code)
 	}
 }
 
-// SIGHUP reads the file again: what can be changed is, what cannot is named, and a file
-// with errors changes nothing.
+// SIGHUP applies reloadable keys and logs the others. An invalid file changes nothing.
 func TestReload(t *testing.T) {
 	root := t.TempDir()
 	file := filepath.Join(root, "f.yaml")
@@ -199,19 +196,19 @@ func TestReload(t *testing.T) {
 	b := serve(t, filepath.Join(root, "data"), "-c", file)
 	write("limits: {conections: 10}\n")
 	b.signals <- syscall.SIGHUP
-	if p := b.waitLog("configuration not reloaded")["problem"]; p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
+	if p := b.waitLog("failed to reload the configuration")["problem"]; p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
 		t.Errorf("problem %v", p)
 	}
 	write("limits: {connections: 20}\nlog: {level: debug}\n")
 	b.signals <- syscall.SIGHUP
 	b.waitLog("configuration reloaded")
-	if keys := b.waitLog("changed, but takes effect only after a restart")["keys"]; keys != "limits.connections" {
-		t.Errorf("waiting for a restart: %v", keys)
+	if keys := b.waitLog("some configuration changes require a restart")["keys"]; keys != "limits.connections" {
+		t.Errorf("keys that need a restart = %v, want limits.connections", keys)
 	}
 	b.stop()
 }
 
-// Routes are taken over by SIGHUP: a wrong set changes nothing, and a new one forwards.
+// SIGHUP applies new routes. An invalid set changes nothing.
 func TestReloadRoutes(t *testing.T) {
 	root := t.TempDir()
 	file := filepath.Join(root, "f.yaml")
@@ -226,7 +223,7 @@ func TestReloadRoutes(t *testing.T) {
 	b := serve(t, filepath.Join(root, "data"), "-c", file)
 	write("{name: a, from: a}, {name: a, from: b}")
 	b.signals <- syscall.SIGHUP
-	if p := b.waitLog("configuration not reloaded")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: there are two of this name") {
+	if p := b.waitLog("failed to reload the configuration")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: there are two of this name") {
 		t.Errorf("problem %v", p)
 	}
 	write("{name: a, from: a, rate_limit: 2KiB}, {name: b, from: b, to: arrived}")
@@ -239,11 +236,11 @@ func TestReloadRoutes(t *testing.T) {
 	run(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
 	var r api.Status
 	if statusSection(t, b, "uplink", &r); r.Routes != 2 {
-		t.Errorf("status says %+v", r)
+		t.Errorf("unexpected status: %+v", r)
 	}
 	b.stop()
-	if strings.Contains(b.stderr(), "only after a restart") {
-		t.Error("routes want a restart")
+	if strings.Contains(b.stderr(), "require a restart") {
+		t.Error("changing routes must not require a restart")
 	}
 	cloud.stop()
 }
@@ -262,13 +259,12 @@ func TestListensOnLoopbackByDefault(t *testing.T) {
 	wantLine(t, runDoctor(t, exit.OK, "--data", t.TempDir()), hint, "auth.enabled")
 }
 
-// The service manager hears of the broker's life, and of its end.
 func TestSystemdNotifications(t *testing.T) {
 	m := cmdtest.ListenNotifySocket(t, "40000")
 	b := start(t, m.Env, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.format=json")
 	for _, want := range []string{"READY=1", "WATCHDOG=1", "WATCHDOG=1"} {
 		if got := m.Receive(cmdtest.Timeout); got != want {
-			t.Fatalf("heard %q, want %s\n%s", got, want, b.stderr())
+			t.Fatalf("got %q, want %s\n%s", got, want, b.stderr())
 		}
 	}
 	b.signals <- syscall.SIGTERM
@@ -277,6 +273,6 @@ func TestSystemdNotifications(t *testing.T) {
 	for got = m.Receive(cmdtest.Timeout); got == "WATCHDOG=1"; got = m.Receive(cmdtest.Timeout) {
 	}
 	if got != "STOPPING=1" {
-		t.Errorf("heard %q at the end", got)
+		t.Errorf("got %q, want STOPPING=1", got)
 	}
 }

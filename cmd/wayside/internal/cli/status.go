@@ -161,9 +161,9 @@ func (p printer) disk(d console.DiskStatus) {
 }
 
 func describeFlashLife(r *console.DataDirStatus) string {
-	lasts := fmt.Sprintf("%.1f years", r.Years)
+	lifetime := fmt.Sprintf("%.1f years", r.Years)
 	if r.Years >= 20 {
-		lasts = "over 20 years"
+		lifetime = "over 20 years"
 	}
-	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s", units.HumanBytes(r.PerDay), units.HumanBytes(r.Endurance), lasts)
+	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s", units.HumanBytes(r.PerDay), units.HumanBytes(r.Endurance), lifetime)
 }

@@ -31,8 +31,7 @@ func TestStatus(t *testing.T) {
 	run(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "expected http://HOST:PORT")
 }
 
-// A broker that is not well, or whose uplink the cloud refuses, is degraded: exit 1,
-// with the reasons.
+// A degraded broker makes status exit with 1 and print the reasons.
 func TestStatusDegraded(t *testing.T) {
 	refused := api.Status{URL: "pulsar://cloud:6650", EdgeID: "pump-7", State: "refused", Reason: "the token is not accepted", Topics: []api.TopicStatus{
 		{Topic: "persistent://a/b/c", Target: "persistent://a/b/d", State: "refused", Backlog: 3, OldestAge: 7200, Rate: 2048, BacklogBytes: 4096, Drain: 2, RetrySeconds: 12, DeadLetters: 1},
@@ -53,7 +52,7 @@ func TestStatusDegraded(t *testing.T) {
 		{degraded("disk failed", "quota reached"), api.Status{State: "off"}, "health   DEGRADED\n         WARNING code: disk failed\n         WARNING code: quota reached\n", "disk failed; quota reached\n"},
 		{
 			degraded("uplink is refused: the token is not accepted"), refused,
-			"persistent://a/b/c -> persistent://a/b/d: refused, 3 messages waiting, the oldest for 2h0m0s, 2.0 KiB/s, done in 2s, next try in 12s, 1 message parked\n         and 4 topics more\n",
+			"persistent://a/b/c -> persistent://a/b/d: refused, 3 messages in backlog, oldest 2h0m0s, 2.0 KiB/s, time to drain 2s, retry in 12s, 1 message dead-lettered\n         4 topics omitted\n",
 			"uplink is refused: the token is not accepted\n",
 		},
 		{degraded("x"), api.Status{State: "off"}, "data     /data on tmpfs, 0 B free\n         WARNING: everything is lost\n", "x\n"},
@@ -68,12 +67,11 @@ func TestStatusDegraded(t *testing.T) {
 		}))
 		run(t, "", "status", "--admin", server.URL).want(t, exit.Failure, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
 		run(t, "", "status", "--json", "--admin", server.URL).want(t, exit.Failure, string(marshal(t, c.status))+"\n", c.stderr)
-		run(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "", "no Wayside answers: "+server.URL+"/elsewhere: it said 404 Not Found")
+		run(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "", "not a Wayside admin endpoint: "+server.URL+"/elsewhere: the server returned 404 Not Found")
 		server.Close()
 	}
 }
 
-// What is missing is said with its reason, and whether the cloud knows.
 func TestStatusPrintsLostMessages(t *testing.T) {
 	st := cmdtest.UplinkStatus(3)
 	if r := st.Report(100); r.Missing != nil {
@@ -84,9 +82,9 @@ func TestStatusPrintsLostMessages(t *testing.T) {
 		gaps         int
 		untold, want string
 	}{
-		{0, "", "8 messages will never arrive (7 full, 1 expired)\n"},
-		{2, "", "(7 full, 1 expired): the cloud is still to be told which\n"},
-		{2, "no rights", "(7 full, 1 expired), and the cloud cannot be told which: no rights\n"},
+		{0, "", "8 messages dropped before forwarding (7 full, 1 expired)\n"},
+		{2, "", "(7 full, 1 expired); gap records are pending\n"},
+		{2, "not authorized", "(7 full, 1 expired); cannot send gap records: not authorized\n"},
 	} {
 		st.Topics[1].Gaps, st.GapError = c.gaps, c.untold
 		var out strings.Builder
@@ -97,11 +95,10 @@ func TestStatusPrintsLostMessages(t *testing.T) {
 	}
 }
 
-// What a person wants to know of the uplink stands on the screen, in words.
 func TestStatusPrintsUplink(t *testing.T) {
 	since := time.Date(2026, 12, 24, 10, 0, 0, 0, time.UTC)
 	st := cmdtest.UplinkStatus(2)
-	st.State, st.Reason, st.Since, st.URL = api.Waiting, "the month's budget is used up", since, "pulsar://cloud"
+	st.State, st.Reason, st.Since, st.URL = api.Waiting, "the data cap is reached", since, "pulsar://cloud"
 	st.Topics[0] = uplink.TopicStatus{TopicStatus: api.TopicStatus{
 		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200, Sent: 7, Duplicates: 3, DeadLetters: 1,
 	}}
@@ -121,13 +118,13 @@ func TestStatusPrintsUplink(t *testing.T) {
 			}
 		}
 	}
-	show("uplink   waiting since 2026-12-24T10:00:00Z, to pulsar://cloud", "the month's budget is used up\n",
-		"12 messages waiting (60.0 KiB), the oldest for 2h0m0s, 1.0 KiB/s, done in 1m0s\n",
-		"10 confirmed since the start, 3 more there already, 1 parked\n",
-		"99.0 MiB of the month's 100.0 MiB are used, the next begins on 2027-01-01; about 5.0 MiB of what waits are for that one\n",
-		"t -> u: connected, 10 messages waiting", "  no such namespace\n")
+	show("uplink   waiting since 2026-12-24T10:00:00Z, to pulsar://cloud", "the data cap is reached\n",
+		"backlog: 12 messages (60.0 KiB), oldest 2h0m0s, 1.0 KiB/s, time to drain 1m0s\n",
+		"since start: 10 forwarded, 3 deduplicated, 1 dead-lettered\n",
+		"data cap: 99.0 MiB of 100.0 MiB used, resets on 2027-01-01; about 5.0 MiB of backlog must wait for the reset\n",
+		"t -> u: connected, 10 messages in backlog", "  no such namespace\n")
 	st.State, st.Reason, st.LastError = api.Connected, "", uplink.LastError{At: since, Topic: "t", Reason: "the cloud cannot be reached"}
-	show("well again; last trouble at 2026-12-24T10:00:00Z, t: the cloud cannot be reached\n")
+	show("recovered; last error at 2026-12-24T10:00:00Z: t: the cloud cannot be reached\n")
 }
 
 func TestLagsCountMessagesNotBatches(t *testing.T) {
@@ -172,7 +169,7 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 
 func TestFlashLifeText(t *testing.T) {
 	for years, want := range map[float64]string{5.48: "5.5 years", 70.1: "over 20 years"} {
-		want = "4.0 GiB written a day by all programs: a card that bears 1.0 TiB lasts " + want
+		want = "4.0 GiB written per day by all processes; a device rated for 1.0 TiB lasts " + want
 		if got := describeFlashLife(&console.DataDirStatus{PerDay: 4 << 30, Endurance: 1 << 40, Years: years}); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

@@ -177,10 +177,10 @@ func (p printer) lost(r *api.Losses) {
 	}
 	var parts []string
 	sum := int64(0)
-	for why := range edge.NumDropReasons {
-		if n := r.Messages[why.String()]; n > 0 {
+	for reason := range edge.NumDropReasons {
+		if n := r.Messages[reason.String()]; n > 0 {
 			sum += n
-			parts = append(parts, fmt.Sprintf("%d %s", n, why))
+			parts = append(parts, fmt.Sprintf("%d %s", n, reason))
 		}
 	}
 	text := units.Count(int(sum), "message") + " dropped before forwarding (" + strings.Join(parts, ", ") + ")"

@@ -29,8 +29,8 @@ func (a *App) storeCommand() *cobra.Command {
 
 // inspectStore opens the data directory of a stopped broker read-only. running is appended to the
 // error if the directory is in use.
-func inspectStore(path, running string) (host.DataDir, *fsck.Inspection, error) {
-	d, err := host.UnusedDataDir(path, running)
+func inspectStore(path, alternative string) (host.DataDir, *fsck.Inspection, error) {
+	d, err := host.UnusedDataDir(path, alternative)
 	if err != nil {
 		return d, nil, err
 	}
@@ -142,8 +142,8 @@ func (r *storeReport) print(w printer) {
 		w.line("", "%s omitted", units.Count(r.Left, "topic"))
 	}
 	w.line("disk", "%s unacknowledged, %s on disk (journal %s), %s", units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes), units.Count(r.Volumes, "volume"))
-	for _, remark := range r.Remarks {
-		w.line("", "%s", remark)
+	for _, problem := range r.Remarks {
+		w.line("", "%s", problem)
 	}
 }
 
@@ -200,23 +200,23 @@ func (a *App) storeRepairCommand() *cobra.Command {
 // printRepairResult prints the outcome of a repair. Only repairable findings that remain are an
 // error; unrecoverable data is not.
 func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) error {
-	broken := 0
+	repairable := 0
 	for _, f := range out.Remaining {
 		fmt.Fprintln(w, "lost:", f)
 		if f.Repairable {
-			broken++
+			repairable++
 		}
 	}
-	if broken > 0 {
-		return exit.New(exit.Failure, "data directory is still damaged", path, units.Count(broken, "finding")+" listed above; restore it from a backup")
+	if repairable > 0 {
+		return exit.New(exit.Failure, "data directory is still damaged", path, units.Count(repairable, "finding")+" listed above; restore it from a backup")
 	}
-	what := "repaired"
+	outcome := "repaired"
 	if len(out.Remaining) > 0 {
-		what = "usable, with data loss"
+		outcome = "usable, with data loss"
 	} else if len(out.Notes) == 0 {
-		what = "nothing to repair"
+		outcome = "nothing to repair"
 	}
-	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, units.Count(out.Check.Topics, "topic"), units.Count(out.Check.Entries, "entry"))
+	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, outcome, units.Count(out.Check.Topics, "topic"), units.Count(out.Check.Entries, "entry"))
 	return nil
 }
 

@@ -108,7 +108,7 @@ func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r co
 	// is ours to cancel.
 	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
 	running := func() bool { return err == nil && s.State == console.BackupRunning }
-	start, bar := running(), tty.StartProgress(a.Stderr, "backup")
+	started, bar := running(), tty.StartProgress(a.Stderr, "backup")
 	for running() {
 		bar.Set(s.Copied, s.Total)
 		sleep(ctx, backupPollInterval)
@@ -116,7 +116,7 @@ func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r co
 	}
 	bar.Stop()
 	switch {
-	case start && err != nil && ctx.Err() != nil:
+	case started && err != nil && ctx.Err() != nil:
 		return cancelBackup(ctx, client, r.To)
 	case err != nil:
 		return err

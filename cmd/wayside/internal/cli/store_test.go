@@ -30,7 +30,6 @@ func populatedDataDir(t *testing.T) string {
 	return dir
 }
 
-// In use, or nothing at all: every command says so at once.
 func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 	dir, nothing := filepath.Join(t.TempDir(), "data"), t.TempDir()
 	b := serve(t, dir)
@@ -40,14 +39,14 @@ func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 		if name == "backup" {
 			args = append(args, "--to", filepath.Join(nothing, "b"))
 		}
-		run(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": process ")
+		run(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
 		args[2] = nothing
-		run(t, "", args...).want(t, exit.Failure, "", "wayside: no data directory of a Wayside: "+nothing+": name the one")
+		run(t, "", args...).want(t, exit.Failure, "", "wayside: not a Wayside data directory: "+nothing+": specify the directory")
 		args[2] = filepath.Join(nothing, "none")
-		run(t, "", args...).want(t, exit.Failure, "", "wayside: cannot read the data directory: "+args[2]+": there is no such file")
+		run(t, "", args...).want(t, exit.Failure, "", "wayside: cannot read the data directory: "+args[2]+": no such file or directory")
 	}
 	if names, err := os.ReadDir(nothing); err != nil || len(names) > 0 {
-		t.Errorf("%v was left behind", names)
+		t.Errorf("the commands left files: %v", names)
 	}
 	for _, args := range []string{"store chek x", "store stat", "store check a b", "store stat x -n -1", "store backup x", "store backup x --to y --rate 1mb"} {
 		run(t, "", strings.Fields(args)...).want(t, exit.Usage, "", "wayside: ")
@@ -62,17 +61,17 @@ func TestStoreStatCheckCompact(t *testing.T) {
 	if err := json.Unmarshal([]byte(o.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.Remarks) > 0 {
 		t.Errorf("%v: %s", err, o.stdout)
 	}
-	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": sound, 1 topic, ", "")
-	run(t, "", "store", "repair", dir).want(t, exit.OK, dir+": had nothing to repair, 1 topic, ", "")
-	run(t, "", "store", "compact", dir).want(t, exit.OK, dir+": files took ", "")
-	run(t, "", "store", "check", dir).want(t, exit.OK, "sound, 1 topic, ", "")
+	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": ok, 1 topic, ", "")
+	run(t, "", "store", "repair", dir).want(t, exit.OK, dir+": nothing to repair, 1 topic, ", "")
+	run(t, "", "store", "compact", dir).want(t, exit.OK, dir+": compacted from ", "")
+	run(t, "", "store", "check", dir).want(t, exit.OK, "ok, 1 topic, ", "")
 	b := serve(t, dir)
 	run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", b.url).want(t, exit.OK, "three of them", anything)
 	b.stop()
 }
 
-// A main file without its beginning is found, set aside, and the rest is whole.
-func TestStoreDamaged(t *testing.T) {
+// check detects a main file whose meta pages are zeroed, and repair quarantines it.
+func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
 	dir := populatedDataDir(t)
 	paths, err := filepath.Glob(filepath.Join(dir, "wayside-*.db"))
 	if err != nil || len(paths) != 1 {
@@ -89,7 +88,7 @@ func TestStoreDamaged(t *testing.T) {
 	o := run(t, "", "store", "check", dir)
 	o.want(t, exit.Failure, "the main file cannot be served: wayside-000001.db", "wayside: data directory is damaged: "+dir)
 	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
-		t.Error("checking has changed the file")
+		t.Error("check modified the file")
 	}
 	for _, args := range [][]string{{"compact", dir}, {"backup", dir, "--to", filepath.Join(t.TempDir(), "b")}} {
 		run(t, "", append([]string{"store"}, args...)...).want(t, exit.Failure, "", "run wayside store repair first")
@@ -105,7 +104,7 @@ func TestStoreBackup(t *testing.T) {
 	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.OK, target+": backup of "+dir, "")
 	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.Failure, "", "it is not empty")
 	run(t, "", "store", "backup", dir, "--to", filepath.Join(dir, "x")).want(t, exit.Failure, "", "it lies in the data directory")
-	run(t, "", "store", "check", target).want(t, exit.OK, "sound, 1 topic, ", "")
+	run(t, "", "store", "check", target).want(t, exit.OK, "ok, 1 topic, ", "")
 	a, b := serve(t, dir), serve(t, target)
 	for _, broker := range []*testBroker{a, b} {
 		run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", broker.url).want(t, exit.OK, "three of them", anything)
@@ -114,7 +113,6 @@ func TestStoreBackup(t *testing.T) {
 	b.stop()
 }
 
-// A running broker makes a backup of what it holds, on which another one serves.
 func TestBackupOfARunningBroker(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	run(t, "", "produce", "pump", "-m", "one", "--url", b.url).want(t, exit.OK, anything, anything)
@@ -124,15 +122,15 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	run(t, "", append(backup, target)...).want(t, exit.OK, target+": backup of the broker at "+b.admin, "")
 	run(t, "", append(backup, target)...).want(t, exit.Failure, "", "it is not empty")
 	run(t, "", append(backup, "b")...).want(t, exit.Usage, "", "expected an absolute path")
-	run(t, "", append(backup, target, "x")...).want(t, exit.Usage, "", "takes flags only")
-	run(t, "", "store", "check", target).want(t, exit.OK, "sound, 1 topic, ", "")
+	run(t, "", append(backup, target, "x")...).want(t, exit.Usage, "", "takes no arguments")
+	run(t, "", "store", "check", target).want(t, exit.OK, "ok, 1 topic, ", "")
 	run(t, "", "produce", "pump", "-m", "two", "--url", b.url).want(t, exit.OK, anything, anything)
 
 	other := serve(t, target)
 	o := run(t, "", "consume", "pump", "--from", "earliest", "-n", "1", "--url", other.url)
 	o.want(t, exit.OK, "one", anything)
 	if strings.Contains(o.stdout, "two") {
-		t.Error("the backup has what came later")
+		t.Error("the backup contains a later message")
 	}
 	other.stop()
 
@@ -159,7 +157,7 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	until(true)
 	run(t, "", append(backup, filepath.Join(dir, "c"))...).want(t, exit.Failure, "", "Another backup is in progress")
 	slow.signals <- syscall.SIGTERM
-	if code := slow.wait(); code != exit.Failure || !strings.Contains(slow.stderr(), "backup was given up") {
+	if code := slow.wait(); code != exit.Failure || !strings.Contains(slow.stderr(), "backup canceled") {
 		t.Errorf("exit %d: %s", code, slow.stderr())
 	}
 	until(false)
@@ -167,7 +165,7 @@ func TestBackupOfARunningBroker(t *testing.T) {
 		t.Errorf("%v is left, %v", names, err)
 	}
 
-	// One that is under way does not keep the broker from its stop.
+	// A running backup does not delay shutdown.
 	_ = start(t, cmdtest.Env(), append(backup, filepath.Join(dir, "late"), "--rate", "1")...)
 	until(true)
 	b.stop()
@@ -177,18 +175,18 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	run(t, "", append(backup, target)...).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
-// A signal that comes while the broker is asked for a backup gives it up too.
+// A signal during the initial request also cancels the backup.
 func TestEarlySignalCancelsBackup(t *testing.T) {
-	var asked []string
+	var requests []string
 	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked = append(asked, r.Method)
+		requests = append(requests, r.Method)
 		json.NewEncoder(w).Encode(console.BackupStatus{State: console.BackupRunning, To: "/b"})
 	}))
 	defer broker.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	err := (&App{}).backupOnline(ctx, adminclient.New(broker.URL, adminclient.Credentials{}), console.BackupRequest{To: "/b"})
-	if got := strings.Join(asked, " "); got != "POST DELETE" || err == nil {
-		t.Errorf("the broker was asked %q, then %v", got, err)
+	if got := strings.Join(requests, " "); got != "POST DELETE" || err == nil {
+		t.Errorf("got requests %q and error %v, want POST DELETE and an error", got, err)
 	}
 }

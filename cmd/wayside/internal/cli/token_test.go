@@ -12,12 +12,12 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// What keys makes, create signs with, verify takes and a broker lets in.
+// A token that is signed with a generated key passes verify and is accepted by a broker.
 func TestTokenCommands(t *testing.T) {
 	dir := t.TempDir()
 	secret, private := filepath.Join(dir, "secret"), filepath.Join(dir, "private")
 	run(t, "", "token", "keygen", secret).want(t, exit.OK, "", "")
-	run(t, "", "token", "keygen", secret).want(t, exit.Failure, "", "wayside: file is there already: "+secret+": tokens may have been made with it: name another one, or take it away\n")
+	run(t, "", "token", "keygen", secret).want(t, exit.Failure, "", "wayside: file already exists: "+secret+": existing tokens may depend on it; choose another name or remove it\n")
 	if info, err := os.Stat(secret); err != nil || info.Mode().Perm() != 0o600 || info.Size() != 32 {
 		t.Errorf("%v, %v", info, err)
 	}
@@ -39,7 +39,7 @@ func TestTokenCommands(t *testing.T) {
 		}
 		token, file := o.stdout, filepath.Join(dir, "token")
 		cmdtest.WriteFile(t, file, []byte(token))
-		if o := run(t, "", "token", "verify", file, "--key", checks); o.code != exit.OK || !strings.HasPrefix(o.stdout, "role ops, until 2") {
+		if o := run(t, "", "token", "verify", file, "--key", checks); o.code != exit.OK || !strings.HasPrefix(o.stdout, "role ops, expires 2") {
 			t.Errorf("by %s: %+v", checks, o)
 		}
 		if o := run(t, "", "status", "--admin", b.admin, "--token-file", file); o.code != exit.OK {

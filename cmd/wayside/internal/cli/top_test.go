@@ -16,13 +16,13 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// Where there is no terminal a screen follows the other, without escapes.
+// Without a terminal, frames are printed in sequence without escape sequences.
 func TestTopInAPipe(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	createSubscription(t, b, "a", "late")
 	run(t, "", "produce", "a", "-m", "x", "-n", "5", "--url", b.url).want(t, exit.OK, anything, anything)
 	o := run(t, "", "top", "-n", "2", "--admin", b.admin)
-	o.want(t, exit.OK, "in       5 messages since the start (", "")
+	o.want(t, exit.OK, "in       5 messages since start (", "")
 	o.want(t, exit.OK, "in       0.0 messages/s, 0 B/s\n", "")
 	o.want(t, exit.OK, "uplink   off\n", "")
 	if frames := strings.Split(o.stdout, "\n\n"); len(frames) != 3 || strings.Contains(o.stdout, "\x1b") {
@@ -32,7 +32,7 @@ func TestTopInAPipe(t *testing.T) {
 	run(t, "", "top", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
-// createSubscription makes a topic with a subscription that nobody reads.
+// createSubscription creates a topic and a subscription without consumers.
 func createSubscription(t *testing.T, b *testBroker, topic, subscription string) {
 	t.Helper()
 	path := "/admin/v2/persistent/public/default/" + topic
@@ -52,7 +52,7 @@ func createSubscription(t *testing.T, b *testBroker, topic, subscription string)
 	}
 }
 
-// virtualTerminal is what stands on a terminal after what was written to it.
+// virtualTerminal emulates the screen of a terminal.
 type virtualTerminal struct {
 	mu            sync.Mutex
 	width, height int
@@ -70,7 +70,7 @@ func (g *virtualTerminal) write(text string) {
 		if rest, ok := strings.CutPrefix(text, "\x1b["); ok {
 			i := strings.IndexFunc(rest, func(r rune) bool { return r >= '@' && r <= '~' })
 			if i < 0 {
-				g.bad = "half a sequence" // each write is whole
+				g.bad = "incomplete escape sequence" // writes must not split a sequence
 				return
 			}
 			g.applyCSI(rest[:i], rest[i])
@@ -120,8 +120,8 @@ func (g *virtualTerminal) text() string {
 	return all
 }
 
-// openPty makes a terminal of 80 columns and 24 lines; what is written to it is shown on a glass.
-func openPty(t *testing.T) (keys, terminal *os.File, shown *virtualTerminal) {
+// openPty opens an 80x24 pseudoterminal whose output is rendered to a virtualTerminal.
+func openPty(t *testing.T) (keys, terminal *os.File, output *virtualTerminal) {
 	t.Helper()
 	keys, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
@@ -138,8 +138,8 @@ func openPty(t *testing.T) (keys, terminal *os.File, shown *virtualTerminal) {
 	if terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
 		t.Fatal(err)
 	}
-	shown = &virtualTerminal{width: 80, height: 24}
-	shown.applyCSI("2", 'J')
+	output = &virtualTerminal{width: 80, height: 24}
+	output.applyCSI("2", 'J')
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
@@ -151,13 +151,13 @@ func openPty(t *testing.T) (keys, terminal *os.File, shown *virtualTerminal) {
 				return
 			}
 			text += string(b[:n])
-			// What may be half a sequence waits for its end.
+			// Hold back an incomplete escape sequence.
 			if i := strings.LastIndex(text, "\x1b"); i >= 0 && !strings.ContainsAny(text[i:], "HJKlh") {
-				shown.write(text[:i])
+				output.write(text[:i])
 				text = text[i:]
 				continue
 			}
-			shown.write(text)
+			output.write(text)
 			text = ""
 		}
 	}()
@@ -166,11 +166,11 @@ func openPty(t *testing.T) (keys, terminal *os.File, shown *virtualTerminal) {
 		<-gone
 		keys.Close()
 	})
-	return keys, terminal, shown
+	return keys, terminal, output
 }
 
-// On a terminal the screen stays in its place and within 80x24, only changes are sent, and q
-// ends it with the terminal as it was.
+// On a terminal, top redraws in place within 80x24 and sends only changes. q quits and restores the
+// terminal mode.
 func TestTopOnATerminal(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	for i := range 30 {
@@ -178,7 +178,7 @@ func TestTopOnATerminal(t *testing.T) {
 		createSubscription(t, b, topic, "sub%1B%5B2J")
 		run(t, "", "produce", topic, "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	}
-	keys, terminal, shown := openPty(t)
+	keys, terminal, output := openPty(t)
 	before, err := unix.IoctlGetTermios(int(terminal.Fd()), unix.TCGETS)
 	if err != nil {
 		t.Fatal(err)
@@ -190,23 +190,23 @@ func TestTopOnATerminal(t *testing.T) {
 	}()
 	until := func(what string) {
 		t.Helper()
-		for end := time.Now().Add(cmdtest.Timeout); !strings.Contains(shown.text(), what); time.Sleep(10 * time.Millisecond) {
+		for end := time.Now().Add(cmdtest.Timeout); !strings.Contains(output.text(), what); time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("no %q:\n%s", what, shown.text())
+				t.Fatalf("no %q:\n%s", what, output.text())
 			}
 		}
 	}
-	until("in       30 messages since the start")
-	shown.mu.Lock()
-	first := shown.bytes
-	shown.mu.Unlock()
+	until("in       30 messages since start")
+	output.mu.Lock()
+	first := output.bytes
+	output.mu.Unlock()
 	until("in       0.0 messages/s")
 	until("SUBSCRIPTION")
-	shown.mu.Lock()
-	if more := shown.bytes - first; more > first/2 {
+	output.mu.Lock()
+	if more := output.bytes - first; more > first/2 {
 		t.Errorf("%d bytes for the first screen, then %d", first, more)
 	}
-	shown.mu.Unlock()
+	output.mu.Unlock()
 	b.stop()
 	until("NOT REACHABLE, last seen ")
 	until("broker not reachable: " + b.admin + ": ")
@@ -220,8 +220,8 @@ func TestTopOnATerminal(t *testing.T) {
 	if err != nil || *after != *before {
 		t.Errorf("the terminal was %+v, is %+v, %v", *before, *after, err)
 	}
-	if shown.bad != "" {
-		t.Error(shown.bad)
+	if output.bad != "" {
+		t.Error(output.bad)
 	}
-	t.Logf("\n%s", shown.text())
+	t.Logf("\n%s", output.text())
 }

@@ -24,14 +24,14 @@ func (a *App) uplinkCommand() *cobra.Command {
 		a.uplinkWaitCommand(), a.dlqCommand())
 }
 
-func (a *App) uplinkPauseCommand(what string) *cobra.Command {
+func (a *App) uplinkPauseCommand(verb string) *cobra.Command {
 	c := &cobra.Command{
-		Use:   what + " [ROUTE]",
+		Use:   verb + " [ROUTE]",
 		Short: "Pause forwarding on one route or on all routes",
 		Long:  "Waits for sends in flight to complete. Other messages stay in the backlog until wayside uplink resume. A pause persists across restarts.",
 		Args:  atMost(1, "ROUTE"),
 	}
-	if what == "resume" {
+	if verb == "resume" {
 		c.Short, c.Long = "Resume forwarding on one route or on all routes", "Without ROUTE, all paused routes are resumed."
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
@@ -39,10 +39,10 @@ func (a *App) uplinkPauseCommand(what string) *cobra.Command {
 		if len(args) == 1 && args[0] != "" {
 			route, name = args[0], "route "+args[0]
 		}
-		if err := client.PostUplink(ctx, what, api.Request{Route: route}, nil); err != nil {
+		if err := client.PostUplink(ctx, verb, api.Request{Route: route}, nil); err != nil {
 			return err
 		}
-		fmt.Fprintf(a.Stdout, "%s: %sd\n", name, what)
+		fmt.Fprintf(a.Stdout, "%s: %sd\n", name, verb)
 		return nil
 	})
 }
@@ -159,7 +159,7 @@ func (a *App) uplinkWaitCommand() *cobra.Command {
 }
 
 func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
-	for limit := int64(0); ; sleep(ctx, drainPollInterval) {
+	for peak := int64(0); ; sleep(ctx, drainPollInterval) {
 		var s console.Status
 		raw, err := client.Status(ctx)
 		decodeErr := json.Unmarshal(raw, &s)
@@ -188,8 +188,8 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		} else if detail == "" && r.Drain > 0 {
 			detail = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
 		}
-		limit = max(limit, r.BacklogBytes)
-		bar.Set(limit-r.BacklogBytes, limit)
+		peak = max(peak, r.BacklogBytes)
+		bar.Set(peak-r.BacklogBytes, peak)
 		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), detail))
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"wayside/uplink/api"
 )
 
-// What is parked, as the uplink writes it, is listed, shown, sent again and dropped.
 func TestDLQCommands(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]")
@@ -21,61 +20,60 @@ func TestDLQCommands(t *testing.T) {
 	dlq := func(args ...string) result {
 		return run(t, "", append(append([]string{"uplink", "dlq"}, args...), "--admin", b.admin)...)
 	}
-	dlq("list").want(t, exit.OK, "nothing is parked\n", "")
-	park := func(text string, properties ...string) {
+	dlq("list").want(t, exit.OK, "no dead letters\n", "")
+	deadLetter := func(text string, properties ...string) {
 		args := []string{"produce", "wayside.dlq", "-m", text, "--url", b.url}
 		for _, p := range properties {
 			args = append(args, "-p", p)
 		}
 		run(t, "", args...).want(t, exit.OK, anything, anything)
 	}
-	park("too\nlarge", "wayside.dlq.reason=larger than the cloud takes", "wayside.dlq.topic=persistent://public/default/in-a",
+	deadLetter("too\nlarge", "wayside.dlq.reason=larger than the cloud takes", "wayside.dlq.topic=persistent://public/default/in-a",
 		"wayside.dlq.target=persistent://public/default/in-a", "wayside.dlq.index=7", "wayside.dlq.route=a", "unit=C")
-	park("down", "wayside.dlq.reason=no", "wayside.dlq.topic=persistent://public/default/settings", "wayside.dlq.target=persistent://public/default/local", "unit=C")
-	park("odd")
+	deadLetter("down", "wayside.dlq.reason=no", "wayside.dlq.topic=persistent://public/default/settings", "wayside.dlq.target=persistent://public/default/local", "unit=C")
+	deadLetter("odd")
 	o := dlq("list", "-n", "2")
-	o.want(t, exit.OK, "there are more: --from ", "")
+	o.want(t, exit.OK, "more results: continue with --from ", "")
 	lines := strings.Split(o.stdout, "\n")
 	first, second := strings.Fields(lines[1]), strings.Fields(lines[2])
 	if lines[0][:2] != "ID" || first[1] != "persistent://public/default/in-a" || first[2] != "7" || !strings.HasSuffix(lines[1], "larger than the cloud takes") || second[1] != "cloud" {
 		t.Fatalf("%s", o.stdout)
 	}
-	third := strings.TrimPrefix(lines[3], "there are more: --from ")
+	third := strings.TrimPrefix(lines[3], "more results: continue with --from ")
 	if o := dlq("list", "--from", third); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, "\n"+third+" ") {
 		t.Errorf("from %s:\n%s", third, o.stdout)
 	}
-	dlq("list", "--reason", "nothing of it").want(t, exit.OK, "nothing is parked\n", "")
+	dlq("list", "--reason", "no such reason").want(t, exit.OK, "no dead letters\n", "")
 	dlq("list", "-n", "0").want(t, exit.Usage, "", "expected 1 to 1000")
-	dlq("list", "--topic", "none").want(t, exit.Failure, "", "wayside: refused by the broker: "+b.admin+": topic not found")
-	dlq("show", first[0]).want(t, exit.OK, "payload   9 bytes, 9 of them as text:\ntoo\nlarge\n", "")
+	dlq("list", "--topic", "none").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": topic not found")
+	dlq("show", first[0]).want(t, exit.OK, "payload   9 bytes, first 9 shown as text:\ntoo\nlarge\n", "")
 	dlq("show", first[0]).want(t, exit.OK, "property  unit=C\n", "")
 	dlq("show", third).want(t, exit.OK, "not possible: nothing says where it was to go\n", "")
 	dlq("show", "9").want(t, exit.Failure, "", `"9" is no id of a parked message`)
-	dlq("retry").want(t, exit.Usage, "", "no ID: name some, or write --all: see wayside uplink dlq retry --help")
-	dlq("retry", third, "--all").want(t, exit.Usage, "", "do not go with an ID")
+	dlq("retry").want(t, exit.Usage, "", "missing ID: specify IDs or --all; see wayside uplink dlq retry --help")
+	dlq("retry", third, "--all").want(t, exit.Usage, "", "cannot be combined with IDs")
 
-	// The one from the cloud goes to its local topic, the odd one nowhere.
-	dlq("retry", second[0], third).want(t, exit.Failure, second[0]+": sent to persistent://public/default/local\n1 message: done\n",
-		"wayside: not sent, it stays: "+third+": nothing says where it was to go and was parked as it is: it cannot be sent again\n")
+	// The downlink message goes to its local topic. The one without a target cannot be retried.
+	dlq("retry", second[0], third).want(t, exit.Failure, second[0]+": sent to persistent://public/default/local\n1 message processed\n",
+		"wayside: retry failed, message kept: "+third+": nothing says where it was to go and was parked as it is: it cannot be sent again\n")
 	o = run(t, "", "consume", "local", "--url", b.url, "-s", "x", "--from", "earliest", "-n", "1", "--json")
 	var m jsonMessage
 	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
-	dlq("drop", "--all", "--reason", "larger").want(t, exit.OK, "1 message: done\n", "")
-	dlq("drop", first[0]).want(t, exit.Failure, "0 messages: done\n", "no message "+first[0]+" is parked")
+	dlq("drop", "--all", "--reason", "larger").want(t, exit.OK, "1 message processed\n", "")
+	dlq("drop", first[0]).want(t, exit.Failure, "0 messages processed\n", "no message "+first[0]+" is parked")
 	if o := dlq("list"); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, third) {
 		t.Errorf("left:\n%s", o.stdout)
 	}
-	dlq("drop", "--all").want(t, exit.OK, "1 message: done\n", "")
-	dlq("list").want(t, exit.OK, "nothing is parked\n", "")
+	dlq("drop", "--all").want(t, exit.OK, "1 message processed\n", "")
+	dlq("list").want(t, exit.OK, "no dead letters\n", "")
 	b.stop()
-	dlq("retry", "--all").want(t, exit.Unreachable, "0 messages: done\n", "broker not reachable")
+	dlq("retry", "--all").want(t, exit.Unreachable, "0 messages processed\n", "broker not reachable")
 }
 
-// Many messages are asked for in pages, and where one is hopeless the rest is let be.
 func TestDLQRetryAllPagesAndStopsWhenOffline(t *testing.T) {
-	asked := ""
+	requests := ""
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any
 		switch r.URL.Path {
@@ -90,15 +88,15 @@ func TestDLQRetryAllPagesAndStopsWhenOffline(t *testing.T) {
 			if err := json.NewDecoder(r.Body).Decode(&q); err != nil {
 				t.Error(err)
 			}
-			asked += q.Topic + q.IDs[0] + " "
+			requests += q.Topic + q.IDs[0] + " "
 			answer = map[string]api.RetryResult{"1:1": {Target: "x"}, "1:2": {Reason: "too large"}, "1:3": {Reason: "no link", LinkDown: true}}[q.IDs[0]]
 		}
 		w.Write(marshal(t, answer))
 	}))
 	defer server.Close()
 	o := run(t, "", "uplink", "dlq", "retry", "--all", "--admin", server.URL)
-	o.want(t, exit.Failure, "1:1: sent to x\n1 message: done\n", "wayside: not sent, it stays: 1:2: too large\nwayside: not sent, it stays: 1:3: no link\n")
-	if asked != "a1:2 b1:1 b1:3 " {
-		t.Errorf("asked for %s", asked)
+	o.want(t, exit.Failure, "1:1: sent to x\n1 message processed\n", "wayside: retry failed, message kept: 1:2: too large\nwayside: retry failed, message kept: 1:3: no link\n")
+	if requests != "a1:2 b1:1 b1:3 " {
+		t.Errorf("unexpected retry requests: %s", requests)
 	}
 }

@@ -16,9 +16,8 @@ import (
 	"wayside/uplink/api"
 )
 
-// One broker forwards to another that plays the cloud: what was published before the
-// cloud could be reached arrives too, in order, and what only counts when acknowledged
-// waits for that.
+// A broker forwards to a second one, in order, including messages published while that was down. A
+// route with forward: acknowledged waits for the local acknowledgment.
 func TestUplink(t *testing.T) {
 	root := t.TempDir()
 	cloud := serve(t, filepath.Join(root, "cloud"), "--set", "topics.deduplication=true")
@@ -51,7 +50,7 @@ func checkReport(t *testing.T, e *testBroker) {
 	var r api.Status
 	statusSection(t, e, "uplink", &r)
 	if r.EdgeID != "pump-7" || r.Routes != 2 || len(r.Topics) != 2 || r.Sent < 4 || r.DeadLetters != 0 {
-		t.Errorf("status says %+v", r)
+		t.Errorf("unexpected status: %+v", r)
 	}
 	o := run(t, "", "status", "--admin", e.admin)
 	o.want(t, exit.OK, "persistent://public/default/temperature -> persistent://public/default/pump-7-temperature: ", "")
@@ -73,7 +72,7 @@ func checkReport(t *testing.T, e *testBroker) {
 	}
 }
 
-// serveOffline serves an uplink whose cloud nobody reaches, from a file with these routes.
+// serveOffline starts a broker with the given routes and an unreachable cloud.
 func serveOffline(t *testing.T, file, routes string) *testBroker {
 	t.Helper()
 	writeUplinkConfig(t, file, routes)
@@ -87,7 +86,6 @@ func writeUplinkConfig(t *testing.T, file, routes string) {
 	}
 }
 
-// What a person does to a running uplink: status and the table of routes tell it.
 func TestUplinkControl(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	b := serveOffline(t, file, "[{name: a, from: in-a, rate_limit: 2KiB}, {name: b, from: in-b}]")
@@ -99,9 +97,9 @@ func TestUplinkControl(t *testing.T) {
 	if o := up("routes"); strings.Contains(o.stdout, "paused") {
 		t.Errorf("after the resume:\n%s", o.stdout)
 	}
-	up("pause", "a").want(t, exit.OK, "route a: paused\n", "") // before there is anything to connect for
+	up("pause", "a").want(t, exit.OK, "route a: paused\n", "") // before the route has a topic to connect
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
-	up("pause", "c").want(t, exit.Failure, "", "wayside: refused by the broker: "+b.admin+": no route c is configured: there are a, b\n")
+	up("pause", "c").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": no route c is configured: there are a, b\n")
 	o := up("routes")
 	o.want(t, exit.OK, "ROUTE  STATE   TOPICS  BACKLOG  BYTES", "")
 	lines := strings.Split(o.stdout, "\n")
@@ -109,28 +107,28 @@ func TestUplinkControl(t *testing.T) {
 		t.Errorf("routes:\n%s", o.stdout)
 	}
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "         a      paused ", "")
-	up("rate", "64KiB").want(t, exit.OK, "all routes: at most 64.0 KiB/s, until the next reload or restart\n", "")
-	up("routes").want(t, exit.OK, "all routes together: at most 64.0 KiB/s\n", "")
+	up("rate", "64KiB").want(t, exit.OK, "all routes: limited to 64.0 KiB/s, until the next reload or restart\n", "")
+	up("routes").want(t, exit.OK, "global rate limit: 64.0 KiB/s\n", "")
 	up("rate", "off").want(t, exit.OK, "all routes: no limit, until the next reload or restart\n", "")
-	if o := up("routes"); strings.Contains(o.stdout, "together") {
+	if o := up("routes"); strings.Contains(o.stdout, "global rate limit") {
 		t.Errorf("without a limit:\n%s", o.stdout)
 	}
 	up("rate", "64kib").want(t, exit.Usage, "", "did you mean KiB?")
-	up("rate", "0").want(t, exit.Usage, "", "expected off for no limit")
-	up("rate").want(t, exit.Usage, "", "no BYTES, or off: see wayside uplink rate --help")
-	up("pause", "a", "b").want(t, exit.Usage, "", "a b: wayside uplink pause takes one ROUTE at most, see wayside uplink pause --help")
+	up("rate", "0").want(t, exit.Usage, "", "use off to remove the limit")
+	up("rate").want(t, exit.Usage, "", "missing BYTES|off: see wayside uplink rate --help")
+	up("pause", "a", "b").want(t, exit.Usage, "", "a b: wayside uplink pause takes at most one ROUTE; see wayside uplink pause --help")
 
 	up("rate", "64KiB").want(t, exit.OK, anything, "")
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]\nstorage: {keep_acked: 16MiB}")
-	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, file+": reloaded\nchanged, but takes effect only after a restart: storage.keep_acked\n", "")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, file+": reloaded\nrestart required to apply: storage.keep_acked\n", "")
 	if o := up("routes"); strings.Count(o.stdout, "\n") != 2 {
 		t.Errorf("after the reload:\n%s", o.stdout)
 	}
 	up("pause").want(t, exit.OK, "all routes: paused\n", "")
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "route a is paused since ", "")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "route a paused since ", "")
 	writeUplinkConfig(t, file, "[{form: in-a}, {from: x, forward: no}]")
 	o = run(t, "", "reload", "--admin", b.admin)
-	o.want(t, exit.Usage, "", "wayside: refused by the broker: "+b.admin+": "+file)
+	o.want(t, exit.Usage, "", "wayside: request rejected: "+b.admin+": "+file)
 	if strings.Count(o.stderr, "\n") != 2 || !strings.Contains(o.stderr, "did you mean uplink.routes[0].from?") {
 		t.Errorf("errors of the file:\n%s", o.stderr)
 	}
@@ -138,7 +136,7 @@ func TestUplinkControl(t *testing.T) {
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
-// Without an uplink what there is to control says so; the rest is reloaded all the same.
+// Without an uplink, the uplink commands fail and reload still works.
 func TestControlWithoutUplink(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	for _, args := range []string{"pause", "resume", "rate off", "routes"} {
@@ -148,8 +146,7 @@ func TestControlWithoutUplink(t *testing.T) {
 	run(t, "", "uplink", "puase").want(t, exit.Usage, "", "unknown command: uplink puase: did you mean wayside uplink pause?")
 }
 
-// A route that is taken out is told of by status, health and the list of routes, until it
-// is forgotten.
+// Status, health and the route list report a removed route until it is deleted.
 func TestDeleteOrphanedRoute(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	b := serveOffline(t, file, "[{name: a, from: in-a}, {name: b, from: in-b}]")
@@ -159,7 +156,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	up("pause").want(t, exit.OK, anything, "")
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	up("routes", "delete", "a").want(t, exit.Failure, "", "route a is configured: take it out of uplink.routes and reload before\n")
-	up("routes", "delete").want(t, exit.Usage, "", "no ROUTE: see wayside uplink routes delete --help")
+	up("routes", "delete").want(t, exit.Usage, "", "missing ROUTE: see wayside uplink routes delete --help")
 	writeUplinkConfig(t, file, "[{name: b, from: in-b}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, anything, "")
 	const text = "route a is no longer configured and holds 1 message ("
@@ -178,7 +175,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	if body, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(body), text) {
 		t.Errorf("%s, %v", body, err)
 	}
-	up("routes", "delete", "a").want(t, exit.OK, "route a: forgotten, with 1 message (", "")
+	up("routes", "delete", "a").want(t, exit.OK, "route a deleted, discarding 1 message (", "")
 	up("routes", "delete", "a").want(t, exit.Failure, "", "no former route a is known: there are none")
 	if o := up("routes"); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
@@ -186,7 +183,6 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	b.stop()
 }
 
-// What bounds the use of the link is told, and changes by a reload.
 func TestDataCapIsShownAndReloaded(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	b := serveOffline(t, file, "[{name: a, from: in-a}]\n  data_cap: {monthly: 500MB, reset_day: 15}\n  schedule: \"00:00-24:00\"")
@@ -194,21 +190,20 @@ func TestDataCapIsShownAndReloaded(t *testing.T) {
 		return run(t, "", append(append([]string{"uplink"}, args...), "--admin", b.admin)...)
 	}
 	for _, o := range []result{up("routes"), run(t, "", "status", "--admin", b.admin)} {
-		o.want(t, exit.OK, " of the month's 476.8 MiB are used, the next begins on 20", "")
+		o.want(t, exit.OK, " of 476.8 MiB used, resets on 20", "")
 		o.want(t, exit.OK, "-15\n", "")
-		o.want(t, exit.OK, "the link is used at 00:00-24:00\n", "")
+		o.want(t, exit.OK, "schedule: 00:00-24:00\n", "")
 	}
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]\n  schedule: 22-6")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.Usage, "", `"22-6" is not a time of day such as 22:00-06:00`)
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, file+": reloaded\n", "")
-	if o := up("routes"); strings.Contains(o.stdout, "month") || strings.Contains(o.stdout, "link") {
-		t.Errorf("without a tariff:\n%s", o.stdout)
+	if o := up("routes"); strings.Contains(o.stdout, "data cap") || strings.Contains(o.stdout, "schedule") {
+		t.Errorf("without a data cap:\n%s", o.stdout)
 	}
 	b.stop()
 }
 
-// A drain shows on a terminal what waits and why, and ends when that has gone.
 func TestUplinkWaitShowsProgress(t *testing.T) {
 	cloud := serve(t, t.TempDir())
 	run(t, "", "uplink", "wait", "--admin", cloud.admin).want(t, exit.Failure, "", "the broker has no uplink")
@@ -216,19 +211,19 @@ func TestUplinkWaitShowsProgress(t *testing.T) {
 	run(t, "", "uplink", "pause", "--admin", b.admin).want(t, exit.OK, "paused", "")
 	run(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exit.OK, anything, anything)
 	run(t, "", "uplink", "wait", "--timeout", "100ms", "--admin", b.admin).want(t, exit.Failure, "", "timed out")
-	_, terminal, shown := openPty(t)
+	_, terminal, output := openPty(t)
 	drain := startFunc(t, cmdtest.Env(), func(ctx context.Context, m *App) int {
 		m.Stderr = terminal
 		return m.Run(ctx, []string{"uplink", "wait", "--admin", b.admin})
 	})
-	cmdtest.Eventually(t, "the bar", func() bool { return strings.Contains(shown.text(), " B left  paused by hand") })
+	cmdtest.Eventually(t, "the progress bar", func() bool { return strings.Contains(output.text(), " B left  paused by hand") })
 	run(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.OK, "resumed", "")
 	if code := drain.wait(); code != exit.OK || cloud.metricValue("wayside_messages_in_total") != 3 {
 		t.Errorf("exit %d with %v messages in the cloud", code, cloud.metricValue("wayside_messages_in_total"))
 	}
 }
 
-// Just behind a start nothing is known of any backlog, which is not the same as none.
+// Right after a start, the backlog is unknown rather than empty.
 func TestUplinkWaitIncludesUncountedTopics(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
@@ -237,9 +232,9 @@ func TestUplinkWaitIncludesUncountedTopics(t *testing.T) {
 	b.stop()
 	cloud := serve(t, t.TempDir())
 	b = serve(t, dir, setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: "*"}]`)...)
-	run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.OK, "nothing waits", "")
+	run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.OK, "backlog is empty", "")
 	if n := cloud.metricValue("wayside_messages_in_total"); n != 1 {
-		t.Errorf("%v messages are in the cloud", n)
+		t.Errorf("the cloud has %v messages, want 1", n)
 	}
 }
 
@@ -253,8 +248,8 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 	status := run(t, "", "status", "--admin", b.admin)
 	status.want(t, exit.Failure, "health   DEGRADED", anything)
 	status.want(t, exit.Failure, "matches no topic", anything)
-	// Each reload is a try, and each try makes the next pause longer: up to minutes.
-	cmdtest.Eventually(t, "a long pause", func() bool {
+	// Each reload triggers a retry, and each failure lengthens the backoff.
+	cmdtest.Eventually(t, "a long backoff", func() bool {
 		var s struct{ Sections struct{ Uplink api.Status } }
 		b.getJSON(console.StatusPath, &s)
 		if s.Sections.Uplink.Topics[0].RetrySeconds > 2*cmdtest.Timeout.Seconds() {
@@ -264,7 +259,7 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 		return false
 	})
 	cloud.wantResponse("PUT /admin/v2/namespaces/public/plant", 204, "")
-	cmdtest.Eventually(t, "it arrives", func() bool {
+	cmdtest.Eventually(t, "the message is forwarded", func() bool {
 		return strings.Contains(run(t, "", "reload", "--admin", b.admin).stdout, "reloaded") && cloud.metricValue("wayside_messages_in_total") == 1
 	})
 }

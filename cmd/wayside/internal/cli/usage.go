@@ -63,8 +63,8 @@ func flagError(c *cobra.Command, err error) error {
 	return usageError(c, err.Error(), "")
 }
 
-func usageError(c *cobra.Command, what, why string) error {
-	return exit.New(exit.Usage, "invalid usage", what, why+"see "+c.CommandPath()+" --help")
+func usageError(c *cobra.Command, subject, advice string) error {
+	return exit.New(exit.Usage, "invalid usage", subject, advice+"see "+c.CommandPath()+" --help")
 }
 
 // atMost accepts up to n positional arguments. what names them in errors.

@@ -6,7 +6,7 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 )
 
-// FuzzConfig reads any text as a configuration: it is taken, or each problem has a text and a place.
+// FuzzConfig checks that any input either loads or yields errors with a message and a position.
 func FuzzConfig(f *testing.F) {
 	defaults := Default()
 	for _, k := range allFields() {

@@ -28,21 +28,21 @@ func (c *Config) Listeners() []ListenerSpec {
 
 // RemoteHint says how to accept remote Pulsar clients if this listener is the only one and is on
 // loopback. Otherwise it returns "".
-func (d *ListenerSpec) RemoteHint(c *Config, reach string) string {
-	if d.Key != "listen.pulsar" || reach != host.ScopeLocal || c.Listen.PulsarTLS != "" {
+func (d *ListenerSpec) RemoteHint(c *Config, scope string) string {
+	if d.Key != "listen.pulsar" || scope != host.ScopeLocal || c.Listen.PulsarTLS != "" {
 		return ""
 	}
 	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
 }
 
 // AuthMode describes how this listener authenticates clients. reach is its host.Scope.
-func (d *ListenerSpec) AuthMode(c *Config, reach string) string {
+func (d *ListenerSpec) AuthMode(c *Config, scope string) string {
 	switch {
 	case c.Auth.Enabled:
 		return "on"
 	case d.TLS && c.TLS.ClientCAFile != "":
 		return "client certificate, any valid one has full access"
-	case reach != host.ScopeLocal:
+	case scope != host.ScopeLocal:
 		return "off, all clients have full access"
 	}
 	return "off"

@@ -85,16 +85,16 @@ func (s *Loaded) printNamespaces(w io.Writer, name string) {
 // StaticPolicies converts the configured namespaces to broker policies. Values are rounded up to
 // the policies' coarser units, so that no message is deleted earlier than configured.
 func (c *Config) StaticPolicies() map[string]*catalog.Policies {
-	whole := func(n, unit int64) int64 { return (n + unit - 1) / unit }
+	ceilDiv := func(n, unit int64) int64 { return (n + unit - 1) / unit }
 	policy := map[string]string{"hold": catalog.QuotaHold, "fail": catalog.QuotaFail, "drop-oldest": catalog.QuotaEvict}
 	all := map[string]*catalog.Policies{}
 	for _, ns := range c.Namespaces {
 		p := &catalog.Policies{}
 		if ns.isSet("ttl") {
-			p.TTL = new(whole(int64(ns.TTL), int64(time.Second)))
+			p.TTL = new(ceilDiv(int64(ns.TTL), int64(time.Second)))
 		}
 		if ns.isSet("retention") || ns.isSet("retention_size") {
-			p.Retention = &catalog.Retention{Minutes: cmp.Or(whole(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(whole(ns.RetentionSize, 1<<20), -1)}
+			p.Retention = &catalog.Retention{Minutes: cmp.Or(ceilDiv(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(ceilDiv(ns.RetentionSize, 1<<20), -1)}
 		}
 		if ns.isSet("quota") {
 			p.BacklogSize = &catalog.BacklogQuota{Size: ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}

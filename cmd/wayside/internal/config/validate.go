@@ -48,28 +48,28 @@ func (s *Loaded) checkUplink(report func(path, format string, args ...any)) {
 
 // checkListeners checks that addresses are distinct and that the TLS keys match the listeners.
 func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
-	taken, byTLS := map[string]string{}, ""
+	taken, tlsKey := map[string]string{}, ""
 	for _, d := range s.Listeners() {
 		if other := taken[d.Address]; other != "" && !strings.HasSuffix(d.Address, ":0") {
 			report(d.Key, "%s is already used by %s", d.Address, other)
 		}
 		taken[d.Address] = d.Key
 		if d.TLS {
-			byTLS = d.Key
+			tlsKey = d.Key
 		}
 	}
 	if s.Listen.Pulsar == "" && s.Listen.PulsarTLS == "" {
 		report("listen.pulsar", "must be set unless listen.pulsar_tls is set")
 	}
 	for _, f := range []struct{ path, value string }{{"tls.cert_file", s.TLS.CertFile}, {"tls.key_file", s.TLS.KeyFile}} {
-		if byTLS != "" && f.value == "" {
-			report(byTLS, "requires %s", f.path)
+		if tlsKey != "" && f.value == "" {
+			report(tlsKey, "requires %s", f.path)
 		}
 	}
 	for _, f := range []struct{ path, value string }{
 		{"tls.cert_file", s.TLS.CertFile}, {"tls.key_file", s.TLS.KeyFile}, {"tls.client_ca_file", s.TLS.ClientCAFile},
 	} {
-		if byTLS == "" && f.value != "" {
+		if tlsKey == "" && f.value != "" {
 			report(f.path, "requires listen.pulsar_tls or listen.admin_tls")
 		}
 	}
@@ -100,7 +100,7 @@ func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 }
 
 func (s *Loaded) checkJWKS(report func(path, format string, args ...any)) {
-	const useless = "requires auth.token.jwks_file or auth.token.jwks_url"
+	const needsJWKS = "requires auth.token.jwks_file or auth.token.jwks_url"
 	switch a := &s.Auth; {
 	case a.JWKSFile != "" && a.JWKSURL != "":
 		report("auth.token.jwks_url", "cannot be combined with auth.token.jwks_file")
@@ -109,14 +109,14 @@ func (s *Loaded) checkJWKS(report func(path, format string, args ...any)) {
 			report("auth.token.audience", "is required with a JWKS, to reject tokens issued for other services")
 		}
 	case a.Audience != "":
-		report("auth.token.audience", useless)
+		report("auth.token.audience", needsJWKS)
 	case a.Issuer != "":
-		report("auth.token.issuer", useless)
+		report("auth.token.issuer", needsJWKS)
 	}
 }
 
 // uplinkAuthMethods lists the key prefix and the required key of each uplink authentication method.
-var uplinkAuthMethods = []struct{ group, must string }{
+var uplinkAuthMethods = []struct{ group, required string }{
 	{"uplink.auth.token_file", "uplink.auth.token_file"},
 	{"uplink.auth.token", "uplink.auth.token"},
 	{"uplink.auth.tls.", "uplink.auth.tls.cert_file"},
@@ -134,19 +134,19 @@ func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 			order = append(order, k.path)
 		}
 	}
-	before := ""
-	for _, way := range uplinkAuthMethods {
+	previous := ""
+	for _, method := range uplinkAuthMethods {
 		for _, path := range order {
-			if path != way.group && !(strings.HasSuffix(way.group, ".") && strings.HasPrefix(path, way.group)) {
+			if path != method.group && !(strings.HasSuffix(method.group, ".") && strings.HasPrefix(path, method.group)) {
 				continue
 			}
-			if before != "" {
-				report(path, "cannot be combined with %s", before)
+			if previous != "" {
+				report(path, "cannot be combined with %s", previous)
 			}
-			if !set[way.must] {
-				report(path, "requires %s", way.must)
+			if !set[method.required] {
+				report(path, "requires %s", method.required)
 			}
-			before = path
+			previous = path
 			break
 		}
 	}

@@ -19,8 +19,8 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// What is renewed is taken without a restart; what is torn or missing leaves in force what
-// was there before, and is told once.
+// A replaced file takes effect without a restart. An invalid one keeps the previous content and is
+// logged once.
 func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 	dir := t.TempDir()
 	var log bytes.Buffer
@@ -28,26 +28,26 @@ func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 	var c config.Config
 	c.Uplink.TokenFile = name
 	auth, files := UplinkAuth(&c, slog.New(slog.NewTextHandler(&log, nil)))
-	if _, err := auth.Token(); err == nil || err.Error() != name+": there is no such file" {
+	if _, err := auth.Token(); err == nil || err.Error() != name+": no such file or directory" {
 		t.Errorf("%v", err)
 	}
-	for _, step := range []struct{ text, want, complaint string }{
+	for _, step := range []struct{ text, want, warning string }{
 		{"first\n", "first", ""}, {"second", "second", ""}, {"", "second", "is empty"}, {"", "second", "is empty"}, {"third\r\n", "third", ""},
 	} {
 		cmdtest.WriteFile(t, name, []byte(step.text))
 		if got, err := auth.Token(); err != nil || got != step.want {
 			t.Errorf("after %q: token %q, %v", step.text, got, err)
 		}
-		if got := files[0].Warning(); !strings.Contains(got, step.complaint) || step.complaint == "" && got != "" {
+		if got := files[0].Warning(); !strings.Contains(got, step.warning) || step.warning == "" && got != "" {
 			t.Errorf("after %q: %q", step.text, got)
 		}
 	}
-	if n := strings.Count(log.String(), "cannot be used"); n != 1 || strings.Contains(log.String(), "second") {
-		t.Errorf("said %d times: %s", n, log.String())
+	if n := strings.Count(log.String(), "invalid credential file"); n != 1 || strings.Contains(log.String(), "second") {
+		t.Errorf("got %d warnings, want 1 and no secret: %s", n, log.String())
 	}
 }
 
-// Certificate and key are two files, replaced one after the other.
+// The certificate and the key are replaced one after the other.
 func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 	dir := t.TempDir()
 	cert1, key1 := cmdtest.SelfSignedCert(t, "one")
@@ -56,15 +56,15 @@ func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 	c.Uplink.CertFile, c.Uplink.KeyFile, c.Uplink.CAFile = filepath.Join(dir, "c"), filepath.Join(dir, "k"), filepath.Join(dir, "ca")
 	auth, files := UplinkAuth(&c, slog.New(slog.DiscardHandler))
 	for _, step := range []struct {
-		name            string
-		cert, key       []byte
-		want, complaint string
+		name          string
+		cert, key     []byte
+		want, warning string
 	}{
 		{"first", cert1, key1, "one", ""},
 		{"key not yet replaced", cert2, key1, "one", "private key does not match public key"},
 		{"both", cert2, key2, "two", ""},
-		{"torn", cert1[:100], key1, "two", "ends in the middle"},
-		{"torn key", cert1, key1[:100], "two", "ends in the middle"},
+		{"torn", cert1[:100], key1, "two", "truncated PEM"},
+		{"torn key", cert1, key1[:100], "two", "truncated PEM"},
 		{"empty", nil, nil, "two", "failed to find any PEM data"},
 	} {
 		cmdtest.WriteFile(t, c.Uplink.CertFile, step.cert)
@@ -73,7 +73,7 @@ func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 		if err != nil || pair.Leaf.Subject.CommonName != step.want {
 			t.Errorf("%s: %v, %v", step.name, pair.Leaf.Subject, err)
 		}
-		if got := files[0].Warning(); !strings.Contains(got, step.complaint) || step.complaint == "" && got != "" {
+		if got := files[0].Warning(); !strings.Contains(got, step.warning) || step.warning == "" && got != "" {
 			t.Errorf("%s: %q", step.name, got)
 		}
 	}
@@ -97,13 +97,13 @@ func TestCheckOAuth2KeyFile(t *testing.T) {
 	}
 }
 
-// countingIssuer answers a good set so many times, and then nonsense.
-type countingIssuer struct{ asked, good atomic.Int64 }
+// countingIssuer returns a valid JWKS for the first good requests, and then HTML.
+type countingIssuer struct{ requests, good atomic.Int64 }
 
 func (c *countingIssuer) RoundTrip(*http.Request) (*http.Response, error) {
 	text := `{"keys":[{"kty":"RSA","n":"q83v","e":"AQAB"}]}`
-	if c.asked.Add(1) > c.good.Load() {
-		text = "<html>a hotel's welcome page"
+	if c.requests.Add(1) > c.good.Load() {
+		text = "<html>captive portal"
 	}
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(text))}, nil
 }
@@ -118,19 +118,19 @@ func TestJWKSFetchesAreRateLimited(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go k.Run(ctx, store)
-		if time.Sleep(2*time.Hour + time.Minute); issuer.asked.Load() != 3 {
-			t.Errorf("asked %d times in two quiet hours", issuer.asked.Load())
+		if time.Sleep(2*time.Hour + time.Minute); issuer.requests.Load() != 3 {
+			t.Errorf("got %d fetches in two idle hours, want 3", issuer.requests.Load())
 		}
 		for range 3600 {
 			k.requestRefresh()
 			time.Sleep(time.Second)
 		}
-		if issuer.asked.Load() != 15 {
-			t.Errorf("asked %d times in an hour of strange tokens", issuer.asked.Load()-3)
+		if issuer.requests.Load() != 15 {
+			t.Errorf("got %d fetches in an hour of unknown keys, want 12", issuer.requests.Load()-3)
 		}
 		time.Sleep(time.Hour)
-		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.warning() == "" || issuer.asked.Load() > 15+25 {
-			t.Errorf("after an hour of nonsense: %s, %q, asked %d times", set, k.warning(), issuer.asked.Load()-15)
+		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.warning() == "" || issuer.requests.Load() > 15+25 {
+			t.Errorf("after an hour of invalid responses: set %s, warning %q, %d fetches", set, k.warning(), issuer.requests.Load()-15)
 		}
 	})
 }

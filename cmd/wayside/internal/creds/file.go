@@ -35,9 +35,9 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 	var data []byte
 	var err error
 	for _, name := range f.Paths {
-		part, bad := os.ReadFile(name)
-		if bad != nil {
-			err = fmt.Errorf("%s: %s", name, exit.OSReason(bad))
+		part, readErr := os.ReadFile(name)
+		if readErr != nil {
+			err = fmt.Errorf("%s: %s", name, exit.OSReason(readErr))
 			break
 		}
 		if data != nil { // no trailing newline: a secret key may be binary

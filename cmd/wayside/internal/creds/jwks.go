@@ -86,27 +86,27 @@ func (k *JWKSCache) Load(store edge.KV) {
 
 // refreshes the set and saves changes in store until ctx ends.
 func (k *JWKSCache) Run(ctx context.Context, store edge.KV) {
-	pause := func(d time.Duration, or <-chan struct{}) {
+	sleep := func(d time.Duration, wake <-chan struct{}) {
 		select {
 		case <-time.After(d):
-		case <-or:
+		case <-wake:
 		case <-ctx.Done():
 		}
 	}
-	for retry := jwksInitialBackoff; ; {
+	for backoff := jwksInitialBackoff; ; {
 		set, err := k.Fetch(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
 			k.recordFailure(err)
-			pause(retry, nil)
-			retry = min(2*retry, jwksMinFetchInterval)
+			sleep(backoff, nil)
+			backoff = min(2*backoff, jwksMinFetchInterval)
 		default:
 			k.update(set, store)
-			retry = jwksInitialBackoff
-			pause(jwksMinFetchInterval, nil)
-			pause(jwksRefreshInterval-jwksMinFetchInterval, k.refresh)
+			backoff = jwksInitialBackoff
+			sleep(jwksMinFetchInterval, nil)
+			sleep(jwksRefreshInterval-jwksMinFetchInterval, k.refresh)
 		}
 	}
 }
@@ -120,17 +120,17 @@ func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer, err := k.transport.RoundTrip(request)
+	response, err := k.transport.RoundTrip(request)
 	if err != nil {
 		return nil, err
 	}
-	defer answer.Body.Close()
-	set, err := io.ReadAll(io.LimitReader(answer.Body, maxJWKSSize+1))
+	defer response.Body.Close()
+	set, err := io.ReadAll(io.LimitReader(response.Body, maxJWKSSize+1))
 	switch {
 	case err != nil:
 		return nil, err
-	case answer.StatusCode != http.StatusOK:
-		return nil, fmt.Errorf("server returned %d %s", answer.StatusCode, http.StatusText(answer.StatusCode))
+	case response.StatusCode != http.StatusOK:
+		return nil, fmt.Errorf("server returned %d %s", response.StatusCode, http.StatusText(response.StatusCode))
 	case len(set) > maxJWKSSize:
 		return nil, fmt.Errorf("response exceeds %s", units.FormatSize(maxJWKSSize))
 	}
@@ -140,11 +140,11 @@ func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 func (k *JWKSCache) recordFailure(err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	first, meanwhile := k.lastError == "", "using the cached keys"
+	first, consequence := k.lastError == "", "using the cached keys"
 	if k.lastGood == nil {
-		meanwhile = "the issuer's tokens are rejected until a fetch succeeds"
+		consequence = "the issuer's tokens are rejected until a fetch succeeds"
 	}
-	k.lastError = fmt.Sprintf("auth.token.jwks_url: %v; %s", err, meanwhile)
+	k.lastError = fmt.Sprintf("auth.token.jwks_url: %v; %s", err, consequence)
 	if first {
 		k.log.Warn("failed to fetch the JWKS", "problem", k.lastError)
 	}

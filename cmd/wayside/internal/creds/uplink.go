@@ -14,7 +14,7 @@ import (
 // from.
 func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*ReloadingFile) {
 	u := c.Uplink
-	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
+	reloading := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
 		f := &ReloadingFile{Key: key, Paths: names, check: check, log: log}
 		files = append(files, f)
 		return f.Read
@@ -23,10 +23,10 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 	case u.Token != "":
 		a.Token = func() (string, error) { return u.Token, nil }
 	case u.TokenFile != "":
-		read := from("uplink.auth.token_file", checkSecret, u.TokenFile)
+		read := reloading("uplink.auth.token_file", checkSecret, u.TokenFile)
 		a.Token = func() (string, error) { return trimSecret(read()) }
 	case u.CertFile != "":
-		read := from("uplink.auth.tls", checkKeyPair, u.CertFile, u.KeyFile)
+		read := reloading("uplink.auth.tls", checkKeyPair, u.CertFile, u.KeyFile)
 		a.Certificate = func() (*tls.Certificate, error) {
 			data, err := read()
 			if err != nil {
@@ -38,17 +38,17 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 	case u.User != "":
 		read := func() ([]byte, error) { return []byte(u.Password), nil }
 		if u.PasswordFile != "" {
-			read = from("uplink.auth.basic.password_file", checkSecret, u.PasswordFile)
+			read = reloading("uplink.auth.basic.password_file", checkSecret, u.PasswordFile)
 		}
 		a.Basic = func() (string, string, error) {
 			password, err := trimSecret(read())
 			return u.User, password, err
 		}
 	case u.OAuth2KeyFile != "":
-		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: from("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.OAuth2KeyFile)}
+		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: reloading("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.OAuth2KeyFile)}
 	}
 	if u.CAFile != "" {
-		a.Roots = from("uplink.tls.ca_file", checkCABundle, u.CAFile)
+		a.Roots = reloading("uplink.tls.ca_file", checkCABundle, u.CAFile)
 	}
 	a.ServerName = u.ServerName
 	return a, files

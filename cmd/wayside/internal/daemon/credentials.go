@@ -56,11 +56,11 @@ func (s *server) startJWKSRefresh() error {
 	}
 	k.Load(s.store)
 	ctx, cancel := context.WithCancel(context.Background())
-	var following sync.WaitGroup
-	following.Go(func() { k.Run(ctx, s.store) })
+	var wg sync.WaitGroup
+	wg.Go(func() { k.Run(ctx, s.store) })
 	s.push("JWKS refresh", func(context.Context) error {
 		cancel()
-		following.Wait()
+		wg.Wait()
 		return nil
 	})
 	return nil

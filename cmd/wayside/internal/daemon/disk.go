@@ -18,13 +18,13 @@ const (
 )
 
 func (s *server) dataDirStatus() console.DataDirStatus {
-	now := s.dataDir
+	dir := s.dataDir
 	// On failure, report the values from startup.
-	if err := now.StatFileSystem(now.Path); err != nil {
-		now = s.dataDir
+	if err := dir.StatFileSystem(dir.Path); err != nil {
+		dir = s.dataDir
 	}
-	r := console.DataDirStatus{EdgeID: s.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Capacity, Warnings: now.Warnings()}
-	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), s.Storage.FlashTBW)
+	r := console.DataDirStatus{EdgeID: s.edgeID, Path: dir.Path, FileSystem: dir.FileSystem, Free: dir.Free, Volume: dir.Capacity, Warnings: dir.Warnings()}
+	forecastWear(&r, host.DeviceBytesWritten(dir.Path), host.SinceBoot(), s.Storage.FlashTBW)
 	return r
 }
 

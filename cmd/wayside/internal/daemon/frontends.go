@@ -57,10 +57,10 @@ func (s *server) startPulsar() (*pulsar.Server, error) {
 // them so that the remaining shutdown steps have time. Unacknowledged messages are redelivered
 // later.
 func (s *server) closeClients(ctx context.Context, closing func(context.Context) error) error {
-	own, cancel := context.WithTimeout(ctx, clientsTimeout)
+	clientsCtx, cancel := context.WithTimeout(ctx, clientsTimeout)
 	defer cancel()
-	err := closing(own)
-	if err != nil && own.Err() != nil && ctx.Err() == nil {
+	err := closing(clientsCtx)
+	if err != nil && clientsCtx.Err() != nil && ctx.Err() == nil {
 		s.log.Warn("disconnected clients that did not read their pending responses", "after", clientsTimeout)
 		return nil
 	}

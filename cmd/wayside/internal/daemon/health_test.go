@@ -8,6 +8,6 @@ func TestOutageHasOneCauseWhicheverTopicIsNamed(t *testing.T) {
 		t.Errorf("two causes: %q and %q", a, b)
 	}
 	if causeOf(prefix+"humidity: refused") == causeOf(prefix+"humidity: timed out") {
-		t.Error("different causes are taken for one")
+		t.Error("different causes compare equal")
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 )
 
-// Steps are stopped in reverse order, each once, also behind one that fails.
+// Each step runs once, even after one fails.
 func TestShutdownStackStopsInReverseOrder(t *testing.T) {
 	var k shutdownStack
 	var order []string
@@ -33,14 +33,14 @@ func TestShutdownStackStopsInReverseOrder(t *testing.T) {
 		t.Errorf("error %v", err)
 	}
 	if err := k.stop(t.Context()); err != nil {
-		t.Errorf("a second stop says %v", err)
+		t.Errorf("second stop = %v, want nil", err)
 	}
 	if want := []string{"clients", "broker", "store"}; !slices.Equal(order, want) {
 		t.Errorf("order %v, want %v", order, want)
 	}
 }
 
-// shutdownWith is a stop under way of a broker whose only step is the given one.
+// shutdownWith shuts down a server that has one step.
 func shutdownWith(step func(context.Context) error, signals ...os.Signal) error {
 	sent := make(chan os.Signal, len(signals))
 	for _, sig := range signals {
@@ -58,9 +58,9 @@ func TestSecondSignalAbortsShutdown(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		}, syscall.SIGHUP, syscall.SIGTERM)
-		cmdtest.WantExitError(t, err, exit.Failure, "was cut short: DIR: stop clients: context canceled; everything confirmed is on disk")
+		cmdtest.WantExitError(t, err, exit.Failure, "shutdown aborted: DIR: stop clients: context canceled; all acknowledged messages are on disk")
 		if took := time.Since(start); took != 0 {
-			t.Errorf("it took %v", took)
+			t.Errorf("shutdown took %v, want 0", took)
 		}
 	})
 }
@@ -73,7 +73,7 @@ func TestShutdownHasADeadline(t *testing.T) {
 			return nil
 		})
 		if err != nil || time.Since(start) != stopTimeout {
-			t.Errorf("a step that ends when it is cut: %v after %v", err, time.Since(start))
+			t.Errorf("step that returns at the deadline: got %v after %v", err, time.Since(start))
 		}
 		start = time.Now()
 		stuck := make(chan struct{})
@@ -81,7 +81,7 @@ func TestShutdownHasADeadline(t *testing.T) {
 			<-stuck
 			return nil
 		})
-		cmdtest.WantExitError(t, err, exit.Failure, "was cut short: DIR: the disk does not answer; everything confirmed is on disk")
+		cmdtest.WantExitError(t, err, exit.Failure, "shutdown aborted: DIR: the disk is not responding; all acknowledged messages are on disk")
 		if took := time.Since(start); took != stopTimeout+abortGrace {
 			t.Errorf("a stuck step was waited for %v", took)
 		}
@@ -89,7 +89,6 @@ func TestShutdownHasADeadline(t *testing.T) {
 	})
 }
 
-// A client that takes nothing costs the steps behind it no time, and is no failure.
 func TestStuckClientsLeaveTimeForTheRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &server{log: slog.New(slog.DiscardHandler)}
@@ -104,11 +103,11 @@ func TestStuckClientsLeaveTimeForTheRest(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), clientsTimeout/2)
 		defer cancel()
 		if err := s.closeClients(ctx, stuck); err == nil {
-			t.Error("a stop that was cut itself is not told")
+			t.Error("got nil for an aborted shutdown, want an error")
 		}
 		broken := errors.New("broken")
 		if err := s.closeClients(t.Context(), func(context.Context) error { return broken }); !errors.Is(err, broken) {
-			t.Errorf("an error of another kind: %v", err)
+			t.Errorf("got %v, want the close error", err)
 		}
 	})
 }

@@ -49,8 +49,8 @@ func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error)
 	if v.watchdogTimeout <= 0 {
 		return
 	}
-	pause := time.NewTicker(v.watchdogTimeout / 4)
-	defer pause.Stop()
+	ticker := time.NewTicker(v.watchdogTimeout / 4)
+	defer ticker.Stop()
 	result := make(chan error, 1)
 	for {
 		ping(func(err error) { result <- err })
@@ -63,7 +63,7 @@ func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error)
 			return
 		}
 		select {
-		case <-pause.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return
 		}

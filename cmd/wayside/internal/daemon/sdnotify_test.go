@@ -9,7 +9,6 @@ import (
 	"wayside/edge"
 )
 
-// A store that hangs, or fails for good, gives no sign of life.
 func TestWatchdogIsNotFedWhileTheStoreHangs(t *testing.T) {
 	m := cmdtest.ListenNotifySocket(t, "4000")
 	v := newSDNotifier(m.Env, slog.New(slog.DiscardHandler))
@@ -22,16 +21,16 @@ func TestWatchdogIsNotFedWhileTheStoreHangs(t *testing.T) {
 	}()
 	(<-pings)(nil)
 	if got := m.Receive(cmdtest.Timeout); got != "WATCHDOG=1" {
-		t.Fatalf("heard %q", got)
+		t.Fatalf("got %q, want WATCHDOG=1", got)
 	}
 	(<-pings)(edge.ErrStorage)
 	hangs := <-pings
 	if got := m.Receive(50 * time.Millisecond); got != "" {
-		t.Errorf("heard %q of a store that hangs", got)
+		t.Errorf("got %q while the store hangs, want nothing", got)
 	}
 	hangs(nil)
 	if got := m.Receive(cmdtest.Timeout); got != "WATCHDOG=1" {
-		t.Errorf("heard %q of one that gets on again", got)
+		t.Errorf("got %q after the store recovered, want WATCHDOG=1", got)
 	}
 	go func() {
 		for done := range pings {

@@ -16,7 +16,6 @@ import (
 	"wayside/edge/broker"
 )
 
-// Every setting reaches the part that it is for.
 func TestConfigReachesComponentOptions(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -47,10 +46,10 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 		}
 	}
 	if s.Topics.Transactions = true; core.Transactions || !s.brokerOptions().Transactions || core.Marker == nil {
-		t.Error("transactions are mixed up")
+		t.Error("topics.transactions does not reach the broker options")
 	}
 	if s.Topics.AutoCreate = true; !s.brokerOptions().AutoCreate || s.brokerOptions().AutoCreateNamespaces {
-		t.Error("auto_create is mixed up")
+		t.Error("topics.auto_create does not reach the broker options")
 	}
 	clients := s.pulsarOptions()
 	if clients.MaxMessageSize != 21 || clients.Connections != 23 || clients.Advertised != "edge.example:7" {
@@ -61,8 +60,7 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	}
 }
 
-// The runtime's limit is within that of the settings while the broker runs, and what it was
-// before behind it.
+// The runtime's limit stays within limits.memory and is restored at shutdown.
 func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
 	s := &server{env: cmdtest.Env()}

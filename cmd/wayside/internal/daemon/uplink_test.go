@@ -14,7 +14,6 @@ import (
 	"wayside/uplink/api"
 )
 
-// What is left out of a long list is never what is in trouble.
 func TestStatusListsFailingTopicsFirst(t *testing.T) {
 	r := new(cmdtest.UplinkStatus(300)).Report(maxUplinkTopics)
 	if len(r.Topics) != maxUplinkTopics || r.Omitted != 200 || r.Backlog != 600 || r.Sent != 900 {
@@ -38,19 +37,19 @@ func TestLostMessagesMetric(t *testing.T) {
 	st := cmdtest.UplinkStatus(3)
 	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull] = 3, 4
 	if !scrapeLines(t, st)["wayside_uplink_missing_total cluster=standalone namespace=public/b reason=full remote_cluster=cloud route=r 4"] {
-		t.Error("no metric of it")
+		t.Error("the metric is missing")
 	}
 }
 
-// Up to the bound every topic has its own figures, above it namespaces have sums.
+// Above maxUplinkTopics, per-topic series are replaced by sums per namespace.
 func TestUplinkMetricsAreBounded(t *testing.T) {
 	lines := scrapeLines(t, cmdtest.UplinkStatus(maxUplinkTopics))
 	if want := maxUplinkTopics*len(uplinkTopicMetrics) + 2*int(edge.NumDropReasons) + len(dataCapMetrics) + 2; len(lines) != want {
-		t.Errorf("%d figures, want %d", len(lines), want)
+		t.Errorf("got %d series, want %d", len(lines), want)
 	}
 	lines = scrapeLines(t, cmdtest.UplinkStatus(300))
 	if want := 2*len(uplinkTopicMetrics) + 2*int(edge.NumDropReasons) + len(dataCapMetrics) + 2; len(lines) != want {
-		t.Errorf("%d figures, want %d", len(lines), want)
+		t.Errorf("got %d series, want %d", len(lines), want)
 	}
 	for _, want := range []string{
 		"pulsar_replication_backlog cluster=standalone namespace=public/a remote_cluster=cloud route=r 300",
@@ -66,7 +65,7 @@ func TestUplinkMetricsAreBounded(t *testing.T) {
 	}
 }
 
-// scrapeLines are the figures of a scrape, a line each.
+// scrapeLines returns the series of a scrape, with sorted labels.
 func scrapeLines(t *testing.T, st uplink.Status) map[string]bool {
 	t.Helper()
 	registry, err := metrics.NewRegistry("standalone", newUplinkMetrics(func() uplink.Status { return st }))

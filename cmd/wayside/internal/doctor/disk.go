@@ -96,12 +96,12 @@ func directorySize(path string) (size int64) {
 // checkSpace compares the free space with the store's limits.
 func (d *doctor) checkSpace(dir *host.DataDir) {
 	limit := d.FileLimit()
-	taken := directorySize(dir.Path)
-	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s", units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(taken), units.HumanBytes(limit))
+	used := directorySize(dir.Path)
+	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s", units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(used), units.HumanBytes(limit))
 	switch {
-	case dir.Free+taken < d.Storage.Quota:
+	case dir.Free+used < d.Storage.Quota:
 		d.report(Warn, "space", text, "lower storage.quota or free some space; producers block when the disk is full")
-	case dir.Free+taken < limit:
+	case dir.Free+used < limit:
 		d.report(Note, "space", text, "set storage.file_limit to the available space")
 	default:
 		d.report(OK, "space", text, "")

@@ -56,6 +56,6 @@ func Run(ctx context.Context, cfg config.Loaded, opts Options, report func(Findi
 	return nil
 }
 
-func (d *doctor) report(g Severity, check, text, advice string) {
-	d.emit(Finding{g, check, text, advice})
+func (d *doctor) report(severity Severity, check, text, advice string) {
+	d.emit(Finding{severity, check, text, advice})
 }

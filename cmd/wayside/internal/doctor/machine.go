@@ -67,21 +67,21 @@ func (d *doctor) checkClock(context.Context) {
 
 func (d *doctor) checkPorts(context.Context) {
 	for _, p := range d.Listeners() {
-		state, reach := " is free, ", ""
+		state, scope := " is free, ", ""
 		if l, err := host.Listen(p.Address, p.Key, p.Flag); err == nil {
-			reach = host.Scope(l.Addr())
+			scope = host.Scope(l.Addr())
 			_ = l.Close() // only a probe
-		} else if at, bad := net.ResolveTCPAddr("tcp", p.Address); bad == nil && d.brokerRuns() {
-			state, reach = " is in use by the running broker, ", host.Scope(at)
+		} else if at, resolveErr := net.ResolveTCPAddr("tcp", p.Address); resolveErr == nil && d.brokerRuns() {
+			state, scope = " is in use by the running broker, ", host.Scope(at)
 		} else {
 			d.report(Fail, p.Key, err.Error(), "")
 			continue
 		}
-		if asked := p.AuthMode(&d.Config, reach); strings.HasPrefix(asked, "off,") {
-			d.report(Warn, p.Key, p.Address+state+"open to "+reach+" without authentication", "set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
+		if authMode := p.AuthMode(&d.Config, scope); strings.HasPrefix(authMode, "off,") {
+			d.report(Warn, p.Key, p.Address+state+"open to "+scope+" without authentication", "set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
 			continue
 		}
-		d.report(OK, p.Key, p.Address+state+reach, p.RemoteHint(&d.Config, reach))
+		d.report(OK, p.Key, p.Address+state+scope, p.RemoteHint(&d.Config, scope))
 	}
 }
 

@@ -35,11 +35,11 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 	if d.Uplink.URL == "" {
 		return
 	}
-	by := &d.CloudCredentials
+	credentials := &d.CloudCredentials
 	if strings.HasPrefix(d.CloudAdmin, "https://") || strings.HasPrefix(d.Uplink.URL, "pulsar://") { // never downgrade the uplink's token to plain text
-		by.TokenFile = cmp.Or(by.TokenFile, d.Uplink.TokenFile)
+		credentials.TokenFile = cmp.Or(credentials.TokenFile, d.Uplink.TokenFile)
 	}
-	by.CAFile = cmp.Or(by.CAFile, d.Uplink.CAFile)
+	credentials.CAFile = cmp.Or(credentials.CAFile, d.Uplink.CAFile)
 	o := config.UplinkOptions(&d.Config, d.Edge.ID)
 	for _, name := range o.Targets() {
 		i := strings.LastIndex(name, "/")

@@ -76,16 +76,16 @@ func (d *doctor) checkUplinkCredentials() uplink.Auth {
 func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	o := config.UplinkOptions(&d.Config, cmp.Or(d.Edge.ID, "doctor"))
 	o.Auth = auth
-	seen, err := uplink.Probe(ctx, o)
-	if seen.Subject != "" {
-		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "the cloud's certificate for " + seen.Subject, NotAfter: seen.Expires})
+	probe, err := uplink.Probe(ctx, o)
+	if probe.Subject != "" {
+		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "the cloud's certificate for " + probe.Subject, NotAfter: probe.Expires})
 	}
-	if seen.Credentials.Description != "" && auth.OAuth2 == nil { // OAuth2 tokens are renewed automatically
-		d.checkExpiry("credentials", seen.Credentials)
+	if probe.Credentials.Description != "" && auth.OAuth2 == nil { // OAuth2 tokens are renewed automatically
+		d.checkExpiry("credentials", probe.Credentials)
 	}
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"
-		if seen.Topic != "" {
+		if probe.Topic != "" {
 			advice = "create the namespace in the cloud and grant this role the produce permission, or correct the route's to"
 		}
 		if time.Now().Before(host.EarliestTime()) {
@@ -94,5 +94,5 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 		d.report(Fail, "uplink", err.Error(), advice)
 		return
 	}
-	d.report(OK, "uplink", "the cloud accepted the connection and a lookup of "+seen.Topic, "")
+	d.report(OK, "uplink", "the cloud accepted the connection and a lookup of "+probe.Topic, "")
 }

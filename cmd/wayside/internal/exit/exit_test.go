@@ -6,7 +6,6 @@ import (
 	"testing"
 )
 
-// Both faults of a failed start that could not be undone are told.
 func TestPrintWritesEveryJoinedError(t *testing.T) {
 	var b strings.Builder
 	code := Print(&b, errors.Join(New(InUse, "a", "b", "c"), nil, New(Failure, "d", "e", "f")))

@@ -143,9 +143,9 @@ func fileSystemName(magic int64) (name string, volatile bool) {
 		unix.NFS_SUPER_MAGIC: "nfs", unix.MSDOS_SUPER_MAGIC: "vfat", unix.FUSE_SUPER_MAGIC: "fuse", unix.V9FS_MAGIC: "9p",
 		0x2fc12fc1: "zfs", 0x24051905: "ubifs",
 	}
-	unstable := map[int64]string{unix.TMPFS_MAGIC: "tmpfs", 0x858458f6: "ramfs", unix.OVERLAYFS_SUPER_MAGIC: "overlay"}
+	volatileNames := map[int64]string{unix.TMPFS_MAGIC: "tmpfs", 0x858458f6: "ramfs", unix.OVERLAYFS_SUPER_MAGIC: "overlay"}
 	magic &= 0xffffffff // the kernel's type is signed and 32 bits wide on some machines
-	if name, ok := unstable[magic]; ok {
+	if name, ok := volatileNames[magic]; ok {
 		return name, true
 	}
 	if name, ok := names[magic]; ok {
@@ -221,11 +221,11 @@ func locked(name string) bool {
 // InUseError returns the error for a directory that another process has open. alternative
 // continues the advice "stop it" and may be empty.
 func (d *DataDir) InUseError(alternative string) error {
-	who := "locked by another process"
+	holder := "locked by another process"
 	if pid := d.lockHolder(); pid != "" && pid != "0" {
-		who = "locked by process " + pid
+		holder = "locked by process " + pid
 	}
-	return exit.New(exit.InUse, "data directory is in use", d.Path, who+"; stop it"+alternative)
+	return exit.New(exit.InUse, "data directory is in use", d.Path, holder+"; stop it"+alternative)
 }
 
 // lockHolder returns the ID of the process that has locked a file in the directory, or "". A
@@ -286,15 +286,15 @@ func UnusedDataDir(path, alternative string) (DataDir, error) {
 }
 
 // StoreError converts an error of an offline store operation to an *exit.Error with advice.
-func (d *DataDir) StoreError(what string, err error) error {
+func (d *DataDir) StoreError(summary string, err error) error {
 	code, advice := exit.Failure, err.Error()
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
 		return d.InUseError("")
 	case errors.Is(err, fsck.ErrNoStore):
-		what, advice = "not a Wayside data directory", "specify the directory given by storage.path or --data"
+		summary, advice = "not a Wayside data directory", "specify the directory given by storage.path or --data"
 	case errors.Is(err, boltstore.ErrFormat):
-		what, advice = "data directory was written by another version", "drain it with the build that wrote it, then start with an empty directory"
+		summary, advice = "data directory was written by another version", "drain it with the build that wrote it, then start with an empty directory"
 	case errors.Is(err, os.ErrPermission):
 		advice += "; run this command as the owner of its files"
 	case errors.Is(err, fsck.ErrNeedsRepair):
@@ -304,7 +304,7 @@ func (d *DataDir) StoreError(what string, err error) error {
 	case errors.Is(err, context.Canceled):
 		advice = "interrupted by a signal; no data was lost"
 	}
-	f := exit.New(code, what, d.Path, advice)
+	f := exit.New(code, summary, d.Path, advice)
 	f.Cause = err
 	return f
 }

@@ -37,7 +37,6 @@ func TestFileSystemName(t *testing.T) {
 	}
 }
 
-// The kernel's list of locks names the process that has one.
 func TestLockHolder(t *testing.T) {
 	d := DataDir{Path: t.TempDir(), Exists: true}
 	if d.InUse() || d.lockHolder() != "" {
@@ -110,19 +109,18 @@ func TestOrdinaryUsersGetTheirOwnDataDirectory(t *testing.T) {
 	}
 }
 
-// A directory of somebody else is refused with the owner named. Root may write
-// everywhere, so the texts are checked on what the system would answer.
+// Root can write anywhere, so the advice is checked with injected errors.
 func TestDeniedDirectory(t *testing.T) {
 	dir := t.TempDir()
 	info, err := os.Stat(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := permissionAdvice(syscall.EROFS, dir, info, ""); !strings.Contains(got, "mounted read-only") {
+	if got := permissionAdvice(syscall.EROFS, dir, info, ""); !strings.Contains(got, "is read-only") {
 		t.Error(got)
 	}
-	want := fmt.Sprintf("%s belongs to user %d with mode -rwx", dir, os.Geteuid())
-	if got := permissionAdvice(syscall.EACCES, dir, info, ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, ": change its mode, or name another directory with --data") {
+	want := fmt.Sprintf("%s is owned by user %d with mode -rwx", dir, os.Geteuid())
+	if got := permissionAdvice(syscall.EACCES, dir, info, ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "; change its mode, or choose another directory with --data") {
 		t.Errorf("%q lacks %q", got, want)
 	}
 	if os.Geteuid() == 0 {

@@ -82,13 +82,13 @@ func StoreValue(values edge.KV, key, value string) error {
 }
 
 func newEdgeID(machine string) string {
-	fitting := func(r rune) rune {
+	sanitize := func(r rune) rune {
 		if edge.ValidPart(string(r)) {
 			return r
 		}
 		return '-'
 	}
-	name := strings.Map(fitting, machine)
+	name := strings.Map(sanitize, machine)
 	if len(name) > maxHostnameLen {
 		name = name[:maxHostnameLen]
 	}

@@ -8,36 +8,35 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// Who keeps the id that the store has, and who gets one of its own.
 func TestEdgeIDChangesOnlyForClonesOnAnotherMachine(t *testing.T) {
 	a, b := Machine{boardSerial: "1", machineID: "x"}, Machine{boardSerial: "2", machineID: "x"}
 	for _, c := range []struct {
-		how, configured string
-		copied          bool
-		there, here     Machine
-		keeps, warns    bool
+		name, configured  string
+		copied            bool
+		previous, current Machine
+		keeps, warns      bool
 	}{
-		{how: "another start", there: a, here: a, keeps: true},
-		{how: "a copy on the same machine", copied: true, there: a, here: a, keeps: true},
-		{how: "the card in another machine", there: a, here: b, keeps: true},
-		{how: "a copy on another machine", copied: true, there: a, here: b, warns: true},
-		{how: "the system installed anew", copied: true, there: a, here: Machine{boardSerial: "1", machineID: "y"}, keeps: true},
-		{how: "a machine without a number", copied: true, there: Machine{machineID: "x"}, here: Machine{machineID: "y"}, warns: true},
-		{how: "nothing known", copied: true, there: a, keeps: true},
-		{how: "a copy with an id of its own", configured: "pump", copied: true, there: a, here: b, warns: true},
-		{how: "an id of its own", configured: "pump", there: a, here: b},
+		{name: "another start", previous: a, current: a, keeps: true},
+		{name: "a copy on the same machine", copied: true, previous: a, current: a, keeps: true},
+		{name: "the card in another machine", previous: a, current: b, keeps: true},
+		{name: "a copy on another machine", copied: true, previous: a, current: b, warns: true},
+		{name: "reinstalled system", copied: true, previous: a, current: Machine{boardSerial: "1", machineID: "y"}, keeps: true},
+		{name: "no board serial", copied: true, previous: Machine{machineID: "x"}, current: Machine{machineID: "y"}, warns: true},
+		{name: "unknown machine", copied: true, previous: a, keeps: true},
+		{name: "a copy with a configured ID", configured: "pump", copied: true, previous: a, current: b, warns: true},
+		{name: "configured ID", configured: "pump", previous: a, current: b},
 	} {
 		store := edgetest.NewMemStore()
-		first, err := ResolveEdgeID(store, "", false, c.there, "gateway")
+		first, err := ResolveEdgeID(store, "", false, c.previous, "gateway")
 		if err != nil || !strings.HasPrefix(first.Name, "gateway-") || first.Warning != "" {
 			t.Fatalf("%+v, %v", first, err)
 		}
-		got, err := ResolveEdgeID(store, c.configured, c.copied, c.here, "gateway")
+		got, err := ResolveEdgeID(store, c.configured, c.copied, c.current, "gateway")
 		if err != nil || (got.Name == first.Name) != c.keeps || (got.Warning != "") != c.warns || c.configured != "" && got.Name != c.configured {
-			t.Errorf("%s: %+v after %+v, %v", c.how, got, first, err)
+			t.Errorf("%s: %+v after %+v, %v", c.name, got, first, err)
 		}
-		if again, err := ResolveEdgeID(store, c.configured, false, c.here, "gateway"); err != nil || again.Name != got.Name || again.Warning != "" {
-			t.Errorf("%s: %+v at the next start, %v", c.how, again, err)
+		if again, err := ResolveEdgeID(store, c.configured, false, c.current, "gateway"); err != nil || again.Name != got.Name || again.Warning != "" {
+			t.Errorf("%s: %+v at the next start, %v", c.name, again, err)
 		}
 		if err := store.Close(); err != nil {
 			t.Error(err)
@@ -51,10 +50,10 @@ func TestNewEdgeID(t *testing.T) {
 	} {
 		id := newEdgeID(machine)
 		if !strings.HasPrefix(id, prefix) || len(id) != len(prefix)+8 || !edge.ValidPart(id) {
-			t.Errorf("machine %q is called %q", machine, id)
+			t.Errorf("newEdgeID(%q) = %q", machine, id)
 		}
 		if other := newEdgeID(machine); other == id {
-			t.Errorf("twice the id %q", id)
+			t.Errorf("got the ID %q twice", id)
 		}
 	}
 }
@@ -68,6 +67,6 @@ func TestParseBootID(t *testing.T) {
 		}
 	}
 	if since := SinceBoot(); since <= 0 {
-		t.Errorf("the machine runs for %v", since)
+		t.Errorf("SinceBoot() = %v, want a positive duration", since)
 	}
 }

@@ -74,11 +74,11 @@ func sysfsDevice(path string) string {
 // DeviceBytesWritten returns the bytes that all processes have written since boot to the device
 // that holds path, or 0 if that is unknown.
 func DeviceBytesWritten(path string) int64 {
-	const sectors, sector = 6, 512 // the seventh field counts 512-byte sectors on every device
+	const writtenField, sectorSize = 6, 512 // the seventh field counts 512-byte sectors on every device
 	text, err := os.ReadFile(sysfsDevice(path) + "/stat")
-	if figures := strings.Fields(string(text)); err == nil && len(figures) > sectors {
-		n, _ := strconv.ParseInt(figures[sectors], 10, 64)
-		return n * sector
+	if fields := strings.Fields(string(text)); err == nil && len(fields) > writtenField {
+		n, _ := strconv.ParseInt(fields[writtenField], 10, 64)
+		return n * sectorSize
 	}
 	return 0
 }

@@ -26,8 +26,8 @@ type Progress struct {
 }
 
 // StartProgress starts drawing a bar. The caller must call Stop before it prints anything else.
-func StartProgress(out io.Writer, what string) *Progress {
-	p := &Progress{label: what, start: time.Now(), stopped: make(chan struct{})}
+func StartProgress(out io.Writer, label string) *Progress {
+	p := &Progress{label: label, start: time.Now(), stopped: make(chan struct{})}
 	if t := (&Screen{out: Unescaped(out), outFD: terminalFD(out)}); t.outFD >= 0 {
 		p.drawing.Go(func() { p.draw(t) })
 	}
@@ -56,24 +56,24 @@ func (p *Progress) Set(done, total int64) {
 }
 
 // SetStatus displays text instead of the elapsed time.
-func (p *Progress) SetStatus(remark string) {
+func (p *Progress) SetStatus(status string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.status = Escape(remark)
+	p.status = Escape(status)
 }
 
-func (p *Progress) line(passed time.Duration) string {
+func (p *Progress) line(elapsed time.Duration) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	bar, percent := strings.Repeat(" ", int(passed/redrawInterval%barWidth))+"#", ""
+	bar, percent := strings.Repeat(" ", int(elapsed/redrawInterval%barWidth))+"#", ""
 	if p.total > 0 {
 		bar, percent = strings.Repeat("#", int(barWidth*p.done/p.total)), fmt.Sprint(100*p.done/p.total, " %")
 	}
-	remark := p.status
-	if remark == "" {
-		remark = passed.Truncate(time.Second).String()
+	status := p.status
+	if status == "" {
+		status = elapsed.Truncate(time.Second).String()
 	}
-	return fmt.Sprintf("%s [%-*s] %5s  %s", p.label, barWidth, bar, percent, remark)
+	return fmt.Sprintf("%s [%-*s] %5s  %s", p.label, barWidth, bar, percent, status)
 }
 
 // Stop erases the bar.

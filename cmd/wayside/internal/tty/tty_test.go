@@ -13,7 +13,7 @@ func TestEscape(t *testing.T) {
 		"\u2028\U000e0041tag": `\u2028\udb40\udc41tag`,
 	} {
 		if got := Escape(text); got != want {
-			t.Errorf("escape(%q) = %q, want %q", text, got, want)
+			t.Errorf("Escape(%q) = %q, want %q", text, got, want)
 		}
 	}
 }

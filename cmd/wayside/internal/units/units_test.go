@@ -15,7 +15,7 @@ func TestParseSizeAndDuration(t *testing.T) {
 			got = -1
 		}
 		if got != want {
-			t.Errorf("parseSize(%q) = %d, want %d", text, got, want)
+			t.Errorf("ParseSize(%q) = %d, want %d", text, got, want)
 		}
 	}
 	for text, want := range map[string]time.Duration{
@@ -27,21 +27,20 @@ func TestParseSizeAndDuration(t *testing.T) {
 			got = -1
 		}
 		if got != want {
-			t.Errorf("parseDuration(%q) = %v, want %v", text, got, want)
+			t.Errorf("ParseDuration(%q) = %v, want %v", text, got, want)
 		}
 	}
 }
 
-// What is written for people reads back as the same value.
 func TestFormatRoundTrips(t *testing.T) {
 	for _, n := range []int64{0, 1, 999, 1000, 1024, 1500, 5 << 20, 1 << 30, 2e9, 1<<40 + 1} {
 		if got, err := ParseSize(FormatSize(n)); err != nil || got != n {
-			t.Errorf("%d is written %q and read %d, %v", n, FormatSize(n), got, err)
+			t.Errorf("%d formats as %q, which parses as %d, %v", n, FormatSize(n), got, err)
 		}
 	}
 	for _, d := range []time.Duration{0, time.Millisecond, 90 * time.Second, 36 * time.Hour, 48 * time.Hour} {
 		if got, err := ParseDuration(FormatDuration(d)); err != nil || got != d {
-			t.Errorf("%v is written %q and read %v, %v", d, FormatDuration(d), got, err)
+			t.Errorf("%v formats as %q, which parses as %v, %v", d, FormatDuration(d), got, err)
 		}
 	}
 }
