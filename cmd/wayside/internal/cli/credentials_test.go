@@ -155,12 +155,12 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		"auth.basic.htpasswd_file=" + file("users", "pump:{SHA}"+secretMarker), "listen.admin_tls=127.0.0.1:0",
 		"tls.cert_file=" + file("cert", string(cert)), "tls.key_file=" + file("key", string(key))}
 	cloud, env := serve(t, t.TempDir(), setFlags(listenerConfig...)...), cmdtest.Env("SECRET", secretMarker)
-	for _, way := range [][]string{
+	for _, credential := range [][]string{
 		{"uplink.auth.token=${SECRET}"}, {"uplink.auth.token_file=" + file("token", root+secretMarker)},
 		{"uplink.auth.basic.user=pump", "uplink.auth.basic.password=${SECRET}"},
 		{"uplink.auth.oauth2.issuer=" + issuer.URL, "uplink.auth.oauth2.key_file=" + file("client", `{"client_id":"pump","client_secret":"`+secretMarker+`"}`)},
 	} {
-		args := serveArgs(t.TempDir(), setFlags(append(append(way, listenerConfig...), "uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)...)
+		args := serveArgs(t.TempDir(), setFlags(append(append(credential, listenerConfig...), "uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)...)
 		g := &authBroker{start(t, env, args...).ready(), map[string]string{"root": root, "wrong": root + secretMarker}}
 		output := fmt.Sprintln(run(t, "", "produce", "t", "-m", "x", "--url", g.url, "--token-file", file("root", root)))
 		cmdtest.Eventually(t, "the cloud refuses", func() bool {

@@ -47,9 +47,9 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			if kept, err := os.ReadFile(quarantined[0]); err != nil || !bytes.Equal(kept, damaged) {
 				t.Errorf("%d of %d bytes were kept: %v", len(kept), len(damaged), err)
 			}
-			told := b.errorLines()
-			if len(told) != 1 || !strings.Contains(told[0], filepath.Base(quarantined[0])) || !strings.Contains(told[0], "lost") && !strings.Contains(told[0], "starts empty") {
-				t.Errorf("error lines = %q, want one that names the quarantined file", told)
+			logged := b.errorLines()
+			if len(logged) != 1 || !strings.Contains(logged[0], filepath.Base(quarantined[0])) || !strings.Contains(logged[0], "lost") && !strings.Contains(logged[0], "starts empty") {
+				t.Errorf("error lines = %q, want one that names the quarantined file", logged)
 			}
 			var ready health.Report
 			b.getJSON("/readyz", &ready)

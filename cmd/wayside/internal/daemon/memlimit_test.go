@@ -41,7 +41,7 @@ func TestMemLimitIsUpdatedAfterGC(t *testing.T) {
 func TestGCPercentGrowsWithMemory(t *testing.T) {
 	for memory, want := range map[int64]int{16 << 20: 50, 32 << 20: 50, 64 << 20: 50, 128 << 20: 128, 256 << 20: 384, 1 << 40: 400} {
 		if got := gcPercent(memory); got != want {
-			t.Errorf("%s: by %d %%, want %d", units.FormatSize(memory), got, want)
+			t.Errorf("gcPercent(%s) = %d, want %d", units.FormatSize(memory), got, want)
 		}
 	}
 }
