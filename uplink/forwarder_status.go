@@ -155,7 +155,7 @@ func (re *reporter) status() TopicStatus {
 			State: r.state, Since: api.NewTime(r.since), RetrySeconds: secondsUntil(r.until), Reason: r.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
-			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Rivals: c.rivals.Load(),
+			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), NameConflicts: c.rivals.Load(),
 			Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
 		},
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.consumer != nil,

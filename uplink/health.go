@@ -26,7 +26,7 @@ func (s *Status) Problems() edge.Problems {
 		total.Altered += t.Altered
 		total.newRepeated += t.newRepeated
 		total.newReordered += t.newReordered
-		total.Rivals += t.Rivals
+		total.NameConflicts += t.NameConflicts
 	}
 	l.AddIncident("uplink_dead_letters", edge.SeverityError, total.DeadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
@@ -36,7 +36,7 @@ func (s *Status) Problems() edge.Problems {
 		"resent without proof that the first send was lost; the cloud may hold duplicates, and the log says why")
 	l.AddIncident("uplink_reordered", edge.SeverityWarning, total.newReordered, "message",
 		"stored out of order because the cloud refused a send and accepted later ones; none was lost")
-	l.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, total.Rivals, "producer conflict",
+	l.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, total.NameConflicts, "producer conflict",
 		"with another device that uses this edge.id, or with a restored copy of the data; give each device its own edge.id")
 	s.addMissing(&l)
 	var down api.DownlinkStatus

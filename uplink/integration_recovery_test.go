@@ -229,7 +229,7 @@ func TestCloudRecreated(t *testing.T) {
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(20, 150) {
 					t.Errorf("made anew with the link cut, it has %s", got)
 				}
-				if s := l.up.Status().Topics[0]; s.Repeated == 0 || s.Rivals > 0 {
+				if s := l.up.Status().Topics[0]; s.Repeated == 0 || s.NameConflicts > 0 {
 					t.Errorf("%+v", s)
 				}
 
@@ -343,7 +343,7 @@ func TestCloudPutBack(t *testing.T) {
 			if want := count(0, 180) + " " + count(1000, 1090); got != want || len(twice) > 0 {
 				t.Errorf("the cloud has %s; twice %v", got, twice)
 			}
-			if s := l.up.Status().Topics[0]; s.Rivals != rivals || s.Repeated != 0 {
+			if s := l.up.Status().Topics[0]; s.NameConflicts != rivals || s.Repeated != 0 {
 				t.Errorf("%+v", s)
 			}
 			l.end()
@@ -384,7 +384,7 @@ func TestCloudTwin(t *testing.T) {
 	if want := "0 1 2 of the twin " + count(3, 9); got != want {
 		t.Errorf("the cloud has %s", got)
 	}
-	if s := l.up.Status().Topics[0]; s.Rivals != 1 {
+	if s := l.up.Status().Topics[0]; s.NameConflicts != 1 {
 		t.Errorf("%+v", s)
 	}
 }

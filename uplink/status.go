@@ -280,7 +280,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 
 // losses sums the lost messages of existing and deleted topics. It returns nil if there are none.
 func (s *Status) losses() *api.Losses {
-	l := &api.Losses{Messages: map[string]int64{}, Untold: s.GapError}
+	l := &api.Losses{Messages: map[string]int64{}, GapError: s.GapError}
 	add := func(missing [edge.NumDropReasons]int64) {
 		for reason, n := range missing {
 			if n > 0 {

@@ -64,7 +64,7 @@ type Status struct {
 	AlteredBy    map[string]int64 `json:"alteredBy,omitempty"` // by kind; a message can have several
 
 	Topics    []TopicStatus    `json:"topics"`              // bounded; failing topics and large backlogs take precedence
-	Omitted   int              `json:"left"`                // number of topics that Topics omits
+	Omitted   int              `json:"omitted"`             // number of topics that Topics omits
 	Uncounted int              `json:"uncounted,omitempty"` // topics whose backlog is not known yet
 	Deferred  int              `json:"deferred,omitempty"`  // uncounted topics that wait for memory
 	Downlinks []DownlinkStatus `json:"downlinks"`
@@ -107,8 +107,8 @@ type TopicStatus struct {
 
 	// Conflicts counts changes of the producer name because another sender had used it.
 	Conflicts int64 `json:"conflicts"`
-	// Rivals counts the conflicts that were caused by another device with the same edge ID.
-	Rivals int64 `json:"rivals"`
+	// NameConflicts counts the conflicts that were caused by another device with the same edge ID.
+	NameConflicts int64 `json:"nameConflicts"`
 	// Repeated counts messages that may be in the cloud twice or out of order. They were resent
 	// because a read-back could not establish whether they had arrived. It survives restarts.
 	Repeated int64 `json:"repeated"`
@@ -178,7 +178,7 @@ type DataCapStatus struct {
 
 // Losses counts the messages that will never reach the cloud.
 type Losses struct {
-	Messages map[string]int64 `json:"messages"`         // by reason
-	Gaps     int              `json:"gaps"`             // gap records that are not sent yet
-	Untold   string           `json:"untold,omitempty"` // why gap records cannot be sent
+	Messages map[string]int64 `json:"messages"`           // by reason
+	Gaps     int              `json:"gaps"`               // gap records that are not sent yet
+	GapError string           `json:"gapError,omitempty"` // why gap records cannot be sent
 }

@@ -15,11 +15,11 @@ const AccessPath = "/admin/v2/wayside/access"
 // Access describes the client's permissions, so that the dashboard offers only actions that will
 // succeed.
 type Access struct {
-	Enabled   bool   `json:"asked"`   // authorization is enabled
-	Role      string `json:"role"`    // "" if authentication is disabled
-	Superuser bool   `json:"super"`   // the role is a superuser
-	Produce   bool   `json:"produce"` // the role may publish to the topic
-	Consume   bool   `json:"consume"` // the role may consume from the topic
+	Enabled   bool   `json:"enabled"`   // authorization is enabled
+	Role      string `json:"role"`      // "" if authentication is disabled
+	Superuser bool   `json:"superuser"` // the role is a superuser
+	Produce   bool   `json:"produce"`   // the role may publish to the topic
+	Consume   bool   `json:"consume"`   // the role may consume from the topic
 }
 
 func (s *service) getAccess(r *http.Request) (any, error) {

@@ -71,7 +71,7 @@ type TopicTotals struct {
 	BytesOut      int64             `json:"bytesOut"`
 	BacklogBytes  int64             `json:"backlogBytes"` // not yet acknowledged by every subscription
 	Largest       []TopicStatus     `json:"largest"`      // the largest backlog first; bounded
-	Omitted       int               `json:"left"`         // topics with a backlog that Largest omits
+	Omitted       int               `json:"omitted"`      // topics with a backlog that Largest omits
 	Lags          []SubscriptionLag `json:"lags"`         // subscriptions of the topics in Largest, the largest backlog first; bounded
 }
 
@@ -94,7 +94,7 @@ type DiskStatus struct {
 	Commits       int64    `json:"commits"`
 	Syncs         int64    `json:"syncs"`
 	Failure       string   `json:"failure,omitempty"` // why publishes are rejected
-	RecoveryNotes []string `json:"remarks"`           // repairs made when the store was opened
+	RecoveryNotes []string `json:"recoveryNotes"`     // repairs made when the store was opened
 
 	// The storage damage found since startup; see edge.Damage.
 	LostMessages  int64            `json:"lostMessages"`

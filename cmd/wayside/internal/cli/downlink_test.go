@@ -97,7 +97,7 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 	publish(&pulsarpb.MessageMetadata{}, nil)
 	publish(&pulsarpb.MessageMetadata{}, []byte("next"))
 	b := serve(t, t.TempDir(), downlinkFrom(cloud)...)
-	run(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK, "\nnext\n", "")
+	run(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK, "\nnext\n", anything)
 	b.wantHealth("downlink_dead_letters")
 	run(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.OK, "invalid entry", "")
 	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)

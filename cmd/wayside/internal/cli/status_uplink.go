@@ -185,8 +185,8 @@ func (p printer) lost(r *api.Losses) {
 	}
 	text := units.Count(int(sum), "message") + " dropped before forwarding (" + strings.Join(parts, ", ") + ")"
 	switch {
-	case r.Untold != "":
-		text += "; cannot send gap records: " + r.Untold
+	case r.GapError != "":
+		text += "; cannot send gap records: " + r.GapError
 	case r.Gaps > 0:
 		text += "; gap records are pending"
 	}

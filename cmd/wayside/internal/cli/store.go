@@ -43,17 +43,17 @@ func inspectStore(path, alternative string) (host.DataDir, *fsck.Inspection, err
 
 // storeReport is the output of store stat --json.
 type storeReport struct {
-	Path         string             `json:"path"`
-	Format       int64              `json:"format"`
-	Topics       int                `json:"topics"`
-	Entries      int64              `json:"entries"`
-	LiveBytes    int64              `json:"liveBytes"`
-	FileBytes    int64              `json:"fileBytes"`
-	JournalBytes int64              `json:"journalBytes"`
-	Volumes      int                `json:"volumes"`
-	Remarks      []string           `json:"remarks"`
-	Largest      []storeTopicReport `json:"largest"`
-	Left         int                `json:"left"` // topics omitted from Largest
+	Path          string             `json:"path"`
+	Format        int64              `json:"format"`
+	Topics        int                `json:"topics"`
+	Entries       int64              `json:"entries"`
+	LiveBytes     int64              `json:"liveBytes"`
+	FileBytes     int64              `json:"fileBytes"`
+	JournalBytes  int64              `json:"journalBytes"`
+	Volumes       int                `json:"volumes"`
+	RecoveryNotes []string           `json:"recoveryNotes"`
+	Largest       []storeTopicReport `json:"largest"`
+	Omitted       int                `json:"omitted"` // topics omitted from Largest
 }
 
 type storeTopicReport struct {
@@ -112,10 +112,10 @@ func (a *App) storeStatCommand() *cobra.Command {
 func newStoreReport(path string, s fsck.Summary, n int) *storeReport {
 	r := &storeReport{
 		Path: path, Format: s.Format, Topics: len(s.Topics), Entries: s.Entries, LiveBytes: s.LiveBytes,
-		FileBytes: s.FileBytes, JournalBytes: s.JournalBytes, Volumes: s.Volumes, Remarks: []string{}, Largest: []storeTopicReport{},
+		FileBytes: s.FileBytes, JournalBytes: s.JournalBytes, Volumes: s.Volumes, RecoveryNotes: []string{}, Largest: []storeTopicReport{},
 	}
 	for _, f := range s.Findings {
-		r.Remarks = append(r.Remarks, f.String())
+		r.RecoveryNotes = append(r.RecoveryNotes, f.String())
 	}
 	pending := map[edge.TopicName][]storePendingReport{}
 	for _, p := range s.Pending {
@@ -125,7 +125,7 @@ func newStoreReport(path string, s fsck.Summary, n int) *storeReport {
 	for _, t := range s.Topics[:min(n, len(s.Topics))] {
 		r.Largest = append(r.Largest, storeTopicReport{t.Name.String(), t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions, pending[t.Name]})
 	}
-	r.Left = len(s.Topics) - len(r.Largest)
+	r.Omitted = len(s.Topics) - len(r.Largest)
 	return r
 }
 
@@ -138,11 +138,11 @@ func (r *storeReport) print(w printer) {
 			w.line("", "%10s    %s: %s pending in %s, %d partly acknowledged, %d redelivered", "", p.Subscription, units.Count(p.Entries, "entry"), units.Count(p.Ranges, "range"), p.PartialBatches, p.Redelivered)
 		}
 	}
-	if r.Left > 0 {
-		w.line("", "%s omitted", units.Count(r.Left, "topic"))
+	if r.Omitted > 0 {
+		w.line("", "%s omitted", units.Count(r.Omitted, "topic"))
 	}
 	w.line("disk", "%s unacknowledged, %s on disk (journal %s), %s", units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes), units.Count(r.Volumes, "volume"))
-	for _, problem := range r.Remarks {
+	for _, problem := range r.RecoveryNotes {
 		w.line("", "%s", problem)
 	}
 }

@@ -58,7 +58,7 @@ func TestStoreStatCheckCompact(t *testing.T) {
 	run(t, "", "store", "stat", dir).want(t, exit.OK, "persistent://public/default/pump, ", "")
 	var r storeReport
 	o := run(t, "", "store", "stat", dir, "--json", "-n", "1")
-	if err := json.Unmarshal([]byte(o.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.Remarks) > 0 {
+	if err := json.Unmarshal([]byte(o.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
 		t.Errorf("%v: %s", err, o.stdout)
 	}
 	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": ok, 1 topic, ", "")

@@ -36,7 +36,7 @@ async function refresh() {
   try {
     result.ready = await request('readyz', { acceptStatus: 503 })
     result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(key && { topic: key })}`)
-    const [status, data] = await Promise.all([result.access.super ? request('admin/v2/wayside/status') : null, page.load(key, result.access)])
+    const [status, data] = await Promise.all([result.access.superuser ? request('admin/v2/wayside/status') : null, page.load(key, result.access)])
     Object.assign(result, { status, data })
   } catch (error) {
     result.error = error
@@ -69,7 +69,7 @@ function draw() {
   render(head,
     h('a', { class: 'brand', href: '#/' }, 'Wayside'),
     h('span', { class: 'device' }, device),
-    state.access?.asked && h('button', { type: 'button', class: 'plain', onclick: changeToken },
+    state.access?.enabled && h('button', { type: 'button', class: 'plain', onclick: changeToken },
       state.access.role ? `${state.access.role}: change token` : 'Sign in with a token'))
   render(main, state.offlineSince ? offlineBanner(title) : healthBanner(title, list, key), content(page, key))
   main.classList.toggle('stale', Boolean(state.offlineSince))

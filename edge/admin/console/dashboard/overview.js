@@ -13,7 +13,7 @@ export function load() {
 export function view(state) {
   const { status, access } = state
   return [
-    !access.super && h('p', { class: 'notice' }, `Showing the topics that ${access.role || 'the anonymous role'} may use. Uplink and disk require a superuser.`),
+    !access.superuser && h('p', { class: 'notice' }, `Showing the topics that ${access.role || 'the anonymous role'} may use. Uplink and disk require a superuser.`),
     status && uplink(status.sections?.uplink),
     topics(state),
     status && lags(status.topics),
