@@ -389,11 +389,10 @@ func (td *topicDelta) closedLedgers() []format.LedgerMeta {
 func (td *topicDelta) setClosed(list []format.LedgerMeta) {
 	td.closed, td.closedChanged = list, true
 	td.meta.ClosedLedgers = len(list)
-	td.meta.TrimmedTotals = format.Totals{td.meta.Open.Info.EntriesBefore, td.meta.Open.Info.MessagesBefore, td.meta.Open.Info.BytesBefore}
+	td.meta.TrimmedTotals = td.meta.Open.TotalsBefore()
 	td.meta.LastClosed = edge.Position{}
 	if len(list) > 0 {
-		s := list[0].Info
-		td.meta.TrimmedTotals = format.Totals{s.EntriesBefore, s.MessagesBefore, s.BytesBefore}
+		td.meta.TrimmedTotals = list[0].TotalsBefore()
 		td.meta.LastClosed = list[len(list)-1].Info.End()
 	}
 }

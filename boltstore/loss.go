@@ -89,7 +89,7 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 		old, l.earlier = before.lost, before.earlier
 	}
 	l.lost = l.lost.Minus(l.earlier)
-	l.lost = format.Amount{max(l.lost.Entries, old.Entries), max(l.lost.Messages, old.Messages)}
+	l.lost = format.Amount{Entries: max(l.lost.Entries, old.Entries), Messages: max(l.lost.Messages, old.Messages)}
 	t.ledgers[id] = &l
 	return l.lost != old
 }

@@ -134,7 +134,7 @@ func (cb *commitBatch) writeCursor(c cursorWrite) error {
 	} else {
 		_, fits := format.EncodeCursor(c.state)
 		err = format.PutCursor(b, td.topic.Number, c.name, c.state)
-		td.setMark(format.CursorMark{c.name, c.state.MarkDelete, !fits})
+		td.setMark(format.CursorMark{Name: c.name, MarkDelete: c.state.MarkDelete, Large: !fits})
 	}
 	if err != nil {
 		return fmt.Errorf("cursor %q of %s: %w", c.name, td.topic.Name, err)

@@ -38,7 +38,7 @@ func (cb *commitBatch) evictProducers(td *topicDelta, b *bbolt.Bucket) error {
 		if err != nil {
 			q.LastUsed, q.Generated = 0, true
 		}
-		all = append(all, format.NamedProducer{string(k), q})
+		all = append(all, format.NamedProducer{Name: string(k), ProducerState: q})
 		return nil
 	})
 	if err != nil {

@@ -186,7 +186,7 @@ func (c *metadataCopier) copyTopics(db *bbolt.DB, keys [][]byte) error {
 	})
 }
 
-// copyTopicBucket copies a topic's metadata and its bucket without the blocks. It drops corrupt metadata,
+// copyTopic copies a topic's metadata and its bucket without the blocks. It drops corrupt metadata,
 // which recovery has already reported.
 func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
 	v := old.Bucket(format.BucketTopicMeta).Get(key)
