@@ -134,7 +134,7 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 		{g.url, "wrong", "t", exit.Failure, "the broker does not accept the credentials"},
 		{g.url, "key", "t", exit.Usage, "wayside token create"},
 		{g.url, "other", "t", exit.Failure, "/permissions/ROLE"},
-		{g.url, "root", "public/defualt/t", exit.Failure, "that its namespace exists"},
+		{g.url, "root", "public/missing/t", exit.Failure, "that its namespace exists"},
 		{"pulsar+ssl://" + g.address("pulsar"), "root", "t", exit.Failure, "its port for pulsar+ssl://?"},
 		{"pulsar://" + g.address("admin"), "root", "t", exit.Failure, "its port for pulsar://?"},
 	} {

@@ -171,7 +171,7 @@ func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
 		if err := os.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)
 		}
-		defer os.Rename(dir+".gone", dir) //nolint:errcheck // stop reports a missing directory
+		defer os.Rename(dir+".gone", dir)
 		if got := run(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
 			t.Error(got)
 		}

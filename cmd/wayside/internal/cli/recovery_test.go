@@ -119,7 +119,7 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 			if err != nil || response.StatusCode != http.StatusNoContent {
 				t.Fatal(response, err)
 			}
-			response.Body.Close() //nolint:errcheck // the body is empty
+			response.Body.Close()
 			http.DefaultClient.CloseIdleConnections()
 			again := crashImage(t, dir)
 			b.stop()

@@ -67,25 +67,25 @@ func usageError(c *cobra.Command, subject, advice string) error {
 	return exit.New(exit.Usage, "invalid usage", subject, advice+"see "+c.CommandPath()+" --help")
 }
 
-// atMost accepts up to n positional arguments. what names them in errors.
-func atMost(n int, what string) cobra.PositionalArgs {
+// atMost accepts up to n positional arguments. argName names them in errors.
+func atMost(n int, argName string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) <= n {
 			return nil
 		}
-		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes at most one "+what+"; ")
+		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes at most one "+argName+"; ")
 	}
 }
 
-// exactlyOne requires one non-empty positional argument. what names it in errors.
-func exactlyOne(what string) cobra.PositionalArgs {
+// exactlyOne requires one non-empty positional argument. argName names it in errors.
+func exactlyOne(argName string) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if len(args) == 1 && args[0] != "" {
 			return nil
 		}
 		if len(args) == 0 {
-			return usageError(c, "missing "+what, "")
+			return usageError(c, "missing "+argName, "")
 		}
-		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes exactly one "+what+"; ")
+		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes exactly one "+argName+"; ")
 	}
 }

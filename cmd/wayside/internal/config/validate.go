@@ -137,7 +137,7 @@ func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 	previous := ""
 	for _, method := range uplinkAuthMethods {
 		for _, path := range order {
-			if path != method.group && !(strings.HasSuffix(method.group, ".") && strings.HasPrefix(path, method.group)) {
+			if inGroup := strings.HasSuffix(method.group, ".") && strings.HasPrefix(path, method.group); path != method.group && !inGroup {
 				continue
 			}
 			if previous != "" {

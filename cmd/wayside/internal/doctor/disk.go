@@ -58,7 +58,7 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 		d.report(Note, "mount", "cannot read the mount options: "+err.Error(), "")
 		return
 	}
-	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))))
+	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))) //nolint:unconvert // the field type depends on the architecture
 	switch {
 	case slices.Contains(options, "ro"):
 		d.report(Fail, "mount", "read-only", "remount it read-write; if the kernel made it read-only after an error, the device is failing")

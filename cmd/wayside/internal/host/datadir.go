@@ -35,8 +35,8 @@ type DataDir struct {
 }
 
 // UserDataDir returns the data directory of an ordinary user who cannot use the system-wide one,
-// following the XDG Base Directory Specification. It returns "" for root and for anyone who owns
-// system or may write to it, so that a fault there never switches a broker to an empty store.
+// following the XDG Base Directory Specification. It returns "" for root and for a user that owns
+// system or may write to it, so that a problem with it never switches a broker to an empty store.
 func UserDataDir(system string, uid int, env func(string) (string, bool)) string {
 	info, err := os.Stat(system)
 	if uid == 0 || err == nil && (ownerOf(info) == uid || !errors.Is(unix.Access(system, unix.W_OK), fs.ErrPermission)) {
@@ -129,9 +129,9 @@ func (d *DataDir) StatFileSystem(at string) error {
 	if err := unix.Statfs(at, &st); err != nil {
 		return exit.New(exit.Failure, "cannot use the data directory", d.Path, exit.OSReason(err))
 	}
-	d.Free = int64(st.Bavail) * int64(st.Bsize)
-	d.Capacity = int64(st.Blocks) * int64(st.Bsize)
-	d.FileSystem, d.Volatile = fileSystemName(int64(st.Type))
+	d.Free = int64(st.Bavail) * int64(st.Bsize)               //nolint:unconvert // the field type depends on the architecture
+	d.Capacity = int64(st.Blocks) * int64(st.Bsize)           //nolint:unconvert // the field type depends on the architecture
+	d.FileSystem, d.Volatile = fileSystemName(int64(st.Type)) //nolint:unconvert // the field type depends on the architecture
 	return nil
 }
 
@@ -259,7 +259,7 @@ func lockOwner(locks string, info fs.FileInfo) string {
 		return ""
 	}
 	inode := strconv.FormatUint(st.Ino, 10)
-	device := fmt.Sprintf("%02x:%02x", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))
+	device := fmt.Sprintf("%02x:%02x", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))) //nolint:unconvert // the field type depends on the architecture
 	for line := range strings.Lines(locks) {
 		fields := strings.Fields(line)
 		if len(fields) > 5 && fields[1] == "FLOCK" && fields[3] == "WRITE" && fields[5] == device+":"+inode {

@@ -60,7 +60,7 @@ func TestLockHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	st := info.Sys().(*syscall.Stat_t)
-	line := fmt.Sprintf("7: FLOCK  ADVISORY  WRITE 4321 %02x:%02x:%d 0 EOF\n", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)), st.Ino)
+	line := fmt.Sprintf("7: FLOCK  ADVISORY  WRITE 4321 %02x:%02x:%d 0 EOF\n", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)), st.Ino) //nolint:unconvert // the field type depends on the architecture
 	for text, want := range map[string]string{
 		line: "4321", "": "", "1: POSIX ADVISORY WRITE 1 00:00:1 0 EOF\n" + line: "4321", strings.Replace(line, "WRITE", "READ", 1): "", "1: FLOCK\n": "",
 	} {
