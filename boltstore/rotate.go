@@ -81,9 +81,7 @@ func (a *allocator) abortRotation(f *volume.File, cause error) error {
 		err = a.openHandle(a.store.main)
 	}
 	if err != nil {
-		cause = errors.Join(cause, err)
-		a.store.committer.setFailure(cause)
-		a.store.committer.fatal = true
+		return a.store.committer.failUntilRestart(errors.Join(cause, err))
 	}
 	return cause
 }
