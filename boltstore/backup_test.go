@@ -21,7 +21,7 @@ import (
 	"wayside/edge"
 )
 
-// backupStopped makes a backup of a stopped store.
+// backupStopped backs up the stopped store in dir to target.
 func backupStopped(ctx context.Context, t testing.TB, dir, target string, progress backup.Progress) error {
 	t.Helper()
 	i, err := fsck.Inspect(dir)
@@ -31,7 +31,8 @@ func backupStopped(ctx context.Context, t testing.TB, dir, target string, progre
 	return errors.Join(i.Backup(ctx, target, 0, progress), i.Close())
 }
 
-// A backup holds all that the original does, serves beside it and is not taken for it.
+// A backup has all entries and cursors. It can be opened alongside the original, with different
+// incarnation IDs and ledger IDs.
 func TestBackupStopped(t *testing.T) {
 	for form, o := range storeLayouts(t) {
 		stored := populate(t, o)
@@ -41,7 +42,7 @@ func TestBackupStopped(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !maps.Equal(before, contents(t, o.Path)) {
-			t.Error("the backup has changed the original")
+			t.Error("the backup modified the original")
 		}
 		if sum, found := checkDir(t, target); sum.Problems > 0 || sum.Entries != 123 {
 			t.Errorf("%s: %+v %v", form, sum, found)
@@ -51,29 +52,28 @@ func TestBackupStopped(t *testing.T) {
 			t.Errorf("%s: %v", form, r)
 		}
 		if n := verifyEntries(t, b, stored); n != 123 {
-			t.Errorf("%s: %d entries", form, n)
+			t.Errorf("%s: got %d entries, want 123", form, n)
 		}
 		for name := range stored {
 			here, there := mustOpenLog(t, s, name), mustOpenLog(t, b, name)
 			if !edge.SameLineage(there.IncarnationID(), here.IncarnationID()) {
-				t.Errorf("%s: %s of birth %s is copied as %s", form, name, here.IncarnationID(), there.IncarnationID())
+				t.Errorf("%s: topic %s with incarnation ID %s has %s in the backup, want a new ID of the same lineage", form, name, here.IncarnationID(), there.IncarnationID())
 			}
 			if err := await(here.Roll); err != nil {
 				t.Fatal(err)
 			}
 			x, y := mustAppend(t, here, "x")[0], mustAppend(t, there, "y")[0]
 			if y.Position.Ledger < x.Position.Ledger+identity.MinIDGap/2 || y.Index != x.Index {
-				t.Errorf("%s: original goes on at %v, backup at %v", form, x, y)
+				t.Errorf("%s: next entry is %v in the original and %v in the backup, want distant ledgers and equal indexes", form, x, y)
 			}
 			states, err := there.Cursors()
 			if err != nil || len(states) != 1 {
-				t.Errorf("%s: cursors %v, %v", form, states, err)
+				t.Errorf("%s: Cursors() = %v, %v; want one cursor", form, states, err)
 			}
 		}
 	}
 }
 
-// What is refused or given up leaves nothing behind.
 func TestFailedBackupLeavesNothing(t *testing.T) {
 	o := testOptions(t)
 	populate(t, o)
@@ -106,11 +106,11 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 		}
 	}
 	if !maps.Equal(was, contents(t, dir)) {
-		t.Error("something was left behind")
+		t.Error("a failed backup changed the target directory")
 	}
 	names, err := os.ReadDir(dir)
 	if err != nil || len(names) != 3 {
-		t.Errorf("%v is left, %v", names, err)
+		t.Errorf("ReadDir() = %v, %v; want the 3 original entries", names, err)
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
 	if err := backupStopped(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, fsck.ErrNeedsRepair) {
@@ -127,7 +127,6 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 	}
 }
 
-// Volumes come along.
 func TestBackupVolumes(t *testing.T) {
 	o := testOptions(t)
 	o.VolumeBytes, o.BatchBytes = 1<<20, 64<<10
@@ -137,7 +136,7 @@ func TestBackupVolumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := len(dataFiles(t, o.Path)); n < 3 {
-		t.Fatalf("%d files", n)
+		t.Fatalf("got %d data files, want at least 3", n)
 	}
 	target := filepath.Join(t.TempDir(), "b")
 	if err := backupStopped(t.Context(), t, o.Path, target, nil); err != nil {
@@ -145,15 +144,15 @@ func TestBackupVolumes(t *testing.T) {
 	}
 	got := readEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), entries[0].Position)
 	if !slices.EqualFunc(got, entries, func(a, b edge.Entry) bool { return a.Position == b.Position && string(a.Data) == string(b.Data) }) {
-		t.Errorf("%d of %d entries", len(got), len(entries))
+		t.Errorf("the backup's %d entries differ from the original's %d", len(got), len(entries))
 	}
 }
 
-// A backup of a store that is written to is what stood at one moment: of entries that
-// went to three topics in turn, those up to one of them, and no cursor is ahead.
+// Entries are appended to three topics in round-robin order. Each backup must hold a prefix of that
+// sequence, and no cursor may be ahead of its topic.
 func TestBackupRunning(t *testing.T) {
 	for form, o := range storeLayouts(t) {
-		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller one is recycled before it is copied
+		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller journal is recycled before it is copied
 		o.BatchBytes, o.LedgerBytes = 64<<10, 128<<10
 		o.hooks.maxSnapshotMain = 64 << 10
 		s := mustOpen(t, o)
@@ -198,12 +197,12 @@ func TestBackupRunning(t *testing.T) {
 		for round := range 3 {
 			n := verifyMoment(t, withPath(o, filepath.Join(dir, fmt.Sprint(round))), names)
 			if n < max(600, last) || n > confirmed {
-				t.Errorf("%s: backup of %d entries, %d before it, %d were written", form, n, last, confirmed)
+				t.Errorf("%s: backup has %d entries, want at least 600 and between %d and %d", form, n, last, confirmed)
 			}
 			last = n
 		}
 		if len(dataFiles(t, o.Path)) == before {
-			t.Errorf("%s: the main file did not turn over", form)
+			t.Errorf("%s: the main file was not rotated", form)
 		}
 		left, err := os.ReadDir(o.Path)
 		if err != nil {
@@ -211,13 +210,14 @@ func TestBackupRunning(t *testing.T) {
 		}
 		for _, e := range left {
 			if strings.HasSuffix(e.Name(), format.TempSuffix) {
-				t.Errorf("%s is left", e.Name())
+				t.Errorf("temporary file %s was not removed", e.Name())
 			}
 		}
 	}
 }
 
-// verifyMoment opens a backup and returns how many entries in turn it has.
+// verifyPointInTime verifies that a backup holds a prefix of the round-robin appends, and returns
+// the length of the prefix.
 func verifyMoment(t *testing.T, o Options, names []string) (total int) {
 	t.Helper()
 	if sum, found := checkDir(t, o.Path); sum.Problems > 0 {
@@ -233,7 +233,7 @@ func verifyMoment(t *testing.T, o Options, names []string) (total int) {
 		all := readAllEntries(t, l)
 		for i, e := range all {
 			if want := fmt.Sprintf("%d ", i*3+k); !strings.HasPrefix(string(e.Data), want) {
-				t.Fatalf("%s: entry %d is %.20q", name, i, e.Data)
+				t.Fatalf("%s: entry %d is out of order: %.20q", name, i, e.Data)
 			}
 		}
 		states, err := l.Cursors()
@@ -241,20 +241,20 @@ func verifyMoment(t *testing.T, o Options, names []string) (total int) {
 			t.Fatal(states, err)
 		}
 		if end := all[len(all)-1].Position; end.Less(states["sub"].MarkDelete) {
-			t.Errorf("%s: cursor at %v, last entry %v", name, states["sub"].MarkDelete, end)
+			t.Errorf("%s: cursor at %v is ahead of the last entry %v", name, states["sub"].MarkDelete, end)
 		}
 		counts = append(counts, len(all))
 		total += len(all)
 	}
 	for k := range counts {
 		if want := (total + 2 - k) / 3; counts[k] != want {
-			t.Errorf("%v is no one moment", counts)
+			t.Errorf("entry counts %v are not a point-in-time snapshot", counts)
 		}
 	}
 	return total
 }
 
-// One at a time; what ends early leaves nothing, and lets the store close.
+// Only one backup runs at a time. Both cancellation and Close abort it.
 func TestCanceledBackupLeavesNothing(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -280,14 +280,14 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 		ctx = t.Context()
 	}
 	if names, err := os.ReadDir(dir); err != nil || len(names) > 0 {
-		t.Errorf("%v is left, %v", names, err)
+		t.Errorf("ReadDir() = %v, %v; want an empty directory", names, err)
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// The journal is not held longer than it can be: appends go on.
+// A backup that pins the journal for too long fails, and appends continue.
 func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -309,7 +309,7 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 		}
 	}
 	if !failed {
-		t.Error("the journal grows without an end")
+		t.Error("the backup pins the journal without a limit")
 	}
 	if err := b.Release(); err != nil {
 		t.Fatal(err)
@@ -322,8 +322,8 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 	}
 }
 
-// A copy made by any means goes on under ids of its own; a directory that has another name or
-// time zone, and one that is started again, does not.
+// A copied or cloned directory gets new incarnation IDs and ledger IDs. A restart or a rename does
+// not count as a copy.
 func TestCopiedDirectoryIsDetected(t *testing.T) {
 	for form, o := range storeLayouts(t) {
 		stored := populate(t, o)
@@ -337,7 +337,7 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 			}
 			end = s.ids.LeaseEnd
 			if n := verifyEntries(t, s, stored); n != 123 {
-				t.Errorf("%s: %d entries", form, n)
+				t.Errorf("%s: got %d entries, want 123", form, n)
 			}
 			return ids, end, s.Copied()
 		}
@@ -345,28 +345,28 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 		same := func(how string, o Options) {
 			t.Helper()
 			if ids, _, copied := births(o); copied || !maps.Equal(ids, first) {
-				t.Errorf("%s: %s is taken for a copy", form, how)
+				t.Errorf("%s: %s was detected as a copy", form, how)
 			}
 		}
-		same("another start", o)
+		same("a restart", o)
 		moved := withPath(o, o.Path+"-moved")
 		if err := os.Rename(o.Path, moved.Path); err != nil {
 			t.Fatal(err)
 		}
-		same("another name", moved)
+		same("a rename", moved)
 		other := func(how string, o Options) {
 			t.Helper()
 			ids, end, copied := births(o)
 			for name, id := range ids {
 				if !copied || !edge.SameLineage(id, first[name]) {
-					t.Errorf("%s: %s: %s goes on as %s, was %s", form, how, name, id, first[name])
+					t.Errorf("%s: %s: topic %s has incarnation ID %s, want a detected copy in the lineage of %s", form, how, name, id, first[name])
 				}
 			}
 			if end < last+identity.MinIDGap {
-				t.Errorf("%s: %s: ledgers from %d on follow %d", form, how, end, last)
+				t.Errorf("%s: %s: lease ends at %d, want at least MinIDGap above %d", form, how, end, last)
 			}
 			if _, _, copied := births(o); copied {
-				t.Errorf("%s: %s: a copy at its second start too", form, how)
+				t.Errorf("%s: %s: detected as a copy again at the second start", form, how)
 			}
 		}
 		copied := withPath(o, o.Path+"-copy")
@@ -375,6 +375,6 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 		}
 		other("cp -a", copied)
 		moved.DeviceID = "cid 2"
-		other("the image on another card", moved)
+		other("a cloned device", moved)
 	}
 }

@@ -16,11 +16,12 @@ import (
 	"wayside/edge"
 )
 
-// BenchmarkAppend measures durable publishes of 1 KiB in groups against the limit of
-// the disk: one write and one fdatasync of a group's bytes into a file that is
-// already written, in the same run, turn by turn. "ratio" is what of the limit is
-// reached, by medians. The store is in its steady state: what was consumed is trimmed, and its
-// pages are written again. BenchmarkGrow is the same on a file that grows.
+// BenchmarkAppend measures durable appends of 1 KiB messages in groups. Each commit alternates with
+// a baseline: one write and one fdatasync of the same size to a preallocated file. The "ratio"
+// metric is the baseline's median latency divided by the store's.
+//
+// The store is in its steady state, in which trimmed pages are reused. BenchmarkGrow measures a
+// growing file instead.
 func BenchmarkAppend(b *testing.B) { benchGroups(b, true) }
 
 func BenchmarkGrow(b *testing.B) { benchGroups(b, false) }
@@ -75,15 +76,15 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 	b.ReportMetric(float64(median(best).Microseconds()), "limit-µs")
 }
 
-// median tells more than a mean where other programs use the same disk.
+// median sorts d and returns its median, which is less sensitive to other disk users than the mean.
 func median(d []time.Duration) time.Duration {
 	slices.Sort(d)
 	return d[len(d)/2]
 }
 
-// deviceBytes is what the disk of a folder was told to write, if that is a loop device,
-// which nobody else uses: TMPDIR names a folder there. Pages are not counted in the
-// process, since a kernel counts larger pieces than it writes.
+// deviceBytes returns the bytes written to the device that holds dir. It reports false unless that
+// is a loop device, which has no other writers; point TMPDIR at one. Per-process I/O counters are
+// not used because the kernel counts larger units than it writes.
 func deviceBytes(b *testing.B, dir string) (n int64, counts bool) {
 	var st syscall.Stat_t
 	if err := syscall.Stat(dir, &st); err != nil {
@@ -114,8 +115,8 @@ func warm(b *testing.B, l edge.Log) {
 	}
 }
 
-// appendTogether puts a group in line as one, so that it is committed as one, and waits for
-// the answers.
+// appendTogether enqueues n copies of m atomically, so that they share a commit, and waits for the
+// results.
 func appendTogether(l *topicLog, m edge.Message, n int) (err error) {
 	answered := make(chan struct{})
 	done := func(_ edge.Entry, e error) {
@@ -135,7 +136,7 @@ func appendTogether(l *topicLog, m edge.Message, n int) (err error) {
 	return err
 }
 
-// rawDisk is a file of zeros that is written round and round.
+// rawDisk is the baseline: a preallocated file that is overwritten cyclically.
 type rawDisk struct {
 	b    *testing.B
 	f    *os.File
@@ -219,7 +220,7 @@ func BenchmarkRead(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(entries), "ns/entry")
 }
 
-// BenchmarkPublishers has many publishers that wait for each receipt.
+// BenchmarkPublishers measures concurrent publishers that each wait for every receipt.
 func BenchmarkPublishers(b *testing.B) {
 	for _, n := range []int{1, 16, 256} {
 		b.Run(fmt.Sprintf("n=%d", n), func(b *testing.B) {

@@ -21,8 +21,8 @@ import (
 	"wayside/edge"
 )
 
-// TestRottenPages damages files at random, page by page and bit by bit. Whatever it
-// hits, the store starts, serves nothing that was not stored, and does not loop.
+// TestRottenPages corrupts random pages and bits of the main file. The store must open, serve only
+// entries that were stored, and not loop.
 func TestRottenPages(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
@@ -53,7 +53,7 @@ func TestRottenPages(t *testing.T) {
 	t.Logf("on average %d of %d entries survive, at worst %d", total/rounds, 3*41, worst)
 }
 
-// corruptRandomPages changes a few places in the used part of a file, leaving one meta page alone.
+// corruptRandomPages corrupts up to four used pages of a bbolt file, excluding the meta pages.
 func corruptRandomPages(r *rand.Rand, b []byte) []byte {
 	used := usedPages(b)
 	for range 1 + r.IntN(4) {
@@ -76,9 +76,9 @@ func corruptRandomPages(r *rand.Rand, b []byte) []byte {
 	return b
 }
 
-// TestRottenWhileOpen damages a file behind the back of a store that is open, and
-// reads. (A write can meet damage in bbolt's own walk after a failed commit, where
-// nobody can catch it: the process ends, and the next start checks the file.)
+// TestRottenWhileOpen corrupts the main file of an open store and reads from it. It does not write:
+// after a failed commit, bbolt walks the pages where a panic cannot be recovered. The process then
+// exits, and the next start checks the file.
 func TestRottenWhileOpen(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
@@ -114,8 +114,8 @@ func TestRottenWhileOpen(t *testing.T) {
 	}
 }
 
-// TestCorruptTopicIsQuarantined damages one topic's page under an open store: it is
-// refused, those that share its commits are not.
+// TestCorruptTopicIsQuarantined corrupts one topic's page while the store is open. Appends to that
+// topic fail, and other appends in the same commit succeed.
 func TestCorruptTopicIsQuarantined(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -128,7 +128,7 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 		return nil
 	})
 	if err != nil || root == 0 {
-		t.Fatalf("page %d, %v", root, err)
+		t.Fatalf("got root page %d, %v; want a nonzero page", root, err)
 	}
 	f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
 	if err != nil {
@@ -154,13 +154,13 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 	}
 	wantTexts(t, good, "one", "two", "two")
 	if err := await(bad.Recover); !errors.Is(err, edge.ErrStorage) {
-		t.Fatalf("recover: %v", err)
+		t.Fatalf("Recover() = %v, want ErrStorage", err)
 	}
 	if err := errors.Join(await(bad.Close), s.Stats().Failed); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.OpenLog(topicName("bad"), nil); !errors.Is(err, edge.ErrStorage) {
-		t.Fatalf("open: %v", err)
+		t.Fatalf("OpenLog() = %v, want ErrStorage", err)
 	}
 	if err := await(func(done func(error)) { s.DeleteLog(topicName("bad"), done) }); err != nil {
 		t.Fatal(err)
@@ -169,10 +169,12 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 	mustAppend(t, good, "three")
 }
 
-// TestEveryByteOfASmallStore changes a store of 160 KiB that has a volume, a main file and
-// a journal, one byte or one page at a time. It has to start soon, to serve what is whole
-// as it was stored, and to name what is missing: as a remark, in its log or to the reader.
-// A change in dead space may go unnoticed. With WAYSIDE_ROT_ALL it is each byte.
+// TestEveryByteOfASmallStore corrupts a 160 KiB store with a volume, a main file and a journal, one
+// byte or page at a time. The store must open promptly, serve intact data unchanged, and report
+// missing data in a recovery note, in its log or to the reader. Corruption of unused space may go
+// undetected.
+//
+// By default the test samples the bytes. Set WAYSIDE_ROT_ALL to corrupt every byte.
 func TestEveryByteOfASmallStore(t *testing.T) {
 	small := newSmallStore(t)
 	step := 997
@@ -196,13 +198,13 @@ func TestEveryByteOfASmallStore(t *testing.T) {
 	}
 }
 
-// corruptionStats counts what became of damages.
+// corruptionStats counts the outcomes of corruption trials.
 type corruptionStats struct {
 	Trials, Named, Losing, Worst, Faults int
 	Slowest                              time.Duration
 }
 
-// maxFaults is how many are shown.
+// maxFailures is the number of failed trials after which a test stops.
 const maxFaults = 20
 
 func (sum *corruptionStats) add(t *testing.T, small *smallStore, name string, bad []byte, what string) {
@@ -211,7 +213,7 @@ func (sum *corruptionStats) add(t *testing.T, small *smallStore, name string, ba
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer os.RemoveAll(dir) //nolint:errcheck // of the system's temporary directory
+	defer os.RemoveAll(dir)
 	for other, b := range small.files {
 		if other == name {
 			b = bad
@@ -224,7 +226,7 @@ func (sum *corruptionStats) add(t *testing.T, small *smallStore, name string, ba
 	missing, named, err := small.open(dir)
 	took := time.Since(start)
 	if err != nil || took > slowStart {
-		if t.Errorf("%s, %s: after %v: %v; named: %q", name, what, took, err, named); sum.Faults > maxFaults {
+		if t.Errorf("%s, %s: after %v: %v; reported: %q", name, what, took, err, named); sum.Faults > maxFaults {
 			t.FailNow()
 		}
 		sum.Faults++
@@ -236,7 +238,7 @@ func (sum *corruptionStats) add(t *testing.T, small *smallStore, name string, ba
 	sum.Slowest = max(sum.Slowest, took)
 }
 
-// smallStore is the files of a store, and what is in it.
+// storeFixture holds the files of a store and their expected contents.
 type smallStore struct {
 	o      Options
 	files  map[string][]byte
@@ -244,7 +246,7 @@ type smallStore struct {
 	values map[string][]byte
 }
 
-// smallTopic is what is in a topic.
+// topicFixture is the expected content of a topic.
 type smallTopic struct {
 	entries   []edge.Entry
 	cursors   map[string]edge.CursorState
@@ -252,8 +254,8 @@ type smallTopic struct {
 	sequences map[string]edge.SequenceState
 }
 
-// newSmallStore makes a volume and a main file, then a new journal, and takes
-// the files as a crash would leave them, without the zeros behind the last page.
+// newSmallStore creates a volume, a main file and a new journal. It captures the files as a crash
+// would leave them, without the zeros after the main file's last page.
 func newSmallStore(t *testing.T) *smallStore {
 	t.Helper()
 	o := testOptions(t)
@@ -276,7 +278,7 @@ func newSmallStore(t *testing.T) *smallStore {
 	total := 0
 	sizes := ""
 	err := filepath.WalkDir(o.Path, func(path string, d os.DirEntry, err error) error {
-		if err != nil || d.IsDir() || d.Name() == "journal-000002.seg" || strings.HasSuffix(d.Name(), ".new") { // made ahead, with a head only
+		if err != nil || d.IsDir() || d.Name() == "journal-000002.seg" || strings.HasSuffix(d.Name(), ".new") { // preallocated, with only a header
 			return err
 		}
 		b, err := os.ReadFile(path)
@@ -289,7 +291,7 @@ func newSmallStore(t *testing.T) *smallStore {
 		return err
 	})
 	if err != nil || total > smallBytes || len(s.volumes) == 0 {
-		t.Fatalf("%s, %d volumes: %v", sizes, len(s.volumes), err)
+		t.Fatalf("fixture has files%s and %d volumes, want at most smallBytes and a volume: %v", sizes, len(s.volumes), err)
 	}
 	return small
 }
@@ -309,13 +311,13 @@ func (small *smallStore) entries() (n int) {
 	return n
 }
 
-// smallBytes is what the files of the small store may have, and smallEntries what goes to
-// each topic in its parts.
+// smallBytes limits the total size of the small store's files. smallEntries is the number of
+// entries per topic in each call of fill.
 const smallBytes = 176 << 10
 
 var smallEntries = [3]int{3, 3, 6}
 
-// fill brings some more into a store, most of it in few commits.
+// fill writes one of the three parts of the small store, using few commits.
 func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 	t.Helper()
 	done := make(chan error, 100)
@@ -359,7 +361,7 @@ func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 	}
 }
 
-// look notes what is in the store.
+// recordContents records the contents of s as the expected ones.
 func (small *smallStore) look(t *testing.T, s *Store) {
 	t.Helper()
 	for _, name := range []string{"a", "b"} {
@@ -383,12 +385,12 @@ func (small *smallStore) look(t *testing.T, s *Store) {
 		return true
 	})
 	if err != nil || len(small.values) != 3 {
-		t.Fatalf("%d values: %v", len(small.values), err)
+		t.Fatalf("got %d values, %v; want 3", len(small.values), err)
 	}
 }
 
-// open opens a damaged copy. It returns how many entries are missing, and what was named;
-// an error if something is other than it was, or missing without being named.
+// verify opens a corrupted copy. It returns the number of missing entries and the store's reports.
+// It returns an error if data has changed, or is missing without a report.
 func (small *smallStore) open(dir string) (missing int, named []string, err error) {
 	o, said := small.o, &errorLog{}
 	o.Path, o.Logger = dir, said.logger()
@@ -407,12 +409,12 @@ func (small *smallStore) open(dir string) (missing int, named []string, err erro
 		unnamed = append(unnamed, what...)
 	}
 	if named = append(s.Stats().RecoveryNotes, said.all()...); len(named) == 0 && len(unnamed) > 0 {
-		return 0, nil, fmt.Errorf("missing, and not named: %q", unnamed)
+		return 0, nil, fmt.Errorf("missing but not reported: %q", unnamed)
 	}
 	return missing, named, small.goOn(s)
 }
 
-// changedValues lists values that are not as they were.
+// changedValues describes the catalog values that are missing or changed.
 func (small *smallStore) changedValues(s *Store) (unnamed []string) {
 	found := map[string][]byte{}
 	err := s.ScanValues("", func(key string, value []byte) bool {
@@ -427,14 +429,15 @@ func (small *smallStore) changedValues(s *Store) (unnamed []string) {
 	return unnamed
 }
 
-// compare compares a topic. unnamed is what is missing and was not told to who asked.
+// compare compares a topic with the fixture. unreported describes data that is missing although the
+// caller got neither an error nor a lost range.
 func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []string, err error) {
 	if !slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name == topicName(name) }) {
 		return len(w.entries), []string{"topic " + name}, nil
 	}
 	l, err := s.OpenLog(topicName(name), nil)
 	if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
-		return len(w.entries), nil, nil // who asks is told
+		return len(w.entries), nil, nil // the error reports the loss
 	} else if err != nil {
 		return 0, nil, err
 	}
@@ -446,7 +449,7 @@ func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []stri
 		i := slices.IndexFunc(got, func(g edge.Entry) bool { return g.Position == e.Position })
 		if i >= 0 {
 			if !reflect.DeepEqual(got[i], e) {
-				return 0, nil, fmt.Errorf("entry %+v, was %+v", got[i], e)
+				return 0, nil, fmt.Errorf("got entry %+v, want %+v", got[i], e)
 			}
 			got = slices.Delete(got, i, i+1)
 			continue
@@ -481,7 +484,7 @@ func (w *smallTopic) compareState(l edge.Log) (unnamed []string) {
 	return unnamed
 }
 
-// goOn appends to each topic and wants positions that were never used.
+// verifyAppends appends to each topic and verifies that no position is reused.
 func (small *smallStore) goOn(s *Store) error {
 	for name, w := range small.topics {
 		l, err := s.OpenLog(topicName(name), nil)
@@ -496,15 +499,15 @@ func (small *smallStore) goOn(s *Store) error {
 			return err
 		}
 		if slices.ContainsFunc(w.entries, func(was edge.Entry) bool { return was.Position == e.Position }) {
-			return fmt.Errorf("%s: position %v is used again", name, e.Position)
+			return fmt.Errorf("%s: position %v was reused", name, e.Position)
 		}
 	}
 	return nil
 }
 
-// TestRandomCorruptionOfALargeStore does to a store of several volumes what TestEveryByteOfASmallStore
-// does to a small one, at random places: a bit, a page of zeros, a page from elsewhere.
-// WAYSIDE_ROT_ROUNDS sets how many, WAYSIDE_ROT_MIB the size of the store.
+// TestRandomCorruptionOfALargeStore applies the checks of TestEveryByteOfASmallStore to a store
+// with several volumes. Each trial flips a random bit, zeroes a page or replaces it with another.
+// WAYSIDE_ROT_ROUNDS sets the number of trials, and WAYSIDE_ROT_MIB the size of the store.
 func TestRandomCorruptionOfALargeStore(t *testing.T) {
 	large := newLargeStore(t, envNumber("WAYSIDE_ROT_MIB", 4))
 	r := rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_ROT_SEED", 1)), 5))
@@ -525,7 +528,7 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 			from := r.IntN(len(bad)/boltfile.PageSize) * boltfile.PageSize
 			copy(page, large.files[name][from:])
 			what += fmt.Sprint(" from ", from/boltfile.PageSize)
-		case 2: // where elements are
+		case 2: // page header and elements
 			i := r.IntN(256)
 			page[i] ^= 1 << r.IntN(8)
 			what += fmt.Sprint(" byte ", i)
@@ -539,7 +542,7 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 	t.Logf("%d files: %+v of %d entries", len(names), sum, large.entries())
 }
 
-// newLargeStore makes a store of so many MiB of entries, in volumes of one.
+// newLargeStore creates a store with mib MiB of entries in 1 MiB volumes.
 func newLargeStore(t *testing.T, mib int) *smallStore {
 	t.Helper()
 	o := testOptions(t)
@@ -580,7 +583,7 @@ func newLargeStore(t *testing.T, mib int) *smallStore {
 		volumes += int(boolToInt(strings.HasSuffix(path, format.FileSuffix)))
 	}
 	if err != nil || volumes < 3 {
-		t.Fatalf("%d files: %v", volumes, err)
+		t.Fatalf("got %d data files, %v; want at least 3", volumes, err)
 	}
 	return large
 }

@@ -7,7 +7,7 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// harness opens stores whose options change sets.
+// harness returns a harness whose stores use testOptions as modified by change.
 func harness(change func(*Options)) edgetest.Harness {
 	open := func(t testing.TB, o Options) edge.Store {
 		s, err := Open(o)
@@ -28,7 +28,7 @@ func harness(change func(*Options)) edgetest.Harness {
 	}
 }
 
-// TestContract runs the contract on a store with a journal, of which little stays.
+// TestContract runs the store contract with a journal large enough to hold all entries.
 func TestContract(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) { o.JournalBytes, o.JournalSegment = 64<<20, 0 }))
 }
@@ -41,7 +41,8 @@ func TestContractSmallJournal(t *testing.T) {
 	}))
 }
 
-// TestContractWithFrequentFlushes moves entries into the main file and into volumes all the time.
+// TestContractWithFrequentFlushes uses a tiny journal, so entries constantly move to the main file
+// and to volumes.
 func TestContractWithFrequentFlushes(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) {
 		o.JournalBytes, o.JournalSegment = 16<<10, 16<<10

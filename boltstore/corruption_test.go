@@ -23,8 +23,8 @@ import (
 	"wayside/edge"
 )
 
-// populate makes a directory with three topics of some entries, a cursor each and a
-// value, and returns what was confirmed by topic.
+// populate creates a stopped store with a catalog value and three topics, each with 41 entries and
+// a cursor. It returns the entries by topic.
 func populate(t testing.TB, o Options) map[string][]edge.Entry {
 	t.Helper()
 	s, err := Open(o)
@@ -51,14 +51,15 @@ func populate(t testing.TB, o Options) map[string][]edge.Entry {
 	return stored
 }
 
-// spreadOptions have a journal so small that most entries of a template reach the main file.
+// spreadOptions returns options with a journal so small that most entries of populate are flushed
+// to the main file.
 func spreadOptions(t testing.TB) Options {
 	o := testOptions(t)
 	o.JournalBytes, o.JournalSegment = 32<<10, 16<<10
 	return o
 }
 
-// copyDir copies a store's directory for one damage.
+// copyDir copies a data directory to a new temporary directory.
 func copyDir(t testing.TB, from string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -66,7 +67,7 @@ func copyDir(t testing.TB, from string) (dir string) {
 	for _, e := range list {
 		b, rerr := os.ReadFile(filepath.Join(from, e.Name()))
 		if errors.Is(rerr, os.ErrNotExist) {
-			continue // an open store makes segments under another name
+			continue // an open store has renamed a new segment
 		}
 		err = errors.Join(err, rerr, os.WriteFile(filepath.Join(dir, e.Name()), b, 0o600))
 	}
@@ -76,7 +77,7 @@ func copyDir(t testing.TB, from string) (dir string) {
 	return dir
 }
 
-// mainPath is the newest data file of a directory.
+// mainPath returns the path of the main file in dir.
 func mainPath(t testing.TB, dir string) string {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, format.FilePrefix+"*"+format.FileSuffix))
@@ -97,9 +98,8 @@ func edit(t testing.TB, path string, change func(b []byte) []byte) {
 	}
 }
 
-// verifyAndAppend reads every topic of a store and compares with what was stored: entries may
-// be missing, but each that is there is the one that was stored at its place. It
-// returns how many are there, and appends one to every topic.
+// verifyAndAppend calls verifyEntries and returns its result. It also appends to every topic and
+// verifies that no position is reused.
 func verifyAndAppend(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 	t.Helper()
 	found = verifyEntries(t, s, stored)
@@ -107,19 +107,20 @@ func verifyAndAppend(t testing.TB, s *Store, stored map[string][]edge.Entry) (fo
 		l := mustOpenLog(t, s, name)
 		e := mustAppend(t, l, "new")[0]
 		if slices.ContainsFunc(entries, func(was edge.Entry) bool { return was.Position == e.Position }) {
-			t.Fatalf("%s: position %v is used again", name, e.Position)
+			t.Fatalf("%s: position %v was reused", name, e.Position)
 		}
 	}
 	return found
 }
 
-// verifyEntries is the reading half of inspect. It leaves the topics closed.
+// verifyEntries verifies that every entry served matches the one stored at its position, and
+// returns their number. Entries may be missing. It leaves the topics closed.
 func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 	t.Helper()
 	for name, entries := range stored {
 		l, err := s.OpenLog(topicName(name), nil)
 		if errors.Is(err, edge.ErrCorrupt) {
-			continue // its own page, hit behind the store's back
+			continue // the topic's page was corrupted while the store was open
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -137,7 +138,7 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 			for _, e := range b.Entries {
 				want, ok := at[e.Position]
 				if !ok || !bytes.Equal(want.Data, e.Data) || want.Index != e.Index {
-					t.Fatalf("%s: entry %v with index %d is not what was stored", name, e.Position, e.Index)
+					t.Fatalf("%s: entry %v with index %d differs from the stored entry", name, e.Position, e.Index)
 				}
 				found++
 				next = edge.Max(next, e.Position.Next())
@@ -162,11 +163,11 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 	return found
 }
 
-// TestDamagedFile damages a store in the ways that outages do. It has to start, to
-// say what happened, to keep the damaged file, and never to use an id again. A written
-// free list is PL-03 of the cases that people met with other brokers: one that is no list
-// makes bbolt panic when it opens the file, so that no file that has one is opened; nothing
-// of the messages is lost by that.
+// TestCorruptMainFileIsRecovered corrupts the main file in several ways. The store must open,
+// report the corruption, keep the corrupt file, and never reuse an ID.
+//
+// An invalid freelist makes bbolt panic on open, so a file with a persisted freelist is never
+// opened. That must not lose any messages.
 func TestDamagedFile(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
@@ -174,7 +175,7 @@ func TestDamagedFile(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		damage func(b []byte) []byte
-		keeps  int // entries at least
+		keeps  int // minimum number of surviving entries
 		aside  bool
 		reborn bool
 	}{
@@ -185,8 +186,8 @@ func TestDamagedFile(t *testing.T) {
 		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b }, all - 3, false, true},
 		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1; return b }, all, false, true},
 		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, 0, true, true},
-		{"a written free list", withFreeList, all, true, true},
-		{"root page gone", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false, true},
+		{"persisted freelist", withFreeList, all, true, true},
+		{"root page zeroed", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := o
@@ -196,10 +197,10 @@ func TestDamagedFile(t *testing.T) {
 			damaged, _ := os.ReadFile(path)
 			s := mustOpen(t, o)
 			if len(s.Stats().RecoveryNotes) == 0 && c.name != "older meta page torn" {
-				t.Error("nobody is told")
+				t.Error("got no recovery notes")
 			}
 			if found := verifyAndAppend(t, s, stored); found < c.keeps {
-				t.Errorf("%d entries are left, want %d", found, c.keeps)
+				t.Errorf("got %d entries, want at least %d", found, c.keeps)
 			}
 			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*"))
 			if got := len(aside) > 0; got != c.aside {
@@ -207,7 +208,7 @@ func TestDamagedFile(t *testing.T) {
 			}
 			if c.aside {
 				if kept, err := os.ReadFile(aside[0]); err != nil || !bytes.Equal(kept, damaged) {
-					t.Errorf("the file set aside has %d bytes, was %d (%v)", len(kept), len(damaged), err)
+					t.Errorf("the file set aside was modified: got %d bytes, want %d (%v)", len(kept), len(damaged), err)
 				}
 			}
 			if err := s.Close(); err != nil {
@@ -215,14 +216,14 @@ func TestDamagedFile(t *testing.T) {
 			}
 			s = mustOpen(t, o)
 			if r := s.Stats().RecoveryNotes; len(r) > 0 {
-				t.Errorf("remarks again: %v", r)
+				t.Errorf("second start: got recovery notes %v, want none", r)
 			}
 		})
 	}
 }
 
-// withFreeList lets both states name a page as their free list, as only those do that bbolt
-// makes a file with: what such a state leads to is not what was committed.
+// withFreeList sets a freelist page in both meta pages. Only the meta pages that bbolt writes for a
+// new file have one, so such a state was never committed by the store.
 func withFreeList(b []byte) []byte {
 	for slot := range 2 {
 		m := b[slot*boltfile.PageSize+boltPageHeader:]
@@ -249,8 +250,8 @@ func usedPages(b []byte) int {
 	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*boltfile.PageSize+boltPageHeader+40:]))
 }
 
-// TestIncarnationsAreRenewedAfterCorruption gives topics new birth ids when it cannot be proven that the
-// state served is the last one that was confirmed.
+// Topics get new incarnation IDs if the recovered state may be older than the last confirmed
+// commit.
 func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
 	o := spreadOptions(t)
 	populate(t, o)
@@ -267,17 +268,17 @@ func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
 	s = mustOpen(t, o)
 	for i, r := range s.Summaries() {
 		if r.IncarnationID == before[i].IncarnationID {
-			t.Errorf("%s keeps birth id %s", r.Name.Local, r.IncarnationID)
+			t.Errorf("topic %s kept incarnation ID %s", r.Name.Local, r.IncarnationID)
 		}
 		l := mustOpenLog(t, s, r.Name.Local)
 		if e := mustAppend(t, l, "x")[0]; e.Position.Ledger <= ends[r.Name.Local].Ledger {
-			t.Errorf("%s goes on at %v, it was at %v", r.Name.Local, e.Position, ends[r.Name.Local])
+			t.Errorf("topic %s appended at %v, want a ledger after %v", r.Name.Local, e.Position, ends[r.Name.Local])
 		}
 	}
 }
 
-// TestDamagedEntry flips one byte in an entry: that one is lost, all others are
-// served, and no read comes back to it.
+// TestCorruptEntryIsSkipped flips a bit in one entry. That entry is reported as lost, and all
+// others are served.
 func TestDamagedEntry(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
@@ -288,7 +289,7 @@ func TestDamagedEntry(t *testing.T) {
 	})
 	s := mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {
-		t.Errorf("remarks %v", r)
+		t.Errorf("got recovery notes %v, want none", r)
 	}
 	l := mustOpenLog(t, s, "b")
 	b, err := l.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 100, 1<<20)
@@ -297,17 +298,16 @@ func TestDamagedEntry(t *testing.T) {
 	}
 	bad := stored["b"][17].Position
 	if len(b.Entries) != 40 || len(b.Lost) != 1 || b.Lost[0] != (edge.Range{First: bad, Last: bad}) {
-		t.Fatalf("%d entries, lost %v", len(b.Entries), b.Lost)
+		t.Fatalf("got %d entries and lost ranges %v, want 40 entries and only entry 17 lost", len(b.Entries), b.Lost)
 	}
 	if err := await(l.Close); err != nil {
 		t.Fatal(err)
 	}
 	if found := verifyAndAppend(t, s, stored); found != 3*41-1 {
-		t.Fatalf("%d entries are left", found)
+		t.Fatalf("got %d entries, want 122", found)
 	}
 }
 
-// TestUnknownFormat refuses the files of other versions and changes nothing.
 func TestUnknownFormat(t *testing.T) {
 	o := spreadOptions(t)
 	populate(t, o)
@@ -340,19 +340,18 @@ func wantFormatError(t *testing.T, o Options) {
 		t.Fatal(err)
 	}
 	if _, err := Open(o); !errors.Is(err, ErrFormat) {
-		t.Fatalf("open: %v", err)
+		t.Fatalf("Open() = %v, want ErrFormat", err)
 	}
 	if after, err := os.ReadFile(mainPath(t, o.Path)); err != nil || !bytes.Equal(before, after) {
-		t.Fatalf("the file was changed (%v)", err)
+		t.Fatalf("the main file was modified (%v)", err)
 	}
 }
 
-// TestLocked lets one store have a directory.
 func TestLocked(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	if _, err := Open(o); !errors.Is(err, ErrLocked) {
-		t.Fatalf("second open: %v", err)
+		t.Fatalf("second Open() = %v, want ErrLocked", err)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -360,12 +359,12 @@ func TestLocked(t *testing.T) {
 	mustOpen(t, o)
 }
 
-// TestIDsOutliveFiles loses each of the two notes of used ids.
+// TestLedgerIDsAreNotReusedAfterFileLoss destroys each copy of the ledger ID lease in turn.
 func TestIDsOutliveFiles(t *testing.T) {
 	for name, lose := range map[string]func(dir string) error{
 		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(1))) },
-		"side file": func(dir string) error { return os.Remove(filepath.Join(dir, identity.FileName)) },
-		"a slot": func(dir string) error {
+		"ID file":   func(dir string) error { return os.Remove(filepath.Join(dir, identity.FileName)) },
+		"ID file slot": func(dir string) error {
 			f, err := os.OpenFile(filepath.Join(dir, identity.FileName), os.O_RDWR, 0)
 			if err != nil {
 				return err
@@ -386,7 +385,7 @@ func TestIDsOutliveFiles(t *testing.T) {
 				}
 				e := mustAppend(t, l, "x")[0]
 				if e.Position.Ledger <= highest {
-					t.Fatalf("ledger %d behind %d", e.Position.Ledger, highest)
+					t.Fatalf("got ledger %d, want one above %d", e.Position.Ledger, highest)
 				}
 				highest = e.Position.Ledger
 				if err := errors.Join(s.Close(), lose(o.Path)); err != nil {
@@ -439,7 +438,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 				}
 			}
 			if !maps.Equal(before, contents(t, o.Path)) {
-				t.Error("the directory was changed")
+				t.Error("the directory was modified")
 			}
 		})
 	}
@@ -451,7 +450,7 @@ const (
 	boltElement    = 16
 )
 
-// editMain changes a closed store's main file through bbolt.
+// editMain runs a bbolt transaction on the main file of a stopped store.
 func editMain(t *testing.T, o Options, change func(tx *bbolt.Tx) error) {
 	t.Helper()
 	db, err := boltfile.OpenWritable(mainPath(t, o.Path), 0)
@@ -466,7 +465,7 @@ func editMain(t *testing.T, o Options, change func(tx *bbolt.Tx) error) {
 	}
 }
 
-// topicBuckets are those of the topics of template, in order of their creation.
+// topicBuckets returns the buckets of the topics of populate, in creation order.
 func topicBuckets(tx *bbolt.Tx) (list []*bbolt.Bucket) {
 	for n := range uint64(3) {
 		list = append(list, format.TopicBucket(tx, n+1))
@@ -474,8 +473,8 @@ func topicBuckets(tx *bbolt.Tx) (list []*bbolt.Bucket) {
 	return list
 }
 
-// TestMisplacedValuesAreRejected puts sound values of one topic into the bucket of another, as a
-// disk does that gives back a page as it was before its last use: they are not served.
+// TestMisplacedValuesAreRejected copies valid values of one topic into the bucket of another, as
+// happens when a disk returns a stale page. They must not be served.
 func TestMisplacedValuesAreRejected(t *testing.T) {
 	o := spreadOptions(t)
 	populate(t, o)
@@ -499,7 +498,7 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	// Move the journal's groups out of the way: recovery would restore the state from them.
+	// Drain the journal, or recovery would restore the state from it.
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		topics := topicBuckets(tx)
@@ -516,20 +515,21 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 	s = mustOpen(t, o)
 	b := mustOpenLog(t, s, "b")
 	if states, err := b.Cursors(); err != nil || states["sub"].MarkDelete != b.Ledgers().Start() {
-		t.Errorf("cursors %v, %v", states, err)
+		t.Errorf("Cursors() = %v, %v; want the cursor reset to the start", states, err)
 	}
 	if value, err := b.Properties(); err == nil {
-		t.Errorf("properties %q", value)
+		t.Errorf("Properties() = %q, want an error", value)
 	}
 	if states, err := b.Sequences(); err != nil || len(states) > 0 {
-		t.Errorf("sequences %v, %v", states, err)
+		t.Errorf("Sequences() = %v, %v; want none", states, err)
 	}
 	if n := len(said.all()); n != 3 || s.Stats().Damage.Metadata != 3 {
-		t.Errorf("%d things are named: %q", n, said.all())
+		t.Errorf("got %d logged errors, want 3 logged and counted: %q", n, said.all())
 	}
 }
 
-// TestValueInPlaceOfABucketIsRepaired costs the topic that it is in, and not the start.
+// A value in place of a topic's cursors bucket affects only that topic and does not prevent the
+// start.
 func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
 	o := testOptions(t)
 	o.JournalBytes = 4 << 20
@@ -537,7 +537,7 @@ func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		mustAppend(t, mustOpenLog(t, s, name, "sub"), "one "+name)
 	}
-	o.Path = copyDir(t, o.Path) // as a crash leaves it: the start has something to save
+	o.Path = copyDir(t, o.Path) // as after a crash, so that recovery has state to save
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		b := format.TopicBucket(tx, 1)
 		if err := b.DeleteBucket(format.BucketCursors); err != nil {
@@ -547,14 +547,14 @@ func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
 	})
 	s = mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) != 1 {
-		t.Errorf("remarks %q", r)
+		t.Errorf("got recovery notes %q, want one", r)
 	}
 	b := mustOpenLog(t, s, "b")
 	mustAppend(t, b, "two b")
 	wantTexts(t, b, "one b", "two b")
 }
 
-// TestUnlistedVolumeIsKept stays as long as a topic needs it.
+// A volume that is missing from the volume list is kept while a topic refers to it.
 func TestUnlistedVolumeIsKept(t *testing.T) {
 	small := newSmallStore(t)
 	o := small.o
@@ -567,21 +567,21 @@ func TestUnlistedVolumeIsKept(t *testing.T) {
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.VolumeKey(1)) })
 	missing, named, err := small.open(o.Path)
 	if err != nil || missing > 0 || len(named) == 0 {
-		t.Errorf("%d entries are missing, named %q: %v", missing, named, err)
+		t.Errorf("got %d missing entries, reports %q, %v; want a report and no loss", missing, named, err)
 	}
 	if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
-		t.Errorf("remarks again: %q", r)
+		t.Errorf("second start: got recovery notes %q, want none", r)
 	}
 }
 
-// TestMissingTopicMetaIsReported is named, and its number is not given to another.
+// Missing topic metadata is reported, and the topic's number is not reused.
 func TestMissingTopicMetaIsReported(t *testing.T) {
 	o := spreadOptions(t)
 	populate(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(3)) })
 	s := mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) != 1 {
-		t.Errorf("remarks %q", r)
+		t.Errorf("got recovery notes %q, want one", r)
 	}
 	mustAppend(t, mustOpenLog(t, s, "d"), "one")
 }
@@ -596,12 +596,12 @@ func TestBucketsInPlaceOfTopicMetadataAreReplaced(t *testing.T) {
 		return errors.Join(err1, err2)
 	})
 	if n := verifyEntries(t, mustOpen(t, o), stored); n != 123 {
-		t.Errorf("%d of 123 entries are served", n)
+		t.Errorf("got %d entries, want 123", n)
 	}
 }
 
-// FuzzCheckedFile changes a sound file: what the check accepts, bbolt and the store
-// must be able to open and read.
+// FuzzCheckedFile mutates a valid main file. bbolt must be able to open every file that CheckState
+// accepts.
 func FuzzCheckedFile(f *testing.F) {
 	o := testOptions(f)
 	s := mustOpen(f, o)
@@ -630,7 +630,7 @@ func FuzzCheckedFile(f *testing.F) {
 		}
 		db, err := boltfile.OpenWritable(path, 0)
 		if err != nil {
-			t.Fatalf("the check accepts what bbolt refuses: %v", err)
+			t.Fatalf("CheckState accepted a file that bbolt rejects: %v", err)
 		}
 		if err := db.Close(); err != nil {
 			t.Fatal(err)

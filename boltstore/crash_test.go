@@ -18,18 +18,18 @@ import (
 	"wayside/edge"
 )
 
-// TestCrash kills a child that appends, saves, seeks and deletes cursors, trims, deletes
-// topics, sets values and turns files over, at random moments, and looks at what is left:
+// TestCrash kills a child process at random times. The child appends, trims, rotates files, deletes
+// topics, sets catalog values, and saves, seeks and deletes cursors. After each kill, the test
+// verifies that:
 //
-//  1. Every entry that the child saw confirmed is there, in order and unchanged,
-//     unless it lies before a trim that was asked for.
-//  2. No position is used twice, not over crashes and not over deletions.
-//  3. A cursor is as it was confirmed to be, or as a later save, deletion or trim made
-//     it: with its holes, rests and counts, and never ahead of what was asked for. So
-//     are properties and values.
-//  4. A producer's sequence is that of its last entry.
+//  1. Every confirmed entry is present, in order and unchanged, unless it precedes a requested
+//     trim.
+//  2. No position is reused, even across crashes and topic deletions.
+//  3. Each cursor has its last confirmed state or a state requested later, including acknowledged
+//     ranges, ack sets and redelivery counts. The same holds for properties and catalog values.
+//  4. A producer's sequence ID is that of its last entry.
 //
-// WAYSIDE_CRASH_ROUNDS sets the number of kills, WAYSIDE_CRASH_SEED their moments.
+// WAYSIDE_CRASH_ROUNDS sets the number of kills, and WAYSIDE_CRASH_SEED their timing.
 func TestCrash(t *testing.T) {
 	rounds := envNumber("WAYSIDE_CRASH_ROUNDS", 10)
 	seed := envNumber("WAYSIDE_CRASH_SEED", 1)
@@ -43,7 +43,7 @@ func TestCrash(t *testing.T) {
 			t.Fatalf("round %d: %v", round, err)
 		}
 		if st := s.Stats(); len(st.RecoveryNotes) > 0 {
-			t.Fatalf("round %d: a kill is no damage: %v", round, st.RecoveryNotes)
+			t.Fatalf("round %d: got recovery notes %v after a kill, want none", round, st.RecoveryNotes)
 		}
 		if err := known.verify(s); err != nil {
 			t.Fatalf("round %d: %v", round, err)
@@ -54,7 +54,7 @@ func TestCrash(t *testing.T) {
 	}
 	t.Logf("%d rounds, %d entries confirmed", rounds, known.receipts)
 	if known.receipts < rounds {
-		t.Fatalf("only %d entries in %d rounds: the test tests nothing", known.receipts, rounds)
+		t.Fatalf("only %d entries were confirmed in %d rounds, too few for a meaningful test", known.receipts, rounds)
 	}
 }
 
@@ -71,7 +71,7 @@ func crashOptions(dir string) Options {
 	return o
 }
 
-// crashRound runs the child for a while, kills it and notes what it said.
+// crashRound runs the child for the given time, kills it, and applies its output to the model.
 func crashRound(t *testing.T, dir string, known *crashModel, life time.Duration) {
 	cmd := exec.Command(os.Args[0], "-test.run=^$")
 	cmd.Env = append(os.Environ(), crashDir+"="+dir)
@@ -88,7 +88,7 @@ func crashRound(t *testing.T, dir string, known *crashModel, life time.Duration)
 	for {
 		line, err := lines.ReadString('\n')
 		if err == io.EOF {
-			break // a torn last line says nothing
+			break // ignore a torn last line
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -106,7 +106,7 @@ func crashRound(t *testing.T, dir string, known *crashModel, life time.Duration)
 	}
 	kill.Stop()
 	if err := cmd.Wait(); err == nil {
-		t.Fatal("the child ended by itself")
+		t.Fatal("the child exited before it was killed")
 	}
 }
 
@@ -114,7 +114,8 @@ func topicName(local string) edge.TopicName {
 	return edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}
 }
 
-// crashData is entry seq of a topic. Those of t2 are large, so that files turn over.
+// crashData returns the payload of a topic's entry seq. Topic t2 has large entries to force
+// rotation.
 func crashData(name string, seq int64) string {
 	size := int(seq * 37 % 900)
 	if name == "t2" {
@@ -123,8 +124,8 @@ func crashData(name string, seq int64) string {
 	return fmt.Sprintf("%s %d %*s", name, seq, size, "")
 }
 
-// crashDir names the directory on which a test binary plays the child of TestCrash,
-// crashLife how long it does if nobody kills it.
+// Environment variables of the child. If crashDirEnv is set, the test binary runs crashChild on
+// that directory. crashLifetimeEnv optionally makes it exit after a duration.
 const (
 	crashDir  = "WAYSIDE_CRASH_DIR"
 	crashLife = "WAYSIDE_CRASH_LIFE"
@@ -137,8 +138,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// crashChild works on a store until it is killed. It says on standard output what it
-// asks for before it asks, and what was confirmed once it was.
+// crashChild runs a workload until it is killed. It prints each request to standard output before
+// issuing it, and each confirmation after receiving it.
 func crashChild(dir string) {
 	s, err := Open(crashOptions(dir))
 	if err != nil {
@@ -161,7 +162,7 @@ func fail(err error) {
 	os.Exit(1)
 }
 
-// worker is the child's user of one topic.
+// worker runs the child's workload on one topic.
 type worker struct {
 	s     *Store
 	name  string
@@ -169,16 +170,17 @@ type worker struct {
 	birth string
 	r     *rand.Rand
 
-	last    edge.Position // confirmed
+	last    edge.Position // last confirmed entry
 	seq     int64
 	version uint64
 	cursors map[string]*atomic.Pointer[stateVersion]
 }
 
-// firstVersion is above all versions of earlier lives.
+// firstVersion returns a version number above those of all earlier child processes.
 func firstVersion() uint64 { return uint64(time.Now().UnixMicro()) }
 
-// crashWorker works on a topic, and now and then lets a value have its turn.
+// crashWorker runs random operations on a topic. It occasionally signals turns to trigger a catalog
+// update.
 func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 	w := &worker{
 		s: s, name: name, r: rand.New(rand.NewPCG(seed, uint64(os.Getpid()))), version: firstVersion(),
@@ -192,7 +194,7 @@ func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 		if w.r.IntN(10) == 0 {
 			select {
 			case turns <- struct{}{}:
-			default: // one is waiting
+			default: // an update is already pending
 			}
 		}
 		switch n := w.r.IntN(200); {
@@ -219,8 +221,8 @@ func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 	}
 }
 
-// crashSettings is the child's user of values, one a turn: others shall not wait for it all
-// the time.
+// crashCatalogWorker updates one catalog value for each signal on turns. The pacing keeps these
+// transactions from dominating the commits.
 func crashSettings(s *Store, turns <-chan struct{}) {
 	w := &worker{s: s, name: "-", birth: "-", r: rand.New(rand.NewPCG(9, uint64(os.Getpid()))), version: firstVersion()}
 	for range turns {
@@ -265,7 +267,7 @@ func (w *worker) open() {
 	w.say("birth", edge.Position{}, 0, 0)
 }
 
-// publish appends some messages and waits for the last.
+// publish appends n messages and waits for their confirmation.
 func (w *worker) publish(n int) {
 	var all sync.WaitGroup
 	all.Add(n)
@@ -284,19 +286,19 @@ func (w *worker) publish(n int) {
 	all.Wait()
 }
 
-// ask says what a cursor is to become.
+// requestCursor picks a cursor, prints x as its requested state, and returns its name.
 func (w *worker) ask(what string, x stateVersion) (cursor string) {
 	cursor = crashCursors[w.r.IntN(len(crashCursors))]
 	w.version++
 	x.n = w.version
 	w.say(what+cursor, x.at, x.n, 0)
-	if !x.gone { // a save that was asked for before may still come
+	if !x.gone { // an earlier save may still read the state
 		w.cursors[cursor].Store(&x)
 	}
 	return cursor
 }
 
-// save moves a cursor, half the time without waiting.
+// save moves a cursor. Half of the calls do not wait for the confirmation.
 func (w *worker) save(at edge.Position) {
 	cursor := w.ask("ask:", stateVersion{at: at})
 	n, now := w.version, w.cursors[cursor]
@@ -309,14 +311,13 @@ func (w *worker) save(at edge.Position) {
 	w.say("saved:"+cursor, edge.Position{}, n, 0)
 }
 
-// earlier is a place to seek to.
+// seekTarget returns a random position in the topic.
 func (w *worker) earlier() edge.Position {
 	s := w.led.Ledgers()
 	span := s.At(w.r.IntN(s.Len()))
 	return edge.Position{Ledger: span.Ledger, Entry: span.First - 1 + w.r.Int64N(span.Entries()+1)}
 }
 
-// drop deletes a cursor.
 func (w *worker) drop() {
 	cursor := w.ask("drop:", stateVersion{gone: true})
 	w.wait(func(done func(error)) { w.led.DeleteCursor(cursor, done) })

@@ -12,15 +12,15 @@ import (
 	"wayside/edge"
 )
 
-// crashModel is what the child said of its store, over all rounds.
+// crashModel is the expected state of the store, built from the child's output over all rounds.
 type crashModel struct {
 	topics   map[string]*crashTopic
 	values   map[string]*stateVersions
-	used     map[edge.Position]string // by what, in all topics that there ever were
+	used     map[edge.Position]string // content of every position ever used, in any topic
 	receipts int
 }
 
-// crashTopic is what it said of a topic.
+// crashTopic is the expected state of a topic.
 type crashTopic struct {
 	birth    string
 	entries  []edge.Entry // confirmed, or seen after a crash
@@ -34,7 +34,7 @@ func newCrashModel() *crashModel {
 	return &crashModel{topics: map[string]*crashTopic{}, values: map[string]*stateVersions{}, used: map[edge.Position]string{}}
 }
 
-// clone is for a look at what might have happened: what is known stays as it is.
+// clone returns a deep copy, because verifying a store updates the model.
 func (k *crashModel) clone() *crashModel {
 	c := &crashModel{topics: maps.Clone(k.topics), values: cloneVersions(k.values), used: maps.Clone(k.used), receipts: k.receipts}
 	for name, w := range c.topics {
@@ -53,7 +53,9 @@ func newCrashTopic(incarnation string) *crashTopic {
 	return w
 }
 
-// note notes one line: what it is and of what, topic, birth id, and numbers.
+// apply updates the model with one line of the child's output. The fields are the operation with an
+// optional ":object", topic, incarnation ID, ledger ID, entry ID, index or version, and sequence
+// ID.
 func (k *crashModel) note(line string) error {
 	var what, name, incarnation string
 	var p edge.Position
@@ -95,7 +97,7 @@ func (k *crashModel) note(line string) error {
 	case "deleted":
 		*w = crashTopic{cursors: map[string]*stateVersions{}, props: &stateVersions{}}
 	default:
-		return fmt.Errorf("line %q", line)
+		return fmt.Errorf("unknown operation in line %q", line)
 	}
 	return nil
 }
@@ -119,17 +121,17 @@ func (k *crashModel) noteValue(what, key string, n uint64) bool {
 	return true
 }
 
-// use notes that a position was used. It is an error when it was for something else.
+// use records the position of e. It returns an error if the position was used for another entry.
 func (k *crashModel) use(name string, w *crashTopic, e edge.Entry) error {
 	content := fmt.Sprint(name, " ", w.birth, " ", e.Meta.SequenceID)
 	if was, ok := k.used[e.Position]; ok && was != content {
-		return fmt.Errorf("position %v is used for %q and for %q", e.Position, was, content)
+		return fmt.Errorf("position %v was used for both %q and %q", e.Position, was, content)
 	}
 	k.used[e.Position] = content
 	return nil
 }
 
-// verify compares a store with what is known of it.
+// verify compares s with the model, and updates the model to the state found.
 func (k *crashModel) verify(s *Store) error {
 	for name, w := range k.topics {
 		if err := k.verifyTopic(s, name, w); err != nil {
@@ -143,7 +145,7 @@ func (k *crashModel) verifyTopic(s *Store, name string, w *crashTopic) error {
 	there := slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == name })
 	if !there {
 		if !w.deleting && w.birth != "" {
-			return fmt.Errorf("the topic is gone")
+			return fmt.Errorf("the topic is missing")
 		}
 		k.topics[name] = newCrashTopic("")
 		return nil
@@ -153,7 +155,7 @@ func (k *crashModel) verifyTopic(s *Store, name string, w *crashTopic) error {
 		return err
 	}
 	if log.IncarnationID() != w.birth {
-		*w = *newCrashTopic(log.IncarnationID()) // created, but not told of any more
+		*w = *newCrashTopic(log.IncarnationID()) // the child was killed before it printed the creation
 	}
 	w.deleting = false
 	for _, step := range []func(edge.Log, string, *crashTopic) error{k.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
@@ -172,7 +174,7 @@ func (k *crashModel) verifyEntries(log edge.Log, name string, w *crashTopic) err
 	at := map[edge.Position]edge.Entry{}
 	for i, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
-			return fmt.Errorf("entry %v has other data", e.Position)
+			return fmt.Errorf("entry %v has the wrong payload", e.Position)
 		}
 		if i > 0 && (e.Index != got[i-1].Index+1 || e.Meta.SequenceID != got[i-1].Meta.SequenceID+1) {
 			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d", e.Position, e.Index, e.Meta.SequenceID,
@@ -188,7 +190,7 @@ func (k *crashModel) verifyEntries(log edge.Log, name string, w *crashTopic) err
 		switch {
 		case !ok && e.Position.Less(w.trimmed) && !log.Ledgers().Start().Less(e.Position):
 		case !ok:
-			return fmt.Errorf("confirmed entry %v is gone", e.Position)
+			return fmt.Errorf("confirmed entry %v is missing", e.Position)
 		case g.Index != e.Index || g.Meta.SequenceID != e.Meta.SequenceID:
 			return fmt.Errorf("entry %v changed", e.Position)
 		}
@@ -197,8 +199,8 @@ func (k *crashModel) verifyEntries(log edge.Log, name string, w *crashTopic) err
 	return nil
 }
 
-// verifyCursors wants each cursor as one of those that were asked for since the last that
-// was confirmed, with all that it holds: not behind, and never ahead.
+// verifyCursors verifies that each cursor equals its last confirmed state or a state requested
+// later.
 func verifyCursors(log edge.Log, name string, w *crashTopic) error {
 	states, err := log.Cursors()
 	if err != nil {
@@ -214,14 +216,14 @@ func verifyCursors(log edge.Log, name string, w *crashTopic) error {
 			continue
 		}
 		if x.n == 0 {
-			x.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // where the topic began, or was trimmed
+			x.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // the topic's start or trim position
 			if floor := log.(*topicLog).CurrentView().LastTrimmed; floor != (edge.Position{}) {
 				x.at = floor
 			}
 		}
 		want := crashState(name+" "+cursor, x).AdvancedTo(log.(*topicLog).CurrentView().LastTrimmed)
 		if !sameState(state, want) {
-			return fmt.Errorf("cursor %s, version %d: %v, want %v", cursor, x.n, state, want)
+			return fmt.Errorf("cursor %s, version %d: got %v, want %v", cursor, x.n, state, want)
 		}
 	}
 	return nil
@@ -244,7 +246,7 @@ func verifySequence(log edge.Log, _ string, w *crashTopic) error {
 		return err
 	}
 	if n := len(w.entries); n > 0 && sequences["p"].Highest != w.entries[n-1].Meta.SequenceID {
-		return fmt.Errorf("sequence %d behind entry %+v", sequences["p"].Highest, w.entries[n-1].Meta)
+		return fmt.Errorf("producer sequence ID %d does not match the last entry %+v", sequences["p"].Highest, w.entries[n-1].Meta)
 	}
 	return nil
 }
@@ -267,7 +269,7 @@ func (k *crashModel) verifyValues(s *Store) error {
 	return nil
 }
 
-// goOn appends to every topic and to a new one, and wants positions that were never used.
+// verifyAppends appends to every topic and to a new one, and verifies that no position is reused.
 func (k *crashModel) goOn(s *Store) error {
 	for _, name := range append(slices.Sorted(maps.Keys(k.topics)), "fresh") {
 		log, err := s.OpenLog(topicName(name), crashCursors[:1])
@@ -292,7 +294,7 @@ func (k *crashModel) goOn(s *Store) error {
 			return err
 		}
 		if was, ok := k.used[e.Position]; ok {
-			return fmt.Errorf("%s: position %v was used for %q", name, e.Position, was)
+			return fmt.Errorf("%s: position %v was already used for %q", name, e.Position, was)
 		}
 		w.entries = append(w.entries, e)
 		if err := await(log.Close); err != nil {
@@ -321,7 +323,7 @@ func crashMessage(name string, seq int64) edge.Message {
 	}
 }
 
-// collectEntries reads all from a position on, and wants nothing lost.
+// collectEntries reads all entries starting at next. It returns an error if any are lost.
 func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err error) {
 	for {
 		b, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
@@ -339,28 +341,28 @@ func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err err
 	}
 }
 
-// stateVersion is what something small is to become: a cursor, a topic's properties, a
-// value. Its number says what it holds; later ones have higher numbers, over all lives
-// of the child.
+// stateVersion is one version of a cursor, of a topic's properties or of a catalog value. The
+// number n determines the content and increases across child processes.
 type stateVersion struct {
 	n    uint64
-	at   edge.Position // of a cursor
+	at   edge.Position // mark-delete position, for a cursor
 	gone bool
 }
 
-// stateVersions are those of one thing that may be found after a crash: the last that was
-// confirmed, and all that were asked for since.
+// stateVersions holds the versions of one object that are valid after a crash: the last confirmed
+// one and all requested since.
 type stateVersions struct{ asked []stateVersion }
 
 func (v *stateVersions) ask(x stateVersion) { v.asked = append(v.asked, x) }
 
-// confirm says that n, or a later one, is durable.
+// confirm records that version n or a later one is durable.
 func (v *stateVersions) confirm(n uint64) {
 	i := slices.IndexFunc(v.asked, func(x stateVersion) bool { return x.n == n })
 	v.asked = v.asked[max(i, 0):]
 }
 
-// found takes what was found as the one that counts from now on.
+// resolve makes the version found after a crash the only valid one. It returns an error if that
+// version was not valid.
 func (v *stateVersions) found(n uint64, gone bool) (stateVersion, error) {
 	for _, x := range v.asked {
 		if x.gone == gone && (gone || x.n == n) {
@@ -368,7 +370,7 @@ func (v *stateVersions) found(n uint64, gone bool) (stateVersion, error) {
 			return x, nil
 		}
 	}
-	return stateVersion{}, fmt.Errorf("version %d (gone: %t) is none of those since the last confirmed: %v", n, gone, v.asked)
+	return stateVersion{}, fmt.Errorf("got version %d (deleted: %t), want one of %v", n, gone, v.asked)
 }
 
 func (v *stateVersions) clone() *stateVersions { return &stateVersions{slices.Clone(v.asked)} }
@@ -381,14 +383,15 @@ func cloneVersions(all map[string]*stateVersions) map[string]*stateVersions {
 	return all
 }
 
-// crashCursors are the cursors that the child works on, the first made with the topic.
+// crashCursors are the child's cursors. The first is created with the topic.
 var crashCursors = []string{"c", "d"}
 
-// crashState is a version of a cursor. Few are so large that they lie in pages.
+// crashState returns the cursor state for version x. One in 40 is large enough to be split into
+// pages.
 func crashState(of string, x stateVersion) edge.CursorState {
 	s := edge.CursorState{MarkDelete: x.at}
 	if x.n == 0 {
-		return s // as it was made
+		return s // initial state
 	}
 	s.Properties = map[string]string{"of": of, "v": strconv.FormatUint(x.n, 10)}
 	r := rand.New(rand.NewPCG(x.n, 1))
@@ -412,7 +415,6 @@ func crashState(of string, x stateVersion) edge.CursorState {
 	return s
 }
 
-// sameState compares states.
 func sameState(a, b edge.CursorState) bool {
 	return a.MarkDelete == b.MarkDelete && maps.Equal(a.Properties, b.Properties) &&
 		slices.Equal(a.IndividuallyAcked, b.IndividuallyAcked) && slices.Equal(a.RedeliveryCounts, b.RedeliveryCounts) &&
@@ -422,19 +424,19 @@ func sameState(a, b edge.CursorState) bool {
 		})
 }
 
-// crashVersion reads the number of a cursor's version.
+// crashVersion returns the version number of a cursor state.
 func crashVersion(s *edge.CursorState) uint64 {
 	n, _ := strconv.ParseUint(s.Properties["v"], 10, 64)
 	return n
 }
 
-// crashValue is a version of a value, or of a topic's properties. Some lie in a bucket of
-// their own.
+// crashValue returns version n of a catalog value or of a topic's properties. Some are too large to
+// be stored inline.
 func crashValue(of string, n uint64) []byte {
 	return fmt.Appendf(nil, "%s %d %*s", of, n, int(n%5)*format.MaxInlineValue/2, "")
 }
 
-// crashValueVersion reads the number of a value's version, 0 if it is none of of's.
+// crashValueVersion returns the version number of value, or 0 if it is not a valid value of owner.
 func crashValueVersion(of string, value []byte) uint64 {
 	rest, ok := strings.CutPrefix(string(value), of+" ")
 	digits, _, _ := strings.Cut(rest, " ")

@@ -17,8 +17,9 @@ import (
 
 var discardLogger = slog.New(slog.DiscardHandler)
 
-// populateSparse makes a directory whose files hold two topics in equal parts, and deletes one.
-// The other has acknowledged all but every tenth of its entries, ten in a row.
+// populateSparse creates a stopped store with two interleaved topics of equal size and deletes one.
+// In the other, the first 10 of every 100 entries are unacknowledged. It returns the remaining
+// topic's entries and marks the unacknowledged ones in wanted.
 func populateSparse(t testing.TB, o Options, bytes int) (kept []edge.Entry, wanted map[edge.Position]bool) {
 	t.Helper()
 	o.BatchBytes = 64 << 10
@@ -55,8 +56,8 @@ func populateSparse(t testing.TB, o Options, bytes int) (kept []edge.Entry, want
 	return kept, wanted
 }
 
-// verifyKept reads a topic: each entry that is there is what was stored, each that is
-// wanted is there.
+// verifyKept verifies that the entries served are unchanged and include all wanted ones. It returns
+// their number.
 func verifyKept(t testing.TB, s *Store, kept []edge.Entry, wanted map[edge.Position]bool) (there int) {
 	t.Helper()
 	l := mustOpenLog(t, s, "a")
@@ -80,10 +81,10 @@ func verifyKept(t testing.TB, s *Store, kept []edge.Entry, wanted map[edge.Posit
 	for _, e := range kept {
 		g, ok := got[e.Position]
 		if ok && (string(g.Data) != string(e.Data) || g.Index != e.Index) {
-			t.Fatalf("%v is another", e.Position)
+			t.Fatalf("entry %v differs from the stored entry", e.Position)
 		}
 		if !ok && wanted[e.Position] {
-			t.Fatalf("%v is gone", e.Position)
+			t.Fatalf("unacknowledged entry %v is missing", e.Position)
 		}
 	}
 	return len(got)
@@ -100,21 +101,21 @@ func TestDefragmentFreesSpace(t *testing.T) {
 			var far, all int64
 			c, err := Defragment(t.Context(), o.Path, keep, discardLogger, func(done, total int64) { far, all = done, total })
 			if err != nil || !keep && far == 0 || far > all {
-				t.Fatalf("%v, told %d of %d", err, far, all)
+				t.Fatalf("Defragment() = %v with progress %d of %d", err, far, all)
 			}
-			buf := int64(7 << 18) // a tenth of 6 MiB in chunks that hold others too
+			buf := int64(7 << 18) // a tenth of 6 MiB, plus the other entries in the same blocks
 			if keep {
 				buf = 8 << 20
 			}
 			if c.After > buf || c.Before < 8<<20 || c.After != fileSize(t, o.Path) {
-				t.Errorf("%s, keep %v: %+v, files take %d", form, keep, c, fileSize(t, o.Path))
+				t.Errorf("%s, keep %v: got result %+v with %d bytes on disk", form, keep, c, fileSize(t, o.Path))
 			}
 			if sum, found := checkDir(t, o.Path); sum.Problems > 0 {
 				t.Errorf("%s: %+v %v", form, sum, found)
 			}
 			s := mustOpen(t, o)
 			if n := verifyKept(t, s, kept, wanted); keep && n != len(kept) {
-				t.Errorf("%d of %d entries", n, len(kept))
+				t.Errorf("got %d entries, want %d", n, len(kept))
 			}
 			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Error(r)
@@ -124,13 +125,12 @@ func TestDefragmentFreesSpace(t *testing.T) {
 			}
 			again, err := Defragment(t.Context(), o.Path, keep, discardLogger, nil)
 			if err != nil || again.After > c.After+64<<10 {
-				t.Errorf("again: %+v, %v", again, err)
+				t.Errorf("second Defragment() = %+v, %v; want no growth", again, err)
 			}
 		}
 	}
 }
 
-// A ledger that is moved while the main file turns over is whole.
 func TestRelocationSurvivesRotation(t *testing.T) {
 	o := testOptions(t)
 	o.LedgerBytes = 8 << 20
@@ -148,14 +148,14 @@ func TestRelocationSurvivesRotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	if turns < 3 {
-		t.Fatalf("the main file turned over %d times", turns)
+		t.Fatalf("got %d rotations, want at least 3", turns)
 	}
 	if n := verifyKept(t, mustOpen(t, o), kept, wanted); n != len(kept) {
-		t.Fatalf("%d of %d entries", n, len(kept))
+		t.Fatalf("got %d entries, want %d", n, len(kept))
 	}
 }
 
-// cancelAfter is a context that ends when it has been asked so often.
+// cancelAfter is a context that is canceled after a number of calls to Err.
 type cancelAfter struct {
 	context.Context
 	left int
@@ -168,7 +168,7 @@ func (c *cancelAfter) Err() error {
 	return nil
 }
 
-// Wherever it is stopped, nothing is lost, and the rest can be done later.
+// An interruption at any step loses nothing, and a later call finishes the work.
 func TestDefragmentCanBeInterrupted(t *testing.T) {
 	o := testOptions(t)
 	o.VolumeBytes = 1 << 20
@@ -181,7 +181,7 @@ func TestDefragmentCanBeInterrupted(t *testing.T) {
 		}
 		s := mustOpen(t, o)
 		if n := verifyKept(t, s, kept, wanted); n != len(kept) {
-			t.Fatalf("%d of %d entries", n, len(kept))
+			t.Fatalf("got %d entries, want %d", n, len(kept))
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
@@ -192,11 +192,10 @@ func TestDefragmentCanBeInterrupted(t *testing.T) {
 		stops++
 	}
 	if stops < 3 {
-		t.Errorf("stopped %d times", stops)
+		t.Errorf("got %d interruptions, want at least 3", stops)
 	}
 }
 
-// What is in use or damaged is left as it is.
 func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
 	o := testOptions(t)
 	populate(t, o)
@@ -216,7 +215,7 @@ func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
 		t.Error(err)
 	}
 	if !maps.Equal(before, contents(t, o.Path)) {
-		t.Error("refusing has changed the directory")
+		t.Error("the failed Defragment modified the directory")
 	}
 }
 
@@ -228,9 +227,9 @@ func TestRepair(t *testing.T) {
 		t.Errorf("%+v, %v", out, err)
 	}
 	if !maps.Equal(before, contents(t, o.Path)) {
-		t.Error("a sound directory was changed")
+		t.Error("Repair modified an intact directory")
 	}
-	// Both states lose the root, the topics' pages stay.
+	// Corrupt the root page of both states. The topics' pages stay intact.
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
 		m, err := boltfile.ReadMetas(strings.NewReader(string(b)))
 		if err != nil {
@@ -248,11 +247,11 @@ func TestRepair(t *testing.T) {
 	text := strings.Join(out.Notes, "\n")
 	for _, want := range []string{"is unusable", "was set aside as wayside-", "journal files were copied"} {
 		if !strings.Contains(text, want) {
-			t.Errorf("remarks lack %q: %s", want, text)
+			t.Errorf("repair notes do not contain %q: %s", want, text)
 		}
 	}
 	if sum, found := checkDir(t, o.Path); sum.Problems != len(out.Remaining) {
-		t.Errorf("%+v %v, told %v", sum, found, out.Remaining)
+		t.Errorf("Check() = %+v, %v; want the problems that Repair reported: %v", sum, found, out.Remaining)
 	}
 	s := mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {
@@ -270,6 +269,6 @@ func TestRepair(t *testing.T) {
 		}
 	}
 	if copies == 0 {
-		t.Error("no copy of the journal stays")
+		t.Error("Repair kept no copy of the journal")
 	}
 }

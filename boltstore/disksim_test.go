@@ -18,20 +18,20 @@ import (
 	"wayside/boltstore/internal/boltfile"
 )
 
-// simulatedDisk is what a recorded child has written: to files, some of it synced, and to
-// their directory.
+// simulatedDisk replays the recorded file and directory operations of a child process, and tracks
+// which of them are durable.
 type simulatedDisk struct {
-	lies    int                  // so many of a file's last synced writes may be lost too
-	honest  string               // but not of this one
-	names   map[string]*diskFile // durable
-	pending []event              // on names, since the directory was synced
-	now     map[string]*diskFile // as the child sees it
+	lies    int                  // number of a file's last synced writes that may also be lost
+	honest  string               // name of a file that is exempt from lieDepth
+	names   map[string]*diskFile // durable directory entries
+	pending []event              // directory operations since the last directory sync
+	now     map[string]*diskFile // directory entries as the child sees them
 }
 
 type diskFile struct {
 	synced  []byte
-	recent  []event // synced too, but a card that lies may have lost them
-	pending []event // writes and truncations since
+	recent  []event // synced, but may be lost by a device that ignores fsync
+	pending []event // writes and truncations since the last sync
 }
 
 func newSimulatedDisk() *simulatedDisk {
@@ -65,8 +65,8 @@ func (d *simulatedDisk) apply(ev event) {
 	}
 }
 
-// onNames changes names as an event does. A file that an event makes is the same one
-// whenever the event is applied.
+// applyToDir applies a directory operation to names. A create event yields the same diskFile each
+// time it is applied.
 func onNames(names map[string]*diskFile, ev *event) {
 	switch ev.kind {
 	case eventCreate:
@@ -86,10 +86,10 @@ func onNames(names map[string]*diskFile, ev *event) {
 	}
 }
 
-// cut writes what a power cut may leave into a directory.
+// cut writes to dir one random state that a power cut could leave.
 func (d *simulatedDisk) cut(r *rand.Rand, dir string) error {
 	names := maps.Clone(d.names)
-	for i := range r.IntN(len(d.pending) + 1) { // a journal keeps their order
+	for i := range r.IntN(len(d.pending) + 1) { // a journaling file system preserves their order
 		onNames(names, &d.pending[i])
 	}
 	sector := []int64{512, 4096}[r.IntN(2)]
@@ -106,10 +106,10 @@ func (d *simulatedDisk) cut(r *rand.Rand, dir string) error {
 	return nil
 }
 
-// kept is what is left of what was synced.
+// syncedContent returns the synced content of f, with some of the recent writes lost or torn.
 func (f *diskFile) kept(r *rand.Rand) []byte {
 	b := bytes.Clone(f.synced)
-	rate, from := r.IntN(8), len(f.recent) // of writes that are lost, or all from one on
+	rate, from := r.IntN(8), len(f.recent) // loss rate, and the index from which all writes are lost
 	if len(f.recent) > 0 && r.IntN(4) == 0 {
 		from = r.IntN(len(f.recent))
 	}
@@ -124,7 +124,7 @@ func (f *diskFile) kept(r *rand.Rand) []byte {
 	return b
 }
 
-// on applies an event to a file's bytes.
+// applyTo applies a write or truncation to a file's content.
 func (ev event) on(b []byte) []byte {
 	if ev.kind == eventTruncate {
 		if int(ev.offset) <= len(b) {
@@ -139,7 +139,7 @@ func (ev event) on(b []byte) []byte {
 	return b
 }
 
-// torn applies some sectors of an event, or nothing, or all.
+// applyTorn applies all, none or a random subset of the sectors of ev.
 func (ev event) torn(r *rand.Rand, b []byte, sector int64) []byte {
 	switch r.IntN(3) {
 	case 0:
@@ -162,7 +162,7 @@ func (ev event) torn(r *rand.Rand, b []byte, sector int64) []byte {
 type eventKind int
 
 const (
-	eventSay      eventKind = iota // on standard output
+	eventSay      eventKind = iota // a line on standard output
 	eventWrite                     // data at offset
 	eventTruncate                  // to offset
 	eventSync                      // of a file
@@ -172,22 +172,22 @@ const (
 	eventUnlink
 )
 
-// event is one recorded call that changes a disk, or says something.
+// event is a recorded system call that changes the disk or writes to standard output.
 type event struct {
 	kind   eventKind
 	name   string
 	to     string
 	offset int64
 	data   []byte
-	file   *diskFile // that a creation made
+	file   *diskFile // the file that a create event created
 }
 
-// recording is a child's calls in order. A write counts from its start, a sync from
-// its end.
+// recording is the sequence of a child's system calls. A write takes effect when it starts, and a
+// sync when it returns.
 type recording struct {
 	dir     string
 	events  []event
-	started map[string]string // calls by thread that strace has shown by half
+	started map[string]string // arguments of unfinished calls, by thread ID
 }
 
 var (
@@ -216,13 +216,13 @@ func parseRecord(t *testing.T, dir, log string) *recording {
 		r.line(strings.TrimSuffix(line, "\n"))
 	}
 	if len(r.events) < 100 {
-		t.Skipf("strace shows %d calls only", len(r.events))
+		t.Skipf("strace recorded only %d calls", len(r.events))
 	}
 	return r
 }
 
-// line takes one line of strace's output. Calls that other threads interrupted come
-// in two.
+// parseLine parses one line of strace output. A call that another thread interrupts spans two
+// lines.
 func (r *recording) line(line string) {
 	if m := straceResumed.FindStringSubmatch(line); m != nil {
 		if args, ok := r.started[m[1]]; ok {
@@ -244,7 +244,7 @@ func (r *recording) line(line string) {
 	}
 }
 
-// begun notes what counts from the start of a call.
+// callStarted records the calls that take effect when they start.
 func (r *recording) begun(call, args string) {
 	switch call {
 	case "write":
@@ -265,7 +265,7 @@ func (r *recording) begun(call, args string) {
 	}
 }
 
-// ended notes what counts from the end of a successful call.
+// callReturned records the calls that take effect when they return successfully.
 func (r *recording) ended(call, args, result string) {
 	if strings.Contains(result, "= -1 ") {
 		return
@@ -306,8 +306,8 @@ func (r *recording) ended(call, args, result string) {
 	}
 }
 
-// inside returns the name of the file in the child's directory that a call's first
-// argument is open on.
+// fileName returns the name of the file that a call's first argument refers to, and whether that
+// file is in the data directory.
 func (r *recording) inside(args string) (string, bool) {
 	m := straceFD.FindStringSubmatch(args)
 	if m == nil {
@@ -317,7 +317,7 @@ func (r *recording) inside(args string) (string, bool) {
 	return filepath.Base(path), filepath.Dir(path) == r.dir
 }
 
-// firstText takes the first quoted text of arguments, and what follows it.
+// firstText decodes the first quoted string in args, and also returns the text after it.
 func firstText(args string) (rest string, text []byte) {
 	_, args, _ = strings.Cut(args, `"`)
 	quoted, rest, _ := strings.Cut(args, `"`)
@@ -328,7 +328,7 @@ func firstText(args string) (rest string, text []byte) {
 	return rest, text
 }
 
-// unescape reads a path that strace may have written in hexadecimal.
+// unescape decodes a path that strace may have printed in hexadecimal.
 func unescape(s string) string {
 	if !strings.HasPrefix(s, `\x`) {
 		return s

@@ -18,18 +18,17 @@ import (
 	"wayside/edge"
 )
 
-// TestFailedSync lets a commit fail in the two ways that a sync can: the pages got
-// lost, or the whole transaction is in the file and only the confirmation failed.
-// Either way it counts as not done, reads go on, and the store comes back by itself.
+// TestFailedSync fails a commit with its pages lost, with its pages written, and with a panic. In
+// each case the commit has no effect, reads continue, and the store repairs itself.
 func TestFailedSync(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		commit func(tx *bbolt.Tx) error
 		cause  error
 	}{
-		{"nothing is in the file", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Rollback()) }, syscall.EIO},
-		{"all is in the file", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Commit()) }, syscall.EIO},
-		{"a panic on the way", func(*bbolt.Tx) error { panic("no page") }, edge.ErrCorrupt},
+		{"transaction not written", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Rollback()) }, syscall.EIO},
+		{"transaction written", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Commit()) }, syscall.EIO},
+		{"panic", func(*bbolt.Tx) error { panic("no page") }, edge.ErrCorrupt},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { testFailedSync(t, c.commit, c.cause) })
@@ -51,16 +50,16 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	first := mustAppend(t, l, "one", "two")
 	broken.Store(true)
 	if err := await(func(done func(error)) { l.SetProperties([]byte("lost"), done) }); !errors.Is(err, edge.ErrStorage) || !errors.Is(err, cause) {
-		t.Fatalf("commit on a broken disk: %v", err)
+		t.Fatalf("SetProperties() = %v, want ErrStorage wrapping the cause", err)
 	}
 	broken.Store(false)
 	for _, l := range []edge.Log{l, other} {
 		if _, err := tryAppend(l, "refused"); !errors.Is(err, edge.ErrStorage) {
-			t.Fatalf("append before the repair: %v", err)
+			t.Fatalf("append before the repair: got %v, want ErrStorage", err)
 		}
 	}
 	if s.Stats().Failed == nil {
-		t.Fatal("the store says that all is well")
+		t.Fatal("Stats().Failed = nil, want an error")
 	}
 	wantTexts(t, l, "one", "two")
 	state := func() edge.CursorState { return edge.CursorState{MarkDelete: first[0].Position} }
@@ -68,16 +67,16 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 
 	time.Sleep(minRepairBackoff + 2*o.SaveInterval) // fake time
 	if err := s.Stats().Failed; err != nil {
-		t.Fatalf("not repaired: %v", err)
+		t.Fatalf("Stats().Failed = %v after the backoff, want nil", err)
 	}
 	if value, err := l.Properties(); err != nil || value != nil {
-		t.Fatalf("the failed commit has left properties %q: %v", value, err)
+		t.Fatalf("Properties() = %q, %v after the failed commit; want none", value, err)
 	}
 	if c, err := l.Cursors(); err != nil || c["c"].MarkDelete != first[0].Position {
-		t.Fatalf("a cursor saved while the store was broken is %v, %v", c, err)
+		t.Fatalf("Cursors() = %v, %v; want the state saved during the failure", c, err)
 	}
 	if _, err := tryAppend(l, "behind"); !errors.Is(err, edge.ErrLogFailed) {
-		t.Fatalf("append before Recover: %v", err)
+		t.Fatalf("append before Recover: got %v, want ErrLogFailed", err)
 	}
 	for _, l := range []edge.Log{l, other} {
 		if err := await(l.Recover); err != nil {
@@ -86,7 +85,7 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	}
 	e := mustAppend(t, l, "three")[0]
 	if e.Position != first[1].Position.Next() || e.Index != first[1].Index+1 {
-		t.Fatalf("appended at %v with index %d behind %v", e.Position, e.Index, first[1].Position)
+		t.Fatalf("appended at %v with index %d, want the entry after %v", e.Position, e.Index, first[1].Position)
 	}
 	wantTexts(t, l, "one", "two", "three")
 	if err := s.Close(); err != nil {
@@ -94,13 +93,12 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	}
 	s = mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {
-		t.Fatalf("remarks %v", r)
+		t.Fatalf("got recovery notes %v, want none", r)
 	}
 	wantTexts(t, mustOpenLog(t, s, "a"), "one", "two", "three")
 	wantTexts(t, mustOpenLog(t, s, "b"))
 }
 
-// TestRepairIsRetriedWithBackoff keeps the disk broken for some repairs.
 func TestRepairIsRetriedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
@@ -123,17 +121,17 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 		mustAppend(t, l, "one")
 		fails.Store(true)
 		if err := await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }); err == nil {
-			t.Fatal("no error")
+			t.Fatal("PutValue() = nil, want an error")
 		}
 		cause := s.Stats().Failed.Error()
 		for want := int64(1); want < 4; want++ {
 			time.Sleep(minRepairBackoff << (want - 1)) // fake time
 			synctest.Wait()
 			if s.Stats().Failed == nil || tries.Load() != want {
-				t.Fatalf("try %d: %v", tries.Load(), s.Stats().Failed)
+				t.Fatalf("got %d repair attempts and failure %v, want one failed attempt per backoff", tries.Load(), s.Stats().Failed)
 			}
 			if got := s.Stats().Failed.Error(); got != cause {
-				t.Errorf("after try %d the failure is %q, want %q", want, got, cause)
+				t.Errorf("after attempt %d: got failure %q, want %q", want, got, cause)
 			}
 			wantTexts(t, l, "one")
 		}
@@ -147,8 +145,8 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 	})
 }
 
-// TestDiskFull refuses appends while the disk has no space, goes on with all else,
-// and takes appends again by itself once it has.
+// On a full disk, appends fail and other operations succeed. Appends succeed again once there is
+// space.
 func TestDiskFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var full atomic.Bool
@@ -169,7 +167,7 @@ func TestDiskFull(t *testing.T) {
 			_, err = tryAppend(l, string(make([]byte, 200<<10)))
 		}
 		if !errors.Is(err, edge.ErrStoreFull) {
-			t.Fatalf("append on a full disk: %v", err)
+			t.Fatalf("append on a full disk: got %v, want ErrStoreFull", err)
 		}
 		stored--
 		for i := range 50 {
@@ -178,14 +176,14 @@ func TestDiskFull(t *testing.T) {
 			save := func() edge.CursorState { return edge.CursorState{MarkDelete: at} }
 			err := errors.Join(await(func(done func(error)) { l.SaveCursor("c", save, done) }), await(l.Roll))
 			if err != nil {
-				t.Fatalf("cursor on a full disk: %v", err)
+				t.Fatalf("SaveCursor and Roll on a full disk: %v", err)
 			}
 		}
 		if s.Stats().Failed != nil {
-			t.Fatal("a full disk is taken for a broken one")
+			t.Fatal("a full disk was reported as a storage failure")
 		}
 		if n := len(readAllEntries(t, l)); n != stored {
-			t.Fatalf("%d entries, %d were confirmed", n, stored)
+			t.Fatalf("got %d entries, want %d", n, stored)
 		}
 		full.Store(false)
 		time.Sleep(2 * fullBackoff)
@@ -194,13 +192,12 @@ func TestDiskFull(t *testing.T) {
 		}
 		mustAppend(t, l, "again")
 		if n := len(readAllEntries(t, l)); n != stored+1 {
-			t.Fatalf("%d entries, want %d", n, stored+1)
+			t.Fatalf("got %d entries, want %d", n, stored+1)
 		}
 	})
 }
 
-// What is written to a file that has lost its name would be confirmed and gone at the
-// next start.
+// Writes to an unlinked file must fail, because they would be lost at the next start.
 func TestRemovedFileConfirmsNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	o := DefaultOptions()
@@ -216,7 +213,7 @@ func TestRemovedFileConfirmsNothing(t *testing.T) {
 	}
 	for range 2 {
 		if _, err := tryAppend(l, "c"); err == nil || !strings.Contains(err.Error(), "was removed") {
-			t.Fatalf("an append to a removed file: %v", err)
+			t.Fatalf("append: got %v, want an error about the removed file", err)
 		}
 		if err := await(l.Recover); err != nil {
 			t.Fatal(err)
@@ -226,18 +223,18 @@ func TestRemovedFileConfirmsNothing(t *testing.T) {
 		t.Error("a value was saved in a removed file")
 	}
 	if got := s.Stats().Failed; got == nil || !strings.Contains(got.Error(), "was removed") {
-		t.Errorf("stats say %v", got)
+		t.Errorf("Stats().Failed = %v, want an error about the removed file", got)
 	}
 	if got := texts(t, l); len(got) != 2 {
-		t.Errorf("%q can be read", got)
+		t.Errorf("got entries %q, want 2", got)
 	}
 	if err := s.Close(); err != nil {
 		t.Logf("close: %v", err)
 	}
 }
 
-// A sync of the journal that fails refuses changes until the store goes on in another
-// segment; what had failed is not there, then and after a start.
+// After a failed journal sync, writes fail until the store switches to another segment. The failed
+// append is absent both before and after a restart.
 func TestJournalSyncFails(t *testing.T) { synctest.Test(t, testJournalSyncFails) }
 
 func testJournalSyncFails(t *testing.T) {
@@ -254,16 +251,16 @@ func testJournalSyncFails(t *testing.T) {
 	mustAppend(t, l, "one")
 	broken.Store(true)
 	if _, err := tryAppend(l, "lost"); !errors.Is(err, edge.ErrStorage) || !errors.Is(err, syscall.EIO) {
-		t.Fatalf("append on a broken disk: %v", err)
+		t.Fatalf("append: got %v, want ErrStorage wrapping EIO", err)
 	}
 	if s.Stats().Failed == nil {
-		t.Error("the store says that all is well")
+		t.Error("Stats().Failed = nil, want an error")
 	}
 	wantTexts(t, l, "one")
 	broken.Store(false)
 	time.Sleep(2 * minRepairBackoff) // fake time
 	if err := s.Stats().Failed; err != nil {
-		t.Fatalf("not repaired: %v", err)
+		t.Fatalf("Stats().Failed = %v after the backoff, want nil", err)
 	}
 	if err := await(l.Recover); err != nil {
 		t.Fatal(err)
@@ -274,8 +271,7 @@ func testJournalSyncFails(t *testing.T) {
 	wantTexts(t, mustOpenLog(t, s, "a"), "one", "two")
 }
 
-// A store whose main file fails for a while tries again in pauses. One that did not would
-// keep this clock from going on.
+// A retry loop without backoff would keep the fake clock from advancing.
 func TestFailedCheckpointBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken atomic.Bool
@@ -294,7 +290,7 @@ func TestFailedCheckpointBacksOff(t *testing.T) {
 		broken.Store(true)
 		time.Sleep(checkpointInterval + 30*time.Second)
 		if n := tries.Load(); n == 0 || n > 40 {
-			t.Errorf("%d tries in half a minute", n)
+			t.Errorf("got %d attempts in 30s, want 1 to 40", n)
 		}
 		broken.Store(false)
 		time.Sleep(2 * maxRepairBackoff)
@@ -306,7 +302,7 @@ func TestFailedCheckpointBacksOff(t *testing.T) {
 	})
 }
 
-// A topic whose bucket is lost comes back from its record and the journal.
+// A topic whose bucket is lost is restored from its metadata and the journal.
 func TestTopicWithoutBucketIsRestored(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -317,25 +313,25 @@ func TestTopicWithoutBucketIsRestored(t *testing.T) {
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopics).DeleteBucket(format.NumberKey(1)) })
 	s = mustOpen(t, o)
 	if st := s.Stats(); len(st.RecoveryNotes) != 1 || st.Damage.Messages != 0 {
-		t.Errorf("remarks %q, damage %+v", st.RecoveryNotes, st.Damage)
+		t.Errorf("got recovery notes %q and damage %+v, want one note and no lost messages", st.RecoveryNotes, st.Damage)
 	}
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
 		wantTexts(t, l, numbered(0, 20)...)
 		if cursors, err := l.Cursors(); err != nil || len(cursors) != 1 {
-			t.Errorf("cursors of %s are %v: %v", name, cursors, err)
+			t.Errorf("%s: Cursors() = %v, %v; want one cursor", name, cursors, err)
 		}
 	}
 }
 
-// A rotten place in the journal costs what lies there and is named; the rest is served.
+// A corrupt journal record is reported and loses only its own entries.
 func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	o := testOptions(t)
 	o.JournalBytes = 4 << 20
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	mustAppend(t, l, numbered(0, 100)...)
-	s.opts.hooks.failBatch.Store(new(error)) // the clean end must not save what the test is about
+	s.opts.hooks.failBatch.Store(new(error)) // keep a clean shutdown from checkpointing the records
 	path := filepath.Join(o.Path, "journal-000001.seg")
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -349,19 +345,18 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	}
 	damaged := mustOpen(t, o)
 	if st := damaged.Stats(); len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost commits") {
-		t.Errorf("remarks %q", st.RecoveryNotes)
+		t.Errorf("got recovery notes %q, want one about lost commits", st.RecoveryNotes)
 	}
 	d := mustOpenLog(t, damaged, "a")
 	batch, err := d.Read([]edge.Range{{First: d.Ledgers().Start(), Last: edge.Latest}}, 1000, 1<<20)
 	if err != nil || len(batch.Entries) != 99 || len(batch.Lost) != 1 {
-		t.Errorf("%d entries, lost %v: %v", len(batch.Entries), batch.Lost, err)
+		t.Errorf("got %d entries, lost ranges %v, %v; want 99 entries and one range", len(batch.Entries), batch.Lost, err)
 	}
 	s.opts.hooks.failBatch.Store(nil)
 	mustAppend(t, d, "behind")
 }
 
-// What the journal has lost may have brought entries to any topic: none goes on in the
-// ledger that it had, so that no position is given out twice.
+// A lost journal record may have held entries of any topic, so every topic must start a new ledger.
 func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 	o := testOptions(t)
 	o.JournalBytes = 4 << 20
@@ -371,23 +366,23 @@ func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 	lost := mustAppend(t, b, "lost of b")[0]
 	mustAppend(t, a, "behind it")
 	incarnation := b.IncarnationID()
-	o.Path = copyDir(t, o.Path) // as a crash would leave it
+	o.Path = copyDir(t, o.Path) // as after a crash
 	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(file []byte) []byte {
 		file[bytes.Index(file, []byte("lost of b"))] ^= 1
 		return file
 	})
 	s = mustOpen(t, o)
 	if st := s.Stats(); len(st.RecoveryNotes) != 1 {
-		t.Errorf("remarks %q", st.RecoveryNotes)
+		t.Errorf("got recovery notes %q, want one", st.RecoveryNotes)
 	}
 	wantTexts(t, mustOpenLog(t, s, "a"), "behind it")
 	b = mustOpenLog(t, s, "b")
 	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == incarnation {
-		t.Errorf("%v again, birth id %s was %s", e.Position, b.IncarnationID(), incarnation)
+		t.Errorf("appended at %v with incarnation ID %s, want a new position and an ID other than %s", e.Position, b.IncarnationID(), incarnation)
 	}
 	batch, err := b.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 10, 1<<20)
 	if err != nil || len(batch.Entries) != 2 || len(batch.Lost) != 1 || batch.Lost[0].First != lost.Position {
-		t.Errorf("%d entries, lost %v: %v", len(batch.Entries), batch.Lost, err)
+		t.Errorf("got %d entries, lost ranges %v, %v; want 2 entries and one range", len(batch.Entries), batch.Lost, err)
 	}
 }
 
@@ -407,7 +402,7 @@ func TestDamageToTheLastCommitIsReported(t *testing.T) {
 		})
 		s := mustOpen(t, crashed)
 		if st := s.Stats(); st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.RecoveryNotes) == 0) != torn {
-			t.Errorf("torn %t: remarks %q, damage %+v", torn, st.RecoveryNotes, st.Damage)
+			t.Errorf("torn %t: unexpected recovery notes %q or damage %+v", torn, st.RecoveryNotes, st.Damage)
 		}
 		must(t, s.Close())
 		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted || len(st.RecoveryNotes) > 0 {
@@ -416,8 +411,7 @@ func TestDamageToTheLastCommitIsReported(t *testing.T) {
 	}
 }
 
-// A pulse writes nothing, waits behind a disk that does not answer, and tells what only a restart
-// ends.
+// Pulse writes nothing, blocks while the disk hangs, and reports failures that require a restart.
 func TestPulse(t *testing.T) {
 	o := crashOptions(t.TempDir())
 	release := make(chan struct{})
@@ -434,7 +428,7 @@ func TestPulse(t *testing.T) {
 	hanging := held
 	syncs := s.Stats().Syncs
 	if err := await(s.Pulse); err != nil || s.Stats().Syncs != syncs {
-		t.Fatalf("a pulse took %d syncs: %v", s.Stats().Syncs-syncs, err)
+		t.Fatalf("Pulse took %d syncs and returned %v, want 0 and nil", s.Stats().Syncs-syncs, err)
 	}
 	s.PutValue("k", []byte("v"), func(error) {})
 	<-hanging
@@ -442,7 +436,7 @@ func TestPulse(t *testing.T) {
 	s.Pulse(func(err error) { answer <- err })
 	select {
 	case err := <-answer:
-		t.Fatalf("a pulse while the disk does not answer: %v", err)
+		t.Fatalf("Pulse returned %v while the disk hangs, want it to block", err)
 	case <-time.After(20 * time.Millisecond):
 	}
 	close(release)
@@ -454,9 +448,9 @@ func TestPulse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := await(func(done func(error)) { s.PutValue("k", []byte("w"), done) }); !errors.Is(err, edge.ErrStorage) {
-		t.Fatalf("a removed file takes a value: %v", err)
+		t.Fatalf("PutValue() = %v after the file was removed, want ErrStorage", err)
 	}
 	if err := await(s.Pulse); err == nil {
-		t.Error("the pulse of a store that needs a restart has no error")
+		t.Error("Pulse returned nil for a store that needs a restart")
 	}
 }

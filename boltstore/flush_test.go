@@ -18,7 +18,7 @@ import (
 	"wayside/edge"
 )
 
-// Readers go on while segments go and chunks move into the main file under them.
+// Reads succeed while blocks are flushed to the main file and their segments are released.
 func TestReadsDuringFlush(t *testing.T) {
 	o := testOptions(t)
 	o.VolumeBytes = 1 << 20
@@ -60,14 +60,14 @@ func TestReadsDuringFlush(t *testing.T) {
 		}
 	}
 	if s.main.Number == 1 && !raceEnabled {
-		t.Error("the main file never turned over: little was tested")
+		t.Error("the main file was never rotated")
 	}
 	if err := readWhole(l); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// readWhole wants all entries, in order.
+// readWhole reads all entries and verifies their order.
 func readWhole(l edge.Log) error {
 	want := l.Ledgers()
 	next, n := want.Start(), 0
@@ -78,7 +78,7 @@ func readWhole(l edge.Log) error {
 		}
 		for _, e := range b.Entries {
 			if got, _, _ := strings.Cut(string(e.Data), " "); got != fmt.Sprint(n) {
-				return fmt.Errorf("entry %d is %s", n, got)
+				return fmt.Errorf("entry %d has number %s", n, got)
 			}
 			n++
 		}
@@ -88,12 +88,11 @@ func readWhole(l edge.Log) error {
 		next = b.Entries[len(b.Entries)-1].Position.Next()
 	}
 	if total, _, _ := want.Totals(); int64(n) != total {
-		return fmt.Errorf("%d entries of %d", n, total)
+		return fmt.Errorf("got %d entries, want %d", n, total)
 	}
 	return nil
 }
 
-// What is trimmed while it is in the journal never gets into the main file.
 func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
 	o := testOptions(t)
 	o.LedgerEntries = 20
@@ -120,15 +119,15 @@ func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if found > 3 {
-		t.Errorf("%d ledgers are in the main file", found)
+		t.Errorf("got %d ledgers in the main file, want at most 3", found)
 	}
 	if st := s.Stats(); st.FileBytes > 9<<20 {
-		t.Errorf("the files take %d bytes", st.FileBytes)
+		t.Errorf("FileBytes = %d, want at most 9 MiB", st.FileBytes)
 	}
 }
 
-// Whatever writes a topic's record writes what the record counts on: a ledger that was
-// closed in the journal is not forgotten because something else has moved the record on.
+// Every transaction that writes topic metadata must also write the ledgers that it counts.
+// Otherwise a ledger that was closed only in the journal would be lost.
 func TestTopicMetaIsWrittenWithItsLedgers(t *testing.T) {
 	for name, change := range map[string]func(l edge.Log, done func(error)){
 		"properties": func(l edge.Log, done func(error)) { l.SetProperties([]byte("p"), done) },
@@ -160,8 +159,8 @@ func TestTopicMetaIsWrittenWithItsLedgers(t *testing.T) {
 	}
 }
 
-// The bucket of a deleted topic stays until it is swept; a start in between gives no new
-// topic its number.
+// A deleted topic's bucket exists until it is purged. A restart before then must not reuse its
+// number.
 func TestDeletedTopicNumbersAreNotReused(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -185,7 +184,7 @@ func TestDeletedTopicNumbersAreNotReused(t *testing.T) {
 	}
 	s = mustOpen(t, o)
 	if s.nextTopic <= dead {
-		t.Errorf("the next topic has number %d", s.nextTopic)
+		t.Errorf("next topic number is %d, want one above the deleted topic's", s.nextTopic)
 	}
 	for i := range 8 {
 		mustAppend(t, mustOpenLog(t, s, fmt.Sprint("new", i)), "x")
@@ -208,7 +207,7 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	last := mustAppend(t, l, want...)[entries-1].Position // its segment stays in the journal
 	for end := time.Now().Add(time.Minute); l.(*topicLog).CurrentView().FlushedTo.Less(last); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("the entries were not moved to the main file")
+			t.Fatal("the entries were not flushed to the main file")
 		}
 	}
 	runtime.ReadMemStats(&after)

@@ -17,7 +17,7 @@ import (
 	"wayside/edge"
 )
 
-// checkDir checks a directory, which has to stay as it is.
+// checkDir runs fsck on dir and verifies that this modifies nothing.
 func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 	t.Helper()
 	before := contents(t, dir)
@@ -31,7 +31,7 @@ func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 		t.Fatal(err)
 	}
 	if !maps.Equal(before, contents(t, dir)) {
-		t.Fatal("checking has changed the directory")
+		t.Fatal("Check modified the directory")
 	}
 	return sum, found
 }
@@ -53,20 +53,20 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 		}
 		s := mustOpen(t, o)
 		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
-			t.Errorf("%s: %+v, the store says %+v", form, got, st)
+			t.Errorf("%s: Summary() = %+v, want it to match Stats() = %+v", form, got, st)
 		}
 		for n, r := range s.Summaries() {
 			if got.Topics[n] != r {
-				t.Errorf("%s: %+v, the store says %+v", form, got.Topics[n], r)
+				t.Errorf("%s: got topic summary %+v, want %+v", form, got.Topics[n], r)
 			}
 		}
 		if n := verifyEntries(t, s, stored); n != 123 {
-			t.Errorf("%d entries", n)
+			t.Errorf("got %d entries, want 123", n)
 		}
 	}
 }
 
-// What was killed has most of it in the journal alone.
+// After a kill, most of the state is only in the journal.
 func TestInspectKilled(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -92,13 +92,13 @@ func TestInspectKilled(t *testing.T) {
 	}
 	defer i.Close()
 	if got, st := i.Summary(), s.Stats(); got.LiveBytes != st.BacklogBytes || got.Topics[0] != s.Summaries()[0] {
-		t.Errorf("%+v, the store says %+v", got, s.Summaries()[0])
+		t.Errorf("Summary() = %+v, want topic %+v", got, s.Summaries()[0])
 	}
 	if _, err := fsck.Inspect(o.Path); !errors.Is(err, ErrLocked) {
-		t.Errorf("a directory in use: %v", err)
+		t.Errorf("Inspect() of an open store = %v, want ErrLocked", err)
 	}
 	if _, err := Open(Options(withPath(o, dir))); !errors.Is(err, ErrLocked) {
-		t.Errorf("open beside an inspection: %v", err)
+		t.Errorf("Open() during an inspection = %v, want ErrLocked", err)
 	}
 }
 
@@ -111,7 +111,6 @@ func TestInspectEmptyDirectory(t *testing.T) {
 	}
 }
 
-// One rotten entry is named, and nothing else.
 func TestCheckReportsCorruptEntries(t *testing.T) {
 	for form, o := range storeLayouts(t) {
 		populate(t, o)
@@ -130,7 +129,7 @@ func TestCheckReportsCorruptEntries(t *testing.T) {
 			edit(t, path, func(b []byte) []byte { b[at] ^= 1; return b })
 		}
 		if !hit {
-			continue // it lies in the journal, whose frames TestCheckMissesNothing hits
+			continue // the entry is in the journal, which TestCheckMissesNothing covers
 		}
 		sum, found := checkDir(t, o.Path)
 		if sum.Problems != 1 || !strings.Contains(found[0].String(), "/b, ledger ") || !strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
@@ -139,18 +138,18 @@ func TestCheckReportsCorruptEntries(t *testing.T) {
 	}
 }
 
-// Where a check finds nothing a start finds nothing either, and every entry is there;
-// what it finds is worth a word.
+// If Check finds no problem, recovery finds none either and serves every entry. If recovery repairs
+// something, Check has reported a repairable problem.
 func TestCheckMissesNothing(t *testing.T) {
 	rounds := scaledRounds(60)
 	if testing.Short() {
 		rounds = min(rounds, 15)
 	}
 	for form, o := range storeLayouts(t) {
-		random := rand.New(rand.NewPCG(7, 7)) // its own: the forms come in any order
+		random := rand.New(rand.NewPCG(7, 7)) // one per layout, because map order is random
 		stored := populate(t, o)
 		found := 0
-		for round := 0; round < rounds || found == 0 && round < 60; round++ { // a few may all miss
+		for round := 0; round < rounds || found == 0 && round < 60; round++ { // continue until a round hits live data
 			dir := copyDir(t, o.Path)
 			paths, _ := filepath.Glob(filepath.Join(dir, "*"))
 			path := paths[random.IntN(len(paths))]
@@ -175,7 +174,7 @@ func TestCheckMissesNothing(t *testing.T) {
 				t.Fatal(err)
 			}
 			if sum.Problems == 0 && (len(remarks) > 0 || there != 123) {
-				t.Fatalf("%s: found nothing, a start says %v and has %d entries", what, remarks, there)
+				t.Fatalf("%s: Check found nothing, but recovery reported %v and served %d entries", what, remarks, there)
 			}
 			if sum.Problems > 0 {
 				found++
@@ -185,11 +184,11 @@ func TestCheckMissesNothing(t *testing.T) {
 				mends = mends || f.Repairable
 			}
 			if len(remarks) > 0 && !mends {
-				t.Fatalf("%s: found %v, a start says %v", what, list, remarks)
+				t.Fatalf("%s: Check found nothing repairable in %v, but recovery reported %v", what, list, remarks)
 			}
 		}
 		if found == 0 {
-			t.Errorf("%s: no damage was ever met", form)
+			t.Errorf("%s: no round produced detectable corruption", form)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// readDirFiles are the files of a directory, to be put back as a kill would have left them.
+// readDirFiles returns the contents of the files in dir, as a kill would leave them.
 func readDirFiles(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{}
@@ -23,7 +23,7 @@ func readDirFiles(t *testing.T, dir string) map[string][]byte {
 	for _, e := range list {
 		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
 		if errors.Is(err, os.ErrNotExist) {
-			continue // segments are made under another name
+			continue // an open store has renamed a new segment
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -42,14 +42,14 @@ func restoreDirFiles(t *testing.T, dir string, files map[string][]byte) {
 	}
 }
 
-// TestRestartsOnAFullDisk starts a store again and again, every other time after a kill, on a
-// disk on which somebody else takes whatever becomes free. It always starts, serves and keeps
-// all that was confirmed, and goes on by itself when there is space.
+// TestRestartsOnAFullDisk restarts a store repeatedly, every other time after a kill, while another
+// file takes all free space. The store must always open and serve all confirmed entries. It must
+// accept appends again once there is space.
 func TestRestartsOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
 		o.Path, o.FileLimit = dir, 16<<20
-		o.hooks.ignoreCopy = false // what is put back here is a copy
+		o.hooks.ignoreCopy = false // the restored files are a copy
 		o.JournalBytes, o.JournalSegment, o.BatchBytes = 2<<20, 512<<10, 256<<10
 		s, err := Open(o)
 		if err != nil {
@@ -87,7 +87,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 				restoreDirFiles(t, dir, left)
 			}
 		}
-		t.Logf("of 50 starts %d took a message and %d an acknowledgement", taken, marked)
+		t.Logf("of 50 starts, %d accepted a message and %d an acknowledgment", taken, marked)
 		free := edgetest.FillDisk(t, dir)
 		s = mustOpen(t, o)
 		l := mustOpenLog(t, s, "a")
@@ -101,7 +101,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 				break
 			}
 			if try > 500 {
-				t.Fatalf("with space again: %v", err)
+				t.Fatalf("append after freeing space: %v", err)
 			}
 			<-retry.C
 			must(t, await(l.Recover))
@@ -111,8 +111,8 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 	})
 }
 
-// TestAcknowledgingOnAFullDisk drains a store on a disk that was full before the journal had
-// its size, with nobody who publishes: each acknowledgement is durable, however many.
+// TestAcknowledgingOnAFullDisk drains a store, without publishing, on a disk that filled up before
+// the journal reached its full size. Every acknowledgment must be saved.
 func TestAcknowledgingOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
@@ -122,15 +122,15 @@ func TestAcknowledgingOnAFullDisk(t *testing.T) {
 		s := mustOpen(t, o)
 		l := mustOpenLog(t, s, "a", "c")
 		stored := fillBytes(t, l, 4<<20)
-		const acks = 30_000 // several segments
+		const acks = 30_000 // enough to fill several segments
 		for round := range acks {
-			if round%1000 == 0 { // what a broker does beside
+			if round%1000 == 0 { // trim periodically, as a broker does
 				edgetest.FillDisk(t, dir)
 				must(t, await(func(done func(error)) { l.Trim(stored[round*len(stored)/acks].Position, done) }))
 			}
 			mark := edge.CursorState{MarkDelete: stored[round*len(stored)/acks].Position}
 			if err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }); err != nil {
-				t.Fatalf("acknowledgement %d: %v", round, err)
+				t.Fatalf("acknowledgment %d: %v", round, err)
 			}
 		}
 		must(t, s.Close())

@@ -8,7 +8,8 @@ import (
 	"wayside/edge/catalog"
 )
 
-// reclaimAll does all that a running store does for want of space, within a limit.
+// reclaimAll runs the background work of a stopped store, including garbage collection, to
+// completion.
 func reclaimAll(t *testing.T, o Options, keeps func(edge.TopicName) bool) {
 	t.Helper()
 	s, err := prepare(o)
@@ -28,11 +29,11 @@ func reclaimAll(t *testing.T, o Options, keeps func(edge.TopicName) bool) {
 	}
 }
 
-// retainNothing is what a broker without retention policies keeps.
+// retainNothing is the retention callback of a broker without retention policies.
 func retainNothing(edge.TopicName) bool { return false }
 
-// What retention keeps survives the winning back of space, in topics that nobody has open
-// too, until there is really no room.
+// Garbage collection keeps retained entries, even in topics that are not open, until space runs
+// out.
 func TestGCRespectsRetention(t *testing.T) {
 	for form, o := range storeLayouts(t) {
 		o := withPath(o, t.TempDir())
@@ -50,19 +51,19 @@ func TestGCRespectsRetention(t *testing.T) {
 			}
 			t.Log(form, what, n, len(kept), fileSize(t, o.Path))
 			if all != (n == len(kept)) {
-				t.Errorf("%s: %s: %d of %d entries", form, what, n, len(kept))
+				t.Errorf("%s: %s: got %d of %d entries", form, what, n, len(kept))
 			}
 		}
 		reclaimAll(t, o, nil)
-		look("nobody has told", true)
+		look("retention not set", true)
 		reclaimAll(t, o, func(name edge.TopicName) bool { return name == topicName("a") })
 		look("retained", true)
 		reclaimAll(t, o, retainNothing)
-		look("given way", false)
+		look("not retained", false)
 	}
 }
 
-// Of a stopped store too: the policies are in it.
+// Defragment reads the retention policies from the catalog of the stopped store.
 func TestDefragmentRespectsRetentionPolicies(t *testing.T) {
 	o := testOptions(t)
 	kept, wanted := populateSparse(t, o, 4<<20)
@@ -83,13 +84,13 @@ func TestDefragmentRespectsRetentionPolicies(t *testing.T) {
 		}
 		s = mustOpen(t, o)
 		if n := verifyKept(t, s, kept, wanted); (n == len(kept)) != (minutes != 0) {
-			t.Errorf("%d of %d entries with a retention of %d minutes", n, len(kept), minutes)
+			t.Errorf("got %d of %d entries with a retention of %d minutes", n, len(kept), minutes)
 		}
 		must(t, s.Close())
 	}
 }
 
-// And those that the configuration had at the last start.
+// Defragment also applies the policies that were configured at the last start.
 func TestDefragmentRespectsConfiguredRetention(t *testing.T) {
 	o := testOptions(t)
 	kept, wanted := populateSparse(t, o, 4<<20)
@@ -104,7 +105,7 @@ func TestDefragmentRespectsConfiguredRetention(t *testing.T) {
 		must(t, err)
 		s = mustOpen(t, o)
 		if n := verifyKept(t, s, kept, wanted); (n == len(kept)) != (retention != nil) {
-			t.Errorf("%d of %d entries with a retention of %v", n, len(kept), retention)
+			t.Errorf("got %d of %d entries with a retention of %v", n, len(kept), retention)
 		}
 		must(t, s.Close())
 	}

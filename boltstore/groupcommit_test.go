@@ -11,10 +11,10 @@ import (
 	"wayside/edge"
 )
 
-// cardSync is what a sync takes in these tests, all of them in fake time.
+// syncLatency is the duration of a sync in these tests, which all use fake time.
 const cardSync = 20 * time.Millisecond
 
-// onSlowCard gives do a topic of a store whose syncs take so long.
+// onSlowDisk calls do with a topic of a store whose syncs take syncLatency.
 func onSlowCard(t *testing.T, do func(t *testing.T, s *Store, l edge.Log)) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
@@ -28,7 +28,7 @@ func onSlowCard(t *testing.T, do func(t *testing.T, s *Store, l edge.Log)) {
 	})
 }
 
-// timedAppend appends one message, and tells how many syncs' time its receipt has taken.
+// timedAppend appends one message and returns its latency in multiples of syncLatency.
 func timedAppend(t *testing.T, l edge.Log) float64 {
 	began := time.Now()
 	if _, err := tryAppend(l, "reading"); err != nil {
@@ -37,8 +37,8 @@ func timedAppend(t *testing.T, l edge.Log) float64 {
 	return float64(time.Since(began)) / float64(cardSync)
 }
 
-// publishSynchronously lets publishers send rounds messages each, the next a while after the last receipt. It returns
-// the mean of timed.
+// publishSynchronously runs concurrent publishers that each send rounds messages, pausing briefly
+// after each receipt. It returns the mean result of timedAppend.
 func publishSynchronously(t *testing.T, l edge.Log, publishers, rounds int) (mean float64) {
 	var all sync.WaitGroup
 	sums := make([]float64, publishers)
@@ -62,10 +62,10 @@ func TestSynchronousPublishersShareOneSync(t *testing.T) {
 		const publishers, rounds = 16, 50
 		before := s.Stats().Commits
 		if took := publishSynchronously(t, l, publishers, rounds); took > 1.1 {
-			t.Errorf("a receipt takes %.2f syncs", took)
+			t.Errorf("mean latency is %.2f syncs, want at most 1.1", took)
 		}
 		if n := s.Stats().Commits - before; n > rounds+2 {
-			t.Errorf("%d commits for %d rounds", n, rounds)
+			t.Errorf("got %d commits for %d rounds, want about one per round", n, rounds)
 		}
 	})
 }
@@ -74,17 +74,17 @@ func TestSinglePublisherIsNotDelayed(t *testing.T) {
 	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
 		publishSynchronously(t, l, 16, 10)
 		if took := timedAppend(t, l); took > 1.5 {
-			t.Errorf("the first after the others have left takes %.2f syncs", took)
+			t.Errorf("first latency after the other publishers stopped is %.2f syncs, want at most 1.5", took)
 		}
 		for range 20 {
 			if took := publishSynchronously(t, l, 1, 1); took != 1 {
-				t.Fatalf("a receipt takes %.2f syncs", took)
+				t.Fatalf("latency is %.2f syncs, want 1", took)
 			}
 		}
 	})
 }
 
-// Without any wait, what comes to a busy card by itself takes a sync and a half on average.
+// Without any commit delay, random arrivals at a busy disk have a mean latency of 1.5 syncs.
 func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
 	for _, apart := range []time.Duration{cardSync / 20, cardSync / 3, cardSync} {
 		onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
@@ -100,13 +100,14 @@ func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
 				mean += took / float64(len(times))
 			}
 			if t.Log(mean); mean > 1.55 {
-				t.Errorf("%v apart a receipt takes %.2f syncs", apart, mean)
+				t.Errorf("mean interval %v: mean latency is %.2f syncs, want at most 1.55", apart, mean)
 			}
 		})
 	}
 }
 
-// Who sends some and then waits for all is not back before the last is answered: two syncs a round.
+// A publisher that sends a burst and waits for all receipts needs two syncs per round. The commit
+// delay must not add to that.
 func TestFlushedBurstsAreBarelyDelayed(t *testing.T) {
 	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
 		const rounds = 200
@@ -120,7 +121,7 @@ func TestFlushedBurstsAreBarelyDelayed(t *testing.T) {
 			all.Wait()
 		}
 		if took := float64(time.Since(began)) / float64(rounds*cardSync); took > 2.05 {
-			t.Errorf("a round takes %.2f syncs", took)
+			t.Errorf("a round took %.2f syncs, want at most 2.05", took)
 		}
 	})
 }
@@ -133,7 +134,7 @@ func TestOtherOperationsEndTheGroupCommitDelay(t *testing.T) {
 		synctest.Wait()
 		must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{} }, done) }))
 		if took := time.Since(began); took != cardSync {
-			t.Errorf("a cursor is saved after %v", took)
+			t.Errorf("SaveCursor took %v, want one sync", took)
 		}
 	})
 }

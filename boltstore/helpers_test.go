@@ -15,7 +15,7 @@ import (
 	"wayside/edge"
 )
 
-// testOptions are small, so that tests meet every limit.
+// testOptions returns options with limits small enough for tests to reach.
 func testOptions(t testing.TB) Options {
 	t.Helper()
 	o := DefaultOptions()
@@ -43,7 +43,7 @@ func mustOpen(t testing.TB, o Options) *Store {
 	return s
 }
 
-// failCommits lets groups fail before they change anything.
+// failCommits makes batches fail with err before they change anything. A nil err ends the failures.
 func (s *Store) failCommits(err error) {
 	if err == nil {
 		s.opts.hooks.failBatch.Store(nil)
@@ -52,8 +52,7 @@ func (s *Store) failCommits(err error) {
 	s.opts.hooks.failBatch.Store(&err)
 }
 
-// drainJournal moves all that the journal holds into the main file of a stopped store, and
-// deletes the journal.
+// drainJournal flushes the journal of a stopped store to the main file and deletes it.
 func drainJournal(t testing.TB, o Options) {
 	t.Helper()
 	s, err := prepare(o)
@@ -61,7 +60,7 @@ func drainJournal(t testing.TB, o Options) {
 	must(t, errors.Join(s.checkpointer.removeJournal(), s.closeFiles()))
 }
 
-// tryAppend appends one message and returns what became of it.
+// tryAppend appends one message and waits for the result.
 func tryAppend(l edge.Log, data string) (edge.Entry, error) {
 	type outcome struct {
 		e   edge.Entry
@@ -112,11 +111,11 @@ func wantTexts(t testing.TB, l edge.Log, want ...string) {
 	t.Helper()
 	got := texts(t, l)
 	if len(got) != len(want) {
-		t.Fatalf("stored %q, want %q", got, want)
+		t.Fatalf("got entries %q, want %q", got, want)
 	}
 	for i := range want {
 		if got[i] != want[i] {
-			t.Fatalf("stored %q, want %q", got, want)
+			t.Fatalf("got entries %q, want %q", got, want)
 		}
 	}
 }
@@ -128,7 +127,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// reopened closes a store and opens it with other options.
+// reopen closes s and opens a store with o.
 func reopened(t *testing.T, s *Store, o Options) *Store {
 	t.Helper()
 	if err := s.Close(); err != nil {
@@ -144,7 +143,7 @@ func numbered(from, to int) (list []string) {
 	return list
 }
 
-// contents are the bytes and the modes of all files of a directory.
+// dirSnapshot returns the mode, modification time and content of every file under dir.
 func contents(t testing.TB, dir string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -163,7 +162,8 @@ func contents(t testing.TB, dir string) map[string]string {
 	return all
 }
 
-// storeLayouts are directories of a stopped store by what they lack.
+// storeLayouts returns options, by name, that distribute entries differently over the journal, the
+// main file and volumes.
 func storeLayouts(t testing.TB) map[string]Options {
 	small := testOptions(t)
 	small.VolumeBytes = 1 << 20
@@ -187,7 +187,7 @@ func dataFiles(t testing.TB, dir string) (names []string) {
 	return names
 }
 
-// fillBytes appends about so many bytes in pieces of 10 KiB.
+// fillBytes appends about the given number of bytes in 10 KiB entries.
 func fillBytes(t testing.TB, l edge.Log, bytes int) (entries []edge.Entry) {
 	t.Helper()
 	done := make(chan error, bytes/10240+1)
@@ -213,7 +213,7 @@ func wantEntries(t testing.TB, l edge.Log, want []edge.Entry) {
 	if !slices.EqualFunc(got, want, func(a, b edge.Entry) bool {
 		return a.Position == b.Position && a.Index == b.Index && string(a.Data) == string(b.Data)
 	}) {
-		t.Fatalf("read %d entries, want %d", len(got), len(want))
+		t.Fatalf("the %d entries read differ from the %d expected", len(got), len(want))
 	}
 }
 
@@ -246,7 +246,7 @@ func readAllEntries(t testing.TB, log edge.Log) (all []edge.Entry) {
 	return readEntries(t, log, log.Ledgers().Start())
 }
 
-// ReadEntries reads all from a position on.
+// readEntries reads all entries starting at next.
 func readEntries(t testing.TB, log edge.Log, next edge.Position) []edge.Entry {
 	t.Helper()
 	all, err := collectEntries(log, next)

@@ -13,18 +13,22 @@ import (
 	"wayside/edge"
 )
 
-// lieDepth is how many of a file's last synced writes a lying card may lose.
+// lieDepth is the number of a file's last synced writes that the simulated device may lose.
 const lieDepth = 40
 
-// slowStart is what a start may take on damaged files of this size, at most.
+// maxStartTime limits how long Open may take on these small corrupt stores.
 const slowStart = 10 * time.Second
 
-// TestLyingCard cuts the power of a card that has said "synced" of what it has not kept:
-// of each file some of the last writes are lost, whole or by pages, or all from one on.
-// That may cost data, and what nothing stands behind may be missing without a word: it
-// looks like an older state. But the store starts, soon, serves only what was stored at
-// its place, tells readers what is missing between what is there, and when it has noticed
-// damage and the file of ids is whole it gives no position out again. WAYSIDE_LYING_CUTS sets the number of cuts.
+// TestLyingCard simulates power cuts on a device that acknowledges fsync before the data is
+// durable. Some of each file's last synced writes are lost or torn. That may lose data, and a lost
+// tail may go unreported because it looks like an older state. The store must still:
+//
+//   - open promptly;
+//   - serve only entries that were stored at their position;
+//   - report gaps between entries to readers;
+//   - reuse no position if it has detected corruption and the ID file is intact.
+//
+// WAYSIDE_LYING_CUTS sets the number of cuts.
 func TestLyingCard(t *testing.T) {
 	cuts := envNumber("WAYSIDE_LYING_CUTS", 30)
 	seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
@@ -45,23 +49,23 @@ func TestLyingCard(t *testing.T) {
 	}
 	t.Logf("%+v", total)
 	if total.Named == 0 {
-		t.Error("no lie was noticed: the test tests nothing")
+		t.Error("no cut caused detectable corruption")
 	}
 }
 
-// lyingCardStats counts what became of cuts.
+// lyingCardStats counts the outcomes of power cuts.
 type lyingCardStats struct {
 	Cuts, Named, Losing, Silent, Reused int
-	ids                                 bool // are kept
+	ids                                 bool // the ID file loses no synced writes
 }
 
-// look opens what a lying card has left.
+// verify checks the directory that a power cut has left, and counts the outcome.
 func (l *lyingCardStats) look(dir string, known *crashModel) error {
 	s, said, err := openPromptly(dir)
 	if err != nil {
 		return err
 	}
-	defer s.Close() //nolint:errcheck // the second of two, or behind a failure
+	defer s.Close()
 	missing, err := known.verifyServed(s)
 	named := said.damage(s)
 	if err != nil && (named == nil || !errors.Is(err, errUnreported)) {
@@ -74,7 +78,7 @@ func (l *lyingCardStats) look(dir string, known *crashModel) error {
 	if reused := known.reused(s); reused != nil {
 		l.Reused++
 		if doubt := s.Stats().RecoveryNotes; len(withoutPermanentNotes(doubt)) > 0 && l.ids {
-			return fmt.Errorf("%w, behind %q", reused, doubt)
+			return fmt.Errorf("%w despite recovery notes %q", reused, doubt)
 		}
 	}
 	if err := s.Close(); err != nil {
@@ -85,15 +89,16 @@ func (l *lyingCardStats) look(dir string, known *crashModel) error {
 		return fmt.Errorf("second start: %w", err)
 	}
 	if now, err := known.verifyServed(again); err != nil && !errors.Is(err, errUnreported) || now > missing {
-		return errors.Join(fmt.Errorf("second start: %d entries are missing, were %d: %w", now, missing, err), again.Close())
+		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d: %w", now, missing, err), again.Close())
 	}
 	if remarks := withoutPermanentNotes(again.Stats().RecoveryNotes); len(remarks) > 0 {
-		return errors.Join(fmt.Errorf("second start: remarks again: %q", remarks), again.Close())
+		return errors.Join(fmt.Errorf("second start: got recovery notes %q, want none", remarks), again.Close())
 	}
 	return again.Close()
 }
 
-// withoutPermanentNotes leaves out what is missing for good and casts no doubt on the rest.
+// withoutPermanentNotes removes the recovery notes about permanent losses that do not imply missing
+// commits.
 func withoutPermanentNotes(remarks []string) []string {
 	return slices.DeleteFunc(remarks, func(r string) bool {
 		return strings.HasPrefix(r, "volume ") || strings.Contains(r, "lost because their metadata is damaged")
@@ -104,13 +109,14 @@ func openPromptly(dir string) (*Store, *errorLog, error) {
 	start := time.Now()
 	s, said, err := openWithErrorLog(dir)
 	if took := time.Since(start); err == nil && took > slowStart {
-		return nil, nil, errors.Join(fmt.Errorf("the start took %v", took), s.Close())
+		return nil, nil, errors.Join(fmt.Errorf("Open took %v", took), s.Close())
 	}
 	return s, said, err
 }
 
-// verifyServed wants that what is served was stored where it is, and that readers are told
-// of what is missing up to a topic's end. It counts confirmed entries that are missing.
+// verifyServed verifies that everything served was stored at that position, and that readers get a
+// lost range for each entry missing before a topic's end. It returns the number of confirmed
+// entries that are missing.
 func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 	var untold error
 	there := map[string]bool{}
@@ -120,7 +126,7 @@ func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 		log, err := s.OpenLog(r.Name, nil)
 		if err != nil {
 			if errors.Is(err, edge.ErrStorage) {
-				continue // given up, and named
+				continue // the topic is quarantined, which is reported
 			}
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
@@ -140,7 +146,7 @@ func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 	}
 	err = errors.Join(err, s.ScanValues("", func(key string, value []byte) bool {
 		if _, ok := k.values[key]; ok && crashValueVersion(key, value) == 0 {
-			err = fmt.Errorf("value %s is not its own: %.40q", key, value)
+			err = fmt.Errorf("catalog value %s is invalid or belongs to another key: %.40q", key, value)
 		}
 		return err == nil
 	}))
@@ -154,10 +160,10 @@ func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 	}
 	for _, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
-			return 0, fmt.Errorf("entry %v has other data: %.40q, was %q; %v", e.Position, e.Data, k.used[e.Position], log.Ledgers())
+			return 0, fmt.Errorf("entry %v has the wrong payload %.40q, want %q; ledgers %v", e.Position, e.Data, k.used[e.Position], log.Ledgers())
 		}
 		if was := strings.Fields(k.used[e.Position]); len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
-			return 0, fmt.Errorf("entry %v is %d, was %v", e.Position, e.Meta.SequenceID, was)
+			return 0, fmt.Errorf("entry %v has sequence ID %d, want %v", e.Position, e.Meta.SequenceID, was)
 		}
 	}
 	var untold error
@@ -170,17 +176,17 @@ func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 	}
 	for cursor, state := range states {
 		if of := state.Properties["of"]; of != "" && of != name+" "+cursor {
-			return missing, fmt.Errorf("cursor %s is that of %s", cursor, of)
+			return missing, fmt.Errorf("cursor %s has the state of %s", cursor, of)
 		}
 	}
 	if value, err := log.Properties(); err == nil && value != nil && crashValueVersion(name, value) == 0 {
-		return missing, fmt.Errorf("properties are not its own: %.40q", value)
+		return missing, fmt.Errorf("properties are invalid or belong to another topic: %.40q", value)
 	}
 	return missing, untold
 }
 
-// missing counts confirmed entries that are not served. Those before the topic's end have
-// to be among what is lost.
+// missing counts the confirmed entries that are not served. It returns errUnreported if one before
+// the topic's end is not in a lost range.
 func (w *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range) (n int, err error) {
 	at := map[edge.Position]bool{}
 	for _, e := range got {
@@ -197,16 +203,16 @@ func (w *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range) 
 			told = told || !e.Position.Less(r.First) && !r.Last.Less(e.Position)
 		}
 		if !told && !end.Less(e.Position) {
-			err = fmt.Errorf("%w: %v, before %v, lost are %v", errUnreported, e.Position, end, lost)
+			err = fmt.Errorf("%w: entry %v, topic end %v, lost ranges %v", errUnreported, e.Position, end, lost)
 		}
 	}
 	return n, err
 }
 
-// errUnreported says that readers are not told of what is missing between what is there.
-var errUnreported = errors.New("an entry is missing, and not among what is lost")
+// errUnreported indicates a gap that was not reported to readers.
+var errUnreported = errors.New("missing entry is not in a lost range")
 
-// collectServed reads all that is there, and what is told of what is not.
+// collectServed returns all readable entries and all lost ranges of a topic.
 func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error) {
 	next := edge.Earliest
 	for {
@@ -226,12 +232,12 @@ func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error
 			next = edge.Max(next, r.Last.Next())
 		}
 		if next == before {
-			return nil, nil, fmt.Errorf("reading at %v does not go on", next)
+			return nil, nil, fmt.Errorf("read at %v made no progress", next)
 		}
 	}
 }
 
-// reused appends to all topics and is an error if a position was used before.
+// checkReuse appends to every topic and returns an error if a position is reused.
 func (k *crashModel) reused(s *Store) error {
 	for name := range k.topics {
 		log, err := s.OpenLog(topicName(name), nil)
@@ -241,7 +247,7 @@ func (k *crashModel) reused(s *Store) error {
 		e, err := appendCrash(log, name, 1<<20)
 		if err == nil {
 			if was, ok := k.used[e.Position]; ok {
-				err = fmt.Errorf("%s: position %v was used for %q", name, e.Position, was)
+				err = fmt.Errorf("%s: position %v was already used for %q", name, e.Position, was)
 			}
 			k.used[e.Position] = fmt.Sprint(name, " ", log.IncarnationID(), " ", int64(1<<20))
 		}

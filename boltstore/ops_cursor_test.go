@@ -16,7 +16,7 @@ import (
 	"wayside/edge"
 )
 
-// stateWithAckedRanges is a state with n runs.
+// stateWithAckedRanges returns a cursor state with n acknowledged ranges.
 func stateWithAckedRanges(n int64) edge.CursorState {
 	s := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: n}}
 	for i := range n {
@@ -25,8 +25,8 @@ func stateWithAckedRanges(n int64) edge.CursorState {
 	return s
 }
 
-// TestDirtyCursorsArePiggybacked holds when a cursor that nobody waits for is written: with the
-// next commit to its topic, but a large one only when the save interval has passed.
+// A cursor saved without a callback is written with its topic's next commit if it is small, and
+// after the save interval if it is large.
 func TestDirtyCursorsArePiggybacked(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -57,19 +57,18 @@ func TestDirtyCursorsArePiggybacked(t *testing.T) {
 				}
 				mustAppend(t, l, "x")
 				if n := saved(); (n == c.size+1) != c.rides {
-					t.Fatalf("a commit to the topic leaves state %d", n)
+					t.Fatalf("unexpected state %d after a commit to the topic", n)
 				}
 				time.Sleep(s.opts.SaveInterval + time.Millisecond) // fake time
 				synctest.Wait()
 				if n := saved(); n != c.size+1 {
-					t.Fatalf("after the save interval state %d is there", n)
+					t.Fatalf("got state %d after the save interval, want the latest", n)
 				}
 			})
 		})
 	}
 }
 
-// TestSaveIntervalHolds writes a cursor in time while other topics keep the store busy.
 func TestSaveIntervalHolds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
@@ -82,12 +81,11 @@ func TestSaveIntervalHolds(t *testing.T) {
 			mustAppend(t, busy, "x")
 		}
 		if states, err := l.Cursors(); err != nil || states["c"].MarkDelete.Entry != 7 {
-			t.Fatalf("cursors %v, %v", states, err)
+			t.Fatalf("Cursors() = %v, %v; want the saved state", states, err)
 		}
 	})
 }
 
-// TestCommitDelay gathers what comes within the delay into one commit.
 func TestCommitDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
@@ -107,12 +105,11 @@ func TestCommitDelay(t *testing.T) {
 			}
 		}
 		if n := s.Stats().Commits - before; n != 1 || time.Since(start) < o.CommitDelay {
-			t.Fatalf("%d commits in %v", n, time.Since(start))
+			t.Fatalf("got %d commits in %v, want one after the commit delay", n, time.Since(start))
 		}
 	})
 }
 
-// TestAppendsDuringASyncShareACommit puts what comes while a sync runs into the next commit.
 func TestAppendsDuringASyncShareACommit(t *testing.T) {
 	gate, entered := make(chan struct{}), make(chan struct{}, 100)
 	var held atomic.Bool
@@ -150,10 +147,10 @@ func TestAppendsDuringASyncShareACommit(t *testing.T) {
 		}
 	}
 	if n := s.Stats().Commits - before; n != 2 {
-		t.Errorf("%d commits, want 2", n)
+		t.Errorf("got %d commits, want 2", n)
 	}
 	if got := texts(t, l); !slices.Equal(got, order) || len(got) != 50 || got[49] != "49" {
-		t.Errorf("stored %q, answered %q", got, order)
+		t.Errorf("got entries %q, want 50 in callback order %q", got, order)
 	}
 }
 
@@ -191,7 +188,7 @@ func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
 			must(t, err)
 			set := fsck.PendingSet{Topic: topicName("a"), Subscription: "sub", Entries: 2 * ranges, Ranges: int(ranges), PartialBatches: 1, Redelivered: 1}
 			if got := i.Summary().Pending; !slices.Equal(got, []fsck.PendingSet{set}) {
-				t.Errorf("pending sets are %+v, want %+v", got, set)
+				t.Errorf("got pending sets %+v, want %+v", got, set)
 			}
 			must(t, i.Close())
 			if got, err := mustOpenLog(t, mustOpen(t, withPath(o, dir)), "a").Cursors(); err != nil || !sameState(got["sub"], want) {
@@ -212,7 +209,7 @@ func TestLostPendingSetKeepsTheCursor(t *testing.T) {
 	s = mustOpen(t, o)
 	got, err := mustOpenLog(t, s, "a").Cursors()
 	if d := s.Stats().Damage; err != nil || !sameState(got["sub"], stateWithAckedRanges(3)) || d.Metadata != 1 {
-		t.Errorf("cursors %v, damage %+v: %v", got, d, err)
+		t.Errorf("got cursors %v, damage %+v, %v; want the cursor without its pending set", got, d, err)
 	}
 }
 
@@ -233,7 +230,7 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 		s = reopened(t, s, o)
 		l = mustOpenLog(t, s, "a")
 		if got, err := l.Cursors(); err != nil || !sameState(got[name], stateWithAckedRanges(3)) || len(s.Stats().RecoveryNotes) > 0 {
-			t.Errorf("cursors %v, recovery notes %q: %v", got, s.Stats().RecoveryNotes, err)
+			t.Errorf("got cursors %v, recovery notes %q, %v; want the saved state and no notes", got, s.Stats().RecoveryNotes, err)
 		}
 		must(t, await(l.Close))
 	}

@@ -19,11 +19,10 @@ import (
 	"wayside/boltstore/internal/format"
 )
 
-// TestPowerCut records every write of a working child with strace and cuts the power
-// at many moments of the record: what was not synced then is dropped, kept or torn at
-// random, sector by sector, and names that were not synced come and go. Each time the
-// store has to start without a word about damage and to hold every receipt, as in
-// TestCrash. WAYSIDE_POWER_CUTS sets the number of cuts.
+// TestPowerCut records the writes of the crash child with strace, and simulates power cuts at many
+// points of the recording. Unsynced writes are randomly dropped, kept or torn by sector, and
+// unsynced directory operations may be lost. After each cut, the store must open without reporting
+// corruption and satisfy the checks of TestCrash. WAYSIDE_POWER_CUTS sets the number of cuts.
 func TestPowerCut(t *testing.T) {
 	cuts := envNumber("WAYSIDE_POWER_CUTS", 80)
 	seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
@@ -35,18 +34,18 @@ func TestPowerCut(t *testing.T) {
 		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), meta, n, newSimulatedDisk(), startAfterCut); err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%d cuts in %d events, %d names given", n, len(meta.events), meta.count(eventRename))
+		t.Logf("%d cuts in %d events, %d renames", n, len(meta.events), meta.count(eventRename))
 	}
 }
 
-// recordChild runs the crash child under strace until it ends by itself.
+// recordChild runs the crash child under strace until it exits.
 func recordChild(t *testing.T) *recording {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("slow, and needs strace; scripts/e2e/crash/run runs it")
 	}
 	if raceEnabled {
-		t.Skip("a record takes minutes to play with the race detector: scripts/e2e/crash/run does it without")
+		t.Skip("too slow with the race detector; scripts/e2e/crash/run runs it without")
 	}
 	strace, err := exec.LookPath("strace")
 	if err != nil {
@@ -62,8 +61,9 @@ func recordChild(t *testing.T) *recording {
 	return parseRecord(t, dir, log)
 }
 
-// cutRecord cuts at n moments in the order of the record and shows look what is left, and
-// what was said by then. It returns the first error of look, and how many cuts there were.
+// replayWithCuts replays rec on disk and simulates n power cuts. For each, it calls verify with the
+// resulting directory and the model at that point. It returns the number of cuts made and the first
+// error.
 func cutRecord(r *rand.Rand, meta *recording, n int, disk *simulatedDisk, look func(dir string, known *crashModel) error) (cuts int, err error) {
 	known := newCrashModel()
 	next := 0
@@ -91,12 +91,12 @@ func cutRecord(r *rand.Rand, meta *recording, n int, disk *simulatedDisk, look f
 		}
 	}
 	if known.receipts == 0 {
-		return cuts, errors.New("nothing was confirmed: the test tests nothing")
+		return cuts, errors.New("the recording has no confirmed entries")
 	}
 	return cuts, nil
 }
 
-// count counts events of a kind.
+// count returns the number of events of a kind.
 func (meta *recording) count(kind eventKind) (n int) {
 	for _, ev := range meta.events {
 		n += int(boolToInt(ev.kind == kind))
@@ -104,9 +104,9 @@ func (meta *recording) count(kind eventKind) (n int) {
 	return n
 }
 
-// cutPoints chooses where to cut: a quarter of them soon behind a main file's name, where it
-// is made or turned over, a quarter soon behind any new name, a quarter where a meta page
-// has been written and is not synced, the others anywhere.
+// cutPoints returns n sorted event indexes. A quarter each fall shortly after a main file is
+// created or rotated, shortly after any rename, right after an unsynced meta page write, and
+// anywhere.
 func cutPoints(r *rand.Rand, meta *recording, n int) []int {
 	var mains, names, metas []int
 	for i, ev := range meta.events {
@@ -136,19 +136,19 @@ func cutPoints(r *rand.Rand, meta *recording, n int) []int {
 	return at
 }
 
-// ofMeta tells writes of a main file's meta pages.
+// isMetaWrite reports whether ev writes a meta page of a main file.
 func (ev event) ofMeta() bool {
 	return ev.kind == eventWrite && strings.HasSuffix(ev.name, format.FileSuffix) && ev.offset < 2*boltfile.PageSize
 }
 
-// startAfterCut wants a store that starts as if nothing had happened, holds what was
-// confirmed, goes on with positions that were never used, and starts again.
+// startAfterCut verifies that the store opens without reporting corruption, holds all confirmed
+// data, reuses no position, and opens a second time.
 func startAfterCut(dir string, known *crashModel) error {
 	s, said, err := openWithErrorLog(dir)
 	if err != nil {
 		return err
 	}
-	defer s.Close() //nolint:errcheck // the second of two, or behind a failure
+	defer s.Close()
 	if err := errors.Join(said.damage(s), known.verify(s), known.goOn(s), s.Close()); err != nil {
 		return err
 	}
@@ -162,7 +162,7 @@ func startAfterCut(dir string, known *crashModel) error {
 	return nil
 }
 
-// openWithErrorLog opens a store of the crash tests and keeps what it says of damage.
+// openWithErrorLog opens a crash test store and captures the errors that it logs.
 func openWithErrorLog(dir string) (*Store, *errorLog, error) {
 	said := &errorLog{}
 	o := crashOptions(dir)
@@ -171,7 +171,7 @@ func openWithErrorLog(dir string) (*Store, *errorLog, error) {
 	return s, said, err
 }
 
-// errorLog is a log that keeps errors only.
+// errorLog is a slog.Handler that records messages at error level.
 type errorLog struct {
 	mu   sync.Mutex
 	said []string
@@ -197,35 +197,35 @@ func (l *errorLog) Handle(_ context.Context, r slog.Record) error {
 
 func (l *errorLog) logger() *slog.Logger { return slog.New(l) }
 
-// all is what was said, once.
+// all returns a copy of the recorded messages.
 func (l *errorLog) all() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.said)
 }
 
-// damage is an error if the store or its log have named any.
+// damage returns an error if s has recovery notes or has logged an error.
 func (l *errorLog) damage(s *Store) error {
 	if said := append(s.Stats().RecoveryNotes, l.all()...); len(said) > 0 {
-		return fmt.Errorf("a power cut is no damage: %q", said)
+		return fmt.Errorf("the store reported corruption: %q", said)
 	}
 	return nil
 }
 
-// omittedSyncs are syncs that a broken store would leave out, by what breaks without them.
+// omittedSyncs lists the kinds of sync that a faulty store might omit.
 var omittedSyncs = []struct {
 	name string
-	left func(ev event, meta bool) bool // meta: the file's last write was of a meta page
+	left func(ev event, meta bool) bool // meta reports whether the file's last write was to a meta page
 }{
 	{"journal frames", func(ev event, _ bool) bool { return ev.kind == eventSync && strings.HasPrefix(ev.name, "journal-") }},
-	{"journal heads", func(ev event, _ bool) bool {
+	{"journal segment headers", func(ev event, _ bool) bool {
 		return ev.kind == eventSync && (strings.HasPrefix(ev.name, "next") || strings.HasPrefix(ev.name, "spare-"))
 	}},
 	{"main file", func(ev event, _ bool) bool { return ofMain(ev) }},
 	{"pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && !meta }},
 	{"meta pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && meta }},
 	{"directory", func(ev event, _ bool) bool { return ev.kind == eventSyncDir }},
-	{"files before they get their names", func(ev event, _ bool) bool {
+	{"temporary files before rename", func(ev event, _ bool) bool {
 		return ev.kind == eventSync && strings.HasSuffix(ev.name, format.TempSuffix)
 	}},
 }
@@ -234,29 +234,29 @@ func ofMain(ev event) bool {
 	return ev.kind == eventSync && strings.HasSuffix(ev.name, format.FileSuffix)
 }
 
-// TestPowerCutDetectsMissingSyncs leaves some syncs out of the record of a store, and wants
-// the power cuts of TestPowerCut to find what that breaks, within 100 of them.
+// TestPowerCutDetectsMissingSyncs tests the simulation. With any kind of sync removed from the
+// recording, one of 100 power cuts must fail.
 func TestPowerCutDetectsMissingSyncs(t *testing.T) {
 	meta := recordChild(t)
 	for _, c := range omittedSyncs {
 		t.Run(c.name, func(t *testing.T) {
 			broken := meta.without(c.left)
 			if n := len(meta.events) - len(broken.events); n == 0 {
-				t.Fatal("there is no such sync")
+				t.Fatal("the recording has no such sync")
 			} else {
-				t.Logf("%d syncs are left out of %d events", n, len(meta.events))
+				t.Logf("omitted %d syncs from %d events", n, len(meta.events))
 			}
 			seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
 			cuts, err := cutRecord(rand.New(rand.NewPCG(seed, 3)), broken, 100, newSimulatedDisk(), startAfterCut)
 			if err == nil {
-				t.Fatalf("%d cuts found nothing", cuts)
+				t.Fatalf("%d cuts did not detect the missing syncs", cuts)
 			}
 			t.Logf("cut %d: %.300s", cuts, err.Error())
 		})
 	}
 }
 
-// without is the record of a child that has left syncs out.
+// without returns a copy of rec without the events that omit selects.
 func (rec *recording) without(left func(ev event, meta bool) bool) *recording {
 	broken := &recording{dir: rec.dir}
 	meta := map[string]bool{}

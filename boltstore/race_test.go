@@ -2,8 +2,8 @@
 
 package boltstore
 
-// raceEnabled makes large tests smaller: the race detector slows them tenfold.
+// raceEnabled scales large tests down, because the race detector slows them tenfold.
 const raceEnabled = true
 
-// scaledRounds is how many of many trials a test takes.
+// scaledRounds returns the number of trials to run in place of n.
 func scaledRounds(n int) int { return max(n/8, 1) }

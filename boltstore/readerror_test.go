@@ -18,7 +18,8 @@ import (
 	"wayside/edge"
 )
 
-// flakyDevice fails reads: so many of them, after so many more.
+// flakyDevice injects read errors: it lets "after" reads succeed, then fails the next "fails"
+// reads.
 type flakyDevice struct{ after, fails atomic.Int64 }
 
 const forever = 1 << 40
@@ -35,7 +36,8 @@ func (c *flakyDevice) read(f *os.File, b []byte, at int64) (int, error) {
 	return f.ReadAt(b, at)
 }
 
-// populateOnFlakyDevice is a closed store with entries in volumes, in the main file and in the journal.
+// populateOnFlakyDevice creates a stopped store with entries in volumes, the main file and the
+// journal.
 func populateOnFlakyDevice(t *testing.T) (Options, *flakyDevice, []edge.Entry) {
 	o, card := volumeOptions(t), new(flakyDevice)
 	o.JournalBytes, o.JournalSegment, o.hooks.read = 512<<10, 256<<10, card.read
@@ -45,10 +47,11 @@ func populateOnFlakyDevice(t *testing.T) (Options, *flakyDevice, []edge.Entry) {
 	return o, card, stored
 }
 
-// Whichever read fails, alone or with all behind it: nothing is called lost or left out.
+// A read error at any point, whether single or persistent, must not cause entries to be skipped or
+// reported as lost.
 func TestTransientReadErrorsLoseNothing(t *testing.T) {
 	o, card, stored := populateOnFlakyDevice(t)
-	o.JournalBytes = 8 << 20 // nobody else reads
+	o.JournalBytes = 8 << 20 // prevent flushes, which also read
 	o.hooks.readTimeout = time.Hour
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a")
@@ -58,7 +61,7 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
 	} {
 		for after := int64(0); ; after++ {
-			must(t, s.table.Files.Get(1).Close()) // a volume is opened by reads, too
+			must(t, s.table.Files.Get(1).Close()) // also cover the reads that open a volume
 			card.set(after, 1+after%2*forever)
 			err := read()
 			if card.after.Load() >= 0 && after > 10 {
@@ -66,7 +69,7 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 				break
 			}
 			if !errors.Is(err, vfs.ErrTransientRead) {
-				t.Fatalf("%s, failing after %d: %v", name, after, err)
+				t.Fatalf("%s with an error after %d reads: got %v, want ErrTransientRead", name, after, err)
 			}
 		}
 	}
@@ -76,18 +79,18 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 
 func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 	o, card, stored := populateOnFlakyDevice(t)
-	o.hooks.readTimeout = time.Nanosecond // time alone proves nothing
+	o.hooks.readTimeout = time.Nanosecond // the timeout alone must not make an error permanent
 	s, err := prepare(o)
 	must(t, err)
 	a := s.table.Topics[topicName("a")]
 	card.set(0, forever)
 	for range 2 * vfs.MinReadFailures {
 		if err := s.checkpointer.flushLedger(a); !errors.Is(err, vfs.ErrTransientRead) {
-			t.Errorf("out of the journal: %v", err)
+			t.Errorf("flushLedger() = %v, want ErrTransientRead", err)
 		}
 		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, target: s.main.Number, live: gcplan.NewLiveSet(nil)}
 		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, vfs.ErrTransientRead) {
-			t.Errorf("out of a volume: %v", err)
+			t.Errorf("relocateBlocks() = %v, want ErrTransientRead", err)
 		}
 	}
 	card.set(0, 0)
@@ -95,7 +98,8 @@ func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored)
 }
 
-// A page that the system cannot bring into the map is a signal, as is one behind the end of the file.
+// An I/O error on a mapped page raises SIGBUS. The test provokes the same signal by truncating the
+// file.
 func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -106,7 +110,7 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 	a, whole := s.table.Topics[topicName("a")], readDirFiles(t, o.Path)[format.FileName(1)]
 	must(t, os.Truncate(s.main.Path, 2*boltfile.PageSize))
 	if err := s.table.ViewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, vfs.ErrTransientRead) {
-		t.Errorf("reading: %v", err)
+		t.Errorf("ViewLedger() = %v, want ErrTransientRead", err)
 	}
 	change := func(g *commitBatch, at **index.Topic) (err error) {
 		if a.QuarantineErr == nil {
@@ -116,14 +120,15 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 		return err
 	}
 	if err := s.committer.updateSkippingCorrupt(change); !errors.Is(err, vfs.ErrTransientRead) || a.QuarantineErr != nil {
-		t.Errorf("changing: %v; the topic: %v", err, a.QuarantineErr)
+		t.Errorf("update returned %v with quarantine error %v, want ErrTransientRead and no quarantine", err, a.QuarantineErr)
 	}
 	must(t, os.WriteFile(s.main.Path, whole, 0o600))
 	must(t, s.committer.updateSkippingCorrupt(change))
 	must(t, s.closeFiles())
 }
 
-// A start waits for a card that is back soon, and else fails without a change.
+// Open retries through a short device outage. In a longer one, it fails without modifying the
+// store.
 func TestOpenWithDeviceOffline(t *testing.T) {
 	o, card, stored := populateOnFlakyDevice(t)
 	o.hooks.readTimeout = time.Millisecond
@@ -135,7 +140,7 @@ func TestOpenWithDeviceOffline(t *testing.T) {
 			return
 		}
 		if !errors.Is(err, vfs.ErrTransientRead) {
-			t.Fatalf("away after %d reads: %v", after, err)
+			t.Fatalf("device offline after %d reads: got %v, want ErrTransientRead", after, err)
 		}
 		card.set(after, 5)
 		s, err = prepare(o)
@@ -145,15 +150,16 @@ func TestOpenWithDeviceOffline(t *testing.T) {
 		wantEntries(t, mustOpenLog(t, s, "a"), stored)
 		must(t, s.Close())
 		if len(s.recoveryNotes) > 0 || after > 1000 {
-			t.Fatalf("after %d reads: %q", after, s.recoveryNotes)
+			t.Fatalf("outage after %d reads: got recovery notes %q, want none", after, s.recoveryNotes)
 		}
 	}
 }
 
-// What stays unreadable on a card that works costs its entries, which are named, and no others.
+// A permanently unreadable sector on a working device loses only its own entries, which are
+// reported.
 func TestBadSectorIsEventuallySkipped(t *testing.T) {
 	o, card, stored := populateOnFlakyDevice(t)
-	o.JournalBytes = 8 << 20 // nobody else reads
+	o.JournalBytes = 8 << 20 // prevent flushes, which also read
 	bad := int64(strings.Index(string(readDirFiles(t, o.Path)[format.FileName(1)]), string(stored[20].Data))) + 5000
 	o.hooks.readTimeout = time.Nanosecond
 	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
@@ -170,17 +176,17 @@ func TestBadSectorIsEventuallySkipped(t *testing.T) {
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
 	for range vfs.MinReadFailures - 1 {
 		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, vfs.ErrTransientRead) {
-			t.Fatalf("at first: %v", err)
+			t.Fatalf("Read() = %v, want ErrTransientRead at first", err)
 		}
 	}
-	card.set(30, 1) // another place in the same file, but once
+	card.set(30, 1) // a single error elsewhere in the same file
 	b, err := l.Read(all, 1000, 8<<20)
 	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
-		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
+		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(b.Entries), len(stored), b.Lost, err)
 	}
 }
 
-// Neither the start nor the journal waits for ever for files of which nothing can be read any more.
+// Neither Open nor a flush retries forever on a file that is entirely unreadable.
 func TestUnreadableFilesDoNotBlockTheStore(t *testing.T) {
 	o, _, _ := populateOnFlakyDevice(t)
 	bad := ".ids"
@@ -200,13 +206,14 @@ func TestUnreadableFilesDoNotBlockTheStore(t *testing.T) {
 	must(t, errors.Join(err, s.closeFiles()))
 }
 
-// In the main file too: its map is not used for entries any more once a page of it has failed.
+// After a mapped page of the main file has faulted, entries are read without the memory map.
 func TestBadSectorInMainFileLosesOnlyItsEntries(t *testing.T) {
-	t.Run("a reader meets it first", func(t *testing.T) { badSectorInTheMainFile(t, 0) })
-	t.Run("commits have proven it before", func(t *testing.T) { badSectorInTheMainFile(t, vfs.MinReadFailures) })
+	t.Run("first seen by a reader", func(t *testing.T) { badSectorInTheMainFile(t, 0) })
+	t.Run("already seen by commits", func(t *testing.T) { badSectorInTheMainFile(t, vfs.MinReadFailures) })
 }
 
-// badSectorInTheMainFile reads over a page that has failed so often already.
+// testBadSectorInMainFile reads across a bad page that has already failed the given number of
+// times.
 func badSectorInTheMainFile(t *testing.T, failures int) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
@@ -226,7 +233,7 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 	l := mustOpenLog(t, s, "a")
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
 	page := s.main.DB.Info().Data + uintptr(bad&^int64(os.Getpagesize()-1))
-	if _, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE); errno != 0 { // it is a signal now
+	if _, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE); errno != 0 { // accessing the page now faults
 		t.Fatal(errno)
 	}
 	for range failures {
@@ -237,19 +244,20 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 		b, err = l.Read(all, 1000, 8<<20)
 	}
 	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
-		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
+		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(b.Entries), len(stored), b.Lost, err)
 	}
 }
 
-// Memory that is short does not take them: the card need not give them again.
+// The meta pages are locked in memory, so that memory pressure cannot force a reread from a failing
+// device.
 func TestMetaPagesStayInMemory(t *testing.T) {
 	probe := make([]byte, boltfile.PageSize)
 	if err := errors.Join(syscall.Mlock(probe), syscall.Munlock(probe)); err != nil {
-		t.Skip("this process may keep nothing in memory: ", err)
+		t.Skip("mlock is not permitted: ", err)
 	}
 	s := mustOpen(t, testOptions(t))
 	mustAppend(t, mustOpenLog(t, s, "a"), "reading")
 	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize, syscall.MADV_DONTNEED); errno != syscall.EINVAL {
-		t.Errorf("letting them go: %v", errno)
+		t.Errorf("madvise(MADV_DONTNEED) = %v, want EINVAL for locked pages", errno)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"wayside/edge"
 )
 
-// TestLostMainFile loses the main file of a store whose data lies in the journal, as it is
-// at a clean stop and as a kill leaves it: topics, entries and cursors come back.
+// TestRebuildAfterMainFileLoss destroys the main file of a store whose data is all in the journal,
+// after a clean stop and after a kill. Topics, entries and cursors must be rebuilt.
 func TestLostMainFile(t *testing.T) {
 	for _, damage := range []string{"zeros", "missing", "cut"} {
 		t.Run(damage, func(t *testing.T) {
@@ -36,7 +36,7 @@ func TestLostMainFile(t *testing.T) {
 				}
 				births[name] = l.IncarnationID()
 			}
-			mustOpenLog(t, s, "empty") // nothing was ever told of it
+			mustOpenLog(t, s, "empty") // never appears in the journal
 			left := copyDir(t, o.Path)
 			must(t, s.Close())
 			for name, dir := range map[string]string{"stopped": o.Path, "killed": left} {
@@ -51,11 +51,11 @@ func TestLostMainFile(t *testing.T) {
 				}
 				again := o
 				again.Path = dir
-				for range 2 { // at the second start all is as it was left
+				for range 2 { // the second start must find the same state
 					s := mustOpen(t, again)
 					verifyRebuilt(t, s, name, stored, births)
 					if _, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "a"}, nil); err == nil {
-						t.Fatal("opened twice")
+						t.Fatal("OpenLog succeeded for a topic that is already open")
 					}
 					must(t, s.Close())
 				}
@@ -67,35 +67,35 @@ func TestLostMainFile(t *testing.T) {
 func verifyRebuilt(t *testing.T, s *Store, what string, stored map[string][]string, births map[string]string) {
 	t.Helper()
 	if n := len(s.Summaries()); n != len(stored) {
-		t.Fatalf("%s: %d topics, remarks %q", what, n, s.Stats().RecoveryNotes)
+		t.Fatalf("%s: unexpected topic count %d; recovery notes %q", what, n, s.Stats().RecoveryNotes)
 	}
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
 		l := mustOpenLog(t, s, name)
 		wantTexts(t, l, stored[name]...)
 		if l.IncarnationID() == births[name] {
-			t.Errorf("%s: %s has the birth id of old", what, name)
+			t.Errorf("%s: topic %s kept its incarnation ID", what, name)
 		}
 		states, err := l.Cursors()
 		must(t, err)
 		if got := slices.Sorted(maps.Keys(states)); !slices.Equal(got, []string{"c", "idle"}) {
-			t.Errorf("%s: %s has cursors %v", what, name, got)
+			t.Errorf("%s: topic %s has cursors %v, want c and idle", what, name, got)
 		}
 		rest, err := l.Read([]edge.Range{{First: states["c"].MarkDelete.Next(), Last: edge.Latest}}, 100, 1<<20)
 		must(t, err)
 		if len(rest.Entries) != 7 {
-			t.Errorf("%s: %s: %d entries behind the cursor, want 7", what, name, len(rest.Entries))
+			t.Errorf("%s: %s: got %d entries after the cursor, want 7", what, name, len(rest.Entries))
 		}
 	}
 }
 
-// TestRebuildFromPartialJournal loses the main file when it has had a part of a topic:
-// what the journal still has comes back, and the rest is told to be lost.
+// TestRebuildFromPartialJournal destroys the main file after part of a topic was flushed to it. The
+// entries still in the journal must be recovered.
 func TestRebuildFromPartialJournal(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	big := strings.Repeat("x", 4000)
-	const n = 300 // entries: several times the journal
+	const n = 300 // several times the journal's capacity
 	for i := range n {
 		mustAppend(t, l, fmt.Sprint(i, " ", big))
 	}
@@ -105,13 +105,13 @@ func TestRebuildFromPartialJournal(t *testing.T) {
 	o.Path = left
 	s = mustOpen(t, o)
 	if remarks := fmt.Sprint(s.Stats().RecoveryNotes); !strings.Contains(remarks, "1 topics were rebuilt") {
-		t.Errorf("remarks are %s", remarks)
+		t.Errorf("got recovery notes %s, want one about the rebuilt topic", remarks)
 	}
 	l = mustOpenLog(t, s, "a")
 	all, _, err := collectServed(l)
 	must(t, err)
 	if len(all) < 20 || len(all) == n {
-		t.Fatalf("%d entries of %d", len(all), n)
+		t.Fatalf("got %d of %d entries, want at least 20 but not all", len(all), n)
 	}
 	for i, e := range all {
 		if want := fmt.Sprint(n-len(all)+i, " "); !strings.HasPrefix(string(e.Data), want) {
@@ -121,16 +121,17 @@ func TestRebuildFromPartialJournal(t *testing.T) {
 	states, err := l.Cursors()
 	must(t, err)
 	if at := states["c"].MarkDelete; all[0].Position.Less(at) {
-		t.Errorf("the cursor stands at %v, the first entry is %v", at, all[0].Position)
+		t.Errorf("cursor at %v is ahead of the first entry %v", at, all[0].Position)
 	}
 	next := mustAppend(t, l, "next")
 	if !all[len(all)-1].Position.Less(next[0].Position) {
-		t.Errorf("next is %v", next[0].Position)
+		t.Errorf("appended at %v, want a position after the last entry", next[0].Position)
 	}
 }
 
-// TestRebuildKeepsTopicsDeleted loses the main file when topics have been deleted, one of them
-// made anew: the journal knows that, also where an older file that has them takes its place.
+// TestRebuildKeepsTopicsDeleted destroys the main file after two topics were deleted and one of
+// them recreated. The deletions in the journal must apply, even if an older file that has the
+// topics becomes the main file.
 func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 	for what, older := range map[string]bool{"no file": false, "an older file": true} {
 		o := testOptions(t)
@@ -142,13 +143,13 @@ func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 		if older {
 			fillBytes(t, mustOpenLog(t, s, "filler", "c"), 8<<20)
 			if s.Stats(); len(dataFiles(t, o.Path)) < 2 {
-				t.Fatal("the main file has not turned over")
+				t.Fatal("the main file was not rotated")
 			}
 		}
 		for _, name := range []string{"gone", "again"} {
 			must(t, await(func(done func(error)) { s.DeleteLog(topicName(name), done) }))
 		}
-		left := copyDir(t, o.Path) // as a kill leaves it, at once
+		left := copyDir(t, o.Path) // as after a kill right after the deletions
 		mustAppend(t, mustOpenLog(t, s, "again", "c"), "new")
 		must(t, s.Close())
 		for _, dir := range []string{left, o.Path} {
@@ -161,7 +162,7 @@ func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 				names[r.Name.Local] = true
 			}
 			if names["gone"] || !names["stays"] || names["again"] != (dir == o.Path) {
-				t.Errorf("%s: there are %v", what, names)
+				t.Errorf("%s: unexpected set of topics %v", what, names)
 			}
 			if names["again"] {
 				wantTexts(t, mustOpenLog(t, s, "again"), "new")

@@ -193,7 +193,7 @@ func injectFault(r *rand.Rand, files map[string][]byte) string {
 		}
 		what = fmt.Sprint(len(pages), " random bytes")
 	default:
-		at += r.IntN([]int{64, 512, boltfile.PageSize}[r.IntN(3)]) // headers and keys lie at the start of a page
+		at += r.IntN([]int{64, 512, boltfile.PageSize}[r.IntN(3)]) // headers and keys are at the start of a page
 		b[at] ^= 1 << r.IntN(8)
 		what = "bit flipped"
 	}
@@ -208,7 +208,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	}
 	readable := checkedPositions(t, o.Path)
 	s := mustOpen(t, o)
-	t.Logf("remarks: %q", s.Stats().RecoveryNotes)
+	t.Logf("recovery notes: %q", s.Stats().RecoveryNotes)
 	served := image.served(t, s)
 	for _, p := range readable {
 		if !served[p] {
@@ -265,7 +265,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	for _, record := range s.Summaries() {
 		l := mustOpenLog(t, s, record.Name.Local)
 		if e := mustAppend(t, l, "new")[0]; served[e.Position] {
-			t.Errorf("position %v is used twice", e.Position)
+			t.Errorf("position %v was reused", e.Position)
 		}
 	}
 	must(t, s.Close())
@@ -302,7 +302,7 @@ func (image *storeImage) journalOverwritten(files map[string][]byte) bool {
 	return false
 }
 
-// lostBookkeeping reports whether the damage may have destroyed what is needed to count a
+// lostBookkeeping reports whether the damage may have destroyed the metadata needed to count a
 // loss. Damage to volumes never does.
 func (image *storeImage) lostBookkeeping(files map[string][]byte) bool {
 	names := slices.Sorted(maps.Keys(image.files))
@@ -328,7 +328,8 @@ func checkedPositions(t *testing.T, dir string) (readable []edge.Position) {
 	return readable
 }
 
-// served reads all topics in small batches, as consumers do, and verifies what it gets.
+// served reads all topics in small batches, as consumers do, verifies the entries, and returns
+// their positions.
 func (image *storeImage) served(t *testing.T, s *Store) map[edge.Position]bool {
 	served := map[edge.Position]bool{}
 	for _, record := range s.Summaries() {
@@ -346,10 +347,11 @@ func (image *storeImage) served(t *testing.T, s *Store) map[edge.Position]bool {
 				if next = e.Position.Next(); string(e.Data) == "new" {
 					continue // appended after the recovery
 				}
-				// An entry that is not in the image was trimmed, and came back with an older file.
+				// An entry that is not in the image was trimmed, and was restored with an older
+				// file.
 				want, ok := image.entries[e.Position]
 				if ok && (want.topic != record.Name.Local || want.Index != e.Index || !bytes.Equal(want.Data, e.Data)) {
-					t.Fatalf("entry %v of %s is not what was stored", e.Position, record.Name.Local)
+					t.Fatalf("entry %v of %s differs from the stored entry", e.Position, record.Name.Local)
 				}
 				served[e.Position] = true
 			}

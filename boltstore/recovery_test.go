@@ -21,8 +21,8 @@ import (
 	"wayside/edge"
 )
 
-// spreadStore creates a stopped store with topics a, b and c. Each has 120 entries: closed
-// ledgers in the main file, and a last ledger that lies partly there and partly in the journal.
+// spreadStore creates a stopped store with topics a, b and c. Each has 120 entries: closed ledgers
+// in the main file, and a last ledger that is partly flushed.
 func spreadStore(t *testing.T) Options {
 	o := testOptions(t)
 	o.JournalBytes, o.JournalSegment, o.LedgerEntries = 64<<10, 32<<10, 40
@@ -41,7 +41,7 @@ func spreadStore(t *testing.T) Options {
 			did, err = s.checkpointer.flushStep()
 		}
 		if s.table.PartlyFlushed() == nil {
-			return errors.New("no ledger lies in both the main file and the journal")
+			return errors.New("no ledger is partly flushed")
 		}
 		return err
 	}))
@@ -59,7 +59,7 @@ func fillPage(t *testing.T, o Options, bucket func(tx *bbolt.Tx) *bbolt.Bucket) 
 		return nil
 	})
 	if page == 0 {
-		t.Fatal("the bucket has no page of its own")
+		t.Fatal("the bucket is inline and has no root page")
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
 		copy(b[page*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
@@ -97,7 +97,7 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 		}, 0, 0},
 		"page of a topic's blocks": {func(t *testing.T, o Options) { fillPage(t, o, blocksOfA) }, 0, 0},
 		"page of a topic":          {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 80, 80},
-		"topic record":             {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1)) })},
+		"topic metadata":           {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1)) })},
 		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error {
 			ledgers := topicA(tx).Bucket(format.BucketLedgers)
 			return corruptValue(ledgers, firstKey(ledgers))
@@ -140,7 +140,7 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 			var value string
 			must(t, s.ScanValues("key", func(_ string, v []byte) bool { value = string(v); return true }))
 			if value != "value" {
-				t.Errorf("the catalog value is %q", value)
+				t.Errorf("got catalog value %q, want \"value\"", value)
 			}
 		})
 	}
@@ -162,7 +162,7 @@ func TestCorruptEntryIsCountedOnce(t *testing.T) {
 		}
 	}
 	if d := s.Stats().Damage; d.Entries != 1 || d.Messages != 2 || d.Uncounted || len(d.Topics) != 1 {
-		t.Errorf("damage is %+v, want one entry with two messages", d)
+		t.Errorf("got damage %+v, want one entry with two messages", d)
 	}
 }
 
@@ -180,7 +180,8 @@ func TestTruncatedVolumeIsSkipped(t *testing.T) {
 	}
 }
 
-// TestReclaimedEntriesAreNoDamage reads a ledger whose acknowledged entries were deleted to free space.
+// TestReclaimedEntriesAreNotCountedAsLost reads a ledger whose acknowledged entries were deleted to
+// free space.
 func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 	o := spreadStore(t)
 	s := mustOpen(t, o)
@@ -191,7 +192,7 @@ func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 	must(t, onCommitter(s, func() error { _, err := s.reclaimer.deleteDeadBlocks(l.(*topicLog).Topic); return err }))
 	_, lost, err := collectServed(l)
 	if d := s.Stats().Damage; err != nil || len(lost) == 0 || d.Messages != 0 {
-		t.Errorf("missing ranges %v, damage %+v: %v", lost, d, err)
+		t.Errorf("got lost ranges %v, damage %+v, %v; want a range but no lost messages", lost, d, err)
 	}
 }
 
@@ -208,7 +209,7 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 		dir := copyDir(t, o.Path)
 		must(t, damage(filepath.Join(dir, "journal-000001.seg")))
 		if d := mustOpen(t, withPath(o, dir)).Stats().Damage; !d.Uncounted {
-			t.Errorf("%s: damage is %+v", name, d)
+			t.Errorf("%s: got damage %+v, want Uncounted", name, d)
 		}
 	}
 }
@@ -236,7 +237,7 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	}
 	wantTexts(t, bad, "one", "two")
 	if st := s.Stats(); st.Damage.Quarantined != 1 || st.Failed == nil || await(s.Pulse) == nil {
-		t.Errorf("the store does not ask for a restart: %+v", st)
+		t.Errorf("Stats() = %+v, want one quarantined topic and a failure that requires a restart", st)
 	}
 	must(t, s.Close())
 	s = mustOpen(t, o)
@@ -276,13 +277,13 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 	a = mustOpenLog(t, s, "a")
 	wantTexts(t, a, "one", "two")
 	if cursors, err := a.Cursors(); err != nil || len(cursors) != 1 {
-		t.Errorf("cursors are %v: %v", cursors, err)
+		t.Errorf("Cursors() = %v, %v; want one cursor", cursors, err)
 	}
 	if _, err := s.OpenLog(topicName("new"), nil); !errors.Is(err, edge.ErrStorage) {
-		t.Errorf("creating a topic: %v", err)
+		t.Errorf("creating a topic: got %v, want ErrStorage", err)
 	}
 	if slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == "new" }) {
-		t.Error("the refused topic exists")
+		t.Error("the rejected topic exists")
 	}
 }
 
@@ -322,8 +323,8 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 	}
 }
 
-// TestDamagedIndexPageLosesNoEntries overwrites each page between the root of a file and the
-// chunks of a ledger. Two topics have chunks of the same sizes and message indexes.
+// TestDamagedIndexPageLosesNoEntries overwrites each page between the root of a file and the blocks
+// of a ledger. Two topics have blocks of the same sizes and message indexes.
 func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	o := testOptions(t)
 	o.hooks.sync = func(*os.File) error { return nil }
@@ -333,7 +334,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		l := mustOpenLog(t, s, topic, "sub")
 		for i := range 120 { // two leaves below a branch page
 			stored[topic] = append(stored[topic], mustAppend(t, l, fmt.Sprintf("%s%1200d", topic, i))...)
-			must(t, onCommitter(s, s.checkpointer.flushAll)) // one chunk for each append
+			must(t, onCommitter(s, s.checkpointer.flushAll)) // one block for each append
 		}
 	}
 	must(t, s.Close())

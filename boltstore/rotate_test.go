@@ -13,7 +13,7 @@ import (
 	"wayside/edge"
 )
 
-// volumeOptions turn files over at 1 MiB.
+// volumeOptions returns options that rotate the main file at 1 MiB.
 func volumeOptions(t testing.TB) Options {
 	o := testOptions(t)
 	o.VolumeBytes = 1 << 20
@@ -22,8 +22,8 @@ func volumeOptions(t testing.TB) Options {
 	return o
 }
 
-// TestRotation fills several main files, reads over all of them, also after a
-// restart, and sees them go with their last ledger.
+// TestRotation fills several main files and reads across them, before and after a restart. Each
+// volume must be deleted with its last ledger.
 func TestRotation(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
@@ -34,13 +34,13 @@ func TestRotation(t *testing.T) {
 	}
 	entries := fillBytes(t, l, 6<<20)
 	if n := len(dataFiles(t, o.Path)); n < 4 {
-		t.Fatalf("6 MiB lie in %d files", n)
+		t.Fatalf("got %d data files for 6 MiB, want at least 4", n)
 	}
 	for round := range 3 {
 		wantEntries(t, l, entries)
 		wantEntries(t, idle, kept)
 		if st := s.Stats(); st.FileBytes > st.FileLimit || len(st.RecoveryNotes) > 0 {
-			t.Fatalf("stats %+v", st)
+			t.Fatalf("Stats() = %+v, want files within the limit and no recovery notes", st)
 		}
 		if round == 2 {
 			break
@@ -60,21 +60,21 @@ func TestRotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := dataFiles(t, o.Path); len(n) != 1 {
-		t.Fatalf("%v are left when nothing is stored", n)
+		t.Fatalf("got data files %v for an empty store, want only the main file", n)
 	}
 	must(t, onCommitter(s, func() error {
 		if err := s.table.Journal.Prepare(); err != nil { // so that the journal's size is stable
 			return err
 		}
 		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.table.Journal.DiskBytes(); got != want {
-			return fmt.Errorf("files take %d bytes, the stats say %d", want, got)
+			return fmt.Errorf("the files take %d bytes, but FileBytes = %d", want, got)
 		}
 		return nil
 	}))
 }
 
-// TestFileLimit publishes beyond the file limit: it is refused in time, the files
-// stay within it, all else works, and acknowledging makes room again.
+// TestFileLimit publishes until appends are rejected. The files must stay within the limit, other
+// operations must succeed, and acknowledging must free space.
 func TestFileLimit(t *testing.T) {
 	for _, volume := range []int64{1 << 20, 64 << 20} {
 		t.Run(fmt.Sprint("volume=", volume), func(t *testing.T) {
@@ -87,7 +87,7 @@ func TestFileLimit(t *testing.T) {
 			for round := range 4 {
 				stored = append(stored, fillUp(t, s, l)...)
 				if int64(len(stored)*fullEntry) < o.FileLimit/2 {
-					t.Fatalf("round %d: full with %d entries", round, len(stored))
+					t.Fatalf("round %d: the store is full after only %d entries", round, len(stored))
 				}
 				wantEntries(t, l, stored)
 				keep := stored[len(stored)*3/4]
@@ -98,17 +98,17 @@ func TestFileLimit(t *testing.T) {
 					t.Fatalf("round %d: in a full store: %v", round, err)
 				}
 				must(t, onCommitter(s, func() error {
-					s.checkpointer.retryAt = time.Time{} // skip the backoff of the journal's transfer to the main file
+					s.checkpointer.retryAt = time.Time{} // skip the flush backoff
 					return s.reclaimer.purgeAll(t.Context())
 				}))
-				// What is acknowledged may go before its ledger does, when space is short.
+				// When space is short, acknowledged entries may be deleted before their ledger.
 				stored = slices.DeleteFunc(stored, func(e edge.Entry) bool { return !keep.Position.Less(e.Position) })
 			}
 		})
 	}
 }
 
-// fullEntry is the size of the entries that fill a store up.
+// fullEntry is the size in bytes of the entries that fillUp appends.
 const fullEntry = 40 << 10
 
 // fillUp appends until the store is full.
@@ -124,13 +124,13 @@ func fillUp(t *testing.T, s *Store, l edge.Log) (stored []edge.Entry) {
 		}
 		stored = append(stored, e)
 		if st := s.Stats(); st.FileBytes > st.FileLimit {
-			t.Fatalf("%d of %d bytes are taken", st.FileBytes, st.FileLimit)
+			t.Fatalf("FileBytes = %d, want at most %d", st.FileBytes, st.FileLimit)
 		}
 	}
 }
 
-// TestSparseVolumesAreReclaimed keeps one entry per ledger unacknowledged in many files. The rest of
-// their space has to come back.
+// TestSparseVolumesAreReclaimed leaves one entry per ledger unacknowledged in many volumes. The
+// remaining space must be reclaimed.
 func TestSparseVolumesAreReclaimed(t *testing.T) {
 	o := volumeOptions(t)
 	o.FileLimit = 8 << 20
@@ -162,17 +162,17 @@ func TestSparseVolumesAreReclaimed(t *testing.T) {
 		}
 	}
 	if st := s.Stats(); st.FileBytes > st.FileLimit {
-		t.Fatalf("%d of %d bytes are taken", st.FileBytes, st.FileLimit)
+		t.Fatalf("FileBytes = %d, want at most %d", st.FileBytes, st.FileLimit)
 	}
 	for _, e := range pinned {
 		b, err := l.Read([]edge.Range{{First: e.Position, Last: e.Position}}, 1, 1)
 		if err != nil || len(b.Entries) != 1 || string(b.Entries[0].Data) != string(e.Data) {
-			t.Fatalf("entry %v: %d entries, lost %v, %v", e.Position, len(b.Entries), b.Lost, err)
+			t.Fatalf("reading entry %v: got %d entries, lost ranges %v, %v; want the stored entry", e.Position, len(b.Entries), b.Lost, err)
 		}
 	}
 }
 
-// fillOrWait appends 20 entries one by one, each again until there is space.
+// appendWithRetry appends 20 entries, retrying each while the store is full.
 func fillOrWait(t *testing.T, l edge.Log) (entries []edge.Entry) {
 	t.Helper()
 	retry := time.NewTicker(5 * time.Millisecond)
@@ -184,7 +184,7 @@ func fillOrWait(t *testing.T, l edge.Log) (entries []edge.Entry) {
 			continue
 		}
 		if try++; !errors.Is(err, edge.ErrStoreFull) || try > 2000 {
-			t.Fatalf("try %d: %v", try, err)
+			t.Fatalf("attempt %d: %v", try, err)
 		}
 		<-retry.C
 		if err := await(l.Recover); err != nil {
@@ -194,8 +194,6 @@ func fillOrWait(t *testing.T, l edge.Log) (entries []edge.Entry) {
 	return entries
 }
 
-// TestLostVolume starts without one of its volumes: what lay in it is lost, the rest
-// is served.
 func TestLostVolume(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
@@ -209,16 +207,16 @@ func TestLostVolume(t *testing.T) {
 	}
 	s = mustOpen(t, o)
 	if len(s.Stats().RecoveryNotes) != 1 {
-		t.Errorf("remarks %v", s.Stats().RecoveryNotes)
+		t.Errorf("got recovery notes %v, want one", s.Stats().RecoveryNotes)
 	}
 	stored := map[string][]edge.Entry{"a": entries}
 	if found := verifyAndAppend(t, s, stored); found == len(entries) || found < len(entries)/2 {
-		t.Errorf("%d entries of %d are left", found, len(entries))
+		t.Errorf("got %d of %d entries, want at least half but not all", found, len(entries))
 	}
 }
 
-// TestStaleMain loses the newest file: the one before it, a volume, serves again, and
-// nothing that was used since is used again.
+// If the main file is lost, the newest volume becomes the main file. No position or incarnation ID
+// is reused.
 func TestStaleMain(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
@@ -232,20 +230,21 @@ func TestStaleMain(t *testing.T) {
 	}
 	s = mustOpen(t, o)
 	if len(s.Stats().RecoveryNotes) == 0 || s.Summaries()[0].IncarnationID == incarnation {
-		t.Errorf("remarks %v", s.Stats().RecoveryNotes)
+		t.Errorf("got recovery notes %v, want at least one and a new incarnation ID", s.Stats().RecoveryNotes)
 	}
 	if found := verifyAndAppend(t, s, map[string][]edge.Entry{"a": entries}); found < len(entries)/2 {
-		t.Errorf("%d entries of %d are left", found, len(entries))
+		t.Errorf("got %d of %d entries, want at least half", found, len(entries))
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if s = mustOpen(t, o); len(s.Stats().RecoveryNotes) > 0 {
-		t.Errorf("remarks again: %v", s.Stats().RecoveryNotes)
+		t.Errorf("second start: got recovery notes %v, want none", s.Stats().RecoveryNotes)
 	}
 }
 
-// The same where the newest file is of no use, and the id file had not been told of it.
+// The previous file is also treated as stale if a newer file is unusable and not yet recorded in
+// the ID file.
 func TestStaleMainAfterUnusableNewerFile(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
@@ -257,6 +256,6 @@ func TestStaleMainAfterUnusableNewerFile(t *testing.T) {
 	l := mustOpenLog(t, s, "a")
 	wantEntries(t, l, entries)
 	if e := fillBytes(t, l, 1)[0]; s.Summaries()[0].IncarnationID == incarnation || e.Position.Ledger == entries[0].Position.Ledger {
-		t.Errorf("goes on at %v, as if nothing could be missing", e.Position)
+		t.Errorf("appended at %v, want a new ledger and a new incarnation ID", e.Position)
 	}
 }

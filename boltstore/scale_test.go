@@ -15,7 +15,7 @@ import (
 	"wayside/edge"
 )
 
-// heap is what is reachable, bytes.
+// liveHeap returns the size of the reachable heap in bytes.
 func heap() int64 {
 	runtime.GC()
 	runtime.GC()
@@ -24,7 +24,7 @@ func heap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// openMany opens or creates topics, many at a time.
+// openMany opens or creates n topics concurrently.
 func openMany(t testing.TB, s *Store, n int) []edge.Log {
 	t.Helper()
 	leds := make([]edge.Log, n)
@@ -47,8 +47,8 @@ func openMany(t testing.TB, s *Store, n int) []edge.Log {
 	return leds
 }
 
-// TestManyTopics holds what ten thousand topics cost: little memory when they are only
-// known, about a kilobyte each when they are open, and a start that reads one bucket.
+// TestManyTopics bounds the cost of 10,000 topics: the memory per closed topic, the memory per open
+// topic, and the time to open the store.
 func TestManyTopics(t *testing.T) {
 	n := int64(10_000)
 	if raceEnabled {
@@ -76,26 +76,26 @@ func TestManyTopics(t *testing.T) {
 	known := (heap() - before) / n
 	leds = openMany(t, s, int(n))
 	open := (heap() - before) / n
-	t.Logf("%d topics: open in %v; %d bytes each known, %d open", n, took, known, open)
+	t.Logf("%d topics: Open took %v; %d bytes per closed topic, %d per open topic", n, took, known, open)
 	records := s.Summaries()
 	for _, r := range records {
 		if r.Entries != 1 {
-			t.Fatalf("record %+v", r)
+			t.Fatalf("got summary %+v, want one entry", r)
 		}
 	}
 	if len(records) != int(n) {
-		t.Fatalf("%d records", len(records))
+		t.Fatalf("got %d summaries, want one per topic", len(records))
 	}
 	if !raceEnabled && (known > 700 || open-known > 1100) {
-		t.Errorf("%d bytes per topic, %d more when it is open", known, open-known)
+		t.Errorf("got %d bytes per closed topic and %d more per open topic, want at most 700 and 1100", known, open-known)
 	}
 	if took > 5*time.Second {
-		t.Errorf("the store takes %v to open", took)
+		t.Errorf("Open took %v, want at most 5s", took)
 	}
 	runtime.KeepAlive(leds)
 }
 
-// appendMany appends n entries of 128 bytes, some thousand at a time.
+// appendMany appends n entries of 128 bytes, with up to 4,000 in flight.
 func appendMany(t testing.TB, l edge.Log, n int) {
 	t.Helper()
 	data := make([]byte, 128)
@@ -116,14 +116,14 @@ func appendMany(t testing.TB, l edge.Log, n int) {
 	all.Wait()
 }
 
-// countEntries reads all without keeping them.
+// countEntries reads all entries and returns their number.
 func countEntries(t testing.TB, l edge.Log) (n int) {
 	t.Helper()
 	next := l.Ledgers().Start()
 	for {
 		b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
 		if err != nil || len(b.Lost) > 0 {
-			t.Fatalf("lost %v, %v", b.Lost, err)
+			t.Fatalf("Read() returned lost ranges %v, %v; want neither", b.Lost, err)
 		}
 		if len(b.Entries) == 0 {
 			return n
@@ -133,7 +133,7 @@ func countEntries(t testing.TB, l edge.Log) (n int) {
 	}
 }
 
-// TestMillionEntries opens a store of a million entries: nothing is kept per entry.
+// TestMillionEntries verifies that an open store uses no memory per entry.
 func TestMillionEntries(t *testing.T) {
 	n := int64(1_000_000)
 	if raceEnabled {
@@ -156,33 +156,30 @@ func TestMillionEntries(t *testing.T) {
 	s = mustOpen(t, o)
 	l := mustOpenLog(t, s, "a")
 	if e := mustAppend(t, l, "one more")[0]; e.Index != uint64(n) {
-		t.Fatalf("index %d", e.Index)
+		t.Fatalf("got index %d, want the number of earlier entries", e.Index)
 	}
 	opened := lap()
 	kept := heap() - before
 	lap()
 	at, ok, err := l.Find(edge.Earliest, n/2)
 	if err != nil || !ok || l.Ledgers().EntriesUpTo(at) != n/2+1 {
-		t.Fatalf("found %v %v %v", at, ok, err)
+		t.Fatalf("Find() = %v, %v, %v; want the middle entry", at, ok, err)
 	}
 	found := lap()
 	if got := countEntries(t, l); got != int(n)+1 {
-		t.Fatalf("%d entries", got)
+		t.Fatalf("got %d entries, want all that were appended", got)
 	}
 	read := lap()
 	if err := errors.Join(await(l.Roll), await(func(done func(error)) { l.Trim(edge.Latest, done) })); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("open and append %v, %d bytes kept; find in the middle %v; read all %v; trim %v", opened, kept, found, read, lap())
+	t.Logf("open and append %v, heap %d bytes; find in the middle %v; read all %v; trim %v", opened, kept, found, read, lap())
 	if kept > 8<<20 {
-		t.Errorf("%d bytes are kept in memory", kept)
+		t.Errorf("the store uses %d bytes of heap, want at most 8 MiB", kept)
 	}
 }
 
-// Cases that people met with other brokers, by the numbers that they have among ours: the
-// files and their limits.
-
-// scaledOptions are a broker's, small.
+// scaledOptions returns a scaled-down production configuration.
 func scaledOptions(t *testing.T) Options {
 	o := testOptions(t)
 	o.Quota, o.VolumeBytes, o.LedgerBytes = 64<<20, 8<<20, 4<<20
@@ -190,7 +187,7 @@ func scaledOptions(t *testing.T) Options {
 	return o
 }
 
-// appendAll appends so many messages at once and waits for them.
+// appendAll appends n messages of the given size and waits for all of them.
 func appendAll(t *testing.T, l edge.Log, n, size int) {
 	t.Helper()
 	data := []byte(strings.Repeat("x", size))
@@ -205,15 +202,14 @@ func appendAll(t *testing.T, l edge.Log, n, size int) {
 	}
 }
 
-// DF-03: a file never shrinks after the backlog was forwarded and deleted, and the operator
-// thinks that data is stuck. What the files have ahead of their data swings by 4 MB with the
-// moment of a checkpoint, whatever they hold: a tenth of the backlog has to be well above that.
+// Space must be reused after a backlog is forwarded and trimmed. Preallocated space varies by 4 MB
+// with checkpoint timing, so the tolerance, a tenth of the backlog, must be well above that.
 func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: writes 400 MB")
 	}
 	o := scaledOptions(t)
-	o.Quota = 512 << 20 // which is not what keeps them small
+	o.Quota = 512 << 20 // so that the quota does not limit the files
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	var most [4]int64
@@ -223,7 +219,7 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 			most[round] = max(most[round], s.Stats().FileBytes)
 		}
 		if live := s.Stats().BacklogBytes; live < 96_000_000 {
-			t.Errorf("%d live bytes", live)
+			t.Errorf("BacklogBytes = %d, want at least 96 MB", live)
 		}
 		if err := await(l.Roll); err != nil {
 			t.Fatal(err)
@@ -237,10 +233,10 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		if st := s.Stats(); st.BacklogBytes != 0 {
-			t.Errorf("%d bytes are live of nothing, the files take %d", st.BacklogBytes, st.FileBytes)
+			t.Errorf("BacklogBytes = %d after the trim, want 0 (FileBytes = %d)", st.BacklogBytes, st.FileBytes)
 		}
 	}
-	t.Logf("the files took at most %d", most)
+	t.Logf("peak FileBytes per round: %d", most)
 	for _, n := range most[1:] {
 		if n > most[0]+most[0]/10 {
 			t.Errorf("they grow: %d", most)
@@ -250,25 +246,25 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c, err := Defragment(t.Context(), o.Path, false, discardLogger, nil); err != nil || c.After > 2<<20 {
-		t.Errorf("compacted: %+v, %v", c, err)
+		t.Errorf("Defragment() = %+v, %v; want at most 2 MiB left", c, err)
 	}
 }
 
-// ES-03: on a machine of 32 bits the store cannot be mapped beyond about 1 GB, and the
-// broker restarts for ever. This needs GOARCH=386 or arm.
+// A 32-bit process cannot map much more than 1 GB. Open must reject a larger main file with a clear
+// error and not set it aside. Most of the test needs GOARCH=386 or arm.
 func TestOversizedMainFileIsRefusedOn32Bit(t *testing.T) {
 	o := scaledOptions(t)
 	o.Quota, o.FileLimit = 8<<30, 16<<30
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a"), "one")
 	if limit := s.allocator.mainLimit(); is32bit && limit > 1<<30 {
-		t.Errorf("a main file may take %d bytes", limit)
+		t.Errorf("mainLimit() = %d, want at most 1 GiB", limit)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if !is32bit {
-		t.Skip("this machine has 64 bits")
+		t.Skip("requires a 32-bit platform")
 	}
 	path := mainPath(t, o.Path)
 	if err := os.Truncate(path, 3<<30); err != nil {
@@ -276,18 +272,18 @@ func TestOversizedMainFileIsRefusedOn32Bit(t *testing.T) {
 	}
 	s, err := Open(o)
 	if err == nil {
-		t.Errorf("it was opened: %q", s.Stats().RecoveryNotes)
-		s.Close() //nolint:errcheck // it should not be open
+		t.Errorf("Open succeeded with recovery notes %q, want an error", s.Stats().RecoveryNotes)
+		s.Close()
 		return
 	}
 	t.Log(err)
 	if aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*")); len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
-		t.Errorf("%v, set aside %q", err, aside)
+		t.Errorf("got error %v and set-aside files %q, want a size error and no such files", err, aside)
 	}
 }
 
-// ES-01: a long read in one place and a growing write in another lock each other out. Who
-// reads holds what was read, and no transaction.
+// Read returns copies and holds no bbolt transaction afterward, so a reader cannot block the
+// remapping of a growing file.
 func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 	s := mustOpen(t, scaledOptions(t))
 	l := mustOpenLog(t, s, "a", "c")
@@ -326,12 +322,12 @@ func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 	close(stop)
 	t.Logf("%d reads, the longest commit took %s", <-ended, longest)
 	if longest > time.Second {
-		t.Errorf("an append took %s", longest)
+		t.Errorf("an append took %s, want at most 1s", longest)
 	}
 	if is := s.Stats().FileBytes; is < was+30<<20 {
-		t.Errorf("the files grew from %d to %d bytes only", was, is)
+		t.Errorf("the files grew from %d to %d bytes, want at least 30 MiB of growth", was, is)
 	}
 	if len(held.Entries) != 10 || len(held.Entries[9].Data) != 10<<10 || held.Entries[9].Data[0] != 'x' {
-		t.Error("what was read has changed")
+		t.Error("entries returned by an earlier Read have changed")
 	}
 }
