@@ -33,15 +33,15 @@ func backupStopped(ctx context.Context, t testing.TB, dir, target string, progre
 
 // A backup has all entries and cursors. It can be opened alongside the original, with different
 // incarnation IDs and ledger IDs.
-func TestBackupStopped(t *testing.T) {
+func TestBackupOfStoppedStore(t *testing.T) {
 	for form, o := range storeLayouts(t) {
 		stored := populate(t, o)
 		target := filepath.Join(t.TempDir(), "b")
-		before := contents(t, o.Path)
+		before := dirSnapshot(t, o.Path)
 		if err := backupStopped(t.Context(), t, o.Path, target, nil); err != nil {
 			t.Fatal(err)
 		}
-		if !maps.Equal(before, contents(t, o.Path)) {
+		if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 			t.Error("the backup modified the original")
 		}
 		if sum, found := checkDir(t, target); sum.Problems > 0 || sum.Entries != 123 {
@@ -85,7 +85,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 	if err := os.Symlink(o.Path, filepath.Join(dir, "link")); err != nil {
 		t.Fatal(err)
 	}
-	was := contents(t, dir)
+	was := dirSnapshot(t, dir)
 	for _, target := range []string{
 		"relative", full, filepath.Join(full, "x"), filepath.Join(dir, "none", "b"), filepath.Join(dir, "busy"),
 		o.Path, filepath.Join(o.Path, "b"), filepath.Join(dir, "link", "b"),
@@ -105,7 +105,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if !maps.Equal(was, contents(t, dir)) {
+	if !maps.Equal(was, dirSnapshot(t, dir)) {
 		t.Error("a failed backup changed the target directory")
 	}
 	names, err := os.ReadDir(dir)
@@ -127,7 +127,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestBackupVolumes(t *testing.T) {
+func TestBackupIncludesVolumes(t *testing.T) {
 	o := testOptions(t)
 	o.VolumeBytes, o.BatchBytes = 1<<20, 64<<10
 	s := mustOpen(t, o)
@@ -150,7 +150,7 @@ func TestBackupVolumes(t *testing.T) {
 
 // Entries are appended to three topics in round-robin order. Each backup must hold a prefix of that
 // sequence, and no cursor may be ahead of its topic.
-func TestBackupRunning(t *testing.T) {
+func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 	for form, o := range storeLayouts(t) {
 		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller journal is recycled before it is copied
 		o.BatchBytes, o.LedgerBytes = 64<<10, 128<<10
@@ -195,7 +195,7 @@ func TestBackupRunning(t *testing.T) {
 		writing.Wait()
 		last := 0
 		for round := range 3 {
-			n := verifyMoment(t, withPath(o, filepath.Join(dir, fmt.Sprint(round))), names)
+			n := verifyPointInTime(t, withPath(o, filepath.Join(dir, fmt.Sprint(round))), names)
 			if n < max(600, last) || n > confirmed {
 				t.Errorf("%s: backup has %d entries, want at least 600 and between %d and %d", form, n, last, confirmed)
 			}
@@ -218,7 +218,7 @@ func TestBackupRunning(t *testing.T) {
 
 // verifyPointInTime verifies that a backup holds a prefix of the round-robin appends, and returns
 // the length of the prefix.
-func verifyMoment(t *testing.T, o Options, names []string) (total int) {
+func verifyPointInTime(t *testing.T, o Options, names []string) (total int) {
 	t.Helper()
 	if sum, found := checkDir(t, o.Path); sum.Problems > 0 {
 		t.Errorf("%+v %v", sum, found)

@@ -187,12 +187,12 @@ func TestEveryByteOfASmallStore(t *testing.T) {
 		for at := 0; at < len(b); at += step {
 			bad := bytes.Clone(b)
 			bad[at] ^= 1 << (at % 8)
-			sum.add(t, small, name, bad, fmt.Sprintf("byte %d", at))
+			sum.runTrial(t, small, name, bad, fmt.Sprintf("byte %d", at))
 		}
 		for at := 0; at < len(b); at += boltfile.PageSize {
 			bad := bytes.Clone(b)
 			clear(bad[at:min(at+boltfile.PageSize, len(b))])
-			sum.add(t, small, name, bad, fmt.Sprintf("page %d", at/boltfile.PageSize))
+			sum.runTrial(t, small, name, bad, fmt.Sprintf("page %d", at/boltfile.PageSize))
 		}
 		t.Logf("%s, %d bytes: %+v of %d entries", name, len(b), sum, small.entries())
 	}
@@ -200,14 +200,14 @@ func TestEveryByteOfASmallStore(t *testing.T) {
 
 // corruptionStats counts the outcomes of corruption trials.
 type corruptionStats struct {
-	Trials, Named, Losing, Worst, Faults int
-	Slowest                              time.Duration
+	Trials, Reported, WithLoss, MaxMissing, Failures int
+	Slowest                                          time.Duration
 }
 
 // maxFailures is the number of failed trials after which a test stops.
-const maxFaults = 20
+const maxFailures = 20
 
-func (sum *corruptionStats) add(t *testing.T, small *smallStore, name string, bad []byte, what string) {
+func (sum *corruptionStats) runTrial(t *testing.T, small *storeFixture, name string, bad []byte, what string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "rot")
 	if err != nil {
@@ -223,31 +223,31 @@ func (sum *corruptionStats) add(t *testing.T, small *smallStore, name string, ba
 		}
 	}
 	start := time.Now()
-	missing, named, err := small.open(dir)
+	missing, named, err := small.verify(dir)
 	took := time.Since(start)
-	if err != nil || took > slowStart {
-		if t.Errorf("%s, %s: after %v: %v; reported: %q", name, what, took, err, named); sum.Faults > maxFaults {
+	if err != nil || took > maxStartTime {
+		if t.Errorf("%s, %s: after %v: %v; reported: %q", name, what, took, err, named); sum.Failures > maxFailures {
 			t.FailNow()
 		}
-		sum.Faults++
+		sum.Failures++
 	}
 	sum.Trials++
-	sum.Named += int(boolToInt(len(named) > 0))
-	sum.Losing += int(boolToInt(missing > 0))
-	sum.Worst = max(sum.Worst, missing)
+	sum.Reported += int(boolToInt(len(named) > 0))
+	sum.WithLoss += int(boolToInt(missing > 0))
+	sum.MaxMissing = max(sum.MaxMissing, missing)
 	sum.Slowest = max(sum.Slowest, took)
 }
 
 // storeFixture holds the files of a store and their expected contents.
-type smallStore struct {
+type storeFixture struct {
 	o      Options
 	files  map[string][]byte
-	topics map[string]*smallTopic
+	topics map[string]*topicFixture
 	values map[string][]byte
 }
 
 // topicFixture is the expected content of a topic.
-type smallTopic struct {
+type topicFixture struct {
 	entries   []edge.Entry
 	cursors   map[string]edge.CursorState
 	props     []byte
@@ -256,10 +256,10 @@ type smallTopic struct {
 
 // newSmallStore creates a volume, a main file and a new journal. It captures the files as a crash
 // would leave them, without the zeros after the main file's last page.
-func newSmallStore(t *testing.T) *smallStore {
+func newSmallStore(t *testing.T) *storeFixture {
 	t.Helper()
 	o := testOptions(t)
-	small := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}, values: map[string][]byte{}}
+	small := &storeFixture{o: o, files: map[string][]byte{}, topics: map[string]*topicFixture{}, values: map[string][]byte{}}
 	s := mustOpen(t, o)
 	small.fill(t, s, 0)
 	must(t, onCommitter(s, func() error {
@@ -273,7 +273,7 @@ func newSmallStore(t *testing.T) *smallStore {
 	small.o.JournalBytes, small.o.JournalSegment = 64<<10, 16<<10
 	s = mustOpen(t, small.o)
 	small.fill(t, s, 2)
-	small.look(t, s)
+	small.recordContents(t, s)
 	mustAppend(t, mustOpenLog(t, s, "z"), "the last group of the journal, which may be missing without a word")
 	total := 0
 	sizes := ""
@@ -296,7 +296,7 @@ func newSmallStore(t *testing.T) *smallStore {
 	return small
 }
 
-func (small *smallStore) names() (list []string) {
+func (small *storeFixture) names() (list []string) {
 	for name := range small.files {
 		list = append(list, name)
 	}
@@ -304,7 +304,7 @@ func (small *smallStore) names() (list []string) {
 	return list
 }
 
-func (small *smallStore) entries() (n int) {
+func (small *storeFixture) entries() (n int) {
 	for _, w := range small.topics {
 		n += len(w.entries)
 	}
@@ -318,7 +318,7 @@ const smallBytes = 176 << 10
 var smallEntries = [3]int{3, 3, 6}
 
 // fill writes one of the three parts of the small store, using few commits.
-func (small *smallStore) fill(t *testing.T, s *Store, part int) {
+func (small *storeFixture) fill(t *testing.T, s *Store, part int) {
 	t.Helper()
 	done := make(chan error, 100)
 	calls := 0
@@ -362,11 +362,11 @@ func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 }
 
 // recordContents records the contents of s as the expected ones.
-func (small *smallStore) look(t *testing.T, s *Store) {
+func (small *storeFixture) recordContents(t *testing.T, s *Store) {
 	t.Helper()
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
-		w := &smallTopic{}
+		w := &topicFixture{}
 		var errs [4]error
 		w.entries, errs[0] = collectEntries(l, l.Ledgers().Start())
 		w.cursors, errs[1] = l.Cursors()
@@ -391,7 +391,7 @@ func (small *smallStore) look(t *testing.T, s *Store) {
 
 // verify opens a corrupted copy. It returns the number of missing entries and the store's reports.
 // It returns an error if data has changed, or is missing without a report.
-func (small *smallStore) open(dir string) (missing int, named []string, err error) {
+func (small *storeFixture) verify(dir string) (missing int, named []string, err error) {
 	o, said := small.o, &errorLog{}
 	o.Path, o.Logger = dir, said.logger()
 	s, err := Open(o)
@@ -411,11 +411,11 @@ func (small *smallStore) open(dir string) (missing int, named []string, err erro
 	if named = append(s.Stats().RecoveryNotes, said.all()...); len(named) == 0 && len(unnamed) > 0 {
 		return 0, nil, fmt.Errorf("missing but not reported: %q", unnamed)
 	}
-	return missing, named, small.goOn(s)
+	return missing, named, small.verifyAppends(s)
 }
 
 // changedValues describes the catalog values that are missing or changed.
-func (small *smallStore) changedValues(s *Store) (unnamed []string) {
+func (small *storeFixture) changedValues(s *Store) (unnamed []string) {
 	found := map[string][]byte{}
 	err := s.ScanValues("", func(key string, value []byte) bool {
 		found[key] = value
@@ -431,7 +431,7 @@ func (small *smallStore) changedValues(s *Store) (unnamed []string) {
 
 // compare compares a topic with the fixture. unreported describes data that is missing although the
 // caller got neither an error nor a lost range.
-func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []string, err error) {
+func (w *topicFixture) compare(s *Store, name string) (missing int, unnamed []string, err error) {
 	if !slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name == topicName(name) }) {
 		return len(w.entries), []string{"topic " + name}, nil
 	}
@@ -465,7 +465,7 @@ func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []stri
 	return missing, append(unnamed, w.compareState(l)...), await(l.Close)
 }
 
-func (w *smallTopic) compareState(l edge.Log) (unnamed []string) {
+func (w *topicFixture) compareState(l edge.Log) (unnamed []string) {
 	states, err := l.Cursors()
 	for cursor, state := range w.cursors {
 		if err == nil && !sameState(states[cursor], state) {
@@ -485,7 +485,7 @@ func (w *smallTopic) compareState(l edge.Log) (unnamed []string) {
 }
 
 // verifyAppends appends to each topic and verifies that no position is reused.
-func (small *smallStore) goOn(s *Store) error {
+func (small *storeFixture) verifyAppends(s *Store) error {
 	for name, w := range small.topics {
 		l, err := s.OpenLog(topicName(name), nil)
 		if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
@@ -537,23 +537,23 @@ func TestRandomCorruptionOfALargeStore(t *testing.T) {
 			page[i] ^= 1 << r.IntN(8)
 			what += fmt.Sprint(" byte ", i)
 		}
-		sum.add(t, large, name, bad, what)
+		sum.runTrial(t, large, name, bad, what)
 	}
 	t.Logf("%d files: %+v of %d entries", len(names), sum, large.entries())
 }
 
 // newLargeStore creates a store with mib MiB of entries in 1 MiB volumes.
-func newLargeStore(t *testing.T, mib int) *smallStore {
+func newLargeStore(t *testing.T, mib int) *storeFixture {
 	t.Helper()
 	o := testOptions(t)
 	o.Quota, o.VolumeBytes, o.BatchBytes = 1<<30, 1<<20, 64<<10
 	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
-	large := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}}
+	large := &storeFixture{o: o, files: map[string][]byte{}, topics: map[string]*topicFixture{}}
 	s := mustOpen(t, o)
 	const entry = 4 << 10
 	names, ledgers := []string{"a", "b", "c"}, []edge.Log{}
 	for _, name := range names {
-		large.topics[name] = &smallTopic{}
+		large.topics[name] = &topicFixture{}
 		ledgers = append(ledgers, mustOpenLog(t, s, name, "c"))
 	}
 	for i := range mib * (1 << 20) / entry {

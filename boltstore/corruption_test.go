@@ -168,7 +168,7 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 //
 // An invalid freelist makes bbolt panic on open, so a file with a persisted freelist is never
 // opened. That must not lose any messages.
-func TestDamagedFile(t *testing.T) {
+func TestCorruptMainFileIsRecovered(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	all := 3 * 41
@@ -279,7 +279,7 @@ func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
 
 // TestCorruptEntryIsSkipped flips a bit in one entry. That entry is reported as lost, and all
 // others are served.
-func TestDamagedEntry(t *testing.T) {
+func TestCorruptEntryIsSkipped(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
@@ -308,7 +308,7 @@ func TestDamagedEntry(t *testing.T) {
 	}
 }
 
-func TestUnknownFormat(t *testing.T) {
+func TestUnknownFormatIsRefusedUntouched(t *testing.T) {
 	o := spreadOptions(t)
 	populate(t, o)
 	stored := func(n int64) []byte {
@@ -347,7 +347,7 @@ func wantFormatError(t *testing.T, o Options) {
 	}
 }
 
-func TestLocked(t *testing.T) {
+func TestDirectoryIsLockedWhileOpen(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	if _, err := Open(o); !errors.Is(err, ErrLocked) {
@@ -360,7 +360,7 @@ func TestLocked(t *testing.T) {
 }
 
 // TestLedgerIDsAreNotReusedAfterFileLoss destroys each copy of the ledger ID lease in turn.
-func TestIDsOutliveFiles(t *testing.T) {
+func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
 	for name, lose := range map[string]func(dir string) error{
 		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(1))) },
 		"ID file":   func(dir string) error { return os.Remove(filepath.Join(dir, identity.FileName)) },
@@ -428,7 +428,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 				write(format.FileName(1), make([]byte, 4*boltfile.PageSize))
 			}
 
-			before := contents(t, o.Path)
+			before := dirSnapshot(t, o.Path)
 			_, openErr := Open(o)
 			_, inspectErr := fsck.Inspect(o.Path)
 			_, repairErr := Repair(o.Path, discardLogger, nil)
@@ -437,7 +437,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 					t.Errorf("got %v, want ErrFormat with advice", err)
 				}
 			}
-			if !maps.Equal(before, contents(t, o.Path)) {
+			if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 				t.Error("the directory was modified")
 			}
 		})
@@ -565,7 +565,7 @@ func TestUnlistedVolumeIsKept(t *testing.T) {
 		}
 	}
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.VolumeKey(1)) })
-	missing, named, err := small.open(o.Path)
+	missing, named, err := small.verify(o.Path)
 	if err != nil || missing > 0 || len(named) == 0 {
 		t.Errorf("got %d missing entries, reports %q, %v; want a report and no loss", missing, named, err)
 	}

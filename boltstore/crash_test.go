@@ -74,7 +74,7 @@ func crashOptions(dir string) Options {
 // crashRound runs the child for the given time, kills it, and applies its output to the model.
 func crashRound(t *testing.T, dir string, known *crashModel, life time.Duration) {
 	cmd := exec.Command(os.Args[0], "-test.run=^$")
-	cmd.Env = append(os.Environ(), crashDir+"="+dir)
+	cmd.Env = append(os.Environ(), crashDirEnv+"="+dir)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -97,7 +97,7 @@ func crashRound(t *testing.T, dir string, known *crashModel, life time.Duration)
 			kill = time.AfterFunc(life, func() { cmd.Process.Kill() })
 			continue
 		}
-		if err := known.note(line); err != nil {
+		if err := known.apply(line); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -127,12 +127,12 @@ func crashData(name string, seq int64) string {
 // Environment variables of the child. If crashDirEnv is set, the test binary runs crashChild on
 // that directory. crashLifetimeEnv optionally makes it exit after a duration.
 const (
-	crashDir  = "WAYSIDE_CRASH_DIR"
-	crashLife = "WAYSIDE_CRASH_LIFE"
+	crashDirEnv      = "WAYSIDE_CRASH_DIR"
+	crashLifetimeEnv = "WAYSIDE_CRASH_LIFE"
 )
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(crashDir); dir != "" {
+	if dir := os.Getenv(crashDirEnv); dir != "" {
 		crashChild(dir)
 	}
 	goleak.VerifyTestMain(m)
@@ -146,14 +146,14 @@ func crashChild(dir string) {
 		fail(err)
 	}
 	fmt.Println("open")
-	if life, err := time.ParseDuration(os.Getenv(crashLife)); err == nil {
+	if life, err := time.ParseDuration(os.Getenv(crashLifetimeEnv)); err == nil {
 		time.AfterFunc(life, func() { os.Exit(1) })
 	}
 	turns := make(chan struct{}, 1)
 	for i := range 3 {
 		go crashWorker(s, fmt.Sprint("t", i), uint64(i), turns)
 	}
-	go crashSettings(s, turns)
+	go crashCatalogWorker(s, turns)
 	select {}
 }
 
@@ -164,11 +164,11 @@ func fail(err error) {
 
 // worker runs the child's workload on one topic.
 type worker struct {
-	s     *Store
-	name  string
-	led   edge.Log
-	birth string
-	r     *rand.Rand
+	s           *Store
+	name        string
+	log         edge.Log
+	incarnation string
+	r           *rand.Rand
 
 	last    edge.Position // last confirmed entry
 	seq     int64
@@ -203,28 +203,28 @@ func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 		case n < 165:
 			w.save(w.last)
 		case n < 175:
-			w.save(w.earlier())
+			w.save(w.seekTarget())
 		case n < 181:
-			w.drop()
+			w.deleteCursor()
 		case n < 185:
 			w.setProperties()
 		case n < 189:
-			w.wait(w.led.Roll)
+			w.wait(w.log.Roll)
 		case n < 197:
 			w.trim()
 		case n < 199:
-			w.wait(w.led.Close)
+			w.wait(w.log.Close)
 			w.open()
 		default:
-			w.remove()
+			w.deleteTopic()
 		}
 	}
 }
 
 // crashCatalogWorker updates one catalog value for each signal on turns. The pacing keeps these
 // transactions from dominating the commits.
-func crashSettings(s *Store, turns <-chan struct{}) {
-	w := &worker{s: s, name: "-", birth: "-", r: rand.New(rand.NewPCG(9, uint64(os.Getpid()))), version: firstVersion()}
+func crashCatalogWorker(s *Store, turns <-chan struct{}) {
+	w := &worker{s: s, name: "-", incarnation: "-", r: rand.New(rand.NewPCG(9, uint64(os.Getpid()))), version: firstVersion()}
 	for range turns {
 		key := fmt.Sprint("key", w.r.IntN(4))
 		w.version++
@@ -232,14 +232,14 @@ func crashSettings(s *Store, turns <-chan struct{}) {
 		if w.r.IntN(4) == 0 {
 			value, what = nil, "unset:"
 		}
-		w.say(what+key, edge.Position{}, w.version, 0)
+		w.report(what+key, edge.Position{}, w.version, 0)
 		w.wait(func(done func(error)) { s.PutValue(key, value, done) })
-		w.say("put-done:"+key, edge.Position{}, w.version, 0)
+		w.report("put-done:"+key, edge.Position{}, w.version, 0)
 	}
 }
 
-func (w *worker) say(what string, p edge.Position, index uint64, seq int64) {
-	fmt.Println(what, w.name, w.birth, p.Ledger, p.Entry, index, seq)
+func (w *worker) report(what string, p edge.Position, index uint64, seq int64) {
+	fmt.Println(what, w.name, w.incarnation, p.Ledger, p.Entry, index, seq)
 }
 
 func (w *worker) wait(call func(func(error))) {
@@ -255,7 +255,7 @@ func (w *worker) open() {
 	if err != nil {
 		fail(err)
 	}
-	w.led, w.birth = log, log.IncarnationID()
+	w.log, w.incarnation = log, log.IncarnationID()
 	w.last = log.Ledgers().End()
 	states, err := log.Sequences()
 	if err != nil {
@@ -264,7 +264,7 @@ func (w *worker) open() {
 	if w.seq = 0; states["p"].Highest >= 0 && len(states) > 0 {
 		w.seq = states["p"].Highest + 1
 	}
-	w.say("birth", edge.Position{}, 0, 0)
+	w.report("birth", edge.Position{}, 0, 0)
 }
 
 // publish appends n messages and waits for their confirmation.
@@ -274,12 +274,12 @@ func (w *worker) publish(n int) {
 	for range n {
 		m := crashMessage(w.name, w.seq)
 		w.seq++
-		w.led.Append(m, func(e edge.Entry, err error) {
+		w.log.Append(m, func(e edge.Entry, err error) {
 			defer all.Done()
 			if err != nil {
 				fail(err)
 			}
-			w.say("append", e.Position, e.Index, e.Meta.SequenceID)
+			w.report("append", e.Position, e.Index, e.Meta.SequenceID)
 			w.last = e.Position
 		})
 	}
@@ -287,12 +287,12 @@ func (w *worker) publish(n int) {
 }
 
 // requestCursor picks a cursor, prints x as its requested state, and returns its name.
-func (w *worker) ask(what string, x stateVersion) (cursor string) {
+func (w *worker) requestCursor(what string, x stateVersion) (cursor string) {
 	cursor = crashCursors[w.r.IntN(len(crashCursors))]
 	w.version++
 	x.n = w.version
-	w.say(what+cursor, x.at, x.n, 0)
-	if !x.gone { // an earlier save may still read the state
+	w.report(what+cursor, x.at, x.n, 0)
+	if !x.deleted { // an earlier save may still read the state
 		w.cursors[cursor].Store(&x)
 	}
 	return cursor
@@ -300,45 +300,45 @@ func (w *worker) ask(what string, x stateVersion) (cursor string) {
 
 // save moves a cursor. Half of the calls do not wait for the confirmation.
 func (w *worker) save(at edge.Position) {
-	cursor := w.ask("ask:", stateVersion{at: at})
+	cursor := w.requestCursor("ask:", stateVersion{at: at})
 	n, now := w.version, w.cursors[cursor]
 	state := func() edge.CursorState { return crashState(w.name+" "+cursor, *now.Load()) }
 	if w.r.IntN(2) == 0 {
-		w.led.SaveCursor(cursor, state, nil)
+		w.log.SaveCursor(cursor, state, nil)
 		return
 	}
-	w.wait(func(done func(error)) { w.led.SaveCursor(cursor, state, done) })
-	w.say("saved:"+cursor, edge.Position{}, n, 0)
+	w.wait(func(done func(error)) { w.log.SaveCursor(cursor, state, done) })
+	w.report("saved:"+cursor, edge.Position{}, n, 0)
 }
 
 // seekTarget returns a random position in the topic.
-func (w *worker) earlier() edge.Position {
-	s := w.led.Ledgers()
+func (w *worker) seekTarget() edge.Position {
+	s := w.log.Ledgers()
 	span := s.At(w.r.IntN(s.Len()))
 	return edge.Position{Ledger: span.Ledger, Entry: span.First - 1 + w.r.Int64N(span.Entries()+1)}
 }
 
-func (w *worker) drop() {
-	cursor := w.ask("drop:", stateVersion{gone: true})
-	w.wait(func(done func(error)) { w.led.DeleteCursor(cursor, done) })
-	w.say("saved:"+cursor, edge.Position{}, w.version, 0)
+func (w *worker) deleteCursor() {
+	cursor := w.requestCursor("drop:", stateVersion{deleted: true})
+	w.wait(func(done func(error)) { w.log.DeleteCursor(cursor, done) })
+	w.report("saved:"+cursor, edge.Position{}, w.version, 0)
 }
 
 func (w *worker) setProperties() {
 	w.version++
-	w.say("property", edge.Position{}, w.version, 0)
-	w.wait(func(done func(error)) { w.led.SetProperties(crashValue(w.name, w.version), done) })
-	w.say("propertied", edge.Position{}, w.version, 0)
+	w.report("property", edge.Position{}, w.version, 0)
+	w.wait(func(done func(error)) { w.log.SetProperties(crashValue(w.name, w.version), done) })
+	w.report("propertied", edge.Position{}, w.version, 0)
 }
 
 func (w *worker) trim() {
-	w.say("trim", w.last, 0, 0)
-	w.wait(func(done func(error)) { w.led.Trim(w.last, done) })
+	w.report("trim", w.last, 0, 0)
+	w.wait(func(done func(error)) { w.log.Trim(w.last, done) })
 }
 
-func (w *worker) remove() {
-	w.say("delete", edge.Position{}, 0, 0)
+func (w *worker) deleteTopic() {
+	w.report("delete", edge.Position{}, 0, 0)
 	w.wait(func(done func(error)) { w.s.DeleteLog(topicName(w.name), done) })
-	w.say("deleted", edge.Position{}, 0, 0)
+	w.report("deleted", edge.Position{}, 0, 0)
 	w.open()
 }

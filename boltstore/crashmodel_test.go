@@ -22,12 +22,12 @@ type crashModel struct {
 
 // crashTopic is the expected state of a topic.
 type crashTopic struct {
-	birth    string
-	entries  []edge.Entry // confirmed, or seen after a crash
-	trimmed  edge.Position
-	cursors  map[string]*stateVersions
-	props    *stateVersions
-	deleting bool
+	incarnation string
+	entries     []edge.Entry // confirmed, or seen after a crash
+	trimmed     edge.Position
+	cursors     map[string]*stateVersions
+	props       *stateVersions
+	deleting    bool
 }
 
 func newCrashModel() *crashModel {
@@ -46,9 +46,9 @@ func (k *crashModel) clone() *crashModel {
 }
 
 func newCrashTopic(incarnation string) *crashTopic {
-	w := &crashTopic{birth: incarnation, cursors: map[string]*stateVersions{}, props: &stateVersions{[]stateVersion{{gone: true}}}}
+	w := &crashTopic{incarnation: incarnation, cursors: map[string]*stateVersions{}, props: &stateVersions{[]stateVersion{{deleted: true}}}}
 	for i, name := range crashCursors {
-		w.cursors[name] = &stateVersions{[]stateVersion{{gone: i > 0}}}
+		w.cursors[name] = &stateVersions{[]stateVersion{{deleted: i > 0}}}
 	}
 	return w
 }
@@ -56,7 +56,7 @@ func newCrashTopic(incarnation string) *crashTopic {
 // apply updates the model with one line of the child's output. The fields are the operation with an
 // optional ":object", topic, incarnation ID, ledger ID, entry ID, index or version, and sequence
 // ID.
-func (k *crashModel) note(line string) error {
+func (k *crashModel) apply(line string) error {
 	var what, name, incarnation string
 	var p edge.Position
 	var n uint64
@@ -65,11 +65,11 @@ func (k *crashModel) note(line string) error {
 		return fmt.Errorf("line %q: %v", line, err)
 	}
 	what, of, _ := strings.Cut(what, ":")
-	if k.noteValue(what, of, n) {
+	if k.applyValue(what, of, n) {
 		return nil
 	}
 	w := k.topics[name]
-	if w == nil || what == "birth" && w.birth != incarnation {
+	if w == nil || what == "birth" && w.incarnation != incarnation {
 		w = newCrashTopic(incarnation)
 		k.topics[name] = w
 	}
@@ -81,13 +81,13 @@ func (k *crashModel) note(line string) error {
 		k.receipts++
 		return k.use(name, w, e)
 	case "ask":
-		w.cursors[of].ask(stateVersion{n: n, at: p})
+		w.cursors[of].request(stateVersion{n: n, at: p})
 	case "drop":
-		w.cursors[of].ask(stateVersion{n: n, gone: true})
+		w.cursors[of].request(stateVersion{n: n, deleted: true})
 	case "saved":
 		w.cursors[of].confirm(n)
 	case "property":
-		w.props.ask(stateVersion{n: n})
+		w.props.request(stateVersion{n: n})
 	case "propertied":
 		w.props.confirm(n)
 	case "trim":
@@ -102,16 +102,16 @@ func (k *crashModel) note(line string) error {
 	return nil
 }
 
-func (k *crashModel) noteValue(what, key string, n uint64) bool {
+func (k *crashModel) applyValue(what, key string, n uint64) bool {
 	v := k.values[key]
 	if v == nil {
-		v = &stateVersions{[]stateVersion{{gone: true}}}
+		v = &stateVersions{[]stateVersion{{deleted: true}}}
 	}
 	switch what {
 	case "put":
-		v.ask(stateVersion{n: n})
+		v.request(stateVersion{n: n})
 	case "unset":
-		v.ask(stateVersion{n: n, gone: true})
+		v.request(stateVersion{n: n, deleted: true})
 	case "put-done":
 		v.confirm(n)
 	default:
@@ -123,7 +123,7 @@ func (k *crashModel) noteValue(what, key string, n uint64) bool {
 
 // use records the position of e. It returns an error if the position was used for another entry.
 func (k *crashModel) use(name string, w *crashTopic, e edge.Entry) error {
-	content := fmt.Sprint(name, " ", w.birth, " ", e.Meta.SequenceID)
+	content := fmt.Sprint(name, " ", w.incarnation, " ", e.Meta.SequenceID)
 	if was, ok := k.used[e.Position]; ok && was != content {
 		return fmt.Errorf("position %v was used for both %q and %q", e.Position, was, content)
 	}
@@ -144,7 +144,7 @@ func (k *crashModel) verify(s *Store) error {
 func (k *crashModel) verifyTopic(s *Store, name string, w *crashTopic) error {
 	there := slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == name })
 	if !there {
-		if !w.deleting && w.birth != "" {
+		if !w.deleting && w.incarnation != "" {
 			return fmt.Errorf("the topic is missing")
 		}
 		k.topics[name] = newCrashTopic("")
@@ -154,7 +154,7 @@ func (k *crashModel) verifyTopic(s *Store, name string, w *crashTopic) error {
 	if err != nil {
 		return err
 	}
-	if log.IncarnationID() != w.birth {
+	if log.IncarnationID() != w.incarnation {
 		*w = *newCrashTopic(log.IncarnationID()) // the child was killed before it printed the creation
 	}
 	w.deleting = false
@@ -208,11 +208,11 @@ func verifyCursors(log edge.Log, name string, w *crashTopic) error {
 	}
 	for cursor, v := range w.cursors {
 		state, there := states[cursor]
-		x, err := v.found(crashVersion(&state), !there)
+		x, err := v.resolve(crashVersion(&state), !there)
 		if err != nil {
 			return fmt.Errorf("cursor %s: %w", cursor, err)
 		}
-		if x.gone {
+		if x.deleted {
 			continue
 		}
 		if x.n == 0 {
@@ -234,7 +234,7 @@ func verifyProperties(log edge.Log, name string, w *crashTopic) error {
 	if err != nil {
 		return err
 	}
-	if _, err := w.props.found(crashValueVersion(name, value), value == nil); err != nil {
+	if _, err := w.props.resolve(crashValueVersion(name, value), value == nil); err != nil {
 		return fmt.Errorf("properties: %w", err)
 	}
 	return nil
@@ -262,7 +262,7 @@ func (k *crashModel) verifyValues(s *Store) error {
 	}
 	for key, v := range k.values {
 		value, there := found[key]
-		if _, err := v.found(crashValueVersion(key, value), !there); err != nil {
+		if _, err := v.resolve(crashValueVersion(key, value), !there); err != nil {
 			return fmt.Errorf("value %s: %w", key, err)
 		}
 	}
@@ -270,14 +270,14 @@ func (k *crashModel) verifyValues(s *Store) error {
 }
 
 // verifyAppends appends to every topic and to a new one, and verifies that no position is reused.
-func (k *crashModel) goOn(s *Store) error {
+func (k *crashModel) verifyAppends(s *Store) error {
 	for _, name := range append(slices.Sorted(maps.Keys(k.topics)), "fresh") {
 		log, err := s.OpenLog(topicName(name), crashCursors[:1])
 		if err != nil {
 			return err
 		}
 		w := k.topics[name]
-		if w == nil || w.birth != log.IncarnationID() {
+		if w == nil || w.incarnation != log.IncarnationID() {
 			w = newCrashTopic(log.IncarnationID())
 			k.topics[name] = w
 		}
@@ -344,36 +344,36 @@ func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err err
 // stateVersion is one version of a cursor, of a topic's properties or of a catalog value. The
 // number n determines the content and increases across child processes.
 type stateVersion struct {
-	n    uint64
-	at   edge.Position // mark-delete position, for a cursor
-	gone bool
+	n       uint64
+	at      edge.Position // mark-delete position, for a cursor
+	deleted bool
 }
 
 // stateVersions holds the versions of one object that are valid after a crash: the last confirmed
 // one and all requested since.
-type stateVersions struct{ asked []stateVersion }
+type stateVersions struct{ valid []stateVersion }
 
-func (v *stateVersions) ask(x stateVersion) { v.asked = append(v.asked, x) }
+func (v *stateVersions) request(x stateVersion) { v.valid = append(v.valid, x) }
 
 // confirm records that version n or a later one is durable.
 func (v *stateVersions) confirm(n uint64) {
-	i := slices.IndexFunc(v.asked, func(x stateVersion) bool { return x.n == n })
-	v.asked = v.asked[max(i, 0):]
+	i := slices.IndexFunc(v.valid, func(x stateVersion) bool { return x.n == n })
+	v.valid = v.valid[max(i, 0):]
 }
 
 // resolve makes the version found after a crash the only valid one. It returns an error if that
 // version was not valid.
-func (v *stateVersions) found(n uint64, gone bool) (stateVersion, error) {
-	for _, x := range v.asked {
-		if x.gone == gone && (gone || x.n == n) {
-			v.asked = []stateVersion{x}
+func (v *stateVersions) resolve(n uint64, gone bool) (stateVersion, error) {
+	for _, x := range v.valid {
+		if x.deleted == gone && (gone || x.n == n) {
+			v.valid = []stateVersion{x}
 			return x, nil
 		}
 	}
-	return stateVersion{}, fmt.Errorf("got version %d (deleted: %t), want one of %v", n, gone, v.asked)
+	return stateVersion{}, fmt.Errorf("got version %d (deleted: %t), want one of %v", n, gone, v.valid)
 }
 
-func (v *stateVersions) clone() *stateVersions { return &stateVersions{slices.Clone(v.asked)} }
+func (v *stateVersions) clone() *stateVersions { return &stateVersions{slices.Clone(v.valid)} }
 
 func cloneVersions(all map[string]*stateVersions) map[string]*stateVersions {
 	all = maps.Clone(all)

@@ -210,11 +210,11 @@ func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
-	before := contents(t, o.Path)
+	before := dirSnapshot(t, o.Path)
 	if _, err := Defragment(t.Context(), o.Path, false, discardLogger, nil); !errors.Is(err, fsck.ErrNeedsRepair) {
 		t.Error(err)
 	}
-	if !maps.Equal(before, contents(t, o.Path)) {
+	if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 		t.Error("the failed Defragment modified the directory")
 	}
 }
@@ -222,11 +222,11 @@ func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
 func TestRepair(t *testing.T) {
 	o := testOptions(t)
 	stored := populate(t, o)
-	before := contents(t, o.Path)
+	before := dirSnapshot(t, o.Path)
 	if out, err := Repair(o.Path, discardLogger, nil); err != nil || len(out.Notes)+len(out.Remaining) > 0 || out.Check.Entries != 123 {
 		t.Errorf("%+v, %v", out, err)
 	}
-	if !maps.Equal(before, contents(t, o.Path)) {
+	if !maps.Equal(before, dirSnapshot(t, o.Path)) {
 		t.Error("Repair modified an intact directory")
 	}
 	// Corrupt the root page of both states. The topics' pages stay intact.

@@ -21,11 +21,11 @@ import (
 // simulatedDisk replays the recorded file and directory operations of a child process, and tracks
 // which of them are durable.
 type simulatedDisk struct {
-	lies    int                  // number of a file's last synced writes that may also be lost
-	honest  string               // name of a file that is exempt from lieDepth
-	names   map[string]*diskFile // durable directory entries
-	pending []event              // directory operations since the last directory sync
-	now     map[string]*diskFile // directory entries as the child sees them
+	lieDepth int                  // number of a file's last synced writes that may also be lost
+	reliable string               // name of a file that is exempt from lieDepth
+	names    map[string]*diskFile // durable directory entries
+	pending  []event              // directory operations since the last directory sync
+	visible  map[string]*diskFile // directory entries as the child sees them
 }
 
 type diskFile struct {
@@ -35,39 +35,39 @@ type diskFile struct {
 }
 
 func newSimulatedDisk() *simulatedDisk {
-	return &simulatedDisk{names: map[string]*diskFile{}, now: map[string]*diskFile{}}
+	return &simulatedDisk{names: map[string]*diskFile{}, visible: map[string]*diskFile{}}
 }
 
 func (d *simulatedDisk) apply(ev event) {
 	switch ev.kind {
 	case eventWrite, eventTruncate:
-		if f := d.now[ev.name]; f != nil {
+		if f := d.visible[ev.name]; f != nil {
 			f.pending = append(f.pending, ev)
 		}
 	case eventSync:
-		if f := d.now[ev.name]; f != nil {
+		if f := d.visible[ev.name]; f != nil {
 			f.recent = append(f.recent, f.pending...)
 			n := len(f.recent)
-			if ev.name != d.honest {
-				n = max(0, n-d.lies)
+			if ev.name != d.reliable {
+				n = max(0, n-d.lieDepth)
 			}
 			for _, p := range f.recent[:n] {
-				f.synced = p.on(f.synced)
+				f.synced = p.applyTo(f.synced)
 			}
 			f.recent = slices.Clone(f.recent[n:])
 			f.pending = nil
 		}
 	case eventSyncDir:
-		d.names, d.pending = maps.Clone(d.now), nil
+		d.names, d.pending = maps.Clone(d.visible), nil
 	default:
 		d.pending = append(d.pending, ev)
-		onNames(d.now, &d.pending[len(d.pending)-1])
+		applyToDir(d.visible, &d.pending[len(d.pending)-1])
 	}
 }
 
 // applyToDir applies a directory operation to names. A create event yields the same diskFile each
 // time it is applied.
-func onNames(names map[string]*diskFile, ev *event) {
+func applyToDir(names map[string]*diskFile, ev *event) {
 	switch ev.kind {
 	case eventCreate:
 		if names[ev.name] == nil {
@@ -90,14 +90,14 @@ func onNames(names map[string]*diskFile, ev *event) {
 func (d *simulatedDisk) cut(r *rand.Rand, dir string) error {
 	names := maps.Clone(d.names)
 	for i := range r.IntN(len(d.pending) + 1) { // a journaling file system preserves their order
-		onNames(names, &d.pending[i])
+		applyToDir(names, &d.pending[i])
 	}
 	sector := []int64{512, 4096}[r.IntN(2)]
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		f := names[name]
-		b := f.kept(r)
+		b := f.syncedContent(r)
 		for _, i := range r.Perm(len(f.pending)) {
-			b = f.pending[i].torn(r, b, sector)
+			b = f.pending[i].applyTorn(r, b, sector)
 		}
 		if err := os.WriteFile(filepath.Join(dir, name), b, 0o600); err != nil {
 			return err
@@ -107,7 +107,7 @@ func (d *simulatedDisk) cut(r *rand.Rand, dir string) error {
 }
 
 // syncedContent returns the synced content of f, with some of the recent writes lost or torn.
-func (f *diskFile) kept(r *rand.Rand) []byte {
+func (f *diskFile) syncedContent(r *rand.Rand) []byte {
 	b := bytes.Clone(f.synced)
 	rate, from := r.IntN(8), len(f.recent) // loss rate, and the index from which all writes are lost
 	if len(f.recent) > 0 && r.IntN(4) == 0 {
@@ -116,16 +116,16 @@ func (f *diskFile) kept(r *rand.Rand) []byte {
 	for i, ev := range f.recent {
 		switch lost := i >= from || r.IntN(8) < rate && r.IntN(4) == 0; {
 		case !lost || ev.kind == eventTruncate:
-			b = ev.on(b)
+			b = ev.applyTo(b)
 		case r.IntN(2) == 0:
-			b = ev.torn(r, b, boltfile.PageSize)
+			b = ev.applyTorn(r, b, boltfile.PageSize)
 		}
 	}
 	return b
 }
 
 // applyTo applies a write or truncation to a file's content.
-func (ev event) on(b []byte) []byte {
+func (ev event) applyTo(b []byte) []byte {
 	if ev.kind == eventTruncate {
 		if int(ev.offset) <= len(b) {
 			return b[:ev.offset]
@@ -140,19 +140,19 @@ func (ev event) on(b []byte) []byte {
 }
 
 // applyTorn applies all, none or a random subset of the sectors of ev.
-func (ev event) torn(r *rand.Rand, b []byte, sector int64) []byte {
+func (ev event) applyTorn(r *rand.Rand, b []byte, sector int64) []byte {
 	switch r.IntN(3) {
 	case 0:
 		return b
 	case 1:
-		return ev.on(b)
+		return ev.applyTo(b)
 	}
 	for at, end := ev.offset, ev.offset+int64(len(ev.data)); at < end; {
 		next := min((at/sector+1)*sector, end)
 		if r.IntN(2) == 0 {
 			part := ev
 			part.offset, part.data = at, ev.data[at-ev.offset:next-ev.offset]
-			b = part.on(b)
+			b = part.applyTo(b)
 		}
 		at = next
 	}
@@ -162,7 +162,7 @@ func (ev event) torn(r *rand.Rand, b []byte, sector int64) []byte {
 type eventKind int
 
 const (
-	eventSay      eventKind = iota // a line on standard output
+	eventStdout   eventKind = iota // a line on standard output
 	eventWrite                     // data at offset
 	eventTruncate                  // to offset
 	eventSync                      // of a file
@@ -196,7 +196,7 @@ var (
 	straceFD      = regexp.MustCompile(`^\d+<([^>]*)>`)
 )
 
-func parseRecord(t *testing.T, dir, log string) *recording {
+func parseRecording(t *testing.T, dir, log string) *recording {
 	t.Helper()
 	f, err := os.Open(log)
 	if err != nil {
@@ -213,7 +213,7 @@ func parseRecord(t *testing.T, dir, log string) *recording {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.line(strings.TrimSuffix(line, "\n"))
+		r.parseLine(strings.TrimSuffix(line, "\n"))
 	}
 	if len(r.events) < 100 {
 		t.Skipf("strace recorded only %d calls", len(r.events))
@@ -223,11 +223,11 @@ func parseRecord(t *testing.T, dir, log string) *recording {
 
 // parseLine parses one line of strace output. A call that another thread interrupts spans two
 // lines.
-func (r *recording) line(line string) {
+func (r *recording) parseLine(line string) {
 	if m := straceResumed.FindStringSubmatch(line); m != nil {
 		if args, ok := r.started[m[1]]; ok {
 			delete(r.started, m[1])
-			r.ended(m[2], args, m[3])
+			r.callReturned(m[2], args, m[3])
 		}
 		return
 	}
@@ -236,21 +236,21 @@ func (r *recording) line(line string) {
 		return
 	}
 	args, unfinished := strings.CutSuffix(m[3], " <unfinished ...>")
-	r.begun(m[2], args)
+	r.callStarted(m[2], args)
 	if unfinished {
 		r.started[m[1]] = args
 	} else {
-		r.ended(m[2], args, args)
+		r.callReturned(m[2], args, args)
 	}
 }
 
 // callStarted records the calls that take effect when they start.
-func (r *recording) begun(call, args string) {
+func (r *recording) callStarted(call, args string) {
 	switch call {
 	case "write":
 		if strings.HasPrefix(args, "1<") {
 			_, data := firstText(args)
-			r.events = append(r.events, event{kind: eventSay, data: data})
+			r.events = append(r.events, event{kind: eventStdout, data: data})
 		}
 	case "pwrite64":
 		rest, data := firstText(args)
@@ -259,14 +259,14 @@ func (r *recording) begun(call, args string) {
 			return
 		}
 		offset, err := strconv.ParseInt(strings.TrimRight(strings.Fields(fields[1])[0], ")"), 10, 64)
-		if name, ok := r.inside(args); ok && err == nil {
+		if name, ok := r.fileName(args); ok && err == nil {
 			r.events = append(r.events, event{kind: eventWrite, name: name, offset: offset, data: data})
 		}
 	}
 }
 
 // callReturned records the calls that take effect when they return successfully.
-func (r *recording) ended(call, args, result string) {
+func (r *recording) callReturned(call, args, result string) {
 	if strings.Contains(result, "= -1 ") {
 		return
 	}
@@ -274,18 +274,18 @@ func (r *recording) ended(call, args, result string) {
 	case "fdatasync", "fsync":
 		if m := straceFD.FindStringSubmatch(args); m != nil && unescape(m[1]) == r.dir {
 			r.events = append(r.events, event{kind: eventSyncDir})
-		} else if name, ok := r.inside(args); ok {
+		} else if name, ok := r.fileName(args); ok {
 			r.events = append(r.events, event{kind: eventSync, name: name})
 		}
 	case "fallocate":
-		if name, ok := r.inside(args); ok {
+		if name, ok := r.fileName(args); ok {
 			fields := strings.Split(args, ", ")
 			from, _ := strconv.ParseInt(fields[2], 10, 64)
 			size, _ := strconv.ParseInt(strings.TrimRight(strings.Fields(fields[3])[0], ")"), 10, 64)
 			r.events = append(r.events, event{kind: eventTruncate, name: name, offset: from + size})
 		}
 	case "ftruncate":
-		if name, ok := r.inside(args); ok {
+		if name, ok := r.fileName(args); ok {
 			fields := strings.Split(args, ", ")
 			size, _ := strconv.ParseInt(strings.TrimRight(strings.Fields(fields[1])[0], ")"), 10, 64)
 			r.events = append(r.events, event{kind: eventTruncate, name: name, offset: size})
@@ -308,7 +308,7 @@ func (r *recording) ended(call, args, result string) {
 
 // fileName returns the name of the file that a call's first argument refers to, and whether that
 // file is in the data directory.
-func (r *recording) inside(args string) (string, bool) {
+func (r *recording) fileName(args string) (string, bool) {
 	m := straceFD.FindStringSubmatch(args)
 	if m == nil {
 		return "", false

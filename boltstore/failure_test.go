@@ -147,7 +147,7 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 
 // On a full disk, appends fail and other operations succeed. Appends succeed again once there is
 // space.
-func TestDiskFull(t *testing.T) {
+func TestFullDiskRejectsOnlyAppends(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var full atomic.Bool
 		o := testOptions(t)
@@ -267,7 +267,7 @@ func testJournalSyncFails(t *testing.T) {
 	}
 	mustAppend(t, l, "two")
 	wantTexts(t, l, "one", "two")
-	s = reopened(t, s, o)
+	s = reopen(t, s, o)
 	wantTexts(t, mustOpenLog(t, s, "a"), "one", "two")
 }
 

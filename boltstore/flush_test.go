@@ -111,7 +111,7 @@ func TestTrimmedEntriesAreNeverFlushed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s = reopened(t, s, o)
+	s = reopen(t, s, o)
 	found := 0
 	if err := s.table.ViewMain(func(tx *bbolt.Tx) error {
 		return format.ForEach(format.TopicBucket(tx, s.table.Topics[topicName("a")].Number).Bucket(format.BucketBlocks), func(_, _ []byte) { found++ })
@@ -215,7 +215,7 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	if copies := float64(after.TotalAlloc-before.TotalAlloc)/(entries*size) - 1; copies > 2.4 {
 		t.Errorf("the store allocated %.1f times the size of the entries, want about 2", copies)
 	}
-	if !slices.Equal(texts(t, mustOpenLog(t, reopened(t, s, o), "a")), want) {
+	if !slices.Equal(texts(t, mustOpenLog(t, reopen(t, s, o), "a")), want) {
 		t.Error("the stored entries differ from those appended")
 	}
 }

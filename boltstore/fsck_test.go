@@ -20,7 +20,7 @@ import (
 // checkDir runs fsck on dir and verifies that this modifies nothing.
 func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 	t.Helper()
-	before := contents(t, dir)
+	before := dirSnapshot(t, dir)
 	i, err := fsck.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 	if err := errors.Join(err, i.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if !maps.Equal(before, contents(t, dir)) {
+	if !maps.Equal(before, dirSnapshot(t, dir)) {
 		t.Fatal("Check modified the directory")
 	}
 	return sum, found
@@ -67,7 +67,7 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 }
 
 // After a kill, most of the state is only in the journal.
-func TestInspectKilled(t *testing.T) {
+func TestInspectAfterKill(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")

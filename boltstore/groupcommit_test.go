@@ -12,15 +12,15 @@ import (
 )
 
 // syncLatency is the duration of a sync in these tests, which all use fake time.
-const cardSync = 20 * time.Millisecond
+const syncLatency = 20 * time.Millisecond
 
 // onSlowDisk calls do with a topic of a store whose syncs take syncLatency.
-func onSlowCard(t *testing.T, do func(t *testing.T, s *Store, l edge.Log)) {
+func onSlowDisk(t *testing.T, do func(t *testing.T, s *Store, l edge.Log)) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
 		o.JournalBytes, o.LedgerEntries = 8<<20, 50_000
 		o.hooks.sync = func(*os.File) error {
-			time.Sleep(cardSync)
+			time.Sleep(syncLatency)
 			return nil
 		}
 		s := mustOpen(t, o)
@@ -34,7 +34,7 @@ func timedAppend(t *testing.T, l edge.Log) float64 {
 	if _, err := tryAppend(l, "reading"); err != nil {
 		t.Error(err)
 	}
-	return float64(time.Since(began)) / float64(cardSync)
+	return float64(time.Since(began)) / float64(syncLatency)
 }
 
 // publishSynchronously runs concurrent publishers that each send rounds messages, pausing briefly
@@ -58,7 +58,7 @@ func publishSynchronously(t *testing.T, l edge.Log, publishers, rounds int) (mea
 }
 
 func TestSynchronousPublishersShareOneSync(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, s *Store, l edge.Log) {
+	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
 		const publishers, rounds = 16, 50
 		before := s.Stats().Commits
 		if took := publishSynchronously(t, l, publishers, rounds); took > 1.1 {
@@ -71,7 +71,7 @@ func TestSynchronousPublishersShareOneSync(t *testing.T) {
 }
 
 func TestSinglePublisherIsNotDelayed(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+	onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
 		publishSynchronously(t, l, 16, 10)
 		if took := timedAppend(t, l); took > 1.5 {
 			t.Errorf("first latency after the other publishers stopped is %.2f syncs, want at most 1.5", took)
@@ -86,8 +86,8 @@ func TestSinglePublisherIsNotDelayed(t *testing.T) {
 
 // Without any commit delay, random arrivals at a busy disk have a mean latency of 1.5 syncs.
 func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
-	for _, apart := range []time.Duration{cardSync / 20, cardSync / 3, cardSync} {
-		onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+	for _, apart := range []time.Duration{syncLatency / 20, syncLatency / 3, syncLatency} {
+		onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
 			r, times := rand.New(rand.NewPCG(1, 2)), make([]float64, 3000)
 			var all sync.WaitGroup
 			for i := range times {
@@ -109,7 +109,7 @@ func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
 // A publisher that sends a burst and waits for all receipts needs two syncs per round. The commit
 // delay must not add to that.
 func TestFlushedBurstsAreBarelyDelayed(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+	onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
 		const rounds = 200
 		began := time.Now()
 		for range rounds {
@@ -120,20 +120,20 @@ func TestFlushedBurstsAreBarelyDelayed(t *testing.T) {
 			}
 			all.Wait()
 		}
-		if took := float64(time.Since(began)) / float64(rounds*cardSync); took > 2.05 {
+		if took := float64(time.Since(began)) / float64(rounds*syncLatency); took > 2.05 {
 			t.Errorf("a round took %.2f syncs, want at most 2.05", took)
 		}
 	})
 }
 
 func TestOtherOperationsEndTheGroupCommitDelay(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
+	onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
 		publishSynchronously(t, l, 16, 10)
 		began := time.Now()
 		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading")}, func(edge.Entry, error) {})
 		synctest.Wait()
 		must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{} }, done) }))
-		if took := time.Since(began); took != cardSync {
+		if took := time.Since(began); took != syncLatency {
 			t.Errorf("SaveCursor took %v, want one sync", took)
 		}
 	})

@@ -128,7 +128,7 @@ func must(t testing.TB, err error) {
 }
 
 // reopen closes s and opens a store with o.
-func reopened(t *testing.T, s *Store, o Options) *Store {
+func reopen(t *testing.T, s *Store, o Options) *Store {
 	t.Helper()
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -144,7 +144,7 @@ func numbered(from, to int) (list []string) {
 }
 
 // dirSnapshot returns the mode, modification time and content of every file under dir.
-func contents(t testing.TB, dir string) map[string]string {
+func dirSnapshot(t testing.TB, dir string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	err := fs.WalkDir(os.DirFS(dir), ".", func(name string, e fs.DirEntry, err error) error {

@@ -17,7 +17,7 @@ import (
 const lieDepth = 40
 
 // maxStartTime limits how long Open may take on these small corrupt stores.
-const slowStart = 10 * time.Second
+const maxStartTime = 10 * time.Second
 
 // TestLyingCard simulates power cuts on a device that acknowledges fsync before the data is
 // durable. Some of each file's last synced writes are lost or torn. That may lose data, and a lost
@@ -38,29 +38,29 @@ func TestLyingCard(t *testing.T) {
 		n := min(cuts, perRecord)
 		cuts -= n
 		d := newSimulatedDisk()
-		d.lies = lieDepth
-		total.ids = round%2 == 1
-		if total.ids {
-			d.honest = identity.FileName
+		d.lieDepth = lieDepth
+		total.reliableIDFile = round%2 == 1
+		if total.reliableIDFile {
+			d.reliable = identity.FileName
 		}
-		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.look); err != nil {
+		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.verify); err != nil {
 			t.Fatal(err)
 		}
 	}
 	t.Logf("%+v", total)
-	if total.Named == 0 {
+	if total.Reported == 0 {
 		t.Error("no cut caused detectable corruption")
 	}
 }
 
 // lyingCardStats counts the outcomes of power cuts.
 type lyingCardStats struct {
-	Cuts, Named, Losing, Silent, Reused int
-	ids                                 bool // the ID file loses no synced writes
+	Cuts, Reported, WithLoss, Silent, Reused int
+	reliableIDFile                           bool // the ID file loses no synced writes
 }
 
 // verify checks the directory that a power cut has left, and counts the outcome.
-func (l *lyingCardStats) look(dir string, known *crashModel) error {
+func (l *lyingCardStats) verify(dir string, known *crashModel) error {
 	s, said, err := openPromptly(dir)
 	if err != nil {
 		return err
@@ -72,12 +72,12 @@ func (l *lyingCardStats) look(dir string, known *crashModel) error {
 		return errors.Join(err, named)
 	}
 	l.Cuts++
-	l.Named += int(boolToInt(named != nil))
-	l.Losing += int(boolToInt(missing > 0))
+	l.Reported += int(boolToInt(named != nil))
+	l.WithLoss += int(boolToInt(missing > 0))
 	l.Silent += int(boolToInt(missing > 0 && named == nil))
-	if reused := known.reused(s); reused != nil {
+	if reused := known.checkReuse(s); reused != nil {
 		l.Reused++
-		if doubt := s.Stats().RecoveryNotes; len(withoutPermanentNotes(doubt)) > 0 && l.ids {
+		if doubt := s.Stats().RecoveryNotes; len(withoutPermanentNotes(doubt)) > 0 && l.reliableIDFile {
 			return fmt.Errorf("%w despite recovery notes %q", reused, doubt)
 		}
 	}
@@ -108,7 +108,7 @@ func withoutPermanentNotes(remarks []string) []string {
 func openPromptly(dir string) (*Store, *errorLog, error) {
 	start := time.Now()
 	s, said, err := openWithErrorLog(dir)
-	if took := time.Since(start); err == nil && took > slowStart {
+	if took := time.Since(start); err == nil && took > maxStartTime {
 		return nil, nil, errors.Join(fmt.Errorf("Open took %v", took), s.Close())
 	}
 	return s, said, err
@@ -238,7 +238,7 @@ func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error
 }
 
 // checkReuse appends to every topic and returns an error if a position is reused.
-func (k *crashModel) reused(s *Store) error {
+func (k *crashModel) checkReuse(s *Store) error {
 	for name := range k.topics {
 		log, err := s.OpenLog(topicName(name), nil)
 		if err != nil {

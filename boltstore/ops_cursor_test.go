@@ -69,7 +69,7 @@ func TestDirtyCursorsArePiggybacked(t *testing.T) {
 	}
 }
 
-func TestSaveIntervalHolds(t *testing.T) {
+func TestSaveIntervalHoldsUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
 		o.CommitDelay = 10 * time.Millisecond
@@ -86,7 +86,7 @@ func TestSaveIntervalHolds(t *testing.T) {
 	})
 }
 
-func TestCommitDelay(t *testing.T) {
+func TestCommitDelayBatchesAppends(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
 		o.CommitDelay = 50 * time.Millisecond
@@ -227,7 +227,7 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 	for _, name := range []string{"catalog", ""} {
 		l := mustOpenLog(t, s, "a")
 		saveCursor(t, l, name, stateWithAckedRanges(3))
-		s = reopened(t, s, o)
+		s = reopen(t, s, o)
 		l = mustOpenLog(t, s, "a")
 		if got, err := l.Cursors(); err != nil || !sameState(got[name], stateWithAckedRanges(3)) || len(s.Stats().RecoveryNotes) > 0 {
 			t.Errorf("got cursors %v, recovery notes %q, %v; want the saved state and no notes", got, s.Stats().RecoveryNotes, err)

@@ -31,7 +31,7 @@ func TestPowerCut(t *testing.T) {
 		n := min(cuts, perRecord)
 		cuts -= n
 		meta := recordChild(t)
-		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), meta, n, newSimulatedDisk(), startAfterCut); err != nil {
+		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), meta, n, newSimulatedDisk(), startAfterCut); err != nil {
 			t.Fatal(err)
 		}
 		t.Logf("%d cuts in %d events, %d renames", n, len(meta.events), meta.count(eventRename))
@@ -54,26 +54,26 @@ func recordChild(t *testing.T) *recording {
 	dir, log := t.TempDir(), filepath.Join(t.TempDir(), "strace")
 	cmd := exec.Command(strace, "-f", "-qq", "-y", "-xx", "-s", "67108864", "-o", log,
 		"-e", "trace=pwrite64,write,fdatasync,fsync,ftruncate,fallocate,rename,renameat,unlink,unlinkat,openat", os.Args[0], "-test.run=^$")
-	cmd.Env = append(os.Environ(), crashDir+"="+dir, crashLife+"=1200ms")
+	cmd.Env = append(os.Environ(), crashDirEnv+"="+dir, crashLifetimeEnv+"=1200ms")
 	if out, err := cmd.CombinedOutput(); err != nil && !bytes.Contains(out, []byte("open\n")) {
 		t.Skipf("strace does not work here: %v: %.200s", err, out)
 	}
-	return parseRecord(t, dir, log)
+	return parseRecording(t, dir, log)
 }
 
 // replayWithCuts replays rec on disk and simulates n power cuts. For each, it calls verify with the
 // resulting directory and the model at that point. It returns the number of cuts made and the first
 // error.
-func cutRecord(r *rand.Rand, meta *recording, n int, disk *simulatedDisk, look func(dir string, known *crashModel) error) (cuts int, err error) {
+func replayWithCuts(r *rand.Rand, meta *recording, n int, disk *simulatedDisk, look func(dir string, known *crashModel) error) (cuts int, err error) {
 	known := newCrashModel()
 	next := 0
 	for _, cut := range cutPoints(r, meta, n) {
 		for ; next < cut; next++ {
 			ev := meta.events[next]
-			if ev.kind != eventSay {
+			if ev.kind != eventStdout {
 				disk.apply(ev)
 			} else if line := string(ev.data); line != "open\n" {
-				if err := known.note(line); err != nil {
+				if err := known.apply(line); err != nil {
 					return cuts, err
 				}
 			}
@@ -111,7 +111,7 @@ func cutPoints(r *rand.Rand, meta *recording, n int) []int {
 	var mains, names, metas []int
 	for i, ev := range meta.events {
 		switch {
-		case ev.ofMeta():
+		case ev.isMetaWrite():
 			metas = append(metas, i+1)
 		case ev.kind == eventRename && strings.HasSuffix(ev.to, format.FileSuffix):
 			mains = append(mains, i)
@@ -137,7 +137,7 @@ func cutPoints(r *rand.Rand, meta *recording, n int) []int {
 }
 
 // isMetaWrite reports whether ev writes a meta page of a main file.
-func (ev event) ofMeta() bool {
+func (ev event) isMetaWrite() bool {
 	return ev.kind == eventWrite && strings.HasSuffix(ev.name, format.FileSuffix) && ev.offset < 2*boltfile.PageSize
 }
 
@@ -149,7 +149,7 @@ func startAfterCut(dir string, known *crashModel) error {
 		return err
 	}
 	defer s.Close()
-	if err := errors.Join(said.damage(s), known.verify(s), known.goOn(s), s.Close()); err != nil {
+	if err := errors.Join(said.damage(s), known.verify(s), known.verifyAppends(s), s.Close()); err != nil {
 		return err
 	}
 	again, said, err := openWithErrorLog(dir)
@@ -173,8 +173,8 @@ func openWithErrorLog(dir string) (*Store, *errorLog, error) {
 
 // errorLog is a slog.Handler that records messages at error level.
 type errorLog struct {
-	mu   sync.Mutex
-	said []string
+	mu       sync.Mutex
+	messages []string
 }
 
 func (l *errorLog) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelError }
@@ -191,7 +191,7 @@ func (l *errorLog) Handle(_ context.Context, r slog.Record) error {
 		text += " " + a.String()
 		return true
 	})
-	l.said = append(l.said, text)
+	l.messages = append(l.messages, text)
 	return nil
 }
 
@@ -201,7 +201,7 @@ func (l *errorLog) logger() *slog.Logger { return slog.New(l) }
 func (l *errorLog) all() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.Clone(l.said)
+	return slices.Clone(l.messages)
 }
 
 // damage returns an error if s has recovery notes or has logged an error.
@@ -221,16 +221,16 @@ var omittedSyncs = []struct {
 	{"journal segment headers", func(ev event, _ bool) bool {
 		return ev.kind == eventSync && (strings.HasPrefix(ev.name, "next") || strings.HasPrefix(ev.name, "spare-"))
 	}},
-	{"main file", func(ev event, _ bool) bool { return ofMain(ev) }},
-	{"pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && !meta }},
-	{"meta pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && meta }},
+	{"main file", func(ev event, _ bool) bool { return isMainSync(ev) }},
+	{"pages of the main file", func(ev event, meta bool) bool { return isMainSync(ev) && !meta }},
+	{"meta pages of the main file", func(ev event, meta bool) bool { return isMainSync(ev) && meta }},
 	{"directory", func(ev event, _ bool) bool { return ev.kind == eventSyncDir }},
 	{"temporary files before rename", func(ev event, _ bool) bool {
 		return ev.kind == eventSync && strings.HasSuffix(ev.name, format.TempSuffix)
 	}},
 }
 
-func ofMain(ev event) bool {
+func isMainSync(ev event) bool {
 	return ev.kind == eventSync && strings.HasSuffix(ev.name, format.FileSuffix)
 }
 
@@ -247,7 +247,7 @@ func TestPowerCutDetectsMissingSyncs(t *testing.T) {
 				t.Logf("omitted %d syncs from %d events", n, len(meta.events))
 			}
 			seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
-			cuts, err := cutRecord(rand.New(rand.NewPCG(seed, 3)), broken, 100, newSimulatedDisk(), startAfterCut)
+			cuts, err := replayWithCuts(rand.New(rand.NewPCG(seed, 3)), broken, 100, newSimulatedDisk(), startAfterCut)
 			if err == nil {
 				t.Fatalf("%d cuts did not detect the missing syncs", cuts)
 			}
@@ -262,7 +262,7 @@ func (rec *recording) without(left func(ev event, meta bool) bool) *recording {
 	meta := map[string]bool{}
 	for _, ev := range rec.events {
 		if ev.kind == eventWrite {
-			meta[ev.name] = ev.ofMeta()
+			meta[ev.name] = ev.isMetaWrite()
 		}
 		if !left(ev, meta[ev.name]) {
 			broken.events = append(broken.events, ev)

@@ -208,13 +208,13 @@ func TestUnreadableFilesDoNotBlockTheStore(t *testing.T) {
 
 // After a mapped page of the main file has faulted, entries are read without the memory map.
 func TestBadSectorInMainFileLosesOnlyItsEntries(t *testing.T) {
-	t.Run("first seen by a reader", func(t *testing.T) { badSectorInTheMainFile(t, 0) })
-	t.Run("already seen by commits", func(t *testing.T) { badSectorInTheMainFile(t, vfs.MinReadFailures) })
+	t.Run("first seen by a reader", func(t *testing.T) { testBadSectorInMainFile(t, 0) })
+	t.Run("already seen by commits", func(t *testing.T) { testBadSectorInMainFile(t, vfs.MinReadFailures) })
 }
 
 // testBadSectorInMainFile reads across a bad page that has already failed the given number of
 // times.
-func badSectorInTheMainFile(t *testing.T, failures int) {
+func testBadSectorInMainFile(t *testing.T, failures int) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 500<<10)

@@ -14,7 +14,7 @@ import (
 
 // TestRebuildAfterMainFileLoss destroys the main file of a store whose data is all in the journal,
 // after a clean stop and after a kill. Topics, entries and cursors must be rebuilt.
-func TestLostMainFile(t *testing.T) {
+func TestRebuildAfterMainFileLoss(t *testing.T) {
 	for _, damage := range []string{"zeros", "missing", "cut"} {
 		t.Run(damage, func(t *testing.T) {
 			o := testOptions(t)

@@ -182,7 +182,7 @@ func TestTruncatedVolumeIsSkipped(t *testing.T) {
 
 // TestReclaimedEntriesAreNotCountedAsLost reads a ledger whose acknowledged entries were deleted to
 // free space.
-func TestReclaimedEntriesAreNoDamage(t *testing.T) {
+func TestReclaimedEntriesAreNotCountedAsLost(t *testing.T) {
 	o := spreadStore(t)
 	s := mustOpen(t, o)
 	s.Retain(func(edge.TopicName) bool { return false })

@@ -142,7 +142,7 @@ func TestSparseVolumesAreReclaimed(t *testing.T) {
 	var pinned []edge.Entry
 	state := edge.CursorState{MarkDelete: l.Ledgers().Start()}
 	for written := 0; written < 12<<20; written += 200 << 10 {
-		entries := fillOrWait(t, l)
+		entries := appendWithRetry(t, l)
 		pinned = append(pinned, entries[7])
 		for _, e := range entries {
 			if e.Position == entries[7].Position {
@@ -173,7 +173,7 @@ func TestSparseVolumesAreReclaimed(t *testing.T) {
 }
 
 // appendWithRetry appends 20 entries, retrying each while the store is full.
-func fillOrWait(t *testing.T, l edge.Log) (entries []edge.Entry) {
+func appendWithRetry(t *testing.T, l edge.Log) (entries []edge.Entry) {
 	t.Helper()
 	retry := time.NewTicker(5 * time.Millisecond)
 	defer retry.Stop()
@@ -194,7 +194,7 @@ func fillOrWait(t *testing.T, l edge.Log) (entries []edge.Entry) {
 	return entries
 }
 
-func TestLostVolume(t *testing.T) {
+func TestMissingVolumeLosesOnlyItsEntries(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustOpenLog(t, s, "a", "c"), 5<<20)
@@ -217,7 +217,7 @@ func TestLostVolume(t *testing.T) {
 
 // If the main file is lost, the newest volume becomes the main file. No position or incarnation ID
 // is reused.
-func TestStaleMain(t *testing.T) {
+func TestNewestVolumeReplacesLostMainFile(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustOpenLog(t, s, "a", "c"), 5<<20)

@@ -16,7 +16,7 @@ import (
 )
 
 // liveHeap returns the size of the reachable heap in bytes.
-func heap() int64 {
+func liveHeap() int64 {
 	runtime.GC()
 	runtime.GC()
 	var m runtime.MemStats
@@ -69,13 +69,13 @@ func TestManyTopics(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	before := heap()
+	before := liveHeap()
 	start := time.Now()
 	s = mustOpen(t, o)
 	took := time.Since(start)
-	known := (heap() - before) / n
+	known := (liveHeap() - before) / n
 	leds = openMany(t, s, int(n))
-	open := (heap() - before) / n
+	open := (liveHeap() - before) / n
 	t.Logf("%d topics: Open took %v; %d bytes per closed topic, %d per open topic", n, took, known, open)
 	records := s.Summaries()
 	for _, r := range records {
@@ -146,7 +146,7 @@ func TestMillionEntries(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	before := heap()
+	before := liveHeap()
 	since := time.Now()
 	lap := func() time.Duration {
 		d := time.Since(since)
@@ -159,7 +159,7 @@ func TestMillionEntries(t *testing.T) {
 		t.Fatalf("got index %d, want the number of earlier entries", e.Index)
 	}
 	opened := lap()
-	kept := heap() - before
+	kept := liveHeap() - before
 	lap()
 	at, ok, err := l.Find(edge.Earliest, n/2)
 	if err != nil || !ok || l.Ledgers().EntriesUpTo(at) != n/2+1 {
