@@ -28,12 +28,13 @@ type ReloadResult struct {
 	Waiting []string `json:"waiting"` // changed keys that take effect only after a restart
 }
 
-// RequestError is why what a person asked for is not done.
+// RequestError explains why an operator's request was rejected. Its text is shown to the user.
 type RequestError string
 
-// Error is the reason.
+// Error implements error.
 func (r RequestError) Error() string { return string(r) }
 
+// returns a RequestError with a formatted message.
 func RequestErrorf(format string, args ...any) error {
 	return RequestError(fmt.Sprintf(format, args...))
 }

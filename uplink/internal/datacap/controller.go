@@ -14,7 +14,7 @@ import (
 	"wayside/uplink/api"
 )
 
-// Config holds the dependencies of a controller.
+// Config holds the dependencies of a Controller.
 type Config struct {
 	// Store keeps the month's usage across restarts. It may be nil.
 	Store edge.KV
@@ -38,9 +38,9 @@ type Controller struct {
 	cfg           Config
 	usage         *usage
 	block         atomic.Pointer[block]
-	clockState    func() *clock.Monitor // from start on
+	clockState    func() *clock.Monitor // set by Start
 	limitsChanged chan struct{}         // capacity one: the limits have changed
-	lastSample    usageSample           // belongs to the goroutine of run
+	lastSample    usageSample           // owned by the Run goroutine
 
 	mu           sync.Mutex
 	blockChanged chan struct{} // closed when the link is blocked or unblocked
@@ -60,12 +60,12 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 	return c, nil
 }
 
-// Start begins to count, and decides whether the link is blocked. clockState reports whether the
+// Start starts the meter and decides whether the link is blocked. clockState reports whether the
 // wall clock can be trusted.
 func (c *Controller) Start(clockState func() *clock.Monitor) {
 	c.clockState = clockState
 	if err := c.usage.meter.start(); err != nil {
-		c.cfg.Logger.Warn("what connections send at their end is estimated for the budget, the kernel does not tell", "error", err)
+		c.cfg.Logger.Warn("cannot subscribe to socket close events; the data cap will estimate the final traffic of closed connections", "error", err)
 	}
 	c.evaluate()
 }
@@ -80,7 +80,7 @@ func (c *Controller) Meter() *Meter { return c.usage.meter }
 // counts the send. A refusal is final if the rest of the month has less than n bytes.
 func (c *Controller) Reserve(n int64) (ok, final bool) { return c.usage.reserve(n) }
 
-// Release returns bytes that reserve set aside.
+// Release returns bytes that Reserve set aside.
 func (c *Controller) Release(n int64) { c.usage.release(n) }
 
 // Blocked returns why the link must not be used now, or nil.
@@ -100,25 +100,24 @@ func (c *Controller) SetLimits(limits Limits) error {
 	return nil
 }
 
-// block is why nothing goes over the link for a while, though it could: the hours or the
-// budget of the tariff.
+// block describes why the schedule or the data cap forbids using the link.
 type block struct {
 	Since  time.Time // wall clock
 	Reason string
 }
 
-// The tariff is looked after this often; the closer the end of the budget, the more often.
+// Bounds of the interval between checks, which shrinks as usage approaches the cap.
 const (
 	maxCheckInterval = time.Second
 	minCheckInterval = 20 * time.Millisecond
 )
 
-// Run bars and opens the link as the tariff says.
+// Run blocks and unblocks the link according to the limits, until ctx is canceled.
 func (c *Controller) Run(ctx context.Context) {
 	for {
 		pause := c.evaluate()
 		t := time.NewTimer(pause)
-		if pause == 0 { // nothing is bounded
+		if pause == 0 { // no limits are set
 			t.Stop()
 		}
 		select {
@@ -133,7 +132,8 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// evaluate looks whether the link may be used, and returns when to look again, 0 for never.
+// evaluate blocks or unblocks the link. It returns the delay until the next check, or 0 if none is
+// needed.
 func (c *Controller) evaluate() time.Duration {
 	now, clock := c.cfg.Clock(), c.clockState().Status()
 	if clock.Trusted {
@@ -146,13 +146,13 @@ func (c *Controller) evaluate() time.Duration {
 	why := ""
 	switch {
 	case len(t.ranges) > 0 && !clock.Trusted:
-		why = "whether the link may be used at this hour is not known: " + clock.Reason
+		why = "cannot apply the schedule without a trusted clock: " + clock.Reason
 	case !t.inSchedule(now):
-		why = fmt.Sprintf("the link may be used at %s: goes on %s", t.Schedule, formatTime(t.nextOpening(now)))
+		why = fmt.Sprintf("outside the schedule %s; resumes at %s", t.Schedule, formatTime(t.nextOpening(now)))
 	case t.Monthly > 0 && err != nil:
-		why = "what goes over the link cannot be counted for its budget: " + err.Error()
+		why = "cannot measure traffic for the data cap: " + err.Error()
 	case t.Monthly > 0 && left <= 0:
-		why = "the month's budget is used up: goes on " + formatTime(ends)
+		why = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
 	c.setBlock(why)
 	c.cfg.OnAvailable()
@@ -160,7 +160,7 @@ func (c *Controller) evaluate() time.Duration {
 		return 0
 	}
 	switch {
-	case why != "": // at some time of its own: a whole fleet may begin at that hour
+	case why != "": // jitter keeps a fleet from resuming at the same moment
 		return rand.N(c.cfg.MaxJitter) + time.Millisecond
 	case t.Monthly == 0:
 		return maxCheckInterval
@@ -170,7 +170,7 @@ func (c *Controller) evaluate() time.Duration {
 	return min(max(time.Duration(float64(left)/4/max(speed, 1)*float64(time.Second)), minCheckInterval), maxCheckInterval)
 }
 
-// usageSample is what was known at the last look at the tariff.
+// usageSample is the usage at the previous check.
 type usageSample struct {
 	spent int64
 	at    time.Time
@@ -178,7 +178,8 @@ type usageSample struct {
 
 func formatTime(t time.Time) string { return t.Format("2006-01-02 15:04 MST") }
 
-// setBlock tells everybody when the link is barred, or open again; "" is open.
+// setBlock blocks the link for the given reason, or unblocks it if that is empty, and signals the
+// change.
 func (c *Controller) setBlock(why string) {
 	old := c.block.Load()
 	switch {
@@ -186,13 +187,13 @@ func (c *Controller) setBlock(why string) {
 		return
 	case why == "":
 		c.block.Store(nil)
-		c.cfg.Logger.Info("uplink goes on")
+		c.cfg.Logger.Info("uplink unblocked")
 	case old != nil:
 		c.block.Store(&block{old.Since, why})
 		return
 	default:
 		c.block.Store(&block{c.cfg.Clock(), why})
-		c.cfg.Logger.Info("uplink waits", "reason", why)
+		c.cfg.Logger.Info("uplink blocked", "reason", why)
 	}
 	c.mu.Lock()
 	close(c.blockChanged)
@@ -201,19 +202,19 @@ func (c *Controller) setBlock(why string) {
 	c.cfg.OnBlock(why != "")
 }
 
-// Changed is closed when the link is barred, or open again.
+// Changed returns a channel that is closed when the link next becomes blocked or unblocked.
 func (c *Controller) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.blockChanged
 }
 
-// defaultWireRatio is what a stored byte takes on the wire, before that is known.
+// defaultWireRatio is the assumed ratio of wire bytes to stored bytes until it has been measured.
 const defaultWireRatio = 1.1
 
-// Status reports the usage. sent and waiting are the bytes, as stored, that were sent and that are in the backlog.
+// Status reports the usage. sent and backlog are stored sizes in bytes.
 func (c *Controller) Status(sent, waiting int64) api.DataCapStatus {
-	_ = c.usage.meter.Poll() // told of by judge
+	_ = c.usage.meter.Poll() // evaluate reports errors
 	t, spent := c.usage.state()
 	s := api.DataCapStatus{Wire: c.usage.meter.reported(), Monthly: t.Monthly, Schedule: t.Schedule}
 	if t.Monthly == 0 {

@@ -7,34 +7,32 @@ import (
 	"time"
 )
 
-// Limits says how much may go over the link, and when. Without Budget and Hours nothing is
-// bounded.
+// Limits restricts how much traffic the link carries, and when. The zero value sets no limits.
 type Limits struct {
-	// Monthly is for a month, in bytes as a provider counts them: both ways, whole IP packets,
-	// what TCP sent again too. 0 is none, else at least MinMonthly.
+	// Monthly is the data cap in bytes. It counts whole IP packets in both directions, including
+	// retransmissions. It is 0 for no cap, or at least MinMonthly.
 	Monthly int64
-	// ResetDay is the one of the month on which the budget begins anew, 1 to 31, or the last one
-	// of a shorter month. 0 is 1.
+	// ResetDay is the day of the month on which the cap resets, from 1 to 31. A shorter month
+	// resets on its last day. 0 means 1.
 	ResetDay int
-	// Schedule are the times of day in which the link may be used, in the zone of Options.Clock:
-	// "22:00-06:00", or several with commas. "" is always.
+	// Schedule lists the times of day at which the link may be used, as comma-separated ranges such
+	// as "22:00-06:00" in the time zone of Config.Clock. Empty means always.
 	Schedule string
 }
 
-// MinMonthly is the smallest Budget: of less a good part would go for connecting.
+// MinMonthly is the smallest data cap in bytes. Connection setup would use much of a smaller one.
 const MinMonthly = 1 << 20
 
-// parsedLimits is a Tariff that was checked.
+// parsedLimits is a validated Limits.
 type parsedLimits struct {
 	Limits
 	ranges []timeRange
 }
 
-// timeRange is a part of the day in minutes. It goes over midnight if it does not end behind
-// its beginning.
+// timeRange is a half-open range of minutes after midnight. It spans midnight if from > to.
 type timeRange struct{ from, to int }
 
-// Validate says everything that is wrong with it.
+// Validate returns an error that lists every invalid field.
 func (t Limits) Validate() error {
 	_, err := t.parse()
 	return err
@@ -45,10 +43,10 @@ func (t Limits) parse() (*parsedLimits, error) {
 	p.ResetDay = max(t.ResetDay, 1)
 	var errs []error
 	if t.Monthly != 0 && t.Monthly < MinMonthly {
-		errs = append(errs, fmt.Errorf("budget: %d bytes a month, at least %d are possible", t.Monthly, MinMonthly))
+		errs = append(errs, fmt.Errorf("data cap of %d bytes a month is below the minimum of %d", t.Monthly, MinMonthly))
 	}
 	if t.ResetDay < 0 || t.ResetDay > 31 {
-		errs = append(errs, fmt.Errorf("budget day: %d is no day of a month", t.ResetDay))
+		errs = append(errs, fmt.Errorf("reset day %d is not a day of the month", t.ResetDay))
 	}
 	for _, text := range strings.Split(t.Schedule, ",") {
 		if text = strings.TrimSpace(text); text == "" && t.Schedule == "" {
@@ -70,7 +68,7 @@ func (t Limits) parse() (*parsedLimits, error) {
 
 const minutesPerDay = 24 * 60
 
-// parseTimeOfDay reads a time of day up to 24:00.
+// parseTimeOfDay converts a time from 00:00 to 24:00 to minutes after midnight.
 func parseTimeOfDay(text string) (int, error) {
 	text = strings.TrimSpace(text)
 	if text == "24:00" {
@@ -80,10 +78,10 @@ func parseTimeOfDay(text string) (int, error) {
 	return t.Hour()*60 + t.Minute(), err
 }
 
-// restricts reports whether there is anything to look after.
+// restricts reports whether a cap or a schedule is set.
 func (t *parsedLimits) restricts() bool { return t.Monthly > 0 || len(t.ranges) > 0 }
 
-// inSchedule reports whether the link may be used at a time of day.
+// inSchedule reports whether the schedule allows using the link at now.
 func (t *parsedLimits) inSchedule(now time.Time) bool {
 	at := now.Hour()*60 + now.Minute()
 	for _, s := range t.ranges {
@@ -94,7 +92,7 @@ func (t *parsedLimits) inSchedule(now time.Time) bool {
 	return len(t.ranges) == 0
 }
 
-// nextOpening is when the next span begins.
+// nextOpening returns when the next range of the schedule starts.
 func (t *parsedLimits) nextOpening(now time.Time) (next time.Time) {
 	year, month, day := now.Date()
 	for _, s := range t.ranges {
@@ -108,8 +106,7 @@ func (t *parsedLimits) nextOpening(now time.Time) (next time.Time) {
 	return next
 }
 
-// month is the number of the budget's month that a moment lies in, and when the next one
-// begins.
+// month returns the number of the billing month that contains now, and when that month ends.
 func (t *parsedLimits) month(now time.Time) (number int, ends time.Time) {
 	year, month, _ := now.Date()
 	number = year*12 + int(month) - 1

@@ -10,43 +10,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Meter counts what this process's own connections take on the wire, both ways, as a
-// tariff does: whole IP packets, with TLS and with all that was sent again. The kernel
-// knows it of each socket; the client that makes them does not let anybody in between.
-// Connections that were accepted are not counted, nor is what asks for names.
+// Meter counts the traffic of the process's outgoing TCP connections: whole IP packets in both
+// directions, including TLS and retransmissions. It reads the kernel's per-socket counters, because
+// the official client does not allow wrapping its connections. Accepted connections and DNS queries
+// are not counted. It is safe for concurrent use.
 type Meter struct {
-	// descriptors visits each open file of the process.
+	// descriptors visits each open file descriptor of the process.
 	descriptors func(visit func(fd int)) error
-	closeEvents *os.File // nil where the kernel does not tell of ends
+	closeEvents *os.File // nil if the kernel does not report closed sockets
 	listenDone  chan struct{}
 
 	mu          sync.Mutex
-	conns       map[uint64]*connStats // TCP sockets by the kernel's cookie
-	ports       map[int]bool          // on which this process listens
-	peers       map[peer]bool         // to which it has connected
+	conns       map[uint64]*connStats // TCP sockets by SO_COOKIE
+	ports       map[int]bool          // listening ports of the process
+	peers       map[peer]bool         // addresses that the process has connected to
 	total       int64
-	reportedMax int64 // largest total that was shown
-	round       int   // of looks
+	reportedMax int64 // highest total reported so far
+	round       int   // number of polls
 
-	expected, completed int64 // estimates, sums since the start
-	completedAtPoll     int64 // of answered: what the kernel's figures held at the last look
-	expectedAtPoll      int64 // of handed, at the last look
+	expected, completed int64 // running sums of reserved and released estimates
+	completedAtPoll     int64 // completed at the last poll, which total includes
+	expectedAtPoll      int64 // expected at the last poll
 }
 
-// connStats is one connection.
+// connStats holds the counters of one connection.
 type connStats struct {
-	outgoing  bool  // made by this process
-	peerKnown bool  // its peer is among peers
-	bytes     int64 // counted in total
-	unsent    int64 // of what was written, still in the kernel
-	round     int   // when it was last seen
+	outgoing  bool  // opened by this process
+	peerKnown bool  // its peer is in Meter.peers
+	bytes     int64 // included in Meter.total
+	unsent    int64 // bytes still in the kernel's send buffer
+	round     int   // last poll that saw it
 	closedAt  time.Time
 }
 
 const (
-	// closeLinger is how long the kernel may go on with a connection that was closed.
+	// closeLinger is how long the kernel may keep sending on a closed socket.
 	closeLinger = 10 * time.Minute
-	// maxPeers bounds the ends that are remembered.
+	// maxPeers bounds Meter.peers.
 	maxPeers = 256
 )
 
@@ -54,8 +54,8 @@ func newMeter(descriptors func(visit func(fd int)) error) *Meter {
 	return &Meter{descriptors: descriptors, conns: map[uint64]*connStats{}, ports: map[int]bool{}, peers: map[peer]bool{}}
 }
 
-// start has the kernel tell how connections end, from now on. Without that word the most
-// that such a one may have sent is counted.
+// start subscribes to the final counters of closed sockets. Without them, the meter counts the most
+// that a closed connection may have sent.
 func (m *Meter) start() error {
 	ends, err := listenClosedConns()
 	if err != nil {
@@ -66,7 +66,7 @@ func (m *Meter) start() error {
 	return nil
 }
 
-// close waits for the goroutine.
+// close stops the listener goroutine and waits for it.
 func (m *Meter) close() {
 	if m.closeEvents != nil {
 		m.closeEvents.Close()
@@ -79,7 +79,7 @@ func (m *Meter) listen() {
 	b := make([]byte, 4096)
 	for {
 		n, err := m.closeEvents.Read(b)
-		if err != nil && !errors.Is(err, unix.ENOBUFS) { // some were missed
+		if err != nil && !errors.Is(err, unix.ENOBUFS) { // ENOBUFS only means that events were dropped
 			return
 		}
 		if e, ok := parseClosedConn(b[:max(n, 0)]); ok {
@@ -88,8 +88,8 @@ func (m *Meter) listen() {
 	}
 }
 
-// onClosed takes the kernel's last word. A connection that came and went between two looks is
-// known by where it went.
+// onClosed applies the final counters of a socket. A connection that opened and closed between two
+// polls is recognized by its peer address.
 func (m *Meter) onClosed(e closedConn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -103,7 +103,7 @@ func (m *Meter) onClosed(e closedConn) {
 	}
 }
 
-// Poll asks the kernel about every connection.
+// Poll reads the kernel's counters for every connection.
 func (m *Meter) Poll() error {
 	if m == nil || m.descriptors == nil {
 		return nil
@@ -116,7 +116,7 @@ func (m *Meter) Poll() error {
 	err := m.descriptors(func(fd int) {
 		cookie, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE)
 		if err != nil {
-			return // no socket
+			return // not a socket
 		}
 		if f := m.conns[cookie]; f == nil {
 			fresh = append(fresh, fd)
@@ -137,7 +137,7 @@ func (m *Meter) Poll() error {
 	return err
 }
 
-// Track takes in a connection that this process is about to make, as a net.Dialer's Control.
+// Track registers a connection that is about to be dialed. It is a net.Dialer Control function.
 func (m *Meter) Track(_, _ string, c syscall.RawConn) error {
 	if m == nil {
 		return nil
@@ -151,7 +151,7 @@ func (m *Meter) Track(_, _ string, c syscall.RawConn) error {
 	})
 }
 
-// addSocket takes a new socket in, once it can be told whose it is.
+// addSocket registers a new socket once its local port shows whether it is outgoing.
 func (m *Meter) addSocket(fd int) {
 	port := localPort(fd)
 	cookie, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE)
@@ -179,7 +179,7 @@ func (m *Meter) measure(fd int, cookie uint64, f *connStats) {
 		to, named = peerOf(fd)
 	}
 	if now, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE); err != nil || now != cookie {
-		return // closed meanwhile, and the number is another's
+		return // the socket was closed and its descriptor reused
 	}
 	if named && !f.peerKnown && len(m.peers) < maxPeers {
 		m.peers[to] = true
@@ -189,8 +189,8 @@ func (m *Meter) measure(fd int, cookie uint64, f *connStats) {
 	f.bytes, f.unsent, f.peerKnown = bytes, int64(info.Notsent_bytes), named
 }
 
-// sweepClosed deals with sockets that are closed. Until the kernel's last word all that may have
-// been written since the last look counts as sent.
+// sweepClosed handles the sockets that the current poll did not see. Until the kernel reports their
+// final counters, everything that may have been written since the previous poll counts as sent.
 func (m *Meter) sweepClosed() {
 	for cookie, f := range m.conns {
 		switch {
@@ -209,8 +209,8 @@ func (m *Meter) sweepClosed() {
 	}
 }
 
-// Reserve counts the most that something will cost which is about to be written, until settle
-// takes it back: then the next look has what it did cost. A nil meter counts nothing.
+// Reserve counts the worst-case cost in bytes of a write that is about to happen. A nil Meter
+// counts nothing.
 func (m *Meter) Reserve(price int64) {
 	if m == nil {
 		return
@@ -220,6 +220,7 @@ func (m *Meter) Reserve(price int64) {
 	m.expected += price
 }
 
+// marks a reservation as complete. The next poll replaces it with the actual cost.
 func (m *Meter) Release(price int64) {
 	if m == nil {
 		return
@@ -229,29 +230,29 @@ func (m *Meter) Release(price int64) {
 	m.completed += price
 }
 
-// counted is what went over the wire since the start, as the kernel had it at the last look.
+// counted returns the measured traffic as of the last poll.
 func (m *Meter) counted() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.total
 }
 
-// stale is how much of what is expected another look would replace by the kernel's figures.
+// stale returns the estimated bytes that another poll would replace with measured ones.
 func (m *Meter) stale() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.completed - m.completedAtPoll
 }
 
-// upperBound is what is counted with all that may be on its way.
+// upperBound returns the measured traffic plus all outstanding estimates.
 func (m *Meter) upperBound() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.total + m.expected - m.completedAtPoll
 }
 
-// reported is counted for people, to whom it never goes back as estimates of what a connection
-// sent at its end do.
+// reported is like counted, but never decreases when an estimate for a closed connection is
+// corrected.
 func (m *Meter) reported() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()

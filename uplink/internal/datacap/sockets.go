@@ -10,26 +10,26 @@ import (
 	"wayside/uplink/internal/netlink"
 )
 
-// What a segment takes beside its data: the headers of IP and of TCP with time stamps.
-// connOverhead is what a connection takes beyond that: options of its first segments, and the
-// last one each way, which the kernel answers without counting.
+// headers4 and headers6 are the sizes of the IP and TCP headers of a segment, with timestamps.
+// connOverhead covers the handshake options and the final segment in each direction, which the
+// kernel does not count.
 const (
 	headers4     = 20 + 32
 	headers6     = 40 + 32
 	connOverhead = 128
 )
 
-// wireBytes is what a connection has taken on the wire, both ways, in bytes: IP packets, with
-// all that was sent again.
+// wireBytes returns the traffic of a connection in both directions, including headers and
+// retransmissions.
 func wireBytes(i *unix.TCPInfo, headers int64) int64 {
 	sent := i.Bytes_sent
-	if sent == 0 { // Linux before 4.19 does not tell
+	if sent == 0 { // not reported before Linux 4.19
 		sent = i.Bytes_acked + uint64(i.Unacked+i.Total_retrans)*uint64(i.Snd_mss)
 	}
 	return connOverhead + int64(sent+i.Bytes_received) + headers*(int64(i.Segs_out)+int64(i.Segs_in))
 }
 
-// peer is the other end of a connection: port and address as sock_diag has them.
+// peer is the remote port and address of a connection, in the format of sock_diag.
 type peer [18]byte
 
 func peerOf(fd int) (p peer, known bool) {
@@ -50,7 +50,7 @@ func peerOf(fd int) (p peer, known bool) {
 	return p, true
 }
 
-// localPort is 0 for a socket that has none yet, or is none of TCP.
+// localPort returns the port of a TCP socket, or 0 if fd is unbound or not a TCP socket.
 func localPort(fd int) int {
 	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL); err != nil || kind != unix.IPPROTO_TCP && kind != unix.IPPROTO_MPTCP {
 		return 0
@@ -68,20 +68,20 @@ func localPort(fd int) int {
 	return 0
 }
 
-// listenClosedConns asks the kernel to tell of every TCP connection of this machine that ends. It
-// needs no rights.
+// listenClosedConns subscribes to the destruction of all TCP sockets on the host. It needs no
+// privileges.
 func listenClosedConns() (*os.File, error) {
 	return netlink.Listen(unix.NETLINK_SOCK_DIAG, 1<<(unix.SKNLGRP_INET_TCP_DESTROY-1)|1<<(unix.SKNLGRP_INET6_TCP_DESTROY-1))
 }
 
-// closedConn is the kernel's last word on a connection.
+// closedConn holds the final counters of a connection.
 type closedConn struct {
 	cookie uint64
 	to     peer
 	bytes  int64 // on the wire
 }
 
-// Where things are in a message of sock_diag: struct nlmsghdr, struct inet_diag_msg, then
+// Offsets in a sock_diag message, which consists of struct nlmsghdr, struct inet_diag_msg and
 // attributes.
 const (
 	diagFamily = 16
@@ -92,7 +92,7 @@ const (
 	diagInfo   = 2 // attribute: struct tcp_info
 )
 
-// parseClosedConn reads one such message, false if it says nothing of use.
+// parseClosedConn parses a sock_diag message. ok is false if the message has no TCP counters.
 func parseClosedConn(b []byte) (e closedConn, ok bool) {
 	if len(b) < diagRest {
 		return e, false
@@ -110,7 +110,7 @@ func parseClosedConn(b []byte) (e closedConn, ok bool) {
 			break
 		}
 		if kind == diagInfo {
-			var info unix.TCPInfo // of which older kernels tell less, newer ones more
+			var info unix.TCPInfo // its size depends on the kernel version
 			copy(unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info)), b[4:n])
 			e.bytes = wireBytes(&info, headers)
 			return e, true

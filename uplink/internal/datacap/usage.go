@@ -11,45 +11,45 @@ import (
 	"wayside/edge"
 )
 
-// usage keeps the budget of the month. What has gone over the link is what the kernel
-// says, and until it says so the most that it may be: what is handed to the client counts
-// from then on, and is taken off when the kernel's figures hold it.
+// usage tracks the month's traffic against the cap. A send counts with its worst-case cost from the
+// moment it is passed to the client until the kernel's counters include it.
 //
-// The store has a bound that lies ahead, raised in steps and synced before it is reached: a
-// crash costs a step of the budget, never more than the budget.
+// The store holds an upper bound, which is raised in steps and synced before it is reached. A crash
+// can therefore waste one step, but never exceed the cap.
 type usage struct {
 	meter  *Meter
-	store  edge.KV // nil keeps nothing
-	notify func()  // more may be spent
+	store  edge.KV // nil disables persistence
+	notify func()  // called when the bound has been raised
 
 	mu        sync.Mutex
 	limits    *parsedLimits
 	month     monthUsage
 	previous  monthUsage
-	meterBase int64 // total of the meter that month.spent reaches to
-	reserved  int64 // by sends that are being decided
-	bound     int64 // of month.spent, as stored
+	meterBase int64 // meter total that month.spent already includes
+	reserved  int64 // by sends that have not reached the meter yet
+	bound     int64 // durable upper bound of the month's usage
 	saving    bool
 	polledAt  time.Time
 }
 
-// monthUsage is what was spent in a month, by its number.
+// monthUsage is the traffic of one billing month.
 type monthUsage struct {
 	number int
 	spent  int64
 }
 
-// usageKey is where the sums are kept among the store's values.
+// usageKey is the store key of the usage.
 const usageKey = "uplink/spent"
 
-// What things cost on the wire at most, beside their bytes: a frame to the cloud with its
-// receipt; to create a producer, and to let it go.
+// Worst-case protocol overhead in bytes: FrameCost for one frame and its receipt, ProducerCost for
+// opening and closing a producer.
 const (
 	FrameCost    = 512
 	ProducerCost = 3 << 10
 )
 
-// WireCost is what messages of so many bytes cost at most, in so many frames.
+// WireCost returns the worst-case traffic for sending the given bytes in the given number of
+// frames.
 func WireCost(bytes, frames int) int64 {
 	return int64(bytes) + int64(bytes)/16 + int64(frames)*FrameCost
 }
@@ -66,30 +66,29 @@ func loadUsage(m *Meter, values edge.KV, t *parsedLimits) (*usage, error) {
 			n[i], _ = strconv.ParseInt(words[i], 10, 64)
 		}
 		a.month = monthUsage{int(n[0]), n[1]}
-		if len(words) >= len(n) && n[2] == int64(t.ResetDay) { // else the last one was of other months
+		if len(words) >= len(n) && n[2] == int64(t.ResetDay) { // a different reset day invalidates the previous month
 			a.previous = monthUsage{int(n[3]), n[4]}
 		}
 		return false
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read what was spent of the budget: %w", err)
+		return nil, fmt.Errorf("load data cap usage: %w", err)
 	}
 	a.bound = a.month.spent
 	return a, nil
 }
 
-// step is by how much the stored bound is raised: some thousand writes a month at most, and
-// never one for each batch.
+// step returns the increment of the stored bound. It limits store writes to a few thousand a month,
+// and is larger than a typical batch.
 func (a *usage) step() int64 { return max(a.limits.Monthly/1024, 64<<10) }
 
-// limit is what is spent at most. The rest is for what nobody can foresee: what TCP sends
-// again, and the last words of connections.
+// limit returns the usable part of the cap. The last 1% is left for retransmissions and connection
+// shutdown.
 func (t *parsedLimits) limit() int64 { return t.Monthly - t.Monthly/100 }
 
 func (a *usage) spentLocked() int64 { return a.month.spent + a.meter.upperBound() - a.meterBase }
 
-// reserve asks to spend so many bytes, which are to be given back once what made use of them is
-// counted. A refusal is final if there is not so much left in this month.
+// reserve implements Controller.Reserve.
 func (a *usage) reserve(price int64) (granted, final bool) {
 	a.mu.Lock()
 	if a.limits.Monthly == 0 {
@@ -100,7 +99,7 @@ func (a *usage) reserve(price int64) (granted, final bool) {
 	short := a.limits.limit()-a.spentLocked()-a.reserved < price
 	if (short || a.meter.stale() > a.step()/2) && time.Since(a.polledAt) > minPollInterval {
 		a.polledAt = time.Now()
-		_ = a.meter.Poll() // judge tells of errors
+		_ = a.meter.Poll() // evaluate reports errors
 	}
 	wanted := a.spentLocked() + a.reserved + price
 	save := func() {}
@@ -116,7 +115,8 @@ func (a *usage) reserve(price int64) (granted, final bool) {
 	return granted, final
 }
 
-// minPollInterval is between looks at the kernel's figures while little is left, or much goes.
+// minPollInterval is the least time between polls by reserve, which polls near the cap and under
+// heavy traffic.
 const minPollInterval = 50 * time.Millisecond
 
 func (a *usage) release(price int64) {
@@ -125,8 +125,8 @@ func (a *usage) release(price int64) {
 	a.reserved -= price
 }
 
-// raiseLocked sees that the store's bound lies most of a step above what is wanted. What it
-// returns is to be called without the lock.
+// raiseLocked keeps the stored bound most of a step above wanted. The caller must call save after
+// releasing the lock.
 func (a *usage) raiseLocked(wanted int64) (save func()) {
 	if a.store == nil {
 		a.bound = math.MaxInt64
@@ -152,15 +152,15 @@ func (a *usage) saveLocked(bound int64) (save func()) {
 				a.bound = bound
 			}
 			a.mu.Unlock()
-			if err == nil { // also where the month has turned meanwhile: who waits has to ask for its bound
+			if err == nil { // also after a rollover, so that waiters request the new month's bound
 				a.notify()
 			}
 		})
 	}
 }
 
-// rollOver begins a new month when its time has come. Back to an earlier one it goes when the
-// clock had been ahead: then all that went since counts.
+// rollOver switches to the billing month that contains now. If the clock was ahead and the month
+// moves backward, all traffic since then counts toward the earlier month.
 func (a *usage) rollOver(now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -181,14 +181,13 @@ func (a *usage) rollOver(now time.Time) {
 	a.bound = 0
 }
 
-// state is the tariff and what was spent of it in this month, as the kernel has it.
+// state returns the limits and the month's measured traffic.
 func (a *usage) state() (t *parsedLimits, spent int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.limits, max(a.month.spent+a.meter.counted()-a.meterBase, 0)
 }
 
-// SetLimits takes another tariff over.
 func (a *usage) setLimits(t *parsedLimits) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -198,7 +197,7 @@ func (a *usage) setLimits(t *parsedLimits) {
 	a.limits = t
 }
 
-// close notes the sum as it is, for the next life to go on from.
+// close saves the current usage in place of the upper bound, and stops the meter.
 func (a *usage) close() {
 	_ = a.meter.Poll()
 	a.mu.Lock()

@@ -26,12 +26,12 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Bounds of a page: messages, entries that are looked at for it, and bytes of these.
+// Limits on the entries and bytes that are scanned for one page.
 const (
 	maxPageScan   = 5000
 	maxPageBytes  = 32 << 20
-	entryOverhead = 64   // bytes counted for each entry beside its payload
-	maxExcerpt    = 1024 // bytes of a payload that are shown
+	entryOverhead = 64   // bytes counted per entry in addition to its payload
+	maxExcerpt    = 1024 // payload bytes that Get returns
 )
 
 // Queue gives access to the dead letters on all dead letter topics of a broker.
@@ -48,16 +48,16 @@ func NewQueue(b *broker.Broker, isTopic func(edge.TopicName) bool, maxMessageSiz
 	return &Queue{broker: b, isTopic: isTopic, maxMessageSize: maxMessageSize, log: log}
 }
 
-// Entry is what is parked, opened.
+// Entry is a decoded dead letter.
 type Entry struct {
 	topic    *topic.Topic
 	position edge.Position
 	Meta     pulsarpb.MessageMetadata
 	Payload  []byte
-	Info     map[string]string // properties that tell why it is parked, without their prefix
+	Info     map[string]string // the dead letter properties, without PropertyPrefix
 }
 
-// topics are those that exist, in order.
+// topics returns the existing dead letter topics, sorted by name.
 func (u *Queue) topics() (all []edge.TopicName) {
 	for _, name := range u.broker.Names("") {
 		base, _ := name.Partition()
@@ -69,7 +69,7 @@ func (u *Queue) topics() (all []edge.TopicName) {
 	return all
 }
 
-// List lists what is set aside, a page at a time.
+// List returns one page of dead letters.
 func (u *Queue) List(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
 	page.Messages = []api.DeadLetter{}
 	topics := u.topics()
@@ -83,12 +83,12 @@ func (u *Queue) List(ctx context.Context, q api.DeadLetterQuery) (page api.DeadL
 	case q.Topic != "":
 		only, err := edge.ParseTopicName(q.Topic)
 		if err != nil {
-			return page, api.RequestErrorf("%s is no topic: %v", q.Topic, err)
+			return page, api.RequestErrorf("invalid topic %s: %v", q.Topic, err)
 		}
 		topics, at = []edge.TopicName{only}, only
 	case q.At != "":
 		if at, err = edge.ParseTopicName(q.At); err != nil {
-			return page, api.RequestErrorf("%s is no topic: %v", q.At, err)
+			return page, api.RequestErrorf("invalid topic %s: %v", q.At, err)
 		}
 	case q.From != "":
 		t, err := u.find(ctx, "", from)
@@ -113,7 +113,7 @@ func (u *Queue) List(ctx context.Context, q api.DeadLetterQuery) (page api.DeadL
 	return page, nil
 }
 
-// pager makes one page.
+// pager builds one page.
 type pager struct {
 	queue   *Queue
 	q       *api.DeadLetterQuery
@@ -123,11 +123,11 @@ type pager struct {
 	bytes   int
 }
 
-// scanTopic lists one parking topic until the page is full.
+// scanTopic adds the dead letters of one topic until the page is full.
 func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Position) error {
 	t, err := l.queue.broker.Open(ctx, name, false)
 	if errors.Is(err, edge.ErrTopicNotFound) && l.q.Topic == "" {
-		return nil // gone meanwhile
+		return nil // deleted concurrently
 	}
 	if err != nil {
 		return err
@@ -135,7 +135,7 @@ func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Po
 	for {
 		ids, err := t.Subscriptions().Unacked(ctx, route.DeadLetterSubscription, from, l.limit)
 		if errors.Is(err, edge.ErrSubscriptionNotFound) && l.q.Topic == "" {
-			return nil // nothing was ever parked on it
+			return nil // the topic never had a dead letter
 		}
 		if err != nil || len(ids) == 0 {
 			return err
@@ -147,7 +147,7 @@ func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Po
 			}
 			e, err := l.queue.read(ctx, t, id)
 			if errors.Is(err, edge.ErrMessageNotFound) {
-				continue // trimmed meanwhile, or damaged
+				continue // trimmed concurrently, or corrupt
 			}
 			if err != nil {
 				return err
@@ -162,7 +162,8 @@ func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Po
 	}
 }
 
-// Get shows one message. topic may be empty if the id is on one topic only.
+// Get returns one dead letter with an excerpt of its payload. topic may be empty if only one topic
+// has the ID.
 func (u *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, error) {
 	e, err := u.Load(ctx, topic, id)
 	if err != nil {
@@ -174,7 +175,7 @@ func (u *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, erro
 	return m, nil
 }
 
-// Load finds and opens what is parked under an id.
+// Load reads and decodes a dead letter. topic may be empty if only one topic has the ID.
 func (u *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
 	at, err := parsePosition(id)
 	if err != nil {
@@ -187,13 +188,13 @@ func (u *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
 	return u.read(ctx, t, at)
 }
 
-// find finds the topic on which an entry is parked and not settled yet.
+// find returns the topic that has an unacknowledged dead letter at the given position.
 func (u *Queue) find(ctx context.Context, topic string, at edge.Position) (found *topic.Topic, err error) {
 	topics := u.topics()
 	if topic != "" {
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {
-			return nil, api.RequestErrorf("%s is no topic: %v", topic, err)
+			return nil, api.RequestErrorf("invalid topic %s: %v", topic, err)
 		}
 		topics = []edge.TopicName{name}
 	}
@@ -213,12 +214,12 @@ func (u *Queue) find(ctx context.Context, topic string, at edge.Position) (found
 			continue
 		}
 		if found != nil {
-			return nil, api.RequestErrorf("%s is parked on %s and on %s: name one of them with --topic", at, found.Name(), name)
+			return nil, api.RequestErrorf("dead letter %s exists on both %s and %s; select one with --topic", at, found.Name(), name)
 		}
 		found = t
 	}
 	if found == nil {
-		return nil, api.RequestErrorf("no message %s is parked: wayside uplink dlq list shows those that are", at)
+		return nil, api.RequestErrorf("dead letter %s not found; see wayside uplink dlq list", at)
 	}
 	return found, nil
 }
@@ -231,7 +232,7 @@ func parsePosition(id string) (p edge.Position, err error) {
 		}
 	}
 	if !ok || err != nil || p.Ledger < 0 || p.Entry < 0 {
-		return p, api.RequestErrorf("%q is no id of a parked message: they are ledger:entry", id)
+		return p, api.RequestErrorf("invalid dead letter ID %q: expected ledger:entry", id)
 	}
 	return p, nil
 }
@@ -249,7 +250,7 @@ func (u *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 	if err == nil {
 		err = proto.Unmarshal(m.Metadata, &e.Meta)
 	}
-	if err != nil { // somebody else's
+	if err != nil { // not written by the uplink
 		e.Payload, e.Info["whole"] = stored.Data, "true"
 		e.Info["reason"] = "cannot be read: " + err.Error()
 		return e, nil
@@ -260,17 +261,17 @@ func (u *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 	}
 	for _, p := range e.Meta.Properties {
 		if name, ok := strings.CutPrefix(p.GetKey(), PropertyPrefix); ok {
-			e.Info[name] = p.GetValue() // ours are the last ones
+			e.Info[name] = p.GetValue() // the last value wins, because the uplink appends its properties
 		}
 	}
 	return e, nil
 }
 
-// openBatch takes the message out of a batch of one, in which clients put what they publish.
+// openBatch unwraps a batch of one, which is how clients usually publish a single message.
 func (e *Entry) openBatch(m *wire.Message, limit int) {
 	var unpacker wire.BatchReader
 	defer unpacker.Close()
-	_ = unpacker.UnpackParsed(m, limit, func(s wire.SingleMessage) error { // else it stays a batch
+	_ = unpacker.UnpackParsed(m, limit, func(s wire.SingleMessage) error { // on error it stays a batch
 		e.Payload = append([]byte(nil), s.Payload...)
 		meta := pulsarpb.MessageMetadata{ProducerName: e.Meta.ProducerName, SequenceId: e.Meta.SequenceId, PublishTime: e.Meta.PublishTime}
 		for _, p := range s.Properties {
@@ -291,25 +292,25 @@ func (e *Entry) openBatch(m *wire.Message, limit int) {
 	})
 }
 
-// FromDownlink reports whether a message came from the cloud.
+// FromDownlink reports whether the message came from the cloud.
 func (e *Entry) FromDownlink() bool {
 	_, indexed := e.Info["index"]
 	return !indexed && e.Info["target"] != ""
 }
 
-// notRetryable is why it cannot be sent again, "" if it can.
+// notRetryable returns why the dead letter cannot be retried, or "" if it can.
 func (e *Entry) notRetryable() string {
 	switch {
 	case e.Info["target"] == "":
-		return "nothing says where it was to go"
+		return "it has no target"
 	case e.Meta.ChunkId != nil && !e.FromDownlink():
-		return "it is a part of a message in chunks"
+		return "it is one chunk of a larger message"
 	case len(e.Meta.EncryptionKeys) > 0 && e.Info["whole"] != "":
 		return "it is encrypted end to end"
 	case e.Meta.NumMessagesInBatch != nil && len(e.Meta.EncryptionKeys) == 0 && !e.FromDownlink():
 		return "it is a batch"
 	case e.Info["whole"] != "":
-		return "it could not be opened"
+		return "it could not be decoded"
 	}
 	return ""
 }
@@ -324,7 +325,8 @@ func (e *Entry) summary() api.DeadLetter {
 	}
 }
 
-// Properties are those of the message itself, or all.
+// Properties returns the message's properties. It omits the dead letter properties unless all is
+// set.
 func (e *Entry) Properties(all bool) map[string]string {
 	own := map[string]string{}
 	for _, p := range e.Meta.Properties {
@@ -335,11 +337,11 @@ func (e *Entry) Properties(all bool) map[string]string {
 	return own
 }
 
-// excerpt shows the beginning of a payload, as text or else as hex digits.
+// excerpt formats a payload prefix as text if it is printable, and as hex otherwise.
 func excerpt(b []byte) (text string, isHex bool) {
 	cut := b
 	for i := 0; i < utf8.UTFMax && len(cut) > 0 && !utf8.Valid(cut); i++ {
-		cut = cut[:len(cut)-1] // a character that was cut
+		cut = cut[:len(cut)-1] // drop a truncated character
 	}
 	if len(cut) == 0 && len(b) > 0 || !utf8.Valid(cut) || len(b) < maxExcerpt && len(cut) < len(b) {
 		return hex.EncodeToString(b), true
@@ -359,7 +361,7 @@ func (u *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entr
 		return err
 	}
 	if why := e.notRetryable(); why != "" {
-		return api.RequestErrorf("%s and was parked as it is: it cannot be sent again", why)
+		return api.RequestErrorf("the dead letter cannot be retried: %s", why)
 	}
 	seat, err := subscribeQueue(ctx, e.topic)
 	if err != nil {
@@ -369,14 +371,14 @@ func (u *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entr
 	if err := send(e); err != nil {
 		return err
 	}
-	u.log.Info("a parked message was sent again", "id", id, "on", e.topic.Name().String(), "target", e.Info["target"])
+	u.log.Info("dead letter retried", "id", id, "topic", e.topic.Name().String(), "target", e.Info["target"])
 	return ackDeadLetters(ctx, seat, e.position)
 }
 
 // Drop removes dead letters. It removes none unless it finds all of them.
 func (u *Queue) Drop(ctx context.Context, topicName string, ids []string) error {
 	found := map[*topic.Topic][]edge.Position{}
-	for _, id := range ids { // all of them, or none
+	for _, id := range ids {
 		at, err := parsePosition(id)
 		if err != nil {
 			return err
@@ -397,7 +399,7 @@ func (u *Queue) Drop(ctx context.Context, topicName string, ids []string) error 
 		if err != nil {
 			return err
 		}
-		u.log.Warn("parked messages were dropped by hand", "on", t.Name().String(), "messages", len(at))
+		u.log.Warn("dead letters dropped by an operator", "topic", t.Name().String(), "messages", len(at))
 	}
 	return nil
 }
@@ -407,14 +409,15 @@ func (e *Entry) RetryProducerName(edgeID string) string {
 	return route.ProducerName(edgeID, e.topic.Name().String(), e.topic.IncarnationID(), "retry."+e.position.String(), 0)
 }
 
-// subscribeQueue joins the reserved subscription. Whoever reads it alone keeps others out.
+// subscribeQueue attaches a consumer to the dead letter subscription. It fails if a client holds
+// the subscription exclusively.
 func subscribeQueue(ctx context.Context, t *topic.Topic) (*topic.Consumer, error) {
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
 		Name: route.DeadLetterSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, System: true,
 	}, inproc.Discard{}, local.Peer)
 	var busy *edge.InUseError
 	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {
-		return nil, api.RequestErrorf("a client reads the subscription %s of %s alone: end it first", route.DeadLetterSubscription, t.Name())
+		return nil, api.RequestErrorf("a client holds subscription %s of %s exclusively; disconnect it first", route.DeadLetterSubscription, t.Name())
 	}
 	return c, err
 }

@@ -10,7 +10,7 @@ import (
 	"wayside/uplink/internal/local"
 )
 
-// PropertyPrefix is of all properties that tell of a message why it is parked.
+// PropertyPrefix starts the names of the properties that describe a dead letter.
 const PropertyPrefix = "wayside.dlq."
 
 // Writer writes dead letters to one topic under one producer name. The zero value is

@@ -28,8 +28,8 @@ const (
 	maxWholeBatch = 10_000
 	// maxSplitOverhead bounds the bytes of metadata that splitting one batch may repeat.
 	maxSplitOverhead = 64 << 20
-	// metadataAllowance is how many bytes a local entry may have beyond Options.MaxMessageSize.
-	// It is well within what wire.MaxFrame allows.
+	// metadataAllowance is how many bytes a local entry may have beyond Config.MaxMessageSize. It
+	// is well within the limit of wire.MaxFrame.
 	metadataAllowance = 4 << 10
 )
 
@@ -294,8 +294,8 @@ type localEntry struct {
 	topic      edge.TopicName
 	meta       *pulsarpb.MessageMetadata
 	payload    []byte
-	index      int    // of its first message within the cloud entry; see origin.sequence
-	messages   int    // that it completes
+	index      int    // of its first message within the cloud entry; see sourceID.sequence
+	messages   int    // number of messages that it completes
 	sequenced  bool   // see edge.Chunk.Sequenced
 	deadLetter string // the reason, "" for none
 }
@@ -306,8 +306,8 @@ func (in *ingestion) fits(meta *pulsarpb.MessageMetadata, payloadSize int) bool 
 	return payloadSize <= limit && payloadSize+proto.Size(meta) <= limit+metadataAllowance
 }
 
-// chunkSize returns the payload size of the chunks that are made here. It depends only on
-// the configuration, so a redelivered message is cut at the same offsets.
+// chunkSize returns the payload size of locally created chunks. It depends only on the
+// configuration, so a redelivered message is cut at the same offsets.
 func (in *ingestion) chunkSize() int { return max(in.worker.cfg.MaxMessageSize/2, 1) }
 
 // chunkMetadataSize is room for the chunk fields that publishMessage adds to the metadata.

@@ -32,7 +32,7 @@ type cachedProducer struct {
 	used int
 }
 
-// baseProducerCache bounds the producers that are kept, beside two for each partition.
+// baseProducerCache is the size of the producer cache, in addition to two per partition.
 const baseProducerCache = 16
 
 // probe returns an error if the target topic of d does not accept a producer now.
@@ -49,8 +49,8 @@ func (l *publisher) probe(ctx context.Context, d *route.DownlinkRule) error {
 	return err
 }
 
-// producer is the open one of a name, or a new one in place of that which was used
-// longest ago.
+// producer returns a cached producer or opens one, evicting the least recently used if the cache is
+// full.
 func (l *publisher) producer(ctx context.Context, at producerKey) (*inproc.Producer, error) {
 	l.lruClock++
 	if p := l.producers[at]; p != nil {
@@ -78,7 +78,7 @@ func (l *publisher) producer(ctx context.Context, at producerKey) (*inproc.Produ
 	return p, nil
 }
 
-// close gives the producers up.
+// close closes all cached producers.
 func (l *publisher) close() {
 	for _, p := range l.producers {
 		p.Close()

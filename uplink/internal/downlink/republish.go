@@ -14,11 +14,11 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Republish publishes a message that came from the cloud on its local topic.
+// Republish retries a downlink's dead letter by publishing it on its local target topic.
 func (c *Config) Republish(ctx context.Context, e *dlq.Entry) error {
 	to, err := edge.ParseTopicName(e.Info["target"])
 	if err != nil {
-		return api.RequestErrorf("its target is no topic: %v", err)
+		return api.RequestErrorf("invalid target topic: %v", err)
 	}
 	meta := proto.CloneOf(&e.Meta)
 	meta.Properties = nil
@@ -59,15 +59,15 @@ func (c *Config) publishOnce(ctx context.Context, to edge.TopicName, name string
 	return err
 }
 
-// remapSchema asks the cloud again for the schema that a message had there.
+// remapSchema fetches the dead letter's schema from the cloud again and returns its local version.
 func (c *Config) remapSchema(e *dlq.Entry, to edge.TopicName, version string) ([]byte, error) {
 	raw, err := hex.DecodeString(version)
 	if err != nil {
-		return nil, api.RequestErrorf("its schema's version cannot be read: %q", version)
+		return nil, api.RequestErrorf("invalid schema version %q", version)
 	}
 	from, err := edge.ParseTopicName(e.Info["topic"])
 	if err != nil {
-		return nil, api.RequestErrorf("its source is no topic: %v", err)
+		return nil, api.RequestErrorf("invalid source topic: %v", err)
 	}
 	s := schemaMapper{cfg: c, from: from, to: to}
 	made, err := s.fetch(raw)

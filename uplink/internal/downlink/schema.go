@@ -39,8 +39,8 @@ type mappedSchema struct {
 func (s *schemaMapper) reset() { s.cache = nil }
 
 // lookup maps a version. It blocks while it asks the cloud. A refusal is cached for
-// Options.BackoffMax, so that a changed schema policy takes effect. If the cloud answers with
-// errors for Options.RefusedBackoffMax, the version is refused so that other messages can pass.
+// Config.BackoffMax, so that a changed schema policy takes effect. If the cloud answers with errors
+// for Config.RefusedBackoffMax, the version is refused so that other messages can pass.
 func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 	key := string(version)
 	if m, ok := s.cache[key]; ok && (m.refusal == "" || time.Since(m.fetched) < s.cfg.BackoffMax) {

@@ -31,14 +31,14 @@ func (o sourceID) sequence(index int) int64 {
 	return o.entry&(1<<entryBits-1)<<indexBits | int64(index)
 }
 
-// producerNameSpan is what one producer name covers, in ms. A cloud that was made anew under its
-// old address counts its ledgers from the beginning; by then the span is another one, so
-// that its messages are not taken for those of the old one.
+// producerNameSpan is the range of publish times that one producer name covers, in ms. A cluster
+// that is rebuilt at the same address reuses ledger IDs. Its messages fall into a later span, so
+// they are not mistaken for duplicates.
 const producerNameSpan = 6 * 60 * 60 * 1000
 
-// producer names the local producer under which the message's sequence is known: ids of the
-// cloud do not fit into one number, but those of one ledger do. It is made of the message
-// alone, so a message that comes again meets the sequence that it had.
+// producer returns the local producer name for the entry. There is one name per ledger, because a
+// whole message ID does not fit into a sequence ID. The name depends only on the entry, so a
+// redelivery is deduplicated.
 func (o sourceID) producer(line string) string {
 	name := line + ":" + strconv.FormatInt(o.ledger, 10) + "." + strconv.FormatInt(o.publish/producerNameSpan, 10)
 	if high := o.entry >> entryBits; high != 0 {
@@ -47,15 +47,15 @@ func (o sourceID) producer(line string) string {
 	return name
 }
 
-// streamName names what the ids of messages are unique in: a topic, or one partition of it, of
-// one cloud, as one subscription sees it.
+// streamName identifies the scope in which message IDs are unique: one subscription to one topic or
+// partition of one cluster.
 func streamName(cloud, topic, subscription string) string {
 	sum := sha256.Sum256([]byte(cloud + "\x00" + topic + "\x00" + subscription))
 	return edge.InternalProducerPrefix + base64.RawURLEncoding.EncodeToString(sum[:12])
 }
 
-// SourceProperty tells consumers the cloud's message ID of an unbatched message. It is only
-// informative: clients can copy it, so loop protection uses edge.EntryMetadata.Downlink.
+// SourceProperty holds the cloud's message ID of an unbatched message. It is only informative:
+// clients can copy it, so loop protection uses edge.EntryMetadata.Downlink.
 const SourceProperty = "wayside.down"
 
 // property returns the value of SourceProperty. batchIndex is -1 for an unbatched message.

@@ -16,9 +16,9 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// subscription is a downlink's exclusive subscription to all partitions of a cloud
-// topic. It lasts until its first failure and never reconnects. One goroutine per connection
-// reads frames into the frames channel; everything else runs on the puller's goroutine.
+// subscription is a downlink's exclusive subscription to all partitions of a cloud topic. It lasts
+// until its first failure and never reconnects. One goroutine per connection reads frames into the
+// frames channel; everything else runs on the worker's goroutine.
 type subscription struct {
 	cfg        *Config
 	pool       *remote.BrokerSet
@@ -45,7 +45,7 @@ type frame struct {
 	cmd *pulsarpb.BaseCommand
 	err error
 
-	// The remaining fields are set for a MESSAGE. The receiver releases grant.
+	// The remaining fields are set for a MESSAGE. The receiver releases lease.
 	consumer *consumer
 	data     []byte // the entry; only its beginning if size exceeds MaxEntrySize
 	size     int    // of the whole entry, in bytes

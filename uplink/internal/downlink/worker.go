@@ -38,12 +38,13 @@ type Config struct {
 	Abort   <-chan struct{}
 	// Blocked returns why no connection may be opened now, or "".
 	Blocked func() string
-	// OnState is called with every state of a downlink, and the state before it. attrs are for logging.
+	// OnState is called whenever a downlink sets its state, with the previous state. attrs are for
+	// logging.
 	OnState func(state, old api.State, name edge.TopicName, reason string, attrs ...any)
 
 	URL, EdgeID, Cluster string
 	MaxMessageSize       int
-	// WindowMessages and WindowBytes bound what the cloud sends ahead to one downlink.
+	// WindowMessages and WindowBytes bound the prefetch of one downlink.
 	WindowMessages, WindowBytes int
 
 	OperationTimeout, PartitionCheckInterval  time.Duration
@@ -120,7 +121,7 @@ const (
 	// maxInFlightBytes bounds the local entries of one downlink that wait for the disk. A
 	// larger entry is published alone.
 	maxInFlightBytes = 1 << 20
-	// messageOverhead is counted for each message beside its bytes.
+	// messageOverhead is added to the size of each message.
 	messageOverhead = 64
 	// closeTimeout bounds the wait for the cloud to confirm that the consumers are closed.
 	closeTimeout = 2 * time.Second
@@ -134,7 +135,7 @@ func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 	}
 }
 
-// Run subscribes again and again until the uplink stops.
+// Run consumes the cloud topic, resubscribing after failures, until cfg.Context is canceled.
 func (r *Worker) Run(cfg *Config) {
 	r.cfg = cfg
 	r.backoff = flow.Backoff{Min: cfg.BackoffMin}
@@ -157,7 +158,7 @@ func (r *Worker) Run(cfg *Config) {
 	}
 }
 
-// backOff reports why the puller waits and returns the delay, which grows up to most.
+// backOff reports why the worker waits and returns the delay, which grows up to maxDelay.
 func (r *Worker) backOff(state api.State, reason string, most time.Duration) time.Duration {
 	now := time.Now()
 	pause := max(r.backoff.Next(most), r.limiter.Delay(now, r.cfg.BackoffMax))
@@ -198,7 +199,7 @@ func (r *Worker) open() (s *subscription, pause time.Duration, changed <-chan st
 		r.limiter.Record(since)
 		state, reason, most := link.OpenFailed(err, since, time.Now())
 		reason = strings.Replace(reason, "producing to", "consuming from", 1)
-		if most == 0 { // the gate decides when to retry
+		if most == 0 { // the circuit breaker decides when to retry
 			r.setState(state, reason, time.Time{})
 			return nil, time.Millisecond, nil
 		}
@@ -260,7 +261,7 @@ func (e connectionError) Error() string {
 	return "the connection to the cloud failed: " + e.cause.Error()
 }
 
-// errPartitionsChanged makes consume return so that the puller subscribes to new partitions.
+// errPartitionsChanged makes consume return so that the worker subscribes to new partitions.
 var errPartitionsChanged = errors.New("the number of partitions has changed")
 
 // consume handles frames and publish results. It returns nil if the subscription should end
@@ -281,7 +282,7 @@ func (r *Worker) consume(s *subscription) error {
 	var resubscribe <-chan time.Time
 	for err == nil {
 		if r.permitsUnknown && resubscribe == nil {
-			resubscribe = time.After(r.cfg.BackoffMin) // first take what the broker has already sent
+			resubscribe = time.After(r.cfg.BackoffMin) // first drain the entries that the broker has already sent
 		}
 		select {
 		case f := <-s.frames:
@@ -351,8 +352,8 @@ func (r *Worker) receive(s *subscription, f *frame) error {
 	return f.consumer.flow(r.window(s))
 }
 
-// window returns the permits of each consumer. Together they cover about Options.downBytes,
-// which is what the data cap reserves for a downlink.
+// window returns the permits of each consumer. Together they cover about Config.WindowBytes, which
+// the data cap reserves for a downlink.
 func (r *Worker) window(s *subscription) int {
 	total := initialPermits
 	if r.meanSize > 0 {
@@ -376,7 +377,8 @@ func (r *Worker) awaitRoom(s *subscription, size int) error {
 	return nil
 }
 
-// post hands a result to the puller's goroutine. It runs on the store's and does not block.
+// post passes a result to the worker's goroutine. It runs on the store's goroutine and does not
+// block.
 func (r *Worker) post(result publishResult) {
 	r.mu.Lock()
 	r.results = append(r.results, result)
@@ -454,7 +456,7 @@ func (r *Worker) closeConsumers(s *subscription) {
 	}
 }
 
-// setState notes a change of state.
+// setState records and reports the state. until is the time of the next retry, or zero.
 func (r *Worker) setState(state api.State, reason string, until time.Time) {
 	r.mu.Lock()
 	old := r.report.State
@@ -522,6 +524,7 @@ func (r *Worker) logLimited(level slog.Level, message string, args ...any) {
 	r.cfg.Logger.With("from", r.rule.Source.String(), "to", r.rule.Target.String()).Log(r.cfg.Context, level, message, args...)
 }
 
+// returns a snapshot of the downlink's status. It is safe for concurrent use.
 func (r *Worker) Status() api.DownlinkStatus {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -17,26 +17,26 @@ import (
 	"wayside/edge/listener"
 )
 
-// authProvider is how the uplink proves who it is, in the way that the official client asks for
-// it. It remembers what it has handed out, to keep it out of texts that others write.
+// authProvider implements the official client's authentication provider. It remembers the secrets
+// that it has supplied, so that they can be redacted from errors and logs.
 type authProvider struct {
-	pulsarauth.Provider // of somebody who proves nothing; what matters is below
+	pulsarauth.Provider // the no-op provider, for the methods that are not overridden
 	cfg                 *Config
-	oauth2              *oauth2Source // for OAuth2
+	oauth2              *oauth2Source
 
 	mu      sync.Mutex
-	secrets []string       // the last secrets, guarded by mu
-	info    CredentialInfo // the last one, guarded by mu
+	secrets []string       // the most recent secrets, guarded by mu
+	info    CredentialInfo // guarded by mu
 }
 
-// CredentialInfo is what the uplink has proved to the cloud with who it is, as far as that says it.
+// CredentialInfo describes a token or certificate that the uplink has presented to the cloud.
 type CredentialInfo struct {
-	Description         string // whose certificate or token, "" if there is none or it does not say
+	Description         string // names the credential and its subject; "" if unknown
 	NotBefore, NotAfter time.Time
 }
 
-// maxSecrets bounds the secrets that are remembered: a new token, the one before it, and
-// what it was got with.
+// maxSecrets bounds the remembered secrets. It covers the current token, the previous one, and the
+// secrets used to obtain them.
 const maxSecrets = 4
 
 func newAuthProvider(o *Config) *authProvider {
@@ -45,10 +45,10 @@ func newAuthProvider(o *Config) *authProvider {
 	return g
 }
 
-// connectError is why the cloud was not reached or does not let us in, in words for people.
+// connectError is a connection or authentication failure, with a message for the user.
 type connectError struct {
 	text    string
-	refused bool // it does not pass by itself
+	refused bool // retrying is unlikely to help
 }
 
 func (e *connectError) Error() string { return e.text }
@@ -61,7 +61,7 @@ func credentialError(what string, err error) error {
 	return &connectError{fmt.Sprintf("%s cannot be used: %v", what, err), true}
 }
 
-// Name is the way as the protocol names it, "" for none.
+// Name returns the protocol's name of the authentication method, or "" for none.
 func (g *authProvider) Name() string {
 	switch a := &g.cfg.Auth; {
 	case a.Token != nil, a.OAuth2 != nil:
@@ -74,7 +74,7 @@ func (g *authProvider) Name() string {
 	return ""
 }
 
-// GetData is what is said to the cloud with each connection, and when it asks again.
+// GetData returns the authentication data for a CONNECT or an AUTH_RESPONSE.
 func (g *authProvider) GetData() ([]byte, error) {
 	var said string
 	var err error
@@ -89,7 +89,7 @@ func (g *authProvider) GetData() ([]byte, error) {
 		said = user + ":" + password
 		g.addSecret(password)
 	case a.Certificate != nil:
-		_, err = g.certificate(nil) // TLS shows it, if it is asked for
+		_, err = g.certificate(nil) // presented during the TLS handshake
 		return nil, err
 	default:
 		return nil, nil
@@ -102,14 +102,14 @@ func (g *authProvider) GetData() ([]byte, error) {
 	return []byte(said), nil
 }
 
-// certificate is ours, read for each handshake in which the cloud wants one.
+// certificate loads the client certificate. It is called for each handshake that requests one.
 func (g *authProvider) certificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	own, err := g.cfg.Auth.Certificate()
 	if err != nil {
-		return nil, credentialError("our certificate", err)
+		return nil, credentialError("the client certificate", err)
 	}
 	if c := own.Leaf; c != nil {
-		g.setInfo(CredentialInfo{"our certificate for " + listener.CertificateName(c), c.NotBefore, c.NotAfter})
+		g.setInfo(CredentialInfo{"the client certificate for " + listener.CertificateName(c), c.NotBefore, c.NotAfter})
 	}
 	return own, nil
 }
@@ -126,8 +126,8 @@ func (g *authProvider) currentInfo() CredentialInfo {
 	return g.info
 }
 
-// validityHint adds to the words of a cloud that does not accept us what we know: a wrong clock,
-// here or there, is found by the dates.
+// validityHint returns a suffix for an authentication error that compares the credential's validity
+// period with the local time. It helps to diagnose a wrong clock on either side.
 func (g *authProvider) validityHint() string {
 	p, now := g.currentInfo(), g.cfg.Clock()
 	switch text := listener.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, now); {
@@ -136,9 +136,9 @@ func (g *authProvider) validityHint() string {
 	case text != "":
 		return ": " + text
 	case p.NotAfter.IsZero():
-		return fmt.Sprintf(": %s has no end, and here it is %s", p.Description, listener.FormatTime(now))
+		return fmt.Sprintf(": %s does not expire, and the local time is %s", p.Description, listener.FormatTime(now))
 	}
-	return fmt.Sprintf(": %s is valid until %s, and here it is %s", p.Description, listener.FormatTime(p.NotAfter), listener.FormatTime(now))
+	return fmt.Sprintf(": %s is valid until %s, and the local time is %s", p.Description, listener.FormatTime(p.NotAfter), listener.FormatTime(now))
 }
 
 func (g *authProvider) addSecret(secret string) {
@@ -154,19 +154,18 @@ func (g *authProvider) addSecret(secret string) {
 	}
 }
 
-// redact takes secrets out of a text that somebody else has written: one who refuses a
-// token may quote it.
+// redact removes secrets from text. A server that rejects a token may quote it.
 func (g *authProvider) redact(text string) string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for i := len(g.secrets) - 1; i >= 0; i-- { // the longer one of a pair is the later one
+	for i := len(g.secrets) - 1; i >= 0; i-- { // newest first, so that user:password is replaced before the password
 		text = strings.ReplaceAll(text, g.secrets[i], "***")
 	}
 	return text
 }
 
-// tlsConfig makes the TLS settings, nil for a plain URL. The names in the cloud's
-// certificate are always checked.
+// tlsConfig returns the TLS configuration, or nil for a plaintext URL. The host name is always
+// verified.
 func (g *authProvider) tlsConfig(roots []byte) (*tls.Config, error) {
 	if !strings.HasPrefix(g.cfg.URL, "pulsar+ssl:") {
 		return nil, nil
@@ -180,23 +179,23 @@ func (g *authProvider) tlsConfig(roots []byte) (*tls.Config, error) {
 	}
 	c.RootCAs = x509.NewCertPool()
 	if !c.RootCAs.AppendCertsFromPEM(roots) {
-		return nil, credentialError("the trusted certificates", errors.New("there are none"))
+		return nil, credentialError("the CA certificates", errors.New("no PEM certificate found"))
 	}
 	return c, nil
 }
 
-// roots are the PEM certificates that are trusted now, nil for the system's.
+// roots loads the CA certificates as PEM. It returns nil if the system roots are used.
 func (g *authProvider) roots() ([]byte, error) {
 	if g.cfg.Auth.Roots == nil {
 		return nil, nil
 	}
 	pem, err := g.cfg.Auth.Roots()
-	return pem, credentialError("the trusted certificates", err)
+	return pem, credentialError("the CA certificates", err)
 }
 
-// describeTLSError says in plain words why a handshake has failed: whose certificate it is, of when,
-// and what the time is here, since a wrong clock looks like a bad certificate. own is what
-// there is to say of ours. "" if the error is about something else.
+// describeTLSError explains a failed handshake, or returns "" if err is not a TLS error. It
+// includes validity dates and the local time, because a wrong clock looks like a bad certificate.
+// clientHint is the validityHint of the client certificate, if there is one.
 func describeTLSError(err error, own string, now time.Time) string {
 	var chain *tls.CertificateVerificationError
 	var name x509.HostnameError
@@ -204,23 +203,23 @@ func describeTLSError(err error, own string, now time.Time) string {
 	var alert *net.OpError
 	switch {
 	case errors.As(err, &name):
-		return fmt.Sprintf("its certificate is for %s, not for %s: check the address, or see uplink.tls.server_name", listener.CertificateName(name.Certificate), name.Host)
+		return fmt.Sprintf("the server certificate is for %s, not for %s: check the address, or set uplink.tls.server_name", listener.CertificateName(name.Certificate), name.Host)
 	case errors.As(err, &chain):
 		return listener.ExplainVerifyError(chain, now, "uplink.tls.ca_file")
 	case errors.As(err, &record):
-		return "it does not speak TLS: is this its port for pulsar+ssl://?"
+		return "the server does not speak TLS; check that the port is for pulsar+ssl://"
 	case strings.Contains(err.Error(), "protocol version"):
-		return "it has no TLS of 1.2 or later, and what is older is not safe"
+		return "the server does not support TLS 1.2 or later"
 	case !errors.As(err, &alert) || alert.Op != "remote error":
 		return ""
 	case own == "" && strings.Contains(alert.Err.Error(), "certificate"):
-		return fmt.Sprintf("it wants a certificate of ours (%v): see uplink.auth.tls", alert.Err)
+		return fmt.Sprintf("the server requires a client certificate (%v): see uplink.auth.tls", alert.Err)
 	}
-	return fmt.Sprintf("it does not accept us (%v)%s", alert.Err, own) // Java calls many a bad certificate an internal error
+	return fmt.Sprintf("the server rejected the handshake (%v)%s", alert.Err, own) // Java often reports a bad certificate as an internal error
 }
 
-// inspectJWT tells what a token says of itself, if it is a JWT. Who has signed it is the
-// cloud's business.
+// inspectJWT returns the subject and validity period of token if it is a JWT. It does not verify
+// the signature.
 func inspectJWT(token string) (p CredentialInfo) {
 	parts := strings.Split(token, ".")
 	if len(parts) != 3 {
@@ -236,7 +235,7 @@ func inspectJWT(token string) (p CredentialInfo) {
 	if err != nil || json.Unmarshal(data, &claims) != nil {
 		return p
 	}
-	p.Description = "our token for " + claims.Subject
+	p.Description = "the token for " + claims.Subject
 	if from := max(claims.From, claims.Issued); from > 0 {
 		p.NotBefore = time.Unix(int64(from), 0)
 	}

@@ -16,28 +16,28 @@ import (
 	"wayside/uplink/internal/netlink"
 )
 
-// CircuitBreaker lets forwarders connect. While the cloud cannot be reached one at a time may
-// try, so that a dead link costs the same however many topics wait for it; the first
-// receipt opens it for all.
+// CircuitBreaker controls connection attempts. While it is tripped, it allows one attempt at a
+// time, so an outage costs the same traffic for any number of topics. A successful attempt or a
+// receipt closes it. It is safe for concurrent use.
 type CircuitBreaker struct {
-	maxBackoff        time.Duration // bound of pauses while unreachable
+	maxBackoff        time.Duration // while the cloud is unreachable
 	maxRefusedBackoff time.Duration // while the credentials are refused
 
 	mu          sync.Mutex
 	backoff     flow.Backoff
-	limiter     flow.ReconnectLimiter // of connection attempts while there is trouble
+	limiter     flow.ReconnectLimiter // limits connection attempts during an outage
 	tripped     bool
 	probing     bool
-	until       time.Time // no try before
+	until       time.Time // earliest time of the next attempt
 	trippedAt   time.Time
 	reason      string
-	refused     bool          // the cloud answered, and does not accept who we are
-	changed     chan struct{} // closed when waiting forwarders shall ask again
-	lastReceipt time.Time     // of the last receipt
+	refused     bool          // the cloud has rejected the credentials
+	changed     chan struct{} // closed when waiters should call Allow again
+	lastReceipt time.Time
 
-	early         *rate.Limiter // of tries that a new route brings forward
-	earlyAt       time.Time     // when such a one is due, zero for none
-	bootWindowEnd time.Time     // before which there are none: power may have come back to a fleet
+	early         *rate.Limiter // limits the early retries that new IP routes trigger
+	earlyAt       time.Time     // time of the pending early retry, or zero
+	bootWindowEnd time.Time     // no early retries before this time; see bootWindow
 }
 
 func newCircuitBreaker(o *Config) *CircuitBreaker {
@@ -45,17 +45,18 @@ func newCircuitBreaker(o *Config) *CircuitBreaker {
 		maxBackoff: o.BackoffMax, maxRefusedBackoff: o.RefusedBackoffMax,
 		backoff: flow.Backoff{Min: o.BackoffMin},
 		limiter: flow.ReconnectLimiter{Limit: o.ReconnectsPerMinute, Window: o.ReconnectWindow},
-		tripped: true, // the first topic tries for all
+		tripped: true, // the first topic probes for all
 		changed: make(chan struct{}),
 		early:   rate.NewLimiter(rate.Every(earlyEvery), earlyBurst),
 	}
 }
 
-// bootWindow is for how long after the machine's start that may have been a power cut's end, for a whole
-// fleet in one moment.
+// bootWindow is the time after boot in which a whole fleet may be recovering from the same power
+// cut.
 const bootWindow = 3 * time.Minute
 
-// DelayAfterBoot has the first try wait for a moment of its own, if the machine has been up for so long only.
+// DelayAfterBoot delays the first attempt by a random time if the system uptime is less than
+// bootWindow.
 func (g *CircuitBreaker) DelayAfterBoot(up time.Duration, now time.Time) {
 	if up < bootWindow {
 		g.mu.Lock()
@@ -64,15 +65,16 @@ func (g *CircuitBreaker) DelayAfterBoot(up time.Duration, now time.Time) {
 	}
 }
 
-// A new route brings a try forward: so many in a row, then one in such a time, however a link flaps. It waits a
-// moment, or up to twice that, for what comes with a route: further ones, name servers.
+// A new IP route triggers an early retry. earlyBurst and earlyEvery limit those on a flapping link.
+// The retry waits for one to two earlyDelay, so that further routes and DNS servers can be
+// configured.
 const (
 	earlyBurst = 2
 	earlyEvery = time.Minute
 	earlyDelay = 200 * time.Millisecond
 )
 
-// onNewRoute tells of a new route, which may be the one to a cloud that could not be reached.
+// onNewRoute schedules an early retry, because a new IP route may make the cloud reachable.
 func (g *CircuitBreaker) onNewRoute(now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -82,7 +84,7 @@ func (g *CircuitBreaker) onNewRoute(now time.Time) {
 	}
 }
 
-// dueLocked is when the next try may begin.
+// dueLocked returns the earliest time of the next attempt.
 func (g *CircuitBreaker) dueLocked() time.Time {
 	if !g.earlyAt.IsZero() && !g.refused && g.earlyAt.Before(g.until) {
 		return g.earlyAt
@@ -90,9 +92,8 @@ func (g *CircuitBreaker) dueLocked() time.Time {
 	return g.until
 }
 
-// Allow asks to connect. If that may not be now, it says how long to wait at most,
-// and gives a channel that closes when it is worth asking before. Who was let in
-// tells the outcome by failed or passed.
+// Allow reports whether the caller may connect now. If so, the caller must report the outcome with
+// one of the On methods. If not, it should call again after delay, or when changed is closed.
 func (g *CircuitBreaker) Allow(now time.Time) (ok bool, pause time.Duration, changed <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -103,7 +104,7 @@ func (g *CircuitBreaker) Allow(now time.Time) (ok bool, pause time.Duration, cha
 		return false, g.maxBackoff, g.changed
 	case now.Before(due):
 		return false, due.Sub(now), g.changed
-	case !now.Before(g.earlyAt): // else this one may be too early for the new route
+	case !now.Before(g.earlyAt): // otherwise keep the early retry: the new route may not be usable yet
 		g.earlyAt = time.Time{}
 	}
 	g.probing = true
@@ -111,21 +112,21 @@ func (g *CircuitBreaker) Allow(now time.Time) (ok bool, pause time.Duration, cha
 	return true, 0, nil
 }
 
-// OnFailure tells that the cloud refuses us, or that a connection has ended, which began at since.
-// Many topics lose one connection: only the first of them counts.
+// OnFailure reports rejected credentials, or the loss of a connection that was opened at since.
+// When many topics lose the same connection, only the first report counts.
 func (g *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.tripLocked(now, since, 0, refused, reason)
 }
 
-// onUnreachable tells that a try which began at since has not reached the cloud. What it has waited counts
-// towards the pause: a cloud that starts takes connections long before it answers.
+// onUnreachable reports that an attempt started at since did not reach the cloud. Its duration
+// counts toward the backoff, because a starting broker accepts connections long before it answers.
 func (g *CircuitBreaker) onUnreachable(now, since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	waited := now.Sub(since)
-	if since.Before(g.trippedAt) { // one of many that wait side by side
+	if since.Before(g.trippedAt) { // one of several concurrent attempts
 		waited = 0
 	}
 	g.tripLocked(now, since, waited, false, reason)
@@ -140,21 +141,22 @@ func (g *CircuitBreaker) tripLocked(now, since time.Time, waited time.Duration, 
 		most = g.maxRefusedBackoff
 	}
 	longest := most
-	// It had let us in, without any use: no link is down that could be back at any moment.
+	// The cloud accepted the connection but sent no receipt. The link is up, so a fast retry gains
+	// nothing.
 	if !g.tripped && !g.lastReceipt.After(g.trippedAt) && waited < most {
-		g.limiter.Record(now) // the client's connection, after that of knock
-		g.limiter.Record(now) // another, by topics that were still opening producers when it ended
+		g.limiter.Record(now) // the client's connection, which followed the preflight
+		g.limiter.Record(now) // another one, by topics that were still opening producers
 		longest = 2 * g.limiter.Window
 	}
 	g.tripped, g.probing, g.trippedAt, g.reason, g.refused = true, false, now, reason, refused
 	from := now.Add(-waited)
-	g.until = now.Add(rand.N(min(waited, most)/8 + 1)) // a fleet whose time has run out together
+	g.until = now.Add(rand.N(min(waited, most)/8 + 1)) // jitter for a fleet that timed out together
 	g.until = flow.Later(g.until, from.Add(max(g.backoff.Next(most), g.limiter.Delay(from, longest))))
 	g.wakeLocked()
 }
 
-// OnConnected tells that a producer was created. The pauses stay long until a receipt
-// comes: a cloud that accepts and then closes is no progress.
+// OnConnected reports that a producer or consumer was created. Only a receipt resets the backoff,
+// because a cloud may accept connections and then close them.
 func (g *CircuitBreaker) OnConnected() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -164,11 +166,11 @@ func (g *CircuitBreaker) OnConnected() {
 	}
 }
 
-// OnInconclusive tells that a try ended without a word about the link: the topic was refused, or
-// the uplink stops.
+// OnInconclusive reports an attempt that revealed nothing about the link, because the topic was
+// refused or the uplink is stopping.
 func (g *CircuitBreaker) OnInconclusive() { g.OnConnected() }
 
-// OnReceipt tells of a receipt.
+// OnReceipt reports a receipt, which closes the breaker and resets the backoff.
 func (g *CircuitBreaker) OnReceipt(now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -181,16 +183,15 @@ func (g *CircuitBreaker) OnReceipt(now time.Time) {
 	}
 }
 
-// NoReceiptSince reports whether no receipt has come on any topic behind that moment, which may be that
-// of the last one.
+// NoReceiptSince reports whether no topic has had a receipt strictly after t.
 func (g *CircuitBreaker) NoReceiptSince(t time.Time) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return !g.lastReceipt.After(t)
 }
 
-// State tells why nobody may pass, "" when that is not so or not known, and when the
-// next try is due.
+// State returns why the breaker is tripped and when the next attempt is due. reason is "" if it is
+// closed or no attempt has failed yet.
 func (g *CircuitBreaker) State() (reason string, refused bool, until time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -200,7 +201,8 @@ func (g *CircuitBreaker) State() (reason string, refused bool, until time.Time) 
 	return g.reason, g.refused, g.dueLocked()
 }
 
-// RetryNow lets somebody try at once: a person has changed something.
+// RetryNow allows an immediate attempt, for example after an operator has changed the
+// configuration.
 func (g *CircuitBreaker) RetryNow() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -213,32 +215,33 @@ func (g *CircuitBreaker) wakeLocked() {
 	g.changed = make(chan struct{})
 }
 
-// A link that comes back at this machine (a modem that has dialled, a WLAN, a tunnel) brings a route of IP, and the kernel
-// tells of that. One that comes back further away can only be tried.
+// When a local link (modem, Wi-Fi, tunnel) comes up, the kernel announces a new IP route. The end
+// of an outage elsewhere can only be detected by retrying.
 
-// WatchRoutes tells the gate of new routes until ctx ends. Where the kernel does not tell, the pauses hold.
+// WatchRoutes reports new IP routes to the circuit breaker until ctx is canceled. If the kernel
+// does not provide them, the normal backoff applies.
 func (l *Pool) WatchRoutes(ctx context.Context) {
 	news, err := listenRoutes()
 	if err != nil {
-		l.cfg.Logger.Debug("the kernel does not tell of new routes", "error", err)
+		l.cfg.Logger.Debug("cannot subscribe to IP route changes", "error", err)
 		return
 	}
 	readRouteEvents(ctx, news, l.Breaker)
 }
 
-// listenRoutes asks the kernel to tell of routes. It needs no rights.
+// listenRoutes subscribes to IP route changes. It needs no privileges.
 func listenRoutes() (*os.File, error) {
 	return netlink.Listen(unix.NETLINK_ROUTE, unix.RTMGRP_IPV4_ROUTE|unix.RTMGRP_IPV6_ROUTE)
 }
 
-// readRouteEvents reads until run ends, and closes news.
+// readRouteEvents reads events until ctx is canceled, and then closes the file.
 func readRouteEvents(run context.Context, news *os.File, g *CircuitBreaker) {
 	defer news.Close()
 	defer context.AfterFunc(run, func() { _ = news.SetReadDeadline(time.Now()) })()
-	for b := make([]byte, routeHeaderSize); ; { // what is beyond is cut off
+	for b := make([]byte, routeHeaderSize); ; { // longer messages are truncated
 		n, err := news.Read(b)
 		switch {
-		case errors.Is(err, unix.ENOBUFS) || isNewExternalRoute(b[:max(n, 0)]): // of those that were missed any may have
+		case errors.Is(err, unix.ENOBUFS) || isNewExternalRoute(b[:max(n, 0)]): // a dropped event may have been a new route
 			g.onNewRoute(time.Now())
 		case err != nil:
 			return
@@ -246,7 +249,7 @@ func readRouteEvents(run context.Context, news *os.File, g *CircuitBreaker) {
 	}
 }
 
-// Where things are in a message of rtnetlink(7): struct nlmsghdr, then struct rtmsg.
+// Offsets in an rtnetlink(7) message: struct nlmsghdr, then struct rtmsg.
 const (
 	routeMsgType    = 4
 	routeFamily     = 16
@@ -255,8 +258,8 @@ const (
 	routeHeaderSize = routeFamily + 12
 )
 
-// isNewExternalRoute reports whether a message tells of a new route to other machines. Of IPv6 only a default route counts: every
-// interface gets one to its neighbours, long before it is of use.
+// isNewExternalRoute reports whether b announces a new route to other hosts. For IPv6 only a
+// default route counts, because every interface gets a link-local route long before it is usable.
 func isNewExternalRoute(b []byte) bool {
 	return len(b) >= routeHeaderSize && binary.NativeEndian.Uint16(b[routeMsgType:]) == unix.RTM_NEWROUTE &&
 		b[routeType] == unix.RTN_UNICAST && (b[routeFamily] == unix.AF_INET || b[routePrefix] == 0)

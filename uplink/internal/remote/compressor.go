@@ -11,17 +11,17 @@ import (
 	"wayside/wire"
 )
 
-// sharedCompressor lets all producers compress with the same memory. The official client gives each its own: for zstd
-// 3 MB for every core, for lz4 a MiB that it never reads. It has no setting for that, so a new producer's
-// private fields are changed. With a client that is built otherwise than v0.21.0 they stay as they are,
-// which costs memory alone, and TestCompressionCostsNoMemoryPerTopic fails.
+// sharedCompressor makes all producers share one compressor. The official client allocates one per
+// producer: 3 MB per core for zstd, and an unused 1 MiB table for lz4. It has no option for
+// sharing, so the private fields of each new producer are replaced. If those differ from v0.21.0,
+// they are left unchanged, which only costs memory and fails a test of memory use per topic.
 type sharedCompressor struct {
 	encoder  func() (*wire.ZstdEncoder, error)
-	lz4Slots chan struct{} // places for producers of lz4, which have their tables until they are made
+	lz4Slots chan struct{} // bounds the lz4 producers being opened, which still hold their tables
 }
 
 const (
-	zstdWindow    = 256 << 10 // how far zstd looks back, bytes: more than a batch
+	zstdWindow    = 256 << 10 // bytes; larger than a batch
 	maxOpeningLZ4 = 8
 )
 
@@ -31,7 +31,7 @@ func newSharedCompressor() *sharedCompressor {
 	})}
 }
 
-// acquire waits until one more producer may be made; leave is called when it has been.
+// acquire blocks until another producer may be created. The caller must call release afterward.
 func (k *sharedCompressor) acquire(run context.Context, how Codec) (leave func(), err error) {
 	if how != codecLZ4 {
 		return func() {}, nil
@@ -44,7 +44,7 @@ func (k *sharedCompressor) acquire(run context.Context, how Codec) (leave func()
 	}
 }
 
-// create is Client.CreateProducer.
+// create calls Client.CreateProducer and makes the producer use the shared compressor.
 func (k *sharedCompressor) create(c pulsar.Client, o pulsar.ProducerOptions) (pulsar.Producer, error) {
 	p, err := c.CreateProducer(o)
 	if err != nil || o.CompressionType == pulsar.NoCompression {
@@ -67,8 +67,8 @@ func partitionProducers(p pulsar.Producer) []pulsar.Producer {
 	return partitions
 }
 
-// share changes a compressor that has not been used yet. That its producer will close the encoder does
-// nothing to one that writes no stream.
+// share replaces the buffers of a compressor that has not been used yet. The producer will close
+// the shared encoder, which has no effect because it is not used for streaming.
 func (k *sharedCompressor) share(p pulsar.Producer, path ...string) {
 	if table := privateField[[]int](p, append(path, "hashTable")...); table != nil {
 		*table = nil
@@ -80,7 +80,8 @@ func (k *sharedCompressor) share(p pulsar.Producer, path ...string) {
 	}
 }
 
-// privateField is the field at the end of a path of names, nil if there is none of that type.
+// privateField returns a pointer to the nested field at path, or nil if there is no such field of
+// type T.
 func privateField[T any](of any, path ...string) *T {
 	v := reflect.ValueOf(of)
 	for _, name := range path {

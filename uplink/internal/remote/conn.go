@@ -25,14 +25,14 @@ const (
 	maxSchemaResponseSize = 1 << 20
 )
 
-// Conn is an authenticated connection to one cloud broker that uses package wire
-// instead of the official client. It sends and answers keepalives and answers authentication
-// challenges. One goroutine at a time may read (next, request, reader); any may send.
+// Conn is an authenticated connection to one cloud broker that uses package wire instead of the
+// official client. It sends and answers keepalives and answers authentication challenges. One
+// goroutine at a time may read (Next, Request, Reader); any may send.
 type Conn struct {
 	pool   *Pool
 	conn   net.Conn
 	Reader *wire.Reader
-	host   int // index in link.hosts; set by knock
+	host   int // index in Pool.hosts; set by handshake
 
 	deadline       time.Time // of the current request, zero if there is none
 	lastRequestID  uint64
@@ -85,7 +85,7 @@ func (l *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, 
 		return nil, err
 	}
 	c.MaxMessageSize = int(reply.GetConnected().GetMaxMessageSize())
-	c.Reader.SetLimit(math.MaxInt32) // next bounds commands, and its caller bounds entries
+	c.Reader.SetLimit(math.MaxInt32) // Next bounds commands, and its caller bounds entries
 	c.keepalive.Go(func() { c.ping(ctx) })
 	return c, nil
 }
@@ -114,8 +114,8 @@ func (c *Conn) ping(ctx context.Context) {
 	}
 }
 
-// Read implements io.Reader for c.reader. It fails at the deadline of the current request,
-// or otherwise after two keepalive intervals without data.
+// Read implements io.Reader for c.Reader. It fails at the deadline of the current request, or
+// otherwise after two keepalive intervals without data.
 func (c *Conn) Read(p []byte) (int, error) {
 	deadline := c.deadline
 	if deadline.IsZero() {
@@ -127,7 +127,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return c.conn.Read(p)
 }
 
-// Send writes one command. It blocks for at most Options.OperationTimeout.
+// Send writes one command. It blocks for at most Config.OperationTimeout.
 func (c *Conn) Send(cmd proto.Message) error {
 	frame, err := wire.AppendCommand(nil, wire.Wrap(cmd))
 	if err != nil {
@@ -155,9 +155,9 @@ func (c *Conn) RequestID() *uint64 {
 	return proto.Uint64(c.lastRequestID)
 }
 
-// Next returns the next command that the connection does not handle itself. An ERROR is
-// returned as a *newError. After a MESSAGE the caller may read the entry from c.reader;
-// the next call skips whatever is left of it.
+// Next returns the next command that the connection does not handle itself. An ERROR is returned as
+// a *BrokerError. After a MESSAGE the caller may read the entry from c.Reader; the next call skips
+// any unread part.
 func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 	for {
 		h, err := c.Reader.Next()
@@ -207,8 +207,8 @@ func (c *Conn) reauthenticate() error {
 	})
 }
 
-// Request sends cmd and waits up to Options.OperationTimeout for a reply of type want. No
-// consumer on the connection may have permits, because a MESSAGE would be taken for the reply.
+// Request sends cmd and waits up to Config.OperationTimeout for a reply of type want. No consumer
+// on the connection may have permits, because a MESSAGE would be mistaken for the reply.
 func (c *Conn) Request(cmd proto.Message, want pulsarpb.BaseCommand_Type) (*pulsarpb.BaseCommand, error) {
 	c.deadline = time.Now().Add(c.pool.cfg.OperationTimeout)
 	defer func() { c.deadline = time.Time{} }()
@@ -223,13 +223,13 @@ func (c *Conn) Request(cmd proto.Message, want pulsarpb.BaseCommand_Type) (*puls
 	return reply, nil
 }
 
-// newError is an error reply from a cloud broker.
+// BrokerError is an error reply from a cloud broker.
 type BrokerError struct {
 	code    pulsarpb.ServerError
 	message string
 }
 
-// Error has the format that the official client uses, which classify understands.
+// Error uses the format of the official client, which Classify parses.
 func (e *BrokerError) Error() string { return fmt.Sprintf("server error: %v: %s", e.code, e.message) }
 
 // newError returns an error reply as an error of one short line without credentials.

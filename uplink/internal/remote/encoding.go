@@ -24,8 +24,8 @@ const (
 	codecSnappy Codec = "snappy"
 )
 
-// Encoding holds the producer settings that a message needs. The official client fixes them
-// when it creates a producer, so a message with other needs starts a new session.
+// Encoding holds the producer settings that a message needs. The official client fixes them when it
+// creates a producer, so a message with a different encoding needs a new producer.
 type Encoding struct {
 	Compression Codec  // "" means that of the route
 	encryption  string // names of the encryption keys, "" for a plain message
@@ -62,9 +62,9 @@ func (c *ciphertext) placeholder() []byte {
 	return c.payload[:min(uint64(size), uint64(len(c.payload)))]
 }
 
-// passthroughCrypto is a crypto.MessageCrypto that does not encrypt, but substitutes the
-// ciphertext of messages that their producer has encrypted, or a precompressed payload. Its
-// session sends nothing else, and the client calls Encrypt once for each send, in order.
+// passthroughCrypto is a crypto.MessageCrypto that does not encrypt, but substitutes the ciphertext
+// of messages that their producer has encrypted, or a precompressed payload. Its Producer sends
+// nothing else, and the client calls Encrypt once for each send, in order.
 type passthroughCrypto struct {
 	crypto.MessageCrypto // nil: a producer calls only Encrypt
 
@@ -134,5 +134,5 @@ func (s *passthroughSchema) Decode([]byte, any) error { return errPassthrough }
 // Validate accepts everything.
 func (s *passthroughSchema) Validate([]byte) error { return nil }
 
-// GetSchemaInfo names the schema.
+// GetSchemaInfo implements pulsar.Schema.
 func (s *passthroughSchema) GetSchemaInfo() *pulsar.SchemaInfo { return s.info }

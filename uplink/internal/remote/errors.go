@@ -10,18 +10,19 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// ErrorClass is what an error of the official client means for the line.
+// ErrorClass determines how a forwarder reacts to an error.
 type ErrorClass int
 
 const (
-	ClassUnreachable ErrorClass = iota // the cloud cannot be reached or is not ready: try again soon
-	ClassRefused                       // the cloud will not have this topic as things stand: it waits, with its reason
-	ClassCredentials                   // the cloud does not accept who we are, whatever the topic
-	ClassPoison                        // the cloud will never take this message: it is parked
+	ClassUnreachable ErrorClass = iota // the cloud is unreachable or not ready; retry soon
+	ClassRefused                       // the cloud refuses this topic; retry with a long backoff
+	ClassCredentials                   // authentication failed, which affects all topics
+	ClassPoison                        // the cloud will never accept this message; dead-letter it
 )
 
-// Classify sorts an error of the client. Creation errors are plain text: "server
-// error: <ServerError>: <message>", and of a lookup the bare name of the ServerError.
+// Classify returns the class of an error. The official client returns some errors only as text:
+// "server error: <ServerError>: <message>" when it creates a producer, and the bare ServerError
+// name for a lookup.
 func Classify(err error) ErrorClass {
 	text := err.Error()
 	var known *connectError
@@ -61,6 +62,7 @@ func unparsableName(err error) bool {
 	return ok
 }
 
+// returns the class of the ServerError with the given name.
 func ClassifyServerError(name string) ErrorClass {
 	switch name {
 	case "AuthenticationError":
@@ -70,10 +72,10 @@ func ClassifyServerError(name string) ErrorClass {
 		"NotAllowedError", "UnsupportedVersionError", "MetadataError":
 		return ClassRefused
 	}
-	return ClassUnreachable // ProducerBusy among them: a connection that died holds the name for a while
+	return ClassUnreachable // includes ProducerBusy: a dead connection holds the name for a while
 }
 
-// ParseServerError finds the name of a ServerError, and its message, in an error's text.
+// ParseServerError extracts the name of a ServerError and its message from the text of an error.
 func ParseServerError(text string) (name, message string) {
 	if _, after, ok := strings.Cut(text, "server error: "); ok {
 		name, message, _ = strings.Cut(after, ": ")
@@ -87,12 +89,13 @@ func ParseServerError(text string) (name, message string) {
 	return "", ""
 }
 
+// returns the first line of s without surrounding white space.
 func FirstLine(s string) string {
 	line, _, _ := strings.Cut(s, "\n")
 	return strings.TrimSpace(line)
 }
 
-// withoutCode takes off the client's own code, which it puts behind its sentence.
+// withoutCode removes the result code that the official client appends to its error messages.
 func withoutCode(s string) string {
 	sentence, code, ok := cutLast(s, ": ")
 	isLetter := func(r rune) bool { return r >= 'A' && r <= 'Z' || r >= 'a' && r <= 'z' }
@@ -109,8 +112,8 @@ func cutLast(s, sep string) (before, after string, found bool) {
 	return s, "", false
 }
 
-// DescribeError says for people what an error of the client means. hint is what its log
-// told about the connection, which is more than the error does.
+// DescribeError explains err to the user. hint is the connection failure from the client's log,
+// which is more specific than its errors.
 func DescribeError(err error, hint string) string {
 	var known *connectError
 	if errors.As(err, &known) {
@@ -121,14 +124,14 @@ func DescribeError(err error, hint string) string {
 	}
 	if errors.Is(err, pulsar.ErrMessageTooLarge) || errors.Is(err, pulsar.ErrMetaTooLarge) ||
 		strings.Contains(err.Error(), "exceeds MaxMessageSize") {
-		return "larger than the cloud takes"
+		return "the message exceeds the cloud's size limit"
 	}
 	name, message := ParseServerError(err.Error())
 	if strings.HasPrefix(message, "Encryption is required") { // the official client never declares a producer as encrypted
 		return "the cloud topic has encryptionRequired, which the uplink cannot satisfy even with encrypted messages; turn it off"
 	}
 	text := describeServerError(name)
-	if text == "" && errors.Is(err, pulsar.ErrSchema) && Classify(err) == ClassPoison { // named otherwise by the cloud
+	if text == "" && errors.Is(err, pulsar.ErrSchema) && Classify(err) == ClassPoison { // the cloud used another error code
 		text = describeServerError("IncompatibleSchema")
 	}
 	switch {
@@ -142,22 +145,23 @@ func DescribeError(err error, hint string) string {
 	return "the cloud cannot be reached: " + withoutCode(FirstLine(err.Error()))
 }
 
-// describeServerError says what a ServerError of the protocol means here, "" if nothing known.
+// describeServerError explains the ServerError with the given name, or returns "" for an unknown
+// one.
 func describeServerError(name string) string {
 	return map[string]string{
 		"AuthenticationError":                   "the cloud does not accept the credentials",
 		"AuthorizationError":                    "the cloud does not allow producing to this topic",
-		"TopicNotFound":                         "the cloud lacks the namespace, or lacks the topic and does not create it",
+		"TopicNotFound":                         "the namespace or topic does not exist in the cloud and is not created automatically",
 		"TopicTerminatedError":                  "the cloud topic is terminated",
 		"ProducerBlockedQuotaExceededError":     "the cloud topic is over its backlog quota",
 		"ProducerBlockedQuotaExceededException": "the cloud topic is over its backlog quota",
-		"ProducerFenced":                        "another producer has taken the cloud topic for itself",
-		"IncompatibleSchema":                    "the cloud topic has another schema",
+		"ProducerFenced":                        "another producer has exclusive access to the cloud topic",
+		"IncompatibleSchema":                    "the cloud topic has an incompatible schema",
 		"InvalidTopicName":                      "the cloud does not accept the topic's name",
-		"NotAllowedError":                       "the cloud does not allow it",
-		"MetadataError":                         "the cloud has no such namespace, or cannot read what it knows of it",
+		"NotAllowedError":                       "the cloud does not allow the operation",
+		"MetadataError":                         "the cloud has no such namespace, or cannot read its metadata",
 		"ProducerBusy":                          "an earlier connection still holds the producer's name",
-		"ConsumerBusy":                          "another connection holds the subscription: an earlier one of this device, or another device of its id",
+		"ConsumerBusy":                          "another connection holds the subscription: an earlier one of this device, or another device with the same edge ID",
 		"ServiceNotReady":                       "the cloud is not ready",
 	}[name]
 }
@@ -174,10 +178,13 @@ func containsAny(text string, words ...string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
 }
 
+// reports whether text says that the cloud rejected a schema as incompatible or invalid.
 func IsPermanentSchemaError(text string) bool {
 	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro")
 }
 
+// reports whether text suggests that registering a schema failed because of the link or the cloud's
+// storage.
 func IsTransientSchemaError(text string) bool {
 	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed", "not ready", "topic not found",
 		"bookie", "bookkeeper", "ledger", "metadatastore", "zookeeper")

@@ -18,9 +18,9 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// preflight makes sure that the cloud lets us in, if that is in doubt, before the official
-// client tries: for each topic that asks it would try again seven times in ten seconds, and
-// tell the reason to its log alone. Who comes while somebody else tries has the same answer.
+// preflight tests the connection and the credentials, if they are in doubt, before the official
+// client connects. The client would retry seven times in ten seconds for each topic, and report the
+// cause only in its log. Concurrent callers share one result.
 func (l *Pool) preflight() error {
 	asked := time.Now()
 	l.preflightMu.Lock()
@@ -112,7 +112,7 @@ func (l *Pool) explainAll(errs []error) *connectError {
 	return &connectError{strings.Join(texts, "; "), refused}
 }
 
-// explain puts the reason why a host was not reached, or does not let us in, into words.
+// explain converts a failure to connect or authenticate to host into an error for the user.
 func (l *Pool) explain(err error, host string) *connectError {
 	var known *connectError
 	if errors.As(err, &known) {
@@ -128,30 +128,30 @@ func (l *Pool) explain(err error, host string) *connectError {
 	denied := Classify(err) != ClassUnreachable
 	text := DescribeError(errors.New(l.auth.redact(err.Error())), "")
 	switch {
-	case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded): // both by the end of the time
+	case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded): // both result from a timeout
 		text = "the cloud cannot be reached: " + host + " does not answer in time"
 	case denied:
 		l.auth.oauth2.invalidate()
 		if text += l.auth.validityHint(); l.auth.Name() == "" || l.auth.Name() == "none" {
-			text += ": none are set in uplink.auth"
+			text += ": no credentials are set in uplink.auth"
 		}
 	case l.Breaker.NoReceiptSince(time.Unix(0, 0)) && // never a receipt yet
 		(errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)):
 		if errors.Is(err, wire.ErrTooLarge) {
-			text = "the cloud cannot be reached: what answers does not speak Pulsar's protocol"
+			text = "the cloud cannot be reached: the server does not speak the Pulsar protocol"
 		}
 		scheme, _, _ := strings.Cut(l.cfg.URL, ":")
-		text += ": is " + host + " its port for " + scheme + "://?"
+		text += "; check that " + host + " is the address for " + scheme + "://"
 	}
 	return &connectError{text, denied}
 }
 
-// ProbeResult is what Probe has found out.
+// ProbeResult is the result of Probe.
 type ProbeResult struct {
 	Subject     string    // of the cloud's certificate, "" without TLS
 	Expires     time.Time // zero without TLS
 	Credentials CredentialInfo
-	Topic       string // that was asked for last, "" if it did not come to that
+	Topic       string // the last topic queried, "" if none was
 }
 
 // Probe connects to the cloud and asks for the partitions of each topic. It creates nothing.
@@ -159,7 +159,7 @@ func (l *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 	var seen ProbeResult
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.OperationTimeout)
 	defer cancel()
-	conn, err := l.handshake(ctx) // the client keeps certificates to itself
+	conn, err := l.handshake(ctx) // the official client does not expose certificates
 	seen.Credentials = l.auth.currentInfo()
 	if err != nil {
 		return seen, err
@@ -180,7 +180,7 @@ func (l *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 		began := time.Now()
 		if _, err = c.TopicPartitions(seen.Topic); err != nil {
 			reason, _ := l.Describe(err, began)
-			return seen, fmt.Errorf("asked for %s: %s", seen.Topic, reason)
+			return seen, fmt.Errorf("query topic %s: %s", seen.Topic, reason)
 		}
 	}
 	return seen, nil

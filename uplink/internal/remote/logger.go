@@ -13,22 +13,22 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The client's own lines are folded: the same line again within dedupInterval is counted
-// and said once afterwards. maxDedupEntries bounds how many different ones are said in that time;
-// more, each with another topic's name, are counted as if they were one.
+// A client log line that repeats within dedupInterval is suppressed, and counted on its next
+// occurrence. maxDedupEntries bounds the distinct lines per interval; further ones share one
+// counter.
 const (
 	dedupInterval   = time.Minute
 	maxDedupEntries = 64
 )
 
-// logDeduper writes the client's log lines to slog, and reads from them what the client's
-// errors do not say.
+// logDeduper writes the official client's log to slog, and passes on the details that the client's
+// errors omit.
 type logDeduper struct {
 	out       *slog.Logger
-	onWarning func(line string, cause error) // sees every warning and error
-	redact    func(string) string            // takes secrets out
+	onWarning func(line string, cause error) // called for every warning and error
+	redact    func(string) string            // removes secrets
 
-	onConnected func() // called when the client says that it has connected, nil for nobody
+	onConnected func() // called when the client logs a new connection; may be nil
 
 	mu      sync.Mutex
 	entries map[string]*dedupEntry
@@ -70,10 +70,11 @@ func (f *logDeduper) write(level slog.Level, line string, err error, attrs []any
 	if cause != "" {
 		attrs = append(attrs, "error", cause)
 	}
-	f.out.Debug("pulsar client: "+line, attrs...) // the uplink's status has the cause, and is logged once
+	f.out.Debug("pulsar client: "+line, attrs...) // the uplink logs the resulting state change itself
 }
 
-// WithoutNumbers makes lines equal that differ in ports, ids and counts only.
+// WithoutNumbers removes all digits, so that lines that differ only in ports, IDs and counts
+// compare equal.
 func WithoutNumbers(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= '0' && r <= '9' {
@@ -83,7 +84,7 @@ func WithoutNumbers(s string) string {
 	}, s)
 }
 
-// admit reports whether a line is to be said now, and how often it was not.
+// admit reports whether to log a line now, and how many repetitions were suppressed.
 func (f *logDeduper) admit(key string, now time.Time) (more int, say bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -106,10 +107,10 @@ func (f *logDeduper) admit(key string, now time.Time) (more int, say bool) {
 	return more, true
 }
 
-// slogAdapter is one logger of the client, with its fields.
+// slogAdapter implements the official client's logger interfaces.
 type slogAdapter struct {
 	out        *logDeduper
-	sendErrors *sendErrorRouter // nil for none
+	sendErrors *sendErrorRouter // may be nil
 	attrs      []any
 	cause      error
 }
@@ -127,18 +128,18 @@ func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
 	return &slogAdapter{out: l.out, sendErrors: l.sendErrors, attrs: attrs, cause: l.cause}
 }
 
-// SubLogger implements the client's logger.
+// SubLogger implements log.Logger.
 func (l *slogAdapter) SubLogger(fields log.Fields) log.Logger { return l.with(fields) }
 
-// WithFields implements the client's logger.
+// WithFields implements log.Logger.
 func (l *slogAdapter) WithFields(fields log.Fields) log.Entry { return l.with(fields) }
 
-// WithField implements the client's logger.
+// WithField implements log.Logger.
 func (l *slogAdapter) WithField(name string, value any) log.Entry {
 	return l.with(log.Fields{name: value})
 }
 
-// WithError implements the client's logger.
+// WithError implements log.Logger.
 func (l *slogAdapter) WithError(err error) log.Entry {
 	e := l.with(nil)
 	if err != nil {
@@ -147,7 +148,7 @@ func (l *slogAdapter) WithError(err error) log.Entry {
 	return e
 }
 
-// Debug is dropped: the client says one for every message.
+// Debug logs nothing, because the client calls it for every message.
 func (l *slogAdapter) Debug(...any) {}
 
 // Debugf logs nothing. It passes received commands to sendErrorRouter.
@@ -160,22 +161,22 @@ func (l *slogAdapter) Debugf(format string, args ...any) {
 	}
 }
 
-// Info is for those who look for trouble.
+// Info logs at debug level.
 func (l *slogAdapter) Info(args ...any) { l.log(slog.LevelDebug, fmt.Sprint(args...)) }
 
-// Infof is the same, formatted.
+// Infof is like Info with a format.
 func (l *slogAdapter) Infof(format string, args ...any) { l.Info(fmt.Sprintf(format, args...)) }
 
-// Warn is said once per fold.
+// Warn logs a line at most once per dedupInterval.
 func (l *slogAdapter) Warn(args ...any) { l.log(slog.LevelWarn, fmt.Sprint(args...)) }
 
-// Warnf is the same, formatted.
+// Warnf is like Warn with a format.
 func (l *slogAdapter) Warnf(format string, args ...any) { l.Warn(fmt.Sprintf(format, args...)) }
 
-// Error is a warning too: what it means for the line, the uplink says itself.
+// Error is like Warn. The uplink reports the consequences itself.
 func (l *slogAdapter) Error(args ...any) { l.log(slog.LevelWarn, fmt.Sprint(args...)) }
 
-// Errorf is the same, formatted.
+// Errorf is like Error with a format.
 func (l *slogAdapter) Errorf(format string, args ...any) { l.Error(fmt.Sprintf(format, args...)) }
 
 func (l *slogAdapter) log(level slog.Level, line string) {

@@ -33,7 +33,7 @@ type brokerAddress struct {
 }
 
 // OpenBrokerSet connects to the first host of the service URL that answers. The caller must close
-// the pool.
+// the set.
 func (l *Pool) OpenBrokerSet(ctx context.Context) (*BrokerSet, error) {
 	conn, err := l.handshake(ctx)
 	if err != nil {
@@ -52,6 +52,7 @@ func (p *BrokerSet) FailOver(err error, since time.Time) {
 	}
 }
 
+// closes all connections.
 func (p *BrokerSet) Close() { p.Retain(nil) }
 
 // Retain closes all connections except those in keep.
@@ -83,7 +84,7 @@ func (p *BrokerSet) Partitions(topic string) (int, error) {
 	return int(r.GetPartitions()), nil
 }
 
-// Lookup returns a connection to the broker that owns a topic. The pool owns the connection.
+// Lookup returns a connection to the broker that owns a topic. The set owns the connection.
 func (p *BrokerSet) Lookup(topic string) (*Conn, error) {
 	c, authoritative := p.service, false
 	for range maxRedirects {
@@ -143,8 +144,8 @@ const (
 	maxBrokers          = 64
 )
 
-// GetSchema fetches a schema over a connection of its own. It returns nil if the cloud does
-// not have the version.
+// GetSchema fetches a schema over a separate connection. It returns nil if the cloud does not have
+// the version.
 func (l *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*edge.Schema, error) {
 	pool, err := l.OpenBrokerSet(ctx)
 	if err != nil {

@@ -20,22 +20,22 @@ import (
 )
 
 const (
-	// maxDiscoverySize bounds what an issuer may answer, in bytes.
+	// maxDiscoverySize bounds the issuer's discovery document, in bytes.
 	maxDiscoverySize = 256 << 10
-	// tokenExpiryMargin is how long before its end a token is given up.
+	// tokenExpiryMargin is how long before its expiry a token is replaced.
 	tokenExpiryMargin = time.Minute
 )
 
-// oauth2Source gets access tokens for the credentials of a key file, as OAuth2 has it. The official
-// client could, but it waits for ever for an issuer that is silent, trusts the wall clock,
-// and keeps to a token that the cloud has refused.
+// oauth2Source obtains access tokens with the client credentials grant. The official client's
+// implementation is not used because it has no timeout, trusts the wall clock, and keeps using a
+// token that the cloud has rejected.
 type oauth2Source struct {
 	cfg  *Config
 	auth *authProvider
 
-	mu     sync.Mutex // held while the issuer is asked
+	mu     sync.Mutex // held during requests to the issuer
 	token  string
-	key    []byte    // that it was got with
+	key    []byte    // the key file with which token was obtained
 	expiry time.Time // monotonic
 }
 
@@ -47,7 +47,8 @@ type oauth2KeyFile struct {
 	Scope  string `json:"scope"`
 }
 
-// accessToken returns a token that the cloud may take, the last one as long as that is good.
+// accessToken returns the cached token, or a new one if that has expired or the key file has
+// changed.
 func (i *oauth2Source) accessToken() (string, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -60,7 +61,7 @@ func (i *oauth2Source) accessToken() (string, error) {
 	}
 	var key oauth2KeyFile
 	if err := json.Unmarshal(data, &key); err != nil {
-		return "", fmt.Errorf("the key file: %w", err)
+		return "", fmt.Errorf("parse key file: %w", err)
 	}
 	i.auth.addSecret(key.Secret)
 	began := time.Now()
@@ -72,14 +73,14 @@ func (i *oauth2Source) accessToken() (string, error) {
 	return token, nil
 }
 
-// invalidate gives a token up that the cloud has refused.
+// invalidate discards the cached token after the cloud has rejected it.
 func (i *oauth2Source) invalidate() {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.token = ""
 }
 
-// requestToken goes to the issuer, first for the place where tokens are to be had.
+// requestToken discovers the issuer's token endpoint and requests a token.
 func (i *oauth2Source) requestToken(key *oauth2KeyFile) (token string, life time.Duration, err error) {
 	o := i.cfg.Auth.OAuth2
 	at := o.Issuer
@@ -102,7 +103,7 @@ func (i *oauth2Source) requestToken(key *oauth2KeyFile) (token string, life time
 		return "", 0, i.explain(discovery, err)
 	}
 	if place.Endpoint == "" || strings.HasPrefix(at, "https:") && !strings.HasPrefix(place.Endpoint, "https:") {
-		return "", 0, &connectError{fmt.Sprintf("the issuer %s names no safe place for tokens, but %q", at, place.Endpoint), true}
+		return "", 0, &connectError{fmt.Sprintf("the issuer %s has a missing or insecure token endpoint %q", at, place.Endpoint), true}
 	}
 	config := clientcredentials.Config{
 		ClientID: key.ID, ClientSecret: key.Secret, TokenURL: place.Endpoint,
@@ -121,7 +122,7 @@ func (i *oauth2Source) requestToken(key *oauth2KeyFile) (token string, life time
 	return issued.AccessToken, life, nil
 }
 
-// client trusts the system's certificates, and those that are trusted for the cloud.
+// client returns an HTTP client that trusts the system roots and the cloud's CA certificates.
 func (i *oauth2Source) client() (*http.Client, error) {
 	own, err := i.auth.roots()
 	if err != nil {
@@ -130,14 +131,14 @@ func (i *oauth2Source) client() (*http.Client, error) {
 	t := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: i.cfg.Clock}}
 	if own != nil {
 		all, err := x509.SystemCertPool()
-		if err != nil { // a system without any
+		if err != nil { // no system roots
 			all = x509.NewCertPool()
 		}
 		all.AppendCertsFromPEM(own)
 		t.TLSClientConfig.RootCAs = all
 	}
 	follow := func(_ *http.Request, via []*http.Request) error {
-		if via[0].Method == http.MethodPost || len(via) > 3 { // a secret goes nowhere else
+		if via[0].Method == http.MethodPost || len(via) > 3 { // never redirect a request that carries the secret
 			return http.ErrUseLastResponse
 		}
 		return nil
@@ -171,5 +172,5 @@ func (i *oauth2Source) explain(address string, err error) error {
 		text = strings.TrimSpace(fmt.Sprintf("%s %s %s", e.Response.Status, e.ErrorCode, FirstLine(e.ErrorDescription)))
 		permanent = e.Response.StatusCode < http.StatusInternalServerError
 	}
-	return &connectError{fmt.Sprintf("the issuer %s gives no token: %s", address, i.auth.redact(text)), permanent}
+	return &connectError{fmt.Sprintf("the issuer %s returned no token: %s", address, i.auth.redact(text)), permanent}
 }

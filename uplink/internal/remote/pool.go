@@ -43,9 +43,9 @@ type Config struct {
 // A runner starts goroutines that its owner waits for. *sync.WaitGroup is one.
 type runner interface{ Go(func()) }
 
-// Auth is how the uplink proves who it is, and whom it trusts. At most one of Token, Basic,
-// OAuth2 and Certificate is set. Functions are called again for each connection, so that
-// renewed files take effect. What they return is kept out of logs, status and errors.
+// Auth holds the uplink's credentials and TLS settings. At most one of Token, Basic, OAuth2 and
+// Certificate is set. The functions are called for each connection, so that renewed files take
+// effect. Secrets are redacted from logs, status and errors.
 type Auth struct {
 	Token func() (string, error)
 	Basic func() (user, password string, err error)
@@ -53,60 +53,61 @@ type Auth struct {
 	OAuth2 *OAuth2
 	// Certificate is the client's certificate with its key.
 	Certificate func() (*tls.Certificate, error)
-	// Roots are PEM certificates that are trusted instead of the system's; nil for those.
+	// Roots returns the CA certificates as PEM. If it is nil, the system roots are used.
 	Roots func() ([]byte, error)
-	// ServerName is what the cloud's certificate has to be for, and what a proxy on the way
-	// is told (SNI). "" for the host that is dialled.
+	// ServerName is the name that is verified in the cloud's certificate and sent as SNI. Empty
+	// means the dialed host.
 	ServerName string
 }
 
-// OAuth2 are client credentials. Issuer may be "", then the key names it.
+// OAuth2 configures the client credentials grant. If Issuer is empty, the key file must name it.
 type OAuth2 struct {
 	Issuer, Audience, Scope string
-	// Key is a key file as Pulsar's own clients read it: JSON with client_id and client_secret.
+	// Key returns a key file in the format of the Pulsar clients: JSON with client_id and
+	// client_secret.
 	Key func() ([]byte, error)
 }
 
-// Pool is the way to the cloud that all topics share: one client of the official
-// library, and its successor when it has gone silent.
+// Pool is the connection to the cloud that all topics share. It holds one official client, and
+// replaces it when it stops responding. It is safe for concurrent use.
 type Pool struct {
 	cfg        *Config
 	Breaker    *CircuitBreaker
 	compressor *sharedCompressor
 	auth       *authProvider
 	log        *logDeduper
-	wg         runner         // of clients being closed
-	meter      *datacap.Meter // nil for none
+	wg         runner         // closes clients and producers in the background
+	meter      *datacap.Meter // may be nil
 
 	hosts []string     // of the service URL
 	host  atomic.Int32 // index of the preferred host: the last one that worked
 
 	preflightMu    sync.Mutex
-	preflightAt    time.Time   // when that was last tried, guarded by proving
-	preflightErr   error       // to that, guarded by proving
-	needsPreflight atomic.Bool // nobody knows whether the cloud lets us in
+	preflightAt    time.Time   // end of the last preflight, guarded by preflightMu
+	preflightErr   error       // its result, guarded by preflightMu
+	needsPreflight atomic.Bool // the connection or the credentials are in doubt
 
 	mu      sync.Mutex
 	current *client
-	hint    string    // what the client's log last said about the connection
-	hintAt  time.Time // and when
-	denied  bool      // the hint speaks of credentials
+	hint    string    // the last connection failure in the client's log
+	hintAt  time.Time // when it was logged
+	denied  bool      // the hint concerns credentials or certificates
 
-	failedOver time.Time // when FailOver last changed the host, guarded by mu
+	failedOver time.Time // when failOver last changed the host, guarded by mu
 }
 
-// client is one client of the official library with those who use it.
+// client is a reference-counted official client.
 type client struct {
 	pulsar.Client
 	pool           *Pool
 	sendErrors     *sendErrorRouter
-	host           int // index in link.hosts
+	host           int // index in Pool.hosts
 	createdAt      time.Time
-	roots          []byte       // that it trusts
-	rootsCheckedAt time.Time    // whether these are still the ones, guarded by link.mu
-	leaked         atomic.Int64 // bytes of its memory limit that never come back
-	refs           int          // guarded by link.mu
-	retired        bool         // guarded by link.mu
+	roots          []byte       // its CA certificates
+	rootsCheckedAt time.Time    // guarded by Pool.mu
+	leaked         atomic.Int64 // see addLeaked
+	refs           int          // guarded by Pool.mu
+	retired        bool         // guarded by Pool.mu
 }
 
 // NewPool returns a pool that has no connection yet. config.URL must be valid. Producers and
@@ -124,11 +125,10 @@ func NewPool(config Config, wg runner) *Pool {
 	return l
 }
 
-// OnConnected is told of each new connection of the client, so that the meter knows one that
-// ends soon.
+// onConnected polls the meter for each new connection, so that a short-lived one is counted.
 func (l *Pool) onConnected() { _ = l.meter.Poll() }
 
-// acquire returns the client, made if need be. release gives it back.
+// acquire returns the current client, creating it if necessary. The caller must release it.
 func (l *Pool) acquire() (*client, error) {
 	if l.cfg.DataCap != nil {
 		if b := l.cfg.DataCap.Blocked(); b != nil {
@@ -163,7 +163,7 @@ func (l *Pool) acquire() (*client, error) {
 	return l.current, nil
 }
 
-// dial makes a client; nothing goes over the link yet.
+// dial creates a client, which connects on first use.
 func (l *Pool) dial(host int, roots []byte, refusals *sendErrorRouter) (pulsar.Client, error) {
 	transport, err := l.auth.tlsConfig(roots)
 	if err != nil {
@@ -179,14 +179,14 @@ func (l *Pool) dial(host int, roots []byte, refusals *sendErrorRouter) (pulsar.C
 		KeepAliveInterval: l.cfg.KeepAlive,
 		MemoryLimitBytes:  l.cfg.ClientMemory,
 		Logger:            &slogAdapter{out: l.log, sendErrors: refusals},
-		// Nobody reads the client's metrics, and a second client may not share them.
+		// The client's metrics are unused, and two clients cannot share a registry.
 		MetricsRegisterer:  prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
 		Description:        "wayside",
 	})
 }
 
-// release gives a client back. A retired one is closed by the last who does.
+// release drops a reference. The last release of a retired client closes it.
 func (c *client) release() {
 	c.pool.mu.Lock()
 	defer c.pool.mu.Unlock()
@@ -194,15 +194,15 @@ func (c *client) release() {
 	c.closeUnusedLocked()
 }
 
-// retire lets nobody use a client any more: its connection is dead, and the pool would
-// go on handing it out until it notices by itself.
+// retire removes the client from the pool. Otherwise it would reuse its dead connection until its
+// keepalive fails.
 func (c *client) retire() {
 	c.pool.mu.Lock()
 	defer c.pool.mu.Unlock()
 	c.retireLocked()
 }
 
-// checkRootsLocked retires a client when other certificates are to be trusted now.
+// checkRootsLocked retires the client if the CA certificates have changed.
 func (c *client) checkRootsLocked() {
 	if time.Since(c.rootsCheckedAt) < time.Second {
 		return
@@ -227,23 +227,24 @@ func (c *client) isRetired() bool {
 	return c.retired
 }
 
-// closeUnusedLocked closes in the background: it may wait for a peer that is gone.
+// closeUnusedLocked closes a retired, unreferenced client in the background, because Close can
+// block on a dead peer.
 func (c *client) closeUnusedLocked() {
 	if c.retired && c.refs == 0 {
 		c.pool.wg.Go(c.Close)
 	}
 }
 
-// addLeaked counts bytes that a closed producer took with it: the client never gives them
-// back to its memory limit. When they have become much the client is replaced.
+// addLeaked counts the pending bytes of a closed producer, which the official client never returns
+// to its memory limit. The client is replaced once half of the limit has leaked.
 func (c *client) addLeaked(bytes int64) {
 	if c.leaked.Add(bytes) > c.pool.cfg.ClientMemory/2 {
 		c.retire()
 	}
 }
 
-// OnTimeout is told that an answer has not come. If nothing else has since then either,
-// the client's connection is taken for dead.
+// OnTimeout reports that a request started at since has timed out. If no receipt has arrived since
+// then either, the client is retired.
 func (l *Pool) OnTimeout(since time.Time) {
 	if !l.Breaker.NoReceiptSince(since) {
 		return
@@ -252,12 +253,12 @@ func (l *Pool) OnTimeout(since time.Time) {
 	c := l.current
 	l.mu.Unlock()
 	if c != nil && c.createdAt.Before(since) {
-		l.needsPreflight.Store(true) // the official client would wait for an answer as long as between two PINGs
+		l.needsPreflight.Store(true) // the official client would wait a whole keepalive interval for a handshake
 		c.retire()
 	}
 }
 
-// Disconnect ends the link when nobody uses it any more.
+// Disconnect retires the current client, which closes when its last user releases it.
 func (l *Pool) Disconnect() {
 	l.mu.Lock()
 	c := l.current
@@ -267,7 +268,7 @@ func (l *Pool) Disconnect() {
 	}
 }
 
-// onClientLog reads the client's log for what its errors keep to themselves.
+// onClientLog extracts the cause of a connection failure from the client's log.
 func (l *Pool) onClientLog(line string, cause error) {
 	hint, denied := "", false
 	switch {
@@ -283,7 +284,7 @@ func (l *Pool) onClientLog(line string, cause error) {
 			hint, denied = e.text, true
 		}
 	case strings.HasPrefix(line, "Detected stale connection"):
-		hint = "the connection has gone silent"
+		hint = "the connection stopped responding"
 	default:
 		return
 	}
@@ -302,8 +303,8 @@ func mentionsCredentials(text string) bool {
 	return false
 }
 
-// Describe says in plain words what has failed that began at since, and whether the cloud does
-// not accept us, or we it.
+// Describe explains the failure of an operation that started at since. denied reports whether
+// either side rejected the other's credentials.
 func (l *Pool) Describe(err error, since time.Time) (reason string, denied bool) {
 	hint, denied := l.HintSince(since)
 	if name, _ := ParseServerError(err.Error()); denied && name == "" {
@@ -312,8 +313,8 @@ func (l *Pool) Describe(err error, since time.Time) (reason string, denied bool)
 	return l.auth.redact(DescribeError(err, hint)), Classify(err) == ClassCredentials
 }
 
-// HintSince is what the log said about the connection since then. If that was about
-// credentials or certificates, it is a whole sentence.
+// HintSince returns the last connection failure that the client has logged since t. If denied is
+// set, it concerns credentials or certificates, and text is a complete message.
 func (l *Pool) HintSince(t time.Time) (text string, denied bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -323,9 +324,9 @@ func (l *Pool) HintSince(t time.Time) (text string, denied bool) {
 	return l.hint, l.denied
 }
 
-// OpenFailed tells the gate why a producer or consumer could not be created, and says what
-// that means for its topic: what most bounds the pause, 0 if the gate alone decides. What
-// the cloud itself says concerns this topic; all else concerns the link.
+// OpenFailed reports to the circuit breaker that a producer or consumer could not be created. It
+// returns the topic's new state and its maximum backoff, which is 0 if the breaker alone decides.
+// An error reply from the cloud affects only this topic; any other error affects the link.
 func (l *Pool) OpenFailed(err error, since, now time.Time) (state api.State, reason string, most time.Duration) {
 	reason, denied := l.Describe(err, since)
 	name, _ := ParseServerError(err.Error())
@@ -341,13 +342,13 @@ func (l *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 		l.Breaker.OnInconclusive()
 		return api.BackingOff, reason, l.cfg.BackoffMax
 	}
-	if own := (*connectError)(nil); !errors.As(err, &own) { // knock has tried every host already
+	if own := (*connectError)(nil); !errors.As(err, &own) { // the preflight has already tried every host
 		l.failOver(since)
 	}
 	if strings.Contains(err.Error(), "timed out") {
 		l.OnTimeout(since)
 	}
-	if errors.Is(err, context.DeadlineExceeded) { // of the client's own tries
+	if errors.Is(err, context.DeadlineExceeded) { // the client has exhausted its retries
 		l.needsPreflight.Store(true)
 	}
 	l.Breaker.onUnreachable(now, since, reason)
@@ -405,20 +406,19 @@ func Hosts(serviceURL string) ([]string, error) {
 	return hosts, nil
 }
 
-// hostURL is the service URL of one of l.hosts.
+// hostURL returns the service URL of one host.
 //
-// The official client is only ever given one host. With several it takes the
-// next one for each connection, whether or not that host works: behind a proxy,
-// the lookup goes to the live host and the producer to the dead one, every time.
+// The official client is only ever given one host. With several it takes the next one for each
+// connection, whether or not that host works: behind a proxy, the lookup goes to the live host and
+// the producer to the dead one, every time.
 func (l *Pool) hostURL(host int) string {
 	scheme, _, _ := strings.Cut(l.cfg.URL, "://")
 	return scheme + "://" + l.hosts[host]
 }
 
-// FailOver makes the next connection prefer the next host after a request that
-// began at since has failed. It covers hosts that accept connections but cannot
-// serve them. It does nothing while receipts still arrive, and acts only once for
-// requests that failed together.
+// failOver makes the next connection prefer the next host after a request that began at since has
+// failed. It covers hosts that accept connections but cannot serve them. It does nothing while
+// receipts still arrive, and acts only once for requests that failed together.
 func (l *Pool) failOver(since time.Time) {
 	if len(l.hosts) < 2 || !l.Breaker.NoReceiptSince(since) {
 		return

@@ -13,10 +13,10 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Producer is one producer of the official client, from its creation to its first
-// failure. The client may not reconnect by itself: when its connection ends, so does
-// the session. Then everything unanswered has ended so, and a producer that resends
-// behind our back, up to 1,700 times a second when the cloud refuses, cannot be.
+// Producer wraps one producer of the official client, from its creation to its first failure. It
+// never reconnects: when the connection ends, all sends in flight are in doubt. This keeps the
+// client from resending by itself, which it does up to 1,700 times a second when the cloud refuses
+// a send.
 type Producer struct {
 	client         *client
 	inner          pulsar.Producer
@@ -24,25 +24,25 @@ type Producer struct {
 	LastSequenceID int64    // highest sequence ID that the cloud had for the name, or -1
 	post           func(Result)
 	OpenedAt       time.Time
-	bytes          atomic.Int64   // handed to the client and not called back
-	reservedBytes  atomic.Int64   // what the meter expects of it yet, in bytes on the wire
-	failed         atomic.Bool    // something has failed
+	bytes          atomic.Int64   // passed to the client and not yet called back
+	reservedBytes  atomic.Int64   // wire bytes still reserved in the meter
+	failed         atomic.Bool    // a send has failed
 	lost           atomic.Bool    // the connection has ended
-	receipt        batchReceipt   // of the connection's reader, which alone tells of successes
-	flushes        sync.WaitGroup // in the client
+	receipt        batchReceipt   // owned by the connection's reader goroutine, which delivers all receipts
+	flushes        sync.WaitGroup // flushes in progress
 	ctx            context.Context
 	cancel         context.CancelFunc
-	connCtx        context.Context // ends with the connection
+	connCtx        context.Context // canceled when the connection ends
 	endConn        context.CancelFunc
-	closed         chan struct{} // when Close has returned
+	closed         chan struct{} // closed when the inner Close has returned
 
 	crypto passthroughCrypto // used only for encrypted and precompressed messages
 }
 
-// never is a delay that the client accepts and that does not come.
+// never is a delay that disables one of the client's timers.
 const never = 1000 * time.Hour
 
-// noLimit is a batch size in bytes that no batch reaches: bounds are ours.
+// noLimit disables the client's batch size limit, because the planner sets the batch bounds.
 const noLimit = 1 << 30
 
 // ProducerOptions describe a producer. The official client fixes them when it creates one.
@@ -91,7 +91,7 @@ func (l *Pool) OpenProducer(run context.Context, opts ProducerOptions, post func
 	s.inner, err = l.compressor.create(c, pulsar.ProducerOptions{
 		Topic:                           opts.Topic,
 		Name:                            opts.Name,
-		SendTimeout:                     -1, // the watchdog's business
+		SendTimeout:                     -1, // flow.Watchdog detects timeouts
 		MaxPendingMessages:              opts.MaxPending,
 		CompressionType:                 compressionOf(opts.Encoding.Compression),
 		Schema:                          opts.Schema,
@@ -109,7 +109,7 @@ func (l *Pool) OpenProducer(run context.Context, opts ProducerOptions, post func
 		c.release()
 		return nil, err
 	}
-	s.release(datacap.ProducerCost - datacap.FrameCost) // the rest is for its end
+	s.release(datacap.ProducerCost - datacap.FrameCost) // the rest covers closing it
 	s.readPrivateFields()
 	c.sendErrors.add(s)
 	return s, nil
@@ -129,14 +129,14 @@ func (s *Producer) readPrivateFields() {
 	}
 }
 
-// reserve has the meter expect bytes, settle tells it that they went, or never will.
+// reserve reserves wire bytes in the meter. release returns them once they are sent or abandoned.
 func (s *Producer) reserve(price int64) {
 	s.reservedBytes.Add(price)
 	s.client.pool.meter.Reserve(price)
 }
 
 func (s *Producer) release(price int64) {
-	if s.reservedBytes.Add(-price) >= 0 { // else its end has settled all
+	if s.reservedBytes.Add(-price) >= 0 { // otherwise Close has already released them
 		s.client.pool.meter.Release(price)
 	}
 }
@@ -155,9 +155,9 @@ func compressionOf(how Codec) pulsar.CompressionType {
 	return pulsar.NoCompression
 }
 
-// reconnecting is called by the client at the beginning of each reconnect, before
-// anything is sent again. It ends the session, and keeps the client waiting until
-// Close has returned, after which the client gives up.
+// reconnecting is called by the client at the start of each reconnect, before it resends anything.
+// It reports the disconnect and blocks until the producer is closed, after which the client gives
+// up.
 func (s *Producer) reconnecting() backoff.Policy {
 	s.lost.Store(true)
 	s.client.pool.needsPreflight.Store(true)
@@ -167,32 +167,29 @@ func (s *Producer) reconnecting() backoff.Policy {
 	return &backoff.DefaultBackoff{}
 }
 
-// Unbatched marks a message that is not to join a batch although the producer makes
-// them: the client lets messages with a delivery time go by themselves, and writes
-// only a time above zero into the metadata.
+// Unbatched returns a DeliverAt value that keeps a message out of batches. The client sends any
+// message with a delivery time by itself, but writes only a positive time to the metadata.
 func Unbatched() time.Time { return time.Unix(0, 0) }
 
-// Flush closes the open batch. The client waits for all receipts then; nobody here
-// waits for the client.
+// Flush closes the open batch. It does not block, although the client waits for all receipts.
 func (s *Producer) Flush() {
-	s.flushes.Go(func() { _ = s.inner.FlushWithCtx(s.ctx) }) // failures come with the messages
+	s.flushes.Go(func() { _ = s.inner.FlushWithCtx(s.ctx) }) // errors are reported per message
 }
 
-// ClosingProducer is what is left of a session that is being closed: the producer itself is large.
+// ClosingProducer tracks a producer that is being closed, without retaining its memory.
 type ClosingProducer struct {
 	client *client
 	closed <-chan struct{}
 }
 
-// closeGrace is how long a producer is left alone when its connection has ended. The client still reads
-// receipts then that had come before, and one of a message that Close fails at that moment ends the
-// whole program, or confirms another message (v0.19.0 to v0.21.0: ReceivedSendReceipt against
-// failPendingMessages, over requests from a pool).
+// closeGrace delays closing a producer whose connection has ended, while the client may still be
+// reading receipts. A receipt for a message that Close fails at the same moment crashes the process
+// or confirms another message. (In v0.19.0 to v0.21.0, ReceivedSendReceipt races with
+// failPendingMessages over pooled requests.)
 const closeGrace = 250 * time.Millisecond
 
-// Close ends the producer in the background, since it may wait for a peer that is
-// gone. Nothing may be sent or flushed any more. Where the connection has ended there is nobody to
-// wait for, nil.
+// Close closes the producer in the background, because that can block on a dead peer. Send and
+// Flush must not be called afterward. It returns nil if the connection has already ended.
 func (s *Producer) Close() *ClosingProducer {
 	s.cancel()
 	s.endConn()
@@ -215,8 +212,8 @@ func (s *Producer) Close() *ClosingProducer {
 	return &ClosingProducer{s.client, s.closed}
 }
 
-// AwaitClose waits a while for a session's end, since the cloud allows a producer's
-// name but once. One on a client that was given up is not waited for. nil is none.
+// AwaitClose waits up to timeout for the producer to close, because the cloud allows only one
+// producer per name. It returns immediately for a nil receiver or a retired client.
 func (s *ClosingProducer) AwaitClose(most time.Duration) {
 	if s == nil || s.client.isRetired() {
 		return
@@ -232,7 +229,7 @@ func (s *ClosingProducer) AwaitClose(most time.Duration) {
 // ConnectionLost reports whether the producer's connection has ended.
 func (s *Producer) ConnectionLost() bool { return s.lost.Load() }
 
-// Disconnected reports whether the connection has ended or was given up.
+// Disconnected reports whether the connection has ended or its client was retired.
 func (s *Producer) Disconnected() bool { return s.lost.Load() || s.client.isRetired() }
 
 // HasFailed reports whether a send has failed. Nothing more may be sent then.
@@ -260,7 +257,7 @@ type Message struct {
 	Key, OrderingKey string
 	Properties       map[string]string
 	EventTime        time.Time
-	// DeliverAt is the delivery time. A message that has one is not batched; see single.
+	// DeliverAt is the delivery time. A message that has one is not batched; see Unbatched.
 	DeliverAt           time.Time
 	Schema              Schema
 	ReplicationClusters []string
@@ -344,7 +341,8 @@ func (p *pendingSend) onResult(id pulsar.MessageID, _ *pulsar.ProducerMessage, e
 	s.post(e)
 }
 
-// batchReceipt is that of a batch, while the client tells it message by message. It is posted once, with the last.
+// batchReceipt collects the client's per-message callbacks for a batch, so that one Result is
+// posted for all.
 type batchReceipt struct {
 	before      []uint64 // indexes
 	bytes, cost int64

@@ -23,7 +23,7 @@ type EntryReader struct {
 	decompressMu   sync.Mutex // held while an entry is decompressed in memory
 }
 
-// NewEntryReader returns a reader that accepts at least messages of MaxMessageSize bytes.
+// NewEntryReader returns a reader that accepts at least messages of maxMessageSize bytes.
 func NewEntryReader(limiter *memory.Limiter, unpacker *wire.BatchReader, maxMessageSize int) *EntryReader {
 	return &EntryReader{memory: limiter, unpacker: unpacker, maxMessageSize: maxMessageSize}
 }
@@ -31,9 +31,8 @@ func NewEntryReader(limiter *memory.Limiter, unpacker *wire.BatchReader, maxMess
 // truncatedEntrySize is how many bytes are read of an entry that exceeds MaxEntrySize.
 const truncatedEntrySize = 4 << 10
 
-// Read reads the entry that follows a MESSAGE. It first waits for memory, as a local
-// publisher does, so TCP backpressure bounds memory whatever the cloud sends. The caller
-// releases the grant.
+// Read reads the entry that follows a MESSAGE. It first waits for memory, as a local publisher
+// does, so TCP backpressure bounds memory use. The caller releases the lease.
 func (r *EntryReader) Read(ctx context.Context, conn *Conn) ([]byte, memory.Lease, error) {
 	size := conn.Reader.Left()
 	if size > r.MaxEntrySize() {
@@ -67,9 +66,9 @@ func (r *EntryReader) publishMemory() int {
 	return int(min(limit, 1<<30))
 }
 
-// Open calls visit for each message of an entry, as wire.BatchReader.Open does. One
-// entry at a time is decompressed in the whole uplink, and its size is charged to the
-// uplink's memory share even if that is used up.
+// Open calls visit for each message of an entry, as wire.BatchReader.UnpackParsed does. One entry
+// at a time is decompressed in the whole uplink, and its size is charged to the uplink's memory
+// pool even if that is exhausted.
 func (r *EntryReader) Open(m *wire.Message, visit func(wire.SingleMessage) error) error {
 	limit := max(r.MaxUncompressedSize(), len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE && int64(m.UncompressedSize) <= int64(limit) {
@@ -85,7 +84,7 @@ const tailPermits = 100
 
 // ReadTail passes the entries of a cloud topic to visit, from position from (inclusive; zero for
 // the earliest) to the entry that was last when the call began, or until visit returns false. entry
-// is valid only during the call. It uses a non-durable subscription on a connection of its own.
+// is valid only during the call. It uses a non-durable subscription on a separate connection.
 func (l *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string, from MessageID, visit func(at MessageID, entry []byte) bool) error {
 	pool, err := l.OpenBrokerSet(ctx)
 	if err != nil {

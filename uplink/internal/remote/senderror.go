@@ -19,11 +19,11 @@ type SendError struct {
 	Message  string
 }
 
-// Error has the format of the official client's server errors, which classify parses.
+// Error uses the format of the official client's server errors, which Classify parses.
 func (e *SendError) Error() string { return fmt.Sprintf("server error: %v: %s", e.Code, e.Message) }
 
-// TooLarge reports whether the send exceeds the MaxMessageSize policy of the cloud topic. Pulsar
-// has no error code of its own for that.
+// TooLarge reports whether the send exceeds the maxMessageSize policy of the cloud topic. Pulsar
+// has no separate error code for that.
 func (e *SendError) TooLarge() bool {
 	return e.Code == pulsarpb.ServerError_NotAllowedError && strings.Contains(e.Message, "maximum message size")
 }
@@ -39,11 +39,11 @@ func (e *SendError) endsConnection() bool {
 	return e.Code != pulsarpb.ServerError_NotAllowedError && e.Code != pulsarpb.ServerError_TopicTerminatedError
 }
 
-// sendErrorRouter routes the SEND_ERROR frames of one client to its sessions.
+// sendErrorRouter routes the SEND_ERROR frames of one client to its producers.
 //
-// The official client never reports them to the sender. It either closes the connection or
-// silently stops passing receipts to the producer. But it hands every command that it receives to
-// its debug logger, and that is where we take them from.
+// The official client never reports them to the sender. It either closes the connection or silently
+// stops passing receipts to the producer. But it passes every command that it receives to its debug
+// logger, where the router intercepts them.
 type sendErrorRouter struct {
 	mu        sync.Mutex
 	producers map[uint64]*Producer // by producer ID
@@ -83,7 +83,7 @@ func (r *sendErrorRouter) observe(command proto.Message) {
 	}
 	encoded, err := proto.Marshal(command)
 	if err != nil {
-		return // the receipt timeout ends the session
+		return // the receipt timeout ends the producer
 	}
 	decoded, err := wire.Decode(encoded)
 	if err != nil {

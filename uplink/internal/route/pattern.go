@@ -10,16 +10,16 @@ import (
 	"wayside/edge"
 )
 
-// Pattern matches topic names. A * stands for one or more characters within tenant,
-// namespace or topic, and captures them.
+// Pattern matches topic names. A * matches and captures one or more characters within the tenant,
+// namespace or topic.
 type Pattern struct {
 	tenant, namespace, local string // as written
 	glob                     string // tenant/namespace/topic
 	stars                    int
 }
 
-// ParsePattern takes the forms that people type: topic, tenant/namespace/topic, and
-// the full name.
+// ParsePattern parses a pattern of the form topic, tenant/namespace/topic or
+// persistent://tenant/namespace/topic.
 func ParsePattern(s string) (Pattern, error) {
 	full, found := strings.CutPrefix(s, edge.Persistent+"://")
 	if !found && strings.Contains(s, "://") {
@@ -32,15 +32,15 @@ func ParsePattern(s string) (Pattern, error) {
 	if len(part) != 3 {
 		return Pattern{}, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
 	}
-	// Names with something in place of each star have to be legal ones.
+	// The pattern must be a valid name when its wildcards are replaced.
 	if _, err := edge.ParseTopicName(strings.ReplaceAll(strings.Join(part, "/"), "*", "x")); err != nil {
 		return Pattern{}, err
 	}
 	return Pattern{tenant: part[0], namespace: part[1], local: part[2], glob: strings.Join(part, "/"), stars: strings.Count(full, "*")}, nil
 }
 
-// Match matches a topic by its base name: all partitions of it match alike. What
-// the stars stand for is returned in order.
+// Match reports whether name matches, ignoring a partition suffix. It returns the text that each
+// wildcard captured.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	base, _ := name.Partition()
 	return matchGlob(p.glob, base.NamespaceName()+"/"+base.Local)
@@ -89,8 +89,8 @@ func globsOverlap(a, b string) bool {
 	return a[:head] == b[:head] && a[len(a)-tail:] == b[len(b)-tail:]
 }
 
-// template makes a topic name of fixed text and placeholders: {edge}, {tenant},
-// {namespace}, {topic}, and {1}, {2} … for what the stars of the pattern captured.
+// template builds a topic name from literal text and placeholders: {edge}, {tenant}, {namespace},
+// {topic}, and {1}, {2} and so on for the captures of the pattern.
 type template struct {
 	tokens []token
 }
@@ -100,8 +100,7 @@ type token struct {
 	name string // of a placeholder, "" for fixed text
 }
 
-// parseTemplate checks the braces, the placeholders' names, and that some topic name
-// can come of it.
+// parseTemplate parses s and checks that it can expand to a valid topic name.
 func parseTemplate(s string, stars int) (template, error) {
 	var t template
 	for rest := s; rest != ""; {
@@ -127,7 +126,7 @@ func parseTemplate(s string, stars int) (template, error) {
 	}
 	sample, err := edge.ParseTopicName(t.fill(func(string) string { return "x" }))
 	if err == nil && !sample.IsPersistent() {
-		err = fmt.Errorf("%q: only persistent topics are written to", s)
+		err = fmt.Errorf("%q: the target must be a persistent topic", s)
 	}
 	return t, err
 }
@@ -139,9 +138,9 @@ func checkPlaceholder(name string, stars int) error {
 	n, err := strconv.Atoi(name)
 	switch {
 	case err != nil:
-		return fmt.Errorf("unknown placeholder {%s}: there are {edge}, {tenant}, {namespace}, {topic} and {1}, {2} …", name)
+		return fmt.Errorf("unknown placeholder {%s}: use {edge}, {tenant}, {namespace}, {topic} or {1}, {2}, ...", name)
 	case n < 1 || n > stars:
-		return fmt.Errorf("{%s}: the pattern has %d stars", name, stars)
+		return fmt.Errorf("{%s}: the pattern has %d wildcards", name, stars)
 	}
 	return nil
 }
@@ -157,7 +156,7 @@ func (t *template) fill(value func(name string) string) string {
 	return b.String()
 }
 
-// expand gives the topic for a source. All partitions of a source give the same topic.
+// expand returns the topic for a source. All partitions of a source have the same result.
 func (t *template) expand(edgeID string, source edge.TopicName, captured []string) (edge.TopicName, error) {
 	base, _ := source.Partition()
 	return edge.ParseTopicName(t.fill(func(name string) string {
@@ -176,8 +175,7 @@ func (t *template) expand(edgeID string, source edge.TopicName, captured []strin
 	}))
 }
 
-// glob is the set of names that may come of a pattern's topics, with a star for what
-// is not known.
+// glob returns a glob that matches every expansion for the topics that match from.
 func (t *template) glob(edgeID string, from *Pattern) string {
 	s := t.fill(func(name string) string {
 		switch name {

@@ -9,13 +9,13 @@ import (
 	"wayside/edge"
 )
 
-// maxProducerName bounds the name in bytes; a longer one is hashed. Every message that
-// goes singly carries it over the link.
+// maxProducerName is the length in bytes above which a name is hashed. Every unbatched message
+// carries the name over the link.
 const maxProducerName = 64
 
-// ProducerName names the producer of one source topic in one epoch of its route.
-// Everything that would make equal ids mean other messages is part of it: the device,
-// the topic, the birth of its ledger, the route and the epoch.
+// ProducerName returns the cloud producer name for one topic in one epoch of its route. It contains
+// everything that could make equal sequence IDs mean different messages. Changing its format
+// defeats deduplication across an upgrade.
 func ProducerName(edgeID, topic, birth, route string, epoch uint64) string {
 	rest := topic + ":" + birth + ":" + route + "." + strconv.FormatUint(epoch, 10)
 	if name := edgeID + ":" + rest; len(name) <= maxProducerName {

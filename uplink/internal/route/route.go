@@ -8,76 +8,74 @@ import (
 	"wayside/edge"
 )
 
-// Forward says which messages of a topic go to the cloud.
+// Forward selects which messages of a topic are forwarded.
 type Forward string
 
-// What goes.
+// The values of Forward.
 const (
-	ForwardStored       Forward = "stored"       // everything that is stored
-	ForwardAcknowledged Forward = "acknowledged" // what Route.By has acknowledged, in order: a hole waits
+	ForwardStored       Forward = "stored"       // every stored message
+	ForwardAcknowledged Forward = "acknowledged" // messages up to the first one that Route.Subscription has not acknowledged
 )
 
-// Compression is how the client compresses what it sends.
+// Compression is the compression type for sends to the cloud.
 type Compression string
 
-// The kinds. Zstd takes about 3.3 MB of memory for each topic that is sending.
+// The values of Compression.
 const (
 	CompressionNone Compression = "none"
 	CompressionLZ4  Compression = "lz4"
 	CompressionZstd Compression = "zstd"
 )
 
-// Order says in which order a topic's messages go after an outage.
+// Order is the order in which a topic's messages are sent after an outage.
 type Order string
 
-// The orders.
+// The values of Order.
 const (
-	OrderFIFO      Order = "fifo"       // all in order
-	OrderLiveFirst Order = "live-first" // new ones at once, what waited behind them on a lane of its own; each lane in order
+	OrderFIFO      Order = "fifo"       // oldest first
+	OrderLiveFirst Order = "live-first" // new messages immediately, the backlog on a separate lane; each lane is ordered
 )
 
-// Provenance says which properties are added to each message.
+// Provenance selects the properties that are added to each message.
 type Provenance string
 
-// What is added. All names begin with "wayside".
+// The values of Provenance. All property names start with "wayside".
 const (
 	ProvenanceNone Provenance = "none"
-	ProvenanceID   Provenance = "id"   // wayside: birth id of the topic and index of the message; with lanes live-first wayside.lane too
-	ProvenanceFull Provenance = "full" // also device, topic, entry, publish time, producer and its sequence
+	ProvenanceID   Provenance = "id"   // the incarnation ID and message index, and the lane on a live-first route
+	ProvenanceFull Provenance = "full" // also the edge ID, topic, position, publish time, producer name and sequence ID
 )
 
-// Route says what of the local topics goes where. The zero value of all but From is
-// usable.
+// Route maps local topics to cloud topics. Only From is required.
 type Route struct {
-	// Name names the route's cursors: a route of another name begins at the earliest
-	// message. Default: From, with . for / and "any" for *.
+	// Name identifies the route's cursors, so a renamed route restarts at the earliest message. The
+	// default is From with "." for "/" and "any" for "*".
 	Name string
-	// From is a topic or a pattern: topic, tenant/namespace/topic or the full name, with
-	// * for one or more characters within a part. All partitions of a topic match.
+	// From is a topic or a [Pattern]. All partitions of a topic match.
 	From string
-	// To is the cloud topic, with {edge}, {tenant}, {namespace}, {topic}, and {1}, {2} …
-	// for what the stars captured. Default: {tenant}/{namespace}/{topic}.
+	// To is the cloud topic. It may contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}
+	// and so on for the captures of From. The default is {tenant}/{namespace}/{topic}.
 	To string
-	// Forward is stored by default; acknowledged wants By, a subscription.
+	// Forward defaults to ForwardStored. ForwardAcknowledged requires Subscription.
 	Forward      Forward
 	Subscription string
-	// Order is fifo by default.
+	// Order defaults to OrderFIFO.
 	Order Order
-	// Compression is none by default.
+	// Compression defaults to CompressionNone.
 	Compression Compression
-	// Provenance is id by default.
+	// Provenance defaults to ProvenanceID.
 	Provenance Provenance
-	// MixOrderingKeys lets messages of different ordering keys share a batch, which is
-	// better for the link. Consumers of the cloud with a Key_Shared subscription then
-	// see a key's messages with whoever gets the batch.
+	// MixOrderingKeys lets messages with different ordering keys share a batch, which saves
+	// bandwidth. A Key_Shared subscription in the cloud then delivers the whole batch to one
+	// consumer, regardless of the keys.
 	MixOrderingKeys bool
-	// DeadLetterTopic is the local topic for messages that the cloud will never take, written as
-	// To. Default: {tenant}/{namespace}/wayside.dlq.
+	// DeadLetterTopic is the local topic for messages that the cloud rejects permanently. It has
+	// the syntax of To. The default is {tenant}/{namespace}/wayside.dlq.
 	DeadLetterTopic string
-	// ApplyTTL lets the local time to live, and quotas by age, drop what waits for the cloud.
+	// ApplyTTL lets the local TTL and age-based quotas drop messages that have not been forwarded.
 	ApplyTTL bool
-	// RateLimit is in bytes per second over all of the route's topics, measured before
-	// compression; 0 for none. That of the uplink holds besides.
+	// RateLimit bounds the bytes per second, before compression, of all the route's topics
+	// together. 0 means no limit. The uplink's overall limit also applies.
 	RateLimit int64
 }
 
@@ -88,7 +86,7 @@ const (
 	defaultDeadLetterTopic = "{tenant}/{namespace}/wayside.dlq"
 )
 
-// Rule is a Route that was checked.
+// Rule is a validated Route.
 type Rule struct {
 	Route
 	pattern            Pattern
@@ -96,7 +94,7 @@ type Rule struct {
 	deadLetterGlob     string // matches every dead-letter topic of the route
 }
 
-// UplinkSubscription is the name of the reserved subscription on each of its topics.
+// UplinkSubscription returns the name of the route's system subscription on each of its topics.
 func (r *Rule) UplinkSubscription() string { return SubscriptionPrefix + r.Name }
 
 func parseRoute(r Route) (*Rule, error) {
@@ -123,7 +121,7 @@ func (r *Rule) setDefaults() {
 	set((*string)(&r.Order), string(OrderFIFO))
 }
 
-// maxRouteName keeps names of subscriptions within what the core takes.
+// maxRouteName keeps subscription names within the broker's limit.
 const maxRouteName = 256
 
 func (r *Rule) parse() (err error) {
@@ -131,9 +129,9 @@ func (r *Rule) parse() (err error) {
 	case r.From == "":
 		return fmt.Errorf("from is missing: the topic or pattern to forward")
 	case r.RateLimit < 0:
-		return fmt.Errorf("rate limit: %d is below zero", r.RateLimit)
+		return fmt.Errorf("rate limit: %d is negative", r.RateLimit)
 	case len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n"):
-		return fmt.Errorf("name: at most %d characters, no blank and no slash", maxRouteName)
+		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
 	if r.pattern, err = ParsePattern(r.From); err != nil {
 		return fmt.Errorf("from: %w", err)
@@ -151,14 +149,14 @@ func (r *Rule) validateEnums() error {
 	switch r.Forward {
 	case ForwardStored:
 		if r.Subscription != "" {
-			return fmt.Errorf("subscription goes with forward: acknowledged only")
+			return fmt.Errorf("subscription requires forward: acknowledged")
 		}
 	case ForwardAcknowledged:
 		if r.Subscription == "" {
-			return fmt.Errorf("subscription is missing: the local one whose acknowledgements count")
+			return fmt.Errorf("subscription is missing: forward: acknowledged requires a local subscription")
 		}
 		if strings.HasPrefix(r.Subscription, SubscriptionPrefix) {
-			return fmt.Errorf("subscription: %s is an uplink's own subscription", r.Subscription)
+			return fmt.Errorf("subscription: %s is reserved for the uplink", r.Subscription)
 		}
 	default:
 		return fmt.Errorf("forward: %q is neither stored nor acknowledged", r.Forward)
@@ -166,7 +164,7 @@ func (r *Rule) validateEnums() error {
 	switch r.Compression {
 	case CompressionNone, CompressionLZ4, CompressionZstd:
 	default:
-		return fmt.Errorf("compression: %q is none of none, lz4, zstd", r.Compression)
+		return fmt.Errorf("compression: %q is not one of none, lz4, zstd", r.Compression)
 	}
 	if r.Order != OrderFIFO && r.Order != OrderLiveFirst {
 		return fmt.Errorf("order: %q is neither fifo nor live-first", r.Order)
@@ -174,38 +172,37 @@ func (r *Rule) validateEnums() error {
 	switch r.Provenance {
 	case ProvenanceNone, ProvenanceID, ProvenanceFull:
 	default:
-		return fmt.Errorf("provenance: %q is none of none, id, full", r.Provenance)
+		return fmt.Errorf("provenance: %q is not one of none, id, full", r.Provenance)
 	}
 	return nil
 }
 
-// Start says where a downlink begins in a cloud topic that it has no subscription on.
+// Start is the initial position of a downlink's subscription in the cloud.
 type Start string
 
-// The beginnings.
+// The values of Start.
 const (
-	StartLatest   Start = "latest"   // with what is published from then on
-	StartEarliest Start = "earliest" // with the oldest message that the cloud still has
+	StartLatest   Start = "latest"   // after the newest message
+	StartEarliest Start = "earliest" // at the oldest retained message
 )
 
-// Downlink says which cloud topic comes down where. The zero value of all but From is
-// usable.
+// Downlink copies a cloud topic to a local topic. Only From is required.
 type Downlink struct {
-	// From is a cloud topic: topic, tenant/namespace/topic or the full name. Patterns are
-	// not possible. All partitions of a topic come.
+	// From is the cloud topic, with all its partitions. It must not be a pattern.
 	From string
 	// To is the local topic, with {edge}, {tenant}, {namespace} and {topic}. Default:
 	// {tenant}/{namespace}/{topic}.
 	To string
-	// Subscription is the durable one in the cloud, with {edge}. Default: wayside.{edge}.
+	// Subscription is the durable subscription in the cloud. It may contain {edge}. The default is
+	// wayside.{edge}.
 	Subscription string
-	// Start is latest by default.
+	// Start defaults to StartLatest.
 	Start Start
 }
 
 const defaultSubscription = "wayside.{edge}"
 
-// DownlinkRule is a Downlink that was checked.
+// DownlinkRule is a validated Downlink.
 type DownlinkRule struct {
 	Downlink
 	Source, Target, DeadLetterTopic edge.TopicName
@@ -222,9 +219,9 @@ func parseDownlink(d Downlink, edgeID string) (*DownlinkRule, error) {
 func (d *DownlinkRule) parse(edgeID string) error {
 	switch {
 	case d.From == "":
-		return errors.New("from is missing: the cloud topic that is to come down")
+		return errors.New("from is missing: the cloud topic to copy")
 	case strings.Contains(d.From, "*"):
-		return fmt.Errorf("from: %q: one topic, no pattern", d.From)
+		return fmt.Errorf("from: %q must be a single topic, not a pattern", d.From)
 	}
 	from, err := ParsePattern(d.From)
 	if err != nil {
@@ -245,7 +242,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 		return fmt.Errorf("to: %w", err)
 	}
 	if _, i := d.Target.Partition(); i >= 0 {
-		return fmt.Errorf("to: %q names a partition, name the topic", d.To)
+		return fmt.Errorf("to: %q names a partition; use the name of the topic", d.To)
 	}
 	if d.DeadLetterTopic, err = edge.ParseTopicName(d.Target.NamespaceName() + "/" + DeadLetterSubscription); err != nil {
 		return fmt.Errorf("to: %w", err)
@@ -255,7 +252,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	}
 	d.Subscription = strings.ReplaceAll(d.Subscription, "{edge}", edgeID)
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
-		return fmt.Errorf("subscription: at most %d characters, no blank, no slash, and no placeholder but {edge}", maxRouteName)
+		return fmt.Errorf("subscription: at most %d characters, without white space, slashes or placeholders other than {edge}", maxRouteName)
 	}
 	switch d.Start {
 	case "":
@@ -267,7 +264,8 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	return nil
 }
 
-// addDownlinks checks them one by one and against the routes.
+// addDownlinks validates the downlinks, individually and against the routes, and adds them to the
+// table.
 func (t *Table) addDownlinks(all []Downlink, home bool) error {
 	var errs []error
 	seen := map[string]bool{}
@@ -279,11 +277,11 @@ func (t *Table) addDownlinks(all []Downlink, home bool) error {
 		}
 		key := c.Source.String() + " " + c.Subscription
 		if seen[key] {
-			errs = append(errs, fmt.Errorf("downlink %s: there are two with subscription %s, which gives each message to one of them", d.From, c.Subscription))
+			errs = append(errs, fmt.Errorf("downlink %s: duplicate subscription %s would split the messages between two downlinks", d.From, c.Subscription))
 		}
 		seen[key] = true
 		if home && c.Source == c.Target {
-			errs = append(errs, fmt.Errorf("downlink %s: comes from this very broker and goes to the same topic: a loop", d.From))
+			errs = append(errs, fmt.Errorf("downlink %s: copies a topic of this broker to itself, which is a loop", d.From))
 		}
 		t.Downlinks = append(t.Downlinks, c)
 	}
@@ -293,12 +291,13 @@ func (t *Table) addDownlinks(all []Downlink, home bool) error {
 	return errors.Join(errs...)
 }
 
-// downlinkLoops finds routes that would send up again to where a downlink takes it from.
+// downlinkLoops returns an error for each route that would forward the messages of d back to their
+// source.
 func (t *Table) downlinkLoops(d *DownlinkRule) (errs []error) {
 	base, _ := d.Source.Partition()
 	for _, r := range t.Match(d.Target) {
 		if to, _, err := t.Resolve(r, d.Target); err == nil && to == base {
-			errs = append(errs, fmt.Errorf("downlink %s: goes to %s, which route %s sends to %s again: a loop", d.From, d.Target, r.Name, base))
+			errs = append(errs, fmt.Errorf("downlink %s: writes to %s, which route %s forwards back to %s in a loop", d.From, d.Target, r.Name, base))
 		}
 	}
 	return errs

@@ -9,15 +9,15 @@ import (
 	"wayside/edge"
 )
 
-// Table is all routes of an uplink.
+// Table holds the routes and downlinks of an uplink.
 type Table struct {
 	edgeID    string
 	Routes    []*Rule
 	Downlinks []*DownlinkRule
 }
 
-// Parse checks all routes and says everything that is wrong in one error. The table
-// holds the valid ones even then. toSelf says that the cloud is this broker, so that routes can loop.
+// Parse validates routes and downlinks and joins all problems in one error. Even then, the table
+// holds the valid ones. toSelf means that the cloud is this broker, so that routes can loop.
 func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*Table, error) {
 	t := &Table{edgeID: edgeID}
 	var errs []error
@@ -29,7 +29,7 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 			continue
 		}
 		if seen[c.Name] {
-			errs = append(errs, fmt.Errorf("route %s: there are two of this name, give each its own", c.Name))
+			errs = append(errs, fmt.Errorf("route %s: duplicate name", c.Name))
 		}
 		seen[c.Name] = true
 		c.deadLetterGlob = c.deadLetter.glob(edgeID, &c.pattern)
@@ -41,20 +41,20 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 	return t, errors.Join(append(errs, t.addDownlinks(downlinks, toSelf))...)
 }
 
-// loops finds targets that would be forwarded again.
+// loops returns an error for each route whose target would be forwarded again.
 func (t *Table) loops() (errs []error) {
 	for _, r := range t.Routes {
 		to := r.target.glob(t.edgeID, &r.pattern)
 		for _, other := range t.Routes {
 			if globsOverlap(to, other.pattern.glob) {
-				errs = append(errs, fmt.Errorf("route %s: writes to this very broker, where route %s forwards %s: a loop", r.Name, other.Name, other.From))
+				errs = append(errs, fmt.Errorf("route %s: writes to this broker, where route %s forwards %s in a loop", r.Name, other.Name, other.From))
 			}
 		}
 	}
 	return errs
 }
 
-// Match returns the routes of a topic. Parking topics have none.
+// Match returns the routes of a topic. Dead letter topics have none.
 func (t *Table) Match(name edge.TopicName) []*Rule {
 	if !name.IsPersistent() || t.IsDeadLetterTopic(name) {
 		return nil
@@ -68,8 +68,8 @@ func (t *Table) Match(name edge.TopicName) []*Rule {
 	return found
 }
 
-// Unchanged reports whether a topic goes on as it does on a route of an earlier table. A
-// limit alone makes no difference, nor whether messages expire.
+// Unchanged reports whether t forwards a topic in the same way as r, a rule of an earlier table. It
+// ignores RateLimit and ApplyTTL.
 func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 	for _, now := range t.Match(name) {
 		if now.Name == r.Name {
@@ -81,7 +81,7 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 	return false
 }
 
-// IsDeadLetterTopic reports whether messages may be parked on a topic.
+// IsDeadLetterTopic reports whether any route or downlink may store dead letters on a topic.
 func (t *Table) IsDeadLetterTopic(name edge.TopicName) bool {
 	full := name.NamespaceName() + "/" + name.Local
 	for _, r := range t.Routes {
@@ -97,7 +97,7 @@ func (t *Table) IsDeadLetterTopic(name edge.TopicName) bool {
 	return false
 }
 
-// InitialSubscriptions are the subscriptions that are made together with a topic.
+// InitialSubscriptions returns the subscriptions that must be created together with a topic.
 func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 	if t.IsDeadLetterTopic(name) {
 		return []string{DeadLetterSubscription}
@@ -109,22 +109,22 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 	return names
 }
 
-// Resolve says where messages of a topic go and where they are parked.
+// Resolve returns the cloud topic and the dead letter topic of source on route r.
 func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, park edge.TopicName, err error) {
 	captured, _ := r.pattern.Match(source)
 	if to, err = r.target.expand(t.edgeID, source, captured); err != nil {
 		return to, park, fmt.Errorf("route %s: target of %s: %w", r.Name, source, err)
 	}
 	if park, err = r.deadLetter.expand(t.edgeID, source, captured); err != nil {
-		return to, park, fmt.Errorf("route %s: parking topic of %s: %w", r.Name, source, err)
+		return to, park, fmt.Errorf("route %s: dead letter topic of %s: %w", r.Name, source, err)
 	}
 	return to, park, nil
 }
 
-// routeDiff is what another table has that one has not, by names of routes, sorted.
+// routeDiff lists the sorted names of the routes that differ between two tables.
 type routeDiff struct{ Added, Changed, Removed []string }
 
-// Diff compares a table with the one that follows it.
+// Diff compares t with its successor.
 func (t *Table) Diff(next *Table) routeDiff {
 	var d routeDiff
 	for _, r := range t.Routes {
@@ -146,7 +146,7 @@ func (t *Table) Diff(next *Table) routeDiff {
 	return d
 }
 
-// Lookup finds a route, nil for none.
+// Lookup returns the route with the given name, or nil.
 func (t *Table) Lookup(name string) *Rule {
 	for _, r := range t.Routes {
 		if r.Name == name {
