@@ -5,35 +5,35 @@ import (
 	"time"
 )
 
-// Backoff space tries out: each pause is drawn evenly between nothing and a bound
-// that doubles from try to try (full jitter), so that a fleet does not come back in
-// step.
+// Backoff implements exponential backoff with full jitter: each delay is uniformly distributed
+// between zero and a bound that doubles with each attempt. The jitter keeps a fleet from
+// reconnecting in step.
 type Backoff struct {
-	Min      time.Duration // bound of the first pause
+	Min      time.Duration // bound of the first delay
 	attempts int
 }
 
-// Next returns the pause before the next try; most bounds it.
+// Next returns the delay before the next attempt, at most maxDelay.
 func (b *Backoff) Next(most time.Duration) time.Duration {
 	bound := most
-	if b.attempts < 30 { // beyond, the shift says nothing
+	if b.attempts < 30 { // avoid overflow
 		bound = min(most, b.Min<<b.attempts)
 	}
 	b.attempts++
 	return rand.N(max(bound, 1))
 }
 
-// Reset makes the next pause short again: there was progress.
+// Reset restores the initial bound.
 func (b *Backoff) Reset() { b.attempts = 0 }
 
-// ReconnectLimiter counts events in a sliding minute.
+// ReconnectLimiter limits the number of reconnects in a sliding window.
 type ReconnectLimiter struct {
-	Limit  int // 0 for none
+	Limit  int // events per Window; 0 means no limit
 	Window time.Duration
-	times  []time.Time // of the last limit events, oldest first
+	times  []time.Time // of the last Limit events, oldest first
 }
 
-// Record notes an event.
+// Record records an event.
 func (r *ReconnectLimiter) Record(now time.Time) {
 	if r.Limit == 0 {
 		return
@@ -44,8 +44,8 @@ func (r *ReconnectLimiter) Record(now time.Time) {
 	r.times = append(r.times, now)
 }
 
-// Delay is how long to wait until another event is within the limit, but not longer than a pause
-// drawn from the upper quarter of most: a link that is back after a minute is found soon.
+// Delay returns the time until another event is within the limit. It is capped at a random value in
+// the top quarter of maxDelay, so that a restored link is detected soon.
 func (r *ReconnectLimiter) Delay(now time.Time, most time.Duration) time.Duration {
 	if r.Limit == 0 || len(r.times) < r.Limit {
 		return 0
@@ -53,7 +53,7 @@ func (r *ReconnectLimiter) Delay(now time.Time, most time.Duration) time.Duratio
 	return min(max(0, r.times[0].Add(r.Window).Sub(now)), most-rand.N(most/4+1))
 }
 
-// Later is the second of two moments.
+// Later returns the later of two times.
 func Later(a, b time.Time) time.Time {
 	if a.Before(b) {
 		return b

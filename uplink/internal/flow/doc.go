@@ -1,8 +1,9 @@
-// Package flow decides how much the uplink may send, and how long it waits.
+// Package flow implements the uplink's flow control, timeouts and backoff.
 //
 //   - [AdaptiveWindow] grows a send window while the round-trip time stays near its minimum, and
 //     shrinks it when queues build up.
-//   - [SharedWindow] bounds the bytes that all topics have in flight together, and lets them take turns.
+//   - [SharedWindow] bounds the bytes that all topics have in flight together, and schedules them
+//     in turn.
 //   - [Watchdog] computes when a receipt is overdue.
 //   - [Backoff] and [ReconnectLimiter] space out retries.
 //

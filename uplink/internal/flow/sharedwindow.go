@@ -6,40 +6,43 @@ import (
 	"time"
 )
 
-// SharedWindow is what all topics together have on the way. They share one link, on which each byte delays all
-// behind it: so together they have no more there than one alone may, and take turns.
+// SharedWindow bounds the bytes in flight over all topics, and admits senders in FIFO order. The
+// topics share one link, on which each byte delays all later ones, so together they get the window
+// of a single topic.
 //
-// Sends are numbered by the bytes up to their end, and a receipt tells that the link has carried all before:
-// a topic that the cloud does not answer takes no room once another is answered.
+// A send is identified by the cumulative byte offset of its end. A receipt implies that the link
+// has carried all earlier sends. A topic without receipts therefore stops occupying the window as
+// soon as a later send is confirmed.
 type SharedWindow struct {
-	initialBytes int           // bytes on the way at first
-	timeout      time.Duration // without a receipt, after which one more send may go
+	initialBytes int           // the window size before scaling
+	timeout      time.Duration // without a receipt, after which one more send is admitted
 
 	mu             sync.Mutex
 	sent, acked    uint64
 	sentAt         time.Time
-	ackedAt        time.Time     // or when something left while nothing was on the way
-	lastWait       time.Duration // that the last receipt was waited for
-	lastSender     waiter        // who has sent last
-	lastOtherSend  uint64        // the last send of anybody else
-	queue          []waiter      // at most one for each forwarder
-	sentBeforeHead uint64        // the last send when the first in line became that
+	ackedAt        time.Time     // the last receipt, or the first send after an idle period
+	lastWait       time.Duration // the wait for the last receipt
+	lastSender     waiter
+	lastOtherSend  uint64   // the last send of any sender other than lastSender
+	queue          []waiter // at most one per forwarder
+	sentBeforeHead uint64   // the value of sent when queue[0] reached the head
 	size           AdaptiveWindow
 }
 
-// waiter is somebody who sends, by the channel that wakes him; its capacity is one.
+// waiter identifies a sender by its wake-up channel, which has capacity one.
 type waiter chan<- struct{}
 
-// Admit reports whether so many bytes may be sent now. If not, who asks is in line until he sends or leaves.
-// He is woken when it is worth asking again, and asks by himself within the patience.
+// Admit reports whether sender may send the given bytes now. If not, sender stays queued until it
+// calls OnSend or Leave. It must call Admit again when it is woken, and at least every
+// RetryInterval.
 func (a *SharedWindow) Admit(who waiter, bytes int, now time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	limit := a.size.Scale(a.initialBytes)
 	switch {
 	case len(a.queue) > 0 && a.queue[0] != who:
-	case a.lastSender == who && a.lastOtherSend <= a.acked, // alone, its own window bounds it
-		len(a.queue) > 0 && a.sentBeforeHead <= a.acked, // however much has passed the line since
+	case a.lastSender == who && a.lastOtherSend <= a.acked, // a sole sender is bounded by its topic's window
+		len(a.queue) > 0 && a.sentBeforeHead <= a.acked, // sends that bypass the queue must not starve its head
 		(!a.size.Draining || a.sent == a.acked) && a.sent-a.acked+uint64(min(bytes, limit/2)) <= uint64(limit),
 		now.Sub(Later(a.sentAt, a.ackedAt)) >= max(a.timeout, 2*a.lastWait):
 		return true
@@ -53,14 +56,15 @@ func (a *SharedWindow) Admit(who waiter, bytes int, now time.Time) bool {
 	return false
 }
 
-// Saturated reports whether those in line fill the link without the first, at so many bytes each.
+// Saturated reports whether the queued senders other than the first would fill the window, at the
+// given bytes each.
 func (a *SharedWindow) Saturated(bytes int) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return (len(a.queue)-1)*bytes >= a.size.Scale(a.initialBytes)
 }
 
-// OnSend counts bytes that are sent, and returns how many there were before.
+// OnSend records a send and returns the offset of its start.
 func (a *SharedWindow) OnSend(who waiter, bytes int, now time.Time) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -72,14 +76,14 @@ func (a *SharedWindow) OnSend(who waiter, bytes int, now time.Time) uint64 {
 		a.lastSender, a.lastOtherSend = who, before
 	}
 	a.sent, a.sentAt = before+uint64(bytes), now
-	if !a.size.Draining || before == a.acked || len(a.queue) > 0 && a.queue[0] == who { // else it has not waited for that
+	if !a.size.Draining || before == a.acked || len(a.queue) > 0 && a.queue[0] == who { // a send that ignored the drain is not a valid probe
 		a.size.OnSend(before+1, before == a.acked, now)
 	}
 	a.leaveLocked(who)
 	return before
 }
 
-// OnAck is told of the receipt of a send.
+// OnAck reports the receipt of a send.
 func (a *SharedWindow) OnAck(send uint64, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -91,7 +95,8 @@ func (a *SharedWindow) OnAck(send uint64, now time.Time) {
 	a.wakeLocked()
 }
 
-// OnLoss is told of a send whose connection has ended. That of a producer which has ended alone still takes the link.
+// OnLoss reports that the connection of a send has ended. It must not be called if only the
+// producer has ended, because the send then still occupies the link.
 func (a *SharedWindow) OnLoss(send uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -102,8 +107,8 @@ func (a *SharedWindow) OnLoss(send uint64) {
 	}
 }
 
-// LastAckBefore is when the link last brought a receipt, if all that it has brought were of sends before this one.
-// Else it is zero.
+// LastAckBefore returns the time of the last receipt if all receipts so far were for earlier sends,
+// and the zero time otherwise.
 func (a *SharedWindow) LastAckBefore(send uint64) time.Time {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -113,7 +118,7 @@ func (a *SharedWindow) LastAckBefore(send uint64) time.Time {
 	return a.ackedAt
 }
 
-// Leave takes somebody out of the line.
+// Leave removes sender from the queue.
 func (a *SharedWindow) Leave(who waiter) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -139,11 +144,11 @@ func (a *SharedWindow) wakeLocked() {
 	}
 }
 
-// NewSharedWindow returns a window that initially allows the given bytes in flight. After patience
+// NewSharedWindow returns a window that initially allows the given bytes in flight. After timeout
 // without a receipt it allows one more send.
 func NewSharedWindow(bytes int, patience time.Duration) *SharedWindow {
 	return &SharedWindow{initialBytes: bytes, timeout: patience}
 }
 
-// RetryInterval is how often a queued sender must ask again even if it is not woken.
+// RetryInterval returns how often a queued sender must call Admit even if it is not woken.
 func (a *SharedWindow) RetryInterval() time.Duration { return a.timeout / 4 }

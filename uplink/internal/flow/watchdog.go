@@ -2,29 +2,28 @@ package flow
 
 import "time"
 
-// Watchdog notices a producer that has gone silent: some errors leave the official
-// client's producer dead without a word.
+// Watchdog detects a producer that no longer gets receipts. Some errors stall the official client's
+// producer without being reported.
 type Watchdog struct {
 	Timeout  time.Duration
-	Since    time.Time // last receipt, or the first send behind a pause
-	rate     float64   // bytes per second that receipts came for, 0 unknown
-	timeouts int       // in a row without a receipt
+	Since    time.Time // the last receipt, or the first send after an idle period
+	rate     float64   // measured bytes per second; 0 if unknown
+	timeouts int       // consecutive, without a receipt
 }
 
 const (
-	// assumedRate is the rate in bytes per second that is assumed before one is known.
+	// assumedRate is the rate in bytes per second until one is measured.
 	assumedRate = 8 << 10
-	// minRateSample is from how many bytes on a receipt tells the link's rate, not its delay.
+	// minRateSample is the smallest send, in bytes, that measures throughput rather than latency.
 	minRateSample = 4 << 10
-	// maxDoublings bounds how often the patience doubles.
+	// maxDoublings bounds how often the timeout doubles.
 	maxDoublings = 4
 )
 
-// Start begins to wait: there is a new producer, or something was sent while nothing
-// was unanswered.
+// Start restarts the timer, for a new producer or for a send while nothing was in flight.
 func (w *Watchdog) Start(now time.Time) { w.Since = now }
 
-// OnAck is told of receipts for so many bytes.
+// OnAck reports receipts for the given bytes.
 func (w *Watchdog) OnAck(now time.Time, bytes int) {
 	if passed := now.Sub(w.Since).Seconds(); passed > 0 && bytes >= minRateSample {
 		w.rate = max(float64(bytes)/passed, w.rate*7/8)
@@ -32,9 +31,8 @@ func (w *Watchdog) OnAck(now time.Time, bytes int) {
 	w.Since, w.timeouts = now, 0
 }
 
-// Deadline is when the next receipt has to be there, if so many bytes go with it. The
-// patience doubles with each alarm, or a link slower than anybody thought would never
-// get a batch through.
+// Deadline returns when the next receipt is due if it covers the given bytes. The allowed time
+// doubles with each timeout, so that a batch eventually passes even an unexpectedly slow link.
 func (w *Watchdog) Deadline(bytes int) time.Time {
 	rate := w.rate
 	if rate == 0 {
@@ -45,5 +43,5 @@ func (w *Watchdog) Deadline(bytes int) time.Time {
 	return w.Since.Add((w.Timeout + sending) << min(w.timeouts, maxDoublings))
 }
 
-// OnTimeout counts a producer given up for silence.
+// OnTimeout reports that a producer was closed for missing its deadline.
 func (w *Watchdog) OnTimeout() { w.timeouts++ }

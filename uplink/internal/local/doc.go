@@ -1,2 +1,2 @@
-// Package local holds what the uplink needs to act as a client of the local broker.
+// Package local provides helpers for the uplink's role as a client of the local broker.
 package local

@@ -1,6 +1,6 @@
 package plan
 
-// hasBacklog reports whether so much waits that a batch is worth its plan.
+// hasBacklog reports whether enough messages are unsent to justify saving a plan for a batch.
 func (p *Planner[T]) hasBacklog() bool {
 	full := p.fullBatchSize()
 	if full < 2 {
@@ -10,13 +10,14 @@ func (p *Planner[T]) hasBacklog() bool {
 	return p.worthBatching(rest[:p.batchableCount(rest, full)], full)
 }
 
-// worthBatching reports whether messages make a batch. Those with a schema go one at a time
-// when they go singly, so two of them do.
+// worthBatching reports whether items should form a batch. Two BatchOfOne items are enough, because
+// as singles only one of them can be in flight.
 func (p *Planner[T]) worthBatching(items []Item[T], full int) bool {
 	n := len(items)
 	return n >= full || n > 1 && (items[0].BatchOfOne || TotalSize(items) >= p.Limits.batchBytes)
 }
 
+// returns the sum of the sizes of items.
 func TotalSize[T any](items []Item[T]) int {
 	bytes := 0
 	for i := range items {
@@ -25,8 +26,7 @@ func TotalSize[T any](items []Item[T]) int {
 	return bytes
 }
 
-// fullBatchSize is how many messages make a full batch: as many of those that wait as fit
-// the aim on average.
+// fullBatchSize returns how many unsent messages of average size reach the target size of a batch.
 func (p *Planner[T]) fullBatchSize() int {
 	rest := p.Window.Unsent()
 	if len(rest) == 0 {
@@ -36,18 +36,19 @@ func (p *Planner[T]) fullBatchSize() int {
 	return min(max(p.Limits.batchBytes/average, 1), p.Limits.batchMessages)
 }
 
-// similarBatchSize reports whether a producer's full count still suits. Another one costs some round
-// trips, an unsuitable one batches that are too small, or too short to follow each other.
+// similarBatchSize reports whether a producer's batch size is close enough to the wanted one.
+// Reopening costs several round trips, but a mismatch yields batches that are too small or cannot
+// be pipelined.
 func similarBatchSize(have, want int) bool {
 	return have == want || want <= 4*have && have <= 4*want && have > 1
 }
 
-// maxPlannedBatches bounds the segments behind which a batch is planned: a wide window of short ones would give a plan that
-// cannot be read again.
+// maxPlannedBatches is the number of segments at which batch planning stops. A large window of
+// short batches would otherwise yield a plan that Decode rejects.
 const maxPlannedBatches = maxSegments / 4
 
-// cutBatches cuts the messages that have no segment into batches, up to the first that
-// would not be worth it: those wait for more to come, or go singly.
+// cutBatches divides the unplanned messages into batches. It stops at the first batch that is not
+// worthwhile; those messages wait for more, or are sent singly.
 func (p *Planner[T]) cutBatches(by ProducerSpec) []segment {
 	var made []segment
 	full := min(p.fullBatchSize(), by.BatchSize)
@@ -62,7 +63,7 @@ func (p *Planner[T]) cutBatches(by ProducerSpec) []segment {
 	return made
 }
 
-// unplanned are the unsent items behind the last segment.
+// unplanned returns the unsent items after the last segment.
 func (p *Planner[T]) unplanned() []Item[T] {
 	rest := p.Window.Unsent()
 	n := len(p.Plan.segments)
@@ -72,7 +73,7 @@ func (p *Planner[T]) unplanned() []Item[T] {
 	return rest[countUpTo(rest, p.Plan.segments[n-1].last):]
 }
 
-// batchableCount counts the messages that can share a batch, from the first on.
+// batchableCount returns how many leading items, at most count, can share a batch.
 func (p *Planner[T]) batchableCount(rest []Item[T], count int) int {
 	n, bytes := 0, 0
 	for n < len(rest) && n < count {

@@ -7,28 +7,35 @@ import (
 	"hash/crc32"
 )
 
-// The stored form of a plan, all numbers as varints: version, epoch, next, edge id,
-// target; count of identities and each; count of segments and each, first as the
-// distance from what went before; until and whether there is a rival; birth id; last contact in s, with the id of the machine's
-// start in full; place of the last confirmed message; since, vague, reordered and repeated;
-// CRC-32C of it all, little endian. Version 1 ended after the segments, version 2 after the place.
+// A stored plan has the following fields. Unless noted, numbers are unsigned varints and strings
+// have a length prefix.
+//
+//	version (1 byte), Epoch, Next, edgeID, Target
+//	number of producers; for each: Name, Topic, BatchSize
+//	number of segments; for each: gap after the previous one, last-first, producer<<1 | batch
+//	since version 2: foundBelow<<1 | contested, incarnation,
+//	    LastContact (Wall and Up in seconds, Boot in 8 bytes), lastConfirmed (ledger, entry)
+//	since version 3: doubtEpoch, uncertainBelow, Reordered, Repeated
+//	CRC-32C of all of the above (4 bytes)
+//
+// Fixed-size numbers are little-endian.
 const (
 	planVersion   = 3
 	oldestVersion = 1
 )
 
-// Bounds of a stored plan. A plan has one segment per batch in the window, and an
-// identity for each change of settings that still has open segments.
+// Limits of a stored plan. A plan has one segment per batch in the window, and one producer for
+// each change of settings that still has open segments.
 const (
 	maxSegments    = 4096
 	maxIdentities  = 64
-	maxNameSize    = 4096    // bytes of a name
-	maxSegmentSize = 1 << 30 // messages of one segment
+	maxNameSize    = 4096    // bytes
+	maxSegmentSize = 1 << 30 // messages
 )
 
 var errCorrupt = errors.New("uplink plan is damaged")
 
-// Encode gives the stored form.
+// Encode returns the stored form of the plan.
 func (p *Plan) Encode() []byte {
 	ids, of := p.identities()
 	b := make([]byte, 0, 64+len(p.edgeID)+len(p.Target)+len(p.segments)*6)
@@ -63,12 +70,11 @@ func (p *Plan) Encode() []byte {
 	return appendCRC(b)
 }
 
-// appendCRC appends the checksum.
 func appendCRC(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli()))
 }
 
-// identities lists those of the open segments once each, and which is whose.
+// producers returns the distinct producers of the segments, and each segment's index into them.
 func (p *Plan) identities() (ids []ProducerSpec, of []uint64) {
 	of = make([]uint64, len(p.segments))
 	for i := range p.segments {
@@ -97,8 +103,8 @@ func appendText(b []byte, s string) []byte {
 
 func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 
-// Decode reads a stored plan. Everything in it is durable, and every single up to
-// a mark may have left. nil is the plan of a new cursor.
+// Decode parses a stored plan. Its segments count as durable and as possibly sent. Empty input
+// yields the plan of a new cursor.
 func Decode(b []byte) (Plan, error) {
 	if len(b) == 0 {
 		return Plan{}, nil
@@ -111,7 +117,7 @@ func Decode(b []byte) (Plan, error) {
 		return Plan{}, fmt.Errorf("%w: checksum", errCorrupt)
 	}
 	if body[0] > planVersion || body[0] < oldestVersion {
-		return Plan{}, fmt.Errorf("%w: version %d, this program knows %d", errCorrupt, body[0], planVersion)
+		return Plan{}, fmt.Errorf("%w: version %d, this build supports up to %d", errCorrupt, body[0], planVersion)
 	}
 	r := planReader{b: body[1:]}
 	p := r.plan()
@@ -127,7 +133,7 @@ func Decode(b []byte) (Plan, error) {
 	return p, nil
 }
 
-// planReader takes values off a stored plan; bad is set by the first that is not there.
+// planReader decodes the fields of a stored plan. bad is set by the first missing or invalid one.
 type planReader struct {
 	b   []byte
 	bad bool
@@ -154,7 +160,7 @@ func (r *planReader) text() string {
 	return s
 }
 
-const maxIndex = 1 << 62 // sequence ids are signed at the cloud
+const maxIndex = 1 << 62 // sequence IDs are signed in the cloud
 
 func (r *planReader) plan() Plan {
 	p := Plan{Epoch: r.number(maxIndex), Next: r.number(maxIndex), edgeID: r.text(), Target: r.text()}
@@ -180,7 +186,7 @@ func (r *planReader) plan() Plan {
 	return p
 }
 
-// recoveryState reads when the cloud was last heard of, and where the last message went there.
+// recoveryState reads the fields that version 2 added.
 func (r *planReader) recoveryState(p *Plan) {
 	until := r.number(maxIndex<<1 | 1)
 	p.foundBelow, p.contested, p.incarnation = until>>1, until&1 == 1, r.text()
@@ -195,7 +201,7 @@ func (r *planReader) recoveryState(p *Plan) {
 
 // EncodeFor returns the stored form of the plan of a topic with the given incarnation ID.
 func (p *Plan) EncodeFor(incarnation string) []byte {
-	if p.foundBelow == 0 { // otherwise the older ID must survive a restart, to show that there is a rival
+	if p.foundBelow == 0 { // otherwise the older ID must survive a restart, as evidence of a conflict
 		p.incarnation = incarnation
 	}
 	return p.Encode()

@@ -2,55 +2,55 @@ package plan
 
 import "wayside/edge/clock"
 
-// ProducerSpec is who sends and where to: what must not change when a send goes again.
+// ProducerSpec holds the producer settings that must not change when a message is resent.
 type ProducerSpec struct {
-	Name      string // name at the cloud, which keeps one highest id for each
+	Name      string // the cloud keeps one highest sequence ID per name
 	Topic     string // full name of the cloud topic
-	BatchSize int    // messages of a full batch, the client's own limit for this producer
+	BatchSize int    // messages at which the client closes a batch
 }
 
-// segment is a range of topic-wide message indexes that leaves, or may have left, the
-// device in one way.
+// segment is a range of message indexes that are sent, or may have been sent, in the same form by
+// the same producer.
 type segment struct {
 	first, last uint64
-	batch       bool // one batch of exactly these; else singles, last being the mark
+	batch       bool // exactly one batch; otherwise singles, with last as the watermark
 	producer    ProducerSpec
 
-	// What follows is not stored.
-	durableBelow   uint64 // indexes below are synced with the plan and may leave
-	savingBelow    uint64 // indexes below are in the save under way
-	sentBelow      uint64 // of singles: indexes below may have left and must go singly
-	inheritedBelow uint64 // indexes below may have left in an earlier life of the program, 0 for none
+	// The remaining fields are not stored.
+	durableBelow   uint64 // lower indexes are in the durable plan and may be sent
+	savingBelow    uint64 // lower indexes are in the save in progress
+	sentBelow      uint64 // for singles: lower indexes may have been sent and must be resent singly
+	inheritedBelow uint64 // lower indexes may have been sent before the last restart; 0 for none
 }
 
 func (s *segment) has(index uint64) bool { return s.first <= index && index <= s.last }
 
-// Plan is the durable part of a forwarder, kept in the cursor: which identity new
-// sends have, and the ordered list of segments that are open.
+// Plan is the durable state of a forwarder, which is stored in its cursor. It holds the producer
+// identity for new sends and the open segments, in index order.
 type Plan struct {
-	edgeID   string // edge id of the newest epoch
-	Target   string // cloud topic of the newest epoch
-	Epoch    uint64 // raised whenever ids could be taken for others under the old name
-	Next     uint64 // every index below is settled: in the cloud, or parked
+	edgeID   string // edge ID of the current epoch
+	Target   string // cloud topic of the current epoch
+	Epoch    uint64 // part of the producer name; raised when the old name is unsafe to use
+	Next     uint64 // every lower index is committed: stored in the cloud or dead-lettered
 	segments []segment
 
-	foundBelow     uint64          // a read-back found messages below this index that are not settled; 0 for none
-	doubtEpoch     uint64          // while until is set: the oldest epoch under which they were sent
-	contested      bool            // while until is set: another device or copy may have sent these indexes
-	uncertainBelow uint64          // indexes below are sent again although they may be in the cloud
-	incarnation    string          // the topic's birth ID when nothing was last in doubt
-	LastContact    clock.Timestamp // when the cloud last knew the producer for certain
-	lastConfirmed  MessageID       // a confirmed message that precedes all unsettled ones in the cloud topic
+	foundBelow     uint64          // a read-back found uncommitted messages below this index; 0 for none
+	doubtEpoch     uint64          // while foundBelow is set: the oldest epoch under which they were sent
+	contested      bool            // while foundBelow is set: another device or copy may have sent these indexes
+	uncertainBelow uint64          // lower indexes are resent although they may be in the cloud
+	incarnation    string          // the topic's incarnation ID when nothing was last in doubt
+	LastContact    clock.Timestamp // when the cloud was last known to have the producer's state
+	lastConfirmed  MessageID       // a confirmed message that precedes all uncommitted ones in the cloud topic
 
-	// Counts of settled messages. They are saved with next, so a crash loses or repeats none.
+	// Counts of committed messages. They are saved with Next, so they stay exact across a crash.
 	Reordered, Repeated uint64
 }
 
 // duplicateReceipt is the position in the receipt of a send that the cloud dropped as a duplicate.
 var duplicateReceipt = MessageID{-1, -1}
 
-// MessageID is that of an entry in a cloud topic, {0, 0} if it is not known: only the first entry
-// of a cloud has it.
+// MessageID is the position of an entry in a cloud topic. The zero value means unknown; only the
+// very first entry of a cluster has that position.
 type MessageID struct{ Ledger, Entry int64 }
 
 // find returns the segment that holds an index, or nil.
@@ -63,7 +63,7 @@ func (p *Plan) find(index uint64) *segment {
 	return nil
 }
 
-// Commit drops what lies below next.
+// Commit advances Next to next, unless it is already higher, and drops the segments below it.
 func (p *Plan) Commit(next uint64) {
 	if p.Next = max(p.Next, next); p.Next >= p.foundBelow {
 		p.foundBelow, p.contested = 0, false
@@ -78,8 +78,8 @@ func (p *Plan) Commit(next uint64) {
 	}
 }
 
-// Trim lowers the marks of singles to what may have left. It is for the end, when nothing
-// more is sent: what follows is planned anew, for where its route leads then.
+// Trim lowers the watermarks of singles to the messages that may have been sent. It is called when
+// the forwarder stops, so that later messages are planned with the route's settings at that time.
 func (p *Plan) Trim() {
 	kept := p.segments[:0]
 	for _, s := range p.segments {
@@ -94,7 +94,7 @@ func (p *Plan) Trim() {
 	p.segments = kept
 }
 
-// cut takes an index and all above it out of a segment of singles.
+// cut truncates the segment of singles that contains index, so that it ends before index.
 func (p *Plan) cut(index uint64) {
 	kept := p.segments[:0]
 	for _, s := range p.segments {

@@ -2,63 +2,62 @@ package plan
 
 import "cmp"
 
-// Planner decides what leaves next and how. It is pure: the forwarder does what it
-// says and tells it what happened. It keeps the rules on which exactly-once rests:
+// Planner decides what a forwarder sends next, and in which form. It is not safe for concurrent
+// use. Exactly-once delivery depends on these rules:
 //
-//   - A batch leaves only when its bounds are synced, and always with the same ones. If its
-//     head was dropped meanwhile the rest goes under the same id: the cloud has it already, or
-//     takes it now.
-//   - A single leaves only below a synced mark, and what may have left singly always
-//     goes singly again.
-//   - Batches and singles change places only when nothing is unanswered.
-//   - The client closes a batch when it is full and the next message comes, or by a
-//     flush. So batches of exactly the full count may follow each other; a shorter
-//     one is flushed, and behind a flush nothing is sent until all is answered.
-//   - A send that is larger than every earlier one of its session is the only one in flight. The
+//   - A batch is sent only after its bounds are durable, and always with the same bounds. If its
+//     first messages were dropped locally, the rest keeps the sequence ID.
+//   - A single is sent only below a durable watermark. A message that may have been sent singly is
+//     always resent singly.
+//   - The form changes between batches and singles only when nothing is in flight.
+//   - The client closes a batch when it is full and another message arrives, or on a flush. Full
+//     batches may therefore be pipelined. A shorter one is flushed, and nothing follows a flush
+//     until all receipts have arrived.
+//   - A send that is larger than every earlier send of its producer is the only one in flight. The
 //     cloud does not announce a topic's size limit, and later sends would overtake a refused one.
 type Planner[T any] struct {
 	Limits       limits
-	ProducerName func(epoch uint64) string    // producer name of an epoch
-	Admit        func(bytes, frames int) bool // whether so much may be sent now; nil for always
-	Compatible   func(*Item[T]) bool          // whether the open producer can send an item; nil for always
+	ProducerName func(epoch uint64) string    // returns the producer name of an epoch
+	Admit        func(bytes, frames int) bool // reports whether a send of this size is allowed now; nil means always
+	Compatible   func(*Item[T]) bool          // reports whether the open producer can send an item; nil means always
 	Plan         Plan
 	Window       Window[T]
 
-	cachedName  string // what name has said last: it may be a hash
-	cachedEpoch uint64 // of which epoch
+	cachedName  string // caches ProducerName, which may compute a hash
+	cachedEpoch uint64 // the epoch of cachedName
 
 	Fingerprint    func(*Item[T]) Fingerprint
 	Recovery       Recovery[T]
-	largest        sendSize      // of the session's sends
-	producer       *ProducerSpec // of the open producer, nil without one
-	schemaType     string        // schema type that the session has used
-	sendingBatches bool          // what is unanswered are batches, not singles
-	OpenBatch      int           // messages in a full batch that waits for the next message
-	flushed        bool          // flushed
-	DeadLettering  bool          // the head is on its way to the parking topic
-	Hold           bool          // nothing new is sent
-	Lingering      bool          // an open batch is all that is left: more may come that closes it
-	FlushDue       bool          // it was waited for long enough
-	Starved        bool          // a planned batch waits for messages of which the core has more
-	StarvedUntil   uint64        // its last index
-	Dirty          bool          // the plan has to be synced
-	Saving         bool          // a sync is under way
+	largest        sendSize      // of the open producer's sends
+	producer       *ProducerSpec // the open producer, or nil
+	schemaType     string        // the schema type that the open producer has used
+	sendingBatches bool          // the sends in flight are batches, not singles
+	OpenBatch      int           // messages in a full batch that the client has not closed yet
+	flushed        bool          // a flush or a size probe is in flight; nothing may follow it
+	DeadLettering  bool          // an item is being written to the dead letter topic
+	Hold           bool          // set by the caller to stop new sends
+	Lingering      bool          // only an open batch remains, and a new message may still close it
+	FlushDue       bool          // set by the caller when lingering has timed out
+	Starved        bool          // a planned batch needs messages that are not in the window yet
+	StarvedUntil   uint64        // the last index of that batch
+	Dirty          bool          // the plan must be saved
+	Saving         bool          // a save is in progress
 
-	LinkSaturated bool // so many others wait for the link that a batch which stayed open would leave out of its turn
+	LinkSaturated bool // flush every batch, because an open one would miss its turn on the shared link
 }
 
-// limits are the bounds of sends.
+// limits bounds the sends of a planner.
 type limits struct {
-	batchMessages int    // messages of a batch at most
-	batchBytes    int    // aim of a batch
-	maxBatchBytes int    // what no batch exceeds
-	MaxSingles    int    // singles unanswered at most
-	maxInFlight   int    // messages unanswered at most
-	watermarkStep uint64 // how far the mark of singles is raised ahead
+	batchMessages int    // maximum messages per batch
+	batchBytes    int    // target size of a batch
+	maxBatchBytes int    // maximum size of a batch
+	MaxSingles    int    // maximum singles in flight
+	maxInFlight   int    // maximum messages in flight
+	watermarkStep uint64 // how far ahead the watermark of singles is raised
 }
 
-// NewLimits returns the limits for batches of at most batchMessages that aim at batchBytes, in a
-// window of the given size.
+// NewLimits returns the limits for batches of at most batchMessages with a target size of
+// batchBytes, in a window of the given size.
 func NewLimits(batchMessages, batchBytes, windowMessages, windowBytes int) limits {
 	return limits{
 		batchMessages: batchMessages, batchBytes: batchBytes, maxBatchBytes: min(windowBytes, max(2*batchBytes, 192<<10)),
@@ -83,29 +82,30 @@ func grow[T any](s sendSize, items []Item[T]) sendSize {
 
 type action int
 
+// -
 const (
-	ActionWait       action = iota // nothing to do until something happens
-	ActionOpen                     // open a producer of step.by, ending the present one
-	ActionSave                     // sync the plan
-	ActionSend                     // hand the next step.n messages to the producer
+	ActionWait       action = iota // wait for an event
+	ActionOpen                     // close the current producer and open Step.Producer
+	ActionSave                     // save the plan with an fsync
+	ActionSend                     // pass the next Step.Count messages to the producer
 	ActionFlush                    // close the open batch
-	ActionDeadLetter               // park the next item
-	ActionCommit                   // let leave what is settled, before what follows is planned
-	ActionReadBack                 // read the end of the cloud topic, then call found
+	ActionDeadLetter               // store DeadLetterItem on the dead letter topic
+	ActionCommit                   // call Commit before more is planned
+	ActionReadBack                 // read the end of the cloud topic, then call Recovery.OnReadBack
 )
 
-// Step is what the forwarder is to do.
+// Step is an instruction for the forwarder.
 type Step struct {
 	Action     action
 	Count      int
-	Batch      bool         // of send: one batch of n; else n singles
+	Batch      bool         // for ActionSend: one batch of Count messages rather than singles
 	SequenceID uint64       // of the batch
-	Flush      bool         // of send: close the batch behind it
-	Producer   ProducerSpec // of open
+	Flush      bool         // for ActionSend: close the batch afterward
+	Producer   ProducerSpec // for ActionOpen
 }
 
-// Next decides. A step counts as done, except that save waits for saved, open for
-// opened, and park for parked.
+// Next returns the next step, which the caller must carry out. It reports the results with the On
+// methods.
 func (p *Planner[T]) Next() Step {
 	p.Starved, p.Lingering = false, false
 	if p.Dirty && !p.Saving && p.producer != nil {
@@ -129,7 +129,8 @@ func (p *Planner[T]) Next() Step {
 	}
 }
 
-// BatchReady reports whether a batch is next whose plan is synced: nothing that comes behind it changes what is done with it.
+// BatchReady reports whether the next send is a batch with a durable plan, which later messages
+// cannot change.
 func (p *Planner[T]) BatchReady() bool {
 	rest := p.Window.Unsent()
 	if len(rest) == 0 {
@@ -147,9 +148,9 @@ func (p *Planner[T]) startSave() Step {
 	return Step{Action: ActionSave}
 }
 
-// drain waits until nothing is unanswered. A full batch that is all that is left has
-// to be flushed, after which nothing may follow until its receipt; so it is given a
-// moment in which the next batch may come and close it.
+// drain waits until nothing is in flight. If only a full, open batch remains, it must be flushed,
+// which stalls the pipeline until its receipt. So it first lingers, in case the next batch arrives
+// and closes it.
 func (p *Planner[T]) drain() Step {
 	switch {
 	case p.OpenBatch == 0 || p.Window.InFlight > p.OpenBatch:
@@ -172,7 +173,7 @@ func (p *Planner[T]) deadLetterNext() Step {
 	return Step{Action: ActionDeadLetter}
 }
 
-// forward deals with a message that goes to the cloud.
+// forward returns the next step for a message that is bound for the cloud.
 func (p *Planner[T]) forward(it *Item[T]) Step {
 	s := p.Plan.find(it.First)
 	if s != nil && !s.batch && it.First >= s.sentBelow && p.hasBacklog() && s.producer.Name == p.CurrentName() {
@@ -197,7 +198,7 @@ func (p *Planner[T]) forward(it *Item[T]) Step {
 	}
 }
 
-// CurrentName is the producer name that new segments have.
+// CurrentName returns the producer name for new segments.
 func (p *Planner[T]) CurrentName() string {
 	if p.cachedName == "" || p.cachedEpoch != p.Plan.Epoch {
 		p.cachedName, p.cachedEpoch = p.ProducerName(p.Plan.Epoch), p.Plan.Epoch
@@ -205,14 +206,14 @@ func (p *Planner[T]) CurrentName() string {
 	return p.cachedName
 }
 
-// fits reports whether the session can send a segment.
+// fits reports whether the open producer can send the item as part of s.
 func (p *Planner[T]) fits(s *segment, it *Item[T]) bool {
 	return p.producer != nil && p.producer.Name == s.producer.Name && p.producer.Topic == s.producer.Topic &&
 		(!s.batch || s.producer.BatchSize <= p.producer.BatchSize || s.last-s.first < uint64(p.producer.BatchSize)) &&
 		(it.SchemaType == "" || p.schemaType == "" || it.SchemaType == p.schemaType) && (p.Compatible == nil || p.Compatible(it))
 }
 
-// reopen asks for another producer once nothing is unanswered.
+// reopen requests a new producer once nothing is in flight.
 func (p *Planner[T]) reopen(by ProducerSpec) Step {
 	if p.Window.InFlight > 0 {
 		return p.drain()
@@ -220,11 +221,11 @@ func (p *Planner[T]) reopen(by ProducerSpec) Step {
 	return Step{Action: ActionOpen, Producer: by}
 }
 
-// sendBatch sends a planned batch. Its messages may not all be there yet after a
-// restart; then there is nothing to do until they are.
+// sendBatch sends a planned batch. After a restart, it waits until all its messages are in the
+// window.
 func (p *Planner[T]) sendBatch(s *segment) Step {
 	if s.durableBelow <= s.last {
-		return Step{} // its save is under way; a full batch before it stays open
+		return Step{} // its save is in progress; a preceding full batch stays open
 	}
 	if p.Window.InFlight > 0 && !p.sendingBatches {
 		return Step{}
@@ -250,9 +251,9 @@ func (p *Planner[T]) sendBatch(s *segment) Step {
 	return Step{Action: ActionSend, Count: n, Batch: true, SequenceID: s.first, Flush: short}
 }
 
-// planBatches adds segments for what has none yet, and reports whether that was worth any.
+// planBatches adds batch segments for unplanned messages, and reports whether it added any.
 func (p *Planner[T]) planBatches() bool {
-	if p.producer.BatchSize > p.Limits.batchMessages { // it is there for what was planned under other settings
+	if p.producer.BatchSize > p.Limits.batchMessages { // it was opened for segments planned with other settings
 		return false
 	}
 	segments := p.cutBatches(*p.producer)
@@ -260,19 +261,19 @@ func (p *Planner[T]) planBatches() bool {
 	return len(segments) > 0
 }
 
-// admitNext asks whether the next n messages may be sent.
+// admitNext reports whether the next n messages may be sent.
 func (p *Planner[T]) admitNext(n, frames int) bool {
 	return p.Admit == nil || p.Admit(TotalSize(p.Window.Unsent()[:n]), frames)
 }
 
-// members counts the unsent messages of a segment, and reports whether its end is there.
+// members counts the unsent messages of a segment, and reports whether the window reaches its end.
 func (p *Planner[T]) members(s *segment) (n int, complete bool) {
 	rest := p.Window.Unsent()
 	n = countUpTo(rest, s.last)
 	return n, n < len(rest) || n > 0 && rest[n-1].Last == s.last
 }
 
-// sendSingles sends what lies below the synced mark.
+// sendSingles sends messages below the durable watermark.
 func (p *Planner[T]) sendSingles(s *segment) Step {
 	if p.Window.InFlight > 0 && p.sendingBatches {
 		return p.drain()
@@ -293,15 +294,15 @@ func (p *Planner[T]) sendSingles(s *segment) Step {
 	p.Window.send(n)
 	p.sendingBatches = false
 	p.schemaType = cmp.Or(last.SchemaType, p.schemaType)
-	// A message with a schema needs a batch of one, or its version is lost; then the
-	// batch has to be closed.
+	// A message with a schema must be sent as a batch of one, or its schema version is lost. That
+	// batch has to be flushed.
 	p.flushed = last.BatchOfOne || last.Size > p.largest.longest
 	p.largest = grow(p.largest, p.Window.items[p.Window.sent-1:p.Window.sent])
 	return Step{Action: ActionSend, Count: n, Flush: last.BatchOfOne}
 }
 
-// sendableSingles counts the singles that may be sent now: below the mark, within the bound, and
-// of those with a schema one, alone.
+// sendableSingles counts the singles that may be sent now: below the watermark and within
+// MaxSingles. A BatchOfOne item or a size probe is a step by itself.
 func (p *Planner[T]) sendableSingles(s *segment) int {
 	n := 0
 	for rest := p.Window.Unsent(); n < len(rest); {
@@ -320,7 +321,7 @@ func (p *Planner[T]) sendableSingles(s *segment) int {
 	return n
 }
 
-// planSegments lays out segments for messages that have none yet.
+// planSegments creates segments for unplanned messages.
 func (p *Planner[T]) planSegments(it *Item[T]) Step {
 	by := ProducerSpec{p.CurrentName(), p.Plan.Target, p.fullBatchSize()}
 	if p.producer == nil || p.producer.Name != by.Name || p.producer.Topic != by.Topic || p.producer.BatchSize > p.Limits.batchMessages {
@@ -344,12 +345,12 @@ func (p *Planner[T]) planSegments(it *Item[T]) Step {
 func (p *Planner[T]) saveNow() Step {
 	p.Dirty = true
 	if p.Saving {
-		return Step{} // it follows
+		return Step{} // the next save follows the one in progress
 	}
 	return p.startSave()
 }
 
-// raiseWatermark lets singles leave from an index on, once it is synced.
+// raiseWatermark plans singles from index first on. They may be sent once the plan is durable.
 func (p *Planner[T]) raiseWatermark(first uint64, by ProducerSpec) {
 	last := first + p.Limits.watermarkStep - 1
 	if n := len(p.Plan.segments); n > 0 {

@@ -11,8 +11,8 @@ import (
 	"wayside/wire"
 )
 
-// foundMessageCost is what each message of a rival adds to the bytes read. It bounds the memory of a
-// result however well the messages were compressed.
+// foundMessageCost is added to the bytes read for each message from a conflicting sender. It bounds
+// the memory of a result regardless of compression.
 const foundMessageCost = 128
 
 // ReadbackQuery describes a read-back: which unconfirmed messages does the cloud topic hold?
@@ -23,17 +23,17 @@ type ReadbackQuery struct {
 	from, To    uint64    // half-open range of the indexes in doubt
 	ordered     bool      // no message in doubt can precede first in the cloud topic
 	names       []string  // producer names under which they may have been sent
-	producer    string    // the session's producer name
+	producer    string    // the open producer's name
 	highest     int64     // sequence ID of the last entry of producer, if that is in doubt; else noSequence
-	Incarnation string    // the local topic's birth ID; empty if the route adds no origin property
+	Incarnation string    // the local topic's incarnation ID; empty if the route adds no origin property
 	Contested   bool      // a copy of the store may have sent them, or other messages with their indexes
-	MaxBytes    int       // limit on what is read beside the messages in doubt
+	MaxBytes    int       // limit on the bytes read, excluding the messages in doubt
 }
 
 // ReadbackResult is the result of a read-back.
 type ReadbackResult struct {
 	Found        map[uint64]foundMessage
-	Inconclusive string // why messages that were not found may be in the cloud too; empty if they are not
+	Inconclusive string // why the result does not prove that the other messages are absent; empty if it does
 	Err          error  // the read-back failed and may be retried
 }
 
@@ -46,9 +46,9 @@ type scan struct {
 	decode func(*wire.Message, func(wire.SingleMessage) error) error
 
 	found       map[uint64]foundMessage
-	storedBelow uint64 // one past the highest index found under our own names
+	storedBelow uint64 // one past the highest index found under this forwarder's names
 	read        int    // bytes that count against the limit
-	anchored    bool   // nothing in doubt can precede the entries that were read
+	anchored    bool   // no message in doubt can precede the entries that were read
 	sawHighest  bool
 	decodeErr   error // an entry with messages of this topic could not be decoded
 }
@@ -59,7 +59,7 @@ func (s *scan) Visit(at MessageID, entry []byte) bool {
 	s.read += entryCost + len(entry)
 	if m, err := wire.ParseMessage(entry); err == nil {
 		own := slices.Contains(s.names, string(m.ProducerName))
-		if own { // bounded by the windows that were sent, whatever the settings were then
+		if own { // these are bounded by the send windows, even if the settings have changed
 			s.read -= len(entry)
 		}
 		if own || s.Contested {
@@ -75,7 +75,8 @@ func (s *scan) complete() bool {
 	return s.sawHighest && !s.Contested || uint64(len(s.found)) == s.To-s.from
 }
 
-// open records the messages of an entry. Those of a rival are recorded with a fingerprint.
+// open records the messages of an entry. Those from a conflicting sender are recorded with a
+// fingerprint.
 func (s *scan) open(m *wire.Message, own bool) {
 	if own && (!m.Batch || m.EncryptionKeys > 0) {
 		s.record(uint64(m.SequenceID), Fingerprint{})
@@ -108,8 +109,8 @@ func (s *scan) open(m *wire.Message, own bool) {
 	}
 }
 
-// origin returns the index in a message's origin property, if that names this topic or one that it
-// was restored from.
+// origin returns the index in a message's origin property, if that names this topic or a topic that
+// it was restored from.
 func (s *scan) origin(single *wire.SingleMessage) (uint64, bool) {
 	for _, p := range single.Properties {
 		if string(p.Key) != OriginProperty || s.Incarnation == "" {
@@ -156,7 +157,8 @@ func (s *scan) Result(err error) ReadbackResult {
 	return f
 }
 
-// Query returns the read-back that the session needs. The caller sets birth and bytes.
+// Query returns the read-back that the open producer needs. The caller sets Incarnation and
+// MaxBytes.
 func (r *Recovery[T]) Query() *ReadbackQuery {
 	q := &ReadbackQuery{
 		Topic: r.p.producer.Topic, Start: r.p.Plan.lastConfirmed, first: r.oldest(), from: r.p.Plan.Next, To: r.DoubtEnd(),
@@ -169,7 +171,7 @@ func (r *Recovery[T]) Query() *ReadbackQuery {
 	return q
 }
 
-// entryCost is what each entry adds to the bytes read.
+// entryCost is added to the bytes read for each entry.
 const entryCost = 64
 
 // ErrReadDenied means that the cloud does not permit reading the topic, so retrying is useless.
@@ -180,5 +182,6 @@ func NewScan(q *ReadbackQuery, decode func(*wire.Message, func(wire.SingleMessag
 	return &scan{ReadbackQuery: q, decode: decode, found: map[uint64]foundMessage{}}
 }
 
-// OriginProperty tells of a message which it is: the birth id of its topic, and its index.
+// OriginProperty is the property that identifies a message by its topic's incarnation ID and its
+// index.
 const OriginProperty = "wayside"

@@ -5,22 +5,22 @@ import (
 	"slices"
 )
 
-// This file decides what happens to sends that ended without a receipt.
+// This file handles sends that ended without a receipt.
 //
 // The cloud deduplicates by keeping one number per producer name: the highest sequence ID that it
 // has stored. It can refuse one send and store the next, and the error can be lost with the
-// connection. So a duplicate receipt for ID n proves only that some ID >= n was stored. The
-// planner compares the highest ID, which the cloud reports when a producer is created, with the ID
-// of the oldest unconfirmed send:
+// connection. So a duplicate receipt for ID n proves only that some ID >= n was stored. The planner
+// compares the highest ID, which the cloud reports when a producer is created, with the ID of the
+// oldest unconfirmed send:
 //
 //   - Lower: nothing unconfirmed was stored. The sends are repeated.
 //   - Equal: that send was stored and nothing after it. Its duplicate receipt is proof.
-//   - Higher, or none although the cloud should know the name: any of the sends may be missing.
-//     The cloud topic is read back (readback.go) and the messages found there are skipped. A
-//     missing message below the highest ID is sent under a new producer epoch.
+//   - Higher, or none although the cloud should know the name: any of the sends may be missing. The
+//     cloud topic is read back and the messages found there are skipped. A missing message below
+//     the highest ID is sent under a new producer epoch.
 //
-// A message that arrives after a later one is counted in plan.reordered. One that is sent again
-// after an inconclusive read-back is counted in plan.repeated.
+// A message that arrives after a later one is counted in Plan.Reordered. One that is resent after
+// an inconclusive read-back is counted in Plan.Repeated.
 
 // noSequence is the highest sequence ID of a producer name that the cloud does not know.
 const noSequence = -1
@@ -30,25 +30,25 @@ const maxDoubtEpochs = 1024
 
 // Recovery is the planner's volatile knowledge of unconfirmed sends.
 type Recovery[T any] struct {
-	p *Planner[T] // set by load
+	p *Planner[T] // set by Planner.Load
 
-	highest       int64                   // highest sequence ID that the cloud reported for the session's name
+	highest       int64                   // highest sequence ID that the cloud reported for the open producer's name
 	foundMessages map[uint64]foundMessage // messages found in the cloud and not yet skipped; nil before any read-back
-	StoredBelow   uint64                  // one past the highest index that this line is known to have stored
-	Needed        bool                    // the session must read back before it sends
+	StoredBelow   uint64                  // one past the highest index that this forwarder is known to have stored
+	Needed        bool                    // the open producer must read back before it sends
 	reading       bool                    // the read-back has started
-	verified      bool                    // the session has read back
+	verified      bool                    // a read-back has completed since the producer was opened
 	unproven      bool                    // the cloud's answer contradicted highest; the name cannot be used again
 }
 
 // foundMessage describes a message that a read-back found.
 type foundMessage struct {
-	fingerprint Fingerprint // zero if one of this line's own producers sent it
+	fingerprint Fingerprint // zero if one of this forwarder's producers sent it
 	reordered   bool        // stored after a message with a higher index
 	repeated    bool        // it may have been stored more than once
 }
 
-// LimitTo limits what an earlier process may have sent to the indexes below end, the index of the
+// LimitTo records that an earlier process can only have sent indexes below end, the index of the
 // topic's next message.
 func (r *Recovery[T]) LimitTo(end uint64) {
 	for i := range r.p.Plan.segments {
@@ -59,8 +59,8 @@ func (r *Recovery[T]) LimitTo(end uint64) {
 	}
 }
 
-// unconfirmedEnd returns one past the highest index that may have been sent under the names of
-// the open segments. It is at least plan.next.
+// unconfirmedEnd returns one past the highest index that may have been sent under the names of the
+// open segments. It is at least Plan.Next.
 func (r *Recovery[T]) unconfirmedEnd() uint64 {
 	end := r.p.Plan.Next
 	for _, s := range r.p.Plan.segments {
@@ -77,7 +77,7 @@ func (r *Recovery[T]) unconfirmedEnd() uint64 {
 // DoubtEnd returns one past the highest index that may be in the cloud, under any name.
 func (r *Recovery[T]) DoubtEnd() uint64 { return max(r.p.Plan.foundBelow, r.unconfirmedEnd()) }
 
-// SequenceID returns the sequence ID of the send that carries the message at index.
+// sequenceID returns the sequence ID of the send that carries the message at index.
 func (p *Planner[T]) sequenceID(index uint64) int64 {
 	if s := p.Plan.find(index); s != nil && s.batch {
 		return int64(s.first)
@@ -85,7 +85,7 @@ func (p *Planner[T]) sequenceID(index uint64) int64 {
 	return int64(index)
 }
 
-// oldest returns the index of the oldest message that is not settled.
+// oldest returns the index of the oldest uncommitted message.
 func (r *Recovery[T]) oldest() uint64 {
 	if r.p.Window.Empty() {
 		return r.p.Plan.Next
@@ -93,11 +93,11 @@ func (r *Recovery[T]) oldest() uint64 {
 	return r.p.Window.items[r.p.Window.head].First
 }
 
-// NameTaken reports whether the cloud knows a sequence ID that was never sent under the
-// session's name: another device, or a newer copy of this store, has used the name.
+// NameTaken reports whether the cloud knows a sequence ID that was never sent under the open
+// producer's name: another device, or a newer copy of this store, has used the name.
 func (r *Recovery[T]) NameTaken() bool { return r.highest >= int64(r.unconfirmedEnd()) }
 
-// needsReadBack reports whether a new session must read the cloud topic before it sends. expired
+// needsReadBack reports whether a new producer must read the cloud topic before it sends. expired
 // means that the cloud may have dropped the deduplication state of an absent producer.
 func (r *Recovery[T]) needsReadBack(expired bool) bool {
 	switch {
@@ -105,7 +105,7 @@ func (r *Recovery[T]) needsReadBack(expired bool) bool {
 		return true
 	case r.unconfirmedEnd() == r.p.Plan.Next:
 		return false
-	case r.highest == noSequence: // after a receipt, this means that deduplication is off or has forgotten
+	case r.highest == noSequence: // after a receipt, this means that deduplication is off or its state has expired
 		return expired || r.p.Plan.lastConfirmed != MessageID{}
 	}
 	return r.highest > r.p.sequenceID(r.oldest())
@@ -172,8 +172,8 @@ func (r *Recovery[T]) discard() {
 	r.p.Plan.foundBelow, r.p.Plan.uncertainBelow = 0, 0
 }
 
-// OnNameConflict gives up the producer name because another device or another copy of the store has
-// used it. The new epoch lies apart epochs ahead, so that the two do not meet again. Messages
+// OnNameConflict abandons the producer name because another device or another copy of the store has
+// used it. It skips the given number of epochs, so that the two do not collide again. Messages
 // below end, the index of the topic's next message, are skipped only if the cloud has an equal one.
 func (r *Recovery[T]) OnNameConflict(end, apart uint64) {
 	r.p.BumpEpoch()
@@ -182,10 +182,9 @@ func (r *Recovery[T]) OnNameConflict(end, apart uint64) {
 	r.p.Plan.doubtEpoch, r.p.Plan.foundBelow, r.p.Plan.contested = r.p.Plan.Epoch, max(end, r.p.Plan.Next+1), true
 }
 
-// SetIncarnation records the topic's birth ID; end is the index of its next message. A topic that was
-// restored from a copy has a new ID, and its original may have sent the backlog since. The plan
-// shows that by its older ID, unless the copy was made before the first plan; then only restored
-// does.
+// SetIncarnation records the topic's incarnation ID; end is the index of its next message. A topic
+// that was restored from a backup has a new ID, and its original may have sent the backlog since.
+// An older ID in the plan reveals that. If the backup predates the first plan, only restored does.
 func (r *Recovery[T]) SetIncarnation(birth string, restored bool, end uint64) {
 	if r.p.Plan.incarnation != birth && (r.p.Plan.incarnation != "" || restored) && r.p.Plan.Next < end && !r.p.Plan.contested {
 		r.OnNameConflict(end, 0)
@@ -195,7 +194,7 @@ func (r *Recovery[T]) SetIncarnation(birth string, restored bool, end uint64) {
 	}
 }
 
-// Fingerprint is a fingerprint that tells a message from another one with the same index.
+// Fingerprint distinguishes different messages that have the same index.
 type Fingerprint struct {
 	Sum       uint32 // of key and payload
 	EventTime int64  // ms since 1970
@@ -210,6 +209,7 @@ func (t Fingerprint) matches(other Fingerprint) bool {
 	return t.Sum == other.Sum && apart <= eventTimeTolerance && apart >= -eventTimeTolerance
 }
 
+// returns the fingerprint of a message with the given event time, in ms since 1970.
 func NewFingerprint(key string, payload []byte, event int64) Fingerprint {
 	table := castagnoli()
 	return Fingerprint{crc32.Update(crc32.Checksum([]byte(key), table), table, payload), event}
@@ -217,7 +217,7 @@ func NewFingerprint(key string, payload []byte, event int64) Fingerprint {
 
 // InCloud reports whether a read-back found the message in the cloud.
 func (r *Recovery[T]) InCloud(it *Item[T]) bool {
-	if it.Found { // skipped before its session ended, behind an unconfirmed send
+	if it.Found { // skipped under an earlier producer, after an unconfirmed send
 		return true
 	}
 	s, ok := r.foundMessages[it.First]

@@ -1,10 +1,9 @@
 package plan
 
-// What happens to a plan: here the planner is told.
+// This file holds the methods that report events to the planner.
 
-// Load takes over a stored plan and says who sends from now on. Everything that was
-// open may have left. The epoch rises when the old names would mislead: another
-// device or another target.
+// Load initializes the planner from a stored plan, whose open segments may all have been sent. It
+// raises the epoch if the edge ID or the target has changed.
 func (p *Planner[T]) Load(stored Plan, edgeID, target string) {
 	p.Plan, p.Recovery.p = stored, p
 	if stored.edgeID != edgeID || stored.Target != target {
@@ -15,8 +14,8 @@ func (p *Planner[T]) Load(stored Plan, edgeID, target string) {
 	}
 }
 
-// Retarget is told of another target than was planned for: that which is open was for one that is
-// no more, or that others write to now.
+// Retarget switches to another cloud topic. It discards the open segments, because their topic no
+// longer exists or now belongs to other shards.
 func (p *Planner[T]) Retarget(target string) {
 	if p.Plan.Target != target {
 		p.Plan.Target, p.Plan.lastConfirmed = target, MessageID{}
@@ -26,15 +25,15 @@ func (p *Planner[T]) Retarget(target string) {
 			p.Window.items[i].Found = false
 		}
 		p.BumpEpoch()
-		if rival { // it will have written to the new target too
+		if rival { // the conflicting sender will have written to the new target too
 			p.Plan.foundBelow, p.Plan.doubtEpoch = until, p.Plan.Epoch
 		}
 	}
 }
 
-// Begin is told the first message that the core has, before it is added. It reports
-// whether the cursor was set back, so that names have to change: what is sent again
-// would be dropped as a duplicate.
+// Begin takes the index range of the first entry that the cursor delivers, before it is added to
+// the window. It reports whether the cursor was moved back. In that case it starts a new epoch, so
+// that the cloud does not drop the resent messages as duplicates.
 func (p *Planner[T]) Begin(entryFirst, entryLast uint64) (setBack bool) {
 	if entryLast < p.Plan.Next {
 		p.Recovery.discard()
@@ -46,8 +45,8 @@ func (p *Planner[T]) Begin(entryFirst, entryLast uint64) (setBack bool) {
 	return false
 }
 
-// BumpEpoch begins a new epoch: everything that is not settled is planned anew and goes
-// under another name.
+// BumpEpoch starts a new epoch. All uncommitted messages are planned again under the new producer
+// name.
 func (p *Planner[T]) BumpEpoch() {
 	p.Plan.Epoch++
 	p.Plan.segments = nil
@@ -56,23 +55,22 @@ func (p *Planner[T]) BumpEpoch() {
 	}
 }
 
-// unbatch makes singles of a batch, which have to go singly from now on. They may not
-// leave before that is synced.
+// unbatch turns a batch into singles, which may be sent once the change is durable.
 func (p *Planner[T]) unbatch(s *segment) {
 	s.batch, s.durableBelow, s.savingBelow, s.sentBelow = false, s.first, 0, s.last+1
 	p.Dirty = true
 }
 
-// OnOpened starts a session. highest is the highest sequence ID that the cloud reported for its name,
-// or noSequence. See needsReadBack for expired.
+// OnOpened reports a new producer. highest is the highest sequence ID that the cloud has for its
+// name, or -1. expired means that the cloud may have dropped the name's deduplication state.
 func (p *Planner[T]) OnOpened(by ProducerSpec, highest int64, expired bool) {
 	p.producer, p.schemaType, p.largest = &by, "", sendSize{}
 	p.Recovery.highest, p.Recovery.verified = highest, false
 	p.Recovery.Needed = p.Recovery.needsReadBack(expired)
 }
 
-// OnLost is told that the producer is gone, whatever the reason. All that was unanswered
-// has ended so.
+// OnLost reports that the producer has ended, for any reason. All sends in flight are then in
+// doubt.
 func (p *Planner[T]) OnLost() {
 	p.producer = nil
 	p.Recovery.Needed, p.Recovery.reading = false, false
@@ -83,7 +81,7 @@ func (p *Planner[T]) OnLost() {
 	p.OpenBatch, p.flushed = 0, false
 }
 
-// OnSaved is told that the plan has been synced.
+// OnSaved reports that the plan is durable.
 func (p *Planner[T]) OnSaved() {
 	p.Saving = false
 	for i := range p.Plan.segments {
@@ -92,7 +90,7 @@ func (p *Planner[T]) OnSaved() {
 	}
 }
 
-// OnSaveFailed is told that a sync has failed.
+// OnSaveFailed reports that saving the plan has failed. The save will be retried.
 func (p *Planner[T]) OnSaveFailed() {
 	p.Saving, p.Dirty = false, true
 	for i := range p.Plan.segments {
@@ -100,19 +98,19 @@ func (p *Planner[T]) OnSaveFailed() {
 	}
 }
 
-// receiptOutcome is what a receipt means.
+// receiptOutcome is the meaning of a receipt.
 type receiptOutcome int
 
 const (
-	ReceiptStored     receiptOutcome = iota // it is in the cloud now
-	ReceiptDuplicate                        // it was there already, from a try that had ended unanswered
-	ReceiptConflict                         // the cloud says duplicate of what was never sent before
-	ReceiptUnproven                         // the cloud says duplicate, but may only have stored a later send
-	ReceiptUnexpected                       // nothing waits for it
+	ReceiptStored     receiptOutcome = iota // the cloud has stored the message
+	ReceiptDuplicate                        // an earlier attempt had stored it
+	ReceiptConflict                         // duplicate receipt for a message that was never sent
+	ReceiptUnproven                         // duplicate receipt that a later send may have caused
+	ReceiptUnexpected                       // the message is not in flight
 )
 
-// OnReceipt applies the receipt of a message: its position in the cloud, or duplicateReceipt. After
-// conflict and unproven the caller must end the session.
+// OnReceipt applies the receipt of a message: its position in the cloud, or {-1, -1} for a
+// duplicate. After ReceiptConflict and ReceiptUnproven the caller must close the producer.
 func (p *Planner[T]) OnReceipt(index uint64, at MessageID) receiptOutcome {
 	it, dup := p.Window.At(index), at == duplicateReceipt
 	switch {
@@ -130,7 +128,8 @@ func (p *Planner[T]) OnReceipt(index uint64, at MessageID) receiptOutcome {
 	if dup {
 		return ReceiptDuplicate
 	}
-	// A read-back starts at plan.last, which must not pass messages that are stored but not settled.
+	// A read-back starts at lastConfirmed, which must not pass messages that are stored but not
+	// committed.
 	if it.Last+1 >= p.Plan.foundBelow {
 		p.Dirty = p.Dirty || p.Plan.lastConfirmed == MessageID{}
 		p.Plan.lastConfirmed = at
@@ -138,37 +137,37 @@ func (p *Planner[T]) OnReceipt(index uint64, at MessageID) receiptOutcome {
 	return ReceiptStored
 }
 
-// mayHaveBeenSent reports whether an earlier life of this program may have sent an index.
+// mayHaveBeenSent reports whether index may have been sent before the last restart.
 func (p *Planner[T]) mayHaveBeenSent(index uint64) bool {
 	s := p.Plan.find(index)
 	return s != nil && index < s.inheritedBelow
 }
 
-// DeadLetterItem is the item that is being parked: the last one that was taken up.
+// DeadLetterItem returns the item that is being dead-lettered.
 func (p *Planner[T]) DeadLetterItem() *Item[T] { return &p.Window.items[p.Window.sent-1] }
 
-// OnDeadLettered is told that it is durable on the parking topic.
+// OnDeadLettered reports that the item is durable on the dead letter topic.
 func (p *Planner[T]) OnDeadLettered() {
 	p.DeadLettering = false
 	p.Window.ack(p.DeadLetterItem())
 	p.resetIfIdle()
 }
 
-// OnDeadLetterFailed is told that parking has failed; it is tried again.
+// OnDeadLetterFailed reports that storing the dead letter has failed. It will be retried.
 func (p *Planner[T]) OnDeadLetterFailed() {
 	p.DeadLettering = false
 	p.Window.unsend()
 }
 
-// resetIfIdle lifts what held only as long as something was unanswered.
+// resetIfIdle clears the flush state once nothing is in flight.
 func (p *Planner[T]) resetIfIdle() {
 	if p.Window.InFlight == 0 {
 		p.OpenBatch, p.flushed = 0, false
 	}
 }
 
-// OnRejected handles a permanent refusal of the send that holds index, after its session has ended. A
-// single is dead-lettered. A batch is split into singles, to find the message at fault.
+// OnRejected handles a permanent refusal of the send that holds index, after its producer has
+// ended. A single is dead-lettered. A batch is split into singles, to find the message at fault.
 func (p *Planner[T]) OnRejected(index uint64, reason string, tooLarge bool) {
 	if p.sequenceID(index) <= p.Recovery.highest { // an earlier attempt was stored
 		p.Recovery.unproven = true
@@ -189,7 +188,7 @@ func (p *Planner[T]) OnRejected(index uint64, reason string, tooLarge bool) {
 	}
 }
 
-// shrink makes batches smaller than one that was refused.
+// shrink limits future batches to half the size of the refused batch s.
 func (p *Planner[T]) shrink(s *segment) {
 	bytes := 0
 	for _, it := range p.Window.items[p.Window.head:] {
@@ -201,8 +200,8 @@ func (p *Planner[T]) shrink(s *segment) {
 	p.Limits.batchBytes = min(p.Limits.batchBytes, p.Limits.maxBatchBytes)
 }
 
-// Commit lets the head of the line leave as far as it is answered, a batch only as a
-// whole, and hands each item to gone.
+// Commit removes the acknowledged items at the head of the window, a batch only as a whole. It
+// calls visit for each, and reports whether there were any.
 func (p *Planner[T]) Commit(gone func(*Item[T])) (moved bool) {
 	for p.Window.head < p.Window.sent {
 		n := p.committable()
@@ -225,7 +224,8 @@ func (p *Planner[T]) Commit(gone func(*Item[T])) (moved bool) {
 	return moved
 }
 
-// committable counts the items that leave together next: one single, or all of a batch.
+// committable returns how many items can be committed together next: one single, a whole batch or
+// none.
 func (p *Planner[T]) committable() int {
 	flying := p.Window.items[p.Window.head:p.Window.sent]
 	if !flying[0].acked {
@@ -245,7 +245,8 @@ func (p *Planner[T]) committable() int {
 	return n
 }
 
-// LargestBatch is the longest open segment, in messages: the window must hold it whole.
+// LargestBatch returns the number of messages in the largest open batch. The window must be able to
+// hold it.
 func (p *Planner[T]) LargestBatch() int {
 	n := uint64(0)
 	for _, s := range p.Plan.segments {
@@ -256,7 +257,8 @@ func (p *Planner[T]) LargestBatch() int {
 	return int(n)
 }
 
-// HeadBytes is what has to reach the cloud before the next receipt can come.
+// HeadBytes returns the size of the oldest send in flight, which must reach the cloud before the
+// next receipt.
 func (p *Planner[T]) HeadBytes() int {
 	w := &p.Window
 	bytes := 0

@@ -5,35 +5,36 @@ import (
 	"sort"
 )
 
-// Item is one place in the line: a message, or an entry that is parked whole.
+// Item is an element of the window: a message, or an entry that is dead-lettered whole.
 type Item[T any] struct {
-	First, Last uint64 // topic-wide index; they differ for an entry that is parked whole
+	First, Last uint64 // message indexes; they differ only for a whole entry
 	Size        int    // bytes in a batch, header included
 	Unbatchable bool   // never shares a batch
-	BatchKey    string // messages of one batch have the same: schema version, ordering key
-	BatchOfOne  bool   // by itself it goes as a batch of one, which keeps its schema version or its encrypted framing
-	SchemaType  string // schema type, of which a producer can use only one
-	DeadLetter  string // why it does not go to the cloud; "" for all that do
-	Undecoded   bool   // an entry as it is, not a message out of it
-	Msg         T      // the caller's data; the planner does not look at it
+	BatchKey    string // equal for all messages of a batch: schema version and ordering key
+	BatchOfOne  bool   // as a single, it is sent in a batch of one to keep its schema version or encrypted framing
+	SchemaType  string // a producer can use only one schema type
+	DeadLetter  string // the reason to dead-letter it; "" to forward it
+	Undecoded   bool   // a raw entry rather than a decoded message
+	Msg         T      // the caller's data, opaque to the planner
 
-	attempted bool // an earlier send of it ended unanswered
-	Found     bool // in the cloud, by reading back
+	attempted bool // an earlier send ended without a receipt
+	Found     bool // a read-back found it in the cloud
 	Reordered bool // stored after a message with a higher index
 	Repeated  bool // it may have been stored more than once
 	acked     bool
 }
 
-// Window is the line of messages between the core and the cloud, in index order. Its
-// head leaves only when settled; what lies before sent is in the producer's hands.
+// Window is the queue of uncommitted messages, in index order. items[head:sent] have been passed to
+// the producer, and items[sent:] are unsent.
 type Window[T any] struct {
 	items      []Item[T]
 	head, sent int
-	InFlight   int // of items[head:sent]
-	Bytes      int // of items[head:]
-	SentBytes  int // bytes of items[head:sent]
+	InFlight   int // unacknowledged items in items[head:sent]
+	Bytes      int // size of items[head:]
+	SentBytes  int // size of items[head:sent]
 }
 
+// appends a copy of it.
 func (w *Window[T]) Add(it *Item[T]) {
 	if len(w.items) == cap(w.items) {
 		w.grow()
@@ -42,7 +43,7 @@ func (w *Window[T]) Add(it *Item[T]) {
 	w.Bytes += it.Size
 }
 
-// grow moves the items up, and takes more memory only if that leaves little: they are large.
+// grow compacts the slice, and reallocates only if that frees little room, because items are large.
 func (w *Window[T]) grow() {
 	w.items, w.sent, w.head = slices.Delete(w.items, 0, w.head), w.sent-w.head, 0
 	n := len(w.items)
@@ -52,30 +53,30 @@ func (w *Window[T]) grow() {
 	}
 }
 
-// Empty reports whether nothing is held.
+// Empty reports whether the window has no items.
 func (w *Window[T]) Empty() bool { return w.head == len(w.items) }
 
-// Unsent are the items that are not in the producer's hands.
+// Unsent returns the items that have not been passed to the producer.
 func (w *Window[T]) Unsent() []Item[T] { return w.items[w.sent:] }
 
-// send hands n more to the producer.
+// send marks the next n items as sent.
 func (w *Window[T]) send(n int) {
 	w.SentBytes += TotalSize(w.Unsent()[:n])
 	w.sent += n
 	w.InFlight += n
 }
 
-// unsend takes the last one back, which has no answer.
+// unsend reverts the send of the last item, which must be unacknowledged.
 func (w *Window[T]) unsend() {
 	w.sent--
 	w.InFlight--
 	w.SentBytes -= w.items[w.sent].Size
 }
 
-// At finds the item with an index among those in the producer's hands.
+// At returns the sent item that contains index, or nil.
 func (w *Window[T]) At(index uint64) *Item[T] {
 	flying := w.items[w.head:w.sent]
-	if i := len(flying) - w.InFlight; w.InFlight > 0 && flying[i].First == index { // receipts come in order
+	if i := len(flying) - w.InFlight; w.InFlight > 0 && flying[i].First == index { // receipts usually arrive in order
 		return &flying[i]
 	}
 	if n := countUpTo(flying, index); n > 0 && flying[n-1].Last >= index {
@@ -84,12 +85,12 @@ func (w *Window[T]) At(index uint64) *Item[T] {
 	return nil
 }
 
-// countUpTo counts the items that begin at an index or below.
+// countUpTo counts the items that start at or below index.
 func countUpTo[T any](items []Item[T], index uint64) int {
 	return sort.Search(len(items), func(i int) bool { return items[i].First > index })
 }
 
-// ack notes a receipt. It returns false for one that is not waited for.
+// ack marks an item as acknowledged. It returns false if the item is not in flight.
 func (w *Window[T]) ack(it *Item[T]) bool {
 	if it == nil || it.acked {
 		return false
@@ -99,7 +100,7 @@ func (w *Window[T]) ack(it *Item[T]) bool {
 	return true
 }
 
-// rewind ends all sends without an answer: they go again from the head.
+// rewind marks all sent items as attempted and unsent.
 func (w *Window[T]) rewind() {
 	for i := w.head; i < w.sent; i++ {
 		w.items[i].attempted = true
@@ -108,7 +109,7 @@ func (w *Window[T]) rewind() {
 	w.sent, w.InFlight, w.SentBytes = w.head, 0, 0
 }
 
-// Pop lets the head leave.
+// Pop removes the oldest item.
 func (w *Window[T]) Pop() {
 	size := w.items[w.head].Size
 	w.items[w.head] = Item[T]{}

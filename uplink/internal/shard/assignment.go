@@ -11,12 +11,11 @@ import (
 	"wayside/edge"
 )
 
-// ID is one of the ways that messages of a topic take to the cloud side by side: a
-// lane, and in it those that are for one partition of the target. Each is a forwarder with
-// a subscription, a plan and a producer name of its own.
+// ID identifies one of a topic's parallel senders by its lane and its partition of the cloud topic.
 type ID struct{ Lane, Partition int }
 
-// Suffix tells the names of strands apart. The first has none.
+// Suffix returns the suffix of the shard's subscription and producer names. It is empty for the
+// first shard.
 func (s ID) Suffix() string {
 	if s == (ID{}) {
 		return ""
@@ -24,33 +23,34 @@ func (s ID) Suffix() string {
 	return "/" + strconv.Itoa(s.Lane) + "." + strconv.Itoa(s.Partition)
 }
 
-// Range is a range of a topic's indexes, up to where the next begins, that goes one way.
+// Range assigns the message indexes from From up to the next range to a lane.
 type Range struct {
 	From       uint64
 	Lane       int
-	Partitions int // by which it is divided, 0 for not
+	Partitions int // among which its messages are divided; 0 if they are not
 }
 
-// Width is the number of strands.
+// Width returns the number of shards that share the range.
 func (s *Range) Width() int { return max(1, s.Partitions) }
 
 // endless is the end of the last range. No message index reaches it.
 const endless = 1 << 62
 
-// Bounds of how a topic is spread.
+// Limits of a layout.
 const (
-	MaxPartitions = 64 // of a target that one topic is divided among; further ones stay unused
+	MaxPartitions = 64 // further partitions of the cloud topic stay unused
 	maxLanes      = 4
 	MaxRanges     = 32
 
-	noLane = maxLanes // the lane of a stretch that is settled
+	noLane = maxLanes // marks a fully committed range
 )
 
-// Layout says which strand takes a message: stretches in order, the last without end. It is
-// not changed once made.
+// Layout maps messages to shards. Its ranges are in index order, and the last one is unbounded. It
+// is immutable.
 type Layout []Range
 
-// at is the stretch of an index, nil for one below all, which is settled.
+// at returns the range that contains index. It returns nil for an index below all ranges, which is
+// committed.
 func (w Layout) at(index uint64) *Range {
 	for i := len(w) - 1; i >= 0; i-- {
 		if index >= w[i].From {
@@ -60,7 +60,8 @@ func (w Layout) at(index uint64) *Range {
 	return nil
 }
 
-// Owns reports whether a message is a strand's: by its ordering key, its key, or its place.
+// Owns reports whether a message belongs to shard s. The partition follows from the ordering key,
+// or else the key, or else the index.
 func (w Layout) Owns(s ID, index uint64, ordering, key []byte) bool {
 	st := w.at(index)
 	if st == nil || st.Lane != s.Lane {
@@ -78,8 +79,8 @@ func (w Layout) Owns(s ID, index uint64, ordering, key []byte) bool {
 	return uint64(KeyHash(key))%n == uint64(s.Partition)
 }
 
-// KeyHash is that by which the official clients choose a partition unless they are told
-// otherwise, so that what others publish of a key comes to the same one.
+// KeyHash is the hash with which the official clients choose a partition by default, so a key maps
+// to the same partition as for other producers.
 func KeyHash(key []byte) uint32 {
 	h := uint32(0)
 	for _, b := range key {
@@ -88,7 +89,7 @@ func KeyHash(key []byte) uint32 {
 	return h & 0x7fffffff
 }
 
-// end is where a stretch ends.
+// end returns the exclusive end of range i.
 func (w Layout) end(i int) uint64 {
 	if i+1 < len(w) {
 		return w[i+1].From
@@ -96,10 +97,10 @@ func (w Layout) end(i int) uint64 {
 	return endless
 }
 
-// Last is the stretch of what comes.
+// Last returns the range for new messages.
 func (w Layout) Last() Range { return w[len(w)-1] }
 
-// Count counts about how many messages of a range are a strand's.
+// Count estimates how many messages in [from, to) belong to shard s.
 func (w Layout) Count(s ID, from, to uint64) (n uint64) {
 	for i := range w {
 		a, b := max(from, w[i].From), min(to, w.end(i))
@@ -110,8 +111,8 @@ func (w Layout) Count(s ID, from, to uint64) (n uint64) {
 	return n
 }
 
-// repartition are the ways when all that is not settled is divided anew: next tells of each lane
-// below what everything is.
+// repartition returns a layout that divides all uncommitted messages among the given number of
+// partitions. next returns the first uncommitted index of a lane.
 func (w Layout) repartition(partitions int, next func(lane int) uint64) (divided Layout) {
 	for i, st := range w {
 		if st.Lane == noLane {
@@ -129,7 +130,7 @@ func (w Layout) repartition(partitions int, next func(lane int) uint64) (divided
 	return divided
 }
 
-// Uses reports whether a stretch is a strand's.
+// Uses reports whether shard s has a part in any range.
 func (w Layout) Uses(s ID) bool {
 	for i := range w {
 		if w[i].Lane == s.Lane && s.Partition < w[i].Width() {
@@ -139,31 +140,33 @@ func (w Layout) Uses(s ID) bool {
 	return false
 }
 
-// Assignment is how one topic goes on one route. What may have left is never given to another
-// strand: ranges are synced before the first message of them leaves. A strand leaves, and its
-// cursor goes, when no range that is synced names it: else the next start would begin it anew.
+// Assignment holds the layout of one topic on one route. A message that may have been sent never
+// changes its shard, so a range is durable before its first message is sent. A shard and its cursor
+// are removed only when no durable range uses it; otherwise a restart would recreate it. An
+// Assignment is safe for concurrent use.
 type Assignment struct {
 	mu             sync.Mutex
-	target         string // whose partitions were counted
-	partitionCount int    // of them, 0 for a target without
-	incarnation    string // of the topic, "" as long as it is not known
+	target         string // the cloud topic
+	partitionCount int    // of target; 0 if it is not partitioned
+	incarnation    string // of the local topic; "" until it is known
 	layout         Layout
-	staged         Layout // decided and not synced
-	pendingRange   *Range // the new one in it: what it is to cover waits
-	resolvedBelow  uint64 // of every index below somebody was told who takes it
+	staged         Layout // the next layout, not yet durable
+	pendingRange   *Range // the new range in staged, whose messages must wait
+	resolvedBelow  uint64 // Resolve has fixed the shard of every lower index
 	committed      map[ID]uint64
-	repartitionTo  int  // the number of partitions by which it is divided when all strands have left, 0 for not
-	locked         bool // somebody is about to change it
-	needsPruning   bool // a stretch is settled and still somebody's
-	stored         bool // there is a value in the store
+	repartitionTo  int  // the requested width, applied when all shards have stopped; 0 for none
+	locked         bool // see TryLock
+	needsPruning   bool // a fully committed range still has a lane
+	stored         bool // the store has a value for it
 }
 
+// returns an assignment with a single shard.
 func NewAssignment(target string) *Assignment {
 	return &Assignment{target: target, layout: Layout{{}}, committed: map[ID]uint64{}}
 }
 
-// Shards are all that have a stretch, and the first in any case; none while it is divided
-// anew.
+// Shards returns the shards that the layout uses, always including the first. It returns nil during
+// repartitioning.
 func (s *Assignment) Shards() []ID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -184,8 +187,8 @@ func (s *Assignment) Shards() []ID {
 	return all
 }
 
-// SetIncarnation is told of which birth the topic is: of another one nothing is known, unless it goes on
-// from there.
+// SetIncarnation records the topic's incarnation ID. It resets the layout if the topic was
+// recreated, but not if it was restored from a backup.
 func (s *Assignment) SetIncarnation(birth string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -196,7 +199,8 @@ func (s *Assignment) SetIncarnation(birth string) {
 	s.incarnation = birth
 }
 
-// Resolve says who takes what up to an index, or false when that waits.
+// Resolve returns the layout and fixes it for the indexes up to last. It returns false if last is
+// in a range that is not durable yet.
 func (s *Assignment) Resolve(last uint64) (Layout, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,7 +211,7 @@ func (s *Assignment) Resolve(last uint64) (Layout, bool) {
 	return s.layout, true
 }
 
-// Commit notes that everything of a strand's is settled below an index.
+// Commit records that a shard has committed all its messages below next.
 func (s *Assignment) Commit(at ID, next uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -223,7 +227,8 @@ func (s *Assignment) Commit(at ID, next uint64) {
 	}
 }
 
-// rangeCommitted reports whether all strands of a stretch have passed it. The last one has no end.
+// rangeCommitted reports whether all shards of range i have passed its end. That never holds for
+// the last range.
 func (s *Assignment) rangeCommitted(i int) bool {
 	st := &s.layout[i]
 	for k := range st.Width() {
@@ -234,14 +239,15 @@ func (s *Assignment) rangeCommitted(i int) bool {
 	return true
 }
 
-// Current is how it stands.
+// Current returns the current layout.
 func (s *Assignment) Current() Layout {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.layout
 }
 
-// TryLock lets nobody else change it until release. It returns false if somebody does.
+// TryLock reserves the right to change the layout until Unlock. It returns false if another change
+// is in progress.
 func (s *Assignment) TryLock() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -252,21 +258,22 @@ func (s *Assignment) TryLock() bool {
 	return true
 }
 
+// ends a change that TryLock started.
 func (s *Assignment) Unlock() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.locked = false
 }
 
-// Prunable reports whether a stretch is settled that is still somebody's.
+// Prunable reports whether a fully committed range still has a lane.
 func (s *Assignment) Prunable() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.needsPruning
 }
 
-// Stage begins a stretch, if there is one to begin, behind everything that was asked for and
-// what there is, and makes what is settled nobody's.
+// Stage prepares the next layout by pruning committed ranges. If to is not nil, it is appended as a
+// new range that starts after every resolved index, and not before next.
 func (s *Assignment) Stage(to *Range, next uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -282,7 +289,7 @@ func (s *Assignment) Stage(to *Range, next uint64) {
 	s.staged = append(s.staged, *to)
 }
 
-// ApplyStaged is told that this is synced.
+// ApplyStaged makes the staged layout current. The caller must have made it durable.
 func (s *Assignment) ApplyStaged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -290,7 +297,8 @@ func (s *Assignment) ApplyStaged() {
 	s.staged, s.pendingRange = nil, nil
 }
 
-// pruned are the ways where what is settled is nobody's, and left out at the beginning.
+// pruned returns the layout with committed ranges removed from its start and marked with noLane
+// elsewhere.
 func (s *Assignment) pruned() (kept Layout) {
 	for i, st := range s.layout {
 		n := len(kept)
@@ -304,7 +312,8 @@ func (s *Assignment) pruned() (kept Layout) {
 	return kept
 }
 
-// FreeLane is a lane that has nothing to do any more, but for those that are taken; −1 for none.
+// FreeLane returns a lane that has no uncommitted range and is not taken, or -1. Lane 0 never
+// counts as taken.
 func (s *Assignment) FreeLane(taken map[int]bool) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -320,8 +329,9 @@ func (s *Assignment) FreeLane(taken map[int]bool) int {
 	return -1
 }
 
-// Encode is the stored form: version, birth, number of partitions and target on the first
-// line, then a stretch on each, in decimal.
+// Encode returns the stored form, with the staged layout if there is one. The first line holds the
+// version, incarnation ID, partition count and target. Each further line holds one range, in
+// decimal.
 func (s *Assignment) Encode() []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -343,7 +353,7 @@ func encodeAssignment(birth string, count int, target string, w Layout) []byte {
 	return b
 }
 
-// Decode reads it. What is not of that form is an error.
+// Decode parses the result of Encode.
 func Decode(b []byte) (*Assignment, error) {
 	head, rest, _ := strings.Cut(string(b), "\n")
 	words := strings.SplitN(head, " ", 4)
@@ -388,12 +398,12 @@ func Decode(b []byte) (*Assignment, error) {
 func parseBounded(word string, most int) (int, error) {
 	n, err := strconv.Atoi(word)
 	if err == nil && (n < 0 || n > most) {
-		err = fmt.Errorf("%d: 0 to %d are possible", n, most)
+		err = fmt.Errorf("%d is not between 0 and %d", n, most)
 	}
 	return n, err
 }
 
-// SetTarget is told of the target: of another one the partitions are not known.
+// SetTarget records the cloud topic. A change resets the partition count.
 func (s *Assignment) SetTarget(target string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -402,20 +412,21 @@ func (s *Assignment) SetTarget(target string) {
 	}
 }
 
-// Partitions is how many the target has, as far as is known.
+// Partitions returns the last known number of partitions of the cloud topic.
 func (s *Assignment) Partitions() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.partitionCount
 }
 
-// Width is the number of strands that share new messages.
+// Width returns the number of shards that share new messages.
 func (s *Assignment) Width() int {
 	last := s.Current().Last()
 	return last.Width()
 }
 
-// FinishRepartition takes the new ways over; nil keeps those there were.
+// FinishRepartition ends repartitioning and installs w, which must be durable. A nil w keeps the
+// current layout.
 func (s *Assignment) FinishRepartition(w Layout) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -425,21 +436,22 @@ func (s *Assignment) FinishRepartition(w Layout) {
 	s.repartitionTo = 0
 }
 
-// Unsharded reports whether one strand takes all.
+// Unsharded reports whether the first shard owns all messages.
 func (s *Assignment) Unsharded() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.layout) == 1 && s.layout[0].Lane == 0 && s.layout[0].Width() == 1 && s.repartitionTo == 0
 }
 
+// reports whether repartitioning has begun and not finished.
 func (s *Assignment) Repartitioning() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.repartitionTo > 0
 }
 
-// CountAtLeastOne is how many messages of a range are a strand's: of one that is divided about so many,
-// and one at least.
+// CountAtLeastOne is like Count, but counts at least one message for each range of s that overlaps
+// [from, to).
 func (w Layout) CountAtLeastOne(s ID, from, to uint64) (n uint64) {
 	for i := range w {
 		a, b := max(from, w[i].From), min(to, w.end(i))

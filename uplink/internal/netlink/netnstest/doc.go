@@ -1,2 +1,2 @@
-// Package netnstest runs parts of a test in a network namespace of their own.
+// Package netnstest runs parts of a test in a separate network namespace.
 package netnstest

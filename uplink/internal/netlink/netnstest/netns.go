@@ -12,13 +12,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Namespace is a network of its own that has nothing but a loopback interface, which counts
-// every packet as it would be on a wire. It takes root's rights.
+// Namespace is a network namespace with only a loopback interface, which is configured to count
+// packets like an Ethernet link.
 type Namespace struct {
 	t  *testing.T
 	ns int
 }
 
+// creates a namespace. It skips the test with -short, without root privileges or without the ip
+// command.
 func New(t *testing.T) *Namespace {
 	if testing.Short() || os.Geteuid() != 0 {
 		t.Skip("needs root to create a network namespace, and does not run with -short")
@@ -47,17 +49,17 @@ func New(t *testing.T) *Namespace {
 	return i
 }
 
-// onThread runs f on a thread that is given up behind it.
+// onThread runs f on an OS thread that is discarded afterward.
 func onThread(f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		done <- f()
 	}()
 	return <-done
 }
 
-// Do runs f there: what it listens on and what it starts belongs to the island.
+// Do runs f in the namespace. Sockets and processes that f creates belong to it.
 func (i *Namespace) Do(f func() error) {
 	i.t.Helper()
 	if err := onThread(func() error { return errors.Join(unix.Setns(i.ns, unix.CLONE_NEWNET), f()) }); err != nil {
@@ -65,7 +67,7 @@ func (i *Namespace) Do(f func() error) {
 	}
 }
 
-// Transferred is how many bytes went over its interface, in whole IP packets.
+// Transferred returns the bytes that the interface has carried, in whole IP packets.
 func (i *Namespace) Transferred() (bytes int64) {
 	i.Do(func() error {
 		text, err := os.ReadFile("/proc/thread-self/net/dev")
@@ -79,6 +81,7 @@ func (i *Namespace) Transferred() (bytes int64) {
 	return bytes
 }
 
+// runs the ip command in the namespace, with space-separated arguments.
 func (i *Namespace) IP(words string) {
 	i.t.Helper()
 	i.Do(func() error {
