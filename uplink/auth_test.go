@@ -310,7 +310,7 @@ func TestOAuth2(t *testing.T) {
 	r.cloud.cut()
 	r.publish("in-a", n, n+1)
 	s := r.status("in-a", inState(api.Refused))
-	if !strings.Contains(s.Reason, "(expired): our token for device-") || !strings.Contains(s.Reason, "here it is") {
+	if !strings.Contains(s.Reason, "(expired): the token for device-") || !strings.Contains(s.Reason, "the local time is") {
 		t.Errorf("%+v", s)
 	}
 	r.cloud.set(func() { r.cloud.deny = "" })
@@ -336,7 +336,7 @@ func TestIssuerTroubles(t *testing.T) {
 	is.set(func() {
 		is.down, is.refuse = false, `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
 	})
-	if s := r.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "gives no token: 401 Unauthorized invalid_client *** is not its secret") {
+	if s := r.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "returned no token: 401 Unauthorized invalid_client *** is not its secret") {
 		t.Errorf("%+v", s)
 	}
 	is.set(func() { is.refuse = "" })
@@ -366,11 +366,11 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 			[]string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(-time.Hour)), "the system time is " + listener.FormatTime(now.AddDate(-3, 0, 0)), "set the clock"}},
 		{"other host", func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} }, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
 		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"}},
-		{"no certificate of ours", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"it wants a certificate of ours", "uplink.auth.tls"}},
+		{"no certificate of ours", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"requires a client certificate", "uplink.auth.tls"}},
 		{"one that it does not know", nil, func(s *tls.Config) { s.ClientAuth, s.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool() },
 			func(o *Options) { o.Auth.Certificate = func() (*tls.Certificate, error) { return &good, nil } },
-			[]string{"does not accept us", "our certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter), "here it is " + listener.FormatTime(now)}},
-		{"old TLS", nil, func(s *tls.Config) { s.MinVersion, s.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }, nil, []string{"no TLS of 1.2 or later"}},
+			[]string{"rejected the handshake", "the client certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter), "the local time is " + listener.FormatTime(now)}},
+		{"old TLS", nil, func(s *tls.Config) { s.MinVersion, s.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }, nil, []string{"does not support TLS 1.2 or later"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cert, pem := certified(t, c.cert)
@@ -413,8 +413,8 @@ func TestWrongPort(t *testing.T) {
 		cloud       *fakeCloud
 		scheme, say string
 	}{
-		{startFakeCloudOn(t, secure, "pulsar+ssl"), "pulsar://", "its port for pulsar://?"},
-		{startFakeCloud(t), "pulsar+ssl://", "its port for pulsar+ssl://?"},
+		{startFakeCloudOn(t, secure, "pulsar+ssl"), "pulsar://", "is the address for pulsar://"},
+		{startFakeCloud(t), "pulsar+ssl://", " for pulsar+ssl://"},
 	} {
 		_, err := Probe(context.Background(), testOptions(c.scheme+c.cloud.l.Addr().String(), Route{From: "a"}))
 		if err == nil || !strings.Contains(err.Error(), c.say) {

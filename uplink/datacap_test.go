@@ -30,7 +30,7 @@ func TestDataCap(t *testing.T) {
 		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte(long))
 	}
 	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && strings.Contains(s.Reason, "used up") })
-	if s.Sent < 55 || s.Sent > 70 || s.Reason != "the month's budget is used up: goes on 2027-01-01 00:00 UTC" {
+	if s.Sent < 55 || s.Sent > 70 || s.Reason != "monthly data cap reached; resumes at 2027-01-01 00:00 UTC" {
 		t.Errorf("%+v", s)
 	}
 	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
@@ -74,7 +74,7 @@ func TestSchedule(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
 	r.publish("in-a", 0, 10)
 	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
-	if s.Reason != "the link may be used at 22:00-06:00: goes on 2026-12-30 22:00 UTC" {
+	if s.Reason != "outside the schedule 22:00-06:00; resumes at 2026-12-30 22:00 UTC" {
 		t.Errorf("%+v", s)
 	}
 	r.cloud.set(func() {

@@ -90,7 +90,7 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	m := r.parked(1)[0]
-	if reason := reasonOf(t, &m); reason != "larger than the cloud takes" || len(m.Payload) != len(large) || string(m.PartitionKey) != "key" {
+	if reason := reasonOf(t, &m); reason != "the message exceeds the cloud's size limit" || len(m.Payload) != len(large) || string(m.PartitionKey) != "key" {
 		t.Errorf("%q: %d bytes, key %q", reason, len(m.Payload), m.PartitionKey)
 	}
 }
@@ -289,7 +289,7 @@ func TestRetryDeadLetter(t *testing.T) {
 	if _, err := retry(ids[0]); err == nil || err.Error() != "the cloud refused it with NotAllowedError: by script" {
 		t.Errorf("refused again: %v", err)
 	}
-	if _, err := retry(ids[3]); err == nil || !strings.Contains(err.Error(), "cannot be sent again") {
+	if _, err := retry(ids[3]); err == nil || !strings.Contains(err.Error(), "cannot be retried") {
 		t.Errorf("a sealed one: %v", err)
 	}
 	if err := r.up.Pause(r.context(), "in-any"); err != nil {
@@ -321,7 +321,7 @@ func TestRetryDeadLetter(t *testing.T) {
 	if got := idsOf(r.list(api.DeadLetterQuery{})); !reflect.DeepEqual(got, []string{ids[1], ids[3]}) {
 		t.Errorf("left: %v of %v", got, ids)
 	}
-	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "no message "+ids[0]+" is parked") {
+	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "dead letter "+ids[0]+" not found") {
 		t.Errorf("once more: %v", err)
 	}
 	if err := r.up.DropDeadLetters(r.context(), "", []string{ids[1], "7777:1"}); err == nil || len(r.list(api.DeadLetterQuery{}).Messages) != 2 {

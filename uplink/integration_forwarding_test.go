@@ -607,10 +607,10 @@ func TestCloudDeadLetters(t *testing.T) {
 		_, hopeless, err := l.up.RetryDeadLetter(l.context(), "", id)
 		return hopeless, err
 	}
-	if _, err := retry(large.ID); err == nil || err.Error() != "larger than the cloud takes" {
+	if _, err := retry(large.ID); err == nil || err.Error() != "the message exceeds the cloud's size limit" {
 		t.Errorf("too large once more: %v", err)
 	}
-	if _, err := retry(odd.ID); err == nil || err.Error() != "the cloud topic has another schema" || !strings.Contains(odd.Reason, "IncompatibleSchema") {
+	if _, err := retry(odd.ID); err == nil || err.Error() != "the cloud topic has an incompatible schema" || !strings.Contains(odd.Reason, "IncompatibleSchema") {
 		t.Errorf("of another schema once more: %v", err)
 	}
 	request, err := http.NewRequest(http.MethodDelete, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+shaped+"?force=true&deleteSchema=true", nil)

@@ -120,7 +120,7 @@ func (m *metered) await(ctx context.Context, bytes int64) {
 // within 3 % of it, through cuts too, and all is there once and in order in the end. A kill
 // costs what may have been in flight, and a step of the stored bound.
 func TestCloudDataCap(t *testing.T) {
-	const budget, usedUp = 4 << 20, "budget is used up"
+	const budget, usedUp = 4 << 20, "data cap reached"
 	m := newMetered(t, budget)
 	ctx, cancel := context.WithTimeout(context.Background(), m.extent.limit)
 	defer cancel()
@@ -257,8 +257,8 @@ func TestCloudLogin(t *testing.T) {
 		a    Auth
 		want string
 	}{
-		"expired token":   {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "our token for by-token expired on"},
-		"another's token": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "our token for by-token is valid until " + listener.FormatTime(hour)},
+		"expired token":   {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "the token for by-token expired on"},
+		"another's token": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "the token for by-token is valid until " + listener.FormatTime(hour)},
 		"wrong password":  {Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -269,7 +269,7 @@ func TestCloudLogin(t *testing.T) {
 		})
 	}
 	stranger := options(Auth{Certificate: func() (*tls.Certificate, error) { c, _ := selfSigned(t); return &c, nil }})
-	if _, err := Probe(context.Background(), stranger); err == nil || !strings.Contains(err.Error(), "our certificate for 127.0.0.1 is valid until") {
+	if _, err := Probe(context.Background(), stranger); err == nil || !strings.Contains(err.Error(), "the client certificate for 127.0.0.1 is valid until") {
 		t.Errorf("a certificate that the cloud does not know: %v", err)
 	}
 }

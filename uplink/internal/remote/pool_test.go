@@ -33,11 +33,11 @@ func TestPoolTakesHintsFromClientLog(t *testing.T) {
 		denied bool
 	}{
 		{"Failed to connect to broker.", errors.New("dial tcp: no route to host"), "dial tcp: no route to host", false},
-		{"Failed to connect to broker.", tls.RecordHeaderError{}, "TLS with the cloud: it does not speak TLS: is this its port for pulsar+ssl://?", true},
+		{"Failed to connect to broker.", tls.RecordHeaderError{}, "TLS with the cloud: the server does not speak TLS; check that the port is for pulsar+ssl://", true},
 		{"Failed to establish connection with broker: 'Unable to authenticate'", nil, "the cloud does not accept the credentials (Unable to authenticate)", true},
 		{"Failed to establish connection with broker: 'too many connections'", nil, "too many connections", false},
 		{"Failed to load auth credentials", credentialError("the credentials", errors.New("no such file")), "the credentials cannot be used: no such file", true},
-		{"Detected stale connection to broker", nil, "the connection has gone silent", false},
+		{"Detected stale connection to broker", nil, "the connection stopped responding", false},
 	} {
 		l.onClientLog(c.line, c.cause)
 		if hint, denied := l.HintSince(before); hint != c.hint || denied != c.denied {

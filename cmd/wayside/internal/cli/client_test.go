@@ -135,8 +135,8 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 		{g.url, "key", "t", exit.Usage, "wayside token create"},
 		{g.url, "other", "t", exit.Failure, "/permissions/ROLE"},
 		{g.url, "root", "public/missing/t", exit.Failure, "that its namespace exists"},
-		{"pulsar+ssl://" + g.address("pulsar"), "root", "t", exit.Failure, "its port for pulsar+ssl://?"},
-		{"pulsar://" + g.address("admin"), "root", "t", exit.Failure, "its port for pulsar://?"},
+		{"pulsar+ssl://" + g.address("pulsar"), "root", "t", exit.Failure, "for pulsar+ssl://"},
+		{"pulsar://" + g.address("admin"), "root", "t", exit.Failure, "is the address for pulsar://"},
 	} {
 		cmdtest.WriteFile(t, filepath.Join(dir, c.role), []byte(g.tokens[c.role]))
 		for _, verb := range []string{"produce", "consume"} {

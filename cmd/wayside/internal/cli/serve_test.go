@@ -223,7 +223,7 @@ func TestReloadRoutes(t *testing.T) {
 	b := serve(t, filepath.Join(root, "data"), "-c", file)
 	write("{name: a, from: a}, {name: a, from: b}")
 	b.signals <- syscall.SIGHUP
-	if p := b.waitLog("failed to reload the configuration")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: there are two of this name") {
+	if p := b.waitLog("failed to reload the configuration")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: duplicate name") {
 		t.Errorf("problem %v", p)
 	}
 	write("{name: a, from: a, rate_limit: 2KiB}, {name: b, from: b, to: arrived}")

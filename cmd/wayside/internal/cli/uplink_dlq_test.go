@@ -28,7 +28,7 @@ func TestDLQCommands(t *testing.T) {
 		}
 		run(t, "", args...).want(t, exit.OK, anything, anything)
 	}
-	deadLetter("too\nlarge", "wayside.dlq.reason=larger than the cloud takes", "wayside.dlq.topic=persistent://public/default/in-a",
+	deadLetter("too\nlarge", "wayside.dlq.reason=the message exceeds the cloud's size limit", "wayside.dlq.topic=persistent://public/default/in-a",
 		"wayside.dlq.target=persistent://public/default/in-a", "wayside.dlq.index=7", "wayside.dlq.route=a", "unit=C")
 	deadLetter("down", "wayside.dlq.reason=no", "wayside.dlq.topic=persistent://public/default/settings", "wayside.dlq.target=persistent://public/default/local", "unit=C")
 	deadLetter("odd")
@@ -36,7 +36,7 @@ func TestDLQCommands(t *testing.T) {
 	o.want(t, exit.OK, "more results: continue with --from ", "")
 	lines := strings.Split(o.stdout, "\n")
 	first, second := strings.Fields(lines[1]), strings.Fields(lines[2])
-	if lines[0][:2] != "ID" || first[1] != "persistent://public/default/in-a" || first[2] != "7" || !strings.HasSuffix(lines[1], "larger than the cloud takes") || second[1] != "cloud" {
+	if lines[0][:2] != "ID" || first[1] != "persistent://public/default/in-a" || first[2] != "7" || !strings.HasSuffix(lines[1], "the message exceeds the cloud's size limit") || second[1] != "cloud" {
 		t.Fatalf("%s", o.stdout)
 	}
 	third := strings.TrimPrefix(lines[3], "more results: continue with --from ")
@@ -48,21 +48,21 @@ func TestDLQCommands(t *testing.T) {
 	dlq("list", "--topic", "none").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": topic not found")
 	dlq("show", first[0]).want(t, exit.OK, "payload   9 bytes, first 9 shown as text:\ntoo\nlarge\n", "")
 	dlq("show", first[0]).want(t, exit.OK, "property  unit=C\n", "")
-	dlq("show", third).want(t, exit.OK, "not possible: nothing says where it was to go\n", "")
-	dlq("show", "9").want(t, exit.Failure, "", `"9" is no id of a parked message`)
+	dlq("show", third).want(t, exit.OK, "not possible: it has no target\n", "")
+	dlq("show", "9").want(t, exit.Failure, "", `invalid dead letter ID "9"`)
 	dlq("retry").want(t, exit.Usage, "", "missing ID: specify IDs or --all; see wayside uplink dlq retry --help")
 	dlq("retry", third, "--all").want(t, exit.Usage, "", "cannot be combined with IDs")
 
 	// The downlink message goes to its local topic. The one without a target cannot be retried.
 	dlq("retry", second[0], third).want(t, exit.Failure, second[0]+": sent to persistent://public/default/local\n1 message processed\n",
-		"wayside: retry failed, message kept: "+third+": nothing says where it was to go and was parked as it is: it cannot be sent again\n")
+		"wayside: retry failed, message kept: "+third+": the dead letter cannot be retried: it has no target\n")
 	o = run(t, "", "consume", "local", "--url", b.url, "-s", "x", "--from", "earliest", "-n", "1", "--json")
 	var m jsonMessage
 	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
 	dlq("drop", "--all", "--reason", "larger").want(t, exit.OK, "1 message processed\n", "")
-	dlq("drop", first[0]).want(t, exit.Failure, "0 messages processed\n", "no message "+first[0]+" is parked")
+	dlq("drop", first[0]).want(t, exit.Failure, "0 messages processed\n", "dead letter "+first[0]+" not found")
 	if o := dlq("list"); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, third) {
 		t.Errorf("left:\n%s", o.stdout)
 	}

@@ -241,10 +241,10 @@ func TestUplinkWaitIncludesUncountedTopics(t *testing.T) {
 func TestRouteMistakesAreDiagnosed(t *testing.T) {
 	cloud := serve(t, t.TempDir())
 	args := serveArgs(t.TempDir(), setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: tmep}, {from: "h*", to: "public/plant/{topic}"}]`)...)
-	run(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exit.Failure, "public/plant/hwayside: the cloud lacks the namespace", anything)
+	run(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exit.Failure, "public/plant/hwayside: the namespace or topic does not exist", anything)
 	b := start(t, cmdtest.Env(), args...).ready()
 	run(t, "x\n", "produce", "humidity", "--url", b.url).want(t, exit.OK, anything, anything)
-	run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.Failure, "", "lacks the namespace")
+	run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.Failure, "", "namespace or topic does not exist")
 	status := run(t, "", "status", "--admin", b.admin)
 	status.want(t, exit.Failure, "health   DEGRADED", anything)
 	status.want(t, exit.Failure, "matches no topic", anything)

@@ -68,9 +68,9 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"routes without URL", "uplink:\n  routes: [{from: a, to: b}]\n", "f.yaml:2:11: uplink.routes: requires uplink.url (set it to \"\" to disable the uplink)"},
 		{"URL without routes", "uplink:\n  url: pulsar://c:1\n", "f.yaml:2:8: uplink.url: requires at least one entry in uplink.routes or uplink.downlinks"},
 		{"route's key", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, too: b}\n", "f.yaml:4:17: uplink.routes[0].too: unknown key, did you mean uplink.routes[0].to?"},
-		{"placeholder", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n", "f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: there are {edge}, {tenant}, {namespace}, {topic} and {1}, {2} …"},
-		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: there are two of this name, give each its own"},
-		{"loop", "uplink:\n  url: pulsar://localhost:6650\n  routes:\n    - {from: \"a*\", to: \"a-{topic}\"}\n", "f.yaml:4:5: uplink.routes: route aany: writes to this very broker, where route aany forwards a*: a loop"},
+		{"placeholder", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n", "f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: use {edge}, {tenant}, {namespace}, {topic} or {1}, {2}, ..."},
+		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: duplicate name"},
+		{"loop", "uplink:\n  url: pulsar://localhost:6650\n  routes:\n    - {from: \"a*\", to: \"a-{topic}\"}\n", "f.yaml:4:5: uplink.routes: route aany: writes to this broker, where route aany forwards a* in a loop"},
 		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, the topic or pattern to forward"},
 		{"route without subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: missing subscription, which forward: acknowledged requires"},
 		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:7: uplink.routes[0].subscription: requires forward: acknowledged"},
@@ -281,10 +281,10 @@ func TestDownlinkConfig(t *testing.T) {
 	for text, wrong := range map[string]string{
 		"{to: b}":                "uplink.downlinks[0]: missing from",
 		"{form: a}":              "uplink.downlinks[0].form: unknown key, did you mean uplink.downlinks[0].from?",
-		"{from: \"a*\"}":         "one topic, no pattern",
+		"{from: \"a*\"}":         "must be a single topic, not a pattern",
 		"{from: a, to: \"{1}\"}": "uplink.downlinks[0]: downlink a: to:",
 		"{from: a, start: now}":  "uplink.downlinks[0].start:",
-		"{from: a}, {from: a}":   "uplink.downlinks: downlink a: there are two",
+		"{from: a}, {from: a}":   "uplink.downlinks: downlink a: duplicate subscription",
 	} {
 		_, err := Load("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.downlinks", "[" + text + "]"}}, cmdtest.Env())
 		f, ok := err.(*exit.Error)
