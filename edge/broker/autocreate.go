@@ -9,7 +9,7 @@ import (
 	"wayside/edge/catalog"
 )
 
-// AutoCreates reports whether a missing topic comes into being when a client names it.
+// AutoCreates reports whether a missing topic is created when a client uses it.
 func (b *Broker) AutoCreates(name edge.TopicName) bool {
 	if rule := b.catalog.Effective(name).AutoTopics; rule != nil {
 		return rule.Allow
@@ -17,9 +17,9 @@ func (b *Broker) AutoCreates(name edge.TopicName) bool {
 	return b.opts.AutoCreate
 }
 
-// AutoPartitions is with how many partitions it does, 0 for a plain topic. Single
-// partitions, and the topics that clients make for messages to retry or give up, stay
-// plain (protocol 2.6).
+// AutoPartitions returns the number of partitions of an automatically created topic, or 0 for a
+// non-partitioned one. Partitions, internal topics, and clients' retry and dead letter topics are
+// never partitioned.
 func (b *Broker) AutoPartitions(name edge.TopicName) int {
 	if _, i := name.Partition(); i >= 0 || strings.HasSuffix(name.Local, "-DLQ") || strings.HasSuffix(name.Local, "-RETRY") || b.auth.IsInternalTopic(name) {
 		return 0
@@ -34,9 +34,9 @@ func (b *Broker) AutoPartitions(name edge.TopicName) int {
 	return n
 }
 
-// PartitionMetadata answers how many partitions a name has (protocol 2.6): 0 for a plain topic.
-// With create a missing one that comes into being by itself does so where it becomes
-// partitioned, for which it may wait; a plain one waits for its first client.
+// PartitionMetadata returns the number of partitions of a topic, or 0 if it is not partitioned. If
+// create is set and auto-creation applies, it creates a missing partitioned topic, and may block. A
+// non-partitioned topic is created only by its first client.
 func (b *Broker) PartitionMetadata(ctx context.Context, name edge.TopicName, create bool) (int, error) {
 	n, known, err := b.Describe(name)
 	if known || err != nil {
@@ -51,12 +51,12 @@ func (b *Broker) PartitionMetadata(ctx context.Context, name edge.TopicName, cre
 	if err := b.CreatePartitions(ctx, name, n); !errors.Is(err, edge.ErrExists) {
 		return n, err
 	}
-	n, _, err = b.Describe(name) // somebody else was quicker
+	n, _, err = b.Describe(name) // created concurrently
 	return n, err
 }
 
-// Describe tells whether a topic exists, and how many partitions it has. A name beyond the
-// partitions of its topic, or in a namespace that there is not, is an error.
+// Describe reports whether a topic exists and how many partitions it has. It returns an error if
+// the partition index is out of range or the namespace does not exist.
 func (b *Broker) Describe(name edge.TopicName) (partitions int, known bool, err error) {
 	if name.IsCoordinator() {
 		return 1, true, nil

@@ -48,8 +48,8 @@ type Broker struct {
 	loadMu sync.Mutex
 }
 
-// New reads catalog and topic records and starts the housekeeper. The store
-// stays its caller's, who closes it after the broker.
+// New loads the broker's metadata from store and starts periodic maintenance. The caller keeps
+// ownership of the store and must close it after the broker.
 func New(store edge.Store, o Options) (*Broker, error) {
 	if o.Memory == nil {
 		o.Memory = memory.NewLimiter(32 << 20)
@@ -83,8 +83,8 @@ func (b *Broker) loadMetadata() error {
 	if b.catalog, err = catalog.Load(values, b.pressure); err != nil {
 		return fmt.Errorf("read catalog: %w", err)
 	}
-	if err := b.catalog.ApplyStatic(b.ctx, o.Namespaces); err != nil { // a full disk keeps nobody from reading
-		o.Logger.Error("the namespaces of the configuration cannot be stored; the next start tries again", "error", err)
+	if err := b.catalog.ApplyStatic(b.ctx, o.Namespaces); err != nil { // a full disk must not prevent consuming
+		o.Logger.Error("failed to save the configured namespaces; retrying at the next start", "err", err)
 	}
 	b.auth = catalog.NewAuthorizer(b.catalog, catalog.AuthorizerConfig{
 		Enabled: o.Authorize, Superusers: o.Superusers, InternalTopic: o.InternalTopic, SystemSubscription: o.SystemSubscription,
@@ -98,13 +98,13 @@ func (b *Broker) loadMetadata() error {
 		Synchronized: o.Synchronized, EarliestTime: o.EarliestTime, OnStep: o.OnClockStep,
 	})
 	if err != nil {
-		return fmt.Errorf("read the times noted: %w", err)
+		return fmt.Errorf("read clock history: %w", err)
 	}
 	start, err := b.countStart()
 	if errors.Is(err, edge.ErrStoreFull) {
-		start = o.Clock().UnixMilli() // a full disk keeps nobody from reading, and the names differ still
+		start = o.Clock().UnixMilli() // a full disk must not prevent consuming; producer names stay unique
 	} else if err != nil {
-		return fmt.Errorf("note start: %w", err)
+		return fmt.Errorf("save start count: %w", err)
 	}
 	for _, r := range b.Summaries() {
 		b.topics.known[r.Name] = struct{}{}
@@ -112,7 +112,7 @@ func (b *Broker) loadMetadata() error {
 	}
 	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
 	if b.roleQuota, err = catalog.LoadRoleQuota(b.auth, limits, b.Exists); err != nil {
-		return fmt.Errorf("read which role has made what: %w", err)
+		return fmt.Errorf("read role quota usage: %w", err)
 	}
 	b.env = topic.NewEnv(o.Config, topic.Services{
 		Host: topicHost{b}, Store: b.store, Pressure: b.pressure, Tasks: b.tasks, Clock: b.clock,
@@ -123,7 +123,7 @@ func (b *Broker) loadMetadata() error {
 	})
 	b.store.Retain(b.monitor.retains)
 	if err = b.deleteStaleGaps(); err != nil {
-		return fmt.Errorf("read what deleted topics have left: %w", err)
+		return fmt.Errorf("read gaps of deleted topics: %w", err)
 	}
 	st := b.store.Stats()
 	b.txns, err = txn.Load(txn.Config{
@@ -150,7 +150,7 @@ func (b *Broker) countStart() (n int64, err error) {
 	return n, async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, strconv.AppendInt(nil, n+1, 10), done) })
 }
 
-// Authorizer decides what roles may do.
+// Authorizer returns the authorizer, which checks the permissions of roles.
 func (b *Broker) Authorizer() *catalog.Authorizer { return b.auth }
 
 // Schemas returns the schema registry.
@@ -159,24 +159,24 @@ func (b *Broker) Schemas() *schema.Registry { return b.schemas }
 // Clock returns the monitor of the machine's clocks.
 func (b *Broker) Clock() *clock.Monitor { return b.clock }
 
-// Catalog is what exists besides messages.
+// Catalog returns the catalog of tenants, namespaces and policies.
 func (b *Broker) Catalog() *catalog.Catalog { return b.catalog }
 
-// Coordinator is who transactions begin and end with.
+// Coordinator returns the transaction coordinator.
 func (b *Broker) Coordinator() *txn.Coordinator { return b.txns }
 
-// Memory is the memory that everybody shares.
+// Memory returns the broker's memory limiter.
 func (b *Broker) Memory() *memory.Limiter { return b.limiter }
 
-// Options are those that the broker was made with.
+// Options returns the options that the broker was created with.
 func (b *Broker) Options() Options { return b.opts }
 
-// Summaries tells of every topic, open or not.
+// Summaries returns a summary of every stored topic, loaded or not.
 func (b *Broker) Summaries() []edge.TopicSummary {
 	return slices.DeleteFunc(b.store.Summaries(), func(r edge.TopicSummary) bool { return r.Name.IsCompactedLog() })
 }
 
-// Exists reports whether a topic is stored.
+// Exists reports whether a topic exists, loaded or not.
 func (b *Broker) Exists(name edge.TopicName) bool {
 	b.topics.mu.Lock()
 	defer b.topics.mu.Unlock()
@@ -184,8 +184,8 @@ func (b *Broker) Exists(name edge.TopicName) bool {
 	return ok
 }
 
-// Names lists the topics of a namespace, or all for "", sorted; every partition
-// under its own name.
+// Names returns the sorted topics of a namespace, or all topics if namespace is empty. Each
+// partition is listed separately.
 func (b *Broker) Names(namespace string) []edge.TopicName {
 	b.topics.mu.Lock()
 	names := b.topics.namesLocked(namespace)
@@ -193,9 +193,8 @@ func (b *Broker) Names(namespace string) []edge.TopicName {
 	return sortedNames(names)
 }
 
-// Close lets all clients go, ends dispatch and hands the last cursor states to the
-// store. The front ends are closed before. What has not ended with the context goes on
-// by itself.
+// Close closes all topics and hands their final cursor states to the store. The front ends must be
+// closed first. If ctx ends, unfinished work continues in the background.
 func (b *Broker) Close(ctx context.Context) error {
 	if !b.topics.close() {
 		return nil
@@ -224,7 +223,7 @@ func (b *Broker) RunDetached(ctx context.Context, work func(context.Context) err
 	return b.tasks.RunDetached(ctx, work)
 }
 
-// TopicStats is a snapshot of a topic, which is opened for it. It may wait.
+// TopicStats loads a topic if necessary and returns its statistics.
 func (b *Broker) TopicStats(ctx context.Context, name edge.TopicName) (edge.TopicStats, error) {
 	t, err := b.Open(ctx, name, false)
 	if err != nil {
@@ -233,9 +232,9 @@ func (b *Broker) TopicStats(ctx context.Context, name edge.TopicName) (edge.Topi
 	return t.Stats(), nil
 }
 
-// BeginShutdown says that the front ends close next, and then the broker. Consumers that
-// leave from now on have not left by their own will: redelivery counts stay. What a
-// publish rate holds back is published, and nothing is held back any more.
+// BeginShutdown announces that the front ends are about to close. From then on, consumers that
+// disconnect keep their redelivery counts. Throttled messages are published, and publish rates no
+// longer apply.
 func (b *Broker) BeginShutdown() {
 	if !b.env.BeginShutdown() {
 		return

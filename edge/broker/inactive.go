@@ -9,19 +9,17 @@ import (
 	"wayside/edge/topic"
 )
 
-// Topics and subscriptions without clients go after a while, where a policy says so
-// (protocol 3.11). Time counts from when the housekeeper first sees them alone in this run
-// of the broker: neither an unload nor a wrong clock shortens it, and a restart begins anew.
-// What holds messages for the cloud stays.
-
-// inactivity tells since when a topic has had no clients, and each of its subscriptions no
-// consumers. Of a closed topic it is what was seen last.
+// inactivity records since when a topic has had no clients, and each of its subscriptions no
+// consumers. For an unloaded topic it holds the last observation.
 type inactivity struct {
 	topicSince time.Time
-	subsSince  map[string]time.Time // nil until the topic was seen open
+	subsSince  map[string]time.Time // nil until the topic was observed while loaded
 }
 
-// deleteInactive deletes what has been alone for long enough.
+// deleteInactive deletes the topics and subscriptions that have been without clients for longer
+// than their policies allow, unless they hold messages for the cloud. Inactivity is measured from
+// the monitor's first observation, so neither an unload nor a wrong clock shortens it, and a
+// restart resets it.
 func (m *monitor) deleteInactive(now time.Time) {
 	before := m.inactive
 	m.inactive = nil
@@ -61,14 +59,14 @@ func (m *monitor) deleteInactive(now time.Time) {
 			for _, name := range due {
 				m.logDeletion(t.Subscriptions().Delete(m.broker.ctx, name, false), "subscription", r.Name, name)
 			}
-		case (l.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round sees to it
+		case (l.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round observes it
 			opened++
-			_, _ = m.broker.Open(m.broker.ctx, r.Name, false) // what cannot be opened now is tried again
+			_, _ = m.broker.Open(m.broker.ctx, r.Name, false) // a later round retries after a failure
 		}
 	}
 }
 
-// observe notes who is alone on an open topic.
+// observe updates l from a loaded topic.
 func (l *inactivity) observe(t *topic.Topic, now time.Time) {
 	if used, idle := t.IdleSince(); !idle {
 		l.topicSince = now
@@ -89,7 +87,7 @@ func (l *inactivity) observe(t *topic.Topic, now time.Time) {
 	}
 }
 
-// expiredSubscriptions are the subscriptions that have been alone since a time or longer.
+// expiredSubscriptions returns the subscriptions that have had no consumers since the given time.
 func (l *inactivity) expiredSubscriptions(since time.Time) (names []string) {
 	for name, at := range l.subsSince {
 		if !at.After(since) {
@@ -99,14 +97,15 @@ func (l *inactivity) expiredSubscriptions(since time.Time) (names []string) {
 	return names
 }
 
-// logDeletion logs a deletion. What is in use again, or holds what has to leave the device, stays.
+// logDeletion logs the outcome of a deletion. It is not a failure if the object is in use again or
+// has a backlog for the uplink.
 func (m *monitor) logDeletion(err error, what string, topic edge.TopicName, subscription string) {
 	log := m.broker.opts.Logger.With("topic", topic.String(), "subscription", subscription)
 	switch {
 	case err == nil:
-		log.Info("an inactive " + what + " was deleted, as its policy says")
+		log.Info("deleted an inactive " + what)
 	case errors.Is(err, edge.ErrTopicInUse), errors.Is(err, edge.ErrUnforwardedBacklog), errors.Is(err, context.Canceled), errors.Is(err, edge.ErrClosing):
 	default:
-		log.Warn("an inactive "+what+" cannot be deleted", "error", err)
+		log.Warn("failed to delete an inactive "+what, "err", err)
 	}
 }

@@ -11,9 +11,8 @@ import (
 	"wayside/edge/topic"
 )
 
-// Open returns a topic, ready for producers and consumers. A missing one is created if
-// create is set, which front ends set by Options.AutoCreate and by what the client asks.
-// It may wait for the disk.
+// Open returns a topic, loading it if necessary, and may block on the store. If create is set, it
+// creates a missing topic. Front ends derive create from AutoCreates and the client's request.
 func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*topic.Topic, error) {
 	for {
 		h, reserved, wait, err := b.topics.lookupOrReserve(name, create)
@@ -35,7 +34,7 @@ func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*t
 	}
 }
 
-// checkNamespace reports whether a topic's namespace exists or may come into being.
+// checkNamespace returns an error unless the topic's namespace exists or is created automatically.
 func (b *Broker) checkNamespace(name edge.TopicName) error {
 	if b.catalog.HasNamespace(name.NamespaceName()) || b.opts.AutoCreateNamespaces {
 		return nil
@@ -43,11 +42,11 @@ func (b *Broker) checkNamespace(name edge.TopicName) error {
 	return fmt.Errorf("%w: Namespace not found %s", edge.ErrNamespaceNotFound, name.NamespaceName())
 }
 
-// loadOrCreate opens the ledger for a placed slot. No client's context ends it, since others
-// may wait for the same slot.
+// loadOrCreate fills a reserved handle. Canceling ctx does not stop the load, because other callers
+// may be waiting for the same handle.
 func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topicHandle) {
 	record := b.limiter.Metadata().NewCharge()
-	defer record.Release() // setExistsLocked charges it for good
+	defer record.Release() // setExistsLocked makes the permanent charge
 	if h.creating {
 		h.topic, h.err = b.create(ctx, name, &record)
 	} else {
@@ -56,7 +55,7 @@ func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topic
 	b.topics.finishLoad(name, h)
 }
 
-// create makes a topic for the context's role, and charges its memory to record.
+// create creates a topic on behalf of the context's role, and charges its memory to record.
 func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory.Charge) (*topic.Topic, error) {
 	b.reclaimer.reclaim(recordBytes(name)+topic.BaseBytes, nil)
 	if !catalog.IsSystemTopic(ctx) {
@@ -83,7 +82,7 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 	return t, nil
 }
 
-// load opens a topic's ledger and all its cursors.
+// load opens a topic's log and loads the topic from it.
 func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*topic.Topic, error) {
 	if !existed && b.opts.AutoCreateNamespaces {
 		if err := b.catalog.EnsureNamespace(ctx, name.Tenant, name.NamespaceName()); err != nil {
@@ -108,7 +107,7 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*
 	}
 	t, err := topic.Load(b.env, name, ledger)
 	if err != nil {
-		_ = async.Wait(context.Background(), ledger.Close) // the next one to open it comes behind
+		_ = async.Wait(context.Background(), ledger.Close) // the log must be closed before it is opened again
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
 	if len(reserved) > 0 { // the uplink is about to subscribe
@@ -117,7 +116,7 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*
 	return t, nil
 }
 
-// CreateTopic makes a plain topic. It may wait.
+// CreateTopic creates a non-partitioned topic, or returns edge.ErrExists. It blocks on the store.
 func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
 	if err := b.checkNamespace(name); err != nil {
 		return err
@@ -129,7 +128,7 @@ func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
 	return err
 }
 
-// Lookup says whether a client may go on with a topic; the topic need not exist.
+// Lookup returns an error if a topic lookup must fail. The topic itself need not exist.
 func (b *Broker) Lookup(name edge.TopicName) error {
 	if name.IsCoordinator() {
 		return nil

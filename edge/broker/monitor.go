@@ -24,7 +24,7 @@ type monitor struct {
 	inactive       map[edge.TopicName]*inactivity // topics with a policy for inactive topics or subscriptions
 }
 
-// loop looks after quota, trimming and idle topics until the broker stops.
+// loop runs maintenance until the broker closes.
 func (m *monitor) loop() {
 	tick := time.NewTicker(m.broker.opts.MaintenanceInterval)
 	defer tick.Stop()
@@ -46,7 +46,7 @@ func (m *monitor) loop() {
 	}
 }
 
-// runMaintenance is one round of housekeeping.
+// runMaintenance runs one maintenance round.
 func (m *monitor) runMaintenance(now time.Time) {
 	m.broker.clock.Check()
 	m.broker.env.AgeCache()
@@ -73,8 +73,8 @@ func (m *monitor) runMaintenance(now time.Time) {
 	}
 }
 
-// unloadIdle gives the memory of an idle topic back. A client that comes meanwhile
-// waits and opens it anew.
+// unloadIdle unloads a topic if it is still idle. A client that arrives meanwhile waits and loads
+// it again.
 func (m *monitor) unloadIdle(t *topic.Topic, now time.Time) {
 	h, err := m.broker.topics.beginClose(m.broker.ctx, t.Name(), false)
 	if err != nil || h == nil {
@@ -85,14 +85,14 @@ func (m *monitor) unloadIdle(t *topic.Topic, now time.Time) {
 		return
 	}
 	if err := h.topic.Close(context.Background(), edge.ErrUnloaded); err != nil {
-		m.broker.opts.Logger.Error("unloading an idle topic failed", "topic", t.Name().String(), "error", err)
+		m.broker.opts.Logger.Error("failed to unload an idle topic", "topic", t.Name().String(), "err", err)
 	}
 	m.broker.topics.release(t.Name(), h)
 }
 
-// excessAcked is by how many bytes acknowledged data is more than may be kept, which is never more
-// than there is room beside it; and whether the store is so full that what retention keeps has
-// to give way.
+// excessAcked returns by how many bytes acknowledged data exceeds Options.KeepAcked or the free
+// space, whichever is less. full reports that the store is so full that retained data must be
+// deleted too.
 func (m *monitor) excessAcked() (excess int64, full bool) {
 	var kept, retained, live int64
 	for _, r := range m.broker.store.Summaries() {
@@ -104,17 +104,17 @@ func (m *monitor) excessAcked() (excess int64, full bool) {
 		}
 	}
 	if m.broker.env.DiskFull() {
-		return kept, true // what is acknowledged is kept only as long as there is room
+		return kept, true // acknowledged data is kept only while there is space
 	}
 	st := m.broker.store.Stats()
 	return kept - min(m.broker.opts.KeepAcked, st.FreeBytes), retained > 0 && st.Quota > 0 && live+kept+retained >= st.Quota
 }
 
-// maxLoadsPerRound bounds how many topics a round opens only to trim them.
+// maxLoadsPerRound limits the topics that one maintenance task loads in a round.
 const maxLoadsPerRound = 10
 
-// loadForTrim opens topics that nobody uses and that hold most acknowledged data: the
-// next round trims them, and later they are unloaded again.
+// loadForTrim loads the unloaded topics with the most acknowledged data, so that the next round
+// trims them.
 func (m *monitor) loadForTrim(excess int64) {
 	acked := func(r *edge.TopicSummary) int64 { return r.Bytes - r.BacklogBytes }
 	quiet := slices.DeleteFunc(m.broker.Summaries(), func(r edge.TopicSummary) bool {
@@ -124,7 +124,7 @@ func (m *monitor) loadForTrim(excess int64) {
 	for i := range quiet[:min(len(quiet), maxLoadsPerRound)] {
 		name := quiet[i].Name
 		if t, err := m.broker.Open(m.broker.ctx, name, false); err != nil {
-			m.broker.opts.Logger.Warn("a quiet topic cannot be opened for trimming", "topic", name.String(), "error", err)
+			m.broker.opts.Logger.Warn("failed to load a topic for trimming", "topic", name.String(), "err", err)
 		} else if excess > 0 && m.broker.pressure.High(0) { // it would be unloaded before the next round
 			topic.TrimOldest([]*topic.Topic{t}, excess)
 			excess -= acked(&quiet[i])
@@ -132,9 +132,8 @@ func (m *monitor) loadForTrim(excess int64) {
 	}
 }
 
-// noteStored counts what is stored. When that has become a part of what may be kept, the
-// housekeeper trims at once: what waits longer is moved out of the journal for nothing.
-// When it may have reached the quota, the housekeeper looks at that.
+// noteStored counts stored bytes and wakes the monitor early if trimming is due or the quota may be
+// reached. Trimming promptly avoids copying acknowledged data out of the journal.
 func (m *monitor) noteStored(bytes int64) {
 	due := max(m.broker.opts.KeepAcked/8, 1<<20)
 	if n := m.untrimmed.Add(bytes); n >= due && n-bytes < due {
@@ -145,8 +144,8 @@ func (m *monitor) noteStored(bytes int64) {
 	}
 }
 
-// loadForTTL opens some of the topics that nobody uses and in which all has expired:
-// the next round drops it.
+// loadForTTL loads some of the unloaded topics whose whole backlog has expired, so that the next
+// round drops it.
 func (m *monitor) loadForTTL() {
 	if !m.broker.catalog.HasPolicies() {
 		return
@@ -168,15 +167,15 @@ func (m *monitor) loadForTTL() {
 		left--
 		m.ttlAppliedUpTo[r.Name] = r.End
 		if t, err := m.broker.Open(m.broker.ctx, r.Name, false); err != nil {
-			m.broker.opts.Logger.Warn("a quiet topic cannot be opened to let its messages expire", "topic", r.Name.String(), "error", err)
+			m.broker.opts.Logger.Warn("failed to load a topic to apply its TTL", "topic", r.Name.String(), "err", err)
 		} else if m.broker.pressure.High(0) { // it would be unloaded before the next round
 			t.Retention().ApplyTTL()
 		}
 	}
 }
 
-// retains reports whether the store has to leave what is acknowledged of a topic. When it
-// finds no room this gives way.
+// retains reports whether the store must keep a topic's acknowledged entries. Retention is
+// suspended while the disk is full.
 func (m *monitor) retains(name edge.TopicName) bool {
 	return !m.broker.env.DiskFull() && m.broker.catalog.Retains(name)
 }

@@ -10,66 +10,65 @@ import (
 	"wayside/edge/topic"
 )
 
-// FullPolicy says what happens to publishers when live bytes reach the quota.
+// FullPolicy selects what happens when the total backlog reaches the store's quota.
 type FullPolicy int
 
-// Pulsar's three backlog quota policies (protocol 3.11).
+// The values correspond to Pulsar's backlog quota policies.
 const (
 	FullHold       FullPolicy = iota // producers wait: producer_request_hold
-	FullFail                         // producers are refused: producer_exception
+	FullFail                         // producers are rejected: producer_exception
 	FullDropOldest                   // the slowest cursors are advanced: consumer_backlog_eviction
 )
 
-// Options configure a Broker. DefaultOptions fills in all but Budget, which the
-// caller makes from the memory limit.
+// Options configures a Broker. Start from DefaultOptions.
 type Options struct {
 	topic.Config
 
-	Boot uint64 // id of this boot of the machine, noted with each entry
-	// SinceBoot is the time since that boot; it keeps its pace when the wall clock jumps.
-	// nil takes the wall clock's word.
+	Boot uint64 // ID of the current machine boot, stored with each entry
+	// SinceBoot returns the monotonic time since that boot. If it is nil, the wall clock is used.
 	SinceBoot func() time.Duration
-	// Synchronized reports whether somebody keeps the wall clock right, whatever it did
-	// before; nil is nobody. EarliestTime has certainly passed: no clock is believed that
-	// tells less.
+	// Synchronized reports whether a time service keeps the wall clock correct; nil means never. A
+	// clock that is before EarliestTime is never trusted.
 	Synchronized func() bool
 	EarliestTime time.Time
-	// OnClockStep is called some seconds after the wall clock was moved; nil is nobody. It must not wait.
+	// OnClockStep is called a few seconds after the wall clock was stepped. It must not block. It
+	// may be nil.
 	OnClockStep func()
-	Memory      *memory.Limiter // shares of the memory limit
+	Memory      *memory.Limiter // nil means a limit of 32 MiB
 
-	AutoCreate           bool // PRODUCER and SUBSCRIBE create missing topics
-	AutoPartitions       int  // of a topic that is created so; 0 makes a plain one
-	AutoCreateNamespaces bool // and missing tenants and namespaces
-	// MaxUncompressedSize is the most bytes that an entry is decompressed to for inspection.
+	AutoCreate           bool // producers and consumers create missing topics
+	AutoPartitions       int  // partitions of such a topic; 0 for non-partitioned
+	AutoCreateNamespaces bool // create missing tenants and namespaces too
+	// MaxUncompressedSize limits the size of an entry that is decompressed for inspection, in
+	// bytes.
 	MaxUncompressedSize int
 
-	// Namespaces, by tenant/namespace, are there from the start and cannot be deleted. Of their
-	// policies TTL, Retention, BacklogSize and Deduplication count; those that are set cannot be changed.
+	// Namespaces maps "tenant/namespace" to the policies of namespaces that always exist and cannot
+	// be deleted. Only TTL, Retention, BacklogSize and Deduplication are used. Policies that are
+	// set cannot be changed at run time.
 	Namespaces map[string]*catalog.Policies
 
-	// Authorize has roles do only what they may: those of Superusers everything, the others
-	// what is granted to them.
+	// Authorize enables authorization. Superusers may do everything; other roles need permissions.
 	Authorize  bool
 	Superusers []string
-	// TopicsPerRole and SubscriptionsPerRole bound what each of the others has made, of all that
-	// exists (see WithRole).
+	// TopicsPerRole and SubscriptionsPerRole limit the existing topics and subscriptions that one
+	// role other than a superuser has created; see catalog.WithRole.
 	TopicsPerRole, SubscriptionsPerRole int
 
-	SchemaChecker    edge.SchemaChecker  // knows schemas; nil knows only equal ones
-	SchemaStrategy   edge.SchemaStrategy // which schemas may follow which
-	SchemaAutoUpdate bool                // clients may bring new schemas
-	SchemaEnforced   bool                // producers without a schema are refused on topics with one
+	SchemaChecker    edge.SchemaChecker  // nil treats only identical schemas as compatible
+	SchemaStrategy   edge.SchemaStrategy // default compatibility strategy
+	SchemaAutoUpdate bool                // clients may register new schemas
+	SchemaEnforced   bool                // reject producers without a schema on topics that have one
 
-	Transactions bool // clients may have some; those that are open end in any case
+	Transactions bool // allow new transactions; open ones are completed regardless
 
-	MaintenanceInterval time.Duration // housekeeping: quota, trim, idle topics
+	MaintenanceInterval time.Duration // period of quota checks, trimming and unloading
 	WhenFull            FullPolicy
-	KeepAcked           int64         // bytes of acknowledged data kept readable as long as there is room
-	IdleUnload          time.Duration // a topic without clients is unloaded after this
+	KeepAcked           int64         // bytes of acknowledged data to keep while there is space
+	IdleUnload          time.Duration // how long a topic without clients stays loaded
 
-	// OnCreate names durable subscriptions that are made together with a topic, at
-	// its earliest message. Called without locks.
+	// OnCreate returns the durable subscriptions to create together with a topic, at its earliest
+	// message. It is called without locks held. It may be nil.
 	OnCreate func(edge.TopicName) []string
 	// OnDelete receives the final counters of a deleted topic. It must not block. It may be nil.
 	OnDelete func(edge.TopicName, topic.Totals)
@@ -77,10 +76,10 @@ type Options struct {
 	// letters, so that clients may not publish on it. It must not block. Nil means none.
 	InternalTopic func(edge.TopicName) bool
 
-	Topics int // that may exist
+	Topics int // maximum number of topics
 }
 
-// DefaultOptions are the values of an installation that configures nothing.
+// DefaultOptions returns the options of a broker with an empty configuration.
 func DefaultOptions() Options {
 	return Options{
 		Config: topic.Config{

@@ -10,15 +10,16 @@ import (
 	"wayside/edge/topic"
 )
 
-// OrphanedGaps are the gaps of a reserved subscription whose topic was deleted. They stay among the
-// store's values until somebody has told of them.
+// OrphanedGaps holds the unreported gaps of a system subscription whose topic was deleted. They
+// stay in the store until DeleteOrphanedGaps is called.
 type OrphanedGaps struct {
-	Topic, Birth string // name and birth id
+	Topic, Birth string // topic name and incarnation ID
 	Subscription string
 	Gaps         []edge.Gap
 }
 
-// keyGaps is where they are, by birth id and subscription. maxOrphanedGaps bounds how many.
+// Orphaned gaps are stored under keyGaps by incarnation ID and subscription, in at most
+// maxOrphanedGaps records.
 const (
 	keyGaps         = "gaps/"
 	maxOrphanedGaps = 1_000
@@ -26,8 +27,8 @@ const (
 
 func (l *OrphanedGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscription }
 
-// saveOrphanedGaps keeps the gaps of a topic that is closed and about to be deleted. What cannot be
-// kept does not keep the topic: it may be deleted to make room.
+// saveOrphanedGaps saves the gaps of a closed topic that is about to be deleted. A failure does not
+// prevent the deletion, whose purpose may be to free space.
 func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 	for subscription, gaps := range t.Subscriptions().PendingGaps() {
 		left := OrphanedGaps{t.Name().String(), t.IncarnationID(), subscription, gaps}
@@ -42,13 +43,13 @@ func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 			err = async.Wait(ctx, func(done func(error)) { b.store.PutValue(left.key(), value, done) })
 		}
 		if err != nil {
-			b.opts.Logger.Error("the cloud will not be told what is missing of a deleted topic", "topic", left.Topic,
-				"subscription", subscription, "error", err)
+			b.opts.Logger.Error("failed to save the gaps of a deleted topic; they will not be reported to the cloud", "topic", left.Topic,
+				"subscription", subscription, "err", err)
 		}
 	}
 }
 
-// OrphanedGaps lists what deleted topics have left.
+// OrphanedGaps returns the unreported gaps of all deleted topics.
 func (b *Broker) OrphanedGaps() (all []OrphanedGaps, err error) {
 	err = b.store.ScanValues(keyGaps, func(_ string, value []byte) bool {
 		var l OrphanedGaps
@@ -60,11 +61,12 @@ func (b *Broker) OrphanedGaps() (all []OrphanedGaps, err error) {
 	return all, err
 }
 
-// DeleteOrphanedGaps drops what OrphanedGaps has returned.
+// DeleteOrphanedGaps deletes a record that OrphanedGaps has returned. It does not wait for the
+// commit.
 func (b *Broker) DeleteOrphanedGaps(l *OrphanedGaps) { b.store.PutValue(l.key(), nil, func(error) {}) }
 
-// deleteStaleGaps drops, at the start, what was left of topics that were not deleted in the end:
-// they have it in their cursors.
+// deleteStaleGaps deletes, at startup, the records of topics whose deletion did not complete. Their
+// cursors still have the gaps.
 func (b *Broker) deleteStaleGaps() error {
 	all, err := b.OrphanedGaps()
 	for i := range all {

@@ -10,7 +10,7 @@ import (
 	"wayside/edge/catalog"
 )
 
-// CreatePartitions makes a partitioned topic with all its partitions. It may wait.
+// CreatePartitions creates a partitioned topic with n partitions. It blocks on the store.
 func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n int) error {
 	if err := catalog.CheckPartitioned(base, n); err != nil {
 		return err
@@ -42,8 +42,8 @@ func (b *Broker) checkPartitionMemory(ctx context.Context, base edge.TopicName, 
 	return b.pressure.Refuse(b.limiter.Metadata(), fmt.Sprintf("%d partitions", n))
 }
 
-// declarePartitioned notes a partition count for a name that nothing has. Meanwhile nobody can
-// open a plain topic of that name.
+// declarePartitioned records the partition count of an unused name. It holds the name's handle, so
+// that no non-partitioned topic can take the name concurrently.
 func (b *Broker) declarePartitioned(ctx context.Context, base edge.TopicName, n int) error {
 	h, err := b.topics.beginClose(ctx, base, true)
 	if err != nil {
@@ -60,7 +60,7 @@ func (b *Broker) declarePartitioned(ctx context.Context, base edge.TopicName, n 
 	return b.catalog.AddPartitioned(ctx, base, n)
 }
 
-// createPartitions opens, and thereby creates, partitions from … n−1.
+// createPartitions creates the partitions in [from, n).
 func (b *Broker) createPartitions(ctx context.Context, base edge.TopicName, from, n int) error {
 	for i := from; i < n; i++ {
 		if _, err := b.Open(ctx, base.WithPartition(i), true); err != nil {
@@ -70,9 +70,9 @@ func (b *Broker) createPartitions(ctx context.Context, base edge.TopicName, from
 	return nil
 }
 
-// UpdatePartitions raises the number of partitions; the same number is fine. New
-// partitions get the subscriptions of the first one, at the earliest message, so that
-// nothing published before a consumer notices is missed. It may wait.
+// UpdatePartitions raises the number of partitions to n, which may equal the current number. New
+// partitions get the first partition's subscriptions at their earliest message, so that consumers
+// miss nothing before they discover them. It blocks on the store.
 func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n int) error {
 	have, err := b.catalog.CheckGrowth(base, n)
 	if err == nil {
@@ -91,7 +91,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	}
 	for i := have; i < n; i++ {
 		err := b.createWithSubscriptions(ctx, base.WithPartition(i), subs)
-		for errors.Is(err, edge.ErrUnloaded) { // to make room
+		for errors.Is(err, edge.ErrUnloaded) { // unloaded to reclaim memory
 			err = b.createWithSubscriptions(ctx, base.WithPartition(i), subs)
 		}
 		if err != nil {
@@ -106,7 +106,7 @@ func (b *Broker) createWithSubscriptions(ctx context.Context, name edge.TopicNam
 	if err != nil {
 		return err
 	}
-	for _, s := range subs { // they are not of whoever adds partitions, and no limit of that role may leave one out
+	for _, s := range subs { // exempt from the caller's role quota, so that none is skipped
 		if err := t.Subscriptions().Ensure(catalog.WithRole(ctx, edge.SystemPrincipal), s); err != nil {
 			return err
 		}
@@ -114,7 +114,7 @@ func (b *Broker) createWithSubscriptions(ctx context.Context, name edge.TopicNam
 	return nil
 }
 
-// DeletePartitions removes a partitioned topic. It may wait.
+// DeletePartitions deletes a partitioned topic, with force as in Delete. It blocks on the store.
 func (b *Broker) DeletePartitions(ctx context.Context, base edge.TopicName, force bool) error {
 	n, ok := b.catalog.Partitions(base)
 	if !ok {

@@ -7,11 +7,11 @@ import (
 	"wayside/edge/catalog"
 )
 
-// UpdatePolicies lets change edit the rules of a namespace, "tenant/namespace", or of a
-// topic by its base name. They are durable, and hold for all open topics, when it
-// returns. It may wait. What change refuses is returned and nothing changes.
+// UpdatePolicies calls change to edit the policies of scope, which is "tenant/namespace" or a
+// topic's base name. When it returns nil, the policies are durable and apply to all loaded topics.
+// If change returns an error, UpdatePolicies returns it and changes nothing.
 func (b *Broker) UpdatePolicies(ctx context.Context, of string, change func(*catalog.Policies) error) error {
-	// A change that is committed after its caller has gone must still take effect, in order.
+	// A change that commits after the caller has returned must still take effect, in order.
 	return b.tasks.RunDetached(ctx, func(ctx context.Context) error {
 		if err := b.catalog.UpdatePolicies(ctx, of, change); err != nil {
 			return err
@@ -27,8 +27,8 @@ func (b *Broker) UpdatePolicies(ctx context.Context, of string, change func(*cat
 	})
 }
 
-// UpdateTenant changes a tenant. Clients who governed it and do so no more have lost what
-// they have no other right to when it returns. It may wait.
+// UpdateTenant saves a tenant and disconnects the clients that lose their permissions as a result.
+// It blocks on the store.
 func (b *Broker) UpdateTenant(ctx context.Context, name string, t catalog.Tenant) error {
 	if err := b.catalog.PutTenant(ctx, name, t); err != nil {
 		return err

@@ -19,7 +19,7 @@ type storeQuota struct {
 	checkDue  chan struct{} // capacity one; asks the monitor for a check
 }
 
-// checkProducer says why no producer is admitted now, nil if one is.
+// checkProducer returns an error while the store is too full for new producers.
 func (s *storeQuota) checkProducer() error {
 	if s.broker.opts.WhenFull == FullDropOldest {
 		return nil
@@ -31,7 +31,7 @@ func (s *storeQuota) checkProducer() error {
 	return nil
 }
 
-// err is what producers are told at the quota.
+// err returns the error that producers get at the quota.
 func (s *storeQuota) err() error {
 	if s.broker.opts.WhenFull == FullFail {
 		return edge.ErrQuotaFail
@@ -39,13 +39,14 @@ func (s *storeQuota) err() error {
 	return edge.ErrQuotaHold
 }
 
-// quotaSteps is into how many steps the quota is cut: publishing has it looked at once in each at most.
+// Publishing triggers at most one check per 1/quotaSteps of the quota.
 const quotaSteps = 64
 
-// renewAllowance has the quota looked at again when so much has been stored as could reach it, so that no burst
-// passes it by more than a step and what is admitted meanwhile. It returns how the store stands.
+// renewAllowance schedules the next check for when enough bytes are stored to reach the quota. A
+// burst can therefore exceed the quota by only one step, plus what is admitted during the check. It
+// returns the store's statistics.
 func (s *storeQuota) renewAllowance() edge.StoreStats {
-	left := s.allowance.Load() // what is stored from now on may not be in the figures, and stays counted
+	left := s.allowance.Load() // bytes stored from here on may be missing from st, so they stay deducted
 	st := s.broker.store.Stats()
 	room := max(st.Quota-st.BacklogBytes, st.Quota/quotaSteps)
 	if st.Quota <= 0 {
@@ -55,7 +56,8 @@ func (s *storeQuota) renewAllowance() edge.StoreStats {
 	return st
 }
 
-// enforce closes all producers while live bytes are over the quota, or makes room.
+// enforce disconnects all producers or drops the oldest messages if the backlog has reached the
+// quota.
 func (s *storeQuota) enforce() {
 	st := s.renewAllowance()
 	if st.Quota <= 0 || st.BacklogBytes < st.Quota {
@@ -73,8 +75,8 @@ func (s *storeQuota) enforce() {
 	}
 }
 
-// backlogs are the store's records, and the sum of their live bytes, less what has been acknowledged
-// or dropped and is not saved: that may take a second.
+// backlogs returns the store's summaries and their total backlog in bytes. It excludes entries that
+// are acknowledged or dropped but whose cursor is not saved yet, which can take a second.
 func (s *storeQuota) backlogs() (records []edge.TopicSummary, live int64) {
 	records, open := s.broker.store.Summaries(), map[edge.TopicName]*topic.Topic{}
 	for _, t := range s.broker.topics.snapshot() {
@@ -90,8 +92,8 @@ func (s *storeQuota) backlogs() (records []edge.TopicSummary, live int64) {
 	return records, live
 }
 
-// DropOldest advances the slowest cursors of the topics with most live bytes until so
-// many bytes are free.
+// dropOldest drops excess bytes of the oldest messages, starting with the topic that has the
+// largest backlog.
 func (s *storeQuota) dropOldest(records []edge.TopicSummary, excess int64) {
 	records = slices.DeleteFunc(records, func(r edge.TopicSummary) bool { return r.Name.IsCompactedLog() })
 	slices.SortFunc(records, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
@@ -105,6 +107,6 @@ func (s *storeQuota) dropOldest(records []edge.TopicSummary, excess int64) {
 		if err != nil {
 			continue
 		}
-		excess -= t.Retention().DropOldest(min(excess, r.BacklogBytes), "the store is full, oldest messages are dropped")
+		excess -= t.Retention().DropOldest(min(excess, r.BacklogBytes), "the store is full; dropped the oldest messages")
 	}
 }

@@ -39,8 +39,8 @@ func (b *Broker) Reserve(n int64, object string) (memory.Charge, error) {
 }
 
 // ChargeForwarding charges n bytes of uplink state for a routed topic. It never fails: the uplink
-// checks Budget.FitsForwarding first, and new routed topics are refused while
-// Budget.Forwarding is full. The caller must release the charge.
+// checks Limiter.FitsForwarding first, and new routed topics are refused while Limiter.Forwarding
+// is full. The caller must release the charge.
 func (b *Broker) ChargeForwarding(n int64) memory.Charge {
 	c := b.limiter.Forwarding().NewCharge()
 	c.Set(n)

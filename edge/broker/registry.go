@@ -101,8 +101,8 @@ func (r *registry) close() bool {
 	return wasOpen
 }
 
-// lookupOrReserve finds the slot of a topic that is open, or makes one that the caller has to
-// fill (mine), or says on what to wait before looking again.
+// lookupOrReserve returns the handle of a loaded topic, or reserves a new one that the caller must
+// fill, or returns a channel to wait on before retrying.
 func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (s *topicHandle, reserved bool, wait <-chan struct{}, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -134,7 +134,7 @@ func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (s *topicHa
 	return s, true, nil, nil
 }
 
-// checkCreateLocked says why a missing topic is not created now.
+// checkCreateLocked returns an error if a missing topic may not be created.
 func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 	if err := r.broker.checkNamespace(name); err != nil {
 		return err
@@ -145,16 +145,16 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 		if index >= n {
 			return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 		}
-		create, promised = true, true // a partition that metadata promises comes into being on demand
+		create, promised = true, true // partitions of a declared topic are created on demand
 	}
 	if _, ok := r.broker.catalog.Partitions(name); ok {
-		return fmt.Errorf("%w: %s is partitioned: name one of its partitions", edge.ErrNotAllowed, name)
+		return fmt.Errorf("%w: %s is partitioned: use one of its partitions", edge.ErrNotAllowed, name)
 	}
 	if !create {
 		return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 	}
 	if len(r.known)+r.creating >= r.broker.opts.Topics {
-		return fmt.Errorf("%w: %d topics exist", edge.ErrLimit, r.broker.opts.Topics)
+		return fmt.Errorf("%w: the maximum of %d topics exist", edge.ErrLimit, r.broker.opts.Topics)
 	}
 	if promised {
 		return nil
@@ -162,7 +162,7 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 	return r.checkNamespaceLimitLocked(name, 1)
 }
 
-// checkLocked says why a namespace takes no more topics.
+// checkNamespaceLimitLocked returns an error if more new topics would exceed the namespace's limit.
 func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) error {
 	most := r.broker.catalog.Policies(name.NamespaceName()).Topics
 	if most == nil || *most <= 0 {
@@ -180,8 +180,8 @@ func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) erro
 	return nil
 }
 
-// beginClose marks an open topic's slot as going, so that nobody is given it any more.
-// Without an open topic it makes such a slot, when hold is set.
+// beginClose marks a topic's handle as closing and returns it, so that Open waits. If the topic is
+// not loaded, it returns nil or, if hold is set, a handle that reserves the name.
 func (r *registry) beginClose(ctx context.Context, name edge.TopicName, hold bool) (*topicHandle, error) {
 	for {
 		r.mu.Lock()
@@ -222,7 +222,7 @@ func (r *registry) beginClose(ctx context.Context, name edge.TopicName, hold boo
 	}
 }
 
-// release frees the place of a slot that take returned.
+// release removes a closing handle and wakes its waiters.
 func (r *registry) release(name edge.TopicName, h *topicHandle) {
 	r.mu.Lock()
 	delete(r.handles, name)
@@ -233,13 +233,13 @@ func (r *registry) release(name edge.TopicName, h *topicHandle) {
 	r.mu.Unlock()
 }
 
-// cancelClose makes a taken topic available again.
+// cancelClose undoes beginClose for a loaded topic.
 func (r *registry) cancelClose(name edge.TopicName, h *topicHandle) {
 	r.mu.Lock()
 	r.handles[name] = &topicHandle{ready: h.ready, topic: h.topic, released: make(chan struct{})}
 	close(h.released)
 	r.mu.Unlock()
-	h.topic.ApplyPolicies() // a change of policies skips topics that are taken
+	h.topic.ApplyPolicies() // UpdatePolicies skips closing topics
 }
 
 // unseal undoes sealAll for one topic.
@@ -252,7 +252,7 @@ func (r *registry) unseal(name edge.TopicName, h *topicHandle) {
 	r.cancelClose(name, h)
 }
 
-// setExistsLocked records that a topic exists or not, and tells the watchers.
+// setExistsLocked records whether a topic exists and notifies the watchers of a change.
 func (r *registry) setExistsLocked(name edge.TopicName, exists bool) {
 	if _, had := r.known[name]; had == exists {
 		return
@@ -270,7 +270,7 @@ func (r *registry) setExistsLocked(name edge.TopicName, exists bool) {
 	}
 }
 
-// snapshot is a snapshot of the topics that are open now.
+// snapshot returns the topics that are loaded and not closing.
 func (r *registry) snapshot() []*topic.Topic {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -287,7 +287,7 @@ func (r *registry) snapshot() []*topic.Topic {
 	return ts
 }
 
-// handleNames are the names of all topics that are open, opening or going.
+// handleNames returns the topics that are loading, loaded or closing.
 func (r *registry) handleNames() []edge.TopicName {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -310,7 +310,7 @@ func (r *registry) namesLocked(namespace string) []edge.TopicName {
 	return names
 }
 
-// sortedNames sorts by the full name.
+// sortedNames sorts names in place and returns them.
 func sortedNames(names []edge.TopicName) []edge.TopicName {
 	slices.SortFunc(names, edge.TopicName.Compare)
 	return names

@@ -37,6 +37,6 @@ func (p txnParticipants) EndTxn(ctx context.Context, name edge.TopicName, part *
 	case errors.Is(err, edge.ErrStorage), errors.Is(err, edge.ErrClosing), ctx.Err() != nil:
 		return err
 	}
-	p.b.txns.MarkEnded(part.ID, name) // no such topic: it takes no part any more
+	p.b.txns.MarkEnded(part.ID, name) // the topic no longer exists
 	return nil
 }

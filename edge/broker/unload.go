@@ -9,7 +9,8 @@ import (
 	"wayside/edge/internal/async"
 )
 
-// Unload closes a topic: its clients are told ErrUnloaded and come back. It may wait.
+// Unload closes a topic and disconnects its clients with edge.ErrUnloaded, so that they reconnect.
+// It blocks on the store.
 func (b *Broker) Unload(ctx context.Context, name edge.TopicName) error {
 	if !b.Exists(name) {
 		return fmt.Errorf("%w: %s", edge.ErrTopicNotFound, name)
@@ -24,8 +25,8 @@ func (b *Broker) Unload(ctx context.Context, name edge.TopicName) error {
 	})
 }
 
-// Delete removes a topic with its subscriptions, backlog and schema. Without force a
-// topic with clients is left, and one that holds what has to leave the device. It may wait.
+// Delete deletes a topic with its subscriptions, backlog and schemas. Without force, it fails if
+// the topic has clients or a backlog that the uplink has not forwarded. It blocks on the store.
 func (b *Broker) Delete(ctx context.Context, name edge.TopicName, force bool) error {
 	if !b.Exists(name) {
 		return fmt.Errorf("%w: %s", edge.ErrTopicNotFound, name)
@@ -39,9 +40,9 @@ func (b *Broker) Delete(ctx context.Context, name edge.TopicName, force bool) er
 	})
 }
 
-// sealAll takes the slots of the topics and closes them to new clients, either all or none.
-// Without force it fails if a topic has clients or a backlog for the uplink, or if it cannot
-// be opened to find that out. The caller passes each slot to removeSealed or to unseal.
+// sealAll takes the handles of the topics and closes them to new clients, either all or none.
+// Without force it fails if a topic has clients or a backlog for the uplink, or if it cannot be
+// opened to check that. The caller passes each handle to removeSealed or to unseal.
 func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool) (handles []*topicHandle, err error) {
 	mustOpen := func(name edge.TopicName) bool {
 		return b.opts.SystemSubscription != nil && name.IsPersistent() && b.Exists(name)
@@ -79,7 +80,7 @@ func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool
 	return handles, nil
 }
 
-// removeSealed deletes a topic whose slot sealAll has returned, and releases the slot.
+// removeSealed deletes a topic whose handle sealAll has returned, and releases the handle.
 func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, h *topicHandle) error {
 	defer b.topics.release(name, h)
 	if h.topic != nil {
@@ -106,8 +107,8 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, h *topic
 	return nil
 }
 
-// Terminate ends a topic: nothing more can be published. It returns the last entry's
-// position, entry −1 on an empty topic. It may wait.
+// Terminate permanently ends publishing on a topic. It returns the last position, whose entry is -1
+// if the topic is empty. It blocks on the store.
 func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (last edge.Position, err error) {
 	err = b.tasks.RunDetached(ctx, func(ctx context.Context) error {
 		for {
@@ -121,18 +122,19 @@ func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (last edge.
 		}
 	})
 	if err != nil {
-		return edge.Position{}, err // the work may go on and still write last
+		return edge.Position{}, err // the detached work may still write last
 	}
 	return last, nil
 }
 
-// DeleteNamespace removes a namespace, with all its topics if force. It may wait.
+// DeleteNamespace deletes a namespace. Without force, it fails if the namespace has topics. It
+// blocks on the store.
 func (b *Broker) DeleteNamespace(ctx context.Context, ns string, force bool) error {
 	if !b.catalog.HasNamespace(ns) {
 		return fmt.Errorf("%w: %s", edge.ErrNamespaceNotFound, ns)
 	}
 	if b.catalog.IsStatic(ns) {
-		return edge.WithHint(edge.ErrNotAllowed, "Namespace %s is named in the configuration file: take it out there first", ns)
+		return edge.WithHint(edge.ErrNotAllowed, "Namespace %s is defined in the configuration file: remove it there first", ns)
 	}
 	names := b.Names(ns)
 	if len(names) > 0 && !force {

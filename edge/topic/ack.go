@@ -7,11 +7,12 @@ import (
 	"wayside/edge/memory"
 )
 
-// Ack acknowledges entries (protocol 3.9). Whoever holds them, of whatever consumer of
-// the subscription, is freed; what is acknowledged already or does not exist is
-// ignored. A cumulative one has one part, and is ignored on kinds that share. done
-// may be nil; with one a commit is brought on, and done runs behind it. Parts that do not
-// fit into memory are not applied: done gets ErrLimit, or without done the consumer is closed.
+// Ack acknowledges entries, whichever consumer of the subscription they were delivered to. It
+// ignores entries that are already acknowledged or do not exist. A cumulative acknowledgement has
+// exactly one part, and is ignored on Shared and Key_Shared subscriptions.
+//
+// If done is not nil, Ack requests a commit and done runs after it. Parts that do not fit into
+// memory are not applied: done gets edge.ErrLimit, or the consumer is closed if done is nil.
 func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	s := c.sub
 	s.noteTime(&c.lastAck, &s.lastAck)
@@ -60,7 +61,7 @@ func (s *Subscription) ackPartsLocked(v *dispatch.Bounds, parts []edge.AckID, cu
 		}
 		return changed, refusal
 	}
-	// A position that nobody was given would acknowledge what nobody has seen.
+	// A position beyond the read limit would acknowledge entries that were never delivered.
 	if len(parts) != 1 || s.subType.IsShared() || v.Limit.Less(parts[0].Position) {
 		return false, nil
 	}
@@ -74,7 +75,8 @@ func (s *Subscription) ackPartsLocked(v *dispatch.Bounds, parts []edge.AckID, cu
 	return s.cursor.AckCumulative(v.Ledgers, p, rest), nil
 }
 
-// ackLocked acknowledges one entry, or all of it but rest.
+// ackLocked acknowledges an entry, except for the batch indexes set in rest. It reports whether the
+// cursor changed.
 func (s *Subscription) ackLocked(v *dispatch.Bounds, p edge.Position, rest []uint64) bool {
 	if v.Limit.Less(p) {
 		return false
@@ -94,8 +96,8 @@ func (s *Subscription) ackLocked(v *dispatch.Bounds, p edge.Position, rest []uin
 	return changed
 }
 
-// afterAckLocked does what a moved cursor asks for. It reports whether dispatch may
-// go on where it had to wait.
+// afterAckLocked handles the effects of a cursor change. It reports whether blocked dispatch can
+// resume.
 func (s *Subscription) afterAckLocked(v *dispatch.Bounds, changed bool) bool {
 	if !changed {
 		return false
@@ -106,17 +108,17 @@ func (s *Subscription) afterAckLocked(v *dispatch.Bounds, changed bool) bool {
 	return s.pauses.reason.EndsWithAck() || s.dispatcher.Unblocked()
 }
 
-// Attachment is the small state that an uplink keeps with its cursor; nil at first.
+// Attachment returns the state that the uplink stores with the cursor, or nil if there is none.
 func (c *Consumer) Attachment() []byte {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
 	return c.sub.cursor.Attachment()
 }
 
-// SaveAttachment replaces that state and, with Cumulative, acknowledges everything up to there, in
-// one durable write. Every message below the index next is done with, also of what was
-// dropped meanwhile. done runs behind it; without done it is written within the store's save
-// interval.
+// SaveAttachment replaces the cursor's attachment and, if upTo is not nil, acknowledges
+// cumulatively up to it, in one atomic write. All messages with an index below next count as
+// forwarded, even if they were dropped in the meantime. done runs after the commit. If done is nil,
+// the write happens within the store's save interval.
 func (c *Consumer) SaveAttachment(plan []byte, next uint64, upTo *edge.Position, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
@@ -155,8 +157,8 @@ func (s *Subscription) ackMemoryFullLocked() bool {
 	return size > freeAckBytes && s.topic.account.Exceeded(0) != nil || s.starvesClientsLocked(3)
 }
 
-// starvesClientsLocked reports whether the cursor is large while fewer than so many 32nds of
-// the memory for objects are free. Idle topics never take the last four.
+// starvesClientsLocked reports whether the cursor is large and less than parts/32 of the memory for
+// objects is free. Idle topics never occupy the last 4/32.
 func (s *Subscription) starvesClientsLocked(parts int64) bool {
 	used, limit := s.topic.env.limiter.Objects().Usage()
 	return s.cursor.MemoryBytes() > largeAckBytes && limit-used < limit/32*parts
@@ -188,10 +190,10 @@ func (s *Subscription) disconnectAfterRefusedAckLocked(c *Consumer, err error) {
 	c.receiver.Closed(err)
 }
 
-// Redeliver gives entries back for another delivery (protocol 3.9). On kinds that
-// share these are the given ones, or all for nil, as far as this consumer holds them,
-// and their count rises. On the others everything unacknowledged is read anew, and
-// epoch, if it is higher, is what deliveries carry from then on.
+// Redeliver requests the redelivery of unacknowledged entries. On Shared and Key_Shared
+// subscriptions, it applies to those of ids that this consumer holds, or to all it holds if ids is
+// nil, and increments their redelivery counts. On other types, it rewinds to the first
+// unacknowledged entry, and later deliveries carry epoch if that is higher than the current one.
 func (c *Consumer) Redeliver(ids []edge.Position, epoch int64) {
 	s := c.sub
 	s.mu.Lock()
@@ -207,8 +209,8 @@ func (c *Consumer) Redeliver(ids []edge.Position, epoch int64) {
 	s.wake()
 }
 
-// Return returns deliveries that never reached the client. Permits are restored and
-// counts stay; the grants are released.
+// Return takes back deliveries that never reached the client. It restores their permits, releases
+// their leases and leaves their redelivery counts unchanged.
 func (c *Consumer) Return(ds []edge.Delivery) {
 	s := c.sub
 	for i := range ds {
@@ -228,7 +230,7 @@ func (c *Consumer) Return(ds []edge.Delivery) {
 
 func (s *Subscription) returnLocked(c *Consumer, d *edge.Delivery) {
 	s.countDeliveryLocked(c, -dispatch.UnackedMessages(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
-	if !s.topic.name.IsPersistent() { // nobody has it any more
+	if !s.topic.name.IsPersistent() { // the message is not stored, so it is lost
 		s.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 		s.topic.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 	}

@@ -9,7 +9,8 @@ import (
 	"wayside/edge/catalog"
 )
 
-// minDurableMarkDelete is the mark-delete of the slowest durable one, the end without any.
+// minDurableMarkDelete returns the mark-delete position of the slowest durable subscription, or the
+// end of the log if there is none.
 func minDurableMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Position {
 	at := ledgers.End()
 	for _, s := range subs {
@@ -20,8 +21,8 @@ func minDurableMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Po
 	return at
 }
 
-// exceedsSize is how many bytes of backlog there are beyond nine tenths of the topic's
-// quota; false if the quota is kept.
+// exceedsSize reports whether the backlog has reached the size quota, and by how many bytes it
+// exceeds 90% of that quota.
 func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bool) {
 	if q == nil || q.Size < 0 {
 		return 0, false
@@ -30,13 +31,14 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	return have - q.Size/10*9, have >= q.Size
 }
 
-// BacklogBytes are those behind the slowest durable subscription.
+// BacklogBytes returns the backlog size of the slowest durable subscription.
 func (re *Retention) BacklogBytes() int64 {
 	ledgers := re.topic.log.Ledgers()
 	return ledgers.BytesBetween(minDurableMarkDelete(*re.topic.subs.snapshot.Load(), ledgers), ledgers.End())
 }
 
-// exceedsAge reports whether the oldest entry that is not acknowledged is too old. It reads.
+// exceedsAge reports whether the oldest unacknowledged entry exceeds the age quota. It reads from
+// the store.
 func (re *Retention) exceedsAge(q *catalog.BacklogQuota) (over bool, err error) {
 	if q == nil || q.Time <= 0 {
 		return false, nil
@@ -45,7 +47,8 @@ func (re *Retention) exceedsAge(q *catalog.BacklogQuota) (over bool, err error) 
 	return age > q.Time*1000, err
 }
 
-// backlogAge is the age of that entry in ms, 0 without one.
+// backlogAge returns the age of the oldest unacknowledged entry in milliseconds, or 0 if there is
+// none.
 func (re *Retention) backlogAge() (ms int64, err error) {
 	ledgers := re.topic.log.Ledgers()
 	p, ok := ledgers.After(minDurableMarkDelete(re.expirable(), ledgers))
@@ -60,14 +63,14 @@ func (re *Retention) backlogAge() (ms int64, err error) {
 	return ms, err
 }
 
-// QuotaStatus is how a topic stands by its backlog quotas.
+// QuotaStatus describes a topic's backlog relative to its quotas.
 type QuotaStatus struct {
 	Oldest    time.Duration // age of the backlog
-	Verdict   string        // "kept", or which is exceeded and its policy
-	NextCheck time.Duration // until present producers are closed or messages dropped for it
+	Verdict   string        // "kept", or the exceeded quota and its policy
+	NextCheck time.Duration // time until the quotas are next enforced
 }
 
-// QuotaStatus looks now, for which it reads.
+// QuotaStatus evaluates the backlog quotas. It reads from the store.
 func (re *Retention) QuotaStatus() (QuotaStatus, error) {
 	age, err := re.backlogAge()
 	policies := re.topic.policies.Load()
@@ -80,7 +83,7 @@ func (re *Retention) QuotaStatus() (QuotaStatus, error) {
 	return r, err
 }
 
-// checkQuota says why the topic admits no producer now, nil if it does. It may read.
+// checkQuota returns an error if a backlog quota rejects producers. It may read from the store.
 func (re *Retention) checkQuota() error {
 	policies := re.topic.policies.Load()
 	if _, over := re.exceedsSize(policies.BacklogSize); over {
@@ -91,15 +94,15 @@ func (re *Retention) checkQuota() error {
 	over, err := re.exceedsAge(policies.BacklogAge)
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w: age of the backlog: %w", edge.ErrStorage, err)
+		return fmt.Errorf("%w: read backlog age: %w", edge.ErrStorage, err)
 	case over:
 		return policies.BacklogAge.Err()
 	}
 	return nil
 }
 
-// enforceQuota closes all producers of a topic that is over its quota, or drops what
-// is too much.
+// enforceQuota applies the policy of an exceeded backlog quota: it drops the oldest entries or
+// disconnects all producers.
 func (re *Retention) enforceQuota() {
 	policies := re.topic.policies.Load()
 	if policies.BacklogSize == nil && policies.BacklogAge == nil || !re.topic.name.IsPersistent() {
@@ -123,8 +126,8 @@ func (re *Retention) enforceQuota() {
 	}
 }
 
-// dropOlderThan acknowledges for all subscriptions what is older than so many ms, as far as
-// it lies in front of the first entry that is not.
+// dropOlderThan acknowledges entries older than ms milliseconds on all expirable subscriptions. It
+// stops at the first newer entry.
 func (re *Retention) dropOlderThan(ms int64) {
 	ledgers := re.topic.log.Ledgers()
 	now := re.topic.env.Clock.Snapshot()
@@ -138,7 +141,7 @@ func (re *Retention) dropOlderThan(ms int64) {
 	}
 }
 
-// checkNewProducer says why a producer is not admitted for what the broker or the topic holds.
+// checkNewProducer returns an error if the store's quota or a backlog quota rejects new producers.
 func (re *Retention) checkNewProducer() error {
 	err := re.topic.env.Host.CheckStoreQuota()
 	if err == nil {
@@ -150,12 +153,12 @@ func (re *Retention) checkNewProducer() error {
 	return nil
 }
 
-// DropOldest acknowledges the oldest entries for every cursor that stands before them,
-// about so many bytes, and returns how many bytes that were. It logs warning if it drops any.
+// DropOldest acknowledges about the given number of bytes of the oldest backlog on every
+// subscription, and returns the actual number. It logs warning if it drops any entry.
 func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 	ledgers := re.topic.log.Ledgers()
 	subs := *re.topic.subs.snapshot.Load()
-	from := minDurableMarkDelete(subs, ledgers) // the others hold nothing that counts for the quota
+	from := minDurableMarkDelete(subs, ledgers) // non-durable subscriptions do not count toward the quota
 	upTo := ledgers.PositionAfterBytes(from, bytes)
 	var dropped int64
 	for _, s := range subs {
@@ -164,7 +167,7 @@ func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 	if dropped > 0 {
 		re.topic.env.counts.dropped.Add(dropped)
 		re.topic.env.cfg.Logger.Warn(warning, "topic", re.topic.name.String(),
-			"entries", dropped, "up to", upTo.String())
+			"entries", dropped, "up_to", upTo.String())
 	}
 	return ledgers.BytesBetween(from, upTo)
 }

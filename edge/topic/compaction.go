@@ -12,16 +12,15 @@ import (
 	"wayside/edge/memory"
 )
 
-// Compact has the topic compacted up to its present end. It does not wait for it. ErrExists
-// if that goes on already.
+// Compact starts compacting the topic up to its current end, and does not wait for the result. It
+// returns edge.ErrExists if a compaction is already running.
 func (t *Topic) Compact() error { return t.compactor.Start() }
 
 // Compaction returns the state of the current or the last compaction.
 func (t *Topic) Compaction() edge.CompactionStatus { return t.compactor.Status() }
 
-// compactIfDue has the topic compacted whose rules ask for it: more than the threshold
-// is not compacted yet. A subscription for it, made before, keeps that from being
-// trimmed away.
+// compactIfDue starts a compaction if the uncompacted data exceeds the topic's threshold. It first
+// creates the compaction subscription, which keeps that data from being trimmed.
 func (t *Topic) compactIfDue(now time.Time) {
 	threshold := t.policies.Load().CompactionThreshold
 	if threshold == nil || *threshold <= 0 || !t.name.IsPersistent() || !t.compactor.CanAutoStart(now) {
@@ -35,13 +34,13 @@ func (t *Topic) compactIfDue(now time.Time) {
 	}
 	if s == nil {
 		if err := t.subs.Ensure(t.env.ctx, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
-			t.env.cfg.Logger.Warn("a topic cannot be prepared for compaction", "topic", t.name.String(), "error", err)
+			t.env.cfg.Logger.Warn("failed to create the compaction subscription", "topic", t.name.String(), "err", err)
 		}
-		return // the next round sees to it
+		return // the next maintenance round continues
 	}
 	ledgers := t.log.Ledgers()
 	if ledgers.BytesBetween(*s.markDelete.Load(), ledgers.End()) > *threshold {
-		_ = t.Compact() // or it is closing, or somebody was quicker
+		_ = t.Compact() // fails only if the topic is closing or already compacting
 	}
 }
 
@@ -108,7 +107,7 @@ func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, 
 		if s.closed != nil {
 			return s.closed
 		}
-		s.subType, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // as Pulsar's compactor leaves it
+		s.subType, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // as Pulsar's compactor does
 		s.switchCompactedLocked(state, done)
 		return nil
 	}, nil
@@ -134,16 +133,16 @@ func (c compactionSource) WakeReaders() {
 	}
 }
 
-// How a consumer with ReadCompacted reads a topic that is compacted: up to the horizon
-// the compacted form, behind it the topic itself. What is compacted away counts as
-// acknowledged once the reading has passed it.
+// A consumer with ReadCompacted reads the compacted ledger up to the compaction horizon, and the
+// topic's log after it. Entries that compaction removed count as acknowledged once the read
+// position passes them.
 //
-// A deliberate difference: on 4.0.7 that counts only for a cumulative acknowledgement.
-// One by one they leave a backlog that never goes, and are delivered again, all of them,
-// by the next redelivery (watched). And its readers find what only the compacted form
-// still holds with their very first read alone; here it is read anew as all else.
+// This deliberately differs from Pulsar 4.0.7 in two ways. There, only a cumulative acknowledgement
+// covers removed entries; with individual ones they remain as backlog, and the next redelivery
+// sends all of them. Also, Pulsar's readers see entries that exist only in the compacted ledger on
+// their first read alone, whereas here they can be read again.
 
-// readLog reads what is planned from where it stands.
+// readLog reads the planned entries from the log or from the compacted ledger.
 func (l *readLoop) readLog(p *plannedRead) (b edge.ReadResult, err error) {
 	if p.compacted == nil {
 		return l.sub.topic.log.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
@@ -161,7 +160,8 @@ type compactedReader struct {
 	cursor *compaction.Cursor
 }
 
-// assignLocked hands out a batch from a compacted form.
+// assignLocked dispatches entries read from the compacted ledger. It reports whether it made
+// progress.
 func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
 	d, ok := c.sub.dispatcher.(*dispatch.SingleActive)
 	if !ok {
@@ -189,9 +189,9 @@ func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *ed
 	return true
 }
 
-// ackCompactedAwayLocked lets what is stored from one position up to before another count as
-// acknowledged: it is compacted away. Where nobody acknowledges what lies between, the
-// holes stay below their bound; the rest is backlog until a cumulative acknowledgement.
+// ackCompactedAwayLocked acknowledges the entries in [from, to), which compaction has removed. It
+// limits the acknowledged ranges that this creates for a consumer that does not acknowledge.
+// Entries beyond the limit remain backlog until a cumulative acknowledgement.
 func (c *compactedReader) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.Position) {
 	s := c.sub
 	const maxHoles = 5_000
@@ -201,7 +201,7 @@ func (c *compactedReader) ackCompactedAwayLocked(v *dispatch.Bounds, from, to ed
 	}
 }
 
-// isAckedLocked reports whether an entry of the compacted form is acknowledged.
+// isAckedLocked reports whether an entry of the compacted ledger is acknowledged.
 func (c *compactedReader) isAckedLocked(v *dispatch.Bounds, p edge.Position) bool {
 	if c.cursor != nil && !v.Ledgers.Start().Less(p) {
 		return c.cursor.Acked(p)
@@ -209,8 +209,8 @@ func (c *compactedReader) isAckedLocked(v *dispatch.Bounds, p edge.Position) boo
 	return c.sub.cursor.Acked(p)
 }
 
-// compactedCursorAt is where a subscription stands whose next entry is to be the one given, nil
-// if it wants only what the topic itself holds.
+// compactedCursorAt returns a cursor in the compacted ledger whose next entry is next, or nil if
+// the topic's log still has all entries from there on.
 func (t *Topic) compactedCursorAt(next edge.Position) *compaction.Cursor {
 	compacted := t.compactor.Ledger()
 	if compacted == nil || compacted.State().Entries == 0 || t.log.Ledgers().Start().Less(next) {
@@ -222,7 +222,7 @@ func (t *Topic) compactedCursorAt(next edge.Position) *compaction.Cursor {
 	return compaction.NewCursor(next)
 }
 
-// initialCompactedCursor is where a new subscription stands.
+// initialCompactedCursor returns a new subscription's cursor in the compacted ledger, or nil.
 func (t *Topic) initialCompactedCursor(o *edge.SubscribeOptions) *compaction.Cursor {
 	switch {
 	case !o.ReadCompacted || o.Rollback > 0:
@@ -235,8 +235,8 @@ func (t *Topic) initialCompactedCursor(o *edge.SubscribeOptions) *compaction.Cur
 	return nil
 }
 
-// ackLocked takes acknowledgements of what only the compacted form still holds, and
-// reports whether there were some.
+// ackLocked acknowledges entries that exist only in the compacted ledger, and reports whether parts
+// had any.
 func (c *compactedReader) ackLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (any bool) {
 	if c.cursor == nil {
 		return false
@@ -252,14 +252,14 @@ func (c *compactedReader) ackLocked(v *dispatch.Bounds, parts []edge.AckID, cumu
 	return any
 }
 
-// releaseCursorLocked forgets what is known of them once nothing more is to come.
+// releaseCursorLocked drops the cursor once all its entries are delivered and acknowledged.
 func (c *compactedReader) releaseCursorLocked(v *dispatch.Bounds) {
 	if b := c.cursor; b != nil && b.AllAcked() && v.Ledgers.Start().Less(c.readPositionLocked()) {
 		c.cursor = nil
 	}
 }
 
-// readPositionLocked is the next position to be read; kinds that share have none here.
+// readPositionLocked returns the next position to read, or edge.Earliest for a shared dispatcher.
 func (c *compactedReader) readPositionLocked() edge.Position {
 	if d, ok := c.sub.dispatcher.(*dispatch.SingleActive); ok {
 		return d.ReadPosition()
@@ -267,8 +267,8 @@ func (c *compactedReader) readPositionLocked() edge.Position {
 	return edge.Earliest
 }
 
-// adjustLastIDLocked corrects the last id for who reads the compacted form: it is the
-// last message that a compaction has left, if nothing came behind it (watched on 4.0.7).
+// adjustLastIDLocked adjusts id for a reader of the compacted ledger. As in Pulsar 4.0.7, the last
+// ID is the last message that survived compaction, unless the topic has newer ones.
 func (c *compactedReader) adjustLastIDLocked(id *edge.LastID) {
 	compacted := c.sub.topic.compactor.Ledger()
 	if compacted == nil {

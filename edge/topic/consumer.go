@@ -11,8 +11,7 @@ import (
 	"wayside/edge/internal/dispatch"
 )
 
-// Consumer is one receiver of a subscription, with its permits and what it has not
-// acknowledged yet.
+// Consumer receives messages from a subscription. It is safe for concurrent use.
 type Consumer struct {
 	sub       *Subscription
 	opts      edge.SubscribeOptions
@@ -22,18 +21,18 @@ type Consumer struct {
 
 	// guarded by sub.mu
 	flow        *dispatch.Consumer
-	endNotified bool  // has been told of the topic's end
-	removed     bool  // has left
-	epoch       int64 // consumer epoch, −1 if it has none
+	endNotified bool  // Receiver.EndReached was called
+	removed     bool  // no longer part of the subscription
+	epoch       int64 // consumer epoch, or -1
 
 	msgOut, bytesOut, redelivered atomic.Int64
-	lastAck, lastSent, lastFlow   atomic.Int64 // ms since 1970
+	lastAck, lastSent, lastFlow   atomic.Int64 // Unix milliseconds
 	rate                          rateMeter
 }
 
-// Subscribe adds a consumer to a subscription, which it makes if need be. It may wait.
-// *InUseError says that a living peer may hold the seat; ErrUnloaded that the broker
-// has to be asked for the topic again.
+// Subscribe adds a consumer to a subscription, which it creates if necessary. It may block on the
+// store. An *edge.InUseError means that another peer, which may still be alive, holds the exclusive
+// subscription. After edge.ErrUnloaded, the caller must open the topic again.
 func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.Receiver, peer edge.Peer) (*Consumer, error) {
 	if err := t.subs.checkSubscribe(ctx, &o); err != nil {
 		return nil, err
@@ -75,7 +74,7 @@ func (ss *SubscriptionSet) checkSubscribe(ctx context.Context, o *edge.Subscribe
 	case o.Name == "":
 		return fmt.Errorf("%w: Empty subscription name", edge.ErrNotAllowed)
 	case len(o.Name) > 1024:
-		return fmt.Errorf("%w: subscription name of %d bytes", edge.ErrNotAllowed, len(o.Name))
+		return fmt.Errorf("%w: subscription name of %d bytes is too long", edge.ErrNotAllowed, len(o.Name))
 	case !o.Type.Valid():
 		return fmt.Errorf("%w: unknown subscription type %d", edge.ErrBadRequest, int(o.Type))
 	case o.ReadCompacted && !ss.topic.name.IsPersistent():
@@ -94,7 +93,8 @@ func (ss *SubscriptionSet) checkSubscribe(ctx context.Context, o *edge.Subscribe
 	return ss.topic.env.Schemas.CheckConsumer(ctx, ss.topic.name, o.Schema, ss.topic.inUse())
 }
 
-// trySubscribe joins, or returns a channel that closes when another try is worthwhile.
+// trySubscribe adds c to its subscription, or returns a channel that is closed when the caller
+// should retry.
 func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{}, error) {
 	s, made, wait, err := ss.findOrCreate(&c.opts)
 	if s == nil {
@@ -108,8 +108,8 @@ func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-cha
 	return s.addConsumer(c)
 }
 
-// findOrCreate finds the subscription that a consumer wants, or puts a new one
-// there, for which made is set.
+// findOrCreate returns the subscription that o names, creating it if necessary. If the subscription
+// is fenced, it returns a channel to wait on instead.
 func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscription, made bool, wait <-chan struct{}, err error) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
@@ -142,7 +142,8 @@ func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscripti
 	return s, made, nil, nil
 }
 
-// addConsumer lets a consumer join. Others may have been quicker since it was looked at.
+// addConsumer adds c, or returns a channel that is closed when the caller should retry. It repeats
+// the checks of findOrCreate, because the subscription was unlocked in between.
 func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -167,7 +168,7 @@ func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error
 	if err := s.addConsumerLocked(c); err != nil {
 		return nil, err
 	}
-	c.opts.Schema, c.opts.Properties = nil, nil // not needed any more, and not charged
+	c.opts.Schema, c.opts.Properties = nil, nil // no longer needed, and not charged
 	s.wake()
 	return nil, nil
 }
@@ -179,16 +180,16 @@ func (ss *SubscriptionSet) followedLocked(name string) (*Subscription, error) {
 	if s := ss.byName[name]; s != nil && s.durable {
 		return s, nil
 	}
-	return nil, fmt.Errorf("%w: %s, whose acknowledgements were to be followed", edge.ErrSubscriptionNotFound, name)
+	return nil, fmt.Errorf("%w: cannot follow subscription %s", edge.ErrSubscriptionNotFound, name)
 }
 
-// Subscription is what the consumer reads.
+// Subscription returns the consumer's subscription.
 func (c *Consumer) Subscription() *Subscription { return c.sub }
 
-// Topic is the topic that the consumer reads.
+// Topic returns the consumer's topic.
 func (c *Consumer) Topic() *Topic { return c.sub.topic }
 
-// Flow adds permits, in messages.
+// Flow grants permits, counted in messages.
 func (c *Consumer) Flow(permits int) {
 	s := c.sub
 	s.mu.Lock()
@@ -197,10 +198,10 @@ func (c *Consumer) Flow(permits int) {
 		return
 	}
 	resumed := c.flow.AddPermits(permits)
-	blocked := c.flow.Blocked() && s.pauses.reason == edge.NotPaused // the next plan notes the pause
+	blocked := c.flow.Blocked() && s.pauses.reason == edge.NotPaused // the next plan records the pause
 	s.mu.Unlock()
 	s.noteTime(&c.lastFlow, &s.lastFlow)
-	if resumed || blocked { // or else nothing waits for permits
+	if resumed || blocked { // otherwise dispatch is not waiting for permits
 		s.wake()
 	}
 }
@@ -212,10 +213,10 @@ func (s *Subscription) noteTime(of ...*atomic.Int64) {
 	}
 }
 
-// Wake tells that there is room again after Receiver.Room had said none.
+// Wake resumes dispatch after Receiver.WritableBytes has reported a full receiver.
 func (c *Consumer) Wake() { c.sub.wake() }
 
-// Close takes the consumer out for its client; Receiver.Closed is not called.
+// Close removes the consumer at its client's request. It does not call Receiver.Closed.
 func (c *Consumer) Close() {
 	s := c.sub
 	s.topic.markUsed()
@@ -235,8 +236,8 @@ func (t *Topic) markUsed() {
 	t.mu.Unlock()
 }
 
-// inUse reports whether there are producers, entries, or consumers that do not take
-// whatever schema there is.
+// inUse reports whether the topic has entries, producers, or consumers that require a specific
+// schema.
 func (t *Topic) inUse() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -251,7 +252,7 @@ func (t *Topic) inUse() bool {
 	return false
 }
 
-// hasTypedConsumer reports whether some consumer does not take whatever schema there is.
+// hasTypedConsumer reports whether any consumer requires a specific schema.
 func (s *Subscription) hasTypedConsumer() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

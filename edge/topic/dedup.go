@@ -14,8 +14,8 @@ type deduplicator struct {
 	table *dedup.Table
 }
 
-// load reads them also where the broker does not deduplicate: a single
-// producer may ask for it, and then they are stored.
+// load reads the stored sequences. It does so even if deduplication is off, because a single
+// producer can request it.
 func (d *deduplicator) load() error {
 	states, err := d.topic.log.Sequences()
 	if err != nil {
@@ -25,13 +25,11 @@ func (d *deduplicator) load() error {
 	return nil
 }
 
-// generated reports whether the broker made the producer's name up, now or before it
-// came back.
+// generated reports whether the broker generated the producer's name, now or before a reconnect.
 func (p *Producer) generated() bool { return p.opts.Name == "" || !p.opts.UserProvided }
 
-// initSequenceLocked lets a producer's sequences be looked at where deduplication is on.
-// Where it is not, what was known of the name holds no longer: what it publishes now
-// may count from the start.
+// initSequenceLocked starts deduplication for a new producer. If deduplication is off, it drops the
+// stored sequence of the name instead, because the producer may restart its sequence IDs.
 func (d *deduplicator) initSequenceLocked(p *Producer) {
 	off := !d.enabled() && !p.opts.Deduplicate || !d.topic.name.IsPersistent()
 	// A newly generated name has a sequence only if a client guessed it in advance.
@@ -45,7 +43,7 @@ func (d *deduplicator) initSequenceLocked(p *Producer) {
 	p.lastSequence = p.seq.LastPushed()
 }
 
-// acquireSequenceLocked lets what the producer publishes from now on count.
+// acquireSequenceLocked starts tracking the producer's sequence IDs.
 func (d *deduplicator) acquireSequenceLocked(p *Producer) {
 	if !d.table.Has(p.name) {
 		// Long names reach half of the topic's memory before they reach edge.MaxSequences.
@@ -56,8 +54,8 @@ func (d *deduplicator) acquireSequenceLocked(p *Producer) {
 	d.topic.chargeLocked()
 }
 
-// applyPolicy lets a rule that was changed hold for the producers that are there.
-// What they published before it was switched on is not known.
+// applyPolicy applies a changed deduplication policy to the connected producers. Messages published
+// before deduplication was enabled are not tracked.
 func (d *deduplicator) applyPolicy() {
 	d.topic.mu.Lock()
 	defer d.topic.mu.Unlock()
@@ -73,7 +71,7 @@ func (d *deduplicator) applyPolicy() {
 	}
 }
 
-// enabled reports whether sequences count on this topic, whoever publishes.
+// enabled reports whether deduplication is on for all producers of the topic.
 func (d *deduplicator) enabled() bool {
 	if rule := d.topic.policies.Load().Deduplication; rule != nil {
 		return *rule
@@ -130,23 +128,23 @@ func (d *deduplicator) dropSequencesLocked(names []string) {
 	d.topic.log.DropSequences(names, func(error) {})
 }
 
-// recordDuplicate notes a duplicate that was dropped. mixed says that it is a batch with messages
-// beyond what was known of its name, which went with it (protocol 3.18).
+// recordDuplicate counts a dropped duplicate. mixed means that it was a batch that also contained
+// new messages, which were dropped with it.
 //
-// A client that comes back repeats what it had no receipt for, and nothing is said of
-// that. One that is new was told where its name stands: if it begins below that, as a
-// device does that was restarted and counts from the start, all it publishes is lost.
+// Duplicates from a reconnecting producer are expected and not logged. A new producer that starts
+// below its last sequence ID, such as a device that counts from zero after a reboot, loses
+// everything it publishes, so that case is logged.
 func (p *Producer) recordDuplicate(f *edge.EntryMetadata, mixed bool) {
 	env := p.topic.env
 	env.duplicates.Add(int64(f.Messages))
 	if p.opts.Deduplicate || p.opts.Epoch > 0 && !mixed {
 		return
 	}
-	what := "what a producer publishes is dropped: its sequences are stored already"
+	what := "dropped messages with duplicate sequence IDs from a new producer"
 	if mixed {
-		what = "a batch is dropped with new messages in it: it begins with sequences that are stored already"
+		what = "dropped a batch with new messages because it starts with duplicate sequence IDs"
 	}
 	name := p.topic.name.String()
 	env.logLimiter.Warn(name+" "+p.name, what,
-		"topic", name, "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "told", p.lastSequence)
+		"topic", name, "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "last_stored", p.lastSequence)
 }

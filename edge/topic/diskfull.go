@@ -11,33 +11,33 @@ import (
 )
 
 const (
-	// diskFullTimeout is how long one refusal for want of room counts, while nothing is
-	// stored: clients that publish come again much sooner.
+	// diskFullTimeout is how long the disk counts as full after a rejected append, unless an append
+	// succeeds. Active producers retry much sooner.
 	diskFullTimeout = 30 * time.Second
-	// diskFullBackoff is how long no producer is admitted after a refusal. The store asks
-	// the disk again only after as long.
+	// diskFullBackoff is how long new producers are rejected after a rejected append. It matches
+	// the interval at which the store rechecks free space.
 	diskFullBackoff = time.Second
 )
 
-// diskFullState knows whether the store lately had no room for what was published.
+// diskFullState tracks whether the store recently rejected an append for lack of space.
 type diskFullState struct {
-	active atomic.Bool // refused, and nothing was stored since
+	active atomic.Bool // an append was rejected, and none has succeeded since
 
 	mu            sync.Mutex
-	lastRejection time.Time // of the last refusal
+	lastRejection time.Time
 }
 
-// clear notes that something was stored.
+// clear records a successful append.
 func (s *diskFullState) clear() {
 	if s.active.Load() {
 		s.active.Store(false)
 	}
 }
 
-// isFull reports whether publishing fails for want of room.
+// isFull reports whether publishing fails for lack of space.
 func (s *diskFullState) isFull() bool { return s.active.Load() && s.since() < diskFullTimeout }
 
-// inBackoff reports whether a producer would only fail again.
+// inBackoff reports whether a new producer would fail again.
 func (s *diskFullState) inBackoff() bool { return s.active.Load() && s.since() < diskFullBackoff }
 
 func (s *diskFullState) since() time.Duration {
@@ -63,13 +63,14 @@ func (ps *producerSet) logFailureLocked(producers int, cause error) {
 		env.diskFull.noteRejection()
 		source = ""
 	}
-	env.logLimiter.LogAt(slog.LevelError, source, "append", "publishing failed, producers are closed and may come again",
-		"topic", name, "producers", producers, "error", cause)
+	env.logLimiter.LogAt(slog.LevelError, source, "append", "failed to store a message; disconnecting the topic's producers",
+		"topic", name, "producers", producers, "err", cause)
 }
 
 // DiskFull reports whether the store has recently rejected an append for lack of space and has
 // stored nothing since.
 func (env *Env) DiskFull() bool { return env.diskFull.isFull() }
 
-// DiskFullBackoff reports whether that rejection is so recent that a new producer would fail too.
+// DiskFullBackoff reports whether the store rejected an append for lack of space so recently that a
+// new producer would fail too.
 func (env *Env) DiskFullBackoff() bool { return env.diskFull.inBackoff() }

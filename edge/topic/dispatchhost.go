@@ -79,7 +79,7 @@ func (k consumerSink) Blocked() {
 	s.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked, "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
 }
 
-// applyPolicies obeys the limits that hold now.
+// applyPolicies applies the current limits on unacknowledged messages.
 func (s *Subscription) applyPolicies() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,7 +88,8 @@ func (s *Subscription) applyPolicies() {
 	}
 }
 
-// unackedLimit gives a limit that is set, or the broker's own; 0 is none.
+// unackedLimit returns the policy's limit if it is set, or else the broker's default. 0 means no
+// limit.
 func unackedLimit(set *int64, own int) int {
 	if set == nil {
 		return own
@@ -96,10 +97,10 @@ func unackedLimit(set *int64, own int) int {
 	return int(min(*set, math.MaxInt32))
 }
 
-// queuedEntryBytes is the least memory of a delivery that waits for a client.
+// queuedEntryBytes is the minimum memory charged for a delivery in a client's queue.
 const queuedEntryBytes = 384
 
-// countDeliveryLocked counts a delivery, or with negative numbers takes one back.
+// countDeliveryLocked counts a delivery. Negative arguments undo one.
 func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, again bool) {
 	c.flow.UsePermits(messages)
 	c.msgOut.Add(int64(messages))

@@ -11,7 +11,7 @@ import (
 	"wayside/edge/internal/ratelimit"
 )
 
-// absoluteRate is the rate that holds now: what is relative to the publish rate comes on top of it.
+// absoluteRate returns r, plus the current publish rate if r is relative to it.
 func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *catalog.DispatchRate {
 	if !r.Relative {
 		return r
@@ -26,8 +26,8 @@ func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *
 	return &sum
 }
 
-// limitRateLocked lowers what is to be read to what the rates of the topic and of its
-// subscriptions leave. It reports whether anything is left.
+// limitRateLocked caps a planned read at what the topic's and the subscription's dispatch rates
+// allow. It reports whether anything may be read.
 func (l *readLoop) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	s := l.sub
 	policies := s.topic.policies.Load()
@@ -53,7 +53,7 @@ func (l *readLoop) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	return true
 }
 
-// dispatchRate is the rate of this subscription alone.
+// dispatchRate returns the subscription's own rate limit.
 func (l *readLoop) dispatchRate(policies *catalog.Policies) *catalog.DispatchRate {
 	if policies.ReplicatorRate != nil && l.sub.topic.systemSubscription(l.sub.name).TrackGaps {
 		return policies.ReplicatorRate
@@ -72,7 +72,7 @@ func (l *readLoop) consumeRateLocked(messages, bytes int) {
 	}
 }
 
-// checkSubscribeRate says why a consumer may not subscribe again so soon.
+// checkSubscribeRate returns an error if the consumer exceeds the subscribe rate.
 func (ss *SubscriptionSet) checkSubscribeRate(o *edge.SubscribeOptions, peer edge.Peer) error {
 	rate := ss.topic.policies.Load().SubscribeRate
 	if rate == nil || rate.Times <= 0 || ss.topic.IsProtected(o.Name) {

@@ -16,10 +16,10 @@ func TestRelativeDispatchRateAddsPublishRate(t *testing.T) {
 	now := start.Add(time.Minute)
 	r := &catalog.DispatchRate{Messages: 5, Bytes: 1000, Period: 2}
 	if have := *absoluteRate(r, &published, now); have != *r {
-		t.Errorf("a rate of its own became %+v", have)
+		t.Errorf("absolute rate: got %+v, want it unchanged", have)
 	}
 	r.Relative = true
 	if have := absoluteRate(r, &published, now); have.Messages != 205 || have.Bytes != 3000 {
-		t.Errorf("with 100 messages and 1000 bytes a second it is %+v", have)
+		t.Errorf("relative rate: got %+v, want 205 messages and 3000 bytes", have)
 	}
 }

@@ -11,13 +11,13 @@ import (
 	"wayside/edge/internal/async"
 )
 
-// minExpiryBacklog is the backlog below which a wish to let messages expire is refused where
-// consumers are connected and not even the oldest has expired (watched on 4.0.7).
+// minExpiryBacklog is the backlog below which Pulsar 4.0.7 rejects an expiry request if consumers
+// are connected and no entry has expired.
 const minExpiryBacklog = 1_000
 
-// Expire lets what was received more than so many seconds ago count as acknowledged on a
-// subscription; 0 lets nothing expire. It may wait. ErrNothingToExpire if there is no
-// backlog, or next to none and nothing of it has expired.
+// Expire acknowledges the entries of a subscription that were received more than seconds ago. With
+// 0, nothing expires. It returns edge.ErrNothingToExpire if the backlog is empty, or if it is
+// small, has consumers and contains no expired entry.
 func (ss *SubscriptionSet) Expire(ctx context.Context, name string, seconds int64) error {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -33,8 +33,8 @@ func (ss *SubscriptionSet) Expire(ctx context.Context, name string, seconds int6
 	return s.expireUpTo(ctx, upTo, some, backlog, connected)
 }
 
-// ExpireUpTo does so with all up to a position. ErrNothingToExpire also if that is beyond the
-// end.
+// ExpireUpTo is like Expire for all entries up to p. It also returns edge.ErrNothingToExpire if p
+// is beyond the end of the log.
 func (ss *SubscriptionSet) ExpireUpTo(ctx context.Context, name string, p edge.Position) error {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -47,7 +47,8 @@ func (ss *SubscriptionSet) ExpireUpTo(ctx context.Context, name string, p edge.P
 	return s.expireUpTo(ctx, p, mark.Less(p), backlog, connected)
 }
 
-// progress is the mark-delete, the backlog in entries and whether somebody reads.
+// progress returns the mark-delete position, the backlog in entries and whether consumers are
+// connected.
 func (s *Subscription) progress() (mark edge.Position, backlog int64, connected bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -69,8 +70,7 @@ func (s *Subscription) expireUpTo(ctx context.Context, p edge.Position, some boo
 	return err
 }
 
-// Skip acknowledges the next n unacknowledged entries of a subscription, or all that
-// there are. It may wait.
+// Skip acknowledges the next n unacknowledged entries of a subscription, or all if there are fewer.
 func (ss *SubscriptionSet) Skip(ctx context.Context, name string, n int) error {
 	s, err := ss.get(ctx, name)
 	if err != nil || n < 1 {
@@ -84,7 +84,7 @@ func (ss *SubscriptionSet) Skip(ctx context.Context, name string, n int) error {
 	return err
 }
 
-// SkipAll acknowledges everything that a subscription has not. It may wait.
+// SkipAll acknowledges the whole backlog of a subscription.
 func (ss *SubscriptionSet) SkipAll(ctx context.Context, name string) error {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -94,19 +94,17 @@ func (ss *SubscriptionSet) SkipAll(ctx context.Context, name string) error {
 	return err
 }
 
-// skipUpTo does so with all up to a position, or the end, and returns how many entries
-// that were. Consumers stay, and are not told.
+// skipUpTo acknowledges all entries up to p and returns their number. Consumers stay connected and
+// are not notified.
 func (s *Subscription) skipUpTo(ctx context.Context, p edge.Position) (skipped int64, err error) {
 	err = async.Wait(ctx, func(done func(error)) { skipped = s.drop(p, edge.DropSkip, done) })
 	s.logDiscarded(ctx, skipped)
 	return skipped, err
 }
 
-// Time to live (protocol 3.11): what was received longer ago counts as acknowledged on
-// every subscription, durable or not, and nobody is told; but not on one that is patient
-// (reserved.go). Rounds of housekeeping see to it, so it lasts a few seconds longer.
-
-// ApplyTTL does so on one topic.
+// ApplyTTL acknowledges the entries that are older than the topic's TTL on every subscription,
+// durable or not, except those that are exempt (see Topic.ExemptFromTTL). Consumers are not
+// notified. It runs during maintenance, so entries can outlive the TTL by a few seconds.
 func (re *Retention) ApplyTTL() {
 	ttl := re.topic.policies.Load().TTL
 	if ttl == nil || *ttl <= 0 || !re.topic.name.IsPersistent() {
@@ -115,7 +113,7 @@ func (re *Retention) ApplyTTL() {
 	ledgers := re.topic.log.Ledgers()
 	now := re.topic.env.Clock.Snapshot()
 	subs := slices.DeleteFunc(re.expirable(), func(s *Subscription) bool {
-		return s.name == edge.CompactionSubscription // what expires may still be a key's newest
+		return s.name == edge.CompactionSubscription // an expired entry may still be the latest for its key
 	})
 	upTo, ok := re.lastOlderThan(ledgers, minMarkDelete(subs, ledgers), &now, *ttl*1000)
 	if !ok {
@@ -129,8 +127,8 @@ func (re *Retention) ApplyTTL() {
 	}
 }
 
-// lastOlderThan is the last of the entries behind a position that are older than so many ms,
-// up to the first that is not; false if there is none. It reads.
+// lastOlderThan returns the end of the run of entries following after that are older than ms
+// milliseconds. ok is false if the run is empty. It reads from the store.
 func (re *Retention) lastOlderThan(ledgers edge.LedgerList, after edge.Position, now *clock.Snapshot, ms int64) (last edge.Position, ok bool) {
 	if after == ledgers.End() {
 		return edge.Position{}, false
@@ -143,7 +141,7 @@ func (re *Retention) lastOlderThan(ledgers edge.LedgerList, after edge.Position,
 		return true
 	})
 	if err != nil {
-		re.topic.env.cfg.Logger.Warn("the age of a backlog cannot be read", "topic", re.topic.name.String(), "error", err)
+		re.topic.env.cfg.Logger.Warn("failed to read the backlog age", "topic", re.topic.name.String(), "err", err)
 		return edge.Position{}, false
 	}
 	return last, ok

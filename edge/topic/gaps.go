@@ -9,11 +9,11 @@ import (
 	"wayside/edge/internal/dispatch"
 )
 
-// drop acknowledges everything up to a position, or the end as it is now, though nobody has
-// read it, and returns how many entries that were. Of a reserved subscription they become a
-// gap. With done, which may be nil, a commit is brought on. It may read.
+// drop acknowledges all entries up to upTo, or to the current end, without delivering them, and
+// returns their number. If the subscription tracks gaps, they become a gap. If done is not nil,
+// drop requests a commit and done runs after it. It may read from the store.
 func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(error)) (dropped int64) {
-	defer s.wake() // it may have been blocked by what is dropped
+	defer s.wake() // the dropped entries may have blocked dispatch
 	ledgers := s.topic.log.Ledgers()
 	upTo = edge.Min(upTo, ledgers.End())
 	gap, tells := s.gaps.gapUpTo(ledgers, upTo)
@@ -50,8 +50,8 @@ type gapTracker struct {
 	reported  [edge.NumDropReasons]int64 // messages in the gaps that the consumer has reported
 }
 
-// gapUpTo says which messages a reserved subscription would not bring if all up to a position
-// were dropped. The first of them may be brought before that happens: then the gap begins behind.
+// gapUpTo returns the gap that dropping all entries up to upTo would create. If its first messages
+// are forwarded before the drop, the recorded gap starts after them.
 func (gt *gapTracker) gapUpTo(ledgers edge.LedgerList, upTo edge.Position) (g edge.Gap, some bool) {
 	s := gt.sub
 	if !s.topic.systemSubscription(s.name).TrackGaps {
@@ -69,8 +69,8 @@ func (gt *gapTracker) gapUpTo(ledgers edge.LedgerList, upTo edge.Position) (g ed
 	return g, true
 }
 
-// prepareSeek says what a seek does to the gaps of a reserved subscription: forward it makes one,
-// and behind its place back there are none. Nobody reads meanwhile.
+// prepareSeek returns a function that applies a seek to the cursor's gaps. A forward seek adds a
+// gap, and a backward seek removes the gaps after its target. The subscription must be fenced.
 func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) func(*cursor.Cursor) {
 	s := gt.sub
 	if !s.topic.systemSubscription(s.name).TrackGaps {
@@ -98,8 +98,8 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 	}
 }
 
-// addUnreadableLocked notes what a reserved subscription cannot read: what lies between the messages
-// that were read before and behind.
+// addUnreadableLocked records a gap for each lost range of b, bounded by the messages read before
+// and after it.
 func (gt *gapTracker) addUnreadableLocked(v *dispatch.Bounds, b *edge.ReadResult) {
 	s := gt.sub
 	if !s.topic.systemSubscription(s.name).TrackGaps {
@@ -125,10 +125,11 @@ func (gt *gapTracker) addUnreadableLocked(v *dispatch.Bounds, b *edge.ReadResult
 	}
 }
 
-// indexReadTimeout bounds how long it is waited for an entry that is only to tell its index.
+// indexReadTimeout limits the read in messageIndexes.
 const indexReadTimeout = 5 * time.Second
 
-// messageIndexes are those of an entry's first and last message; an estimate if it cannot be read.
+// messageIndexes returns the indexes of an entry's first and last message. It estimates them if the
+// entry is unreadable.
 func (t *Topic) messageIndexes(ledgers edge.LedgerList, p edge.Position) (first, last uint64) {
 	ctx, cancel := context.WithTimeout(t.env.ctx, indexReadTimeout)
 	defer cancel()
@@ -139,7 +140,7 @@ func (t *Topic) messageIndexes(ledgers edge.LedgerList, p edge.Position) (first,
 	return first, max(first+1, uint64(ledgers.MessagesUpTo(p))) - 1
 }
 
-// addLocked notes a gap, without what its consumer has brought already.
+// addLocked records a gap, excluding the messages that the consumer has already forwarded.
 func (gt *gapTracker) addLocked(g edge.Gap) {
 	s := gt.sub
 	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.Active() != nil {
@@ -149,22 +150,22 @@ func (gt *gapTracker) addLocked(g edge.Gap) {
 	s.cursor.Gaps.Add(g)
 }
 
-// HasGaps reports whether there are any gaps.
+// HasGaps reports whether the subscription has any gaps.
 func (c *Consumer) HasGaps() bool {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
 	return len(c.sub.cursor.Gaps) > 0
 }
 
-// Gaps are the ranges of messages that the subscription will not bring, as far as that is
-// certain by now. They stay until AckGap, over a restart too.
+// Gaps returns the ranges of messages that the subscription is now certain never to deliver. They
+// persist, also across restarts, until AckGap removes them.
 func (c *Consumer) Gaps() []edge.Gap {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
 	return c.sub.cursor.Gaps.Report()
 }
 
-// AckGap drops a gap that Gaps has returned. done runs behind the commit.
+// AckGap removes a gap that Gaps has returned. done runs after the commit.
 func (c *Consumer) AckGap(g edge.Gap, done func(error)) {
 	s := c.sub
 	s.mu.Lock()

@@ -36,6 +36,7 @@ func (t *Topic) admitClient(n int64, object string) error {
 	return t.env.Pressure.Refuse(t.env.limiter.Objects(), object)
 }
 
+// MarkOpened records that a caller has just opened the topic; see MemoryUse.
 func (t *Topic) MarkOpened() { t.lastOpened.Store(int64(time.Since(t.env.started))) }
 
 // chargeLocked updates the topic's own charge. t.mu is held, or t is not shared yet.

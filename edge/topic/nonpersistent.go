@@ -8,22 +8,20 @@ import (
 	"wayside/edge/memory"
 )
 
-// Non-persistent topics (protocol 3.20). They are topics like all others, with the same
-// producers, subscriptions and consumers, on a ledger that keeps nothing: each message
-// goes, while its publisher waits for that, to the consumer that each subscription
-// chooses, and is dropped for a subscription whose consumer has no permits or no room.
-// Receipts and deliveries have the id 0:0. Nothing is redelivered, acknowledgements and
-// seeks change nothing. The topic exists from its first client to the unload that
-// follows its last one, and no longer.
+// A non-persistent topic has the usual producers, subscriptions and consumers, on a log that stores
+// nothing. Publish synchronously hands each message to the consumer that each subscription selects,
+// or drops it for that subscription if the consumer has no permits or buffer space. Receipts and
+// deliveries have the ID 0:0. Nothing is redelivered, and acknowledgements and seeks have no
+// effect. The topic exists from its first client until it is unloaded.
 //
-// What is in flight is bounded by the answers that a connection may be owed, which is
-// less than the reference lets pass before it drops (1,000), and by the memory for reads.
+// Messages in flight are bounded by the memory for reads and by a connection's limit on pending
+// responses, which is below the 1,000 at which Pulsar starts dropping.
 
-// nonPersistentLog is a ledger without entries. Its done functions run at once, on the caller's
-// goroutine and with the locks that this one holds.
+// nonPersistentLog is a log without entries. Its callbacks run immediately, on the caller's
+// goroutine and under the caller's locks.
 type nonPersistentLog struct{}
 
-// emptyLedgers is what it holds: no entry, the next would be 0:0.
+// emptyLedgers has no entries; the next position is 0:0.
 var emptyLedgers = edge.LedgerList{Open: edge.LedgerInfo{Last: -1}}
 
 func (nonPersistentLog) Append(m edge.Message, done func(edge.Entry, error)) {
@@ -75,7 +73,7 @@ func (nonPersistentLog) SaveCursor(_ string, _ func() edge.CursorState, done fun
 	}
 }
 
-// deliverNonPersistent gives a message to all subscriptions of a non-persistent topic. t.mu is held.
+// deliverNonPersistent offers a message to all subscriptions. t.mu is held.
 func (t *Topic) deliverNonPersistent(e *edge.Entry) {
 	if e.Meta.Marker != 0 {
 		return
@@ -87,7 +85,7 @@ func (t *Topic) deliverNonPersistent(e *edge.Entry) {
 	}
 }
 
-// deliverNonPersistent gives a message to the consumer whose it is, or drops it and returns false.
+// deliverNonPersistent delivers a message to the selected consumer, or drops it and returns false.
 func (s *Subscription) deliverNonPersistent(e *edge.Entry) bool {
 	receiver := s.tryDeliver(e)
 	if receiver == nil {
@@ -98,7 +96,7 @@ func (s *Subscription) deliverNonPersistent(e *edge.Entry) bool {
 	return true
 }
 
-// tryDeliver delivers it and returns to whom, nil for nobody.
+// tryDeliver delivers e and returns its receiver, or nil if no consumer can take it.
 func (s *Subscription) tryDeliver(e *edge.Entry) edge.Receiver {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// Entry reads one stored entry for a person who looks; nothing is acknowledged or
-// counted by that. It may wait. ErrMessageNotFound if nothing is stored there.
+// Entry reads one stored entry for inspection, without acknowledging or counting it. It blocks on
+// the store, and returns edge.ErrMessageNotFound if there is no entry at p.
 func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) {
 	if !t.log.Ledgers().Contains(p) {
 		return edge.Entry{}, fmt.Errorf("%w: %v of topic %s", edge.ErrMessageNotFound, p, t.name)
@@ -33,8 +33,7 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 	return batch.Entries[0], nil
 }
 
-// Peek reads the n-th unacknowledged entry of a subscription, counted from 1, as
-// Entry does.
+// Peek is like Topic.Entry for the nth unacknowledged entry of a subscription, counting from 1.
 func (ss *SubscriptionSet) Peek(ctx context.Context, name string, n int) (edge.Entry, error) {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -42,12 +41,12 @@ func (ss *SubscriptionSet) Peek(ctx context.Context, name string, n int) (edge.E
 	}
 	p, ok := s.unackedAt(n)
 	if !ok {
-		return edge.Entry{}, fmt.Errorf("%w: subscription %s has fewer than %d", edge.ErrMessageNotFound, name, n)
+		return edge.Entry{}, fmt.Errorf("%w: subscription %s has fewer than %d unacknowledged entries", edge.ErrMessageNotFound, name, n)
 	}
 	return ss.topic.Entry(ctx, p)
 }
 
-// unackedAt is the place of the n-th unacknowledged entry, counted from 1.
+// unackedAt returns the position of the nth unacknowledged entry, counting from 1.
 func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 	if n < 1 {
 		return edge.Position{}, false
@@ -72,8 +71,8 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 	}
 }
 
-// Unacked lists up to most entries that a subscription has not acknowledged, from a
-// position on, that included, in order.
+// Unacked returns, in order, up to limit unacknowledged positions of a subscription at or after
+// from.
 func (ss *SubscriptionSet) Unacked(ctx context.Context, name string, from edge.Position, limit int) ([]edge.Position, error) {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -98,17 +97,17 @@ func (ss *SubscriptionSet) Unacked(ctx context.Context, name string, from edge.P
 	return all, nil
 }
 
-// maxAnalyzed bounds the entries that one look at a backlog reads, as on 4.0.7.
+// maxAnalyzed limits the entries that Analyze reads, as in Pulsar 4.0.7.
 const maxAnalyzed = 10_000
 
-// Backlog is what a subscription has not acknowledged, by reading it.
+// Backlog is the result of SubscriptionSet.Analyze.
 type Backlog struct {
 	Entries, Messages int64
-	First, Last       edge.Position // of the entries
-	Truncated         bool          // there are more than may be read in one go
+	First, Last       edge.Position // of the counted entries
+	Truncated         bool          // the scan stopped before the end of the backlog
 }
 
-// Analyze counts the unacknowledged messages of a subscription. It reads.
+// Analyze counts the unacknowledged messages of a subscription by scanning the store.
 func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog, err error) {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -145,13 +144,13 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog,
 	}
 }
 
-// FindByTime is the first entry that was published at a time or later, in ms since 1970, and
-// the place behind the last one if there is none. It reads.
+// FindByTime returns the first entry published at or after ms, in Unix milliseconds, or the
+// position after the last entry if there is none. It reads from the store.
 func (t *Topic) FindByTime(ms int64) (edge.Position, error) {
 	ledgers := t.log.Ledgers()
 	p, ok, err := t.log.Find(ledgers.Start(), ms)
 	if err != nil {
-		return p, fmt.Errorf("%w: find a time on %s: %w", edge.ErrStorage, t.name, err)
+		return p, fmt.Errorf("%w: search %s by publish time: %w", edge.ErrStorage, t.name, err)
 	}
 	if !ok {
 		return ledgers.End().Next(), nil
@@ -159,8 +158,7 @@ func (t *Topic) FindByTime(ms int64) (edge.Position, error) {
 	return p, nil
 }
 
-// Properties are those that a subscription was made with, or was given since.
-// They are shared, do not write.
+// Properties returns a subscription's properties. The caller must not modify the map.
 func (ss *SubscriptionSet) Properties(ctx context.Context, name string) (map[string]string, error) {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -171,7 +169,7 @@ func (ss *SubscriptionSet) Properties(ctx context.Context, name string) (map[str
 	return s.cursor.Properties(), nil
 }
 
-// SetProperties replaces them. It may wait.
+// SetProperties replaces a subscription's properties.
 func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, properties map[string]string) error {
 	if err := checkPropertyKeys(properties); err != nil {
 		return err

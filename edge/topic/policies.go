@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// ApplyPermissions closes exactly the producers and consumers that have lost their right. Who is
-// being added meanwhile is looked at under the same locks.
+// ApplyPermissions disconnects the producers and consumers that are no longer authorized. Clients
+// that are being added concurrently are checked under the same locks.
 func (t *Topic) ApplyPermissions() {
 	if !t.env.Auth.Enabled() {
 		return
@@ -45,7 +45,7 @@ func (s *Subscription) applyPermissions() {
 		s.topic.subs.removeIfAbandoned(s, time.Now())
 	}
 	if left < had {
-		s.wake() // what they held is for the others
+		s.wake() // redeliver their entries to the remaining consumers
 	}
 }
 
@@ -53,7 +53,7 @@ func (s *Subscription) authorize(c *Consumer) error {
 	return s.topic.env.Auth.AllowSubscribe(c.peer.Principal(), s.topic.name, s.name)
 }
 
-// ApplyPolicies takes over the rules that hold now.
+// ApplyPolicies reloads the topic's effective policies and applies them to its clients.
 func (t *Topic) ApplyPolicies() {
 	t.policyMu.Lock()
 	defer t.policyMu.Unlock()
@@ -64,12 +64,12 @@ func (t *Topic) ApplyPolicies() {
 	t.ApplyPermissions()
 	for _, s := range *t.subs.snapshot.Load() {
 		s.applyPolicies()
-		s.wake() // a rate may have gone
+		s.wake() // a dispatch rate may have been lifted
 	}
 }
 
-// applyEncryptionPolicy lets those go who may not publish any more: their clients come back and
-// are told why (watched on 4.0.7).
+// applyEncryptionPolicy disconnects the producers that the policies no longer allow. As in Pulsar
+// 4.0.7, their clients learn the reason when they reconnect.
 func (ps *producerSet) applyEncryptionPolicy() {
 	ps.topic.mu.Lock()
 	defer ps.topic.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 	"wayside/edge/internal/dedup"
 )
 
-// Producer is the right of a client to publish on a topic.
+// Producer publishes messages on a topic. It is safe for concurrent use.
 type Producer struct {
 	topic         *Topic
 	opts          edge.ProducerOptions
@@ -20,41 +20,43 @@ type Producer struct {
 	listener      edge.ProducerListener
 	peer          edge.Peer
 	connected     time.Time
-	schemaVersion int64 // version, −1 without
-	lastSequence  int64 // sequence told at creation
+	schemaVersion int64 // -1 without a schema
+	lastSequence  int64 // last sequence ID at creation
 	msgIn         atomic.Int64
 	bytesIn       atomic.Int64
 	rate          rateMeter
 
 	// guarded by topic.mu
 	closed       bool
-	closeReason  error // why our side closed it
-	epoch        int64 // topic epoch, −1 for a shared producer
+	closeReason  error // set if the broker closed the producer
+	epoch        int64 // topic epoch, or -1 if the topic has none
 	seq          *dedup.Sequence
-	epochPending bool // its new topic epoch is being written
-	creating     bool // so for the first time: nobody has it yet
-	throttled    int  // sends of it that are held back, see throttle
-	closing      bool // its end waits behind them
+	epochPending bool // the producer's new topic epoch is being saved
+	creating     bool // AddProducer has not returned; do not call the listener
+	throttled    int  // number of its items in the publishLimiter's queue
+	closing      bool // Close is queued behind those items
 }
 
-// Name is the producer's name, given or made up.
+// Name returns the producer's name, which is generated if the client gave none.
 func (p *Producer) Name() string { return p.name }
 
-// LastSequence is the highest sequence known of the name, −1 without deduplication.
+// LastSequence returns the highest sequence ID known for the name when the producer was created, or
+// -1 without deduplication.
 func (p *Producer) LastSequence() int64 { return p.lastSequence }
 
-// Version is the version of the producer's schema, −1 without one.
+// SchemaVersion returns the version of the producer's schema, or -1 if it has none.
 func (p *Producer) SchemaVersion() int64 { return p.schemaVersion }
 
-// TopicEpoch returns the epoch that an exclusive producer holds, or that a shared one
-// has found, if the topic has ever had an exclusive producer.
+// TopicEpoch returns the epoch that an exclusive producer holds, or that was current when a shared
+// producer connected. It returns false if the topic never had an exclusive producer.
 func (p *Producer) TopicEpoch() (int64, bool) {
 	p.topic.mu.Lock()
 	defer p.topic.mu.Unlock()
 	return p.epoch, p.epoch >= 0
 }
 
-// Ready reports whether the producer may publish; if not, ProducerListener.Ready comes.
+// Ready reports whether the producer may publish. If not, ProducerListener.Ready is called once it
+// may.
 func (p *Producer) Ready() bool {
 	if p.opts.Access == edge.AccessShared {
 		return true
@@ -64,8 +66,8 @@ func (p *Producer) Ready() bool {
 	return p.topic.producers.exclusive == p && !p.epochPending
 }
 
-// AddProducer admits a producer. It may wait for a commit. *InUseError says that a
-// living peer may hold the name; ErrUnloaded that the broker has to be asked for the
+// AddProducer adds a producer. It may block until a commit. An *edge.InUseError means that another
+// peer, which may still be alive, holds the name. After edge.ErrUnloaded, the caller must open the
 // topic again.
 func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edge.ProducerListener, peer edge.Peer) (*Producer, error) {
 	if err := checkProducerName(&o); err != nil {
@@ -101,11 +103,12 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edg
 	return p, nil
 }
 
-// Publish hands a message to the ledger and never waits. done runs in line with the
-// answers to all other messages of the topic, on the store's goroutine. After
-// ErrClosed, ErrStorage or ErrLogFailed nothing is to be answered: the producer is
-// closed, and ProducerListener.Closed says so. What the topic's publish rate has no room for
-// yet is held back, and the producer's next messages behind it; see Room.
+// Publish appends a message to the log without blocking. done runs on the store's goroutine, in
+// publish order with the callbacks of all other messages of the topic.
+//
+// If done gets edge.ErrClosed, edge.ErrStorage or edge.ErrLogFailed, the front end must not
+// respond: the producer is closed, and ProducerListener.Closed reports that. A message that exceeds
+// the topic's publish rate is queued, and so are the messages after it; see MayRead.
 func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
 	t.mu.Lock()
@@ -160,8 +163,8 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 	})
 }
 
-// onRejected runs on the store's goroutine after a message that no store could take. It
-// fails alone, and its sequence, if nothing came behind it, is not known.
+// onRejected runs on the store's goroutine after the store has rejected a message as invalid. Only
+// that message fails. Its sequence ID is rolled back unless a later message was published.
 func (p *Producer) onRejected(seq *dedup.Sequence, last int64) {
 	if seq == nil {
 		return
@@ -173,7 +176,7 @@ func (p *Producer) onRejected(seq *dedup.Sequence, last int64) {
 	}
 }
 
-// checkMessageLocked says why a message is not taken.
+// checkMessageLocked returns an error if the producer may not publish m.
 func (p *Producer) checkMessageLocked(m *edge.Message) error {
 	t := p.topic
 	switch {
@@ -202,8 +205,8 @@ func (p *Producer) checkMessageLocked(m *edge.Message) error {
 	return nil
 }
 
-// onStored runs on the store's goroutine when an entry of the producer is durable. It
-// reports whether the entry's bytes are kept.
+// onStored runs on the store's goroutine when an entry of the producer is durable. It reports
+// whether the topic retains e.Data.
 func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	n := int64(e.Meta.Messages)
 	p.msgIn.Add(n)
@@ -219,22 +222,22 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	return p.topic.onAppended(e)
 }
 
-// answerDuplicate answers a message whose sequence is known: a duplicate only if the
-// first one is durable by now.
+// answerDuplicate responds to a message with a known sequence ID. It reports a duplicate only if
+// the original is durable.
 func (p *Producer) answerDuplicate(seq *dedup.Sequence, f *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error)) {
 	p.topic.mu.Lock()
 	ok := seq.IsPersisted(f)
 	p.topic.mu.Unlock()
 	if !ok {
-		done(edge.Receipt{}, edge.ErrClosed) // its first append failed, which closed the producer
+		done(edge.Receipt{}, edge.ErrClosed) // the original's append failed, which closed the producer
 		return
 	}
 	p.recordDuplicate(f, mixed)
 	done(edge.Receipt{Duplicate: true}, nil)
 }
 
-// Reject puts an answer that the front end has decided in line. The message's grant
-// is released.
+// Reject responds with err to a message that the front end has rejected, in order with the other
+// responses. It releases the message's lease.
 func (p *Producer) Reject(m edge.Message, err error, done func(edge.Receipt, error)) {
 	m.Lease.Release()
 	t := p.topic
@@ -249,9 +252,9 @@ func (p *Producer) Reject(m edge.Message, err error, done func(edge.Receipt, err
 	t.log.Barrier(func(error) { done(edge.Receipt{}, err) })
 }
 
-// Close ends the producer for its client. done runs behind all its answers, and so the
-// end waits for what is held back. With nil for done the client is gone: what is held
-// back is dropped.
+// Close closes the producer at its client's request. done runs after all of the producer's
+// responses, including those to throttled messages. A nil done means that the client has
+// disconnected, and drops the throttled messages.
 func (p *Producer) Close(done func()) {
 	t := p.topic
 	t.mu.Lock()

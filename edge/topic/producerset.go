@@ -19,8 +19,8 @@ type producerSet struct {
 	failing   bool        // an append has failed and Log.Recover is queued
 }
 
-// acquireAccessLocked admits a producer by its mode, or puts it into the queue. becoming is
-// set when it is to be the owner, whose epoch has to be written first.
+// acquireAccessLocked admits or queues a producer according to its access mode. If the producer
+// becomes exclusive, p.epochPending is set and the caller must save the epoch.
 func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 	taken := ps.exclusive != nil || len(ps.waiting) > 0
 	switch p.opts.Access {
@@ -29,7 +29,7 @@ func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 			return fmt.Errorf("%w: Topic has an existing exclusive producer: %s", edge.ErrProducerBusy, ps.exclusiveName())
 		}
 		ps.byName[p.name] = p
-		p.epoch = ps.topic.state.Epoch - 1 // shared ones are told it too (watched on 4.0.7)
+		p.epoch = ps.topic.state.Epoch - 1 // Pulsar 4.0.7 also reports it to shared producers
 		return nil
 	case edge.AccessExclusive:
 		if taken {
@@ -54,7 +54,8 @@ func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 	return ps.makeExclusiveLocked(p)
 }
 
-// exclusiveName is what 4.0.7 calls the owner, "null" while there are only waiters.
+// exclusiveName returns the exclusive producer's name or, like Pulsar 4.0.7, "null" if there are
+// only waiting producers.
 func (ps *producerSet) exclusiveName() string {
 	if ps.exclusive == nil {
 		return "null"
@@ -69,7 +70,7 @@ func (ps *producerSet) checkEpochLocked(p *Producer) error {
 	return nil
 }
 
-// makeExclusiveLocked makes a producer the owner; become has to follow outside the lock.
+// makeExclusiveLocked makes p the exclusive producer. The caller must then save the new epoch.
 func (ps *producerSet) makeExclusiveLocked(p *Producer) error {
 	if err := ps.checkEpochLocked(p); err != nil {
 		return err
@@ -86,7 +87,7 @@ func (ps *producerSet) makeExclusiveLocked(p *Producer) error {
 	return nil
 }
 
-// persistEpoch writes the new epoch; the owner may publish once it is durable.
+// persistEpoch saves the new topic epoch. The exclusive producer may publish once it is durable.
 func (ps *producerSet) persistEpoch(ctx context.Context, p *Producer) error {
 	err := ps.topic.saveState(ctx)
 	ps.topic.mu.Lock()
@@ -101,7 +102,8 @@ func (ps *producerSet) persistEpoch(ctx context.Context, p *Producer) error {
 	return err
 }
 
-// promoteWaitingLocked lets the first of the queue become the owner.
+// promoteWaitingLocked makes the first waiting producer exclusive if the topic has no other
+// producer.
 func (ps *producerSet) promoteWaitingLocked() {
 	if ps.exclusive != nil || ps.topic.closed != nil || ps.topic.state.Terminated || len(ps.byName) > 0 {
 		return
@@ -114,7 +116,7 @@ func (ps *producerSet) promoteWaitingLocked() {
 			continue
 		}
 		if !ps.topic.name.IsPersistent() {
-			// There is no epoch to save, and this ledger would run the callback with t.mu held.
+			// There is no epoch to save, and this log would run the callback with Topic.mu held.
 			ps.onEpochPersistedLocked(p, nil)
 			return
 		}
@@ -132,7 +134,7 @@ func (ps *producerSet) promoteWaitingLocked() {
 func (ps *producerSet) onEpochPersistedLocked(p *Producer, err error) {
 	p.epochPending = false
 	switch {
-	case p.closed: // told already
+	case p.closed: // already notified
 	case err != nil:
 		ps.disconnectLocked(p, fmt.Errorf("%w: %w", edge.ErrStorage, err))
 	default:
@@ -140,7 +142,7 @@ func (ps *producerSet) onEpochPersistedLocked(p *Producer, err error) {
 	}
 }
 
-// checkOpenLocked says why a topic takes no producer, whoever it is.
+// checkOpenLocked returns an error if the topic accepts no new producers.
 func (ps *producerSet) checkOpenLocked() error {
 	switch {
 	case ps.topic.closed != nil:
@@ -153,20 +155,20 @@ func (ps *producerSet) checkOpenLocked() error {
 	return nil
 }
 
-// prepare stores what has to exist before the producer does.
+// prepare stores the producer's schema and initial subscription.
 func (ps *producerSet) prepare(ctx context.Context, p *Producer) error {
 	var err error
 	if p.schemaVersion, err = ps.topic.env.Schemas.RegisterProducer(ctx, ps.topic.name, p.opts.Schema); err != nil {
 		return err
 	}
-	p.opts.Schema = nil // not needed any more, and not charged
+	p.opts.Schema = nil // no longer needed, and not charged
 	if sub := p.opts.InitialSubscription; sub != "" && ps.topic.name.IsPersistent() {
 		return ps.ensureInitialSubscription(ctx, sub)
 	}
 	return nil
 }
 
-// ensureInitialSubscription makes the subscription that a producer wants to be there.
+// ensureInitialSubscription creates the producer's initial subscription if it is missing.
 func (ps *producerSet) ensureInitialSubscription(ctx context.Context, name string) error {
 	if ps.topic.AutoSubscribes() {
 		return ps.topic.subs.Ensure(ctx, name)
@@ -177,12 +179,12 @@ func (ps *producerSet) ensureInitialSubscription(ctx context.Context, name strin
 	return nil
 }
 
-// add registers name and access.
+// add claims the producer's name and access mode.
 func (ps *producerSet) add(ctx context.Context, p *Producer) error {
 	ps.topic.mu.Lock()
 	err := ps.checkOpenLocked()
 	if err == nil {
-		err = ps.topic.policies.Load().CheckProducer(ps.topic.name, &p.opts) // they may be others by now
+		err = ps.topic.policies.Load().CheckProducer(ps.topic.name, &p.opts) // the policies may have changed
 	}
 	if err == nil {
 		err = ps.authorize(p)
@@ -207,7 +209,8 @@ func (ps *producerSet) add(ctx context.Context, p *Producer) error {
 	return ps.persistEpoch(ctx, p)
 }
 
-// claimNameLocked frees a name for its successor, or says who holds it.
+// claimNameLocked replaces an earlier epoch of the same producer, or returns an *edge.InUseError if
+// another producer has the name.
 func (ps *producerSet) claimNameLocked(p *Producer) error {
 	old := ps.byName[p.name]
 	for _, q := range ps.waiting {
@@ -229,10 +232,8 @@ func (ps *producerSet) claimNameLocked(p *Producer) error {
 	}
 }
 
-// How producers come to their end: by their client, by us, or by a write that failed.
-
-// onAppendFailed runs on the store's goroutine after an append that failed: all producers of
-// the topic are closed, so that nothing overtakes what failed, and the ledger may go on.
+// onAppendFailed runs on the store's goroutine after a failed append. It disconnects all producers,
+// so that no message overtakes the failed one, and then lets the log recover.
 func (ps *producerSet) onAppendFailed(cause error) {
 	ps.topic.mu.Lock()
 	defer ps.topic.mu.Unlock()
@@ -240,7 +241,7 @@ func (ps *producerSet) onAppendFailed(cause error) {
 		return
 	}
 	ps.failing = true
-	ps.topic.tail.setVisible(edge.Latest) // of what has failed something may be found
+	ps.topic.tail.setVisible(edge.Latest) // some of the failed entries may have been stored
 	ps.topic.log.Recover(func(error) {
 		ps.topic.mu.Lock()
 		ps.failing = false
@@ -251,8 +252,8 @@ func (ps *producerSet) onAppendFailed(cause error) {
 	ps.disconnectAllLocked(fmt.Errorf("%w: %w", edge.ErrStorage, cause))
 }
 
-// disconnectLocked closes a producer from our side, behind the answers that it is owed. Whoever
-// is still adding it has the reason as its error.
+// disconnectLocked closes a producer and notifies its listener after all pending responses. If
+// AddProducer has not returned yet, it returns reason instead.
 func (ps *producerSet) disconnectLocked(p *Producer, reason error) {
 	if p.closed {
 		return
@@ -264,7 +265,7 @@ func (ps *producerSet) disconnectLocked(p *Producer, reason error) {
 	}
 }
 
-// disconnectAllLocked closes every producer; none that waits takes a turn.
+// disconnectAllLocked closes all producers without promoting a waiting one.
 func (ps *producerSet) disconnectAllLocked(reason error) {
 	all := ps.allLocked()
 	ps.waiting, ps.exclusive = nil, nil
@@ -273,8 +274,7 @@ func (ps *producerSet) disconnectAllLocked(reason error) {
 	}
 }
 
-// removeLocked takes a producer out of the topic and lets the next in the
-// queue become exclusive.
+// removeLocked removes a producer and promotes the next waiting one.
 func (ps *producerSet) removeLocked(p *Producer) {
 	if p.closed {
 		return

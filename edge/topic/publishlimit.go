@@ -10,49 +10,49 @@ import (
 	"wayside/edge/internal/ratelimit"
 )
 
-// publishLimiter holds sends back that come faster than a topic's publish rate (protocol 3.11):
-// one second's worth goes at once, whatever is beyond goes in the order in which it came,
-// as soon as the rate has room again. An entry that is larger than what is left goes too,
-// and what it took too much is missing afterwards. The reference stops to read from the
-// connection; here its acknowledgements, PINGs and other topics go on.
+// publishLimiter enforces a topic's publish rate. It allows a burst of one second, and queues
+// further messages in arrival order until the rate permits them. An entry larger than the remaining
+// allowance is admitted, and the excess delays later ones. Pulsar stops reading from the connection
+// instead; here, its acknowledgements, pings and other topics are unaffected.
 //
-// What is held is bounded by throttleQuota. The topic's lock guards all but count.
+// throttleQuota bounds the queue. Topic.mu guards all fields except queued, and must be held for
+// all methods except onTimer.
 type publishLimiter struct {
 	t            *Topic
 	bucket       *ratelimit.PublishBucket
 	queue        []throttledSend
-	queued       atomic.Int64 // of line
-	timesLimited int64        // how often it began to hold back
-	timer        *time.Timer  // armed while something is held
+	queued       atomic.Int64 // len(queue)
+	timesLimited int64        // how often throttling began
+	timer        *time.Timer  // set while the queue is not empty
 }
 
-// throttledSend is what has to wait: a message, the answer to a refused one, or the producer's end.
+// throttledSend is a queued message, rejection or Close call.
 type throttledSend struct {
 	p        *Producer
 	m        edge.Message
 	done     func(edge.Receipt, error)
 	refusal  error
-	onClosed func() // of Close, instead of done
+	onClosed func() // set for Close, instead of done
 }
 
 const (
-	// minThrottleDelay is the least pause between two looks at what is held: at high rates
-	// many go together.
+	// minThrottleDelay is the minimum interval of the timer, so that high rates release messages in
+	// batches.
 	minThrottleDelay = 10 * time.Millisecond
-	// throttledSendOverhead is what a held send takes in memory beside its bytes.
+	// throttledSendOverhead is the memory of a queued item without its payload, in bytes.
 	throttledSendOverhead = 512
 )
 
-// throttle puts a message in line if it may not go now. The topic is locked, as for all below.
+// throttle queues m if it may not be published now. It reports whether it has taken over m.
 func (h *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Receipt, error)) bool {
 	if h.t.env.stopping.Load() {
-		h.release(true) // what came before goes before
+		h.release(true) // preserve the order
 		return false
 	}
 	switch {
 	case p.closed:
 		return false
-	case p.closing: // its client said so, and sends all the same
+	case p.closing: // the client published after closing the producer
 		m.Lease.Release()
 		h.t.log.Barrier(func(error) { done(edge.Receipt{}, edge.ErrClosed) })
 		return true
@@ -68,7 +68,6 @@ func (h *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 	return true
 }
 
-// enqueue adds to the line, behind what the producer has there.
 func (h *publishLimiter) enqueue(x throttledSend) {
 	h.queue = append(h.queue, x)
 	h.queued.Store(int64(len(h.queue)))
@@ -81,7 +80,7 @@ func (h *publishLimiter) enqueue(x throttledSend) {
 
 func (x *throttledSend) cost() int64 { return int64(len(x.m.Data)) + throttledSendOverhead }
 
-// resetTimer looks again when something may go.
+// resetTimer schedules the next release.
 func (h *publishLimiter) resetTimer() {
 	if h.timer != nil {
 		h.timer.Stop()
@@ -98,7 +97,7 @@ func (h *publishLimiter) onTimer() {
 	h.release(false)
 }
 
-// release lets go what may go now, or all of it.
+// release resumes the queued items that the rate permits, or all of them.
 func (h *publishLimiter) release(all bool) {
 	h.bucket.Refill(time.Now())
 	n := 0
@@ -115,10 +114,10 @@ func (h *publishLimiter) release(all bool) {
 	h.afterDequeue(n)
 }
 
-// isMessage reports whether it takes of the rate.
+// isMessage reports whether x counts against the rate.
 func (x *throttledSend) isMessage() bool { return x.refusal == nil && x.onClosed == nil }
 
-// resume does what was put off.
+// resume performs the queued operation.
 func (x *throttledSend) resume() {
 	switch {
 	case x.onClosed != nil:
@@ -130,8 +129,8 @@ func (x *throttledSend) resume() {
 	}
 }
 
-// dropProducer takes out what a producer has in line that is gone. What it sent is not answered
-// and was never stored: its client sends it again, if it wants it.
+// dropProducer removes the queued items of a closed producer. Its messages were never stored and
+// get no receipt, so the client can resend them.
 func (h *publishLimiter) dropProducer(p *Producer) {
 	var gone []throttledSend
 	rest := h.queue[:0]
@@ -158,13 +157,13 @@ func (h *publishLimiter) dropProducer(p *Producer) {
 	h.afterDequeue(len(gone))
 }
 
-// uncount counts something as gone from the line.
+// uncount reverses the accounting of enqueue.
 func (h *publishLimiter) uncount(x *throttledSend) {
 	x.p.throttled--
 	h.t.env.throttleQuota.add(-x.cost())
 }
 
-// afterDequeue is called when the line has become shorter by n.
+// afterDequeue updates the limiter after n items were removed.
 func (h *publishLimiter) afterDequeue(n int) {
 	h.queued.Store(int64(len(h.queue)))
 	if len(h.queue) == 0 {
@@ -176,7 +175,7 @@ func (h *publishLimiter) afterDequeue(n int) {
 	}
 }
 
-// applyPublishRate obeys the rate that holds now.
+// applyPublishRate applies the current publish rate policy.
 func (t *Topic) applyPublishRate() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -194,7 +193,8 @@ func (t *Topic) applyPublishRate() {
 	}
 }
 
-// FlushThrottled publishes all that is held back: the broker stops, and owes answers.
+// FlushThrottled publishes all throttled messages, so that they get receipts before the broker
+// stops.
 func (t *Topic) FlushThrottled() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -203,14 +203,15 @@ func (t *Topic) FlushThrottled() {
 	}
 }
 
-// throttleQuota bounds what all topics hold back together to a quarter of the publish memory,
-// and one send of each connection that was about to be read: so those below their rates
-// find some, for large messages too. Who is beyond it is not read from.
+// throttleQuota limits the throttled messages of all topics to a quarter of the publish memory,
+// plus one message per connection that was already being read. That leaves memory for producers
+// within their rates, even for large messages. Above the quota, front ends stop reading from
+// throttled producers.
 type throttleQuota struct {
 	mu    sync.Mutex // leaf
 	used  int64
 	limit int64
-	freed chan struct{} // closed when something has gone; nil when nobody waits
+	freed chan struct{} // closed when quota is freed; nil without waiters
 }
 
 func (r *throttleQuota) add(n int64) {
@@ -225,7 +226,7 @@ func (r *throttleQuota) available() bool {
 	return r.used < r.limit
 }
 
-// watch gives a channel that is closed when something goes.
+// watch returns a channel that is closed when quota is next freed.
 func (r *throttleQuota) watch() <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -235,7 +236,7 @@ func (r *throttleQuota) watch() <-chan struct{} {
 	return r.freed
 }
 
-// notify wakes those who wait.
+// notify wakes all waiters.
 func (r *throttleQuota) notify() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -245,15 +246,15 @@ func (r *throttleQuota) notify() {
 	}
 }
 
-// MayRead reports whether another send of the producer may be read: always, unless
-// sends of its topic are held back and all that is held takes its part of the publish
-// memory.
+// MayRead reports whether the front end may read another message of the producer. It returns false
+// only while the topic is throttled and the memory for throttled messages is exhausted.
 func (p *Producer) MayRead() bool {
 	h := p.topic.publishLimiter.Load()
 	return h == nil || h.queued.Load() == 0 || p.topic.env.throttleQuota.available()
 }
 
-// WaitMayRead waits until MayRead or the producer's end. The error is the context's.
+// WaitMayRead blocks until MayRead returns true or the producer is closed. If ctx ends first, it
+// returns the cause.
 func (p *Producer) WaitMayRead(ctx context.Context) error {
 	room := &p.topic.env.throttleQuota
 	for {
@@ -275,5 +276,5 @@ func (p *Producer) isClosed() bool {
 	return p.closed
 }
 
-// IsRateLimited reports whether a publish rate may hold the producer's sends back.
+// IsRateLimited reports whether the producer's topic has a publish rate.
 func (p *Producer) IsRateLimited() bool { return p.topic.publishLimiter.Load() != nil }

@@ -40,10 +40,10 @@ type plannedRead struct {
 	readTo edge.Position
 }
 
-// memoryRetry is when to look again for memory that other subscriptions hold.
+// memoryRetry is the retry delay while other subscriptions hold the memory that dispatch needs.
 const memoryRetry = time.Second
 
-// readRetry is the pause after a read that failed.
+// readRetry is the retry delay after a failed read.
 const readRetry = time.Second
 
 // wake starts the read loop, or makes the running one look for work again. It does not block and
@@ -100,14 +100,14 @@ func (l *readLoop) boundsLocked() dispatch.Bounds {
 	v := s.boundsLocked()
 	v.MessagesPerEntry = l.messagesPerEntry
 	v.Now, v.WallMillis = time.Now(), s.topic.env.cfg.Clock().UnixMilli()
-	v.DueMillis, v.ReceivedAt = v.WallMillis-1, s.topic.env.arrival // clients round down: the millisecond has to be over
+	v.DueMillis, v.ReceivedAt = v.WallMillis-1, s.topic.env.arrival // clients round down, so the millisecond must have passed
 	if !s.topic.policies.Load().DelaysDelivery() {
 		v.DueMillis = math.MaxInt64
 	}
 	return v
 }
 
-// boundsLocked is a view without the time.
+// boundsLocked returns the dispatch bounds without their time fields.
 func (s *Subscription) boundsLocked() dispatch.Bounds {
 	v := dispatch.Bounds{Ledgers: s.topic.log.Ledgers()}
 	v.Limit = s.topic.tail.readLimit(v.Ledgers)
@@ -117,7 +117,7 @@ func (s *Subscription) boundsLocked() dispatch.Bounds {
 	return v
 }
 
-// planLocked says what to read now, and arms the timer.
+// planLocked plans the next read and sets the timer. It reports whether there is anything to read.
 func (l *readLoop) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	s := l.sub
 	if s.closed != nil || s.fenced != nil || len(s.consumers) == 0 {
@@ -138,7 +138,7 @@ func (l *readLoop) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	if s.pauses.reason == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && l.blockedByTransactionLocked(v) {
 		s.pauses.reason = edge.PausedTransaction
 	}
-	if s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory { // others may free it
+	if s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory { // other subscriptions may free memory
 		if at := v.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
 			p.WakeAt = at
 		}
@@ -148,7 +148,7 @@ func (l *readLoop) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	return wants
 }
 
-// wakeAtLocked arms the subscription's one timer.
+// wakeAtLocked sets the subscription's timer, replacing an earlier setting.
 func (l *readLoop) wakeAtLocked(at, now time.Time) {
 	switch {
 	case at.IsZero() || l.sub.closed != nil:
@@ -160,8 +160,8 @@ func (l *readLoop) wakeAtLocked(at, now time.Time) {
 	}
 }
 
-// assignLocked hands a batch out. A batch that was read before a seek or a rewind is
-// dropped: what it holds is read again.
+// assignLocked dispatches the entries of a read, and reports whether the loop should continue. It
+// discards entries read before a seek or rewind, which are then read again.
 func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, g *memory.Lease) bool {
 	s := l.sub
 	if s.closed != nil || s.fenced != nil {
@@ -181,7 +181,7 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 	for i := range b.Entries {
 		e := &b.Entries[i]
 		switch {
-		case s.cursor.Acked(e.Position): // since it was planned
+		case s.cursor.Acked(e.Position): // acknowledged since the read was planned
 			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
 			p.Progressed = true
 		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.IsAborted(e.Position, &e.Meta):
@@ -200,15 +200,15 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 			}
 		}
 	}
-	return p.Progressed // without progress the next wake tells when to look again
+	return p.Progressed // without progress, wait for the next wake
 }
 
-// skipLostLocked lets ranges that are gone or damaged count as acknowledged.
+// skipLostLocked acknowledges ranges that are missing or corrupt.
 func (l *readLoop) skipLostLocked(v *dispatch.Bounds, lost []edge.Range) {
 	s := l.sub
 	s.topic.counts.lost.Add(int64(len(lost)))
 	s.topic.env.counts.lost.Add(int64(len(lost)))
-	s.topic.env.cfg.Logger.Warn("entries are gone or damaged and are skipped",
+	s.topic.env.cfg.Logger.Warn("skipping missing or corrupt entries",
 		"topic", s.topic.name.String(), "subscription", s.name, "first", lost[0].First.String(),
 		"last", lost[len(lost)-1].Last.String())
 	s.cursor.AckLost(v.Ledgers, lost)
@@ -218,8 +218,8 @@ func (l *readLoop) skipLostLocked(v *dispatch.Bounds, lost []edge.Range) {
 	s.cursorChangedLocked(nil)
 }
 
-// notifyEndOfTopicLocked tells the consumers of a terminated topic, each once, that all is
-// acknowledged.
+// notifyEndOfTopicLocked notifies each consumer of a terminated topic once, when the backlog is
+// empty.
 func (s *Subscription) notifyEndOfTopicLocked(v *dispatch.Bounds) {
 	if !s.topic.terminated.Load() || s.cursor.Backlog(v.Ledgers) > 0 {
 		return
@@ -232,9 +232,7 @@ func (s *Subscription) notifyEndOfTopicLocked(v *dispatch.Bounds) {
 	}
 }
 
-// What dispatch reads, and with what memory.
-
-// fetch brings what is planned: the newest entries from memory, all else from the ledger.
+// fetch returns the planned entries from the cache, or else from the log.
 func (l *readLoop) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
 	env := l.sub.topic.env
 	var entries []edge.Entry
@@ -250,17 +248,17 @@ func (l *readLoop) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, m
 	return edge.ReadResult{Entries: entries}, lease, err
 }
 
-// estimateBytes is about how many bytes a read from a position brings: where entries are
-// large one alone is more than is asked for.
+// estimateBytes estimates the size of a read that starts at from. A single large entry can exceed
+// dispatch.MaxReadBytes.
 func (l *readLoop) estimateBytes(v *dispatch.Bounds, from edge.Position) int64 {
 	one := v.Ledgers.BytesBetween(from.Before(), from) // the average of its ledger
 	return min(max(one, dispatch.MaxReadBytes), int64(max(l.sub.topic.env.cfg.MaxMessageSize, dispatch.MaxReadBytes)))
 }
 
-// read asks the ledger, with memory for what it is expected to bring. What came beyond
-// that overdraws the share at once, so that further readers wait. Concurrent reads can each
-// overdraw it by an entry, so they take turns while objects leave no room for that, and
-// once large entries are known to exist. A read that expects one has reserved its memory.
+// read reserves the estimated bytes and reads from the log. Any excess is charged at once, above
+// the pool's limit, so that further readers wait. Each concurrent read can exceed the limit by one
+// entry, so reads are serialized under memory pressure and once large entries are known to exist. A
+// read that expects a large entry has already reserved its memory.
 func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, lease memory.Lease, err error) {
 	env := l.sub.topic.env
 	err = l.withReadSlot(func() error {
@@ -294,7 +292,7 @@ func (env *Env) noteEntrySize(n int) {
 	}
 }
 
-// withReadSlot does something within the broker's bound of concurrent reads.
+// withReadSlot runs do within the limit of Config.ConcurrentReads.
 func (l *readLoop) withReadSlot(do func() error) error {
 	env := l.sub.topic.env
 	select {
@@ -306,23 +304,23 @@ func (l *readLoop) withReadSlot(do func() error) error {
 	return do()
 }
 
-// readFailed notes a failed read and tries again later.
+// readFailed logs a failed read and schedules a retry.
 func (l *readLoop) readFailed(err error) {
 	s := l.sub
 	if s.topic.env.ctx.Err() != nil {
 		return
 	}
 	if !errors.Is(err, compaction.ErrRepairPending) { // the repair logs its outcome
-		s.topic.env.cfg.Logger.Error("reading a topic failed, trying again",
-			"topic", s.topic.name.String(), "subscription", s.name, "error", err)
+		s.topic.env.cfg.Logger.Error("failed to read a topic; retrying",
+			"topic", s.topic.name.String(), "subscription", s.name, "err", err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l.wakeAtLocked(time.Now().Add(readRetry), time.Now())
 }
 
-// scanDelayed finds the delayed entries of ledgers anew, of which too many were
-// delayed to keep them all in memory. Those that are due by now are among them.
+// scanDelayed rescans ledgers whose delayed entries did not all fit into memory, including those
+// that are now due.
 func (rl *readLoop) scanDelayed(ledgers []int64) bool {
 	for _, l := range ledgers {
 		all := edge.Range{First: edge.Position{Ledger: l, Entry: 0}, Last: edge.Position{Ledger: l, Entry: math.MaxInt64}}
@@ -336,7 +334,7 @@ func (rl *readLoop) scanDelayed(ledgers []int64) bool {
 	return true
 }
 
-// restoreDelayed takes in what a scan comes upon.
+// restoreDelayed is the scan callback of scanDelayed.
 func (l *readLoop) restoreDelayed(p edge.Position, f edge.EntryMetadata) bool {
 	s := l.sub
 	if f.DeliverAt == 0 {
@@ -352,7 +350,7 @@ func (l *readLoop) restoreDelayed(p edge.Position, f edge.EntryMetadata) bool {
 	return ok && s.closed == nil
 }
 
-// requestRescan lets ledgers be scanned again that could not be.
+// requestRescan schedules another scan of ledgers after a failed one.
 func (l *readLoop) requestRescan(ledgers []int64) {
 	s := l.sub
 	s.mu.Lock()
@@ -373,8 +371,8 @@ type pauseTracker struct {
 	logged bool
 }
 
-// updateLocked records the outcome of a plan, which has set s.paused. previous is the
-// outcome of the plan before it.
+// updateLocked records the outcome of a plan, which has set p.reason. previous is the outcome of
+// the plan before it.
 func (p *pauseTracker) updateLocked(previous edge.PauseReason, now time.Time) {
 	if p.reason == previous || p.reason == edge.NotPaused {
 		return

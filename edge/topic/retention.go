@@ -21,10 +21,9 @@ type Retention struct {
 	quotaBlocked atomic.Bool
 }
 
-// trimPosition is the position up to which entries of the topic may go: those that nobody needs
-// and that retention does not keep. As in the reference whole closed ledgers are kept
-// or not, the oldest go first, and a ledger's age is that of its last entry.
-// When the store is full a topic keeps half of what it has.
+// trimPosition returns the position up to which entries are acknowledged and not retained. As in
+// Pulsar, retention keeps whole closed ledgers, deletes the oldest first, and dates a ledger by its
+// last entry. If the store is full, it keeps half of the topic's data.
 func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Position {
 	floor := re.slowestPosition(ledgers)
 	r := re.topic.policies.Load().Retention
@@ -52,8 +51,8 @@ func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Posit
 	return edge.Min(floor, kept)
 }
 
-// ledgerOlderThan reports whether the last entry of a ledger is older than so many ms. It reads,
-// unless the clock says plainly that it is not.
+// ledgerOlderThan reports whether a ledger's last entry is older than ms milliseconds. It reads
+// from the store unless the wall clock already rules that out.
 func (re *Retention) ledgerOlderThan(s *edge.LedgerInfo, now *clock.Snapshot, ms int64) (old bool) {
 	if passed := now.Wall - s.LastTime; passed >= 0 && passed <= ms {
 		return false
@@ -66,18 +65,17 @@ func (re *Retention) ledgerOlderThan(s *edge.LedgerInfo, now *clock.Snapshot, ms
 	return old && err == nil
 }
 
-// trimmableLedger is one whose entries are all acknowledged.
+// trimmableLedger is a ledger whose entries are all acknowledged.
 type trimmableLedger struct {
 	topic           *Topic
 	end             edge.Position
 	bytes           int64
 	open            bool
-	lastPublishTime int64 // publish time of its last entry or of one before, ms since 1970
+	lastPublishTime int64 // the latest up to this ledger, in Unix milliseconds
 }
 
-// TrimOldest lets ledgers go that nobody needs, the oldest of all topics first, up to so
-// many bytes. One that is still written is closed, and goes with the
-// next round.
+// TrimOldest deletes up to excess bytes of fully acknowledged ledgers, oldest first across all
+// topics. An open ledger is rolled over instead, so that the next call can delete it.
 func TrimOldest(topics []*Topic, excess int64) {
 	if excess <= 0 {
 		return
@@ -91,7 +89,7 @@ func TrimOldest(topics []*Topic, excess int64) {
 	for i := range spare {
 		l := &spare[i]
 		if l.bytes > excess {
-			break // without it less would be kept than should be
+			break // deleting it would trim too much
 		}
 		excess -= l.bytes
 		if l.open {
@@ -105,14 +103,14 @@ func TrimOldest(topics []*Topic, excess int64) {
 	}
 }
 
-// appendTrimmable adds the topic's ledgers that nobody needs, in order.
+// appendTrimmable appends the topic's trimmable ledgers to list, in order.
 func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 	if re.topic.policies.Load().Retention.Enabled() {
 		return list
 	}
 	ledgers := re.topic.log.Ledgers()
 	floor := re.slowestPosition(ledgers)
-	last := int64(0) // a producer's clock may go back, the order of a topic's ledgers may not
+	last := int64(0) // keeps the ledgers in order even if a producer's clock goes back
 	for i := range ledgers.Len() {
 		s := ledgers.At(i)
 		if open := i == len(ledgers.Closed); open && s.Entries() <= 0 || floor.Less(s.End()) {
@@ -124,7 +122,7 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 	return list
 }
 
-// trimRetained lets ledgers go that retention keeps no longer.
+// trimRetained deletes the ledgers that have left the retention window.
 func (re *Retention) trimRetained(full bool) {
 	if !re.topic.policies.Load().Retention.Enabled() {
 		return
@@ -134,11 +132,12 @@ func (re *Retention) trimRetained(full bool) {
 	}
 }
 
-// TrimNow lets go at once what nobody needs and retention does not keep, with all also what
-// it keeps, of the ledger that is still written too, without waiting until space is needed.
+// TrimNow rolls over the open ledger and deletes the acknowledged ledgers that are not retained,
+// without waiting until space is needed. If all is set, retention yields as it does for a full
+// store.
 func (re *Retention) TrimNow(ctx context.Context, all bool) error {
 	if err := async.Wait(ctx, re.topic.log.Roll); err != nil {
-		return fmt.Errorf("close the ledger of %s: %w", re.topic.name, err)
+		return fmt.Errorf("roll over the ledger of %s: %w", re.topic.name, err)
 	}
 	upTo := re.trimPosition(re.topic.log.Ledgers(), all)
 	err := async.Wait(ctx, func(done func(error)) {
@@ -153,13 +152,13 @@ func (re *Retention) TrimNow(ctx context.Context, all bool) error {
 	return nil
 }
 
-// slowestPosition is the position up to which nobody needs an entry: neither a durable cursor
-// nor a reader that is connected or expected back.
+// slowestPosition returns the position up to which no subscription needs entries. That includes
+// readers that are connected or expected to reconnect.
 func (re *Retention) slowestPosition(ledgers edge.LedgerList) edge.Position {
 	return minMarkDelete(*re.topic.subs.snapshot.Load(), ledgers)
 }
 
-// minMarkDelete is the least mark-delete, the end without subscriptions.
+// minMarkDelete returns the lowest mark-delete position, or the end of the log if subs is empty.
 func minMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Position {
 	floor := ledgers.End()
 	for _, s := range subs {
@@ -168,10 +167,10 @@ func minMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Position 
 	return floor
 }
 
-// onTrimmed runs on the store's goroutine: what is gone counts as acknowledged.
+// onTrimmed runs on the store's goroutine and advances the cursors past the trimmed entries.
 func (re *Retention) onTrimmed(err error) {
 	if err != nil {
-		return // the next round tries again
+		return // the next maintenance round retries
 	}
 	ledgers := re.topic.log.Ledgers()
 	for _, s := range *re.topic.subs.snapshot.Load() {

@@ -12,9 +12,8 @@ import (
 	"wayside/edge/internal/dispatch"
 )
 
-// Seek moves the subscription (protocol 3.13). Those of its consumers that have to come
-// back are told by Receiver.Closed before it returns: the active one of the single
-// kinds, all of the others. It may wait.
+// Seek moves the subscription's cursor and blocks until that is durable. Before it returns, it
+// disconnects all consumers except Failover standbys through Receiver.Closed.
 func (c *Consumer) Seek(ctx context.Context, to edge.SeekTarget) error {
 	return c.sub.seek(ctx, to, c)
 }
@@ -31,7 +30,7 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	case by != nil && by.removed:
 		defer s.mu.Unlock()
 		return edge.ErrConsumerNotFound
-	case !s.topic.name.IsPersistent(): // nothing to go to (watched on 4.0.7: SUCCESS)
+	case !s.topic.name.IsPersistent(): // Pulsar 4.0.7 also reports success
 		defer s.mu.Unlock()
 		return nil
 	}
@@ -60,8 +59,8 @@ func (s *Subscription) consumersToDisconnectLocked() []*Consumer {
 	return slices.DeleteFunc(slices.Clone(s.consumers), func(c *Consumer) bool { return ok && c.flow != d.Active() })
 }
 
-// resolveSeek finds the position of a seek by time, for who reads the compacted form also
-// among what only that still holds; it reads.
+// resolveSeek returns the position of a seek target. A seek by time reads from the store and, with
+// readCompacted, also searches the compacted ledger.
 func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge.Position, error) {
 	if !to.ByTime {
 		return to.Position, nil
@@ -75,7 +74,7 @@ func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge
 	}
 	p, ok, err := s.topic.log.Find(ledgers.Start(), to.Time)
 	if err != nil {
-		return edge.Position{}, fmt.Errorf("find time: %w", err)
+		return edge.Position{}, fmt.Errorf("search by publish time: %w", err)
 	}
 	if !ok {
 		return edge.Latest, nil
@@ -83,7 +82,7 @@ func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge
 	return p, nil
 }
 
-// reset puts the cursor to its new place and makes that durable.
+// reset moves the cursor to next and saves it.
 func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)) {
 	ledgers := s.topic.log.Ledgers()
 	turn := s.gaps.prepareSeek(ledgers, next)
@@ -107,7 +106,7 @@ func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)
 	s.cursorChangedLocked(done)
 }
 
-// LastID tells the topic's last entry and where the subscription stands.
+// LastID returns the topic's last entry and the subscription's mark-delete position.
 func (c *Consumer) LastID() edge.LastID {
 	s := c.sub
 	s.mu.Lock()
@@ -122,7 +121,7 @@ func (c *Consumer) LastID() edge.LastID {
 	return id
 }
 
-// Reset seeks a subscription on behalf of an administrator. It may wait.
+// Reset seeks a subscription on behalf of an administrator.
 func (ss *SubscriptionSet) Reset(ctx context.Context, name string, to edge.SeekTarget) error {
 	s, err := ss.get(ctx, name)
 	if err != nil {

@@ -11,12 +11,12 @@ import (
 	"wayside/edge/memory"
 )
 
-// counters count what passes, since their owner was made.
+// counters holds the cumulative traffic of a subscription, a topic or the broker.
 type counters struct {
 	msgIn, bytesIn   atomic.Int64
 	msgOut, bytesOut atomic.Int64
-	lost             atomic.Int64 // ranges that were gone or damaged
-	dropped          atomic.Int64 // entries that gave way when the store was full, messages that nobody could take
+	lost             atomic.Int64 // missing or corrupt ranges
+	dropped          atomic.Int64 // entries dropped for space, and undeliverable non-persistent messages
 	rate             rateMeter
 }
 
@@ -30,8 +30,7 @@ func (c *counters) addOut(messages, bytes int64) {
 	c.bytesOut.Add(bytes)
 }
 
-// rateMeter remembers counts of about a minute ago, to say how fast they grow. It takes
-// memory only once somebody has asked.
+// rateMeter derives rates from samples of up to five counters. It allocates on first use.
 type rateMeter struct{ state atomic.Pointer[rateState] }
 
 type rateState struct {
@@ -40,7 +39,7 @@ type rateState struct {
 	current, previous     [5]int64
 }
 
-// rateWindow is the least time that a rate is averaged over; Pulsar's is a minute.
+// rateWindow is the minimum averaging period of a rate, as in Pulsar.
 const rateWindow = time.Minute
 
 // perSecond returns the growth per second of the given counts over the last minute or two.
@@ -70,7 +69,7 @@ func (c *counters) rates(t time.Time) [5]float64 {
 	return c.rate.perSecond(t, [5]int64{c.msgIn.Load(), c.bytesIn.Load(), c.msgOut.Load(), c.bytesOut.Load(), c.dropped.Load()})
 }
 
-// Stats is a snapshot of the topic.
+// Stats returns a snapshot of the topic.
 func (t *Topic) Stats() edge.TopicStats {
 	now := time.Now()
 	ledgers := t.log.Ledgers()
@@ -150,7 +149,7 @@ func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.Subscr
 	return st
 }
 
-// Stats is a snapshot of the consumer.
+// Stats returns a snapshot of the consumer.
 func (c *Consumer) Stats() edge.ConsumerStats {
 	s := c.sub
 	s.mu.Lock()
@@ -340,6 +339,7 @@ func (a *totalsArchive) save(t *Topic) {
 	a.topics[t.name] = saved
 }
 
+// Totals returns the topic's cumulative counters.
 func (t *Topic) Totals() Totals {
 	c := &t.counts
 	all := Totals{

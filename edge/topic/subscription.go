@@ -14,43 +14,42 @@ import (
 	"wayside/edge/memory"
 )
 
-// Subscription is a named reader of a topic. What it decides stands in dispatch.go,
-// ack.go, redeliver.go and seek.go; here is who may join, and what happens when they leave.
+// Subscription is a named cursor on a topic, together with its consumers and its dispatcher.
 type Subscription struct {
 	topic   *Topic
 	name    string
 	durable bool
 	counts  counters
-	// markDelete is the mark-delete for those who follow it without the lock.
+	// markDelete is a copy of the mark-delete position for readers that do not hold mu.
 	markDelete atomic.Pointer[edge.Position]
-	// followers read only up to marked; replaced as a whole under the topic's lock.
+	// followers read only up to markDelete. The slice is replaced under Topic.mu.
 	followers atomic.Pointer[[]*Subscription]
-	removed   atomic.Bool // no longer the topic's: nobody may begin to follow it
+	removed   atomic.Bool // removed from the topic; accepts no new followers
 	save      func() edge.CursorState
 
 	mu             sync.Mutex
-	closed         error         // why nothing works any more
-	fenced         chan struct{} // open while being created or sought; waiters look again when it closes
+	closed         error         // why the subscription was closed, or nil
+	fenced         chan struct{} // non-nil during creation or a seek, and closed afterward
 	cursor         *cursor.Cursor
 	subType        edge.SubscriptionType
-	typed          bool // kind is meant: a consumer came since the load
+	typed          bool // subType is valid: a consumer has connected since the load
 	sticky         bool
 	outOfOrder     bool
-	consumers      []*Consumer // by priority, then as they came
+	consumers      []*Consumer // by priority, then by arrival
 	dispatcher     dispatch.Dispatcher
-	readGeneration uint64        // raised by everything that makes a running read stale
-	follow         *Subscription // only up to its mark-delete, nil for all
+	readGeneration uint64        // incremented to invalidate a running read
+	follow         *Subscription // if set, read only up to its mark-delete position
 	memory         memory.Charge
 	fixedMemory    int64     // see subscriptionMemory
-	lastDisconnect time.Time // when its last consumer left, zero if none came since the load
-	keptUntil      time.Time // of a sought non-durable position without consumers
+	lastDisconnect time.Time // when the last consumer left; zero if none has since the load
+	keptUntil      time.Time // keeps a non-durable subscription alive after a seek
 	lastMove       atomic.Int64
 	lastAck        atomic.Int64
 	lastFlow       atomic.Int64
 	lastSent       atomic.Int64
 	redelivered    atomic.Int64
 	expired        atomic.Int64 // entries
-	// lastExpired is when some did, ms since 1970.
+	// lastExpired is when entries last expired, in Unix milliseconds.
 	lastExpired atomic.Int64
 
 	compacted compactedReader
@@ -60,8 +59,8 @@ type Subscription struct {
 	txnAcks   txnAcks
 }
 
-// seekRetention is how long a sought position of a non-durable subscription waits for its
-// reader to come back (protocol 3.13).
+// seekRetention is how long a non-durable subscription waits for its reader to reconnect after a
+// seek.
 const seekRetention = time.Minute
 
 func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor) *Subscription {
@@ -75,7 +74,7 @@ func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor) *Sub
 	return s
 }
 
-// snapshot is what the store asks for when it writes the cursor.
+// snapshot returns the cursor state. The store calls it when it writes the cursor.
 func (s *Subscription) snapshot() edge.CursorState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,7 +86,7 @@ func (s *Subscription) snapshot() edge.CursorState {
 	return state
 }
 
-// Name is the subscription's name.
+// Name returns the subscription's name.
 func (s *Subscription) Name() string { return s.name }
 
 func (s *Subscription) publishMarkDeleteLocked() {
@@ -97,7 +96,7 @@ func (s *Subscription) publishMarkDeleteLocked() {
 		return
 	}
 	s.markDelete.Store(&mark)
-	if old != nil { // it is no move to come into being
+	if old != nil { // the initial position is not a move
 		s.noteTime(&s.lastMove)
 	}
 	if list := s.followers.Load(); list != nil {
@@ -107,9 +106,9 @@ func (s *Subscription) publishMarkDeleteLocked() {
 	}
 }
 
-// cursorChangedLocked makes a change of the cursor known: to followers, and to the store.
-// done may be nil; with one a commit is brought on. What is closed is never saved: its
-// cursor may be deleted already.
+// cursorChangedLocked reports a cursor change to the followers and the store. If done is not nil,
+// it requests a commit and done runs after it. A closed subscription is never saved, because its
+// cursor may already be deleted.
 func (s *Subscription) cursorChangedLocked(done func(error)) {
 	s.publishMarkDeleteLocked()
 	s.chargeLocked()
@@ -127,8 +126,8 @@ func (s *Subscription) cursorChangedLocked(done func(error)) {
 	}
 }
 
-// onSaved runs on the store's goroutine. What could not be written is to be written later:
-// it has changed in memory, whatever its client was told.
+// onSaved runs on the store's goroutine. After a failure it marks the cursor dirty again, because
+// the change remains in memory although the client got an error.
 func (s *Subscription) onSaved(err error) {
 	if err == nil {
 		return
@@ -158,11 +157,11 @@ func (s *Subscription) clientCount() (n int) {
 	return n
 }
 
-// checkConsumerLocked says why a consumer is not admitted.
+// checkConsumerLocked returns an error if a consumer with options o may not join.
 func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 	switch {
 	case s.durable != o.Durable:
-		return fmt.Errorf("%w: subscription %s is durable: %t", edge.ErrNotAllowed, s.name, s.durable)
+		return fmt.Errorf("%w: durability differs from existing subscription %s (durable: %t)", edge.ErrNotAllowed, s.name, s.durable)
 	case len(s.consumers) == 0:
 		return nil
 	case s.subType != o.Type:
@@ -177,7 +176,7 @@ func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 	return nil
 }
 
-// addConsumerLocked admits a consumer; checkConsumerLocked was asked.
+// addConsumerLocked adds a consumer that has passed checkConsumerLocked.
 func (s *Subscription) addConsumerLocked(c *Consumer) error {
 	if len(s.consumers) == 0 {
 		s.resetDispatcherLocked(&c.opts)
@@ -191,8 +190,8 @@ func (s *Subscription) addConsumerLocked(c *Consumer) error {
 	return nil
 }
 
-// resetDispatcherLocked gives an empty subscription the shape that its first consumer wants. All
-// that is unacknowledged is read anew.
+// resetDispatcherLocked installs a dispatcher of the first consumer's type, which starts at the
+// first unacknowledged entry.
 func (s *Subscription) resetDispatcherLocked(o *edge.SubscribeOptions) {
 	s.subType, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
 	s.dispatcher.Reset()
@@ -204,8 +203,9 @@ func (s *Subscription) resetDispatcherLocked(o *edge.SubscribeOptions) {
 	s.readGeneration++
 }
 
-// removeConsumerLocked takes a consumer out. What it holds goes to the others, or is read anew
-// once somebody comes. With the last one redelivery counts go, unless the broker stops.
+// removeConsumerLocked removes a consumer. Its unacknowledged entries are redelivered to current or
+// future consumers. When the last consumer leaves, the redelivery counts are cleared, unless the
+// broker is stopping.
 func (s *Subscription) removeConsumerLocked(c *Consumer) {
 	i := slices.Index(s.consumers, c)
 	if c.removed || i < 0 {
@@ -227,15 +227,15 @@ func (s *Subscription) removeConsumerLocked(c *Consumer) {
 	}
 }
 
-// close removes all consumers with a reason and refuses everything from now on.
+// close disconnects all consumers and makes all later operations fail with reason.
 func (s *Subscription) close(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closeLocked(reason, nil)
 }
 
-// closeLocked does it; but, if not nil, is a consumer that is not told. Redelivery
-// counts stay: a stop of the broker is not the last consumer's leave.
+// closeLocked is like close, but does not notify except, which may be nil. It keeps the redelivery
+// counts, so that they survive a restart.
 func (s *Subscription) closeLocked(reason error, but *Consumer) {
 	s.closed = reason
 	s.chargeLocked()
@@ -255,8 +255,8 @@ func (s *Subscription) closeLocked(reason error, but *Consumer) {
 	}
 }
 
-// followLocked lets s read only what other has acknowledged, or all for nil. The
-// topic's lock and s.mu are held.
+// followLocked limits s to the entries that other has acknowledged, or lifts the limit if other is
+// nil. Topic.mu and s.mu are held.
 func (s *Subscription) followLocked(other *Subscription) {
 	if s.follow == other {
 		return
@@ -269,7 +269,7 @@ func (s *Subscription) followLocked(other *Subscription) {
 	}
 }
 
-// setFollower adds or removes a follower. The topic's lock is held.
+// setFollower adds or removes a follower. Topic.mu is held.
 func (s *Subscription) setFollower(f *Subscription, add bool) {
 	var list []*Subscription
 	if old := s.followers.Load(); old != nil {

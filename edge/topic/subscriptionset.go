@@ -22,7 +22,7 @@ import (
 // block until their change is durable unless they say otherwise.
 type SubscriptionSet struct {
 	topic *Topic
-	// snapshot is an immutable copy of the values of subs, for readers that do not hold Topic.mu.
+	// snapshot is an immutable copy of the values of byName, for readers that do not hold Topic.mu.
 	snapshot atomic.Pointer[[]*Subscription]
 
 	// guarded by Topic.mu
@@ -31,8 +31,8 @@ type SubscriptionSet struct {
 	subscribeLimiter ratelimit.SubscribeLimiter
 }
 
-// createLocked puts a new subscription into the topic, at the place that
-// start gives to its cursor, paused until its first state is durable. t.mu is held.
+// createLocked adds a new subscription whose cursor is positioned by start. The subscription stays
+// fenced until saveNew returns. Topic.mu is held.
 func (ss *SubscriptionSet) createLocked(o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
 	switch {
 	case o.Durable && !o.AutoSubscribe:
@@ -58,9 +58,9 @@ func (ss *SubscriptionSet) createLocked(o *edge.SubscribeOptions, start func(*cu
 	return s, nil
 }
 
-// placeCursor places a new cursor, which stands at the end (protocol 3.12). Of one that is not
-// durable the start's own entry is delivered; no start, or one beyond the end, goes by the
-// initial position (watched on 4.0.7), but exactly one beyond the last entry is the end.
+// placeCursor moves a new cursor from the end of the log to its initial position. A non-durable
+// cursor's start is inclusive. As in Pulsar 4.0.7, o.Initial applies if the start is missing or
+// more than one entry beyond the end.
 func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, s edge.LedgerList) {
 	switch {
 	case !o.Durable && o.Start != nil && !s.End().Next().Less(*o.Start):
@@ -70,8 +70,8 @@ func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, s edge.LedgerList) 
 	}
 }
 
-// saveNew makes a new subscription durable, at the place where a rollback wants it,
-// and lets others come. What fails leaves no trace.
+// saveNew applies the requested rollback, saves a new subscription and lifts its fence. On failure
+// it removes the subscription.
 func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) error {
 	var refused error
 	if s.durable {
@@ -97,7 +97,7 @@ func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) er
 	s.unfence()
 	switch {
 	case closed != nil:
-		return closed // with the topic: whatever is stored, the next to ask finds it
+		return closed // closed with the topic; the next load finds whatever was stored
 	case refused != nil:
 		return refused
 	case err != nil:
@@ -106,7 +106,7 @@ func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) er
 	return nil
 }
 
-// resume ends a pause: those who wait look again.
+// unfence lifts the fence and wakes the goroutines waiting on it.
 func (s *Subscription) unfence() {
 	s.mu.Lock()
 	pause := s.fenced
@@ -127,7 +127,7 @@ func (s *Subscription) rollBack(by time.Duration) error {
 	return nil
 }
 
-// Names lists the durable subscriptions, sorted.
+// Names returns the sorted names of the durable subscriptions.
 func (ss *SubscriptionSet) Names() []string {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
@@ -140,13 +140,13 @@ func (ss *SubscriptionSet) Names() []string {
 	return slices.Sorted(maps.Keys(durable))
 }
 
-// Create makes a durable subscription whose next entry is the one at the
-// position, Earliest and Latest understood. It may wait. ErrExists if it is there.
+// Create creates a durable subscription whose next entry is at, which may be edge.Earliest or
+// edge.Latest. It returns edge.ErrExists if the subscription exists.
 func (ss *SubscriptionSet) Create(ctx context.Context, name string, at edge.Position) error {
 	return ss.CreateWithProperties(ctx, name, at, nil)
 }
 
-// CreateWithProperties is Create with properties, as a subscriber gives them.
+// CreateWithProperties is like Create, and also sets the subscription's properties.
 func (ss *SubscriptionSet) CreateWithProperties(ctx context.Context, name string, at edge.Position, properties map[string]string) error {
 	o := edge.SubscribeOptions{Name: name, Durable: true, AutoSubscribe: true, Properties: properties}
 	if err := ss.checkSubscribe(ctx, &o); err != nil {
@@ -172,14 +172,14 @@ func (ss *SubscriptionSet) CreateWithProperties(ctx context.Context, name string
 	return s.saveNew(ctx, &o)
 }
 
-// AutoSubscribes reports whether clients may make durable subscriptions by subscribing.
+// AutoSubscribes reports whether subscribing creates a missing durable subscription.
 func (t *Topic) AutoSubscribes() bool {
 	rule := cmp.Or(t.policies.Load().AutoSubscriptions, t.env.Catalog.Policies(catalog.BrokerScope).AutoSubscriptions)
 	return rule == nil || rule.Allow
 }
 
-// Ensure makes a durable subscription at the earliest message if it is
-// missing, and waits until it is made if somebody else does.
+// Ensure creates a durable subscription at the earliest message if it is missing. It waits for a
+// concurrent creation to finish.
 func (ss *SubscriptionSet) Ensure(ctx context.Context, name string) error {
 	err := ss.Create(ctx, name, edge.Earliest)
 	if errors.Is(err, edge.ErrExists) {
@@ -188,7 +188,7 @@ func (ss *SubscriptionSet) Ensure(ctx context.Context, name string) error {
 	return err
 }
 
-// get finds one, once it is made and not being sought.
+// get returns a subscription, waiting while it is fenced.
 func (ss *SubscriptionSet) get(ctx context.Context, name string) (*Subscription, error) {
 	for {
 		ss.topic.mu.Lock()
@@ -232,8 +232,9 @@ func (ss *SubscriptionSet) Expirable() (list []SubscriptionUse) {
 	return list
 }
 
-// Delete removes a subscription and its cursor; with consumers, or messages that
-// have to leave the device, only if force, which tells them. It may wait.
+// Delete deletes a subscription and its cursor. Without force, it fails if the subscription has
+// consumers or a backlog that the uplink has not forwarded. With force, it disconnects the
+// consumers.
 func (ss *SubscriptionSet) Delete(ctx context.Context, name string, force bool) error {
 	s, err := ss.get(ctx, name)
 	if err == nil {
@@ -250,8 +251,8 @@ func (ss *SubscriptionSet) Delete(ctx context.Context, name string, force bool) 
 	return nil
 }
 
-// Unsubscribe removes the subscription for its consumer, which leaves with it. Without
-// force it has to be the only one. It may wait.
+// Unsubscribe closes the consumer and deletes its subscription. Without force, it fails if there
+// are other consumers. It blocks until the deletion is durable.
 func (c *Consumer) Unsubscribe(ctx context.Context, force bool) error {
 	if !c.sub.durable {
 		c.Close()
@@ -263,8 +264,8 @@ func (c *Consumer) Unsubscribe(ctx context.Context, force bool) error {
 	return c.sub.topic.subs.deleteAndWait(ctx, c.sub, c, force)
 }
 
-// deleteAndWait deletes a subscription. by, if not nil, is the one consumer that may be
-// connected without force; it is not told.
+// deleteAndWait deletes a subscription. If by is not nil, that consumer may be connected even
+// without force, and is not notified.
 func (ss *SubscriptionSet) deleteAndWait(ctx context.Context, s *Subscription, by *Consumer, force bool) error {
 	err := async.Wait(ctx, func(done func(error)) { ss.beginDelete(s, by, force, done) })
 	if err != nil {
@@ -276,8 +277,8 @@ func (ss *SubscriptionSet) deleteAndWait(ctx context.Context, s *Subscription, b
 	return nil
 }
 
-// beginDelete takes the subscription out and has its cursor deleted in one step, so that
-// one of the same name that is made next is saved behind that.
+// beginDelete removes the subscription and queues the deletion of its cursor under one lock, so
+// that a new subscription of the same name is saved after the deletion.
 func (ss *SubscriptionSet) beginDelete(s *Subscription, by *Consumer, force bool, done func(error)) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
@@ -305,7 +306,7 @@ func (ss *SubscriptionSet) beginDelete(s *Subscription, by *Consumer, force bool
 	})
 }
 
-// checkRemoveLocked says why a subscription is not removed.
+// checkRemoveLocked returns an error if the subscription may not be removed.
 func (s *Subscription) checkRemoveLocked(by *Consumer, force bool) error {
 	others := len(s.consumers)
 	if by != nil {
@@ -322,8 +323,8 @@ func (s *Subscription) checkRemoveLocked(by *Consumer, force bool) error {
 	return nil
 }
 
-// removeLocked takes a subscription that is closed out of the topic, which still waits
-// for its dispatch goroutine. Whoever follows it has to look for another one. t.mu is held.
+// removeLocked removes a closed subscription and disconnects the consumers of its followers.
+// Topic.Close still waits for its read loop. Topic.mu is held.
 func (ss *SubscriptionSet) removeLocked(s *Subscription) {
 	if ss.byName[s.name] != s {
 		return
@@ -341,7 +342,7 @@ func (ss *SubscriptionSet) removeLocked(s *Subscription) {
 	}
 }
 
-// disconnectConsumers lets all consumers go, who may come again.
+// disconnectConsumers disconnects all consumers, but leaves the subscription open.
 func (s *Subscription) disconnectConsumers(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -351,7 +352,8 @@ func (s *Subscription) disconnectConsumers(reason error) {
 	}
 }
 
-// undoCreate takes back a subscription whose making failed; saved says that the store may have it.
+// undoCreate removes a subscription whose creation failed. saved means that the store may have its
+// cursor.
 func (ss *SubscriptionSet) undoCreate(s *Subscription, saved bool) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
@@ -367,7 +369,7 @@ func (ss *SubscriptionSet) undoCreate(s *Subscription, saved bool) {
 	}
 }
 
-// removeIfAbandoned drops a non-durable subscription that nobody reads any more.
+// removeIfAbandoned removes a non-durable subscription that has no consumers and expects none.
 func (ss *SubscriptionSet) removeIfAbandoned(s *Subscription, now time.Time) {
 	if s.durable {
 		return

@@ -10,7 +10,8 @@ import (
 	"wayside/edge/internal/cursor"
 )
 
-// systemSubscription asks whoever may have reserved it.
+// systemSubscription describes one of the broker's own subscriptions. It returns the zero value for
+// any other.
 func (t *Topic) systemSubscription(subscription string) edge.SystemSubscription {
 	if ask := t.env.cfg.SystemSubscription; ask != nil {
 		return ask(t.name, subscription)
@@ -18,24 +19,25 @@ func (t *Topic) systemSubscription(subscription string) edge.SystemSubscription 
 	return edge.SystemSubscription{}
 }
 
-// IsProtected reports whether a subscription is left alone by what is asked for all of them.
+// IsProtected reports whether a subscription belongs to the broker and is exempt from operations on
+// all subscriptions.
 func (t *Topic) IsProtected(subscription string) bool {
 	return t.systemSubscription(subscription).Protected
 }
 
-// ExemptFromTTL reports whether nothing becomes too old for a subscription.
+// ExemptFromTTL reports whether messages never expire on a subscription.
 func (t *Topic) ExemptFromTTL(subscription string) bool {
 	r := t.systemSubscription(subscription)
 	return r.Protected && !r.AllowExpiry
 }
 
-// expirable are the subscriptions for which messages become too old.
+// expirable returns the subscriptions on which messages expire.
 func (re *Retention) expirable() []*Subscription {
 	return slices.DeleteFunc(slices.Clone(*re.topic.subs.snapshot.Load()), func(s *Subscription) bool { return re.topic.ExemptFromTTL(s.name) })
 }
 
-// checkForwarded says why a reserved subscription is not removed without force: what it holds would be
-// lost.
+// checkForwarded returns an error if the subscription is protected and has a backlog, which
+// deleting it would lose.
 func (s *Subscription) checkForwarded() error {
 	r := s.topic.systemSubscription(s.name)
 	if !r.Protected {
@@ -48,13 +50,13 @@ func (s *Subscription) checkForwarded() error {
 	case n == 0:
 		return nil
 	case !r.TrackGaps:
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages that were put aside (backlog %d): see wayside uplink dlq list, or delete by force", s.topic.name, n)
+		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds dead letters (backlog %d): see wayside uplink dlq list, or delete by force", s.topic.name, n)
 	}
-	return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): let the uplink bring them, or delete by force", s.topic.name, s.name, n)
+	return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): wait until the uplink has forwarded them, or delete by force", s.topic.name, s.name, n)
 }
 
-// checkDeletable says why a person may not remove a subscription. What the uplink is at work on
-// would come again, and be sent again.
+// checkDeletable returns an error if a client may not delete the subscription. One that the uplink
+// is using cannot be deleted even by force: the uplink would recreate it and resend its messages.
 func (s *Subscription) checkDeletable(force bool) error {
 	r := s.topic.systemSubscription(s.name)
 	if err := s.checkForwarded(); err != nil && !force {
@@ -62,14 +64,14 @@ func (s *Subscription) checkDeletable(force bool) error {
 	}
 	switch {
 	case r.Active && r.TrackGaps:
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s is the uplink's: take its route out of uplink.routes, reload, and use wayside uplink routes delete", s.name)
+		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s belongs to the uplink: remove its route from uplink.routes, reload, and use wayside uplink routes delete", s.name)
 	case r.Active:
 		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s retains dead letters and cannot be deleted: use wayside uplink dlq drop", s.name)
 	}
 	return nil
 }
 
-// logDiscarded logs that an administrator discarded entries of a held subscription.
+// logDiscarded logs that an administrator discarded entries of a protected subscription.
 func (s *Subscription) logDiscarded(ctx context.Context, entries int64) {
 	if entries > 0 && s.topic.IsProtected(s.name) {
 		s.topic.env.cfg.Logger.Error("administrator discarded undelivered messages",
@@ -77,8 +79,7 @@ func (s *Subscription) logDiscarded(ctx context.Context, entries int64) {
 	}
 }
 
-// DeleteSystem removes a reserved subscription for who has reserved it, whatever waits there.
-// It may wait.
+// DeleteSystem deletes one of the broker's own subscriptions, regardless of its backlog.
 func (ss *SubscriptionSet) DeleteSystem(ctx context.Context, name string) error {
 	s, err := ss.get(ctx, name)
 	if err != nil {
@@ -87,7 +88,8 @@ func (ss *SubscriptionSet) DeleteSystem(ctx context.Context, name string) error 
 	return ss.deleteAndWait(ctx, s, nil, false)
 }
 
-// DropSystemBacklogs lets everything go that reserved subscriptions still wait for.
+// DropSystemBacklogs drops the backlog of each subscription that tracks gaps, and records it as a
+// gap.
 func (ss *SubscriptionSet) DropSystemBacklogs() {
 	for _, s := range *ss.snapshot.Load() {
 		if ss.topic.systemSubscription(s.name).TrackGaps {

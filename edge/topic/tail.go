@@ -27,22 +27,22 @@ func (l *logTail) setLast(p edge.Position, f *edge.EntryMetadata) {
 	}
 }
 
-// setVisible moves the place where readers stop.
+// setVisible sets the position where readers stop.
 func (l *logTail) setVisible(p edge.Position) {
 	l.mu.Lock()
 	l.visible = p
 	l.mu.Unlock()
 }
 
-// lastEntry is the newest one that a user published, be it in an open transaction.
+// lastEntry returns the last entry that is not a marker, even if its transaction is still open.
 func (l *logTail) lastEntry() txn.EntryInfo {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.last
 }
 
-// lastVisible is the newest durable entry that a user published, false if there is none
-// or it is trimmed away.
+// lastVisible returns the last entry that consumers can receive. It returns false if there is none
+// or it was trimmed.
 func (l *logTail) lastVisible() (txn.EntryInfo, bool) {
 	last := l.lastEntry()
 	if x := l.topic.txns.buffer.Load(); x != nil {
@@ -55,7 +55,7 @@ func (l *logTail) lastVisible() (txn.EntryInfo, bool) {
 	return last, l.topic.log.Ledgers().Contains(last.Position)
 }
 
-// load finds the newest entry that a user published.
+// load initializes last from the log.
 func (l *logTail) load() error {
 	last, err := l.findLast(l.topic.log.Ledgers().End())
 	if err == nil && last.Position.Ledger != 0 {
@@ -64,8 +64,8 @@ func (l *logTail) load() error {
 	return err
 }
 
-// findLast finds the newest entry up to a position that a user published and nobody has
-// aborted, ledger 0 if there is none. It reads.
+// findLast scans backward from upTo for an entry that is neither a marker nor aborted. The result's
+// ledger is 0 if there is none.
 func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
 	ledgers, piece := l.topic.log.Ledgers(), int64(1)
 	for p, ok := ledgers.AtOrBefore(upTo); ok && last.Position.Ledger == 0; piece = findLastBatch {
@@ -77,14 +77,15 @@ func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
 			return true
 		})
 		if err != nil {
-			return txn.EntryInfo{}, fmt.Errorf("look for the newest entry: %w", err)
+			return txn.EntryInfo{}, fmt.Errorf("find the last entry: %w", err)
 		}
 		p, ok = ledgers.AtOrBefore(edge.Position{Ledger: from.Ledger, Entry: from.Entry - 1})
 	}
 	return last, nil
 }
 
-// repairLast finds the newest entries anew where what was thought to be one is aborted.
+// repairLast replaces each remembered last entry that has been aborted with the last valid entry
+// before it.
 func (l *logTail) repairLast() error {
 	x := l.topic.txns.buffer.Load()
 	seen := map[edge.Position]bool{{}: true}
@@ -112,8 +113,8 @@ func (l *logTail) repairLast() error {
 	}
 }
 
-// readLimit is the last position that readers may reach: what has arrived, up to the one
-// before the first entry of the first open transaction.
+// readLimit returns the last position that readers may reach: the visible end of the log, or the
+// position before the first entry of an open transaction.
 func (l *logTail) readLimit(s edge.LedgerList) edge.Position {
 	l.mu.Lock()
 	end := edge.Min(s.End(), l.visible)
@@ -127,12 +128,12 @@ func (l *logTail) readLimit(s edge.LedgerList) edge.Position {
 	return x.buf.ReadLimit(end)
 }
 
-// findLastBatch is how many facts are read at once to find the newest entry, when the very
-// last is none.
+// findLastBatch is the number of entries that findLast scans at a time, after trying the very last
+// one.
 const findLastBatch = 64
 
-// LastID tells the topic's last entry, as Consumer.LastID does. On an empty topic Last is
-// the position before the first entry to come, and MarkDelete is never set.
+// LastID returns the topic's last entry, like Consumer.LastID but without MarkDelete. On an empty
+// topic, Last is the position before the next entry.
 func (t *Topic) LastID() edge.LastID {
 	last, ok := t.tail.lastVisible()
 	if !ok {

@@ -109,16 +109,16 @@ func (t *Topic) Subscriptions() *SubscriptionSet { return &t.subs }
 // Retention returns the operations that expire, drop and trim the topic's entries.
 func (t *Topic) Retention() *Retention { return &t.retention }
 
-// Name is the topic's full name.
+// Name returns the topic's full name.
 func (t *Topic) Name() edge.TopicName { return t.name }
 
-// IncarnationID differs for every creation of the topic.
+// IncarnationID returns an ID that differs each time a topic of this name is created.
 func (t *Topic) IncarnationID() string { return t.log.IncarnationID() }
 
-// Ledgers is what the topic's ledger holds now.
+// Ledgers returns the topic's current ledgers.
 func (t *Topic) Ledgers() edge.LedgerList { return t.log.Ledgers() }
 
-// updateSnapshotLocked refreshes what appended wakes. t.mu is held, or nobody knows t yet.
+// updateSnapshotLocked rebuilds ss.snapshot. Topic.mu is held, or the topic is not shared yet.
 func (ss *SubscriptionSet) updateSnapshotLocked() {
 	list := make([]*Subscription, 0, len(ss.byName))
 	for _, s := range ss.byName {
@@ -127,11 +127,11 @@ func (ss *SubscriptionSet) updateSnapshotLocked() {
 	ss.snapshot.Store(&list)
 }
 
-// onAppended runs on the store's goroutine when an entry is durable. It reports whether the
-// entry's bytes are kept.
+// onAppended runs on the store's goroutine when an entry is durable. It reports whether the topic
+// retains e.Data.
 func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	if !t.name.IsPersistent() {
-		own := *e // else every entry of every topic would be memory of its own
+		own := *e // copy, so that e does not escape to the heap for persistent topics
 		t.deliverNonPersistent(&own)
 		return true
 	}
@@ -167,7 +167,8 @@ func (ss *SubscriptionSet) consumerCountLocked() (n int) {
 	return n
 }
 
-// Seal stops new clients from coming; without force it refuses while the topic is needed.
+// Seal makes the topic reject new clients. Without force, it fails if the topic has clients or a
+// backlog that the uplink has not forwarded.
 func (t *Topic) Seal(force bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -180,8 +181,8 @@ func (t *Topic) Seal(force bool) error {
 	return nil
 }
 
-// checkDeletableLocked says why the topic is not deleted without force: it has clients, beside the
-// uplink, or messages that have to leave the device.
+// checkDeletableLocked returns an error if the topic has clients other than the uplink, or a
+// backlog that the uplink has not forwarded.
 func (t *Topic) checkDeletableLocked() error {
 	n := len(t.producers.byName) + len(t.producers.waiting)
 	for _, s := range t.subs.byName {
@@ -198,7 +199,7 @@ func (t *Topic) checkDeletableLocked() error {
 	return nil
 }
 
-// SealIdle stops new clients from coming if the topic has been idle for so long.
+// SealIdle seals the topic if it has been idle for longer than minIdle, and reports whether it did.
 func (t *Topic) SealIdle(now time.Time, long time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -209,7 +210,7 @@ func (t *Topic) SealIdle(now time.Time, long time.Duration) bool {
 	return true
 }
 
-// Close lets all clients go with a reason, ends dispatch and closes the ledger.
+// Close disconnects all clients with reason, stops dispatch and compaction, and closes the log.
 func (t *Topic) Close(ctx context.Context, reason error) error {
 	t.mu.Lock()
 	t.closed = reason
@@ -237,7 +238,7 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	return nil
 }
 
-// Terminate ends publishing. It returns the last position.
+// Terminate permanently ends publishing on the topic and returns its last position.
 func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 	t.mu.Lock()
 	if t.closed != nil {
@@ -256,7 +257,7 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 		t.mu.Unlock()
 		return edge.Position{}, err
 	}
-	err := async.Wait(ctx, t.log.Barrier) // behind all that was admitted
+	err := async.Wait(ctx, t.log.Barrier) // wait for the appends in flight
 	t.terminated.Store(true)
 	for _, s := range *t.subs.snapshot.Load() {
 		s.wake()
@@ -267,7 +268,7 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 	return t.log.Ledgers().End(), nil
 }
 
-// IdleSince reports whether nobody uses the topic, and since when.
+// IdleSince returns when the topic was last used, and whether it is idle now.
 func (t *Topic) IdleSince() (since time.Time, idle bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -279,7 +280,7 @@ func (t *Topic) idleLocked() bool {
 		return false
 	}
 	for _, s := range t.subs.byName {
-		if !s.durable { // a sought position waits for its reader
+		if !s.durable { // its reader is expected to reconnect after a seek
 			return false
 		}
 	}
@@ -327,17 +328,17 @@ func NewNonPersistent(env *Env, name edge.TopicName) (*Topic, error) {
 	return Load(env, name, nonPersistentLog{})
 }
 
-// topicState is the topic's own small state, kept as JSON in its properties, where
-// later versions may add fields: unknown ones are refused by none.
+// topicState is stored as JSON in the log's properties. Unknown fields are ignored, so later
+// versions can add some.
 type topicState struct {
-	Created    int64             `json:"created,omitempty"` // ms since 1970, 0 if it is not known
+	Created    int64             `json:"created,omitempty"` // Unix milliseconds; 0 if unknown
 	Terminated bool              `json:"terminated,omitempty"`
-	Epoch      int64             `json:"epoch,omitempty"` // of exclusive producers, counted from 1 here: wire epoch + 1
+	Epoch      int64             `json:"epoch,omitempty"` // topic epoch on the wire, plus 1
 	Properties map[string]string `json:"properties,omitempty"`
 	Txns       *bufferSnapshot   `json:"txns,omitempty"` // nil without aborted transactions; replaced as a whole
 }
 
-// encode never fails: the type has nothing that JSON cannot say.
+// encode cannot fail, because all fields are valid JSON types.
 func (s *topicState) encode() []byte {
 	raw, _ := json.Marshal(s)
 	return raw
@@ -361,7 +362,8 @@ func (t *Topic) loadState() error {
 	return nil
 }
 
-// MarkCreated is for a new topic. Nobody waits for it: the time serves statistics alone.
+// MarkCreated records the creation time of a new topic. It does not wait for the commit, because
+// only statistics use the time.
 func (t *Topic) MarkCreated() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -369,7 +371,7 @@ func (t *Topic) MarkCreated() {
 	t.log.SetProperties(t.state.encode(), func(error) {})
 }
 
-// saveState makes the state durable. t.mu is not held; the newest state is written.
+// saveState saves the current state and waits for the commit. t.mu must not be held.
 func (t *Topic) saveState(ctx context.Context) error {
 	err := async.Wait(ctx, func(done func(error)) {
 		t.mu.Lock()
@@ -418,19 +420,19 @@ func (t *Topic) rebuildState() error {
 	return nil
 }
 
-// maxTopicProperties bounds a topic's properties in bytes as JSON, so that they fit the
-// state that a ledger keeps, and other things beside them.
+// maxTopicProperties limits the JSON size of a topic's properties in bytes, leaving room for the
+// rest of topicState.
 const maxTopicProperties = edge.MaxProperties / 2
 
-// Properties are what administrators noted with the topic. The map is a copy.
+// Properties returns a copy of the topic's properties.
 func (t *Topic) Properties() map[string]string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return maps.Clone(t.state.Properties)
 }
 
-// UpdateProperties lets change edit the topic's properties, with the topic locked, and
-// makes them durable. It may wait. ErrLimit if they become too large; then nothing changes.
+// UpdateProperties calls change to edit the topic's properties, with the topic locked, and blocks
+// until they are durable. If they become too large, it returns edge.ErrLimit and changes nothing.
 func (t *Topic) UpdateProperties(ctx context.Context, change func(map[string]string)) error {
 	t.mu.Lock()
 	if t.closed != nil {
@@ -444,7 +446,7 @@ func (t *Topic) UpdateProperties(ctx context.Context, change func(map[string]str
 	change(next)
 	if size := len((&topicState{Properties: next}).encode()); size > maxTopicProperties {
 		defer t.mu.Unlock()
-		return fmt.Errorf("%w: properties of topic %s take %d bytes, at most %d", edge.ErrLimit, t.name, size, maxTopicProperties)
+		return fmt.Errorf("%w: properties of topic %s take %d bytes; the limit is %d", edge.ErrLimit, t.name, size, maxTopicProperties)
 	}
 	growth := storedPropertiesBytes(next) - storedPropertiesBytes(t.state.Properties)
 	if err := t.env.Pressure.Refuse(t.memory.TrySet(t.memory.Bytes()+growth), "topic properties"); err != nil {

@@ -19,22 +19,22 @@ type txnState struct {
 	committed, aborted atomic.Int64                 // numbers of transactions
 }
 
-// lockedBuffer is a topic's part in transactions, made when it has the first.
+// lockedBuffer is a transaction buffer with its lock.
 type lockedBuffer struct {
 	mu  sync.Mutex // leaf
 	buf txn.Buffer
 }
 
-// bufferSnapshot are what a topic keeps of them in its own state.
+// bufferSnapshot is the part of the transaction buffer that is stored in topicState.
 type bufferSnapshot struct {
 	Aborted string `json:"aborted,omitempty"`
 }
 
-// ReadLimit is the last position that readers may reach.
+// ReadLimit returns the last position that readers may reach.
 func (t *Topic) ReadLimit() edge.Position { return t.tail.readLimit(t.log.Ledgers()) }
 
-// IsAborted reports whether an entry belongs to a transaction that was aborted: it counts as
-// acknowledged by everybody who reaches it.
+// IsAborted reports whether an entry belongs to an aborted transaction. Subscriptions acknowledge
+// such entries without delivering them.
 func (t *Topic) IsAborted(p edge.Position, f *edge.EntryMetadata) bool {
 	x := t.txns.buffer.Load()
 	if x == nil {
@@ -45,7 +45,7 @@ func (t *Topic) IsAborted(p edge.Position, f *edge.EntryMetadata) bool {
 	return x.buf.IsAborted(p, f)
 }
 
-// counts counts the transactions that are open here, and those that have ended.
+// counts returns the numbers of the topic's open, committed and aborted transactions.
 func (t *txnState) counts() (open, committed, aborted int64) {
 	x := t.buffer.Load()
 	if x == nil {
@@ -56,8 +56,8 @@ func (t *txnState) counts() (open, committed, aborted int64) {
 	return int64(x.buf.OpenCount()), t.committed.Load(), t.aborted.Load()
 }
 
-// bufferLocked is the topic's part in transactions, made if need be. t.mu is held, or
-// nobody knows t yet.
+// bufferLocked returns the transaction buffer, creating it if necessary. Topic.mu is held, or the
+// topic is not shared yet.
 func (t *txnState) bufferLocked() *lockedBuffer {
 	x := t.buffer.Load()
 	if x == nil {
@@ -67,10 +67,10 @@ func (t *txnState) bufferLocked() *lockedBuffer {
 	return x
 }
 
-// checkPublishLocked says why an entry of a transaction is not taken.
+// checkPublishLocked returns an error if the transaction may not publish on the topic.
 func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 	if !t.topic.name.IsPersistent() {
-		return fmt.Errorf("%w: a non-persistent topic takes no part in transactions", edge.ErrNotAllowed)
+		return fmt.Errorf("%w: transactions are not supported on non-persistent topics", edge.ErrNotAllowed)
 	}
 	if err := t.topic.env.Txns.CheckPublish(id, t.topic.name); err != nil {
 		return err
@@ -79,13 +79,13 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.buf.Admits(id) {
-		return fmt.Errorf("%w: topic %s remembers too many aborted transactions until what they published is consumed and not retained", edge.ErrNotAllowed, t.topic.name)
+		return fmt.Errorf("%w: topic %s has too many aborted transactions; retry after their entries are consumed and trimmed", edge.ErrNotAllowed, t.topic.name)
 	}
 	return nil
 }
 
-// trimAborted makes room for more aborted transactions when half of it is taken. They are remembered as
-// long as their entries are there, so what is only kept for late readers goes.
+// trimAborted trims acknowledged ledgers early once the table of aborted transactions is half full.
+// A transaction stays in that table as long as its entries are stored.
 func (t *txnState) trimAborted() {
 	x := t.buffer.Load()
 	if x == nil {
@@ -101,11 +101,11 @@ func (t *txnState) trimAborted() {
 	case len(ledgers.Closed) > 0:
 		t.topic.log.Trim(t.topic.retention.trimPosition(ledgers, false).Next(), t.topic.retention.onTrimmed)
 	default:
-		t.topic.log.Roll(func(error) {}) // it goes with a later round
+		t.topic.log.Roll(func(error) {}) // a later maintenance round trims it
 	}
 }
 
-// beginAppendLocked notes an entry that is about to be handed to the ledger.
+// beginAppendLocked records that an entry of a transaction is about to be appended.
 func (t *txnState) beginAppendLocked(id edge.TxnID) {
 	end, last := t.topic.log.Ledgers().End(), t.topic.tail.lastEntry()
 	x := t.bufferLocked()
@@ -122,7 +122,7 @@ func (t *txnState) onAppended(e *edge.Entry) {
 	x.buf.Appended(e.Meta.Txn, e.Position, last)
 }
 
-// onAppendFailed runs on the store's goroutine when one could not be stored.
+// onAppendFailed runs on the store's goroutine when an entry of a transaction could not be stored.
 func (t *txnState) onAppendFailed(id edge.TxnID) {
 	x := t.buffer.Load()
 	x.mu.Lock()
@@ -137,8 +137,8 @@ func (ss *SubscriptionSet) wakeAll() {
 	}
 }
 
-// EndTxn ends the topic's part in a transaction that is decided. It may wait.
-// ErrUnloaded says that the topic has to be opened anew for it.
+// EndTxn applies the outcome of a transaction to the topic. It blocks on the store. After
+// edge.ErrUnloaded, the caller must open the topic again and retry.
 func (t *Topic) EndTxn(ctx context.Context, part *txn.Part) error {
 	if part.Published {
 		var err error
@@ -160,7 +160,7 @@ func (t *Topic) EndTxn(ctx context.Context, part *txn.Part) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed != nil { // another one may have been loaded that knows nothing of this
+	if t.closed != nil { // the topic may have been reloaded without this outcome
 		return t.closed
 	}
 	t.env.Txns.MarkEnded(part.ID, t.name)
@@ -181,7 +181,7 @@ func (t *txnState) endAcks(part *txn.Part, name string, done func(error)) {
 	}
 }
 
-// commitEntries lets what a transaction published be read.
+// commitEntries makes a transaction's entries visible.
 func (t *txnState) commitEntries(ctx context.Context, id edge.TxnID) error {
 	if err := async.Wait(ctx, func(done func(error)) { t.appendMarker(id, txn.MarkerCommit, done) }); err != nil {
 		return err
@@ -195,9 +195,9 @@ func (t *txnState) commitEntries(ctx context.Context, id edge.TxnID) error {
 	return nil
 }
 
-// abortEntries lets what a transaction published never be read.
+// abortEntries permanently hides a transaction's entries.
 func (t *txnState) abortEntries(ctx context.Context, id edge.TxnID) error {
-	err := async.Wait(ctx, t.topic.log.Barrier) // behind all that was admitted
+	err := async.Wait(ctx, t.topic.log.Barrier) // wait for the appends in flight
 	if errors.Is(err, edge.ErrClosing) || ctx.Err() != nil {
 		return err
 	}
@@ -218,7 +218,7 @@ func (t *txnState) abortEntries(ctx context.Context, id edge.TxnID) error {
 	return nil
 }
 
-// saveAborted makes durable that the entries of a transaction are aborted.
+// saveAborted durably records that a transaction is aborted.
 func (t *txnState) saveAborted(id edge.TxnID, done func(error)) {
 	t.topic.mu.Lock()
 	defer t.topic.mu.Unlock()
@@ -235,9 +235,9 @@ func (t *txnState) saveAborted(id edge.TxnID, done func(error)) {
 	t.topic.log.SetProperties(t.topic.state.encode(), done)
 }
 
-// appendMarker writes the marker that ends a transaction's entries, behind all of them. It uses up
-// an id as on a real broker and tells nothing else: a disk that does not take it keeps
-// nobody from reading what is decided.
+// appendMarker appends the commit or abort marker after a transaction's entries. The marker takes
+// up a message ID, as in Pulsar. The outcome does not depend on it, so a failed append does not
+// block readers.
 func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 	t.topic.mu.Lock()
 	defer t.topic.mu.Unlock()
@@ -245,7 +245,7 @@ func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 	case t.topic.closed != nil:
 		done(t.topic.closed)
 		return
-	case t.topic.state.Terminated: // its last entry stays its last
+	case t.topic.state.Terminated: // nothing may be appended
 		t.topic.log.Barrier(func(error) { done(nil) })
 		return
 	}
@@ -279,9 +279,8 @@ func (t *txnState) newMarker(id edge.TxnID, marker int32) edge.Message {
 	return m
 }
 
-// loadBuffer finds out, when a topic is loaded, what transactions have done on it. The
-// entries of those that are open are looked for behind the place where the topic ended
-// when they took it in.
+// loadBuffer restores the transaction buffer while the topic loads. It scans for the entries of
+// open transactions from the position at which the topic joined them.
 func (t *txnState) loadBuffer() error {
 	if !t.topic.name.IsPersistent() {
 		return nil
@@ -312,7 +311,7 @@ func (t *txnState) loadBuffer() error {
 		return true
 	})
 	if err != nil {
-		return fmt.Errorf("look for open transactions: %w", err)
+		return fmt.Errorf("scan for open transactions: %w", err)
 	}
 	if x := t.buffer.Load(); x != nil {
 		return x.buf.FinishRestore(t.topic.tail.findLast)
@@ -320,7 +319,7 @@ func (t *txnState) loadBuffer() error {
 	return nil
 }
 
-// loadAcks gives the subscriptions back what open transactions have acknowledged.
+// loadAcks restores the pending acknowledgements of open transactions.
 func (t *txnState) loadAcks() error {
 	for _, part := range t.topic.env.Txns.PartsOf(t.topic.name) {
 		for _, acks := range part.Acks {

@@ -16,13 +16,14 @@ type txnAcks struct {
 	pending *txn.PendingAcks // nil until a transaction acknowledges something; guarded by sub.mu
 }
 
-// deliverableLocked is the rest of an entry that may be delivered, nil for all of it: what is
-// neither acknowledged nor in a transaction. none says that it is in some as a whole.
+// deliverableLocked returns the ack set of an entry's messages that are neither acknowledged nor
+// pending in a transaction, or nil for the whole entry. none reports that transactions cover all of
+// it.
 func (a *txnAcks) deliverableLocked(p edge.Position) (rest []uint64, none bool) {
 	return a.pending.Unacked(p, a.sub.cursor.AckSet(p))
 }
 
-// coversEntryLocked reports whether an entry is in transactions as a whole.
+// coversEntryLocked reports whether pending acknowledgements cover a whole entry.
 func (a *txnAcks) coversEntryLocked(p edge.Position) bool {
 	if a.pending == nil {
 		return false
@@ -31,8 +32,9 @@ func (a *txnAcks) coversEntryLocked(p edge.Position) bool {
 	return none
 }
 
-// adjustResultLocked corrects what a plain acknowledgement of a batch has freed by what is in
-// transactions; before is what was left until then.
+// adjustResultLocked corrects the result of a non-transactional batch acknowledgement for the
+// messages that are pending in transactions. before is the deliverable ack set before that
+// acknowledgement.
 func (a *txnAcks) adjustResultLocked(p edge.Position, before []uint64, out *cursor.AckResult) {
 	if before == nil || out.Complete {
 		return
@@ -43,11 +45,10 @@ func (a *txnAcks) adjustResultLocked(p edge.Position, before []uint64, out *curs
 	out.Complete = none
 }
 
-// AckIn acknowledges entries in a transaction: they count as acknowledged when it is
-// committed, and come back when it is aborted (protocol 2.12). All of them are taken or,
-// with ErrTxnConflict, none. As in the reference a cumulative one does nothing on kinds
-// that share, and what does not exist is ignored (watched on 4.0.7). done, which may be
-// nil, runs when that is durable.
+// AckIn acknowledges entries in a transaction. They become acknowledged if it commits, and are
+// redelivered if it aborts. AckIn applies all parts or, with edge.ErrTxnConflict, none. As in
+// Pulsar 4.0.7, it ignores entries that do not exist, and cumulative acknowledgements on Shared and
+// Key_Shared subscriptions. If done is not nil, it runs once the result is durable.
 func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, done func(error)) {
 	s := c.sub
 	s.noteTime(&c.lastAck, &s.lastAck)
@@ -76,8 +77,8 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 	}
 }
 
-// joinLocked returns the transaction's part in the subscription, nil if there is
-// nothing to add to it, or why nothing may be.
+// joinLocked validates parts and returns the transaction's pending acknowledgements on this
+// subscription. It returns nil and no error if there is nothing to add.
 func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cumulative bool) (*txn.AckSet, error) {
 	s := a.sub
 	switch {
@@ -109,14 +110,14 @@ func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cum
 	case a.pending == nil:
 		a.pending = &txn.PendingAcks{}
 	case a.pending.Full():
-		return nil, fmt.Errorf("%w: too much is acknowledged in open transactions", edge.ErrNotAllowed)
+		return nil, fmt.Errorf("%w: too many pending acknowledgements in open transactions", edge.ErrNotAllowed)
 	}
 	set := a.pending.Of(id)
 	set.Key = key
 	return set, nil
 }
 
-// addLocked takes one part into a transaction.
+// addLocked adds one acknowledgement to a transaction.
 func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 	s := a.sub
 	v := s.boundsLocked()
@@ -129,7 +130,7 @@ func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 		return
 	}
 	if a.pending.CheckAck(s.cursor, id, part) != nil {
-		return // a part of the same command
+		return // covered by an earlier part of the same command
 	}
 	before, _ := a.deliverableLocked(p)
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
@@ -150,8 +151,8 @@ func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 	s.dispatcher.Acked(p, out)
 }
 
-// saveLocked makes durable what a transaction holds. Acknowledgements that come
-// meanwhile go with the next write.
+// saveLocked saves a transaction's pending acknowledgements. Those that arrive during the write are
+// saved by the next one.
 func (a *txnAcks) saveLocked(id edge.TxnID, set *txn.AckSet) {
 	s := a.sub
 	dones := set.Waiters
@@ -166,7 +167,7 @@ func (a *txnAcks) saveLocked(id edge.TxnID, set *txn.AckSet) {
 		case len(set.Waiters) == 0:
 		case a.pending.Holds(id, set):
 			a.saveLocked(id, set)
-		default: // it has ended, with them
+		default: // the transaction has ended and included them
 			dones = append(dones, set.Waiters...)
 			set.Waiters = nil
 		}
@@ -177,15 +178,15 @@ func (a *txnAcks) saveLocked(id edge.TxnID, set *txn.AckSet) {
 	})
 }
 
-// commit acknowledges what a committed transaction holds. done runs when that is
-// durable. Doing so again does no harm.
+// commit applies a committed transaction's acknowledgements. done runs once they are durable. It is
+// idempotent.
 func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 	s := a.sub
 	s.mu.Lock()
 	if s.closed != nil {
 		err := s.closed
 		s.mu.Unlock()
-		if err == edge.ErrClosed { // and its cursor with it
+		if err == edge.ErrClosed { // deleted, along with its cursor
 			err = nil
 		}
 		done(err)
@@ -199,7 +200,7 @@ func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 				changed = s.ackLocked(&v, p, nil) || changed
 			}
 		}
-		for p, rest := range set.Batches { // its holder was freed of them when they came
+		for p, rest := range set.Batches { // addLocked has already released them from their consumer
 			out := s.cursor.Ack(v.Ledgers, p, rest)
 			if out.Complete {
 				s.dispatcher.Acked(p, out)
@@ -219,9 +220,10 @@ func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 	}
 }
 
-// abort gives back what an aborted transaction holds: on kinds that share each entry
-// with its count raised, on the others everything is read anew. After a cumulative one
-// nothing comes until the client asks, as its library has it do (all watched on 4.0.7).
+// abort redelivers the entries that an aborted transaction acknowledged, as Pulsar 4.0.7 does.
+// Shared and Key_Shared subscriptions redeliver each entry with an incremented count, and the other
+// types rewind. After a cumulative acknowledgement, nothing is redelivered until the client
+// requests it, which client libraries do.
 func (a *txnAcks) abort(id edge.TxnID, done func(error)) {
 	s := a.sub
 	s.mu.Lock()
