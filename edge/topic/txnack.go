@@ -85,7 +85,7 @@ func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cum
 	case s.closed != nil || s.fenced != nil || c.removed:
 		return nil, edge.ErrClosed
 	case !s.durable || !s.topic.name.IsPersistent():
-		return nil, fmt.Errorf("%w: Server don'a support transaction ack", edge.ErrNotAllowed)
+		return nil, fmt.Errorf("%w: Server don't support transaction ack", edge.ErrNotAllowed)
 	case len(parts) == 0 || cumulative && (len(parts) != 1 || s.subType.IsShared()):
 		return nil, nil
 	}
