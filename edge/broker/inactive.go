@@ -33,9 +33,9 @@ func (m *monitor) deleteInactive(now time.Time) {
 	}
 	opened := 0
 	for _, r := range m.broker.Summaries() {
-		rules := m.broker.catalog.Effective(r.Name)
-		expires := rules.SubscriptionExpiry != nil && *rules.SubscriptionExpiry > 0 && r.Subscriptions > 0
-		if !expires && !rules.InactiveTopics.Applies(&r) {
+		policies := m.broker.catalog.Effective(r.Name)
+		expires := policies.SubscriptionExpiry != nil && *policies.SubscriptionExpiry > 0 && r.Subscriptions > 0
+		if !expires && !policies.InactiveTopics.Applies(&r) {
 			continue
 		}
 		l, t := before[r.Name], open[r.Name]
@@ -46,14 +46,14 @@ func (m *monitor) deleteInactive(now time.Time) {
 		if t != nil {
 			l.observe(t, now)
 		}
-		if p := rules.InactiveTopics; p.Applies(&r) && now.Sub(l.topicSince) >= time.Duration(p.Seconds)*time.Second && !rules.Retention.Covers(now.Sub(l.topicSince)) {
+		if p := policies.InactiveTopics; p.Applies(&r) && now.Sub(l.topicSince) >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(now.Sub(l.topicSince)) {
 			m.logDeletion(m.broker.Delete(m.broker.ctx, r.Name, false), "topic", r.Name, "")
 			continue
 		}
 		if !expires {
 			continue
 		}
-		due := l.expiredSubscriptions(now.Add(-time.Duration(*rules.SubscriptionExpiry) * time.Minute))
+		due := l.expiredSubscriptions(now.Add(-time.Duration(*policies.SubscriptionExpiry) * time.Minute))
 		switch {
 		case t != nil:
 			for _, name := range due {

@@ -83,8 +83,8 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 }
 
 // load opens a topic's log and loads the topic from it.
-func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*topic.Topic, error) {
-	if !existed && b.opts.AutoCreateNamespaces {
+func (b *Broker) load(ctx context.Context, name edge.TopicName, exists bool) (*topic.Topic, error) {
+	if !exists && b.opts.AutoCreateNamespaces {
 		if err := b.catalog.EnsureNamespace(ctx, name.Tenant, name.NamespaceName()); err != nil {
 			return nil, fmt.Errorf("create namespace of %s: %w", name, err)
 		}
@@ -92,25 +92,25 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*
 	if !name.IsPersistent() {
 		return topic.NewNonPersistent(b.env, name)
 	}
-	var reserved []string
-	if !existed && b.opts.OnCreate != nil {
-		reserved = b.opts.OnCreate(name)
+	var subscriptions []string
+	if !exists && b.opts.OnCreate != nil {
+		subscriptions = b.opts.OnCreate(name)
 	}
-	ledger, err := b.store.OpenLog(name, reserved)
+	log, err := b.store.OpenLog(name, subscriptions)
 	if err != nil {
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
-	if existed { // its size is unknown until it is read
+	if exists { // its size is unknown until it is read
 		b.loadMu.Lock()
 		defer b.loadMu.Unlock()
 		b.reclaimer.reclaim(topic.BaseBytes, nil)
 	}
-	t, err := topic.Load(b.env, name, ledger)
+	t, err := topic.Load(b.env, name, log)
 	if err != nil {
-		_ = async.Wait(context.Background(), ledger.Close) // the log must be closed before it is opened again
+		_ = async.Wait(context.Background(), log.Close) // the log must be closed before it is opened again
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
-	if len(reserved) > 0 { // the uplink is about to subscribe
+	if len(subscriptions) > 0 { // the uplink is about to subscribe
 		t.Pin()
 	}
 	return t, nil

@@ -94,9 +94,9 @@ func (m *monitor) unloadIdle(t *topic.Topic, now time.Time) {
 // space, whichever is less. full reports that the store is so full that retained data must be
 // deleted too.
 func (m *monitor) excessAcked() (excess int64, full bool) {
-	var kept, retained, live int64
+	var kept, retained, backlog int64
 	for _, r := range m.broker.store.Summaries() {
-		live += r.BacklogBytes
+		backlog += r.BacklogBytes
 		if m.broker.catalog.Retains(r.Name) {
 			retained += r.Bytes - r.BacklogBytes
 		} else {
@@ -107,7 +107,7 @@ func (m *monitor) excessAcked() (excess int64, full bool) {
 		return kept, true // acknowledged data is kept only while there is space
 	}
 	st := m.broker.store.Stats()
-	return kept - min(m.broker.opts.KeepAcked, st.FreeBytes), retained > 0 && st.Quota > 0 && live+kept+retained >= st.Quota
+	return kept - min(m.broker.opts.KeepAcked, st.FreeBytes), retained > 0 && st.Quota > 0 && backlog+kept+retained >= st.Quota
 }
 
 // maxLoadsPerRound limits the topics that one maintenance task loads in a round.
@@ -117,17 +117,17 @@ const maxLoadsPerRound = 10
 // trims them.
 func (m *monitor) loadForTrim(excess int64) {
 	acked := func(r *edge.TopicSummary) int64 { return r.Bytes - r.BacklogBytes }
-	quiet := slices.DeleteFunc(m.broker.Summaries(), func(r edge.TopicSummary) bool {
+	unloaded := slices.DeleteFunc(m.broker.Summaries(), func(r edge.TopicSummary) bool {
 		return acked(&r) <= 0 || m.broker.topics.hasHandle(r.Name)
 	})
-	slices.SortFunc(quiet, func(a, b edge.TopicSummary) int { return cmp.Compare(acked(&b), acked(&a)) })
-	for i := range quiet[:min(len(quiet), maxLoadsPerRound)] {
-		name := quiet[i].Name
+	slices.SortFunc(unloaded, func(a, b edge.TopicSummary) int { return cmp.Compare(acked(&b), acked(&a)) })
+	for i := range unloaded[:min(len(unloaded), maxLoadsPerRound)] {
+		name := unloaded[i].Name
 		if t, err := m.broker.Open(m.broker.ctx, name, false); err != nil {
 			m.broker.opts.Logger.Warn("failed to load a topic for trimming", "topic", name.String(), "err", err)
 		} else if excess > 0 && m.broker.pressure.High(0) { // it would be unloaded before the next round
 			topic.TrimOldest([]*topic.Topic{t}, excess)
-			excess -= acked(&quiet[i])
+			excess -= acked(&unloaded[i])
 		}
 	}
 }

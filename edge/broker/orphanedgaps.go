@@ -31,8 +31,8 @@ func (l *OrphanedGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscri
 // prevent the deletion, whose purpose may be to free space.
 func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 	for subscription, gaps := range t.Subscriptions().PendingGaps() {
-		left := OrphanedGaps{t.Name().String(), t.IncarnationID(), subscription, gaps}
-		value, err := json.Marshal(left)
+		record := OrphanedGaps{t.Name().String(), t.IncarnationID(), subscription, gaps}
+		value, err := json.Marshal(record)
 		if err == nil {
 			var others []OrphanedGaps
 			if others, err = b.OrphanedGaps(); len(others) >= maxOrphanedGaps {
@@ -40,10 +40,10 @@ func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 			}
 		}
 		if err == nil {
-			err = async.Wait(ctx, func(done func(error)) { b.store.PutValue(left.key(), value, done) })
+			err = async.Wait(ctx, func(done func(error)) { b.store.PutValue(record.key(), value, done) })
 		}
 		if err != nil {
-			b.opts.Logger.Error("failed to save the gaps of a deleted topic; they will not be reported to the cloud", "topic", left.Topic,
+			b.opts.Logger.Error("failed to save the gaps of a deleted topic; they will not be reported to the cloud", "topic", record.Topic,
 				"subscription", subscription, "err", err)
 		}
 	}

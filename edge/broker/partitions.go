@@ -74,9 +74,9 @@ func (b *Broker) createPartitions(ctx context.Context, base edge.TopicName, from
 // partitions get the first partition's subscriptions at their earliest message, so that consumers
 // miss nothing before they discover them. It blocks on the store.
 func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n int) error {
-	have, err := b.catalog.CheckGrowth(base, n)
+	current, err := b.catalog.CheckGrowth(base, n)
 	if err == nil {
-		err = cmp.Or(b.roleQuota.CheckTopics(ctx, n-have), b.checkPartitionMemory(ctx, base, n-have))
+		err = cmp.Or(b.roleQuota.CheckTopics(ctx, n-current), b.checkPartitionMemory(ctx, base, n-current))
 	}
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	if err := b.catalog.GrowPartitioned(ctx, base, n); err != nil {
 		return err
 	}
-	for i := have; i < n; i++ {
+	for i := current; i < n; i++ {
 		err := b.createWithSubscriptions(ctx, base.WithPartition(i), subs)
 		for errors.Is(err, edge.ErrUnloaded) { // unloaded to reclaim memory
 			err = b.createWithSubscriptions(ctx, base.WithPartition(i), subs)

@@ -10,16 +10,16 @@ import (
 // UpdatePolicies calls change to edit the policies of scope, which is "tenant/namespace" or a
 // topic's base name. When it returns nil, the policies are durable and apply to all loaded topics.
 // If change returns an error, UpdatePolicies returns it and changes nothing.
-func (b *Broker) UpdatePolicies(ctx context.Context, of string, change func(*catalog.Policies) error) error {
+func (b *Broker) UpdatePolicies(ctx context.Context, scope string, change func(*catalog.Policies) error) error {
 	// A change that commits after the caller has returned must still take effect, in order.
 	return b.tasks.RunDetached(ctx, func(ctx context.Context) error {
-		if err := b.catalog.UpdatePolicies(ctx, of, change); err != nil {
+		if err := b.catalog.UpdatePolicies(ctx, scope, change); err != nil {
 			return err
 		}
 		for _, t := range b.topics.snapshot() {
 			name := t.Name()
 			base, _ := name.Partition()
-			if name.NamespaceName() == of || strings.HasPrefix(of, name.Domain) && base.String() == of {
+			if name.NamespaceName() == scope || strings.HasPrefix(scope, name.Domain) && base.String() == scope {
 				t.ApplyPolicies()
 			}
 		}

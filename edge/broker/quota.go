@@ -63,11 +63,11 @@ func (s *storeQuota) enforce() {
 	if st.Quota <= 0 || st.BacklogBytes < st.Quota {
 		return
 	}
-	records, live := s.backlogs()
+	records, backlog := s.backlogs()
 	switch {
-	case live < st.Quota:
+	case backlog < st.Quota:
 	case s.broker.opts.WhenFull == FullDropOldest:
-		s.dropOldest(records, live-st.Quota/10*9)
+		s.dropOldest(records, backlog-st.Quota/10*9)
 	default:
 		for _, t := range s.broker.topics.snapshot() {
 			t.DisconnectProducers(s.err())
@@ -77,7 +77,7 @@ func (s *storeQuota) enforce() {
 
 // backlogs returns the store's summaries and their total backlog in bytes. It excludes entries that
 // are acknowledged or dropped but whose cursor is not saved yet, which can take a second.
-func (s *storeQuota) backlogs() (records []edge.TopicSummary, live int64) {
+func (s *storeQuota) backlogs() (records []edge.TopicSummary, total int64) {
 	records, open := s.broker.store.Summaries(), map[edge.TopicName]*topic.Topic{}
 	for _, t := range s.broker.topics.snapshot() {
 		open[t.Name()] = t
@@ -87,9 +87,9 @@ func (s *storeQuota) backlogs() (records []edge.TopicSummary, live int64) {
 		if t := open[r.Name]; t != nil {
 			r.BacklogBytes = min(r.BacklogBytes, t.Retention().BacklogBytes())
 		}
-		live += r.BacklogBytes
+		total += r.BacklogBytes
 	}
-	return records, live
+	return records, total
 }
 
 // dropOldest drops excess bytes of the oldest messages, starting with the topic that has the

@@ -103,7 +103,7 @@ func (r *registry) close() bool {
 
 // lookupOrReserve returns the handle of a loaded topic, or reserves a new one that the caller must
 // fill, or returns a channel to wait on before retrying.
-func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (s *topicHandle, reserved bool, wait <-chan struct{}, err error) {
+func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (handle *topicHandle, reserved bool, wait <-chan struct{}, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
@@ -126,12 +126,12 @@ func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (s *topicHa
 			return nil, false, nil, err
 		}
 	}
-	s = &topicHandle{ready: make(chan struct{}), released: make(chan struct{}), creating: !known}
-	if s.creating {
+	handle = &topicHandle{ready: make(chan struct{}), released: make(chan struct{}), creating: !known}
+	if handle.creating {
 		r.creating++
 	}
-	r.handles[name] = s
-	return s, true, nil, nil
+	r.handles[name] = handle
+	return handle, true, nil, nil
 }
 
 // checkCreateLocked returns an error if a missing topic may not be created.
@@ -140,12 +140,12 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 		return err
 	}
 	base, index := name.Partition()
-	promised := false
+	declared := false
 	if n, ok := r.broker.catalog.Partitions(base); ok && index >= 0 {
 		if index >= n {
 			return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 		}
-		create, promised = true, true // partitions of a declared topic are created on demand
+		create, declared = true, true // partitions of a declared topic are created on demand
 	}
 	if _, ok := r.broker.catalog.Partitions(name); ok {
 		return fmt.Errorf("%w: %s is partitioned: use one of its partitions", edge.ErrNotAllowed, name)
@@ -156,7 +156,7 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 	if len(r.known)+r.creating >= r.broker.opts.Topics {
 		return fmt.Errorf("%w: the maximum of %d topics exist", edge.ErrLimit, r.broker.opts.Topics)
 	}
-	if promised {
+	if declared {
 		return nil
 	}
 	return r.checkNamespaceLimitLocked(name, 1)
@@ -164,17 +164,17 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 
 // checkNamespaceLimitLocked returns an error if more new topics would exceed the namespace's limit.
 func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) error {
-	most := r.broker.catalog.Policies(name.NamespaceName()).Topics
-	if most == nil || *most <= 0 {
+	limit := r.broker.catalog.Policies(name.NamespaceName()).Topics
+	if limit == nil || *limit <= 0 {
 		return nil
 	}
-	have := more
+	total := more
 	for n := range r.known {
 		if n.NamespaceName() == name.NamespaceName() {
-			have++
+			total++
 		}
 	}
-	if have > int(*most) {
+	if total > int(*limit) {
 		return fmt.Errorf("%w: Exceed maximum number of topics in namespace", edge.ErrLimit)
 	}
 	return nil

@@ -37,9 +37,9 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	case changed || done != nil:
 		s.cursorChangedLocked(done)
 	}
-	again := s.afterAckLocked(&v, changed) || refusal != nil
+	wake := s.afterAckLocked(&v, changed) || refusal != nil
 	s.mu.Unlock()
-	if again {
+	if wake {
 		s.wake()
 	}
 }
@@ -119,7 +119,7 @@ func (c *Consumer) Attachment() []byte {
 // cumulatively up to it, in one atomic write. All messages with an index below next count as
 // forwarded, even if they were dropped in the meantime. done runs after the commit. If done is nil,
 // the write happens within the store's save interval.
-func (c *Consumer) SaveAttachment(plan []byte, next uint64, upTo *edge.Position, done func(error)) {
+func (c *Consumer) SaveAttachment(attachment []byte, next uint64, upTo *edge.Position, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
 	if s.closed != nil || s.fenced != nil || c.removed {
@@ -129,15 +129,15 @@ func (c *Consumer) SaveAttachment(plan []byte, next uint64, upTo *edge.Position,
 		}
 		return
 	}
-	s.cursor.SetAttachment(plan)
+	s.cursor.SetAttachment(attachment)
 	s.gaps.forwarded = next
 	s.cursor.Gaps.MarkForwarded(next)
 	v := s.boundsLocked()
 	acked := upTo != nil && s.cursor.AckCumulative(v.Ledgers, edge.Min(*upTo, v.Limit), nil)
 	s.cursorChangedLocked(done)
-	again := s.afterAckLocked(&v, acked)
+	wake := s.afterAckLocked(&v, acked)
 	s.mu.Unlock()
-	if again {
+	if wake {
 		s.wake()
 	}
 }

@@ -27,8 +27,8 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	if q == nil || q.Size < 0 {
 		return 0, false
 	}
-	have := re.BacklogBytes()
-	return have - q.Size/10*9, have >= q.Size
+	backlog := re.BacklogBytes()
+	return backlog - q.Size/10*9, backlog >= q.Size
 }
 
 // BacklogBytes returns the backlog size of the slowest durable subscription.

@@ -162,7 +162,7 @@ type compactedReader struct {
 
 // assignLocked dispatches entries read from the compacted ledger. It reports whether it made
 // progress.
-func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
+func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, lease *memory.Lease) bool {
 	d, ok := c.sub.dispatcher.(*dispatch.SingleActive)
 	if !ok {
 		return true
@@ -174,7 +174,7 @@ func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *ed
 		switch {
 		case c.isAckedLocked(v, e.Position):
 			d.Skip(&p.Plan, e.Position)
-		case !d.Offer(v, &p.Plan, e, g):
+		case !d.Offer(v, &p.Plan, e, lease):
 			return p.Progressed
 		case c.cursor != nil:
 			c.cursor.MarkDelivered(e.Position)
@@ -194,8 +194,8 @@ func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *ed
 // Entries beyond the limit remain backlog until a cumulative acknowledgement.
 func (c *compactedReader) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.Position) {
 	s := c.sub
-	const maxHoles = 5_000
-	if gap := (edge.Range{First: from, Last: to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
+	const maxAckedRanges = 5_000
+	if gap := (edge.Range{First: from, Last: to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxAckedRanges && !s.ackMemoryFullLocked() {
 		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
 		s.chargeLocked()
 	}
@@ -237,7 +237,7 @@ func (t *Topic) initialCompactedCursor(o *edge.SubscribeOptions) *compaction.Cur
 
 // ackLocked acknowledges entries that exist only in the compacted ledger, and reports whether parts
 // had any.
-func (c *compactedReader) ackLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (any bool) {
+func (c *compactedReader) ackLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (acked bool) {
 	if c.cursor == nil {
 		return false
 	}
@@ -245,11 +245,11 @@ func (c *compactedReader) ackLocked(v *dispatch.Bounds, parts []edge.AckID, cumu
 		p := parts[i].Position
 		if p.Ledger >= 0 && (cumulative || !v.Ledgers.Start().Less(p) && parts[i].AckSet == nil) {
 			c.cursor.Ack(p, cumulative)
-			any = true
+			acked = true
 		}
 	}
 	c.releaseCursorLocked(v)
-	return any
+	return acked
 }
 
 // releaseCursorLocked drops the cursor once all its entries are delivered and acknowledged.

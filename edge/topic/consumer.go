@@ -96,11 +96,11 @@ func (ss *SubscriptionSet) checkSubscribe(ctx context.Context, o *edge.Subscribe
 // trySubscribe adds c to its subscription, or returns a channel that is closed when the caller
 // should retry.
 func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{}, error) {
-	s, made, wait, err := ss.findOrCreate(&c.opts)
+	s, created, wait, err := ss.findOrCreate(&c.opts)
 	if s == nil {
 		return wait, err
 	}
-	if made {
+	if created {
 		if err := s.saveNew(ctx, &c.opts); err != nil {
 			return nil, err
 		}
@@ -110,7 +110,7 @@ func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-cha
 
 // findOrCreate returns the subscription that o names, creating it if necessary. If the subscription
 // is fenced, it returns a channel to wait on instead.
-func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscription, made bool, wait <-chan struct{}, err error) {
+func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscription, created bool, wait <-chan struct{}, err error) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
 	if ss.topic.closed != nil {
@@ -128,18 +128,18 @@ func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscripti
 		if s, err = ss.createLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
 			return nil, false, nil, err
 		}
-		made = true
+		created = true
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.fenced != nil && !made {
+	if s.fenced != nil && !created {
 		return nil, false, s.fenced, nil
 	}
 	if err := s.checkConsumerLocked(o); err != nil {
 		return nil, false, nil, err
 	}
 	s.followLocked(other)
-	return s, made, nil, nil
+	return s, created, nil, nil
 }
 
 // addConsumer adds c, or returns a channel that is closed when the caller should retry. It repeats
@@ -149,9 +149,9 @@ func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error
 	defer s.mu.Unlock()
 	switch {
 	case s.closed == edge.ErrClosed || s.follow != nil && s.follow.removed.Load():
-		again := make(chan struct{})
-		close(again)
-		return again, nil
+		retry := make(chan struct{})
+		close(retry)
+		return retry, nil
 	case s.closed != nil:
 		return nil, s.closed
 	case s.fenced != nil:
@@ -206,9 +206,9 @@ func (c *Consumer) Flow(permits int) {
 	}
 }
 
-func (s *Subscription) noteTime(of ...*atomic.Int64) {
+func (s *Subscription) noteTime(timestamps ...*atomic.Int64) {
 	now := s.topic.env.cfg.Clock().UnixMilli()
-	for _, a := range of {
+	for _, a := range timestamps {
 		a.Store(now)
 	}
 }

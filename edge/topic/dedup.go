@@ -73,8 +73,8 @@ func (d *deduplicator) applyPolicy() {
 
 // enabled reports whether deduplication is on for all producers of the topic.
 func (d *deduplicator) enabled() bool {
-	if rule := d.topic.policies.Load().Deduplication; rule != nil {
-		return *rule
+	if policy := d.topic.policies.Load().Deduplication; policy != nil {
+		return *policy
 	}
 	return d.topic.env.cfg.Deduplication
 }
@@ -140,11 +140,11 @@ func (p *Producer) recordDuplicate(f *edge.EntryMetadata, mixed bool) {
 	if p.opts.Deduplicate || p.opts.Epoch > 0 && !mixed {
 		return
 	}
-	what := "dropped messages with duplicate sequence IDs from a new producer"
+	msg := "dropped messages with duplicate sequence IDs from a new producer"
 	if mixed {
-		what = "dropped a batch with new messages because it starts with duplicate sequence IDs"
+		msg = "dropped a batch with new messages because it starts with duplicate sequence IDs"
 	}
 	name := p.topic.name.String()
-	env.logLimiter.Warn(name+" "+p.name, what,
+	env.logLimiter.Warn(name+" "+p.name, msg,
 		"topic", name, "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "last_stored", p.lastSequence)
 }

@@ -53,7 +53,7 @@ func (k consumerSink) WritableBytes() int { return k.c.receiver.WritableBytes() 
 
 func (k consumerSink) ActiveChanged(active bool) { k.c.receiver.ActiveChanged(active) }
 
-func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, count uint32, g *memory.Lease) {
+func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, count uint32, lease *memory.Lease) {
 	c, s := k.c, k.c.sub
 	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, rest), len(e.Data), count > 0)
 	s.loop.consumeRateLocked(dispatch.UnackedMessages(e, rest), len(e.Data))
@@ -65,7 +65,7 @@ func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, 
 	}
 	c.receiver.Deliver(edge.Delivery{
 		Entry: *e, Redelivered: count, AckSet: rest, Epoch: c.deliveredEpoch(),
-		Lease: g.Split(size),
+		Lease: lease.Split(size),
 	})
 	if n := len(s.loop.unflushed); n == 0 || s.loop.unflushed[n-1] != c.receiver {
 		s.loop.unflushed = append(s.loop.unflushed, c.receiver)
@@ -90,25 +90,25 @@ func (s *Subscription) applyPolicies() {
 
 // unackedLimit returns the policy's limit if it is set, or else the broker's default. 0 means no
 // limit.
-func unackedLimit(set *int64, own int) int {
-	if set == nil {
-		return own
+func unackedLimit(policy *int64, fallback int) int {
+	if policy == nil {
+		return fallback
 	}
-	return int(min(*set, math.MaxInt32))
+	return int(min(*policy, math.MaxInt32))
 }
 
 // queuedEntryBytes is the minimum memory charged for a delivery in a client's queue.
 const queuedEntryBytes = 384
 
 // countDeliveryLocked counts a delivery. Negative arguments undo one.
-func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, again bool) {
+func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, redelivery bool) {
 	c.flow.UsePermits(messages)
 	c.msgOut.Add(int64(messages))
 	c.bytesOut.Add(int64(bytes))
 	s.counts.addOut(int64(messages), int64(bytes))
 	s.topic.counts.addOut(int64(messages), int64(bytes))
 	s.topic.env.counts.addOut(int64(messages), int64(bytes))
-	if again {
+	if redelivery {
 		c.redelivered.Add(int64(messages))
 		s.redelivered.Add(int64(messages))
 	}

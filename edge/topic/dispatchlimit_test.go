@@ -15,11 +15,11 @@ func TestRelativeDispatchRateAddsPublishRate(t *testing.T) {
 	published.bytesIn.Add(60_000)
 	now := start.Add(time.Minute)
 	r := &catalog.DispatchRate{Messages: 5, Bytes: 1000, Period: 2}
-	if have := *absoluteRate(r, &published, now); have != *r {
-		t.Errorf("absolute rate: got %+v, want it unchanged", have)
+	if got := *absoluteRate(r, &published, now); got != *r {
+		t.Errorf("absolute rate: got %+v, want it unchanged", got)
 	}
 	r.Relative = true
-	if have := absoluteRate(r, &published, now); have.Messages != 205 || have.Bytes != 3000 {
-		t.Errorf("relative rate: got %+v, want 205 messages and 3000 bytes", have)
+	if got := absoluteRate(r, &published, now); got.Messages != 205 || got.Bytes != 3000 {
+		t.Errorf("relative rate: got %+v, want 205 messages and 3000 bytes", got)
 	}
 }

@@ -25,12 +25,12 @@ func (ss *SubscriptionSet) Expire(ctx context.Context, name string, seconds int6
 	}
 	mark, backlog, connected := s.progress()
 	ledgers := ss.topic.log.Ledgers()
-	upTo, some := edge.Position{}, false
+	upTo, found := edge.Position{}, false
 	if seconds != 0 {
 		now := ss.topic.env.Clock.Snapshot()
-		upTo, some = ss.topic.retention.lastOlderThan(ledgers, mark, &now, min(seconds, math.MaxInt64/1000)*1000)
+		upTo, found = ss.topic.retention.lastOlderThan(ledgers, mark, &now, min(seconds, math.MaxInt64/1000)*1000)
 	}
-	return s.expireUpTo(ctx, upTo, some, backlog, connected)
+	return s.expireUpTo(ctx, upTo, found, backlog, connected)
 }
 
 // ExpireUpTo is like Expire for all entries up to p. It also returns edge.ErrNothingToExpire if p
@@ -55,11 +55,11 @@ func (s *Subscription) progress() (mark edge.Position, backlog int64, connected 
 	return s.cursor.MarkDelete(), s.cursor.Backlog(s.topic.log.Ledgers()), len(s.consumers) > 0
 }
 
-func (s *Subscription) expireUpTo(ctx context.Context, p edge.Position, some bool, backlog int64, connected bool) error {
+func (s *Subscription) expireUpTo(ctx context.Context, p edge.Position, found bool, backlog int64, connected bool) error {
 	switch {
-	case backlog == 0 || connected && backlog < minExpiryBacklog && !some:
+	case backlog == 0 || connected && backlog < minExpiryBacklog && !found:
 		return fmt.Errorf("%w: subscription %s of topic %s", edge.ErrNothingToExpire, s.name, s.topic.name)
-	case !some:
+	case !found:
 		return nil
 	}
 	n, err := s.skipUpTo(ctx, p)

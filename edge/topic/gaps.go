@@ -12,11 +12,11 @@ import (
 // drop acknowledges all entries up to upTo, or to the current end, without delivering them, and
 // returns their number. If the subscription tracks gaps, they become a gap. If done is not nil,
 // drop requests a commit and done runs after it. It may read from the store.
-func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(error)) (dropped int64) {
+func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done func(error)) (dropped int64) {
 	defer s.wake() // the dropped entries may have blocked dispatch
 	ledgers := s.topic.log.Ledgers()
 	upTo = edge.Min(upTo, ledgers.End())
-	gap, tells := s.gaps.gapUpTo(ledgers, upTo)
+	gap, hasGap := s.gaps.gapUpTo(ledgers, upTo)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed != nil {
@@ -29,8 +29,8 @@ func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(e
 	if s.cursor.AckCumulative(ledgers, upTo, nil) {
 		dropped = before - s.cursor.Backlog(ledgers)
 		s.dispatcher.Drop(edge.Range{Last: upTo})
-		if tells {
-			gap.Bytes, gap.Why = ledgers.BytesBetween(mark, upTo), why
+		if hasGap {
+			gap.Bytes, gap.Why = ledgers.BytesBetween(mark, upTo), reason
 			s.gaps.addLocked(gap)
 		}
 	} else if done == nil {
@@ -52,21 +52,21 @@ type gapTracker struct {
 
 // gapUpTo returns the gap that dropping all entries up to upTo would create. If its first messages
 // are forwarded before the drop, the recorded gap starts after them.
-func (gt *gapTracker) gapUpTo(ledgers edge.LedgerList, upTo edge.Position) (g edge.Gap, some bool) {
+func (gt *gapTracker) gapUpTo(ledgers edge.LedgerList, upTo edge.Position) (gap edge.Gap, found bool) {
 	s := gt.sub
 	if !s.topic.systemSubscription(s.name).TrackGaps {
-		return g, false
+		return gap, false
 	}
 	s.mu.Lock()
 	first, ok := s.cursor.FirstUnacked(ledgers)
 	s.mu.Unlock()
 	last, _ := ledgers.AtOrBefore(upTo)
 	if !ok || last.Less(first) {
-		return g, false
+		return gap, false
 	}
-	g.First, _ = s.topic.messageIndexes(ledgers, first)
-	_, g.Last = s.topic.messageIndexes(ledgers, last)
-	return g, true
+	gap.First, _ = s.topic.messageIndexes(ledgers, first)
+	_, gap.Last = s.topic.messageIndexes(ledgers, last)
+	return gap, true
 }
 
 // prepareSeek returns a function that applies a seek to the cursor's gaps. A forward seek adds a
@@ -86,9 +86,9 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 	}
 	s.mu.Lock()
 	mark := s.cursor.MarkDelete()
-	was, some := s.cursor.FirstUnacked(ledgers)
+	was, found := s.cursor.FirstUnacked(ledgers)
 	s.mu.Unlock()
-	from, to := index(was, some), index(ledgers.AtOrAfter(next))
+	from, to := index(was, found), index(ledgers.AtOrAfter(next))
 	return func(c *cursor.Cursor) {
 		if to <= from {
 			c.Gaps.Rewind(to)
@@ -141,13 +141,13 @@ func (t *Topic) messageIndexes(ledgers edge.LedgerList, p edge.Position) (first,
 }
 
 // addLocked records a gap, excluding the messages that the consumer has already forwarded.
-func (gt *gapTracker) addLocked(g edge.Gap) {
+func (gt *gapTracker) addLocked(gap edge.Gap) {
 	s := gt.sub
 	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.Active() != nil {
-		s.cursor.Gaps.AddInFlight(g, d.DeliveredEnd(), gt.forwarded)
+		s.cursor.Gaps.AddInFlight(gap, d.DeliveredEnd(), gt.forwarded)
 		return
 	}
-	s.cursor.Gaps.Add(g)
+	s.cursor.Gaps.Add(gap)
 }
 
 // HasGaps reports whether the subscription has any gaps.
@@ -166,11 +166,11 @@ func (c *Consumer) Gaps() []edge.Gap {
 }
 
 // AckGap removes a gap that Gaps has returned. done runs after the commit.
-func (c *Consumer) AckGap(g edge.Gap, done func(error)) {
+func (c *Consumer) AckGap(gap edge.Gap, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.cursor.Gaps.Remove(g)
-	s.gaps.reported[g.Why] += g.Messages()
+	s.cursor.Gaps.Remove(gap)
+	s.gaps.reported[gap.Why] += gap.Messages()
 	s.cursorChangedLocked(done)
 }

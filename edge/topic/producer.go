@@ -69,7 +69,7 @@ func (p *Producer) Ready() bool {
 // AddProducer adds a producer. It may block until a commit. An *edge.InUseError means that another
 // peer, which may still be alive, holds the name. After edge.ErrUnloaded, the caller must open the
 // topic again.
-func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edge.ProducerListener, peer edge.Peer) (*Producer, error) {
+func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listener edge.ProducerListener, peer edge.Peer) (*Producer, error) {
 	if err := checkProducerName(&o); err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edg
 	} else if err := t.admitClient(0, "a producer"); err != nil {
 		return nil, err
 	}
-	p := &Producer{topic: t, opts: o, name: o.Name, listener: end, peer: peer, connected: t.env.cfg.Clock(), schemaVersion: -1, epoch: -1, lastSequence: -1}
+	p := &Producer{topic: t, opts: o, name: o.Name, listener: listener, peer: peer, connected: t.env.cfg.Clock(), schemaVersion: -1, epoch: -1, lastSequence: -1}
 	if p.name == "" {
 		p.name = t.env.producerName()
 	}
@@ -128,9 +128,9 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 	}
 	seq := p.seq
 	if seq != nil && t.dedup.table.Admit(seq, &m.Meta) {
-		facts, mixed := m.Meta, seq.HasNewMessages(&m.Meta)
+		meta, mixed := m.Meta, seq.HasNewMessages(&m.Meta)
 		m.Lease.Release()
-		t.log.Barrier(func(error) { p.answerDuplicate(seq, &facts, mixed, done) })
+		t.log.Barrier(func(error) { p.answerDuplicate(seq, &meta, mixed, done) })
 		return
 	}
 	if seq != nil && m.Meta.Chunk.IsChunk() {

@@ -201,9 +201,9 @@ func (ps *producerSet) add(ctx context.Context, p *Producer) error {
 		ps.topic.dedup.initSequenceLocked(p)
 	}
 	p.creating = p.epochPending
-	becoming := p.epochPending
+	exclusive := p.epochPending
 	ps.topic.mu.Unlock()
-	if err != nil || !becoming {
+	if err != nil || !exclusive {
 		return err
 	}
 	return ps.persistEpoch(ctx, p)

@@ -132,7 +132,7 @@ func (x *throttledSend) resume() {
 // dropProducer removes the queued items of a closed producer. Its messages were never stored and
 // get no receipt, so the client can resend them.
 func (h *publishLimiter) dropProducer(p *Producer) {
-	var gone []throttledSend
+	var dropped []throttledSend
 	rest := h.queue[:0]
 	for _, x := range h.queue {
 		if x.p != p {
@@ -141,12 +141,12 @@ func (h *publishLimiter) dropProducer(p *Producer) {
 		}
 		h.uncount(&x)
 		x.m.Lease.Release()
-		gone = append(gone, x)
+		dropped = append(dropped, x)
 	}
 	clear(h.queue[len(rest):])
 	h.queue = rest
 	h.t.log.Barrier(func(error) {
-		for _, x := range gone {
+		for _, x := range dropped {
 			if x.onClosed != nil {
 				x.onClosed()
 			} else {
@@ -154,7 +154,7 @@ func (h *publishLimiter) dropProducer(p *Producer) {
 			}
 		}
 	})
-	h.afterDequeue(len(gone))
+	h.afterDequeue(len(dropped))
 }
 
 // uncount reverses the accounting of enqueue.
@@ -256,9 +256,9 @@ func (p *Producer) MayRead() bool {
 // WaitMayRead blocks until MayRead returns true or the producer is closed. If ctx ends first, it
 // returns the cause.
 func (p *Producer) WaitMayRead(ctx context.Context) error {
-	room := &p.topic.env.throttleQuota
+	quota := &p.topic.env.throttleQuota
 	for {
-		freed := room.watch()
+		freed := quota.watch()
 		if p.MayRead() || p.isClosed() {
 			return nil
 		}

@@ -134,7 +134,7 @@ func (l *readLoop) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 		p.compacted = compacted
 	}
 	s.pauses.reason = p.Paused
-	wants := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(v, p)
+	shouldRead := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(v, p)
 	if s.pauses.reason == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && l.blockedByTransactionLocked(v) {
 		s.pauses.reason = edge.PausedTransaction
 	}
@@ -145,7 +145,7 @@ func (l *readLoop) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	}
 	s.pauses.updateLocked(previous, v.Now)
 	l.wakeAtLocked(p.WakeAt, v.Now)
-	return wants
+	return shouldRead
 }
 
 // wakeAtLocked sets the subscription's timer, replacing an earlier setting.
@@ -162,7 +162,7 @@ func (l *readLoop) wakeAtLocked(at, now time.Time) {
 
 // assignLocked dispatches the entries of a read, and reports whether the loop should continue. It
 // discards entries read before a seek or rewind, which are then read again.
-func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, g *memory.Lease) bool {
+func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, lease *memory.Lease) bool {
 	s := l.sub
 	if s.closed != nil || s.fenced != nil {
 		return false
@@ -171,7 +171,7 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 		return true
 	}
 	if p.compacted != nil {
-		return s.compacted.assignLocked(v, p, b, g)
+		return s.compacted.assignLocked(v, p, b, lease)
 	}
 	if len(b.Lost) > 0 {
 		s.gaps.addUnreadableLocked(v, b)
@@ -195,7 +195,7 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 			s.dispatcher.Skip(&p.Plan, e.Position)
 		default:
 			l.messagesPerEntry += (float64(e.Meta.Messages) - l.messagesPerEntry) / 16
-			if !s.dispatcher.Offer(v, &p.Plan, e, g) {
+			if !s.dispatcher.Offer(v, &p.Plan, e, lease) {
 				return p.Progressed
 			}
 		}
@@ -270,12 +270,12 @@ func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, lea
 			return err
 		}
 		batch, err = l.readLog(p)
-		brought := int64(0)
+		readBytes := int64(0)
 		for i := range batch.Entries {
-			brought += int64(len(batch.Entries[i].Data))
+			readBytes += int64(len(batch.Entries[i].Data))
 			env.noteEntrySize(len(batch.Entries[i].Data))
 		}
-		lease.GrowTo(brought)
+		lease.GrowTo(readBytes)
 		return err
 	})
 	if err != nil {

@@ -80,14 +80,14 @@ func TrimOldest(topics []*Topic, excess int64) {
 	if excess <= 0 {
 		return
 	}
-	var spare []trimmableLedger
+	var candidates []trimmableLedger
 	for _, t := range topics {
-		spare = t.retention.appendTrimmable(spare)
+		candidates = t.retention.appendTrimmable(candidates)
 	}
-	slices.SortStableFunc(spare, func(a, b trimmableLedger) int { return cmp.Compare(a.lastPublishTime, b.lastPublishTime) })
+	slices.SortStableFunc(candidates, func(a, b trimmableLedger) int { return cmp.Compare(a.lastPublishTime, b.lastPublishTime) })
 	upTo := map[*Topic]edge.Position{}
-	for i := range spare {
-		l := &spare[i]
+	for i := range candidates {
+		l := &candidates[i]
 		if l.bytes > excess {
 			break // deleting it would trim too much
 		}

@@ -85,7 +85,7 @@ func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge
 // reset moves the cursor to next and saves it.
 func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)) {
 	ledgers := s.topic.log.Ledgers()
-	turn := s.gaps.prepareSeek(ledgers, next)
+	updateGaps := s.gaps.prepareSeek(ledgers, next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed != nil {
@@ -93,7 +93,7 @@ func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)
 		return
 	}
 	s.cursor.Reset(s.topic.log.Ledgers(), next, cursor.ClampAckSet(ledgers, next, rest))
-	turn(s.cursor)
+	updateGaps(s.cursor)
 	s.compacted.cursor = s.topic.compactedCursorAt(next)
 	s.dispatcher.Reset()
 	s.readGeneration++

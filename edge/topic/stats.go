@@ -381,8 +381,8 @@ func (t *Topic) restoreTotals() {
 		s.expired.Store(one.expired)
 		var pending [edge.NumDropReasons]int64 // still in the cursor, and counted from there
 		s.cursor.Gaps.Count(&pending)
-		for why := range s.gaps.reported {
-			s.gaps.reported[why] = max(one.Missing[why]-pending[why], 0)
+		for reason := range s.gaps.reported {
+			s.gaps.reported[reason] = max(one.Missing[reason]-pending[reason], 0)
 		}
 	}
 }

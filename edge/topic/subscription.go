@@ -236,7 +236,7 @@ func (s *Subscription) close(reason error) {
 
 // closeLocked is like close, but does not notify except, which may be nil. It keeps the redelivery
 // counts, so that they survive a restart.
-func (s *Subscription) closeLocked(reason error, but *Consumer) {
+func (s *Subscription) closeLocked(reason error, except *Consumer) {
 	s.closed = reason
 	s.chargeLocked()
 	s.readGeneration++
@@ -246,7 +246,7 @@ func (s *Subscription) closeLocked(reason error, but *Consumer) {
 	s.dispatcher = dispatchHost{s}.newSingleActive()
 	for _, c := range all {
 		c.removed = true
-		if c != but {
+		if c != except {
 			c.receiver.Closed(reason)
 		}
 	}

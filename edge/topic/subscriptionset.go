@@ -109,10 +109,10 @@ func (s *Subscription) saveNew(ctx context.Context, o *edge.SubscribeOptions) er
 // unfence lifts the fence and wakes the goroutines waiting on it.
 func (s *Subscription) unfence() {
 	s.mu.Lock()
-	pause := s.fenced
+	fence := s.fenced
 	s.fenced = nil
 	s.mu.Unlock()
-	close(pause)
+	close(fence)
 }
 
 func (s *Subscription) rollBack(by time.Duration) error {
@@ -174,8 +174,8 @@ func (ss *SubscriptionSet) CreateWithProperties(ctx context.Context, name string
 
 // AutoSubscribes reports whether subscribing creates a missing durable subscription.
 func (t *Topic) AutoSubscribes() bool {
-	rule := cmp.Or(t.policies.Load().AutoSubscriptions, t.env.Catalog.Policies(catalog.BrokerScope).AutoSubscriptions)
-	return rule == nil || rule.Allow
+	policy := cmp.Or(t.policies.Load().AutoSubscriptions, t.env.Catalog.Policies(catalog.BrokerScope).AutoSubscriptions)
+	return policy == nil || policy.Allow
 }
 
 // Ensure creates a durable subscription at the earliest message if it is missing. It waits for a
@@ -198,13 +198,13 @@ func (ss *SubscriptionSet) get(ctx context.Context, name string) (*Subscription,
 			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s", edge.ErrSubscriptionNotFound, name, ss.topic.name)
 		}
 		s.mu.Lock()
-		pause := s.fenced
+		fence := s.fenced
 		s.mu.Unlock()
-		if pause == nil {
+		if fence == nil {
 			return s, nil
 		}
 		select {
-		case <-pause:
+		case <-fence:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -13,8 +13,8 @@ import (
 // systemSubscription describes one of the broker's own subscriptions. It returns the zero value for
 // any other.
 func (t *Topic) systemSubscription(subscription string) edge.SystemSubscription {
-	if ask := t.env.cfg.SystemSubscription; ask != nil {
-		return ask(t.name, subscription)
+	if describe := t.env.cfg.SystemSubscription; describe != nil {
+		return describe(t.name, subscription)
 	}
 	return edge.SystemSubscription{}
 }

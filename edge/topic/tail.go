@@ -67,9 +67,9 @@ func (l *logTail) load() error {
 // findLast scans backward from upTo for an entry that is neither a marker nor aborted. The result's
 // ledger is 0 if there is none.
 func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
-	ledgers, piece := l.topic.log.Ledgers(), int64(1)
-	for p, ok := ledgers.AtOrBefore(upTo); ok && last.Position.Ledger == 0; piece = findLastBatch {
-		from := edge.Position{Ledger: p.Ledger, Entry: max(p.Entry-piece+1, 0)}
+	ledgers, batchSize := l.topic.log.Ledgers(), int64(1)
+	for p, ok := ledgers.AtOrBefore(upTo); ok && last.Position.Ledger == 0; batchSize = findLastBatch {
+		from := edge.Position{Ledger: p.Ledger, Entry: max(p.Entry-batchSize+1, 0)}
 		err := l.topic.log.Scan(edge.Range{First: from, Last: p}, func(p edge.Position, f edge.EntryMetadata) bool {
 			if f.Marker == 0 && !l.topic.IsAborted(p, &f) {
 				last = txn.EntryInfo{Position: p, Messages: f.Messages, Batch: f.Batch}
@@ -92,22 +92,22 @@ func (l *logTail) repairLast() error {
 	for {
 		newest := l.lastEntry().Position
 		x.mu.Lock()
-		wrong, ok := x.buf.FindStaleLast(newest, seen)
+		aborted, ok := x.buf.FindStaleLast(newest, seen)
 		x.mu.Unlock()
 		if !ok {
 			return nil
 		}
-		seen[wrong] = true
-		right, err := l.findLast(wrong)
+		seen[aborted] = true
+		valid, err := l.findLast(aborted)
 		if err != nil {
 			return err
 		}
 		x.mu.Lock()
-		x.buf.ReplaceLast(wrong, right)
+		x.buf.ReplaceLast(aborted, valid)
 		x.mu.Unlock()
 		l.mu.Lock()
-		if l.last.Position == wrong {
-			l.last = right
+		if l.last.Position == aborted {
+			l.last = valid
 		}
 		l.mu.Unlock()
 	}

@@ -200,10 +200,10 @@ func (t *Topic) checkDeletableLocked() error {
 }
 
 // SealIdle seals the topic if it has been idle for longer than minIdle, and reports whether it did.
-func (t *Topic) SealIdle(now time.Time, long time.Duration) bool {
+func (t *Topic) SealIdle(now time.Time, minIdle time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.idleLocked() || now.Sub(t.lastUsed) <= long {
+	if !t.idleLocked() || now.Sub(t.lastUsed) <= minIdle {
 		return false
 	}
 	t.closed = edge.ErrUnloaded

@@ -70,9 +70,9 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 	if !set.Writing {
 		s.txnAcks.saveLocked(id, set)
 	}
-	again := s.dispatcher.Unblocked()
+	wake := s.dispatcher.Unblocked()
 	s.mu.Unlock()
-	if again {
+	if wake {
 		s.wake()
 	}
 }
@@ -213,9 +213,9 @@ func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 		a.pending.DropKeyHashes(set)
 	}
 	s.cursorChangedLocked(done)
-	again := s.afterAckLocked(&v, changed)
+	wake := s.afterAckLocked(&v, changed)
 	s.mu.Unlock()
-	if again {
+	if wake {
 		s.wake()
 	}
 }
@@ -257,7 +257,7 @@ func (a *txnAcks) abort(id edge.TxnID, done func(error)) {
 }
 
 // checkMemoryLocked refuses acknowledgements in a transaction that may not fit into memory.
-func (t *txnAcks) checkMemoryLocked(parts []edge.AckID) error {
+func (a *txnAcks) checkMemoryLocked(parts []edge.AckID) error {
 	n := txn.AcksBytes(parts)
-	return t.sub.topic.env.Pressure.Refuse(t.sub.topic.account.ExceededWithGrace(n), "acknowledgements in a transaction")
+	return a.sub.topic.env.Pressure.Refuse(a.sub.topic.account.ExceededWithGrace(n), "acknowledgements in a transaction")
 }
