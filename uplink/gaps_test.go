@@ -165,7 +165,7 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	r.producers["in-a"].Close(func() {})
 	name := mustName(t, "in-a")
 	err := r.broker.Delete(r.context(), name, false)
-	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): let the uplink bring them, or delete by force") {
+	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): wait until the uplink has forwarded them, or delete by force") {
 		t.Fatalf("%v", err)
 	}
 	err = r.topic("in-a").Subscriptions().Delete(r.context(), "wayside.uplink.in-any", true)

@@ -154,7 +154,7 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 		return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 	}
 	if len(r.known)+r.creating >= r.broker.opts.Topics {
-		return fmt.Errorf("%w: the maximum of %d topics exist", edge.ErrLimit, r.broker.opts.Topics)
+		return fmt.Errorf("%w: the broker has reached its maximum of %d topics", edge.ErrLimit, r.broker.opts.Topics)
 	}
 	if declared {
 		return nil

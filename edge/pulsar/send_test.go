@@ -290,7 +290,7 @@ func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
 	send(7, 8, dropped)
 	send(7, 10, dropped)
 	send(12, 15, "ledgerId:* entryId:2")
-	if lines := r.log.matching("with new messages in it"); len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
+	if lines := r.log.matching("a batch with new messages"); len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
 		t.Errorf("%q", lines)
 	}
 	if n := r.broker.Stats().Duplicates; n != 6 {

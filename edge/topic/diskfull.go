@@ -63,7 +63,7 @@ func (ps *producerSet) logFailureLocked(producers int, cause error) {
 		env.diskFull.noteRejection()
 		source = ""
 	}
-	env.logLimiter.LogAt(slog.LevelError, source, "append", "failed to store a message; disconnecting the topic's producers",
+	env.logLimiter.LogAt(slog.LevelError, source, "append", "publishing failed; disconnecting the topic's producers",
 		"topic", name, "producers", producers, "err", cause)
 }
 

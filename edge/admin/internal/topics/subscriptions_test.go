@@ -130,8 +130,8 @@ func TestUnforwardedBacklogRequiresForcedDeletion(t *testing.T) {
 	admintest.Produce(t, partition, "p", 0, "0").Close(nil)
 	admintest.MustDo(t, server, http.MethodDelete, base, "", http.StatusPreconditionFailed)
 	for _, c := range []struct{ path, reason string }{
-		{base + "/subscription/parked", "Topic persistent://public/default/e holds messages that were put aside (backlog 2): see wayside uplink dlq list, or delete by force"},
-		{base + "/subscription/up", "Topic persistent://public/default/e holds messages for the cloud (subscription up, backlog 2): let the uplink bring them, or delete by force"},
+		{base + "/subscription/parked", "Topic persistent://public/default/e holds dead letters (backlog 2): see wayside uplink dlq list, or delete by force"},
+		{base + "/subscription/up", "Topic persistent://public/default/e holds messages for the cloud (subscription up, backlog 2): wait until the uplink has forwarded them, or delete by force"},
 		{parts + "/partitions", "Topic persistent://public/default/p-partition-1 holds messages for the cloud"},
 	} {
 		if got := admintest.Do(server, http.MethodDelete, c.path, "", ""); got.Code != http.StatusPreconditionFailed || !strings.Contains(got.Body.String(), c.reason) {
