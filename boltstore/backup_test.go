@@ -34,7 +34,7 @@ func backupStopped(ctx context.Context, t testing.TB, dir, target string, progre
 // A backup has all entries and cursors. It can be opened alongside the original, with different
 // incarnation IDs and ledger IDs.
 func TestBackupOfStoppedStore(t *testing.T) {
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		stored := populate(t, o)
 		target := filepath.Join(t.TempDir(), "b")
 		before := dirSnapshot(t, o.Path)
@@ -45,30 +45,30 @@ func TestBackupOfStoppedStore(t *testing.T) {
 			t.Error("the backup modified the original")
 		}
 		if sum, found := checkDir(t, target); sum.Problems > 0 || sum.Entries != 123 {
-			t.Errorf("%s: %+v %v", form, sum, found)
+			t.Errorf("%s: %+v %v", layout, sum, found)
 		}
 		s, b := mustOpen(t, o), mustOpen(t, withPath(o, target))
 		if r := b.Stats().RecoveryNotes; len(r) > 0 {
-			t.Errorf("%s: %v", form, r)
+			t.Errorf("%s: %v", layout, r)
 		}
 		if n := verifyEntries(t, b, stored); n != 123 {
-			t.Errorf("%s: got %d entries, want 123", form, n)
+			t.Errorf("%s: got %d entries, want 123", layout, n)
 		}
 		for name := range stored {
-			here, there := mustOpenLog(t, s, name), mustOpenLog(t, b, name)
-			if !edge.SameLineage(there.IncarnationID(), here.IncarnationID()) {
-				t.Errorf("%s: topic %s with incarnation ID %s has %s in the backup, want a new ID of the same lineage", form, name, here.IncarnationID(), there.IncarnationID())
+			original, backedUp := mustOpenLog(t, s, name), mustOpenLog(t, b, name)
+			if !edge.SameLineage(backedUp.IncarnationID(), original.IncarnationID()) {
+				t.Errorf("%s: topic %s with incarnation ID %s has %s in the backup, want a new ID of the same lineage", layout, name, original.IncarnationID(), backedUp.IncarnationID())
 			}
-			if err := await(here.Roll); err != nil {
+			if err := await(original.Roll); err != nil {
 				t.Fatal(err)
 			}
-			x, y := mustAppend(t, here, "x")[0], mustAppend(t, there, "y")[0]
+			x, y := mustAppend(t, original, "x")[0], mustAppend(t, backedUp, "y")[0]
 			if y.Position.Ledger < x.Position.Ledger+identity.MinIDGap/2 || y.Index != x.Index {
-				t.Errorf("%s: next entry is %v in the original and %v in the backup, want distant ledgers and equal indexes", form, x, y)
+				t.Errorf("%s: next entry is %v in the original and %v in the backup, want distant ledgers and equal indexes", layout, x, y)
 			}
-			states, err := there.Cursors()
+			states, err := backedUp.Cursors()
 			if err != nil || len(states) != 1 {
-				t.Errorf("%s: Cursors() = %v, %v; want one cursor", form, states, err)
+				t.Errorf("%s: Cursors() = %v, %v; want one cursor", layout, states, err)
 			}
 		}
 	}
@@ -85,7 +85,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 	if err := os.Symlink(o.Path, filepath.Join(dir, "link")); err != nil {
 		t.Fatal(err)
 	}
-	was := dirSnapshot(t, dir)
+	before := dirSnapshot(t, dir)
 	for _, target := range []string{
 		"relative", full, filepath.Join(full, "x"), filepath.Join(dir, "none", "b"), filepath.Join(dir, "busy"),
 		o.Path, filepath.Join(o.Path, "b"), filepath.Join(dir, "link", "b"),
@@ -105,7 +105,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if !maps.Equal(was, dirSnapshot(t, dir)) {
+	if !maps.Equal(before, dirSnapshot(t, dir)) {
 		t.Error("a failed backup changed the target directory")
 	}
 	names, err := os.ReadDir(dir)
@@ -151,15 +151,15 @@ func TestBackupIncludesVolumes(t *testing.T) {
 // Entries are appended to three topics in round-robin order. Each backup must hold a prefix of that
 // sequence, and no cursor may be ahead of its topic.
 func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller journal is recycled before it is copied
 		o.BatchBytes, o.LedgerBytes = 64<<10, 128<<10
 		o.hooks.maxSnapshotMain = 64 << 10
 		s := mustOpen(t, o)
 		names := []string{"a", "b", "c"}
-		var ledgers []edge.Log
+		var logs []edge.Log
 		for _, name := range names {
-			ledgers = append(ledgers, mustOpenLog(t, s, name, "sub"))
+			logs = append(logs, mustOpenLog(t, s, name, "sub"))
 		}
 		stop, started := make(chan struct{}), make(chan struct{})
 		var writing sync.WaitGroup
@@ -172,7 +172,7 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 					return
 				default:
 				}
-				l := ledgers[n%3]
+				l := logs[n%3]
 				e := mustAppend(t, l, fmt.Sprintf("%d %*d", n, 1500+n%7*100, n))[0]
 				if n%30 < 3 {
 					l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: e.Position} }, nil)
@@ -188,7 +188,7 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		for round := range 3 {
 			target := filepath.Join(dir, fmt.Sprint(round))
 			if err := s.Backup(t.Context(), target, 0, nil); err != nil {
-				t.Fatalf("%s: %v", form, err)
+				t.Fatalf("%s: %v", layout, err)
 			}
 		}
 		close(stop)
@@ -197,12 +197,12 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		for round := range 3 {
 			n := verifyPointInTime(t, withPath(o, filepath.Join(dir, fmt.Sprint(round))), names)
 			if n < max(600, last) || n > confirmed {
-				t.Errorf("%s: backup has %d entries, want at least 600 and between %d and %d", form, n, last, confirmed)
+				t.Errorf("%s: backup has %d entries, want at least 600 and between %d and %d", layout, n, last, confirmed)
 			}
 			last = n
 		}
 		if len(dataFiles(t, o.Path)) == before {
-			t.Errorf("%s: the main file was not rotated", form)
+			t.Errorf("%s: the main file was not rotated", layout)
 		}
 		left, err := os.ReadDir(o.Path)
 		if err != nil {
@@ -262,18 +262,18 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	for _, end := range []func(){cancel, func() { go s.Close() }} {
-		under := make(chan struct{})
-		progress := sync.OnceFunc(func() { close(under) })
+	for _, abort := range []func(){cancel, func() { go s.Close() }} {
+		started := make(chan struct{})
+		progress := sync.OnceFunc(func() { close(started) })
 		done := make(chan error, 1)
 		go func() {
 			done <- s.Backup(ctx, filepath.Join(dir, "b"), 1, func(int64, int64) { progress() })
 		}()
-		<-under
+		<-started
 		if err := s.Backup(t.Context(), filepath.Join(dir, "c"), 0, nil); !errors.Is(err, ErrBackupBusy) {
 			t.Error(err)
 		}
-		end()
+		abort()
 		if err := <-done; !errors.Is(err, context.Canceled) && !errors.Is(err, edge.ErrClosing) {
 			t.Error(err)
 		}
@@ -325,10 +325,10 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 // A copied or cloned directory gets new incarnation IDs and ledger IDs. A restart or a rename does
 // not count as a copy.
 func TestCopiedDirectoryIsDetected(t *testing.T) {
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		stored := populate(t, o)
 		o.DeviceID, o.hooks.ignoreCopy = "cid 1", false
-		births := func(o Options) (ids map[edge.TopicName]string, end int64, copied bool) {
+		incarnations := func(o Options) (ids map[edge.TopicName]string, end int64, copied bool) {
 			s := mustOpen(t, o)
 			defer s.Close()
 			ids = map[edge.TopicName]string{}
@@ -337,44 +337,44 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 			}
 			end = s.ids.LeaseEnd
 			if n := verifyEntries(t, s, stored); n != 123 {
-				t.Errorf("%s: got %d entries, want 123", form, n)
+				t.Errorf("%s: got %d entries, want 123", layout, n)
 			}
 			return ids, end, s.Copied()
 		}
-		first, last, _ := births(o)
-		same := func(how string, o Options) {
+		first, last, _ := incarnations(o)
+		wantOriginal := func(how string, o Options) {
 			t.Helper()
-			if ids, _, copied := births(o); copied || !maps.Equal(ids, first) {
-				t.Errorf("%s: %s was detected as a copy", form, how)
+			if ids, _, copied := incarnations(o); copied || !maps.Equal(ids, first) {
+				t.Errorf("%s: %s was detected as a copy", layout, how)
 			}
 		}
-		same("a restart", o)
+		wantOriginal("a restart", o)
 		moved := withPath(o, o.Path+"-moved")
 		if err := os.Rename(o.Path, moved.Path); err != nil {
 			t.Fatal(err)
 		}
-		same("a rename", moved)
-		other := func(how string, o Options) {
+		wantOriginal("a rename", moved)
+		wantCopy := func(how string, o Options) {
 			t.Helper()
-			ids, end, copied := births(o)
+			ids, end, copied := incarnations(o)
 			for name, id := range ids {
 				if !copied || !edge.SameLineage(id, first[name]) {
-					t.Errorf("%s: %s: topic %s has incarnation ID %s, want a detected copy in the lineage of %s", form, how, name, id, first[name])
+					t.Errorf("%s: %s: topic %s has incarnation ID %s, want a detected copy in the lineage of %s", layout, how, name, id, first[name])
 				}
 			}
 			if end < last+identity.MinIDGap {
-				t.Errorf("%s: %s: lease ends at %d, want at least MinIDGap above %d", form, how, end, last)
+				t.Errorf("%s: %s: lease ends at %d, want at least MinIDGap above %d", layout, how, end, last)
 			}
-			if _, _, copied := births(o); copied {
-				t.Errorf("%s: %s: detected as a copy again at the second start", form, how)
+			if _, _, copied := incarnations(o); copied {
+				t.Errorf("%s: %s: detected as a copy again at the second start", layout, how)
 			}
 		}
 		copied := withPath(o, o.Path+"-copy")
 		if out, err := exec.Command("cp", "-a", moved.Path, copied.Path).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		other("cp -a", copied)
+		wantCopy("cp -a", copied)
 		moved.DeviceID = "cid 2"
-		other("a cloned device", moved)
+		wantCopy("a cloned device", moved)
 	}
 }

@@ -42,14 +42,14 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	limit := newRawDisk(b, group*size)
+	baseline := newRawDisk(b, group*size)
 	if steady {
 		warm(b, l)
 	}
 	m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, size)}
 	before := s.Stats()
-	written, counts := deviceBytes(b, o.Path)
-	var mine, best []time.Duration
+	written, measured := deviceBytes(b, o.Path)
+	var latencies, baselineLatencies []time.Duration
 	b.SetBytes(int64(group * size))
 	b.ResetTimer()
 	for n := 0; b.Loop(); n += group * size {
@@ -62,18 +62,18 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 		if err := appendTogether(l.(*topicLog), m, group); err != nil {
 			b.Fatal(err)
 		}
-		mine = append(mine, time.Since(start))
-		best = append(best, limit.write())
+		latencies = append(latencies, time.Since(start))
+		baselineLatencies = append(baselineLatencies, baseline.write())
 	}
 	commits := float64(s.Stats().Commits - before.Commits)
-	b.ReportMetric(float64(median(best))/float64(median(mine)), "ratio")
+	b.ReportMetric(float64(median(baselineLatencies))/float64(median(latencies)), "ratio")
 	b.ReportMetric(float64(s.Stats().Syncs-before.Syncs)/commits, "flushes/commit")
 	b.ReportMetric(commits/float64(b.N), "commits/op")
-	if counts {
+	if measured {
 		now, _ := deviceBytes(b, o.Path)
-		b.ReportMetric(float64(now-written-limit.written)/float64(b.N*group*size), "device/payload")
+		b.ReportMetric(float64(now-written-baseline.written)/float64(b.N*group*size), "device/payload")
 	}
-	b.ReportMetric(float64(median(best).Microseconds()), "limit-µs")
+	b.ReportMetric(float64(median(baselineLatencies).Microseconds()), "limit-µs")
 }
 
 // median sorts d and returns its median, which is less sensitive to other disk users than the mean.
@@ -85,7 +85,7 @@ func median(d []time.Duration) time.Duration {
 // deviceBytes returns the bytes written to the device that holds dir. It reports false unless that
 // is a loop device, which has no other writers; point TMPDIR at one. Per-process I/O counters are
 // not used because the kernel counts larger units than it writes.
-func deviceBytes(b *testing.B, dir string) (n int64, counts bool) {
+func deviceBytes(b *testing.B, dir string) (n int64, ok bool) {
 	var st syscall.Stat_t
 	if err := syscall.Stat(dir, &st); err != nil {
 		b.Fatal(err)
@@ -118,11 +118,11 @@ func warm(b *testing.B, l edge.Log) {
 // appendTogether enqueues n copies of m atomically, so that they share a commit, and waits for the
 // results.
 func appendTogether(l *topicLog, m edge.Message, n int) (err error) {
-	answered := make(chan struct{})
+	completed := make(chan struct{})
 	done := func(_ edge.Entry, e error) {
 		err = errors.Join(err, e)
 		if n--; n == 0 {
-			close(answered)
+			close(completed)
 		}
 	}
 	q := l.store.queue
@@ -132,7 +132,7 @@ func appendTogether(l *topicLog, m edge.Message, n int) (err error) {
 	}
 	q.mu.Unlock()
 	q.signal()
-	<-answered
+	<-completed
 	return err
 }
 
@@ -146,7 +146,7 @@ type rawDisk struct {
 	written int64 // bytes, in whole pages
 }
 
-const limitSize = 16 << 20
+const rawDiskSize = 16 << 20
 
 func newRawDisk(b *testing.B, size int) *rawDisk {
 	f, err := os.Create(filepath.Join(b.TempDir(), "limit"))
@@ -154,7 +154,7 @@ func newRawDisk(b *testing.B, size int) *rawDisk {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { f.Close() })
-	if _, err := f.Write(make([]byte, limitSize)); err != nil {
+	if _, err := f.Write(make([]byte, rawDiskSize)); err != nil {
 		b.Fatal(err)
 	}
 	if err := f.Sync(); err != nil {
@@ -168,7 +168,7 @@ func newRawDisk(b *testing.B, size int) *rawDisk {
 }
 
 func (l *rawDisk) write() time.Duration {
-	if l.at+int64(len(l.data)) > limitSize {
+	if l.at+int64(len(l.data)) > rawDiskSize {
 		l.at = 0
 	}
 	start := time.Now()
@@ -192,13 +192,13 @@ func BenchmarkRead(b *testing.B) {
 	s := mustOpen(b, o)
 	l := mustOpenLog(b, s, "a", "sub")
 	const n = 50_000
-	answers := make(chan error, n)
+	results := make(chan error, n)
 	m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, 128)}
 	for range n {
-		l.Append(m, func(_ edge.Entry, err error) { answers <- err })
+		l.Append(m, func(_ edge.Entry, err error) { results <- err })
 	}
 	for range n {
-		if err := <-answers; err != nil {
+		if err := <-results; err != nil {
 			b.Fatal(err)
 		}
 	}

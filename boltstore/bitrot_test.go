@@ -207,14 +207,14 @@ type corruptionStats struct {
 // maxFailures is the number of failed trials after which a test stops.
 const maxFailures = 20
 
-func (sum *corruptionStats) runTrial(t *testing.T, small *storeFixture, name string, bad []byte, what string) {
+func (sum *corruptionStats) runTrial(t *testing.T, fixture *storeFixture, name string, bad []byte, what string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "rot")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	for other, b := range small.files {
+	for other, b := range fixture.files {
 		if other == name {
 			b = bad
 		}
@@ -223,16 +223,16 @@ func (sum *corruptionStats) runTrial(t *testing.T, small *storeFixture, name str
 		}
 	}
 	start := time.Now()
-	missing, named, err := small.verify(dir)
+	missing, reports, err := fixture.verify(dir)
 	took := time.Since(start)
 	if err != nil || took > maxStartTime {
-		if t.Errorf("%s, %s: after %v: %v; reported: %q", name, what, took, err, named); sum.Failures > maxFailures {
+		if t.Errorf("%s, %s: after %v: %v; reported: %q", name, what, took, err, reports); sum.Failures > maxFailures {
 			t.FailNow()
 		}
 		sum.Failures++
 	}
 	sum.Trials++
-	sum.Reported += int(boolToInt(len(named) > 0))
+	sum.Reported += int(boolToInt(len(reports) > 0))
 	sum.WithLoss += int(boolToInt(missing > 0))
 	sum.MaxMissing = max(sum.MaxMissing, missing)
 	sum.Slowest = max(sum.Slowest, took)
@@ -296,16 +296,16 @@ func newSmallStore(t *testing.T) *storeFixture {
 	return small
 }
 
-func (small *storeFixture) names() (list []string) {
-	for name := range small.files {
+func (fx *storeFixture) names() (list []string) {
+	for name := range fx.files {
 		list = append(list, name)
 	}
 	slices.Sort(list)
 	return list
 }
 
-func (small *storeFixture) entries() (n int) {
-	for _, w := range small.topics {
+func (fx *storeFixture) entries() (n int) {
+	for _, w := range fx.topics {
 		n += len(w.entries)
 	}
 	return n
@@ -318,7 +318,7 @@ const smallBytes = 176 << 10
 var smallEntries = [3]int{3, 3, 6}
 
 // fill writes one of the three parts of the small store, using few commits.
-func (small *storeFixture) fill(t *testing.T, s *Store, part int) {
+func (fx *storeFixture) fill(t *testing.T, s *Store, part int) {
 	t.Helper()
 	done := make(chan error, 100)
 	calls := 0
@@ -362,7 +362,7 @@ func (small *storeFixture) fill(t *testing.T, s *Store, part int) {
 }
 
 // recordContents records the contents of s as the expected ones.
-func (small *storeFixture) recordContents(t *testing.T, s *Store) {
+func (fx *storeFixture) recordContents(t *testing.T, s *Store) {
 	t.Helper()
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
@@ -375,63 +375,63 @@ func (small *storeFixture) recordContents(t *testing.T, s *Store) {
 		if err := errors.Join(errs[:]...); err != nil || len(w.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(w.cursors) != 2 || len(w.props) == 0 || len(w.sequences) != 2 {
 			t.Fatalf("%+v: %v", w, err)
 		}
-		small.topics[name] = w
+		fx.topics[name] = w
 		if err := await(l.Close); err != nil {
 			t.Fatal(err)
 		}
 	}
 	err := s.ScanValues("", func(key string, value []byte) bool {
-		small.values[key] = value
+		fx.values[key] = value
 		return true
 	})
-	if err != nil || len(small.values) != 3 {
-		t.Fatalf("got %d values, %v; want 3", len(small.values), err)
+	if err != nil || len(fx.values) != 3 {
+		t.Fatalf("got %d values, %v; want 3", len(fx.values), err)
 	}
 }
 
 // verify opens a corrupted copy. It returns the number of missing entries and the store's reports.
 // It returns an error if data has changed, or is missing without a report.
-func (small *storeFixture) verify(dir string) (missing int, named []string, err error) {
-	o, said := small.o, &errorLog{}
-	o.Path, o.Logger = dir, said.logger()
+func (fx *storeFixture) verify(dir string) (missing int, reports []string, err error) {
+	o, logged := fx.o, &errorLog{}
+	o.Path, o.Logger = dir, logged.logger()
 	s, err := Open(o)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
-	unnamed := small.changedValues(s)
-	for name, w := range small.topics {
+	unreported := fx.changedValues(s)
+	for name, w := range fx.topics {
 		n, what, err := w.compare(s, name)
 		if err != nil {
 			return 0, nil, fmt.Errorf("%s: %w", name, err)
 		}
 		missing += n
-		unnamed = append(unnamed, what...)
+		unreported = append(unreported, what...)
 	}
-	if named = append(s.Stats().RecoveryNotes, said.all()...); len(named) == 0 && len(unnamed) > 0 {
-		return 0, nil, fmt.Errorf("missing but not reported: %q", unnamed)
+	if reports = append(s.Stats().RecoveryNotes, logged.all()...); len(reports) == 0 && len(unreported) > 0 {
+		return 0, nil, fmt.Errorf("missing but not reported: %q", unreported)
 	}
-	return missing, named, small.verifyAppends(s)
+	return missing, reports, fx.verifyAppends(s)
 }
 
 // changedValues describes the catalog values that are missing or changed.
-func (small *storeFixture) changedValues(s *Store) (unnamed []string) {
+func (fx *storeFixture) changedValues(s *Store) (unreported []string) {
 	found := map[string][]byte{}
 	err := s.ScanValues("", func(key string, value []byte) bool {
 		found[key] = value
 		return true
 	})
-	for key, value := range small.values {
+	for key, value := range fx.values {
 		if !bytes.Equal(found[key], value) {
-			unnamed = append(unnamed, fmt.Sprintf("value %q: %v", key, err))
+			unreported = append(unreported, fmt.Sprintf("value %q: %v", key, err))
 		}
 	}
-	return unnamed
+	return unreported
 }
 
 // compare compares a topic with the fixture. unreported describes data that is missing although the
 // caller got neither an error nor a lost range.
-func (w *topicFixture) compare(s *Store, name string) (missing int, unnamed []string, err error) {
+func (w *topicFixture) compare(s *Store, name string) (missing int, unreported []string, err error) {
 	if !slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name == topicName(name) }) {
 		return len(w.entries), []string{"topic " + name}, nil
 	}
@@ -456,37 +456,37 @@ func (w *topicFixture) compare(s *Store, name string) (missing int, unnamed []st
 		}
 		missing++
 		if !slices.ContainsFunc(lost, func(r edge.Range) bool { return !e.Position.Less(r.First) && !r.Last.Less(e.Position) }) {
-			unnamed = append(unnamed, fmt.Sprintf("entry %v", e.Position))
+			unreported = append(unreported, fmt.Sprintf("entry %v", e.Position))
 		}
 	}
 	if len(got) > 0 {
 		return 0, nil, fmt.Errorf("entries that were never stored: %v", got)
 	}
-	return missing, append(unnamed, w.compareState(l)...), await(l.Close)
+	return missing, append(unreported, w.compareState(l)...), await(l.Close)
 }
 
-func (w *topicFixture) compareState(l edge.Log) (unnamed []string) {
+func (w *topicFixture) compareState(l edge.Log) (unreported []string) {
 	states, err := l.Cursors()
 	for cursor, state := range w.cursors {
 		if err == nil && !sameState(states[cursor], state) {
-			unnamed = append(unnamed, fmt.Sprintf("cursor %s: %v", cursor, states[cursor]))
+			unreported = append(unreported, fmt.Sprintf("cursor %s: %v", cursor, states[cursor]))
 		}
 	}
 	if props, err := l.Properties(); err == nil && !bytes.Equal(props, w.props) {
-		unnamed = append(unnamed, fmt.Sprintf("properties %q", props))
+		unreported = append(unreported, fmt.Sprintf("properties %q", props))
 	}
 	sequences, err := l.Sequences()
 	for name, q := range w.sequences {
 		if err == nil && sequences[name].Highest != q.Highest {
-			unnamed = append(unnamed, fmt.Sprintf("sequence of %s: %v", name, sequences[name]))
+			unreported = append(unreported, fmt.Sprintf("sequence of %s: %v", name, sequences[name]))
 		}
 	}
-	return unnamed
+	return unreported
 }
 
 // verifyAppends appends to each topic and verifies that no position is reused.
-func (small *storeFixture) verifyAppends(s *Store) error {
-	for name, w := range small.topics {
+func (fx *storeFixture) verifyAppends(s *Store) error {
+	for name, w := range fx.topics {
 		l, err := s.OpenLog(topicName(name), nil)
 		if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
 			continue
@@ -551,13 +551,13 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 	large := &storeFixture{o: o, files: map[string][]byte{}, topics: map[string]*topicFixture{}}
 	s := mustOpen(t, o)
 	const entry = 4 << 10
-	names, ledgers := []string{"a", "b", "c"}, []edge.Log{}
+	names, logs := []string{"a", "b", "c"}, []edge.Log{}
 	for _, name := range names {
 		large.topics[name] = &topicFixture{}
-		ledgers = append(ledgers, mustOpenLog(t, s, name, "c"))
+		logs = append(logs, mustOpenLog(t, s, name, "c"))
 	}
 	for i := range mib * (1 << 20) / entry {
-		name, l := names[i%3], ledgers[i%3]
+		name, l := names[i%3], logs[i%3]
 		m := edge.Message{Data: fmt.Appendf(nil, "%s %d %*s", name, i, entry-20, ""), Meta: edge.EntryMetadata{Messages: 1}}
 		if err := await(func(done func(error)) {
 			l.Append(m, func(e edge.Entry, err error) {

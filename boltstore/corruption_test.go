@@ -416,12 +416,12 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 				}
 				return format.PutNumber(tx.Bucket([]byte("meta")), []byte("format"), 3)
 			}), db.Close()))
-			ids, note := make([]byte, 2*boltfile.PageSize), []byte(nil)
+			ids, slot := make([]byte, 2*boltfile.PageSize), []byte(nil)
 			for _, n := range []uint64{0x73646977, 1, 1001, 1} { // magic, write count, lease, main file
-				note = binary.LittleEndian.AppendUint64(note, n)
+				slot = binary.LittleEndian.AppendUint64(slot, n)
 			}
 			if state != "empty ID file" {
-				copy(ids[boltfile.PageSize:], format.AppendCRC(note))
+				copy(ids[boltfile.PageSize:], format.AppendCRC(slot))
 			}
 			write(identity.FileName, ids)
 			if state == "corrupt main file" {
@@ -510,8 +510,8 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 		}
 		return nil
 	})
-	said := &errorLog{}
-	o.Logger = said.logger()
+	logged := &errorLog{}
+	o.Logger = logged.logger()
 	s = mustOpen(t, o)
 	b := mustOpenLog(t, s, "b")
 	if states, err := b.Cursors(); err != nil || states["sub"].MarkDelete != b.Ledgers().Start() {
@@ -523,8 +523,8 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 	if states, err := b.Sequences(); err != nil || len(states) > 0 {
 		t.Errorf("Sequences() = %v, %v; want none", states, err)
 	}
-	if n := len(said.all()); n != 3 || s.Stats().Damage.Metadata != 3 {
-		t.Errorf("got %d logged errors, want 3 logged and counted: %q", n, said.all())
+	if n := len(logged.all()); n != 3 || s.Stats().Damage.Metadata != 3 {
+		t.Errorf("got %d logged errors, want 3 logged and counted: %q", n, logged.all())
 	}
 }
 
@@ -565,9 +565,9 @@ func TestUnlistedVolumeIsKept(t *testing.T) {
 		}
 	}
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.VolumeKey(1)) })
-	missing, named, err := small.verify(o.Path)
-	if err != nil || missing > 0 || len(named) == 0 {
-		t.Errorf("got %d missing entries, reports %q, %v; want a report and no loss", missing, named, err)
+	missing, reports, err := small.verify(o.Path)
+	if err != nil || missing > 0 || len(reports) == 0 {
+		t.Errorf("got %d missing entries, reports %q, %v; want a report and no loss", missing, reports, err)
 	}
 	if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
 		t.Errorf("second start: got recovery notes %q, want none", r)

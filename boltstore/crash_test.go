@@ -35,9 +35,9 @@ func TestCrash(t *testing.T) {
 	seed := envNumber("WAYSIDE_CRASH_SEED", 1)
 	r := rand.New(rand.NewPCG(uint64(seed), 0))
 	o := crashOptions(t.TempDir())
-	known := newCrashModel()
+	model := newCrashModel()
 	for round := range rounds {
-		crashRound(t, o.Path, known, time.Duration(20+r.IntN(400))*time.Millisecond)
+		crashRound(t, o.Path, model, time.Duration(20+r.IntN(400))*time.Millisecond)
 		s, err := Open(o)
 		if err != nil {
 			t.Fatalf("round %d: %v", round, err)
@@ -45,16 +45,16 @@ func TestCrash(t *testing.T) {
 		if st := s.Stats(); len(st.RecoveryNotes) > 0 {
 			t.Fatalf("round %d: got recovery notes %v after a kill, want none", round, st.RecoveryNotes)
 		}
-		if err := known.verify(s); err != nil {
+		if err := model.verify(s); err != nil {
 			t.Fatalf("round %d: %v", round, err)
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	t.Logf("%d rounds, %d entries confirmed", rounds, known.receipts)
-	if known.receipts < rounds {
-		t.Fatalf("only %d entries were confirmed in %d rounds, too few for a meaningful test", known.receipts, rounds)
+	t.Logf("%d rounds, %d entries confirmed", rounds, model.receipts)
+	if model.receipts < rounds {
+		t.Fatalf("only %d entries were confirmed in %d rounds, too few for a meaningful test", model.receipts, rounds)
 	}
 }
 
@@ -72,7 +72,7 @@ func crashOptions(dir string) Options {
 }
 
 // crashRound runs the child for the given time, kills it, and applies its output to the model.
-func crashRound(t *testing.T, dir string, known *crashModel, life time.Duration) {
+func crashRound(t *testing.T, dir string, model *crashModel, lifetime time.Duration) {
 	cmd := exec.Command(os.Args[0], "-test.run=^$")
 	cmd.Env = append(os.Environ(), crashDirEnv+"="+dir)
 	cmd.Stderr = os.Stderr
@@ -94,10 +94,10 @@ func crashRound(t *testing.T, dir string, known *crashModel, life time.Duration)
 			t.Fatal(err)
 		}
 		if line == "open\n" {
-			kill = time.AfterFunc(life, func() { cmd.Process.Kill() })
+			kill = time.AfterFunc(lifetime, func() { cmd.Process.Kill() })
 			continue
 		}
-		if err := known.apply(line); err != nil {
+		if err := model.apply(line); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -228,18 +228,18 @@ func crashCatalogWorker(s *Store, turns <-chan struct{}) {
 	for range turns {
 		key := fmt.Sprint("key", w.r.IntN(4))
 		w.version++
-		value, what := crashValue(key, w.version), "put:"
+		value, op := crashValue(key, w.version), "put:"
 		if w.r.IntN(4) == 0 {
-			value, what = nil, "unset:"
+			value, op = nil, "unset:"
 		}
-		w.report(what+key, edge.Position{}, w.version, 0)
+		w.report(op+key, edge.Position{}, w.version, 0)
 		w.wait(func(done func(error)) { s.PutValue(key, value, done) })
 		w.report("put-done:"+key, edge.Position{}, w.version, 0)
 	}
 }
 
-func (w *worker) report(what string, p edge.Position, index uint64, seq int64) {
-	fmt.Println(what, w.name, w.incarnation, p.Ledger, p.Entry, index, seq)
+func (w *worker) report(op string, p edge.Position, index uint64, seq int64) {
+	fmt.Println(op, w.name, w.incarnation, p.Ledger, p.Entry, index, seq)
 }
 
 func (w *worker) wait(call func(func(error))) {
@@ -287,11 +287,11 @@ func (w *worker) publish(n int) {
 }
 
 // requestCursor picks a cursor, prints x as its requested state, and returns its name.
-func (w *worker) requestCursor(what string, x stateVersion) (cursor string) {
+func (w *worker) requestCursor(op string, x stateVersion) (cursor string) {
 	cursor = crashCursors[w.r.IntN(len(crashCursors))]
 	w.version++
 	x.n = w.version
-	w.report(what+cursor, x.at, x.n, 0)
+	w.report(op+cursor, x.at, x.n, 0)
 	if !x.deleted { // an earlier save may still read the state
 		w.cursors[cursor].Store(&x)
 	}

@@ -57,23 +57,23 @@ func newCrashTopic(incarnation string) *crashTopic {
 // optional ":object", topic, incarnation ID, ledger ID, entry ID, index or version, and sequence
 // ID.
 func (k *crashModel) apply(line string) error {
-	var what, name, incarnation string
+	var op, name, incarnation string
 	var p edge.Position
 	var n uint64
 	var seq int64
-	if _, err := fmt.Sscan(line, &what, &name, &incarnation, &p.Ledger, &p.Entry, &n, &seq); err != nil {
+	if _, err := fmt.Sscan(line, &op, &name, &incarnation, &p.Ledger, &p.Entry, &n, &seq); err != nil {
 		return fmt.Errorf("line %q: %v", line, err)
 	}
-	what, of, _ := strings.Cut(what, ":")
-	if k.applyValue(what, of, n) {
+	op, object, _ := strings.Cut(op, ":")
+	if k.applyValue(op, object, n) {
 		return nil
 	}
 	w := k.topics[name]
-	if w == nil || what == "birth" && w.incarnation != incarnation {
+	if w == nil || op == "birth" && w.incarnation != incarnation {
 		w = newCrashTopic(incarnation)
 		k.topics[name] = w
 	}
-	switch what {
+	switch op {
 	case "birth":
 	case "append":
 		e := edge.Entry{Position: p, Index: n, Meta: edge.EntryMetadata{SequenceID: seq, Messages: 1}}
@@ -81,11 +81,11 @@ func (k *crashModel) apply(line string) error {
 		k.receipts++
 		return k.use(name, w, e)
 	case "ask":
-		w.cursors[of].request(stateVersion{n: n, at: p})
+		w.cursors[object].request(stateVersion{n: n, at: p})
 	case "drop":
-		w.cursors[of].request(stateVersion{n: n, deleted: true})
+		w.cursors[object].request(stateVersion{n: n, deleted: true})
 	case "saved":
-		w.cursors[of].confirm(n)
+		w.cursors[object].confirm(n)
 	case "property":
 		w.props.request(stateVersion{n: n})
 	case "propertied":
@@ -102,12 +102,12 @@ func (k *crashModel) apply(line string) error {
 	return nil
 }
 
-func (k *crashModel) applyValue(what, key string, n uint64) bool {
+func (k *crashModel) applyValue(op, key string, n uint64) bool {
 	v := k.values[key]
 	if v == nil {
 		v = &stateVersions{[]stateVersion{{deleted: true}}}
 	}
-	switch what {
+	switch op {
 	case "put":
 		v.request(stateVersion{n: n})
 	case "unset":
@@ -142,8 +142,8 @@ func (k *crashModel) verify(s *Store) error {
 }
 
 func (k *crashModel) verifyTopic(s *Store, name string, w *crashTopic) error {
-	there := slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == name })
-	if !there {
+	exists := slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == name })
+	if !exists {
 		if !w.deleting && w.incarnation != "" {
 			return fmt.Errorf("the topic is missing")
 		}
@@ -207,8 +207,8 @@ func verifyCursors(log edge.Log, name string, w *crashTopic) error {
 		return err
 	}
 	for cursor, v := range w.cursors {
-		state, there := states[cursor]
-		x, err := v.resolve(crashVersion(&state), !there)
+		state, exists := states[cursor]
+		x, err := v.resolve(crashVersion(&state), !exists)
 		if err != nil {
 			return fmt.Errorf("cursor %s: %w", cursor, err)
 		}
@@ -261,8 +261,8 @@ func (k *crashModel) verifyValues(s *Store) error {
 		return err
 	}
 	for key, v := range k.values {
-		value, there := found[key]
-		if _, err := v.resolve(crashValueVersion(key, value), !there); err != nil {
+		value, exists := found[key]
+		if _, err := v.resolve(crashValueVersion(key, value), !exists); err != nil {
 			return fmt.Errorf("value %s: %w", key, err)
 		}
 	}
@@ -363,14 +363,14 @@ func (v *stateVersions) confirm(n uint64) {
 
 // resolve makes the version found after a crash the only valid one. It returns an error if that
 // version was not valid.
-func (v *stateVersions) resolve(n uint64, gone bool) (stateVersion, error) {
+func (v *stateVersions) resolve(n uint64, deleted bool) (stateVersion, error) {
 	for _, x := range v.valid {
-		if x.deleted == gone && (gone || x.n == n) {
+		if x.deleted == deleted && (deleted || x.n == n) {
 			v.valid = []stateVersion{x}
 			return x, nil
 		}
 	}
-	return stateVersion{}, fmt.Errorf("got version %d (deleted: %t), want one of %v", n, gone, v.valid)
+	return stateVersion{}, fmt.Errorf("got version %d (deleted: %t), want one of %v", n, deleted, v.valid)
 }
 
 func (v *stateVersions) clone() *stateVersions { return &stateVersions{slices.Clone(v.valid)} }
@@ -388,19 +388,19 @@ var crashCursors = []string{"c", "d"}
 
 // crashState returns the cursor state for version x. One in 40 is large enough to be split into
 // pages.
-func crashState(of string, x stateVersion) edge.CursorState {
+func crashState(owner string, x stateVersion) edge.CursorState {
 	s := edge.CursorState{MarkDelete: x.at}
 	if x.n == 0 {
 		return s // initial state
 	}
-	s.Properties = map[string]string{"of": of, "v": strconv.FormatUint(x.n, 10)}
+	s.Properties = map[string]string{"of": owner, "v": strconv.FormatUint(x.n, 10)}
 	r := rand.New(rand.NewPCG(x.n, 1))
-	runs := r.IntN(6)
+	ranges := r.IntN(6)
 	if r.IntN(40) == 0 {
-		runs = 1500
+		ranges = 1500
 	}
 	at := x.at.Entry
-	for range runs {
+	for range ranges {
 		at += 2 + r.Int64N(9)
 		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: x.at.Ledger, First: at, Last: at + r.Int64N(3)})
 		at = s.IndividuallyAcked[len(s.IndividuallyAcked)-1].Last
@@ -432,16 +432,16 @@ func crashVersion(s *edge.CursorState) uint64 {
 
 // crashValue returns version n of a catalog value or of a topic's properties. Some are too large to
 // be stored inline.
-func crashValue(of string, n uint64) []byte {
-	return fmt.Appendf(nil, "%s %d %*s", of, n, int(n%5)*format.MaxInlineValue/2, "")
+func crashValue(owner string, n uint64) []byte {
+	return fmt.Appendf(nil, "%s %d %*s", owner, n, int(n%5)*format.MaxInlineValue/2, "")
 }
 
 // crashValueVersion returns the version number of value, or 0 if it is not a valid value of owner.
-func crashValueVersion(of string, value []byte) uint64 {
-	rest, ok := strings.CutPrefix(string(value), of+" ")
+func crashValueVersion(owner string, value []byte) uint64 {
+	rest, ok := strings.CutPrefix(string(value), owner+" ")
 	digits, _, _ := strings.Cut(rest, " ")
 	n, err := strconv.ParseUint(digits, 10, 64)
-	if !ok || err != nil || string(crashValue(of, n)) != string(value) {
+	if !ok || err != nil || string(crashValue(owner, n)) != string(value) {
 		return 0
 	}
 	return n

@@ -58,7 +58,7 @@ func populateSparse(t testing.TB, o Options, bytes int) (kept []edge.Entry, want
 
 // verifyKept verifies that the entries served are unchanged and include all wanted ones. It returns
 // their number.
-func verifyKept(t testing.TB, s *Store, kept []edge.Entry, wanted map[edge.Position]bool) (there int) {
+func verifyKept(t testing.TB, s *Store, kept []edge.Entry, wanted map[edge.Position]bool) (served int) {
 	t.Helper()
 	l := mustOpenLog(t, s, "a")
 	got := map[edge.Position]edge.Entry{}
@@ -94,24 +94,24 @@ func TestDefragmentFreesSpace(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: compacts every store layout four times")
 	}
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		for _, keep := range []bool{false, true} {
 			o := withPath(o, t.TempDir())
 			kept, wanted := populateSparse(t, o, 6<<20)
-			var far, all int64
-			c, err := Defragment(t.Context(), o.Path, keep, discardLogger, func(done, total int64) { far, all = done, total })
-			if err != nil || !keep && far == 0 || far > all {
-				t.Fatalf("Defragment() = %v with progress %d of %d", err, far, all)
+			var lastDone, lastTotal int64
+			c, err := Defragment(t.Context(), o.Path, keep, discardLogger, func(done, total int64) { lastDone, lastTotal = done, total })
+			if err != nil || !keep && lastDone == 0 || lastDone > lastTotal {
+				t.Fatalf("Defragment() = %v with progress %d of %d", err, lastDone, lastTotal)
 			}
-			buf := int64(7 << 18) // a tenth of 6 MiB, plus the other entries in the same blocks
+			limit := int64(7 << 18) // a tenth of 6 MiB, plus the other entries in the same blocks
 			if keep {
-				buf = 8 << 20
+				limit = 8 << 20
 			}
-			if c.After > buf || c.Before < 8<<20 || c.After != fileSize(t, o.Path) {
-				t.Errorf("%s, keep %v: got result %+v with %d bytes on disk", form, keep, c, fileSize(t, o.Path))
+			if c.After > limit || c.Before < 8<<20 || c.After != fileSize(t, o.Path) {
+				t.Errorf("%s, keep %v: got result %+v with %d bytes on disk", layout, keep, c, fileSize(t, o.Path))
 			}
 			if sum, found := checkDir(t, o.Path); sum.Problems > 0 {
-				t.Errorf("%s: %+v %v", form, sum, found)
+				t.Errorf("%s: %+v %v", layout, sum, found)
 			}
 			s := mustOpen(t, o)
 			if n := verifyKept(t, s, kept, wanted); keep && n != len(kept) {
@@ -143,12 +143,12 @@ func TestRelocationSurvivesRotation(t *testing.T) {
 	must(t, s.checkpointer.removeJournal())
 	before := s.main.Number
 	err = s.reclaimer.defragment(t.Context(), nil)
-	turns := s.main.Number - before
+	rotations := s.main.Number - before
 	if err := errors.Join(err, s.closeFiles()); err != nil {
 		t.Fatal(err)
 	}
-	if turns < 3 {
-		t.Fatalf("got %d rotations, want at least 3", turns)
+	if rotations < 3 {
+		t.Fatalf("got %d rotations, want at least 3", rotations)
 	}
 	if n := verifyKept(t, mustOpen(t, o), kept, wanted); n != len(kept) {
 		t.Fatalf("got %d entries, want %d", n, len(kept))

@@ -103,7 +103,7 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
 		var fails atomic.Bool
-		var tries atomic.Int64
+		var attempts atomic.Int64
 		o.hooks.commit = func(tx *bbolt.Tx) error {
 			if fails.Swap(false) {
 				return errors.Join(syscall.EIO, tx.Commit())
@@ -111,7 +111,7 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 			return tx.Commit()
 		}
 		o.hooks.reopen = func() error {
-			if tries.Add(1) < 4 {
+			if attempts.Add(1) < 4 {
 				return syscall.EIO
 			}
 			return nil
@@ -127,8 +127,8 @@ func TestRepairIsRetriedWithBackoff(t *testing.T) {
 		for want := int64(1); want < 4; want++ {
 			time.Sleep(minRepairBackoff << (want - 1)) // fake time
 			synctest.Wait()
-			if s.Stats().Failed == nil || tries.Load() != want {
-				t.Fatalf("got %d repair attempts and failure %v, want one failed attempt per backoff", tries.Load(), s.Stats().Failed)
+			if s.Stats().Failed == nil || attempts.Load() != want {
+				t.Fatalf("got %d repair attempts and failure %v, want one failed attempt per backoff", attempts.Load(), s.Stats().Failed)
 			}
 			if got := s.Stats().Failed.Error(); got != cause {
 				t.Errorf("after attempt %d: got failure %q, want %q", want, got, cause)
@@ -275,11 +275,11 @@ func testJournalSyncFails(t *testing.T) {
 func TestFailedCheckpointBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken atomic.Bool
-		var tries atomic.Int64
+		var attempts atomic.Int64
 		o := testOptions(t)
 		o.hooks.commit = func(tx *bbolt.Tx) error {
 			if broken.Load() {
-				tries.Add(1)
+				attempts.Add(1)
 				return errors.Join(syscall.EIO, tx.Rollback())
 			}
 			return tx.Commit()
@@ -289,7 +289,7 @@ func TestFailedCheckpointBacksOff(t *testing.T) {
 		mustAppend(t, l, "one")
 		broken.Store(true)
 		time.Sleep(checkpointInterval + 30*time.Second)
-		if n := tries.Load(); n == 0 || n > 40 {
+		if n := attempts.Load(); n == 0 || n > 40 {
 			t.Errorf("got %d attempts in 30s, want 1 to 40", n)
 		}
 		broken.Store(false)
@@ -432,15 +432,15 @@ func TestPulse(t *testing.T) {
 	}
 	s.PutValue("k", []byte("v"), func(error) {})
 	<-hanging
-	answer := make(chan error, 1)
-	s.Pulse(func(err error) { answer <- err })
+	result := make(chan error, 1)
+	s.Pulse(func(err error) { result <- err })
 	select {
-	case err := <-answer:
+	case err := <-result:
 		t.Fatalf("Pulse returned %v while the disk hangs, want it to block", err)
 	case <-time.After(20 * time.Millisecond):
 	}
 	close(release)
-	if err := <-answer; err != nil {
+	if err := <-result; err != nil {
 		t.Fatal(err)
 	}
 

@@ -37,11 +37,11 @@ func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 }
 
 func TestCheckPassesIntactDirectories(t *testing.T) {
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		stored := populate(t, o)
 		sum, found := checkDir(t, o.Path)
 		if sum.Problems != 0 || len(found) > 0 || sum.Topics != 3 || sum.Entries != 123 {
-			t.Errorf("%s: %+v %v", form, sum, found)
+			t.Errorf("%s: %+v %v", layout, sum, found)
 		}
 		i, err := fsck.Inspect(o.Path)
 		if err != nil {
@@ -53,11 +53,11 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 		}
 		s := mustOpen(t, o)
 		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
-			t.Errorf("%s: Summary() = %+v, want it to match Stats() = %+v", form, got, st)
+			t.Errorf("%s: Summary() = %+v, want it to match Stats() = %+v", layout, got, st)
 		}
 		for n, r := range s.Summaries() {
 			if got.Topics[n] != r {
-				t.Errorf("%s: got topic summary %+v, want %+v", form, got.Topics[n], r)
+				t.Errorf("%s: got topic summary %+v, want %+v", layout, got.Topics[n], r)
 			}
 		}
 		if n := verifyEntries(t, s, stored); n != 123 {
@@ -112,7 +112,7 @@ func TestInspectEmptyDirectory(t *testing.T) {
 }
 
 func TestCheckReportsCorruptEntries(t *testing.T) {
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		populate(t, o)
 		hit := false
 		paths, _ := filepath.Glob(filepath.Join(o.Path, "*"))
@@ -133,7 +133,7 @@ func TestCheckReportsCorruptEntries(t *testing.T) {
 		}
 		sum, found := checkDir(t, o.Path)
 		if sum.Problems != 1 || !strings.Contains(found[0].String(), "/b, ledger ") || !strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
-			t.Errorf("%s: %+v %v", form, sum, found)
+			t.Errorf("%s: %+v %v", layout, sum, found)
 		}
 	}
 }
@@ -145,7 +145,7 @@ func TestCheckMissesNothing(t *testing.T) {
 	if testing.Short() {
 		rounds = min(rounds, 15)
 	}
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		random := rand.New(rand.NewPCG(7, 7)) // one per layout, because map order is random
 		stored := populate(t, o)
 		found := 0
@@ -153,7 +153,7 @@ func TestCheckMissesNothing(t *testing.T) {
 			dir := copyDir(t, o.Path)
 			paths, _ := filepath.Glob(filepath.Join(dir, "*"))
 			path := paths[random.IntN(len(paths))]
-			what := fmt.Sprintf("%s, round %d: %s", form, round, filepath.Base(path))
+			what := fmt.Sprintf("%s, round %d: %s", layout, round, filepath.Base(path))
 			edit(t, path, func(b []byte) []byte {
 				for range 1 + random.IntN(3) {
 					if len(b) > 0 {
@@ -168,27 +168,27 @@ func TestCheckMissesNothing(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", what, err)
 			}
-			remarks := s.Stats().RecoveryNotes
-			there := verifyEntries(t, s, stored)
+			notes := s.Stats().RecoveryNotes
+			served := verifyEntries(t, s, stored)
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if sum.Problems == 0 && (len(remarks) > 0 || there != 123) {
-				t.Fatalf("%s: Check found nothing, but recovery reported %v and served %d entries", what, remarks, there)
+			if sum.Problems == 0 && (len(notes) > 0 || served != 123) {
+				t.Fatalf("%s: Check found nothing, but recovery reported %v and served %d entries", what, notes, served)
 			}
 			if sum.Problems > 0 {
 				found++
 			}
-			mends := false
+			repairable := false
 			for _, f := range list {
-				mends = mends || f.Repairable
+				repairable = repairable || f.Repairable
 			}
-			if len(remarks) > 0 && !mends {
-				t.Fatalf("%s: Check found nothing repairable in %v, but recovery reported %v", what, list, remarks)
+			if len(notes) > 0 && !repairable {
+				t.Fatalf("%s: Check found nothing repairable in %v, but recovery reported %v", what, list, notes)
 			}
 		}
 		if found == 0 {
-			t.Errorf("%s: no round produced detectable corruption", form)
+			t.Errorf("%s: no round produced detectable corruption", layout)
 		}
 	}
 }

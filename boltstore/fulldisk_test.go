@@ -57,7 +57,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 		}
 		stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 		must(t, s.Close())
-		taken, marked := 0, 0
+		appended, acked := 0, 0
 		for round := range 50 {
 			edgetest.FillDisk(t, dir)
 			if s, err = Open(o); err != nil {
@@ -70,24 +70,24 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 			wantEntries(t, l, stored)
 			if e, err := tryAppend(l, strings.Repeat("x", 1000)); err == nil {
 				stored = append(stored, e)
-				taken++
+				appended++
 			} else if !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrStorage) {
 				t.Fatalf("start %d: %v", round, err)
 			}
 			mark := edge.CursorState{MarkDelete: stored[round].Position}
 			if await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }) == nil {
-				marked++
+				acked++
 			}
 			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Fatalf("start %d: %q", round, r)
 			}
-			left := readDirFiles(t, dir)
+			killed := readDirFiles(t, dir)
 			must(t, s.Close())
 			if round%2 == 1 {
-				restoreDirFiles(t, dir, left)
+				restoreDirFiles(t, dir, killed)
 			}
 		}
-		t.Logf("of 50 starts, %d accepted a message and %d an acknowledgment", taken, marked)
+		t.Logf("of 50 starts, %d accepted a message and %d an acknowledgment", appended, acked)
 		free := edgetest.FillDisk(t, dir)
 		s = mustOpen(t, o)
 		l := mustOpenLog(t, s, "a")

@@ -10,14 +10,14 @@ import (
 
 // reclaimAll runs the background work of a stopped store, including garbage collection, to
 // completion.
-func reclaimAll(t *testing.T, o Options, keeps func(edge.TopicName) bool) {
+func reclaimAll(t *testing.T, o Options, retains func(edge.TopicName) bool) {
 	t.Helper()
 	s, err := prepare(o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if keeps != nil {
-		s.Retain(keeps)
+	if retains != nil {
+		s.Retain(retains)
 	}
 	steps := 0
 	for s.committer.backgroundStep() {
@@ -35,11 +35,11 @@ func retainNothing(edge.TopicName) bool { return false }
 // Garbage collection keeps retained entries, even in topics that are not open, until space runs
 // out.
 func TestGCRespectsRetention(t *testing.T) {
-	for form, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t) {
 		o := withPath(o, t.TempDir())
 		kept, wanted := populateSparse(t, o, 6<<20)
 		o.FileLimit = 8 << 20
-		look := func(what string, all bool) {
+		check := func(what string, all bool) {
 			t.Helper()
 			s, err := Open(o)
 			if err != nil {
@@ -49,17 +49,17 @@ func TestGCRespectsRetention(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			t.Log(form, what, n, len(kept), fileSize(t, o.Path))
+			t.Log(layout, what, n, len(kept), fileSize(t, o.Path))
 			if all != (n == len(kept)) {
-				t.Errorf("%s: %s: got %d of %d entries", form, what, n, len(kept))
+				t.Errorf("%s: %s: got %d of %d entries", layout, what, n, len(kept))
 			}
 		}
 		reclaimAll(t, o, nil)
-		look("retention not set", true)
+		check("retention not set", true)
 		reclaimAll(t, o, func(name edge.TopicName) bool { return name == topicName("a") })
-		look("retained", true)
+		check("retained", true)
 		reclaimAll(t, o, retainNothing)
-		look("not retained", false)
+		check("not retained", false)
 	}
 }
 

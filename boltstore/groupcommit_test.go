@@ -86,12 +86,12 @@ func TestSinglePublisherIsNotDelayed(t *testing.T) {
 
 // Without any commit delay, random arrivals at a busy disk have a mean latency of 1.5 syncs.
 func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
-	for _, apart := range []time.Duration{syncLatency / 20, syncLatency / 3, syncLatency} {
+	for _, interval := range []time.Duration{syncLatency / 20, syncLatency / 3, syncLatency} {
 		onSlowDisk(t, func(t *testing.T, _ *Store, l edge.Log) {
 			r, times := rand.New(rand.NewPCG(1, 2)), make([]float64, 3000)
 			var all sync.WaitGroup
 			for i := range times {
-				time.Sleep(time.Duration(r.ExpFloat64() * float64(apart)))
+				time.Sleep(time.Duration(r.ExpFloat64() * float64(interval)))
 				all.Go(func() { times[i] = timedAppend(t, l) })
 			}
 			all.Wait()
@@ -100,7 +100,7 @@ func TestIndependentAppendsAreBarelyDelayed(t *testing.T) {
 				mean += took / float64(len(times))
 			}
 			if t.Log(mean); mean > 1.55 {
-				t.Errorf("mean interval %v: mean latency is %.2f syncs, want at most 1.55", apart, mean)
+				t.Errorf("mean interval %v: mean latency is %.2f syncs, want at most 1.55", interval, mean)
 			}
 		})
 	}

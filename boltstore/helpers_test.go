@@ -234,11 +234,11 @@ func onCommitter(s *Store, fn func() error) error {
 	return await(func(done func(error)) { s.Pulse(func(error) { done(fn()) }) })
 }
 
-func envNumber(name string, otherwise int) int {
+func envNumber(name string, fallback int) int {
 	if n, err := strconv.Atoi(os.Getenv(name)); err == nil {
 		return n
 	}
-	return otherwise
+	return fallback
 }
 
 func readAllEntries(t testing.TB, log edge.Log) (all []edge.Entry) {

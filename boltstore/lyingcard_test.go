@@ -33,9 +33,9 @@ func TestLyingCard(t *testing.T) {
 	cuts := envNumber("WAYSIDE_LYING_CUTS", 30)
 	seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
 	total := lyingCardStats{}
-	perRecord := min(500, (cuts+1)/2)
+	perRecording := min(500, (cuts+1)/2)
 	for round := uint64(0); cuts > 0; round++ {
-		n := min(cuts, perRecord)
+		n := min(cuts, perRecording)
 		cuts -= n
 		d := newSimulatedDisk()
 		d.lieDepth = lieDepth
@@ -60,25 +60,25 @@ type lyingCardStats struct {
 }
 
 // verify checks the directory that a power cut has left, and counts the outcome.
-func (l *lyingCardStats) verify(dir string, known *crashModel) error {
-	s, said, err := openPromptly(dir)
+func (l *lyingCardStats) verify(dir string, model *crashModel) error {
+	s, logged, err := openPromptly(dir)
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	missing, err := known.verifyServed(s)
-	named := said.damage(s)
-	if err != nil && (named == nil || !errors.Is(err, errUnreported)) {
-		return errors.Join(err, named)
+	missing, err := model.verifyServed(s)
+	reported := logged.damage(s)
+	if err != nil && (reported == nil || !errors.Is(err, errUnreported)) {
+		return errors.Join(err, reported)
 	}
 	l.Cuts++
-	l.Reported += int(boolToInt(named != nil))
+	l.Reported += int(boolToInt(reported != nil))
 	l.WithLoss += int(boolToInt(missing > 0))
-	l.Silent += int(boolToInt(missing > 0 && named == nil))
-	if reused := known.checkReuse(s); reused != nil {
+	l.Silent += int(boolToInt(missing > 0 && reported == nil))
+	if reused := model.checkReuse(s); reused != nil {
 		l.Reused++
-		if doubt := s.Stats().RecoveryNotes; len(withoutPermanentNotes(doubt)) > 0 && l.reliableIDFile {
-			return fmt.Errorf("%w despite recovery notes %q", reused, doubt)
+		if notes := s.Stats().RecoveryNotes; len(withoutPermanentNotes(notes)) > 0 && l.reliableIDFile {
+			return fmt.Errorf("%w despite recovery notes %q", reused, notes)
 		}
 	}
 	if err := s.Close(); err != nil {
@@ -88,41 +88,41 @@ func (l *lyingCardStats) verify(dir string, known *crashModel) error {
 	if err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
-	if now, err := known.verifyServed(again); err != nil && !errors.Is(err, errUnreported) || now > missing {
+	if now, err := model.verifyServed(again); err != nil && !errors.Is(err, errUnreported) || now > missing {
 		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d: %w", now, missing, err), again.Close())
 	}
-	if remarks := withoutPermanentNotes(again.Stats().RecoveryNotes); len(remarks) > 0 {
-		return errors.Join(fmt.Errorf("second start: got recovery notes %q, want none", remarks), again.Close())
+	if notes := withoutPermanentNotes(again.Stats().RecoveryNotes); len(notes) > 0 {
+		return errors.Join(fmt.Errorf("second start: got recovery notes %q, want none", notes), again.Close())
 	}
 	return again.Close()
 }
 
 // withoutPermanentNotes removes the recovery notes about permanent losses that do not imply missing
 // commits.
-func withoutPermanentNotes(remarks []string) []string {
-	return slices.DeleteFunc(remarks, func(r string) bool {
+func withoutPermanentNotes(notes []string) []string {
+	return slices.DeleteFunc(notes, func(r string) bool {
 		return strings.HasPrefix(r, "volume ") || strings.Contains(r, "lost because their metadata is damaged")
 	})
 }
 
 func openPromptly(dir string) (*Store, *errorLog, error) {
 	start := time.Now()
-	s, said, err := openWithErrorLog(dir)
+	s, logged, err := openWithErrorLog(dir)
 	if took := time.Since(start); err == nil && took > maxStartTime {
 		return nil, nil, errors.Join(fmt.Errorf("Open took %v", took), s.Close())
 	}
-	return s, said, err
+	return s, logged, err
 }
 
 // verifyServed verifies that everything served was stored at that position, and that readers get a
 // lost range for each entry missing before a topic's end. It returns the number of confirmed
 // entries that are missing.
 func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
-	var untold error
-	there := map[string]bool{}
+	var unreported error
+	exists := map[string]bool{}
 	for _, r := range s.Summaries() {
 		name := r.Name.Local
-		there[name] = true
+		exists[name] = true
 		log, err := s.OpenLog(r.Name, nil)
 		if err != nil {
 			if errors.Is(err, edge.ErrStorage) {
@@ -133,14 +133,14 @@ func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 		n, err := k.verifyTopicServed(log, name)
 		missing += n
 		if errors.Is(err, errUnreported) {
-			untold, err = fmt.Errorf("%s: %w", name, err), nil
+			unreported, err = fmt.Errorf("%s: %w", name, err), nil
 		}
 		if err := errors.Join(err, await(log.Close)); err != nil {
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
 	}
 	for name, w := range k.topics {
-		if !there[name] && !w.deleting {
+		if !exists[name] && !w.deleting {
 			missing += len(w.entries)
 		}
 	}
@@ -150,7 +150,7 @@ func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 		}
 		return err == nil
 	}))
-	return missing, errors.Join(err, untold)
+	return missing, errors.Join(err, unreported)
 }
 
 func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, err error) {
@@ -166,9 +166,9 @@ func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 			return 0, fmt.Errorf("entry %v has sequence ID %d, want %v", e.Position, e.Meta.SequenceID, was)
 		}
 	}
-	var untold error
+	var unreported error
 	if w := k.topics[name]; w != nil && !w.deleting {
-		missing, untold = w.missing(log, got, lost)
+		missing, unreported = w.missing(log, got, lost)
 	}
 	states, err := log.Cursors()
 	if err != nil {
@@ -182,7 +182,7 @@ func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 	if value, err := log.Properties(); err == nil && value != nil && crashValueVersion(name, value) == 0 {
 		return missing, fmt.Errorf("properties are invalid or belong to another topic: %.40q", value)
 	}
-	return missing, untold
+	return missing, unreported
 }
 
 // missing counts the confirmed entries that are not served. It returns errUnreported if one before
@@ -198,11 +198,11 @@ func (w *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range) 
 			continue
 		}
 		n++
-		told := false
+		reported := false
 		for _, r := range lost {
-			told = told || !e.Position.Less(r.First) && !r.Last.Less(e.Position)
+			reported = reported || !e.Position.Less(r.First) && !r.Last.Less(e.Position)
 		}
-		if !told && !end.Less(e.Position) {
+		if !reported && !end.Less(e.Position) {
 			err = fmt.Errorf("%w: entry %v, topic end %v, lost ranges %v", errUnreported, e.Position, end, lost)
 		}
 	}

@@ -26,15 +26,15 @@ import (
 func TestPowerCut(t *testing.T) {
 	cuts := envNumber("WAYSIDE_POWER_CUTS", 80)
 	seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
-	const perRecord = 2000
+	const perRecording = 2000
 	for round := uint64(0); cuts > 0; round++ {
-		n := min(cuts, perRecord)
+		n := min(cuts, perRecording)
 		cuts -= n
-		meta := recordChild(t)
-		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), meta, n, newSimulatedDisk(), startAfterCut); err != nil {
+		rec := recordChild(t)
+		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), rec, n, newSimulatedDisk(), startAfterCut); err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%d cuts in %d events, %d renames", n, len(meta.events), meta.count(eventRename))
+		t.Logf("%d cuts in %d events, %d renames", n, len(rec.events), rec.count(eventRename))
 	}
 }
 
@@ -64,16 +64,16 @@ func recordChild(t *testing.T) *recording {
 // replayWithCuts replays rec on disk and simulates n power cuts. For each, it calls verify with the
 // resulting directory and the model at that point. It returns the number of cuts made and the first
 // error.
-func replayWithCuts(r *rand.Rand, meta *recording, n int, disk *simulatedDisk, look func(dir string, known *crashModel) error) (cuts int, err error) {
-	known := newCrashModel()
+func replayWithCuts(r *rand.Rand, rec *recording, n int, disk *simulatedDisk, verify func(dir string, model *crashModel) error) (cuts int, err error) {
+	model := newCrashModel()
 	next := 0
-	for _, cut := range cutPoints(r, meta, n) {
+	for _, cut := range cutPoints(r, rec, n) {
 		for ; next < cut; next++ {
-			ev := meta.events[next]
+			ev := rec.events[next]
 			if ev.kind != eventStdout {
 				disk.apply(ev)
 			} else if line := string(ev.data); line != "open\n" {
-				if err := known.apply(line); err != nil {
+				if err := model.apply(line); err != nil {
 					return cuts, err
 				}
 			}
@@ -84,21 +84,21 @@ func replayWithCuts(r *rand.Rand, meta *recording, n int, disk *simulatedDisk, l
 			err = disk.cut(r, dir)
 		}
 		if err == nil {
-			err = look(dir, known.clone())
+			err = verify(dir, model.clone())
 		}
 		if err = errors.Join(err, os.RemoveAll(dir)); err != nil {
-			return cuts, fmt.Errorf("cut at %d of %d: %w", cut, len(meta.events), err)
+			return cuts, fmt.Errorf("cut at %d of %d: %w", cut, len(rec.events), err)
 		}
 	}
-	if known.receipts == 0 {
+	if model.receipts == 0 {
 		return cuts, errors.New("the recording has no confirmed entries")
 	}
 	return cuts, nil
 }
 
 // count returns the number of events of a kind.
-func (meta *recording) count(kind eventKind) (n int) {
-	for _, ev := range meta.events {
+func (rec *recording) count(kind eventKind) (n int) {
+	for _, ev := range rec.events {
 		n += int(boolToInt(ev.kind == kind))
 	}
 	return n
@@ -107,9 +107,9 @@ func (meta *recording) count(kind eventKind) (n int) {
 // cutPoints returns n sorted event indexes. A quarter each fall shortly after a main file is
 // created or rotated, shortly after any rename, right after an unsynced meta page write, and
 // anywhere.
-func cutPoints(r *rand.Rand, meta *recording, n int) []int {
+func cutPoints(r *rand.Rand, rec *recording, n int) []int {
 	var mains, names, metas []int
-	for i, ev := range meta.events {
+	for i, ev := range rec.events {
 		switch {
 		case ev.isMetaWrite():
 			metas = append(metas, i+1)
@@ -123,13 +123,13 @@ func cutPoints(r *rand.Rand, meta *recording, n int) []int {
 	const soon = 12
 	at := make([]int, n)
 	for i := range at {
-		at[i] = r.IntN(len(meta.events) + 1)
+		at[i] = r.IntN(len(rec.events) + 1)
 		switch list := [][]int{mains, names, metas, nil}[i%4]; {
 		case len(list) == 0:
 		case i%4 == 2:
 			at[i] = list[r.IntN(len(list))]
 		default:
-			at[i] = min(list[r.IntN(len(list))]+r.IntN(soon), len(meta.events))
+			at[i] = min(list[r.IntN(len(list))]+r.IntN(soon), len(rec.events))
 		}
 	}
 	slices.Sort(at)
@@ -143,20 +143,20 @@ func (ev event) isMetaWrite() bool {
 
 // startAfterCut verifies that the store opens without reporting corruption, holds all confirmed
 // data, reuses no position, and opens a second time.
-func startAfterCut(dir string, known *crashModel) error {
-	s, said, err := openWithErrorLog(dir)
+func startAfterCut(dir string, model *crashModel) error {
+	s, logged, err := openWithErrorLog(dir)
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	if err := errors.Join(said.damage(s), known.verify(s), known.verifyAppends(s), s.Close()); err != nil {
+	if err := errors.Join(logged.damage(s), model.verify(s), model.verifyAppends(s), s.Close()); err != nil {
 		return err
 	}
-	again, said, err := openWithErrorLog(dir)
+	again, logged, err := openWithErrorLog(dir)
 	if err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
-	if err := errors.Join(said.damage(again), known.verify(again), again.Close()); err != nil {
+	if err := errors.Join(logged.damage(again), model.verify(again), again.Close()); err != nil {
 		return fmt.Errorf("second start: %w", err)
 	}
 	return nil
@@ -164,11 +164,11 @@ func startAfterCut(dir string, known *crashModel) error {
 
 // openWithErrorLog opens a crash test store and captures the errors that it logs.
 func openWithErrorLog(dir string) (*Store, *errorLog, error) {
-	said := &errorLog{}
+	logged := &errorLog{}
 	o := crashOptions(dir)
-	o.Logger = said.logger()
+	o.Logger = logged.logger()
 	s, err := Open(o)
-	return s, said, err
+	return s, logged, err
 }
 
 // errorLog is a slog.Handler that records messages at error level.
@@ -206,8 +206,8 @@ func (l *errorLog) all() []string {
 
 // damage returns an error if s has recovery notes or has logged an error.
 func (l *errorLog) damage(s *Store) error {
-	if said := append(s.Stats().RecoveryNotes, l.all()...); len(said) > 0 {
-		return fmt.Errorf("the store reported corruption: %q", said)
+	if reports := append(s.Stats().RecoveryNotes, l.all()...); len(reports) > 0 {
+		return fmt.Errorf("the store reported corruption: %q", reports)
 	}
 	return nil
 }
@@ -237,14 +237,14 @@ func isMainSync(ev event) bool {
 // TestPowerCutDetectsMissingSyncs tests the simulation. With any kind of sync removed from the
 // recording, one of 100 power cuts must fail.
 func TestPowerCutDetectsMissingSyncs(t *testing.T) {
-	meta := recordChild(t)
+	rec := recordChild(t)
 	for _, c := range omittedSyncs {
 		t.Run(c.name, func(t *testing.T) {
-			broken := meta.without(c.left)
-			if n := len(meta.events) - len(broken.events); n == 0 {
+			broken := rec.without(c.left)
+			if n := len(rec.events) - len(broken.events); n == 0 {
 				t.Fatal("the recording has no such sync")
 			} else {
-				t.Logf("omitted %d syncs from %d events", n, len(meta.events))
+				t.Logf("omitted %d syncs from %d events", n, len(rec.events))
 			}
 			seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
 			cuts, err := replayWithCuts(rand.New(rand.NewPCG(seed, 3)), broken, 100, newSimulatedDisk(), startAfterCut)
@@ -257,14 +257,14 @@ func TestPowerCutDetectsMissingSyncs(t *testing.T) {
 }
 
 // without returns a copy of rec without the events that omit selects.
-func (rec *recording) without(left func(ev event, meta bool) bool) *recording {
+func (rec *recording) without(omit func(ev event, meta bool) bool) *recording {
 	broken := &recording{dir: rec.dir}
 	meta := map[string]bool{}
 	for _, ev := range rec.events {
 		if ev.kind == eventWrite {
 			meta[ev.name] = ev.isMetaWrite()
 		}
-		if !left(ev, meta[ev.name]) {
+		if !omit(ev, meta[ev.name]) {
 			broken.events = append(broken.events, ev)
 		}
 	}

@@ -39,18 +39,18 @@ func (c *flakyDevice) read(f *os.File, b []byte, at int64) (int, error) {
 // populateOnFlakyDevice creates a stopped store with entries in volumes, the main file and the
 // journal.
 func populateOnFlakyDevice(t *testing.T) (Options, *flakyDevice, []edge.Entry) {
-	o, card := volumeOptions(t), new(flakyDevice)
-	o.JournalBytes, o.JournalSegment, o.hooks.read = 512<<10, 256<<10, card.read
+	o, device := volumeOptions(t), new(flakyDevice)
+	o.JournalBytes, o.JournalSegment, o.hooks.read = 512<<10, 256<<10, device.read
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 2<<20)
 	must(t, s.Close())
-	return o, card, stored
+	return o, device, stored
 }
 
 // A read error at any point, whether single or persistent, must not cause entries to be skipped or
 // reported as lost.
 func TestTransientReadErrorsLoseNothing(t *testing.T) {
-	o, card, stored := populateOnFlakyDevice(t)
+	o, device, stored := populateOnFlakyDevice(t)
 	o.JournalBytes = 8 << 20 // prevent flushes, which also read
 	o.hooks.readTimeout = time.Hour
 	s := mustOpen(t, o)
@@ -62,9 +62,9 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 	} {
 		for after := int64(0); ; after++ {
 			must(t, s.table.Files.Get(1).Close()) // also cover the reads that open a volume
-			card.set(after, 1+after%2*forever)
+			device.set(after, 1+after%2*forever)
 			err := read()
-			if card.after.Load() >= 0 && after > 10 {
+			if device.after.Load() >= 0 && after > 10 {
 				must(t, err)
 				break
 			}
@@ -73,17 +73,17 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 			}
 		}
 	}
-	card.set(0, 0)
+	device.set(0, 0)
 	wantEntries(t, l, stored)
 }
 
 func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
-	o, card, stored := populateOnFlakyDevice(t)
+	o, device, stored := populateOnFlakyDevice(t)
 	o.hooks.readTimeout = time.Nanosecond // the timeout alone must not make an error permanent
 	s, err := prepare(o)
 	must(t, err)
 	a := s.table.Topics[topicName("a")]
-	card.set(0, forever)
+	device.set(0, forever)
 	for range 2 * vfs.MinReadFailures {
 		if err := s.checkpointer.flushLedger(a); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("flushLedger() = %v, want ErrTransientRead", err)
@@ -93,7 +93,7 @@ func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 			t.Errorf("relocateBlocks() = %v, want ErrTransientRead", err)
 		}
 	}
-	card.set(0, 0)
+	device.set(0, 0)
 	must(t, s.closeFiles())
 	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored)
 }
@@ -130,22 +130,22 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 // Open retries through a short device outage. In a longer one, it fails without modifying the
 // store.
 func TestOpenWithDeviceOffline(t *testing.T) {
-	o, card, stored := populateOnFlakyDevice(t)
+	o, device, stored := populateOnFlakyDevice(t)
 	o.hooks.readTimeout = time.Millisecond
 	for after := int64(0); ; after++ {
-		card.set(after, forever)
+		device.set(after, forever)
 		s, err := prepare(o)
-		if err == nil && card.after.Load() >= 0 && after > 10 {
+		if err == nil && device.after.Load() >= 0 && after > 10 {
 			must(t, s.closeFiles())
 			return
 		}
 		if !errors.Is(err, vfs.ErrTransientRead) {
 			t.Fatalf("device offline after %d reads: got %v, want ErrTransientRead", after, err)
 		}
-		card.set(after, 5)
+		device.set(after, 5)
 		s, err = prepare(o)
 		must(t, err)
-		card.set(0, 0)
+		device.set(0, 0)
 		go s.committer.run()
 		wantEntries(t, mustOpenLog(t, s, "a"), stored)
 		must(t, s.Close())
@@ -158,7 +158,7 @@ func TestOpenWithDeviceOffline(t *testing.T) {
 // A permanently unreadable sector on a working device loses only its own entries, which are
 // reported.
 func TestBadSectorIsEventuallySkipped(t *testing.T) {
-	o, card, stored := populateOnFlakyDevice(t)
+	o, device, stored := populateOnFlakyDevice(t)
 	o.JournalBytes = 8 << 20 // prevent flushes, which also read
 	bad := int64(strings.Index(string(readDirFiles(t, o.Path)[format.FileName(1)]), string(stored[20].Data))) + 5000
 	o.hooks.readTimeout = time.Nanosecond
@@ -168,7 +168,7 @@ func TestBadSectorIsEventuallySkipped(t *testing.T) {
 			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
 		}
 		if filepath.Base(f.Name()) == format.FileName(1) && len(b) > boltfile.PageSize {
-			return card.read(f, b, at)
+			return device.read(f, b, at)
 		}
 		return f.ReadAt(b, at)
 	}
@@ -179,7 +179,7 @@ func TestBadSectorIsEventuallySkipped(t *testing.T) {
 			t.Fatalf("Read() = %v, want ErrTransientRead at first", err)
 		}
 	}
-	card.set(30, 1) // a single error elsewhere in the same file
+	device.set(30, 1) // a single error elsewhere in the same file
 	b, err := l.Read(all, 1000, 8<<20)
 	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
 		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(b.Entries), len(stored), b.Lost, err)

@@ -20,7 +20,7 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 			o := testOptions(t)
 			s := mustOpen(t, o)
 			stored := map[string][]string{}
-			births := map[string]string{}
+			incarnations := map[string]string{}
 			for _, name := range []string{"a", "b"} {
 				l := mustOpenLog(t, s, name, "idle", "gone")
 				for i := range 20 {
@@ -34,12 +34,12 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 						must(t, await(l.Roll))
 					}
 				}
-				births[name] = l.IncarnationID()
+				incarnations[name] = l.IncarnationID()
 			}
 			mustOpenLog(t, s, "empty") // never appears in the journal
-			left := copyDir(t, o.Path)
+			killed := copyDir(t, o.Path)
 			must(t, s.Close())
-			for name, dir := range map[string]string{"stopped": o.Path, "killed": left} {
+			for name, dir := range map[string]string{"stopped": o.Path, "killed": killed} {
 				path := mainPath(t, dir)
 				switch damage {
 				case "zeros":
@@ -53,7 +53,7 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 				again.Path = dir
 				for range 2 { // the second start must find the same state
 					s := mustOpen(t, again)
-					verifyRebuilt(t, s, name, stored, births)
+					verifyRebuilt(t, s, name, stored, incarnations)
 					if _, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "a"}, nil); err == nil {
 						t.Fatal("OpenLog succeeded for a topic that is already open")
 					}
@@ -64,7 +64,7 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 	}
 }
 
-func verifyRebuilt(t *testing.T, s *Store, what string, stored map[string][]string, births map[string]string) {
+func verifyRebuilt(t *testing.T, s *Store, what string, stored map[string][]string, incarnations map[string]string) {
 	t.Helper()
 	if n := len(s.Summaries()); n != len(stored) {
 		t.Fatalf("%s: unexpected topic count %d; recovery notes %q", what, n, s.Stats().RecoveryNotes)
@@ -72,7 +72,7 @@ func verifyRebuilt(t *testing.T, s *Store, what string, stored map[string][]stri
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
 		l := mustOpenLog(t, s, name)
 		wantTexts(t, l, stored[name]...)
-		if l.IncarnationID() == births[name] {
+		if l.IncarnationID() == incarnations[name] {
 			t.Errorf("%s: topic %s kept its incarnation ID", what, name)
 		}
 		states, err := l.Cursors()
@@ -99,13 +99,13 @@ func TestRebuildFromPartialJournal(t *testing.T) {
 	for i := range n {
 		mustAppend(t, l, fmt.Sprint(i, " ", big))
 	}
-	left := copyDir(t, o.Path)
+	killed := copyDir(t, o.Path)
 	must(t, s.Close())
-	must(t, os.Remove(mainPath(t, left)))
-	o.Path = left
+	must(t, os.Remove(mainPath(t, killed)))
+	o.Path = killed
 	s = mustOpen(t, o)
-	if remarks := fmt.Sprint(s.Stats().RecoveryNotes); !strings.Contains(remarks, "1 topics were rebuilt") {
-		t.Errorf("got recovery notes %s, want one about the rebuilt topic", remarks)
+	if notes := fmt.Sprint(s.Stats().RecoveryNotes); !strings.Contains(notes, "1 topics were rebuilt") {
+		t.Errorf("got recovery notes %s, want one about the rebuilt topic", notes)
 	}
 	l = mustOpenLog(t, s, "a")
 	all, _, err := collectServed(l)
@@ -149,14 +149,14 @@ func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 		for _, name := range []string{"gone", "again"} {
 			must(t, await(func(done func(error)) { s.DeleteLog(topicName(name), done) }))
 		}
-		left := copyDir(t, o.Path) // as after a kill right after the deletions
+		killed := copyDir(t, o.Path) // as after a kill right after the deletions
 		mustAppend(t, mustOpenLog(t, s, "again", "c"), "new")
 		must(t, s.Close())
-		for _, dir := range []string{left, o.Path} {
+		for _, dir := range []string{killed, o.Path} {
 			must(t, os.Remove(mainPath(t, dir)))
-			here := o
-			here.Path = dir
-			s := mustOpen(t, here)
+			opts := o
+			opts.Path = dir
+			s := mustOpen(t, opts)
 			names := map[string]bool{}
 			for _, r := range s.Summaries() {
 				names[r.Name.Local] = true

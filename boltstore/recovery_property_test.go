@@ -87,14 +87,14 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 	o.LedgerEntries = int64(15 + r.IntN(60))
 	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}}
 	s := mustOpen(t, o)
-	ledgers := make([]edge.Log, 2+r.IntN(5))
-	for i := range ledgers {
-		ledgers[i] = mustOpenLog(t, s, fmt.Sprint("t", i), "sub")
+	logs := make([]edge.Log, 2+r.IntN(5))
+	for i := range logs {
+		logs[i] = mustOpenLog(t, s, fmt.Sprint("t", i), "sub")
 	}
 	const steps = 120
 	for step := range steps {
-		i := r.IntN(len(ledgers))
-		l := ledgers[i]
+		i := r.IntN(len(logs))
+		l := logs[i]
 		image.appendBurst(t, r, fmt.Sprint("t", i), l)
 		switch closed := l.Ledgers().Closed; {
 		case step == steps/3 || step == 2*steps/3:

@@ -27,12 +27,12 @@ func spreadStore(t *testing.T) Options {
 	o := testOptions(t)
 	o.JournalBytes, o.JournalSegment, o.LedgerEntries = 64<<10, 32<<10, 40
 	s := mustOpen(t, o)
-	var ledgers []edge.Log
+	var logs []edge.Log
 	for _, name := range []string{"a", "b", "c"} {
-		ledgers = append(ledgers, mustOpenLog(t, s, name, "sub"))
+		logs = append(logs, mustOpenLog(t, s, name, "sub"))
 	}
 	for i := range 30 {
-		for _, l := range ledgers {
+		for _, l := range logs {
 			must(t, appendTogether(l.(*topicLog), edge.Message{Data: fmt.Appendf(nil, "%1000d", i), Meta: edge.EntryMetadata{Messages: 2}}, 4))
 		}
 	}

@@ -27,15 +27,15 @@ func liveHeap() int64 {
 // openMany opens or creates n topics concurrently.
 func openMany(t testing.TB, s *Store, n int) []edge.Log {
 	t.Helper()
-	leds := make([]edge.Log, n)
+	logs := make([]edge.Log, n)
 	errs := make([]error, n)
 	var all sync.WaitGroup
-	seats := make(chan struct{}, 128)
+	sem := make(chan struct{}, 128)
 	for i := range n {
-		seats <- struct{}{}
+		sem <- struct{}{}
 		all.Go(func() {
-			leds[i], errs[i] = s.OpenLog(topicName(fmt.Sprintf("sensors/line-%d/temperature", i)), []string{"sub"})
-			<-seats
+			logs[i], errs[i] = s.OpenLog(topicName(fmt.Sprintf("sensors/line-%d/temperature", i)), []string{"sub"})
+			<-sem
 		})
 	}
 	all.Wait()
@@ -44,7 +44,7 @@ func openMany(t testing.TB, s *Store, n int) []edge.Log {
 			t.Fatal(err)
 		}
 	}
-	return leds
+	return logs
 }
 
 // TestManyTopics bounds the cost of 10,000 topics: the memory per closed topic, the memory per open
@@ -57,15 +57,15 @@ func TestManyTopics(t *testing.T) {
 	o := DefaultOptions()
 	o.Path = t.TempDir()
 	s := mustOpen(t, o)
-	leds := openMany(t, s, int(n))
-	for i, l := range leds {
+	logs := openMany(t, s, int(n))
+	for i, l := range logs {
 		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Append(nil, i)}, func(_ edge.Entry, err error) {
 			if err != nil {
 				t.Error(err)
 			}
 		})
 	}
-	leds = nil
+	logs = nil
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -73,26 +73,26 @@ func TestManyTopics(t *testing.T) {
 	start := time.Now()
 	s = mustOpen(t, o)
 	took := time.Since(start)
-	known := (liveHeap() - before) / n
-	leds = openMany(t, s, int(n))
+	closed := (liveHeap() - before) / n
+	logs = openMany(t, s, int(n))
 	open := (liveHeap() - before) / n
-	t.Logf("%d topics: Open took %v; %d bytes per closed topic, %d per open topic", n, took, known, open)
-	records := s.Summaries()
-	for _, r := range records {
+	t.Logf("%d topics: Open took %v; %d bytes per closed topic, %d per open topic", n, took, closed, open)
+	summaries := s.Summaries()
+	for _, r := range summaries {
 		if r.Entries != 1 {
 			t.Fatalf("got summary %+v, want one entry", r)
 		}
 	}
-	if len(records) != int(n) {
-		t.Fatalf("got %d summaries, want one per topic", len(records))
+	if len(summaries) != int(n) {
+		t.Fatalf("got %d summaries, want one per topic", len(summaries))
 	}
-	if !raceEnabled && (known > 700 || open-known > 1100) {
-		t.Errorf("got %d bytes per closed topic and %d more per open topic, want at most 700 and 1100", known, open-known)
+	if !raceEnabled && (closed > 700 || open-closed > 1100) {
+		t.Errorf("got %d bytes per closed topic and %d more per open topic, want at most 700 and 1100", closed, open-closed)
 	}
 	if took > 5*time.Second {
 		t.Errorf("Open took %v, want at most 5s", took)
 	}
-	runtime.KeepAlive(leds)
+	runtime.KeepAlive(logs)
 }
 
 // appendMany appends n entries of 128 bytes, with up to 4,000 in flight.
@@ -100,16 +100,16 @@ func appendMany(t testing.TB, l edge.Log, n int) {
 	t.Helper()
 	data := make([]byte, 128)
 	var all sync.WaitGroup
-	seats := make(chan struct{}, 4000)
+	sem := make(chan struct{}, 4000)
 	all.Add(n)
 	for i := range n {
-		seats <- struct{}{}
+		sem <- struct{}{}
 		m := edge.Message{Meta: edge.EntryMetadata{Producer: "p", SequenceID: int64(i), Messages: 1, PublishTime: int64(i)}, Data: data}
 		l.Append(m, func(_ edge.Entry, err error) {
 			if err != nil {
 				t.Error(err)
 			}
-			<-seats
+			<-sem
 			all.Done()
 		})
 	}
@@ -212,11 +212,11 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 	o.Quota = 512 << 20 // so that the quota does not limit the files
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
-	var most [4]int64
-	for round := range most {
+	var peak [4]int64
+	for round := range peak {
 		for range 96 {
 			appendAll(t, l, 100, 10<<10)
-			most[round] = max(most[round], s.Stats().FileBytes)
+			peak[round] = max(peak[round], s.Stats().FileBytes)
 		}
 		if live := s.Stats().BacklogBytes; live < 96_000_000 {
 			t.Errorf("BacklogBytes = %d, want at least 96 MB", live)
@@ -236,10 +236,10 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 			t.Errorf("BacklogBytes = %d after the trim, want 0 (FileBytes = %d)", st.BacklogBytes, st.FileBytes)
 		}
 	}
-	t.Logf("peak FileBytes per round: %d", most)
-	for _, n := range most[1:] {
-		if n > most[0]+most[0]/10 {
-			t.Errorf("they grow: %d", most)
+	t.Logf("peak FileBytes per round: %d", peak)
+	for _, n := range peak[1:] {
+		if n > peak[0]+peak[0]/10 {
+			t.Errorf("they grow: %d", peak)
 		}
 	}
 	if err := s.Close(); err != nil {
@@ -312,7 +312,7 @@ func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 			s.Stats()
 		}
 	}()
-	was := s.Stats().FileBytes
+	before := s.Stats().FileBytes
 	var longest time.Duration
 	for range 40 {
 		begin := time.Now()
@@ -324,8 +324,8 @@ func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 	if longest > time.Second {
 		t.Errorf("an append took %s, want at most 1s", longest)
 	}
-	if is := s.Stats().FileBytes; is < was+30<<20 {
-		t.Errorf("the files grew from %d to %d bytes, want at least 30 MiB of growth", was, is)
+	if after := s.Stats().FileBytes; after < before+30<<20 {
+		t.Errorf("the files grew from %d to %d bytes, want at least 30 MiB of growth", before, after)
 	}
 	if len(held.Entries) != 10 || len(held.Entries[9].Data) != 10<<10 || held.Entries[9].Data[0] != 'x' {
 		t.Error("entries returned by an earlier Read have changed")
