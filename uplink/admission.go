@@ -88,6 +88,6 @@ func (a *admission) forgetRetained() {
 type admission struct {
 	u *Uplink
 
-	deferred atomic.Int64       // topics that wait for memory; see admission.go
+	deferred atomic.Int64       // number of topics that wait for memory
 	retained map[streamKey]bool // deferred topics whose subscription exists or is being created
 }

@@ -35,7 +35,7 @@ func (u *Uplink) onBlock(blocked bool) {
 	}
 }
 
-// wakeDataCapWaiters has those ask again who were refused a part of the budget.
+// wakeDataCapWaiters wakes the forwarders whose data cap reservation was denied.
 func (u *Uplink) wakeDataCapWaiters() {
 	for _, f := range u.forwarders() {
 		if shortfall(f.shortfall.Load()) != shortfallNone {

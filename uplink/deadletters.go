@@ -17,21 +17,23 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// List returns one page of the dead letters that match q.
+// DeadLetters returns one page of the dead letters that match q.
 func (u *Uplink) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (api.DeadLetterPage, error) {
 	return u.deadLetters.List(ctx, q)
 }
 
-// Get returns one dead letter. topicName may be empty if only one topic has the ID.
+// DeadLetter returns one dead letter. topicName may be empty if only one topic has the ID.
 func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.DeadLetter, error) {
 	return u.deadLetters.Get(ctx, topicName, id)
 }
 
-// RetryDeadLetter sends a parked message again to where it was to go, and takes it off the
-// parking topic when it has arrived. Each has a producer name of its own, made of its
-// place: under a shared one the cloud would drop a lower index behind a higher one without a word, and a
-// second try of one that had arrived is known as such. With an error it stays; hopeless
-// tells that others would fare no better now.
+// RetryDeadLetter resends a dead letter to its original target and, on success, removes it from the
+// dead letter topic. After an error the dead letter is kept, and linkDown reports that retrying
+// others would fail too.
+//
+// Each dead letter has its own producer name, derived from its position. Under a shared name the
+// cloud would silently drop a lower index after a higher one. The name is stable, so a repeated
+// retry is deduplicated.
 func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (target string, hopeless bool, err error) {
 	err = u.runExclusive(ctx, func(ctx context.Context) error {
 		return u.deadLetters.Retry(ctx, topicName, id, func(e *dlq.Entry) (err error) {
@@ -45,16 +47,16 @@ func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (tar
 	return target, hopeless, err
 }
 
-// DropDeadLetters takes messages off the parking topic for good; at most MaxParkedPage.
+// DropDeadLetters permanently deletes up to [api.MaxDeadLetterPage] dead letters.
 func (u *Uplink) DropDeadLetters(ctx context.Context, topicName string, ids []string) error {
 	if len(ids) > api.MaxDeadLetterPage {
-		return api.RequestErrorf("%d messages at once: %d are possible", len(ids), api.MaxDeadLetterPage)
+		return api.RequestErrorf("cannot drop %d dead letters at once; the limit is %d", len(ids), api.MaxDeadLetterPage)
 	}
 	return u.runExclusive(ctx, func(ctx context.Context) error { return u.deadLetters.Drop(ctx, topicName, ids) })
 }
 
-// runExclusive runs what a person asked for as the uplink's own, for which Close waits: one at
-// a time, until it is done, given up, or the uplink stops.
+// runExclusive runs an operator request on a goroutine that Close waits for. Requests run one at a
+// time. The context of do is canceled when ctx ends or the uplink stops.
 func (u *Uplink) runExclusive(ctx context.Context, do func(context.Context) error) error {
 	select {
 	case u.exclusive <- struct{}{}:
@@ -82,10 +84,10 @@ func (u *Uplink) runExclusive(ctx context.Context, do func(context.Context) erro
 func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (hopeless bool, err error) {
 	route := e.Info["route"]
 	if since := u.pausedSince(route); since != nil {
-		return false, api.RequestErrorf("the uplink, or its route %s, is paused: wayside uplink resume ends that", route)
+		return false, api.RequestErrorf("the uplink or its route %s is paused; run wayside uplink resume", route)
 	}
 	if _, err := edge.ParseTopicName(e.Info["target"]); err != nil {
-		return false, api.RequestErrorf("its target is no topic: %v", err)
+		return false, api.RequestErrorf("invalid target topic: %v", err)
 	}
 	m, how, err := u.outgoingDeadLetter(ctx, e)
 	if err != nil {
@@ -97,21 +99,21 @@ func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (hopeless bool, err e
 	return u.sendOne(ctx, e.Info["target"], e.RetryProducerName(u.opts.EdgeID), how, m, 1)
 }
 
-// sendOne sends one message by a producer of its own, to a topic of so many partitions at
-// most, and waits for its receipt.
+// sendOne sends m with a temporary producer and waits for the receipt. It fails if the topic has
+// more than maxPartitions partitions. linkDown reports that the failure is not specific to m.
 func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, how remote.Encoding, m *remote.Message, most int) (hopeless bool, err error) {
 	size := m.PayloadSize() + messageOverhead
 	for key, value := range m.Properties {
 		size += len(key) + len(value)
 	}
 	if delay := reserveRate(u.limiter, size, time.Now()); delay > 0 && !sleep(ctx, delay) {
-		return true, api.RequestErrorf("the rate limit does not let it go in time")
+		return true, api.RequestErrorf("timed out waiting for the rate limit")
 	}
 	events := make(chan remote.Result, 8)
 	post := func(happened remote.Result) {
 		select {
 		case events <- happened:
-		default: // one that is told is enough
+		default: // only the first result is used
 		}
 	}
 	began := time.Now()
@@ -125,18 +127,19 @@ func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, how re
 		return false, api.RequestErrorf("the cloud topic has %d partitions", n)
 	}
 	s.Send(ctx, uint64(m.SequenceID), size, 1, m)
-	if m.DeliverAt.IsZero() { // else it is not batched
+	if m.DeliverAt.IsZero() { // otherwise it is not batched
 		s.Flush()
 	}
 	return u.awaitReceipt(ctx, began, size, events)
 }
 
-// awaitReceipt waits for the receipt. A duplicate is one that an earlier try had brought.
+// awaitReceipt waits for the result of a send. A duplicate receipt counts as success, because an
+// earlier attempt stored the message.
 func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, events <-chan remote.Result) (hopeless bool, err error) {
 	w := flow.Watchdog{Timeout: u.opts.ReceiptTimeout, Since: time.Now()}
 	t := time.NewTimer(time.Until(w.Deadline(size)))
 	defer t.Stop()
-	why := "the cloud has not answered in time"
+	why := "timed out waiting for a receipt from the cloud"
 	select {
 	case e := <-events:
 		refusal, refused := errors.AsType[*remote.SendError](e.Err)
@@ -148,24 +151,26 @@ func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, ev
 		case !e.Disconnected:
 			return u.describeSendFailure(e.Err, began)
 		}
-		why = "the connection to the cloud has ended"
+		why = "the connection to the cloud was closed"
 	case <-t.C:
 	case <-ctx.Done():
 	}
-	return true, api.RequestErrorf("%s: it stays, and another try does not double it where the cloud deduplicates", why)
+	return true, api.RequestErrorf("%s; the message is kept, and a retry is safe if the cloud has deduplication enabled", why)
 }
 
-// describeSendFailure says in plain words why it was not taken, and whether that concerns the link.
+// describeSendFailure converts err to a request error, and reports whether it affects the whole
+// link.
 func (u *Uplink) describeSendFailure(err error, began time.Time) (hopeless bool, refusal error) {
 	reason, denied := u.pool.Describe(err, began)
 	return denied || remote.Classify(err) == remote.ClassUnreachable, api.RequestErrorf("%s", reason)
 }
 
-// outgoingDeadLetter returns a dead letter as it was to be sent, and the encoding that it needs.
+// outgoingDeadLetter rebuilds the original outgoing message of a dead letter and returns its
+// encoding.
 func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *remote.Message, how remote.Encoding, err error) {
 	index, err := strconv.ParseInt(e.Info["index"], 10, 64)
 	if err != nil || index < 0 {
-		return nil, how, api.RequestErrorf("its index cannot be read: %q", e.Info["index"])
+		return nil, how, api.RequestErrorf("invalid index %q", e.Info["index"])
 	}
 	m := message{payload: e.Payload, null: e.Meta.GetNullValue(), format: storedFormat(&e.Meta)}
 	codec, size := e.Meta.GetCompression(), e.Meta.GetUncompressedSize()
@@ -192,14 +197,14 @@ func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *rem
 	if version := e.Info["schema"]; version != "" {
 		source, err := edge.ParseTopicName(e.Info["topic"])
 		if err != nil {
-			return nil, how, api.RequestErrorf("its source is no topic: %v", err)
+			return nil, how, api.RequestErrorf("invalid source topic: %v", err)
 		}
-		raw, _ := hex.DecodeString(version) // of the wrong length if it is none
+		raw, _ := hex.DecodeString(version) // load rejects an invalid version by its length
 		base, _ := source.Partition()
 		s := schemaCache{run: ctx, registry: u.broker.Schemas(), base: base}
 		made, err := s.load(raw)
 		if err != nil {
-			return nil, how, api.RequestErrorf("its schema cannot be found any more: %v", err)
+			return nil, how, api.RequestErrorf("failed to load the message's schema: %v", err)
 		}
 		out.Schema = made.object
 	}
@@ -215,7 +220,7 @@ func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *rem
 	if text := e.Info["deliver"]; text != "" {
 		at, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			return nil, how, api.RequestErrorf("its time of delivery cannot be read: %q", text)
+			return nil, how, api.RequestErrorf("invalid delivery time %q", text)
 		}
 		out.DeliverAt = time.UnixMilli(clampTime(at))
 	}

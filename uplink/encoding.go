@@ -19,8 +19,8 @@ const (
 	// largeMessage is the payload size above which a message that was published compressed is
 	// forwarded compressed on any route, because the cloud limits the compressed size.
 	largeMessage = 256 << 10
-	// largeBatchBuffer is the size of a message above which its session is ended afterwards.
-	// The client never shrinks a producer's batch buffer.
+	// largeBatchBuffer is the message size above which the producer is closed after the send,
+	// because the client never shrinks a producer's batch buffer.
 	largeBatchBuffer = 512 << 10
 )
 

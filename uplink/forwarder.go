@@ -18,61 +18,61 @@ import (
 	"wayside/uplink/internal/shard"
 )
 
-// forwarder brings one topic to the cloud along one route. It has a goroutine only
-// while there is something to do; all fields without a remark are that goroutine's.
+// forwarder forwards one shard of a topic on one route. It has a goroutine only while it has work.
+// That goroutine owns all mutable fields that are not atomic, unless noted otherwise.
 type forwarder struct {
 	up              *Uplink
 	route           *route.Rule
 	name            edge.TopicName
-	target          edge.TopicName // without partition, if it has some
+	target          edge.TopicName // without a partition suffix
 	deadLetterTopic edge.TopicName
 	mailbox         mailbox
 	slot            slot
 	memory          memory.Charge // guarded by Uplink.mu
-	heldBytes       atomic.Int64  // bytes delivered and not settled
-	lastCost        atomic.Int64  // cost of the last entry, by which the next is judged
-	full            atomic.Bool   // Room has said none: the core waits for a wake
-	open            atomic.Bool   // there is a producer: the window may fill
-	starved         atomic.Uint64 // behind the last index of a planned batch that waits for messages, whatever the window says; 0 for none
+	heldBytes       atomic.Int64  // bytes delivered and not yet committed
+	lastCost        atomic.Int64  // memory cost of the last entry; the estimate for the next
+	full            atomic.Bool   // WritableBytes returned 0, so the dispatcher needs a Wake
+	open            atomic.Bool   // a producer is open, so the window may fill
+	starved         atomic.Uint64 // end index (exclusive) of a planned batch that still lacks messages, or 0
 	counters        *counters
-	limiter         *rate.Limiter // of the route
-	rateChanged     atomic.Bool   // a limit has changed
+	limiter         *rate.Limiter // the route's rate limit
+	rateChanged     atomic.Bool   // a rate limit has changed
 	paused          atomic.Bool
-	shortfall       atomic.Int32    // lack, for others
-	stopRequested   atomic.Bool     // its route is no more, or another
-	run             context.Context // ends with the uplink, or when a retired one takes too long
+	shortfall       atomic.Int32    // copy of sender.shortfall for other goroutines
+	stopRequested   atomic.Bool     // the route was removed or changed, or the shard is finished
+	run             context.Context // canceled when the uplink stops or stopDeadline passes
 	cancel          context.CancelFunc
 
 	topic       *topic.Topic
-	incarnation string         // its birth id
+	incarnation string         // incarnation ID of the topic
 	consumer    *localConsumer // nil while not subscribed
 	attaching   bool
-	attachAt    time.Time // not before
-	deleted     bool      // the topic exists no more
+	attachAt    time.Time // earliest time to subscribe again
+	deleted     bool      // the topic was deleted
 
 	planner     plan.Planner[message]
-	through     edge.Position  // what ackUpTo points to
-	ackUpTo     *edge.Position // settled and not handed to the core yet
-	permits     int            // permits to give back
-	roomFreed   bool           // something has left since the core was last asked for more
+	through     edge.Position  // storage for ackUpTo
+	ackUpTo     *edge.Position // committed position that is not yet passed to the cursor
+	permits     int            // flow permits to return
+	roomFreed   bool           // window space was freed since the last requestEntries
 	schemas     schemaCache
 	deadLetters deadLetterer
-	skipped     int       // entries of others since the core was last told
-	skipAt      time.Time // when it is told at the latest, zero for never
+	skipped     int       // entries skipped since the cursor was last updated
+	skipAt      time.Time // deadline for that update, or zero
 
 	backoff  flow.Backoff
-	retryAt  time.Time   // no producer before
-	retryNow atomic.Bool // by anybody, to forget that
-	flushAt  time.Time   // when the open batch is flushed, zero for not
-	saveAt   time.Time   // when saving the plan is tried again, zero for not
-	now      time.Time   // when it was last decided what is due
+	retryAt  time.Time   // earliest time to open a producer
+	retryNow atomic.Bool // set by any goroutine to clear retryAt
+	flushAt  time.Time   // when to flush the open batch, or zero
+	saveAt   time.Time   // when to retry saving the plan, or zero
+	now      time.Time   // time of the last scheduling decision
 
-	stopDeadline time.Time // when a retired one no longer waits for receipts, zero before it is retired
-	savingFinal  bool      // the last plan is being synced
-	savedFinal   bool      // it is
+	stopDeadline time.Time // when to stop waiting for receipts after requestStop, or zero
+	savingFinal  bool      // the final plan is being synced
+	savedFinal   bool      // the final plan is durable
 
-	stopped <-chan struct{} // nil once seen
-	aborted <-chan struct{} // nil once seen
+	stopped <-chan struct{} // closed when the uplink stops; nil once received
+	aborted <-chan struct{} // Uplink.abort; nil once received
 
 	reader    reader
 	assembler assembler
@@ -81,26 +81,25 @@ type forwarder struct {
 	reporter  reporter
 }
 
-// localConsumer is a forwarder's seat on its reserved subscription, from joining to
-// leaving. The core calls it with the subscription locked.
+// localConsumer is a forwarder's consumer on its system subscription. The broker calls its methods
+// with the subscription locked.
 type localConsumer struct {
 	f        *forwarder
-	consumer *topic.Consumer // set before the forwarder learns of it
+	consumer *topic.Consumer // set before consumerAttached is posted
 }
 
 var _ edge.Receiver = (*localConsumer)(nil)
 
-// WritableBytes is what the window and the uplink's share of memory have free. An empty window
-// always takes one entry, so that no topic starves, and so does one that waits for the
-// rest of a batch that was planned under wider bounds. Without a producer more would
-// only take memory.
+// WritableBytes returns the free space in the window and the uplink's memory pool. An empty window
+// always accepts one entry, so that no topic starves. So does a window that lacks the rest of a
+// batch planned under larger limits. Without a producer, nothing more is read.
 func (a *localConsumer) WritableBytes() int {
 	f := a.f
 	if room := f.room(); room > 0 {
 		return room
 	}
 	f.full.Store(true)
-	return f.room() // looked at again: what was settled before the mark is not told of
+	return f.room() // check again: a commit before full was set does not call Wake
 }
 
 func (f *forwarder) room() int {
@@ -116,14 +115,14 @@ func (f *forwarder) room() int {
 	}
 	used, limit := f.up.broker.Memory().Usage(memory.PoolUplink)
 	window := f.sender.windowBytes()
-	if used > limit/2 { // the rest is for topics that have little on their way
+	if used > limit/2 { // leave the rest to topics with little in flight
 		window = min(window, f.up.opts.WindowBytes)
 	}
 	free := limit - used
-	if free < limit/4 { // for those that have not even a batch, and would send singly
-		window = min(window, 2*f.up.opts.BatchBytes*f.sharder.assignment.Width()) // of an entry each partition has its part
+	if free < limit/4 { // leave the rest to topics that could not fill even one batch
+		window = min(window, 2*f.up.opts.BatchBytes*f.sharder.assignment.Width()) // each partition gets only a part of an entry
 	}
-	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
+	if free < f.lastCost.Load() { // the next entry would stay charged to the read pool
 		return 0
 	}
 	if f.starved.Load() > 0 {
@@ -132,16 +131,18 @@ func (f *forwarder) room() int {
 	return int(min(int64(window)-held, free/copiesOfEntry))
 }
 
-// holdsOverdraft reports whether it gets the rest of a planned batch whatever the uplink's share has free. One at a time does, until
-// its receipt: after a life with more memory the parts of many batches would fill the share for good.
+// holdsOverdraft reports whether f may exceed the uplink's memory pool to complete a planned batch.
+// One forwarder at a time may do so, until its receipt. Otherwise, after a restart with less
+// memory, many partial batches could fill the pool and deadlock.
 func (f *forwarder) holdsOverdraft() bool {
 	return f.starved.Load() > 0 && f.up.overdraftHolder.Load() == f
 }
 
-// releaseOverdraft leaves that to another.
+// releaseOverdraft lets another forwarder exceed the memory pool.
 func (f *forwarder) releaseOverdraft() { f.up.overdraftHolder.CompareAndSwap(f, nil) }
 
-// acquireMemory takes bytes of the uplink's share, beyond its limit for one that is fed.
+// acquireMemory reserves n bytes of the uplink's memory pool, even above its limit if overdraft is
+// set.
 func (f *forwarder) acquireMemory(n int64, fed bool) (memory.Lease, bool) {
 	if fed {
 		return f.up.broker.Memory().ForceAcquire(memory.PoolUplink, n), true
@@ -149,15 +150,15 @@ func (f *forwarder) acquireMemory(n int64, fed bool) (memory.Lease, bool) {
 	return f.up.broker.Memory().TryAcquire(memory.PoolUplink, n)
 }
 
-// Deliver takes an entry over and moves its memory to the uplink's share, if that has
-// room; else it stays where it was counted.
+// Deliver takes ownership of an entry. Its memory is moved to the uplink's pool if that has room,
+// and otherwise stays charged to the original pool.
 func (a *localConsumer) Deliver(d edge.Delivery) {
 	f := a.f
 	if g, ok := f.acquireMemory(cost(&d.Entry), f.holdsOverdraft()); ok {
 		d.Lease.Release()
 		d.Lease = g
 	}
-	if d.Entry.LastIndex()+1 >= f.starved.Load() { // what follows is read by the usual rules
+	if d.Entry.LastIndex()+1 >= f.starved.Load() { // the planned batch is complete, so the normal limits apply again
 		f.starved.Store(0)
 	}
 	f.lastCost.Store(cost(&d.Entry))
@@ -165,12 +166,12 @@ func (a *localConsumer) Deliver(d edge.Delivery) {
 	f.mailbox.deliver(&d)
 }
 
-// Flush has the forwarder look at what was delivered.
+// Flush wakes the forwarder to process the delivered entries.
 func (a *localConsumer) Flush() { a.f.up.start(a.f, a.f.mailbox.signal()) }
 
-// What an entry takes of memory while it is on its way: its bytes here, in the client's
-// batch and in the client's frame; and for each message what describes it here and
-// there.
+// Estimates of the memory that an entry uses while in flight. Its bytes exist three times: here, in
+// the client's batch and in the client's frame. Each message also has metadata here and in the
+// client.
 const (
 	copiesOfEntry = 3
 	costOfMessage = 1500
@@ -183,13 +184,13 @@ func cost(e *edge.Entry) int64 {
 	return copiesOfEntry*int64(len(e.Data)) + costOfMessage*int64(min(e.Meta.Messages, chargedMessages))
 }
 
-// ActiveChanged is not told to exclusive consumers.
+// ActiveChanged is never called for an exclusive consumer.
 func (a *localConsumer) ActiveChanged(bool) {}
 
-// EndReached needs nothing: a terminated topic just brings no more.
+// EndReached does nothing: a terminated topic simply delivers no more entries.
 func (a *localConsumer) EndReached() {}
 
-// Closed says that the core has taken the seat away.
+// Closed notifies the forwarder that the broker has closed the consumer.
 func (a *localConsumer) Closed(reason error) {
 	a.f.post(event{kind: consumerClosed, consumer: a, err: reason})
 }
@@ -220,10 +221,10 @@ func newForwarder(u *Uplink, r *route.Rule, key streamKey, sp *shard.Assignment,
 	return f
 }
 
-// post leaves an event for the forwarder's goroutine and sees that it runs.
+// post queues an event for the forwarder's goroutine, and starts the goroutine if necessary.
 func (f *forwarder) post(e event) { f.up.start(f, f.mailbox.post(e)) }
 
-// attach subscribes again in the background: opening a topic waits for the disk.
+// attach subscribes in the background, because opening a topic blocks on disk I/O.
 func (f *forwarder) attach(now time.Time) {
 	if f.attaching || f.consumer != nil || f.deleted || now.Before(f.attachAt) {
 		return
@@ -232,15 +233,15 @@ func (f *forwarder) attach(now time.Time) {
 	f.up.wg.Go(f.subscribe)
 }
 
-// subscribe takes the reserved subscription and tells the forwarder.
+// subscribe creates the consumer and posts the result.
 func (f *forwarder) subscribe() {
 	a := &localConsumer{f: f}
 	err := a.subscribe()
 	f.post(event{kind: consumerAttached, consumer: a, err: err})
 }
 
-// subscribe takes the reserved subscription, which is made at the earliest message if the
-// topic is older than the route.
+// subscribe attaches to the system subscription. If the topic is older than the route, the
+// subscription is created at the earliest message.
 func (a *localConsumer) subscribe() error {
 	f := a.f
 	t, err := f.up.broker.Open(f.run, f.name, false)
@@ -254,16 +255,16 @@ func (a *localConsumer) subscribe() error {
 	return err
 }
 
-// initConsumer takes the plan over from the cursor and asks for messages.
+// initConsumer loads the plan from the cursor and grants the initial flow permits.
 func (f *forwarder) initConsumer(a *localConsumer) {
 	f.attaching = false
 	f.setConsumer(a)
 	f.topic, f.reader.begun = a.consumer.Topic(), false
 	stored, err := plan.Decode(a.consumer.Attachment())
 	if err != nil {
-		// Which ids went under which name is not known: a name that was never used.
-		f.up.opts.Logger.Error("the uplink's plan of a topic cannot be read; what was open goes again under a new name",
-			"topic", f.name.String(), "route", f.route.Name, "error", err)
+		// The producer names in use are unknown, so choose an epoch that was never used.
+		f.up.opts.Logger.Error("failed to decode the uplink plan; resending unconfirmed messages under a new producer name",
+			"topic", f.name.String(), "route", f.route.Name, "err", err)
 		stored = plan.Plan{Epoch: uint64(f.up.opts.Clock().Unix())}
 	}
 	birth := f.topic.IncarnationID()
@@ -287,8 +288,8 @@ func (f *forwarder) initConsumer(a *localConsumer) {
 	a.consumer.Flow(max(f.up.opts.WindowMessages, f.planner.LargestBatch()))
 }
 
-// releaseConsumer lets go of everything that came from a seat that is lost. What was in
-// flight is sent again when it comes again.
+// releaseConsumer releases all entries from a closed consumer. Messages that were in flight are
+// resent when they are redelivered.
 func (f *forwarder) releaseConsumer() {
 	for len(f.assembler.chunks) > 0 {
 		f.assembler.drop(0)
@@ -308,7 +309,7 @@ func (f *forwarder) releaseConsumer() {
 	f.saveAt, f.flushAt, f.reader.memoryRetryAt = time.Time{}, time.Time{}, time.Time{}
 }
 
-// setConsumer sets the seat, also for those who ask for status.
+// setConsumer sets the consumer, also in the status snapshot.
 func (f *forwarder) setConsumer(a *localConsumer) {
 	f.consumer = a
 	f.reporter.mu.Lock()
@@ -321,15 +322,15 @@ func (f *forwarder) drop(h *entryRef) {
 	f.addHeldBytes(-h.bytes)
 }
 
-// forgetIfDeleted is the last word of a goroutine that ends. When the topic is gone the uplink
-// forgets the forwarder, and looks whether the topic has come back meanwhile.
+// forgetIfDeleted is the last call of an exiting goroutine. If the topic was deleted, it
+// unregisters the forwarder, which triggers a rescan in case the topic was recreated.
 func (f *forwarder) forgetIfDeleted(gone bool) {
 	if gone {
 		f.up.unregister(f, true)
 	}
 }
 
-// addHeldBytes counts bytes that are delivered, or with a negative number settled.
+// addHeldBytes accounts for delivered bytes, or for released bytes if the argument is negative.
 func (f *forwarder) addHeldBytes(bytes int64) {
 	f.heldBytes.Add(bytes)
 	f.up.heldBytes.Add(bytes)

@@ -17,39 +17,40 @@ import (
 type assembler struct {
 	f *forwarder
 
-	chunks []*chunkAssembly // messages of which not all is there
+	chunks []*chunkAssembly // incomplete messages
 }
 
-// Messages in chunks are put together here and go as one, whose index is that of the last
-// chunk: what came between them goes before. Until all are there the cursor stays before the
-// first, while others go on; after a restart the plan knows which of those have gone. What is
-// too large, or stays incomplete, is parked chunk by chunk.
+// A chunked message is reassembled and forwarded as one message with the index of its last chunk,
+// so messages interleaved with its chunks are sent first. The cursor stays before the first chunk
+// until the message is complete. After a restart, the plan shows which interleaved messages were
+// sent. A message that is too large or stays incomplete is dead-lettered chunk by chunk.
 
-// chunkAssembly is a message of which chunks are missing yet.
+// chunkAssembly is an incomplete chunked message.
 type chunkAssembly struct {
 	uuid      string
-	parts     []*entryRef // with their entries, in order
-	bytes     int         // of payload
-	total     int         // by its header
+	parts     []*entryRef // in order, with entryRef.entry set
+	bytes     int         // payload bytes so far
+	total     int         // payload bytes according to the header
 	deadline  time.Time
-	abandoned bool // it is being parked
+	abandoned bool // it is being dead-lettered
 }
 
-// maxAssemblies bounds how many such messages of a topic are open.
+// maxAssemblies limits the incomplete messages of a topic.
 const maxAssemblies = 8
 
 // maxAssembledChunks is the most chunks that a message may have. Each takes memory however small it is.
 const maxAssembledChunks = 1024
 
-// maxSize bounds the bytes of one: what is put together is there three times, like
-// everything on its way, and has to fit the uplink's share of memory.
+// maxSize returns the size limit of an assembled message in bytes. All copies of it must fit into
+// the uplink's memory pool.
 func (a *assembler) maxSize() int {
 	_, share := a.f.up.broker.Memory().Usage(memory.PoolUplink)
 	return min(a.f.up.opts.MaxMessageSize, int(share/copiesOfEntry))
 }
 
-// add takes a chunk. When it is the last one m becomes the whole message, and it returns
-// whole. With a reason the chunk is to be parked as it is. A client may send chunks again.
+// add adds a chunk. After the last chunk, it replaces the payload of m by the whole message and
+// returns true. If reason is not empty, the chunk must be dead-lettered. Duplicate chunks are
+// ignored.
 func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Time) (whole bool, reason string) {
 	i := slices.IndexFunc(a.chunks, func(c *chunkAssembly) bool { return c.uuid == string(m.UUID) && !c.abandoned })
 	if m.ChunkID == 0 {
@@ -71,16 +72,16 @@ func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Ti
 		a.chunks = append(a.chunks, &chunkAssembly{uuid: string(m.UUID), total: total, deadline: now.Add(a.f.up.opts.ChunkTimeout)})
 	}
 	if i < 0 {
-		return false, "a part of a message in chunks without those before it"
+		return false, "it is a chunk of a message whose first chunk is missing"
 	}
 	c := a.chunks[i]
 	switch {
 	case int(m.ChunkID) < len(c.parts):
-		return false, "" // it is there
+		return false, "" // duplicate
 	case m.NumChunks > maxAssembledChunks || int(m.TotalChunkSize) != c.total:
 		return false, "it is a chunk whose header contradicts that of the first chunk"
 	case int(m.ChunkID) > len(c.parts) || c.bytes+len(m.Payload) > c.total:
-		return false, "a part of a message in chunks of which one is missing"
+		return false, "it is a chunk of a message with a missing chunk"
 	}
 	c.bytes += len(m.Payload)
 	if m.ChunkID+1 < m.NumChunks {
@@ -88,7 +89,7 @@ func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Ti
 		h.entry = &kept
 		h.isChunk = true
 		c.parts = append(c.parts, h)
-		a.f.addHeldBytes(-h.bytes) // it does not keep the others from coming
+		a.f.addHeldBytes(-h.bytes) // it must not block the delivery of later chunks
 		return false, ""
 	}
 	if c.bytes != c.total {
@@ -98,7 +99,7 @@ func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Ti
 	var all bytes.Buffer
 	all.Grow(c.bytes)
 	for _, part := range c.parts {
-		if p, err := wire.ParseMessage(part.entry.Data); err == nil { // it was parsed before
+		if p, err := wire.ParseMessage(part.entry.Data); err == nil { // it was parsed successfully before
 			all.Write(p.Payload)
 		}
 	}
@@ -108,7 +109,7 @@ func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Ti
 	return true, ""
 }
 
-// drop lets go of the chunks of a message.
+// drop releases the chunks of the i-th incomplete message.
 func (a *assembler) drop(i int) {
 	for _, part := range a.chunks[i].parts {
 		part.release()
@@ -116,7 +117,7 @@ func (a *assembler) drop(i int) {
 	a.chunks = slices.Delete(a.chunks, i, i+1)
 }
 
-// ackLimit is how far the cursor may go when everything up to a position is done with.
+// ackLimit returns p, or an earlier position that keeps the cursor before all incomplete messages.
 func (a *assembler) ackLimit(p edge.Position) edge.Position {
 	for _, c := range a.chunks {
 		if len(c.parts) > 0 {
@@ -126,7 +127,7 @@ func (a *assembler) ackLimit(p edge.Position) edge.Position {
 	return p
 }
 
-// deadline is when the oldest open message is given up, zero for never.
+// deadline returns when the oldest incomplete message expires, or zero if there is none.
 func (a *assembler) deadline() (due time.Time) {
 	for _, c := range a.chunks {
 		if !c.abandoned && (due.IsZero() || c.deadline.Before(due)) {
@@ -142,8 +143,8 @@ func (a *assembler) restMayBeUnread(c *chunkAssembly) bool {
 	return a.f.reader.decodedBelow < nextIndex(a.f.topic) && a.f.reader.lastReceiveTime-c.parts[0].receiveTime < a.f.up.opts.ChunkTimeout.Milliseconds()
 }
 
-// expire parks the messages that stayed incomplete for too long, chunk by chunk, beside
-// the line, which has gone on: so each has a producer name of its own.
+// expire dead-letters the chunks of messages that have timed out. Later indexes may be
+// dead-lettered already, so each message needs its own producer name to avoid deduplication.
 func (a *assembler) expire(now time.Time) {
 	for _, c := range a.chunks {
 		if c.abandoned || now.Before(c.deadline) {
@@ -155,7 +156,7 @@ func (a *assembler) expire(now time.Time) {
 		}
 		c.abandoned = true
 		if !a.f.sharder.assignment.Current().Owns(a.f.sharder.id, c.parts[0].entry.Index, nil, nil) {
-			a.f.post(event{kind: chunksDeadLettered, consumer: a.f.consumer, chunks: c}) // another strand does
+			a.f.post(event{kind: chunksDeadLettered, consumer: a.f.consumer, chunks: c}) // another shard dead-letters it
 			continue
 		}
 		seat, apart := a.f.consumer, deadLetterer{f: a.f}
@@ -163,7 +164,7 @@ func (a *assembler) expire(now time.Time) {
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {
-			it := part.undecodedItem(part.entry, fmt.Sprintf("a part of a message in chunks of which only %d came within %v", len(c.parts), a.f.up.opts.ChunkTimeout))[0]
+			it := part.undecodedItem(part.entry, fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v", len(c.parts), a.f.up.opts.ChunkTimeout))[0]
 			data, problem := apart.entry(&it, name)
 			if problem != nil {
 				err = problem
@@ -184,18 +185,18 @@ func (a *assembler) expire(now time.Time) {
 
 func (a *assembler) onDeadLettered(e *event, now time.Time) {
 	i := slices.Index(a.chunks, e.chunks)
-	if i < 0 { // the seat was lost
+	if i < 0 { // the consumer was closed meanwhile
 		return
 	}
 	c := e.chunks
 	if e.err != nil {
 		c.abandoned, c.deadline = false, now.Add(a.f.up.opts.BackoffMax)
-		a.f.reporter.setState(api.Waiting, "chunks of a message have to be parked, which fails: "+e.err.Error())
+		a.f.reporter.setState(api.Waiting, "failed to dead-letter the chunks of a message: "+e.err.Error())
 		return
 	}
 	a.f.counters.deadLetters.Add(int64(len(c.parts)))
-	a.f.up.opts.Logger.Warn("a message in chunks stayed incomplete and is set aside", "topic", a.f.name.String(),
-		"chunks", len(c.parts), "on", a.f.deadLetterTopic.String())
+	a.f.up.opts.Logger.Warn("dead-lettered an incomplete chunked message", "topic", a.f.name.String(),
+		"chunks", len(c.parts), "dlq_topic", a.f.deadLetterTopic.String())
 	a.drop(i)
 	a.f.reader.skipTo(a.f.reader.lastPosition, now)
 }

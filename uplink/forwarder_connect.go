@@ -11,42 +11,43 @@ import (
 	"wayside/uplink/internal/remote"
 )
 
-// sender owns a forwarder's producer in the cloud: it opens and closes it, sends what the
-// planner says, and handles the results.
+// sender owns a forwarder's producer in the cloud. It opens and closes the producer, executes the
+// planner's sends and handles their results.
 type sender struct {
 	f *forwarder
 
 	confirmed        bool // a receipt has arrived since the start or the last failure
 	producer         *remote.Producer
-	previous         *remote.ClosingProducer // the one before, perhaps still closing
+	previous         *remote.ClosingProducer // the last producer, which may still be closing
 	bloated          bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
 	config           producerConfig          // of the producer that is open or being opened
 	opening          bool
-	reconnects       flow.ReconnectLimiter // of producers that ended
+	reconnects       flow.ReconnectLimiter // limits how often producers are replaced
 	breakerChanged   <-chan struct{}
 	breakerRetryAt   time.Time
-	nextSendAt       time.Time // no send before: rate limit
+	nextSendAt       time.Time // earliest time of the next send, for rate limiting
 	watchdog         flow.Watchdog
 	window           flow.AdaptiveWindow
-	busySince        time.Time // since when another connection holds the producer's name, zero for not
-	readBackFailures int       // how often in a row reading back has failed
-	lateBelow        uint64    // recovery.ahead when a reordering was last logged
+	busySince        time.Time // first of consecutive ProducerBusy errors, or zero
+	readBackFailures int       // consecutive failed read-backs
+	lateBelow        uint64    // Recovery.StoredBelow when a reordering was last logged
 	suspect          uint64    // sequence ID of the last send refused with NotAllowedError
-	strikes          int       // how often in a row
+	strikes          int       // consecutive refusals of that send
 	lastUsed         time.Time // last send or receipt
-	ackedBytes       int       // bytes that receipts came for since the last look
-	lastAcked        uint64    // the last of these sends, as the link's flight counts
-	lastSend         uint64    // and the last of all
-	queued           bool      // for its turn on the link, at the last decision
-	draining         bool      // it has had more than a trickle, and not sent all since
-	reserved         int64     // of the budget, for the send that is next
-	shortfall        shortfall // of the budget, at the last decision
+	ackedBytes       int       // bytes confirmed since the last noteReceipts
+	lastAcked        uint64    // end of the last confirmed send in the shared window
+	lastSend         uint64    // end of the last send in the shared window
+	queued           bool      // the last send attempt had to wait for the shared window
+	draining         bool      // the window exceeded trickleBytes and still has unsent messages
+	reserved         int64     // data cap bytes reserved for the next send
+	shortfall        shortfall // result of the last data cap reservation
 }
 
-// connect creates a producer in the background, if it may be tried now.
+// connect opens a producer in the background, unless a backoff, the slot pool or the circuit
+// breaker prevents it. It always returns false, because the planner must wait.
 func (se *sender) connect(by plan.ProducerSpec, now time.Time) bool {
 	if se.producer != nil {
-		se.closeProducer() // another identity's turn
+		se.closeProducer() // the planner needs a different producer
 	}
 	if se.opening || now.Before(se.f.retryAt) {
 		return false
@@ -133,7 +134,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	}
 }
 
-// onPartitionsDiscovered deals with a target that has n partitions, which was not known.
+// onPartitionsDiscovered handles a target whose partition count n differs from the planned one.
 func (se *sender) onPartitionsDiscovered(n int, now time.Time) {
 	switch {
 	case se.f.consumer == nil || se.f.stopping():
@@ -145,7 +146,7 @@ func (se *sender) onPartitionsDiscovered(n int, now time.Time) {
 	}
 }
 
-// OpenFailed sorts out why no producer could be created.
+// openFailed classifies a failure to open a producer and backs off.
 func (se *sender) openFailed(err error, since, now time.Time) {
 	se.f.slot.release() // other topics may be on a cloud broker that is reachable
 	state, reason, most := se.f.up.pool.OpenFailed(err, since, now)
@@ -155,17 +156,17 @@ func (se *sender) openFailed(err error, since, now time.Time) {
 		se.busySince = now
 	} else if now.Sub(se.busySince) > busyPings*se.f.up.opts.KeepAlive {
 		se.busySince = time.Time{}
-		se.onNameConflict(now, "somebody else is connected under this device's name")
+		se.onNameConflict(now, "another client is connected with this device's producer name")
 		return
 	}
 	se.f.backOff(now, most, state, reason)
 }
 
-// busyPings is for how many of its own PINGs a connection that is dead holds a producer's name
-// at most: the cloud notices after two.
+// busyPings is the number of keepalive intervals after which ProducerBusy cannot be caused by a
+// dead connection of this device. The cloud closes a dead connection after two.
 const busyPings = 6
 
-// closeProducer lets the producer go. Everything that is unanswered has ended so.
+// closeProducer closes the producer. All unconfirmed sends are then in doubt.
 func (se *sender) closeProducer() {
 	se.f.commit()
 	se.f.open.Store(false)
@@ -180,9 +181,8 @@ func (se *sender) closeProducer() {
 	se.f.planner.Limits.MaxSingles = se.f.up.opts.BatchMessages
 }
 
-// fail ends the session after trouble and decides about the pause: a session that
-// brought receipts is replaced soon, one that did not counts against the link unless
-// other topics fare better.
+// fail closes the producer after an error and backs off. An unreachable cloud counts against the
+// circuit breaker only if no topic has had a receipt since the producer was opened.
 func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
 	if se.producer == nil {
 		return
@@ -193,7 +193,7 @@ func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
 		reason, _ = se.f.up.pool.HintSince(s.OpenedAt)
 	}
 	if reason == "" {
-		reason = "the connection has ended"
+		reason = "the connection was closed"
 	}
 	most := se.f.up.opts.BackoffMax
 	state := api.BackingOff
@@ -218,7 +218,7 @@ func (se *sender) postResult(r remote.Result) {
 	se.f.post(event{kind: what, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{r.ID.Ledger, r.ID.Entry}, err: r.Err})
 }
 
-// checkTimeouts does what is due by time: the watchdog, and the end of an idle producer.
+// checkTimeouts closes the producer if a receipt is overdue, or if the producer is idle or bloated.
 func (se *sender) checkTimeouts(now time.Time) {
 	if se.producer == nil {
 		return
@@ -242,7 +242,7 @@ func (se *sender) checkTimeouts(now time.Time) {
 	}
 }
 
-// onReceiptTimeout ends a session whose next receipt is overdue.
+// onReceiptTimeout closes a producer whose next receipt is overdue.
 func (se *sender) onReceiptTimeout(now time.Time) {
 	since := se.watchdog.Since
 	se.watchdog.OnTimeout()
@@ -250,7 +250,8 @@ func (se *sender) onReceiptTimeout(now time.Time) {
 	se.fail(remote.ClassUnreachable, "no receipt for "+now.Sub(since).Round(time.Second).String(), now)
 }
 
-// receiptDeadline is when the watchdog is worth asking: what is on the way is counted only once a receipt for nothing would be late.
+// receiptDeadline returns when to check the watchdog. To save work, it sums the bytes in flight
+// only after the deadline for an empty send has passed.
 func (se *sender) receiptDeadline(now time.Time) time.Time {
 	if soonest := se.watchdog.Deadline(0); now.Before(soonest) {
 		return soonest
@@ -258,7 +259,7 @@ func (se *sender) receiptDeadline(now time.Time) time.Time {
 	return se.watchdog.Deadline(se.f.planner.HeadBytes())
 }
 
-// noteReceipts notes that receipts came.
+// noteReceipts updates the watchdog, backoff, circuit breaker and shared window after receipts.
 func (se *sender) noteReceipts(now time.Time) {
 	if se.ackedBytes == 0 {
 		return
@@ -288,13 +289,13 @@ func (se *sender) noteSuccess() {
 
 // Limits of a read-back.
 const (
-	readWindows         = 4 // bytes of other producers' entries, in send windows
+	readWindows         = 4 // limit on bytes of other producers' entries, in send windows
 	readReceipts        = 3 // duration, in receipt timeouts
 	maxReadBackAttempts = 5 // failed attempts before the result counts as inconclusive
-	maxReadBacks        = 2 // at the same time; each has a connection and holds one entry
+	maxReadBacks        = 2 // concurrent read-backs; each has a connection and holds one entry
 )
 
-// ask reads the cloud topic. It blocks until it has a result or ctx ends.
+// readBack reads the end of the cloud topic. It blocks until it has a result or ctx ends.
 func (u *Uplink) ask(ctx context.Context, q *plan.ReadbackQuery) plan.ReadbackResult {
 	if q.Contested && q.Incarnation == "" {
 		return plan.ReadbackResult{Inconclusive: "the route has provenance: none, so messages from a copy of this store cannot be recognized"}
@@ -314,8 +315,8 @@ func (u *Uplink) ask(ctx context.Context, q *plan.ReadbackQuery) plan.ReadbackRe
 	return s.Result(markDenied(u.pool.ReadTail(ctx, u.entries, q.Topic, remote.MessageID{Ledger: q.Start.Ledger, Entry: q.Start.Entry}, visit)))
 }
 
-// readBack starts a read-back. The session stays open meanwhile: while it holds the producer
-// name, no earlier connection can add entries under that name.
+// readBack starts a read-back. The producer stays open meanwhile: while it holds the producer name,
+// no earlier connection can add entries under that name.
 func (se *sender) readBack() {
 	s, q := se.producer, se.f.planner.Recovery.Query()
 	q.MaxBytes = readWindows * flow.MaxGrowth * se.f.up.opts.WindowBytes
@@ -327,7 +328,7 @@ func (se *sender) readBack() {
 	})
 }
 
-// OnReadBack applies the result of a read-back, or ends the session to retry it.
+// onReadBack applies the result of a read-back, or closes the producer to retry it.
 func (se *sender) onReadBack(a *plan.ReadbackResult, now time.Time) {
 	if se.producer.ConnectionLost() { // producerLost follows; this does not count as an attempt
 		return
@@ -351,7 +352,7 @@ func (se *sender) onReadBack(a *plan.ReadbackResult, now time.Time) {
 	log.Warn("read-back is inconclusive; unconfirmed messages are delivered at least once", "reason", a.Inconclusive)
 }
 
-// markDenied replaces an authentication or authorization error by ErrReadDenied.
+// markDenied replaces an authentication or authorization error by plan.ErrReadDenied.
 func markDenied(err error) error {
 	if err != nil && (remote.Classify(err) == remote.ClassCredentials || strings.Contains(err.Error(), "AuthorizationError")) {
 		return plan.ErrReadDenied

@@ -15,23 +15,23 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// deadLetterer puts messages that the cloud will never take on a local topic, each with its
-// reason. It publishes under a name of the source's own with the message's index as
-// sequence and deduplication on, so that a crash between parking and the cursor's save
-// does not park twice. Only one message of a topic is on its way at a time.
+// deadLetterer writes undeliverable messages to the local dead letter topic, one at a time. It uses
+// a producer name derived from the source topic, and the message's index as the sequence ID.
+// Deduplication therefore prevents a second copy after a crash between the write and the cursor
+// update.
 type deadLetterer struct {
 	f      *forwarder
-	busy   bool // a message is on its way; until then writer is the goroutine's
+	busy   bool // a write is in progress, and its goroutine owns writer
 	writer dlq.Writer
 }
 
-// start makes an item durable on the parking topic, in the background.
+// start writes an item to the dead letter topic in the background, and posts deadLetterStored.
 func (p *deadLetterer) start(it *item) {
 	f, seat, name := p.f, p.f.consumer, p.name()
 	p.busy = true
 	data, err := p.entry(it, name)
 	if m := &it.Msg; err == nil && !it.Undecoded && !m.recompress && len(m.payload) > precompressAbove {
-		m.payload = data[len(data)-len(m.payload):] // one copy less while the store makes its own
+		m.payload = data[len(data)-len(m.payload):] // free the original while the store makes its copy
 		it.Msg.detach()
 	}
 	f.up.wg.Go(func() {
@@ -40,26 +40,28 @@ func (p *deadLetterer) start(it *item) {
 		}
 		if err != nil {
 			p.writer.Close()
-			err = fmt.Errorf("on %s: %w", f.deadLetterTopic, err)
+			err = fmt.Errorf("write to %s: %w", f.deadLetterTopic, err)
 		}
 		f.post(event{kind: deadLetterStored, consumer: seat, err: err})
 	})
 }
 
-// name identifies the source and the birth of its ledger: sequences are indexes in it.
+// name returns the producer name. It identifies the topic incarnation whose indexes are the
+// sequence IDs.
 func (p *deadLetterer) name() string {
 	return route.ProducerName(p.f.up.opts.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".dlq"+p.f.sharder.id.Suffix(), 0)
 }
 
-// release gives the producer up, now or when what is on its way has ended.
+// release closes the writer, unless a write is in progress.
 func (p *deadLetterer) release() {
 	if !p.busy {
 		p.writer.Close()
 	}
 }
 
-// entry is what is parked: a message by itself; an entry whole, with its own header if
-// a client can still read it, or as the payload of a new one if nobody can.
+// entry encodes the dead letter for an item. A decoded message is stored by itself. An undecoded
+// entry keeps its header if it is a readable chunk or encrypted message, and otherwise becomes the
+// payload of a new entry.
 func (p *deadLetterer) entry(it *item, name string) ([]byte, error) {
 	e := it.Msg.entry.entry
 	meta := &pulsarpb.MessageMetadata{}
@@ -102,10 +104,10 @@ func decodable(data []byte) bool {
 	return m.ParseStored(data) == nil && m.ListItems <= wire.MaxListItems
 }
 
-// describe carries a single message's header over, with what it needs to be sent again.
+// describe copies to meta the fields that are needed to retry a decoded message.
 func (p *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	m := &it.Msg
-	for key, value := range p.f.sender.properties(it) { // as the cloud would have them
+	for key, value := range p.f.sender.properties(it) { // as they would be sent to the cloud
 		meta.Properties = append(meta.Properties, local.Property(key, value))
 	}
 	if len(m.key) > 0 {
@@ -131,7 +133,7 @@ func (p *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	}
 }
 
-// reason tells where the message is from and why it is here.
+// reason returns the properties that record the message's origin and why it was dead-lettered.
 func (p *deadLetterer) reason(it *item) []*pulsarpb.KeyValue {
 	all := []*pulsarpb.KeyValue{
 		local.Property(dlq.PropertyPrefix+"reason", it.DeadLetter),

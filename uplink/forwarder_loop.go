@@ -10,8 +10,8 @@ import (
 	"wayside/uplink/internal/remote"
 )
 
-// loop is the forwarder's goroutine. It ends when nothing is held and no producer is
-// open; the next entry starts it anew.
+// loop is the forwarder's goroutine. It exits when no entries are held and no producer is open. The
+// next delivery or event starts it again.
 func (f *forwarder) loop() {
 	var m mailboxContents
 	for {
@@ -34,14 +34,14 @@ func (f *forwarder) loop() {
 			f.up.window.Leave(f.mailbox.wake)
 		}
 		f.reporter.publish(now)
-		if f.idle() { // the room that a backlog has needed is not kept
+		if f.idle() { // free the buffers that grew during a backlog
 			m, f.reader.undecoded = mailboxContents{}, nil
 		}
 		gone := f.deleted
 		if gone {
 			f.slot.leavePool()
 		}
-		if f.canExit() && f.mailbox.tryIdle() { // from here on everything may be another goroutine's
+		if f.canExit() && f.mailbox.tryIdle() { // from here on, a new goroutine may own f
 			f.forgetIfDeleted(gone)
 			return
 		}
@@ -49,7 +49,7 @@ func (f *forwarder) loop() {
 	}
 }
 
-// drainMailbox takes in what others have left.
+// drainMailbox processes the deliveries and events in m.
 func (f *forwarder) drainMailbox(m *mailboxContents, now time.Time) {
 	if f.retryNow.Swap(false) {
 		f.retryAt = time.Time{}
@@ -98,7 +98,7 @@ func (f *forwarder) handle(e *event, now time.Time) {
 	}
 }
 
-// attachRetry is between tries to subscribe, for example a topic whose followed
+// attachRetry is the delay between attempts to subscribe, for example while the followed
 // subscription does not exist yet.
 const attachRetry = 2 * time.Second
 
@@ -120,8 +120,8 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 	}
 }
 
-// onConsumerClosed comes when the topic is unloaded or deleted, and when the cursor is
-// set to another place.
+// onConsumerClosed handles the loss of the consumer when the topic is unloaded or deleted, or the
+// cursor is reset.
 func (f *forwarder) onConsumerClosed(e *event, now time.Time) {
 	if e.consumer != f.consumer {
 		return
@@ -135,7 +135,7 @@ func (f *forwarder) onConsumerClosed(e *event, now time.Time) {
 	f.attachAt = now
 }
 
-// saveRetry is the pause after a plan could not be saved.
+// saveRetry is the delay before a failed save is retried.
 const saveRetry = time.Second
 
 func (f *forwarder) onSaved(e *event, now time.Time) {
@@ -145,11 +145,11 @@ func (f *forwarder) onSaved(e *event, now time.Time) {
 		f.planner.OnSaved()
 	default:
 		f.saveAt = now.Add(saveRetry)
-		f.reporter.setState(api.Waiting, "the plan cannot be saved: "+e.err.Error())
+		f.reporter.setState(api.Waiting, "failed to save the plan: "+e.err.Error())
 	}
 }
 
-// retrySave tries again to save a plan.
+// retrySave lets the planner repeat a failed save once saveAt has passed.
 func (f *forwarder) retrySave(now time.Time) {
 	if f.saveAt.IsZero() || now.Before(f.saveAt) {
 		return
@@ -174,10 +174,10 @@ func (f *forwarder) onDeadLetterStored(e *event, now time.Time) {
 	}
 	f.planner.OnDeadLetterFailed()
 	f.retryAt = now.Add(f.backoff.Next(f.up.opts.BackoffMax))
-	f.reporter.setState(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
+	f.reporter.setState(api.Waiting, "failed to dead-letter a message: "+e.err.Error())
 }
 
-// work does what the planner says until it has nothing to say.
+// work decodes entries and executes the planner's steps until the planner has to wait.
 func (f *forwarder) work(now time.Time) {
 	f.attach(now)
 	if f.consumer == nil {
@@ -187,7 +187,7 @@ func (f *forwarder) work(now time.Time) {
 	if f.rateChanged.Swap(false) {
 		f.sender.nextSendAt = now.Add(f.sender.rateLimitDelay(now))
 	}
-	for f.planner.BatchReady() && f.step() { // what a receipt has made room for does not wait for what was read
+	for f.planner.BatchReady() && f.step() { // send ready batches before spending time on decoding
 	}
 	f.reader.decode(now)
 	f.assembler.expire(now)
@@ -218,7 +218,7 @@ func (f *forwarder) work(now time.Time) {
 	}
 }
 
-// completePlannedBatch has the core bring the rest of a planned batch.
+// completePlannedBatch requests the missing messages of a planned batch from the broker.
 func (f *forwarder) completePlannedBatch(now time.Time) {
 	if f.planner.Starved && f.sender.producer != nil {
 		f.starved.Store(f.planner.StarvedUntil + 1)
@@ -228,12 +228,12 @@ func (f *forwarder) completePlannedBatch(now time.Time) {
 		return
 	}
 	f.starved.Store(0)
-	if f.planner.Window.Empty() { // the rest was dropped, or found in the cloud: no receipt comes
+	if f.planner.Window.Empty() { // the rest was dropped or found in the cloud, so no receipt will release it
 		f.releaseOverdraft()
 	}
 }
 
-// step does what the planner says next, and reports whether it is worth asking again.
+// step executes the planner's next step, and reports whether another step may be possible.
 func (f *forwarder) step() bool {
 	now := f.now
 	f.planner.Hold, f.sender.shortfall = f.blocked() || now.Before(f.sender.nextSendAt), shortfallNone
@@ -249,16 +249,17 @@ func (f *forwarder) step() bool {
 	return true
 }
 
-// lingerTime is how long a full batch at the end of what is there waits for a next one.
+// lingerTime is how long a full batch at the end of the window waits for a next message before it
+// is flushed.
 const lingerTime = 20 * time.Millisecond
 
-// commit tells the core what has been settled. It rides along with other commits: after
-// a crash it is sent again, and dropped by the cloud.
+// commit releases finished messages and advances the cursor, without waiting for an fsync. If a
+// crash loses the update, the messages are resent and the cloud deduplicates them.
 func (f *forwarder) commit() {
 	if f.consumer == nil {
 		return
 	}
-	var gone entryRef // all together
+	var gone entryRef // collects the memory, to release it at once
 	moved := f.planner.Commit(func(it *item) {
 		f.permits += int(it.Last - it.First + 1)
 		f.reporter.countAltered(it)
@@ -290,7 +291,8 @@ func (f *forwarder) commit() {
 	f.roomFreed = f.roomFreed || moved || skipped
 }
 
-// requestEntries has the core bring what there is room for. It comes behind the sends, from which reading would take the processor.
+// requestEntries returns flow permits and wakes the dispatcher. It is called after the sends, so
+// that reading does not compete with them for the CPU.
 func (f *forwarder) requestEntries() {
 	if f.permits > 0 {
 		f.consumer.consumer.Flow(f.permits)
@@ -302,10 +304,10 @@ func (f *forwarder) requestEntries() {
 	f.roomFreed = false
 }
 
-// encode is the plan as it is stored.
+// encode returns the plan in its on-disk format.
 func (f *forwarder) encode() []byte { return f.planner.Plan.EncodeFor(f.incarnation) }
 
-// execute does one step. It returns false when the rest has to wait.
+// execute performs one step. It returns false if further steps have to wait.
 func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 	switch s.Action {
 	case plan.ActionOpen:
@@ -334,8 +336,8 @@ func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 	return true
 }
 
-// backOff keeps the topic from trying for a pause that grows up to most; for 0 the gate
-// alone decides.
+// backOff sets the state and delays the next producer by an exponential backoff of up to maxDelay.
+// If maxDelay is 0, only the circuit breaker delays it.
 func (f *forwarder) backOff(now time.Time, most time.Duration, state api.State, reason string) {
 	if most > 0 {
 		f.retryAt = now.Add(f.backoff.Next(most))
@@ -344,13 +346,13 @@ func (f *forwarder) backOff(now time.Time, most time.Duration, state api.State, 
 	f.reporter.setState(state, reason)
 }
 
-// idle reports whether nothing is in the line and nothing under way.
+// idle reports whether the forwarder has no messages and no operation in progress.
 func (f *forwarder) idle() bool {
 	return f.planner.Window.Empty() && len(f.reader.undecoded) == 0 && !f.sender.opening && !f.attaching && !f.deadLetters.busy && !f.planner.Saving
 }
 
-// canExit reports whether the goroutine may end. The seat stays: the next delivery, or
-// the loss of the seat, starts it anew.
+// canExit reports whether the goroutine may exit. The consumer stays attached; its next delivery or
+// its closing starts the goroutine again.
 func (f *forwarder) canExit() bool {
 	if f.deleted {
 		return f.idle() && f.sender.producer == nil
@@ -358,8 +360,8 @@ func (f *forwarder) canExit() bool {
 	return f.consumer != nil && f.idle() && f.sender.producer == nil && f.slot.state.Load() < slotHeld && f.skipAt.IsZero() && len(f.assembler.chunks) == 0
 }
 
-// nextTimeout is how long there is nothing to do unless something happens; 0 for ever. What
-// was not due when it was last looked at counts, though it may be due by now.
+// nextTimeout returns the time until the earliest deadline, or 0 if there is none. Deadlines are
+// compared with f.now, so that one which has passed since the last decision is not missed.
 func (f *forwarder) nextTimeout() time.Duration {
 	now := f.now
 	var next time.Time
@@ -394,7 +396,7 @@ func (f *forwarder) nextTimeout() time.Duration {
 	return max(time.Until(next), time.Millisecond)
 }
 
-// sleep waits for something to happen, at most for a pause, 0 for ever.
+// sleep waits for a wakeup, or for timeout unless that is 0.
 func (f *forwarder) sleep(pause time.Duration) {
 	var timer <-chan time.Time
 	if pause > 0 {
@@ -414,19 +416,18 @@ func (f *forwarder) sleep(pause time.Duration) {
 	}
 }
 
-// requestStop stops a forwarder in order, and has the watch look whether its topic goes on by
-// another route.
+// requestStop stops the forwarder gracefully. A rescan then starts a new one if a route still
+// matches.
 func (f *forwarder) requestStop() {
 	f.stopRequested.Store(true)
 	f.up.start(f, f.mailbox.signal())
 }
 
-// stopping reports whether the forwarder is to stop.
+// stopping reports whether the uplink or this forwarder is stopping.
 func (f *forwarder) stopping() bool { return f.up.stopping() || f.stopRequested.Load() }
 
-// finish ends the forwarder with its uplink or its route: what is in flight is waited
-// for as long as there is time, then the last plan goes to the core. It returns true at
-// the end.
+// finish advances a graceful stop and reports whether it is complete. It waits for outstanding
+// receipts until the deadline, and then saves the final plan.
 func (f *forwarder) finish(now time.Time) bool {
 	if f.stopDeadline.IsZero() && f.stopRequested.Load() {
 		f.stopDeadline = now.Add(f.up.opts.ReceiptTimeout)
@@ -463,8 +464,8 @@ func (f *forwarder) finish(now time.Time) bool {
 	return true
 }
 
-// saveFinalPlan syncs the last plan before the next forwarder takes it over: that one takes
-// everything in it for durable.
+// saveFinalPlan syncs the final plan and reports whether it is durable. The next forwarder assumes
+// that the plan it loads is durable.
 func (f *forwarder) saveFinalPlan(now time.Time) bool {
 	if f.savedFinal || f.savingFinal || now.Before(f.saveAt) {
 		return f.savedFinal
@@ -485,13 +486,13 @@ func (f *forwarder) onFinalPlanSaved(e *event, now time.Time) {
 	f.savingFinal, f.savedFinal = false, e.err == nil
 	if e.err != nil {
 		f.saveAt = now.Add(saveRetry)
-		f.reporter.setState(api.Waiting, "the plan cannot be saved: "+e.err.Error())
+		f.reporter.setState(api.Waiting, "failed to save the plan: "+e.err.Error())
 	}
 }
 
-// exit is the end of a forwarder that has finished. The inbox counts it as running, so
-// that nothing starts it any more. The cloud allows a producer's name but once: the next
-// one comes when this one's is free.
+// exit cleans up a finished forwarder. The mailbox stays marked as running, so the goroutine is
+// never started again. The cloud allows one connection per producer name, so exit waits for the
+// producer to close before a successor can start.
 func (f *forwarder) exit() {
 	f.slot.leavePool()
 	f.cancel()

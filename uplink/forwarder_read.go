@@ -18,15 +18,15 @@ import (
 type reader struct {
 	f *forwarder
 
-	undecoded       []edge.Delivery // not opened yet
-	scratch         []item          // room to open entries in
+	undecoded       []edge.Delivery // delivered and not yet completely decoded
+	scratch         []item          // reusable buffer of nextItems
 	decoding        decoding
 	turn            oversizedTurn
-	begun           bool          // the first entry since attaching is in the line
-	memoryRetryAt   time.Time     // when to look for memory again
-	decodedBelow    uint64        // every index below was opened, or is another strand's
-	lastPosition    edge.Position // the last entry that was opened
-	lastReceiveTime int64         // its arrival time, ms since 1970
+	begun           bool          // the planner has seen the first entry of this consumer
+	memoryRetryAt   time.Time     // when to retry reserving memory
+	decodedBelow    uint64        // every lower index is decoded or belongs to another shard
+	lastPosition    edge.Position // the last decoded entry
+	lastReceiveTime int64         // its receive time in Unix milliseconds
 }
 
 // decodeStep is the most messages of an entry that become items at once. An item takes
@@ -34,7 +34,7 @@ type reader struct {
 // as the window drains.
 const decodeStep = 128
 
-// decoding is the state of the first of forwarder.packed while it is being decoded.
+// decoding is the state of the first of reader.undecoded while it is being decoded.
 type decoding struct {
 	entry    *entryRef // owns the entry's memory; nil between entries
 	messages wire.Iterator
@@ -112,7 +112,7 @@ func (r *reader) beginEntry(d *edge.Delivery, ways shard.Layout, now time.Time) 
 	}
 	r.begin(e)
 	r.decoding = decoding{entry: h, header: header, charged: d.Lease.Bytes() >= cost(e), permits: unacked(d)}
-	settled := e.LastIndex() < r.f.planner.Plan.Next // it was read again for the sake of an earlier chunk
+	settled := e.LastIndex() < r.f.planner.Plan.Next // it was reread only because of an earlier chunk
 	switch {
 	case forward:
 		items = r.openEntry(h, e, &m)
@@ -131,7 +131,7 @@ func (r *reader) beginEntry(d *edge.Delivery, ways shard.Layout, now time.Time) 
 	return items, true
 }
 
-// openEntry prepares f.decoding.messages, or returns the one item that stands for the entry.
+// openEntry prepares r.decoding.messages, or returns the one item that represents the entry.
 func (r *reader) openEntry(h *entryRef, e *edge.Entry, m *wire.Message) []item {
 	if m.ListItems > wire.MaxListItems {
 		return h.undecodedItem(e, fmt.Sprintf("it has more than %d properties", wire.MaxListItems))
@@ -162,7 +162,7 @@ func (r *reader) openEntry(h *entryRef, e *edge.Entry, m *wire.Message) []item {
 	case err != nil:
 		return h.undecodedItem(e, fmt.Sprintf("it cannot be decoded: %v", err))
 	case messages.Remaining() != int(e.Meta.Messages):
-		return h.undecodedItem(e, fmt.Sprintf("holds %d messages, its header says %d", messages.Remaining(), e.Meta.Messages))
+		return h.undecodedItem(e, fmt.Sprintf("it holds %d messages, but its header says %d", messages.Remaining(), e.Meta.Messages))
 	}
 	if m.Compression == pulsarpb.CompressionType_ZSTD && !m.Batch {
 		header.zstdPayload = m.Payload
@@ -180,8 +180,8 @@ func (r *reader) memoryReason(m *wire.Message) string {
 	return fmt.Sprintf("its uncompressed size of %d bytes exceeds %d, a quarter of limits.memory", m.UncompressedSize, r.f.up.opts.MaxUncompressedSize)
 }
 
-// nextItems decodes up to decodeStep messages. It skips those that were settled before a
-// restart, acknowledged by an administrator, or removed by compaction.
+// nextItems decodes up to decodeStep messages. It skips those that were committed before a restart,
+// acknowledged by an administrator, or removed by compaction.
 func (r *reader) nextItems(d *edge.Delivery) []item {
 	items, messages := r.scratch[:0], &r.decoding.messages
 	for len(items) < decodeStep && messages.Next() {
@@ -198,8 +198,8 @@ func (r *reader) nextItems(d *edge.Delivery) []item {
 	return items
 }
 
-// addPartialEntry adds items of an entry that has more messages to decode. They get a held of
-// their own, which owns no memory and does not move the cursor past the entry.
+// addPartialEntry adds items of an entry that has more messages to decode. They get a separate
+// entryRef, which owns no memory and does not move the cursor past the entry.
 func (r *reader) addPartialEntry(e *edge.Entry, items []item) {
 	r.decodedBelow = e.Index + uint64(r.decoding.messages.Message.Index) + 1
 	owner := r.decoding.entry
@@ -244,8 +244,8 @@ func (r *reader) dropUndecoded() {
 	r.f.up.oversized.leave(r.f)
 }
 
-// begin tells the planner of the first entry of a seat. One that is a chunk may lie before what
-// has gone already.
+// begin passes a consumer's first entry to the planner, which detects a cursor reset. A chunk may
+// precede committed messages without a reset.
 func (r *reader) begin(e *edge.Entry) {
 	if r.begun {
 		return
@@ -256,13 +256,13 @@ func (r *reader) begin(e *edge.Entry) {
 		last = max(last, r.f.planner.Plan.Next)
 	}
 	if r.f.planner.Begin(first, last) {
-		r.f.up.opts.Logger.Warn("the cursor of a topic was set back: what it holds goes again, under a new name",
+		r.f.up.opts.Logger.Warn("cursor was moved back; resending messages under a new producer name",
 			"topic", r.f.name.String(), "route", r.f.route.Name, "from", first)
 	}
 }
 
-// addItems puts an entry's items into the line, and gives back the permits that the core
-// took for what it has no items for.
+// addItems adds an entry's items to the window, and returns the flow permits of messages without an
+// item.
 func (r *reader) addItems(h *entryRef, permits int, items []item, now time.Time) {
 	taken := 0
 	for i := range items {
@@ -281,8 +281,8 @@ func (r *reader) addItems(h *entryRef, permits int, items []item, now time.Time)
 	}
 }
 
-// skipTo lets the cursor go up to an entry that has nothing for the cloud, not before what is
-// in the line.
+// skipTo lets the cursor advance to an entry that has nothing to forward, once all items in the
+// window are committed.
 func (r *reader) skipTo(p edge.Position, now time.Time) {
 	p = r.f.assembler.ackLimit(p)
 	if w := &r.f.planner.Window; w.Empty() {
@@ -294,7 +294,7 @@ func (r *reader) skipTo(p edge.Position, now time.Time) {
 	}
 }
 
-// filterShard leaves out what other strands take.
+// filterShard removes the items that belong to other shards.
 func (r *reader) filterShard(w shard.Layout, items []item) []item {
 	if len(w) == 1 && w[0].Lane == r.f.sharder.id.Lane && w[0].Width() == 1 {
 		return items
@@ -354,8 +354,8 @@ func (q *oversizedQueue) contended() bool {
 // oversizedTurn is a forwarder's state in the oversizedQueue.
 type oversizedTurn struct {
 	queued   bool
-	progress time.Time // when it took its turn or last settled a message; zero while it waits
-	next     uint64    // plan.next at that time
+	progress time.Time // when it took its turn or last committed a message; zero while it waits
+	next     uint64    // Plan.Next at that time
 }
 
 // takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or

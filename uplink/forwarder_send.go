@@ -13,11 +13,11 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// memoryRetry is when to look again for memory that others hold.
+// memoryRetry is the delay before a failed memory reservation is retried.
 const memoryRetry = 200 * time.Millisecond
 
-// send hands messages to the producer. After a failure that shows at once the rest is
-// not handed over: it ends unanswered like the others.
+// send passes messages to the producer. After an immediate failure it skips the rest, which are
+// then in doubt like all other unconfirmed sends.
 func (se *sender) send(s *plan.Step, now time.Time) bool {
 	w := &se.f.planner.Window
 	items := w.LastSent(s.Count)
@@ -66,8 +66,8 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 	return true
 }
 
-// setDeliverAt lets a message go by itself: with its delivery time, or at once. One with a
-// schema shares the batch's way, or its schema version would be lost.
+// setDeliverAt makes the client send m unbatched, with its delivery time if it has one. A message
+// with a schema is sent as a batch of one instead, which preserves its schema version.
 func (se *sender) setDeliverAt(it *item, m *remote.Message) {
 	switch {
 	case it.Msg.deliverAt != 0:
@@ -77,7 +77,7 @@ func (se *sender) setDeliverAt(it *item, m *remote.Message) {
 	}
 }
 
-// onSendResult takes the outcome of a send.
+// onSendResult handles the receipt or failure of a send.
 func (se *sender) onSendResult(e *event, now time.Time) {
 	if e.producer != se.producer || se.producer == nil {
 		return
@@ -120,37 +120,37 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 	se.f.counters.sentBytes.Add(bytes)
 }
 
-// onSequenceConflict deals with a cloud that calls a message a duplicate which was never sent
-// before under this name: somebody else uses the name, or the store is an old copy.
-// Nothing is taken for sent on such a word.
+// onSequenceConflict handles a cloud that knows a sequence ID which was never sent under this
+// producer name. Another device uses the name, or the store is an old copy. The message does not
+// count as delivered.
 func (se *sender) onSequenceConflict(index uint64, now time.Time) {
 	se.closeProducer()
-	se.onNameConflict(now, "the cloud knows a message that was never sent", "index", index)
+	se.onNameConflict(now, "the cloud has a sequence ID that this device never sent", "index", index)
 }
 
-// maxEpochJump is up to how many epochs lie between the names that two take who had the same one.
+// maxEpochJump bounds the random epoch increment after a name conflict.
 const maxEpochJump = 1 << 20
 
-// OnNameConflict leaves the producer's name to whoever else has it.
+// onNameConflict gives up the producer name and continues with a new epoch.
 func (se *sender) onNameConflict(now time.Time, how string, more ...any) {
-	const what = ": another device uses this one's edge id, or an old copy of its data was put back"
-	se.f.up.opts.Logger.Error(how+what+"; going on under a new name", append([]any{"topic", se.f.name.String(), "route", se.f.route.Name, "name", se.f.planner.CurrentName()}, more...)...)
+	const what = ": another device uses the same edge ID, or an old copy of the data was restored"
+	se.f.up.opts.Logger.Error(how+what+"; continuing under a new producer name", append([]any{"topic", se.f.name.String(), "route", se.f.route.Name, "name", se.f.planner.CurrentName()}, more...)...)
 	se.f.counters.conflicts.Add(1)
 	se.f.counters.rivals.Add(1)
 	se.f.planner.Recovery.OnNameConflict(nextIndex(se.f.topic), rand.Uint64N(maxEpochJump))
 	se.f.backOff(now, se.f.up.opts.BackoffMax, api.BackingOff, how+what)
 }
 
-// shortfall is what a forwarder wants of the budget and does not get.
+// shortfall is the reason why a data cap reservation was denied.
 type shortfall int32
 
 const (
 	shortfallNone  shortfall = iota
-	shortfallBrief           // until the store's bound is raised, or estimates have given way
-	shortfallMonth           // until the next one
+	shortfallBrief           // until the persisted usage bound is raised, or measurements replace estimates
+	shortfallMonth           // until the next month
 )
 
-// reserveDataCap is asked by the planner before each send.
+// reserveDataCap reserves the wire cost of a send and reports whether it was granted.
 func (se *sender) reserveDataCap(bytes, frames int) bool {
 	price := datacap.WireCost(bytes, frames)
 	granted, final := se.f.up.dataCap.Reserve(price)
@@ -165,16 +165,16 @@ func (se *sender) reserveDataCap(bytes, frames int) bool {
 	return granted
 }
 
-// trickleBytes is up to how many bytes in its window a topic waits for no turn, if that is all it has. The end of a
-// backlog does wait: many may end together.
+// trickleBytes is the window size up to which a topic bypasses the shared window's queue. The tail
+// of a backlog does not bypass it, because many backlogs may end at the same time.
 const trickleBytes = 4 << 10
 
-// fitsWindow reports whether the topic's own window has room for a send. A large one may pass its end: else
-// each would travel alone, and nothing would show that the link has room for more.
+// fitsWindow reports whether the topic's window has room for a send. A large send may overshoot the
+// window. Otherwise each would be in flight alone, and the window could never grow.
 func (se *sender) fitsWindow(bytes, frames int) bool {
 	w, window := &se.f.planner.Window, se.windowBytes()
 	if se.window.Draining && w.InFlight > 0 {
-		se.f.planner.FlushDue = true // no next batch comes that would close an open one
+		se.f.planner.FlushDue = true // no next batch will close the open one
 		return false
 	}
 	if frames == 1 && (w.InFlight <= se.f.planner.OpenBatch || bytes > window/4 && w.SentBytes < window) {
@@ -183,14 +183,14 @@ func (se *sender) fitsWindow(bytes, frames int) bool {
 	return w.SentBytes+bytes <= window
 }
 
-// maySend reports whether window, link and budget have room for a send.
+// maySend reports whether the topic's window, the shared window and the data cap allow a send.
 func (se *sender) maySend(bytes, frames int) bool {
 	if !se.fitsWindow(bytes, frames) {
 		return false
 	}
 	se.draining = se.draining || se.f.planner.Window.Bytes > trickleBytes || se.f.full.Load()
 	if se.queued || se.draining && !se.f.up.window.Admit(se.f.mailbox.wake, bytes, se.f.now) {
-		se.queued, se.f.planner.FlushDue = true, true // no next batch comes soon that would close an open one
+		se.queued, se.f.planner.FlushDue = true, true // no next batch will close the open one soon
 		return false
 	}
 	se.f.planner.LinkSaturated = se.f.up.window.Saturated(bytes)
@@ -201,7 +201,7 @@ func (se *sender) maySend(bytes, frames int) bool {
 // unknown reason, before the refusal is taken as permanent.
 const maxStrikes = 3
 
-// sendFailed handles the first failure of a session, which ends it.
+// sendFailed handles the first failed send of a producer, and closes the producer.
 func (se *sender) sendFailed(e *event, now time.Time) {
 	kind, reason := remote.Classify(e.err), remote.DescribeError(e.err, "")
 	tooLarge := remote.IsTooLarge(e.err)
@@ -238,8 +238,8 @@ func (se *sender) classifySendError(e *remote.SendError) (kind remote.ErrorClass
 	return remote.ClassPoison, reason
 }
 
-// windowBytes bounds what is sent and not confirmed. What waited leaves room on the link for
-// what comes.
+// windowBytes returns the limit on unconfirmed bytes. The backlog lane of a live-first route gets a
+// small window, which leaves bandwidth for new messages.
 func (se *sender) windowBytes() int {
 	if se.f.route.Order == OrderLiveFirst && se.f.sharder.assignment.Current().Last().Lane != se.f.sharder.id.Lane {
 		return se.f.up.opts.WindowBytes / 4

@@ -40,14 +40,14 @@ type slot struct {
 	f *forwarder
 
 	state     atomic.Int32 // written with slotPool.mu held
-	suspended atomic.Bool  // the core must deliver nothing
+	suspended atomic.Bool  // the broker must deliver nothing
 	weight    int          // while queued and until the first offer, guarded by slotPool.mu
 
 	// The rest belongs to the forwarder's goroutine.
 	offered  bool        // the slot is in slotPool.offers, or was taken from there
 	standby  int         // its weight in slotPool.standby
 	turnEnd  time.Time   // when the open producer has had its turn
-	lastSend uint64      // forwarder.lastSend when the producer was opened
+	lastSend uint64      // sender.lastSend when the producer was opened
 	readBy   time.Time   // after a suspension, the slot is kept for a delivery until then
 	retry    *time.Timer // restarts a suspended forwarder after its backoff
 }
@@ -241,8 +241,8 @@ func (s *slot) maySuspend() bool {
 		!slices.ContainsFunc(w.All(), func(it item) bool { return it.Msg.sendEnd != 0 && it.DeadLetter != "" })
 }
 
-// suspend drops the forwarder's entries. It closes the consumer as a clean stop
-// does and subscribes again, so the core delivers them anew after resume.
+// suspend drops the forwarder's entries. It closes the consumer as a clean stop does and subscribes
+// again, so the broker redelivers them after resume.
 func (s *slot) suspend(now time.Time) {
 	seat := s.f.consumer
 	s.f.reporter.publish(now)
@@ -262,8 +262,8 @@ func (s *slot) suspend(now time.Time) {
 // freeBuffers releases what an empty window has grown to during a drain.
 func (f *forwarder) freeBuffers() { f.planner.Window.Free(); f.reader.scratch = nil }
 
-// resume lets the core deliver to a suspended forwarder again, if it may connect
-// and has a slot. Otherwise it arranges to be called again when that may be so.
+// resume lets the broker deliver to a suspended forwarder again, if it may connect and has a slot.
+// Otherwise it schedules another attempt.
 func (s *slot) resume(now time.Time) {
 	if s.f.consumer == nil || s.f.blocked() {
 		return

@@ -11,28 +11,27 @@ import (
 	"wayside/uplink/internal/flow"
 )
 
-// countDeadLetter counts a message that is set aside. Of many in a row the first in a minute
-// is logged.
+// countDeadLetter counts a dead letter, and logs at most one per minute.
 func (re *reporter) countDeadLetter(it *item, now time.Time) {
 	n := re.f.counters.deadLetters.Add(1)
 	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
 		return
 	}
 	re.deadLetterLoggedAt = now
-	re.f.up.opts.Logger.Warn("a message cannot go to the cloud and is set aside", "topic", re.f.name.String(),
-		"index", it.First, "reason", it.DeadLetter, "on", re.f.deadLetterTopic.String(), "so_far", n)
+	re.f.up.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.f.name.String(),
+		"index", it.First, "reason", it.DeadLetter, "dlq_topic", re.f.deadLetterTopic.String(), "total", n)
 }
 
 // reporter keeps the snapshot of a forwarder that other goroutines read for Status.
 type reporter struct {
 	f *forwarder
 
-	deadLetterLoggedAt time.Time // when a parked message was last logged
+	deadLetterLoggedAt time.Time
 	mu                 sync.Mutex
 	snapshot           snapshot // guarded by mu
 }
 
-// counters are a topic's counters since the start of the program.
+// counters are the totals of a topic on a route since the process started. Its shards share them.
 type counters struct {
 	localOnly, altered atomic.Int64
 	alteredBy          [NumAlterations]atomic.Int64
@@ -43,28 +42,28 @@ type counters struct {
 	repeated, reordered                      atomic.Int64
 }
 
-// snapshot is what a forwarder says about itself.
+// snapshot is the state that a forwarder publishes for Status.
 type snapshot struct {
 	state               api.State
 	since               time.Time // wall clock
-	until               time.Time // when it is tried again, monotonic; zero if not by time
+	until               time.Time // time of the next retry, or zero
 	reason              string
 	consumer            *localConsumer
-	next                uint64 // of the plan
-	reordered, repeated uint64 // of the plan
-	oldest              int64  // publish time of the head of the line, ms since 1970, 0 for none
+	next                uint64 // copied from the plan
+	reordered, repeated uint64 // copied from the plan
+	oldest              int64  // publish time of the oldest message in the window in Unix milliseconds, or 0
 	rate                float64
-	last                int64 // sent bytes at the last look
+	last                int64 // counters.sentBytes at lastAt
 	lastAt              time.Time
 }
 
-// setState notes a change of state.
+// setState records a state and its reason.
 func (re *reporter) setState(state api.State, reason string) {
 	re.mu.Lock()
 	old := re.snapshot
 	if state == api.Connecting && old.state != api.Idle {
 		re.mu.Unlock()
-		return // of trouble more is known, and another producer of a connected topic is no news
+		return // keep a failure's reason, and do not report a replaced producer
 	}
 	if old.state != state {
 		re.snapshot.since = re.f.up.opts.Clock()
@@ -81,10 +80,10 @@ func (re *reporter) setState(state api.State, reason string) {
 		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", again.String())
 }
 
-// setBreakerState tells why a topic waits for the link.
+// setBreakerState sets the state of a topic that waits for the circuit breaker.
 func (re *reporter) setBreakerState() {
 	reason, refused, until := re.f.up.pool.Breaker.State()
-	if reason == "" { // another topic is the first to try
+	if reason == "" { // another topic is making the first attempt
 		re.setState(api.Connecting, "")
 		return
 	}
@@ -98,7 +97,7 @@ func (re *reporter) setBreakerState() {
 	re.mu.Unlock()
 }
 
-// publish refreshes what others may read.
+// publish refreshes the snapshot.
 func (re *reporter) publish(now time.Time) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
@@ -119,11 +118,12 @@ func (re *reporter) publish(now time.Time) {
 	}
 }
 
-// backlog is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
-// next is the first index that is not settled.
+// backlog returns this shard's part of the subscription's backlog. It converts entries, which may
+// be batches, to messages. next is the first uncommitted index.
 func (re *reporter) backlog(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
 	spans := t.Ledgers()
-	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
+	// Individually acknowledged entries, and entries added since sub was taken, count as one
+	// message each.
 	all := spans.MessagesAfter(sub.MarkDelete, int64(max(next, sub.GapsEnd))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
@@ -140,7 +140,7 @@ func (re *reporter) status() TopicStatus {
 	r := re.snapshot
 	re.mu.Unlock()
 	var sub edge.SubscriptionStats
-	var backlog, backlogBytes int64 // before the counters, so that what has left the backlog is counted
+	var backlog, backlogBytes int64 // read before the counters, so that no message is missing from both
 	if r.consumer != nil {
 		topic := r.consumer.consumer.Topic()
 		sub = topic.Stats().Subscriptions[re.f.subscription()]
@@ -167,7 +167,7 @@ func (re *reporter) status() TopicStatus {
 	}
 	re.f.slot.describeQueued(&t)
 	if shortfall(re.f.shortfall.Load()) == shortfallMonth {
-		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message does not fit into what is left of the month's budget"
+		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message exceeds the remaining monthly data cap"
 		t.overBudget = true
 	}
 	if r.oldest > 0 {

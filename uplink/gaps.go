@@ -15,30 +15,30 @@ import (
 	"wayside/uplink/internal/shard"
 )
 
-// gapTopic is where the cloud is told of messages that it will never get, in the namespace of
-// their target. It is a topic of its own, since the target's consumers may want a schema, and
-// so that one subscription hears of all topics and devices.
+// gapTopic is the cloud topic for gap records, in the namespace of the route's target. It is
+// separate because the target may require a schema, and so that one subscription covers all topics
+// and devices.
 const gapTopic = "wayside.gaps"
 
-// gapRecord is a message there, as JSON.
+// gapRecord is the JSON payload of a message on gapTopic.
 type gapRecord struct {
 	Edge        string `json:"edge"`
-	Topic       string `json:"topic"`  // here
-	Incarnation string `json:"birth"`  // of the topic, as in the property wayside of its messages
-	Target      string `json:"target"` // where they were to go
-	From        uint64 `json:"from"`   // index of the first, as in that property
-	To          uint64 `json:"to"`     // of the last
+	Topic       string `json:"topic"`  // local topic
+	Incarnation string `json:"birth"`  // as in the wayside property of the topic's messages
+	Target      string `json:"target"` // cloud topic
+	From        uint64 `json:"from"`   // first index, as in the wayside property
+	To          uint64 `json:"to"`     // last index, inclusive
 	Messages    uint64 `json:"messages"`
-	// Unsure is how many of the first indexes may have arrived: they were on their way, or next in line, when the device
-	// lost power, and cannot be sent again.
+	// Unsure is the number of leading indexes that may have arrived. They were in flight or about
+	// to be sent when the device lost power, and cannot be resent.
 	Unsure uint64 `json:"unsure,omitempty"`
-	Bytes  int64  `json:"bytes"` // about
+	Bytes  int64  `json:"bytes"` // estimated
 	Reason string `json:"reason"`
 }
 
-// reportGaps tells the cloud what rules, people or damage have taken from what waited for it. A
-// gap stands in its topic's cursor until the receipt, and has a producer name of its own: told
-// twice because of a crash it is a duplicate.
+// reportGaps periodically sends gap records until the uplink stops. A gap stays in its cursor until
+// the receipt arrives. Each gap has its own producer name, so the cloud deduplicates a record that
+// is resent after a crash.
 func (u *Uplink) reportGaps() {
 	look := time.NewTicker(u.opts.GapInterval)
 	defer look.Stop()
@@ -56,14 +56,14 @@ func (u *Uplink) reportGaps() {
 	}
 }
 
-// gapReporter is one round of telling.
+// gapReporter holds the state of one round of reportGaps.
 type gapReporter struct {
 	u        *Uplink
-	refused  map[edge.TopicName]bool // which the cloud does not take
-	linkDown bool                    // the link is not there
+	refused  map[edge.TopicName]bool // gap topics that the cloud refused
+	linkDown bool                    // the cloud is unreachable
 }
 
-// reportForwarder tells of one cursor.
+// reportForwarder reports the gaps of one forwarder's cursor.
 func (t *gapReporter) reportForwarder(f *forwarder) {
 	f.reporter.mu.Lock()
 	seat := f.reporter.snapshot.consumer
@@ -81,11 +81,12 @@ func (t *gapReporter) reportForwarder(f *forwarder) {
 	}
 }
 
-// reportDeletedTopics tells of topics that were deleted. Of a route that is no more nobody knows where to.
+// reportDeletedTopics reports the gaps of deleted topics. It skips removed routes, whose target is
+// unknown.
 func (t *gapReporter) reportDeletedTopics() {
 	all, err := t.u.broker.OrphanedGaps()
 	if err != nil {
-		t.u.opts.Logger.Warn("it cannot be read what deleted topics have left", "error", err)
+		t.u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
 	}
 	for i := range all {
 		left := &all[i]
@@ -110,7 +111,7 @@ func (t *gapReporter) reportDeletedTopics() {
 	}
 }
 
-// canReport reports whether there is a point in trying.
+// canReport reports whether a gap record for target could be sent now.
 func (t *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
 	return !t.linkDown && !t.refused[gapTopicFor(target)] && t.u.pausedSince(r.Name) == nil && t.u.blockedReason() == ""
 }
@@ -120,7 +121,7 @@ func gapTopicFor(target edge.TopicName) edge.TopicName {
 	return target
 }
 
-// send sends one record, which names n messages of a gap. It returns false if it was not taken.
+// send sends a record for n messages of a gap, and reports whether the cloud stored it.
 func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription string, g *edge.Gap, n uint64) bool {
 	u, to, began := t.u, gapTopicFor(target), time.Now()
 	if ok, _, _ := u.pool.Breaker.Allow(began); !ok {
@@ -130,7 +131,7 @@ func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription str
 	r.Edge, r.From, r.To, r.Messages, r.Reason = u.opts.EdgeID, g.First, g.Last, n, g.Why.String()
 	r.Unsure = max(g.Unsure, g.First) - g.First
 	r.Bytes = int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
-	payload, _ := json.Marshal(r) // text and numbers: it cannot fail
+	payload, _ := json.Marshal(r) // strings and numbers cannot fail
 	m := &remote.Message{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.opts.Clock(), DeliverAt: remote.Unbatched()}
 	m.SetPayload(payload, false, nil)
 	name := route.ProducerName(r.Edge, r.Topic, r.Incarnation, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
@@ -146,20 +147,20 @@ func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription str
 	default:
 		u.pool.Breaker.OnReceipt(time.Now())
 		u.setGapError("")
-		u.opts.Logger.Warn("the cloud was told of messages that it will not get", "topic", r.Topic, "from", r.From, "to", r.To,
-			"messages", n, "reason", r.Reason, "on", to.String())
+		u.opts.Logger.Warn("reported lost messages to the cloud", "topic", r.Topic, "from", r.From, "to", r.To,
+			"messages", n, "reason", r.Reason, "gap_topic", to.String())
 	}
 	return err == nil
 }
 
-// setGapError notes why the cloud cannot be told, "" when it can, and logs a change.
+// setGapError records why gap records cannot be sent, or "" after a success. It logs a new reason.
 func (u *Uplink) setGapError(why string) {
 	u.mu.Lock()
 	old := u.gapError
 	u.gapError = why
 	u.mu.Unlock()
 	if why != "" && why != old {
-		u.opts.Logger.Warn("the cloud cannot be told which messages are missing, trying again", "reason", why)
+		u.opts.Logger.Warn("failed to send a gap record; retrying", "reason", why)
 	}
 }
 

@@ -9,77 +9,78 @@ import (
 	"wayside/uplink/internal/remote"
 )
 
-// eventKind is what a forwarder is told about by other goroutines.
+// eventKind identifies an event that another goroutine posts to a forwarder. If the operation
+// failed, event.err is set.
 type eventKind int
 
 const (
-	producerOpened     eventKind = iota // or err
-	sendCompleted                       // to the message with index: a receipt, or err
-	producerLost                        // the connection has ended
-	readBackDone                        // found has the result
-	planSaved                           // or err
-	deadLetterStored                    // or err
-	consumerAttached                    // consumer is there, or err
-	finalPlanSaved                      // the last one of a retired forwarder is synced, or err
-	chunksDeadLettered                  // of a message that stayed incomplete, or err
-	partitionsChanged                   // the target has another number of partitions
-	consumerClosed                      // the core has removed the consumer: err says why
+	producerOpened eventKind = iota
+	sendCompleted            // receipt or failure for event.index
+	producerLost             // the connection was closed
+	readBackDone             // event.readback has the result
+	planSaved
+	deadLetterStored
+	consumerAttached
+	finalPlanSaved // the final plan of a stopping forwarder is synced
+	chunksDeadLettered
+	partitionsChanged // the target's partition count has changed
+	consumerClosed    // the broker closed the consumer; event.err is the reason
 )
 
-// event is one happening. session or consumer say whose it is: what concerns an
-// earlier one is void.
+// event is a notification for a forwarder. It is ignored if its producer or consumer is no longer
+// the current one.
 type event struct {
 	kind       eventKind
 	producer   *remote.Producer
 	consumer   *localConsumer
-	spec       plan.ProducerSpec // of a producer that was to be opened
-	began      time.Time         // when that attempt started
+	spec       plan.ProducerSpec // for producerOpened
+	began      time.Time         // for producerOpened: start of the attempt
 	index      uint64
-	before     []uint64             // of a receipt: the other indexes of its batch
-	partitions int                  // of the target
-	chunks     *chunkAssembly       // that are parked
-	readback   *plan.ReadbackResult // result of a read-back
-	id         plan.MessageID       // in the cloud, of a receipt
+	before     []uint64             // for a receipt: the other indexes of its batch
+	partitions int                  // partition count of the target
+	chunks     *chunkAssembly       // for chunksDeadLettered
+	readback   *plan.ReadbackResult // for readBackDone
+	id         plan.MessageID       // for a receipt: the message ID in the cloud
 	err        error
 }
 
-// mailboxContents is what was left in an inbox.
+// mailboxContents holds the pending events and deliveries of a mailbox.
 type mailboxContents struct {
 	events     []event
 	deliveries []edge.Delivery
 }
 
-// mailbox is where other goroutines leave things for a forwarder's own. It never blocks
-// them: what it holds is bounded by what was asked for.
+// mailbox passes events and entries to a forwarder's goroutine. It never blocks the caller. Its
+// size is bounded by the forwarder's outstanding requests.
 type mailbox struct {
 	wake chan struct{} // capacity one
 
 	mu sync.Mutex
 	mailboxContents
-	running bool // the forwarder's goroutine looks, or will
+	running bool // the forwarder's goroutine is running or about to start
 }
 
-// post leaves an event. It reports whether the goroutine has to be started.
+// post queues an event, and reports whether the caller must start the goroutine.
 func (b *mailbox) post(e event) (start bool) {
 	b.mu.Lock()
 	b.events = append(b.events, e)
 	return b.signalAndUnlock()
 }
 
-// deliver leaves an entry. Who has no more rouses.
+// deliver queues an entry. The caller must call signal after the last one.
 func (b *mailbox) deliver(d *edge.Delivery) {
 	b.mu.Lock()
 	b.deliveries = append(b.deliveries, *d)
 	b.mu.Unlock()
 }
 
-// signal wakes or starts the goroutine though nothing is left for it.
+// signal wakes the goroutine, and reports whether the caller must start it.
 func (b *mailbox) signal() (start bool) {
 	b.mu.Lock()
 	return b.signalAndUnlock()
 }
 
-// signalAndUnlock unlocks.
+// signalAndUnlock is like signal, but requires b.mu to be held and releases it.
 func (b *mailbox) signalAndUnlock() bool {
 	start := !b.running
 	b.running = true
@@ -91,7 +92,7 @@ func (b *mailbox) signalAndUnlock() bool {
 	return start
 }
 
-// takeDeliveries removes the entries from the inbox and leaves the events.
+// takeDeliveries removes and returns the entries, and leaves the events.
 func (b *mailbox) takeDeliveries() []edge.Delivery {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -100,7 +101,8 @@ func (b *mailbox) takeDeliveries() []edge.Delivery {
 	return taken
 }
 
-// take empties the inbox. spent is what it has returned the last time, for its room, or nothing.
+// take removes and returns the contents. It reuses the slices of spent, which is its previous
+// result or zero.
 func (b *mailbox) take(spent mailboxContents) mailboxContents {
 	clear(spent.events)
 	clear(spent.deliveries)
@@ -111,7 +113,7 @@ func (b *mailbox) take(spent mailboxContents) mailboxContents {
 	return m
 }
 
-// tryIdle lets the goroutine end, unless something was left or it was woken meanwhile.
+// tryIdle marks the goroutine as exited and returns true, unless work or a wakeup is pending.
 func (b *mailbox) tryIdle() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -18,21 +18,21 @@ import (
 // item is a message in the planner's window.
 type item = plan.Item[message]
 
-// message is what goes to the cloud, or to the parking topic. Its bytes are shared
-// with the entry, or were made when the entry was decompressed.
+// message is a decoded message to forward or dead-letter. Its byte slices point into the stored or
+// the decompressed entry.
 type message struct {
-	entry    *entryRef       // the entry that it is from
-	encoding remote.Encoding // that its producer must have
+	entry    *entryRef       // its source entry
+	encoding remote.Encoding // required of its producer
 	sendEnd  uint64          // end of its last send in the shared window; 0 before the first
 
 	payload     []byte
 	properties  []wire.Property
 	key         []byte
 	orderingKey []byte
-	eventTime   int64 // ms since 1970, 0 for that of its publishing
-	deliverAt   int64 // ms since 1970, 0 for at once
-	sequence    int64 // of its producer here
-	batchIndex  int32 // place in its batch, −1 for none
+	eventTime   int64 // Unix milliseconds; 0 uses the publish time
+	deliverAt   int64 // Unix milliseconds; 0 for immediate delivery
+	sequence    int64 // sequence ID from the local producer
+	batchIndex  int32 // -1 if not batched
 	schema      remote.Schema
 
 	replicateTo []string                  // clusters that the producer restricted replication to
@@ -42,25 +42,25 @@ type message struct {
 	altered     alterations
 
 	precompressed bool   // payload is zstd-compressed as format says; see precompress
-	sum           uint32 // trace.sum of a precompressed message
+	sum           uint32 // plan.Fingerprint.Sum of a precompressed message
 }
 
-// entryRef is what is still needed of an entry whose messages are in the line.
+// entryRef holds the memory and metadata of an entry whose messages are in the window.
 type entryRef struct {
 	position     edge.Position
-	through      edge.Position // settled with it: its own place, or that of entries behind it that do not go
-	publishTime  int64         // ms since 1970
-	receiveTime  int64         // when it came in by this machine's clock, ms since 1970
-	receiveMono  int64         // and since the machine's start
-	boot         uint64        // the id of that
-	producer     string        // where its messages are to tell it
-	entry        *edge.Entry   // of one that is parked whole
-	lease        memory.Lease  // of the entry
-	decodedLease memory.Lease  // of what it was decompressed to
+	through      edge.Position // where its commit moves the cursor: position, or that of skipped entries after it
+	publishTime  int64         // Unix milliseconds
+	receiveTime  int64         // by the broker's clock, in Unix milliseconds
+	receiveMono  int64         // receive time since boot
+	boot         uint64        // boot ID for receiveMono
+	producer     string        // set only for ProvenanceFull
+	entry        *edge.Entry   // set only for a chunk or an undecoded entry
+	lease        memory.Lease  // for the stored entry
+	decodedLease memory.Lease  // for the decompressed or assembled payload
 	oversized    *forwarder    // if not nil, has its turn in the oversizedQueue for this entry
-	bytes        int64         // that it counts for in the window
-	refs         int           // items in the line
-	isChunk      bool          // a chunk: it is held beside the line
+	bytes        int64         // its contribution to forwarder.heldBytes
+	refs         int           // number of its items in the window
+	isChunk      bool          // held by the assembler, outside the window
 }
 
 func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
@@ -74,13 +74,13 @@ func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
 	return h
 }
 
-// release gives the memory back.
+// release releases all memory of the entry.
 func (h *entryRef) release() {
 	h.lease.Release()
 	h.releaseDecoded()
 }
 
-// releaseDecoded gives back the memory that the entry was decompressed to.
+// releaseDecoded releases the memory of the decompressed or assembled payload.
 func (h *entryRef) releaseDecoded() {
 	h.decodedLease.Release()
 	if f := h.oversized; f != nil {
@@ -88,18 +88,18 @@ func (h *entryRef) releaseDecoded() {
 	}
 }
 
-// merge takes over the memory of another.
+// merge takes over the memory of o.
 func (h *entryRef) merge(o *entryRef) {
 	h.lease.JoinOrRelease(o.lease)
 	o.releaseDecoded()
 	h.bytes += o.bytes
 }
 
-// messageOverhead is counted for each message beside its bytes: headers on the wire, and
-// the line's own memory.
+// messageOverhead is added to the size of each message, for its wire headers and its place in the
+// window.
 const messageOverhead = 64
 
-// size is what a message takes.
+// size returns the bytes that m counts for in windows and batches.
 func (m *message) size() int {
 	n := messageOverhead + len(m.payload) + len(m.key) + len(m.orderingKey)
 	for _, p := range m.properties {
@@ -114,7 +114,7 @@ func (m *message) size() int {
 	return n
 }
 
-// undecodedItem makes one item of an entry, of which everything is kept.
+// undecodedItem returns one item that dead-letters the whole entry.
 func (h *entryRef) undecodedItem(e *edge.Entry, reason string) []item {
 	kept := *e
 	h.entry = &kept
@@ -221,7 +221,7 @@ func (m *message) setProperty(all map[string]string, name, value string) {
 	all[name] = value
 }
 
-// unacked is what the core took permits for.
+// unacked returns the number of unacknowledged messages in d, each of which used a flow permit.
 func unacked(d *edge.Delivery) int {
 	if d.AckSet == nil {
 		return int(d.Entry.Meta.Messages)
@@ -256,9 +256,8 @@ func (m *message) passthroughFormat() *pulsarpb.MessageMetadata {
 	return nil
 }
 
-// Alteration is a way in which the cloud's copy of a message differs from the local one,
-// because the official client cannot express the original. See "Message fidelity" in
-// docs/uplink.md.
+// Alteration is a way in which the cloud's copy of a message differs from the local one, because
+// the official client cannot express the original. See docs/message-fidelity.md.
 type Alteration uint8
 
 // The alterations. NumAlterations is their number.
@@ -312,8 +311,8 @@ func (s alterations) String() string {
 	return strings.Join(names, ",")
 }
 
-// countAltered counts a settled message that reached the cloud with alterations. It logs
-// the first message of each kind for a topic.
+// countAltered counts a committed message that reached the cloud with alterations. It logs the
+// first message of each kind for a topic.
 func (re *reporter) countAltered(it *item) {
 	if it.Msg.altered == 0 || it.DeadLetter != "" {
 		return

@@ -16,22 +16,20 @@ import (
 
 // Options configure an Uplink. DefaultOptions fills in all but URL, EdgeID and Routes.
 type Options struct {
-	// URL of the cloud, pulsar://HOST:PORT or pulsar+ssl://HOST:PORT; several hosts are
-	// separated by commas.
+	// URL is the cloud's service URL, pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Multiple hosts
+	// are separated by commas.
 	URL string
-	// EdgeID names this device to the cloud, 1 to 256 bytes. Two devices with one id
-	// lose each other's data. A change of it begins new producer names.
+	// EdgeID identifies this device in the cloud, in 1 to 256 bytes. It must be unique, or devices
+	// can lose each other's data. Changing it changes the producer names.
 	EdgeID string
 	// Cluster names the cloud in status and metrics.
 	Cluster string
-	// Listener is the name of the cloud's advertised listener to ask for, "" for its
-	// default.
+	// Listener is the advertised listener to request from the cloud, or "" for the default.
 	Listener string
-	// SelfAddresses are the host:port addresses under which this broker is reached, by which
-	// routes that lead back to it are told.
+	// SelfAddresses are this broker's host:port addresses. They are used to detect routing loops.
 	SelfAddresses []string
 	Routes        []Route
-	// Downlinks are cloud topics that come down to local ones.
+	// Downlinks copy cloud topics to local topics.
 	Downlinks []Downlink
 	Auth      Auth
 
@@ -39,25 +37,26 @@ type Options struct {
 	// Clock is the wall clock, for ages in status.
 	Clock func() time.Time
 
-	// OnStateChange, if not nil, is called when a topic or downlink begins or stops failing, so that the
-	// caller can look at Status. The uplink logs such changes only at DEBUG. It must not block.
+	// OnStateChange, if not nil, is called when a topic or downlink begins or stops failing, so
+	// that the caller can check Status. The uplink logs such changes only at DEBUG. It must not
+	// block.
 	OnStateChange func()
 
-	// RateLimit is in bytes per second over all topics, measured before compression;
-	// 0 for none. SetRateLimit changes it.
+	// RateLimit limits all topics together, in bytes per second before compression. 0 means
+	// unlimited. SetRateLimit changes it.
 	RateLimit int64
 
-	// DataCap bounds what goes over the link, and when. SetDataCap changes it.
+	// DataCap limits the monthly traffic and the times of day. SetDataCap changes it.
 	DataCap DataCap
-	// Descriptors visits every open file descriptor of this process, by which its connections
-	// to the cloud are found and counted. nil counts nothing, and allows no Tariff.Budget.
+	// Descriptors calls visit for every open file descriptor of the process, so that traffic to the
+	// cloud can be measured. If it is nil, nothing is measured and DataCap.Monthly must be 0.
 	Descriptors func(visit func(fd int)) error
 
-	// Bounds of each topic's window: what is sent and not yet confirmed.
+	// WindowMessages and WindowBytes limit the unconfirmed sends of each topic.
 	WindowMessages int
 	WindowBytes    int
-	// A batch has at most BatchMessages, and aims at BatchBytes before compression. One of unlike messages may have twice
-	// that, or 192 KiB.
+	// BatchMessages limits the messages in a batch, and BatchBytes is its target size before
+	// compression. A batch with mixed message sizes may reach twice that, or 192 KiB.
 	BatchMessages int
 	BatchBytes    int
 	// MaxMessageSize is the largest message that the local broker accepts, in bytes.
@@ -66,38 +65,39 @@ type Options struct {
 	// dead-lettered.
 	MaxUncompressedSize int
 
-	// ReceiptTimeout is how long a topic waits for a receipt, beyond the time that the
-	// bytes ahead take, before it gives its producer up.
+	// ReceiptTimeout is how long a topic waits for a receipt before it closes its producer, in
+	// addition to the transfer time of the bytes in flight.
 	ReceiptTimeout time.Duration
-	// ConnectTimeout bounds a TCP connection, OperationTimeout every other request.
+	// ConnectTimeout limits a TCP connection attempt, and OperationTimeout every other request.
 	ConnectTimeout, OperationTimeout time.Duration
-	// KeepAlive is between PINGs to the cloud; twice as long without a word ends the
-	// connection.
+	// KeepAlive is the interval between PINGs. A connection that is silent for two intervals is
+	// closed.
 	KeepAlive time.Duration
-	// Pauses between tries are drawn from a bound that doubles from BackoffMin up to
-	// BackoffMax, or RefusedBackoffMax when the cloud answers and refuses.
+	// The retry backoff is randomized. Its upper bound doubles from BackoffMin to BackoffMax, or to
+	// RefusedBackoffMax if the cloud is reachable but refuses the request.
 	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
-	// After ReconnectsPerMinute connections in ReconnectWindow, which is a minute except in tests, the
-	// pauses are long at once: three quarters of what they may be, or more. 0 for no limit.
+	// After ReconnectsPerMinute connections within ReconnectWindow, the backoff is at least three
+	// quarters of its maximum. 0 means no limit. ReconnectWindow is one minute except in tests.
 	ReconnectsPerMinute int
 	ReconnectWindow     time.Duration
-	// PartitionCheckInterval is after how long the partitions of a target that has some are counted again.
+	// PartitionCheckInterval is how often the partition count of a partitioned target is refreshed.
 	PartitionCheckInterval time.Duration
-	// DedupWindow is how long the cloud remembers for certain what a producer that is away has
-	// sent. After a longer absence the end of its topic is read back, if something was on its way.
+	// DedupWindow is how long the cloud is certain to keep the sequence ID of a disconnected
+	// producer. After a longer outage, unconfirmed sends require a read-back.
 	DedupWindow time.Duration
-	// ChunkTimeout is how long the rest of a message in chunks is waited for.
+	// ChunkTimeout is how long to wait for the remaining chunks of a message.
 	ChunkTimeout time.Duration
-	// GapInterval is how often the cloud is told at most of messages that it will not get.
+	// GapInterval is how often pending gap records are sent.
 	GapInterval time.Duration
-	// IdleTimeout is after how long without messages a topic closes its producer.
+	// IdleTimeout is how long a topic keeps its producer open without messages.
 	IdleTimeout time.Duration
 	// MaxProducers limits the producers that topics have open in the cloud, at least 1.
 	// When more topics have a backlog, each keeps its producer for ProducerTurn.
 	MaxProducers int
 	ProducerTurn time.Duration
 
-	// Store keep what a person has paused, and which routes there were; nil keeps nothing.
+	// Store persists pauses, known routes and shard assignments. If it is nil, they are kept only
+	// in memory.
 	Store edge.KV
 }
 
@@ -138,7 +138,7 @@ const (
 	CompressionZstd = route.CompressionZstd
 
 	OrderFIFO      = route.OrderFIFO      // all messages in order
-	OrderLiveFirst = route.OrderLiveFirst // new messages at once, and the backlog beside them
+	OrderLiveFirst = route.OrderLiveFirst // new messages at once, in parallel with the backlog
 
 	ProvenanceID   = route.ProvenanceID   // the topic's incarnation ID and the message's index
 	ProvenanceNone = route.ProvenanceNone // nothing
@@ -151,18 +151,18 @@ const (
 // MinDataCap is the smallest DataCap.Monthly, in bytes.
 const MinDataCap = datacap.MinMonthly
 
-// The window by default. A wider one is for what goes up.
+// The default window. Downlinks never use a larger one.
 const (
 	defaultWindowMessages = 600
 	defaultWindowBytes    = 192 << 10
 )
 
-// downlinkWindowMessages and downlinkWindowBytes bound what a downlink has on its way here.
+// downlinkWindowMessages and downlinkWindowBytes limit the messages in flight on a downlink.
 func (o *Options) downlinkWindowMessages() int { return min(o.WindowMessages, defaultWindowMessages) }
 
 func (o *Options) downlinkWindowBytes() int { return min(o.WindowBytes, defaultWindowBytes) }
 
-// DefaultOptions are the values of an installation that configures nothing.
+// DefaultOptions returns the default settings.
 func DefaultOptions() Options {
 	return Options{
 		Cluster:                "cloud",
@@ -179,7 +179,7 @@ func DefaultOptions() Options {
 		OperationTimeout:       10 * time.Second,
 		KeepAlive:              30 * time.Second,
 		BackoffMin:             time.Second,
-		BackoffMax:             7 * time.Second, // a cloud that is back is of use within ten, loading of the topic included
+		BackoffMax:             7 * time.Second, // resume within 10s of the cloud's return, including topic loading
 		RefusedBackoffMax:      5 * time.Minute,
 		ReconnectsPerMinute:    10,
 		ReconnectWindow:        time.Minute,
@@ -193,11 +193,11 @@ func DefaultOptions() Options {
 	}
 }
 
-// clientMemory is what the official client may hold of all topics together, in bytes;
-// beyond it a send waits. Half of it, which is never lost to closed producers, has room for the widest window.
+// clientMemory returns the official client's memory limit for all topics, in bytes. Sends block
+// above it. Closed producers can leak up to half of it; the other half fits the largest window.
 func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes)*flow.MaxGrowth) }
 
-// maxEdgeID bounds EdgeID in bytes.
+// maxEdgeID is the maximum length of EdgeID in bytes.
 const maxEdgeID = 256
 
 func (o *Options) validate() error {
@@ -209,30 +209,30 @@ func (o *Options) validate() error {
 		}
 	}
 	wrong(err != nil, "url: %w", err)
-	wrong(o.EdgeID == "" || len(o.EdgeID) > maxEdgeID, "edge id: %d bytes long, 1 to %d are possible", len(o.EdgeID), maxEdgeID)
+	wrong(o.EdgeID == "" || len(o.EdgeID) > maxEdgeID, "edge id is %d bytes long, must be 1 to %d", len(o.EdgeID), maxEdgeID)
 	wrong(o.MaxProducers < 1, "MaxProducers must be at least 1, got %d", o.MaxProducers)
-	wrong(o.RateLimit < 0, "rate limit: %d is below zero", o.RateLimit)
-	wrong(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages in a window of %d", o.BatchMessages, o.WindowMessages)
-	wrong(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes in a window of %d", o.BatchBytes, o.WindowBytes)
+	wrong(o.RateLimit < 0, "rate limit must not be negative, got %d", o.RateLimit)
+	wrong(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
+	wrong(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes must be positive and fit the window of %d", o.BatchBytes, o.WindowBytes)
 	for _, d := range []time.Duration{o.ReceiptTimeout, o.ConnectTimeout, o.OperationTimeout, o.KeepAlive,
 		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
-		wrong(d <= 0, "a time of %v", d)
+		wrong(d <= 0, "timeouts and intervals must be positive, got %v", d)
 	}
 	if err := o.DataCap.Validate(); err != nil {
 		errs = append(errs, err)
 	}
-	wrong(o.DataCap.Monthly > 0 && o.Descriptors == nil, "budget: nothing counts what goes over the link")
+	wrong(o.DataCap.Monthly > 0 && o.Descriptors == nil, "a monthly data cap requires traffic measurement, which is unavailable")
 	ways := 0
 	for _, set := range []bool{o.Auth.Token != nil, o.Auth.Basic != nil, o.Auth.OAuth2 != nil, o.Auth.Certificate != nil} {
 		if set {
 			ways++
 		}
 	}
-	wrong(ways > 1, "auth: %d ways at once", ways)
+	wrong(ways > 1, "auth: %d methods are configured, at most one is allowed", ways)
 	return errors.Join(errs...)
 }
 
-// grace is how long a stop waits for goroutines once it no longer waits for receipts.
+// grace returns how long Close waits for goroutines after it has stopped waiting for receipts.
 func (o *Options) grace() time.Duration { return o.BackoffMin }
 
 // ValidateRoutes checks o.Routes and o.Downlinks, and returns an error with one line for each
@@ -254,7 +254,7 @@ func (o *Options) pointsToSelf() bool {
 	return slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(o.SelfAddresses, host) })
 }
 
-// LinkConfig returns the settings of the connection pool.
+// poolConfig returns the settings of the connection pool.
 func (o *Options) poolConfig() remote.Config {
 	return remote.Config{
 		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock,

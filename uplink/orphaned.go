@@ -14,25 +14,24 @@ import (
 	"wayside/uplink/internal/route"
 )
 
-// routeKey is where the topics or patterns of a route are kept among the store's values,
-// by its name, one a line.
+// routeKey is the key prefix in Options.Store for a route's topic patterns, one per line.
 const routeKey = "uplink/route/"
 
-// maxPatterns bounds the patterns that are kept of a route that changes its own; the oldest
-// ones give way.
+// maxPatterns limits the past patterns that are stored for a route. The oldest are dropped.
 const maxPatterns = 16
 
-// orphans knows all routes that there were since they were last forgotten.
+// orphans tracks every route that was configured and not yet deleted, to find orphaned
+// subscriptions.
 type orphans struct {
 	u *Uplink // its mu guards the other fields
 
-	patterns  map[string][]string // by name
-	found     []api.OrphanedRoute // at the last look
-	scannedAt time.Time           // of the last look, zero to look again
+	patterns  map[string][]string // by route name
+	found     []api.OrphanedRoute // result of the last scan
+	scannedAt time.Time           // zero forces a new scan
 	scanning  bool
 }
 
-// orphanScanInterval is how old what is told of former routes may be: to look again opens topics.
+// orphanScanInterval is how long a scan result is cached. A scan has to open topics.
 const orphanScanInterval = 5 * time.Minute
 
 func loadOrphans(values edge.KV) (f orphans, err error) {
@@ -48,12 +47,12 @@ func loadOrphans(values edge.KV) (f orphans, err error) {
 		return found
 	})
 	if err != nil {
-		return f, fmt.Errorf("read which routes there were: %w", err)
+		return f, fmt.Errorf("read known routes: %w", err)
 	}
 	return f, nil
 }
 
-// recordRoutes keeps the routes that there are now.
+// recordRoutes persists the patterns of the configured routes.
 func (o *orphans) recordRoutes() {
 	o.u.mu.Lock()
 	defer o.u.mu.Unlock()
@@ -70,15 +69,15 @@ func (o *orphans) recordRoutes() {
 			name := r.Name
 			o.u.opts.Store.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
 				if err != nil {
-					o.u.opts.Logger.Warn("a route cannot be noted: once it is gone nobody tells what it holds", "route", name, "error", err)
+					o.u.opts.Logger.Warn("failed to save a route; its backlog will not be reported if the route is removed", "route", name, "err", err)
 				}
 			})
 		}
 	}
 }
 
-// OrphanedRoutes tells of routes that are no more, as they were at the last look, and has somebody
-// look again when that is long ago.
+// OrphanedRoutes returns the removed routes that still have subscriptions, as of the last scan. It
+// starts a background scan if that result is stale.
 func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -110,7 +109,7 @@ func (o *orphans) namesLocked() (names []string) {
 	return names
 }
 
-// scan looks what former routes hold. One that holds nothing is forgotten.
+// scan measures the backlog of orphaned routes, and forgets those without subscriptions.
 func (o *orphans) scan(names []string) {
 	at := time.Now()
 	var found []api.OrphanedRoute
@@ -118,12 +117,12 @@ func (o *orphans) scan(names []string) {
 		r, err := o.forEachCursor(o.u.run, name, nil)
 		switch {
 		case err != nil:
-			o.u.opts.Logger.Debug("what a former route holds is not known", "route", name, "error", err)
+			o.u.opts.Logger.Debug("failed to read the backlog of an orphaned route", "route", name, "err", err)
 		case r.Topics > 0:
 			found = append(found, r)
 		default:
 			if err := o.forget(o.u.run, name); err != nil {
-				o.u.opts.Logger.Warn("a former route cannot be forgotten", "route", name, "error", err)
+				o.u.opts.Logger.Warn("failed to delete the state of an orphaned route", "route", name, "err", err)
 			}
 		}
 	}
@@ -133,7 +132,8 @@ func (o *orphans) scan(names []string) {
 	o.found, o.scannedAt = found, at
 }
 
-// forEachCursor adds up what a route's cursors hold, and does something about each.
+// forEachCursor sums the backlog of a route's subscriptions, and calls do for each unless it is
+// nil.
 func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: name}
 	var patterns []route.Pattern
@@ -167,7 +167,7 @@ func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic
 					return r, err
 				}
 			}
-			some = true // strands hold the same messages
+			some = true // all shards retain the same messages
 			messages, bytes = max(messages, s.Backlog), max(bytes, s.BacklogBytes)
 		}
 		if some {
@@ -179,8 +179,8 @@ func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic
 	return r, nil
 }
 
-// DeleteOrphanedRoute removes the cursors of a route that is no longer configured, and what else is
-// kept of it. It tells what they held.
+// DeleteOrphanedRoute deletes the subscriptions and saved state of a route that is no longer
+// configured. It returns the backlog that was discarded.
 func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.OrphanedRoute, err error) {
 	err = u.runExclusive(ctx, func(ctx context.Context) error {
 		u.mu.Lock()
@@ -189,11 +189,11 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 		u.mu.Unlock()
 		switch {
 		case u.routes.Load().Lookup(name) != nil:
-			return api.RequestErrorf("route %s is configured: take it out of uplink.routes and reload before", name)
+			return api.RequestErrorf("route %s is configured; remove it from uplink.routes and reload first", name)
 		case !known:
-			return api.RequestErrorf("no former route %s is known: there are %s", name, orNone(names))
+			return api.RequestErrorf("no orphaned route %s; orphaned routes: %s", name, orNone(names))
 		}
-		for u.orphans.stillRunning(name) && sleep(ctx, stopPollInterval) { // it gives up by itself after a while
+		for u.orphans.stillRunning(name) && sleep(ctx, stopPollInterval) { // bounded by the forwarders' stop deadline
 		}
 		var err error
 		r, err = u.orphans.forEachCursor(ctx, name, func(t *topic.Topic, subscription string) error {
@@ -202,28 +202,29 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 			case errors.Is(err, edge.ErrSubscriptionNotFound):
 				return nil
 			case errors.Is(err, edge.ErrTopicInUse):
-				return api.RequestErrorf("%s is still being left: try again", t.Name())
+				return api.RequestErrorf("the route is still stopping on %s; try again", t.Name())
 			}
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		u.opts.Logger.Info("former uplink route forgotten", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
+		u.opts.Logger.Info("deleted orphaned uplink route", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
 		return u.orphans.forget(ctx, name)
 	})
 	return r, err
 }
 
-// stopPollInterval is how often it is looked whether a route has let go of its topics.
+// stopPollInterval is how often DeleteOrphanedRoute checks whether a route's forwarders have
+// stopped.
 const stopPollInterval = 20 * time.Millisecond
 
-// stillRunning reports whether a former route still holds some of its topics.
+// stillRunning reports whether a route still has forwarders.
 func (o *orphans) stillRunning(route string) bool {
 	return slices.ContainsFunc(o.u.forwarders(), func(f *forwarder) bool { return f.route.Name == route })
 }
 
-// forget forgets what is kept of a route beside its cursors, unless it has come back.
+// forget deletes a route's saved state other than its cursors, unless it is configured again.
 func (o *orphans) forget(ctx context.Context, name string) error {
 	if o.u.routes.Load().Lookup(name) != nil {
 		return nil
@@ -243,6 +244,6 @@ func (o *orphans) forget(ctx context.Context, name string) error {
 		}
 	}
 	o.u.mu.Unlock()
-	o.recordRoutes() // one of its name may have come meanwhile
+	o.recordRoutes() // the route may have been added again meanwhile
 	return nil
 }

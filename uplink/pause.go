@@ -10,10 +10,10 @@ import (
 	"wayside/uplink/api"
 )
 
-// pauseSet tells since when routes are paused, wall clock; "" stands for all of them.
+// pauseSet maps a route name to the wall-clock time of its pause. The name "" means all routes.
 type pauseSet map[string]time.Time
 
-// pauseKey is where a pause is kept among the store's values, by route.
+// pauseKey is the key prefix in Options.Store for the pause of a route.
 const pauseKey = "uplink/paused/"
 
 func loadPauses(values edge.KV) (pauseSet, error) {
@@ -26,17 +26,17 @@ func loadPauses(values edge.KV) (pauseSet, error) {
 		if !found {
 			return false
 		}
-		since, _ := time.Parse(time.RFC3339, string(value)) // paused in any case
+		since, _ := time.Parse(time.RFC3339, string(value)) // an invalid time still means paused
 		p[route] = since
 		return true
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read what is paused: %w", err)
+		return nil, fmt.Errorf("read paused routes: %w", err)
 	}
 	return p, nil
 }
 
-// of is since when a route is paused, by name or with all; nil if it is not.
+// of returns when a route or the whole uplink was paused, or nil if neither is.
 func (p pauseSet) of(route string) *time.Time {
 	for _, name := range []string{"", route} {
 		if since, ok := p[name]; ok {
@@ -46,8 +46,8 @@ func (p pauseSet) of(route string) *time.Time {
 	return nil
 }
 
-// Pause stops sending on a route, "" for all: what is in flight is waited for, and the
-// rest waits until Resume, over a restart too.
+// Pause stops sending on a route, or on all routes if route is "". Sends in flight complete. The
+// pause lasts until Resume, even across restarts.
 func (u *Uplink) Pause(ctx context.Context, route string) error {
 	if err := u.checkRouteName(route); err != nil {
 		return err
@@ -68,12 +68,12 @@ func (u *Uplink) Pause(ctx context.Context, route string) error {
 	u.opts.Logger.Info("uplink paused", "route", orAll(route))
 	u.applyPauses()
 	if route == "" {
-		u.pool.Disconnect() // no PINGs either, once the last producer has gone
+		u.pool.Disconnect() // stop the keepalives too, once the last producer is closed
 	}
 	return nil
 }
 
-// Resume ends a pause: that of a route, or with "" all there are.
+// Resume ends the pause of a route, or all pauses if route is "".
 func (u *Uplink) Resume(ctx context.Context, route string) error {
 	u.mu.Lock()
 	_, all := u.pauses[""]
@@ -85,7 +85,7 @@ func (u *Uplink) Resume(ctx context.Context, route string) error {
 	}
 	u.mu.Unlock()
 	if route != "" && all {
-		return api.RequestErrorf("the whole uplink is paused: resume all of it, without a route")
+		return api.RequestErrorf("the whole uplink is paused; resume it without naming a route")
 	}
 	if len(names) == 0 {
 		if err := u.checkRouteName(route); err != nil {
@@ -112,7 +112,7 @@ func orAll(route string) string {
 	return route
 }
 
-// checkRouteName refuses a route that is not configured.
+// checkRouteName returns an error if route is neither empty nor configured.
 func (u *Uplink) checkRouteName(route string) error {
 	t := u.routes.Load()
 	if route == "" || t.Lookup(route) != nil {
@@ -122,7 +122,7 @@ func (u *Uplink) checkRouteName(route string) error {
 	for _, r := range t.Routes {
 		names = append(names, r.Name)
 	}
-	return api.RequestErrorf("no route %s is configured: there are %s", route, orNone(names))
+	return api.RequestErrorf("no route %s is configured; configured routes: %s", route, orNone(names))
 }
 
 func orNone(names []string) string {
@@ -132,7 +132,7 @@ func orNone(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// putValue makes a value durable, or removes it.
+// putValue durably stores a value, or deletes the key if value is nil.
 func (u *Uplink) putValue(ctx context.Context, key string, value []byte) error {
 	if u.opts.Store == nil {
 		return nil
@@ -142,7 +142,7 @@ func (u *Uplink) putValue(ctx context.Context, key string, value []byte) error {
 	select {
 	case err := <-done:
 		if err != nil {
-			return fmt.Errorf("it cannot be kept: %w", err)
+			return fmt.Errorf("save uplink state: %w", err)
 		}
 		return nil
 	case <-ctx.Done():
@@ -150,7 +150,7 @@ func (u *Uplink) putValue(ctx context.Context, key string, value []byte) error {
 	}
 }
 
-// applyPauses tells the forwarders.
+// applyPauses updates and wakes the forwarders whose pause state has changed.
 func (u *Uplink) applyPauses() {
 	u.mu.Lock()
 	var changed []*forwarder
@@ -165,13 +165,13 @@ func (u *Uplink) applyPauses() {
 	}
 }
 
-// blocked reports whether nothing more may be sent for now, because of a pause or the tariff,
-// or because another topic is waiting for the producer's slot.
+// blocked reports whether sending is stopped by a pause or the data cap, or because another topic
+// is waiting for the producer's slot.
 func (f *forwarder) blocked() bool {
 	return f.paused.Load() || f.up.dataCap.Blocked() != nil || f.slot.state.Load() == slotYielding
 }
 
-// closeIfBlocked lets the producer go while held, once nothing is unanswered.
+// closeIfBlocked closes the producer of a blocked forwarder once nothing is in flight.
 func (f *forwarder) closeIfBlocked() {
 	if !f.blocked() {
 		return

@@ -10,8 +10,8 @@ import (
 	"wayside/uplink/internal/route"
 )
 
-// Probe connects to the cloud as an Uplink of these Options would, and asks for a topic of
-// each route. It makes nothing there. An error says in plain words what fails.
+// Probe connects to the cloud as an Uplink with these options would, and looks up one topic of each
+// route. It creates nothing in the cloud. Its errors are written for operators.
 func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 	if err := o.validate(); err != nil {
 		return ProbeResult{}, fmt.Errorf("uplink: %w", err)
@@ -43,10 +43,10 @@ func defaultPool(url string, a Auth) *remote.Pool {
 	return remote.NewPool(o.poolConfig(), newTaskGroup())
 }
 
-// probeTopics are a cloud topic of each route whose namespace is known, with "wayside" for a star;
-// without any, one that need not exist.
+// probeTopics returns a cloud topic for each route with a fixed namespace, with "wayside" in place
+// of wildcards. If there is no such route, it returns a placeholder that need not exist.
 func (o *Options) probeTopics() (all []string) {
-	t, _ := o.routeTable(o.Routes) // those that are right
+	t, _ := o.routeTable(o.Routes) // invalid routes are omitted
 	for _, r := range t.Routes {
 		other, _ := t.SampleTarget(r, "other")
 		if to, err := t.SampleTarget(r, "wayside"); err == nil && to.NamespaceName() == other.NamespaceName() {

@@ -14,7 +14,7 @@ func (u *Uplink) SetRateLimit(bytesPerSecond int64) {
 	u.notifyRateChanged()
 }
 
-// RateLimit is what is in force, in bytes per second over all topics; 0 for none.
+// RateLimit returns the current limit for all topics in bytes per second, or 0 if there is none.
 func (u *Uplink) RateLimit() int64 { return rateOf(u.limiter) }
 
 func limitOf(bytesPerSecond int64) rate.Limit {
@@ -31,7 +31,7 @@ func rateOf(l *rate.Limiter) int64 {
 	return int64(l.Limit())
 }
 
-// limitLocked gives each route of a table its limiter, the one that it had if it did.
+// limitLocked creates or updates the rate limiter of each route in t.
 func (u *Uplink) limitLocked(t *route.Table) {
 	for _, r := range t.Routes {
 		if u.limits[r.Name] == nil {
@@ -41,7 +41,7 @@ func (u *Uplink) limitLocked(t *route.Table) {
 	}
 }
 
-// notifyRateChanged lets everybody ask the limits again, who waits by one that has changed.
+// notifyRateChanged makes all forwarders recompute their rate limit delay.
 func (u *Uplink) notifyRateChanged() {
 	for _, f := range u.forwarders() {
 		f.rateChanged.Store(true)
@@ -49,14 +49,14 @@ func (u *Uplink) notifyRateChanged() {
 	}
 }
 
-// chargeRateLimits counts bytes that were sent and returns how long nothing more may follow.
+// chargeRateLimits charges sent bytes to both limiters and returns the delay until the next send.
 func (se *sender) chargeRateLimits(bytes int, now time.Time) time.Duration {
 	return max(reserveRate(se.f.up.limiter, bytes, now), reserveRate(se.f.limiter, bytes, now))
 }
 
 func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 	longest := time.Duration(0)
-	for bytes > 0 { // the limiter takes no more than its burst at once
+	for bytes > 0 { // a reservation cannot exceed the burst
 		n := min(bytes, l.Burst())
 		longest = l.ReserveN(now, n).DelayFrom(now)
 		bytes -= n
@@ -64,7 +64,7 @@ func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 	return longest
 }
 
-// rateLimitDelay is how long nothing may be sent by what was sent before.
+// rateLimitDelay returns the remaining delay from earlier sends at the current limits.
 func (se *sender) rateLimitDelay(now time.Time) time.Duration {
 	longest := time.Duration(0)
 	for _, l := range []*rate.Limiter{se.f.up.limiter, se.f.limiter} {

@@ -10,16 +10,16 @@ import (
 	"wayside/uplink/internal/route"
 )
 
-// Reload takes over other routes and another rate limit while running. All errors are
-// told at once, and then nothing changes. A route that is the same is not touched, a
-// limit takes effect at once. A route that is not is stopped in order on each of its
-// topics: what is in flight is waited for, and its cursor keeps what may have left as it
-// was planned; then it begins again with the new settings. One that is no more keeps its
-// cursors until Forget.
+// Reload replaces the routes and the rate limit while running. If anything is invalid, it returns
+// all errors and changes nothing.
+//
+// Rate limits apply at once, and unchanged routes are not interrupted. A changed route stops
+// gracefully on each topic, saves its plan and restarts with the new settings. A removed route
+// keeps its subscriptions until [Uplink.DeleteOrphanedRoute].
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	t, err := u.opts.routeTable(routes)
 	if rateLimit < 0 {
-		err = errors.Join(err, fmt.Errorf("rate limit: %d is below zero", rateLimit))
+		err = errors.Join(err, fmt.Errorf("rate limit must not be negative, got %d", rateLimit))
 	}
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
@@ -40,7 +40,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	u.orphans.recordRoutes()
 	u.SetRateLimit(rateLimit)
 	u.requestRescan()
-	if len(ending) == 0 { // who leaves a topic does not begin another try
+	if len(ending) == 0 { // a stopping forwarder must not start another attempt
 		u.pool.Breaker.RetryNow()
 	}
 	u.retryRefused()
@@ -50,8 +50,8 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	return nil
 }
 
-// retryRefused ends the pauses of topics that the cloud has refused: somebody may have seen to it.
-// It reports whether there were any.
+// retryRefused ends the backoff of topics that the cloud has refused, because the cause may be
+// fixed. It reports whether there were any.
 func (u *Uplink) retryRefused() (found bool) {
 	for _, f := range u.forwarders() {
 		f.reporter.mu.Lock()
@@ -66,15 +66,15 @@ func (u *Uplink) retryRefused() (found bool) {
 	return found
 }
 
-// InitialSubscriptions names the subscriptions that are to be made together with a topic, so that
-// nothing that is published before the uplink looks is missed.
+// InitialSubscriptions returns the subscriptions that the broker must create with a new topic, so
+// that messages are retained before the uplink discovers the topic.
 func (u *Uplink) InitialSubscriptions(name edge.TopicName) []string {
 	return u.routes.Load().InitialSubscriptions(name)
 }
 
-// SystemSubscription is ready for the broker's Options.Reserved: the broker's own rules keep away from
-// what waits for the cloud, unless a route asks for its time to live, and from what is parked.
-// Without an uplink, nil, that holds for what an earlier one has left.
+// SystemSubscription returns the broker's policy for a subscription. The uplink's backlog and dead
+// letters are protected from the broker's cleanup rules, except for the TTL if the route applies
+// it. If u is nil, subscriptions from an earlier run stay protected.
 func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
 	if subscription == route.DeadLetterSubscription {
 		return edge.SystemSubscription{Protected: true, Active: u != nil && u.routes.Load().IsDeadLetterTopic(topic)}
@@ -87,7 +87,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	if u == nil {
 		return held
 	}
-	name, _, _ = strings.Cut(name, "/") // of any strand
+	name, _, _ = strings.Cut(name, "/") // strip the shard suffix
 	if r := u.routes.Load().Lookup(name); r != nil {
 		held.AllowExpiry, held.Active = r.ApplyTTL, true
 	}

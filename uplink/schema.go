@@ -24,11 +24,10 @@ type schemaState struct {
 	refusedAt time.Time
 }
 
-// schemaCache are those of one topic, by the version in the metadata of its entries. The
-// client keeps a hash in each object, so there is one for each version. At most as
-// many are kept as a topic has versions.
+// schemaCache caches the schemas of one topic by version. The client stores a hash in each schema
+// object, so each version has exactly one object.
 type schemaCache struct {
-	run      context.Context // of the uplink
+	run      context.Context
 	registry *schema.Registry
 	base     edge.TopicName
 	known    map[string]cachedSchema
@@ -42,16 +41,16 @@ type cachedSchema struct {
 	batchKey, schemaType string
 }
 
-// schemaVersionBytes is how long a version is; a group of messages that have one begins
-// with it.
+// schemaVersionBytes is the length of a schema version. The batch key of a message with a schema
+// starts with the version.
 const schemaVersionBytes = 8
 
-// maxSchemas bounds the versions that are kept; beyond it all are looked up anew.
+// maxSchemas limits the cached versions. The cache is cleared when it is full.
 const maxSchemas = 64
 
-// find returns the schema of a version, with a nil object if the catalog does not have it.
-// Messages of different groups cannot share a batch. Those of different families cannot share a
-// producer, because the client caches schemas by their text and ignores their type.
+// find returns the schema of a version, with a nil object if the registry does not have it.
+// Messages with different batch keys cannot share a batch. Those with different schema types cannot
+// share a producer, because the client caches schemas by their text and ignores their type.
 func (s *schemaCache) find(version []byte) (cachedSchema, error) {
 	if found, ok := s.known[string(version)]; ok || len(version) != schemaVersionBytes {
 		return found, nil
@@ -73,8 +72,8 @@ func (s *schemaCache) topicHasSchema() bool {
 	return err == nil && !latest.Deleted
 }
 
-// readSchema sets the schema of an entry in header. If the catalog cannot be read, it schedules
-// a retry and returns false.
+// readSchema sets the schema of an entry in header. If the registry cannot be read, it schedules a
+// retry and returns false.
 func (r *reader) readSchema(e *edge.Entry, header *entryHeader, now time.Time) bool {
 	var err error
 	if header.schema, err = r.f.schemas.find(e.Meta.Schema); err != nil {
@@ -93,7 +92,7 @@ func (r *reader) readSchema(e *edge.Entry, header *entryHeader, now time.Time) b
 	return true
 }
 
-// load asks the catalog; versions are 8 bytes, big endian, and not negative.
+// load reads a schema from the registry. A version is a non-negative big-endian int64.
 func (s *schemaCache) load(version []byte) (cachedSchema, error) {
 	if len(version) != schemaVersionBytes || version[0]&0x80 != 0 {
 		return cachedSchema{}, edge.ErrSchemaNotFound

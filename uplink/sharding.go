@@ -22,11 +22,12 @@ type sharder struct {
 
 	id         shard.ID
 	assignment *shard.Assignment
-	checkAt    time.Time   // when the target's partitions are counted again
-	done       atomic.Bool // nothing is left for the strand, nor will be
+	checkAt    time.Time   // when to refresh the target's partition count
+	done       atomic.Bool // the shard is finished
 }
 
-// cloudTopic is the topic that a strand writes to, of a target with so many partitions.
+// cloudTopic returns the topic that the shard writes to if the target has the given partition
+// count.
 func (sh *sharder) cloudTopic(partitions int) edge.TopicName {
 	if partitions == 0 {
 		return sh.f.target
@@ -44,8 +45,8 @@ func (sh *sharder) fromPartition() bool {
 	return k >= 0
 }
 
-// partitionOf returns which partition of the route's target a cloud topic is, or
-// −1 for the target itself. ok is false for the target of an earlier configuration.
+// partitionOf returns which partition of the route's target a cloud topic is, or -1 for the target
+// itself. ok is false for the target of an earlier configuration.
 func (sh *sharder) partitionOf(topic string) (k int, ok bool) {
 	name, err := edge.ParseTopicName(topic)
 	if err != nil || name == sh.f.target {
@@ -73,7 +74,7 @@ func (sh *sharder) firstTarget(stored *plan.Plan) string {
 	return sh.cloudTopic(sh.assignment.Partitions()).String()
 }
 
-// subscription is the name of the strand's cursor.
+// subscription returns the name of the shard's subscription.
 func (f *forwarder) subscription() string {
 	return f.route.UplinkSubscription() + f.sharder.id.Suffix()
 }
@@ -93,8 +94,8 @@ func (sh *sharder) fetchPartitionCount(topic string) (int, error) {
 	return count, nil
 }
 
-// setPartitionCount is told that the target has another number of partitions than was known. What
-// comes from now on is divided by that; what is not settled too, if it was not divided yet.
+// setPartitionCount applies a new partition count of the target. It affects new messages, and also
+// the backlog if that was not partitioned before.
 func (sh *sharder) setPartitionCount(n int, now time.Time) {
 	sp := sh.assignment
 	sp.SetPartitions(n)
@@ -108,7 +109,7 @@ func (sh *sharder) setPartitionCount(n int, now time.Time) {
 	turn := sp.BeginRepartition(width)
 	sh.f.planner.Retarget(sh.cloudTopic(n).String())
 	if turn {
-		sh.f.up.opts.Logger.Info("the cloud topic is partitioned: each partition gets a line of its own",
+		sh.f.up.opts.Logger.Info("cloud topic is partitioned; forwarding each partition separately",
 			"topic", sh.f.name.String(), "route", sh.f.route.Name, "target", sh.f.target.String(), "partitions", n)
 		for _, other := range sh.siblings() {
 			other.requestStop()
@@ -116,7 +117,7 @@ func (sh *sharder) setPartitionCount(n int, now time.Time) {
 		return
 	}
 	if last.Partitions != width {
-		sh.changeLayout(&shard.Range{Lane: last.Lane, Partitions: width}, "the cloud topic has another number of partitions")
+		sh.changeLayout(&shard.Range{Lane: last.Lane, Partitions: width}, "the partition count of the cloud topic changed")
 	}
 	sh.f.retryAt = now.Add(sh.f.up.opts.BackoffMin)
 }
@@ -134,7 +135,8 @@ func (sh *sharder) affordableWidth(wanted, current int) int {
 	return current
 }
 
-// onPartitionsChanged is told the same while there is a producer.
+// onPartitionsChanged applies a partition count from checkPartitions. It closes the producer if the
+// shard's cloud topic changes.
 func (sh *sharder) onPartitionsChanged(n int, now time.Time) {
 	if sh.f.sender.producer != nil && sh.cloudTopic(n).String() != sh.f.planner.Plan.Target {
 		sh.f.sender.closeProducer()
@@ -142,7 +144,7 @@ func (sh *sharder) onPartitionsChanged(n int, now time.Time) {
 	sh.setPartitionCount(n, now)
 }
 
-// siblings are the forwarders of all strands of a topic on a route, this one too.
+// siblings returns the forwarders of all shards of this topic and route, including this one.
 func (sh *sharder) siblings() (all []*forwarder) {
 	sh.f.up.mu.Lock()
 	defer sh.f.up.mu.Unlock()
@@ -154,8 +156,8 @@ func (sh *sharder) siblings() (all []*forwarder) {
 	return all
 }
 
-// openLiveLane gives what comes from now on to another lane, if more waits than two batches and
-// the route wants new messages first.
+// openLiveLane assigns new messages of a live-first route to a new lane if the backlog is at least
+// two batches.
 func (sh *sharder) openLiveLane() {
 	w := sh.assignment.Current()
 	if last := w.Last(); sh.f.route.Order != OrderLiveFirst || sh.id != (shard.ID{Lane: last.Lane}) || sh.f.topic == nil {
@@ -169,14 +171,14 @@ func (sh *sharder) openLiveLane() {
 		taken[other.sharder.id.Lane] = true
 	}
 	if lane := sh.assignment.FreeLane(taken); lane >= 0 {
-		sh.changeLayout(&shard.Range{Lane: lane, Partitions: w.Last().Partitions}, "new messages go first")
+		sh.changeLayout(&shard.Range{Lane: lane, Partitions: w.Last().Partitions}, "new messages are sent ahead of the backlog")
 	}
 }
 
-// changeLayout changes how the topic is spread, in the background, unless somebody does. What is
-// settled is nobody's then. With to, what comes from now on goes that way: its strands get their
-// subscriptions before, so that nothing is trimmed that they have not seen, and it is synced
-// before the first message leaves by it.
+// changeLayout updates the shard assignment in the background, unless an update is in progress. It
+// prunes committed ranges and, if to is not nil, appends that range for new messages. The new
+// shards get their subscriptions first, so that their messages are retained. The layout is durable
+// before any message is sent under it.
 func (sh *sharder) changeLayout(to *shard.Range, why string) {
 	topic, sp := sh.f.topic, sh.assignment
 	if topic == nil || !sp.TryLock() {
@@ -186,23 +188,23 @@ func (sh *sharder) changeLayout(to *shard.Range, why string) {
 	sh.f.up.wg.Go(func() {
 		defer func() {
 			sp.Unlock()
-			for _, other := range sh.siblings() { // what they wait for may have come, or is to be tried again
+			for _, other := range sh.siblings() { // they may be waiting for the layout, or need to retry
 				sh.f.up.start(other, other.mailbox.signal())
 			}
 		}()
 		if to != nil {
 			if err := sh.f.up.assignments.createCursors(topic, sh.f.route, *to, edge.Latest); err != nil {
-				log.Warn("a topic cannot be spread, trying again later", "error", err)
+				log.Warn("failed to create shard subscriptions; retrying later", "err", err)
 				return
 			}
 		}
 		sp.Stage(to, nextIndex(topic))
 		if !sh.f.up.assignments.save(sh.f.key(), sp) {
-			return // at the end of the uplink: what it was to cover still waits
+			return // the uplink is stopping; the staged messages stay unsent
 		}
 		sp.ApplyStaged()
 		if to != nil {
-			log.Info("what comes goes another way from now on: "+why, "lane", to.Lane, "partitions", to.Partitions, "from", to.From)
+			log.Info("shard layout changed: "+why, "lane", to.Lane, "partitions", to.Partitions, "from", to.From)
 		}
 		sh.f.up.requestRescan()
 	})
@@ -210,12 +212,13 @@ func (sh *sharder) changeLayout(to *shard.Range, why string) {
 
 func (f *forwarder) key() streamKey { return streamKey{route: f.route.Name, topic: f.name} }
 
-// finished reports whether the strand has nothing to do any more, nor ever will.
+// finished reports whether the shard has no messages left and will get no more.
 func (sh *sharder) finished() bool {
 	return sh.id != (shard.ID{}) && sh.f.consumer != nil && sh.f.planner.Window.Empty() && len(sh.f.reader.undecoded)+len(sh.f.assembler.chunks) == 0 && !sh.assignment.Current().Uses(sh.id)
 }
 
-// removeStaleCursors removes cursors that no strand has: of lanes that were done when the program ended.
+// removeStaleCursors deletes the subscriptions of shards that finished just before the last
+// shutdown.
 func (sh *sharder) removeStaleCursors() {
 	topic, sp := sh.f.topic, sh.assignment
 	if sh.id != (shard.ID{}) || !sp.TryLock() {
@@ -246,30 +249,30 @@ func (sh *sharder) removeStaleCursors() {
 func (sh *sharder) removeCursor(t *topic.Topic, name string) {
 	err := t.Subscriptions().DeleteSystem(sh.f.up.run, name)
 	if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) && sh.f.up.run.Err() == nil {
-		sh.f.up.opts.Logger.Warn("a cursor that is not needed any more cannot be removed: it holds what is stored until the next start",
-			"topic", sh.f.name.String(), "subscription", name, "error", err)
+		sh.f.up.opts.Logger.Warn("failed to delete an unused shard subscription; it retains messages until the next start",
+			"topic", sh.f.name.String(), "subscription", name, "err", err)
 	}
 }
 
-// Of entries that are others' the core is told a little later, or each would cost a write.
+// Cursor updates for entries of other shards are batched, because each would cost a write.
 const (
 	skipInterval = time.Second
 	maxSkipped   = 256
 )
 
-// skip notes that an entry has nothing for this strand.
+// skip counts an entry that has no messages for this shard.
 func (f *forwarder) skip(now time.Time) {
 	if f.skipped++; f.skipAt.IsZero() {
 		f.skipAt = now.Add(skipInterval)
 	}
 }
 
-// skippedDue reports whether it is time to tell of them.
+// skippedDue reports whether the cursor should now advance past the skipped entries.
 func (f *forwarder) skippedDue() bool {
 	return f.ackUpTo != nil && (f.skipped >= maxSkipped || f.sharder.assignment.Unsharded() || !f.skipAt.IsZero() && !f.now.Before(f.skipAt))
 }
 
-// checkPartitions looks whether the target has got more partitions.
+// checkPartitions refreshes the target's partition count in the background when that is due.
 func (sh *sharder) checkPartitions(now time.Time) {
 	if sh.f.sender.producer == nil || sh.id.Partition > 0 || sh.checkAt.IsZero() || now.Before(sh.checkAt) || sh.f.sender.opening {
 		return
@@ -294,11 +297,10 @@ func (sh *sharder) checkPartitions(now time.Time) {
 type assignmentStore struct {
 	u *Uplink
 
-	byStream map[streamKey]*shard.Assignment // likewise
+	byStream map[streamKey]*shard.Assignment
 }
 
-// assignmentKey is where it is kept how topics are spread, by route and topic, among the
-// store's values.
+// assignmentKey is the key prefix in Options.Store for shard assignments, followed by route/topic.
 const assignmentKey = "uplink/spread/"
 
 func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
@@ -318,20 +320,20 @@ func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
 			s, err = shard.Decode(value)
 		}
 		if err != nil {
-			o.Logger.Error("how a topic is spread over the cloud's partitions cannot be read: what is open there may double",
-				"route", route, "topic", topic, "error", err)
+			o.Logger.Error("failed to decode a shard assignment; unconfirmed messages may be duplicated",
+				"route", route, "topic", topic, "err", err)
 			return true
 		}
 		all[streamKey{route: route, topic: name}] = s
 		return true
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read how topics are spread: %w", err)
+		return nil, fmt.Errorf("read shard assignments: %w", err)
 	}
 	return all, nil
 }
 
-// get is how a topic goes on a route to a target.
+// get returns the assignment of a topic on a route, creating it if necessary, and sets its target.
 func (a *assignmentStore) get(key streamKey, target edge.TopicName) *shard.Assignment {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
@@ -344,13 +346,13 @@ func (a *assignmentStore) get(key streamKey, target edge.TopicName) *shard.Assig
 	return s
 }
 
-// nextIndex is that of the next message.
+// nextIndex returns the index that the next message of t will get.
 func nextIndex(t *topic.Topic) uint64 {
 	open := t.Ledgers().Open
 	return uint64(open.MessagesBefore + open.Messages)
 }
 
-// createCursors makes the cursors of a stretch, if they are not there.
+// createCursors creates the missing subscriptions for the shards of a range.
 func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
 	for k := range st.Width() {
 		name := r.UplinkSubscription() + shard.ID{st.Lane, k}.Suffix()
@@ -361,8 +363,8 @@ func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.
 	return nil
 }
 
-// save makes a spread durable, however often that has to be tried: whether it is
-// there after a failure nobody knows. It returns false when the uplink ends before.
+// save makes an assignment durable. It retries until it succeeds, because a failed write may or may
+// not have been stored. It returns false if the uplink stops first.
 func (a *assignmentStore) save(key streamKey, s *shard.Assignment) bool {
 	for {
 		err := a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), s.Encode())
@@ -372,14 +374,14 @@ func (a *assignmentStore) save(key streamKey, s *shard.Assignment) bool {
 		if a.u.run.Err() != nil {
 			return false
 		}
-		a.u.opts.Logger.Error("it cannot be kept how a topic is spread, trying again", "topic", key.topic.String(), "route", key.route, "error", err)
+		a.u.opts.Logger.Error("failed to save a shard assignment; retrying", "topic", key.topic.String(), "route", key.route, "err", err)
 		if !sleep(a.u.run, saveRetry) {
 			return false
 		}
 	}
 }
 
-// sleep returns false when ctx ends before the time is over.
+// sleep waits for d. It returns false if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -391,7 +393,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// repartition divides what is not settled, when the last strand has left.
+// repartition divides the backlog among the partitions. All forwarders of the topic must have
+// stopped.
 func (a *assignmentStore) repartition(key streamKey, r *route.Rule, s *shard.Assignment) {
 	defer a.u.requestRescan()
 	for !a.tryRepartition(key, r, s) {
@@ -409,7 +412,7 @@ func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, s *shard.
 	}
 	w, value := s.Repartitioned()
 	if err == nil && len(w) > shard.MaxRanges {
-		err = fmt.Errorf("%d ranges, %d are possible", len(w), shard.MaxRanges)
+		err = fmt.Errorf("%d ranges exceed the limit of %d", len(w), shard.MaxRanges)
 	}
 	for i := range w {
 		if err == nil {
@@ -420,17 +423,17 @@ func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, s *shard.
 		err = a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), value)
 	}
 	if err != nil {
-		a.u.opts.Logger.Warn("a topic cannot be divided by the cloud's partitions, trying again",
-			"topic", key.topic.String(), "route", key.route, "error", err)
+		a.u.opts.Logger.Warn("failed to divide a topic among the cloud's partitions; retrying",
+			"topic", key.topic.String(), "route", key.route, "err", err)
 		return false
 	}
 	s.FinishRepartition(w)
 	return true
 }
 
-// remove removes what is stored of a topic that is gone.
+// remove deletes the saved assignment of a deleted topic.
 func (a *assignmentStore) remove(key streamKey, s *shard.Assignment) {
 	if s.MarkDeleted() && a.u.opts.Store != nil {
-		a.u.opts.Store.PutValue(assignmentKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
+		a.u.opts.Store.PutValue(assignmentKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // a leftover is detected by its incarnation ID
 	}
 }

@@ -15,7 +15,8 @@ type Status struct {
 	// Deleted are the losses of topics that have been deleted since the process started.
 	Deleted []DeletedLosses
 
-	// Uncounted are topics of routes whose backlog is not known, as just after a start or a reload.
+	// Uncounted is the number of routed topics whose backlog is unknown, such as just after a start
+	// or reload.
 	Uncounted int
 	// Deferred counts the topics, once for each route, that are not forwarded because limits.memory has
 	// no room for them. Their messages are retained. They are in Uncounted and not in Topics.
@@ -23,32 +24,31 @@ type Status struct {
 
 	URL     string
 	Cluster string
-	// State is the worst that any topic has to say, from connected and idle over backing
-	// off to refused, with its reason.
+	// State is the most severe state of any topic or downlink, and Reason explains it.
 	State  api.State
 	Reason string
-	Since  time.Time // that it is so, zero where no topic says it
-	// LastError is the last thing that went wrong, also when all is well since.
+	Since  time.Time // when State was entered, or zero if unknown
+	// LastError is the most recent failure, even if the uplink has recovered.
 	LastError LastError
-	Topics    []TopicStatus // by route, then by topic
+	Topics    []TopicStatus // sorted by route, then by topic
 	// Downlinks are in the order of Options.
 	Downlinks      []api.DownlinkStatus
-	Routes         []api.RouteStatus   // in the order of the configuration
-	OrphanedRoutes []api.OrphanedRoute // that hold something still
-	GapError       string              // why the cloud cannot be told which messages are missing, "" if it can
-	// RateLimit in force, in bytes per second over all topics, 0 for none.
+	Routes         []api.RouteStatus   // in configuration order
+	OrphanedRoutes []api.OrphanedRoute // removed routes that still have subscriptions
+	GapError       string              // why gap records cannot be sent, or ""
+	// RateLimit is the current limit for all topics in bytes per second, or 0 if there is none.
 	RateLimit   int64
-	Credentials CredentialInfo // that was shown last
+	Credentials CredentialInfo // last presented to the cloud
 	DataCap     api.DataCapStatus
 
-	restricted string // why the tariff keeps the link unused, "" if it does not
+	restricted string // why the data cap or schedule blocks the link, or ""
 }
 
-// LastError is what kept a topic from the cloud.
+// LastError describes a failure of a topic or downlink.
 type LastError struct {
-	At     time.Time // zero for none since the start of the program
+	At     time.Time // zero if nothing has failed since the process started
 	Topic  string
-	Reason string // in plain words
+	Reason string
 }
 
 // TopicStatus is a snapshot of one topic on one route. It adds the details for metrics and health
@@ -74,7 +74,7 @@ type TopicStatus struct {
 	overBudget bool // the state is Waiting because of the data cap
 }
 
-// Status tells how everything stands. It asks the core about each topic.
+// Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
 func (u *Uplink) Status() Status {
 	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.pool.CredentialInfo()}
 	st.Deleted = u.deleted.list()
@@ -125,7 +125,7 @@ func (u *Uplink) Status() Status {
 }
 
 func (u *Uplink) uncounted(told []TopicStatus) (n int) {
-	if u.broker == nil { // before the start
+	if u.broker == nil { // before Start
 		return 0
 	}
 	routes := u.routes.Load()
@@ -140,7 +140,7 @@ func (u *Uplink) uncounted(told []TopicStatus) (n int) {
 	return max(n, 0)
 }
 
-const pausedReason = "paused by hand: wayside uplink resume ends it"
+const pausedReason = "paused by an operator; run wayside uplink resume"
 
 func (u *Uplink) pausedSince(route string) *time.Time {
 	u.mu.Lock()
@@ -180,7 +180,7 @@ func severity(s api.State) int {
 	return slices.Index([]api.State{api.Idle, api.Connected, api.Connecting, api.Paused, api.Waiting, api.BackingOff, api.Refused}, s)
 }
 
-// topicStatus tells of each topic, all its strands in one.
+// topicStatus returns the status of each topic and route, with its shards combined.
 func (u *Uplink) topicStatus() []TopicStatus {
 	forwarders := u.forwarders()
 	all := slices.Grow([]TopicStatus(nil), len(forwarders))
@@ -198,7 +198,7 @@ func (u *Uplink) topicStatus() []TopicStatus {
 	return all
 }
 
-// join adds another strand of the topic. Counters are the same for all.
+// join adds the status of another shard. Counters are shared by all shards and are not summed.
 func (t *TopicStatus) join(other *TopicStatus) {
 	t.Backlog += other.Backlog
 	t.BacklogBytes += other.BacklogBytes

@@ -2,8 +2,8 @@ package uplink
 
 import "sync"
 
-// taskGroup counts goroutines. Unlike a sync.WaitGroup it may be waited for while more are
-// started, even when none is left: a delivery starts a forwarder's goroutine at any time.
+// taskGroup tracks goroutines. Unlike with a sync.WaitGroup, Go may be called during Wait even if
+// the count is zero. A delivery can start a forwarder's goroutine at any time.
 type taskGroup struct {
 	mu    sync.Mutex
 	n     int
@@ -29,7 +29,7 @@ func (g *taskGroup) done() {
 	}
 }
 
-// Wait returns when none is left, which need not last.
+// Wait blocks until the group is empty. More goroutines may start afterward.
 func (g *taskGroup) Wait() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

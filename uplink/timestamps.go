@@ -7,9 +7,9 @@ import (
 	"wayside/edge"
 )
 
-// blockedReason says why nothing goes over the link now: without the time no certificate of the
-// cloud is valid, and messages would carry stamps that nobody can mend any more. "" lets
-// everything go, also by a clock that nobody keeps right.
+// blockedReason returns why the link must not be used now, or "". Besides the data cap, a clock
+// that is known to be wrong blocks it: certificates would not verify, and timestamps could not be
+// corrected after sending. A clock that is merely unsynchronized does not.
 func (u *Uplink) blockedReason() string {
 	if b := u.dataCap.Blocked(); b != nil {
 		return b.Reason
@@ -20,20 +20,20 @@ func (u *Uplink) blockedReason() string {
 	return ""
 }
 
-// ClockChanged is ready for the broker's Options.OnClock: certificates and tokens that were refused by
-// their dates may hold now, so somebody tries at once. Without an uplink, nil, nothing happens.
+// ClockChanged implements edge.Options.OnClock. It retries the connection at once, because
+// certificates and tokens that failed their date check may be valid now. u may be nil.
 func (u *Uplink) ClockChanged() {
 	if u != nil {
 		u.pool.Breaker.RetryNow()
 	}
 }
 
-// sameClockTolerance is how far the stamps of a publisher and of this broker may lie apart, in ms, to
-// be of one clock.
+// sameClockTolerance is the largest difference between publish and receive time, in milliseconds,
+// at which the producer is assumed to share the broker's clock.
 const sameClockTolerance = 60_000
 
-// publishTime is when an entry was published, ms since 1970. If that was told by this
-// machine's clock, or one that is as wrong, it is mended as the broker's own stamp is.
+// publishTime returns an entry's publish time in Unix milliseconds. If the producer's clock agreed
+// with the broker's, it gets the same correction as the receive time.
 func (u *Uplink) publishTime(h *entryRef) int64 {
 	if apart := h.publishTime - h.receiveTime; apart > sameClockTolerance || apart < -sameClockTolerance {
 		return h.publishTime
@@ -42,7 +42,8 @@ func (u *Uplink) publishTime(h *entryRef) int64 {
 	return h.publishTime + u.broker.Clock().ReceivedAt(&f) - h.receiveTime
 }
 
-// eventTime is a message's event time, or that of its publishing if it has none.
+// eventTime returns a message's event time in Unix milliseconds, or its publish time if it has
+// none.
 func (u *Uplink) eventTime(it *item) int64 {
 	if it.Msg.eventTime != 0 {
 		return clampTime(it.Msg.eventTime)
@@ -50,6 +51,7 @@ func (u *Uplink) eventTime(it *item) int64 {
 	return clampTime(u.publishTime(it.Msg.entry))
 }
 
-// clampTime is the nearest time that the official client can tell, in ms since 1970: up to the year 2262. It counts in
-// nanoseconds, and a message whose time of delivery is negative in those joins a batch, where others would overtake it.
+// clampTime limits Unix milliseconds to the years 1970 to 2262, which the official client can
+// represent in nanoseconds. A delivery time that overflows would make the client batch the message,
+// and later messages would overtake it.
 func clampTime(ms int64) int64 { return min(max(ms, 0), math.MaxInt64/int64(time.Millisecond)) }

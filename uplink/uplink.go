@@ -22,58 +22,58 @@ import (
 	"wayside/wire"
 )
 
-// Uplink forwards the topics that its routes name, and brings down those that its
-// downlinks do.
+// Uplink forwards local topics to the cloud and runs the downlinks.
 type Uplink struct {
 	deleted deletedLosses
 
 	opts            Options
 	routes          atomic.Pointer[route.Table]
 	pool            *remote.Pool
-	downlinks       []*downlink.Worker        // one for each downlink
-	heldBytes       atomic.Int64              // bytes that all forwarders have
-	overdraftHolder atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
+	downlinks       []*downlink.Worker
+	heldBytes       atomic.Int64              // sum of forwarder.heldBytes
+	overdraftHolder atomic.Pointer[forwarder] // see forwarder.holdsOverdraft
 	limiter         *rate.Limiter
 	dataCap         *datacap.Controller
 	window          *flow.SharedWindow
-	entries         *remote.EntryReader // from Start on
-	deadLetters     *dlq.Queue          // from Start on
-	downlinkConfig  *downlink.Config    // from Start on
+	entries         *remote.EntryReader // set by Start
+	deadLetters     *dlq.Queue          // set by Start
+	downlinkConfig  *downlink.Config    // set by Start
 	lastError       atomic.Pointer[LastError]
 	unpacker        wire.BatchReader
 	oversized       oversizedQueue
-	broker          *broker.Broker // from Start on
+	broker          *broker.Broker // set by Start
 
-	run      context.Context // ends when the uplink stops
+	run      context.Context // canceled when the uplink stops
 	stop     context.CancelFunc
-	abort    chan struct{} // closed when there is no more time to wait for receipts
+	abort    chan struct{} // closed when Close stops waiting for receipts
 	wg       *taskGroup
-	attaches chan struct{} // bounds how many topics are opened at once
-	rescan   chan struct{} // capacity one: a forwarder has ended with its topic
+	attaches chan struct{} // semaphore, see concurrentAttaches
+	rescan   chan struct{} // capacity one; see requestRescan
 
 	abortOnce sync.Once
 
 	slots       slotPool
-	slotsLogged sync.Once     // that topics have to wait for a slot
+	slotsLogged sync.Once     // logs that topics have to wait for a slot
 	succeeded   chan struct{} // capacity one: a topic got its first receipt, or its first after a failure
 
 	readBacks chan struct{} // semaphore, see maxReadBacks
 
-	exclusive chan struct{} // capacity one: a parked message is being sent again
+	exclusive chan struct{} // capacity one; held by runExclusive
 
 	mu          sync.Mutex
 	streams     map[streamKey]*forwarder
-	totals      map[streamKey]*counters  // of topics on routes that are there, or will be again
-	limits      map[string]*rate.Limiter // of each route
+	totals      map[streamKey]*counters  // by topic and route; they outlive forwarders
+	limits      map[string]*rate.Limiter // by route name
 	pauses      pauseSet
 	orphans     orphans
-	gapError    string // why the cloud cannot be told of gaps, "" if it can
-	ended       bool   // nothing is started any more
+	gapError    string // why gap records cannot be sent, or ""
+	ended       bool   // no more goroutines may start
 	admission   admission
 	assignments assignmentStore
 }
 
-// streamKey is one strand of a topic on a route. Without a strand it stands for all of them.
+// streamKey identifies one shard of a topic on a route. With a zero shard it also identifies the
+// whole topic on that route.
 type streamKey struct {
 	route string
 	topic edge.TopicName
@@ -83,9 +83,8 @@ type streamKey struct {
 // concurrentAttaches bounds how many topics the uplink opens at once when it starts.
 const concurrentAttaches = 4
 
-// New checks everything and says all that is wrong in one error. Nothing runs yet and
-// nothing is connected. Reserved is ready for the broker's Options.OnCreate, Reservation for
-// its Options.Reserved.
+// New validates o and returns an Uplink that is not started or connected. Pass its
+// InitialSubscriptions and SystemSubscription methods to the broker's options.
 func New(o Options) (*Uplink, error) {
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
@@ -128,7 +127,7 @@ func New(o Options) (*Uplink, error) {
 	return u, nil
 }
 
-// Start begins to forward from a broker, which stays its caller's.
+// Start starts forwarding from b. The caller keeps ownership of b, and must close it after Close.
 func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
 	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.opts.MaxMessageSize)
@@ -136,7 +135,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.downlinkConfig = u.newDownlinkConfig()
 	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
 	u.orphans.recordRoutes()
-	u.dataCap.Start(b.Clock) // before anything leaves
+	u.dataCap.Start(b.Clock) // before anything is sent
 	u.wg.Go(func() { u.dataCap.Run(u.run) })
 	u.wg.Go(u.watch)
 	u.wg.Go(func() { u.pool.WatchRoutes(u.run) })
@@ -147,7 +146,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	}
 }
 
-// watch finds topics that match a route, from now on.
+// watch starts forwarders for the topics that match a route, until the uplink stops.
 func (u *Uplink) watch() {
 	watcher := u.broker.WatchAll()
 	wake, stop := watcher.Wake(), watcher.Stop
@@ -156,7 +155,7 @@ func (u *Uplink) watch() {
 	for {
 		if current := u.routes.Load(); current != t {
 			t = current
-			u.admission.forgetRetained() // a route may have been forgotten and added again
+			u.admission.forgetRetained() // a route may have been deleted and added again
 		}
 		var deferred int
 		var first edge.TopicName
@@ -188,8 +187,8 @@ func (u *Uplink) watch() {
 	}
 }
 
-// startTopic begins with all strands of a topic that are not known. It returns false when
-// the uplink stops.
+// startTopic starts the missing forwarders for a topic's shards. It returns false if the uplink is
+// stopping.
 func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) bool {
 	key := streamKey{route: r.Name, topic: name}
 	u.mu.Lock()
@@ -200,7 +199,7 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) 
 	}
 	to, park, err := t.Resolve(r, name)
 	if err != nil {
-		u.opts.Logger.Error("a topic cannot be forwarded", "topic", name.String(), "error", err)
+		u.opts.Logger.Error("failed to resolve the cloud topic; the topic is not forwarded", "topic", name.String(), "err", err)
 		return true
 	}
 	sp = u.assignments.get(key, to)
@@ -212,7 +211,8 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) 
 	return true
 }
 
-// startShard starts the forwarder of a strand, unless there is one.
+// startShard starts the forwarder of a shard unless it exists. It returns false if the uplink is
+// stopping.
 func (u *Uplink) startShard(t *route.Table, key streamKey, made func() *forwarder) bool {
 	u.mu.Lock()
 	f := u.streams[key]
@@ -238,8 +238,8 @@ func (u *Uplink) startShard(t *route.Table, key streamKey, made func() *forwarde
 	return true
 }
 
-// register takes a new forwarder in, unless there are other routes by now: then the watch
-// looks again.
+// register adds a forwarder. It returns false if t is no longer the current route table; a rescan
+// then follows.
 func (u *Uplink) register(t *route.Table, key streamKey, f *forwarder) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -257,7 +257,7 @@ func (u *Uplink) register(t *route.Table, key streamKey, f *forwarder) bool {
 	return true
 }
 
-// unregister drops a forwarder whose topic is gone, or whose route has changed.
+// unregister removes a forwarder whose topic was deleted or whose route has changed.
 func (u *Uplink) unregister(f *forwarder, gone bool) {
 	f.cancel()
 	all := f.key()
@@ -287,7 +287,7 @@ func (u *Uplink) unregister(f *forwarder, gone bool) {
 	u.requestRescan()
 }
 
-// requestRescan has the watch compare topics and routes.
+// requestRescan makes watch match topics against routes again.
 func (u *Uplink) requestRescan() {
 	select {
 	case u.rescan <- struct{}{}:
@@ -295,7 +295,7 @@ func (u *Uplink) requestRescan() {
 	}
 }
 
-// start runs a forwarder's goroutine if it has none.
+// start starts the goroutine of f if needed is set, unless the uplink is closed.
 func (u *Uplink) start(f *forwarder, needed bool) {
 	if !needed {
 		return
@@ -309,7 +309,7 @@ func (u *Uplink) start(f *forwarder, needed bool) {
 
 func (u *Uplink) stopping() bool { return u.run.Err() != nil }
 
-// aborted reports whether there is no more time to wait for receipts.
+// aborted reports whether Close has stopped waiting for receipts.
 func (u *Uplink) aborted() bool {
 	select {
 	case <-u.abort:
@@ -329,10 +329,9 @@ func (u *Uplink) forwarders() []*forwarder {
 	return all
 }
 
-// Close stops sending, waits for the receipts of what is in flight until ctx ends,
-// hands the last plans to the core and lets the cloud go. What has no receipt by then
-// is sent again by the next life. The broker must still be open. After an error
-// goroutines may linger until the official client's own timeouts.
+// Close stops sending, waits for outstanding receipts until ctx ends, saves the plans and
+// disconnects. Unconfirmed messages are resent after the next start. The broker must still be open.
+// After an error, goroutines may linger until the official client's own timeouts.
 func (u *Uplink) Close(ctx context.Context) error {
 	u.stop()
 	for _, f := range u.forwarders() {
@@ -359,7 +358,7 @@ func (u *Uplink) Close(ctx context.Context) error {
 	}
 }
 
-// waitAndRelease waits for everything that was started.
+// waitAndRelease waits for all goroutines and releases the uplink's resources.
 func (u *Uplink) waitAndRelease() {
 	u.wg.Wait()
 	u.mu.Lock()
@@ -371,7 +370,7 @@ func (u *Uplink) waitAndRelease() {
 	u.unpacker.Close()
 }
 
-// PullerConfig returns what the downlinks need. The broker must be set.
+// newDownlinkConfig returns the configuration of the downlink workers. u.broker must be set.
 func (u *Uplink) newDownlinkConfig() *downlink.Config {
 	o := &u.opts
 	return &downlink.Config{
