@@ -22,16 +22,16 @@ func deferredReason(n int) string {
 // admits reports whether a topic has forwarders on a route already, or there is memory for them.
 func (a *admission) admits(key streamKey) bool {
 	a.u.mu.Lock()
-	running, sp := a.u.streams[key] != nil, a.u.assignments.byStream[key]
+	running, assignment := a.u.streams[key] != nil, a.u.assignments.byStream[key]
 	a.u.mu.Unlock()
 	if running {
 		return true
 	}
-	strands := 1
-	if sp != nil {
-		strands = len(sp.Shards())
+	shards := 1
+	if assignment != nil {
+		shards = len(assignment.Shards())
 	}
-	return a.u.broker.Memory().FitsForwarding(int64(strands) * forwarderBytes)
+	return a.u.broker.Memory().FitsForwarding(int64(shards) * forwarderBytes)
 }
 
 // retain creates the subscription of a deferred topic in the background, unless that was done

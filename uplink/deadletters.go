@@ -34,17 +34,17 @@ func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.Dead
 // Each dead letter has its own producer name, derived from its position. Under a shared name the
 // cloud would silently drop a lower index after a higher one. The name is stable, so a repeated
 // retry is deduplicated.
-func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (target string, hopeless bool, err error) {
+func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (target string, linkDown bool, err error) {
 	err = u.runExclusive(ctx, func(ctx context.Context) error {
 		return u.deadLetters.Retry(ctx, topicName, id, func(e *dlq.Entry) (err error) {
 			if target = e.Info["target"]; e.FromDownlink() {
 				return u.downlinkConfig.Republish(ctx, e)
 			}
-			hopeless, err = u.resend(ctx, e)
+			linkDown, err = u.resend(ctx, e)
 			return err
 		})
 	})
-	return target, hopeless, err
+	return target, linkDown, err
 }
 
 // DropDeadLetters permanently deletes up to [api.MaxDeadLetterPage] dead letters.
@@ -81,7 +81,7 @@ func (u *Uplink) runExclusive(ctx context.Context, do func(context.Context) erro
 }
 
 // resend sends a message to the cloud and waits for its receipt.
-func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (hopeless bool, err error) {
+func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (linkDown bool, err error) {
 	route := e.Info["route"]
 	if since := u.pausedSince(route); since != nil {
 		return false, api.RequestErrorf("the uplink or its route %s is paused; run wayside uplink resume", route)
@@ -89,19 +89,19 @@ func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (hopeless bool, err e
 	if _, err := edge.ParseTopicName(e.Info["target"]); err != nil {
 		return false, api.RequestErrorf("invalid target topic: %v", err)
 	}
-	m, how, err := u.outgoingDeadLetter(ctx, e)
+	m, encoding, err := u.outgoingDeadLetter(ctx, e)
 	if err != nil {
 		return false, err
 	}
-	if r := u.routes.Load().Lookup(route); r != nil && how.Compression == "" {
-		how.Compression = remote.Codec(r.Compression)
+	if r := u.routes.Load().Lookup(route); r != nil && encoding.Compression == "" {
+		encoding.Compression = remote.Codec(r.Compression)
 	}
-	return u.sendOne(ctx, e.Info["target"], e.RetryProducerName(u.opts.EdgeID), how, m, 1)
+	return u.sendOne(ctx, e.Info["target"], e.RetryProducerName(u.opts.EdgeID), encoding, m, 1)
 }
 
 // sendOne sends m with a temporary producer and waits for the receipt. It fails if the topic has
 // more than maxPartitions partitions. linkDown reports that the failure is not specific to m.
-func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, how remote.Encoding, m *remote.Message, most int) (hopeless bool, err error) {
+func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, encoding remote.Encoding, m *remote.Message, maxPartitions int) (linkDown bool, err error) {
 	size := m.PayloadSize() + messageOverhead
 	for key, value := range m.Properties {
 		size += len(key) + len(value)
@@ -110,20 +110,20 @@ func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, how re
 		return true, api.RequestErrorf("timed out waiting for the rate limit")
 	}
 	events := make(chan remote.Result, 8)
-	post := func(happened remote.Result) {
+	post := func(result remote.Result) {
 		select {
-		case events <- happened:
+		case events <- result:
 		default: // only the first result is used
 		}
 	}
 	began := time.Now()
-	s, err := u.pool.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: how}, post)
+	s, err := u.pool.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: encoding}, post)
 	if err != nil {
 		return u.describeSendFailure(err, began)
 	}
 	defer s.Close()
 	u.pool.Breaker.OnConnected()
-	if n := s.Partitions(); n > most {
+	if n := s.Partitions(); n > maxPartitions {
 		return false, api.RequestErrorf("the cloud topic has %d partitions", n)
 	}
 	s.Send(ctx, uint64(m.SequenceID), size, 1, m)
@@ -135,11 +135,11 @@ func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, how re
 
 // awaitReceipt waits for the result of a send. A duplicate receipt counts as success, because an
 // earlier attempt stored the message.
-func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, events <-chan remote.Result) (hopeless bool, err error) {
+func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, events <-chan remote.Result) (linkDown bool, err error) {
 	w := flow.Watchdog{Timeout: u.opts.ReceiptTimeout, Since: time.Now()}
 	t := time.NewTimer(time.Until(w.Deadline(size)))
 	defer t.Stop()
-	why := "timed out waiting for a receipt from the cloud"
+	reason := "timed out waiting for a receipt from the cloud"
 	select {
 	case e := <-events:
 		refusal, refused := errors.AsType[*remote.SendError](e.Err)
@@ -151,40 +151,40 @@ func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, ev
 		case !e.Disconnected:
 			return u.describeSendFailure(e.Err, began)
 		}
-		why = "the connection to the cloud was closed"
+		reason = "the connection to the cloud was closed"
 	case <-t.C:
 	case <-ctx.Done():
 	}
-	return true, api.RequestErrorf("%s; the message is kept, and a retry is safe if the cloud has deduplication enabled", why)
+	return true, api.RequestErrorf("%s; the message is kept, and a retry is safe if the cloud has deduplication enabled", reason)
 }
 
 // describeSendFailure converts err to a request error, and reports whether it affects the whole
 // link.
-func (u *Uplink) describeSendFailure(err error, began time.Time) (hopeless bool, refusal error) {
+func (u *Uplink) describeSendFailure(err error, began time.Time) (linkDown bool, refusal error) {
 	reason, denied := u.pool.Describe(err, began)
 	return denied || remote.Classify(err) == remote.ClassUnreachable, api.RequestErrorf("%s", reason)
 }
 
 // outgoingDeadLetter rebuilds the original outgoing message of a dead letter and returns its
 // encoding.
-func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *remote.Message, how remote.Encoding, err error) {
+func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *remote.Message, encoding remote.Encoding, err error) {
 	index, err := strconv.ParseInt(e.Info["index"], 10, 64)
 	if err != nil || index < 0 {
-		return nil, how, api.RequestErrorf("invalid index %q", e.Info["index"])
+		return nil, encoding, api.RequestErrorf("invalid index %q", e.Info["index"])
 	}
 	m := message{payload: e.Payload, null: e.Meta.GetNullValue(), format: storedFormat(&e.Meta)}
 	codec, size := e.Meta.GetCompression(), e.Meta.GetUncompressedSize()
 	switch {
 	case codec != 0 && int64(size) > int64(u.opts.MaxUncompressedSize):
-		return nil, how, api.RequestErrorf("its uncompressed size of %d bytes exceeds a quarter of limits.memory; raise that setting", size)
+		return nil, encoding, api.RequestErrorf("its uncompressed size of %d bytes exceeds a quarter of limits.memory; raise that setting", size)
 	case m.encrypted():
-		how = remote.EncryptedEncoding(m.format)
+		encoding = remote.EncryptedEncoding(m.format)
 	case codec != 0:
 		it, err := u.unpacker.Iterate(&wire.Message{Payload: e.Payload, Compression: codec, UncompressedSize: size}, u.opts.MaxUncompressedSize)
 		if err != nil {
-			return nil, how, api.RequestErrorf("it cannot be decoded: %v", err)
+			return nil, encoding, api.RequestErrorf("it cannot be decoded: %v", err)
 		}
-		m.payload, how.Compression = it.Payload, remote.CodecZstd
+		m.payload, encoding.Compression = it.Payload, remote.CodecZstd
 	}
 	out = &remote.Message{
 		Key: e.Meta.GetPartitionKey(), OrderingKey: string(e.Meta.OrderingKey), ReplicationClusters: e.Meta.ReplicateTo,
@@ -197,16 +197,16 @@ func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *rem
 	if version := e.Info["schema"]; version != "" {
 		source, err := edge.ParseTopicName(e.Info["topic"])
 		if err != nil {
-			return nil, how, api.RequestErrorf("invalid source topic: %v", err)
+			return nil, encoding, api.RequestErrorf("invalid source topic: %v", err)
 		}
 		raw, _ := hex.DecodeString(version) // load rejects an invalid version by its length
 		base, _ := source.Partition()
 		s := schemaCache{run: ctx, registry: u.broker.Schemas(), base: base}
-		made, err := s.load(raw)
+		cached, err := s.load(raw)
 		if err != nil {
-			return nil, how, api.RequestErrorf("failed to load the message's schema: %v", err)
+			return nil, encoding, api.RequestErrorf("failed to load the message's schema: %v", err)
 		}
-		out.Schema = made.object
+		out.Schema = cached.object
 	}
 	// A batch of one keeps the schema version, unless the message is marked as having lost it.
 	keepsVersion := out.Schema != nil && !strings.Contains(out.Properties[alteredProperty], AlteredSchemaVersion.String())
@@ -214,15 +214,15 @@ func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *rem
 		out.DeliverAt = time.Time{}
 	}
 	if codec == pulsarpb.CompressionType_ZSTD && !m.encrypted() && size > precompressAbove && !out.DeliverAt.IsZero() {
-		m.payload, m.precompressed, how.Precompressed = e.Payload, true, true
+		m.payload, m.precompressed, encoding.Precompressed = e.Payload, true, true
 		out.SetPayload(m.payload, m.null, m.passthroughFormat())
 	}
 	if text := e.Info["deliver"]; text != "" {
 		at, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			return nil, how, api.RequestErrorf("invalid delivery time %q", text)
+			return nil, encoding, api.RequestErrorf("invalid delivery time %q", text)
 		}
 		out.DeliverAt = time.UnixMilli(clampTime(at))
 	}
-	return out, how, nil
+	return out, encoding, nil
 }

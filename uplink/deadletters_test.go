@@ -185,9 +185,9 @@ func TestDeadLetterIsStoredOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
-	park, _ := edge.ParseTopicName("wayside.dlq")
+	deadLetterTopic, _ := edge.ParseTopicName("wayside.dlq")
 	for _, rec := range r.broker.Summaries() {
-		if rec.Name == park && rec.Entries != 1 {
+		if rec.Name == deadLetterTopic && rec.Entries != 1 {
 			t.Errorf("%d entries are parked", rec.Entries)
 		}
 	}
@@ -360,8 +360,8 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 		t.Errorf("the cloud has %q", got)
 	}
 	r.cloud.stop()
-	if _, hopeless, err := r.up.RetryDeadLetter(r.context(), "", ids[1]); err == nil || !hopeless || !strings.Contains(err.Error(), "cannot be reached") {
-		t.Errorf("without a cloud: %v, %v", hopeless, err)
+	if _, linkDown, err := r.up.RetryDeadLetter(r.context(), "", ids[1]); err == nil || !linkDown || !strings.Contains(err.Error(), "cannot be reached") {
+		t.Errorf("without a cloud: %v, %v", linkDown, err)
 	}
 }
 

@@ -293,7 +293,7 @@ func hostileEntries() []hostileEntry {
 	}
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x"))
 	properties := slices.Repeat([]*pulsarpb.KeyValue{local.Property("", "")}, 10_001)
-	crowded, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{Properties: properties}, []byte("x"))
+	windowFull, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{Properties: properties}, []byte("x"))
 	zeros := zlibOf(make([]byte, 1<<20))
 	damaged := plainEntry("damaged")
 	damaged[len(damaged)-1] ^= 1
@@ -317,7 +317,7 @@ func hostileEntries() []hostileEntry {
 		{name: "chunk without UUID", data: chunkEntry("", 0, 2, 2, "x"), reason: "UUID"},
 		{name: "chunked batch", data: cloudEntry(&meta{Uuid: proto.String("u"), NumChunksFromMsg: proto.Int32(2), NumMessagesInBatch: proto.Int32(1)}, single), reason: "chunk and a batch"},
 		{name: "too many properties", data: cloudEntry(&meta{Properties: properties}, []byte("x")), reason: "properties"},
-		{name: "too many batched properties", data: batchOf(1, crowded), reason: "properties"},
+		{name: "too many batched properties", data: batchOf(1, windowFull), reason: "properties"},
 		{name: "marker", data: cloudEntry(&meta{MarkerType: proto.Int32(21)}, nil), reason: "marker", scripted: true},
 		{name: "wrong checksum", data: damaged, reason: "checksum", scripted: true},
 		{name: "no metadata", data: []byte("abc"), reason: "malformed metadata", scripted: true},

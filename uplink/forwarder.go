@@ -95,14 +95,14 @@ var _ edge.Receiver = (*localConsumer)(nil)
 // batch planned under larger limits. Without a producer, nothing more is read.
 func (a *localConsumer) WritableBytes() int {
 	f := a.f
-	if room := f.room(); room > 0 {
+	if room := f.freeBytes(); room > 0 {
 		return room
 	}
 	f.full.Store(true)
-	return f.room() // check again: a commit before full was set does not call Wake
+	return f.freeBytes() // check again: a commit before full was set does not call Wake
 }
 
-func (f *forwarder) room() int {
+func (f *forwarder) freeBytes() int {
 	if f.slot.suspended.Load() {
 		return 0
 	}
@@ -143,8 +143,8 @@ func (f *forwarder) releaseOverdraft() { f.up.overdraftHolder.CompareAndSwap(f, 
 
 // acquireMemory reserves n bytes of the uplink's memory pool, even above its limit if overdraft is
 // set.
-func (f *forwarder) acquireMemory(n int64, fed bool) (memory.Lease, bool) {
-	if fed {
+func (f *forwarder) acquireMemory(n int64, overdraft bool) (memory.Lease, bool) {
+	if overdraft {
 		return f.up.broker.Memory().ForceAcquire(memory.PoolUplink, n), true
 	}
 	return f.up.broker.Memory().TryAcquire(memory.PoolUplink, n)
@@ -204,10 +204,10 @@ func (f *forwarder) memoryBytes() int64 {
 	return forwarderBytes + 3*int64(len(f.name.Local)+len(f.target.Local))
 }
 
-func newForwarder(u *Uplink, r *route.Rule, key streamKey, sp *shard.Assignment, target, parkOn edge.TopicName) *forwarder {
+func newForwarder(u *Uplink, r *route.Rule, key streamKey, assignment *shard.Assignment, target, deadLetterTopic edge.TopicName) *forwarder {
 	name := key.topic
-	f := &forwarder{up: u, route: r, name: name, target: target, deadLetterTopic: parkOn}
-	f.sharder.id, f.sharder.assignment = key.shard, sp
+	f := &forwarder{up: u, route: r, name: name, target: target, deadLetterTopic: deadLetterTopic}
+	f.sharder.id, f.sharder.assignment = key.shard, assignment
 	f.mailbox.wake = make(chan struct{}, 1)
 	f.run, f.cancel = context.WithCancel(u.run)
 	f.stopped, f.aborted = u.run.Done(), u.abort
@@ -267,21 +267,21 @@ func (f *forwarder) initConsumer(a *localConsumer) {
 			"topic", f.name.String(), "route", f.route.Name, "err", err)
 		stored = plan.Plan{Epoch: uint64(f.up.opts.Clock().Unix())}
 	}
-	birth := f.topic.IncarnationID()
-	f.incarnation = birth
+	incarnation := f.topic.IncarnationID()
+	f.incarnation = incarnation
 	f.sender.config = producerConfig{}
 	f.planner = plan.Planner[message]{Limits: plan.NewLimits(f.up.opts.BatchMessages, f.up.opts.BatchBytes, f.up.opts.WindowMessages, f.up.opts.WindowBytes), Admit: f.sender.maySend, Compatible: f.sender.config.suits, ProducerName: func(epoch uint64) string {
-		return route.ProducerName(f.up.opts.EdgeID, f.name.String(), birth, f.route.Name+f.sharder.id.Suffix(), epoch)
+		return route.ProducerName(f.up.opts.EdgeID, f.name.String(), incarnation, f.route.Name+f.sharder.id.Suffix(), epoch)
 	}, Fingerprint: func(it *item) plan.Fingerprint {
 		if it.Msg.precompressed {
 			return plan.Fingerprint{Sum: it.Msg.sum, EventTime: f.up.eventTime(it)}
 		}
 		return plan.NewFingerprint(string(it.Msg.key), it.Msg.payload, f.up.eventTime(it))
 	}}
-	f.sharder.assignment.SetIncarnation(birth)
+	f.sharder.assignment.SetIncarnation(incarnation)
 	f.planner.Load(stored, f.up.opts.EdgeID, f.sharder.firstTarget(&stored))
 	f.planner.Recovery.LimitTo(nextIndex(f.topic))
-	f.planner.Recovery.SetIncarnation(birth, edge.Restored(birth), nextIndex(f.topic))
+	f.planner.Recovery.SetIncarnation(incarnation, edge.Restored(incarnation), nextIndex(f.topic))
 	f.sharder.assignment.Commit(f.sharder.id, f.planner.Plan.Next)
 	f.reader.decodedBelow, f.skipped, f.skipAt = 0, 0, time.Time{}
 	f.sharder.removeStaleCursors()
@@ -324,8 +324,8 @@ func (f *forwarder) drop(h *entryRef) {
 
 // forgetIfDeleted is the last call of an exiting goroutine. If the topic was deleted, it
 // unregisters the forwarder, which triggers a rescan in case the topic was recreated.
-func (f *forwarder) forgetIfDeleted(gone bool) {
-	if gone {
+func (f *forwarder) forgetIfDeleted(deleted bool) {
+	if deleted {
 		f.up.unregister(f, true)
 	}
 }

@@ -159,13 +159,13 @@ func (a *assembler) expire(now time.Time) {
 			a.f.post(event{kind: chunksDeadLettered, consumer: a.f.consumer, chunks: c}) // another shard dead-letters it
 			continue
 		}
-		seat, apart := a.f.consumer, deadLetterer{f: a.f}
+		consumer, letterer := a.f.consumer, deadLetterer{f: a.f}
 		name := route.ProducerName(a.f.up.opts.EdgeID, a.f.name.String(), a.f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.f.route.Name, a.f.sharder.id.Suffix(), c.uuid), 0)
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {
 			it := part.undecodedItem(part.entry, fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v", len(c.parts), a.f.up.opts.ChunkTimeout))[0]
-			data, problem := apart.entry(&it, name)
+			data, problem := letterer.entry(&it, name)
 			if problem != nil {
 				err = problem
 			}
@@ -174,11 +174,11 @@ func (a *assembler) expire(now time.Time) {
 		a.f.up.wg.Go(func() {
 			for _, data := range entries {
 				if err == nil {
-					err = apart.writer.Write(a.f.run, a.f.up.broker, a.f.deadLetterTopic, name, data)
+					err = letterer.writer.Write(a.f.run, a.f.up.broker, a.f.deadLetterTopic, name, data)
 				}
 			}
-			apart.writer.Close()
-			a.f.post(event{kind: chunksDeadLettered, consumer: seat, chunks: c, err: err})
+			letterer.writer.Close()
+			a.f.post(event{kind: chunksDeadLettered, consumer: consumer, chunks: c, err: err})
 		})
 	}
 }

@@ -30,9 +30,9 @@ type sender struct {
 	window           flow.AdaptiveWindow
 	busySince        time.Time // first of consecutive ProducerBusy errors, or zero
 	readBackFailures int       // consecutive failed read-backs
-	lateBelow        uint64    // Recovery.StoredBelow when a reordering was last logged
-	suspect          uint64    // sequence ID of the last send refused with NotAllowedError
-	strikes          int       // consecutive refusals of that send
+	reorderLoggedAt  uint64    // Recovery.StoredBelow when a reordering was last logged
+	refusedSequence  uint64    // sequence ID of the last send refused with NotAllowedError
+	refusals         int       // consecutive refusals of that send
 	lastUsed         time.Time // last send or receipt
 	ackedBytes       int       // bytes confirmed since the last noteReceipts
 	lastAcked        uint64    // end of the last confirmed send in the shared window
@@ -45,42 +45,42 @@ type sender struct {
 
 // connect opens a producer in the background, unless a backoff, the slot pool or the circuit
 // breaker prevents it. It always returns false, because the planner must wait.
-func (se *sender) connect(by plan.ProducerSpec, now time.Time) bool {
+func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 	if se.producer != nil {
 		se.closeProducer() // the planner needs a different producer
 	}
 	if se.opening || now.Before(se.f.retryAt) {
 		return false
 	}
-	if why := se.f.up.blockedReason(); why != "" {
-		se.f.backOff(now, se.f.up.opts.BackoffMax, api.Waiting, why)
+	if reason := se.f.up.blockedReason(); reason != "" {
+		se.f.backOff(now, se.f.up.opts.BackoffMax, api.Waiting, reason)
 		return false
 	}
 	if !se.f.slot.acquire() {
 		return false
 	}
-	ok, pause, changed := se.f.up.pool.Breaker.Allow(now)
+	ok, delay, changed := se.f.up.pool.Breaker.Allow(now)
 	if !ok {
-		se.breakerChanged, se.breakerRetryAt = changed, now.Add(pause)
+		se.breakerChanged, se.breakerRetryAt = changed, now.Add(delay)
 		se.f.reporter.setBreakerState()
 		return false
 	}
 	se.breakerChanged, se.opening = nil, true
 	se.f.reporter.setState(api.Connecting, "")
-	before, known := se.previous, se.f.sharder.assignment.Partitions()
+	previous, known := se.previous, se.f.sharder.assignment.Partitions()
 	config := se.configure()
 	opts := remote.ProducerOptions{
-		Topic: by.Topic, Name: by.Name, BatchSize: by.BatchSize, Encoding: config.Encoding, Schema: config.schema,
+		Topic: spec.Topic, Name: spec.Name, BatchSize: spec.BatchSize, Encoding: config.Encoding, Schema: config.schema,
 		MaxPending: max(se.f.up.opts.WindowMessages, se.f.planner.LargestBatch()),
 	}
 	se.f.up.wg.Go(func() {
-		before.AwaitClose(se.f.up.opts.OperationTimeout)
+		previous.AwaitClose(se.f.up.opts.OperationTimeout)
 		var s *remote.Producer
-		n, err := se.f.sharder.fetchPartitionCount(by.Topic)
-		if err == nil && n == known && !se.f.sharder.obsolete(by.Topic, n) {
+		n, err := se.f.sharder.fetchPartitionCount(spec.Topic)
+		if err == nil && n == known && !se.f.sharder.obsolete(spec.Topic, n) {
 			s, err = se.f.up.pool.OpenProducer(se.f.run, opts, se.postResult)
 		}
-		se.f.post(event{kind: producerOpened, producer: s, spec: by, began: now, err: err, partitions: n})
+		se.f.post(event{kind: producerOpened, producer: s, spec: spec, began: now, err: err, partitions: n})
 	})
 	return false
 }
@@ -114,8 +114,8 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	se.producer, se.lastUsed, se.busySince, se.bloated = s, now, time.Time{}, false
 	se.f.slot.beginTurn(now)
 	se.watchdog.Start(now)
-	away, known := se.f.up.broker.Clock().Since(se.f.planner.Plan.LastContact)
-	se.f.planner.OnOpened(e.spec, s.LastSequenceID, !known || away >= se.f.up.opts.DedupWindow)
+	offline, known := se.f.up.broker.Clock().Since(se.f.planner.Plan.LastContact)
+	se.f.planner.OnOpened(e.spec, s.LastSequenceID, !known || offline >= se.f.up.opts.DedupWindow)
 	if se.f.planner.Recovery.NameTaken() {
 		se.onSequenceConflict(uint64(s.LastSequenceID), now)
 		return
@@ -149,7 +149,7 @@ func (se *sender) onPartitionsDiscovered(n int, now time.Time) {
 // openFailed classifies a failure to open a producer and backs off.
 func (se *sender) openFailed(err error, since, now time.Time) {
 	se.f.slot.release() // other topics may be on a cloud broker that is reachable
-	state, reason, most := se.f.up.pool.OpenFailed(err, since, now)
+	state, reason, maxDelay := se.f.up.pool.OpenFailed(err, since, now)
 	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" || se.f.consumer == nil {
 		se.busySince = time.Time{}
 	} else if se.busySince.IsZero() {
@@ -159,7 +159,7 @@ func (se *sender) openFailed(err error, since, now time.Time) {
 		se.onNameConflict(now, "another client is connected with this device's producer name")
 		return
 	}
-	se.f.backOff(now, most, state, reason)
+	se.f.backOff(now, maxDelay, state, reason)
 }
 
 // busyPings is the number of keepalive intervals after which ProducerBusy cannot be caused by a
@@ -195,27 +195,27 @@ func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
 	if reason == "" {
 		reason = "the connection was closed"
 	}
-	most := se.f.up.opts.BackoffMax
+	maxDelay := se.f.up.opts.BackoffMax
 	state := api.BackingOff
 	if kind == remote.ClassRefused || kind == remote.ClassCredentials {
-		most, state = se.f.up.opts.RefusedBackoffMax, api.Refused
+		maxDelay, state = se.f.up.opts.RefusedBackoffMax, api.Refused
 	}
 	if kind == remote.ClassUnreachable && se.f.up.pool.Breaker.NoReceiptSince(s.OpenedAt) {
 		se.f.up.pool.Breaker.OnFailure(now, s.OpenedAt, false, reason)
 	}
 	se.f.counters.reconnects.Add(1)
 	se.reconnects.Record(now)
-	se.f.backOff(now, most, state, reason)
+	se.f.backOff(now, maxDelay, state, reason)
 	se.f.retryAt = flow.Later(se.f.retryAt, now.Add(se.reconnects.Delay(now, se.f.up.opts.BackoffMax)))
 }
 
 // postResult passes a result of the producer to the forwarder's goroutine.
 func (se *sender) postResult(r remote.Result) {
-	what := sendCompleted
+	kind := sendCompleted
 	if r.Disconnected {
-		what = producerLost
+		kind = producerLost
 	}
-	se.f.post(event{kind: what, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{r.ID.Ledger, r.ID.Entry}, err: r.Err})
+	se.f.post(event{kind: kind, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{r.ID.Ledger, r.ID.Entry}, err: r.Err})
 }
 
 // checkTimeouts closes the producer if a receipt is overdue, or if the producer is idle or bloated.
@@ -296,7 +296,7 @@ const (
 )
 
 // readBack reads the end of the cloud topic. It blocks until it has a result or ctx ends.
-func (u *Uplink) ask(ctx context.Context, q *plan.ReadbackQuery) plan.ReadbackResult {
+func (u *Uplink) readBack(ctx context.Context, q *plan.ReadbackQuery) plan.ReadbackResult {
 	if q.Contested && q.Incarnation == "" {
 		return plan.ReadbackResult{Inconclusive: "the route has provenance: none, so messages from a copy of this store cannot be recognized"}
 	}
@@ -324,7 +324,7 @@ func (se *sender) readBack() {
 		q.Incarnation = se.f.incarnation
 	}
 	se.f.up.wg.Go(func() {
-		se.f.post(event{kind: readBackDone, producer: s, readback: new(se.f.up.ask(s.ConnContext(), q))})
+		se.f.post(event{kind: readBackDone, producer: s, readback: new(se.f.up.readBack(s.ConnContext(), q))})
 	})
 }
 

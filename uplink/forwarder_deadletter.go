@@ -27,7 +27,7 @@ type deadLetterer struct {
 
 // start writes an item to the dead letter topic in the background, and posts deadLetterStored.
 func (p *deadLetterer) start(it *item) {
-	f, seat, name := p.f, p.f.consumer, p.name()
+	f, consumer, name := p.f, p.f.consumer, p.name()
 	p.busy = true
 	data, err := p.entry(it, name)
 	if m := &it.Msg; err == nil && !it.Undecoded && !m.recompress && len(m.payload) > precompressAbove {
@@ -42,7 +42,7 @@ func (p *deadLetterer) start(it *item) {
 			p.writer.Close()
 			err = fmt.Errorf("write to %s: %w", f.deadLetterTopic, err)
 		}
-		f.post(event{kind: deadLetterStored, consumer: seat, err: err})
+		f.post(event{kind: deadLetterStored, consumer: consumer, err: err})
 	})
 }
 

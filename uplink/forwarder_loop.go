@@ -37,12 +37,12 @@ func (f *forwarder) loop() {
 		if f.idle() { // free the buffers that grew during a backlog
 			m, f.reader.undecoded = mailboxContents{}, nil
 		}
-		gone := f.deleted
-		if gone {
+		deleted := f.deleted
+		if deleted {
 			f.slot.leavePool()
 		}
 		if f.canExit() && f.mailbox.tryIdle() { // from here on, a new goroutine may own f
-			f.forgetIfDeleted(gone)
+			f.forgetIfDeleted(deleted)
 			return
 		}
 		f.sleep(f.nextTimeout())
@@ -259,7 +259,7 @@ func (f *forwarder) commit() {
 	if f.consumer == nil {
 		return
 	}
-	var gone entryRef // collects the memory, to release it at once
+	var deleted entryRef // collects the memory, to release it at once
 	moved := f.planner.Commit(func(it *item) {
 		f.permits += int(it.Last - it.First + 1)
 		f.reporter.countAltered(it)
@@ -274,10 +274,10 @@ func (f *forwarder) commit() {
 		}
 		if it.Msg.entry.refs--; it.Msg.entry.refs == 0 {
 			f.through, f.ackUpTo = it.Msg.entry.through, &f.through
-			gone.merge(it.Msg.entry)
+			deleted.merge(it.Msg.entry)
 		}
 	})
-	f.drop(&gone)
+	f.drop(&deleted)
 	if f.planner.Window.Empty() && !f.planner.DeadLettering {
 		f.planner.Plan.Commit(f.reader.decodedBelow)
 	}
@@ -313,9 +313,9 @@ func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 	case plan.ActionOpen:
 		return f.sender.connect(s.Producer, now)
 	case plan.ActionSave:
-		seat := f.consumer
-		seat.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
-			f.post(event{kind: planSaved, consumer: seat, err: err})
+		consumer := f.consumer
+		consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
+			f.post(event{kind: planSaved, consumer: consumer, err: err})
 		})
 		f.ackUpTo = nil
 	case plan.ActionSend:
@@ -338,9 +338,9 @@ func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 
 // backOff sets the state and delays the next producer by an exponential backoff of up to maxDelay.
 // If maxDelay is 0, only the circuit breaker delays it.
-func (f *forwarder) backOff(now time.Time, most time.Duration, state api.State, reason string) {
-	if most > 0 {
-		f.retryAt = now.Add(f.backoff.Next(most))
+func (f *forwarder) backOff(now time.Time, maxDelay time.Duration, state api.State, reason string) {
+	if maxDelay > 0 {
+		f.retryAt = now.Add(f.backoff.Next(maxDelay))
 	}
 	f.sender.confirmed = false
 	f.reporter.setState(state, reason)
@@ -397,10 +397,10 @@ func (f *forwarder) nextTimeout() time.Duration {
 }
 
 // sleep waits for a wakeup, or for timeout unless that is 0.
-func (f *forwarder) sleep(pause time.Duration) {
+func (f *forwarder) sleep(timeout time.Duration) {
 	var timer <-chan time.Time
-	if pause > 0 {
-		t := time.NewTimer(pause)
+	if timeout > 0 {
+		t := time.NewTimer(timeout)
 		defer t.Stop()
 		timer = t.C
 	}
@@ -471,9 +471,9 @@ func (f *forwarder) saveFinalPlan(now time.Time) bool {
 		return f.savedFinal
 	}
 	f.savingFinal = true
-	seat := f.consumer
-	seat.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
-		f.post(event{kind: finalPlanSaved, consumer: seat, err: err})
+	consumer := f.consumer
+	consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
+		f.post(event{kind: finalPlanSaved, consumer: consumer, err: err})
 	})
 	f.ackUpTo = nil
 	return false

@@ -54,44 +54,44 @@ type entryHeader struct {
 
 // decode decodes delivered entries into the window while it has room. It reports whether
 // it decoded anything.
-func (r *reader) decode(now time.Time) (some bool) {
+func (r *reader) decode(now time.Time) (progress bool) {
 	r.memoryRetryAt = time.Time{}
 	done := 0
 	defer func() { r.undecoded = slices.Delete(r.undecoded, 0, done) }()
 	for done < len(r.undecoded) && r.wantsMessages() {
 		d := &r.undecoded[done]
-		ways, known := r.f.sharder.assignment.Resolve(d.Entry.LastIndex())
+		layout, known := r.f.sharder.assignment.Resolve(d.Entry.LastIndex())
 		if !known {
-			return some // the forwarder is woken once the partition layout is saved
+			return progress // the forwarder is woken once the partition layout is saved
 		}
 		var items []item
 		if r.decoding.entry == nil {
 			var ok bool
-			if items, ok = r.beginEntry(d, ways, now); !ok {
-				return some
+			if items, ok = r.beginEntry(d, layout, now); !ok {
+				return progress
 			}
 		}
 		if items == nil {
 			items = r.nextItems(d)
 		}
-		some = true
-		if items = r.filterShard(ways, items); r.decoding.messages.Remaining() > 0 {
+		progress = true
+		if items = r.filterShard(layout, items); r.decoding.messages.Remaining() > 0 {
 			r.addPartialEntry(&d.Entry, items)
 			continue
 		}
 		r.finishEntry(&d.Entry, items, now)
 		done++
 	}
-	return some
+	return progress
 }
 
 // wantsMessages reports whether the window has room for more items.
 func (r *reader) wantsMessages() bool {
-	w, most := &r.f.planner.Window, r.f.up.opts.WindowMessages
+	w, limit := &r.f.planner.Window, r.f.up.opts.WindowMessages
 	switch {
 	case w.Empty(), r.f.planner.Starved && w.Newest().Last < r.f.planner.StarvedUntil:
 		return true
-	case r.decoding.entry != nil && (r.f.sender.producer == nil || !r.decoding.charged || len(w.All()) >= most):
+	case r.decoding.entry != nil && (r.f.sender.producer == nil || !r.decoding.charged || len(w.All()) >= limit):
 		return false
 	}
 	return w.Bytes < r.f.sender.windowBytes()
@@ -100,7 +100,7 @@ func (r *reader) wantsMessages() bool {
 // beginEntry starts decoding an entry. It returns an item if the entry is forwarded or
 // dead-lettered without being decoded, and false if it has to wait for memory or for its
 // schema.
-func (r *reader) beginEntry(d *edge.Delivery, ways shard.Layout, now time.Time) (items []item, ok bool) {
+func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time) (items []item, ok bool) {
 	e := &d.Entry
 	var m wire.Message
 	var header entryHeader
@@ -112,7 +112,7 @@ func (r *reader) beginEntry(d *edge.Delivery, ways shard.Layout, now time.Time) 
 	}
 	r.begin(e)
 	r.decoding = decoding{entry: h, header: header, charged: d.Lease.Bytes() >= cost(e), permits: unacked(d)}
-	settled := e.LastIndex() < r.f.planner.Plan.Next // it was reread only because of an earlier chunk
+	committed := e.LastIndex() < r.f.planner.Plan.Next // it was reread only because of an earlier chunk
 	switch {
 	case forward:
 		items = r.openEntry(h, e, &m)
@@ -120,12 +120,12 @@ func (r *reader) beginEntry(d *edge.Delivery, ways shard.Layout, now time.Time) 
 		r.f.counters.returned.Add(int64(unacked(d)))
 	case err != nil:
 		items = h.undecodedItem(e, "its metadata is malformed: "+err.Error())
-	case !settled && ways.Owns(r.f.sharder.id, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
+	case !committed && layout.Owns(r.f.sharder.id, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
 		if n := int64(unacked(d)); r.f.counters.localOnly.Add(n) == n {
 			r.f.up.opts.Logger.Info("messages with replication disabled are not forwarded", "topic", r.f.name.String(), "route", r.f.route.Name)
 		}
 	}
-	if settled {
+	if committed {
 		items, r.decoding.messages = nil, wire.Iterator{}
 	}
 	return items, true
@@ -379,8 +379,8 @@ func (r *reader) takeMemory(h *entryRef, e *edge.Entry, m *wire.Message, now tim
 	}
 	var g memory.Lease
 	ok := false
-	if fed := r.f.planner.Starved && r.f.up.overdraftHolder.Load() == r.f; fits || fed {
-		g, ok = r.f.acquireMemory(copiesOfEntry*more, fed)
+	if overdraft := r.f.planner.Starved && r.f.up.overdraftHolder.Load() == r.f; fits || overdraft {
+		g, ok = r.f.acquireMemory(copiesOfEntry*more, overdraft)
 	}
 	switch {
 	case ok:

@@ -28,10 +28,10 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 	se.window.OnSend(items[0].First, alone, now)
 	ctx, cancel := se.producer.SendContext(se.f.up.opts.ReceiptTimeout)
 	defer cancel()
-	if first := items[0].First; alone && first+1 < se.f.planner.Recovery.StoredBelow && se.lateBelow != se.f.planner.Recovery.StoredBelow {
-		se.lateBelow = se.f.planner.Recovery.StoredBelow
+	if first := items[0].First; alone && first+1 < se.f.planner.Recovery.StoredBelow && se.reorderLoggedAt != se.f.planner.Recovery.StoredBelow {
+		se.reorderLoggedAt = se.f.planner.Recovery.StoredBelow
 		se.f.up.opts.Logger.Warn("the cloud refused a send and stored later ones; resending it out of order",
-			"topic", se.f.name.String(), "route", se.f.route.Name, "index", first, "stored_up_to", se.lateBelow-1)
+			"topic", se.f.name.String(), "route", se.f.route.Name, "index", first, "stored_up_to", se.reorderLoggedAt-1)
 	}
 	se.lastSend = se.f.up.window.OnSend(se.f.mailbox.wake, plan.TotalSize(items), now)
 	for i := range items {
@@ -61,7 +61,7 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 		se.producer.Flush()
 	}
 	se.lastUsed = now
-	se.f.counters.handed.Add(int64(bytes))
+	se.f.counters.handedBytes.Add(int64(bytes))
 	se.nextSendAt = now.Add(se.chargeRateLimits(bytes, now))
 	return true
 }
@@ -90,7 +90,7 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 	}
 	var sent, bytes int64
 	w := &se.f.planner.Window
-	crowded := (4*w.SentBytes >= 3*se.windowBytes() || 4*w.InFlight >= 3*se.f.planner.Limits.MaxSingles) && !now.Before(se.nextSendAt)
+	windowFull := (4*w.SentBytes >= 3*se.windowBytes() || 4*w.InFlight >= 3*se.f.planner.Limits.MaxSingles) && !now.Before(se.nextSendAt)
 	for i := range len(e.before) + 1 {
 		index := e.index
 		if i < len(e.before) {
@@ -110,7 +110,7 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 			se.f.counters.duplicates.Add(1)
 			se.window.OnDuplicate(index)
 		case plan.ReceiptStored:
-			se.window.OnAck(index, crowded, now)
+			se.window.OnAck(index, windowFull, now)
 			sent, bytes = sent+1, bytes+int64(it.Size)
 		}
 		se.ackedBytes, se.lastAcked = se.ackedBytes+it.Size, it.Msg.sendEnd
@@ -132,13 +132,13 @@ func (se *sender) onSequenceConflict(index uint64, now time.Time) {
 const maxEpochJump = 1 << 20
 
 // onNameConflict gives up the producer name and continues with a new epoch.
-func (se *sender) onNameConflict(now time.Time, how string, more ...any) {
-	const what = ": another device uses the same edge ID, or an old copy of the data was restored"
-	se.f.up.opts.Logger.Error(how+what+"; continuing under a new producer name", append([]any{"topic", se.f.name.String(), "route", se.f.route.Name, "name", se.f.planner.CurrentName()}, more...)...)
+func (se *sender) onNameConflict(now time.Time, cause string, attrs ...any) {
+	const explanation = ": another device uses the same edge ID, or an old copy of the data was restored"
+	se.f.up.opts.Logger.Error(cause+explanation+"; continuing under a new producer name", append([]any{"topic", se.f.name.String(), "route", se.f.route.Name, "name", se.f.planner.CurrentName()}, attrs...)...)
 	se.f.counters.conflicts.Add(1)
-	se.f.counters.rivals.Add(1)
+	se.f.counters.nameConflicts.Add(1)
 	se.f.planner.Recovery.OnNameConflict(nextIndex(se.f.topic), rand.Uint64N(maxEpochJump))
-	se.f.backOff(now, se.f.up.opts.BackoffMax, api.BackingOff, how+what)
+	se.f.backOff(now, se.f.up.opts.BackoffMax, api.BackingOff, cause+explanation)
 }
 
 // shortfall is the reason why a data cap reservation was denied.
@@ -152,11 +152,11 @@ const (
 
 // reserveDataCap reserves the wire cost of a send and reports whether it was granted.
 func (se *sender) reserveDataCap(bytes, frames int) bool {
-	price := datacap.WireCost(bytes, frames)
-	granted, final := se.f.up.dataCap.Reserve(price)
+	bytesOnWire := datacap.WireCost(bytes, frames)
+	granted, final := se.f.up.dataCap.Reserve(bytesOnWire)
 	switch {
 	case granted:
-		se.reserved, se.shortfall = price, shortfallNone
+		se.reserved, se.shortfall = bytesOnWire, shortfallNone
 	case final:
 		se.shortfall = shortfallMonth
 	default:
@@ -197,9 +197,9 @@ func (se *sender) maySend(bytes, frames int) bool {
 	return se.reserveDataCap(bytes, frames)
 }
 
-// maxStrikes is how many times in a row the cloud must answer a send with NotAllowedError, for an
+// maxRefusals is how many times in a row the cloud must answer a send with NotAllowedError, for an
 // unknown reason, before the refusal is taken as permanent.
-const maxStrikes = 3
+const maxRefusals = 3
 
 // sendFailed handles the first failed send of a producer, and closes the producer.
 func (se *sender) sendFailed(e *event, now time.Time) {
@@ -228,13 +228,13 @@ func (se *sender) classifySendError(e *remote.SendError) (kind remote.ErrorClass
 		return remote.ClassPoison, reason
 	case e.Code != pulsarpb.ServerError_NotAllowedError:
 		return remote.ClassifyServerError(e.Code.String()), reason
-	case se.suspect != e.Sequence:
-		se.suspect, se.strikes = e.Sequence, 0
+	case se.refusedSequence != e.Sequence:
+		se.refusedSequence, se.refusals = e.Sequence, 0
 	}
-	if se.strikes++; se.strikes < maxStrikes {
+	if se.refusals++; se.refusals < maxRefusals {
 		return remote.ClassRefused, reason
 	}
-	se.strikes = 0
+	se.refusals = 0
 	return remote.ClassPoison, reason
 }
 

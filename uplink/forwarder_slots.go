@@ -244,17 +244,17 @@ func (s *slot) maySuspend() bool {
 // suspend drops the forwarder's entries. It closes the consumer as a clean stop does and subscribes
 // again, so the broker redelivers them after resume.
 func (s *slot) suspend(now time.Time) {
-	seat := s.f.consumer
+	consumer := s.f.consumer
 	s.f.reporter.publish(now)
 	s.suspended.Store(true)
 	s.f.planner.Plan.Trim()
-	seat.consumer.SaveAttachment(s.f.encode(), s.f.planner.Plan.Next, s.f.ackUpTo, nil)
-	seat.consumer.Close()
+	consumer.consumer.SaveAttachment(s.f.encode(), s.f.planner.Plan.Next, s.f.ackUpTo, nil)
+	consumer.consumer.Close()
 	s.f.reader.undecoded = append(s.f.reader.undecoded, s.f.mailbox.takeDeliveries()...)
-	s.f.onConsumerClosed(&event{consumer: seat}, now)
+	s.f.onConsumerClosed(&event{consumer: consumer}, now)
 	s.f.freeBuffers()
 	s.f.reporter.mu.Lock()
-	s.f.reporter.snapshot.consumer = seat // Status still finds the backlog through it
+	s.f.reporter.snapshot.consumer = consumer // Status still finds the backlog through it
 	s.f.reporter.mu.Unlock()
 	s.f.attach(now)
 }
@@ -268,8 +268,8 @@ func (s *slot) resume(now time.Time) {
 	if s.f.consumer == nil || s.f.blocked() {
 		return
 	}
-	if why := s.f.up.blockedReason(); why != "" && !now.Before(s.f.retryAt) {
-		s.f.backOff(now, s.f.up.opts.BackoffMax, api.Waiting, why)
+	if reason := s.f.up.blockedReason(); reason != "" && !now.Before(s.f.retryAt) {
+		s.f.backOff(now, s.f.up.opts.BackoffMax, api.Waiting, reason)
 		s.release()
 	}
 	s.stopRetry()

@@ -37,8 +37,8 @@ type counters struct {
 	alteredBy          [NumAlterations]atomic.Int64
 
 	sent, sentBytes, duplicates, deadLetters atomic.Int64
-	handed, reconnects, conflicts            atomic.Int64
-	returned, refusals, rivals               atomic.Int64
+	handedBytes, reconnects, conflicts       atomic.Int64
+	returned, refusals, nameConflicts        atomic.Int64
 	repeated, reordered                      atomic.Int64
 }
 
@@ -71,13 +71,13 @@ func (re *reporter) setState(state api.State, reason string) {
 	re.snapshot.state, re.snapshot.reason = state, reason
 	re.snapshot.until = time.Time{}
 	if state.Failing() {
-		_, _, gated := re.f.up.pool.Breaker.State()
-		re.snapshot.until = flow.Later(re.f.retryAt, gated)
+		_, _, breakerUntil := re.f.up.pool.Breaker.State()
+		re.snapshot.until = flow.Later(re.f.retryAt, breakerUntil)
 	}
-	again := max(0, time.Until(re.snapshot.until)).Round(time.Second)
+	retryIn := max(0, time.Until(re.snapshot.until)).Round(time.Second)
 	re.mu.Unlock()
 	re.f.up.stateChanged(state, old.state, re.f.name, reason,
-		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", again.String())
+		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", retryIn.String())
 }
 
 // setBreakerState sets the state of a topic that waits for the circuit breaker.
@@ -121,10 +121,10 @@ func (re *reporter) publish(now time.Time) {
 // backlog returns this shard's part of the subscription's backlog. It converts entries, which may
 // be batches, to messages. next is the first uncommitted index.
 func (re *reporter) backlog(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
-	spans := t.Ledgers()
+	ledgers := t.Ledgers()
 	// Individually acknowledged entries, and entries added since sub was taken, count as one
 	// message each.
-	all := spans.MessagesAfter(sub.MarkDelete, int64(max(next, sub.GapsEnd))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
+	all := ledgers.MessagesAfter(sub.MarkDelete, int64(max(next, sub.GapsEnd))) - (ledgers.EntriesBetween(sub.MarkDelete, ledgers.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
@@ -154,8 +154,8 @@ func (re *reporter) status() TopicStatus {
 			Route: re.f.route.Name, Topic: re.f.name.String(), Target: re.f.target.String(),
 			State: r.state, Since: api.NewTime(r.since), RetrySeconds: secondsUntil(r.until), Reason: r.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
-			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
-			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), NameConflicts: c.rivals.Load(),
+			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handedBytes.Load(), Duplicates: c.duplicates.Load(),
+			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), NameConflicts: c.nameConflicts.Load(),
 			Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
 		},
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.consumer != nil,

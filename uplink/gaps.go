@@ -40,11 +40,11 @@ type gapRecord struct {
 // the receipt arrives. Each gap has its own producer name, so the cloud deduplicates a record that
 // is resent after a crash.
 func (u *Uplink) reportGaps() {
-	look := time.NewTicker(u.opts.GapInterval)
-	defer look.Stop()
+	ticker := time.NewTicker(u.opts.GapInterval)
+	defer ticker.Stop()
 	for {
 		select {
-		case <-look.C:
+		case <-ticker.C:
 		case <-u.run.Done():
 			return
 		}
@@ -66,18 +66,18 @@ type gapReporter struct {
 // reportForwarder reports the gaps of one forwarder's cursor.
 func (t *gapReporter) reportForwarder(f *forwarder) {
 	f.reporter.mu.Lock()
-	seat := f.reporter.snapshot.consumer
+	consumer := f.reporter.snapshot.consumer
 	f.reporter.mu.Unlock()
-	if seat == nil || !seat.consumer.HasGaps() || !t.canReport(f.route, f.target) {
+	if consumer == nil || !consumer.consumer.HasGaps() || !t.canReport(f.route, f.target) {
 		return
 	}
-	topic, w := seat.consumer.Topic(), f.sharder.assignment.Current()
+	topic, w := consumer.consumer.Topic(), f.sharder.assignment.Current()
 	r := gapRecord{Topic: f.name.String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.sharder.assignment.Partitions()).String()}
-	for _, g := range seat.consumer.Gaps() {
+	for _, g := range consumer.consumer.Gaps() {
 		if n := w.CountAtLeastOne(f.sharder.id, g.First, g.Last+1); n > 0 && !t.send(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
-		seat.consumer.AckGap(g, nil)
+		consumer.consumer.AckGap(g, nil)
 	}
 }
 
@@ -89,9 +89,9 @@ func (t *gapReporter) reportDeletedTopics() {
 		t.u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
 	}
 	for i := range all {
-		left := &all[i]
-		name, _, _ := strings.Cut(strings.TrimPrefix(left.Subscription, route.SubscriptionPrefix), "/")
-		topic, err := edge.ParseTopicName(left.Topic)
+		orphan := &all[i]
+		name, _, _ := strings.Cut(strings.TrimPrefix(orphan.Subscription, route.SubscriptionPrefix), "/")
+		topic, err := edge.ParseTopicName(orphan.Topic)
 		table := t.u.routes.Load()
 		route := table.Lookup(name)
 		if err != nil || route == nil {
@@ -101,12 +101,12 @@ func (t *gapReporter) reportDeletedTopics() {
 		if err != nil || !t.canReport(route, to) {
 			continue
 		}
-		r, told := gapRecord{Topic: left.Topic, Incarnation: left.Birth, Target: to.String()}, true
-		for _, g := range left.Gaps {
-			told = told && t.send(&r, to, left.Subscription, &g, uint64(g.Messages()))
+		r, reported := gapRecord{Topic: orphan.Topic, Incarnation: orphan.Birth, Target: to.String()}, true
+		for _, g := range orphan.Gaps {
+			reported = reported && t.send(&r, to, orphan.Subscription, &g, uint64(g.Messages()))
 		}
-		if told {
-			t.u.broker.DeleteOrphanedGaps(left)
+		if reported {
+			t.u.broker.DeleteOrphanedGaps(orphan)
 		}
 	}
 }
@@ -135,9 +135,9 @@ func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription str
 	m := &remote.Message{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.opts.Clock(), DeliverAt: remote.Unbatched()}
 	m.SetPayload(payload, false, nil)
 	name := route.ProducerName(r.Edge, r.Topic, r.Incarnation, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
-	hopeless, err := u.sendOne(u.run, to.String(), name, remote.Encoding{Compression: remote.CodecNone}, m, shard.MaxPartitions)
+	linkDown, err := u.sendOne(u.run, to.String(), name, remote.Encoding{Compression: remote.CodecNone}, m, shard.MaxPartitions)
 	switch {
-	case hopeless:
+	case linkDown:
 		t.linkDown = true
 		u.pool.Breaker.OnFailure(time.Now(), began, false, err.Error())
 	case err != nil:
@@ -154,13 +154,13 @@ func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription str
 }
 
 // setGapError records why gap records cannot be sent, or "" after a success. It logs a new reason.
-func (u *Uplink) setGapError(why string) {
+func (u *Uplink) setGapError(reason string) {
 	u.mu.Lock()
 	old := u.gapError
-	u.gapError = why
+	u.gapError = reason
 	u.mu.Unlock()
-	if why != "" && why != old {
-		u.opts.Logger.Warn("failed to send a gap record; retrying", "reason", why)
+	if reason != "" && reason != old {
+		u.opts.Logger.Warn("failed to send a gap record; retrying", "reason", reason)
 	}
 }
 
@@ -197,8 +197,8 @@ func (d *deletedLosses) add(namespace, route string, missing [edge.NumDropReason
 	if i < 0 {
 		i, d.all = len(d.all), append(d.all, DeletedLosses{Namespace: namespace, Route: route})
 	}
-	for why, n := range missing {
-		d.all[i].Missing[why] += n
+	for reason, n := range missing {
+		d.all[i].Missing[reason] += n
 	}
 }
 
@@ -215,8 +215,8 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 		}
 		route, _, _ = strings.Cut(route, "/")
 		missing := routes[route]
-		for why, n := range sub.Missing { // all cursors of a route pass the same messages
-			missing[why] = max(missing[why], n)
+		for reason, n := range sub.Missing { // all cursors of a route pass the same messages
+			missing[reason] = max(missing[reason], n)
 		}
 		routes[route] = missing
 	}

@@ -604,8 +604,8 @@ func TestCloudDeadLetters(t *testing.T) {
 	}
 	t.Logf("%s: %s, %s: %s", large.ID, large.Reason, odd.ID, odd.Reason)
 	retry := func(id string) (bool, error) {
-		_, hopeless, err := l.up.RetryDeadLetter(l.context(), "", id)
-		return hopeless, err
+		_, linkDown, err := l.up.RetryDeadLetter(l.context(), "", id)
+		return linkDown, err
 	}
 	if _, err := retry(large.ID); err == nil || err.Error() != "the message exceeds the cloud's size limit" {
 		t.Errorf("too large once more: %v", err)
@@ -663,8 +663,8 @@ func TestCloudDeadLetters(t *testing.T) {
 		}
 	}
 	mode(wiretest.Blackhole)
-	if hopeless, err := retry(ids[1]); err == nil || !hopeless {
-		t.Errorf("without a link: %v, %v", hopeless, err)
+	if linkDown, err := retry(ids[1]); err == nil || !linkDown {
+		t.Errorf("without a link: %v, %v", linkDown, err)
 	}
 	mode(wiretest.Pass)
 	if len(l.list(api.DeadLetterQuery{Reason: "by hand"}).Messages) != 1 {

@@ -203,32 +203,32 @@ const maxEdgeID = 256
 func (o *Options) validate() error {
 	_, err := Hosts(o.URL)
 	var errs []error
-	wrong := func(bad bool, format string, args ...any) {
+	failIf := func(bad bool, format string, args ...any) {
 		if bad {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	wrong(err != nil, "url: %w", err)
-	wrong(o.EdgeID == "" || len(o.EdgeID) > maxEdgeID, "edge id is %d bytes long, must be 1 to %d", len(o.EdgeID), maxEdgeID)
-	wrong(o.MaxProducers < 1, "MaxProducers must be at least 1, got %d", o.MaxProducers)
-	wrong(o.RateLimit < 0, "rate limit must not be negative, got %d", o.RateLimit)
-	wrong(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
-	wrong(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes must be positive and fit the window of %d", o.BatchBytes, o.WindowBytes)
+	failIf(err != nil, "url: %w", err)
+	failIf(o.EdgeID == "" || len(o.EdgeID) > maxEdgeID, "edge id is %d bytes long, must be 1 to %d", len(o.EdgeID), maxEdgeID)
+	failIf(o.MaxProducers < 1, "MaxProducers must be at least 1, got %d", o.MaxProducers)
+	failIf(o.RateLimit < 0, "rate limit must not be negative, got %d", o.RateLimit)
+	failIf(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
+	failIf(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes must be positive and fit the window of %d", o.BatchBytes, o.WindowBytes)
 	for _, d := range []time.Duration{o.ReceiptTimeout, o.ConnectTimeout, o.OperationTimeout, o.KeepAlive,
 		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
-		wrong(d <= 0, "timeouts and intervals must be positive, got %v", d)
+		failIf(d <= 0, "timeouts and intervals must be positive, got %v", d)
 	}
 	if err := o.DataCap.Validate(); err != nil {
 		errs = append(errs, err)
 	}
-	wrong(o.DataCap.Monthly > 0 && o.Descriptors == nil, "a monthly data cap requires traffic measurement, which is unavailable")
-	ways := 0
+	failIf(o.DataCap.Monthly > 0 && o.Descriptors == nil, "a monthly data cap requires traffic measurement, which is unavailable")
+	methods := 0
 	for _, set := range []bool{o.Auth.Token != nil, o.Auth.Basic != nil, o.Auth.OAuth2 != nil, o.Auth.Certificate != nil} {
 		if set {
-			ways++
+			methods++
 		}
 	}
-	wrong(ways > 1, "auth: %d methods are configured, at most one is allowed", ways)
+	failIf(methods > 1, "auth: %d methods are configured, at most one is allowed", methods)
 	return errors.Join(errs...)
 }
 

@@ -58,16 +58,16 @@ func (o *orphans) recordRoutes() {
 	defer o.u.mu.Unlock()
 	o.scannedAt = time.Time{}
 	for _, r := range o.u.routes.Load().Routes {
-		froms := o.patterns[r.Name]
-		if slices.Contains(froms, r.From) {
+		sources := o.patterns[r.Name]
+		if slices.Contains(sources, r.From) {
 			continue
 		}
-		froms = append(slices.Clone(froms), r.From)
-		froms = froms[max(0, len(froms)-maxPatterns):]
-		o.patterns[r.Name] = froms
+		sources = append(slices.Clone(sources), r.From)
+		sources = sources[max(0, len(sources)-maxPatterns):]
+		o.patterns[r.Name] = sources
 		if o.u.opts.Store != nil {
 			name := r.Name
-			o.u.opts.Store.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
+			o.u.opts.Store.PutValue(routeKey+name, []byte(strings.Join(sources, "\n")), func(err error) {
 				if err != nil {
 					o.u.opts.Logger.Warn("failed to save a route; its backlog will not be reported if the route is removed", "route", name, "err", err)
 				}
@@ -138,9 +138,9 @@ func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic
 	r := api.OrphanedRoute{Name: name}
 	var patterns []route.Pattern
 	o.u.mu.Lock()
-	froms := o.patterns[name]
+	sources := o.patterns[name]
 	o.u.mu.Unlock()
-	for _, from := range froms {
+	for _, from := range sources {
 		if p, err := route.ParsePattern(from); err == nil {
 			patterns = append(patterns, p)
 		}

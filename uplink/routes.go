@@ -27,25 +27,25 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	u.mu.Lock()
 	before := u.routes.Swap(t)
 	u.limitLocked(t)
-	var ending []*forwarder
+	var stopping []*forwarder
 	for _, f := range u.streams {
 		if !t.Unchanged(f.route, f.name) {
-			ending = append(ending, f)
+			stopping = append(stopping, f)
 		}
 	}
 	u.mu.Unlock()
-	for _, f := range ending {
+	for _, f := range stopping {
 		f.requestStop()
 	}
 	u.orphans.recordRoutes()
 	u.SetRateLimit(rateLimit)
 	u.requestRescan()
-	if len(ending) == 0 { // a stopping forwarder must not start another attempt
+	if len(stopping) == 0 { // a stopping forwarder must not start another attempt
 		u.pool.Breaker.RetryNow()
 	}
 	u.retryRefused()
 	if d := before.Diff(t); len(d.Added)+len(d.Changed)+len(d.Removed) > 0 {
-		u.opts.Logger.Info("uplink routes reloaded", "added", d.Added, "changed", d.Changed, "removed", d.Removed, "topics_stopped", len(ending))
+		u.opts.Logger.Info("uplink routes reloaded", "added", d.Added, "changed", d.Changed, "removed", d.Removed, "topics_stopped", len(stopping))
 	}
 	return nil
 }
@@ -83,15 +83,15 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	if !ok {
 		return edge.SystemSubscription{}
 	}
-	held := edge.SystemSubscription{Protected: true, TrackGaps: true}
+	policy := edge.SystemSubscription{Protected: true, TrackGaps: true}
 	if u == nil {
-		return held
+		return policy
 	}
 	name, _, _ = strings.Cut(name, "/") // strip the shard suffix
 	if r := u.routes.Load().Lookup(name); r != nil {
-		held.AllowExpiry, held.Active = r.ApplyTTL, true
+		policy.AllowExpiry, policy.Active = r.ApplyTTL, true
 	}
-	return held
+	return policy
 }
 
 // InternalTopic implements edge.Options.InternalTopic. It reports whether a topic is a

@@ -19,7 +19,7 @@ type schemaState struct {
 	remote.Schema
 
 	// The cloud's answers to the schema.
-	strikes   int
+	refusals  int
 	refusal   string // reason for dead letters, "" if it was never refused
 	refusedAt time.Time
 }
@@ -55,15 +55,15 @@ func (s *schemaCache) find(version []byte) (cachedSchema, error) {
 	if found, ok := s.known[string(version)]; ok || len(version) != schemaVersionBytes {
 		return found, nil
 	}
-	made, err := s.load(version)
+	cached, err := s.load(version)
 	if err != nil && !errors.Is(err, edge.ErrSchemaNotFound) {
-		return made, err
+		return cached, err
 	}
 	if s.known == nil || len(s.known) >= maxSchemas {
 		s.known = map[string]cachedSchema{}
 	}
-	s.known[string(version)] = made
-	return made, nil
+	s.known[string(version)] = cached
+	return cached, nil
 }
 
 // topicHasSchema reports whether the local topic is known to have a schema.
@@ -101,17 +101,17 @@ func (s *schemaCache) load(version []byte) (cachedSchema, error) {
 	if err != nil {
 		return cachedSchema{}, err
 	}
-	made := cachedSchema{
+	cached := cachedSchema{
 		object:   &schemaState{Schema: remote.NewSchema(stored.Name, int(stored.Type), stored.Data, stored.Properties)},
 		batchKey: string(version), schemaType: strconv.Itoa(int(stored.Type)),
 	}
-	return made, nil
+	return cached, nil
 }
 
 const (
-	// schemaStrikes is how many times the cloud must answer a schema with an unfamiliar error
+	// maxSchemaRefusals is how many times the cloud must answer a schema with an unfamiliar error
 	// before the refusal is taken as permanent.
-	schemaStrikes = 3
+	maxSchemaRefusals = 3
 	// schemaRefusalTTL is how long messages with a refused schema are dead-lettered without
 	// asking the cloud again.
 	schemaRefusalTTL = time.Minute
@@ -149,7 +149,7 @@ func (se *sender) handleUnsendable(e *event, now time.Time) bool {
 			se.fail(remote.Classify(e.err), "failed to register a schema with the cloud: "+remote.FirstLine(text), now)
 			return true
 		}
-		if schema.strikes++; schema.strikes < schemaStrikes {
+		if schema.refusals++; schema.refusals < maxSchemaRefusals {
 			se.fail(remote.ClassUnreachable, "the cloud refused a schema: "+remote.FirstLine(text), now)
 			return true
 		}
@@ -185,7 +185,7 @@ func (se *sender) handleSchemaRequired(err error, now time.Time) bool {
 func (se *sender) refuseSchema(schema *schemaState, answer string, now time.Time) {
 	answer = remote.FirstLine(answer)
 	schema.refusal = "the cloud refuses its schema: " + answer[:min(len(answer), maxSchemaReason)]
-	schema.strikes, schema.refusedAt = 0, now
+	schema.refusals, schema.refusedAt = 0, now
 	rest := se.f.planner.Window.Unsent()
 	for i := range rest {
 		if it := &rest[i]; it.Msg.schema == remote.Schema(schema) && it.DeadLetter == "" && !se.f.planner.Recovery.InCloud(it) {

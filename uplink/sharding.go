@@ -97,18 +97,18 @@ func (sh *sharder) fetchPartitionCount(topic string) (int, error) {
 // setPartitionCount applies a new partition count of the target. It affects new messages, and also
 // the backlog if that was not partitioned before.
 func (sh *sharder) setPartitionCount(n int, now time.Time) {
-	sp := sh.assignment
-	sp.SetPartitions(n)
+	assignment := sh.assignment
+	assignment.SetPartitions(n)
 	if sh.fromPartition() {
 		// Unconfirmed messages are resent to their old partition, which deduplicates them.
 		sh.f.planner.Load(sh.f.planner.Plan, sh.f.up.opts.EdgeID, sh.cloudTopic(n).String())
 		return
 	}
-	last := sp.Current().Last()
+	last := assignment.Current().Last()
 	width := sh.affordableWidth(min(n, shard.MaxPartitions), last.Width())
-	turn := sp.BeginRepartition(width)
+	repartition := assignment.BeginRepartition(width)
 	sh.f.planner.Retarget(sh.cloudTopic(n).String())
-	if turn {
+	if repartition {
 		sh.f.up.opts.Logger.Info("cloud topic is partitioned; forwarding each partition separately",
 			"topic", sh.f.name.String(), "route", sh.f.route.Name, "target", sh.f.target.String(), "partitions", n)
 		for _, other := range sh.siblings() {
@@ -179,15 +179,15 @@ func (sh *sharder) openLiveLane() {
 // prunes committed ranges and, if to is not nil, appends that range for new messages. The new
 // shards get their subscriptions first, so that their messages are retained. The layout is durable
 // before any message is sent under it.
-func (sh *sharder) changeLayout(to *shard.Range, why string) {
-	topic, sp := sh.f.topic, sh.assignment
-	if topic == nil || !sp.TryLock() {
+func (sh *sharder) changeLayout(to *shard.Range, reason string) {
+	topic, assignment := sh.f.topic, sh.assignment
+	if topic == nil || !assignment.TryLock() {
 		return
 	}
 	log := sh.f.up.opts.Logger.With("topic", sh.f.name.String(), "route", sh.f.route.Name)
 	sh.f.up.wg.Go(func() {
 		defer func() {
-			sp.Unlock()
+			assignment.Unlock()
 			for _, other := range sh.siblings() { // they may be waiting for the layout, or need to retry
 				sh.f.up.start(other, other.mailbox.signal())
 			}
@@ -198,13 +198,13 @@ func (sh *sharder) changeLayout(to *shard.Range, why string) {
 				return
 			}
 		}
-		sp.Stage(to, nextIndex(topic))
-		if !sh.f.up.assignments.save(sh.f.key(), sp) {
+		assignment.Stage(to, nextIndex(topic))
+		if !sh.f.up.assignments.save(sh.f.key(), assignment) {
 			return // the uplink is stopping; the staged messages stay unsent
 		}
-		sp.ApplyStaged()
+		assignment.ApplyStaged()
 		if to != nil {
-			log.Info("shard layout changed: "+why, "lane", to.Lane, "partitions", to.Partitions, "from", to.From)
+			log.Info("shard layout changed: "+reason, "lane", to.Lane, "partitions", to.Partitions, "from", to.From)
 		}
 		sh.f.up.requestRescan()
 	})
@@ -220,27 +220,27 @@ func (sh *sharder) finished() bool {
 // removeStaleCursors deletes the subscriptions of shards that finished just before the last
 // shutdown.
 func (sh *sharder) removeStaleCursors() {
-	topic, sp := sh.f.topic, sh.assignment
-	if sh.id != (shard.ID{}) || !sp.TryLock() {
+	topic, assignment := sh.f.topic, sh.assignment
+	if sh.id != (shard.ID{}) || !assignment.TryLock() {
 		return
 	}
 	wanted := map[string]bool{}
-	for _, s := range sp.Shards() {
+	for _, s := range assignment.Shards() {
 		wanted[sh.f.route.UplinkSubscription()+s.Suffix()] = true
 	}
-	var spare []string
+	var stale []string
 	for name := range topic.Stats().Subscriptions {
 		if strings.HasPrefix(name, sh.f.route.UplinkSubscription()+"/") && !wanted[name] {
-			spare = append(spare, name)
+			stale = append(stale, name)
 		}
 	}
-	if len(spare) == 0 {
-		sp.Unlock()
+	if len(stale) == 0 {
+		assignment.Unlock()
 		return
 	}
 	sh.f.up.wg.Go(func() {
-		defer sp.Unlock()
-		for _, name := range spare {
+		defer assignment.Unlock()
+		for _, name := range stale {
 			sh.removeCursor(topic, name)
 		}
 	})
@@ -283,11 +283,11 @@ func (sh *sharder) checkPartitions(now time.Time) {
 		sh.checkAt = time.Time{}
 		return
 	}
-	target, seat := sh.f.planner.Plan.Target, sh.f.consumer
+	target, consumer := sh.f.planner.Plan.Target, sh.f.consumer
 	partial := !sh.fromPartition() && sh.assignment.Width() < min(known, shard.MaxPartitions) // see affordableWidth
 	sh.f.up.wg.Go(func() {
 		if n, err := sh.fetchPartitionCount(target); err == nil && (n != known || partial) {
-			sh.f.post(event{kind: partitionsChanged, consumer: seat, partitions: n})
+			sh.f.post(event{kind: partitionsChanged, consumer: consumer, partitions: n})
 		}
 	})
 }
@@ -309,11 +309,11 @@ func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
 		return all, nil
 	}
 	err := o.Store.ScanValues(assignmentKey, func(key string, value []byte) bool {
-		place, found := strings.CutPrefix(key, assignmentKey)
+		suffix, found := strings.CutPrefix(key, assignmentKey)
 		if !found {
 			return false
 		}
-		route, topic, _ := strings.Cut(place, "/")
+		route, topic, _ := strings.Cut(suffix, "/")
 		name, err := edge.ParseTopicName(topic)
 		var s *shard.Assignment
 		if err == nil {

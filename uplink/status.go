@@ -78,10 +78,10 @@ type TopicStatus struct {
 func (u *Uplink) Status() Status {
 	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.pool.CredentialInfo()}
 	st.Deleted = u.deleted.list()
-	barred := u.dataCap.Blocked()
-	if barred != nil {
-		st.State, st.Reason, st.Since = api.Waiting, barred.Reason, barred.Since
-		st.restricted = barred.Reason
+	block := u.dataCap.Blocked()
+	if block != nil {
+		st.State, st.Reason, st.Since = api.Waiting, block.Reason, block.Since
+		st.restricted = block.Reason
 	}
 	if since := u.pausedSince(""); since != nil {
 		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
@@ -97,8 +97,8 @@ func (u *Uplink) Status() Status {
 		t := &st.Topics[i]
 		if since := u.pausedSince(t.Route); since != nil {
 			t.State, t.Since, t.RetrySeconds, t.Reason = api.Paused, api.NewTime(*since), 0, pausedReason
-		} else if barred != nil {
-			t.State, t.Since, t.RetrySeconds, t.Reason = api.Waiting, api.NewTime(barred.Since), 0, barred.Reason
+		} else if block != nil {
+			t.State, t.Since, t.RetrySeconds, t.Reason = api.Waiting, api.NewTime(block.Since), 0, block.Reason
 		}
 		for i := range st.Routes {
 			addToRoute(&st.Routes[i], t)
@@ -124,7 +124,7 @@ func (u *Uplink) Status() Status {
 	return st
 }
 
-func (u *Uplink) uncounted(told []TopicStatus) (n int) {
+func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
 	if u.broker == nil { // before Start
 		return 0
 	}
@@ -132,8 +132,8 @@ func (u *Uplink) uncounted(told []TopicStatus) (n int) {
 	for _, name := range u.broker.Names("") {
 		n += len(routes.Match(name))
 	}
-	for i := range told {
-		if told[i].counted {
+	for i := range topics {
+		if topics[i].counted {
 			n--
 		}
 	}
@@ -211,8 +211,8 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	t.Repeated += other.Repeated
 	t.Reordered += other.Reordered
 	t.counted = t.counted && other.counted
-	for why, n := range other.Missing { // each cursor passes the same messages
-		t.Missing[why] = max(t.Missing[why], n)
+	for reason, n := range other.Missing { // each cursor passes the same messages
+		t.Missing[reason] = max(t.Missing[reason], n)
 	}
 	if severity(other.State) > severity(t.State) {
 		t.State, t.Reason, t.Since, t.RetrySeconds = other.State, other.Reason, other.Since, other.RetrySeconds

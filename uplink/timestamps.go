@@ -35,7 +35,7 @@ const sameClockTolerance = 60_000
 // publishTime returns an entry's publish time in Unix milliseconds. If the producer's clock agreed
 // with the broker's, it gets the same correction as the receive time.
 func (u *Uplink) publishTime(h *entryRef) int64 {
-	if apart := h.publishTime - h.receiveTime; apart > sameClockTolerance || apart < -sameClockTolerance {
+	if skew := h.publishTime - h.receiveTime; skew > sameClockTolerance || skew < -sameClockTolerance {
 		return h.publishTime
 	}
 	f := edge.EntryMetadata{ReceiveTime: h.receiveTime, ReceiveMono: h.receiveMono, Boot: h.boot}

@@ -192,19 +192,19 @@ func (u *Uplink) watch() {
 func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) bool {
 	key := streamKey{route: r.Name, topic: name}
 	u.mu.Lock()
-	f, sp := u.streams[key], u.assignments.byStream[key]
+	f, assignment := u.streams[key], u.assignments.byStream[key]
 	u.mu.Unlock()
-	if f != nil && sp.Unsharded() {
+	if f != nil && assignment.Unsharded() {
 		return u.run.Err() == nil
 	}
-	to, park, err := t.Resolve(r, name)
+	to, deadLetterTopic, err := t.Resolve(r, name)
 	if err != nil {
 		u.opts.Logger.Error("failed to resolve the cloud topic; the topic is not forwarded", "topic", name.String(), "err", err)
 		return true
 	}
-	sp = u.assignments.get(key, to)
-	for _, key.shard = range sp.Shards() {
-		if !u.startShard(t, key, func() *forwarder { return newForwarder(u, r, key, sp, to, park) }) {
+	assignment = u.assignments.get(key, to)
+	for _, key.shard = range assignment.Shards() {
+		if !u.startShard(t, key, func() *forwarder { return newForwarder(u, r, key, assignment, to, deadLetterTopic) }) {
 			return false
 		}
 	}
@@ -213,7 +213,7 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) 
 
 // startShard starts the forwarder of a shard unless it exists. It returns false if the uplink is
 // stopping.
-func (u *Uplink) startShard(t *route.Table, key streamKey, made func() *forwarder) bool {
+func (u *Uplink) startShard(t *route.Table, key streamKey, create func() *forwarder) bool {
 	u.mu.Lock()
 	f := u.streams[key]
 	u.mu.Unlock()
@@ -225,7 +225,7 @@ func (u *Uplink) startShard(t *route.Table, key streamKey, made func() *forwarde
 	case <-u.run.Done():
 		return false
 	}
-	f = made()
+	f = create()
 	f.attaching = true
 	if !u.register(t, key, f) {
 		<-u.attaches
@@ -258,7 +258,7 @@ func (u *Uplink) register(t *route.Table, key streamKey, f *forwarder) bool {
 }
 
 // unregister removes a forwarder whose topic was deleted or whose route has changed.
-func (u *Uplink) unregister(f *forwarder, gone bool) {
+func (u *Uplink) unregister(f *forwarder, deleted bool) {
 	f.cancel()
 	all := f.key()
 	key := streamKey{all.route, all.topic, f.sharder.id}
@@ -266,7 +266,7 @@ func (u *Uplink) unregister(f *forwarder, gone bool) {
 	if u.streams[key] == f {
 		delete(u.streams, key)
 		f.memory.Release()
-		if gone {
+		if deleted {
 			delete(u.totals, all)
 			delete(u.assignments.byStream, all)
 		}
@@ -278,7 +278,7 @@ func (u *Uplink) unregister(f *forwarder, gone bool) {
 		}
 	}
 	u.mu.Unlock()
-	if gone {
+	if deleted {
 		u.assignments.remove(all, f.sharder.assignment)
 	} else if left == 0 && f.sharder.assignment.Repartitioning() && !u.stopping() {
 		u.wg.Go(func() { u.assignments.repartition(all, f.route, f.sharder.assignment) })
