@@ -22,10 +22,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// selfSigned makes a certificate for the loopback, as key pair and as PEM.
+// selfSigned returns a loopback certificate as a key pair and as PEM.
 func selfSigned(t *testing.T) (tls.Certificate, []byte) { return certified(t, nil) }
 
-// certified makes one that differs from that.
+// selfSignedWith is like selfSigned, but lets change modify the certificate.
 func certified(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, []byte) {
 	t.Helper()
 	pair, pem, err := wiretest.SelfSignedCert("stub", func(c *x509.Certificate) {
@@ -40,7 +40,8 @@ func certified(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, [
 	return pair, pem
 }
 
-// tlsRig is a rig whose cloud speaks TLS, and wants a certificate if clients is set.
+// newTLSFixture returns a fixture whose cloud uses TLS, and requires a client certificate if
+// clients is set.
 func tlsRig(t *testing.T, clients bool, change func(*Options, tls.Certificate, []byte)) *fixture {
 	cert, roots := selfSigned(t)
 	config := &tls.Config{Certificates: []tls.Certificate{cert}}
@@ -73,7 +74,7 @@ func TestTokenOverTLS(t *testing.T) {
 	r.publish("in-a", 3, 6)
 	r.expect("out-a", 6)
 	r.cloud.set(func() {
-		// Asked again for the second connection: a renewed token takes effect.
+		// The token is read again for the second connection, so a renewed token takes effect.
 		if n := len(r.cloud.shown); n < 2 || r.cloud.shown[0] == r.cloud.shown[n-1] || !strings.HasPrefix(r.cloud.shown[0], "token token-") {
 			t.Errorf("%q", r.cloud.shown)
 		}
@@ -89,7 +90,6 @@ func TestClientCertificate(t *testing.T) {
 	r.expect("out-a", 3)
 }
 
-// A cloud that cannot prove who it is gets nothing, and status says why.
 func TestStrangerIsNotTrusted(t *testing.T) {
 	r := tlsRig(t, false, func(*Options, tls.Certificate, []byte) {})
 	r.publish("in-a", 0, 1)
@@ -99,12 +99,11 @@ func TestStrangerIsNotTrusted(t *testing.T) {
 	}
 }
 
-// basic is a user with a password that never changes.
+// basic returns fixed basic authentication credentials.
 func basic(user, password string) func() (string, string, error) {
 	return func() (string, string, error) { return user, password, nil }
 }
 
-// Refused credentials are told apart from no network.
 func TestDeniedLogin(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
 	r.cloud.set(func() { r.cloud.deny = "Failed to authenticate" })
@@ -120,7 +119,7 @@ func TestDeniedLogin(t *testing.T) {
 	}
 }
 
-// What cannot be read is told with its reason, and read again.
+// Unreadable credentials are reported with the cause, and read again on the next attempt.
 func TestUnreadableCredentials(t *testing.T) {
 	var there atomic.Bool
 	read := func() error {
@@ -156,8 +155,8 @@ func TestUnreadableCredentials(t *testing.T) {
 	}
 }
 
-// Other certificates may be trusted while running: what the cloud has renewed is taken by
-// the next connection, and who is no longer trusted gets none.
+// The trusted CAs are read again for each connection, so adding or removing one takes effect while
+// running.
 func TestRenewedTrust(t *testing.T) {
 	var shown atomic.Pointer[tls.Certificate]
 	var trusted atomic.Pointer[[]byte]
@@ -190,7 +189,6 @@ func TestRenewedTrust(t *testing.T) {
 	r.expect("out-a", 3)
 }
 
-// Whoever has renewed what was refused need not wait for the end of a long pause.
 func TestReloadTriesAgain(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
 	r.cloud.set(func() { r.cloud.deny = "expired" })
@@ -203,15 +201,15 @@ func TestReloadTriesAgain(t *testing.T) {
 	r.expect("out-a", 1)
 }
 
-// tokens is an issuer for tests. It gives tokens that say whose they are and until when.
+// fakeIssuer is an OAuth 2.0 issuer whose tokens carry a subject and an expiry time.
 type tokens struct {
 	*httptest.Server
 	mu     sync.Mutex
 	issued int
 	forms  []string
 	life   time.Duration
-	token  func() string // makes them, nil for ones without a good signature
-	refuse string        // body of a refusal, "" gives tokens
+	token  func() string // creates tokens; nil for unsigned ones
+	refuse string        // body of a 401 response; "" issues tokens
 	down   bool
 }
 
@@ -253,20 +251,20 @@ func (i *tokens) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// jwt is a token without a good signature, which only the cloud would look at.
+// jwt returns a token with an invalid signature. The uplink does not verify it.
 func jwt(subject string, until time.Time) string {
 	text := fmt.Sprintf(`{"sub":%q,"exp":%d}`, subject, until.Unix())
 	return "e30." + base64.RawURLEncoding.EncodeToString([]byte(text)) + ".c2lnbmVkLWJ5LW5vYm9keQ"
 }
 
-// key is a key file as Pulsar's clients want it.
+// key returns a key file in the format of Pulsar's clients.
 func (i *tokens) key(secret string) []byte {
 	data, _ := json.Marshal(map[string]string{"type": "client_credentials", "client_id": "pump-7", "client_secret": secret, "issuer_url": i.URL + "/realm"})
 	return data
 }
 
-// A token is got once and used for all connections, until it ends, the cloud refuses it or
-// the key file is another one.
+// A token is cached for all connections until it expires, the cloud rejects it or the key file
+// changes.
 func TestOAuth2(t *testing.T) {
 	is := startIssuer(t)
 	var secret sync.Map
@@ -292,7 +290,7 @@ func TestOAuth2(t *testing.T) {
 	next(1)
 	is.set(func() {
 		if want := "audience=urn%3Acloud&client_id=pump-7&client_secret=s1&grant_type=client_credentials&scope=send"; is.forms[0] != want {
-			t.Errorf("asked with %s", is.forms[0])
+			t.Errorf("token request form is %s", is.forms[0])
 		}
 	})
 	r.cloud.set(func() {
@@ -305,7 +303,7 @@ func TestOAuth2(t *testing.T) {
 	secret.Store(0, "s2")
 	r.cloud.cut()
 	next(2)
-	// Refused by the cloud: the next try is with a new one.
+	// After the cloud rejects a token, the next attempt fetches a new one.
 	r.cloud.set(func() { r.cloud.deny = "expired" })
 	r.cloud.cut()
 	r.publish("in-a", n, n+1)
@@ -317,12 +315,13 @@ func TestOAuth2(t *testing.T) {
 	r.expect("out-a", n+1)
 	is.set(func() {
 		if is.issued < 3 {
-			t.Errorf("%d tokens after a refusal", is.issued)
+			t.Errorf("issued %d tokens after a rejection, want at least 3", is.issued)
 		}
 	})
 }
 
-// An issuer that is down is no refusal: it is asked again soon. One that refuses is.
+// An unavailable issuer causes a normal backoff. An issuer that rejects the client causes the
+// refused state.
 func TestIssuerTroubles(t *testing.T) {
 	is := startIssuer(t)
 	is.set(func() { is.down = true })
@@ -343,9 +342,8 @@ func TestIssuerTroubles(t *testing.T) {
 	r.expect("out-a", 1)
 }
 
-// TL-05 of the cases that people met with other brokers: a certificate that is no good shows
-// as a number nobody can read. Here whose it is, its dates, the host and the time here are
-// told, and the clock is named where it is the reason.
+// A certificate error names the subject, the validity dates, the host and the system time, and
+// mentions the clock if that may be the cause.
 func TestCertificateErrorsAreExplained(t *testing.T) {
 	now := time.Now()
 	day := 24 * time.Hour
@@ -362,12 +360,12 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 	}{
 		{"expired", dated(-9*day, -day), nil, nil, []string{"certificate for 127.0.0.1 expired on " + listener.FormatTime(now.Add(-day)), "the system time is " + listener.FormatTime(now), "set the clock"}},
 		{"not yet valid", dated(day, 9*day), nil, nil, []string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(day)), "set the clock"}},
-		{"by a clock that is wrong", nil, nil, func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
+		{"wrong system clock", nil, nil, func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
 			[]string{"certificate for 127.0.0.1 is not valid before " + listener.FormatTime(now.Add(-time.Hour)), "the system time is " + listener.FormatTime(now.AddDate(-3, 0, 0)), "set the clock"}},
 		{"other host", func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} }, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
 		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"}},
-		{"no certificate of ours", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"requires a client certificate", "uplink.auth.tls"}},
-		{"one that it does not know", nil, func(s *tls.Config) { s.ClientAuth, s.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool() },
+		{"missing client certificate", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"requires a client certificate", "uplink.auth.tls"}},
+		{"unknown client certificate", nil, func(s *tls.Config) { s.ClientAuth, s.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool() },
 			func(o *Options) { o.Auth.Certificate = func() (*tls.Certificate, error) { return &good, nil } },
 			[]string{"rejected the handshake", "the client certificate for 127.0.0.1 is valid until " + listener.FormatTime(good.Leaf.NotAfter), "the local time is " + listener.FormatTime(now)}},
 		{"old TLS", nil, func(s *tls.Config) { s.MinVersion, s.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }, nil, []string{"does not support TLS 1.2 or later"}},
@@ -391,18 +389,18 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 			}
 			_, err = Probe(context.Background(), o)
 			if err == nil {
-				t.Fatal("is let in")
+				t.Fatal("Probe succeeded, want an error")
 			}
 			for _, want := range append(c.want, "TLS with "+l.Addr().String()) {
 				if !strings.Contains(err.Error(), want) {
-					t.Errorf("%v\nlacks %q", err, want)
+					t.Errorf("got %v\nwant it to contain %q", err, want)
 				}
 			}
 		})
 	}
 }
 
-// A plain URL for a port with TLS, and the other way round, are told from a dead link.
+// A scheme that does not match the port's use of TLS is distinguished from a network failure.
 func TestWrongPort(t *testing.T) {
 	cert, _ := selfSigned(t)
 	secure, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}})
@@ -423,8 +421,8 @@ func TestWrongPort(t *testing.T) {
 	}
 }
 
-// Through a tunnel or proxy the host that is dialled is not the one that answers: its name is
-// told to the proxy and looked for in the certificate.
+// Behind a tunnel or proxy, the dialed host differs from the server name. ServerName is sent as SNI
+// and verified against the certificate.
 func TestServerName(t *testing.T) {
 	cert, pem := certified(t, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} })
 	told := make(chan string, 10)
@@ -441,9 +439,9 @@ func TestServerName(t *testing.T) {
 	if _, err := Probe(context.Background(), o); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // ours, and the official client's
+	for range 2 { // the uplink's handshake and the official client's
 		if name := <-told; name != "pulsar.example.com" {
-			t.Errorf("told %q", name)
+			t.Errorf("SNI is %q, want pulsar.example.com", name)
 		}
 	}
 }

@@ -11,15 +11,15 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// clockAt is a wall clock that the test sets.
+// clockAt returns a settable wall clock.
 func clockAt(text string) (clock *atomic.Int64, read func() time.Time) {
 	clock = &atomic.Int64{}
 	clock.Store(mustTime(text).Unix())
 	return clock, func() time.Time { return time.Unix(clock.Load(), 0).UTC() }
 }
 
-// At the end of the budget all waits with its connections closed, and status says for what;
-// the rest goes in the next month, once and in order.
+// When the data cap is reached, connections close and the status gives the reason. The rest is sent
+// in the next month, once and in order.
 func TestDataCap(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	r := newFixture(t, func(o *Options) {
@@ -33,13 +33,13 @@ func TestDataCap(t *testing.T) {
 	if s.Sent < 55 || s.Sent > 70 || s.Reason != "monthly data cap reached; resumes at 2027-01-01 00:00 UTC" {
 		t.Errorf("%+v", s)
 	}
-	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
+	r.cloud.until(t, "all connections to close", func() bool { return len(r.cloud.peers) == 0 })
 	st := r.up.Status()
 	if st.State != api.Waiting || st.Reason != s.Reason || st.DataCap.Spent > 2<<20 || st.DataCap.Spent < 2<<20*97/100 {
 		t.Errorf("%+v", st)
 	}
 	if wait := (100 - s.Sent) * 30_000; st.DataCap.Later < wait*9/10 || st.DataCap.Later > wait*11/10 {
-		t.Errorf("%d bytes are for the next month, %d messages", st.DataCap.Later, 100-s.Sent)
+		t.Errorf("%d bytes are deferred to the next month, want about the size of %d messages", st.DataCap.Later, 100-s.Sent)
 	}
 	clock.Store(mustTime("2027-01-01 00:01").Unix())
 	if s := r.settled("in-a"); s.Duplicates != 0 || s.Sent != 100 {
@@ -47,7 +47,7 @@ func TestDataCap(t *testing.T) {
 	}
 }
 
-// A message that is larger than what is left waits alone.
+// A message that exceeds the remaining data cap blocks only its own topic.
 func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 	_, read := clockAt("2026-12-30 10:00")
 	r := newFixture(t, func(o *Options) {
@@ -55,7 +55,7 @@ func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 	})
 	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
 	r.status("in-a", func(s TopicStatus) bool {
-		return s.State == api.Waiting && strings.Contains(s.Reason, "next message does not fit")
+		return s.State == api.Waiting && strings.Contains(s.Reason, "next message exceeds")
 	})
 	r.publish("in-b", 0, 10)
 	r.expect("out-b", 10)
@@ -64,11 +64,10 @@ func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 	}
 	r.settled("in-a")
 	if err := r.up.SetDataCap(DataCap{Monthly: 5}); err == nil {
-		t.Error("a budget of 5 bytes is taken over")
+		t.Error("SetDataCap accepted a cap of 5 bytes")
 	}
 }
 
-// Outside its hours the link is not touched.
 func TestSchedule(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	r := newFixture(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
@@ -79,13 +78,13 @@ func TestSchedule(t *testing.T) {
 	}
 	r.cloud.set(func() {
 		if len(r.cloud.peers) != 0 || r.cloud.creations != 0 {
-			t.Errorf("%d connections, %d producers", len(r.cloud.peers), r.cloud.creations)
+			t.Errorf("got %d connections and %d producers, want none", len(r.cloud.peers), r.cloud.creations)
 		}
 	})
 	clock.Store(mustTime("2026-12-30 22:00").Unix())
 	r.expect("out-a", 10)
 	clock.Store(mustTime("2026-12-31 06:00").Unix())
-	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
+	r.cloud.until(t, "all connections to close", func() bool { return len(r.cloud.peers) == 0 })
 	r.publish("in-a", 10, 20)
 	r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
 }

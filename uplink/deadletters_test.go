@@ -23,7 +23,7 @@ func testContext(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)
 }
 
-// crash forgets the uplink without a last word to the store.
+// crash stops the uplink without waiting for receipts, and reopens the store.
 func (r *fixture) crash() {
 	ctx, cancel := testContext(0)
 	cancel()
@@ -34,7 +34,7 @@ func (r *fixture) crash() {
 	r.store = r.store.Reopen()
 }
 
-// parked reads what is on the parking topic.
+// deadLetters reads n messages from the dead letter topic.
 func (r *fixture) parked(n int) []wire.Message {
 	r.t.Helper()
 	got := make(receiver, 1000)
@@ -70,7 +70,7 @@ func reasonOf(t *testing.T, m *wire.Message) string {
 	return ""
 }
 
-// A message that is too large for the cloud is set aside, alone, also out of a batch.
+// Only the oversized message is dead-lettered, even if it was part of a batch.
 func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages = 6 })
 	r.cloud.set(func() {
@@ -95,7 +95,6 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 	}
 }
 
-// What cannot be opened is set aside as it is.
 func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 1)
@@ -107,7 +106,7 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte("1"))
 	frames := r.expect("out-a", 2)
 	if last := frames[1].meta.GetSequenceId(); last != 5 {
-		t.Errorf("sequence %d behind an entry of one and one of three", last)
+		t.Errorf("sequence ID is %d, want 5", last)
 	}
 	if s := r.settled("in-a"); s.DeadLetters != 2 {
 		t.Errorf("%+v", s)
@@ -125,7 +124,7 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 	}
 }
 
-// The client finds a batch too large only when it closes it. No later batch may overtake it.
+// The client detects an oversized batch only when it closes it. No later batch may overtake it.
 func TestBatchFoundTooLargeLate(t *testing.T) {
 	r := newFixture(t, func(o *Options) {
 		o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, ProvenanceNone
@@ -148,7 +147,7 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 	}
 }
 
-// The cloud refuses a message with an error that the client keeps to itself.
+// The cloud refuses a message with an error that the official client does not report.
 func TestRefusedMessageIsDeadLettered(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
@@ -170,7 +169,8 @@ func TestRefusedMessageIsDeadLettered(t *testing.T) {
 	}
 }
 
-// A crash between parking and the cursor's save does not park twice.
+// Processing an entry again, as after a crash before the cursor is saved, does not duplicate its
+// dead letter.
 func TestDeadLetterIsStoredOnce(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -188,12 +188,13 @@ func TestDeadLetterIsStoredOnce(t *testing.T) {
 	deadLetterTopic, _ := edge.ParseTopicName("wayside.dlq")
 	for _, rec := range r.broker.Summaries() {
 		if rec.Name == deadLetterTopic && rec.Entries != 1 {
-			t.Errorf("%d entries are parked", rec.Entries)
+			t.Errorf("got %d dead letters, want 1", rec.Entries)
 		}
 	}
 }
 
-// parkSome publishes ten messages of which the cloud refuses three, and a sealed one.
+// createDeadLetters publishes ten messages of which the cloud refuses three, and an encrypted
+// batch. allow ends the refusals.
 func parkSome(t *testing.T, r *fixture) (allow func()) {
 	t.Helper()
 	bad := map[int64]bool{2: true, 5: true, 7: true}
@@ -232,7 +233,7 @@ func idsOf(page api.DeadLetterPage) (ids []string) {
 	return ids
 }
 
-// What is parked is listed a page at a time, over all parking topics, and by reason.
+// Dead letters are listed by page, across all dead letter topics, and can be filtered by reason.
 func TestListDeadLetters(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "parked-{1}" })
 	parkSome(t, r)
@@ -276,8 +277,8 @@ func TestListDeadLetters(t *testing.T) {
 	}
 }
 
-// What is retried goes to its target, also a lower index behind a higher one, and leaves
-// the parking topic on its receipt only; what cannot go stays with its reason.
+// A retry reaches the target even after a higher index, and removes the dead letter only after the
+// receipt. A failed retry keeps it.
 func TestRetryDeadLetter(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
 	allow := parkSome(t, r)
@@ -287,10 +288,10 @@ func TestRetryDeadLetter(t *testing.T) {
 		return target, err
 	}
 	if _, err := retry(ids[0]); err == nil || err.Error() != "the cloud refused it with NotAllowedError: by script" {
-		t.Errorf("refused again: %v", err)
+		t.Errorf("retry while the cloud refuses: %v", err)
 	}
 	if _, err := retry(ids[3]); err == nil || !strings.Contains(err.Error(), "cannot be retried") {
-		t.Errorf("a sealed one: %v", err)
+		t.Errorf("retry of an encrypted batch: %v", err)
 	}
 	if err := r.up.Pause(r.context(), "in-any"); err != nil {
 		t.Fatal(err)
@@ -316,27 +317,26 @@ func TestRetryDeadLetter(t *testing.T) {
 		t.Errorf("%+v", m)
 	}
 	if frames[7].producer == last.producer {
-		t.Error("two have one producer name")
+		t.Error("two retries used the same producer name")
 	}
 	if got := idsOf(r.list(api.DeadLetterQuery{})); !reflect.DeepEqual(got, []string{ids[1], ids[3]}) {
-		t.Errorf("left: %v of %v", got, ids)
+		t.Errorf("remaining dead letters are %v of %v", got, ids)
 	}
 	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "dead letter "+ids[0]+" not found") {
-		t.Errorf("once more: %v", err)
+		t.Errorf("second retry: %v", err)
 	}
 	if err := r.up.DropDeadLetters(r.context(), "", []string{ids[1], "7777:1"}); err == nil || len(r.list(api.DeadLetterQuery{}).Messages) != 2 {
-		t.Errorf("one of two is unknown: %v", err)
+		t.Errorf("drop with one unknown ID: %v", err)
 	}
 	if err := r.up.DropDeadLetters(r.context(), "", []string{ids[1], ids[3]}); err != nil {
 		t.Fatal(err)
 	}
 	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
-		t.Errorf("left: %+v", left)
+		t.Errorf("remaining dead letters: %+v", left)
 	}
 }
 
-// A retry without a receipt leaves its message parked; the next one does not double what
-// had arrived.
+// A retry without a receipt keeps the dead letter. The next retry does not duplicate the message.
 func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	r := newFixture(t, nil)
 	allow := parkSome(t, r)
@@ -345,12 +345,12 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	r.cloud.set(func() {
 		r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
 	})
-	_, hopeless, err := r.up.RetryDeadLetter(r.context(), "", ids[0])
-	if err == nil || !hopeless || !strings.Contains(err.Error(), "not answered in time") {
-		t.Errorf("%v, %v", hopeless, err)
+	_, linkDown, err := r.up.RetryDeadLetter(r.context(), "", ids[0])
+	if err == nil || !linkDown || !strings.Contains(err.Error(), "timed out waiting for a receipt") {
+		t.Errorf("%v, %v", linkDown, err)
 	}
 	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 4 {
-		t.Errorf("%d are left", len(left.Messages))
+		t.Errorf("got %d dead letters, want 4", len(left.Messages))
 	}
 	r.cloud.set(func() { r.cloud.judge = nil })
 	if _, _, err := r.up.RetryDeadLetter(r.context(), "", ids[0]); err != nil {

@@ -16,30 +16,30 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// fakeCloud plays a cloud with deduplication by script, in this process.
+// fakeCloud is a scripted in-process Pulsar broker with deduplication.
 type fakeCloud struct {
 	l       net.Listener
 	scheme  string
-	told    string // URL that lookups name, "" for its own; guarded by mu
+	told    string // URL returned by lookups, "" for url(); guarded by mu
 	proxied bool   // lookups tell the client to connect through its service URL; guarded by mu
 	running sync.WaitGroup
 
 	mu         sync.Mutex
-	changed    chan struct{} // closed and replaced with every frame that is taken
+	changed    chan struct{} // closed and replaced after every state change
 	peers      map[*wiretest.Peer]*hangUp
 	topics     map[string]*fakeTopic
 	names      map[string]*wiretest.Peer // owner of topic and producer name
 	accepts    int
 	creations  int
-	shown      []string          // method and data of each login
-	deny       string            // why logins are refused, {data} repeats what was shown; "" lets all in
-	owners     map[string]string // URL that lookups name, by topic
+	shown      []string          // auth method and data of each CONNECT
+	deny       string            // error for CONNECT, in which {data} is the auth data; "" accepts
+	owners     map[string]string // URL returned by lookups, by topic
 	writeOnly  bool              // subscriptions are refused
 	partitions uint32
 	schemas    []*pulsarpb.Schema
-	largest    int32                                                    // message size told to clients, 0 for the default
-	refuse     func(topic string) (code pulsarpb.ServerError, bad bool) // of producers
-	judge      func(s *fakeSend) fakeAnswer                             // nil answers all
+	largest    int32                                                    // advertised max message size, 0 for the default
+	refuse     func(topic string) (code pulsarpb.ServerError, bad bool) // rejects producers
+	judge      func(s *fakeSend) fakeAnswer                             // decides the answer to a SEND; nil sends receipts
 
 	refuseSchema func(*pulsarpb.Schema) string // returns the error message, "" to accept
 }
@@ -49,7 +49,7 @@ type fakeTopic struct {
 	frames  []fakeEntry
 }
 
-// fakeEntry is an entry that was stored.
+// fakeEntry is a stored entry.
 type fakeEntry struct {
 	entry    []byte
 	producer string
@@ -61,15 +61,15 @@ type fakeMessage struct {
 	key, payload string
 	properties   map[string]string
 	sequence     int64
-	event        int64 // ms since 1970
+	event        int64 // Unix milliseconds
 	null         bool
 }
 
-// fakeSend is a SEND to judge.
+// fakeSend describes a SEND for fakeCloud.onSend.
 type fakeSend struct {
 	topic, producer string
 	sequence        int64
-	count           int // that came so far, this one included
+	count           int // sends on this connection, including this one
 }
 
 type fakeAnswer int
@@ -77,11 +77,11 @@ type fakeAnswer int
 const (
 	answerReceipt   fakeAnswer = iota
 	answerNothing              // stored, without a receipt
-	answerLoss                 // neither
-	answerDuplicate            // not stored and called a duplicate
+	answerLoss                 // not stored, and no receipt
+	answerDuplicate            // not stored, with a duplicate receipt
 	answerRefusal              // SEND_ERROR NotAllowed
-	answerClose                // the connection ends
-	answerLongDelay            // SEND_ERROR NotAllowed, in Pulsar's words for maxDeliveryDelayInMillis
+	answerClose                // the connection is closed
+	answerLongDelay            // SEND_ERROR NotAllowed, with Pulsar's text for maxDeliveryDelayInMillis
 )
 
 // withholdFrom stores every send but acknowledges only those below a sequence ID. The uplink
@@ -142,7 +142,7 @@ func (s *fakeCloud) stop() {
 	s.running.Wait()
 }
 
-// cut ends all connections.
+// disconnect closes all connections.
 func (s *fakeCloud) cut() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,7 +151,7 @@ func (s *fakeCloud) cut() {
 	}
 }
 
-// conn is one connection of the uplink.
+// fakeConn is one connection of the uplink.
 type fakeConn struct {
 	*fakeCloud
 	p      *wiretest.Peer
@@ -364,8 +364,8 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 	return c.p.SendFrame(wire.AppendSendReceipt(nil, q.ProducerID, q.SequenceID, 0, ledger, entry))
 }
 
-// storeLocked keeps an entry unless its first id is known: the rule of deduplication
-// for clients that state no highest one.
+// storeLocked stores an entry unless its first sequence ID is a duplicate. Pulsar deduplicates this
+// way if the client sends no highest sequence ID.
 func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence int64) (bool, error) {
 	t := c.topics[topic]
 	if t == nil {
@@ -384,7 +384,7 @@ func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence in
 	if err := proto.Unmarshal(m.Metadata, frame.meta); err != nil {
 		return false, err
 	}
-	if m.EncryptionKeys > 0 { // the ciphertext stands for the message
+	if m.EncryptionKeys > 0 { // treat the ciphertext as the payload
 		m.EncryptionKeys, m.Batch, m.Compression = 0, false, pulsarpb.CompressionType_NONE
 	}
 	var unpacker wire.BatchReader
@@ -406,7 +406,7 @@ func (s *fakeCloud) noteLocked() {
 	s.changed = make(chan struct{})
 }
 
-// frames waits until a topic holds so many messages, and returns its entries.
+// frames waits until a topic holds the given number of messages, and returns its entries.
 func (s *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntry {
 	t.Helper()
 	var found []fakeEntry
@@ -424,7 +424,7 @@ func (s *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntry
 	return found
 }
 
-// texts are the payloads of entries, in order.
+// texts returns the payloads of entries, separated by spaces.
 func texts(frames []fakeEntry) string {
 	var all []string
 	for _, f := range frames {
@@ -435,7 +435,7 @@ func texts(frames []fakeEntry) string {
 	return strings.Join(all, " ")
 }
 
-// until waits for a condition, which is looked at with the stub locked, after each frame.
+// until waits for a condition, which it evaluates with s.mu held.
 func (s *fakeCloud) until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	deadline := time.After(60 * time.Second)
@@ -448,24 +448,25 @@ func (s *fakeCloud) until(t *testing.T, what string, is func() bool) {
 		}
 		select {
 		case <-changed:
-		case <-time.After(50 * time.Millisecond): // the condition may look at other things
+		case <-time.After(50 * time.Millisecond): // the condition may depend on other state
 		case <-deadline:
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// set changes the script.
+// set runs change with s.mu held.
 func (s *fakeCloud) set(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change()
 }
 
-// hangUp closes a connection of the stub without triggering a data race in the official client.
+// connCloser closes a connection of the fake cloud without triggering a data race in the official
+// client.
 //
-// In pulsar-client-go v0.21.0, newPartitionProducer replaces the producer's logger after the
-// broker has confirmed the producer, and ConnectionClosed reads it without a lock. Under the race
+// In pulsar-client-go v0.21.0, newPartitionProducer replaces the producer's logger after the broker
+// has confirmed the producer, and ConnectionClosed reads it without a lock. Under the race
 // detector, a connection therefore stays open until each confirmed producer has sent a command,
 // which proves that its constructor has returned. Without the race detector it closes at once.
 type hangUp struct {
@@ -476,7 +477,7 @@ type hangUp struct {
 	closing  bool
 }
 
-// confirm records that the stub is about to confirm a producer.
+// confirm records that the fake cloud is about to confirm a producer.
 func (h *hangUp) confirm(id uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -497,8 +498,8 @@ func (h *hangUp) close() {
 	time.AfterFunc(time.Second, func() { h.peer.Close() }) // for a producer with nothing to send
 }
 
-// discards records a received command and reports whether the stub must ignore it because the
-// connection is closing.
+// discards records a received command and reports whether it must be ignored because the connection
+// is closing.
 func (h *hangUp) discards(got *wiretest.Received) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

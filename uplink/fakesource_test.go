@@ -28,7 +28,7 @@ type fakeSource struct {
 	dropAcks bool
 	peers    map[*wiretest.Peer]bool
 	commands []*pulsarpb.BaseCommand
-	// intercept may handle a command instead of the feed. It runs with mu held.
+	// intercept may override the handling of a command. It runs with mu held.
 	intercept func(p *wiretest.Peer, cmd *pulsarpb.BaseCommand) bool
 
 	consumer   *wiretest.Peer // nil if there is none
@@ -95,7 +95,7 @@ func (f *fakeSource) publish(entries ...[]byte) {
 	}
 }
 
-// seen returns the commands of one type that the feed has received.
+// seen returns the received commands of one type.
 func (f *fakeSource) seen(typ pulsarpb.BaseCommand_Type) (all []*pulsarpb.BaseCommand) {
 	f.locked(func() {
 		for _, c := range f.commands {
@@ -280,7 +280,7 @@ func storedMeta(t *testing.T, e edge.Entry) *pulsarpb.MessageMetadata {
 	return meta
 }
 
-// down waits until a downlink's status is as wanted.
+// downlinkStatus waits until the status of the first downlink satisfies is.
 func (r *fixture) down(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
 	r.t.Helper()
 	ctx := r.context()
@@ -291,7 +291,7 @@ func (r *fixture) down(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
 		}
 		select {
 		case <-ctx.Done():
-			r.t.Fatalf("the downlink stays %+v", s)
+			r.t.Fatalf("timed out; downlink status is %+v", s)
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
@@ -318,7 +318,7 @@ func (r *fixture) entries(topic string) []edge.Entry {
 	return all
 }
 
-// opened is a local entry as clients see it.
+// parseEntry parses a local entry and its metadata.
 func opened(t *testing.T, e *edge.Entry) (wire.Message, *pulsarpb.MessageMetadata) {
 	t.Helper()
 	m, err := wire.ParseMessage(e.Data)

@@ -29,7 +29,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// fixture is a broker on a store in memory, with an uplink to a stub.
+// fixture is a broker on an in-memory store, with an uplink to a fakeCloud.
 type fixture struct {
 	t         *testing.T
 	cloud     *fakeCloud
@@ -39,13 +39,13 @@ type fixture struct {
 	edgeID    string
 	producers map[string]*topic.Producer
 	next      map[string]int64
-	padding   int                         // bytes of a property that each message of a batch has
-	packer    *wire.ZstdEncoder           // of batches, nil for none
-	core      func(*broker.Options)       // changes the broker's, nil for none
-	disk      func(edge.Store) edge.Store // stands before the store, nil for nothing
+	padding   int                         // size of a property added to each message of a batch
+	packer    *wire.ZstdEncoder           // compresses batches if not nil
+	core      func(*broker.Options)       // modifies the broker's options if not nil
+	disk      func(edge.Store) edge.Store // wraps the store if not nil
 }
 
-// testOptions have every time scaled down.
+// testOptions returns options with short timeouts.
 func testOptions(url string, routes ...route.Route) Options {
 	o := DefaultOptions()
 	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
@@ -93,7 +93,7 @@ func (r *fixture) start(o Options) {
 	up.Start(r.broker)
 }
 
-// writer sends log lines to the test.
+// logWriter sends log lines to the test.
 type writer struct{ t *testing.T }
 
 func (w writer) Write(b []byte) (int, error) {
@@ -107,7 +107,7 @@ func (r *fixture) context() context.Context {
 	return ctx
 }
 
-// stop ends uplink and broker, cleanly.
+// stop closes the uplink and the broker cleanly.
 func (r *fixture) stop() {
 	if r.up == nil {
 		return
@@ -122,12 +122,12 @@ func (r *fixture) stop() {
 		r.t.Error(err)
 	}
 	if n := r.up.heldBytes.Load(); n != 0 {
-		r.t.Errorf("%d bytes count as held behind the end", n)
+		r.t.Errorf("%d bytes are still held after Close, want 0", n)
 	}
 	r.up = nil
 }
 
-// restart begins a new life on the same store.
+// restart starts a new broker and uplink on the same store.
 func (r *fixture) restart(o Options) {
 	if r.up != nil {
 		r.stop()
@@ -148,7 +148,7 @@ func (r *fixture) topic(name string) *topic.Topic {
 	return t
 }
 
-// put stores an entry and waits for it.
+// put stores an entry and waits for its receipt.
 func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.EntryMetadata, payload []byte) {
 	r.t.Helper()
 	p := r.producers[topic]
@@ -185,7 +185,7 @@ func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.E
 	}
 }
 
-// publish stores plain messages "from" … "to−1".
+// publish stores the numbers in [from, to) as single messages.
 func (r *fixture) publish(topic string, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
@@ -216,7 +216,7 @@ func (r *fixture) batch(topic string, from, to int) {
 	r.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
 }
 
-// count is "from … to−1" as texts gives it.
+// count returns the numbers in [from, to) in the format of texts.
 func count(from, to int) string {
 	s := ""
 	for i := from; i < to; i++ {
@@ -225,21 +225,21 @@ func count(from, to int) string {
 	return s[:max(len(s)-1, 0)]
 }
 
-// expect waits until the cloud topic holds the numbers up to n, and wants exactly them.
+// expect waits for n messages on a cloud topic, and checks that they are the numbers in [0, n).
 func (r *fixture) expect(topic string, n int) []fakeEntry {
 	r.t.Helper()
 	frames := r.cloud.frames(r.t, topic, n)
 	if got := texts(frames); got != count(0, n) {
-		r.t.Fatalf("the cloud has %q", got)
+		r.t.Fatalf("the cloud has %q, want the numbers in order", got)
 	}
 	return frames
 }
 
-// status waits until the status of a topic is as wanted.
+// status waits until the status of a topic satisfies is.
 func (r *fixture) status(topic string, is func(TopicStatus) bool) TopicStatus {
 	r.t.Helper()
 	var last TopicStatus
-	r.cloud.until(r.t, "a status of "+topic, func() bool {
+	r.cloud.until(r.t, "the expected status of "+topic, func() bool {
 		for _, s := range r.up.Status().Topics {
 			if s.Topic == "persistent://public/default/"+topic {
 				last = s
@@ -255,7 +255,7 @@ func inState(want api.State) func(TopicStatus) bool {
 	return func(s TopicStatus) bool { return s.State == want }
 }
 
-// settled waits until nothing of a topic waits any more.
+// awaitDrained waits until a topic has no backlog.
 func (r *fixture) settled(topic string) TopicStatus {
 	r.t.Helper()
 	return r.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
@@ -292,7 +292,7 @@ func mustTime(text string) time.Time {
 	return t
 }
 
-// life is a broker in this process on a store on disk, with an uplink to a real Pulsar.
+// diskFixture is a fixture with a store on disk.
 type life struct {
 	*fixture
 	disk *boltstore.Store
@@ -312,7 +312,7 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 		t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
-	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
+	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // large enough for the uplink's pool to hold the window
 	bo.OnCreate, bo.SystemSubscription, bo.Logger = l.up.InitialSubscriptions, l.up.SystemSubscription, l.log
 	if l.broker, err = broker.New(l.disk, bo); err != nil {
 		t.Fatal(err)
@@ -338,7 +338,7 @@ func (l *life) end() {
 	l.up = nil
 }
 
-// drained waits until nothing of the uplink waits.
+// drained waits until no topic has a backlog.
 func (l *life) drained() {
 	l.t.Helper()
 	deadline := time.After(2 * time.Minute)
@@ -358,8 +358,8 @@ func (l *life) drained() {
 	}
 }
 
-// freeAddress is an address that stays free while no life of the broker listens there:
-// below the range from which the kernel takes ports of outgoing connections.
+// freeAddress returns an address that stays free while the broker restarts. Its port is below the
+// kernel's ephemeral range.
 func freeAddress(t *testing.T) string {
 	for range 100 {
 		l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10000+rand.IntN(5000)))

@@ -11,7 +11,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// chunk stores a part of a message.
+// chunk stores one chunk of a message.
 func (r *fixture) chunk(topic, uuid string, id, of int32, total int, payload string) {
 	r.t.Helper()
 	r.put(topic, &pulsarpb.MessageMetadata{
@@ -19,14 +19,15 @@ func (r *fixture) chunk(topic, uuid string, id, of int32, total int, payload str
 	}, edge.EntryMetadata{Chunk: edge.Chunk{UUID: uuid, ID: id, Total: of}}, []byte(payload))
 }
 
-// Messages in chunks go as one each, in the order of their ends; what lies between goes before.
+// Chunked messages are forwarded whole, in the order of their last chunks. Interleaved messages are
+// sent first.
 func TestChunksArePutTogether(t *testing.T) {
 	r := newFixture(t, nil)
 	r.chunk("in-a", "u", 0, 3, 9, "one")
 	r.publish("in-a", 0, 1)
 	r.chunk("in-a", "v", 0, 2, 8, "half")
 	r.chunk("in-a", "u", 1, 3, 9, "two")
-	r.chunk("in-a", "u", 1, 3, 9, "two") // a client sends again what has no receipt
+	r.chunk("in-a", "u", 1, 3, 9, "two") // a client resends unconfirmed chunks
 	r.expect("out-a", 1)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.Sent == 1 }); s.Backlog != 5 {
 		t.Errorf("the cursor has passed chunks: %+v", s)
@@ -46,8 +47,8 @@ func TestChunksArePutTogether(t *testing.T) {
 	}
 }
 
-// A crash at any moment: what had gone while a message was open does not go again, and the
-// message is whole.
+// After a crash, messages that were sent between the chunks are not resent, and the chunked message
+// arrives whole.
 func TestChunksOutliveACrash(t *testing.T) {
 	r := newFixture(t, nil)
 	r.chunk("in-a", "u", 0, 2, 8, "half")
@@ -68,7 +69,7 @@ func TestChunksOutliveACrash(t *testing.T) {
 	}
 }
 
-// settledBut waits until a topic has so many entries that the core has not seen acknowledged.
+// awaitBacklog waits until a topic has the given backlog.
 func (r *fixture) settledBut(topic string, backlog int64) {
 	r.t.Helper()
 	r.status(topic, func(s TopicStatus) bool { return s.Backlog == backlog })
@@ -83,7 +84,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	r.publish("in-a", 0, 200)
 	r.chunk("in-a", "u", 1, 2, 8, "half")
 	o := r.up.opts
-	o.ChunkTimeout = time.Millisecond // shorter than any backoff; the rig gives all entries the same arrival time
+	o.ChunkTimeout = time.Millisecond // shorter than any backoff; the fixture gives all entries the same receive time
 	r.crash()
 	attempts := 0
 	r.cloud.set(func() {
@@ -96,7 +97,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	r.status("in-a", inState(api.BackingOff))
 	var before int
 	r.cloud.set(func() { before = attempts })
-	r.cloud.until(t, "retries that outlast ChunkWait", func() bool { return attempts >= before+3 })
+	r.cloud.until(t, "retries that outlast ChunkTimeout", func() bool { return attempts >= before+3 })
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	if s := r.settled("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("%d chunks were dead-lettered", s.DeadLetters)
@@ -106,8 +107,8 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	}
 }
 
-// A message whose end does not come is parked in time, and holds up nobody; so is at once what
-// is too large, or has no beginning.
+// An incomplete message is dead-lettered after the timeout and does not block others. A message
+// that is too large or lacks its first chunk is dead-lettered at once.
 func TestUnsendableChunksAreDeadLettered(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.ChunkTimeout = 300 * time.Millisecond })
 	r.chunk("in-a", "open", 0, 3, 9, "one")

@@ -16,7 +16,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// A topic that the cloud does not want waits with its reason, and others go on.
+// A refused topic reports the reason and does not block other topics.
 func TestRefusedTopicWaits(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
@@ -39,8 +39,8 @@ func TestRefusedTopicWaits(t *testing.T) {
 	r.settled("in-a")
 }
 
-// As long as the first topic's try of a new link lasts, no other one that has something
-// to send says that it is idle.
+// While one topic makes the first connection attempt, other topics with a backlog report
+// connecting.
 func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -56,7 +56,6 @@ func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
 	}
 }
 
-// A cloud that accepts and hangs up is not hammered, however many topics wait.
 func TestHangingUpIsNotHammered(t *testing.T) {
 	r := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
@@ -67,9 +66,9 @@ func TestHangingUpIsNotHammered(t *testing.T) {
 		r.publish(fmt.Sprint("in-", i), 0, 3)
 	}
 	begin := time.Now()
-	r.cloud.until(t, "11 producers tried", func() bool { return r.cloud.creations >= 11 })
-	if took := time.Since(begin); took < 900*time.Millisecond { // six of them after half the longest pause at least
-		t.Errorf("11 tries in %v", took)
+	r.cloud.until(t, "11 attempts to open a producer", func() bool { return r.cloud.creations >= 11 })
+	if took := time.Since(begin); took < 900*time.Millisecond { // six attempts wait at least half of BackoffMax
+		t.Errorf("11 attempts took %v, want at least 900ms", took)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	for i := range 5 {
@@ -77,7 +76,6 @@ func TestHangingUpIsNotHammered(t *testing.T) {
 	}
 }
 
-// The rate limit holds over all topics.
 func TestRateLimit(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
 	begin := time.Now()
@@ -89,11 +87,10 @@ func TestRateLimit(t *testing.T) {
 	r.cloud.frames(t, "out-a", 8)
 	r.cloud.frames(t, "out-b", 8)
 	if took := time.Since(begin); took < 400*time.Millisecond { // 15,400 bytes, of which the burst is free
-		t.Errorf("16 messages in %v", took)
+		t.Errorf("16 messages took %v, want at least 400ms", took)
 	}
 }
 
-// Stopping waits for what is in flight.
 func TestStopWaitsForReceipts(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.cloud.set(func() {
@@ -116,9 +113,8 @@ func TestStopWaitsForReceipts(t *testing.T) {
 	r.expect("out-a", 1)
 }
 
-// However many topics wait, a cloud that had let them in and does not any more, or that we do
-// not trust any more, is tried by one connection after a pause that grows: in the first five
-// minutes, here three seconds, far less than 60 times.
+// When credentials or certificates become invalid, one connection retries with a growing backoff,
+// regardless of the number of topics. Three seconds represent five minutes.
 func TestRefusalsAreNotHammered(t *testing.T) {
 	const topics = 60
 	for _, fault := range []string{"credentials", "trust"} {
@@ -154,10 +150,10 @@ func TestRefusalsAreNotHammered(t *testing.T) {
 			for i := range topics {
 				r.publish(fmt.Sprint("in-", i), 1, 2)
 			}
-			time.Sleep(3 * time.Second) // in which little is to happen
+			time.Sleep(3 * time.Second) // observation period
 			r.cloud.set(func() {
 				if n := r.cloud.accepts - before; n < 2 || n > 25 {
-					t.Errorf("%d connections for %d topics", n, topics)
+					t.Errorf("got %d connections for %d topics, want 2 to 25", n, topics)
 				}
 			})
 		})
@@ -218,8 +214,8 @@ func silentHost(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// proxiedRig forwards to a cloud that, like a Pulsar proxy, is reached only
-// through the hosts of the service URL.
+// newProxiedFixture forwards to a cloud that, like a Pulsar proxy, is reached only through the
+// hosts of the service URL.
 func proxiedRig(t *testing.T, hosts func(live string) string) *fixture {
 	return newFixture(t, func(o *Options) {
 		o.URL = "pulsar://" + hosts(strings.TrimPrefix(o.URL, "pulsar://"))
@@ -294,7 +290,7 @@ func TestErrorNamesEveryHost(t *testing.T) {
 	}
 }
 
-// A host that completes the handshake but answers no lookup is given up.
+// A host that completes the handshake but answers no lookup is skipped.
 func TestHostThatCannotServeIsSkipped(t *testing.T) {
 	r := proxiedRig(t, func(live string) string {
 		broken, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: live})

@@ -16,9 +16,9 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// A batch has one ordering key, as Key_Shared consumers in the cloud need it, unless its route says otherwise.
+// By default a batch has one ordering key, as Key_Shared consumers in the cloud require.
 func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
-	const n, run = 60, 15 // of one key
+	const n, run = 60, 15 // run is the number of consecutive messages per key
 	for _, mix := range []bool{false, true} {
 		r := newFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].MixOrderingKeys = 10, mix })
 		if err := r.up.Pause(t.Context(), ""); err != nil {
@@ -39,12 +39,13 @@ func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
 			first, mixed = behind, mixed || first/run != (behind-1)/run
 		}
 		if batches == 0 || mixed != mix {
-			t.Errorf("allowed %v: %d batches, mixed %v", mix, batches, mixed)
+			t.Errorf("MixOrderingKeys=%v: got %d batches, mixed=%v", mix, batches, mixed)
 		}
 	}
 }
 
-// What was on its way when the edge id changed goes again under the old name, by which the cloud knows it; the rest under a new one.
+// After the edge ID changes, unconfirmed messages are resent under the old producer name, and later
+// ones use the new name.
 func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
 	const n = 200
 	var o Options
@@ -68,12 +69,12 @@ func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
 	r.batch("in-a", n/2, n)
 	frames := r.expect("out-a", n)
 	if s := r.settled("in-a"); s.Duplicates < 20 || frames[len(frames)-1].producer == old {
-		t.Errorf("%d went again, the last came from %s", s.Duplicates, frames[len(frames)-1].producer)
+		t.Errorf("got %d duplicates and last producer %s, want at least 20 and a new name", s.Duplicates, frames[len(frames)-1].producer)
 	}
 }
 
-// Topics have more in planned batches than all memory that is given after a restart. They go one after the other, and
-// what is planned behind them keeps to the new bounds.
+// After a restart with less memory, the planned batches of all topics exceed the limit. They are
+// sent one after another, and new batches follow the new limits.
 func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	const topics, wide, n = 12, 200, 600
 	packer, err := wire.NewZstdEncoder(1 << 16)
@@ -90,7 +91,7 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range topics {
-		if r.packer = nil; i%2 == 1 { // these take their memory only when they are opened
+		if r.packer = nil; i%2 == 1 { // compressed batches need their memory only when decoded
 			r.packer = packer
 		}
 		for k := 0; k < wide; k += 10 {
@@ -111,7 +112,7 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	}
 	r.cloud.cut()
 	r.stop()
-	t.Logf("%d of %d have a wide batch open; where reading was slow, singles", planned, topics)
+	t.Logf("%d of %d topics have a large batch planned; the others sent singles", planned, topics)
 	r.store = r.store.Reopen()
 	r.cloud.set(func() { r.cloud.judge = nil })
 	r.core = func(bo *broker.Options) { bo.Memory = memory.NewLimiter(2 << 20) }
@@ -125,12 +126,12 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	}
 	for _, f := range r.expect("out-0", n)[1:] {
 		if len(f.messages) > o.BatchMessages {
-			t.Errorf("a new batch of %d messages", len(f.messages))
+			t.Errorf("a new batch has %d messages, above the new limit", len(f.messages))
 		}
 	}
 }
 
-// Pictures, each more than half a window, do not wait for each other's receipts.
+// Messages larger than half a window do not wait for each other's receipts.
 func TestLargeMessagesShareTheWay(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.padding = r.up.opts.WindowBytes * 9 / 10
@@ -144,7 +145,7 @@ func TestLargeMessagesShareTheWay(t *testing.T) {
 	r.expect("out-a", 5)
 }
 
-// farRig has a slow or far link on the way to the stub, and is paused.
+// newSlowLinkFixture returns a paused fixture that reaches the cloud through l.
 func farRig(t *testing.T, l *slowLink, change func(*Options)) *fixture {
 	r := newFixture(t, func(o *Options) {
 		o.URL = l.serve(t, strings.TrimPrefix(o.URL, "pulsar://")+"=127.0.0.1:0")
@@ -158,7 +159,7 @@ func farRig(t *testing.T, l *slowLink, change func(*Options)) *fixture {
 	return r
 }
 
-// Many topics with a backlog put no more before a slow link than one may.
+// Many topics with a backlog queue no more data on a slow link than a single topic may.
 func TestManyTopicsShareOneWindow(t *testing.T) {
 	const topics, each, window = 25, 30, 24 << 10
 	l := &slowLink{rate: 250_000}
@@ -233,7 +234,7 @@ func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
 	gate := r.up.pool.Breaker
 	if reason, _, _ := gate.State(); strings.Contains(reason, "NotAllowedError") {
-		t.Errorf("all topics had to wait because %s", reason)
+		t.Errorf("the circuit breaker opened: %s", reason)
 	}
 }
 
@@ -245,8 +246,8 @@ func TestReadBackRetriesErrorsOtherThanDenial(t *testing.T) {
 	}
 }
 
-// Topics that are connected and have sent singles and batches hold no compressor of their own, and go on when
-// another's producer has been closed. Of zstd it tells only without cgo, as the program is built: scripts/ci/test runs it so.
+// Connected topics share their compressors, which keep working after another producer is closed.
+// The zstd case is meaningful only without cgo, as in release builds and scripts/ci/test.
 func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 	const topics, each, most = 20, 250, 400 << 10
 	for _, how := range []Compression{CompressionZstd, CompressionLZ4} {
@@ -261,14 +262,14 @@ func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 			pass(topics)
 			first := r.up.forwarders()[0]
 			first.requestStop()
-			r.cloud.until(t, "the first producer's end", func() bool { return len(r.cloud.names) == 0 })
+			r.cloud.until(t, "the first producer to close", func() bool { return len(r.cloud.names) == 0 })
 			before := resident()
 			for i := range topics {
 				pass(i)
 			}
 			r.cloud.set(func() { clear(r.cloud.topics) })
 			if costs := (resident() - before) / topics; costs > most {
-				t.Errorf("%d bytes for a topic", costs)
+				t.Errorf("each topic uses %d bytes, above the limit", costs)
 			}
 		})
 	}

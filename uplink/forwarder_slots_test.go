@@ -172,7 +172,7 @@ func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 	})
 }
 
-// Topics whose backlog takes long to drain do not keep others from the cloud.
+// Topics with a long backlog do not starve other topics.
 func TestBusyTopicsTakeTurns(t *testing.T) {
 	const topics, each = 3 * fewProducers, 200
 	r := newCrowdedRig(t, func(o *Options) {
@@ -197,17 +197,17 @@ func TestBusyTopicsTakeTurns(t *testing.T) {
 	}
 }
 
-// resident is what the heap and all stacks take now, in bytes.
+// resident returns the bytes in use by the heap and all stacks.
 func resident() int64 {
 	runtime.GC()
-	runtime.GC() // what finalizers held
+	runtime.GC() // collect what finalizers released
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc + m.StackInuse)
 }
 
-// Five hundred topics, each with a route of its own, go as soon as the cloud is there again, and
-// cost little when nothing is left.
+// Five hundred topics with one route each drain quickly after an outage, and use little memory when
+// idle.
 func TestFiveHundredTopics(t *testing.T) {
 	const each, soon, small = 10, 5 * time.Second, 60 << 10
 	topics := 500
@@ -231,7 +231,7 @@ func TestFiveHundredTopics(t *testing.T) {
 		r.expect(fmt.Sprint("out-", i), each)
 	}
 	took, worked := time.Since(begin), cpuTime()-worked
-	r.cloud.until(t, "all to rest", func() bool {
+	r.cloud.until(t, "all topics to be idle", func() bool {
 		for _, f := range r.up.forwarders() {
 			if f.reporter.status().State != api.Idle {
 				return false
@@ -241,17 +241,17 @@ func TestFiveHundredTopics(t *testing.T) {
 	})
 	r.cloud.set(func() { clear(r.cloud.topics) })
 	costs := (resident() - empty) / int64(topics)
-	t.Logf("%d messages on %d topics after %v, of which %v work, %d bytes for an idle topic",
+	t.Logf("drained %d messages on %d topics in %v with %v of CPU time; %d bytes per idle topic",
 		topics*each, topics, took.Round(time.Millisecond), worked.Round(time.Millisecond), costs)
 	if raced {
 		return
 	}
-	if worked > soon || costs > small { // a machine that has more to do takes longer
-		t.Errorf("%v are too long, or %d bytes too much", worked, costs)
+	if worked > soon || costs > small { // CPU time does not depend on the machine's load
+		t.Errorf("CPU time %v or %d bytes per topic exceeds the limit", worked, costs)
 	}
 }
 
-// counter counts the lines of a log.
+// lineCounter counts the lines of a log.
 type counter struct{ lines atomic.Int64 }
 
 func (c *counter) Write(b []byte) (int, error) {
@@ -259,10 +259,10 @@ func (c *counter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// A cloud that refuses topics for an hour, here four seconds, is asked a few times each, and neither
-// the log nor memory grow with the attempts.
+// Topics that are refused for an hour, scaled to four seconds, are retried rarely. Neither the log
+// nor memory grows with the attempts.
 func TestAnHourOfRefusals(t *testing.T) {
-	const each, short, hour = 10, 300 * time.Millisecond, 12 * 300 * time.Millisecond // short stands for five minutes
+	const each, short, hour = 10, 300 * time.Millisecond, 12 * 300 * time.Millisecond // short represents five minutes
 	reasons := map[string]pulsarpb.ServerError{
 		"forbidden": pulsarpb.ServerError_AuthorizationError, "full": pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
 		"fenced": pulsarpb.ServerError_ProducerFenced, "terminated": pulsarpb.ServerError_TopicTerminatedError,
@@ -288,21 +288,21 @@ func TestAnHourOfRefusals(t *testing.T) {
 	}
 	r.publish("in-welcome", 0, 20)
 	r.expect("out-welcome", 20)
-	time.Sleep(hour / 2) // the pauses are long by now
+	time.Sleep(hour / 2) // let the backoff reach its maximum
 	before, lines := resident(), said.lines.Load()
 	time.Sleep(hour)
 	grown, more := resident()-before, said.lines.Load()-lines
 	r.cloud.set(func() {
 		for topic, n := range asked {
-			if n > 60 { // some ten at first, and then one in two and a half minutes
-				t.Errorf("%s was asked for %d times", topic, n)
+			if n > 60 { // about ten at first, then one per 2.5 scaled minutes
+				t.Errorf("%s had %d attempts, want at most 60", topic, n)
 			}
 		}
 		r.cloud.refuse = nil
 	})
-	t.Logf("%d lines at first, %d in the hour, %d bytes more", lines, more, grown)
-	if more > 20 || grown > 1<<20 { // the stub remembers what was said
-		t.Errorf("%d lines and %d bytes more", more, grown)
+	t.Logf("%d log lines at first, %d during the hour; memory grew by %d bytes", lines, more, grown)
+	if more > 20 || grown > 1<<20 { // the fake cloud's records take some memory too
+		t.Errorf("got %d more log lines and %d more bytes, want at most 20 and 1 MiB", more, grown)
 	}
 	for reason := range reasons {
 		r.expect(fmt.Sprint("out-", reason, "-", 0), 20)

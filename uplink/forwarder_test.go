@@ -16,8 +16,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// What waits leaves in batches of exactly the planned bounds. This is the proof that
-// the client cuts where we do: full batches by the next message, the last by a flush.
+// The official client closes batches exactly at the planned bounds: a full batch at the next
+// message, and the last at a flush.
 func TestBacklogLeavesInPlannedBatches(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 50, 100<<10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -29,14 +29,14 @@ func TestBacklogLeavesInPlannedBatches(t *testing.T) {
 			full++
 		}
 		if f.meta.NumMessagesInBatch != nil && int(f.meta.GetNumMessagesInBatch()) != len(f.messages) {
-			t.Errorf("a batch of %d says %d", len(f.messages), f.meta.GetNumMessagesInBatch())
+			t.Errorf("batch has %d messages, but its header says %d", len(f.messages), f.meta.GetNumMessagesInBatch())
 		}
 		if got, want := fmt.Sprint(f.meta.GetSequenceId()), f.messages[0].payload; got != want {
-			t.Errorf("sequence %s of message %s", got, want)
+			t.Errorf("sequence ID is %s, want %s", got, want)
 		}
 	}
 	if full < 10 {
-		t.Errorf("%d full batches", full)
+		t.Errorf("got %d full batches, want at least 10", full)
 	}
 	if s := r.settled("in-a"); s.Sent != 730 || s.Duplicates != 0 || s.Reconnects != 0 {
 		t.Errorf("%+v", s)
@@ -47,7 +47,7 @@ func deny(code pulsarpb.ServerError) func(string) (pulsarpb.ServerError, bool) {
 	return func(string) (pulsarpb.ServerError, bool) { return code, true }
 }
 
-// Live messages go at once, each by itself and no batch, through the same producer.
+// Live messages are sent at once and unbatched, all through the same producer.
 func TestLiveMessagesGoSingly(t *testing.T) {
 	r := newFixture(t, nil)
 	for i := range 20 {
@@ -65,12 +65,12 @@ func TestLiveMessagesGoSingly(t *testing.T) {
 	}
 	r.cloud.set(func() {
 		if r.cloud.creations != 1 {
-			t.Errorf("%d producers", r.cloud.creations)
+			t.Errorf("got %d producers, want 1", r.cloud.creations)
 		}
 	})
 }
 
-// Messages of an entry are counted one by one: the cloud's ids are topic-wide indexes.
+// Sequence IDs are topic-wide indexes that count each message of a batched entry.
 func TestBatchedEntriesAreOpened(t *testing.T) {
 	r := newFixture(t, nil)
 	for i := range 10 {
@@ -86,8 +86,8 @@ func TestBatchedEntriesAreOpened(t *testing.T) {
 	r.settled("in-a")
 }
 
-// A receipt that never comes: the producer is given up, everything goes again, and what
-// the cloud has already it calls duplicate.
+// After a receipt timeout, a new producer resends the unconfirmed messages and the cloud
+// deduplicates them.
 func TestMissingReceipt(t *testing.T) {
 	r := newFixture(t, nil)
 	first := true
@@ -107,7 +107,6 @@ func TestMissingReceipt(t *testing.T) {
 	}
 }
 
-// The connection is reset again and again while messages flow.
 func TestCutsLoseNothing(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
 	for i := range 30 {
@@ -137,14 +136,14 @@ func TestRestartKeepsBounds(t *testing.T) {
 	r.restart(o)
 	r.expect("out-a", 400)
 	if s := r.settled("in-a"); s.Duplicates == 0 {
-		t.Errorf("nothing was sent again: %+v", s)
+		t.Errorf("got no duplicates, want a resend: %+v", s)
 	}
 }
 
-// A message that the cloud calls a duplicate although it was never sent is not taken
-// for sent: it goes under another name.
+// A duplicate receipt for a message that was never sent is a name conflict. The message is resent
+// under a new producer name.
 func TestForeignDuplicateIsNoReceipt(t *testing.T) {
-	// A try that a slow machine gives up would make the duplicate a receipt.
+	// A timeout on a slow machine would cause a resend, for which a duplicate receipt is valid.
 	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
@@ -163,14 +162,14 @@ func TestForeignDuplicateIsNoReceipt(t *testing.T) {
 	r.publish("in-a", 4, 6)
 	frames := r.expect("out-a", 6)
 	if frames[0].producer == frames[3].producer {
-		t.Errorf("both under %s", frames[0].producer)
+		t.Errorf("producer name is still %s, want a new one", frames[0].producer)
 	}
 	if s := r.settled("in-a"); s.Conflicts != 1 {
 		t.Errorf("%+v", s)
 	}
 }
 
-// What a subscription has not acknowledged waits.
+// Messages are forwarded only after the followed subscription has acknowledged them.
 func TestForwardAcknowledged(t *testing.T) {
 	r := newFixture(t, func(o *Options) {
 		o.Routes[0].Forward, o.Routes[0].Subscription = ForwardAcknowledged, "worker"
@@ -219,8 +218,8 @@ func (receiver) EndReached() {}
 
 func (receiver) Closed(error) {}
 
-// A cursor that is set back sends again, under a new name, or the cloud would drop it
-// all as duplicates.
+// After a cursor reset, messages are resent under a new producer name, so that the cloud does not
+// deduplicate them.
 func TestCursorSetBack(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 6)
@@ -234,11 +233,10 @@ func TestCursorSetBack(t *testing.T) {
 		t.Errorf("the cloud has %q", got)
 	}
 	if last := frames[len(frames)-1]; last.producer == first[0].producer {
-		t.Errorf("both under %s", last.producer)
+		t.Errorf("producer name is still %s, want a new one", last.producer)
 	}
 }
 
-// A topic that is deleted and comes again is another one.
 func TestTopicIsBornAnew(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
@@ -253,7 +251,6 @@ func TestTopicIsBornAnew(t *testing.T) {
 	r.expect("out-a", 6)
 }
 
-// Topics that are older than the route are sent from their beginning.
 func TestOlderTopics(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Routes[0].From = "other-*" })
 	r.publish("in-a", 0, 5)
@@ -268,9 +265,9 @@ func TestIdleTopicCostsNothing(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.IdleTimeout = 30 * time.Millisecond })
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
-	r.cloud.until(t, "the producer closed", func() bool { return len(r.cloud.names) == 0 })
+	r.cloud.until(t, "the producer to close", func() bool { return len(r.cloud.names) == 0 })
 	f := r.up.forwarders()[0]
-	r.cloud.until(t, "the goroutine ended", func() bool {
+	r.cloud.until(t, "the goroutine to exit", func() bool {
 		f.mailbox.mu.Lock()
 		defer f.mailbox.mu.Unlock()
 		return !f.mailbox.running
@@ -282,7 +279,7 @@ func TestIdleTopicCostsNothing(t *testing.T) {
 	r.expect("out-a", 5)
 }
 
-// Delivery times are kept, and such messages go by themselves.
+// Delayed messages keep their delivery time and are sent unbatched.
 func TestDeliveryTimesAreKept(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages = 5 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -300,7 +297,6 @@ func TestDeliveryTimesAreKept(t *testing.T) {
 	}
 }
 
-// A time in the wrong unit, or none of this world, holds nothing up.
 func TestTimesThatTheClientCannotTell(t *testing.T) {
 	const latest = 9223372036854
 	for given, want := range map[int64]int64{-1: 0, math.MinInt64: 0, latest: latest, latest + 1: latest, math.MaxInt64: latest} {
@@ -314,7 +310,6 @@ func TestTimesThatTheClientCannotTell(t *testing.T) {
 	}
 }
 
-// What a message is from is added as the route says.
 func TestProvenance(t *testing.T) {
 	for _, c := range []struct {
 		how  Provenance
@@ -334,7 +329,6 @@ func TestProvenance(t *testing.T) {
 	}
 }
 
-// Payload schemas go along, without the payload being touched.
 func TestSchemas(t *testing.T) {
 	r := newFixture(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
@@ -357,7 +351,6 @@ func TestSchemas(t *testing.T) {
 	})
 }
 
-// Nothing leaves before the plan that it leaves by is durable.
 func TestNothingLeavesUnsaved(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -365,12 +358,12 @@ func TestNothingLeavesUnsaved(t *testing.T) {
 	r.store.Fail(errors.New("the disk is gone"))
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	s := r.status("in-a", inState(api.Waiting))
-	if s.Reason != "the plan cannot be saved: the disk is gone" {
+	if s.Reason != "failed to save the plan: the disk is gone" {
 		t.Errorf("%+v", s)
 	}
 	r.cloud.set(func() {
 		if held := r.cloud.topics["persistent://public/default/out-a"]; held != nil {
-			t.Errorf("%d entries have left", len(held.frames))
+			t.Errorf("the cloud has %d entries, want none", len(held.frames))
 		}
 	})
 	r.store.Fail(nil)
@@ -404,9 +397,8 @@ func (r *fixture) end(id edge.TxnID, commit bool) {
 	}
 }
 
-// Only what is committed goes to the cloud, in the topic's order, and nothing past an open
-// transaction; what was aborted, and markers, count as settled. Sequences go on rising,
-// over a restart too.
+// Only committed messages are forwarded, in topic order and never past an open transaction. Aborted
+// messages and markers are skipped. This also holds across a restart.
 func TestOnlyCommittedMessagesGo(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 4, 100<<10 })
 	n := 0
@@ -429,7 +421,7 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 		put(nil)
 		lost(&bad)
 		put(&good)
-		if round == 3 { // what is open goes on in the next life
+		if round == 3 { // open transactions survive the restart
 			o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
 			o.BatchMessages, o.BatchBytes = 4, 100<<10
 			r.restart(o)
@@ -451,7 +443,7 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 	}
 }
 
-// A window that has become smaller than a planned batch still takes it whole.
+// A planned batch is resent whole even if the window has become smaller than the batch.
 func TestBatchWiderThanTheWindow(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 50, time.Minute })
 	r.cloud.set(func() {
@@ -479,11 +471,10 @@ func TestBatchWiderThanTheWindow(t *testing.T) {
 		n += len(f.messages)
 	}
 	if n != 60 {
-		t.Errorf("%d messages", n)
+		t.Errorf("got %d messages, want 60", n)
 	}
 }
 
-// A plan that cannot be read leads to a name that was never used.
 func TestUnreadablePlan(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
@@ -496,11 +487,11 @@ func TestUnreadablePlan(t *testing.T) {
 	r.restart(o)
 	r.publish("in-a", 3, 5)
 	if frames := r.expect("out-a", 5); frames[len(frames)-1].producer == first[0].producer {
-		t.Errorf("both under %s", first[0].producer)
+		t.Errorf("producer name is still %s, want a new one", first[0].producer)
 	}
 }
 
-// spoil puts another plan into a cursor.
+// corruptPlan replaces the plan in a cursor by invalid bytes.
 func spoil(t *testing.T, r *fixture, topic, subscription string) {
 	t.Helper()
 	ledger, err := r.store.OpenLog(mustName(t, topic), nil)
@@ -523,7 +514,7 @@ func spoil(t *testing.T, r *fixture, topic, subscription string) {
 	}
 }
 
-// Each partition of a topic leads to the partition of the same number.
+// Each local partition is forwarded to the cloud partition with the same number.
 func TestPartitionsAreMirrored(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.partitions = 3 })
@@ -533,7 +524,7 @@ func TestPartitionsAreMirrored(t *testing.T) {
 	}
 }
 
-// Many idle topics keep no goroutines, and one more message finds its way.
+// Idle topics keep no goroutines, and a new message restarts its forwarder.
 func TestManyTopics(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.IdleTimeout = 20 * time.Millisecond })
 	const topics = 300
@@ -543,7 +534,7 @@ func TestManyTopics(t *testing.T) {
 	for i := range topics {
 		r.expect(fmt.Sprint("out-", i), 1)
 	}
-	r.cloud.until(t, "all to rest", func() bool {
+	r.cloud.until(t, "all goroutines to exit", func() bool {
 		for _, f := range r.up.forwarders() {
 			f.mailbox.mu.Lock()
 			running := f.mailbox.running
@@ -558,21 +549,21 @@ func TestManyTopics(t *testing.T) {
 	r.expect("out-7", 2)
 }
 
-// returning stores a message as a downlink does.
+// putFromDownlink stores a message as a downlink does.
 func (r *fixture) returning(topic string, i int) {
 	r.put(topic, &pulsarpb.MessageMetadata{}, edge.EntryMetadata{Downlink: true}, []byte(fmt.Sprint(i)))
 }
 
-// What came down from this cloud does not go up, and is settled, but never before what is
-// ahead of it.
+// Messages from a downlink are not forwarded. The cursor passes them, but only after earlier
+// messages.
 func TestReturningMessagesAreLeftOut(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
 		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
 	})
-	r.returning("in-b", 0) // nothing else: no producer is needed
+	r.returning("in-b", 0) // this topic needs no producer
 	r.returning("in-b", 1)
-	left := func(s TopicStatus) bool { return s.Returned == 2 && s.Backlog == 0 } // at first nobody has looked yet
+	left := func(s TopicStatus) bool { return s.Returned == 2 && s.Backlog == 0 } // the backlog is also 0 before the first read
 	if s := r.status("in-b", left); s.State != api.Idle {
 		t.Errorf("%+v", s)
 	}
@@ -581,7 +572,7 @@ func TestReturningMessagesAreLeftOut(t *testing.T) {
 	r.returning("in-a", 98)
 	r.publish("in-a", 1, 3)
 	if s := r.status("in-a", inState(api.Refused)); s.Backlog != 5 || s.Sent != 0 {
-		t.Errorf("something is settled behind what was not sent: %+v", s)
+		t.Errorf("the cursor passed an unsent message: %+v", s)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.expect("out-a", 3)
@@ -590,7 +581,6 @@ func TestReturningMessagesAreLeftOut(t *testing.T) {
 	}
 }
 
-// While something is under way without a receipt, nothing behind it is settled.
 func TestReturningMessagesWaitTheirTurn(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = 2 * time.Second })
 	r.publish("in-a", 0, 1)

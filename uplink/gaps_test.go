@@ -15,7 +15,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// gapRecords is what the cloud was told so far. The stub's lock is held.
+// gapRecords returns the gap records in the cloud. The caller must hold r.cloud.mu.
 func (r *fixture) gapRecords() (all []gapRecord) {
 	held := r.cloud.topics["persistent://public/default/"+gapTopic]
 	if held == nil {
@@ -31,12 +31,12 @@ func (r *fixture) gapRecords() (all []gapRecord) {
 	return all
 }
 
-// accounted waits until each of the numbers up to n is in a cloud topic or named as missing,
-// and wants none twice, but for what a record is not sure of.
+// awaitAccounted waits until each number in [0, n) is in the cloud topic or in a gap record. None
+// may appear twice, except in the unsure part of a record.
 func (r *fixture) accounted(topic string, n int) (records []gapRecord) {
 	r.t.Helper()
 	var there, named, sure []int
-	r.cloud.until(r.t, "every message to be there or named", func() bool {
+	r.cloud.until(r.t, "every message to be delivered or reported", func() bool {
 		there, named, sure = make([]int, n), make([]int, n), make([]int, n)
 		if held := r.cloud.topics["persistent://public/default/"+topic]; held != nil {
 			for _, f := range held.frames {
@@ -63,14 +63,14 @@ func (r *fixture) accounted(topic string, n int) (records []gapRecord) {
 	})
 	for i := range n {
 		if there[i] > 1 || named[i] > 1 || there[i]+sure[i] > 1 {
-			r.t.Errorf("message %d is there %d times, and named %d times", i, there[i], named[i])
+			r.t.Errorf("message %d was delivered %d times and reported %d times, want once in total", i, there[i], named[i])
 		}
 	}
 	return records
 }
 
-// DF-07 and MG-01 with drop-oldest: a long outage, a small quota. What is on its way goes all
-// the same, what had to give way is named, the rest comes.
+// During a long outage, a small quota evicts the oldest messages. Evicted messages are reported,
+// and all others arrive.
 func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	r.core = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
@@ -98,12 +98,12 @@ func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 	r.status("in-a", func(s TopicStatus) bool { return s.Gaps == 0 && s.Sent > 0 && s.Missing[edge.DropFull] == n-s.Sent })
 }
 
-// Kills at every point between the drop and the receipt of its record. A batch that had
-// arrived, and of which only the head was dropped here, does not come twice.
+// Crashes between a drop and the receipt of its gap record lose no record. A batch that had arrived
+// is not duplicated when its first messages are dropped locally.
 func TestNoGapIsLostInACrash(t *testing.T) {
 	for _, late := range []bool{false, true} {
 		r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
-		r.cloud.set(func() { // all arrives, and nothing is confirmed
+		r.cloud.set(func() { // store everything, confirm nothing
 			r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
 			r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
 		})
@@ -117,7 +117,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		o := r.up.opts
 		o.ReceiptTimeout = 500 * time.Millisecond
 		r.crash()
-		if late { // the record arrives, and its receipt does not
+		if late { // the record is stored, but its receipt is lost
 			o.ReceiptTimeout = time.Minute
 			r.restart(o)
 			r.cloud.frames(t, gapTopic, 1)
@@ -134,7 +134,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 	}
 }
 
-// Without the right to tell, messages go on, and status says so.
+// Without permission for the gap topic, forwarding continues and the status reports the error.
 func TestUntoldGapsHoldUpNobody(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
@@ -151,13 +151,13 @@ func TestUntoldGapsHoldUpNobody(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.judge = nil })
 	r.publish("in-a", n, n+10)
-	r.cloud.until(t, "word of it", func() bool { return strings.Contains(r.up.Status().GapError, gapTopic+": ") })
+	r.cloud.until(t, "the gap error", func() bool { return strings.Contains(r.up.Status().GapError, gapTopic+": ") })
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.accounted("out-a", n+10)
 }
 
-// A topic with messages for the cloud is deleted by force alone, and then the cloud is told what
-// went with it, over a restart too.
+// Deleting a topic with an unforwarded backlog requires force. The lost messages are then reported,
+// even after a restart.
 func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -182,13 +182,13 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	if records := r.accounted("out-a", 30); len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
 		t.Errorf("%+v", records)
 	}
-	r.cloud.until(t, "the end of it", func() bool { left, err := r.broker.OrphanedGaps(); return err == nil && len(left) == 0 })
+	r.cloud.until(t, "the saved gaps to be deleted", func() bool { left, err := r.broker.OrphanedGaps(); return err == nil && len(left) == 0 })
 
-	r.publish("in-a", 0, 5) // another topic of this name
+	r.publish("in-a", 0, 5) // a new topic with the same name
 	r.cloud.frames(t, "out-a", 5)
 	r.settled("in-a")
 	r.producers["in-a"].Close(func() {})
 	if err := r.broker.Delete(r.context(), name, false); err != nil {
-		t.Errorf("nothing waits there: %v", err)
+		t.Errorf("deleting a drained topic: %v", err)
 	}
 }

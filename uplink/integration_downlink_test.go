@@ -37,10 +37,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// fresh is a name that no earlier test has used.
+// uniqueName returns a name that no earlier test has used.
 func fresh(name string) string { return name + "-" + strconv.FormatInt(time.Now().UnixNano(), 36) }
 
-// cloudClient is a client of the cloud itself, not through the proxy.
+// client returns a client that connects to the cloud directly, without the proxy.
 func (p *realPulsar) client(t *testing.T) pulsar.Client {
 	c, err := quietClient(p.url, true)
 	if err != nil {
@@ -50,8 +50,8 @@ func (p *realPulsar) client(t *testing.T) pulsar.Client {
 	return c
 }
 
-// Everything that was published in the cloud is here once, in order and with all its
-// fields, whatever happened to the broker, the link and the cloud.
+// Every cloud message is stored locally once, in order and with all fields, despite failures of the
+// broker, the link and the cloud.
 func TestCloudDownlink(t *testing.T) {
 	cloud := findPulsar(t)
 	kills, cuts, count := 4, 2, 6000
@@ -127,8 +127,8 @@ func TestCloudDownlink(t *testing.T) {
 	awaitSettled(ctx, t, c, topic, "wayside.edge-under-test")
 }
 
-// awaitSettled wants nothing of a subscription to be left: what is here is acknowledged
-// there. Another consumer gets nothing but a mark that is published now.
+// wantNoBacklog checks that a cloud subscription is fully acknowledged: the first message that a
+// new consumer receives is a marker published now.
 func awaitSettled(ctx context.Context, t *testing.T, c pulsar.Client, topic, subscription string) {
 	t.Helper()
 	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: topic, SendTimeout: -1})
@@ -153,7 +153,7 @@ func awaitSettled(ctx context.Context, t *testing.T, c pulsar.Client, topic, sub
 	}
 }
 
-// downRig is a rig whose cloud is a real Pulsar.
+// newCloudDownlinkFixture returns a fixture whose cloud is a real Pulsar.
 func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *fixture {
 	r := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions("pulsar://" + cloud.proxy.Addr())
@@ -191,8 +191,8 @@ func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsa
 	}
 }
 
-// What an edge sent up does not come down, and what came down does not go up, though
-// routes and downlinks touch the same topics; the rest goes its way.
+// Forwarded messages do not return through a downlink, and downlink messages are not forwarded,
+// even if routes and downlinks share topics.
 func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
@@ -216,8 +216,8 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 			}
 		}
 	}
-	own(1, 3) // what x sent to other
-	own(0, 2) // what y sent to above
+	own(1, 3) // forwarded from x
+	own(0, 2) // forwarded from y
 	st := r.up.Status()
 	returned := int64(0)
 	for _, s := range st.Topics {
@@ -234,7 +234,7 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	}
 }
 
-// A downlink whose local quota is full waits with its reason, and goes on by itself.
+// A downlink reports a full local store, and resumes when there is room.
 func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("full")
@@ -252,11 +252,11 @@ func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 	r.store.Fail(nil)
 	r.down(received(2))
 	if n := len(r.entries("landing")); n != 2 {
-		t.Errorf("%d entries", n)
+		t.Errorf("got %d entries, want 2", n)
 	}
 }
 
-// What is not on disk here is not acknowledged there, even when the downlink ends.
+// A message is acknowledged in the cloud only after it is durable locally, even during shutdown.
 func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("durable")
@@ -274,13 +274,13 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 		}
 		select {
 		case <-ctx.Done():
-			t.Fatal("nothing was handed to the store")
+			t.Fatal("no message reached the store")
 		case <-time.After(time.Millisecond):
 		}
 	}
 	hurry, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	_ = r.up.Close(hurry) // it says whether the cloud's answer came in time, which is not the question
+	_ = r.up.Close(hurry) // a timeout is irrelevant here
 	var held pulsar.Consumer
 	if err := retry(r.context(), func() (err error) {
 		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "wayside." + r.edgeID})
@@ -385,7 +385,8 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 				&pulsar.ProducerMessage{Key: "null"},
 				&pulsar.ProducerMessage{Payload: []byte{}})
 		}
-		// Sent behind an open batch, it could overtake it, and the cloud would drop the batch as a duplicate.
+		// Sent after an open batch, it could overtake it, and the cloud would drop the batch as a
+		// duplicate.
 		produce(pulsar.ProducerOptions{CompressionType: codec}, &pulsar.ProducerMessage{Payload: []byte("delayed"), DeliverAfter: time.Hour})
 	}
 	produce(pulsar.ProducerOptions{DisableBatching: true, EnableChunking: true, CompressionType: pulsar.LZ4}, &pulsar.ProducerMessage{Payload: noise, Key: "chunked"})
@@ -510,7 +511,7 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 	topic, id := "persistent://public/default/"+topic, uint64(0)
 	return func(entries ...[]byte) {
 		t.Helper()
-		for _, entry := range entries { // a producer each, so that deduplication drops nothing
+		for _, entry := range entries { // one producer per entry, so that deduplication drops nothing
 			id++
 			exchange(&pulsarpb.CommandProducer{Topic: &topic, ProducerId: &id, RequestId: &id}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
 			exchange(&pulsarpb.CommandSend{ProducerId: &id, SequenceId: proto.Uint64(0)}, entry, pulsarpb.BaseCommand_SEND_RECEIPT)
@@ -536,8 +537,8 @@ func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 	}
 }
 
-// What the client shows of a message is here too: key, ordering key, event and publish
-// time, properties, an empty payload, the schema under its version here.
+// The key, ordering key, event and publish time, properties and empty payloads are preserved. The
+// schema gets a local version.
 func TestCloudDownlinkCarriesOver(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("fields")
@@ -572,8 +573,8 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 	}
 }
 
-// A message whose schema may not be here is set aside with its reason, and acknowledged;
-// those behind it come.
+// A message whose schema is rejected locally is dead-lettered and acknowledged, and does not block
+// later messages.
 func TestCloudDownlinkDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("park")
@@ -593,13 +594,13 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	if m, meta := opened(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
-	// Sent again they go to the local topic once that takes their schema.
+	// A retry succeeds once the local topic accepts the schema.
 	page := r.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 || !page.Messages[0].Downlink || page.Messages[0].NotRetryable != "" {
 		t.Fatalf("%+v", page)
 	}
 	if _, _, err := r.up.RetryDeadLetter(r.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
-		t.Errorf("refused again: %v", err)
+		t.Errorf("retry while the schema is rejected: %v", err)
 	}
 	if _, err := r.broker.Schemas().Register(r.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
 		t.Fatal(err)
@@ -617,14 +618,14 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 		}
 	}
 	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
-		t.Errorf("left: %+v", left)
+		t.Errorf("remaining dead letters: %+v", left)
 	}
 	r.stop()
 	awaitSettled(t.Context(), t, c, topic, "wayside."+r.edgeID)
 }
 
-// What is larger than a message may be here comes in chunks; all partitions of a topic
-// come, each in its order, also one that is added later.
+// A message above the local size limit is stored in chunks. Every partition is copied in order,
+// including one that is added later.
 func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("parts")
@@ -646,7 +647,7 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	r.down(received(100))
 	setPartitions(t, http.MethodPost, topic, 3)
 	put(2, 0, 5)
-	cloud.proxy.ResetAll() // else it is found out after some minutes
+	cloud.proxy.ResetAll() // otherwise the new partition is discovered only after minutes
 	r.down(received(105))
 	send(t, c, pulsar.ProducerOptions{Topic: topic + "-partition-0"}, &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("z", 25_000))})
 	r.down(received(106))
@@ -662,16 +663,16 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 		}
 		part, number, _ := strings.Cut(string(m.Payload), " ")
 		if number != fmt.Sprint(next[part]) {
-			t.Errorf("partition %s: %s behind %d", part, number, next[part])
+			t.Errorf("partition %s: got message %s, want %d", part, number, next[part])
 		}
 		next[part]++
 	}
 	if chunked != strings.Repeat("z", 25_000) {
-		t.Errorf("%d bytes in chunks", len(chunked))
+		t.Errorf("chunks have %d bytes, want 25000", len(chunked))
 	}
 }
 
-// What is encrypted end to end arrives as it is, with what its key's owner needs.
+// An end-to-end encrypted message is stored unchanged, with the metadata needed to decrypt it.
 func TestCloudDownlinkLeavesEncrypted(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic, dir := cloud.client(t), fresh("sealed"), t.TempDir()

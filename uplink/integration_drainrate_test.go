@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// backlog is an uplink that is paused, for which n messages wait.
+// backlog returns a paused uplink with a backlog of n messages.
 func (s shape) backlog(t *testing.T, url, topic string, n int) *life {
 	o := DefaultOptions()
 	o.URL, o.EdgeID = url, "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
-	l.up.pool.Breaker.RetryNow() // a fleet's first moments after power are not what is measured
+	l.up.pool.Breaker.RetryNow() // exclude the delay after boot from the measurement
 	if err := l.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +27,7 @@ func (s shape) backlog(t *testing.T, url, topic string, n int) *life {
 	return l
 }
 
-// drain lets n more messages go, and returns how many went in a second behind the first tenth.
+// drain forwards n more messages, and returns the messages per second after the first tenth.
 func (l *life) drain(n int) float64 {
 	before := l.reach(0)
 	if err := l.up.Resume(l.t.Context(), ""); err != nil {
@@ -41,7 +41,8 @@ func (l *life) drain(n int) float64 {
 	return rate
 }
 
-// reach waits until the cloud has confirmed so many messages, and returns how many it has.
+// awaitSent waits until the cloud has confirmed at least want messages, and returns the actual
+// number.
 func (r *fixture) reach(most int) int {
 	for late := time.After(10 * time.Minute); ; {
 		sent := 0
@@ -59,7 +60,7 @@ func (r *fixture) reach(most int) int {
 	}
 }
 
-// repetitions is how often a rate is measured.
+// repetitions returns how many times each rate is measured.
 func repetitions() int {
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {
 		return n
@@ -67,11 +68,12 @@ func repetitions() int {
 	return 3
 }
 
-// TestDrainRateOverLinks tells how much of a narrow link a drain fills, and how long receipts take then.
+// TestDrainRateOverLinks measures link utilization and receipt latency during a drain over slow
+// links.
 func TestDrainRateOverLinks(t *testing.T) {
 	cloud := findPulsar(t)
 	warm := shape{true, CompressionNone, 1}.backlog(t, cloud.url, fresh("warm"), 200_000)
-	warm.drain(200_000) // Java gets faster for a while
+	warm.drain(200_000) // warm up the JVM
 	warm.end()
 	for i, l := range []*slowLink{
 		{name: "10 Mbit 40 ms", rate: 10_000_000 / 8, delay: 20 * time.Millisecond},
@@ -81,7 +83,7 @@ func TestDrainRateOverLinks(t *testing.T) {
 			t.Parallel()
 			url := l.serve(t, waysToCloud()[i])
 			for _, s := range []shape{{true, CompressionNone, 1}, {false, CompressionNone, 1}, {false, CompressionZstd, 1}, {false, CompressionNone, 25}} {
-				n := max(l.rate/100, 1000, 100*s.topics) // ten seconds, or some windows
+				n := max(l.rate/100, 1000, 100*s.topics) // ten seconds or several windows
 				if s.compression != CompressionNone {
 					n *= 6
 				}
@@ -90,7 +92,7 @@ func TestDrainRateOverLinks(t *testing.T) {
 					rate := device.drain(n / s.topics * s.topics)
 					device.end()
 					share, ages, travel := l.use()
-					t.Logf("%-14v %2d topics %5.0f msg/s, %.3f of the link; receipts after %v, 99 in 100 within %v, at most %v (%v without the cloud's own time), where 200 KB take %v", s, s.topics, rate, share,
+					t.Logf("%-14v %2d topics %5.0f msg/s, utilization %.3f; receipt latency p50 %v, p99 %v, max %v (%v on the link alone); 200 KB take %v", s, s.topics, rate, share,
 						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond),
 						travel.Round(time.Millisecond), l.needs(200_000))
 				}
@@ -99,8 +101,8 @@ func TestDrainRateOverLinks(t *testing.T) {
 	}
 }
 
-// TestDrainRateOfFiveHundredTopics tells how soon all have receipts, beside one that the cloud refuses: first while it makes
-// their topics, then when it has them.
+// TestDrainRateOfFiveHundredTopics measures the time to drain many topics while the cloud refuses
+// another. The first round includes creating the cloud topics.
 func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 	const topics, each = 500, 10
 	cloud, o := findPulsar(t), DefaultOptions()
@@ -121,6 +123,6 @@ func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 		}
 		begin := time.Now()
 		l.reach((round + 1) * topics * each)
-		t.Logf("round %d: all are there after %v", round, time.Since(begin).Round(time.Millisecond))
+		t.Logf("round %d: drained in %v", round, time.Since(begin).Round(time.Millisecond))
 	}
 }

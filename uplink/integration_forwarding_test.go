@@ -28,15 +28,16 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// These tests run against a real Pulsar, which scripts/e2e/uplink/run starts:
+// These tests run against a real Pulsar, which scripts/e2e/uplink/run starts. They read these
+// variables:
 //
-//	WAYSIDE_PULSAR      its service URL
-//	WAYSIDE_PULSAR_RUN  a program that starts, stops and kills it
-//	WAYSIDE_PULSAR_EDGE host:port, free, that its listener "edge" advertises
-//	WAYSIDE_RUN         short or full
-//	WAYSIDE_SEED        what the order of events is drawn from
+//   - WAYSIDE_PULSAR: its service URL
+//   - WAYSIDE_PULSAR_RUN: a program that starts, stops and kills it
+//   - WAYSIDE_PULSAR_EDGE: a free host:port that its listener "edge" advertises
+//   - WAYSIDE_RUN: short or full
+//   - WAYSIDE_SEED: the random seed for the order of faults
 
-// extent is how much a run does.
+// workload is the size of a scenario and the number of faults in it.
 type extent struct {
 	topics, messages int
 	spread           time.Duration
@@ -45,7 +46,7 @@ type extent struct {
 	limit            time.Duration
 }
 
-// extents are those of the proper run and of the one that must be caught.
+// workloads returns the workload of the main run and that of the control runs.
 func extents() (proper, caught extent) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		proper = extent{topics: 10, messages: 100_000, spread: 8 * time.Minute, cuts: 10, kills: 20, restarts: 3, limit: 40 * time.Minute}
@@ -66,8 +67,8 @@ func seedOf(t *testing.T) uint64 {
 	return uint64(time.Now().UnixNano()) % 1_000_000
 }
 
-// trial is one run: a broker under test that is killed, a link that is cut, a cloud
-// that is restarted.
+// scenario is a fault injection run: the broker is killed, the link is cut and the cloud is
+// restarted.
 type trial struct {
 	t      *testing.T
 	extent extent
@@ -79,13 +80,13 @@ type trial struct {
 
 	mu    sync.Mutex
 	life  *child
-	begun int // lives
+	begun int // number of broker starts
 
-	stamp  string   // of the cloud topics' names
-	shapes []string // of topics, in turn
+	stamp  string   // unique part of the cloud topic names
+	shapes []string // assigned to topics round-robin
 }
 
-// shapes of a topic's way: all in one line, by partitions of the target, new messages first.
+// The kinds of route: unsharded, to a partitioned target, and live-first.
 const (
 	plain       = "plain"
 	partitioned = "partitioned"
@@ -115,7 +116,7 @@ func newTrial(t *testing.T, cloud *realPulsar, e extent, fault bool) *trial {
 		if shape == liveFirst {
 			ro.Order = OrderLiveFirst
 		}
-		if fault { // else what the cloud has is read back, and nothing is wrong
+		if fault { // otherwise a read-back would compensate for the missing plan
 			ro.Provenance = ProvenanceNone
 		}
 		r.config.Routes = append(r.config.Routes, ro)
@@ -125,7 +126,7 @@ func newTrial(t *testing.T, cloud *realPulsar, e extent, fault bool) *trial {
 	return r
 }
 
-// revive starts a new life, with other bounds of batches than the last.
+// startBroker starts a broker process with new random batch limits.
 func (r *trial) revive() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -148,7 +149,7 @@ func (r *trial) kill() {
 	}
 }
 
-// mishap is one thing that happens to the link, the broker or the cloud.
+// injectedFault is a failure of the link, the broker or the cloud.
 type mishap struct {
 	name string
 	do   func(*trial)
@@ -175,7 +176,7 @@ func (r *trial) troubles() []mishap {
 	return all
 }
 
-// cut breaks the link in a mode for a moment or some seconds.
+// cut puts the link into a failure mode for up to four seconds.
 func (r *trial) cut(mode wiretest.Mode) {
 	if err := r.cloud.proxy.SetMode(mode); err != nil {
 		r.t.Error(err)
@@ -189,14 +190,14 @@ func (r *trial) cut(mode wiretest.Mode) {
 	}
 }
 
-// slow lets some KiB a second through.
+// slow throttles the link for a few seconds.
 func (r *trial) slow() {
 	r.cloud.proxy.SetRate(20<<10 + r.rng.IntN(100<<10))
 	time.Sleep(time.Duration(2000+r.rng.IntN(4000)) * time.Millisecond)
 	r.cloud.proxy.SetRate(0)
 }
 
-// suffer spreads the troubles over the time that the load takes.
+// injectFaults spreads the faults over the duration of the load.
 func (r *trial) suffer() {
 	all := r.troubles()
 	count := map[string]int{}
@@ -211,7 +212,7 @@ func (r *trial) suffer() {
 	r.t.Logf("%v", count)
 }
 
-// publish sends the whole load; it returns when everything has its receipt.
+// publish sends the whole load and waits for all receipts.
 func (r *trial) publish(ctx context.Context) error {
 	c, err := quietClient("pulsar://"+r.config.Listen, false)
 	if err != nil {
@@ -243,7 +244,7 @@ func (r *trial) target(i int) string { return "edge-under-test-" + r.stamp + "-"
 
 func (r *trial) count() int { return r.extent.messages / r.extent.topics }
 
-// run does it all and compares both sides with what was published.
+// run executes the scenario and compares the cloud and local topics with what was published.
 func (r *trial) run() (cloud, local tally) {
 	ctx, cancel := context.WithTimeout(context.Background(), r.extent.limit)
 	defer cancel()
@@ -256,7 +257,7 @@ func (r *trial) run() (cloud, local tally) {
 	if err := <-published; err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Logf("published and receipted %d messages in %v, %d lives", r.count()*r.extent.topics, time.Since(begin).Round(time.Second), r.begun)
+	r.t.Logf("published %d messages in %v with %d broker starts", r.count()*r.extent.topics, time.Since(begin).Round(time.Second), r.begun)
 	cloud = r.compareAll(ctx, r.cloud.url, r.target)
 	local = r.compareAll(ctx, "pulsar://"+r.config.Listen, r.topic)
 	r.t.Logf("cloud: %v; local: %v; after %v", &cloud, &local, time.Since(begin).Round(time.Second))
@@ -266,7 +267,8 @@ func (r *trial) run() (cloud, local tally) {
 	return cloud, local
 }
 
-// holdAll subscribes to every topic of the cloud, which throws away what nobody wants.
+// subscribeAll subscribes to every cloud topic, because Pulsar discards messages without a
+// subscription.
 func (r *trial) holdAll(ctx context.Context) {
 	c, err := quietClient(r.cloud.url, true)
 	if err != nil {
@@ -309,26 +311,25 @@ func (r *trial) compareAll(ctx context.Context, service string, topic func(int) 
 	return sum
 }
 
-// showLog prints what the broker's log says of note, and its end.
+// showLog prints the notable lines and the end of the broker's log.
 func (r *trial) showLog() {
 	b, err := os.ReadFile(r.log.Name())
 	if err != nil {
 		return
 	}
 	for line := range strings.Lines(string(b)) {
-		for _, word := range []string{"level=ERROR", "local < remote", "set aside", "set back", "cannot be read", "damaged", "panic"} {
+		for _, word := range []string{"level=ERROR", "local < remote", "dead-lettered", "moved back", "failed to", "damaged", "panic"} {
 			if strings.Contains(line, word) {
 				r.t.Log(strings.TrimSpace(line))
 			}
 		}
 	}
-	r.t.Logf("the broker's last words:\n%s", b[max(0, len(b)-20_000):])
+	r.t.Logf("end of the broker's log:\n%s", b[max(0, len(b)-20_000):])
 }
 
-// Everything that was receipted here is in the cloud once, in order and unchanged,
-// whatever happened to the link, the broker and the cloud. A build that keeps no plan
-// and has other bounds after each restart must be caught by the same run, or it proves
-// nothing.
+// Every acknowledged message reaches the cloud once, in order and unchanged, despite failures of
+// the link, the broker and the cloud. As a control, the same run must fail with a store that loses
+// the plan.
 func TestCloud(t *testing.T) {
 	pulsar := findPulsar(t)
 	proper, caught := extents()
@@ -347,12 +348,12 @@ func TestCloud(t *testing.T) {
 			pulsar.deduplicate(t, r.target(i), 0, false)
 		}
 		cloud, local := r.run()
-		// What is on the way, and what was confirmed since the mark of singles was last synced.
+		// The messages in flight, plus those confirmed since the singles watermark was last synced.
 		window := 2 * DefaultOptions().WindowMessages
-		t.Logf("at most %d came again at once", cloud.repeat)
+		t.Logf("at most %d messages were resent at once", cloud.repeat)
 		if cloud.doubled = 0; !cloud.clean() || !local.clean() || cloud.repeat > window {
 			r.showLog()
-			t.Errorf("want none lost or out of order, and at most %d again", window)
+			t.Errorf("want none lost or out of order, and at most %d resent", window)
 		}
 	})
 	t.Run("missing plan is caught", func(t *testing.T) {
@@ -362,13 +363,13 @@ func TestCloud(t *testing.T) {
 			t.Errorf("local: %v", &local)
 		}
 		if cloud.clean() {
-			t.Errorf("without a plan nothing was lost or doubled: %v", &cloud)
+			t.Errorf("the control run without a plan lost and duplicated nothing: %v", &cloud)
 		}
 	})
 }
 
-// Pictures that a client sends in chunks, beside another one's readings, through kills -9 and cut
-// links: in the cloud each is one message, whole and once.
+// Chunked messages that are interleaved with another producer's messages arrive whole and once,
+// despite kills and connection resets.
 func TestCloudChunks(t *testing.T) {
 	cloud := findPulsar(t)
 	r := newTrial(t, cloud, extent{topics: 1, messages: 6_000, spread: 15 * time.Second, limit: 2 * time.Minute}, false)
@@ -444,7 +445,7 @@ func TestCloudChunks(t *testing.T) {
 			}
 		}
 		if seen[name]++; seen[name] > 1 {
-			t.Errorf("%s is there %d times", name, seen[name])
+			t.Errorf("%s arrived %d times, want once", name, seen[name])
 		}
 	}
 	if err := r.life.stop(); err != nil {
@@ -452,10 +453,10 @@ func TestCloudChunks(t *testing.T) {
 	}
 }
 
-// books compare what the cloud has of a topic with what it was told to miss.
+// gapAudit compares the messages of a cloud topic with its gap records.
 type books struct {
 	there, named   []bool
-	last, open     int // number that came last; messages of which nothing is known
+	last, open     int // last number received; messages neither delivered nor reported
 	doubled, turns int
 	both, records  int
 }
@@ -487,9 +488,8 @@ func (b *books) told(g *gapRecord) {
 	}
 }
 
-// A long outage with a small quota that lets the oldest messages give way, kills -9 all the while,
-// and moments of link in between: in the end each message is in the cloud once and in order, or
-// the cloud was told that it is missing.
+// A small quota evicts the oldest messages during an intermittent outage with repeated kills. Each
+// message is either delivered once and in order, or reported in a gap record.
 func TestCloudGaps(t *testing.T) {
 	cloud := findPulsar(t)
 	r := newTrial(t, cloud, extent{topics: 1, messages: 30_000, spread: 30 * time.Second, limit: 3 * time.Minute}, false)
@@ -515,7 +515,7 @@ func TestCloudGaps(t *testing.T) {
 	published := make(chan error, 1)
 	go func() { published <- r.publish(ctx) }()
 	for range 12 {
-		r.cut(wiretest.Refuse) // up to 4 s, then the link is there for a moment
+		r.cut(wiretest.Refuse) // down for up to 4s, then briefly up
 		time.Sleep(time.Duration(r.rng.IntN(400)) * time.Millisecond)
 		r.kill()
 		r.revive()
@@ -534,7 +534,7 @@ func TestCloudGaps(t *testing.T) {
 				b.came(i)
 				if _, at, _ := strings.Cut(m.Properties()["wayside"], ":"); at != strconv.Itoa(i) && lost < 0 {
 					lost = i
-					t.Errorf("message %d has index %s: one before it was receipted and not stored", i, at)
+					t.Errorf("message %d has index %s: an earlier acknowledged message was not stored", i, at)
 				}
 			} else if json.Unmarshal(m.Payload(), &g) == nil && g.Target == "persistent://public/default/"+r.target(0) {
 				b.told(&g)
@@ -548,24 +548,23 @@ func TestCloudGaps(t *testing.T) {
 		if missing && from < 0 {
 			from = i
 		} else if !missing && from >= 0 {
-			t.Logf("messages %d to %d are neither there nor named", from, i-1)
+			t.Logf("messages %d to %d are neither delivered nor reported", from, i-1)
 			from = -1
 		}
 	}
-	t.Logf("of %d messages %d are neither there nor named, %d doubled, %d out of order, %d there and named; %d records, %d lives",
+	t.Logf("of %d messages, %d are unaccounted for, %d duplicated, %d out of order, %d both delivered and reported; %d records, %d broker starts",
 		n, b.open, b.doubled, b.turns, b.both, b.records, r.begun)
 	if b.open+b.doubled+b.turns > 0 || b.records == 0 {
 		r.showLog()
-		t.Error("see above")
+		t.Error("want no unaccounted, duplicated or reordered messages, and at least one gap record")
 	}
 	if err := r.life.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 }
 
-// What a real cloud refused goes there when it is retried: as it was to go, each once,
-// whatever the order of the retries, and with its schema. A retry whose receipt is lost
-// leaves the message parked and does not double it.
+// Dead letters that a real cloud refused can be retried in any order, and arrive once with their
+// fields and schema. A retry whose receipt is lost keeps the dead letter and causes no duplicate.
 func TestCloudDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
@@ -596,7 +595,7 @@ func TestCloudDeadLetters(t *testing.T) {
 	l.drained()
 	page := l.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 {
-		t.Fatalf("parked: %+v", page)
+		t.Fatalf("dead letters are %+v, want 2", page)
 	}
 	large, odd := page.Messages[0], page.Messages[1]
 	if large.Index != "3" {
@@ -608,10 +607,10 @@ func TestCloudDeadLetters(t *testing.T) {
 		return linkDown, err
 	}
 	if _, err := retry(large.ID); err == nil || err.Error() != "the message exceeds the cloud's size limit" {
-		t.Errorf("too large once more: %v", err)
+		t.Errorf("retry of the oversized message: %v", err)
 	}
 	if _, err := retry(odd.ID); err == nil || err.Error() != "the cloud topic has an incompatible schema" || !strings.Contains(odd.Reason, "IncompatibleSchema") {
-		t.Errorf("of another schema once more: %v", err)
+		t.Errorf("retry with an incompatible schema: %v", err)
 	}
 	request, err := http.NewRequest(http.MethodDelete, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+shaped+"?force=true&deleteSchema=true", nil)
 	if err != nil {
@@ -625,18 +624,18 @@ func TestCloudDeadLetters(t *testing.T) {
 	http.DefaultClient.CloseIdleConnections()
 	holdTopics(t, c, shaped)
 	if _, err := retry(odd.ID); err != nil {
-		t.Fatalf("its schema is welcome now: %v", err)
+		t.Fatalf("retry after the conflicting schema was deleted: %v", err)
 	}
 	all := everything(t, c, shaped)
 	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" || all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
-		t.Fatalf("%d came: %+v", len(all), all)
+		t.Fatalf("got %d messages: %+v", len(all), all)
 	}
 	if got := all[0].Properties(); len(got) != 2 || got["unit"] != "C" || got["wayside"] != l.topic("shaped").IncarnationID()+":0" {
 		t.Errorf("properties %v", got)
 	}
 
-	// Three more, as the uplink parks them: the last one first, and the first one twice, as
-	// after a crash between its receipt and its acknowledgement here.
+	// Add three dead letters. Retry the last one first, and the first one twice, as after a crash
+	// between its receipt and its local acknowledgement.
 	for _, i := range []int{7, 8, 9} {
 		l.put("wayside.dlq", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
 			local.Property("wayside.dlq.topic", "persistent://public/default/plain"), local.Property("wayside.dlq.target", "persistent://public/default/"+target),
@@ -655,7 +654,7 @@ func TestCloudDeadLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := retry(ids[0]); err != nil {
-		t.Fatalf("the second time: %v", err)
+		t.Fatalf("second retry: %v", err)
 	}
 	mode := func(m wiretest.Mode) {
 		if err := cloud.proxy.SetMode(m); err != nil {
@@ -668,7 +667,7 @@ func TestCloudDeadLetters(t *testing.T) {
 	}
 	mode(wiretest.Pass)
 	if len(l.list(api.DeadLetterQuery{Reason: "by hand"}).Messages) != 1 {
-		t.Errorf("parked: %+v", l.list(api.DeadLetterQuery{}))
+		t.Errorf("dead letters: %+v", l.list(api.DeadLetterQuery{}))
 	}
 	end := time.Now().Add(time.Minute)
 	for err = errNotYet; err != nil && time.Now().Before(end); {
@@ -685,11 +684,12 @@ func TestCloudDeadLetters(t *testing.T) {
 		t.Errorf("the cloud has %s", text)
 	}
 	if left := l.list(api.DeadLetterQuery{}); len(left.Messages) != 1 || left.Messages[0].ID != large.ID {
-		t.Errorf("left: %+v", left)
+		t.Errorf("remaining dead letters: %+v", left)
 	}
 }
 
-// cloudRig forwards in-a to a new topic of the real Pulsar at url, and returns that topic's name.
+// newCloudFixture forwards in-a to a new topic of the real Pulsar at url, and returns that topic's
+// name.
 func cloudRig(t *testing.T, url string) (r *fixture, target string) {
 	target = fmt.Sprint("link-", time.Now().UnixNano())
 	return newFixture(t, func(o *Options) {
@@ -698,7 +698,7 @@ func cloudRig(t *testing.T, url string) (r *fixture, target string) {
 	}), target
 }
 
-// realPulsarURL skips the test unless a real Pulsar is running.
+// realPulsarURL returns the service URL of the real Pulsar, and fails the test if there is none.
 func realPulsarURL(t *testing.T) string {
 	url := os.Getenv("WAYSIDE_PULSAR")
 	if url == "" {

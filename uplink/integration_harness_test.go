@@ -39,18 +39,18 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// realPulsar is the cloud, and the way to it through a meddling proxy.
+// realPulsar is a real Pulsar with a fault-injecting proxy in front of it.
 type realPulsar struct {
 	url   string
 	run   string // program that controls it
 	proxy *wiretest.Proxy
 }
 
-// edgeListener is the listener that the cloud advertises to those behind the proxy.
+// edgeListener is the listener that advertises the proxy's address.
 const edgeListener = "edge"
 
-// findPulsar puts a proxy in front of the cloud, where the cloud tells the uplink to
-// go: else the first lookup would lead around it.
+// findPulsar starts a proxy on the address that the cloud advertises. On any other address, the
+// first lookup would bypass it.
 func findPulsar(t *testing.T) *realPulsar {
 	service, address := os.Getenv("WAYSIDE_PULSAR"), os.Getenv("WAYSIDE_PULSAR_EDGE")
 	if service == "" {
@@ -60,8 +60,8 @@ func findPulsar(t *testing.T) *realPulsar {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Raw, for the sake of TCP: a connection that has lost bytes never goes on behind
-	// them. Else what was sent later could be stored first, and the rest dropped.
+	// Raw mode preserves TCP semantics: a connection never continues after lost bytes. Otherwise a
+	// later send could be stored first, and the earlier ones deduplicated.
 	proxy, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: u.Host, Listen: address, Raw: true})
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func findPulsar(t *testing.T) *realPulsar {
 	return p
 }
 
-// SetPartitions makes a partitioned topic of the cloud (PUT), or gives it more (POST).
+// setPartitions creates a partitioned cloud topic (PUT), or raises its partition count (POST).
 func setPartitions(t *testing.T, method, topic string, n int) {
 	t.Helper()
 	q, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+topic+"/partitions", strings.NewReader(strconv.Itoa(n)))
@@ -103,10 +103,11 @@ func (p *realPulsar) restart(how string) error {
 	return nil
 }
 
-// waysToCloud are those that scripts/e2e/uplink/run has made, apart from each other.
+// proxyAddresses returns the independent TARGET=LISTEN address pairs that scripts/e2e/uplink/run
+// has set up.
 func waysToCloud() []string { return strings.Fields(os.Getenv("WAYSIDE_PULSAR_SITES")) }
 
-// startWay puts a proxy into one of them that knows frames.
+// startFrameProxy starts a frame-aware proxy on one of the proxyAddresses.
 func startWay(t *testing.T, way string, watch func(wiretest.Direction, []byte)) *wiretest.Proxy {
 	t.Helper()
 	target, listen, _ := strings.Cut(way, "=")
@@ -118,7 +119,8 @@ func startWay(t *testing.T, way string, watch func(wiretest.Direction, []byte)) 
 	return p
 }
 
-// childVariable holds a childConfig where the test binary is to be a broker.
+// childVariable is the environment variable that makes the test binary run as a broker. It holds a
+// childConfig.
 const childVariable = "WAYSIDE_UPLINK_CHILD"
 
 func TestMain(m *testing.M) {
@@ -129,29 +131,29 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	// The client's consumer, closed when it had just been connected, waits for ever to say so.
+	// The official client leaks this goroutine if a consumer is closed right after it connects.
 	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/apache/pulsar-client-go/pulsar.(*partitionConsumer).grabConn.func1"))
 }
 
-// childConfig is what a life of the broker under test differs in.
+// childConfig configures a broker subprocess.
 type childConfig struct {
 	Data, Listen  string
 	URL, Listener string
 	Routes        []Route
 	Downlinks     []Downlink
-	Fault         bool          // no plan is kept
-	Messages      int           // of a batch
-	Bytes         int           // of a batch
-	Memory        time.Duration // of the cloud, 0 for the default
-	Quota         int64         // bytes, beyond which the oldest messages give way; 0 for the default
+	Fault         bool          // use a planlessStore
+	Messages      int           // Options.BatchMessages
+	Bytes         int           // Options.BatchBytes
+	Memory        time.Duration // 0 for the default
+	Quota         int64         // bytes above which the oldest messages are dropped; 0 for the default
 	Budget        int64
-	Clock         string // file that holds the time, "" for the true one
-	Inherits      bool   // the listener, from whoever starts it
+	Clock         string // file that holds the current time, "" for the system clock
+	Inherits      bool   // use the listener inherited as file descriptor 3
 
 	listener *os.File
 }
 
-// now is the time by a clock that the test sets.
+// now returns the time from the clock file, if there is one.
 func (c *childConfig) now() time.Time {
 	if c.Clock == "" {
 		return time.Now()
@@ -164,7 +166,7 @@ func (c *childConfig) now() time.Time {
 	return t
 }
 
-// childOptions are the uplink's with all times scaled down.
+// options returns uplink options with short timeouts.
 func (c *childConfig) options() Options {
 	o := DefaultOptions()
 	o.URL, o.Listener, o.Routes, o.EdgeID = c.URL, c.Listener, c.Routes, "edge-under-test"
@@ -184,7 +186,7 @@ func (c *childConfig) options() Options {
 	return o
 }
 
-// runChild is a broker with an uplink, up to the end of its standard input.
+// runChild runs a broker with an uplink until its standard input is closed.
 func runChild(config string) error {
 	var c childConfig
 	if err := json.Unmarshal([]byte(config), &c); err != nil {
@@ -250,7 +252,7 @@ func (c *childConfig) listen() (net.Listener, error) {
 	return net.Listen("tcp", c.Listen)
 }
 
-// child is a running life.
+// child is a running broker subprocess.
 type child struct {
 	cmd   *exec.Cmd
 	stdin io.WriteCloser
@@ -288,7 +290,7 @@ func startChild(c childConfig, out *os.File) (*child, error) {
 	return k, nil
 }
 
-// kill ends it as a power cut ends a process.
+// kill terminates the broker with SIGKILL.
 func (k *child) kill() error {
 	if err := k.cmd.Process.Kill(); err != nil {
 		return err
@@ -297,7 +299,7 @@ func (k *child) kill() error {
 	return nil
 }
 
-// stop ends it cleanly.
+// stop shuts the broker down cleanly.
 func (k *child) stop() error {
 	k.stdin.Close()
 	return <-k.ended
@@ -330,7 +332,7 @@ func (l planlessLog) Cursors() (map[string]edge.CursorState, error) {
 	return cursors, err
 }
 
-// numbered is message i of a topic: everything about it follows from its number.
+// numbered is message i of a topic. All its fields are derived from i.
 type numbered struct {
 	topic string
 	i     int
@@ -364,15 +366,14 @@ func (n numbered) message() *pulsar.ProducerMessage {
 	return m
 }
 
-// load publishes numbered messages to one topic of the broker under test, in bursts and
-// trickles, and comes back after every kill: the client resends what has no receipt,
-// and the broker drops what it has already.
+// load publishes numbered messages to one topic at a varying rate. After a kill, the client resends
+// unconfirmed messages and the broker deduplicates them.
 type load struct {
 	topic   string
 	count   int
 	batched bool
 	seed    uint64
-	spread  time.Duration // aim of the whole
+	spread  time.Duration // target duration of the whole load
 }
 
 func quietClient(url string, patient bool) (pulsar.Client, error) {
@@ -426,7 +427,7 @@ func (l *load) run(ctx context.Context, c pulsar.Client) error {
 	}
 }
 
-// pause keeps to the aim: now single messages, now bursts of some hundred.
+// pause paces the load, alternating between single messages and bursts.
 func (l *load) pause(ctx context.Context, rng *rand.Rand, begin time.Time, i int) {
 	if rng.IntN(100) > 1 && i%300 < 290 {
 		return
@@ -440,7 +441,7 @@ func (l *load) pause(ctx context.Context, rng *rand.Rand, begin time.Time, i int
 	}
 }
 
-// retry tries again until it succeeds or ctx ends.
+// retry calls try until it succeeds or ctx ends.
 func retry(ctx context.Context, try func() error) error {
 	for {
 		err := try()
@@ -455,12 +456,12 @@ func retry(ctx context.Context, try func() error) error {
 	}
 }
 
-// tally is the outcome of a comparison.
+// comparison is the result of compare.
 type tally struct {
 	arrived, lost, doubled, disordered, changed int
-	lines                                       int    // partitions and lanes
-	repeat                                      int    // by how many messages a line was set back at most
-	first                                       string // of what is wrong
+	lines                                       int    // partitions and lanes seen
+	repeat                                      int    // longest run of resent messages in a shard
+	first                                       string // first problem found
 }
 
 func (t *tally) wrong(format string, args ...any) {
@@ -485,13 +486,12 @@ func (t *tally) add(o tally) {
 func (t *tally) clean() bool { return t.lost+t.doubled+t.disordered+t.changed == 0 }
 
 func (t *tally) String() string {
-	return fmt.Sprintf("%d arrived by %d lines, %d lost, %d doubled, %d out of order, %d changed %s",
+	return fmt.Sprintf("%d arrived on %d shards, %d lost, %d duplicated, %d out of order, %d changed %s",
 		t.arrived, t.lines, t.lost, t.doubled, t.disordered, t.changed, t.first)
 }
 
-// compare reads a topic from its beginning, waiting for the last of count numbered
-// messages, and compares each with what was published under name. Where the uplink has
-// added properties they are left out.
+// compare reads a topic from the beginning up to the last of count numbered messages, and compares
+// each with what was published to the topic called name. It ignores the uplink's properties.
 func compare(ctx context.Context, c pulsar.Client, topic, name string, count int) (tally, error) {
 	var t tally
 	var r pulsar.Reader
@@ -505,18 +505,18 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 	defer r.Close()
 	seen := make([]int, count)
 	last, distinct := -1, 0
-	lines := map[string]int{} // the last of each partition and lane
+	lines := map[string]int{} // last number of each partition and lane
 	for distinct < count && (last < count-1 || len(lines) > 1) || r.HasNext() {
 		wait, cancel := context.WithTimeout(ctx, time.Minute)
 		m, err := r.Next(wait)
 		cancel()
 		if err != nil {
-			t.wrong("%s: nothing behind %d: %v", topic, last, err)
+			t.wrong("%s: no message after %d: %v", topic, last, err)
 			break
 		}
 		i := -1
 		if _, err := fmt.Sscan(m.Properties()["n"], &i); err != nil || i < 0 || i >= count {
-			return t, fmt.Errorf("%s: a message of no number: %v", topic, m.Properties())
+			return t, fmt.Errorf("%s: message without a number: %v", topic, m.Properties())
 		}
 		t.arrived++
 		if seen[i]++; seen[i] == 1 {
@@ -527,7 +527,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			t.repeat = max(t.repeat, before-i+1)
 		} else if ok && i <= before {
 			t.disordered++
-			t.wrong("%s: %d behind %d", topic, i, before)
+			t.wrong("%s: %d arrived after %d", topic, i, before)
 		}
 		lines[line] = max(lines[line], i)
 		last = max(last, i)
@@ -544,7 +544,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			t.wrong("%s: %d is lost", topic, i)
 		case n > 1:
 			t.doubled += n - 1
-			t.wrong("%s: %d is there %d times", topic, i, n)
+			t.wrong("%s: %d arrived %d times", topic, i, n)
 		}
 	}
 	return t, nil
@@ -559,13 +559,13 @@ func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	case !bytes.Equal(got.Payload(), want.Payload):
 		return fmt.Errorf("payload %.40q", got.Payload())
 	case got.Key() != want.Key:
-		return fmt.Errorf("key %q instead of %q", got.Key(), want.Key)
+		return fmt.Errorf("key %q, want %q", got.Key(), want.Key)
 	case got.OrderingKey() != want.OrderingKey:
-		return fmt.Errorf("ordering key %q instead of %q", got.OrderingKey(), want.OrderingKey)
+		return fmt.Errorf("ordering key %q, want %q", got.OrderingKey(), want.OrderingKey)
 	case !maps.Equal(properties, want.Properties):
-		return fmt.Errorf("properties %v instead of %v", properties, want.Properties)
+		return fmt.Errorf("properties %v, want %v", properties, want.Properties)
 	case !want.EventTime.IsZero() && !got.EventTime().Equal(want.EventTime):
-		return fmt.Errorf("event time %v instead of %v", got.EventTime(), want.EventTime)
+		return fmt.Errorf("event time %v, want %v", got.EventTime(), want.EventTime)
 	}
 	return nil
 }

@@ -30,12 +30,12 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// metered is a trial behind a link whose every byte is counted, on a clock that the test sets.
+// metered is a scenario with a byte-counting link and a settable clock.
 type metered struct {
 	*trial
 	link *netnstest.Namespace
 	now  time.Time
-	said int // bytes of the log that were read
+	said int // bytes of the log already searched
 }
 
 func newMetered(t *testing.T, budget int64) *metered {
@@ -79,8 +79,8 @@ func (m *metered) set(now time.Time) {
 
 func (m *metered) live() { m.link.Do(func() error { m.revive(); return nil }) }
 
-// pass lets the month go by, three days at a time, until the log says something; the last days
-// wait for it.
+// advanceUntilLogged advances the clock three days at a time until the log contains word. It stops
+// advancing near the end of the month.
 func (m *metered) pass(ctx context.Context, word string) {
 	m.t.Helper()
 	for {
@@ -99,26 +99,26 @@ func (m *metered) pass(ctx context.Context, word string) {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
 			m.showLog()
-			m.t.Fatalf("the log does not say %q", word)
+			m.t.Fatalf("the log does not contain %q", word)
 		}
 	}
 }
 
-// await waits until so much has gone over the wire.
+// await waits until the link has transferred the given number of bytes.
 func (m *metered) await(ctx context.Context, bytes int64) {
 	for m.link.Transferred() < bytes {
 		select {
 		case <-time.After(5 * time.Millisecond):
 		case <-ctx.Done():
 			m.showLog()
-			m.t.Fatalf("only %d bytes went over the wire, not %d", m.link.Transferred(), bytes)
+			m.t.Fatalf("transferred %d bytes, want %d", m.link.Transferred(), bytes)
 		}
 	}
 }
 
-// Months on a scaled clock: what the interface counted in each is at most the budget and
-// within 3 % of it, through cuts too, and all is there once and in order in the end. A kill
-// costs what may have been in flight, and a step of the stored bound.
+// In each simulated month, the interface's byte count is at most the data cap and within 3% of it,
+// even with connection resets. A kill may waste the bytes in flight and one step of the persisted
+// usage bound. All messages finally arrive once and in order.
 func TestCloudDataCap(t *testing.T) {
 	const budget, usedUp = 4 << 20, "data cap reached"
 	m := newMetered(t, budget)
@@ -149,11 +149,11 @@ func TestCloudDataCap(t *testing.T) {
 			least -= int64(m.extent.topics)*192<<10 + 100<<10
 		}
 		m.pass(ctx, usedUp)
-		time.Sleep(300 * time.Millisecond) // for what comes in spite of it
+		time.Sleep(300 * time.Millisecond) // count any late traffic
 		spent := m.link.Transferred() - before
 		t.Logf("month %d: %d of %d bytes, %.2f %%", month+1, spent, budget, 100*float64(spent)/budget)
 		if spent > budget || spent < least {
-			t.Errorf("month %d: %d bytes went over the wire, the budget is %d", month+1, spent, budget)
+			t.Errorf("month %d: transferred %d bytes, want just under %d", month+1, spent, budget)
 		}
 	}
 	m.config.Budget = 0
@@ -170,7 +170,7 @@ func TestCloudDataCap(t *testing.T) {
 	}
 }
 
-// secrets are what scripts/e2e/uplink/run has made for the cloud and this device.
+// secrets are the keys that scripts/e2e/uplink/run has generated for the cloud and the device.
 type secrets struct {
 	t   *testing.T
 	dir string
@@ -184,7 +184,7 @@ func (s secrets) read(name string) []byte {
 	return data
 }
 
-// token is one that the cloud takes, if the key is its own.
+// token returns a JWT signed with key.
 func token(key []byte, subject string, until time.Time) string {
 	encode := base64.RawURLEncoding.EncodeToString
 	text := encode([]byte(`{"alg":"HS256"}`)) + "." + encode(fmt.Appendf(nil, `{"sub":%q,"exp":%d}`, subject, until.Unix()))
@@ -211,8 +211,8 @@ func grant(t *testing.T, namespace, role string) {
 	}
 }
 
-// A real Pulsar knows who we are by each way, over TLS: it refuses a role that has no right,
-// and lets it produce once that is granted.
+// The uplink authenticates over TLS with each method. The cloud refuses a role until it is granted
+// the produce permission.
 func TestCloudLogin(t *testing.T) {
 	cloud := os.Getenv("WAYSIDE_PULSAR_TLS")
 	if cloud == "" {
@@ -257,9 +257,9 @@ func TestCloudLogin(t *testing.T) {
 		a    Auth
 		want string
 	}{
-		"expired token":   {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "the token for by-token expired on"},
-		"another's token": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "the token for by-token is valid until " + listener.FormatTime(hour)},
-		"wrong password":  {Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials"},
+		"expired token":                {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "the token for by-token expired on"},
+		"token with a wrong signature": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "the token for by-token is valid until " + listener.FormatTime(hour)},
+		"wrong password":               {Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := Probe(context.Background(), options(c.a))
@@ -270,11 +270,12 @@ func TestCloudLogin(t *testing.T) {
 	}
 	stranger := options(Auth{Certificate: func() (*tls.Certificate, error) { c, _ := selfSigned(t); return &c, nil }})
 	if _, err := Probe(context.Background(), stranger); err == nil || !strings.Contains(err.Error(), "the client certificate for 127.0.0.1 is valid until") {
-		t.Errorf("a certificate that the cloud does not know: %v", err)
+		t.Errorf("unknown client certificate: %v", err)
 	}
 }
 
-// holdTopics subscribes to topics of the cloud, which throws away what nobody wants.
+// subscribeTopics subscribes to cloud topics, because Pulsar discards messages without a
+// subscription.
 func holdTopics(t *testing.T, c pulsar.Client, topics ...string) {
 	t.Helper()
 	ctx, cancel := testContext(time.Minute)
@@ -293,7 +294,7 @@ func holdTopics(t *testing.T, c pulsar.Client, topics ...string) {
 	}
 }
 
-// everything reads a topic of the cloud from its beginning to its present end.
+// readAll reads a cloud topic from the beginning to its current end.
 func everything(t *testing.T, c pulsar.Client, topic string) (all []pulsar.Message) {
 	t.Helper()
 	r, err := c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
@@ -313,10 +314,9 @@ func everything(t *testing.T, c pulsar.Client, topic string) (all []pulsar.Messa
 	return all
 }
 
-// While three topics are published to, the routes are reloaded 20 times: the target of
-// one goes to and fro, another changes how it sends, a third stays as it is, and the
-// whole is paused over a restart in the middle. Nothing is lost, doubled or out of order;
-// between two targets each message is on one, in order there.
+// The routes are reloaded 20 times during publishing: one alternates its target, one changes its
+// compression and one is unchanged. The uplink is paused across a restart in the middle. No message
+// is lost, duplicated or reordered, and each reaches exactly one target.
 func TestCloudReload(t *testing.T) {
 	cloud := findPulsar(t)
 	c, err := quietClient(cloud.url, true)
@@ -344,7 +344,7 @@ func TestCloudReload(t *testing.T) {
 	const each, reloads = 3_000, 20
 	l := beginLife(t, dir, child.options())
 	sent := 0
-	part := func(n int) { // entries of one message, and of ten
+	part := func(n int) { // alternates single messages and batches of ten
 		for _, topic := range []string{"moving", "dressed", "still"} {
 			if sent/n%2 == 0 {
 				l.publish(topic, sent, sent+n)
@@ -366,7 +366,7 @@ func TestCloudReload(t *testing.T) {
 				published <- struct{}{}
 			}
 		}()
-		for i := from; i < to; i++ { // each somewhere in what is published meanwhile
+		for i := from; i < to; i++ { // reload at random points during publishing
 			for range 1 + rng.IntN(parts/(reloads/2)) {
 				<-published
 			}
@@ -374,7 +374,7 @@ func TestCloudReload(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		for range published { // to the end
+		for range published { // wait for the publisher
 		}
 	}
 	half(1, 1+reloads/2)
@@ -387,13 +387,13 @@ func TestCloudReload(t *testing.T) {
 	before := len(everything(t, c, targets[3]))
 	half(1+reloads/2, 1+reloads)
 	if now := len(everything(t, c, targets[3])); now != before {
-		t.Errorf("while paused %d messages came", now-before)
+		t.Errorf("%d messages arrived while paused, want 0", now-before)
 	}
 	if err := l.up.Resume(l.context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	l.drained()
-	for i := range 3 { // and some more in the new life, under way
+	for i := range 3 { // reload a few more times while forwarding
 		part(each / 60)
 		if err := l.up.Reload(routes(i), 0); err != nil {
 			t.Error(err)
@@ -413,7 +413,7 @@ func TestCloudReload(t *testing.T) {
 				t.Fatal(err)
 			}
 			if k <= last {
-				t.Errorf("%s: %d behind %d", target, k, last)
+				t.Errorf("%s: %d arrived after %d", target, k, last)
 			}
 			last = k
 			seen[topic][string(m.Payload())]++
@@ -427,11 +427,11 @@ func TestCloudReload(t *testing.T) {
 		}
 		for k, n := range numbers {
 			if n != 1 {
-				t.Errorf("%s: %s is there %d times", topic, k, n)
+				t.Errorf("%s: %s arrived %d times, want once", topic, k, n)
 			}
 		}
 	}
 	for _, s := range l.up.Status().Topics {
-		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d parked", s.Topic, s.Sent, s.Duplicates, s.Conflicts, s.DeadLetters)
+		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d dead letters", s.Topic, s.Sent, s.Duplicates, s.Conflicts, s.DeadLetters)
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// ask sends a request to the cloud's admin interface and returns the answer's body.
+// admin sends a request for a topic to the cloud's admin API and returns the response.
 func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
 	t.Helper()
 	request, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+path, strings.NewReader(body))
@@ -43,15 +43,15 @@ func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
 	return text.String()
 }
 
-// forget empties what the cloud knows of the producers of a topic, as it does hours after the
-// last of them has gone.
+// resetDeduplication clears a topic's deduplication state, as the cloud does hours after a producer
+// disconnects.
 func (p *realPulsar) forget(t *testing.T, topic string, partitions int) {
 	t.Helper()
 	p.deduplicate(t, topic, partitions, false)
 	p.deduplicate(t, topic, partitions, true)
 }
 
-// deduplicate sets whether a topic does, and waits until that holds.
+// deduplicate enables or disables deduplication on a topic, and waits until that takes effect.
 func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on bool) {
 	t.Helper()
 	ctx, cancel := testContext(20 * time.Second)
@@ -74,8 +74,8 @@ func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on 
 	}
 }
 
-// The cloud forgets its producers while the link is away, and has some of what was on its way
-// then, with its receipts lost: everything is there once and in order, also after a power cut.
+// The cloud loses its deduplication state during an outage, after storing sends whose receipts were
+// lost. Every message arrives once and in order, even after a kill.
 func TestCloudForgets(t *testing.T) {
 	cloud := findPulsar(t)
 	rounds, topics := 5, 2
@@ -95,7 +95,8 @@ func TestCloudForgets(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	// Else all rounds may pass within the pause behind a first handshake that was cut, and nothing is ever in doubt.
+	// Wait for the first message. Otherwise all rounds could pass during the first backoff, with no
+	// send in doubt.
 	if err := retry(ctx, func() error {
 		if strings.Contains(cloud.admin(t, http.MethodGet, r.target(0)+"/internalStats", ""), `"entriesAddedCounter":0,`) {
 			return errNotYet
@@ -136,19 +137,20 @@ func TestCloudForgets(t *testing.T) {
 		t.Fatal(err)
 	}
 	read, vague := strings.Count(string(said), "read back the cloud topic"), strings.Count(string(said), "at least once")
-	t.Logf("%v; read back %d times, in vain %d times", &got, read, vague)
-	// Where nothing was confirmed before the first cut it cannot tell, and says so.
+	t.Logf("%v; %d conclusive and %d inconclusive read-backs", &got, read, vague)
+	// If nothing was confirmed before the first cut, the read-back may be inconclusive, which is
+	// logged.
 	if got.lost+got.changed > 0 || !got.clean() && vague == 0 || read+vague == 0 {
 		r.showLog()
-		t.Error("not once and in order, and nothing was said of it")
+		t.Error("want a read-back, no loss, and no duplicates unless a read-back was inconclusive")
 	}
 	if err := r.life.stop(); err != nil {
 		t.Error(err)
 	}
 }
 
-// The very first messages are in doubt, and nothing was ever confirmed before them: the cloud topic
-// is read from its beginning, and what is there does not go again.
+// If no message was ever confirmed, the read-back starts at the beginning of the cloud topic, and
+// messages found there are not resent.
 func TestCloudForgetsTheFirst(t *testing.T) {
 	cloud, topic := findPulsar(t), fresh("first")
 	p := startWay(t, waysToCloud()[0], nil)
@@ -170,7 +172,7 @@ func TestCloudForgetsTheFirst(t *testing.T) {
 	l.publish("in", 100, 120)
 	l.drained()
 	if got, _ := payloads(t, cloud.client(t), topic); got != count(0, 120) {
-		t.Errorf("it has %s", got)
+		t.Errorf("the cloud has %s", got)
 	}
 	if s := l.up.Status().Topics[0]; s.Repeated > 0 || s.Duplicates == 0 {
 		t.Errorf("%+v", s)
@@ -178,7 +180,7 @@ func TestCloudForgetsTheFirst(t *testing.T) {
 	l.end()
 }
 
-// replace has another cloud answer under the address, which knows nothing of anybody.
+// replace replaces the cloud by an empty one at the same address.
 func (p *realPulsar) replace(t *testing.T) {
 	t.Helper()
 	for _, verb := range []string{"kill", "start"} {
@@ -190,9 +192,9 @@ func (p *realPulsar) replace(t *testing.T) {
 	}
 }
 
-// The cloud topic is deleted while messages are on their way, and made anew; in a full run the
-// whole cloud is too. What had no receipt and what comes later is in the new one, once and in
-// order, whether the cloud remembers its producers or may have forgotten them.
+// The cloud topic, and in a full run the whole cloud, is recreated while messages are in flight.
+// Unconfirmed and later messages arrive in the new topic once and in order, both within and after
+// the deduplication window.
 func TestCloudRecreated(t *testing.T) {
 	cloud := findPulsar(t)
 	anew := map[string]func(topic string){"topic": func(topic string) {
@@ -227,7 +229,7 @@ func TestCloudRecreated(t *testing.T) {
 				l.publish("in", 120, 150)
 				l.drained()
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(20, 150) {
-					t.Errorf("made anew with the link cut, it has %s", got)
+					t.Errorf("topic recreated during an outage has %s", got)
 				}
 				if s := l.up.Status().Topics[0]; s.Repeated == 0 || s.NameConflicts > 0 {
 					t.Errorf("%+v", s)
@@ -238,7 +240,7 @@ func TestCloudRecreated(t *testing.T) {
 				l.publish("in", 150, 300)
 				l.drained()
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(150, 300) {
-					t.Errorf("made anew under a producer, it has %s", got)
+					t.Errorf("topic recreated with an open producer has %s", got)
 				}
 				l.end()
 			})
@@ -246,7 +248,7 @@ func TestCloudRecreated(t *testing.T) {
 	}
 }
 
-// cloudHas waits until a cloud topic has so many messages.
+// cloudHas waits until a cloud topic has at least n messages.
 func (l *life) cloudHas(cloud *realPulsar, topic string, n int) {
 	l.t.Helper()
 	ctx, cancel := testContext(20 * time.Second)
@@ -262,7 +264,7 @@ func (l *life) cloudHas(cloud *realPulsar, topic string, n int) {
 	}
 }
 
-// picture holds the files of a data directory.
+// readFiles returns the contents of the files in a data directory.
 func picture(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{}
@@ -278,8 +280,8 @@ func picture(t *testing.T, dir string) map[string][]byte {
 	return files
 }
 
-// putBack writes them over what is there, as an image is written back onto its card: the files
-// are the same ones to whoever looks at them.
+// restoreFiles overwrites a data directory in place, like a restored disk image. The files keep
+// their identity.
 func putBack(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
 	for name := range picture(t, dir) {
@@ -296,9 +298,9 @@ func putBack(t *testing.T, dir string, files map[string][]byte) {
 	}
 }
 
-// A store comes back as it was: an old image written over its card, a backup, or a copy. The messages
-// that wait in it went to the cloud since, and others after them, whose indexes new ones have
-// now: the former are not sent again, the latter are not taken for those that are there.
+// A store is restored from a disk image, a backup or a copy. Its backlog has been forwarded since,
+// followed by messages whose indexes are now reused. The backlog is not resent, and the new
+// messages are not mistaken for duplicates.
 func TestCloudPutBack(t *testing.T) {
 	cloud := findPulsar(t)
 	for how, rivals := range map[string]int64{"image": 1, "backup": 0, "copy": 0} {
@@ -341,7 +343,7 @@ func TestCloudPutBack(t *testing.T) {
 			l.drained()
 			got, twice := payloads(t, c, topic)
 			if want := count(0, 180) + " " + count(1000, 1090); got != want || len(twice) > 0 {
-				t.Errorf("the cloud has %s; twice %v", got, twice)
+				t.Errorf("the cloud has %s; duplicates: %v", got, twice)
 			}
 			if s := l.up.Status().Topics[0]; s.NameConflicts != rivals || s.Repeated != 0 {
 				t.Errorf("%+v", s)
@@ -351,7 +353,8 @@ func TestCloudPutBack(t *testing.T) {
 	}
 }
 
-// Somebody else is connected under the device's name and stays: it goes on under another.
+// If another client stays connected under the device's producer name, the uplink continues under a
+// new name.
 func TestCloudTwin(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("twin")
@@ -472,7 +475,8 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 	}
 }
 
-// payloads of a cloud topic, with how often each is there.
+// payloads returns the payloads of a cloud topic, separated by spaces, and those that are
+// duplicates.
 func payloads(t *testing.T, c pulsar.Client, topic string) (text string, twice []string) {
 	t.Helper()
 	var all []string

@@ -24,7 +24,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// send stores an entry with the facts that the Pulsar listener derives from its header.
+// send stores an entry with the metadata that the Pulsar front end derives from its header.
 func (r *fixture) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
 	r.t.Helper()
 	r.put(topic, meta, edge.EntryMetadata{
@@ -65,7 +65,7 @@ func (anySchemas) CheckCompatible(*edge.Schema, []edge.Schema, edge.SchemaStrate
 
 func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error { return nil }
 
-// newSchemaRig is newFixture for a broker that accepts every schema.
+// newSchemaFixture is newFixture for a broker that accepts every schema.
 func newSchemaRig(t *testing.T, change func(*Options)) *fixture {
 	r := newFixture(t, change)
 	r.core = func(o *broker.Options) { o.SchemaChecker = anySchemas{} }
@@ -388,8 +388,8 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	}
 }
 
-// Only one large entry is held uncompressed, and a topic that the cloud refuses does not
-// keep that place from the others.
+// Only one large entry is held uncompressed, and a topic that the cloud refuses yields its turn to
+// the others.
 func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	const topics, size = 6, 4 << 20
 	r := newFixture(t, func(o *Options) {

@@ -7,8 +7,8 @@ import (
 	"wayside/uplink/api"
 )
 
-// A route that is taken out is told of with what it holds, over a restart too, until it is
-// forgotten; one that holds nothing is forgotten by itself.
+// A removed route is reported with its backlog, even after a restart, until it is deleted. A
+// removed route without subscriptions is forgotten automatically.
 func TestDeleteOrphanedRoute(t *testing.T) {
 	a := Route{Name: "a", From: "in-a", To: "out-a", Provenance: ProvenanceNone}
 	b := Route{Name: "b", From: "other", To: "elsewhere", Provenance: ProvenanceNone}
@@ -26,13 +26,13 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	r.expect("out-a", 5)
 	r.settled("in-a")
 	var no api.RequestError
-	if _, err := r.up.DeleteOrphanedRoute(r.context(), "a"); !errors.As(err, &no) || err.Error() != "route a is configured: take it out of uplink.routes and reload before" {
+	if _, err := r.up.DeleteOrphanedRoute(r.context(), "a"); !errors.As(err, &no) || err.Error() != "route a is configured; remove it from uplink.routes and reload first" {
 		t.Errorf("%v", err)
 	}
-	if _, err := r.up.DeleteOrphanedRoute(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no former route c is known: there are none" {
+	if _, err := r.up.DeleteOrphanedRoute(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no orphaned route c; orphaned routes: none" {
 		t.Errorf("%v", err)
 	}
-	a.From, a.To = "in-b", "out-b" // what it matched before counts too
+	a.From, a.To = "in-b", "out-b" // topics of the earlier pattern count too
 	if err := r.up.Reload([]Route{a, b}, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -42,17 +42,17 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	if err := r.up.Reload(nil, 0); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.until(t, "the end of the routes", func() bool { return len(r.up.forwarders()) == 0 })
+	r.cloud.until(t, "the forwarders to stop", func() bool { return len(r.up.forwarders()) == 0 })
 	r.publish("in-a", 5, 8)
 	r.publish("in-b", 2, 6)
 	r.stop()
 	r.store = r.store.Reopen()
 	o.Routes, o.Store = nil, r.store
 	r.start(o)
-	former("what route a holds", func(all []api.OrphanedRoute) bool {
+	former("the backlog of route a", func(all []api.OrphanedRoute) bool {
 		return len(all) == 1 && all[0].Name == "a" && all[0].Topics == 2 && all[0].Messages == 7 && all[0].Bytes > 0
 	})
-	r.cloud.until(t, "the end of route b, which holds nothing", func() bool {
+	r.cloud.until(t, "the empty route b to be forgotten", func() bool {
 		r.up.mu.Lock()
 		defer r.up.mu.Unlock()
 		return r.up.orphans.patterns["b"] == nil
@@ -63,11 +63,11 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	}
 	for _, topic := range []string{"in-a", "in-b"} {
 		if subs := r.topic(topic).Stats().Subscriptions; len(subs) != 0 {
-			t.Errorf("%s has %v", topic, subs)
+			t.Errorf("%s has subscriptions %v, want none", topic, subs)
 		}
 	}
 	former("nothing", func(all []api.OrphanedRoute) bool { return len(all) == 0 })
 	if f, err := loadOrphans(r.store); err != nil || len(f.patterns) != 0 {
-		t.Errorf("kept: %v, %v", f.patterns, err)
+		t.Errorf("saved routes are %v, %v; want none", f.patterns, err)
 	}
 }

@@ -15,11 +15,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// Cases that people met with the bridges of other brokers, by the numbers that they have among ours.
-// What needs a real cloud is elsewhere: BR-09 is TestCloudPutBack, and all ways in which a link fails
-// are in TestCloudStorm.
+// These tests cover link failures that commonly break broker bridges. Cases that need a real cloud
+// are in the integration tests.
 
-// troubledRig has a proxy on the way to the stub.
+// newFaultyLinkFixture returns a fixture that reaches the cloud through a fault-injecting proxy.
 func troubledRig(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy) {
 	var p *wiretest.Proxy
 	r := newFixture(t, func(o *Options) {
@@ -44,7 +43,6 @@ func setMode(t *testing.T, p *wiretest.Proxy, m wiretest.Mode) {
 	}
 }
 
-// RC-01: however many first tries fail, the next one that can works.
 func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
 	r, p := troubledRig(t, nil)
 	sent := 0
@@ -54,19 +52,19 @@ func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
 			p.ResetAll()
 			before := p.Counts(mode).Accepted
 			r.publish("in-a", sent, sent+5)
-			r.cloud.until(t, fmt.Sprint(tries, " tries"), func() bool { return p.Counts(mode).Accepted-before >= tries })
+			r.cloud.until(t, fmt.Sprint(tries, " attempts"), func() bool { return p.Counts(mode).Accepted-before >= tries })
 			setMode(t, p, wiretest.Pass)
 			begin := time.Now()
 			sent += 5
 			r.expect("out-a", sent)
 			if took := time.Since(begin); took > 5*time.Second {
-				t.Errorf("%v, %d tries: %v until it went on", mode, tries, took)
+				t.Errorf("%v, %d attempts: recovery took %v, want at most 5s", mode, tries, took)
 			}
 		}
 	}
 }
 
-// A link that is back is found within seven seconds, however long it was away.
+// A restored link is used within seven seconds, regardless of the length of the outage.
 func TestRetriesSoonAfterLongOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for outage := time.Second; outage < 5*time.Minute; outage += 1700 * time.Millisecond {
@@ -80,13 +78,12 @@ func TestRetriesSoonAfterLongOutage(t *testing.T) {
 				time.Sleep(time.Until(until))
 			}
 			if late := time.Since(back); late > 7*time.Second {
-				t.Errorf("after an outage of %v it took %v", outage, late)
+				t.Errorf("after an outage of %v, the retry took %v, want at most 7s", outage, late)
 			}
 		}
 	})
 }
 
-// So is one that comes and goes every few seconds, and brings receipts between.
 func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
 	g, now := defaultBreaker(), time.Now()
 	for i := range 50 {
@@ -97,14 +94,14 @@ func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
 		g.OnFailure(now, now, false, "gone")
 		_, _, until := g.State()
 		if pause := until.Sub(now); pause > 7*time.Second {
-			t.Fatalf("a pause of %v after %d cuts", pause, i+1)
+			t.Fatalf("backoff is %v after %d disconnects, want at most 7s", pause, i+1)
 		}
 		now = until
 	}
 }
 
-// RC-03: a cloud that lets us in and hangs up at the first producer, or at the first message, is asked
-// less and less, however many topics wait. Three seconds stand for five minutes.
+// The cloud accepts connections and closes them at the first producer or message. The backoff grows
+// regardless of the number of topics. Three seconds represent five minutes.
 func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 	for _, at := range []string{"producer", "message"} {
 		t.Run(at, func(t *testing.T) {
@@ -122,11 +119,11 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 			for i := range 5 {
 				r.publish(fmt.Sprint("in-", i), 0, 5)
 			}
-			time.Sleep(3 * time.Second) // in which little is to happen
+			time.Sleep(3 * time.Second) // observation period
 			r.cloud.set(func() {
 				t.Logf("%d connections", r.cloud.accepts)
 				if n := r.cloud.accepts; n < 5 || n > 60 {
-					t.Errorf("%d connections", n)
+					t.Errorf("got %d connections, want 5 to 60", n)
 				}
 				r.cloud.refuse, r.cloud.judge = nil, nil
 			})
@@ -137,8 +134,8 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 	}
 }
 
-// RC-05: a fleet loses the cloud in one moment, and it is back after a minute. No second sees more than a
-// fifth of the devices.
+// A whole fleet loses the cloud for one minute. At most a fifth of the devices reconnect in any
+// second.
 func TestFleetReconnectsAreSpreadOut(t *testing.T) {
 	const fleet, away = 5000, time.Minute
 	lost, bins := time.Now(), map[time.Duration]int{}
@@ -153,12 +150,12 @@ func TestFleetReconnectsAreSpreadOut(t *testing.T) {
 	}
 	for at, n := range bins {
 		if n > fleet/5 {
-			t.Errorf("%d of %d come within the second after %v", n, fleet, at)
+			t.Errorf("%d of %d devices connect in the second after %v, want at most a fifth", n, fleet, at)
 		}
 	}
 }
 
-// RC-05 at the start: power is back for a whole street, and all begin within a second.
+// A whole fleet boots at the same moment after a power cut.
 func TestFleetConnectsAreSpreadOutAfterBoot(t *testing.T) {
 	const fleet = 5000
 	now, bins := time.Now(), map[time.Duration]int{}
@@ -167,28 +164,27 @@ func TestFleetConnectsAreSpreadOutAfterBoot(t *testing.T) {
 		g.DelayAfterBoot(time.Minute, now)
 		ok, pause, _ := g.Allow(now)
 		if ok {
-			t.Fatal("a try at once")
+			t.Fatal("the first attempt was not delayed")
 		}
 		bins[pause.Truncate(time.Second)]++
 	}
 	for at, n := range bins {
 		if n > fleet/5 {
-			t.Errorf("%d of %d come within the second after %v", n, fleet, at)
+			t.Errorf("%d of %d devices connect in the second after %v, want at most a fifth", n, fleet, at)
 		}
 	}
 	g := defaultBreaker()
 	g.DelayAfterBoot(time.Hour, now)
 	if ok, _, _ := g.Allow(now); !ok {
-		t.Error("a restart of the program alone has to wait")
+		t.Error("a process restart without a reboot was delayed")
 	}
 }
 
-// RC-09: thousands of attempts that fail leave no socket behind, and clients here are served.
 func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 	open := func() int {
 		names, err := os.ReadDir("/proc/self/fd")
 		if err != nil {
-			t.Skip("no /proc tells what is open")
+			t.Skip("/proc/self/fd is not available")
 		}
 		return len(names)
 	}
@@ -201,13 +197,13 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 		p.ResetAll()
 		r.publish("in-a", 1, 2)
 		r.next["in-a"] = 1
-		r.cloud.until(t, "2000 tries", func() bool { return p.Counts(mode).Accepted >= 2000 })
+		r.cloud.until(t, "2000 attempts", func() bool { return p.Counts(mode).Accepted >= 2000 })
 		if now := open(); now > before+10 {
 			t.Errorf("%v: %d files open before, %d after", mode, before, now)
 		}
 	}
 	setMode(t, p, wiretest.Refuse)
-	time.Sleep(200 * time.Millisecond) // some hundred more
+	time.Sleep(200 * time.Millisecond) // a few hundred more attempts
 	if now := open(); now > before+10 {
 		t.Errorf("refused: %d files open before, %d after", before, now)
 	}
@@ -215,7 +211,6 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 	r.cloud.frames(t, "out-a", 2)
 }
 
-// BR-01: the link dies without a word in the middle of a drain.
 func TestDrainSurvivesSilentDisconnect(t *testing.T) {
 	r, p := troubledRig(t, func(o *Options) { o.BatchMessages = 10 })
 	setMode(t, p, wiretest.Refuse)
@@ -229,13 +224,13 @@ func TestDrainSurvivesSilentDisconnect(t *testing.T) {
 	setMode(t, p, wiretest.Blackhole)
 	p.SetRate(0)
 	r.status("in-a", inState(api.BackingOff))
-	r.cloud.cut() // which notices by its own PINGs
+	r.cloud.cut() // as the cloud's keepalive would
 	setMode(t, p, wiretest.Pass)
 	r.expect("out-a", 500)
 	r.settled("in-a")
 }
 
-// slowDisk reads nothing in less than 20 ms.
+// slowDisk delays every read by 20 ms.
 type slowDisk struct{ edge.Store }
 
 type slowLedger struct{ edge.Log }
@@ -253,8 +248,8 @@ func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult
 	return l.Log.Read(want, entries, bytes)
 }
 
-// BR-03: sends fail while reads are under way. The place in the topic does not move past what has
-// not arrived, and nothing stands still.
+// Sends fail while reads are in progress. The cursor passes no undelivered message, and the drain
+// does not stall.
 func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 	const n = 10_000
 	r := newFixture(t, nil)
@@ -268,7 +263,7 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 	r.cloud.set(func() {
 		r.cloud.refuse = nil
 		r.cloud.judge = func(*fakeSend) fakeAnswer {
-			if sends++; sends%20 == 0 { // batches, of up to a hundred
+			if sends++; sends%20 == 0 { // each send is a batch of up to 100
 				return answerClose
 			}
 			return answerReceipt
@@ -279,7 +274,7 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 	r.settled("in-a")
 }
 
-// BR-05: the connection stays, and one answer never comes.
+// The connection stays open, but one response is lost.
 func TestOneLostReceipt(t *testing.T) {
 	for _, kind := range []pulsarpb.BaseCommand_Type{pulsarpb.BaseCommand_SEND_RECEIPT, pulsarpb.BaseCommand_PRODUCER_SUCCESS,
 		pulsarpb.BaseCommand_CONNECTED, pulsarpb.BaseCommand_LOOKUP_RESPONSE} {
@@ -296,8 +291,8 @@ func TestOneLostReceipt(t *testing.T) {
 	}
 }
 
-// BR-07: a long backlog goes over a far link while new messages come. It goes oldest first and in batches;
-// the new ones follow, and those of another topic do not wait for it.
+// A long backlog drains in order and in batches over a high-latency link. New messages of the topic
+// follow it, and other topics do not wait for it.
 func TestBacklogDrainsBesideLiveMessages(t *testing.T) {
 	const backlog = 50_000
 	l := &slowLink{delay: 25 * time.Millisecond}
@@ -317,13 +312,12 @@ func TestBacklogDrainsBesideLiveMessages(t *testing.T) {
 		sent = r.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
 	}
 	frames := r.expect("out-a", backlog+live)
-	t.Logf("%.0f messages a second in %d frames, beside %d round trips of the other topic", backlog/time.Since(begin).Seconds(), len(frames), live)
+	t.Logf("%.0f msg/s in %d frames, with %d round trips of the other topic", backlog/time.Since(begin).Seconds(), len(frames), live)
 	if len(frames) > backlog/10 || live < 5 {
-		t.Error("the backlog goes singly, or holds the other topic up")
+		t.Error("the backlog was sent unbatched, or blocked the other topic")
 	}
 }
 
-// BR-11: what is published after the link has died, and before anybody has noticed, arrives.
 func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
 	r, p := troubledRig(t, nil)
 	r.publish("in-a", 0, 1)
@@ -331,9 +325,9 @@ func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
 	setMode(t, p, wiretest.Blackhole)
 	for i := 1; i < 60; i++ {
 		r.publish("in-a", i, i+1)
-		time.Sleep(10 * time.Millisecond) // the watchdog bites within
+		time.Sleep(10 * time.Millisecond) // the receipt timeout expires during this loop
 	}
-	r.cloud.cut() // which notices by its own PINGs
+	r.cloud.cut() // as the cloud's keepalive would
 	setMode(t, p, wiretest.Pass)
 	r.expect("out-a", 60)
 	r.settled("in-a")

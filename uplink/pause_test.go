@@ -8,8 +8,8 @@ import (
 	"wayside/uplink/api"
 )
 
-// What is paused waits with its producer closed, others go on; it is kept over a restart,
-// and all that waited goes in order behind it.
+// A paused route closes its producer while other routes continue. The pause survives a restart, and
+// the backlog is sent in order after Resume.
 func TestPause(t *testing.T) {
 	a := Route{Name: "a", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
 	b := Route{Name: "b", From: "other-*", To: "other-out-{1}", Provenance: ProvenanceNone}
@@ -24,7 +24,7 @@ func TestPause(t *testing.T) {
 	if err := r.up.Pause(r.context(), "a"); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.until(t, "the producer's end", func() bool { return len(r.cloud.names) == 0 })
+	r.cloud.until(t, "the producer to close", func() bool { return len(r.cloud.names) == 0 })
 	r.publish("in-a", 5, 300)
 	r.publish("other-a", 0, 5)
 	r.expect("other-out-a", 5)
@@ -42,8 +42,8 @@ func TestPause(t *testing.T) {
 	}
 	r.expect("out-a", 5)
 	r.cloud.set(func() {
-		if r.cloud.creations != 2 { // one for each topic, before the pause or beside it
-			t.Errorf("%d producers", r.cloud.creations)
+		if r.cloud.creations != 2 { // one for each topic
+			t.Errorf("got %d producers, want 2", r.cloud.creations)
 		}
 	})
 	if err := r.up.Pause(r.context(), ""); err != nil {
@@ -51,9 +51,9 @@ func TestPause(t *testing.T) {
 	}
 	var no api.RequestError
 	if err := r.up.Resume(r.context(), "a"); !errors.As(err, &no) {
-		t.Errorf("one route is resumed while all are paused: %v", err)
+		t.Errorf("resuming one route while all are paused: got %v, want a request error", err)
 	}
-	if err := r.up.Pause(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no route c is configured: there are a, b" {
+	if err := r.up.Pause(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no route c is configured; configured routes: a, b" {
 		t.Errorf("%v", err)
 	}
 	if err := r.up.Resume(r.context(), ""); err != nil {
@@ -65,15 +65,14 @@ func TestPause(t *testing.T) {
 	}
 }
 
-// A limit of a route holds over its topics alone, and what waits by a limit does not wait
-// any more once it is gone.
+// A route's rate limit affects only its topics, and removing it takes effect at once.
 func TestRouteRateLimit(t *testing.T) {
 	slow := Route{Name: "slow", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone, RateLimit: 10}
 	free := Route{Name: "free", From: "free-*", To: "free-out-{1}", Provenance: ProvenanceNone}
 	r := newFixture(t, func(o *Options) {
 		o.Routes, o.WindowBytes, o.BatchBytes = []Route{slow, free}, 4_000, 2_000
 	})
-	r.publish("in-a", 0, 300) // 20 KB: at 10 bytes a second not in this test's life
+	r.publish("in-a", 0, 300) // 20 KB, which takes over 30 minutes at 10 bytes per second
 	r.publish("free-a", 0, 300)
 	r.expect("free-out-a", 300)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.Sent > 0 && s.Backlog < 300 }); s.Sent >= 300 {

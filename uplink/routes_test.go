@@ -10,33 +10,31 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// All errors of a wrong set are told at once, and nothing changes.
 func TestWrongRoutesChangeNothing(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
 	before := r.up.routes.Load()
 	err := r.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}, {From: "c", RateLimit: -1}}, -5)
-	for _, want := range []string{"x/y", "{b}", "route c: rate limit: -1", "rate limit: -5"} {
+	for _, want := range []string{"x/y", "{b}", "route c: rate limit: -1", "rate limit must not be negative, got -5"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v lacks %q", err, want)
+			t.Errorf("got %v, want it to contain %q", err, want)
 		}
 	}
 	if r.up.routes.Load() != before || r.up.RateLimit() != 0 {
-		t.Error("it has changed")
+		t.Error("a failed Reload changed the routes or the rate limit")
 	}
 	r.publish("in-a", 3, 5)
 	r.expect("out-a", 5)
 	r.cloud.set(func() {
 		if r.cloud.creations != 1 {
-			t.Errorf("%d producers", r.cloud.creations)
+			t.Errorf("got %d producers, want 1", r.cloud.creations)
 		}
 	})
 }
 
-// A route that is added begins at the earliest message, one that is changed goes on
-// where it was with its counts, one that is removed keeps its cursor, and one that is the
-// same keeps its producer.
+// An added route starts at the earliest message. A changed route keeps its position and counters, a
+// removed route keeps its cursor, and an unchanged route keeps its producer.
 func TestReload(t *testing.T) {
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
 	same := Route{Name: "same", From: "same-*", To: "same-out-{1}", Provenance: ProvenanceNone}
@@ -63,13 +61,13 @@ func TestReload(t *testing.T) {
 	if err := r.up.Reload([]Route{same, other}, 0); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.until(t, "the end of a route", func() bool { return len(r.up.forwarders()) == 2 })
+	r.cloud.until(t, "the removed route to stop", func() bool { return len(r.up.forwarders()) == 2 })
 	r.publish("in-a", 9, 12)
 	if b := r.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 3 {
-		t.Errorf("%d wait on the cursor that was kept", b)
+		t.Errorf("backlog of the removed route is %d, want 3", b)
 	}
 	if names := r.up.InitialSubscriptions(r.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
-		t.Errorf("reserved: %v", names)
+		t.Errorf("InitialSubscriptions = %v", names)
 	}
 	r.publish("same-a", 5, 6)
 	r.expect("same-out-a", 6)
@@ -77,7 +75,7 @@ func TestReload(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := texts(r.cloud.frames(t, "new-a", 7)); got != count(5, 12) {
-		t.Errorf("the route that came back brought %q", got)
+		t.Errorf("the restored route forwarded %q", got)
 	}
 	r.cloud.set(func() {
 		names := map[string]bool{}
@@ -85,13 +83,13 @@ func TestReload(t *testing.T) {
 			names[f.producer] = true
 		}
 		if len(names) != 1 || r.cloud.creations != 5 {
-			t.Errorf("%d names, %d producers", len(names), r.cloud.creations)
+			t.Errorf("got %d names and %d producers, want 1 and 5", len(names), r.cloud.creations)
 		}
 	})
 }
 
-// What has no receipt when its route is changed ends unanswered, and goes again to
-// where it was planned for, under the old name; only what follows goes to the new place.
+// Messages that are unconfirmed when their route changes are resent to the old target under the old
+// producer name. Only later messages go to the new target.
 func TestReloadKeepsWhatWasPlanned(t *testing.T) {
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
 	r := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
@@ -110,7 +108,7 @@ func TestReloadKeepsWhatWasPlanned(t *testing.T) {
 	if err := r.up.Reload([]Route{in}, 0); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.until(t, "the first forwarder's end", func() bool {
+	r.cloud.until(t, "the forwarder to be replaced", func() bool {
 		for _, f := range r.up.forwarders() {
 			return f.target.Local == "new-a"
 		}
@@ -129,7 +127,6 @@ func TestReloadKeepsWhatWasPlanned(t *testing.T) {
 	r.expect("out-a", 7)
 }
 
-// A topic whose cloud does not answer at all can be reloaded and closed all the same.
 func TestReloadWhileUnreachable(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -184,16 +181,16 @@ func TestOptionsAreChecked(t *testing.T) {
 	}{
 		"scheme":  {func(o *Options) { o.URL = "http://c:1" }, `url: "http://c:1"`},
 		"no host": {func(o *Options) { o.URL = "pulsar://" }, "url:"},
-		"no id":   {func(o *Options) { o.EdgeID = "" }, "edge id:"},
-		"long id": {func(o *Options) { o.EdgeID = strings.Repeat("x", 300) }, "edge id: 300 bytes"},
+		"no id":   {func(o *Options) { o.EdgeID = "" }, "edge id is 0 bytes"},
+		"long id": {func(o *Options) { o.EdgeID = strings.Repeat("x", 300) }, "edge id is 300 bytes"},
 		"rate":    {func(o *Options) { o.RateLimit = -1 }, "rate limit"},
 		"batch":   {func(o *Options) { o.BatchMessages = 5000 }, "batch of 5000 messages"},
 		"bytes":   {func(o *Options) { o.BatchBytes = 1 << 20 }, "batch of 1048576 bytes"},
-		"time":    {func(o *Options) { o.IdleTimeout = 0 }, "a time of 0s"},
+		"time":    {func(o *Options) { o.IdleTimeout = 0 }, "must be positive, got 0s"},
 		"route":   {func(o *Options) { o.Routes = []Route{{From: ""}} }, "from is missing"},
 		"ways": {func(o *Options) {
 			o.Auth.Basic, o.Auth.OAuth2 = basic("a", "b"), &OAuth2{}
-		}, "auth: 2 ways at once"},
+		}, "auth: 2 methods are configured"},
 	} {
 		o := good()
 		c.change(&o)
@@ -212,8 +209,8 @@ func TestValidateRoutesFindsLoopsOnlyThroughThisBroker(t *testing.T) {
 	}
 }
 
-// A star in a topic's name is an ordinary character. Read as a wildcard it
-// would make the topic pass for the dead-letter topic, which is not forwarded.
+// An asterisk in a topic's name is an ordinary character. As a wildcard it would match the dead
+// letter topic, which is not forwarded.
 func TestTopicNamesAreNotPatterns(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "*"}} })
 	for _, name := range []string{"*", "wayside.*", strings.Repeat("*", 60) + "x"} {

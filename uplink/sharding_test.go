@@ -22,7 +22,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// keyed stores messages with keys of their own, one in three without.
+// publishKeyed stores the numbers in [from, to). Two of every three messages have a key.
 func (r *fixture) keyed(topic string, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
@@ -36,8 +36,8 @@ func (r *fixture) keyed(topic string, from, to int) {
 
 func keyOf(i int) string { return fmt.Sprint("key-", i%7) }
 
-// expectPartitions waits until the partitions hold the numbers below n, each once, those of
-// a key in one of them, and all in order.
+// expectPartitions waits until the partitions hold each number below n exactly once, in order
+// within each partition.
 func (r *fixture) expectPartitions(topic string, partitions, n int) {
 	r.t.Helper()
 	held := func() (all [][]fakeMessage, sum int) {
@@ -63,17 +63,17 @@ func (r *fixture) expectPartitions(topic string, partitions, n int) {
 			var i int
 			fmt.Sscan(m.payload, &i)
 			if seen[i] || i <= last {
-				r.t.Fatalf("%d comes twice or late on partition %d", i, k)
+				r.t.Fatalf("message %d is duplicated or out of order on partition %d", i, k)
 			}
 			seen[i], last = true, i
 		}
 	}
 	if len(seen) != n {
-		r.t.Fatalf("%d of %d messages", len(seen), n)
+		r.t.Fatalf("got %d messages, want %d", len(seen), n)
 	}
 }
 
-// withSpread has a store's values, so that ways survive.
+// withSharding persists shard assignments and checks the partition count often.
 func withSpread(r *fixture, change func(*Options)) func(*Options) {
 	return func(o *Options) {
 		o.Store = r.store
@@ -97,8 +97,8 @@ func newSpreadRig(t *testing.T, change func(*Options)) (*fixture, func() Options
 	return r, options
 }
 
-// A partitioned target: what waited and what comes is divided by key, over restarts, cuts
-// and more partitions.
+// The backlog and new messages are divided by key, across restarts, disconnects and an increase in
+// partitions.
 func TestPartitionedTarget(t *testing.T) {
 	r, options := newSpreadRig(t, nil)
 	r.cloud.set(func() { r.cloud.partitions = 3 })
@@ -124,17 +124,17 @@ func TestPartitionedTarget(t *testing.T) {
 	r.settled("in-a")
 	for key, k := range before {
 		if want := int(shard.KeyHash([]byte(key)) % 3); k != want {
-			t.Errorf("%s was on partition %d, is %d for others", key, k, want)
+			t.Errorf("key %s is on partition %d, want %d", key, k, want)
 		}
 	}
 	if len(r.cloud.topics) != 5 {
-		t.Errorf("%d topics in the cloud", len(r.cloud.topics))
+		t.Errorf("got %d cloud topics, want 5", len(r.cloud.topics))
 	}
 }
 
 func (r *fixture) sum(topic string) int { return int(nextIndex(r.topic(topic))) }
 
-// partitionsOfKeys tells where each key is.
+// partitionsOfKeys returns the partition of each key.
 func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
 	r.cloud.mu.Lock()
 	defer r.cloud.mu.Unlock()
@@ -151,8 +151,8 @@ func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
 	return where
 }
 
-// With lanes live-first, what comes after an outage does not wait for what came during it,
-// and what waited comes once and in order all the same. The lane goes when it is done.
+// On a live-first route, new messages do not wait for the backlog of an outage. The backlog still
+// arrives once and in order, and its lane is removed afterward.
 func TestLiveFirst(t *testing.T) {
 	const waited = 900
 	r, options := newSpreadRig(t, func(o *Options) {
@@ -166,7 +166,7 @@ func TestLiveFirst(t *testing.T) {
 	r.status("in-a", func(s TopicStatus) bool { return s.Shards == 2 })
 	from := r.sum("in-a")
 	r.keyed("in-a", from, from+20)
-	r.stop() // amid the drain
+	r.stop() // during the drain
 	r.store = r.store.Reopen()
 	o := options()
 	o.RateLimit = 60 << 10
@@ -174,7 +174,7 @@ func TestLiveFirst(t *testing.T) {
 	r.keyed("in-a", from+20, from+40)
 	r.cloud.until(t, "the new messages", func() bool { return liveOf(r, from) == 40 })
 	if n := r.status("in-a", func(TopicStatus) bool { return true }).Backlog; n == 0 {
-		t.Error("the new ones came last")
+		t.Error("the new messages arrived after the backlog")
 	}
 	r.up.SetRateLimit(0)
 	frames := r.cloud.frames(t, "out-a", from+40)
@@ -185,13 +185,13 @@ func TestLiveFirst(t *testing.T) {
 			fmt.Sscan(m.payload, &i)
 			lane := m.properties["wayside.lane"]
 			if before, ok := last[lane]; seen[m.payload] || ok && i <= before {
-				t.Fatalf("%d comes twice (%t) or late on lane %s", i, seen[m.payload], lane)
+				t.Fatalf("message %d is duplicated (%t) or out of order on lane %s", i, seen[m.payload], lane)
 			}
 			seen[m.payload], last[lane] = true, i
 		}
 	}
 	r.settled("in-a")
-	// The next outage: the lane that is free takes what comes then.
+	// After the next outage, the free lane takes the new messages.
 	r.cloud.set(func() { r.cloud.deny = "again" })
 	r.cloud.cut()
 	n := r.sum("in-a")
@@ -202,9 +202,9 @@ func TestLiveFirst(t *testing.T) {
 	r.settled("in-a")
 	r.status("in-a", func(s TopicStatus) bool { return s.Shards <= 2 })
 	if subs := len(r.topic("in-a").Stats().Subscriptions); subs > 2 {
-		t.Errorf("%d cursors", subs)
+		t.Errorf("got %d subscriptions, want at most 2", subs)
 	}
-	// A lane that was done is not begun anew.
+	// A finished lane does not start again after a restart.
 	r.stop()
 	r.store = r.store.Reopen()
 	r.start(options())
@@ -212,7 +212,7 @@ func TestLiveFirst(t *testing.T) {
 	r.keyed("in-a", n, n+10)
 	r.cloud.frames(t, "out-a", n+10)
 	if s := r.settled("in-a"); s.Conflicts != 0 || s.Sent != 10 {
-		t.Errorf("%+v behind a restart", s)
+		t.Errorf("status after a restart: %+v", s)
 	}
 }
 
@@ -239,7 +239,7 @@ func sourceTopic(n, k int) string {
 	return fmt.Sprint("in-a-partition-", k)
 }
 
-// publishToPartitions publishes the numbers from to to−1 round-robin on the n partitions of in-a.
+// publishToPartitions publishes the numbers in [from, to) round-robin on the n partitions of in-a.
 func (r *fixture) publishToPartitions(n, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
@@ -352,7 +352,7 @@ func TestTargetIsRecreatedWithFewerPartitions(t *testing.T) {
 	}
 }
 
-// backUp copies the data directory of a life that has ended.
+// backUp backs up the data directory of a stopped broker.
 func backUp(t *testing.T, dir string) (target string) {
 	t.Helper()
 	target = filepath.Join(t.TempDir(), "backup")
@@ -367,8 +367,8 @@ func backUp(t *testing.T, dir string) (target string) {
 	return target
 }
 
-// What waited for one partition when a backup was made goes from there, though the others had
-// had theirs.
+// A restored backup forwards the backlog of one partition, although the other partitions were
+// already drained.
 func TestRestoredPartitions(t *testing.T) {
 	cloud := startFakeCloud(t)
 	cloud.set(func() { cloud.partitions = 3 })
@@ -376,7 +376,7 @@ func TestRestoredPartitions(t *testing.T) {
 	l := beginLife(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
 	l.cloud = cloud
 	l.keyed("in", 0, 60)
-	l.expectPartitions("out", 3, 60) // while the topic is being divided no line may tell of a backlog
+	l.expectPartitions("out", 3, 60) // during repartitioning, the status may show no backlog
 	l.drained()
 	cloud.set(func() {
 		cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
@@ -391,7 +391,7 @@ func TestRestoredPartitions(t *testing.T) {
 			others++
 		}
 	}
-	cloud.until(t, "the others to have theirs", func() bool {
+	cloud.until(t, "the other partitions to drain", func() bool {
 		n := 0
 		for _, held := range cloud.topics {
 			for _, f := range held.frames {
@@ -408,7 +408,7 @@ func TestRestoredPartitions(t *testing.T) {
 	l.expectPartitions("out", 3, 120)
 }
 
-// keyIf is the key that keyed gives a message, nil for none.
+// keyIf returns the key that publishKeyed gives message i, or nil.
 func keyIf(i int) []byte {
 	if i%3 == 0 {
 		return nil
@@ -416,9 +416,8 @@ func keyIf(i int) []byte {
 	return []byte(keyOf(i))
 }
 
-// PT-07 of the cases that people met with other brokers: the forwarding of one partition
-// stops for good after a burst, others go on. Here each drains by itself, over cuts too;
-// one that the cloud does not have waits alone, its lag told, until it is there.
+// Each partition drains independently, across bursts and disconnects. A partition that is missing
+// in the cloud reports its backlog and blocks no other.
 func TestPartitionsDrainIndependently(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
 	r.cloud.set(func() {
@@ -444,15 +443,14 @@ func TestPartitionsDrainIndependently(t *testing.T) {
 		r.settled(in(i))
 	}
 	if s := r.status(in(3), inState(api.Refused)); s.Backlog != 10 {
-		t.Errorf("the one that is missing: %+v", s)
+		t.Errorf("status of the missing partition: %+v", s)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.expect(out(3), 10)
 	r.settled(in(3))
 }
 
-// DF-07: a full stream that refuses new data is expected to take some again as soon as old ones
-// are with the cloud, while most still wait.
+// A topic at its backlog quota accepts producers again as soon as part of the backlog is forwarded.
 func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.RateLimit = 200 << 10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -483,6 +481,6 @@ func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	s := r.status("in-a", func(s TopicStatus) bool { return admitted() })
 	if s.Backlog < n/2 || s.Missing[edge.DropFull] != 0 {
-		t.Errorf("it takes more only now: %+v", s)
+		t.Errorf("producers were admitted too late, or messages were dropped: %+v", s)
 	}
 }

@@ -23,26 +23,26 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// slowLink is a link that is slow or far: what it carries in a second, and how long a byte travels. All its
-// connections share it. It takes whatever it is given and lets it wait, as modems do.
+// slowLink simulates a link with limited bandwidth and a fixed latency, shared by all its
+// connections. Like a modem, it has an unbounded queue.
 type slowLink struct {
 	name  string
-	rate  int           // bytes per second each way, 0 for no bound
+	rate  int           // bytes per second in each direction, 0 for unlimited
 	delay time.Duration // one way
 
 	mu       sync.Mutex
-	free     [2]time.Time // when each direction has sent what it took
-	sends    []passage    // answered in their order, or nearly
-	answered int          // of them
+	free     [2]time.Time // when each direction's queue is empty
+	sends    []passage    // receipts are assumed to arrive in this order
+	answered int          // number of sends with a receipt
 }
 
-// passage is the way of a SEND and its receipt.
+// sendTiming records the times of a SEND and its receipt.
 type passage struct {
 	bytes                  int
 	taken, sent, confirmed time.Time
 }
 
-// needs is how long the link is busy with n bytes.
+// transferTime returns how long n bytes occupy the link.
 func (l *slowLink) needs(n int) time.Duration {
 	if l.rate == 0 {
 		return 0
@@ -50,7 +50,7 @@ func (l *slowLink) needs(n int) time.Duration {
 	return time.Duration(n) * time.Second / time.Duration(l.rate)
 }
 
-// book has the link carry a frame, and says when it arrives.
+// enqueue queues a frame and returns its arrival time.
 func (l *slowLink) book(frame []byte, d wiretest.Direction) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -67,8 +67,9 @@ func (l *slowLink) book(frame []byte, d wiretest.Direction) time.Time {
 	return due
 }
 
-// use tells of all SENDs since it was last asked, but for the first and the last tenth of their bytes, how much
-// of the link they have filled, and how old their receipts were, sorted, and the oldest had the cloud answered at once.
+// stats returns the link utilization, the sorted receipt latencies, and the highest latency due to
+// the link alone. It covers the sends since the last call, without the first and last tenth of
+// their bytes.
 func (l *slowLink) use() (share float64, ages []time.Duration, travel time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,7 +93,7 @@ func (l *slowLink) use() (share float64, ages []time.Duration, travel time.Durat
 	return float64(l.needs(counted)) / float64(end.Sub(begin)), ages, travel
 }
 
-// carry moves one direction until it ends.
+// relay copies frames in one direction until the connection closes.
 func (l *slowLink) carry(from, to net.Conn, d wiretest.Direction) {
 	type parcel struct {
 		frame []byte
@@ -105,7 +106,7 @@ func (l *slowLink) carry(from, to net.Conn, d wiretest.Direction) {
 	sender.Go(func() {
 		for p := range way {
 			time.Sleep(time.Until(p.due))
-			_, _ = to.Write(p.frame) // who has gone is noticed by the other direction
+			_, _ = to.Write(p.frame) // the other direction detects a closed connection
 		}
 		to.Close()
 	})
@@ -122,7 +123,7 @@ func (l *slowLink) carry(from, to net.Conn, d wiretest.Direction) {
 	}
 }
 
-// serve puts the link between two addresses, TARGET=LISTEN, until the test ends.
+// serve runs the link between the addresses TARGET=LISTEN until the test ends.
 func (l *slowLink) serve(t *testing.T, way string) (url string) {
 	target, listen, _ := strings.Cut(way, "=")
 	listener, err := net.Listen("tcp", listen)
@@ -152,8 +153,7 @@ func (l *slowLink) serve(t *testing.T, way string) (url string) {
 	return "pulsar://" + listener.Addr().String()
 }
 
-// order is the ordering key of message i. Messages of different ones share no batch, so that the uplink sends
-// a backlog singly.
+// order returns the ordering key of message i. Alternating keys prevent batching.
 func (s shape) order(i int) string {
 	if !s.singly {
 		return ""
@@ -161,7 +161,7 @@ func (s shape) order(i int) string {
 	return string(rune('a' + i%2))
 }
 
-// waited is a backlog of such messages on a local topic, each an entry of its own.
+// publishBacklog stores n sensor messages on a local topic, one per entry.
 func (r *fixture) waited(name string, n int, order func(int) string) {
 	r.t.Helper()
 	payloads, topic := wiretest.SensorPayloads(), r.topic(name)
@@ -196,11 +196,11 @@ func (r *fixture) waited(name string, n int, order func(int) string) {
 	stored.Wait()
 }
 
-// shape is how messages are sent.
+// sendMode describes how a backlog is sent.
 type shape struct {
-	singly      bool // else in batches as the program makes them
+	singly      bool // otherwise batched as usual
 	compression Compression
-	topics      int // that share the messages
+	topics      int // number of topics that share the messages
 }
 
 func (s shape) String() string {

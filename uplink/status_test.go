@@ -6,7 +6,6 @@ import (
 	"wayside/edge"
 )
 
-// Clients publish in batches unless they are told otherwise, and a person wants to know how many readings wait.
 func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 	r := newFixture(t, nil)
 	waits := func(n int64) {
@@ -19,7 +18,7 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	r.batch("in-a", 90, 95) // an average over the ledger would be far off
+	r.batch("in-a", 90, 95) // an average batch size would give a wrong count
 	r.publish("in-a", 95, 96)
 	r.batch("in-a", 96, 103)
 	waits(13)

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// Goroutines come and go while somebody waits for none to be left; with a
-// sync.WaitGroup this panics.
+// A sync.WaitGroup panics in this situation.
 func TestAGroupIsWaitedForWhileMoreAreStarted(t *testing.T) {
 	g := newTaskGroup()
 	stop := make(chan struct{})
@@ -31,6 +30,6 @@ func TestAGroupIsWaitedForWhileMoreAreStarted(t *testing.T) {
 	ended := false
 	g.Go(func() { ended = true })
 	if g.Wait(); !ended {
-		t.Error("did not wait")
+		t.Error("Wait returned before the goroutine finished")
 	}
 }

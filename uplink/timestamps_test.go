@@ -16,10 +16,10 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// A machine without a clock begins in 1970. Nothing leaves until it knows the time; then
-// all does, with the times at which it really came.
+// A device without a real-time clock boots in 1970. Nothing is forwarded until the clock is set,
+// and the timestamps are then corrected.
 func TestWithoutTimeEverythingWaits(t *testing.T) {
-	const since = 7 * time.Minute // the machine's start
+	const since = 7 * time.Minute // time since boot
 	true0 := time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
 	var now, up atomic.Int64
 	now.Store(int64(time.Hour))
@@ -45,7 +45,7 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 		n++
 	}
 	stamped(0)
-	stamped(true0.UnixMilli()) // the sensor has a clock of its own, and a right one
+	stamped(true0.UnixMilli()) // this producer has a correct clock
 	s := r.status("in-a", inState(api.Waiting))
 	if !strings.HasPrefix(s.Reason, "waiting for time: clock is before 2032-05-18") {
 		t.Errorf("reason %q", s.Reason)
@@ -63,19 +63,17 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 	want := []time.Duration{-time.Minute, 0, 0}
 	for i, d := range got {
 		if near := d - want[i]; near < -time.Second || near > time.Second {
-			t.Errorf("times %v after it became known, want %v", got, want)
+			t.Errorf("event times relative to the clock step are %v, want %v", got, want)
 			break
 		}
 	}
 	r.cloud.set(func() {
-		if r.cloud.accepts != 2 { // one to prove that we are let in, one for the client
-			t.Errorf("%d connections", r.cloud.accepts)
+		if r.cloud.accepts != 2 { // the uplink's handshake and the official client's
+			t.Errorf("got %d connections, want 2", r.cloud.accepts)
 		}
 	})
 }
 
-// What was refused because of the clock is tried again as soon as that is set, not at the end of a
-// pause that may last minutes.
 func TestASetClockTriesAgain(t *testing.T) {
 	var ahead atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }

@@ -99,7 +99,7 @@ func TestUplinkControl(t *testing.T) {
 	}
 	up("pause", "a").want(t, exit.OK, "route a: paused\n", "") // before the route has a topic to connect
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
-	up("pause", "c").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": no route c is configured: there are a, b\n")
+	up("pause", "c").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": no route c is configured; configured routes: a, b\n")
 	o := up("routes")
 	o.want(t, exit.OK, "ROUTE  STATE   TOPICS  BACKLOG  BYTES", "")
 	lines := strings.Split(o.stdout, "\n")
@@ -155,7 +155,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	}
 	up("pause").want(t, exit.OK, anything, "")
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
-	up("routes", "delete", "a").want(t, exit.Failure, "", "route a is configured: take it out of uplink.routes and reload before\n")
+	up("routes", "delete", "a").want(t, exit.Failure, "", "route a is configured; remove it from uplink.routes and reload first\n")
 	up("routes", "delete").want(t, exit.Usage, "", "missing ROUTE: see wayside uplink routes delete --help")
 	writeUplinkConfig(t, file, "[{name: b, from: in-b}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, anything, "")
@@ -176,7 +176,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 		t.Errorf("%s, %v", body, err)
 	}
 	up("routes", "delete", "a").want(t, exit.OK, "route a deleted, discarding 1 message (", "")
-	up("routes", "delete", "a").want(t, exit.Failure, "", "no former route a is known: there are none")
+	up("routes", "delete", "a").want(t, exit.Failure, "", "no orphaned route a; orphaned routes: none")
 	if o := up("routes"); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
 	}
@@ -216,7 +216,7 @@ func TestUplinkWaitShowsProgress(t *testing.T) {
 		m.Stderr = terminal
 		return m.Run(ctx, []string{"uplink", "wait", "--admin", b.admin})
 	})
-	cmdtest.Eventually(t, "the progress bar", func() bool { return strings.Contains(output.text(), " B left  paused by hand") })
+	cmdtest.Eventually(t, "the progress bar", func() bool { return strings.Contains(output.text(), " B left  paused by an operator") })
 	run(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.OK, "resumed", "")
 	if code := drain.wait(); code != exit.OK || cloud.metricValue("wayside_messages_in_total") != 3 {
 		t.Errorf("exit %d with %v messages in the cloud", code, cloud.metricValue("wayside_messages_in_total"))
