@@ -8,9 +8,10 @@ import (
 	"wayside/boltstore/internal/backup"
 )
 
-// Backup copies the directory of a stopped store to target, an absolute path of nothing
-// or of an empty directory, at most rate bytes a second, 0 for no limit. ErrTarget says
-// that it cannot go there, ErrNeedsRepair that the directory is damaged.
+// Backup copies the data directory to target, which must be the absolute path of an empty or
+// nonexistent directory. rate limits the copy in bytes per second; 0 means no limit. Backup returns
+// boltstore.ErrTarget if target is unusable, and ErrNeedsRepair if the data directory must be
+// repaired first.
 func (i *Inspection) Backup(ctx context.Context, target string, rate int64, progress backup.Progress) error {
 	b, err := backup.New(ctx, i.dir, target, rate, progress)
 	if err != nil {

@@ -13,60 +13,60 @@ import (
 	"wayside/edge"
 )
 
-// Finding is something that is not as it should be in a data directory.
+// Finding describes an inconsistency in a data directory.
 type Finding struct {
-	Problem string // happened
-	Subject string // which thing
-	Advice  string // what to do
-	// Repairable says that salvaging does something about it: a start would do the same.
+	Problem string // what is wrong
+	Subject string // the affected file, topic or entries
+	Advice  string // the consequence, and what the user can do
+	// Repairable is true if boltstore.Repair, or starting the broker, handles the problem.
 	Repairable bool
-	// Note says that nothing is damaged.
+	// Note is true if the finding is informational and does not count as a problem.
 	Note bool
 }
 
-// String is the finding as one line.
+// String formats the finding as one line.
 func (f Finding) String() string { return strings.Join([]string{f.Problem, f.Subject, f.Advice}, ": ") }
 
 const (
-	adviceRepair  = "run wayside store repair, or start the broker, which does the same"
-	adviceNothing = "nothing to do, what cannot be read is lost and the rest is served"
-	adviceSkipped = "nothing to do, they are lost and subscriptions skip them"
+	adviceRepair   = "run wayside store repair, or start the broker to repair it automatically"
+	adviceDataLost = "no action needed; unreadable data is lost and the rest remains available"
+	adviceSkipped  = "no action needed; these entries are lost and subscriptions skip them"
 )
 
-// CheckReport counts what a check has read.
+// CheckReport summarizes the result of Check.
 type CheckReport struct {
 	Topics   int
 	Entries  int64
-	Problems int // findings that are no notes
+	Problems int // findings other than notes
 }
 
-// Check reads everything and tells what is not as it should be, in no special order. An
-// error says that it could not go on.
-func (i *Inspection) Check(progress func(Finding)) (CheckReport, error) {
-	v := verifier{i: i, report: progress}
+// Check verifies all data in the directory and calls report for each finding, in no particular
+// order. It returns an error only if it cannot complete the check.
+func (i *Inspection) Check(report func(Finding)) (CheckReport, error) {
+	v := verifier{i: i, report: report}
 	for _, f := range i.findings {
 		v.add(f)
 	}
 	if i.tree == nil {
 		return v.sum, nil
 	}
-	if err := v.volumes(); err != nil {
+	if err := v.checkVolumes(); err != nil {
 		return v.sum, err
 	}
-	v.values()
+	v.checkCatalog()
 	v.total = i.Summary().Entries
 	for _, t := range i.sortedTopics() {
-		v.topic(t)
+		v.checkTopic(t)
 	}
 	for _, name := range i.setAside {
 		if !i.isVolume(name) {
-			v.add(Finding{Problem: "a damaged file was set aside", Subject: name, Advice: "delete it when nothing in it is missed any more", Note: true})
+			v.add(Finding{Problem: "recovery has set a corrupt file aside", Subject: name, Advice: "delete it unless you want to recover data from it manually", Note: true})
 		}
 	}
 	return v.sum, nil
 }
 
-// isVolume reports whether a file serves as a volume.
+// isVolume reports whether the named file is in use as a volume.
 func (i *Inspection) isVolume(name string) bool {
 	for _, v := range i.meta.Volumes {
 		if v.Name == name {
@@ -76,16 +76,16 @@ func (i *Inspection) isVolume(name string) bool {
 	return false
 }
 
-// verifier is one check under way.
+// verifier holds the state of one call to Check.
 type verifier struct {
 	i      *Inspection
 	report func(Finding)
 	sum    CheckReport
-	total  int64 // entries
+	total  int64 // number of entries to verify
 }
 
-// count notes an entry that was read.
-func (v *verifier) count() {
+// countEntry counts a verified entry and reports progress.
+func (v *verifier) countEntry() {
 	if v.sum.Entries++; v.i.Progress != nil {
 		v.i.Progress(v.sum.Entries, v.total)
 	}
@@ -98,13 +98,13 @@ func (v *verifier) add(f Finding) {
 	v.report(f)
 }
 
-// volumes walks the pages of every volume but for those known to be damaged.
-func (v *verifier) volumes() error {
-	for n, held := range v.i.meta.Volumes {
-		f, err := os.Open(filepath.Join(v.i.dir, held.Name))
+// checkVolumes verifies the page structure of every volume.
+func (v *verifier) checkVolumes() error {
+	for n, vol := range v.i.meta.Volumes {
+		f, err := os.Open(filepath.Join(v.i.dir, vol.Name))
 		if errors.Is(err, os.ErrNotExist) {
 			v.i.corrupt[n] = true
-			continue // it was told
+			continue // reported by findVolumes
 		}
 		if err != nil {
 			return err
@@ -117,116 +117,117 @@ func (v *verifier) volumes() error {
 			continue
 		}
 		v.i.corrupt[n] = true
-		if strings.Contains(held.Name, format.SetAsideMark) {
-			v.add(Finding{Problem: "a damaged file serves as a volume", Subject: held.Name, Advice: "nothing, it goes with its last ledger", Note: true})
+		if strings.Contains(vol.Name, format.SetAsideMark) {
+			v.add(Finding{Problem: "a corrupt file is in use as a volume", Subject: vol.Name, Advice: "no action needed; it is deleted with its last ledger", Note: true})
 		} else {
-			v.add(Finding{Problem: "a volume is damaged", Subject: fmt.Sprintf("%s, %v", held.Name, err), Advice: adviceNothing})
+			v.add(Finding{Problem: "a volume is corrupt", Subject: fmt.Sprintf("%s, %v", vol.Name, err), Advice: adviceDataLost})
 		}
 	}
 	return nil
 }
 
-// values verifies the broker's small values.
-func (v *verifier) values() {
+// checkCatalog verifies the checksums of the catalog values.
+func (v *verifier) checkCatalog() {
 	root := v.i.tree.RootBucket()
 	_ = format.ForEach(root.Bucket(format.BucketCatalog), func(k, stored []byte) { // corrupt pages have been reported
 		if _, err := format.ReadCatalogValue(root, k, stored); err != nil || !format.CatalogValueIntact(k, stored) {
-			v.add(Finding{Problem: "a value of the broker is damaged", Subject: fmt.Sprintf("%q", k), Advice: "start the broker: it restores the value from its copy, or logs what to set again"})
+			v.add(Finding{Problem: "a catalog value is corrupt", Subject: fmt.Sprintf("%q", k), Advice: "start the broker; it restores the value from its copy or logs which setting to apply again"})
 		}
 	})
 }
 
-// topic verifies one with all that lies below it.
-func (v *verifier) topic(t *index.Topic) {
+// checkTopic verifies the metadata, cursors, producers, properties and entries of a topic.
+func (v *verifier) checkTopic(t *index.Topic) {
 	v.sum.Topics++
 	name := "topic " + t.Name.String()
 	p := v.i.loadTopic(t)
 	if p.err != nil {
-		f := Finding{Problem: "a topic cannot be read as a whole", Subject: fmt.Sprintf("%s, %v", name, p.err), Advice: adviceNothing}
+		f := Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, p.err), Advice: adviceDataLost}
 		f.Repairable = v.i.MainFileCorrupt()
 		v.add(f)
 	}
 	for cursor, err := range p.corrupt {
-		f := Finding{Problem: "the state of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "nothing, it starts again at the first message"}
+		f := Finding{Problem: "the cursor of a subscription is corrupt", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "no action needed; the subscription restarts at the earliest message"}
 		if errors.Is(err, format.ErrPendingLost) {
-			f.Problem, f.Advice = "the pending set of a subscription is damaged", "nothing, acknowledged parts of batches are redelivered"
+			f.Problem, f.Advice = "the pending set of a subscription is corrupt", "no action needed; acknowledged parts of batches are redelivered"
 		}
 		v.add(f)
 	}
 	_ = format.EachProducer(p.bucket, t.Number, func(producer string, _ format.ProducerState, err error) { // corrupt pages have been reported
 		if err != nil {
-			v.add(Finding{Problem: "the last sequence of a producer is damaged", Subject: fmt.Sprintf("%s, producer %s", name, producer), Advice: "nothing, what it sends again may be stored twice once"})
+			v.add(Finding{Problem: "the deduplication state of a producer is corrupt", Subject: fmt.Sprintf("%s, producer %s", name, producer), Advice: "no action needed; messages that the producer resends may be stored twice"})
 		}
 	})
 	if _, err := format.ReadProperties(p.bucket, t.Number); err != nil {
 		replaced := string(format.GetValue(format.LookupBucket(p.bucket, format.BucketProperties), format.KeyValue)) == format.LostProperties
-		v.add(Finding{Problem: "the properties of a topic are damaged", Subject: name, Advice: "set them again", Note: replaced})
+		v.add(Finding{Problem: "the properties of a topic are corrupt", Subject: name, Advice: "set them again", Note: replaced})
 	}
 	w := p.reader.CurrentView()
 	for n := range w.Ledgers.Len() {
-		span := w.Ledgers.At(n)
-		if span.Entries() == 0 {
+		ledger := w.Ledgers.At(n)
+		if ledger.Entries() == 0 {
 			continue
 		}
-		whole := edge.Range{First: span.Start().Next(), Last: span.End()}
-		whole.First.Entry = span.First
-		reclaimed := format.GetValue(format.LookupBucket(p.bucket, format.BucketLedgers), format.ReclaimedKey(span.Ledger)) != nil
+		whole := edge.Range{First: ledger.Start().Next(), Last: ledger.End()}
+		whole.First.Entry = ledger.First
+		reclaimed := format.GetValue(format.LookupBucket(p.bucket, format.BucketLedgers), format.ReclaimedKey(ledger.Ledger)) != nil
 		for part := range w.SplitAtFlushed(whole) {
-			e := rangeCheck{v: v, name: name, state: &p, part: part, reclaimed: reclaimed, file: w.File(n)}
-			e.walk(w, n)
+			e := rangeCheck{v: v, name: name, state: &p, entries: part, reclaimed: reclaimed, file: w.File(n)}
+			e.run(w, n)
 		}
 	}
 }
 
-// rangeCheck is a piece of a ledger that lies whole in a file or whole in the journal.
+// rangeCheck verifies a range of one ledger that is stored entirely in one file or entirely in the
+// journal.
 type rangeCheck struct {
 	v          *verifier
 	name       string
 	state      *topicState
-	part       edge.Range
-	reclaimed  bool // acknowledged chunks were deleted from the ledger
+	entries    edge.Range
+	reclaimed  bool // acknowledged blocks were deleted from the ledger
 	file       uint64
 	unreadable bool       // the ledger's bucket cannot be read
-	lost       edge.Range // not told yet
+	lost       edge.Range // lost entries that have not been reported yet
 	next       edge.Position
 }
 
-// walk reads every entry of it.
-func (e *rangeCheck) walk(w *index.View, n int) {
-	e.next, e.lost = e.part.First, edge.Range{Last: edge.Earliest}
-	err := e.state.reader.ViewBlocks(w, n, e.part, func(src volume.BlockIter) error {
-		return volume.EachBlock(src, e.part, func(c *format.Block, covers edge.Range) error {
+// run verifies every entry in the range, which belongs to ledger n of w.
+func (e *rangeCheck) run(w *index.View, n int) {
+	e.next, e.lost = e.entries.First, edge.Range{Last: edge.Earliest}
+	err := e.state.reader.ViewBlocks(w, n, e.entries, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, e.entries, func(c *format.Block, covers edge.Range) error {
 			e.gap(covers.First)
 			e.checkBlock(c, covers)
 			return nil
 		})
 	})
 	e.unreadable = err != nil
-	e.gap(e.part.Last.Next())
+	e.gap(e.entries.Last.Next())
 	e.reportLost()
 }
 
-// gap tells what lies before a position and was not met.
+// gap reports the entries from e.next up to, but not including, upTo as missing.
 func (e *rangeCheck) gap(upTo edge.Position) {
 	if !e.next.Less(upTo) {
 		return
 	}
-	hole := edge.Range{First: e.next, Last: upTo.Before()}
+	missing := edge.Range{First: e.next, Last: upTo.Before()}
 	e.next = upTo
-	refs := !hole.First.Less(e.state.reader.CurrentView().FlushedTo)
-	if e.unreadable || refs || !e.reclaimed || e.v.i.corrupt[e.file] {
-		e.addLost(hole)
+	inJournal := !missing.First.Less(e.state.reader.CurrentView().FlushedTo)
+	if e.unreadable || inJournal || !e.reclaimed || e.v.i.corrupt[e.file] {
+		e.addLost(missing)
 		return
 	}
-	e.v.add(Finding{Problem: "entries are not there", Subject: e.describe(hole), Advice: "nothing, their space was won back when every subscription had acknowledged them, or they were lost before", Note: true})
+	e.v.add(Finding{Problem: "entries are missing", Subject: e.describe(missing), Advice: "no action needed; they were deleted after all subscriptions acknowledged them, or were lost earlier", Note: true})
 }
 
 func (e *rangeCheck) checkBlock(c *format.Block, covers edge.Range) {
-	walk := c.FramesFrom(covers.First.Entry)
-	for e.next.Entry <= covers.Last.Entry && walk.More() {
-		f, ok := walk.ReadFrame()
+	frames := c.FramesFrom(covers.First.Entry)
+	for e.next.Entry <= covers.Last.Entry && frames.More() {
+		f, ok := frames.ReadFrame()
 		if !ok {
-			upTo := edge.Position{Ledger: c.Ledger, Entry: min(walk.NextEntry(), covers.Last.Entry+1)}
+			upTo := edge.Position{Ledger: c.Ledger, Entry: min(frames.NextEntry(), covers.Last.Entry+1)}
 			e.addLost(edge.Range{First: e.next, Last: upTo.Before()})
 			e.next = upTo
 			continue
@@ -237,13 +238,13 @@ func (e *rangeCheck) checkBlock(c *format.Block, covers edge.Range) {
 		if _, err := c.Decode(f); err != nil {
 			e.addLost(edge.Range{First: e.next, Last: e.next})
 		} else {
-			e.v.count()
+			e.v.countEntry()
 		}
 		e.next = e.next.Next()
 	}
 }
 
-// addLost puts runs together before they are told.
+// addLost records lost entries, merging adjacent ranges into one finding.
 func (e *rangeCheck) addLost(r edge.Range) {
 	if !e.lost.Empty() && e.lost.Last.Next() == r.First {
 		e.lost.Last = r.Last
@@ -257,7 +258,7 @@ func (e *rangeCheck) reportLost() {
 	if e.lost.Empty() {
 		return
 	}
-	e.v.add(Finding{Problem: "entries are damaged", Subject: e.describe(e.lost), Advice: adviceSkipped})
+	e.v.add(Finding{Problem: "entries are corrupt", Subject: e.describe(e.lost), Advice: adviceSkipped})
 	e.lost = edge.Range{Last: edge.Earliest}
 }
 

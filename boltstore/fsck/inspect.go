@@ -22,28 +22,28 @@ import (
 	"wayside/edge"
 )
 
-// ErrNoStore says that a directory holds nothing of a store.
-var ErrNoStore = errors.New("no store is there")
+// ErrNoStore reports a directory that contains no store files.
+var ErrNoStore = errors.New("directory contains no store")
 
-// Inspection is a data directory that is read as a start would read it, and not changed.
-// Nobody can start on it meanwhile. It is for one goroutine.
+// Inspection is a read-only view of a data directory. It holds a shared lock that prevents a broker
+// from opening the directory. It is not safe for concurrent use.
 type Inspection struct {
-	// Progress, if set, counts the entries that Check has read.
+	// Progress, if not nil, receives the number of entries that Check has verified.
 	Progress backup.Progress
 
-	dir      string
-	table    *index.Table
-	lock     *os.File
-	names    []os.DirEntry
-	meta     format.StoreMeta
-	lease    int64  // ledger IDs below it may have been used
-	lastMain uint64 // number of the main file, according to the ID file
-	main     *volume.File
-	handle   *os.File       // of main
-	tree     *boltfile.File // of the main file, nil if nothing of it can be read
-	findings []Finding      // of opening
-	corrupt  map[uint64]bool
-	setAside []string
+	dir        string
+	table      *index.Table
+	lock       *os.File
+	dirEntries []os.DirEntry
+	meta       format.StoreMeta
+	lease      int64  // ledger IDs below it may have been used
+	lastMain   uint64 // number of the main file, according to the ID file
+	main       *volume.File
+	handle     *os.File       // the open main file
+	tree       *boltfile.File // state of the main file; nil if it is unreadable
+	findings   []Finding      // found by Inspect
+	corrupt    map[uint64]bool
+	setAside   []string
 }
 
 // Inspect opens a data directory for reading. It returns boltstore.ErrLocked if a broker is
@@ -57,7 +57,7 @@ func Inspect(dir string) (*Inspection, error) {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
 	names, err := os.ReadDir(dir)
-	i := &Inspection{dir: dir, lock: lock, names: names, corrupt: map[uint64]bool{}, table: index.NewTable(nil)}
+	i := &Inspection{dir: dir, lock: lock, dirEntries: names, corrupt: map[uint64]bool{}, table: index.NewTable(nil)}
 	if err == nil {
 		err = i.open()
 	}
@@ -67,7 +67,7 @@ func Inspect(dir string) (*Inspection, error) {
 	return i, nil
 }
 
-// Close ends the inspection.
+// Close closes all files and releases the directory lock.
 func (i *Inspection) Close() error {
 	err := i.table.Files.CloseAll()
 	if i.table.Journal != nil {
@@ -81,7 +81,7 @@ func (i *Inspection) Close() error {
 
 func (i *Inspection) addFinding(f Finding) { i.findings = append(i.findings, f) }
 
-// Repairable are the findings at opening that salvaging does something about.
+// Repairable returns the repairable findings of Inspect. It does not include those of Check.
 func (i *Inspection) Repairable() (list []Finding) {
 	for _, f := range i.findings {
 		if f.Repairable {
@@ -91,11 +91,11 @@ func (i *Inspection) Repairable() (list []Finding) {
 	return list
 }
 
-// open reads what a start would: the main file, the table of topics, the journal.
+// open loads the ID file, the main file and the journal.
 func (i *Inspection) open() error {
 	var files []uint64
 	segments := false
-	for _, e := range i.names {
+	for _, e := range i.dirEntries {
 		n, aside, ok := format.ParseFileName(e.Name())
 		switch {
 		case ok && aside:
@@ -105,11 +105,11 @@ func (i *Inspection) open() error {
 		}
 		segments = segments || strings.HasSuffix(e.Name(), ".seg")
 	}
-	noted, err := i.readIDs()
+	hasIDFile, err := i.readIDs()
 	if err != nil {
 		return err
 	}
-	if len(files)+len(i.setAside) == 0 && !segments && !noted {
+	if len(files)+len(i.setAside) == 0 && !segments && !hasIDFile {
 		return ErrNoStore
 	}
 	slices.Sort(files)
@@ -122,19 +122,19 @@ func (i *Inspection) open() error {
 	return i.readJournal()
 }
 
-// ReadIDs reads the side file and reports whether it is there.
-func (i *Inspection) readIDs() (there bool, err error) {
+// readIDs reads the ID file and reports whether it exists.
+func (i *Inspection) readIDs() (exists bool, err error) {
 	var intact bool
 	if i.lease, i.lastMain, intact, err = identity.Read(i.dir); errors.Is(err, format.ErrFormat) {
 		return true, err
 	}
 	if err == nil && !intact {
-		i.addFinding(Finding{Problem: "the notes about ids cannot be read", Subject: identity.FileName, Advice: "nothing, the next start writes them anew"})
+		i.addFinding(Finding{Problem: "the ID file is corrupt", Subject: identity.FileName, Advice: "no action needed; the broker rewrites it at startup"})
 	}
 	return err == nil, nil
 }
 
-// MainFileCorrupt reports whether a start would set the main file aside and salvage it.
+// MainFileCorrupt reports whether recovery would set the main file aside and salvage it.
 func (i *Inspection) MainFileCorrupt() bool { return i.main != nil && i.corrupt[i.main.Number] }
 
 // Scan calls visit with the position and metadata of each readable entry of a topic, in order,
@@ -147,10 +147,10 @@ func (i *Inspection) Scan(name edge.TopicName, visit func(edge.Position, edge.En
 	return i.loadTopic(t).reader.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, visit)
 }
 
-// openMain opens the file that a start would serve, or salvage.
+// openMain opens the data file with the highest number. files must be sorted.
 func (i *Inspection) openMain(files []uint64) error {
 	if len(files) == 0 {
-		i.addFinding(Finding{Problem: "there is no data file", Subject: i.dir, Advice: "put it back from a backup: a start would begin with an empty store", Repairable: true})
+		i.addFinding(Finding{Problem: "the main file is missing", Subject: i.dir, Advice: "restore it from a backup; otherwise the broker starts with a new main file", Repairable: true})
 		return nil
 	}
 	number := files[len(files)-1]
@@ -171,20 +171,20 @@ func (i *Inspection) openMain(files []uint64) error {
 		return err
 	case err != nil:
 		i.corrupt[number] = true
-		i.addFinding(Finding{Problem: "the main file cannot be served", Subject: fmt.Sprintf("%s, %v", file.Name(), err), Advice: adviceRepair, Repairable: true})
+		i.addFinding(Finding{Problem: "the main file is corrupt", Subject: fmt.Sprintf("%s, %v", file.Name(), err), Advice: adviceRepair, Repairable: true})
 		if i.tree, err = volume.OpenCorrupt(f); err != nil {
-			return nil // nothing of it can be read
+			return nil // the file is entirely unreadable
 		}
 		i.tree.LimitReads()
 	default:
 		m := metas[at]
 		i.tree = m.State(f)
 		if volume.MayHaveLostState(metas, at) {
-			i.addFinding(Finding{Problem: "one of the two last states of the main file is damaged, the other is served", Subject: file.Name(), Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{Problem: "one of the last two states of the main file is corrupt, so the other is used", Subject: file.Name(), Advice: adviceRepair, Repairable: true})
 		}
 	}
 	if main := i.lastMain; number < main {
-		i.addFinding(Finding{Problem: "a newer data file is missing, an older one is served", Subject: format.FileName(main), Advice: "put it back if you have it, or " + adviceRepair, Repairable: true})
+		i.addFinding(Finding{Problem: "the newest data file is missing, so an older one is used", Subject: format.FileName(main), Advice: "restore the file if you have it; otherwise " + adviceRepair, Repairable: true})
 	}
 	return nil
 }
@@ -192,7 +192,7 @@ func (i *Inspection) openMain(files []uint64) error {
 func (i *Inspection) loadMeta() {
 	i.meta, _ = format.ReadStoreMeta(i.tree.RootBucket().Bucket(format.BucketMeta)) // openMain has reported corrupt pages
 	for _, n := range i.meta.Corrupt {
-		i.addFinding(Finding{Problem: "the count of a volume's ledgers is damaged", Subject: format.FileName(n), Advice: "nothing, its file stays for good"})
+		i.addFinding(Finding{Problem: "the metadata of a volume is corrupt", Subject: format.FileName(n), Advice: "no action needed; the file will not be deleted automatically"})
 	}
 }
 
@@ -205,7 +205,7 @@ func (i *Inspection) loadTopics() {
 		}
 		name, meta, err := format.DecodeTopicMeta(v)
 		if err != nil {
-			i.addFinding(Finding{Problem: "a topic's record is damaged", Subject: fmt.Sprintf("topic number %d", n), Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{Problem: "the metadata of a topic is corrupt", Subject: fmt.Sprintf("topic number %d", n), Advice: adviceRepair, Repairable: true})
 			return
 		}
 		i.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
@@ -213,13 +213,13 @@ func (i *Inspection) loadTopics() {
 	})
 }
 
-// findVolumes puts the listed volumes on the shelf.
+// findVolumes registers the volumes that the main file lists, and reports missing and unused ones.
 func (i *Inspection) findVolumes(files []uint64) {
 	for n, v := range i.meta.Volumes {
 		f := &volume.File{Number: n, Path: filepath.Join(i.dir, v.Name)}
 		st, err := os.Stat(f.Path)
 		if err != nil {
-			i.addFinding(Finding{Problem: "a volume is missing", Subject: fmt.Sprintf("%s with %d ledgers", v.Name, v.Ledgers), Advice: "put it back if you have it, what lies in it is lost without"})
+			i.addFinding(Finding{Problem: "a volume is missing", Subject: fmt.Sprintf("%s with %d ledgers", v.Name, v.Ledgers), Advice: "restore the file if you have it; otherwise its entries are lost"})
 			continue
 		}
 		f.Size.Store(st.Size())
@@ -227,16 +227,16 @@ func (i *Inspection) findVolumes(files []uint64) {
 	}
 	for _, n := range files {
 		if n < i.main.Number && i.meta.Volumes[n] == nil {
-			i.addFinding(Finding{Problem: "a volume is not needed any more", Subject: format.FileName(n), Advice: "nothing, the next start deletes it", Note: true})
+			i.addFinding(Finding{Problem: "a volume is no longer needed", Subject: format.FileName(n), Advice: "no action needed; the broker deletes it at startup", Note: true})
 		}
 	}
 }
 
-// readJournal replays what the main file does not know, in memory.
+// readJournal replays the journal in memory.
 func (i *Inspection) readJournal() error {
-	if there, err := journal.Exists(i.dir); err != nil || !there {
+	if exists, err := journal.Exists(i.dir); err != nil || !exists {
 		if i.meta.Checkpoint > 0 && err == nil {
-			i.addFinding(Finding{Problem: "the journal is missing", Subject: i.dir, Advice: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
+			i.addFinding(Finding{Problem: "the journal is missing", Subject: i.dir, Advice: "restore the journal-*.seg files if you have them; otherwise their entries are lost"})
 		}
 		return err
 	}
@@ -252,29 +252,29 @@ func (i *Inspection) readJournal() error {
 	}
 	i.lease = max(i.lease, result.NextLedger)
 	for _, text := range i.table.Journal.Damage() {
-		i.addFinding(Finding{Problem: "the journal is damaged", Subject: text, Advice: adviceNothing, Repairable: true})
+		i.addFinding(Finding{Problem: "the journal is corrupt", Subject: text, Advice: adviceDataLost, Repairable: true})
 	}
 	for _, gap := range result.Gaps {
-		i.addFinding(Finding{Problem: "the journal is damaged", Subject: fmt.Sprintf("the journal has lost %s: what they brought is missing", gap), Advice: adviceRepair, Repairable: true})
+		i.addFinding(Finding{Problem: "the journal is corrupt", Subject: fmt.Sprintf("%s are missing", gap), Advice: adviceRepair, Repairable: true})
 	}
 	return nil
 }
 
-// sortedTopics are the topics by name.
+// sortedTopics returns the topics, sorted by name.
 func (i *Inspection) sortedTopics() []*index.Topic {
 	return slices.SortedFunc(maps.Values(i.table.Topics), func(a, b *index.Topic) int { return cmp.Compare(a.Name.String(), b.Name.String()) })
 }
 
-// topicState is a topic as a start would load it.
+// topicState is the loaded state of a topic.
 type topicState struct {
 	bucket  *boltfile.Bucket // nil if it is unreachable
 	reader  *index.Reader
 	cursors map[string]edge.CursorState
 	corrupt map[string]error // by subscription
-	err     error            // why it could not all be read
+	err     error            // non-nil if the topic is partly unreadable
 }
 
-// loadTopic reads a topic's ledgers and cursors, and counts its live bytes.
+// loadTopic reads a topic's ledgers and cursors, and recomputes its backlog.
 func (i *Inspection) loadTopic(t *index.Topic) topicState {
 	p := topicState{cursors: map[string]edge.CursorState{}, corrupt: map[string]error{}}
 	p.bucket, _ = i.tree.Find(format.BucketTopics, format.NumberKey(t.Number))
@@ -299,11 +299,11 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 	})
 	p.err = errors.Join(p.err, err)
 	t.Meta.Cursors, t.Meta.Slowest, t.Meta.BacklogBytes = len(marks), format.SlowestMark(marks), 0
-	if spans := p.reader.Ledgers(); len(marks) > 0 {
-		t.Meta.BacklogBytes = spans.BytesBetween(t.Meta.Slowest, spans.End())
+	if ledgers := p.reader.Ledgers(); len(marks) > 0 {
+		t.Meta.BacklogBytes = ledgers.BytesBetween(t.Meta.Slowest, ledgers.End())
 	}
 	return p
 }
 
-// ErrNeedsRepair says that a directory is damaged in a way that has to be salvaged first.
-var ErrNeedsRepair = errors.New("data directory is damaged")
+// ErrNeedsRepair reports a data directory that must be repaired before the operation can proceed.
+var ErrNeedsRepair = errors.New("data directory needs repair")

@@ -9,17 +9,17 @@ import (
 	"wayside/edge"
 )
 
-// Summary is what a data directory holds.
+// Summary describes the contents of a data directory.
 type Summary struct {
 	Format       int64
-	Topics       []edge.TopicSummary // by name
-	Pending      []PendingSet        // those that are not empty, by topic and subscription
+	Topics       []edge.TopicSummary // sorted by name
+	Pending      []PendingSet        // non-empty sets, sorted by topic and subscription
 	Entries      int64
-	LiveBytes    int64 // that some subscription has not acknowledged
-	FileBytes    int64 // of all files, the journal's too
+	LiveBytes    int64 // total backlog of all topics
+	FileBytes    int64 // size of all data files and journal segments
 	JournalBytes int64
 	Volumes      int
-	Findings     []Finding // of opening: Check finds more
+	Findings     []Finding // problems found without reading entries; Check may find more
 }
 
 // PendingSet summarizes the pending set of a subscription as it was last saved.
@@ -27,7 +27,7 @@ type PendingSet struct {
 	Topic          edge.TopicName
 	Subscription   string
 	Entries        int64 // delivered but unacknowledged
-	Ranges         int   // that these entries form
+	Ranges         int   // number of ranges that these entries form
 	PartialBatches int   // batches of which some messages are acknowledged
 	Redelivered    int   // entries that have a redelivery count
 }
@@ -40,10 +40,10 @@ func newPendingSet(topic edge.TopicName, subscription string, s edge.CursorState
 	return set
 }
 
-// Summary reads what a status would show.
+// Summary returns the contents of the directory without verifying entries.
 func (i *Inspection) Summary() Summary {
 	sum := Summary{Format: i.meta.Version, Volumes: len(i.meta.Volumes), Findings: i.findings}
-	for _, e := range i.names {
+	for _, e := range i.dirEntries {
 		info, err := e.Info()
 		if err != nil {
 			continue
@@ -65,7 +65,7 @@ func (i *Inspection) Summary() Summary {
 			}
 		}
 		if p.err != nil {
-			sum.Findings = append(sum.Findings, Finding{Problem: "a topic cannot be read as a whole", Subject: t.Name.String(), Advice: "run wayside store check"})
+			sum.Findings = append(sum.Findings, Finding{Problem: "a topic is partly unreadable", Subject: t.Name.String(), Advice: "run wayside store check"})
 		}
 		r := t.Summary()
 		sum.Topics = append(sum.Topics, r)

@@ -21,23 +21,15 @@ import (
 	"wayside/edge"
 )
 
-// A backup is a data directory of its own: main file, volumes, journal and ids as they
-// stood behind one commit. Files are copied, never linked: a start that finds the main
-// file lost may serve a volume and write to it, which would reach through a link.
-//
-// Who starts on it must not be taken for the original, which may have gone on: every
-// topic gets a new birth id and ledger at the first start (rebirth), and ids that the
-// original cannot have handed out.
+// ErrTarget reports that a backup cannot be written to the requested directory.
+var ErrTarget = errors.New("cannot use backup target")
 
-// ErrTarget says that a backup cannot go where it was to go.
-var ErrTarget = errors.New("backup cannot go there")
-
-// Progress is told how much of how much work is done: of a backup, bytes. It may be nil.
+// Progress receives the completed and the total amount of work. For a backup, the unit is bytes.
 type Progress = func(done, total int64)
 
-// Backup is one that is being made.
+// Backup is a backup in progress.
 type Backup struct {
-	dir    string // that is copied
+	dir    string // the source directory
 	target string
 	temp   string
 	copier throttledCopier
@@ -46,29 +38,30 @@ type Backup struct {
 	parts  []part
 }
 
-// part is a file, or its beginning.
+// part is a file, or a prefix of one, to be copied.
 type part struct {
 	name    string
 	from    io.ReaderAt
 	bytes   int64
 	urgent  func() (bool, error)
-	release func() error // once it is copied or given up
+	release func() error // called when the part has been copied or abandoned
 }
 
-// UnfinishedSuffix ends the name of a directory that is being filled.
+// UnfinishedSuffix is appended to the target's name while the backup is being written.
 const UnfinishedSuffix = ".unfinished"
 
-// New finds out whether a backup can go somewhere.
+// New validates target and returns an empty backup of dir. rate is in bytes per second; 0 means no
+// limit. progress may be nil. New returns ErrTarget if target is unusable.
 func New(ctx context.Context, dir, target string, rate int64, progress Progress) (*Backup, error) {
-	refuse := func(why string) (*Backup, error) { return nil, fmt.Errorf("%w: %s: %s", ErrTarget, target, why) }
+	reject := func(reason string) (*Backup, error) { return nil, fmt.Errorf("%w: %s: %s", ErrTarget, target, reason) }
 	if !filepath.IsAbs(target) || rate < 0 {
-		return refuse("write an absolute path, and no negative rate")
+		return reject("the path must be absolute and the rate must not be negative")
 	}
-	real, err := filepath.EvalSymlinks(filepath.Dir(filepath.Clean(target)))
+	parent, err := filepath.EvalSymlinks(filepath.Dir(filepath.Clean(target)))
 	if err != nil {
-		return refuse("its parent directory is missing, make it or mount what belongs there")
+		return reject("the parent directory does not exist; create or mount it")
 	}
-	clean := filepath.Join(real, filepath.Base(filepath.Clean(target)))
+	clean := filepath.Join(parent, filepath.Base(filepath.Clean(target)))
 	source, err := filepath.Abs(dir)
 	if err == nil {
 		source, err = filepath.EvalSymlinks(source)
@@ -77,23 +70,23 @@ func New(ctx context.Context, dir, target string, rate int64, progress Progress)
 		return nil, err
 	}
 	if rel, err := filepath.Rel(source, clean); err == nil && rel != ".." && !strings.HasPrefix(rel, "../") {
-		return refuse("it lies in the data directory, name another place")
+		return reject("it is inside the data directory; choose another location")
 	}
 	if names, err := os.ReadDir(clean); err == nil && len(names) > 0 {
-		return refuse("it is not empty, name a new directory")
+		return reject("it is not empty; choose a new directory")
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return refuse("it is no directory that can be read, name a new one")
+		return reject("it is not a readable directory; choose a new one")
 	} else if err == nil && vfs.IsMountPoint(clean) {
-		return refuse("it is where a file system is mounted, name a directory in it")
+		return reject("it is a mount point; choose a directory inside it")
 	}
 	b := &Backup{dir: dir, target: clean, temp: clean + UnfinishedSuffix, copier: throttledCopier{ctx: ctx, rate: rate, progress: progress}}
 	if _, err := os.Lstat(b.temp); err == nil {
-		return refuse(b.temp + " is left of a backup that did not end, or is still made: remove it")
+		return reject(b.temp + " belongs to a running or interrupted backup; remove it if no backup is running")
 	}
 	return b, nil
 }
 
-// checkSpace verifies that the target's disk has the space.
+// checkSpace verifies that the target's file system has enough free space.
 func (b *Backup) checkSpace() error {
 	for _, p := range b.parts {
 		b.copier.total += p.bytes
@@ -103,17 +96,17 @@ func (b *Backup) checkSpace() error {
 	if err := syscall.Statfs(parent, &st); err != nil {
 		return err
 	}
-	free := int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere
+	free := int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
 	if need := b.copier.total + b.copier.total/64 + spaceMargin; free < need {
-		return fmt.Errorf("%w: %s: %d bytes are free there and %d are needed", ErrTarget, b.target, free, need)
+		return fmt.Errorf("%w: %s: %d bytes are free, but %d are needed", ErrTarget, b.target, free, need)
 	}
 	return nil
 }
 
-// spaceMargin is left to the target's disk beside what is copied.
+// spaceMargin is the number of bytes that must remain free on the target's file system.
 const spaceMargin = 4 << 20
 
-// Write copies everything. What it leaves is a whole backup or nothing.
+// Write copies all added files and releases them. The target is either complete or not created.
 func (b *Backup) Write() (err error) {
 	defer func() { err = errors.Join(err, b.Release()) }()
 	if err := b.checkSpace(); err != nil {
@@ -131,6 +124,7 @@ func (b *Backup) Write() (err error) {
 	return nil
 }
 
+// Release releases the files that have been added. Call it to abandon a backup without Write.
 func (b *Backup) Release() (err error) {
 	for _, p := range b.parts {
 		if p.release != nil {
@@ -156,12 +150,13 @@ func (b *Backup) copyParts() error {
 	return b.assignIdentity()
 }
 
-// assignIdentity makes the copy a store of its own.
+// assignIdentity gives the copy a separate range of ledger IDs and marks it as needing new
+// incarnation IDs, so that it cannot be mistaken for the original, which may have kept running.
 func (b *Backup) assignIdentity() error {
 	lease := b.lease + identity.RandomIDGap()
 	path := filepath.Join(b.temp, format.FileName(b.main))
 	if err := verifyMain(path); err != nil {
-		return fmt.Errorf("the copy of the main file is not sound: %w", err)
+		return fmt.Errorf("verify the copy of the main file: %w", err)
 	}
 	db, err := boltfile.OpenWritable(path, 0)
 	if err != nil {
@@ -187,7 +182,7 @@ func (b *Backup) assignIdentity() error {
 	return identity.InitCopy(b.temp, lease, b.main)
 }
 
-// verifyMain verifies that the newest state of a main file can be served.
+// verifyMain verifies that the newest state of a main file is intact.
 func verifyMain(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -201,7 +196,7 @@ func verifyMain(path string) error {
 	return err
 }
 
-// finish gives the backup its name.
+// finish durably renames the temporary directory to the target.
 func (b *Backup) finish() error {
 	if err := vfs.SyncDir(b.temp); err != nil {
 		return err
@@ -209,7 +204,7 @@ func (b *Backup) finish() error {
 	if err := context.Cause(b.copier.ctx); err != nil {
 		return err
 	}
-	// A directory takes the place of an empty one.
+	// Unlike os.Rename, rename(2) replaces an empty directory.
 	if err := syscall.Rename(b.temp, b.target); err != nil {
 		return fmt.Errorf("rename %s: %w", b.temp, err)
 	}
@@ -223,30 +218,31 @@ func (b *Backup) AddMain(number uint64, lease int64, from io.ReaderAt, size int6
 	b.parts = append(b.parts, part{name: format.FileName(number), from: from, bytes: size, release: release})
 }
 
-// AddJournal adds the journal's segments and unpins them when they are copied. hurry, unless nil,
-// is called before each write: it reports whether to ignore the rate limit, or why to stop.
-func (b *Backup) AddJournal(pieces []journal.SegmentSnapshot, hurry func() (bool, error)) {
-	for _, p := range pieces {
-		b.parts = append(b.parts, part{name: p.Name, from: p, bytes: p.Bytes, urgent: hurry, release: func() error {
+// AddJournal adds the journal's segments and unpins them when they are copied. urgent, unless nil,
+// is called before each write. It reports whether to ignore the rate limit, or returns an error to
+// abort.
+func (b *Backup) AddJournal(segments []journal.SegmentSnapshot, urgent func() (bool, error)) {
+	for _, p := range segments {
+		b.parts = append(b.parts, part{name: p.Name, from: p, bytes: p.Bytes, urgent: urgent, release: func() error {
 			p.Unpin()
 			return nil
 		}})
 	}
 }
 
-// maxBackupVolumes bounds the files that are open for a backup.
+// maxBackupVolumes limits the number of files that a backup keeps open.
 const maxBackupVolumes = 1024
 
-// AddVolumes opens the listed volumes: whatever happens to their names, they can be read
-// until they are let go.
+// AddVolumes opens and adds the listed volumes. They remain readable even if the store deletes or
+// renames them during the backup.
 func (b *Backup) AddVolumes(volumes map[uint64]*format.VolumeMeta) error {
 	if len(volumes) > maxBackupVolumes {
-		return fmt.Errorf("back up store: %d volumes, at most %d: compact it first", len(volumes), maxBackupVolumes)
+		return fmt.Errorf("back up store: %d volumes exceed the limit of %d; compact the store first", len(volumes), maxBackupVolumes)
 	}
 	for _, v := range volumes {
 		f, err := os.Open(filepath.Join(b.dir, v.Name))
 		if errors.Is(err, os.ErrNotExist) {
-			continue // lost before
+			continue // the volume was already lost
 		}
 		if err != nil {
 			return err

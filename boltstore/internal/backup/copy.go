@@ -9,27 +9,26 @@ import (
 	"time"
 )
 
-// throttledCopier copies files no faster than a rate.
+// throttledCopier copies files at a limited rate.
 type throttledCopier struct {
 	ctx         context.Context
-	rate        int64 // bytes per second, 0 for none
+	rate        int64 // bytes per second; 0 means no limit
 	progress    func(done, total int64)
 	total       int64
 	done        int64
-	began       time.Time
-	unthrottled int64 // bytes that were copied without a wait
+	start       time.Time
+	unthrottled int64 // bytes that were exempt from the limit
 }
 
 const (
 	copyBufferSize = 256 << 10
-	// syncInterval bounds what is written and not on the disk: a sync of all at the end would
-	// hold up everybody else's.
+	// syncInterval is the number of bytes between fsyncs. A single large fsync at the end would
+	// stall other writers on the device.
 	syncInterval = 4 << 20
 )
 
-// copy writes n bytes of a file to a new one and syncs it. hurry says before every piece
-// whether the rate does not count, or why it has to stop; it may be nil.
-func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, hurry func() (bool, error)) (err error) {
+// copy writes the first n bytes of from to a new file and syncs it. See AddJournal for urgent.
+func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func() (bool, error)) (err error) {
 	f, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -37,14 +36,14 @@ func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, hurry func(
 	defer func() { err = errors.Join(err, f.Close()) }()
 	buf := make([]byte, min(copyBufferSize, max(n, 1)))
 	for at := int64(0); at < n; {
-		now := false
-		if hurry != nil {
-			if now, err = hurry(); err != nil {
+		unthrottled := false
+		if urgent != nil {
+			if unthrottled, err = urgent(); err != nil {
 				return err
 			}
 		}
 		piece := buf[:min(int64(len(buf)), n-at)]
-		if err := p.wait(int64(len(piece)), now); err != nil {
+		if err := p.wait(int64(len(piece)), unthrottled); err != nil {
 			return err
 		}
 		if _, err := from.ReadAt(piece, at); err != nil {
@@ -62,26 +61,27 @@ func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, hurry func(
 	return f.Sync()
 }
 
-// wait lets time pass until n more bytes are within the rate.
-func (p *throttledCopier) wait(n int64, now bool) error {
+// wait reports progress and, unless urgent is true, blocks until the rate limit allows n more
+// bytes.
+func (p *throttledCopier) wait(n int64, urgent bool) error {
 	if err := p.ctx.Err(); err != nil {
 		return context.Cause(p.ctx)
 	}
-	if p.began.IsZero() {
-		p.began = time.Now()
+	if p.start.IsZero() {
+		p.start = time.Now()
 	}
 	p.done += n
 	if p.progress != nil {
 		p.progress(p.done, p.total)
 	}
-	if now {
+	if urgent {
 		p.unthrottled += n
 	}
-	if p.rate <= 0 || now {
+	if p.rate <= 0 || urgent {
 		return nil
 	}
 	due := time.Duration(float64(p.done-p.unthrottled) / float64(p.rate) * float64(time.Second))
-	t := time.NewTimer(due - time.Since(p.began))
+	t := time.NewTimer(due - time.Since(p.start))
 	defer t.Stop()
 	select {
 	case <-t.C:
@@ -91,7 +91,7 @@ func (p *throttledCopier) wait(n int64, now bool) error {
 	}
 }
 
-// CopyFile copies a file beside others.
+// CopyFile copies a file and syncs the copy, which must not exist yet.
 func CopyFile(from, to string) error {
 	f, err := os.Open(from)
 	if err != nil {

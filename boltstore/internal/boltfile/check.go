@@ -8,47 +8,47 @@ import (
 	"wayside/edge"
 )
 
-// maxDepth bounds buckets in buckets and the height of their trees together.
+// maxDepth limits the combined depth of nested buckets and their trees.
 const maxDepth = 64
 
-// checker walks all pages of one state of a file by plain reads, as bbolt does at
-// opening with pointers into its map, where a bad page ends the process.
+// checker traverses all pages of one state with pread. bbolt makes the same traversal through its
+// memory map when it opens a file, where a corrupt page would crash the process.
 type checker struct {
 	f         io.ReaderAt
 	highWater uint64
-	visited   []uint64 // a bit per page
-	buffers   [][]byte // one page per depth: keys of parents bound those of children
+	visited   []uint64 // one bit per page
+	buffers   [][]byte // one page per level, because a parent's keys bound those of its children
 }
 
-// CheckState verifies the headers of all branch and leaf pages that a meta page leads
-// to: that they are what they say, lie in the file, are met once, and that their keys
-// are in order. Values are not looked at; they have checksums of their own.
+// CheckState verifies all branch and leaf pages that are reachable from m. Each must have a valid
+// header, be within the file, be referenced only once, and have its keys in order. Values are not
+// verified; they have separate checksums.
 func CheckState(f io.ReaderAt, size int64, m MetaPage) error {
 	if m.HighWater > uint64(size/PageSize) {
 		return fmt.Errorf("file of %d bytes ends before page %d: %w", size, m.HighWater, edge.ErrCorrupt)
 	}
 	if m.freelist != noFreeList {
-		return fmt.Errorf("state of before the file was made: %w", edge.ErrCorrupt)
+		return fmt.Errorf("state precedes the initialization of the file: %w", edge.ErrCorrupt)
 	}
 	c := checker{f: f, highWater: m.HighWater, visited: make([]uint64, m.HighWater/64+1)}
 	return c.page(m.Root, nil, nil, 0)
 }
 
-// visit notes a page and what it runs over.
+// visit marks a page and its overflow pages as visited.
 func (c *checker) visit(p *page) error {
 	for id := p.id; id < p.id+uint64(p.size/PageSize); id++ {
 		if c.visited[id/64]&(1<<(id%64)) != 0 {
-			return p.corruptf("is used twice")
+			return p.corrupt("is referenced twice")
 		}
 		c.visited[id/64] |= 1 << (id % 64)
 	}
 	return nil
 }
 
-// page checks a page whose keys have to lie in [low, high), and all below it.
+// page checks a page, whose keys must be in [low, high), and its subtree.
 func (c *checker) page(id uint64, low, high []byte, depth int) error {
 	if depth >= maxDepth {
-		return fmt.Errorf("page %d lies too deep: %w", id, edge.ErrCorrupt)
+		return fmt.Errorf("page %d is nested too deeply: %w", id, edge.ErrCorrupt)
 	}
 	if depth == len(c.buffers) {
 		c.buffers = append(c.buffers, make([]byte, PageSize))
@@ -76,10 +76,10 @@ func (c *checker) page(id uint64, low, high []byte, depth int) error {
 	return nil
 }
 
-// checkOrder verifies that keys rise and lie between those of the parent.
+// checkOrder verifies that the keys are ascending and in [low, high).
 func (p *page) checkOrder(low, high []byte) error {
 	if p.flags == flagBranch && p.count == 0 {
-		return p.corruptf("is an empty branch")
+		return p.corrupt("is an empty branch")
 	}
 	before := low
 	for i := range p.count {
@@ -87,7 +87,7 @@ func (p *page) checkOrder(low, high []byte) error {
 		key := p.b[from:to]
 		n := bytes.Compare(before, key)
 		if n > 0 || n == 0 && i > 0 || high != nil && bytes.Compare(key, high) >= 0 {
-			return p.corruptf("has keys out of order")
+			return p.corrupt("has keys out of order")
 		}
 		before = key
 	}
@@ -103,20 +103,20 @@ func (c *checker) branch(p *page, i int, high []byte, depth int) error {
 	return c.page(child, p.b[from:to], high, depth+1)
 }
 
-// leaf goes into a nested bucket.
+// leaf checks element i of a leaf if it is a nested bucket.
 func (c *checker) leaf(p *page, i, depth int) error {
 	_, value, end, flags, _ := p.element(i)
 	if flags&flagBucket == 0 {
 		return nil
 	}
 	if end-value < bucketHeader {
-		return p.corruptf("has a bucket without a header")
+		return p.corrupt("has a bucket without a header")
 	}
 	if root := native.Uint64(p.b[value:]); root != 0 {
 		return c.page(root, nil, nil, depth+1)
 	}
 	if end > uint64(len(p.b)) {
-		return p.corruptf("has an inline bucket without a page")
+		return p.corrupt("has an inline bucket without a page")
 	}
 	in, err := inlinePage(p.b[value+bucketHeader : end])
 	if err != nil {
@@ -125,7 +125,7 @@ func (c *checker) leaf(p *page, i, depth int) error {
 	return in.checkOrder(nil, nil)
 }
 
-// markReachable visits a page and all pages below it, and skips those that are damaged.
+// markReachable marks a page and its subtree as visited, skipping corrupt pages.
 func (c *checker) markReachable(id uint64, depth int) {
 	p, err := readPage(c.f, id, c.highWater, make([]byte, PageSize))
 	if err != nil || depth >= maxDepth || c.visit(&p) != nil {

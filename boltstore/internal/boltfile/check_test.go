@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// checkBytes checks a file whose meta page is made right.
+// checkBytes runs CheckState on b with a valid meta page.
 func checkBytes(b []byte) error {
 	m := MetaPage{Root: 2, freelist: noFreeList, HighWater: uint64(len(b) / PageSize)}
 	return CheckState(bytes.NewReader(b), int64(len(b)), m)

@@ -12,29 +12,29 @@ import (
 	"wayside/edge"
 )
 
-// File reads a bbolt file by plain reads: volumes, which nobody writes, and files
-// that were set aside. Unlike a map it costs no address space, an unreadable sector is
-// an error and no signal, and a damaged page costs what lies below it and no more:
-// depth and number of pages of every walk are bounded.
+// File reads one state of a bbolt file with pread. An unreadable sector causes an error instead of
+// a signal, and a corrupt page hides only its own subtree. Every traversal is bounded in depth and
+// in the number of pages. A File is not safe for concurrent use; see WithReader.
 type File struct {
 	f         io.ReaderAt
 	highWater uint64
 	root      uint64 // page of the top-level bucket
-	// pageBudget is the number of pages that all walks together may still read, nil for
-	// no such bound; then each has its own.
+	// pageBudget is the number of pages that all traversals together may still read. If it is nil,
+	// each traversal has a separate budget.
 	pageBudget *uint64
 	// skipped reports that a cursor has skipped an unreadable page.
 	skipped bool
 }
 
-// Bucket is a bucket by its root page, or inline by the bytes of its page.
+// Bucket is a read-only bucket. It is identified by its root page or, if inline, holds the page
+// itself.
 type Bucket struct {
-	t      *File
+	file   *File
 	page   uint64
 	inline []byte
 }
 
-// Open takes the newest state whose root can be read.
+// Open returns the newest state of f whose root page is readable.
 func Open(f io.ReaderAt) (*File, error) {
 	metas, err := ReadMetas(f)
 	if err != nil {
@@ -56,12 +56,12 @@ func (t *File) load(b Bucket) (page, error) {
 	return readPage(t.f, b.page, t.highWater, make([]byte, PageSize))
 }
 
-// Cursor walks the elements of a bucket in order. Pages that cannot be read are
-// passed over and remembered as damage.
+// Cursor iterates over the elements of a bucket in key order. It skips unreadable pages and reports
+// them through Err.
 type Cursor struct {
-	t       *File
+	file    *File
 	stack   []cursorLevel
-	budget  *uint64 // pages that the walk may still read
+	budget  *uint64 // pages that the cursor may still read
 	skipErr error
 }
 
@@ -70,14 +70,14 @@ type cursorLevel struct {
 	i int
 }
 
-// Seek starts a walk at the last element whose key is not behind key, or at the first.
-// A nil bucket is empty.
+// Seek returns a cursor at the last element whose key is <= key, or at the first element if there
+// is none. A nil bucket is empty.
 func (b *Bucket) Seek(key []byte) *Cursor {
 	if b == nil {
 		return &Cursor{}
 	}
-	t := b.t
-	c := &Cursor{t: t, budget: t.pageBudget}
+	t := b.file
+	c := &Cursor{file: t, budget: t.pageBudget}
 	if c.budget == nil {
 		own := t.highWater
 		c.budget = &own
@@ -88,7 +88,7 @@ func (b *Bucket) Seek(key []byte) *Cursor {
 	return c
 }
 
-// descend goes down to the leaf below a bucket or a child that key belongs to.
+// descend pushes the path from b to the leaf for key. It reports whether the stack is non-empty.
 func (c *Cursor) descend(b Bucket, key []byte) bool {
 	for {
 		if len(c.stack) >= maxDepth || *c.budget == 0 {
@@ -96,9 +96,9 @@ func (c *Cursor) descend(b Bucket, key []byte) bool {
 			return len(c.stack) > 0
 		}
 		*c.budget--
-		p, err := c.t.load(b)
+		p, err := c.file.load(b)
 		if err != nil {
-			c.skipErr, c.t.skipped = errors.Join(c.skipErr, err), true
+			c.skipErr, c.file.skipped = errors.Join(c.skipErr, err), true
 			return len(c.stack) > 0
 		}
 		i := sort.Search(p.count, func(i int) bool { return bytes.Compare(p.key(i), key) > 0 })
@@ -111,8 +111,8 @@ func (c *Cursor) descend(b Bucket, key []byte) bool {
 	}
 }
 
-// advanceToElement moves on from the end of a leaf, or from a branch whose child could not be
-// read, to the next element there is.
+// advanceToElement moves from the end of a leaf, or from a branch with an unreadable child, to the
+// next readable element.
 func (c *Cursor) advanceToElement() {
 	for len(c.stack) > 0 {
 		top := &c.stack[len(c.stack)-1]
@@ -135,6 +135,7 @@ func (c *Cursor) advanceToElement() {
 	}
 }
 
+// Next advances the cursor to the next readable element.
 func (c *Cursor) Next() {
 	if c.Valid() {
 		c.stack[len(c.stack)-1].i++
@@ -142,9 +143,10 @@ func (c *Cursor) Next() {
 	}
 }
 
-// Valid reports whether the cursor stands at an element.
+// Valid reports whether the cursor is positioned at an element.
 func (c *Cursor) Valid() bool { return len(c.stack) > 0 }
 
+// Key returns the key of the current element. The caller must not modify it.
 func (c *Cursor) Key() []byte {
 	top := &c.stack[len(c.stack)-1]
 	return top.page.key(top.i)
@@ -162,19 +164,19 @@ func (c *Cursor) IsBucket() bool {
 	return flags&flagBucket != 0
 }
 
-// ValueSize is the length of the element's value.
+// ValueSize returns the length of the element's value in bytes.
 func (c *Cursor) ValueSize() int {
 	top := &c.stack[len(c.stack)-1]
 	_, from, to, _, _ := top.element(top.i)
 	return int(to - from)
 }
 
-// ReadValueAt copies a part of the element's value, into room if that is large enough.
+// ReadValueAt returns a copy of n bytes of the element's value, in buf if it is large enough.
 func (c *Cursor) ReadValueAt(buf []byte, offset, n int) ([]byte, error) {
 	top := &c.stack[len(c.stack)-1]
 	_, from, to, _, _ := top.element(top.i)
 	if offset < 0 || n < 0 || uint64(offset)+uint64(n) > to-from {
-		return nil, top.corruptf("has a value that is too short")
+		return nil, top.corrupt("has a value that is too short")
 	}
 	from += uint64(offset)
 	b := vfs.ReadBuffer(buf, n)
@@ -182,22 +184,22 @@ func (c *Cursor) ReadValueAt(buf []byte, offset, n int) ([]byte, error) {
 		copy(b, top.b[from:])
 		return b, nil
 	}
-	if _, err := c.t.f.ReadAt(b, int64(top.id)*PageSize+int64(from)); err != nil {
+	if _, err := c.file.f.ReadAt(b, int64(top.id)*PageSize+int64(from)); err != nil {
 		return nil, fmt.Errorf("page %d: %w", top.id, err)
 	}
 	return b, nil
 }
 
-// Value copies the element's value, if it is no longer than most bytes.
-func (c *Cursor) Value(most int) ([]byte, error) {
+// Value returns a copy of the element's value, or edge.ErrCorrupt if it is longer than limit bytes.
+func (c *Cursor) Value(limit int) ([]byte, error) {
 	n := c.ValueSize()
-	if n > most {
+	if n > limit {
 		return nil, fmt.Errorf("value of %d bytes: %w", n, edge.ErrCorrupt)
 	}
 	return c.ReadValueAt(nil, 0, n)
 }
 
-// Bucket is the nested bucket of the element.
+// Bucket returns the current element as a nested bucket.
 func (c *Cursor) Bucket() (*Bucket, error) {
 	n := c.ValueSize()
 	if !c.IsBucket() || n < bucketHeader || n > bucketHeader+PageSize {
@@ -208,13 +210,13 @@ func (c *Cursor) Bucket() (*Bucket, error) {
 		return nil, err
 	}
 	if root := native.Uint64(v); root != 0 {
-		return c.t.BucketAt(root), nil
+		return c.file.BucketAt(root), nil
 	}
-	return &Bucket{t: c.t, inline: v[bucketHeader:]}, nil
+	return &Bucket{file: c.file, inline: v[bucketHeader:]}, nil
 }
 
-// Find goes to the bucket under a path of keys. Its error is edge.ErrCorrupt also when
-// there is none.
+// Find returns the bucket at a path of keys. It returns edge.ErrCorrupt if the bucket does not
+// exist.
 func (t *File) Find(path ...[]byte) (*Bucket, error) {
 	b := t.RootBucket()
 	for _, key := range path {
@@ -237,7 +239,7 @@ func (c *Cursor) At(key []byte) bool { return c.Valid() && bytes.Equal(c.Key(), 
 func (t *File) RootBucket() *Bucket { return t.BucketAt(t.root) }
 
 // BucketAt returns the bucket whose tree starts at a page, which need not be reachable.
-func (t *File) BucketAt(page uint64) *Bucket { return &Bucket{t: t, page: page} }
+func (t *File) BucketAt(page uint64) *Bucket { return &Bucket{file: t, page: page} }
 
 // Get returns a copy of the value for key. It returns nil if the key is missing, unreadable or
 // that of a nested bucket, or if the value is longer than MaxValueSize.
@@ -279,10 +281,10 @@ func (b *Bucket) ForEach(fn func(k, v []byte) error) error {
 	return c.skipErr
 }
 
-// MaxValueSize bounds the values that are read whole: the largest that is written but for chunks.
+// MaxValueSize is the size limit for values that are read in one piece. Only blocks can be larger.
 const MaxValueSize = 2 << 20
 
-// NewFile returns the state of a file whose root is at a page, and which has high pages in use.
+// NewFile returns the state of f that has the given root page and uses the pages below high.
 func NewFile(f io.ReaderAt, root, high uint64) *File {
 	return &File{f: f, root: root, highWater: high}
 }
@@ -290,7 +292,7 @@ func NewFile(f io.ReaderAt, root, high uint64) *File {
 // State returns the state of a file that a meta page describes.
 func (m *MetaPage) State(f io.ReaderAt) *File { return NewFile(f, m.Root, m.HighWater) }
 
-// WithReader returns a copy of t that reads through f and has not met corruption yet.
+// WithReader returns a copy of t that reads through f and has not skipped any pages yet.
 func (t *File) WithReader(f io.ReaderAt) *File {
 	return &File{f: f, root: t.root, highWater: t.highWater, pageBudget: t.pageBudget}
 }

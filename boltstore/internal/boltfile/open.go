@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	// AllocSize is bbolt's own step of growth. It never grows a file here, but keeps
-	// that much distance from its size limit.
+	// AllocSize is bbolt's growth increment. The store grows files itself, but bbolt stays this
+	// many bytes below its size limit.
 	AllocSize = 1 << 20
 
-	// flockWait bounds the wait for bbolt's lock on a file: the directory is ours.
+	// flockWait is the timeout for bbolt's file lock. The caller already holds the directory lock.
 	flockWait = 5 * time.Second
 )
 
@@ -30,19 +30,19 @@ func CatchFaults(fn func() error) (err error) {
 		switch p := recover().(type) {
 		case nil:
 		case interface{ Addr() uintptr }:
-			err = &vfs.ReadError{Page: p.Addr() / PageSize, Cause: "a page of the main file cannot be read"}
+			err = &vfs.ReadError{Page: p.Addr() / PageSize, Cause: "cannot read a page of the main file"}
 		default:
 			err = fmt.Errorf("%w: %v", edge.ErrCorrupt, p)
 		}
 	}()
-	if err = fn(); errors.Is(err, berrors.ErrIncompatibleValue) { // a value where a bucket was, or the other way round
+	if err = fn(); errors.Is(err, berrors.ErrIncompatibleValue) { // a value in place of a bucket, or vice versa
 		err = fmt.Errorf("%w: %w", edge.ErrCorrupt, err)
 	}
 	return err
 }
 
-// CatchTxFaults is protect within a transaction. A fault outside of its pages is none of the disk: a damaged page
-// has pointed there.
+// CatchTxFaults is like CatchFaults, for use within tx. A fault outside the transaction's pages is
+// caused by a corrupt page reference, not by the device, and is reported as edge.ErrCorrupt.
 func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 	err := CatchFaults(fn)
 	if err == nil {
@@ -50,14 +50,14 @@ func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 	}
 	var r *vfs.ReadError
 	if errors.As(err, &r) && r.Page-tx.DB().Info().Data/PageSize >= uintptr(tx.Size()/PageSize) {
-		return fmt.Errorf("a page points out of the main file: %w", edge.ErrCorrupt)
+		return fmt.Errorf("a page reference points outside the main file: %w", edge.ErrCorrupt)
 	}
 	return err
 }
 
-// OpenWritable opens a checked file for writing. Maps are made as large as the file
-// may become, so that bbolt never has to wait for readers to map it anew; where the
-// address space is short, as large as it gives.
+// OpenWritable opens a verified file with bbolt. mapSize should be the file's maximum size, so that
+// bbolt never has to wait for readers to remap it. If address space is short, a smaller mapping is
+// used.
 func OpenWritable(path string, mapSize int64) (*bbolt.DB, error) {
 	for {
 		var db *bbolt.DB

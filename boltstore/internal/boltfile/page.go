@@ -14,11 +14,14 @@ import (
 	"wayside/edge"
 )
 
-// bbolt's file format as far as a check by plain reads needs it (v1.5.0,
-// internal/common): a page starts with id(8) flags(2) count(2) overflow(4); a branch
-// has elements of position(4) keySize(4) page(8), a leaf of flags(4) position(4)
-// keySize(4) ValueSize(4), positions being counted from the element; a bucket's value
-// starts with root(8) sequence(8) and goes on with a leaf page when root is 0.
+// The bbolt file format (v1.5.0, internal/common), as far as this package needs it:
+//
+//	page header:    id(8) flags(2) count(2) overflow(4)
+//	branch element: position(4) keySize(4) page(8)
+//	leaf element:   flags(4) position(4) keySize(4) valueSize(4)
+//	bucket value:   root(8) sequence(8), then an inline leaf page if root is 0
+//
+// Positions are relative to the element.
 const (
 	pageHeader   = 16
 	pageElement  = 16
@@ -32,8 +35,8 @@ const (
 	metaVersion = 2
 	metaSize    = 64
 
-	// noFreeList is the page of the free list in every state that was committed here: it
-	// is not written. The empty state that bbolt begins a file with has one.
+	// noFreeList is the freelist page ID of every state that the store commits, because it does not
+	// persist the freelist. Only bbolt's initial empty state has a freelist page.
 	noFreeList = 1<<64 - 1
 )
 
@@ -43,20 +46,20 @@ const PageSize = 4096
 // native is the byte order of the machine, in which bbolt writes.
 var native = binary.NativeEndian
 
-// MetaPage is one of the two pages at a file's start that name a state of it.
+// MetaPage is one of the first two pages of a file. Each describes one state of the file.
 type MetaPage struct {
 	Slot      int64
 	version   uint32
 	pageSize  uint32
 	Root      uint64
-	freelist  uint64 // page of a written free list
-	HighWater uint64 // pages from there on were never used
+	freelist  uint64 // page ID of the persisted freelist
+	HighWater uint64 // first page that has never been used
 	TxID      uint64
 	raw       [pageHeader + metaSize]byte
 }
 
-// ErrUnsupportedVersion says that a file is sound but written by another version of bbolt.
-var ErrUnsupportedVersion = errors.New("written by another version of bbolt")
+// ErrUnsupportedVersion reports an intact file with another bbolt format version or page size.
+var ErrUnsupportedVersion = errors.New("unsupported bbolt format version or page size")
 
 // readMeta reads and verifies a meta page.
 func readMeta(f io.ReaderAt, slot int64) (MetaPage, error) {
@@ -78,24 +81,24 @@ func readMeta(f io.ReaderAt, slot int64) (MetaPage, error) {
 	return m, nil
 }
 
-// page is the part of a page that holds its elements' keys.
+// page is a branch or leaf page, loaded up to the end of its last key.
 type page struct {
 	id    uint64
 	flags uint16
 	count int
-	size  int // with overflow
+	size  int // in bytes, including overflow pages
 	b     []byte
 }
 
-// maxPage bounds what is read of one page: a value of the largest entry with room.
+// maxPage is the maximum size of a page with its overflow: the largest entry plus a margin.
 const maxPage = 513 << 20
 
-// readPage reads a page so far that all its keys are there, into buf if that is large
-// enough, and verifies that every element lies inside it.
+// readPage reads a page up to the end of its last key, into buf if it is large enough. It verifies
+// that every element is within the page.
 func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	p := page{id: id, b: buf[:PageSize]}
 	if id < 2 || id >= high {
-		return p, p.corruptf("out of the file")
+		return p, p.corrupt("is out of range")
 	}
 	if _, err := f.ReadAt(p.b, int64(id)*PageSize); err != nil {
 		return p, fmt.Errorf("page %d: %w", id, err)
@@ -104,11 +107,11 @@ func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	overflow := uint64(native.Uint32(p.b[12:]))
 	switch {
 	case native.Uint64(p.b) != id:
-		return p, p.corruptf("calls itself something else")
+		return p, p.corrupt("has the wrong page ID")
 	case p.flags != flagBranch && p.flags != flagLeaf:
-		return p, p.corruptf("is no branch and no leaf")
+		return p, p.corrupt("is neither a branch nor a leaf")
 	case overflow >= high-id || (overflow+1)*PageSize > maxPage:
-		return p, p.corruptf("reaches beyond the file")
+		return p, p.corrupt("extends past the end of the file")
 	}
 	p.size = int(overflow+1) * PageSize
 	if err := p.extend(f, pageHeader+p.count*pageElement); err != nil {
@@ -121,28 +124,28 @@ func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	return p, p.extend(f, end)
 }
 
-// inlinePage is the page of a bucket that lies in its parent's value.
+// inlinePage parses the page of an inline bucket, which is stored in its parent's value.
 func inlinePage(b []byte) (page, error) {
 	p := page{size: len(b), b: b}
 	if len(b) < pageHeader {
-		return p, p.corruptf("is too short for a bucket")
+		return p, p.corrupt("is too short for a bucket")
 	}
 	p.flags, p.count = native.Uint16(b[8:]), int(native.Uint16(b[10:]))
 	if p.flags != flagLeaf || pageHeader+p.count*pageElement > len(b) {
-		return p, p.corruptf("is no leaf")
+		return p, p.corrupt("is not a valid leaf")
 	}
 	_, err := p.keysEnd()
 	return p, err
 }
 
-func (p *page) corruptf(what string) error {
+func (p *page) corrupt(what string) error {
 	return fmt.Errorf("page %d %s: %w", p.id, what, edge.ErrCorrupt)
 }
 
-// extend reads on up to an offset in the page.
+// extend loads the page up to the offset end.
 func (p *page) extend(f io.ReaderAt, end int) error {
 	if end > p.size {
-		return p.corruptf("has more elements than room")
+		return p.corrupt("is too small for its elements")
 	}
 	if end <= len(p.b) {
 		return nil
@@ -155,8 +158,8 @@ func (p *page) extend(f io.ReaderAt, end int) error {
 	return nil
 }
 
-// element returns where key and value of an element start and end in the page, and
-// its flags and child page.
+// element returns the offsets of the key, the value and the end of element i, and its flags and
+// child page.
 func (p *page) element(i int) (key, value, end uint64, flags uint32, child uint64) {
 	at := uint64(pageHeader + i*pageElement)
 	e := p.b[at:]
@@ -170,14 +173,14 @@ func (p *page) element(i int) (key, value, end uint64, flags uint32, child uint6
 	return key, value, value + uint64(native.Uint32(e[12:])), native.Uint32(e), 0
 }
 
-// keysEnd verifies the places of all elements and returns where the last key, or the
-// value of a nested bucket, ends.
+// keysEnd checks the bounds of all elements and returns the offset at which the last key or nested
+// bucket value ends.
 func (p *page) keysEnd() (int, error) {
 	last := uint64(0)
 	for i := range p.count {
 		key, value, end, flags, _ := p.element(i)
 		if end > uint64(p.size) || value == key || key < uint64(pageHeader+p.count*pageElement) {
-			return 0, p.corruptf("has an element outside")
+			return 0, p.corrupt("has an element that is out of bounds")
 		}
 		last = max(last, value)
 		if flags&flagBucket != 0 {
@@ -187,7 +190,7 @@ func (p *page) keysEnd() (int, error) {
 	return int(last), nil
 }
 
-// ReadMetas returns the meta pages that can be read, the newer first.
+// ReadMetas returns the valid meta pages, newest first. It returns an error if there are none.
 func ReadMetas(f io.ReaderAt) (metas []MetaPage, err error) {
 	var errs []error
 	for slot := range int64(2) {
@@ -208,7 +211,7 @@ func ReadMetas(f io.ReaderAt) (metas []MetaPage, err error) {
 	return metas, nil
 }
 
-// NewestTxID is the number of the transaction that a file's newest state is of.
+// NewestTxID returns the transaction ID of the newest state of f.
 func NewestTxID(f *os.File) (uint64, error) {
 	metas, err := ReadMetas(f)
 	if err != nil {
@@ -217,19 +220,19 @@ func NewestTxID(f *os.File) (uint64, error) {
 	return metas[0].TxID, nil
 }
 
-// InvalidateMeta makes a meta page invalid, so that the other one counts.
+// InvalidateMeta durably erases a meta page, so that bbolt uses the other one.
 func InvalidateMeta(f *os.File, slot int64) error {
 	if _, err := f.WriteAt(make([]byte, pageHeader+metaSize), slot*PageSize); err != nil {
-		return fmt.Errorf("cross out meta page %d: %w", slot, err)
+		return fmt.Errorf("invalidate meta page %d: %w", slot, err)
 	}
 	if err := f.Sync(); err != nil {
-		return fmt.Errorf("cross out meta page %d: %w", slot, err)
+		return fmt.Errorf("invalidate meta page %d: %w", slot, err)
 	}
 	return nil
 }
 
-// RevertTo makes the state with a transaction ID of a file its newest and proves that the disk
-// takes writes again.
+// RevertTo makes the state of transaction txid the newest state of a file and verifies it. It also
+// rewrites that state's meta page, which proves that the device accepts writes again.
 func RevertTo(path string, txid uint64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {

@@ -8,14 +8,15 @@ import (
 	"wayside/edge"
 )
 
-// LiveSet knows which entries of a topic some cursor has not acknowledged.
+// LiveSet determines which entries of a topic are unacknowledged by at least one cursor.
 type LiveSet struct {
 	States []edge.CursorState
 }
 
-// maxCursors bounds the cursors that thinning looks at; a topic with more is left alone.
+// maxCursors limits the cursors in a LiveSet. If a topic has more, all its entries count as live.
 const maxCursors = 256
 
+// NewLiveSet returns the live set for the cursors of a topic. It retains states.
 func NewLiveSet(states []edge.CursorState) *LiveSet {
 	if len(states) == 0 || len(states) > maxCursors {
 		return &LiveSet{}
@@ -23,8 +24,8 @@ func NewLiveSet(states []edge.CursorState) *LiveSet {
 	return &LiveSet{states}
 }
 
-// IsDead reports whether every cursor has acknowledged all entries of a chunk. Without
-// a cursor nothing is dead: somebody keeps it for a reason not known here.
+// IsDead reports whether every cursor has acknowledged all entries of a block. Without cursors it
+// returns false, because the entries are retained for another reason.
 func (w *LiveSet) IsDead(c *format.Block) bool {
 	for i := range w.States {
 		if !isAcked(&w.States[i], c.Ledger, c.FirstEntry, c.LastEntry()) {
@@ -34,7 +35,7 @@ func (w *LiveSet) IsDead(c *format.Block) bool {
 	return len(w.States) > 0
 }
 
-// isAcked reports whether a state covers a run of entries.
+// isAcked reports whether s acknowledges all entries from first to last.
 func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 	if !s.MarkDelete.Less(edge.Position{Ledger: ledger, Entry: last}) {
 		return true
@@ -48,7 +49,7 @@ func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 	return i < len(s.IndividuallyAcked) && s.IndividuallyAcked[i].Ledger == ledger && s.IndividuallyAcked[i].First <= first && last <= s.IndividuallyAcked[i].Last
 }
 
-// LiveEntries counts, at most, those of a ledger that some cursor wants.
+// LiveEntries returns an upper bound on the number of live entries in a ledger.
 func (w *LiveSet) LiveEntries(s edge.LedgerInfo) (n int64) {
 	if len(w.States) == 0 {
 		return s.Entries()
@@ -59,7 +60,7 @@ func (w *LiveSet) LiveEntries(s edge.LedgerInfo) (n int64) {
 	return min(n, s.Entries())
 }
 
-// ackedEntries counts the entries of a ledger that a state has acknowledged.
+// ackedEntries returns the number of entries in a ledger that c acknowledges.
 func ackedEntries(c *edge.CursorState, s edge.LedgerInfo) (n int64) {
 	first := s.First
 	switch {

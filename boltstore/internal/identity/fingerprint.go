@@ -12,24 +12,24 @@ import (
 	"wayside/boltstore/internal/format"
 )
 
-// dirFingerprint tells where a data directory is: when its side file was made there, which no copy takes
-// along, and on which medium, which an image of a whole card does not. What is not known is 0.
+// dirFingerprint identifies a physical data directory. Copying the files changes the creation time
+// of the ID file, and cloning the whole disk changes the device. Unknown fields are 0.
 type dirFingerprint struct {
-	created int64 // ns since 1970
+	created int64 // Unix nanoseconds
 	device  uint32
 }
 
-// fingerprintOffset is where a note of it lies in a slot of the side file.
+// Position and size of the fingerprint in a slot of the ID file.
 const (
 	fingerprintOffset = 64
 	fingerprintSize   = 16
 )
 
-// fingerprintOf asks the file system.
-func fingerprintOf(f *os.File, medium string) dirFingerprint {
+// fingerprintOf returns the fingerprint of the ID file f on the given device.
+func fingerprintOf(f *os.File, deviceID string) dirFingerprint {
 	var h dirFingerprint
-	if medium != "" {
-		h.device = max(crc32.ChecksumIEEE([]byte(medium)), 1)
+	if deviceID != "" {
+		h.device = max(crc32.ChecksumIEEE([]byte(deviceID)), 1)
 	}
 	var st unix.Statx_t
 	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st); err == nil && st.Mask&unix.STATX_BTIME != 0 {
@@ -38,14 +38,15 @@ func fingerprintOf(f *os.File, medium string) dirFingerprint {
 	return h
 }
 
-// differs reports whether a directory that was at home there is a copy here. File systems that keep
-// local time move theirs with the time zone, by quarters of an hour.
-func (h dirFingerprint) differs(here dirFingerprint) bool {
-	return h.created != 0 && here.created != 0 && (here.created-h.created)%int64(15*time.Minute) != 0 ||
-		h.device != 0 && here.device != 0 && h.device != here.device
+// differs reports whether the fingerprints belong to different directories. It ignores time
+// differences that are multiples of 15 minutes, because file systems that store local time shift it
+// with the time zone.
+func (h dirFingerprint) differs(current dirFingerprint) bool {
+	return h.created != 0 && current.created != 0 && (current.created-h.created)%int64(15*time.Minute) != 0 ||
+		h.device != 0 && current.device != 0 && h.device != current.device
 }
 
-// or takes from another what is not known.
+// or returns h with its unknown fields taken from other.
 func (h dirFingerprint) or(other dirFingerprint) dirFingerprint {
 	return dirFingerprint{cmp.Or(h.created, other.created), cmp.Or(h.device, other.device)}
 }
@@ -54,7 +55,7 @@ func (h dirFingerprint) encode() []byte {
 	return format.AppendCRC(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(h.created)), h.device))
 }
 
-// decodeFingerprint reads a note; one that is not there is of no home.
+// decodeFingerprint returns the zero fingerprint if b is invalid.
 func decodeFingerprint(b []byte) (h dirFingerprint) {
 	if v, err := format.CheckCRC(b); err == nil {
 		h = dirFingerprint{int64(binary.LittleEndian.Uint64(v)), binary.LittleEndian.Uint32(v[8:])}

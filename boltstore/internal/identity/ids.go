@@ -14,52 +14,53 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// FileName is the side file that notes the lease of ledger ids and the number of the
-// main file beside the main file itself, so that its loss brings no id back.
+// FileName is the name of the ID file. It records the ledger ID lease and the number of the main
+// file, so that losing the main file does not cause an ID to be reused.
 const FileName = "wayside.ids"
 
-// LeaseSize is the number of ledger ids taken in advance.
+// LeaseSize is the number of ledger IDs that are reserved at a time.
 const LeaseSize = 1000
 
-// slotSize is the distance of the two copies in the side file, which are written in
-// turn: a torn write leaves the other.
+// slotSize is the size of each of the ID file's two slots. They are written alternately, so a torn
+// write leaves the other intact.
 const slotSize = boltfile.PageSize
 
 const idMagic = 0x73646977 // "wids"
 
-// Allocator hands out ledger ids, each once in the life of a directory.
+// Allocator allocates ledger IDs that are unique for the lifetime of a directory. It is not safe
+// for concurrent use.
 type Allocator struct {
 	file        *os.File
-	writes      int64 // number of the next write, names the slot
+	writes      int64 // write count; its parity selects the slot
 	MainFile    uint64
-	nextID      int64          // next id
-	LeaseEnd    int64          // ids below it are leased
-	fingerprint dirFingerprint // where the directory is, and is noted to be
-	recorded    dirFingerprint // where it was when this was noted last
+	nextID      int64
+	LeaseEnd    int64          // IDs below it are leased
+	fingerprint dirFingerprint // the fingerprint that the next write records
+	recorded    dirFingerprint // the fingerprint in the file
 }
 
-// Open opens or makes the side file. What it cannot read counts as not noted.
-func Open(dir, mediumID string, m *vfs.ReadRetrier) (*Allocator, error) {
+// Open opens or creates the ID file. Unreadable slots are treated as empty.
+func Open(dir, deviceID string, m *vfs.ReadRetrier) (*Allocator, error) {
 	f, err := os.OpenFile(filepath.Join(dir, FileName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open id file: %w", err)
+		return nil, fmt.Errorf("open ID file: %w", err)
 	}
-	i := &Allocator{file: f, fingerprint: fingerprintOf(f, mediumID)}
+	i := &Allocator{file: f, fingerprint: fingerprintOf(f, deviceID)}
 	if err := i.read(m); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	i.fingerprint = i.fingerprint.or(i.recorded)
-	if st, err := f.Stat(); err == nil && st.Size() == 0 { // both have their place before the disk is full
-		for slot := range int64(2) { // what is written at once, newer kernels cache and dirty as one
+	if st, err := f.Stat(); err == nil && st.Size() == 0 { // allocate both slots before the disk can fill up
+		for slot := range int64(2) { // separately, or newer kernels cache and dirty both as one folio
 			if _, err := f.WriteAt(make([]byte, slotSize), slot*slotSize); err != nil {
-				return nil, errors.Join(fmt.Errorf("make id file: %w", err), f.Close())
+				return nil, errors.Join(fmt.Errorf("create ID file: %w", err), f.Close())
 			}
 		}
 	}
 	return i, nil
 }
 
-// read takes the newer of the two notes. It returns ErrFormat if one has another format.
+// read loads the newer valid slot. It returns format.ErrFormat if a slot has another format.
 func (i *Allocator) read(m *vfs.ReadRetrier) error {
 	for slot := range int64(2) {
 		var b [fingerprintOffset + fingerprintSize]byte
@@ -73,8 +74,8 @@ func (i *Allocator) read(m *vfs.ReadRetrier) error {
 		if err := format.CheckVersion(int64(binary.LittleEndian.Uint32(v[4:]))); err != nil {
 			return err
 		}
-		if turn := int64(binary.LittleEndian.Uint64(v[8:])); turn > i.writes {
-			i.writes = turn
+		if writes := int64(binary.LittleEndian.Uint64(v[8:])); writes > i.writes {
+			i.writes = writes
 			i.LeaseEnd = int64(binary.LittleEndian.Uint64(v[16:]))
 			i.MainFile = binary.LittleEndian.Uint64(v[24:])
 			i.recorded = decodeFingerprint(b[fingerprintOffset : fingerprintOffset+fingerprintSize])
@@ -83,7 +84,7 @@ func (i *Allocator) read(m *vfs.ReadRetrier) error {
 	return nil
 }
 
-// Write notes lease and main file durably.
+// Write durably records the end of the lease and the number of the main file.
 func (i *Allocator) Write(end int64, main uint64) error {
 	b := binary.LittleEndian.AppendUint64(nil, format.Version<<32|idMagic)
 	b = binary.LittleEndian.AppendUint64(b, uint64(i.writes+1))
@@ -93,24 +94,24 @@ func (i *Allocator) Write(end int64, main uint64) error {
 	copy(page, b)
 	copy(page[fingerprintOffset:], i.fingerprint.encode())
 	if _, err := i.file.WriteAt(page, (i.writes+1)%2*slotSize); err != nil {
-		return fmt.Errorf("note ids: %w", err)
+		return fmt.Errorf("write ID file: %w", err)
 	}
 	if err := syscall.Fdatasync(int(i.file.Fd())); err != nil {
-		return fmt.Errorf("note ids: %w", err)
+		return fmt.Errorf("sync ID file: %w", err)
 	}
 	i.writes++
 	i.LeaseEnd, i.MainFile, i.recorded = end, main, i.fingerprint
 	return nil
 }
 
-// SkipTo continues behind every id that may have been handed out.
+// SkipTo continues allocation after the recorded lease, and not below used.
 func (i *Allocator) SkipTo(used int64) {
 	i.nextID = max(i.LeaseEnd, used, 1)
 	i.LeaseEnd = i.nextID
 }
 
-// Next hands out an id and takes a new lease when the old one is used up. The lease
-// is noted in the side file at once, in the main file with the commit under way.
+// Next allocates an ID, renewing the lease if it is exhausted. The new lease is written to the ID
+// file immediately; the caller records it in the main file with the current commit.
 func (i *Allocator) Next() (int64, error) {
 	if i.nextID >= i.LeaseEnd {
 		if err := i.Write(i.nextID+LeaseSize, i.MainFile); err != nil {
@@ -124,8 +125,8 @@ func (i *Allocator) Next() (int64, error) {
 // Close closes the file.
 func (i *Allocator) Close() error { return i.file.Close() }
 
-// Read reads the ID file of a directory without changing it. intact reports whether it has a
-// readable note. The error is os.ErrNotExist if there is no such file.
+// Read reads the ID file of a directory without changing it. intact reports whether it has a valid
+// slot. The error is os.ErrNotExist if there is no such file.
 func Read(dir string) (lease int64, main uint64, intact bool, err error) {
 	f, err := os.Open(filepath.Join(dir, FileName))
 	if err != nil {
@@ -155,24 +156,23 @@ func (i *Allocator) SetMainFile(main uint64) error {
 	return i.Write(i.LeaseEnd, main)
 }
 
-// DetachCopy reports whether the directory is a copy of the one in which the file was last
-// written. If so, it skips the IDs that the original may hand out. The directory remains a copy
-// for later starts until commit is called.
+// DetachCopy reports whether the directory is a copy of the one in which the file was last written.
+// If so, it skips the IDs that the original may allocate. The directory is detected as a copy at
+// every startup until commit is called.
 func (i *Allocator) DetachCopy() (commit func(), copied bool) {
-	here := i.fingerprint
-	if !i.recorded.differs(here) {
+	current := i.fingerprint
+	if !i.recorded.differs(current) {
 		return nil, false
 	}
 	i.nextID += RandomIDGap()
 	i.LeaseEnd, i.fingerprint = i.nextID, i.recorded
-	return func() { i.fingerprint = here }, true
+	return func() { i.fingerprint = current }, true
 }
 
-// MinIDGap is by how much the ids of a backup lie above those of the original, at least. What
-// is added at random keeps two backups of one moment apart.
+// MinIDGap is the minimum distance between the ledger IDs of a copy and those of the original.
 const MinIDGap = 1 << 20
 
-// RandomIDGap is a distance of them.
+// RandomIDGap returns MinIDGap plus a random amount, which separates copies of the same state.
 func RandomIDGap() int64 {
 	var random [4]byte
 	rand.Read(random[:]) //nolint:errcheck // never fails

@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 )
 
-// NewIncarnation is random, so that no disk has had it before, and even: see edge.Restored.
+// NewIncarnation returns a random incarnation ID. It is even: see edge.Restored.
 func NewIncarnation() uint64 {
 	var b [8]byte
 	rand.Read(b[:])
@@ -17,7 +17,8 @@ func RenewIncarnation(id uint64) uint64 {
 	return id>>lineageBits<<lineageBits | NewIncarnation()>>lineageBits | 1
 }
 
-// lineageBits is the number of leading bits of a birth ID that rebirth keeps (see edge.SameLineage).
+// lineageBits is the number of leading bits that RenewIncarnation keeps (see edge.SameLineage).
 const lineageBits = 32
 
+// SameLineage reports whether two incarnation IDs are equal or derive from the same one by renewal.
 func SameLineage(a, b uint64) bool { return a>>lineageBits == b>>lineageBits }

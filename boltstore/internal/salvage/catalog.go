@@ -9,11 +9,11 @@ import (
 	"wayside/boltstore/internal/format"
 )
 
-// CatalogFixes returns the stored form that both buckets should have for each key on which they
+// CatalogFixes returns the encoded value that both buckets should have for each key on which they
 // differ, or nil for a key that should be deleted.
 func CatalogFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 	fixes := map[string][]byte{}
-	corrupt := map[string]string{} // keys by stored form
+	corrupt := map[string]string{} // keys by encoded value
 	for k, v := range pairs(values) {
 		switch other := mirror.Get(k); {
 		case !format.CatalogValueIntact(k, v) && format.CatalogValueIntact(k, other):
@@ -25,7 +25,7 @@ func CatalogFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 		}
 	}
 	for k, v := range pairs(mirror) {
-		// Without signs of damage the values bucket is right.
+		// Unless it shows corruption, the primary bucket is authoritative.
 		if values.Get(k) == nil {
 			fixes[string(k)] = nil
 		}
@@ -35,7 +35,7 @@ func CatalogFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 		if values.Get(k) == nil {
 			fixes[string(k)] = v
 		}
-		if wrongKey, ok := corrupt[string(v)]; ok { // only the key was hit
+		if wrongKey, ok := corrupt[string(v)]; ok { // only the key is corrupt
 			fixes[wrongKey] = nil
 		}
 	}

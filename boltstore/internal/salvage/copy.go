@@ -20,14 +20,14 @@ type Report struct {
 // Copy copies everything but blocks from a corrupt file into the new main file dst, as far as it
 // is readable, and marks dst as needing new incarnation IDs. Errors are those of dst.
 func Copy(dst *bbolt.DB, src *boltfile.File) (Report, error) {
-	r := salvager{t: src}
+	r := salvager{src: src}
 	err := r.run(dst)
 	return r.report, err
 }
 
 // salvager is the state of Copy.
 type salvager struct {
-	t          *boltfile.File
+	src        *boltfile.File
 	report     Report
 	incomplete bool // copy has skipped a page
 }
@@ -38,9 +38,9 @@ const salvageBatch = 200
 // maxBucketDepth bounds the nesting of buckets, which may form a cycle in a corrupt file.
 const maxBucketDepth = 8
 
-// run fills a new main file. Its errors are those of the new file.
+// run fills the new main file db. It returns only errors from db.
 func (r *salvager) run(db *bbolt.DB) error {
-	var allRecords bool
+	var allTopicMeta bool
 	err := db.Update(func(tx *bbolt.Tx) error {
 		allValues, err1 := r.copyRoot(tx, format.BucketCatalog, format.BucketCatalog)
 		allMirror, err2 := true, error(nil)
@@ -54,16 +54,16 @@ func (r *salvager) run(db *bbolt.DB) error {
 	})
 	if err == nil {
 		err = db.Update(func(tx *bbolt.Tx) (err error) {
-			allRecords, err = r.copyRoot(tx, format.BucketTopicMeta, format.BucketTopicMeta)
+			allTopicMeta, err = r.copyRoot(tx, format.BucketTopicMeta, format.BucketTopicMeta)
 			return err
 		})
 	}
-	topics, unreachable := r.t.Find(format.BucketTopics)
+	topics, unreachable := r.src.Find(format.BucketTopics)
 	c := topics.Seek(nil)
 	for err == nil && c.Valid() {
 		err = db.Update(func(tx *bbolt.Tx) error {
 			for n := 0; c.Valid() && n < salvageBatch; n++ {
-				if err := r.topic(tx, c); err != nil {
+				if err := r.copyTopic(tx, c); err != nil {
 					return err
 				}
 				c.Next()
@@ -74,8 +74,8 @@ func (r *salvager) run(db *bbolt.DB) error {
 	if err != nil {
 		return err
 	}
-	if !allRecords && (unreachable != nil || c.Err() != nil) {
-		r.report.LostTopics = true // a topic may have lost both its record and its bucket
+	if !allTopicMeta && (unreachable != nil || c.Err() != nil) {
+		r.report.LostTopics = true // a topic may have lost both its metadata and its bucket
 	}
 	return db.Update(func(tx *bbolt.Tx) error {
 		r.report.Topics = max(r.report.Topics, tx.Bucket(format.BucketTopicMeta).Stats().KeyN)
@@ -83,10 +83,10 @@ func (r *salvager) run(db *bbolt.DB) error {
 	})
 }
 
-// copyRoot adds the keys of a top-level bucket of the damaged file to one of the new file, and
+// copyRoot adds the keys of a top-level bucket of the corrupt file to a bucket of the new file, and
 // reports whether it could read them all.
 func (r *salvager) copyRoot(tx *bbolt.Tx, to, from []byte) (complete bool, err error) {
-	b, err := r.t.Find(from)
+	b, err := r.src.Find(from)
 	if err != nil {
 		return false, nil
 	}
@@ -95,8 +95,8 @@ func (r *salvager) copyRoot(tx *bbolt.Tx, to, from []byte) (complete bool, err e
 	return !r.incomplete, err
 }
 
-// topic copies the bucket that c points to, if it is that of a topic that was not deleted.
-func (r *salvager) topic(tx *bbolt.Tx, c *boltfile.Cursor) error {
+// copyTopic copies the bucket that c points to, if it is that of a topic that was not deleted.
+func (r *salvager) copyTopic(tx *bbolt.Tx, c *boltfile.Cursor) error {
 	key := c.Key()
 	n, ok := format.ParseNumberKey(key)
 	from, err := c.Bucket()
@@ -122,13 +122,13 @@ func (r *salvager) topic(tx *bbolt.Tx, c *boltfile.Cursor) error {
 	return nil
 }
 
-// isDeleted reports whether a topic's bucket was waiting to be swept.
+// isDeleted reports whether a topic was deleted and its bucket was waiting to be purged.
 func (r *salvager) isDeleted(key []byte) bool {
-	return r.t.RootBucket().Bucket(format.BucketDeleted).Seek(key).At(key)
+	return r.src.RootBucket().Bucket(format.BucketDeleted).Seek(key).At(key)
 }
 
-// copy copies what can be read of a bucket, but for the key skip. An
-// error is one of the new file.
+// copy copies the readable contents of a bucket, except the key skip. It returns only errors from
+// the new file.
 func (r *salvager) copy(to *bbolt.Bucket, from *boltfile.Bucket, skip []byte, depth int) error {
 	if depth > maxBucketDepth {
 		return nil

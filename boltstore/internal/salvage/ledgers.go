@@ -8,7 +8,8 @@ import (
 	"wayside/edge"
 )
 
-// Contiguous reports whether each ledger starts where the one before it ends.
+// Contiguous reports whether the first ledger starts at the totals at, and each other ledger starts
+// where its predecessor ends.
 func Contiguous(at format.Totals, ledgers []format.LedgerMeta) bool {
 	for _, p := range ledgers {
 		if p.TotalsBefore() != at {
@@ -19,15 +20,16 @@ func Contiguous(at format.Totals, ledgers []format.LedgerMeta) bool {
 	return true
 }
 
-// FoundLedger describes the chunks of an unlisted ledger.
+// FoundLedger summarizes the blocks of a ledger that is missing from its topic's ledger list.
 type FoundLedger struct {
 	File       uint64
-	Entries    int64 // in the chunks that were found
+	Entries    int64 // in the blocks that were found
 	last       int64 // ID of the last of these entries
 	begin, end int64 // index of the first message found, and the one after the last
-	newest     int64 // publish time
+	newest     int64 // latest publish time
 }
 
+// Add counts a block. Blocks must be added in order.
 func (f *FoundLedger) Add(c *format.Block, _ edge.Range) error {
 	if f.Entries == 0 {
 		f.begin = int64(c.FirstIndex)
@@ -37,9 +39,9 @@ func (f *FoundLedger) Add(c *format.Block, _ edge.Range) error {
 	return nil
 }
 
-// RebuildLedgerList returns a contiguous list of the listed ledgers, the found ones that fit between
-// them, and placeholders. Message indexes stay as they are. Entry and byte sums are
-// recomputed, because those of a hole may be estimates.
+// RebuildLedgerList returns a contiguous list of the listed ledgers, the found ones that fit
+// between them, and placeholders. Message indexes are preserved. Entry and byte totals are
+// recomputed, because those of a gap may be estimates.
 func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found map[int64]*FoundLedger) (list []format.LedgerMeta) {
 	at, previous := meta.TrimmedTotals, meta.LastTrimmed.Ledger
 	add := func(p format.LedgerMeta) {
@@ -59,8 +61,9 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 				Bytes: int64(share * float64(max(end.Bytes-at.Bytes, 0))), Created: next.Info.Created, LastTime: w.MaxPublishTime,
 			}, w}
 		}
-		// lose accounts for the messages from at to the index upTo, where the ledger following starts.
-		lose := func(upTo, following int64) {
+		// addPlaceholder accounts for the lost messages from at to the index upTo, where the ledger
+		// following starts.
+		addPlaceholder := func(upTo, following int64) {
 			messages := upTo - at.Messages
 			if messages <= 0 {
 				return
@@ -78,12 +81,12 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 		for _, id := range ids {
 			if f := found[id]; previous < id && id < next.Info.Ledger && f.Entries > 0 && at.Messages <= f.begin && f.end <= end.Messages {
 				if f.Entries == f.last+1 { // no read of this ledger would notice the loss before it
-					lose(f.begin, id)
+					addPlaceholder(f.begin, id)
 				}
 				add(filler(id, f.last, f.end, format.Location{f.File, f.newest}))
 			}
 		}
-		lose(end.Messages, next.Info.Ledger)
+		addPlaceholder(end.Messages, next.Info.Ledger)
 		add(next)
 	}
 	return list

@@ -16,21 +16,23 @@ import (
 	"wayside/edge"
 )
 
-// ReadRetrier tells a bad sector from a card that is away for a while: after a drop of the voltage, or a reset of
-// its bus. Both fail reads alike, but what is damaged is passed over for good. So a read that fails is only
-// an error, and whoever wanted it comes again, until its file has failed for some time while the card has
-// answered elsewhere. From then on a place in it is damaged that fails twice between such answers.
+// ReadRetrier distinguishes a bad sector from a device that is temporarily offline, such as an SD
+// card after a voltage drop or a bus reset. Both fail reads, but corrupt data is skipped
+// permanently. A failed read is therefore transient, and the caller retries, until its file has
+// kept failing for the timeout while the device answered other reads. After that, a location that
+// fails twice while the device responds is corrupt.
 //
-// nil takes every failed read for damage: it is for those who change nothing.
+// A nil ReadRetrier treats every failed read as corruption. It is for read-only tools.
 type ReadRetrier struct {
 	dir     string
 	timeout time.Duration
 	read    func(f *os.File, b []byte, at int64) (int, error)
 
-	// Of the opening and of Compact, which have one goroutine and cannot come again.
+	// State of blocking mode, which is used at startup and by Compact. These run on one goroutine
+	// and cannot retry.
 	blocking   bool
 	waited     time.Duration
-	offlineErr error // once it is, for all that follows
+	offlineErr error // once set, all further reads return it
 
 	mu      sync.Mutex
 	failing []failingFile // at most maxFailingFiles
@@ -39,41 +41,43 @@ type ReadRetrier struct {
 const (
 	// ioPage is the unit in which unreadable data is skipped, in bytes.
 	ioPage = 4096
-	// defaultReadTimeout is how long a file fails before it has damage. Who is alone waits a sixth of it, for
-	// all places together.
+	// defaultReadTimeout is how long a file must keep failing to count as corrupt. Blocking mode
+	// waits a sixth of it in total, across all reads.
 	defaultReadTimeout = 30 * time.Second
-	// MinReadFailures is how often it does so at least.
+	// MinReadFailures is the number of times that a file must fail to count as corrupt.
 	MinReadFailures = 5
-	// probeFiles is how many files are asked whether the card answers.
+	// probeFiles is the number of files that deviceResponds tries to read.
 	probeFiles = 4
-	// failingFileTTL is after how long one is forgotten that nobody has failed to read.
+	// failingFileTTL is how long a file is tracked after its last failure.
 	failingFileTTL = 15 * time.Minute
-	// maxFailingFiles bounds those that are watched. Others wait for their turn.
+	// maxFailingFiles limits the tracked files. Failures of others stay transient until a slot is
+	// free.
 	maxFailingFiles = 64
 )
 
-// ErrTransientRead says that something cannot be read now, and may be whole.
-var ErrTransientRead = errors.New("the disk does not give what it holds, which is not given up yet")
+// ErrTransientRead reports data that cannot be read now but may be intact. The caller should retry.
+var ErrTransientRead = errors.New("temporary read error on the storage device")
 
-// ReadError is a read that the system has failed. It is damage to whoever does not weigh it.
+// ReadError is a read that the operating system failed. It wraps edge.ErrCorrupt, so it counts as
+// corruption unless it is passed through Classify.
 type ReadError struct {
-	Page  uintptr // of a fault in the map, which cannot be tried twice; else 0
-	Cause string  // names the file
+	Page  uintptr // page of a memory map fault, which cannot be retried in place; otherwise 0
+	Cause string  // includes the file name
 }
 
 func (m *ReadError) Error() string { return m.Cause }
 
 func (m *ReadError) Unwrap() error { return edge.ErrCorrupt }
 
-// failingFile is a file, or a page of the map, that has failed while the card answered.
+// failingFile tracks a file or a mapped page that has failed while the device was responding.
 type failingFile struct {
 	ReadError
 	first, last time.Time
 	failures    int
 }
 
-func (s *failingFile) permanent(patience time.Duration) bool {
-	return s.failures >= MinReadFailures && s.last.Sub(s.first) >= patience
+func (s *failingFile) permanent(timeout time.Duration) bool {
+	return s.failures >= MinReadFailures && s.last.Sub(s.first) >= timeout
 }
 
 // NewReadRetrier returns a retrier, in blocking mode, for the files in dir. A timeout of 0 selects the
@@ -86,9 +90,9 @@ func NewReadRetrier(dir string, timeout time.Duration, read func(*os.File, []byt
 }
 
 // SetBlocking selects blocking mode, for a single caller that cannot retry by itself.
-func (m *ReadRetrier) SetBlocking(alone bool) { m.blocking = alone }
+func (m *ReadRetrier) SetBlocking(blocking bool) { m.blocking = blocking }
 
-// IsBlocking reports whether m is in blocking mode. A nil retrier is.
+// IsBlocking reports whether m is nil or in blocking mode.
 func (m *ReadRetrier) IsBlocking() bool { return m == nil || m.blocking }
 
 // Offline returns the error that made m give up on the device in blocking mode, or nil.
@@ -99,11 +103,11 @@ func (m *ReadRetrier) Reader(f *os.File) io.ReaderAt { return retryReader{m, f} 
 
 // Tolerant returns a reader of from for a single traversal.
 func (m *ReadRetrier) Tolerant(from io.ReaderAt) *TolerantReader {
-	return &TolerantReader{m: m, from: from}
+	return &TolerantReader{retrier: m, from: from}
 }
 
-// deviceResponds reports whether the card itself, not the system's cache, gives the first page of any of some files,
-// or has nothing to give.
+// deviceResponds reports whether the first page of any probed file can be read from the device,
+// bypassing the page cache. It also returns true if there is nothing to read.
 func (m *ReadRetrier) deviceResponds() bool {
 	names, failed := os.ReadDir(m.dir)
 	names = slices.DeleteFunc(names, func(e os.DirEntry) bool {
@@ -111,7 +115,7 @@ func (m *ReadRetrier) deviceResponds() bool {
 	})
 	for _, e := range names[max(0, len(names)-probeFiles):] {
 		n, err := m.probe(e.Name(), syscall.O_DIRECT)
-		if errors.Is(err, syscall.EINVAL) { // on such a file system time alone decides
+		if errors.Is(err, syscall.EINVAL) { // without O_DIRECT, only the timeout decides
 			n, err = m.probe(e.Name(), 0)
 		}
 		if n > 0 {
@@ -130,10 +134,11 @@ func (m *ReadRetrier) probe(name string, flag int) (int, error) {
 		return 0, err
 	}
 	defer f.Close()
-	return m.read(f, make([]byte, ioPage), 0) // the heap aligns that size
+	return m.read(f, make([]byte, ioPage), 0) // the allocator aligns this size, as O_DIRECT requires
 }
 
-// CheckOffline is ErrTransientRead if the card is away. Who is alone asks before he gives something up for a cause.
+// CheckOffline returns ErrTransientRead if the device is offline. In blocking mode, call it before
+// discarding data because of cause.
 func (m *ReadRetrier) CheckOffline(cause error) error {
 	if m.offlineErr == nil && !m.deviceResponds() {
 		m.offlineErr = fmt.Errorf("%w: %s", ErrTransientRead, cause.Error())
@@ -141,10 +146,11 @@ func (m *ReadRetrier) CheckOffline(cause error) error {
 	return m.offlineErr
 }
 
-// readFailed reports whether a read has failed by more than the end of its file.
+// readFailed reports whether err is an error other than io.EOF.
 func readFailed(err error) bool { return err != nil && !errors.Is(err, io.EOF) }
 
-// Classify returns an error as it is, unless it is a misread that has not proven to be damage: then ErrTransientRead.
+// Classify returns ErrTransientRead if err is a ReadError that has not yet proven permanent.
+// Otherwise it returns err.
 func (m *ReadRetrier) Classify(err error) error {
 	if err == nil || m == nil {
 		return err
@@ -161,11 +167,11 @@ func (m *ReadRetrier) Classify(err error) error {
 	return fmt.Errorf("%w: %s", ErrTransientRead, r.Cause)
 }
 
-// recordFailure notes a failure, and reports whether what failed has had its time.
-func (m *ReadRetrier) recordFailure(r ReadError, answers bool, now time.Time) bool {
+// recordFailure records a failed read and reports whether the failure is now permanent.
+func (m *ReadRetrier) recordFailure(r ReadError, deviceOnline bool, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !answers {
+	if !deviceOnline {
 		m.failing = nil
 		return false
 	}
@@ -185,43 +191,45 @@ func (m *ReadRetrier) recordFailure(r ReadError, answers bool, now time.Time) bo
 	return false
 }
 
-// ReadAt reads from a file. Who is alone waits for a place that fails, and has ErrTransientRead if the whole
-// card does then.
+// ReadAt reads from f. In blocking mode it retries failed reads for a limited time, and then
+// returns ErrTransientRead if the whole device is offline.
 func (m *ReadRetrier) ReadAt(f *os.File, b []byte, at int64) (int, error) {
 	if m == nil {
 		return f.ReadAt(b, at)
 	}
 	for m.offlineErr == nil {
 		n, err := m.read(f, b, at)
-		switch pause := m.timeout / 300; {
+		switch backoff := m.timeout / 300; {
 		case !readFailed(err) || !m.blocking:
 			return n, err
 		case m.waited < m.timeout/6:
-			m.waited += pause
-			time.Sleep(pause)
+			m.waited += backoff
+			time.Sleep(backoff)
 		case m.CheckOffline(err) == nil:
-			return m.read(f, b, at) // it may just have come back
+			return m.read(f, b, at) // the device may have just recovered
 		}
 	}
 	return 0, m.offlineErr
 }
 
-// retryReader is a file that is read so.
+// retryReader reads a file through a ReadRetrier.
 type retryReader struct {
-	m *ReadRetrier
-	f *os.File
+	retrier *ReadRetrier
+	f       *os.File
 }
 
-func (o retryReader) ReadAt(b []byte, at int64) (int, error) { return o.m.ReadAt(o.f, b, at) }
+func (o retryReader) ReadAt(b []byte, at int64) (int, error) { return o.retrier.ReadAt(o.f, b, at) }
 
-// TolerantReader reads for one walk, which passes over whatever fails. Damage reads as zeros, which checksums show.
+// TolerantReader is the reader for one traversal. It returns zeros for permanently unreadable data,
+// which checksums then detect.
 type TolerantReader struct {
-	m         *ReadRetrier
+	retrier   *ReadRetrier
 	from      io.ReaderAt
-	transient error // if set, nothing of the walk may be believed
+	transient error // if set, the results of the traversal are invalid
 }
 
-// ReadAt goes on behind a bad page. Behind each further one it leaves twice as much out: a read that fails may take seconds.
+// ReadAt implements io.ReaderAt. It continues after an unreadable page, and doubles the skipped
+// distance after each further failure, because a failing read can take seconds.
 func (w *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 	for skip := int64(ioPage); done < len(b); skip *= 2 {
 		n, err := w.readTwice(b[done:], at+int64(done))
@@ -229,7 +237,7 @@ func (w *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 			return 0, w.transient
 		}
 		if done += n; !readFailed(err) {
-			clear(b[done:]) // a truncated file is damage too; a retry would not bring its end back
+			clear(b[done:]) // truncation is corruption, so a retry would not help
 			return len(b), nil
 		}
 		next := int(min((at+int64(done))/ioPage*ioPage+skip-at, int64(len(b))))
@@ -239,21 +247,21 @@ func (w *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 	return done, nil
 }
 
-// readTwice reads, and once more if that fails. Unless unread is set then, what it fails at is damage.
+// readTwice retries a failed read once. A failure is permanent unless it sets w.transient.
 func (w *TolerantReader) readTwice(b []byte, at int64) (n int, err error) {
-	for try := 0; try < 2 && w.transient == nil; try++ {
+	for attempt := 0; attempt < 2 && w.transient == nil; attempt++ {
 		if n, err = w.from.ReadAt(b, at); !readFailed(err) {
 			return n, err
 		}
-		if err := w.m.Classify(&ReadError{Cause: err.Error()}); errors.Is(err, ErrTransientRead) {
+		if err := w.retrier.Classify(&ReadError{Cause: err.Error()}); errors.Is(err, ErrTransientRead) {
 			w.transient = err
 		}
 	}
 	return n, err
 }
 
-// Result is that of the walk, unless something was not read.
-func (w *TolerantReader) Result(walk error) error { return cmp.Or(w.transient, walk) }
+// Result returns the transient error if there was one, and otherwise err, the traversal's result.
+func (w *TolerantReader) Result(err error) error { return cmp.Or(w.transient, err) }
 
 // Err returns the transient error that invalidates the traversal, or nil.
 func (w *TolerantReader) Err() error { return w.transient }

@@ -17,10 +17,10 @@ func TestAllFailingFilesAreEventuallyClassified(t *testing.T) {
 			}
 		}
 		if len(m.failing) > maxFailingFiles || passed < defaultReadTimeout && len(left) < 3*maxFailingFiles {
-			t.Fatalf("after %v: %d are watched, %d left", passed, len(m.failing), len(left))
+			t.Fatalf("after %v: %d files tracked, %d unclassified", passed, len(m.failing), len(left))
 		}
 	}
 	if len(left) > 0 {
-		t.Errorf("%d are still waited for", len(left))
+		t.Errorf("%d files are unclassified, want 0", len(left))
 	}
 }

@@ -14,10 +14,11 @@ import (
 	"wayside/edge/memory"
 )
 
+// LockFileName is the name of the file that is locked while a process uses the data directory.
 const LockFileName = "wayside.lock"
 
-// LockDir takes the directory for this store, or fails at once with ErrLocked. The
-// lock ends with the process, however it ends.
+// LockDir locks dir exclusively, or returns ErrLocked without blocking. The lock is released when
+// the returned file is closed or the process exits.
 func LockDir(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, LockFileName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -37,7 +38,7 @@ func LockDir(dir string) (*os.File, error) {
 // ErrLocked reports a directory that is locked by another process or another store.
 var ErrLocked = errors.New("data directory is in use")
 
-// SyncDir makes the names in a directory durable.
+// SyncDir makes the entries of a directory durable.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -49,25 +50,26 @@ func SyncDir(dir string) error {
 	return nil
 }
 
-// IsUnlinked reports whether an open file has no name any more: what is written to it is gone
-// with the process. It asks for nothing else: who asks for the times of a file has the
-// kernel note the next write's exactly (since 6.13), and a file system without a journal
-// then writes that note with every sync, which is a page and a wait more for each commit.
+// IsUnlinked reports whether an open file has been deleted, so that writes to it would be lost.
+//
+// It requests only the link count. Since Linux 6.13, querying a file's timestamps makes the next
+// write record a fine-grained one. A file system without a journal then writes the inode with every
+// fsync, which adds a page write to each commit.
 func IsUnlinked(f *os.File) (bool, error) {
 	var st unix.Statx_t
 	err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_NLINK, &st)
 	if err == nil && st.Mask&unix.STATX_NLINK != 0 {
 		return st.Nlink == 0, nil
 	}
-	var old unix.Stat_t // a kernel before 4.11
+	var old unix.Stat_t // statx requires Linux 4.11
 	if err := unix.Fstat(int(f.Fd()), &old); err != nil {
-		return false, fmt.Errorf("look at %s: %w", f.Name(), err)
+		return false, fmt.Errorf("stat %s: %w", f.Name(), err)
 	}
 	return old.Nlink == 0, nil
 }
 
-// LockDirShared takes the directory for reading. One that never had a lock file is taken as it
-// is: none is made.
+// LockDirShared is like LockDir, but takes a shared lock. If dir has no lock file, it returns nil,
+// nil and does not create one.
 func LockDirShared(dir string) (*os.File, error) {
 	f, err := os.Open(filepath.Join(dir, LockFileName))
 	if errors.Is(err, os.ErrNotExist) {
@@ -85,6 +87,7 @@ func LockDirShared(dir string) (*os.File, error) {
 	return f, nil
 }
 
+// RemoveIfExists is like os.Remove, but succeeds if path does not exist.
 func RemoveIfExists(path string) error {
 	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -92,13 +95,13 @@ func RemoveIfExists(path string) error {
 	return nil
 }
 
-// TruncateAndSync gives the space behind a closed file's last page back.
-func TruncateAndSync(path string, high int64) error {
+// TruncateAndSync durably truncates a file to size bytes.
+func TruncateAndSync(path string, size int64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	err = f.Truncate(high)
+	err = f.Truncate(size)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -124,20 +127,22 @@ func Allocate(f *os.File, from, to int64) error {
 	return nil
 }
 
-// IsFull tells errors of a full disk from those of a broken one.
+// IsFull reports whether err indicates a full disk or an exceeded quota.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, edge.ErrStoreFull)
 }
 
-// DiskFree is what the disk has for this process, without end if it does not say.
+// DiskFree returns the number of bytes available to this process in dir, or math.MaxInt64 if it is
+// unknown.
 func DiskFree(dir string) int64 {
 	var st syscall.Statfs_t
 	if syscall.Statfs(dir, &st) != nil {
 		return math.MaxInt64
 	}
-	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere
+	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
 }
 
+// IsMountPoint reports whether dir is on a different device than its parent.
 func IsMountPoint(dir string) bool {
 	a, err := os.Stat(dir)
 	b, perr := os.Stat(filepath.Dir(dir))
@@ -149,7 +154,7 @@ func IsMountPoint(dir string) bool {
 	return ok && yok && x.Dev != y.Dev
 }
 
-// ReadBuffer is n bytes to read into: those of room, if it has so many.
+// ReadBuffer returns buf[:n], or a new slice of n bytes if buf is too short.
 func ReadBuffer(buf []byte, n int) []byte {
 	if n > len(buf) {
 		memory.MakeRoom(n)

@@ -11,13 +11,13 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// checkContents verifies that a state holds the buckets without which nothing can be
-// served. The error is ErrFormat if it has another format.
+// checkContents verifies that a state has all essential buckets. It returns format.ErrFormat if the
+// state has another format.
 func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 	t := m.State(f)
-	fo, err := ReadVersion(t)
+	version, err := ReadVersion(t)
 	if err == nil {
-		err = format.CheckVersion(fo)
+		err = format.CheckVersion(version)
 	}
 	for _, name := range [][]byte{format.BucketTopics, format.BucketTopicMeta, format.BucketCatalog, format.BucketCatalogLarge, format.BucketDeleted} {
 		if err == nil {
@@ -27,7 +27,7 @@ func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 	return err
 }
 
-// ReadVersion returns the number of a file's on-disk format.
+// ReadVersion returns the on-disk format version of a file.
 func ReadVersion(t *boltfile.File) (int64, error) {
 	b, err := t.Find(format.BucketMeta)
 	if err != nil {
@@ -35,15 +35,15 @@ func ReadVersion(t *boltfile.File) (int64, error) {
 	}
 	n, err := format.DecodeNumber(b.Get(format.KeyFormat))
 	if err != nil {
-		return 0, fmt.Errorf("no format number: %w", err)
+		return 0, fmt.Errorf("read format version: %w", err)
 	}
 	return n, nil
 }
 
-// OpenCorrupt opens a file of which no state can be served. It prefers the newest state in which
-// the first page of the topics bucket is readable.
+// OpenCorrupt opens a file that has no intact state. It prefers the newest state in which the first
+// page of the topics bucket is readable.
 func OpenCorrupt(f io.ReaderAt) (*boltfile.File, error) {
-	metas, _ := boltfile.ReadMetas(f) // OpenTree returns the error
+	metas, _ := boltfile.ReadMetas(f) // boltfile.Open returns the error
 	for _, m := range metas {
 		t := m.State(f)
 		if t.RootBucket().Bucket(format.BucketTopics).Seek(nil).Valid() {
@@ -53,8 +53,8 @@ func OpenCorrupt(f io.ReaderAt) (*boltfile.File, error) {
 	return boltfile.Open(f)
 }
 
-// NewestIntactState finds the newest state of a file that can be served, among those whose
-// meta pages can be read.
+// NewestIntactState returns the valid meta pages of a file, newest first, and the index of the
+// first one whose state passes verification.
 func NewestIntactState(file *os.File, m *vfs.ReadRetrier) (metas []boltfile.MetaPage, i int, err error) {
 	f := m.Reader(file)
 	st, err := file.Stat()
@@ -77,6 +77,6 @@ func NewestIntactState(file *os.File, m *vfs.ReadRetrier) (metas []boltfile.Meta
 	return metas, 0, err
 }
 
-// MayHaveLostState reports whether a newer state than the one served was lost: a meta page that
-// cannot be read may have named one.
+// MayHaveLostState reports whether a state newer than metas[i] may have existed. An invalid meta
+// page may have described one.
 func MayHaveLostState(metas []boltfile.MetaPage, i int) bool { return i > 0 || len(metas) == 1 }

@@ -17,26 +17,27 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// File is one bbolt file of the store: the main file, open through bbolt, or a
-// volume, open for plain reads. Readers hold mu shared while they read; opening and
-// closing takes it alone.
+// File is one bbolt file of the store: either the main file, which is open through bbolt, or a
+// volume, which is read with pread. Readers hold mu for reading; opening and closing hold it for
+// writing.
 type File struct {
 	Number   uint64
 	Path     string
 	Size     atomic.Int64 // bytes on disk
-	lastRead atomic.Int64 // time of the last read, for closing the idlest
+	lastRead atomic.Int64 // Unix nanoseconds, for LRU eviction
 	isOpen   atomic.Bool  // whether tree is set
-	// faulted says that a page of the map could not be read. That ends a walk, whereas plain reads go on
-	// behind a bad sector: entries are read by these from then on.
+	// faulted is set once a mapped page was unreadable. Entries are then read with pread, which can
+	// continue after a bad sector, whereas a fault aborts the traversal.
 	faulted atomic.Bool
 
 	mu      sync.RWMutex
 	DB      *bbolt.DB      // set in the main file
-	tree    *boltfile.File // set in a volume that is open
-	f       *os.File       // under tree
+	tree    *boltfile.File // set in an open volume
+	f       *os.File       // the file that tree reads
 	orphans *orphanIndex   // set with tree
 }
 
+// Name returns the base name of the file.
 func (f *File) Name() string { return filepath.Base(f.Path) }
 
 // isMapped reports whether the file is open through bbolt.
@@ -46,8 +47,8 @@ func (f *File) isMapped() bool {
 	return f.DB != nil
 }
 
-// View runs fn in a read transaction of the main file. What fn reads is valid only
-// inside it.
+// View runs fn in a read transaction of the main file. Data that fn reads is valid only during the
+// call. View returns ErrRoleChanged if the file is not open through bbolt.
 func (f *File) View(fn func(tx *bbolt.Tx) error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -59,7 +60,8 @@ func (f *File) View(fn func(tx *bbolt.Tx) error) error {
 	})
 }
 
-// Pread runs fn on a file that is not mapped, and opens it if need be.
+// Pread runs fn on a volume, opening it if necessary. It returns ErrRoleChanged if the file is open
+// through bbolt.
 func (f *File) Pread(m *vfs.ReadRetrier, fn func(t *boltfile.File, w *vfs.TolerantReader) error) error {
 	f.lastRead.Store(time.Now().UnixNano())
 	for {
@@ -80,7 +82,7 @@ func (f *File) Pread(m *vfs.ReadRetrier, fn func(t *boltfile.File, w *vfs.Tolera
 	}
 }
 
-// preadTx runs fn on the main file by plain reads. The transaction keeps its pages from being used again.
+// preadTx runs fn on the main file using pread. tx prevents the pages from being reused.
 func (f *File) preadTx(m *vfs.ReadRetrier, tx *bbolt.Tx, fn func(t *boltfile.File) error) error {
 	h, err := os.Open(f.Path)
 	if err != nil {
@@ -92,8 +94,8 @@ func (f *File) preadTx(m *vfs.ReadRetrier, tx *bbolt.Tx, fn func(t *boltfile.Fil
 	return w.Result(fn(boltfile.NewFile(w, root, uint64(tx.Size()/boltfile.PageSize))))
 }
 
-// LockMetaPages keeps the two meta pages of the map in memory. bbolt reads them under its locks, which a card
-// that does not give them back would leave locked for ever. Where that is not allowed it goes without.
+// LockMetaPages locks the two mapped meta pages in memory, if permitted. bbolt reads them while it
+// holds its locks, so a fault there would leave the locks held forever.
 func (f *File) LockMetaPages() {
 	_, _, _ = syscall.Syscall(syscall.SYS_MLOCK, f.DB.Info().Data, 2*boltfile.PageSize, 0)
 }
@@ -117,14 +119,14 @@ func (f *File) openPread(m *vfs.ReadRetrier) error {
 	return nil
 }
 
-// Close closes the file once no reader is left.
+// Close waits for active readers and closes the file.
 func (f *File) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.closeLocked()
 }
 
-// closeIdle closes the file unless somebody reads.
+// closeIdle closes the file unless it is in use, and reports whether it did.
 func (f *File) closeIdle() bool {
 	if !f.mu.TryLock() {
 		return false
@@ -146,7 +148,7 @@ func (f *File) closeLocked() (err error) {
 	return err
 }
 
-// SetDB makes a bbolt handle the file's own. A plain one is closed.
+// SetDB closes any open handle and transfers ownership of db to f.
 func (f *File) SetDB(db *bbolt.DB) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -164,7 +166,7 @@ func (f *File) Revert(txid uint64, logger *slog.Logger) error {
 		return err
 	}
 	if err := f.closeLocked(); err != nil {
-		logger.Warn("closing the failed main file", "error", err)
+		logger.Warn("failed to close the main file after reverting it", "error", err)
 	}
 	return nil
 }
@@ -176,7 +178,7 @@ func NewFile(number uint64, path string, size int64) *File {
 	return f
 }
 
-// Adopt makes f read the state t of the open file h, and close h in the end.
+// Adopt makes f read the state t of the open file h. f takes ownership of h.
 func (f *File) Adopt(h *os.File, t *boltfile.File) {
 	f.f, f.tree, f.orphans = h, t, new(orphanIndex)
 	f.isOpen.Store(true)

@@ -12,19 +12,20 @@ import (
 	"wayside/edge"
 )
 
-// BlockIter walks the chunks of one ledger in order, in the main file or in a
-// volume. What a volume cannot give is passed over.
+// BlockIter iterates over the blocks of one ledger in order. It skips the unreadable parts of a
+// volume.
 type BlockIter interface {
-	// SeekEntry goes to the last chunk whose key is not behind the entry, or the first.
+	// SeekEntry moves to the last block whose key is <= entry, or to the first block if there is
+	// none.
 	SeekEntry(entry int64)
 	Next()
-	// Trusted reports whether the keys are known to be intact, so that seek cannot be misled.
+	// Trusted reports whether the keys are known to be intact, so that SeekEntry is reliable.
 	Trusted() bool
-	// Current returns the key and value where the source stands, or false at the end.
+	// Current returns the key and value of the current block, or false at the end.
 	Current() (first int64, value format.BlockValue, ok bool)
 }
 
-// mmapIter are those of a ledger in the main file.
+// mmapIter iterates over a ledger through bbolt's memory map.
 type mmapIter struct {
 	ledger *bbolt.Bucket
 	cur    *bbolt.Cursor
@@ -63,14 +64,14 @@ func (m *mmapIter) Current() (int64, format.BlockValue, bool) {
 	return int64(n), v, true
 }
 
-// preadIter are those of a ledger in a volume.
+// preadIter iterates over a ledger with pread.
 type preadIter struct {
 	ledger *boltfile.Bucket // nil if it is unreachable
 	cur    *boltfile.Cursor
 }
 
 func (p *preadIter) SeekEntry(entry int64) {
-	var key []byte // nil finds the first chunk even if keys are out of order
+	var key []byte // nil finds the first block even if keys are out of order
 	if entry > 0 {
 		key = format.NumberKey(uint64(entry))
 	}
@@ -100,7 +101,7 @@ func (p *preadIter) Current() (int64, format.BlockValue, bool) {
 	return int64(n), preadValue{v}, true
 }
 
-// preadValue is a value where a tree's cursor stands.
+// preadValue is the value at the current position of a cursor.
 type preadValue struct{ cur *boltfile.Cursor }
 
 func (v preadValue) Size() int { return v.cur.ValueSize() }
@@ -109,45 +110,45 @@ func (v preadValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	return v.cur.ReadValueAt(buf, offset, n)
 }
 
-// ErrRoleChanged says that a main file became a volume, or the other way round at a
-// repair, while somebody was about to read it.
-var ErrRoleChanged = errors.New("file changes its part")
+// ErrRoleChanged reports that the main file became a volume, or the reverse during a repair, just
+// before a read.
+var ErrRoleChanged = errors.New("file changed between main file and volume")
 
 func (f *File) viewLedger(m *vfs.ReadRetrier, topic uint64, id int64, fn func(src BlockIter) error) error {
-	plain := func(t *boltfile.File) error {
-		log, err := t.Find(format.BlocksPath(topic, id)...)
+	viewPread := func(t *boltfile.File) error {
+		blocks, err := t.Find(format.BlocksPath(topic, id)...)
 		if err != nil {
 			return err
 		}
-		return fn(&preadIter{ledger: log})
+		return fn(&preadIter{ledger: blocks})
 	}
 	switch {
 	case !f.isMapped():
 		return f.Pread(m, func(t *boltfile.File, w *vfs.TolerantReader) error { return f.ViewVolume(t, w, topic, id, fn) })
 	case f.faulted.Load():
-		return f.View(func(tx *bbolt.Tx) error { return f.preadTx(m, tx, plain) })
+		return f.View(func(tx *bbolt.Tx) error { return f.preadTx(m, tx, viewPread) })
 	}
 	err := f.View(func(tx *bbolt.Tx) error {
-		if log := format.LookupBucket(format.RootBucket(tx), format.BlocksPath(topic, id)...); log != nil {
-			return fn(&mmapIter{ledger: log})
+		if blocks := format.LookupBucket(format.RootBucket(tx), format.BlocksPath(topic, id)...); blocks != nil {
+			return fn(&mmapIter{ledger: blocks})
 		}
 		return fmt.Errorf("ledger: %w", edge.ErrClosed)
 	})
 	if err != nil && errors.As(err, new(*vfs.ReadError)) {
 		f.faulted.Store(true)
-		if !m.IsBlocking() { // whatever others have proven of the page: what lies behind it is read the next time
+		if !m.IsBlocking() { // even if the page is known to be bad: the retry uses pread and can read past it
 			return fmt.Errorf("%w: %s", vfs.ErrTransientRead, err.Error())
 		}
 	}
 	return err
 }
 
-// EachBlock visits, in order, the intact chunks that overlap a piece of one ledger, each with
-// the part of the piece that it covers. Keys have no checksum, so only a chunk that opens is
-// trusted to tell where the walk is.
-func EachBlock(src BlockIter, piece edge.Range, visit func(c *format.Block, covers edge.Range) error) error {
+// EachBlock visits, in order, the intact blocks that overlap a range of one ledger, each with the
+// part of the range that it covers. Keys have no checksum, so a key is trusted only if its block's
+// checksum confirms it.
+func EachBlock(src BlockIter, want edge.Range, visit func(c *format.Block, covers edge.Range) error) error {
 	rewound := src.Trusted()
-	next := piece.First
+	next := want.First
 	for src.SeekEntry(next.Entry); ; {
 		first, value, ok := src.Current()
 		var c format.Block
@@ -160,12 +161,12 @@ func EachBlock(src BlockIter, piece edge.Range, visit func(c *format.Block, cove
 			rewound = true // a corrupt key may have misled the search
 			src.SeekEntry(0)
 			continue
-		case !ok || err == nil && first > piece.Last.Entry:
+		case !ok || err == nil && first > want.Last.Entry:
 			return nil
 		case err == nil && c.LastEntry() >= next.Entry:
-			covers := edge.Range{First: next, Last: piece.Last}
-			covers.First.Entry, covers.Last.Entry = max(first, next.Entry), min(c.LastEntry(), piece.Last.Entry)
-			if err := visit(&c, covers); err != nil || covers.Last == piece.Last {
+			covers := edge.Range{First: next, Last: want.Last}
+			covers.First.Entry, covers.Last.Entry = max(first, next.Entry), min(c.LastEntry(), want.Last.Entry)
+			if err := visit(&c, covers); err != nil || covers.Last == want.Last {
 				return err
 			}
 			next = covers.Last.Next()

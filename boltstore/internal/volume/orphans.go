@@ -11,19 +11,19 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// A damaged page cuts off the pages below it, although their chunks are intact. When a read
-// of a volume meets such a page, it scans the unreachable pages of the file for these orphans.
-// A chunk does not store its ledger or first entry, but its checksum covers both. An orphan is
-// attributed to a ledger only if the checksum confirms a position that is known from elsewhere:
-// its key, the start of the ledger, or the boundary of a neighboring chunk.
+// A corrupt page cuts off the pages below it, although their blocks are intact. When a read of a
+// volume encounters such a page, it scans the unreachable pages of the file for these orphans. A
+// block does not store its ledger or first entry, but its checksum covers both. An orphan is
+// attributed to a ledger only if the checksum confirms a position that is known from elsewhere: its
+// key, the start of the ledger, or the boundary of a neighboring block.
 
-// maxOrphans bounds the index of one damaged file to about 1 MiB. Further chunks count as lost.
+// maxOrphans bounds the index of one corrupt file to about 1 MiB. Further blocks count as lost.
 const maxOrphans = 16 << 10
 
-// orphan is a chunk that the root of its file does not lead to.
+// orphan is a block that is unreachable from the root of its file.
 type orphan struct {
-	page            uint64 // the chunk's own page, or the leaf that holds its key
-	first           int64  // ID of its first entry; -1 if page is its own and it is not attributed
+	page            uint64 // the page that holds the block's key if keyed, or else the block itself
+	first           int64  // ID of the first entry; -1 if neither keyed nor attributed
 	index, messages uint64
 	count           int32
 	position        uint32 // PositionCRC of its ledger and first entry
@@ -38,9 +38,9 @@ type orphanIndex struct {
 	ledgers map[int64][]orphan // sorted by first entry
 }
 
-// of returns the orphans of a ledger. reachable walks its other chunks. The first call blocks
-// while it scans the file. Nothing is cached if w reports a transient read error.
-func (x *orphanIndex) of(t *boltfile.File, id int64, reachable *preadIter, w *vfs.TolerantReader) []orphan {
+// forLedger returns the orphans of a ledger. reachable iterates over its other blocks. The first call
+// scans the whole file. Nothing is cached if w reports a transient read error.
+func (x *orphanIndex) forLedger(t *boltfile.File, id int64, reachable *preadIter, w *vfs.TolerantReader) []orphan {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.scanned {
@@ -59,31 +59,31 @@ func (x *orphanIndex) of(t *boltfile.File, id int64, reachable *preadIter, w *vf
 	return list
 }
 
-// attributeOrphans selects the orphans that belong to a ledger and do not duplicate a reachable chunk.
+// attributeOrphans selects the orphans that belong to a ledger and do not duplicate a reachable block.
 func attributeOrphans(all []orphan, id int64, reachable *preadIter) []orphan {
-	entryAt := map[uint64]int64{} // entry IDs at chunk boundaries, by message index
+	entryAt := map[uint64]int64{} // entry IDs at block boundaries, by message index
 	known, found := map[int64]bool{}, map[int64]orphan{}
-	note := func(first, count int64, index, messages uint64) {
+	record := func(first, count int64, index, messages uint64) {
 		known[first], entryAt[index], entryAt[index+messages] = true, first, first+count
 	}
 	for reachable.SeekEntry(0); reachable.cur.Valid(); reachable.Next() {
 		first, value, _ := reachable.Current()
 		if c, err := format.OpenBlock(id, first, value); err == nil {
-			note(first, int64(c.Count), c.FirstIndex, c.Messages)
+			record(first, int64(c.Count), c.FirstIndex, c.Messages)
 		}
 	}
 	try := func(o orphan, first int64) {
 		if first >= 0 && format.PositionCRC(id, first, nil) == o.position && !known[first] {
 			o.first = first
 			found[first] = o
-			note(first, int64(o.count), o.index, o.messages)
+			record(first, int64(o.count), o.index, o.messages)
 		}
 	}
 	for _, o := range all {
 		if o.keyed {
 			try(o, o.first)
 		} else {
-			try(o, entryAt[o.index]) // 0, the start of the ledger, if no chunk ends here
+			try(o, entryAt[o.index]) // 0, the start of the ledger, if no block ends here
 		}
 	}
 	for _, o := range slices.Backward(all) {
@@ -94,7 +94,7 @@ func attributeOrphans(all []orphan, id int64, reachable *preadIter) []orphan {
 	return slices.SortedFunc(maps.Values(found), func(a, b orphan) int { return cmp.Compare(a.first, b.first) })
 }
 
-// scanOrphans returns the chunks in the unreachable pages of a file, free pages included.
+// scanOrphans returns the blocks in the unreachable pages of a file, free pages included.
 func scanOrphans(t *boltfile.File, w *vfs.TolerantReader) (all []orphan) {
 	seen := map[orphan]bool{} // free pages hold many copies of a leaf
 	for id := range t.UnreachableLeaves() {
@@ -119,37 +119,37 @@ func scanOrphans(t *boltfile.File, w *vfs.TolerantReader) (all []orphan) {
 	return all
 }
 
-// readHeader fills in o from a value, and reports whether that has the form of a chunk.
+// readHeader fills in o from a value, and reports whether the value looks like a block.
 func (o *orphan) readHeader(value format.BlockValue) bool {
 	c, position, ok := format.PeekBlock(value)
 	o.count, o.index, o.messages, o.position = int32(c.Count), c.FirstIndex, c.Messages, position
 	return ok
 }
 
-// volumeIter walks a ledger in a read-only file. From the first damaged page on, it merges
-// the ledger's orphans with the chunks that are reachable.
+// volumeIter iterates over a ledger in a read-only file. From the first corrupt page on, it merges
+// the ledger's orphans with the reachable blocks.
 type volumeIter struct {
-	t       *boltfile.File
+	file    *boltfile.File
 	tree    preadIter
 	load    func() []orphan // nil once it has been called
 	orphans []orphan
 	i       int // the next orphan
 }
 
-// ViewVolume runs fn on the chunks of a ledger in a read-only file.
+// ViewVolume runs fn on the blocks of a ledger in a read-only file.
 func (f *File) ViewVolume(t *boltfile.File, w *vfs.TolerantReader, topic uint64, id int64, fn func(src BlockIter) error) error {
 	ledger, err := t.Find(format.BlocksPath(topic, id)...)
-	v := &volumeIter{t: t, tree: preadIter{ledger: ledger}}
-	v.load = func() []orphan { return f.orphans.of(t, id, &preadIter{ledger: ledger}, w) }
-	if v.loadIfDamaged(); err != nil && len(v.orphans) == 0 {
+	v := &volumeIter{file: t, tree: preadIter{ledger: ledger}}
+	v.load = func() []orphan { return f.orphans.forLedger(t, id, &preadIter{ledger: ledger}, w) }
+	if v.loadIfCorrupt(); err != nil && len(v.orphans) == 0 {
 		return err
 	}
 	return fn(v)
 }
 
-// loadIfDamaged loads the orphans once a page has been unreadable, and reports whether it just did.
-func (v *volumeIter) loadIfDamaged() bool {
-	if v.load == nil || !v.t.SkippedPages() {
+// loadIfCorrupt loads the orphans once a page has been unreadable, and reports whether it just did.
+func (v *volumeIter) loadIfCorrupt() bool {
+	if v.load == nil || !v.file.SkippedPages() {
 		return false
 	}
 	v.orphans, v.load = v.load(), nil
@@ -162,7 +162,7 @@ func (v *volumeIter) after(entry int64) int {
 	return i
 }
 
-// key returns the key of the current reachable chunk.
+// key returns the key of the current reachable block.
 func (v *volumeIter) key() (first int64, ok bool) {
 	if !v.tree.cur.Valid() {
 		return 0, false
@@ -178,7 +178,7 @@ func (v *volumeIter) atOrphan() bool {
 
 func (v *volumeIter) SeekEntry(entry int64) {
 	v.tree.SeekEntry(entry)
-	v.loadIfDamaged()
+	v.loadIfCorrupt()
 	if v.i = v.after(entry); v.i > 0 && entry < v.orphans[v.i-1].first+int64(v.orphans[v.i-1].count) {
 		v.i--
 		if first, ok := v.key(); ok && first < v.orphans[v.i].first {
@@ -195,7 +195,7 @@ func (v *volumeIter) Next() {
 		return
 	}
 	first, _ := v.key()
-	if v.tree.Next(); v.loadIfDamaged() {
+	if v.tree.Next(); v.loadIfCorrupt() {
 		v.i = v.after(first)
 	}
 }
@@ -204,7 +204,7 @@ func (v *volumeIter) Current() (int64, format.BlockValue, bool) {
 	if !v.atOrphan() {
 		return v.tree.Current()
 	}
-	o, t := v.orphans[v.i], v.t
+	o, t := v.orphans[v.i], v.file
 	if o.keyed {
 		leaf := preadIter{cur: t.BucketAt(o.page).Seek(format.NumberKey(uint64(o.first)))}
 		if _, value, ok := leaf.Current(); ok {

@@ -9,18 +9,20 @@ import (
 	"wayside/edge"
 )
 
-// maxOpenVolumes is how many volumes are open at once.
+// maxOpenVolumes limits the number of volumes that are open at the same time.
 const maxOpenVolumes = 16
 
-// Set is the files of a store by number.
+// Set holds the files of a store by number. It is safe for concurrent use.
 type Set struct {
-	mu    sync.Mutex // guards what follows; never held while a file is opened or closed
+	mu    sync.Mutex // guards the fields below; never held while a file is opened or closed
 	files map[uint64]*File
 	main  *File
 }
 
+// NewSet returns an empty set.
 func NewSet() *Set { return &Set{files: map[uint64]*File{}} }
 
+// Put adds or replaces a file, and makes it the main file if main is true.
 func (h *Set) Put(f *File, main bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -30,6 +32,7 @@ func (h *Set) Put(f *File, main bool) {
 	}
 }
 
+// MainFile returns the current main file.
 func (h *Set) MainFile() *File {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -43,8 +46,8 @@ func (h *Set) Get(number uint64) *File {
 	return h.files[number]
 }
 
-// acquire returns a file for reading and closes the idlest of the others when too many
-// are open.
+// acquire returns a file for reading, and closes the least recently used volumes if too many are
+// open.
 func (h *Set) acquire(number uint64) (*File, error) {
 	f := h.Get(number)
 	if f == nil {
@@ -54,22 +57,22 @@ func (h *Set) acquire(number uint64) (*File, error) {
 	return f, nil
 }
 
-func (h *Set) evict(but *File) {
+func (h *Set) evict(except *File) {
 	for range maxOpenVolumes {
-		idle := h.leastRecentlyUsed(but)
+		idle := h.leastRecentlyUsed(except)
 		if idle == nil || !idle.closeIdle() {
 			return
 		}
 	}
 }
 
-// leastRecentlyUsed is the file whose last read lies farthest back, if more are open than may be.
-func (h *Set) leastRecentlyUsed(but *File) (idle *File) {
+// leastRecentlyUsed returns the volume to evict, or nil if the limit has not been reached.
+func (h *Set) leastRecentlyUsed(except *File) (idle *File) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	open := 0
 	for _, f := range h.files {
-		if f == h.main || f == but || !f.isOpen.Load() {
+		if f == h.main || f == except || !f.isOpen.Load() {
 			continue
 		}
 		open++
@@ -83,7 +86,7 @@ func (h *Set) leastRecentlyUsed(but *File) (idle *File) {
 	return idle
 }
 
-// Remove forgets a file; whoever reads it goes on until its handle is closed.
+// Remove removes a file from the set and returns it. Readers can use it until it is closed.
 func (h *Set) Remove(number uint64) *File {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -92,7 +95,7 @@ func (h *Set) Remove(number uint64) *File {
 	return f
 }
 
-// DiskBytes is what all files take on disk.
+// DiskBytes returns the total size of all files.
 func (h *Set) DiskBytes() (n int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -102,6 +105,7 @@ func (h *Set) DiskBytes() (n int64) {
 	return n
 }
 
+// CloseAll closes all files. They remain in the set.
 func (h *Set) CloseAll() error {
 	h.mu.Lock()
 	files := make([]*File, 0, len(h.files))
@@ -116,8 +120,9 @@ func (h *Set) CloseAll() error {
 	return errors.Join(errs...)
 }
 
-// ViewLedger reads the chunks of a ledger in the file that holds it. It is
-// edge.ErrClosed when the ledger is not there any more, and ErrTransientRead when what fn has seen is void.
+// ViewLedger runs fn on the blocks of a ledger in the file with the given number. It returns
+// edge.ErrClosed if the ledger no longer exists, and vfs.ErrTransientRead if the results of fn must
+// be discarded.
 func (h *Set) ViewLedger(m *vfs.ReadRetrier, number, topic uint64, id int64, fn func(src BlockIter) error) error {
 	f, err := h.acquire(number)
 	if err != nil {
