@@ -14,21 +14,19 @@ import (
 	"wayside/edge/memory"
 )
 
-// A chunk is the entries that one commit brought to a topic, as one value:
+// A block encodes consecutive entries of one ledger as one value:
 //
-//	version(1) 0(3) count(4) index(8) messages(8) newest(8) length(4) marks(4 each) crc(4) frames
+//	block: version(1) zero(3) count(4) firstIndex(8) messages(8) maxPublishTime(8) length(4)
+//	       offset(4)... crc(4) frame...
+//	frame: length(4) crc(4) index(uvarint) metadata(bytes) data
 //
-// index is the ordinal of its first message, newest the latest publish time, length
-// that of the frames. A mark
-// for every 16th entry but the first holds the offset of its frame, so that an entry
-// is found without a walk through all before it and a damaged length loses at most 15
-// others. A frame is
+// The block's length is the size of all frames. Frames are grouped into strides of 16, and each
+// stride after the first has an offset. A reader can therefore find an entry without scanning the
+// block, and a corrupt frame length loses at most 15 other entries.
 //
-//	length(4) crc(4) ordinal(uvarint) factsLength(uvarint) facts data
-//
-// where length counts what follows the crc and ordinal is the entry's index, counted
-// from the chunk's. Both checksums cover the ledger and the
-// entry's id too, so that a chunk in a wrong place is seen. All numbers are little endian.
+// A frame's length counts the bytes after its crc, and its index is relative to firstIndex. Both
+// checksums also cover the ledger ID and the entry ID, which detects a misplaced block. Numbers are
+// little endian.
 const (
 	blockVersion    = 1
 	blockHeaderSize = 36
@@ -36,42 +34,43 @@ const (
 	blockStride     = 16
 	frameHeader     = 8
 
-	// MaxBlockEntries keeps a chunk's marks small.
+	// MaxBlockEntries limits the entries in a block, which keeps its offset table small.
 	MaxBlockEntries = 1 << 16
 )
 
-// AppendBlock appends the value of a chunk of n entries that starts at p with index.
+// AppendBlock appends a block of n entries to b. The first entry has position p and the given
+// message index.
 func AppendBlock(b []byte, p edge.Position, index uint64, n int, entry func(int) (*edge.EntryMetadata, []byte)) []byte {
 	start := len(b)
-	marks := start + blockHeaderSize
-	frames := marks + (n-1)/blockStride*offsetSize + 4
+	offsets := start + blockHeaderSize
+	frames := offsets + (n-1)/blockStride*offsetSize + 4
 	b = append(b, make([]byte, frames-start)...)
-	messages, newest := uint64(0), int64(math.MinInt64)
+	messages, maxPublishTime := uint64(0), int64(math.MinInt64)
 	for i := range n {
 		if i > 0 && i%blockStride == 0 {
-			binary.LittleEndian.PutUint32(b[marks+(i/blockStride-1)*offsetSize:], uint32(len(b)-frames))
+			binary.LittleEndian.PutUint32(b[offsets+(i/blockStride-1)*offsetSize:], uint32(len(b)-frames))
 		}
 		f, data := entry(i)
 		b = appendFrame(b, edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, messages, f, data)
 		messages += uint64(max(f.Messages, 1))
-		newest = max(newest, f.PublishTime)
+		maxPublishTime = max(maxPublishTime, f.PublishTime)
 	}
 	head := b[start:]
 	head[0] = blockVersion
 	binary.LittleEndian.PutUint32(head[4:], uint32(n))
 	binary.LittleEndian.PutUint64(head[8:], index)
 	binary.LittleEndian.PutUint64(head[16:], messages)
-	binary.LittleEndian.PutUint64(head[24:], uint64(newest))
+	binary.LittleEndian.PutUint64(head[24:], uint64(maxPublishTime))
 	binary.LittleEndian.PutUint32(head[32:], uint32(len(b)-frames))
 	sum := PositionCRC(p.Ledger, p.Entry, b[start:frames-4])
 	binary.LittleEndian.PutUint32(b[frames-4:], sum)
 	return b
 }
 
-func appendFrame(b []byte, p edge.Position, ordinal uint64, f *edge.EntryMetadata, data []byte) []byte {
+func appendFrame(b []byte, p edge.Position, index uint64, f *edge.EntryMetadata, data []byte) []byte {
 	start := len(b)
 	b = append(b, make([]byte, frameHeader)...)
-	b = binary.AppendUvarint(b, ordinal)
+	b = binary.AppendUvarint(b, index)
 	b = appendSizedEntryMeta(b, f)
 	b = append(b, data...)
 	body := b[start+frameHeader:]
@@ -80,8 +79,8 @@ func appendFrame(b []byte, p edge.Position, ordinal uint64, f *edge.EntryMetadat
 	return b
 }
 
-// appendSizedEntryMeta writes facts behind their length, which takes one byte for all
-// but the few that have a long key.
+// appendSizedEntryMeta appends length-prefixed metadata. It is optimized for the usual one-byte
+// length.
 func appendSizedEntryMeta(b []byte, f *edge.EntryMetadata) []byte {
 	start := len(b)
 	b = appendEntryMeta(append(b, 0), f)
@@ -93,9 +92,10 @@ func appendSizedEntryMeta(b []byte, f *edge.EntryMetadata) []byte {
 	return appendBytes(b[:start], append([]byte(nil), b[start+1:]...))
 }
 
-// PositionCRC is the checksum of bytes that belong to a position.
+// PositionCRC returns the checksum of a position followed by b.
 func PositionCRC(ledger, entry int64, b []byte) uint32 {
-	// The 16 bytes of the place go by the table: what package crc32 is handed has to be allocated.
+	// Process the position's 16 bytes here, because a slice passed to package crc32 escapes to the
+	// heap.
 	sum := ^uint32(0)
 	for _, n := range [2]int64{ledger, entry} {
 		for range 8 {
@@ -105,30 +105,32 @@ func PositionCRC(ledger, entry int64, b []byte) uint32 {
 	return crc32.Update(^sum, castagnoli, b)
 }
 
-// BlockValue is a stored value, wherever it lies.
+// BlockValue gives access to an encoded block in memory, in a data file or in the journal.
 type BlockValue interface {
 	Size() int
-	// Slice returns a part of it. The bytes are not changed. Those of a mapped value
-	// are not kept beyond the transaction. They may lie in room, which may be nil.
+	// Slice returns n bytes at offset, which the caller must not modify. The result may alias buf,
+	// which may be nil. Bytes of a mapped value are valid only during the transaction.
 	Slice(room []byte, offset, n int) ([]byte, error)
 }
 
-// BytesValue is a value in a mapped file.
+// BytesValue is a BlockValue in memory or in a mapped file.
 type BytesValue []byte
 
+// Size implements BlockValue.
 func (v BytesValue) Size() int { return len(v) }
 
+// Slice implements BlockValue.
 func (v BytesValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > len(v) {
 		return nil, edge.ErrCorrupt
 	}
-	if n <= min(len(buf), MaxStrideRead) { // memory brings a stride at once much faster than frame by frame
+	if n <= min(len(buf), MaxStrideRead) { // one sequential copy of a stride is much faster than a cache miss per frame
 		return append(buf[:0], v[offset:offset+n]...), nil
 	}
 	return v[offset : offset+n], nil
 }
 
-// Block is a stored value opened for reading.
+// Block is an encoded block that is open for reading.
 type Block struct {
 	Ledger         int64
 	FirstEntry     int64
@@ -136,17 +138,18 @@ type Block struct {
 	FirstIndex     uint64
 	Messages       uint64
 	MaxPublishTime int64
-	length         int // of the frames
+	length         int // size of all frames
 	offsets        []byte
 	Value          BlockValue
-	Buffer         []byte // to read into: frames that fit last only until the next is read; nil for none
+	Buffer         []byte // optional read buffer; a frame in it is valid only until the next is read
 }
 
-// OpenBlock verifies the header of a value that was found at a position.
+// OpenBlock verifies the header of a block that was found at the given position. It returns
+// edge.ErrCorrupt if the header is invalid or belongs to another position.
 func OpenBlock(ledger, first int64, value BlockValue) (Block, error) {
 	c, head, err := readBlockHeader(value)
 	if n := len(head) - 4; err != nil || PositionCRC(ledger, first, head[:n]) != binary.LittleEndian.Uint32(head[n:]) {
-		return Block{}, fmt.Errorf("chunk %d:%d: %w", ledger, first, errors.Join(edge.ErrCorrupt, err))
+		return Block{}, fmt.Errorf("block %d:%d: %w", ledger, first, errors.Join(edge.ErrCorrupt, err))
 	}
 	c.Ledger, c.FirstEntry = ledger, first
 	return c, nil
@@ -187,33 +190,34 @@ func readBlockHeader(value BlockValue) (Block, []byte, error) {
 	return c, head, nil
 }
 
-// framesOffset is where the frames start in the value.
+// framesOffset returns the offset of the first frame in the value.
 func (c *Block) framesOffset() int { return blockHeaderSize + (c.Count-1)/blockStride*offsetSize + 4 }
 
+// LastEntry returns the ID of the block's last entry.
 func (c *Block) LastEntry() int64 { return c.FirstEntry + int64(c.Count) - 1 }
 
-// Frame is one entry's bytes inside a chunk, not yet verified.
+// Frame is one encoded entry of a block. Its checksum has not been verified.
 type Frame struct {
 	Entry    int64
 	crc      uint32
 	Body     []byte
-	OwnsBody bool // body was read by itself, into memory of its own
+	OwnsBody bool // Body was read separately and does not alias Block.Buffer
 }
 
-// MaxStrideRead is up to how many bytes a stride is read at once. Of a longer one each frame is
-// read when it is wanted: sixteen batches may be megabytes.
+// MaxStrideRead is the size in bytes up to which a stride is read at once. Larger strides are read
+// frame by frame, because 16 batches can take megabytes.
 const MaxStrideRead = 64 << 10
 
-// FrameReader walks the frames of a chunk, stride by stride.
+// FrameReader iterates over the frames of a block.
 type FrameReader struct {
 	*Block
-	next     int    // ordinal of the next frame in the chunk
-	from, to int    // what is left of the frames up to the next mark
-	buffered []byte // what was read of that
-	perFrame bool   // the stride is a long one
+	next     int    // index of the next frame in the block
+	from, to int    // offsets of the unread part of the stride
+	buffered []byte // bytes already read, starting at from
+	perFrame bool   // the stride exceeds MaxStrideRead
 }
 
-// FramesFrom starts at an entry of the chunk.
+// FramesFrom returns a reader that starts at an entry of the block.
 func (c *Block) FramesFrom(entry int64) FrameReader {
 	r := FrameReader{Block: c}
 	r.seekStride(int(entry-c.FirstEntry) / blockStride)
@@ -223,17 +227,17 @@ func (c *Block) FramesFrom(entry int64) FrameReader {
 	return r
 }
 
-// seekStride goes to a mark; the one before the first is the chunk's start.
-func (r *FrameReader) seekStride(mark int) {
-	r.next, r.buffered = min(mark*blockStride, r.Count), nil
-	r.from, r.to = r.strideOffset(mark), r.strideOffset(mark+1)
+// seekStride moves to the first frame of a stride.
+func (r *FrameReader) seekStride(stride int) {
+	r.next, r.buffered = min(stride*blockStride, r.Count), nil
+	r.from, r.to = r.strideOffset(stride), r.strideOffset(stride+1)
 	if r.from < 0 || r.to < r.from || r.to > r.length {
 		r.from, r.to = 0, 0
 	}
 	r.perFrame = r.to-r.from > MaxStrideRead
 }
 
-// strideOffset is the offset of a mark's frame, or the end.
+// strideOffset returns the offset of stride i, or the end of the frames if there is no such stride.
 func (r *FrameReader) strideOffset(i int) int {
 	switch {
 	case i == 0:
@@ -244,14 +248,14 @@ func (r *FrameReader) strideOffset(i int) int {
 	return int(binary.LittleEndian.Uint32(r.offsets[(i-1)*offsetSize:]))
 }
 
-// NextEntry returns the ID of the entry that read would return next.
+// NextEntry returns the ID of the entry that ReadFrame returns next.
 func (r *FrameReader) NextEntry() int64 { return r.FirstEntry + int64(r.next) }
 
-// More reports whether the chunk has a next frame.
+// More reports whether there is another frame.
 func (r *FrameReader) More() bool { return r.next < r.Count }
 
-// ReadFrame returns the next frame and goes on behind it. Without a sound length ok is
-// false, and the walk goes on at the next mark: what lies before it is lost.
+// ReadFrame returns the next frame. If its length is invalid, ok is false and the reader skips the
+// rest of the stride, whose entries are lost.
 func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	f.Entry = r.FirstEntry + int64(r.next)
 	n := r.frameSize()
@@ -264,7 +268,7 @@ func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	return f, ok
 }
 
-// frameSize is that of the next frame with its header, 0 if that is not sound.
+// frameSize returns the size of the next frame including its header, or 0 if it is invalid.
 func (r *FrameReader) frameSize() int {
 	if r.to-r.from < frameHeader || !r.fetch(frameHeader) {
 		return 0
@@ -276,36 +280,37 @@ func (r *FrameReader) frameSize() int {
 	return frameHeader + int(n)
 }
 
-// fetch reports whether the next n bytes of the stride are at hand, after reading them if need be.
+// fetch buffers the next n bytes of the stride and reports whether it succeeded.
 func (r *FrameReader) fetch(n int) bool {
 	if len(r.buffered) >= n {
 		return true
 	}
 	want := r.to - r.from
 	if r.perFrame {
-		want = min(want, n+frameHeader) // with the header of the next
+		want = min(want, n+frameHeader) // include the next frame's header
 	}
 	var err error
 	r.buffered, err = r.Value.Slice(r.Buffer, r.framesOffset()+r.from, want)
 	return err == nil
 }
 
-// skip goes behind the next frame, of n bytes; for 0 to the next mark.
+// skip advances past the next frame, which has n bytes. If n is 0, it advances to the next stride.
 func (r *FrameReader) skip(n int) {
-	mark := r.next/blockStride + 1
+	stride := r.next/blockStride + 1
 	r.from, r.buffered = r.from+n, r.buffered[min(n, len(r.buffered)):]
-	if r.next++; n == 0 || r.next == mark*blockStride {
-		r.seekStride(mark)
+	if r.next++; n == 0 || r.next == stride*blockStride {
+		r.seekStride(stride)
 	}
 }
 
-// Decode verifies a frame and decodes it. Facts are copies, data is the frame's. After an error the entry means nothing.
+// Decode verifies and decodes a frame. The entry's metadata is a copy, but its data aliases the
+// frame. The entry is undefined after an error.
 func (c *Block) Decode(f Frame) (e edge.Entry, err error) {
 	err = c.DecodeInto(&e, &f)
 	return e, err
 }
 
-// DecodeInto is open for an empty entry that is in its place already: they are large.
+// DecodeInto is like Decode, but fills in the empty entry e to avoid copying the large struct.
 func (c *Block) DecodeInto(e *edge.Entry, f *Frame) error {
 	e.Position = edge.Position{Ledger: c.Ledger, Entry: f.Entry}
 	d := decoder{b: f.Body}
@@ -318,7 +323,7 @@ func (c *Block) DecodeInto(e *edge.Entry, f *Frame) error {
 	return decodeEntryMeta(&e.Meta, meta)
 }
 
-// MaxEntrySize bounds one entry, far above what a broker accepts.
+// MaxEntrySize is the size limit for one entry, in bytes. It is far above what the broker accepts.
 const MaxEntrySize = 1 << 30 / 2
 
 // undoCRC is the inverse of crc32.Update: it returns the checksum before b was added.
@@ -338,8 +343,8 @@ func undoCRC(sum uint32, b []byte) uint32 {
 // during the call.
 func (c *Block) EachEntry(covers edge.Range, visit func(*edge.Entry) error) error {
 	var e edge.Entry
-	for walk := c.FramesFrom(covers.First.Entry); walk.More(); {
-		f, ok := walk.ReadFrame()
+	for frames := c.FramesFrom(covers.First.Entry); frames.More(); {
+		f, ok := frames.ReadFrame()
 		if f.Entry > covers.Last.Entry {
 			break
 		}
@@ -353,21 +358,25 @@ func (c *Block) EachEntry(covers edge.Range, visit func(*edge.Entry) error) erro
 	return nil
 }
 
+// Totals returns the number of entries and messages in the block.
 func (c *Block) Totals() Amount { return Amount{int64(c.Count), int64(c.Messages)} }
 
+// RawBlock is an encoded block with the ID of its first entry.
 type RawBlock struct {
 	FirstEntry int64
 	Value      []byte
 }
 
+// PutBlocks writes blocks of ledger id into the bucket of a topic. The values must remain valid
+// until the transaction ends.
 func PutBlocks(topic *bbolt.Bucket, id int64, blocks []RawBlock) error {
-	log, err := EnsureBucket(topic, BucketBlocks, LedgerKey(id))
+	ledger, err := EnsureBucket(topic, BucketBlocks, LedgerKey(id))
 	if err != nil {
 		return err
 	}
-	log.FillPercent = appendFill
+	ledger.FillPercent = appendFill
 	for _, c := range blocks {
-		b, err := EnsureBucket(log, NumberKey(uint64(c.FirstEntry)))
+		b, err := EnsureBucket(ledger, NumberKey(uint64(c.FirstEntry)))
 		if err != nil {
 			return err
 		}

@@ -34,28 +34,27 @@ func TestBlockRoundTrip(t *testing.T) {
 		v := AppendBlock([]byte("before"), p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
 		c, err := OpenBlock(p.Ledger, p.Entry, BytesValue(v))
 		if err != nil || c.LastEntry() != entries[len(entries)-1].Position.Entry || c.Messages != next-index {
-			t.Fatalf("opened as %+v (%v)", c, err)
+			t.Fatalf("OpenBlock = %+v, %v", c, err)
 		}
 		from := rapid.IntRange(0, len(entries)-1).Draw(t, "from")
-		walk := c.FramesFrom(p.Entry + int64(from))
+		frames := c.FramesFrom(p.Entry + int64(from))
 		for _, want := range entries[from:] {
-			f, ok := walk.ReadFrame()
+			f, ok := frames.ReadFrame()
 			got, err := c.Decode(f)
 			if !ok || err != nil || !reflect.DeepEqual(got, want) {
-				t.Fatalf("entry %+v came back as %+v (%v)", want, got, err)
+				t.Fatalf("entry %+v decoded as %+v, %v", want, got, err)
 			}
 		}
-		if walk.More() {
-			t.Fatal("there are more")
+		if frames.More() {
+			t.Fatal("More = true after the last entry")
 		}
 		if _, err := OpenBlock(p.Ledger, p.Entry+1, BytesValue(v)); err == nil {
-			t.Fatal("a chunk in a wrong place is not seen")
+			t.Fatal("OpenBlock accepted a block at the wrong position")
 		}
 	})
 }
 
-// TestCorruptBlockLosesAtMostOneStride damages each byte of a chunk: it costs at most the entries up to
-// the next mark, and none comes back changed.
+// Corrupting any byte loses at most one stride, and never yields an altered entry.
 func TestCorruptBlockLosesAtMostOneStride(t *testing.T) {
 	t.Run("read by strides", func(t *testing.T) { corruptEachByte(t, 0) })
 	t.Run("read by frames", func(t *testing.T) { corruptEachByte(t, MaxStrideRead/blockStride) })
@@ -69,39 +68,39 @@ func corruptEachByte(t *testing.T, padding int) {
 	clean := AppendBlock(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
 	head := blockHeaderSize + 2*offsetSize + 4
 	for i := range clean {
-		if bytes.HasPrefix(clean[i:], []byte("   ")) { // of padding the end will do
+		if bytes.HasPrefix(clean[i:], []byte("   ")) { // test only the end of the padding
 			continue
 		}
 		v := bytes.Clone(clean)
 		v[i] ^= 0xff
 		c, err := OpenBlock(3, 10, BytesValue(v))
 		if (err != nil) != (i < head) {
-			t.Fatalf("byte %d: open says %v", i, err)
+			t.Fatalf("byte %d: OpenBlock error = %v, want an error only for header bytes", i, err)
 		}
 		if err != nil {
 			continue
 		}
 		good := 0
-		for walk := c.FramesFrom(10); walk.More(); {
-			f, ok := walk.ReadFrame()
+		for frames := c.FramesFrom(10); frames.More(); {
+			f, ok := frames.ReadFrame()
 			if !ok {
 				continue
 			}
 			if e, err := c.Decode(f); err == nil {
 				k := int(e.Position.Entry - 10)
 				if want, data := entry(k); e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
-					t.Fatalf("byte %d: entry %d came back as %+v", i, k, e)
+					t.Fatalf("byte %d: entry %d decoded as %+v", i, k, e)
 				}
 				good++
 			}
 		}
 		if good < n-blockStride || good == n {
-			t.Fatalf("byte %d: %d of %d entries are left", i, good, n)
+			t.Fatalf("byte %d: %d of %d entries are readable", i, good, n)
 		}
 	}
 }
 
-// countingValue is a value that counts what is read of it.
+// countingValue counts the bytes that are read from it.
 type countingValue struct {
 	BytesValue
 	bytes int
@@ -112,7 +111,6 @@ func (v *countingValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	return v.BytesValue.Slice(buf, offset, n)
 }
 
-// One of many large entries costs its own bytes, not those of its neighbours.
 func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 	const n, size = 20, 50_000
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
@@ -125,8 +123,8 @@ func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		walk := c.FramesFrom(int64(i))
-		f, _ := walk.ReadFrame()
+		frames := c.FramesFrom(int64(i))
+		f, _ := frames.ReadFrame()
 		e, err := c.Decode(f)
 		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
 			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
@@ -134,7 +132,7 @@ func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 	}
 }
 
-// Stores in the field have these sums.
+// Existing data directories depend on these checksums.
 func TestPositionCRCCoversPositionAndBytes(t *testing.T) {
 	for _, p := range [][2]int64{{0, 0}, {1, 2}, {0x0102030405060708, -1}} {
 		all := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(p[0])), uint64(p[1]))

@@ -6,12 +6,12 @@ import (
 	"wayside/edge"
 )
 
-// MaxInlineValue is the largest value that lies beside others: a leaf is written as a
-// whole when one of its values changes.
+// MaxInlineValue is the size of the largest catalog value that shares a leaf with others. bbolt
+// rewrites a whole leaf when one of its values changes.
 const MaxInlineValue = 1 << 10
 
-// The first byte of a stored value says whether it follows or lies in the bucket of
-// large ones.
+// The first byte of a stored catalog value says whether the value follows or is in
+// BucketCatalogLarge.
 const (
 	ValueInline = iota
 	ValueLarge
@@ -33,21 +33,21 @@ func ReadCatalogValue[B BucketReader[B]](root B, key, v []byte) ([]byte, error) 
 	return raw[1:], nil
 }
 
-// The mirror bucket holds a second copy of the values bucket. A single page of values can
-// hold all namespaces, partition counts, policies and open transactions, and the loss of
-// these would make intact messages unreachable or delete them.
+// The mirror bucket holds a second copy of the catalog. A single catalog page can hold all
+// namespaces, partition counts, policies and open transactions. Losing these would make intact
+// messages unreachable or delete them.
 
-// PutCatalogValue writes a sealed value and its copy, or deletes both if sealed is nil.
-func PutCatalogValue(tx *bbolt.Tx, key, sealed []byte) error {
+// PutCatalogValue writes a checksummed value and its copy, or deletes both if value is nil.
+func PutCatalogValue(tx *bbolt.Tx, key, value []byte) error {
 	mirror, err := EnsureBucket(RootBucket(tx), BucketCatalogMirror)
 	if err != nil {
 		return err
 	}
 	for _, b := range []*bbolt.Bucket{tx.Bucket(BucketCatalog), mirror} {
-		if sealed == nil {
+		if value == nil {
 			err = DeleteKey(b, key)
 		} else {
-			err = PutKeyed(b, 0, key, sealed)
+			err = PutKeyed(b, 0, key, value)
 		}
 		if err != nil {
 			return err
@@ -56,6 +56,7 @@ func PutCatalogValue(tx *bbolt.Tx, key, sealed []byte) error {
 	return nil
 }
 
+// CatalogValueIntact reports whether a stored catalog value has a valid checksum for key.
 func CatalogValueIntact(key, stored []byte) bool {
 	_, err := CheckCRC(UnkeyCRC(0, key, stored))
 	return err == nil

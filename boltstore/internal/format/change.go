@@ -21,7 +21,7 @@ const (
 	ChangeLargeCursor   = 5 // subscription whose state was written to the main file
 	ChangeDropProducers = 6 // names of producers to forget; none means all
 	ChangeTopicHeader   = 7 // topic name, open ledger, mark-delete positions
-	ChangeDeleteTopic   = 8 // nothing: the topic was deleted
+	ChangeDeleteTopic   = 8 // empty
 )
 
 // Deduplication flags of the entries of a block in the journal. One byte applies to all
@@ -95,7 +95,7 @@ func EachChange(payload []byte, visit func(Change)) error {
 }
 
 // CarveBlocks searches corrupt journal data for changes that may hold a block. Blocks are the only
-// bodies with checksums of their own, so they can be trusted wherever they are found.
+// bodies whose checksums cover their position, so they can be trusted wherever they are found.
 func CarveBlocks(data []byte, visit func(Change)) {
 	for at, kind := range data {
 		if kind != ChangeBlock {
@@ -107,7 +107,7 @@ func CarveBlocks(data []byte, visit func(Change)) {
 	}
 }
 
-// AppendBlockPrefix appends the part of a JournalBlocks body that precedes the block. flags returns
+// AppendBlockPrefix appends the part of a ChangeBlock body that precedes the block. flags returns
 // the flags of each of its n entries.
 func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) byte) []byte {
 	b = appendPosition(b, first)
@@ -123,8 +123,8 @@ func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) b
 	return append(b, flags(0))
 }
 
-// Block decodes a JournalBlocks. The block is the end of the body. flags has one byte for all entries,
-// or one for each.
+// Block decodes a ChangeBlock. The block is the end of the body. flags has one byte for all
+// entries, or one for each.
 func (c Change) Block() (b Block, flags []byte, err error) {
 	d := decoder{b: c.Body}
 	first := d.position()
@@ -138,12 +138,12 @@ func (c Change) Block() (b Block, flags []byte, err error) {
 	return b, flags, err
 }
 
-// AppendRoll appends the body of a journalRoll.
+// AppendRoll appends the body of a ChangeRoll.
 func AppendRoll(b []byte, closed *LedgerMeta, next int64) []byte {
 	return binary.AppendVarint(appendBytes(b, closed.encode()), next)
 }
 
-// Roll decodes a journalRoll.
+// Roll decodes a ChangeRoll.
 func (c Change) Roll() (closed LedgerMeta, next int64, ok bool) {
 	d := decoder{b: c.Body}
 	closed, err := decodeLedgerMeta(d.bytes())
@@ -160,7 +160,7 @@ func AppendCursorChange(b []byte, name string, state []byte) []byte {
 	return b
 }
 
-// Cursor decodes what AppendCursorChange wrote. The state is a copy.
+// Cursor is the inverse of AppendCursorChange. The state is a copy.
 func (c Change) Cursor() (name string, state []byte, ok bool) {
 	d := decoder{b: c.Body}
 	if name = string(d.bytes()); c.Kind == ChangeCursor {

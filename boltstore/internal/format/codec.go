@@ -10,10 +10,10 @@ import (
 	"wayside/edge"
 )
 
-// castagnoli is computed by the processor on the machines that matter.
+// castagnoli is the CRC-32C table. Most target CPUs compute this checksum in hardware.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// maxBytesField bounds every string and byte field read from a value, before it is used.
+// maxBytesField is the maximum length of a decoded string or bytes field.
 const maxBytesField = 1 << 20
 
 func appendBytes[T string | []byte](b []byte, s T) []byte {
@@ -21,11 +21,12 @@ func appendBytes[T string | []byte](b []byte, s T) []byte {
 	return append(b, s...)
 }
 
-// AppendCRC appends the checksum of a value; unseal takes it off again.
+// AppendCRC appends the checksum of b to b.
 func AppendCRC(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
+// CheckCRC verifies the checksum that AppendCRC appended, and returns b without it.
 func CheckCRC(b []byte) ([]byte, error) {
 	n := len(b) - 4
 	if n < 0 || binary.LittleEndian.Uint32(b[n:]) != crc32.Checksum(b[:n], castagnoli) {
@@ -34,21 +35,23 @@ func CheckCRC(b []byte) ([]byte, error) {
 	return b[:n], nil
 }
 
-// KeyCRC makes a sealed value one of a key in a topic's bucket, so that it is seen when it is
-// met elsewhere: on a page of another topic, or under a key that is damaged. unbind takes
-// that off again; of a value that belongs elsewhere it leaves one whose seal is broken.
-// What belongs to no topic is bound to number 0.
-func KeyCRC(topic uint64, key, sealed []byte) []byte {
-	b := bytes.Clone(sealed)
+// KeyCRC returns a copy of a checksummed value whose checksum also covers a topic number and a key.
+// This detects a value on a page of another topic or under a corrupt key. Values that belong to no
+// topic use number 0.
+func KeyCRC(topic uint64, key, value []byte) []byte {
+	b := bytes.Clone(value)
 	at := b[len(b)-4:]
 	binary.LittleEndian.PutUint32(at, binary.LittleEndian.Uint32(at)^crc32.Checksum(append(NumberKey(topic), key...), castagnoli))
 	return b
 }
 
-func PutKeyed(b *bbolt.Bucket, topic uint64, key, sealed []byte) error {
-	return PutValue(b, key, KeyCRC(topic, key, sealed))
+// PutKeyed writes a checksummed value after applying KeyCRC.
+func PutKeyed(b *bbolt.Bucket, topic uint64, key, value []byte) error {
+	return PutValue(b, key, KeyCRC(topic, key, value))
 }
 
+// UnkeyCRC is the inverse of KeyCRC. If v belongs to another topic or key, the result fails
+// CheckCRC.
 func UnkeyCRC(topic uint64, key, v []byte) []byte {
 	if len(v) < 4 {
 		return v
@@ -56,8 +59,8 @@ func UnkeyCRC(topic uint64, key, v []byte) []byte {
 	return KeyCRC(topic, key, v)
 }
 
-// decoder reads the fields of a value. After the first that does not fit it is bad
-// and gives zeros.
+// decoder reads the fields of a value. After the first invalid field, bad is set and all reads
+// return zero values.
 type decoder struct {
 	b   []byte
 	bad bool
@@ -88,8 +91,8 @@ func (d *decoder) varint() int64 {
 	return v
 }
 
-// count reads a number of things that take at least size bytes each, so that none
-// is believed that could not follow.
+// count reads the length of a list whose items take at least size bytes each. It fails if the
+// remaining input is too short for them.
 func (d *decoder) count(size int) int {
 	n := d.uvarint()
 	if n > uint64(len(d.b)/size) {
@@ -99,7 +102,7 @@ func (d *decoder) count(size int) int {
 	return int(n)
 }
 
-// bytes reads a length and that many bytes, which stay shared with the value.
+// bytes reads a length-prefixed field. The result aliases the input.
 func (d *decoder) bytes() []byte {
 	n := d.uvarint()
 	if n > maxBytesField || n > uint64(len(d.b)) {
@@ -127,7 +130,7 @@ func (d *decoder) uint64() uint64 {
 	return binary.LittleEndian.Uint64(v)
 }
 
-// err is edge.ErrCorrupt if something did not fit or something is left.
+// err returns edge.ErrCorrupt if a field was invalid or input remains.
 func (d *decoder) err() error {
 	if d.bad || len(d.b) > 0 {
 		return edge.ErrCorrupt

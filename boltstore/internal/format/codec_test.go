@@ -11,7 +11,7 @@ import (
 	"wayside/edge"
 )
 
-// drawEntryMeta makes any facts.
+// drawEntryMeta generates arbitrary entry metadata.
 func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 	text := rapid.StringN(0, 20, 60)
 	raw := rapid.SliceOfN(rapid.Byte(), 0, 300)
@@ -47,10 +47,10 @@ func TestEntryMetaRoundTrip(t *testing.T) {
 		b := appendEntryMeta(nil, &f)
 		var got edge.EntryMetadata
 		if err := decodeEntryMeta(&got, b); err != nil || !reflect.DeepEqual(got, f) {
-			t.Fatalf("%+v\ncame back as %+v (%v)", f, got, err)
+			t.Fatalf("%+v\ndecoded as %+v, %v", f, got, err)
 		}
 		if again := appendEntryMeta(nil, &got); !bytes.Equal(again, b) {
-			t.Fatalf("written again as %x, was %x", again, b)
+			t.Fatalf("re-encoded as %x, want %x", again, b)
 		}
 	})
 }
@@ -67,7 +67,7 @@ func TestEntryMetaEncoding(t *testing.T) {
 		"0103020475" + "020108" + "031001000000000000000200000000000000" + "040110" + "050109" + "060314160c"
 	got := fmt.Sprintf("%x", appendEntryMeta(nil, &f))
 	if got != want {
-		t.Fatalf("facts are written as\n%s, the format is\n%s", got, want)
+		t.Fatalf("encoding is\n%s, want\n%s", got, want)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestCursorPagesAreStable(t *testing.T) {
 		before[string(p.key)] = string(p.value)
 	}
 	if len(before) < 4 {
-		t.Fatalf("%d pages", len(before))
+		t.Fatalf("got %d pages, want at least 4", len(before))
 	}
 	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:30_000]...), s.IndividuallyAcked[30_002:]...)
 	changed := 0
@@ -91,20 +91,20 @@ func TestCursorPagesAreStable(t *testing.T) {
 		}
 	}
 	if changed == 0 || changed > 2 {
-		t.Fatalf("%d of %d pages changed with two holes", changed, len(before))
+		t.Fatalf("removing two ranges changed %d of %d pages, want 1 or 2", changed, len(before))
 	}
 }
 
-// decoders are fed anything: they answer or refuse, without a panic and without
-// memory beyond the input's size, and what they accept is written back the same.
+// decoders must handle arbitrary input without panicking or allocating more than its size. Accepted
+// input must survive a round trip.
 var decoders = map[string]func(b []byte) error{
-	"facts": func(b []byte) error {
+	"entry metadata": func(b []byte) error {
 		var f, g edge.EntryMetadata
 		if err := decodeEntryMeta(&f, b); err != nil {
 			return err
 		}
 		err := decodeEntryMeta(&g, appendEntryMeta(nil, &f))
-		return same(f, g, err)
+		return mustEqual(f, g, err)
 	},
 	"cursor": func(b []byte) error {
 		s, err := DecodeCursor(AppendCRC(b))
@@ -116,23 +116,23 @@ var decoders = map[string]func(b []byte) error{
 			return nil
 		}
 		u, err := DecodeCursor(v)
-		return same(s, u, err)
+		return mustEqual(s, u, err)
 	},
 	"head": func(b []byte) error {
 		var s edge.CursorState
 		return cursorPart{value: AppendCRC(b)}.decode(&s, pendingLists, func(d *decoder) { d.cursorHeader(&s) })
 	},
-	"page":     func(b []byte) error { return decodePage(b) },
-	"record":   func(b []byte) error { _, _, err := DecodeTopicMeta(AppendCRC(b)); return err },
-	"place":    func(b []byte) error { _, err := decodeLedgerMeta(AppendCRC(b)); return err },
-	"sequence": func(b []byte) error { _, err := DecodeProducer(AppendCRC(b)); return err },
-	"volume":   func(b []byte) error { _, err := decodeVolume(1, AppendCRC(b)); return err },
-	"chunk":    func(b []byte) error { return walkBlock(b) },
+	"page":            func(b []byte) error { return decodePage(b) },
+	"topic metadata":  func(b []byte) error { _, _, err := DecodeTopicMeta(AppendCRC(b)); return err },
+	"ledger metadata": func(b []byte) error { _, err := decodeLedgerMeta(AppendCRC(b)); return err },
+	"producer":        func(b []byte) error { _, err := DecodeProducer(AppendCRC(b)); return err },
+	"volume":          func(b []byte) error { _, err := decodeVolume(1, AppendCRC(b)); return err },
+	"block":           func(b []byte) error { return walkBlock(b) },
 }
 
-func same(a, b any, err error) error {
+func mustEqual(a, b any, err error) error {
 	if err != nil || !reflect.DeepEqual(a, b) {
-		panic(fmt.Sprintf("%+v came back as %+v (%v)", a, b, err))
+		panic(fmt.Sprintf("%+v decoded as %+v, %v", a, b, err))
 	}
 	return nil
 }
@@ -147,32 +147,31 @@ func decodePage(b []byte) error {
 	return d.err()
 }
 
-// walkBlock opens a value whose header sums are made right, so that what lies behind
-// them is reached.
+// walkBlock decodes b as a block, bypassing the checksums so that the fuzzer reaches the frames.
 func walkBlock(b []byte) error {
 	c := Block{Ledger: 1, FirstEntry: 5}
 	if len(b) < 2 {
 		return edge.ErrCorrupt
 	}
 	c.Count = 1 + int(b[0])
-	marks := min((c.Count-1)/blockStride*offsetSize, len(b)-1)
-	if marks < (c.Count-1)/blockStride*offsetSize {
+	offsets := min((c.Count-1)/blockStride*offsetSize, len(b)-1)
+	if offsets < (c.Count-1)/blockStride*offsetSize {
 		_, err := OpenBlock(1, 5, BytesValue(b))
 		return err
 	}
-	c.offsets = b[1 : 1+marks]
-	v := append(make([]byte, c.framesOffset()), b[1+marks:]...)
+	c.offsets = b[1 : 1+offsets]
+	v := append(make([]byte, c.framesOffset()), b[1+offsets:]...)
 	c.Value, c.length = BytesValue(v), len(v)-c.framesOffset()
-	for walk := c.FramesFrom(5 + int64(b[1])%int64(c.Count)); walk.More(); {
-		before := walk.next
-		if f, ok := walk.ReadFrame(); ok {
+	for frames := c.FramesFrom(5 + int64(b[1])%int64(c.Count)); frames.More(); {
+		before := frames.next
+		if f, ok := frames.ReadFrame(); ok {
 			f.crc = PositionCRC(1, f.Entry, f.Body)
 			if _, err := c.Decode(f); err != nil {
 				continue
 			}
 		}
-		if walk.next <= before {
-			panic("the walk stands still")
+		if frames.next <= before {
+			panic("ReadFrame made no progress")
 		}
 	}
 	return nil
@@ -194,7 +193,7 @@ func FuzzDecoders(f *testing.F) {
 	f.Add(append([]byte{3}, AppendBlock(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, decode := range decoders {
-			_ = decode(b) // an error is an answer
+			_ = decode(b) // only panics fail the test
 		}
 	})
 }

@@ -61,8 +61,8 @@ func (d *decoder) cursorHeader(s *edge.CursorState) {
 			s.Properties[k] = string(d.bytes())
 		}
 	}
-	if plan := d.bytes(); len(plan) > 0 {
-		s.Attachment = slices.Clone(plan)
+	if attachment := d.bytes(); len(attachment) > 0 {
+		s.Attachment = slices.Clone(attachment)
 	}
 }
 
@@ -74,7 +74,7 @@ func (d *decoder) position() edge.Position {
 	return edge.Position{Ledger: d.varint(), Entry: d.varint()}
 }
 
-// appendPositionDelta writes a position as the distance from the one before it.
+// appendPositionDelta appends a position as the difference from the previous one.
 func appendPositionDelta(b []byte, from, to edge.Position) []byte {
 	b = binary.AppendVarint(b, to.Ledger-from.Ledger)
 	if to.Ledger != from.Ledger {
@@ -92,11 +92,11 @@ func (d *decoder) positionDelta(from edge.Position) edge.Position {
 	return to
 }
 
-// cursorItems sees the lists alike: n items, each with a position and a form.
+// cursorItems is a uniform view of the four lists: n items, each with a position and a payload.
 type cursorItems struct {
 	n   int
 	at  func(i int) edge.Position
-	put func(b []byte, i int) []byte // what belongs to item i beside its position
+	put func(b []byte, i int) []byte // appends the payload of item i
 }
 
 // itemsOf returns the list of s of one kind.
@@ -141,7 +141,7 @@ func appendLists(b []byte, s *edge.CursorState, kinds []byte, limit int) (_ []by
 	return b, len(b) <= limit
 }
 
-// appendItems writes items from to to behind their number.
+// appendItems appends the number of items in [from, to), followed by these items.
 func (c *cursorItems) appendItems(b []byte, from, to int) []byte {
 	b = binary.AppendUvarint(b, uint64(to-from))
 	var last edge.Position
@@ -153,7 +153,7 @@ func (c *cursorItems) appendItems(b []byte, from, to int) []byte {
 	return b
 }
 
-// minItem is the least that an item takes: two bytes of position and one more.
+// minItem is the minimum size of an item: two bytes of position and one of payload.
 const minItem = 3
 
 // items reads what appendItems wrote and adds it to the state's list of that kind.
@@ -200,6 +200,7 @@ func EncodeCursor(s *edge.CursorState) (value []byte, fits bool) {
 	return AppendCRC(b), true
 }
 
+// DecodeCursor is the inverse of EncodeCursor.
 func DecodeCursor(v []byte) (edge.CursorState, error) {
 	var s edge.CursorState
 	b, err := CheckCRC(v)
@@ -223,8 +224,8 @@ type cursorPage struct {
 	value []byte
 }
 
-// encodePages cuts the lists into pages. A page ends behind an item whose position
-// says so, hence a change in one page leaves the cuts of the others where they were.
+// encodePages splits the lists into pages. Page boundaries are content-defined, so a change in one
+// page rarely moves the boundaries of others.
 func encodePages(s *edge.CursorState, kinds []byte) (pages []cursorPage) {
 	for _, kind := range kinds {
 		c := itemsOf(s, kind)
@@ -247,13 +248,13 @@ func encodePages(s *edge.CursorState, kinds []byte) (pages []cursorPage) {
 	return pages
 }
 
-// itemSize is about what an item takes in a page.
+// itemSize estimates the encoded size of item i.
 func (c *cursorItems) itemSize(i int) int {
 	var buf [64]byte
 	return 3 + len(c.put(buf[:0], i))
 }
 
-// isPageBoundary is true for one position in 512, always the same ones.
+// isPageBoundary deterministically selects one position in 512.
 func isPageBoundary(p edge.Position) bool {
 	return (uint64(p.Ledger)*31+uint64(p.Entry))*0x9e3779b97f4a7c15>>55 == 0
 }
@@ -374,15 +375,15 @@ func putPart(b *bbolt.Bucket, topic uint64, bucket, key []byte, p cursorPart) er
 	return PutValue(b, keyHead, KeyCRC(topic, slices.Concat(bucket, key), p.value))
 }
 
-// putPages writes the pages that have changed, each in a bucket of its own, and deletes those
-// that are gone.
+// putPages writes the pages that have changed, each in a separate bucket, and deletes obsolete
+// pages.
 func putPages(b *bbolt.Bucket, pages []cursorPage) error {
-	gone := map[string]bool{}
-	if err := b.ForEachBucket(func(k []byte) error { gone[string(k)] = true; return nil }); err != nil {
+	obsolete := map[string]bool{}
+	if err := b.ForEachBucket(func(k []byte) error { obsolete[string(k)] = true; return nil }); err != nil {
 		return err
 	}
 	for _, p := range pages {
-		delete(gone, string(p.key))
+		delete(obsolete, string(p.key))
 		if bytes.Equal(GetValue(b.Bucket(p.key), KeyValue), p.value) {
 			continue
 		}
@@ -394,7 +395,7 @@ func putPages(b *bbolt.Bucket, pages []cursorPage) error {
 			return err
 		}
 	}
-	for key := range gone {
+	for key := range obsolete {
 		if err := b.DeleteBucket([]byte(key)); err != nil {
 			return err
 		}
@@ -450,7 +451,7 @@ func readCursor[B BucketReader[B]](b B, topic uint64, key []byte) (s edge.Cursor
 // the journal. A nil state there marks a deleted cursor.
 func EachNewestCursor[B BucketReader[B]](b B, topic uint64, newer map[string][]byte, visit func(name string, c edge.CursorState, err error)) error {
 	for name, value := range newer {
-		if value != nil { // else it was deleted
+		if value != nil { // nil marks a deleted cursor
 			c, err := DecodeCursor(value)
 			visit(name, c, err)
 		}
@@ -462,13 +463,14 @@ func EachNewestCursor[B BucketReader[B]](b B, topic uint64, newer map[string][]b
 	})
 }
 
-// CursorMark is where a cursor stands durably.
+// CursorMark is the durable mark-delete position of a subscription.
 type CursorMark struct {
 	Name       string
 	MarkDelete edge.Position
-	Large      bool // its state is too large to be written with every commit
+	Large      bool // the state is too large to be written with every commit
 }
 
+// FindCursorMark searches marks, which must be sorted by name, like slices.BinarySearch.
 func FindCursorMark(marks []CursorMark, name string) (int, bool) {
 	return slices.BinarySearchFunc(marks, name, func(m CursorMark, name string) int {
 		switch {
@@ -481,7 +483,7 @@ func FindCursorMark(marks []CursorMark, name string) (int, bool) {
 	})
 }
 
-// SlowestMark is the least mark-delete.
+// SlowestMark returns the lowest mark-delete position, or the zero position if marks is empty.
 func SlowestMark(marks []CursorMark) (p edge.Position) {
 	for i := range marks {
 		if i == 0 || marks[i].MarkDelete.Less(p) {

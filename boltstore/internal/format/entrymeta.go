@@ -7,7 +7,7 @@ import (
 	"wayside/edge"
 )
 
-// Bits of the first field of stored facts.
+// Flags in the first field of encoded entry metadata.
 const (
 	flagBatch = 1 << iota
 	flagEncrypted
@@ -16,8 +16,7 @@ const (
 	flagChunkSequenced
 )
 
-// Tags of the fields that most entries lack. A new field gets a new tag; readers skip
-// what they do not know.
+// Tags of the optional fields. A new field gets a new tag; readers skip unknown tags.
 const (
 	tagChunk = iota + 1
 	tagMarker
@@ -27,7 +26,7 @@ const (
 	tagSource
 )
 
-// MaxEntryMetaSize bounds what is stored of an entry beside its bytes.
+// MaxEntryMetaSize is the maximum size of an entry's encoded metadata, in bytes.
 const MaxEntryMetaSize = 256 << 10
 
 // appendEntryMeta writes the fixed fields, and the tagged ones that are set.
@@ -88,7 +87,7 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 	return appendBytes(binary.AppendUvarint(b, tag), value)
 }
 
-// decodeEntryMeta reads what appendEntryMeta wrote into empty facts, which share nothing with b.
+// decodeEntryMeta is the inverse of appendEntryMeta. f must be empty. The result does not alias b.
 func decodeEntryMeta(f *edge.EntryMetadata, b []byte) error {
 	d := decoder{b: b}
 	flags := d.uvarint()
@@ -111,12 +110,12 @@ func decodeEntryMeta(f *edge.EntryMetadata, b []byte) error {
 		d.fail()
 	}
 	if err := d.err(); err != nil {
-		return fmt.Errorf("facts: %w", err)
+		return fmt.Errorf("entry metadata: %w", err)
 	}
 	return nil
 }
 
-// tagged reads one tagged field; one that is unknown is skipped.
+// tagged reads one tagged field, or skips it if the tag is unknown.
 func (d *decoder) tagged(f *edge.EntryMetadata) {
 	tag := d.uvarint()
 	v := decoder{b: d.bytes()}
@@ -143,5 +142,5 @@ func (d *decoder) tagged(f *edge.EntryMetadata) {
 	}
 }
 
-// cloneNonNil copies bytes that were there, if only as none: nil means absent.
+// cloneNonNil returns a non-nil copy of b, because nil means that a field is absent.
 func cloneNonNil(b []byte) []byte { return append(make([]byte, 0, len(b)), b...) }

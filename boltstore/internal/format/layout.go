@@ -21,8 +21,8 @@ const Version = 4
 // been changed.
 var ErrFormat = errors.New("unsupported store format")
 
-// CheckVersion returns ErrFormat, with advice, unless version is supported. A version of 0
-// stands for one of those that did not record their number in every file.
+// CheckVersion returns ErrFormat, with advice, unless v is the supported version. Version 0 means
+// an old format that did not record its version in every file.
 func CheckVersion(v int64) error {
 	if v == Version {
 		return nil
@@ -40,12 +40,12 @@ func CheckVersion(v int64) error {
 // page leads to both.
 var (
 	BucketMeta          = []byte("meta")           // store-wide values, under the keys below
-	BucketCatalog       = []byte("catalog")        // key → value of edge.KV
+	BucketCatalog       = []byte("catalog")        // key -> value of edge.KV
 	BucketCatalogMirror = []byte("catalog-mirror") // a second copy of catalog
 	BucketCatalogLarge  = []byte("catalog-large")  // key/value: catalog values above 1 KiB
-	BucketTopics        = []byte("topics")         // topic number → the topic's bucket
-	BucketTopicMeta     = []byte("topic-meta")     // topic number → topic metadata
-	BucketDeleted       = []byte("deleted")        // topic number [topicLog ID] → nothing: buckets to purge
+	BucketTopics        = []byte("topics")         // topic number -> the topic's bucket
+	BucketTopicMeta     = []byte("topic-meta")     // topic number -> topic metadata
+	BucketDeleted       = []byte("deleted")        // topic number [ledger ID] -> empty: buckets to purge
 )
 
 // RootBuckets lists the buckets of every data file.
@@ -58,18 +58,18 @@ var (
 	KeyUptime            = []byte("uptime")             // seconds that brokers have run on this store
 	KeyCheckpoint        = []byte("checkpoint")         // last journal record whose state is in this file
 	KeyRenewIncarnations = []byte("renew-incarnations") // present until all topics have new incarnation IDs
-	prefixVolume         = []byte("volume/")            // followed by a file number → volume metadata
+	prefixVolume         = []byte("volume/")            // followed by a file number -> volume metadata
 )
 
 // Contents of topics/<n>.
 var (
 	KeyTopicMeta     = []byte("meta")       // a second copy of the topic metadata
-	BucketLedgers    = []byte("ledgers")    // ledger ID → metadata of a closed ledger
-	BucketBlocks     = []byte("blocks")     // ledger ID/first entry ID/value → block of entries
-	BucketCursors    = []byte("cursors")    // subscription → mark-delete position, acknowledged ranges
-	BucketPending    = []byte("pending")    // subscription → delivered ranges, ack sets, redelivery counts
-	BucketProducers  = []byte("producers")  // producer name → deduplication state
-	BucketProperties = []byte("properties") // value → the topic's properties
+	BucketLedgers    = []byte("ledgers")    // ledger ID -> metadata of a closed ledger
+	BucketBlocks     = []byte("blocks")     // ledger ID/first entry ID/value -> block of entries
+	BucketCursors    = []byte("cursors")    // subscription -> mark-delete position, acknowledged ranges
+	BucketPending    = []byte("pending")    // subscription -> delivered ranges, ack sets, redelivery counts
+	BucketProducers  = []byte("producers")  // producer name -> deduplication state
+	BucketProperties = []byte("properties") // value -> the topic's properties
 )
 
 // topicSubBuckets lists the buckets that every topic has. The blocks bucket is created on demand.
@@ -82,14 +82,14 @@ const (
 )
 
 var (
-	// KeyValue is the only key of a bucket that holds a single value. bbolt rewrites a whole
-	// leaf when one of its values changes, so a large value gets a bucket of its own.
+	// KeyValue is the only key of a bucket that holds a single value. bbolt rewrites a whole leaf
+	// when one of its values changes, so each large value gets a separate bucket.
 	KeyValue = []byte("value")
 	// keyHead holds the header of a cursor or pending set that is split into pages.
 	keyHead = []byte("head")
 )
 
-// appendFill packs buckets whose keys only rise.
+// appendFill is the fill percentage for buckets whose keys are inserted in ascending order.
 const appendFill = 1.0
 
 // NumberKey returns the key for a topic number, a file number or an entry ID.
@@ -98,13 +98,16 @@ func NumberKey(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 // LedgerKey returns the key of a ledger in the ledgers and blocks buckets.
 func LedgerKey(id int64) []byte { return NumberKey(uint64(id)) }
 
+// LostKey returns the key for the amount of a ledger that has been reported as lost.
 func LostKey(id int64) []byte { return append(LedgerKey(id), suffixLost...) }
 
+// ReclaimedKey returns the key for the amount of a ledger that was deleted to free space.
 func ReclaimedKey(id int64) []byte { return append(LedgerKey(id), suffixReclaimed...) }
 
+// VolumeKey returns the key of a volume's metadata in the meta bucket.
 func VolumeKey(n uint64) []byte { return slices.Concat(prefixVolume, NumberKey(n)) }
 
-// ParseNumberKey is the inverse of number.
+// ParseNumberKey is the inverse of NumberKey.
 func ParseNumberKey(key []byte) (uint64, bool) {
 	if len(key) != 8 {
 		return 0, false
@@ -161,8 +164,8 @@ func TopicBucket(tx *bbolt.Tx, n uint64) *bbolt.Bucket {
 	return LookupBucket(tx.Bucket(BucketTopics), NumberKey(n))
 }
 
-// EnsureBucket returns the bucket at a path below b, and creates what is missing of the path.
-// It replaces a value that corruption has left in place of a bucket.
+// EnsureBucket returns the bucket at a path below b, creating missing buckets. It replaces a value
+// that corruption has left in place of a bucket.
 func EnsureBucket(b *bbolt.Bucket, path ...[]byte) (*bbolt.Bucket, error) {
 	for _, key := range path {
 		next, err := b.CreateBucketIfNotExists(key)
@@ -201,7 +204,7 @@ func DeleteKey(b *bbolt.Bucket, key []byte) error {
 	return b.Delete(key)
 }
 
-// MakeTopicBucket creates what is missing of the bucket of topic n.
+// MakeTopicBucket returns the bucket of topic n, creating it and its nested buckets if necessary.
 func MakeTopicBucket(tx *bbolt.Tx, n uint64) (*bbolt.Bucket, error) {
 	b, err := EnsureBucket(RootBucket(tx), BucketTopics, NumberKey(n))
 	for _, key := range topicSubBuckets {
@@ -232,15 +235,15 @@ const (
 	FilePrefix   = "wayside-"
 	FileSuffix   = ".db"
 	TempSuffix   = ".tmp"
-	SetAsideMark = ".damaged-" // in the names of files that were set aside, before the time
+	SetAsideMark = ".damaged-" // precedes the timestamp in the name of a file that was set aside
 )
 
+// FileName returns the name of the data file with the given number.
 func FileName(number uint64) string {
 	return fmt.Sprintf("%s%06d%s", FilePrefix, number, FileSuffix)
 }
 
-// ParseFileName reads the number in a store file's name, and whether the file was set
-// aside.
+// ParseFileName returns the number in a data file's name, and whether the file was set aside.
 func ParseFileName(name string) (number uint64, aside, ok bool) {
 	digits, ok := strings.CutPrefix(name, FilePrefix)
 	if !ok {

@@ -10,19 +10,20 @@ import (
 	"wayside/edge"
 )
 
-// A producer's stored sequence has a flag byte, the highest sequence, the store's
-// uptime when the name was last used, and the chunked message under way.
+// producerGenerated is the flag for ProducerState.Generated in the first encoded byte.
 const producerGenerated = 1
 
-// evictionBatch names are forgotten together when a topic knows too many.
+// evictionBatch is the number of additional producers to evict when a topic exceeds the limit.
 const evictionBatch = 100
 
-// ProducerState is a sequence with the uptime at its last use, in seconds.
+// ProducerState is the deduplication state of a producer. LastUsed is the store's uptime in
+// seconds.
 type ProducerState struct {
 	edge.SequenceState
 	LastUsed int64
 }
 
+// Encode returns the encoded state with a checksum.
 func (q *ProducerState) Encode() []byte {
 	b := append(make([]byte, 0, 32), byte(bit(q.Generated, producerGenerated)))
 	b = binary.AppendVarint(b, q.Highest)
@@ -31,10 +32,11 @@ func (q *ProducerState) Encode() []byte {
 	return AppendCRC(binary.AppendVarint(b, int64(q.ChunkID)))
 }
 
+// DecodeProducer is the inverse of ProducerState.Encode.
 func DecodeProducer(v []byte) (ProducerState, error) {
 	b, err := CheckCRC(v)
 	if err != nil || len(b) == 0 {
-		return ProducerState{}, fmt.Errorf("sequence: %w", edge.ErrCorrupt)
+		return ProducerState{}, fmt.Errorf("producer state: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
 	q := ProducerState{}
@@ -52,13 +54,14 @@ func EachProducer[B BucketReader[B]](b B, topic uint64, visit func(name string, 
 	})
 }
 
+// NamedProducer is a producer's name and state.
 type NamedProducer struct {
 	Name string
 	ProducerState
 }
 
-// ProducersToEvict are those that go of too many: the names longest unused, generated ones
-// first.
+// ProducersToEvict sorts all, which must exceed edge.MaxSequences, and returns the producers to
+// evict: those with generated names first, then the least recently used.
 func ProducersToEvict(all []NamedProducer) []NamedProducer {
 	slices.SortFunc(all, func(a, b NamedProducer) int {
 		return cmp.Or(cmp.Compare(bit(b.Generated, 1), bit(a.Generated, 1)), cmp.Compare(a.LastUsed, b.LastUsed), strings.Compare(a.Name, b.Name))

@@ -8,17 +8,19 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// VolumeMeta is a read-only file that holds ledgers.
+// VolumeMeta describes a volume, a read-only file that holds ledgers.
 type VolumeMeta struct {
 	Number  uint64
-	Ledgers int64  // that are still listed by some topic
-	Bytes   int64  // of entries in these
-	Name    string // of the file in the directory
+	Ledgers int64  // number of ledgers that topics still refer to
+	Bytes   int64  // size of the entries in these ledgers
+	Name    string // file name in the data directory
 }
 
-// UnknownLedgers is the count of a volume whose own is damaged: it stays.
+// UnknownLedgers is the ledger count of a volume whose metadata is corrupt. It is so high that the
+// volume is never deleted.
 const UnknownLedgers = 1 << 40
 
+// Encode returns the encoded metadata with a checksum.
 func (v *VolumeMeta) Encode() []byte {
 	b := binary.AppendVarint(binary.AppendVarint(nil, v.Ledgers), v.Bytes)
 	return AppendCRC(appendBytes(b, v.Name))
@@ -34,11 +36,12 @@ func decodeVolume(number uint64, value []byte) (VolumeMeta, error) {
 	return v, d.err()
 }
 
+// PutNumber writes a number with a checksum.
 func PutNumber(b *bbolt.Bucket, key []byte, n int64) error {
 	return PutValue(b, key, AppendCRC(binary.AppendVarint(nil, n)))
 }
 
-// getNumber reads a number. One that is missing or corrupt is 0.
+// getNumber reads a number. It returns 0 if the number is missing or corrupt.
 func getNumber[B BucketReader[B]](b B, key []byte) int64 {
 	n, err := DecodeNumber(GetValue(b, key))
 	if err != nil {
@@ -83,6 +86,7 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 	return m, err
 }
 
+// DecodeNumber decodes a value that PutNumber wrote.
 func DecodeNumber(v []byte) (int64, error) {
 	b, err := CheckCRC(v)
 	if err != nil {
@@ -93,7 +97,7 @@ func DecodeNumber(v []byte) (int64, error) {
 	return n, d.err()
 }
 
-// AddLedger adds a ledger that lies in the volume.
+// AddLedger counts p if it has entries in the volume.
 func (v *VolumeMeta) AddLedger(p *LedgerMeta) {
 	if p.File == v.Number && p.Info.Entries() > 0 {
 		v.Ledgers++

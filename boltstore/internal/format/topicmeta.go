@@ -9,46 +9,46 @@ import (
 	"wayside/edge"
 )
 
-// TopicMeta is the durable summary of a topic, written with each commit that touches
-// it and kept in memory for every topic.
+// TopicMeta is the durable summary of a topic. The store keeps it in memory for every topic.
 type TopicMeta struct {
 	Incarnation   uint64
-	Open          LedgerMeta    // the open ledger; it and the sums in it outlive all entries
-	TrimmedTotals Totals        // before the first entry that is stored
+	Open          LedgerMeta    // the open ledger; its totals remain when all entries are trimmed
+	TrimmedTotals Totals        // totals before the first stored entry
 	LastTrimmed   edge.Position // last position that was trimmed; the zero value if none
-	FlushedTo     edge.Position // entries before it lie in the files, the others in the journal
+	FlushedTo     edge.Position // entries before it are in data files, the others in the journal
 
-	ClosedLedgers int           // ledgers beside the open one
-	LastClosed    edge.Position // last entry of these
+	ClosedLedgers int           // number of closed ledgers
+	LastClosed    edge.Position // last entry of the closed ledgers
 	Cursors       int
 	Producers     int
-	Slowest       edge.Position // least mark-delete, meaningless without cursors
+	Slowest       edge.Position // lowest mark-delete position; undefined without cursors
 	BacklogBytes  int64
-	LastAppend    int64 // ms since 1970
+	LastAppend    int64 // Unix milliseconds
 }
 
-// Totals count what was stored before a point in the life of a birth id.
+// Totals are the cumulative counts of a topic incarnation up to some position.
 type Totals struct{ Entries, Messages, Bytes int64 }
 
-// LedgerMeta is a ledger with what the store alone knows of it.
+// LedgerMeta is the stored metadata of a ledger.
 type LedgerMeta struct {
 	Info edge.LedgerInfo
 	Location
 }
 
+// Location holds the ledger metadata that the store needs to find entries.
 type Location struct {
-	File           uint64 // number of the file that holds its entries
-	MaxPublishTime int64  // latest publish time in it
+	File           uint64 // number of the file that holds the entries
+	MaxPublishTime int64  // latest publish time of the entries
 }
 
 const topicMetaVersion = 2
 
-// TotalsBefore returns the sums up to the ledger's first entry.
+// TotalsBefore returns the topic's totals before the ledger's first entry.
 func (p *LedgerMeta) TotalsBefore() Totals {
 	return Totals{p.Info.EntriesBefore, p.Info.MessagesBefore, p.Info.BytesBefore}
 }
 
-// TotalsAfter is the sums behind a ledger.
+// TotalsAfter returns the topic's totals after the ledger's last entry.
 func (p *LedgerMeta) TotalsAfter() Totals {
 	return Totals{
 		p.Info.EntriesBefore + p.Info.Entries(),
@@ -57,7 +57,7 @@ func (p *LedgerMeta) TotalsAfter() Totals {
 	}
 }
 
-// Next is the ledger that comes behind a closed one.
+// Next returns the metadata of an empty ledger that follows p.
 func (p *LedgerMeta) Next(id, created int64) LedgerMeta {
 	b := p.TotalsAfter()
 	return LedgerMeta{
@@ -68,12 +68,13 @@ func (p *LedgerMeta) Next(id, created int64) LedgerMeta {
 	}
 }
 
-// Stored counts what is stored now.
+// Stored returns the number and size of the entries that have not been trimmed.
 func (r *TopicMeta) Stored() (entries, bytes int64) {
 	end := r.Open.TotalsAfter()
 	return end.Entries - r.TrimmedTotals.Entries, end.Bytes - r.TrimmedTotals.Bytes
 }
 
+// Encode returns the encoded name and metadata of a topic, with a checksum.
 func (r *TopicMeta) Encode(name edge.TopicName) []byte {
 	b := appendTopicName(append(make([]byte, 0, 192), topicMetaVersion), name)
 	b = binary.LittleEndian.AppendUint64(b, r.Incarnation)
@@ -87,10 +88,11 @@ func (r *TopicMeta) Encode(name edge.TopicName) []byte {
 	return AppendCRC(b)
 }
 
+// DecodeTopicMeta is the inverse of TopicMeta.Encode.
 func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	b, err := CheckCRC(v)
 	if err != nil || len(b) == 0 || b[0] != topicMetaVersion {
-		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic record: %w", edge.ErrCorrupt)
+		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
 	name := d.topicName()
@@ -103,7 +105,7 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	r.BacklogBytes, r.LastAppend = d.varint(), d.varint()
 	r.FlushedTo = d.position()
 	if err := d.err(); err != nil {
-		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic record: %w", err)
+		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", err)
 	}
 	return name, r, nil
 }
@@ -141,18 +143,18 @@ func (d *decoder) ledgerMeta() LedgerMeta {
 	return p
 }
 
-// encode writes a closed ledger's place.
+// encode returns the encoded metadata with a checksum.
 func (p *LedgerMeta) encode() []byte { return AppendCRC(appendLedgerMeta(make([]byte, 0, 64), p)) }
 
 func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
 	b, err := CheckCRC(v)
 	if err != nil {
-		return LedgerMeta{}, fmt.Errorf("ledger: %w", err)
+		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}
 	d := decoder{b: b}
 	p := d.ledgerMeta()
 	if err := d.err(); err != nil {
-		return LedgerMeta{}, fmt.Errorf("ledger: %w", err)
+		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}
 	return p, nil
 }
@@ -182,13 +184,14 @@ func PutLedger(b *bbolt.Bucket, topic uint64, p *LedgerMeta) error {
 	return PutKeyed(ledgers, topic, LedgerKey(p.Info.Ledger), p.encode())
 }
 
-// NoFile is the place of a ledger none of whose entries are in a file.
+// NoFile is the file number of a ledger that has no entries in any data file.
 const NoFile = 0
 
-// IncarnationID is the birth id's text.
+// IncarnationID returns the incarnation ID in hexadecimal.
 func (r *TopicMeta) IncarnationID() string { return fmt.Sprintf("%016x", r.Incarnation) }
 
-// End is the last entry's position, or the one before the first to come.
+// End returns the position of the last entry or, if there is none, the position before the next
+// entry.
 func (r *TopicMeta) End() edge.Position {
 	if r.Open.Info.Entries() > 0 || r.ClosedLedgers == 0 {
 		return r.Open.Info.End()
@@ -196,7 +199,7 @@ func (r *TopicMeta) End() edge.Position {
 	return r.LastClosed
 }
 
-// PutTopicMeta writes the record of topic n and its copy. The topic's bucket must exist.
+// PutTopicMeta writes the metadata of topic n and its copy. The topic's bucket must exist.
 func PutTopicMeta(tx *bbolt.Tx, n uint64, value []byte) error {
 	topic := TopicBucket(tx, n)
 	if topic == nil {
@@ -210,10 +213,11 @@ func PutTopicMeta(tx *bbolt.Tx, n uint64, value []byte) error {
 	return PutValue(b, NumberKey(n), value)
 }
 
-// topicMetaFill leaves records room to grow in their page.
+// topicMetaFill is a fill percentage that lets values grow without splitting their page.
 const topicMetaFill = 0.9
 
-// ReadTopicMetaCopy reads the copy of a record from the bucket of topic n, which may be nil.
+// ReadTopicMetaCopy reads the copy of the topic metadata from the bucket of topic n, which may be
+// nil.
 func ReadTopicMetaCopy(b *bbolt.Bucket, n uint64) (edge.TopicName, TopicMeta, error) {
 	if b == nil {
 		return edge.TopicName{}, TopicMeta{}, edge.ErrCorrupt
@@ -227,23 +231,24 @@ const LostProperties = "\x00"
 // ReadProperties returns the properties in the bucket of a topic, or nil if there are none. It
 // finds them under a corrupt key too.
 func ReadProperties[B BucketReader[B]](b B, topic uint64) ([]byte, error) {
-	var sealed []byte
+	var value []byte
 	found := false
 	err := ForEach(LookupBucket(b, BucketProperties), func(_, v []byte) {
 		if !found {
-			sealed, found = v, true
+			value, found = v, true
 		}
 	})
 	if !found {
 		return nil, err
 	}
-	return CheckCRC(UnkeyCRC(topic, KeyValue, sealed))
+	return CheckCRC(UnkeyCRC(topic, KeyValue, value))
 }
 
 // Amount is a number of entries and of the messages in them.
 type Amount struct{ Entries, Messages int64 }
 
-// GetAmount reads an amount from a topic's bucket. One that is missing or corrupt is zero.
+// GetAmount reads an amount from a topic's bucket. It returns zero if the amount is missing or
+// corrupt.
 func GetAmount(b *bbolt.Bucket, topic uint64, key []byte) Amount {
 	v, err := CheckCRC(UnkeyCRC(topic, key, GetValue(b.Bucket(BucketLedgers), key)))
 	if err != nil {
@@ -253,6 +258,7 @@ func GetAmount(b *bbolt.Bucket, topic uint64, key []byte) Amount {
 	return Amount{d.varint(), d.varint()}
 }
 
+// PutAmount writes an amount into a topic's bucket.
 func PutAmount(b *bbolt.Bucket, topic uint64, key []byte, a Amount) error {
 	ledgers, err := EnsureBucket(b, BucketLedgers)
 	if err != nil {
@@ -261,12 +267,14 @@ func PutAmount(b *bbolt.Bucket, topic uint64, key []byte, a Amount) error {
 	return PutKeyed(ledgers, topic, key, AppendCRC(binary.AppendVarint(binary.AppendVarint(nil, a.Entries), a.Messages)))
 }
 
+// Plus returns a + b.
 func (a Amount) Plus(b Amount) Amount { return Amount{a.Entries + b.Entries, a.Messages + b.Messages} }
 
+// Minus returns a - b.
 func (a Amount) Minus(b Amount) Amount { return Amount{a.Entries - b.Entries, a.Messages - b.Messages} }
 
-// AddReclaimed records the deletion of acknowledged chunks, so that an audit does not
-// mistake them for a loss.
+// AddReclaimed records the deletion of acknowledged blocks, so that an audit does not report them
+// as lost.
 func AddReclaimed(b *bbolt.Bucket, topic uint64, id int64, more Amount) error {
 	if more == (Amount{}) {
 		return nil

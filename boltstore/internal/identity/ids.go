@@ -175,6 +175,6 @@ const MinIDGap = 1 << 20
 // RandomIDGap returns MinIDGap plus a random amount, which separates copies of the same state.
 func RandomIDGap() int64 {
 	var random [4]byte
-	rand.Read(random[:]) //nolint:errcheck // never fails
+	rand.Read(random[:])
 	return MinIDGap + int64(binary.LittleEndian.Uint32(random[:])>>1)
 }

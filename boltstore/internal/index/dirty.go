@@ -7,20 +7,21 @@ import (
 	"wayside/edge"
 )
 
-// DirtyState is what the main file does not know of a topic yet, but for its chunks. The
-// committer changes it under Store.mu.
+// DirtyState is the state of a topic, other than its blocks, that has not been checkpointed yet.
+// The committer changes it with Table.Mu held.
 type DirtyState struct {
-	Cursors    map[string][]byte // states, nil for those that were deleted
+	Cursors    map[string][]byte // encoded states; nil marks a deleted cursor
 	Closed     []format.LedgerMeta
 	Producers  map[string]format.ProducerState
-	DroppedAll bool // what the main file has of sequences does not count
+	DroppedAll bool // the producer states in the main file are obsolete
 	Dropped    map[string]bool
-	Bytes      int // estimated memory of what was added to the maps
+	Bytes      int // estimated memory use of the maps
 }
 
-// dirtyEntryBytes is the memory of a map entry of unsaved, without its strings.
+// dirtyEntryBytes is the estimated memory use of a map entry in DirtyState, excluding its strings.
 const dirtyEntryBytes = 128
 
+// DirtyOf returns the dirty state of t, creating it if necessary.
 func (tb *Table) DirtyOf(t *Topic) *DirtyState {
 	u := tb.Dirty[t]
 	if u == nil {
@@ -30,6 +31,8 @@ func (tb *Table) DirtyOf(t *Topic) *DirtyState {
 	return u
 }
 
+// SetCursor records the encoded state of a cursor, or its deletion if value is nil. It retains
+// value.
 func (u *DirtyState) SetCursor(name string, value []byte) {
 	if u.Cursors == nil {
 		u.Cursors = map[string][]byte{}
@@ -42,7 +45,7 @@ func (u *DirtyState) SetCursor(name string, value []byte) {
 	u.Cursors[name] = value
 }
 
-// AdvanceProducer counts an entry for its producer's sequence.
+// AdvanceProducer updates the deduplication state of an entry's producer.
 func (u *DirtyState) AdvanceProducer(f *edge.EntryMetadata, generated bool, uptime int64) {
 	if u.Producers == nil {
 		u.Producers = map[string]format.ProducerState{}
@@ -59,6 +62,7 @@ func (u *DirtyState) AdvanceProducer(f *edge.EntryMetadata, generated bool, upti
 	u.Producers[f.Producer] = q
 }
 
+// DropProducers records the deletion of the named producers, or of all producers if names is nil.
 func (u *DirtyState) DropProducers(names []string) {
 	if names == nil {
 		u.Producers, u.Dropped, u.DroppedAll = nil, nil, true
@@ -74,8 +78,7 @@ func (u *DirtyState) DropProducers(names []string) {
 	}
 }
 
-// DirtyCursors copies the states that the main file does not know. Any goroutine may
-// call it.
+// DirtyCursors returns a copy of the dirty cursors of t. It is safe for concurrent use.
 func (tb *Table) DirtyCursors(t *Topic) map[string][]byte {
 	tb.Mu.RLock()
 	defer tb.Mu.RUnlock()
@@ -85,8 +88,7 @@ func (tb *Table) DirtyCursors(t *Topic) map[string][]byte {
 	return nil
 }
 
-// DirtyProducers copies what the main file does not know of sequences. Any goroutine
-// may call it.
+// DirtyProducers returns a copy of the dirty producer state of t. It is safe for concurrent use.
 func (tb *Table) DirtyProducers(t *Topic) DirtyState {
 	tb.Mu.RLock()
 	defer tb.Mu.RUnlock()
@@ -96,7 +98,8 @@ func (tb *Table) DirtyProducers(t *Topic) DirtyState {
 	return DirtyState{}
 }
 
-// ApplyProducers changes what was read from the main file.
+// ApplyProducers applies u to producer states that were read from the main file, and evicts
+// producers if there are too many.
 func (u *DirtyState) ApplyProducers(stored map[string]format.ProducerState) {
 	if u.DroppedAll {
 		clear(stored)

@@ -12,47 +12,47 @@ import (
 	"wayside/edge"
 )
 
-// JournalRef says where in the journal a chunk lies that is not in the files yet.
+// JournalRef locates an unflushed block in the journal.
 type JournalRef struct {
 	Ledger  int64
 	First   int64
 	Segment uint64
-	Offset  int64 // of its value
+	Offset  int64 // of the encoded block in the segment
 	Length  int32
 	Count   int32
 }
 
+// Last returns the position of the block's last entry.
 func (c *JournalRef) Last() edge.Position {
 	return edge.Position{Ledger: c.Ledger, Entry: c.First + int64(c.Count) - 1}
 }
 
-// ErrFlushed says that what was loose when a reader looked is in the files by now, or
-// gone.
-var ErrFlushed = errors.New("chunk has left the journal")
+// ErrFlushed reports that a block was flushed or trimmed after the reader obtained its view.
+var ErrFlushed = errors.New("block is no longer in the journal")
 
-// journalIter are the loose ones of one ledger.
+// journalIter iterates over the unflushed blocks of one ledger.
 type journalIter struct {
 	refs   []JournalRef
 	log    *journal.Log
 	pin    *journal.SegmentRef
 	pinned uint64
-	reads  *vfs.TolerantReader // of pin
+	reader *vfs.TolerantReader // reads from pin
 	i      int
 	err    error
 }
 
-// ViewJournal reads the loose chunks of a ledger. It is ErrFlushed when one of them is not
-// loose any more, and ErrTransientRead when what fn has seen is void.
+// ViewJournal runs fn on the unflushed blocks of a ledger. It returns ErrFlushed if one of them is
+// no longer in the journal, and vfs.ErrTransientRead if the results of fn must be discarded.
 func (tb *Table) ViewJournal(refs []JournalRef, id int64, fn func(src volume.BlockIter) error) error {
 	from, _ := slices.BinarySearchFunc(refs, id, func(c JournalRef, id int64) int { return cmp.Compare(c.Ledger, id) })
 	to, _ := slices.BinarySearchFunc(refs, id+1, func(c JournalRef, id int64) int { return cmp.Compare(c.Ledger, id) })
-	src := &journalIter{refs: refs[from:to], log: tb.Journal, reads: tb.Retrier.Tolerant(nil)}
+	src := &journalIter{refs: refs[from:to], log: tb.Journal, reader: tb.Retrier.Tolerant(nil)}
 	defer src.release()
 	err := fn(src)
 	if src.err != nil {
 		return src.err
 	}
-	return src.reads.Result(err)
+	return src.reader.Result(err)
 }
 
 func (l *journalIter) release() {
@@ -70,7 +70,7 @@ func (l *journalIter) SeekEntry(entry int64) {
 	l.i = i
 }
 
-func (l *journalIter) Trusted() bool { return true } // its index is in memory
+func (l *journalIter) Trusted() bool { return true } // the keys are in memory
 
 func (l *journalIter) Next() { l.i++ }
 
@@ -86,20 +86,20 @@ func (l *journalIter) Current() (int64, format.BlockValue, bool) {
 			return 0, nil, false
 		}
 		l.pinned = c.Segment
-		l.reads.Reset(l.pin)
+		l.reader.Reset(l.pin)
 	}
-	return c.First, &journalValue{pin: l.reads, offset: c.Offset, length: int(c.Length)}, true
+	return c.First, &journalValue{reader: l.reader, offset: c.Offset, length: int(c.Length)}, true
 }
 
-// journalValue is a chunk's value in the journal.
+// journalValue is an encoded block in the journal.
 type journalValue struct {
-	pin    *vfs.TolerantReader
+	reader *vfs.TolerantReader
 	offset int64
 	length int
-	all    []byte // if it is short, once something of it was read
+	cached []byte // caches a small block after the first read
 }
 
-// maxCachedValue is a value that is read as a whole.
+// maxCachedValue is the size in bytes up to which a block is read at once.
 const maxCachedValue = 32 << 10
 
 func (v *journalValue) Size() int { return v.length }
@@ -108,31 +108,32 @@ func (v *journalValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > v.length {
 		return nil, edge.ErrCorrupt
 	}
-	if v.all != nil {
-		return v.all[offset : offset+n], nil
+	if v.cached != nil {
+		return v.cached[offset : offset+n], nil
 	}
 	if v.length <= maxCachedValue {
 		all := make([]byte, v.length)
-		if _, err := v.pin.ReadAt(all, v.offset); err != nil {
+		if _, err := v.reader.ReadAt(all, v.offset); err != nil {
 			return nil, err
 		}
-		v.all = all
-		return v.all[offset : offset+n], nil
+		v.cached = all
+		return v.cached[offset : offset+n], nil
 	}
 	b := vfs.ReadBuffer(buf, n)
-	_, err := v.pin.ReadAt(b, v.offset+int64(offset))
+	_, err := v.reader.ReadAt(b, v.offset+int64(offset))
 	return b, err
 }
 
-// ViewBlocks reads chunks of a piece that lies whole in the files, or whole in the journal.
-func (l *Reader) ViewBlocks(v *View, i int, piece edge.Range, fn func(src volume.BlockIter) error) error {
-	if piece.First.Less(v.FlushedTo) {
-		return l.table.ViewLedger(l.Topic, v.File(i), piece.First.Ledger, fn)
+// ViewBlocks runs fn on the blocks for a range of ledger i. The range must be entirely flushed or
+// entirely unflushed; see SplitAtFlushed.
+func (l *Reader) ViewBlocks(v *View, i int, want edge.Range, fn func(src volume.BlockIter) error) error {
+	if want.First.Less(v.FlushedTo) {
+		return l.table.ViewLedger(l.Topic, v.File(i), want.First.Ledger, fn)
 	}
-	return l.table.ViewJournal(v.journalRefs, piece.First.Ledger, fn)
+	return l.table.ViewJournal(v.journalRefs, want.First.Ledger, fn)
 }
 
-// ViewLedger reads the chunks of a ledger of t in a file.
+// ViewLedger runs fn on the blocks of a ledger of t in a data file.
 func (tb *Table) ViewLedger(t *Topic, file uint64, id int64, fn func(src volume.BlockIter) error) error {
 	return tb.Files.ViewLedger(tb.Retrier, file, t.Number, id, fn)
 }

@@ -13,10 +13,10 @@ import (
 	"wayside/edge/memory"
 )
 
-// Ledgers implements edge.Log.
+// Ledgers returns the durable ledgers of the topic.
 func (l *Reader) Ledgers() edge.LedgerList { return l.view.Load().Ledgers }
 
-// SetView builds the view for a list of closed ledgers and the record.
+// SetView publishes a new view with the given closed ledgers and topic metadata.
 func (l *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
 	v := &View{
 		Ledgers:   edge.LedgerList{Closed: make([]edge.LedgerInfo, len(closed)), Open: meta.Open.Info},
@@ -29,7 +29,7 @@ func (l *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
 	l.view.Store(v)
 }
 
-// AdvanceView replaces what appending changes.
+// AdvanceView publishes a new view after an append or a flush. The closed ledgers are unchanged.
 func (l *Reader) AdvanceView(meta *format.TopicMeta) {
 	v := *l.view.Load()
 	v.Ledgers.Open, v.open = meta.Open.Info, meta.Open.Location
@@ -44,36 +44,37 @@ type Reader struct {
 	view  atomic.Pointer[View]
 }
 
-// Init prepares r to read t, whose closed ledgers and metadata are given.
+// Init prepares the reader for t, whose closed ledgers and metadata are given.
 func (l *Reader) Init(table *Table, t *Topic, closed []format.LedgerMeta, meta *format.TopicMeta) {
 	l.table, l.Topic = table, t
 	l.SetView(closed, meta)
 }
 
-// CurrentView returns what is durable now.
+// CurrentView returns the latest view.
 func (l *Reader) CurrentView() *View { return l.view.Load() }
 
-// readState is one call of Read on its way through ranges, ledgers and chunks.
+// readState is the state of one call to ReadEntries.
 type readState struct {
 	l          *Reader
 	v          *View
 	result     edge.ReadResult
-	missing    []edge.Range // the part of batch.Lost that was not trimmed
+	missing    []edge.Range // the part of result.Lost that was not trimmed
 	maxEntries int
 	maxBytes   int
 	bytes      int
-	framesSeen int    // frames inspected, sound or not
+	framesSeen int    // frames inspected, including corrupt ones
 	buffer     []byte // for strides and frames
 }
 
-// maxFramesPerRead bounds the frames that one call inspects, so that a damaged stretch does
-// not make a transaction long.
+// maxFramesPerRead limits the frames that one call inspects, so that a long corrupt range does not
+// keep a transaction open.
 const maxFramesPerRead = 20_000
 
-// readBufferSize holds a stride that is read whole, or the frame of a batch as large as clients make them by default.
+// readBufferSize fits a stride that is read at once, or a batch of the clients' default maximum
+// size.
 const readBufferSize = max(format.MaxStrideRead, 136<<10)
 
-// ErrStop ends a walk early.
+// ErrStop is returned by a callback to end an iteration early.
 var ErrStop = errors.New("stop")
 
 // ReadEntries is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
@@ -89,9 +90,9 @@ func (l *Reader) ReadEntries(want []edge.Range, maxEntries, maxBytes int) (_ edg
 		err := r.readRanges(want)
 		if errors.Is(err, ErrFlushed) {
 			if r.v != l.view.Load() {
-				continue // with a view that knows
+				continue // retry with the newer view
 			}
-			err = edge.ErrClosed // nobody tells this ledger any more
+			err = edge.ErrClosed // the view is no longer updated
 		}
 		if err != nil {
 			return edge.ReadResult{}, nil, fmt.Errorf("read %s: %w", l.Topic.Name, err)
@@ -117,8 +118,8 @@ func (r *readState) readRanges(want []edge.Range) error {
 	return nil
 }
 
-// expectedEntries is how many entries a read may return, as far as that can be told from the
-// ranges, and no more than a batch usually has.
+// expectedEntries estimates the number of entries that a read returns, capped at a typical batch
+// size.
 func expectedEntries(want []edge.Range, maxEntries int) int {
 	const usual = 256
 	n := int64(0)
@@ -131,23 +132,22 @@ func expectedEntries(want []edge.Range, maxEntries int) int {
 	return int(min(n, int64(maxEntries), usual))
 }
 
-// full reports whether the next entry is one too many.
+// full reports whether the read has reached one of its limits.
 func (r *readState) full() bool {
 	n := len(r.result.Entries)
 	return n >= r.maxEntries || n > 0 && r.bytes >= r.maxBytes || r.framesSeen > maxFramesPerRead
 }
 
-// readRange reads one wanted range.
 func (r *readState) readRange(w edge.Range) error {
 	if lost := r.v.trimmedPart(w); !lost.Empty() {
 		r.result.Lost = appendRange(r.result.Lost, lost)
 	}
 	for i := range r.v.Ledgers.Len() {
-		piece, ok := r.v.clip(i, w)
+		clipped, ok := r.v.clip(i, w)
 		if !ok {
 			continue
 		}
-		for part := range r.v.SplitAtFlushed(piece) {
+		for part := range r.v.SplitAtFlushed(clipped) {
 			if r.full() {
 				return ErrStop
 			}
@@ -173,12 +173,12 @@ func appendRange(list []edge.Range, w edge.Range) []edge.Range {
 	return append(list, w)
 }
 
-// readLedger reads a piece of one ledger in one transaction. Whatever of it cannot be
-// read is lost.
-func (r *readState) readLedger(i int, piece edge.Range) error {
-	next := piece.First
-	err := r.l.ViewBlocks(r.v, i, piece, func(src volume.BlockIter) error {
-		return volume.EachBlock(src, piece, func(c *format.Block, covers edge.Range) error {
+// readLedger reads a range of one ledger in one transaction. Unreadable entries are reported as
+// lost.
+func (r *readState) readLedger(i int, want edge.Range) error {
+	next := want.First
+	err := r.l.ViewBlocks(r.v, i, want, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, want, func(c *format.Block, covers edge.Range) error {
 			if next.Less(covers.First) {
 				r.addLost(edge.Range{First: next, Last: covers.First.Before()})
 			}
@@ -192,40 +192,40 @@ func (r *readState) readLedger(i int, piece edge.Range) error {
 	case err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed):
 		return err
 	}
-	if !piece.Last.Less(next) {
-		r.addLost(edge.Range{First: next, Last: piece.Last})
+	if !want.Last.Less(next) {
+		r.addLost(edge.Range{First: next, Last: want.Last})
 	}
 	return nil
 }
 
-// readBlock copies entries of a chunk from next to last and moves next along.
+// readBlock copies the entries from next to last out of a block, and advances next.
 func (r *readState) readBlock(c *format.Block, next *edge.Position, last edge.Position) error {
 	c.Buffer = r.buffer
-	walk := c.FramesFrom(next.Entry)
+	frames := c.FramesFrom(next.Entry)
 	for next.Entry <= last.Entry {
 		if r.full() {
 			return ErrStop
 		}
-		if at := walk.NextEntry(); at > next.Entry { // it has passed damage, perhaps on its way here
+		if at := frames.NextEntry(); at > next.Entry { // corrupt frames were skipped, possibly by FramesFrom
 			upTo := edge.Position{Ledger: last.Ledger, Entry: min(at-1, last.Entry)}
 			r.addLost(edge.Range{First: *next, Last: upTo})
 			*next = upTo.Next()
 			continue
 		}
-		if !walk.More() {
+		if !frames.More() {
 			break
 		}
 		r.framesSeen++
-		f, ok := walk.ReadFrame()
+		f, ok := frames.ReadFrame()
 		if !ok {
 			continue
 		}
-		longer := append(r.result.Entries, edge.Entry{}) // it counts when it is whole: a page that cannot be read ends all this
-		e := &longer[len(longer)-1]
+		extended := append(r.result.Entries, edge.Entry{}) // not in the result until complete, because a page fault can abort the read
+		e := &extended[len(extended)-1]
 		err := c.DecodeInto(e, &f)
 		*next = next.Next()
 		if err != nil {
-			*e, r.result.Entries = edge.Entry{}, longer[:len(longer)-1]
+			*e, r.result.Entries = edge.Entry{}, extended[:len(extended)-1]
 			r.addLost(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}
@@ -233,27 +233,28 @@ func (r *readState) readBlock(c *format.Block, next *edge.Position, last edge.Po
 			memory.MakeRoom(len(e.Data))
 			e.Data = append(make([]byte, 0, len(e.Data)), e.Data...)
 		}
-		r.result.Entries = longer
+		r.result.Entries = extended
 		r.bytes += len(e.Data)
 	}
 	return nil
 }
 
-// scanBatch is the number of entries that one piece of a scan collects.
+// scanBatch is the number of entries that a scan collects per transaction.
 const scanBatch = 512
 
-type scanned struct {
+type scannedEntry struct {
 	at   edge.Position
 	meta edge.EntryMetadata
 }
 
-// Scan implements edge.Log. It collects in pieces, so that visit may take its time.
+// Scan calls visit for each readable entry in want until it returns false. visit runs outside any
+// transaction, so it may block.
 func (l *Reader) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	return l.scan(want, math.MinInt64, visit)
 }
 
-// Find implements edge.Log. Ledgers and chunks whose latest publish time lies
-// before the one sought are passed over.
+// Find returns the first entry at or after from whose publish time is >= publish. It skips ledgers
+// and blocks that have only older entries.
 func (l *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	var found edge.Position
 	ok := false
@@ -264,16 +265,17 @@ func (l *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, e
 	return found, ok, err
 }
 
-// scan visits entries, but for those in ledgers and chunks without one as new as newest.
-func (l *Reader) scan(want edge.Range, newest int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
+// scan is like Scan, but skips ledgers and blocks whose entries were all published before
+// minPublishTime.
+func (l *Reader) scan(want edge.Range, minPublishTime int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	next := want.First
 	for !want.Last.Less(next) {
-		piece, after, err := l.collect(edge.Range{First: next, Last: want.Last}, newest)
+		batch, after, err := l.collect(edge.Range{First: next, Last: want.Last}, minPublishTime)
 		if err != nil {
 			return fmt.Errorf("scan %s: %w", l.Topic.Name, err)
 		}
-		for i := range piece {
-			if !visit(piece[i].at, piece[i].meta) {
+		for i := range batch {
+			if !visit(batch[i].at, batch[i].meta) {
 				return nil
 			}
 		}
@@ -285,58 +287,58 @@ func (l *Reader) scan(want edge.Range, newest int64, visit func(edge.Position, e
 	return nil
 }
 
-// collect gathers one piece of a scan and tells where to go on; the zero position
-// means the end.
-func (l *Reader) collect(want edge.Range, newest int64) (piece []scanned, after edge.Position, err error) {
+// collect returns one batch of a scan and the position at which to continue, which is zero at the
+// end.
+func (l *Reader) collect(want edge.Range, minPublishTime int64) (batch []scannedEntry, after edge.Position, err error) {
 	v := l.view.Load()
 	for i := range v.Ledgers.Len() {
 		whole, ok := v.clip(i, want)
-		if !ok || v.maxPublishTime(i) < newest {
+		if !ok || v.maxPublishTime(i) < minPublishTime {
 			continue
 		}
 		for part := range v.SplitAtFlushed(whole) {
-			piece, err = l.collectLedger(v, i, part, newest)
+			batch, err = l.collectLedger(v, i, part, minPublishTime)
 			switch {
 			case errors.Is(err, ErrFlushed) && v != l.view.Load(), v.Relocated(l.view.Load(), part.First.Ledger):
-				return l.collect(want, newest) // with a view that knows
+				return l.collect(want, minPublishTime) // retry with the newer view
 			case errors.Is(err, edge.ErrCorrupt), errors.Is(err, edge.ErrClosed), errors.Is(err, ErrFlushed):
 				err = nil
 			case errors.Is(err, ErrStop):
-				return piece, piece[len(piece)-1].at.Next(), nil
+				return batch, batch[len(batch)-1].at.Next(), nil
 			}
-			if err != nil || len(piece) > 0 {
-				return piece, part.Last.Next(), err
+			if err != nil || len(batch) > 0 {
+				return batch, part.Last.Next(), err
 			}
 		}
 	}
 	return nil, edge.Position{}, nil
 }
 
-func (l *Reader) collectLedger(v *View, i int, part edge.Range, newest int64) (piece []scanned, err error) {
+func (l *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime int64) (batch []scannedEntry, err error) {
 	err = l.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, part, func(c *format.Block, covers edge.Range) error {
-			if c.MaxPublishTime < newest {
+			if c.MaxPublishTime < minPublishTime {
 				return nil
 			}
 			return c.EachEntry(covers, func(e *edge.Entry) error {
-				if piece = append(piece, scanned{e.Position, e.Meta}); len(piece) >= scanBatch {
+				if batch = append(batch, scannedEntry{e.Position, e.Meta}); len(batch) >= scanBatch {
 					return ErrStop
 				}
 				return nil
 			})
 		})
 	})
-	return piece, err
+	return batch, err
 }
 
 // maxMissingRanges bounds the result of FindMissing. The last range covers all further ones.
 const maxMissingRanges = 256
 
-// FindMissing returns what cannot be read of ledger i of v.
+// FindMissing returns the unreadable ranges of ledger i of v, and the amount that they held.
 func (l *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.Amount, err error) {
-	span := v.Ledgers.At(i)
-	lost = format.Amount{span.Entries(), span.Messages}
-	next := span.Start().Next()
+	ledger := v.Ledgers.At(i)
+	lost = format.Amount{ledger.Entries(), ledger.Messages}
+	next := ledger.Start().Next()
 	missingBefore := func(p edge.Position) {
 		switch n := len(missing); {
 		case !next.Less(p):
@@ -347,7 +349,7 @@ func (l *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.
 		}
 		next = p.Next()
 	}
-	for part := range v.SplitAtFlushed(edge.Range{First: next, Last: span.End()}) {
+	for part := range v.SplitAtFlushed(edge.Range{First: next, Last: ledger.End()}) {
 		err := l.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
 			return volume.EachBlock(src, part, func(c *format.Block, covers edge.Range) error {
 				return c.EachEntry(covers, func(e *edge.Entry) error {
@@ -362,6 +364,6 @@ func (l *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.
 			return nil, format.Amount{}, err
 		}
 	}
-	missingBefore(span.End().Next())
+	missingBefore(ledger.End().Next())
 	return missing, lost, nil
 }

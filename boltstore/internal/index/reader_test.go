@@ -10,7 +10,6 @@ import (
 	"wayside/edge"
 )
 
-// A read that begins behind a damaged length names what that hides, and ends where it was to end.
 func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
 	v := format.AppendBlock(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
@@ -25,11 +24,11 @@ func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b := r.result; !reflect.DeepEqual(b.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(b.Entries) != 2 || b.Entries[0].Position != at(16) {
-		t.Errorf("%d entries, lost %v", len(b.Entries), b.Lost)
+		t.Errorf("got %d entries and lost %v, want entries 16-17 and lost 7-15", len(b.Entries), b.Lost)
 	}
 }
 
-// copyingValue is a value that is read as those in volumes and in the journal are.
+// copyingValue copies on every read, like blocks in volumes and in the journal.
 type copyingValue struct{ format.BytesValue }
 
 func (v copyingValue) Slice(buf []byte, offset, n int) ([]byte, error) {
@@ -37,14 +36,14 @@ func (v copyingValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	return append(vfs.ReadBuffer(buf, len(b))[:0], b...), err
 }
 
-// The room that strides are read into is used again: nothing that a read returns lies in it, nor in the map.
+// Returned entries must alias neither the reused read buffer nor the memory map.
 func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow: reads 132 large chunks")
+		t.Skip("slow: reads 132 large blocks")
 	}
 	sizes := []int{100, format.MaxStrideRead / 4} // strides that are read whole, and frame by frame
 	for short := range 64 {
-		sizes = append(sizes, format.MaxStrideRead-short) // frames that just fit the room, and just do not
+		sizes = append(sizes, format.MaxStrideRead-short) // frames just below and just above the buffer size
 	}
 	for k, size := range append(sizes, sizes...) {
 		entry := func(i int) (*edge.EntryMetadata, []byte) {
@@ -62,7 +61,7 @@ func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 			err = r.readBlock(&c, &next, edge.Position{Ledger: 3, Entry: 39})
 		}
 		if err != nil || len(r.result.Entries) != 40 {
-			t.Fatalf("%d entries, %v", len(r.result.Entries), err)
+			t.Fatalf("got %d entries, %v; want 40", len(r.result.Entries), err)
 		}
 		clear(r.buffer)
 		clear(stored)

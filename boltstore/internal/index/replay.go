@@ -20,11 +20,11 @@ type ReplayOptions struct {
 	Logger        *slog.Logger
 }
 
-// ReplayResult is what a replay has found besides the state of topics.
+// ReplayResult is the outcome of a replay.
 type ReplayResult struct {
 	Gaps       []journal.Gap // records that are missing
 	Corrupt    bool          // corrupt data was skipped
-	NextLedger int64         // above all ledger IDs that only the journal knows; 0 if there are none
+	NextLedger int64         // above all ledger IDs that occur only in the journal; 0 if there are none
 }
 
 // replayer applies journal records to a table.
@@ -33,7 +33,7 @@ type replayer struct {
 	opts   ReplayOptions
 	result ReplayResult
 	topics map[uint64]*Topic
-	now    int64 // time of the last intact group, ms since 1970
+	now    int64 // time of the last intact record, in Unix milliseconds
 }
 
 // Replay applies the journal to the topics that were loaded from the main file. It changes no file.
@@ -47,17 +47,17 @@ func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
 	}
 	for t := range o.IntactCursors {
 		if tb.Topics[t.Name] == t {
-			tb.DirtyOf(t) // saving recounts its cursors
+			tb.DirtyOf(t) // the next checkpoint recounts its cursors
 		}
 	}
 	return r.result, nil
 }
 
 func (r *replayer) record(g journal.Record) error {
-	// If cursors were lost, the main file does not know what the settled groups hold.
+	// If cursors were lost, records before the checkpoint must be applied too.
 	fresh := g.Corrupt || g.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
 	apply := func(c format.Change) {
-		if t := r.topics[c.Topic]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // else it was deleted
+		if t := r.topics[c.Topic]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // otherwise the topic was deleted
 			r.apply(t, c, fresh, g.At)
 		}
 	}
@@ -69,12 +69,13 @@ func (r *replayer) record(g journal.Record) error {
 	r.table.LastLSN[g.At.Segment] = g.LSN
 	r.now = format.RecordTime(g.Data)
 	if err := format.EachChange(g.Data, apply); err != nil {
-		r.opts.Logger.Error("a group of the journal cannot be understood", "commit", g.LSN)
+		r.opts.Logger.Error("failed to decode journal record", "lsn", g.LSN)
 	}
 	return nil
 }
 
-// apply applies one change of the record at an offset. If the main file knows it, only its chunk counts.
+// apply applies one change of the record at an offset. fresh is false if the main file already
+// reflects the change, in which case only a block's location is recorded.
 func (r *replayer) apply(t *Topic, c format.Change, fresh bool, at journal.Offset) {
 	if c.Kind == format.ChangeBlock {
 		r.applyBlock(t, c, fresh, at)
@@ -107,15 +108,15 @@ func (r *replayer) apply(t *Topic, c format.Change, fresh bool, at journal.Offse
 	}
 }
 
-// roll closes a topic's open ledger, if the main file does not know that.
+// roll closes a topic's open ledger, unless the main file already has it as closed.
 func (r *replayer) roll(t *Topic, old format.LedgerMeta, next, now int64) {
 	if r.catchUp(t, old); t.Meta.Open.Info.Ledger == old.Info.Ledger {
 		r.catchUp(t, old.Next(next, now))
 	}
 }
 
-// catchUp advances t to a state of its open ledger that the journal has recorded. If groups
-// before that are lost, it leaves a hole in the indexes, which relinkLedgers fills.
+// catchUp advances t to a state of its open ledger that the journal has recorded. If earlier
+// records are lost, it leaves a gap in the message indexes, which recovery fills.
 func (r *replayer) catchUp(t *Topic, to format.LedgerMeta) {
 	open := &t.Meta.Open
 	switch {
@@ -145,11 +146,11 @@ func (r *replayer) restoreCursors(t *Topic, marks []format.CursorMark) {
 	}
 }
 
-// applyBlock notes where a chunk lies, and what its entries changed.
+// applyBlock records the location of a block and, if fresh, applies its entries.
 func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal.Offset) {
 	c, flags, err := in.Block()
 	if err != nil {
-		r.opts.Logger.Error("entries in the journal are damaged and lost", "topic", t.Name.String(), "error", err)
+		r.opts.Logger.Error("lost entries in a corrupt journal block", "topic", t.Name.String(), "error", err)
 		return
 	}
 	if n := len(t.JournalRefs); n > 0 && !t.JournalRefs[n-1].Last().Less(edge.Position{Ledger: c.Ledger, Entry: c.FirstEntry}) {
@@ -167,7 +168,7 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 	}
 }
 
-// applyEntries counts those of a chunk.
+// applyEntries updates the open ledger and the producer states with the entries of a block.
 func (r *replayer) applyEntries(t *Topic, c *format.Block, flags []byte, now int64) {
 	u := r.table.DirtyOf(t)
 	open := &t.Meta.Open
@@ -183,9 +184,9 @@ func (r *replayer) applyEntries(t *Topic, c *format.Block, flags []byte, now int
 	if grows && open.Info.Entries() == 0 {
 		open.MaxPublishTime = math.MinInt64
 	}
-	walk := c.FramesFrom(c.FirstEntry)
-	for i := 0; walk.More(); i++ {
-		f, ok := walk.ReadFrame()
+	frames := c.FramesFrom(c.FirstEntry)
+	for i := 0; frames.More(); i++ {
+		f, ok := frames.ReadFrame()
 		if !ok {
 			continue
 		}

@@ -19,19 +19,19 @@ import (
 type Table struct {
 	Files   *volume.Set
 	Retrier *vfs.ReadRetrier
-	buffers sync.Pool    // of *[readBufferSize]byte, to read into
+	buffers sync.Pool    // read buffers, of type *[readBufferSize]byte
 	Journal *journal.Log // nil until the main file is open
-	Mu      sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
+	Mu      sync.RWMutex // guards Topics, Dirty and the metadata of each topic
 	Topics  map[edge.TopicName]*Topic
-	Dirty   map[*Topic]*DirtyState // what the journal has of topics and the main file has not
-	// Of the journal.
-	Unflushed     map[*Topic]struct{} // topics with loose chunks
-	JournalBlocks int                 // these, in all
-	LastLSN       map[uint64]uint64   // the last commit of each segment
+	Dirty   map[*Topic]*DirtyState // state that is in the journal but not yet in the main file
+	// Index of the journal.
+	Unflushed     map[*Topic]struct{} // topics with unflushed blocks
+	JournalBlocks int                 // total number of unflushed blocks
+	LastLSN       map[uint64]uint64   // LSN of the last record, by segment
 }
 
-// ViewMain reads the main file. While that is closed for a repair it cannot be read
-// this way.
+// ViewMain runs fn in a read transaction of the main file. It returns edge.ErrStorage while the
+// file is closed for a repair.
 func (tb *Table) ViewMain(fn func(tx *bbolt.Tx) error) error {
 	for {
 		f := tb.Files.MainFile()
@@ -45,7 +45,8 @@ func (tb *Table) ViewMain(fn func(tx *bbolt.Tx) error) error {
 	}
 }
 
-// ViewTopic reads a topic's bucket in the main file.
+// ViewTopic runs fn on a topic's bucket in the main file. It returns edge.ErrClosed if there is no
+// such bucket.
 func (tb *Table) ViewTopic(t *Topic, fn func(b *bbolt.Bucket) error) error {
 	return tb.ViewMain(func(tx *bbolt.Tx) error {
 		b := format.TopicBucket(tx, t.Number)
@@ -64,20 +65,23 @@ func NewTable(m *vfs.ReadRetrier) *Table {
 	}
 }
 
-// Topic is what the store keeps in memory of every topic, open or not.
+// Topic is the in-memory state that the store keeps for every topic, open or not.
 type Topic struct {
-	Number uint64 // names its bucket; a topic created anew has another
+	Number uint64 // key of the topic's bucket; changes if the topic is recreated
 	Name   edge.TopicName
 
-	// The committer alone writes these, under Store.mu; others read under it.
+	// Meta is written only by the committer, with Table.Mu held. Other goroutines must hold the
+	// lock to read it.
 	Meta format.TopicMeta
-	// JournalRefs are its chunks in the journal, in order. The committer's, readers have views.
+	// JournalRefs lists the unflushed blocks in order. This and the following fields belong to the
+	// committer; readers use a View.
 	JournalRefs []JournalRef
 
-	QuarantineErr error  // the committer's: why the topic takes no changes
-	HeaderSegment uint64 // the committer's: the segment that tells its name, 0 for none
+	QuarantineErr error  // why the topic rejects changes, or nil
+	HeaderSegment uint64 // latest segment with the topic's header; 0 if none
 }
 
+// Summary returns the topic's statistics. The caller must be the committer or hold Table.Mu.
 func (t *Topic) Summary() edge.TopicSummary {
 	r := &t.Meta
 	entries, bytes := r.Stored()
@@ -94,14 +98,14 @@ func (t *Topic) Summary() edge.TopicSummary {
 	}
 }
 
-// EachCursor visits the states of a topic's cursors, those that only the journal has and
-// the others from the main file.
+// EachCursor visits the newest state of each cursor of t, whether it is in the journal or in the
+// main file.
 func (tb *Table) EachCursor(t *Topic, visit func(name string, c edge.CursorState, err error)) error {
-	newer := tb.DirtyCursors(t) // before the file is read
+	newer := tb.DirtyCursors(t) // first, so that a concurrent checkpoint cannot hide a state
 	return tb.ViewTopic(t, func(b *bbolt.Bucket) error { return format.EachNewestCursor(b, t.Number, newer, visit) })
 }
 
-// UnflushedTopics are some topics with loose chunks in segments up to one.
+// UnflushedTopics returns at most limit topics that have unflushed blocks in segments <= upTo.
 func (tb *Table) UnflushedTopics(upTo uint64, limit int) (batch []*Topic) {
 	for t := range tb.Unflushed {
 		if t.JournalRefs[0].Segment > upTo {
@@ -114,8 +118,8 @@ func (tb *Table) UnflushedTopics(upTo uint64, limit int) (batch []*Topic) {
 	return batch
 }
 
-// PartlyFlushed is a topic with a ledger of which a part lies in the main file and another is
-// loose, or nil.
+// PartlyFlushed returns a topic with a ledger that is partly in the main file and partly in the
+// journal, or nil.
 func (tb *Table) PartlyFlushed() *Topic {
 	for t := range tb.Unflushed {
 		if first := t.JournalRefs[0]; t.Meta.FlushedTo.Ledger == first.Ledger && t.Meta.FlushedTo.Entry > 0 {
@@ -135,7 +139,7 @@ func (tb *Table) DirtyQuarantined() *Topic {
 	return nil
 }
 
-// DropJournalRefs removes the first n of a topic's loose chunks.
+// DropJournalRefs removes the first n unflushed blocks of a topic from the index.
 func (tb *Table) DropJournalRefs(t *Topic, n int) {
 	tb.JournalBlocks -= n
 	if t.JournalRefs = slices.Clone(t.JournalRefs[n:]); len(t.JournalRefs) == 0 {
@@ -144,7 +148,7 @@ func (tb *Table) DropJournalRefs(t *Topic, n int) {
 	}
 }
 
-// AddJournalRefs adds chunks that lie in the journal to a topic.
+// AddJournalRefs adds unflushed blocks of a topic to the index.
 func (tb *Table) AddJournalRefs(t *Topic, blocks ...JournalRef) {
 	if len(blocks) > 0 {
 		tb.JournalBlocks += len(blocks)
@@ -153,7 +157,7 @@ func (tb *Table) AddJournalRefs(t *Topic, blocks ...JournalRef) {
 	}
 }
 
-// ClosedLedgers lists the closed ledgers of t, including those that only the journal knows.
+// ClosedLedgers lists the closed ledgers of t, including those that are only in the journal.
 func (tb *Table) ClosedLedgers(t *Topic) (closed []format.LedgerMeta, err error) {
 	err = tb.ViewTopic(t, func(b *bbolt.Bucket) error {
 		closed, _, err = format.ReadLedgers(b, t.Number)
@@ -162,7 +166,7 @@ func (tb *Table) ClosedLedgers(t *Topic) (closed []format.LedgerMeta, err error)
 	return tb.AppendDirtyLedgers(closed, t), err
 }
 
-// AppendDirtyLedgers appends the closed ledgers of t that only the journal knows.
+// AppendDirtyLedgers appends the closed ledgers of t that are only in the journal.
 func (tb *Table) AppendDirtyLedgers(closed []format.LedgerMeta, t *Topic) []format.LedgerMeta {
 	if u := tb.Dirty[t]; u != nil {
 		for _, p := range u.Closed {

@@ -10,20 +10,20 @@ import (
 	"wayside/edge"
 )
 
-// View is what readers see of a ledger: durable entries only. It is immutable and
-// replaced when a commit is durable.
+// View is an immutable snapshot of the durable entries of a topic. It is replaced after each
+// commit.
 type View struct {
 	Ledgers     edge.LedgerList
-	Locations   []format.Location // of the closed ledgers, as in spans.Closed
+	Locations   []format.Location // parallel to Ledgers.Closed
 	open        format.Location
 	LastTrimmed edge.Position // last position that was trimmed
-	FlushedTo   edge.Position // entries before it lie in the files, the others in the journal
+	FlushedTo   edge.Position // entries before it are in data files, the others in the journal
 	journalRefs []JournalRef
 }
 
-// UsableCursor makes a state that was read usable: a damaged one starts again at the topic's
-// first entry, since delivering twice is better than losing, and none stands before
-// the floor.
+// UsableCursor returns the state to use for a cursor that was read with the error err. A corrupt
+// cursor restarts at the topic's first entry, because redelivery is better than loss. The result is
+// never before LastTrimmed.
 func (v *View) UsableCursor(s edge.CursorState, err error) edge.CursorState {
 	if errors.Is(err, edge.ErrCorrupt) {
 		return edge.CursorState{MarkDelete: edge.Max(v.Ledgers.Start(), v.LastTrimmed)}
@@ -31,26 +31,27 @@ func (v *View) UsableCursor(s edge.CursorState, err error) edge.CursorState {
 	return s.AdvancedTo(v.LastTrimmed)
 }
 
-// ClosedLedger is closed ledger i.
+// ClosedLedger returns the metadata of closed ledger i.
 func (v *View) ClosedLedger(i int) format.LedgerMeta {
 	return format.LedgerMeta{v.Ledgers.Closed[i], v.Locations[i]}
 }
 
-// SplitAtFlushed are what of a piece of a ledger lies in the files, and what is loose.
-func (v *View) SplitAtFlushed(piece edge.Range) iter.Seq[edge.Range] {
-	filed, refs := piece, piece
-	filed.Last = edge.Min(filed.Last, v.FlushedTo.Before())
-	refs.First = edge.Max(refs.First, v.FlushedTo)
+// SplitAtFlushed yields the part of a ledger's range that is in a data file, and then the part that
+// is in the journal. Empty parts are omitted.
+func (v *View) SplitAtFlushed(r edge.Range) iter.Seq[edge.Range] {
+	flushed, unflushed := r, r
+	flushed.Last = edge.Min(flushed.Last, v.FlushedTo.Before())
+	unflushed.First = edge.Max(unflushed.First, v.FlushedTo)
 	return func(yield func(edge.Range) bool) {
-		if filed.Empty() || yield(filed) {
-			if !refs.Empty() {
-				yield(refs)
+		if flushed.Empty() || yield(flushed) {
+			if !unflushed.Empty() {
+				yield(unflushed)
 			}
 		}
 	}
 }
 
-// Index returns the position of a ledger in v.spans.
+// Index returns the index of a ledger in v.Ledgers, and whether it exists.
 func (v *View) Index(id int64) (int, bool) {
 	if id == v.Ledgers.Open.Ledger {
 		return len(v.Ledgers.Closed), true
@@ -65,8 +66,8 @@ func (v *View) Relocated(newer *View, id int64) bool {
 	return !ok || v.File(i) != newer.File(j)
 }
 
-// trimmedPart is the part of a range that does not exist any more: what was trimmed, or,
-// inside one closed ledger, what is not in it.
+// trimmedPart returns the part of a range that no longer exists: the trimmed entries or, for a
+// range within one closed ledger, the entries past its end.
 func (v *View) trimmedPart(w edge.Range) edge.Range {
 	none := edge.Range{Last: edge.Earliest}
 	if w.Empty() || w.First.Ledger < 1 || !w.First.Less(v.Ledgers.Open.Start()) {
@@ -84,17 +85,17 @@ func (v *View) trimmedPart(w edge.Range) edge.Range {
 	return w
 }
 
-// clip is the part of a range that lies in ledger i.
+// clip returns the part of a range that is in ledger i, and whether it is non-empty.
 func (v *View) clip(i int, w edge.Range) (edge.Range, bool) {
 	s := v.Ledgers.At(i)
-	piece := edge.Range{
+	clipped := edge.Range{
 		First: edge.Max(w.First, edge.Position{Ledger: s.Ledger, Entry: s.First}),
 		Last:  edge.Min(w.Last, s.End()),
 	}
-	return piece, !piece.Empty()
+	return clipped, !clipped.Empty()
 }
 
-// File is the number of the file that holds ledger i.
+// File returns the number of the file that holds ledger i.
 func (v *View) File(i int) uint64 {
 	if i == len(v.Locations) {
 		return v.open.File
@@ -102,7 +103,7 @@ func (v *View) File(i int) uint64 {
 	return v.Locations[i].File
 }
 
-// MaxPublishTime is the latest publish time in ledger i.
+// maxPublishTime returns the latest publish time in ledger i.
 func (v *View) maxPublishTime(i int) int64 {
 	if i == len(v.Locations) {
 		return v.open.MaxPublishTime

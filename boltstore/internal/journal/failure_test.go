@@ -11,14 +11,12 @@ import (
 	"testing"
 )
 
-// A failed append counts for nothing, now and after any later start, whatever of it
-// reached the disk.
 func TestFailedAppendIsNeverReplayed(t *testing.T) {
 	broken := errors.New("broken")
 	for seed := range uint64(20) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
-		fail := 0 // 1: before it is written, 2: torn, 3: at the sync
-		r := newRig(t, func(o *Options) {
+		fail := 0 // 1: before the write, 2: torn write, 3: at the sync
+		r := newFixture(t, func(o *Options) {
 			o.hooks.write = func(f *os.File, b []byte, at int64) error {
 				switch fail {
 				case 1:
@@ -37,20 +35,20 @@ func TestFailedAppendIsNeverReplayed(t *testing.T) {
 			}
 		})
 		for i := range 60 {
-			r.add(text(i, rnd.IntN(3000)))
+			r.mustAppend(testPayload(i, rnd.IntN(3000)))
 			if rnd.IntN(4) > 0 {
 				continue
 			}
 			fail = 1 + rnd.IntN(3)
-			if _, err := r.try(text(-i, rnd.IntN(6000))); !errors.Is(err, broken) {
+			if _, err := r.tryAppend(testPayload(-i, rnd.IntN(6000))); !errors.Is(err, broken) {
 				t.Fatalf("%v", err)
 			}
-			if _, err := r.try(text(-i, 10)); !errors.Is(err, broken) {
-				t.Fatalf("behind a failure: %v", err)
+			if _, err := r.tryAppend(testPayload(-i, 10)); !errors.Is(err, broken) {
+				t.Fatalf("Append after a failure = %v, want the same error", err)
 			}
 			if rnd.IntN(3) == 0 {
 				if err := r.log.Start(); !errors.Is(err, broken) {
-					t.Fatalf("restart: %v", err)
+					t.Fatalf("Start = %v, want the injected error", err)
 				}
 			}
 			fail = 0
@@ -65,12 +63,12 @@ func TestFailedAppendIsNeverReplayed(t *testing.T) {
 	}
 }
 
-// newFullRig has a disk that has no room for another segment while full is set.
-func newFullRig(t *testing.T) (r *rig, full *atomic.Bool) {
+// newFullDiskFixture returns a fixture that cannot create segments while full is set.
+func newFullDiskFixture(t *testing.T) (r *fixture, full *atomic.Bool) {
 	full = &atomic.Bool{}
-	r = newRig(t, func(o *Options) {
+	r = newFixture(t, func(o *Options) {
 		o.MaxRecycled = 0
-		o.hooks.make = func() error {
+		o.hooks.create = func() error {
 			if full.Load() {
 				return syscall.ENOSPC
 			}
@@ -80,35 +78,34 @@ func newFullRig(t *testing.T) (r *rig, full *atomic.Bool) {
 	return r, full
 }
 
-// Without space for another segment what fits into the present one is still taken, what
-// does not is refused, and all goes on when there is space.
+// Without space for a new segment, only records that fit into the current one are accepted. Appends
+// resume when space is freed.
 func TestNoSpaceForASegment(t *testing.T) {
-	r, full := newFullRig(t)
-	r.add(text(1, 1000))
+	r, full := newFullDiskFixture(t)
+	r.mustAppend(testPayload(1, 1000))
 	full.Store(true)
 	for i := range 100 {
-		if _, err := r.try(text(i, 3000)); err == nil {
+		if _, err := r.tryAppend(testPayload(i, 3000)); err == nil {
 			continue
 		} else if !errors.Is(err, syscall.ENOSPC) || r.log.Failed() != nil {
-			t.Fatalf("%v, failed %v", err, r.log.Failed())
+			t.Fatalf("Append = %v, Failed = %v; want ENOSPC, nil", err, r.log.Failed())
 		}
 		break
 	}
-	r.add(text(0, 40)) // which fits still
+	r.mustAppend(testPayload(0, 40)) // still fits
 	if err := r.log.Prepare(); !errors.Is(err, syscall.ENOSPC) {
-		t.Fatalf("prepare: %v", err)
+		t.Fatalf("Prepare = %v, want ENOSPC", err)
 	}
 	full.Store(false)
 	for i := range 20 {
-		r.add(text(i, 3000))
+		r.mustAppend(testPayload(i, 3000))
 	}
 	r.reopen()
 }
 
-// However often it is tried on a disk that fails, tries leave no files behind.
 func TestFailedRestartsLeaveNoSegments(t *testing.T) {
 	var broken atomic.Bool
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.Sync = func(f *os.File) error {
 			if broken.Load() {
 				return syscall.EIO
@@ -116,44 +113,43 @@ func TestFailedRestartsLeaveNoSegments(t *testing.T) {
 			return f.Sync()
 		}
 	})
-	r.add(text(1, 100))
+	r.mustAppend(testPayload(1, 100))
 	broken.Store(true)
-	r.try(text(2, 100)) //nolint:errcheck // the disk is bad
+	_, _ = r.tryAppend(testPayload(2, 100))
 	for range 30 {
 		if err := r.log.Start(); !errors.Is(err, syscall.EIO) {
 			t.Fatal(err)
 		}
 	}
 	if files, err := os.ReadDir(r.opts.Dir); err != nil || len(files) > 5 {
-		t.Errorf("%d files, %v", len(files), err)
+		t.Errorf("got %d files, %v; want at most 5", len(files), err)
 	}
 	broken.Store(false)
 	if err := r.log.Start(); err != nil {
 		t.Fatal(err)
 	}
-	r.add(text(3, 100))
+	r.mustAppend(testPayload(3, 100))
 	r.reopen()
 }
 
-// tear writes some sectors of what was to be written.
+// tear writes a random subset of the sectors of b.
 func tear(rnd *rand.Rand, f *os.File, b []byte, at int64) {
 	for from := 0; from < len(b); {
 		to := min(len(b), from+512-int(at+int64(from))%512)
 		if rnd.IntN(2) == 0 {
-			f.WriteAt(b[from:to], at+int64(from)) //nolint:errcheck // a lost write is what is wanted
+			_, _ = f.WriteAt(b[from:to], at+int64(from))
 		}
 		from = to
 	}
 }
 
-// A cut amid a write leaves all before it, and no word of damage.
 func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 	for seed := range uint64(60) {
 		rnd := rand.New(rand.NewPCG(seed, 2))
-		cut := false
-		r := newRig(t, func(o *Options) {
+		powerLost := false
+		r := newFixture(t, func(o *Options) {
 			o.hooks.write = func(f *os.File, b []byte, at int64) error {
-				if cut {
+				if powerLost {
 					tear(rnd, f, b, at)
 					return errors.New("cut")
 				}
@@ -162,41 +158,40 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 		})
 		for range 1 + rnd.IntN(5) {
 			for i := range rnd.IntN(40) {
-				r.add(text(i, rnd.IntN(3000)))
+				r.mustAppend(testPayload(i, rnd.IntN(3000)))
 			}
-			cut = true
-			payload := text(-1, rnd.IntN(8000))
+			powerLost = true
+			payload := testPayload(-1, rnd.IntN(8000))
 			next := r.log.NextLSN()
-			r.try(payload) //nolint:errcheck // the power is gone
-			cut = false
+			_, _ = r.tryAppend(payload)
+			powerLost = false
 			seen, gaps := r.open(0)
-			if damage := r.log.Damage(); len(gaps)+len(damage) > 0 || strings.Contains(r.said.String(), "level=ERROR") {
-				t.Fatalf("seed %d: gaps %v, damage %q\n%s", seed, gaps, damage, r.said.String())
+			if damage := r.log.Damage(); len(gaps)+len(damage) > 0 || strings.Contains(r.logs.String(), "level=ERROR") {
+				t.Fatalf("seed %d: gaps %v, damage %q\n%s", seed, gaps, damage, r.logs.String())
 			}
 			if bytes.Equal(seen[next], payload) {
-				r.told[next] = payload // all of it arrived
+				r.appended[next] = payload // every sector was written
 			}
 			r.compare(seen)
 		}
 	}
 }
 
-// On a full disk the log goes on in its last segment, behind what a cut has torn, as often
-// as it has to.
+// On a full disk the log resumes in its last segment, even after repeated torn writes.
 func TestStartsOnAFullDisk(t *testing.T) {
 	for seed := range uint64(20) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		cut, full := false, false
-		r := newRig(t, func(o *Options) {
+		powerLost, full := false, false
+		r := newFixture(t, func(o *Options) {
 			o.SegmentBytes, o.MaxRecycled = 128<<10, 0
-			o.hooks.make = func() error {
+			o.hooks.create = func() error {
 				if full {
 					return syscall.ENOSPC
 				}
 				return nil
 			}
 			o.hooks.write = func(f *os.File, b []byte, at int64) error {
-				if cut {
+				if powerLost {
 					tear(rnd, f, b, at)
 					return errors.New("cut")
 				}
@@ -204,34 +199,34 @@ func TestStartsOnAFullDisk(t *testing.T) {
 			}
 		})
 		for i := range 5 {
-			r.add(text(i, rnd.IntN(3000)))
+			r.mustAppend(testPayload(i, rnd.IntN(3000)))
 		}
-		r.close() // what was made ready goes to somebody else
+		r.close() // then delete the preallocated segment
 		full = true
 		if err := os.Remove(r.opts.Dir + "/" + segmentName(2)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Fatal(err)
 		}
 		for i := range 10 {
 			seen, gaps := r.open(0)
-			if last := uint64(len(r.told)) + 1; seen[last] != nil {
-				r.told[last] = seen[last] // the cut has left all of it
+			if last := uint64(len(r.appended)) + 1; seen[last] != nil {
+				r.appended[last] = seen[last] // every sector was written
 			}
 			if r.compare(seen); len(gaps) > 0 || len(r.log.Segments()) != 1 {
 				t.Fatalf("start %d: gaps %v, segments %v", i, gaps, r.log.Segments())
 			}
-			r.add(text(i, rnd.IntN(2000)))
-			cut = true
-			if _, err := r.try(text(-i, rnd.IntN(6000))); err == nil {
-				t.Fatal("a write in a cut was confirmed")
+			r.mustAppend(testPayload(i, rnd.IntN(2000)))
+			powerLost = true
+			if _, err := r.tryAppend(testPayload(-i, rnd.IntN(6000))); err == nil {
+				t.Fatal("Append succeeded despite the power loss")
 			}
-			cut = false
+			powerLost = false
 		}
 	}
 }
 
-// A log without any segment begins with the first group for which there is room.
+// A log that cannot create its first segment starts with the first Append after space is freed.
 func TestStartsWithoutASegment(t *testing.T) {
-	r, full := newFullRig(t)
+	r, full := newFullDiskFixture(t)
 	r.close()
 	if err := os.RemoveAll(r.opts.Dir); err != nil {
 		t.Fatal(err)
@@ -249,12 +244,12 @@ func TestStartsWithoutASegment(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := l.Start(); !errors.Is(err, syscall.ENOSPC) {
-		t.Fatalf("start: %v", err)
+		t.Fatalf("Start = %v, want ENOSPC", err)
 	}
-	if _, err := r.try(text(1, 10)); !errors.Is(err, syscall.ENOSPC) || l.Failed() != nil {
-		t.Fatalf("%v, failed %v", err, l.Failed())
+	if _, err := r.tryAppend(testPayload(1, 10)); !errors.Is(err, syscall.ENOSPC) || l.Failed() != nil {
+		t.Fatalf("Append = %v, Failed = %v; want ENOSPC, nil", err, l.Failed())
 	}
 	full.Store(false)
-	r.add(text(1, 10))
+	r.mustAppend(testPayload(1, 10))
 	r.reopen()
 }

@@ -6,14 +6,14 @@ import (
 	"hash/crc32"
 )
 
-// A frame starts at a multiple of 8, where the last one ends or at the next page:
+// A frame starts at a multiple of 8 bytes, either after the previous frame or at the next page:
 //
-//	mark(8) crc(4) length(4) commit(8) kind(1) zero(7) payload
+//	salt(8) crc(4) length(4) lsn(8) kind(1) zero(7) payload
 //
-// crc covers all that follows it. length counts the payload; zeros fill it up to a
-// multiple of 8.
+// crc covers everything after it. length is the size of the payload, which is padded with zeros to
+// a multiple of 8.
 const (
-	// FrameHeaderSize is what a frame takes before its payload, bytes.
+	// FrameHeaderSize is the size of a frame's header in bytes.
 	FrameHeaderSize = 32
 
 	frameAlign = 8
@@ -25,14 +25,14 @@ const (
 	kindLink   = 2
 )
 
-// linkSize is the payload of a link: number and end of the segment before, both zero
-// for the first.
+// linkSize is the size of a link's payload: the number and end offset of the previous segment. Both
+// are zero in the first segment.
 const linkSize = 16
 
-// frameSize is what a frame with a payload of n bytes takes.
+// frameSize returns the padded size of a frame with a payload of n bytes.
 func frameSize(n int) int64 { return (int64(n) + FrameHeaderSize + frameAlign - 1) &^ (frameAlign - 1) }
 
-// frame is a frame's head.
+// frame is a decoded frame header.
 type frame struct {
 	crc    uint32
 	length int
@@ -40,7 +40,7 @@ type frame struct {
 	kind   byte
 }
 
-// finishFrame fills in the head of a frame, whose payload starts at FrameHeaderSize.
+// finishFrame fills in the header of a frame whose payload starts at b[FrameHeaderSize].
 func finishFrame(b []byte, salt, lsn uint64, kind byte) {
 	clear(b[:FrameHeaderSize])
 	binary.LittleEndian.PutUint64(b, salt)
@@ -50,30 +50,31 @@ func finishFrame(b []byte, salt, lsn uint64, kind byte) {
 	binary.LittleEndian.PutUint32(b[8:], crc32.Checksum(b[12:], castagnoli))
 }
 
-// parseFrame reads a head that has to bear the mark. room is what there is for the frame.
-func parseFrame(b []byte, salt uint64, room int64) (frame, bool) {
+// parseFrame decodes a header. It reports whether the header is valid, has the given salt, and
+// describes a frame of at most limit bytes.
+func parseFrame(b []byte, salt uint64, limit int64) (frame, bool) {
 	f := frame{
 		crc:    binary.LittleEndian.Uint32(b[8:]),
 		length: int(binary.LittleEndian.Uint32(b[12:])),
 		lsn:    binary.LittleEndian.Uint64(b[16:]),
 		kind:   b[24],
 	}
-	ok := binary.LittleEndian.Uint64(b) == salt && f.length >= 0 && frameSize(f.length) <= room && (f.kind == kindRecord || f.kind == kindLink && f.length == linkSize)
+	ok := binary.LittleEndian.Uint64(b) == salt && f.length >= 0 && frameSize(f.length) <= limit && (f.kind == kindRecord || f.kind == kindLink && f.length == linkSize)
 	return f, ok
 }
 
-// verify reports whether a whole frame, head and payload, is as it was written.
+// verify reports whether the frame in b matches its checksum.
 func (f frame) verify(b []byte) bool {
 	return crc32.Checksum(b[12:FrameHeaderSize+f.length], castagnoli) == f.crc
 }
 
-// link says where the log ends before a segment.
+// link records where the log ends in the previous segment.
 type link struct {
-	prev uint64 // number of a segment
-	end  int64  // offset in it
+	prev uint64 // segment number
+	end  int64  // offset in that segment
 }
 
-// appendLink appends the frame of a link to a buffer that is a multiple of 8 long.
+// appendLink appends a link frame to b, whose length must be a multiple of 8.
 func appendLink(b []byte, salt, lsn uint64, l link) []byte {
 	start := len(b)
 	b = append(b, make([]byte, FrameHeaderSize)...)
@@ -87,7 +88,7 @@ func parseLink(payload []byte) link {
 	return link{binary.LittleEndian.Uint64(payload), int64(binary.LittleEndian.Uint64(payload[8:]))}
 }
 
-// readLink reads the link that a segment starts with. Without one it is not in use.
+// readLink reads the link at the start of a segment. An unused segment has none.
 func (s *segment) readLink() (l link, lsn uint64, err error) {
 	var b [FrameHeaderSize + linkSize]byte
 	if err := s.read(b[:], segmentHeaderSize); err != nil {
@@ -100,17 +101,18 @@ func (s *segment) readLink() (l link, lsn uint64, err error) {
 	return parseLink(b[FrameHeaderSize:]), f.lsn, nil
 }
 
-// What reaches a disk are whole pages.
+// The kernel writes whole pages to the device.
 const (
 	pageSize = 4096
 
-	// Padding is the most that a write adds to a group, in bytes: the link that starts a
+	// Padding is the maximum number of bytes that Append adds to a record: the link that starts a
 	// segment, and zeros up to the end of a page.
 	Padding = FrameHeaderSize + linkSize + pageSize
 )
 
-// frameOffset is where a frame begins that follows at: there, or at the next page if that saves
-// it one: each group of a sensor's readings is one then.
+// frameOffset returns the offset for a frame of need bytes in a segment of size bytes. That is at,
+// or the next page boundary if the frame then touches one page fewer. A small record thus costs a
+// single page write.
 func frameOffset(at, need, size int64) int64 {
 	next := roundUpToPage(at)
 	if pages := roundUpToPage(at+need) - at/pageSize*pageSize; next+need <= size && pages > roundUpToPage(need) {
@@ -121,8 +123,8 @@ func frameOffset(at, need, size int64) int64 {
 
 func roundUpToPage(at int64) int64 { return (at + pageSize - 1) &^ (pageSize - 1) }
 
-// padToPage appends zeros up to the end of the last page of b, which is written at an offset,
-// if none of that page has been written before: part of a page would have to be read first.
+// padToPage pads b, which will be written at offset at, with zeros to a page boundary if its last
+// page is new. A partial write to that page would make the kernel read it first.
 func padToPage(b []byte, at int64) []byte {
 	end := at + int64(len(b))
 	if rest := roundUpToPage(end) - end; end&^(pageSize-1) >= at && rest > 0 {

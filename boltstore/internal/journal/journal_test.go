@@ -13,20 +13,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig is a log in a directory, and what was confirmed of it.
-type rig struct {
-	t     *testing.T
-	opts  Options
-	log   *Log
-	told  map[uint64][]byte
-	where map[uint64]uint64 // segments of groups
-	said  bytes.Buffer
+// fixture is a log in a temporary directory, and the records that were successfully appended.
+type fixture struct {
+	t         *testing.T
+	opts      Options
+	log       *Log
+	appended  map[uint64][]byte
+	segmentOf map[uint64]uint64 // segment number by LSN
+	logs      bytes.Buffer
 }
 
-func newRig(t *testing.T, tweak func(*Options)) *rig {
-	r := &rig{t: t, opts: DefaultOptions(), told: map[uint64][]byte{}, where: map[uint64]uint64{}}
+func newFixture(t *testing.T, tweak func(*Options)) *fixture {
+	r := &fixture{t: t, opts: DefaultOptions(), appended: map[uint64][]byte{}, segmentOf: map[uint64]uint64{}}
 	r.opts.Dir, r.opts.SegmentBytes = t.TempDir(), minSegment
-	r.opts.Logger = slog.New(slog.NewTextHandler(&r.said, nil))
+	r.opts.Logger = slog.New(slog.NewTextHandler(&r.logs, nil))
 	if tweak != nil {
 		tweak(&r.opts)
 	}
@@ -35,7 +35,7 @@ func newRig(t *testing.T, tweak func(*Options)) *rig {
 	return r
 }
 
-func (r *rig) close() {
+func (r *fixture) close() {
 	r.t.Helper()
 	if r.log == nil {
 		return
@@ -46,8 +46,8 @@ func (r *rig) close() {
 	r.log = nil
 }
 
-// open opens and replays the log, and wants to see all that was confirmed.
-func (r *rig) open(done uint64) (seen map[uint64][]byte, gaps []Gap) {
+// open reopens, replays and starts the log. It returns the replayed records and the gaps.
+func (r *fixture) open(checkpoint uint64) (seen map[uint64][]byte, gaps []Gap) {
 	r.t.Helper()
 	r.close()
 	l, err := Open(r.opts)
@@ -57,13 +57,13 @@ func (r *rig) open(done uint64) (seen map[uint64][]byte, gaps []Gap) {
 	r.log = l
 	seen = map[uint64][]byte{}
 	last := uint64(0)
-	gaps, err = l.Replay(done, func(g Record) error {
+	gaps, err = l.Replay(checkpoint, func(g Record) error {
 		if g.LSN <= last {
-			r.t.Fatalf("commit %d behind %d", g.LSN, last)
+			r.t.Fatalf("LSN %d replayed after %d", g.LSN, last)
 		}
 		last = g.LSN
 		seen[g.LSN] = bytes.Clone(g.Data)
-		r.readsAs(g.At, g.Data)
+		r.checkRead(g.At, g.Data)
 		return nil
 	})
 	if err != nil {
@@ -75,22 +75,22 @@ func (r *rig) open(done uint64) (seen map[uint64][]byte, gaps []Gap) {
 	return seen, gaps
 }
 
-// readsAs wants a group's bytes where it lies.
-func (r *rig) readsAs(at Offset, want []byte) {
+// checkRead verifies the payload at a location.
+func (r *fixture) checkRead(at Offset, want []byte) {
 	r.t.Helper()
 	pin := r.log.Pin(at.Segment)
 	if pin == nil {
-		r.t.Fatalf("segment %d is gone", at.Segment)
+		r.t.Fatalf("segment %d does not exist", at.Segment)
 	}
 	defer pin.Unpin()
 	got := make([]byte, len(want))
 	if _, err := pin.ReadAt(got, at.Pos); err != nil || !bytes.Equal(got, want) {
-		r.t.Fatalf("%v reads otherwise: %v", at, err)
+		r.t.Fatalf("wrong payload at %v (error %v)", at, err)
 	}
 }
 
-// reopen wants exactly what was confirmed.
-func (r *rig) reopen() {
+// reopen verifies that a replay returns exactly the appended records.
+func (r *fixture) reopen() {
 	r.t.Helper()
 	seen, gaps := r.open(0)
 	if len(gaps) > 0 {
@@ -99,90 +99,90 @@ func (r *rig) reopen() {
 	r.compare(seen)
 }
 
-func (r *rig) compare(seen map[uint64][]byte) {
+func (r *fixture) compare(seen map[uint64][]byte) {
 	r.t.Helper()
-	for n, want := range r.told {
+	for n, want := range r.appended {
 		if !bytes.Equal(seen[n], want) {
-			r.t.Fatalf("commit %d: %d bytes, want %d", n, len(seen[n]), len(want))
+			r.t.Fatalf("record %d: got %d bytes, want %d", n, len(seen[n]), len(want))
 		}
 	}
-	if len(seen) != len(r.told) {
-		r.t.Fatalf("%d groups, want %d", len(seen), len(r.told))
+	if len(seen) != len(r.appended) {
+		r.t.Fatalf("got %d records, want %d", len(seen), len(r.appended))
 	}
 }
 
-func (r *rig) try(payload []byte) (Offset, error) {
+func (r *fixture) tryAppend(payload []byte) (Offset, error) {
 	at, n, err := r.log.Append(append(make([]byte, FrameHeaderSize), payload...))
 	if err == nil {
-		r.told[n], r.where[n] = payload, at.Segment
+		r.appended[n], r.segmentOf[n] = payload, at.Segment
 	}
 	return at, err
 }
 
-func (r *rig) add(payload []byte) Offset {
+func (r *fixture) mustAppend(payload []byte) Offset {
 	r.t.Helper()
-	at, err := r.try(payload)
+	at, err := r.tryAppend(payload)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.readsAs(at, payload)
+	r.checkRead(at, payload)
 	return at
 }
 
-// text is a payload of n bytes that shows its number.
-func text(i, n int) []byte {
+// testPayload returns n bytes that repeat the number i.
+func testPayload(i, n int) []byte {
 	b := bytes.Repeat([]byte(fmt.Sprintf("%d.", i)), n/2+1)
 	return b[:n]
 }
 
 func TestAppendedRecordsAreReplayed(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	r.reopen()
 	for i := range 400 {
-		r.add(text(i, i*7%900))
+		r.mustAppend(testPayload(i, i*7%900))
 		if i%97 == 0 {
 			r.reopen()
 		}
 	}
 	r.reopen()
 	if n := len(r.log.Segments()); n < 10 {
-		t.Errorf("%d segments: nothing was tested", n)
+		t.Errorf("got %d segments, want at least 10", n)
 	}
 }
 
 func TestLargeRecordGetsItsOwnSegment(t *testing.T) {
-	r := newRig(t, nil)
-	r.add(text(1, 100))
-	r.add(text(2, 300_000))
-	r.add(text(3, 100))
+	r := newFixture(t, nil)
+	r.mustAppend(testPayload(1, 100))
+	r.mustAppend(testPayload(2, 300_000))
+	r.mustAppend(testPayload(3, 100))
 	r.reopen()
 	if err := r.log.Release(r.log.Segments()[len(r.log.Segments())-1]); err != nil {
 		t.Fatal(err)
 	}
 	if n := r.log.DiskBytes(); n > 4*minSegment {
-		t.Errorf("%d bytes are kept of it", n)
+		t.Errorf("DiskBytes = %d, want the large segment deleted", n)
 	}
 }
 
-// Groups that are larger than a segment come among others, and segments go.
+// Records larger than a segment are mixed with small ones while segments are released.
 func TestRecordsOfAllSizes(t *testing.T) {
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		r := newRig(t, nil)
+		r := newFixture(t, nil)
 		for i := range 150 {
 			size := rnd.IntN(2000)
 			if rnd.IntN(4) == 0 {
 				size = rnd.IntN(3 * minSegment)
 			}
-			at := r.add(text(i, size))
+			at := r.mustAppend(testPayload(i, size))
 			if rnd.IntN(10) == 0 {
 				if err := r.log.Release(at.Segment); err != nil {
 					t.Fatal(err)
 				}
 				oldest := r.log.Segments()[0]
-				for n := range r.told {
-					if r.where[n] < oldest {
-						delete(r.told, n)
+				for n := range r.appended {
+					if r.segmentOf[n] < oldest {
+						delete(r.appended, n)
 					}
 				}
 			}
@@ -191,9 +191,9 @@ func TestRecordsOfAllSizes(t *testing.T) {
 				if len(gaps) > 0 {
 					t.Fatalf("seed %d: %v", seed, gaps)
 				}
-				for n, want := range r.told {
+				for n, want := range r.appended {
 					if !bytes.Equal(seen[n], want) {
-						t.Fatalf("seed %d: commit %d: %d bytes, want %d", seed, n, len(seen[n]), len(want))
+						t.Fatalf("seed %d: record %d: got %d bytes, want %d", seed, n, len(seen[n]), len(want))
 					}
 				}
 			}
@@ -202,47 +202,47 @@ func TestRecordsOfAllSizes(t *testing.T) {
 }
 
 func TestReleasedSegmentsAreRecycled(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	const rounds = 300
 	for i := range rounds {
-		at := r.add(text(i, 3000))
+		at := r.mustAppend(testPayload(i, 3000))
 		if err := r.log.Release(at.Segment); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if n := r.log.DiskBytes(); n > 6*minSegment {
-		t.Errorf("%d bytes on disk", n)
+		t.Errorf("DiskBytes = %d, want at most 6 segments", n)
 	}
 	files, _ := os.ReadDir(r.opts.Dir)
 	if len(files) > 6 {
-		t.Errorf("%d files", len(files))
+		t.Errorf("got %d files, want at most 6", len(files))
 	}
-	oldest := uint64(0)
+	lastLSN := uint64(0)
 	seen, gaps := r.open(rounds)
 	for n := range seen {
-		oldest = max(oldest, n)
-		if !bytes.Equal(seen[n], r.told[n]) {
-			t.Errorf("commit %d is another", n)
+		lastLSN = max(lastLSN, n)
+		if !bytes.Equal(seen[n], r.appended[n]) {
+			t.Errorf("record %d has the wrong payload", n)
 		}
 	}
-	if oldest != rounds || len(gaps) > 0 {
-		t.Errorf("the newest is %d, gaps %v", oldest, gaps)
+	if lastLSN != rounds || len(gaps) > 0 {
+		t.Errorf("last LSN = %d, gaps %v; want the last appended and no gaps", lastLSN, gaps)
 	}
 }
 
 func TestPinnedSegmentIsNotReleased(t *testing.T) {
-	r := newRig(t, nil)
-	first := r.add(text(1, 1000))
+	r := newFixture(t, nil)
+	first := r.mustAppend(testPayload(1, 1000))
 	pin := r.log.Pin(first.Segment)
 	var last Offset
 	for i := range 100 {
-		last = r.add(text(i, 1000))
+		last = r.mustAppend(testPayload(i, 1000))
 	}
 	if err := r.log.Release(last.Segment); err != nil {
 		t.Fatal(err)
 	}
 	got := make([]byte, 1000)
-	if _, err := pin.ReadAt(got, first.Pos); err != nil || !bytes.Equal(got, text(1, 1000)) {
+	if _, err := pin.ReadAt(got, first.Pos); err != nil || !bytes.Equal(got, testPayload(1, 1000)) {
 		t.Errorf("read: %v", err)
 	}
 	pin.Unpin()
@@ -250,17 +250,17 @@ func TestPinnedSegmentIsNotReleased(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r.log.Pin(first.Segment) != nil {
-		t.Error("it is there still")
+		t.Error("the unpinned segment was not released")
 	}
 }
 
-// A group touches no more pages than it needs, and a page that is new is written whole:
-// else the system reads it first.
+// A record touches no more pages than necessary. A new page is written completely, so that the
+// kernel does not read it first.
 func TestWritesAreWholePages(t *testing.T) {
 	const size = 2500 // two do not fit a page
 	fresh := int64(-1)
 	segment := ""
-	r := newRig(t, func(o *Options) {
+	r := newFixture(t, func(o *Options) {
 		o.hooks.write = func(f *os.File, b []byte, at int64) error {
 			if segment != f.Name() {
 				segment, fresh = f.Name(), segmentHeaderSize
@@ -270,15 +270,15 @@ func TestWritesAreWholePages(t *testing.T) {
 				t.Errorf("a write at %d touches %d pages", at, pages)
 			}
 			if end > fresh && end%pageSize != 0 {
-				t.Errorf("a write from %d to %d leaves a part of a new page", at, end)
+				t.Errorf("a write from %d to %d covers only part of a new page", at, end)
 			}
 			fresh = max(fresh, roundUpToPage(end))
 			return nil
 		}
 	})
 	for i := range 20 {
-		r.add(text(i, size))
-		r.add(text(i, 300))
+		r.mustAppend(testPayload(i, size))
+		r.mustAppend(testPayload(i, 300))
 	}
 	r.reopen()
 }

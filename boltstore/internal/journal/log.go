@@ -14,34 +14,34 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// Log is a journal. Open, Replay, Start, Append, Release and Close are for one
-// goroutine, its owner; Pin and Bytes are for all.
+// Log is a write-ahead log. Its methods must be called from one goroutine, the owner, unless they
+// are documented as safe for concurrent use.
 type Log struct {
 	opts     Options
 	prealloc *preallocator
 
-	// the owner's
+	// Accessed only by the owner.
 	current *segment
-	offset  int64  // end of what is durable in it
-	nextLSN uint64 // of the next group
-	failed  error  // why nothing is appended before Start
-	linkBuf []byte // scratch
+	offset  int64 // end of the durable data in current
+	nextLSN uint64
+	failed  error  // if set, Append fails until Start succeeds
+	linkBuf []byte // scratch buffer
 	damage  []string
 	newest  segmentID // the newest segment in use, according to the unused ones
 	endLost bool
 	torn    bool
 
-	mu       sync.Mutex // guards segments, and their pins
-	segments []*segment // in use, in order; the last is current once it has started
+	mu       sync.Mutex // guards segments and their pin counts
+	segments []*segment // segments in use, in order; after Start, the last is current
 }
 
-// Offset is where a group lies.
+// Offset is the location of a record.
 type Offset struct {
 	Segment uint64
-	Pos     int64 // of its payload
+	Pos     int64 // byte offset of the payload in the segment
 }
 
-// Open takes the files of a directory. What they hold is to be replayed before Start.
+// Open opens the journal in o.Dir. The caller must call Replay before Start.
 func Open(o Options) (*Log, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -63,8 +63,8 @@ func Open(o Options) (*Log, error) {
 	return l, nil
 }
 
-// scanDir sorts the files of the directory into segments and spares. highest is the highest
-// number that a segment has.
+// scanDir opens the segments in use and returns the recyclable files and the highest segment
+// number.
 func (l *Log) scanDir() (recycled []recycledFile, highest uint64, err error) {
 	names, err := os.ReadDir(l.opts.Dir)
 	if err != nil {
@@ -97,7 +97,7 @@ func (l *Log) scanDir() (recycled []recycledFile, highest uint64, err error) {
 	return recycled, highest, nil
 }
 
-// checkEnd notes whether the newest segment is missing or truncated.
+// checkEnd records whether the newest segment is missing or truncated.
 func (l *Log) checkEnd() {
 	var last segmentID
 	if n := len(l.segments); n > 0 {
@@ -113,8 +113,8 @@ func (l *Log) checkEnd() {
 // EndLost reports whether Open found that an unknown number of the last commits may be lost.
 func (l *Log) EndLost() bool { return l.endLost }
 
-// openFile opens a file as a segment if it is one in use. A spare was made ready and not
-// used, or is on its way to its next use.
+// openFile adds a segment file to the log if it is in use. It returns true instead if the file is
+// recyclable, because it was prepared but never used, or was being recycled.
 func (l *Log) openFile(path string, number uint64) (isRecycled bool, err error) {
 	s, err := openSegment(path, number, &l.opts)
 	switch {
@@ -133,8 +133,8 @@ func (l *Log) openFile(path string, number uint64) (isRecycled bool, err error) 
 	return true, errors.Join(s.readErr, s.file.Close())
 }
 
-// inUse reports whether a segment holds part of the log. A cut in its first write leaves
-// no sound frame at all, since the link and the first head share a sector.
+// inUse reports whether a segment holds part of the log. A torn first write leaves no valid frame
+// at all, because the link and the first record's header share a sector.
 func (l *Log) inUse(s *segment) bool {
 	_, _, err := s.readLink()
 	if err == nil {
@@ -142,30 +142,29 @@ func (l *Log) inUse(s *segment) bool {
 	}
 	at, found := s.findFrame(segmentHeaderSize, s.size)
 	if found {
-		l.damage = append(l.damage, fmt.Sprintf("%s has lost its beginning, the next group lies at %d", filepath.Base(s.file.Name()), at))
+		l.damage = append(l.damage, fmt.Sprintf("the start of %s is corrupt; the first intact record is at offset %d", filepath.Base(s.file.Name()), at))
 		s.linkLost = true
 	}
 	return found
 }
 
-// setAside keeps a file under another name that cannot be read: something of it may be
-// saved by hand.
+// setAside renames an unreadable file instead of deleting it, to allow manual recovery.
 func (l *Log) setAside(path string, cause error) error {
 	if l.opts.ReadOnly {
 		l.damage = append(l.damage, cause.Error())
 		return nil
 	}
-	l.damage = append(l.damage, fmt.Sprintf("%v; it is set aside as %s", cause, filepath.Base(path)+".damaged"))
+	l.damage = append(l.damage, fmt.Sprintf("%v; the file was set aside as %s", cause, filepath.Base(path)+".damaged"))
 	return os.Rename(path, path+".damaged")
 }
 
-// Damage is what Open has found wrong with files. What that costs, as far as it shows, are
-// the gaps that Replay returns.
+// Damage describes the corrupt and missing files that Open found. Replay reports the lost records,
+// if they can be determined.
 func (l *Log) Damage() []string { return l.damage }
 
-// Start goes on in a new segment, behind where the replay has ended. It returns when
-// that is durable. On a full disk it goes on in the last one; if that is full too the next
-// Append tries again. After other errors, and after a failed Append, Start has to be called again.
+// Start continues the log in a new segment and returns when its link is durable. If the disk is
+// full, it continues in the last segment; if that is full too, the next Append retries. After any
+// other error, and after a failed Append, Start must be called again.
 func (l *Log) Start() error {
 	err := l.switchSegment(frameSize(0))
 	if errors.Is(err, syscall.ENOSPC) && l.resume() {
@@ -187,8 +186,8 @@ func (l *Log) Start() error {
 	return nil
 }
 
-// resume takes the last segment that was replayed as the current one, if it has room. Nothing
-// behind its end can count later: a group is one frame, and at most the last is torn.
+// resume makes the last replayed segment the current one if it has free space. Data after its end
+// can never become valid: each record is one frame, and only the last can be torn.
 func (l *Log) resume() bool {
 	if l.current != nil || len(l.segments) == 0 {
 		return false
@@ -201,7 +200,7 @@ func (l *Log) resume() bool {
 	return true
 }
 
-// endOfLog names the end of the log before the current segment.
+// endOfLog returns the link to the end of the last segment in use.
 func (l *Log) endOfLog() link {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -212,12 +211,13 @@ func (l *Log) endOfLog() link {
 	return link{}
 }
 
-// Append writes a group and returns where it lies when it is durable. The payload is
-// what stands in buf behind FrameHeaderSize bytes, which the log fills in; buf is the caller's
-// again, and is not copied if it has Padding bytes of capacity to spare. After an error
-// nothing of the group counts; if Failed says so nothing can be appended before Start.
-// Number is that of the commit.
-func (l *Log) Append(buf []byte) (at Offset, number uint64, err error) {
+// Append writes a record and returns its location and LSN when it is durable. The payload is
+// buf[FrameHeaderSize:]; Append overwrites the bytes before it. Append does not retain buf, and
+// does not copy it if it has Padding bytes of spare capacity.
+//
+// After an error the record is not part of the log. If Failed then returns an error, the caller
+// must call Start before the next Append.
+func (l *Log) Append(buf []byte) (at Offset, lsn uint64, err error) {
 	if l.failed != nil {
 		return Offset{}, 0, l.failed
 	}
@@ -227,7 +227,7 @@ func (l *Log) Append(buf []byte) (at Offset, number uint64, err error) {
 		}
 	}
 	if len(buf)-FrameHeaderSize > MaxRecord {
-		return Offset{}, 0, fmt.Errorf("journal: group of %d bytes", len(buf)-FrameHeaderSize)
+		return Offset{}, 0, fmt.Errorf("journal: record of %d bytes is too large", len(buf)-FrameHeaderSize)
 	}
 	if at, err = l.append(buf); err != nil {
 		err = fmt.Errorf("append to journal: %w", err)
@@ -251,12 +251,13 @@ func (l *Log) append(buf []byte) (Offset, error) {
 	if err := l.switchSegment(need); err != nil {
 		return Offset{}, err
 	}
-	// Link and group are one write: a crash leaves both, or the log ends before them.
+	// Write the link and the record together: after a crash, either both exist or the log ends
+	// before them.
 	s := l.current
 	finishFrame(buf, s.salt, l.nextLSN, kindRecord)
 	l.linkBuf = appendLink(l.linkBuf[:0], s.salt, l.nextLSN, end)
 	at := Offset{s.number, l.offset + frameSize(linkSize) + FrameHeaderSize}
-	both := slices.Insert(buf, 0, l.linkBuf...) // in place if there is room: a group can be several MiB
+	both := slices.Insert(buf, 0, l.linkBuf...) // in place if capacity allows, because a record can be several MiB
 	err := l.writeAndSync(both)
 	copy(buf, both[len(l.linkBuf):])
 	if err != nil {
@@ -266,7 +267,7 @@ func (l *Log) append(buf []byte) (Offset, error) {
 	return at, nil
 }
 
-// writeAndSync writes frames behind what is durable, and syncs them.
+// writeAndSync writes frames at the end of the log and syncs them.
 func (l *Log) writeAndSync(b []byte) error {
 	s := l.current
 	end := l.offset + frameSize(len(b)-FrameHeaderSize)
@@ -292,7 +293,7 @@ func (l *Log) writeAndSync(b []byte) error {
 	return nil
 }
 
-// checkNotUnlinked makes sure that the segment still has a name.
+// checkNotUnlinked returns an error if the current segment's file has been deleted.
 func (l *Log) checkNotUnlinked() error {
 	removed, err := vfs.IsUnlinked(l.current.file)
 	if removed {
@@ -301,7 +302,7 @@ func (l *Log) checkNotUnlinked() error {
 	return err
 }
 
-// switchSegment makes a new segment with so much room the current one.
+// switchSegment makes a new segment with at least need free bytes the current one.
 func (l *Log) switchSegment(need int64) error {
 	need += segmentHeaderSize + frameSize(linkSize)
 	s, err := l.prealloc.get(need)
@@ -310,13 +311,13 @@ func (l *Log) switchSegment(need int64) error {
 	}
 	failed := l.current
 	l.current, l.offset = s, segmentHeaderSize
-	if failed != nil && failed.end == 0 { // it was never joined, and tries on a bad disk are many
+	if failed != nil && failed.end == 0 { // it never joined the log; recycle it so that retries do not accumulate files
 		return l.prealloc.recycle(failed)
 	}
 	return nil
 }
 
-// addSegment takes the current segment into the log.
+// addSegment appends s to the segments in use.
 func (l *Log) addSegment(s *segment) {
 	l.mu.Lock()
 	l.segments = append(l.segments, s)
@@ -324,14 +325,13 @@ func (l *Log) addSegment(s *segment) {
 	l.prealloc.onSegmentAdded(s)
 }
 
-// errNoSegment says that no further segment could be made. Nothing was written.
-var errNoSegment = errors.New("no new segment")
+// errNoSegment reports that a new segment could not be created. Nothing was written.
+var errNoSegment = errors.New("cannot create segment")
 
-// Failed says why nothing is appended before Start, nil if there is nothing.
+// Failed returns the error that blocks Append until Start succeeds, or nil.
 func (l *Log) Failed() error { return l.failed }
 
-// Available is how much more fits into what is ready: the current segment and the one that is
-// to follow.
+// Available returns the free bytes in the current segment and in the preallocated next one.
 func (l *Log) Available() int64 {
 	if l.current == nil {
 		return 0
@@ -339,7 +339,7 @@ func (l *Log) Available() int64 {
 	return l.current.size - l.offset + l.prealloc.readyBytes()
 }
 
-// SegmentAvailable is how much more fits into the current segment.
+// SegmentAvailable returns the free bytes in the current segment.
 func (l *Log) SegmentAvailable() int64 {
 	if l.current == nil {
 		return 0
@@ -347,10 +347,10 @@ func (l *Log) SegmentAvailable() int64 {
 	return l.current.size - l.offset
 }
 
-// NextLSN is the number of the next commit.
+// NextLSN returns the LSN of the next record.
 func (l *Log) NextLSN() uint64 { return l.nextLSN }
 
-// Close closes all files. Nothing is pinned any more.
+// Close closes all files. No segment may be pinned.
 func (l *Log) Close() error {
 	if l.prealloc == nil {
 		return l.closeSegments()
@@ -372,7 +372,7 @@ func (l *Log) closeSegments() (err error) {
 	return err
 }
 
-// Prepare makes the segment ready that is to follow, if it is not.
+// Prepare preallocates the next segment, unless it already exists.
 func (l *Log) Prepare() error { return l.prealloc.prepare() }
 
 // Exists reports whether a directory holds a journal.
@@ -389,11 +389,11 @@ func Exists(dir string) (bool, error) {
 	return false, nil
 }
 
-// Remove closes the journal and deletes its files. It ends the log as Close does.
+// Remove closes the journal and deletes its files.
 func (l *Log) Remove() error {
-	err := l.Close() // first: until then segments are made ready
-	names, listed := os.ReadDir(l.opts.Dir)
-	err = errors.Join(err, listed)
+	err := l.Close() // first, to stop the preallocator from creating files
+	names, readErr := os.ReadDir(l.opts.Dir)
+	err = errors.Join(err, readErr)
 	for _, e := range names {
 		_, isSegment := parseFileNumber(e.Name(), segmentPrefix)
 		_, isRecycled := parseFileNumber(e.Name(), recycledPrefix)

@@ -7,51 +7,52 @@ import (
 	"os"
 )
 
-// Options configure a Log. DefaultOptions fills in all but Dir.
+// Options configures a Log. DefaultOptions sets everything except Dir.
 type Options struct {
-	Dir    string // exists; the log owns the files in it that it names
+	Dir    string // must exist; the log owns the segment files in it
 	Logger *slog.Logger
-	// SegmentBytes is what a segment takes on disk. A group that needs more gets a
-	// segment of its own.
+	// SegmentBytes is the size of a segment file, a multiple of 4096. A larger record gets a
+	// dedicated segment.
 	SegmentBytes int64
-	// MaxRecycled is how many segments are kept to be used again.
+	// MaxRecycled is the number of released segments that are kept for reuse.
 	MaxRecycled int
 
-	// ReadOnly leaves the directory as it is: Open, Replay, Pin and Close only.
+	// ReadOnly prevents changes to the directory. Start, Append and Release must not be called.
 	ReadOnly bool
-	// Sync makes what was written to a file durable; nil is fdatasync.
+	// Sync makes the writes to a file durable. The default is fdatasync.
 	Sync func(f *os.File) error
-	// Read reads from a file; nil is its ReadAt. At the opening EIO is a bad sector, and any other error ends it.
+	// Read reads from a file. The default is (*os.File).ReadAt. During Open and Replay, EIO counts
+	// as a bad sector and any other error aborts the call.
 	Read func(f *os.File, b []byte, at int64) (int, error)
 
 	hooks hooks
 }
 
-// hooks let tests of this package stand in for a bad disk. Nil functions do nothing.
+// hooks inject disk faults in this package's tests. Nil functions are skipped.
 type hooks struct {
-	write func(f *os.File, b []byte, at int64) error // before each write of frames
-	make  func() error                               // before a segment is made
+	write  func(f *os.File, b []byte, at int64) error // before each write of frames
+	create func() error                               // before a segment is created
 }
 
-// DefaultOptions are the values of an installation that configures nothing.
+// DefaultOptions returns the default options.
 func DefaultOptions() Options {
 	return Options{Logger: slog.New(slog.DiscardHandler), SegmentBytes: 16 << 20, MaxRecycled: 1}
 }
 
-// minSegment leaves room for something behind head and link.
+// minSegment is the minimum size of a segment, which leaves space after the header and the link.
 const minSegment = 16 << 10
 
-// MaxRecord bounds the payload of one group, bytes.
+// MaxRecord is the maximum size of a record's payload, in bytes.
 const MaxRecord = 1 << 30
 
 func (o Options) check() error {
 	switch {
 	case o.Dir == "" || o.Logger == nil:
-		return errors.New("journal: no directory or no logger")
+		return errors.New("journal: Dir and Logger are required")
 	case o.SegmentBytes < minSegment || o.SegmentBytes > MaxRecord || o.SegmentBytes%segmentHeaderSize != 0:
-		return fmt.Errorf("journal: segments of %d bytes", o.SegmentBytes)
+		return fmt.Errorf("journal: invalid SegmentBytes %d", o.SegmentBytes)
 	case o.MaxRecycled < 0:
-		return errors.New("journal: negative number of spares")
+		return errors.New("journal: MaxRecycled must not be negative")
 	}
 	return nil
 }

@@ -11,33 +11,33 @@ import (
 	"wayside/boltstore/internal/vfs"
 )
 
-// preallocator has segments ready before they are needed: one with its head written, and some
-// files to make others of. It has a goroutine, which ends with close.
+// preallocator prepares segments in a background goroutine, which runs until close. It keeps one
+// segment with a durable header ready, and a list of recyclable files.
 type preallocator struct {
 	opts Options
 	wake chan struct{} // capacity 1
 	done chan struct{}
 	wg   sync.WaitGroup
 
-	createMu sync.Mutex // held while a segment is made, so that numbers are used in order
+	createMu sync.Mutex // serializes segment creation, so that numbers are used in order
 
-	mu           sync.Mutex     // guards what follows; not held while files are written
-	recycled     []recycledFile // files that are written through
-	lastRecycled uint64         // the highest name that a spare has
-	ready        *segment       // whose head is durable
-	number       uint64         // the highest that a segment has
+	mu           sync.Mutex     // guards the fields below; not held while file contents are written
+	recycled     []recycledFile // fully allocated files
+	lastRecycled uint64         // highest number in the name of a recycled file
+	ready        *segment       // the next segment, with a durable header
+	number       uint64         // highest segment number
 	newest       segmentID      // the last segment that has joined the log
-	started      bool           // a segment was asked for: there is a log
+	started      bool           // get has been called
 	closed       bool
 }
 
-// recycledFile is a file that can become a segment.
+// recycledFile is a file that can be reused as a segment.
 type recycledFile struct {
 	path string
 	size int64
 }
 
-// newPreallocator goes on behind the highest number that a segment has.
+// newPreallocator starts a preallocator whose segment numbers follow highest.
 func newPreallocator(o Options, recycled []recycledFile, highest uint64) *preallocator {
 	p := &preallocator{opts: o, recycled: recycled, number: highest, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	for _, f := range recycled {
@@ -49,7 +49,7 @@ func newPreallocator(o Options, recycled []recycledFile, highest uint64) *preall
 	return p
 }
 
-// run makes segments ready until it is over.
+// run prepares a segment after each wakeup until p is closed.
 func (p *preallocator) run() {
 	for {
 		select {
@@ -58,12 +58,12 @@ func (p *preallocator) run() {
 		case <-p.wake:
 		}
 		if err := p.prepare(); err != nil {
-			p.opts.Logger.Warn("no journal segment could be made ready", "error", err)
+			p.opts.Logger.Warn("failed to preallocate journal segment", "error", err)
 		}
 	}
 }
 
-// onSegmentAdded asks for the segment that is to follow s.
+// onSegmentAdded triggers the preparation of the segment after s.
 func (p *preallocator) onSegmentAdded(s *segment) {
 	p.mu.Lock()
 	p.newest = segmentID{s.number, s.size}
@@ -83,14 +83,14 @@ func (p *preallocator) prepare() error {
 	if skip {
 		return nil
 	}
-	s, err := p.create(p.opts.SegmentBytes, max(p.opts.SegmentBytes/8, minSegment)) // one that is only for what cannot wait is made then
+	s, err := p.create(p.opts.SegmentBytes, max(p.opts.SegmentBytes/8, minSegment)) // get creates a smaller one on demand
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ready = s
 	return err
 }
 
-// get hands out a segment that is not shorter than size.
+// get returns a segment of at least size bytes.
 func (p *preallocator) get(size int64) (*segment, error) {
 	p.createMu.Lock()
 	defer p.createMu.Unlock()
@@ -99,7 +99,7 @@ func (p *preallocator) get(size int64) (*segment, error) {
 	s := p.ready
 	p.ready = nil
 	p.mu.Unlock()
-	if s != nil && size > s.size { // numbers are used in order
+	if s != nil && size > s.size { // recycle it, because numbers must be used in order
 		if err := p.recycle(s); err != nil {
 			return nil, err
 		}
@@ -111,14 +111,14 @@ func (p *preallocator) get(size int64) (*segment, error) {
 	return s, nil
 }
 
-// create makes a segment whose head is durable.
-func (p *preallocator) create(size, least int64) (*segment, error) {
-	if hook := p.opts.hooks.make; hook != nil {
+// create creates a segment with a durable header. See blankFile for the sizes.
+func (p *preallocator) create(size, minSize int64) (*segment, error) {
+	if hook := p.opts.hooks.create; hook != nil {
 		if err := hook(); err != nil {
 			return nil, err
 		}
 	}
-	path, err := p.blankFile(size, least)
+	path, err := p.blankFile(size, minSize)
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +136,7 @@ func (p *preallocator) create(size, least int64) (*segment, error) {
 	return s, nil
 }
 
-// activate writes the head and gives the file its name in the log.
+// activate writes the header and renames the file to its segment name.
 func (s *segment) activate(dir, path string) error {
 	st, err := s.file.Stat()
 	if err != nil {
@@ -146,7 +146,7 @@ func (s *segment) activate(dir, path string) error {
 	if _, err := s.file.WriteAt(s.encodeHeader(), 0); err != nil {
 		return err
 	}
-	// What an earlier use left where the link will be is not one: it bears another mark.
+	// A link from an earlier use of the file need not be erased, because it has another salt.
 	if err := s.file.Sync(); err != nil {
 		return err
 	}
@@ -157,9 +157,9 @@ func (s *segment) activate(dir, path string) error {
 	return vfs.SyncDir(dir)
 }
 
-// blankFile is a file of so many bytes, all of them written: a spare, if one is large enough.
-// Where the disk is nearly full it may be smaller, but not than least.
-func (p *preallocator) blankFile(size, least int64) (path string, err error) {
+// blankFile returns a fully allocated file of at least size bytes, preferably a recycled one. If
+// the disk is nearly full, the file may be as small as minSize.
+func (p *preallocator) blankFile(size, minSize int64) (path string, err error) {
 	if path := p.takeRecycled(size); path != "" {
 		return path, nil
 	}
@@ -167,17 +167,18 @@ func (p *preallocator) blankFile(size, least int64) (path string, err error) {
 		if path, err = p.createZeroed(size); !errors.Is(err, syscall.ENOSPC) {
 			return path, err
 		}
-		if short := p.takeRecycled(least); short != "" {
+		if short := p.takeRecycled(minSize); short != "" {
 			return short, nil
 		}
-		if size /= 2; size < least {
+		if size /= 2; size < minSize {
 			break
 		}
 	}
 	return path, err
 }
 
-// takeRecycled takes one that is as large, and not far larger.
+// takeRecycled removes and returns a recycled file of at least size bytes that is not much larger.
+// It returns "" if there is none.
 func (p *preallocator) takeRecycled(size int64) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -190,7 +191,7 @@ func (p *preallocator) takeRecycled(size int64) string {
 	return ""
 }
 
-// createZeroed makes a file of zeros that are on the disk.
+// createZeroed creates and syncs a file that is filled with zeros.
 func (p *preallocator) createZeroed(size int64) (string, error) {
 	size = (size + segmentHeaderSize - 1) / segmentHeaderSize * segmentHeaderSize
 	path := filepath.Join(p.opts.Dir, "next"+tempSuffix)
@@ -211,14 +212,14 @@ func (p *preallocator) createZeroed(size int64) (string, error) {
 	return path, nil
 }
 
-// recycle makes a spare of a segment that is not needed, or deletes it if there are
-// enough, or it is one that a full disk had made short.
+// recycle keeps a segment's file for reuse. It deletes the file instead if there are enough, or if
+// it is oversized or undersized.
 func (p *preallocator) recycle(s *segment) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	path := filepath.Join(p.opts.Dir, segmentName(s.number))
 	if err := s.file.Close(); err != nil {
-		p.opts.Logger.Warn("closing a journal segment", "error", err)
+		p.opts.Logger.Warn("failed to close journal segment", "error", err)
 	}
 	if len(p.recycled) >= p.opts.MaxRecycled || s.size > 2*p.opts.SegmentBytes || s.size < p.opts.SegmentBytes {
 		return os.Remove(path)
@@ -232,7 +233,7 @@ func (p *preallocator) recycle(s *segment) error {
 	return nil
 }
 
-// readyBytes is the size of what the next segment can be without a write of zeros.
+// readyBytes returns the size of the next segment if it needs no allocation, or else 0.
 func (p *preallocator) readyBytes() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -247,7 +248,7 @@ func (p *preallocator) readyBytes() int64 {
 	return 0
 }
 
-// diskBytes is what spares and the ready segment take.
+// diskBytes returns the total size of the recycled files and the ready segment.
 func (p *preallocator) diskBytes() (n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -262,10 +263,10 @@ func (p *preallocator) diskBytes() (n int64) {
 
 func (p *preallocator) close() error {
 	p.mu.Lock()
-	ended := p.closed
+	wasClosed := p.closed
 	p.closed = true
 	p.mu.Unlock()
-	if !ended {
+	if !wasClosed {
 		close(p.done)
 	}
 	p.wg.Wait()

@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// Pin keeps a segment from being given back until it is unpinned. It returns nil when
-// the segment is gone. Any goroutine may call it.
+// Pin prevents a segment from being released until Unpin is called. It returns nil if the segment
+// is no longer in use. It is safe for concurrent use.
 func (l *Log) Pin(number uint64) *SegmentRef {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -22,13 +22,13 @@ func (l *Log) Pin(number uint64) *SegmentRef {
 	return nil
 }
 
-// SegmentRef is a segment that is read.
+// SegmentRef is a pinned segment.
 type SegmentRef struct {
 	log *Log
 	seg *segment
 }
 
-// ReadAt reads what is durable. What is behind the end of a file that was cut reads as zeros.
+// ReadAt reads durable data from the segment. Bytes past the end of a truncated file read as zeros.
 func (p *SegmentRef) ReadAt(b []byte, at int64) (int, error) {
 	n, err := p.seg.readAt(p.seg.file, b, at)
 	if errors.Is(err, io.EOF) {
@@ -56,15 +56,15 @@ func (p *SegmentRef) Map(at int64, n int) (data []byte, unmap func() error, err 
 	return pages[skip:], func() error { return syscall.Munmap(pages) }, nil
 }
 
-// Unpin ends it. It is called once.
+// Unpin releases the pin. It must be called exactly once.
 func (p *SegmentRef) Unpin() {
 	p.log.mu.Lock()
 	defer p.log.mu.Unlock()
 	p.seg.pins--
 }
 
-// Release gives segments back that lie whole before a number, as far as nobody reads
-// them; the others go with a later call. The current one stays.
+// Release recycles the segments whose numbers are below before. It stops at the first pinned
+// segment, and never releases the current one.
 func (l *Log) Release(before uint64) error {
 	var free []*segment
 	l.mu.Lock()
@@ -80,7 +80,7 @@ func (l *Log) Release(before uint64) error {
 	return err
 }
 
-// Segments are the numbers of those in use, in order. Any goroutine may call it.
+// Segments returns the numbers of the segments in use, in order. It is safe for concurrent use.
 func (l *Log) Segments() []uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,7 +91,7 @@ func (l *Log) Segments() []uint64 {
 	return list
 }
 
-// UsedBytes is what the segments in use take on disk. Any goroutine may call it.
+// UsedBytes returns the total size of the segments in use. It is safe for concurrent use.
 func (l *Log) UsedBytes() (n int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -101,11 +101,11 @@ func (l *Log) UsedBytes() (n int64) {
 	return n
 }
 
-// DiskBytes is what all files take on disk. Any goroutine may call it.
+// DiskBytes returns the total size of all journal files. It is safe for concurrent use.
 func (l *Log) DiskBytes() int64 { return l.UsedBytes() + l.prealloc.diskBytes() }
 
-// read is for the opening. What a bad sector hides, and what is behind the end of a
-// file that was cut, reads as zeros: it is damage, which the checksums show.
+// read reads from the segment during Open and Replay. Data from a bad sector on, and past the end
+// of a truncated file, reads as zeros, which the checksums then detect.
 func (s *segment) read(p []byte, at int64) error {
 	n, err := s.readAt(s.file, p, at)
 	if err == nil {
@@ -119,16 +119,15 @@ func (s *segment) read(p []byte, at int64) error {
 	return err
 }
 
-// SegmentSnapshot is a segment as it stood when it was frozen: what counts of it are its first
-// bytes.
+// SegmentSnapshot is a pinned segment whose first Bytes bytes were valid when Snapshot was called.
 type SegmentSnapshot struct {
 	*SegmentRef
-	Name  string // of its file
+	Name  string // file name
 	Bytes int64
 }
 
-// Snapshot pins all segments in use. The owner calls it, or somebody while nothing is
-// appended; each piece is unpinned by itself.
+// Snapshot pins all segments in use. It must not run concurrently with Append. The caller must
+// unpin each segment.
 func (l *Log) Snapshot() (list []SegmentSnapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -11,59 +11,57 @@ import (
 	"slices"
 )
 
-// Record is a group that is replayed.
+// Record is a record that Replay has read.
 type Record struct {
 	LSN     uint64
 	At      Offset
 	Data    []byte // valid until visit returns
-	Corrupt bool   // Data is a damaged stretch of the segment, frame heads included; Commit counts as missing
+	Corrupt bool   // Data is a corrupt span of the segment, including frame headers; LSN counts as missing
 }
 
-// Gap is a stretch of commits that the log should have and has not. Last is 0 if it is
-// not known where it ends.
+// Gap is an inclusive range of LSNs that are missing from the log. Last is 0 if the end is unknown.
 type Gap struct{ First, Last uint64 }
 
 func (g Gap) String() string {
 	if g.Last == 0 {
-		return fmt.Sprintf("commits from %d on", g.First)
+		return fmt.Sprintf("records from LSN %d on", g.First)
 	}
-	return fmt.Sprintf("commits %d to %d", g.First, g.Last)
+	return fmt.Sprintf("records with LSNs %d to %d", g.First, g.Last)
 }
 
-// replayer is one walk through the log.
+// replayer is the state of one call to Replay.
 type replayer struct {
 	visit      func(Record) error
 	checkpoint uint64
-	next       uint64 // the commit that is expected, 0 before the first
+	next       uint64 // the expected LSN; 0 before the first record
 	gaps       []Gap
-	torn       bool // the log ends with an incomplete commit
+	torn       bool // the log ends with an incomplete record
 	buf        []byte
 }
 
-// Replay visits all groups in order. Commits up to done are known from elsewhere: they
-// are visited too if they are there, but not missed. Replay returns what is missing
-// behind them, and an error only if visit gave one or the disk does. The log goes on
-// behind what was found and behind done.
-func (l *Log) Replay(done uint64, visit func(Record) error) ([]Gap, error) {
+// Replay visits all records in order and returns the gaps after checkpoint. Records up to
+// checkpoint are visited if they exist, but are not required. Replay returns an error only if visit
+// or a read fails. The next LSN is above both the last record and checkpoint.
+func (l *Log) Replay(checkpoint uint64, visit func(Record) error) ([]Gap, error) {
 	ends, err := l.linkSegments()
 	if err != nil {
 		return nil, fmt.Errorf("replay journal: %w", err)
 	}
-	r := replayer{visit: visit, checkpoint: done}
+	r := replayer{visit: visit, checkpoint: checkpoint}
 	for i, s := range l.segments {
 		if err := r.replaySegment(s, ends[i], i == len(l.segments)-1); err != nil {
 			return nil, fmt.Errorf("replay journal: %w", err)
 		}
 	}
-	l.nextLSN, l.torn = max(r.next, done+1), r.torn
+	l.nextLSN, l.torn = max(r.next, checkpoint+1), r.torn
 	return r.gapsAfterCheckpoint(), nil
 }
 
-// Torn reports whether Replay discarded an incomplete last commit. That is normal after a
-// power cut, but damage to a commit that was synced can look the same.
+// Torn reports whether Replay discarded an incomplete last record. That is normal after a power
+// loss, but corruption of a synced record can look the same.
 func (l *Log) Torn() bool { return l.torn }
 
-// gapsAfterCheckpoint are the gaps behind what is known from elsewhere.
+// gapsAfterCheckpoint returns the parts of the gaps that follow the checkpoint.
 func (r *replayer) gapsAfterCheckpoint() (list []Gap) {
 	for _, g := range r.gaps {
 		if g.First = max(g.First, r.checkpoint+1); g.First <= g.Last {
@@ -76,9 +74,9 @@ func (r *replayer) gapsAfterCheckpoint() (list []Gap) {
 	return list
 }
 
-// linkSegments keeps the segments that follow from each other, back from the highest. Those
-// between one and the one that its link names were begun by a commit that failed. ends
-// holds where each counts to, the file's size where nobody says.
+// linkSegments follows the links back from the newest segment. It drops segments that a link skips,
+// which were started by failed appends. It returns the end offset of each remaining segment, or the
+// file's size if no link gives the end.
 func (l *Log) linkSegments() (ends []int64, err error) {
 	var chain, dead []*segment
 	rest := l.segments
@@ -119,13 +117,14 @@ func (l *Log) linkSegments() (ends []int64, err error) {
 	return ends, err
 }
 
-// startsAt reports whether a segment was begun where another one has gone on.
+// startsAt reports whether s continues the log at the same point as a later segment whose link is
+// before.
 func (s *segment) startsAt(before link) bool {
 	l, _, err := s.readLink()
 	return err == nil && s.number > before.prev && l == before
 }
 
-// replaySegment replays one segment as far as it goes, up to a limit.
+// replaySegment replays the frames of s up to the offset limit.
 func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 	if !s.linkLost {
 		_, lsn, err := s.readLink()
@@ -152,7 +151,7 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 			}
 		}
 		if data == nil {
-			behind, found := s.findFrame(at+frameAlign, limit)
+			nextValid, found := s.findFrame(at+frameAlign, limit)
 			if !found {
 				// A bad last frame is a torn write, unless it is known to have been synced.
 				if s.endKnown || r.next <= r.checkpoint {
@@ -163,10 +162,10 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 				}
 				break
 			}
-			if err := r.visitCorrupt(s, at, behind); err != nil {
+			if err := r.visitCorrupt(s, at, nextValid); err != nil {
 				return err
 			}
-			at = behind
+			at = nextValid
 			continue
 		}
 		if f.kind == kindRecord {
@@ -182,11 +181,11 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 	return s.readErr
 }
 
-// maxCorruptSpan bounds the memory for damaged data in which no frame head gives a length.
+// maxCorruptSpan limits the memory for corrupt data in which no frame header gives a length.
 const maxCorruptSpan = 2 << 20
 
-// visitCorrupt visits the damaged data between two offsets, most of which may be intact. Of a long
-// stretch it visits the two ends, where the damage cuts through groups.
+// visitCorrupt visits the corrupt span between two offsets, most of which may be intact. If the
+// span is long, it visits only the two ends, where records are partly intact.
 func (r *replayer) visitCorrupt(s *segment, at, end int64) error {
 	size := int64(maxCorruptSpan)
 	for _, head := range []int64{at, roundUpToPage(at)} {
@@ -211,13 +210,13 @@ func (r *replayer) visitCorrupt(s *segment, at, end int64) error {
 	return nil
 }
 
-// visitCorruptTail is rotten for the end of a segment, which it keeps as part of the log.
+// visitCorruptTail calls visitCorrupt for the rest of a segment, and keeps that data in the log.
 func (r *replayer) visitCorruptTail(s *segment, at, limit int64) error {
 	s.end = limit
 	return errors.Join(r.visitCorrupt(s, at, limit), s.readErr)
 }
 
-// expect notes a gap if another commit should have come.
+// expect advances to lsn and records a gap if any LSNs were skipped.
 func (r *replayer) expect(lsn uint64) {
 	if r.next == 0 {
 		r.next = min(lsn, r.checkpoint+1)
@@ -228,7 +227,7 @@ func (r *replayer) expect(lsn uint64) {
 	r.next = max(r.next, lsn)
 }
 
-// readFrame reads the frame at an offset. Without a sound one data is nil.
+// readFrame reads the frame at an offset. The payload is nil if there is no valid frame.
 func (r *replayer) readFrame(s *segment, at, limit int64) (frame, []byte, error) {
 	f, data, err := r.readUnverified(s, at, limit)
 	if data == nil || !f.verify(r.buf) {
@@ -237,7 +236,7 @@ func (r *replayer) readFrame(s *segment, at, limit int64) (frame, []byte, error)
 	return f, data, nil
 }
 
-// readUnverified is frame without a look at the checksum.
+// readUnverified is like readFrame, but does not verify the checksum.
 func (r *replayer) readUnverified(s *segment, at, limit int64) (frame, []byte, error) {
 	if limit-at < FrameHeaderSize {
 		return frame{}, nil, nil
@@ -264,12 +263,12 @@ func grow(b []byte, n int) []byte {
 	return b[:cap(b)]
 }
 
-// findFrame finds the next sound frame from an offset on.
+// findFrame returns the offset of the first valid frame in [from, limit).
 func (s *segment) findFrame(from, limit int64) (at int64, found bool) {
 	return s.findSalt(from, limit, func(at int64) bool { return s.hasFrameAt(at, limit) })
 }
 
-// findSalt returns the first aligned offset that holds the segment's mark and satisfies accept.
+// findSalt returns the first aligned offset that holds the segment's salt and satisfies accept.
 func (s *segment) findSalt(from, limit int64, accept func(at int64) bool) (at int64, found bool) {
 	var salt [8]byte
 	binary.LittleEndian.PutUint64(salt[:], s.salt)
@@ -302,7 +301,7 @@ func (s *segment) findSalt(from, limit int64, accept func(at int64) bool) (at in
 
 func align(at int64) int64 { return (at + frameAlign - 1) &^ (frameAlign - 1) }
 
-// hasFrameAt reports whether there is a sound frame at an offset.
+// hasFrameAt reports whether there is a valid frame at an offset.
 func (s *segment) hasFrameAt(at, limit int64) bool {
 	_, data, err := (&replayer{}).readFrame(s, at, limit)
 	return err == nil && data != nil
@@ -311,11 +310,11 @@ func (s *segment) hasFrameAt(at, limit int64) bool {
 // sectorSize is the smallest unit that a device writes completely or not at all.
 const sectorSize = 512
 
-// classifyTail classifies what follows the last intact frame of the log, from offset at on.
+// classifyTail classifies the data after the last intact frame of the log, from offset at on.
 //
-// A power cut tears at most one commit, and leaves each of its sectors either old or new. A
-// later commit's header or a single flipped bit therefore proves that a complete commit was
-// damaged, which is a gap. Any other remains may be an interrupted write, and are discarded.
+// A power loss tears at most one record, and leaves each of its sectors either old or new. A later
+// record's header or a single flipped bit therefore proves that a complete record was corrupted,
+// which is a gap. Any other data may be an interrupted write, and is discarded.
 func (r *replayer) classifyTail(s *segment, at, limit int64) error {
 	// Writes pad their last page with zeros. The pages after it hold an earlier use of the file.
 	// Erased flash reads as 0xFF.
@@ -325,7 +324,7 @@ func (r *replayer) classifyTail(s *segment, at, limit int64) error {
 	}
 	padding, next := b[:len(b)-sectorSize], b[len(b)-sectorSize:]
 	r.torn = !allZero(padding) || bytes.Count(next, []byte{0xFF}) == len(next)
-	var last uint64 // the last commit that is known to be damaged
+	var last uint64 // the last LSN that is known to be corrupt
 	for _, start := range []int64{at, roundUpToPage(at)} {
 		if s.bitFlipped(start, limit) {
 			last = r.next

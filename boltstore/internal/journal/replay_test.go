@@ -10,14 +10,14 @@ import (
 	"testing"
 )
 
-// Whatever byte is rotten: what is sound comes again, what is not is missing and named.
+// Whichever byte is corrupt, intact records are replayed and the others are reported as gaps.
 func TestCorruptionOfEveryByte(t *testing.T) {
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	for i := range 12 {
-		r.add(text(i, 40+1500*(i%4)))
+		r.mustAppend(testPayload(i, 40+1500*(i%4)))
 	}
 	r.close()
-	const groups = 12
+	const records = 12
 	dir := r.opts.Dir
 	files, err := filepath.Glob(filepath.Join(dir, "journal-*.seg"))
 	if err != nil || len(files) < 3 {
@@ -37,7 +37,7 @@ func TestCorruptionOfEveryByte(t *testing.T) {
 		}
 		for at := 0; at < len(good); at += step {
 			if at == 64 {
-				at = segmentHeaderSize // nothing looks at the rest of the head
+				at = segmentHeaderSize // the rest of the header page is unused
 			}
 			trial := copyDir(t, dir)
 			bad := slices.Clone(good)
@@ -45,33 +45,34 @@ func TestCorruptionOfEveryByte(t *testing.T) {
 			if err := os.WriteFile(filepath.Join(trial, filepath.Base(file)), bad, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			rotten(t, r, trial, groups, fmt.Sprintf("%s byte %d", filepath.Base(file), at))
-			os.RemoveAll(trial) //nolint:errcheck // the test's own directory goes at the end
+			checkCorruptReplay(t, r, trial, records, fmt.Sprintf("%s byte %d", filepath.Base(file), at))
+			_ = os.RemoveAll(trial)
 		}
 	}
 }
 
-// rotten replays a damaged log and wants every group there or named.
-func rotten(t *testing.T, r *rig, dir string, groups uint64, what string) {
+// checkCorruptReplay replays a corrupt log and verifies that each record is either replayed or in a
+// gap.
+func checkCorruptReplay(t *testing.T, r *fixture, dir string, records uint64, what string) {
 	t.Helper()
 	o := r.opts
-	said := bytes.Buffer{}
-	o.Dir, o.Logger = dir, slog.New(slog.NewTextHandler(&said, nil))
+	logs := bytes.Buffer{}
+	o.Dir, o.Logger = dir, slog.New(slog.NewTextHandler(&logs, nil))
 	l, err := Open(o)
 	if err != nil {
 		t.Fatalf("%s: %v", what, err)
 	}
-	defer l.Close() //nolint:errcheck // shown by the leak check
+	defer func() { _ = l.Close() }()
 	seen := map[uint64]bool{}
 	gaps, err := l.Replay(0, func(g Record) error {
 		if g.Corrupt {
-			if was := r.told[g.LSN]; len(g.Data) < len(was) {
-				t.Fatalf("%s: the damaged stretch of commit %d has %d bytes, the group had %d", what, g.LSN, len(g.Data), len(was))
+			if was := r.appended[g.LSN]; len(g.Data) < len(was) {
+				t.Fatalf("%s: corrupt span of record %d has %d bytes, want at least %d", what, g.LSN, len(g.Data), len(was))
 			}
 			return nil
 		}
-		if !bytes.Equal(g.Data, r.told[g.LSN]) {
-			t.Fatalf("%s: commit %d is another", what, g.LSN)
+		if !bytes.Equal(g.Data, r.appended[g.LSN]) {
+			t.Fatalf("%s: record %d has the wrong payload", what, g.LSN)
 		}
 		seen[g.LSN] = true
 		return nil
@@ -79,24 +80,24 @@ func rotten(t *testing.T, r *rig, dir string, groups uint64, what string) {
 	if err != nil {
 		t.Fatalf("%s: %v", what, err)
 	}
-	for n := uint64(1); n <= groups; n++ {
-		named := slices.ContainsFunc(gaps, func(g Gap) bool { return g.First <= n && n <= g.Last })
-		if seen[n] == named {
-			t.Fatalf("%s: commit %d: there %t, named %t (gaps %v)", what, n, seen[n], named, gaps)
+	for n := uint64(1); n <= records; n++ {
+		inGap := slices.ContainsFunc(gaps, func(g Gap) bool { return g.First <= n && n <= g.Last })
+		if seen[n] == inGap {
+			t.Fatalf("%s: record %d: replayed %t, in a gap %t; want exactly one (gaps %v)", what, n, seen[n], inGap, gaps)
 		}
 	}
-	if missing := int(groups) - len(seen); missing > 2 {
-		t.Fatalf("%s: one byte costs %d groups", what, missing)
+	if missing := int(records) - len(seen); missing > 2 {
+		t.Fatalf("%s: one corrupt byte lost %d records, want at most 2", what, missing)
 	}
 }
 
-// A segment whose head is that of an earlier use, which a disk gives back that has lost a
-// write, is known by its link; one whose link is of that use too is set aside and named.
+// A device that loses a write can return the header from an earlier use of the file. The segment is
+// recovered from its link. If the link is stale too, the segment is set aside and reported.
 func TestStaleSegmentHeader(t *testing.T) {
 	for _, linked := range []bool{true, false} {
-		r := newRig(t, nil)
+		r := newFixture(t, nil)
 		for i := range 30 {
-			r.add(text(i, 3000))
+			r.mustAppend(testPayload(i, 3000))
 		}
 		last := r.log.segments[len(r.log.segments)-1]
 		lost := 0
@@ -104,7 +105,7 @@ func TestStaleSegmentHeader(t *testing.T) {
 		bad := earlier.encodeHeader()
 		if !linked {
 			bad = appendLink(bad, earlier.salt, 1, link{})
-			for _, number := range r.where {
+			for _, number := range r.segmentOf {
 				lost += map[bool]int{true: 1}[number == last.number]
 			}
 		}
@@ -112,8 +113,8 @@ func TestStaleSegmentHeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		seen, gaps := r.open(0)
-		if len(seen) != len(r.told)-lost || len(gaps) > 0 {
-			t.Errorf("linked %t: %d groups of %d, gaps %v", linked, len(seen), len(r.told), gaps)
+		if len(seen) != len(r.appended)-lost || len(gaps) > 0 {
+			t.Errorf("linked %t: replayed %d of %d records, gaps %v", linked, len(seen), len(r.appended), gaps)
 		}
 		if damage := r.log.Damage(); len(damage) != map[bool]int{false: 1}[linked] {
 			t.Errorf("linked %t: damage %q", linked, damage)
@@ -133,9 +134,9 @@ func copyDir(t *testing.T, dir string) string {
 	return filepath.Join(to, "d")
 }
 
-func TestDamagedTailIsDistinguishedFromTornWrite(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.SegmentBytes = 64 << 10 })
-	var starts []int // of the frames of commits 1 to 3
+func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
+	r := newFixture(t, func(o *Options) { o.SegmentBytes = 64 << 10 })
+	var starts []int // frame offsets of records 1 to 3
 	for _, size := range []int{100, 1500, 3000} {
 		at, _, err := r.log.Append(append(make([]byte, FrameHeaderSize), bytes.Repeat([]byte("x"), size)...))
 		if err != nil {
@@ -162,7 +163,7 @@ func TestDamagedTailIsDistinguishedFromTornWrite(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer l.Close() //nolint:errcheck // read-only
+		defer func() { _ = l.Close() }()
 		gaps, err := l.Replay(0, func(Record) error { return nil })
 		if err != nil || !slices.Equal(gaps, want) || l.Torn() != torn {
 			t.Fatalf("%s: gaps %v, torn %t, error %v; want gaps %v, torn %t", what, gaps, l.Torn(), err, want, torn)

@@ -13,14 +13,14 @@ import (
 	"strings"
 )
 
-// A segment's head is its first page:
+// The first page of a segment is its header:
 //
-//	magic(8) version(4) zero(4) number(8) mark(8) crc(4)
+//	magic(8) version(4) zero(4) number(8) salt(8) crc(4)
 //	previousNumber(8) previousSize(8) crc(4)
 //
-// All numbers are little endian; each crc is Castagnoli's over its line. The second
-// line names the segment that was in use when this one was prepared. It shows the loss of the
-// newest segment, which no link refers to.
+// Numbers are little endian, and each crc is the CRC-32C of its line. The second line identifies
+// the segment that was in use when this one was prepared. It reveals the loss of the newest
+// segment, to which no link refers.
 const (
 	segmentHeaderSize = 4096
 	headerBaseSize    = 36
@@ -30,8 +30,8 @@ const (
 
 var segmentMagic = []byte("waysegmt")
 
-// ErrCorrupt marks bytes that are not what was written.
-var ErrCorrupt = errors.New("journal is damaged")
+// ErrCorrupt reports journal data that fails verification.
+var ErrCorrupt = errors.New("journal is corrupt")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -39,7 +39,7 @@ const (
 	segmentPrefix  = "journal-"
 	recycledPrefix = "spare-"
 	segmentSuffix  = ".seg"
-	tempSuffix     = segmentSuffix + ".new" // a file that is being made
+	tempSuffix     = segmentSuffix + ".new" // a file that is being created
 )
 
 // segment is one file of the log.
@@ -48,13 +48,13 @@ type segment struct {
 	salt     uint64
 	file     *os.File
 	readAt   func(*os.File, []byte, int64) (int, error)
-	size     int64     // of the file, all of it written
-	end      int64     // of what counts in it, 0 before it is in use
-	pins     int       // readers; guarded by Log.mu
-	linkLost bool      // has lost its link
+	size     int64     // size of the fully preallocated file
+	end      int64     // end of the valid data; 0 until the segment is in use
+	pins     int       // number of readers; guarded by Log.mu
+	linkLost bool      // the link frame is corrupt
 	endKnown bool      // the next segment's link gives its end
 	previous segmentID // the segment that was in use when this one was prepared
-	readErr  error     // has ended a read at the opening: what was not found in it may be there
+	readErr  error     // aborted a read during Open or Replay, so frames may have been missed
 }
 
 // segmentID identifies a segment and the size of its file.
@@ -67,7 +67,7 @@ func segmentName(number uint64) string {
 	return fmt.Sprintf("%s%06d%s", segmentPrefix, number, segmentSuffix)
 }
 
-// parseFileNumber is the number in a file's name.
+// parseFileNumber returns the number in the name of a segment file with the given prefix.
 func parseFileNumber(name, prefix string) (uint64, bool) {
 	digits, ok := strings.CutPrefix(name, prefix)
 	if !ok {
@@ -80,17 +80,18 @@ func parseFileNumber(name, prefix string) (uint64, bool) {
 	return n, err == nil
 }
 
-// newSalt is random: whoever writes payloads cannot know it.
+// newSalt returns a random non-zero salt. Clients cannot predict it, so a payload cannot forge a
+// frame.
 func newSalt() (salt uint64) {
 	var b [8]byte
 	for salt == 0 {
-		rand.Read(b[:]) //nolint:errcheck // never fails
+		rand.Read(b[:])
 		salt = binary.LittleEndian.Uint64(b[:])
 	}
 	return salt
 }
 
-// encodeHeader is the head page of a segment.
+// encodeHeader returns the header page of s.
 func (s *segment) encodeHeader() []byte {
 	b := append(make([]byte, 0, segmentHeaderSize), segmentMagic...)
 	b = binary.LittleEndian.AppendUint32(b, segmentVersion)
@@ -104,11 +105,11 @@ func (s *segment) encodeHeader() []byte {
 	return b[:segmentHeaderSize]
 }
 
-// errUnsupported is the head of a segment in another format.
+// errUnsupported reports a segment with another format version.
 var errUnsupported = errors.New("unsupported journal format")
 
-// openSegment opens a file as a segment. One with a rotten head is rescued if it is in use.
-// Otherwise it is ErrCorrupt.
+// openSegment opens a segment file. A corrupt header is recovered if the segment is in use;
+// otherwise openSegment returns ErrCorrupt.
 func openSegment(path string, number uint64, o *Options) (*segment, error) {
 	flag := os.O_RDWR
 	if o.ReadOnly {
@@ -124,8 +125,8 @@ func openSegment(path string, number uint64, o *Options) (*segment, error) {
 		s.size = st.Size()
 		err = s.readHeader()
 	}
-	if err == nil && s.number < number { // it is written before the name is given
-		err = fmt.Errorf("head of an earlier use: %w", ErrCorrupt)
+	if err == nil && s.number < number { // the header is synced before the file is renamed
+		err = fmt.Errorf("stale segment header: %w", ErrCorrupt)
 	}
 	if errors.Is(err, ErrCorrupt) && s.recoverHeader(number) {
 		err = nil
@@ -146,7 +147,7 @@ func (s *segment) readHeader() error {
 	}
 	sum := binary.LittleEndian.Uint32(b[headerBaseSize-4:])
 	if !bytes.Equal(b[:8], segmentMagic) || sum != crc32.Checksum(b[:headerBaseSize-4], castagnoli) {
-		return fmt.Errorf("head: %w", ErrCorrupt)
+		return fmt.Errorf("segment header: %w", ErrCorrupt)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != segmentVersion {
 		return fmt.Errorf("version %d: %w", v, errUnsupported)
@@ -158,8 +159,8 @@ func (s *segment) readHeader() error {
 	return nil
 }
 
-// recoverHeader replaces a damaged head. It takes the number from the file's name, and the mark from
-// the first intact frame.
+// recoverHeader reconstructs a corrupt header in memory, from the number in the file's name and the
+// salt of the first intact frame. It reports whether it succeeded.
 func (s *segment) recoverHeader(number uint64) bool {
 	earlier := s.salt
 	s.number = number
