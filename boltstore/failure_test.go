@@ -344,7 +344,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 		t.Fatal(err)
 	}
 	damaged := mustOpen(t, o)
-	if st := damaged.Stats(); len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost commits") {
+	if st := damaged.Stats(); len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost records") {
 		t.Errorf("got recovery notes %q, want one about lost commits", st.RecoveryNotes)
 	}
 	d := mustOpenLog(t, damaged, "a")

@@ -237,7 +237,7 @@ func testBadSectorInMainFile(t *testing.T, failures int) {
 		t.Fatal(errno)
 	}
 	for range failures {
-		_ = s.table.Retrier.Classify(&vfs.ReadError{Page: page / boltfile.PageSize, Cause: "a page of the main file cannot be read"})
+		_ = s.table.Retrier.Classify(&vfs.ReadError{Page: page / boltfile.PageSize, Cause: "cannot read a page of the main file"})
 	}
 	b, err := l.Read(all, 1000, 8<<20)
 	for try := 0; errors.Is(err, vfs.ErrTransientRead) && try < 2*vfs.MinReadFailures; try++ {

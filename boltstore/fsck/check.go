@@ -60,7 +60,7 @@ func (i *Inspection) Check(report func(Finding)) (CheckReport, error) {
 	}
 	for _, name := range i.setAside {
 		if !i.isVolume(name) {
-			v.add(Finding{Problem: "recovery has set a corrupt file aside", Subject: name, Advice: "delete it unless you want to recover data from it manually", Note: true})
+			v.add(Finding{Problem: "a damaged file was set aside", Subject: name, Advice: "delete it unless you want to recover data from it manually", Note: true})
 		}
 	}
 	return v.sum, nil
@@ -118,9 +118,9 @@ func (v *verifier) checkVolumes() error {
 		}
 		v.i.corrupt[n] = true
 		if strings.Contains(vol.Name, format.SetAsideMark) {
-			v.add(Finding{Problem: "a corrupt file is in use as a volume", Subject: vol.Name, Advice: "no action needed; it is deleted with its last ledger", Note: true})
+			v.add(Finding{Problem: "a damaged file is in use as a volume", Subject: vol.Name, Advice: "no action needed; it is deleted with its last ledger", Note: true})
 		} else {
-			v.add(Finding{Problem: "a volume is corrupt", Subject: fmt.Sprintf("%s, %v", vol.Name, err), Advice: adviceDataLost})
+			v.add(Finding{Problem: "a volume is damaged", Subject: fmt.Sprintf("%s, %v", vol.Name, err), Advice: adviceDataLost})
 		}
 	}
 	return nil
@@ -131,7 +131,7 @@ func (v *verifier) checkCatalog() {
 	root := v.i.tree.RootBucket()
 	_ = format.ForEach(root.Bucket(format.BucketCatalog), func(k, stored []byte) { // corrupt pages have been reported
 		if _, err := format.ReadCatalogValue(root, k, stored); err != nil || !format.CatalogValueIntact(k, stored) {
-			v.add(Finding{Problem: "a catalog value is corrupt", Subject: fmt.Sprintf("%q", k), Advice: "start the broker; it restores the value from its copy or logs which setting to apply again"})
+			v.add(Finding{Problem: "a catalog value is damaged", Subject: fmt.Sprintf("%q", k), Advice: "start the broker; it restores the value from its copy or logs which setting to apply again"})
 		}
 	})
 }
@@ -147,20 +147,20 @@ func (v *verifier) checkTopic(t *index.Topic) {
 		v.add(f)
 	}
 	for cursor, err := range p.corrupt {
-		f := Finding{Problem: "the cursor of a subscription is corrupt", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "no action needed; the subscription restarts at the earliest message"}
+		f := Finding{Problem: "the cursor of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "no action needed; the subscription restarts at the earliest message"}
 		if errors.Is(err, format.ErrPendingLost) {
-			f.Problem, f.Advice = "the pending set of a subscription is corrupt", "no action needed; acknowledged parts of batches are redelivered"
+			f.Problem, f.Advice = "the pending set of a subscription is damaged", "no action needed; acknowledged parts of batches are redelivered"
 		}
 		v.add(f)
 	}
 	_ = format.EachProducer(p.bucket, t.Number, func(producer string, _ format.ProducerState, err error) { // corrupt pages have been reported
 		if err != nil {
-			v.add(Finding{Problem: "the deduplication state of a producer is corrupt", Subject: fmt.Sprintf("%s, producer %s", name, producer), Advice: "no action needed; messages that the producer resends may be stored twice"})
+			v.add(Finding{Problem: "the deduplication state of a producer is damaged", Subject: fmt.Sprintf("%s, producer %s", name, producer), Advice: "no action needed; messages that the producer resends may be stored twice"})
 		}
 	})
 	if _, err := format.ReadProperties(p.bucket, t.Number); err != nil {
 		replaced := string(format.GetValue(format.LookupBucket(p.bucket, format.BucketProperties), format.KeyValue)) == format.LostProperties
-		v.add(Finding{Problem: "the properties of a topic are corrupt", Subject: name, Advice: "set them again", Note: replaced})
+		v.add(Finding{Problem: "the properties of a topic are damaged", Subject: name, Advice: "set them again", Note: replaced})
 	}
 	w := p.reader.CurrentView()
 	for n := range w.Ledgers.Len() {
@@ -258,7 +258,7 @@ func (e *rangeCheck) reportLost() {
 	if e.lost.Empty() {
 		return
 	}
-	e.v.add(Finding{Problem: "entries are corrupt", Subject: e.describe(e.lost), Advice: adviceSkipped})
+	e.v.add(Finding{Problem: "entries are damaged", Subject: e.describe(e.lost), Advice: adviceSkipped})
 	e.lost = edge.Range{Last: edge.Earliest}
 }
 

@@ -129,7 +129,7 @@ func (i *Inspection) readIDs() (exists bool, err error) {
 		return true, err
 	}
 	if err == nil && !intact {
-		i.addFinding(Finding{Problem: "the ID file is corrupt", Subject: identity.FileName, Advice: "no action needed; the broker rewrites it at startup"})
+		i.addFinding(Finding{Problem: "the ID file is damaged", Subject: identity.FileName, Advice: "no action needed; the broker rewrites it at startup"})
 	}
 	return err == nil, nil
 }
@@ -171,7 +171,7 @@ func (i *Inspection) openMain(files []uint64) error {
 		return err
 	case err != nil:
 		i.corrupt[number] = true
-		i.addFinding(Finding{Problem: "the main file is corrupt", Subject: fmt.Sprintf("%s, %v", file.Name(), err), Advice: adviceRepair, Repairable: true})
+		i.addFinding(Finding{Problem: "the main file is damaged", Subject: fmt.Sprintf("%s, %v", file.Name(), err), Advice: adviceRepair, Repairable: true})
 		if i.tree, err = volume.OpenCorrupt(f); err != nil {
 			return nil // the file is entirely unreadable
 		}
@@ -180,7 +180,7 @@ func (i *Inspection) openMain(files []uint64) error {
 		m := metas[at]
 		i.tree = m.State(f)
 		if volume.MayHaveLostState(metas, at) {
-			i.addFinding(Finding{Problem: "one of the last two states of the main file is corrupt, so the other is used", Subject: file.Name(), Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{Problem: "one of the last two states of the main file is damaged, so the other is used", Subject: file.Name(), Advice: adviceRepair, Repairable: true})
 		}
 	}
 	if main := i.lastMain; number < main {
@@ -192,7 +192,7 @@ func (i *Inspection) openMain(files []uint64) error {
 func (i *Inspection) loadMeta() {
 	i.meta, _ = format.ReadStoreMeta(i.tree.RootBucket().Bucket(format.BucketMeta)) // openMain has reported corrupt pages
 	for _, n := range i.meta.Corrupt {
-		i.addFinding(Finding{Problem: "the metadata of a volume is corrupt", Subject: format.FileName(n), Advice: "no action needed; the file will not be deleted automatically"})
+		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n), Advice: "no action needed; the file will not be deleted automatically"})
 	}
 }
 
@@ -205,7 +205,7 @@ func (i *Inspection) loadTopics() {
 		}
 		name, meta, err := format.DecodeTopicMeta(v)
 		if err != nil {
-			i.addFinding(Finding{Problem: "the metadata of a topic is corrupt", Subject: fmt.Sprintf("topic number %d", n), Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{Problem: "the metadata of a topic is damaged", Subject: fmt.Sprintf("topic number %d", n), Advice: adviceRepair, Repairable: true})
 			return
 		}
 		i.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
@@ -252,10 +252,10 @@ func (i *Inspection) readJournal() error {
 	}
 	i.lease = max(i.lease, result.NextLedger)
 	for _, text := range i.table.Journal.Damage() {
-		i.addFinding(Finding{Problem: "the journal is corrupt", Subject: text, Advice: adviceDataLost, Repairable: true})
+		i.addFinding(Finding{Problem: "the journal is damaged", Subject: text, Advice: adviceDataLost, Repairable: true})
 	}
 	for _, gap := range result.Gaps {
-		i.addFinding(Finding{Problem: "the journal is corrupt", Subject: fmt.Sprintf("%s are missing", gap), Advice: adviceRepair, Repairable: true})
+		i.addFinding(Finding{Problem: "the journal is damaged", Subject: fmt.Sprintf("%s are missing", gap), Advice: adviceRepair, Repairable: true})
 	}
 	return nil
 }

@@ -142,7 +142,7 @@ func (l *Log) inUse(s *segment) bool {
 	}
 	at, found := s.findFrame(segmentHeaderSize, s.size)
 	if found {
-		l.damage = append(l.damage, fmt.Sprintf("the start of %s is corrupt; the first intact record is at offset %d", filepath.Base(s.file.Name()), at))
+		l.damage = append(l.damage, fmt.Sprintf("the start of %s is damaged; the first intact record is at offset %d", filepath.Base(s.file.Name()), at))
 		s.linkLost = true
 	}
 	return found

@@ -31,7 +31,7 @@ const (
 var segmentMagic = []byte("waysegmt")
 
 // ErrCorrupt reports journal data that fails verification.
-var ErrCorrupt = errors.New("journal is corrupt")
+var ErrCorrupt = errors.New("journal is damaged")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 

@@ -86,7 +86,7 @@ func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := run(t, "", "store", "check", dir)
-	o.want(t, exit.Failure, "the main file cannot be served: wayside-000001.db", "wayside: data directory is damaged: "+dir)
+	o.want(t, exit.Failure, "the main file is damaged: wayside-000001.db", "wayside: data directory is damaged: "+dir)
 	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
 		t.Error("check modified the file")
 	}
@@ -103,7 +103,7 @@ func TestStoreBackup(t *testing.T) {
 	dir, target := populatedDataDir(t), filepath.Join(t.TempDir(), "copy")
 	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.OK, target+": backup of "+dir, "")
 	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.Failure, "", "it is not empty")
-	run(t, "", "store", "backup", dir, "--to", filepath.Join(dir, "x")).want(t, exit.Failure, "", "it lies in the data directory")
+	run(t, "", "store", "backup", dir, "--to", filepath.Join(dir, "x")).want(t, exit.Failure, "", "it is inside the data directory")
 	run(t, "", "store", "check", target).want(t, exit.OK, "ok, 1 topic, ", "")
 	a, b := serve(t, dir), serve(t, target)
 	for _, broker := range []*testBroker{a, b} {
