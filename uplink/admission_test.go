@@ -20,7 +20,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 		r.topic(fmt.Sprint("in-", i))
 	}
 	o := r.up.opts
-	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
+	r.brokerOptions = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	r.restart(o)
 	o.Routes = []Route{{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}}
 	if err := r.up.Reload(o.Routes, 0); err != nil {

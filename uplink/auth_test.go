@@ -23,10 +23,10 @@ import (
 )
 
 // selfSigned returns a loopback certificate as a key pair and as PEM.
-func selfSigned(t *testing.T) (tls.Certificate, []byte) { return certified(t, nil) }
+func selfSigned(t *testing.T) (tls.Certificate, []byte) { return selfSignedWith(t, nil) }
 
 // selfSignedWith is like selfSigned, but lets change modify the certificate.
-func certified(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, []byte) {
+func selfSignedWith(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, []byte) {
 	t.Helper()
 	pair, pem, err := wiretest.SelfSignedCert("stub", func(c *x509.Certificate) {
 		c.DNSNames = nil
@@ -42,7 +42,7 @@ func certified(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, [
 
 // newTLSFixture returns a fixture whose cloud uses TLS, and requires a client certificate if
 // clients is set.
-func tlsRig(t *testing.T, clients bool, change func(*Options, tls.Certificate, []byte)) *fixture {
+func newTLSFixture(t *testing.T, clients bool, change func(*Options, tls.Certificate, []byte)) *fixture {
 	cert, roots := selfSigned(t)
 	config := &tls.Config{Certificates: []tls.Certificate{cert}}
 	if clients {
@@ -64,25 +64,25 @@ func tlsRig(t *testing.T, clients bool, change func(*Options, tls.Certificate, [
 
 func TestTokenOverTLS(t *testing.T) {
 	var asked atomic.Int64
-	r := tlsRig(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
+	r := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 		o.Auth.Token = func() (string, error) { return fmt.Sprint("token-", asked.Add(1)), nil }
 	})
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
-	r.cloud.cut()
+	r.cloud.disconnect()
 	r.publish("in-a", 3, 6)
 	r.expect("out-a", 6)
 	r.cloud.set(func() {
 		// The token is read again for the second connection, so a renewed token takes effect.
-		if n := len(r.cloud.shown); n < 2 || r.cloud.shown[0] == r.cloud.shown[n-1] || !strings.HasPrefix(r.cloud.shown[0], "token token-") {
-			t.Errorf("%q", r.cloud.shown)
+		if n := len(r.cloud.logins); n < 2 || r.cloud.logins[0] == r.cloud.logins[n-1] || !strings.HasPrefix(r.cloud.logins[0], "token token-") {
+			t.Errorf("%q", r.cloud.logins)
 		}
 	})
 }
 
 func TestClientCertificate(t *testing.T) {
-	r := tlsRig(t, true, func(o *Options, cert tls.Certificate, roots []byte) {
+	r := newTLSFixture(t, true, func(o *Options, cert tls.Certificate, roots []byte) {
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 		o.Auth.Certificate = func() (*tls.Certificate, error) { return &cert, nil }
 	})
@@ -90,8 +90,8 @@ func TestClientCertificate(t *testing.T) {
 	r.expect("out-a", 3)
 }
 
-func TestStrangerIsNotTrusted(t *testing.T) {
-	r := tlsRig(t, false, func(*Options, tls.Certificate, []byte) {})
+func TestUntrustedServerCertificateIsRejected(t *testing.T) {
+	r := newTLSFixture(t, false, func(*Options, tls.Certificate, []byte) {})
 	r.publish("in-a", 0, 1)
 	s := r.status("in-a", inState(api.Refused))
 	if want := "TLS with " + r.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"; s.Reason != want {
@@ -104,7 +104,7 @@ func basic(user, password string) func() (string, string, error) {
 	return func() (string, string, error) { return user, password, nil }
 }
 
-func TestDeniedLogin(t *testing.T) {
+func TestRejectedCredentialsAreReported(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
 	r.cloud.set(func() { r.cloud.deny = "Failed to authenticate" })
 	r.publish("in-a", 0, 1)
@@ -114,16 +114,16 @@ func TestDeniedLogin(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.deny = "" })
 	r.expect("out-a", 1)
-	if got := r.cloud.shown[len(r.cloud.shown)-1]; got != "basic me:wrong" {
+	if got := r.cloud.logins[len(r.cloud.logins)-1]; got != "basic me:wrong" {
 		t.Errorf("%q", got)
 	}
 }
 
 // Unreadable credentials are reported with the cause, and read again on the next attempt.
 func TestUnreadableCredentials(t *testing.T) {
-	var there atomic.Bool
+	var readable atomic.Bool
 	read := func() error {
-		if there.Load() {
+		if readable.Load() {
 			return nil
 		}
 		return errors.New("/etc/x: there is no such file")
@@ -140,8 +140,8 @@ func TestUnreadableCredentials(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			there.Store(false)
-			r := tlsRig(t, name == "our certificate", func(o *Options, cert tls.Certificate, roots []byte) {
+			readable.Store(false)
+			r := newTLSFixture(t, name == "our certificate", func(o *Options, cert tls.Certificate, roots []byte) {
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 				change(&o.Auth, &cert, roots)
 			})
@@ -149,7 +149,7 @@ func TestUnreadableCredentials(t *testing.T) {
 			if s := r.status("in-a", inState(api.Refused)); s.Reason != name+" cannot be used: /etc/x: there is no such file" {
 				t.Errorf("%+v", s)
 			}
-			there.Store(true)
+			readable.Store(true)
 			r.expect("out-a", 1)
 		})
 	}
@@ -157,7 +157,7 @@ func TestUnreadableCredentials(t *testing.T) {
 
 // The trusted CAs are read again for each connection, so adding or removing one takes effect while
 // running.
-func TestRenewedTrust(t *testing.T) {
+func TestTrustedCAsAreReloaded(t *testing.T) {
 	var shown atomic.Pointer[tls.Certificate]
 	var trusted atomic.Pointer[[]byte]
 	first, firstPEM := selfSigned(t)
@@ -176,20 +176,20 @@ func TestRenewedTrust(t *testing.T) {
 	r.publish("in-a", 0, 1)
 	r.expect("out-a", 1)
 	shown.Store(&second)
-	r.cloud.cut()
+	r.cloud.disconnect()
 	r.publish("in-a", 1, 2)
 	r.status("in-a", inState(api.Refused))
 	trusted.Store(&secondPEM)
 	r.expect("out-a", 2)
 	trusted.Store(&firstPEM)
-	r.cloud.cut()
+	r.cloud.disconnect()
 	r.publish("in-a", 2, 3)
 	r.status("in-a", inState(api.Refused))
 	trusted.Store(&secondPEM)
 	r.expect("out-a", 3)
 }
 
-func TestReloadTriesAgain(t *testing.T) {
+func TestReloadEndsBackoff(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
 	r.cloud.set(func() { r.cloud.deny = "expired" })
 	r.publish("in-a", 0, 1)
@@ -202,7 +202,7 @@ func TestReloadTriesAgain(t *testing.T) {
 }
 
 // fakeIssuer is an OAuth 2.0 issuer whose tokens carry a subject and an expiry time.
-type tokens struct {
+type fakeIssuer struct {
 	*httptest.Server
 	mu     sync.Mutex
 	issued int
@@ -213,20 +213,20 @@ type tokens struct {
 	down   bool
 }
 
-func startIssuer(t *testing.T) *tokens {
-	i := &tokens{life: time.Hour}
+func startIssuer(t *testing.T) *fakeIssuer {
+	i := &fakeIssuer{life: time.Hour}
 	i.Server = httptest.NewServer(i)
 	t.Cleanup(i.Close)
 	return i
 }
 
-func (i *tokens) set(change func()) {
+func (i *fakeIssuer) set(change func()) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	change()
 }
 
-func (i *tokens) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (i *fakeIssuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	w.Header().Set("Content-Type", "application/json")
@@ -258,7 +258,7 @@ func jwt(subject string, until time.Time) string {
 }
 
 // key returns a key file in the format of Pulsar's clients.
-func (i *tokens) key(secret string) []byte {
+func (i *fakeIssuer) key(secret string) []byte {
 	data, _ := json.Marshal(map[string]string{"type": "client_credentials", "client_id": "pump-7", "client_secret": secret, "issuer_url": i.URL + "/realm"})
 	return data
 }
@@ -294,18 +294,18 @@ func TestOAuth2(t *testing.T) {
 		}
 	})
 	r.cloud.set(func() {
-		if len(r.cloud.shown) != 2 || r.cloud.shown[0] != r.cloud.shown[1] || !strings.HasPrefix(r.cloud.shown[0], "token e30.") {
-			t.Errorf("%q", r.cloud.shown)
+		if len(r.cloud.logins) != 2 || r.cloud.logins[0] != r.cloud.logins[1] || !strings.HasPrefix(r.cloud.logins[0], "token e30.") {
+			t.Errorf("%q", r.cloud.logins)
 		}
 	})
-	r.cloud.cut()
+	r.cloud.disconnect()
 	next(1)
 	secret.Store(0, "s2")
-	r.cloud.cut()
+	r.cloud.disconnect()
 	next(2)
 	// After the cloud rejects a token, the next attempt fetches a new one.
 	r.cloud.set(func() { r.cloud.deny = "expired" })
-	r.cloud.cut()
+	r.cloud.disconnect()
 	r.publish("in-a", n, n+1)
 	s := r.status("in-a", inState(api.Refused))
 	if !strings.Contains(s.Reason, "(expired): the token for device-") || !strings.Contains(s.Reason, "the local time is") {
@@ -322,7 +322,7 @@ func TestOAuth2(t *testing.T) {
 
 // An unavailable issuer causes a normal backoff. An issuer that rejects the client causes the
 // refused state.
-func TestIssuerTroubles(t *testing.T) {
+func TestOAuth2IssuerFailures(t *testing.T) {
 	is := startIssuer(t)
 	is.set(func() { is.down = true })
 	r := newFixture(t, func(o *Options) {
@@ -371,7 +371,7 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 		{"old TLS", nil, func(s *tls.Config) { s.MinVersion, s.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }, nil, []string{"does not support TLS 1.2 or later"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cert, pem := certified(t, c.cert)
+			cert, pem := selfSignedWith(t, c.cert)
 			server := &tls.Config{Certificates: []tls.Certificate{cert}}
 			if c.server != nil {
 				c.server(server)
@@ -424,10 +424,10 @@ func TestWrongPort(t *testing.T) {
 // Behind a tunnel or proxy, the dialed host differs from the server name. ServerName is sent as SNI
 // and verified against the certificate.
 func TestServerName(t *testing.T) {
-	cert, pem := certified(t, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} })
-	told := make(chan string, 10)
+	cert, pem := selfSignedWith(t, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} })
+	serverNames := make(chan string, 10)
 	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetCertificate: func(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		told <- h.ServerName
+		serverNames <- h.ServerName
 		return &cert, nil
 	}})
 	if err != nil {
@@ -440,7 +440,7 @@ func TestServerName(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 { // the uplink's handshake and the official client's
-		if name := <-told; name != "pulsar.example.com" {
+		if name := <-serverNames; name != "pulsar.example.com" {
 			t.Errorf("SNI is %q, want pulsar.example.com", name)
 		}
 	}

@@ -42,7 +42,7 @@ func TestDataCap(t *testing.T) {
 		t.Errorf("%d bytes are deferred to the next month, want about the size of %d messages", st.DataCap.Later, 100-s.Sent)
 	}
 	clock.Store(mustTime("2027-01-01 00:01").Unix())
-	if s := r.settled("in-a"); s.Duplicates != 0 || s.Sent != 100 {
+	if s := r.awaitDrained("in-a"); s.Duplicates != 0 || s.Sent != 100 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -62,13 +62,13 @@ func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 	if err := r.up.SetDataCap(DataCap{Monthly: 5 << 20}); err != nil {
 		t.Fatal(err)
 	}
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	if err := r.up.SetDataCap(DataCap{Monthly: 5}); err == nil {
 		t.Error("SetDataCap accepted a cap of 5 bytes")
 	}
 }
 
-func TestSchedule(t *testing.T) {
+func TestNoConnectionOutsideSchedule(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	r := newFixture(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
 	r.publish("in-a", 0, 10)

@@ -35,7 +35,7 @@ func (r *fixture) crash() {
 }
 
 // deadLetters reads n messages from the dead letter topic.
-func (r *fixture) parked(n int) []wire.Message {
+func (r *fixture) deadLetters(n int) []wire.Message {
 	r.t.Helper()
 	got := make(receiver, 1000)
 	c, err := r.topic("wayside.dlq").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, local.Peer)
@@ -74,7 +74,7 @@ func reasonOf(t *testing.T, m *wire.Message) string {
 func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages = 6 })
 	r.cloud.set(func() {
-		r.cloud.largest = 2000
+		r.cloud.maxMessageSize = 2000
 		r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
 	})
 	r.publish("in-a", 0, 4)
@@ -86,10 +86,10 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 	if got := texts(frames); got != count(0, 4)+" "+count(5, 30) {
 		t.Errorf("the cloud has %q", got)
 	}
-	if s := r.settled("in-a"); s.DeadLetters != 1 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 1 {
 		t.Errorf("%+v", s)
 	}
-	m := r.parked(1)[0]
+	m := r.deadLetters(1)[0]
 	if reason := reasonOf(t, &m); reason != "the message exceeds the cloud's size limit" || len(m.Payload) != len(large) || string(m.PartitionKey) != "key" {
 		t.Errorf("%q: %d bytes, key %q", reason, len(m.Payload), m.PartitionKey)
 	}
@@ -108,10 +108,10 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 	if last := frames[1].meta.GetSequenceId(); last != 5 {
 		t.Errorf("sequence ID is %d, want 5", last)
 	}
-	if s := r.settled("in-a"); s.DeadLetters != 2 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 2 {
 		t.Errorf("%+v", s)
 	}
-	all := r.parked(2)
+	all := r.deadLetters(2)
 	if reason := reasonOf(t, &all[0]); !strings.Contains(reason, "encrypted batch") || string(all[0].Payload) != "sealed" || all[0].EncryptionKeys != 1 {
 		t.Errorf("%q: %+v", reason, all[0])
 	}
@@ -130,7 +130,7 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 		o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, ProvenanceNone
 	})
 	r.cloud.set(func() {
-		r.cloud.largest = 3000
+		r.cloud.maxMessageSize = 3000
 		r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
 	})
 	sizes := []int{284, 30} // batches just too large with their header, and small ones
@@ -138,7 +138,7 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, fmt.Appendf(nil, "%-*d", sizes[i/10%2], i))
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
-	s := r.settled("in-a")
+	s := r.awaitDrained("in-a")
 	if s.Repeated != 0 || s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
@@ -151,7 +151,7 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 func TestRefusedMessageIsDeadLettered(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if s.sequence == 2 {
 				return answerRefusal
 			}
@@ -163,7 +163,7 @@ func TestRefusedMessageIsDeadLettered(t *testing.T) {
 	if got := texts(frames); got != "0 1 3 4" {
 		t.Errorf("the cloud has %q", got)
 	}
-	m := r.parked(1)[0]
+	m := r.deadLetters(1)[0]
 	if reason := reasonOf(t, &m); reason != "the cloud refused a send with NotAllowedError: by script" {
 		t.Errorf("%q", reason)
 	}
@@ -195,11 +195,11 @@ func TestDeadLetterIsStoredOnce(t *testing.T) {
 
 // createDeadLetters publishes ten messages of which the cloud refuses three, and an encrypted
 // batch. allow ends the refusals.
-func parkSome(t *testing.T, r *fixture) (allow func()) {
+func createDeadLetters(t *testing.T, r *fixture) (allow func()) {
 	t.Helper()
 	bad := map[int64]bool{2: true, 5: true, 7: true}
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if bad[s.sequence] {
 				return answerRefusal
 			}
@@ -236,7 +236,7 @@ func idsOf(page api.DeadLetterPage) (ids []string) {
 // Dead letters are listed by page, across all dead letter topics, and can be filtered by reason.
 func TestListDeadLetters(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "parked-{1}" })
-	parkSome(t, r)
+	createDeadLetters(t, r)
 	all := r.list(api.DeadLetterQuery{})
 	if len(all.Messages) != 4 || all.Next != "" {
 		t.Fatalf("%+v", all)
@@ -269,9 +269,9 @@ func TestListDeadLetters(t *testing.T) {
 	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.dlq.route"] != "in-any" {
 		t.Errorf("%+v, %v", shown, err)
 	}
-	var no api.RequestError
+	var requestErr api.RequestError
 	for _, id := range []string{"x", "1", "-1:0", "999:0"} {
-		if _, err := r.up.DeadLetter(r.context(), "", id); !errors.As(err, &no) {
+		if _, err := r.up.DeadLetter(r.context(), "", id); !errors.As(err, &requestErr) {
 			t.Errorf("%s: %v", id, err)
 		}
 	}
@@ -281,7 +281,7 @@ func TestListDeadLetters(t *testing.T) {
 // receipt. A failed retry keeps it.
 func TestRetryDeadLetter(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
-	allow := parkSome(t, r)
+	allow := createDeadLetters(t, r)
 	ids := idsOf(r.list(api.DeadLetterQuery{}))
 	retry := func(id string) (string, error) {
 		target, _, err := r.up.RetryDeadLetter(r.context(), "", id)
@@ -339,11 +339,11 @@ func TestRetryDeadLetter(t *testing.T) {
 // A retry without a receipt keeps the dead letter. The next retry does not duplicate the message.
 func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	r := newFixture(t, nil)
-	allow := parkSome(t, r)
+	allow := createDeadLetters(t, r)
 	allow()
 	ids := idsOf(r.list(api.DeadLetterQuery{}))
 	r.cloud.set(func() {
-		r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
+		r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
 	})
 	_, linkDown, err := r.up.RetryDeadLetter(r.context(), "", ids[0])
 	if err == nil || !linkDown || !strings.Contains(err.Error(), "timed out waiting for a receipt") {
@@ -352,7 +352,7 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 4 {
 		t.Errorf("got %d dead letters, want 4", len(left.Messages))
 	}
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	if _, _, err := r.up.RetryDeadLetter(r.context(), "", ids[0]); err != nil {
 		t.Error(err)
 	}
@@ -368,13 +368,13 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 // A precompressed message keeps its payload and key when it is dead-lettered and retried.
 func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 	r := newFixture(t, nil)
-	r.cloud.set(func() { r.cloud.largest = 1 << 20 })
+	r.cloud.set(func() { r.cloud.maxMessageSize = 1 << 20 })
 	payload := make([]byte, 2*precompressAbove)
 	_, _ = rand.Read(payload) // it never fails
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{PartitionKey: new("k")}, payload)
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
 
-	r.cloud.set(func() { r.cloud.largest = 5 << 20 })
+	r.cloud.set(func() { r.cloud.maxMessageSize = 5 << 20 })
 	o := r.up.opts
 	o.ReceiptTimeout = DefaultOptions().ReceiptTimeout
 	r.restart(o) // the client learns the limit when it connects

@@ -41,7 +41,7 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 		cloudEntry(&pulsarpb.MessageMetadata{DeliverAtTime: &due}, []byte("later")),
 	)
 	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.down(received(3))
+	r.downlinkStatus(received(3))
 	r.wantPayloads("landing", "", "", "later")
 	all := r.entries("landing")
 	if m := storedMeta(t, all[0]); !m.GetNullValue() || !m.GetPartitionKeyB64Encoded() {
@@ -97,13 +97,13 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 		}
 		return acks == 8
 	})
-	f.cut()
-	r.down(func(s api.DownlinkStatus) bool { return s.Duplicates == 7 })
+	f.disconnect()
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Duplicates == 7 })
 	f.publish(chunkEntry("B", 1, 2, 2000, y[:500]), chunkEntry("A", 2, 3, 6, "A2"), chunkEntry("C", 1, 2, 4, "C1"))
-	r.down(received(10))
+	r.downlinkStatus(received(10))
 	r.wantPayloads("landing", "plain", "b0", "b1", large, "s0", large, "s2", x+y[:500], "A0A1A2", "C0C1")
 	for _, e := range r.entries("landing") {
-		if m, _ := opened(t, &e); len(m.Payload) > 1000 {
+		if m, _ := parseEntry(t, &e); len(m.Payload) > 1000 {
 			t.Errorf("entry %v has a payload of %d bytes", e.Position, len(m.Payload))
 		}
 	}
@@ -111,7 +111,7 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 
 func TestDownlinkStoresOnlyUnacknowledgedPartOfBatch(t *testing.T) {
 	f := startFakeSource(t)
-	f.add(feedEntry{data: batchEntry("0", "1", "2", "3"), ackSet: []int64{0b1010}}, feedEntry{data: batchEntry("4"), ackSet: []int64{0}})
+	f.add(sourceEntry{data: batchEntry("0", "1", "2", "3"), ackSet: []int64{0b1010}}, sourceEntry{data: batchEntry("4"), ackSet: []int64{0}})
 	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.eventually("all acknowledgements", f.allAcked)
 	r.wantPayloads("landing", "1", "3")
@@ -121,18 +121,18 @@ func TestDownlinkStoresOnlyUnacknowledgedPartOfBatch(t *testing.T) {
 func TestDownlinkCompletesPartlyStoredBatch(t *testing.T) {
 	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
-	f.add(feedEntry{data: batchEntry("0", "1", "2"), ackSet: []int64{0b001}})
+	f.add(sourceEntry{data: batchEntry("0", "1", "2"), ackSet: []int64{0b001}})
 	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 	f.locked(func() { f.entries[0].ackSet = nil })
-	f.cut()
-	r.down(received(3))
+	f.disconnect()
+	r.downlinkStatus(received(3))
 	r.wantPayloads("landing", "0", "1", "2")
 }
 
 func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 	f := startFakeSource(t)
-	r := &fixture{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.AutoPartitions = 2 }}
+	r := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.AutoPartitions = 2 }}
 	o := testOptions(f.url())
 	o.Downlinks = []Downlink{{From: "t", To: "parts"}}
 	r.start(o)
@@ -143,7 +143,7 @@ func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 		want[p] = append(want[p], k)
 	}
 	f.publish(batchEntry(keys...))
-	r.down(received(8))
+	r.downlinkStatus(received(8))
 	r.wantPayloads("parts-partition-0", want[0]...)
 	r.wantPayloads("parts-partition-1", want[1]...)
 }
@@ -152,7 +152,7 @@ func TestDownlinkSplitsHugeBatch(t *testing.T) {
 	f, want := startFakeSource(t), strings.Fields(count(0, 10_001))
 	f.publish(batchEntry(want...), batchEntry("a", "b"))
 	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.down(received(10_003))
+	r.downlinkStatus(received(10_003))
 	if entries, _, _ := r.topic("landing").Ledgers().Totals(); entries != 10_002 {
 		t.Errorf("%d entries, want 10,001 single messages and one batch", entries)
 	}
@@ -161,7 +161,7 @@ func TestDownlinkSplitsHugeBatch(t *testing.T) {
 func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
 	f, damaged := startFakeSource(t), plainEntry("1")
 	damaged[len(damaged)-1] ^= 1
-	f.add(feedEntry{data: plainEntry("0")}, feedEntry{data: plainEntry("1"), first: damaged}, feedEntry{data: plainEntry("2")})
+	f.add(sourceEntry{data: plainEntry("0")}, sourceEntry{data: plainEntry("1"), first: damaged}, sourceEntry{data: plainEntry("2")})
 	r := newDownlinkFixture(t, f.url(), "t", nil)
 	r.eventually("all acknowledgements", f.allAcked)
 	r.wantPayloads("landing", "0", "1", "2")
@@ -190,7 +190,7 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 	})
 	service.publish(plainEntry("0"))
 	r := newDownlinkFixture(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) { o.Listener = "outside" })
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 	if q := other.seen(pulsarpb.BaseCommand_LOOKUP)[0].GetLookupTopic(); !q.GetAuthoritative() || q.GetAdvertisedListenerName() != "outside" {
 		t.Errorf("redirected lookup: %v", q)
 	}
@@ -206,7 +206,7 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 		o.Auth.Token = func() (string, error) { return fmt.Sprint("token-", tokens.Add(1)), nil }
 	})
 	f.publish(plainEntry("0"))
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 	f.locked(func() { _ = f.consumer.Send(&pulsarpb.CommandAuthChallenge{}) }) // a failure shows below
 	r.eventually("the authentication response", func() bool { return len(f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)) == 1 })
 	if got := f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)[0].GetAuthResponse().GetResponse(); got.GetAuthMethodName() != "token" || string(got.GetAuthData()) != "token-2" {
@@ -217,7 +217,7 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 		f.consumer = nil
 	})
 	f.publish(plainEntry("1"))
-	r.down(received(2))
+	r.downlinkStatus(received(2))
 }
 
 func TestDownlinkReplacesSilentConnection(t *testing.T) {
@@ -234,7 +234,7 @@ func TestDownlinkReplacesSilentConnection(t *testing.T) {
 		return connected
 	})
 	f.publish(plainEntry("0"))
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 }
 
 // A schema that the cloud keeps failing to return does not block the topic forever.
@@ -256,7 +256,7 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
 		f, budget := startFakeSource(t), memory.NewLimiter(32<<20)
-		r := &fixture{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
+		r := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
 		o := testOptions(f.url())
 		r.start(o)
 		t.Cleanup(r.stop)
@@ -264,12 +264,12 @@ func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 		o.Downlinks = []Downlink{{From: "t", To: "public/new/landing", Start: StartEarliest}}
 		r.restart(o)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{MarkerType: proto.Int32(21)}, nil), plainEntry("valid"))
-		r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
+		r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
 		r.wantPayloads(target, "valid")
 	}
 }
 
-type hostileEntry struct {
+type invalidEntry struct {
 	name   string
 	data   []byte
 	reason string // part of the dead letter's reason
@@ -285,7 +285,7 @@ func zlibOf(plain []byte) []byte {
 	return out.Bytes()
 }
 
-func hostileEntries() []hostileEntry {
+func invalidEntries() []invalidEntry {
 	type meta = pulsarpb.MessageMetadata
 	batchOf := func(n int32, payload []byte) []byte { return cloudEntry(&meta{NumMessagesInBatch: &n}, payload) }
 	compressed := func(kind pulsarpb.CompressionType, size uint32, payload []byte) []byte {
@@ -297,7 +297,7 @@ func hostileEntries() []hostileEntry {
 	zeros := zlibOf(make([]byte, 1<<20))
 	damaged := plainEntry("damaged")
 	damaged[len(damaged)-1] ^= 1
-	return []hostileEntry{
+	return []invalidEntry{
 		{name: "batch of one in two bytes", data: batchOf(1, []byte("hi")), reason: "batch claims 1 messages"},
 		{name: "batch with a bad size", data: batchOf(1, []byte("\xff\xff\xff\xffxxxx")), reason: "batched metadata"},
 		{name: "batch with trailing bytes", data: batchOf(1, append(single, single...)), reason: "after the last"},
@@ -325,16 +325,16 @@ func hostileEntries() []hostileEntry {
 	}
 }
 
-// checkHostile publishes each entry followed by a valid one. It expects one dead letter with
+// checkInvalidEntries publishes each entry followed by a valid one. It expects one dead letter with
 // the entry's exact bytes for each, and all valid messages once and in order.
-func checkHostile(t *testing.T, r *fixture, cases []hostileEntry, publish func(...[]byte)) {
+func checkInvalidEntries(t *testing.T, r *fixture, cases []invalidEntry, publish func(...[]byte)) {
 	var want []string
 	for _, c := range cases {
 		publish(c.data, plainEntry(c.name))
 		want = append(want, c.name)
 	}
 	n := int64(len(cases))
-	r.down(func(s api.DownlinkStatus) bool { return s.Received == n && s.DeadLetters == n })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == n && s.DeadLetters == n })
 	if got := r.storedPayloads("landing"); !slices.Equal(got, want) {
 		t.Errorf("stored %q, want %q", got, want)
 	}
@@ -349,7 +349,7 @@ func checkHostile(t *testing.T, r *fixture, cases []hostileEntry, publish func(.
 func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
 	f := startFakeSource(t)
 	r := newDownlinkFixture(t, f.url(), "t", nil)
-	checkHostile(t, r, hostileEntries(), f.publish)
+	checkInvalidEntries(t, r, invalidEntries(), f.publish)
 	r.eventually("all acknowledgements", f.allAcked)
 }
 
@@ -359,7 +359,7 @@ func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 	f := startFakeSource(t)
 	f.publish(plainEntry(strings.Repeat("x", 6<<20)), plainEntry("next"))
 	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
 	if m := r.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
 		t.Errorf("dead letter: %+v", m)
 	}
@@ -368,7 +368,7 @@ func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 // FuzzDownlinkEntry checks that any entry is acknowledged, does not hold up the next one,
 // leaks no memory, and reaches the target topic only if consumers can open it.
 func FuzzDownlinkEntry(f *testing.F) {
-	for _, c := range hostileEntries() {
+	for _, c := range invalidEntries() {
 		if m, err := wire.ParseMessage(c.data); err == nil && len(c.data) < 100 {
 			f.Add(c.data[m.MetadataAt-4:], int64(0))
 		}
@@ -377,19 +377,19 @@ func FuzzDownlinkEntry(f *testing.F) {
 	f.Add(chunkEntry("u", 0, 2, 900, strings.Repeat("c", 500))[6:], int64(0))
 	// The inputs have no checksum, which the fuzzer could not keep valid.
 	f.Fuzz(func(t *testing.T, entry []byte, ackSet int64) {
-		cloud, e := startFakeSource(t), feedEntry{data: entry}
+		cloud, e := startFakeSource(t), sourceEntry{data: entry}
 		if ackSet != 0 {
 			e.ackSet = []int64{ackSet}
 		}
-		cloud.add(e, feedEntry{data: plainEntry("next")})
+		cloud.add(e, sourceEntry{data: plainEntry("next")})
 		r := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.MaxMessageSize, o.BackoffMin = 256, time.Millisecond })
 		r.eventually("all acknowledgements", cloud.allAcked)
 		stored := r.entries("landing")
-		if m, _ := opened(t, &stored[len(stored)-1]); string(m.Payload) != "next" {
+		if m, _ := parseEntry(t, &stored[len(stored)-1]); string(m.Payload) != "next" {
 			t.Errorf("the last message is %q", m.Payload)
 		}
 		for _, e := range stored {
-			m, _ := opened(t, &e)
+			m, _ := parseEntry(t, &e)
 			if len(e.Data) > wire.MaxFrame(256)-1024 || !e.Meta.Downlink || e.Meta.Messages != m.NumMessages || e.Meta.Marker != 0 {
 				t.Errorf("stored %d bytes with %+v", len(e.Data), e.Meta)
 			}

@@ -18,28 +18,28 @@ import (
 
 // fakeCloud is a scripted in-process Pulsar broker with deduplication.
 type fakeCloud struct {
-	l       net.Listener
-	scheme  string
-	told    string // URL returned by lookups, "" for url(); guarded by mu
-	proxied bool   // lookups tell the client to connect through its service URL; guarded by mu
-	running sync.WaitGroup
+	l         net.Listener
+	scheme    string
+	lookupURL string // URL returned by lookups, "" for url(); guarded by mu
+	proxied   bool   // lookups tell the client to connect through its service URL; guarded by mu
+	running   sync.WaitGroup
 
-	mu         sync.Mutex
-	changed    chan struct{} // closed and replaced after every state change
-	peers      map[*wiretest.Peer]*hangUp
-	topics     map[string]*fakeTopic
-	names      map[string]*wiretest.Peer // owner of topic and producer name
-	accepts    int
-	creations  int
-	shown      []string          // auth method and data of each CONNECT
-	deny       string            // error for CONNECT, in which {data} is the auth data; "" accepts
-	owners     map[string]string // URL returned by lookups, by topic
-	writeOnly  bool              // subscriptions are refused
-	partitions uint32
-	schemas    []*pulsarpb.Schema
-	largest    int32                                                    // advertised max message size, 0 for the default
-	refuse     func(topic string) (code pulsarpb.ServerError, bad bool) // rejects producers
-	judge      func(s *fakeSend) fakeAnswer                             // decides the answer to a SEND; nil sends receipts
+	mu             sync.Mutex
+	changed        chan struct{} // closed and replaced after every state change
+	peers          map[*wiretest.Peer]*connCloser
+	topics         map[string]*fakeTopic
+	names          map[string]*wiretest.Peer // owner of topic and producer name
+	accepts        int
+	creations      int
+	logins         []string          // auth method and data of each CONNECT
+	deny           string            // error for CONNECT, in which {data} is the auth data; "" accepts
+	owners         map[string]string // URL returned by lookups, by topic
+	writeOnly      bool              // subscriptions are refused
+	partitions     uint32
+	schemas        []*pulsarpb.Schema
+	maxMessageSize int32                                                    // advertised max message size, 0 for the default
+	refuse         func(topic string) (code pulsarpb.ServerError, bad bool) // rejects producers
+	onSend         func(s *fakeSend) fakeAnswer                             // decides the answer to a SEND; nil sends receipts
 
 	refuseSchema func(*pulsarpb.Schema) string // returns the error message, "" to accept
 }
@@ -105,7 +105,7 @@ func startFakeCloud(t *testing.T) *fakeCloud {
 
 func startFakeCloudOn(t *testing.T, l net.Listener, scheme string) *fakeCloud {
 	s := &fakeCloud{
-		l: l, scheme: scheme, changed: make(chan struct{}), peers: map[*wiretest.Peer]*hangUp{},
+		l: l, scheme: scheme, changed: make(chan struct{}), peers: map[*wiretest.Peer]*connCloser{},
 		topics: map[string]*fakeTopic{}, names: map[string]*wiretest.Peer{},
 	}
 	s.running.Go(s.accept)
@@ -122,7 +122,7 @@ func (s *fakeCloud) accept() {
 			return
 		}
 		p := wiretest.NewPeer(conn, time.Hour)
-		h := &hangUp{peer: p, starting: map[uint64]bool{}}
+		h := &connCloser{peer: p, starting: map[uint64]bool{}}
 		s.mu.Lock()
 		s.accepts++
 		s.peers[p] = h
@@ -138,12 +138,12 @@ func (s *fakeCloud) accept() {
 
 func (s *fakeCloud) stop() {
 	s.l.Close()
-	s.cut()
+	s.disconnect()
 	s.running.Wait()
 }
 
 // disconnect closes all connections.
-func (s *fakeCloud) cut() {
+func (s *fakeCloud) disconnect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range s.peers {
@@ -161,7 +161,7 @@ type fakeConn struct {
 	readAt int64       // entry ID of unread[0]
 }
 
-func (s *fakeCloud) serve(p *wiretest.Peer, h *hangUp) {
+func (s *fakeCloud) serve(p *wiretest.Peer, h *connCloser) {
 	c := &fakeConn{fakeCloud: s, p: p, owned: map[uint64][2]string{}}
 	defer c.leave()
 	for {
@@ -183,17 +183,17 @@ func (c *fakeConn) leave() {
 	for _, o := range c.owned {
 		delete(c.names, o[0]+o[1])
 	}
-	c.noteLocked()
+	c.notifyLocked()
 }
 
 func (c *fakeConn) handle(got *wiretest.Received) error {
 	c.mu.Lock()
-	largest, partitions := c.largest, c.partitions
+	largest, partitions := c.maxMessageSize, c.partitions
 	c.mu.Unlock()
 	switch got.GetType() {
 	case pulsarpb.BaseCommand_CONNECT:
 		c.mu.Lock()
-		c.shown = append(c.shown, got.GetConnect().GetAuthMethodName()+" "+string(got.GetConnect().GetAuthData()))
+		c.logins = append(c.logins, got.GetConnect().GetAuthMethodName()+" "+string(got.GetConnect().GetAuthData()))
 		deny := strings.ReplaceAll(c.deny, "{data}", string(got.GetConnect().GetAuthData()))
 		c.mu.Unlock()
 		if deny != "" {
@@ -214,18 +214,18 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 			Response: pulsarpb.CommandPartitionedTopicMetadataResponse_Success.Enum(),
 		})
 	case pulsarpb.BaseCommand_LOOKUP:
-		told, proxied := c.url(), false
+		advertised, proxied := c.url(), false
 		c.set(func() {
 			proxied = c.proxied
-			if c.told != "" {
-				told = c.told
+			if c.lookupURL != "" {
+				advertised = c.lookupURL
 			}
 			if owner, ok := c.owners[got.GetLookupTopic().GetTopic()]; ok {
-				told = owner
+				advertised = owner
 			}
 		})
 		return c.p.Send(&pulsarpb.CommandLookupTopicResponse{
-			BrokerServiceUrl: &told, BrokerServiceUrlTls: &told, Authoritative: proto.Bool(true), ProxyThroughServiceUrl: &proxied,
+			BrokerServiceUrl: &advertised, BrokerServiceUrlTls: &advertised, Authoritative: proto.Bool(true), ProxyThroughServiceUrl: &proxied,
 			Response: pulsarpb.CommandLookupTopicResponse_Connect.Enum(), RequestId: got.GetLookupTopic().RequestId,
 		})
 	case pulsarpb.BaseCommand_PRODUCER:
@@ -235,7 +235,7 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 		o := c.owned[got.GetCloseProducer().GetProducerId()]
 		delete(c.names, o[0]+o[1])
 		delete(c.owned, got.GetCloseProducer().GetProducerId())
-		c.noteLocked()
+		c.notifyLocked()
 		c.mu.Unlock()
 		return c.p.Send(&pulsarpb.CommandSuccess{RequestId: got.GetCloseProducer().RequestId})
 	case pulsarpb.BaseCommand_SUBSCRIBE, pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID, pulsarpb.BaseCommand_FLOW:
@@ -251,7 +251,7 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	defer c.noteLocked()
+	defer c.notifyLocked()
 	c.creations++
 	name := q.GetProducerName()
 	var code pulsarpb.ServerError
@@ -331,15 +331,15 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	defer c.noteLocked()
+	defer c.notifyLocked()
 	o, ok := c.owned[q.ProducerID]
 	if !ok {
 		return nil
 	}
 	c.sends++
 	answer := answerReceipt
-	if c.judge != nil {
-		answer = c.judge(&fakeSend{o[0], o[1], q.SequenceID, c.sends})
+	if c.onSend != nil {
+		answer = c.onSend(&fakeSend{o[0], o[1], q.SequenceID, c.sends})
 	}
 	ledger, entry := int64(-1), int64(-1)
 	switch answer {
@@ -401,7 +401,7 @@ func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence in
 	return true, err
 }
 
-func (s *fakeCloud) noteLocked() {
+func (s *fakeCloud) notifyLocked() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
@@ -469,7 +469,7 @@ func (s *fakeCloud) set(change func()) {
 // has confirmed the producer, and ConnectionClosed reads it without a lock. Under the race
 // detector, a connection therefore stays open until each confirmed producer has sent a command,
 // which proves that its constructor has returned. Without the race detector it closes at once.
-type hangUp struct {
+type connCloser struct {
 	peer *wiretest.Peer
 
 	mu       sync.Mutex
@@ -478,7 +478,7 @@ type hangUp struct {
 }
 
 // confirm records that the fake cloud is about to confirm a producer.
-func (h *hangUp) confirm(id uint64) {
+func (h *connCloser) confirm(id uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if raced {
@@ -487,7 +487,7 @@ func (h *hangUp) confirm(id uint64) {
 }
 
 // close closes the connection as soon as no producer is starting.
-func (h *hangUp) close() {
+func (h *connCloser) close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.closing = true
@@ -500,7 +500,7 @@ func (h *hangUp) close() {
 
 // discards records a received command and reports whether it must be ignored because the connection
 // is closing.
-func (h *hangUp) discards(got *wiretest.Received) bool {
+func (h *connCloser) discards(got *wiretest.Received) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch got.GetType() {

@@ -23,7 +23,7 @@ type fakeSource struct {
 	running  sync.WaitGroup
 
 	mu       sync.Mutex
-	entries  []feedEntry
+	entries  []sourceEntry
 	acked    map[uint64]bool
 	dropAcks bool
 	peers    map[*wiretest.Peer]bool
@@ -37,7 +37,7 @@ type fakeSource struct {
 	next       int
 }
 
-type feedEntry struct {
+type sourceEntry struct {
 	data   []byte
 	ackSet []int64
 	first  []byte // sent instead of data on the first delivery
@@ -60,7 +60,7 @@ func startFakeSource(t *testing.T) *fakeSource {
 	})
 	t.Cleanup(func() {
 		l.Close()
-		f.cut()
+		f.disconnect()
 		f.running.Wait()
 	})
 	return f
@@ -74,7 +74,7 @@ func (f *fakeSource) locked(do func()) {
 	do()
 }
 
-func (f *fakeSource) cut() {
+func (f *fakeSource) disconnect() {
 	f.locked(func() {
 		for p := range f.peers {
 			p.Close()
@@ -82,7 +82,7 @@ func (f *fakeSource) cut() {
 	})
 }
 
-func (f *fakeSource) add(entries ...feedEntry) {
+func (f *fakeSource) add(entries ...sourceEntry) {
 	f.locked(func() {
 		f.entries = append(f.entries, entries...)
 		f.dispatch()
@@ -91,7 +91,7 @@ func (f *fakeSource) add(entries ...feedEntry) {
 
 func (f *fakeSource) publish(entries ...[]byte) {
 	for _, data := range entries {
-		f.add(feedEntry{data: data})
+		f.add(sourceEntry{data: data})
 	}
 }
 
@@ -227,7 +227,7 @@ func (r *fixture) storedPayloads(topic string) (all []string) {
 	r.t.Helper()
 	chunks := map[string][]byte{}
 	for _, e := range r.entries(topic) {
-		m, _ := opened(r.t, &e)
+		m, _ := parseEntry(r.t, &e)
 		if m.IsChunk() {
 			chunks[string(m.UUID)] = append(chunks[string(m.UUID)], m.Payload...)
 			if !e.Meta.Chunk.Last() {
@@ -276,12 +276,12 @@ func chunkEntry(uuid string, id, of, total int32, payload string) []byte {
 }
 
 func storedMeta(t *testing.T, e edge.Entry) *pulsarpb.MessageMetadata {
-	_, meta := opened(t, &e)
+	_, meta := parseEntry(t, &e)
 	return meta
 }
 
 // downlinkStatus waits until the status of the first downlink satisfies is.
-func (r *fixture) down(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
+func (r *fixture) downlinkStatus(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
 	r.t.Helper()
 	ctx := r.context()
 	for {
@@ -319,7 +319,7 @@ func (r *fixture) entries(topic string) []edge.Entry {
 }
 
 // parseEntry parses a local entry and its metadata.
-func opened(t *testing.T, e *edge.Entry) (wire.Message, *pulsarpb.MessageMetadata) {
+func parseEntry(t *testing.T, e *edge.Entry) (wire.Message, *pulsarpb.MessageMetadata) {
 	t.Helper()
 	m, err := wire.ParseMessage(e.Data)
 	if err != nil {

@@ -31,18 +31,18 @@ import (
 
 // fixture is a broker on an in-memory store, with an uplink to a fakeCloud.
 type fixture struct {
-	t         *testing.T
-	cloud     *fakeCloud
-	store     *edgetest.MemStore
-	broker    *broker.Broker
-	up        *Uplink
-	edgeID    string
-	producers map[string]*topic.Producer
-	next      map[string]int64
-	padding   int                         // size of a property added to each message of a batch
-	packer    *wire.ZstdEncoder           // compresses batches if not nil
-	core      func(*broker.Options)       // modifies the broker's options if not nil
-	disk      func(edge.Store) edge.Store // wraps the store if not nil
+	t             *testing.T
+	cloud         *fakeCloud
+	store         *edgetest.MemStore
+	broker        *broker.Broker
+	up            *Uplink
+	edgeID        string
+	producers     map[string]*topic.Producer
+	next          map[string]int64
+	padding       int                         // size of a property added to each message of a batch
+	compressor    *wire.ZstdEncoder           // compresses batches if not nil
+	brokerOptions func(*broker.Options)       // modifies the broker's options if not nil
+	wrapStore     func(edge.Store) edge.Store // wraps the store if not nil
 }
 
 // testOptions returns options with short timeouts.
@@ -69,7 +69,7 @@ func newFixture(t *testing.T, change func(*Options)) *fixture {
 
 func (r *fixture) start(o Options) {
 	if o.Logger == nil || testing.Verbose() {
-		o.Logger = slog.New(slog.NewTextHandler(writer{r.t}, nil))
+		o.Logger = slog.New(slog.NewTextHandler(logWriter{r.t}, nil))
 	}
 	up, err := New(o)
 	if err != nil {
@@ -77,12 +77,12 @@ func (r *fixture) start(o Options) {
 	}
 	bo := broker.DefaultOptions()
 	bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription, bo.OnClockStep, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
-	if r.core != nil {
-		r.core(&bo)
+	if r.brokerOptions != nil {
+		r.brokerOptions(&bo)
 	}
 	var disk edge.Store = r.store
-	if r.disk != nil {
-		disk = r.disk(disk)
+	if r.wrapStore != nil {
+		disk = r.wrapStore(disk)
 	}
 	if r.broker, err = broker.New(disk, bo); err != nil {
 		r.t.Fatal(err)
@@ -94,9 +94,9 @@ func (r *fixture) start(o Options) {
 }
 
 // logWriter sends log lines to the test.
-type writer struct{ t *testing.T }
+type logWriter struct{ t *testing.T }
 
-func (w writer) Write(b []byte) (int, error) {
+func (w logWriter) Write(b []byte) (int, error) {
 	w.t.Logf("%s", b)
 	return len(b), nil
 }
@@ -149,7 +149,7 @@ func (r *fixture) topic(name string) *topic.Topic {
 }
 
 // put stores an entry and waits for its receipt.
-func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.EntryMetadata, payload []byte) {
+func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta edge.EntryMetadata, payload []byte) {
 	r.t.Helper()
 	p := r.producers[topic]
 	if p == nil {
@@ -169,17 +169,17 @@ func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.E
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	facts.Producer, facts.SequenceID, facts.HighestSequenceID = "sensor", sequence, sequence
-	facts.PublishTime = int64(meta.GetPublishTime())
-	if facts.Messages == 0 {
-		facts.Messages = 1
+	entryMeta.Producer, entryMeta.SequenceID, entryMeta.HighestSequenceID = "sensor", sequence, sequence
+	entryMeta.PublishTime = int64(meta.GetPublishTime())
+	if entryMeta.Messages == 0 {
+		entryMeta.Messages = 1
 	}
 	grant, err := r.broker.Memory().Acquire(r.context(), memory.PoolPublish, int64(len(data)))
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	done := make(chan error, 1)
-	p.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { done <- err })
+	p.Publish(edge.Message{Meta: entryMeta, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { done <- err })
 	if err := <-done; err != nil {
 		r.t.Fatal(err)
 	}
@@ -209,9 +209,9 @@ func (r *fixture) batch(topic string, from, to int) {
 	}
 	n := int32(to - from)
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
-	if r.packer != nil {
+	if r.compressor != nil {
 		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
-		payload = r.packer.EncodeAll(payload, nil)
+		payload = r.compressor.EncodeAll(payload, nil)
 	}
 	r.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
 }
@@ -256,7 +256,7 @@ func inState(want api.State) func(TopicStatus) bool {
 }
 
 // awaitDrained waits until a topic has no backlog.
-func (r *fixture) settled(topic string) TopicStatus {
+func (r *fixture) awaitDrained(topic string) TopicStatus {
 	r.t.Helper()
 	return r.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
 }
@@ -293,14 +293,14 @@ func mustTime(text string) time.Time {
 }
 
 // diskFixture is a fixture with a store on disk.
-type life struct {
+type diskFixture struct {
 	*fixture
 	disk *boltstore.Store
 	log  *slog.Logger
 }
 
-func beginLife(t *testing.T, dir string, o Options) *life {
-	l := &life{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(writer{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+func newDiskFixture(t *testing.T, dir string, o Options) *diskFixture {
+	l := &diskFixture{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(logWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	so := boltstore.DefaultOptions()
 	so.Path, so.Logger, so.JournalBytes = dir, l.log, 16<<20
 	var err error
@@ -319,11 +319,11 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 	}
 	l.producers, l.next = map[string]*topic.Producer{}, map[string]int64{}
 	l.up.Start(l.broker)
-	t.Cleanup(l.end)
+	t.Cleanup(l.close)
 	return l
 }
 
-func (l *life) end() {
+func (l *diskFixture) close() {
 	if l.up == nil {
 		return
 	}
@@ -339,7 +339,7 @@ func (l *life) end() {
 }
 
 // drained waits until no topic has a backlog.
-func (l *life) drained() {
+func (l *diskFixture) drained() {
 	l.t.Helper()
 	deadline := time.After(2 * time.Minute)
 	for {

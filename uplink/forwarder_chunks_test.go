@@ -21,7 +21,7 @@ func (r *fixture) chunk(topic, uuid string, id, of int32, total int, payload str
 
 // Chunked messages are forwarded whole, in the order of their last chunks. Interleaved messages are
 // sent first.
-func TestChunksArePutTogether(t *testing.T) {
+func TestChunksAreReassembled(t *testing.T) {
 	r := newFixture(t, nil)
 	r.chunk("in-a", "u", 0, 3, 9, "one")
 	r.publish("in-a", 0, 1)
@@ -42,19 +42,19 @@ func TestChunksArePutTogether(t *testing.T) {
 	if m := frames[1].messages[0]; m.key != "k" {
 		t.Errorf("%+v", m)
 	}
-	if s := r.settled("in-a"); s.DeadLetters != 0 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
 }
 
 // After a crash, messages that were sent between the chunks are not resent, and the chunked message
 // arrives whole.
-func TestChunksOutliveACrash(t *testing.T) {
+func TestChunksSurviveCrash(t *testing.T) {
 	r := newFixture(t, nil)
 	r.chunk("in-a", "u", 0, 2, 8, "half")
 	r.publish("in-a", 0, 50)
 	r.expect("out-a", 50)
-	r.settledBut("in-a", 51)
+	r.awaitBacklog("in-a", 51)
 	o := r.up.opts
 	r.crash()
 	r.restart(o)
@@ -64,13 +64,13 @@ func TestChunksOutliveACrash(t *testing.T) {
 	if got := texts(r.cloud.frames(t, "out-a", 62)); got != count(0, 60)+" halfhalf 60" {
 		t.Errorf("the cloud has %q", got)
 	}
-	if s := r.settled("in-a"); s.Conflicts != 0 {
+	if s := r.awaitDrained("in-a"); s.Conflicts != 0 {
 		t.Errorf("%+v", s)
 	}
 }
 
 // awaitBacklog waits until a topic has the given backlog.
-func (r *fixture) settledBut(topic string, backlog int64) {
+func (r *fixture) awaitBacklog(topic string, backlog int64) {
 	r.t.Helper()
 	r.status(topic, func(s TopicStatus) bool { return s.Backlog == backlog })
 }
@@ -99,7 +99,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	r.cloud.set(func() { before = attempts })
 	r.cloud.until(t, "retries that outlast ChunkTimeout", func() bool { return attempts >= before+3 })
 	r.cloud.set(func() { r.cloud.refuse = nil })
-	if s := r.settled("in-a"); s.DeadLetters != 0 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("%d chunks were dead-lettered", s.DeadLetters)
 	}
 	if got := texts(r.cloud.frames(t, "out-a", 201)); got != count(0, 200)+" halfhalf" {
@@ -118,7 +118,7 @@ func TestUnsendableChunksAreDeadLettered(t *testing.T) {
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
 	reasons := map[string]int{}
-	for _, m := range r.parked(4) {
+	for _, m := range r.deadLetters(4) {
 		if !m.IsChunk() {
 			t.Errorf("%+v", m)
 		}
@@ -127,7 +127,7 @@ func TestUnsendableChunksAreDeadLettered(t *testing.T) {
 	if reasons["open"] != 2 || reasons["large"] != 1 || reasons["end"] != 1 {
 		t.Errorf("%v", reasons)
 	}
-	if s := r.settled("in-a"); s.DeadLetters != 4 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 4 {
 		t.Errorf("%+v", s)
 	}
 	r.publish("in-a", 3, 4)

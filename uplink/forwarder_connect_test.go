@@ -36,12 +36,12 @@ func TestRefusedTopicWaits(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.expect("out-a", 5)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 }
 
 // While one topic makes the first connection attempt, other topics with a backlog report
 // connecting.
-func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
+func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
 	}
 }
 
-func TestHangingUpIsNotHammered(t *testing.T) {
+func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
 	r := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
 		o.ReconnectsPerMinute, o.ReconnectWindow = 5, time.Second
@@ -76,7 +76,7 @@ func TestHangingUpIsNotHammered(t *testing.T) {
 	}
 }
 
-func TestRateLimit(t *testing.T) {
+func TestRateLimitCoversAllTopics(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
 	begin := time.Now()
 	payload := make([]byte, 900)
@@ -94,7 +94,7 @@ func TestRateLimit(t *testing.T) {
 func TestStopWaitsForReceipts(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *fakeSend) fakeAnswer { return answerNothing }
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer { return answerNothing }
 	})
 	r.publish("in-a", 0, 1)
 	r.cloud.frames(t, "out-a", 1)
@@ -107,27 +107,27 @@ func TestStopWaitsForReceipts(t *testing.T) {
 	}
 	o := r.up.opts
 	r.crash()
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	r.restart(o)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	r.expect("out-a", 1)
 }
 
 // When credentials or certificates become invalid, one connection retries with a growing backoff,
 // regardless of the number of topics. Three seconds represent five minutes.
-func TestRefusalsAreNotHammered(t *testing.T) {
+func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 	const topics = 60
 	for _, fault := range []string{"credentials", "trust"} {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
-			var stranger atomic.Bool
+			var untrusted atomic.Bool
 			_, others := selfSigned(t)
-			r := tlsRig(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
+			r := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
 				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
 				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
 				o.Auth.Token = func() (string, error) { return "t", nil }
 				o.Auth.Roots = func() ([]byte, error) {
-					if stranger.Load() {
+					if untrusted.Load() {
 						return others, nil
 					}
 					return roots, nil
@@ -141,12 +141,12 @@ func TestRefusalsAreNotHammered(t *testing.T) {
 			}
 			before := 0
 			r.cloud.set(func() {
-				if stranger.Store(fault == "trust"); fault == "credentials" {
+				if untrusted.Store(fault == "trust"); fault == "credentials" {
 					r.cloud.deny = "expired"
 				}
 				before = r.cloud.accepts
 			})
-			r.cloud.cut()
+			r.cloud.disconnect()
 			for i := range topics {
 				r.publish(fmt.Sprint("in-", i), 1, 2)
 			}
@@ -216,7 +216,7 @@ func silentHost(t *testing.T) string {
 
 // newProxiedFixture forwards to a cloud that, like a Pulsar proxy, is reached only through the
 // hosts of the service URL.
-func proxiedRig(t *testing.T, hosts func(live string) string) *fixture {
+func newProxiedFixture(t *testing.T, hosts func(live string) string) *fixture {
 	return newFixture(t, func(o *Options) {
 		o.URL = "pulsar://" + hosts(strings.TrimPrefix(o.URL, "pulsar://"))
 	})
@@ -232,7 +232,7 @@ func TestLiveHostIsUsed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := proxiedRig(t, func(live string) string { return strings.Replace(hosts, "LIVE", live, 1) })
+			r := newProxiedFixture(t, func(live string) string { return strings.Replace(hosts, "LIVE", live, 1) })
 			r.cloud.set(func() { r.cloud.proxied = true })
 			r.publish("in-a", 0, 10)
 			r.expect("out-a", 10)
@@ -245,7 +245,7 @@ func TestLiveHostIsUsed(t *testing.T) {
 
 func TestFailoverBetweenHosts(t *testing.T) {
 	var hosts [2]*wiretest.Proxy
-	r := proxiedRig(t, func(live string) string {
+	r := newProxiedFixture(t, func(live string) string {
 		hosts = [2]*wiretest.Proxy{proxyTo(t, live), proxyTo(t, live)}
 		return hosts[0].Addr() + "," + hosts[1].Addr()
 	})
@@ -292,7 +292,7 @@ func TestErrorNamesEveryHost(t *testing.T) {
 
 // A host that completes the handshake but answers no lookup is skipped.
 func TestHostThatCannotServeIsSkipped(t *testing.T) {
-	r := proxiedRig(t, func(live string) string {
+	r := newProxiedFixture(t, func(live string) string {
 		broken, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: live})
 		if err != nil {
 			t.Fatal(err)

@@ -17,7 +17,7 @@ import (
 )
 
 // By default a batch has one ordering key, as Key_Shared consumers in the cloud require.
-func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
+func TestMixOrderingKeys(t *testing.T) {
 	const n, run = 60, 15 // run is the number of consecutive messages per key
 	for _, mix := range []bool{false, true} {
 		r := newFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].MixOrderingKeys = 10, mix })
@@ -32,11 +32,11 @@ func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
 		}
 		first, batches, mixed := 0, 0, false
 		for _, f := range r.expect("out-a", n) {
-			behind := first + len(f.messages)
+			end := first + len(f.messages)
 			if len(f.messages) > 1 {
 				batches++
 			}
-			first, mixed = behind, mixed || first/run != (behind-1)/run
+			first, mixed = end, mixed || first/run != (end-1)/run
 		}
 		if batches == 0 || mixed != mix {
 			t.Errorf("MixOrderingKeys=%v: got %d batches, mixed=%v", mix, batches, mixed)
@@ -46,21 +46,21 @@ func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
 
 // After the edge ID changes, unconfirmed messages are resent under the old producer name, and later
 // ones use the new name.
-func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
+func TestEdgeIDChangeWithUnconfirmedBatches(t *testing.T) {
 	const n = 200
 	var o Options
 	r := newFixture(t, func(given *Options) {
 		given.BatchMessages, given.WindowMessages, given.ReceiptTimeout = 10, 30, time.Minute
 		o = *given
 	})
-	r.cloud.set(func() { r.cloud.judge = withholdFrom(20) })
+	r.cloud.set(func() { r.cloud.onSend = withholdFrom(20) })
 	r.batch("in-a", 0, n/2)
 	old := r.cloud.frames(t, "out-a", 40)[0].producer
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.cut()
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.disconnect()
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	o.EdgeID = "edge-2"
 	r.restart(o)
 	if err := r.up.Resume(t.Context(), ""); err != nil {
@@ -68,31 +68,31 @@ func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
 	}
 	r.batch("in-a", n/2, n)
 	frames := r.expect("out-a", n)
-	if s := r.settled("in-a"); s.Duplicates < 20 || frames[len(frames)-1].producer == old {
+	if s := r.awaitDrained("in-a"); s.Duplicates < 20 || frames[len(frames)-1].producer == old {
 		t.Errorf("got %d duplicates and last producer %s, want at least 20 and a new name", s.Duplicates, frames[len(frames)-1].producer)
 	}
 }
 
 // After a restart with less memory, the planned batches of all topics exceed the limit. They are
 // sent one after another, and new batches follow the new limits.
-func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
+func TestPlannedBatchesDrainAfterLimitsShrink(t *testing.T) {
 	const topics, wide, n = 12, 200, 600
-	packer, err := wire.NewZstdEncoder(1 << 16)
+	compressor, err := wire.NewZstdEncoder(1 << 16)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r := newFixture(t, nil)
-	r.padding, r.core = 1000, func(bo *broker.Options) { bo.Memory = memory.NewLimiter(256 << 20) }
+	r.padding, r.brokerOptions = 1000, func(bo *broker.Options) { bo.Memory = memory.NewLimiter(256 << 20) }
 	o := r.up.opts
 	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 8<<20, time.Minute
 	r.restart(o)
-	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing } })
+	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing } })
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	for i := range topics {
-		if r.packer = nil; i%2 == 1 { // compressed batches need their memory only when decoded
-			r.packer = packer
+		if r.compressor = nil; i%2 == 1 { // compressed batches need their memory only when decoded
+			r.compressor = compressor
 		}
 		for k := 0; k < wide; k += 10 {
 			r.batch(fmt.Sprint("in-", i), k, k+10)
@@ -110,12 +110,12 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.cut()
+	r.cloud.disconnect()
 	r.stop()
 	t.Logf("%d of %d topics have a large batch planned; the others sent singles", planned, topics)
 	r.store = r.store.Reopen()
-	r.cloud.set(func() { r.cloud.judge = nil })
-	r.core = func(bo *broker.Options) { bo.Memory = memory.NewLimiter(2 << 20) }
+	r.cloud.set(func() { r.cloud.onSend = nil })
+	r.brokerOptions = func(bo *broker.Options) { bo.Memory = memory.NewLimiter(2 << 20) }
 	o.BatchMessages, o.WindowMessages, o.BatchBytes, o.WindowBytes = wide/4, wide, 64<<10, 256<<10
 	r.start(o)
 	for k := wide; k < n; k += 10 {
@@ -132,27 +132,27 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 }
 
 // Messages larger than half a window do not wait for each other's receipts.
-func TestLargeMessagesShareTheWay(t *testing.T) {
+func TestLargeMessagesArePipelined(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.padding = r.up.opts.WindowBytes * 9 / 10
-	r.cloud.set(func() { r.cloud.judge = withholdFrom(1) })
+	r.cloud.set(func() { r.cloud.onSend = withholdFrom(1) })
 	for i := range 5 {
 		r.batch("in-a", i, i+1)
 	}
 	r.status("in-a", func(s TopicStatus) bool { return s.Handed-s.SentBytes > int64(r.up.opts.WindowBytes) })
-	r.cloud.set(func() { r.cloud.judge = nil })
-	r.cloud.cut()
+	r.cloud.set(func() { r.cloud.onSend = nil })
+	r.cloud.disconnect()
 	r.expect("out-a", 5)
 }
 
 // newSlowLinkFixture returns a paused fixture that reaches the cloud through l.
-func farRig(t *testing.T, l *slowLink, change func(*Options)) *fixture {
+func newSlowLinkFixture(t *testing.T, l *slowLink, change func(*Options)) *fixture {
 	r := newFixture(t, func(o *Options) {
 		o.URL = l.serve(t, strings.TrimPrefix(o.URL, "pulsar://")+"=127.0.0.1:0")
 		o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute
 		change(o)
 	})
-	r.cloud.set(func() { r.cloud.told = r.up.opts.URL })
+	r.cloud.set(func() { r.cloud.lookupURL = r.up.opts.URL })
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -163,9 +163,9 @@ func farRig(t *testing.T, l *slowLink, change func(*Options)) *fixture {
 func TestManyTopicsShareOneWindow(t *testing.T) {
 	const topics, each, window = 25, 30, 24 << 10
 	l := &slowLink{rate: 250_000}
-	r := farRig(t, l, func(o *Options) { o.WindowBytes, o.BatchBytes = window, window/6 })
+	r := newSlowLinkFixture(t, l, func(o *Options) { o.WindowBytes, o.BatchBytes = window, window/6 })
 	for i := range topics {
-		r.waited(fmt.Sprint("in-", i), each, shape{}.order)
+		r.publishBacklog(fmt.Sprint("in-", i), each, sendMode{}.order)
 	}
 	if err := r.up.Resume(t.Context(), ""); err != nil {
 		t.Fatal(err)
@@ -179,8 +179,8 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 	for _, s := range l.sends {
 		longest = max(longest, s.sent.Sub(s.taken))
 	}
-	if most := l.needs(window*flow.MaxGrowth + topics*trickleBytes); longest > most {
-		t.Errorf("a send has waited %v for the link, want at most %v", longest, most)
+	if limit := l.transferTime(window*flow.MaxGrowth + topics*trickleBytes); longest > limit {
+		t.Errorf("a send has waited %v for the link, want at most %v", longest, limit)
 	}
 }
 
@@ -189,11 +189,11 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 10, 11)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	lost := false
 	r.cloud.set(func() {
 		r.cloud.writeOnly = true
-		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if s.sequence == 1 && !lost {
 				lost = true
 				return answerLoss
@@ -219,7 +219,7 @@ func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
 // Retrying would cost a backoff for each such message.
 func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
 	r := newFixture(t, nil)
-	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerLongDelay } })
+	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	r.publish("in-a", 0, 1)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 }); s.Reconnects != 0 {
 		t.Errorf("dead-lettered after %d reconnects", s.Reconnects)
@@ -229,11 +229,11 @@ func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
 // A send that is not allowed concerns its topic. The link works, so other topics need not wait.
 func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
 	r := newFixture(t, nil)
-	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerRefusal } })
+	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 	r.publish("in-a", 0, 1)
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
-	gate := r.up.pool.Breaker
-	if reason, _, _ := gate.State(); strings.Contains(reason, "NotAllowedError") {
+	breaker := r.up.pool.Breaker
+	if reason, _, _ := breaker.State(); strings.Contains(reason, "NotAllowedError") {
 		t.Errorf("the circuit breaker opened: %s", reason)
 	}
 }
@@ -249,7 +249,7 @@ func TestReadBackRetriesErrorsOtherThanDenial(t *testing.T) {
 // Connected topics share their compressors, which keep working after another producer is closed.
 // The zstd case is meaningful only without cgo, as in release builds and scripts/ci/test.
 func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
-	const topics, each, most = 20, 250, 400 << 10
+	const topics, each, limit = 20, 250, 400 << 10
 	for _, how := range []Compression{CompressionZstd, CompressionLZ4} {
 		t.Run(string(how), func(t *testing.T) {
 			r := newFixture(t, func(o *Options) { o.Routes[0].Compression = how })
@@ -268,8 +268,8 @@ func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 				pass(i)
 			}
 			r.cloud.set(func() { clear(r.cloud.topics) })
-			if costs := (resident() - before) / topics; costs > most {
-				t.Errorf("each topic uses %d bytes, above the limit", costs)
+			if perTopic := (resident() - before) / topics; perTopic > limit {
+				t.Errorf("each topic uses %d bytes, above the limit", perTopic)
 			}
 		})
 	}

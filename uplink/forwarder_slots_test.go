@@ -22,7 +22,7 @@ import (
 // fewProducers is the limit of open producers in these tests.
 const fewProducers = 2
 
-func newCrowdedRig(t *testing.T, change func(*Options)) *fixture {
+func newFewProducersFixture(t *testing.T, change func(*Options)) *fixture {
 	t.Parallel()
 	return newFixture(t, func(o *Options) {
 		o.MaxProducers, o.ReceiptTimeout, o.OperationTimeout = fewProducers, time.Minute, time.Minute
@@ -50,7 +50,7 @@ func (r *fixture) awaitFewActive() {
 
 func TestTopicsShareFewProducers(t *testing.T) {
 	const topics = 20
-	r := newCrowdedRig(t, nil)
+	r := newFewProducersFixture(t, nil)
 	r.cloud.set(func() { r.cloud.deny = "not yet" })
 	for i := range topics {
 		r.publish(fmt.Sprint("in-", i), 0, 3)
@@ -66,7 +66,7 @@ func TestTopicsShareFewProducers(t *testing.T) {
 	}
 	for i := range topics {
 		r.expect(fmt.Sprint("out-", i), 255)
-		if s := r.settled(fmt.Sprint("in-", i)); s.Duplicates+s.Conflicts+s.Repeated != 0 {
+		if s := r.awaitDrained(fmt.Sprint("in-", i)); s.Duplicates+s.Conflicts+s.Repeated != 0 {
 			t.Errorf("%+v", s)
 		}
 	}
@@ -75,7 +75,7 @@ func TestTopicsShareFewProducers(t *testing.T) {
 
 func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 	const topics = 10
-	r := newCrowdedRig(t, func(o *Options) {
+	r := newFewProducersFixture(t, func(o *Options) {
 		o.Routes = append(o.Routes, Route{Name: "paused", From: "paused-*", To: "out-paused-{1}"})
 	})
 	r.cloud.set(func() {
@@ -109,7 +109,7 @@ func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 
 // Connections fail for some topics, as when one broker of the cloud is down.
 func TestTopicsThatCannotConnectGiveUpTheirSlots(t *testing.T) {
-	r := newCrowdedRig(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
+	r := newFewProducersFixture(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
 	owners, dead := map[string]string{}, "pulsar://"+freeAddress(t)
 	for i := range fewProducers {
 		owners[fmt.Sprint("persistent://public/default/out-down-", i)] = dead
@@ -147,7 +147,7 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 // Routed topics stay loaded, so their number is limited before clients run out of memory.
 func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 	r := newFixture(t, nil)
-	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
+	r.brokerOptions = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	r.restart(r.up.opts)
 	r.cloud.set(func() { r.cloud.partitions = shard.MaxPartitions })
 	topics := 0
@@ -175,7 +175,7 @@ func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 // Topics with a long backlog do not starve other topics.
 func TestBusyTopicsTakeTurns(t *testing.T) {
 	const topics, each = 3 * fewProducers, 200
-	r := newCrowdedRig(t, func(o *Options) {
+	r := newFewProducersFixture(t, func(o *Options) {
 		o.ProducerTurn, o.BatchMessages, o.BatchBytes, o.WindowBytes = 20*time.Millisecond, 10, 1<<10, 2<<10
 		o.Routes[0].RateLimit = 1
 		o.Routes = append(o.Routes, Route{From: "urgent"})
@@ -226,11 +226,11 @@ func TestFiveHundredTopics(t *testing.T) {
 		r.publish(fmt.Sprint("in-", i), 0, each)
 	}
 	r.cloud.set(func() { r.cloud.deny = "" })
-	begin, worked := time.Now(), cpuTime()
+	begin, cpu := time.Now(), cpuTime()
 	for i := range topics {
 		r.expect(fmt.Sprint("out-", i), each)
 	}
-	took, worked := time.Since(begin), cpuTime()-worked
+	took, cpu := time.Since(begin), cpuTime()-cpu
 	r.cloud.until(t, "all topics to be idle", func() bool {
 		for _, f := range r.up.forwarders() {
 			if f.reporter.status().State != api.Idle {
@@ -240,37 +240,37 @@ func TestFiveHundredTopics(t *testing.T) {
 		return len(r.cloud.names) == 0
 	})
 	r.cloud.set(func() { clear(r.cloud.topics) })
-	costs := (resident() - empty) / int64(topics)
+	perTopic := (resident() - empty) / int64(topics)
 	t.Logf("drained %d messages on %d topics in %v with %v of CPU time; %d bytes per idle topic",
-		topics*each, topics, took.Round(time.Millisecond), worked.Round(time.Millisecond), costs)
+		topics*each, topics, took.Round(time.Millisecond), cpu.Round(time.Millisecond), perTopic)
 	if raced {
 		return
 	}
-	if worked > soon || costs > small { // CPU time does not depend on the machine's load
-		t.Errorf("CPU time %v or %d bytes per topic exceeds the limit", worked, costs)
+	if cpu > soon || perTopic > small { // CPU time does not depend on the machine's load
+		t.Errorf("CPU time %v or %d bytes per topic exceeds the limit", cpu, perTopic)
 	}
 }
 
 // lineCounter counts the lines of a log.
-type counter struct{ lines atomic.Int64 }
+type lineCounter struct{ lines atomic.Int64 }
 
-func (c *counter) Write(b []byte) (int, error) {
+func (c *lineCounter) Write(b []byte) (int, error) {
 	c.lines.Add(1)
 	return len(b), nil
 }
 
 // Topics that are refused for an hour, scaled to four seconds, are retried rarely. Neither the log
 // nor memory grows with the attempts.
-func TestAnHourOfRefusals(t *testing.T) {
+func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	const each, short, hour = 10, 300 * time.Millisecond, 12 * 300 * time.Millisecond // short represents five minutes
 	reasons := map[string]pulsarpb.ServerError{
 		"forbidden": pulsarpb.ServerError_AuthorizationError, "full": pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
 		"fenced": pulsarpb.ServerError_ProducerFenced, "terminated": pulsarpb.ServerError_TopicTerminatedError,
 	}
-	var said counter
+	var logged lineCounter
 	r := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = time.Millisecond, 10*time.Millisecond, short
-		o.Logger = slog.New(slog.NewTextHandler(&said, nil))
+		o.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 	})
 	asked := map[string]int{}
 	r.cloud.set(func() {
@@ -289,9 +289,9 @@ func TestAnHourOfRefusals(t *testing.T) {
 	r.publish("in-welcome", 0, 20)
 	r.expect("out-welcome", 20)
 	time.Sleep(hour / 2) // let the backoff reach its maximum
-	before, lines := resident(), said.lines.Load()
+	before, lines := resident(), logged.lines.Load()
 	time.Sleep(hour)
-	grown, more := resident()-before, said.lines.Load()-lines
+	grown, more := resident()-before, logged.lines.Load()-lines
 	r.cloud.set(func() {
 		for topic, n := range asked {
 			if n > 60 { // about ten at first, then one per 2.5 scaled minutes

@@ -18,7 +18,7 @@ import (
 
 // The official client closes batches exactly at the planned bounds: a full batch at the next
 // message, and the last at a flush.
-func TestBacklogLeavesInPlannedBatches(t *testing.T) {
+func TestBacklogIsSentInPlannedBatches(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 50, 100<<10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 730)
@@ -38,7 +38,7 @@ func TestBacklogLeavesInPlannedBatches(t *testing.T) {
 	if full < 10 {
 		t.Errorf("got %d full batches, want at least 10", full)
 	}
-	if s := r.settled("in-a"); s.Sent != 730 || s.Duplicates != 0 || s.Reconnects != 0 {
+	if s := r.awaitDrained("in-a"); s.Sent != 730 || s.Duplicates != 0 || s.Reconnects != 0 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -48,7 +48,7 @@ func deny(code pulsarpb.ServerError) func(string) (pulsarpb.ServerError, bool) {
 }
 
 // Live messages are sent at once and unbatched, all through the same producer.
-func TestLiveMessagesGoSingly(t *testing.T) {
+func TestLiveMessagesAreSentUnbatched(t *testing.T) {
 	r := newFixture(t, nil)
 	for i := range 20 {
 		r.publish("in-a", i, i+1)
@@ -71,7 +71,7 @@ func TestLiveMessagesGoSingly(t *testing.T) {
 }
 
 // Sequence IDs are topic-wide indexes that count each message of a batched entry.
-func TestBatchedEntriesAreOpened(t *testing.T) {
+func TestBatchedMessagesGetTopicWideIndexes(t *testing.T) {
 	r := newFixture(t, nil)
 	for i := range 10 {
 		r.batch("in-a", i*7, i*7+7)
@@ -83,7 +83,7 @@ func TestBatchedEntriesAreOpened(t *testing.T) {
 			}
 		}
 	}
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 }
 
 // After a receipt timeout, a new producer resends the unconfirmed messages and the cloud
@@ -92,7 +92,7 @@ func TestMissingReceipt(t *testing.T) {
 	r := newFixture(t, nil)
 	first := true
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if first && s.sequence >= 5 {
 				first = false
 				return answerNothing
@@ -102,25 +102,25 @@ func TestMissingReceipt(t *testing.T) {
 	})
 	r.publish("in-a", 0, 40)
 	r.expect("out-a", 40)
-	if s := r.settled("in-a"); s.Duplicates == 0 {
+	if s := r.awaitDrained("in-a"); s.Duplicates == 0 {
 		t.Errorf("no duplicates: %+v", s)
 	}
 }
 
-func TestCutsLoseNothing(t *testing.T) {
+func TestRepeatedDisconnectsLoseNothing(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
 	for i := range 30 {
 		r.publish("in-a", i*30, i*30+30)
-		r.cloud.cut()
+		r.cloud.disconnect()
 	}
 	r.expect("out-a", 900)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 }
 
 // Planned batches keep their bounds when the settings change with a restart.
 func TestRestartKeepsBounds(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 40, time.Minute })
-	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing } })
+	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing } })
 	for i := range 8 {
 		r.batch("in-a", i*50, i*50+50)
 	}
@@ -130,12 +130,12 @@ func TestRestartKeepsBounds(t *testing.T) {
 	})
 	o := r.up.opts
 	o.BatchMessages, o.ReceiptTimeout = 7, 500*time.Millisecond
-	r.cloud.cut()
+	r.cloud.disconnect()
 	r.crash()
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	r.restart(o)
 	r.expect("out-a", 400)
-	if s := r.settled("in-a"); s.Duplicates == 0 {
+	if s := r.awaitDrained("in-a"); s.Duplicates == 0 {
 		t.Errorf("got no duplicates, want a resend: %+v", s)
 	}
 }
@@ -149,7 +149,7 @@ func TestForeignDuplicateIsNoReceipt(t *testing.T) {
 	r.expect("out-a", 3)
 	lie := true
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if s.sequence == 3 && lie {
 				lie = false
 				return answerDuplicate
@@ -164,7 +164,7 @@ func TestForeignDuplicateIsNoReceipt(t *testing.T) {
 	if frames[0].producer == frames[3].producer {
 		t.Errorf("producer name is still %s, want a new one", frames[0].producer)
 	}
-	if s := r.settled("in-a"); s.Conflicts != 1 {
+	if s := r.awaitDrained("in-a"); s.Conflicts != 1 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -220,11 +220,11 @@ func (receiver) Closed(error) {}
 
 // After a cursor reset, messages are resent under a new producer name, so that the cloud does not
 // deduplicate them.
-func TestCursorSetBack(t *testing.T) {
+func TestCursorResetResendsUnderNewName(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 6)
 	first := r.expect("out-a", 6)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	if err := r.topic("in-a").Subscriptions().Reset(r.context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
@@ -237,11 +237,11 @@ func TestCursorSetBack(t *testing.T) {
 	}
 }
 
-func TestTopicIsBornAnew(t *testing.T) {
+func TestRecreatedTopicIsNotDeduplicated(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	name, _ := edge.ParseTopicName("in-a")
 	if err := r.broker.Delete(r.context(), name, true); err != nil {
 		t.Fatal(err)
@@ -251,7 +251,7 @@ func TestTopicIsBornAnew(t *testing.T) {
 	r.expect("out-a", 6)
 }
 
-func TestOlderTopics(t *testing.T) {
+func TestNewRouteStartsAtEarliestMessage(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.Routes[0].From = "other-*" })
 	r.publish("in-a", 0, 5)
 	o := r.up.opts
@@ -297,7 +297,7 @@ func TestDeliveryTimesAreKept(t *testing.T) {
 	}
 }
 
-func TestTimesThatTheClientCannotTell(t *testing.T) {
+func TestOutOfRangeTimesAreClamped(t *testing.T) {
 	const latest = 9223372036854
 	for given, want := range map[int64]int64{-1: 0, math.MinInt64: 0, latest: latest, latest + 1: latest, math.MaxInt64: latest} {
 		r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Hour })
@@ -329,7 +329,7 @@ func TestProvenance(t *testing.T) {
 	}
 }
 
-func TestSchemas(t *testing.T) {
+func TestSchemasAreForwarded(t *testing.T) {
 	r := newFixture(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
 	if _, err := r.broker.Schemas().Register(r.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false); err != nil {
@@ -351,7 +351,7 @@ func TestSchemas(t *testing.T) {
 	})
 }
 
-func TestNothingLeavesUnsaved(t *testing.T) {
+func TestNothingIsSentBeforePlanIsDurable(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 300)
@@ -368,12 +368,12 @@ func TestNothingLeavesUnsaved(t *testing.T) {
 	})
 	r.store.Fail(nil)
 	r.expect("out-a", 300)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	r.status("in-a", inState(api.Connected))
 }
 
-// begin opens a transaction that publishes on a topic.
-func (r *fixture) begin(topic string) edge.TxnID {
+// beginTxn opens a transaction that publishes on a topic.
+func (r *fixture) beginTxn(topic string) edge.TxnID {
 	r.t.Helper()
 	var id edge.TxnID
 	co, done := r.broker.Coordinator(), make(chan error, 1)
@@ -388,7 +388,7 @@ func (r *fixture) begin(topic string) edge.TxnID {
 	return id
 }
 
-func (r *fixture) end(id edge.TxnID, commit bool) {
+func (r *fixture) endTxn(id edge.TxnID, commit bool) {
 	r.t.Helper()
 	done := make(chan error, 1)
 	r.broker.Coordinator().End(id, commit, func(err error) { done <- err })
@@ -399,15 +399,15 @@ func (r *fixture) end(id edge.TxnID, commit bool) {
 
 // Only committed messages are forwarded, in topic order and never past an open transaction. Aborted
 // messages and markers are skipped. This also holds across a restart.
-func TestOnlyCommittedMessagesGo(t *testing.T) {
+func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 4, 100<<10 })
 	n := 0
 	put := func(id *edge.TxnID) {
-		facts := edge.EntryMetadata{}
+		entryMeta := edge.EntryMetadata{}
 		if id != nil {
-			facts.InTxn, facts.Txn = true, *id
+			entryMeta.InTxn, entryMeta.Txn = true, *id
 		}
-		r.put("in-a", &pulsarpb.MessageMetadata{}, facts, []byte(fmt.Sprint(n)))
+		r.put("in-a", &pulsarpb.MessageMetadata{}, entryMeta, []byte(fmt.Sprint(n)))
 		n++
 	}
 	lost := func(id *edge.TxnID) {
@@ -415,7 +415,7 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 	}
 	put(nil)
 	for round := range 6 {
-		good, bad := r.begin("in-a"), r.begin("in-a")
+		good, bad := r.beginTxn("in-a"), r.beginTxn("in-a")
 		put(&good)
 		lost(&bad)
 		put(nil)
@@ -430,15 +430,15 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 			t.Fatalf("round %d: the cloud has %q while transactions are open", round, got)
 		}
 		if round%2 == 0 {
-			r.end(bad, false)
-			r.end(good, true)
+			r.endTxn(bad, false)
+			r.endTxn(good, true)
 		} else {
-			r.end(good, true)
-			r.end(bad, false)
+			r.endTxn(good, true)
+			r.endTxn(bad, false)
 		}
 		r.expect("out-a", n)
 	}
-	if s := r.settled("in-a"); s.DeadLetters != 0 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -447,7 +447,7 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 func TestBatchWiderThanTheWindow(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 50, time.Minute })
 	r.cloud.set(func() {
-		r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
+		r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
 		r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
 	})
 	payload := make([]byte, 800)
@@ -461,11 +461,11 @@ func TestBatchWiderThanTheWindow(t *testing.T) {
 	})
 	o := r.up.opts
 	o.WindowBytes, o.WindowMessages, o.BatchMessages, o.BatchBytes, o.ReceiptTimeout = 3000, 4, 2, 1000, 500*time.Millisecond
-	r.cloud.cut()
+	r.cloud.disconnect()
 	r.crash()
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	r.restart(o)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	n := 0
 	for _, f := range r.cloud.frames(t, "out-a", 60) {
 		n += len(f.messages)
@@ -475,15 +475,15 @@ func TestBatchWiderThanTheWindow(t *testing.T) {
 	}
 }
 
-func TestUnreadablePlan(t *testing.T) {
+func TestUnreadablePlanStartsNewEpoch(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
 	first := r.expect("out-a", 3)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	o := r.up.opts
 	r.stop()
 	r.store = r.store.Reopen()
-	spoil(t, r, "in-a", "wayside.uplink.in-any")
+	corruptPlan(t, r, "in-a", "wayside.uplink.in-any")
 	r.restart(o)
 	r.publish("in-a", 3, 5)
 	if frames := r.expect("out-a", 5); frames[len(frames)-1].producer == first[0].producer {
@@ -492,7 +492,7 @@ func TestUnreadablePlan(t *testing.T) {
 }
 
 // corruptPlan replaces the plan in a cursor by invalid bytes.
-func spoil(t *testing.T, r *fixture, topic, subscription string) {
+func corruptPlan(t *testing.T, r *fixture, topic, subscription string) {
 	t.Helper()
 	ledger, err := r.store.OpenLog(mustName(t, topic), nil)
 	if err != nil {
@@ -550,54 +550,54 @@ func TestManyTopics(t *testing.T) {
 }
 
 // putFromDownlink stores a message as a downlink does.
-func (r *fixture) returning(topic string, i int) {
+func (r *fixture) putFromDownlink(topic string, i int) {
 	r.put(topic, &pulsarpb.MessageMetadata{}, edge.EntryMetadata{Downlink: true}, []byte(fmt.Sprint(i)))
 }
 
 // Messages from a downlink are not forwarded. The cursor passes them, but only after earlier
 // messages.
-func TestReturningMessagesAreLeftOut(t *testing.T) {
+func TestDownlinkMessagesAreNotForwarded(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
 		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
 	})
-	r.returning("in-b", 0) // this topic needs no producer
-	r.returning("in-b", 1)
+	r.putFromDownlink("in-b", 0) // this topic needs no producer
+	r.putFromDownlink("in-b", 1)
 	left := func(s TopicStatus) bool { return s.Returned == 2 && s.Backlog == 0 } // the backlog is also 0 before the first read
 	if s := r.status("in-b", left); s.State != api.Idle {
 		t.Errorf("%+v", s)
 	}
 	r.publish("in-a", 0, 1)
-	r.returning("in-a", 99)
-	r.returning("in-a", 98)
+	r.putFromDownlink("in-a", 99)
+	r.putFromDownlink("in-a", 98)
 	r.publish("in-a", 1, 3)
 	if s := r.status("in-a", inState(api.Refused)); s.Backlog != 5 || s.Sent != 0 {
 		t.Errorf("the cursor passed an unsent message: %+v", s)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.expect("out-a", 3)
-	if s := r.settled("in-a"); s.Returned != 2 || s.Sent != 3 {
+	if s := r.awaitDrained("in-a"); s.Returned != 2 || s.Sent != 3 {
 		t.Errorf("%+v", s)
 	}
 }
 
-func TestReturningMessagesWaitTheirTurn(t *testing.T) {
+func TestDownlinkMessagesDoNotMoveCursorPastUnconfirmedSend(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = 2 * time.Second })
 	r.publish("in-a", 0, 1)
 	r.expect("out-a", 1)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	lost := make(chan struct{}, 100)
-	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { lost <- struct{}{}; return answerLoss } })
+	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { lost <- struct{}{}; return answerLoss } })
 	r.publish("in-a", 1, 2)
 	<-lost
-	r.returning("in-a", 99)
-	r.returning("in-a", 98)
+	r.putFromDownlink("in-a", 99)
+	r.putFromDownlink("in-a", 98)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.Returned == 2 }); s.Backlog != 3 {
 		t.Errorf("%+v", s)
 	}
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	r.expect("out-a", 2)
-	if s := r.settled("in-a"); s.Sent != 2 {
+	if s := r.awaitDrained("in-a"); s.Sent != 2 {
 		t.Errorf("%+v", s)
 	}
 }

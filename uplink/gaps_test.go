@@ -33,37 +33,37 @@ func (r *fixture) gapRecords() (all []gapRecord) {
 
 // awaitAccounted waits until each number in [0, n) is in the cloud topic or in a gap record. None
 // may appear twice, except in the unsure part of a record.
-func (r *fixture) accounted(topic string, n int) (records []gapRecord) {
+func (r *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 	r.t.Helper()
-	var there, named, sure []int
+	var delivered, reported, sure []int
 	r.cloud.until(r.t, "every message to be delivered or reported", func() bool {
-		there, named, sure = make([]int, n), make([]int, n), make([]int, n)
+		delivered, reported, sure = make([]int, n), make([]int, n), make([]int, n)
 		if held := r.cloud.topics["persistent://public/default/"+topic]; held != nil {
 			for _, f := range held.frames {
 				for _, m := range f.messages {
 					i, _ := strconv.Atoi(m.payload)
-					there[i]++
+					delivered[i]++
 				}
 			}
 		}
 		records = r.gapRecords()
 		for _, g := range records {
 			for i := g.From; i <= g.To; i++ {
-				if named[i]++; i >= g.From+g.Unsure {
+				if reported[i]++; i >= g.From+g.Unsure {
 					sure[i]++
 				}
 			}
 		}
 		for i := range n {
-			if there[i]+named[i] == 0 {
+			if delivered[i]+reported[i] == 0 {
 				return false
 			}
 		}
 		return true
 	})
 	for i := range n {
-		if there[i] > 1 || named[i] > 1 || there[i]+sure[i] > 1 {
-			r.t.Errorf("message %d was delivered %d times and reported %d times, want once in total", i, there[i], named[i])
+		if delivered[i] > 1 || reported[i] > 1 || delivered[i]+sure[i] > 1 {
+			r.t.Errorf("message %d was delivered %d times and reported %d times, want once in total", i, delivered[i], reported[i])
 		}
 	}
 	return records
@@ -71,9 +71,9 @@ func (r *fixture) accounted(topic string, n int) (records []gapRecord) {
 
 // During a long outage, a small quota evicts the oldest messages. Evicted messages are reported,
 // and all others arrive.
-func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
+func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	r.core = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
+	r.brokerOptions = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
 	r.start(testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
 	t.Cleanup(r.stop)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -91,7 +91,7 @@ func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
-	records := r.accounted("out-a", n)
+	records := r.awaitAccounted("out-a", n)
 	if g := records[0]; g.Topic != "persistent://public/default/in-a" || g.Target != "persistent://public/default/out-a" || g.Reason != "full" {
 		t.Errorf("%+v", g)
 	}
@@ -105,7 +105,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 		r.cloud.set(func() { // store everything, confirm nothing
 			r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
-			r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
+			r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
 		})
 		const n = 300
 		r.publish("in-a", 0, n)
@@ -124,9 +124,9 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 			r.crash()
 			o.ReceiptTimeout = 500 * time.Millisecond
 		}
-		r.cloud.set(func() { r.cloud.judge = nil })
+		r.cloud.set(func() { r.cloud.onSend = nil })
 		r.restart(o)
-		records := r.accounted("out-a", n)
+		records := r.awaitAccounted("out-a", n)
 		if len(records) != 1 || records[0].To != 49 || records[0].Unsure != 50 || records[0].Reason != "skipped" {
 			t.Errorf("%+v", records)
 		}
@@ -135,13 +135,13 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 }
 
 // Without permission for the gap topic, forwarding continues and the status reports the error.
-func TestUntoldGapsHoldUpNobody(t *testing.T) {
+func TestRefusedGapRecordsDoNotBlockForwarding(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
 		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_AuthorizationError, strings.HasSuffix(topic, gapTopic)
 		}
-		r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
+		r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
 	})
 	n := r.up.opts.WindowMessages + 400 // more than the forwarder holds
 	r.publish("in-a", 0, n)
@@ -149,16 +149,16 @@ func TestUntoldGapsHoldUpNobody(t *testing.T) {
 	if err := r.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	r.publish("in-a", n, n+10)
 	r.cloud.until(t, "the gap error", func() bool { return strings.Contains(r.up.Status().GapError, gapTopic+": ") })
 	r.cloud.set(func() { r.cloud.refuse = nil })
-	r.accounted("out-a", n+10)
+	r.awaitAccounted("out-a", n+10)
 }
 
 // Deleting a topic with an unforwarded backlog requires force. The lost messages are then reported,
 // even after a restart.
-func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
+func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 	r := newFixture(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 30)
@@ -179,14 +179,14 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	r.crash()
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.restart(o)
-	if records := r.accounted("out-a", 30); len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
+	if records := r.awaitAccounted("out-a", 30); len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
 		t.Errorf("%+v", records)
 	}
 	r.cloud.until(t, "the saved gaps to be deleted", func() bool { left, err := r.broker.OrphanedGaps(); return err == nil && len(left) == 0 })
 
 	r.publish("in-a", 0, 5) // a new topic with the same name
 	r.cloud.frames(t, "out-a", 5)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	r.producers["in-a"].Close(func() {})
 	if err := r.broker.Delete(r.context(), name, false); err != nil {
 		t.Errorf("deleting a drained topic: %v", err)

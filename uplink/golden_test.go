@@ -41,7 +41,7 @@ func (fixedIncarnationLog) IncarnationID() string { return goldenIncarnation }
 // newGoldenFixture returns a paused uplink with one route and a fixed incarnation ID.
 func newGoldenFixture(t *testing.T, edgeID string, rt Route) *fixture {
 	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	r.disk = func(s edge.Store) edge.Store { return fixedIncarnation{s} }
+	r.wrapStore = func(s edge.Store) edge.Store { return fixedIncarnation{s} }
 	o := testOptions(r.cloud.url(), rt)
 	o.EdgeID, o.BatchMessages, o.ReceiptTimeout, o.OperationTimeout = edgeID, 3, time.Minute, time.Minute
 	r.start(o)
@@ -111,7 +111,7 @@ func TestGoldenBatch(t *testing.T) {
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3), PublishTime: proto.Uint64(1_700_000_000_000)}
 	r.put("a", meta, edge.EntryMetadata{Messages: 3, Batch: true}, payload)
 	r.resume()
-	r.settled("a")
+	r.awaitDrained("a")
 	r.publishFixed("a", "k", "3")
 	wantGolden(t, r.cloud.frames(t, "out", 4), `
 producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=0 batch=3
@@ -170,11 +170,11 @@ producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
 
 func TestGoldenDeadLetterRetry(t *testing.T) {
 	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
-	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerLongDelay } })
+	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	r.publishFixed("a", "k", "0", local.Property("unit", "bar"))
 	r.resume()
 	r.status("a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	if _, _, err := r.up.RetryDeadLetter(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
 		t.Fatal(err)
 	}
@@ -188,7 +188,7 @@ func TestGoldenDownlinkNames(t *testing.T) {
 	f := startFakeSource(t)
 	f.publish(plainEntry("0"))
 	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 	var q *pulsarpb.CommandSubscribe
 	for _, c := range f.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
 		q = c.GetSubscribe()

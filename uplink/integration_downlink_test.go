@@ -38,7 +38,7 @@ import (
 )
 
 // uniqueName returns a name that no earlier test has used.
-func fresh(name string) string { return name + "-" + strconv.FormatInt(time.Now().UnixNano(), 36) }
+func uniqueName(name string) string { return name + "-" + strconv.FormatInt(time.Now().UnixNano(), 36) }
 
 // client returns a client that connects to the cloud directly, without the proxy.
 func (p *realPulsar) client(t *testing.T) pulsar.Client {
@@ -63,19 +63,19 @@ func TestCloudDownlink(t *testing.T) {
 	}
 	seed := seedOf(t)
 	t.Logf("seed %d", seed)
-	topic, dir := fresh("down"), t.TempDir()
+	topic, dir := uniqueName("down"), t.TempDir()
 	log, err := os.Create(filepath.Join(dir, "broker.log"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	r := &trial{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
+	r := &scenario{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
 		Data: filepath.Join(dir, "data"), Listen: freeAddress(t), URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener,
 		Downlinks: []Downlink{{From: topic, To: "landed-{topic}", Start: StartEarliest}},
 	}}
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
-	r.revive()
+	r.startBroker()
 	published := make(chan error, 1)
 	c := cloud.client(t)
 	spread := time.Duration(kills+cuts) * 1500 * time.Millisecond
@@ -83,21 +83,21 @@ func TestCloudDownlink(t *testing.T) {
 		l := load{topic: topic, count: count, batched: true, seed: seed, spread: spread}
 		published <- l.run(ctx, c)
 	}()
-	var troubles []func()
+	var faults []func()
 	for range kills {
-		troubles = append(troubles, func() { r.kill(); r.revive() })
+		faults = append(faults, func() { r.kill(); r.startBroker() })
 	}
 	modes := []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen}
 	for i := range cuts {
-		troubles = append(troubles, func() { r.cut(modes[i%len(modes)]) })
+		faults = append(faults, func() { r.cut(modes[i%len(modes)]) })
 	}
-	troubles = append(troubles, func() {
+	faults = append(faults, func() {
 		if err := cloud.restart([]string{"stop", "kill"}[r.rng.IntN(2)]); err != nil {
 			t.Error(err)
 		}
 	})
-	r.rng.Shuffle(len(troubles), func(i, j int) { troubles[i], troubles[j] = troubles[j], troubles[i] })
-	for _, x := range troubles {
+	r.rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
+	for _, x := range faults {
 		select {
 		case <-time.After(time.Duration(r.rng.IntN(2000)) * time.Millisecond):
 		case <-ctx.Done():
@@ -121,15 +121,15 @@ func TestCloudDownlink(t *testing.T) {
 		r.showLog()
 		t.Errorf("%v", &got)
 	}
-	if err := r.life.stop(); err != nil {
+	if err := r.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
-	awaitSettled(ctx, t, c, topic, "wayside.edge-under-test")
+	wantNoBacklog(ctx, t, c, topic, "wayside.edge-under-test")
 }
 
 // wantNoBacklog checks that a cloud subscription is fully acknowledged: the first message that a
 // new consumer receives is a marker published now.
-func awaitSettled(ctx context.Context, t *testing.T, c pulsar.Client, topic, subscription string) {
+func wantNoBacklog(ctx context.Context, t *testing.T, c pulsar.Client, topic, subscription string) {
 	t.Helper()
 	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: topic, SendTimeout: -1})
 	if err != nil {
@@ -154,10 +154,10 @@ func awaitSettled(ctx context.Context, t *testing.T, c pulsar.Client, topic, sub
 }
 
 // newCloudDownlinkFixture returns a fixture whose cloud is a real Pulsar.
-func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *fixture {
+func newCloudDownlinkFixture(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *fixture {
 	r := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions("pulsar://" + cloud.proxy.Addr())
-	o.Listener, o.OperationTimeout, o.EdgeID = edgeListener, 5*time.Second, fresh("e")
+	o.Listener, o.OperationTimeout, o.EdgeID = edgeListener, 5*time.Second, uniqueName("e")
 	bo := broker.DefaultOptions()
 	bo.AutoCreateNamespaces = true
 	change(&o, &bo)
@@ -196,14 +196,14 @@ func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsa
 func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
-	above, other := fresh("above"), fresh("other")
-	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+	above, other := uniqueName("above"), uniqueName("other")
+	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: above, To: "x", Start: StartEarliest}, {From: other, To: "y", Start: StartEarliest}}
 		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: ProvenanceNone}}
 	})
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: above}, &pulsar.ProducerMessage{Payload: []byte("from above")})
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 	r.publish("x", 0, 3)
 	r.publish("y", 0, 2)
 	own := func(i int, n int64) {
@@ -237,20 +237,20 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 // A downlink reports a full local store, and resumes when there is room.
 func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), fresh("full")
-	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+	c, topic := cloud.client(t), uniqueName("full")
+	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	boom := fmt.Errorf("disk: %w", edge.ErrStoreFull)
 	r.store.Fail(boom)
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("1")}, &pulsar.ProducerMessage{Payload: []byte("2")})
-	s := r.down(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
+	s := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
 	if !strings.Contains(s.Reason, edge.ErrStoreFull.Error()) && !strings.Contains(s.Reason, edge.ErrQuotaHold.Error()) || s.Received != 0 {
 		t.Errorf("%+v", s)
 	}
 	r.store.Fail(nil)
-	r.down(received(2))
+	r.downlinkStatus(received(2))
 	if n := len(r.entries("landing")); n != 2 {
 		t.Errorf("got %d entries, want 2", n)
 	}
@@ -259,13 +259,13 @@ func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 // A message is acknowledged in the cloud only after it is durable locally, even during shutdown.
 func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), fresh("durable")
-	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+	c, topic := cloud.client(t), uniqueName("durable")
+	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("first")})
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 	r.store.Hold()
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("held")})
 	for ctx := r.context(); ; {
@@ -278,9 +278,9 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 		case <-time.After(time.Millisecond):
 		}
 	}
-	hurry, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	_ = r.up.Close(hurry) // a timeout is irrelevant here
+	_ = r.up.Close(short) // a timeout is irrelevant here
 	var held pulsar.Consumer
 	if err := retry(r.context(), func() (err error) {
 		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "wayside." + r.edgeID})
@@ -352,10 +352,10 @@ func cloudAdmin(t *testing.T, method, path, body string) {
 // Each local entry equals the cloud's in its payload bytes and in every metadata field. The
 // only differences are the wayside.down property and the number of the schema version.
 func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
-	url, topic := directPulsar(t), fresh("fidelity")
+	url, topic := directPulsar(t), uniqueName("fidelity")
 	c := (&realPulsar{url: url}).client(t)
 	r := newDownlinkFixture(t, url, topic, nil)
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	var total int64
 	produce := func(o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
 		o.Topic, o.BatchingMaxPublishDelay, o.SendTimeout = topic, time.Hour, -1
@@ -401,7 +401,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	const record = `{"type":"record","name":"r","fields":[{"name":"a","type":"int"}%s]}`
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, ""), nil)})
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil)}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
-	if s := r.down(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total }); s.DeadLetters+s.WithoutSchema > 0 {
+	if s := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total }); s.DeadLetters+s.WithoutSchema > 0 {
 		t.Fatalf("%+v", s)
 	}
 
@@ -415,7 +415,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 			typed++
 			want.SchemaVersion = make([]byte, 8)
 		}
-		m, got := opened(t, &local[i])
+		m, got := parseEntry(t, &local[i])
 		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == downlink.SourceProperty })
 		if !proto.Equal(got, want) || !bytes.Equal(m.Payload, original.Payload) || local[i].Meta.DeliverAt != want.GetDeliverAtTime() {
 			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes", i, got, len(m.Payload), want, len(original.Payload))
@@ -427,24 +427,24 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 }
 
 func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
-	url, topic := directPulsar(t), fresh("growing")
+	url, topic := directPulsar(t), uniqueName("growing")
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
 	r := newDownlinkFixture(t, url, topic, func(o *Options) {
 		o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond
 	})
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
 		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)}, &pulsar.ProducerMessage{Payload: []byte(payload)})
 	}
 	put(0, "first")
-	r.down(received(1))
+	r.downlinkStatus(received(1))
 	cloudAdmin(t, http.MethodPut, "persistent/public/default/"+topic+"/unload", "")
 	put(0, "after unload")
-	r.down(received(2))
+	r.downlinkStatus(received(2))
 	setPartitions(t, http.MethodPost, topic, 2)
 	put(1, "new partition")
-	r.down(received(3))
+	r.downlinkStatus(received(3))
 	r.wantPayloads("landing", "first", "after unload", "new partition")
 }
 
@@ -458,7 +458,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 	key, roots, hour := s.read("secret"), s.read("cloud.pem"), time.Now().Add(time.Hour)
 	issuer := startIssuer(t)
 	issuer.token = func() string { return token(key, "by-issuer", hour) }
-	topic := fresh("guarded")
+	topic := uniqueName("guarded")
 	send(t, (&realPulsar{url: url}).client(t), pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("x")})
 	for role, auth := range map[string]Auth{
 		"by-token":       {Token: func() (string, error) { return token(key, "by-token", hour), nil }},
@@ -471,11 +471,11 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedBackoffMax = role, auth, 200*time.Millisecond, time.Second
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 			})
-			if st := r.down(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {
+			if st := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {
 				t.Errorf("%+v", st)
 			}
 			cloudAdmin(t, http.MethodPost, "persistent/public/default/"+topic+"/permissions/"+role, `["consume"]`)
-			r.down(received(1))
+			r.downlinkStatus(received(1))
 		})
 	}
 }
@@ -520,32 +520,32 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 }
 
 func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
-	url, topic := directPulsar(t), fresh("hostile")
+	url, topic := directPulsar(t), uniqueName("hostile")
 	r := newDownlinkFixture(t, url, topic, nil)
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	publish := rawProducer(t, url, topic)
-	cases := slices.DeleteFunc(hostileEntries(), func(c hostileEntry) bool { return c.scripted })
-	checkHostile(t, r, cases, publish)
+	cases := slices.DeleteFunc(invalidEntries(), func(c invalidEntry) bool { return c.scripted })
+	checkInvalidEntries(t, r, cases, publish)
 
 	// Schema versions that the cloud never assigned do not stall the topic either.
 	versions := []string{"abc", "\x00\x00\x00\x00\x00\x00\x03\x00", "\xff\xff\xff\xff\xff\xff\xff\x00"}
 	for _, v := range versions {
 		publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: []byte(v)}, []byte("x")))
 	}
-	if s := r.down(received(int64(len(cases) + len(versions)))); s.WithoutSchema != int64(len(versions)) {
+	if s := r.downlinkStatus(received(int64(len(cases) + len(versions)))); s.WithoutSchema != int64(len(versions)) {
 		t.Errorf("%d messages counted as stored without a schema, want %d", s.WithoutSchema, len(versions))
 	}
 }
 
 // The key, ordering key, event and publish time, properties and empty payloads are preserved. The
 // schema gets a local version.
-func TestCloudDownlinkCarriesOver(t *testing.T) {
+func TestCloudDownlinkPreservesFields(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), fresh("fields")
-	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+	c, topic := cloud.client(t), uniqueName("fields")
+	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	at := time.UnixMilli(1_700_000_000_123)
 	before := time.Now().UnixMilli()
 	schema := pulsar.NewJSONSchema(`{"type":"record","name":"r","fields":[{"name":"a","type":"int"}]}`, nil)
@@ -553,9 +553,9 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 		&pulsar.ProducerMessage{Payload: []byte("all"), Key: "k", OrderingKey: "o", EventTime: at, Properties: map[string]string{"p": "1", "wayside": "b:7"}},
 		&pulsar.ProducerMessage{Payload: []byte{}, Key: "gone", Properties: map[string]string{"p": "2"}})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: schema}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
-	r.down(received(3))
+	r.downlinkStatus(received(3))
 	all := r.entries("landing")
-	m, meta := opened(t, &all[0])
+	m, meta := parseEntry(t, &all[0])
 	if string(m.Payload) != "all" || meta.GetPartitionKey() != "k" || string(meta.GetOrderingKey()) != "o" || int64(meta.GetEventTime()) != at.UnixMilli() ||
 		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
 		t.Errorf("%v %q", meta, m.Payload)
@@ -563,10 +563,10 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 	if f := all[0].Meta; f.KeyHash != wire.KeyHash([]byte("o")) {
 		t.Errorf("%+v", f)
 	}
-	if m, meta := opened(t, &all[1]); len(m.Payload) != 0 || meta.GetPartitionKey() != "gone" {
+	if m, meta := parseEntry(t, &all[1]); len(m.Payload) != 0 || meta.GetPartitionKey() != "gone" {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
-	m, meta = opened(t, &all[2])
+	m, meta = parseEntry(t, &all[2])
 	s, _, err := r.broker.Schemas().Get(r.context(), mustName(t, "landing"), 0)
 	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) || string(meta.GetSchemaVersion()) != "\x00\x00\x00\x00\x00\x00\x00\x00" || r.storedPayloads("landing")[2] != `{"a":5}` {
 		t.Errorf("schema %+v, %v; %v %q", s, err, meta, m.Payload)
@@ -577,21 +577,21 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 // later messages.
 func TestCloudDownlinkDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), fresh("park")
-	r := downRig(t, cloud, func(o *Options, b *broker.Options) {
+	c, topic := cloud.client(t), uniqueName("park")
+	r := newCloudDownlinkFixture(t, cloud, func(o *Options, b *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 		b.SchemaAutoUpdate = false
 	})
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("1")})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "2"})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "3"})
-	s := r.down(func(s api.DownlinkStatus) bool { return s.DeadLetters == 2 })
+	s := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.DeadLetters == 2 })
 	if s.Received != 1 || s.State != api.Connected {
 		t.Errorf("%+v", s)
 	}
 	all := r.entries("wayside.dlq")
-	if m, meta := opened(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
+	if m, meta := parseEntry(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	// A retry succeeds once the local topic accepts the schema.
@@ -612,7 +612,7 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	}
 	landed := r.entries("landing")
 	for i, want := range []string{"1", "2", "3"} {
-		m, meta := opened(t, &landed[i])
+		m, meta := parseEntry(t, &landed[i])
 		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.dlq.reason") != "" || property(meta, downlink.SourceProperty) == "" {
 			t.Errorf("%v %q", meta, m.Payload)
 		}
@@ -621,20 +621,20 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 		t.Errorf("remaining dead letters: %+v", left)
 	}
 	r.stop()
-	awaitSettled(t.Context(), t, c, topic, "wayside."+r.edgeID)
+	wantNoBacklog(t.Context(), t, c, topic, "wayside."+r.edgeID)
 }
 
 // A message above the local size limit is stored in chunks. Every partition is copied in order,
 // including one that is added later.
 func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), fresh("parts")
+	c, topic := cloud.client(t), uniqueName("parts")
 	setPartitions(t, http.MethodPut, topic, 2)
-	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing"}}
 		o.MaxMessageSize = 10_000
 	})
-	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(part, from, to int) {
 		var all []*pulsar.ProducerMessage
 		for i := from; i < to; i++ {
@@ -644,16 +644,16 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	}
 	put(0, 0, 50)
 	put(1, 0, 50)
-	r.down(received(100))
+	r.downlinkStatus(received(100))
 	setPartitions(t, http.MethodPost, topic, 3)
 	put(2, 0, 5)
 	cloud.proxy.ResetAll() // otherwise the new partition is discovered only after minutes
-	r.down(received(105))
+	r.downlinkStatus(received(105))
 	send(t, c, pulsar.ProducerOptions{Topic: topic + "-partition-0"}, &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("z", 25_000))})
-	r.down(received(106))
+	r.downlinkStatus(received(106))
 	next, chunked := map[string]int{}, ""
 	for _, e := range r.entries("landing") {
-		m, _ := opened(t, &e)
+		m, _ := parseEntry(t, &e)
 		if m.IsChunk() {
 			chunked += string(m.Payload)
 			if len(e.Data) > 10_000 || !e.Meta.Chunk.IsChunk() {
@@ -673,10 +673,10 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 }
 
 // An end-to-end encrypted message is stored unchanged, with the metadata needed to decrypt it.
-func TestCloudDownlinkLeavesEncrypted(t *testing.T) {
+func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic, dir := cloud.client(t), fresh("sealed"), t.TempDir()
-	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
+	c, topic, dir := cloud.client(t), uniqueName("sealed"), t.TempDir()
+	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
 	pair, err := rsa.GenerateKey(cryptorand.Reader, 2048)
@@ -694,17 +694,17 @@ func TestCloudDownlinkLeavesEncrypted(t *testing.T) {
 	seal := &pulsar.ProducerEncryptionInfo{KeyReader: crypto.NewFileKeyReader(file, file), Keys: []string{"mine"}}
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Encryption: seal, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("secret"), Key: "k"})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("plain")})
-	r.down(received(2))
+	r.downlinkStatus(received(2))
 	all := r.entries("landing")
-	m, meta := opened(t, &all[0])
+	m, meta := parseEntry(t, &all[0])
 	keys := meta.GetEncryptionKeys()
 	if !all[0].Meta.Encrypted || len(keys) != 1 || keys[0].GetKey() != "mine" || len(keys[0].GetValue()) == 0 || len(meta.GetEncryptionParam()) == 0 ||
 		meta.GetPartitionKey() != "k" || strings.Contains(string(m.Payload), "secret") || len(m.Payload) < len("secret") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
-	if m, _ := opened(t, &all[1]); string(m.Payload) != "plain" {
+	if m, _ := parseEntry(t, &all[1]); string(m.Payload) != "plain" {
 		t.Errorf("%q", m.Payload)
 	}
 	r.stop()
-	awaitSettled(t.Context(), t, c, topic, "wayside."+r.edgeID)
+	wantNoBacklog(t.Context(), t, c, topic, "wayside."+r.edgeID)
 }

@@ -12,29 +12,29 @@ import (
 )
 
 // backlog returns a paused uplink with a backlog of n messages.
-func (s shape) backlog(t *testing.T, url, topic string, n int) *life {
+func (s sendMode) backlog(t *testing.T, url, topic string, n int) *diskFixture {
 	o := DefaultOptions()
 	o.URL, o.EdgeID = url, "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
-	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	l.up.pool.Breaker.RetryNow() // exclude the delay after boot from the measurement
 	if err := l.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	for i := range s.topics {
-		l.waited(fmt.Sprint("in-", i), n/s.topics, s.order)
+		l.publishBacklog(fmt.Sprint("in-", i), n/s.topics, s.order)
 	}
 	return l
 }
 
 // drain forwards n more messages, and returns the messages per second after the first tenth.
-func (l *life) drain(n int) float64 {
-	before := l.reach(0)
+func (l *diskFixture) drain(n int) float64 {
+	before := l.awaitSent(0)
 	if err := l.up.Resume(l.t.Context(), ""); err != nil {
 		l.t.Fatal(err)
 	}
-	first, begin := l.reach(before+n/10), time.Now()
-	rate := float64(l.reach(before+n)-first) / time.Since(begin).Seconds()
+	first, begin := l.awaitSent(before+n/10), time.Now()
+	rate := float64(l.awaitSent(before+n)-first) / time.Since(begin).Seconds()
 	if err := l.up.Pause(l.t.Context(), ""); err != nil {
 		l.t.Fatal(err)
 	}
@@ -43,19 +43,19 @@ func (l *life) drain(n int) float64 {
 
 // awaitSent waits until the cloud has confirmed at least want messages, and returns the actual
 // number.
-func (r *fixture) reach(most int) int {
+func (r *fixture) awaitSent(limit int) int {
 	for late := time.After(10 * time.Minute); ; {
 		sent := 0
 		for _, f := range r.up.forwarders() {
 			sent += int(f.counters.sent.Load() + f.counters.duplicates.Load())
 		}
-		if sent >= most {
+		if sent >= limit {
 			return sent
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-late:
-			r.t.Fatalf("%d of %d messages after ten minutes", sent, most)
+			r.t.Fatalf("%d of %d messages after ten minutes", sent, limit)
 		}
 	}
 }
@@ -72,29 +72,29 @@ func repetitions() int {
 // links.
 func TestDrainRateOverLinks(t *testing.T) {
 	cloud := findPulsar(t)
-	warm := shape{true, CompressionNone, 1}.backlog(t, cloud.url, fresh("warm"), 200_000)
+	warm := sendMode{true, CompressionNone, 1}.backlog(t, cloud.url, uniqueName("warm"), 200_000)
 	warm.drain(200_000) // warm up the JVM
-	warm.end()
+	warm.close()
 	for i, l := range []*slowLink{
 		{name: "10 Mbit 40 ms", rate: 10_000_000 / 8, delay: 20 * time.Millisecond},
 		{name: "256 kbit 600 ms", rate: 256_000 / 8, delay: 300 * time.Millisecond},
 	} {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
-			url := l.serve(t, waysToCloud()[i])
-			for _, s := range []shape{{true, CompressionNone, 1}, {false, CompressionNone, 1}, {false, CompressionZstd, 1}, {false, CompressionNone, 25}} {
+			url := l.serve(t, proxyAddresses()[i])
+			for _, s := range []sendMode{{true, CompressionNone, 1}, {false, CompressionNone, 1}, {false, CompressionZstd, 1}, {false, CompressionNone, 25}} {
 				n := max(l.rate/100, 1000, 100*s.topics) // ten seconds or several windows
 				if s.compression != CompressionNone {
 					n *= 6
 				}
 				for range repetitions() {
-					device := s.backlog(t, url, fresh(fmt.Sprint("link", i)), n)
+					device := s.backlog(t, url, uniqueName(fmt.Sprint("link", i)), n)
 					rate := device.drain(n / s.topics * s.topics)
-					device.end()
-					share, ages, travel := l.use()
+					device.close()
+					share, ages, travel := l.stats()
 					t.Logf("%-14v %2d topics %5.0f msg/s, utilization %.3f; receipt latency p50 %v, p99 %v, max %v (%v on the link alone); 200 KB take %v", s, s.topics, rate, share,
 						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond),
-						travel.Round(time.Millisecond), l.needs(200_000))
+						travel.Round(time.Millisecond), l.transferTime(200_000))
 				}
 			}
 		})
@@ -107,8 +107,8 @@ func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 	const topics, each = 500, 10
 	cloud, o := findPulsar(t), DefaultOptions()
 	o.URL, o.EdgeID = cloud.url, "many"
-	o.Routes = []Route{{From: "in-*", To: fresh("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
-	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	o.Routes = []Route{{From: "in-*", To: uniqueName("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
+	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	l.up.pool.Breaker.RetryNow()
 	for round := range 1 + repetitions() {
 		if err := l.up.Pause(t.Context(), ""); err != nil {
@@ -122,7 +122,7 @@ func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 			t.Fatal(err)
 		}
 		begin := time.Now()
-		l.reach((round + 1) * topics * each)
+		l.awaitSent((round + 1) * topics * each)
 		t.Logf("round %d: drained in %v", round, time.Since(begin).Round(time.Millisecond))
 	}
 }

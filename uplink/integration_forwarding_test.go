@@ -38,7 +38,7 @@ import (
 //   - WAYSIDE_SEED: the random seed for the order of faults
 
 // workload is the size of a scenario and the number of faults in it.
-type extent struct {
+type workload struct {
 	topics, messages int
 	spread           time.Duration
 	cuts             int // of each kind
@@ -47,13 +47,13 @@ type extent struct {
 }
 
 // workloads returns the workload of the main run and that of the control runs.
-func extents() (proper, caught extent) {
+func workloads() (full, control workload) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		proper = extent{topics: 10, messages: 100_000, spread: 8 * time.Minute, cuts: 10, kills: 20, restarts: 3, limit: 40 * time.Minute}
-		return proper, proper
+		full = workload{topics: 10, messages: 100_000, spread: 8 * time.Minute, cuts: 10, kills: 20, restarts: 3, limit: 40 * time.Minute}
+		return full, full
 	}
-	proper = extent{topics: 4, messages: 12_000, spread: 40 * time.Second, cuts: 1, kills: 3, restarts: 1, limit: 4 * time.Minute}
-	return proper, extent{topics: 4, messages: 8_000, spread: 20 * time.Second, kills: 8, limit: 4 * time.Minute}
+	full = workload{topics: 4, messages: 12_000, spread: 40 * time.Second, cuts: 1, kills: 3, restarts: 1, limit: 4 * time.Minute}
+	return full, workload{topics: 4, messages: 8_000, spread: 20 * time.Second, kills: 8, limit: 4 * time.Minute}
 }
 
 func seedOf(t *testing.T) uint64 {
@@ -69,18 +69,18 @@ func seedOf(t *testing.T) uint64 {
 
 // scenario is a fault injection run: the broker is killed, the link is cut and the cloud is
 // restarted.
-type trial struct {
-	t      *testing.T
-	extent extent
-	seed   uint64
-	rng    *rand.Rand
-	cloud  *realPulsar
-	config childConfig
-	log    *os.File
+type scenario struct {
+	t        *testing.T
+	workload workload
+	seed     uint64
+	rng      *rand.Rand
+	cloud    *realPulsar
+	config   childConfig
+	log      *os.File
 
-	mu    sync.Mutex
-	life  *child
-	begun int // number of broker starts
+	mu     sync.Mutex
+	broker *child
+	starts int // number of broker starts
 
 	stamp  string   // unique part of the cloud topic names
 	shapes []string // assigned to topics round-robin
@@ -93,9 +93,9 @@ const (
 	liveFirst   = "live"
 )
 
-func newTrial(t *testing.T, cloud *realPulsar, e extent, fault bool) *trial {
+func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scenario {
 	seed := seedOf(t)
-	r := &trial{t: t, extent: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, plain, liveFirst}}
+	r := &scenario{t: t, workload: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, plain, liveFirst}}
 	if fault {
 		r.shapes = []string{plain}
 	}
@@ -127,22 +127,22 @@ func newTrial(t *testing.T, cloud *realPulsar, e extent, fault bool) *trial {
 }
 
 // startBroker starts a broker process with new random batch limits.
-func (r *trial) revive() {
+func (r *scenario) startBroker() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.begun++
+	r.starts++
 	r.config.Messages = 10 + r.rng.IntN(150)
 	r.config.Bytes = 8<<10 + r.rng.IntN(60<<10)
 	life, err := startChild(r.config, r.log)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.life = life
+	r.broker = life
 }
 
-func (r *trial) kill() {
+func (r *scenario) kill() {
 	r.mu.Lock()
-	life := r.life
+	life := r.broker
 	r.mu.Unlock()
 	if err := life.kill(); err != nil {
 		r.t.Fatal(err)
@@ -150,24 +150,24 @@ func (r *trial) kill() {
 }
 
 // injectedFault is a failure of the link, the broker or the cloud.
-type mishap struct {
+type injectedFault struct {
 	name string
-	do   func(*trial)
+	do   func(*scenario)
 }
 
-func (r *trial) troubles() []mishap {
-	var all []mishap
-	add := func(n int, name string, do func(*trial)) {
+func (r *scenario) faults() []injectedFault {
+	var all []injectedFault
+	add := func(n int, name string, do func(*scenario)) {
 		for range n {
-			all = append(all, mishap{name, do})
+			all = append(all, injectedFault{name, do})
 		}
 	}
 	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen} {
-		add(r.extent.cuts, mode.String(), func(r *trial) { r.cut(mode) })
+		add(r.workload.cuts, mode.String(), func(r *scenario) { r.cut(mode) })
 	}
-	add(r.extent.cuts, "slow", (*trial).slow)
-	add(r.extent.kills, "kill -9", func(r *trial) { r.kill(); r.revive() })
-	add(r.extent.restarts, "restart of Pulsar", func(r *trial) {
+	add(r.workload.cuts, "slow", (*scenario).slow)
+	add(r.workload.kills, "kill -9", func(r *scenario) { r.kill(); r.startBroker() })
+	add(r.workload.restarts, "restart of Pulsar", func(r *scenario) {
 		if err := r.cloud.restart([]string{"stop", "kill"}[r.rng.IntN(2)]); err != nil {
 			r.t.Fatal(err)
 		}
@@ -177,7 +177,7 @@ func (r *trial) troubles() []mishap {
 }
 
 // cut puts the link into a failure mode for up to four seconds.
-func (r *trial) cut(mode wiretest.Mode) {
+func (r *scenario) cut(mode wiretest.Mode) {
 	if err := r.cloud.proxy.SetMode(mode); err != nil {
 		r.t.Error(err)
 	}
@@ -191,19 +191,19 @@ func (r *trial) cut(mode wiretest.Mode) {
 }
 
 // slow throttles the link for a few seconds.
-func (r *trial) slow() {
+func (r *scenario) slow() {
 	r.cloud.proxy.SetRate(20<<10 + r.rng.IntN(100<<10))
 	time.Sleep(time.Duration(2000+r.rng.IntN(4000)) * time.Millisecond)
 	r.cloud.proxy.SetRate(0)
 }
 
 // injectFaults spreads the faults over the duration of the load.
-func (r *trial) suffer() {
-	all := r.troubles()
+func (r *scenario) injectFaults() {
+	all := r.faults()
 	count := map[string]int{}
 	begin := time.Now()
 	for i, x := range all {
-		due := begin.Add(r.extent.spread * time.Duration(i) / time.Duration(len(all)))
+		due := begin.Add(r.workload.spread * time.Duration(i) / time.Duration(len(all)))
 		time.Sleep(time.Until(due))
 		time.Sleep(time.Duration(r.rng.IntN(500)) * time.Millisecond)
 		count[x.name]++
@@ -213,22 +213,22 @@ func (r *trial) suffer() {
 }
 
 // publish sends the whole load and waits for all receipts.
-func (r *trial) publish(ctx context.Context) error {
+func (r *scenario) publish(ctx context.Context) error {
 	c, err := quietClient("pulsar://"+r.config.Listen, false)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	var wg sync.WaitGroup
-	errs := make(chan error, r.extent.topics)
-	for i := range r.extent.topics {
+	errs := make(chan error, r.workload.topics)
+	for i := range r.workload.topics {
 		wg.Go(func() {
-			l := load{topic: r.topic(i), count: r.count(), batched: i%2 == 1, seed: r.seed + uint64(i), spread: r.extent.spread}
+			l := load{topic: r.topic(i), count: r.count(), batched: i%2 == 1, seed: r.seed + uint64(i), spread: r.workload.spread}
 			errs <- l.run(ctx, c)
 		})
 	}
 	wg.Wait()
-	for range r.extent.topics {
+	for range r.workload.topics {
 		if err := <-errs; err != nil {
 			return err
 		}
@@ -236,32 +236,32 @@ func (r *trial) publish(ctx context.Context) error {
 	return nil
 }
 
-func (r *trial) shape(i int) string { return r.shapes[i%len(r.shapes)] }
+func (r *scenario) shape(i int) string { return r.shapes[i%len(r.shapes)] }
 
-func (r *trial) topic(i int) string { return fmt.Sprintf("%s-%d", r.shape(i), i) }
+func (r *scenario) topic(i int) string { return fmt.Sprintf("%s-%d", r.shape(i), i) }
 
-func (r *trial) target(i int) string { return "edge-under-test-" + r.stamp + "-" + r.topic(i) }
+func (r *scenario) target(i int) string { return "edge-under-test-" + r.stamp + "-" + r.topic(i) }
 
-func (r *trial) count() int { return r.extent.messages / r.extent.topics }
+func (r *scenario) count() int { return r.workload.messages / r.workload.topics }
 
 // run executes the scenario and compares the cloud and local topics with what was published.
-func (r *trial) run() (cloud, local tally) {
-	ctx, cancel := context.WithTimeout(context.Background(), r.extent.limit)
+func (r *scenario) run() (cloud, local comparison) {
+	ctx, cancel := context.WithTimeout(context.Background(), r.workload.limit)
 	defer cancel()
-	r.holdAll(ctx)
-	r.revive()
+	r.subscribeAll(ctx)
+	r.startBroker()
 	published := make(chan error, 1)
 	begin := time.Now()
 	go func() { published <- r.publish(ctx) }()
-	r.suffer()
+	r.injectFaults()
 	if err := <-published; err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Logf("published %d messages in %v with %d broker starts", r.count()*r.extent.topics, time.Since(begin).Round(time.Second), r.begun)
+	r.t.Logf("published %d messages in %v with %d broker starts", r.count()*r.workload.topics, time.Since(begin).Round(time.Second), r.starts)
 	cloud = r.compareAll(ctx, r.cloud.url, r.target)
 	local = r.compareAll(ctx, "pulsar://"+r.config.Listen, r.topic)
 	r.t.Logf("cloud: %v; local: %v; after %v", &cloud, &local, time.Since(begin).Round(time.Second))
-	if err := r.life.stop(); err != nil {
+	if err := r.broker.stop(); err != nil {
 		r.t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 	return cloud, local
@@ -269,13 +269,13 @@ func (r *trial) run() (cloud, local tally) {
 
 // subscribeAll subscribes to every cloud topic, because Pulsar discards messages without a
 // subscription.
-func (r *trial) holdAll(ctx context.Context) {
+func (r *scenario) subscribeAll(ctx context.Context) {
 	c, err := quietClient(r.cloud.url, true)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer c.Close()
-	for i := range r.extent.topics {
+	for i := range r.workload.topics {
 		if r.shape(i) == partitioned {
 			setPartitions(r.t, http.MethodPut, r.target(i), 3)
 		}
@@ -294,14 +294,14 @@ func (r *trial) holdAll(ctx context.Context) {
 	}
 }
 
-func (r *trial) compareAll(ctx context.Context, service string, topic func(int) string) tally {
+func (r *scenario) compareAll(ctx context.Context, service string, topic func(int) string) comparison {
 	c, err := quietClient(service, true)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer c.Close()
-	var sum tally
-	for i := range r.extent.topics {
+	var sum comparison
+	for i := range r.workload.topics {
 		t, err := compare(ctx, c, topic(i), r.topic(i), r.count())
 		if err != nil {
 			r.t.Fatal(err)
@@ -312,7 +312,7 @@ func (r *trial) compareAll(ctx context.Context, service string, topic func(int) 
 }
 
 // showLog prints the notable lines and the end of the broker's log.
-func (r *trial) showLog() {
+func (r *scenario) showLog() {
 	b, err := os.ReadFile(r.log.Name())
 	if err != nil {
 		return
@@ -332,32 +332,32 @@ func (r *trial) showLog() {
 // the plan.
 func TestCloud(t *testing.T) {
 	pulsar := findPulsar(t)
-	proper, caught := extents()
+	full, control := workloads()
 	t.Run("once in order", func(t *testing.T) {
-		r := newTrial(t, pulsar, proper, false)
+		r := newScenario(t, pulsar, full, false)
 		if cloud, local := r.run(); !cloud.clean() || !local.clean() {
 			r.showLog()
 			t.Errorf("cloud: %v; local: %v", &cloud, &local)
 		}
 	})
 	t.Run("at least once without deduplication", func(t *testing.T) {
-		r := newTrial(t, pulsar, caught, false)
+		r := newScenario(t, pulsar, control, false)
 		r.shapes = []string{plain}
-		r.holdAll(t.Context())
-		for i := range r.extent.topics {
+		r.subscribeAll(t.Context())
+		for i := range r.workload.topics {
 			pulsar.deduplicate(t, r.target(i), 0, false)
 		}
 		cloud, local := r.run()
 		// The messages in flight, plus those confirmed since the singles watermark was last synced.
 		window := 2 * DefaultOptions().WindowMessages
 		t.Logf("at most %d messages were resent at once", cloud.repeat)
-		if cloud.doubled = 0; !cloud.clean() || !local.clean() || cloud.repeat > window {
+		if cloud.duplicated = 0; !cloud.clean() || !local.clean() || cloud.repeat > window {
 			r.showLog()
 			t.Errorf("want none lost or out of order, and at most %d resent", window)
 		}
 	})
 	t.Run("missing plan is caught", func(t *testing.T) {
-		r := newTrial(t, pulsar, caught, true)
+		r := newScenario(t, pulsar, control, true)
 		cloud, local := r.run()
 		if !local.clean() {
 			t.Errorf("local: %v", &local)
@@ -372,11 +372,11 @@ func TestCloud(t *testing.T) {
 // despite kills and connection resets.
 func TestCloudChunks(t *testing.T) {
 	cloud := findPulsar(t)
-	r := newTrial(t, cloud, extent{topics: 1, messages: 6_000, spread: 15 * time.Second, limit: 2 * time.Minute}, false)
-	ctx, cancel := context.WithTimeout(t.Context(), r.extent.limit)
+	r := newScenario(t, cloud, workload{topics: 1, messages: 6_000, spread: 15 * time.Second, limit: 2 * time.Minute}, false)
+	ctx, cancel := context.WithTimeout(t.Context(), r.workload.limit)
 	defer cancel()
-	r.holdAll(ctx)
-	r.revive()
+	r.subscribeAll(ctx)
+	r.startBroker()
 	const pictures = 60
 	picture := func(i int) []byte {
 		return bytes.Repeat(fmt.Appendf(nil, "picture %d ", i), 5_000+i)
@@ -413,7 +413,7 @@ func TestCloudChunks(t *testing.T) {
 	for range 6 {
 		r.cut(wiretest.Reset)
 		r.kill()
-		r.revive()
+		r.startBroker()
 	}
 	for range 2 {
 		if err := <-done; err != nil {
@@ -448,43 +448,43 @@ func TestCloudChunks(t *testing.T) {
 			t.Errorf("%s arrived %d times, want once", name, seen[name])
 		}
 	}
-	if err := r.life.stop(); err != nil {
+	if err := r.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 }
 
 // gapAudit compares the messages of a cloud topic with its gap records.
-type books struct {
-	there, named   []bool
-	last, open     int // last number received; messages neither delivered nor reported
-	doubled, turns int
-	both, records  int
+type gapAudit struct {
+	delivered, reported   []bool
+	last, unaccounted     int // last number received; messages neither delivered nor reported
+	duplicated, reordered int
+	both, records         int
 }
 
-func (b *books) came(i int) {
+func (b *gapAudit) addMessage(i int) {
 	switch {
-	case b.there[i]:
-		b.doubled++
+	case b.delivered[i]:
+		b.duplicated++
 	case i < b.last:
-		b.turns++
-	case !b.named[i]:
-		b.open--
+		b.reordered++
+	case !b.reported[i]:
+		b.unaccounted--
 	default:
 		b.both++
 	}
-	b.there[i], b.last = true, max(b.last, i)
+	b.delivered[i], b.last = true, max(b.last, i)
 }
 
-func (b *books) told(g *gapRecord) {
+func (b *gapAudit) addRecord(g *gapRecord) {
 	b.records++
 	for i := g.From; i <= g.To; i++ {
 		switch {
-		case b.there[i]:
+		case b.delivered[i]:
 			b.both++
-		case !b.named[i]:
-			b.open--
+		case !b.reported[i]:
+			b.unaccounted--
 		}
-		b.named[i] = true
+		b.reported[i] = true
 	}
 }
 
@@ -492,9 +492,9 @@ func (b *books) told(g *gapRecord) {
 // message is either delivered once and in order, or reported in a gap record.
 func TestCloudGaps(t *testing.T) {
 	cloud := findPulsar(t)
-	r := newTrial(t, cloud, extent{topics: 1, messages: 30_000, spread: 30 * time.Second, limit: 3 * time.Minute}, false)
+	r := newScenario(t, cloud, workload{topics: 1, messages: 30_000, spread: 30 * time.Second, limit: 3 * time.Minute}, false)
 	r.config.Quota = 2 << 20
-	ctx, cancel := context.WithTimeout(t.Context(), r.extent.limit)
+	ctx, cancel := context.WithTimeout(t.Context(), r.workload.limit)
 	defer cancel()
 	c, err := quietClient(cloud.url, true)
 	if err != nil {
@@ -511,40 +511,40 @@ func TestCloudGaps(t *testing.T) {
 		}
 		defer s.Close()
 	}
-	r.revive()
+	r.startBroker()
 	published := make(chan error, 1)
 	go func() { published <- r.publish(ctx) }()
 	for range 12 {
 		r.cut(wiretest.Refuse) // down for up to 4s, then briefly up
 		time.Sleep(time.Duration(r.rng.IntN(400)) * time.Millisecond)
 		r.kill()
-		r.revive()
+		r.startBroker()
 	}
 	if err := <-published; err != nil {
 		t.Fatal(err)
 	}
 	n := r.count()
 	lost := -1
-	b := books{there: make([]bool, n), named: make([]bool, n), last: -1, open: n}
-	for b.open > 0 && ctx.Err() == nil {
+	b := gapAudit{delivered: make([]bool, n), reported: make([]bool, n), last: -1, unaccounted: n}
+	for b.unaccounted > 0 && ctx.Err() == nil {
 		select {
 		case m := <-inbox:
 			var g gapRecord
 			if i, err := strconv.Atoi(m.Properties()["n"]); err == nil {
-				b.came(i)
+				b.addMessage(i)
 				if _, at, _ := strings.Cut(m.Properties()["wayside"], ":"); at != strconv.Itoa(i) && lost < 0 {
 					lost = i
 					t.Errorf("message %d has index %s: an earlier acknowledged message was not stored", i, at)
 				}
 			} else if json.Unmarshal(m.Payload(), &g) == nil && g.Target == "persistent://public/default/"+r.target(0) {
-				b.told(&g)
+				b.addRecord(&g)
 			}
 			_ = m.Ack(m)
 		case <-ctx.Done():
 		}
 	}
 	for i, from := 0, -1; i <= n; i++ {
-		missing := i < n && !b.there[i] && !b.named[i]
+		missing := i < n && !b.delivered[i] && !b.reported[i]
 		if missing && from < 0 {
 			from = i
 		} else if !missing && from >= 0 {
@@ -553,12 +553,12 @@ func TestCloudGaps(t *testing.T) {
 		}
 	}
 	t.Logf("of %d messages, %d are unaccounted for, %d duplicated, %d out of order, %d both delivered and reported; %d records, %d broker starts",
-		n, b.open, b.doubled, b.turns, b.both, b.records, r.begun)
-	if b.open+b.doubled+b.turns > 0 || b.records == 0 {
+		n, b.unaccounted, b.duplicated, b.reordered, b.both, b.records, r.starts)
+	if b.unaccounted+b.duplicated+b.reordered > 0 || b.records == 0 {
 		r.showLog()
 		t.Error("want no unaccounted, duplicated or reordered messages, and at least one gap record")
 	}
-	if err := r.life.stop(); err != nil {
+	if err := r.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 }
@@ -568,8 +568,8 @@ func TestCloudGaps(t *testing.T) {
 func TestCloudDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
-	target, shaped := fresh("retried"), fresh("shaped")
-	holdTopics(t, c, target)
+	target, shaped := uniqueName("retried"), uniqueName("shaped")
+	subscribeTopics(t, c, target)
 	person := `{"type":"record","name":"P","fields":[{"name":"a","type":"%s"}]}`
 	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: shaped, SendTimeout: -1, Schema: pulsar.NewJSONSchema(fmt.Sprintf(person, "int"), nil)})
 	if err != nil {
@@ -582,7 +582,7 @@ func TestCloudDeadLetters(t *testing.T) {
 	}}
 	o := child.options()
 	o.ReceiptTimeout = 3 * time.Second
-	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	l.publish("plain", 0, 3)
 	l.put("plain", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, bytes.Repeat([]byte("x"), 2<<20))
 	at, err := l.broker.Schemas().Register(l.context(), l.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
@@ -622,11 +622,11 @@ func TestCloudDeadLetters(t *testing.T) {
 	}
 	answer.Body.Close()
 	http.DefaultClient.CloseIdleConnections()
-	holdTopics(t, c, shaped)
+	subscribeTopics(t, c, shaped)
 	if _, err := retry(odd.ID); err != nil {
 		t.Fatalf("retry after the conflicting schema was deleted: %v", err)
 	}
-	all := everything(t, c, shaped)
+	all := readAll(t, c, shaped)
 	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" || all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
 		t.Fatalf("got %d messages: %+v", len(all), all)
 	}
@@ -677,7 +677,7 @@ func TestCloudDeadLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	var got []string
-	for _, m := range everything(t, c, target) {
+	for _, m := range readAll(t, c, target) {
 		got = append(got, string(m.Payload()))
 	}
 	if text := strings.Join(got, " "); text != "0 1 2 9 7 8" {
@@ -690,7 +690,7 @@ func TestCloudDeadLetters(t *testing.T) {
 
 // newCloudFixture forwards in-a to a new topic of the real Pulsar at url, and returns that topic's
 // name.
-func cloudRig(t *testing.T, url string) (r *fixture, target string) {
+func newCloudFixture(t *testing.T, url string) (r *fixture, target string) {
 	target = fmt.Sprint("link-", time.Now().UnixNano())
 	return newFixture(t, func(o *Options) {
 		o.URL, o.Routes = url, []Route{{From: "in-a", To: target}}
@@ -748,7 +748,7 @@ func TestCloudPartitionCounts(t *testing.T) {
 	const missing = -1
 	for _, c := range []struct{ local, cloud int }{{3, missing}, {3, 0}, {3, 1}, {3, 2}, {3, 3}, {2, 4}, {0, 1}, {0, 2}} {
 		t.Run(fmt.Sprintf("%d to %d", c.local, c.cloud), func(t *testing.T) {
-			r, target := cloudRig(t, url)
+			r, target := newCloudFixture(t, url)
 			switch c.cloud {
 			case missing:
 				r.publishToPartitions(c.local, 0, c.local)
@@ -773,7 +773,7 @@ func TestCloudPartitionCounts(t *testing.T) {
 func TestCloudBehindDeadHost(t *testing.T) {
 	live := strings.TrimPrefix(realPulsarURL(t), "pulsar://")
 	for _, hosts := range []string{deadHost + "," + live, live + "," + deadHost} {
-		r, target := cloudRig(t, "pulsar://"+hosts)
+		r, target := newCloudFixture(t, "pulsar://"+hosts)
 		consumer := subscribeInCloud(t, target)
 		r.publishToPartitions(0, 0, 10)
 		receiveInOrder(t, consumer, 0, 10)

@@ -105,12 +105,12 @@ func (p *realPulsar) restart(how string) error {
 
 // proxyAddresses returns the independent TARGET=LISTEN address pairs that scripts/e2e/uplink/run
 // has set up.
-func waysToCloud() []string { return strings.Fields(os.Getenv("WAYSIDE_PULSAR_SITES")) }
+func proxyAddresses() []string { return strings.Fields(os.Getenv("WAYSIDE_PULSAR_SITES")) }
 
 // startFrameProxy starts a frame-aware proxy on one of the proxyAddresses.
-func startWay(t *testing.T, way string, watch func(wiretest.Direction, []byte)) *wiretest.Proxy {
+func startFrameProxy(t *testing.T, addresses string, watch func(wiretest.Direction, []byte)) *wiretest.Proxy {
 	t.Helper()
-	target, listen, _ := strings.Cut(way, "=")
+	target, listen, _ := strings.Cut(addresses, "=")
 	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, DropRest: true, OnFrame: watch})
 	if err != nil {
 		t.Fatal(err)
@@ -144,7 +144,7 @@ type childConfig struct {
 	Fault         bool          // use a planlessStore
 	Messages      int           // Options.BatchMessages
 	Bytes         int           // Options.BatchBytes
-	Memory        time.Duration // 0 for the default
+	DedupWindow   time.Duration // 0 for the default
 	Quota         int64         // bytes above which the oldest messages are dropped; 0 for the default
 	Budget        int64
 	Clock         string // file that holds the current time, "" for the system clock
@@ -179,8 +179,8 @@ func (c *childConfig) options() Options {
 	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 50*time.Millisecond, 500*time.Millisecond, 2*time.Second
 	o.ReconnectWindow = 2 * time.Second
 	o.IdleTimeout, o.GapInterval = 2*time.Second, 300*time.Millisecond
-	if c.Memory > 0 {
-		o.DedupWindow = c.Memory
+	if c.DedupWindow > 0 {
+		o.DedupWindow = c.DedupWindow
 	}
 	o.Clock, o.Descriptors, o.DataCap.Monthly = c.now, visitDescriptors, c.Budget
 	return o
@@ -457,25 +457,25 @@ func retry(ctx context.Context, try func() error) error {
 }
 
 // comparison is the result of compare.
-type tally struct {
-	arrived, lost, doubled, disordered, changed int
-	lines                                       int    // partitions and lanes seen
-	repeat                                      int    // longest run of resent messages in a shard
-	first                                       string // first problem found
+type comparison struct {
+	arrived, lost, duplicated, reordered, changed int
+	shards                                        int    // partitions and lanes seen
+	repeat                                        int    // longest run of resent messages in a shard
+	first                                         string // first problem found
 }
 
-func (t *tally) wrong(format string, args ...any) {
+func (t *comparison) addProblem(format string, args ...any) {
 	if t.first == "" {
 		t.first = fmt.Sprintf(format, args...)
 	}
 }
 
-func (t *tally) add(o tally) {
+func (t *comparison) add(o comparison) {
 	t.arrived += o.arrived
-	t.lines += o.lines
+	t.shards += o.shards
 	t.lost += o.lost
-	t.doubled += o.doubled
-	t.disordered += o.disordered
+	t.duplicated += o.duplicated
+	t.reordered += o.reordered
 	t.changed += o.changed
 	t.repeat = max(t.repeat, o.repeat)
 	if t.first == "" {
@@ -483,17 +483,17 @@ func (t *tally) add(o tally) {
 	}
 }
 
-func (t *tally) clean() bool { return t.lost+t.doubled+t.disordered+t.changed == 0 }
+func (t *comparison) clean() bool { return t.lost+t.duplicated+t.reordered+t.changed == 0 }
 
-func (t *tally) String() string {
+func (t *comparison) String() string {
 	return fmt.Sprintf("%d arrived on %d shards, %d lost, %d duplicated, %d out of order, %d changed %s",
-		t.arrived, t.lines, t.lost, t.doubled, t.disordered, t.changed, t.first)
+		t.arrived, t.shards, t.lost, t.duplicated, t.reordered, t.changed, t.first)
 }
 
 // compare reads a topic from the beginning up to the last of count numbered messages, and compares
 // each with what was published to the topic called name. It ignores the uplink's properties.
-func compare(ctx context.Context, c pulsar.Client, topic, name string, count int) (tally, error) {
-	var t tally
+func compare(ctx context.Context, c pulsar.Client, topic, name string, count int) (comparison, error) {
+	var t comparison
 	var r pulsar.Reader
 	err := retry(ctx, func() (err error) {
 		r, err = c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
@@ -511,7 +511,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 		m, err := r.Next(wait)
 		cancel()
 		if err != nil {
-			t.wrong("%s: no message after %d: %v", topic, last, err)
+			t.addProblem("%s: no message after %d: %v", topic, last, err)
 			break
 		}
 		i := -1
@@ -526,25 +526,25 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 		if before, ok := lines[line]; seen[i] > 1 {
 			t.repeat = max(t.repeat, before-i+1)
 		} else if ok && i <= before {
-			t.disordered++
-			t.wrong("%s: %d arrived after %d", topic, i, before)
+			t.reordered++
+			t.addProblem("%s: %d arrived after %d", topic, i, before)
 		}
 		lines[line] = max(lines[line], i)
 		last = max(last, i)
 		if err := differs(m, numbered{name, i}.message()); err != nil {
 			t.changed++
-			t.wrong("%s: message %d: %v", topic, i, err)
+			t.addProblem("%s: message %d: %v", topic, i, err)
 		}
 	}
-	t.lines = len(lines)
+	t.shards = len(lines)
 	for i, n := range seen {
 		switch {
 		case n == 0:
 			t.lost++
-			t.wrong("%s: %d is lost", topic, i)
+			t.addProblem("%s: %d is lost", topic, i)
 		case n > 1:
-			t.doubled += n - 1
-			t.wrong("%s: %d arrived %d times", topic, i, n)
+			t.duplicated += n - 1
+			t.addProblem("%s: %d arrived %d times", topic, i, n)
 		}
 	}
 	return t, nil

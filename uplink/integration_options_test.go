@@ -32,10 +32,10 @@ import (
 
 // metered is a scenario with a byte-counting link and a settable clock.
 type metered struct {
-	*trial
-	link *netnstest.Namespace
-	now  time.Time
-	said int // bytes of the log already searched
+	*scenario
+	link      *netnstest.Namespace
+	now       time.Time
+	logOffset int // bytes of the log already searched
 }
 
 func newMetered(t *testing.T, budget int64) *metered {
@@ -54,7 +54,7 @@ func newMetered(t *testing.T, budget int64) *metered {
 		return err
 	})
 	t.Cleanup(func() { cloud.proxy.Close() })
-	m.trial = newTrial(t, cloud, extent{topics: 2, messages: 32_000, limit: 3 * time.Minute}, false)
+	m.scenario = newScenario(t, cloud, workload{topics: 2, messages: 32_000, limit: 3 * time.Minute}, false)
 	listener, err := net.Listen("tcp", m.config.Listen)
 	if err != nil {
 		t.Fatal(err)
@@ -77,19 +77,19 @@ func (m *metered) set(now time.Time) {
 	m.now = now
 }
 
-func (m *metered) live() { m.link.Do(func() error { m.revive(); return nil }) }
+func (m *metered) start() { m.link.Do(func() error { m.startBroker(); return nil }) }
 
 // advanceUntilLogged advances the clock three days at a time until the log contains word. It stops
 // advancing near the end of the month.
-func (m *metered) pass(ctx context.Context, word string) {
+func (m *metered) advanceUntilLogged(ctx context.Context, word string) {
 	m.t.Helper()
 	for {
 		text, err := os.ReadFile(m.log.Name())
 		if err != nil {
 			m.t.Fatal(err)
 		}
-		if i := bytes.Index(text[m.said:], []byte(word)); i >= 0 {
-			m.said += i + len(word)
+		if i := bytes.Index(text[m.logOffset:], []byte(word)); i >= 0 {
+			m.logOffset += i + len(word)
 			return
 		}
 		if m.now.Day() < 26 {
@@ -122,22 +122,22 @@ func (m *metered) await(ctx context.Context, bytes int64) {
 func TestCloudDataCap(t *testing.T) {
 	const budget, usedUp = 4 << 20, "data cap reached"
 	m := newMetered(t, budget)
-	ctx, cancel := context.WithTimeout(context.Background(), m.extent.limit)
+	ctx, cancel := context.WithTimeout(context.Background(), m.workload.limit)
 	defer cancel()
-	m.holdAll(ctx)
+	m.subscribeAll(ctx)
 	if err := m.cloud.proxy.SetMode(wiretest.Reset); err != nil {
 		t.Fatal(err)
 	}
 	m.set(time.Date(2026, time.December, 1, 0, 0, 0, 0, time.UTC))
-	m.live()
-	if err := errors.Join(m.publish(ctx), m.life.stop(), m.cloud.proxy.SetMode(wiretest.Pass)); err != nil {
+	m.start()
+	if err := errors.Join(m.publish(ctx), m.broker.stop(), m.cloud.proxy.SetMode(wiretest.Pass)); err != nil {
 		t.Fatal(err)
 	}
 	for month := range 2 {
 		before, least := m.link.Transferred(), int64(budget*97/100)
 		m.set(time.Date(2027, time.January+time.Month(month), 1, 0, 0, 0, 0, time.UTC))
 		if month == 0 {
-			m.live()
+			m.start()
 			for cut := range int64(5) {
 				m.await(ctx, before+budget*(cut+1)/8)
 				m.cloud.proxy.ResetAll()
@@ -145,10 +145,10 @@ func TestCloudDataCap(t *testing.T) {
 		} else {
 			m.await(ctx, before+budget/4)
 			m.kill()
-			m.live()
-			least -= int64(m.extent.topics)*192<<10 + 100<<10
+			m.start()
+			least -= int64(m.workload.topics)*192<<10 + 100<<10
 		}
-		m.pass(ctx, usedUp)
+		m.advanceUntilLogged(ctx, usedUp)
 		time.Sleep(300 * time.Millisecond) // count any late traffic
 		spent := m.link.Transferred() - before
 		t.Logf("month %d: %d of %d bytes, %.2f %%", month+1, spent, budget, 100*float64(spent)/budget)
@@ -157,15 +157,15 @@ func TestCloudDataCap(t *testing.T) {
 		}
 	}
 	m.config.Budget = 0
-	if err := m.life.stop(); err != nil {
+	if err := m.broker.stop(); err != nil {
 		t.Error(err)
 	}
-	m.live()
+	m.start()
 	if cloud := m.compareAll(ctx, m.cloud.url, m.target); !cloud.clean() {
 		m.showLog()
 		t.Errorf("cloud: %v", &cloud)
 	}
-	if err := m.life.stop(); err != nil {
+	if err := m.broker.stop(); err != nil {
 		t.Error(err)
 	}
 }
@@ -227,7 +227,7 @@ func TestCloudLogin(t *testing.T) {
 	is := startIssuer(t)
 	is.token = func() string { return token(key, "by-issuer", hour) }
 	options := func(a Auth) Options {
-		o := testOptions(cloud, Route{From: "in-*", To: fresh("login")})
+		o := testOptions(cloud, Route{From: "in-*", To: uniqueName("login")})
 		o.OperationTimeout, o.ReceiptTimeout, o.BackoffMin, o.RefusedBackoffMax = 10*time.Second, 10*time.Second, 100*time.Millisecond, time.Second
 		o.Auth = a
 		o.Auth.Roots = func() ([]byte, error) { return s.read("cloud.pem"), nil }
@@ -248,7 +248,7 @@ func TestCloudLogin(t *testing.T) {
 				t.Errorf("%+v", st)
 			}
 			grant(t, "public/default", role)
-			if st := r.settled("in-a"); st.Sent != 3 {
+			if st := r.awaitDrained("in-a"); st.Sent != 3 {
 				t.Errorf("%+v", st)
 			}
 		})
@@ -268,15 +268,15 @@ func TestCloudLogin(t *testing.T) {
 			}
 		})
 	}
-	stranger := options(Auth{Certificate: func() (*tls.Certificate, error) { c, _ := selfSigned(t); return &c, nil }})
-	if _, err := Probe(context.Background(), stranger); err == nil || !strings.Contains(err.Error(), "the client certificate for 127.0.0.1 is valid until") {
+	untrusted := options(Auth{Certificate: func() (*tls.Certificate, error) { c, _ := selfSigned(t); return &c, nil }})
+	if _, err := Probe(context.Background(), untrusted); err == nil || !strings.Contains(err.Error(), "the client certificate for 127.0.0.1 is valid until") {
 		t.Errorf("unknown client certificate: %v", err)
 	}
 }
 
 // subscribeTopics subscribes to cloud topics, because Pulsar discards messages without a
 // subscription.
-func holdTopics(t *testing.T, c pulsar.Client, topics ...string) {
+func subscribeTopics(t *testing.T, c pulsar.Client, topics ...string) {
 	t.Helper()
 	ctx, cancel := testContext(time.Minute)
 	defer cancel()
@@ -295,7 +295,7 @@ func holdTopics(t *testing.T, c pulsar.Client, topics ...string) {
 }
 
 // readAll reads a cloud topic from the beginning to its current end.
-func everything(t *testing.T, c pulsar.Client, topic string) (all []pulsar.Message) {
+func readAll(t *testing.T, c pulsar.Client, topic string) (all []pulsar.Message) {
 	t.Helper()
 	r, err := c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
 	if err != nil {
@@ -327,7 +327,7 @@ func TestCloudReload(t *testing.T) {
 	rng := rand.New(rand.NewPCG(seedOf(t), 7))
 	stamp := fmt.Sprintf("reload-%d-", time.Now().UnixNano())
 	targets := []string{stamp + "moving-0", stamp + "moving-1", stamp + "dressed", stamp + "still"}
-	holdTopics(t, c, targets...)
+	subscribeTopics(t, c, targets...)
 	routes := func(i int) []Route {
 		all := []Route{
 			{Name: "moving", From: "moving", To: targets[i%2]},
@@ -342,7 +342,7 @@ func TestCloudReload(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	child := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: routes(0), Messages: 50, Bytes: 32 << 10}
 	const each, reloads = 3_000, 20
-	l := beginLife(t, dir, child.options())
+	l := newDiskFixture(t, dir, child.options())
 	sent := 0
 	part := func(n int) { // alternates single messages and batches of ten
 		for _, topic := range []string{"moving", "dressed", "still"} {
@@ -381,12 +381,12 @@ func TestCloudReload(t *testing.T) {
 	if err := l.up.Pause(l.context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	l.end()
+	l.close()
 	child.Routes = routes(reloads / 2)
-	l = beginLife(t, dir, child.options())
-	before := len(everything(t, c, targets[3]))
+	l = newDiskFixture(t, dir, child.options())
+	before := len(readAll(t, c, targets[3]))
 	half(1+reloads/2, 1+reloads)
-	if now := len(everything(t, c, targets[3])); now != before {
+	if now := len(readAll(t, c, targets[3])); now != before {
 		t.Errorf("%d messages arrived while paused, want 0", now-before)
 	}
 	if err := l.up.Resume(l.context(), ""); err != nil {
@@ -407,7 +407,7 @@ func TestCloudReload(t *testing.T) {
 			seen[topic] = map[string]int{}
 		}
 		last, n := -1, 0
-		for _, m := range everything(t, c, target) {
+		for _, m := range readAll(t, c, target) {
 			var k int
 			if _, err := fmt.Sscan(string(m.Payload()), &k); err != nil {
 				t.Fatal(err)

@@ -45,7 +45,7 @@ func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
 
 // resetDeduplication clears a topic's deduplication state, as the cloud does hours after a producer
 // disconnects.
-func (p *realPulsar) forget(t *testing.T, topic string, partitions int) {
+func (p *realPulsar) resetDeduplication(t *testing.T, topic string, partitions int) {
 	t.Helper()
 	p.deduplicate(t, topic, partitions, false)
 	p.deduplicate(t, topic, partitions, true)
@@ -76,18 +76,18 @@ func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on 
 
 // The cloud loses its deduplication state during an outage, after storing sends whose receipts were
 // lost. Every message arrives once and in order, even after a kill.
-func TestCloudForgets(t *testing.T) {
+func TestCloudLosesDeduplicationState(t *testing.T) {
 	cloud := findPulsar(t)
 	rounds, topics := 5, 2
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		rounds, topics = 100, 4
 	}
-	r := newTrial(t, cloud, extent{topics: topics, messages: 1600 * rounds, spread: time.Duration(rounds) * 1500 * time.Millisecond}, false)
-	r.config.Memory = 1
+	r := newScenario(t, cloud, workload{topics: topics, messages: 1600 * rounds, spread: time.Duration(rounds) * 1500 * time.Millisecond}, false)
+	r.config.DedupWindow = 1
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rounds)*10*time.Second)
 	defer cancel()
-	r.holdAll(ctx)
-	r.revive()
+	r.subscribeAll(ctx)
+	r.startBroker()
 	published := make(chan error, 1)
 	go func() { published <- r.publish(ctx) }()
 	mode := func(m wiretest.Mode) {
@@ -117,14 +117,14 @@ func TestCloudForgets(t *testing.T) {
 		cloud.proxy.SetRate(0)
 		if r.rng.IntN(2) == 0 {
 			r.kill()
-			r.revive()
+			r.startBroker()
 		}
-		for i := range r.extent.topics {
+		for i := range r.workload.topics {
 			partitions := 0
 			if r.shape(i) == partitioned {
 				partitions = 3
 			}
-			cloud.forget(t, r.target(i), partitions)
+			cloud.resetDeduplication(t, r.target(i), partitions)
 		}
 		mode(wiretest.Pass)
 	}
@@ -132,31 +132,31 @@ func TestCloudForgets(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := r.compareAll(ctx, cloud.url, r.target)
-	said, err := os.ReadFile(r.log.Name())
+	logged, err := os.ReadFile(r.log.Name())
 	if err != nil {
 		t.Fatal(err)
 	}
-	read, vague := strings.Count(string(said), "read back the cloud topic"), strings.Count(string(said), "at least once")
-	t.Logf("%v; %d conclusive and %d inconclusive read-backs", &got, read, vague)
+	read, inconclusive := strings.Count(string(logged), "read back the cloud topic"), strings.Count(string(logged), "at least once")
+	t.Logf("%v; %d conclusive and %d inconclusive read-backs", &got, read, inconclusive)
 	// If nothing was confirmed before the first cut, the read-back may be inconclusive, which is
 	// logged.
-	if got.lost+got.changed > 0 || !got.clean() && vague == 0 || read+vague == 0 {
+	if got.lost+got.changed > 0 || !got.clean() && inconclusive == 0 || read+inconclusive == 0 {
 		r.showLog()
 		t.Error("want a read-back, no loss, and no duplicates unless a read-back was inconclusive")
 	}
-	if err := r.life.stop(); err != nil {
+	if err := r.broker.stop(); err != nil {
 		t.Error(err)
 	}
 }
 
 // If no message was ever confirmed, the read-back starts at the beginning of the cloud topic, and
 // messages found there are not resent.
-func TestCloudForgetsTheFirst(t *testing.T) {
-	cloud, topic := findPulsar(t), fresh("first")
-	p := startWay(t, waysToCloud()[0], nil)
-	holdTopics(t, cloud.client(t), topic)
-	o := (&childConfig{URL: "pulsar://" + p.Addr(), Messages: 50, Bytes: 32 << 10, Memory: 1, Routes: []Route{{From: "in", To: topic}}}).options()
-	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+func TestCloudReadBackWithoutConfirmedMessage(t *testing.T) {
+	cloud, topic := findPulsar(t), uniqueName("first")
+	p := startFrameProxy(t, proxyAddresses()[0], nil)
+	subscribeTopics(t, cloud.client(t), topic)
+	o := (&childConfig{URL: "pulsar://" + p.Addr(), Messages: 50, Bytes: 32 << 10, DedupWindow: 1, Routes: []Route{{From: "in", To: topic}}}).options()
+	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	p.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
 	l.publish("in", 0, 100)
 	l.cloudHas(cloud, topic, 1)
@@ -165,7 +165,7 @@ func TestCloudForgetsTheFirst(t *testing.T) {
 	}
 	p.ResetAll()
 	p.DropFrames(nil)
-	cloud.forget(t, topic, 0)
+	cloud.resetDeduplication(t, topic, 0)
 	if err := p.SetMode(wiretest.Pass); err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +177,7 @@ func TestCloudForgetsTheFirst(t *testing.T) {
 	if s := l.up.Status().Topics[0]; s.Repeated > 0 || s.Duplicates == 0 {
 		t.Errorf("%+v", s)
 	}
-	l.end()
+	l.close()
 }
 
 // replace replaces the cloud by an empty one at the same address.
@@ -197,20 +197,20 @@ func (p *realPulsar) replace(t *testing.T) {
 // the deduplication window.
 func TestCloudRecreated(t *testing.T) {
 	cloud := findPulsar(t)
-	anew := map[string]func(topic string){"topic": func(topic string) {
+	recreate := map[string]func(topic string){"topic": func(topic string) {
 		cloud.admin(t, http.MethodDelete, topic+"?force=true", "")
 	}}
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		anew["cloud"] = func(string) { cloud.replace(t) }
+		recreate["cloud"] = func(string) { cloud.replace(t) }
 	}
-	for what, remove := range anew {
+	for what, remove := range recreate {
 		for _, memory := range []time.Duration{1, 5 * time.Hour} {
 			t.Run(fmt.Sprint(what, " ", memory), func(t *testing.T) {
-				topic := fresh("recreated")
-				holdTopics(t, cloud.client(t), topic)
-				config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, Memory: memory,
+				topic := uniqueName("recreated")
+				subscribeTopics(t, cloud.client(t), topic)
+				config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, DedupWindow: memory,
 					Routes: []Route{{From: "in", To: topic}}}
-				l := beginLife(t, filepath.Join(t.TempDir(), "data"), config.options())
+				l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), config.options())
 				l.publish("in", 0, 20)
 				l.drained()
 				mode := func(m wiretest.Mode) {
@@ -224,7 +224,7 @@ func TestCloudRecreated(t *testing.T) {
 				cloud.proxy.ResetAll()
 				mode(wiretest.Refuse)
 				remove(topic)
-				holdTopics(t, cloud.client(t), topic)
+				subscribeTopics(t, cloud.client(t), topic)
 				mode(wiretest.Pass)
 				l.publish("in", 120, 150)
 				l.drained()
@@ -236,26 +236,26 @@ func TestCloudRecreated(t *testing.T) {
 				}
 
 				remove(topic)
-				holdTopics(t, cloud.client(t), topic)
+				subscribeTopics(t, cloud.client(t), topic)
 				l.publish("in", 150, 300)
 				l.drained()
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(150, 300) {
 					t.Errorf("topic recreated with an open producer has %s", got)
 				}
-				l.end()
+				l.close()
 			})
 		}
 	}
 }
 
 // cloudHas waits until a cloud topic has at least n messages.
-func (l *life) cloudHas(cloud *realPulsar, topic string, n int) {
+func (l *diskFixture) cloudHas(cloud *realPulsar, topic string, n int) {
 	l.t.Helper()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
 	c := cloud.client(l.t)
 	if err := retry(ctx, func() error {
-		if len(everything(l.t, c, topic)) < n {
+		if len(readAll(l.t, c, topic)) < n {
 			return errNotYet
 		}
 		return nil
@@ -265,7 +265,7 @@ func (l *life) cloudHas(cloud *realPulsar, topic string, n int) {
 }
 
 // readFiles returns the contents of the files in a data directory.
-func picture(t *testing.T, dir string) map[string][]byte {
+func readFiles(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{}
 	names, err := os.ReadDir(dir)
@@ -282,9 +282,9 @@ func picture(t *testing.T, dir string) map[string][]byte {
 
 // restoreFiles overwrites a data directory in place, like a restored disk image. The files keep
 // their identity.
-func putBack(t *testing.T, dir string, files map[string][]byte) {
+func restoreFiles(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
-	for name := range picture(t, dir) {
+	for name := range readFiles(t, dir) {
 		if files[name] == nil {
 			if err := os.Remove(filepath.Join(dir, name)); err != nil {
 				t.Fatal(err)
@@ -301,14 +301,14 @@ func putBack(t *testing.T, dir string, files map[string][]byte) {
 // A store is restored from a disk image, a backup or a copy. Its backlog has been forwarded since,
 // followed by messages whose indexes are now reused. The backlog is not resent, and the new
 // messages are not mistaken for duplicates.
-func TestCloudPutBack(t *testing.T) {
+func TestCloudRestoredStore(t *testing.T) {
 	cloud := findPulsar(t)
-	for how, rivals := range map[string]int64{"image": 1, "backup": 0, "copy": 0} {
+	for how, conflicts := range map[string]int64{"image": 1, "backup": 0, "copy": 0} {
 		t.Run(how, func(t *testing.T) {
-			c, topic, dir := cloud.client(t), fresh("put-back"), filepath.Join(t.TempDir(), "data")
-			holdTopics(t, c, topic)
+			c, topic, dir := cloud.client(t), uniqueName("put-back"), filepath.Join(t.TempDir(), "data")
+			subscribeTopics(t, c, topic)
 			config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, Routes: []Route{{From: "in", To: topic}}}
-			l := beginLife(t, dir, config.options())
+			l := newDiskFixture(t, dir, config.options())
 			l.publish("in", 0, 20)
 			l.drained()
 			mode := func(m wiretest.Mode) {
@@ -318,54 +318,54 @@ func TestCloudPutBack(t *testing.T) {
 			}
 			mode(wiretest.Reset)
 			l.publish("in", 20, 120)
-			l.end()
-			image, backup, other := picture(t, dir), backUp(t, dir), dir+"-copy"
+			l.close()
+			image, backup, other := readFiles(t, dir), backUp(t, dir), dir+"-copy"
 			if out, err := exec.Command("cp", "-a", dir, other).CombinedOutput(); err != nil {
 				t.Fatalf("%v: %s", err, out)
 			}
 			mode(wiretest.Pass)
 
-			l = beginLife(t, dir, config.options())
+			l = newDiskFixture(t, dir, config.options())
 			l.publish("in", 120, 180)
 			l.drained()
-			l.end()
+			l.close()
 
 			switch how {
 			case "image":
-				putBack(t, dir, image)
+				restoreFiles(t, dir, image)
 			case "backup":
 				dir = backup
 			case "copy":
 				dir = other
 			}
-			l = beginLife(t, dir, config.options())
+			l = newDiskFixture(t, dir, config.options())
 			l.publish("in", 1000, 1090)
 			l.drained()
 			got, twice := payloads(t, c, topic)
 			if want := count(0, 180) + " " + count(1000, 1090); got != want || len(twice) > 0 {
 				t.Errorf("the cloud has %s; duplicates: %v", got, twice)
 			}
-			if s := l.up.Status().Topics[0]; s.NameConflicts != rivals || s.Repeated != 0 {
+			if s := l.up.Status().Topics[0]; s.NameConflicts != conflicts || s.Repeated != 0 {
 				t.Errorf("%+v", s)
 			}
-			l.end()
+			l.close()
 		})
 	}
 }
 
 // If another client stays connected under the device's producer name, the uplink continues under a
 // new name.
-func TestCloudTwin(t *testing.T) {
+func TestCloudProducerNameConflict(t *testing.T) {
 	cloud := findPulsar(t)
-	c, topic := cloud.client(t), fresh("twin")
-	holdTopics(t, c, topic)
+	c, topic := cloud.client(t), uniqueName("twin")
+	subscribeTopics(t, c, topic)
 	config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: []Route{{From: "in", To: topic}}}
 	o := config.options()
 	o.KeepAlive, o.IdleTimeout = 400*time.Millisecond, 100*time.Millisecond
-	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	l.publish("in", 0, 3)
 	l.drained()
-	name := everything(t, c, topic)[2].ProducerName()
+	name := readAll(t, c, topic)[2].ProducerName()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
 	var twin pulsar.Producer
@@ -397,8 +397,8 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 	cloud := findPulsar(t)
 	for name, r := range map[string]Route{"plain": {}, "zstd": {Compression: CompressionZstd}} {
 		t.Run(name, func(t *testing.T) {
-			c, topic := cloud.client(t), fresh("size-limit")
-			holdTopics(t, c, topic)
+			c, topic := cloud.client(t), uniqueName("size-limit")
+			subscribeTopics(t, c, topic)
 			cloud.admin(t, http.MethodPost, topic+"/maxMessageSize", "20000")
 			if err := retry(t.Context(), func() error { // the policy is applied asynchronously
 				if !strings.HasSuffix(cloud.admin(t, http.MethodGet, topic+"/maxMessageSize", ""), "20000") {
@@ -411,7 +411,7 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			r.From, r.To = "in", topic
 			o := DefaultOptions()
 			o.URL, o.EdgeID, o.Routes = cloud.url, "edge-under-test", []Route{r}
-			l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+			l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 			if err := l.up.Pause(t.Context(), ""); err != nil {
 				t.Fatal(err)
 			}
@@ -433,7 +433,7 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			if s := l.up.Status().Topics[0]; s.DeadLetters != 1 || s.Reconnects+s.Repeated+s.Reordered > 0 {
 				t.Errorf("%+v", s)
 			}
-			l.end()
+			l.close()
 		})
 	}
 }
@@ -443,19 +443,19 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 	cloud := findPulsar(t)
 	for _, partitions := range []int{0, 3} {
 		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
-			c, topic, dir := cloud.client(t), fresh("restored"), filepath.Join(t.TempDir(), "data")
+			c, topic, dir := cloud.client(t), uniqueName("restored"), filepath.Join(t.TempDir(), "data")
 			if partitions > 0 {
 				setPartitions(t, http.MethodPut, topic, partitions)
 			}
-			holdTopics(t, c, topic)
+			subscribeTopics(t, c, topic)
 			config := childConfig{URL: cloud.url, Routes: []Route{{From: "other", To: "other"}}}
-			l := beginLife(t, dir, config.options())
+			l := newDiskFixture(t, dir, config.options())
 			l.publish("in", 0, 300)
-			l.end()
+			l.close()
 			backup := backUp(t, dir)
 			config.Routes = []Route{{From: "in", To: topic}}
 			for _, dir := range []string{dir, backup} {
-				l = beginLife(t, dir, config.options())
+				l = newDiskFixture(t, dir, config.options())
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				if err := retry(ctx, func() error {
@@ -466,9 +466,9 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 				}); err != nil {
 					t.Fatal(err)
 				}
-				l.end()
+				l.close()
 			}
-			if all := everything(t, c, topic); len(all) != 300 {
+			if all := readAll(t, c, topic); len(all) != 300 {
 				t.Errorf("the cloud has %d messages, want 300", len(all))
 			}
 		})
@@ -481,7 +481,7 @@ func payloads(t *testing.T, c pulsar.Client, topic string) (text string, twice [
 	t.Helper()
 	var all []string
 	seen := map[string]bool{}
-	for _, m := range everything(t, c, topic) {
+	for _, m := range readAll(t, c, topic) {
 		p := string(m.Payload())
 		if seen[p] {
 			twice = append(twice, p)

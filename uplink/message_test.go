@@ -66,9 +66,9 @@ func (anySchemas) CheckCompatible(*edge.Schema, []edge.Schema, edge.SchemaStrate
 func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error { return nil }
 
 // newSchemaFixture is newFixture for a broker that accepts every schema.
-func newSchemaRig(t *testing.T, change func(*Options)) *fixture {
+func newSchemaFixture(t *testing.T, change func(*Options)) *fixture {
 	r := newFixture(t, change)
-	r.core = func(o *broker.Options) { o.SchemaChecker = anySchemas{} }
+	r.brokerOptions = func(o *broker.Options) { o.SchemaChecker = anySchemas{} }
 	r.restart(r.up.opts)
 	return r
 }
@@ -105,7 +105,7 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 		batch, _ = wire.AppendSingle(batch, single, nil)
 	}
 	r.send("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3)}, batch)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	var got []bool
 	for _, m := range messagesOf(r.cloud.frames(t, "out-a", 4)) {
 		got = append(got, m.null)
@@ -116,7 +116,7 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 }
 
 func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
-	r := newSchemaRig(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
+	r := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
 	version := r.addSchema("in-a", 1, "")
 	cases := []struct {
 		meta            *pulsarpb.MessageMetadata
@@ -146,7 +146,7 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 	if frames[0].meta.SchemaVersion == nil {
 		t.Error("the unaltered message lost its schema version")
 	}
-	s := r.settled("in-a")
+	s := r.awaitDrained("in-a")
 	if s.Altered != int64(len(cases)-1) || s.AlteredBy[AlteredSchemaVersion] != 2 || !r.hasProblem("uplink_messages_altered") {
 		t.Errorf("status is %+v, want %d altered messages and a health problem", s, len(cases)-1)
 	}
@@ -161,7 +161,7 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 	if got := r.expect("out-a", 2)[1].meta.ReplicateTo; !slices.Equal(got, []string{"eu"}) {
 		t.Errorf("replicate_to is %q, want eu", got)
 	}
-	if s := r.settled("in-a"); s.LocalOnly != 3 || s.DeadLetters != 0 {
+	if s := r.awaitDrained("in-a"); s.LocalOnly != 3 || s.DeadLetters != 0 {
 		t.Errorf("status is %+v, want 3 local messages", s)
 	}
 }
@@ -181,7 +181,7 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 		sent = append(sent, meta)
 	}
 	r.publish("in-a", 0, 1)
-	if s := r.settled("in-a"); s.DeadLetters != 0 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
 	frames := r.cloud.frames(t, "out-a", 5)
@@ -202,13 +202,13 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 }
 
 func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
-	r := newSchemaRig(t, nil)
-	r.cloud.set(func() { r.cloud.largest = 1 << 20 })
+	r := newSchemaFixture(t, nil)
+	r.cloud.set(func() { r.cloud.maxMessageSize = 1 << 20 })
 	large := bytes.Repeat([]byte(`{"celsius":21.5},`), 6_200_000/17)
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{}, large)
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{SchemaVersion: r.addSchema("in-a", 1, "")}, large[:2<<20])
 	r.publish("in-a", 0, 1)
-	if s := r.settled("in-a"); s.DeadLetters != 0 || s.AlteredBy[AlteredSchemaVersion] != 1 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 || s.AlteredBy[AlteredSchemaVersion] != 1 {
 		t.Fatalf("status is %+v", s)
 	}
 	frames := r.cloud.frames(t, "out-a", 3)
@@ -219,7 +219,7 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 
 func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
-	r.cloud.set(func() { r.cloud.largest = 2000 })
+	r.cloud.set(func() { r.cloud.maxMessageSize = 2000 })
 	long := []*pulsarpb.KeyValue{local.Property("long", strings.Repeat("x", 3000))}
 	key := []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte("v")}}
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{PartitionKey: new("large")}, make([]byte, 2<<20))
@@ -231,7 +231,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 	if !strings.Contains(letters[0].Reason, "limits.memory") || letters[1].Size > 2000 || !r.hasProblem("uplink_dead_letters") {
 		t.Errorf("the dead letters are %+v", letters)
 	}
-	r.cloud.set(func() { r.cloud.largest = 1 << 20 })
+	r.cloud.set(func() { r.cloud.maxMessageSize = 1 << 20 })
 	o := r.up.opts
 	o.MaxUncompressedSize = 2 << 20
 	r.restart(o)
@@ -249,7 +249,7 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		"org.apache.avro.AvroTypeException: Non-numeric default value for long: null",
 		"java.lang.StackOverflowError",
 	} {
-		r := newSchemaRig(t, nil)
+		r := newSchemaFixture(t, nil)
 		good, bad := r.addSchema("in-a", 4, "good"), r.addSchema("in-a", 4, "bad")
 		asked := 0
 		r.cloud.set(func() {
@@ -267,7 +267,7 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		}
 		r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("1"))
 		r.expect("out-a", 2)
-		s, letters := r.settled("in-a"), r.list(api.DeadLetterQuery{}).Messages
+		s, letters := r.awaitDrained("in-a"), r.list(api.DeadLetterQuery{}).Messages
 		r.cloud.set(func() {
 			if s.DeadLetters != 20 || !strings.Contains(letters[0].Reason, refusal) || asked > 3 {
 				t.Errorf("%d dead letters with the reason %q after %d requests", s.DeadLetters, letters[0].Reason, asked)
@@ -277,7 +277,7 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 }
 
 func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
-	r := newSchemaRig(t, nil)
+	r := newSchemaFixture(t, nil)
 	failures := 5
 	r.cloud.set(func() {
 		r.cloud.refuseSchema = func(*pulsarpb.Schema) string {
@@ -288,7 +288,7 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 		}
 	})
 	r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: r.addSchema("in-a", 4, "good")}, []byte("0"))
-	if s := r.settled("in-a"); s.DeadLetters != 0 {
+	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
 	r.expect("out-a", 1)
@@ -296,7 +296,7 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 
 // The official client caches schema versions by the definition's text alone.
 func TestSchemasWithEqualTextKeepTheirOwnVersions(t *testing.T) {
-	r := newSchemaRig(t, nil)
+	r := newSchemaFixture(t, nil)
 	for i, version := range [][]byte{r.addSchema("in-a", 1, ""), nil, r.addSchema("in-a", 8, ""), r.addSchema("in-a", 2, "same"), r.addSchema("in-a", 4, "same")} {
 		r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
 	}
@@ -324,11 +324,11 @@ func (s failingValues) ScanValues(from string, visit func(string, []byte) bool) 
 func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
 	var failing atomic.Bool
 	r := newFixture(t, nil)
-	r.disk = func(s edge.Store) edge.Store { return failingValues{s, &failing} }
+	r.wrapStore = func(s edge.Store) edge.Store { return failingValues{s, &failing} }
 	r.restart(r.up.opts)
 	version := r.addSchema("in-a", 1, "")
 	r.publish("in-a", 0, 1)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	failing.Store(true)
 	r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, []byte("1"))
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting || s.Sent == 2 }); !strings.Contains(s.Reason, "input/output error") {
@@ -351,7 +351,7 @@ func liveHeap() int64 {
 func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 	const n = 250_000
 	r := newFixture(t, nil)
-	r.cloud.set(func() { r.cloud.judge = func(*fakeSend) fakeAnswer { return answerLoss } })
+	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLoss } })
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x"))
 	before := liveHeap()
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(n)}, bytes.Repeat(single, n))
@@ -367,7 +367,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	const n = 5000
 	r := newFixture(t, nil)
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if s.sequence > n/2 {
 				return answerLoss
 			}
@@ -378,11 +378,11 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	r.cloud.frames(t, "out-a", n/2)
 	o := r.up.opts
 	r.crash()
-	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.set(func() { r.cloud.onSend = nil })
 	r.restart(o)
 	r.publish("in-a", n, n+1)
 	r.expect("out-a", n+1)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	if used, _ := r.broker.Memory().Usage(memory.PoolUplink); used != 0 {
 		t.Errorf("%d bytes are still charged", used)
 	}
@@ -434,6 +434,6 @@ func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range topics {
-		r.settled(fmt.Sprint("in-", i))
+		r.awaitDrained(fmt.Sprint("in-", i))
 	}
 }

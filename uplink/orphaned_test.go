@@ -18,18 +18,18 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	r.store = r.store.Reopen()
 	o.Store = r.store
 	r.start(o)
-	former := func(what string, is func([]api.OrphanedRoute) bool) {
+	awaitOrphans := func(what string, is func([]api.OrphanedRoute) bool) {
 		t.Helper()
 		r.cloud.until(t, what, func() bool { return is(r.up.Status().OrphanedRoutes) })
 	}
 	r.publish("in-a", 0, 5)
 	r.expect("out-a", 5)
-	r.settled("in-a")
-	var no api.RequestError
-	if _, err := r.up.DeleteOrphanedRoute(r.context(), "a"); !errors.As(err, &no) || err.Error() != "route a is configured; remove it from uplink.routes and reload first" {
+	r.awaitDrained("in-a")
+	var requestErr api.RequestError
+	if _, err := r.up.DeleteOrphanedRoute(r.context(), "a"); !errors.As(err, &requestErr) || err.Error() != "route a is configured; remove it from uplink.routes and reload first" {
 		t.Errorf("%v", err)
 	}
-	if _, err := r.up.DeleteOrphanedRoute(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no orphaned route c; orphaned routes: none" {
+	if _, err := r.up.DeleteOrphanedRoute(r.context(), "c"); !errors.As(err, &requestErr) || err.Error() != "no orphaned route c; orphaned routes: none" {
 		t.Errorf("%v", err)
 	}
 	a.From, a.To = "in-b", "out-b" // topics of the earlier pattern count too
@@ -38,7 +38,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	}
 	r.publish("in-b", 0, 2)
 	r.expect("out-b", 2)
-	r.settled("in-b")
+	r.awaitDrained("in-b")
 	if err := r.up.Reload(nil, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	r.store = r.store.Reopen()
 	o.Routes, o.Store = nil, r.store
 	r.start(o)
-	former("the backlog of route a", func(all []api.OrphanedRoute) bool {
+	awaitOrphans("the backlog of route a", func(all []api.OrphanedRoute) bool {
 		return len(all) == 1 && all[0].Name == "a" && all[0].Topics == 2 && all[0].Messages == 7 && all[0].Bytes > 0
 	})
 	r.cloud.until(t, "the empty route b to be forgotten", func() bool {
@@ -66,7 +66,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 			t.Errorf("%s has subscriptions %v, want none", topic, subs)
 		}
 	}
-	former("nothing", func(all []api.OrphanedRoute) bool { return len(all) == 0 })
+	awaitOrphans("nothing", func(all []api.OrphanedRoute) bool { return len(all) == 0 })
 	if f, err := loadOrphans(r.store); err != nil || len(f.patterns) != 0 {
 		t.Errorf("saved routes are %v, %v; want none", f.patterns, err)
 	}

@@ -19,7 +19,7 @@ import (
 // are in the integration tests.
 
 // newFaultyLinkFixture returns a fixture that reaches the cloud through a fault-injecting proxy.
-func troubledRig(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy) {
+func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy) {
 	var p *wiretest.Proxy
 	r := newFixture(t, func(o *Options) {
 		var err error
@@ -32,7 +32,7 @@ func troubledRig(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy
 			change(o)
 		}
 	})
-	r.cloud.set(func() { r.cloud.told = "pulsar://" + p.Addr() })
+	r.cloud.set(func() { r.cloud.lookupURL = "pulsar://" + p.Addr() })
 	return r, p
 }
 
@@ -44,7 +44,7 @@ func setMode(t *testing.T, p *wiretest.Proxy, m wiretest.Mode) {
 }
 
 func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
-	r, p := troubledRig(t, nil)
+	r, p := newFaultyLinkFixture(t, nil)
 	sent := 0
 	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.AcceptClose} {
 		for _, tries := range []int{1, 2, 3, 10} {
@@ -114,7 +114,7 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 				if at == "producer" {
 					r.cloud.refuse = deny(pulsarpb.ServerError_UnknownError)
 				}
-				r.cloud.judge = func(*fakeSend) fakeAnswer { return answerClose }
+				r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerClose }
 			})
 			for i := range 5 {
 				r.publish(fmt.Sprint("in-", i), 0, 5)
@@ -125,7 +125,7 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 				if n := r.cloud.accepts; n < 5 || n > 60 {
 					t.Errorf("got %d connections, want 5 to 60", n)
 				}
-				r.cloud.refuse, r.cloud.judge = nil, nil
+				r.cloud.refuse, r.cloud.onSend = nil, nil
 			})
 			for i := range 5 {
 				r.expect(fmt.Sprint("out-", i), 5)
@@ -188,7 +188,7 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 		}
 		return len(names)
 	}
-	r, p := troubledRig(t, func(o *Options) { o.BackoffMin, o.BackoffMax = time.Microsecond, 100*time.Microsecond })
+	r, p := newFaultyLinkFixture(t, func(o *Options) { o.BackoffMin, o.BackoffMax = time.Microsecond, 100*time.Microsecond })
 	r.publish("in-a", 0, 1)
 	r.expect("out-a", 1)
 	before := open()
@@ -212,7 +212,7 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 }
 
 func TestDrainSurvivesSilentDisconnect(t *testing.T) {
-	r, p := troubledRig(t, func(o *Options) { o.BatchMessages = 10 })
+	r, p := newFaultyLinkFixture(t, func(o *Options) { o.BatchMessages = 10 })
 	setMode(t, p, wiretest.Refuse)
 	r.publish("in-a", 0, 500)
 	if s := r.up.Status().Topics[0]; s.Backlog != 500 {
@@ -224,26 +224,26 @@ func TestDrainSurvivesSilentDisconnect(t *testing.T) {
 	setMode(t, p, wiretest.Blackhole)
 	p.SetRate(0)
 	r.status("in-a", inState(api.BackingOff))
-	r.cloud.cut() // as the cloud's keepalive would
+	r.cloud.disconnect() // as the cloud's keepalive would
 	setMode(t, p, wiretest.Pass)
 	r.expect("out-a", 500)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 }
 
 // slowDisk delays every read by 20 ms.
 type slowDisk struct{ edge.Store }
 
-type slowLedger struct{ edge.Log }
+type slowLog struct{ edge.Log }
 
 func (d slowDisk) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
 	l, err := d.Store.OpenLog(name, reserved)
 	if err != nil {
 		return nil, err
 	}
-	return slowLedger{l}, nil
+	return slowLog{l}, nil
 }
 
-func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
+func (l slowLog) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
 	time.Sleep(20 * time.Millisecond)
 	return l.Log.Read(want, entries, bytes)
 }
@@ -258,11 +258,11 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 	o := r.up.opts
 	r.stop()
 	r.store = r.store.Reopen()
-	r.disk = func(s edge.Store) edge.Store { return slowDisk{s} }
+	r.wrapStore = func(s edge.Store) edge.Store { return slowDisk{s} }
 	sends := 0
 	r.cloud.set(func() {
 		r.cloud.refuse = nil
-		r.cloud.judge = func(*fakeSend) fakeAnswer {
+		r.cloud.onSend = func(*fakeSend) fakeAnswer {
 			if sends++; sends%20 == 0 { // each send is a batch of up to 100
 				return answerClose
 			}
@@ -271,7 +271,7 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 	})
 	r.start(o)
 	r.expect("out-a", n)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 }
 
 // The connection stays open, but one response is lost.
@@ -281,11 +281,11 @@ func TestOneLostReceipt(t *testing.T) {
 		for _, messages := range []int{1, 100} {
 			t.Run(fmt.Sprint(kind, " ", messages), func(t *testing.T) {
 				t.Parallel()
-				r, p := troubledRig(t, nil)
+				r, p := newFaultyLinkFixture(t, nil)
 				p.DropFrames(wiretest.NextOf(1, kind))
 				r.publish("in-a", 0, messages)
 				r.expect("out-a", messages)
-				r.settled("in-a")
+				r.awaitDrained("in-a")
 			})
 		}
 	}
@@ -293,10 +293,10 @@ func TestOneLostReceipt(t *testing.T) {
 
 // A long backlog drains in order and in batches over a high-latency link. New messages of the topic
 // follow it, and other topics do not wait for it.
-func TestBacklogDrainsBesideLiveMessages(t *testing.T) {
+func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
 	const backlog = 50_000
 	l := &slowLink{delay: 25 * time.Millisecond}
-	r := farRig(t, l, func(*Options) {})
+	r := newSlowLinkFixture(t, l, func(*Options) {})
 	r.padding = 1024
 	for i := 0; i < backlog; i += 100 {
 		r.batch("in-a", i, i+100)
@@ -319,7 +319,7 @@ func TestBacklogDrainsBesideLiveMessages(t *testing.T) {
 }
 
 func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
-	r, p := troubledRig(t, nil)
+	r, p := newFaultyLinkFixture(t, nil)
 	r.publish("in-a", 0, 1)
 	r.expect("out-a", 1)
 	setMode(t, p, wiretest.Blackhole)
@@ -327,10 +327,10 @@ func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
 		r.publish("in-a", i, i+1)
 		time.Sleep(10 * time.Millisecond) // the receipt timeout expires during this loop
 	}
-	r.cloud.cut() // as the cloud's keepalive would
+	r.cloud.disconnect() // as the cloud's keepalive would
 	setMode(t, p, wiretest.Pass)
 	r.expect("out-a", 60)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 }
 
 // defaultBreaker returns a circuit breaker with the default settings.

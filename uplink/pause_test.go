@@ -49,18 +49,18 @@ func TestPause(t *testing.T) {
 	if err := r.up.Pause(r.context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	var no api.RequestError
-	if err := r.up.Resume(r.context(), "a"); !errors.As(err, &no) {
+	var requestErr api.RequestError
+	if err := r.up.Resume(r.context(), "a"); !errors.As(err, &requestErr) {
 		t.Errorf("resuming one route while all are paused: got %v, want a request error", err)
 	}
-	if err := r.up.Pause(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no route c is configured; configured routes: a, b" {
+	if err := r.up.Pause(r.context(), "c"); !errors.As(err, &requestErr) || err.Error() != "no route c is configured; configured routes: a, b" {
 		t.Errorf("%v", err)
 	}
 	if err := r.up.Resume(r.context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	r.expect("out-a", 300)
-	if s := r.settled("in-a"); s.Duplicates != 0 {
+	if s := r.awaitDrained("in-a"); s.Duplicates != 0 {
 		t.Errorf("%+v", s)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-func TestWrongRoutesChangeNothing(t *testing.T) {
+func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
 	r := newFixture(t, nil)
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
@@ -45,7 +45,7 @@ func TestReload(t *testing.T) {
 	r.publish("other-a", 0, 5)
 	r.expect("out-a", 5)
 	r.expect("same-out-a", 5)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	in.To = "new-{1}"
 	if err := r.up.Reload([]Route{same, in, other}, 0); err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestReload(t *testing.T) {
 	if got := texts(r.cloud.frames(t, "new-a", 4)); got != count(5, 9) {
 		t.Errorf("the new target has %q", got)
 	}
-	if s := r.settled("in-a"); s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
+	if s := r.awaitDrained("in-a"); s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
 		t.Errorf("%+v", s)
 	}
 	if err := r.up.Reload([]Route{same, other}, 0); err != nil {
@@ -90,12 +90,12 @@ func TestReload(t *testing.T) {
 
 // Messages that are unconfirmed when their route changes are resent to the old target under the old
 // producer name. Only later messages go to the new target.
-func TestReloadKeepsWhatWasPlanned(t *testing.T) {
+func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
 	r := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
 	mute := true
 	r.cloud.set(func() {
-		r.cloud.judge = func(s *fakeSend) fakeAnswer {
+		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if mute && s.sequence > 0 {
 				return answerNothing
 			}
@@ -115,7 +115,7 @@ func TestReloadKeepsWhatWasPlanned(t *testing.T) {
 		return false
 	})
 	r.cloud.set(func() { mute = false })
-	s := r.settled("in-a")
+	s := r.awaitDrained("in-a")
 	if s.Duplicates != 6 || s.Conflicts != 0 {
 		t.Errorf("%+v", s)
 	}
@@ -141,10 +141,10 @@ func TestReloadWhileUnreachable(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.expect("out-1-a", 30)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 }
 
-func TestReservations(t *testing.T) {
+func TestSystemSubscription(t *testing.T) {
 	u, err := New(testOptions("pulsar://c:1", Route{From: "a-*", Name: "a"}, Route{From: "b-*", Name: "b", ApplyTTL: true}))
 	if err != nil {
 		t.Fatal(err)

@@ -23,7 +23,7 @@ import (
 )
 
 // publishKeyed stores the numbers in [from, to). Two of every three messages have a key.
-func (r *fixture) keyed(topic string, from, to int) {
+func (r *fixture) publishKeyed(topic string, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
 		m := &pulsarpb.MessageMetadata{}
@@ -74,7 +74,7 @@ func (r *fixture) expectPartitions(topic string, partitions, n int) {
 }
 
 // withSharding persists shard assignments and checks the partition count often.
-func withSpread(r *fixture, change func(*Options)) func(*Options) {
+func withSharding(r *fixture, change func(*Options)) func(*Options) {
 	return func(o *Options) {
 		o.Store = r.store
 		o.PartitionCheckInterval = 30 * time.Millisecond
@@ -84,11 +84,11 @@ func withSpread(r *fixture, change func(*Options)) func(*Options) {
 	}
 }
 
-func newSpreadRig(t *testing.T, change func(*Options)) (*fixture, func() Options) {
+func newShardingFixture(t *testing.T, change func(*Options)) (*fixture, func() Options) {
 	r := newFixture(t, nil)
 	options := func() Options {
 		o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
-		withSpread(r, change)(&o)
+		withSharding(r, change)(&o)
 		return o
 	}
 	r.stop()
@@ -100,28 +100,31 @@ func newSpreadRig(t *testing.T, change func(*Options)) (*fixture, func() Options
 // The backlog and new messages are divided by key, across restarts, disconnects and an increase in
 // partitions.
 func TestPartitionedTarget(t *testing.T) {
-	r, options := newSpreadRig(t, nil)
+	r, options := newShardingFixture(t, nil)
 	r.cloud.set(func() { r.cloud.partitions = 3 })
-	r.keyed("in-a", 0, 200)
+	r.publishKeyed("in-a", 0, 200)
 	r.expectPartitions("out-a", 3, 200)
-	if s := r.settled("in-a"); s.Sent != 200 || s.Shards != 3 || s.Conflicts != 0 {
+	if s := r.awaitDrained("in-a"); s.Sent != 200 || s.Shards != 3 || s.Conflicts != 0 {
 		t.Errorf("%+v", s)
 	}
 	for i := range 3 {
 		r.stop()
 		r.store = r.store.Reopen()
 		r.start(options())
-		r.keyed("in-a", 200+100*i, 300+100*i)
-		r.cloud.cut()
+		r.publishKeyed("in-a", 200+100*i, 300+100*i)
+		r.cloud.disconnect()
 	}
 	r.expectPartitions("out-a", 3, 500)
 	before := r.partitionsOfKeys(3)
 	r.cloud.set(func() { r.cloud.partitions = 5 })
-	r.status("in-a", func(s TopicStatus) bool { r.keyed("in-a", r.sum("in-a"), r.sum("in-a")+1); return s.Shards == 5 })
-	n := r.sum("in-a")
-	r.keyed("in-a", n, n+200)
+	r.status("in-a", func(s TopicStatus) bool {
+		r.publishKeyed("in-a", r.messageCount("in-a"), r.messageCount("in-a")+1)
+		return s.Shards == 5
+	})
+	n := r.messageCount("in-a")
+	r.publishKeyed("in-a", n, n+200)
 	r.expectPartitions("out-a", 5, n+200)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	for key, k := range before {
 		if want := int(shard.KeyHash([]byte(key)) % 3); k != want {
 			t.Errorf("key %s is on partition %d, want %d", key, k, want)
@@ -132,7 +135,7 @@ func TestPartitionedTarget(t *testing.T) {
 	}
 }
 
-func (r *fixture) sum(topic string) int { return int(nextIndex(r.topic(topic))) }
+func (r *fixture) messageCount(topic string) int { return int(nextIndex(r.topic(topic))) }
 
 // partitionsOfKeys returns the partition of each key.
 func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
@@ -155,23 +158,23 @@ func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
 // arrives once and in order, and its lane is removed afterward.
 func TestLiveFirst(t *testing.T) {
 	const waited = 900
-	r, options := newSpreadRig(t, func(o *Options) {
+	r, options := newShardingFixture(t, func(o *Options) {
 		o.Routes[0].Order, o.WindowMessages, o.BatchMessages, o.WindowBytes = OrderLiveFirst, 100, 10, 16<<10
 		o.BatchBytes = 4 << 10
 	})
 	r.cloud.set(func() { r.cloud.deny = "not now" })
-	r.keyed("in-a", 0, waited)
+	r.publishKeyed("in-a", 0, waited)
 	r.up.SetRateLimit(60 << 10)
 	r.cloud.set(func() { r.cloud.deny = "" })
 	r.status("in-a", func(s TopicStatus) bool { return s.Shards == 2 })
-	from := r.sum("in-a")
-	r.keyed("in-a", from, from+20)
+	from := r.messageCount("in-a")
+	r.publishKeyed("in-a", from, from+20)
 	r.stop() // during the drain
 	r.store = r.store.Reopen()
 	o := options()
 	o.RateLimit = 60 << 10
 	r.start(o)
-	r.keyed("in-a", from+20, from+40)
+	r.publishKeyed("in-a", from+20, from+40)
 	r.cloud.until(t, "the new messages", func() bool { return liveOf(r, from) == 40 })
 	if n := r.status("in-a", func(TopicStatus) bool { return true }).Backlog; n == 0 {
 		t.Error("the new messages arrived after the backlog")
@@ -190,16 +193,16 @@ func TestLiveFirst(t *testing.T) {
 			seen[m.payload], last[lane] = true, i
 		}
 	}
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	// After the next outage, the free lane takes the new messages.
 	r.cloud.set(func() { r.cloud.deny = "again" })
-	r.cloud.cut()
-	n := r.sum("in-a")
-	r.keyed("in-a", n, n+waited)
+	r.cloud.disconnect()
+	n := r.messageCount("in-a")
+	r.publishKeyed("in-a", n, n+waited)
 	r.cloud.set(func() { r.cloud.deny = "" })
-	r.keyed("in-a", n+waited, n+waited+10)
+	r.publishKeyed("in-a", n+waited, n+waited+10)
 	r.cloud.frames(t, "out-a", n+waited+10)
-	r.settled("in-a")
+	r.awaitDrained("in-a")
 	r.status("in-a", func(s TopicStatus) bool { return s.Shards <= 2 })
 	if subs := len(r.topic("in-a").Stats().Subscriptions); subs > 2 {
 		t.Errorf("got %d subscriptions, want at most 2", subs)
@@ -208,10 +211,10 @@ func TestLiveFirst(t *testing.T) {
 	r.stop()
 	r.store = r.store.Reopen()
 	r.start(options())
-	n = r.sum("in-a")
-	r.keyed("in-a", n, n+10)
+	n = r.messageCount("in-a")
+	r.publishKeyed("in-a", n, n+10)
 	r.cloud.frames(t, "out-a", n+10)
-	if s := r.settled("in-a"); s.Conflicts != 0 || s.Sent != 10 {
+	if s := r.awaitDrained("in-a"); s.Conflicts != 0 || s.Sent != 10 {
 		t.Errorf("status after a restart: %+v", s)
 	}
 }
@@ -243,7 +246,7 @@ func sourceTopic(n, k int) string {
 func (r *fixture) publishToPartitions(n, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
-		r.keyed(sourceTopic(n, i%max(n, 1)), i, i+1)
+		r.publishKeyed(sourceTopic(n, i%max(n, 1)), i, i+1)
 	}
 }
 
@@ -286,7 +289,7 @@ func TestEveryCombinationOfPartitionCounts(t *testing.T) {
 		for _, cloud := range []int{0, 1, 2, 3, 5, shard.MaxPartitions + 6} {
 			t.Run(fmt.Sprintf("%d to %d", local, cloud), func(t *testing.T) {
 				t.Parallel()
-				r, options := newSpreadRig(t, nil)
+				r, options := newShardingFixture(t, nil)
 				r.cloud.set(func() { r.cloud.partitions = uint32(cloud) })
 				r.publishToPartitions(local, 0, 30)
 				r.expectOnce(30)
@@ -308,16 +311,16 @@ func TestPartitionCountGrowsWhileSendsAreUnconfirmed(t *testing.T) {
 	for _, c := range []struct{ local, before, after int }{{0, 1, 3}, {3, 1, 3}, {3, 2, 4}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
-			r, _ := newSpreadRig(t, nil)
+			r, _ := newShardingFixture(t, nil)
 			r.cloud.set(func() {
 				r.cloud.partitions = uint32(c.before)
-				r.cloud.judge = func(*fakeSend) fakeAnswer { return answerNothing }
+				r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
 			})
 			unconfirmed := max(c.local, 1) // a producer's first send is the only one in flight
 			r.publishToPartitions(c.local, 0, unconfirmed)
 			r.expectOnce(unconfirmed)
-			r.cloud.set(func() { r.cloud.partitions, r.cloud.judge = uint32(c.after), nil })
-			r.cloud.cut()
+			r.cloud.set(func() { r.cloud.partitions, r.cloud.onSend = uint32(c.after), nil })
+			r.cloud.disconnect()
 			for total := unconfirmed; !slices.Contains(r.expectOnce(total), "out-a-partition-2"); total += 300 {
 				if total > 10_000 {
 					t.Fatal("the new partition is not used")
@@ -334,18 +337,18 @@ func TestTargetIsRecreatedWithFewerPartitions(t *testing.T) {
 	for _, c := range []struct{ local, after int }{{0, 0}, {0, 2}, {3, 0}, {3, 2}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
-			r, options := newSpreadRig(t, nil)
+			r, options := newShardingFixture(t, nil)
 			r.cloud.set(func() { r.cloud.partitions = 4 })
 			r.publishToPartitions(c.local, 0, 30)
 			r.expectOnce(30)
 			for k := range max(c.local, 1) {
-				r.settled(sourceTopic(c.local, k))
+				r.awaitDrained(sourceTopic(c.local, k))
 			}
 			r.cloud.set(func() { r.cloud.partitions = uint32(c.after); clear(r.cloud.topics) })
 			if c.after == 0 {
 				r.restart(options())
 			}
-			r.cloud.cut()
+			r.cloud.disconnect()
 			r.publishToPartitions(c.local, 30, 60)
 			wantExisting(t, r.expectOnce(30), c.after)
 		})
@@ -373,9 +376,9 @@ func TestRestoredPartitions(t *testing.T) {
 	cloud := startFakeCloud(t)
 	cloud.set(func() { cloud.partitions = 3 })
 	dir := filepath.Join(t.TempDir(), "data")
-	l := beginLife(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
+	l := newDiskFixture(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
 	l.cloud = cloud
-	l.keyed("in", 0, 60)
+	l.publishKeyed("in", 0, 60)
 	l.expectPartitions("out", 3, 60) // during repartitioning, the status may show no backlog
 	l.drained()
 	cloud.set(func() {
@@ -383,8 +386,8 @@ func TestRestoredPartitions(t *testing.T) {
 			return pulsarpb.ServerError_ServiceNotReady, strings.HasSuffix(topic, "-partition-1")
 		}
 	})
-	cloud.cut()
-	l.keyed("in", 60, 120)
+	cloud.disconnect()
+	l.publishKeyed("in", 60, 120)
 	others := 0
 	for i := range 120 {
 		if i < 60 || !(shard.Layout{{Partitions: 3}}).Owns(shard.ID{Partition: 1}, uint64(i), nil, keyIf(i)) {
@@ -400,10 +403,10 @@ func TestRestoredPartitions(t *testing.T) {
 		}
 		return n == others
 	})
-	l.end()
+	l.close()
 	dir = backUp(t, dir)
 	cloud.set(func() { cloud.refuse = nil })
-	l = beginLife(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
+	l = newDiskFixture(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
 	l.cloud = cloud
 	l.expectPartitions("out", 3, 120)
 }
@@ -435,28 +438,28 @@ func TestPartitionsDrainIndependently(t *testing.T) {
 	for n := 10; n < burst; n += 118 {
 		r.publish(in(2), n, n+118)
 		if n == 128 || n == 364 {
-			r.cloud.cut()
+			r.cloud.disconnect()
 		}
 	}
 	for i, want := range []int{10, 10, burst} {
 		r.expect(out(i), want)
-		r.settled(in(i))
+		r.awaitDrained(in(i))
 	}
 	if s := r.status(in(3), inState(api.Refused)); s.Backlog != 10 {
 		t.Errorf("status of the missing partition: %+v", s)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.expect(out(3), 10)
-	r.settled(in(3))
+	r.awaitDrained(in(3))
 }
 
 // A topic at its backlog quota accepts producers again as soon as part of the backlog is forwarded.
 func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
 	r := newFixture(t, func(o *Options) { o.RateLimit = 200 << 10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
-	const most, n = 400_000, 900
+	const limit, n = 400_000, 900
 	err := r.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
-		p.BacklogSize = &catalog.BacklogQuota{Size: most, Policy: catalog.QuotaFail}
+		p.BacklogSize = &catalog.BacklogQuota{Size: limit, Policy: catalog.QuotaFail}
 		return nil
 	})
 	if err != nil {

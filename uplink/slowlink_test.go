@@ -32,18 +32,18 @@ type slowLink struct {
 
 	mu       sync.Mutex
 	free     [2]time.Time // when each direction's queue is empty
-	sends    []passage    // receipts are assumed to arrive in this order
+	sends    []sendTiming // receipts are assumed to arrive in this order
 	answered int          // number of sends with a receipt
 }
 
 // sendTiming records the times of a SEND and its receipt.
-type passage struct {
+type sendTiming struct {
 	bytes                  int
 	taken, sent, confirmed time.Time
 }
 
 // transferTime returns how long n bytes occupy the link.
-func (l *slowLink) needs(n int) time.Duration {
+func (l *slowLink) transferTime(n int) time.Duration {
 	if l.rate == 0 {
 		return 0
 	}
@@ -51,15 +51,15 @@ func (l *slowLink) needs(n int) time.Duration {
 }
 
 // enqueue queues a frame and returns its arrival time.
-func (l *slowLink) book(frame []byte, d wiretest.Direction) time.Time {
+func (l *slowLink) enqueue(frame []byte, d wiretest.Direction) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	l.free[d] = flow.Later(l.free[d], now).Add(l.needs(len(frame)))
+	l.free[d] = flow.Later(l.free[d], now).Add(l.transferTime(len(frame)))
 	due := l.free[d].Add(l.delay)
 	switch f, _ := wire.SplitFrame(frame); f.Type {
 	case pulsarpb.BaseCommand_SEND:
-		l.sends = append(l.sends, passage{bytes: len(frame), taken: now, sent: l.free[d]})
+		l.sends = append(l.sends, sendTiming{bytes: len(frame), taken: now, sent: l.free[d]})
 	case pulsarpb.BaseCommand_SEND_RECEIPT:
 		l.sends[l.answered].confirmed = due
 		l.answered++
@@ -70,7 +70,7 @@ func (l *slowLink) book(frame []byte, d wiretest.Direction) time.Time {
 // stats returns the link utilization, the sorted receipt latencies, and the highest latency due to
 // the link alone. It covers the sends since the last call, without the first and last tenth of
 // their bytes.
-func (l *slowLink) use() (share float64, ages []time.Duration, travel time.Duration) {
+func (l *slowLink) stats() (share float64, ages []time.Duration, travel time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var all, before, counted int
@@ -90,21 +90,21 @@ func (l *slowLink) use() (share float64, ages []time.Duration, travel time.Durat
 	}
 	l.sends, l.answered = nil, 0
 	slices.Sort(ages)
-	return float64(l.needs(counted)) / float64(end.Sub(begin)), ages, travel
+	return float64(l.transferTime(counted)) / float64(end.Sub(begin)), ages, travel
 }
 
 // relay copies frames in one direction until the connection closes.
-func (l *slowLink) carry(from, to net.Conn, d wiretest.Direction) {
+func (l *slowLink) relay(from, to net.Conn, d wiretest.Direction) {
 	type parcel struct {
 		frame []byte
 		due   time.Time
 	}
-	way := make(chan parcel, 4096)
+	queue := make(chan parcel, 4096)
 	var sender sync.WaitGroup
 	defer sender.Wait()
-	defer close(way)
+	defer close(queue)
 	sender.Go(func() {
-		for p := range way {
+		for p := range queue {
 			time.Sleep(time.Until(p.due))
 			_, _ = to.Write(p.frame) // the other direction detects a closed connection
 		}
@@ -119,13 +119,13 @@ func (l *slowLink) carry(from, to net.Conn, d wiretest.Direction) {
 		if _, err := io.ReadFull(from, frame[4:]); err != nil {
 			return
 		}
-		way <- parcel{frame, l.book(frame, d)}
+		queue <- parcel{frame, l.enqueue(frame, d)}
 	}
 }
 
 // serve runs the link between the addresses TARGET=LISTEN until the test ends.
-func (l *slowLink) serve(t *testing.T, way string) (url string) {
-	target, listen, _ := strings.Cut(way, "=")
+func (l *slowLink) serve(t *testing.T, addresses string) (url string) {
+	target, listen, _ := strings.Cut(addresses, "=")
 	listener, err := net.Listen("tcp", listen)
 	if err != nil {
 		t.Fatal(err)
@@ -144,8 +144,8 @@ func (l *slowLink) serve(t *testing.T, way string) (url string) {
 					near.Close()
 					return
 				}
-				all.Go(func() { l.carry(near, far, wiretest.Up) })
-				l.carry(far, near, wiretest.Down)
+				all.Go(func() { l.relay(near, far, wiretest.Up) })
+				l.relay(far, near, wiretest.Down)
 			})
 		}
 	})
@@ -154,7 +154,7 @@ func (l *slowLink) serve(t *testing.T, way string) (url string) {
 }
 
 // order returns the ordering key of message i. Alternating keys prevent batching.
-func (s shape) order(i int) string {
+func (s sendMode) order(i int) string {
 	if !s.singly {
 		return ""
 	}
@@ -162,7 +162,7 @@ func (s shape) order(i int) string {
 }
 
 // publishBacklog stores n sensor messages on a local topic, one per entry.
-func (r *fixture) waited(name string, n int, order func(int) string) {
+func (r *fixture) publishBacklog(name string, n int, order func(int) string) {
 	r.t.Helper()
 	payloads, topic := wiretest.SensorPayloads(), r.topic(name)
 	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
@@ -185,8 +185,8 @@ func (r *fixture) waited(name string, n int, order func(int) string) {
 			r.t.Fatal(err)
 		}
 		stored.Add(1)
-		facts := edge.EntryMetadata{Producer: "sensor", SequenceID: int64(i), HighestSequenceID: int64(i), Messages: 1, PublishTime: int64(meta.GetPublishTime())}
-		p.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(_ edge.Receipt, err error) {
+		entryMeta := edge.EntryMetadata{Producer: "sensor", SequenceID: int64(i), HighestSequenceID: int64(i), Messages: 1, PublishTime: int64(meta.GetPublishTime())}
+		p.Publish(edge.Message{Meta: entryMeta, Data: data, Lease: grant}, func(_ edge.Receipt, err error) {
 			if err != nil {
 				r.t.Error(err)
 			}
@@ -197,13 +197,13 @@ func (r *fixture) waited(name string, n int, order func(int) string) {
 }
 
 // sendMode describes how a backlog is sent.
-type shape struct {
+type sendMode struct {
 	singly      bool // otherwise batched as usual
 	compression Compression
 	topics      int // number of topics that share the messages
 }
 
-func (s shape) String() string {
+func (s sendMode) String() string {
 	if s.singly {
 		return fmt.Sprint("singles, ", s.compression)
 	}

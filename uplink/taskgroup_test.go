@@ -6,7 +6,7 @@ import (
 )
 
 // A sync.WaitGroup panics in this situation.
-func TestAGroupIsWaitedForWhileMoreAreStarted(t *testing.T) {
+func TestTaskGroupAllowsGoDuringWait(t *testing.T) {
 	g := newTaskGroup()
 	stop := make(chan struct{})
 	var both sync.WaitGroup

@@ -18,15 +18,15 @@ import (
 
 // A device without a real-time clock boots in 1970. Nothing is forwarded until the clock is set,
 // and the timestamps are then corrected.
-func TestWithoutTimeEverythingWaits(t *testing.T) {
+func TestForwardingWaitsForValidClock(t *testing.T) {
 	const since = 7 * time.Minute // time since boot
-	true0 := time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
+	realTime := time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
 	var now, up atomic.Int64
 	now.Store(int64(time.Hour))
 	up.Store(int64(since))
 	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	r.core = func(o *broker.Options) {
-		o.Boot, o.EarliestTime = 7, true0.AddDate(-1, 0, 0)
+	r.brokerOptions = func(o *broker.Options) {
+		o.Boot, o.EarliestTime = 7, realTime.AddDate(-1, 0, 0)
 		o.Clock = func() time.Time { return time.Unix(0, now.Load()) }
 		o.SinceBoot = func() time.Duration { return time.Duration(up.Load()) }
 		o.MaintenanceInterval = time.Millisecond
@@ -45,19 +45,19 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 		n++
 	}
 	stamped(0)
-	stamped(true0.UnixMilli()) // this producer has a correct clock
+	stamped(realTime.UnixMilli()) // this producer has a correct clock
 	s := r.status("in-a", inState(api.Waiting))
 	if !strings.HasPrefix(s.Reason, "waiting for time: clock is before 2032-05-18") {
 		t.Errorf("reason %q", s.Reason)
 	}
 	up.Add(int64(time.Minute))
-	now.Store(true0.UnixNano())
+	now.Store(realTime.UnixNano())
 	stamped(0)
 	frames := r.expect("out-a", 3)
 	var got []time.Duration
 	for _, f := range frames {
 		for _, m := range f.messages {
-			got = append(got, time.UnixMilli(m.event).Sub(true0))
+			got = append(got, time.UnixMilli(m.event).Sub(realTime))
 		}
 	}
 	want := []time.Duration{-time.Minute, 0, 0}
@@ -74,11 +74,11 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 	})
 }
 
-func TestASetClockTriesAgain(t *testing.T) {
+func TestClockStepEndsBackoff(t *testing.T) {
 	var ahead atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	r.core = func(o *broker.Options) {
+	r.brokerOptions = func(o *broker.Options) {
 		start := time.Now()
 		o.Clock, o.SinceBoot = now, func() time.Duration { return time.Since(start) }
 		o.MaintenanceInterval = time.Millisecond
