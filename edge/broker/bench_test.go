@@ -15,7 +15,7 @@ import (
 	"wayside/edge/topic"
 )
 
-// benchBroker is a broker on a store in memory.
+// benchBroker starts a broker on store and closes both when the test ends.
 func benchBroker(b testing.TB, store edge.Store) *broker.Broker {
 	o := broker.DefaultOptions()
 	o.Memory = memory.NewLimiter(256 << 20)
@@ -42,7 +42,7 @@ func benchTopic(b testing.TB, broker *broker.Broker, local string) *topic.Topic 
 	return t
 }
 
-// eater acknowledges what it is given, some at a time, and asks for as many more.
+// ackingReceiver acknowledges deliveries in groups and grants one permit for each.
 type eater struct {
 	c     *topic.Consumer
 	left  *atomic.Int64
@@ -53,7 +53,7 @@ type eater struct {
 	free  chan []edge.AckID
 }
 
-// eat subscribes. done closes when left is down to 0.
+// startAcking subscribes an ackingReceiver. It closes done when left reaches 0.
 func eat(b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{}) (stop func()) {
 	e := &eater{
 		left: left, done: done, group: group,
@@ -107,7 +107,7 @@ func (e *eater) EndReached() {}
 
 func (e *eater) Closed(error) {}
 
-// publishN publishes n messages with at most so many under way.
+// publishN publishes n messages with at most window of them in flight.
 func publishN(p *topic.Producer, n, window int) {
 	slots := make(chan struct{}, window)
 	data := make([]byte, 128)
@@ -121,7 +121,7 @@ func publishN(p *topic.Producer, n, window int) {
 	}
 }
 
-// One message goes in, out and is acknowledged.
+// BenchmarkMessage measures publishing, delivering and acknowledging one message.
 func BenchmarkMessage(b *testing.B) {
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		b.Run(kind.String(), func(b *testing.B) {
@@ -144,7 +144,8 @@ func BenchmarkMessage(b *testing.B) {
 	}
 }
 
-// One message goes to 100 subscriptions; ns are per message, not per delivery.
+// BenchmarkFanOut delivers each message to 100 subscriptions. Times are per message, not per
+// delivery.
 func BenchmarkFanOut(b *testing.B) {
 	const subs = 100
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
@@ -165,7 +166,7 @@ func BenchmarkFanOut(b *testing.B) {
 	b.StopTimer()
 }
 
-// A message on a topic with 100 subscriptions that nobody reads.
+// BenchmarkPublishUnread publishes to a topic with 100 subscriptions that have no consumers.
 func BenchmarkPublishUnread(b *testing.B) {
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
 	for i := range 100 {
@@ -183,7 +184,7 @@ func BenchmarkPublishUnread(b *testing.B) {
 	b.StopTimer()
 }
 
-// A client acknowledges 1000 messages in one command.
+// BenchmarkAck1000 acknowledges 1000 messages in one call.
 func BenchmarkAck1000(b *testing.B) {
 	const n = 1000
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
@@ -225,8 +226,8 @@ func BenchmarkAck1000(b *testing.B) {
 	}
 }
 
-// bytesPerTopic is the memory of the core for an idle topic with a subscription and a
-// consumer, without what the store and the front end keep.
+// bytesPerTopic returns the heap size of an idle topic with one subscription and one consumer,
+// excluding the store and the front end.
 func bytesPerTopic(t testing.TB, kind edge.SubscriptionType, n int) int {
 	broker := benchBroker(t, nullStore{})
 	before := heap()
@@ -245,7 +246,7 @@ func bytesPerTopic(t testing.TB, kind edge.SubscriptionType, n int) int {
 
 func heap() uint64 {
 	runtime.GC()
-	runtime.GC() // the first one's finalizers
+	runtime.GC() // collect the objects finalized by the first cycle
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return m.HeapAlloc
@@ -265,14 +266,14 @@ func TestAnIdleTopicTakesLittleMemoryAndNoGoroutine(t *testing.T) {
 	before := runtime.NumGoroutine()
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		if got := bytesPerTopic(t, kind, 500); got > 6<<10 {
-			t.Errorf("%v takes %d bytes", kind, got)
+			t.Errorf("idle %v topic uses %d bytes, want at most 6 KiB", kind, got)
 		}
 	}
-	each := 1 + runtime.GOMAXPROCS(0) // a broker's housekeeper and its resting hands
-	eventually(t, "no goroutine is left but those of four brokers", func() bool { return runtime.NumGoroutine() <= before+4*each })
+	each := 1 + runtime.GOMAXPROCS(0) // a broker's maintenance goroutine and its idle workers
+	eventually(t, "only the goroutines of four brokers remain", func() bool { return runtime.NumGoroutine() <= before+4*each })
 }
 
-// nobody is a receiver and a peer that takes no memory.
+// nopClient is a zero-size edge.Receiver and edge.Peer.
 type nobody struct{}
 
 func (nobody) WritableBytes() int { return 1 << 20 }
@@ -295,7 +296,7 @@ func (nobody) Principal() string { return "" }
 
 func (nobody) Version() string { return "test" }
 
-// nullStore keeps nothing, so that what is measured on it is the core alone.
+// nullStore stores nothing, so that measurements cover only the broker.
 type nullStore struct{}
 
 func (nullStore) Summaries() []edge.TopicSummary { return nil }
@@ -364,8 +365,8 @@ func (nullLedger) DeleteCursor(_ string, done func(error)) { go done(nil) }
 
 func (nullLedger) Close(done func(error)) { go done(nil) }
 
-// A message to one consumer of Key_Shared while another, who takes nothing, has as many
-// entries waiting as there may be.
+// BenchmarkKeySharedWithStalledConsumer delivers to one Key_Shared consumer while the entries of
+// another, which has no permits, almost fill the replay queue.
 func BenchmarkBesideAStalledOwner(b *testing.B) {
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
 	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &end{}, &peer{})
@@ -373,7 +374,7 @@ func BenchmarkBesideAStalledOwner(b *testing.B) {
 		b.Fatal(err)
 	}
 	if _, err := topic.Subscribe(context.Background(), subscription("s", edge.KeyShared), nobody{}, nobody{}); err != nil {
-		b.Fatal(err) // owns the upper half, and gives no permits
+		b.Fatal(err) // this consumer owns the upper hash range and grants no permits
 	}
 	const waiting = 3_900
 	var left atomic.Int64

@@ -12,11 +12,11 @@ import (
 	"wayside/edge/catalog"
 )
 
-// wants fails unless the error is, or wraps, the wanted one.
+// wantErr fails the test unless errors.Is(err, want).
 func wants(t *testing.T, what string, err, want error) {
 	t.Helper()
 	if !errors.Is(err, want) {
-		t.Errorf("%s: %v, want %v", what, err, want)
+		t.Errorf("%s: got %v, want %v", what, err, want)
 	}
 }
 
@@ -74,60 +74,60 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 	k.restart(nil)
 	check("after")
 	if p, _ := k.producer(k.topic("acme/a/parts-partition-0"), edge.ProducerOptions{}); p.Name() == name {
-		t.Errorf("the name %s was made up twice", name)
+		t.Errorf("producer name %s was generated twice", name)
 	}
 }
 
 func TestWhatTheCatalogRefuses(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreate = false })
 	ctx, c := t.Context(), k.broker.Catalog()
-	wants(t, "a tenant's name", c.PutTenant(ctx, "a/b", catalog.Tenant{}), edge.ErrInvalidTopicName)
-	wants(t, "a namespace's name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
-	wants(t, "a namespace without tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
-	wants(t, "a namespace that is there", c.CreateNamespace(ctx, "public/default", nil), edge.ErrExists)
+	wants(t, "invalid tenant name", c.PutTenant(ctx, "a/b", catalog.Tenant{}), edge.ErrInvalidTopicName)
+	wants(t, "invalid namespace name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
+	wants(t, "namespace of a missing tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
+	wants(t, "existing namespace", c.CreateNamespace(ctx, "public/default", nil), edge.ErrExists)
 	wants(t, "policies", c.CreateNamespace(ctx, "public/big", make([]byte, 1<<20)), edge.ErrLimit)
-	wants(t, "deleting nobody", c.DeleteTenant(ctx, "nobody"), edge.ErrTenantNotFound)
-	wants(t, "deleting a full tenant", c.DeleteTenant(ctx, "public"), edge.ErrNotEmpty)
-	wants(t, "deleting no namespace", k.broker.DeleteNamespace(ctx, "public/nothing", false), edge.ErrNamespaceNotFound)
-	wants(t, "looking up nothing", k.broker.Lookup(k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
-	wants(t, "a topic in nothing", k.broker.CreateTopic(ctx, k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
+	wants(t, "delete missing tenant", c.DeleteTenant(ctx, "nobody"), edge.ErrTenantNotFound)
+	wants(t, "delete non-empty tenant", c.DeleteTenant(ctx, "public"), edge.ErrNotEmpty)
+	wants(t, "delete missing namespace", k.broker.DeleteNamespace(ctx, "public/nothing", false), edge.ErrNamespaceNotFound)
+	wants(t, "lookup in missing namespace", k.broker.Lookup(k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
+	wants(t, "create topic in missing namespace", k.broker.CreateTopic(ctx, k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
 	if err := k.broker.CreateTopic(ctx, k.name("plain")); err != nil {
 		t.Fatal(err)
 	}
-	wants(t, "a topic that is there", k.broker.CreateTopic(ctx, k.name("plain")), edge.ErrExists)
-	wants(t, "partitions of a plain topic", k.broker.CreatePartitions(ctx, k.name("plain"), 2), edge.ErrExists)
-	wants(t, "no partitions", k.broker.CreatePartitions(ctx, k.name("x"), 0), edge.ErrBadRequest)
+	wants(t, "existing topic", k.broker.CreateTopic(ctx, k.name("plain")), edge.ErrExists)
+	wants(t, "partition a non-partitioned topic", k.broker.CreatePartitions(ctx, k.name("plain"), 2), edge.ErrExists)
+	wants(t, "zero partitions", k.broker.CreatePartitions(ctx, k.name("x"), 0), edge.ErrBadRequest)
 	wants(t, "partitions of a partition", k.broker.CreatePartitions(ctx, k.name("x-partition-0"), 2), edge.ErrInvalidTopicName)
-	wants(t, "more of a plain topic", k.broker.UpdatePartitions(ctx, k.name("plain"), 2), edge.ErrNotAllowed)
-	wants(t, "deleting what is not partitioned", k.broker.DeletePartitions(ctx, k.name("plain"), true), edge.ErrTopicNotFound)
+	wants(t, "add partitions to a non-partitioned topic", k.broker.UpdatePartitions(ctx, k.name("plain"), 2), edge.ErrNotAllowed)
+	wants(t, "delete partitions of a non-partitioned topic", k.broker.DeletePartitions(ctx, k.name("plain"), true), edge.ErrTopicNotFound)
 	if err := k.broker.CreatePartitions(ctx, k.name("p"), 2); err != nil {
 		t.Fatal(err)
 	}
 	wants(t, "fewer partitions", k.broker.UpdatePartitions(ctx, k.name("p"), 1), edge.ErrBadRequest)
 	_, err := k.broker.Open(ctx, k.name("p"), true)
-	wants(t, "the base name", err, edge.ErrNotAllowed)
+	wants(t, "open the base name", err, edge.ErrNotAllowed)
 	_, err = k.broker.Open(ctx, k.name("p-partition-2"), true)
-	wants(t, "a partition too many", err, edge.ErrTopicNotFound)
+	wants(t, "partition index out of range", err, edge.ErrTopicNotFound)
 	_, err = k.broker.Open(ctx, k.name("missing"), false)
 	wants(t, "a missing topic", err, edge.ErrTopicNotFound)
 	_, err = k.broker.TopicStats(ctx, k.name("missing"))
-	wants(t, "statistics of nothing", err, edge.ErrTopicNotFound)
+	wants(t, "stats of a missing topic", err, edge.ErrTopicNotFound)
 	for name, want := range map[string]int{"p": 2, "plain": 0, "p-partition-1": 0, "p-partition-2": -1, "missing": -1} {
 		n, err := k.broker.PartitionMetadata(ctx, k.name(name), true)
 		if want < 0 {
 			wants(t, "metadata of "+name, err, edge.ErrTopicNotFound)
 		} else if n != want || err != nil {
-			t.Errorf("metadata of %s: %d, %v", name, n, err)
+			t.Errorf("PartitionMetadata(%s) = %d, %v", name, n, err)
 		}
 	}
 	_, clients := k.producer(k.topic("p-partition-1"), edge.ProducerOptions{})
 	wants(t, "deleting partitions in use", k.broker.DeletePartitions(ctx, k.name("p"), false), edge.ErrTopicInUse)
-	wants(t, "deleting a full namespace", k.broker.DeleteNamespace(ctx, "public/default", false), edge.ErrNotEmpty)
+	wants(t, "delete non-empty namespace", k.broker.DeleteNamespace(ctx, "public/default", false), edge.ErrNotEmpty)
 	if err := k.broker.DeleteNamespace(ctx, "public/default", true); err != nil {
 		t.Fatal(err)
 	}
 	if len(k.broker.Names("")) != 0 || len(k.broker.Catalog().PartitionedTopics("public/default")) != 0 || clients.reason() == nil {
-		t.Errorf("left are %v, %v; the client was told %v", k.broker.Names(""), k.broker.Catalog().PartitionedTopics("public/default"), clients.reason())
+		t.Errorf("topics %v and %v remain, producer close error %v; want no topics and an error", k.broker.Names(""), k.broker.Catalog().PartitionedTopics("public/default"), clients.reason())
 	}
 	if err := c.DeleteTenant(ctx, "public"); err != nil {
 		t.Fatal(err)
@@ -138,7 +138,7 @@ func TestNamespacesComeByThemselvesWhereThatIsWanted(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreateNamespaces = true })
 	k.topic("acme/plant/a")
 	if got := k.broker.Catalog().Namespaces("acme"); !slices.Equal(got, []string{"acme/plant"}) {
-		t.Fatalf("namespaces %v", got)
+		t.Fatalf("namespaces = %v, want [acme/plant]", got)
 	}
 }
 
@@ -148,18 +148,18 @@ func TestSchemasOfProducersAndConsumersHaveToFit(t *testing.T) {
 	first, other := &edge.Schema{Type: 4, Data: []byte(schemaA)}, &edge.Schema{Type: 4, Data: []byte(schemaS)}
 	p, _ := k.producer(topic, edge.ProducerOptions{Schema: first})
 	if p.SchemaVersion() != 0 {
-		t.Errorf("version %d", p.SchemaVersion())
+		t.Errorf("schema version = %d, want 0", p.SchemaVersion())
 	}
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Schema: other}, &end{}, &peer{})
-	wants(t, "another schema", err, edge.ErrIncompatibleSchema)
+	wants(t, "producer with an incompatible schema", err, edge.ErrIncompatibleSchema)
 	o := subscription("s", edge.Shared)
 	o.Schema = other
 	_, err = topic.Subscribe(t.Context(), o, &inbox{}, &peer{})
-	wants(t, "a consumer with another schema", err, edge.ErrIncompatibleSchema)
+	wants(t, "consumer with an incompatible schema", err, edge.ErrIncompatibleSchema)
 	o.Schema = first
 	k.subscribe(topic, o)
 	if p, _ := k.producer(topic, edge.ProducerOptions{}); p.SchemaVersion() != -1 {
-		t.Errorf("without a schema the version is %d", p.SchemaVersion())
+		t.Errorf("version without a schema = %d, want -1", p.SchemaVersion())
 	}
 }
 
@@ -171,7 +171,7 @@ func TestWatchersAreWokenWhenTopicsComeAndGo(t *testing.T) {
 		t.Helper()
 		select {
 		case <-wake:
-			t.Errorf("woken by %s", what)
+			t.Errorf("unexpected wakeup after %s", what)
 		default:
 		}
 	}
@@ -179,7 +179,7 @@ func TestWatchersAreWokenWhenTopicsComeAndGo(t *testing.T) {
 	k.topic("a")
 	k.topic("b")
 	recv(t, wake)
-	none("what was told already")
+	none("consuming the notification")
 	k.topic("a")
 	if err := k.broker.Unload(t.Context(), k.name("a")); err != nil {
 		t.Fatal(err)
@@ -191,7 +191,7 @@ func TestWatchersAreWokenWhenTopicsComeAndGo(t *testing.T) {
 	recv(t, wake)
 	stop()
 	k.topic("c")
-	none("anything after the end")
+	none("stopping the watcher")
 }
 
 func TestNamesAreSortedAsTheyAreWritten(t *testing.T) {
@@ -206,8 +206,8 @@ func TestNamesAreSortedAsTheyAreWritten(t *testing.T) {
 	}
 }
 
-// A role makes so many topics and subscriptions, by whatever way and over restarts; what is
-// deleted counts no more, and nobody else is held up.
+// A role's quota covers every way of creating topics and subscriptions and survives restarts.
+// Deleted objects no longer count, and other roles are unaffected.
 func TestRoleQuotaLimitsTopicsAndSubscriptions(t *testing.T) {
 	few := func(o *broker.Options) {
 		o.Authorize, o.Superusers, o.TopicsPerRole, o.SubscriptionsPerRole = true, []string{"root"}, 3, 1

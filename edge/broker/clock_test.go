@@ -13,11 +13,11 @@ import (
 	"wayside/edge/clock"
 )
 
-// machine has a clock that jumps, and a time since its start that does not.
+// fakeHost simulates a host with a wall clock that can step and a monotonic uptime.
 type machine struct {
 	boot   uint64
 	synced bool
-	wall   time.Time // at its start
+	wall   time.Time // wall time at boot
 	moved  atomic.Int64
 	up     atomic.Int64
 }
@@ -36,7 +36,7 @@ func (m *machine) step(d time.Duration) { m.moved.Add(int64(d)) }
 
 var aDay = time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
 
-// clockCase is a topic with an hour to live and a subscription.
+// clockCase is a broker with one topic, one subscription and a TTL of one hour.
 type clockCase struct {
 	t *testing.T
 	k *kit
@@ -46,13 +46,13 @@ type clockCase struct {
 func newClockCase(t *testing.T, m *machine) *clockCase {
 	c := &clockCase{t, newKit(t, m.options), m}
 	c.k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(3600)) })
-	c.k.subscribe(c.k.topic("ck"), subscription("s", edge.Shared))
+	c.k.subscribe(c.k.topic("ttl"), subscription("s", edge.Shared))
 	return c
 }
 
 func (c *clockCase) publish(n int) {
 	c.t.Helper()
-	p, _ := c.k.producer(c.k.topic("ck"), edge.ProducerOptions{})
+	p, _ := c.k.producer(c.k.topic("ttl"), edge.ProducerOptions{})
 	c.k.publishAll(p, messages(n, func(_ int, m *edge.Message) { c.k.broker.Clock().Stamp(&m.Meta) })...)
 	p.Close(nil)
 }
@@ -60,20 +60,21 @@ func (c *clockCase) publish(n int) {
 func (c *clockCase) left(when string, want int64) {
 	c.t.Helper()
 	c.k.broker.RunMaintenance(0)
-	if n := c.k.topic("ck").Stats().Subscriptions["s"].Backlog; n != want {
-		c.t.Errorf("%s: %d are left, want %d", when, n, want)
+	if n := c.k.topic("ttl").Stats().Subscriptions["s"].Backlog; n != want {
+		c.t.Errorf("%s: backlog = %d, want %d", when, n, want)
 	}
 }
 
-// saved lets the store take what was noted, be it that an earlier note was on its way.
+// saveClock waits until the clock state is stored. It takes two rounds because an earlier write may
+// be in flight.
 func (c *clockCase) saved() {
 	for range 2 {
 		c.k.broker.RunMaintenance(0)
-		barrier(c.t, c.k, c.k.topic("ck"))
+		barrier(c.t, c.k, c.k.topic("ttl"))
 	}
 }
 
-// reboot starts the broker anew on a machine that was off.
+// reboot restarts the broker on the newly booted host m.
 func (c *clockCase) reboot(m *machine) {
 	c.m = m
 	c.k.restart(m.options)
@@ -89,20 +90,20 @@ func TestTheClockMayJumpWhileMessagesWait(t *testing.T) {
 			c.left("after the step", 3)
 			c.publish(2)
 			c.m.pass(31 * time.Minute)
-			c.left("an hour after the first came", 2)
+			c.left("an hour after the first publish", 2)
 			c.m.step(-by)
 			c.left("after the step back", 2)
 			c.m.pass(30 * time.Minute)
-			c.left("an hour after the last came", 0)
+			c.left("an hour after the last publish", 0)
 			r := c.k.broker.Clock().Status()
 			if r.Steps != 2 || r.LastStep.Round(time.Second) != -by {
-				t.Errorf("steps: %d, the last by %v", r.Steps, r.LastStep)
+				t.Errorf("got %d steps, the last by %v; want 2, the last by %v", r.Steps, r.LastStep, -by)
 			}
 		})
 	}
 }
 
-// A machine without a clock begins at its zero, and learns the time when the link is there.
+// A host without a real-time clock boots in 1970 and synchronizes once it is online.
 func TestTheTimeBecomesKnownLater(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: time.Unix(100, 0)})
 	c.publish(3)
@@ -112,30 +113,30 @@ func TestTheTimeBecomesKnownLater(t *testing.T) {
 	c.m.pass(30 * time.Minute)
 	c.m.synced = true
 	c.m.step(aDay.Sub(time.Unix(100, 0)))
-	c.left("as the time is known", 3)
+	c.left("after synchronization", 3)
 	at := c.k.broker.Options().Clock()
 	if r := c.k.broker.Clock().Status(); !r.Trusted {
 		t.Errorf("synchronized: %+v", r)
 	}
 	f := edge.EntryMetadata{ReceiveTime: 100_000, ReceiveMono: 1000, Boot: 1}
 	if got := time.UnixMilli(c.k.broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
-		t.Errorf("the stamp is mended to %v, it is %v", got, at)
+		t.Errorf("corrected receive time = %v, want 30 minutes before %v", got, at)
 	}
 
-	// Off for ten minutes, and in 1970 again.
+	// The host is off for ten minutes and boots in 1970 again.
 	c.reboot(&machine{boot: 2, wall: time.Unix(100, 0)})
-	c.left("without time", 3)
+	c.left("before synchronization", 3)
 	if got := time.UnixMilli(c.k.broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
-		t.Errorf("a start later the stamp is mended to %v, it was %v", got, at)
+		t.Errorf("after reboot: corrected receive time = %v, want 30 minutes before %v", got, at)
 	}
 	c.m.step(at.Add(10*time.Minute).Sub(time.Unix(100, 0)) - time.Minute)
 	c.m.pass(time.Minute)
-	c.left("40 minutes after they came, the clock just moved", 3)
+	c.left("40 minutes after publishing, shortly after a step", 3)
 	c.m.pass(21 * time.Minute)
-	c.left("61 minutes after they came", 0)
+	c.left("61 minutes after publishing", 0)
 }
 
-// CK-09: the clock is ten days behind, and still passes for sane.
+// The clock is ten days behind but still later than Options.EarliestTime.
 func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: aDay})
 	c.left("at the start", 0)
@@ -153,18 +154,17 @@ func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 	}
 	c.publish(2)
 	c.m.pass(50 * time.Minute)
-	c.left("50 minutes into a clock that is behind", 5)
+	c.left("after 50 minutes with a clock that is behind", 5)
 	c.m.synced = true
-	c.m.step(10*24*time.Hour - 50*time.Minute + 61*time.Minute) // off for so long
-	c.left("at the true time, the first are older than an hour", 2)
+	c.m.step(10*24*time.Hour - 50*time.Minute + 61*time.Minute) // 61 minutes after the first publish
+	c.left("after synchronization, with the first messages expired", 2)
 	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
-		t.Errorf("true again: %+v", r)
+		t.Errorf("after synchronization: %+v", r)
 	}
 	c.m.pass(11 * time.Minute)
-	c.left("61 minutes after the last came", 0)
+	c.left("61 minutes after the last publish", 0)
 }
 
-// A clock that was moved into the future by mistake does not hold the broker up for ever.
 func TestTheFutureIsForgottenAgain(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: aDay})
 	c.left("at the start", 0)
@@ -176,25 +176,25 @@ func TestTheFutureIsForgottenAgain(t *testing.T) {
 	c.m.step(-1000 * 24 * time.Hour)
 	c.left("back", 0)
 	if r := c.k.broker.Clock().Status(); r.Trusted || r.Behind == 0 {
-		t.Errorf("just back: %+v", r)
+		t.Errorf("right after the step back: %+v", r)
 	}
 	c.m.pass(11 * time.Minute)
 	c.left("later", 0)
 	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Behind != 0 {
-		t.Errorf("calm since: %+v", r)
+		t.Errorf("11 minutes after the step back: %+v", r)
 	}
 	c.saved()
 	c.reboot(&machine{boot: 2, wall: aDay.Add(time.Hour)})
 	if r := c.k.broker.Clock().Status(); !r.Trusted {
-		t.Errorf("a start later: %+v", r)
+		t.Errorf("after reboot: %+v", r)
 	}
 }
 
-// CK-03: the client's clock is a year ahead, its messages never expire and the disk fills.
+// Messages from a client whose clock is a year ahead must still expire, or the disk would fill.
 func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 	now := &wall{}
 	k := newKit(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.time, 0 })
-	topic := k.topic("ck03")
+	topic := k.topic("ttl")
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -207,45 +207,45 @@ func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 	now.pass(5 * time.Second)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
-		t.Errorf("%d are left after 5 s", n)
+		t.Errorf("backlog after 5s = %d, want 2501", n)
 	}
 	now.pass(time.Second)
 	k.broker.RunMaintenance(0)
 	if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
-		t.Errorf("%d are left, %d expired", st.Backlog, st.Expired)
+		t.Errorf("backlog = %d, expired = %d; want 0 and 2501", st.Backlog, st.Expired)
 	}
-	eventually(t, "their ledgers go", func() bool {
+	eventually(t, "the expired ledgers are trimmed", func() bool {
 		k.broker.RunMaintenance(0)
 		return topic.Stats().Entries < 1_000
 	})
 }
 
-// CK-07: a restart sets the timers of expiry back to their full length.
 func TestRestartDoesNotExtendTTL(t *testing.T) {
 	now := &wall{}
 	clock := func(o *broker.Options) { o.Clock = now.time }
 	k := newKit(t, clock)
-	topic := k.topic("ck07")
+	topic := k.topic("ttl")
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	now.pass(30 * time.Second)
 	k.restart(clock)
-	topic = k.topic("ck07")
+	topic = k.topic("ttl")
 	now.pass(30 * time.Second)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 10 {
-		t.Errorf("%d are left at 60 s", n)
+		t.Errorf("backlog after 60s = %d, want 10", n)
 	}
 	now.pass(time.Second)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
-		t.Errorf("%d are left at 61 s", n)
+		t.Errorf("backlog after 61s = %d, want 0", n)
 	}
 }
 
-// CK-05: a delay is reckoned by the sensor's clock, so a slow one means none and a fast one a long one.
+// Producers compute the delivery time from their clock. Without RelativeDelays, a slow clock
+// cancels the delay and a fast clock extends it.
 func TestDelaysFromProducersWithWrongClocks(t *testing.T) {
 	const delay, off = 3 * time.Second, 5 * time.Minute
 	for _, c := range []struct {
@@ -265,14 +265,14 @@ func TestDelaysFromProducersWithWrongClocks(t *testing.T) {
 				time.Sleep(100 * time.Millisecond)
 			}
 			if late := time.Since(began) - c.due; late < 0 || late > 200*time.Millisecond {
-				t.Errorf("%+v: came after %v", c, time.Since(began))
+				t.Errorf("%+v: delivered after %v", c, time.Since(began))
 			}
 		})
 	}
 }
 
-// How long something was ago goes by the machine's own time; over its restart by a clock that
-// is right now, or it is not known.
+// Since uses the uptime within one boot. Across boots it needs a synchronized wall clock, and
+// otherwise reports that the duration is unknown.
 func TestSince(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: aDay})
 	want := func(when string, i clock.Timestamp, d time.Duration, known bool) {
@@ -284,13 +284,13 @@ func TestSince(t *testing.T) {
 	then := c.k.broker.Clock().Now()
 	c.m.pass(time.Hour)
 	c.m.step(-24 * time.Hour)
-	want("an hour later, the clock moved", then, time.Hour, true)
+	want("an hour later, after a step", then, time.Hour, true)
 	want("never", clock.Timestamp{}, 0, false)
 	c.m.step(24 * time.Hour)
 	c.saved()
 	c.reboot(&machine{boot: 2, wall: aDay.Add(8 * time.Hour)})
 	want("after a restart", then, 0, false)
 	c.m.synced = true
-	want("after a restart, the time known", then, 8*time.Hour, true)
+	want("after a restart, synchronized", then, 8*time.Hour, true)
 	want("in the future", clock.Timestamp{Wall: then.Wall + 1e9, Up: 1, Boot: 3}, 0, false)
 }

@@ -16,8 +16,8 @@ import (
 	"wayside/edge/topic"
 )
 
-// words is an opener of entries that are texts: messages apart by spaces, each a key, "="
-// and a value. One without "=" has no key, "-" was taken out, "sealed" cannot be opened.
+// textCodec is a batch codec for entries of space-separated "key=value" messages. A message without
+// "=" has no key, "-" marks a removed message, and the entry "sealed" cannot be decoded.
 type words struct{}
 
 func (words) Keys(data []byte, visit func(edge.MessageKey)) error {
@@ -46,7 +46,7 @@ func (words) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
 
 func compacting(o *broker.Options) { o.BatchCodec = words{} }
 
-// put publishes entries; several words make a batch.
+// put publishes entries in textCodec format. An entry with several messages is a batch.
 func (k *kit) put(p *topic.Producer, entries ...string) (at []edge.Position) {
 	k.Helper()
 	for _, e := range entries {
@@ -62,7 +62,7 @@ func (k *kit) put(p *topic.Producer, entries ...string) (at []edge.Position) {
 	return at
 }
 
-// compact has a topic compacted and waits for the end.
+// compact starts a compaction and waits for it to finish.
 func (k *kit) compact(t *topic.Topic) edge.CompactionStatus {
 	k.Helper()
 	if err := t.Compact(); err != nil {
@@ -83,7 +83,7 @@ func compactedReader(name string) edge.SubscribeOptions {
 	return edge.SubscribeOptions{Name: name, Type: edge.Exclusive, Start: &edge.Earliest, ReadCompacted: true, Epoch: -1}
 }
 
-// readAll reads a topic as a reader does, up to its last id.
+// readAll subscribes with o and returns the bodies up to the last message ID.
 func (k *kit) readAll(t *topic.Topic, o edge.SubscribeOptions) []string {
 	k.Helper()
 	c, in := k.subscribe(t, o)
@@ -105,17 +105,17 @@ func TestCompactionKeepsTheNewestOfEachKey(t *testing.T) {
 		name      string
 		in        []string
 		want      []string
-		lastIndex int32 // messages up to the last one, 0 for no batch
+		lastIndex int32 // batch size reported by LastID; 0 if the last entry is not a batch
 	}{
 		{"newest", []string{"a=1", "b=1", "a=2"}, []string{"b=1", "a=2"}, 0},
-		{"null voids", []string{"a=1", "b=1", "a="}, []string{"b=1"}, 0},
-		{"null, then new", []string{"a=1", "a=", "a=2"}, []string{"a=2"}, 0},
+		{"tombstone", []string{"a=1", "b=1", "a="}, []string{"b=1"}, 0},
+		{"value after tombstone", []string{"a=1", "a=", "a=2"}, []string{"a=2"}, 0},
 		{"no key", []string{"x", "a=1", "y"}, []string{"a=1"}, 0},
-		{"all gone", []string{"x", "a=1", "a="}, nil, 0},
+		{"all removed", []string{"x", "a=1", "a="}, nil, 0},
 		{"batch", []string{"a=1 b=1 a=2 y", "b=2"}, []string{"- - a=2 -", "b=2"}, 0},
-		{"batch whole", []string{"a=1 b=1"}, []string{"a=1 b=1"}, 2},
-		{"batch gone", []string{"a=1 b=1", "a=2", "b="}, []string{"a=2"}, 0},
-		{"last of a batch", []string{"a=1 b=1 b=", "c=1 d=1 y"}, []string{"a=1 - -", "c=1 d=1 -"}, 2},
+		{"batch kept", []string{"a=1 b=1"}, []string{"a=1 b=1"}, 2},
+		{"batch removed", []string{"a=1 b=1", "a=2", "b="}, []string{"a=2"}, 0},
+		{"batch tail removed", []string{"a=1 b=1 b=", "c=1 d=1 y"}, []string{"a=1 - -", "c=1 d=1 -"}, 2},
 		{"sealed", []string{"a=1", "sealed", "a=2"}, []string{"sealed", "a=2"}, 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -126,19 +126,19 @@ func TestCompactionKeepsTheNewestOfEachKey(t *testing.T) {
 			k.mustCompact(topic)
 			o := compactedReader("r")
 			if got := k.readAll(topic, o); !slices.Equal(got, tc.want) {
-				t.Errorf("compacted %q, want %q", got, tc.want)
+				t.Errorf("compacted read = %q, want %q", got, tc.want)
 			}
 			c, _ := k.subscribe(topic, o)
 			if id := c.LastID(); id.Batch && id.Messages != tc.lastIndex || (tc.want == nil) != (id.Last == edge.Earliest) {
-				t.Errorf("last id %+v", id)
+				t.Errorf("unexpected LastID %+v", id)
 			}
 			c.Close()
 			o.ReadCompacted = false
 			if got := k.readAll(topic, o); !slices.Equal(got, tc.in) {
-				t.Errorf("the topic itself holds %q", got)
+				t.Errorf("uncompacted read = %q", got)
 			}
 			if got := topic.Stats().Subscriptions[edge.CompactionSubscription]; got.MarkDelete != at[len(at)-1] {
-				t.Errorf("%s stands at %v", edge.CompactionSubscription, got.MarkDelete)
+				t.Errorf("mark-delete position of %s = %v, want the last entry", edge.CompactionSubscription, got.MarkDelete)
 			}
 		})
 	}
@@ -159,7 +159,7 @@ func TestACompactedReaderGoesOnBehindTheHorizon(t *testing.T) {
 	if got := in.await(t, 5); !slices.Equal(got, want) {
 		t.Fatalf("got %q, want %q", got, want)
 	}
-	k.mustCompact(topic) // under a reader's feet
+	k.mustCompact(topic) // while the reader is connected
 	k.put(p, "c=1")
 	if got := in.await(t, 6); !slices.Equal(got, append(want, "c=1")) {
 		t.Fatalf("got %q", got)
@@ -180,15 +180,15 @@ func TestWhatIsCompactedAwayIsNoBacklog(t *testing.T) {
 	k.ack(c, in.all()[0].Entry.Position)
 	c.Redeliver(nil, -1)
 	if got := in.await(t, 3); got[2] != "a=3" {
-		t.Fatalf("%q came again", got[2])
+		t.Fatalf("redelivered %q, want a=3", got[2])
 	}
 	k.ack(c, in.all()[1].Entry.Position)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
-		t.Fatalf("backlog of %d", n)
+		t.Fatalf("backlog = %d, want 0", n)
 	}
 }
 
-// trimmed lets the topic's own ledgers go as far as they may.
+// awaitTrim runs maintenance until the start of the topic advances.
 func (k *kit) trimmed(topic *topic.Topic) {
 	k.Helper()
 	start := topic.Ledgers().Start()
@@ -215,7 +215,7 @@ func TestTheCompactedFormOutlivesTheTopicsEntries(t *testing.T) {
 	o.ReadCompacted = true
 	c, in := k.subscribe(topic, o)
 	if mark := c.LastID().MarkDelete; mark != at[0] {
-		t.Errorf("mark-delete %v, want the place before %v", mark, at[1])
+		t.Errorf("mark-delete position = %v, want the position before %v", mark, at[1])
 	}
 	c.Flow(100)
 	in.await(t, 3)
@@ -227,7 +227,7 @@ func TestTheCompactedFormOutlivesTheTopicsEntries(t *testing.T) {
 	c, in = k.subscribe(topic, o)
 	c.Flow(100)
 	if got := in.await(t, 4); !slices.Equal(got, []string{"a=2", "c=1", "d=1", "d=2"}) {
-		t.Fatalf("after a restart %q", got)
+		t.Fatalf("after restart: got %q", got)
 	}
 	done := make(chan error, 1)
 	c.Ack(parts(in.all()[3].Entry.Position), true, func(err error) { done <- err })
@@ -236,13 +236,13 @@ func TestTheCompactedFormOutlivesTheTopicsEntries(t *testing.T) {
 	}
 	k.mustCompact(topic)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, append(want, "d=2")) {
-		t.Fatalf("compacted again %q", got)
+		t.Fatalf("after the second compaction: got %q", got)
 	}
 	c.Close()
 	c, _ = k.subscribe(topic, o)
 	c.Flow(100)
 	if id := c.LastID(); id.Last != id.MarkDelete {
-		t.Fatalf("nothing is left, but %+v", id)
+		t.Fatalf("LastID = %+v, want Last equal to MarkDelete", id)
 	}
 }
 
@@ -261,8 +261,8 @@ func TestSeeksIntoTheCompactedForm(t *testing.T) {
 	}{
 		{"earliest", edge.SeekTarget{Position: edge.Earliest}, []string{"b=1", "a=2", "c=1", "d=1"}},
 		{"an entry", edge.SeekTarget{Position: at[2]}, []string{"a=2", "c=1", "d=1"}},
-		{"one compacted away", edge.SeekTarget{Position: at[0]}, []string{"b=1", "a=2", "c=1", "d=1"}},
-		{"the begin of time", edge.SeekTarget{ByTime: true, Time: 1}, []string{"b=1", "a=2", "c=1", "d=1"}},
+		{"a removed entry", edge.SeekTarget{Position: at[0]}, []string{"b=1", "a=2", "c=1", "d=1"}},
+		{"earliest time", edge.SeekTarget{ByTime: true, Time: 1}, []string{"b=1", "a=2", "c=1", "d=1"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c, _ := k.subscribe(topic, compactedReader("s"))
@@ -281,7 +281,7 @@ func TestSeeksIntoTheCompactedForm(t *testing.T) {
 			if err := recv(t, done); err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, "a reader that has all is let go", func() bool {
+			eventually(t, "the reader's subscription is removed", func() bool {
 				c.Close()
 				k.broker.RunMaintenance(time.Hour)
 				return topic.Stats().Subscriptions["s"].Type == 0 && len(topic.Stats().Subscriptions) == 1
@@ -290,7 +290,6 @@ func TestSeeksIntoTheCompactedForm(t *testing.T) {
 	}
 }
 
-// TestManyKeys needs several rounds: more keys than are looked at in one.
 func TestManyKeys(t *testing.T) {
 	k := newKit(t, compacting)
 	topic := k.topic("many")
@@ -308,7 +307,7 @@ func TestManyKeys(t *testing.T) {
 	k.mustCompact(topic)
 	got := k.readAll(topic, compactedReader("r"))
 	if len(got) != entries {
-		t.Fatalf("%d entries are left, want %d", len(got), entries)
+		t.Fatalf("got %d entries, want %d", len(got), entries)
 	}
 	for i, e := range got {
 		if strings.Contains(e, "=0") || strings.Contains(e, "-") || !strings.HasPrefix(e, fmt.Sprintf("k%d=", i*each)) {
@@ -320,7 +319,7 @@ func TestManyKeys(t *testing.T) {
 	}
 }
 
-// chunked publishes a chunk of a message with a key.
+// chunk publishes one chunk of a chunked message.
 func (k *kit) chunk(p *topic.Producer, body, uuid string, id, of int32) {
 	k.Helper()
 	m := message(body)
@@ -339,21 +338,21 @@ func TestAChunkedMessageIsKeptAsAWhole(t *testing.T) {
 	k.chunk(p, "a=new0", "u2", 0, 3)
 	k.chunk(p, "a=new1", "u2", 1, 3)
 	k.put(p, "b=1")
-	k.mustCompact(topic) // the second message is not complete
+	k.mustCompact(topic) // the second message is incomplete
 	want := []string{"a=old0", "a=old1", "a=new0", "a=new1", "b=1"}
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
-		t.Fatalf("before its end %q, want %q", got, want)
+		t.Fatalf("before the last chunk: got %q, want %q", got, want)
 	}
 	k.chunk(p, "a=new2", "u2", 2, 3)
 	k.mustCompact(topic)
 	want = []string{"a=new0", "a=new1", "b=1", "a=new2"}
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
-		t.Fatalf("when it is complete %q, want %q", got, want)
+		t.Fatalf("after the last chunk: got %q, want %q", got, want)
 	}
 	k.put(p, "a=")
 	k.mustCompact(topic)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1"}) {
-		t.Fatalf("when it is void %q", got)
+		t.Fatalf("after the tombstone: got %q, want [b=1]", got)
 	}
 }
 
@@ -372,29 +371,28 @@ func TestOldCompactedFormsGo(t *testing.T) {
 	for range 3 {
 		k.put(p, "a=1", "b=1")
 		k.mustCompact(topic)
-		eventually(t, "one form is left", func() bool { return hidden() == 1 })
+		eventually(t, "one compacted ledger remains", func() bool { return hidden() == 1 })
 	}
 	if n := len(k.broker.Summaries()); n != 1 {
-		t.Errorf("%d topics are told of", n)
+		t.Errorf("got %d summaries, want 1", n)
 	}
 	if names := k.broker.Names(""); len(names) != 1 {
-		t.Errorf("topics %v", names)
+		t.Errorf("topics = %v, want one", names)
 	}
 	if err := topic.Subscriptions().Delete(t.Context(), edge.CompactionSubscription, false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the form goes with its subscription", func() bool { return hidden() == 0 })
+	eventually(t, "the compacted ledger is deleted with its subscription", func() bool { return hidden() == 0 })
 	if got := k.readAll(topic, compactedReader("r")); len(got) != 6 {
-		t.Errorf("without it %q", got)
+		t.Errorf("without a compacted ledger: got %q, want 6 entries", got)
 	}
 	k.mustCompact(topic)
 	if err := k.broker.Delete(t.Context(), topic.Name(), true); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the form goes with its topic", func() bool { return hidden() == 0 })
+	eventually(t, "the compacted ledger is deleted with its topic", func() bool { return hidden() == 0 })
 }
 
-// TestACompactionThatFails tells so, leaves the old form, and succeeds later.
 func TestACompactionThatFails(t *testing.T) {
 	k := newKit(t, compacting)
 	topic := k.topic("fails")
@@ -405,17 +403,17 @@ func TestACompactionThatFails(t *testing.T) {
 	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
 	k.hooks.refuse.Store(&refuse)
 	if st := k.compact(topic); st.Err == nil || st.Failed == 0 {
-		t.Fatalf("status %+v", st)
+		t.Fatalf("status = %+v, want a failure", st)
 	}
 	k.hooks.refuse.Store(nil)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=1", "b=1", "a=2"}) {
-		t.Fatalf("after it %q", got)
+		t.Fatalf("after the failure: got %q", got)
 	}
-	k.restart(compacting) // a leftover of the one that failed is nobody's
+	k.restart(compacting) // the failed compaction may have left an orphaned ledger
 	topic = k.topic("fails")
 	k.mustCompact(topic)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1", "a=2"}) {
-		t.Fatalf("when it succeeds %q", got)
+		t.Fatalf("after the retry: got %q", got)
 	}
 }
 
@@ -435,7 +433,7 @@ func TestCompactionByThreshold(t *testing.T) {
 	set(20)
 	k.broker.RunMaintenance(0)
 	if subs := topic.Subscriptions().Names(); !slices.Equal(subs, []string{edge.CompactionSubscription}) {
-		t.Fatalf("what is not compacted is held by %v", subs)
+		t.Fatalf("subscriptions = %v, want only the compaction subscription", subs)
 	}
 	k.put(p, "a=1", "a=2", "a=3")
 	k.broker.RunMaintenance(0)
@@ -444,9 +442,9 @@ func TestCompactionByThreshold(t *testing.T) {
 	}
 	k.put(p, "a=4", "a=5", "a=6", "a=7")
 	k.broker.RunMaintenance(0)
-	eventually(t, "it is compacted", func() bool { return topic.Compaction().Ran })
+	eventually(t, "the topic is compacted", func() bool { return topic.Compaction().Ran })
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=7"}) {
-		t.Fatalf("compacted %q", got)
+		t.Fatalf("compacted read = %q, want [a=7]", got)
 	}
 }
 
@@ -471,10 +469,10 @@ func TestACompactionEndsWithItsTopic(t *testing.T) {
 	}
 	recv(t, blocked)
 	if err := to.Compact(); !errors.Is(err, edge.ErrExists) {
-		t.Errorf("a second one: %v", err)
+		t.Errorf("second Compact: got %v, want ErrExists", err)
 	}
 	if err := k.broker.Unload(t.Context(), waits.Name()); err != nil {
-		t.Fatal(err) // it does not wait for the other topic's
+		t.Fatal(err) // Unload must not wait for the other topic's compaction
 	}
 	gone := make(chan error, 1)
 	go func() { gone <- k.broker.Delete(t.Context(), to.Name(), true) }()
@@ -485,15 +483,15 @@ func TestACompactionEndsWithItsTopic(t *testing.T) {
 		t.Fatal(err)
 	}
 	if st := to.Compaction(); st.Running || st.Err == nil {
-		t.Errorf("status %+v", st)
+		t.Errorf("status = %+v, want a canceled compaction", st)
 	}
-	eventually(t, "nothing is left of it", func() bool {
+	eventually(t, "no compacted ledger remains", func() bool {
 		return !slices.ContainsFunc(k.store.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Domain != edge.Persistent })
 	})
 }
 
-// TestCompactionAgainstAModel publishes at random, compacts, trims and starts anew, and
-// reads what a map of keys would hold.
+// TestCompactionAgainstModel publishes, compacts, trims and restarts at random, and compares
+// compacted reads with a map of the latest value per key.
 func TestCompactionAgainstAModel(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
@@ -543,11 +541,11 @@ func TestCompactionAgainstAModel(t *testing.T) {
 	}
 }
 
-// checkModel compares what a compacted reader got with what it has to get.
+// checkModel checks a compacted read against the latest value per key and the uncompacted tail.
 func checkModel(t *testing.T, got []string, newest map[string]int, tail []string) {
 	t.Helper()
 	if len(got) < len(tail) || !slices.Equal(got[len(got)-len(tail):], tail) {
-		t.Fatalf("read %q, the tail is %q", got, tail)
+		t.Fatalf("got %q, want the suffix %q", got, tail)
 	}
 	have := map[string]int{}
 	last := 0
@@ -556,7 +554,7 @@ func checkModel(t *testing.T, got []string, newest map[string]int, tail []string
 			key, value, has := strings.Cut(w, "=")
 			if !has {
 				if w != "-" && i < len(got)-len(tail) {
-					t.Fatalf("%q has no key and is compacted", w)
+					t.Fatalf("keyless message %q survived compaction", w)
 				}
 				continue
 			}
@@ -566,12 +564,12 @@ func checkModel(t *testing.T, got []string, newest map[string]int, tail []string
 					t.Fatal(err)
 				}
 				if v <= last {
-					t.Fatalf("%q comes behind %d", w, last)
+					t.Fatalf("%q follows value %d", w, last)
 				}
 				last = v
 			}
 			if _, twice := have[key]; twice && i < len(got)-len(tail) {
-				t.Fatalf("key %s is there twice: %q", key, got)
+				t.Fatalf("key %s occurs twice: %q", key, got)
 			}
 			have[key] = v
 		}

@@ -15,7 +15,7 @@ import (
 	"wayside/edge/topic"
 )
 
-// numbered is a message with a sequence.
+// numbered returns a message with the given sequence ID.
 func numbered(sequence int64) edge.Message {
 	m := message("x")
 	m.Meta.SequenceID, m.Meta.HighestSequenceID = sequence, sequence
@@ -61,21 +61,21 @@ func TestGeneratedNamesAreForgottenFirst(t *testing.T) {
 	fill(edge.MaxSequences+3_000, edge.ProducerOptions{})
 	idle := named("idle")
 	if idle.LastSequence() != 5 {
-		t.Fatalf("for names that were made up a given one was forgotten: %d", idle.LastSequence())
+		t.Fatalf("generated names evicted a user-provided name: last sequence = %d, want 5", idle.LastSequence())
 	}
 	idle.Close(nil)
 	fill(edge.MaxSequences/2, edge.ProducerOptions{Name: "x", UserProvided: true})
 	named("idle").Close(nil)
 	fill(edge.MaxSequences/2, edge.ProducerOptions{Name: "y", UserProvided: true})
 	if p := named("idle"); p.LastSequence() != 5 {
-		t.Fatalf("the name that was used last was forgotten: %d", p.LastSequence())
+		t.Fatalf("the most recently used name was evicted: last sequence = %d, want 5", p.LastSequence())
 	}
 	if p := named("kept"); p.LastSequence() != -1 {
-		t.Fatalf("more names are known than there may be: %d", p.LastSequence())
+		t.Fatalf("the oldest name was not evicted: last sequence = %d, want -1", p.LastSequence())
 	}
 }
 
-// A name that publishes while nobody looks for duplicates is not known any more.
+// Publishing with deduplication off discards the producer's stored sequence ID.
 func TestWhatWasPublishedWithoutDeduplicationIsNoDuplicateLater(t *testing.T) {
 	dedup := func(on bool) func(*broker.Options) {
 		return func(o *broker.Options) { o.Deduplication = on }
@@ -85,14 +85,14 @@ func TestWhatWasPublishedWithoutDeduplicationIsNoDuplicateLater(t *testing.T) {
 	k.send(p, numbered(7))
 	k.restart(dedup(false))
 	p, _ = k.producer(k.topic("switch"), edge.ProducerOptions{Name: "p"})
-	k.send(p, numbered(0)) // the device was started anew
+	k.send(p, numbered(0)) // the device has restarted
 	k.restart(dedup(true))
 	p, _ = k.producer(k.topic("switch"), edge.ProducerOptions{Name: "p"})
 	if p.LastSequence() != -1 {
-		t.Errorf("the last sequence is %d", p.LastSequence())
+		t.Errorf("last sequence = %d, want -1", p.LastSequence())
 	}
 	if r := k.send(p, numbered(1)); r.Duplicate {
-		t.Fatal("a new message was taken for a duplicate, and lost")
+		t.Fatal("a new message was dropped as a duplicate")
 	}
 }
 
@@ -108,25 +108,24 @@ func TestAFailedAppendClosesAProducerThatIsBecoming(t *testing.T) {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence}, e, &peer{})
 		return err
 	})
-	eventually(t, "the producer is there", func() bool {
+	eventually(t, "the producer is registered", func() bool {
 		st := topic.Stats()
 		return len(st.Publishers) == 1 && st.Publishers[0].Access == edge.AccessFence
 	})
 	k.store.Release()
 	if err := recv(t, made); !errors.Is(err, edge.ErrStorage) {
-		t.Fatalf("it was admitted: %v", err)
+		t.Fatalf("AddProducer: got %v, want ErrStorage", err)
 	}
 	if a := recv(t, sent); a.err == nil {
-		t.Fatal("a failed write was receipted")
+		t.Fatal("a failed write got a receipt")
 	}
 	if reason := e.reason(); reason != nil {
-		t.Errorf("the end of one that was never there was told: %v", reason)
+		t.Errorf("the listener of a rejected producer was closed with %v", reason)
 	}
 	k.store.Fail(nil)
 }
 
-// The end of a producer that was kicked before it was there may be used for the next
-// try; nothing of the first must reach it then.
+// The caller may reuse the listener for a retry, so a failed AddProducer must not call it.
 func TestAKickWhileBecomingIsTheErrorAlone(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("kicked")
@@ -136,32 +135,32 @@ func TestAKickWhileBecomingIsTheErrorAlone(t *testing.T) {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive}, e, &peer{})
 		return err
 	})
-	eventually(t, "the producer is there", func() bool { return len(topic.Stats().Publishers) == 1 })
+	eventually(t, "the producer is registered", func() bool { return len(topic.Stats().Publishers) == 1 })
 	fenced := outcome(func() error {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence}, &end{}, &peer{})
 		return err
 	})
-	eventually(t, "the next one is there", func() bool {
+	eventually(t, "the fencing producer is registered", func() bool {
 		st := topic.Stats()
 		return len(st.Publishers) == 1 && st.Publishers[0].Access == edge.AccessFence
 	})
 	k.store.Release()
 	if err := recv(t, made); !errors.Is(err, edge.ErrFenced) {
-		t.Errorf("the first: %v", err)
+		t.Errorf("first AddProducer: got %v, want ErrFenced", err)
 	}
 	if err := recv(t, fenced); err != nil {
 		t.Fatal(err)
 	}
 	if reason := e.reason(); reason != nil {
-		t.Errorf("its end was told %v", reason)
+		t.Errorf("the listener was closed with %v, want no call", reason)
 	}
 }
 
-// DD-05: "cannot tell yet whether this is a duplicate": the resend storm never ends.
+// Rejecting a resend while the original is in flight would make the client resend in a loop.
 func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
 	const n = 4000
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
-	to := k.topic("dd05")
+	to := k.topic("t")
 	resend := func(p *topic.Producer) <-chan answer {
 		answers := make(chan answer, n)
 		for i := range int64(n) {
@@ -171,14 +170,14 @@ func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
 		}
 		return answers
 	}
-	k.store.Hold() // commits take their time
+	k.store.Hold() // simulate a slow commit
 	p := dd(k, to)
 	first := resend(p)
-	p.Close(nil) // its connection is cut
+	p.Close(nil) // the connection drops
 	second := resend(dd(k, to))
 	select {
 	case a := <-second:
-		t.Fatalf("answered before the first one was stored: %+v", a)
+		t.Fatalf("the resend was answered before the original was stored: %+v", a)
 	default:
 	}
 	k.store.Release()
@@ -187,23 +186,23 @@ func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
 			t.Fatalf("message %d: %+v, %v", i, a, a.err)
 		}
 		if a := recv(t, second); a.err != nil || !a.Duplicate {
-			t.Fatalf("message %d again: %+v, %v", i, a, a.err)
+			t.Fatalf("resend of message %d: %+v, %v", i, a, a.err)
 		}
 	}
 	if stored := to.Stats().Entries; stored != n {
-		t.Errorf("%d are stored", stored)
+		t.Errorf("%d entries are stored, want one per message", stored)
 	}
 }
 
-// DD-07: a device restarts and counts from the start again under the same name; all new
-// data are confirmed and dropped.
+// A device that restarts its sequence IDs under the same name has all new messages dropped as
+// duplicates, so the broker must warn about it.
 func TestProducerThatRestartsItsSequenceIsLogged(t *testing.T) {
 	var log bytes.Buffer
 	k := newKit(t, func(o *broker.Options) {
 		o.Deduplication = true
 		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	})
-	to := k.topic("dd07")
+	to := k.topic("t")
 	run := func(from func(p *topic.Producer) int64) (duplicates int) {
 		p := dd(k, to)
 		defer p.Close(nil)
@@ -215,27 +214,26 @@ func TestProducerThatRestartsItsSequenceIsLogged(t *testing.T) {
 		return duplicates
 	}
 	next := func(p *topic.Producer) int64 { return p.LastSequence() + 1 }
-	for range 2 { // automatic ids go on where the name stands
+	for range 2 { // client libraries continue from the last sequence ID
 		if n := run(next); n != 0 {
-			t.Errorf("%d of new messages were dropped", n)
+			t.Errorf("%d new messages were dropped, want 0", n)
 		}
 	}
 	if log.Len() > 0 || k.broker.Stats().Duplicates != 0 {
 		t.Errorf("%d duplicates, log: %s", k.broker.Stats().Duplicates, log.String())
 	}
 	if n := run(func(*topic.Producer) int64 { return 0 }); n != 100 {
-		t.Errorf("%d were dropped of those that count from the start", n)
+		t.Errorf("%d messages were dropped after the sequence restarted, want 100", n)
 	}
 	if n := k.broker.Stats().Duplicates; n != 100 {
-		t.Errorf("%d are counted", n)
+		t.Errorf("Duplicates = %d, want 100", n)
 	}
 	text := log.String()
 	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "producer=meter") || !strings.Contains(text, to.Name().String()) {
-		t.Errorf("the log says: %s", text)
+		t.Errorf("want one log line with the producer and the topic, got: %s", text)
 	}
 }
 
-// DD-01, its last part: deduplication that is switched on counts for who is there.
 func TestDeduplicationPolicyAppliesToConnectedProducers(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("dedup")
@@ -250,15 +248,15 @@ func TestDeduplicationPolicyAppliesToConnectedProducers(t *testing.T) {
 		return a.Duplicate
 	}
 	if first, second := same(), same(); first || second {
-		t.Fatal("dropped while nobody asked for it")
+		t.Fatal("duplicate dropped with deduplication off")
 	}
 	k.rule(own, func(p *catalog.Policies) { p.Deduplication = new(true) })
 	if first, second := same(), same(); first || !second {
-		t.Error("not dropped once it is on")
+		t.Error("want only the second message dropped with deduplication on")
 	}
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Deduplication = new(false) })
 	if first, second := same(), same(); first || second {
-		t.Error("dropped though the topic has it off")
+		t.Error("duplicate dropped although the topic policy disables deduplication")
 	}
 	k.rule(own, func(p *catalog.Policies) { *p = catalog.Policies{} })
 }

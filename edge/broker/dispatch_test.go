@@ -34,11 +34,11 @@ func TestMessagesArriveInOrderAndOnlyUnackedOnesComeBack(t *testing.T) {
 	c, in = k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(100)
 	if got := in.await(t, 6); !slices.Equal(got, []string{"3", "4", "6", "7", "8", "9"}) {
-		t.Fatalf("after the return got %v", got)
+		t.Fatalf("after reconnecting: got %v", got)
 	}
 	for _, d := range in.all() {
 		if d.Redelivered != 0 {
-			t.Errorf("%s has redelivery count %d: a new consumer is none", d.Entry.Data, d.Redelivered)
+			t.Errorf("%s has redelivery count %d after a reconnect, want 0", d.Entry.Data, d.Redelivered)
 		}
 	}
 }
@@ -56,13 +56,13 @@ func TestPermitsAreCountedInMessages(t *testing.T) {
 	c.Flow(15)
 	in.await(t, 2)
 	if got := c.Stats().Permits; got != -5 {
-		t.Fatalf("permits are %d after two batches of ten for fifteen", got)
+		t.Fatalf("permits = %d, want -5", got)
 	}
-	c.Flow(5) // 0: still none
+	c.Flow(5) // brings the permits to 0
 	c.Flow(1)
 	in.await(t, 3)
 	if n := len(in.all()); n != 3 {
-		t.Fatalf("%d batches came", n)
+		t.Fatalf("got %d batches, want 3", n)
 	}
 }
 
@@ -82,17 +82,17 @@ func TestAckedPartsOfABatchCostNoPermitsAndAreMarked(t *testing.T) {
 		t.Fatal(err)
 	}
 	if u := c.Stats().Unacked; u != 7 {
-		t.Fatalf("%d messages are unacked after three of ten were acked", u)
+		t.Fatalf("unacked = %d, want 7", u)
 	}
 	c.Redeliver([]edge.Position{at}, -1)
 	c.Flow(7)
 	in.await(t, 2)
 	d := in.all()[1]
 	if d.Redelivered != 1 || !slices.Equal(d.AckSet, []uint64{0x3DC}) {
-		t.Fatalf("came again with count %d and rest %x", d.Redelivered, d.AckSet)
+		t.Fatalf("redelivered with count %d and ack set %x, want 1 and [3dc]", d.Redelivered, d.AckSet)
 	}
 	if got := c.Stats().Permits; got != 0 {
-		t.Fatalf("permits are %d", got)
+		t.Fatalf("permits = %d, want 0", got)
 	}
 }
 
@@ -103,11 +103,11 @@ func TestExclusiveSeatIsHeldByALivingPeer(t *testing.T) {
 	_, err := topic.Subscribe(t.Context(), subscription("s", edge.Exclusive), &inbox{}, &peer{})
 	var inUse *edge.InUseError
 	if !errors.As(err, &inUse) || inUse.Holder == nil || !errors.Is(err, edge.ErrConsumerBusy) {
-		t.Fatalf("second consumer got %v", err)
+		t.Fatalf("second consumer: got %v, want ErrConsumerBusy with a holder", err)
 	}
 	_, err = topic.Subscribe(t.Context(), subscription("s", edge.Shared), &inbox{}, &peer{})
 	if !errors.Is(err, edge.ErrTypeMismatch) {
-		t.Fatalf("another type got %v", err)
+		t.Fatalf("different type: got %v, want ErrTypeMismatch", err)
 	}
 }
 
@@ -127,10 +127,10 @@ func TestFailoverHandsOverWithAllUnacked(t *testing.T) {
 	k.ack(a, at[0], at[1])
 	a.Close()
 	if got := inB.await(t, 3); !slices.Equal(got, numbers(2, 3)) {
-		t.Fatalf("the second got %v", got)
+		t.Fatalf("the second consumer got %v, want [2 3 4]", got)
 	}
 	if !slices.Equal(inA.active, []bool{true}) || !slices.Equal(inB.active, []bool{false, true}) {
-		t.Fatalf("told a %v, b %v", inA.active, inB.active)
+		t.Fatalf("active notifications: a got %v, b got %v; want [true] and [false true]", inA.active, inB.active)
 	}
 }
 
@@ -138,25 +138,25 @@ func TestSharedSpreadsAndReturnsWhatALeaverHeld(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("shared")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publish(p, numbers(0, 50)...) // more than one consumer gets at a turn
+	k.publish(p, numbers(0, 50)...) // more than one consumer receives in a single turn
 	a, inA := k.subscribe(topic, subscription("s", edge.Shared))
 	b, inB := k.subscribe(topic, subscription("s", edge.Shared))
 	a.Flow(20)
 	b.Flow(100)
-	eventually(t, "all delivered", func() bool { return len(inA.all())+len(inB.all()) == 50 })
+	eventually(t, "all messages are delivered", func() bool { return len(inA.all())+len(inB.all()) == 50 })
 	if len(inA.all()) == 0 || len(inB.all()) == 0 {
-		t.Fatalf("one got %d, the other %d", len(inA.all()), len(inB.all()))
+		t.Fatalf("the consumers got %d and %d messages, want some for each", len(inA.all()), len(inB.all()))
 	}
 	held := inA.bodies()
 	before := len(inB.all())
 	a.Close()
 	got := inB.await(t, 50)[before:]
 	if !slices.Equal(got, held) {
-		t.Fatalf("the leaver held %v, the other got %v", held, got)
+		t.Fatalf("the closed consumer held %v, but the other got %v", held, got)
 	}
 	for _, d := range inB.all() {
 		if d.Redelivered != 0 {
-			t.Errorf("%s: leaving raised the count to %d", d.Entry.Data, d.Redelivered)
+			t.Errorf("%s has redelivery count %d, want 0", d.Entry.Data, d.Redelivered)
 		}
 	}
 }
@@ -172,23 +172,23 @@ func TestNackCountsAndSurvivesTheTopicsUnload(t *testing.T) {
 	c.Redeliver([]edge.Position{at[1]}, -1)
 	in.await(t, 3)
 	if d := in.all()[2]; string(d.Entry.Data) != "b" || d.Redelivered != 1 {
-		t.Fatalf("got %s with count %d", d.Entry.Data, d.Redelivered)
+		t.Fatalf("got %s with redelivery count %d, want b with 1", d.Entry.Data, d.Redelivered)
 	}
 	if s, one := topic.Stats().Subscriptions["s"].Redelivered, c.Stats().Redelivered; s != 1 || one != 1 {
-		t.Fatalf("statistics count %d and %d redeliveries", s, one)
+		t.Fatalf("redeliveries: subscription %d, consumer %d; want 1 each", s, one)
 	}
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
 	if !errors.Is(in.reason(), edge.ErrUnloaded) {
-		t.Fatalf("the consumer was told %v", in.reason())
+		t.Fatalf("consumer closed with %v, want ErrUnloaded", in.reason())
 	}
 	topic = k.topic("nack")
 	c, in = k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(100)
 	in.await(t, 2)
 	if d := in.all()[1]; d.Redelivered != 1 {
-		t.Fatalf("after the reload the count is %d", d.Redelivered)
+		t.Fatalf("redelivery count after reload = %d, want 1", d.Redelivered)
 	}
 }
 
@@ -202,12 +202,12 @@ func TestUnackedLimitBlocksAndOpensAtHalf(t *testing.T) {
 	in.await(t, 10)
 	k.ack(c, at[:4]...)
 	if st := c.Stats(); !st.Blocked || st.Unacked != 6 || len(in.all()) != 10 {
-		t.Fatalf("blocked %t, unacked %d, delivered %d", st.Blocked, st.Unacked, len(in.all()))
+		t.Fatalf("blocked %t, unacked %d, delivered %d; want true, 6, 10", st.Blocked, st.Unacked, len(in.all()))
 	}
 	k.ack(c, at[4])
 	in.await(t, 15)
 	if st := c.Stats(); st.Unacked != 10 {
-		t.Fatalf("topped up to %d", st.Unacked)
+		t.Fatalf("unacked = %d, want 10", st.Unacked)
 	}
 }
 
@@ -223,13 +223,13 @@ func TestGivenBackEntriesComeAgainUncounted(t *testing.T) {
 			in.await(t, 3)
 			c.Return(in.all()[1:])
 			if got := in.await(t, 5)[3:]; !slices.Equal(got, []string{"1", "2"}) {
-				t.Fatalf("came again: %v", got)
+				t.Fatalf("redelivered %v, want [1 2]", got)
 			}
 			if st := c.Stats(); st.Permits != 0 {
-				t.Fatalf("permits are %d", st.Permits)
+				t.Fatalf("permits = %d, want 0", st.Permits)
 			}
 			if d := in.all()[4]; d.Redelivered != 0 {
-				t.Fatalf("count %d", d.Redelivered)
+				t.Fatalf("redelivery count = %d, want 0", d.Redelivered)
 			}
 		})
 	}
@@ -249,7 +249,7 @@ func TestNoRoomHoldsDispatchUntilWoken(t *testing.T) {
 	in.await(t, 2)
 	in.mu.Lock()
 	if len(in.got) != 2 {
-		t.Errorf("%d came into room for two", len(in.got))
+		t.Errorf("got %d deliveries, want 2", len(in.got))
 	}
 	in.room = -1
 	in.mu.Unlock()
@@ -269,15 +269,16 @@ func TestDelayedEntriesWaitAndHoldNobodyUp(t *testing.T) {
 	recv(t, send(p, m))
 	k.publish(p, "now")
 	if got := in.await(t, 1); got[0] != "now" {
-		t.Fatalf("first came %v", got)
+		t.Fatalf("got %v, want the immediate message first", got)
 	}
 	in.await(t, 2)
 	if time.Now().UnixMilli() < due.UnixMilli() {
-		t.Fatal("the delayed message came early")
+		t.Fatal("the delayed message was delivered early")
 	}
 }
 
-// Clients round the time of delivery down to a millisecond: before that one is over a message would be early.
+// Clients truncate the delivery time to a millisecond, so a message is due only at the end of that
+// millisecond.
 func TestADelayEndsWithItsMillisecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, nil)
@@ -290,7 +291,7 @@ func TestADelayEndsWithItsMillisecond(t *testing.T) {
 		for want, at := range []time.Time{due.Add(-time.Microsecond), due.Add(time.Millisecond)} {
 			time.Sleep(time.Until(at))
 			if synctest.Wait(); in.count() != want {
-				t.Errorf("%d have come %v behind the time", in.count(), at.Sub(due))
+				t.Errorf("unexpected count of %d deliveries at %v relative to the due time", in.count(), at.Sub(due))
 			}
 		}
 	})
@@ -310,7 +311,7 @@ func TestFollowerReadsOnlyWhatTheOtherAcknowledged(t *testing.T) {
 	if got := in.await(t, 2); !slices.Equal(got, []string{"0", "1"}) {
 		t.Fatalf("got %v", got)
 	}
-	k.ack(lead, at[3]) // a hole at 2
+	k.ack(lead, at[3]) // leaves a hole at 2
 	k.ack(lead, at[2])
 	if got := in.await(t, 4); !slices.Equal(got, numbers(0, 4)) {
 		t.Fatalf("got %v", got)
@@ -331,21 +332,21 @@ func TestKeysKeepTheirOrderWhenConsumersComeAndGo(t *testing.T) {
 	put(1, "1a")
 	put(60000, "2a")
 	inA.await(t, 2)
-	b, inB := k.subscribe(topic, subscription("s", edge.KeyShared)) // takes the lower half
+	b, inB := k.subscribe(topic, subscription("s", edge.KeyShared)) // takes the lower hash range
 	b.Flow(100)
 	put(1, "1b")
 	put(60000, "2b")
 	inA.await(t, 3)
 	if n := len(inB.all()); n != 0 {
-		t.Fatalf("the new owner got %v while the old one holds the key", inB.bodies())
+		t.Fatalf("the new owner got %v while the previous owner has the key pending", inB.bodies())
 	}
 	k.ack(a, inA.all()[0].Entry.Position)
 	if got := inB.await(t, 1); got[0] != "1b" {
-		t.Fatalf("then it got %v", got)
+		t.Fatalf("after the ack: got %v, want [1b]", got)
 	}
 	b.Close()
 	if got := inA.await(t, 4)[3]; got != "1b" {
-		t.Fatalf("after the leave came %s", got)
+		t.Fatalf("after the close: got %s, want 1b", got)
 	}
 }
 
@@ -361,11 +362,11 @@ func TestDamagedEntriesAreSkippedOnceByEveryKind(t *testing.T) {
 			in.await(t, 5)
 			k.store.Damage(topic.Name(), at[1])
 			k.store.Damage(topic.Name(), at[2])
-			c.Redeliver([]edge.Position{at[1], at[3]}, -1) // all of them on Exclusive
+			c.Redeliver([]edge.Position{at[1], at[3]}, -1) // Exclusive redelivers all entries
 			c.Flow(5)
 			want := map[edge.SubscriptionType]int{edge.Exclusive: 8, edge.Shared: 6, edge.KeyShared: 6}[kind]
 			in.await(t, want)
-			eventually(t, "the damage is skipped", func() bool { return topic.Stats().Subscriptions["s"].Backlog <= 4 })
+			eventually(t, "the damaged entries are skipped", func() bool { return topic.Stats().Subscriptions["s"].Backlog <= 4 })
 			st := topic.Stats().Subscriptions["s"]
 			if st.Replay != 0 || len(in.all()) != want {
 				t.Fatalf("replay %d, delivered %v", st.Replay, in.bodies())
@@ -378,7 +379,7 @@ func TestManyDelayedEntriesAllCome(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("delays")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	const n = 12_000 // more than are held one by one
+	const n = 12_000 // more than are tracked individually
 	due := time.Now().Add(300 * time.Millisecond).UnixMilli()
 	var last <-chan answer
 	for i := range n {
@@ -391,11 +392,11 @@ func TestManyDelayedEntriesAllCome(t *testing.T) {
 	c.Flow(2 * n)
 	in.await(t, n)
 	if got := len(in.all()); got != n {
-		t.Fatalf("%d of %d came", got, n)
+		t.Fatalf("got %d deliveries, want %d", got, n)
 	}
 }
 
-// publishAll stores messages without waiting for each, and returns their positions.
+// publishAll publishes messages in a pipeline, waits for the receipts and returns the positions.
 func (k *kit) publishAll(p *topic.Producer, all ...edge.Message) []edge.Position {
 	k.Helper()
 	answers := make(chan answer, len(all))
@@ -424,7 +425,7 @@ func messages(n int, change func(i int, m *edge.Message)) []edge.Message {
 	return all
 }
 
-// from are the positions of what came, the first n left out.
+// from returns the positions of all deliveries after the first n.
 func (b *inbox) from(n int) []edge.Position {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -452,21 +453,22 @@ func TestAnEntryThatIsDamagedWhenItComesBackIsSkippedOnce(t *testing.T) {
 			k.hooks.read.Store(&read)
 			c.Redeliver(at, -1)
 			if got := in.await(t, 5)[3:]; !slices.Equal(got, []string{"0", "2"}) {
-				t.Fatalf("came again: %v", got)
+				t.Fatalf("redelivered %v, want [0 2]", got)
 			}
 			<-time.After(briefly)
 			if n := reads.Load(); n > 3 {
-				t.Fatalf("%d reads for three entries", n)
+				t.Fatalf("got %d reads, want at most 3", n)
 			}
 			st := topic.Stats().Subscriptions["s"]
 			if st.Backlog != 2 || st.Replay != 0 {
-				t.Fatalf("backlog %d, still to be replayed %d", st.Backlog, st.Replay)
+				t.Fatalf("backlog = %d, replay = %d; want 2 and 0", st.Backlog, st.Replay)
 			}
 		})
 	}
 }
 
-// A subscription at its bound of holes still gives out what fills them, whoever comes.
+// A subscription with many individually acknowledged ranges must still deliver the entries between
+// them to a new consumer.
 func TestHolesAtTheirBoundDoNotStopASubscription(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
@@ -485,20 +487,20 @@ func TestHolesAtTheirBoundDoNotStopASubscription(t *testing.T) {
 			c.Flow(20_000)
 			seen := 0
 			for want := len(at) - len(even); seen < want; {
-				eventually(t, "more comes", func() bool { return in.count() > seen })
+				eventually(t, "more entries are delivered", func() bool { return in.count() > seen })
 				next := in.from(seen)
 				seen += len(next)
 				k.ack(c, next...)
 			}
 			if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
-				t.Fatalf("backlog %d", n)
+				t.Fatalf("backlog = %d, want 0", n)
 			}
 		})
 	}
 }
 
 func TestIdleConsumersTakeNoMemory(t *testing.T) {
-	budget := memory.NewLimiter(1 << 20) // 2,300 entries in all may be unacknowledged
+	budget := memory.NewLimiter(1 << 20) // enough for 2,300 unacknowledged entries in total
 	k := newKit(t, func(o *broker.Options) { o.Memory = budget })
 	for i := range 50 {
 		topic := k.topic(fmt.Sprint("idle", i))
@@ -509,7 +511,7 @@ func TestIdleConsumersTakeNoMemory(t *testing.T) {
 		in.await(t, 1)
 		k.ack(c, at...)
 	}
-	eventually(t, "no memory is taken", func() bool {
+	eventually(t, "the subscription pool is empty", func() bool {
 		used, _ := budget.Usage(memory.PoolSubscription)
 		return used == 0
 	})
@@ -525,21 +527,21 @@ func TestMemoryThatComesBackLetsOthersGoOn(t *testing.T) {
 	full := func(topic *topic.Topic) func() bool {
 		return func() bool { return strings.Contains(topic.Stats().Subscriptions["s"].Paused, "memory") }
 	}
-	eventually(t, "memory is used up", full(greedy))
+	eventually(t, "the first subscription is paused for memory", full(greedy))
 	q, _ := k.producer(modest, edge.ProducerOptions{})
 	k.publishAll(q, messages(100, nil)...)
 	d, inD := k.subscribe(modest, subscription("s", edge.Shared))
 	d.Flow(100)
-	eventually(t, "the other waits for memory", full(modest))
-	c.Ack(parts(in.from(0)...), false, nil) // no event on the other
+	eventually(t, "the second subscription is paused for memory", full(modest))
+	c.Ack(parts(in.from(0)...), false, nil) // causes no event on the second subscription
 	start := time.Now()
 	inD.await(t, 100)
 	if took := time.Since(start); took > patience/2 {
-		t.Fatalf("it took %v", took)
+		t.Fatalf("resuming took %v", took)
 	}
 }
 
-// wallClock is a wall clock that a test sets.
+// countingClock is a settable wall clock that counts its reads.
 type wallClock struct {
 	ms    atomic.Int64
 	reads atomic.Int64
@@ -559,20 +561,20 @@ func TestMoreDelayedEntriesThanFitMemoryAllCome(t *testing.T) {
 				k := newKit(t, func(o *broker.Options) { o.Clock = clock.now })
 				topic := k.topic("delayed")
 				p, _ := k.producer(topic, edge.ProducerOptions{})
-				const n = 12_000 // 10,000 are kept one by one
+				const n = 12_000 // 10,000 are tracked individually
 				k.publishAll(p, messages(n, func(i int, m *edge.Message) {
-					m.Meta.DeliverAt = 1_000_000 + int64(n-i)*apart // the latest first
+					m.Meta.DeliverAt = 1_000_000 + int64(n-i)*apart // latest first
 					m.Meta.KeyHash = uint16(1 + i%100)
 				})...)
 				c, in := k.subscribe(topic, subscription("s", kind))
 				c.Flow(n)
-				eventually(t, "all are delayed", func() bool {
+				eventually(t, "all entries are delayed", func() bool {
 					st := topic.Stats().Subscriptions["s"]
 					return st.Delayed == 10_000 && st.Read == topic.Ledgers().End().Next()
 				})
 				clock.ms.Store(1_000_001 + n*apart)
 				c.Wake()
-				eventually(t, "all came", func() bool { return in.count() == n })
+				eventually(t, "all entries are delivered", func() bool { return in.count() == n })
 			})
 		}
 	}
@@ -588,21 +590,21 @@ func TestAScanOfDelayedEntriesThatFailsIsTriedAgain(t *testing.T) {
 	var failed atomic.Int32
 	scan := func() error {
 		if failed.Add(1) == 1 {
-			return errors.New("not now")
+			return errors.New("scan failed")
 		}
 		return nil
 	}
 	k.hooks.scan.Store(&scan)
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(n)
-	eventually(t, "all are delayed", func() bool {
+	eventually(t, "all entries are delayed", func() bool {
 		return topic.Stats().Subscriptions["s"].Read == topic.Ledgers().End().Next()
 	})
 	clock.ms.Store(1_000_001)
 	c.Wake()
-	eventually(t, "all came", func() bool { return in.count() == n })
+	eventually(t, "all entries are delivered", func() bool { return in.count() == n })
 	if failed.Load() < 2 {
-		t.Fatal("nothing was scanned twice")
+		t.Fatal("the failed scan was not retried")
 	}
 }
 
@@ -617,11 +619,11 @@ func TestADelayOfAgesCostsNothing(t *testing.T) {
 	recv(t, send(p, m))
 	c, _ := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(10)
-	eventually(t, "it is delayed", func() bool { return topic.Stats().Subscriptions["s"].Delayed == 1 })
+	eventually(t, "the entry is delayed", func() bool { return topic.Stats().Subscriptions["s"].Delayed == 1 })
 	before := clock.reads.Load()
 	<-time.After(briefly)
 	if n := clock.reads.Load() - before; n > 5 {
-		t.Fatalf("dispatch looked at the clock %d times while nothing happened", n)
+		t.Fatalf("the idle dispatcher read the clock %d times, want at most 5", n)
 	}
 }
 
@@ -644,22 +646,22 @@ func TestAChunkThatWaitsForItsOwnerHoldsNobodyUp(t *testing.T) {
 		recv(t, send(p, chunk(1)))
 		k.publish(p, "x", "y")
 		if got := inB.await(t, 2); !slices.Equal(got, []string{"x", "y"}) {
-			t.Fatalf("beside the chunk came %v", got)
+			t.Fatalf("the other consumer got %v, want [x y]", got)
 		}
 		return k, a, b, inA, inB
 	}
-	t.Run("owner goes on", func(t *testing.T) {
+	t.Run("owner grants a permit", func(t *testing.T) {
 		_, a, _, inA, inB := setUp(t)
 		a.Flow(1)
 		if got := inA.await(t, 2); got[1] != "chunk1" || len(inB.all()) != 2 {
 			t.Fatalf("the owner got %v, the other %v", got, inB.bodies())
 		}
 	})
-	t.Run("owner leaves", func(t *testing.T) {
+	t.Run("owner disconnects", func(t *testing.T) {
 		_, a, _, _, inB := setUp(t)
 		a.Close()
 		if got := inB.await(t, 4)[2:]; !slices.Equal(got, []string{"chunk0", "chunk1"}) {
-			t.Fatalf("the other got %v", got)
+			t.Fatalf("the other consumer got %v, want [chunk0 chunk1]", got)
 		}
 	})
 	t.Run("acknowledged meanwhile", func(t *testing.T) {
@@ -679,13 +681,13 @@ func TestAnEntryDoesNotOvertakeOneOfItsKeyThatIsJustGivenBack(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("overtake")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	other, _ := k.subscribe(topic, subscription("s", edge.KeyShared)) // owns 32769 on
+	other, _ := k.subscribe(topic, subscription("s", edge.KeyShared)) // owns the hash range from 32769
 	c, in := k.subscribe(topic, subscription("s", edge.KeyShared))
 	other.Flow(100)
 	c.Flow(1)
 	at := k.publishAll(p, messages(2, func(_ int, m *edge.Message) { m.Meta.KeyHash = 7 })...)
 	in.await(t, 1)
-	eventually(t, "the second one waits", func() bool { return topic.Stats().Subscriptions["s"].Replay == 1 })
+	eventually(t, "the second entry is queued for replay", func() bool { return topic.Stats().Subscriptions["s"].Replay == 1 })
 	once := false
 	read := func([]edge.Range) error {
 		if !once {
@@ -698,7 +700,7 @@ func TestAnEntryDoesNotOvertakeOneOfItsKeyThatIsJustGivenBack(t *testing.T) {
 	k.hooks.read.Store(&read)
 	c.Flow(2)
 	if got := in.await(t, 3)[1:]; !slices.Equal(got, []string{"0", "1"}) {
-		t.Fatalf("then came %v", got)
+		t.Fatalf("got %v, want [0 1]", got)
 	}
 }
 
@@ -721,9 +723,9 @@ func TestATurnIsCountedInMessages(t *testing.T) {
 	a.Flow(80)
 	b.Flow(80)
 	close(gate)
-	eventually(t, "all came", func() bool { return len(inA.all())+len(in.all()) == 8 })
+	eventually(t, "all batches are delivered", func() bool { return len(inA.all())+len(in.all()) == 8 })
 	if len(inA.all()) != 4 || reads.Load() != 1 {
-		t.Fatalf("in %d reads one got %d batches of 8", reads.Load(), len(inA.all()))
+		t.Fatalf("got %d reads and %d batches for the first consumer, want 1 and 4", reads.Load(), len(inA.all()))
 	}
 }
 
@@ -758,8 +760,8 @@ func TestTheSmallestSubscriptionLimitOpensAgain(t *testing.T) {
 	}
 }
 
-// Subscriptions whose reads are stuck hold up none of those that need no reading, though
-// they are more than there are processors.
+// Subscriptions that are blocked in a store read must not delay those served from the cache, even
+// if they outnumber the processors.
 func TestBlockedReadsDoNotDelayCachedReads(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.ConcurrentReads = 2 })
 	fast := k.topic("fast")
@@ -767,7 +769,7 @@ func TestBlockedReadsDoNotDelayCachedReads(t *testing.T) {
 	c, in := k.subscribe(fast, subscription("s", edge.Shared))
 	c.Flow(1000)
 	k.publish(q, "first")
-	in.await(t, 1) // what comes from now on is waited for, and hence kept in memory
+	in.await(t, 1) // the consumer has caught up, so later entries are cached
 	release := make(chan struct{})
 	stuck := func([]edge.Range) error { <-release; return errors.New("released") }
 	t.Cleanup(func() {

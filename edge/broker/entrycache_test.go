@@ -12,8 +12,7 @@ import (
 	"wayside/edge/topic"
 )
 
-// Who waits gets what is published though the ledger cannot be read: it comes from memory,
-// to every subscription, whole.
+// Every caught-up subscription gets complete entries from the cache, even if store reads fail.
 func TestTheTailNeedsNoReading(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("tail")
@@ -24,20 +23,19 @@ func TestTheTailNeedsNoReading(t *testing.T) {
 		c.Flow(100)
 		ins = append(ins, in)
 	}
-	broken := func([]edge.Range) error { return errors.New("not to be read") }
+	broken := func([]edge.Range) error { return errors.New("unexpected read") }
 	k.hooks.read.Store(&broken)
 	k.publishAll(p, messages(20, func(i int, m *edge.Message) { m.Meta.Producer, m.Meta.SequenceID = "p", int64(i) })...)
 	for _, in := range ins {
 		in.await(t, 20)
 		for i, d := range in.all() {
 			if e := d.Entry; string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Meta.SequenceID != int64(i) || e.Meta.Messages != 1 {
-				t.Fatalf("as number %d came %+v", i, e)
+				t.Fatalf("delivery %d is %+v", i, e)
 			}
 		}
 	}
 }
 
-// The tail stays in its share, whatever is published, and lets go what nobody reads.
 func TestTheTailStaysInItsShare(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(4 << 20) })
 	_, limit := k.broker.Memory().Usage(memory.PoolCache)
@@ -54,7 +52,7 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 			size := 1 << (round % 18)
 			k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Data = make([]byte, size) })...)
 			if used, _ := k.broker.Memory().Usage(memory.PoolCache); used > limit {
-				t.Fatalf("%d bytes of %d are kept", used, limit)
+				t.Fatalf("the cache uses %d bytes, want at most %d", used, limit)
 			}
 			p.Close(nil)
 		}
@@ -69,16 +67,15 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 	}
 	k.publish(mustProduce(k, topics[0]), "x")
 	if used, _ := k.broker.Memory().Usage(memory.PoolCache); used == 0 {
-		t.Error("nothing is kept")
+		t.Error("the cache is empty")
 	}
 	k.broker.RunMaintenance(0)
 	k.broker.RunMaintenance(0)
 	if used, _ := k.broker.Memory().Usage(memory.PoolCache); used != 0 {
-		t.Errorf("%d bytes are kept for nobody", used)
+		t.Errorf("the idle cache uses %d bytes, want 0", used)
 	}
 }
 
-// What is only partly in memory comes in order and whole, across ledgers too.
 func TestTheTailJoinsTheLedger(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("joined")

@@ -2,8 +2,8 @@ package broker
 
 import "time"
 
-// RunMaintenance does one round of housekeeping, at a time that may lie ahead.
+// RunMaintenance runs one maintenance round as if the time were now plus ahead.
 func (b *Broker) RunMaintenance(ahead time.Duration) { b.monitor.runMaintenance(time.Now().Add(ahead)) }
 
-// ClearCache lets what is kept for readers of the tail go: the next read asks the ledger.
+// ClearCache empties the entry cache, so that the next read goes to the store.
 func (b *Broker) ClearCache() { b.env.ClearCache() }

@@ -10,14 +10,14 @@ import (
 	"wayside/edge/topic"
 )
 
-// named is a consumer of subscription s.
+// consumerOptions returns the options for a named consumer of subscription "s".
 func named(kind edge.SubscriptionType, name string, priority int) edge.SubscribeOptions {
 	o := subscription("s", kind)
 	o.Consumer, o.Priority = name, priority
 	return o
 }
 
-// told are the notices of being active or not.
+// activeChanges returns the arguments of all ActiveChanged calls.
 func (b *inbox) told() []bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -29,12 +29,12 @@ func TestANewcomerThatTakesOverIsToldOnlyThat(t *testing.T) {
 	topic := k.topic("newcomer")
 	_, low := k.subscribe(topic, named(edge.Failover, "low", 1))
 	_, high := k.subscribe(topic, named(edge.Failover, "high", 0))
-	eventually(t, "a change of the active consumer", func() bool { return len(high.told()) > 0 && len(low.told()) > 1 })
+	eventually(t, "the active consumer changes", func() bool { return len(high.told()) > 0 && len(low.told()) > 1 })
 	if got := high.told(); !slices.Equal(got, []bool{true}) {
-		t.Errorf("the newcomer was told %v", got)
+		t.Errorf("new consumer: notifications = %v, want [true]", got)
 	}
 	if got := low.told(); !slices.Equal(got, []bool{true, false}) {
-		t.Errorf("the one before was told %v", got)
+		t.Errorf("previous consumer: notifications = %v, want [true false]", got)
 	}
 }
 
@@ -44,11 +44,11 @@ func TestANewcomerThatIsOutdoneBeforeItsTurnIsTold(t *testing.T) {
 	k.subscribe(topic, named(edge.Failover, "low", 2))
 	_, middle := k.subscribe(topic, named(edge.Failover, "middle", 1))
 	if got := middle.told(); len(got) > 0 {
-		t.Fatalf("who is to take over was told %v", got)
+		t.Fatalf("pending consumer: notifications = %v, want none", got)
 	}
 	k.subscribe(topic, named(edge.Failover, "high", 0))
 	if got := middle.told(); !slices.Equal(got, []bool{false}) {
-		t.Errorf("who was outdone was told %v", got)
+		t.Errorf("superseded consumer: notifications = %v, want [false]", got)
 	}
 }
 
@@ -66,10 +66,10 @@ func TestASeekKeepsTheSeatOfTheActiveFree(t *testing.T) {
 		t.Fatal(err)
 	}
 	if in.reason() == nil {
-		t.Fatal("the active one was not sent away")
+		t.Fatal("the active consumer was not closed")
 	}
 	if got := other.told(); !slices.Equal(got, []bool{false}) {
-		t.Fatalf("the standby was told %v", got)
+		t.Fatalf("standby: notifications = %v, want [false]", got)
 	}
 	c, in = k.subscribe(topic, named(edge.Failover, "active", 0))
 	c.Flow(100)
@@ -77,7 +77,7 @@ func TestASeekKeepsTheSeatOfTheActiveFree(t *testing.T) {
 		t.Fatalf("got %v", got)
 	}
 	if other.count() > 0 {
-		t.Fatalf("the standby was given %v", other.bodies())
+		t.Fatalf("the standby got %v, want nothing", other.bodies())
 	}
 }
 
@@ -118,7 +118,7 @@ func TestASharedProducerIsToldTheEpochThatItFinds(t *testing.T) {
 	topic := k.topic("epoch")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	if epoch, ok := p.TopicEpoch(); ok {
-		t.Errorf("epoch %d of a topic that never had an exclusive producer", epoch)
+		t.Errorf("got epoch %d, want none before the first exclusive producer", epoch)
 	}
 	k.close(p)
 	for range 2 {
@@ -127,11 +127,11 @@ func TestASharedProducerIsToldTheEpochThatItFinds(t *testing.T) {
 	}
 	p, _ = k.producer(topic, edge.ProducerOptions{})
 	if epoch, ok := p.TopicEpoch(); !ok || epoch != 1 {
-		t.Errorf("epoch %d, %v, want 1", epoch, ok)
+		t.Errorf("TopicEpoch = %d, %v; want 1, true", epoch, ok)
 	}
 }
 
-// close closes a producer and waits for the answer.
+// close closes a producer and waits for the callback.
 func (k *kit) close(p *topic.Producer) {
 	k.Helper()
 	done := make(chan struct{})

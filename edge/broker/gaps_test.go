@@ -17,7 +17,7 @@ func tells(o *broker.Options) {
 	}
 }
 
-// bare is what of gaps a test may compare.
+// comparableGaps returns the gaps with only their deterministic fields.
 func bare(list []edge.Gap) (all []edge.Gap) {
 	for _, g := range list {
 		all = append(all, edge.Gap{First: g.First, Last: g.Last, Why: g.Why, Unsure: g.Unsure})
@@ -32,14 +32,14 @@ func (k *kit) wantGaps(c *topic.Consumer, want ...edge.Gap) {
 	}
 }
 
-// batches of three messages, a hundred bytes each.
+// batchOfThree makes m a batch of three messages and 100 bytes in total.
 func threes(i int, m *edge.Message) {
 	hundredBytes(i, m)
 	m.Meta.Messages, m.Meta.Batch = 3, true
 }
 
-// What a rule, a person or damage takes from a reserved subscription is known by its
-// indexes, apart from what its consumer has and brings yet.
+// Entries that a policy or an operator drops from a gap-tracking subscription are recorded by
+// message index. Entries that its consumer still forwards are excluded.
 func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	now := &wall{}
 	k := newKit(t, func(o *broker.Options) { o.WhenFull, o.Clock = broker.FullDropOldest, now.time; tells(o) })
@@ -49,10 +49,10 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(20, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	in.await(t, 2)
-	k.quota(1_500) // of 2,000 bytes 650 have to go
+	k.quota(1_500) // 650 of 2,000 bytes must be dropped
 	k.broker.RunMaintenance(0)
 	k.quota(0)
-	k.wantGaps(c) // nothing is certain as long as two of the entries are on their way
+	k.wantGaps(c) // the gap is not final while two entries are in flight
 	st := topic.Stats().Subscriptions["up"]
 	if st.Gaps != 1 || st.Missing[edge.DropFull] != 3*(20-st.Backlog)-6 {
 		t.Errorf("%d gaps, missing %v", st.Gaps, st.Missing)
@@ -89,7 +89,8 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	}
 }
 
-// A crash between the drop and the record: what its consumer had is gone with it.
+// Entries that were in flight during the drop join the gap if the consumer closes or the broker
+// restarts before they are confirmed.
 func TestAGapGrowsOverWhatWasOnItsWay(t *testing.T) {
 	k := newKit(t, tells)
 	topic := k.topic("gaps")
@@ -103,7 +104,7 @@ func TestAGapGrowsOverWhatWasOnItsWay(t *testing.T) {
 	}
 	c.SaveAttachment(nil, 2, &at[1], nil)
 	k.wantGaps(c)
-	want := edge.Gap{First: 2, Last: 7, Why: edge.DropSkip, Unsure: 5} // three were on their way
+	want := edge.Gap{First: 2, Last: 7, Why: edge.DropSkip, Unsure: 5} // three were in flight
 	c.Close()
 	c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
 	k.wantGaps(c, want)
@@ -131,7 +132,7 @@ func TestASeekForwardLeavesAGapAndOneBackTakesItAway(t *testing.T) {
 	seek(edge.Latest, edge.Gap{First: 0, Last: 5, Why: edge.DropSeek}, edge.Gap{First: 6, Last: 29, Why: edge.DropSeek})
 	seek(edge.Earliest)
 	if c.Close(); topic.Stats().Subscriptions["up"].Gaps != 0 {
-		t.Error("a gap is left")
+		t.Error("a gap remains")
 	}
 }
 
@@ -148,6 +149,6 @@ func TestWhatCannotBeReadLeavesAGap(t *testing.T) {
 	c.Flow(100)
 	in.await(t, 6)
 	damaged := func(first, last uint64) edge.Gap { return edge.Gap{First: first, Last: last, Why: edge.DropDamage} }
-	eventually(t, "all is read", func() bool { return topic.Stats().Subscriptions["up"].Gaps == 3 })
+	eventually(t, "three gaps are recorded", func() bool { return topic.Stats().Subscriptions["up"].Gaps == 3 })
 	k.wantGaps(c, damaged(0, 2), damaged(12, 17), damaged(27, 29))
 }

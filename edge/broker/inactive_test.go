@@ -30,14 +30,14 @@ func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 		}
 		slices.Sort(have)
 		if !slices.Equal(have, want) {
-			t.Fatalf("%s: there are %v, want %v", when, have, want)
+			t.Fatalf("%s: topics = %v, want %v", when, have, want)
 		}
 	}
 	k.broker.RunMaintenance(0)
 	k.broker.RunMaintenance(50 * time.Second)
-	stay("before the time", "empty", "subscribed", "used")
+	stay("before the timeout", "empty", "subscribed", "used")
 	k.broker.RunMaintenance(70 * time.Second)
-	stay("after it", "subscribed", "used")
+	stay("after the timeout", "subscribed", "used")
 	k.rule("public/default", func(p *catalog.Policies) {
 		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveCaughtUp, Seconds: 60, Delete: true}
 	})
@@ -59,11 +59,11 @@ func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 	k.broker.RunMaintenance(0)
 	k.broker.RunMaintenance(9 * time.Minute)
 	if have := topic.Subscriptions().Names(); len(have) != 2 {
-		t.Fatalf("before the time there are %v", have)
+		t.Fatalf("before expiry: subscriptions = %v, want 2", have)
 	}
 	k.broker.RunMaintenance(11 * time.Minute)
 	if have := topic.Subscriptions().Names(); !slices.Equal(have, []string{"held"}) {
-		t.Fatalf("after the time there are %v", have)
+		t.Fatalf("after expiry: subscriptions = %v, want [held]", have)
 	}
 }
 
@@ -74,16 +74,16 @@ func TestSubscriptionsOfClosedTopicsExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 	k.restart(nil)
-	for _, minutes := range []time.Duration{0, 0, 3, 6, 9} { // it is opened, looked at, and unloaded again
+	for _, minutes := range []time.Duration{0, 0, 3, 6, 9} { // the topic is loaded, checked and unloaded again
 		k.broker.RunMaintenance(minutes * time.Minute)
 	}
 	if n := len(k.broker.OpenTopics()); n != 0 {
-		t.Fatalf("%d topics are open", n)
+		t.Fatalf("%d topics are loaded, want 0", n)
 	}
-	for _, minutes := range []time.Duration{11, 11} { // it is opened, and looked at
+	for _, minutes := range []time.Duration{11, 11} { // the topic is loaded and checked
 		k.broker.RunMaintenance(minutes * time.Minute)
 	}
 	if have := k.topic("t").Subscriptions().Names(); len(have) != 0 {
-		t.Fatalf("after the time there are %v", have)
+		t.Fatalf("after expiry: subscriptions = %v, want none", have)
 	}
 }

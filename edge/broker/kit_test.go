@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience bounds every wait of a test; a passing one needs a thousandth of it.
+// waitTimeout bounds every wait in these tests. A passing test needs far less.
 const patience = 10 * time.Second
 
 // kit is a broker on a testStore.
@@ -50,7 +50,7 @@ func (k *kit) start(change func(*broker.Options)) {
 	k.Helper()
 	o := broker.DefaultOptions()
 	o.FailoverDelay = 10 * time.Millisecond
-	o.MaintenanceInterval = time.Hour // rounds are run by hand
+	o.MaintenanceInterval = time.Hour // tests call RunMaintenance
 	if change != nil {
 		change(&o)
 	}
@@ -63,7 +63,7 @@ func (k *kit) start(change func(*broker.Options)) {
 	}
 }
 
-// stop ends broker and store, and fails if memory did not come back.
+// stop closes the broker and the store, and fails the test if memory has leaked.
 func (k *kit) stop() {
 	k.Helper()
 	k.hooks.read.Store(nil)
@@ -76,7 +76,7 @@ func (k *kit) stop() {
 	}
 	for _, s := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache} {
 		if used, _ := k.broker.Memory().Usage(s); used != 0 {
-			k.Errorf("%d bytes of share %d did not come back", used, s)
+			k.Errorf("%d bytes of pool %d were not released", used, s)
 		}
 	}
 	objects, _ := k.broker.Memory().Objects().Usage()
@@ -85,7 +85,7 @@ func (k *kit) stop() {
 	}
 }
 
-// restart goes on with another broker on what the store holds.
+// restart stops the broker and starts a new one on the same data.
 func (k *kit) restart(change func(*broker.Options)) {
 	k.Helper()
 	k.stop()
@@ -111,7 +111,7 @@ func (k *kit) topic(name string) *topic.Topic {
 	return t
 }
 
-// peer is a connection that is alive as long as it says so.
+// peer is a fake edge.Peer.
 type peer struct{ dead bool }
 
 func (p *peer) Alive(context.Context) bool { return !p.dead }
@@ -122,7 +122,7 @@ func (p *peer) Principal() string { return edge.SystemPrincipal }
 
 func (p *peer) Version() string { return "test" }
 
-// end records what a producer is told.
+// producerEvents records the callbacks of a producer.
 type end struct {
 	mu     sync.Mutex
 	ready  []int64
@@ -159,14 +159,14 @@ type answer struct {
 	err error
 }
 
-// send publishes and returns where the answer will come.
+// send publishes m and returns a channel for the result.
 func send(p *topic.Producer, m edge.Message) <-chan answer {
 	ch := make(chan answer, 1)
 	p.Publish(m, func(r edge.Receipt, err error) { ch <- answer{r, err} })
 	return ch
 }
 
-// publish stores messages one by one and returns their positions.
+// publish publishes messages one at a time and returns their positions.
 func (k *kit) publish(p *topic.Producer, bodies ...string) []edge.Position {
 	k.Helper()
 	var at []edge.Position
@@ -188,32 +188,32 @@ func recv[V any](t *testing.T, ch <-chan V) V {
 	case v := <-ch:
 		return v
 	case <-time.After(patience):
-		t.Fatal("nothing came")
+		t.Fatal("timed out waiting on a channel")
 		panic("unreachable")
 	}
 }
 
-// eventually waits until ok, and fails with what if it never is.
+// eventually polls until ok returns true and fails the test after waitTimeout.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(patience); !ok(); {
 		if time.Now().After(deadline) {
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 		wake := time.NewTimer(time.Millisecond)
 		<-wake.C
 	}
 }
 
-// inbox is a receiver that keeps all it is given. What was not sent off nobody sees.
+// inbox is an edge.Receiver that records all calls. Deliveries become visible after Flush.
 type inbox struct {
 	mu     sync.Mutex
-	fresh  []edge.Delivery // not sent off
+	fresh  []edge.Delivery // not flushed yet
 	got    []edge.Delivery
 	active []bool
 	ended  int
 	closed error
-	room   int // bytes it still welcomes; below zero it always does
+	room   int // writable bytes; negative means unlimited
 }
 
 func (b *inbox) WritableBytes() int {
@@ -268,10 +268,10 @@ func bodiesOf(all []edge.Delivery) []string {
 
 func (b *inbox) reason() error { b.mu.Lock(); defer b.mu.Unlock(); return b.closed }
 
-// await waits for n deliveries in all and returns their bodies.
+// await waits for a total of n deliveries and returns all bodies.
 func (b *inbox) await(t *testing.T, n int) []string {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%d deliveries", n), func() bool { return b.count() >= n })
+	eventually(t, fmt.Sprintf("%d entries are delivered", n), func() bool { return b.count() >= n })
 	return b.bodies()
 }
 
@@ -313,7 +313,7 @@ func parts(at ...edge.Position) []edge.AckID {
 	return ps
 }
 
-// ack acknowledges and waits until that is durable.
+// ack acknowledges entries and waits until the acknowledgement is durable.
 func (k *kit) ack(c *topic.Consumer, at ...edge.Position) {
 	k.Helper()
 	done := make(chan error, 1)
@@ -331,20 +331,20 @@ func numbers(from, n int) []string {
 	return s
 }
 
-// hooks are what a test does between a broker and its store. Each may be set while
-// the broker runs; nil does nothing.
+// hooks intercept calls from the broker to its store. The atomic fields may be set while the broker
+// runs; nil disables a hook.
 type hooks struct {
-	read   atomic.Pointer[func([]edge.Range) error] // before each read, whose error it may give
-	open   atomic.Pointer[func(edge.TopicName)]     // before a ledger is opened
-	closed atomic.Pointer[func(edge.TopicName)]     // before a ledger's Close is handed on
-	refuse atomic.Pointer[func(*edge.Message) bool] // appends that the store does not take
-	find   atomic.Pointer[func()]                   // before a search by time
-	scan   atomic.Pointer[func() error]             // before a scan, whose error it may give
-	save   atomic.Pointer[func() error]             // before a save that is waited for, which its error fails
-	drop   atomic.Pointer[func(string)]             // before a cursor's deletion is handed on
+	read   atomic.Pointer[func([]edge.Range) error] // runs before Read; an error fails the call
+	open   atomic.Pointer[func(edge.TopicName)]     // runs before OpenLog
+	closed atomic.Pointer[func(edge.TopicName)]     // runs before Log.Close
+	refuse atomic.Pointer[func(*edge.Message) bool] // returning true rejects the Append
+	find   atomic.Pointer[func()]                   // runs before Find
+	scan   atomic.Pointer[func() error]             // runs before Scan; an error fails the call
+	save   atomic.Pointer[func() error]             // runs before a SaveCursor with a callback; an error fails it
+	drop   atomic.Pointer[func(string)]             // runs before DeleteCursor
 	stats  atomic.Pointer[func(*edge.StoreStats)]
 
-	keeps func(edge.TopicName) bool // what the broker has told of retention
+	keeps func(edge.TopicName) bool // the function that the broker passed to Retain
 }
 
 type hookedStore struct {
@@ -424,7 +424,7 @@ func (l hookedLedger) Scan(want edge.Range, visit func(edge.Position, edge.Entry
 func (l hookedLedger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
 	if hook := l.h.save.Load(); hook != nil && done != nil {
 		if err := (*hook)(); err != nil {
-			go done(err) // it may be called with locks held
+			go done(err) // the caller may hold locks
 			return
 		}
 	}

@@ -13,22 +13,22 @@ import (
 	"wayside/edge/broker"
 )
 
-// briefly is how long a test gives something the chance to happen that must not.
+// quietPeriod is how long a test waits to check that something does not happen.
 const briefly = 30 * time.Millisecond
 
-// outcome runs something on a goroutine of its own.
+// goErr runs do in a new goroutine and returns a channel for its error.
 func outcome(do func() error) <-chan error {
 	ch := make(chan error, 1)
 	go func() { ch <- do() }()
 	return ch
 }
 
-// stillWaits fails if there is an outcome already.
+// wantBlocked fails the test if ch delivers a result within quietPeriod.
 func stillWaits(t *testing.T, what string, ch <-chan error) {
 	t.Helper()
 	select {
 	case err := <-ch:
-		t.Fatalf("%s: it did not wait: %v", what, err)
+		t.Fatalf("%s returned %v, want it to block", what, err)
 	case <-time.After(briefly):
 	}
 }
@@ -39,7 +39,7 @@ func TestOpenTopicsCountOnceAgainstTheLimit(t *testing.T) {
 		k.topic(name)
 	}
 	if _, err := k.broker.Open(t.Context(), k.name("d"), true); !errors.Is(err, edge.ErrLimit) {
-		t.Fatalf("the fourth topic: %v", err)
+		t.Fatalf("fourth topic: got %v, want ErrLimit", err)
 	}
 	if err := k.broker.Delete(t.Context(), k.name("a"), false); err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func TestCloseWaitsForATopicThatIsBeingOpened(t *testing.T) {
 	}
 	k.hooks.open.Store(nil)
 	if _, err := k.store.OpenLog(k.name("late"), nil); err != nil {
-		t.Fatalf("the ledger was left open: %v", err)
+		t.Fatalf("the log was left open: %v", err)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestCloseWaitsForATopicThatIsBeingUnloaded(t *testing.T) {
 	k.topic("busy")
 	k.store.Hold()
 	unloaded := outcome(func() error { return k.broker.Unload(context.Background(), k.name("busy")) })
-	eventually(t, "the unload is under way", func() bool { return len(k.broker.OpenTopics()) == 0 })
+	eventually(t, "the unload has started", func() bool { return len(k.broker.OpenTopics()) == 0 })
 	closed := outcome(func() error { return k.broker.Close(context.Background()) })
 	stillWaits(t, "close", closed)
 	k.store.Release()
@@ -88,14 +88,15 @@ func TestCloseWaitsForATopicThatIsBeingUnloaded(t *testing.T) {
 	}
 }
 
-// A client that gives up waiting changes nothing: the place is free when the ledger is.
+// The topic can be opened again only once its log is closed, even if the caller of Unload has given
+// up.
 func TestAnUnloadGoesOnWithoutItsCaller(t *testing.T) {
 	k := newKit(t, nil)
 	k.topic("slow")
 	k.store.Hold()
 	ctx, cancel := context.WithCancel(t.Context())
 	unloaded := outcome(func() error { return k.broker.Unload(ctx, k.name("slow")) })
-	eventually(t, "the unload is under way", func() bool { return len(k.broker.OpenTopics()) == 0 })
+	eventually(t, "the unload has started", func() bool { return len(k.broker.OpenTopics()) == 0 })
 	cancel()
 	if err := recv(t, unloaded); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
@@ -138,10 +139,10 @@ func TestADeletionGoesOnWithoutItsCaller(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := created.Load(); n != 2 {
-		t.Fatalf("the topic was created %d times", n)
+		t.Fatalf("the topic was created %d times, want 2", n)
 	}
 	if got := k.topic("gone").Subscriptions().Names(); len(got) != 1 {
-		t.Fatalf("subscriptions of the new topic: %v", got)
+		t.Fatalf("subscriptions of the new topic = %v, want one", got)
 	}
 }
 
@@ -161,7 +162,7 @@ func TestTheEndIsToldBehindWhatIsUnderWay(t *testing.T) {
 	stillWaits(t, "terminate", ended)
 	in.mu.Lock()
 	if in.ended != 0 {
-		t.Error("the end was told though an entry is under way")
+		t.Error("end of topic was reported with an entry in flight")
 	}
 	in.mu.Unlock()
 	k.store.Release()
@@ -173,7 +174,7 @@ func TestTheEndIsToldBehindWhatIsUnderWay(t *testing.T) {
 	}
 	in.await(t, 1)
 	k.ack(c, in.all()[0].Entry.Position)
-	eventually(t, "the end is told", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended == 1 })
+	eventually(t, "end of topic is reported", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended == 1 })
 }
 
 func TestATerminationThatFailsDoesNotStick(t *testing.T) {
@@ -181,7 +182,7 @@ func TestATerminationThatFailsDoesNotStick(t *testing.T) {
 	topic := k.topic("stays")
 	k.store.Fail(errors.New("no space"))
 	if _, err := k.broker.Terminate(t.Context(), topic.Name()); err == nil {
-		t.Fatal("terminated without a durable state")
+		t.Fatal("Terminate succeeded although the write failed")
 	}
 	k.store.Fail(nil)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -203,15 +204,15 @@ func TestAnUnloadTellsNobodyThatItIsItsTurn(t *testing.T) {
 	}
 	for i, in := range all {
 		if !errors.Is(in.reason(), edge.ErrUnloaded) {
-			t.Errorf("consumer %d was told %v", i, in.reason())
+			t.Errorf("consumer %d closed with %v, want ErrUnloaded", i, in.reason())
 		}
 		if len(in.active) != 1 {
-			t.Errorf("consumer %d was told of %v", i, in.active)
+			t.Errorf("consumer %d got active notifications %v, want only one", i, in.active)
 		}
 	}
 }
 
-// The dispatch goroutine of a subscription that is gone is waited for like any other.
+// Close also waits for the dispatch goroutine of a removed subscription.
 func TestCloseWaitsForTheReadOfAReaderThatLeft(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("reader")
@@ -231,7 +232,7 @@ func TestCloseWaitsForTheReadOfAReaderThatLeft(t *testing.T) {
 	}
 	closed := func(edge.TopicName) {
 		if inRead.Load() {
-			t.Error("the ledger is closed while it is read")
+			t.Error("the log was closed during a read")
 		}
 		close(closing)
 	}
@@ -255,12 +256,12 @@ func TestAProducerLearnsWhyItWasClosedWhileItBecame(t *testing.T) {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive}, &end{}, &peer{})
 		return err
 	})
-	eventually(t, "the producer is there", func() bool { return len(topic.Stats().Publishers) == 1 })
+	eventually(t, "the producer is registered", func() bool { return len(topic.Stats().Publishers) == 1 })
 	unloaded := outcome(func() error { return k.broker.Unload(context.Background(), topic.Name()) })
-	eventually(t, "it was closed", func() bool { return len(topic.Stats().Publishers) == 0 })
+	eventually(t, "the producer is removed", func() bool { return len(topic.Stats().Publishers) == 0 })
 	k.store.Release()
 	if err := recv(t, made); !errors.Is(err, edge.ErrUnloaded) {
-		t.Fatalf("the producer got %v", err)
+		t.Fatalf("AddProducer: got %v, want ErrUnloaded", err)
 	}
 	if err := recv(t, unloaded); err != nil {
 		t.Fatal(err)
@@ -275,7 +276,7 @@ func TestNobodyIsAdmittedToATopicThatWasTerminatedMeanwhile(t *testing.T) {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &end{}, &peer{})
 		return err
 	})
-	eventually(t, "the subscription is being made", func() bool { return len(topic.Stats().Subscriptions) == 1 })
+	eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
 	ended := outcome(func() error {
 		_, err := k.broker.Terminate(context.Background(), topic.Name())
 		return err
@@ -283,7 +284,7 @@ func TestNobodyIsAdmittedToATopicThatWasTerminatedMeanwhile(t *testing.T) {
 	eventually(t, "the topic is terminated", func() bool { return topic.Stats().Terminated })
 	k.store.Release()
 	if err := recv(t, made); !errors.Is(err, edge.ErrTerminated) {
-		t.Fatalf("the producer got %v", err)
+		t.Fatalf("AddProducer: got %v, want ErrTerminated", err)
 	}
 	if err := recv(t, ended); err != nil {
 		t.Fatal(err)
@@ -299,14 +300,14 @@ func TestPropertiesThatDoNotFitTheStateAreRefused(t *testing.T) {
 	if err := set("v"); err != nil {
 		t.Fatal(err)
 	}
-	if err := set(strings.Repeat("\x00", 12<<10)); !errors.Is(err, edge.ErrLimit) { // six bytes each in JSON
-		t.Fatalf("it got %v", err)
+	if err := set(strings.Repeat("\x00", 12<<10)); !errors.Is(err, edge.ErrLimit) { // JSON escapes each NUL as six bytes
+		t.Fatalf("got %v, want ErrLimit", err)
 	}
 	if got := topic.Properties()["k"]; got != "v" {
-		t.Fatalf("the property is %q", got)
+		t.Fatalf("property = %q, want v", got)
 	}
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Access: edge.AccessExclusive}, &end{}, &peer{}); err != nil {
-		t.Fatalf("the state cannot be saved any more: %v", err)
+		t.Fatalf("the topic state can no longer be saved: %v", err)
 	}
 }
 
@@ -320,15 +321,15 @@ func TestTheEndIsToldOnceToEachConsumer(t *testing.T) {
 		return func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended > 0 }
 	}
 	_, first := k.subscribe(topic, subscription("s", edge.Shared))
-	eventually(t, "the first is told", told(first))
+	eventually(t, "the first consumer is notified", told(first))
 	_, second := k.subscribe(topic, subscription("s", edge.Shared))
-	eventually(t, "the second is told", told(second))
+	eventually(t, "the second consumer is notified", told(second))
 	if first.ended != 1 {
-		t.Fatalf("the first was told %d times", first.ended)
+		t.Fatalf("the first consumer was notified %d times, want 1", first.ended)
 	}
 }
 
-// A topic that is in use anyway takes no turn of those that are opened to be trimmed.
+// Topics that are already loaded do not count against the number that one round loads for trimming.
 func TestQuietTopicsAreOpenedForTrimming(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 0 })
 	for i := range 12 {
@@ -344,7 +345,7 @@ func TestQuietTopicsAreOpenedForTrimming(t *testing.T) {
 	}
 	k.broker.RunMaintenance(0)
 	if n := len(k.broker.OpenTopics()); n != 12 {
-		t.Fatalf("%d topics are open", n)
+		t.Fatalf("%d topics are loaded, want 12", n)
 	}
 }
 

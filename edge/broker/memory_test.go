@@ -50,7 +50,7 @@ func everySecond(at []edge.Position) (odd []edge.Position) {
 	return odd
 }
 
-// positionsOnly is a receiver that keeps no entry.
+// countingReceiver counts deliveries without retaining them.
 type positionsOnly struct {
 	inbox
 	delivered atomic.Int64
@@ -65,7 +65,7 @@ func (r *positionsOnly) Deliver(d edge.Delivery) {
 func (k *kit) ackAsDelivered(c *topic.Consumer, in *inbox, n int) {
 	k.Helper()
 	for acked := 0; acked < n; {
-		eventually(k.T, fmt.Sprintf("more than %d of %d deliveries", acked, n), func() bool { return in.count() > acked })
+		eventually(k.T, fmt.Sprintf("more than %d of %d entries are delivered", acked, n), func() bool { return in.count() > acked })
 		at := in.from(acked)
 		c.Ack(parts(at...), false, nil)
 		acked += len(at)
@@ -237,7 +237,7 @@ func TestAckBeyondTheMemoryLimitIsRefused(t *testing.T) {
 	done := make(chan error, 1)
 	c.Ack(parts(everySecond(at)...), false, func(err error) { done <- err })
 	wantMemoryRefusal(t, recv(t, done))
-	c.Ack(parts(at[len(at)-1]), false, nil) // without a receipt the client learns it by being closed
+	c.Ack(parts(at[len(at)-1]), false, nil) // without a callback, the consumer is closed instead
 	wantMemoryRefusal(t, in.reason())
 
 	c, _ = k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -475,8 +475,7 @@ func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
 	}
 }
 
-// keeper is a receiver that keeps the memory of what it is given until it is told to
-// let go.
+// leaseHolder is a receiver that holds the leases of its deliveries until release is called.
 type keeper struct {
 	nobody
 	mu    sync.Mutex
@@ -506,8 +505,8 @@ func (h *keeper) letGo() {
 	h.kept = nil
 }
 
-// Many subscriptions that read large entries at the same time overdraw the share by one
-// of them, not by one each.
+// Concurrent reads of large entries exceed the read pool by one entry in total, not by one per
+// subscription.
 func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
 	const size = 512 << 10
 	budget := memory.NewLimiter(4 << 20)
@@ -525,14 +524,14 @@ func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
 		}
 		c.Flow(10)
 	}
-	eventually(t, "somebody has to wait", func() bool { return budget.Contended(memory.PoolRead) })
+	eventually(t, "a read waits for memory", func() bool { return budget.Contended(memory.PoolRead) })
 	if used, limit := budget.Usage(memory.PoolRead); used > limit+size {
-		t.Errorf("%d bytes are held, of %d", used, limit)
+		t.Errorf("%d bytes are in use with a limit of %d", used, limit)
 	}
 	for _, h := range all {
 		h.letGo()
 	}
-	eventually(t, "all is back", func() bool {
+	eventually(t, "the read pool is empty", func() bool {
 		used, _ := budget.Usage(memory.PoolRead)
 		return used == 0 && !budget.Contended(memory.PoolRead)
 	})

@@ -22,13 +22,12 @@ import (
 )
 
 var (
-	twinFirst = flag.Uint64("twin.seed", 1, "first seed of the random subscriptions")
-	twinSeeds = flag.Uint64("twin.seeds", 40, "number of seeds")
+	twinFirst = flag.Uint64("model.seed", 1, "first seed of the model test")
+	twinSeeds = flag.Uint64("model.seeds", 40, "number of seeds")
 )
 
-// Random operations on a real subscription, over a store in memory, are watched by
-// its dumb twin, which knows the rules (edgetest.Model). Each seed is one kind of
-// subscription. Time is simulated.
+// TestSubscriptionAgainstModel runs random operations on a real subscription and checks them
+// against edgetest.Model. The seed selects the subscription type. Time is simulated.
 func TestSubscriptionAgainstTwin(t *testing.T) {
 	for seed := *twinFirst; seed < *twinFirst+*twinSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -56,7 +55,7 @@ type twinRun struct {
 }
 
 var (
-	twinTopic = edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "twin"}
+	twinTopic = edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "model"}
 	twinNames = []string{"a", "b", "c", "d"}
 	twinKeys  = []uint16{1, 7000, 16384, 16385, 30000, 40000, 65535}
 )
@@ -109,7 +108,7 @@ func (r *twinRun) start() {
 }
 
 func (r *twinRun) run(steps int) {
-	defer func() { // a failed run leaves no goroutine behind
+	defer func() { // do not leak goroutines after a failure
 		if r.t.Failed() {
 			r.slow.takes.Store(0)
 			time.Sleep(time.Second)
@@ -124,8 +123,8 @@ func (r *twinRun) run(steps int) {
 	r.stop()
 }
 
-// step does one thing at rest; or some between the plan and the outcome of reads; or
-// some at once with the deliveries, where the twin has to be less strict.
+// step runs one operation while the broker is idle, several operations while reads are in progress,
+// or several concurrently with deliveries. The last case relaxes the model.
 func (r *twinRun) step() {
 	switch r.rnd.IntN(4) {
 	case 0:
@@ -150,7 +149,7 @@ func (r *twinRun) step() {
 	r.twin.Relax(false)
 }
 
-// moment says what goes on while something is done.
+// timing describes the broker's activity during an operation.
 type moment int
 
 const (
@@ -159,7 +158,7 @@ const (
 	atOnce
 )
 
-// one does something at random.
+// randomOp runs one random operation.
 func (r *twinRun) one(m moment) {
 	switch n := r.rnd.IntN(100); {
 	case n < 25:
@@ -168,9 +167,9 @@ func (r *twinRun) one(m moment) {
 		r.join()
 	case n < 40:
 		switch {
-		case n < 38 && m != atOnce: // it waits for a commit, which may be held
+		case n < 38 && m != atOnce: // a seek waits for a commit, which may be held
 			r.seek()
-		case n >= 38 && m == atRest: // it waits for reads
+		case n >= 38 && m == atRest: // a restart waits for reads
 			r.restart()
 		}
 	case len(r.clients) > 0:
@@ -186,10 +185,10 @@ func (r *twinRun) oneOf(c *twinClient, n int, m moment) {
 	case n < 80:
 		c.see()
 		c.ack()
-	case n < 87 && m != atOnce: // what it takes back could not be told
+	case n < 87 && m != atOnce: // the model could not determine the affected deliveries
 		c.see()
 		c.nack()
-	case n < 91 && (m != atOnce || shares): // nor the single kinds' order
+	case n < 91 && (m != atOnce || shares): // nor the delivery order of Exclusive and Failover
 		c.giveBack()
 	case n < 95:
 		c.stall(!c.stalled.Load())
@@ -198,12 +197,12 @@ func (r *twinRun) oneOf(c *twinClient, n int, m moment) {
 	}
 }
 
-// settle lets everything come to rest, and judges.
+// settle waits until dispatch is idle and checks the state against the model.
 func (r *twinRun) settle() {
 	r.t.Helper()
 	for rounds, before := 0, int64(-1); before != r.slow.reads.Load(); rounds++ {
 		if rounds == 100 {
-			r.t.Fatalf("dispatch does not come to rest\n%s", strings.Join(r.log, "\n"))
+			r.t.Fatalf("dispatch does not become idle\n%s", strings.Join(r.log, "\n"))
 		}
 		before = r.slow.reads.Load()
 		time.Sleep(1100 * time.Millisecond)
@@ -298,7 +297,7 @@ func (r *twinRun) seek() {
 	r.dropClosed()
 }
 
-// someOf is a rest of a batch with a bit or more.
+// randomAckSet returns a non-empty ack set for the batch in d.
 func (r *twinRun) someOf(d *edge.Delivery) []uint64 {
 	all := ^uint64(0) >> (64 - d.Entry.Meta.Messages)
 	if rest := r.rnd.Uint64() & all; rest != 0 {
@@ -307,8 +306,8 @@ func (r *twinRun) someOf(d *edge.Delivery) []uint64 {
 	return []uint64{all}
 }
 
-// restart ends the broker and starts another on the same store; in between the
-// topic's ledger may be closed.
+// restart stops the broker and starts a new one on the same store. It may roll the topic's ledger
+// in between.
 func (r *twinRun) restart() {
 	r.note("restart")
 	r.stop()
@@ -325,7 +324,7 @@ func (r *twinRun) restart() {
 	r.start()
 }
 
-// stop ends the broker. All memory has to come back.
+// stop closes the broker and checks that no memory has leaked.
 func (r *twinRun) stop() {
 	r.restarting.Store(true)
 	r.must(r.broker.Close(r.t.Context()))
@@ -334,7 +333,7 @@ func (r *twinRun) stop() {
 	r.must(r.store.Close())
 	for _, share := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription} {
 		if used, _ := r.broker.Memory().Usage(share); used != 0 {
-			r.t.Errorf("%d bytes of share %d did not come back", used, share)
+			r.t.Errorf("%d bytes of pool %d were not released", used, share)
 		}
 	}
 }
@@ -352,9 +351,9 @@ func (r *twinRun) dropClosed() {
 	r.clients = open
 }
 
-// drain acknowledges everything, which therefore has to come.
+// drain consumes and acknowledges the whole backlog.
 func (r *twinRun) drain() {
-	r.twin.Relax(true) // what one leaves behind goes to the next while that leaves
+	r.twin.Relax(true) // a closing consumer's entries may go to the next one while it closes
 	for len(r.clients) > 0 {
 		r.clients[0].leave()
 	}
@@ -382,11 +381,11 @@ func (r *twinRun) drain() {
 		}
 		r.settle()
 	}
-	r.t.Fatalf("something never comes\n%s", strings.Join(r.log, "\n"))
+	r.t.Fatalf("the backlog does not drain\n%s", strings.Join(r.log, "\n"))
 }
 
-// twinClient is a consumer with what its client has. Deliveries are unseen until they
-// have left the outbox, so to speak.
+// modelClient is a consumer and its simulated client. Deliveries are unseen while they are still in
+// the connection's write queue.
 type twinClient struct {
 	r       *twinRun
 	name    string
@@ -417,14 +416,14 @@ func (c *twinClient) Deliver(d edge.Delivery) {
 
 func (c *twinClient) ActiveChanged(active bool) { c.r.twin.ActiveChanged(c.name, active) }
 
-func (c *twinClient) EndReached() { c.r.t.Error("the topic was not terminated") }
+func (c *twinClient) EndReached() { c.r.t.Error("unexpected end of topic") }
 
 func (c *twinClient) Closed(error) {
 	c.r.twin.Left(c.name, c.r.restarting.Load())
 	c.closed.Store(true)
 }
 
-// see lets the client have what was delivered.
+// receive passes the queued deliveries to the client.
 func (c *twinClient) see() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -457,8 +456,8 @@ func (c *twinClient) stall(on bool) {
 	}
 }
 
-// ack acknowledges some of what the client has, by parts or whole, now and then
-// what is acknowledged already or does not exist.
+// ack acknowledges random deliveries, fully or by batch index. Some are already acknowledged or do
+// not exist.
 func (c *twinClient) ack() {
 	rnd := c.r.rnd
 	seen := c.known()
@@ -486,7 +485,7 @@ func (c *twinClient) ack() {
 
 func (c *twinClient) ackParts(parts []edge.AckID, cumulative bool) {
 	c.r.note("ack %s %v %v", c.name, parts, cumulative)
-	for _, part := range parts { // one by one: a part may come twice
+	for _, part := range parts { // one at a time, because an ID may occur twice
 		c.r.twin.Acked([]edge.AckID{part}, cumulative, func() { c.c.Ack([]edge.AckID{part}, cumulative, nil) })
 	}
 }
@@ -504,7 +503,7 @@ func (c *twinClient) nack() {
 	c.c.Redeliver(ids, -1)
 }
 
-// giveBack returns the newest deliveries that have not reached the client.
+// returnUnsent returns the newest deliveries that have not reached the client.
 func (c *twinClient) giveBack() {
 	c.mu.Lock()
 	from := 0
@@ -514,7 +513,7 @@ func (c *twinClient) giveBack() {
 	back := c.unseen[from:]
 	c.unseen = c.unseen[:from:from]
 	c.mu.Unlock()
-	c.r.note("give back %s %d", c.name, len(back))
+	c.r.note("return %s %d", c.name, len(back))
 	c.r.twin.Returned(c.name, back)
 	c.c.Return(back)
 }
@@ -535,7 +534,7 @@ func (twinPeer) Address() string { return "127.0.0.1:1" }
 
 func (twinPeer) Principal() string { return "" }
 
-func (twinPeer) Version() string { return "twin" }
+func (twinPeer) Version() string { return "model" }
 
 type twinEnd struct{}
 
@@ -543,16 +542,15 @@ func (twinEnd) Ready(int64) {}
 
 func (twinEnd) Closed(error) {}
 
-// slowStore is a store whose reads take their time, so that a test's doings fall
-// between the plan of a read and its outcome.
+// slowStore delays reads, so that operations occur between the planning of a read and its result.
 type slowStore struct {
 	edge.Store
 	slow *slowReads
 }
 
 type slowReads struct {
-	takes atomic.Int64 // ns
-	reads atomic.Int64 // so far
+	takes atomic.Int64 // duration of a read in nanoseconds
+	reads atomic.Int64 // number of reads started
 }
 
 func (s slowStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {

@@ -20,8 +20,8 @@ func TestANonPersistentTopicGivesAtOnceOrDrops(t *testing.T) {
 	k := newKit(t, nil)
 	to := k.topic(fleeting)
 	p, _ := k.producer(to, edge.ProducerOptions{Name: "p", Deduplicate: true})
-	if at := k.publish(p, "nobody listens"); at[0] != (edge.Position{}) {
-		t.Fatalf("the receipt has %v", at[0])
+	if at := k.publish(p, "no consumers"); at[0] != (edge.Position{}) {
+		t.Fatalf("receipt position = %v, want zero", at[0])
 	}
 	one, inOne := k.subscribe(to, subscription("a", edge.Exclusive))
 	two, inTwo := k.subscribe(to, subscription("b", edge.Shared))
@@ -36,18 +36,18 @@ func TestANonPersistentTopicGivesAtOnceOrDrops(t *testing.T) {
 		want []string
 	}{"one": {inOne, []string{"1", "2"}}, "two": {inTwo, []string{"1", "3"}}, "three": {inThree, []string{"2", "4"}}} {
 		if got := x.in.bodies(); !slices.Equal(got, x.want) {
-			t.Errorf("%s was given %q, not %q", name, got, x.want)
+			t.Errorf("%s got %q, want %q", name, got, x.want)
 		}
 		if at := x.in.all()[0].Entry.Position; at != (edge.Position{}) {
-			t.Errorf("%s was given %v", name, at)
+			t.Errorf("%s got position %v, want zero", name, at)
 		}
 	}
 	st := to.Stats()
 	if a, b := st.Subscriptions["a"], st.Subscriptions["b"]; a.Dropped != 4 || b.Dropped != 2 || st.Dropped != 6 {
-		t.Errorf("dropped %d and %d, %d in all", a.Dropped, b.Dropped, st.Dropped)
+		t.Errorf("dropped %d, %d and %d in total; want 4, 2 and 6", a.Dropped, b.Dropped, st.Dropped)
 	}
 	if st.Entries != 0 || st.MsgIn != 7 || st.MsgOut != 6 {
-		t.Errorf("%d entries are stored, %d came, %d went", st.Entries, st.MsgIn, st.MsgOut)
+		t.Errorf("entries = %d, in = %d, out = %d; want 0, 7, 6", st.Entries, st.MsgIn, st.MsgOut)
 	}
 }
 
@@ -64,17 +64,17 @@ func TestOnANonPersistentTopicNothingComesBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	if id := c.LastID(); id.Last != edge.Earliest {
-		t.Errorf("the last id is %v", id.Last)
+		t.Errorf("last ID = %v, want Earliest", id.Last)
 	}
 	k.publish(p, "c")
 	if got := in.bodies(); !slices.Equal(got, []string{"a", "b", "c"}) || in.reason() != nil {
-		t.Errorf("%q came, closed for %v", got, in.reason())
+		t.Errorf("got %q and close error %v, want [a b c] and nil", got, in.reason())
 	}
 	if topic.Stats().Subscriptions["s"].Durable {
-		t.Error("the subscription is called durable")
+		t.Error("the subscription is reported as durable")
 	}
 	if st := c.Stats(); st.Permits != 7 || st.Unacked != 0 {
-		t.Errorf("%d permits and %d unacknowledged", st.Permits, st.Unacked)
+		t.Errorf("permits = %d, unacked = %d; want 7 and 0", st.Permits, st.Unacked)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestANonPersistentTopicKeepsAKeyTogetherAndABatchWhole(t *testing.T) {
 		recv(t, send(p, m))
 	}
 	if got := append(inOne.bodies(), inTwo.bodies()...); !slices.Equal(got, []string{"batch", "low"}) {
-		t.Errorf("%q came", got) // the batch went beyond its consumer's only permit
+		t.Errorf("got %q, want [batch low]", got) // the batch exceeded its consumer's only permit
 	}
 }
 
@@ -104,29 +104,29 @@ func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
 	topic := k.topic(fleeting)
 	p, pe := k.producer(topic, edge.ProducerOptions{})
 	if names := k.broker.Names("public/default"); !slices.Contains(names, name) {
-		t.Fatalf("it is not among %v", names)
+		t.Fatalf("the topic is missing from %v", names)
 	}
 	if err := k.broker.Unload(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
 	if !errors.Is(pe.reason(), edge.ErrUnloaded) || k.broker.Exists(name) {
-		t.Fatalf("unloaded: the producer was told %v", pe.reason())
+		t.Fatalf("after unload: producer close error = %v, want ErrUnloaded and no topic", pe.reason())
 	}
 	if a := recv(t, send(p, message("late"))); !errors.Is(a.err, edge.ErrClosed) {
-		t.Fatalf("a late message: %v", a.err)
+		t.Fatalf("publish after unload: got %v, want ErrClosed", a.err)
 	}
 	p, _ = k.producer(k.topic(fleeting), edge.ProducerOptions{})
 	if err := k.broker.Delete(t.Context(), name, false); !errors.Is(err, edge.ErrTopicInUse) {
-		t.Fatalf("deleted under its producer: %v", err)
+		t.Fatalf("delete with a producer: got %v, want ErrTopicInUse", err)
 	}
 	p.Close(nil)
 	k.broker.RunMaintenance(3 * time.Minute)
 	if k.broker.Exists(name) {
-		t.Error("it outlives its clients")
+		t.Error("the topic exists without clients")
 	}
 	k.restart(nil)
 	if k.broker.Exists(name) {
-		t.Error("it outlives the broker")
+		t.Error("the topic exists after a restart")
 	}
 }
 
@@ -147,14 +147,14 @@ func TestWhatANonPersistentTopicHandsOutIsBoundedByMemory(t *testing.T) {
 	}
 	_, limit := k.broker.Memory().Usage(memory.PoolRead)
 	if n := len(hoard.got); n == 0 || n*64<<10 > int(limit) {
-		t.Errorf("%d messages of 64 KiB were handed out, the limit is %d bytes", n, limit)
+		t.Errorf("%d messages of 64 KiB were delivered with a limit of %d bytes", n, limit)
 	}
 	for _, d := range hoard.got {
 		d.Lease.Release()
 	}
 }
 
-// hoarder takes everything and gives no memory back.
+// retainingReceiver accepts all deliveries and does not release their leases.
 type hoarder struct {
 	inbox
 	got []edge.Delivery
@@ -166,8 +166,8 @@ func (*hoarder) Flush() {}
 
 func (h *hoarder) Deliver(d edge.Delivery) { h.got = append(h.got, d) }
 
-// Clients of all kinds come and go while others publish: what was taken goes to nobody
-// twice, in the order of its publisher, and all memory comes back.
+// Consumers of all types connect and disconnect during publishing. Messages must be delivered at
+// most once and in producer order, and no memory may leak.
 func TestANonPersistentTopicUnderLoad(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic(fleeting)
@@ -191,7 +191,7 @@ func TestANonPersistentTopicUnderLoad(t *testing.T) {
 			for n := range 50 {
 				c, err := topic.Subscribe(t.Context(), subscription(fmt.Sprint(kind, n%2), kind), &inbox{room: -1}, &peer{})
 				if err != nil {
-					continue // its seat is not free yet
+					continue // the subscription is still busy
 				}
 				c.Flow(10)
 				c.Redeliver(nil, -1)
@@ -207,12 +207,12 @@ func TestANonPersistentTopicUnderLoad(t *testing.T) {
 			t.Fatal(err)
 		}
 		if before, ok := last[i]; ok && n <= before {
-			t.Fatalf("publisher %d: %d came behind %d", i, n, before)
+			t.Fatalf("publisher %d: message %d followed %d", i, n, before)
 		}
 		last[i] = n
 	}
 	if st := topic.Stats().Subscriptions["steady"]; st.MsgOut+st.Dropped > publishers*each {
-		t.Errorf("%d given and %d dropped, of %d", st.MsgOut, st.Dropped, publishers*each)
+		t.Errorf("%d delivered and %d dropped, want at most %d in total", st.MsgOut, st.Dropped, publishers*each)
 	}
 }
 
@@ -229,7 +229,7 @@ func TestWaitingProducerTakesOverNonPersistentTopic(t *testing.T) {
 	first.Close(func() {})
 	watchdog.Stop()
 	if got := listener.turns(); !slices.Equal(got, []int64{1}) || !second.Ready() {
-		t.Fatalf("the waiting producer was told epochs %v and Ready is %t, want [1] and true", got, second.Ready())
+		t.Fatalf("the waiting producer got epochs %v and Ready is %t, want [1] and true", got, second.Ready())
 	}
 	k.publish(second, "a")
 	in.await(t, 1)

@@ -12,16 +12,13 @@ import (
 	"wayside/edge/topic"
 )
 
-// Cases that people met with other brokers, by the numbers that they have among ours.
-
-// PT-01: the same name ends up both partitioned and not.
 func TestTopicIsEitherPartitionedOrPlain(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoPartitions = 1 })
 	if n, err := k.broker.PartitionMetadata(t.Context(), k.name("auto"), true); n != 1 || err != nil {
-		t.Fatalf("%d partitions: %v", n, err)
+		t.Fatalf("PartitionMetadata = %d, %v; want 1", n, err)
 	}
 	_, err := k.broker.Open(t.Context(), k.name("auto"), true)
-	wants(t, "the bare name", err, edge.ErrNotAllowed)
+	wants(t, "open the base name", err, edge.ErrNotAllowed)
 	for i := range 100 {
 		name := k.name(fmt.Sprint("race", i))
 		plain := outcome(func() error { _, err := k.broker.Open(t.Context(), name, true); return err })
@@ -38,7 +35,7 @@ func TestTopicIsEitherPartitionedOrPlain(t *testing.T) {
 	}
 }
 
-// PT-03: messages in new partitions, sent before consumers noticed, are missed.
+// Messages sent to new partitions before consumers discover them must not be missed.
 func TestNewPartitionsInheritSubscriptions(t *testing.T) {
 	k := newKit(t, nil)
 	base := k.name("grows")
@@ -66,13 +63,13 @@ func TestNewPartitionsInheritSubscriptions(t *testing.T) {
 			came += len(in.await(t, 100))
 		}
 		if came != 200 {
-			t.Errorf("%s was given %d", sub, came)
+			t.Errorf("%s got %d messages, want 200", sub, came)
 		}
 	}
 	wants(t, "fewer", k.broker.UpdatePartitions(t.Context(), base, 4), edge.ErrBadRequest)
 }
 
-// PT-05: idle clean-up removes one partition; clients of the parent can no longer start.
+// Clients of a partitioned topic must still be able to connect after one partition was deleted.
 func TestDeletedPartitionIsRecreatedOnDemand(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreate = false })
 	if err := k.broker.CreatePartitions(t.Context(), k.name("p"), 2); err != nil {
@@ -97,10 +94,10 @@ func TestDeletedPartitionIsRecreatedOnDemand(t *testing.T) {
 	c, in := k.subscribe(open("p-partition-0"), subscription("s", edge.Shared))
 	c.Flow(1)
 	if got := in.await(t, 1); !slices.Equal(got, []string{"kept"}) {
-		t.Errorf("%q came", got)
+		t.Errorf("got %q, want [kept]", got)
 	}
 	_, err := k.broker.Open(t.Context(), k.name("p-partition-2"), false)
 	if !errors.Is(err, edge.ErrTopicNotFound) {
-		t.Errorf("beyond the count: %v", err)
+		t.Errorf("partition index out of range: got %v, want ErrTopicNotFound", err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"wayside/edge/topic"
 )
 
-// rule changes the rules of a namespace or topic.
+// setPolicies updates the policies of a namespace or topic.
 func (k *kit) rule(of string, change func(*catalog.Policies)) {
 	k.Helper()
 	if err := k.broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
@@ -26,7 +26,7 @@ func (k *kit) rule(of string, change func(*catalog.Policies)) {
 
 const own = "public/default"
 
-// wall is a clock that stands still until told otherwise.
+// fakeClock is a wall clock that moves only when advance is called.
 type wall struct{ passed atomic.Int64 }
 
 func (w *wall) time() time.Time { return time.Unix(2_000_000_000, w.passed.Load()) }
@@ -47,7 +47,7 @@ func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
 			k.producer(topic, edge.ProducerOptions{})
 		}
 		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
-		wants(t, "one producer more", err, edge.ErrProducerBusy)
+		wants(t, "producer above the limit", err, edge.ErrProducerBusy)
 	}
 	k.restart(nil)
 	k.producer(k.topic("one"), edge.ProducerOptions{})
@@ -59,7 +59,7 @@ func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p := k.broker.Catalog().Effective(k.name("two")); p.Producers != nil {
-		t.Error("the rules of a topic outlive it")
+		t.Error("the topic's policies survived its deletion")
 	}
 }
 
@@ -76,14 +76,14 @@ func TestCountsThatRulesAllow(t *testing.T) {
 		_, err := topic.Subscribe(t.Context(), subscription(name, edge.Shared), &inbox{}, &peer{})
 		return err
 	}
-	wants(t, "a third of one subscription", try("a"), edge.ErrConsumerBusy)
+	wants(t, "third consumer of a subscription", try("a"), edge.ErrConsumerBusy)
 	k.subscribe(topic, subscription("b", edge.Shared))
-	wants(t, "a fourth", try("b"), edge.ErrConsumerBusy)
+	wants(t, "fourth consumer of the topic", try("b"), edge.ErrConsumerBusy)
 	k.rule(own, func(p *catalog.Policies) { p.Consumers = nil })
 	wants(t, "a third subscription", try("c"), edge.ErrNotAllowed)
 	k.rule(own, func(p *catalog.Policies) { p.Subscriptions, p.AutoSubscriptions = nil, &catalog.AutoSubscriptions{} })
 	if topic.AutoSubscribes() {
-		t.Error("subscriptions come into being that may not")
+		t.Error("AutoSubscribes = true, want false")
 	}
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{InitialSubscription: "d"}, &end{}, &peer{})
 	wants(t, "an initial subscription", err, edge.ErrNotAllowed)
@@ -130,7 +130,7 @@ func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
 		_, oe := k.producer(other, edge.ProducerOptions{})
 		k.publishAll(p, messages(9, hundredBytes)...)
 		k.broker.RunMaintenance(0)
-		k.publishAll(p, messages(1, hundredBytes)...) // up to the next round all goes on
+		k.publishAll(p, messages(1, hundredBytes)...) // publishing continues until the next round
 		if err := pe.reason(); err != nil {
 			t.Fatalf("closed too early: %v", err)
 		}
@@ -139,7 +139,7 @@ func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
 		k.broker.RunMaintenance(0)
 		eventually(t, "its producer is closed", func() bool { return errors.Is(pe.reason(), want) })
 		if err := oe.reason(); err != nil {
-			t.Fatalf("another topic's producer was told %v", err)
+			t.Fatalf("the producer of another topic was closed with %v", err)
 		}
 		in.await(t, 10)
 		k.ack(c, in.from(0)[:2]...)
@@ -158,9 +158,9 @@ func TestABacklogQuotaDropsTheOldest(t *testing.T) {
 	at := k.publishAll(p, messages(30, hundredBytes)...)
 	k.broker.RunMaintenance(0)
 	c.Flow(100)
-	eventually(t, "the rest came", func() bool { return in.count() >= 17 })
+	eventually(t, "the remaining entries are delivered", func() bool { return in.count() >= 17 })
 	if got := in.from(0)[0]; got.Less(at[12]) || at[13].Less(got) {
-		t.Errorf("first came %v", got)
+		t.Errorf("first delivery = %v, want entry 12 or 13", got)
 	}
 	k.publishAll(p, messages(1, nil)...)
 }
@@ -178,7 +178,7 @@ func TestABacklogThatIsTooOld(t *testing.T) {
 	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaFail} })
 	k.broker.RunMaintenance(0)
 	if err := pe.reason(); err != nil {
-		t.Fatalf("at one minute: %v", err)
+		t.Fatalf("producer closed after one minute: %v", err)
 	}
 	now.pass(time.Minute)
 	k.broker.RunMaintenance(0)
@@ -186,7 +186,7 @@ func TestABacklogThatIsTooOld(t *testing.T) {
 	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaEvict} })
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
-		t.Errorf("%d entries are left", n)
+		t.Errorf("backlog = %d, want 2", n)
 	}
 }
 
@@ -206,23 +206,23 @@ func TestMessagesExpire(t *testing.T) {
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 4 {
-		t.Fatalf("%d entries are left at exactly a minute", n)
+		t.Fatalf("backlog after exactly one minute = %d, want 4", n)
 	}
 	now.pass(time.Second)
 	k.broker.RunMaintenance(0)
 	st := topic.Stats()
 	for _, name := range []string{"s", "r"} {
 		if sub := st.Subscriptions[name]; sub.Backlog != 1 || sub.Expired != 3 {
-			t.Errorf("%s: %d left, %d expired", name, sub.Backlog, sub.Expired)
+			t.Errorf("%s: backlog = %d, expired = %d; want 1 and 3", name, sub.Backlog, sub.Expired)
 		}
 	}
 	c.Flow(10)
 	if got := in.await(t, 2); !slices.Equal(got[1:], []string{"0"}) {
-		t.Errorf("then came %q", got)
+		t.Errorf("after expiry: got %q, want [0 0]", got)
 	}
 }
 
-// A topic that nobody uses is opened when all in it has expired.
+// An unloaded topic is loaded once all its messages have expired.
 func TestMessagesOfQuietTopicsExpire(t *testing.T) {
 	now := &wall{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
@@ -235,13 +235,13 @@ func TestMessagesOfQuietTopicsExpire(t *testing.T) {
 	c.Close()
 	k.broker.RunMaintenance(3 * time.Minute)
 	if len(k.broker.OpenTopics()) != 0 {
-		t.Fatal("the topic is still open")
+		t.Fatal("the topic is still loaded")
 	}
 	now.pass(time.Hour)
 	k.broker.RunMaintenance(0)
 	k.broker.RunMaintenance(0)
 	if n := k.topic("quiet").Stats().Subscriptions["s"].Backlog; n != 0 {
-		t.Errorf("%d entries are left", n)
+		t.Errorf("backlog = %d, want 0", n)
 	}
 }
 
@@ -264,14 +264,14 @@ func TestRetentionKeepsWhatIsAcknowledged(t *testing.T) {
 	k.broker.RunMaintenance(0)
 	barrier(t, k, topic)
 	if topic.Ledgers().Start() != start {
-		t.Fatal("younger than its time, and gone")
+		t.Fatal("entries were trimmed within the retention time")
 	}
 	now.pass(2 * time.Minute)
 	k.broker.RunMaintenance(0)
-	eventually(t, "all closed ledgers are gone", func() bool { return len(topic.Ledgers().Closed) == 0 })
+	eventually(t, "all closed ledgers are trimmed", func() bool { return len(topic.Ledgers().Closed) == 0 })
 }
 
-// The store knows of every topic, open or not, whether what is acknowledged may go.
+// The store can ask for any topic, loaded or not, whether acknowledged entries must be retained.
 func TestTheStoreIsToldWhatRetentionKeeps(t *testing.T) {
 	k := newKit(t, nil)
 	own, wide, other := k.name("retained"), k.name("persistent://public/wide/any"), k.name("other")
@@ -279,20 +279,20 @@ func TestTheStoreIsToldWhatRetentionKeeps(t *testing.T) {
 		t.Helper()
 		for i, name := range []edge.TopicName{own, wide, other} {
 			if k.hooks.keeps(name) != want[i] {
-				t.Errorf("%s: %s is kept: %t", when, name, !want[i])
+				t.Errorf("%s: unexpected retention for %s: %t", when, name, !want[i])
 			}
 		}
 	}
-	look("without rules", false, false, false)
+	look("without policies", false, false, false)
 	always := func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} }
 	k.rule(own.String(), always)
 	k.rule("public/wide", always)
-	look("with rules", true, true, false)
+	look("with policies", true, true, false)
 	p, _ := k.producer(k.topic("again"), edge.ProducerOptions{})
 	k.failing(k.topic("short"), edge.ErrStoreFull)
-	look("without room", false, false, false)
+	look("store full", false, false, false)
 	k.publish(p, "a")
-	look("with room again", true, true, false)
+	look("store no longer full", true, true, false)
 }
 
 func TestRetentionGivesWayWhenTheStoreIsFull(t *testing.T) {
@@ -308,11 +308,11 @@ func TestRetentionGivesWayWhenTheStoreIsFull(t *testing.T) {
 	k.broker.RunMaintenance(time.Hour)
 	barrier(t, k, topic)
 	if n := len(topic.Ledgers().Closed); n != 4 {
-		t.Fatalf("%d closed ledgers are left", n)
+		t.Fatalf("got %d closed ledgers, want 4", n)
 	}
 	k.quota(400_000)
 	k.broker.RunMaintenance(0)
-	eventually(t, "half of it is gone", func() bool { n := len(topic.Ledgers().Closed); return n == 2 || n == 1 })
+	eventually(t, "half of the ledgers are trimmed", func() bool { n := len(topic.Ledgers().Closed); return n == 2 || n == 1 })
 }
 
 func TestWhatComesIntoBeingByItself(t *testing.T) {
@@ -327,7 +327,7 @@ func TestWhatComesIntoBeingByItself(t *testing.T) {
 		}
 	}
 	if n, err := ask("a", false); n != 2 || err != nil || !k.broker.Exists(k.name("a-partition-1")) {
-		t.Errorf("then it has %d: %v", n, err)
+		t.Errorf("existing topic has %d partitions, error %v; want 2", n, err)
 	}
 	for rule, want := range map[catalog.AutoTopics]int{
 		{Allow: true}:                          2,
@@ -343,7 +343,7 @@ func TestWhatComesIntoBeingByItself(t *testing.T) {
 			continue
 		}
 		if n != want || err != nil || !k.broker.AutoCreates(k.name(name)) {
-			t.Errorf("by %+v it has %d partitions: %v", rule, n, err)
+			t.Errorf("policy %+v: got %d partitions, error %v", rule, n, err)
 		}
 	}
 }
@@ -357,7 +357,7 @@ func TestANamespaceTakesSoManyTopics(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := k.broker.Open(t.Context(), k.name("b"), true)
-	wants(t, "one more", err, edge.ErrLimit)
+	wants(t, "topic above the limit", err, edge.ErrLimit)
 	k.topic("a")
 }
 
@@ -376,7 +376,7 @@ func TestDispatchKeepsToItsRate(t *testing.T) {
 		synctest.Wait()
 		for _, want := range []int{5, 8, 13, 16} {
 			if n := in.count(); n != want {
-				t.Fatalf("%d came, want %d", n, want)
+				t.Fatalf("got %d deliveries, want %d", n, want)
 			}
 			time.Sleep(time.Second)
 			synctest.Wait()
@@ -384,13 +384,12 @@ func TestDispatchKeepsToItsRate(t *testing.T) {
 		k.rule(own, func(p *catalog.Policies) { p.DispatchRate, p.SubscriptionRate = nil, nil })
 		synctest.Wait()
 		if n := in.count(); n != 20 {
-			t.Errorf("%d came without a rate", n)
+			t.Errorf("got %d deliveries without a rate limit, want 20", n)
 		}
 		k.stop()
 	})
 }
 
-// The limits of what is unacknowledged are those of the rules as soon as they change.
 func TestUnackedLimitsThatRulesSet(t *testing.T) {
 	for name, rule := range map[string]func(p *catalog.Policies, n *int64){
 		"each": func(p *catalog.Policies, n *int64) { p.UnackedPerConsumer = n },
@@ -410,18 +409,18 @@ func TestUnackedLimitsThatRulesSet(t *testing.T) {
 				in.await(t, n)
 				st := topic.Stats().Subscriptions["s"]
 				if blocked := st.Blocked || st.Consumers[0].Blocked; in.count() != n || blocked != (n < 30) {
-					t.Fatalf("%d came, blocked %t, want %d", in.count(), blocked, n)
+					t.Fatalf("got %d deliveries (blocked %t), want %d", in.count(), blocked, n)
 				}
 			}
 			holds(4)
 			limit(new(int64(7)))
 			holds(7)
-			k.ack(c, in.all()[0].Entry.Position) // above the half
+			k.ack(c, in.all()[0].Entry.Position) // still above half of the limit
 			holds(7)
 			limit(new(int64(2)))
 			k.ack(c, in.all()[1].Entry.Position, in.all()[2].Entry.Position, in.all()[3].Entry.Position)
 			holds(7)
-			limit(new(int64(0))) // none
+			limit(new(int64(0))) // unlimited
 			holds(30)
 		})
 	}
@@ -453,14 +452,14 @@ func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 			}
 			wants(t, kind.String(), err, edge.ErrNotAllowed)
 			if !strings.Contains(err.Error(), "Topic[{"+base+"}] doesn't support "+kind.String()+" sub type!") {
-				t.Errorf("a client is told %q", err)
+				t.Errorf("unexpected error text %q", err)
 			}
 		}
 	}
-	if err := topic.Subscriptions().Create(t.Context(), "by hand", edge.Latest); err != nil {
+	if err := topic.Subscriptions().Create(t.Context(), "admin created", edge.Latest); err != nil {
 		t.Error(err)
 	}
-	own := subscription("the broker's", edge.Exclusive)
+	own := subscription("system subscription", edge.Exclusive)
 	own.System = true
 	k.subscribe(topic, own)
 	old.Close()
@@ -475,17 +474,17 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 		want  error
 		text  string
 	}{
-		"plain where all is encrypted": {catalog.Policies{EncryptionRequired: yes}, nil, edge.ErrBadMessage, "Messages must be encrypted"},
-		"encrypted":                    {catalog.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Meta.Encrypted = true }, nil, ""},
-		"plain where it may be":        {catalog.Policies{EncryptionRequired: new(false)}, nil, nil, ""},
-		"of the largest size":          {catalog.Policies{MessageSize: new(int64(10))}, nil, nil, ""},
-		"larger":                       {catalog.Policies{MessageSize: new(int64(9))}, nil, edge.ErrNotAllowed, "Exceed maximum message size"},
-		"a large chunk":                {catalog.Policies{MessageSize: new(int64(9))}, func(m *edge.Message) { m.Meta.Chunk = edge.Chunk{UUID: "u", Total: 2} }, nil, ""},
-		"larger without a limit":       {catalog.Policies{MessageSize: new(int64(0))}, nil, nil, ""},
-		"delayed as long as it may be": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 500 }, nil, ""},
-		"delayed longer": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
+		"unencrypted, encryption required": {catalog.Policies{EncryptionRequired: yes}, nil, edge.ErrBadMessage, "Messages must be encrypted"},
+		"encrypted":                        {catalog.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Meta.Encrypted = true }, nil, ""},
+		"unencrypted, encryption optional": {catalog.Policies{EncryptionRequired: new(false)}, nil, nil, ""},
+		"maximum size":                     {catalog.Policies{MessageSize: new(int64(10))}, nil, nil, ""},
+		"larger":                           {catalog.Policies{MessageSize: new(int64(9))}, nil, edge.ErrNotAllowed, "Exceed maximum message size"},
+		"a large chunk":                    {catalog.Policies{MessageSize: new(int64(9))}, func(m *edge.Message) { m.Meta.Chunk = edge.Chunk{UUID: "u", Total: 2} }, nil, ""},
+		"larger without a limit":           {catalog.Policies{MessageSize: new(int64(0))}, nil, nil, ""},
+		"maximum delay":                    {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 500 }, nil, ""},
+		"delay too long": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
 			edge.ErrNotAllowed, "Exceeds max allowed delivery delay of 500 milliseconds"},
-		"delayed where nothing is": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 }, nil, ""},
+		"delays disabled": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 }, nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t, nil)
@@ -502,33 +501,32 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 				x.m(&m)
 			}
 			a := recv(t, send(p, m))
-			wants(t, "the answer", a.err, x.want)
+			wants(t, "publish result", a.err, x.want)
 			if a.err != nil && !strings.HasSuffix(a.err.Error(), ": "+x.text) || e.reason() != nil {
-				t.Errorf("a client is told %q, its producer %v", a.err, e.reason())
+				t.Errorf("unexpected publish error %q or close error %v", a.err, e.reason())
 			}
 			if a := recv(t, send(bound, m)); a.err != nil {
-				t.Errorf("the broker itself is told %v", a.err)
+				t.Errorf("system producer: got %v, want nil", a.err)
 			}
 		})
 	}
 }
 
-// Who does not encrypt is let go as soon as that is required, and not let in again.
 func TestProducersThatDoNotEncrypt(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("t")
 	_, open := k.producer(topic, edge.ProducerOptions{})
 	_, closed := k.producer(topic, edge.ProducerOptions{Encrypted: true})
 	k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
-	eventually(t, "one that does not is let go", func() bool { return open.reason() != nil })
-	wants(t, "one that does not", open.reason(), edge.ErrBadRequest)
+	eventually(t, "the unencrypted producer is closed", func() bool { return open.reason() != nil })
+	wants(t, "unencrypted producer", open.reason(), edge.ErrBadRequest)
 	if closed.reason() != nil {
-		t.Errorf("one that does is told %v", closed.reason())
+		t.Errorf("the encrypting producer was closed with %v", closed.reason())
 	}
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
-	wants(t, "the same again", err, edge.ErrBadRequest)
+	wants(t, "new unencrypted producer", err, edge.ErrBadRequest)
 	if !strings.HasSuffix(err.Error(), ": Encryption is required in "+topic.Name().String()) {
-		t.Errorf("a client is told %q", err)
+		t.Errorf("unexpected error text %q", err)
 	}
 	k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = nil })
 	k.producer(topic, edge.ProducerOptions{})
@@ -546,7 +544,7 @@ func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			if in.count() != n {
-				t.Fatalf("%d came %s, want %d", in.count(), when, n)
+				t.Fatalf("got %d deliveries %s, want %d", in.count(), when, n)
 			}
 		}
 		publish := func(n int) {
@@ -559,14 +557,14 @@ func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
 		publish(3)
 		comes(0, "with a delay")
 		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{} })
-		comes(3, "when delays were switched off")
+		comes(3, "after disabling delays")
 		publish(2)
 		comes(5, "without delays")
 		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{Active: true} })
 		publish(2)
 		comes(5, "with delays again")
 		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = nil })
-		comes(5, "by the broker's own rule")
+		comes(5, "with the broker's default")
 		k.stop()
 	})
 }
@@ -581,10 +579,10 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 	has := func(of edge.TopicName, want int, when string) {
 		t.Helper()
 		if p, err := k.broker.Catalog().PartitionProperties(of); len(p) != want || err != nil {
-			t.Errorf("%s has %v %s: %v", of, p, when, err)
+			t.Errorf("%s has unexpected properties %v %s: %v", of, p, when, err)
 		}
 	}
-	wants(t, "none there", note(a, "k", "v"), edge.ErrTopicNotFound)
+	wants(t, "missing topic", note(a, "k", "v"), edge.ErrTopicNotFound)
 	for _, name := range []edge.TopicName{a, longer} {
 		if err := k.broker.CreatePartitions(ctx, name, 1); err != nil {
 			t.Fatal(err)
@@ -596,7 +594,7 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 		}
 	}
 	has(a, 0, "at first")
-	wants(t, "too much", note(longer, "m", strings.Repeat("x", 40_000)), edge.ErrLimit)
+	wants(t, "oversized value", note(longer, "m", strings.Repeat("x", 40_000)), edge.ErrLimit)
 	k.restart(nil)
 	has(longer, 2, "after a restart")
 	if err := k.broker.DeletePartitions(ctx, longer, false); err != nil {
@@ -605,5 +603,5 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 	if err := k.broker.CreatePartitions(ctx, longer, 1); err != nil {
 		t.Fatal(err)
 	}
-	has(longer, 0, "made anew")
+	has(longer, 0, "after recreation")
 }

@@ -19,18 +19,18 @@ func TestProducerNamesAreTakenOnce(t *testing.T) {
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: new(int)}, &end{}, &peer{})
 	var inUse *edge.InUseError
 	if !errors.As(err, &inUse) || !errors.Is(err, edge.ErrProducerBusy) {
-		t.Fatalf("a second one got %v", err)
+		t.Fatalf("second producer: got %v, want ErrProducerBusy", err)
 	}
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1}, &end{}, &peer{}); err != nil {
 		t.Fatalf("the successor got %v", err)
 	}
 	if a := recv(t, send(p, message("old"))); !errors.Is(a.err, edge.ErrClosed) || e.reason() != nil {
-		t.Fatalf("the replaced one published: %v, and was told %v", a.err, e.reason())
+		t.Fatalf("replaced producer: publish error %v, close error %v; want ErrClosed and nil", a.err, e.reason())
 	}
 	q, _ := k.producer(topic, edge.ProducerOptions{})
 	r, _ := k.producer(topic, edge.ProducerOptions{})
 	if q.Name() == r.Name() {
-		t.Fatalf("two producers are called %s", q.Name())
+		t.Fatalf("two producers are named %s", q.Name())
 	}
 }
 
@@ -45,14 +45,14 @@ func TestDuplicatesAreToldInLine(t *testing.T) {
 	}
 	k.store.Hold()
 	first := send(p, numbered(5, 7))
-	again := send(p, numbered(6, 6)) // while the first is on its way
+	again := send(p, numbered(6, 6)) // while the first is in flight
 	next := send(p, numbered(8, 8))
 	k.store.Release()
 	if a := recv(t, first); a.err != nil || a.Duplicate {
 		t.Fatalf("first: %+v", a)
 	}
 	if a := recv(t, again); a.err != nil || !a.Duplicate {
-		t.Fatalf("inside the first: %+v", a)
+		t.Fatalf("within the first batch: got %+v, want a duplicate", a)
 	}
 	if a := recv(t, next); a.err != nil || a.Duplicate {
 		t.Fatalf("next: %+v", a)
@@ -63,7 +63,7 @@ func TestDuplicatesAreToldInLine(t *testing.T) {
 	}
 	p, _ = k.producer(k.topic("dedup"), edge.ProducerOptions{Name: "p"})
 	if p.LastSequence() != 8 {
-		t.Fatalf("after the reload the last sequence is %d", p.LastSequence())
+		t.Fatalf("last sequence after reload = %d, want 8", p.LastSequence())
 	}
 }
 
@@ -103,14 +103,14 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 	k.store.Release()
 	for _, ch := range []<-chan answer{one, two} {
 		if a := recv(t, ch); a.err == nil {
-			t.Fatal("a failed write was receipted")
+			t.Fatal("a failed write got a receipt")
 		}
 	}
 	eventually(t, "the producer is closed", func() bool { return e.reason() != nil })
 	k.store.Fail(nil)
 	p, _ = k.producer(topic, edge.ProducerOptions{Name: "p"})
 	if p.LastSequence() != -1 {
-		t.Fatalf("a failed sequence is remembered: %d", p.LastSequence())
+		t.Fatalf("last sequence after a failed write = %d, want -1", p.LastSequence())
 	}
 	if a := recv(t, send(p, numbered(1))); a.err != nil || a.Duplicate {
 		t.Fatalf("the resend: %+v: %v", a, a.err)
@@ -130,20 +130,20 @@ func TestAccessModes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if epoch, ok := a.TopicEpoch(); !ok || epoch != 0 {
-		t.Fatalf("first epoch %d %t", epoch, ok)
+		t.Fatalf("TopicEpoch = %d, %t; want 0, true", epoch, ok)
 	}
 	if _, _, err := add("b", edge.AccessExclusive); !errors.Is(err, edge.ErrFenced) {
-		t.Fatalf("second exclusive: %v", err)
+		t.Fatalf("second exclusive producer: got %v, want ErrFenced", err)
 	}
 	if _, _, err := add("c", edge.AccessShared); !errors.Is(err, edge.ErrProducerBusy) {
-		t.Fatalf("shared beside exclusive: %v", err)
+		t.Fatalf("shared producer: got %v, want ErrProducerBusy", err)
 	}
 	d, dEnd, err := add("d", edge.AccessWait)
 	if err != nil || d.Ready() {
-		t.Fatalf("waiting: %v, ready %t", err, d.Ready())
+		t.Fatalf("waiting producer: error %v, ready %t; want nil and false", err, d.Ready())
 	}
 	a.Close(nil)
-	eventually(t, "the waiter's turn", func() bool { return len(dEnd.turns()) == 1 })
+	eventually(t, "the waiting producer is ready", func() bool { return len(dEnd.turns()) == 1 })
 	if a := recv(t, send(d, message("x"))); a.err != nil {
 		t.Fatal(a.err)
 	}
@@ -153,11 +153,11 @@ func TestAccessModes(t *testing.T) {
 	}
 	eventually(t, "the owner is fenced", func() bool { return errors.Is(dEnd.reason(), edge.ErrFenced) })
 	if epoch, _ := f.TopicEpoch(); epoch != 2 {
-		t.Fatalf("epoch %d", epoch)
+		t.Fatalf("epoch = %d, want 2", epoch)
 	}
 	_, err = to.AddProducer(t.Context(), edge.ProducerOptions{Name: "g", Access: edge.AccessFence, HasTopicEpoch: true, TopicEpoch: 1}, &end{}, &peer{})
 	if !errors.Is(err, edge.ErrFenced) {
-		t.Fatalf("an old epoch: %v", err)
+		t.Fatalf("stale epoch: got %v, want ErrFenced", err)
 	}
 }
 
@@ -168,17 +168,17 @@ func TestTerminatedTopicTakesNothingMoreAndTellsTheEnd(t *testing.T) {
 	at := k.publish(p, "a")
 	last, err := k.broker.Terminate(t.Context(), topic.Name())
 	if err != nil || last != at[0] {
-		t.Fatalf("terminated at %v, %v", last, err)
+		t.Fatalf("Terminate = %v, %v; want the last position", last, err)
 	}
 	eventually(t, "the producer is closed", func() bool { return errors.Is(e.reason(), edge.ErrTerminated) })
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrTerminated) {
-		t.Fatalf("a new producer: %v", err)
+		t.Fatalf("new producer: got %v, want ErrTerminated", err)
 	}
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(10)
 	in.await(t, 1)
 	k.ack(c, at...)
-	eventually(t, "the end is told", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended == 1 })
+	eventually(t, "end of topic is reported", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended == 1 })
 }
 
 func TestIdsNeverComeBack(t *testing.T) {
@@ -188,22 +188,21 @@ func TestIdsNeverComeBack(t *testing.T) {
 	before := k.publish(p, "a")[0]
 	birth := topic.IncarnationID()
 	if err := k.broker.Delete(t.Context(), topic.Name(), false); !errors.Is(err, edge.ErrTopicInUse) {
-		t.Fatalf("deleting a topic in use: %v", err)
+		t.Fatalf("deleting a topic in use: got %v, want ErrTopicInUse", err)
 	}
 	if err := k.broker.Delete(t.Context(), topic.Name(), true); err != nil {
 		t.Fatal(err)
 	}
 	topic = k.topic("ids")
 	if topic.IncarnationID() == birth {
-		t.Fatal("the recreated topic has the old birth id")
+		t.Fatal("the recreated topic has the old incarnation ID")
 	}
 	p, _ = k.producer(topic, edge.ProducerOptions{})
 	if after := k.publish(p, "b")[0]; !before.Less(after) {
-		t.Fatalf("%v came after %v", after, before)
+		t.Fatalf("got position %v, want one after %v", after, before)
 	}
 }
 
-// A message that no store could take fails alone: its producer and the others go on.
 func TestAMessageThatTheStoreRefusesFailsAlone(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
 	topic := k.topic("refused")
@@ -213,22 +212,22 @@ func TestAMessageThatTheStoreRefusesFailsAlone(t *testing.T) {
 	bad := numbered(0)
 	bad.Data = []byte("bad")
 	if a := recv(t, send(p, bad)); !errors.Is(a.err, edge.ErrBadRequest) || errors.Is(a.err, edge.ErrStorage) {
-		t.Fatalf("it got %v", a.err)
+		t.Fatalf("got %v, want ErrBadRequest without ErrStorage", a.err)
 	}
 	if r := k.send(p, numbered(0)); r.Duplicate {
-		t.Fatal("what was refused counts as stored")
+		t.Fatal("the rejected message counts for deduplication")
 	}
 	if e.reason() != nil {
-		t.Fatalf("its producer was closed: %v", e.reason())
+		t.Fatalf("the producer was closed: %v", e.reason())
 	}
 }
 
-// BI-05: acked messages return after the consumer or broker dies; the state in memory ran
-// ahead of the saved one.
+// The broker must not confirm an acknowledgement that exists only in memory, because a crash would
+// redeliver the message.
 func TestOnlyConfirmedMessagesSurvive(t *testing.T) {
 	k := &kit{T: t, store: newMemStore(), hooks: &hooks{}}
 	k.start(nil)
-	topic := k.topic("bi05")
+	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(100, nil)...)
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
@@ -244,23 +243,20 @@ func TestOnlyConfirmedMessagesSurvive(t *testing.T) {
 			t.Fatalf("the acknowledgement of %v was confirmed", p)
 		}
 	}
-	// The disk is lost now, and the broker with it: another one finds what is on it.
-	k.store.Close()                      //nolint:errcheck // it cannot store any more
-	k.broker.Close(context.Background()) //nolint:errcheck // as above
+	// Simulate a crash. Both Close calls may fail because the store rejects writes.
+	_ = k.store.Close()
+	_ = k.broker.Close(context.Background())
 	after := &kit{T: t, store: k.store.reopen(), hooks: &hooks{}}
 	after.start(nil)
-	c, in = after.subscribe(after.topic("bi05"), subscription("s", edge.Shared))
+	c, in = after.subscribe(after.topic("t"), subscription("s", edge.Shared))
 	c.Flow(1000)
 	if got := in.await(t, 60); !slices.Equal(got, numbers(40, 60)) {
-		t.Errorf("after the crash came %v", got)
+		t.Errorf("after the crash: got %v, want 40 to 99", got)
 	}
 	after.stop()
 }
 
-// Cases that people met with other brokers, by the numbers that they have among ours:
-// what was confirmed, and what was not.
-
-// dd is a producer name that counts for duplicates.
+// meterProducer adds a producer with the user-provided name "meter".
 func dd(k *kit, topic *topic.Topic) *topic.Producer {
 	p, _ := k.producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
 	return p

@@ -17,7 +17,7 @@ import (
 	"wayside/edge/topic"
 )
 
-// quota lets the store say that it has so many bytes.
+// setQuota makes the store report a quota of the given size.
 func (k *kit) quota(bytes int64) {
 	hook := func(st *edge.StoreStats) { st.Quota = bytes }
 	k.hooks.stats.Store(&hook)
@@ -40,10 +40,10 @@ func TestAtTheQuotaProducersWaitUntilThereIsRoom(t *testing.T) {
 			eventually(t, "a producer is closed", func() bool { return errors.Is(e.reason(), want) })
 		}
 		if len(waiterEnd.turns()) != 0 {
-			t.Error("the one that waited had its turn on the way")
+			t.Error("the waiting producer became ready before it was closed")
 		}
 		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, want) {
-			t.Fatalf("a new producer: %v", err)
+			t.Fatalf("new producer: got %v, want a quota error", err)
 		}
 		in.await(t, 10)
 		k.ack(c, in.from(0)...)
@@ -60,19 +60,18 @@ func TestDroppingTheOldestLetsABlockedConsumerGoOn(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(100)
 	in.await(t, 10)
-	k.quota(2_000) // of 3,000 bytes 1,200 have to go
+	k.quota(2_000) // 1,200 of 3,000 bytes must be dropped
 	k.broker.RunMaintenance(0)
 	in.await(t, 20)
 	if got := in.from(10)[0]; got.Less(at[12]) {
-		t.Fatalf("then came %v", got)
+		t.Fatalf("next delivery = %v, want entry 12 or later", got)
 	}
 	if n := k.broker.Stats().Dropped; n < 12 || n > 14 {
-		t.Fatalf("%d entries were dropped", n)
+		t.Fatalf("dropped = %d, want 12 to 14", n)
 	}
 }
 
-// What a reader has in front of it that is acknowledged does not count for the room
-// that is made.
+// Acknowledged entries that only a reader has not read do not count as freed space.
 func TestDroppingTheOldestBeginsAtTheSlowestCursor(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
 	topic := k.topic("drop")
@@ -88,7 +87,7 @@ func TestDroppingTheOldestBeginsAtTheSlowestCursor(t *testing.T) {
 	k.quota(4_000)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n > 36 {
-		t.Fatalf("%d of 50 entries are left where 36 fit", n)
+		t.Fatalf("backlog = %d, want at most 36", n)
 	}
 }
 
@@ -100,22 +99,22 @@ func TestAReaderHoldsWhatItHasNotRead(t *testing.T) {
 	durable, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	durable.Flow(3_000)
 	reader, inReader := k.subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
-	eventually(t, "all came", func() bool { return in.count() == 2_500 })
+	eventually(t, "the consumer has received all entries", func() bool { return in.count() == 2_500 })
 	k.ack(durable, in.from(0)...)
 	start := topic.Ledgers().Start()
 	k.broker.RunMaintenance(0)
 	barrier(t, k, topic)
 	if topic.Ledgers().Start() != start {
-		t.Fatal("a connected reader lost what it had not read")
+		t.Fatal("entries were trimmed before a connected reader read them")
 	}
 	reader.Flow(3_000)
-	eventually(t, "all came", func() bool { return inReader.count() == 2_500 })
+	eventually(t, "the reader has received all entries", func() bool { return inReader.count() == 2_500 })
 	k.ack(reader, inReader.from(0)...)
 	k.broker.RunMaintenance(0)
 	eventually(t, "closed ledgers are trimmed", func() bool { return start.Less(topic.Ledgers().Start()) })
 }
 
-// barrier waits until all that was asked of the store is done.
+// barrier waits until the store has completed all earlier operations on the topic.
 func barrier(t *testing.T, k *kit, topic *topic.Topic) {
 	t.Helper()
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -137,15 +136,15 @@ func TestAnIdleTopicIsUnloadedAndASoughtReaderIsNot(t *testing.T) {
 	p.Close(nil)
 	k.broker.RunMaintenance(30 * time.Second)
 	if n := len(k.broker.OpenTopics()); n != 2 {
-		t.Fatalf("%d topics are open", n)
+		t.Fatalf("%d topics are loaded, want 2", n)
 	}
-	k.broker.RunMaintenance(3 * time.Minute) // the reader's minute is over, and the topic idle
+	k.broker.RunMaintenance(3 * time.Minute) // the reader's one-minute grace period is over and the topic is idle
 	k.broker.RunMaintenance(3 * time.Minute)
 	if n := len(k.broker.OpenTopics()); n != 0 {
-		t.Fatalf("%d topics are open", n)
+		t.Fatalf("%d topics are loaded, want 0", n)
 	}
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrUnloaded) {
-		t.Fatalf("the old topic took a producer: %v", err)
+		t.Fatalf("AddProducer on the unloaded topic: got %v, want ErrUnloaded", err)
 	}
 }
 
@@ -169,10 +168,10 @@ func TestPartitionsAndPlainTopicsDoNotMeet(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := recv(t, split); !errors.Is(err, edge.ErrExists) {
-		t.Fatalf("partitions beside a plain topic: %v", err)
+		t.Fatalf("CreatePartitions: got %v, want ErrExists", err)
 	}
 	if _, ok := k.broker.Catalog().Partitions(k.name("x")); ok {
-		t.Fatal("the plain topic is partitioned")
+		t.Fatal("the non-partitioned topic has partitions")
 	}
 }
 
@@ -186,7 +185,7 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 		if err := k.broker.Unload(t.Context(), base.WithPartition(0)); err != nil {
 			t.Fatal(err)
 		}
-		hook := func(edge.TopicName) { <-time.After(5 * time.Millisecond) } // both have begun by then
+		hook := func(edge.TopicName) { <-time.After(5 * time.Millisecond) } // long enough for both updates to start
 		k.hooks.open.Store(&hook)
 		more := outcome(func() error { return k.broker.UpdatePartitions(t.Context(), base, 9) })
 		less := outcome(func() error { return k.broker.UpdatePartitions(t.Context(), base, 3) })
@@ -196,13 +195,13 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 		_ = recv(t, less)
 		k.hooks.open.Store(nil)
 		if n, _ := k.broker.Catalog().Partitions(base); n != 9 {
-			t.Fatalf("%s has %d partitions", name, n)
+			t.Fatalf("%s has %d partitions, want 9", name, n)
 		}
 	}
 }
 
-// burstKit has a quota of 100,000 bytes from its start, and a topic whose subscription takes nothing. No round of
-// housekeeping comes.
+// burstKit starts a broker with a quota of 100,000 bytes and a topic whose consumer has no permits.
+// No periodic maintenance runs.
 func burstKit(t *testing.T, full broker.FullPolicy) (*kit, *topic.Producer, *end) {
 	k := newKit(t, nil)
 	k.quota(100_000)
@@ -217,9 +216,9 @@ func TestABurstEndsAtTheQuota(t *testing.T) {
 	k, p, e := burstKit(t, broker.FullHold)
 	k.publishAll(p, messages(999, hundredBytes)...)
 	if e.reason() != nil {
-		t.Fatalf("below the quota: %v", e.reason())
+		t.Fatalf("producer closed below the quota: %v", e.reason())
 	}
-	for range 1 + 1000/64 + 1 { // the last, and a step
+	for range 1 + 1000/64 + 1 { // the last message that fits, plus one check interval
 		recv(t, send(p, messages(1, hundredBytes)[0]))
 	}
 	eventually(t, "the producer is closed", func() bool { return errors.Is(e.reason(), edge.ErrQuotaHold) })
@@ -230,14 +229,14 @@ func TestABurstDropsNoMoreThanItHasTo(t *testing.T) {
 	left := func() int64 { return k.topic("burst").Stats().Subscriptions["s"].Backlog }
 	for round := range 100 {
 		k.publishAll(p, messages(30, hundredBytes)...)
-		eventually(t, "the quota is kept", func() bool { return left() <= 1000+1000/64 })
+		eventually(t, "the backlog is within the quota", func() bool { return left() <= 1000+1000/64 })
 		if n := left(); round > 30 && n < 890 {
 			t.Fatalf("%d entries are left where nine tenths of the quota are 900", n)
 		}
 	}
 }
 
-// The store hears of acknowledgements late. Nothing gives way to what is not there any more.
+// The store's backlog size lags behind acknowledgements. The stale size must not cause drops.
 func TestNothingIsDroppedForWhatIsAcknowledged(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
 	topic := k.topic("drop")
@@ -249,14 +248,12 @@ func TestNothingIsDroppedForWhatIsAcknowledged(t *testing.T) {
 	k.quota(5_000)
 	k.broker.RunMaintenance(0)
 	if n := k.broker.Stats().Dropped; n != 0 {
-		t.Errorf("%d entries were dropped with 4,800 of 5,000 bytes waiting", n)
+		t.Errorf("%d entries were dropped with a backlog of 4,800 and a quota of 5,000 bytes", n)
 	}
 }
 
-// Cases that people met with other brokers, by the numbers that they have among ours: what
-// is full, and what is too old. Times are the broker's own.
-
-// DF-05: a backlog quota fired, consumers drained everything, and producers stay blocked.
+// Producers that a backlog quota blocked must be accepted again once consumers have drained the
+// backlog.
 func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 	for name, rule := range map[string]func(*catalog.Policies){
 		"size": func(p *catalog.Policies) {
@@ -269,10 +266,10 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			now := &wall{}
 			k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
-			if err := k.broker.CreatePartitions(t.Context(), k.name("df05"), 2); err != nil {
+			if err := k.broker.CreatePartitions(t.Context(), k.name("t"), 2); err != nil {
 				t.Fatal(err)
 			}
-			topic := k.topic("df05-partition-0")
+			topic := k.topic("t-partition-0")
 			k.rule(own, rule)
 			c, in := k.subscribe(topic, subscription("s", edge.KeyShared))
 			c.Flow(100)
@@ -287,7 +284,7 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 			in.await(t, 12)
 			k.ack(c, in.from(0)...)
 			if n := topic.Stats().BacklogSize; n != 0 {
-				t.Errorf("a backlog of %d bytes", n)
+				t.Errorf("backlog = %d bytes, want 0", n)
 			}
 			for _, name := range []string{"old", "new"} {
 				p, end := k.producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
@@ -301,12 +298,11 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 	}
 }
 
-// DF-07: a full stream that refuses new data is expected to take some again as old ones
-// are taken away, and does not. The consumer stands for whatever drains slowly, the uplink
-// too, whose cursor is one.
+// A full store must accept one new message for each that is acknowledged. The consumer represents
+// any slow drain, including the uplink.
 func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullFail })
-	topic := k.topic("df07")
+	topic := k.topic("t")
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(1000)
 	k.quota(2_000)
@@ -315,7 +311,7 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 	k.broker.RunMaintenance(0)
 	eventually(t, "the producer is refused", func() bool { return errors.Is(end.reason(), edge.ErrQuotaFail) })
 	in.await(t, 20)
-	for n := range 50 { // a message leaves, a message comes, and the one after it does not
+	for n := range 50 { // each acknowledgement makes room for exactly one message
 		k.ack(c, in.from(n)[0])
 		// A quota check that began before the acknowledgement may still close the new producer.
 		eventually(t, "the message is stored", func() bool {
@@ -328,24 +324,22 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 			return err == nil
 		})
 		in.await(t, 21+n)
-		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, newEnd(), &peer{}); !errors.Is(err, edge.ErrQuotaFail) {
-			t.Fatalf("after %d: one too many: %v", n, err)
+		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrQuotaFail) {
+			t.Fatalf("round %d: got %v, want ErrQuotaFail", n, err)
 		}
 	}
 	if st := k.broker.Stats().Store; st.BacklogBytes != st.Quota {
-		t.Errorf("%d of %d bytes", st.BacklogBytes, st.Quota)
+		t.Errorf("backlog = %d bytes, want %d", st.BacklogBytes, st.Quota)
 	}
 }
 
-func newEnd() *end { return &end{} }
-
-// MG-01: the far end was never reachable since the first start: limits are not applied, and
-// memory climbs. What the uplink has for a topic is a cursor that stands still.
+// The quota must apply and memory must stay flat even if the cloud has never been reachable. To the
+// broker, that is a cursor that never advances.
 func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 	const quota = 50_000
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
-	topic := k.topic("mg01")
-	k.subscribe(topic, subscription("never", edge.Exclusive)) // it takes nothing
+	topic := k.topic("t")
+	k.subscribe(topic, subscription("never", edge.Exclusive)) // grants no permits
 	k.quota(quota)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const n = 3_000
@@ -361,7 +355,7 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 		k.publishAll(p, messages(100, hundredBytes)...)
 		k.broker.RunMaintenance(0)
 		if live := topic.Stats().BacklogSize; live >= quota {
-			t.Fatalf("%d bytes after %d messages", live, i+100)
+			t.Fatalf("backlog = %d bytes after %d messages, want less than the quota", live, i+100)
 		}
 		if i == n/3 {
 			early = used()
@@ -372,11 +366,11 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 	}
 	backlog := topic.Stats().Subscriptions["never"].Backlog
 	if dropped := k.broker.Stats().Dropped; dropped+backlog != n || dropped == 0 {
-		t.Errorf("%d dropped and %d left of %d", dropped, backlog, n)
+		t.Errorf("%d dropped and %d in the backlog, want some drops and a total of %d", dropped, backlog, n)
 	}
 }
 
-// lines is a log.
+// logCounter is a concurrency-safe log destination that counts occurrences of a text.
 type lines struct {
 	mu  sync.Mutex
 	all bytes.Buffer
@@ -390,20 +384,20 @@ func (l *lines) count(text string) int {
 	return strings.Count(l.all.String(), text)
 }
 
-// failing publishes to a store that fails, and waits until the producer is closed.
+// failPublish makes one publish fail with cause and waits until its producer is closed.
 func (k *kit) failing(topic *topic.Topic, cause error) {
 	k.Helper()
 	p, e := k.producer(topic, edge.ProducerOptions{})
 	k.store.Fail(cause)
 	if a := recv(k.T, send(p, message("a"))); a.err == nil {
-		k.Fatal("a failed write was receipted")
+		k.Fatal("a failed write got a receipt")
 	}
 	eventually(k.T, "the producer is closed", func() bool { return e.reason() != nil })
 	k.store.Fail(nil)
 }
 
-// A store without room lets what is acknowledged go, though it may be kept as long as
-// there is room; says so in its health; admits nobody for a moment; and fills no log.
+// When the store is full, the broker trims acknowledged entries, reports a health problem and
+// briefly rejects producers. It logs each kind of failure only once.
 func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	log := &lines{}
 	k := newKit(t, func(o *broker.Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
@@ -418,16 +412,16 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	}
 	k.broker.RunMaintenance(0)
 	if kept() == 0 || len(k.broker.Health()) != 0 {
-		t.Fatalf("with room: %d bytes are kept, health %v", kept(), k.broker.Health())
+		t.Fatalf("before the store is full: %d bytes stored, health %v; want data and no problems", kept(), k.broker.Health())
 	}
 	k.failing(to, edge.ErrStoreFull)
 	if why := k.broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
-		t.Errorf("health %v", why)
+		t.Errorf("health = %v, want one problem about the full store", why)
 	}
 	if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
-		t.Errorf("a producer at once: %v", err)
+		t.Errorf("producer right after the failure: got %v, want ErrQuotaHold", err)
 	}
-	eventually(t, "what is acknowledged is let go", func() bool { k.broker.RunMaintenance(0); return kept() == 0 })
+	eventually(t, "acknowledged entries are trimmed", func() bool { k.broker.RunMaintenance(0); return kept() == 0 })
 	var again *topic.Producer
 	eventually(t, "a producer is admitted again", func() bool {
 		var err error
@@ -436,12 +430,12 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	})
 	k.publish(again, "d")
 	if why := k.broker.Health(); len(why) != 0 {
-		t.Errorf("health after all %v", why)
+		t.Errorf("health after recovery = %v, want no problems", why)
 	}
 	for range 3 {
 		k.failing(to, errors.New("a broken disk"))
 	}
 	if n := log.count("publishing failed"); n != 2 {
-		t.Errorf("%d lines about failures, want one of each kind", n)
+		t.Errorf("got %d log lines about failures, want 2 (one per kind)", n)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"wayside/edge/topic"
 )
 
-// throttled is a topic with a publish rate, in a bubble of false time.
+// throttled is a topic with a publish rate limit, running in a synctest bubble.
 type throttled struct {
 	*kit
 	topic *topic.Topic
@@ -39,7 +39,7 @@ func (k throttled) set(r *catalog.PublishRate) {
 	synctest.Wait()
 }
 
-// answers collects what a producer's sends are answered.
+// publishCounts counts a producer's publish results and checks their order.
 type answers struct {
 	stored, gone, refused atomic.Int64
 	disorder              atomic.Bool
@@ -62,14 +62,14 @@ func (a *answers) to(n int64) func(edge.Receipt, error) {
 	}
 }
 
-// send publishes so many messages with memory of their own, numbered from `from`.
+// send publishes n messages that hold memory leases, with sequence IDs starting at from.
 func (k throttled) send(p *topic.Producer, a *answers, from, n int, body string) {
 	k.Helper()
 	for i := range n {
 		m := message(body)
 		var ok bool
 		if m.Lease, ok = k.broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data))); !ok {
-			k.Fatal("no memory")
+			k.Fatal("the publish pool is exhausted")
 		}
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(from+i), int64(from+i)
 		p.Publish(m, a.to(int64(from+i)))
@@ -80,7 +80,7 @@ func (k throttled) send(p *topic.Producer, a *answers, from, n int, body string)
 func (k throttled) stored(a *answers, want int64, when string) {
 	k.Helper()
 	if n := a.stored.Load(); n != want || a.disorder.Load() {
-		k.Fatalf("%d are stored %s, want %d; out of order: %t", n, when, want, a.disorder.Load())
+		k.Fatalf("%d messages stored %s, want %d; out of order: %t", n, when, want, a.disorder.Load())
 	}
 }
 
@@ -91,7 +91,7 @@ func TestPublishersAreHeldToTheirRate(t *testing.T) {
 		name  string
 		rate  catalog.PublishRate
 		body  string
-		after map[time.Duration]int64 // stored by then, of 500 at once
+		after map[time.Duration]int64 // messages stored by that time, out of a burst of 500
 	}{
 		{"messages", catalog.PublishRate{Messages: 20, Bytes: -1}, "m",
 			map[time.Duration]int64{0: 20, time.Second: 40, 10 * time.Second: 220}},
@@ -99,7 +99,7 @@ func TestPublishersAreHeldToTheirRate(t *testing.T) {
 			map[time.Duration]int64{0: 10, time.Second: 20, 10 * time.Second: 110}},
 		{"both", catalog.PublishRate{Messages: 20, Bytes: 1000}, strings.Repeat("b", 100),
 			map[time.Duration]int64{0: 10, 10 * time.Second: 110}},
-		{"larger than a second's worth", catalog.PublishRate{Bytes: 100}, strings.Repeat("b", 500),
+		{"message larger than the rate", catalog.PublishRate{Bytes: 100}, strings.Repeat("b", 500),
 			map[time.Duration]int64{0: 1, 3900 * time.Millisecond: 1, 4100 * time.Millisecond: 2, 10 * time.Second: 3}},
 		{"many", catalog.PublishRate{Messages: 400}, "m", map[time.Duration]int64{0: 400, 125 * time.Millisecond: 450, time.Second: 500}},
 		{"none", catalog.PublishRate{Messages: -1, Bytes: 0}, "m", map[time.Duration]int64{0: 500}},
@@ -112,7 +112,7 @@ func TestPublishersAreHeldToTheirRate(t *testing.T) {
 					k.send(p, a, 1, 500, x.body)
 					pass(when)
 					if n := a.stored.Load(); n < want-want/100 || n > want+want/100+1 || a.disorder.Load() {
-						t.Errorf("%d are stored, want %d; out of order: %t", n, want, a.disorder.Load())
+						t.Errorf("%d messages stored, want %d; out of order: %t", n, want, a.disorder.Load())
 					}
 				})
 			})
@@ -128,12 +128,12 @@ func TestAFreeSecondIsNotSavedUp(t *testing.T) {
 		k.send(p, a, 1, 100, "m")
 		k.stored(a, 10, "after a long pause")
 		if n := k.topic.Stats().RateLimited; n != 1 {
-			t.Errorf("limited %d times", n)
+			t.Errorf("RateLimited = %d, want 1", n)
 		}
 	})
 }
 
-// The rate is the topic's: producers share it in the order of their sends.
+// The rate applies per topic. Producers share it in publish order.
 func TestProducersShareTheRate(t *testing.T) {
 	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
@@ -141,8 +141,8 @@ func TestProducersShareTheRate(t *testing.T) {
 		a, b := &answers{}, &answers{}
 		k.send(p, a, 1, 20, "m")
 		k.send(q, b, 1, 20, "m")
-		k.stored(a, 10, "at once")
-		k.stored(b, 0, "at once")
+		k.stored(a, 10, "right after the burst")
+		k.stored(b, 0, "right after the burst")
 		pass(1500 * time.Millisecond)
 		k.stored(a, 20, "later")
 		k.stored(b, 5, "later")
@@ -154,18 +154,18 @@ func TestARateThatChangesHoldsAtOnce(t *testing.T) {
 		rate           *catalog.PublishRate
 		now, afterward int64
 	}{
-		"removed":  {nil, 100, 100},
-		"set to 0": {&catalog.PublishRate{}, 100, 100},
-		"raised":   {&catalog.PublishRate{Messages: 50}, 10, 60},
-		"lowered":  {&catalog.PublishRate{Messages: 5}, 10, 15},
-		"of bytes": {&catalog.PublishRate{Bytes: 20}, 30, 50},
+		"removed":          {nil, 100, 100},
+		"set to 0":         {&catalog.PublishRate{}, 100, 100},
+		"raised":           {&catalog.PublishRate{Messages: 50}, 10, 60},
+		"lowered":          {&catalog.PublishRate{Messages: 5}, 10, 15},
+		"changed to bytes": {&catalog.PublishRate{Bytes: 20}, 30, 50},
 	} {
 		t.Run(name, func(t *testing.T) {
 			throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 				p, _ := k.producer(k.topic, edge.ProducerOptions{})
 				a := &answers{}
 				k.send(p, a, 1, 100, "m")
-				k.stored(a, 10, "at once")
+				k.stored(a, 10, "right after the burst")
 				k.set(x.rate)
 				k.stored(a, x.now, "after the change")
 				pass(1010 * time.Millisecond)
@@ -181,18 +181,18 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 		stored, gone int64
 		closed       error
 	}{
-		"the connection": {end: func(_ throttled, p *topic.Producer) { p.Close(nil) }, stored: 10, gone: 20},
-		"the topic, by force": {func(k throttled, _ *topic.Producer) {
+		"connection closed": {end: func(_ throttled, p *topic.Producer) { p.Close(nil) }, stored: 10, gone: 20},
+		"forced delete": {func(k throttled, _ *topic.Producer) {
 			if err := k.broker.Delete(k.Context(), k.topic.Name(), true); err != nil {
 				k.Fatal(err)
 			}
 		}, 10, 20, edge.ErrUnloaded},
-		"an unload": {func(k throttled, _ *topic.Producer) {
+		"topic unloaded": {func(k throttled, _ *topic.Producer) {
 			if err := k.broker.Unload(k.Context(), k.topic.Name()); err != nil {
 				k.Fatal(err)
 			}
 		}, 10, 20, edge.ErrUnloaded},
-		"a write that fails": {func(k throttled, _ *topic.Producer) {
+		"write failure": {func(k throttled, _ *topic.Producer) {
 			k.store.Fail(errors.New("no space"))
 			pass(100 * time.Millisecond)
 			k.store.Fail(nil)
@@ -202,8 +202,8 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 				k.Fatal(err)
 			}
 		}, 10, 20, edge.ErrTerminated},
-		"the broker": {end: func(k throttled, _ *topic.Producer) { k.broker.BeginShutdown() }, stored: 30},
-		"its fencing": {func(k throttled, _ *topic.Producer) {
+		"broker shutdown": {end: func(k throttled, _ *topic.Producer) { k.broker.BeginShutdown() }, stored: 30},
+		"producer fenced": {func(k throttled, _ *topic.Producer) {
 			k.producer(k.topic, edge.ProducerOptions{Access: edge.AccessFence})
 		}, 10, 20, edge.ErrFenced},
 	} {
@@ -214,18 +214,17 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 				k.send(p, a, 1, 30, "m")
 				x.end(k, p)
 				synctest.Wait()
-				k.stored(a, x.stored, "at the end")
+				k.stored(a, x.stored, "right after the event")
 				if n := a.gone.Load(); n != x.gone || !errors.Is(e.reason(), x.closed) {
-					t.Errorf("%d are dropped, the producer is told %v", n, e.reason())
+					t.Errorf("got %d dropped messages and close error %v", n, e.reason())
 				}
 				pass(time.Minute)
-				k.stored(a, x.stored, "long after the end")
+				k.stored(a, x.stored, "a minute after the event")
 			})
 		})
 	}
 }
 
-// A client that closes is answered behind its sends, and so is one that was refused.
 func TestOthersWaitBehindWhatIsHeldBack(t *testing.T) {
 	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{Name: "it"})
@@ -237,27 +236,27 @@ func TestOthersWaitBehindWhatIsHeldBack(t *testing.T) {
 		p.Publish(message("late"), func(edge.Receipt, error) {})
 		pass(400 * time.Millisecond)
 		if a.refused.Load() != 0 || left.Load() {
-			t.Error("something overtook")
+			t.Error("a rejection or close overtook the throttled messages")
 		}
 		_, err := k.topic.AddProducer(k.Context(), edge.ProducerOptions{Name: "it"}, &end{}, &peer{})
-		wants(t, "its name meanwhile", err, edge.ErrProducerBusy)
+		wants(t, "name of the closing producer", err, edge.ErrProducerBusy)
 		pass(time.Second)
-		k.stored(a, 15, "at last")
+		k.stored(a, 15, "in the end")
 		if a.refused.Load() != 1 || !left.Load() {
-			t.Error("an answer is missing")
+			t.Error("the rejection or the close did not complete")
 		}
 		q, _ := k.producer(k.topic, edge.ProducerOptions{Name: "it"})
 		k.send(q, a, 17, 30, "m")
 		q.Close(func() { left.Store(false) })
-		q.Close(nil) // and then its connection drops
+		q.Close(nil) // then the connection drops
 		synctest.Wait()
 		if left.Load() {
-			t.Error("its end was forgotten")
+			t.Error("the close callback was not called")
 		}
 	})
 }
 
-// What is held back leaves most of the publish memory to others.
+// Throttled messages leave most of the publish pool to other topics.
 func TestWhatIsHeldBackIsBounded(t *testing.T) {
 	throttling(t, catalog.PublishRate{Messages: 1}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
@@ -273,7 +272,7 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 		}
 		used, limit := k.broker.Memory().Usage(memory.PoolPublish)
 		if used < limit/5 || used > limit/4+100_000 || !other.MayRead() {
-			t.Fatalf("%d of %d bytes are held, others may go on: %t", used, limit, other.MayRead())
+			t.Fatalf("%d of %d bytes are in use, other producer may read: %t; want about a quarter and true", used, limit, other.MayRead())
 		}
 		var free atomic.Bool
 		go func() {
@@ -282,11 +281,11 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 		}()
 		pass(900 * time.Millisecond)
 		if free.Load() {
-			t.Fatal("there was no room yet")
+			t.Fatal("WaitMayRead returned before memory was released")
 		}
 		pass(200 * time.Millisecond)
 		if !free.Load() {
-			t.Fatal("there is room, and nobody was told")
+			t.Fatal("WaitMayRead did not return after memory was released")
 		}
 		p.Close(nil)
 	})
@@ -303,7 +302,7 @@ func TestSubscribeRate(t *testing.T) {
 			k.subscribe(topic, eager)
 			k.subscribe(topic, eager)
 			if _, err := topic.Subscribe(t.Context(), eager, &inbox{}, &peer{}); !errors.Is(err, edge.ErrNotAllowed) {
-				t.Errorf("the third time: %v", err)
+				t.Errorf("third subscribe: got %v, want ErrNotAllowed", err)
 			}
 			k.subscribe(topic, other)
 			time.Sleep(30 * time.Second)
@@ -328,7 +327,7 @@ func TestReplicatorRateHoldsTheUplinkAlone(t *testing.T) {
 		client.Flow(10)
 		time.Sleep(15 * time.Second)
 		if cloud.count() != 6 || here.count() != 10 {
-			t.Errorf("in two periods the uplink got %d, a client %d", cloud.count(), here.count())
+			t.Errorf("in two periods the uplink got %d and the client %d, want 6 and 10", cloud.count(), here.count())
 		}
 	})
 }

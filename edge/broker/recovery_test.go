@@ -18,7 +18,7 @@ import (
 	"wayside/edge/catalog"
 )
 
-// newBoltKit starts a broker that can compact on the real store.
+// newBoltKit starts a broker on boltstore with compaction enabled.
 func newBoltKit(t *testing.T) *kit { return newKitOn(t, openBoltStore(t, t.TempDir()), compacting) }
 
 // restartOn stops the broker, calls prepare with its directory, and starts it on the directory that prepare returns.
@@ -128,7 +128,7 @@ var features = map[string]func(k *kit) (verify func()){
 	},
 }
 
-// TestFeaturesSurviveRecovery crosses features with every way in which a store comes back.
+// TestFeaturesSurviveRecovery checks every feature after every kind of store recovery.
 func TestFeaturesSurviveRecovery(t *testing.T) {
 	for name, event := range map[string]func(k *kit){
 		"shutdown": func(k *kit) { k.restart(compacting) },
@@ -159,7 +159,7 @@ func TestFeaturesSurviveRecovery(t *testing.T) {
 				verify[feature] = setUp(k)
 			}
 			event(k)
-			k.restart(compacting) // what recovery has repaired must last
+			k.restart(compacting) // repairs must be durable
 			for feature, check := range verify {
 				t.Log(feature)
 				check()
@@ -193,7 +193,7 @@ func TestShutdownDuringCompactionSwitch(t *testing.T) {
 	k.restart(compacting)
 	c, in := k.subscribe(k.topic("compacted"), compactedReader("r"))
 	c.Flow(10)
-	eventually(t, "the last message", func() bool { return slices.Contains(in.bodies(), "c=1") })
+	eventually(t, "the last message is delivered", func() bool { return slices.Contains(in.bodies(), "c=1") })
 	k.wantBodies(in.bodies(), "b=1", "a=2", "c=1")
 }
 
@@ -258,7 +258,7 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 	k.publish(p, "later")
 }
 
-// TestDeleteWithoutForceKeepsTopicThatFailsToOpen: its backlog for the cloud is unknown.
+// The topic may have an unforwarded backlog, which cannot be checked without opening it.
 func TestDeleteWithoutForceKeepsTopicThatFailsToOpen(t *testing.T) {
 	k := newKit(t, reserve)
 	k.must(k.topic("t").Subscriptions().Create(t.Context(), "up", edge.Earliest))

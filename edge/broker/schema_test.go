@@ -21,15 +21,8 @@ const (
 
 func avro(text string) *edge.Schema { return &edge.Schema{Type: 4, Data: []byte(text)} }
 
-func newSchemaKit(t *testing.T, change func(*broker.Options)) *kit {
-	return newKit(t, func(o *broker.Options) {
-		if change != nil {
-			change(o)
-		}
-	})
-}
-
-// tryProducer comes and goes with a schema, nil for none, and tells its version.
+// tryProducer adds and closes a producer with schema s, which may be nil, and returns its schema
+// version.
 func (k *kit) tryProducer(topic *topic.Topic, s *edge.Schema) (int64, error) {
 	p, err := topic.AddProducer(k.Context(), edge.ProducerOptions{Schema: s}, &end{}, &peer{})
 	if err != nil {
@@ -46,23 +39,23 @@ func (k *kit) tryConsumer(topic *topic.Topic, name string, s *edge.Schema, any b
 	return err
 }
 
-// Who may bring a schema first, and what consumers have to read (watched on 4.0.7).
+// The expected results were observed on Pulsar 4.0.7.
 func TestWhoSetsATopicsSchema(t *testing.T) {
-	k := newSchemaKit(t, nil)
+	k := newKit(t, nil)
 	for _, c := range []struct {
 		name   string
 		before func(*topic.Topic) error
 		err    error
 	}{
 		{"nobody", func(*topic.Topic) error { return nil }, nil},
-		{"a consumer of any schema", func(topic *topic.Topic) error { return k.tryConsumer(topic, "any", nil, true) }, nil},
-		{"a consumer without", func(topic *topic.Topic) error { return k.tryConsumer(topic, "none", nil, false) }, edge.ErrIncompatibleSchema},
-		{"a producer without", func(topic *topic.Topic) error {
+		{"a consumer that accepts any schema", func(topic *topic.Topic) error { return k.tryConsumer(topic, "any", nil, true) }, nil},
+		{"a consumer without a schema", func(topic *topic.Topic) error { return k.tryConsumer(topic, "none", nil, false) }, edge.ErrIncompatibleSchema},
+		{"a producer without a schema", func(topic *topic.Topic) error {
 			_, err := topic.AddProducer(k.Context(), edge.ProducerOptions{}, &end{}, &peer{})
 			return err
 		}, edge.ErrIncompatibleSchema},
-		{"a schema that it reads", func(topic *topic.Topic) error { _, err := k.tryProducer(topic, avro(schemaAB)); return err }, nil},
-		{"a schema that it cannot read", func(topic *topic.Topic) error { _, err := k.tryProducer(topic, avro(schemaS)); return err }, edge.ErrIncompatibleSchema},
+		{"a compatible schema", func(topic *topic.Topic) error { _, err := k.tryProducer(topic, avro(schemaAB)); return err }, nil},
+		{"an incompatible schema", func(topic *topic.Topic) error { _, err := k.tryProducer(topic, avro(schemaS)); return err }, edge.ErrIncompatibleSchema},
 	} {
 		topic := k.topic("after " + c.name)
 		if err := c.before(topic); err != nil {
@@ -76,7 +69,7 @@ func TestWhoSetsATopicsSchema(t *testing.T) {
 }
 
 func TestSchemaPolicies(t *testing.T) {
-	k := newSchemaKit(t, nil)
+	k := newKit(t, nil)
 	yes, no, never, older := true, false, edge.AlwaysIncompatible.String(), "Forward"
 	set := func(of string, change func(*catalog.Policies)) {
 		t.Helper()
@@ -90,48 +83,48 @@ func TestSchemaPolicies(t *testing.T) {
 	}
 	set("public/default", func(p *catalog.Policies) { p.SchemaEnforced, p.SchemaAutoUpdate = &yes, &no })
 	_, err := k.tryProducer(topic, nil)
-	wants(t, "none where one has to be", err, edge.ErrIncompatibleSchema)
+	wants(t, "no schema with validation enforced", err, edge.ErrIncompatibleSchema)
 	if _, err := k.tryProducer(k.topic("bare"), nil); err != nil {
-		t.Errorf("none where there is none: %v", err)
+		t.Errorf("no schema on a topic without one: %v", err)
 	}
 	_, err = k.tryProducer(topic, avro(schemaAB))
-	wants(t, "a new one without automatic updates", err, edge.ErrIncompatibleSchema)
+	wants(t, "new schema with auto-update disabled", err, edge.ErrIncompatibleSchema)
 	if v, err := k.broker.Schemas().Register(k.Context(), topic.Name(), *avro(schemaAB), true); v != 1 || err != nil {
-		t.Errorf("an administrator's: %d, %v", v, err)
+		t.Errorf("admin Register = %d, %v; want 1", v, err)
 	}
 	if v, err := k.tryProducer(topic, avro(schemaAB)); v != 1 || err != nil {
-		t.Errorf("one that is there: %d, %v", v, err)
+		t.Errorf("registered schema: got %d, %v; want 1", v, err)
 	}
 	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaStrategy: &never} })
 	if got := k.broker.Schemas().Policy(topic.Name()); got != (schema.Policy{Strategy: edge.AlwaysIncompatible, AutoUpdate: true}) {
-		t.Errorf("of the namespace: %+v", got)
+		t.Errorf("namespace policy = %+v, want AlwaysIncompatible with AutoUpdate", got)
 	}
 	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaAutoUpdateStrategy: &older} })
 	if got := k.broker.Schemas().Policy(topic.Name()).Strategy; got != edge.Forward {
-		t.Errorf("of the namespace by its older name: %v", got)
+		t.Errorf("strategy from the legacy namespace policy = %v, want Forward", got)
 	}
 	set(topic.Name().String(), func(p *catalog.Policies) { p.SchemaStrategy = &never })
 	if got := k.broker.Schemas().Policy(topic.Name()).Strategy; got != edge.AlwaysIncompatible {
-		t.Errorf("of the topic: %v", got)
+		t.Errorf("topic strategy = %v, want AlwaysIncompatible", got)
 	}
 }
 
 func TestSchemasAreBounded(t *testing.T) {
-	k := newSchemaKit(t, func(o *broker.Options) { o.SchemaStrategy = edge.AlwaysCompatible })
+	k := newKit(t, func(o *broker.Options) { o.SchemaStrategy = edge.AlwaysCompatible })
 	put := func(s edge.Schema) (int64, error) {
 		return k.broker.Schemas().Register(k.Context(), k.name("t"), s, false)
 	}
 	_, err := put(edge.Schema{Type: 0, Data: make([]byte, 1<<20)})
-	wants(t, "a large one", err, edge.ErrInvalidSchema)
+	wants(t, "oversized schema", err, edge.ErrInvalidSchema)
 	_, err = put(edge.Schema{Type: 0, Properties: map[string]string{"k": string(make([]byte, 1<<20))}})
-	wants(t, "a large property", err, edge.ErrInvalidSchema)
+	wants(t, "oversized property", err, edge.ErrInvalidSchema)
 	for i := range 100 {
 		if v, err := put(edge.Schema{Type: 0, Data: []byte{byte(i)}}); v != int64(i) || err != nil {
 			t.Fatal(i, v, err)
 		}
 	}
 	_, err = put(edge.Schema{Type: 0, Data: []byte("one more")})
-	wants(t, "a version too many", err, edge.ErrLimit)
+	wants(t, "too many versions", err, edge.ErrLimit)
 	for i := range 3 {
 		if _, err = k.broker.Schemas().Register(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false); err != nil {
 			break
@@ -140,12 +133,12 @@ func TestSchemasAreBounded(t *testing.T) {
 	if err == nil {
 		_, err = k.broker.Schemas().Register(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: make([]byte, 120<<10)}, false)
 	}
-	wants(t, "too much of one topic", err, edge.ErrLimit)
+	wants(t, "total size of a topic's schemas", err, edge.ErrLimit)
 }
 
-// Many producers bring two schemas at once: each gets the version of its own.
+// Concurrent registrations of two schemas must yield one version per schema.
 func TestSchemasBroughtAtOnce(t *testing.T) {
-	k := newSchemaKit(t, nil)
+	k := newKit(t, nil)
 	var all sync.WaitGroup
 	versions := make([]int64, 40)
 	for i := range versions {
@@ -166,7 +159,7 @@ func TestSchemasBroughtAtOnce(t *testing.T) {
 }
 
 func TestWhatWasBeforeADeletion(t *testing.T) {
-	k := newSchemaKit(t, nil)
+	k := newKit(t, nil)
 	topic, c := k.topic("t"), k.broker.Schemas()
 	if _, err := k.tryProducer(topic, avro(schemaA)); err != nil {
 		t.Fatal(err)
@@ -175,14 +168,14 @@ func TestWhatWasBeforeADeletion(t *testing.T) {
 		t.Fatal(v, err)
 	}
 	if s, at, err := c.GetLive(k.Context(), topic.Name(), -1); err != nil || at != 1 || !s.Deleted {
-		t.Errorf("the latest is %+v, %d, %v", s, at, err)
+		t.Errorf("GetLive(latest) = %+v, %d, %v; want the deletion marker at version 1", s, at, err)
 	}
 	_, _, err := c.GetLive(k.Context(), topic.Name(), 0)
-	wants(t, "the one before", err, edge.ErrSchemaNotFound)
+	wants(t, "GetLive of a deleted version", err, edge.ErrSchemaNotFound)
 	if s, _, err := c.Get(k.Context(), topic.Name(), 0); err != nil || string(s.Data) != schemaA {
-		t.Errorf("the one before, for those who may: %v", err)
+		t.Errorf("Get did not return the deleted version: %v", err)
 	}
 	if v, err := k.tryProducer(topic, avro(schemaS)); v != 2 || err != nil {
-		t.Errorf("the next: %d, %v", v, err)
+		t.Errorf("next schema: got %d, %v; want 2", v, err)
 	}
 }

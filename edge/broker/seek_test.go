@@ -25,7 +25,7 @@ func TestSeekSendsTheConsumerAwayAndGoesOnAtTheEntry(t *testing.T) {
 				t.Fatal(err)
 			}
 			if in.reason() == nil {
-				t.Fatal("the consumer was not sent away")
+				t.Fatal("the consumer was not closed")
 			}
 			c, in = k.subscribe(topic, subscription("s", kind))
 			if got := c.LastID().MarkDelete; got != at[3] {
@@ -51,7 +51,7 @@ func TestReaderKeepsASoughtPosition(t *testing.T) {
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[5]}); err != nil {
 		t.Fatal(err)
 	}
-	c.Close() // as a front end does whose client goes
+	c.Close() // as a front end does when the client disconnects
 	c, in = k.subscribe(topic, o)
 	c.Flow(100)
 	if got := in.await(t, 1); !slices.Equal(got, []string{"5"}) {
@@ -92,12 +92,12 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 	k.ack(c, at[0], at[2])
 	for n, want := range map[int]string{1: "1", 2: "3", 4: "5"} {
 		if e, err := topic.Subscriptions().Peek(t.Context(), "s", n); err != nil || string(e.Data) != want {
-			t.Errorf("peek %d: %q, %v; want %s", n, e.Data, err, want)
+			t.Errorf("Peek(%d) = %q, %v; want %s", n, e.Data, err, want)
 		}
 	}
 	for _, n := range []int{5, 0, -1} {
 		if _, err := topic.Subscriptions().Peek(t.Context(), "s", n); !errors.Is(err, edge.ErrMessageNotFound) {
-			t.Errorf("peek %d: %v", n, err)
+			t.Errorf("Peek(%d): got %v, want ErrMessageNotFound", n, err)
 		}
 	}
 	for _, c := range []struct {
@@ -113,10 +113,10 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 		}
 	}
 	if _, err := topic.Subscriptions().Unacked(t.Context(), "none", edge.Earliest, 1); !errors.Is(err, edge.ErrSubscriptionNotFound) {
-		t.Errorf("without the subscription: %v", err)
+		t.Errorf("missing subscription: got %v, want ErrSubscriptionNotFound", err)
 	}
 	if e, err := topic.Entry(t.Context(), at[2]); err != nil || string(e.Data) != "2" {
-		t.Errorf("entry: %q, %v", e.Data, err)
+		t.Errorf("Entry = %q, %v; want 2", e.Data, err)
 	}
 }
 
@@ -168,9 +168,9 @@ func TestWhereANonDurableSubscriptionBegins(t *testing.T) {
 		initial edge.InitialPosition
 		want    []string
 	}{
-		{"nothing said", nil, edge.InitialLatest, []string{"4"}},
+		{"default options", nil, edge.InitialLatest, []string{"4"}},
 		{"earliest without a start", nil, edge.InitialEarliest, numbers(0, 5)},
-		{"a start", &at[2], edge.InitialEarliest, numbers(2, 3)},
+		{"explicit start", &at[2], edge.InitialEarliest, numbers(2, 3)},
 		{"just beyond the end", &next, edge.InitialEarliest, []string{"4"}},
 		{"beyond the end", &beyond, edge.InitialLatest, []string{"4"}},
 		{"beyond the end, earliest", &beyond, edge.InitialEarliest, numbers(0, 5)},

@@ -17,16 +17,13 @@ import (
 	"wayside/edge/topic"
 )
 
-// Cases that people met with other brokers, by the numbers that they have among ours:
-// what several consumers of a subscription share.
-
-// worker is a client that acknowledges what it is given and gives its permits back, one
-// for each message, unless it rests.
+// worker is a client that acknowledges each delivery and grants one permit per message, unless it
+// is paused.
 type worker struct {
 	*topic.Consumer
 	mu   sync.Mutex
 	in   *inbox
-	done int // of in, worked on
+	done int // number of deliveries processed
 	rest bool
 }
 
@@ -45,11 +42,11 @@ func (w *worker) work() (messages int) {
 	return messages
 }
 
-// SH-01: permits go negative with batches and the subscription stalls.
+// Batches can drive permits below zero. The subscription must not stall.
 func TestNegativePermitsRecover(t *testing.T) {
 	const batches, size, queue = 1000, 100, 10
 	k := newKit(t, nil)
-	topic := k.topic("sh01")
+	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	var workers []*worker
 	for range 3 {
@@ -61,8 +58,9 @@ func TestNegativePermitsRecover(t *testing.T) {
 		w.Flow(queue)
 	}
 	sleeper, got := workers[0], 0
-	eventually(t, "all is delivered", func() bool {
-		// It rests twice, each time until the others have taken a fifth of all.
+	eventually(t, "all messages are delivered", func() bool {
+		// This worker pauses twice, each time until the others have consumed a fifth of the
+		// messages.
 		sleeper.rest = got > batches*size/5 && got < batches*size*2/5 || got > batches*size*3/5 && got < batches*size*4/5
 		for _, w := range workers {
 			got += w.work()
@@ -72,7 +70,7 @@ func TestNegativePermitsRecover(t *testing.T) {
 		}
 		return got == batches*size
 	})
-	eventually(t, "nothing is left", func() bool { return topic.Stats().Subscriptions["s"].Backlog == 0 })
+	eventually(t, "the backlog is empty", func() bool { return topic.Stats().Subscriptions["s"].Backlog == 0 })
 	for i, w := range workers {
 		if st := w.Stats(); st.Permits != queue || st.Unacked != 0 || w.done == 0 {
 			t.Errorf("consumer %d ends with %d permits, %d unacknowledged, after %d batches", i, st.Permits, st.Unacked, w.done)
@@ -80,12 +78,12 @@ func TestNegativePermitsRecover(t *testing.T) {
 	}
 }
 
-// SH-03: adding a Key_Shared consumer freezes delivery until all are disconnected.
+// Adding a Key_Shared consumer must not stall delivery.
 func TestNewKeySharedConsumerGetsKeysWithoutPendingEntries(t *testing.T) {
 	const keys, held, more = 100, 500, 500
 	for round := range 20 {
 		k := newKit(t, nil)
-		topic := k.topic("sh03")
+		topic := k.topic("t")
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		slot := func(i int) uint16 { return uint16(1 + i%keys*650) }
 		all := messages(held+more, func(i int, m *edge.Message) { m.Meta.KeyHash = slot(i) })
@@ -96,42 +94,42 @@ func TestNewKeySharedConsumerGetsKeysWithoutPendingEntries(t *testing.T) {
 		c2, in2 := k.subscribe(topic, subscription("s", edge.KeyShared))
 		c2.Flow(10_000)
 		k.publishAll(p, all[held:]...)
-		acked := map[uint16]int{} // of each key, at the first consumer
+		acked := map[uint16]int{} // acks per key by the first consumer
 		for i := range round * 25 {
 			k.ack(c1, in1.from(i)[0])
 			acked[slot(i)]++
 		}
 		for _, n := range acked {
-			if n == held/keys { // of this key nobody holds anything
+			if n == held/keys { // this key has no pending entries
 				in2.await(t, 1)
 			}
 		}
 		for _, d := range in2.all() {
 			if s := d.Entry.Meta.KeyHash; acked[s] < held/keys {
-				t.Fatalf("round %d: the newcomer got %s while the old one holds some of its key", round, d.Entry.Data)
+				t.Fatalf("round %d: the new consumer got %s while the previous owner has its key pending", round, d.Entry.Data)
 			}
 		}
 		c1.Close()
-		in2.await(t, held+more-round*25) // all that is not acknowledged
+		in2.await(t, held+more-round*25) // all unacknowledged messages
 		inKeyOrder(t, in2)
 		k.stop()
 	}
 }
 
-// inKeyOrder wants the messages of each key in the order of their numbers, each once.
+// wantKeyOrder checks that the entries of each key were delivered once and in order.
 func inKeyOrder(t *testing.T, in *inbox) {
 	t.Helper()
 	last := map[uint16]edge.Position{}
 	for _, d := range in.all() {
 		s := d.Entry.Meta.KeyHash
 		if before, ok := last[s]; ok && !before.Less(d.Entry.Position) {
-			t.Fatalf("of slot %d came %v behind %v", s, d.Entry.Position, before)
+			t.Fatalf("key hash %d: %v followed %v", s, d.Entry.Position, before)
 		}
 		last[s] = d.Entry.Position
 	}
 }
 
-// SH-07: receive stops at a silent unacked limit; the user sees a hang.
+// To a user, a consumer at its unacked limit looks like a hang, so the broker must report it.
 func TestUnackedLimitIsReported(t *testing.T) {
 	var log bytes.Buffer
 	const limit = 50
@@ -139,10 +137,10 @@ func TestUnackedLimitIsReported(t *testing.T) {
 		o.UnackedPerConsumer = limit
 		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	})
-	topic := k.topic("sh07")
+	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(4*limit, nil)...)
-	for round := range 3 { // what a disconnect leaves counts for nobody
+	for round := range 3 { // a closed consumer's entries no longer count against the limit
 		c, in := k.subscribe(topic, subscription("s", edge.Shared))
 		c.Flow(10 * limit)
 		in.await(t, limit)
@@ -155,16 +153,15 @@ func TestUnackedLimitIsReported(t *testing.T) {
 	}
 	k.stop()
 	if n := strings.Count(log.String(), "a consumer has reached its limit of unacknowledged messages"); n != 1 {
-		t.Errorf("the log says it %d times:\n%s", n, log.String())
+		t.Errorf("the limit was logged %d times, want once:\n%s", n, log.String())
 	}
 }
 
-// SH-09: consumers come and go a lot; the dispatcher believes a read is pending and never
-// reads again.
+// Consumer churn must not leave the dispatcher waiting for a read that is no longer pending.
 func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 	k := newKit(t, nil)
 	k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(5)) })
-	topic := k.topic("sh09")
+	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	var clients sync.WaitGroup
 	const lives, each = 50, 20
@@ -186,7 +183,7 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 					c.Ack(parts(got[0].Entry.Position), false, nil)
 				}
 				if i == 0 {
-					k.broker.RunMaintenance(0) // lets messages expire
+					k.broker.RunMaintenance(0) // expires messages
 				}
 				c.Close()
 			}
@@ -199,13 +196,13 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 		w.Consumer, w.in = k.subscribe(topic, subscription("s", edge.Shared))
 		w.Flow(10)
 	}
-	eventually(t, "nothing is left", func() bool {
+	eventually(t, "the backlog is empty", func() bool {
 		for _, w := range stay {
 			w.work()
 		}
 		return topic.Stats().Subscriptions["s"].Backlog == 0
 	})
-	// From now on nothing but the message itself, or the permit for it, wakes anybody.
+	// From here on, only the message or its permit wakes the dispatcher.
 	for _, w := range stay {
 		w.Close()
 	}
@@ -218,21 +215,20 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 	}
 }
 
-// SH-11: the redelivery count stays 0 when the consumer dies, so that a poisonous message
-// kills consumer after consumer. Here, as in the reference, nacks alone raise the count;
-// what has been counted outlives consumers that die and a restart of the broker, and it
-// is of the message that was refused alone.
+// As in Pulsar, only negative acknowledgements increase the redelivery count. The count is kept per
+// message and survives consumer failures and broker restarts, so that a poison message reaches the
+// dead letter limit.
 func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 	k := newKit(t, nil)
 	counts := func(in *inbox, want map[string]uint32) {
 		t.Helper()
 		for _, d := range in.all()[in.count()-4:] {
 			if d.Redelivered != want[string(d.Entry.Data)] {
-				t.Errorf("%s has the count %d, want %d", d.Entry.Data, d.Redelivered, want[string(d.Entry.Data)])
+				t.Errorf("%s has redelivery count %d, want %d", d.Entry.Data, d.Redelivered, want[string(d.Entry.Data)])
 			}
 		}
 	}
-	topic := k.topic("sh11")
+	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publish(p, "a", "poison", "b", "c")
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
@@ -241,16 +237,16 @@ func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 	counts(in, nil)
 	for round := uint32(1); round <= 3; round++ {
 		c.Redeliver([]edge.Position{at[1]}, -1)
-		eventually(t, "it comes again", func() bool { all := in.all(); return all[len(all)-1].Redelivered == round })
-		heir, its := k.subscribe(k.topic("sh11"), subscription("s", edge.Shared))
+		eventually(t, "the message is redelivered", func() bool { all := in.all(); return all[len(all)-1].Redelivered == round })
+		heir, its := k.subscribe(k.topic("t"), subscription("s", edge.Shared))
 		heir.Flow(100)
-		c.Close() // it dies with the message
+		c.Close() // the consumer fails with the message pending
 		its.await(t, 4)
 		counts(its, map[string]uint32{"poison": round})
 		c, in = heir, its
 		if round == 2 {
 			k.restart(nil)
-			c, in = k.subscribe(k.topic("sh11"), subscription("s", edge.Shared))
+			c, in = k.subscribe(k.topic("t"), subscription("s", edge.Shared))
 			c.Flow(100)
 			in.await(t, 4)
 			counts(in, map[string]uint32{"poison": round})
@@ -276,7 +272,7 @@ func TestUnackedLimitsApplyPerEntryAndRelease(t *testing.T) {
 				c, in := k.subscribe(topic, subscription("s", kind))
 				c.Flow(10 * n)
 				for acked := range n {
-					eventually(t, "something comes", func() bool { return in.count() > acked })
+					eventually(t, "another entry is delivered", func() bool { return in.count() > acked })
 					if held := in.count() - acked; held > limit {
 						t.Fatalf("%d are unacknowledged after %d acks", held, acked)
 					}
@@ -293,7 +289,6 @@ func withSlot(body string, slot uint16) edge.Message {
 	return m
 }
 
-// A slot that was held up is free again though what waited for it is acknowledged.
 func TestASlotThatWaitedInVainIsFreeAgain(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("slots")
@@ -304,15 +299,15 @@ func TestASlotThatWaitedInVainIsFreeAgain(t *testing.T) {
 	put("x1", 1)
 	y1 := put("y1", 2)
 	inA.await(t, 2)
-	b, inB := k.subscribe(topic, subscription("s", edge.KeyShared)) // owns both slots now
+	b, inB := k.subscribe(topic, subscription("s", edge.KeyShared)) // owns both key hashes now
 	b.Flow(100)
 	waiting := func(n int64) func() bool {
 		return func() bool { return topic.Stats().Subscriptions["s"].Replay == n }
 	}
 	put("x2", 1)
-	eventually(t, "x2 waits", waiting(1))
+	eventually(t, "x2 is queued for replay", waiting(1))
 	y2 := put("y2", 2)
-	eventually(t, "y2 waits", waiting(2))
+	eventually(t, "y2 is queued for replay", waiting(2))
 	k.ack(b, y2)
 	k.ack(a, y1)
 	put("y3", 2)
@@ -321,8 +316,7 @@ func TestASlotThatWaitedInVainIsFreeAgain(t *testing.T) {
 	}
 }
 
-// Whoever leaves while a read is under way, each key's messages come in order, and the
-// first ones are not left out.
+// Each key's messages must be delivered completely and in order.
 func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 	for seed := range uint64(40) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
@@ -351,7 +345,7 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 		b.Flow(1_000)
 		k.publishAll(p, all[20:]...)
 		a.Close()
-		eventually(t, "all came", func() bool { return inB.count() >= 40 })
+		eventually(t, "all messages are delivered", func() bool { return inB.count() >= 40 })
 		byKey := map[uint16][]string{}
 		for _, d := range inB.all() {
 			byKey[d.Entry.Meta.KeyHash] = append(byKey[d.Entry.Meta.KeyHash], string(d.Entry.Data))
@@ -371,7 +365,7 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 	}
 }
 
-// roomFor is a receiver that has room only for what it is asked the given times.
+// scriptedReceiver reports no writable bytes on the WritableBytes calls that full selects.
 type roomFor struct {
 	*inbox
 	asked atomic.Int32
@@ -385,8 +379,8 @@ func (r *roomFor) WritableBytes() int {
 	return 1 << 20
 }
 
-// Room that comes back amid a round lets no entry overtake another of its slot that
-// has just been put off.
+// A consumer that becomes writable during a dispatch round must not receive an entry ahead of a
+// deferred entry with the same key hash.
 func TestRoomThatComesBackLetsNothingOvertake(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("room")
@@ -405,7 +399,7 @@ func TestRoomThatComesBackLetsNothingOvertake(t *testing.T) {
 	}
 }
 
-// Who loses its room between the plan of a round and its outcome holds up nobody else.
+// The consumer becomes unwritable between the planning of a read and its result.
 func TestRoomThatGoesAmidARoundHoldsUpNobodyElse(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.UnackedPerConsumer = 1 })
 	topic := k.topic("others")
@@ -422,10 +416,11 @@ func TestRoomThatGoesAmidARoundHoldsUpNobodyElse(t *testing.T) {
 	first := []edge.Position{recv(t, send(p, withSlot("a1", slotA))).Position, recv(t, send(p, withSlot("b1", slotB))).Position}
 	inA.await(t, 1)
 	b.await(t, 1)
-	// Both are at their limit. What comes for b fills a read, what comes for a lies behind it.
+	// Both consumers are at their limit. The entry for b fills a whole read, and the entry for a
+	// follows it.
 	recv(t, send(p, withSlot(strings.Repeat("b", 256<<10), slotB)))
 	recv(t, send(p, withSlot("a2", slotA)))
-	b.none = func(asked int32) bool { return asked == 2 || asked >= 5 } // when it is offered, twice, and from then on
+	b.none = func(asked int32) bool { return asked == 2 || asked >= 5 } // at the first offer, at the second and from then on
 	b.asked.Store(0)
 	k.ack(a, first...)
 	if got := inA.await(t, 2); got[1] != "a2" {

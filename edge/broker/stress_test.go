@@ -20,17 +20,17 @@ import (
 var (
 	stressFirst  = flag.Uint64("stress.seed", 1, "first seed of the stress runs")
 	stressSeeds  = flag.Uint64("stress.seeds", 2, "number of seeds")
-	stressRounds = flag.Int("stress.rounds", 150, "what each client does in a stress run")
+	stressRounds = flag.Int("stress.rounds", 150, "operations per client in a stress run")
 )
 
-// Many clients do everything at once on few topics, over a store that stands still and
-// fails now and then. Whatever happens:
+// TestStressWithStoreFaults runs many concurrent clients on a few topics while the store stalls and
+// fails intermittently. It checks these invariants:
 //
-//  1. What was receipted is stored where the receipt says.
-//  2. Positions of a topic's name only go up, whether it is unloaded or deleted.
-//  3. A consumer is given something only while it has permits, and nothing once it is closed.
-//  4. When the weather is fine again, each backlog drains.
-//  5. At the end no memory is taken, and no goroutine runs.
+//   - Every message with a receipt is stored at the position in the receipt.
+//   - Positions under a topic name only increase, even across unloads and deletions.
+//   - A consumer receives entries only while it has permits, and none after it is closed.
+//   - Every backlog drains once the faults stop.
+//   - No memory or goroutine leaks.
 func TestManyClientsInBadWeather(t *testing.T) {
 	for seed := *stressFirst; seed < *stressFirst+*stressSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { newStress(t, seed).run() })
@@ -91,7 +91,7 @@ func (s *stress) run() {
 	close(fine)
 	weather.Wait()
 	if ctx.Err() != nil {
-		s.Fatal("something hangs")
+		s.Fatal("the clients timed out")
 	}
 	for _, name := range s.names {
 		s.drain(name)
@@ -99,7 +99,7 @@ func (s *stress) run() {
 	}
 }
 
-// weather lets the store stand still and fail for moments, until all is to be fine.
+// injectFaults briefly stalls and fails the store until stop is closed.
 func (s *stress) weather(fine <-chan struct{}) {
 	for i := 0; ; i++ {
 		switch i % 6 {
@@ -123,7 +123,8 @@ func (s *stress) weather(fine <-chan struct{}) {
 	}
 }
 
-// client gives somebody with a random source of its own something to do.
+// client returns a function that calls do repeatedly for a new client with a separate random
+// source.
 func (s *stress) client(ctx context.Context, do func(*stressClient)) func() {
 	c := &stressClient{stress: s, ctx: ctx, rnd: rand.New(rand.NewPCG(s.rnd.Uint64(), 0))}
 	return func() {
@@ -137,7 +138,7 @@ func (s *stress) client(ctx context.Context, do func(*stressClient)) func() {
 	}
 }
 
-// drain acknowledges every backlog of a topic, all of which has to come.
+// drain consumes and acknowledges the backlog of every subscription of a topic.
 func (s *stress) drain(name edge.TopicName) {
 	topic, err := s.broker.Open(s.Context(), name, true)
 	if err != nil {
@@ -168,7 +169,7 @@ func (s *stress) drain(name edge.TopicName) {
 	}
 }
 
-// compare looks up all that was receipted and is not trimmed.
+// verifyReceipts checks every receipt for an untrimmed entry against the stored data.
 func (s *stress) compare(name edge.TopicName) {
 	topic, err := s.broker.Open(s.Context(), name, true)
 	if err != nil {
@@ -191,12 +192,12 @@ func (s *stress) compare(name edge.TopicName) {
 	s.Logf("%s: %d receipts, %d entries looked up", name, len(receipts), seen)
 }
 
-// receipted notes a receipt, of which each has to be newer than the last.
+// recordReceipt records a receipt and checks that positions increase.
 func (s *stress) receipted(name edge.TopicName, at edge.Position, body string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.last[name].Less(at) {
-		s.Errorf("%v of %s came behind %v", at, name, s.last[name])
+		s.Errorf("%v of %s followed %v", at, name, s.last[name])
 	}
 	s.last[name] = at
 	if s.receipts[name] == nil {
@@ -205,13 +206,13 @@ func (s *stress) receipted(name edge.TopicName, at edge.Position, body string) {
 	s.receipts[name][at] = body
 }
 
-// stressClient is one that comes and goes, publishes or consumes.
+// stressClient is a producer, consumer or administrator that acts at random.
 type stressClient struct {
 	*stress
 	ctx      context.Context
 	rnd      *rand.Rand
 	producer *topic.Producer
-	onto     edge.TopicName // the topic that it publishes on
+	onto     edge.TopicName // the producer's topic
 	sequence int64
 	consumer *topic.Consumer
 	in       *stressInbox
@@ -227,12 +228,12 @@ func (c *stressClient) leave() {
 	}
 	if c.consumer != nil {
 		c.consumer.Close()
-		c.in.drop() // nothing comes any more
+		c.in.drop() // no more deliveries can arrive
 	}
 	c.producer, c.consumer = nil, nil
 }
 
-// produce comes, publishes some, or goes.
+// produce connects if necessary, publishes a few messages and sometimes disconnects.
 func (c *stressClient) produce() {
 	if c.producer == nil {
 		topic, err := c.anyTopic()
@@ -276,7 +277,7 @@ func (c *stressClient) publish() {
 	})
 }
 
-// consume comes, or does one of the things that consumers do.
+// consume subscribes if necessary, and otherwise runs one random consumer operation.
 func (c *stressClient) consume() {
 	if c.consumer == nil || c.in.closed.Load() {
 		c.join()
@@ -358,7 +359,7 @@ func (c *stressClient) nack() {
 	}
 }
 
-// administrate does what upsets the others.
+// administer runs one random admin operation.
 func (c *stressClient) administrate() {
 	topic, err := c.anyTopic()
 	if err != nil {
@@ -388,7 +389,7 @@ func (c *stressClient) administrate() {
 	}
 }
 
-// stressInbox is a receiver that watches its permits.
+// stressInbox is a receiver that checks its permits.
 type stressInbox struct {
 	s       *stress
 	stalled atomic.Bool
@@ -410,12 +411,12 @@ func (*stressInbox) Flush() {}
 
 func (b *stressInbox) Deliver(d edge.Delivery) {
 	if b.closed.Load() {
-		b.s.Errorf("%v came to a closed consumer", d.Entry.Position)
+		b.s.Errorf("%v was delivered to a closed consumer", d.Entry.Position)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.permits <= 0 {
-		b.s.Errorf("%v came with %d permits", d.Entry.Position, b.permits)
+		b.s.Errorf("%v was delivered with %d permits", d.Entry.Position, b.permits)
 	}
 	b.permits -= unacked(&d)
 	b.got = append(b.got, d)
@@ -447,7 +448,7 @@ func (b *stressInbox) flow(c *topic.Consumer, n int) {
 	c.Flow(n)
 }
 
-// take lets the client have what came first.
+// take removes the oldest n deliveries and returns their positions.
 func (b *stressInbox) take(n int) []edge.Position {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -460,7 +461,7 @@ func (b *stressInbox) take(n int) []edge.Position {
 	return at
 }
 
-// giveBack returns what came last.
+// returnUnsent returns the newer half of the deliveries to the consumer.
 func (b *stressInbox) giveBack(c *topic.Consumer) {
 	b.mu.Lock()
 	half := len(b.got) / 2
@@ -473,7 +474,7 @@ func (b *stressInbox) giveBack(c *topic.Consumer) {
 	c.Return(back)
 }
 
-// drop forgets what the client will never have.
+// drop releases all queued deliveries.
 func (b *stressInbox) drop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -43,7 +43,7 @@ func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := k.topic("again").Subscriptions().Names(); !slices.Equal(got, []string{"s"}) {
-		t.Fatalf("subscriptions after the reload: %v", got)
+		t.Fatalf("subscriptions after reload = %v, want [s]", got)
 	}
 }
 
@@ -62,16 +62,16 @@ func TestNothingBringsARemovedSubscriptionBack(t *testing.T) {
 	}
 	k.hooks.find.Store(&hook)
 	if err := a.Seek(t.Context(), edge.SeekTarget{ByTime: true, Time: 1}); !errors.Is(err, edge.ErrClosed) {
-		t.Fatalf("the seek of a removed subscription: %v", err)
+		t.Fatalf("Seek on a removed subscription: got %v, want ErrClosed", err)
 	}
 	if err := topic.Subscriptions().SkipAll(t.Context(), "s"); !errors.Is(err, edge.ErrSubscriptionNotFound) {
-		t.Fatalf("skipping on it: %v", err)
+		t.Fatalf("SkipAll: got %v, want ErrSubscriptionNotFound", err)
 	}
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
 	if got := k.topic("ghost").Subscriptions().Names(); len(got) != 0 {
-		t.Fatalf("subscriptions after the reload: %v", got)
+		t.Fatalf("subscriptions after reload = %v, want none", got)
 	}
 }
 
@@ -83,10 +83,10 @@ func TestAConsumerThatIsGoneCannotUnsubscribe(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrConsumerNotFound) {
-		t.Fatalf("it got %v", err)
+		t.Fatalf("got %v, want ErrConsumerNotFound", err)
 	}
 	if got := topic.Subscriptions().Names(); len(got) != 1 {
-		t.Fatalf("subscriptions %v", got)
+		t.Fatalf("subscriptions = %v, want one", got)
 	}
 }
 
@@ -98,15 +98,15 @@ func TestSubscribeSaysThatTheTopicWasUnloaded(t *testing.T) {
 		_, err := topic.Subscribe(context.Background(), subscription("s", edge.Shared), &inbox{}, &peer{})
 		return err
 	})
-	eventually(t, "the subscription is being made", func() bool { return len(topic.Stats().Subscriptions) == 1 })
+	eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
 	unloaded := outcome(func() error { return k.broker.Unload(context.Background(), topic.Name()) })
-	eventually(t, "the unload is under way", func() bool { return len(k.broker.OpenTopics()) == 0 })
+	eventually(t, "the unload has started", func() bool { return len(k.broker.OpenTopics()) == 0 })
 	k.store.Release()
 	if err := recv(t, unloaded); err != nil {
 		t.Fatal(err)
 	}
 	if err := recv(t, made); !errors.Is(err, edge.ErrUnloaded) {
-		t.Fatalf("the subscriber got %v", err)
+		t.Fatalf("Subscribe: got %v, want ErrUnloaded", err)
 	}
 }
 
@@ -123,17 +123,17 @@ func TestAFollowerLearnsThatItsLeaderIsGone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := in.reason(); !errors.Is(err, edge.ErrUnloaded) {
-		t.Fatalf("the follower was told %v", err)
+		t.Fatalf("follower closed with %v, want ErrUnloaded", err)
 	}
 	if _, err := topic.Subscribe(t.Context(), o, &inbox{}, &peer{}); !errors.Is(err, edge.ErrSubscriptionNotFound) {
-		t.Fatalf("following nobody: %v", err)
+		t.Fatalf("missing leader: got %v, want ErrSubscriptionNotFound", err)
 	}
 	lead, _ = k.subscribe(topic, subscription("lead", edge.Shared))
 	c, in := k.subscribe(topic, o)
 	c.Flow(10)
 	k.ack(lead, at[0])
 	if got := in.await(t, 1); !slices.Equal(got, []string{"0"}) {
-		t.Fatalf("behind the new leader came %v", got)
+		t.Fatalf("with the new leader: got %v, want [0]", got)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestACumulativeAckBeyondTheEndIsIgnored(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
-			t.Fatalf("after acknowledging %v the backlog is %d", beyond, n)
+			t.Fatalf("backlog after acknowledging %v = %d, want 2", beyond, n)
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestRedeliveryCountsOutliveACleanStop(t *testing.T) {
 	c.Redeliver(at, -1)
 	in.await(t, 2)
 	k.broker.BeginShutdown()
-	c.Close() // as its front end ends
+	c.Close() // as a front end does at shutdown
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
@@ -174,12 +174,12 @@ func TestRedeliveryCountsOutliveACleanStop(t *testing.T) {
 	c.Flow(10)
 	in.await(t, 1)
 	if d := in.all()[0]; d.Redelivered != 1 {
-		t.Fatalf("the count is %d", d.Redelivered)
+		t.Fatalf("redelivery count = %d, want 1", d.Redelivered)
 	}
 }
 
-// A producer's initial subscription is durable before the producer is there, also if
-// somebody else is just making it.
+// AddProducer waits until its initial subscription is durable, even if another caller is creating
+// it.
 func TestAnInitialSubscriptionThatIsBeingMadeIsWaitedFor(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("initial")
@@ -187,12 +187,12 @@ func TestAnInitialSubscriptionThatIsBeingMadeIsWaitedFor(t *testing.T) {
 	made := outcome(func() error {
 		return topic.Subscriptions().Create(context.Background(), "s", edge.Earliest)
 	})
-	eventually(t, "it is being made", func() bool { return len(topic.Stats().Subscriptions) == 1 })
+	eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
 	added := outcome(func() error {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &end{}, &peer{})
 		return err
 	})
-	stillWaits(t, "the producer", added)
+	stillWaits(t, "AddProducer", added)
 	k.store.Release()
 	for _, ch := range []<-chan error{made, added} {
 		if err := recv(t, ch); err != nil {
@@ -201,7 +201,6 @@ func TestAnInitialSubscriptionThatIsBeingMadeIsWaitedFor(t *testing.T) {
 	}
 }
 
-// An acknowledgement whose write failed is written later: memory and disk do not part.
 func TestAnAckThatFailedIsSavedLater(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("later")
@@ -220,7 +219,7 @@ func TestAnAckThatFailedIsSavedLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := k.topic("later").Stats().Subscriptions["s"].Backlog; n != 1 {
-		t.Fatalf("after the reload the backlog is %d", n)
+		t.Fatalf("backlog after reload = %d, want 1", n)
 	}
 }
 
@@ -237,7 +236,7 @@ func TestWhoFollowsNoLongerIsLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := in.reason(); err != nil {
-		t.Fatalf("it was told %v", err)
+		t.Fatalf("the consumer was closed with %v", err)
 	}
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publish(p, "a")
@@ -252,7 +251,7 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 	c.Flow(10)
 	in.await(t, 4)
 	if c.Attachment() != nil || c.Topic() != topic || c.Subscription().Name() != "s" {
-		t.Fatalf("plan %q of %v on %s", c.Attachment(), c.Topic().Name(), c.Subscription().Name())
+		t.Fatalf("unexpected attachment %q, topic %v or subscription %s", c.Attachment(), c.Topic().Name(), c.Subscription().Name())
 	}
 	done := make(chan error, 1)
 	beyond := edge.Position{Ledger: at[3].Ledger + 1}
@@ -262,9 +261,9 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 		if err := recv(t, done); err != nil {
 			t.Fatal(err)
 		}
-		plan[0] = 99 // the caller's own
+		plan[0] = 99 // the caller still owns the slice
 		if got := c.Attachment(); !slices.Equal(got, []byte{byte(i)}) {
-			t.Fatalf("plan %v", got)
+			t.Fatalf("unexpected attachment %v", got)
 		}
 		if n, want := topic.Stats().Subscriptions["s"].Backlog, []int64{2, 2, 0}[i]; n != want {
 			t.Fatalf("backlog %d, want %d", n, want)
@@ -274,16 +273,16 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 	topic = k.topic("plan")
 	c, _ = k.subscribe(topic, subscription("s", edge.Exclusive))
 	if got := c.Attachment(); !slices.Equal(got, []byte{2}) {
-		t.Fatalf("after the restart the plan is %v", got)
+		t.Fatalf("attachment after restart = %v, want [2]", got)
 	}
 	c.Close()
 	c.SaveAttachment(nil, 0, nil, func(err error) { done <- err })
 	if err := recv(t, done); !errors.Is(err, edge.ErrClosed) {
-		t.Fatalf("a consumer that is gone saved: %v", err)
+		t.Fatalf("SaveAttachment after Close: got %v, want ErrClosed", err)
 	}
 	c.Ack(parts(at[0]), false, func(err error) { done <- err })
 	if err := recv(t, done); !errors.Is(err, edge.ErrClosed) {
-		t.Fatalf("a consumer that is gone acknowledged: %v", err)
+		t.Fatalf("Ack after Close: got %v, want ErrClosed", err)
 	}
 }
 
@@ -313,32 +312,32 @@ func TestWhatSubscribeRefuses(t *testing.T) {
 		o    edge.SubscribeOptions
 		want error
 	}{
-		"no name":          {subscription("", edge.Shared), edge.ErrNotAllowed},
-		"a long name":      {subscription(string(make([]byte, 1025)), edge.Shared), edge.ErrNotAllowed},
-		"an unknown kind":  {subscription("new", 4), edge.ErrBadRequest},
-		"compacted":        {compacted, edge.ErrNotAllowed},
-		"no ranges":        {sticky(), edge.ErrHashRangeConflict},
-		"a turned range":   {sticky(edge.HashRange{First: 20, Last: 10}), edge.ErrHashRangeConflict},
-		"a taken range":    {sticky(edge.HashRange{First: 5, Last: 15}), edge.ErrHashRangeConflict},
-		"missing":          {missing, edge.ErrSubscriptionNotFound},
-		"not durable":      {volatile, edge.ErrNotAllowed},
-		"one too many":     {subscription("shared", edge.Shared), edge.ErrConsumerBusy},
-		"another key mode": {unordered, edge.ErrTypeMismatch},
-		"follows nobody":   {follows, edge.ErrSubscriptionNotFound},
+		"no name":            {subscription("", edge.Shared), edge.ErrNotAllowed},
+		"name too long":      {subscription(string(make([]byte, 1025)), edge.Shared), edge.ErrNotAllowed},
+		"unknown type":       {subscription("new", 4), edge.ErrBadRequest},
+		"compacted":          {compacted, edge.ErrNotAllowed},
+		"no ranges":          {sticky(), edge.ErrHashRangeConflict},
+		"reversed range":     {sticky(edge.HashRange{First: 20, Last: 10}), edge.ErrHashRangeConflict},
+		"overlapping range":  {sticky(edge.HashRange{First: 5, Last: 15}), edge.ErrHashRangeConflict},
+		"missing":            {missing, edge.ErrSubscriptionNotFound},
+		"not durable":        {volatile, edge.ErrNotAllowed},
+		"too many consumers": {subscription("shared", edge.Shared), edge.ErrConsumerBusy},
+		"different key mode": {unordered, edge.ErrTypeMismatch},
+		"missing leader":     {follows, edge.ErrSubscriptionNotFound},
 	} {
 		in := &inbox{}
 		if _, err := topic.Subscribe(t.Context(), c.o, in, &peer{}); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v, want %v", what, err, c.want)
+			t.Errorf("%s: got %v, want %v", what, err, c.want)
 		}
 	}
 	k.subscribe(topic, subscription("a", edge.Shared))
 	k.subscribe(topic, subscription("b", edge.Shared))
 	k.subscribe(topic, subscription("c", edge.Shared))
 	if _, err := topic.Subscribe(t.Context(), subscription("d", edge.Shared), &inbox{}, &peer{}); !errors.Is(err, edge.ErrNotAllowed) {
-		t.Errorf("a subscription too many: %v", err)
+		t.Errorf("too many subscriptions: got %v, want ErrNotAllowed", err)
 	}
 	if err := topic.Subscriptions().Create(t.Context(), "a", edge.Latest); !errors.Is(err, edge.ErrExists) {
-		t.Errorf("the same again: %v", err)
+		t.Errorf("existing subscription: got %v, want ErrExists", err)
 	}
 }
 

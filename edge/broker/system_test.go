@@ -12,15 +12,15 @@ import (
 	"wayside/edge/catalog"
 )
 
-// reserve has subscriptions "up…" treated as reserved ones, those that end in "!" with
-// expiry.
+// withSystemSubscriptions protects subscriptions whose names start with "up". Names that end in "!"
+// allow expiry.
 func reserve(o *broker.Options) {
 	o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 		return edge.SystemSubscription{Protected: strings.HasPrefix(name, "up"), AllowExpiry: strings.HasSuffix(name, "!")}
 	}
 }
 
-// Nothing becomes too old for who brings messages to the cloud, however long the link is down.
+// The uplink's backlog must not expire, however long the outage lasts.
 func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 	for name, rule := range map[string]func(*catalog.Policies){
 		"ttl":   func(p *catalog.Policies) { p.TTL = new(int64(60)) },
@@ -36,7 +36,7 @@ func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 			expiring, also := k.subscribe(topic, subscription("up!", edge.Exclusive))
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-			if name == "hold" { // what clients have taken blocks nobody
+			if name == "hold" { // only the protected subscription keeps a backlog
 				client.Flow(3)
 				expiring.Flow(3)
 				in.await(t, 3)
@@ -47,19 +47,19 @@ func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 			k.rule(topic.Name().String(), rule)
 			now.pass(time.Hour)
 			k.broker.RunMaintenance(0)
-			if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, newEnd(), &peer{}); err != nil {
-				t.Errorf("nobody may publish: %v", err)
+			if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); err != nil {
+				t.Errorf("AddProducer: %v", err)
 			}
 			for sub, want := range map[string]int64{"client": 0, "up": 3, "up!": 0} {
 				if n := topic.Stats().Subscriptions[sub].Backlog; n != want {
-					t.Errorf("%s: %d entries are left, want %d", sub, n, want)
+					t.Errorf("%s: backlog = %d, want %d", sub, n, want)
 				}
 			}
 		})
 	}
 }
 
-// A quiet topic whose messages wait for the link is not opened again and again.
+// An idle topic with an unforwarded backlog must not be loaded for expiry in every round.
 func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
 	now := &wall{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time; reserve(o) })
@@ -75,16 +75,15 @@ func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
 	for round, want := range []int{1, 0, 0} {
 		k.broker.RunMaintenance(0)
 		if n := len(k.broker.OpenTopics()); n != want {
-			t.Errorf("round %d: %d topics are open, want %d", round, n, want)
+			t.Errorf("round %d: %d topics are loaded, want %d", round, n, want)
 		}
 		k.broker.RunMaintenance(3 * time.Minute)
 	}
 	if n := k.topic("waits").Stats().Subscriptions["up"].Backlog; n != 3 {
-		t.Errorf("%d entries are left", n)
+		t.Errorf("backlog = %d, want 3", n)
 	}
 }
 
-// Who unsubscribes from what waits for the cloud has to mean it.
 func TestUnsubscribingFromWhatWaitsTakesForce(t *testing.T) {
 	k := newKit(t, reserve)
 	topic := k.topic("waits")

@@ -11,8 +11,8 @@ import (
 	"wayside/edge/topic"
 )
 
-// What is acknowledged stays readable up to keep_acked, and of what is more the oldest
-// ledgers go, of whatever topic.
+// Acknowledged entries stay readable up to Options.KeepAcked. Beyond that, the oldest ledgers
+// across all topics are trimmed.
 func TestTheNewestAcknowledgedDataIsKept(t *testing.T) {
 	const entry = 100
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 3 * edgetest.MemRollAfter * entry })
@@ -32,22 +32,22 @@ func TestTheNewestAcknowledgedDataIsKept(t *testing.T) {
 	fill(b, 1, 5)
 	k.broker.RunMaintenance(0)
 	if stored(a) != 2*edgetest.MemRollAfter || stored(b) != edgetest.MemRollAfter {
-		t.Fatalf("%d and %d entries are kept of what fits", stored(a), stored(b))
+		t.Fatalf("%d and %d entries are stored, want none trimmed", stored(a), stored(b))
 	}
-	fill(a, 1, 1) // whose clock went back: it is the newest all the same
+	fill(a, 1, 1) // the newest ledger, although its producer's clock went back
 	k.broker.RunMaintenance(0)
 	barrier(t, k, b)
 	k.broker.RunMaintenance(0)
 	barrier(t, k, b)
 	if stored(a) != 3*edgetest.MemRollAfter || stored(b) != 0 {
-		t.Fatalf("%d and %d entries are kept, the oldest are b's", stored(a), stored(b))
+		t.Fatalf("%d and %d entries are stored, want only b trimmed", stored(a), stored(b))
 	}
 	late, in := k.subscribe(a, subscription("late", edge.Exclusive))
 	late.Flow(5000)
 	in.await(t, 3*edgetest.MemRollAfter)
 }
 
-// It is never more than there is room beside it, so that publishers do not meet a full store.
+// Acknowledged data never exceeds the free space, so that it cannot fill the store.
 func TestAcknowledgedDataLeavesRoom(t *testing.T) {
 	const entry = 100
 	k := newKit(t, nil)
@@ -61,12 +61,11 @@ func TestAcknowledgedDataLeavesRoom(t *testing.T) {
 		k.broker.RunMaintenance(0)
 		barrier(t, k, topic)
 		if _, _, bytes := topic.Ledgers().Totals(); bytes != room {
-			t.Errorf("%d bytes are kept where there is room for %d", bytes, room)
+			t.Errorf("%d bytes are stored, want %d", bytes, room)
 		}
 	}
 }
 
-// Nothing goes that somebody has not acknowledged, however much it is.
 func TestUnacknowledgedDataIsNotTrimmed(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 0 })
 	topic := k.topic("held")
@@ -85,12 +84,11 @@ func TestUnacknowledgedDataIsNotTrimmed(t *testing.T) {
 		barrier(t, k, topic)
 	}
 	if entries, _, _ := topic.Ledgers().Totals(); entries != edgetest.MemRollAfter+10 {
-		t.Fatalf("%d entries are there", entries)
+		t.Fatalf("%d entries are stored, want one ledger plus 10", entries)
 	}
 }
 
-// TrimNow does not wait for the bounds of what is kept, and leaves what somebody wants or
-// retention keeps.
+// TrimNow ignores Options.KeepAcked but keeps unacknowledged and retained entries.
 func TestTrimmedByRequest(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 1 << 30 })
 	topic := k.topic("t")
@@ -107,13 +105,13 @@ func TestTrimmedByRequest(t *testing.T) {
 		return n
 	}
 	if n := entries(); n != 10 {
-		t.Fatalf("%d entries are there of 10 that are not acknowledged", n)
+		t.Fatalf("%d unacknowledged entries are stored, want 10", n)
 	}
 	for _, d := range in.all() {
 		k.ack(c, d.Entry.Position)
 	}
 	if n := entries(); n != 0 {
-		t.Fatalf("%d entries are there that nobody wants", n)
+		t.Fatalf("%d acknowledged entries are stored, want 0", n)
 	}
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
 	k.publishAll(p, messages(5, nil)...)
@@ -122,18 +120,18 @@ func TestTrimmedByRequest(t *testing.T) {
 		k.ack(c, d.Entry.Position)
 	}
 	if n := entries(); n != 5 {
-		t.Fatalf("%d entries are there of 5 that are retained", n)
+		t.Fatalf("%d retained entries are stored, want 5", n)
 	}
 }
 
-// Much that comes between two rounds of housekeeping is not waited for.
+// Heavy publishing triggers trimming before the next maintenance round.
 func TestTrimmingKeepsUpWithPublishers(t *testing.T) {
-	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 1 << 20 }) // rounds come every hour
+	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 1 << 20 }) // maintenance runs hourly
 	topic := k.topic("busy")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	for range 8 {
 		k.publishAll(p, messages(edgetest.MemRollAfter, func(_ int, m *edge.Message) { m.Data = make([]byte, 1000) })...)
-		eventually(t, "no more is kept than a ledger and what comes between two trims beyond what may be", func() bool {
+		eventually(t, "the topic exceeds KeepAcked by at most one ledger and one trim interval", func() bool {
 			_, _, bytes := topic.Ledgers().Totals()
 			return bytes <= 1<<20+1<<20+edgetest.MemRollAfter*1000
 		})
@@ -143,7 +141,7 @@ func TestTrimmingKeepsUpWithPublishers(t *testing.T) {
 	}
 }
 
-// What is acknowledged stays as long as its ledger is open, for readers and seeks to come.
+// Acknowledged entries in the open ledger remain available to readers and seeks.
 func TestAcknowledgedEntriesCanBeReadAgain(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("kept")
@@ -153,7 +151,7 @@ func TestAcknowledgedEntriesCanBeReadAgain(t *testing.T) {
 	c.Flow(10)
 	in.await(t, 5)
 	k.ack(c, at...)
-	for range 3 { // a ledger that is closed by one round would go with the next
+	for range 3 { // a ledger closed in one round would be trimmed in the next
 		k.broker.RunMaintenance(0)
 		barrier(t, k, topic)
 	}
@@ -168,6 +166,6 @@ func TestAcknowledgedEntriesCanBeReadAgain(t *testing.T) {
 	c, in = k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(10)
 	if bodies := in.await(t, 5); !slices.Equal(bodies, numbers(0, 5)) {
-		t.Errorf("after a seek came %v", bodies)
+		t.Errorf("after a seek: got %v", bodies)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"wayside/edge/txn"
 )
 
-// begin opens a transaction that takes part on topics, and on subscriptions "TOPIC SUB".
+// begin opens a transaction and adds the topics and subscriptions to it.
 func (k *kit) begin(ttl time.Duration, topics []string, subs ...txn.Member) edge.TxnID {
 	k.Helper()
 	type begun struct {
@@ -52,7 +52,7 @@ func (k *kit) mustEnd(id edge.TxnID, commit bool) {
 	}
 }
 
-// publishIn stores messages in a transaction.
+// publishIn publishes messages in a transaction.
 func (k *kit) publishIn(p *topic.Producer, id edge.TxnID, bodies ...string) (at []edge.Position) {
 	k.Helper()
 	for _, b := range bodies {
@@ -88,17 +88,18 @@ func (k *kit) mustAckIn(c *topic.Consumer, id edge.TxnID, at ...edge.Position) {
 	}
 }
 
-// quiet makes sure that nothing more comes: what is published behind it would come after.
+// wantOnly checks that in receives exactly want. It publishes a sentinel to prove that nothing else
+// precedes it.
 func (k *kit) onlyThen(t *topic.Topic, p *topic.Producer, in *inbox, want ...string) {
 	k.Helper()
 	k.publish(p, "then")
 	if got := in.await(k.T, len(want)+1); !slices.Equal(got, append(slices.Clone(want), "then")) {
-		k.Fatalf("came %q, want %q", got, want)
+		k.Fatalf("got %q, want %q and the sentinel", got, want)
 	}
 }
 
-// Nobody reads past the first entry of an open transaction, whatever is behind it; the
-// newest message is the one before.
+// Consumers cannot read past the first entry of an open transaction, and LastID reports the entry
+// before it.
 func TestOpenTransactionHoldsBack(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		k := newKit(t, nil)
@@ -115,7 +116,7 @@ func TestOpenTransactionHoldsBack(t *testing.T) {
 		k.publish(p, "c")
 		in.await(t, 1)
 		if last := c.LastID().Last; last != a[0] || top.ReadLimit() != a[0] {
-			t.Errorf("newest %v, readable %v, want %v", last, top.ReadLimit(), a[0])
+			t.Errorf("last ID = %v, read limit = %v; want %v", last, top.ReadLimit(), a[0])
 		}
 		k.mustEnd(x, commit)
 		want := []string{"a", "x1", "b"}
@@ -126,7 +127,7 @@ func TestOpenTransactionHoldsBack(t *testing.T) {
 			t.Errorf("commit %t: %q, want %q", commit, got, want)
 		}
 		if last := c.LastID().Last; last != b[0] {
-			t.Errorf("newest %v, want %v", last, b[0])
+			t.Errorf("last ID = %v, want %v", last, b[0])
 		}
 		k.mustEnd(y, commit)
 		want = []string{"a", "x1", "b", "y1", "x2", "c"}
@@ -135,13 +136,11 @@ func TestOpenTransactionHoldsBack(t *testing.T) {
 		}
 		k.onlyThen(top, p, in, want...)
 		if err := k.end(x, commit); !errors.Is(err, edge.ErrTxnNotFound) {
-			t.Errorf("ended again: %v", err)
+			t.Errorf("second End: got %v, want ErrTxnNotFound", err)
 		}
 	}
 }
 
-// What is behind the last entry of a user, aborted entries and markers, is not the newest
-// message, now and after a restart.
 func TestAbortedAndMarkersAreNotTheNewest(t *testing.T) {
 	k := newKit(t, nil)
 	newest := func() edge.Position { return k.topic("t").LastID().Last }
@@ -153,15 +152,15 @@ func TestAbortedAndMarkersAreNotTheNewest(t *testing.T) {
 	k.publishIn(p, x, "x2")
 	k.mustEnd(x, false)
 	if got := newest(); got != a {
-		t.Errorf("newest %v, want %v", got, a)
+		t.Errorf("last ID = %v, want %v", got, a)
 	}
 	k.mustEnd(y, false)
 	if got := newest(); got != a {
-		t.Errorf("newest %v, want %v", got, a)
+		t.Errorf("last ID = %v, want %v", got, a)
 	}
 	k.restart(nil)
 	if got := newest(); got != a {
-		t.Errorf("after a restart %v, want %v", got, a)
+		t.Errorf("last ID after restart = %v, want %v", got, a)
 	}
 	c, in := k.subscribe(k.topic("t"), subscription("s", edge.Exclusive))
 	c.Flow(10)
@@ -169,7 +168,6 @@ func TestAbortedAndMarkersAreNotTheNewest(t *testing.T) {
 	k.onlyThen(k.topic("t"), p, in, "a")
 }
 
-// Acknowledgements in a transaction count when it is committed, on every kind.
 func TestAcksOfACommit(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		k := newKit(t, nil)
@@ -192,7 +190,7 @@ func TestAcksOfACommit(t *testing.T) {
 			t.Errorf("%v: mark-delete %v, want %v", kind, got, at[0])
 		}
 		if n := c.Stats().Unacked; kind.String() == "Shared" && n != 1 {
-			t.Errorf("%v: %d unacknowledged", kind, n)
+			t.Errorf("%v: unacked = %d, want 1", kind, n)
 		}
 		k.restart(nil)
 		c, in = k.subscribe(k.topic("t"), subscription("s", kind))
@@ -202,8 +200,8 @@ func TestAcksOfACommit(t *testing.T) {
 	}
 }
 
-// Until the end they are not delivered, whoever comes; when it is aborted they come back,
-// with their count raised where counts are.
+// Entries acknowledged in an open transaction are not delivered to any consumer. An abort
+// redelivers them, with a higher redelivery count on Shared and Key_Shared.
 func TestAcksOfAnAbort(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		for _, again := range []string{"", "redeliver", "leave", "restart"} {
@@ -234,7 +232,7 @@ func TestAcksOfAnAbort(t *testing.T) {
 				want = []string{"a", "c"}
 			}
 			if got := in.await(t, len(want)); !slices.Equal(got, want) {
-				t.Errorf("%s: before the end came %q, want %q", name, got, want)
+				t.Errorf("%s: before the abort got %q, want %q", name, got, want)
 			}
 			before := len(want)
 			k.mustEnd(x, false)
@@ -243,16 +241,16 @@ func TestAcksOfAnAbort(t *testing.T) {
 				want = append(want[:before:before], "a", "b", "c")
 			}
 			if got := in.await(t, len(want)); !slices.Equal(got, want) {
-				t.Errorf("%s: came %q, want %q", name, got, want)
+				t.Errorf("%s: got %q, want %q", name, got, want)
 			}
 			if b := in.all()[before]; (kind == edge.Shared || kind == edge.KeyShared) && b.Redelivered != 1 {
-				t.Errorf("%s: came back with count %d", name, b.Redelivered)
+				t.Errorf("%s: redelivery count = %d, want 1", name, b.Redelivered)
 			}
 		}
 	}
 }
 
-// A cumulative one that is aborted brings nothing back until the consumer asks.
+// Aborting a cumulative acknowledgement redelivers nothing until the consumer requests it.
 func TestCumulativeAbortIsSilent(t *testing.T) {
 	k := newKit(t, nil)
 	top := k.topic("t")
@@ -269,11 +267,11 @@ func TestCumulativeAbortIsSilent(t *testing.T) {
 	k.onlyThen(top, p, in, "a", "b", "c")
 	c.Redeliver(nil, -1)
 	if got := in.await(t, 8); !slices.Equal(got[4:], []string{"a", "b", "c", "then"}) {
-		t.Errorf("came again %q", got[4:])
+		t.Errorf("redelivered %q, want [a b c then]", got[4:])
 	}
 }
 
-// A part of a batch in a transaction leaves the others to be delivered and acknowledged.
+// Acknowledging part of a batch in a transaction leaves the rest to be delivered and acknowledged.
 func TestBatchInTransactions(t *testing.T) {
 	k := newKit(t, nil)
 	top := k.topic("t")
@@ -315,7 +313,7 @@ func TestBatchInTransactions(t *testing.T) {
 		rests = append(rests, d.AckSet)
 	}
 	if fmt.Sprint(rests) != "[[] [12] [10]]" {
-		t.Errorf("delivered %v", rests)
+		t.Errorf("ack sets = %v, want [[] [12] [10]]", rests)
 	}
 	if err := part(k.begin(time.Minute, nil, sub), 0b0101); err != nil {
 		t.Error(err)
@@ -323,7 +321,6 @@ func TestBatchInTransactions(t *testing.T) {
 	unacked(0)
 }
 
-// Everything up to a place, on one consumer.
 func TestCumulativeInTransaction(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		k := newKit(t, nil)
@@ -351,7 +348,8 @@ func TestCumulativeInTransaction(t *testing.T) {
 	}
 }
 
-// Who takes no part is refused, and so is everybody once it is decided.
+// Topics and subscriptions that were not added to a transaction are rejected, as is any operation
+// after its outcome is decided.
 func TestWhoTakesNoPart(t *testing.T) {
 	k := newKit(t, nil)
 	top, other := k.topic("t"), k.topic("other")
@@ -368,9 +366,9 @@ func TestWhoTakesNoPart(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	refused("another topic", recv(t, sendIn(q, x, "x")).err)
-	refused("a subscription", recv(t, ackIn(c, x, false, at...)))
-	refused("another coordinator's", recv(t, sendIn(p, edge.TxnID{Most: 1, Least: x.Least}, "x")).err)
+	refused("topic not added", recv(t, sendIn(q, x, "x")).err)
+	refused("subscription not added", recv(t, ackIn(c, x, false, at...)))
+	refused("another coordinator's ID", recv(t, sendIn(p, edge.TxnID{Most: 1, Least: x.Least}, "x")).err)
 	k.store.Hold()
 	ended := make(chan error, 1)
 	k.broker.Coordinator().End(x, true, func(err error) { ended <- err })
@@ -378,20 +376,19 @@ func TestWhoTakesNoPart(t *testing.T) {
 	opposite := make(chan error, 1)
 	k.broker.Coordinator().End(x, false, func(err error) { opposite <- err })
 	if err := recv(t, opposite); !errors.Is(err, edge.ErrTxnStatus) {
-		t.Errorf("the opposite: %v", err)
+		t.Errorf("abort during commit: got %v, want ErrTxnStatus", err)
 	}
 	k.store.Release()
 	refused("late", recv(t, late).err)
 	if err := recv(t, ended); err != nil {
 		t.Error(err)
 	}
-	k.publish(q, "x") // nothing holds back the other topic
+	k.publish(q, "x") // the transaction must not block the other topic
 	if other.ReadLimit() != other.Ledgers().End() {
-		t.Error("the other topic is held back")
+		t.Error("the other topic's read limit is before its end")
 	}
 }
 
-// A transaction whose time is over is aborted.
 func TestTransactionExpires(t *testing.T) {
 	k := newKit(t, nil)
 	top := k.topic("t")
@@ -399,7 +396,7 @@ func TestTransactionExpires(t *testing.T) {
 	c, in := k.subscribe(top, subscription("s", edge.Shared))
 	c.Flow(10)
 	var x edge.TxnID
-	for ttl := 100 * time.Millisecond; ; ttl *= 2 { // until a slow machine has published in time
+	for ttl := 100 * time.Millisecond; ; ttl *= 2 { // retry until a slow machine publishes in time
 		x = k.begin(ttl, []string{"t"})
 		if a := recv(t, sendIn(p, x, "x")); a.err == nil {
 			break
@@ -408,12 +405,11 @@ func TestTransactionExpires(t *testing.T) {
 		}
 	}
 	k.onlyThen(top, p, in)
-	if err := k.end(x, true); !errors.Is(err, edge.ErrTxnNotFound) && !errors.Is(err, edge.ErrTxnStatus) { // ABORTING, for a moment still
+	if err := k.end(x, true); !errors.Is(err, edge.ErrTxnNotFound) && !errors.Is(err, edge.ErrTxnStatus) { // the status may still be ABORTING
 		t.Error(err)
 	}
 }
 
-// An open transaction survives restarts and unloading and can be ended then.
 func TestOpenTransactionSurvives(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		k := newKit(t, nil)
@@ -441,13 +437,14 @@ func TestOpenTransactionSurvives(t *testing.T) {
 		}
 		k.onlyThen(k.topic("t"), p, in, want...)
 		if z := k.begin(time.Minute, nil); z.Least <= y.Least {
-			t.Errorf("id %v is given again", z)
+			t.Errorf("transaction ID %v was reused", z)
 		}
 	}
 }
 
-// A topic takes transactions however many were aborted, as long as it is consumed: what is only kept
-// for late readers gives way. What somebody still waits for stays, and what is aborted in it is not read.
+// A topic that is being consumed accepts any number of aborted transactions, because acknowledged
+// entries are trimmed to make room. Unacknowledged entries are kept, and aborted ones among them
+// are not delivered.
 func TestAbortedTransactionsAreForgottenOnceConsumed(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 1 << 30 })
 	top := k.topic("t")
@@ -466,7 +463,7 @@ func TestAbortedTransactionsAreForgottenOnceConsumed(t *testing.T) {
 		c.Flow(each)
 		for _, got := range in.await(t, round*each) {
 			if got != "plain" {
-				t.Fatalf("%q has come", got)
+				t.Fatalf("got %q, want only plain messages", got)
 			}
 		}
 		x := k.begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
