@@ -43,7 +43,7 @@ func benchTopic(b testing.TB, broker *broker.Broker, local string) *topic.Topic 
 }
 
 // ackingReceiver acknowledges deliveries in groups and grants one permit for each.
-type eater struct {
+type ackingReceiver struct {
 	c     *topic.Consumer
 	left  *atomic.Int64
 	done  chan struct{}
@@ -54,8 +54,8 @@ type eater struct {
 }
 
 // startAcking subscribes an ackingReceiver. It closes done when left reaches 0.
-func eat(b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{}) (stop func()) {
-	e := &eater{
+func startAcking(b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{}) (stop func()) {
+	e := &ackingReceiver{
 		left: left, done: done, group: group,
 		parts: make([]edge.AckID, 0, group),
 		full:  make(chan []edge.AckID, 2000/group+2), free: make(chan []edge.AckID, 2000/group+2),
@@ -80,11 +80,11 @@ func eat(b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group int, left 
 	}
 }
 
-func (e *eater) WritableBytes() int { return 1 << 20 }
+func (e *ackingReceiver) WritableBytes() int { return 1 << 20 }
 
-func (*eater) Flush() {}
+func (*ackingReceiver) Flush() {}
 
-func (e *eater) Deliver(d edge.Delivery) {
+func (e *ackingReceiver) Deliver(d edge.Delivery) {
 	d.Lease.Release()
 	e.parts = append(e.parts, edge.AckID{Position: d.Entry.Position})
 	left := e.left.Add(-1)
@@ -101,11 +101,11 @@ func (e *eater) Deliver(d edge.Delivery) {
 	}
 }
 
-func (e *eater) ActiveChanged(bool) {}
+func (e *ackingReceiver) ActiveChanged(bool) {}
 
-func (e *eater) EndReached() {}
+func (e *ackingReceiver) EndReached() {}
 
-func (e *eater) Closed(error) {}
+func (e *ackingReceiver) Closed(error) {}
 
 // publishN publishes n messages with at most window of them in flight.
 func publishN(p *topic.Producer, n, window int) {
@@ -126,14 +126,14 @@ func BenchmarkMessage(b *testing.B) {
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		b.Run(kind.String(), func(b *testing.B) {
 			topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-			p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &end{}, &peer{})
+			p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
 			if err != nil {
 				b.Fatal(err)
 			}
 			var left atomic.Int64
 			left.Store(int64(b.N))
 			done := make(chan struct{})
-			stop := eat(b, topic, subscription("s", kind), 100, &left, done)
+			stop := startAcking(b, topic, subscription("s", kind), 100, &left, done)
 			b.ReportAllocs()
 			b.ResetTimer()
 			publishN(p, b.N, 1000)
@@ -149,7 +149,7 @@ func BenchmarkMessage(b *testing.B) {
 func BenchmarkFanOut(b *testing.B) {
 	const subs = 100
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &end{}, &peer{})
+	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -157,7 +157,7 @@ func BenchmarkFanOut(b *testing.B) {
 	left.Store(int64(b.N) * subs)
 	done := make(chan struct{})
 	for i := range subs {
-		defer eat(b, topic, subscription(fmt.Sprint("s", i), edge.Exclusive), 100, &left, done)()
+		defer startAcking(b, topic, subscription(fmt.Sprint("s", i), edge.Exclusive), 100, &left, done)()
 	}
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -174,7 +174,7 @@ func BenchmarkPublishUnread(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &end{}, &peer{})
+	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -191,11 +191,11 @@ func BenchmarkAck1000(b *testing.B) {
 		for _, order := range []string{"in order", "backwards"} {
 			b.Run(kind.String()+" "+order, func(b *testing.B) {
 				topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-				p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &end{}, &peer{})
+				p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
 				if err != nil {
 					b.Fatal(err)
 				}
-				in := &inbox{room: -1}
+				in := &inbox{writable: -1}
 				c, err := topic.Subscribe(context.Background(), subscription("s", kind), in, &peer{})
 				if err != nil {
 					b.Fatal(err)
@@ -212,7 +212,7 @@ func BenchmarkAck1000(b *testing.B) {
 					for in.count() < n {
 						runtime.Gosched()
 					}
-					all := parts(in.from(0)...)
+					all := ackIDs(in.from(0)...)
 					if order == "backwards" {
 						for i, j := 0, n-1; i < j; i, j = i+1, j-1 {
 							all[i], all[j] = all[j], all[i]
@@ -230,21 +230,21 @@ func BenchmarkAck1000(b *testing.B) {
 // excluding the store and the front end.
 func bytesPerTopic(t testing.TB, kind edge.SubscriptionType, n int) int {
 	broker := benchBroker(t, nullStore{})
-	before := heap()
+	before := heapAlloc()
 	for i := range n {
 		topic := benchTopic(t, broker, fmt.Sprint("topic", i))
-		c, err := topic.Subscribe(context.Background(), subscription("sub", kind), nobody{}, nobody{})
+		c, err := topic.Subscribe(context.Background(), subscription("sub", kind), nopClient{}, nopClient{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.Flow(1000)
 	}
-	bytes := int(heap()-before) / n
+	bytes := int(heapAlloc()-before) / n
 	runtime.KeepAlive(broker)
 	return bytes
 }
 
-func heap() uint64 {
+func heapAlloc() uint64 {
 	runtime.GC()
 	runtime.GC() // collect the objects finalized by the first cycle
 	var m runtime.MemStats
@@ -262,7 +262,7 @@ func BenchmarkIdleTopic(b *testing.B) {
 	}
 }
 
-func TestAnIdleTopicTakesLittleMemoryAndNoGoroutine(t *testing.T) {
+func TestIdleTopicUsesLittleMemoryAndNoGoroutine(t *testing.T) {
 	before := runtime.NumGoroutine()
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		if got := bytesPerTopic(t, kind, 500); got > 6<<10 {
@@ -274,27 +274,27 @@ func TestAnIdleTopicTakesLittleMemoryAndNoGoroutine(t *testing.T) {
 }
 
 // nopClient is a zero-size edge.Receiver and edge.Peer.
-type nobody struct{}
+type nopClient struct{}
 
-func (nobody) WritableBytes() int { return 1 << 20 }
+func (nopClient) WritableBytes() int { return 1 << 20 }
 
-func (nobody) Flush() {}
+func (nopClient) Flush() {}
 
-func (nobody) Deliver(edge.Delivery) {}
+func (nopClient) Deliver(edge.Delivery) {}
 
-func (nobody) ActiveChanged(bool) {}
+func (nopClient) ActiveChanged(bool) {}
 
-func (nobody) EndReached() {}
+func (nopClient) EndReached() {}
 
-func (nobody) Closed(error) {}
+func (nopClient) Closed(error) {}
 
-func (nobody) Alive(context.Context) bool { return true }
+func (nopClient) Alive(context.Context) bool { return true }
 
-func (nobody) Address() string { return "127.0.0.1:1" }
+func (nopClient) Address() string { return "127.0.0.1:1" }
 
-func (nobody) Principal() string { return "" }
+func (nopClient) Principal() string { return "" }
 
-func (nobody) Version() string { return "test" }
+func (nopClient) Version() string { return "test" }
 
 // nullStore stores nothing, so that measurements cover only the broker.
 type nullStore struct{}
@@ -302,7 +302,7 @@ type nullStore struct{}
 func (nullStore) Summaries() []edge.TopicSummary { return nil }
 
 func (nullStore) OpenLog(edge.TopicName, []string) (edge.Log, error) {
-	return nullLedger{}, nil
+	return nullLog{}, nil
 }
 
 func (nullStore) DeleteLog(_ edge.TopicName, done func(error)) { done(nil) }
@@ -317,70 +317,70 @@ func (nullStore) Stats() edge.StoreStats { return edge.StoreStats{} }
 
 func (nullStore) Close() error { return nil }
 
-type nullLedger struct{}
+type nullLog struct{}
 
-func (nullLedger) Append(_ edge.Message, done func(edge.Entry, error)) { go done(edge.Entry{}, nil) }
+func (nullLog) Append(_ edge.Message, done func(edge.Entry, error)) { go done(edge.Entry{}, nil) }
 
-func (nullLedger) Barrier(done func(error)) { go done(nil) }
+func (nullLog) Barrier(done func(error)) { go done(nil) }
 
-func (nullLedger) Recover(done func(error)) { go done(nil) }
+func (nullLog) Recover(done func(error)) { go done(nil) }
 
-func (nullLedger) Read([]edge.Range, int, int) (edge.ReadResult, error) {
+func (nullLog) Read([]edge.Range, int, int) (edge.ReadResult, error) {
 	return edge.ReadResult{}, nil
 }
 
-func (nullLedger) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error { return nil }
+func (nullLog) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error { return nil }
 
-func (nullLedger) Find(edge.Position, int64) (edge.Position, bool, error) {
+func (nullLog) Find(edge.Position, int64) (edge.Position, bool, error) {
 	return edge.Position{}, false, nil
 }
 
-func (nullLedger) Ledgers() edge.LedgerList {
+func (nullLog) Ledgers() edge.LedgerList {
 	return edge.LedgerList{Open: edge.LedgerInfo{Ledger: 1, Last: -1}}
 }
 
-func (nullLedger) IncarnationID() string { return "" }
+func (nullLog) IncarnationID() string { return "" }
 
-func (nullLedger) Trim(_ edge.Position, done func(error)) { go done(nil) }
+func (nullLog) Trim(_ edge.Position, done func(error)) { go done(nil) }
 
-func (nullLedger) Roll(done func(error)) { go done(nil) }
+func (nullLog) Roll(done func(error)) { go done(nil) }
 
-func (nullLedger) Sequences() (map[string]edge.SequenceState, error) { return nil, nil }
+func (nullLog) Sequences() (map[string]edge.SequenceState, error) { return nil, nil }
 
-func (nullLedger) DropSequences(_ []string, done func(error)) { go done(nil) }
+func (nullLog) DropSequences(_ []string, done func(error)) { go done(nil) }
 
-func (nullLedger) Properties() ([]byte, error) { return nil, nil }
+func (nullLog) Properties() ([]byte, error) { return nil, nil }
 
-func (nullLedger) SetProperties(_ []byte, done func(error)) { go done(nil) }
+func (nullLog) SetProperties(_ []byte, done func(error)) { go done(nil) }
 
-func (nullLedger) Cursors() (map[string]edge.CursorState, error) { return nil, nil }
+func (nullLog) Cursors() (map[string]edge.CursorState, error) { return nil, nil }
 
-func (nullLedger) SaveCursor(_ string, _ func() edge.CursorState, done func(error)) {
+func (nullLog) SaveCursor(_ string, _ func() edge.CursorState, done func(error)) {
 	if done != nil {
 		go done(nil)
 	}
 }
 
-func (nullLedger) DeleteCursor(_ string, done func(error)) { go done(nil) }
+func (nullLog) DeleteCursor(_ string, done func(error)) { go done(nil) }
 
-func (nullLedger) Close(done func(error)) { go done(nil) }
+func (nullLog) Close(done func(error)) { go done(nil) }
 
 // BenchmarkKeySharedWithStalledConsumer delivers to one Key_Shared consumer while the entries of
 // another, which has no permits, almost fill the replay queue.
-func BenchmarkBesideAStalledOwner(b *testing.B) {
+func BenchmarkKeySharedWithStalledConsumer(b *testing.B) {
 	topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
-	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &end{}, &peer{})
+	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
 	if err != nil {
 		b.Fatal(err)
 	}
-	if _, err := topic.Subscribe(context.Background(), subscription("s", edge.KeyShared), nobody{}, nobody{}); err != nil {
+	if _, err := topic.Subscribe(context.Background(), subscription("s", edge.KeyShared), nopClient{}, nopClient{}); err != nil {
 		b.Fatal(err) // this consumer owns the upper hash range and grants no permits
 	}
 	const waiting = 3_900
 	var left atomic.Int64
 	left.Store(int64(b.N))
 	done := make(chan struct{})
-	stop := eat(b, topic, subscription("s", edge.KeyShared), 100, &left, done)
+	stop := startAcking(b, topic, subscription("s", edge.KeyShared), 100, &left, done)
 	publish := func(n int, slot uint16) {
 		for range n {
 			answer := make(chan struct{})

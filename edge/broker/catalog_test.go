@@ -13,14 +13,14 @@ import (
 )
 
 // wantErr fails the test unless errors.Is(err, want).
-func wants(t *testing.T, what string, err, want error) {
+func wantErr(t *testing.T, desc string, err, want error) {
 	t.Helper()
 	if !errors.Is(err, want) {
-		t.Errorf("%s: got %v, want %v", what, err, want)
+		t.Errorf("%s: got %v, want %v", desc, err, want)
 	}
 }
 
-func TestTheCatalogOutlivesARestart(t *testing.T) {
+func TestCatalogSurvivesRestart(t *testing.T) {
 	k := newKit(t, nil)
 	ctx := t.Context()
 	tenant := catalog.Tenant{AdminRoles: []string{"boss"}, AllowedClusters: []string{"standalone"}}
@@ -78,63 +78,63 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 	}
 }
 
-func TestWhatTheCatalogRefuses(t *testing.T) {
+func TestCatalogErrors(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreate = false })
 	ctx, c := t.Context(), k.broker.Catalog()
-	wants(t, "invalid tenant name", c.PutTenant(ctx, "a/b", catalog.Tenant{}), edge.ErrInvalidTopicName)
-	wants(t, "invalid namespace name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
-	wants(t, "namespace of a missing tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
-	wants(t, "existing namespace", c.CreateNamespace(ctx, "public/default", nil), edge.ErrExists)
-	wants(t, "policies", c.CreateNamespace(ctx, "public/big", make([]byte, 1<<20)), edge.ErrLimit)
-	wants(t, "delete missing tenant", c.DeleteTenant(ctx, "nobody"), edge.ErrTenantNotFound)
-	wants(t, "delete non-empty tenant", c.DeleteTenant(ctx, "public"), edge.ErrNotEmpty)
-	wants(t, "delete missing namespace", k.broker.DeleteNamespace(ctx, "public/nothing", false), edge.ErrNamespaceNotFound)
-	wants(t, "lookup in missing namespace", k.broker.Lookup(k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
-	wants(t, "create topic in missing namespace", k.broker.CreateTopic(ctx, k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
+	wantErr(t, "invalid tenant name", c.PutTenant(ctx, "a/b", catalog.Tenant{}), edge.ErrInvalidTopicName)
+	wantErr(t, "invalid namespace name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
+	wantErr(t, "namespace of a missing tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
+	wantErr(t, "existing namespace", c.CreateNamespace(ctx, "public/default", nil), edge.ErrExists)
+	wantErr(t, "policies", c.CreateNamespace(ctx, "public/big", make([]byte, 1<<20)), edge.ErrLimit)
+	wantErr(t, "delete missing tenant", c.DeleteTenant(ctx, "nobody"), edge.ErrTenantNotFound)
+	wantErr(t, "delete non-empty tenant", c.DeleteTenant(ctx, "public"), edge.ErrNotEmpty)
+	wantErr(t, "delete missing namespace", k.broker.DeleteNamespace(ctx, "public/nothing", false), edge.ErrNamespaceNotFound)
+	wantErr(t, "lookup in missing namespace", k.broker.Lookup(k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
+	wantErr(t, "create topic in missing namespace", k.broker.CreateTopic(ctx, k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
 	if err := k.broker.CreateTopic(ctx, k.name("plain")); err != nil {
 		t.Fatal(err)
 	}
-	wants(t, "existing topic", k.broker.CreateTopic(ctx, k.name("plain")), edge.ErrExists)
-	wants(t, "partition a non-partitioned topic", k.broker.CreatePartitions(ctx, k.name("plain"), 2), edge.ErrExists)
-	wants(t, "zero partitions", k.broker.CreatePartitions(ctx, k.name("x"), 0), edge.ErrBadRequest)
-	wants(t, "partitions of a partition", k.broker.CreatePartitions(ctx, k.name("x-partition-0"), 2), edge.ErrInvalidTopicName)
-	wants(t, "add partitions to a non-partitioned topic", k.broker.UpdatePartitions(ctx, k.name("plain"), 2), edge.ErrNotAllowed)
-	wants(t, "delete partitions of a non-partitioned topic", k.broker.DeletePartitions(ctx, k.name("plain"), true), edge.ErrTopicNotFound)
+	wantErr(t, "existing topic", k.broker.CreateTopic(ctx, k.name("plain")), edge.ErrExists)
+	wantErr(t, "partition a non-partitioned topic", k.broker.CreatePartitions(ctx, k.name("plain"), 2), edge.ErrExists)
+	wantErr(t, "zero partitions", k.broker.CreatePartitions(ctx, k.name("x"), 0), edge.ErrBadRequest)
+	wantErr(t, "partitions of a partition", k.broker.CreatePartitions(ctx, k.name("x-partition-0"), 2), edge.ErrInvalidTopicName)
+	wantErr(t, "add partitions to a non-partitioned topic", k.broker.UpdatePartitions(ctx, k.name("plain"), 2), edge.ErrNotAllowed)
+	wantErr(t, "delete partitions of a non-partitioned topic", k.broker.DeletePartitions(ctx, k.name("plain"), true), edge.ErrTopicNotFound)
 	if err := k.broker.CreatePartitions(ctx, k.name("p"), 2); err != nil {
 		t.Fatal(err)
 	}
-	wants(t, "fewer partitions", k.broker.UpdatePartitions(ctx, k.name("p"), 1), edge.ErrBadRequest)
+	wantErr(t, "fewer partitions", k.broker.UpdatePartitions(ctx, k.name("p"), 1), edge.ErrBadRequest)
 	_, err := k.broker.Open(ctx, k.name("p"), true)
-	wants(t, "open the base name", err, edge.ErrNotAllowed)
+	wantErr(t, "open the base name", err, edge.ErrNotAllowed)
 	_, err = k.broker.Open(ctx, k.name("p-partition-2"), true)
-	wants(t, "partition index out of range", err, edge.ErrTopicNotFound)
+	wantErr(t, "partition index out of range", err, edge.ErrTopicNotFound)
 	_, err = k.broker.Open(ctx, k.name("missing"), false)
-	wants(t, "a missing topic", err, edge.ErrTopicNotFound)
+	wantErr(t, "a missing topic", err, edge.ErrTopicNotFound)
 	_, err = k.broker.TopicStats(ctx, k.name("missing"))
-	wants(t, "stats of a missing topic", err, edge.ErrTopicNotFound)
+	wantErr(t, "stats of a missing topic", err, edge.ErrTopicNotFound)
 	for name, want := range map[string]int{"p": 2, "plain": 0, "p-partition-1": 0, "p-partition-2": -1, "missing": -1} {
 		n, err := k.broker.PartitionMetadata(ctx, k.name(name), true)
 		if want < 0 {
-			wants(t, "metadata of "+name, err, edge.ErrTopicNotFound)
+			wantErr(t, "metadata of "+name, err, edge.ErrTopicNotFound)
 		} else if n != want || err != nil {
 			t.Errorf("PartitionMetadata(%s) = %d, %v", name, n, err)
 		}
 	}
 	_, clients := k.producer(k.topic("p-partition-1"), edge.ProducerOptions{})
-	wants(t, "deleting partitions in use", k.broker.DeletePartitions(ctx, k.name("p"), false), edge.ErrTopicInUse)
-	wants(t, "delete non-empty namespace", k.broker.DeleteNamespace(ctx, "public/default", false), edge.ErrNotEmpty)
+	wantErr(t, "deleting partitions in use", k.broker.DeletePartitions(ctx, k.name("p"), false), edge.ErrTopicInUse)
+	wantErr(t, "delete non-empty namespace", k.broker.DeleteNamespace(ctx, "public/default", false), edge.ErrNotEmpty)
 	if err := k.broker.DeleteNamespace(ctx, "public/default", true); err != nil {
 		t.Fatal(err)
 	}
-	if len(k.broker.Names("")) != 0 || len(k.broker.Catalog().PartitionedTopics("public/default")) != 0 || clients.reason() == nil {
-		t.Errorf("topics %v and %v remain, producer close error %v; want no topics and an error", k.broker.Names(""), k.broker.Catalog().PartitionedTopics("public/default"), clients.reason())
+	if len(k.broker.Names("")) != 0 || len(k.broker.Catalog().PartitionedTopics("public/default")) != 0 || clients.closeErr() == nil {
+		t.Errorf("topics %v and %v remain, producer close error %v; want no topics and an error", k.broker.Names(""), k.broker.Catalog().PartitionedTopics("public/default"), clients.closeErr())
 	}
 	if err := c.DeleteTenant(ctx, "public"); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestNamespacesComeByThemselvesWhereThatIsWanted(t *testing.T) {
+func TestAutoCreateNamespaces(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreateNamespaces = true })
 	k.topic("acme/plant/a")
 	if got := k.broker.Catalog().Namespaces("acme"); !slices.Equal(got, []string{"acme/plant"}) {
@@ -142,7 +142,7 @@ func TestNamespacesComeByThemselvesWhereThatIsWanted(t *testing.T) {
 	}
 }
 
-func TestSchemasOfProducersAndConsumersHaveToFit(t *testing.T) {
+func TestIncompatibleClientSchemasAreRejected(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("schema")
 	first, other := &edge.Schema{Type: 4, Data: []byte(schemaA)}, &edge.Schema{Type: 4, Data: []byte(schemaS)}
@@ -150,12 +150,12 @@ func TestSchemasOfProducersAndConsumersHaveToFit(t *testing.T) {
 	if p.SchemaVersion() != 0 {
 		t.Errorf("schema version = %d, want 0", p.SchemaVersion())
 	}
-	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Schema: other}, &end{}, &peer{})
-	wants(t, "producer with an incompatible schema", err, edge.ErrIncompatibleSchema)
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Schema: other}, &producerEvents{}, &peer{})
+	wantErr(t, "producer with an incompatible schema", err, edge.ErrIncompatibleSchema)
 	o := subscription("s", edge.Shared)
 	o.Schema = other
 	_, err = topic.Subscribe(t.Context(), o, &inbox{}, &peer{})
-	wants(t, "consumer with an incompatible schema", err, edge.ErrIncompatibleSchema)
+	wantErr(t, "consumer with an incompatible schema", err, edge.ErrIncompatibleSchema)
 	o.Schema = first
 	k.subscribe(topic, o)
 	if p, _ := k.producer(topic, edge.ProducerOptions{}); p.SchemaVersion() != -1 {
@@ -163,15 +163,15 @@ func TestSchemasOfProducersAndConsumersHaveToFit(t *testing.T) {
 	}
 }
 
-func TestWatchersAreWokenWhenTopicsComeAndGo(t *testing.T) {
+func TestWatcherWakesOnCreateAndDelete(t *testing.T) {
 	k := newKit(t, nil)
 	watcher := k.broker.WatchAll()
 	wake, stop := watcher.Wake(), watcher.Stop
-	none := func(what string) {
+	none := func(desc string) {
 		t.Helper()
 		select {
 		case <-wake:
-			t.Errorf("unexpected wakeup after %s", what)
+			t.Errorf("unexpected wakeup after %s", desc)
 		default:
 		}
 	}
@@ -194,7 +194,7 @@ func TestWatchersAreWokenWhenTopicsComeAndGo(t *testing.T) {
 	none("stopping the watcher")
 }
 
-func TestNamesAreSortedAsTheyAreWritten(t *testing.T) {
+func TestNamesAreSortedLexically(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreateNamespaces = true })
 	var want []string
 	for _, name := range []string{"a/b/t", "a-b/c/t", "a/b-c/t", "a/b/t-partition-10", "a/b/t-partition-9"} {

@@ -14,38 +14,38 @@ import (
 )
 
 // fakeHost simulates a host with a wall clock that can step and a monotonic uptime.
-type machine struct {
+type fakeHost struct {
 	boot   uint64
 	synced bool
 	wall   time.Time // wall time at boot
-	moved  atomic.Int64
-	up     atomic.Int64
+	offset atomic.Int64
+	uptime atomic.Int64
 }
 
-func (m *machine) options(o *broker.Options) {
+func (m *fakeHost) options(o *broker.Options) {
 	o.Boot = m.boot
-	o.Clock = func() time.Time { return m.wall.Add(time.Duration(m.up.Load() + m.moved.Load())) }
-	o.SinceBoot = func() time.Duration { return time.Second + time.Duration(m.up.Load()) }
+	o.Clock = func() time.Time { return m.wall.Add(time.Duration(m.uptime.Load() + m.offset.Load())) }
+	o.SinceBoot = func() time.Duration { return time.Second + time.Duration(m.uptime.Load()) }
 	o.Synchronized = func() bool { return m.synced }
-	o.EarliestTime = aDay.AddDate(-1, 0, 0)
+	o.EarliestTime = baseTime.AddDate(-1, 0, 0)
 }
 
-func (m *machine) pass(d time.Duration) { m.up.Add(int64(d)) }
+func (m *fakeHost) advance(d time.Duration) { m.uptime.Add(int64(d)) }
 
-func (m *machine) step(d time.Duration) { m.moved.Add(int64(d)) }
+func (m *fakeHost) step(d time.Duration) { m.offset.Add(int64(d)) }
 
-var aDay = time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
+var baseTime = time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
 
 // clockCase is a broker with one topic, one subscription and a TTL of one hour.
 type clockCase struct {
 	t *testing.T
 	k *kit
-	m *machine
+	m *fakeHost
 }
 
-func newClockCase(t *testing.T, m *machine) *clockCase {
+func newClockCase(t *testing.T, m *fakeHost) *clockCase {
 	c := &clockCase{t, newKit(t, m.options), m}
-	c.k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(3600)) })
+	c.k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(3600)) })
 	c.k.subscribe(c.k.topic("ttl"), subscription("s", edge.Shared))
 	return c
 }
@@ -57,7 +57,7 @@ func (c *clockCase) publish(n int) {
 	p.Close(nil)
 }
 
-func (c *clockCase) left(when string, want int64) {
+func (c *clockCase) wantBacklog(when string, want int64) {
 	c.t.Helper()
 	c.k.broker.RunMaintenance(0)
 	if n := c.k.topic("ttl").Stats().Subscriptions["s"].Backlog; n != want {
@@ -67,7 +67,7 @@ func (c *clockCase) left(when string, want int64) {
 
 // saveClock waits until the clock state is stored. It takes two rounds because an earlier write may
 // be in flight.
-func (c *clockCase) saved() {
+func (c *clockCase) saveClock() {
 	for range 2 {
 		c.k.broker.RunMaintenance(0)
 		barrier(c.t, c.k, c.k.topic("ttl"))
@@ -75,26 +75,26 @@ func (c *clockCase) saved() {
 }
 
 // reboot restarts the broker on the newly booted host m.
-func (c *clockCase) reboot(m *machine) {
+func (c *clockCase) reboot(m *fakeHost) {
 	c.m = m
 	c.k.restart(m.options)
 }
 
-func TestTheClockMayJumpWhileMessagesWait(t *testing.T) {
+func TestTTLIgnoresClockSteps(t *testing.T) {
 	for _, by := range []time.Duration{63 * 365 * 24 * time.Hour, 6 * time.Hour, -6 * time.Hour, -63 * 365 * 24 * time.Hour} {
 		t.Run(fmt.Sprint(by), func(t *testing.T) {
-			c := newClockCase(t, &machine{boot: 1, wall: aDay})
+			c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
 			c.publish(3)
-			c.m.pass(30 * time.Minute)
+			c.m.advance(30 * time.Minute)
 			c.m.step(by)
-			c.left("after the step", 3)
+			c.wantBacklog("after the step", 3)
 			c.publish(2)
-			c.m.pass(31 * time.Minute)
-			c.left("an hour after the first publish", 2)
+			c.m.advance(31 * time.Minute)
+			c.wantBacklog("an hour after the first publish", 2)
 			c.m.step(-by)
-			c.left("after the step back", 2)
-			c.m.pass(30 * time.Minute)
-			c.left("an hour after the last publish", 0)
+			c.wantBacklog("after the step back", 2)
+			c.m.advance(30 * time.Minute)
+			c.wantBacklog("an hour after the last publish", 0)
 			r := c.k.broker.Clock().Status()
 			if r.Steps != 2 || r.LastStep.Round(time.Second) != -by {
 				t.Errorf("got %d steps, the last by %v; want 2, the last by %v", r.Steps, r.LastStep, -by)
@@ -104,16 +104,16 @@ func TestTheClockMayJumpWhileMessagesWait(t *testing.T) {
 }
 
 // A host without a real-time clock boots in 1970 and synchronizes once it is online.
-func TestTheTimeBecomesKnownLater(t *testing.T) {
-	c := newClockCase(t, &machine{boot: 1, wall: time.Unix(100, 0)})
+func TestLateClockSyncCorrectsReceiveTimes(t *testing.T) {
+	c := newClockCase(t, &fakeHost{boot: 1, wall: time.Unix(100, 0)})
 	c.publish(3)
 	if r := c.k.broker.Clock().Status(); r.Trusted || r.Reason == "" {
 		t.Errorf("in 1970: %+v", r)
 	}
-	c.m.pass(30 * time.Minute)
+	c.m.advance(30 * time.Minute)
 	c.m.synced = true
-	c.m.step(aDay.Sub(time.Unix(100, 0)))
-	c.left("after synchronization", 3)
+	c.m.step(baseTime.Sub(time.Unix(100, 0)))
+	c.wantBacklog("after synchronization", 3)
 	at := c.k.broker.Options().Clock()
 	if r := c.k.broker.Clock().Status(); !r.Trusted {
 		t.Errorf("synchronized: %+v", r)
@@ -124,67 +124,67 @@ func TestTheTimeBecomesKnownLater(t *testing.T) {
 	}
 
 	// The host is off for ten minutes and boots in 1970 again.
-	c.reboot(&machine{boot: 2, wall: time.Unix(100, 0)})
-	c.left("before synchronization", 3)
+	c.reboot(&fakeHost{boot: 2, wall: time.Unix(100, 0)})
+	c.wantBacklog("before synchronization", 3)
 	if got := time.UnixMilli(c.k.broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("after reboot: corrected receive time = %v, want 30 minutes before %v", got, at)
 	}
 	c.m.step(at.Add(10*time.Minute).Sub(time.Unix(100, 0)) - time.Minute)
-	c.m.pass(time.Minute)
-	c.left("40 minutes after publishing, shortly after a step", 3)
-	c.m.pass(21 * time.Minute)
-	c.left("61 minutes after publishing", 0)
+	c.m.advance(time.Minute)
+	c.wantBacklog("40 minutes after publishing, shortly after a step", 3)
+	c.m.advance(21 * time.Minute)
+	c.wantBacklog("61 minutes after publishing", 0)
 }
 
 // The clock is ten days behind but still later than Options.EarliestTime.
 func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
-	c := newClockCase(t, &machine{boot: 1, wall: aDay})
-	c.left("at the start", 0)
+	c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
+	c.wantBacklog("at the start", 0)
 	for range 24 * 6 {
-		c.m.pass(10 * time.Minute)
-		c.saved()
+		c.m.advance(10 * time.Minute)
+		c.saveClock()
 	}
 	c.publish(3)
 	last := c.k.broker.Options().Clock()
 
-	c.reboot(&machine{boot: 2, wall: last.AddDate(0, 0, -10)})
+	c.reboot(&fakeHost{boot: 2, wall: last.AddDate(0, 0, -10)})
 	r := c.k.broker.Clock().Status()
 	if r.Trusted || r.Behind.Round(time.Hour) != 240*time.Hour {
 		t.Errorf("ten days behind: %+v", r)
 	}
 	c.publish(2)
-	c.m.pass(50 * time.Minute)
-	c.left("after 50 minutes with a clock that is behind", 5)
+	c.m.advance(50 * time.Minute)
+	c.wantBacklog("after 50 minutes with a clock that is behind", 5)
 	c.m.synced = true
 	c.m.step(10*24*time.Hour - 50*time.Minute + 61*time.Minute) // 61 minutes after the first publish
-	c.left("after synchronization, with the first messages expired", 2)
+	c.wantBacklog("after synchronization, with the first messages expired", 2)
 	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
 		t.Errorf("after synchronization: %+v", r)
 	}
-	c.m.pass(11 * time.Minute)
-	c.left("61 minutes after the last publish", 0)
+	c.m.advance(11 * time.Minute)
+	c.wantBacklog("61 minutes after the last publish", 0)
 }
 
-func TestTheFutureIsForgottenAgain(t *testing.T) {
-	c := newClockCase(t, &machine{boot: 1, wall: aDay})
-	c.left("at the start", 0)
+func TestClockIsTrustedAgainAfterWrongForwardStep(t *testing.T) {
+	c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
+	c.wantBacklog("at the start", 0)
 	c.m.step(1000 * 24 * time.Hour)
 	for range 3 {
-		c.left("in the future", 0)
-		c.m.pass(11 * time.Minute)
+		c.wantBacklog("in the future", 0)
+		c.m.advance(11 * time.Minute)
 	}
 	c.m.step(-1000 * 24 * time.Hour)
-	c.left("back", 0)
+	c.wantBacklog("back", 0)
 	if r := c.k.broker.Clock().Status(); r.Trusted || r.Behind == 0 {
 		t.Errorf("right after the step back: %+v", r)
 	}
-	c.m.pass(11 * time.Minute)
-	c.left("later", 0)
+	c.m.advance(11 * time.Minute)
+	c.wantBacklog("later", 0)
 	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Behind != 0 {
 		t.Errorf("11 minutes after the step back: %+v", r)
 	}
-	c.saved()
-	c.reboot(&machine{boot: 2, wall: aDay.Add(time.Hour)})
+	c.saveClock()
+	c.reboot(&fakeHost{boot: 2, wall: baseTime.Add(time.Hour)})
 	if r := c.k.broker.Clock().Status(); !r.Trusted {
 		t.Errorf("after reboot: %+v", r)
 	}
@@ -192,10 +192,10 @@ func TestTheFutureIsForgottenAgain(t *testing.T) {
 
 // Messages from a client whose clock is a year ahead must still expire, or the disk would fill.
 func TestTTLUsesBrokerReceiveTime(t *testing.T) {
-	now := &wall{}
+	now := &fakeClock{}
 	k := newKit(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.time, 0 })
 	topic := k.topic("ttl")
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
+	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	ahead := func(_ int, m *edge.Message) {
@@ -204,12 +204,12 @@ func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 	}
 	k.publishAll(p, messages(2_500, ahead)...)
 	k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-	now.pass(5 * time.Second)
+	now.advance(5 * time.Second)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
 		t.Errorf("backlog after 5s = %d, want 2501", n)
 	}
-	now.pass(time.Second)
+	now.advance(time.Second)
 	k.broker.RunMaintenance(0)
 	if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
 		t.Errorf("backlog = %d, expired = %d; want 0 and 2501", st.Backlog, st.Expired)
@@ -221,23 +221,23 @@ func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 }
 
 func TestRestartDoesNotExtendTTL(t *testing.T) {
-	now := &wall{}
+	now := &fakeClock{}
 	clock := func(o *broker.Options) { o.Clock = now.time }
 	k := newKit(t, clock)
 	topic := k.topic("ttl")
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
+	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-	now.pass(30 * time.Second)
+	now.advance(30 * time.Second)
 	k.restart(clock)
 	topic = k.topic("ttl")
-	now.pass(30 * time.Second)
+	now.advance(30 * time.Second)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 10 {
 		t.Errorf("backlog after 60s = %d, want 10", n)
 	}
-	now.pass(time.Second)
+	now.advance(time.Second)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
 		t.Errorf("backlog after 61s = %d, want 0", n)
@@ -273,8 +273,8 @@ func TestDelaysFromProducersWithWrongClocks(t *testing.T) {
 
 // Since uses the uptime within one boot. Across boots it needs a synchronized wall clock, and
 // otherwise reports that the duration is unknown.
-func TestSince(t *testing.T) {
-	c := newClockCase(t, &machine{boot: 1, wall: aDay})
+func TestClockSinceAcrossStepsAndReboots(t *testing.T) {
+	c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
 	want := func(when string, i clock.Timestamp, d time.Duration, known bool) {
 		t.Helper()
 		if got, ok := c.k.broker.Clock().Since(i); ok != known || known && got != d {
@@ -282,13 +282,13 @@ func TestSince(t *testing.T) {
 		}
 	}
 	then := c.k.broker.Clock().Now()
-	c.m.pass(time.Hour)
+	c.m.advance(time.Hour)
 	c.m.step(-24 * time.Hour)
 	want("an hour later, after a step", then, time.Hour, true)
 	want("never", clock.Timestamp{}, 0, false)
 	c.m.step(24 * time.Hour)
-	c.saved()
-	c.reboot(&machine{boot: 2, wall: aDay.Add(8 * time.Hour)})
+	c.saveClock()
+	c.reboot(&fakeHost{boot: 2, wall: baseTime.Add(8 * time.Hour)})
 	want("after a restart", then, 0, false)
 	c.m.synced = true
 	want("after a restart, synchronized", then, 8*time.Hour, true)

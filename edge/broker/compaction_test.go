@@ -18,9 +18,9 @@ import (
 
 // textCodec is a batch codec for entries of space-separated "key=value" messages. A message without
 // "=" has no key, "-" marks a removed message, and the entry "sealed" cannot be decoded.
-type words struct{}
+type textCodec struct{}
 
-func (words) Keys(data []byte, visit func(edge.MessageKey)) error {
+func (textCodec) Keys(data []byte, visit func(edge.MessageKey)) error {
 	if string(data) == "sealed" {
 		return errors.New("sealed")
 	}
@@ -34,7 +34,7 @@ func (words) Keys(data []byte, visit func(edge.MessageKey)) error {
 	return nil
 }
 
-func (words) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
+func (textCodec) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
 	all := strings.Split(string(data), " ")
 	for i := range all {
 		if !keep(i) {
@@ -44,7 +44,7 @@ func (words) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
 	return []byte(strings.Join(all, " ")), nil
 }
 
-func compacting(o *broker.Options) { o.BatchCodec = words{} }
+func withCompaction(o *broker.Options) { o.BatchCodec = textCodec{} }
 
 // put publishes entries in textCodec format. An entry with several messages is a batch.
 func (k *kit) put(p *topic.Producer, entries ...string) (at []edge.Position) {
@@ -100,7 +100,7 @@ func (k *kit) readAll(t *topic.Topic, o edge.SubscribeOptions) []string {
 	return got
 }
 
-func TestCompactionKeepsTheNewestOfEachKey(t *testing.T) {
+func TestCompactionKeepsLatestValuePerKey(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
 		in        []string
@@ -119,7 +119,7 @@ func TestCompactionKeepsTheNewestOfEachKey(t *testing.T) {
 		{"sealed", []string{"a=1", "sealed", "a=2"}, []string{"sealed", "a=2"}, 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			k := newKit(t, compacting)
+			k := newKit(t, withCompaction)
 			topic := k.topic("compact")
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			at := k.put(p, tc.in...)
@@ -144,8 +144,8 @@ func TestCompactionKeepsTheNewestOfEachKey(t *testing.T) {
 	}
 }
 
-func TestACompactedReaderGoesOnBehindTheHorizon(t *testing.T) {
-	k := newKit(t, compacting)
+func TestCompactedReaderContinuesPastHorizon(t *testing.T) {
+	k := newKit(t, withCompaction)
 	topic := k.topic("live")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.put(p, "a=1", "b=1", "a=2")
@@ -166,8 +166,8 @@ func TestACompactedReaderGoesOnBehindTheHorizon(t *testing.T) {
 	}
 }
 
-func TestWhatIsCompactedAwayIsNoBacklog(t *testing.T) {
-	k := newKit(t, compacting)
+func TestBacklogExcludesEntriesRemovedByCompaction(t *testing.T) {
+	k := newKit(t, withCompaction)
 	topic := k.topic("backlog")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.put(p, "a=1", "b=1", "a=2", "x", "b=2", "a=3", "y")
@@ -189,7 +189,7 @@ func TestWhatIsCompactedAwayIsNoBacklog(t *testing.T) {
 }
 
 // awaitTrim runs maintenance until the start of the topic advances.
-func (k *kit) trimmed(topic *topic.Topic) {
+func (k *kit) awaitTrim(topic *topic.Topic) {
 	k.Helper()
 	start := topic.Ledgers().Start()
 	eventually(k.T, "the topic is trimmed", func() bool {
@@ -198,14 +198,14 @@ func (k *kit) trimmed(topic *topic.Topic) {
 	})
 }
 
-func TestTheCompactedFormOutlivesTheTopicsEntries(t *testing.T) {
-	keepNothing := func(o *broker.Options) { compacting(o); o.KeepAcked = 0 }
+func TestCompactedLedgerSurvivesTrimming(t *testing.T) {
+	keepNothing := func(o *broker.Options) { withCompaction(o); o.KeepAcked = 0 }
 	k := newKit(t, keepNothing)
 	topic := k.topic("trim")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.put(p, "a=1", "b=1", "a=2", "c=1")
 	k.mustCompact(topic)
-	k.trimmed(topic)
+	k.awaitTrim(topic)
 	want := []string{"b=1", "a=2", "c=1"}
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
 		t.Fatalf("got %q, want %q", got, want)
@@ -230,7 +230,7 @@ func TestTheCompactedFormOutlivesTheTopicsEntries(t *testing.T) {
 		t.Fatalf("after restart: got %q", got)
 	}
 	done := make(chan error, 1)
-	c.Ack(parts(in.all()[3].Entry.Position), true, func(err error) { done <- err })
+	c.Ack(ackIDs(in.all()[3].Entry.Position), true, func(err error) { done <- err })
 	if err := recv(t, done); err != nil {
 		t.Fatal(err)
 	}
@@ -246,13 +246,13 @@ func TestTheCompactedFormOutlivesTheTopicsEntries(t *testing.T) {
 	}
 }
 
-func TestSeeksIntoTheCompactedForm(t *testing.T) {
-	k := newKit(t, func(o *broker.Options) { compacting(o); o.KeepAcked = 0 })
+func TestSeekIntoCompactedLedger(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { withCompaction(o); o.KeepAcked = 0 })
 	topic := k.topic("seek")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.put(p, "a=1", "b=1", "a=2", "c=1")
 	k.mustCompact(topic)
-	k.trimmed(topic)
+	k.awaitTrim(topic)
 	k.put(p, "d=1")
 	for _, tc := range []struct {
 		name string
@@ -277,7 +277,7 @@ func TestSeeksIntoTheCompactedForm(t *testing.T) {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}
 			done := make(chan error, 1)
-			c.Ack(parts(in.all()[len(tc.want)-1].Entry.Position), true, func(err error) { done <- err })
+			c.Ack(ackIDs(in.all()[len(tc.want)-1].Entry.Position), true, func(err error) { done <- err })
 			if err := recv(t, done); err != nil {
 				t.Fatal(err)
 			}
@@ -290,8 +290,8 @@ func TestSeeksIntoTheCompactedForm(t *testing.T) {
 	}
 }
 
-func TestManyKeys(t *testing.T) {
-	k := newKit(t, compacting)
+func TestCompactionWithMoreKeysThanOneRound(t *testing.T) {
+	k := newKit(t, withCompaction)
 	topic := k.topic("many")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const entries, each = 70, 1000
@@ -329,8 +329,8 @@ func (k *kit) chunk(p *topic.Producer, body, uuid string, id, of int32) {
 	}
 }
 
-func TestAChunkedMessageIsKeptAsAWhole(t *testing.T) {
-	k := newKit(t, compacting)
+func TestCompactionKeepsChunkedMessagesWhole(t *testing.T) {
+	k := newKit(t, withCompaction)
 	topic := k.topic("chunks")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.chunk(p, "a=old0", "u1", 0, 2)
@@ -356,8 +356,8 @@ func TestAChunkedMessageIsKeptAsAWhole(t *testing.T) {
 	}
 }
 
-func TestOldCompactedFormsGo(t *testing.T) {
-	k := newKit(t, compacting)
+func TestObsoleteCompactedLedgersAreDeleted(t *testing.T) {
+	k := newKit(t, withCompaction)
 	topic := k.topic("old")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	hidden := func() (n int) {
@@ -393,23 +393,23 @@ func TestOldCompactedFormsGo(t *testing.T) {
 	eventually(t, "the compacted ledger is deleted with its topic", func() bool { return hidden() == 0 })
 }
 
-func TestACompactionThatFails(t *testing.T) {
-	k := newKit(t, compacting)
+func TestFailedCompactionKeepsPreviousLedger(t *testing.T) {
+	k := newKit(t, withCompaction)
 	topic := k.topic("fails")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.put(p, "a=1", "b=1")
 	k.mustCompact(topic)
 	k.put(p, "a=2")
 	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
-	k.hooks.refuse.Store(&refuse)
+	k.hooks.rejectAppend.Store(&refuse)
 	if st := k.compact(topic); st.Err == nil || st.Failed == 0 {
 		t.Fatalf("status = %+v, want a failure", st)
 	}
-	k.hooks.refuse.Store(nil)
+	k.hooks.rejectAppend.Store(nil)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=1", "b=1", "a=2"}) {
 		t.Fatalf("after the failure: got %q", got)
 	}
-	k.restart(compacting) // the failed compaction may have left an orphaned ledger
+	k.restart(withCompaction) // the failed compaction may have left an orphaned ledger
 	topic = k.topic("fails")
 	k.mustCompact(topic)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1", "a=2"}) {
@@ -418,7 +418,7 @@ func TestACompactionThatFails(t *testing.T) {
 }
 
 func TestCompactionByThreshold(t *testing.T) {
-	k := newKit(t, compacting)
+	k := newKit(t, withCompaction)
 	topic := k.topic("threshold")
 	set := func(bytes int64) {
 		err := k.broker.UpdatePolicies(t.Context(), topic.Name().String(), func(p *catalog.Policies) error {
@@ -448,8 +448,8 @@ func TestCompactionByThreshold(t *testing.T) {
 	}
 }
 
-func TestACompactionEndsWithItsTopic(t *testing.T) {
-	k := newKit(t, compacting)
+func TestClosingTopicCancelsCompaction(t *testing.T) {
+	k := newKit(t, withCompaction)
 	to, waits := k.topic("ends"), k.topic("waits")
 	for _, at := range []*topic.Topic{to, waits} {
 		p, _ := k.producer(at, edge.ProducerOptions{})
@@ -492,11 +492,11 @@ func TestACompactionEndsWithItsTopic(t *testing.T) {
 
 // TestCompactionAgainstModel publishes, compacts, trims and restarts at random, and compares
 // compacted reads with a map of the latest value per key.
-func TestCompactionAgainstAModel(t *testing.T) {
+func TestCompactionAgainstModel(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	rnd := rand.New(rand.NewPCG(seed, 0))
-	change := func(o *broker.Options) { compacting(o); o.KeepAcked = 0 }
+	change := func(o *broker.Options) { withCompaction(o); o.KeepAcked = 0 }
 	k := newKit(t, change)
 	topic := k.topic("model")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -625,13 +625,13 @@ func TestDamagedCompactedLedgerIsRepairedFromOriginals(t *testing.T) {
 		{name: "keeping copies of damaged originals", copies: []int{3}, originals: []int{0, 4, 6, 2}, compact: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			k := newKit(t, compacting)
+			k := newKit(t, withCompaction)
 			topic := k.topic("t")
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			at := k.put(p, entries...)
 			k.mustCompact(topic)
 			k.put(p, "f=1", "f=2")
-			k.restart(compacting)
+			k.restart(withCompaction)
 			for _, i := range c.copies {
 				k.damageCopy(at[i])
 			}
@@ -648,7 +648,7 @@ func TestDamagedCompactedLedgerIsRepairedFromOriginals(t *testing.T) {
 				if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, want) {
 					t.Fatalf("got %q, want %q", got, want)
 				}
-				k.restart(compacting)
+				k.restart(withCompaction)
 				topic = k.topic("t")
 			}
 		})
@@ -657,13 +657,13 @@ func TestDamagedCompactedLedgerIsRepairedFromOriginals(t *testing.T) {
 
 func TestCompactedRepairKeepsCopiesOfTrimmedEntries(t *testing.T) {
 	t.Parallel()
-	keepNothing := func(o *broker.Options) { compacting(o); o.KeepAcked = 0 }
+	keepNothing := func(o *broker.Options) { withCompaction(o); o.KeepAcked = 0 }
 	k := newKit(t, keepNothing)
 	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	trimmed := k.put(p, "a=1", "b=1", "c=1")
 	k.mustCompact(topic)
-	k.trimmed(topic)
+	k.awaitTrim(topic)
 	k.subscribe(topic, subscription("retains", edge.Exclusive))
 	at := k.put(p, "c=2", "d=1")
 	k.mustCompact(topic)
@@ -682,7 +682,7 @@ func TestCompactedRepairKeepsCopiesOfTrimmedEntries(t *testing.T) {
 
 func TestCompactedRepairWithMoreKeysThanTheTableHolds(t *testing.T) {
 	t.Parallel()
-	k := newKit(t, compacting)
+	k := newKit(t, withCompaction)
 	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.put(p, "first=1", "gone=1")
@@ -696,7 +696,7 @@ func TestCompactedRepairWithMoreKeysThanTheTableHolds(t *testing.T) {
 	last := k.put(p, "gone=", "last=1")[1]
 	k.mustCompact(topic)
 	want := k.readAll(topic, compactedReader("r"))
-	k.restart(compacting)
+	k.restart(withCompaction)
 	k.damageCopy(at[0])
 	k.damageCopy(last)
 	topic = k.topic("t")
@@ -708,20 +708,20 @@ func TestCompactedRepairWithMoreKeysThanTheTableHolds(t *testing.T) {
 
 func TestCompactedReaderSkipsDamageThatCannotBeRepaired(t *testing.T) {
 	t.Parallel()
-	k := newKit(t, compacting)
+	k := newKit(t, withCompaction)
 	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.put(p, "a=1", "b=1")
 	k.mustCompact(topic)
-	k.restart(compacting)
+	k.restart(withCompaction)
 	k.damageCopy(at[0])
 	topic = k.topic("t")
 	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
-	k.hooks.refuse.Store(&refuse)
+	k.hooks.rejectAppend.Store(&refuse)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1"}) || k.broker.Stats().Lost == 0 {
 		t.Errorf("got %q with %d losses counted", got, k.broker.Stats().Lost)
 	}
-	k.hooks.refuse.Store(nil)
+	k.hooks.rejectAppend.Store(nil)
 	k.mustCompact(topic)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=1", "b=1"}) {
 		t.Errorf("after the next compaction: %q", got)

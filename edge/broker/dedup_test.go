@@ -32,7 +32,7 @@ func (k *kit) send(p *topic.Producer, m edge.Message) edge.Receipt {
 	return a.Receipt
 }
 
-func TestGeneratedNamesAreForgottenFirst(t *testing.T) {
+func TestGeneratedProducerNamesAreEvictedFirst(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
 	to := k.topic("names")
 	named := func(name string) *topic.Producer {
@@ -76,7 +76,7 @@ func TestGeneratedNamesAreForgottenFirst(t *testing.T) {
 }
 
 // Publishing with deduplication off discards the producer's stored sequence ID.
-func TestWhatWasPublishedWithoutDeduplicationIsNoDuplicateLater(t *testing.T) {
+func TestPublishWithoutDeduplicationResetsSequence(t *testing.T) {
 	dedup := func(on bool) func(*broker.Options) {
 		return func(o *broker.Options) { o.Deduplication = on }
 	}
@@ -96,15 +96,15 @@ func TestWhatWasPublishedWithoutDeduplicationIsNoDuplicateLater(t *testing.T) {
 	}
 }
 
-func TestAFailedAppendClosesAProducerThatIsBecoming(t *testing.T) {
+func TestFailedAppendFailsPendingAddProducer(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("failing")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.store.Hold()
 	k.store.Fail(errors.New("no space"))
 	sent := send(p, message("a"))
-	e := &end{}
-	made := outcome(func() error {
+	e := &producerEvents{}
+	created := goErr(func() error {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence}, e, &peer{})
 		return err
 	})
@@ -113,31 +113,31 @@ func TestAFailedAppendClosesAProducerThatIsBecoming(t *testing.T) {
 		return len(st.Publishers) == 1 && st.Publishers[0].Access == edge.AccessFence
 	})
 	k.store.Release()
-	if err := recv(t, made); !errors.Is(err, edge.ErrStorage) {
+	if err := recv(t, created); !errors.Is(err, edge.ErrStorage) {
 		t.Fatalf("AddProducer: got %v, want ErrStorage", err)
 	}
 	if a := recv(t, sent); a.err == nil {
 		t.Fatal("a failed write got a receipt")
 	}
-	if reason := e.reason(); reason != nil {
+	if reason := e.closeErr(); reason != nil {
 		t.Errorf("the listener of a rejected producer was closed with %v", reason)
 	}
 	k.store.Fail(nil)
 }
 
 // The caller may reuse the listener for a retry, so a failed AddProducer must not call it.
-func TestAKickWhileBecomingIsTheErrorAlone(t *testing.T) {
+func TestFencingDuringAddProducerSkipsListener(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("kicked")
 	k.store.Hold()
-	e := &end{}
-	made := outcome(func() error {
+	e := &producerEvents{}
+	created := goErr(func() error {
 		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive}, e, &peer{})
 		return err
 	})
 	eventually(t, "the producer is registered", func() bool { return len(topic.Stats().Publishers) == 1 })
-	fenced := outcome(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence}, &end{}, &peer{})
+	fenced := goErr(func() error {
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessFence}, &producerEvents{}, &peer{})
 		return err
 	})
 	eventually(t, "the fencing producer is registered", func() bool {
@@ -145,13 +145,13 @@ func TestAKickWhileBecomingIsTheErrorAlone(t *testing.T) {
 		return len(st.Publishers) == 1 && st.Publishers[0].Access == edge.AccessFence
 	})
 	k.store.Release()
-	if err := recv(t, made); !errors.Is(err, edge.ErrFenced) {
+	if err := recv(t, created); !errors.Is(err, edge.ErrFenced) {
 		t.Errorf("first AddProducer: got %v, want ErrFenced", err)
 	}
 	if err := recv(t, fenced); err != nil {
 		t.Fatal(err)
 	}
-	if reason := e.reason(); reason != nil {
+	if reason := e.closeErr(); reason != nil {
 		t.Errorf("the listener was closed with %v, want no call", reason)
 	}
 }
@@ -161,20 +161,20 @@ func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
 	const n = 4000
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
 	to := k.topic("t")
-	resend := func(p *topic.Producer) <-chan answer {
-		answers := make(chan answer, n)
+	resend := func(p *topic.Producer) <-chan publishResult {
+		answers := make(chan publishResult, n)
 		for i := range int64(n) {
 			m := numbered(i)
 			m.Meta.Producer = p.Name()
-			p.Publish(m, func(r edge.Receipt, err error) { answers <- answer{r, err} })
+			p.Publish(m, func(r edge.Receipt, err error) { answers <- publishResult{r, err} })
 		}
 		return answers
 	}
 	k.store.Hold() // simulate a slow commit
-	p := dd(k, to)
+	p := meterProducer(k, to)
 	first := resend(p)
 	p.Close(nil) // the connection drops
-	second := resend(dd(k, to))
+	second := resend(meterProducer(k, to))
 	select {
 	case a := <-second:
 		t.Fatalf("the resend was answered before the original was stored: %+v", a)
@@ -204,7 +204,7 @@ func TestProducerThatRestartsItsSequenceIsLogged(t *testing.T) {
 	})
 	to := k.topic("t")
 	run := func(from func(p *topic.Producer) int64) (duplicates int) {
-		p := dd(k, to)
+		p := meterProducer(k, to)
 		defer p.Close(nil)
 		for i := range int64(100) {
 			if k.send(p, numbered(from(p)+i)).Duplicate {
@@ -250,13 +250,13 @@ func TestDeduplicationPolicyAppliesToConnectedProducers(t *testing.T) {
 	if first, second := same(), same(); first || second {
 		t.Fatal("duplicate dropped with deduplication off")
 	}
-	k.rule(own, func(p *catalog.Policies) { p.Deduplication = new(true) })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Deduplication = new(true) })
 	if first, second := same(), same(); first || !second {
 		t.Error("want only the second message dropped with deduplication on")
 	}
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Deduplication = new(false) })
+	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.Deduplication = new(false) })
 	if first, second := same(), same(); first || second {
 		t.Error("duplicate dropped although the topic policy disables deduplication")
 	}
-	k.rule(own, func(p *catalog.Policies) { *p = catalog.Policies{} })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { *p = catalog.Policies{} })
 }

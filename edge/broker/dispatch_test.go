@@ -17,7 +17,7 @@ import (
 	"wayside/edge/topic"
 )
 
-func TestMessagesArriveInOrderAndOnlyUnackedOnesComeBack(t *testing.T) {
+func TestOrderedDeliveryAndRedeliveryOfUnacked(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("flow")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -66,7 +66,7 @@ func TestPermitsAreCountedInMessages(t *testing.T) {
 	}
 }
 
-func TestAckedPartsOfABatchCostNoPermitsAndAreMarked(t *testing.T) {
+func TestAckedBatchIndexesCostNoPermits(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("parts")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -96,7 +96,7 @@ func TestAckedPartsOfABatchCostNoPermitsAndAreMarked(t *testing.T) {
 	}
 }
 
-func TestExclusiveSeatIsHeldByALivingPeer(t *testing.T) {
+func TestExclusiveRejectsSecondConsumer(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("seat")
 	k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -111,7 +111,7 @@ func TestExclusiveSeatIsHeldByALivingPeer(t *testing.T) {
 	}
 }
 
-func TestFailoverHandsOverWithAllUnacked(t *testing.T) {
+func TestFailoverRedeliversUnackedToNextConsumer(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("failover")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -134,7 +134,7 @@ func TestFailoverHandsOverWithAllUnacked(t *testing.T) {
 	}
 }
 
-func TestSharedSpreadsAndReturnsWhatALeaverHeld(t *testing.T) {
+func TestSharedRedeliversEntriesOfClosedConsumer(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("shared")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -161,7 +161,7 @@ func TestSharedSpreadsAndReturnsWhatALeaverHeld(t *testing.T) {
 	}
 }
 
-func TestNackCountsAndSurvivesTheTopicsUnload(t *testing.T) {
+func TestRedeliveryCountSurvivesUnload(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("nack")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -180,8 +180,8 @@ func TestNackCountsAndSurvivesTheTopicsUnload(t *testing.T) {
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
-	if !errors.Is(in.reason(), edge.ErrUnloaded) {
-		t.Fatalf("consumer closed with %v, want ErrUnloaded", in.reason())
+	if !errors.Is(in.closeErr(), edge.ErrUnloaded) {
+		t.Fatalf("consumer closed with %v, want ErrUnloaded", in.closeErr())
 	}
 	topic = k.topic("nack")
 	c, in = k.subscribe(topic, subscription("s", edge.Shared))
@@ -192,7 +192,7 @@ func TestNackCountsAndSurvivesTheTopicsUnload(t *testing.T) {
 	}
 }
 
-func TestUnackedLimitBlocksAndOpensAtHalf(t *testing.T) {
+func TestUnackedLimitUnblocksAtHalf(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.UnackedPerConsumer = 10 })
 	topic := k.topic("limit")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -211,7 +211,7 @@ func TestUnackedLimitBlocksAndOpensAtHalf(t *testing.T) {
 	}
 }
 
-func TestGivenBackEntriesComeAgainUncounted(t *testing.T) {
+func TestReturnKeepsRedeliveryCount(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
@@ -235,12 +235,12 @@ func TestGivenBackEntriesComeAgainUncounted(t *testing.T) {
 	}
 }
 
-func TestNoRoomHoldsDispatchUntilWoken(t *testing.T) {
+func TestUnwritableConsumerPausesDispatchUntilWake(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("room")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publish(p, numbers(0, 5)...)
-	in := &inbox{room: 2}
+	in := &inbox{writable: 2}
 	c, err := topic.Subscribe(t.Context(), subscription("s", edge.Shared), in, &peer{})
 	if err != nil {
 		t.Fatal(err)
@@ -251,13 +251,13 @@ func TestNoRoomHoldsDispatchUntilWoken(t *testing.T) {
 	if len(in.got) != 2 {
 		t.Errorf("got %d deliveries, want 2", len(in.got))
 	}
-	in.room = -1
+	in.writable = -1
 	in.mu.Unlock()
 	c.Wake()
 	in.await(t, 5)
 }
 
-func TestDelayedEntriesWaitAndHoldNobodyUp(t *testing.T) {
+func TestDelayedEntryDoesNotBlockLaterEntries(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("delay")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -279,7 +279,7 @@ func TestDelayedEntriesWaitAndHoldNobodyUp(t *testing.T) {
 
 // Clients truncate the delivery time to a millisecond, so a message is due only at the end of that
 // millisecond.
-func TestADelayEndsWithItsMillisecond(t *testing.T) {
+func TestDelayRoundsUpToMillisecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, nil)
 		p, _ := k.producer(k.topic("delay"), edge.ProducerOptions{})
@@ -297,7 +297,7 @@ func TestADelayEndsWithItsMillisecond(t *testing.T) {
 	})
 }
 
-func TestFollowerReadsOnlyWhatTheOtherAcknowledged(t *testing.T) {
+func TestFollowerReadsUpToLeaderMarkDelete(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("follow")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -318,7 +318,7 @@ func TestFollowerReadsOnlyWhatTheOtherAcknowledged(t *testing.T) {
 	}
 }
 
-func TestKeysKeepTheirOrderWhenConsumersComeAndGo(t *testing.T) {
+func TestKeyOrderSurvivesConsumerChanges(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("keys")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -350,7 +350,7 @@ func TestKeysKeepTheirOrderWhenConsumersComeAndGo(t *testing.T) {
 	}
 }
 
-func TestDamagedEntriesAreSkippedOnceByEveryKind(t *testing.T) {
+func TestDamagedEntriesAreSkippedByEveryType(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.KeyShared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
@@ -375,13 +375,13 @@ func TestDamagedEntriesAreSkippedOnceByEveryKind(t *testing.T) {
 	}
 }
 
-func TestManyDelayedEntriesAllCome(t *testing.T) {
+func TestManyDelayedEntriesAreAllDelivered(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("delays")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const n = 12_000 // more than are tracked individually
 	due := time.Now().Add(300 * time.Millisecond).UnixMilli()
-	var last <-chan answer
+	var last <-chan publishResult
 	for i := range n {
 		m := message("x")
 		m.Meta.DeliverAt = due + int64(i%50)
@@ -399,9 +399,9 @@ func TestManyDelayedEntriesAllCome(t *testing.T) {
 // publishAll publishes messages in a pipeline, waits for the receipts and returns the positions.
 func (k *kit) publishAll(p *topic.Producer, all ...edge.Message) []edge.Position {
 	k.Helper()
-	answers := make(chan answer, len(all))
+	answers := make(chan publishResult, len(all))
 	for _, m := range all {
-		p.Publish(m, func(r edge.Receipt, err error) { answers <- answer{r, err} })
+		p.Publish(m, func(r edge.Receipt, err error) { answers <- publishResult{r, err} })
 	}
 	var at []edge.Position
 	for range all {
@@ -436,7 +436,7 @@ func (b *inbox) from(n int) []edge.Position {
 	return at
 }
 
-func TestAnEntryThatIsDamagedWhenItComesBackIsSkippedOnce(t *testing.T) {
+func TestEntryDamagedBeforeRedeliveryIsSkippedOnce(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Shared, edge.KeyShared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
@@ -455,7 +455,7 @@ func TestAnEntryThatIsDamagedWhenItComesBackIsSkippedOnce(t *testing.T) {
 			if got := in.await(t, 5)[3:]; !slices.Equal(got, []string{"0", "2"}) {
 				t.Fatalf("redelivered %v, want [0 2]", got)
 			}
-			<-time.After(briefly)
+			<-time.After(quietPeriod)
 			if n := reads.Load(); n > 3 {
 				t.Fatalf("got %d reads, want at most 3", n)
 			}
@@ -469,7 +469,7 @@ func TestAnEntryThatIsDamagedWhenItComesBackIsSkippedOnce(t *testing.T) {
 
 // A subscription with many individually acknowledged ranges must still deliver the entries between
 // them to a new consumer.
-func TestHolesAtTheirBoundDoNotStopASubscription(t *testing.T) {
+func TestManyAckRangesDoNotStallSubscription(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
@@ -500,8 +500,8 @@ func TestHolesAtTheirBoundDoNotStopASubscription(t *testing.T) {
 }
 
 func TestIdleConsumersTakeNoMemory(t *testing.T) {
-	budget := memory.NewLimiter(1 << 20) // enough for 2,300 unacknowledged entries in total
-	k := newKit(t, func(o *broker.Options) { o.Memory = budget })
+	limiter := memory.NewLimiter(1 << 20) // enough for 2,300 unacknowledged entries in total
+	k := newKit(t, func(o *broker.Options) { o.Memory = limiter })
 	for i := range 50 {
 		topic := k.topic(fmt.Sprint("idle", i))
 		c, in := k.subscribe(topic, subscription("s", edge.Shared))
@@ -512,12 +512,12 @@ func TestIdleConsumersTakeNoMemory(t *testing.T) {
 		k.ack(c, at...)
 	}
 	eventually(t, "the subscription pool is empty", func() bool {
-		used, _ := budget.Usage(memory.PoolSubscription)
+		used, _ := limiter.Usage(memory.PoolSubscription)
 		return used == 0
 	})
 }
 
-func TestMemoryThatComesBackLetsOthersGoOn(t *testing.T) {
+func TestReleasedMemoryResumesOtherSubscriptions(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	greedy, modest := k.topic("greedy"), k.topic("modest")
 	p, _ := k.producer(greedy, edge.ProducerOptions{})
@@ -533,30 +533,30 @@ func TestMemoryThatComesBackLetsOthersGoOn(t *testing.T) {
 	d, inD := k.subscribe(modest, subscription("s", edge.Shared))
 	d.Flow(100)
 	eventually(t, "the second subscription is paused for memory", full(modest))
-	c.Ack(parts(in.from(0)...), false, nil) // causes no event on the second subscription
+	c.Ack(ackIDs(in.from(0)...), false, nil) // causes no event on the second subscription
 	start := time.Now()
 	inD.await(t, 100)
-	if took := time.Since(start); took > patience/2 {
+	if took := time.Since(start); took > waitTimeout/2 {
 		t.Fatalf("resuming took %v", took)
 	}
 }
 
 // countingClock is a settable wall clock that counts its reads.
-type wallClock struct {
+type countingClock struct {
 	ms    atomic.Int64
 	reads atomic.Int64
 }
 
-func (w *wallClock) now() time.Time {
+func (w *countingClock) now() time.Time {
 	w.reads.Add(1)
 	return time.UnixMilli(w.ms.Load())
 }
 
-func TestMoreDelayedEntriesThanFitMemoryAllCome(t *testing.T) {
+func TestDelayedEntriesBeyondTrackerLimitAreDelivered(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Shared, edge.KeyShared} {
 		for _, apart := range []int64{0, 1} {
 			t.Run(fmt.Sprint(kind, " ", apart, " ms apart"), func(t *testing.T) {
-				clock := &wallClock{}
+				clock := &countingClock{}
 				clock.ms.Store(1_000)
 				k := newKit(t, func(o *broker.Options) { o.Clock = clock.now })
 				topic := k.topic("delayed")
@@ -580,8 +580,8 @@ func TestMoreDelayedEntriesThanFitMemoryAllCome(t *testing.T) {
 	}
 }
 
-func TestAScanOfDelayedEntriesThatFailsIsTriedAgain(t *testing.T) {
-	clock := &wallClock{}
+func TestFailedScanOfDelayedEntriesIsRetried(t *testing.T) {
+	clock := &countingClock{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = clock.now })
 	topic := k.topic("scan")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -608,8 +608,8 @@ func TestAScanOfDelayedEntriesThatFailsIsTriedAgain(t *testing.T) {
 	}
 }
 
-func TestADelayOfAgesCostsNothing(t *testing.T) {
-	clock := &wallClock{}
+func TestMaximumDelayDoesNotBusyLoop(t *testing.T) {
+	clock := &countingClock{}
 	clock.ms.Store(1_000_000)
 	k := newKit(t, func(o *broker.Options) { o.Clock = clock.now })
 	topic := k.topic("ages")
@@ -621,13 +621,13 @@ func TestADelayOfAgesCostsNothing(t *testing.T) {
 	c.Flow(10)
 	eventually(t, "the entry is delayed", func() bool { return topic.Stats().Subscriptions["s"].Delayed == 1 })
 	before := clock.reads.Load()
-	<-time.After(briefly)
+	<-time.After(quietPeriod)
 	if n := clock.reads.Load() - before; n > 5 {
 		t.Fatalf("the idle dispatcher read the clock %d times, want at most 5", n)
 	}
 }
 
-func TestAChunkThatWaitsForItsOwnerHoldsNobodyUp(t *testing.T) {
+func TestChunkAwaitingItsConsumerDoesNotBlockOthers(t *testing.T) {
 	chunk := func(id int32) edge.Message {
 		m := message(fmt.Sprint("chunk", id))
 		m.Meta.Chunk = edge.Chunk{UUID: "u", ID: id, Total: 3}
@@ -677,7 +677,7 @@ func TestAChunkThatWaitsForItsOwnerHoldsNobodyUp(t *testing.T) {
 	})
 }
 
-func TestAnEntryDoesNotOvertakeOneOfItsKeyThatIsJustGivenBack(t *testing.T) {
+func TestKeyOrderHoldsWithRedeliveryDuringRead(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("overtake")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -704,13 +704,13 @@ func TestAnEntryDoesNotOvertakeOneOfItsKeyThatIsJustGivenBack(t *testing.T) {
 	}
 }
 
-func TestATurnIsCountedInMessages(t *testing.T) {
+func TestRoundRobinCountsMessages(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("turns")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(8, func(_ int, m *edge.Message) { m.Meta.Messages, m.Meta.Batch = 10, true })...)
 	a, inA := k.subscribe(topic, subscription("s", edge.Shared))
-	in := &inbox{room: -1}
+	in := &inbox{writable: -1}
 	b, err := topic.Subscribe(t.Context(), subscription("s", edge.Shared), in, &peer{})
 	if err != nil {
 		t.Fatal(err)
@@ -729,7 +729,7 @@ func TestATurnIsCountedInMessages(t *testing.T) {
 	}
 }
 
-func TestWhatIsGivenBackIsNotCountedAsSent(t *testing.T) {
+func TestReturnedEntriesAreNotCountedAsSent(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("counts")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -746,7 +746,7 @@ func TestWhatIsGivenBackIsNotCountedAsSent(t *testing.T) {
 	}
 }
 
-func TestTheSmallestSubscriptionLimitOpensAgain(t *testing.T) {
+func TestUnackedLimitOfOneUnblocks(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.UnackedPerSubscription = 1 })
 	topic := k.topic("one")
 	p, _ := k.producer(topic, edge.ProducerOptions{})

@@ -13,7 +13,7 @@ import (
 )
 
 // Every caught-up subscription gets complete entries from the cache, even if store reads fail.
-func TestTheTailNeedsNoReading(t *testing.T) {
+func TestCaughtUpConsumersReadFromCache(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("tail")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -36,7 +36,7 @@ func TestTheTailNeedsNoReading(t *testing.T) {
 	}
 }
 
-func TestTheTailStaysInItsShare(t *testing.T) {
+func TestCacheStaysWithinPoolAndEvictsIdleEntries(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(4 << 20) })
 	_, limit := k.broker.Memory().Usage(memory.PoolCache)
 	topics := []*topic.Topic{k.topic("a"), k.topic("b")}
@@ -76,7 +76,7 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 	}
 }
 
-func TestTheTailJoinsTheLedger(t *testing.T) {
+func TestPartlyCachedEntriesAreDeliveredInOrder(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("joined")
 	p, _ := k.producer(topic, edge.ProducerOptions{})

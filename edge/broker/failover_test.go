@@ -11,67 +11,67 @@ import (
 )
 
 // consumerOptions returns the options for a named consumer of subscription "s".
-func named(kind edge.SubscriptionType, name string, priority int) edge.SubscribeOptions {
+func consumerOptions(kind edge.SubscriptionType, name string, priority int) edge.SubscribeOptions {
 	o := subscription("s", kind)
 	o.Consumer, o.Priority = name, priority
 	return o
 }
 
 // activeChanges returns the arguments of all ActiveChanged calls.
-func (b *inbox) told() []bool {
+func (b *inbox) activeChanges() []bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.active)
 }
 
-func TestANewcomerThatTakesOverIsToldOnlyThat(t *testing.T) {
+func TestNewActiveConsumerIsNotifiedOnce(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.FailoverDelay = time.Millisecond })
 	topic := k.topic("newcomer")
-	_, low := k.subscribe(topic, named(edge.Failover, "low", 1))
-	_, high := k.subscribe(topic, named(edge.Failover, "high", 0))
-	eventually(t, "the active consumer changes", func() bool { return len(high.told()) > 0 && len(low.told()) > 1 })
-	if got := high.told(); !slices.Equal(got, []bool{true}) {
+	_, low := k.subscribe(topic, consumerOptions(edge.Failover, "low", 1))
+	_, high := k.subscribe(topic, consumerOptions(edge.Failover, "high", 0))
+	eventually(t, "the active consumer changes", func() bool { return len(high.activeChanges()) > 0 && len(low.activeChanges()) > 1 })
+	if got := high.activeChanges(); !slices.Equal(got, []bool{true}) {
 		t.Errorf("new consumer: notifications = %v, want [true]", got)
 	}
-	if got := low.told(); !slices.Equal(got, []bool{true, false}) {
+	if got := low.activeChanges(); !slices.Equal(got, []bool{true, false}) {
 		t.Errorf("previous consumer: notifications = %v, want [true false]", got)
 	}
 }
 
-func TestANewcomerThatIsOutdoneBeforeItsTurnIsTold(t *testing.T) {
+func TestSupersededConsumerIsNotifiedInactive(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.FailoverDelay = time.Hour })
 	topic := k.topic("outdone")
-	k.subscribe(topic, named(edge.Failover, "low", 2))
-	_, middle := k.subscribe(topic, named(edge.Failover, "middle", 1))
-	if got := middle.told(); len(got) > 0 {
+	k.subscribe(topic, consumerOptions(edge.Failover, "low", 2))
+	_, middle := k.subscribe(topic, consumerOptions(edge.Failover, "middle", 1))
+	if got := middle.activeChanges(); len(got) > 0 {
 		t.Fatalf("pending consumer: notifications = %v, want none", got)
 	}
-	k.subscribe(topic, named(edge.Failover, "high", 0))
-	if got := middle.told(); !slices.Equal(got, []bool{false}) {
+	k.subscribe(topic, consumerOptions(edge.Failover, "high", 0))
+	if got := middle.activeChanges(); !slices.Equal(got, []bool{false}) {
 		t.Errorf("superseded consumer: notifications = %v, want [false]", got)
 	}
 }
 
-func TestASeekKeepsTheSeatOfTheActiveFree(t *testing.T) {
+func TestSeekDelaysFailover(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.FailoverDelay = time.Hour })
 	topic := k.topic("kept")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publish(p, numbers(0, 3)...)
-	c, in := k.subscribe(topic, named(edge.Failover, "active", 0))
-	standby, other := k.subscribe(topic, named(edge.Failover, "standby", 1))
+	c, in := k.subscribe(topic, consumerOptions(edge.Failover, "active", 0))
+	standby, other := k.subscribe(topic, consumerOptions(edge.Failover, "standby", 1))
 	standby.Flow(100)
 	c.Flow(100)
 	in.await(t, 3)
 	if err := standby.Seek(t.Context(), edge.SeekTarget{Position: at[1]}); err != nil {
 		t.Fatal(err)
 	}
-	if in.reason() == nil {
+	if in.closeErr() == nil {
 		t.Fatal("the active consumer was not closed")
 	}
-	if got := other.told(); !slices.Equal(got, []bool{false}) {
+	if got := other.activeChanges(); !slices.Equal(got, []bool{false}) {
 		t.Fatalf("standby: notifications = %v, want [false]", got)
 	}
-	c, in = k.subscribe(topic, named(edge.Failover, "active", 0))
+	c, in = k.subscribe(topic, consumerOptions(edge.Failover, "active", 0))
 	c.Flow(100)
 	if got := in.await(t, 2); !slices.Equal(got, numbers(1, 2)) {
 		t.Fatalf("got %v", got)
@@ -81,13 +81,13 @@ func TestASeekKeepsTheSeatOfTheActiveFree(t *testing.T) {
 	}
 }
 
-func TestASeatThatASeekHasEmptiedIsFilledAfterTheDelay(t *testing.T) {
+func TestStandbyTakesOverAfterSeekAndDelay(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.FailoverDelay = time.Millisecond })
 	topic := k.topic("filled")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publish(p, numbers(0, 3)...)
-	c, _ := k.subscribe(topic, named(edge.Failover, "active", 0))
-	standby, other := k.subscribe(topic, named(edge.Failover, "standby", 1))
+	c, _ := k.subscribe(topic, consumerOptions(edge.Failover, "active", 0))
+	standby, other := k.subscribe(topic, consumerOptions(edge.Failover, "standby", 1))
 	standby.Flow(100)
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[2]}); err != nil {
 		t.Fatal(err)
@@ -97,15 +97,15 @@ func TestASeatThatASeekHasEmptiedIsFilledAfterTheDelay(t *testing.T) {
 	}
 }
 
-func TestTheTurnAfterAJoinIsTheNewcomers(t *testing.T) {
+func TestNewSharedConsumerGetsNextMessage(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("turn")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	c, in := k.subscribe(topic, named(edge.Shared, "first", 0))
+	c, in := k.subscribe(topic, consumerOptions(edge.Shared, "first", 0))
 	c.Flow(100)
 	k.publish(p, "0")
 	in.await(t, 1)
-	c, other := k.subscribe(topic, named(edge.Shared, "second", 0))
+	c, other := k.subscribe(topic, consumerOptions(edge.Shared, "second", 0))
 	c.Flow(100)
 	k.publish(p, "1")
 	if got := other.await(t, 1); !slices.Equal(got, []string{"1"}) {
@@ -113,7 +113,7 @@ func TestTheTurnAfterAJoinIsTheNewcomers(t *testing.T) {
 	}
 }
 
-func TestASharedProducerIsToldTheEpochThatItFinds(t *testing.T) {
+func TestSharedProducerGetsCurrentTopicEpoch(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("epoch")
 	p, _ := k.producer(topic, edge.ProducerOptions{})

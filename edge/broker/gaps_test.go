@@ -11,14 +11,14 @@ import (
 	"wayside/edge/topic"
 )
 
-func tells(o *broker.Options) {
+func withGapTracking(o *broker.Options) {
 	o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 		return edge.SystemSubscription{Protected: name == "up", AllowExpiry: true, TrackGaps: name == "up"}
 	}
 }
 
 // comparableGaps returns the gaps with only their deterministic fields.
-func bare(list []edge.Gap) (all []edge.Gap) {
+func comparableGaps(list []edge.Gap) (all []edge.Gap) {
 	for _, g := range list {
 		all = append(all, edge.Gap{First: g.First, Last: g.Last, Why: g.Why, Unsure: g.Unsure})
 	}
@@ -27,31 +27,31 @@ func bare(list []edge.Gap) (all []edge.Gap) {
 
 func (k *kit) wantGaps(c *topic.Consumer, want ...edge.Gap) {
 	k.Helper()
-	if got := bare(c.Gaps()); !slices.Equal(got, want) {
+	if got := comparableGaps(c.Gaps()); !slices.Equal(got, want) {
 		k.Fatalf("gaps %+v, want %+v", got, want)
 	}
 }
 
 // batchOfThree makes m a batch of three messages and 100 bytes in total.
-func threes(i int, m *edge.Message) {
+func batchOfThree(i int, m *edge.Message) {
 	hundredBytes(i, m)
 	m.Meta.Messages, m.Meta.Batch = 3, true
 }
 
 // Entries that a policy or an operator drops from a gap-tracking subscription are recorded by
 // message index. Entries that its consumer still forwards are excluded.
-func TestWhatIsDroppedLeavesAGap(t *testing.T) {
-	now := &wall{}
-	k := newKit(t, func(o *broker.Options) { o.WhenFull, o.Clock = broker.FullDropOldest, now.time; tells(o) })
+func TestDroppedEntriesRecordGaps(t *testing.T) {
+	now := &fakeClock{}
+	k := newKit(t, func(o *broker.Options) { o.WhenFull, o.Clock = broker.FullDropOldest, now.time; withGapTracking(o) })
 	topic := k.topic("gaps")
 	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
 	c.Flow(6) // two entries
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	at := k.publishAll(p, messages(20, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+	at := k.publishAll(p, messages(20, func(i int, m *edge.Message) { batchOfThree(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	in.await(t, 2)
-	k.quota(1_500) // 650 of 2,000 bytes must be dropped
+	k.setQuota(1_500) // 650 of 2,000 bytes must be dropped
 	k.broker.RunMaintenance(0)
-	k.quota(0)
+	k.setQuota(0)
 	k.wantGaps(c) // the gap is not final while two entries are in flight
 	st := topic.Stats().Subscriptions["up"]
 	if st.Gaps != 1 || st.Missing[edge.DropFull] != 3*(20-st.Backlog)-6 {
@@ -68,9 +68,9 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	skipped := edge.Gap{First: last + 1, Last: last + 6, Why: edge.DropSkip}
-	now.pass(time.Hour)
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
-	k.publishAll(p, messages(5, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+	now.advance(time.Hour)
+	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
+	k.publishAll(p, messages(5, func(i int, m *edge.Message) { batchOfThree(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	k.broker.RunMaintenance(0)
 	old := edge.Gap{First: last + 7, Last: 59, Why: edge.DropAge}
 	k.wantGaps(c, full, skipped, old)
@@ -80,7 +80,7 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	if err := recv(t, done); err != nil {
 		t.Fatal(err)
 	}
-	k.restart(tells)
+	k.restart(withGapTracking)
 	topic = k.topic("gaps")
 	c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
 	k.wantGaps(c, skipped, old)
@@ -91,8 +91,8 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 
 // Entries that were in flight during the drop join the gap if the consumer closes or the broker
 // restarts before they are confirmed.
-func TestAGapGrowsOverWhatWasOnItsWay(t *testing.T) {
-	k := newKit(t, tells)
+func TestGapIncludesUnconfirmedInFlightEntries(t *testing.T) {
+	k := newKit(t, withGapTracking)
 	topic := k.topic("gaps")
 	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
 	c.Flow(5)
@@ -108,17 +108,17 @@ func TestAGapGrowsOverWhatWasOnItsWay(t *testing.T) {
 	c.Close()
 	c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
 	k.wantGaps(c, want)
-	k.restart(tells)
+	k.restart(withGapTracking)
 	c, _ = k.subscribe(k.topic("gaps"), subscription("up", edge.Exclusive))
 	k.wantGaps(c, want)
 }
 
-func TestASeekForwardLeavesAGapAndOneBackTakesItAway(t *testing.T) {
-	k := newKit(t, tells)
+func TestSeekRecordsAndRemovesGaps(t *testing.T) {
+	k := newKit(t, withGapTracking)
 	topic := k.topic("gaps")
 	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	at := k.publishAll(p, messages(10, threes)...)
+	at := k.publishAll(p, messages(10, batchOfThree)...)
 	seek := func(to edge.Position, want ...edge.Gap) {
 		t.Helper()
 		if err := topic.Subscriptions().Reset(t.Context(), "up", edge.SeekTarget{Position: to}); err != nil {
@@ -136,11 +136,11 @@ func TestASeekForwardLeavesAGapAndOneBackTakesItAway(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeReadLeavesAGap(t *testing.T) {
-	k := newKit(t, tells)
+func TestDamagedEntriesRecordGaps(t *testing.T) {
+	k := newKit(t, withGapTracking)
 	topic := k.topic("gaps")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	at := k.publishAll(p, messages(10, threes)...)
+	at := k.publishAll(p, messages(10, batchOfThree)...)
 	for _, i := range []int{0, 4, 5, 9} {
 		k.store.Damage(topic.Name(), at[i])
 	}

@@ -9,9 +9,9 @@ import (
 	"wayside/edge/catalog"
 )
 
-func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
+func TestInactiveTopicsAreDeletedByPolicy(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule("public/default", func(p *catalog.Policies) {
+	k.setPolicies("public/default", func(p *catalog.Policies) {
 		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60, Delete: true}
 	})
 	used := k.topic("used")
@@ -38,7 +38,7 @@ func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 	stay("before the timeout", "empty", "subscribed", "used")
 	k.broker.RunMaintenance(70 * time.Second)
 	stay("after the timeout", "subscribed", "used")
-	k.rule("public/default", func(p *catalog.Policies) {
+	k.setPolicies("public/default", func(p *catalog.Policies) {
 		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveCaughtUp, Seconds: 60, Delete: true}
 	})
 	k.broker.RunMaintenance(80 * time.Second)
@@ -48,7 +48,7 @@ func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 
 func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
+	k.setPolicies("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
 	topic := k.topic("t")
 	for _, name := range []string{"left", "held"} {
 		if err := topic.Subscriptions().Create(t.Context(), name, edge.Earliest); err != nil {
@@ -67,9 +67,9 @@ func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 	}
 }
 
-func TestSubscriptionsOfClosedTopicsExpire(t *testing.T) {
+func TestSubscriptionsOfUnloadedTopicsExpire(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
+	k.setPolicies("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
 	if err := k.topic("t").Subscriptions().Create(t.Context(), "s", edge.Earliest); err != nil {
 		t.Fatal(err)
 	}

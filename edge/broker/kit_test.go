@@ -23,7 +23,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // waitTimeout bounds every wait in these tests. A passing test needs far less.
-const patience = 10 * time.Second
+const waitTimeout = 10 * time.Second
 
 // kit is a broker on a testStore.
 type kit struct {
@@ -123,23 +123,27 @@ func (p *peer) Principal() string { return edge.SystemPrincipal }
 func (p *peer) Version() string { return "test" }
 
 // producerEvents records the callbacks of a producer.
-type end struct {
+type producerEvents struct {
 	mu     sync.Mutex
 	ready  []int64
 	closed error
 }
 
-func (e *end) Ready(epoch int64) { e.mu.Lock(); e.ready = append(e.ready, epoch); e.mu.Unlock() }
+func (e *producerEvents) Ready(epoch int64) {
+	e.mu.Lock()
+	e.ready = append(e.ready, epoch)
+	e.mu.Unlock()
+}
 
-func (e *end) Closed(err error) { e.mu.Lock(); e.closed = err; e.mu.Unlock() }
+func (e *producerEvents) Closed(err error) { e.mu.Lock(); e.closed = err; e.mu.Unlock() }
 
-func (e *end) reason() error { e.mu.Lock(); defer e.mu.Unlock(); return e.closed }
+func (e *producerEvents) closeErr() error { e.mu.Lock(); defer e.mu.Unlock(); return e.closed }
 
-func (e *end) turns() []int64 { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
+func (e *producerEvents) readyEpochs() []int64 { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
 
-func (k *kit) producer(t *topic.Topic, o edge.ProducerOptions) (*topic.Producer, *end) {
+func (k *kit) producer(t *topic.Topic, o edge.ProducerOptions) (*topic.Producer, *producerEvents) {
 	k.Helper()
-	e := &end{}
+	e := &producerEvents{}
 	p, err := t.AddProducer(k.Context(), o, e, &peer{})
 	for k.reopened(&t, err) {
 		p, err = t.AddProducer(k.Context(), o, e, &peer{})
@@ -154,15 +158,15 @@ func message(body string) edge.Message {
 	return edge.Message{Data: []byte(body), Meta: edge.EntryMetadata{Messages: 1, PublishTime: time.Now().UnixMilli()}}
 }
 
-type answer struct {
+type publishResult struct {
 	edge.Receipt
 	err error
 }
 
 // send publishes m and returns a channel for the result.
-func send(p *topic.Producer, m edge.Message) <-chan answer {
-	ch := make(chan answer, 1)
-	p.Publish(m, func(r edge.Receipt, err error) { ch <- answer{r, err} })
+func send(p *topic.Producer, m edge.Message) <-chan publishResult {
+	ch := make(chan publishResult, 1)
+	p.Publish(m, func(r edge.Receipt, err error) { ch <- publishResult{r, err} })
 	return ch
 }
 
@@ -187,18 +191,18 @@ func recv[V any](t *testing.T, ch <-chan V) V {
 	select {
 	case v := <-ch:
 		return v
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatal("timed out waiting on a channel")
 		panic("unreachable")
 	}
 }
 
 // eventually polls until ok returns true and fails the test after waitTimeout.
-func eventually(t *testing.T, what string, ok func() bool) {
+func eventually(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); {
+	for deadline := time.Now().Add(waitTimeout); !ok(); {
 		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s", what)
+			t.Fatalf("timed out waiting until %s", desc)
 		}
 		wake := time.NewTimer(time.Millisecond)
 		<-wake.C
@@ -207,39 +211,39 @@ func eventually(t *testing.T, what string, ok func() bool) {
 
 // inbox is an edge.Receiver that records all calls. Deliveries become visible after Flush.
 type inbox struct {
-	mu     sync.Mutex
-	fresh  []edge.Delivery // not flushed yet
-	got    []edge.Delivery
-	active []bool
-	ended  int
-	closed error
-	room   int // writable bytes; negative means unlimited
+	mu        sync.Mutex
+	unflushed []edge.Delivery // not flushed yet
+	got       []edge.Delivery
+	active    []bool
+	ended     int
+	closed    error
+	writable  int // writable bytes; negative means unlimited
 }
 
 func (b *inbox) WritableBytes() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.room < 0 {
+	if b.writable < 0 {
 		return 1 << 20
 	}
-	return b.room
+	return b.writable
 }
 
 func (b *inbox) Flush() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.got, b.fresh = append(b.got, b.fresh...), nil
+	b.got, b.unflushed = append(b.got, b.unflushed...), nil
 }
 
 func (b *inbox) Deliver(d edge.Delivery) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.room >= 0 {
-		b.room -= len(d.Entry.Data)
+	if b.writable >= 0 {
+		b.writable -= len(d.Entry.Data)
 	}
 	d.Lease.Release()
 	d.Lease = memory.Lease{}
-	b.fresh = append(b.fresh, d)
+	b.unflushed = append(b.unflushed, d)
 }
 
 func (b *inbox) ActiveChanged(a bool) { b.mu.Lock(); b.active = append(b.active, a); b.mu.Unlock() }
@@ -266,7 +270,7 @@ func bodiesOf(all []edge.Delivery) []string {
 	return s
 }
 
-func (b *inbox) reason() error { b.mu.Lock(); defer b.mu.Unlock(); return b.closed }
+func (b *inbox) closeErr() error { b.mu.Lock(); defer b.mu.Unlock(); return b.closed }
 
 // await waits for a total of n deliveries and returns all bodies.
 func (b *inbox) await(t *testing.T, n int) []string {
@@ -283,7 +287,7 @@ func subscription(name string, kind edge.SubscriptionType) edge.SubscribeOptions
 
 func (k *kit) subscribe(t *topic.Topic, o edge.SubscribeOptions) (*topic.Consumer, *inbox) {
 	k.Helper()
-	in := &inbox{room: -1}
+	in := &inbox{writable: -1}
 	c, err := t.Subscribe(k.Context(), o, in, &peer{})
 	for k.reopened(&t, err) {
 		c, err = t.Subscribe(k.Context(), o, in, &peer{})
@@ -305,7 +309,7 @@ func (k *kit) reopened(t **topic.Topic, err error) bool {
 	return true
 }
 
-func parts(at ...edge.Position) []edge.AckID {
+func ackIDs(at ...edge.Position) []edge.AckID {
 	var ps []edge.AckID
 	for _, p := range at {
 		ps = append(ps, edge.AckID{Position: p})
@@ -317,7 +321,7 @@ func parts(at ...edge.Position) []edge.AckID {
 func (k *kit) ack(c *topic.Consumer, at ...edge.Position) {
 	k.Helper()
 	done := make(chan error, 1)
-	c.Ack(parts(at...), false, func(err error) { done <- err })
+	c.Ack(ackIDs(at...), false, func(err error) { done <- err })
 	if err := recv(k.T, done); err != nil {
 		k.Fatal(err)
 	}
@@ -334,17 +338,17 @@ func numbers(from, n int) []string {
 // hooks intercept calls from the broker to its store. The atomic fields may be set while the broker
 // runs; nil disables a hook.
 type hooks struct {
-	read   atomic.Pointer[func([]edge.Range) error] // runs before Read; an error fails the call
-	open   atomic.Pointer[func(edge.TopicName)]     // runs before OpenLog
-	closed atomic.Pointer[func(edge.TopicName)]     // runs before Log.Close
-	refuse atomic.Pointer[func(*edge.Message) bool] // returning true rejects the Append
-	find   atomic.Pointer[func()]                   // runs before Find
-	scan   atomic.Pointer[func() error]             // runs before Scan; an error fails the call
-	save   atomic.Pointer[func() error]             // runs before a SaveCursor with a callback; an error fails it
-	drop   atomic.Pointer[func(string)]             // runs before DeleteCursor
-	stats  atomic.Pointer[func(*edge.StoreStats)]
+	read         atomic.Pointer[func([]edge.Range) error] // runs before Read; an error fails the call
+	open         atomic.Pointer[func(edge.TopicName)]     // runs before OpenLog
+	closed       atomic.Pointer[func(edge.TopicName)]     // runs before Log.Close
+	rejectAppend atomic.Pointer[func(*edge.Message) bool] // returning true rejects the Append
+	find         atomic.Pointer[func()]                   // runs before Find
+	scan         atomic.Pointer[func() error]             // runs before Scan; an error fails the call
+	save         atomic.Pointer[func() error]             // runs before a SaveCursor with a callback; an error fails it
+	deleteCursor atomic.Pointer[func(string)]             // runs before DeleteCursor
+	stats        atomic.Pointer[func(*edge.StoreStats)]
 
-	keeps func(edge.TopicName) bool // the function that the broker passed to Retain
+	retains func(edge.TopicName) bool // the function that the broker passed to Retain
 }
 
 type hookedStore struct {
@@ -360,11 +364,11 @@ func (s hookedStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, 
 	if err != nil {
 		return nil, err
 	}
-	return hookedLedger{l, name, s.h}, nil
+	return hookedLog{l, name, s.h}, nil
 }
 
 func (s hookedStore) Retain(keeps func(edge.TopicName) bool) {
-	s.h.keeps = keeps
+	s.h.retains = keeps
 	s.Store.Retain(keeps)
 }
 
@@ -376,13 +380,13 @@ func (s hookedStore) Stats() edge.StoreStats {
 	return st
 }
 
-type hookedLedger struct {
+type hookedLog struct {
 	edge.Log
 	name edge.TopicName
 	h    *hooks
 }
 
-func (l hookedLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
+func (l hookedLog) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
 	if hook := l.h.read.Load(); hook != nil {
 		if err := (*hook)(want); err != nil {
 			return edge.ReadResult{}, err
@@ -391,28 +395,28 @@ func (l hookedLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResu
 	return l.Log.Read(want, entries, bytes)
 }
 
-func (l hookedLedger) Close(done func(error)) {
+func (l hookedLog) Close(done func(error)) {
 	if hook := l.h.closed.Load(); hook != nil {
 		(*hook)(l.name)
 	}
 	l.Log.Close(done)
 }
 
-func (l hookedLedger) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
+func (l hookedLog) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	if hook := l.h.find.Load(); hook != nil {
 		(*hook)()
 	}
 	return l.Log.Find(from, publish)
 }
 
-func (l hookedLedger) DeleteCursor(name string, done func(error)) {
-	if hook := l.h.drop.Load(); hook != nil {
+func (l hookedLog) DeleteCursor(name string, done func(error)) {
+	if hook := l.h.deleteCursor.Load(); hook != nil {
 		(*hook)(name)
 	}
 	l.Log.DeleteCursor(name, done)
 }
 
-func (l hookedLedger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
+func (l hookedLog) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	if hook := l.h.scan.Load(); hook != nil {
 		if err := (*hook)(); err != nil {
 			return err
@@ -421,7 +425,7 @@ func (l hookedLedger) Scan(want edge.Range, visit func(edge.Position, edge.Entry
 	return l.Log.Scan(want, visit)
 }
 
-func (l hookedLedger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
+func (l hookedLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
 	if hook := l.h.save.Load(); hook != nil && done != nil {
 		if err := (*hook)(); err != nil {
 			go done(err) // the caller may hold locks
@@ -431,8 +435,8 @@ func (l hookedLedger) SaveCursor(name string, state func() edge.CursorState, don
 	l.Log.SaveCursor(name, state, done)
 }
 
-func (l hookedLedger) Append(m edge.Message, done func(edge.Entry, error)) {
-	if hook := l.h.refuse.Load(); hook != nil && (*hook)(&m) {
+func (l hookedLog) Append(m edge.Message, done func(edge.Entry, error)) {
+	if hook := l.h.rejectAppend.Load(); hook != nil && (*hook)(&m) {
 		m.Lease.Release()
 		l.Log.Barrier(func(error) { done(edge.Entry{}, edge.ErrBadRequest) })
 		return

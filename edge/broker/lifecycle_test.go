@@ -14,22 +14,22 @@ import (
 )
 
 // quietPeriod is how long a test waits to check that something does not happen.
-const briefly = 30 * time.Millisecond
+const quietPeriod = 30 * time.Millisecond
 
 // goErr runs do in a new goroutine and returns a channel for its error.
-func outcome(do func() error) <-chan error {
+func goErr(do func() error) <-chan error {
 	ch := make(chan error, 1)
 	go func() { ch <- do() }()
 	return ch
 }
 
 // wantBlocked fails the test if ch delivers a result within quietPeriod.
-func stillWaits(t *testing.T, what string, ch <-chan error) {
+func wantBlocked(t *testing.T, desc string, ch <-chan error) {
 	t.Helper()
 	select {
 	case err := <-ch:
-		t.Fatalf("%s returned %v, want it to block", what, err)
-	case <-time.After(briefly):
+		t.Fatalf("%s returned %v, want it to block", desc, err)
+	case <-time.After(quietPeriod):
 	}
 }
 
@@ -47,19 +47,19 @@ func TestOpenTopicsCountOnceAgainstTheLimit(t *testing.T) {
 	k.topic("d")
 }
 
-func TestCloseWaitsForATopicThatIsBeingOpened(t *testing.T) {
+func TestCloseWaitsForOpen(t *testing.T) {
 	k := newKit(t, nil)
-	opening, goOn := make(chan struct{}), make(chan struct{})
-	hook := func(edge.TopicName) { close(opening); <-goOn }
+	opening, resume := make(chan struct{}), make(chan struct{})
+	hook := func(edge.TopicName) { close(opening); <-resume }
 	k.hooks.open.Store(&hook)
-	opened := outcome(func() error {
+	opened := goErr(func() error {
 		_, err := k.broker.Open(context.Background(), k.name("late"), true)
 		return err
 	})
 	<-opening
-	closed := outcome(func() error { return k.broker.Close(context.Background()) })
-	stillWaits(t, "close", closed)
-	close(goOn)
+	closed := goErr(func() error { return k.broker.Close(context.Background()) })
+	wantBlocked(t, "close", closed)
+	close(resume)
 	if err := recv(t, opened); err != nil {
 		t.Fatal(err)
 	}
@@ -72,14 +72,14 @@ func TestCloseWaitsForATopicThatIsBeingOpened(t *testing.T) {
 	}
 }
 
-func TestCloseWaitsForATopicThatIsBeingUnloaded(t *testing.T) {
+func TestCloseWaitsForUnload(t *testing.T) {
 	k := newKit(t, nil)
 	k.topic("busy")
 	k.store.Hold()
-	unloaded := outcome(func() error { return k.broker.Unload(context.Background(), k.name("busy")) })
+	unloaded := goErr(func() error { return k.broker.Unload(context.Background(), k.name("busy")) })
 	eventually(t, "the unload has started", func() bool { return len(k.broker.OpenTopics()) == 0 })
-	closed := outcome(func() error { return k.broker.Close(context.Background()) })
-	stillWaits(t, "close", closed)
+	closed := goErr(func() error { return k.broker.Close(context.Background()) })
+	wantBlocked(t, "close", closed)
 	k.store.Release()
 	for _, ch := range []<-chan error{closed, unloaded} {
 		if err := recv(t, ch); err != nil {
@@ -90,29 +90,29 @@ func TestCloseWaitsForATopicThatIsBeingUnloaded(t *testing.T) {
 
 // The topic can be opened again only once its log is closed, even if the caller of Unload has given
 // up.
-func TestAnUnloadGoesOnWithoutItsCaller(t *testing.T) {
+func TestUnloadCompletesAfterCancel(t *testing.T) {
 	k := newKit(t, nil)
 	k.topic("slow")
 	k.store.Hold()
 	ctx, cancel := context.WithCancel(t.Context())
-	unloaded := outcome(func() error { return k.broker.Unload(ctx, k.name("slow")) })
+	unloaded := goErr(func() error { return k.broker.Unload(ctx, k.name("slow")) })
 	eventually(t, "the unload has started", func() bool { return len(k.broker.OpenTopics()) == 0 })
 	cancel()
 	if err := recv(t, unloaded); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
-	opened := outcome(func() error {
+	opened := goErr(func() error {
 		_, err := k.broker.Open(context.Background(), k.name("slow"), true)
 		return err
 	})
-	stillWaits(t, "open", opened)
+	wantBlocked(t, "open", opened)
 	k.store.Release()
 	if err := recv(t, opened); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestADeletionGoesOnWithoutItsCaller(t *testing.T) {
+func TestDeleteCompletesAfterCancel(t *testing.T) {
 	var created atomic.Int32
 	k := newKit(t, func(o *broker.Options) {
 		o.OnCreate = func(edge.TopicName) []string { created.Add(1); return []string{"reserved"} }
@@ -123,17 +123,17 @@ func TestADeletionGoesOnWithoutItsCaller(t *testing.T) {
 	}
 	k.store.Hold()
 	ctx, cancel := context.WithCancel(t.Context())
-	deleted := outcome(func() error { return k.broker.Delete(ctx, k.name("gone"), false) })
-	stillWaits(t, "delete", deleted)
+	deleted := goErr(func() error { return k.broker.Delete(ctx, k.name("gone"), false) })
+	wantBlocked(t, "delete", deleted)
 	cancel()
 	if err := recv(t, deleted); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
-	opened := outcome(func() error {
+	opened := goErr(func() error {
 		_, err := k.broker.Open(context.Background(), k.name("gone"), true)
 		return err
 	})
-	stillWaits(t, "open", opened)
+	wantBlocked(t, "open", opened)
 	k.store.Release()
 	if err := recv(t, opened); err != nil {
 		t.Fatal(err)
@@ -146,20 +146,20 @@ func TestADeletionGoesOnWithoutItsCaller(t *testing.T) {
 	}
 }
 
-func TestTheEndIsToldBehindWhatIsUnderWay(t *testing.T) {
+func TestEndOfTopicFollowsInFlightEntries(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("ending")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	k.store.Hold()
 	sent := send(p, message("last"))
-	ended := outcome(func() error {
+	ended := goErr(func() error {
 		_, err := k.broker.Terminate(context.Background(), topic.Name())
 		return err
 	})
 	eventually(t, "the topic is terminated", func() bool { return topic.Stats().Terminated })
 	c.Flow(10)
-	stillWaits(t, "terminate", ended)
+	wantBlocked(t, "terminate", ended)
 	in.mu.Lock()
 	if in.ended != 0 {
 		t.Error("end of topic was reported with an entry in flight")
@@ -177,7 +177,7 @@ func TestTheEndIsToldBehindWhatIsUnderWay(t *testing.T) {
 	eventually(t, "end of topic is reported", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended == 1 })
 }
 
-func TestATerminationThatFailsDoesNotStick(t *testing.T) {
+func TestFailedTerminateIsRolledBack(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("stays")
 	k.store.Fail(errors.New("no space"))
@@ -189,7 +189,7 @@ func TestATerminationThatFailsDoesNotStick(t *testing.T) {
 	k.publish(p, "a")
 }
 
-func TestAnUnloadTellsNobodyThatItIsItsTurn(t *testing.T) {
+func TestUnloadDoesNotActivateStandbyConsumers(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("turns")
 	var all []*inbox
@@ -203,8 +203,8 @@ func TestAnUnloadTellsNobodyThatItIsItsTurn(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, in := range all {
-		if !errors.Is(in.reason(), edge.ErrUnloaded) {
-			t.Errorf("consumer %d closed with %v, want ErrUnloaded", i, in.reason())
+		if !errors.Is(in.closeErr(), edge.ErrUnloaded) {
+			t.Errorf("consumer %d closed with %v, want ErrUnloaded", i, in.closeErr())
 		}
 		if len(in.active) != 1 {
 			t.Errorf("consumer %d got active notifications %v, want only one", i, in.active)
@@ -213,7 +213,7 @@ func TestAnUnloadTellsNobodyThatItIsItsTurn(t *testing.T) {
 }
 
 // Close also waits for the dispatch goroutine of a removed subscription.
-func TestCloseWaitsForTheReadOfAReaderThatLeft(t *testing.T) {
+func TestCloseWaitsForReadOfClosedReader(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("reader")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -226,7 +226,7 @@ func TestCloseWaitsForTheReadOfAReaderThatLeft(t *testing.T) {
 		close(reading)
 		select {
 		case <-closing:
-		case <-time.After(briefly):
+		case <-time.After(quietPeriod):
 		}
 		return nil
 	}
@@ -248,19 +248,19 @@ func TestCloseWaitsForTheReadOfAReaderThatLeft(t *testing.T) {
 	}
 }
 
-func TestAProducerLearnsWhyItWasClosedWhileItBecame(t *testing.T) {
+func TestAddProducerReportsConcurrentUnload(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("becoming")
 	k.store.Hold()
-	made := outcome(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive}, &end{}, &peer{})
+	created := goErr(func() error {
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{Access: edge.AccessExclusive}, &producerEvents{}, &peer{})
 		return err
 	})
 	eventually(t, "the producer is registered", func() bool { return len(topic.Stats().Publishers) == 1 })
-	unloaded := outcome(func() error { return k.broker.Unload(context.Background(), topic.Name()) })
+	unloaded := goErr(func() error { return k.broker.Unload(context.Background(), topic.Name()) })
 	eventually(t, "the producer is removed", func() bool { return len(topic.Stats().Publishers) == 0 })
 	k.store.Release()
-	if err := recv(t, made); !errors.Is(err, edge.ErrUnloaded) {
+	if err := recv(t, created); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("AddProducer: got %v, want ErrUnloaded", err)
 	}
 	if err := recv(t, unloaded); err != nil {
@@ -268,22 +268,22 @@ func TestAProducerLearnsWhyItWasClosedWhileItBecame(t *testing.T) {
 	}
 }
 
-func TestNobodyIsAdmittedToATopicThatWasTerminatedMeanwhile(t *testing.T) {
+func TestAddProducerReportsConcurrentTerminate(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("late")
 	k.store.Hold()
-	made := outcome(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &end{}, &peer{})
+	created := goErr(func() error {
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &producerEvents{}, &peer{})
 		return err
 	})
 	eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
-	ended := outcome(func() error {
+	ended := goErr(func() error {
 		_, err := k.broker.Terminate(context.Background(), topic.Name())
 		return err
 	})
 	eventually(t, "the topic is terminated", func() bool { return topic.Stats().Terminated })
 	k.store.Release()
-	if err := recv(t, made); !errors.Is(err, edge.ErrTerminated) {
+	if err := recv(t, created); !errors.Is(err, edge.ErrTerminated) {
 		t.Fatalf("AddProducer: got %v, want ErrTerminated", err)
 	}
 	if err := recv(t, ended); err != nil {
@@ -291,7 +291,7 @@ func TestNobodyIsAdmittedToATopicThatWasTerminatedMeanwhile(t *testing.T) {
 	}
 }
 
-func TestPropertiesThatDoNotFitTheStateAreRefused(t *testing.T) {
+func TestOversizedTopicPropertiesAreRejected(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("properties")
 	set := func(value string) error {
@@ -306,31 +306,31 @@ func TestPropertiesThatDoNotFitTheStateAreRefused(t *testing.T) {
 	if got := topic.Properties()["k"]; got != "v" {
 		t.Fatalf("property = %q, want v", got)
 	}
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Access: edge.AccessExclusive}, &end{}, &peer{}); err != nil {
+	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Access: edge.AccessExclusive}, &producerEvents{}, &peer{}); err != nil {
 		t.Fatalf("the topic state can no longer be saved: %v", err)
 	}
 }
 
-func TestTheEndIsToldOnceToEachConsumer(t *testing.T) {
+func TestEndOfTopicIsReportedOncePerConsumer(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("once")
 	if _, err := k.broker.Terminate(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
-	told := func(in *inbox) func() bool {
+	notified := func(in *inbox) func() bool {
 		return func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended > 0 }
 	}
 	_, first := k.subscribe(topic, subscription("s", edge.Shared))
-	eventually(t, "the first consumer is notified", told(first))
+	eventually(t, "the first consumer is notified", notified(first))
 	_, second := k.subscribe(topic, subscription("s", edge.Shared))
-	eventually(t, "the second consumer is notified", told(second))
+	eventually(t, "the second consumer is notified", notified(second))
 	if first.ended != 1 {
 		t.Fatalf("the first consumer was notified %d times, want 1", first.ended)
 	}
 }
 
 // Topics that are already loaded do not count against the number that one round loads for trimming.
-func TestQuietTopicsAreOpenedForTrimming(t *testing.T) {
+func TestUnloadedTopicsAreLoadedForTrimming(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 0 })
 	for i := range 12 {
 		topic := k.topic(fmt.Sprint("t", i))
@@ -349,7 +349,7 @@ func TestQuietTopicsAreOpenedForTrimming(t *testing.T) {
 	}
 }
 
-func TestTheHousekeeperComesByItself(t *testing.T) {
+func TestMaintenanceRunsPeriodically(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.MaintenanceInterval, o.IdleUnload = time.Millisecond, 0 })
 	k.topic("idle")
 	eventually(t, "the idle topic is unloaded", func() bool { return len(k.broker.OpenTopics()) == 0 })

@@ -43,7 +43,7 @@ func wantMemoryRefusal(t *testing.T, err error) {
 	}
 }
 
-func everySecond(at []edge.Position) (odd []edge.Position) {
+func oddPositions(at []edge.Position) (odd []edge.Position) {
 	for i := 1; i < len(at); i += 2 {
 		odd = append(odd, at[i])
 	}
@@ -51,12 +51,12 @@ func everySecond(at []edge.Position) (odd []edge.Position) {
 }
 
 // countingReceiver counts deliveries without retaining them.
-type positionsOnly struct {
+type countingReceiver struct {
 	inbox
 	delivered atomic.Int64
 }
 
-func (r *positionsOnly) Deliver(d edge.Delivery) {
+func (r *countingReceiver) Deliver(d edge.Delivery) {
 	d.Lease.Release()
 	r.delivered.Add(1)
 }
@@ -67,13 +67,13 @@ func (k *kit) ackAsDelivered(c *topic.Consumer, in *inbox, n int) {
 	for acked := 0; acked < n; {
 		eventually(k.T, fmt.Sprintf("more than %d of %d entries are delivered", acked, n), func() bool { return in.count() > acked })
 		at := in.from(acked)
-		c.Ack(parts(at...), false, nil)
+		c.Ack(ackIDs(at...), false, nil)
 		acked += len(at)
 		c.Flow(len(at))
 	}
 }
 
-func delayEverySecond(n int) []edge.Message {
+func alternatelyDelayed(n int) []edge.Message {
 	list := messages(n, nil)
 	for i := 0; i < n; i += 2 {
 		list[i].Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
@@ -85,7 +85,7 @@ func TestDelayedMessagesDoNotHoldBackImmediateOnes(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, delayEverySecond(30_000)...)
+	k.publishAll(p, alternatelyDelayed(30_000)...)
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(1000)
 	k.ackAsDelivered(c, in, 15_000)
@@ -165,7 +165,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		edge.PausedAckMemory: func(k *kit, topic *topic.Topic) {
 			c, in := consume(k, topic, subscription("s", edge.Exclusive), messages(21_000, nil))
 			in.await(k.T, 21_000)
-			k.ack(c, everySecond(in.from(0))...)
+			k.ack(c, oddPositions(in.from(0))...)
 			c.Wake()
 		},
 		edge.PausedReplayLimit: func(k *kit, topic *topic.Topic) {
@@ -235,10 +235,10 @@ func TestAckBeyondTheMemoryLimitIsRefused(t *testing.T) {
 	at, empty := in.from(0), k.objectBytes()
 
 	done := make(chan error, 1)
-	c.Ack(parts(everySecond(at)...), false, func(err error) { done <- err })
+	c.Ack(ackIDs(oddPositions(at)...), false, func(err error) { done <- err })
 	wantMemoryRefusal(t, recv(t, done))
-	c.Ack(parts(at[len(at)-1]), false, nil) // without a callback, the consumer is closed instead
-	wantMemoryRefusal(t, in.reason())
+	c.Ack(ackIDs(at[len(at)-1]), false, nil) // without a callback, the consumer is closed instead
+	wantMemoryRefusal(t, in.closeErr())
 
 	c, _ = k.subscribe(topic, subscription("s", edge.Exclusive))
 	k.ack(c, at...)
@@ -256,9 +256,9 @@ func TestDrainedSubscriptionsFreeTheirPendingEntries(t *testing.T) {
 	first, in := k.subscribe(topic, subscription("first", edge.Exclusive))
 	first.Flow(entries)
 	in.await(t, entries)
-	all, before := parts(in.from(0)...), liveHeapBytes()
+	all, before := ackIDs(in.from(0)...), liveHeapBytes()
 	for i := range 6 {
-		r := &positionsOnly{inbox: inbox{room: -1}}
+		r := &countingReceiver{inbox: inbox{writable: -1}}
 		c, err := topic.Subscribe(t.Context(), subscription(fmt.Sprint(i), edge.Shared), r, &peer{})
 		if err != nil {
 			t.Fatal(err)
@@ -321,8 +321,8 @@ func TestIdleTopicsAreUnloadedAndNewOnesRefusedAtTheLimit(t *testing.T) {
 		}
 	}
 	wantMemoryRefusal(t, err)
-	if st := k.broker.Stats(); st.Open >= st.Topics || st.MemoryRefusals != 1 || listener.reason() != nil {
-		t.Errorf("%d of %d topics are loaded, %d refusals, the producer was closed by %v", st.Open, st.Topics, st.MemoryRefusals, listener.reason())
+	if st := k.broker.Stats(); st.Open >= st.Topics || st.MemoryRefusals != 1 || listener.closeErr() != nil {
+		t.Errorf("%d of %d topics are loaded, %d refusals, the producer was closed by %v", st.Open, st.Topics, st.MemoryRefusals, listener.closeErr())
 	}
 	c, in := k.subscribe(k.topic("0"), subscription("s", edge.Shared))
 	c.Flow(1)
@@ -476,47 +476,47 @@ func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
 }
 
 // leaseHolder is a receiver that holds the leases of its deliveries until release is called.
-type keeper struct {
-	nobody
-	mu    sync.Mutex
-	kept  []memory.Lease
-	going bool
+type leaseHolder struct {
+	nopClient
+	mu       sync.Mutex
+	leases   []memory.Lease
+	released bool
 }
 
-func (*keeper) Flush() {}
+func (*leaseHolder) Flush() {}
 
-func (h *keeper) Deliver(d edge.Delivery) {
+func (h *leaseHolder) Deliver(d edge.Delivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.going {
+	if h.released {
 		d.Lease.Release()
 		return
 	}
-	h.kept = append(h.kept, d.Lease)
+	h.leases = append(h.leases, d.Lease)
 }
 
-func (h *keeper) letGo() {
+func (h *leaseHolder) release() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.going = true
-	for _, g := range h.kept {
+	h.released = true
+	for _, g := range h.leases {
 		g.Release()
 	}
-	h.kept = nil
+	h.leases = nil
 }
 
 // Concurrent reads of large entries exceed the read pool by one entry in total, not by one per
 // subscription.
-func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
+func TestLargeReadsExceedPoolByOneEntry(t *testing.T) {
 	const size = 512 << 10
-	budget := memory.NewLimiter(4 << 20)
-	k := newKit(t, func(o *broker.Options) { o.Memory = budget })
+	limiter := memory.NewLimiter(4 << 20)
+	k := newKit(t, func(o *broker.Options) { o.Memory = limiter })
 	topic := k.topic("large")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publish(p, strings.Repeat("x", size), strings.Repeat("y", size))
-	var all []*keeper
+	var all []*leaseHolder
 	for i := range 12 {
-		h := &keeper{}
+		h := &leaseHolder{}
 		all = append(all, h)
 		c, err := topic.Subscribe(t.Context(), subscription(fmt.Sprint("s", i), edge.Exclusive), h, &peer{})
 		if err != nil {
@@ -524,15 +524,15 @@ func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
 		}
 		c.Flow(10)
 	}
-	eventually(t, "a read waits for memory", func() bool { return budget.Contended(memory.PoolRead) })
-	if used, limit := budget.Usage(memory.PoolRead); used > limit+size {
+	eventually(t, "a read waits for memory", func() bool { return limiter.Contended(memory.PoolRead) })
+	if used, limit := limiter.Usage(memory.PoolRead); used > limit+size {
 		t.Errorf("%d bytes are in use with a limit of %d", used, limit)
 	}
 	for _, h := range all {
-		h.letGo()
+		h.release()
 	}
 	eventually(t, "the read pool is empty", func() bool {
-		used, _ := budget.Usage(memory.PoolRead)
-		return used == 0 && !budget.Contended(memory.PoolRead)
+		used, _ := limiter.Usage(memory.PoolRead)
+		return used == 0 && !limiter.Contended(memory.PoolRead)
 	})
 }

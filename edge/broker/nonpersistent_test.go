@@ -14,11 +14,11 @@ import (
 	"wayside/edge/topic"
 )
 
-const fleeting = "non-persistent://public/default/np"
+const nonPersistentTopic = "non-persistent://public/default/np"
 
-func TestANonPersistentTopicGivesAtOnceOrDrops(t *testing.T) {
+func TestNonPersistentDeliversImmediatelyOrDrops(t *testing.T) {
 	k := newKit(t, nil)
-	to := k.topic(fleeting)
+	to := k.topic(nonPersistentTopic)
 	p, _ := k.producer(to, edge.ProducerOptions{Name: "p", Deduplicate: true})
 	if at := k.publish(p, "no consumers"); at[0] != (edge.Position{}) {
 		t.Fatalf("receipt position = %v, want zero", at[0])
@@ -51,9 +51,9 @@ func TestANonPersistentTopicGivesAtOnceOrDrops(t *testing.T) {
 	}
 }
 
-func TestOnANonPersistentTopicNothingComesBack(t *testing.T) {
+func TestNonPersistentNeverRedelivers(t *testing.T) {
 	k := newKit(t, nil)
-	topic := k.topic(fleeting)
+	topic := k.topic(nonPersistentTopic)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(10)
@@ -67,8 +67,8 @@ func TestOnANonPersistentTopicNothingComesBack(t *testing.T) {
 		t.Errorf("last ID = %v, want Earliest", id.Last)
 	}
 	k.publish(p, "c")
-	if got := in.bodies(); !slices.Equal(got, []string{"a", "b", "c"}) || in.reason() != nil {
-		t.Errorf("got %q and close error %v, want [a b c] and nil", got, in.reason())
+	if got := in.bodies(); !slices.Equal(got, []string{"a", "b", "c"}) || in.closeErr() != nil {
+		t.Errorf("got %q and close error %v, want [a b c] and nil", got, in.closeErr())
 	}
 	if topic.Stats().Subscriptions["s"].Durable {
 		t.Error("the subscription is reported as durable")
@@ -78,9 +78,9 @@ func TestOnANonPersistentTopicNothingComesBack(t *testing.T) {
 	}
 }
 
-func TestANonPersistentTopicKeepsAKeyTogetherAndABatchWhole(t *testing.T) {
+func TestNonPersistentKeySharedKeepsBatchesWhole(t *testing.T) {
 	k := newKit(t, nil)
-	topic := k.topic(fleeting)
+	topic := k.topic(nonPersistentTopic)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	one, inOne := k.subscribe(topic, subscription("s", edge.KeyShared))
 	two, inTwo := k.subscribe(topic, subscription("s", edge.KeyShared))
@@ -98,10 +98,10 @@ func TestANonPersistentTopicKeepsAKeyTogetherAndABatchWhole(t *testing.T) {
 	}
 }
 
-func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
+func TestNonPersistentTopicIsRemovedWithoutClients(t *testing.T) {
 	k := newKit(t, nil)
-	name := k.name(fleeting)
-	topic := k.topic(fleeting)
+	name := k.name(nonPersistentTopic)
+	topic := k.topic(nonPersistentTopic)
 	p, pe := k.producer(topic, edge.ProducerOptions{})
 	if names := k.broker.Names("public/default"); !slices.Contains(names, name) {
 		t.Fatalf("the topic is missing from %v", names)
@@ -109,13 +109,13 @@ func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
 	if err := k.broker.Unload(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
-	if !errors.Is(pe.reason(), edge.ErrUnloaded) || k.broker.Exists(name) {
-		t.Fatalf("after unload: producer close error = %v, want ErrUnloaded and no topic", pe.reason())
+	if !errors.Is(pe.closeErr(), edge.ErrUnloaded) || k.broker.Exists(name) {
+		t.Fatalf("after unload: producer close error = %v, want ErrUnloaded and no topic", pe.closeErr())
 	}
 	if a := recv(t, send(p, message("late"))); !errors.Is(a.err, edge.ErrClosed) {
 		t.Fatalf("publish after unload: got %v, want ErrClosed", a.err)
 	}
-	p, _ = k.producer(k.topic(fleeting), edge.ProducerOptions{})
+	p, _ = k.producer(k.topic(nonPersistentTopic), edge.ProducerOptions{})
 	if err := k.broker.Delete(t.Context(), name, false); !errors.Is(err, edge.ErrTopicInUse) {
 		t.Fatalf("delete with a producer: got %v, want ErrTopicInUse", err)
 	}
@@ -130,12 +130,12 @@ func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
 	}
 }
 
-func TestWhatANonPersistentTopicHandsOutIsBoundedByMemory(t *testing.T) {
+func TestNonPersistentDeliveryIsBoundedByMemory(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(4 << 20) })
-	topic := k.topic(fleeting)
+	topic := k.topic(nonPersistentTopic)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	hoard := &hoarder{}
-	c, err := topic.Subscribe(t.Context(), subscription("s", edge.Exclusive), hoard, &peer{})
+	receiver := &retainingReceiver{}
+	c, err := topic.Subscribe(t.Context(), subscription("s", edge.Exclusive), receiver, &peer{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,31 +146,31 @@ func TestWhatANonPersistentTopicHandsOutIsBoundedByMemory(t *testing.T) {
 		recv(t, send(p, m))
 	}
 	_, limit := k.broker.Memory().Usage(memory.PoolRead)
-	if n := len(hoard.got); n == 0 || n*64<<10 > int(limit) {
+	if n := len(receiver.got); n == 0 || n*64<<10 > int(limit) {
 		t.Errorf("%d messages of 64 KiB were delivered with a limit of %d bytes", n, limit)
 	}
-	for _, d := range hoard.got {
+	for _, d := range receiver.got {
 		d.Lease.Release()
 	}
 }
 
 // retainingReceiver accepts all deliveries and does not release their leases.
-type hoarder struct {
+type retainingReceiver struct {
 	inbox
 	got []edge.Delivery
 }
 
-func (h *hoarder) WritableBytes() int { return 1 << 20 }
+func (h *retainingReceiver) WritableBytes() int { return 1 << 20 }
 
-func (*hoarder) Flush() {}
+func (*retainingReceiver) Flush() {}
 
-func (h *hoarder) Deliver(d edge.Delivery) { h.got = append(h.got, d) }
+func (h *retainingReceiver) Deliver(d edge.Delivery) { h.got = append(h.got, d) }
 
 // Consumers of all types connect and disconnect during publishing. Messages must be delivered at
 // most once and in producer order, and no memory may leak.
-func TestANonPersistentTopicUnderLoad(t *testing.T) {
+func TestNonPersistentTopicUnderLoad(t *testing.T) {
 	k := newKit(t, nil)
-	topic := k.topic(fleeting)
+	topic := k.topic(nonPersistentTopic)
 	const publishers, each = 4, 500
 	var work sync.WaitGroup
 	for i := range publishers {
@@ -189,7 +189,7 @@ func TestANonPersistentTopicUnderLoad(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		work.Go(func() {
 			for n := range 50 {
-				c, err := topic.Subscribe(t.Context(), subscription(fmt.Sprint(kind, n%2), kind), &inbox{room: -1}, &peer{})
+				c, err := topic.Subscribe(t.Context(), subscription(fmt.Sprint(kind, n%2), kind), &inbox{writable: -1}, &peer{})
 				if err != nil {
 					continue // the subscription is still busy
 				}
@@ -218,17 +218,17 @@ func TestANonPersistentTopicUnderLoad(t *testing.T) {
 
 func TestWaitingProducerTakesOverNonPersistentTopic(t *testing.T) {
 	k := newKit(t, nil)
-	topic := k.topic(fleeting)
+	topic := k.topic(nonPersistentTopic)
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(10)
 	first, _ := k.producer(topic, edge.ProducerOptions{Name: "first", Access: edge.AccessExclusive})
 	second, listener := k.producer(topic, edge.ProducerOptions{Name: "second", Access: edge.AccessWait})
 
 	// After t.Fatal the cleanup would hang on the deadlocked topic.
-	watchdog := time.AfterFunc(patience, func() { panic("Producer.Close is deadlocked") })
+	watchdog := time.AfterFunc(waitTimeout, func() { panic("Producer.Close is deadlocked") })
 	first.Close(func() {})
 	watchdog.Stop()
-	if got := listener.turns(); !slices.Equal(got, []int64{1}) || !second.Ready() {
+	if got := listener.readyEpochs(); !slices.Equal(got, []int64{1}) || !second.Ready() {
 		t.Fatalf("the waiting producer got epochs %v and Ready is %t, want [1] and true", got, second.Ready())
 	}
 	k.publish(second, "a")

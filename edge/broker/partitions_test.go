@@ -18,12 +18,12 @@ func TestTopicIsEitherPartitionedOrPlain(t *testing.T) {
 		t.Fatalf("PartitionMetadata = %d, %v; want 1", n, err)
 	}
 	_, err := k.broker.Open(t.Context(), k.name("auto"), true)
-	wants(t, "open the base name", err, edge.ErrNotAllowed)
+	wantErr(t, "open the base name", err, edge.ErrNotAllowed)
 	for i := range 100 {
 		name := k.name(fmt.Sprint("race", i))
-		plain := outcome(func() error { _, err := k.broker.Open(t.Context(), name, true); return err })
-		split := outcome(func() error { return k.broker.CreatePartitions(t.Context(), name, 2) })
-		asked := outcome(func() error { _, err := k.broker.PartitionMetadata(t.Context(), name, true); return err })
+		plain := goErr(func() error { _, err := k.broker.Open(t.Context(), name, true); return err })
+		split := goErr(func() error { return k.broker.CreatePartitions(t.Context(), name, 2) })
+		asked := goErr(func() error { _, err := k.broker.PartitionMetadata(t.Context(), name, true); return err })
 		errPlain, errSplit := recv(t, plain), recv(t, split)
 		if err := recv(t, asked); err != nil {
 			t.Fatal(err)
@@ -54,19 +54,19 @@ func TestNewPartitionsInheritSubscriptions(t *testing.T) {
 	}
 	k.restart(nil)
 	for _, sub := range []string{"a", "b"} {
-		came := 0
+		delivered := 0
 		for _, name := range []string{"grows-partition-3", "grows-partition-4"} {
 			late := subscription(sub, edge.Shared)
 			late.Initial = edge.InitialLatest
 			c, in := k.subscribe(k.topic(name), late)
 			c.Flow(1_000)
-			came += len(in.await(t, 100))
+			delivered += len(in.await(t, 100))
 		}
-		if came != 200 {
-			t.Errorf("%s got %d messages, want 200", sub, came)
+		if delivered != 200 {
+			t.Errorf("%s got %d messages, want 200", sub, delivered)
 		}
 	}
-	wants(t, "fewer", k.broker.UpdatePartitions(t.Context(), base, 4), edge.ErrBadRequest)
+	wantErr(t, "fewer", k.broker.UpdatePartitions(t.Context(), base, 4), edge.ErrBadRequest)
 }
 
 // Clients of a partitioned topic must still be able to connect after one partition was deleted.

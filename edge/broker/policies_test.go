@@ -17,43 +17,43 @@ import (
 )
 
 // setPolicies updates the policies of a namespace or topic.
-func (k *kit) rule(of string, change func(*catalog.Policies)) {
+func (k *kit) setPolicies(of string, change func(*catalog.Policies)) {
 	k.Helper()
 	if err := k.broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
 		k.Fatal(err)
 	}
 }
 
-const own = "public/default"
+const defaultNamespace = "public/default"
 
 // fakeClock is a wall clock that moves only when advance is called.
-type wall struct{ passed atomic.Int64 }
+type fakeClock struct{ passed atomic.Int64 }
 
-func (w *wall) time() time.Time { return time.Unix(2_000_000_000, w.passed.Load()) }
+func (w *fakeClock) time() time.Time { return time.Unix(2_000_000_000, w.passed.Load()) }
 
-func (w *wall) pass(d time.Duration) { w.passed.Add(int64(d)) }
+func (w *fakeClock) advance(d time.Duration) { w.passed.Add(int64(d)) }
 
-func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
+func TestTopicPoliciesOverrideNamespacePolicies(t *testing.T) {
 	k := newKit(t, nil)
 	one, two := k.topic("one"), k.topic("two")
 	if err := k.broker.CreatePartitions(t.Context(), k.name("p"), 2); err != nil {
 		t.Fatal(err)
 	}
-	k.rule(own, func(p *catalog.Policies) { p.Producers = new(int64(1)) })
-	k.rule(k.name("two").String(), func(p *catalog.Policies) { p.Producers = new(int64(2)) })
-	k.rule(k.name("p").String(), func(p *catalog.Policies) { p.Producers = new(int64(3)) })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Producers = new(int64(1)) })
+	k.setPolicies(k.name("two").String(), func(p *catalog.Policies) { p.Producers = new(int64(2)) })
+	k.setPolicies(k.name("p").String(), func(p *catalog.Policies) { p.Producers = new(int64(3)) })
 	for n, topic := range map[int]*topic.Topic{1: one, 2: two, 3: k.topic("p-partition-1")} {
 		for range n {
 			k.producer(topic, edge.ProducerOptions{})
 		}
-		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
-		wants(t, "producer above the limit", err, edge.ErrProducerBusy)
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
+		wantErr(t, "producer above the limit", err, edge.ErrProducerBusy)
 	}
 	k.restart(nil)
 	k.producer(k.topic("one"), edge.ProducerOptions{})
-	_, err := k.topic("one").AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
-	wants(t, "after a restart", err, edge.ErrProducerBusy)
-	k.rule(own, func(p *catalog.Policies) { *p = catalog.Policies{} })
+	_, err := k.topic("one").AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
+	wantErr(t, "after a restart", err, edge.ErrProducerBusy)
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { *p = catalog.Policies{} })
 	k.producer(k.topic("one"), edge.ProducerOptions{})
 	if err := k.broker.Delete(t.Context(), k.name("two"), true); err != nil {
 		t.Fatal(err)
@@ -63,10 +63,10 @@ func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
 	}
 }
 
-func TestCountsThatRulesAllow(t *testing.T) {
+func TestConsumerAndSubscriptionLimitPolicies(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("t")
-	k.rule(own, func(p *catalog.Policies) {
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
 		p.Consumers, p.ConsumersPerSubscription, p.Subscriptions = new(int64(3)), new(int64(2)), new(int64(2))
 	})
 	for range 2 {
@@ -76,17 +76,17 @@ func TestCountsThatRulesAllow(t *testing.T) {
 		_, err := topic.Subscribe(t.Context(), subscription(name, edge.Shared), &inbox{}, &peer{})
 		return err
 	}
-	wants(t, "third consumer of a subscription", try("a"), edge.ErrConsumerBusy)
+	wantErr(t, "third consumer of a subscription", try("a"), edge.ErrConsumerBusy)
 	k.subscribe(topic, subscription("b", edge.Shared))
-	wants(t, "fourth consumer of the topic", try("b"), edge.ErrConsumerBusy)
-	k.rule(own, func(p *catalog.Policies) { p.Consumers = nil })
-	wants(t, "a third subscription", try("c"), edge.ErrNotAllowed)
-	k.rule(own, func(p *catalog.Policies) { p.Subscriptions, p.AutoSubscriptions = nil, &catalog.AutoSubscriptions{} })
+	wantErr(t, "fourth consumer of the topic", try("b"), edge.ErrConsumerBusy)
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Consumers = nil })
+	wantErr(t, "a third subscription", try("c"), edge.ErrNotAllowed)
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Subscriptions, p.AutoSubscriptions = nil, &catalog.AutoSubscriptions{} })
 	if topic.AutoSubscribes() {
 		t.Error("AutoSubscribes = true, want false")
 	}
-	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{InitialSubscription: "d"}, &end{}, &peer{})
-	wants(t, "an initial subscription", err, edge.ErrNotAllowed)
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{InitialSubscription: "d"}, &producerEvents{}, &peer{})
+	wantErr(t, "an initial subscription", err, edge.ErrNotAllowed)
 	k.producer(topic, edge.ProducerOptions{InitialSubscription: "a"})
 }
 
@@ -94,7 +94,7 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 	for _, remedy := range []string{"acknowledge", "remove the quota"} {
 		k := newKit(t, nil)
 		topic := k.topic("over")
-		k.rule(own, func(p *catalog.Policies) {
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
 			p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: catalog.QuotaHold}
 		})
 		c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -108,7 +108,7 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 		if in.await(t, 10); remedy == "acknowledge" {
 			k.ack(c, in.from(0)...)
 		} else {
-			k.rule(own, func(p *catalog.Policies) { p.BacklogSize = nil })
+			k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.BacklogSize = nil })
 		}
 		k.broker.RunMaintenance(0)
 		if got := k.problem("backlog_quota_exceeded"); got != "" {
@@ -117,11 +117,11 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 	}
 }
 
-func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
+func TestBacklogQuotaBlocksOnlyItsTopic(t *testing.T) {
 	for policy, want := range map[string]error{catalog.QuotaHold: edge.ErrQuotaHold, catalog.QuotaFail: edge.ErrQuotaFail} {
 		k := newKit(t, nil)
 		topic, other := k.topic("over"), k.topic("other")
-		k.rule(own, func(p *catalog.Policies) {
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
 			p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: policy}
 		})
 		c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -131,14 +131,14 @@ func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
 		k.publishAll(p, messages(9, hundredBytes)...)
 		k.broker.RunMaintenance(0)
 		k.publishAll(p, messages(1, hundredBytes)...) // publishing continues until the next round
-		if err := pe.reason(); err != nil {
+		if err := pe.closeErr(); err != nil {
 			t.Fatalf("closed too early: %v", err)
 		}
-		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
-		wants(t, "a new producer", err, want)
+		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
+		wantErr(t, "a new producer", err, want)
 		k.broker.RunMaintenance(0)
-		eventually(t, "its producer is closed", func() bool { return errors.Is(pe.reason(), want) })
-		if err := oe.reason(); err != nil {
+		eventually(t, "its producer is closed", func() bool { return errors.Is(pe.closeErr(), want) })
+		if err := oe.closeErr(); err != nil {
 			t.Fatalf("the producer of another topic was closed with %v", err)
 		}
 		in.await(t, 10)
@@ -147,10 +147,10 @@ func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
 	}
 }
 
-func TestABacklogQuotaDropsTheOldest(t *testing.T) {
+func TestBacklogQuotaEvictsOldest(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("over")
-	k.rule(own, func(p *catalog.Policies) {
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
 		p.BacklogSize = &catalog.BacklogQuota{Size: 2_000, Policy: catalog.QuotaEvict}
 	})
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -165,25 +165,25 @@ func TestABacklogQuotaDropsTheOldest(t *testing.T) {
 	k.publishAll(p, messages(1, nil)...)
 }
 
-func TestABacklogThatIsTooOld(t *testing.T) {
-	now := &wall{}
+func TestBacklogAgeQuota(t *testing.T) {
+	now := &fakeClock{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
 	topic := k.topic("old")
 	k.subscribe(topic, subscription("s", edge.Exclusive))
 	p, pe := k.producer(topic, edge.ProducerOptions{})
 	received := func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() }
 	k.publishAll(p, messages(3, received)...)
-	now.pass(time.Minute)
+	now.advance(time.Minute)
 	k.publishAll(p, messages(2, received)...)
-	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaFail} })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaFail} })
 	k.broker.RunMaintenance(0)
-	if err := pe.reason(); err != nil {
+	if err := pe.closeErr(); err != nil {
 		t.Fatalf("producer closed after one minute: %v", err)
 	}
-	now.pass(time.Minute)
+	now.advance(time.Minute)
 	k.broker.RunMaintenance(0)
-	eventually(t, "the producer is closed at two minutes", func() bool { return errors.Is(pe.reason(), edge.ErrQuotaFail) })
-	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaEvict} })
+	eventually(t, "the producer is closed at two minutes", func() bool { return errors.Is(pe.closeErr(), edge.ErrQuotaFail) })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaEvict} })
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
 		t.Errorf("backlog = %d, want 2", n)
@@ -191,7 +191,7 @@ func TestABacklogThatIsTooOld(t *testing.T) {
 }
 
 func TestMessagesExpire(t *testing.T) {
-	now := &wall{}
+	now := &fakeClock{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
 	topic := k.topic("ttl")
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
@@ -201,14 +201,14 @@ func TestMessagesExpire(t *testing.T) {
 	received := func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() }
 	k.publishAll(p, messages(3, received)...)
 	in.await(t, 1)
-	now.pass(time.Minute)
+	now.advance(time.Minute)
 	k.publishAll(p, messages(1, received)...)
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
+	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 4 {
 		t.Fatalf("backlog after exactly one minute = %d, want 4", n)
 	}
-	now.pass(time.Second)
+	now.advance(time.Second)
 	k.broker.RunMaintenance(0)
 	st := topic.Stats()
 	for _, name := range []string{"s", "r"} {
@@ -223,10 +223,10 @@ func TestMessagesExpire(t *testing.T) {
 }
 
 // An unloaded topic is loaded once all its messages have expired.
-func TestMessagesOfQuietTopicsExpire(t *testing.T) {
-	now := &wall{}
+func TestMessagesOfUnloadedTopicsExpire(t *testing.T) {
+	now := &fakeClock{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
-	k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(60)) })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	topic := k.topic("quiet")
 	c, _ := k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -237,7 +237,7 @@ func TestMessagesOfQuietTopicsExpire(t *testing.T) {
 	if len(k.broker.OpenTopics()) != 0 {
 		t.Fatal("the topic is still loaded")
 	}
-	now.pass(time.Hour)
+	now.advance(time.Hour)
 	k.broker.RunMaintenance(0)
 	k.broker.RunMaintenance(0)
 	if n := k.topic("quiet").Stats().Subscriptions["s"].Backlog; n != 0 {
@@ -245,8 +245,8 @@ func TestMessagesOfQuietTopicsExpire(t *testing.T) {
 	}
 }
 
-func TestRetentionKeepsWhatIsAcknowledged(t *testing.T) {
-	now := &wall{}
+func TestRetentionKeepsAcknowledgedEntries(t *testing.T) {
+	now := &fakeClock{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
 	topic := k.topic("kept")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -257,45 +257,45 @@ func TestRetentionKeepsWhatIsAcknowledged(t *testing.T) {
 		m.Meta.ReceiveTime, m.Meta.PublishTime = now.time().UnixMilli(), now.time().UnixMilli()
 	})...)
 	in.await(t, 4_500)
-	k.rule(own, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 10, MiB: -1} })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 10, MiB: -1} })
 	k.ack(c, in.from(0)...)
 	start := topic.Ledgers().Start()
-	now.pass(9 * time.Minute)
+	now.advance(9 * time.Minute)
 	k.broker.RunMaintenance(0)
 	barrier(t, k, topic)
 	if topic.Ledgers().Start() != start {
 		t.Fatal("entries were trimmed within the retention time")
 	}
-	now.pass(2 * time.Minute)
+	now.advance(2 * time.Minute)
 	k.broker.RunMaintenance(0)
 	eventually(t, "all closed ledgers are trimmed", func() bool { return len(topic.Ledgers().Closed) == 0 })
 }
 
 // The store can ask for any topic, loaded or not, whether acknowledged entries must be retained.
-func TestTheStoreIsToldWhatRetentionKeeps(t *testing.T) {
+func TestRetainCallbackFollowsPolicies(t *testing.T) {
 	k := newKit(t, nil)
 	own, wide, other := k.name("retained"), k.name("persistent://public/wide/any"), k.name("other")
-	look := func(when string, want ...bool) {
+	check := func(when string, want ...bool) {
 		t.Helper()
 		for i, name := range []edge.TopicName{own, wide, other} {
-			if k.hooks.keeps(name) != want[i] {
+			if k.hooks.retains(name) != want[i] {
 				t.Errorf("%s: unexpected retention for %s: %t", when, name, !want[i])
 			}
 		}
 	}
-	look("without policies", false, false, false)
+	check("without policies", false, false, false)
 	always := func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} }
-	k.rule(own.String(), always)
-	k.rule("public/wide", always)
-	look("with policies", true, true, false)
+	k.setPolicies(own.String(), always)
+	k.setPolicies("public/wide", always)
+	check("with policies", true, true, false)
 	p, _ := k.producer(k.topic("again"), edge.ProducerOptions{})
-	k.failing(k.topic("short"), edge.ErrStoreFull)
-	look("store full", false, false, false)
+	k.failPublish(k.topic("short"), edge.ErrStoreFull)
+	check("store full", false, false, false)
 	k.publish(p, "a")
-	look("store no longer full", true, true, false)
+	check("store no longer full", true, true, false)
 }
 
-func TestRetentionGivesWayWhenTheStoreIsFull(t *testing.T) {
+func TestRetainedEntriesAreTrimmedWhenStoreIsFull(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("kept")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -303,19 +303,19 @@ func TestRetentionGivesWayWhenTheStoreIsFull(t *testing.T) {
 	c.Flow(5_000)
 	k.publishAll(p, messages(4_500, hundredBytes)...)
 	in.await(t, 4_500)
-	k.rule(own, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
 	k.ack(c, in.from(0)...)
 	k.broker.RunMaintenance(time.Hour)
 	barrier(t, k, topic)
 	if n := len(topic.Ledgers().Closed); n != 4 {
 		t.Fatalf("got %d closed ledgers, want 4", n)
 	}
-	k.quota(400_000)
+	k.setQuota(400_000)
 	k.broker.RunMaintenance(0)
 	eventually(t, "half of the ledgers are trimmed", func() bool { n := len(topic.Ledgers().Closed); return n == 2 || n == 1 })
 }
 
-func TestWhatComesIntoBeingByItself(t *testing.T) {
+func TestAutoTopicCreationPolicy(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoPartitions = 2 })
 	ask := func(name string, create bool) (int, error) {
 		return k.broker.PartitionMetadata(t.Context(), k.name(name), create)
@@ -335,11 +335,11 @@ func TestWhatComesIntoBeingByItself(t *testing.T) {
 		{Allow: true, Type: catalog.AutoPartitioned, Partitions: 5}:  5,
 		{Allow: false, Type: catalog.AutoPartitioned, Partitions: 5}: -1,
 	} {
-		k.rule(own, func(p *catalog.Policies) { p.AutoTopics = &rule })
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.AutoTopics = &rule })
 		name := fmt.Sprint("by", want)
 		n, err := ask(name, true)
 		if want < 0 {
-			wants(t, "not allowed", err, edge.ErrTopicNotFound)
+			wantErr(t, "not allowed", err, edge.ErrTopicNotFound)
 			continue
 		}
 		if n != want || err != nil || !k.broker.AutoCreates(k.name(name)) {
@@ -348,24 +348,24 @@ func TestWhatComesIntoBeingByItself(t *testing.T) {
 	}
 }
 
-func TestANamespaceTakesSoManyTopics(t *testing.T) {
+func TestNamespaceTopicLimit(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule(own, func(p *catalog.Policies) { p.Topics = new(int64(3)) })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Topics = new(int64(3)) })
 	k.topic("a")
-	wants(t, "three partitions", k.broker.CreatePartitions(t.Context(), k.name("p"), 3), edge.ErrLimit)
+	wantErr(t, "three partitions", k.broker.CreatePartitions(t.Context(), k.name("p"), 3), edge.ErrLimit)
 	if err := k.broker.CreatePartitions(t.Context(), k.name("p"), 2); err != nil {
 		t.Fatal(err)
 	}
 	_, err := k.broker.Open(t.Context(), k.name("b"), true)
-	wants(t, "topic above the limit", err, edge.ErrLimit)
+	wantErr(t, "topic above the limit", err, edge.ErrLimit)
 	k.topic("a")
 }
 
-func TestDispatchKeepsToItsRate(t *testing.T) {
+func TestDispatchRateLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, nil)
 		topic := k.topic("paced")
-		k.rule(own, func(p *catalog.Policies) {
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
 			p.DispatchRate = &catalog.DispatchRate{Messages: 8, Period: 2}
 			p.SubscriptionRate = &catalog.DispatchRate{Messages: 5, Period: 1}
 		})
@@ -381,7 +381,7 @@ func TestDispatchKeepsToItsRate(t *testing.T) {
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
-		k.rule(own, func(p *catalog.Policies) { p.DispatchRate, p.SubscriptionRate = nil, nil })
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.DispatchRate, p.SubscriptionRate = nil, nil })
 		synctest.Wait()
 		if n := in.count(); n != 20 {
 			t.Errorf("got %d deliveries without a rate limit, want 20", n)
@@ -390,7 +390,7 @@ func TestDispatchKeepsToItsRate(t *testing.T) {
 	})
 }
 
-func TestUnackedLimitsThatRulesSet(t *testing.T) {
+func TestUnackedLimitPoliciesApplyImmediately(t *testing.T) {
 	for name, rule := range map[string]func(p *catalog.Policies, n *int64){
 		"each": func(p *catalog.Policies, n *int64) { p.UnackedPerConsumer = n },
 		"all":  func(p *catalog.Policies, n *int64) { p.UnackedPerSubscription = n },
@@ -398,13 +398,13 @@ func TestUnackedLimitsThatRulesSet(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("t")
-			limit := func(n *int64) { k.rule(own, func(p *catalog.Policies) { rule(p, n) }) }
+			limit := func(n *int64) { k.setPolicies(defaultNamespace, func(p *catalog.Policies) { rule(p, n) }) }
 			limit(new(int64(4)))
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			k.publishAll(p, messages(30, nil)...)
 			c, in := k.subscribe(topic, subscription("s", edge.Shared))
 			c.Flow(1_000)
-			holds := func(n int) {
+			wantDelivered := func(n int) {
 				t.Helper()
 				in.await(t, n)
 				st := topic.Stats().Subscriptions["s"]
@@ -412,37 +412,37 @@ func TestUnackedLimitsThatRulesSet(t *testing.T) {
 					t.Fatalf("got %d deliveries (blocked %t), want %d", in.count(), blocked, n)
 				}
 			}
-			holds(4)
+			wantDelivered(4)
 			limit(new(int64(7)))
-			holds(7)
+			wantDelivered(7)
 			k.ack(c, in.all()[0].Entry.Position) // still above half of the limit
-			holds(7)
+			wantDelivered(7)
 			limit(new(int64(2)))
 			k.ack(c, in.all()[1].Entry.Position, in.all()[2].Entry.Position, in.all()[3].Entry.Position)
-			holds(7)
+			wantDelivered(7)
 			limit(new(int64(0))) // unlimited
-			holds(30)
+			wantDelivered(30)
 		})
 	}
 }
 
-func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
+func TestDisabledSubscriptionTypesAreRejected(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("t")
 	old, _ := k.subscribe(topic, subscription("old", edge.Exclusive))
-	k.rule(own, func(p *catalog.Policies) { p.SubscriptionTypes = &[]string{"Failover", "Key_Shared"} })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.SubscriptionTypes = &[]string{"Failover", "Key_Shared"} })
 	base := topic.Name().String()
 	for _, x := range []struct {
-		topical *[]string
-		refused map[edge.SubscriptionType]bool
+		topicTypes *[]string
+		refused    map[edge.SubscriptionType]bool
 	}{
 		{nil, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: true, edge.Failover: false, edge.KeyShared: false}},
 		{&[]string{"Shared"}, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: false, edge.Failover: true, edge.KeyShared: true}},
 	} {
-		k.rule(base, func(p *catalog.Policies) { p.SubscriptionTypes = x.topical })
+		k.setPolicies(base, func(p *catalog.Policies) { p.SubscriptionTypes = x.topicTypes })
 		for kind, refused := range x.refused {
 			o := subscription("of "+kind.String(), kind)
-			c, err := topic.Subscribe(t.Context(), o, &inbox{room: -1}, &peer{})
+			c, err := topic.Subscribe(t.Context(), o, &inbox{writable: -1}, &peer{})
 			if !refused {
 				if err != nil {
 					t.Fatal(err)
@@ -450,7 +450,7 @@ func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 				c.Close()
 				continue
 			}
-			wants(t, kind.String(), err, edge.ErrNotAllowed)
+			wantErr(t, kind.String(), err, edge.ErrNotAllowed)
 			if !strings.Contains(err.Error(), "Topic[{"+base+"}] doesn't support "+kind.String()+" sub type!") {
 				t.Errorf("unexpected error text %q", err)
 			}
@@ -465,7 +465,7 @@ func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 	old.Close()
 }
 
-func TestMessagesThatRulesRefuse(t *testing.T) {
+func TestPoliciesRejectMessages(t *testing.T) {
 	const now = 1_000_000
 	yes := new(true)
 	for name, x := range map[string]struct {
@@ -491,8 +491,8 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 			topic := k.topic("t")
 			p, e := k.producer(topic, edge.ProducerOptions{Encrypted: true})
 			bound, _ := k.producer(topic, edge.ProducerOptions{System: true, Encrypted: true})
-			k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = x.rules.EncryptionRequired })
-			k.rule(topic.Name().String(), func(p *catalog.Policies) {
+			k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.EncryptionRequired = x.rules.EncryptionRequired })
+			k.setPolicies(topic.Name().String(), func(p *catalog.Policies) {
 				p.MessageSize, p.DelayedDelivery = x.rules.MessageSize, x.rules.DelayedDelivery
 			})
 			m := message("ten bytes.")
@@ -501,9 +501,9 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 				x.m(&m)
 			}
 			a := recv(t, send(p, m))
-			wants(t, "publish result", a.err, x.want)
-			if a.err != nil && !strings.HasSuffix(a.err.Error(), ": "+x.text) || e.reason() != nil {
-				t.Errorf("unexpected publish error %q or close error %v", a.err, e.reason())
+			wantErr(t, "publish result", a.err, x.want)
+			if a.err != nil && !strings.HasSuffix(a.err.Error(), ": "+x.text) || e.closeErr() != nil {
+				t.Errorf("unexpected publish error %q or close error %v", a.err, e.closeErr())
 			}
 			if a := recv(t, send(bound, m)); a.err != nil {
 				t.Errorf("system producer: got %v, want nil", a.err)
@@ -512,27 +512,27 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 	}
 }
 
-func TestProducersThatDoNotEncrypt(t *testing.T) {
+func TestRequiredEncryptionClosesAndRejectsProducers(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("t")
 	_, open := k.producer(topic, edge.ProducerOptions{})
 	_, closed := k.producer(topic, edge.ProducerOptions{Encrypted: true})
-	k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
-	eventually(t, "the unencrypted producer is closed", func() bool { return open.reason() != nil })
-	wants(t, "unencrypted producer", open.reason(), edge.ErrBadRequest)
-	if closed.reason() != nil {
-		t.Errorf("the encrypting producer was closed with %v", closed.reason())
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
+	eventually(t, "the unencrypted producer is closed", func() bool { return open.closeErr() != nil })
+	wantErr(t, "unencrypted producer", open.closeErr(), edge.ErrBadRequest)
+	if closed.closeErr() != nil {
+		t.Errorf("the encrypting producer was closed with %v", closed.closeErr())
 	}
-	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
-	wants(t, "new unencrypted producer", err, edge.ErrBadRequest)
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
+	wantErr(t, "new unencrypted producer", err, edge.ErrBadRequest)
 	if !strings.HasSuffix(err.Error(), ": Encryption is required in "+topic.Name().String()) {
 		t.Errorf("unexpected error text %q", err)
 	}
-	k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = nil })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.EncryptionRequired = nil })
 	k.producer(topic, edge.ProducerOptions{})
 }
 
-func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
+func TestDelayedDeliveryPolicy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, nil)
 		topic := k.topic("t")
@@ -540,7 +540,7 @@ func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
 		later := func(f *edge.EntryMetadata) { f.DeliverAt = time.Now().Add(time.Hour).UnixMilli() }
 		c, in := k.subscribe(topic, subscription("s", edge.Shared))
 		c.Flow(100)
-		comes := func(n int, when string) {
+		wantDelivered := func(n int, when string) {
 			t.Helper()
 			synctest.Wait()
 			if in.count() != n {
@@ -555,16 +555,16 @@ func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
 			}
 		}
 		publish(3)
-		comes(0, "with a delay")
-		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{} })
-		comes(3, "after disabling delays")
+		wantDelivered(0, "with a delay")
+		k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{} })
+		wantDelivered(3, "after disabling delays")
 		publish(2)
-		comes(5, "without delays")
-		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{Active: true} })
+		wantDelivered(5, "without delays")
+		k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{Active: true} })
 		publish(2)
-		comes(5, "with delays again")
-		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = nil })
-		comes(5, "with the broker's default")
+		wantDelivered(5, "with delays again")
+		k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = nil })
+		wantDelivered(5, "with the broker's default")
 		k.stop()
 	})
 }
@@ -582,7 +582,7 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 			t.Errorf("%s has unexpected properties %v %s: %v", of, p, when, err)
 		}
 	}
-	wants(t, "missing topic", note(a, "k", "v"), edge.ErrTopicNotFound)
+	wantErr(t, "missing topic", note(a, "k", "v"), edge.ErrTopicNotFound)
 	for _, name := range []edge.TopicName{a, longer} {
 		if err := k.broker.CreatePartitions(ctx, name, 1); err != nil {
 			t.Fatal(err)
@@ -594,7 +594,7 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 		}
 	}
 	has(a, 0, "at first")
-	wants(t, "oversized value", note(longer, "m", strings.Repeat("x", 40_000)), edge.ErrLimit)
+	wantErr(t, "oversized value", note(longer, "m", strings.Repeat("x", 40_000)), edge.ErrLimit)
 	k.restart(nil)
 	has(longer, 2, "after a restart")
 	if err := k.broker.DeletePartitions(ctx, longer, false); err != nil {

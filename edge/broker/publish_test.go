@@ -11,21 +11,21 @@ import (
 	"wayside/edge/topic"
 )
 
-func TestProducerNamesAreTakenOnce(t *testing.T) {
+func TestProducerNamesAreUnique(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("names")
 	key := new(int)
 	p, e := k.producer(topic, edge.ProducerOptions{Name: "p", PeerKey: key})
-	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: new(int)}, &end{}, &peer{})
+	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: new(int)}, &producerEvents{}, &peer{})
 	var inUse *edge.InUseError
 	if !errors.As(err, &inUse) || !errors.Is(err, edge.ErrProducerBusy) {
 		t.Fatalf("second producer: got %v, want ErrProducerBusy", err)
 	}
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1}, &end{}, &peer{}); err != nil {
+	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1}, &producerEvents{}, &peer{}); err != nil {
 		t.Fatalf("the successor got %v", err)
 	}
-	if a := recv(t, send(p, message("old"))); !errors.Is(a.err, edge.ErrClosed) || e.reason() != nil {
-		t.Fatalf("replaced producer: publish error %v, close error %v; want ErrClosed and nil", a.err, e.reason())
+	if a := recv(t, send(p, message("old"))); !errors.Is(a.err, edge.ErrClosed) || e.closeErr() != nil {
+		t.Fatalf("replaced producer: publish error %v, close error %v; want ErrClosed and nil", a.err, e.closeErr())
 	}
 	q, _ := k.producer(topic, edge.ProducerOptions{})
 	r, _ := k.producer(topic, edge.ProducerOptions{})
@@ -34,7 +34,7 @@ func TestProducerNamesAreTakenOnce(t *testing.T) {
 	}
 }
 
-func TestDuplicatesAreToldInLine(t *testing.T) {
+func TestDuplicateOfInFlightMessageIsDetected(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
 	topic := k.topic("dedup")
 	p, _ := k.producer(topic, edge.ProducerOptions{Name: "p"})
@@ -70,7 +70,7 @@ func TestDuplicatesAreToldInLine(t *testing.T) {
 func TestChunksShareASequence(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
 	p, _ := k.producer(k.topic("chunks"), edge.ProducerOptions{Name: "p"})
-	chunk := func(id int32) answer {
+	chunk := func(id int32) publishResult {
 		m := message("x")
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "p", 3, 3
 		m.Meta.Chunk = edge.Chunk{UUID: "u", ID: id, Total: 3}
@@ -101,12 +101,12 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 	k.store.Fail(errors.New("no space"))
 	one, two := send(p, numbered(1)), send(p, numbered(2))
 	k.store.Release()
-	for _, ch := range []<-chan answer{one, two} {
+	for _, ch := range []<-chan publishResult{one, two} {
 		if a := recv(t, ch); a.err == nil {
 			t.Fatal("a failed write got a receipt")
 		}
 	}
-	eventually(t, "the producer is closed", func() bool { return e.reason() != nil })
+	eventually(t, "the producer is closed", func() bool { return e.closeErr() != nil })
 	k.store.Fail(nil)
 	p, _ = k.producer(topic, edge.ProducerOptions{Name: "p"})
 	if p.LastSequence() != -1 {
@@ -120,8 +120,8 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 func TestAccessModes(t *testing.T) {
 	k := newKit(t, nil)
 	to := k.topic("access")
-	add := func(name string, m edge.AccessMode) (*topic.Producer, *end, error) {
-		e := &end{}
+	add := func(name string, m edge.AccessMode) (*topic.Producer, *producerEvents, error) {
+		e := &producerEvents{}
 		p, err := to.AddProducer(t.Context(), edge.ProducerOptions{Name: name, Access: m}, e, &peer{})
 		return p, e, err
 	}
@@ -138,12 +138,12 @@ func TestAccessModes(t *testing.T) {
 	if _, _, err := add("c", edge.AccessShared); !errors.Is(err, edge.ErrProducerBusy) {
 		t.Fatalf("shared producer: got %v, want ErrProducerBusy", err)
 	}
-	d, dEnd, err := add("d", edge.AccessWait)
+	d, dEvents, err := add("d", edge.AccessWait)
 	if err != nil || d.Ready() {
 		t.Fatalf("waiting producer: error %v, ready %t; want nil and false", err, d.Ready())
 	}
 	a.Close(nil)
-	eventually(t, "the waiting producer is ready", func() bool { return len(dEnd.turns()) == 1 })
+	eventually(t, "the waiting producer is ready", func() bool { return len(dEvents.readyEpochs()) == 1 })
 	if a := recv(t, send(d, message("x"))); a.err != nil {
 		t.Fatal(a.err)
 	}
@@ -151,17 +151,17 @@ func TestAccessModes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the owner is fenced", func() bool { return errors.Is(dEnd.reason(), edge.ErrFenced) })
+	eventually(t, "the owner is fenced", func() bool { return errors.Is(dEvents.closeErr(), edge.ErrFenced) })
 	if epoch, _ := f.TopicEpoch(); epoch != 2 {
 		t.Fatalf("epoch = %d, want 2", epoch)
 	}
-	_, err = to.AddProducer(t.Context(), edge.ProducerOptions{Name: "g", Access: edge.AccessFence, HasTopicEpoch: true, TopicEpoch: 1}, &end{}, &peer{})
+	_, err = to.AddProducer(t.Context(), edge.ProducerOptions{Name: "g", Access: edge.AccessFence, HasTopicEpoch: true, TopicEpoch: 1}, &producerEvents{}, &peer{})
 	if !errors.Is(err, edge.ErrFenced) {
 		t.Fatalf("stale epoch: got %v, want ErrFenced", err)
 	}
 }
 
-func TestTerminatedTopicTakesNothingMoreAndTellsTheEnd(t *testing.T) {
+func TestTerminateClosesProducersAndNotifiesConsumers(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("ended")
 	p, e := k.producer(topic, edge.ProducerOptions{})
@@ -170,8 +170,8 @@ func TestTerminatedTopicTakesNothingMoreAndTellsTheEnd(t *testing.T) {
 	if err != nil || last != at[0] {
 		t.Fatalf("Terminate = %v, %v; want the last position", last, err)
 	}
-	eventually(t, "the producer is closed", func() bool { return errors.Is(e.reason(), edge.ErrTerminated) })
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrTerminated) {
+	eventually(t, "the producer is closed", func() bool { return errors.Is(e.closeErr(), edge.ErrTerminated) })
+	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrTerminated) {
 		t.Fatalf("new producer: got %v, want ErrTerminated", err)
 	}
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -181,12 +181,12 @@ func TestTerminatedTopicTakesNothingMoreAndTellsTheEnd(t *testing.T) {
 	eventually(t, "end of topic is reported", func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.ended == 1 })
 }
 
-func TestIdsNeverComeBack(t *testing.T) {
+func TestRecreatedTopicDoesNotReuseIDs(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("ids")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	before := k.publish(p, "a")[0]
-	birth := topic.IncarnationID()
+	incarnation := topic.IncarnationID()
 	if err := k.broker.Delete(t.Context(), topic.Name(), false); !errors.Is(err, edge.ErrTopicInUse) {
 		t.Fatalf("deleting a topic in use: got %v, want ErrTopicInUse", err)
 	}
@@ -194,7 +194,7 @@ func TestIdsNeverComeBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	topic = k.topic("ids")
-	if topic.IncarnationID() == birth {
+	if topic.IncarnationID() == incarnation {
 		t.Fatal("the recreated topic has the old incarnation ID")
 	}
 	p, _ = k.producer(topic, edge.ProducerOptions{})
@@ -203,12 +203,12 @@ func TestIdsNeverComeBack(t *testing.T) {
 	}
 }
 
-func TestAMessageThatTheStoreRefusesFailsAlone(t *testing.T) {
+func TestRejectedAppendKeepsProducerOpen(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
 	topic := k.topic("refused")
 	p, e := k.producer(topic, edge.ProducerOptions{Name: "p"})
 	refuse := func(m *edge.Message) bool { return string(m.Data) == "bad" }
-	k.hooks.refuse.Store(&refuse)
+	k.hooks.rejectAppend.Store(&refuse)
 	bad := numbered(0)
 	bad.Data = []byte("bad")
 	if a := recv(t, send(p, bad)); !errors.Is(a.err, edge.ErrBadRequest) || errors.Is(a.err, edge.ErrStorage) {
@@ -217,14 +217,14 @@ func TestAMessageThatTheStoreRefusesFailsAlone(t *testing.T) {
 	if r := k.send(p, numbered(0)); r.Duplicate {
 		t.Fatal("the rejected message counts for deduplication")
 	}
-	if e.reason() != nil {
-		t.Fatalf("the producer was closed: %v", e.reason())
+	if e.closeErr() != nil {
+		t.Fatalf("the producer was closed: %v", e.closeErr())
 	}
 }
 
 // The broker must not confirm an acknowledgement that exists only in memory, because a crash would
 // redeliver the message.
-func TestOnlyConfirmedMessagesSurvive(t *testing.T) {
+func TestOnlyDurableAcksAreConfirmed(t *testing.T) {
 	k := &kit{T: t, store: newMemStore(), hooks: &hooks{}}
 	k.start(nil)
 	topic := k.topic("t")
@@ -238,7 +238,7 @@ func TestOnlyConfirmedMessagesSurvive(t *testing.T) {
 	k.store.Fail(broken)
 	for _, p := range at[40:] {
 		done := make(chan error, 1)
-		c.Ack(parts(p), false, func(err error) { done <- err })
+		c.Ack(ackIDs(p), false, func(err error) { done <- err })
 		if err := recv(t, done); err == nil {
 			t.Fatalf("the acknowledgement of %v was confirmed", p)
 		}
@@ -257,7 +257,7 @@ func TestOnlyConfirmedMessagesSurvive(t *testing.T) {
 }
 
 // meterProducer adds a producer with the user-provided name "meter".
-func dd(k *kit, topic *topic.Topic) *topic.Producer {
+func meterProducer(k *kit, topic *topic.Topic) *topic.Producer {
 	p, _ := k.producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
 	return p
 }

@@ -18,31 +18,31 @@ import (
 )
 
 // setQuota makes the store report a quota of the given size.
-func (k *kit) quota(bytes int64) {
+func (k *kit) setQuota(bytes int64) {
 	hook := func(st *edge.StoreStats) { st.Quota = bytes }
 	k.hooks.stats.Store(&hook)
 }
 
 func hundredBytes(_ int, m *edge.Message) { m.Data = []byte(strings.Repeat("x", 100)) }
 
-func TestAtTheQuotaProducersWaitUntilThereIsRoom(t *testing.T) {
+func TestQuotaBlocksProducersUntilBacklogDrains(t *testing.T) {
 	for full, want := range map[broker.FullPolicy]error{broker.FullHold: edge.ErrQuotaHold, broker.FullFail: edge.ErrQuotaFail} {
 		k := newKit(t, func(o *broker.Options) { o.WhenFull = full })
 		topic := k.topic("full")
 		c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 		c.Flow(100)
-		owner, ownerEnd := k.producer(topic, edge.ProducerOptions{Access: edge.AccessExclusive})
-		_, waiterEnd := k.producer(topic, edge.ProducerOptions{Access: edge.AccessWait})
+		owner, ownerEvents := k.producer(topic, edge.ProducerOptions{Access: edge.AccessExclusive})
+		_, waiterEvents := k.producer(topic, edge.ProducerOptions{Access: edge.AccessWait})
 		k.publishAll(owner, messages(10, hundredBytes)...)
-		k.quota(1_000)
+		k.setQuota(1_000)
 		k.broker.RunMaintenance(0)
-		for _, e := range []*end{ownerEnd, waiterEnd} {
-			eventually(t, "a producer is closed", func() bool { return errors.Is(e.reason(), want) })
+		for _, e := range []*producerEvents{ownerEvents, waiterEvents} {
+			eventually(t, "a producer is closed", func() bool { return errors.Is(e.closeErr(), want) })
 		}
-		if len(waiterEnd.turns()) != 0 {
+		if len(waiterEvents.readyEpochs()) != 0 {
 			t.Error("the waiting producer became ready before it was closed")
 		}
-		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, want) {
+		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, want) {
 			t.Fatalf("new producer: got %v, want a quota error", err)
 		}
 		in.await(t, 10)
@@ -52,7 +52,7 @@ func TestAtTheQuotaProducersWaitUntilThereIsRoom(t *testing.T) {
 	}
 }
 
-func TestDroppingTheOldestLetsABlockedConsumerGoOn(t *testing.T) {
+func TestDropOldestUnblocksConsumer(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull, o.UnackedPerConsumer = broker.FullDropOldest, 10 })
 	topic := k.topic("drop")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -60,7 +60,7 @@ func TestDroppingTheOldestLetsABlockedConsumerGoOn(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(100)
 	in.await(t, 10)
-	k.quota(2_000) // 1,200 of 3,000 bytes must be dropped
+	k.setQuota(2_000) // 1,200 of 3,000 bytes must be dropped
 	k.broker.RunMaintenance(0)
 	in.await(t, 20)
 	if got := in.from(10)[0]; got.Less(at[12]) {
@@ -72,26 +72,26 @@ func TestDroppingTheOldestLetsABlockedConsumerGoOn(t *testing.T) {
 }
 
 // Acknowledged entries that only a reader has not read do not count as freed space.
-func TestDroppingTheOldestBeginsAtTheSlowestCursor(t *testing.T) {
+func TestDropOldestStartsAtSlowestDurableCursor(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
 	topic := k.topic("drop")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))
 	at := k.publishAll(p, messages(100, hundredBytes)...)
 	done := make(chan error, 1)
-	c.Ack(parts(at[49]), true, func(err error) { done <- err })
+	c.Ack(ackIDs(at[49]), true, func(err error) { done <- err })
 	if err := recv(t, done); err != nil {
 		t.Fatal(err)
 	}
 	k.subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
-	k.quota(4_000)
+	k.setQuota(4_000)
 	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n > 36 {
 		t.Fatalf("backlog = %d, want at most 36", n)
 	}
 }
 
-func TestAReaderHoldsWhatItHasNotRead(t *testing.T) {
+func TestConnectedReaderPreventsTrimming(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 0 })
 	topic := k.topic("floor")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -123,13 +123,13 @@ func barrier(t *testing.T, k *kit, topic *topic.Topic) {
 	<-done
 }
 
-func TestAnIdleTopicIsUnloadedAndASoughtReaderIsNot(t *testing.T) {
+func TestIdleTopicsAreUnloadedAfterSeekGracePeriod(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("idle")
-	sought := k.topic("sought")
-	p, _ := k.producer(sought, edge.ProducerOptions{})
+	withReader := k.topic("sought")
+	p, _ := k.producer(withReader, edge.ProducerOptions{})
 	at := k.publish(p, "a", "b")
-	c, _ := k.subscribe(sought, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
+	c, _ := k.subscribe(withReader, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
 	if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[1]}); err != nil {
 		t.Fatal(err)
 	}
@@ -143,27 +143,27 @@ func TestAnIdleTopicIsUnloadedAndASoughtReaderIsNot(t *testing.T) {
 	if n := len(k.broker.OpenTopics()); n != 0 {
 		t.Fatalf("%d topics are loaded, want 0", n)
 	}
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrUnloaded) {
+	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("AddProducer on the unloaded topic: got %v, want ErrUnloaded", err)
 	}
 }
 
-func TestPartitionsAndPlainTopicsDoNotMeet(t *testing.T) {
+func TestCreatePartitionsWaitsForConcurrentOpen(t *testing.T) {
 	k := newKit(t, nil)
-	opening, goOn := make(chan struct{}), make(chan struct{})
+	opening, resume := make(chan struct{}), make(chan struct{})
 	var once atomic.Bool
 	hook := func(edge.TopicName) {
 		if once.CompareAndSwap(false, true) {
 			close(opening)
-			<-goOn
+			<-resume
 		}
 	}
 	k.hooks.open.Store(&hook)
-	opened := outcome(func() error { _, err := k.broker.Open(t.Context(), k.name("x"), true); return err })
+	opened := goErr(func() error { _, err := k.broker.Open(t.Context(), k.name("x"), true); return err })
 	<-opening
-	split := outcome(func() error { return k.broker.CreatePartitions(t.Context(), k.name("x"), 2) })
-	stillWaits(t, "creating partitions", split)
-	close(goOn)
+	split := goErr(func() error { return k.broker.CreatePartitions(t.Context(), k.name("x"), 2) })
+	wantBlocked(t, "creating partitions", split)
+	close(resume)
 	if err := recv(t, opened); err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func TestPartitionsAndPlainTopicsDoNotMeet(t *testing.T) {
 	}
 }
 
-func TestPartitionsNeverBecomeFewer(t *testing.T) {
+func TestPartitionCountNeverDecreases(t *testing.T) {
 	k := newKit(t, nil)
 	for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
 		base := k.name(name)
@@ -187,8 +187,8 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 		}
 		hook := func(edge.TopicName) { <-time.After(5 * time.Millisecond) } // long enough for both updates to start
 		k.hooks.open.Store(&hook)
-		more := outcome(func() error { return k.broker.UpdatePartitions(t.Context(), base, 9) })
-		less := outcome(func() error { return k.broker.UpdatePartitions(t.Context(), base, 3) })
+		more := goErr(func() error { return k.broker.UpdatePartitions(t.Context(), base, 9) })
+		less := goErr(func() error { return k.broker.UpdatePartitions(t.Context(), base, 3) })
 		if err := recv(t, more); err != nil {
 			t.Fatal(err)
 		}
@@ -202,9 +202,9 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 
 // burstKit starts a broker with a quota of 100,000 bytes and a topic whose consumer has no permits.
 // No periodic maintenance runs.
-func burstKit(t *testing.T, full broker.FullPolicy) (*kit, *topic.Producer, *end) {
+func burstKit(t *testing.T, full broker.FullPolicy) (*kit, *topic.Producer, *producerEvents) {
 	k := newKit(t, nil)
-	k.quota(100_000)
+	k.setQuota(100_000)
 	k.restart(func(o *broker.Options) { o.WhenFull = full })
 	topic := k.topic("burst")
 	k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -212,40 +212,40 @@ func burstKit(t *testing.T, full broker.FullPolicy) (*kit, *topic.Producer, *end
 	return k, p, e
 }
 
-func TestABurstEndsAtTheQuota(t *testing.T) {
+func TestBurstStopsAtQuota(t *testing.T) {
 	k, p, e := burstKit(t, broker.FullHold)
 	k.publishAll(p, messages(999, hundredBytes)...)
-	if e.reason() != nil {
-		t.Fatalf("producer closed below the quota: %v", e.reason())
+	if e.closeErr() != nil {
+		t.Fatalf("producer closed below the quota: %v", e.closeErr())
 	}
 	for range 1 + 1000/64 + 1 { // the last message that fits, plus one check interval
 		recv(t, send(p, messages(1, hundredBytes)[0]))
 	}
-	eventually(t, "the producer is closed", func() bool { return errors.Is(e.reason(), edge.ErrQuotaHold) })
+	eventually(t, "the producer is closed", func() bool { return errors.Is(e.closeErr(), edge.ErrQuotaHold) })
 }
 
-func TestABurstDropsNoMoreThanItHasTo(t *testing.T) {
+func TestBurstDropsOnlyToLowWatermark(t *testing.T) {
 	k, p, _ := burstKit(t, broker.FullDropOldest)
 	left := func() int64 { return k.topic("burst").Stats().Subscriptions["s"].Backlog }
 	for round := range 100 {
 		k.publishAll(p, messages(30, hundredBytes)...)
 		eventually(t, "the backlog is within the quota", func() bool { return left() <= 1000+1000/64 })
 		if n := left(); round > 30 && n < 890 {
-			t.Fatalf("%d entries are left where nine tenths of the quota are 900", n)
+			t.Fatalf("backlog = %d, want about 900 (nine tenths of the quota)", n)
 		}
 	}
 }
 
 // The store's backlog size lags behind acknowledgements. The stale size must not cause drops.
-func TestNothingIsDroppedForWhatIsAcknowledged(t *testing.T) {
+func TestDropOldestAccountsForUnsavedAcks(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
 	topic := k.topic("drop")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))
 	at := k.publishAll(p, messages(100, hundredBytes)...)
 	k.store.Hold()
-	c.Ack(parts(at[51]), true, nil)
-	k.quota(5_000)
+	c.Ack(ackIDs(at[51]), true, nil)
+	k.setQuota(5_000)
 	k.broker.RunMaintenance(0)
 	if n := k.broker.Stats().Dropped; n != 0 {
 		t.Errorf("%d entries were dropped with a backlog of 4,800 and a quota of 5,000 bytes", n)
@@ -264,33 +264,33 @@ func TestEmptyBacklogBlocksNoProducer(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			now := &wall{}
+			now := &fakeClock{}
 			k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
 			if err := k.broker.CreatePartitions(t.Context(), k.name("t"), 2); err != nil {
 				t.Fatal(err)
 			}
 			topic := k.topic("t-partition-0")
-			k.rule(own, rule)
+			k.setPolicies(defaultNamespace, rule)
 			c, in := k.subscribe(topic, subscription("s", edge.KeyShared))
 			c.Flow(100)
-			old, end := k.producer(topic, edge.ProducerOptions{Name: "old", UserProvided: true})
+			old, events := k.producer(topic, edge.ProducerOptions{Name: "old", UserProvided: true})
 			k.publishAll(old, messages(12, func(i int, m *edge.Message) {
 				hundredBytes(i, m)
 				m.Meta.ReceiveTime = now.time().UnixMilli()
 			})...)
-			now.pass(11 * time.Second)
+			now.advance(11 * time.Second)
 			k.broker.RunMaintenance(0)
-			eventually(t, "the producer is blocked", func() bool { return errors.Is(end.reason(), edge.ErrQuotaHold) })
+			eventually(t, "the producer is blocked", func() bool { return errors.Is(events.closeErr(), edge.ErrQuotaHold) })
 			in.await(t, 12)
 			k.ack(c, in.from(0)...)
 			if n := topic.Stats().BacklogSize; n != 0 {
 				t.Errorf("backlog = %d bytes, want 0", n)
 			}
 			for _, name := range []string{"old", "new"} {
-				p, end := k.producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
+				p, events := k.producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
 				k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 				k.broker.RunMaintenance(0)
-				if err := end.reason(); err != nil {
+				if err := events.closeErr(); err != nil {
 					t.Errorf("%s is blocked: %v", name, err)
 				}
 			}
@@ -305,11 +305,11 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 	topic := k.topic("t")
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(1000)
-	k.quota(2_000)
-	p, end := k.producer(topic, edge.ProducerOptions{})
+	k.setQuota(2_000)
+	p, events := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(20, hundredBytes)...)
 	k.broker.RunMaintenance(0)
-	eventually(t, "the producer is refused", func() bool { return errors.Is(end.reason(), edge.ErrQuotaFail) })
+	eventually(t, "the producer is refused", func() bool { return errors.Is(events.closeErr(), edge.ErrQuotaFail) })
 	in.await(t, 20)
 	for n := range 50 { // each acknowledgement makes room for exactly one message
 		k.ack(c, in.from(n)[0])
@@ -324,7 +324,7 @@ func TestQuotaReleasesProducersAsBacklogDrains(t *testing.T) {
 			return err == nil
 		})
 		in.await(t, 21+n)
-		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrQuotaFail) {
+		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrQuotaFail) {
 			t.Fatalf("round %d: got %v, want ErrQuotaFail", n, err)
 		}
 	}
@@ -340,7 +340,7 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
 	topic := k.topic("t")
 	k.subscribe(topic, subscription("never", edge.Exclusive)) // grants no permits
-	k.quota(quota)
+	k.setQuota(quota)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const n = 3_000
 	used := func() (sum int64) {
@@ -371,35 +371,39 @@ func TestDropOldestKeepsBacklogWithinQuota(t *testing.T) {
 }
 
 // logCounter is a concurrency-safe log destination that counts occurrences of a text.
-type lines struct {
+type logCounter struct {
 	mu  sync.Mutex
 	all bytes.Buffer
 }
 
-func (l *lines) Write(p []byte) (int, error) { l.mu.Lock(); defer l.mu.Unlock(); return l.all.Write(p) }
+func (l *logCounter) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.all.Write(p)
+}
 
-func (l *lines) count(text string) int {
+func (l *logCounter) count(text string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return strings.Count(l.all.String(), text)
 }
 
 // failPublish makes one publish fail with cause and waits until its producer is closed.
-func (k *kit) failing(topic *topic.Topic, cause error) {
+func (k *kit) failPublish(topic *topic.Topic, cause error) {
 	k.Helper()
 	p, e := k.producer(topic, edge.ProducerOptions{})
 	k.store.Fail(cause)
 	if a := recv(k.T, send(p, message("a"))); a.err == nil {
 		k.Fatal("a failed write got a receipt")
 	}
-	eventually(k.T, "the producer is closed", func() bool { return e.reason() != nil })
+	eventually(k.T, "the producer is closed", func() bool { return e.closeErr() != nil })
 	k.store.Fail(nil)
 }
 
 // When the store is full, the broker trims acknowledged entries, reports a health problem and
 // briefly rejects producers. It logs each kind of failure only once.
-func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
-	log := &lines{}
+func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
+	log := &logCounter{}
 	k := newKit(t, func(o *broker.Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 	to := k.topic("short")
 	p, _ := k.producer(to, edge.ProducerOptions{})
@@ -414,18 +418,18 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	if kept() == 0 || len(k.broker.Health()) != 0 {
 		t.Fatalf("before the store is full: %d bytes stored, health %v; want data and no problems", kept(), k.broker.Health())
 	}
-	k.failing(to, edge.ErrStoreFull)
+	k.failPublish(to, edge.ErrStoreFull)
 	if why := k.broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
 		t.Errorf("health = %v, want one problem about the full store", why)
 	}
-	if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
+	if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
 		t.Errorf("producer right after the failure: got %v, want ErrQuotaHold", err)
 	}
 	eventually(t, "acknowledged entries are trimmed", func() bool { k.broker.RunMaintenance(0); return kept() == 0 })
 	var again *topic.Producer
 	eventually(t, "a producer is admitted again", func() bool {
 		var err error
-		again, err = to.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
+		again, err = to.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
 		return err == nil
 	})
 	k.publish(again, "d")
@@ -433,7 +437,7 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 		t.Errorf("health after recovery = %v, want no problems", why)
 	}
 	for range 3 {
-		k.failing(to, errors.New("a broken disk"))
+		k.failPublish(to, errors.New("a broken disk"))
 	}
 	if n := log.count("publishing failed"); n != 2 {
 		t.Errorf("got %d log lines about failures, want 2 (one per kind)", n)

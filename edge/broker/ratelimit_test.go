@@ -22,48 +22,48 @@ type throttled struct {
 	topic *topic.Topic
 }
 
-func throttling(t *testing.T, rate catalog.PublishRate, story func(k throttled)) {
+func runThrottled(t *testing.T, rate catalog.PublishRate, test func(k throttled)) {
 	synctest.Test(t, func(t *testing.T) {
 		// The real store delays commits to batch them, which would blur the exact counts.
 		k := throttled{kit: newKitOn(t, newMemStore(), nil)}
 		k.topic = k.kit.topic("slow")
-		k.set(&rate)
-		story(k)
+		k.setRate(&rate)
+		test(k)
 		k.stop()
 	})
 }
 
-func (k throttled) set(r *catalog.PublishRate) {
+func (k throttled) setRate(r *catalog.PublishRate) {
 	k.Helper()
-	k.rule(own, func(p *catalog.Policies) { p.PublishRate = r })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.PublishRate = r })
 	synctest.Wait()
 }
 
 // publishCounts counts a producer's publish results and checks their order.
-type answers struct {
-	stored, gone, refused atomic.Int64
-	disorder              atomic.Bool
-	last                  atomic.Int64
+type publishCounts struct {
+	stored, dropped, refused atomic.Int64
+	outOfOrder               atomic.Bool
+	last                     atomic.Int64
 }
 
-func (a *answers) to(n int64) func(edge.Receipt, error) {
+func (a *publishCounts) callback(n int64) func(edge.Receipt, error) {
 	return func(_ edge.Receipt, err error) {
 		switch {
 		case err == nil:
 			a.stored.Add(1)
 		case errors.Is(err, edge.ErrClosed):
-			a.gone.Add(1)
+			a.dropped.Add(1)
 		default:
 			a.refused.Add(1)
 		}
 		if a.last.Swap(n) != n-1 {
-			a.disorder.Store(true)
+			a.outOfOrder.Store(true)
 		}
 	}
 }
 
 // send publishes n messages that hold memory leases, with sequence IDs starting at from.
-func (k throttled) send(p *topic.Producer, a *answers, from, n int, body string) {
+func (k throttled) send(p *topic.Producer, a *publishCounts, from, n int, body string) {
 	k.Helper()
 	for i := range n {
 		m := message(body)
@@ -72,21 +72,21 @@ func (k throttled) send(p *topic.Producer, a *answers, from, n int, body string)
 			k.Fatal("the publish pool is exhausted")
 		}
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(from+i), int64(from+i)
-		p.Publish(m, a.to(int64(from+i)))
+		p.Publish(m, a.callback(int64(from+i)))
 	}
 	synctest.Wait()
 }
 
-func (k throttled) stored(a *answers, want int64, when string) {
+func (k throttled) wantStored(a *publishCounts, want int64, when string) {
 	k.Helper()
-	if n := a.stored.Load(); n != want || a.disorder.Load() {
-		k.Fatalf("%d messages stored %s, want %d; out of order: %t", n, when, want, a.disorder.Load())
+	if n := a.stored.Load(); n != want || a.outOfOrder.Load() {
+		k.Fatalf("%d messages stored %s, want %d; out of order: %t", n, when, want, a.outOfOrder.Load())
 	}
 }
 
-func pass(d time.Duration) { time.Sleep(d); synctest.Wait() }
+func advance(d time.Duration) { time.Sleep(d); synctest.Wait() }
 
-func TestPublishersAreHeldToTheirRate(t *testing.T) {
+func TestPublishRateLimit(t *testing.T) {
 	for _, x := range []struct {
 		name  string
 		rate  catalog.PublishRate
@@ -106,13 +106,13 @@ func TestPublishersAreHeldToTheirRate(t *testing.T) {
 	} {
 		for when, want := range x.after {
 			t.Run(fmt.Sprint(x.name, " after ", when), func(t *testing.T) {
-				throttling(t, x.rate, func(k throttled) {
+				runThrottled(t, x.rate, func(k throttled) {
 					p, _ := k.producer(k.topic, edge.ProducerOptions{})
-					a := &answers{}
+					a := &publishCounts{}
 					k.send(p, a, 1, 500, x.body)
-					pass(when)
-					if n := a.stored.Load(); n < want-want/100 || n > want+want/100+1 || a.disorder.Load() {
-						t.Errorf("%d messages stored, want %d; out of order: %t", n, want, a.disorder.Load())
+					advance(when)
+					if n := a.stored.Load(); n < want-want/100 || n > want+want/100+1 || a.outOfOrder.Load() {
+						t.Errorf("%d messages stored, want %d; out of order: %t", n, want, a.outOfOrder.Load())
 					}
 				})
 			})
@@ -120,13 +120,13 @@ func TestPublishersAreHeldToTheirRate(t *testing.T) {
 	}
 }
 
-func TestAFreeSecondIsNotSavedUp(t *testing.T) {
-	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
-		pass(90 * time.Second)
+func TestPublishBurstIsLimitedToOneSecond(t *testing.T) {
+	runThrottled(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
+		advance(90 * time.Second)
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
-		a := &answers{}
+		a := &publishCounts{}
 		k.send(p, a, 1, 100, "m")
-		k.stored(a, 10, "after a long pause")
+		k.wantStored(a, 10, "after a long pause")
 		if n := k.topic.Stats().RateLimited; n != 1 {
 			t.Errorf("RateLimited = %d, want 1", n)
 		}
@@ -135,21 +135,21 @@ func TestAFreeSecondIsNotSavedUp(t *testing.T) {
 
 // The rate applies per topic. Producers share it in publish order.
 func TestProducersShareTheRate(t *testing.T) {
-	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
+	runThrottled(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
 		q, _ := k.producer(k.topic, edge.ProducerOptions{})
-		a, b := &answers{}, &answers{}
+		a, b := &publishCounts{}, &publishCounts{}
 		k.send(p, a, 1, 20, "m")
 		k.send(q, b, 1, 20, "m")
-		k.stored(a, 10, "right after the burst")
-		k.stored(b, 0, "right after the burst")
-		pass(1500 * time.Millisecond)
-		k.stored(a, 20, "later")
-		k.stored(b, 5, "later")
+		k.wantStored(a, 10, "right after the burst")
+		k.wantStored(b, 0, "right after the burst")
+		advance(1500 * time.Millisecond)
+		k.wantStored(a, 20, "later")
+		k.wantStored(b, 5, "later")
 	})
 }
 
-func TestARateThatChangesHoldsAtOnce(t *testing.T) {
+func TestPublishRateChangeAppliesImmediately(t *testing.T) {
 	for name, x := range map[string]struct {
 		rate           *catalog.PublishRate
 		now, afterward int64
@@ -161,21 +161,21 @@ func TestARateThatChangesHoldsAtOnce(t *testing.T) {
 		"changed to bytes": {&catalog.PublishRate{Bytes: 20}, 30, 50},
 	} {
 		t.Run(name, func(t *testing.T) {
-			throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
+			runThrottled(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 				p, _ := k.producer(k.topic, edge.ProducerOptions{})
-				a := &answers{}
+				a := &publishCounts{}
 				k.send(p, a, 1, 100, "m")
-				k.stored(a, 10, "right after the burst")
-				k.set(x.rate)
-				k.stored(a, x.now, "after the change")
-				pass(1010 * time.Millisecond)
-				k.stored(a, x.afterward, "a second later")
+				k.wantStored(a, 10, "right after the burst")
+				k.setRate(x.rate)
+				k.wantStored(a, x.now, "after the change")
+				advance(1010 * time.Millisecond)
+				k.wantStored(a, x.afterward, "a second later")
 			})
 		})
 	}
 }
 
-func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
+func TestThrottledMessagesWhenProducerEnds(t *testing.T) {
 	for name, x := range map[string]struct {
 		end          func(k throttled, p *topic.Producer)
 		stored, gone int64
@@ -194,7 +194,7 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 		}, 10, 20, edge.ErrUnloaded},
 		"write failure": {func(k throttled, _ *topic.Producer) {
 			k.store.Fail(errors.New("no space"))
-			pass(100 * time.Millisecond)
+			advance(100 * time.Millisecond)
 			k.store.Fail(nil)
 		}, 10, 19, edge.ErrStorage},
 		"termination": {func(k throttled, _ *topic.Producer) {
@@ -208,40 +208,40 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 		}, 10, 20, edge.ErrFenced},
 	} {
 		t.Run(name, func(t *testing.T) {
-			throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
+			runThrottled(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 				p, e := k.producer(k.topic, edge.ProducerOptions{Name: "it"})
-				a := &answers{}
+				a := &publishCounts{}
 				k.send(p, a, 1, 30, "m")
 				x.end(k, p)
 				synctest.Wait()
-				k.stored(a, x.stored, "right after the event")
-				if n := a.gone.Load(); n != x.gone || !errors.Is(e.reason(), x.closed) {
-					t.Errorf("got %d dropped messages and close error %v", n, e.reason())
+				k.wantStored(a, x.stored, "right after the event")
+				if n := a.dropped.Load(); n != x.gone || !errors.Is(e.closeErr(), x.closed) {
+					t.Errorf("got %d dropped messages and close error %v", n, e.closeErr())
 				}
-				pass(time.Minute)
-				k.stored(a, x.stored, "a minute after the event")
+				advance(time.Minute)
+				k.wantStored(a, x.stored, "a minute after the event")
 			})
 		})
 	}
 }
 
-func TestOthersWaitBehindWhatIsHeldBack(t *testing.T) {
-	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
+func TestRejectAndCloseWaitForThrottledMessages(t *testing.T) {
+	runThrottled(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{Name: "it"})
-		a := &answers{}
+		a := &publishCounts{}
 		k.send(p, a, 1, 15, "m")
-		p.Reject(message("bad"), edge.ErrBadMessage, a.to(16))
+		p.Reject(message("bad"), edge.ErrBadMessage, a.callback(16))
 		var left atomic.Bool
 		p.Close(func() { left.Store(true) })
 		p.Publish(message("late"), func(edge.Receipt, error) {})
-		pass(400 * time.Millisecond)
+		advance(400 * time.Millisecond)
 		if a.refused.Load() != 0 || left.Load() {
 			t.Error("a rejection or close overtook the throttled messages")
 		}
-		_, err := k.topic.AddProducer(k.Context(), edge.ProducerOptions{Name: "it"}, &end{}, &peer{})
-		wants(t, "name of the closing producer", err, edge.ErrProducerBusy)
-		pass(time.Second)
-		k.stored(a, 15, "in the end")
+		_, err := k.topic.AddProducer(k.Context(), edge.ProducerOptions{Name: "it"}, &producerEvents{}, &peer{})
+		wantErr(t, "name of the closing producer", err, edge.ErrProducerBusy)
+		advance(time.Second)
+		k.wantStored(a, 15, "in the end")
 		if a.refused.Load() != 1 || !left.Load() {
 			t.Error("the rejection or the close did not complete")
 		}
@@ -257,14 +257,14 @@ func TestOthersWaitBehindWhatIsHeldBack(t *testing.T) {
 }
 
 // Throttled messages leave most of the publish pool to other topics.
-func TestWhatIsHeldBackIsBounded(t *testing.T) {
-	throttling(t, catalog.PublishRate{Messages: 1}, func(k throttled) {
+func TestThrottledMessagesUseBoundedMemory(t *testing.T) {
+	runThrottled(t, catalog.PublishRate{Messages: 1}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
 		if err := k.broker.Catalog().CreateNamespace(k.Context(), "public/other", nil); err != nil {
 			k.Fatal(err)
 		}
 		other, _ := k.producer(k.kit.topic("persistent://public/other/free"), edge.ProducerOptions{})
-		a := &answers{}
+		a := &publishCounts{}
 		n := 0
 		for p.MayRead() {
 			n++
@@ -279,11 +279,11 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 			err := p.WaitMayRead(k.Context())
 			free.Store(err == nil)
 		}()
-		pass(900 * time.Millisecond)
+		advance(900 * time.Millisecond)
 		if free.Load() {
 			t.Fatal("WaitMayRead returned before memory was released")
 		}
-		pass(200 * time.Millisecond)
+		advance(200 * time.Millisecond)
 		if !free.Load() {
 			t.Fatal("WaitMayRead did not return after memory was released")
 		}
@@ -295,7 +295,7 @@ func TestSubscribeRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, nil)
 		topic := k.topic("t")
-		k.rule("public/default", func(p *catalog.Policies) { p.SubscribeRate = &catalog.SubscribeRate{Times: 2, Period: 30} })
+		k.setPolicies("public/default", func(p *catalog.Policies) { p.SubscribeRate = &catalog.SubscribeRate{Times: 2, Period: 30} })
 		eager, other := subscription("s", edge.Shared), subscription("s", edge.Shared)
 		other.Consumer = "other"
 		for range 2 {
@@ -310,7 +310,7 @@ func TestSubscribeRate(t *testing.T) {
 	})
 }
 
-func TestReplicatorRateHoldsTheUplinkAlone(t *testing.T) {
+func TestReplicatorRateLimitsOnlyUplink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, func(o *broker.Options) {
 			o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
@@ -318,7 +318,7 @@ func TestReplicatorRateHoldsTheUplinkAlone(t *testing.T) {
 			}
 		})
 		topic := k.topic("t")
-		k.rule("public/default", func(p *catalog.Policies) { p.ReplicatorRate = &catalog.DispatchRate{Messages: 3, Period: 10} })
+		k.setPolicies("public/default", func(p *catalog.Policies) { p.ReplicatorRate = &catalog.DispatchRate{Messages: 3, Period: 10} })
 		up, cloud := k.subscribe(topic, subscription("up", edge.Exclusive))
 		client, here := k.subscribe(topic, subscription("client", edge.Exclusive))
 		p, _ := k.producer(topic, edge.ProducerOptions{})

@@ -19,14 +19,14 @@ import (
 )
 
 // newBoltKit starts a broker on boltstore with compaction enabled.
-func newBoltKit(t *testing.T) *kit { return newKitOn(t, openBoltStore(t, t.TempDir()), compacting) }
+func newBoltKit(t *testing.T) *kit { return newKitOn(t, openBoltStore(t, t.TempDir()), withCompaction) }
 
 // restartOn stops the broker, calls prepare with its directory, and starts it on the directory that prepare returns.
 func (k *kit) restartOn(prepare func(dir string) string) {
 	k.Helper()
 	k.stop()
 	k.store = openBoltStore(k.T, prepare(k.store.(*boltStore).dir))
-	k.start(compacting)
+	k.start(withCompaction)
 }
 
 func (k *kit) must(err error) {
@@ -89,7 +89,7 @@ var features = map[string]func(k *kit) (verify func()){
 			c.Flow(10)
 			_ = k.end(open, false) // recovery has aborted it already if its record was lost
 			p, _ := k.producer(topic, edge.ProducerOptions{})
-			k.onlyThen(topic, p, in, "committed")
+			k.wantOnly(topic, p, in, "committed")
 		}
 	},
 	"delays": func(k *kit) func() {
@@ -131,7 +131,7 @@ var features = map[string]func(k *kit) (verify func()){
 // TestFeaturesSurviveRecovery checks every feature after every kind of store recovery.
 func TestFeaturesSurviveRecovery(t *testing.T) {
 	for name, event := range map[string]func(k *kit){
-		"shutdown": func(k *kit) { k.restart(compacting) },
+		"shutdown": func(k *kit) { k.restart(withCompaction) },
 		"restore of a live backup": func(k *kit) {
 			target := filepath.Join(k.TempDir(), "backup")
 			k.must(k.store.(*boltStore).Backup(k.Context(), target, 0, nil))
@@ -159,7 +159,7 @@ func TestFeaturesSurviveRecovery(t *testing.T) {
 				verify[feature] = setUp(k)
 			}
 			event(k)
-			k.restart(compacting) // repairs must be durable
+			k.restart(withCompaction) // repairs must be durable
 			for feature, check := range verify {
 				t.Log(feature)
 				check()
@@ -190,7 +190,7 @@ func TestShutdownDuringCompactionSwitch(t *testing.T) {
 	eventually(t, "the compaction is canceled", func() bool { return !topic.Compaction().Running })
 	k.store.Release()
 	k.must(recv(t, closed))
-	k.restart(compacting)
+	k.restart(withCompaction)
 	c, in := k.subscribe(k.topic("compacted"), compactedReader("r"))
 	c.Flow(10)
 	eventually(t, "the last message is delivered", func() bool { return slices.Contains(in.bodies(), "c=1") })
@@ -200,7 +200,7 @@ func TestShutdownDuringCompactionSwitch(t *testing.T) {
 // TestCorruptPolicyRetainsEverything corrupts both copies of a retention policy.
 func TestCorruptPolicyRetainsEverything(t *testing.T) {
 	k := newBoltKit(t)
-	k.rule(own, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 60, MiB: -1} })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 60, MiB: -1} })
 	p, _ := k.producer(k.topic("retained"), edge.ProducerOptions{})
 	k.publish(p, "one")
 	k.corrupt("*.db", "retentionTimeInMinutes")
@@ -215,7 +215,7 @@ func TestCorruptPolicyRetainsEverything(t *testing.T) {
 
 func TestInactiveTopicIsKeptForItsRetentionTime(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule(own, func(p *catalog.Policies) {
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
 		p.Retention = &catalog.Retention{Minutes: 60, MiB: -1}
 		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 2, Delete: true}
 	})
@@ -233,7 +233,7 @@ func TestInactiveTopicIsKeptForItsRetentionTime(t *testing.T) {
 // TestDeleteWithoutForceSparesLatePublishes publishes to the first partition after the
 // deletion has checked it.
 func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
-	k := newKit(t, reserve)
+	k := newKit(t, withSystemSubscriptions)
 	base := k.name("parts")
 	k.must(k.broker.CreatePartitions(t.Context(), base, 2))
 	first := k.topic("parts-partition-0")
@@ -252,19 +252,19 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 	if err := recv(t, deleted); !errors.Is(err, edge.ErrTopicInUse) {
 		t.Errorf("delete: %v, want ErrTopicInUse", err)
 	}
-	if n, _ := k.broker.Catalog().Partitions(base); n != 2 || len(k.broker.Names(own)) != 2 {
-		t.Fatalf("%d partitions and topics %v are left", n, k.broker.Names(own))
+	if n, _ := k.broker.Catalog().Partitions(base); n != 2 || len(k.broker.Names(defaultNamespace)) != 2 {
+		t.Fatalf("%d partitions and topics %v are left", n, k.broker.Names(defaultNamespace))
 	}
 	k.publish(p, "later")
 }
 
 // The topic may have an unforwarded backlog, which cannot be checked without opening it.
 func TestDeleteWithoutForceKeepsTopicThatFailsToOpen(t *testing.T) {
-	k := newKit(t, reserve)
+	k := newKit(t, withSystemSubscriptions)
 	k.must(k.topic("t").Subscriptions().Create(t.Context(), "up", edge.Earliest))
 	p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
 	k.publish(p, "one")
-	k.restart(reserve)
+	k.restart(withSystemSubscriptions)
 	fail := func() error { return errors.New("input/output error") }
 	k.hooks.scan.Store(&fail)
 	if err := k.broker.Delete(t.Context(), k.name("t"), false); err == nil || !k.broker.Exists(k.name("t")) {
@@ -279,7 +279,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	topic := k.topic("t")
 	k.store.Hold()
 	ctx, cancel := context.WithCancel(t.Context())
-	err := k.broker.UpdatePolicies(ctx, own, func(p *catalog.Policies) error {
+	err := k.broker.UpdatePolicies(ctx, defaultNamespace, func(p *catalog.Policies) error {
 		p.Deduplication = new(true)
 		cancel()
 		return nil
@@ -290,7 +290,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	second := make(chan error, 1)
 	var started atomic.Bool
 	go func() {
-		second <- k.broker.UpdatePolicies(t.Context(), own, func(p *catalog.Policies) error {
+		second <- k.broker.UpdatePolicies(t.Context(), defaultNamespace, func(p *catalog.Policies) error {
 			p.TTL = new(int64(60))
 			started.Store(true)
 			return nil
@@ -327,7 +327,7 @@ func TestCorruptValuesAreReplacedOnAFullDisk(t *testing.T) {
 	k.publishIn(p, id, "uncommitted")
 	k.stop()
 	k.store = k.store.reopen()
-	corrupt := []string{"catalog/tenant/public", "catalog/policies/" + own, "catalog/partitions/" + k.name("parts").String()}
+	corrupt := []string{"catalog/tenant/public", "catalog/policies/" + defaultNamespace, "catalog/partitions/" + k.name("parts").String()}
 	k.must(k.store.ScanValues("txn/open/", func(key string, _ []byte) bool { corrupt = append(corrupt, key); return true }))
 	for _, key := range corrupt { // a store skips corrupt values
 		done := make(chan error, 1)
@@ -338,19 +338,19 @@ func TestCorruptValuesAreReplacedOnAFullDisk(t *testing.T) {
 	k.store.Fail(edge.ErrStoreFull)
 	k.start(nil)
 	k.store.Fail(nil)
-	if n, _ := k.broker.Catalog().Partitions(k.name("parts")); n != 3 || !k.hooks.keeps(k.name("txn")) {
-		t.Errorf("%d partitions, messages retained: %v; want 3 and true", n, k.hooks.keeps(k.name("txn")))
+	if n, _ := k.broker.Catalog().Partitions(k.name("parts")); n != 3 || !k.hooks.retains(k.name("txn")) {
+		t.Errorf("%d partitions, messages retained: %v; want 3 and true", n, k.hooks.retains(k.name("txn")))
 	}
 	topic := k.topic("txn")
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(10)
 	p, _ = k.producer(topic, edge.ProducerOptions{})
-	k.onlyThen(topic, p, in)
+	k.wantOnly(topic, p, in)
 }
 
 // TestForcedDeleteRecordsGapOfUnloadedPartition unloads one partition while the deletion loads another.
 func TestForcedDeleteRecordsGapOfUnloadedPartition(t *testing.T) {
-	k := newKit(t, tells)
+	k := newKit(t, withGapTracking)
 	base := k.name("parts")
 	k.must(k.broker.CreatePartitions(t.Context(), base, 2))
 	first := k.topic("parts-partition-0")

@@ -24,7 +24,7 @@ func avro(text string) *edge.Schema { return &edge.Schema{Type: 4, Data: []byte(
 // tryProducer adds and closes a producer with schema s, which may be nil, and returns its schema
 // version.
 func (k *kit) tryProducer(topic *topic.Topic, s *edge.Schema) (int64, error) {
-	p, err := topic.AddProducer(k.Context(), edge.ProducerOptions{Schema: s}, &end{}, &peer{})
+	p, err := topic.AddProducer(k.Context(), edge.ProducerOptions{Schema: s}, &producerEvents{}, &peer{})
 	if err != nil {
 		return -1, err
 	}
@@ -40,7 +40,7 @@ func (k *kit) tryConsumer(topic *topic.Topic, name string, s *edge.Schema, any b
 }
 
 // The expected results were observed on Pulsar 4.0.7.
-func TestWhoSetsATopicsSchema(t *testing.T) {
+func TestConsumerSchemaDependsOnEarlierClients(t *testing.T) {
 	k := newKit(t, nil)
 	for _, c := range []struct {
 		name   string
@@ -51,7 +51,7 @@ func TestWhoSetsATopicsSchema(t *testing.T) {
 		{"a consumer that accepts any schema", func(topic *topic.Topic) error { return k.tryConsumer(topic, "any", nil, true) }, nil},
 		{"a consumer without a schema", func(topic *topic.Topic) error { return k.tryConsumer(topic, "none", nil, false) }, edge.ErrIncompatibleSchema},
 		{"a producer without a schema", func(topic *topic.Topic) error {
-			_, err := topic.AddProducer(k.Context(), edge.ProducerOptions{}, &end{}, &peer{})
+			_, err := topic.AddProducer(k.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
 			return err
 		}, edge.ErrIncompatibleSchema},
 		{"a compatible schema", func(topic *topic.Topic) error { _, err := k.tryProducer(topic, avro(schemaAB)); return err }, nil},
@@ -83,12 +83,12 @@ func TestSchemaPolicies(t *testing.T) {
 	}
 	set("public/default", func(p *catalog.Policies) { p.SchemaEnforced, p.SchemaAutoUpdate = &yes, &no })
 	_, err := k.tryProducer(topic, nil)
-	wants(t, "no schema with validation enforced", err, edge.ErrIncompatibleSchema)
+	wantErr(t, "no schema with validation enforced", err, edge.ErrIncompatibleSchema)
 	if _, err := k.tryProducer(k.topic("bare"), nil); err != nil {
 		t.Errorf("no schema on a topic without one: %v", err)
 	}
 	_, err = k.tryProducer(topic, avro(schemaAB))
-	wants(t, "new schema with auto-update disabled", err, edge.ErrIncompatibleSchema)
+	wantErr(t, "new schema with auto-update disabled", err, edge.ErrIncompatibleSchema)
 	if v, err := k.broker.Schemas().Register(k.Context(), topic.Name(), *avro(schemaAB), true); v != 1 || err != nil {
 		t.Errorf("admin Register = %d, %v; want 1", v, err)
 	}
@@ -115,16 +115,16 @@ func TestSchemasAreBounded(t *testing.T) {
 		return k.broker.Schemas().Register(k.Context(), k.name("t"), s, false)
 	}
 	_, err := put(edge.Schema{Type: 0, Data: make([]byte, 1<<20)})
-	wants(t, "oversized schema", err, edge.ErrInvalidSchema)
+	wantErr(t, "oversized schema", err, edge.ErrInvalidSchema)
 	_, err = put(edge.Schema{Type: 0, Properties: map[string]string{"k": string(make([]byte, 1<<20))}})
-	wants(t, "oversized property", err, edge.ErrInvalidSchema)
+	wantErr(t, "oversized property", err, edge.ErrInvalidSchema)
 	for i := range 100 {
 		if v, err := put(edge.Schema{Type: 0, Data: []byte{byte(i)}}); v != int64(i) || err != nil {
 			t.Fatal(i, v, err)
 		}
 	}
 	_, err = put(edge.Schema{Type: 0, Data: []byte("one more")})
-	wants(t, "too many versions", err, edge.ErrLimit)
+	wantErr(t, "too many versions", err, edge.ErrLimit)
 	for i := range 3 {
 		if _, err = k.broker.Schemas().Register(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false); err != nil {
 			break
@@ -133,11 +133,11 @@ func TestSchemasAreBounded(t *testing.T) {
 	if err == nil {
 		_, err = k.broker.Schemas().Register(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: make([]byte, 120<<10)}, false)
 	}
-	wants(t, "total size of a topic's schemas", err, edge.ErrLimit)
+	wantErr(t, "total size of a topic's schemas", err, edge.ErrLimit)
 }
 
 // Concurrent registrations of two schemas must yield one version per schema.
-func TestSchemasBroughtAtOnce(t *testing.T) {
+func TestConcurrentSchemaRegistration(t *testing.T) {
 	k := newKit(t, nil)
 	var all sync.WaitGroup
 	versions := make([]int64, 40)
@@ -158,7 +158,7 @@ func TestSchemasBroughtAtOnce(t *testing.T) {
 	}
 }
 
-func TestWhatWasBeforeADeletion(t *testing.T) {
+func TestSchemaVersionsAfterDelete(t *testing.T) {
 	k := newKit(t, nil)
 	topic, c := k.topic("t"), k.broker.Schemas()
 	if _, err := k.tryProducer(topic, avro(schemaA)); err != nil {
@@ -171,7 +171,7 @@ func TestWhatWasBeforeADeletion(t *testing.T) {
 		t.Errorf("GetLive(latest) = %+v, %d, %v; want the deletion marker at version 1", s, at, err)
 	}
 	_, _, err := c.GetLive(k.Context(), topic.Name(), 0)
-	wants(t, "GetLive of a deleted version", err, edge.ErrSchemaNotFound)
+	wantErr(t, "GetLive of a deleted version", err, edge.ErrSchemaNotFound)
 	if s, _, err := c.Get(k.Context(), topic.Name(), 0); err != nil || string(s.Data) != schemaA {
 		t.Errorf("Get did not return the deleted version: %v", err)
 	}

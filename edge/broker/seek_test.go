@@ -10,7 +10,7 @@ import (
 	"wayside/edge/broker"
 )
 
-func TestSeekSendsTheConsumerAwayAndGoesOnAtTheEntry(t *testing.T) {
+func TestSeekClosesConsumerAndMovesCursor(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
@@ -24,7 +24,7 @@ func TestSeekSendsTheConsumerAwayAndGoesOnAtTheEntry(t *testing.T) {
 			if err := c.Seek(t.Context(), edge.SeekTarget{Position: at[4]}); err != nil {
 				t.Fatal(err)
 			}
-			if in.reason() == nil {
+			if in.closeErr() == nil {
 				t.Fatal("the consumer was not closed")
 			}
 			c, in = k.subscribe(topic, subscription("s", kind))
@@ -39,7 +39,7 @@ func TestSeekSendsTheConsumerAwayAndGoesOnAtTheEntry(t *testing.T) {
 	}
 }
 
-func TestReaderKeepsASoughtPosition(t *testing.T) {
+func TestReaderKeepsSeekPositionAcrossReconnect(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("reader")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -120,7 +120,7 @@ func TestPeekFindsTheNthUnacked(t *testing.T) {
 	}
 }
 
-func TestASeekByTimeGoesToTheFirstPublishedThenOrLater(t *testing.T) {
+func TestSeekByTimeFindsFirstEntryAtOrAfter(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("time")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -142,7 +142,7 @@ func TestASeekByTimeGoesToTheFirstPublishedThenOrLater(t *testing.T) {
 	}
 }
 
-func TestARollbackBeginsInThePast(t *testing.T) {
+func TestSubscribeWithRollbackDuration(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Clock = func() time.Time { return time.UnixMilli(10_000) } })
 	topic := k.topic("rollback")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -156,7 +156,7 @@ func TestARollbackBeginsInThePast(t *testing.T) {
 	}
 }
 
-func TestWhereANonDurableSubscriptionBegins(t *testing.T) {
+func TestNonDurableStartPosition(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("start")
 	p, _ := k.producer(topic, edge.ProducerOptions{})

@@ -21,20 +21,20 @@ import (
 // is paused.
 type worker struct {
 	*topic.Consumer
-	mu   sync.Mutex
-	in   *inbox
-	done int // number of deliveries processed
-	rest bool
+	mu     sync.Mutex
+	in     *inbox
+	done   int // number of deliveries processed
+	paused bool
 }
 
 func (w *worker) work() (messages int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.rest {
+	if w.paused {
 		return 0
 	}
 	for _, d := range w.in.all()[w.done:] {
-		w.Ack(parts(d.Entry.Position), false, nil)
+		w.Ack(ackIDs(d.Entry.Position), false, nil)
 		w.Flow(int(d.Entry.Meta.Messages))
 		messages += int(d.Entry.Meta.Messages)
 		w.done++
@@ -61,7 +61,7 @@ func TestNegativePermitsRecover(t *testing.T) {
 	eventually(t, "all messages are delivered", func() bool {
 		// This worker pauses twice, each time until the others have consumed a fifth of the
 		// messages.
-		sleeper.rest = got > batches*size/5 && got < batches*size*2/5 || got > batches*size*3/5 && got < batches*size*4/5
+		sleeper.paused = got > batches*size/5 && got < batches*size*2/5 || got > batches*size*3/5 && got < batches*size*4/5
 		for _, w := range workers {
 			got += w.work()
 			if permits := w.Stats().Permits; permits > queue || permits <= queue-size-1 {
@@ -111,13 +111,13 @@ func TestNewKeySharedConsumerGetsKeysWithoutPendingEntries(t *testing.T) {
 		}
 		c1.Close()
 		in2.await(t, held+more-round*25) // all unacknowledged messages
-		inKeyOrder(t, in2)
+		wantKeyOrder(t, in2)
 		k.stop()
 	}
 }
 
 // wantKeyOrder checks that the entries of each key were delivered once and in order.
-func inKeyOrder(t *testing.T, in *inbox) {
+func wantKeyOrder(t *testing.T, in *inbox) {
 	t.Helper()
 	last := map[uint16]edge.Position{}
 	for _, d := range in.all() {
@@ -160,7 +160,7 @@ func TestUnackedLimitIsReported(t *testing.T) {
 // Consumer churn must not leave the dispatcher waiting for a read that is no longer pending.
 func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(5)) })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(5)) })
 	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	var clients sync.WaitGroup
@@ -169,7 +169,7 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 		clients.Go(func() {
 			rnd := rand.New(rand.NewPCG(uint64(i), 0))
 			for range each {
-				in := &inbox{room: -1}
+				in := &inbox{writable: -1}
 				c, err := topic.Subscribe(t.Context(), subscription("s", edge.Shared), in, &peer{})
 				if err != nil {
 					t.Error(err)
@@ -180,7 +180,7 @@ func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
 					p.Publish(message("x"), func(edge.Receipt, error) {})
 				}
 				if got := in.all(); len(got) > 0 && rnd.IntN(2) == 0 {
-					c.Ack(parts(got[0].Entry.Position), false, nil)
+					c.Ack(ackIDs(got[0].Entry.Position), false, nil)
 				}
 				if i == 0 {
 					k.broker.RunMaintenance(0) // expires messages
@@ -238,12 +238,12 @@ func TestRedeliveryCountsArePerMessageAndDurable(t *testing.T) {
 	for round := uint32(1); round <= 3; round++ {
 		c.Redeliver([]edge.Position{at[1]}, -1)
 		eventually(t, "the message is redelivered", func() bool { all := in.all(); return all[len(all)-1].Redelivered == round })
-		heir, its := k.subscribe(k.topic("t"), subscription("s", edge.Shared))
-		heir.Flow(100)
+		successor, successorIn := k.subscribe(k.topic("t"), subscription("s", edge.Shared))
+		successor.Flow(100)
 		c.Close() // the consumer fails with the message pending
-		its.await(t, 4)
-		counts(its, map[string]uint32{"poison": round})
-		c, in = heir, its
+		successorIn.await(t, 4)
+		counts(successorIn, map[string]uint32{"poison": round})
+		c, in = successor, successorIn
 		if round == 2 {
 			k.restart(nil)
 			c, in = k.subscribe(k.topic("t"), subscription("s", edge.Shared))
@@ -283,17 +283,19 @@ func TestUnackedLimitsApplyPerEntryAndRelease(t *testing.T) {
 	}
 }
 
-func withSlot(body string, slot uint16) edge.Message {
+func withKeyHash(body string, slot uint16) edge.Message {
 	m := message(body)
 	m.Meta.KeyHash = slot
 	return m
 }
 
-func TestASlotThatWaitedInVainIsFreeAgain(t *testing.T) {
+func TestKeyUnblocksWhenItsQueuedEntryIsAcked(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("slots")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	put := func(body string, slot uint16) edge.Position { return recv(t, send(p, withSlot(body, slot))).Position }
+	put := func(body string, slot uint16) edge.Position {
+		return recv(t, send(p, withKeyHash(body, slot))).Position
+	}
 	a, inA := k.subscribe(topic, subscription("s", edge.KeyShared))
 	a.Flow(100)
 	put("x1", 1)
@@ -325,7 +327,7 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		var all []edge.Message
 		for i := range 40 {
-			all = append(all, withSlot(fmt.Sprint(i), uint16(1+i%2*60_000)))
+			all = append(all, withKeyHash(fmt.Sprint(i), uint16(1+i%2*60_000)))
 		}
 		a, inA := k.subscribe(topic, subscription("s", edge.KeyShared))
 		a.Flow(5 + rnd.IntN(20))
@@ -366,14 +368,14 @@ func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
 }
 
 // scriptedReceiver reports no writable bytes on the WritableBytes calls that full selects.
-type roomFor struct {
+type scriptedReceiver struct {
 	*inbox
-	asked atomic.Int32
-	none  func(asked int32) bool
+	calls atomic.Int32
+	full  func(asked int32) bool
 }
 
-func (r *roomFor) WritableBytes() int {
-	if r.none(r.asked.Add(1)) {
+func (r *scriptedReceiver) WritableBytes() int {
+	if r.full(r.calls.Add(1)) {
 		return 0
 	}
 	return 1 << 20
@@ -381,18 +383,18 @@ func (r *roomFor) WritableBytes() int {
 
 // A consumer that becomes writable during a dispatch round must not receive an entry ahead of a
 // deferred entry with the same key hash.
-func TestRoomThatComesBackLetsNothingOvertake(t *testing.T) {
+func TestKeyOrderHoldsWhenConsumerBecomesWritable(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("room")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(4, func(_ int, m *edge.Message) { m.Meta.KeyHash = 7 })...)
-	r := &roomFor{inbox: &inbox{room: -1}, none: func(asked int32) bool { return asked == 2 || asked == 8 }} // the first offer of each round
+	r := &scriptedReceiver{inbox: &inbox{writable: -1}, full: func(asked int32) bool { return asked == 2 || asked == 8 }} // the first offer of each round
 	c, err := topic.Subscribe(t.Context(), subscription("s", edge.KeyShared), r, &peer{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.Flow(10)
-	eventually(t, "both rounds are over", func() bool { return r.asked.Load() >= 8 })
+	eventually(t, "both rounds are over", func() bool { return r.calls.Load() >= 8 })
 	c.Wake()
 	if got := r.await(t, 4); !slices.Equal(got, numbers(0, 4)) {
 		t.Fatalf("got %v", got)
@@ -400,28 +402,28 @@ func TestRoomThatComesBackLetsNothingOvertake(t *testing.T) {
 }
 
 // The consumer becomes unwritable between the planning of a read and its result.
-func TestRoomThatGoesAmidARoundHoldsUpNobodyElse(t *testing.T) {
+func TestUnwritableConsumerDoesNotBlockOthers(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.UnackedPerConsumer = 1 })
 	topic := k.topic("others")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const slotA, slotB = 60_000, 1
 	a, inA := k.subscribe(topic, subscription("s", edge.KeyShared))
-	b := &roomFor{inbox: &inbox{room: -1}, none: func(int32) bool { return false }}
+	b := &scriptedReceiver{inbox: &inbox{writable: -1}, full: func(int32) bool { return false }}
 	cb, err := topic.Subscribe(t.Context(), subscription("s", edge.KeyShared), b, &peer{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	a.Flow(10)
 	cb.Flow(10)
-	first := []edge.Position{recv(t, send(p, withSlot("a1", slotA))).Position, recv(t, send(p, withSlot("b1", slotB))).Position}
+	first := []edge.Position{recv(t, send(p, withKeyHash("a1", slotA))).Position, recv(t, send(p, withKeyHash("b1", slotB))).Position}
 	inA.await(t, 1)
 	b.await(t, 1)
 	// Both consumers are at their limit. The entry for b fills a whole read, and the entry for a
 	// follows it.
-	recv(t, send(p, withSlot(strings.Repeat("b", 256<<10), slotB)))
-	recv(t, send(p, withSlot("a2", slotA)))
-	b.none = func(asked int32) bool { return asked == 2 || asked >= 5 } // at the first offer, at the second and from then on
-	b.asked.Store(0)
+	recv(t, send(p, withKeyHash(strings.Repeat("b", 256<<10), slotB)))
+	recv(t, send(p, withKeyHash("a2", slotA)))
+	b.full = func(asked int32) bool { return asked == 2 || asked >= 5 } // at the first offer, at the second and from then on
+	b.calls.Store(0)
 	k.ack(a, first...)
 	if got := inA.await(t, 2); got[1] != "a2" {
 		t.Fatalf("got %v", got)

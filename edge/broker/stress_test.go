@@ -31,7 +31,7 @@ var (
 //   - A consumer receives entries only while it has permits, and none after it is closed.
 //   - Every backlog drains once the faults stop.
 //   - No memory or goroutine leaks.
-func TestManyClientsInBadWeather(t *testing.T) {
+func TestStressWithStoreFaults(t *testing.T) {
 	for seed := *stressFirst; seed < *stressFirst+*stressSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { newStress(t, seed).run() })
 	}
@@ -75,32 +75,32 @@ func newStress(t *testing.T, seed uint64) *stress {
 }
 
 func (s *stress) run() {
-	ctx, cancel := context.WithTimeout(s.Context(), 6*patience)
+	ctx, cancel := context.WithTimeout(s.Context(), 6*waitTimeout)
 	defer cancel()
-	fine := make(chan struct{})
-	var weather, clients sync.WaitGroup
-	weather.Go(func() { s.weather(fine) })
+	stop := make(chan struct{})
+	var faults, clients sync.WaitGroup
+	faults.Go(func() { s.injectFaults(stop) })
 	for range 3 {
 		clients.Go(s.client(ctx, (*stressClient).produce))
 	}
 	for range 8 {
 		clients.Go(s.client(ctx, (*stressClient).consume))
 	}
-	clients.Go(s.client(ctx, (*stressClient).administrate))
+	clients.Go(s.client(ctx, (*stressClient).administer))
 	clients.Wait()
-	close(fine)
-	weather.Wait()
+	close(stop)
+	faults.Wait()
 	if ctx.Err() != nil {
 		s.Fatal("the clients timed out")
 	}
 	for _, name := range s.names {
 		s.drain(name)
-		s.compare(name)
+		s.verifyReceipts(name)
 	}
 }
 
 // injectFaults briefly stalls and fails the store until stop is closed.
-func (s *stress) weather(fine <-chan struct{}) {
+func (s *stress) injectFaults(stop <-chan struct{}) {
 	for i := 0; ; i++ {
 		switch i % 6 {
 		case 1, 3:
@@ -115,7 +115,7 @@ func (s *stress) weather(fine <-chan struct{}) {
 		}
 		select {
 		case <-time.After(3 * time.Millisecond):
-		case <-fine:
+		case <-stop:
 			s.store.Fail(nil)
 			s.store.Release()
 			return
@@ -157,7 +157,7 @@ func (s *stress) drain(name edge.TopicName) {
 		in.flow(c, 1<<20)
 		eventually(s.T, fmt.Sprintf("%s of %s drains", sub, name), func() bool {
 			if at := in.take(100); len(at) > 0 {
-				c.Ack(parts(at...), false, nil)
+				c.Ack(ackIDs(at...), false, nil)
 			}
 			return topic.Stats().Subscriptions[sub].Backlog == 0
 		})
@@ -170,17 +170,17 @@ func (s *stress) drain(name edge.TopicName) {
 }
 
 // verifyReceipts checks every receipt for an untrimmed entry against the stored data.
-func (s *stress) compare(name edge.TopicName) {
+func (s *stress) verifyReceipts(name edge.TopicName) {
 	topic, err := s.broker.Open(s.Context(), name, true)
 	if err != nil {
 		s.Fatal(err)
 	}
-	spans, seen := topic.Ledgers(), 0
+	ledgers, seen := topic.Ledgers(), 0
 	s.mu.Lock()
 	receipts := s.receipts[name]
 	s.mu.Unlock()
 	for at, body := range receipts {
-		if !spans.Start().Less(at) {
+		if !ledgers.Start().Less(at) {
 			continue
 		}
 		seen++
@@ -193,7 +193,7 @@ func (s *stress) compare(name edge.TopicName) {
 }
 
 // recordReceipt records a receipt and checks that positions increase.
-func (s *stress) receipted(name edge.TopicName, at edge.Position, body string) {
+func (s *stress) recordReceipt(name edge.TopicName, at edge.Position, body string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.last[name].Less(at) {
@@ -209,13 +209,13 @@ func (s *stress) receipted(name edge.TopicName, at edge.Position, body string) {
 // stressClient is a producer, consumer or administrator that acts at random.
 type stressClient struct {
 	*stress
-	ctx      context.Context
-	rnd      *rand.Rand
-	producer *topic.Producer
-	onto     edge.TopicName // the producer's topic
-	sequence int64
-	consumer *topic.Consumer
-	in       *stressInbox
+	ctx       context.Context
+	rnd       *rand.Rand
+	producer  *topic.Producer
+	topicName edge.TopicName // the producer's topic
+	sequence  int64
+	consumer  *topic.Consumer
+	in        *stressInbox
 }
 
 func (c *stressClient) anyTopic() (*topic.Topic, error) {
@@ -241,11 +241,11 @@ func (c *stressClient) produce() {
 			return
 		}
 		o := edge.ProducerOptions{Access: []edge.AccessMode{0, 0, 0, edge.AccessWait, edge.AccessFence}[c.rnd.IntN(5)]}
-		if c.producer, err = topic.AddProducer(c.ctx, o, &end{}, &peer{}); err != nil {
+		if c.producer, err = topic.AddProducer(c.ctx, o, &producerEvents{}, &peer{}); err != nil {
 			c.producer = nil
 			return
 		}
-		c.onto, c.sequence = topic.Name(), 0
+		c.topicName, c.sequence = topic.Name(), 0
 	}
 	for range 1 + c.rnd.IntN(20) {
 		c.publish()
@@ -269,10 +269,10 @@ func (c *stressClient) publish() {
 	}
 	c.sequence++
 	m.Lease, _ = c.broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data)))
-	name, body := c.onto, string(m.Data)
+	name, body := c.topicName, string(m.Data)
 	c.producer.Publish(m, func(r edge.Receipt, err error) {
 		if err == nil && !r.Duplicate {
-			c.receipted(name, r.Position, body)
+			c.recordReceipt(name, r.Position, body)
 		}
 	})
 }
@@ -294,7 +294,7 @@ func (c *stressClient) consume() {
 		c.in.stalled.Store(!c.in.stalled.Load())
 		c.consumer.Wake()
 	case n < 89:
-		c.in.giveBack(c.consumer)
+		c.in.returnUnsent(c.consumer)
 	case n < 92:
 		_ = c.consumer.Seek(c.ctx, edge.SeekTarget{Position: edge.Earliest})
 	case n < 94:
@@ -335,7 +335,7 @@ func (c *stressClient) ack() {
 	if cumulative {
 		at = at[len(at)-1:]
 	}
-	all := parts(at...)
+	all := ackIDs(at...)
 	if c.rnd.IntN(5) == 0 {
 		all[0].AckSet = []uint64{c.rnd.Uint64()}
 	}
@@ -360,7 +360,7 @@ func (c *stressClient) nack() {
 }
 
 // administer runs one random admin operation.
-func (c *stressClient) administrate() {
+func (c *stressClient) administer() {
 	topic, err := c.anyTopic()
 	if err != nil {
 		return
@@ -462,7 +462,7 @@ func (b *stressInbox) take(n int) []edge.Position {
 }
 
 // returnUnsent returns the newer half of the deliveries to the consumer.
-func (b *stressInbox) giveBack(c *topic.Consumer) {
+func (b *stressInbox) returnUnsent(c *topic.Consumer) {
 	b.mu.Lock()
 	half := len(b.got) / 2
 	back := b.got[half:]

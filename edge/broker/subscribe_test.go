@@ -12,18 +12,18 @@ import (
 	"wayside/edge/memory"
 )
 
-func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
+func TestSubscriptionRecreatedDuringDeleteSurvives(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("again")
 	k.subscribe(topic, subscription("s", edge.Shared))
-	var made <-chan error
+	var created <-chan error
 	hook := func(string) {
-		made = outcome(func() error {
+		created = goErr(func() error {
 			_, err := topic.Subscribe(context.Background(), subscription("s", edge.Shared), &inbox{}, &peer{})
 			return err
 		})
-		ready := time.After(briefly)
-		for len(made) == 0 {
+		ready := time.After(quietPeriod)
+		for len(created) == 0 {
 			select {
 			case <-ready:
 				return
@@ -31,14 +31,14 @@ func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
 			}
 		}
 	}
-	k.hooks.drop.Store(&hook)
+	k.hooks.deleteCursor.Store(&hook)
 	if err := topic.Subscriptions().Delete(t.Context(), "s", true); err != nil {
 		t.Fatal(err)
 	}
-	if err := recv(t, made); err != nil {
+	if err := recv(t, created); err != nil {
 		t.Fatal(err)
 	}
-	k.hooks.drop.Store(nil)
+	k.hooks.deleteCursor.Store(nil)
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +47,7 @@ func TestASubscriptionMadeAgainOutlivesTheDeletionOfTheOldOne(t *testing.T) {
 	}
 }
 
-func TestNothingBringsARemovedSubscriptionBack(t *testing.T) {
+func TestSeekDoesNotRestoreDeletedSubscription(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("ghost")
 	o := subscription("s", edge.Failover)
@@ -75,7 +75,7 @@ func TestNothingBringsARemovedSubscriptionBack(t *testing.T) {
 	}
 }
 
-func TestAConsumerThatIsGoneCannotUnsubscribe(t *testing.T) {
+func TestClosedConsumerCannotUnsubscribe(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("gone")
 	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -90,27 +90,27 @@ func TestAConsumerThatIsGoneCannotUnsubscribe(t *testing.T) {
 	}
 }
 
-func TestSubscribeSaysThatTheTopicWasUnloaded(t *testing.T) {
+func TestSubscribeReportsConcurrentUnload(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("unloading")
 	k.store.Hold()
-	made := outcome(func() error {
+	created := goErr(func() error {
 		_, err := topic.Subscribe(context.Background(), subscription("s", edge.Shared), &inbox{}, &peer{})
 		return err
 	})
 	eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
-	unloaded := outcome(func() error { return k.broker.Unload(context.Background(), topic.Name()) })
+	unloaded := goErr(func() error { return k.broker.Unload(context.Background(), topic.Name()) })
 	eventually(t, "the unload has started", func() bool { return len(k.broker.OpenTopics()) == 0 })
 	k.store.Release()
 	if err := recv(t, unloaded); err != nil {
 		t.Fatal(err)
 	}
-	if err := recv(t, made); !errors.Is(err, edge.ErrUnloaded) {
+	if err := recv(t, created); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("Subscribe: got %v, want ErrUnloaded", err)
 	}
 }
 
-func TestAFollowerLearnsThatItsLeaderIsGone(t *testing.T) {
+func TestDeletingLeaderClosesFollower(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("follow")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -122,7 +122,7 @@ func TestAFollowerLearnsThatItsLeaderIsGone(t *testing.T) {
 	if err := lead.Unsubscribe(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
-	if err := in.reason(); !errors.Is(err, edge.ErrUnloaded) {
+	if err := in.closeErr(); !errors.Is(err, edge.ErrUnloaded) {
 		t.Fatalf("follower closed with %v, want ErrUnloaded", err)
 	}
 	if _, err := topic.Subscribe(t.Context(), o, &inbox{}, &peer{}); !errors.Is(err, edge.ErrSubscriptionNotFound) {
@@ -137,7 +137,7 @@ func TestAFollowerLearnsThatItsLeaderIsGone(t *testing.T) {
 	}
 }
 
-func TestACumulativeAckBeyondTheEndIsIgnored(t *testing.T) {
+func TestCumulativeAckBeyondEndIsIgnored(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("beyond")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -145,7 +145,7 @@ func TestACumulativeAckBeyondTheEndIsIgnored(t *testing.T) {
 	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))
 	for _, beyond := range []edge.Position{{Ledger: at[1].Ledger, Entry: at[1].Entry + 1}, {Ledger: at[1].Ledger + 1}, edge.Latest} {
 		done := make(chan error, 1)
-		c.Ack(parts(beyond), true, func(err error) { done <- err })
+		c.Ack(ackIDs(beyond), true, func(err error) { done <- err })
 		if err := recv(t, done); err != nil {
 			t.Fatal(err)
 		}
@@ -155,7 +155,7 @@ func TestACumulativeAckBeyondTheEndIsIgnored(t *testing.T) {
 	}
 }
 
-func TestRedeliveryCountsOutliveACleanStop(t *testing.T) {
+func TestRedeliveryCountsSurviveShutdown(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("stop")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -180,28 +180,28 @@ func TestRedeliveryCountsOutliveACleanStop(t *testing.T) {
 
 // AddProducer waits until its initial subscription is durable, even if another caller is creating
 // it.
-func TestAnInitialSubscriptionThatIsBeingMadeIsWaitedFor(t *testing.T) {
+func TestAddProducerWaitsForInitialSubscription(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("initial")
 	k.store.Hold()
-	made := outcome(func() error {
+	created := goErr(func() error {
 		return topic.Subscriptions().Create(context.Background(), "s", edge.Earliest)
 	})
 	eventually(t, "the subscription is being created", func() bool { return len(topic.Stats().Subscriptions) == 1 })
-	added := outcome(func() error {
-		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &end{}, &peer{})
+	added := goErr(func() error {
+		_, err := topic.AddProducer(context.Background(), edge.ProducerOptions{InitialSubscription: "s"}, &producerEvents{}, &peer{})
 		return err
 	})
-	stillWaits(t, "AddProducer", added)
+	wantBlocked(t, "AddProducer", added)
 	k.store.Release()
-	for _, ch := range []<-chan error{made, added} {
+	for _, ch := range []<-chan error{created, added} {
 		if err := recv(t, ch); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-func TestAnAckThatFailedIsSavedLater(t *testing.T) {
+func TestFailedAckIsSavedLater(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("later")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -210,7 +210,7 @@ func TestAnAckThatFailedIsSavedLater(t *testing.T) {
 	save := func() error { return errors.New("no space") }
 	k.hooks.save.Store(&save)
 	done := make(chan error, 1)
-	c.Ack(parts(at[0]), false, func(err error) { done <- err })
+	c.Ack(ackIDs(at[0]), false, func(err error) { done <- err })
 	if err := recv(t, done); err == nil {
 		t.Fatal("a failed write was confirmed")
 	}
@@ -223,7 +223,7 @@ func TestAnAckThatFailedIsSavedLater(t *testing.T) {
 	}
 }
 
-func TestWhoFollowsNoLongerIsLeftAlone(t *testing.T) {
+func TestDeletingLeaderKeepsFormerFollowerOpen(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("alone")
 	lead, _ := k.subscribe(topic, subscription("lead", edge.Shared))
@@ -235,14 +235,14 @@ func TestWhoFollowsNoLongerIsLeftAlone(t *testing.T) {
 	if err := lead.Unsubscribe(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
-	if err := in.reason(); err != nil {
+	if err := in.closeErr(); err != nil {
 		t.Fatalf("the consumer was closed with %v", err)
 	}
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publish(p, "a")
 }
 
-func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
+func TestAttachmentIsSavedWithAck(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("plan")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -256,12 +256,12 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 	done := make(chan error, 1)
 	beyond := edge.Position{Ledger: at[3].Ledger + 1}
 	for i, upTo := range []*edge.Position{&at[1], nil, &beyond} {
-		plan := []byte{byte(i)}
-		c.SaveAttachment(plan, 0, upTo, func(err error) { done <- err })
+		attachment := []byte{byte(i)}
+		c.SaveAttachment(attachment, 0, upTo, func(err error) { done <- err })
 		if err := recv(t, done); err != nil {
 			t.Fatal(err)
 		}
-		plan[0] = 99 // the caller still owns the slice
+		attachment[0] = 99 // the caller still owns the slice
 		if got := c.Attachment(); !slices.Equal(got, []byte{byte(i)}) {
 			t.Fatalf("unexpected attachment %v", got)
 		}
@@ -280,13 +280,13 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 	if err := recv(t, done); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("SaveAttachment after Close: got %v, want ErrClosed", err)
 	}
-	c.Ack(parts(at[0]), false, func(err error) { done <- err })
+	c.Ack(ackIDs(at[0]), false, func(err error) { done <- err })
 	if err := recv(t, done); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("Ack after Close: got %v, want ErrClosed", err)
 	}
 }
 
-func TestWhatSubscribeRefuses(t *testing.T) {
+func TestSubscribeErrors(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.ConsumersPerSubscription, o.SubscriptionsPerTopic = 2, 6 })
 	topic := k.topic("refuse")
 	sticky := func(r ...edge.HashRange) edge.SubscribeOptions {
@@ -308,7 +308,7 @@ func TestWhatSubscribeRefuses(t *testing.T) {
 	unordered.OutOfOrder = true
 	follows := subscription("new", edge.Exclusive)
 	follows.Follow = "nobody"
-	for what, c := range map[string]struct {
+	for desc, c := range map[string]struct {
 		o    edge.SubscribeOptions
 		want error
 	}{
@@ -327,7 +327,7 @@ func TestWhatSubscribeRefuses(t *testing.T) {
 	} {
 		in := &inbox{}
 		if _, err := topic.Subscribe(t.Context(), c.o, in, &peer{}); !errors.Is(err, c.want) {
-			t.Errorf("%s: got %v, want %v", what, err, c.want)
+			t.Errorf("%s: got %v, want %v", desc, err, c.want)
 		}
 	}
 	k.subscribe(topic, subscription("a", edge.Shared))
@@ -341,14 +341,14 @@ func TestWhatSubscribeRefuses(t *testing.T) {
 	}
 }
 
-func TestARefusalStandsInLine(t *testing.T) {
+func TestRejectIsOrderedAfterEarlierPublishes(t *testing.T) {
 	k := newKit(t, nil)
 	p, _ := k.producer(k.topic("line"), edge.ProducerOptions{})
 	k.store.Hold()
 	answers := make(chan string, 2)
 	p.Publish(message("a"), func(edge.Receipt, error) { answers <- "stored" })
-	grant, _ := k.broker.Memory().TryAcquire(memory.PoolPublish, 100)
-	p.Reject(edge.Message{Lease: grant}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
+	lease, _ := k.broker.Memory().TryAcquire(memory.PoolPublish, 100)
+	p.Reject(edge.Message{Lease: lease}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
 	k.store.Release()
 	for _, want := range []string{"stored", edge.ErrChecksum.Error()} {
 		if got := recv(t, answers); got != want {

@@ -14,22 +14,22 @@ import (
 
 // withSystemSubscriptions protects subscriptions whose names start with "up". Names that end in "!"
 // allow expiry.
-func reserve(o *broker.Options) {
+func withSystemSubscriptions(o *broker.Options) {
 	o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
 		return edge.SystemSubscription{Protected: strings.HasPrefix(name, "up"), AllowExpiry: strings.HasSuffix(name, "!")}
 	}
 }
 
 // The uplink's backlog must not expire, however long the outage lasts.
-func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
+func TestAgePoliciesSkipProtectedSubscriptions(t *testing.T) {
 	for name, rule := range map[string]func(*catalog.Policies){
 		"ttl":   func(p *catalog.Policies) { p.TTL = new(int64(60)) },
 		"evict": func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaEvict} },
 		"hold":  func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaHold} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			now := &wall{}
-			k := newKit(t, func(o *broker.Options) { o.Clock = now.time; reserve(o) })
+			now := &fakeClock{}
+			k := newKit(t, func(o *broker.Options) { o.Clock = now.time; withSystemSubscriptions(o) })
 			topic := k.topic("aged")
 			client, in := k.subscribe(topic, subscription("client", edge.Exclusive))
 			k.subscribe(topic, subscription("up", edge.Exclusive))
@@ -44,10 +44,10 @@ func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 				k.ack(client, in.from(0)...)
 				k.ack(expiring, also.from(0)...)
 			}
-			k.rule(topic.Name().String(), rule)
-			now.pass(time.Hour)
+			k.setPolicies(topic.Name().String(), rule)
+			now.advance(time.Hour)
 			k.broker.RunMaintenance(0)
-			if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); err != nil {
+			if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); err != nil {
 				t.Errorf("AddProducer: %v", err)
 			}
 			for sub, want := range map[string]int64{"client": 0, "up": 3, "up!": 0} {
@@ -60,17 +60,17 @@ func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 }
 
 // An idle topic with an unforwarded backlog must not be loaded for expiry in every round.
-func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
-	now := &wall{}
-	k := newKit(t, func(o *broker.Options) { o.Clock = now.time; reserve(o) })
-	k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(60)) })
+func TestTopicWithProtectedBacklogIsLoadedOnce(t *testing.T) {
+	now := &fakeClock{}
+	k := newKit(t, func(o *broker.Options) { o.Clock = now.time; withSystemSubscriptions(o) })
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	topic := k.topic("waits")
 	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	p.Close(nil)
 	c.Close()
-	now.pass(time.Hour)
+	now.advance(time.Hour)
 	k.broker.RunMaintenance(3 * time.Minute)
 	for round, want := range []int{1, 0, 0} {
 		k.broker.RunMaintenance(0)
@@ -84,8 +84,8 @@ func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
 	}
 }
 
-func TestUnsubscribingFromWhatWaitsTakesForce(t *testing.T) {
-	k := newKit(t, reserve)
+func TestUnsubscribeWithUnforwardedBacklogNeedsForce(t *testing.T) {
+	k := newKit(t, withSystemSubscriptions)
 	topic := k.topic("waits")
 	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -100,7 +100,7 @@ func TestUnsubscribingFromWhatWaitsTakesForce(t *testing.T) {
 
 // No subscription receives a marker, so one on a routed topic would be acknowledged and never forwarded.
 func TestMarkerIsRefusedOnRoutedTopic(t *testing.T) {
-	k := newKit(t, reserve)
+	k := newKit(t, withSystemSubscriptions)
 	topic := k.topic("routed")
 	k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -112,9 +112,9 @@ func TestMarkerIsRefusedOnRoutedTopic(t *testing.T) {
 }
 
 func TestClientsCannotCrowdOutInternalSubscriptions(t *testing.T) {
-	k := newKit(t, reserve)
+	k := newKit(t, withSystemSubscriptions)
 	topic := k.topic("full")
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Subscriptions, p.Consumers = new(int64(1)), new(int64(1)) })
+	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.Subscriptions, p.Consumers = new(int64(1)), new(int64(1)) })
 	k.subscribe(topic, subscription("client", edge.Exclusive))
 	o := subscription("up", edge.Exclusive)
 	o.System = true

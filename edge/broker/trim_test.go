@@ -13,7 +13,7 @@ import (
 
 // Acknowledged entries stay readable up to Options.KeepAcked. Beyond that, the oldest ledgers
 // across all topics are trimmed.
-func TestTheNewestAcknowledgedDataIsKept(t *testing.T) {
+func TestNewestAcknowledgedDataIsKept(t *testing.T) {
 	const entry = 100
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 3 * edgetest.MemRollAfter * entry })
 	stored := func(topic *topic.Topic) int64 {
@@ -89,7 +89,7 @@ func TestUnacknowledgedDataIsNotTrimmed(t *testing.T) {
 }
 
 // TrimNow ignores Options.KeepAcked but keeps unacknowledged and retained entries.
-func TestTrimmedByRequest(t *testing.T) {
+func TestTrimNow(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 1 << 30 })
 	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -113,7 +113,7 @@ func TestTrimmedByRequest(t *testing.T) {
 	if n := entries(); n != 0 {
 		t.Fatalf("%d acknowledged entries are stored, want 0", n)
 	}
-	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
+	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
 	k.publishAll(p, messages(5, nil)...)
 	in.await(t, 15)
 	for _, d := range in.all()[10:] {

@@ -65,7 +65,7 @@ func (k *kit) publishIn(p *topic.Producer, id edge.TxnID, bodies ...string) (at 
 	return at
 }
 
-func sendIn(p *topic.Producer, id edge.TxnID, body string) <-chan answer {
+func sendIn(p *topic.Producer, id edge.TxnID, body string) <-chan publishResult {
 	m := message(body)
 	m.Meta.Producer, m.Meta.InTxn, m.Meta.Txn = p.Name(), true, id
 	return send(p, m)
@@ -90,7 +90,7 @@ func (k *kit) mustAckIn(c *topic.Consumer, id edge.TxnID, at ...edge.Position) {
 
 // wantOnly checks that in receives exactly want. It publishes a sentinel to prove that nothing else
 // precedes it.
-func (k *kit) onlyThen(t *topic.Topic, p *topic.Producer, in *inbox, want ...string) {
+func (k *kit) wantOnly(t *topic.Topic, p *topic.Producer, in *inbox, want ...string) {
 	k.Helper()
 	k.publish(p, "then")
 	if got := in.await(k.T, len(want)+1); !slices.Equal(got, append(slices.Clone(want), "then")) {
@@ -100,7 +100,7 @@ func (k *kit) onlyThen(t *topic.Topic, p *topic.Producer, in *inbox, want ...str
 
 // Consumers cannot read past the first entry of an open transaction, and LastID reports the entry
 // before it.
-func TestOpenTransactionHoldsBack(t *testing.T) {
+func TestOpenTransactionLimitsReads(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		k := newKit(t, nil)
 		top := k.topic("t")
@@ -134,14 +134,14 @@ func TestOpenTransactionHoldsBack(t *testing.T) {
 		if !commit {
 			want = []string{"a", "b", "c"}
 		}
-		k.onlyThen(top, p, in, want...)
+		k.wantOnly(top, p, in, want...)
 		if err := k.end(x, commit); !errors.Is(err, edge.ErrTxnNotFound) {
 			t.Errorf("second End: got %v, want ErrTxnNotFound", err)
 		}
 	}
 }
 
-func TestAbortedAndMarkersAreNotTheNewest(t *testing.T) {
+func TestLastIDSkipsAbortedEntriesAndMarkers(t *testing.T) {
 	k := newKit(t, nil)
 	newest := func() edge.Position { return k.topic("t").LastID().Last }
 	p, _ := k.producer(k.topic("t"), edge.ProducerOptions{Name: "p"})
@@ -165,10 +165,10 @@ func TestAbortedAndMarkersAreNotTheNewest(t *testing.T) {
 	c, in := k.subscribe(k.topic("t"), subscription("s", edge.Exclusive))
 	c.Flow(10)
 	p, _ = k.producer(k.topic("t"), edge.ProducerOptions{Name: "p"})
-	k.onlyThen(k.topic("t"), p, in, "a")
+	k.wantOnly(k.topic("t"), p, in, "a")
 }
 
-func TestAcksOfACommit(t *testing.T) {
+func TestTransactionalAcksApplyOnCommit(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		k := newKit(t, nil)
 		top := k.topic("t")
@@ -196,13 +196,13 @@ func TestAcksOfACommit(t *testing.T) {
 		c, in = k.subscribe(k.topic("t"), subscription("s", kind))
 		c.Flow(100)
 		p, _ = k.producer(k.topic("t"), edge.ProducerOptions{Name: "p"})
-		k.onlyThen(k.topic("t"), p, in, "b")
+		k.wantOnly(k.topic("t"), p, in, "b")
 	}
 }
 
 // Entries acknowledged in an open transaction are not delivered to any consumer. An abort
 // redelivers them, with a higher redelivery count on Shared and Key_Shared.
-func TestAcksOfAnAbort(t *testing.T) {
+func TestTransactionalAcksAreRedeliveredOnAbort(t *testing.T) {
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		for _, again := range []string{"", "redeliver", "leave", "restart"} {
 			k := newKit(t, nil)
@@ -264,7 +264,7 @@ func TestCumulativeAbortIsSilent(t *testing.T) {
 		t.Fatal(err)
 	}
 	k.mustEnd(x, false)
-	k.onlyThen(top, p, in, "a", "b", "c")
+	k.wantOnly(top, p, in, "a", "b", "c")
 	c.Redeliver(nil, -1)
 	if got := in.await(t, 8); !slices.Equal(got[4:], []string{"a", "b", "c", "then"}) {
 		t.Errorf("redelivered %q, want [a b c then]", got[4:])
@@ -321,7 +321,7 @@ func TestBatchInTransactions(t *testing.T) {
 	unacked(0)
 }
 
-func TestCumulativeInTransaction(t *testing.T) {
+func TestCumulativeAckInTransaction(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		k := newKit(t, nil)
 		top := k.topic("t")
@@ -350,7 +350,7 @@ func TestCumulativeInTransaction(t *testing.T) {
 
 // Topics and subscriptions that were not added to a transaction are rejected, as is any operation
 // after its outcome is decided.
-func TestWhoTakesNoPart(t *testing.T) {
+func TestTransactionRejectsNonMembers(t *testing.T) {
 	k := newKit(t, nil)
 	top, other := k.topic("t"), k.topic("other")
 	p, _ := k.producer(top, edge.ProducerOptions{Name: "p"})
@@ -360,10 +360,10 @@ func TestWhoTakesNoPart(t *testing.T) {
 	c.Flow(10)
 	in.await(t, 1)
 	x := k.begin(time.Minute, []string{"t"})
-	refused := func(what string, err error) {
+	refused := func(desc string, err error) {
 		t.Helper()
 		if !errors.Is(err, edge.ErrNotAllowed) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: %v", desc, err)
 		}
 	}
 	refused("topic not added", recv(t, sendIn(q, x, "x")).err)
@@ -404,13 +404,13 @@ func TestTransactionExpires(t *testing.T) {
 			t.Fatal(a.err)
 		}
 	}
-	k.onlyThen(top, p, in)
+	k.wantOnly(top, p, in)
 	if err := k.end(x, true); !errors.Is(err, edge.ErrTxnNotFound) && !errors.Is(err, edge.ErrTxnStatus) { // the status may still be ABORTING
 		t.Error(err)
 	}
 }
 
-func TestOpenTransactionSurvives(t *testing.T) {
+func TestOpenTransactionSurvivesRestartAndUnload(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		k := newKit(t, nil)
 		p, _ := k.producer(k.topic("t"), edge.ProducerOptions{Name: "p"})
@@ -435,7 +435,7 @@ func TestOpenTransactionSurvives(t *testing.T) {
 		if !commit {
 			want = []string{"a", "y1", "b"}
 		}
-		k.onlyThen(k.topic("t"), p, in, want...)
+		k.wantOnly(k.topic("t"), p, in, want...)
 		if z := k.begin(time.Minute, nil); z.Least <= y.Least {
 			t.Errorf("transaction ID %v was reused", z)
 		}
