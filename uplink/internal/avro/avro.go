@@ -1,5 +1,5 @@
 // Package avro stands in for the Avro encoder that the official client links.
-// A schema is kept as the JSON text it was given; nothing is encoded with it.
+// It keeps a schema as its original JSON and cannot encode or decode.
 package avro
 
 import (
@@ -8,13 +8,13 @@ import (
 	"fmt"
 )
 
-// ErrLeftOut says that this build cannot encode or decode Avro.
-var ErrLeftOut = errors.New("avro encoding is left out of this build")
+// ErrUnsupported reports that this build cannot encode or decode Avro.
+var ErrUnsupported = errors.New("avro encoding is not supported in this build")
 
 // Schema is the text of a schema.
 type Schema interface {
 	json.Marshaler
-	// String returns the text as given.
+	// String returns the original text.
 	String() string
 }
 
@@ -23,7 +23,7 @@ type text string
 func (t text) String() string               { return string(t) }
 func (t text) MarshalJSON() ([]byte, error) { return []byte(t), nil }
 
-// Parse keeps the text of a schema; it must be valid JSON.
+// Parse returns a Schema that holds the given text, which must be valid JSON.
 func Parse(schema string) (Schema, error) {
 	if !json.Valid([]byte(schema)) {
 		return nil, fmt.Errorf("avro schema is not JSON: %.40q", schema)
@@ -31,8 +31,8 @@ func Parse(schema string) (Schema, error) {
 	return text(schema), nil
 }
 
-// Marshal returns ErrLeftOut.
-func Marshal(schema Schema, v any) ([]byte, error) { return nil, ErrLeftOut }
+// Marshal returns ErrUnsupported.
+func Marshal(schema Schema, v any) ([]byte, error) { return nil, ErrUnsupported }
 
-// Unmarshal returns ErrLeftOut.
-func Unmarshal(schema Schema, data []byte, v any) error { return ErrLeftOut }
+// Unmarshal returns ErrUnsupported.
+func Unmarshal(schema Schema, data []byte, v any) error { return ErrUnsupported }

@@ -33,11 +33,11 @@ func TestSchedule(t *testing.T) {
 		{"2027-01-01 23:59", true, "2027-01-02 12:00"},
 	} {
 		if open, next := p.inSchedule(at(c.now)), p.nextOpening(at(c.now)); open != c.open || !next.Equal(at(c.next)) {
-			t.Errorf("%s: open %v, opens %v", c.now, open, next)
+			t.Errorf("%s: got open = %v, next opening %v", c.now, open, next)
 		}
 	}
 	if always, _ := (Limits{}).parse(); !always.inSchedule(at("2027-01-01 00:00")) || always.restricts() {
-		t.Error("without hours the link is not open")
+		t.Error("an empty schedule restricts the link")
 	}
 }
 
@@ -68,7 +68,7 @@ func TestInvalidLimits(t *testing.T) {
 	_, err := Limits{Monthly: 1000, ResetDay: 32, Schedule: "22-6, 08:00-08:00, 24:00-02:00,"}.parse()
 	for _, want := range []string{"1000 bytes a month", "32 is not a day", `"22-6"`, `"08:00-08:00"`, `"24:00-02:00"`, `""`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v lacks %s", err, want)
+			t.Errorf("error = %v, want it to contain %s", err, want)
 		}
 	}
 }

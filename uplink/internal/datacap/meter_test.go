@@ -39,8 +39,8 @@ func overheadOf(t *testing.T, c net.Conn) int64 {
 	return int64(info.Bytes_retrans) + headers4*int64(info.Segs_in+info.Segs_out)
 }
 
-// The kernel's figures of own connections are counted, those of others are not; and what a
-// connection sent between the last look and its end is not lost.
+// The meter counts outgoing connections only, including traffic between the last poll and the
+// close.
 func TestMeter(t *testing.T) {
 	// Sockets that earlier tests have left open may still send.
 	earlier := map[uint64]bool{}
@@ -124,27 +124,27 @@ func TestMeter(t *testing.T) {
 		client.Close()
 	}
 	client, accepted := send(chunk, chunk)
-	grown(2*chunk, client, "both ways")
+	grown(2*chunk, client, "both directions")
 	go client.Write(make([]byte, chunk))
 	if _, err := io.ReadFull(accepted, make([]byte, chunk)); err != nil {
 		t.Fatal(err)
 	}
 	hangUp(client, accepted)
-	grown(3*chunk, nil, "closed before the next look")
+	grown(3*chunk, nil, "closed before the next poll")
 	client, accepted = send(chunk, 0)
 	hangUp(client, accepted)
-	grown(4*chunk, nil, "come and gone between two looks")
+	grown(4*chunk, nil, "opened and closed between two polls")
 
 	d := net.Dialer{Control: m.Track}
 	server.Close()
 	refused := total()
 	if c, err := d.Dial("tcp", server.Addr().String()); err == nil {
 		c.Close()
-		t.Fatal("a closed port accepts")
+		t.Fatal("dialing a closed port succeeded")
 	}
 	for end := time.Now().Add(10 * time.Second); total() < refused+100; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("a refused connection costs nothing")
+			t.Fatal("a refused connection was not counted")
 		}
 	}
 }
@@ -161,9 +161,9 @@ func onSocket(t *testing.T, c net.Conn, f func(fd int) error) {
 	}
 }
 
-// A provider counts what TCP sends again too. Here the far end loses every tenth packet.
+// The receiver drops one packet in ten.
 func TestRetransmissionsAreCounted(t *testing.T) {
-	const payload, random = 300_000, 0xfffff000 + 56 // where a filter reads a random number
+	const payload, random = 300_000, 0xfffff000 + 56 // SKF_AD_OFF + SKF_AD_RANDOM
 	link := netnstest.New(t)
 	var near, far net.Conn
 	link.Do(func() error {
@@ -188,7 +188,7 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 	onSocket(t, far, func(fd int) error {
 		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(lossy)), Filter: &lossy[0]})
 	})
-	go near.Write(make([]byte, payload)) //nolint:errcheck // what fails does not arrive
+	go near.Write(make([]byte, payload)) //nolint:errcheck // a failed write makes the read below fail
 	_ = far.SetDeadline(time.Now().Add(time.Minute))
 	if _, err := io.CopyN(io.Discard, far, payload); err != nil {
 		t.Fatal(err)
@@ -199,7 +199,7 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 		return err
 	})
 	counted, carried := wireBytes(info, headers4), link.Transferred()
-	t.Logf("%d bytes counted, %d carried, %d sent again", counted, carried, info.Bytes_retrans)
+	t.Logf("%d bytes counted, %d transferred, %d retransmitted", counted, carried, info.Bytes_retrans)
 	if info.Bytes_retrans < payload/50 || max(counted-carried, carried-counted) > carried/100 {
 		t.Error("want more than 2 % sent again, and the count within 1 %")
 	}

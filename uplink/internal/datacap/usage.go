@@ -78,8 +78,7 @@ func loadUsage(m *Meter, values edge.KV, t *parsedLimits) (*usage, error) {
 	return a, nil
 }
 
-// step returns the increment of the stored bound. It limits store writes to a few thousand a month,
-// and is larger than a typical batch.
+// step returns the increment of the stored bound, which limits store writes to a few thousand a month.
 func (a *usage) step() int64 { return max(a.limits.Monthly/1024, 64<<10) }
 
 // limit returns the usable part of the cap. The last 1% is left for retransmissions and connection

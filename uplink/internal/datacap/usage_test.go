@@ -8,7 +8,7 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// usageFixture is an account without a link: the test says what was sent.
+// usageFixture is a usage without connections. Tests set the meter directly.
 type usageFixture struct {
 	*usage
 	t     *testing.T
@@ -31,7 +31,7 @@ func openUsage(t *testing.T, store *edgetest.MemStore, tariff Limits) *usageFixt
 	return w
 }
 
-// spend claims and sends until the budget allows no more, and returns how much went.
+// spend reserves and sends until the cap is reached, and returns the bytes sent.
 func (p *usageFixture) spend(price int64) (sum int64) {
 	p.t.Helper()
 	for {
@@ -43,7 +43,7 @@ func (p *usageFixture) spend(price int64) (sum int64) {
 			select {
 			case <-p.waked:
 			case <-time.After(10 * time.Second):
-				p.t.Fatal("the store's bound is not raised")
+				p.t.Fatal("the stored bound was not raised")
 			}
 			continue
 		}
@@ -56,11 +56,12 @@ func (p *usageFixture) spend(price int64) (sum int64) {
 func wantNearlySpent(t *testing.T, spent, budget int64) {
 	t.Helper()
 	if spent > budget || spent < budget*97/100 {
-		t.Errorf("%d of %d bytes spent", spent, budget)
+		t.Errorf("spent %d bytes, want just under %d", spent, budget)
 	}
 }
 
-// After a crash what may have been sent counts as sent. Each costs a part of a hundredth.
+// After a crash, everything that may have been sent counts as sent. Each crash wastes well under 1%
+// of the cap.
 func TestUsageSurvivesCrash(t *testing.T) {
 	store := edgetest.NewMemStore()
 	tariff := Limits{Monthly: 100 << 20}
@@ -79,7 +80,7 @@ func TestUsageSurvivesCrash(t *testing.T) {
 			<-p.waked
 		}
 		if _, spent := openUsage(t, store, tariff).state(); spent < sum || spent > sum+int64(crash+1)*200<<10 {
-			t.Fatalf("after %d crashes %d bytes are known of %d", crash+1, spent, sum)
+			t.Fatalf("after %d crashes: usage = %d, want slightly more than %d", crash+1, spent, sum)
 		}
 	}
 	p := openUsage(t, store, tariff)
@@ -92,7 +93,6 @@ func TestUsageSurvivesCrash(t *testing.T) {
 	}
 }
 
-// A clock that is a month ahead for a while brings no second budget.
 func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 	store := edgetest.NewMemStore()
 	defer store.Close()
@@ -103,14 +103,14 @@ func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 	if granted, _ := p.reserve(10_000); !granted {
 		<-p.waked
 	}
-	p = openUsage(t, store, Limits{Monthly: 10 << 20}) // what was in December outlives a restart
+	p = openUsage(t, store, Limits{Monthly: 10 << 20}) // December's usage survives a restart
 	p.rollOver(at("2026-12-05 12:00"))
 	if sum := p.spend(10_000); sum > 0 {
-		t.Errorf("%d bytes more in the first month", sum)
+		t.Errorf("sent %d more bytes in the first month, want 0", sum)
 	}
 }
 
-// What is on its way counts until the kernel has counted it, and once.
+// A send counts with its estimate until the kernel's counters replace it.
 func TestInFlightBytesCountOnce(t *testing.T) {
 	var none edge.KV
 	p, _ := Limits{Monthly: 10 << 20}.parse()
@@ -121,12 +121,12 @@ func TestInFlightBytesCountOnce(t *testing.T) {
 	a.rollOver(at("2026-12-05 10:00"))
 	a.meter.Reserve(9 << 20)
 	if granted, final := a.reserve(1 << 20); granted || !final {
-		t.Error("more is granted than there is")
+		t.Error("a reservation above the cap was not refused as final")
 	}
 	a.meter.Release(9 << 20)
 	a.meter.total = 1 << 20 // compressed
 	a.meter.completedAtPoll = a.meter.completed
 	if granted, _ := a.reserve(8 << 20); !granted {
-		t.Error("an estimate outlives the kernel's figure")
+		t.Error("the estimate still counts after the poll")
 	}
 }

@@ -24,8 +24,8 @@ func TestOriginSequences(t *testing.T) {
 	}
 }
 
-// A message has one name however often it comes; other ledgers, spans, partitions, clouds
-// and subscriptions have others.
+// The name is stable across redeliveries, and differs by ledger, time span, partition, cluster and
+// subscription.
 func TestOriginNames(t *testing.T) {
 	seen := map[string]string{}
 	for what, name := range map[string]string{
@@ -42,7 +42,7 @@ func TestOriginNames(t *testing.T) {
 		seen[name] = what
 	}
 	if a, b := (sourceID{ledger: 7, entry: 9, publish: 77}), (sourceID{ledger: 7, entry: 1, publish: 5}); a.producer("x") != b.producer("x") {
-		t.Error("two messages of one ledger and span have two names")
+		t.Error("messages of the same ledger and time span have different producer names")
 	}
 }
 

@@ -5,22 +5,21 @@ import (
 	"time"
 )
 
-// Over a link that takes its time for each byte, and delays all of them, what is on the way grows until
-// the link is never idle, and not much beyond: who comes last would wait for it.
+// The window grows to the bandwidth-delay product of the link, and not far beyond it.
 func TestWindowAdaptsToLink(t *testing.T) {
-	const first = 192 << 10 // bytes, before they are packed
+	const first = 192 << 10 // bytes before compression
 	for _, c := range []struct {
 		name        string
-		rate        float64 // bytes a second, packed
+		rate        float64 // bytes per second after compression
 		delay       time.Duration
-		packed      float64 // of the bytes
-		least, most float64 // times what the link holds, or if that is less, what is on the way at first
+		packed      float64 // compressed size as a fraction
+		least, most float64 // multiples of the bandwidth-delay product, or of the initial window if that is larger
 	}{
 		{"10 Mbit, 40 ms", 1.25e6, 40 * time.Millisecond, 1, 1, 1},
-		{"10 Mbit, 40 ms, packed well", 1.25e6, 40 * time.Millisecond, 0.15, 1, 3},
+		{"10 Mbit, 40 ms, compressible", 1.25e6, 40 * time.Millisecond, 0.15, 1, 3},
 		{"256 kbit, 600 ms", 32e3, 600 * time.Millisecond, 1, 1, 1},
 		{"50 Mbit, 100 ms", 6.25e6, 100 * time.Millisecond, 1, 1, 2},
-		{"a machine beside", 1e9, 3 * time.Millisecond, 1, 1, 7},
+		{"LAN", 1e9, 3 * time.Millisecond, 1, 1, 7},
 	} {
 		var b AdaptiveWindow
 		now := time.Unix(0, 0)
@@ -35,15 +34,15 @@ func TestWindowAdaptsToLink(t *testing.T) {
 		}
 		holds := max(c.rate*c.delay.Seconds()/c.packed, first)
 		if got := float64(b.Scale(first)) / holds; got < c.least && b.percent.Load() < maxPercent || got > c.most {
-			t.Errorf("%s: %d bytes, %.2f of what the link holds", c.name, b.Scale(first), got)
+			t.Errorf("%s: window = %d bytes, %.2f times the link capacity", c.name, b.Scale(first), got)
 		}
 		if b.Reset(); b.Scale(first) != first {
-			t.Errorf("%s: behind a loss it begins with %d", c.name, b.Scale(first))
+			t.Errorf("%s: window after Reset = %d, want the initial size", c.name, b.Scale(first))
 		}
 	}
 }
 
-// A cloud that was slow at first does not make a narrow link pass for a far one, on which receipts would be late for good.
+// A slow start of the cloud must not be mistaken for link latency.
 func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
 	const first, rate, delay, cold = 110_000, 1.25e6, 45 * time.Millisecond, 150 * time.Millisecond
 	var b AdaptiveWindow
@@ -66,11 +65,11 @@ func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
 		}
 	}
 	if emptied != 2 {
-		t.Errorf("the link was empty %d times", emptied)
+		t.Errorf("the link was drained %d times, want 2", emptied)
 	}
 }
 
-// Among many topics a send finds a gap on a full link now and then.
+// With many topics, a send sometimes hits an idle moment on a saturated link.
 func TestOneQuickReceiptDoesNotWidenTheWindow(t *testing.T) {
 	b, now := AdaptiveWindow{baseRTT: 70 * time.Millisecond, remeasured: true}, time.Unix(0, 0)
 	for i, ms := range []time.Duration{130, 80, 130, 80, 130} {
@@ -82,7 +81,7 @@ func TestOneQuickReceiptDoesNotWidenTheWindow(t *testing.T) {
 	}
 }
 
-// What goes first behind a cut is often in the cloud already. Another is timed then.
+// The first send after a disconnect is often a duplicate. Another send is then timed instead.
 func TestADuplicateDoesNotKeepTheWindowNarrow(t *testing.T) {
 	var b AdaptiveWindow
 	now := time.Unix(0, 0)

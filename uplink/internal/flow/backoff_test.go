@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Pauses are drawn evenly between nothing and a bound that doubles.
+// Delays are uniformly distributed between zero and a bound that doubles.
 func TestBackoff(t *testing.T) {
 	p := Backoff{Min: time.Second}
 	for try, bound := range []time.Duration{1, 2, 4, 8, 10, 10, 10} {
@@ -19,7 +19,7 @@ func TestBackoff(t *testing.T) {
 		}
 		p.Next(10 * time.Second)
 		if mean := sum / 2000; most > bound || most < bound*95/100 || mean < bound*45/100 || mean > bound*55/100 {
-			t.Errorf("try %d: up to %v, %v on average, want up to %v", try, most, mean, bound)
+			t.Errorf("attempt %d: maximum %v, mean %v; want a uniform distribution up to %v", try, most, mean, bound)
 		}
 	}
 	for range 100 {
@@ -27,7 +27,7 @@ func TestBackoff(t *testing.T) {
 	}
 	p.Reset()
 	if d := p.Next(time.Hour); d > time.Second {
-		t.Errorf("%v after a reset", d)
+		t.Errorf("delay after Reset = %v, want at most 1s", d)
 	}
 }
 
@@ -36,18 +36,18 @@ func TestReconnectLimiter(t *testing.T) {
 	r := ReconnectLimiter{Limit: 3, Window: time.Minute}
 	for i := range 3 {
 		if d := r.Delay(now, time.Hour); d != 0 {
-			t.Errorf("event %d waits %v", i, d)
+			t.Errorf("event %d: delay = %v, want 0", i, d)
 		}
 		r.Record(now)
 		now = now.Add(time.Second)
 	}
 	if d := r.Delay(now, time.Hour); d != 57*time.Second {
-		t.Errorf("fourth waits %v", d)
+		t.Errorf("fourth event: delay = %v, want 57s", d)
 	}
 	if d := r.Delay(now, 10*time.Second); d < 5*time.Second || d > 10*time.Second {
-		t.Errorf("fourth waits %v of 10s at most", d)
+		t.Errorf("capped delay = %v, want 5s to 10s", d)
 	}
 	if d := (&ReconnectLimiter{}).Delay(now, time.Hour); d != 0 {
-		t.Errorf("without a limit: %v", d)
+		t.Errorf("delay without a limit = %v, want 0", d)
 	}
 }

@@ -11,7 +11,7 @@ func TestTopicsTakeTurns(t *testing.T) {
 	sends := func(why string, who waiter, want bool) {
 		t.Helper()
 		if f.Admit(who, 40, now) != want {
-			t.Fatalf("%s: want %v", why, want)
+			t.Fatalf("%s: want Admit = %v", why, want)
 		}
 		if want {
 			f.OnSend(who, 40, now)
@@ -25,54 +25,54 @@ func TestTopicsTakeTurns(t *testing.T) {
 		<-who
 	}
 	for range 4 {
-		sends("one alone", a, true)
+		sends("sole sender", a, true)
 	}
-	sends("no room", b, false)
-	sends("behind it", c, false)
-	sends("not alone any more", a, false)
+	sends("window full", b, false)
+	sends("second in the queue", c, false)
+	sends("no longer the sole sender", a, false)
 	f.OnAck(120, now)
 	woken(b)
-	sends("room, but not its turn", c, false)
-	sends("its turn", b, true)
+	sends("window open, but not at the head of the queue", c, false)
+	sends("head of the queue", b, true)
 	woken(c)
 	f.Leave(c)
 	woken(a)
-	sends("no room", a, false)
+	sends("window full", a, false)
 	now = now.Add(time.Second)
-	sends("those before may never be answered", a, true)
-	sends("one is enough to find out", c, false)
+	sends("timeout without a receipt", a, true)
+	sends("only one send per timeout", c, false)
 	if f.LastAckBefore(200).IsZero() {
-		t.Error("a send is passed by receipts of earlier ones")
+		t.Error("LastAckBefore is zero after receipts of earlier sends only")
 	}
 	f.OnAck(240, now)
 	if !f.LastAckBefore(200).IsZero() {
-		t.Error("a send is not passed by the receipt of a later one")
+		t.Error("LastAckBefore is not zero after the receipt of a later send")
 	}
-	sends("what was passed takes no room", c, true)
+	sends("overtaken sends do not occupy the window", c, true)
 	sends("room for two", b, true)
 	f.OnLoss(320)
-	sends("nor does what was lost", a, true)
-	f.OnSend(b, 200, now) // of topics without a backlog, which do not ask
-	sends("no room", c, false)
+	sends("lost sends do not occupy the window", a, true)
+	f.OnSend(b, 200, now) // live traffic does not call Admit
+	sends("window full", c, false)
 	f.OnSend(b, 200, now)
 	f.OnAck(560, now)
-	sends("they do not keep the first in line for ever", c, true)
+	sends("live traffic does not starve the queue", c, true)
 }
 
-// While the link is let run empty a topic that does not wait for that is not taken for alone, and an empty link takes anybody.
+// A live send during a drain is not a base RTT probe, and a drained link admits any sender.
 func TestTheLinkRunsEmptyBesideLiveMessages(t *testing.T) {
 	f, now := SharedWindow{initialBytes: 100, timeout: time.Second}, time.Unix(0, 0)
 	a, b, live := make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
 	f.OnSend(a, 40, now)
 	f.size.sent, f.size.Draining = time.Time{}, true
 	if f.OnSend(live, 1, now); !f.size.Draining || f.Admit(b, 40, now) {
-		t.Fatal("it is taken for empty")
+		t.Fatal("a live send ended the drain")
 	}
 	f.Leave(b)
 	if f.OnAck(41, now); !f.Admit(b, 40, now) {
-		t.Fatal("an empty link is refused")
+		t.Fatal("a send on a drained link was not admitted")
 	}
 	if f.OnSend(b, 40, now); f.size.Draining || !f.size.alone {
-		t.Error("who is alone is not timed so")
+		t.Error("a send on a drained link is not a base RTT probe")
 	}
 }

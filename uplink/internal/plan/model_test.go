@@ -25,11 +25,11 @@ type modelFaults struct {
 	maxBytes   int // larger sends are refused; 0 for no limit
 }
 
-// modelMessage is what the local topic holds.
+// modelMessage is a message of the local topic.
 type modelMessage struct {
 	item
-	entry  int  // which entry it is in
-	poison bool // the client refuses whatever holds it
+	entry  int  // index of its entry
+	poison bool // the client rejects any send that contains it
 }
 
 type modelWorld struct {
@@ -42,24 +42,24 @@ type modelWorld struct {
 	cloud    modelCloud
 	parked   []uint64
 
-	disk      []byte // synced plan
-	mark      int    // entries acknowledged with it
-	planless  bool   // the variant that must be caught: bounds are not kept
+	disk      []byte // the durable plan
+	mark      int    // entries acknowledged in the durable cursor
+	planless  bool   // discard segments on restart, which verify must detect
 	conflicts int
 
 	p       *planner
 	client  *modelClient
 	next    int // entry to deliver next
 	first   bool
-	acked   int // entries settled
+	acked   int // entries committed
 	parking bool
-	save    []byte // under way
+	save    []byte // the plan being saved
 	saveAck int
 	crashes int
-	era     int64           // times that the cloud has forgotten, which stands for the time of contacts
-	asked   int             // times that it was read back
+	era     int64           // times that the cloud lost its deduplication state; serves as the clock for LastContact
+	asked   int             // number of read-backs
 	missing map[uint64]bool // named by a gap
-	poor    bool            // a budget refuses sends now and then, and the cloud forgets nothing
+	poor    bool            // Admit sometimes refuses, and the cloud keeps its deduplication state
 }
 
 func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
@@ -93,7 +93,7 @@ func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
 	return w
 }
 
-// start begins a life of the program, with limits of its own.
+// start simulates a process start, with random limits.
 func (w *modelWorld) start() {
 	w.p = &planner{
 		Admit: func(int, int) bool { return !w.poor || w.rng.IntN(8) > 0 },
@@ -114,11 +114,12 @@ func (w *modelWorld) start() {
 	w.client, w.save, w.first, w.parking = nil, nil, true, false
 	w.next, w.acked = w.mark, w.mark
 	for i := stored.Next; w.mark < len(w.entries) && i < uint64(w.entries[w.mark][0]); i++ {
-		w.missing[i] = true // who had them when the cursor was moved is no more
+		w.missing[i] = true // dropped, and the process that had read them has crashed
 	}
 }
 
-// dropOldest moves the cursor on the disk, as a quota does. What was delivered may still go.
+// dropOldest advances the durable cursor, as a quota does. Messages already in the window may still
+// be sent.
 func (w *modelWorld) dropOldest() {
 	w.sync()
 	to := min(w.mark+w.rng.IntN(12), len(w.entries)-1)
@@ -139,7 +140,7 @@ func (w *modelWorld) deliver() {
 	if w.first {
 		w.first = false
 		if w.p.Begin(uint64(e[0]), uint64(e[1]-1)) {
-			panic("cursor taken for set back")
+			panic("Begin reported that the cursor moved back")
 		}
 	}
 	for i := e[0]; i < e[1]; i++ {
@@ -149,7 +150,7 @@ func (w *modelWorld) deliver() {
 	}
 }
 
-// act does what the planner says.
+// act carries out the planner's next step.
 func (w *modelWorld) act() {
 	s := w.p.Next()
 	switch s.Action {
@@ -177,7 +178,7 @@ func (w *modelWorld) act() {
 	}
 }
 
-// readBack answers the session's question with the product's scan.
+// readBack answers the pending query with the real scan.
 func (w *modelWorld) readBack() {
 	s := &scan{ReadbackQuery: w.client.question, found: map[uint64]foundMessage{}}
 	w.client.question = nil
@@ -214,7 +215,7 @@ func (w *modelWorld) send(s Step) {
 		if s.Batch && i == 0 {
 			id = s.SequenceID
 		}
-		if w.client.asked && w.rng.IntN(4) == 0 { // an earlier flush is taken up just now
+		if w.client.asked && w.rng.IntN(4) == 0 { // the client only now processes an earlier flush
 			w.client.asked = false
 			w.client.flush()
 		}
@@ -228,7 +229,7 @@ func (w *modelWorld) send(s Step) {
 	w.refuse()
 }
 
-// work lets the client take up a flush, and the parking topic answer.
+// work completes pending read-backs, flushes and dead letter writes.
 func (w *modelWorld) work() {
 	w.p.FlushDue = w.p.FlushDue || w.p.Lingering
 	w.p.LinkSaturated = w.rng.IntN(8) == 0
@@ -250,7 +251,7 @@ func (w *modelWorld) work() {
 			return
 		}
 		i := w.p.DeadLetterItem().First
-		if !slices.Contains(w.parked, i) { // the parking topic deduplicates by index
+		if !slices.Contains(w.parked, i) { // the dead letter topic deduplicates by index
 			w.parked = append(w.parked, i)
 		}
 		w.p.OnDeadLettered()
@@ -258,8 +259,8 @@ func (w *modelWorld) work() {
 	}
 }
 
-// refuse lets the client find what the cloud would never take, as it does when it
-// closes a batch; the producer ends with it.
+// refuse simulates the client rejecting a poison message when it closes a batch, which ends the
+// producer.
 func (w *modelWorld) refuse() {
 	for n, f := range w.client.wire {
 		w.checkBounds(f)
@@ -274,16 +275,16 @@ func (w *modelWorld) refuse() {
 	}
 }
 
-// checkBounds proves rule 4.
+// checkBounds checks invariant 4.
 func (w *modelWorld) checkBounds(f modelFrame) {
 	s := w.p.Plan.find(f.indexes[0])
 	if !w.planless && len(f.indexes) > 1 &&
 		(s == nil || !s.batch || s.first != f.id || !w.whole(s, f.indexes) || s.durableBelow <= s.last) {
-		panic(fmt.Sprintf("frame %v leaves under segment %+v", f.indexes, s))
+		panic(fmt.Sprintf("frame %v was sent under segment %+v", f.indexes, s))
 	}
 }
 
-// whole reports whether these are all of a batch that there still are.
+// whole reports whether indexes are all the remaining messages of a batch.
 func (w *modelWorld) whole(s *segment, indexes []uint64) bool {
 	var all []uint64
 	for i := s.first; i <= s.last; i++ {
@@ -340,7 +341,8 @@ func (w *modelWorld) answer() {
 		w.client.answers = w.client.answers[1:]
 		if a.refused {
 			w.drop()
-			// A single that is refused for good is dead-lettered, which only its size may cause here.
+			// A permanently refused single is dead-lettered. In this model only its size can cause
+			// that.
 			if s := w.p.Plan.find(a.index); a.tooLarge || s != nil && s.batch && w.rng.IntN(2) == 0 {
 				w.p.OnRejected(a.index, "refused", a.tooLarge)
 			}
@@ -367,7 +369,7 @@ func (w *modelWorld) settle() {
 	}
 }
 
-// drop ends the connection: of what was written, a part still arrives.
+// drop ends the connection. A prefix of the written frames still arrives.
 func (w *modelWorld) drop() {
 	w.settle()
 	if w.client != nil {
@@ -383,7 +385,7 @@ func (w *modelWorld) drop() {
 	}
 }
 
-// crash ends the program. What rode along with some commit may have reached the disk.
+// crash restarts the process. An unsynced plan may have reached the disk with another commit.
 func (w *modelWorld) crash() {
 	w.crashes++
 	w.settle()
@@ -425,8 +427,8 @@ func (w *modelWorld) run(steps int, faults bool) {
 	}
 }
 
-// modelCloud keeps what Pulsar's deduplication keeps: a frame counts by its first id
-// only, and that id becomes the highest, since the Go client states no other.
+// modelCloud models Pulsar's deduplication. It knows a frame only by its first sequence ID, because
+// the Go client sends no highest_sequence_id.
 type modelCloud struct {
 	highest map[string]int64
 	log     []uint64
@@ -465,12 +467,12 @@ func (c *modelCloud) apply(f modelFrame, dedup bool) MessageID {
 type modelClient struct {
 	by       ProducerSpec
 	builder  []uint64
-	id       uint64         // of the first in the builder
-	asked    bool           // for a flush, which the client takes up when it likes
+	id       uint64         // sequence ID of the first message in builder
+	asked    bool           // a flush is pending, which the client processes at any later time
 	wire     []modelFrame   // written, not yet at the cloud
-	answers  []modelAnswer  // receipts on their way, one for each message
+	answers  []modelAnswer  // receipts in transit, one per message
 	deaf     bool           // no more answers arrive
-	question *ReadbackQuery // of the read-back under way
+	question *ReadbackQuery // the read-back in progress
 }
 
 type modelAnswer struct {
@@ -507,7 +509,7 @@ type modelOutcome struct {
 }
 
 // outcome compares the cloud with the local topic. A message that a gap names may be absent or
-// irregular: the gap record tells that it may have been sent.
+// irregular, because the gap record reports that it may have been sent.
 func (w *modelWorld) outcome() (o modelOutcome) {
 	seen, late, ahead := map[uint64]int{}, map[uint64]bool{}, uint64(0)
 	for _, i := range w.cloud.log {
@@ -548,7 +550,7 @@ func (w *modelWorld) verify() error {
 	return nil
 }
 
-// The cloud refuses sends, with and without the error arriving, among cuts and crashes.
+// The cloud refuses sends, and the error is sometimes lost, amid disconnects and crashes.
 func TestPlannerLosesNothingToRefusedSends(t *testing.T) {
 	seeds := uint64(60)
 	if os.Getenv("WAYSIDE_RUN") == "full" {
@@ -587,7 +589,7 @@ func TestPlannerLosesNothingToRefusedSends(t *testing.T) {
 	}
 }
 
-// A budget that allows a send only later changes nothing.
+// Delaying sends through Admit does not affect the guarantees.
 func TestPlannerModelPoor(t *testing.T) {
 	for seed := range uint64(200) {
 		w := newModelWorld(seed, 400, false)
@@ -613,11 +615,11 @@ func TestPlannerModel(t *testing.T) {
 		}
 	}
 	if crashes < 1000 || asked < 1000 {
-		t.Errorf("only %d crashes, read back %d times: the faults do not bite", crashes, asked)
+		t.Errorf("only %d crashes and %d read-backs: the faults are too weak", crashes, asked)
 	}
 }
 
-// A planner that forgets its bounds must be caught, or the model proves nothing.
+// The model must catch a planner that loses its segments, or it proves nothing.
 func TestPlannerModelCatchesMissingPlan(t *testing.T) {
 	caught := 0
 	for seed := range uint64(40) {

@@ -8,7 +8,7 @@ import (
 	"wayside/edge/clock"
 )
 
-// samplePast is what the sample's encoding has behind its segments.
+// sampleRecoveryFields has the encoded size of the version 2 fields of samplePlan.
 var samplePast = make([]byte, 2+2+5+3+8+1+1)
 
 func samplePlan() Plan {
@@ -24,7 +24,7 @@ func samplePlan() Plan {
 	}
 }
 
-// readBack is what a plan is after it was read back: all of it may have left.
+// asDecoded returns p as Decode would: all segments are durable and may have been sent.
 func readBack(p Plan) Plan {
 	for i := range p.segments {
 		s := &p.segments[i]
@@ -45,14 +45,14 @@ func TestPlanSurvives(t *testing.T) {
 	old.foundBelow, old.contested, old.incarnation, old.LastContact, old.lastConfirmed = 0, false, "", clock.Timestamp{}, MessageID{}
 	got, err := Decode(appendCRC(b[:len(b)-4-len(samplePast)-4]))
 	if want := readBack(old); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("of the first form: %v:\n%+v\n%+v", err, got, want)
+		t.Errorf("version 1: error %v\ngot  %+v\nwant %+v", err, got, want)
 	}
 	if p, err := Decode(nil); err != nil || !reflect.DeepEqual(p, Plan{}) {
 		t.Errorf("%+v, %v", p, err)
 	}
 }
 
-// No bit may turn without being noticed.
+// Every flipped bit and every truncation is detected.
 func TestDamagedPlansAreNoticed(t *testing.T) {
 	p := samplePlan()
 	good := p.Encode()
@@ -82,7 +82,7 @@ func TestPlanSettles(t *testing.T) {
 	}
 	p.Commit(10)
 	if p.Next != 1000 {
-		t.Errorf("went back to %d", p.Next)
+		t.Errorf("Next = %d, want 1000", p.Next)
 	}
 }
 
@@ -108,7 +108,7 @@ func FuzzPlan(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{1, 0, 0, 0, 0, 0, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// The checksum would keep the fuzzer out: it is made right.
+		// Append a valid checksum, so that the input reaches the parser.
 		if p, err := Decode(appendCRC(b)); err == nil {
 			again, err := Decode(p.Encode())
 			if err != nil || !reflect.DeepEqual(p, again) {
@@ -122,7 +122,7 @@ func FuzzPlan(f *testing.F) {
 	})
 }
 
-// checkOrder wants segments in order and apart.
+// checkOrder checks that the segments are ordered and disjoint.
 func checkOrder(t *testing.T, p Plan) {
 	for i, s := range p.segments {
 		if s.last < s.first || i > 0 && s.first <= p.segments[i-1].last {

@@ -82,7 +82,7 @@ func grow[T any](s sendSize, items []Item[T]) sendSize {
 
 type action int
 
-// -
+// The actions of a Step.
 const (
 	ActionWait       action = iota // wait for an event
 	ActionOpen                     // close the current producer and open Step.Producer

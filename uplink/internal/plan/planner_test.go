@@ -31,13 +31,13 @@ func openPlan() Plan {
 	return read
 }
 
-// A cursor that was moved forward, by a skip or because data expired.
+// A skip or an expiry moves the cursor forward.
 func TestCursorMovedForward(t *testing.T) {
 	l := testPlanner(openPlan())
 	if l.Begin(110, 110) || len(l.Plan.segments) != 2 || l.Plan.Next != 110 {
 		t.Errorf("%+v", l.Plan)
 	}
-	// Into a batch: the rest of it goes under the batch's id.
+	// In the middle of a batch, the rest keeps the batch's sequence ID.
 	l = testPlanner(openPlan())
 	l.Begin(105, 112)
 	l.OnOpened(ProducerSpec{"edge:0", "t", 10}, noSequence, false)
@@ -53,7 +53,7 @@ func TestCursorMovedForward(t *testing.T) {
 	}
 }
 
-// An entry whose first messages are settled is no cursor set back.
+// Redelivering a partly committed entry does not count as moving the cursor back.
 func TestCursorInsideAnEntry(t *testing.T) {
 	l := testPlanner(openPlan())
 	if l.Begin(95, 130) || l.Plan.Epoch != 0 || l.Plan.Next != 100 || len(l.Plan.segments) != 3 {
@@ -68,8 +68,7 @@ func TestCursorSetBackRaisesTheEpoch(t *testing.T) {
 	}
 }
 
-// What is open finishes under the identity that it was planned with; what is new has
-// another one.
+// Open segments keep their producer. Only new ones use the new epoch.
 func TestChangedTargetRaisesTheEpoch(t *testing.T) {
 	for _, c := range []struct {
 		edge, target string
@@ -83,7 +82,7 @@ func TestChangedTargetRaisesTheEpoch(t *testing.T) {
 	}
 }
 
-// A receipt of −1:−1 counts where an earlier life may have sent the message.
+// A duplicate receipt is accepted for a message that may have been sent before the restart.
 func TestDuplicatesOfAnEarlierLife(t *testing.T) {
 	l := testPlanner(openPlan())
 	l.Begin(100, 100)
@@ -98,18 +97,18 @@ func TestDuplicatesOfAnEarlierLife(t *testing.T) {
 		t.Fatalf("%+v", s)
 	}
 	if v := l.OnReceipt(100, duplicateReceipt); v != ReceiptDuplicate {
-		t.Errorf("verdict %d", v)
+		t.Errorf("outcome = %d, want ReceiptDuplicate", v)
 	}
 	if v := l.OnReceipt(100, duplicateReceipt); v != ReceiptUnexpected {
-		t.Errorf("verdict %d for the second", v)
+		t.Errorf("outcome of a second receipt = %d, want ReceiptUnexpected", v)
 	}
 	if v := l.OnReceipt(7, MessageID{1, 1}); v != ReceiptUnexpected {
-		t.Errorf("verdict %d for a stranger", v)
+		t.Errorf("outcome for an unknown index = %d, want ReceiptUnexpected", v)
 	}
 }
 
-// What was found in the cloud does not go again when the producer ends with a message ahead of
-// it unanswered.
+// Messages that a read-back found stay skipped if the producer ends while an earlier message is in
+// flight.
 func TestWhatWasFoundDoesNotGoAgain(t *testing.T) {
 	p := &planner{Limits: limits{batchMessages: 1, MaxSingles: 10, maxInFlight: 10, watermarkStep: 10, maxBatchBytes: 100}, ProducerName: func(epoch uint64) string { return fmt.Sprint(epoch) }}
 	p.Load(Plan{}, "edge", "cloud")
@@ -132,18 +131,18 @@ func TestWhatWasFoundDoesNotGoAgain(t *testing.T) {
 			}
 		}
 		if !slices.Equal(sent, []uint64{0}) {
-			t.Fatalf("%v leave, 1 and 2 are there", sent)
+			t.Fatalf("sent %v, want [0]", sent)
 		}
 		p.OnLost()
 	}
 }
 
-// However wide the window, a plan can be read again, and a batch of unlike messages stays near its aim.
+// With any window size, the plan stays decodable and batches stay near their target size.
 func TestBatchesOfAWideWindow(t *testing.T) {
 	const batchBytes = 128 << 10
 	for what, itemAt := range map[string]func(i int) item{
 		"pairs with a schema": func(i int) item { return item{Size: 10, BatchOfOne: true, BatchKey: fmt.Sprint(i / 2)} },
-		"large ones":          func(int) item { return item{Size: 26 << 10} },
+		"large messages":      func(int) item { return item{Size: 26 << 10} },
 	} {
 		p := waitingPlanner(0)
 		p.Limits = NewLimits(1000, batchBytes, 32_000, 4<<20)
@@ -165,7 +164,8 @@ func TestBatchesOfAWideWindow(t *testing.T) {
 	}
 }
 
-// waitingPlanner has so many messages of 10 bytes, and may have four batches of ten on the way.
+// plannerWithBacklog returns a planner with the given number of 10-byte messages. It allows four
+// batches of ten in flight.
 func waitingPlanner(messages int) *planner {
 	p := &planner{Limits: limits{batchMessages: 10, batchBytes: 100, maxBatchBytes: 400, MaxSingles: 10, maxInFlight: 40, watermarkStep: 40}, ProducerName: func(uint64) string { return "edge" }}
 	p.Load(Plan{lastConfirmed: MessageID{1, 0}}, "edge", "cloud")
@@ -175,7 +175,7 @@ func waitingPlanner(messages int) *planner {
 	return p
 }
 
-// addMessages adds so many messages to the line.
+// addMessages appends messages to the window.
 func addMessages(p *planner, messages int) {
 	next := p.Plan.Next + uint64(len(p.Window.items)-p.Window.head)
 	for i := range uint64(messages) {
@@ -183,8 +183,8 @@ func addMessages(p *planner, messages int) {
 	}
 }
 
-// A full batch stays in the client until the next one comes. Behind a long line that is turns later, when the link
-// has long been taken for having carried it.
+// The client holds a full batch until the next one arrives. With a long queue that is several turns
+// later, although the shared window already counts the batch as sent.
 func TestABatchLeavesInItsTurn(t *testing.T) {
 	f, now := flow.NewSharedWindow(300, time.Second), time.Unix(0, 0)
 	f.OnSend(make(chan struct{}), 300, now)
@@ -195,7 +195,7 @@ func TestABatchLeavesInItsTurn(t *testing.T) {
 		p.Next()
 		p.OnSaved()
 		if s := p.Next(); s.Action != ActionSend || s.Flush != (waiting == 4) {
-			t.Errorf("first of %d in line: %+v", waiting, s)
+			t.Errorf("%d senders queued: step = %+v", waiting, s)
 		}
 	}
 }

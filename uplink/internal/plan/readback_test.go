@@ -65,7 +65,7 @@ func TestReadBackProvesAbsenceOnlyWithoutGaps(t *testing.T) {
 	}
 }
 
-// rivalScan returns a scan for the first n messages of a restored topic, anchored at 1:1.
+// contestedScan returns a scan for the first n messages of a restored topic, anchored at 1:1.
 func rivalScan(n uint64, limit int) *scan {
 	q := &ReadbackQuery{Start: MessageID{1, 1}, To: n, highest: noSequence, Incarnation: "00000000000000a1", Contested: true, MaxBytes: limit}
 	decode := func(m *wire.Message, visit func(wire.SingleMessage) error) error {
@@ -74,7 +74,7 @@ func rivalScan(n uint64, limit int) *scan {
 	return &scan{ReadbackQuery: q, decode: decode, found: map[uint64]foundMessage{}}
 }
 
-// originalEntry is message index as the original of the topic in rivalScan sent it.
+// originalEntry returns message index as the original of the topic in contestedScan sent it.
 func originalEntry(t *testing.T, index uint64, meta *pulsarpb.MessageMetadata, payload []byte) []byte {
 	t.Helper()
 	meta.ProducerName, meta.SequenceId, meta.PublishTime = proto.String("original"), &index, proto.Uint64(1)

@@ -18,7 +18,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// What proves who we are stands in no log, status or error, also if the cloud repeats it.
+// Secrets appear in no log, status or error, even if the cloud quotes them.
 func TestSecretsAreHidden(t *testing.T) {
 	const secret = "hunter2-hunter2"
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -41,10 +41,10 @@ func TestSecretsAreHidden(t *testing.T) {
 			l := NewPool(o, wg)
 			_, err := l.acquire()
 			if err == nil {
-				t.Fatal("is let in")
+				t.Fatal("acquire succeeded, want an authentication error")
 			}
 			fmt.Fprintln(&said, err)
-			l.needsPreflight.Store(false) // now the official client finds out
+			l.needsPreflight.Store(false) // let the official client see the error
 			c, err := l.acquire()
 			if err != nil {
 				t.Fatal(err)
@@ -52,7 +52,7 @@ func TestSecretsAreHidden(t *testing.T) {
 			began := time.Now()
 			_, err = c.TopicPartitions("t")
 			if !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("the client does not say that it has tried for long: %v", err)
+				t.Errorf("error = %v, want context.DeadlineExceeded", err)
 			}
 			reason, denied := l.Describe(err, began)
 			c.release()
@@ -61,11 +61,11 @@ func TestSecretsAreHidden(t *testing.T) {
 			fmt.Fprintln(&said, reason, denied)
 			text := said.String()
 			if n := strings.Count(text, "no authentication by ***, that is ***"); n < 3 || !denied {
-				t.Errorf("said %d times, %t", n, denied)
+				t.Errorf("%d redacted messages, denied = %t; want at least 3, true", n, denied)
 			}
 			for _, planted := range append(l.auth.secrets, secret) {
 				if strings.Contains(text, planted) {
-					t.Errorf("%q stands in\n%s", planted, text)
+					t.Errorf("secret %q appears in\n%s", planted, text)
 				}
 			}
 		})

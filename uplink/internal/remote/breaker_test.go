@@ -14,8 +14,7 @@ import (
 
 func testBreaker() *CircuitBreaker { return newCircuitBreaker(new(testConfig("pulsar://c:1"))) }
 
-// While the cloud cannot be reached one at a time may try, and five topics cost no more
-// than one: in five minutes at most ten tries a minute.
+// During an outage, five topics together make about ten attempts a minute at most.
 func TestBreakerLimitsAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := testBreaker()
@@ -38,14 +37,14 @@ func TestBreakerLimitsAttempts(t *testing.T) {
 					tries++
 					mu.Unlock()
 					began := time.Now()
-					time.Sleep(20 * time.Millisecond) // the try takes its time
+					time.Sleep(20 * time.Millisecond) // the duration of the attempt
 					g.OnFailure(time.Now(), began, false, "gone")
 				}
 			})
 		}
 		wg.Wait()
 		if tries < 25 || tries > 60 {
-			t.Errorf("%d tries in 5 minutes", tries)
+			t.Errorf("%d attempts in 5 minutes, want 25 to 60", tries)
 		}
 	})
 }
@@ -59,20 +58,20 @@ func TestBreakerResetsOnReceipt(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 		if ok, _, _ := g.Allow(time.Now()); !ok {
-			t.Fatal("nobody may try")
+			t.Fatal("the first attempt was not allowed")
 		}
 		if ok, _, changed := g.Allow(time.Now()); ok {
-			t.Fatal("two may try")
+			t.Fatal("a concurrent attempt was allowed")
 		} else {
 			g.OnReceipt(time.Now())
 			<-changed
 		}
 		for range 3 {
 			if ok, _, _ := g.Allow(time.Now()); !ok {
-				t.Fatal("shut after a receipt")
+				t.Fatal("the breaker is still tripped after a receipt")
 			}
 		}
-		// A topic that lost the old connection says so late: that is no news.
+		// A late report about the old connection is ignored.
 		g.OnFailure(time.Now(), time.Now(), false, "gone again")
 		_, _, until := g.State()
 		g.OnFailure(time.Now(), begin, false, "old")
@@ -80,22 +79,21 @@ func TestBreakerResetsOnReceipt(t *testing.T) {
 			t.Errorf("%v, %s", now.Sub(until), reason)
 		}
 		if d := time.Until(until); d > time.Second {
-			t.Errorf("pause of %v after a receipt", d)
+			t.Errorf("backoff after a receipt = %v, want at most 1s", d)
 		}
 	})
 }
 
-// Whoever has had the last receipt of all, and none behind it, has a silent link: its connection must not be
-// handed out again.
+// The topic that had the last receipt must still be able to detect a stalled connection.
 func TestNoReceiptSinceLastReceipt(t *testing.T) {
 	g, now := testBreaker(), time.Now()
 	g.OnReceipt(now)
 	if !g.NoReceiptSince(now) || g.NoReceiptSince(now.Add(-time.Second)) {
-		t.Error("the last receipt itself counts as one behind it")
+		t.Error("NoReceiptSince must count only receipts strictly after t")
 	}
 }
 
-// A cloud that accepts and then closes is no progress: pauses stay long.
+// The cloud accepts connections and then closes them.
 func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := testBreaker()
@@ -110,36 +108,36 @@ func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		if longest < 4*time.Second {
-			t.Errorf("pauses up to %v", longest)
+			t.Errorf("longest backoff = %v, want at least 4s", longest)
 		}
 	})
 }
 
-// However long a try waits for an answer, the next begins within a second of its end or within the longest pause of its
-// beginning, and they stay few.
+// The next attempt starts within a second after the previous one ends, or within the maximum
+// backoff after it started. The rate stays bounded.
 func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
 	for _, wait := range []time.Duration{0, 3 * time.Second, 5 * time.Second, 10 * time.Second} {
 		g, now, tries := testBreaker(), time.Now(), 0
 		for end := now.Add(time.Hour); now.Before(end); tries++ {
 			if ok, _, _ := g.Allow(now); !ok {
-				t.Fatalf("tries of %v: shut behind the pause", wait)
+				t.Fatalf("attempts of %v: not allowed after the backoff", wait)
 			}
 			if wait > g.maxBackoff && tries%2 == 1 {
-				g.OnInconclusive() // a cloud that starts answers another topic with an error
+				g.OnInconclusive() // a starting cloud answers another topic with an error
 			}
 			g.onUnreachable(now.Add(wait), now, "silent")
 			if apart := g.until.Sub(now); apart > max(wait+time.Second, g.maxBackoff) {
-				t.Fatalf("tries of %v begin %v apart", wait, apart)
+				t.Fatalf("attempts of %v start %v apart", wait, apart)
 			}
 			now = g.until
 		}
 		if tries > 12*60 {
-			t.Errorf("%d tries of %v in an hour", tries, wait)
+			t.Errorf("%d attempts of %v in an hour, want at most 720", tries, wait)
 		}
 	}
 }
 
-// trippedBreaker has tried in vain, and does so again in an hour.
+// trippedBreaker returns a breaker whose next attempt is due in an hour.
 func trippedBreaker(now time.Time) *CircuitBreaker {
 	g := testBreaker()
 	g.Allow(now)
@@ -195,10 +193,10 @@ func TestNewRouteWakesBreaker(t *testing.T) {
 	select {
 	case <-changed:
 	case <-time.After(20 * time.Second):
-		t.Fatal("nobody is woken")
+		t.Fatal("the new route did not wake the waiter")
 	}
 	if ok, pause, _ := g.Allow(time.Now().Add(2 * earlyDelay)); !ok {
-		t.Errorf("the next try is in %v", pause)
+		t.Errorf("the next attempt is due in %v, want now", pause)
 	}
 }
 
@@ -209,17 +207,17 @@ func TestANewRouteBringsOneTryForward(t *testing.T) {
 		before, after func(*CircuitBreaker)
 		want          bool
 	}{
-		"in a pause": {want: true},
-		"during a try that fails": {
+		"during backoff": {want: true},
+		"during a failing attempt": {
 			before: func(g *CircuitBreaker) { g.RetryNow(); g.Allow(now) },
 			after:  func(g *CircuitBreaker) { g.onUnreachable(now, now, "silent") }, want: true,
 		},
-		"just before a try that comes too early for it": {
+		"just before an attempt that is too early for the route": {
 			after: func(g *CircuitBreaker) { g.RetryNow(); g.Allow(now); g.onUnreachable(now, now, "no name server") }, want: true,
 		},
-		"not behind a try that it has had": {after: func(g *CircuitBreaker) { g.Allow(soon); g.onUnreachable(soon, soon, "silent") }},
-		"not for credentials":              {before: func(g *CircuitBreaker) { g.OnFailure(now, now, true, "expired") }},
-		"not just after power":             {before: func(g *CircuitBreaker) { g.DelayAfterBoot(bootWindow/2, now) }},
+		"not after the early retry was used": {after: func(g *CircuitBreaker) { g.Allow(soon); g.onUnreachable(soon, soon, "silent") }},
+		"not with rejected credentials":      {before: func(g *CircuitBreaker) { g.OnFailure(now, now, true, "expired") }},
+		"not just after boot":                {before: func(g *CircuitBreaker) { g.DelayAfterBoot(bootWindow/2, now) }},
 	} {
 		g := trippedBreaker(now)
 		if c.before != nil {
@@ -231,7 +229,7 @@ func TestANewRouteBringsOneTryForward(t *testing.T) {
 		}
 		g.until = now.Add(time.Hour)
 		if ok, _, _ := g.Allow(soon); ok != c.want {
-			t.Errorf("%s: let in is %v", name, ok)
+			t.Errorf("%s: Allow = %v", name, ok)
 		}
 	}
 }
@@ -248,6 +246,6 @@ func TestALinkThatFlapsAddsFewTries(t *testing.T) {
 		}
 	}
 	if tries != earlyBurst+4 {
-		t.Errorf("%d tries in five minutes", tries)
+		t.Errorf("%d attempts in five minutes, want earlyBurst+4", tries)
 	}
 }

@@ -33,7 +33,7 @@ func TestClientLogIsDeduplicated(t *testing.T) {
 			t.Error(out.String())
 		}
 		if len(seen) != 51 || seen[50] != "Failed to write on connection: read 127.0.0.1:9: reset by hunter2" {
-			t.Errorf("%d seen", len(seen))
+			t.Errorf("onWarning was called %d times, want 51", len(seen))
 		}
 		l.Debugf("not said %d", 1)
 		if strings.Contains(out.String(), "not said") {
@@ -41,7 +41,7 @@ func TestClientLogIsDeduplicated(t *testing.T) {
 		}
 		before := strings.Count(out.String(), "\n")
 		for range 10 {
-			for i := range 1000 { // neither memory nor the log grow with them
+			for i := range 1000 { // distinct lines must not grow the map or the log without bound
 				l.Warn(strings.Repeat("x", i))
 			}
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// closing notes when a producer is closed.
+// closeRecorder records when a producer is closed.
 type closing struct {
 	pulsar.Producer
 	at time.Time
@@ -17,8 +17,8 @@ type closing struct {
 
 func (c *closing) Close() { c.at = time.Now() }
 
-// The official client must have read all receipts of a connection that has ended before its producer is closed.
-// Else it now and then crashes, as TestCloudStorm has shown. Others that come next do not wait for that.
+// The official client can crash if a producer is closed while it still reads the receipts of a lost
+// connection. The delay must not block the next producer.
 func TestLostProducersAreClosedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, lost := range []bool{false, true} {

@@ -15,7 +15,7 @@ func TestProducerNames(t *testing.T) {
 		changed := append([]any(nil), base...)
 		changed[i] = other
 		if n, ok := seen[name(changed)]; ok {
-			t.Errorf("part %d and part %d make the same name", i, n)
+			t.Errorf("changing part %d and part %d yields the same name", i, n)
 		}
 		seen[name(changed)] = i
 	}

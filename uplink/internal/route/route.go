@@ -80,8 +80,11 @@ type Route struct {
 }
 
 const (
-	SubscriptionPrefix     = "wayside.uplink."
+	// SubscriptionPrefix starts the name of every route's system subscription.
+	SubscriptionPrefix = "wayside.uplink."
+	// DeadLetterSubscription retains dead letters. It is also the default name of their topic.
 	DeadLetterSubscription = "wayside.dlq"
+
 	defaultTarget          = "{tenant}/{namespace}/{topic}"
 	defaultDeadLetterTopic = "{tenant}/{namespace}/wayside.dlq"
 )

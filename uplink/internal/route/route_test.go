@@ -76,33 +76,33 @@ func TestRoutesAreChecked(t *testing.T) {
 		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics are forwarded"}},
 		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"the target must be a persistent topic"}},
 		{"unknown placeholder", []Route{{From: "a", To: "{tpoic}"}}, []string{"unknown placeholder {tpoic}"}},
-		{"capture that is none", []Route{{From: "a-*", To: "{2}"}}, []string{"{2}: the pattern has 1 wildcards"}},
+		{"capture out of range", []Route{{From: "a-*", To: "{2}"}}, []string{"{2}: the pattern has 1 wildcards"}},
 		{"open brace", []Route{{From: "a", To: "b{topic"}}, []string{"{ without }"}},
 		{"closing brace", []Route{{From: "a", To: "b}"}}, []string{"} without {"}},
 		{"target of two parts", []Route{{From: "a", To: "b/{topic}"}}, []string{"to: "}},
-		{"by without need", []Route{{From: "a", Subscription: "w"}}, []string{"subscription requires forward: acknowledged"}},
-		{"by missing", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
-		{"by an uplink", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"reserved for the uplink"}},
-		{"words", []Route{{From: "a", Forward: "x"}, {From: "b", Compression: "x"}, {From: "c", Provenance: "x"}},
+		{"subscription without acknowledged", []Route{{From: "a", Subscription: "w"}}, []string{"subscription requires forward: acknowledged"}},
+		{"missing subscription", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
+		{"reserved subscription", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"reserved for the uplink"}},
+		{"invalid enums", []Route{{From: "a", Forward: "x"}, {From: "b", Compression: "x"}, {From: "c", Provenance: "x"}},
 			[]string{"route a: forward:", "route b: compression:", "route c: provenance:"}},
-		{"two of a name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: duplicate name"}},
+		{"duplicate name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: duplicate name"}},
 		{"loop", []Route{{From: "a", To: "b"}, {From: "b", To: "c"}}, []string{"route a: writes to this broker, where route b forwards b in a loop"}},
 		{"loop by pattern", []Route{{From: "x/*/t", To: "x/{1}-copy/t"}}, []string{"a loop"}},
-		{"bad parking topic", []Route{{From: "a", DeadLetterTopic: "{x}"}}, []string{"dead_letter_topic: "}},
+		{"bad dead letter topic", []Route{{From: "a", DeadLetterTopic: "{x}"}}, []string{"dead_letter_topic: "}},
 		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := Parse("edge-1", c.routes, nil, true)
 			for _, want := range c.want {
 				if err == nil || !strings.Contains(err.Error(), want) {
-					t.Errorf("%v, want %q in it", err, want)
+					t.Errorf("error = %v, want it to contain %q", err, want)
 				}
 			}
 		})
 	}
 }
 
-// What leads to another broker may have any name.
+// A route to another broker may keep the topic name.
 func TestNoLoopElsewhere(t *testing.T) {
 	if _, err := Parse("e", []Route{{From: "a", To: "a"}}, nil, false); err != nil {
 		t.Error(err)
@@ -161,7 +161,7 @@ func TestDownlinksAreChecked(t *testing.T) {
 		d     []Downlink
 		route []Route
 		self  string
-		want  []string // "" for none
+		want  []string // one fragment per error
 	}{
 		{name: "short", d: []Downlink{{From: "a"}}},
 		{name: "pattern", d: []Downlink{{From: "a*"}}, want: []string{`downlink a*: from: "a*" must be a single topic, not a pattern`}},
@@ -173,7 +173,7 @@ func TestDownlinksAreChecked(t *testing.T) {
 		{name: "both ways", d: []Downlink{{From: "a"}}, route: []Route{{From: "*"}}, want: []string{"which route any forwards back to persistent://public/default/a in a loop"}},
 		{name: "both ways by other names", d: []Downlink{{From: "x/y/edge-1-a", To: "in-a"}}, route: []Route{{From: "in-*", To: "x/y/{edge}-{1}"}}, want: []string{"a loop"}},
 		{name: "elsewhere", d: []Downlink{{From: "a", To: "b"}}, route: []Route{{From: "b", To: "c"}}},
-		{name: "home", d: []Downlink{{From: "a"}}, self: "c:1", want: []string{"of this broker to itself"}},
+		{name: "to itself", d: []Downlink{{From: "a"}}, self: "c:1", want: []string{"of this broker to itself"}},
 	} {
 		table, err := Parse("edge-1", c.route, nil, false)
 		if err != nil {
@@ -186,7 +186,7 @@ func TestDownlinksAreChecked(t *testing.T) {
 		}
 		for _, want := range c.want {
 			if !strings.Contains(err.Error(), want) {
-				t.Errorf("%s: %v lacks %q", c.name, err, want)
+				t.Errorf("%s: error = %v, want it to contain %q", c.name, err, want)
 			}
 		}
 	}
@@ -209,8 +209,7 @@ func tableOf(t *testing.T, routes ...Route) *Table {
 	return made
 }
 
-// What another set of routes adds, changes and takes away, and which topics go on
-// untouched.
+// Diff lists added, changed and removed routes, and Unchanged identifies the unaffected topics.
 func TestDifferenceOfRoutes(t *testing.T) {
 	a, b, c := Route{Name: "a", From: "a-*"}, Route{Name: "b", From: "b-*"}, Route{Name: "c", From: "c-*"}
 	with := func(r Route, change func(*Route)) Route {
@@ -224,21 +223,21 @@ func TestDifferenceOfRoutes(t *testing.T) {
 		added, changed, removed []string
 		keepsA, keepsB          bool
 	}{
-		{"the same", []Route{a, b}, nil, nil, nil, true, true},
-		{"another order", []Route{b, a}, nil, nil, nil, true, true},
-		{"a default written out", []Route{with(a, func(r *Route) { r.To = defaultTarget }), b}, nil, nil, nil, true, true},
-		{"one more", []Route{a, b, c}, []string{"c"}, nil, nil, true, true},
-		{"one less", []Route{b}, nil, nil, []string{"a"}, false, true},
-		{"another name", []Route{a, with(b, func(r *Route) { r.Name = "x" })}, []string{"x"}, nil, []string{"b"}, true, false},
+		{"identical", []Route{a, b}, nil, nil, nil, true, true},
+		{"reordered", []Route{b, a}, nil, nil, nil, true, true},
+		{"explicit default", []Route{with(a, func(r *Route) { r.To = defaultTarget }), b}, nil, nil, nil, true, true},
+		{"added", []Route{a, b, c}, []string{"c"}, nil, nil, true, true},
+		{"removed", []Route{b}, nil, nil, []string{"a"}, false, true},
+		{"renamed", []Route{a, with(b, func(r *Route) { r.Name = "x" })}, []string{"x"}, nil, []string{"b"}, true, false},
 		{"target", []Route{with(a, func(r *Route) { r.To = "x" }), b}, nil, []string{"a"}, nil, false, true},
 		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, nil, []string{"b"}, nil, true, false},
 		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, nil, []string{"b"}, nil, true, false},
-		{"by", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, nil, []string{"b"}, nil, true, false},
-		{"park", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, nil, []string{"b"}, nil, true, false},
+		{"forward", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, nil, []string{"b"}, nil, true, false},
+		{"dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, nil, []string{"b"}, nil, true, false},
 		{"keys", []Route{a, with(b, func(r *Route) { r.MixOrderingKeys = true })}, nil, []string{"b"}, nil, true, false},
-		{"a limit alone", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, nil, []string{"a"}, nil, true, true},
-		{"no longer the topic", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, nil, []string{"a"}, nil, false, true},
-		{"the topic is for parking now", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, nil, []string{"b"}, nil, false, false},
+		{"rate limit only", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, nil, []string{"a"}, nil, true, true},
+		{"topic no longer matches", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, nil, []string{"a"}, nil, false, true},
+		{"topic became a dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, nil, []string{"b"}, nil, false, false},
 		{"none", nil, nil, nil, []string{"a", "b"}, false, false},
 	} {
 		after := tableOf(t, x.routes...)
@@ -251,7 +250,7 @@ func TestDifferenceOfRoutes(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := after.Unchanged(before.Lookup(route), name); got != want {
-				t.Errorf("%s: keeps %v: %v", x.name, name, got)
+				t.Errorf("%s: Unchanged(%v) = %v", x.name, name, got)
 			}
 		}
 	}

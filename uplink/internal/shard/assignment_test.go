@@ -17,7 +17,6 @@ func randomLayout(rng *rand.Rand) Layout {
 	return w
 }
 
-// Each message is exactly one strand's, whatever it is routed by.
 func TestEachMessageHasOneShard(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
@@ -34,15 +33,15 @@ func TestEachMessageHasOneShard(t *testing.T) {
 			}
 		}
 		if takers != 1 {
-			t.Fatalf("%d strands take %d of %v", takers, index, w)
+			t.Fatalf("%d shards own index %d of %v, want 1", takers, index, w)
 		}
 	}
 	if (Layout{{From: 10}}).Owns(ID{}, 9, nil, nil) {
-		t.Error("what is settled is taken")
+		t.Error("an index below all ranges has an owner")
 	}
 }
 
-// The partition of a key is that which Java, Python and C++ producers choose by default.
+// KeyHash matches the default of the Java, Python and C++ producers.
 func TestKeysGoWhereOthersPutThem(t *testing.T) {
 	for key, want := range map[string]uint32{"": 0, "a": 97, "sensor-17": 470812953, "polygenelubricants": 0, "\x80": 128} {
 		if got := KeyHash([]byte(key)); got != want {
@@ -51,7 +50,7 @@ func TestKeysGoWhereOthersPutThem(t *testing.T) {
 	}
 }
 
-// Dividing leaves what is settled as it is and keeps the lanes.
+// Repartitioning keeps the lanes and leaves committed messages unchanged.
 func TestRepartition(t *testing.T) {
 	w := Layout{{0, 0, 0}, {100, 1, 0}, {200, 2, 0}}
 	got := w.repartition(3, func(lane int) uint64 { return []uint64{120, 130, 0}[lane] })
@@ -86,17 +85,16 @@ func FuzzAssignment(f *testing.F) {
 	})
 }
 
-// Ranges that everybody has passed are left out when a new one begins; nothing that was
-// asked for changes hands.
+// A new range starts after all resolved indexes, and staging it prunes the committed ranges.
 func TestDecisionsLieBehindWhatWasAskedFor(t *testing.T) {
 	s := NewAssignment("t")
 	s.Resolve(41)
 	s.Stage(&Range{Lane: 1}, 40)
 	if _, ok := s.Resolve(42); ok {
-		t.Fatal("what is decided and not synced is told")
+		t.Fatal("Resolve succeeded for a range that is not durable")
 	}
 	if w, ok := s.Resolve(41); !ok || !w.Owns(ID{}, 41, nil, nil) {
-		t.Fatal("what was asked for waits")
+		t.Fatal("an index that was already resolved is blocked or has changed its shard")
 	}
 	s.ApplyStaged()
 	w, ok := s.Resolve(42)

@@ -1,25 +1,25 @@
 // Package zmssvctoken stands in for the service tokens of the Athenz libraries.
-// Wayside offers no Athenz authentication, so every call reports ErrLeftOut.
+// Wayside offers no Athenz authentication, so every call returns ErrUnsupported.
 package zmssvctoken
 
 import "errors"
 
-// ErrLeftOut says that this build has no Athenz support.
-var ErrLeftOut = errors.New("athenz authentication is left out of this build")
+// ErrUnsupported reports that this build has no Athenz support.
+var ErrUnsupported = errors.New("athenz authentication is not supported in this build")
 
 // Token is a service token.
 type Token interface {
-	// Value returns the signed text of the token, or ErrLeftOut.
+	// Value returns the signed text of the token, or ErrUnsupported.
 	Value() (string, error)
 }
 
-// TokenBuilder makes service tokens.
+// TokenBuilder creates service tokens.
 type TokenBuilder interface {
-	// Token returns the token that is built.
+	// Token returns the token.
 	Token() Token
 }
 
-// NewTokenBuilder returns ErrLeftOut.
+// NewTokenBuilder returns ErrUnsupported.
 func NewTokenBuilder(domain, name string, privateKeyPEM []byte, keyVersion string) (TokenBuilder, error) {
-	return nil, ErrLeftOut
+	return nil, ErrUnsupported
 }

@@ -1,5 +1,5 @@
 // Package ztsroletoken stands in for the role tokens of the Athenz libraries.
-// Wayside offers no Athenz authentication, so every call reports zmssvctoken.ErrLeftOut.
+// Wayside offers no Athenz authentication, so every call returns zmssvctoken.ErrUnsupported.
 package ztsroletoken
 
 import (
@@ -8,7 +8,7 @@ import (
 	"github.com/AthenZ/athenz/libs/go/zmssvctoken"
 )
 
-// RoleTokenOptions carries what the official client sets; nothing reads it.
+// RoleTokenOptions has the fields that the official client sets. They are ignored.
 type RoleTokenOptions struct {
 	BaseZTSURL       string
 	ProxyURL         string
@@ -21,26 +21,26 @@ type RoleTokenOptions struct {
 
 // RoleToken is a token that is renewed in the background.
 type RoleToken interface {
-	// StartPrefetcher begins to renew the token.
+	// StartPrefetcher starts renewing the token.
 	StartPrefetcher() error
-	// StopPrefetcher ends that.
+	// StopPrefetcher stops renewing the token.
 	StopPrefetcher() error
 	// RoleTokenValue returns the current token.
 	RoleTokenValue() (string, error)
 }
 
-type leftOut struct{}
+type unsupported struct{}
 
-func (leftOut) StartPrefetcher() error          { return zmssvctoken.ErrLeftOut }
-func (leftOut) StopPrefetcher() error           { return nil }
-func (leftOut) RoleTokenValue() (string, error) { return "", zmssvctoken.ErrLeftOut }
+func (unsupported) StartPrefetcher() error          { return zmssvctoken.ErrUnsupported }
+func (unsupported) StopPrefetcher() error           { return nil }
+func (unsupported) RoleTokenValue() (string, error) { return "", zmssvctoken.ErrUnsupported }
 
-// NewRoleToken returns a RoleToken whose calls report zmssvctoken.ErrLeftOut.
+// NewRoleToken returns a RoleToken whose methods return zmssvctoken.ErrUnsupported.
 func NewRoleToken(tok zmssvctoken.Token, domain string, opts RoleTokenOptions) RoleToken {
-	return leftOut{}
+	return unsupported{}
 }
 
-// NewRoleTokenFromCert returns a RoleToken whose calls report zmssvctoken.ErrLeftOut.
+// NewRoleTokenFromCert returns a RoleToken whose methods return zmssvctoken.ErrUnsupported.
 func NewRoleTokenFromCert(certFile, keyFile, domain string, opts RoleTokenOptions) RoleToken {
-	return leftOut{}
+	return unsupported{}
 }
