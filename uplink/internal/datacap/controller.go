@@ -115,9 +115,9 @@ const (
 // Run blocks and unblocks the link according to the limits, until ctx is canceled.
 func (c *Controller) Run(ctx context.Context) {
 	for {
-		pause := c.evaluate()
-		t := time.NewTimer(pause)
-		if pause == 0 { // no limits are set
+		delay := c.evaluate()
+		t := time.NewTimer(delay)
+		if delay == 0 { // no limits are set
 			t.Stop()
 		}
 		select {
@@ -143,24 +143,24 @@ func (c *Controller) evaluate() time.Duration {
 	t, spent := c.usage.state()
 	_, ends := t.month(now)
 	left := t.limit() - spent - c.cfg.Headroom
-	why := ""
+	reason := ""
 	switch {
 	case len(t.ranges) > 0 && !clock.Trusted:
-		why = "cannot apply the schedule without a trusted clock: " + clock.Reason
+		reason = "cannot apply the schedule without a trusted clock: " + clock.Reason
 	case !t.inSchedule(now):
-		why = fmt.Sprintf("outside the schedule %s; resumes at %s", t.Schedule, formatTime(t.nextOpening(now)))
+		reason = fmt.Sprintf("outside the schedule %s; resumes at %s", t.Schedule, formatTime(t.nextOpening(now)))
 	case t.Monthly > 0 && err != nil:
-		why = "cannot measure traffic for the data cap: " + err.Error()
+		reason = "cannot measure traffic for the data cap: " + err.Error()
 	case t.Monthly > 0 && left <= 0:
-		why = "monthly data cap reached; resumes at " + formatTime(ends)
+		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
-	c.setBlock(why)
+	c.setBlock(reason)
 	c.cfg.OnAvailable()
 	if !t.restricts() {
 		return 0
 	}
 	switch {
-	case why != "": // jitter keeps a fleet from resuming at the same moment
+	case reason != "": // jitter keeps a fleet from resuming at the same moment
 		return rand.N(c.cfg.MaxJitter) + time.Millisecond
 	case t.Monthly == 0:
 		return maxCheckInterval
@@ -180,26 +180,26 @@ func formatTime(t time.Time) string { return t.Format("2006-01-02 15:04 MST") }
 
 // setBlock blocks the link for the given reason, or unblocks it if that is empty, and signals the
 // change.
-func (c *Controller) setBlock(why string) {
+func (c *Controller) setBlock(reason string) {
 	old := c.block.Load()
 	switch {
-	case old == nil && why == "", old != nil && old.Reason == why:
+	case old == nil && reason == "", old != nil && old.Reason == reason:
 		return
-	case why == "":
+	case reason == "":
 		c.block.Store(nil)
 		c.cfg.Logger.Info("uplink unblocked")
 	case old != nil:
-		c.block.Store(&block{old.Since, why})
+		c.block.Store(&block{old.Since, reason})
 		return
 	default:
-		c.block.Store(&block{c.cfg.Clock(), why})
-		c.cfg.Logger.Info("uplink blocked", "reason", why)
+		c.block.Store(&block{c.cfg.Clock(), reason})
+		c.cfg.Logger.Info("uplink blocked", "reason", reason)
 	}
 	c.mu.Lock()
 	close(c.blockChanged)
 	c.blockChanged = make(chan struct{})
 	c.mu.Unlock()
-	c.cfg.OnBlock(why != "")
+	c.cfg.OnBlock(reason != "")
 }
 
 // Changed returns a channel that is closed when the link next becomes blocked or unblocked.
@@ -213,7 +213,7 @@ func (c *Controller) Changed() <-chan struct{} {
 const defaultWireRatio = 1.1
 
 // Status reports the usage. sent and backlog are stored sizes in bytes.
-func (c *Controller) Status(sent, waiting int64) api.DataCapStatus {
+func (c *Controller) Status(sent, backlog int64) api.DataCapStatus {
 	_ = c.usage.meter.Poll() // evaluate reports errors
 	t, spent := c.usage.state()
 	s := api.DataCapStatus{Wire: c.usage.meter.reported(), Monthly: t.Monthly, Schedule: t.Schedule}
@@ -222,10 +222,10 @@ func (c *Controller) Status(sent, waiting int64) api.DataCapStatus {
 	}
 	s.Spent = min(spent, t.Monthly)
 	_, s.Ends = t.month(c.cfg.Clock())
-	price := defaultWireRatio
+	ratio := defaultWireRatio
 	if sent > MinMonthly {
-		price = float64(s.Wire) / float64(sent)
+		ratio = float64(s.Wire) / float64(sent)
 	}
-	s.Later = max(waiting-int64(float64(max(t.limit()-spent, 0))/price), 0)
+	s.Later = max(backlog-int64(float64(max(t.limit()-spent, 0))/ratio), 0)
 	return s
 }

@@ -33,23 +33,23 @@ type parsedLimits struct {
 type timeRange struct{ from, to int }
 
 // Validate returns an error that lists every invalid field.
-func (t Limits) Validate() error {
-	_, err := t.parse()
+func (l Limits) Validate() error {
+	_, err := l.parse()
 	return err
 }
 
-func (t Limits) parse() (*parsedLimits, error) {
-	p := &parsedLimits{Limits: t}
-	p.ResetDay = max(t.ResetDay, 1)
+func (l Limits) parse() (*parsedLimits, error) {
+	p := &parsedLimits{Limits: l}
+	p.ResetDay = max(l.ResetDay, 1)
 	var errs []error
-	if t.Monthly != 0 && t.Monthly < MinMonthly {
-		errs = append(errs, fmt.Errorf("data cap of %d bytes a month is below the minimum of %d", t.Monthly, MinMonthly))
+	if l.Monthly != 0 && l.Monthly < MinMonthly {
+		errs = append(errs, fmt.Errorf("data cap of %d bytes a month is below the minimum of %d", l.Monthly, MinMonthly))
 	}
-	if t.ResetDay < 0 || t.ResetDay > 31 {
-		errs = append(errs, fmt.Errorf("reset day %d is not a day of the month", t.ResetDay))
+	if l.ResetDay < 0 || l.ResetDay > 31 {
+		errs = append(errs, fmt.Errorf("reset day %d is not a day of the month", l.ResetDay))
 	}
-	for _, text := range strings.Split(t.Schedule, ",") {
-		if text = strings.TrimSpace(text); text == "" && t.Schedule == "" {
+	for _, text := range strings.Split(l.Schedule, ",") {
+		if text = strings.TrimSpace(text); text == "" && l.Schedule == "" {
 			break
 		}
 		from, to, _ := strings.Cut(text, "-")
@@ -79,23 +79,23 @@ func parseTimeOfDay(text string) (int, error) {
 }
 
 // restricts reports whether a cap or a schedule is set.
-func (t *parsedLimits) restricts() bool { return t.Monthly > 0 || len(t.ranges) > 0 }
+func (l *parsedLimits) restricts() bool { return l.Monthly > 0 || len(l.ranges) > 0 }
 
 // inSchedule reports whether the schedule allows using the link at now.
-func (t *parsedLimits) inSchedule(now time.Time) bool {
+func (l *parsedLimits) inSchedule(now time.Time) bool {
 	at := now.Hour()*60 + now.Minute()
-	for _, s := range t.ranges {
+	for _, s := range l.ranges {
 		if s.from < s.to && s.from <= at && at < s.to || s.from > s.to && (s.from <= at || at < s.to) {
 			return true
 		}
 	}
-	return len(t.ranges) == 0
+	return len(l.ranges) == 0
 }
 
 // nextOpening returns when the next range of the schedule starts.
-func (t *parsedLimits) nextOpening(now time.Time) (next time.Time) {
+func (l *parsedLimits) nextOpening(now time.Time) (next time.Time) {
 	year, month, day := now.Date()
-	for _, s := range t.ranges {
+	for _, s := range l.ranges {
 		for more := range 2 {
 			at := time.Date(year, month, day+more, 0, s.from, 0, 0, now.Location())
 			if at.After(now) && (next.IsZero() || at.Before(next)) {
@@ -107,17 +107,17 @@ func (t *parsedLimits) nextOpening(now time.Time) (next time.Time) {
 }
 
 // month returns the number of the billing month that contains now, and when that month ends.
-func (t *parsedLimits) month(now time.Time) (number int, ends time.Time) {
+func (l *parsedLimits) month(now time.Time) (number int, ends time.Time) {
 	year, month, _ := now.Date()
 	number = year*12 + int(month) - 1
-	if now.Before(t.monthStart(number, now.Location())) {
+	if now.Before(l.monthStart(number, now.Location())) {
 		number--
 	}
-	return number, t.monthStart(number+1, now.Location())
+	return number, l.monthStart(number+1, now.Location())
 }
 
-func (t *parsedLimits) monthStart(number int, in *time.Location) time.Time {
+func (l *parsedLimits) monthStart(number int, in *time.Location) time.Time {
 	year, month := number/12, time.Month(number%12+1)
 	last := time.Date(year, month+1, 0, 0, 0, 0, 0, in).Day()
-	return time.Date(year, month, min(t.ResetDay, last), 0, 0, 0, 0, in)
+	return time.Date(year, month, min(l.ResetDay, last), 0, 0, 0, 0, in)
 }

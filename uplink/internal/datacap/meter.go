@@ -57,11 +57,11 @@ func newMeter(descriptors func(visit func(fd int)) error) *Meter {
 // start subscribes to the final counters of closed sockets. Without them, the meter counts the most
 // that a closed connection may have sent.
 func (m *Meter) start() error {
-	ends, err := listenClosedConns()
+	events, err := listenClosedConns()
 	if err != nil {
 		return err
 	}
-	m.closeEvents, m.listenDone = ends, make(chan struct{})
+	m.closeEvents, m.listenDone = events, make(chan struct{})
 	go m.listen()
 	return nil
 }
@@ -111,7 +111,7 @@ func (m *Meter) Poll() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.round++
-	answered := m.completed
+	completed := m.completed
 	var fresh []int
 	err := m.descriptors(func(fd int) {
 		cookie, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE)
@@ -133,7 +133,7 @@ func (m *Meter) Poll() error {
 		m.addSocket(fd)
 	}
 	m.sweepClosed()
-	m.completedAtPoll, m.expectedAtPoll = answered, m.expected
+	m.completedAtPoll, m.expectedAtPoll = completed, m.expected
 	return err
 }
 
@@ -211,23 +211,23 @@ func (m *Meter) sweepClosed() {
 
 // Reserve counts the worst-case cost in bytes of a write that is about to happen. A nil Meter
 // counts nothing.
-func (m *Meter) Reserve(price int64) {
+func (m *Meter) Reserve(cost int64) {
 	if m == nil {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.expected += price
+	m.expected += cost
 }
 
 // marks a reservation as complete. The next poll replaces it with the actual cost.
-func (m *Meter) Release(price int64) {
+func (m *Meter) Release(cost int64) {
 	if m == nil {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.completed += price
+	m.completed += cost
 }
 
 // counted returns the measured traffic as of the last poll.

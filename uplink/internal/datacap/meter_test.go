@@ -77,7 +77,7 @@ func TestMeter(t *testing.T) {
 	}
 	before := total()
 	var overhead int64 // of the closed connections
-	grown := func(to int64, open net.Conn, what string) {
+	awaitTotal := func(to int64, open net.Conn, what string) {
 		t.Helper()
 		to += before
 		for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
@@ -124,16 +124,16 @@ func TestMeter(t *testing.T) {
 		client.Close()
 	}
 	client, accepted := send(chunk, chunk)
-	grown(2*chunk, client, "both directions")
+	awaitTotal(2*chunk, client, "both directions")
 	go client.Write(make([]byte, chunk))
 	if _, err := io.ReadFull(accepted, make([]byte, chunk)); err != nil {
 		t.Fatal(err)
 	}
 	hangUp(client, accepted)
-	grown(3*chunk, nil, "closed before the next poll")
+	awaitTotal(3*chunk, nil, "closed before the next poll")
 	client, accepted = send(chunk, 0)
 	hangUp(client, accepted)
-	grown(4*chunk, nil, "opened and closed between two polls")
+	awaitTotal(4*chunk, nil, "opened and closed between two polls")
 
 	d := net.Dialer{Control: m.Track}
 	server.Close()
@@ -201,6 +201,6 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 	counted, carried := wireBytes(info, headers4), link.Transferred()
 	t.Logf("%d bytes counted, %d transferred, %d retransmitted", counted, carried, info.Bytes_retrans)
 	if info.Bytes_retrans < payload/50 || max(counted-carried, carried-counted) > carried/100 {
-		t.Error("want more than 2 % sent again, and the count within 1 %")
+		t.Error("want over 2 percent retransmitted, and a count within 1 percent")
 	}
 }

@@ -79,37 +79,37 @@ func loadUsage(m *Meter, values edge.KV, t *parsedLimits) (*usage, error) {
 }
 
 // step returns the increment of the stored bound, which limits store writes to a few thousand a month.
-func (a *usage) step() int64 { return max(a.limits.Monthly/1024, 64<<10) }
+func (u *usage) step() int64 { return max(u.limits.Monthly/1024, 64<<10) }
 
 // limit returns the usable part of the cap. The last 1% is left for retransmissions and connection
 // shutdown.
-func (t *parsedLimits) limit() int64 { return t.Monthly - t.Monthly/100 }
+func (l *parsedLimits) limit() int64 { return l.Monthly - l.Monthly/100 }
 
-func (a *usage) spentLocked() int64 { return a.month.spent + a.meter.upperBound() - a.meterBase }
+func (u *usage) spentLocked() int64 { return u.month.spent + u.meter.upperBound() - u.meterBase }
 
 // reserve implements Controller.Reserve.
-func (a *usage) reserve(price int64) (granted, final bool) {
-	a.mu.Lock()
-	if a.limits.Monthly == 0 {
-		a.reserved += price
-		a.mu.Unlock()
+func (u *usage) reserve(cost int64) (granted, final bool) {
+	u.mu.Lock()
+	if u.limits.Monthly == 0 {
+		u.reserved += cost
+		u.mu.Unlock()
 		return true, false
 	}
-	short := a.limits.limit()-a.spentLocked()-a.reserved < price
-	if (short || a.meter.stale() > a.step()/2) && time.Since(a.polledAt) > minPollInterval {
-		a.polledAt = time.Now()
-		_ = a.meter.Poll() // evaluate reports errors
+	short := u.limits.limit()-u.spentLocked()-u.reserved < cost
+	if (short || u.meter.stale() > u.step()/2) && time.Since(u.polledAt) > minPollInterval {
+		u.polledAt = time.Now()
+		_ = u.meter.Poll() // evaluate reports errors
 	}
-	wanted := a.spentLocked() + a.reserved + price
+	wanted := u.spentLocked() + u.reserved + cost
 	save := func() {}
-	if final = wanted > a.limits.limit(); !final {
-		save = a.raiseLocked(wanted)
-		granted = wanted <= a.bound
+	if final = wanted > u.limits.limit(); !final {
+		save = u.raiseLocked(wanted)
+		granted = wanted <= u.bound
 	}
 	if granted {
-		a.reserved += price
+		u.reserved += cost
 	}
-	a.mu.Unlock()
+	u.mu.Unlock()
 	save()
 	return granted, final
 }
@@ -118,41 +118,41 @@ func (a *usage) reserve(price int64) (granted, final bool) {
 // heavy traffic.
 const minPollInterval = 50 * time.Millisecond
 
-func (a *usage) release(price int64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.reserved -= price
+func (u *usage) release(cost int64) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.reserved -= cost
 }
 
 // raiseLocked keeps the stored bound most of a step above wanted. The caller must call save after
 // releasing the lock.
-func (a *usage) raiseLocked(wanted int64) (save func()) {
-	if a.store == nil {
-		a.bound = math.MaxInt64
+func (u *usage) raiseLocked(wanted int64) (save func()) {
+	if u.store == nil {
+		u.bound = math.MaxInt64
 	}
-	if a.saving || wanted+a.step()*5/8 <= a.bound || a.bound >= a.limits.limit() {
+	if u.saving || wanted+u.step()*5/8 <= u.bound || u.bound >= u.limits.limit() {
 		return func() {}
 	}
-	return a.saveLocked(min(wanted+a.step(), a.limits.limit()))
+	return u.saveLocked(min(wanted+u.step(), u.limits.limit()))
 }
 
-func (a *usage) saveLocked(bound int64) (save func()) {
-	if a.store == nil {
+func (u *usage) saveLocked(bound int64) (save func()) {
+	if u.store == nil {
 		return func() {}
 	}
-	a.saving = true
-	number := a.month.number
-	value := fmt.Sprintln(number, bound, a.limits.ResetDay, a.previous.number, a.previous.spent)
+	u.saving = true
+	number := u.month.number
+	value := fmt.Sprintln(number, bound, u.limits.ResetDay, u.previous.number, u.previous.spent)
 	return func() {
-		a.store.PutValue(usageKey, []byte(value), func(err error) {
-			a.mu.Lock()
-			a.saving = false
-			if err == nil && number == a.month.number {
-				a.bound = bound
+		u.store.PutValue(usageKey, []byte(value), func(err error) {
+			u.mu.Lock()
+			u.saving = false
+			if err == nil && number == u.month.number {
+				u.bound = bound
 			}
-			a.mu.Unlock()
+			u.mu.Unlock()
 			if err == nil { // also after a rollover, so that waiters request the new month's bound
-				a.notify()
+				u.notify()
 			}
 		})
 	}
@@ -160,51 +160,51 @@ func (a *usage) saveLocked(bound int64) (save func()) {
 
 // rollOver switches to the billing month that contains now. If the clock was ahead and the month
 // moves backward, all traffic since then counts toward the earlier month.
-func (a *usage) rollOver(now time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	number, _ := a.limits.month(now)
-	if number == a.month.number {
+func (u *usage) rollOver(now time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	number, _ := u.limits.month(now)
+	if number == u.month.number {
 		return
 	}
-	spent := a.month.spent + a.meter.counted() - a.meterBase
-	a.meterBase = a.meter.counted()
+	spent := u.month.spent + u.meter.counted() - u.meterBase
+	u.meterBase = u.meter.counted()
 	switch {
-	case number > a.month.number:
-		a.previous, a.month = monthUsage{a.month.number, spent}, monthUsage{number: number}
-	case a.previous.number >= number:
-		a.previous, a.month = monthUsage{}, monthUsage{number, spent + a.previous.spent}
+	case number > u.month.number:
+		u.previous, u.month = monthUsage{u.month.number, spent}, monthUsage{number: number}
+	case u.previous.number >= number:
+		u.previous, u.month = monthUsage{}, monthUsage{number, spent + u.previous.spent}
 	default:
-		a.month = monthUsage{number, spent}
+		u.month = monthUsage{number, spent}
 	}
-	a.bound = 0
+	u.bound = 0
 }
 
 // state returns the limits and the month's measured traffic.
-func (a *usage) state() (t *parsedLimits, spent int64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.limits, max(a.month.spent+a.meter.counted()-a.meterBase, 0)
+func (u *usage) state() (t *parsedLimits, spent int64) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.limits, max(u.month.spent+u.meter.counted()-u.meterBase, 0)
 }
 
-func (a *usage) setLimits(t *parsedLimits) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if t.ResetDay != a.limits.ResetDay {
-		a.previous = monthUsage{}
+func (u *usage) setLimits(t *parsedLimits) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if t.ResetDay != u.limits.ResetDay {
+		u.previous = monthUsage{}
 	}
-	a.limits = t
+	u.limits = t
 }
 
 // close saves the current usage in place of the upper bound, and stops the meter.
-func (a *usage) close() {
-	_ = a.meter.Poll()
-	a.mu.Lock()
+func (u *usage) close() {
+	_ = u.meter.Poll()
+	u.mu.Lock()
 	save := func() {}
-	if a.limits.Monthly > 0 && a.month.number > 0 {
-		save = a.saveLocked(min(a.spentLocked(), a.limits.Monthly))
+	if u.limits.Monthly > 0 && u.month.number > 0 {
+		save = u.saveLocked(min(u.spentLocked(), u.limits.Monthly))
 	}
-	a.mu.Unlock()
+	u.mu.Unlock()
 	save()
-	a.meter.close()
+	u.meter.close()
 }

@@ -11,14 +11,14 @@ import (
 // usageFixture is a usage without connections. Tests set the meter directly.
 type usageFixture struct {
 	*usage
-	t     *testing.T
-	store *edgetest.MemStore
-	waked chan struct{}
+	t        *testing.T
+	store    *edgetest.MemStore
+	notified chan struct{}
 }
 
-func openUsage(t *testing.T, store *edgetest.MemStore, tariff Limits) *usageFixture {
+func openUsage(t *testing.T, store *edgetest.MemStore, limits Limits) *usageFixture {
 	t.Helper()
-	p, err := tariff.parse()
+	p, err := limits.parse()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,36 +27,36 @@ func openUsage(t *testing.T, store *edgetest.MemStore, tariff Limits) *usageFixt
 		t.Fatal(err)
 	}
 	w := &usageFixture{a, t, store, make(chan struct{}, 100)}
-	a.notify = func() { w.waked <- struct{}{} }
+	a.notify = func() { w.notified <- struct{}{} }
 	return w
 }
 
 // spend reserves and sends until the cap is reached, and returns the bytes sent.
-func (p *usageFixture) spend(price int64) (sum int64) {
+func (p *usageFixture) spend(cost int64) (sum int64) {
 	p.t.Helper()
 	for {
-		granted, final := p.reserve(price)
+		granted, final := p.reserve(cost)
 		switch {
 		case final:
 			return sum
 		case !granted:
 			select {
-			case <-p.waked:
+			case <-p.notified:
 			case <-time.After(10 * time.Second):
 				p.t.Fatal("the stored bound was not raised")
 			}
 			continue
 		}
-		p.meter.total += price
-		p.release(price)
-		sum += price
+		p.meter.total += cost
+		p.release(cost)
+		sum += cost
 	}
 }
 
-func wantNearlySpent(t *testing.T, spent, budget int64) {
+func wantNearlySpent(t *testing.T, spent, monthly int64) {
 	t.Helper()
-	if spent > budget || spent < budget*97/100 {
-		t.Errorf("spent %d bytes, want just under %d", spent, budget)
+	if spent > monthly || spent < monthly*97/100 {
+		t.Errorf("spent %d bytes, want just under %d", spent, monthly)
 	}
 }
 
@@ -64,10 +64,10 @@ func wantNearlySpent(t *testing.T, spent, budget int64) {
 // of the cap.
 func TestUsageSurvivesCrash(t *testing.T) {
 	store := edgetest.NewMemStore()
-	tariff := Limits{Monthly: 100 << 20}
+	limits := Limits{Monthly: 100 << 20}
 	sum := int64(0)
 	for crash := range 10 {
-		p := openUsage(t, store, tariff)
+		p := openUsage(t, store, limits)
 		p.rollOver(at("2026-12-05 10:00"))
 		for sent := int64(0); sent < 5<<20; {
 			if granted, _ := p.reserve(10_000); granted {
@@ -77,17 +77,17 @@ func TestUsageSurvivesCrash(t *testing.T) {
 				sum += 10_000
 				continue
 			}
-			<-p.waked
+			<-p.notified
 		}
-		if _, spent := openUsage(t, store, tariff).state(); spent < sum || spent > sum+int64(crash+1)*200<<10 {
+		if _, spent := openUsage(t, store, limits).state(); spent < sum || spent > sum+int64(crash+1)*200<<10 {
 			t.Fatalf("after %d crashes: usage = %d, want slightly more than %d", crash+1, spent, sum)
 		}
 	}
-	p := openUsage(t, store, tariff)
+	p := openUsage(t, store, limits)
 	p.rollOver(at("2026-12-31 23:59"))
-	wantNearlySpent(t, sum+p.spend(10_000), tariff.Monthly)
+	wantNearlySpent(t, sum+p.spend(10_000), limits.Monthly)
 	p.rollOver(at("2027-01-01 00:00"))
-	wantNearlySpent(t, p.spend(10_000), tariff.Monthly)
+	wantNearlySpent(t, p.spend(10_000), limits.Monthly)
 	if err := store.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 	p.spend(10_000)
 	p.rollOver(at("2027-01-05 10:00"))
 	if granted, _ := p.reserve(10_000); !granted {
-		<-p.waked
+		<-p.notified
 	}
 	p = openUsage(t, store, Limits{Monthly: 10 << 20}) // December's usage survives a restart
 	p.rollOver(at("2026-12-05 12:00"))

@@ -58,10 +58,10 @@ type Entry struct {
 }
 
 // topics returns the existing dead letter topics, sorted by name.
-func (u *Queue) topics() (all []edge.TopicName) {
-	for _, name := range u.broker.Names("") {
+func (q *Queue) topics() (all []edge.TopicName) {
+	for _, name := range q.broker.Names("") {
 		base, _ := name.Partition()
-		if name.IsPersistent() && (base.Local == route.DeadLetterSubscription || u.isTopic(name)) {
+		if name.IsPersistent() && (base.Local == route.DeadLetterSubscription || q.isTopic(name)) {
 			all = append(all, name)
 		}
 	}
@@ -70,40 +70,40 @@ func (u *Queue) topics() (all []edge.TopicName) {
 }
 
 // List returns one page of dead letters.
-func (u *Queue) List(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
+func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
 	page.Messages = []api.DeadLetter{}
-	topics := u.topics()
+	topics := q.topics()
 	at, from := edge.TopicName{}, edge.Position{}
-	if q.From != "" {
-		if from, err = parsePosition(q.From); err != nil {
+	if query.From != "" {
+		if from, err = parsePosition(query.From); err != nil {
 			return page, err
 		}
 	}
 	switch {
-	case q.Topic != "":
-		only, err := edge.ParseTopicName(q.Topic)
+	case query.Topic != "":
+		only, err := edge.ParseTopicName(query.Topic)
 		if err != nil {
-			return page, api.RequestErrorf("invalid topic %s: %v", q.Topic, err)
+			return page, api.RequestErrorf("invalid topic %s: %v", query.Topic, err)
 		}
 		topics, at = []edge.TopicName{only}, only
-	case q.At != "":
-		if at, err = edge.ParseTopicName(q.At); err != nil {
-			return page, api.RequestErrorf("invalid topic %s: %v", q.At, err)
+	case query.At != "":
+		if at, err = edge.ParseTopicName(query.At); err != nil {
+			return page, api.RequestErrorf("invalid topic %s: %v", query.At, err)
 		}
-	case q.From != "":
-		t, err := u.find(ctx, "", from)
+	case query.From != "":
+		t, err := q.find(ctx, "", from)
 		if err != nil {
 			return page, err
 		}
 		at = t.Name()
 	}
-	l := pager{queue: u, q: &q, page: &page, limit: min(max(q.Limit, 1), api.MaxDeadLetterPage)}
+	l := pager{queue: q, q: &query, page: &page, limit: min(max(query.Limit, 1), api.MaxDeadLetterPage)}
 	for _, name := range topics {
 		if name.String() < at.String() {
 			continue
 		}
 		start := edge.Earliest
-		if name == at && q.From != "" {
+		if name == at && query.From != "" {
 			start = from
 		}
 		if err := l.scanTopic(ctx, name, start); err != nil || page.Next != "" {
@@ -124,38 +124,38 @@ type pager struct {
 }
 
 // scanTopic adds the dead letters of one topic until the page is full.
-func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Position) error {
-	t, err := l.queue.broker.Open(ctx, name, false)
-	if errors.Is(err, edge.ErrTopicNotFound) && l.q.Topic == "" {
+func (p *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Position) error {
+	t, err := p.queue.broker.Open(ctx, name, false)
+	if errors.Is(err, edge.ErrTopicNotFound) && p.q.Topic == "" {
 		return nil // deleted concurrently
 	}
 	if err != nil {
 		return err
 	}
 	for {
-		ids, err := t.Subscriptions().Unacked(ctx, route.DeadLetterSubscription, from, l.limit)
-		if errors.Is(err, edge.ErrSubscriptionNotFound) && l.q.Topic == "" {
+		ids, err := t.Subscriptions().Unacked(ctx, route.DeadLetterSubscription, from, p.limit)
+		if errors.Is(err, edge.ErrSubscriptionNotFound) && p.q.Topic == "" {
 			return nil // the topic never had a dead letter
 		}
 		if err != nil || len(ids) == 0 {
 			return err
 		}
 		for _, id := range ids {
-			if len(l.page.Messages) >= l.limit || l.scanned >= maxPageScan || l.bytes >= maxPageBytes {
-				l.page.NextTopic, l.page.Next = name.String(), id.String()
+			if len(p.page.Messages) >= p.limit || p.scanned >= maxPageScan || p.bytes >= maxPageBytes {
+				p.page.NextTopic, p.page.Next = name.String(), id.String()
 				return nil
 			}
-			e, err := l.queue.read(ctx, t, id)
+			e, err := p.queue.read(ctx, t, id)
 			if errors.Is(err, edge.ErrMessageNotFound) {
 				continue // trimmed concurrently, or corrupt
 			}
 			if err != nil {
 				return err
 			}
-			l.scanned++
-			l.bytes += len(e.Payload) + entryOverhead
-			if m := e.summary(); strings.Contains(m.Reason, l.q.Reason) {
-				l.page.Messages = append(l.page.Messages, m)
+			p.scanned++
+			p.bytes += len(e.Payload) + entryOverhead
+			if m := e.summary(); strings.Contains(m.Reason, p.q.Reason) {
+				p.page.Messages = append(p.page.Messages, m)
 			}
 		}
 		from = ids[len(ids)-1].Next()
@@ -164,8 +164,8 @@ func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Po
 
 // Get returns one dead letter with an excerpt of its payload. topic may be empty if only one topic
 // has the ID.
-func (u *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, error) {
-	e, err := u.Load(ctx, topic, id)
+func (q *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, error) {
+	e, err := q.Load(ctx, topic, id)
 	if err != nil {
 		return api.DeadLetter{}, err
 	}
@@ -176,21 +176,21 @@ func (u *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, erro
 }
 
 // Load reads and decodes a dead letter. topic may be empty if only one topic has the ID.
-func (u *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
+func (q *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
 	at, err := parsePosition(id)
 	if err != nil {
 		return nil, err
 	}
-	t, err := u.find(ctx, topic, at)
+	t, err := q.find(ctx, topic, at)
 	if err != nil {
 		return nil, err
 	}
-	return u.read(ctx, t, at)
+	return q.read(ctx, t, at)
 }
 
 // find returns the topic that has an unacknowledged dead letter at the given position.
-func (u *Queue) find(ctx context.Context, topic string, at edge.Position) (found *topic.Topic, err error) {
-	topics := u.topics()
+func (q *Queue) find(ctx context.Context, topic string, at edge.Position) (found *topic.Topic, err error) {
+	topics := q.topics()
 	if topic != "" {
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {
@@ -199,7 +199,7 @@ func (u *Queue) find(ctx context.Context, topic string, at edge.Position) (found
 		topics = []edge.TopicName{name}
 	}
 	for _, name := range topics {
-		t, err := u.broker.Open(ctx, name, false)
+		t, err := q.broker.Open(ctx, name, false)
 		if err != nil {
 			return nil, err
 		}
@@ -237,7 +237,7 @@ func parsePosition(id string) (p edge.Position, err error) {
 	return p, nil
 }
 
-func (u *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*Entry, error) {
+func (q *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*Entry, error) {
 	stored, err := t.Entry(ctx, at)
 	if err != nil {
 		return nil, err
@@ -257,7 +257,7 @@ func (u *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 	}
 	e.Payload = m.Payload
 	if m.Batch && m.NumMessages == 1 && m.EncryptionKeys == 0 {
-		e.openBatch(&m, u.maxMessageSize)
+		e.openBatch(&m, q.maxMessageSize)
 	}
 	for _, p := range e.Meta.Properties {
 		if name, ok := strings.CutPrefix(p.GetKey(), PropertyPrefix); ok {
@@ -328,13 +328,13 @@ func (e *Entry) summary() api.DeadLetter {
 // Properties returns the message's properties. It omits the dead letter properties unless all is
 // set.
 func (e *Entry) Properties(all bool) map[string]string {
-	own := map[string]string{}
+	properties := map[string]string{}
 	for _, p := range e.Meta.Properties {
 		if all || !strings.HasPrefix(p.GetKey(), PropertyPrefix) {
-			own[p.GetKey()] = p.GetValue()
+			properties[p.GetKey()] = p.GetValue()
 		}
 	}
-	return own
+	return properties
 }
 
 // excerpt formats a payload prefix as text if it is printable, and as hex otherwise.
@@ -346,8 +346,8 @@ func excerpt(b []byte) (text string, isHex bool) {
 	if len(cut) == 0 && len(b) > 0 || !utf8.Valid(cut) || len(b) < maxExcerpt && len(cut) < len(b) {
 		return hex.EncodeToString(b), true
 	}
-	odd := func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' && r != '\r' }
-	if strings.IndexFunc(string(cut), odd) >= 0 {
+	unprintable := func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' && r != '\r' }
+	if strings.IndexFunc(string(cut), unprintable) >= 0 {
 		return hex.EncodeToString(b), true
 	}
 	return string(cut), false
@@ -355,51 +355,51 @@ func excerpt(b []byte) (text string, isHex bool) {
 
 // Retry passes a dead letter to send, and removes it from its topic if that succeeds.
 // topicName may be empty if only one topic has the ID.
-func (u *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entry) error) error {
-	e, err := u.Load(ctx, topicName, id)
+func (q *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entry) error) error {
+	e, err := q.Load(ctx, topicName, id)
 	if err != nil {
 		return err
 	}
-	if why := e.notRetryable(); why != "" {
-		return api.RequestErrorf("the dead letter cannot be retried: %s", why)
+	if reason := e.notRetryable(); reason != "" {
+		return api.RequestErrorf("the dead letter cannot be retried: %s", reason)
 	}
-	seat, err := subscribeQueue(ctx, e.topic)
+	consumer, err := subscribeQueue(ctx, e.topic)
 	if err != nil {
 		return err
 	}
-	defer seat.Close()
+	defer consumer.Close()
 	if err := send(e); err != nil {
 		return err
 	}
-	u.log.Info("dead letter retried", "id", id, "topic", e.topic.Name().String(), "target", e.Info["target"])
-	return ackDeadLetters(ctx, seat, e.position)
+	q.log.Info("dead letter retried", "id", id, "topic", e.topic.Name().String(), "target", e.Info["target"])
+	return ackDeadLetters(ctx, consumer, e.position)
 }
 
 // Drop removes dead letters. It removes none unless it finds all of them.
-func (u *Queue) Drop(ctx context.Context, topicName string, ids []string) error {
+func (q *Queue) Drop(ctx context.Context, topicName string, ids []string) error {
 	found := map[*topic.Topic][]edge.Position{}
 	for _, id := range ids {
 		at, err := parsePosition(id)
 		if err != nil {
 			return err
 		}
-		t, err := u.find(ctx, topicName, at)
+		t, err := q.find(ctx, topicName, at)
 		if err != nil {
 			return err
 		}
 		found[t] = append(found[t], at)
 	}
 	for t, at := range found {
-		seat, err := subscribeQueue(ctx, t)
+		consumer, err := subscribeQueue(ctx, t)
 		if err != nil {
 			return err
 		}
-		err = ackDeadLetters(ctx, seat, at...)
-		seat.Close()
+		err = ackDeadLetters(ctx, consumer, at...)
+		consumer.Close()
 		if err != nil {
 			return err
 		}
-		u.log.Warn("dead letters dropped by an operator", "topic", t.Name().String(), "messages", len(at))
+		q.log.Warn("dead letters dropped by an operator", "topic", t.Name().String(), "messages", len(at))
 	}
 	return nil
 }
@@ -422,13 +422,13 @@ func subscribeQueue(ctx context.Context, t *topic.Topic) (*topic.Consumer, error
 	return c, err
 }
 
-func ackDeadLetters(ctx context.Context, seat *topic.Consumer, at ...edge.Position) error {
+func ackDeadLetters(ctx context.Context, consumer *topic.Consumer, at ...edge.Position) error {
 	parts := make([]edge.AckID, 0, len(at))
 	for _, p := range at {
 		parts = append(parts, edge.AckID{Position: p})
 	}
 	done := make(chan error, 1)
-	seat.Ack(parts, false, func(err error) { done <- err })
+	consumer.Ack(parts, false, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		return err

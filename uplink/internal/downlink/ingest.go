@@ -67,7 +67,7 @@ func (in *ingestion) run() (err error) {
 		}
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
-	in.permits, in.entry.id.publish = int(m.NumMessages), m.PublishTime
+	in.permits, in.entry.id.publishTime = int(m.NumMessages), m.PublishTime
 	if err := checkMetadata(&m); err != nil {
 		return in.deadLetter("invalid entry: " + err.Error())
 	}

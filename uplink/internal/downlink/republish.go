@@ -70,12 +70,12 @@ func (c *Config) remapSchema(e *dlq.Entry, to edge.TopicName, version string) ([
 		return nil, api.RequestErrorf("invalid source topic: %v", err)
 	}
 	s := schemaMapper{cfg: c, from: from, to: to}
-	made, err := s.fetch(raw)
+	mapped, err := s.fetch(raw)
 	switch {
 	case err != nil:
 		return nil, api.RequestErrorf("%v", err)
-	case made.refusal != "":
-		return nil, api.RequestErrorf("%s", made.refusal)
+	case mapped.refusal != "":
+		return nil, api.RequestErrorf("%s", mapped.refusal)
 	}
-	return made.version, nil
+	return mapped.version, nil
 }

@@ -12,7 +12,7 @@ import (
 // than that of any earlier entry of the same partition.
 type sourceID struct {
 	ledger, entry int64
-	publish       int64 // the producer's clock, ms since 1970; 0 if the entry is unreadable
+	publishTime   int64 // the producer's clock, ms since 1970; 0 if the entry is unreadable
 }
 
 func (o sourceID) String() string {
@@ -39,8 +39,8 @@ const producerNameSpan = 6 * 60 * 60 * 1000
 // producer returns the local producer name for the entry. There is one name per ledger, because a
 // whole message ID does not fit into a sequence ID. The name depends only on the entry, so a
 // redelivery is deduplicated.
-func (o sourceID) producer(line string) string {
-	name := line + ":" + strconv.FormatInt(o.ledger, 10) + "." + strconv.FormatInt(o.publish/producerNameSpan, 10)
+func (o sourceID) producer(stream string) string {
+	name := stream + ":" + strconv.FormatInt(o.ledger, 10) + "." + strconv.FormatInt(o.publishTime/producerNameSpan, 10)
 	if high := o.entry >> entryBits; high != 0 {
 		name += "." + strconv.FormatInt(high, 10)
 	}

@@ -21,7 +21,7 @@ import (
 // frames channel; everything else runs on the worker's goroutine.
 type subscription struct {
 	cfg        *Config
-	pool       *remote.BrokerSet
+	brokers    *remote.BrokerSet
 	partitions int         // 0 if the topic is not partitioned
 	consumers  []*consumer // indexed by consumer ID
 	frames     chan frame
@@ -59,15 +59,15 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, known int) (*subscription, e
 	// Once it is open, the subscription outlives cfg.Context to send the last acknowledgements.
 	ctx, cancel := context.WithCancel(context.Background())
 	defer context.AfterFunc(cfg.Context, cancel)()
-	pool, err := cfg.Pool.OpenBrokerSet(ctx)
+	brokers, err := cfg.Pool.OpenBrokerSet(ctx)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	s := &subscription{cfg: cfg, pool: pool, frames: make(chan frame), cancel: cancel}
+	s := &subscription{cfg: cfg, brokers: brokers, frames: make(chan frame), cancel: cancel}
 	since := time.Now()
 	if err := s.addConsumers(d, known); err != nil {
-		pool.FailOver(err, since)
+		brokers.FailOver(err, since)
 		s.close()
 		return nil, err
 	}
@@ -75,7 +75,7 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, known int) (*subscription, e
 	for _, c := range s.consumers {
 		used[c.conn] = true
 	}
-	pool.Retain(used)
+	brokers.Retain(used)
 	for conn := range used {
 		s.readers.Go(func() { s.read(ctx, conn) })
 	}
@@ -84,7 +84,7 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, known int) (*subscription, e
 
 func (s *subscription) addConsumers(d *route.DownlinkRule, known int) (err error) {
 	if _, i := d.Source.Partition(); i < 0 {
-		if s.partitions, err = s.pool.Partitions(d.Source.String()); err != nil {
+		if s.partitions, err = s.brokers.Partitions(d.Source.String()); err != nil {
 			return err
 		}
 	}
@@ -94,7 +94,7 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, known int) (err error
 			c.topic = d.Source.WithPartition(i)
 		}
 		c.stream = streamName(s.cfg.URL, c.topic.String(), d.Subscription)
-		if c.conn, err = s.pool.Lookup(c.topic.String()); err != nil {
+		if c.conn, err = s.brokers.Lookup(c.topic.String()); err != nil {
 			return err
 		}
 		position := pulsarpb.CommandSubscribe_Latest
@@ -116,7 +116,7 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, known int) (err error
 // close closes the connections and waits for their readers.
 func (s *subscription) close() {
 	s.cancel()
-	s.pool.Close()
+	s.brokers.Close()
 	s.readers.Wait()
 }
 

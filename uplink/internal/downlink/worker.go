@@ -92,7 +92,7 @@ type Worker struct {
 
 	mu      sync.Mutex
 	results []publishResult    // guarded by mu
-	report  api.DownlinkStatus // guarded by mu
+	status  api.DownlinkStatus // guarded by mu
 	retryAt time.Time          // zero if no retry is scheduled
 }
 
@@ -131,121 +131,121 @@ const (
 func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 	return &Worker{
 		rule: d, wake: make(chan struct{}, 1), corrupt: map[uint64]sourceID{}, lastLogged: map[string]time.Time{},
-		report: api.DownlinkStatus{From: d.Source.String(), To: d.Target.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(now)},
+		status: api.DownlinkStatus{From: d.Source.String(), To: d.Target.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(now)},
 	}
 }
 
 // Run consumes the cloud topic, resubscribing after failures, until cfg.Context is canceled.
-func (r *Worker) Run(cfg *Config) {
-	r.cfg = cfg
-	r.backoff = flow.Backoff{Min: cfg.BackoffMin}
-	r.limiter = flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow}
-	r.publisher = publisher{cfg: cfg, maxProducers: baseProducerCache}
-	r.schemas = schemaMapper{cfg: cfg, from: r.rule.Source, to: r.rule.Target}
-	for !r.cfg.stopping() {
-		s, pause, changed := r.open()
+func (w *Worker) Run(cfg *Config) {
+	w.cfg = cfg
+	w.backoff = flow.Backoff{Min: cfg.BackoffMin}
+	w.limiter = flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow}
+	w.publisher = publisher{cfg: cfg, maxProducers: baseProducerCache}
+	w.schemas = schemaMapper{cfg: cfg, from: w.rule.Source, to: w.rule.Target}
+	for !w.cfg.stopping() {
+		s, delay, changed := w.open()
 		if s != nil {
-			pause = r.serve(s)
+			delay = w.serve(s)
 		}
-		r.publisher.close()
-		t := time.NewTimer(pause)
+		w.publisher.close()
+		t := time.NewTimer(delay)
 		select {
 		case <-t.C:
 		case <-changed:
-		case <-r.cfg.Context.Done():
+		case <-w.cfg.Context.Done():
 		}
 		t.Stop()
 	}
 }
 
 // backOff reports why the worker waits and returns the delay, which grows up to maxDelay.
-func (r *Worker) backOff(state api.State, reason string, most time.Duration) time.Duration {
+func (w *Worker) backOff(state api.State, reason string, maxDelay time.Duration) time.Duration {
 	now := time.Now()
-	pause := max(r.backoff.Next(most), r.limiter.Delay(now, r.cfg.BackoffMax))
-	r.setState(state, reason, now.Add(pause))
-	return pause
+	delay := max(w.backoff.Next(maxDelay), w.limiter.Delay(now, w.cfg.BackoffMax))
+	w.setState(state, reason, now.Add(delay))
+	return delay
 }
 
 // open subscribes if the link may be used and the local topic accepts messages. Otherwise it
 // returns how long to wait, and possibly a channel that ends the wait early.
-func (r *Worker) open() (s *subscription, pause time.Duration, changed <-chan struct{}) {
-	link, turned := r.cfg.Pool, r.cfg.DataCap.Changed()
-	if b := r.cfg.DataCap.Blocked(); b != nil {
-		r.setState(api.Waiting, b.Reason, time.Time{})
-		return nil, r.cfg.BackoffMax, turned
+func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan struct{}) {
+	pool, capChanged := w.cfg.Pool, w.cfg.DataCap.Changed()
+	if b := w.cfg.DataCap.Blocked(); b != nil {
+		w.setState(api.Waiting, b.Reason, time.Time{})
+		return nil, w.cfg.BackoffMax, capChanged
 	}
-	if err := r.publisher.probe(r.cfg.Context, r.rule); err != nil {
-		return nil, r.backOff(api.Waiting, "on "+r.rule.Target.String()+": "+err.Error(), r.cfg.BackoffMax), nil
+	if err := w.publisher.probe(w.cfg.Context, w.rule); err != nil {
+		return nil, w.backOff(api.Waiting, "on "+w.rule.Target.String()+": "+err.Error(), w.cfg.BackoffMax), nil
 	}
-	if why := r.cfg.Blocked(); why != "" {
-		return nil, r.backOff(api.Waiting, why, r.cfg.BackoffMax), nil
+	if why := w.cfg.Blocked(); why != "" {
+		return nil, w.backOff(api.Waiting, why, w.cfg.BackoffMax), nil
 	}
-	ok, pause, changed := link.Breaker.Allow(time.Now())
+	ok, delay, changed := pool.Breaker.Allow(time.Now())
 	if !ok {
-		if reason, refused, until := link.Breaker.State(); refused {
-			r.setState(api.Refused, reason, until)
+		if reason, refused, until := pool.Breaker.State(); refused {
+			w.setState(api.Refused, reason, until)
 		} else if reason != "" {
-			r.setState(api.BackingOff, reason, until)
+			w.setState(api.BackingOff, reason, until)
 		}
-		return nil, max(pause, time.Millisecond), changed
+		return nil, max(delay, time.Millisecond), changed
 	}
 	since := time.Now()
-	s, err := r.cfg.subscribe(r.rule, r.partitions)
-	if err != nil && r.cfg.stopping() {
-		link.Breaker.OnInconclusive()
+	s, err := w.cfg.subscribe(w.rule, w.partitions)
+	if err != nil && w.cfg.stopping() {
+		pool.Breaker.OnInconclusive()
 		return nil, 0, nil
 	}
 	if err != nil {
-		r.limiter.Record(since)
-		state, reason, most := link.OpenFailed(err, since, time.Now())
+		w.limiter.Record(since)
+		state, reason, maxDelay := pool.OpenFailed(err, since, time.Now())
 		reason = strings.Replace(reason, "producing to", "consuming from", 1)
-		if most == 0 { // the circuit breaker decides when to retry
-			r.setState(state, reason, time.Time{})
+		if maxDelay == 0 { // the circuit breaker decides when to retry
+			w.setState(state, reason, time.Time{})
 			return nil, time.Millisecond, nil
 		}
-		return nil, r.backOff(state, reason, most), nil
+		return nil, w.backOff(state, reason, maxDelay), nil
 	}
-	link.Breaker.OnConnected()
-	r.partitions = max(r.partitions, s.partitions)
-	r.publisher.maxProducers = baseProducerCache + 2*s.partitions
-	r.setState(api.Connected, "", time.Time{})
+	pool.Breaker.OnConnected()
+	w.partitions = max(w.partitions, s.partitions)
+	w.publisher.maxProducers = baseProducerCache + 2*s.partitions
+	w.setState(api.Connected, "", time.Time{})
 	return s, 0, nil
 }
 
 // serve consumes until the subscription ends, closes it, and returns the delay before the next.
-func (r *Worker) serve(s *subscription) time.Duration {
+func (w *Worker) serve(s *subscription) time.Duration {
 	opened := time.Now()
-	r.storeErr, r.permitsUnknown = nil, false
-	r.schemas.reset()
-	err := r.consume(s)
+	w.storeErr, w.permitsUnknown = nil, false
+	w.schemas.reset()
+	err := w.consume(s)
 	if errors.As(err, new(connectionError)) {
 		s.close()
 	}
-	for r.inFlight > 0 && !r.cfg.aborted() {
+	for w.inFlight > 0 && !w.cfg.aborted() {
 		select {
-		case <-r.wake:
-			_ = r.drainResults(s) // acknowledgements that are not sent lead to duplicates, which are dropped
-		case <-r.cfg.Abort:
+		case <-w.wake:
+			_ = w.drainResults(s) // acknowledgements that are not sent lead to duplicates, which are dropped
+		case <-w.cfg.Abort:
 		}
 	}
-	r.closeConsumers(s)
+	w.closeConsumers(s)
 	s.close()
-	if err == nil || r.cfg.stopping() {
+	if err == nil || w.cfg.stopping() {
 		return 0
 	}
-	r.count(func(s *api.DownlinkStatus) { s.Reconnects++ })
+	w.count(func(s *api.DownlinkStatus) { s.Reconnects++ })
 	if !isFromCloud(err) {
-		return r.backOff(api.Waiting, "on "+r.rule.Target.String()+": "+err.Error(), r.cfg.BackoffMax)
+		return w.backOff(api.Waiting, "on "+w.rule.Target.String()+": "+err.Error(), w.cfg.BackoffMax)
 	}
-	now, gate := time.Now(), r.cfg.Pool.Breaker
-	if now.Sub(opened) > r.cfg.ReconnectWindow {
-		r.backoff.Reset()
+	now, breaker := time.Now(), w.cfg.Pool.Breaker
+	if now.Sub(opened) > w.cfg.ReconnectWindow {
+		w.backoff.Reset()
 	}
-	if errors.As(err, new(connectionError)) && gate.NoReceiptSince(opened) {
-		gate.OnFailure(now, opened, false, err.Error())
+	if errors.As(err, new(connectionError)) && breaker.NoReceiptSince(opened) {
+		breaker.OnFailure(now, opened, false, err.Error())
 	}
-	r.limiter.Record(now)
-	return r.backOff(api.BackingOff, err.Error(), r.cfg.BackoffMax)
+	w.limiter.Record(now)
+	return w.backOff(api.BackingOff, err.Error(), w.cfg.BackoffMax)
 }
 
 // connectionError is the failure of a connection to the cloud.
@@ -266,38 +266,38 @@ var errPartitionsChanged = errors.New("the number of partitions has changed")
 
 // consume handles frames and publish results. It returns nil if the subscription should end
 // although nothing has failed.
-func (r *Worker) consume(s *subscription) error {
-	barred := r.cfg.DataCap.Changed()
-	if r.cfg.DataCap.Blocked() != nil {
+func (w *Worker) consume(s *subscription) error {
+	capChanged := w.cfg.DataCap.Changed()
+	if w.cfg.DataCap.Blocked() != nil {
 		return nil
 	}
 	var err error
 	for _, c := range s.consumers {
-		if err = c.flow(r.window(s)); err != nil {
+		if err = c.flow(w.window(s)); err != nil {
 			return err
 		}
 	}
-	recount := time.NewTicker(r.cfg.PartitionCheckInterval)
+	recount := time.NewTicker(w.cfg.PartitionCheckInterval)
 	defer recount.Stop()
 	var resubscribe <-chan time.Time
 	for err == nil {
-		if r.permitsUnknown && resubscribe == nil {
-			resubscribe = time.After(r.cfg.BackoffMin) // first drain the entries that the broker has already sent
+		if w.permitsUnknown && resubscribe == nil {
+			resubscribe = time.After(w.cfg.BackoffMin) // first drain the entries that the broker has already sent
 		}
 		select {
 		case f := <-s.frames:
-			err = r.handle(s, &f)
-		case <-r.wake:
-			err = r.drainResults(s)
+			err = w.handle(s, &f)
+		case <-w.wake:
+			err = w.drainResults(s)
 		case <-recount.C:
 			if conn := s.consumers[0].conn; s.partitions > 0 {
-				err = fromCloud(conn.Send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(r.rule.Source.String()), RequestId: conn.RequestID()}))
+				err = fromCloud(conn.Send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(w.rule.Source.String()), RequestId: conn.RequestID()}))
 			}
 		case <-resubscribe:
 			return nil
-		case <-barred:
+		case <-capChanged:
 			return nil
-		case <-r.cfg.Context.Done():
+		case <-w.cfg.Context.Done():
 			return nil
 		}
 	}
@@ -307,13 +307,13 @@ func (r *Worker) consume(s *subscription) error {
 	return err
 }
 
-func (r *Worker) handle(s *subscription, f *frame) error {
+func (w *Worker) handle(s *subscription, f *frame) error {
 	if f.err != nil {
 		return fromCloud(connectionError{f.err})
 	}
 	switch f.cmd.GetType() {
 	case pulsarpb.BaseCommand_MESSAGE:
-		return r.receive(s, f)
+		return w.receive(s, f)
 	case pulsarpb.BaseCommand_CLOSE_CONSUMER:
 		return fromCloud(errors.New("the cloud closed the consumer, for example to move the topic to another broker"))
 	case pulsarpb.BaseCommand_TOPIC_MIGRATED:
@@ -327,51 +327,51 @@ func (r *Worker) handle(s *subscription, f *frame) error {
 }
 
 // receive stores one entry and replaces the permits that it used.
-func (r *Worker) receive(s *subscription, f *frame) error {
+func (w *Worker) receive(s *subscription, f *frame) error {
 	defer f.lease.Release()
 	id := f.cmd.GetMessage().GetMessageId()
 	e := &pendingEntry{consumer: f.consumer, id: sourceID{ledger: int64(id.GetLedgerId()), entry: int64(id.GetEntryId())}, refs: 1}
-	in := ingestion{worker: r, sub: s, frame: f, entry: e}
+	in := ingestion{worker: w, sub: s, frame: f, entry: e}
 	if err := in.run(); err != nil {
 		return err
 	}
-	if r.release(e); e.refs == 0 { // nothing was published, so no result will send the acknowledgement
+	if w.release(e); e.refs == 0 { // nothing was published, so no result will send the acknowledgement
 		if err := f.consumer.flushAcks(); err != nil {
 			return err
 		}
 	}
 	if in.permits < 1 || in.permits > maxBatchMessages {
-		r.permitsUnknown, in.permits = true, 1
+		w.permitsUnknown, in.permits = true, 1
 	}
-	if size := f.size/in.permits + messageOverhead; r.meanSize == 0 {
-		r.meanSize = size
+	if size := f.size/in.permits + messageOverhead; w.meanSize == 0 {
+		w.meanSize = size
 	} else {
-		r.meanSize += (size - r.meanSize) / 16
+		w.meanSize += (size - w.meanSize) / 16
 	}
 	f.consumer.permits -= in.permits
-	return f.consumer.flow(r.window(s))
+	return f.consumer.flow(w.window(s))
 }
 
 // window returns the permits of each consumer. Together they cover about Config.WindowBytes, which
 // the data cap reserves for a downlink.
-func (r *Worker) window(s *subscription) int {
+func (w *Worker) window(s *subscription) int {
 	total := initialPermits
-	if r.meanSize > 0 {
-		total = max(min(r.cfg.WindowBytes/r.meanSize, r.cfg.WindowMessages), minPermits)
+	if w.meanSize > 0 {
+		total = max(min(w.cfg.WindowBytes/w.meanSize, w.cfg.WindowMessages), minPermits)
 	}
 	return max(total/len(s.consumers), 1)
 }
 
 // awaitRoom blocks until a local entry of size bytes may be published.
-func (r *Worker) awaitRoom(s *subscription, size int) error {
-	for r.inFlight > 0 && (r.inFlight >= r.cfg.WindowMessages || r.inFlightBytes+size > maxInFlightBytes) {
+func (w *Worker) awaitRoom(s *subscription, size int) error {
+	for w.inFlight > 0 && (w.inFlight >= w.cfg.WindowMessages || w.inFlightBytes+size > maxInFlightBytes) {
 		select {
-		case <-r.wake:
-			if err := r.drainResults(s); err != nil {
+		case <-w.wake:
+			if err := w.drainResults(s); err != nil {
 				return err
 			}
-		case <-r.cfg.Context.Done():
-			return r.cfg.Context.Err()
+		case <-w.cfg.Context.Done():
+			return w.cfg.Context.Err()
 		}
 	}
 	return nil
@@ -379,49 +379,49 @@ func (r *Worker) awaitRoom(s *subscription, size int) error {
 
 // post passes a result to the worker's goroutine. It runs on the store's goroutine and does not
 // block.
-func (r *Worker) post(result publishResult) {
-	r.mu.Lock()
-	r.results = append(r.results, result)
-	r.mu.Unlock()
+func (w *Worker) post(result publishResult) {
+	w.mu.Lock()
+	w.results = append(w.results, result)
+	w.mu.Unlock()
 	select {
-	case r.wake <- struct{}{}:
+	case w.wake <- struct{}{}:
 	default:
 	}
 }
 
 // drainResults counts the posted results and acknowledges the entries that are durable.
-func (r *Worker) drainResults(s *subscription) error {
-	r.mu.Lock()
-	results := r.results
-	r.results = nil
-	r.mu.Unlock()
+func (w *Worker) drainResults(s *subscription) error {
+	w.mu.Lock()
+	results := w.results
+	w.results = nil
+	w.mu.Unlock()
 	for i := range results {
 		result := &results[i]
-		r.inFlight--
-		r.inFlightBytes -= result.bytes
+		w.inFlight--
+		w.inFlightBytes -= result.bytes
 		if result.err != nil {
-			if r.storeErr == nil {
-				r.storeErr = result.err
+			if w.storeErr == nil {
+				w.storeErr = result.err
 			}
 			continue // its reference stays, so the cloud entry is never acknowledged
 		}
-		r.release(result.entry)
-		r.record(result)
+		w.release(result.entry)
+		w.record(result)
 	}
-	if r.storeErr == nil && len(results) > 0 {
-		r.backoff.Reset()
-		r.cfg.Pool.Breaker.OnReceipt(time.Now())
+	if w.storeErr == nil && len(results) > 0 {
+		w.backoff.Reset()
+		w.cfg.Pool.Breaker.OnReceipt(time.Now())
 	}
 	for _, c := range s.consumers {
 		if err := c.flushAcks(); err != nil {
 			return err
 		}
 	}
-	return r.storeErr
+	return w.storeErr
 }
 
 // release drops a reference to an entry and queues its acknowledgement after the last.
-func (r *Worker) release(e *pendingEntry) {
+func (w *Worker) release(e *pendingEntry) {
 	if e.refs--; e.refs == 0 {
 		id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(e.id.ledger)), EntryId: proto.Uint64(uint64(e.id.entry))}
 		e.consumer.acks = append(e.consumer.acks, id)
@@ -430,13 +430,13 @@ func (r *Worker) release(e *pendingEntry) {
 
 // closeConsumers waits briefly for the cloud to confirm that the consumers are closed, which
 // implies that it has read all acknowledgements and will accept the next exclusive consumer.
-func (r *Worker) closeConsumers(s *subscription) {
+func (w *Worker) closeConsumers(s *subscription) {
 	for _, c := range s.consumers {
 		if c.conn.Send(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()}) != nil {
 			return
 		}
 	}
-	timeout := time.NewTimer(min(closeTimeout, r.cfg.OperationTimeout))
+	timeout := time.NewTimer(min(closeTimeout, w.cfg.OperationTimeout))
 	defer timeout.Stop()
 	for open := len(s.consumers); open > 0; {
 		select {
@@ -450,34 +450,34 @@ func (r *Worker) closeConsumers(s *subscription) {
 			}
 		case <-timeout.C:
 			return
-		case <-r.cfg.Abort:
+		case <-w.cfg.Abort:
 			return
 		}
 	}
 }
 
 // setState records and reports the state. until is the time of the next retry, or zero.
-func (r *Worker) setState(state api.State, reason string, until time.Time) {
-	r.mu.Lock()
-	old := r.report.State
+func (w *Worker) setState(state api.State, reason string, until time.Time) {
+	w.mu.Lock()
+	old := w.status.State
 	if old != state {
-		r.report.Since = api.NewTime(r.cfg.Clock())
+		w.status.Since = api.NewTime(w.cfg.Clock())
 	}
-	r.report.State, r.report.Reason, r.retryAt = state, reason, until
-	r.mu.Unlock()
-	r.cfg.OnState(state, old, r.rule.Target, reason, "from", r.rule.Source.String(), "to", r.rule.Target.String())
+	w.status.State, w.status.Reason, w.retryAt = state, reason, until
+	w.mu.Unlock()
+	w.cfg.OnState(state, old, w.rule.Target, reason, "from", w.rule.Source.String(), "to", w.rule.Target.String())
 }
 
-func (r *Worker) count(change func(*api.DownlinkStatus)) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	change(&r.report)
+func (w *Worker) count(change func(*api.DownlinkStatus)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	change(&w.status)
 }
 
 // record counts a local entry that is durable.
-func (r *Worker) record(result *publishResult) {
+func (w *Worker) record(result *publishResult) {
 	n := int64(result.messages)
-	r.count(func(s *api.DownlinkStatus) {
+	w.count(func(s *api.DownlinkStatus) {
 		switch {
 		case result.duplicate:
 			s.Duplicates += n
@@ -487,7 +487,7 @@ func (r *Worker) record(result *publishResult) {
 		default:
 			s.Received += n
 			s.ReceivedBytes += int64(result.bytes)
-			s.LastReceived = api.NewTime(r.cfg.Clock())
+			s.LastReceived = api.NewTime(w.cfg.Clock())
 			if result.noSchema {
 				s.WithoutSchema += n
 			}
@@ -496,19 +496,19 @@ func (r *Worker) record(result *publishResult) {
 	switch {
 	case result.duplicate || n == 0:
 	case result.deadLetter != "":
-		r.logLimited(slog.LevelError, "downlink dead-lettered a cloud entry", "entry", result.entry.id.String(),
-			"reason", result.deadLetter, "dead_letter_topic", r.rule.DeadLetterTopic.String(), "total", r.Status().DeadLetters)
+		w.logLimited(slog.LevelError, "downlink dead-lettered a cloud entry", "entry", result.entry.id.String(),
+			"reason", result.deadLetter, "dead_letter_topic", w.rule.DeadLetterTopic.String(), "total", w.Status().DeadLetters)
 	case result.noSchema:
-		r.logLimited(slog.LevelWarn, "downlink stored a message without its schema version, which the cloud does not have",
-			"entry", result.entry.id.String(), "total", r.Status().WithoutSchema)
+		w.logLimited(slog.LevelWarn, "downlink stored a message without its schema version, which the cloud does not have",
+			"entry", result.entry.id.String(), "total", w.Status().WithoutSchema)
 	}
 }
 
 // recordOwn counts messages that were skipped to prevent a loop.
-func (r *Worker) recordOwn(messages int) {
-	r.count(func(s *api.DownlinkStatus) { s.Own += int64(messages) })
-	if r.Status().Own == int64(messages) {
-		r.cfg.Logger.Info("downlink skips messages that this device sent to the cloud", "from", r.rule.Source.String(), "to", r.rule.Target.String())
+func (w *Worker) recordOwn(messages int) {
+	w.count(func(s *api.DownlinkStatus) { s.Own += int64(messages) })
+	if w.Status().Own == int64(messages) {
+		w.cfg.Logger.Info("downlink skips messages that this device sent to the cloud", "from", w.rule.Source.String(), "to", w.rule.Target.String())
 	}
 }
 
@@ -516,19 +516,19 @@ func (r *Worker) recordOwn(messages int) {
 const logInterval = 10 * time.Second
 
 // logLimited logs a message unless it was logged within logInterval.
-func (r *Worker) logLimited(level slog.Level, message string, args ...any) {
-	if last, ok := r.lastLogged[message]; ok && time.Since(last) < logInterval {
+func (w *Worker) logLimited(level slog.Level, message string, args ...any) {
+	if last, ok := w.lastLogged[message]; ok && time.Since(last) < logInterval {
 		return
 	}
-	r.lastLogged[message] = time.Now()
-	r.cfg.Logger.With("from", r.rule.Source.String(), "to", r.rule.Target.String()).Log(r.cfg.Context, level, message, args...)
+	w.lastLogged[message] = time.Now()
+	w.cfg.Logger.With("from", w.rule.Source.String(), "to", w.rule.Target.String()).Log(w.cfg.Context, level, message, args...)
 }
 
 // returns a snapshot of the downlink's status. It is safe for concurrent use.
-func (r *Worker) Status() api.DownlinkStatus {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	s := r.report
-	s.RetrySeconds = max(0, time.Until(r.retryAt).Seconds())
+func (w *Worker) Status() api.DownlinkStatus {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	s := w.status
+	s.RetrySeconds = max(0, time.Until(w.retryAt).Seconds())
 	return s
 }

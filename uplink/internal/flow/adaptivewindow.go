@@ -38,51 +38,51 @@ const (
 )
 
 // Scale returns the current size of a window whose initial size is n.
-func (b *AdaptiveWindow) Scale(n int) int {
-	return int(int64(n) * max(b.percent.Load(), minPercent) / minPercent)
+func (w *AdaptiveWindow) Scale(n int) int {
+	return int(int64(n) * max(w.percent.Load(), minPercent) / minPercent)
 }
 
 // OnSend reports a send that starts at index. alone means that nothing else is in flight.
-func (b *AdaptiveWindow) OnSend(index uint64, alone bool, now time.Time) {
-	if b.sent.IsZero() {
-		b.probe, b.alone, b.sent = index, alone || b.Draining, now
-		b.Draining = false
+func (w *AdaptiveWindow) OnSend(index uint64, alone bool, now time.Time) {
+	if w.sent.IsZero() {
+		w.probe, w.alone, w.sent = index, alone || w.Draining, now
+		w.Draining = false
 	}
 }
 
 // OnAck reports a receipt. full means that the window was nearly full.
-func (b *AdaptiveWindow) OnAck(index uint64, crowded bool, now time.Time) {
-	if b.sent.IsZero() || index != b.probe {
+func (w *AdaptiveWindow) OnAck(index uint64, full bool, now time.Time) {
+	if w.sent.IsZero() || index != w.probe {
 		return
 	}
-	took, times := now.Sub(b.sent), max(b.percent.Load(), minPercent)
-	slower := max(took, b.lastRTT) // a single fast sample may only have hit an idle moment
-	b.sent, b.lastRTT = time.Time{}, took
+	rtt, percent := now.Sub(w.sent), max(w.percent.Load(), minPercent)
+	slower := max(rtt, w.lastRTT) // a single fast sample may only have hit an idle moment
+	w.sent, w.lastRTT = time.Time{}, rtt
 	switch {
-	case b.alone:
-		if b.baseRTT == 0 {
-			b.firstAckAt, b.baseRTT = now, took
+	case w.alone:
+		if w.baseRTT == 0 {
+			w.firstAckAt, w.baseRTT = now, rtt
 		}
-		b.baseRTT = min(b.baseRTT, took)
-	case took > 2*b.baseRTT+2*jitter:
-		b.percent.Store(max(times*2/3, minPercent))
-	case !crowded || slower > b.baseRTT*3/2+jitter:
-	case b.remeasured || b.baseRTT <= 2*jitter: // on a saturated link the RTT grows with the window; stay below the shrink threshold
-		b.percent.Store(min(times*3/2, times*int64(b.baseRTT*7/4+jitter)/int64(max(slower, 1)), maxPercent))
-	case now.Sub(b.firstAckAt) >= warmup:
-		b.Draining, b.remeasured = true, true
+		w.baseRTT = min(w.baseRTT, rtt)
+	case rtt > 2*w.baseRTT+2*jitter:
+		w.percent.Store(max(percent*2/3, minPercent))
+	case !full || slower > w.baseRTT*3/2+jitter:
+	case w.remeasured || w.baseRTT <= 2*jitter: // on a saturated link the RTT grows with the window; stay below the shrink threshold
+		w.percent.Store(min(percent*3/2, percent*int64(w.baseRTT*7/4+jitter)/int64(max(slower, 1)), maxPercent))
+	case now.Sub(w.firstAckAt) >= warmup:
+		w.Draining, w.remeasured = true, true
 	}
 }
 
 // OnDuplicate reports a duplicate receipt, which is not a valid RTT sample.
-func (b *AdaptiveWindow) OnDuplicate(index uint64) {
-	if index == b.probe && !b.sent.IsZero() {
-		b.sent, b.Draining = time.Time{}, b.Draining || b.alone && b.baseRTT == 0 // the base RTT needs another probe
+func (w *AdaptiveWindow) OnDuplicate(index uint64) {
+	if index == w.probe && !w.sent.IsZero() {
+		w.sent, w.Draining = time.Time{}, w.Draining || w.alone && w.baseRTT == 0 // the base RTT needs another probe
 	}
 }
 
 // Reset discards all measurements, because the next connection may use another link.
-func (b *AdaptiveWindow) Reset() {
-	b.percent.Store(minPercent)
-	b.sent, b.baseRTT, b.Draining, b.remeasured = time.Time{}, 0, false, false
+func (w *AdaptiveWindow) Reset() {
+	w.percent.Store(minPercent)
+	w.sent, w.baseRTT, w.Draining, w.remeasured = time.Time{}, 0, false, false
 }

@@ -43,7 +43,7 @@ func TestWindowAdaptsToLink(t *testing.T) {
 }
 
 // A slow start of the cloud must not be mistaken for link latency.
-func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
+func TestColdCloudDoesNotGrowWindow(t *testing.T) {
 	const first, rate, delay, cold = 110_000, 1.25e6, 45 * time.Millisecond, 150 * time.Millisecond
 	var b AdaptiveWindow
 	begin := time.Unix(0, 0)
@@ -70,19 +70,19 @@ func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
 }
 
 // With many topics, a send sometimes hits an idle moment on a saturated link.
-func TestOneQuickReceiptDoesNotWidenTheWindow(t *testing.T) {
+func TestSingleFastReceiptDoesNotGrowWindow(t *testing.T) {
 	b, now := AdaptiveWindow{baseRTT: 70 * time.Millisecond, remeasured: true}, time.Unix(0, 0)
 	for i, ms := range []time.Duration{130, 80, 130, 80, 130} {
 		b.OnSend(uint64(i), false, now)
 		now = now.Add(ms * time.Millisecond)
 		if b.OnAck(uint64(i), true, now); b.Scale(minPercent) != minPercent {
-			t.Fatalf("%d hundredths behind receipt %d", b.Scale(minPercent), i)
+			t.Fatalf("scale = %d%% after receipt %d, want no growth", b.Scale(minPercent), i)
 		}
 	}
 }
 
 // The first send after a disconnect is often a duplicate. Another send is then timed instead.
-func TestADuplicateDoesNotKeepTheWindowNarrow(t *testing.T) {
+func TestWindowGrowsAfterDuplicateReceipt(t *testing.T) {
 	var b AdaptiveWindow
 	now := time.Unix(0, 0)
 	b.OnSend(0, true, now)
@@ -93,6 +93,6 @@ func TestADuplicateDoesNotKeepTheWindowNarrow(t *testing.T) {
 		b.OnAck(i+1, true, now)
 	}
 	if b.Scale(minPercent) != maxPercent {
-		t.Errorf("%d hundredths on a far link", b.Scale(minPercent))
+		t.Errorf("scale = %d%% on a high-latency link, want the maximum", b.Scale(minPercent))
 	}
 }

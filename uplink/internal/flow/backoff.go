@@ -14,10 +14,10 @@ type Backoff struct {
 }
 
 // Next returns the delay before the next attempt, at most maxDelay.
-func (b *Backoff) Next(most time.Duration) time.Duration {
-	bound := most
+func (b *Backoff) Next(maxDelay time.Duration) time.Duration {
+	bound := maxDelay
 	if b.attempts < 30 { // avoid overflow
-		bound = min(most, b.Min<<b.attempts)
+		bound = min(maxDelay, b.Min<<b.attempts)
 	}
 	b.attempts++
 	return rand.N(max(bound, 1))
@@ -46,11 +46,11 @@ func (r *ReconnectLimiter) Record(now time.Time) {
 
 // Delay returns the time until another event is within the limit. It is capped at a random value in
 // the top quarter of maxDelay, so that a restored link is detected soon.
-func (r *ReconnectLimiter) Delay(now time.Time, most time.Duration) time.Duration {
+func (r *ReconnectLimiter) Delay(now time.Time, maxDelay time.Duration) time.Duration {
 	if r.Limit == 0 || len(r.times) < r.Limit {
 		return 0
 	}
-	return min(max(0, r.times[0].Add(r.Window).Sub(now)), most-rand.N(most/4+1))
+	return min(max(0, r.times[0].Add(r.Window).Sub(now)), maxDelay-rand.N(maxDelay/4+1))
 }
 
 // Later returns the later of two times.

@@ -35,110 +35,110 @@ type waiter chan<- struct{}
 // Admit reports whether sender may send the given bytes now. If not, sender stays queued until it
 // calls OnSend or Leave. It must call Admit again when it is woken, and at least every
 // RetryInterval.
-func (a *SharedWindow) Admit(who waiter, bytes int, now time.Time) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	limit := a.size.Scale(a.initialBytes)
+func (w *SharedWindow) Admit(sender waiter, bytes int, now time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	limit := w.size.Scale(w.initialBytes)
 	switch {
-	case len(a.queue) > 0 && a.queue[0] != who:
-	case a.lastSender == who && a.lastOtherSend <= a.acked, // a sole sender is bounded by its topic's window
-		len(a.queue) > 0 && a.sentBeforeHead <= a.acked, // sends that bypass the queue must not starve its head
-		(!a.size.Draining || a.sent == a.acked) && a.sent-a.acked+uint64(min(bytes, limit/2)) <= uint64(limit),
-		now.Sub(Later(a.sentAt, a.ackedAt)) >= max(a.timeout, 2*a.lastWait):
+	case len(w.queue) > 0 && w.queue[0] != sender:
+	case w.lastSender == sender && w.lastOtherSend <= w.acked, // a sole sender is bounded by its topic's window
+		len(w.queue) > 0 && w.sentBeforeHead <= w.acked, // sends that bypass the queue must not starve its head
+		(!w.size.Draining || w.sent == w.acked) && w.sent-w.acked+uint64(min(bytes, limit/2)) <= uint64(limit),
+		now.Sub(Later(w.sentAt, w.ackedAt)) >= max(w.timeout, 2*w.lastWait):
 		return true
 	}
-	if len(a.queue) == 0 {
-		a.sentBeforeHead = a.sent
+	if len(w.queue) == 0 {
+		w.sentBeforeHead = w.sent
 	}
-	if !slices.Contains(a.queue, who) {
-		a.queue = append(a.queue, who)
+	if !slices.Contains(w.queue, sender) {
+		w.queue = append(w.queue, sender)
 	}
 	return false
 }
 
 // Saturated reports whether the queued senders other than the first would fill the window, at the
 // given bytes each.
-func (a *SharedWindow) Saturated(bytes int) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return (len(a.queue)-1)*bytes >= a.size.Scale(a.initialBytes)
+func (w *SharedWindow) Saturated(bytes int) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return (len(w.queue)-1)*bytes >= w.size.Scale(w.initialBytes)
 }
 
 // OnSend records a send and returns the offset of its start.
-func (a *SharedWindow) OnSend(who waiter, bytes int, now time.Time) uint64 {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	before := a.sent
-	if before == a.acked {
-		a.ackedAt = now
+func (w *SharedWindow) OnSend(sender waiter, bytes int, now time.Time) uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	before := w.sent
+	if before == w.acked {
+		w.ackedAt = now
 	}
-	if a.lastSender != who {
-		a.lastSender, a.lastOtherSend = who, before
+	if w.lastSender != sender {
+		w.lastSender, w.lastOtherSend = sender, before
 	}
-	a.sent, a.sentAt = before+uint64(bytes), now
-	if !a.size.Draining || before == a.acked || len(a.queue) > 0 && a.queue[0] == who { // a send that ignored the drain is not a valid probe
-		a.size.OnSend(before+1, before == a.acked, now)
+	w.sent, w.sentAt = before+uint64(bytes), now
+	if !w.size.Draining || before == w.acked || len(w.queue) > 0 && w.queue[0] == sender { // a send that ignored the drain is not a valid probe
+		w.size.OnSend(before+1, before == w.acked, now)
 	}
-	a.leaveLocked(who)
+	w.leaveLocked(sender)
 	return before
 }
 
 // OnAck reports the receipt of a send.
-func (a *SharedWindow) OnAck(send uint64, now time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if send <= a.acked {
+func (w *SharedWindow) OnAck(send uint64, now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if send <= w.acked {
 		return
 	}
-	a.acked, a.ackedAt, a.lastWait = send, now, min(now.Sub(a.ackedAt), 4*a.timeout)
-	a.size.OnAck(min(send, a.size.probe), len(a.queue) > 0, now)
-	a.wakeLocked()
+	w.acked, w.ackedAt, w.lastWait = send, now, min(now.Sub(w.ackedAt), 4*w.timeout)
+	w.size.OnAck(min(send, w.size.probe), len(w.queue) > 0, now)
+	w.wakeLocked()
 }
 
 // OnLoss reports that the connection of a send has ended. It must not be called if only the
 // producer has ended, because the send then still occupies the link.
-func (a *SharedWindow) OnLoss(send uint64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if send > a.acked {
-		a.acked, a.lastWait = send, 0
-		a.size.Reset()
-		a.wakeLocked()
+func (w *SharedWindow) OnLoss(send uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if send > w.acked {
+		w.acked, w.lastWait = send, 0
+		w.size.Reset()
+		w.wakeLocked()
 	}
 }
 
 // LastAckBefore returns the time of the last receipt if all receipts so far were for earlier sends,
 // and the zero time otherwise.
-func (a *SharedWindow) LastAckBefore(send uint64) time.Time {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if send <= a.acked {
+func (w *SharedWindow) LastAckBefore(send uint64) time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if send <= w.acked {
 		return time.Time{}
 	}
-	return a.ackedAt
+	return w.ackedAt
 }
 
 // Leave removes sender from the queue.
-func (a *SharedWindow) Leave(who waiter) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.leaveLocked(who)
+func (w *SharedWindow) Leave(sender waiter) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.leaveLocked(sender)
 }
 
-func (a *SharedWindow) leaveLocked(who waiter) {
-	if i := slices.Index(a.queue, who); i >= 0 {
-		a.queue = slices.Delete(a.queue, i, i+1)
+func (w *SharedWindow) leaveLocked(sender waiter) {
+	if i := slices.Index(w.queue, sender); i >= 0 {
+		w.queue = slices.Delete(w.queue, i, i+1)
 		if i == 0 {
-			a.sentBeforeHead = a.sent
+			w.sentBeforeHead = w.sent
 		}
-		a.wakeLocked()
+		w.wakeLocked()
 	}
 }
 
-func (a *SharedWindow) wakeLocked() {
-	if len(a.queue) > 0 {
+func (w *SharedWindow) wakeLocked() {
+	if len(w.queue) > 0 {
 		select {
-		case a.queue[0] <- struct{}{}:
+		case w.queue[0] <- struct{}{}:
 		default:
 		}
 	}
@@ -146,9 +146,9 @@ func (a *SharedWindow) wakeLocked() {
 
 // NewSharedWindow returns a window that initially allows the given bytes in flight. After timeout
 // without a receipt it allows one more send.
-func NewSharedWindow(bytes int, patience time.Duration) *SharedWindow {
-	return &SharedWindow{initialBytes: bytes, timeout: patience}
+func NewSharedWindow(bytes int, timeout time.Duration) *SharedWindow {
+	return &SharedWindow{initialBytes: bytes, timeout: timeout}
 }
 
 // RetryInterval returns how often a queued sender must call Admit even if it is not woken.
-func (a *SharedWindow) RetryInterval() time.Duration { return a.timeout / 4 }
+func (w *SharedWindow) RetryInterval() time.Duration { return w.timeout / 4 }

@@ -5,24 +5,24 @@ import (
 	"time"
 )
 
-func TestTopicsTakeTurns(t *testing.T) {
+func TestSharedWindowAdmitsInOrder(t *testing.T) {
 	f, now := SharedWindow{initialBytes: 100, timeout: time.Second}, time.Unix(0, 0)
 	a, b, c := make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
-	sends := func(why string, who waiter, want bool) {
+	sends := func(why string, sender waiter, want bool) {
 		t.Helper()
-		if f.Admit(who, 40, now) != want {
+		if f.Admit(sender, 40, now) != want {
 			t.Fatalf("%s: want Admit = %v", why, want)
 		}
 		if want {
-			f.OnSend(who, 40, now)
+			f.OnSend(sender, 40, now)
 		}
 	}
-	woken := func(who chan struct{}) {
+	woken := func(sender chan struct{}) {
 		t.Helper()
-		if len(who) == 0 {
+		if len(sender) == 0 {
 			t.Fatal("not woken")
 		}
-		<-who
+		<-sender
 	}
 	for range 4 {
 		sends("sole sender", a, true)
@@ -60,7 +60,7 @@ func TestTopicsTakeTurns(t *testing.T) {
 }
 
 // A live send during a drain is not a base RTT probe, and a drained link admits any sender.
-func TestTheLinkRunsEmptyBesideLiveMessages(t *testing.T) {
+func TestDrainIgnoresLiveSends(t *testing.T) {
 	f, now := SharedWindow{initialBytes: 100, timeout: time.Second}, time.Unix(0, 0)
 	a, b, live := make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
 	f.OnSend(a, 40, now)

@@ -38,8 +38,8 @@ func (w *Watchdog) Deadline(bytes int) time.Time {
 	if rate == 0 {
 		rate = assumedRate
 	}
-	most := w.Timeout << maxDoublings
-	sending := min(time.Duration(float64(bytes)/rate*float64(time.Second)), most)
+	limit := w.Timeout << maxDoublings
+	sending := min(time.Duration(float64(bytes)/rate*float64(time.Second)), limit)
 	return w.Since.Add((w.Timeout + sending) << min(w.timeouts, maxDoublings))
 }
 

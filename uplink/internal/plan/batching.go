@@ -49,18 +49,18 @@ const maxPlannedBatches = maxSegments / 4
 
 // cutBatches divides the unplanned messages into batches. It stops at the first batch that is not
 // worthwhile; those messages wait for more, or are sent singly.
-func (p *Planner[T]) cutBatches(by ProducerSpec) []segment {
-	var made []segment
-	full := min(p.fullBatchSize(), by.BatchSize)
-	for rest := p.unplanned(); len(rest) > 0 && len(p.Plan.segments)+len(made) < maxPlannedBatches; {
-		n := p.batchableCount(rest, by.BatchSize)
+func (p *Planner[T]) cutBatches(spec ProducerSpec) []segment {
+	var batches []segment
+	full := min(p.fullBatchSize(), spec.BatchSize)
+	for rest := p.unplanned(); len(rest) > 0 && len(p.Plan.segments)+len(batches) < maxPlannedBatches; {
+		n := p.batchableCount(rest, spec.BatchSize)
 		if !p.worthBatching(rest[:n], full) {
 			break
 		}
-		made = append(made, segment{first: rest[0].First, last: rest[n-1].Last, batch: true, producer: by})
+		batches = append(batches, segment{first: rest[0].First, last: rest[n-1].Last, batch: true, producer: spec})
 		rest = rest[n:]
 	}
-	return made
+	return batches
 }
 
 // unplanned returns the unsent items after the last segment.

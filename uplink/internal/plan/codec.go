@@ -28,7 +28,7 @@ const (
 // each change of settings that still has open segments.
 const (
 	maxSegments    = 4096
-	maxIdentities  = 64
+	maxProducers   = 64
 	maxNameSize    = 4096    // bytes
 	maxSegmentSize = 1 << 30 // messages
 )
@@ -37,7 +37,7 @@ var errCorrupt = errors.New("uplink plan is damaged")
 
 // Encode returns the stored form of the plan.
 func (p *Plan) Encode() []byte {
-	ids, of := p.identities()
+	ids, of := p.producers()
 	b := make([]byte, 0, 64+len(p.edgeID)+len(p.Target)+len(p.segments)*6)
 	b = append(b, planVersion)
 	b = binary.AppendUvarint(b, p.Epoch)
@@ -75,7 +75,7 @@ func appendCRC(b []byte) []byte {
 }
 
 // producers returns the distinct producers of the segments, and each segment's index into them.
-func (p *Plan) identities() (ids []ProducerSpec, of []uint64) {
+func (p *Plan) producers() (ids []ProducerSpec, of []uint64) {
 	of = make([]uint64, len(p.segments))
 	for i := range p.segments {
 		n := 0
@@ -164,7 +164,7 @@ const maxIndex = 1 << 62 // sequence IDs are signed in the cloud
 
 func (r *planReader) plan() Plan {
 	p := Plan{Epoch: r.number(maxIndex), Next: r.number(maxIndex), edgeID: r.text(), Target: r.text()}
-	ids := make([]ProducerSpec, r.number(maxIdentities))
+	ids := make([]ProducerSpec, r.number(maxProducers))
 	for i := range ids {
 		ids[i] = ProducerSpec{r.text(), r.text(), int(r.number(maxSegmentSize))}
 	}
@@ -173,7 +173,7 @@ func (r *planReader) plan() Plan {
 	for range n {
 		s := segment{first: from + r.number(maxIndex)}
 		s.last = s.first + r.number(maxSegmentSize)
-		kind := r.number(maxIdentities << 1)
+		kind := r.number(maxProducers << 1)
 		if r.bad || kind>>1 >= uint64(len(ids)) || s.last > maxIndex {
 			r.bad = true
 			return Plan{}
@@ -188,8 +188,8 @@ func (r *planReader) plan() Plan {
 
 // recoveryState reads the fields that version 2 added.
 func (r *planReader) recoveryState(p *Plan) {
-	until := r.number(maxIndex<<1 | 1)
-	p.foundBelow, p.contested, p.incarnation = until>>1, until&1 == 1, r.text()
+	bits := r.number(maxIndex<<1 | 1)
+	p.foundBelow, p.contested, p.incarnation = bits>>1, bits&1 == 1, r.text()
 	p.LastContact.Wall, p.LastContact.Up = int64(r.number(maxIndex/1000))*1000, int64(r.number(maxIndex/1000))*1000
 	if len(r.b) < 8 {
 		r.bad = true

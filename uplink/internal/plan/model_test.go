@@ -34,32 +34,32 @@ type modelMessage struct {
 
 type modelWorld struct {
 	modelFaults
-	faulty   bool // faults are being injected
-	refusals int
-	rng      *rand.Rand
-	messages []modelMessage
-	entries  [][2]int // first and one past the last message of each
-	cloud    modelCloud
-	parked   []uint64
+	faulty      bool // faults are being injected
+	refusals    int
+	rng         *rand.Rand
+	messages    []modelMessage
+	entries     [][2]int // first and one past the last message of each
+	cloud       modelCloud
+	deadLetters []uint64
 
 	disk      []byte // the durable plan
 	mark      int    // entries acknowledged in the durable cursor
 	planless  bool   // discard segments on restart, which verify must detect
 	conflicts int
 
-	p       *planner
-	client  *modelClient
-	next    int // entry to deliver next
-	first   bool
-	acked   int // entries committed
-	parking bool
-	save    []byte // the plan being saved
-	saveAck int
-	crashes int
-	era     int64           // times that the cloud lost its deduplication state; serves as the clock for LastContact
-	asked   int             // number of read-backs
-	missing map[uint64]bool // named by a gap
-	poor    bool            // Admit sometimes refuses, and the cloud keeps its deduplication state
+	p             *planner
+	client        *modelClient
+	next          int // entry to deliver next
+	first         bool
+	acked         int // entries committed
+	deadLettering bool
+	save          []byte // the plan being saved
+	saveAck       int
+	crashes       int
+	dedupResets   int64           // times that the cloud lost its deduplication state; serves as the clock for LastContact
+	readBacks     int             // number of read-backs
+	missing       map[uint64]bool // named by a gap
+	throttled     bool            // Admit sometimes refuses, and the cloud keeps its deduplication state
 }
 
 func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
@@ -96,7 +96,7 @@ func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
 // start simulates a process start, with random limits.
 func (w *modelWorld) start() {
 	w.p = &planner{
-		Admit: func(int, int) bool { return !w.poor || w.rng.IntN(8) > 0 },
+		Admit: func(int, int) bool { return !w.throttled || w.rng.IntN(8) > 0 },
 		Limits: limits{
 			batchMessages: 2 + w.rng.IntN(9), batchBytes: 20 + w.rng.IntN(80), maxBatchBytes: 120,
 			MaxSingles: 1 + w.rng.IntN(12), maxInFlight: 10 + w.rng.IntN(30), watermarkStep: uint64(1 + w.rng.IntN(25)),
@@ -111,7 +111,7 @@ func (w *modelWorld) start() {
 		stored.segments = nil
 	}
 	w.p.Load(stored, "edge", "cloud")
-	w.client, w.save, w.first, w.parking = nil, nil, true, false
+	w.client, w.save, w.first, w.deadLettering = nil, nil, true, false
 	w.next, w.acked = w.mark, w.mark
 	for i := stored.Next; w.mark < len(w.entries) && i < uint64(w.entries[w.mark][0]); i++ {
 		w.missing[i] = true // dropped, and the process that had read them has crashed
@@ -155,34 +155,34 @@ func (w *modelWorld) act() {
 	s := w.p.Next()
 	switch s.Action {
 	case ActionOpen:
-		w.client = &modelClient{by: s.Producer}
-		w.p.OnOpened(s.Producer, w.cloud.highestOf(s.Producer.Name), w.p.Plan.LastContact.Up != w.era*1000)
+		w.client = &modelClient{spec: s.Producer}
+		w.p.OnOpened(s.Producer, w.cloud.highestOf(s.Producer.Name), w.p.Plan.LastContact.Up != w.dedupResets*1000)
 		if w.p.Recovery.NameTaken() {
 			w.conflicts++
 		}
 		if !w.p.Recovery.Needed {
-			w.p.Plan.LastContact.Up = w.era * 1000
+			w.p.Plan.LastContact.Up = w.dedupResets * 1000
 		}
 	case ActionReadBack:
-		w.client.question = w.p.Recovery.Query()
+		w.client.query = w.p.Recovery.Query()
 	case ActionSave:
 		w.save, w.saveAck = w.p.Plan.Encode(), w.acked
 	case ActionSend:
 		w.send(s)
 	case ActionFlush:
-		w.client.asked = true
+		w.client.flushPending = true
 	case ActionDeadLetter:
-		w.parking = true
+		w.deadLettering = true
 	case ActionCommit:
-		w.settle()
+		w.commit()
 	}
 }
 
-// readBack answers the pending query with the real scan.
+// asDecoded answers the pending query with the real scan.
 func (w *modelWorld) readBack() {
-	s := &scan{ReadbackQuery: w.client.question, found: map[uint64]foundMessage{}}
-	w.client.question = nil
-	w.asked++
+	s := &scan{ReadbackQuery: w.client.query, found: map[uint64]foundMessage{}}
+	w.client.query = nil
+	w.readBacks++
 	from, err := max(int(s.Start.Entry)-1, 0), error(nil)
 	if w.unreadable && w.rng.IntN(2) == 0 {
 		if from += w.rng.IntN(6); w.rng.IntN(2) == 0 {
@@ -205,7 +205,7 @@ func (w *modelWorld) readBack() {
 		panic(a.Err)
 	}
 	w.p.Recovery.OnReadBack(a.Found, a.Inconclusive == "")
-	w.p.Plan.LastContact.Up = w.era * 1000
+	w.p.Plan.LastContact.Up = w.dedupResets * 1000
 }
 
 func (w *modelWorld) send(s Step) {
@@ -215,8 +215,8 @@ func (w *modelWorld) send(s Step) {
 		if s.Batch && i == 0 {
 			id = s.SequenceID
 		}
-		if w.client.asked && w.rng.IntN(4) == 0 { // the client only now processes an earlier flush
-			w.client.asked = false
+		if w.client.flushPending && w.rng.IntN(4) == 0 { // the client only now processes an earlier flush
+			w.client.flushPending = false
 			w.client.flush()
 		}
 		if s.Batch || it.BatchOfOne {
@@ -225,7 +225,7 @@ func (w *modelWorld) send(s Step) {
 			w.client.single(it.First)
 		}
 	}
-	w.client.asked = w.client.asked || s.Flush
+	w.client.flushPending = w.client.flushPending || s.Flush
 	w.refuse()
 }
 
@@ -233,29 +233,29 @@ func (w *modelWorld) send(s Step) {
 func (w *modelWorld) work() {
 	w.p.FlushDue = w.p.FlushDue || w.p.Lingering
 	w.p.LinkSaturated = w.rng.IntN(8) == 0
-	if w.client != nil && w.client.question != nil {
+	if w.client != nil && w.client.query != nil {
 		w.readBack()
 	}
-	if w.client != nil && w.client.deaf && w.rng.IntN(4) == 0 { // the receipt timeout
+	if w.client != nil && w.client.answersLost && w.rng.IntN(4) == 0 { // the receipt timeout
 		w.drop()
 	}
-	if w.client != nil && w.client.asked {
-		w.client.asked = false
+	if w.client != nil && w.client.flushPending {
+		w.client.flushPending = false
 		w.client.flush()
 		w.refuse()
 	}
-	if w.parking && w.rng.IntN(2) == 0 {
-		w.parking = false
+	if w.deadLettering && w.rng.IntN(2) == 0 {
+		w.deadLettering = false
 		if w.rng.IntN(4) == 0 {
 			w.p.OnDeadLetterFailed()
 			return
 		}
 		i := w.p.DeadLetterItem().First
-		if !slices.Contains(w.parked, i) { // the dead letter topic deduplicates by index
-			w.parked = append(w.parked, i)
+		if !slices.Contains(w.deadLetters, i) { // the dead letter topic deduplicates by index
+			w.deadLetters = append(w.deadLetters, i)
 		}
 		w.p.OnDeadLettered()
-		w.settle()
+		w.commit()
 	}
 }
 
@@ -319,7 +319,7 @@ func (w *modelWorld) arrive() {
 		answers = []modelAnswer{{index: f.id, refused: true, tooLarge: true}}
 	case w.refuses && w.faulty && w.rng.IntN(12) == 0:
 		w.refusals++
-		w.client.deaf = w.client.deaf || w.rng.IntN(2) == 0
+		w.client.answersLost = w.client.answersLost || w.rng.IntN(2) == 0
 		answers = []modelAnswer{{index: f.id, refused: true}}
 	default:
 		at := w.cloud.apply(f, !w.noDedup)
@@ -327,7 +327,7 @@ func (w *modelWorld) arrive() {
 			answers = append(answers, modelAnswer{index: i, at: at})
 		}
 	}
-	if !w.client.deaf {
+	if !w.client.answersLost {
 		w.client.answers = append(w.client.answers, answers...)
 	}
 }
@@ -359,10 +359,10 @@ func (w *modelWorld) answer() {
 			return
 		}
 	}
-	w.settle()
+	w.commit()
 }
 
-func (w *modelWorld) settle() {
+func (w *modelWorld) commit() {
 	w.p.Commit(func(*item) {})
 	for w.acked < len(w.entries) && uint64(w.entries[w.acked][1]) <= w.p.Plan.Next {
 		w.acked++
@@ -371,7 +371,7 @@ func (w *modelWorld) settle() {
 
 // drop ends the connection. A prefix of the written frames still arrives.
 func (w *modelWorld) drop() {
-	w.settle()
+	w.commit()
 	if w.client != nil {
 		for range w.rng.IntN(len(w.client.wire) + 1) {
 			w.arrive()
@@ -379,16 +379,16 @@ func (w *modelWorld) drop() {
 	}
 	w.client = nil
 	w.p.OnLost()
-	if !w.poor && w.rng.IntN(4) == 0 {
+	if !w.throttled && w.rng.IntN(4) == 0 {
 		clear(w.cloud.highest)
-		w.era++
+		w.dedupResets++
 	}
 }
 
 // crash restarts the process. An unsynced plan may have reached the disk with another commit.
 func (w *modelWorld) crash() {
 	w.crashes++
-	w.settle()
+	w.commit()
 	switch w.rng.IntN(3) {
 	case 0:
 		w.disk, w.mark = w.p.Plan.Encode(), max(w.mark, w.acked)
@@ -422,7 +422,7 @@ func (w *modelWorld) run(steps int, faults bool) {
 		case n < 990:
 			w.answer()
 		default:
-			w.settle()
+			w.commit()
 		}
 	}
 }
@@ -465,14 +465,14 @@ func (c *modelCloud) apply(f modelFrame, dedup bool) MessageID {
 
 // modelClient batches as the official client does.
 type modelClient struct {
-	by       ProducerSpec
-	builder  []uint64
-	id       uint64         // sequence ID of the first message in builder
-	asked    bool           // a flush is pending, which the client processes at any later time
-	wire     []modelFrame   // written, not yet at the cloud
-	answers  []modelAnswer  // receipts in transit, one per message
-	deaf     bool           // no more answers arrive
-	question *ReadbackQuery // the read-back in progress
+	spec         ProducerSpec
+	builder      []uint64
+	id           uint64         // sequence ID of the first message in builder
+	flushPending bool           // a flush is pending, which the client processes at any later time
+	wire         []modelFrame   // written, not yet at the cloud
+	answers      []modelAnswer  // receipts in transit, one per message
+	answersLost  bool           // no more answers arrive
+	query        *ReadbackQuery // the read-back in progress
 }
 
 type modelAnswer struct {
@@ -482,11 +482,11 @@ type modelAnswer struct {
 }
 
 func (c *modelClient) single(i uint64) {
-	c.wire = append(c.wire, modelFrame{producer: c.by.Name, id: i, indexes: []uint64{i}})
+	c.wire = append(c.wire, modelFrame{producer: c.spec.Name, id: i, indexes: []uint64{i}})
 }
 
 func (c *modelClient) join(i, id uint64) {
-	if len(c.builder) >= c.by.BatchSize {
+	if len(c.builder) >= c.spec.BatchSize {
 		c.flush()
 	}
 	if len(c.builder) == 0 {
@@ -497,15 +497,15 @@ func (c *modelClient) join(i, id uint64) {
 
 func (c *modelClient) flush() {
 	if len(c.builder) > 0 {
-		c.wire = append(c.wire, modelFrame{producer: c.by.Name, id: c.id, indexes: c.builder, batch: true})
+		c.wire = append(c.wire, modelFrame{producer: c.spec.Name, id: c.id, indexes: c.builder, batch: true})
 		c.builder = nil
 	}
 }
 
 // modelOutcome counts messages by how they are in the cloud.
 type modelOutcome struct {
-	lost, doubled, late int
-	irregular           int // doubled or late, each once
+	lost, duplicated, late int
+	irregular              int // doubled or late, each once
 }
 
 // outcome compares the cloud with the local topic. A message that a gap names may be absent or
@@ -523,11 +523,11 @@ func (w *modelWorld) outcome() (o modelOutcome) {
 		undeliverable := m.DeadLetter != "" || m.poison || w.maxBytes > 0 && m.Size > w.maxBytes
 		switch {
 		case w.missing[i] && (seen[i] == 0 || w.refuses || w.unreadable):
-		case seen[i] == 0 && (!undeliverable || !slices.Contains(w.parked, i)):
+		case seen[i] == 0 && (!undeliverable || !slices.Contains(w.deadLetters, i)):
 			o.lost++
 		case seen[i] > 1 || late[i]:
 			o.irregular++
-			o.doubled += int(bit(seen[i] > 1))
+			o.duplicated += int(bit(seen[i] > 1))
 			o.late += int(bit(late[i]))
 		}
 	}
@@ -541,9 +541,9 @@ func (w *modelWorld) verify() error {
 	case w.conflicts > 0:
 		return fmt.Errorf("%d conflicts", w.conflicts)
 	case o.lost > 0,
-		o.doubled > 0 && !w.unreadable,
+		o.duplicated > 0 && !w.unreadable,
 		o.late > 0 && !w.refuses,
-		o.doubled > int(p.Repeated),
+		o.duplicated > int(p.Repeated),
 		o.irregular > int(p.Repeated+p.Reordered):
 		return fmt.Errorf("%+v; counted %d repeated and %d reordered", o, p.Repeated, p.Reordered)
 	}
@@ -590,10 +590,10 @@ func TestPlannerLosesNothingToRefusedSends(t *testing.T) {
 }
 
 // Delaying sends through Admit does not affect the guarantees.
-func TestPlannerModelPoor(t *testing.T) {
+func TestPlannerModelThrottled(t *testing.T) {
 	for seed := range uint64(200) {
 		w := newModelWorld(seed, 400, false)
-		w.poor = true
+		w.throttled = true
 		w.run(6000, true)
 		w.run(40000, false)
 		if err := w.verify(); err != nil {
@@ -603,19 +603,19 @@ func TestPlannerModelPoor(t *testing.T) {
 }
 
 func TestPlannerModel(t *testing.T) {
-	crashes, asked := 0, 0
+	crashes, readBacks := 0, 0
 	for seed := range uint64(400) {
 		w := newModelWorld(seed, 400, false)
 		w.run(6000, true)
 		w.run(40000, false)
 		crashes += w.crashes
-		asked += w.asked
+		readBacks += w.readBacks
 		if err := w.verify(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 	}
-	if crashes < 1000 || asked < 1000 {
-		t.Errorf("only %d crashes and %d read-backs: the faults are too weak", crashes, asked)
+	if crashes < 1000 || readBacks < 1000 {
+		t.Errorf("only %d crashes and %d read-backs: the faults are too weak", crashes, readBacks)
 	}
 }
 

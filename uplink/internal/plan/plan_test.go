@@ -9,7 +9,7 @@ import (
 )
 
 // sampleRecoveryFields has the encoded size of the version 2 fields of samplePlan.
-var samplePast = make([]byte, 2+2+5+3+8+1+1)
+var sampleRecoveryFields = make([]byte, 2+2+5+3+8+1+1)
 
 func samplePlan() Plan {
 	a, b := ProducerSpec{"edge:a.0", "persistent://public/default/t", 100}, ProducerSpec{"edge:a.1", "persistent://c/d/t", 7}
@@ -25,7 +25,7 @@ func samplePlan() Plan {
 }
 
 // asDecoded returns p as Decode would: all segments are durable and may have been sent.
-func readBack(p Plan) Plan {
+func asDecoded(p Plan) Plan {
 	for i := range p.segments {
 		s := &p.segments[i]
 		s.durableBelow, s.sentBelow, s.inheritedBelow = s.last+1, s.last+1, s.last+1
@@ -33,18 +33,18 @@ func readBack(p Plan) Plan {
 	return p
 }
 
-func TestPlanSurvives(t *testing.T) {
+func TestPlanRoundTrip(t *testing.T) {
 	for _, p := range []Plan{samplePlan(), {edgeID: "e", Target: "t", Next: 7}, {}} {
 		got, err := Decode(p.Encode())
-		if want := readBack(p); err != nil || !reflect.DeepEqual(got, want) {
+		if want := asDecoded(p); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%v:\n%+v\n%+v", err, got, want)
 		}
 	}
 	old := samplePlan()
 	b := append([]byte{oldestVersion}, old.Encode()[1:]...)
 	old.foundBelow, old.contested, old.incarnation, old.LastContact, old.lastConfirmed = 0, false, "", clock.Timestamp{}, MessageID{}
-	got, err := Decode(appendCRC(b[:len(b)-4-len(samplePast)-4]))
-	if want := readBack(old); err != nil || !reflect.DeepEqual(got, want) {
+	got, err := Decode(appendCRC(b[:len(b)-4-len(sampleRecoveryFields)-4]))
+	if want := asDecoded(old); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("version 1: error %v\ngot  %+v\nwant %+v", err, got, want)
 	}
 	if p, err := Decode(nil); err != nil || !reflect.DeepEqual(p, Plan{}) {
@@ -53,7 +53,7 @@ func TestPlanSurvives(t *testing.T) {
 }
 
 // Every flipped bit and every truncation is detected.
-func TestDamagedPlansAreNoticed(t *testing.T) {
+func TestDecodeRejectsCorruptPlans(t *testing.T) {
 	p := samplePlan()
 	good := p.Encode()
 	for i := range len(good) * 8 {
@@ -70,7 +70,7 @@ func TestDamagedPlansAreNoticed(t *testing.T) {
 	}
 }
 
-func TestPlanSettles(t *testing.T) {
+func TestCommitDropsSegments(t *testing.T) {
 	p := samplePlan()
 	p.Commit(140)
 	if len(p.segments) != 2 || p.segments[0].first != 140 {
@@ -86,7 +86,7 @@ func TestPlanSettles(t *testing.T) {
 	}
 }
 
-func TestPlanIsCut(t *testing.T) {
+func TestCutTruncatesSingles(t *testing.T) {
 	p := samplePlan()
 	p.cut(500)
 	if s := p.segments[2]; s.first != 151 || s.last != 499 {

@@ -214,11 +214,11 @@ func (p *Planner[T]) fits(s *segment, it *Item[T]) bool {
 }
 
 // reopen requests a new producer once nothing is in flight.
-func (p *Planner[T]) reopen(by ProducerSpec) Step {
+func (p *Planner[T]) reopen(spec ProducerSpec) Step {
 	if p.Window.InFlight > 0 {
 		return p.drain()
 	}
-	return Step{Action: ActionOpen, Producer: by}
+	return Step{Action: ActionOpen, Producer: spec}
 }
 
 // sendBatch sends a planned batch. After a restart, it waits until all its messages are in the
@@ -323,13 +323,13 @@ func (p *Planner[T]) sendableSingles(s *segment) int {
 
 // planSegments creates segments for unplanned messages.
 func (p *Planner[T]) planSegments(it *Item[T]) Step {
-	by := ProducerSpec{p.CurrentName(), p.Plan.Target, p.fullBatchSize()}
-	if p.producer == nil || p.producer.Name != by.Name || p.producer.Topic != by.Topic || p.producer.BatchSize > p.Limits.batchMessages {
-		return p.reopen(by)
+	spec := ProducerSpec{p.CurrentName(), p.Plan.Target, p.fullBatchSize()}
+	if p.producer == nil || p.producer.Name != spec.Name || p.producer.Topic != spec.Topic || p.producer.BatchSize > p.Limits.batchMessages {
+		return p.reopen(spec)
 	}
 	if p.hasBacklog() && (p.Window.InFlight == 0 || p.sendingBatches) {
-		if p.Window.InFlight == 0 && !similarBatchSize(p.producer.BatchSize, by.BatchSize) {
-			return p.reopen(by)
+		if p.Window.InFlight == 0 && !similarBatchSize(p.producer.BatchSize, spec.BatchSize) {
+			return p.reopen(spec)
 		}
 		if p.planBatches() {
 			return p.saveNow()
@@ -351,13 +351,13 @@ func (p *Planner[T]) saveNow() Step {
 }
 
 // raiseWatermark plans singles from index first on. They may be sent once the plan is durable.
-func (p *Planner[T]) raiseWatermark(first uint64, by ProducerSpec) {
+func (p *Planner[T]) raiseWatermark(first uint64, spec ProducerSpec) {
 	last := first + p.Limits.watermarkStep - 1
 	if n := len(p.Plan.segments); n > 0 {
-		if s := &p.Plan.segments[n-1]; !s.batch && s.producer == by {
+		if s := &p.Plan.segments[n-1]; !s.batch && s.producer == spec {
 			s.last = last
 			return
 		}
 	}
-	p.Plan.segments = append(p.Plan.segments, segment{first: first, last: last, producer: by, sentBelow: first})
+	p.Plan.segments = append(p.Plan.segments, segment{first: first, last: last, producer: spec, sentBelow: first})
 }

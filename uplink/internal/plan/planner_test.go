@@ -61,7 +61,7 @@ func TestCursorInsideAnEntry(t *testing.T) {
 	}
 }
 
-func TestCursorSetBackRaisesTheEpoch(t *testing.T) {
+func TestCursorMovedBackRaisesEpoch(t *testing.T) {
 	l := testPlanner(openPlan())
 	if !l.Begin(50, 50) || l.Plan.Epoch != 1 || len(l.Plan.segments) != 0 || l.Plan.Next != 50 {
 		t.Errorf("%+v", l.Plan)
@@ -83,7 +83,7 @@ func TestChangedTargetRaisesTheEpoch(t *testing.T) {
 }
 
 // A duplicate receipt is accepted for a message that may have been sent before the restart.
-func TestDuplicatesOfAnEarlierLife(t *testing.T) {
+func TestDuplicateReceiptAfterRestart(t *testing.T) {
 	l := testPlanner(openPlan())
 	l.Begin(100, 100)
 	for i := uint64(100); i < 110; i++ {
@@ -109,7 +109,7 @@ func TestDuplicatesOfAnEarlierLife(t *testing.T) {
 
 // Messages that a read-back found stay skipped if the producer ends while an earlier message is in
 // flight.
-func TestWhatWasFoundDoesNotGoAgain(t *testing.T) {
+func TestFoundMessagesAreNotResent(t *testing.T) {
 	p := &planner{Limits: limits{batchMessages: 1, MaxSingles: 10, maxInFlight: 10, watermarkStep: 10, maxBatchBytes: 100}, ProducerName: func(epoch uint64) string { return fmt.Sprint(epoch) }}
 	p.Load(Plan{}, "edge", "cloud")
 	for i := range uint64(3) {
@@ -138,13 +138,13 @@ func TestWhatWasFoundDoesNotGoAgain(t *testing.T) {
 }
 
 // With any window size, the plan stays decodable and batches stay near their target size.
-func TestBatchesOfAWideWindow(t *testing.T) {
+func TestLargeWindowBoundsBatches(t *testing.T) {
 	const batchBytes = 128 << 10
 	for what, itemAt := range map[string]func(i int) item{
 		"pairs with a schema": func(i int) item { return item{Size: 10, BatchOfOne: true, BatchKey: fmt.Sprint(i / 2)} },
 		"large messages":      func(int) item { return item{Size: 26 << 10} },
 	} {
-		p := waitingPlanner(0)
+		p := plannerWithBacklog(0)
 		p.Limits = NewLimits(1000, batchBytes, 32_000, 4<<20)
 		p.OnOpened(ProducerSpec{"edge", "cloud", 100}, noSequence, false)
 		for i := range 3 * maxSegments {
@@ -166,7 +166,7 @@ func TestBatchesOfAWideWindow(t *testing.T) {
 
 // plannerWithBacklog returns a planner with the given number of 10-byte messages. It allows four
 // batches of ten in flight.
-func waitingPlanner(messages int) *planner {
+func plannerWithBacklog(messages int) *planner {
 	p := &planner{Limits: limits{batchMessages: 10, batchBytes: 100, maxBatchBytes: 400, MaxSingles: 10, maxInFlight: 40, watermarkStep: 40}, ProducerName: func(uint64) string { return "edge" }}
 	p.Load(Plan{lastConfirmed: MessageID{1, 0}}, "edge", "cloud")
 	p.OnOpened(ProducerSpec{"edge", "cloud", 10}, noSequence, false)
@@ -185,12 +185,12 @@ func addMessages(p *planner, messages int) {
 
 // The client holds a full batch until the next one arrives. With a long queue that is several turns
 // later, although the shared window already counts the batch as sent.
-func TestABatchLeavesInItsTurn(t *testing.T) {
+func TestSaturatedLinkFlushesBatch(t *testing.T) {
 	f, now := flow.NewSharedWindow(300, time.Second), time.Unix(0, 0)
 	f.OnSend(make(chan struct{}), 300, now)
 	for waiting := 1; waiting <= 4; waiting++ {
 		f.Admit(make(chan struct{}), 100, now)
-		p := waitingPlanner(20)
+		p := plannerWithBacklog(20)
 		p.LinkSaturated = f.Saturated(100)
 		p.Next()
 		p.OnSaved()

@@ -116,9 +116,9 @@ func (s *scan) origin(single *wire.SingleMessage) (uint64, bool) {
 		if string(p.Key) != OriginProperty || s.Incarnation == "" {
 			continue
 		}
-		birth, text, _ := strings.Cut(string(p.Value), ":")
+		incarnation, text, _ := strings.Cut(string(p.Value), ":")
 		index, err := strconv.ParseUint(text, 10, 64)
-		return index, err == nil && (birth == s.Incarnation || edge.SameLineage(s.Incarnation, birth))
+		return index, err == nil && (incarnation == s.Incarnation || edge.SameLineage(s.Incarnation, incarnation))
 	}
 	return 0, false
 }

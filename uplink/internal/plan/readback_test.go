@@ -66,7 +66,7 @@ func TestReadBackProvesAbsenceOnlyWithoutGaps(t *testing.T) {
 }
 
 // contestedScan returns a scan for the first n messages of a restored topic, anchored at 1:1.
-func rivalScan(n uint64, limit int) *scan {
+func contestedScan(n uint64, limit int) *scan {
 	q := &ReadbackQuery{Start: MessageID{1, 1}, To: n, highest: noSequence, Incarnation: "00000000000000a1", Contested: true, MaxBytes: limit}
 	decode := func(m *wire.Message, visit func(wire.SingleMessage) error) error {
 		return new(wire.BatchReader).UnpackParsed(m, 100, visit)
@@ -88,7 +88,7 @@ func originalEntry(t *testing.T, index uint64, meta *pulsarpb.MessageMetadata, p
 
 func TestReadBackAfterRestoreDoesNotOverlookUndecodableEntries(t *testing.T) {
 	keys := []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}}
-	s := rivalScan(2, 1<<20)
+	s := contestedScan(2, 1<<20)
 	s.Visit(MessageID{1, 1}, originalEntry(t, 0, &pulsarpb.MessageMetadata{EncryptionKeys: keys}, []byte("ciphertext")))
 	if f := s.Result(nil); f.Found[0].fingerprint != NewFingerprint("", []byte("ciphertext"), 0) || f.Inconclusive != "" {
 		t.Errorf("an encrypted message: %+v", f)

@@ -113,15 +113,15 @@ func (r *Recovery[T]) needsReadBack(expired bool) bool {
 
 // OnReadBack applies the result of a read-back. If it is not conclusive, messages that were not found
 // may be in the cloud too. Nothing is sent until the plan has recorded the result.
-func (r *Recovery[T]) OnReadBack(there map[uint64]foundMessage, conclusive bool) {
+func (r *Recovery[T]) OnReadBack(found map[uint64]foundMessage, conclusive bool) {
 	end := r.storedEnd()
 	if r.p.Plan.foundBelow == 0 {
 		r.p.Plan.doubtEpoch = r.p.Plan.Epoch
 	}
 	if r.foundMessages == nil {
-		r.foundMessages = make(map[uint64]foundMessage, len(there))
+		r.foundMessages = make(map[uint64]foundMessage, len(found))
 	}
-	for i, s := range there {
+	for i, s := range found {
 		s.repeated = i < r.p.Plan.uncertainBelow
 		r.foundMessages[i] = s
 		if s.fingerprint == (Fingerprint{}) {
@@ -175,9 +175,9 @@ func (r *Recovery[T]) discard() {
 // OnNameConflict abandons the producer name because another device or another copy of the store has
 // used it. It skips the given number of epochs, so that the two do not collide again. Messages
 // below end, the index of the topic's next message, are skipped only if the cloud has an equal one.
-func (r *Recovery[T]) OnNameConflict(end, apart uint64) {
+func (r *Recovery[T]) OnNameConflict(end, epochs uint64) {
 	r.p.BumpEpoch()
-	r.p.Plan.Epoch += apart
+	r.p.Plan.Epoch += epochs
 	r.reset()
 	r.p.Plan.doubtEpoch, r.p.Plan.foundBelow, r.p.Plan.contested = r.p.Plan.Epoch, max(end, r.p.Plan.Next+1), true
 }
@@ -185,12 +185,12 @@ func (r *Recovery[T]) OnNameConflict(end, apart uint64) {
 // SetIncarnation records the topic's incarnation ID; end is the index of its next message. A topic
 // that was restored from a backup has a new ID, and its original may have sent the backlog since.
 // An older ID in the plan reveals that. If the backup predates the first plan, only restored does.
-func (r *Recovery[T]) SetIncarnation(birth string, restored bool, end uint64) {
-	if r.p.Plan.incarnation != birth && (r.p.Plan.incarnation != "" || restored) && r.p.Plan.Next < end && !r.p.Plan.contested {
+func (r *Recovery[T]) SetIncarnation(incarnation string, restored bool, end uint64) {
+	if r.p.Plan.incarnation != incarnation && (r.p.Plan.incarnation != "" || restored) && r.p.Plan.Next < end && !r.p.Plan.contested {
 		r.OnNameConflict(end, 0)
 	}
 	if r.p.Plan.foundBelow == 0 || r.p.Plan.incarnation == "" {
-		r.p.Plan.incarnation = birth
+		r.p.Plan.incarnation = incarnation
 	}
 }
 
@@ -205,8 +205,8 @@ type Fingerprint struct {
 const eventTimeTolerance = 2000
 
 func (t Fingerprint) matches(other Fingerprint) bool {
-	apart := t.EventTime - other.EventTime
-	return t.Sum == other.Sum && apart <= eventTimeTolerance && apart >= -eventTimeTolerance
+	delta := t.EventTime - other.EventTime
+	return t.Sum == other.Sum && delta <= eventTimeTolerance && delta >= -eventTimeTolerance
 }
 
 // returns the fingerprint of a message with the given event time, in ms since 1970.
@@ -225,13 +225,13 @@ func (r *Recovery[T]) InCloud(it *Item[T]) bool {
 }
 
 // skipFound skips the next messages that are already in the cloud, and reports whether there were any.
-func (r *Recovery[T]) skipFound() (some bool) {
+func (r *Recovery[T]) skipFound() (skipped bool) {
 	for !r.p.DeadLettering && r.p.Window.sent < len(r.p.Window.items) {
 		it := &r.p.Window.items[r.p.Window.sent]
 		if !r.InCloud(it) {
-			return some
+			return skipped
 		}
-		some = true
+		skipped = true
 		if !it.Found {
 			s := r.foundMessages[it.First]
 			it.Found, it.Reordered, it.Repeated = true, s.reordered, s.repeated
@@ -240,7 +240,7 @@ func (r *Recovery[T]) skipFound() (some bool) {
 		r.p.Window.send(1)
 		r.p.Window.ack(it)
 	}
-	return some
+	return skipped
 }
 
 // names returns the producer names under which unconfirmed messages may have been sent.

@@ -19,14 +19,14 @@ func (p *Planner[T]) Load(stored Plan, edgeID, target string) {
 func (p *Planner[T]) Retarget(target string) {
 	if p.Plan.Target != target {
 		p.Plan.Target, p.Plan.lastConfirmed = target, MessageID{}
-		rival, until := p.Plan.contested, p.Plan.foundBelow
+		contested, foundBelow := p.Plan.contested, p.Plan.foundBelow
 		p.Recovery.discard()
 		for i := range p.Window.items {
 			p.Window.items[i].Found = false
 		}
 		p.BumpEpoch()
-		if rival { // the conflicting sender will have written to the new target too
-			p.Plan.foundBelow, p.Plan.doubtEpoch = until, p.Plan.Epoch
+		if contested { // the conflicting sender will have written to the new target too
+			p.Plan.foundBelow, p.Plan.doubtEpoch = foundBelow, p.Plan.Epoch
 		}
 	}
 }
@@ -34,7 +34,7 @@ func (p *Planner[T]) Retarget(target string) {
 // Begin takes the index range of the first entry that the cursor delivers, before it is added to
 // the window. It reports whether the cursor was moved back. In that case it starts a new epoch, so
 // that the cloud does not drop the resent messages as duplicates.
-func (p *Planner[T]) Begin(entryFirst, entryLast uint64) (setBack bool) {
+func (p *Planner[T]) Begin(entryFirst, entryLast uint64) (movedBack bool) {
 	if entryLast < p.Plan.Next {
 		p.Recovery.discard()
 		p.BumpEpoch()
@@ -63,8 +63,8 @@ func (p *Planner[T]) unbatch(s *segment) {
 
 // OnOpened reports a new producer. highest is the highest sequence ID that the cloud has for its
 // name, or -1. expired means that the cloud may have dropped the name's deduplication state.
-func (p *Planner[T]) OnOpened(by ProducerSpec, highest int64, expired bool) {
-	p.producer, p.schemaType, p.largest = &by, "", sendSize{}
+func (p *Planner[T]) OnOpened(spec ProducerSpec, highest int64, expired bool) {
+	p.producer, p.schemaType, p.largest = &spec, "", sendSize{}
 	p.Recovery.highest, p.Recovery.verified = highest, false
 	p.Recovery.Needed = p.Recovery.needsReadBack(expired)
 }
@@ -202,7 +202,7 @@ func (p *Planner[T]) shrink(s *segment) {
 
 // Commit removes the acknowledged items at the head of the window, a batch only as a whole. It
 // calls visit for each, and reports whether there were any.
-func (p *Planner[T]) Commit(gone func(*Item[T])) (moved bool) {
+func (p *Planner[T]) Commit(visit func(*Item[T])) (moved bool) {
 	for p.Window.head < p.Window.sent {
 		n := p.committable()
 		if n == 0 {
@@ -213,7 +213,7 @@ func (p *Planner[T]) Commit(gone func(*Item[T])) (moved bool) {
 			p.Plan.Next = it.Last + 1
 			p.Plan.Reordered += bit(it.Reordered)
 			p.Plan.Repeated += bit(it.Repeated)
-			gone(it)
+			visit(it)
 			p.Window.Pop()
 		}
 		moved = true
@@ -227,17 +227,17 @@ func (p *Planner[T]) Commit(gone func(*Item[T])) (moved bool) {
 // committable returns how many items can be committed together next: one single, a whole batch or
 // none.
 func (p *Planner[T]) committable() int {
-	flying := p.Window.items[p.Window.head:p.Window.sent]
-	if !flying[0].acked {
+	sent := p.Window.items[p.Window.head:p.Window.sent]
+	if !sent[0].acked {
 		return 0
 	}
-	s := p.Plan.find(flying[0].First)
+	s := p.Plan.find(sent[0].First)
 	if s == nil || !s.batch {
 		return 1
 	}
 	n := 0
-	for n < len(flying) && flying[n].First <= s.last {
-		if !flying[n].acked {
+	for n < len(sent) && sent[n].First <= s.last {
+		if !sent[n].acked {
 			return 0
 		}
 		n++

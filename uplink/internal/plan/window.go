@@ -75,12 +75,12 @@ func (w *Window[T]) unsend() {
 
 // At returns the sent item that contains index, or nil.
 func (w *Window[T]) At(index uint64) *Item[T] {
-	flying := w.items[w.head:w.sent]
-	if i := len(flying) - w.InFlight; w.InFlight > 0 && flying[i].First == index { // receipts usually arrive in order
-		return &flying[i]
+	sent := w.items[w.head:w.sent]
+	if i := len(sent) - w.InFlight; w.InFlight > 0 && sent[i].First == index { // receipts usually arrive in order
+		return &sent[i]
 	}
-	if n := countUpTo(flying, index); n > 0 && flying[n-1].Last >= index {
-		return &flying[n-1]
+	if n := countUpTo(sent, index); n > 0 && sent[n-1].Last >= index {
+		return &sent[n-1]
 	}
 	return nil
 }

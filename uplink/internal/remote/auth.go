@@ -62,8 +62,8 @@ func credentialError(what string, err error) error {
 }
 
 // Name returns the protocol's name of the authentication method, or "" for none.
-func (g *authProvider) Name() string {
-	switch a := &g.cfg.Auth; {
+func (ap *authProvider) Name() string {
+	switch a := &ap.cfg.Auth; {
 	case a.Token != nil, a.OAuth2 != nil:
 		return "token"
 	case a.Basic != nil:
@@ -75,21 +75,21 @@ func (g *authProvider) Name() string {
 }
 
 // GetData returns the authentication data for a CONNECT or an AUTH_RESPONSE.
-func (g *authProvider) GetData() ([]byte, error) {
-	var said string
+func (ap *authProvider) GetData() ([]byte, error) {
+	var data string
 	var err error
-	switch a := &g.cfg.Auth; {
+	switch a := &ap.cfg.Auth; {
 	case a.Token != nil:
-		said, err = a.Token()
+		data, err = a.Token()
 	case a.OAuth2 != nil:
-		said, err = g.oauth2.accessToken()
+		data, err = ap.oauth2.accessToken()
 	case a.Basic != nil:
 		var user, password string
 		user, password, err = a.Basic()
-		said = user + ":" + password
-		g.addSecret(password)
+		data = user + ":" + password
+		ap.addSecret(password)
 	case a.Certificate != nil:
-		_, err = g.certificate(nil) // presented during the TLS handshake
+		_, err = ap.certificate(nil) // presented during the TLS handshake
 		return nil, err
 	default:
 		return nil, nil
@@ -97,39 +97,39 @@ func (g *authProvider) GetData() ([]byte, error) {
 	if err != nil {
 		return nil, credentialError("the credentials", err)
 	}
-	g.addSecret(said)
-	g.setInfo(inspectJWT(said))
-	return []byte(said), nil
+	ap.addSecret(data)
+	ap.setInfo(inspectJWT(data))
+	return []byte(data), nil
 }
 
 // certificate loads the client certificate. It is called for each handshake that requests one.
-func (g *authProvider) certificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-	own, err := g.cfg.Auth.Certificate()
+func (ap *authProvider) certificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	cert, err := ap.cfg.Auth.Certificate()
 	if err != nil {
 		return nil, credentialError("the client certificate", err)
 	}
-	if c := own.Leaf; c != nil {
-		g.setInfo(CredentialInfo{"the client certificate for " + listener.CertificateName(c), c.NotBefore, c.NotAfter})
+	if c := cert.Leaf; c != nil {
+		ap.setInfo(CredentialInfo{"the client certificate for " + listener.CertificateName(c), c.NotBefore, c.NotAfter})
 	}
-	return own, nil
+	return cert, nil
 }
 
-func (g *authProvider) setInfo(p CredentialInfo) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.info = p
+func (ap *authProvider) setInfo(p CredentialInfo) {
+	ap.mu.Lock()
+	defer ap.mu.Unlock()
+	ap.info = p
 }
 
-func (g *authProvider) currentInfo() CredentialInfo {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.info
+func (ap *authProvider) currentInfo() CredentialInfo {
+	ap.mu.Lock()
+	defer ap.mu.Unlock()
+	return ap.info
 }
 
 // validityHint returns a suffix for an authentication error that compares the credential's validity
 // period with the local time. It helps to diagnose a wrong clock on either side.
-func (g *authProvider) validityHint() string {
-	p, now := g.currentInfo(), g.cfg.Clock()
+func (ap *authProvider) validityHint() string {
+	p, now := ap.currentInfo(), ap.cfg.Clock()
 	switch text := listener.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, now); {
 	case p.Description == "":
 		return ""
@@ -141,40 +141,40 @@ func (g *authProvider) validityHint() string {
 	return fmt.Sprintf(": %s is valid until %s, and the local time is %s", p.Description, listener.FormatTime(p.NotAfter), listener.FormatTime(now))
 }
 
-func (g *authProvider) addSecret(secret string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for _, known := range g.secrets {
+func (ap *authProvider) addSecret(secret string) {
+	ap.mu.Lock()
+	defer ap.mu.Unlock()
+	for _, known := range ap.secrets {
 		if known == secret {
 			return
 		}
 	}
 	if secret != "" {
-		g.secrets = append(g.secrets[max(0, len(g.secrets)-maxSecrets+1):], secret)
+		ap.secrets = append(ap.secrets[max(0, len(ap.secrets)-maxSecrets+1):], secret)
 	}
 }
 
 // redact removes secrets from text. A server that rejects a token may quote it.
-func (g *authProvider) redact(text string) string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for i := len(g.secrets) - 1; i >= 0; i-- { // newest first, so that user:password is replaced before the password
-		text = strings.ReplaceAll(text, g.secrets[i], "***")
+func (ap *authProvider) redact(text string) string {
+	ap.mu.Lock()
+	defer ap.mu.Unlock()
+	for i := len(ap.secrets) - 1; i >= 0; i-- { // newest first, so that user:password is replaced before the password
+		text = strings.ReplaceAll(text, ap.secrets[i], "***")
 	}
 	return text
 }
 
 // tlsConfig returns the TLS configuration, or nil for a plaintext URL. The host name is always
 // verified.
-func (g *authProvider) tlsConfig(roots []byte) (*tls.Config, error) {
-	if !strings.HasPrefix(g.cfg.URL, "pulsar+ssl:") {
+func (ap *authProvider) tlsConfig(roots []byte) (*tls.Config, error) {
+	if !strings.HasPrefix(ap.cfg.URL, "pulsar+ssl:") {
 		return nil, nil
 	}
-	c := &tls.Config{MinVersion: tls.VersionTLS12, Time: g.cfg.Clock, ServerName: g.cfg.Auth.ServerName}
-	if g.cfg.Auth.Certificate != nil {
-		c.GetClientCertificate = g.certificate
+	c := &tls.Config{MinVersion: tls.VersionTLS12, Time: ap.cfg.Clock, ServerName: ap.cfg.Auth.ServerName}
+	if ap.cfg.Auth.Certificate != nil {
+		c.GetClientCertificate = ap.certificate
 	}
-	if g.cfg.Auth.Roots == nil {
+	if ap.cfg.Auth.Roots == nil {
 		return c, nil
 	}
 	c.RootCAs = x509.NewCertPool()
@@ -185,18 +185,18 @@ func (g *authProvider) tlsConfig(roots []byte) (*tls.Config, error) {
 }
 
 // roots loads the CA certificates as PEM. It returns nil if the system roots are used.
-func (g *authProvider) roots() ([]byte, error) {
-	if g.cfg.Auth.Roots == nil {
+func (ap *authProvider) roots() ([]byte, error) {
+	if ap.cfg.Auth.Roots == nil {
 		return nil, nil
 	}
-	pem, err := g.cfg.Auth.Roots()
+	pem, err := ap.cfg.Auth.Roots()
 	return pem, credentialError("the CA certificates", err)
 }
 
 // describeTLSError explains a failed handshake, or returns "" if err is not a TLS error. It
 // includes validity dates and the local time, because a wrong clock looks like a bad certificate.
 // clientHint is the validityHint of the client certificate, if there is one.
-func describeTLSError(err error, own string, now time.Time) string {
+func describeTLSError(err error, clientHint string, now time.Time) string {
 	var chain *tls.CertificateVerificationError
 	var name x509.HostnameError
 	var record tls.RecordHeaderError
@@ -212,10 +212,10 @@ func describeTLSError(err error, own string, now time.Time) string {
 		return "the server does not support TLS 1.2 or later"
 	case !errors.As(err, &alert) || alert.Op != "remote error":
 		return ""
-	case own == "" && strings.Contains(alert.Err.Error(), "certificate"):
+	case clientHint == "" && strings.Contains(alert.Err.Error(), "certificate"):
 		return fmt.Sprintf("the server requires a client certificate (%v): see uplink.auth.tls", alert.Err)
 	}
-	return fmt.Sprintf("the server rejected the handshake (%v)%s", alert.Err, own) // Java often reports a bad certificate as an internal error
+	return fmt.Sprintf("the server rejected the handshake (%v)%s", alert.Err, clientHint) // Java often reports a bad certificate as an internal error
 }
 
 // inspectJWT returns the subject and validity period of token if it is a JWT. It does not verify

@@ -19,7 +19,7 @@ import (
 )
 
 // Secrets appear in no log, status or error, even if the cloud quotes them.
-func TestSecretsAreHidden(t *testing.T) {
+func TestSecretsAreRedacted(t *testing.T) {
 	const secret = "hunter2-hunter2"
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json") // one document serves as both responses
@@ -34,16 +34,16 @@ func TestSecretsAreHidden(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })
-			var said bytes.Buffer
+			var output bytes.Buffer
 			o := testConfig(cloud)
-			o.Auth, o.Logger = auth, slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug}))
+			o.Auth, o.Logger = auth, slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelDebug}))
 			wg := new(sync.WaitGroup)
 			l := NewPool(o, wg)
 			_, err := l.acquire()
 			if err == nil {
 				t.Fatal("acquire succeeded, want an authentication error")
 			}
-			fmt.Fprintln(&said, err)
+			fmt.Fprintln(&output, err)
 			l.needsPreflight.Store(false) // let the official client see the error
 			c, err := l.acquire()
 			if err != nil {
@@ -58,8 +58,8 @@ func TestSecretsAreHidden(t *testing.T) {
 			c.release()
 			l.Disconnect()
 			wg.Wait()
-			fmt.Fprintln(&said, reason, denied)
-			text := said.String()
+			fmt.Fprintln(&output, reason, denied)
+			text := output.String()
 			if n := strings.Count(text, "no authentication by ***, that is ***"); n < 3 || !denied {
 				t.Errorf("%d redacted messages, denied = %t; want at least 3, true", n, denied)
 			}

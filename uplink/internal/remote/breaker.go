@@ -57,11 +57,11 @@ const bootWindow = 3 * time.Minute
 
 // DelayAfterBoot delays the first attempt by a random time if the system uptime is less than
 // bootWindow.
-func (g *CircuitBreaker) DelayAfterBoot(up time.Duration, now time.Time) {
+func (cb *CircuitBreaker) DelayAfterBoot(up time.Duration, now time.Time) {
 	if up < bootWindow {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.until, g.bootWindowEnd = now.Add(rand.N(g.maxBackoff)), now.Add(bootWindow-up)
+		cb.mu.Lock()
+		defer cb.mu.Unlock()
+		cb.until, cb.bootWindowEnd = now.Add(rand.N(cb.maxBackoff)), now.Add(bootWindow-up)
 	}
 }
 
@@ -75,144 +75,144 @@ const (
 )
 
 // onNewRoute schedules an early retry, because a new IP route may make the cloud reachable.
-func (g *CircuitBreaker) onNewRoute(now time.Time) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.tripped && !g.refused && g.earlyAt.IsZero() && !now.Before(g.bootWindowEnd) && g.early.AllowN(now, 1) {
-		g.earlyAt = now.Add(earlyDelay + rand.N(earlyDelay))
-		g.wakeLocked()
+func (cb *CircuitBreaker) onNewRoute(now time.Time) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	if cb.tripped && !cb.refused && cb.earlyAt.IsZero() && !now.Before(cb.bootWindowEnd) && cb.early.AllowN(now, 1) {
+		cb.earlyAt = now.Add(earlyDelay + rand.N(earlyDelay))
+		cb.wakeLocked()
 	}
 }
 
 // dueLocked returns the earliest time of the next attempt.
-func (g *CircuitBreaker) dueLocked() time.Time {
-	if !g.earlyAt.IsZero() && !g.refused && g.earlyAt.Before(g.until) {
-		return g.earlyAt
+func (cb *CircuitBreaker) dueLocked() time.Time {
+	if !cb.earlyAt.IsZero() && !cb.refused && cb.earlyAt.Before(cb.until) {
+		return cb.earlyAt
 	}
-	return g.until
+	return cb.until
 }
 
 // Allow reports whether the caller may connect now. If so, the caller must report the outcome with
 // one of the On methods. If not, it should call again after delay, or when changed is closed.
-func (g *CircuitBreaker) Allow(now time.Time) (ok bool, pause time.Duration, changed <-chan struct{}) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	switch due := g.dueLocked(); {
-	case !g.tripped:
+func (cb *CircuitBreaker) Allow(now time.Time) (ok bool, delay time.Duration, changed <-chan struct{}) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	switch due := cb.dueLocked(); {
+	case !cb.tripped:
 		return true, 0, nil
-	case g.probing:
-		return false, g.maxBackoff, g.changed
+	case cb.probing:
+		return false, cb.maxBackoff, cb.changed
 	case now.Before(due):
-		return false, due.Sub(now), g.changed
-	case !now.Before(g.earlyAt): // otherwise keep the early retry: the new route may not be usable yet
-		g.earlyAt = time.Time{}
+		return false, due.Sub(now), cb.changed
+	case !now.Before(cb.earlyAt): // otherwise keep the early retry: the new route may not be usable yet
+		cb.earlyAt = time.Time{}
 	}
-	g.probing = true
-	g.limiter.Record(now)
+	cb.probing = true
+	cb.limiter.Record(now)
 	return true, 0, nil
 }
 
 // OnFailure reports rejected credentials, or the loss of a connection that was opened at since.
 // When many topics lose the same connection, only the first report counts.
-func (g *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.tripLocked(now, since, 0, refused, reason)
+func (cb *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason string) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	cb.tripLocked(now, since, 0, refused, reason)
 }
 
 // onUnreachable reports that an attempt started at since did not reach the cloud. Its duration
 // counts toward the backoff, because a starting broker accepts connections long before it answers.
-func (g *CircuitBreaker) onUnreachable(now, since time.Time, reason string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (cb *CircuitBreaker) onUnreachable(now, since time.Time, reason string) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
 	waited := now.Sub(since)
-	if since.Before(g.trippedAt) { // one of several concurrent attempts
+	if since.Before(cb.trippedAt) { // one of several concurrent attempts
 		waited = 0
 	}
-	g.tripLocked(now, since, waited, false, reason)
+	cb.tripLocked(now, since, waited, false, reason)
 }
 
-func (g *CircuitBreaker) tripLocked(now, since time.Time, waited time.Duration, refused bool, reason string) {
-	if g.tripped && !g.probing && since.Before(g.trippedAt) {
+func (cb *CircuitBreaker) tripLocked(now, since time.Time, waited time.Duration, refused bool, reason string) {
+	if cb.tripped && !cb.probing && since.Before(cb.trippedAt) {
 		return
 	}
-	most := g.maxBackoff
+	maxDelay := cb.maxBackoff
 	if refused {
-		most = g.maxRefusedBackoff
+		maxDelay = cb.maxRefusedBackoff
 	}
-	longest := most
+	longest := maxDelay
 	// The cloud accepted the connection but sent no receipt. The link is up, so a fast retry gains
 	// nothing.
-	if !g.tripped && !g.lastReceipt.After(g.trippedAt) && waited < most {
-		g.limiter.Record(now) // the client's connection, which followed the preflight
-		g.limiter.Record(now) // another one, by topics that were still opening producers
-		longest = 2 * g.limiter.Window
+	if !cb.tripped && !cb.lastReceipt.After(cb.trippedAt) && waited < maxDelay {
+		cb.limiter.Record(now) // the client's connection, which followed the preflight
+		cb.limiter.Record(now) // another one, by topics that were still opening producers
+		longest = 2 * cb.limiter.Window
 	}
-	g.tripped, g.probing, g.trippedAt, g.reason, g.refused = true, false, now, reason, refused
+	cb.tripped, cb.probing, cb.trippedAt, cb.reason, cb.refused = true, false, now, reason, refused
 	from := now.Add(-waited)
-	g.until = now.Add(rand.N(min(waited, most)/8 + 1)) // jitter for a fleet that timed out together
-	g.until = flow.Later(g.until, from.Add(max(g.backoff.Next(most), g.limiter.Delay(from, longest))))
-	g.wakeLocked()
+	cb.until = now.Add(rand.N(min(waited, maxDelay)/8 + 1)) // jitter for a fleet that timed out together
+	cb.until = flow.Later(cb.until, from.Add(max(cb.backoff.Next(maxDelay), cb.limiter.Delay(from, longest))))
+	cb.wakeLocked()
 }
 
 // OnConnected reports that a producer or consumer was created. Only a receipt resets the backoff,
 // because a cloud may accept connections and then close them.
-func (g *CircuitBreaker) OnConnected() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.tripped {
-		g.tripped, g.probing, g.earlyAt = false, false, time.Time{}
-		g.wakeLocked()
+func (cb *CircuitBreaker) OnConnected() {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	if cb.tripped {
+		cb.tripped, cb.probing, cb.earlyAt = false, false, time.Time{}
+		cb.wakeLocked()
 	}
 }
 
 // OnInconclusive reports an attempt that revealed nothing about the link, because the topic was
 // refused or the uplink is stopping.
-func (g *CircuitBreaker) OnInconclusive() { g.OnConnected() }
+func (cb *CircuitBreaker) OnInconclusive() { cb.OnConnected() }
 
 // OnReceipt reports a receipt, which closes the breaker and resets the backoff.
-func (g *CircuitBreaker) OnReceipt(now time.Time) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.backoff.Reset()
-	g.lastReceipt = now
-	g.reason = ""
-	if g.tripped {
-		g.tripped, g.probing, g.earlyAt = false, false, time.Time{}
-		g.wakeLocked()
+func (cb *CircuitBreaker) OnReceipt(now time.Time) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	cb.backoff.Reset()
+	cb.lastReceipt = now
+	cb.reason = ""
+	if cb.tripped {
+		cb.tripped, cb.probing, cb.earlyAt = false, false, time.Time{}
+		cb.wakeLocked()
 	}
 }
 
 // NoReceiptSince reports whether no topic has had a receipt strictly after t.
-func (g *CircuitBreaker) NoReceiptSince(t time.Time) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return !g.lastReceipt.After(t)
+func (cb *CircuitBreaker) NoReceiptSince(t time.Time) bool {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	return !cb.lastReceipt.After(t)
 }
 
 // State returns why the breaker is tripped and when the next attempt is due. reason is "" if it is
 // closed or no attempt has failed yet.
-func (g *CircuitBreaker) State() (reason string, refused bool, until time.Time) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if !g.tripped {
+func (cb *CircuitBreaker) State() (reason string, refused bool, until time.Time) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	if !cb.tripped {
 		return "", false, time.Time{}
 	}
-	return g.reason, g.refused, g.dueLocked()
+	return cb.reason, cb.refused, cb.dueLocked()
 }
 
 // RetryNow allows an immediate attempt, for example after an operator has changed the
 // configuration.
-func (g *CircuitBreaker) RetryNow() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.until = time.Time{}
-	g.wakeLocked()
+func (cb *CircuitBreaker) RetryNow() {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	cb.until = time.Time{}
+	cb.wakeLocked()
 }
 
-func (g *CircuitBreaker) wakeLocked() {
-	close(g.changed)
-	g.changed = make(chan struct{})
+func (cb *CircuitBreaker) wakeLocked() {
+	close(cb.changed)
+	cb.changed = make(chan struct{})
 }
 
 // When a local link (modem, Wi-Fi, tunnel) comes up, the kernel announces a new IP route. The end
@@ -220,13 +220,13 @@ func (g *CircuitBreaker) wakeLocked() {
 
 // WatchRoutes reports new IP routes to the circuit breaker until ctx is canceled. If the kernel
 // does not provide them, the normal backoff applies.
-func (l *Pool) WatchRoutes(ctx context.Context) {
-	news, err := listenRoutes()
+func (p *Pool) WatchRoutes(ctx context.Context) {
+	events, err := listenRoutes()
 	if err != nil {
-		l.cfg.Logger.Debug("cannot subscribe to IP route changes", "error", err)
+		p.cfg.Logger.Debug("cannot subscribe to IP route changes", "error", err)
 		return
 	}
-	readRouteEvents(ctx, news, l.Breaker)
+	readRouteEvents(ctx, events, p.Breaker)
 }
 
 // listenRoutes subscribes to IP route changes. It needs no privileges.
@@ -235,11 +235,11 @@ func listenRoutes() (*os.File, error) {
 }
 
 // readRouteEvents reads events until ctx is canceled, and then closes the file.
-func readRouteEvents(run context.Context, news *os.File, g *CircuitBreaker) {
-	defer news.Close()
-	defer context.AfterFunc(run, func() { _ = news.SetReadDeadline(time.Now()) })()
+func readRouteEvents(ctx context.Context, events *os.File, g *CircuitBreaker) {
+	defer events.Close()
+	defer context.AfterFunc(ctx, func() { _ = events.SetReadDeadline(time.Now()) })()
 	for b := make([]byte, routeHeaderSize); ; { // longer messages are truncated
-		n, err := news.Read(b)
+		n, err := events.Read(b)
 		switch {
 		case errors.Is(err, unix.ENOBUFS) || isNewExternalRoute(b[:max(n, 0)]): // a dropped event may have been a new route
 			g.onNewRoute(time.Now())

@@ -18,23 +18,23 @@ func testBreaker() *CircuitBreaker { return newCircuitBreaker(new(testConfig("pu
 func TestBreakerLimitsAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := testBreaker()
-		tries := 0
+		attempts := 0
 		var mu sync.Mutex
 		var wg sync.WaitGroup
 		end := time.Now().Add(5 * time.Minute)
 		for range 5 {
 			wg.Go(func() {
 				for time.Now().Before(end) {
-					ok, pause, changed := g.Allow(time.Now())
+					ok, delay, changed := g.Allow(time.Now())
 					if !ok {
 						select {
 						case <-changed:
-						case <-time.After(pause):
+						case <-time.After(delay):
 						}
 						continue
 					}
 					mu.Lock()
-					tries++
+					attempts++
 					mu.Unlock()
 					began := time.Now()
 					time.Sleep(20 * time.Millisecond) // the duration of the attempt
@@ -43,8 +43,8 @@ func TestBreakerLimitsAttempts(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		if tries < 25 || tries > 60 {
-			t.Errorf("%d attempts in 5 minutes, want 25 to 60", tries)
+		if attempts < 25 || attempts > 60 {
+			t.Errorf("%d attempts in 5 minutes, want 25 to 60", attempts)
 		}
 	})
 }
@@ -115,14 +115,14 @@ func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 
 // The next attempt starts within a second after the previous one ends, or within the maximum
 // backoff after it started. The rate stays bounded.
-func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
+func TestAttemptDurationCountsTowardBackoff(t *testing.T) {
 	for _, wait := range []time.Duration{0, 3 * time.Second, 5 * time.Second, 10 * time.Second} {
-		g, now, tries := testBreaker(), time.Now(), 0
-		for end := now.Add(time.Hour); now.Before(end); tries++ {
+		g, now, attempts := testBreaker(), time.Now(), 0
+		for end := now.Add(time.Hour); now.Before(end); attempts++ {
 			if ok, _, _ := g.Allow(now); !ok {
 				t.Fatalf("attempts of %v: not allowed after the backoff", wait)
 			}
-			if wait > g.maxBackoff && tries%2 == 1 {
+			if wait > g.maxBackoff && attempts%2 == 1 {
 				g.OnInconclusive() // a starting cloud answers another topic with an error
 			}
 			g.onUnreachable(now.Add(wait), now, "silent")
@@ -131,8 +131,8 @@ func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
 			}
 			now = g.until
 		}
-		if tries > 12*60 {
-			t.Errorf("%d attempts of %v in an hour, want at most 720", tries, wait)
+		if attempts > 12*60 {
+			t.Errorf("%d attempts of %v in an hour, want at most 720", attempts, wait)
 		}
 	}
 }
@@ -146,18 +146,18 @@ func trippedBreaker(now time.Time) *CircuitBreaker {
 	return g
 }
 
-func listenRoutesIn(i *netnstest.Namespace) (news *os.File) {
+func listenRoutesIn(i *netnstest.Namespace) (events *os.File) {
 	i.Do(func() (err error) {
-		news, err = listenRoutes()
+		events, err = listenRoutes()
 		return err
 	})
-	return news
+	return events
 }
 
-func TestWhichRoutesLeadOut(t *testing.T) {
-	island := netnstest.New(t)
-	news := listenRoutesIn(island)
-	defer news.Close()
+func TestIsNewExternalRoute(t *testing.T) {
+	ns := netnstest.New(t)
+	events := listenRoutesIn(ns)
+	defer events.Close()
 	for _, c := range []struct {
 		words string
 		want  bool
@@ -173,34 +173,34 @@ func TestWhichRoutesLeadOut(t *testing.T) {
 		if _, err := os.Stat("/proc/net/if_inet6"); err != nil && strings.HasPrefix(c.words, "-6") {
 			continue
 		}
-		island.IP(c.words)
+		ns.IP(c.words)
 		b := make([]byte, routeHeaderSize)
-		_ = news.SetReadDeadline(time.Now().Add(20 * time.Second))
-		if n, err := news.Read(b); err != nil || isNewExternalRoute(b[:n]) != c.want {
+		_ = events.SetReadDeadline(time.Now().Add(20 * time.Second))
+		if n, err := events.Read(b); err != nil || isNewExternalRoute(b[:n]) != c.want {
 			t.Errorf("%s: %x, %v", c.words, b[:n], err)
 		}
 	}
 }
 
 func TestNewRouteWakesBreaker(t *testing.T) {
-	island, g := netnstest.New(t), trippedBreaker(time.Now())
-	run, stop := context.WithCancel(t.Context())
-	news, ended := listenRoutesIn(island), make(chan struct{})
-	go func() { defer close(ended); readRouteEvents(run, news, g) }()
+	ns, g := netnstest.New(t), trippedBreaker(time.Now())
+	ctx, stop := context.WithCancel(t.Context())
+	events, ended := listenRoutesIn(ns), make(chan struct{})
+	go func() { defer close(ended); readRouteEvents(ctx, events, g) }()
 	defer func() { stop(); <-ended }()
 	_, _, changed := g.Allow(time.Now())
-	island.IP("route add default dev lo")
+	ns.IP("route add default dev lo")
 	select {
 	case <-changed:
 	case <-time.After(20 * time.Second):
 		t.Fatal("the new route did not wake the waiter")
 	}
-	if ok, pause, _ := g.Allow(time.Now().Add(2 * earlyDelay)); !ok {
-		t.Errorf("the next attempt is due in %v, want now", pause)
+	if ok, delay, _ := g.Allow(time.Now().Add(2 * earlyDelay)); !ok {
+		t.Errorf("the next attempt is due in %v, want now", delay)
 	}
 }
 
-func TestANewRouteBringsOneTryForward(t *testing.T) {
+func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 	now := time.Now()
 	soon := now.Add(2 * earlyDelay)
 	for name, c := range map[string]struct {
@@ -234,18 +234,18 @@ func TestANewRouteBringsOneTryForward(t *testing.T) {
 	}
 }
 
-func TestALinkThatFlapsAddsFewTries(t *testing.T) {
+func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 	now := time.Now()
-	g, tries := trippedBreaker(now), 0
+	g, attempts := trippedBreaker(now), 0
 	for end := now.Add(5 * time.Minute); now.Before(end); now = now.Add(100 * time.Millisecond) {
 		g.onNewRoute(now)
 		if ok, _, _ := g.Allow(now); ok {
-			tries++
+			attempts++
 			g.onUnreachable(now, now, "no route")
 			g.until = now.Add(time.Hour)
 		}
 	}
-	if tries != earlyBurst+4 {
-		t.Errorf("%d attempts in five minutes, want earlyBurst+4", tries)
+	if attempts != earlyBurst+4 {
+		t.Errorf("%d attempts in five minutes, want earlyBurst+4", attempts)
 	}
 }

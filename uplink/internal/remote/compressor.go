@@ -32,27 +32,27 @@ func newSharedCompressor() *sharedCompressor {
 }
 
 // acquire blocks until another producer may be created. The caller must call release afterward.
-func (k *sharedCompressor) acquire(run context.Context, how Codec) (leave func(), err error) {
-	if how != codecLZ4 {
+func (sc *sharedCompressor) acquire(ctx context.Context, codec Codec) (release func(), err error) {
+	if codec != codecLZ4 {
 		return func() {}, nil
 	}
 	select {
-	case k.lz4Slots <- struct{}{}:
-		return func() { <-k.lz4Slots }, nil
-	case <-run.Done():
-		return nil, run.Err()
+	case sc.lz4Slots <- struct{}{}:
+		return func() { <-sc.lz4Slots }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
 	}
 }
 
 // create calls Client.CreateProducer and makes the producer use the shared compressor.
-func (k *sharedCompressor) create(c pulsar.Client, o pulsar.ProducerOptions) (pulsar.Producer, error) {
+func (sc *sharedCompressor) create(c pulsar.Client, o pulsar.ProducerOptions) (pulsar.Producer, error) {
 	p, err := c.CreateProducer(o)
 	if err != nil || o.CompressionType == pulsar.NoCompression {
 		return p, err
 	}
 	for _, part := range partitionProducers(p) {
-		k.share(part, "compressionProvider")
-		k.share(part, "batchBuilder", "compressionProvider")
+		sc.share(part, "compressionProvider")
+		sc.share(part, "batchBuilder", "compressionProvider")
 	}
 	return p, nil
 }
@@ -69,12 +69,12 @@ func partitionProducers(p pulsar.Producer) []pulsar.Producer {
 
 // share replaces the buffers of a compressor that has not been used yet. The producer will close
 // the shared encoder, which has no effect because it is not used for streaming.
-func (k *sharedCompressor) share(p pulsar.Producer, path ...string) {
+func (sc *sharedCompressor) share(p pulsar.Producer, path ...string) {
 	if table := privateField[[]int](p, append(path, "hashTable")...); table != nil {
 		*table = nil
 	}
 	if own := privateField[*wire.ZstdEncoder](p, append(path, "encoder")...); own != nil {
-		if shared, err := k.encoder(); err == nil {
+		if shared, err := sc.encoder(); err == nil {
 			*own = shared
 		}
 	}

@@ -47,26 +47,26 @@ type Conn struct {
 // dialBroker connects to address (host:port) and authenticates. If proxyTo is not empty,
 // address is a Pulsar proxy and proxyTo is the broker behind it. The connection is closed
 // when ctx is canceled; the caller must call close in any case.
-func (l *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, error) {
-	roots, err := l.auth.roots()
+func (p *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, error) {
+	roots, err := p.auth.roots()
 	if err != nil {
 		return nil, err
 	}
-	tlsConfig, err := l.auth.tlsConfig(roots)
+	tlsConfig, err := p.auth.tlsConfig(roots)
 	if err != nil {
 		return nil, err
 	}
 	connect := &pulsarpb.CommandConnect{
-		ClientVersion: proto.String("wayside"), ProtocolVersion: proto.Int32(protocolVersion), AuthMethodName: proto.String(l.auth.Name()),
+		ClientVersion: proto.String("wayside"), ProtocolVersion: proto.Int32(protocolVersion), AuthMethodName: proto.String(p.auth.Name()),
 		FeatureFlags: &pulsarpb.FeatureFlags{SupportsAuthRefresh: proto.Bool(true)},
 	}
 	if proxyTo != "" {
 		connect.ProxyToBrokerUrl = &proxyTo
 	}
-	if connect.AuthData, err = l.auth.GetData(); err != nil {
+	if connect.AuthData, err = p.auth.GetData(); err != nil {
 		return nil, err
 	}
-	dialer := &net.Dialer{Timeout: l.cfg.ConnectTimeout, Control: l.meter.Track}
+	dialer := &net.Dialer{Timeout: p.cfg.ConnectTimeout, Control: p.meter.Track}
 	dial := dialer.DialContext
 	if tlsConfig != nil {
 		dial = (&tls.Dialer{NetDialer: dialer, Config: tlsConfig}).DialContext
@@ -75,7 +75,7 @@ func (l *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, 
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{pool: l, conn: conn}
+	c := &Conn{pool: p, conn: conn}
 	c.Reader = wire.NewReader(c, maxCommandSize)
 	ctx, c.cancel = context.WithCancel(ctx)
 	context.AfterFunc(ctx, func() { conn.Close() })

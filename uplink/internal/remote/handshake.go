@@ -21,25 +21,25 @@ import (
 // preflight tests the connection and the credentials, if they are in doubt, before the official
 // client connects. The client would retry seven times in ten seconds for each topic, and report the
 // cause only in its log. Concurrent callers share one result.
-func (l *Pool) preflight() error {
+func (p *Pool) preflight() error {
 	asked := time.Now()
-	l.preflightMu.Lock()
-	defer l.preflightMu.Unlock()
-	if l.preflightAt.After(asked) {
-		return l.preflightErr
+	p.preflightMu.Lock()
+	defer p.preflightMu.Unlock()
+	if p.preflightAt.After(asked) {
+		return p.preflightErr
 	}
-	if !l.needsPreflight.Swap(false) {
+	if !p.needsPreflight.Swap(false) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.OperationTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), p.cfg.OperationTimeout)
 	defer cancel()
-	conn, err := l.handshake(ctx)
+	conn, err := p.handshake(ctx)
 	if err == nil {
 		conn.close()
 	} else {
-		l.needsPreflight.Store(true)
+		p.needsPreflight.Store(true)
 	}
-	l.preflightAt, l.preflightErr = time.Now(), err
+	p.preflightAt, p.preflightErr = time.Now(), err
 	return err
 }
 
@@ -49,13 +49,13 @@ func (l *Pool) preflight() error {
 // It returns the first host that completes the handshake, and makes that host the
 // preferred one. It starts with the preferred host, and adds the next whenever an
 // attempt fails or is slow, so that silent hosts cannot use up the timeout.
-func (l *Pool) handshake(ctx context.Context) (*Conn, error) {
+func (p *Pool) handshake(ctx context.Context) (*Conn, error) {
 	type attempt struct {
 		host int
 		conn *Conn
 		err  error
 	}
-	n, first := len(l.hosts), int(l.host.Load())
+	n, first := len(p.hosts), int(p.host.Load())
 	results, errs := make(chan attempt, n), make([]error, n)
 	cancels := map[int]context.CancelFunc{} // of the attempts in progress, by host
 	defer func() {
@@ -74,9 +74,9 @@ func (l *Pool) handshake(ctx context.Context) (*Conn, error) {
 			host := (first + started) % n
 			started++
 			attemptCtx, cancel := context.WithCancel(ctx)
-			cancels[host], slow = cancel, time.After(l.cfg.OperationTimeout/time.Duration(2*n))
+			cancels[host], slow = cancel, time.After(p.cfg.OperationTimeout/time.Duration(2*n))
 			go func() {
-				conn, err := l.dialBroker(attemptCtx, l.hosts[host], "")
+				conn, err := p.dialBroker(attemptCtx, p.hosts[host], "")
 				results <- attempt{host, conn, err}
 			}()
 		}
@@ -87,23 +87,23 @@ func (l *Pool) handshake(ctx context.Context) (*Conn, error) {
 			delete(cancels, a.host)
 			if a.err == nil {
 				a.conn.host, a.conn.cancel = a.host, cancel // which also cancels the connection's own context
-				l.host.Store(int32(a.host))
+				p.host.Store(int32(a.host))
 				return a.conn, nil
 			}
 			cancel()
 			errs[a.host] = a.err
 		}
 	}
-	return nil, l.explainAll(errs)
+	return nil, p.explainAll(errs)
 }
 
 // explainAll combines the errors of all hosts. The result is a refusal, with its
 // long backoff, only if the credentials were rejected or every host refused.
-func (l *Pool) explainAll(errs []error) *connectError {
+func (p *Pool) explainAll(errs []error) *connectError {
 	var texts []string
 	refused := true
 	for i, err := range errs {
-		why := l.explain(err, l.hosts[i])
+		why := p.explain(err, p.hosts[i])
 		if Classify(err) == ClassCredentials {
 			return why
 		}
@@ -113,34 +113,34 @@ func (l *Pool) explainAll(errs []error) *connectError {
 }
 
 // explain converts a failure to connect or authenticate to host into an error for the user.
-func (l *Pool) explain(err error, host string) *connectError {
+func (p *Pool) explain(err error, host string) *connectError {
 	var known *connectError
 	if errors.As(err, &known) {
 		return known
 	}
-	own := ""
-	if l.cfg.Auth.Certificate != nil {
-		own = l.auth.validityHint()
+	clientHint := ""
+	if p.cfg.Auth.Certificate != nil {
+		clientHint = p.auth.validityHint()
 	}
-	if text := describeTLSError(err, own, l.cfg.Clock()); text != "" {
+	if text := describeTLSError(err, clientHint, p.cfg.Clock()); text != "" {
 		return &connectError{fmt.Sprintf("TLS with %s: %s", host, text), true}
 	}
 	denied := Classify(err) != ClassUnreachable
-	text := DescribeError(errors.New(l.auth.redact(err.Error())), "")
+	text := DescribeError(errors.New(p.auth.redact(err.Error())), "")
 	switch {
 	case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded): // both result from a timeout
 		text = "the cloud cannot be reached: " + host + " does not answer in time"
 	case denied:
-		l.auth.oauth2.invalidate()
-		if text += l.auth.validityHint(); l.auth.Name() == "" || l.auth.Name() == "none" {
+		p.auth.oauth2.invalidate()
+		if text += p.auth.validityHint(); p.auth.Name() == "" || p.auth.Name() == "none" {
 			text += ": no credentials are set in uplink.auth"
 		}
-	case l.Breaker.NoReceiptSince(time.Unix(0, 0)) && // never a receipt yet
+	case p.Breaker.NoReceiptSince(time.Unix(0, 0)) && // never a receipt yet
 		(errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)):
 		if errors.Is(err, wire.ErrTooLarge) {
 			text = "the cloud cannot be reached: the server does not speak the Pulsar protocol"
 		}
-		scheme, _, _ := strings.Cut(l.cfg.URL, ":")
+		scheme, _, _ := strings.Cut(p.cfg.URL, ":")
 		text += "; check that " + host + " is the address for " + scheme + "://"
 	}
 	return &connectError{text, denied}
@@ -155,50 +155,50 @@ type ProbeResult struct {
 }
 
 // Probe connects to the cloud and asks for the partitions of each topic. It creates nothing.
-func (l *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) {
-	var seen ProbeResult
-	ctx, cancel := context.WithTimeout(ctx, l.cfg.OperationTimeout)
+func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) {
+	var result ProbeResult
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.OperationTimeout)
 	defer cancel()
-	conn, err := l.handshake(ctx) // the official client does not expose certificates
-	seen.Credentials = l.auth.currentInfo()
+	conn, err := p.handshake(ctx) // the official client does not expose certificates
+	result.Credentials = p.auth.currentInfo()
 	if err != nil {
-		return seen, err
+		return result, err
 	}
 	if t, ok := conn.conn.(*tls.Conn); ok {
 		if all := t.ConnectionState().PeerCertificates; len(all) > 0 {
-			seen.Subject, seen.Expires = all[0].Subject.String(), all[0].NotAfter
+			result.Subject, result.Expires = all[0].Subject.String(), all[0].NotAfter
 		}
 	}
 	conn.close()
-	l.needsPreflight.Store(false)
-	c, err := l.acquire()
+	p.needsPreflight.Store(false)
+	c, err := p.acquire()
 	if err != nil {
-		return seen, err
+		return result, err
 	}
 	defer c.release()
-	for _, seen.Topic = range topics {
+	for _, result.Topic = range topics {
 		began := time.Now()
-		if _, err = c.TopicPartitions(seen.Topic); err != nil {
-			reason, _ := l.Describe(err, began)
-			return seen, fmt.Errorf("query topic %s: %s", seen.Topic, reason)
+		if _, err = c.TopicPartitions(result.Topic); err != nil {
+			reason, _ := p.Describe(err, began)
+			return result, fmt.Errorf("query topic %s: %s", result.Topic, reason)
 		}
 	}
-	return seen, nil
+	return result, nil
 }
 
 // FirstHost returns the service URL of the first host that completes the handshake.
-func (l *Pool) FirstHost(ctx context.Context) (string, error) {
-	conn, err := l.handshake(ctx)
+func (p *Pool) FirstHost(ctx context.Context) (string, error) {
+	conn, err := p.handshake(ctx)
 	if err != nil {
 		return "", err
 	}
 	conn.close()
-	return l.hostURL(conn.host), nil
+	return p.hostURL(conn.host), nil
 }
 
 // TopicMissing reports whether the cloud serves the namespace of topic but has no such topic.
-func (l *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
-	conn, err := l.handshake(ctx)
+func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
+	conn, err := p.handshake(ctx)
 	if err != nil {
 		return false, err
 	}

@@ -39,38 +39,38 @@ type dedupEntry struct {
 	suppressed int
 }
 
-func newLogDeduper(out *slog.Logger, note func(line string, cause error), hide func(string) string) *logDeduper {
-	return &logDeduper{out: out, onWarning: note, redact: hide, entries: map[string]*dedupEntry{}}
+func newLogDeduper(out *slog.Logger, onWarning func(line string, cause error), redact func(string) string) *logDeduper {
+	return &logDeduper{out: out, onWarning: onWarning, redact: redact, entries: map[string]*dedupEntry{}}
 }
 
-func (f *logDeduper) write(level slog.Level, line string, err error, attrs []any) {
-	line = f.redact(line)
+func (d *logDeduper) write(level slog.Level, line string, err error, attrs []any) {
+	line = d.redact(line)
 	if level >= slog.LevelWarn {
-		f.onWarning(line, err)
-	} else if f.onConnected != nil && line == "TCP connection established" {
-		f.onConnected()
+		d.onWarning(line, err)
+	} else if d.onConnected != nil && line == "TCP connection established" {
+		d.onConnected()
 	}
-	if !f.out.Enabled(context.Background(), slog.LevelDebug) {
+	if !d.out.Enabled(context.Background(), slog.LevelDebug) {
 		return
 	}
 	cause := ""
 	if err != nil {
-		cause = f.redact(err.Error())
+		cause = d.redact(err.Error())
 	}
 	key := WithoutNumbers(line + "\x00" + cause)
 	if level >= slog.LevelWarn {
-		more, say := f.admit(key, time.Now())
-		if !say {
+		suppressed, emit := d.admit(key, time.Now())
+		if !emit {
 			return
 		}
-		if more > 0 {
-			attrs = append(attrs, "repeated", more)
+		if suppressed > 0 {
+			attrs = append(attrs, "repeated", suppressed)
 		}
 	}
 	if cause != "" {
 		attrs = append(attrs, "error", cause)
 	}
-	f.out.Debug("pulsar client: "+line, attrs...) // the uplink logs the resulting state change itself
+	d.out.Debug("pulsar client: "+line, attrs...) // the uplink logs the resulting state change itself
 }
 
 // WithoutNumbers removes all digits, so that lines that differ only in ports, IDs and counts
@@ -85,15 +85,15 @@ func WithoutNumbers(s string) string {
 }
 
 // admit reports whether to log a line now, and how many repetitions were suppressed.
-func (f *logDeduper) admit(key string, now time.Time) (more int, say bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	l := f.entries[key]
-	if l == nil && len(f.entries) >= maxDedupEntries {
-		maps.DeleteFunc(f.entries, func(_ string, old *dedupEntry) bool { return now.Sub(old.since) >= dedupInterval })
-		if len(f.entries) >= maxDedupEntries {
+func (d *logDeduper) admit(key string, now time.Time) (suppressed int, emit bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	l := d.entries[key]
+	if l == nil && len(d.entries) >= maxDedupEntries {
+		maps.DeleteFunc(d.entries, func(_ string, old *dedupEntry) bool { return now.Sub(old.since) >= dedupInterval })
+		if len(d.entries) >= maxDedupEntries {
 			key = ""
-			l = f.entries[key]
+			l = d.entries[key]
 		}
 	}
 	if l != nil {
@@ -101,10 +101,10 @@ func (f *logDeduper) admit(key string, now time.Time) (more int, say bool) {
 			l.suppressed++
 			return 0, false
 		}
-		more = l.suppressed
+		suppressed = l.suppressed
 	}
-	f.entries[key] = &dedupEntry{since: now}
-	return more, true
+	d.entries[key] = &dedupEntry{since: now}
+	return suppressed, true
 }
 
 // slogAdapter implements the official client's logger interfaces.

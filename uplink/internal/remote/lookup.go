@@ -34,40 +34,40 @@ type brokerAddress struct {
 
 // OpenBrokerSet connects to the first host of the service URL that answers. The caller must close
 // the set.
-func (l *Pool) OpenBrokerSet(ctx context.Context) (*BrokerSet, error) {
-	conn, err := l.handshake(ctx)
+func (p *Pool) OpenBrokerSet(ctx context.Context) (*BrokerSet, error) {
+	conn, err := p.handshake(ctx)
 	if err != nil {
 		return nil, err
 	}
-	host := l.hosts[conn.host]
-	return &BrokerSet{pool: l, ctx: ctx, host: host, service: conn, conns: map[brokerAddress]*Conn{{host: host}: conn}}, nil
+	host := p.hosts[conn.host]
+	return &BrokerSet{pool: p, ctx: ctx, host: host, service: conn, conns: map[brokerAddress]*Conn{{host: host}: conn}}, nil
 }
 
 // FailOver makes the next connection prefer another host of the service URL after a request
 // that began at since has failed with err. It covers a host that accepts connections but
 // cannot serve them, and does nothing while other traffic passes.
-func (p *BrokerSet) FailOver(err error, since time.Time) {
-	if l, host := p.pool, p.service.host; Classify(err) == ClassUnreachable && l.Breaker.NoReceiptSince(since) {
+func (s *BrokerSet) FailOver(err error, since time.Time) {
+	if l, host := s.pool, s.service.host; Classify(err) == ClassUnreachable && l.Breaker.NoReceiptSince(since) {
 		l.host.CompareAndSwap(int32(host), int32((host+1)%len(l.hosts)))
 	}
 }
 
 // closes all connections.
-func (p *BrokerSet) Close() { p.Retain(nil) }
+func (s *BrokerSet) Close() { s.Retain(nil) }
 
 // Retain closes all connections except those in keep.
-func (p *BrokerSet) Retain(keep map[*Conn]bool) {
-	for address, c := range p.conns {
+func (s *BrokerSet) Retain(keep map[*Conn]bool) {
+	for address, c := range s.conns {
 		if !keep[c] {
 			c.close()
-			delete(p.conns, address)
+			delete(s.conns, address)
 		}
 	}
 }
 
 // Partitions returns the number of partitions of a topic, 0 if it is not partitioned.
-func (p *BrokerSet) Partitions(topic string) (int, error) {
-	c := p.service
+func (s *BrokerSet) Partitions(topic string) (int, error) {
+	c := s.service
 	reply, err := c.Request(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: c.RequestID()},
 		pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
 	if err != nil {
@@ -85,12 +85,12 @@ func (p *BrokerSet) Partitions(topic string) (int, error) {
 }
 
 // Lookup returns a connection to the broker that owns a topic. The set owns the connection.
-func (p *BrokerSet) Lookup(topic string) (*Conn, error) {
-	c, authoritative := p.service, false
+func (s *BrokerSet) Lookup(topic string) (*Conn, error) {
+	c, authoritative := s.service, false
 	for range maxRedirects {
 		q := &pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: c.RequestID(), Authoritative: proto.Bool(authoritative)}
-		if p.pool.cfg.Listener != "" {
-			q.AdvertisedListenerName = &p.pool.cfg.Listener
+		if s.pool.cfg.Listener != "" {
+			q.AdvertisedListenerName = &s.pool.cfg.Listener
 		}
 		reply, err := c.Request(q, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
 		if err != nil {
@@ -100,7 +100,7 @@ func (p *BrokerSet) Lookup(topic string) (*Conn, error) {
 		if r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed {
 			return nil, c.newError(r.GetError(), r.GetMessage())
 		}
-		if c, err = p.connect(r); err != nil || r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Connect {
+		if c, err = s.connect(r); err != nil || r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Connect {
 			return c, err
 		}
 		authoritative = r.GetAuthoritative()
@@ -109,9 +109,9 @@ func (p *BrokerSet) Lookup(topic string) (*Conn, error) {
 }
 
 // connect returns the connection to the broker that a lookup response names.
-func (p *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, error) {
+func (s *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, error) {
 	advertised := r.GetBrokerServiceUrl()
-	if strings.HasPrefix(p.pool.cfg.URL, "pulsar+ssl:") {
+	if strings.HasPrefix(s.pool.cfg.URL, "pulsar+ssl:") {
 		advertised = r.GetBrokerServiceUrlTls()
 	}
 	hosts, err := Hosts(advertised)
@@ -119,22 +119,22 @@ func (p *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, erro
 		return nil, fmt.Errorf("lookup returned the broker URL %.100q; check the cloud's advertised listeners", advertised)
 	}
 	address := brokerAddress{host: hosts[0]}
-	address.proxied = r.GetProxyThroughServiceUrl() && address.host != p.host
-	if c := p.conns[address]; c != nil {
+	address.proxied = r.GetProxyThroughServiceUrl() && address.host != s.host
+	if c := s.conns[address]; c != nil {
 		return c, nil
 	}
-	if len(p.conns) >= maxBrokers {
+	if len(s.conns) >= maxBrokers {
 		return nil, errors.New("the topic's partitions are spread over too many brokers; name a single partition")
 	}
 	host, proxyTo := address.host, ""
 	if address.proxied {
-		host, proxyTo = p.host, address.host
+		host, proxyTo = s.host, address.host
 	}
-	c, err := p.pool.dialBroker(p.ctx, host, proxyTo)
+	c, err := s.pool.dialBroker(s.ctx, host, proxyTo)
 	if err != nil {
-		return nil, p.pool.explain(err, host)
+		return nil, s.pool.explain(err, host)
 	}
-	p.conns[address] = c
+	s.conns[address] = c
 	return c, nil
 }
 
@@ -146,13 +146,13 @@ const (
 
 // GetSchema fetches a schema over a separate connection. It returns nil if the cloud does not have
 // the version.
-func (l *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*edge.Schema, error) {
-	pool, err := l.OpenBrokerSet(ctx)
+func (p *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*edge.Schema, error) {
+	brokers, err := p.OpenBrokerSet(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer pool.Close()
-	c := pool.service
+	defer brokers.Close()
+	c := brokers.service
 	reply, err := c.Request(&pulsarpb.CommandGetSchema{RequestId: c.RequestID(), Topic: &topic, SchemaVersion: version}, pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
 	if err != nil {
 		return nil, err
@@ -165,11 +165,11 @@ func (l *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*ed
 		return nil, nil
 	}
 	s := &edge.Schema{Name: r.Schema.GetName(), Type: int32(r.Schema.GetType()), Data: r.Schema.GetSchemaData()}
-	for _, p := range r.Schema.GetProperties() {
+	for _, property := range r.Schema.GetProperties() {
 		if s.Properties == nil {
 			s.Properties = map[string]string{}
 		}
-		s.Properties[p.GetKey()] = p.GetValue()
+		s.Properties[property.GetKey()] = property.GetValue()
 	}
 	return s, nil
 }

@@ -49,64 +49,64 @@ type oauth2KeyFile struct {
 
 // accessToken returns the cached token, or a new one if that has expired or the key file has
 // changed.
-func (i *oauth2Source) accessToken() (string, error) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	data, err := i.cfg.Auth.OAuth2.Key()
+func (s *oauth2Source) accessToken() (string, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	data, err := s.cfg.Auth.OAuth2.Key()
 	if err != nil {
 		return "", err
 	}
-	if i.token != "" && bytes.Equal(data, i.key) && time.Now().Before(i.expiry) {
-		return i.token, nil
+	if s.token != "" && bytes.Equal(data, s.key) && time.Now().Before(s.expiry) {
+		return s.token, nil
 	}
 	var key oauth2KeyFile
 	if err := json.Unmarshal(data, &key); err != nil {
 		return "", fmt.Errorf("parse key file: %w", err)
 	}
-	i.auth.addSecret(key.Secret)
+	s.auth.addSecret(key.Secret)
 	began := time.Now()
-	token, life, err := i.requestToken(&key)
+	token, lifetime, err := s.requestToken(&key)
 	if err != nil {
 		return "", err
 	}
-	i.token, i.key, i.expiry = token, data, began.Add(life-tokenExpiryMargin)
+	s.token, s.key, s.expiry = token, data, began.Add(lifetime-tokenExpiryMargin)
 	return token, nil
 }
 
 // invalidate discards the cached token after the cloud has rejected it.
-func (i *oauth2Source) invalidate() {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.token = ""
+func (s *oauth2Source) invalidate() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.token = ""
 }
 
 // requestToken discovers the issuer's token endpoint and requests a token.
-func (i *oauth2Source) requestToken(key *oauth2KeyFile) (token string, life time.Duration, err error) {
-	o := i.cfg.Auth.OAuth2
-	at := o.Issuer
-	if at == "" {
-		at = key.Issuer
+func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime time.Duration, err error) {
+	o := s.cfg.Auth.OAuth2
+	issuer := o.Issuer
+	if issuer == "" {
+		issuer = key.Issuer
 	}
-	if at == "" {
+	if issuer == "" {
 		return "", 0, errors.New("neither the configuration nor the key file names an issuer")
 	}
-	client, err := i.client()
+	client, err := s.client()
 	if err != nil {
 		return "", 0, err
 	}
 	defer client.CloseIdleConnections()
-	var place struct {
+	var discovered struct {
 		Endpoint string `json:"token_endpoint"`
 	}
-	discovery := strings.TrimSuffix(at, "/") + "/.well-known/openid-configuration"
-	if err := getJSON(client, discovery, &place); err != nil {
-		return "", 0, i.explain(discovery, err)
+	discovery := strings.TrimSuffix(issuer, "/") + "/.well-known/openid-configuration"
+	if err := getJSON(client, discovery, &discovered); err != nil {
+		return "", 0, s.explain(discovery, err)
 	}
-	if place.Endpoint == "" || strings.HasPrefix(at, "https:") && !strings.HasPrefix(place.Endpoint, "https:") {
-		return "", 0, &connectError{fmt.Sprintf("the issuer %s has a missing or insecure token endpoint %q", at, place.Endpoint), true}
+	if discovered.Endpoint == "" || strings.HasPrefix(issuer, "https:") && !strings.HasPrefix(discovered.Endpoint, "https:") {
+		return "", 0, &connectError{fmt.Sprintf("the issuer %s has a missing or insecure token endpoint %q", issuer, discovered.Endpoint), true}
 	}
 	config := clientcredentials.Config{
-		ClientID: key.ID, ClientSecret: key.Secret, TokenURL: place.Endpoint,
+		ClientID: key.ID, ClientSecret: key.Secret, TokenURL: discovered.Endpoint,
 		Scopes: strings.Fields(o.Scope + " " + key.Scope), AuthStyle: oauth2.AuthStyleInParams,
 	}
 	if o.Audience != "" {
@@ -114,27 +114,27 @@ func (i *oauth2Source) requestToken(key *oauth2KeyFile) (token string, life time
 	}
 	issued, err := config.Token(context.WithValue(context.Background(), oauth2.HTTPClient, client))
 	if err != nil {
-		return "", 0, i.explain(place.Endpoint, err)
+		return "", 0, s.explain(discovered.Endpoint, err)
 	}
 	if !issued.Expiry.IsZero() { // a token without an expiry is used only once
-		life = time.Until(issued.Expiry)
+		lifetime = time.Until(issued.Expiry)
 	}
-	return issued.AccessToken, life, nil
+	return issued.AccessToken, lifetime, nil
 }
 
 // client returns an HTTP client that trusts the system roots and the cloud's CA certificates.
-func (i *oauth2Source) client() (*http.Client, error) {
-	own, err := i.auth.roots()
+func (s *oauth2Source) client() (*http.Client, error) {
+	roots, err := s.auth.roots()
 	if err != nil {
 		return nil, err
 	}
-	t := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: i.cfg.Clock}}
-	if own != nil {
+	t := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: s.cfg.Clock}}
+	if roots != nil {
 		all, err := x509.SystemCertPool()
 		if err != nil { // no system roots
 			all = x509.NewCertPool()
 		}
-		all.AppendCertsFromPEM(own)
+		all.AppendCertsFromPEM(roots)
 		t.TLSClientConfig.RootCAs = all
 	}
 	follow := func(_ *http.Request, via []*http.Request) error {
@@ -143,7 +143,7 @@ func (i *oauth2Source) client() (*http.Client, error) {
 		}
 		return nil
 	}
-	return &http.Client{Transport: t, Timeout: i.cfg.OperationTimeout, CheckRedirect: follow}, nil
+	return &http.Client{Transport: t, Timeout: s.cfg.OperationTimeout, CheckRedirect: follow}, nil
 }
 
 // getJSON decodes the response to a GET request. A status other than 200 is an *oauth2.RetrieveError.
@@ -160,9 +160,9 @@ func getJSON(client *http.Client, address string, into any) error {
 }
 
 // explain describes a failed request to the issuer, and decides whether the failure is permanent.
-func (i *oauth2Source) explain(address string, err error) error {
+func (s *oauth2Source) explain(address string, err error) error {
 	if e, ok := errors.AsType[*url.Error](err); ok {
-		if text := describeTLSError(e.Err, "", i.cfg.Clock()); text != "" {
+		if text := describeTLSError(e.Err, "", s.cfg.Clock()); text != "" {
 			return &connectError{fmt.Sprintf("the issuer %s: %s", address, text), true}
 		}
 		return &connectError{fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), false}
@@ -172,5 +172,5 @@ func (i *oauth2Source) explain(address string, err error) error {
 		text = strings.TrimSpace(fmt.Sprintf("%s %s %s", e.Response.Status, e.ErrorCode, FirstLine(e.ErrorDescription)))
 		permanent = e.Response.StatusCode < http.StatusInternalServerError
 	}
-	return &connectError{fmt.Sprintf("the issuer %s returned no token: %s", address, i.auth.redact(text)), permanent}
+	return &connectError{fmt.Sprintf("the issuer %s returned no token: %s", address, s.auth.redact(text)), permanent}
 }

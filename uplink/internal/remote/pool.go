@@ -126,59 +126,59 @@ func NewPool(config Config, wg runner) *Pool {
 }
 
 // onConnected polls the meter for each new connection, so that a short-lived one is counted.
-func (l *Pool) onConnected() { _ = l.meter.Poll() }
+func (p *Pool) onConnected() { _ = p.meter.Poll() }
 
 // acquire returns the current client, creating it if necessary. The caller must release it.
-func (l *Pool) acquire() (*client, error) {
-	if l.cfg.DataCap != nil {
-		if b := l.cfg.DataCap.Blocked(); b != nil {
+func (p *Pool) acquire() (*client, error) {
+	if p.cfg.DataCap != nil {
+		if b := p.cfg.DataCap.Blocked(); b != nil {
 			return nil, errors.New(b.Reason)
 		}
 	}
-	if err := l.preflight(); err != nil {
+	if err := p.preflight(); err != nil {
 		return nil, err
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	host := int(l.host.Load())
-	if l.current != nil && l.current.host != host {
-		l.current.retireLocked()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	host := int(p.host.Load())
+	if p.current != nil && p.current.host != host {
+		p.current.retireLocked()
 	}
-	if l.current != nil {
-		l.current.checkRootsLocked()
+	if p.current != nil {
+		p.current.checkRootsLocked()
 	}
-	if l.current == nil {
-		roots, err := l.auth.roots()
+	if p.current == nil {
+		roots, err := p.auth.roots()
 		if err != nil {
 			return nil, err
 		}
-		refusals := new(sendErrorRouter)
-		made, err := l.dial(host, roots, refusals)
+		sendErrors := new(sendErrorRouter)
+		inner, err := p.dial(host, roots, sendErrors)
 		if err != nil {
 			return nil, err
 		}
-		l.current = &client{Client: made, pool: l, sendErrors: refusals, host: host, createdAt: time.Now(), roots: roots, rootsCheckedAt: time.Now()}
+		p.current = &client{Client: inner, pool: p, sendErrors: sendErrors, host: host, createdAt: time.Now(), roots: roots, rootsCheckedAt: time.Now()}
 	}
-	l.current.refs++
-	return l.current, nil
+	p.current.refs++
+	return p.current, nil
 }
 
 // dial creates a client, which connects on first use.
-func (l *Pool) dial(host int, roots []byte, refusals *sendErrorRouter) (pulsar.Client, error) {
-	transport, err := l.auth.tlsConfig(roots)
+func (p *Pool) dial(host int, roots []byte, sendErrors *sendErrorRouter) (pulsar.Client, error) {
+	transport, err := p.auth.tlsConfig(roots)
 	if err != nil {
 		return nil, err
 	}
 	return pulsar.NewClient(pulsar.ClientOptions{
-		URL:               l.hostURL(host),
-		ListenerName:      l.cfg.Listener,
-		Authentication:    l.auth,
+		URL:               p.hostURL(host),
+		ListenerName:      p.cfg.Listener,
+		Authentication:    p.auth,
 		TLSConfig:         transport,
-		ConnectionTimeout: l.cfg.ConnectTimeout, // none by default
-		OperationTimeout:  l.cfg.OperationTimeout,
-		KeepAliveInterval: l.cfg.KeepAlive,
-		MemoryLimitBytes:  l.cfg.ClientMemory,
-		Logger:            &slogAdapter{out: l.log, sendErrors: refusals},
+		ConnectionTimeout: p.cfg.ConnectTimeout, // none by default
+		OperationTimeout:  p.cfg.OperationTimeout,
+		KeepAliveInterval: p.cfg.KeepAlive,
+		MemoryLimitBytes:  p.cfg.ClientMemory,
+		Logger:            &slogAdapter{out: p.log, sendErrors: sendErrors},
 		// The client's metrics are unused, and two clients cannot share a registry.
 		MetricsRegisterer:  prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
@@ -245,42 +245,42 @@ func (c *client) addLeaked(bytes int64) {
 
 // OnTimeout reports that a request started at since has timed out. If no receipt has arrived since
 // then either, the client is retired.
-func (l *Pool) OnTimeout(since time.Time) {
-	if !l.Breaker.NoReceiptSince(since) {
+func (p *Pool) OnTimeout(since time.Time) {
+	if !p.Breaker.NoReceiptSince(since) {
 		return
 	}
-	l.mu.Lock()
-	c := l.current
-	l.mu.Unlock()
+	p.mu.Lock()
+	c := p.current
+	p.mu.Unlock()
 	if c != nil && c.createdAt.Before(since) {
-		l.needsPreflight.Store(true) // the official client would wait a whole keepalive interval for a handshake
+		p.needsPreflight.Store(true) // the official client would wait a whole keepalive interval for a handshake
 		c.retire()
 	}
 }
 
 // Disconnect retires the current client, which closes when its last user releases it.
-func (l *Pool) Disconnect() {
-	l.mu.Lock()
-	c := l.current
-	l.mu.Unlock()
+func (p *Pool) Disconnect() {
+	p.mu.Lock()
+	c := p.current
+	p.mu.Unlock()
 	if c != nil {
 		c.retire()
 	}
 }
 
 // onClientLog extracts the cause of a connection failure from the client's log.
-func (l *Pool) onClientLog(line string, cause error) {
+func (p *Pool) onClientLog(line string, cause error) {
 	hint, denied := "", false
 	switch {
 	case strings.HasPrefix(line, "Failed to establish connection with broker: "):
 		hint = strings.Trim(strings.TrimPrefix(line, "Failed to establish connection with broker: "), "'")
 		if denied = mentionsCredentials(hint); denied {
-			hint = describeServerError("AuthenticationError") + " (" + FirstLine(hint) + ")" + l.auth.validityHint()
+			hint = describeServerError("AuthenticationError") + " (" + FirstLine(hint) + ")" + p.auth.validityHint()
 		}
 	case cause != nil && (strings.HasPrefix(line, "Failed to connect to broker") || strings.HasPrefix(line, "Failed to configure TLS") ||
 		strings.HasPrefix(line, "Failed to perform initial handshake") || line == "Failed to load auth credentials"):
 		hint = cause.Error()
-		if e := l.explain(cause, "the cloud"); e.refused {
+		if e := p.explain(cause, "the cloud"); e.refused {
 			hint, denied = e.text, true
 		}
 	case strings.HasPrefix(line, "Detected stale connection"):
@@ -288,9 +288,9 @@ func (l *Pool) onClientLog(line string, cause error) {
 	default:
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.hint, l.hintAt, l.denied = l.auth.redact(FirstLine(hint)), time.Now(), denied
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.hint, p.hintAt, p.denied = p.auth.redact(FirstLine(hint)), time.Now(), denied
 }
 
 func mentionsCredentials(text string) bool {
@@ -305,60 +305,60 @@ func mentionsCredentials(text string) bool {
 
 // Describe explains the failure of an operation that started at since. denied reports whether
 // either side rejected the other's credentials.
-func (l *Pool) Describe(err error, since time.Time) (reason string, denied bool) {
-	hint, denied := l.HintSince(since)
+func (p *Pool) Describe(err error, since time.Time) (reason string, denied bool) {
+	hint, denied := p.HintSince(since)
 	if name, _ := ParseServerError(err.Error()); denied && name == "" {
 		return hint, true
 	}
-	return l.auth.redact(DescribeError(err, hint)), Classify(err) == ClassCredentials
+	return p.auth.redact(DescribeError(err, hint)), Classify(err) == ClassCredentials
 }
 
 // HintSince returns the last connection failure that the client has logged since t. If denied is
 // set, it concerns credentials or certificates, and text is a complete message.
-func (l *Pool) HintSince(t time.Time) (text string, denied bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.hintAt.Before(t) {
+func (p *Pool) HintSince(t time.Time) (text string, denied bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.hintAt.Before(t) {
 		return "", false
 	}
-	return l.hint, l.denied
+	return p.hint, p.denied
 }
 
 // OpenFailed reports to the circuit breaker that a producer or consumer could not be created. It
 // returns the topic's new state and its maximum backoff, which is 0 if the breaker alone decides.
 // An error reply from the cloud affects only this topic; any other error affects the link.
-func (l *Pool) OpenFailed(err error, since, now time.Time) (state api.State, reason string, most time.Duration) {
-	reason, denied := l.Describe(err, since)
+func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, reason string, maxDelay time.Duration) {
+	reason, denied := p.Describe(err, since)
 	name, _ := ParseServerError(err.Error())
 	kind := Classify(err)
 	switch {
 	case denied:
-		l.Breaker.OnFailure(now, since, true, reason)
+		p.Breaker.OnFailure(now, since, true, reason)
 		return api.Refused, reason, 0
 	case kind == ClassRefused || kind == ClassPoison:
-		l.Breaker.OnInconclusive()
-		return api.Refused, reason, l.cfg.RefusedBackoffMax
+		p.Breaker.OnInconclusive()
+		return api.Refused, reason, p.cfg.RefusedBackoffMax
 	case name != "" || strings.Contains(err.Error(), "server error"):
-		l.Breaker.OnInconclusive()
-		return api.BackingOff, reason, l.cfg.BackoffMax
+		p.Breaker.OnInconclusive()
+		return api.BackingOff, reason, p.cfg.BackoffMax
 	}
 	if own := (*connectError)(nil); !errors.As(err, &own) { // the preflight has already tried every host
-		l.failOver(since)
+		p.failOver(since)
 	}
 	if strings.Contains(err.Error(), "timed out") {
-		l.OnTimeout(since)
+		p.OnTimeout(since)
 	}
 	if errors.Is(err, context.DeadlineExceeded) { // the client has exhausted its retries
-		l.needsPreflight.Store(true)
+		p.needsPreflight.Store(true)
 	}
-	l.Breaker.onUnreachable(now, since, reason)
+	p.Breaker.onUnreachable(now, since, reason)
 	return api.BackingOff, reason, 0
 }
 
 // PartitionCount asks the cloud how many partitions a topic has. It returns 0 for a topic that is
 // not partitioned or does not exist.
-func (l *Pool) PartitionCount(topic string) (int, error) {
-	c, err := l.acquire()
+func (p *Pool) PartitionCount(topic string) (int, error) {
+	c, err := p.acquire()
 	if err != nil {
 		return 0, err
 	}
@@ -371,13 +371,13 @@ func (l *Pool) PartitionCount(topic string) (int, error) {
 }
 
 // Redact removes the credentials that were sent to the cloud from text.
-func (l *Pool) Redact(text string) string { return l.auth.redact(text) }
+func (p *Pool) Redact(text string) string { return p.auth.redact(text) }
 
 // CredentialInfo describes the token or certificate that was last presented to the cloud.
-func (l *Pool) CredentialInfo() CredentialInfo { return l.auth.currentInfo() }
+func (p *Pool) CredentialInfo() CredentialInfo { return p.auth.currentInfo() }
 
 // ZstdEncoder returns the encoder that all producers share.
-func (l *Pool) ZstdEncoder() (*wire.ZstdEncoder, error) { return l.compressor.encoder() }
+func (p *Pool) ZstdEncoder() (*wire.ZstdEncoder, error) { return p.compressor.encoder() }
 
 // Hosts returns the host:port addresses of a pulsar:// or pulsar+ssl:// service
 // URL, in order. Hosts are separated by commas or semicolons. A host without a
@@ -411,24 +411,24 @@ func Hosts(serviceURL string) ([]string, error) {
 // The official client is only ever given one host. With several it takes the next one for each
 // connection, whether or not that host works: behind a proxy, the lookup goes to the live host and
 // the producer to the dead one, every time.
-func (l *Pool) hostURL(host int) string {
-	scheme, _, _ := strings.Cut(l.cfg.URL, "://")
-	return scheme + "://" + l.hosts[host]
+func (p *Pool) hostURL(host int) string {
+	scheme, _, _ := strings.Cut(p.cfg.URL, "://")
+	return scheme + "://" + p.hosts[host]
 }
 
 // failOver makes the next connection prefer the next host after a request that began at since has
 // failed. It covers hosts that accept connections but cannot serve them. It does nothing while
 // receipts still arrive, and acts only once for requests that failed together.
-func (l *Pool) failOver(since time.Time) {
-	if len(l.hosts) < 2 || !l.Breaker.NoReceiptSince(since) {
+func (p *Pool) failOver(since time.Time) {
+	if len(p.hosts) < 2 || !p.Breaker.NoReceiptSince(since) {
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if c := l.current; c != nil && since.After(l.failedOver) {
-		l.failedOver = time.Now()
-		l.host.Store(int32((c.host + 1) % len(l.hosts)))
-		l.needsPreflight.Store(true)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c := p.current; c != nil && since.After(p.failedOver) {
+		p.failedOver = time.Now()
+		p.host.Store(int32((c.host + 1) % len(p.hosts)))
+		p.needsPreflight.Store(true)
 		c.retireLocked()
 	}
 }

@@ -70,25 +70,25 @@ type MessageID struct{ Ledger, Entry int64 }
 
 // OpenProducer creates a producer. It blocks until the cloud answers. post receives the results
 // on the goroutines of the client, and must not block.
-func (l *Pool) OpenProducer(run context.Context, opts ProducerOptions, post func(Result)) (*Producer, error) {
-	leave, err := l.compressor.acquire(run, opts.Encoding.Compression)
+func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func(Result)) (*Producer, error) {
+	release, err := p.compressor.acquire(ctx, opts.Encoding.Compression)
 	if err != nil {
 		return nil, err
 	}
-	defer leave()
-	c, err := l.acquire()
+	defer release()
+	c, err := p.acquire()
 	if err != nil {
 		return nil, err
 	}
 	s := &Producer{client: c, post: post, OpenedAt: time.Now(), closed: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.connCtx, s.endConn = context.WithCancel(run)
+	s.connCtx, s.endConn = context.WithCancel(ctx)
 	var encryption *pulsar.ProducerEncryptionInfo
 	if opts.Encoding.encryption != "" || opts.Encoding.Precompressed {
 		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &s.crypto}
 	}
 	s.reserve(datacap.ProducerCost)
-	s.inner, err = l.compressor.create(c, pulsar.ProducerOptions{
+	s.inner, err = p.compressor.create(c, pulsar.ProducerOptions{
 		Topic:                           opts.Topic,
 		Name:                            opts.Name,
 		SendTimeout:                     -1, // flow.Watchdog detects timeouts
@@ -130,19 +130,19 @@ func (s *Producer) readPrivateFields() {
 }
 
 // reserve reserves wire bytes in the meter. release returns them once they are sent or abandoned.
-func (s *Producer) reserve(price int64) {
-	s.reservedBytes.Add(price)
-	s.client.pool.meter.Reserve(price)
+func (s *Producer) reserve(cost int64) {
+	s.reservedBytes.Add(cost)
+	s.client.pool.meter.Reserve(cost)
 }
 
-func (s *Producer) release(price int64) {
-	if s.reservedBytes.Add(-price) >= 0 { // otherwise Close has already released them
-		s.client.pool.meter.Release(price)
+func (s *Producer) release(cost int64) {
+	if s.reservedBytes.Add(-cost) >= 0 { // otherwise Close has already released them
+		s.client.pool.meter.Release(cost)
 	}
 }
 
-func compressionOf(how Codec) pulsar.CompressionType {
-	switch how {
+func compressionOf(codec Codec) pulsar.CompressionType {
+	switch codec {
 	case codecLZ4:
 		return pulsar.LZ4
 	case CodecZstd:
@@ -214,11 +214,11 @@ func (s *Producer) Close() *ClosingProducer {
 
 // AwaitClose waits up to timeout for the producer to close, because the cloud allows only one
 // producer per name. It returns immediately for a nil receiver or a retired client.
-func (s *ClosingProducer) AwaitClose(most time.Duration) {
+func (s *ClosingProducer) AwaitClose(timeout time.Duration) {
 	if s == nil || s.client.isRetired() {
 		return
 	}
-	t := time.NewTimer(most)
+	t := time.NewTimer(timeout)
 	defer t.Stop()
 	select {
 	case <-s.closed:

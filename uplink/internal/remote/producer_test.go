@@ -10,19 +10,19 @@ import (
 )
 
 // closeRecorder records when a producer is closed.
-type closing struct {
+type closeRecorder struct {
 	pulsar.Producer
 	at time.Time
 }
 
-func (c *closing) Close() { c.at = time.Now() }
+func (c *closeRecorder) Close() { c.at = time.Now() }
 
 // The official client can crash if a producer is closed while it still reads the receipts of a lost
 // connection. The delay must not block the next producer.
 func TestLostProducersAreClosedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, lost := range []bool{false, true} {
-			wg, p := new(sync.WaitGroup), &closing{}
+			wg, p := new(sync.WaitGroup), &closeRecorder{}
 			s := &Producer{client: &client{pool: NewPool(testConfig("pulsar://c:1"), wg), sendErrors: new(sendErrorRouter), refs: 2}, inner: p, closed: make(chan struct{}), cancel: func() {}, endConn: func() {}}
 			s.lost.Store(lost)
 			begin := time.Now()

@@ -38,7 +38,7 @@ func (r *EntryReader) Read(ctx context.Context, conn *Conn) ([]byte, memory.Leas
 	if size > r.MaxEntrySize() {
 		size = truncatedEntrySize
 	}
-	grant, err := r.memory.Acquire(ctx, memory.PoolPublish, int64(size))
+	lease, err := r.memory.Acquire(ctx, memory.PoolPublish, int64(size))
 	if err != nil {
 		return nil, memory.Lease{}, err
 	}
@@ -47,10 +47,10 @@ func (r *EntryReader) Read(ctx context.Context, conn *Conn) ([]byte, memory.Leas
 		err = conn.Reader.Skip()
 	}
 	if err != nil {
-		grant.Release()
+		lease.Release()
 		return nil, memory.Lease{}, err
 	}
-	return data, grant, nil
+	return data, lease, nil
 }
 
 // MaxEntrySize is the size in bytes of the largest cloud entry that is read into memory.
@@ -85,13 +85,13 @@ const tailPermits = 100
 // ReadTail passes the entries of a cloud topic to visit, from position from (inclusive; zero for
 // the earliest) to the entry that was last when the call began, or until visit returns false. entry
 // is valid only during the call. It uses a non-durable subscription on a separate connection.
-func (l *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string, from MessageID, visit func(at MessageID, entry []byte) bool) error {
-	pool, err := l.OpenBrokerSet(ctx)
+func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string, from MessageID, visit func(at MessageID, entry []byte) bool) error {
+	brokers, err := p.OpenBrokerSet(ctx)
 	if err != nil {
 		return err
 	}
-	defer pool.Close()
-	conn, err := pool.Lookup(topic)
+	defer brokers.Close()
+	conn, err := brokers.Lookup(topic)
 	if err != nil {
 		return err
 	}
@@ -113,13 +113,13 @@ func (l *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string,
 		if cmd.GetType() != pulsarpb.BaseCommand_MESSAGE {
 			return fmt.Errorf("received %v while reading %s", cmd.GetType(), topic)
 		}
-		entry, grant, err := entries.Read(ctx, conn)
+		entry, lease, err := entries.Read(ctx, conn)
 		if err != nil {
 			return err
 		}
 		at, used = fromProto(cmd.GetMessage().GetMessageId()), used+permitsOf(entry)
 		more := visit(at, entry)
-		grant.Release()
+		lease.Release()
 		if !more {
 			break
 		}

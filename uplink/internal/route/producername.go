@@ -16,8 +16,8 @@ const maxProducerName = 64
 // ProducerName returns the cloud producer name for one topic in one epoch of its route. It contains
 // everything that could make equal sequence IDs mean different messages. Changing its format
 // defeats deduplication across an upgrade.
-func ProducerName(edgeID, topic, birth, route string, epoch uint64) string {
-	rest := topic + ":" + birth + ":" + route + "." + strconv.FormatUint(epoch, 10)
+func ProducerName(edgeID, topic, incarnation, route string, epoch uint64) string {
+	rest := topic + ":" + incarnation + ":" + route + "." + strconv.FormatUint(epoch, 10)
 	if name := edgeID + ":" + rest; len(name) <= maxProducerName {
 		return name
 	}

@@ -25,7 +25,7 @@ func TestProducerNames(t *testing.T) {
 	}
 }
 
-func TestOwnNames(t *testing.T) {
+func TestIsOwnProducer(t *testing.T) {
 	long := strings.Repeat("e", 100)
 	for _, c := range []struct {
 		edge, name string
@@ -41,7 +41,7 @@ func TestOwnNames(t *testing.T) {
 		{"edge-1", "", false},
 	} {
 		if got := IsOwnProducer(c.edge, c.name); got != c.own {
-			t.Errorf("%s of %s: %t", c.name, c.edge, got)
+			t.Errorf("name %q, edge ID %q: IsOwnProducer = %t", c.name, c.edge, got)
 		}
 	}
 }

@@ -269,7 +269,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 
 // addDownlinks validates the downlinks, individually and against the routes, and adds them to the
 // table.
-func (t *Table) addDownlinks(all []Downlink, home bool) error {
+func (t *Table) addDownlinks(all []Downlink, toSelf bool) error {
 	var errs []error
 	seen := map[string]bool{}
 	for _, d := range all {
@@ -283,7 +283,7 @@ func (t *Table) addDownlinks(all []Downlink, home bool) error {
 			errs = append(errs, fmt.Errorf("downlink %s: duplicate subscription %s would split the messages between two downlinks", d.From, c.Subscription))
 		}
 		seen[key] = true
-		if home && c.Source == c.Target {
+		if toSelf && c.Source == c.Target {
 			errs = append(errs, fmt.Errorf("downlink %s: copies a topic of this broker to itself, which is a loop", d.From))
 		}
 		t.Downlinks = append(t.Downlinks, c)

@@ -65,7 +65,7 @@ func TestTargets(t *testing.T) {
 	}
 }
 
-func TestRoutesAreChecked(t *testing.T) {
+func TestRouteValidation(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		routes []Route
@@ -103,7 +103,7 @@ func TestRoutesAreChecked(t *testing.T) {
 }
 
 // A route to another broker may keep the topic name.
-func TestNoLoopElsewhere(t *testing.T) {
+func TestNonLoopingRoutesAreAccepted(t *testing.T) {
 	if _, err := Parse("e", []Route{{From: "a", To: "a"}}, nil, false); err != nil {
 		t.Error(err)
 	}
@@ -112,7 +112,7 @@ func TestNoLoopElsewhere(t *testing.T) {
 	}
 }
 
-func TestReserved(t *testing.T) {
+func TestInitialSubscriptions(t *testing.T) {
 	table, err := Parse("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", DeadLetterTopic: "sensors/{1}/aside"}}, nil, false)
 	if err != nil {
 		t.Fatal(err)
@@ -155,7 +155,7 @@ func topicName(t *testing.T, s string) edge.TopicName {
 	return n
 }
 
-func TestDownlinksAreChecked(t *testing.T) {
+func TestDownlinkValidation(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		d     []Downlink
@@ -202,15 +202,15 @@ func TestDownlinksAreChecked(t *testing.T) {
 
 func tableOf(t *testing.T, routes ...Route) *Table {
 	t.Helper()
-	made, err := Parse("edge-1", routes, nil, false)
+	table, err := Parse("edge-1", routes, nil, false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return made
+	return table
 }
 
 // Diff lists added, changed and removed routes, and Unchanged identifies the unaffected topics.
-func TestDifferenceOfRoutes(t *testing.T) {
+func TestTableDiff(t *testing.T) {
 	a, b, c := Route{Name: "a", From: "a-*"}, Route{Name: "b", From: "b-*"}, Route{Name: "c", From: "c-*"}
 	with := func(r Route, change func(*Route)) Route {
 		change(&r)

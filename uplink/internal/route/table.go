@@ -110,15 +110,15 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 }
 
 // Resolve returns the cloud topic and the dead letter topic of source on route r.
-func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, park edge.TopicName, err error) {
+func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.TopicName, err error) {
 	captured, _ := r.pattern.Match(source)
 	if to, err = r.target.expand(t.edgeID, source, captured); err != nil {
-		return to, park, fmt.Errorf("route %s: target of %s: %w", r.Name, source, err)
+		return to, deadLetter, fmt.Errorf("route %s: target of %s: %w", r.Name, source, err)
 	}
-	if park, err = r.deadLetter.expand(t.edgeID, source, captured); err != nil {
-		return to, park, fmt.Errorf("route %s: dead letter topic of %s: %w", r.Name, source, err)
+	if deadLetter, err = r.deadLetter.expand(t.edgeID, source, captured); err != nil {
+		return to, deadLetter, fmt.Errorf("route %s: dead letter topic of %s: %w", r.Name, source, err)
 	}
-	return to, park, nil
+	return to, deadLetter, nil
 }
 
 // routeDiff lists the sorted names of the routes that differ between two tables.

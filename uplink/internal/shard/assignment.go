@@ -31,10 +31,10 @@ type Range struct {
 }
 
 // Width returns the number of shards that share the range.
-func (s *Range) Width() int { return max(1, s.Partitions) }
+func (r *Range) Width() int { return max(1, r.Partitions) }
 
-// endless is the end of the last range. No message index reaches it.
-const endless = 1 << 62
+// unbounded is the end of the last range. No message index reaches it.
+const unbounded = 1 << 62
 
 // Limits of a layout.
 const (
@@ -51,10 +51,10 @@ type Layout []Range
 
 // at returns the range that contains index. It returns nil for an index below all ranges, which is
 // committed.
-func (w Layout) at(index uint64) *Range {
-	for i := len(w) - 1; i >= 0; i-- {
-		if index >= w[i].From {
-			return &w[i]
+func (l Layout) at(index uint64) *Range {
+	for i := len(l) - 1; i >= 0; i-- {
+		if index >= l[i].From {
+			return &l[i]
 		}
 	}
 	return nil
@@ -62,12 +62,12 @@ func (w Layout) at(index uint64) *Range {
 
 // Owns reports whether a message belongs to shard s. The partition follows from the ordering key,
 // or else the key, or else the index.
-func (w Layout) Owns(s ID, index uint64, ordering, key []byte) bool {
-	st := w.at(index)
-	if st == nil || st.Lane != s.Lane {
+func (l Layout) Owns(s ID, index uint64, ordering, key []byte) bool {
+	r := l.at(index)
+	if r == nil || r.Lane != s.Lane {
 		return false
 	}
-	n := uint64(st.Width())
+	n := uint64(r.Width())
 	switch {
 	case n == 1:
 		return s.Partition == 0
@@ -90,22 +90,22 @@ func KeyHash(key []byte) uint32 {
 }
 
 // end returns the exclusive end of range i.
-func (w Layout) end(i int) uint64 {
-	if i+1 < len(w) {
-		return w[i+1].From
+func (l Layout) end(i int) uint64 {
+	if i+1 < len(l) {
+		return l[i+1].From
 	}
-	return endless
+	return unbounded
 }
 
 // Last returns the range for new messages.
-func (w Layout) Last() Range { return w[len(w)-1] }
+func (l Layout) Last() Range { return l[len(l)-1] }
 
 // Count estimates how many messages in [from, to) belong to shard s.
-func (w Layout) Count(s ID, from, to uint64) (n uint64) {
-	for i := range w {
-		a, b := max(from, w[i].From), min(to, w.end(i))
-		if w[i].Lane == s.Lane && s.Partition < w[i].Width() && a < b {
-			n += (b - a) / uint64(w[i].Width())
+func (l Layout) Count(s ID, from, to uint64) (n uint64) {
+	for i := range l {
+		a, b := max(from, l[i].From), min(to, l.end(i))
+		if l[i].Lane == s.Lane && s.Partition < l[i].Width() && a < b {
+			n += (b - a) / uint64(l[i].Width())
 		}
 	}
 	return n
@@ -113,27 +113,27 @@ func (w Layout) Count(s ID, from, to uint64) (n uint64) {
 
 // repartition returns a layout that divides all uncommitted messages among the given number of
 // partitions. next returns the first uncommitted index of a lane.
-func (w Layout) repartition(partitions int, next func(lane int) uint64) (divided Layout) {
-	for i, st := range w {
-		if st.Lane == noLane {
-			divided = append(divided, st)
+func (l Layout) repartition(partitions int, next func(lane int) uint64) (divided Layout) {
+	for i, r := range l {
+		if r.Lane == noLane {
+			divided = append(divided, r)
 			continue
 		}
-		cut := min(max(next(st.Lane), st.From), w.end(i))
-		if cut > st.From {
-			divided = append(divided, st)
+		cut := min(max(next(r.Lane), r.From), l.end(i))
+		if cut > r.From {
+			divided = append(divided, r)
 		}
-		if cut < w.end(i) {
-			divided = append(divided, Range{cut, st.Lane, partitions})
+		if cut < l.end(i) {
+			divided = append(divided, Range{cut, r.Lane, partitions})
 		}
 	}
 	return divided
 }
 
 // Uses reports whether shard s has a part in any range.
-func (w Layout) Uses(s ID) bool {
-	for i := range w {
-		if w[i].Lane == s.Lane && s.Partition < w[i].Width() {
+func (l Layout) Uses(s ID) bool {
+	for i := range l {
+		if l[i].Lane == s.Lane && s.Partition < l[i].Width() {
 			return true
 		}
 	}
@@ -167,17 +167,17 @@ func NewAssignment(target string) *Assignment {
 
 // Shards returns the shards that the layout uses, always including the first. It returns nil during
 // repartitioning.
-func (s *Assignment) Shards() []ID {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.repartitionTo > 0 {
+func (a *Assignment) Shards() []ID {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.repartitionTo > 0 {
 		return nil
 	}
 	all := []ID{{}}
 	seen := map[ID]bool{{}: true}
-	for i := range s.layout {
-		for k := range s.layout[i].Width() {
-			at := ID{s.layout[i].Lane, k}
+	for i := range a.layout {
+		for k := range a.layout[i].Width() {
+			at := ID{a.layout[i].Lane, k}
 			if !seen[at] && at.Lane != noLane {
 				seen[at] = true
 				all = append(all, at)
@@ -189,50 +189,50 @@ func (s *Assignment) Shards() []ID {
 
 // SetIncarnation records the topic's incarnation ID. It resets the layout if the topic was
 // recreated, but not if it was restored from a backup.
-func (s *Assignment) SetIncarnation(birth string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.incarnation != "" && s.incarnation != birth && !edge.SameLineage(birth, s.incarnation) {
-		s.layout, s.staged, s.pendingRange, s.resolvedBelow, s.needsPruning = Layout{{}}, nil, nil, 0, false
-		clear(s.committed)
+func (a *Assignment) SetIncarnation(incarnation string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.incarnation != "" && a.incarnation != incarnation && !edge.SameLineage(incarnation, a.incarnation) {
+		a.layout, a.staged, a.pendingRange, a.resolvedBelow, a.needsPruning = Layout{{}}, nil, nil, 0, false
+		clear(a.committed)
 	}
-	s.incarnation = birth
+	a.incarnation = incarnation
 }
 
 // Resolve returns the layout and fixes it for the indexes up to last. It returns false if last is
 // in a range that is not durable yet.
-func (s *Assignment) Resolve(last uint64) (Layout, bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.pendingRange != nil && last >= s.pendingRange.From {
+func (a *Assignment) Resolve(last uint64) (Layout, bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.pendingRange != nil && last >= a.pendingRange.From {
 		return nil, false
 	}
-	s.resolvedBelow = max(s.resolvedBelow, last+1)
-	return s.layout, true
+	a.resolvedBelow = max(a.resolvedBelow, last+1)
+	return a.layout, true
 }
 
 // Commit records that a shard has committed all its messages below next.
-func (s *Assignment) Commit(at ID, next uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	was := s.committed[at]
+func (a *Assignment) Commit(at ID, next uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	was := a.committed[at]
 	if next <= was {
 		return
 	}
-	s.committed[at] = next
-	for i := range s.layout[:len(s.layout)-1] {
-		if end := s.layout.end(i); s.layout[i].Lane == at.Lane && was < end && end <= next {
-			s.needsPruning = s.needsPruning || s.rangeCommitted(i)
+	a.committed[at] = next
+	for i := range a.layout[:len(a.layout)-1] {
+		if end := a.layout.end(i); a.layout[i].Lane == at.Lane && was < end && end <= next {
+			a.needsPruning = a.needsPruning || a.rangeCommitted(i)
 		}
 	}
 }
 
 // rangeCommitted reports whether all shards of range i have passed its end. That never holds for
 // the last range.
-func (s *Assignment) rangeCommitted(i int) bool {
-	st := &s.layout[i]
-	for k := range st.Width() {
-		if s.committed[ID{st.Lane, k}] < s.layout.end(i) {
+func (a *Assignment) rangeCommitted(i int) bool {
+	r := &a.layout[i]
+	for k := range r.Width() {
+		if a.committed[ID{r.Lane, k}] < a.layout.end(i) {
 			return false
 		}
 	}
@@ -240,73 +240,73 @@ func (s *Assignment) rangeCommitted(i int) bool {
 }
 
 // Current returns the current layout.
-func (s *Assignment) Current() Layout {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.layout
+func (a *Assignment) Current() Layout {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.layout
 }
 
 // TryLock reserves the right to change the layout until Unlock. It returns false if another change
 // is in progress.
-func (s *Assignment) TryLock() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.locked || s.repartitionTo > 0 {
+func (a *Assignment) TryLock() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.locked || a.repartitionTo > 0 {
 		return false
 	}
-	s.locked = true
+	a.locked = true
 	return true
 }
 
 // ends a change that TryLock started.
-func (s *Assignment) Unlock() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.locked = false
+func (a *Assignment) Unlock() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.locked = false
 }
 
 // Prunable reports whether a fully committed range still has a lane.
-func (s *Assignment) Prunable() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.needsPruning
+func (a *Assignment) Prunable() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.needsPruning
 }
 
 // Stage prepares the next layout by pruning committed ranges. If to is not nil, it is appended as a
 // new range that starts after every resolved index, and not before next.
-func (s *Assignment) Stage(to *Range, next uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.staged, s.needsPruning = s.pruned(), false
+func (a *Assignment) Stage(to *Range, next uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.staged, a.needsPruning = a.pruned(), false
 	if to == nil {
 		return
 	}
-	to.From = max(s.resolvedBelow, next)
-	s.pendingRange = to
-	if n := len(s.staged); s.staged[n-1].From == to.From {
-		s.staged = s.staged[:n-1]
+	to.From = max(a.resolvedBelow, next)
+	a.pendingRange = to
+	if n := len(a.staged); a.staged[n-1].From == to.From {
+		a.staged = a.staged[:n-1]
 	}
-	s.staged = append(s.staged, *to)
+	a.staged = append(a.staged, *to)
 }
 
 // ApplyStaged makes the staged layout current. The caller must have made it durable.
-func (s *Assignment) ApplyStaged() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.layout, s.stored = s.staged, true
-	s.staged, s.pendingRange = nil, nil
+func (a *Assignment) ApplyStaged() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.layout, a.stored = a.staged, true
+	a.staged, a.pendingRange = nil, nil
 }
 
 // pruned returns the layout with committed ranges removed from its start and marked with noLane
 // elsewhere.
-func (s *Assignment) pruned() (kept Layout) {
-	for i, st := range s.layout {
+func (a *Assignment) pruned() (kept Layout) {
+	for i, r := range a.layout {
 		n := len(kept)
 		switch {
-		case st.Lane != noLane && !s.rangeCommitted(i):
-			kept = append(kept, st)
+		case r.Lane != noLane && !a.rangeCommitted(i):
+			kept = append(kept, r)
 		case n > 0 && kept[n-1].Lane != noLane:
-			kept = append(kept, Range{From: st.From, Lane: noLane})
+			kept = append(kept, Range{From: r.From, Lane: noLane})
 		}
 	}
 	return kept
@@ -314,15 +314,15 @@ func (s *Assignment) pruned() (kept Layout) {
 
 // FreeLane returns a lane that has no uncommitted range and is not taken, or -1. Lane 0 never
 // counts as taken.
-func (s *Assignment) FreeLane(taken map[int]bool) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (a *Assignment) FreeLane(taken map[int]bool) int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	for lane := range maxLanes {
 		free := !taken[lane] || lane == 0
-		for i, st := range s.layout {
-			free = free && (st.Lane != lane || s.rangeCommitted(i))
+		for i, r := range a.layout {
+			free = free && (r.Lane != lane || a.rangeCommitted(i))
 		}
-		if free && len(s.layout) < MaxRanges {
+		if free && len(a.layout) < MaxRanges {
 			return lane
 		}
 	}
@@ -332,23 +332,23 @@ func (s *Assignment) FreeLane(taken map[int]bool) int {
 // Encode returns the stored form, with the staged layout if there is one. The first line holds the
 // version, incarnation ID, partition count and target. Each further line holds one range, in
 // decimal.
-func (s *Assignment) Encode() []byte {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	w := s.layout
-	if s.staged != nil {
-		w = s.staged
+func (a *Assignment) Encode() []byte {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	w := a.layout
+	if a.staged != nil {
+		w = a.staged
 	}
-	return encodeAssignment(s.incarnation, s.partitionCount, s.target, w)
+	return encodeAssignment(a.incarnation, a.partitionCount, a.target, w)
 }
 
-func encodeAssignment(birth string, count int, target string, w Layout) []byte {
+func encodeAssignment(incarnation string, count int, target string, w Layout) []byte {
 	if strings.ContainsFunc(target, unicode.IsSpace) {
 		target = strconv.Quote(target)
 	}
-	b := fmt.Appendf(nil, "1 %s %d %s\n", birth, count, target)
-	for _, st := range w {
-		b = fmt.Appendf(b, "%d %d %d\n", st.From, st.Lane, st.Partitions)
+	b := fmt.Appendf(nil, "1 %s %d %s\n", incarnation, count, target)
+	for _, r := range w {
+		b = fmt.Appendf(b, "%d %d %d\n", r.From, r.Lane, r.Partitions)
 	}
 	return b
 }
@@ -370,24 +370,24 @@ func Decode(b []byte) (*Assignment, error) {
 		return nil, err
 	}
 	for line := range strings.Lines(rest) {
-		var st Range
+		var r Range
 		words := strings.Fields(line)
 		if len(words) != 3 || len(s.layout) == MaxRanges {
 			return nil, fmt.Errorf("malformed: %q", line)
 		}
-		if st.From, err = strconv.ParseUint(words[0], 10, 62); err != nil {
+		if r.From, err = strconv.ParseUint(words[0], 10, 62); err != nil {
 			return nil, err
 		}
-		if st.Lane, err = parseBounded(words[1], noLane); err != nil {
+		if r.Lane, err = parseBounded(words[1], noLane); err != nil {
 			return nil, err
 		}
-		if st.Partitions, err = parseBounded(words[2], MaxPartitions); err != nil {
+		if r.Partitions, err = parseBounded(words[2], MaxPartitions); err != nil {
 			return nil, err
 		}
-		if n := len(s.layout); n > 0 && s.layout[n-1].From >= st.From {
+		if n := len(s.layout); n > 0 && s.layout[n-1].From >= r.From {
 			return nil, fmt.Errorf("malformed: %q out of order", line)
 		}
-		s.layout = append(s.layout, st)
+		s.layout = append(s.layout, r)
 	}
 	if len(s.layout) == 0 {
 		return nil, fmt.Errorf("malformed: no ranges")
@@ -395,111 +395,111 @@ func Decode(b []byte) (*Assignment, error) {
 	return s, nil
 }
 
-func parseBounded(word string, most int) (int, error) {
+func parseBounded(word string, limit int) (int, error) {
 	n, err := strconv.Atoi(word)
-	if err == nil && (n < 0 || n > most) {
-		err = fmt.Errorf("%d is not between 0 and %d", n, most)
+	if err == nil && (n < 0 || n > limit) {
+		err = fmt.Errorf("%d is not between 0 and %d", n, limit)
 	}
 	return n, err
 }
 
 // SetTarget records the cloud topic. A change resets the partition count.
-func (s *Assignment) SetTarget(target string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.target != target {
-		s.target, s.partitionCount = target, 0
+func (a *Assignment) SetTarget(target string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.target != target {
+		a.target, a.partitionCount = target, 0
 	}
 }
 
 // Partitions returns the last known number of partitions of the cloud topic.
-func (s *Assignment) Partitions() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.partitionCount
+func (a *Assignment) Partitions() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.partitionCount
 }
 
 // Width returns the number of shards that share new messages.
-func (s *Assignment) Width() int {
-	last := s.Current().Last()
+func (a *Assignment) Width() int {
+	last := a.Current().Last()
 	return last.Width()
 }
 
 // FinishRepartition ends repartitioning and installs w, which must be durable. A nil w keeps the
 // current layout.
-func (s *Assignment) FinishRepartition(w Layout) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (a *Assignment) FinishRepartition(w Layout) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	if w != nil {
-		s.layout, s.stored = w, true
+		a.layout, a.stored = w, true
 	}
-	s.repartitionTo = 0
+	a.repartitionTo = 0
 }
 
 // Unsharded reports whether the first shard owns all messages.
-func (s *Assignment) Unsharded() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.layout) == 1 && s.layout[0].Lane == 0 && s.layout[0].Width() == 1 && s.repartitionTo == 0
+func (a *Assignment) Unsharded() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.layout) == 1 && a.layout[0].Lane == 0 && a.layout[0].Width() == 1 && a.repartitionTo == 0
 }
 
 // reports whether repartitioning has begun and not finished.
-func (s *Assignment) Repartitioning() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.repartitionTo > 0
+func (a *Assignment) Repartitioning() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.repartitionTo > 0
 }
 
 // CountAtLeastOne is like Count, but counts at least one message for each range of s that overlaps
 // [from, to).
-func (w Layout) CountAtLeastOne(s ID, from, to uint64) (n uint64) {
-	for i := range w {
-		a, b := max(from, w[i].From), min(to, w.end(i))
-		if w[i].Lane == s.Lane && s.Partition < w[i].Width() && a < b {
-			n += max(1, (b-a)/uint64(w[i].Width()))
+func (l Layout) CountAtLeastOne(s ID, from, to uint64) (n uint64) {
+	for i := range l {
+		a, b := max(from, l[i].From), min(to, l.end(i))
+		if l[i].Lane == s.Lane && s.Partition < l[i].Width() && a < b {
+			n += max(1, (b-a)/uint64(l[i].Width()))
 		}
 	}
 	return n
 }
 
 // SetPartitions records how many partitions the target has.
-func (s *Assignment) SetPartitions(n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.partitionCount = n
+func (a *Assignment) SetPartitions(n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.partitionCount = n
 }
 
 // BeginRepartition requests that an undivided topic be divided among width partitions once all
 // its shards have stopped. It reports whether this call made the request.
-func (s *Assignment) BeginRepartition(width int) (first bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.layout.Last().Partitions == 0 && width > 1 && !s.locked {
-		first = s.repartitionTo == 0
-		s.repartitionTo = width
+func (a *Assignment) BeginRepartition(width int) (first bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.layout.Last().Partitions == 0 && width > 1 && !a.locked {
+		first = a.repartitionTo == 0
+		a.repartitionTo = width
 	}
 	return first
 }
 
 // Repartitioned returns the layout that BeginRepartition asked for, and its stored form.
-func (s *Assignment) Repartitioned() (Layout, []byte) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	w := s.layout.repartition(s.repartitionTo, func(lane int) uint64 { return s.committed[ID{Lane: lane}] })
-	return w, encodeAssignment(s.incarnation, s.partitionCount, s.target, w)
+func (a *Assignment) Repartitioned() (Layout, []byte) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	w := a.layout.repartition(a.repartitionTo, func(lane int) uint64 { return a.committed[ID{Lane: lane}] })
+	return w, encodeAssignment(a.incarnation, a.partitionCount, a.target, w)
 }
 
 // Remaining estimates how many of a shard's messages below end are not committed.
-func (s *Assignment) Remaining(at ID, end uint64) uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.layout.Count(at, s.committed[at], end)
+func (a *Assignment) Remaining(at ID, end uint64) uint64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.layout.Count(at, a.committed[at], end)
 }
 
 // MarkDeleted reports whether the store has a value for s, which the caller must delete.
-func (s *Assignment) MarkDeleted() (stored bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	stored, s.stored = s.stored, false
+func (a *Assignment) MarkDeleted() (stored bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	stored, a.stored = a.stored, false
 	return stored
 }

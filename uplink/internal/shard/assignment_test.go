@@ -24,16 +24,16 @@ func TestEachMessageHasOneShard(t *testing.T) {
 		index := rng.Uint64N(2000)
 		key := []byte(strings.Repeat("k", rng.IntN(3)))
 		ordering := []byte(strings.Repeat("o", rng.IntN(2)))
-		takers := 0
+		owners := 0
 		for lane := range maxLanes {
 			for k := range MaxPartitions {
 				if w.Owns(ID{lane, k}, index, ordering, key) {
-					takers++
+					owners++
 				}
 			}
 		}
-		if takers != 1 {
-			t.Fatalf("%d shards own index %d of %v, want 1", takers, index, w)
+		if owners != 1 {
+			t.Fatalf("%d shards own index %d of %v, want 1", owners, index, w)
 		}
 	}
 	if (Layout{{From: 10}}).Owns(ID{}, 9, nil, nil) {
@@ -42,7 +42,7 @@ func TestEachMessageHasOneShard(t *testing.T) {
 }
 
 // KeyHash matches the default of the Java, Python and C++ producers.
-func TestKeysGoWhereOthersPutThem(t *testing.T) {
+func TestKeyHashMatchesOfficialClients(t *testing.T) {
 	for key, want := range map[string]uint32{"": 0, "a": 97, "sensor-17": 470812953, "polygenelubricants": 0, "\x80": 128} {
 		if got := KeyHash([]byte(key)); got != want {
 			t.Errorf("%q: %d, want %d", key, got, want)
@@ -86,7 +86,7 @@ func FuzzAssignment(f *testing.F) {
 }
 
 // A new range starts after all resolved indexes, and staging it prunes the committed ranges.
-func TestDecisionsLieBehindWhatWasAskedFor(t *testing.T) {
+func TestStagedRangeFollowsResolvedIndexes(t *testing.T) {
 	s := NewAssignment("t")
 	s.Resolve(41)
 	s.Stage(&Range{Lane: 1}, 40)

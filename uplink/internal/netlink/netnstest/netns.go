@@ -60,16 +60,16 @@ func onThread(f func() error) error {
 }
 
 // Do runs f in the namespace. Sockets and processes that f creates belong to it.
-func (i *Namespace) Do(f func() error) {
-	i.t.Helper()
-	if err := onThread(func() error { return errors.Join(unix.Setns(i.ns, unix.CLONE_NEWNET), f()) }); err != nil {
-		i.t.Fatal(err)
+func (n *Namespace) Do(f func() error) {
+	n.t.Helper()
+	if err := onThread(func() error { return errors.Join(unix.Setns(n.ns, unix.CLONE_NEWNET), f()) }); err != nil {
+		n.t.Fatal(err)
 	}
 }
 
 // Transferred returns the bytes that the interface has carried, in whole IP packets.
-func (i *Namespace) Transferred() (bytes int64) {
-	i.Do(func() error {
+func (n *Namespace) Transferred() (bytes int64) {
+	n.Do(func() error {
 		text, err := os.ReadFile("/proc/thread-self/net/dev")
 		if err != nil {
 			return err
@@ -82,11 +82,11 @@ func (i *Namespace) Transferred() (bytes int64) {
 }
 
 // runs the ip command in the namespace, with space-separated arguments.
-func (i *Namespace) IP(words string) {
-	i.t.Helper()
-	i.Do(func() error {
-		if out, err := exec.Command("ip", strings.Fields(words)...).CombinedOutput(); err != nil {
-			return fmt.Errorf("ip %s: %w: %s", words, err, out)
+func (n *Namespace) IP(args string) {
+	n.t.Helper()
+	n.Do(func() error {
+		if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
+			return fmt.Errorf("ip %s: %w: %s", args, err, out)
 		}
 		return nil
 	})
