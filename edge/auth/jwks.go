@@ -1,12 +1,15 @@
 package auth
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/rsa"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"math"
+	"strings"
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/golang-jwt/jwt/v5"
@@ -39,8 +42,8 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 		return nil, errors.New(`not a JWKS: want a JSON object with "keys", as served at the issuer's jwks_uri`)
 	}
 	for _, raw := range set.Keys {
-		var k jose.JSONWebKey
-		if k.UnmarshalJSON(raw) != nil || k.Use != "" && k.Use != "sig" {
+		k, err := parseJWK(raw)
+		if err != nil || k.Use != "" && k.Use != "sig" {
 			continue
 		}
 		switch key := k.Public().Key.(type) {
@@ -56,6 +59,35 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 		return nil, errors.New("JWKS has more than 32 keys")
 	}
 	return keys, nil
+}
+
+// parseJWK parses one key. It tolerates what some issuers publish and go-jose rejects: padded
+// base64, EC coordinates of the wrong length, and malformed members that Wayside does not use.
+func parseJWK(raw []byte) (key jose.JSONWebKey, err error) {
+	var k struct{ Kty, Kid, Use, N, E, Crv, X, Y string }
+	if err := json.Unmarshal(raw, &k); err != nil {
+		return key, err
+	}
+	size := map[string]int{"P-256": 32, "P-384": 48, "P-521": 66}[k.Crv]
+	canonical, err := json.Marshal(map[string]string{
+		"kty": k.Kty, "kid": k.Kid, "use": k.Use, "crv": k.Crv,
+		"n": canonicalInt(k.N, 0), "e": canonicalInt(k.E, 0), "x": canonicalInt(k.X, size), "y": canonicalInt(k.Y, size),
+	})
+	if err == nil {
+		err = key.UnmarshalJSON(canonical)
+	}
+	return key, err
+}
+
+// canonicalInt re-encodes a base64url integer without padding, in at least size bytes. It returns
+// "" for invalid input.
+func canonicalInt(text string, size int) string {
+	b, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
+	if err != nil {
+		return ""
+	}
+	b = bytes.TrimLeft(b, "\x00")
+	return base64.RawURLEncoding.EncodeToString(append(make([]byte, max(size-len(b), 0)), b...))
 }
 
 // verifyIssued returns an error unless the issuer has signed t for this broker.

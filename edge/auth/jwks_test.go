@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -62,5 +63,32 @@ func TestJWKSTokens(t *testing.T) {
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
 	if keys, err := parseJWKS(set); !validBefore || d.Valid(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
 		t.Error("an identity stays valid after its key was removed, or an invalid key or JWKS is accepted")
+	}
+}
+
+func TestJWKSToleratesNonCanonicalKeys(t *testing.T) {
+	var ecKey *ecdsa.PrivateKey
+	var point []byte
+	for len(point) == 0 || point[1] != 0 { // until x has a leading zero byte
+		ecKey, _ = ecdsa.GenerateKey(elliptic.P521(), rand.Reader)
+		point, _ = ecKey.PublicKey.Bytes()
+	}
+	x, y := point[1:67], point[67:]
+	rsaKey, _ := rsa.GenerateKey(rand.Reader, 2048)
+	raw, padded := base64.RawURLEncoding.EncodeToString, base64.URLEncoding.EncodeToString
+	const ecFormat = `{"kty":"EC","crv":"P-521","x":%q,"y":%q}`
+	for name, c := range map[string]struct {
+		jwk  string
+		want interface{ Equal(crypto.PublicKey) bool }
+	}{
+		"padded modulus":        {fmt.Sprintf(`{"kty":"RSA","n":%q,"e":"AQAB"}`, padded(rsaKey.N.Bytes())), &rsaKey.PublicKey},
+		"malformed certificate": {fmt.Sprintf(`{"kty":"RSA","n":%q,"e":"AQAB","x5c":["?"]}`, raw(rsaKey.N.Bytes())), &rsaKey.PublicKey},
+		"short coordinate":      {fmt.Sprintf(ecFormat, padded(x[1:]), raw(y)), &ecKey.PublicKey},
+		"long coordinate":       {fmt.Sprintf(ecFormat, raw(x), raw(append([]byte{0}, y...))), &ecKey.PublicKey},
+	} {
+		keys, err := parseJWKS([]byte(`{"keys":[` + c.jwk + `]}`))
+		if err != nil || len(keys) != 1 || !c.want.Equal(keys[0].key) {
+			t.Errorf("%s: got %d keys and error %v, want the original key", name, len(keys), err)
+		}
 	}
 }
