@@ -97,3 +97,18 @@ func startDenyingBroker(t *testing.T, reason func(data string) string) string {
 	}()
 	return "pulsar://" + l.Addr().String()
 }
+
+func TestOAuth2AcceptsJSONLabeledAsText(t *testing.T) {
+	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/plain") // one document serves as both responses
+		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`, r.Host)
+	}))
+	defer issuer.Close()
+	key := fmt.Appendf(nil, `{"client_id": "pump-7", "client_secret": "secret", "issuer_url": %q}`, issuer.URL)
+	cfg := testConfig("pulsar://127.0.0.1:1")
+	cfg.Auth = Auth{OAuth2: &OAuth2{Key: func() ([]byte, error) { return key, nil }}}
+	source := NewPool(cfg, new(sync.WaitGroup)).auth.oauth2
+	if token, err := source.accessToken(); token != "issued-token" || err != nil {
+		t.Errorf("got token %q and error %v, want the issued token", token, err)
+	}
+}

@@ -143,7 +143,20 @@ func (s *oauth2Source) client() (*http.Client, error) {
 		}
 		return nil
 	}
-	return &http.Client{Transport: t, Timeout: s.cfg.OperationTimeout, CheckRedirect: follow}, nil
+	return &http.Client{Transport: jsonTransport{t}, Timeout: s.cfg.OperationTimeout, CheckRedirect: follow}, nil
+}
+
+// jsonTransport labels every response as JSON. Some issuers send JSON as text/plain, which package
+// oauth2 would parse as a form.
+type jsonTransport struct{ *http.Transport }
+
+// RoundTrip implements http.RoundTripper.
+func (t jsonTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := t.Transport.RoundTrip(req)
+	if err == nil {
+		resp.Header.Set("Content-Type", "application/json")
+	}
+	return resp, err
 }
 
 // getJSON decodes the response to a GET request. A status other than 200 is an *oauth2.RetrieveError.
