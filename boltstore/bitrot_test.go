@@ -274,7 +274,7 @@ func newSmallStore(t *testing.T) *storeFixture {
 	s = mustOpen(t, small.o)
 	small.fill(t, s, 2)
 	small.recordContents(t, s)
-	mustAppend(t, mustOpenLog(t, s, "z"), "the last group of the journal, which may be missing without a word")
+	mustAppend(t, mustOpenLog(t, s, "z"), "the last journal record, whose loss may be unreported as a torn tail")
 	total := 0
 	sizes := ""
 	err := filepath.WalkDir(o.Path, func(path string, d os.DirEntry, err error) error {
@@ -568,7 +568,7 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 			t.Fatal(err)
 		}
 	}
-	mustAppend(t, mustOpenLog(t, s, "z"), "the last group of the journal, which may be missing without a word")
+	mustAppend(t, mustOpenLog(t, s, "z"), "the last journal record, whose loss may be unreported as a torn tail")
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -173,21 +173,20 @@ func TestCorruptMainFileIsRecovered(t *testing.T) {
 	stored := populate(t, o)
 	all := 3 * 41
 	for _, c := range []struct {
-		name   string
-		damage func(b []byte) []byte
-		keeps  int // minimum number of surviving entries
-		aside  bool
-		reborn bool
+		name       string
+		damage     func(b []byte) []byte
+		minEntries int // minimum number of surviving entries
+		setAside   bool
 	}{
-		{"zeros", func(b []byte) []byte { return make([]byte, len(b)) }, 0, true, true},
-		{"empty", func(b []byte) []byte { return nil }, 0, true, true},
-		{"half", func(b []byte) []byte { return b[:usedPages(b)/2*boltfile.PageSize] }, 0, true, true},
-		{"foreign bytes", func(b []byte) []byte { return []byte(strings.Repeat("not a store ", 2000)) }, 0, true, true},
-		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b }, all - 3, false, true},
-		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1; return b }, all, false, true},
-		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, 0, true, true},
-		{"persisted freelist", withFreeList, all, true, true},
-		{"root page zeroed", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false, true},
+		{"zeros", func(b []byte) []byte { return make([]byte, len(b)) }, 0, true},
+		{"empty", func(b []byte) []byte { return nil }, 0, true},
+		{"half", func(b []byte) []byte { return b[:usedPages(b)/2*boltfile.PageSize] }, 0, true},
+		{"foreign bytes", func(b []byte) []byte { return []byte(strings.Repeat("not a store ", 2000)) }, 0, true},
+		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b }, all - 3, false},
+		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1; return b }, all, false},
+		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, 0, true},
+		{"persisted freelist", withFreeList, all, true},
+		{"root page zeroed", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := o
@@ -199,14 +198,14 @@ func TestCorruptMainFileIsRecovered(t *testing.T) {
 			if len(s.Stats().RecoveryNotes) == 0 && c.name != "older meta page torn" {
 				t.Error("got no recovery notes")
 			}
-			if found := verifyAndAppend(t, s, stored); found < c.keeps {
-				t.Errorf("got %d entries, want at least %d", found, c.keeps)
+			if found := verifyAndAppend(t, s, stored); found < c.minEntries {
+				t.Errorf("got %d entries, want at least %d", found, c.minEntries)
 			}
 			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*"))
-			if got := len(aside) > 0; got != c.aside {
-				t.Fatalf("set aside: %v, want %v", got, c.aside)
+			if got := len(aside) > 0; got != c.setAside {
+				t.Fatalf("set aside: %v, want %v", got, c.setAside)
 			}
-			if c.aside {
+			if c.setAside {
 				if kept, err := os.ReadFile(aside[0]); err != nil || !bytes.Equal(kept, damaged) {
 					t.Errorf("the file set aside was modified: got %d bytes, want %d (%v)", len(kept), len(damaged), err)
 				}

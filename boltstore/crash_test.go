@@ -264,7 +264,7 @@ func (w *worker) open() {
 	if w.seq = 0; states["p"].Highest >= 0 && len(states) > 0 {
 		w.seq = states["p"].Highest + 1
 	}
-	w.report("birth", edge.Position{}, 0, 0)
+	w.report("incarnation", edge.Position{}, 0, 0)
 }
 
 // publish appends n messages and waits for their confirmation.
@@ -328,7 +328,7 @@ func (w *worker) setProperties() {
 	w.version++
 	w.report("property", edge.Position{}, w.version, 0)
 	w.wait(func(done func(error)) { w.log.SetProperties(crashValue(w.name, w.version), done) })
-	w.report("propertied", edge.Position{}, w.version, 0)
+	w.report("property-done", edge.Position{}, w.version, 0)
 }
 
 func (w *worker) trim() {

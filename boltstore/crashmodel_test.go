@@ -69,12 +69,12 @@ func (k *crashModel) apply(line string) error {
 		return nil
 	}
 	w := k.topics[name]
-	if w == nil || op == "birth" && w.incarnation != incarnation {
+	if w == nil || op == "incarnation" && w.incarnation != incarnation {
 		w = newCrashTopic(incarnation)
 		k.topics[name] = w
 	}
 	switch op {
-	case "birth":
+	case "incarnation":
 	case "append":
 		e := edge.Entry{Position: p, Index: n, Meta: edge.EntryMetadata{SequenceID: seq, Messages: 1}}
 		w.entries = append(w.entries, e)
@@ -88,7 +88,7 @@ func (k *crashModel) apply(line string) error {
 		w.cursors[object].confirm(n)
 	case "property":
 		w.props.request(stateVersion{n: n})
-	case "propertied":
+	case "property-done":
 		w.props.confirm(n)
 	case "trim":
 		w.trimmed = edge.Max(w.trimmed, p)

@@ -29,9 +29,9 @@ func stateWithAckedRanges(n int64) edge.CursorState {
 // after the save interval if it is large.
 func TestDirtyCursorsArePiggybacked(t *testing.T) {
 	for _, c := range []struct {
-		name  string
-		size  int64
-		rides bool
+		name        string
+		size        int64
+		piggybacked bool
 	}{{"small", 10, true}, {"large", 20_000, false}} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -56,7 +56,7 @@ func TestDirtyCursorsArePiggybacked(t *testing.T) {
 					t.Fatalf("a commit to another topic wrote state %d", n)
 				}
 				mustAppend(t, l, "x")
-				if n := saved(); (n == c.size+1) != c.rides {
+				if n := saved(); (n == c.size+1) != c.piggybacked {
 					t.Fatalf("unexpected state %d after a commit to the topic", n)
 				}
 				time.Sleep(s.opts.SaveInterval + time.Millisecond) // fake time

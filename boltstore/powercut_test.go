@@ -215,7 +215,7 @@ func (l *errorLog) damage(s *Store) error {
 // omittedSyncs lists the kinds of sync that a faulty store might omit.
 var omittedSyncs = []struct {
 	name string
-	left func(ev event, meta bool) bool // meta reports whether the file's last write was to a meta page
+	omit func(ev event, meta bool) bool // meta reports whether the file's last write was to a meta page
 }{
 	{"journal frames", func(ev event, _ bool) bool { return ev.kind == eventSync && strings.HasPrefix(ev.name, "journal-") }},
 	{"journal segment headers", func(ev event, _ bool) bool {
@@ -240,7 +240,7 @@ func TestPowerCutDetectsMissingSyncs(t *testing.T) {
 	rec := recordChild(t)
 	for _, c := range omittedSyncs {
 		t.Run(c.name, func(t *testing.T) {
-			broken := rec.without(c.left)
+			broken := rec.without(c.omit)
 			if n := len(rec.events) - len(broken.events); n == 0 {
 				t.Fatal("the recording has no such sync")
 			} else {

@@ -239,7 +239,7 @@ func TestRepeatedOutagesDoNotGrowTheFiles(t *testing.T) {
 	t.Logf("peak FileBytes per round: %d", peak)
 	for _, n := range peak[1:] {
 		if n > peak[0]+peak[0]/10 {
-			t.Errorf("they grow: %d", peak)
+			t.Errorf("peak FileBytes per round = %d, want at most 10%% above the first", peak)
 		}
 	}
 	if err := s.Close(); err != nil {
