@@ -97,7 +97,7 @@ func TestInspectAfterKill(t *testing.T) {
 	if _, err := fsck.Inspect(o.Path); !errors.Is(err, ErrLocked) {
 		t.Errorf("Inspect() of an open store = %v, want ErrLocked", err)
 	}
-	if _, err := Open(Options(withPath(o, dir))); !errors.Is(err, ErrLocked) {
+	if _, err := Open(withPath(o, dir)); !errors.Is(err, ErrLocked) {
 		t.Errorf("Open() during an inspection = %v, want ErrLocked", err)
 	}
 }

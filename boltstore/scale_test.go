@@ -65,7 +65,6 @@ func TestManyTopics(t *testing.T) {
 			}
 		})
 	}
-	logs = nil
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
