@@ -27,18 +27,18 @@ function check(name, body) {
   checks.push({ name, body })
 }
 
-function assertEqual(what, want, got) {
+function assertEqual(label, want, got) {
   const [w, g] = [want, got].map((v) => JSON.stringify(v))
-  if (w !== g) throw new Unexpected(`${what}: expected ${w}, got ${g}`)
+  if (w !== g) throw new Unexpected(`${label}: expected ${w}, got ${g}`)
 }
 
-async function assertRefused(what, call) {
+async function assertRefused(label, call) {
   try {
     await call()
   } catch (e) {
     return
   }
-  throw new Unexpected(`${what}: expected an error, got success`)
+  throw new Unexpected(`${label}: expected an error, got success`)
 }
 
 const sleep = (ms) => new Promise((done) => setTimeout(done, ms))
@@ -174,7 +174,7 @@ check('cumulative acknowledgement', async (topic) => {
   await (await inbox.take(10, false))[6].ack({ type: Consumer.ACK_TYPES.CUMULATIVE })
   await backlog(topic, 3)
   await inbox.close()
-  assertEqual('came again', numbered('m', 7, 10), texts(await (await Inbox.open(topic)).take(3)))
+  assertEqual('redelivered', numbered('m', 7, 10), texts(await (await Inbox.open(topic)).take(3)))
 })
 
 check('Shared: a negative acknowledgement redelivers with a redelivery count', async (topic) => {
@@ -197,7 +197,7 @@ check('Exclusive: a negative acknowledgement redelivers all unacknowledged messa
   const got = await inbox.take(5, false)
   await got[0].ack()
   await got[2].ack({ type: Consumer.ACK_TYPES.NEGATIVE })
-  assertEqual('came again', numbered('m', 1, 5), texts(await inbox.take(4)))
+  assertEqual('redelivered', numbered('m', 1, 5), texts(await inbox.take(4)))
 })
 
 check('Exclusive: a second consumer is refused, until the first leaves', async (topic) => {
@@ -215,7 +215,7 @@ check('Shared: each message goes to one consumer and is redelivered if it leaves
   assertEqual('together', numbered('m', 0, 20).sort(), texts([...left, ...kept]).sort())
   for (const m of kept) await m.ack()
   await one.close()
-  assertEqual('what the first left', texts(left).sort(), texts(await two.take(left.length)).sort())
+  assertEqual('redelivered from the first consumer', texts(left).sort(), texts(await two.take(left.length)).sort())
 })
 
 check('Failover: one consumer is active, and the standby takes over in order', async (topic) => {
