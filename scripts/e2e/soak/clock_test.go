@@ -124,7 +124,7 @@ func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 	if !synchronized() {
 		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "wayside clock trust", harness.Any)
 	}
-	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "believed", "")
+	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "the clock is now trusted", "")
 	harness.Eventually(t, "the message to be forwarded", func() bool { return b.Metric("wayside_uplink_sent_total") == 1 })
 	b.Stop()
 	if b = clock.StartBroker(dir, args...); b.Metric("wayside_clock_trusted") != 1 {
