@@ -123,7 +123,7 @@ func (a *allocator) tryReserve(bytes int64) {
 		return
 	}
 	if err := a.growTo(min(sp.used+need+sp.step, a.mainLimit())); err != nil {
-		a.store.logger().Debug("failed to grow the main file", "error", err)
+		a.store.logger().Debug("failed to grow the main file", "err", err)
 	}
 }
 

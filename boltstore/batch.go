@@ -596,7 +596,7 @@ func (cb *commitBatch) writeVolumes() error {
 		cb.onCommit = append(cb.onCommit, func() {
 			cb.store.volumes[number] = v
 			if err := cb.store.reclaimer.dropIfEmpty(v); err != nil {
-				cb.store.logger().Warn("failed to delete an empty volume", "error", err)
+				cb.store.logger().Warn("failed to delete an empty volume", "err", err)
 			}
 		})
 	}

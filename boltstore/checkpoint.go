@@ -93,7 +93,7 @@ func (cp *checkpointer) step() (did bool) {
 	}
 	if err != nil {
 		cp.retryAt = time.Now().Add(checkpointBackoff)
-		cp.store.logger().Warn("checkpoint or flush failed; retrying", "error", err)
+		cp.store.logger().Warn("checkpoint or flush failed; retrying", "err", err)
 		return false
 	}
 	return did
@@ -109,7 +109,7 @@ func (cp *checkpointer) checkpointAll() {
 	}
 	for len(cp.store.table.Dirty) > 0 || cp.running != nil {
 		if err := cp.checkpointStep(); err != nil {
-			cp.store.logger().Warn("final checkpoint failed; the next start will replay the journal", "error", err)
+			cp.store.logger().Warn("final checkpoint failed; the next start will replay the journal", "err", err)
 			return
 		}
 		if cp.running == nil && cp.store.table.DirtyQuarantined() != nil {

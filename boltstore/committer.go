@@ -132,7 +132,7 @@ func (c *committer) backgroundStep() bool {
 		return true
 	case c.store.reclaimer.purging:
 		if err := c.store.reclaimer.purge(); err != nil {
-			c.store.logger().Warn("failed to purge deleted ledgers", "error", err)
+			c.store.logger().Warn("failed to purge deleted ledgers", "err", err)
 		}
 		return true
 	case c.store.allocator.preallocate():

@@ -36,7 +36,7 @@ func (c *committer) failure() error {
 // setFailure rejects changes until a repair succeeds. Reads are unaffected.
 func (c *committer) setFailure(err error) {
 	c.failing.Store(&failure{err: err, next: time.Now().Add(minRepairBackoff), backoff: minRepairBackoff})
-	c.store.logger().Error("write failed; the store rejects changes until it is repaired", "error", err)
+	c.store.logger().Error("write failed; the store rejects changes until it is repaired", "err", err)
 }
 
 // checkNotUnlinked fails the store if the main file has been deleted. Writes to such a file are
@@ -58,7 +58,7 @@ func (c *committer) checkNotUnlinked() error {
 func (c *committer) failUntilRestart(err error) error {
 	c.fatal = true
 	c.failing.Store(&failure{err: err})
-	c.store.logger().Error("store rejects changes until the broker is restarted", "error", err)
+	c.store.logger().Error("store rejects changes until the broker is restarted", "err", err)
 	return err
 }
 
@@ -84,7 +84,7 @@ func (c *committer) repairIfDue() bool {
 		return true
 	}
 	if f.backoff == minRepairBackoff { // the first attempt
-		c.store.logger().Warn("failed to repair the store; retrying", "error", err)
+		c.store.logger().Warn("failed to repair the store; retrying", "err", err)
 	}
 	backoff := min(2*f.backoff, maxRepairBackoff)
 	c.failing.Store(&failure{err: f.err, next: time.Now().Add(backoff), backoff: backoff})
@@ -148,7 +148,7 @@ func (c *committer) quarantine(t *index.Topic, cause error) {
 	t.QuarantineErr = fmt.Errorf("%w: topic %s: %w", edge.ErrStorage, t.Name, cause)
 	c.store.quarantined.Add(1)
 	if c.store.serving {
-		c.store.logger().Error("topic is damaged and rejects writes; restart the broker to repair it", "topic", t.Name.String(), "error", cause)
+		c.store.logger().Error("topic is damaged and rejects writes; restart the broker to repair it", "topic", t.Name.String(), "err", cause)
 		return
 	}
 	// Recovery itself has failed on this topic, so another start would not free the journal.

@@ -135,7 +135,7 @@ func (cp *checkpointer) mapBlock(f *flush, c *index.JournalRef) (value []byte, o
 	}
 	f.unmaps = append(f.unmaps, func() {
 		if err := unmap(); err != nil {
-			cp.store.logger().Warn("failed to unmap a journal segment", "segment", c.Segment, "error", err)
+			cp.store.logger().Warn("failed to unmap a journal segment", "segment", c.Segment, "err", err)
 		}
 		pin.Unpin()
 	})

@@ -76,7 +76,7 @@ func (r *reclaimer) step() bool {
 	}
 	more, err := r.advance(pass)
 	if err != nil && !errors.Is(err, edge.ErrStoreFull) {
-		r.store.logger().Warn("failed to reclaim space", "error", err)
+		r.store.logger().Warn("failed to reclaim space", "err", err)
 	}
 	if err != nil || !more {
 		r.pass = nil
@@ -355,7 +355,7 @@ func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, n
 	case errors.Is(err, index.ErrStop):
 		return blocks, next, dead, false, nil
 	case errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed):
-		r.store.logger().Warn("part of a ledger cannot be relocated and is lost", "ledger", rel.ledger, "error", err)
+		r.store.logger().Warn("part of a ledger cannot be relocated and is lost", "ledger", rel.ledger, "err", err)
 		err = nil
 	}
 	return blocks, 0, dead, true, err

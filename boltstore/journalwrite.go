@@ -251,7 +251,7 @@ func (cb *commitBatch) journalDeletions() {
 	}
 	at, lsn, err := s.table.Journal.Append(s.committer.payload)
 	if err != nil {
-		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost", "error", err)
+		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost", "err", err)
 		if s.table.Journal.Failed() != nil {
 			s.committer.setFailure(err)
 		}

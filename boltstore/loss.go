@@ -134,7 +134,7 @@ func (l *topicLog) countMissing(missing []edge.Range) {
 		}
 		if err := l.audit(r.First.Ledger); err != nil {
 			l.store.loss.addUncounted()
-			l.store.logger().Error("failed to count lost messages", "topic", l.Topic.Name.String(), "ledger", r.First.Ledger, "error", err)
+			l.store.logger().Error("failed to count lost messages", "topic", l.Topic.Name.String(), "ledger", r.First.Ledger, "err", err)
 		}
 	}
 }

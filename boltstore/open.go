@@ -323,7 +323,7 @@ func (rc *recovery) openJournal() error {
 		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", rc.store.table.Journal.NextLSN())
 	}
 	if err := rc.store.checkpointer.startJournal(); vfs.IsFull(err) {
-		rc.store.logger().Warn("disk is full; stored messages are readable, but new ones are rejected until space is freed", "error", err)
+		rc.store.logger().Warn("disk is full; stored messages are readable, but new ones are rejected until space is freed", "err", err)
 	} else if err != nil {
 		return err
 	}

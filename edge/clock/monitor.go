@@ -88,7 +88,7 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 		return nil, err
 	}
 	if decodeErr != nil {
-		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "error", decodeErr)
+		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "err", decodeErr)
 		m.lastKnown, m.boots = 0, nil
 	}
 	wall, up := m.read()

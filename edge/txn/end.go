@@ -146,7 +146,7 @@ func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 		case !logged:
 			logged = true
 			c.cfg.Logger.Error("failed to end transaction on topic; retrying",
-				"transaction", part.ID.String(), "topic", name.String(), "error", err)
+				"transaction", part.ID.String(), "topic", name.String(), "err", err)
 		}
 		select {
 		case <-time.After(finishRetry):

@@ -150,7 +150,7 @@ func (r *replayer) restoreCursors(t *Topic, marks []format.CursorMark) {
 func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal.Offset) {
 	c, flags, err := in.Block()
 	if err != nil {
-		r.opts.Logger.Error("journal entries are damaged and lost", "topic", t.Name.String(), "error", err)
+		r.opts.Logger.Error("journal entries are damaged and lost", "topic", t.Name.String(), "err", err)
 		return
 	}
 	if n := len(t.JournalRefs); n > 0 && !t.JournalRefs[n-1].Last().Less(edge.Position{Ledger: c.Ledger, Entry: c.FirstEntry}) {

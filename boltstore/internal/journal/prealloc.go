@@ -58,7 +58,7 @@ func (p *preallocator) run() {
 		case <-p.wake:
 		}
 		if err := p.prepare(); err != nil {
-			p.opts.Logger.Warn("failed to preallocate journal segment", "error", err)
+			p.opts.Logger.Warn("failed to preallocate journal segment", "err", err)
 		}
 	}
 }
@@ -219,7 +219,7 @@ func (p *preallocator) recycle(s *segment) error {
 	defer p.mu.Unlock()
 	path := filepath.Join(p.opts.Dir, segmentName(s.number))
 	if err := s.file.Close(); err != nil {
-		p.opts.Logger.Warn("failed to close journal segment", "error", err)
+		p.opts.Logger.Warn("failed to close journal segment", "err", err)
 	}
 	if len(p.recycled) >= p.opts.MaxRecycled || s.size > 2*p.opts.SegmentBytes || s.size < p.opts.SegmentBytes {
 		return os.Remove(path)

@@ -166,7 +166,7 @@ func (f *File) Revert(txid uint64, logger *slog.Logger) error {
 		return err
 	}
 	if err := f.closeLocked(); err != nil {
-		logger.Warn("failed to close the main file after reverting it", "error", err)
+		logger.Warn("failed to close the main file after reverting it", "err", err)
 	}
 	return nil
 }

@@ -201,7 +201,7 @@ func (c *Compactor) compact() {
 	began := time.Now()
 	err := r.compactAll()
 	if err != nil && ctx.Err() == nil {
-		c.svc.cfg.Logger.Error("compaction failed", "topic", c.topic.Name().String(), "error", err)
+		c.svc.cfg.Logger.Error("compaction failed", "topic", c.topic.Name().String(), "err", err)
 		if l := c.current.Load(); l != nil && l.damaged.Load() {
 			l.repairFailed.Store(true)
 		}

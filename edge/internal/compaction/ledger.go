@@ -159,7 +159,7 @@ func (c *Ledger) deleteLocked() {
 	c.log, c.failed = nil, edge.ErrClosed
 	c.owner.svc.cfg.Store.DeleteLog(c.owner.topic.Name().CompactedLogName(c.state.Side), func(err error) {
 		if err != nil { // retried when the topic is next loaded
-			c.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", c.owner.topic.Name().String(), "error", err)
+			c.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", c.owner.topic.Name().String(), "err", err)
 		}
 		close(c.deleted)
 	})

@@ -65,7 +65,7 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 func (c *Controller) Start(clockState func() *clock.Monitor) {
 	c.clockState = clockState
 	if err := c.usage.meter.start(); err != nil {
-		c.cfg.Logger.Warn("cannot subscribe to socket close events; the data cap will estimate the final traffic of closed connections", "error", err)
+		c.cfg.Logger.Warn("cannot subscribe to socket close events; the data cap will estimate the final traffic of closed connections", "err", err)
 	}
 	c.evaluate()
 }

@@ -223,7 +223,7 @@ func (cb *CircuitBreaker) wakeLocked() {
 func (p *Pool) WatchRoutes(ctx context.Context) {
 	events, err := listenRoutes()
 	if err != nil {
-		p.cfg.Logger.Debug("cannot subscribe to IP route changes", "error", err)
+		p.cfg.Logger.Debug("cannot subscribe to IP route changes", "err", err)
 		return
 	}
 	readRouteEvents(ctx, events, p.Breaker)

@@ -68,7 +68,7 @@ func (d *logDeduper) write(level slog.Level, line string, err error, attrs []any
 		}
 	}
 	if cause != "" {
-		attrs = append(attrs, "error", cause)
+		attrs = append(attrs, "err", cause)
 	}
 	d.out.Debug("pulsar client: "+line, attrs...) // the uplink logs the resulting state change itself
 }

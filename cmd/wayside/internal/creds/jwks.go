@@ -80,7 +80,7 @@ func (k *JWKSCache) Load(store edge.KV) {
 		return false
 	})
 	if err != nil {
-		k.log.Warn("failed to read the cached JWKS", "error", err)
+		k.log.Warn("failed to read the cached JWKS", "err", err)
 	}
 }
 
@@ -160,7 +160,7 @@ func (k *JWKSCache) update(set []byte, store edge.KV) {
 	}
 	store.PutValue(jwksStoreKey, append([]byte(k.url+"\n"), set...), func(err error) {
 		if err != nil {
-			k.log.Warn("failed to save the JWKS", "error", err)
+			k.log.Warn("failed to save the JWKS", "err", err)
 		}
 	})
 	k.log.Info("updated the JWKS")
