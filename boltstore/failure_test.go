@@ -345,7 +345,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	}
 	damaged := mustOpen(t, o)
 	if st := damaged.Stats(); len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost records") {
-		t.Errorf("got recovery notes %q, want one about lost commits", st.RecoveryNotes)
+		t.Errorf("got recovery notes %q, want one about lost records", st.RecoveryNotes)
 	}
 	d := mustOpenLog(t, damaged, "a")
 	batch, err := d.Read([]edge.Range{{First: d.Ledgers().Start(), Last: edge.Latest}}, 1000, 1<<20)

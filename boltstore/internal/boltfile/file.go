@@ -149,7 +149,7 @@ func (c *Cursor) Valid() bool { return len(c.stack) > 0 }
 // Key returns the key of the current element. The caller must not modify it.
 func (c *Cursor) Key() []byte {
 	top := &c.stack[len(c.stack)-1]
-	return top.page.key(top.i)
+	return top.key(top.i)
 }
 
 func (p *page) key(i int) []byte {

@@ -118,7 +118,7 @@ func (u *DirtyState) ApplyProducers(stored map[string]format.ProducerState) {
 	}
 	all := make([]format.NamedProducer, 0, len(stored))
 	for name, q := range stored {
-		all = append(all, format.NamedProducer{name, q})
+		all = append(all, format.NamedProducer{Name: name, ProducerState: q})
 	}
 	for _, q := range format.ProducersToEvict(all) {
 		delete(stored, q.Name)

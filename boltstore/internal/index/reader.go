@@ -337,7 +337,7 @@ const maxMissingRanges = 256
 // FindMissing returns the unreadable ranges of ledger i of v, and the amount that they held.
 func (l *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.Amount, err error) {
 	ledger := v.Ledgers.At(i)
-	lost = format.Amount{ledger.Entries(), ledger.Messages}
+	lost = format.Amount{Entries: ledger.Entries(), Messages: ledger.Messages}
 	next := ledger.Start().Next()
 	missingBefore := func(p edge.Position) {
 		switch n := len(missing); {

@@ -33,7 +33,7 @@ func (v *View) UsableCursor(s edge.CursorState, err error) edge.CursorState {
 
 // ClosedLedger returns the metadata of closed ledger i.
 func (v *View) ClosedLedger(i int) format.LedgerMeta {
-	return format.LedgerMeta{v.Ledgers.Closed[i], v.Locations[i]}
+	return format.LedgerMeta{Info: v.Ledgers.Closed[i], Location: v.Locations[i]}
 }
 
 // SplitAtFlushed yields the part of a ledger's range that is in a data file, and then the part that

@@ -56,10 +56,10 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 		// filler is a ledger that reaches from at to the message index upTo.
 		filler := func(id, last, upTo int64, w format.Location) format.LedgerMeta {
 			share := float64(upTo-at.Messages) / float64(end.Messages-at.Messages)
-			return format.LedgerMeta{edge.LedgerInfo{
+			return format.LedgerMeta{Info: edge.LedgerInfo{
 				Ledger: id, Last: last, MessagesBefore: at.Messages, Messages: upTo - at.Messages,
 				Bytes: int64(share * float64(max(end.Bytes-at.Bytes, 0))), Created: next.Info.Created, LastTime: w.MaxPublishTime,
-			}, w}
+			}, Location: w}
 		}
 		// addPlaceholder accounts for the lost messages from at to the index upTo, where the ledger
 		// following starts.
@@ -71,7 +71,7 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 			entries := min(max(end.Entries-at.Entries, 1), messages)
 			// The placeholder takes the highest free ID, so that no cursor is past it by accident.
 			if id := following - 1; id > previous {
-				add(filler(id, entries-1, upTo, format.Location{format.NoFile, next.Info.Created}))
+				add(filler(id, entries-1, upTo, format.Location{File: format.NoFile, MaxPublishTime: next.Info.Created}))
 			} else if n := len(list); n > 0 {
 				list[n-1].Info.Last += entries
 				list[n-1].Info.Messages += messages
@@ -83,7 +83,7 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 				if f.Entries == f.last+1 { // no read of this ledger would notice the loss before it
 					addPlaceholder(f.begin, id)
 				}
-				add(filler(id, f.last, f.end, format.Location{f.File, f.newest}))
+				add(filler(id, f.last, f.end, format.Location{File: f.File, MaxPublishTime: f.newest}))
 			}
 		}
 		addPlaceholder(end.Messages, next.Info.Ledger)
