@@ -240,6 +240,9 @@ func TestSignProducesStandardJWTs(t *testing.T) {
 	if _, err := Sign(secret[:9], "a", until); err == nil {
 		t.Error("Sign accepted a short secret")
 	}
+	if _, err := Sign(secret, edge.SystemPrincipal, until); err == nil {
+		t.Error("Sign accepted the reserved role")
+	}
 }
 
 func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
