@@ -135,7 +135,11 @@ func (r *storeReport) print(w printer) {
 	for _, t := range r.Largest {
 		w.line("", "%10s  %s, %s, %s unacknowledged, %s", units.HumanBytes(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
 		for _, p := range t.Pending {
-			w.line("", "%10s    %s: %s pending in %s, %d partly acknowledged, %d redelivered", "", p.Subscription, units.Count(p.Entries, "entry"), units.Count(p.Ranges, "range"), p.PartialBatches, p.Redelivered)
+			entries := units.Count(p.Entries, "entry")
+			if p.Ranges >= edge.MaxDeliveredRanges { // further ranges are not stored
+				entries = "at least " + entries
+			}
+			w.line("", "%10s    %s: %s pending in %s, %d partly acknowledged, %d redelivered", "", p.Subscription, entries, units.Count(p.Ranges, "range"), p.PartialBatches, p.Redelivered)
 		}
 	}
 	if r.Omitted > 0 {

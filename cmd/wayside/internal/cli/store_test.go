@@ -16,6 +16,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge"
 	"wayside/edge/admin/console"
 )
 
@@ -188,5 +189,19 @@ func TestEarlySignalCancelsBackup(t *testing.T) {
 	err := (&App{}).backupOnline(ctx, adminclient.New(broker.URL, adminclient.Credentials{}), console.BackupRequest{To: "/b"})
 	if got := strings.Join(requests, " "); got != "POST DELETE" || err == nil {
 		t.Errorf("got requests %q and error %v, want POST DELETE and an error", got, err)
+	}
+}
+
+func TestStoreStatMarksTruncatedPendingSets(t *testing.T) {
+	report := storeReport{Largest: []storeTopicReport{{Pending: []storePendingReport{
+		{Subscription: "complete", Entries: 3, Ranges: 2},
+		{Subscription: "truncated", Entries: 300, Ranges: edge.MaxDeliveredRanges},
+	}}}}
+	var out strings.Builder
+	report.print(printer{&out})
+	for _, want := range []string{"complete: 3 entries pending", "truncated: at least 300 entries pending"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("output lacks %q:\n%s", want, &out)
+		}
 	}
 }
