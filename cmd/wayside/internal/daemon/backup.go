@@ -93,7 +93,7 @@ func (b *backupRunner) run(ctx context.Context, req console.BackupRequest) {
 	defer b.mu.Unlock()
 	if err != nil {
 		b.status.State, b.status.Error = console.BackupFailed, err.Error()
-		b.log.Warn("backup failed; its partial copy was removed", "to", req.To, "err", err)
+		b.log.Warn("backup failed", "to", req.To, "err", err)
 		return
 	}
 	b.status.State = console.BackupDone
