@@ -438,7 +438,7 @@ func (l hookedLog) SaveCursor(name string, state func() edge.CursorState, done f
 func (l hookedLog) Append(m edge.Message, done func(edge.Entry, error)) {
 	if hook := l.h.rejectAppend.Load(); hook != nil && (*hook)(&m) {
 		m.Lease.Release()
-		l.Log.Barrier(func(error) { done(edge.Entry{}, edge.ErrBadRequest) })
+		l.Barrier(func(error) { done(edge.Entry{}, edge.ErrBadRequest) })
 		return
 	}
 	l.Log.Append(m, done)
