@@ -188,7 +188,7 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 	onSocket(t, far, func(fd int) error {
 		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(lossy)), Filter: &lossy[0]})
 	})
-	go near.Write(make([]byte, payload)) //nolint:errcheck // a failed write makes the read below fail
+	go near.Write(make([]byte, payload))
 	_ = far.SetDeadline(time.Now().Add(time.Minute))
 	if _, err := io.CopyN(io.Discard, far, payload); err != nil {
 		t.Fatal(err)

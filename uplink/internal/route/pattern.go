@@ -138,7 +138,7 @@ func checkPlaceholder(name string, stars int) error {
 	n, err := strconv.Atoi(name)
 	switch {
 	case err != nil:
-		return fmt.Errorf("unknown placeholder {%s}: use {edge}, {tenant}, {namespace}, {topic} or {1}, {2}, ...", name)
+		return fmt.Errorf("unknown placeholder {%s}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}", name)
 	case n < 1 || n > stars:
 		return fmt.Errorf("{%s}: the pattern has %d wildcards", name, stars)
 	}
