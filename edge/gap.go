@@ -30,6 +30,6 @@ const (
 )
 
 // String returns the reason's name in stats and gap records.
-func (l DropReason) String() string {
-	return [...]string{"full", "expired", "skipped", "moved", "damaged", "deleted"}[l]
+func (r DropReason) String() string {
+	return [...]string{"full", "expired", "skipped", "moved", "damaged", "deleted"}[r]
 }

@@ -24,13 +24,13 @@ type LedgerInfo struct {
 }
 
 // Entries returns the number of entries in the ledger.
-func (s LedgerInfo) Entries() int64 { return s.Last - s.First + 1 }
+func (l LedgerInfo) Entries() int64 { return l.Last - l.First + 1 }
 
 // Start returns the position before the first entry.
-func (s LedgerInfo) Start() Position { return Position{s.Ledger, s.First - 1} }
+func (l LedgerInfo) Start() Position { return Position{l.Ledger, l.First - 1} }
 
 // End returns the position of the last entry, or Start if the ledger is empty.
-func (s LedgerInfo) End() Position { return Position{s.Ledger, s.Last} }
+func (l LedgerInfo) End() Position { return Position{l.Ledger, l.Last} }
 
 // LedgerList is a snapshot of a topic's ledgers in order, the open one last. Closed is shared
 // between snapshots and must not be modified.
@@ -40,58 +40,58 @@ type LedgerList struct {
 }
 
 // Len returns the number of ledgers, including the open one.
-func (s LedgerList) Len() int { return len(s.Closed) + 1 }
+func (ll LedgerList) Len() int { return len(ll.Closed) + 1 }
 
 // At returns the ledger at index i, which must be less than Len.
-func (s LedgerList) At(i int) LedgerInfo {
-	if i == len(s.Closed) {
-		return s.Open
+func (ll LedgerList) At(i int) LedgerInfo {
+	if i == len(ll.Closed) {
+		return ll.Open
 	}
-	return s.Closed[i]
+	return ll.Closed[i]
 }
 
 // Start returns the position before the first stored entry.
-func (s LedgerList) Start() Position { return s.At(0).Start() }
+func (ll LedgerList) Start() Position { return ll.At(0).Start() }
 
 // Last returns the position of the last entry. If there is none, it returns the start of the open
 // ledger and false.
-func (s LedgerList) Last() (p Position, ok bool) {
-	for i := s.Len() - 1; i >= 0; i-- {
-		if info := s.At(i); info.Entries() > 0 {
+func (ll LedgerList) Last() (p Position, ok bool) {
+	for i := ll.Len() - 1; i >= 0; i-- {
+		if info := ll.At(i); info.Entries() > 0 {
 			return info.End(), true
 		}
 	}
-	return s.Open.Start(), false
+	return ll.Open.Start(), false
 }
 
 // End is like Last without the flag. It is the mark-delete position of a cursor with no backlog.
-func (s LedgerList) End() Position {
-	p, _ := s.Last()
+func (ll LedgerList) End() Position {
+	p, _ := ll.Last()
 	return p
 }
 
 // Search returns the index of the first ledger whose ID is >= ledger, or Len.
-func (s LedgerList) Search(ledger int64) int {
-	if ledger >= s.Open.Ledger { // fast path for the open ledger
-		return len(s.Closed) + int(min(ledger-s.Open.Ledger, 1))
+func (ll LedgerList) Search(ledger int64) int {
+	if ledger >= ll.Open.Ledger { // fast path for the open ledger
+		return len(ll.Closed) + int(min(ledger-ll.Open.Ledger, 1))
 	}
-	return sort.Search(s.Len(), func(i int) bool { return s.At(i).Ledger >= ledger })
+	return sort.Search(ll.Len(), func(i int) bool { return ll.At(i).Ledger >= ledger })
 }
 
 // Contains reports whether an entry is stored at p.
-func (s LedgerList) Contains(p Position) bool {
-	i := s.Search(p.Ledger)
-	if i == s.Len() {
+func (ll LedgerList) Contains(p Position) bool {
+	i := ll.Search(p.Ledger)
+	if i == ll.Len() {
 		return false
 	}
-	info := s.At(i)
+	info := ll.At(i)
 	return info.Ledger == p.Ledger && p.Entry >= info.First && p.Entry <= info.Last
 }
 
 // AtOrAfter returns the first stored position >= p, or false if there is none.
-func (s LedgerList) AtOrAfter(p Position) (Position, bool) {
-	for i := s.Search(p.Ledger); i < s.Len(); i++ {
-		info := s.At(i)
+func (ll LedgerList) AtOrAfter(p Position) (Position, bool) {
+	for i := ll.Search(p.Ledger); i < ll.Len(); i++ {
+		info := ll.At(i)
 		first := info.First
 		if info.Ledger == p.Ledger {
 			first = max(first, p.Entry)
@@ -104,12 +104,12 @@ func (s LedgerList) AtOrAfter(p Position) (Position, bool) {
 }
 
 // After returns the first stored position after p, or false if there is none.
-func (s LedgerList) After(p Position) (Position, bool) { return s.AtOrAfter(p.Next()) }
+func (ll LedgerList) After(p Position) (Position, bool) { return ll.AtOrAfter(p.Next()) }
 
 // AtOrBefore returns the last stored position <= p, or false if there is none.
-func (s LedgerList) AtOrBefore(p Position) (Position, bool) {
-	for i := min(s.Search(p.Ledger), s.Len()-1); i >= 0; i-- {
-		info := s.At(i)
+func (ll LedgerList) AtOrBefore(p Position) (Position, bool) {
+	for i := min(ll.Search(p.Ledger), ll.Len()-1); i >= 0; i-- {
+		info := ll.At(i)
 		last := info.Last
 		switch {
 		case info.Ledger > p.Ledger:
@@ -126,15 +126,15 @@ func (s LedgerList) AtOrBefore(p Position) (Position, bool) {
 
 // MarkBefore returns the mark-delete position that makes p the next entry. As in Pulsar, it is in
 // the same ledger as p.
-func (s LedgerList) MarkBefore(p Position) Position { return p.Before() }
+func (ll LedgerList) MarkBefore(p Position) Position { return p.Before() }
 
 // EntriesUpTo counts the entries ever stored at or before p, including removed ones.
-func (s LedgerList) EntriesUpTo(p Position) int64 {
-	i := s.Search(p.Ledger)
-	if i == s.Len() {
-		return s.Open.EntriesBefore + s.Open.Entries()
+func (ll LedgerList) EntriesUpTo(p Position) int64 {
+	i := ll.Search(p.Ledger)
+	if i == ll.Len() {
+		return ll.Open.EntriesBefore + ll.Open.Entries()
 	}
-	info := s.At(i)
+	info := ll.At(i)
 	if info.Ledger != p.Ledger {
 		return info.EntriesBefore
 	}
@@ -143,23 +143,23 @@ func (s LedgerList) EntriesUpTo(p Position) int64 {
 
 // BytesUpTo is like EntriesUpTo for bytes. Inside a ledger it estimates from the average entry
 // size.
-func (s LedgerList) BytesUpTo(p Position) int64 {
-	i := s.Search(p.Ledger)
-	if i == s.Len() {
-		return s.Open.BytesBefore + s.Open.Bytes
+func (ll LedgerList) BytesUpTo(p Position) int64 {
+	i := ll.Search(p.Ledger)
+	if i == ll.Len() {
+		return ll.Open.BytesBefore + ll.Open.Bytes
 	}
-	info := s.At(i)
-	return info.BytesBefore + info.bytesOf(s.EntriesUpTo(p)-info.EntriesBefore)
+	info := ll.At(i)
+	return info.BytesBefore + info.bytesOf(ll.EntriesUpTo(p)-info.EntriesBefore)
 }
 
 // MessagesUpTo is like BytesUpTo for messages. The result is the index of the first message after
 // p.
-func (s LedgerList) MessagesUpTo(p Position) int64 {
-	i := s.Search(p.Ledger)
-	if i == s.Len() {
-		return s.Open.MessagesBefore + s.Open.Messages
+func (ll LedgerList) MessagesUpTo(p Position) int64 {
+	i := ll.Search(p.Ledger)
+	if i == ll.Len() {
+		return ll.Open.MessagesBefore + ll.Open.Messages
 	}
-	info, n := s.At(i), s.EntriesUpTo(p)-s.At(i).EntriesBefore
+	info, n := ll.At(i), ll.EntriesUpTo(p)-ll.At(i).EntriesBefore
 	if n == 0 || n == info.Entries() {
 		return info.MessagesBefore + info.Messages*min(n, 1)
 	}
@@ -168,63 +168,63 @@ func (s LedgerList) MessagesUpTo(p Position) int64 {
 
 // MessagesAfter counts the stored messages after p, given the index of the first of them. If that
 // index is impossible, the result is an estimate.
-func (s LedgerList) MessagesAfter(p Position, index int64) int64 {
-	first, ok := s.After(p)
+func (ll LedgerList) MessagesAfter(p Position, index int64) int64 {
+	first, ok := ll.After(p)
 	if !ok {
 		return 0
 	}
-	info := s.At(s.Search(first.Ledger))
+	info := ll.At(ll.Search(first.Ledger))
 	lowest, highest := info.MessagesBefore+first.Entry-info.First, info.MessagesBefore+info.Messages-(info.Last-first.Entry+1)
 	if index < lowest || index > highest {
-		index = s.MessagesUpTo(first.Before())
+		index = ll.MessagesUpTo(first.Before())
 	}
-	return s.Open.MessagesBefore + s.Open.Messages - index
+	return ll.Open.MessagesBefore + ll.Open.Messages - index
 }
 
 // bytesOf estimates the size of n of the ledger's entries. It is exact for all of them.
-func (s LedgerInfo) bytesOf(n int64) int64 {
-	if n == s.Entries() {
-		return s.Bytes
+func (l LedgerInfo) bytesOf(n int64) int64 {
+	if n == l.Entries() {
+		return l.Bytes
 	}
-	return int64(float64(s.Bytes) * float64(n) / float64(s.Entries()))
+	return int64(float64(l.Bytes) * float64(n) / float64(l.Entries()))
 }
 
 // EntriesBetween counts the stored entries in (after, upTo].
-func (s LedgerList) EntriesBetween(after, upTo Position) int64 {
+func (ll LedgerList) EntriesBetween(after, upTo Position) int64 {
 	var n int64
-	for i := s.Search(after.Ledger); i < s.Len() && s.At(i).Ledger <= upTo.Ledger; i++ {
-		n += s.At(i).between(after, upTo)
+	for i := ll.Search(after.Ledger); i < ll.Len() && ll.At(i).Ledger <= upTo.Ledger; i++ {
+		n += ll.At(i).between(after, upTo)
 	}
 	return n
 }
 
 // BytesBetween is like EntriesBetween for bytes. For a partly covered ledger it estimates from the
 // average entry size.
-func (s LedgerList) BytesBetween(after, upTo Position) int64 {
+func (ll LedgerList) BytesBetween(after, upTo Position) int64 {
 	var n int64
-	for i := s.Search(after.Ledger); i < s.Len() && s.At(i).Ledger <= upTo.Ledger; i++ {
-		info := s.At(i)
+	for i := ll.Search(after.Ledger); i < ll.Len() && ll.At(i).Ledger <= upTo.Ledger; i++ {
+		info := ll.At(i)
 		n += info.bytesOf(info.between(after, upTo))
 	}
 	return n
 }
 
 // between counts the ledger's entries in (after, upTo].
-func (s LedgerInfo) between(after, upTo Position) int64 {
-	first, last := s.First, s.Last
-	if after.Ledger == s.Ledger {
+func (l LedgerInfo) between(after, upTo Position) int64 {
+	first, last := l.First, l.Last
+	if after.Ledger == l.Ledger {
 		first = max(first, after.Next().Entry)
 	}
-	if upTo.Ledger == s.Ledger {
+	if upTo.Ledger == l.Ledger {
 		last = min(last, upTo.Entry)
 	}
 	return max(0, last-first+1)
 }
 
 // Totals returns the entries, messages and bytes that are currently stored.
-func (s LedgerList) Totals() (entries, messages, bytes int64) {
-	for i := range s.Len() {
-		info := s.At(i)
+func (ll LedgerList) Totals() (entries, messages, bytes int64) {
+	for i := range ll.Len() {
+		info := ll.At(i)
 		entries += info.Entries()
 		messages += info.Messages
 		bytes += info.Bytes
@@ -234,10 +234,10 @@ func (s LedgerList) Totals() (entries, messages, bytes int64) {
 
 // PositionAfterBytes returns the position that is about that many bytes past after. It estimates
 // from each ledger's average entry size and may include one extra entry.
-func (s LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
+func (ll LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
 	at := after
-	for i := s.Search(after.Ledger); i < s.Len() && bytes > 0; i++ {
-		info := s.At(i)
+	for i := ll.Search(after.Ledger); i < ll.Len() && bytes > 0; i++ {
+		info := ll.At(i)
 		from := info.First
 		if info.Ledger == after.Ledger {
 			from = max(from, after.Entry+1)
@@ -255,9 +255,9 @@ func (s LedgerList) PositionAfterBytes(after Position, bytes int64) Position {
 }
 
 // Nth returns the nth stored position at or after p, counting from 1, or false if there is none.
-func (s LedgerList) Nth(p Position, n int64) (Position, bool) {
-	for i := s.Search(p.Ledger); i < s.Len(); i++ {
-		info := s.At(i)
+func (ll LedgerList) Nth(p Position, n int64) (Position, bool) {
+	for i := ll.Search(p.Ledger); i < ll.Len(); i++ {
+		info := ll.At(i)
 		first := info.First
 		if info.Ledger == p.Ledger {
 			first = max(first, p.Entry)
@@ -272,10 +272,10 @@ func (s LedgerList) Nth(p Position, n int64) (Position, bool) {
 }
 
 // Split yields the stored positions in r as one range per ledger, in order.
-func (s LedgerList) Split(r Range) iter.Seq[EntryRange] {
+func (ll LedgerList) Split(r Range) iter.Seq[EntryRange] {
 	return func(yield func(EntryRange) bool) {
-		for i := s.Search(r.First.Ledger); i < s.Len() && s.At(i).Ledger <= r.Last.Ledger; i++ {
-			l := s.At(i)
+		for i := ll.Search(r.First.Ledger); i < ll.Len() && ll.At(i).Ledger <= r.Last.Ledger; i++ {
+			l := ll.At(i)
 			first, last := Max(r.First, Position{l.Ledger, l.First}), Min(r.Last, l.End())
 			if !last.Less(first) && !yield(EntryRange{l.Ledger, first.Entry, last.Entry}) {
 				return

@@ -14,15 +14,15 @@ const (
 )
 
 // String returns Pulsar's name for the type.
-func (k SubscriptionType) String() string {
-	return [...]string{"Exclusive", "Shared", "Failover", "Key_Shared"}[k]
+func (t SubscriptionType) String() string {
+	return [...]string{"Exclusive", "Shared", "Failover", "Key_Shared"}[t]
 }
 
 // Valid reports whether k is one of the four types.
-func (k SubscriptionType) Valid() bool { return k >= Exclusive && k <= KeyShared }
+func (t SubscriptionType) Valid() bool { return t >= Exclusive && t <= KeyShared }
 
 // IsShared reports whether k is Shared or KeyShared, which deliver to several consumers at once.
-func (k SubscriptionType) IsShared() bool { return k == Shared || k == KeyShared }
+func (t SubscriptionType) IsShared() bool { return t == Shared || t == KeyShared }
 
 // InitialPosition is where a new durable subscription begins.
 type InitialPosition int

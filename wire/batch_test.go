@@ -477,13 +477,13 @@ func TestFilterBatchErrors(t *testing.T) {
 	if err := br.Keys(entry, 10, func(wire.MessageKey) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("Keys over the limit: %v", err)
 	}
-	alone, err := wire.Build(&pulsarpb.MessageMetadata{
+	unbatched, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName: proto.String("p"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(7),
 	}, []byte("x"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := br.FilterBatch(alone, unpackLimit, func(int) bool { return true }); err == nil {
+	if _, err := br.FilterBatch(unbatched, unpackLimit, func(int) bool { return true }); err == nil {
 		t.Error("FilterBatch accepted a single message")
 	}
 }

@@ -65,16 +65,16 @@ func AppendMessage(dst []byte, h *MessageCommand, entryLength int) []byte {
 }
 
 // size returns the encoded size of the CommandMessage, given the size of its message ID.
-func (h *MessageCommand) size(id int) int {
-	n := 2 + protowire.SizeVarint(h.ConsumerID) + protowire.SizeBytes(id)
-	if h.RedeliveryCount > 0 {
-		n += 1 + protowire.SizeVarint(uint64(h.RedeliveryCount))
+func (c *MessageCommand) size(id int) int {
+	n := 2 + protowire.SizeVarint(c.ConsumerID) + protowire.SizeBytes(id)
+	if c.RedeliveryCount > 0 {
+		n += 1 + protowire.SizeVarint(uint64(c.RedeliveryCount))
 	}
-	for _, w := range h.AckSet {
+	for _, w := range c.AckSet {
 		n += 1 + protowire.SizeVarint(uint64(w))
 	}
-	if h.HasEpoch {
-		n += 1 + protowire.SizeVarint(uint64(h.ConsumerEpoch))
+	if c.HasEpoch {
+		n += 1 + protowire.SizeVarint(uint64(c.ConsumerEpoch))
 	}
 	return n
 }

@@ -279,12 +279,12 @@ type dataErrReader struct {
 	err error
 }
 
-func (g *dataErrReader) Read(p []byte) (int, error) {
-	n := copy(p, g.b)
-	if g.b = g.b[n:]; len(g.b) > 0 {
+func (r *dataErrReader) Read(p []byte) (int, error) {
+	n := copy(p, r.b)
+	if r.b = r.b[n:]; len(r.b) > 0 {
 		return n, nil
 	}
-	return n, g.err
+	return n, r.err
 }
 
 func TestReaderFailsWithoutProgress(t *testing.T) {

@@ -80,32 +80,32 @@ func startAcking(b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group in
 	}
 }
 
-func (e *ackingReceiver) WritableBytes() int { return 1 << 20 }
+func (r *ackingReceiver) WritableBytes() int { return 1 << 20 }
 
 func (*ackingReceiver) Flush() {}
 
-func (e *ackingReceiver) Deliver(d edge.Delivery) {
+func (r *ackingReceiver) Deliver(d edge.Delivery) {
 	d.Lease.Release()
-	e.parts = append(e.parts, edge.AckID{Position: d.Entry.Position})
-	left := e.left.Add(-1)
-	if len(e.parts) == e.group || left == 0 {
-		e.full <- e.parts
+	r.parts = append(r.parts, edge.AckID{Position: d.Entry.Position})
+	left := r.left.Add(-1)
+	if len(r.parts) == r.group || left == 0 {
+		r.full <- r.parts
 		select {
-		case e.parts = <-e.free:
+		case r.parts = <-r.free:
 		default:
-			e.parts = make([]edge.AckID, 0, e.group)
+			r.parts = make([]edge.AckID, 0, r.group)
 		}
 	}
 	if left == 0 {
-		close(e.done)
+		close(r.done)
 	}
 }
 
-func (e *ackingReceiver) ActiveChanged(bool) {}
+func (r *ackingReceiver) ActiveChanged(bool) {}
 
-func (e *ackingReceiver) EndReached() {}
+func (r *ackingReceiver) EndReached() {}
 
-func (e *ackingReceiver) Closed(error) {}
+func (r *ackingReceiver) Closed(error) {}
 
 // publishN publishes n messages with at most window of them in flight.
 func publishN(p *topic.Producer, n, window int) {

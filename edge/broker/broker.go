@@ -106,9 +106,9 @@ func (b *Broker) loadMetadata() error {
 	} else if err != nil {
 		return fmt.Errorf("save start count: %w", err)
 	}
-	for _, r := range b.Summaries() {
-		b.topics.known[r.Name] = struct{}{}
-		b.limiter.Metadata().Add(recordBytes(r.Name))
+	for _, summary := range b.Summaries() {
+		b.topics.known[summary.Name] = struct{}{}
+		b.limiter.Metadata().Add(recordBytes(summary.Name))
 	}
 	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
 	if b.roleQuota, err = catalog.LoadRoleQuota(b.auth, limits, b.Exists); err != nil {
@@ -173,7 +173,7 @@ func (b *Broker) Options() Options { return b.opts }
 
 // Summaries returns a summary of every stored topic, loaded or not.
 func (b *Broker) Summaries() []edge.TopicSummary {
-	return slices.DeleteFunc(b.store.Summaries(), func(r edge.TopicSummary) bool { return r.Name.IsCompactedLog() })
+	return slices.DeleteFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name.IsCompactedLog() })
 }
 
 // Exists reports whether a topic exists, loaded or not.

@@ -22,17 +22,17 @@ type fakeHost struct {
 	uptime atomic.Int64
 }
 
-func (m *fakeHost) options(o *broker.Options) {
-	o.Boot = m.boot
-	o.Clock = func() time.Time { return m.wall.Add(time.Duration(m.uptime.Load() + m.offset.Load())) }
-	o.SinceBoot = func() time.Duration { return time.Second + time.Duration(m.uptime.Load()) }
-	o.Synchronized = func() bool { return m.synced }
+func (h *fakeHost) options(o *broker.Options) {
+	o.Boot = h.boot
+	o.Clock = func() time.Time { return h.wall.Add(time.Duration(h.uptime.Load() + h.offset.Load())) }
+	o.SinceBoot = func() time.Duration { return time.Second + time.Duration(h.uptime.Load()) }
+	o.Synchronized = func() bool { return h.synced }
 	o.EarliestTime = baseTime.AddDate(-1, 0, 0)
 }
 
-func (m *fakeHost) advance(d time.Duration) { m.uptime.Add(int64(d)) }
+func (h *fakeHost) advance(d time.Duration) { h.uptime.Add(int64(d)) }
 
-func (m *fakeHost) step(d time.Duration) { m.offset.Add(int64(d)) }
+func (h *fakeHost) step(d time.Duration) { h.offset.Add(int64(d)) }
 
 var baseTime = time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
 

@@ -361,8 +361,8 @@ func TestObsoleteCompactedLedgersAreDeleted(t *testing.T) {
 	topic := k.topic("old")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	hidden := func() (n int) {
-		for _, r := range k.store.Summaries() {
-			if r.Name.Domain != edge.Persistent {
+		for _, summary := range k.store.Summaries() {
+			if summary.Name.Domain != edge.Persistent {
 				n++
 			}
 		}
@@ -486,7 +486,7 @@ func TestClosingTopicCancelsCompaction(t *testing.T) {
 		t.Errorf("status = %+v, want a canceled compaction", st)
 	}
 	eventually(t, "no compacted ledger remains", func() bool {
-		return !slices.ContainsFunc(k.store.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Domain != edge.Persistent })
+		return !slices.ContainsFunc(k.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name.Domain != edge.Persistent })
 	})
 }
 
@@ -587,9 +587,9 @@ func (k *kit) damageCopy(origin edge.Position) {
 	var hidden []edge.TopicName
 	eventually(k.T, "one compacted ledger is left", func() bool {
 		hidden = nil
-		for _, r := range k.store.Summaries() {
-			if r.Name.Domain != edge.Persistent {
-				hidden = append(hidden, r.Name)
+		for _, summary := range k.store.Summaries() {
+			if summary.Name.Domain != edge.Persistent {
+				hidden = append(hidden, summary.Name)
 			}
 		}
 		return len(hidden) == 1

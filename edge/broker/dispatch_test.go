@@ -547,9 +547,9 @@ type countingClock struct {
 	reads atomic.Int64
 }
 
-func (w *countingClock) now() time.Time {
-	w.reads.Add(1)
-	return time.UnixMilli(w.ms.Load())
+func (c *countingClock) now() time.Time {
+	c.reads.Add(1)
+	return time.UnixMilli(c.ms.Load())
 }
 
 func TestDelayedEntriesBeyondTrackerLimitAreDelivered(t *testing.T) {

@@ -32,22 +32,22 @@ func (m *monitor) deleteInactive(now time.Time) {
 		open[t.Name()] = t
 	}
 	opened := 0
-	for _, r := range m.broker.Summaries() {
-		policies := m.broker.catalog.Effective(r.Name)
-		expires := policies.SubscriptionExpiry != nil && *policies.SubscriptionExpiry > 0 && r.Subscriptions > 0
-		if !expires && !policies.InactiveTopics.Applies(&r) {
+	for _, summary := range m.broker.Summaries() {
+		policies := m.broker.catalog.Effective(summary.Name)
+		expires := policies.SubscriptionExpiry != nil && *policies.SubscriptionExpiry > 0 && summary.Subscriptions > 0
+		if !expires && !policies.InactiveTopics.Applies(&summary) {
 			continue
 		}
-		l, t := before[r.Name], open[r.Name]
+		l, t := before[summary.Name], open[summary.Name]
 		if l == nil {
 			l = &inactivity{topicSince: now}
 		}
-		m.inactive[r.Name] = l
+		m.inactive[summary.Name] = l
 		if t != nil {
 			l.observe(t, now)
 		}
-		if p := policies.InactiveTopics; p.Applies(&r) && now.Sub(l.topicSince) >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(now.Sub(l.topicSince)) {
-			m.logDeletion(m.broker.Delete(m.broker.ctx, r.Name, false), "topic", r.Name, "")
+		if p := policies.InactiveTopics; p.Applies(&summary) && now.Sub(l.topicSince) >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(now.Sub(l.topicSince)) {
+			m.logDeletion(m.broker.Delete(m.broker.ctx, summary.Name, false), "topic", summary.Name, "")
 			continue
 		}
 		if !expires {
@@ -57,24 +57,24 @@ func (m *monitor) deleteInactive(now time.Time) {
 		switch {
 		case t != nil:
 			for _, name := range due {
-				m.logDeletion(t.Subscriptions().Delete(m.broker.ctx, name, false), "subscription", r.Name, name)
+				m.logDeletion(t.Subscriptions().Delete(m.broker.ctx, name, false), "subscription", summary.Name, name)
 			}
 		case (l.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round observes it
 			opened++
-			_, _ = m.broker.Open(m.broker.ctx, r.Name, false) // a later round retries after a failure
+			_, _ = m.broker.Open(m.broker.ctx, summary.Name, false) // a later round retries after a failure
 		}
 	}
 }
 
 // observe updates l from a loaded topic.
-func (l *inactivity) observe(t *topic.Topic, now time.Time) {
+func (in *inactivity) observe(t *topic.Topic, now time.Time) {
 	if used, idle := t.IdleSince(); !idle {
-		l.topicSince = now
-	} else if used.After(l.topicSince) {
-		l.topicSince = used
+		in.topicSince = now
+	} else if used.After(in.topicSince) {
+		in.topicSince = used
 	}
-	before := l.subsSince
-	l.subsSince = map[string]time.Time{}
+	before := in.subsSince
+	in.subsSince = map[string]time.Time{}
 	for _, s := range t.Subscriptions().Expirable() {
 		since, ok := before[s.Name]
 		switch {
@@ -83,13 +83,13 @@ func (l *inactivity) observe(t *topic.Topic, now time.Time) {
 		case s.LastLeft.After(since):
 			since = s.LastLeft
 		}
-		l.subsSince[s.Name] = since
+		in.subsSince[s.Name] = since
 	}
 }
 
 // expiredSubscriptions returns the subscriptions that have had no consumers since the given time.
-func (l *inactivity) expiredSubscriptions(since time.Time) (names []string) {
-	for name, at := range l.subsSince {
+func (in *inactivity) expiredSubscriptions(since time.Time) (names []string) {
+	for name, at := range in.subsSince {
 		if !at.After(since) {
 			names = append(names, name)
 		}

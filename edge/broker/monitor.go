@@ -95,12 +95,12 @@ func (m *monitor) unloadIdle(t *topic.Topic, now time.Time) {
 // deleted too.
 func (m *monitor) excessAcked() (excess int64, full bool) {
 	var kept, retained, backlog int64
-	for _, r := range m.broker.store.Summaries() {
-		backlog += r.BacklogBytes
-		if m.broker.catalog.Retains(r.Name) {
-			retained += r.Bytes - r.BacklogBytes
+	for _, summary := range m.broker.store.Summaries() {
+		backlog += summary.BacklogBytes
+		if m.broker.catalog.Retains(summary.Name) {
+			retained += summary.Bytes - summary.BacklogBytes
 		} else {
-			kept += r.Bytes - r.BacklogBytes
+			kept += summary.Bytes - summary.BacklogBytes
 		}
 	}
 	if m.broker.env.DiskFull() {
@@ -116,9 +116,9 @@ const maxLoadsPerRound = 10
 // loadForTrim loads the unloaded topics with the most acknowledged data, so that the next round
 // trims them.
 func (m *monitor) loadForTrim(excess int64) {
-	acked := func(r *edge.TopicSummary) int64 { return r.Bytes - r.BacklogBytes }
-	unloaded := slices.DeleteFunc(m.broker.Summaries(), func(r edge.TopicSummary) bool {
-		return acked(&r) <= 0 || m.broker.topics.hasHandle(r.Name)
+	acked := func(summary *edge.TopicSummary) int64 { return summary.Bytes - summary.BacklogBytes }
+	unloaded := slices.DeleteFunc(m.broker.Summaries(), func(summary edge.TopicSummary) bool {
+		return acked(&summary) <= 0 || m.broker.topics.hasHandle(summary.Name)
 	})
 	slices.SortFunc(unloaded, func(a, b edge.TopicSummary) int { return cmp.Compare(acked(&b), acked(&a)) })
 	for i := range unloaded[:min(len(unloaded), maxLoadsPerRound)] {
@@ -152,22 +152,22 @@ func (m *monitor) loadForTTL() {
 	}
 	now := m.broker.opts.Clock().UnixMilli()
 	left := maxLoadsPerRound
-	for _, r := range m.broker.Summaries() {
-		if r.BacklogBytes == 0 {
-			delete(m.ttlAppliedUpTo, r.Name)
+	for _, summary := range m.broker.Summaries() {
+		if summary.BacklogBytes == 0 {
+			delete(m.ttlAppliedUpTo, summary.Name)
 			continue
 		}
-		if left == 0 || m.ttlAppliedUpTo[r.Name] == r.End || m.broker.topics.hasHandle(r.Name) {
+		if left == 0 || m.ttlAppliedUpTo[summary.Name] == summary.End || m.broker.topics.hasHandle(summary.Name) {
 			continue
 		}
-		ttl := m.broker.catalog.Effective(r.Name).TTL
-		if ttl == nil || *ttl <= 0 || r.LastAppend >= now-*ttl*1000 {
+		ttl := m.broker.catalog.Effective(summary.Name).TTL
+		if ttl == nil || *ttl <= 0 || summary.LastAppend >= now-*ttl*1000 {
 			continue
 		}
 		left--
-		m.ttlAppliedUpTo[r.Name] = r.End
-		if t, err := m.broker.Open(m.broker.ctx, r.Name, false); err != nil {
-			m.broker.opts.Logger.Warn("failed to load a topic to apply its TTL", "topic", r.Name.String(), "err", err)
+		m.ttlAppliedUpTo[summary.Name] = summary.End
+		if t, err := m.broker.Open(m.broker.ctx, summary.Name, false); err != nil {
+			m.broker.opts.Logger.Warn("failed to load a topic to apply its TTL", "topic", summary.Name.String(), "err", err)
 		} else if m.broker.pressure.High(0) { // it would be unloaded before the next round
 			t.Retention().ApplyTTL()
 		}

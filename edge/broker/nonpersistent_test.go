@@ -160,11 +160,11 @@ type retainingReceiver struct {
 	got []edge.Delivery
 }
 
-func (h *retainingReceiver) WritableBytes() int { return 1 << 20 }
+func (r *retainingReceiver) WritableBytes() int { return 1 << 20 }
 
 func (*retainingReceiver) Flush() {}
 
-func (h *retainingReceiver) Deliver(d edge.Delivery) { h.got = append(h.got, d) }
+func (r *retainingReceiver) Deliver(d edge.Delivery) { r.got = append(r.got, d) }
 
 // Consumers of all types connect and disconnect during publishing. Messages must be delivered at
 // most once and in producer order, and no memory may leak.

@@ -25,7 +25,7 @@ const (
 	maxOrphanedGaps = 1_000
 )
 
-func (l *OrphanedGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscription }
+func (o *OrphanedGaps) key() string { return keyGaps + o.Birth + "/" + o.Subscription }
 
 // saveOrphanedGaps saves the gaps of a closed topic that is about to be deleted. A failure does not
 // prevent the deletion, whose purpose may be to free space.
@@ -52,9 +52,9 @@ func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 // OrphanedGaps returns the unreported gaps of all deleted topics.
 func (b *Broker) OrphanedGaps() (all []OrphanedGaps, err error) {
 	err = b.store.ScanValues(keyGaps, func(_ string, value []byte) bool {
-		var l OrphanedGaps
-		if json.Unmarshal(value, &l) == nil {
-			all = append(all, l)
+		var o OrphanedGaps
+		if json.Unmarshal(value, &o) == nil {
+			all = append(all, o)
 		}
 		return true
 	})
@@ -63,14 +63,14 @@ func (b *Broker) OrphanedGaps() (all []OrphanedGaps, err error) {
 
 // DeleteOrphanedGaps deletes a record that OrphanedGaps has returned. It does not wait for the
 // commit.
-func (b *Broker) DeleteOrphanedGaps(l *OrphanedGaps) { b.store.PutValue(l.key(), nil, func(error) {}) }
+func (b *Broker) DeleteOrphanedGaps(o *OrphanedGaps) { b.store.PutValue(o.key(), nil, func(error) {}) }
 
 // deleteStaleGaps deletes, at startup, the records of topics whose deletion did not complete. Their
 // cursors still have the gaps.
 func (b *Broker) deleteStaleGaps() error {
 	all, err := b.OrphanedGaps()
 	for i := range all {
-		if slices.ContainsFunc(b.store.Summaries(), func(r edge.TopicSummary) bool { return r.IncarnationID == all[i].Birth }) {
+		if slices.ContainsFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.IncarnationID == all[i].Birth }) {
 			b.DeleteOrphanedGaps(&all[i])
 		}
 	}

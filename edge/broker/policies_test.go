@@ -29,9 +29,9 @@ const defaultNamespace = "public/default"
 // fakeClock is a wall clock that moves only when advance is called.
 type fakeClock struct{ passed atomic.Int64 }
 
-func (w *fakeClock) time() time.Time { return time.Unix(2_000_000_000, w.passed.Load()) }
+func (c *fakeClock) time() time.Time { return time.Unix(2_000_000_000, c.passed.Load()) }
 
-func (w *fakeClock) advance(d time.Duration) { w.passed.Add(int64(d)) }
+func (c *fakeClock) advance(d time.Duration) { c.passed.Add(int64(d)) }
 
 func TestTopicPoliciesOverrideNamespacePolicies(t *testing.T) {
 	k := newKit(t, nil)

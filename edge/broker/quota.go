@@ -95,18 +95,18 @@ func (s *storeQuota) backlogs() (records []edge.TopicSummary, total int64) {
 // dropOldest drops excess bytes of the oldest messages, starting with the topic that has the
 // largest backlog.
 func (s *storeQuota) dropOldest(records []edge.TopicSummary, excess int64) {
-	records = slices.DeleteFunc(records, func(r edge.TopicSummary) bool { return r.Name.IsCompactedLog() })
+	records = slices.DeleteFunc(records, func(summary edge.TopicSummary) bool { return summary.Name.IsCompactedLog() })
 	slices.SortFunc(records, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
-	for _, r := range records {
-		if excess <= 0 || r.BacklogBytes == 0 {
+	for _, summary := range records {
+		if excess <= 0 || summary.BacklogBytes == 0 {
 			return
 		}
 		ctx, cancel := context.WithTimeout(s.broker.ctx, 10*time.Second)
-		t, err := s.broker.Open(ctx, r.Name, false)
+		t, err := s.broker.Open(ctx, summary.Name, false)
 		cancel()
 		if err != nil {
 			continue
 		}
-		excess -= t.Retention().DropOldest(min(excess, r.BacklogBytes), "the store is full; dropped the oldest messages")
+		excess -= t.Retention().DropOldest(min(excess, summary.BacklogBytes), "the store is full; dropped the oldest messages")
 	}
 }

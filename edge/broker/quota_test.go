@@ -409,8 +409,8 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 	p, _ := k.producer(to, edge.ProducerOptions{})
 	k.publish(p, "a", "b", "c")
 	kept := func() (n int64) {
-		for _, r := range k.broker.Summaries() {
-			n += r.Bytes
+		for _, summary := range k.broker.Summaries() {
+			n += summary.Bytes
 		}
 		return n
 	}

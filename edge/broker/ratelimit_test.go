@@ -33,9 +33,9 @@ func runThrottled(t *testing.T, rate catalog.PublishRate, test func(k throttled)
 	})
 }
 
-func (k throttled) setRate(r *catalog.PublishRate) {
-	k.Helper()
-	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.PublishRate = r })
+func (th throttled) setRate(r *catalog.PublishRate) {
+	th.Helper()
+	th.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.PublishRate = r })
 	synctest.Wait()
 }
 
@@ -46,30 +46,30 @@ type publishCounts struct {
 	last                     atomic.Int64
 }
 
-func (a *publishCounts) callback(n int64) func(edge.Receipt, error) {
+func (c *publishCounts) callback(n int64) func(edge.Receipt, error) {
 	return func(_ edge.Receipt, err error) {
 		switch {
 		case err == nil:
-			a.stored.Add(1)
+			c.stored.Add(1)
 		case errors.Is(err, edge.ErrClosed):
-			a.dropped.Add(1)
+			c.dropped.Add(1)
 		default:
-			a.refused.Add(1)
+			c.refused.Add(1)
 		}
-		if a.last.Swap(n) != n-1 {
-			a.outOfOrder.Store(true)
+		if c.last.Swap(n) != n-1 {
+			c.outOfOrder.Store(true)
 		}
 	}
 }
 
 // send publishes n messages that hold memory leases, with sequence IDs starting at from.
-func (k throttled) send(p *topic.Producer, a *publishCounts, from, n int, body string) {
-	k.Helper()
+func (th throttled) send(p *topic.Producer, a *publishCounts, from, n int, body string) {
+	th.Helper()
 	for i := range n {
 		m := message(body)
 		var ok bool
-		if m.Lease, ok = k.broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data))); !ok {
-			k.Fatal("the publish pool is exhausted")
+		if m.Lease, ok = th.broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data))); !ok {
+			th.Fatal("the publish pool is exhausted")
 		}
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(from+i), int64(from+i)
 		p.Publish(m, a.callback(int64(from+i)))
@@ -77,10 +77,10 @@ func (k throttled) send(p *topic.Producer, a *publishCounts, from, n int, body s
 	synctest.Wait()
 }
 
-func (k throttled) wantStored(a *publishCounts, want int64, when string) {
-	k.Helper()
+func (th throttled) wantStored(a *publishCounts, want int64, when string) {
+	th.Helper()
 	if n := a.stored.Load(); n != want || a.outOfOrder.Load() {
-		k.Fatalf("%d messages stored %s, want %d; out of order: %t", n, when, want, a.outOfOrder.Load())
+		th.Fatalf("%d messages stored %s, want %d; out of order: %t", n, when, want, a.outOfOrder.Load())
 	}
 }
 

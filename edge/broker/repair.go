@@ -61,13 +61,13 @@ func (b *Broker) replacementFor(key string) (value []byte, action string, err er
 
 // scanAllTopics visits the metadata of every stored entry, topic by topic. No topic may be loaded.
 func (b *Broker) scanAllTopics(visit func(edge.TopicName, edge.Position, *edge.EntryMetadata)) error {
-	for _, r := range b.Summaries() {
-		l, err := b.store.OpenLog(r.Name, nil)
+	for _, summary := range b.Summaries() {
+		l, err := b.store.OpenLog(summary.Name, nil)
 		if err != nil {
 			return err
 		}
 		err = l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, m edge.EntryMetadata) bool {
-			visit(r.Name, p, &m)
+			visit(summary.Name, p, &m)
 			return true
 		})
 		if closeErr := async.Wait(b.ctx, l.Close); !errors.Is(closeErr, edge.ErrStoreFull) { // nothing was written

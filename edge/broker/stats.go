@@ -28,8 +28,8 @@ func (b *Broker) Stats() Stats {
 	}
 	st.RateIn, st.ThroughputIn, st.RateOut, st.ThroughputOut = b.env.Rates()
 	st.Topics = b.topics.count()
-	for _, r := range b.Summaries() {
-		st.Subscriptions += r.Subscriptions
+	for _, summary := range b.Summaries() {
+		st.Subscriptions += summary.Subscriptions
 	}
 	return st
 }

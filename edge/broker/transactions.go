@@ -20,9 +20,9 @@ func (p txnParticipants) LastPosition(name edge.TopicName) edge.Position {
 	if !b.Exists(name) {
 		return edge.Position{}
 	}
-	for _, r := range b.store.Summaries() {
-		if r.Name == name {
-			return r.End
+	for _, summary := range b.store.Summaries() {
+		if summary.Name == name {
+			return summary.End
 		}
 	}
 	return edge.Position{}

@@ -331,8 +331,8 @@ func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte
 		return []byte("{}"), "recreated with default settings"
 	case strings.HasPrefix(key, keyPartitions):
 		n := 0
-		for _, r := range topics() {
-			if base, i := r.Name.Partition(); i >= 0 && keyPartitions+base.String() == key {
+		for _, summary := range topics() {
+			if base, i := summary.Name.Partition(); i >= 0 && keyPartitions+base.String() == key {
 				n = max(n, i+1)
 				value = strconv.AppendInt(nil, int64(n), 10)
 			}

@@ -81,8 +81,8 @@ func (r *Retention) Covers(inactive time.Duration) bool {
 }
 
 // Applies reports whether the policy deletes a topic once it has no clients. p may be nil.
-func (p *InactiveTopics) Applies(r *edge.TopicSummary) bool {
-	return p != nil && p.Delete && (r.Subscriptions == 0 || p.Mode == InactiveCaughtUp && r.BacklogBytes == 0)
+func (t *InactiveTopics) Applies(r *edge.TopicSummary) bool {
+	return t != nil && t.Delete && (r.Subscriptions == 0 || t.Mode == InactiveCaughtUp && r.BacklogBytes == 0)
 }
 
 // Enabled reports whether r sets a limit. r may be nil.

@@ -35,8 +35,8 @@ type Resource struct {
 	Subscription string
 }
 
-func (m Resource) key() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", m.Topic.String(), m.Subscription))
+func (r Resource) key() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", r.Topic.String(), r.Subscription))
 	return fmt.Sprintf("%s%x", keyOwner, sum[:16])
 }
 

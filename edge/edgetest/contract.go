@@ -52,9 +52,9 @@ func TestStore(t *testing.T, h Harness) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			b := &fixture{T: t, h: h, store: h.Open(t)}
-			t.Cleanup(func() { b.check(b.store.Close()) })
-			c.run(t, b)
+			f := &fixture{T: t, h: h, store: h.Open(t)}
+			t.Cleanup(func() { f.check(f.store.Close()) })
+			c.run(t, f)
 		})
 	}
 }
@@ -69,17 +69,17 @@ type fixture struct {
 // callbackTimeout bounds the wait for a completion callback.
 const callbackTimeout = 30 * time.Second
 
-func (b *fixture) check(err error) {
-	b.Helper()
+func (f *fixture) check(err error) {
+	f.Helper()
 	if err != nil {
-		b.Fatal(err)
+		f.Fatal(err)
 	}
 }
 
-func (b *fixture) want(err, target error) {
-	b.Helper()
+func (f *fixture) want(err, target error) {
+	f.Helper()
 	if !errors.Is(err, target) {
-		b.Fatalf("error %v, want %v", err, target)
+		f.Fatalf("error %v, want %v", err, target)
 	}
 }
 
@@ -87,17 +87,17 @@ func topicName(local string) edge.TopicName {
 	return edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}
 }
 
-func (b *fixture) open(local string, reserved ...string) edge.Log {
-	b.Helper()
-	l, err := b.store.OpenLog(topicName(local), reserved)
-	b.check(err)
+func (f *fixture) open(local string, reserved ...string) edge.Log {
+	f.Helper()
+	l, err := f.store.OpenLog(topicName(local), reserved)
+	f.check(err)
 	return l
 }
 
-func (b *fixture) reopen() {
-	b.Helper()
-	b.check(b.store.Close())
-	b.store = b.h.Reopen(b.T, b.store)
+func (f *fixture) reopen() {
+	f.Helper()
+	f.check(f.store.Close())
+	f.store = f.h.Reopen(f.T, f.store)
 }
 
 // await calls an asynchronous method and waits for its completion callback.
@@ -113,9 +113,9 @@ func await(call func(done func(error))) error {
 }
 
 // do is like await, but fails the test on an error.
-func (b *fixture) do(call func(done func(error))) {
-	b.Helper()
-	b.check(await(call))
+func (f *fixture) do(call func(done func(error))) {
+	f.Helper()
+	f.check(await(call))
 }
 
 // message returns the i'th test message. Consecutive messages differ in size and metadata.
@@ -130,8 +130,8 @@ func message(i int) edge.Message {
 }
 
 // appendAll appends messages and waits until all are stored.
-func (b *fixture) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
-	b.Helper()
+func (f *fixture) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
+	f.Helper()
 	entries := make([]edge.Entry, 0, len(messages))
 	errs := make(chan error, len(messages))
 	for _, m := range messages {
@@ -143,36 +143,36 @@ func (b *fixture) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 	for range messages {
 		select {
 		case err := <-errs:
-			b.check(err)
+			f.check(err)
 		case <-time.After(callbackTimeout):
-			b.Fatal("timed out waiting for an append")
+			f.Fatal("timed out waiting for an append")
 		}
 	}
 	return entries
 }
 
 // fill appends n test messages, starting at number from.
-func (b *fixture) fill(l edge.Log, from, n int) []edge.Entry {
-	b.Helper()
+func (f *fixture) fill(l edge.Log, from, n int) []edge.Entry {
+	f.Helper()
 	messages := make([]edge.Message, n)
 	for i := range messages {
 		messages[i] = message(from + i)
 	}
-	return b.appendAll(l, messages...)
+	return f.appendAll(l, messages...)
 }
 
 // all is the range of all positions.
 var all = edge.Range{First: edge.Earliest, Last: edge.Latest}
 
-func (b *fixture) readAll(l edge.Log) []edge.Entry {
-	b.Helper()
+func (f *fixture) readAll(l edge.Log) []edge.Entry {
+	f.Helper()
 	var entries []edge.Entry
 	next := edge.Range{First: l.Ledgers().Start(), Last: edge.Latest}
 	for {
 		batch, err := l.Read([]edge.Range{next}, 100, 1<<20)
-		b.check(err)
+		f.check(err)
 		if len(batch.Lost) > 0 {
-			b.Fatalf("lost %v", batch.Lost)
+			f.Fatalf("lost %v", batch.Lost)
 		}
 		if len(batch.Entries) == 0 {
 			return entries

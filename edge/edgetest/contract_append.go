@@ -24,13 +24,13 @@ func fullMetadata() edge.EntryMetadata {
 	}
 }
 
-func testAppend(t *testing.T, b *fixture) {
-	l := b.open("append")
+func testAppend(t *testing.T, f *fixture) {
+	l := f.open("append")
 	start := l.Ledgers().Open.Start()
 	full := edge.Message{Meta: fullMetadata(), Data: []byte("full")}
 	bare := edge.Message{Meta: edge.EntryMetadata{SequenceID: 1, HighestSequenceID: 1, Messages: 1, Schema: []byte{}}, Data: []byte{}}
-	entries := b.appendAll(l, full, bare)
-	entries = append(entries, b.fill(l, 0, 40)...)
+	entries := f.appendAll(l, full, bare)
+	entries = append(entries, f.fill(l, 0, 40)...)
 	index := uint64(0)
 	for i, e := range entries {
 		if want := (edge.Position{Ledger: start.Ledger, Entry: int64(i)}); e.Position != want {
@@ -42,23 +42,23 @@ func testAppend(t *testing.T, b *fixture) {
 		index += uint64(e.Meta.Messages)
 	}
 	for round := range 2 {
-		got := b.readAll(l)
+		got := f.readAll(l)
 		if !reflect.DeepEqual(got, entries) {
 			t.Fatalf("round %d: read\n%+v\nwant\n%+v", round, got, entries)
 		}
-		b.reopen()
-		l = b.open("append")
+		f.reopen()
+		l = f.open("append")
 	}
-	if e := b.fill(l, 40, 1)[0]; e.Index != index || e.Position.Less(entries[len(entries)-1].Position) {
+	if e := f.fill(l, 40, 1)[0]; e.Index != index || e.Position.Less(entries[len(entries)-1].Position) {
 		t.Fatalf("after reopening at %v with index %d, want %d", e.Position, e.Index, index)
 	}
 }
 
 // testBufferReuse checks that the caller may reuse a message's buffers in the callback.
-func testBufferReuse(t *testing.T, b *fixture) {
-	l := b.open("bytes")
+func testBufferReuse(t *testing.T, f *fixture) {
+	l := f.open("bytes")
 	full := edge.Message{Meta: fullMetadata(), Data: []byte("full")}
-	b.do(func(done func(error)) {
+	f.do(func(done func(error)) {
 		l.Append(full, func(_ edge.Entry, err error) {
 			for _, part := range [][]byte{full.Data, full.Meta.Schema} {
 				clear(part)
@@ -66,14 +66,14 @@ func testBufferReuse(t *testing.T, b *fixture) {
 			done(err)
 		})
 	})
-	got := b.readAll(l)
+	got := f.readAll(l)
 	if len(got) != 1 || string(got[0].Data) != "full" || !reflect.DeepEqual(got[0].Meta, fullMetadata()) {
 		t.Errorf("read %+v", got)
 	}
 }
 
-func testBarrier(t *testing.T, b *fixture) {
-	l := b.open("barrier")
+func testBarrier(t *testing.T, f *fixture) {
+	l := f.open("barrier")
 	var mu sync.Mutex
 	var order []int
 	note := func(i int) {
@@ -92,7 +92,7 @@ func testBarrier(t *testing.T, b *fixture) {
 			l.Recover(func(error) { note(i) })
 		}
 	}
-	b.do(l.Barrier)
+	f.do(l.Barrier)
 	for i := range n {
 		if order[i] != i {
 			t.Fatalf("callbacks ran in order %v", order)
@@ -100,14 +100,14 @@ func testBarrier(t *testing.T, b *fixture) {
 	}
 }
 
-func testLeases(t *testing.T, b *fixture) {
+func testLeases(t *testing.T, f *fixture) {
 	limiter := memory.NewLimiter(1 << 20)
-	l := b.open("grants")
+	l := f.open("grants")
 	send := func() {
 		m := message(1)
 		var err error
 		m.Lease, err = limiter.Acquire(context.Background(), memory.PoolPublish, 1000)
-		b.check(err)
+		f.check(err)
 		if err := await(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) }); err != nil {
 			t.Logf("refused: %v", err)
 		}
@@ -116,35 +116,35 @@ func testLeases(t *testing.T, b *fixture) {
 		}
 	}
 	send()
-	b.h.Fail(b.store, edge.ErrStoreFull)
+	f.h.Fail(f.store, edge.ErrStoreFull)
 	send()
 	send()
-	b.h.Fail(b.store, nil)
-	b.do(l.Close)
+	f.h.Fail(f.store, nil)
+	f.do(l.Close)
 	send()
 }
 
-func testFailure(t *testing.T, b *fixture) {
-	l, other := b.open("failing"), b.open("other")
-	kept := b.fill(l, 0, 3)
+func testFailure(t *testing.T, f *fixture) {
+	l, other := f.open("failing"), f.open("other")
+	kept := f.fill(l, 0, 3)
 	cause := errors.New("cause")
-	b.h.Fail(b.store, cause)
+	f.h.Fail(f.store, cause)
 	try := func(l edge.Log) error {
 		return await(func(done func(error)) { l.Append(message(9), func(_ edge.Entry, err error) { done(err) }) })
 	}
-	b.want(try(l), cause)
-	b.h.Fail(b.store, nil)
-	b.want(try(l), edge.ErrLogFailed)
-	b.want(await(l.Barrier), edge.ErrLogFailed)
-	b.check(try(other))
-	b.check(await(l.Recover))
-	b.check(await(l.Barrier))
-	kept = append(kept, b.fill(l, 3, 2)...)
-	if got := b.readAll(l); !reflect.DeepEqual(got, kept) {
+	f.want(try(l), cause)
+	f.h.Fail(f.store, nil)
+	f.want(try(l), edge.ErrLogFailed)
+	f.want(await(l.Barrier), edge.ErrLogFailed)
+	f.check(try(other))
+	f.check(await(l.Recover))
+	f.check(await(l.Barrier))
+	kept = append(kept, f.fill(l, 3, 2)...)
+	if got := f.readAll(l); !reflect.DeepEqual(got, kept) {
 		t.Fatalf("read %v, want %v", got, kept)
 	}
-	b.reopen()
-	if got := b.readAll(b.open("failing")); !reflect.DeepEqual(got, kept) {
+	f.reopen()
+	if got := f.readAll(f.open("failing")); !reflect.DeepEqual(got, kept) {
 		t.Fatalf("after reopening %v, want %v", got, kept)
 	}
 }

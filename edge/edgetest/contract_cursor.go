@@ -9,16 +9,16 @@ import (
 	"wayside/edge"
 )
 
-func (b *fixture) cursors(l edge.Log) map[string]edge.CursorState {
-	b.Helper()
+func (f *fixture) cursors(l edge.Log) map[string]edge.CursorState {
+	f.Helper()
 	c, err := l.Cursors()
-	b.check(err)
+	f.check(err)
 	return c
 }
 
-func (b *fixture) save(l edge.Log, name string, s edge.CursorState) {
-	b.Helper()
-	b.do(func(done func(error)) { l.SaveCursor(name, func() edge.CursorState { return s }, done) })
+func (f *fixture) save(l edge.Log, name string, s edge.CursorState) {
+	f.Helper()
+	f.do(func(done func(error)) { l.SaveCursor(name, func() edge.CursorState { return s }, done) })
 }
 
 func fullCursor(p edge.Position) edge.CursorState {
@@ -33,36 +33,36 @@ func fullCursor(p edge.Position) edge.CursorState {
 	}
 }
 
-func testCursors(t *testing.T, b *fixture) {
-	l := b.open("cursors", "reserved", "other")
+func testCursors(t *testing.T, f *fixture) {
+	l := f.open("cursors", "reserved", "other")
 	start := edge.CursorState{MarkDelete: l.Ledgers().Start()}
 	want := map[string]edge.CursorState{"reserved": start, "other": start}
 	expect := func() {
 		t.Helper()
-		if got := b.cursors(l); !reflect.DeepEqual(got, want) {
+		if got := f.cursors(l); !reflect.DeepEqual(got, want) {
 			t.Fatalf("cursors %+v\nwant %+v", got, want)
 		}
 	}
 	expect()
-	e := b.fill(l, 0, 10)
+	e := f.fill(l, 0, 10)
 	want["full"] = fullCursor(e[3].Position)
 	want["bare"] = edge.CursorState{MarkDelete: e[9].Position}
 	want[""] = edge.CursorState{MarkDelete: e[1].Position}
 	for name, s := range want {
-		b.save(l, name, s)
+		f.save(l, name, s)
 	}
 	expect()
-	b.do(func(done func(error)) { l.DeleteCursor("other", done) })
-	b.do(func(done func(error)) { l.DeleteCursor("unknown", done) })
+	f.do(func(done func(error)) { l.DeleteCursor("other", done) })
+	f.do(func(done func(error)) { l.DeleteCursor("unknown", done) })
 	delete(want, "other")
 	expect()
-	b.reopen()
-	l = b.open("cursors")
+	f.reopen()
+	l = f.open("cursors")
 	expect()
 }
 
-func testCursorOrder(t *testing.T, b *fixture) {
-	l := b.open("order")
+func testCursorOrder(t *testing.T, f *fixture) {
+	l := f.open("order")
 	at := func(i int64) func() edge.CursorState {
 		return func() edge.CursorState { return edge.CursorState{MarkDelete: edge.Position{Ledger: 1 << 40, Entry: i}} }
 	}
@@ -85,16 +85,16 @@ func testCursorOrder(t *testing.T, b *fixture) {
 		l.SaveCursor("gone", at(5), nil)
 		push()
 		l.DeleteCursor("gone", none)
-		b.do(l.Barrier)
-		b.save(l, "last", at(6)())
+		f.do(l.Barrier)
+		f.save(l, "last", at(6)())
 		// "saved" has no callback, so it is written with some later commit.
-		waitFor(t, func() bool { return b.cursors(l)["saved"].MarkDelete.Entry == 2 })
-		got := b.cursors(l)
+		waitFor(t, func() bool { return f.cursors(l)["saved"].MarkDelete.Entry == 2 })
+		got := f.cursors(l)
 		if len(got) != 3 || got["twice"].MarkDelete.Entry != 4 || got["last"].MarkDelete.Entry != 6 {
 			t.Fatalf("round %d: %+v", round, got)
 		}
-		b.do(l.Roll)
-		b.do(func(done func(error)) { l.Trim(edge.Latest, done) })
+		f.do(l.Roll)
+		f.do(func(done func(error)) { l.Trim(edge.Latest, done) })
 	}
 }
 
@@ -113,30 +113,30 @@ func waitFor(t *testing.T, holds func() bool) {
 	}
 }
 
-func testCursorLate(t *testing.T, b *fixture) {
-	l := b.open("late")
+func testCursorLate(t *testing.T, f *fixture) {
+	l := f.open("late")
 	var now atomic.Int64
 	state := func() edge.CursorState {
-		b.cursors(l) // must not deadlock: the store holds no lock that reads need
+		f.cursors(l) // must not deadlock: the store holds no lock that reads need
 		return edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: now.Load()}}
 	}
 	for i := range int64(100) {
 		now.Store(i)
 		l.SaveCursor("c", state, nil)
 	}
-	waitFor(t, func() bool { return b.cursors(l)["c"].MarkDelete.Entry == 99 })
+	waitFor(t, func() bool { return f.cursors(l)["c"].MarkDelete.Entry == 99 })
 	now.Store(200)
 	l.SaveCursor("c", state, nil)
-	b.do(l.Close)
-	l = b.open("late")
-	if got := b.cursors(l)["c"].MarkDelete.Entry; got != 200 {
+	f.do(l.Close)
+	l = f.open("late")
+	if got := f.cursors(l)["c"].MarkDelete.Entry; got != 200 {
 		t.Fatalf("mark-delete entry after Close = %d, want 200", got)
 	}
 }
 
-func testLargeCursor(t *testing.T, b *fixture) {
-	l := b.open("large")
-	e := b.fill(l, 0, 1)
+func testLargeCursor(t *testing.T, f *fixture) {
+	l := f.open("large")
+	e := f.fill(l, 0, 1)
 	s := edge.CursorState{MarkDelete: e[0].Position, Properties: map[string]string{"a": "b"}, Attachment: make([]byte, 3000)}
 	for i := range int64(40_000) {
 		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 10 + i/10_000, First: i % 10_000 * 3, Last: i%10_000*3 + i%2})
@@ -147,27 +147,27 @@ func testLargeCursor(t *testing.T, b *fixture) {
 	}
 	expect := func() {
 		t.Helper()
-		if got := b.cursors(l)["c"]; !reflect.DeepEqual(got, s) {
+		if got := f.cursors(l)["c"]; !reflect.DeepEqual(got, s) {
 			t.Fatalf("saved %d acknowledged ranges, loaded a different state with %d", len(s.IndividuallyAcked), len(got.IndividuallyAcked))
 		}
 	}
-	b.save(l, "c", s)
+	f.save(l, "c", s)
 	expect()
 	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:20_000]...), s.IndividuallyAcked[20_001:]...)
 	s.AckSets = s.AckSets[1:]
-	b.save(l, "c", s)
+	f.save(l, "c", s)
 	expect()
-	b.reopen()
-	l = b.open("large")
+	f.reopen()
+	l = f.open("large")
 	expect()
 	s.IndividuallyAcked, s.AckSets, s.RedeliveryCounts, s.Attachment = s.IndividuallyAcked[:3], nil, nil, nil
-	b.save(l, "c", s)
+	f.save(l, "c", s)
 	expect()
 	s.Attachment = make([]byte, 10_000)
-	b.save(l, "c", s)
+	f.save(l, "c", s)
 	expect()
-	b.do(func(done func(error)) { l.DeleteCursor("c", done) })
-	if got := b.cursors(l); len(got) != 0 {
+	f.do(func(done func(error)) { l.DeleteCursor("c", done) })
+	if got := f.cursors(l); len(got) != 0 {
 		t.Fatalf("%d cursors are left", len(got))
 	}
 }

@@ -7,10 +7,10 @@ import (
 	"wayside/edge"
 )
 
-func (b *fixture) read(l edge.Log, maxEntries, maxBytes int, want ...edge.Range) edge.ReadResult {
-	b.Helper()
+func (f *fixture) read(l edge.Log, maxEntries, maxBytes int, want ...edge.Range) edge.ReadResult {
+	f.Helper()
 	batch, err := l.Read(want, maxEntries, maxBytes)
-	b.check(err)
+	f.check(err)
 	return batch
 }
 
@@ -23,13 +23,13 @@ func positions(entries []edge.Entry) (list []edge.Position) {
 
 func between(p, q edge.Position) edge.Range { return edge.Range{First: p, Last: q} }
 
-func testRead(t *testing.T, b *fixture) {
-	l := b.open("read")
-	e := b.fill(l, 0, 20)
-	b.do(l.Roll)
-	e = append(e, b.fill(l, 20, 20)...)
-	b.do(l.Roll)
-	e = append(e, b.fill(l, 40, 5)...)
+func testRead(t *testing.T, f *fixture) {
+	l := f.open("read")
+	e := f.fill(l, 0, 20)
+	f.do(l.Roll)
+	e = append(e, f.fill(l, 20, 20)...)
+	f.do(l.Roll)
+	e = append(e, f.fill(l, 40, 5)...)
 	at := func(i int) edge.Position { return e[i].Position }
 	for _, c := range []struct {
 		name string
@@ -47,7 +47,7 @@ func testRead(t *testing.T, b *fixture) {
 		{"none", nil, nil},
 		{"twice", []edge.Range{between(at(7), at(7)), between(at(7), at(7))}, []int{7, 7}},
 	} {
-		batch := b.read(l, 100, 1<<20, c.want...)
+		batch := f.read(l, 100, 1<<20, c.want...)
 		var want []edge.Entry
 		for _, i := range c.ids {
 			want = append(want, e[i])
@@ -58,35 +58,35 @@ func testRead(t *testing.T, b *fixture) {
 	}
 }
 
-func testReadBounds(t *testing.T, b *fixture) {
-	l := b.open("bounds")
-	e := b.fill(l, 0, 30)
-	if got := b.read(l, 7, 1<<20, all).Entries; len(got) != 7 {
+func testReadBounds(t *testing.T, f *fixture) {
+	l := f.open("bounds")
+	e := f.fill(l, 0, 30)
+	if got := f.read(l, 7, 1<<20, all).Entries; len(got) != 7 {
 		t.Errorf("got %d entries, want 7", len(got))
 	}
-	if got := b.read(l, 7, 1<<20, between(e[0].Position, e[2].Position), between(e[10].Position, edge.Latest)).Entries; len(got) != 7 || got[3].Position != e[10].Position {
+	if got := f.read(l, 7, 1<<20, between(e[0].Position, e[2].Position), between(e[10].Position, edge.Latest)).Entries; len(got) != 7 || got[3].Position != e[10].Position {
 		t.Errorf("limit across ranges: got %v", positions(got))
 	}
-	if got := b.read(l, 0, 1<<20, all).Entries; len(got) != 0 {
+	if got := f.read(l, 0, 1<<20, all).Entries; len(got) != 0 {
 		t.Errorf("got %d entries, want 0", len(got))
 	}
-	if got := b.read(l, 30, 1, all).Entries; len(got) != 1 {
+	if got := f.read(l, 30, 1, all).Entries; len(got) != 1 {
 		t.Errorf("got %d entries, want 1 despite the byte limit", len(got))
 	}
 	size := len(e[0].Data) + len(e[1].Data)
-	if got := b.read(l, 30, size, all).Entries; len(got) != 2 {
+	if got := f.read(l, 30, size, all).Entries; len(got) != 2 {
 		t.Errorf("got %d entries, want 2 for a limit of %d bytes", len(got), size)
 	}
 }
 
-func testReadLost(t *testing.T, b *fixture) {
-	l := b.open("lost")
-	e := b.fill(l, 0, 10)
-	b.do(l.Roll)
-	e = append(e, b.fill(l, 10, 10)...)
-	b.do(l.Roll)
-	e = append(e, b.fill(l, 20, 3)...)
-	b.do(func(done func(error)) { l.Trim(e[10].Position, done) })
+func testReadLost(t *testing.T, f *fixture) {
+	l := f.open("lost")
+	e := f.fill(l, 0, 10)
+	f.do(l.Roll)
+	e = append(e, f.fill(l, 10, 10)...)
+	f.do(l.Roll)
+	e = append(e, f.fill(l, 20, 3)...)
+	f.do(func(done func(error)) { l.Trim(e[10].Position, done) })
 	at := func(i int) edge.Position { return e[i].Position }
 	closed := edge.Position{Ledger: at(10).Ledger, Entry: 10}
 	for _, c := range []struct {
@@ -103,7 +103,7 @@ func testReadLost(t *testing.T, b *fixture) {
 		{"beyond the end", between(at(22).Next(), at(22).Next()), nil, nil},
 	} {
 		for round := range 2 {
-			batch := b.read(l, 100, 1<<20, c.want)
+			batch := f.read(l, 100, 1<<20, c.want)
 			var want []edge.Entry
 			for _, i := range c.ids {
 				want = append(want, e[i])

@@ -9,15 +9,15 @@ import (
 	"wayside/edge"
 )
 
-func testRollTrim(t *testing.T, b *fixture) {
-	l := b.open("roll")
+func testRollTrim(t *testing.T, f *fixture) {
+	l := f.open("roll")
 	first := l.Ledgers().Open.Ledger
-	b.do(l.Roll)
+	f.do(l.Roll)
 	if got := l.Ledgers(); got.Len() != 1 || got.Open.Ledger != first {
 		t.Fatalf("an empty ledger was rolled: %+v", got)
 	}
-	n := 3*b.h.RollAfter + 1
-	e := b.fill(l, 0, n)
+	n := 3*f.h.RollAfter + 1
+	e := f.fill(l, 0, n)
 	s := l.Ledgers()
 	if s.Len() != 4 || s.Open.Entries() != 1 {
 		t.Fatalf("%d entries in %d ledgers, the last with %d", n, s.Len(), s.Open.Entries())
@@ -27,40 +27,40 @@ func testRollTrim(t *testing.T, b *fixture) {
 			t.Fatalf("ledgers out of order: %+v", s)
 		}
 	}
-	trim := func(p edge.Position) { b.do(func(done func(error)) { l.Trim(p, done) }) }
-	trim(e[b.h.RollAfter-1].Position) // the position itself is kept, and so is its ledger
+	trim := func(p edge.Position) { f.do(func(done func(error)) { l.Trim(p, done) }) }
+	trim(e[f.h.RollAfter-1].Position) // the position itself is kept, and so is its ledger
 	if got := l.Ledgers().Len(); got != 4 {
 		t.Fatalf("%d ledgers after a trim inside the first", got)
 	}
-	trim(e[2*b.h.RollAfter].Position)
-	if got := l.Ledgers(); got.Len() != 2 || got.At(0).End() != e[3*b.h.RollAfter-1].Position {
+	trim(e[2*f.h.RollAfter].Position)
+	if got := l.Ledgers(); got.Len() != 2 || got.At(0).End() != e[3*f.h.RollAfter-1].Position {
 		t.Fatalf("after trim %+v", got)
 	}
 	trim(edge.Latest)
 	if got := l.Ledgers(); got.Len() != 1 || got.Open != s.Open {
 		t.Fatalf("Trim changed the open ledger to %+v, want %+v", got.Open, s.Open)
 	}
-	b.do(l.Roll)
+	f.do(l.Roll)
 	trim(edge.Latest)
 	empty := l.Ledgers()
 	if empty.Len() != 1 || empty.Open.Entries() != 0 || !s.Open.End().Less(empty.Open.Start()) {
 		t.Fatalf("after all was trimmed %+v", empty)
 	}
-	b.reopen()
-	l = b.open("roll")
+	f.reopen()
+	l = f.open("roll")
 	if got := l.Ledgers(); !reflect.DeepEqual(got.Open, empty.Open) {
 		t.Fatalf("after reopening %+v, was %+v", got.Open, empty.Open)
 	}
 	last := e[n-1]
-	if next := b.fill(l, n, 1)[0]; next.Index != last.LastIndex()+1 || !last.Position.Less(next.Position) {
+	if next := f.fill(l, n, 1)[0]; next.Index != last.LastIndex()+1 || !last.Position.Less(next.Position) {
 		t.Fatalf("entry after %v with index %d is %v with %d", last.Position, last.Index, next.Position, next.Index)
 	}
 }
 
-func testLedgerTotals(t *testing.T, b *fixture) {
-	l := b.open("spans")
-	n := b.h.RollAfter + b.h.RollAfter/2
-	e := b.fill(l, 0, n)
+func testLedgerTotals(t *testing.T, f *fixture) {
+	l := f.open("spans")
+	n := f.h.RollAfter + f.h.RollAfter/2
+	e := f.fill(l, 0, n)
 	for range 2 {
 		s := l.Ledgers()
 		var messages, size int64
@@ -71,14 +71,14 @@ func testLedgerTotals(t *testing.T, b *fixture) {
 		if entries, m, bytes := s.Totals(); entries != int64(n) || m != messages || bytes != size {
 			t.Fatalf("totals %d %d %d, want %d %d %d", entries, m, bytes, n, messages, size)
 		}
-		if s.End() != e[n-1].Position || s.Open.LastTime != e[n-1].Meta.PublishTime || s.Closed[0].LastTime != e[b.h.RollAfter-1].Meta.PublishTime {
+		if s.End() != e[n-1].Position || s.Open.LastTime != e[n-1].Meta.PublishTime || s.Closed[0].LastTime != e[f.h.RollAfter-1].Meta.PublishTime {
 			t.Fatalf("ends %+v", s)
 		}
 		if got := s.EntriesBetween(e[10].Position, e[n-1].Position); got != int64(n-11) {
 			t.Fatalf("%d entries after entry 10, want %d", got, n-11)
 		}
-		b.reopen()
-		l = b.open("spans")
+		f.reopen()
+		l = f.open("spans")
 	}
 }
 
@@ -129,8 +129,8 @@ func testSequences(t *testing.T, b *fixture) {
 	expect()
 }
 
-func testSequenceBound(t *testing.T, b *fixture) {
-	l := b.open("many")
+func testSequenceBound(t *testing.T, f *fixture) {
+	l := f.open("many")
 	n := edge.MaxSequences + 500
 	messages := make([]edge.Message, n)
 	for i := range messages {
@@ -141,11 +141,11 @@ func testSequenceBound(t *testing.T, b *fixture) {
 	}
 	for len(messages) > 0 {
 		step := min(700, len(messages))
-		b.appendAll(l, messages[:step]...)
+		f.appendAll(l, messages[:step]...)
 		messages = messages[step:]
 	}
 	got, err := l.Sequences()
-	b.check(err)
+	f.check(err)
 	if len(got) > edge.MaxSequences || len(got) < edge.MaxSequences-500 {
 		t.Fatalf("%d names are kept", len(got))
 	}
@@ -160,31 +160,31 @@ func testSequenceBound(t *testing.T, b *fixture) {
 	}
 }
 
-func testSmallState(t *testing.T, b *fixture) {
-	l := b.open("small")
+func testSmallState(t *testing.T, f *fixture) {
+	l := f.open("small")
 	if p, err := l.Properties(); err != nil || len(p) != 0 {
 		t.Fatalf("a new topic has properties %q, %v", p, err)
 	}
 	big := bytes.Repeat([]byte("p"), edge.MaxProperties)
-	b.do(func(done func(error)) { l.SetProperties([]byte("one"), done) })
-	b.do(func(done func(error)) { l.SetProperties(big, done) })
-	b.want(await(func(done func(error)) { l.SetProperties(append(big, 'x'), done) }), edge.ErrBadRequest)
+	f.do(func(done func(error)) { l.SetProperties([]byte("one"), done) })
+	f.do(func(done func(error)) { l.SetProperties(big, done) })
+	f.want(await(func(done func(error)) { l.SetProperties(append(big, 'x'), done) }), edge.ErrBadRequest)
 	put := func(key string, value []byte) error {
-		return await(func(done func(error)) { b.store.PutValue(key, value, done) })
+		return await(func(done func(error)) { f.store.PutValue(key, value, done) })
 	}
-	b.check(put("a/1", []byte("x")))
-	b.check(put("a/2", []byte{}))
-	b.check(put("a/3", bytes.Repeat([]byte("v"), edge.MaxValue)))
-	b.check(put("b/1", []byte("y")))
-	b.check(put("b/2", []byte("gone")))
-	b.check(put("b/2", nil))
-	b.check(put("nobody", nil))
-	b.want(put("", []byte("x")), edge.ErrBadRequest)
-	b.want(put("k", make([]byte, edge.MaxValue+1)), edge.ErrBadRequest)
-	b.want(put(string(make([]byte, edge.MaxValueKey+1)), nil), edge.ErrBadRequest)
+	f.check(put("a/1", []byte("x")))
+	f.check(put("a/2", []byte{}))
+	f.check(put("a/3", bytes.Repeat([]byte("v"), edge.MaxValue)))
+	f.check(put("b/1", []byte("y")))
+	f.check(put("b/2", []byte("gone")))
+	f.check(put("b/2", nil))
+	f.check(put("nobody", nil))
+	f.want(put("", []byte("x")), edge.ErrBadRequest)
+	f.want(put("k", make([]byte, edge.MaxValue+1)), edge.ErrBadRequest)
+	f.want(put(string(make([]byte, edge.MaxValueKey+1)), nil), edge.ErrBadRequest)
 	for range 2 {
 		var got []string
-		b.check(b.store.ScanValues("", func(k string, v []byte) bool {
+		f.check(f.store.ScanValues("", func(k string, v []byte) bool {
 			got = append(got, fmt.Sprintf("%s=%d", k, len(v)))
 			return true
 		}))
@@ -192,7 +192,7 @@ func testSmallState(t *testing.T, b *fixture) {
 			t.Fatalf("values %v, want %v", got, want)
 		}
 		got = nil
-		b.check(b.store.ScanValues("a/", func(k string, _ []byte) bool {
+		f.check(f.store.ScanValues("a/", func(k string, _ []byte) bool {
 			got = append(got, k)
 			return len(got) < 2
 		}))
@@ -202,27 +202,27 @@ func testSmallState(t *testing.T, b *fixture) {
 		if p, err := l.Properties(); err != nil || !bytes.Equal(p, big) {
 			t.Fatalf("properties of %d bytes, %v", len(p), err)
 		}
-		b.reopen()
-		l = b.open("small")
+		f.reopen()
+		l = f.open("small")
 	}
 }
 
-func testRecreate(t *testing.T, b *fixture) {
-	l := b.open("reborn")
+func testRecreate(t *testing.T, f *fixture) {
+	l := f.open("reborn")
 	seen := map[string]bool{l.IncarnationID(): true}
-	b.fill(l, 0, 5)
+	f.fill(l, 0, 5)
 	last := l.Ledgers().Open
 	for round := range 4 {
-		b.do(func(done func(error)) { b.store.DeleteLog(topicName("reborn"), done) })
-		b.want(await(l.Barrier), edge.ErrClosed)
-		b.want(await(func(done func(error)) { l.Append(message(1), func(_ edge.Entry, err error) { done(err) }) }), edge.ErrClosed)
-		if n := len(b.store.Summaries()); n != 0 {
+		f.do(func(done func(error)) { f.store.DeleteLog(topicName("reborn"), done) })
+		f.want(await(l.Barrier), edge.ErrClosed)
+		f.want(await(func(done func(error)) { l.Append(message(1), func(_ edge.Entry, err error) { done(err) }) }), edge.ErrClosed)
+		if n := len(f.store.Summaries()); n != 0 {
 			t.Fatalf("%d summaries after the deletion, want 0", n)
 		}
 		if round%2 == 1 {
-			b.reopen()
+			f.reopen()
 		}
-		l = b.open("reborn")
+		l = f.open("reborn")
 		if seen[l.IncarnationID()] || l.IncarnationID() == "" {
 			t.Fatalf("incarnation ID %q is empty or reused", l.IncarnationID())
 		}
@@ -234,76 +234,76 @@ func testRecreate(t *testing.T, b *fixture) {
 		if c, err := l.Cursors(); err != nil || len(c) != 0 {
 			t.Fatalf("cursors %v, %v", c, err)
 		}
-		b.fill(l, 0, 2)
+		f.fill(l, 0, 2)
 	}
-	b.check(await(func(done func(error)) { b.store.DeleteLog(topicName("unknown"), done) }))
+	f.check(await(func(done func(error)) { f.store.DeleteLog(topicName("unknown"), done) }))
 }
 
-func testLedgerClose(t *testing.T, b *fixture) {
-	l := b.open("close")
-	_, err := b.store.OpenLog(topicName("close"), nil)
-	b.want(err, edge.ErrExists)
-	e := b.fill(l, 0, 5)
+func testLedgerClose(t *testing.T, f *fixture) {
+	l := f.open("close")
+	_, err := f.store.OpenLog(topicName("close"), nil)
+	f.want(err, edge.ErrExists)
+	e := f.fill(l, 0, 5)
 	incarnation := l.IncarnationID()
 	l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{MarkDelete: e[2].Position} }, nil)
-	b.do(l.Close)
-	b.want(await(l.Barrier), edge.ErrClosed)
-	b.want(await(l.Roll), edge.ErrClosed)
-	b.check(await(l.Close))
-	l = b.open("close", "ignored")
+	f.do(l.Close)
+	f.want(await(l.Barrier), edge.ErrClosed)
+	f.want(await(l.Roll), edge.ErrClosed)
+	f.check(await(l.Close))
+	l = f.open("close", "ignored")
 	if l.IncarnationID() != incarnation {
 		t.Fatalf("incarnation ID = %q, want %q", l.IncarnationID(), incarnation)
 	}
 	c, err := l.Cursors()
-	b.check(err)
+	f.check(err)
 	if len(c) != 1 || c["c"].MarkDelete != e[2].Position {
 		t.Fatalf("cursors %v", c)
 	}
-	if got := b.readAll(l); !reflect.DeepEqual(got, e) {
+	if got := f.readAll(l); !reflect.DeepEqual(got, e) {
 		t.Fatalf("read %v", positions(got))
 	}
 }
 
-func testStoreClose(t *testing.T, b *fixture) {
-	l := b.open("drain")
+func testStoreClose(t *testing.T, f *fixture) {
+	l := f.open("drain")
 	const n = 200
 	answers := make(chan error, n)
 	for i := range n {
 		l.Append(message(i), func(_ edge.Entry, err error) { answers <- err })
 	}
 	l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 7}} }, nil)
-	b.check(b.store.Close())
+	f.check(f.store.Close())
 	for range n {
-		b.check(<-answers)
+		f.check(<-answers)
 	}
-	b.want(await(l.Barrier), edge.ErrClosing)
-	b.want(await(func(done func(error)) { b.store.DeleteLog(topicName("drain"), done) }), edge.ErrClosing)
-	_, err := b.store.OpenLog(topicName("x"), nil)
-	b.want(err, edge.ErrClosing)
-	b.check(b.store.Close())
-	b.store = b.h.Reopen(t, b.store)
-	l = b.open("drain")
-	if got := len(b.readAll(l)); got != n {
+	f.want(await(l.Barrier), edge.ErrClosing)
+	f.want(await(func(done func(error)) { f.store.DeleteLog(topicName("drain"), done) }), edge.ErrClosing)
+	_, err := f.store.OpenLog(topicName("x"), nil)
+	f.want(err, edge.ErrClosing)
+	f.check(f.store.Close())
+	f.store = f.h.Reopen(t, f.store)
+	l = f.open("drain")
+	if got := len(f.readAll(l)); got != n {
 		t.Fatalf("%d entries of %d", got, n)
 	}
 	c, err := l.Cursors()
-	b.check(err)
+	f.check(err)
 	if c["c"].MarkDelete.Entry != 7 {
 		t.Fatalf("cursors %v", c)
 	}
 }
 
-func testSummaries(t *testing.T, b *fixture) {
-	l, _ := b.open("b"), b.open("a", "reserved")
-	e := b.fill(l, 0, 10)
-	b.do(func(done func(error)) {
+func testSummaries(t *testing.T, f *fixture) {
+	l, _ := f.open("b"), f.open("a", "reserved")
+	e := f.fill(l, 0, 10)
+	f.do(func(done func(error)) {
 		l.SaveCursor("slow", func() edge.CursorState { return edge.CursorState{MarkDelete: e[1].Position} }, done)
 	})
-	b.do(func(done func(error)) {
+	f.do(func(done func(error)) {
 		l.SaveCursor("fast", func() edge.CursorState { return edge.CursorState{MarkDelete: e[9].Position} }, done)
 	})
 	for round := range 2 {
-		r := b.store.Summaries()
+		r := f.store.Summaries()
 		if len(r) != 2 || r[0].Name.Local != "a" || r[1].Name.Local != "b" {
 			t.Fatalf("round %d: summaries %+v", round, r)
 		}
@@ -315,18 +315,18 @@ func testSummaries(t *testing.T, b *fixture) {
 			got.IncarnationID == "" || got.LastAppend == 0 {
 			t.Fatalf("summary %+v", got)
 		}
-		if got.BacklogBytes <= 0 || got.BacklogBytes >= got.Bytes || b.store.Stats().BacklogBytes != got.BacklogBytes {
-			t.Fatalf("backlog is %d of %d bytes; the store reports %d", got.BacklogBytes, got.Bytes, b.store.Stats().BacklogBytes)
+		if got.BacklogBytes <= 0 || got.BacklogBytes >= got.Bytes || f.store.Stats().BacklogBytes != got.BacklogBytes {
+			t.Fatalf("backlog is %d of %d bytes; the store reports %d", got.BacklogBytes, got.Bytes, f.store.Stats().BacklogBytes)
 		}
-		b.reopen()
+		f.reopen()
 	}
-	l = b.open("b")
-	b.do(func(done func(error)) { l.DeleteCursor("slow", done) })
-	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 {
+	l = f.open("b")
+	f.do(func(done func(error)) { l.DeleteCursor("slow", done) })
+	if r := f.store.Summaries()[1]; r.BacklogBytes != 0 {
 		t.Fatalf("summary %+v", r)
 	}
-	b.do(func(done func(error)) { l.DeleteCursor("fast", done) })
-	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 || r.Subscriptions != 0 {
+	f.do(func(done func(error)) { l.DeleteCursor("fast", done) })
+	if r := f.store.Summaries()[1]; r.BacklogBytes != 0 || r.Subscriptions != 0 {
 		t.Fatalf("summary %+v", r)
 	}
 }

@@ -25,7 +25,7 @@ type walkTopic struct {
 //  2. Positions increase and are never reused.
 //  3. Message indexes have no gaps within an incarnation.
 //  4. Each cursor has the state that was saved last.
-func testRandomWalk(t *testing.T, b *fixture) {
+func testRandomWalk(t *testing.T, f *fixture) {
 	r := rand.New(rand.NewPCG(1, 2))
 	topics := map[string]*walkTopic{}
 	names := []string{"a", "b", "c"}
@@ -41,65 +41,65 @@ func testRandomWalk(t *testing.T, b *fixture) {
 			topics[name] = w
 		}
 		if w.log == nil {
-			w.log = b.open(name)
+			w.log = f.open(name)
 		}
-		b.walk(r, name, w, topics)
+		f.walk(r, name, w, topics)
 		if step%20 == 0 {
 			for _, m := range topics {
-				b.compare(m)
+				f.compare(m)
 			}
 		}
 	}
 }
 
 // walk applies one random operation.
-func (b *fixture) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]*walkTopic) {
-	b.Helper()
+func (f *fixture) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]*walkTopic) {
+	f.Helper()
 	switch r.IntN(12) {
 	case 0, 1, 2, 3, 4:
-		b.walkAppend(w, r.IntN(120))
+		f.walkAppend(w, r.IntN(120))
 	case 5:
-		b.do(w.log.Roll)
+		f.do(w.log.Roll)
 	case 6:
 		if len(w.entries) > 0 {
-			b.walkTrim(w, w.entries[r.IntN(len(w.entries))].Position)
+			f.walkTrim(w, w.entries[r.IntN(len(w.entries))].Position)
 		}
 	case 7, 8:
 		if len(w.entries) > 0 {
 			s := fullCursor(w.entries[len(w.entries)-1].Position)
 			cursor := string(rune('x' + r.IntN(3)))
-			b.save(w.log, cursor, s)
+			f.save(w.log, cursor, s)
 			w.cursors[cursor] = s
 		}
 	case 9:
-		b.do(w.log.Close)
+		f.do(w.log.Close)
 		w.log = nil
 	case 10:
-		b.reopen()
+		f.reopen()
 		for _, m := range topics {
 			m.log = nil
 		}
 	case 11:
 		if r.IntN(3) == 0 {
-			b.do(func(done func(error)) { b.store.DeleteLog(topicName(name), done) })
+			f.do(func(done func(error)) { f.store.DeleteLog(topicName(name), done) })
 			w.log, w.entries, w.floor = nil, nil, edge.Position{}
 			clear(w.cursors)
 		}
 	}
 }
 
-func (b *fixture) walkAppend(m *walkTopic, n int) {
-	b.Helper()
+func (f *fixture) walkAppend(m *walkTopic, n int) {
+	f.Helper()
 	next := uint64(0)
 	if len(m.entries) > 0 {
 		next = m.entries[len(m.entries)-1].LastIndex() + 1
 	}
-	for _, e := range b.fill(m.log, len(m.entries), n) {
+	for _, e := range f.fill(m.log, len(m.entries), n) {
 		if m.seen[e.Position] || len(m.entries) > 0 && !m.entries[len(m.entries)-1].Position.Less(e.Position) {
-			b.Fatalf("position %v is reused or out of order", e.Position)
+			f.Fatalf("position %v is reused or out of order", e.Position)
 		}
 		if e.Index != next {
-			b.Fatalf("index %d at %v, want %d", e.Index, e.Position, next)
+			f.Fatalf("index %d at %v, want %d", e.Index, e.Position, next)
 		}
 		next = e.LastIndex() + 1
 		m.seen[e.Position] = true
@@ -107,31 +107,31 @@ func (b *fixture) walkAppend(m *walkTopic, n int) {
 	}
 }
 
-func (b *fixture) walkTrim(m *walkTopic, before edge.Position) {
-	b.Helper()
+func (f *fixture) walkTrim(m *walkTopic, before edge.Position) {
+	f.Helper()
 	for _, s := range m.log.Ledgers().Closed {
 		if s.End().Less(before) {
 			m.floor = s.End()
 		}
 	}
-	b.do(func(done func(error)) { m.log.Trim(before, done) })
+	f.do(func(done func(error)) { m.log.Trim(before, done) })
 }
 
-func (b *fixture) compare(m *walkTopic) {
-	b.Helper()
+func (f *fixture) compare(m *walkTopic) {
+	f.Helper()
 	if m.log == nil {
 		return
 	}
 	kept := slices.Clone(m.entries)
 	kept = slices.DeleteFunc(kept, func(e edge.Entry) bool { return !m.floor.Less(e.Position) })
-	if got := b.readAll(m.log); len(got) != len(kept) || len(kept) > 0 && !reflect.DeepEqual(got, kept) {
-		b.Fatalf("read %d entries, want %d", len(got), len(kept))
+	if got := f.readAll(m.log); len(got) != len(kept) || len(kept) > 0 && !reflect.DeepEqual(got, kept) {
+		f.Fatalf("read %d entries, want %d", len(got), len(kept))
 	}
 	for name, s := range m.cursors {
 		m.cursors[name] = s.AdvancedTo(m.floor)
 	}
-	if got := b.cursors(m.log); !reflect.DeepEqual(normalize(got), normalize(m.cursors)) {
-		b.Fatalf("cursors %+v, want %+v", got, m.cursors)
+	if got := f.cursors(m.log); !reflect.DeepEqual(normalize(got), normalize(m.cursors)) {
+		f.Fatalf("cursors %+v, want %+v", got, m.cursors)
 	}
 }
 

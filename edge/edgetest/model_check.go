@@ -206,50 +206,50 @@ type modelHashRange struct {
 	name        string
 }
 
-func (s *modelHashRanges) join(o *edge.SubscribeOptions) {
-	if s.sticky {
+func (m *modelHashRanges) join(o *edge.SubscribeOptions) {
+	if m.sticky {
 		for _, r := range o.Ranges {
-			s.list = append(s.list, modelHashRange{r.First, r.Last, o.Consumer})
+			m.list = append(m.list, modelHashRange{r.First, r.Last, o.Consumer})
 		}
 		return
 	}
-	if len(s.list) == 0 {
-		s.list = []modelHashRange{{0, 65536, o.Consumer}}
+	if len(m.list) == 0 {
+		m.list = []modelHashRange{{0, 65536, o.Consumer}}
 		return
 	}
 	big := 0
-	for i, r := range s.list {
-		if r.last-r.first > s.list[big].last-s.list[big].first {
+	for i, r := range m.list {
+		if r.last-r.first > m.list[big].last-m.list[big].first {
 			big = i
 		}
 	}
-	r := s.list[big]
+	r := m.list[big]
 	middle := r.last - (r.last-r.first)/2
-	s.list[big].first = middle
-	s.list = slices.Insert(s.list, big, modelHashRange{r.first, middle, o.Consumer})
+	m.list[big].first = middle
+	m.list = slices.Insert(m.list, big, modelHashRange{r.first, middle, o.Consumer})
 }
 
-func (s *modelHashRanges) leave(name string) {
-	for i := 0; i < len(s.list); i++ {
-		r := s.list[i]
+func (m *modelHashRanges) leave(name string) {
+	for i := 0; i < len(m.list); i++ {
+		r := m.list[i]
 		if r.name != name {
 			continue
 		}
-		s.list = slices.Delete(s.list, i, i+1)
+		m.list = slices.Delete(m.list, i, i+1)
 		switch {
-		case s.sticky:
-		case i < len(s.list):
-			s.list[i].first = r.first
+		case m.sticky:
+		case i < len(m.list):
+			m.list[i].first = r.first
 		case i > 0:
-			s.list[i-1].last = r.last
+			m.list[i-1].last = r.last
 		}
 		i--
 	}
 }
 
-func (s *modelHashRanges) owner(hash uint16) string {
-	for _, r := range s.list {
-		if int(hash) <= r.last && (int(hash) > r.first || s.sticky && int(hash) == r.first || hash == 0 && r.first == 0) {
+func (m *modelHashRanges) owner(hash uint16) string {
+	for _, r := range m.list {
+		if int(hash) <= r.last && (int(hash) > r.first || m.sticky && int(hash) == r.first || hash == 0 && r.first == 0) {
 			return r.name
 		}
 	}

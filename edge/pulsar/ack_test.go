@@ -12,8 +12,8 @@ import (
 // newAckFixture publishes six single messages and batches of 10 and 70, and delivers them to
 // consumers 1 (Exclusive) and 2 (Shared). It also returns the ledger ID.
 func newAckFixture(t *testing.T, opts ...option) (*fixture, *client, int64) {
-	r := serve(t, opts...)
-	c := r.connect().withProducer("acks").withConsumer("acks", "ex", exclusive, 1).withConsumer("acks", "sh", shared, 2)
+	f := serve(t, opts...)
+	c := f.connect().withProducer("acks").withConsumer("acks", "ex", exclusive, 1).withConsumer("acks", "sh", shared, 2)
 	for i := range 6 {
 		c.publish(1, uint64(i), fmt.Sprintf("m%d", i))
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
@@ -26,7 +26,7 @@ func newAckFixture(t *testing.T, opts ...option) (*fixture, *client, int64) {
 	c.expectEntries(1, 0, 7)
 	c.send(flowCmd(2, 1000))
 	c.expectEntries(2, 0, 7)
-	return r, c, int64(last.GetMessageId().GetLedgerId())
+	return f, c, int64(last.GetMessageId().GetLedgerId())
 }
 
 func TestEveryAckGetsAResponse(t *testing.T) {
@@ -187,8 +187,8 @@ func TestRedeliveryCountRisesOnlyOnSharedNacks(t *testing.T) {
 
 // The Go client acknowledges single messages without a payload as unreadable.
 func TestEmptyMessageIsNotLoggedAsCorrupt(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("empty").withConsumer("empty", "s", exclusive, 1)
+	f := serve(t)
+	c := f.connect().withProducer("empty").withConsumer("empty", "s", exclusive, 1)
 	c.publish(1, 0, "")
 	at := c.receive().GetSendReceipt().GetMessageId()
 	c.send(flowCmd(1, 1))
@@ -197,39 +197,39 @@ func TestEmptyMessageIsNotLoggedAsCorrupt(t *testing.T) {
 	m.ValidationError = pulsarpb.CommandAck_BatchDeSerializeError.Enum()
 	c.send(m)
 	c.expect("ACK_RESPONSE {consumer_id:1 request_id:3}")
-	topic, err := r.broker.Open(t.Context(), topicName(t, "empty"), false)
+	topic, err := f.broker.Open(t.Context(), topicName(t, "empty"), false)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if s := topic.Stats().Subscriptions["s"]; s.Backlog != 0 {
 		t.Errorf("backlog %d", s.Backlog)
 	}
-	if lines := r.log.matching("level=WARN"); len(lines) != 0 {
+	if lines := f.log.matching("level=WARN"); len(lines) != 0 {
 		t.Errorf("logged %q", lines)
 	}
 }
 
 // newBatchFixture publishes a single message and two batches of ten. It also returns the ledger ID.
 func newBatchFixture(t *testing.T, opts ...option) (*fixture, *client, int64) {
-	r := serve(t, opts...)
-	c := r.connect().withProducer("batches")
+	f := serve(t, opts...)
+	c := f.connect().withProducer("batches")
 	c.publish(1, 0, "single")
 	c.expect("SEND_RECEIPT *")
 	c.publishBatch(1, 1, 10)
 	c.expect("SEND_RECEIPT *")
 	c.publishBatch(1, 11, 10)
-	return r, c, int64(c.receive().GetSendReceipt().GetMessageId().GetLedgerId())
+	return f, c, int64(c.receive().GetSendReceipt().GetMessageId().GetLedgerId())
 }
 
 // checkBacklog checks the backlog of subscription s on topic "batches".
-func (r *fixture) checkBacklog(want int64) {
-	r.t.Helper()
-	topic, err := r.broker.Open(r.t.Context(), topicName(r.t, "batches"), false)
+func (f *fixture) checkBacklog(want int64) {
+	f.t.Helper()
+	topic, err := f.broker.Open(f.t.Context(), topicName(f.t, "batches"), false)
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != want {
-		r.t.Errorf("backlog %d, want %d", n, want)
+		f.t.Errorf("backlog %d, want %d", n, want)
 	}
 }
 

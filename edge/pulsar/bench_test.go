@@ -54,9 +54,9 @@ func frameOf(b *testing.B, sub proto.Message, entry []byte) []byte {
 }
 
 // dialProducer returns a raw connection with one producer, which avoids the overhead of a Peer.
-func (r *fixture) dialProducer(b *testing.B, topic string) (net.Conn, *bufio.Reader) {
+func (f *fixture) dialProducer(b *testing.B, topic string) (net.Conn, *bufio.Reader) {
 	b.Helper()
-	c, err := net.Dial("tcp", r.addr)
+	c, err := net.Dial("tcp", f.addr)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -192,9 +192,9 @@ func BenchmarkIdleSession(b *testing.B) {
 }
 
 // dialIdle returns a raw connection after the handshake, with a minimal read buffer.
-func (r *fixture) dialIdle(b *testing.B) (net.Conn, *bufio.Reader) {
+func (f *fixture) dialIdle(b *testing.B) (net.Conn, *bufio.Reader) {
 	b.Helper()
-	c, err := net.Dial("tcp", r.addr)
+	c, err := net.Dial("tcp", f.addr)
 	if err != nil {
 		b.Fatal(err)
 	}

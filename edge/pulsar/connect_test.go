@@ -26,29 +26,29 @@ func connectCmd(version *int32) *pulsarpb.CommandConnect {
 }
 
 func TestConnectNegotiatesProtocolVersion(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	for _, test := range []struct {
 		version *int32
 		want    string
 	}{
 		{nil, "0"}, {proto.Int32(0), "0"}, {proto.Int32(5), "5"}, {proto.Int32(19), "19"}, {proto.Int32(21), "21"}, {proto.Int32(99), "21"}, {proto.Int32(-3), "0"},
 	} {
-		c := r.dial()
+		c := f.dial()
 		c.send(connectCmd(test.version))
 		c.expect(`CONNECTED {server_version:"Wayside" protocol_version:` + test.want + ` max_message_size:1048576 feature_flags {supports_topic_watchers:true supports_get_partitioned_metadata_without_auto_creation:true}}`)
 	}
 }
 
 func TestConnectIgnoresProxyURLAndUnknownAuthMethod(t *testing.T) {
-	r := serve(t)
-	c := r.dial()
+	f := serve(t)
+	c := f.dial()
 	c.send(&pulsarpb.CommandConnect{
 		ClientVersion: proto.String("Hand-made-1.0"), ProtocolVersion: proto.Int32(21), ProxyToBrokerUrl: proto.String("elsewhere:6650"),
 		AuthMethodName: proto.String("magic"), AuthData: []byte("abc"),
 	})
 	c.expect("CONNECTED *")
 	c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "x"), RequestId: num(1), AdvertisedListenerName: proto.String("nope")})
-	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://` + r.addr + `" response:Connect request_id:1 authoritative:true proxy_through_service_url:true}`)
+	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://` + f.addr + `" response:Connect request_id:1 authoritative:true proxy_through_service_url:true}`)
 }
 
 func TestProtocolErrorsCloseTheConnection(t *testing.T) {
@@ -89,9 +89,9 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 		"SEND to an unknown producer":   {connected, "00000011 00000008 0806 3204 0807 1000 0000000000", "SEND for an unknown producer"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := serve(t)
-			other := r.connect().withProducer("bystander")
-			c := r.dial()
+			f := serve(t)
+			other := f.connect().withProducer("bystander")
+			c := f.dial()
 			if test.after {
 				if _, err := c.Connect(); err != nil {
 					t.Fatal(err)
@@ -107,8 +107,8 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 			c.expectClosed()
 			other.publish(1, 0, "undisturbed")
 			other.expect("SEND_RECEIPT *")
-			r.stop()
-			lines := r.log.matching("WARN")
+			f.stop()
+			lines := f.log.matching("WARN")
 			if len(lines) != 1 || !strings.Contains(lines[0], test.why) || !strings.Contains(lines[0], "peer="+c.Conn().LocalAddr().String()) {
 				t.Errorf("want one log line with %q and the peer, got %q", test.why, lines)
 			}
@@ -117,28 +117,28 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 }
 
 func TestSecondConnectCloses(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.send(connectCmd(proto.Int32(21)))
 	c.expectClosed()
 }
 
 func TestWrongProtocolIsLogged(t *testing.T) {
-	r := serve(t)
-	c := r.dial()
+	f := serve(t)
+	c := f.dial()
 	if err := c.SendFrame([]byte("GET /admin HTTP/1.1\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
 	c.expectClosed()
-	r.stop()
-	if lines := r.log.matching("HTTP"); len(lines) != 1 {
+	f.stop()
+	if lines := f.log.matching("HTTP"); len(lines) != 1 {
 		t.Errorf("want one line about HTTP, got %q", lines)
 	}
 }
 
 func TestPingIsAnsweredAtAnyTime(t *testing.T) {
-	r := serve(t)
-	c := r.dial()
+	f := serve(t)
+	c := f.dial()
 	c.send(&pulsarpb.CommandPing{})
 	c.expect("PONG {}")
 	if _, err := c.Connect(); err != nil {
@@ -154,35 +154,35 @@ func TestPingIsAnsweredAtAnyTime(t *testing.T) {
 }
 
 func TestUnsolicitedAuthResponseIsRefused(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.send(&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: proto.String("none")}})
 	c.expect(`ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`)
 	c.expectClosed()
 }
 
 func TestHandshakeTimeout(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.HandshakeTimeout = 30 * time.Millisecond })
-	silent := r.dial()
+	f := serve(t, func(o *Options, _ *broker.Options) { o.HandshakeTimeout = 30 * time.Millisecond })
+	silent := f.dial()
 	silent.expectClosed()
-	trickling := r.dial() // announces 64 KiB and never sends them
+	trickling := f.dial() // announces 64 KiB and never sends them
 	if err := trickling.SendFrame([]byte("\x00\x00\xff\xf0\x00\x00\xff\x00\x08\x02")); err != nil {
 		t.Fatal(err)
 	}
 	trickling.expectClosed()
-	used, _ := r.broker.Memory().Usage(memory.PoolPublish)
+	used, _ := f.broker.Memory().Usage(memory.PoolPublish)
 	if used != 0 {
 		t.Errorf("%d bytes of publish memory were leased before CONNECT", used)
 	}
-	r.stop()
-	if lines := r.log.matching("read timed out"); len(lines) != 1 {
+	f.stop()
+	if lines := f.log.matching("read timed out"); len(lines) != 1 {
 		t.Errorf("want one log line for both clients, got %q", lines)
 	}
 }
 
 func TestFrameTimeout(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout = 20 * time.Millisecond })
-	c := r.connect().withProducer("late")
+	f := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout = 20 * time.Millisecond })
+	c := f.connect().withProducer("late")
 	frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, []byte("x")))
 	if err != nil {
 		t.Fatal(err)
@@ -191,16 +191,16 @@ func TestFrameTimeout(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.expectClosed()
-	r.stop()
-	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
+	f.stop()
+	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("an incomplete frame still holds %d bytes", used)
 	}
 }
 
 func TestConnectionsAreLimited(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 1 })
-	first := r.connect()
-	r.dial().expectClosed()
+	f := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 1 })
+	first := f.connect()
+	f.dial().expectClosed()
 	first.sync()
 }
 
@@ -216,31 +216,31 @@ func (a staticToken) Authenticate(_ context.Context, c edge.Credentials) (edge.I
 func (staticToken) Valid(edge.Identity) bool { return true }
 
 func TestConnectUsesAuthenticator(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = staticToken{"secret", "sensor"} })
-	c := r.dial()
+	f := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = staticToken{"secret", "sensor"} })
+	c := f.dial()
 	c.send(connectCmd(proto.Int32(21)))
 	c.expect(`ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`)
 	c.expectClosed()
-	c = r.dial()
+	c = f.dial()
 	m := connectCmd(proto.Int32(21))
 	m.AuthMethodName, m.AuthData = proto.String("token"), []byte("secret")
 	c.send(m)
 	c.expect("CONNECTED *")
 	c.withProducer("authenticated")
-	if lines := r.log.matching("authentication failed"); len(lines) != 1 {
+	if lines := f.log.matching("authentication failed"); len(lines) != 1 {
 		t.Errorf("want one line about the refusal, got %q", lines)
 	}
 }
 
 func TestWarningsAreRateLimited(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	for range 5 {
-		c := r.connect()
+		c := f.connect()
 		c.send(flowCmd(1, 0))
 		c.expectClosed()
 	}
-	r.stop()
-	if lines := r.log.matching("FLOW without permits"); len(lines) != 1 {
+	f.stop()
+	if lines := f.log.matching("FLOW without permits"); len(lines) != 1 {
 		t.Errorf("want one line for five clients of one host, got %q", lines)
 	}
 }
@@ -248,7 +248,7 @@ func TestWarningsAreRateLimited(t *testing.T) {
 // expiringAuth accepts tokens of the form "role" or "role expiry-ms", and has a settable clock.
 type expiringAuth struct{ now atomic.Int64 }
 
-func (d *expiringAuth) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+func (a *expiringAuth) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
 	role, until, _ := strings.Cut(string(c.Data), " ")
 	ms, _ := strconv.ParseInt(until, 10, 64)
 	switch {
@@ -256,14 +256,14 @@ func (d *expiringAuth) Authenticate(_ context.Context, c edge.Credentials) (edge
 		return edge.Identity{}, errors.New("invalid token")
 	case ms == 0:
 		return edge.Identity{Role: role, Method: c.Method}, nil
-	case ms <= d.now.Load():
+	case ms <= a.now.Load():
 		return edge.Identity{}, errors.New("expired")
 	}
 	return edge.Identity{Role: role, Method: c.Method, Expires: time.UnixMilli(ms)}, nil
 }
 
-func (d *expiringAuth) Valid(l edge.Identity) bool {
-	return l.Expires.IsZero() || d.now.Load() < l.Expires.UnixMilli()
+func (a *expiringAuth) Valid(id edge.Identity) bool {
+	return id.Expires.IsZero() || a.now.Load() < id.Expires.UnixMilli()
 }
 
 const authFailed = `ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`
@@ -295,10 +295,10 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			d := &expiringAuth{}
 			d.now.Store(1)
-			r := serve(t, func(o *Options, _ *broker.Options) {
+			f := serve(t, func(o *Options, _ *broker.Options) {
 				o.Authenticator, o.KeepAlive = d, 400*time.Millisecond
 			})
-			c := r.dial()
+			c := f.dial()
 			c.send(tokenConnectCmd("rw 1000", !test.noRefresh))
 			c.expect("CONNECTED *")
 			c.withProducer("t")
@@ -329,8 +329,8 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 }
 
 func TestOriginalPrincipalIsRefused(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = &expiringAuth{} })
-	c := r.dial()
+	f := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = &expiringAuth{} })
+	c := f.dial()
 	m := tokenConnectCmd("rw", true)
 	m.OriginalPrincipal = proto.String("admin")
 	c.send(m)
@@ -349,8 +349,8 @@ func TestProxiedConnectIsAccepted(t *testing.T) {
 
 // Clients would treat a PING before CONNECTED as a failed handshake.
 func TestNoPingBeforeConnected(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
-		r.server.opts.KeepAlive = time.Second
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
+		f.server.opts.KeepAlive = time.Second
 		c := dial()
 		time.Sleep(5 * time.Second)
 		c.send(connectCmd(proto.Int32(20)))
@@ -366,9 +366,9 @@ func TestNoPingBeforeConnected(t *testing.T) {
 }
 
 func TestConnectedFields(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	for _, version := range []int32{1, 20, 21} {
-		c := r.dial()
+		c := f.dial()
 		m := c.roundTrip(connectCmd(&version)).GetConnected()
 		if m.GetServerVersion() == "" || m.GetProtocolVersion() != version || m.GetMaxMessageSize() <= 0 {
 			t.Errorf("%v", m)
@@ -377,23 +377,23 @@ func TestConnectedFields(t *testing.T) {
 }
 
 func TestPongDoesNotWaitForStore(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("busy")
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("busy")
+	f.store.Hold()
 	c.publish(1, 0, "waits for its commit")
 	c.send(subscribeCmd("busy", "s", shared, 1, 2)) // also waits for a commit
 	c.sync()
-	r.store.Release()
+	f.store.Release()
 	c.expectAnyOrder("SEND_RECEIPT *", "SUCCESS {request_id:2}")
 }
 
 func TestConnectionsUseTCPNoDelay(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.sync()
-	conn, ok := r.onlySession().conn.(*net.TCPConn)
+	conn, ok := f.onlySession().conn.(*net.TCPConn)
 	if !ok {
-		t.Fatalf("%T", r.onlySession().conn)
+		t.Fatalf("%T", f.onlySession().conn)
 	}
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -409,15 +409,15 @@ func TestConnectionsUseTCPNoDelay(t *testing.T) {
 }
 
 func TestRepeatedAuthFailuresAreLoggedOnce(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = staticToken{"secret", "sensor"} })
+	f := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = staticToken{"secret", "sensor"} })
 	for range 20 {
-		c := r.dial()
+		c := f.dial()
 		c.send(connectCmd(proto.Int32(20)))
 		c.expect("ERROR *")
 		c.expectClosed()
 	}
-	r.stop()
-	if lines := r.log.matching("authentication failed"); len(lines) != 1 {
+	f.stop()
+	if lines := f.log.matching("authentication failed"); len(lines) != 1 {
 		t.Errorf("%d lines", len(lines))
 	}
 }

@@ -13,8 +13,8 @@ import (
 
 // The Go client blocks its event loop until these responses arrive.
 func TestCloseCommandsAlwaysSucceed(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	closeAll := func(request uint64) {
 		t.Helper()
 		c.send(closeProducerCmd(1, request), closeConsumerCmd(1, request+1))
@@ -27,28 +27,28 @@ func TestCloseCommandsAlwaysSucceed(t *testing.T) {
 	c.withProducer("close").withConsumer("close", "s", shared, 1)
 	c.send(flowCmd(1, 1))
 	c.sync()
-	r.unload("close")
+	f.unload("close")
 	c.expectAnyOrder("CLOSE_PRODUCER *", "CLOSE_CONSUMER *")
 	closeAll(40) // closed by the broker
-	r.store.Hold()
+	f.store.Hold()
 	p := producerCmd("close", 1, 50)
 	p.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
 	c.send(p, subscribeCmd("close", "t", shared, 1, 51))
 	closeAll(52) // being created
-	r.store.Release()
+	f.store.Release()
 	c.withConsumer("close", "s", shared, 2)
-	r.store.Fail(errors.New("no space"))
+	f.store.Fail(errors.New("no space"))
 	m := &pulsarpb.CommandUnsubscribe{ConsumerId: num(2), RequestId: num(60)}
 	c.send(m)
 	c.expect("ERROR {request_id:60 *")
 	c.send(closeConsumerCmd(2, 61))
 	c.expect("SUCCESS {request_id:61}")
-	r.store.Fail(nil)
+	f.store.Fail(nil)
 }
 
 func TestSubscribeSuccessPrecedesMessages(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("first")
+	f := serve(t)
+	c := f.connect().withProducer("first")
 	for i := range uint64(20) {
 		c.publish(1, i, "m")
 		c.expect("SEND_RECEIPT *")
@@ -70,7 +70,7 @@ func TestSubscribeSuccessPrecedesMessages(t *testing.T) {
 }
 
 func TestNoMessageFollowsCloseConsumer(t *testing.T) {
-	withSlowConsumer(t, 100, 16<<10, func(t *testing.T, r *fixture, slow *client, dial func() *client) {
+	withSlowConsumer(t, 100, 16<<10, func(t *testing.T, f *fixture, slow *client, dial func() *client) {
 		slow.send(closeConsumerCmd(1, 7))
 		taken := 0 // frames of the current write
 		for got := slow.receive(); got.GetSuccess() == nil; got = slow.receive() {
@@ -86,8 +86,8 @@ func TestNoMessageFollowsCloseConsumer(t *testing.T) {
 }
 
 func TestMessagesCarryConsumerEpoch(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("epochs")
+	f := serve(t)
+	c := f.connect().withProducer("epochs")
 	for i := range uint64(3) {
 		c.publish(1, i, "m")
 		c.expect("SEND_RECEIPT *")
@@ -118,8 +118,8 @@ func TestMessagesCarryConsumerEpoch(t *testing.T) {
 }
 
 func TestPermitsAndAckSetsCountMessages(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("batches").withConsumer("batches", "s", shared, 1)
+	f := serve(t)
+	c := f.connect().withProducer("batches").withConsumer("batches", "s", shared, 1)
 	var l int64
 	for i := range uint64(4) {
 		c.publishBatch(1, 10*i, 10)
@@ -148,12 +148,12 @@ func TestPermitsAndAckSetsCountMessages(t *testing.T) {
 }
 
 func TestActiveConsumerChangeFollowsSuccess(t *testing.T) {
-	r := serve(t)
-	if err := r.broker.CreatePartitions(t.Context(), topicName(t, "active"), 1); err != nil {
+	f := serve(t)
+	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "active"), 1); err != nil {
 		t.Fatal(err)
 	}
 	for i, name := range []string{"A", "B", "C"} { // the first by name stays active
-		c := r.connect()
+		c := f.connect()
 		m := subscribeCmd("active-partition-0", "f", failover, 1, 5)
 		m.ConsumerName = &name
 		c.send(m)
@@ -162,8 +162,8 @@ func TestActiveConsumerChangeFollowsSuccess(t *testing.T) {
 }
 
 func TestResubscribeResetsPermits(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("permits").withConsumer("permits", "s", shared, 1)
+	f := serve(t)
+	c := f.connect().withProducer("permits").withConsumer("permits", "s", shared, 1)
 	c.send(flowCmd(1, 1000))
 	c.publish(1, 0, "a")
 	c.expectAnyOrder("SEND_RECEIPT *", "MESSAGE *")
@@ -177,7 +177,7 @@ func TestResubscribeResetsPermits(t *testing.T) {
 	c.publish(1, 1, "b")
 	c.expect("SEND_RECEIPT *")
 	c.sync()
-	r.unload("permits")
+	f.unload("permits")
 	c.expectAnyOrder("CLOSE_PRODUCER *", "CLOSE_CONSUMER *")
 	c.withConsumer("permits", "s", shared, 1)
 	c.sync()
@@ -187,8 +187,8 @@ func TestResubscribeResetsPermits(t *testing.T) {
 }
 
 func TestCommandsForClosedConsumersAreIgnored(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withConsumer("gone", "s", shared, 1)
+	f := serve(t)
+	c := f.connect().withConsumer("gone", "s", shared, 1)
 	c.send(closeConsumerCmd(1, 2))
 	c.expect("SUCCESS {request_id:2}")
 	for _, consumer := range []uint64{1, 9} { // closed and unknown
@@ -217,8 +217,8 @@ func TestUnsubscribe(t *testing.T) {
 
 // The expected values come from Apache Pulsar.
 func TestGetLastMessageID(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withConsumer("lastid", "e", exclusive, 1)
+	f := serve(t)
+	c := f.connect().withConsumer("lastid", "e", exclusive, 1)
 	ask := func(want string) {
 		t.Helper()
 		c.send(lastIDCmd(1, 2))
@@ -238,18 +238,18 @@ func TestGetLastMessageID(t *testing.T) {
 	c.send(cumulative(ackCmd(1, 10, id(int64(last.GetLedgerId()), 2))))
 	c.expect("ACK_RESPONSE {consumer_id:1 request_id:10}")
 	ask("last_message_id {ledgerId:* entryId:2 partition:-1 batch_index:2} request_id:2 consumer_mark_delete_position {ledgerId:* entryId:2}")
-	r.unload("lastid")
+	f.unload("lastid")
 	c.expectAnyOrder("CLOSE_PRODUCER *", "CLOSE_CONSUMER *")
 	c.withConsumer("lastid", "e", exclusive, 1)
 	ask("last_message_id {ledgerId:* entryId:2 partition:-1 batch_index:2} request_id:2 consumer_mark_delete_position {ledgerId:* entryId:2}")
 }
 
 func TestMessageIDsCarryThePartition(t *testing.T) {
-	r := serve(t)
-	if err := r.broker.CreatePartitions(t.Context(), topicName(t, "parts"), 3); err != nil {
+	f := serve(t)
+	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "parts"), 3); err != nil {
 		t.Fatal(err)
 	}
-	c := r.connect().withProducer("parts-partition-2").withConsumer("parts-partition-2", "s", exclusive, 1)
+	c := f.connect().withProducer("parts-partition-2").withConsumer("parts-partition-2", "s", exclusive, 1)
 	c.publish(1, 0, "x")
 	c.expect("SEND_RECEIPT *")
 	c.send(flowCmd(1, 1))
@@ -259,8 +259,8 @@ func TestMessageIDsCarryThePartition(t *testing.T) {
 }
 
 func TestSubscribeValidation(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	refused := func(m *pulsarpb.CommandSubscribe, want string) {
 		t.Helper()
 		c.send(m)

@@ -89,36 +89,36 @@ func newFixture(t *testing.T, opts ...option) *fixture {
 }
 
 // listen serves on loopback.
-func (r *fixture) listen() *fixture {
-	r.t.Helper()
+func (f *fixture) listen() *fixture {
+	f.t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	r.addr = l.Addr().String()
+	f.addr = l.Addr().String()
 	served := make(chan error, 1)
-	go func() { served <- r.server.Serve(l) }()
-	r.t.Cleanup(func() {
+	go func() { served <- f.server.Serve(l) }()
+	f.t.Cleanup(func() {
 		if err := <-served; !errors.Is(err, ErrServerClosed) {
-			r.t.Errorf("Serve: %v", err)
+			f.t.Errorf("Serve: %v", err)
 		}
 	})
-	r.t.Cleanup(r.stop)
-	return r
+	f.t.Cleanup(f.stop)
+	return f
 }
 
 // stop closes the server, the broker and the store. It is idempotent.
-func (r *fixture) stop() {
+func (f *fixture) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	r.store.Release()
-	if err := r.server.Close(ctx); err != nil {
-		r.t.Errorf("close server: %v", err)
+	f.store.Release()
+	if err := f.server.Close(ctx); err != nil {
+		f.t.Errorf("close server: %v", err)
 	}
-	if err := r.broker.Close(ctx); err != nil {
-		r.t.Errorf("close broker: %v", err)
+	if err := f.broker.Close(ctx); err != nil {
+		f.t.Errorf("close broker: %v", err)
 	}
-	r.store.Close()
+	f.store.Close()
 }
 
 func serve(t *testing.T, opts ...option) *fixture { return newFixture(t, opts...).listen() }
@@ -140,22 +140,22 @@ func (c *client) transcript() string {
 }
 
 // dial opens a connection without a handshake.
-func (r *fixture) dial() *client {
-	r.t.Helper()
-	p, err := wiretest.Dial(r.addr, testTimeout)
+func (f *fixture) dial() *client {
+	f.t.Helper()
+	p, err := wiretest.Dial(f.addr, testTimeout)
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	r.t.Cleanup(func() { p.Close() })
-	return &client{p, r.t}
+	f.t.Cleanup(func() { p.Close() })
+	return &client{p, f.t}
 }
 
 // connect opens a connection and completes the handshake.
-func (r *fixture) connect() *client {
-	r.t.Helper()
-	c := r.dial()
+func (f *fixture) connect() *client {
+	f.t.Helper()
+	c := f.dial()
 	if _, err := c.Connect(); err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	return c
 }
@@ -326,22 +326,22 @@ func topicName(t testing.TB, local string) edge.TopicName {
 	return name
 }
 
-func (r *fixture) unload(topic string) {
-	r.t.Helper()
-	if err := r.broker.Unload(r.t.Context(), topicName(r.t, topic)); err != nil {
-		r.t.Fatal(err)
+func (f *fixture) unload(topic string) {
+	f.t.Helper()
+	if err := f.broker.Unload(f.t.Context(), topicName(f.t, topic)); err != nil {
+		f.t.Fatal(err)
 	}
 }
 
 // onlySession returns the server's session. There must be exactly one.
-func (r *fixture) onlySession() *session {
-	r.t.Helper()
-	r.server.mu.Lock()
-	defer r.server.mu.Unlock()
-	if len(r.server.sessions) != 1 {
-		r.t.Fatalf("%d sessions", len(r.server.sessions))
+func (f *fixture) onlySession() *session {
+	f.t.Helper()
+	f.server.mu.Lock()
+	defer f.server.mu.Unlock()
+	if len(f.server.sessions) != 1 {
+		f.t.Fatalf("%d sessions", len(f.server.sessions))
 	}
-	for s := range r.server.sessions {
+	for s := range f.server.sessions {
 		return s
 	}
 	return nil
@@ -394,12 +394,12 @@ func (p *pipeListener) Close() error {
 func (p *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
 // inBubble runs test in a synctest bubble. dial opens an in-memory connection.
-func inBubble(t *testing.T, test func(t *testing.T, r *fixture, dial func() *client)) {
+func inBubble(t *testing.T, test func(t *testing.T, f *fixture, dial func() *client)) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newFixture(t)
+		f := newFixture(t)
 		p := newPipeListener()
-		go r.server.Serve(p)
-		test(t, r, func() *client {
+		go f.server.Serve(p)
+		test(t, f, func() *client {
 			a, b := net.Pipe()
 			p.conns <- b
 			t.Cleanup(func() { a.Close() })
@@ -429,17 +429,17 @@ func (c *client) expectEntries(consumer, first, last int) {
 }
 
 // readMemory returns the bytes in use in the read memory pool.
-func (r *fixture) readMemory() int64 {
-	used, _ := r.broker.Memory().Usage(memory.PoolRead)
+func (f *fixture) readMemory() int64 {
+	used, _ := f.broker.Memory().Usage(memory.PoolRead)
 	return used
 }
 
 // sessions returns a copy of the server's sessions.
-func (r *fixture) sessions() map[*session]struct{} {
-	r.server.mu.Lock()
-	defer r.server.mu.Unlock()
+func (f *fixture) sessions() map[*session]struct{} {
+	f.server.mu.Lock()
+	defer f.server.mu.Unlock()
 	all := map[*session]struct{}{}
-	for s := range r.server.sessions {
+	for s := range f.server.sessions {
 		all[s] = struct{}{}
 	}
 	return all

@@ -20,9 +20,9 @@ func livenessTimeout(d time.Duration) option {
 }
 
 func TestResponsiveConsumerKeepsExclusiveAccess(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withConsumer("seat", "s", exclusive, 4)
-	d := r.connect()
+	f := serve(t)
+	c := f.connect().withConsumer("seat", "s", exclusive, 4)
+	d := f.connect()
 	answered := make(chan struct{})
 	go func() { // answers the PING
 		defer close(answered)
@@ -39,13 +39,13 @@ func TestResponsiveConsumerKeepsExclusiveAccess(t *testing.T) {
 }
 
 func TestUnresponsiveHolderIsEvicted(t *testing.T) {
-	r := serve(t, livenessTimeout(50*time.Millisecond))
-	c := r.connect().withConsumer("seat", "s", exclusive, 4)
+	f := serve(t, livenessTimeout(50*time.Millisecond))
+	c := f.connect().withConsumer("seat", "s", exclusive, 4)
 	m := producerCmd("seat", 1, 1)
 	m.ProducerName = proto.String("same")
 	c.send(m)
 	c.expect("PRODUCER_SUCCESS *")
-	d := r.connect()
+	d := f.connect()
 	// Two competing requests share one probe.
 	d.send(subscribeCmd("seat", "s", exclusive, 7, 18), m)
 	d.expectAnyOrder("SUCCESS {request_id:18}", `PRODUCER_SUCCESS {request_id:1 producer_name:"same" *`)
@@ -65,8 +65,8 @@ func TestUnresponsiveHolderIsEvicted(t *testing.T) {
 }
 
 func TestNameOfResponsiveProducerIsBusy(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	m := producerCmd("seat", 1, 19)
 	m.ProducerName = proto.String("same")
 	c.send(m)
@@ -78,9 +78,9 @@ func TestNameOfResponsiveProducerIsBusy(t *testing.T) {
 }
 
 func TestDisconnectFreesNamesImmediately(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	for round := range 10 {
-		c := r.connect()
+		c := f.connect()
 		m := producerCmd("cut", 1, 1)
 		m.ProducerName = proto.String("named")
 		c.send(m)
@@ -95,23 +95,23 @@ func TestDisconnectFreesNamesImmediately(t *testing.T) {
 }
 
 func TestPausedClientCountsAsAlive(t *testing.T) {
-	r := serve(t, livenessTimeout(50*time.Millisecond), func(o *Options, _ *broker.Options) { o.Replies = 2 })
-	c := r.connect()
+	f := serve(t, livenessTimeout(50*time.Millisecond), func(o *Options, _ *broker.Options) { o.Replies = 2 })
+	c := f.connect()
 	c.IgnorePings = true
 	m := producerCmd("held", 1, 1)
 	m.ProducerName = proto.String("same")
 	c.send(m)
 	c.expect("PRODUCER_SUCCESS *")
-	holder := r.onlySession()
-	r.store.Hold()
+	holder := f.onlySession()
+	f.store.Hold()
 	for i := range 5 {
 		c.publish(1, uint64(i), "m")
 	}
 	eventually(t, "reading is paused", func() bool { return holder.reader.paused.Load() })
-	d := r.connect()
+	d := f.connect()
 	d.send(m)
 	d.expect("ERROR {request_id:1 error:ProducerBusy *")
-	r.store.Release()
+	f.store.Release()
 	for i := range 5 {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
@@ -119,9 +119,9 @@ func TestPausedClientCountsAsAlive(t *testing.T) {
 
 func TestOneClientLeavesPublishMemoryForOthers(t *testing.T) {
 	const n = 100
-	r := serve(t)
-	c := r.connect().withProducer("flood")
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("flood")
+	f.store.Hold()
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	sending.Go(func() {
@@ -129,18 +129,18 @@ func TestOneClientLeavesPublishMemoryForOthers(t *testing.T) {
 			c.publish(1, i, string(make([]byte, 100_000)))
 		}
 	})
-	eventually(t, "reading is paused", func() bool { return r.onlySession().reader.paused.Load() })
-	if used, limit := r.broker.Memory().Usage(memory.PoolPublish); used > limit/2 {
+	eventually(t, "reading is paused", func() bool { return f.onlySession().reader.paused.Load() })
+	if used, limit := f.broker.Memory().Usage(memory.PoolPublish); used > limit/2 {
 		t.Errorf("one client holds %d of %d bytes", used, limit)
 	}
-	r.store.Release()
+	f.store.Release()
 	for i := range n {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
 }
 
 func TestKeepAlive(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		start := time.Now()
 		since := func() time.Duration { return time.Since(start) }
 		silent, unresponsive, responsive := dial(), dial(), dial()
@@ -179,7 +179,7 @@ func TestKeepAlive(t *testing.T) {
 }
 
 func TestAnyFrameSatisfiesKeepalive(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		c := dial()
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
@@ -195,14 +195,14 @@ func TestAnyFrameSatisfiesKeepalive(t *testing.T) {
 }
 
 func TestPausedClientIsNotTimedOut(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		c := dial()
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
 		}
 		c.withProducer("held")
-		r.store.Hold()
-		r.onlySession().slots.limit = 1
+		f.store.Hold()
+		f.onlySession().slots.limit = 1
 		c.publish(1, 0, "taken")
 		written := make(chan struct{})
 		go func() { // blocks, because the second SEND is not read
@@ -215,7 +215,7 @@ func TestPausedClientIsNotTimedOut(t *testing.T) {
 				t.Fatalf("%v, %v", got, err)
 			}
 		}
-		r.store.Release()
+		f.store.Release()
 		c.expect("SEND_RECEIPT {producer_id:1 sequence_id:0 *", "SEND_RECEIPT {producer_id:1 sequence_id:1 *")
 		<-written
 	})
@@ -224,7 +224,7 @@ func TestPausedClientIsNotTimedOut(t *testing.T) {
 // Within a frame, a client may be slow but may not pause too long or fall below minRate.
 func TestPausesWithinAFrame(t *testing.T) {
 	const size = 1 << 20 // allowed FrameTimeout (10 s) plus 16 s
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		for _, test := range []struct {
 			name  string
 			pause time.Duration
@@ -270,7 +270,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			}
 			c.Close()
 			synctest.Wait()
-			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
+			if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%s: %d bytes are held", test.name, used)
 			}
 		}

@@ -11,8 +11,8 @@ import (
 )
 
 func TestInvalidTopicNames(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	for _, test := range []struct{ topic, code, text string }{
 		{"", "InvalidTopicName", "Invalid topic name: *"},
 		{"a/b", "InvalidTopicName", "Invalid topic name: *"},
@@ -38,8 +38,8 @@ func TestInvalidTopicNames(t *testing.T) {
 }
 
 func TestMetadataOfMissingTopics(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	ask := func(topic string, create *bool, want string) {
 		t.Helper()
 		c.send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: num(1), MetadataAutoCreationEnabled: create})
@@ -51,10 +51,10 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 	ask(public+"m", proto.Bool(false), missing)
 	ask("persistent://public/nowhere/m", proto.Bool(false), missing)
 	ask("persistent://public/nowhere/m", nil, `request_id:1 response:Failed error:TopicNotFound message:"Namespace not found"`)
-	if r.broker.Exists(topicName(t, "m")) {
+	if f.broker.Exists(topicName(t, "m")) {
 		t.Error("PARTITIONED_METADATA created the topic")
 	}
-	if err := r.broker.CreatePartitions(t.Context(), topicName(t, "parts"), 3); err != nil {
+	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "parts"), 3); err != nil {
 		t.Fatal(err)
 	}
 	ask(public+"parts", proto.Bool(false), "partitions:3 request_id:1 response:Success")
@@ -64,8 +64,8 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 }
 
 func TestWithoutAutoCreation(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.AutoCreate = false })
-	c := r.connect()
+	f := serve(t, func(_ *Options, o *broker.Options) { o.AutoCreate = false })
+	c := f.connect()
 	c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "none"), RequestId: num(1)})
 	c.expect("LOOKUP_RESPONSE {*response:Connect *")
 	c.send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "none"), RequestId: num(2)})
@@ -77,8 +77,8 @@ func TestWithoutAutoCreation(t *testing.T) {
 }
 
 func TestAutoCreatedPartitionedTopics(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
-	c := r.connect()
+	f := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
+	c := f.connect()
 	for topic, want := range map[string]string{
 		"many": "partitions:2", "s-DLQ": "partitions:0", "s-RETRY": "partitions:0", "x-partition-0": "partitions:0",
 	} {
@@ -112,14 +112,14 @@ func TestAdvertisedAddresses(t *testing.T) {
 }
 
 func TestLookupReturnsAdvertisedAddress(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Advertised, o.AdvertisedTLS = "edge-7", "edge-7" })
-	c := r.connect()
+	f := serve(t, func(o *Options, _ *broker.Options) { o.Advertised, o.AdvertisedTLS = "edge-7", "edge-7" })
+	c := f.connect()
 	c.send(&pulsarpb.CommandLookupTopic{Topic: proto.String("x"), RequestId: num(1)})
 	c.expect(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://edge-7:6650" brokerServiceUrlTls:"pulsar+ssl://edge-7:6651" response:Connect request_id:1 authoritative:true proxy_through_service_url:false}`)
 }
 
 func TestLookupWithoutATCPAddress(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		c := dial()
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
@@ -183,40 +183,40 @@ func TestLookupReturnsURL(t *testing.T) {
 }
 
 func TestLookupsDoNotCreateTopics(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
-	c := r.connect()
+	f := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
+	c := f.connect()
 	topic := proto.String(public + "phantom")
 	c.roundTrip(&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: num(1), MetadataAutoCreationEnabled: proto.Bool(false)})
 	c.roundTrip(&pulsarpb.CommandLookupTopic{Topic: topic, RequestId: num(2)})
-	if names := r.broker.Names(""); len(names) > 0 || len(r.broker.Catalog().PartitionedTopics("public/default")) > 0 {
+	if names := f.broker.Names(""); len(names) > 0 || len(f.broker.Catalog().PartitionedTopics("public/default")) > 0 {
 		t.Errorf("topics were created: %v", names)
 	}
 }
 
 func TestShortAndFullNamesAreEquivalent(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	full, short := producerCmd("one", 1, 1), producerCmd("one", 2, 2)
 	full.ProducerName, short.ProducerName = proto.String("a"), proto.String("b")
 	short.Topic = proto.String("one")
 	c.send(full, short)
 	c.expectAnyOrder("PRODUCER_SUCCESS {request_id:1 *", "PRODUCER_SUCCESS {request_id:2 *")
-	if names := r.broker.Names(""); len(names) != 1 {
+	if names := f.broker.Names(""); len(names) != 1 {
 		t.Errorf("topics = %v, want one", names)
 	}
 }
 
 // A client that reconnects while its topic is being deleted must not get a permanent error.
 func TestRequestsWaitForTopicDeletion(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withConsumer("going", "s", shared, 1)
-	r.store.Hold() // the deletion waits for its commit
+	f := serve(t)
+	c := f.connect().withConsumer("going", "s", shared, 1)
+	f.store.Hold() // the deletion waits for its commit
 	deleted := make(chan error, 1)
-	go func() { deleted <- r.broker.Delete(t.Context(), publicTopic("going"), true) }()
+	go func() { deleted <- f.broker.Delete(t.Context(), publicTopic("going"), true) }()
 	c.expect("CLOSE_CONSUMER *")
 	c.send(subscribeCmd("going", "s", shared, 1, 8), producerCmd("going", 1, 9))
 	c.sync()
-	r.store.Release()
+	f.store.Release()
 	c.expectAnyOrder("SUCCESS {request_id:8}", "PRODUCER_SUCCESS {request_id:9 *")
 	if err := <-deleted; err != nil {
 		t.Fatal(err)

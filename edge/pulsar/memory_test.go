@@ -17,7 +17,7 @@ import (
 
 // floodUnread repeats a request on connections that never read, until the broker pauses them. It
 // returns the bytes of queued responses.
-func floodUnread(t *testing.T, r *fixture, dial func() *client, m proto.Message) (waiting int64) {
+func floodUnread(t *testing.T, f *fixture, dial func() *client, m proto.Message) (waiting int64) {
 	frame, err := wire.AppendCommand(nil, wire.Wrap(m))
 	if err != nil {
 		t.Fatal(err)
@@ -38,7 +38,7 @@ func floodUnread(t *testing.T, r *fixture, dial func() *client, m proto.Message)
 		}()
 	}
 	synctest.Wait()
-	for s := range r.server.sessions {
+	for s := range f.server.sessions {
 		waiting += s.slots.queuedBytes.Load()
 	}
 	for _, c := range clients {
@@ -58,7 +58,7 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 		"topics":  {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}, 3 * 2 * (maxReplyBytes + 50*2048)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+			inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 				c := dial()
 				if _, err := c.Connect(); err != nil {
 					t.Fatal(err)
@@ -73,11 +73,11 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 					c.send(producerCmd(fmt.Sprintf("%02d%s", i, strings.Repeat("x", 1990)), uint64(10+i), 3))
 					c.expect("PRODUCER_SUCCESS *")
 				}
-				if waiting := floodUnread(t, r, dial, test.m); waiting > test.most || waiting < maxReplyBytes {
+				if waiting := floodUnread(t, f, dial, test.m); waiting > test.most || waiting < maxReplyBytes {
 					t.Errorf("%d bytes of responses are queued, want at most %d", waiting, test.most)
 				}
 				synctest.Wait()
-				if held := r.readMemory(); held != 0 {
+				if held := f.readMemory(); held != 0 {
 					t.Errorf("%d bytes are still held", held)
 				}
 			})
@@ -86,8 +86,8 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 }
 
 func TestOversizedTopicListIsRefused(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
-	c := r.connect()
+	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
+	c := f.connect()
 	for i := range 33 {
 		c.send(producerCmd(fmt.Sprintf("%02d%s", i, strings.Repeat("x", 1990)), uint64(i), 3))
 		c.expect("PRODUCER_SUCCESS *")
@@ -100,16 +100,16 @@ func TestOversizedTopicListIsRefused(t *testing.T) {
 
 // A client cannot defeat the log's rate limit by varying the command type.
 func TestUnknownCommandsAreLoggedOnce(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	for _, number := range []byte{71, 72, 73, 90, 100} {
-		c := r.connect()
+		c := f.connect()
 		if err := c.SendFrame([]byte{0, 0, 0, 8, 0, 0, 0, 4, 8, number, 8, number}); err != nil {
 			t.Fatal(err)
 		}
 		c.expectClosed()
 	}
-	eventually(t, "all sessions have ended", func() bool { return r.server.Sessions() == 0 })
-	if lines := r.log.matching("is not a known command"); len(lines) != 1 {
+	eventually(t, "all sessions have ended", func() bool { return f.server.Sessions() == 0 })
+	if lines := f.log.matching("is not a known command"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
 	}
 }
@@ -117,15 +117,15 @@ func TestUnknownCommandsAreLoggedOnce(t *testing.T) {
 // Producers and consumers are refused with a reason at the memory limit. Closing them frees memory
 // immediately, also for other connections.
 func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
-	objects := r.broker.Memory().Objects()
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
+	objects := f.broker.Memory().Objects()
 	long := strings.Repeat("v", maxProducerMetadata-1)
 	producer := func(id uint64) *pulsarpb.CommandProducer {
 		m := producerCmd("t", id, id)
 		m.Metadata = []*pulsarpb.KeyValue{{Key: proto.String("k"), Value: &long}}
 		return m
 	}
-	c, d := r.connect(), r.connect()
+	c, d := f.connect(), f.connect()
 	for i := range uint64(9) { // 64 KiB each, in 640 KiB
 		c.send(producer(i))
 		c.expect("PRODUCER_SUCCESS *")
@@ -143,9 +143,9 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 	c.expect("SUCCESS *")
 	d.send(producer(3))
 	d.expect("PRODUCER_SUCCESS *")
-	r.stop()
+	f.stop()
 	used, _ := objects.Usage()
-	if metadata, _ := r.broker.Memory().Metadata().Usage(); used != metadata {
+	if metadata, _ := f.broker.Memory().Metadata().Usage(); used != metadata {
 		t.Errorf("%d bytes are still charged after the stop", used-metadata)
 	}
 }
@@ -161,33 +161,33 @@ func TestCommandWithTooManyElementsClosesTheConnection(t *testing.T) {
 }
 
 func TestLargeConnectCommandsShareMemory(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	connect, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: make([]byte, maxPreAuthFrame-100)}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	many := int(r.server.preAuthMemory.limit / (2 * maxPreAuthFrame))
+	many := int(f.server.preAuthMemory.limit / (2 * maxPreAuthFrame))
 	for i := range many {
-		if err := r.dial().SendFrame(connect[:len(connect)-1]); err != nil {
+		if err := f.dial().SendFrame(connect[:len(connect)-1]); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the CONNECT is being read", func() bool { return r.server.preAuthMemory.used.Load() >= int64(i+1)*2*(maxPreAuthFrame-200) })
+		eventually(t, "the CONNECT is being read", func() bool { return f.server.preAuthMemory.used.Load() >= int64(i+1)*2*(maxPreAuthFrame-200) })
 	}
 	for range 3 {
-		c := r.dial()
+		c := f.dial()
 		if err := c.SendFrame(connect); err == nil {
 			c.expectClosed()
 		}
 	}
-	eventually(t, "the excess connections are closed", func() bool { return r.server.Sessions() == many })
-	if lines := r.log.matching("too many concurrent large CONNECT commands"); len(lines) != 1 {
+	eventually(t, "the excess connections are closed", func() bool { return f.server.Sessions() == many })
+	if lines := f.log.matching("too many concurrent large CONNECT commands"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
 	}
-	r.connect() // a small CONNECT is still accepted
-	for s := range r.sessions() {
+	f.connect() // a small CONNECT is still accepted
+	for s := range f.sessions() {
 		s.fail(edge.ErrClosing)
 	}
-	eventually(t, "their memory is free", func() bool { return r.server.preAuthMemory.used.Load() == 0 })
+	eventually(t, "their memory is free", func() bool { return f.server.preAuthMemory.used.Load() == 0 })
 }
 
 // A buffer has the requested length and at most 25% spare capacity.

@@ -348,7 +348,7 @@ type delivery struct {
 }
 
 // cost returns the bytes that the delivery counts against outbox.limit.
-func (i *delivery) cost() int64 { return int64(len(i.d.Entry.Data)) + entryOverhead }
+func (d *delivery) cost() int64 { return int64(len(d.d.Entry.Data)) + entryOverhead }
 
 // deliveryQueue is a FIFO queue built from pooled chunks, so that it shrinks as a slow client
 // catches up. chunks must be set before use.

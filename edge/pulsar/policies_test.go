@@ -17,20 +17,20 @@ import (
 )
 
 // setPolicies changes the policies of a topic, or of its namespace if topic is empty.
-func (r *fixture) setPolicies(topic string, change func(*catalog.Policies)) {
-	r.t.Helper()
+func (f *fixture) setPolicies(topic string, change func(*catalog.Policies)) {
+	f.t.Helper()
 	of := "public/default"
 	if topic != "" {
 		of = public + topic
 	}
-	if err := r.broker.UpdatePolicies(r.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
-		r.t.Fatal(err)
+	if err := f.broker.UpdatePolicies(f.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
+		f.t.Fatal(err)
 	}
 }
 
-func (r *fixture) publishRate(topic string, rate *catalog.PublishRate) {
-	r.t.Helper()
-	r.setPolicies(topic, func(p *catalog.Policies) { p.PublishRate = rate })
+func (f *fixture) publishRate(topic string, rate *catalog.PublishRate) {
+	f.t.Helper()
+	f.setPolicies(topic, func(p *catalog.Policies) { p.PublishRate = rate })
 }
 
 func receiptOf(sequence int) string {
@@ -39,11 +39,11 @@ func receiptOf(sequence int) string {
 
 // Throttled sends do not delay PINGs or other topics on the connection, and errors stay in order.
 func TestThrottledSendsDoNotBlockTheConnection(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("slow").withConsumer("slow", "s", shared, 1)
+	f := serve(t)
+	c := f.connect().withProducer("slow").withConsumer("slow", "s", shared, 1)
 	c.send(producerCmd("free", 2, 2))
 	c.expect("PRODUCER_SUCCESS {request_id:2 *")
-	r.publishRate("slow", &catalog.PublishRate{Messages: 2})
+	f.publishRate("slow", &catalog.PublishRate{Messages: 2})
 	for i := range 6 {
 		c.publish(1, uint64(i), "m")
 	}
@@ -56,15 +56,15 @@ func TestThrottledSendsDoNotBlockTheConnection(t *testing.T) {
 	c.expect("SEND_RECEIPT {producer_id:2 *")
 	c.send(closeProducerCmd(1, 9))
 	c.sync()
-	r.publishRate("slow", &catalog.PublishRate{})
+	f.publishRate("slow", &catalog.PublishRate{})
 	c.expect(receiptOf(2), receiptOf(3), receiptOf(4), receiptOf(5),
 		"SEND_ERROR {producer_id:1 sequence_id:6 error:ChecksumError *", "SUCCESS {request_id:9}")
 }
 
 func TestPublishRateLimit(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("slow")
-	r.publishRate("slow", &catalog.PublishRate{Messages: 50})
+	f := serve(t)
+	c := f.connect().withProducer("slow")
+	f.publishRate("slow", &catalog.PublishRate{Messages: 50})
 	begun := time.Now()
 	for i := range 100 {
 		c.publish(1, uint64(i), "m")
@@ -80,27 +80,27 @@ func TestPublishRateLimit(t *testing.T) {
 // Throttled sends use all reply slots, which pauses reading. Their memory is released however the
 // wait ends.
 func TestThrottledSendsAreBounded(t *testing.T) {
-	for name, end := range map[string]func(r *fixture, c *client){
-		"client disconnects": func(r *fixture, c *client) {
+	for name, end := range map[string]func(f *fixture, c *client){
+		"client disconnects": func(f *fixture, c *client) {
 			c.Close()
-			r.onlySession().fail(errKeepaliveTimeout) // a paused session notices only when a write fails
-			eventually(r.t, "the session has ended", func() bool { return r.server.Sessions() == 0 })
+			f.onlySession().fail(errKeepaliveTimeout) // a paused session notices only when a write fails
+			eventually(f.t, "the session has ended", func() bool { return f.server.Sessions() == 0 })
 		},
-		"the topic is closed": func(r *fixture, c *client) {
-			r.unload("slow")
+		"the topic is closed": func(f *fixture, c *client) {
+			f.unload("slow")
 			c.expect("CLOSE_PRODUCER {producer_id:1 *").sync()
 		},
-		"the rate is removed": func(r *fixture, c *client) {
-			r.publishRate("slow", nil)
+		"the rate is removed": func(f *fixture, c *client) {
+			f.publishRate("slow", nil)
 			for i := range 20 {
 				c.expect(receiptOf(i + 1))
 			}
 		},
-		"the server stops": func(r *fixture, c *client) {
+		"the server stops": func(f *fixture, c *client) {
 			ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 			defer cancel()
-			if err := r.server.Close(ctx); err != nil {
-				r.t.Error(err)
+			if err := f.server.Close(ctx); err != nil {
+				f.t.Error(err)
 			}
 			for i := range 4 {
 				c.expect(receiptOf(i + 1))
@@ -108,17 +108,17 @@ func TestThrottledSendsAreBounded(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
-			c := r.connect().withProducer("slow")
-			r.publishRate("slow", &catalog.PublishRate{Bytes: 1})
+			f := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
+			c := f.connect().withProducer("slow")
+			f.publishRate("slow", &catalog.PublishRate{Bytes: 1})
 			for i := range 21 {
 				c.publish(1, uint64(i), "m")
 			}
 			c.expect(receiptOf(0))
-			s := r.onlySession()
+			s := f.onlySession()
 			eventually(t, "reading is paused", s.reader.paused.Load)
-			end(r, c)
-			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
+			end(f, c)
+			if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%d bytes are held", used)
 			}
 		})
@@ -127,10 +127,10 @@ func TestThrottledSendsAreBounded(t *testing.T) {
 
 // Large throttled sends leave memory for other topics.
 func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
-	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
-	c, free := r.connect().withProducer("slow"), r.connect().withProducer("free")
-	r.publishRate("slow", &catalog.PublishRate{Messages: 1})
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
+	_, limit := f.broker.Memory().Usage(memory.PoolPublish)
+	c, free := f.connect().withProducer("slow"), f.connect().withProducer("free")
+	f.publishRate("slow", &catalog.PublishRate{Messages: 1})
 	body := bytes.Repeat([]byte("m"), 100<<10)
 	sent := make(chan error, 1)
 	go func() {
@@ -140,15 +140,15 @@ func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
 		}
 		sent <- err
 	}()
-	eventually(t, "the throttle's memory quota is used", func() bool { used, _ := r.broker.Memory().Usage(memory.PoolPublish); return used > limit/5 })
+	eventually(t, "the throttle's memory quota is used", func() bool { used, _ := f.broker.Memory().Usage(memory.PoolPublish); return used > limit/5 })
 	for i := range 50 {
 		free.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, entryOf(t, uint64(i), 0, body))
 		free.expect(receiptOf(i))
 	}
-	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > limit/4+300<<10 {
+	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used > limit/4+300<<10 {
 		t.Errorf("%d of %d bytes are held", used, limit)
 	}
-	r.publishRate("slow", nil)
+	f.publishRate("slow", nil)
 	for i := range 40 {
 		c.expect(receiptOf(i))
 	}
@@ -159,9 +159,9 @@ func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
 
 // The responses match Pulsar 4.0.7.
 func TestEncryptionRequiredPolicy(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("e")
-	r.setPolicies("", func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
+	f := serve(t)
+	c := f.connect().withProducer("e")
+	f.setPolicies("", func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
 	c.expect("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}")
 	c.send(producerCmd("e", 2, 2))
 	c.expect(`ERROR {request_id:2 error:MetadataError message:"Encryption is required in ` + public + `e"}`)
@@ -184,9 +184,9 @@ func TestEncryptionRequiredPolicy(t *testing.T) {
 
 // A policy violation fails only that request, as in Pulsar 4.0.7.
 func TestPolicyViolationsAreRefused(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("m")
-	r.setPolicies("m", func(p *catalog.Policies) {
+	f := serve(t)
+	c := f.connect().withProducer("m")
+	f.setPolicies("m", func(p *catalog.Policies) {
 		p.SubscriptionTypes = &[]string{"Shared"}
 		p.MessageSize = new(int64(100))
 		p.DelayedDelivery = &catalog.DelayedDelivery{Active: true, MaxDelay: 5000}

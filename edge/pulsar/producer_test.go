@@ -9,8 +9,8 @@ import (
 )
 
 func TestEmptyProducerNameCountsAsNone(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	m := producerCmd("named", 1, 1)
 	m.ProducerName, m.InitialSubscriptionName = proto.String(""), proto.String("")
 	c.send(m)
@@ -18,8 +18,8 @@ func TestEmptyProducerNameCountsAsNone(t *testing.T) {
 }
 
 func TestInitialSubscriptionIsCreated(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	m := producerCmd("with-initial", 1, 1)
 	m.InitialSubscriptionName = proto.String("first")
 	c.send(m)
@@ -35,8 +35,8 @@ func TestInitialSubscriptionIsCreated(t *testing.T) {
 }
 
 func TestAccessModes(t *testing.T) {
-	r := serve(t)
-	c, d := r.connect(), r.connect()
+	f := serve(t)
+	c, d := f.connect(), f.connect()
 	with := func(mode pulsarpb.ProducerAccessMode, producer, request uint64) *pulsarpb.CommandProducer {
 		m := producerCmd("modes", producer, request)
 		m.ProducerAccessMode = &mode
@@ -78,9 +78,9 @@ func TestAccessModes(t *testing.T) {
 }
 
 func TestWaitingProducerMayNotSend(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("waiting")
-	d := r.connect()
+	f := serve(t)
+	c := f.connect().withProducer("waiting")
+	d := f.connect()
 	m := producerCmd("waiting", 1, 3)
 	m.ProducerAccessMode = pulsarpb.ProducerAccessMode_WaitForExclusive.Enum()
 	d.send(m)
@@ -104,13 +104,13 @@ func TestProducerSuccessAlwaysHasSchemaVersion(t *testing.T) {
 }
 
 func TestWaitForExclusiveGetsTwoResponses(t *testing.T) {
-	r := serve(t)
-	owner := r.connect()
+	f := serve(t)
+	owner := f.connect()
 	m := producerCmd("turns", 1, 1)
 	m.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum()
 	owner.send(m)
 	owner.expect("PRODUCER_SUCCESS *")
-	c := r.connect()
+	c := f.connect()
 	m = producerCmd("turns", 1, 77)
 	m.ProducerAccessMode = pulsarpb.ProducerAccessMode_WaitForExclusive.Enum()
 	if got := c.roundTrip(m).GetProducerSuccess(); got == nil || got.GetProducerReady() || got.GetRequestId() != 77 {
@@ -124,9 +124,9 @@ func TestWaitForExclusiveGetsTwoResponses(t *testing.T) {
 }
 
 func TestAccessModeConflictCodes(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	refusal := func(topic string, first, second pulsarpb.ProducerAccessMode) string {
-		c := r.connect()
+		c := f.connect()
 		a, b := producerCmd(topic, 1, 1), producerCmd(topic, 2, 2)
 		a.ProducerAccessMode, b.ProducerAccessMode = &first, &second
 		c.send(a)

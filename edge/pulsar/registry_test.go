@@ -10,8 +10,8 @@ import (
 )
 
 func TestUnknownIDs(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.send(
 		ackCmd(9, 50, id(1, 1)), flowCmd(9, 10),
 		&pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: num(9)},
@@ -32,8 +32,8 @@ func TestUnknownIDs(t *testing.T) {
 }
 
 func TestRepeatedProducerID(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.send(producerCmd("ids", 1, 1))
 	const first = `producer_name:"standalone-0-0" last_sequence_id:-1 schema_version:"" producer_ready:true}`
 	c.expect("PRODUCER_SUCCESS {request_id:1 " + first)
@@ -48,8 +48,8 @@ func TestRepeatedProducerID(t *testing.T) {
 }
 
 func TestRepeatedConsumerID(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.send(subscribeCmd("ids", "s", exclusive, 1, 5))
 	c.expect("SUCCESS {request_id:5}")
 	c.send(subscribeCmd("ids", "s", exclusive, 1, 6), subscribeCmd("ids", "s2", shared, 1, 7))
@@ -57,31 +57,31 @@ func TestRepeatedConsumerID(t *testing.T) {
 }
 
 func TestRepeatedProducerIDDuringCreation(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect()
+	f.store.Hold()
 	first := producerCmd("ids3", 2, 60)
 	first.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
 	c.send(first, producerCmd("ids3", 2, 61))
 	c.expect(`ERROR {request_id:61 error:ServiceNotReady message:"Producer is already present on the connection"}`)
-	r.store.Release()
+	f.store.Release()
 	c.expect("PRODUCER_SUCCESS {request_id:60 *")
 }
 
 func TestRepeatedConsumerIDDuringCreation(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect()
+	f.store.Hold()
 	c.send(subscribeCmd("ids3", "s", shared, 2, 62), subscribeCmd("ids3", "s", shared, 2, 63))
 	c.expect(`ERROR {request_id:63 error:ServiceNotReady message:"Consumer is already present on the connection"}`)
-	r.store.Release()
+	f.store.Release()
 	c.expect("SUCCESS {request_id:62}")
 }
 
 func TestCloseCancelsCreation(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect()
+	f.store.Hold()
 	exclusiveProducer := producerCmd("ids4", 3, 64)
 	exclusiveProducer.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
 	c.send(exclusiveProducer, closeProducerCmd(3, 65), subscribeCmd("ids4", "s", exclusive, 3, 66), closeConsumerCmd(3, 67))
@@ -90,21 +90,21 @@ func TestCloseCancelsCreation(t *testing.T) {
 	exclusiveProducer.RequestId = num(68)
 	c.send(exclusiveProducer, subscribeCmd("ids4", "s", exclusive, 3, 69))
 	c.sync()
-	r.store.Release()
+	f.store.Release()
 	c.expectAnyOrder("PRODUCER_SUCCESS {request_id:68 *", "SUCCESS {request_id:69}")
 	c.sync()
 }
 
 func TestZeroPermitsCloseTheConnection(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withConsumer("ids", "s", exclusive, 1)
+	f := serve(t)
+	c := f.connect().withConsumer("ids", "s", exclusive, 1)
 	c.send(flowCmd(1, 0))
 	c.expectClosed()
 }
 
 func TestSendAfterCloseProducerClosesTheConnection(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("ids")
+	f := serve(t)
+	c := f.connect().withProducer("ids")
 	c.send(closeProducerCmd(1, 70))
 	c.expect("SUCCESS {request_id:70}")
 	c.publish(1, 0, "late")
@@ -112,11 +112,11 @@ func TestSendAfterCloseProducerClosesTheConnection(t *testing.T) {
 }
 
 func TestSendsAfterTheBrokersCloseAreIgnored(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("unloaded").withConsumer("unloaded", "s", shared, 1)
+	f := serve(t)
+	c := f.connect().withProducer("unloaded").withConsumer("unloaded", "s", shared, 1)
 	c.send(flowCmd(1, 10))
 	c.sync()
-	r.unload("unloaded")
+	f.unload("unloaded")
 	c.expectAnyOrder("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}", "CLOSE_CONSUMER {consumer_id:1 request_id:18446744073709551615}")
 	c.publish(1, 0, "late")
 	c.send(flowCmd(1, 1), ackCmd(1, 3, id(1, 1)))
@@ -134,17 +134,17 @@ func TestSendsAfterTheBrokersCloseAreIgnored(t *testing.T) {
 }
 
 func TestClosingIDsClosedByBrokerSucceeds(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("unloaded").withConsumer("unloaded", "s", shared, 1)
-	r.unload("unloaded")
+	f := serve(t)
+	c := f.connect().withProducer("unloaded").withConsumer("unloaded", "s", shared, 1)
+	f.unload("unloaded")
 	c.expectAnyOrder("CLOSE_PRODUCER *", "CLOSE_CONSUMER *")
 	c.send(closeProducerCmd(1, 8), closeConsumerCmd(1, 9))
 	c.expect("SUCCESS {request_id:8}", "SUCCESS {request_id:9}")
 }
 
 func TestProducersAndConsumersAreLimitedPerConnection(t *testing.T) {
-	r := serve(t, limits(2, 2))
-	c := r.connect()
+	f := serve(t, limits(2, 2))
+	c := f.connect()
 	c.send(producerCmd("t", 1, 1))
 	c.expect("PRODUCER_SUCCESS *")
 	c.send(producerCmd("t", 2, 2))
@@ -163,22 +163,22 @@ func TestProducersAndConsumersAreLimitedPerConnection(t *testing.T) {
 // The C++ client uses the same request ID for concurrent lookups and other requests, and Java's IDs
 // are large.
 func TestRequestIDsNeedNotBeUnique(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect()
+	f.store.Hold()
 	const n = 1<<63 - 5
 	p := producerCmd("same", 1, n)
 	p.ProducerAccessMode = pulsarpb.ProducerAccessMode_Exclusive.Enum() // waits for a commit
 	c.send(p, subscribeCmd("same", "s", shared, 1, n), &pulsarpb.CommandLookupTopic{Topic: proto.String(public + "same"), RequestId: num(n)},
 		&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(public + "same"), RequestId: num(n)})
 	c.expect("LOOKUP_RESPONSE {*request_id:9223372036854775803 *", "PARTITIONED_METADATA_RESPONSE {*request_id:9223372036854775803 *")
-	r.store.Release()
+	f.store.Release()
 	c.expectAnyOrder("PRODUCER_SUCCESS {request_id:9223372036854775803 *", "SUCCESS {request_id:9223372036854775803}")
 }
 
 func TestZeroIsAValidID(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.send(producerCmd("zero", 0, 0), subscribeCmd("other", "s", shared, 0, 0))
 	c.expectAnyOrder("PRODUCER_SUCCESS {request_id:0 *", "SUCCESS {request_id:0}")
 	c.send(subscribeCmd("zero", "s", shared, 1, 0), flowCmd(1, 1))
@@ -194,7 +194,7 @@ func TestZeroIsAValidID(t *testing.T) {
 // The Go client drops notifications that arrive right after the response to SUBSCRIBE or PRODUCER.
 // They wait for its first command for the ID, or for confirmDelay.
 func TestNotificationsWaitUntilIDIsConfirmed(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		c := dial()
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)
@@ -214,7 +214,7 @@ func TestNotificationsWaitUntilIDIsConfirmed(t *testing.T) {
 		}
 
 		c.withConsumer("known", "c", shared, 3).withProducer("known")
-		r.unload("known")
+		f.unload("known")
 		c.expectAnyOrder(closeConsumer, closeConsumer) // consumers 1 and 2 are confirmed
 		c.sync()
 		c.send(flowCmd(3, 10)) // confirms an ID that is already closed
@@ -227,10 +227,10 @@ func TestNotificationsWaitUntilIDIsConfirmed(t *testing.T) {
 
 // Only the last of several pending changes is sent.
 func TestActiveChangesAreCoalesced(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withConsumer("merged", "s", shared, 1)
+	f := serve(t)
+	c := f.connect().withConsumer("merged", "s", shared, 1)
 	c.sync()
-	s := r.onlySession()
+	s := f.onlySession()
 	entry := s.consumerCmds.consumers.entries[1]
 	s.out.mu.Lock()
 	entry.confirmed.Store(true)
@@ -251,8 +251,8 @@ func TestActiveChangesAreCoalesced(t *testing.T) {
 }
 
 func TestUnloadClosesManyConsumers(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	const n = 300
 	go func() {
 		for i := range uint64(n) {
@@ -263,7 +263,7 @@ func TestUnloadClosesManyConsumers(t *testing.T) {
 	for len(seen) < n {
 		seen[c.receive().GetSuccess().GetRequestId()] = true
 	}
-	r.unload("many")
+	f.unload("many")
 	closed := map[uint64]bool{}
 	for len(closed) < n {
 		closed[c.receive().GetCloseConsumer().GetConsumerId()] = true

@@ -13,8 +13,8 @@ func schemaOf(kind pulsarpb.Schema_Type, data string) *pulsarpb.Schema {
 }
 
 func TestSchemas(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	topic := proto.String(public + "schemas")
 	get := func(version []byte, want string) {
 		t.Helper()
@@ -57,7 +57,7 @@ func TestSchemas(t *testing.T) {
 	c.send(s)
 	c.expect("SUCCESS {request_id:4}")
 
-	if _, err := r.broker.Schemas().Delete(t.Context(), topicName(t, "schemas")); err != nil {
+	if _, err := f.broker.Schemas().Delete(t.Context(), topicName(t, "schemas")); err != nil {
 		t.Fatal(err)
 	}
 	get(nil, `schema {name:"public/default/schemas" schema_data:"" type:None} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x01"`)

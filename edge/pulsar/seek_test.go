@@ -13,8 +13,8 @@ import (
 // newSeekFixture publishes entries 0 to 6, of which 5 is a batch of 4. Entry i has publish time i
 // seconds. It also returns the ledger ID.
 func newSeekFixture(t *testing.T) (*fixture, *client, int64) {
-	r := serve(t)
-	c := r.connect().withProducer("seeks")
+	f := serve(t)
+	c := f.connect().withProducer("seeks")
 	ledger := int64(0)
 	for i := range 7 {
 		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(uint64(i)), PublishTime: num(uint64(i) * 1000)}
@@ -29,7 +29,7 @@ func newSeekFixture(t *testing.T) (*fixture, *client, int64) {
 		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, data)
 		ledger = int64(c.receive().GetSendReceipt().GetMessageId().GetLedgerId())
 	}
-	return r, c, ledger
+	return f, c, ledger
 }
 
 func TestSeekTargets(t *testing.T) {
@@ -264,8 +264,8 @@ func latestID() *pulsarpb.MessageIdData { return id(1<<63-1, 1<<63-1) }
 func earliestID() *pulsarpb.MessageIdData { return id(-1, -1) }
 
 func TestEmptyTopicHasNoMessageAvailable(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	for i, start := range []*pulsarpb.MessageIdData{earliestID(), latestID(), nil} {
 		topic, consumer := fmt.Sprint("reader-", i), uint64(i)
 		c.withReader(topic, "r", consumer, start)
@@ -294,8 +294,8 @@ func TestEmptyTopicHasNoMessageAvailable(t *testing.T) {
 func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 	for _, size := range []int{0, 5} {
 		t.Run(fmt.Sprint("batches of ", size), func(t *testing.T) {
-			r := serve(t)
-			c := r.connect().withProducer("reader")
+			f := serve(t)
+			c := f.connect().withProducer("reader")
 			const n = 100
 			for i := range uint64(n) {
 				meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(i), PublishTime: num(1000 + 10*i)}
@@ -329,8 +329,8 @@ func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
 
 // For an inclusive reader at latest, the client requests the last message ID and seeks to it.
 func TestInclusiveReaderAtLatestGetsLastMessage(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("reader")
+	f := serve(t)
+	c := f.connect().withProducer("reader")
 	for i := range uint64(10) {
 		c.publish(1, i, fmt.Sprint("m", i))
 		c.expect("SEND_RECEIPT *")
@@ -372,8 +372,8 @@ func TestInclusiveReaderAtLatestGetsLastMessage(t *testing.T) {
 }
 
 func TestNoMessageAvailableAfterSeekToLatest(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("reader")
+	f := serve(t)
+	c := f.connect().withProducer("reader")
 	for i := range uint64(5) {
 		c.publish(1, i, "m")
 		c.expect("SEND_RECEIPT *")
@@ -393,11 +393,11 @@ func TestNoMessageAvailableAfterSeekToLatest(t *testing.T) {
 }
 
 func TestLastMessageIDIsPerPartition(t *testing.T) {
-	r := serve(t)
-	if err := r.broker.CreatePartitions(t.Context(), topicName(t, "reader"), 3); err != nil {
+	f := serve(t)
+	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "reader"), 3); err != nil {
 		t.Fatal(err)
 	}
-	c := r.connect()
+	c := f.connect()
 	for i := range uint64(2) { // the third stays empty
 		c.send(producerCmd(fmt.Sprint("reader-partition-", i), i, i))
 		c.expect("PRODUCER_SUCCESS *")

@@ -20,8 +20,8 @@ import (
 )
 
 func TestReceiptsEchoSequenceIDs(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("receipts")
+	f := serve(t)
+	c := f.connect().withProducer("receipts")
 	c.publish(1, 7, "single")
 	c.expect("SEND_RECEIPT {producer_id:1 sequence_id:7 message_id {ledgerId:* entryId:0} highest_sequence_id:0}")
 	c.publishBatch(1, 8, 3)
@@ -33,9 +33,9 @@ func TestReceiptsEchoSequenceIDs(t *testing.T) {
 }
 
 func TestReceiptsFollowTheCommitInOrder(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("order")
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("order")
+	f.store.Hold()
 	for i := range 50 {
 		c.publish(1, uint64(i), "m")
 	}
@@ -46,7 +46,7 @@ func TestReceiptsFollowTheCommitInOrder(t *testing.T) {
 	c.publish(1, 51, "m")
 	c.send(closeProducerCmd(1, 9))
 	c.sync()
-	r.store.Release()
+	f.store.Release()
 	for i := range 50 {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d message_id {ledgerId:* entryId:%d} *", i, i))
 	}
@@ -58,8 +58,8 @@ func TestReceiptsFollowTheCommitInOrder(t *testing.T) {
 }
 
 func TestEntriesAreDeliveredUnchanged(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("bytes").withConsumer("bytes", "s", exclusive, 1)
+	f := serve(t)
+	c := f.connect().withProducer("bytes").withConsumer("bytes", "s", exclusive, 1)
 	c.send(flowCmd(1, 100))
 	for i, size := range []int{0, 1, maxCopiedEntry - 100, maxCopiedEntry, 3 * maxCopiedEntry, 1 << 20} {
 		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(uint64(i)), PublishTime: num(1), PartitionKey: proto.String("k")}
@@ -82,8 +82,8 @@ func TestEntriesAreDeliveredUnchanged(t *testing.T) {
 }
 
 func TestRefusedMessages(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("refused").withConsumer("refused", "s", shared, 1)
+	f := serve(t)
+	c := f.connect().withProducer("refused").withConsumer("refused", "s", shared, 1)
 	c.send(flowCmd(1, 100))
 	batch := func(count int32, payload []byte, compressed bool, claimed uint32) []byte {
 		m := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(3), PublishTime: num(1), NumMessagesInBatch: &count}
@@ -126,15 +126,15 @@ func TestRefusedMessages(t *testing.T) {
 	c.t = t
 	c.publish(1, 9, "good")
 	c.expectAnyOrder("SEND_RECEIPT {producer_id:1 sequence_id:9 *", `MESSAGE *"good"`)
-	r.stop()
-	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
+	f.stop()
+	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("memory of refused messages is still held: %d bytes", used)
 	}
 }
 
 func TestDuplicatesGetAReceipt(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
-	c := r.connect()
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
+	c := f.connect()
 	m := producerCmd("dedup", 1, 1)
 	m.ProducerName = proto.String("named")
 	c.send(m)
@@ -151,19 +151,19 @@ func TestDuplicatesGetAReceipt(t *testing.T) {
 }
 
 func TestStoreFailureClosesProducersWithoutResponses(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("failing")
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("failing")
+	f.store.Hold()
 	for i := range 5 {
 		c.publish(1, uint64(i), "m")
 	}
 	c.sync()
-	r.store.Fail(errors.New("no space"))
-	r.store.Release()
+	f.store.Fail(errors.New("no space"))
+	f.store.Release()
 	c.expect("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}")
 	c.publish(1, 5, "late")
 	c.sync()
-	r.store.Fail(nil)
+	f.store.Fail(nil)
 	again := producerCmd("failing", 1, 4)
 	again.Epoch = num(1)
 	c.send(again)
@@ -175,15 +175,15 @@ func TestStoreFailureClosesProducersWithoutResponses(t *testing.T) {
 }
 
 func TestTerminatedTopic(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("ended").withConsumer("ended", "s", exclusive, 1)
-	java := r.dial()
+	f := serve(t)
+	c := f.connect().withProducer("ended").withConsumer("ended", "s", exclusive, 1)
+	java := f.dial()
 	java.send(&pulsarpb.CommandConnect{ClientVersion: proto.String("Pulsar-Java-v4.0.7"), ProtocolVersion: proto.Int32(21)})
 	java.expect("CONNECTED *")
 	java.withConsumer("ended", "j", exclusive, 1)
 	c.publish(1, 0, "last")
 	at := c.receive().GetSendReceipt().GetMessageId()
-	if _, err := r.broker.Terminate(t.Context(), topicName(t, "ended")); err != nil {
+	if _, err := f.broker.Terminate(t.Context(), topicName(t, "ended")); err != nil {
 		t.Fatal(err)
 	}
 	c.expect("CLOSE_PRODUCER {producer_id:1 *")
@@ -206,27 +206,27 @@ func TestTerminatedTopic(t *testing.T) {
 }
 
 func TestReplySlotsPauseReading(t *testing.T) {
-	r := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
-	c := r.connect().withProducer("slots")
-	r.store.Hold()
+	f := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
+	c := f.connect().withProducer("slots")
+	f.store.Hold()
 	for i := range 20 {
 		c.publish(1, uint64(i), "m")
 	}
-	eventually(t, "the reader waits for a slot", func() bool { return r.onlySession().reader.paused.Load() })
-	if used := r.onlySession().slots.used.Load(); used != 4 {
+	eventually(t, "the reader waits for a slot", func() bool { return f.onlySession().reader.paused.Load() })
+	if used := f.onlySession().slots.used.Load(); used != 4 {
 		t.Errorf("%d slots in use, want 4", used)
 	}
-	r.store.Release()
+	f.store.Release()
 	for i := range 20 {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
 }
 
 func TestMemoryLimitPausesReading(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
-	c := r.connect().withProducer("memory")
-	r.store.Hold()
-	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
+	c := f.connect().withProducer("memory")
+	f.store.Hold()
+	_, limit := f.broker.Memory().Usage(memory.PoolPublish)
 	n := int(limit/(64<<10)) + 4
 	sent := make(chan struct{})
 	go func() {
@@ -235,11 +235,11 @@ func TestMemoryLimitPausesReading(t *testing.T) {
 			c.publish(1, uint64(i), string(make([]byte, 64<<10)))
 		}
 	}()
-	eventually(t, "the reader waits for memory", func() bool { return r.onlySession().reader.paused.Load() })
-	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > limit {
+	eventually(t, "the reader waits for memory", func() bool { return f.onlySession().reader.paused.Load() })
+	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used > limit {
 		t.Errorf("%d bytes taken of %d", used, limit)
 	}
-	r.store.Release()
+	f.store.Release()
 	for i := range n {
 		c.expect(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
 	}
@@ -248,10 +248,10 @@ func TestMemoryLimitPausesReading(t *testing.T) {
 
 // After these errors, CLOSE_PRODUCER replaces the SEND_ERROR.
 func TestErrorsThatCloseTheProducerSendNoSendError(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("unanswered")
+	f := serve(t)
+	c := f.connect().withProducer("unanswered")
 	c.sync()
-	s := r.onlySession()
+	s := f.onlySession()
 	p := s.producerCmds.producers.entries[1]
 	for _, err := range []error{
 		edge.ErrClosed, fmt.Errorf("%w: disk", edge.ErrStorage), edge.ErrLogFailed, edge.ErrStoreFull, edge.ErrTerminated, edge.ErrQuotaHold,
@@ -272,8 +272,8 @@ func TestErrorsThatCloseTheProducerSendNoSendError(t *testing.T) {
 // As in Pulsar, a batch is deduplicated by its first sequence ID. If that drops new messages, the
 // producer is logged.
 func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
-	r := serve(t, func(o *Options, e *broker.Options) { e.Deduplication, e.Logger = true, o.Logger })
-	c := r.connect()
+	f := serve(t, func(o *Options, e *broker.Options) { e.Deduplication, e.Logger = true, o.Logger })
+	c := f.connect()
 	m := producerCmd("mixed", 1, 1)
 	m.ProducerName = proto.String("meter")
 	c.send(m)
@@ -290,10 +290,10 @@ func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
 	send(7, 8, dropped)
 	send(7, 10, dropped)
 	send(12, 15, "ledgerId:* entryId:2")
-	if lines := r.log.matching("a batch with new messages"); len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
+	if lines := f.log.matching("a batch with new messages"); len(lines) != 1 || !strings.Contains(lines[0], "producer=meter") || !strings.Contains(lines[0], "mixed") {
 		t.Errorf("%q", lines)
 	}
-	if n := r.broker.Stats().Duplicates; n != 6 {
+	if n := f.broker.Stats().Duplicates; n != 6 {
 		t.Errorf("Duplicates = %d, want 6", n)
 	}
 }
@@ -302,8 +302,8 @@ func TestPartlyDuplicateBatchIsDroppedAndLogged(t *testing.T) {
 // the largest IDs.
 func TestDeliveredFramesFitClientLimit(t *testing.T) {
 	const m = 64 << 10
-	r := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = m })
-	c := r.connect().withProducer("long")
+	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = m })
+	c := f.connect().withProducer("long")
 	batch := func(n, size int) []byte {
 		data, err := wire.Build(&pulsarpb.MessageMetadata{
 			ProducerName: proto.String("p"), SequenceId: num(0), PublishTime: num(1), NumMessagesInBatch: proto.Int32(int32(n)),
@@ -361,8 +361,8 @@ func TestDeliveredFramesFitClientLimit(t *testing.T) {
 }
 
 func TestResponsesFollowSendOrder(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
-	c := r.connect()
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
+	c := f.connect()
 	p := producerCmd("order", 1, 1)
 	p.ProducerName = proto.String("p")
 	c.send(p)
@@ -372,14 +372,14 @@ func TestResponsesFollowSendOrder(t *testing.T) {
 		data[len(data)-1] ^= 1
 		c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: &sequence}, data)
 	}
-	r.store.Hold()
+	f.store.Hold()
 	c.publish(1, 0, "a")
 	c.publish(1, 0, "a") // duplicates a message that is not durable yet
 	broken(1)
 	c.publish(1, 2, "c")
 	c.publish(1, 2, "c")
 	c.sync()
-	r.store.Release()
+	f.store.Release()
 	const duplicate = "{ledgerId:18446744073709551615 entryId:18446744073709551615}"
 	c.expect(
 		"SEND_RECEIPT {producer_id:1 sequence_id:0 message_id {ledgerId:* entryId:0} *",
@@ -393,8 +393,8 @@ func TestResponsesFollowSendOrder(t *testing.T) {
 }
 
 func TestEveryReceiptHasAMessageID(t *testing.T) {
-	r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
-	c := r.connect()
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
+	c := f.connect()
 	persistent, nonPersistent := producerCmd("ids", 1, 1), producerCmd("ids", 2, 2)
 	nonPersistent.Topic = proto.String("non-persistent://public/default/ids")
 	for _, m := range []*pulsarpb.CommandProducer{persistent, nonPersistent} {
@@ -415,31 +415,31 @@ func TestEveryReceiptHasAMessageID(t *testing.T) {
 // response.
 func TestCloseProducerReplacesSendErrors(t *testing.T) {
 	ctx, name := t.Context(), topicName(t, "t")
-	for what, trigger := range map[string]func(r *fixture, other *client){
-		"store fails": func(r *fixture, _ *client) { r.store.Fail(errors.New("no space")) },
-		"terminated":  func(r *fixture, _ *client) { r.evictProducer(func() { r.broker.Terminate(ctx, name) }) },
-		"unloaded":    func(r *fixture, _ *client) { r.evictProducer(func() { r.broker.Unload(ctx, name) }) },
-		"deleted":     func(r *fixture, _ *client) { r.evictProducer(func() { r.broker.Delete(ctx, name, true) }) },
-		"fenced": func(r *fixture, other *client) {
+	for what, trigger := range map[string]func(f *fixture, other *client){
+		"store fails": func(f *fixture, _ *client) { f.store.Fail(errors.New("no space")) },
+		"terminated":  func(f *fixture, _ *client) { f.evictProducer(func() { f.broker.Terminate(ctx, name) }) },
+		"unloaded":    func(f *fixture, _ *client) { f.evictProducer(func() { f.broker.Unload(ctx, name) }) },
+		"deleted":     func(f *fixture, _ *client) { f.evictProducer(func() { f.broker.Delete(ctx, name, true) }) },
+		"fenced": func(f *fixture, other *client) {
 			m := producerCmd("t", 1, 1)
 			m.ProducerAccessMode = pulsarpb.ProducerAccessMode_ExclusiveWithFencing.Enum()
-			r.evictProducer(func() { other.send(m) })
+			f.evictProducer(func() { other.send(m) })
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
-			r := serve(t)
-			other := r.connect()
-			c := r.connect().withProducer("t")
-			r.store.Hold()
+			f := serve(t)
+			other := f.connect()
+			c := f.connect().withProducer("t")
+			f.store.Hold()
 			c.publish(1, 0, "before")
 			c.sync()
-			trigger(r, other)
+			trigger(f, other)
 			for i := range uint64(5) {
 				c.publish(1, 1+i, "meanwhile")
 			}
 			c.publishBatch(1, 6, 3)
 			c.sync()
-			r.store.Release()
+			f.store.Release()
 			got := c.receive()
 			if got.GetSendReceipt() != nil { // for the first message
 				got = c.receive()
@@ -452,26 +452,26 @@ func TestCloseProducerReplacesSendErrors(t *testing.T) {
 			bad[len(bad)-1] ^= 1
 			c.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(10)}, bad)
 			c.sync()
-			r.store.Fail(nil)
+			f.store.Fail(nil)
 		})
 	}
 }
 
 // evictProducer runs begin in the background and waits until the core has removed the shared
 // producer of topic t. The client may not have been notified yet.
-func (r *fixture) evictProducer(begin func()) {
-	r.t.Helper()
-	topic, err := r.broker.Open(r.t.Context(), topicName(r.t, "t"), false)
+func (f *fixture) evictProducer(begin func()) {
+	f.t.Helper()
+	topic, err := f.broker.Open(f.t.Context(), topicName(f.t, "t"), false)
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		begin()
 	}()
-	r.t.Cleanup(func() { <-done })
-	eventually(r.t, "the producer is removed", func() bool {
+	f.t.Cleanup(func() { <-done })
+	eventually(f.t, "the producer is removed", func() bool {
 		for _, p := range topic.Stats().Publishers {
 			if p.Access == edge.AccessShared {
 				return false
@@ -492,21 +492,21 @@ func TestSendErrorHasHighestSequenceID(t *testing.T) {
 }
 
 func TestRecreatedProducerGetsNoOldReceipts(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("life")
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("life")
+	f.store.Hold()
 	for i := range uint64(5) {
 		c.publish(1, i, "m")
 	}
 	c.sync()
-	r.store.Fail(errors.New("no space"))
-	r.store.Release()
+	f.store.Fail(errors.New("no space"))
+	f.store.Release()
 	c.expect("CLOSE_PRODUCER {producer_id:1 *")
 	for i := range uint64(100) { // still in flight
 		c.publish(1, 5+i, "m")
 	}
 	c.sync()
-	r.store.Fail(nil)
+	f.store.Fail(nil)
 	again := producerCmd("life", 1, 4)
 	again.Epoch = num(1)
 	c.send(again)
@@ -524,19 +524,19 @@ func TestRecreatedProducerGetsNoOldReceipts(t *testing.T) {
 // Storing them would turn the unanswered messages into duplicates.
 func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 	for _, late := range []bool{false, true} { // whether the SEND arrives after the broker has closed the producer
-		r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
-		c := r.connect()
+		f := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
+		c := f.connect()
 		m := producerCmd("overtaken", 1, 1)
 		m.ProducerName = proto.String("sensor")
 		c.send(m)
 		c.expect("PRODUCER_SUCCESS *")
-		r.store.Hold()
+		f.store.Hold()
 		c.publish(1, 0, "0")
 		c.sync()
-		r.store.Fail(errors.New("no space"))
-		r.store.Release()
+		f.store.Fail(errors.New("no space"))
+		f.store.Release()
 		c.expect("CLOSE_PRODUCER {producer_id:1 *")
-		r.store.Fail(nil)
+		f.store.Fail(nil)
 		first := 0
 		if late {
 			m.Epoch, m.RequestId = num(1), num(2)
@@ -544,7 +544,7 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 			c.expect("PRODUCER_SUCCESS *")
 			c.publish(1, 0, "0")
 			c.expect("SEND_RECEIPT *")
-			if err := r.broker.Unload(t.Context(), topicName(t, "overtaken")); err != nil {
+			if err := f.broker.Unload(t.Context(), topicName(t, "overtaken")); err != nil {
 				t.Fatal(err)
 			}
 			c.expect("CLOSE_PRODUCER {producer_id:1 *")
@@ -557,7 +557,7 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 		c.expect("PRODUCER_SUCCESS *")
 		c.publish(1, 7, "7")
 		c.expectClosed()
-		again := r.connect()
+		again := f.connect()
 		again.send(m)
 		again.expect("PRODUCER_SUCCESS *")
 		for i := first; i < 8; i++ {
@@ -570,9 +570,9 @@ func TestSendCannotOvertakeUnansweredSend(t *testing.T) {
 // The client has received CLOSE_PRODUCER, but the store has not yet processed the SEND that
 // preceded it.
 func TestRecreatedProducerWaitsForPendingSends(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("overtaken")
-	topic, err := r.broker.Open(t.Context(), topicName(t, "overtaken"), false)
+	f := serve(t)
+	c := f.connect().withProducer("overtaken")
+	topic, err := f.broker.Open(t.Context(), topicName(t, "overtaken"), false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -583,10 +583,10 @@ func TestRecreatedProducerWaitsForPendingSends(t *testing.T) {
 	failed, sent := make(chan struct{}), make(chan struct{})
 	late, resume := context.WithCancel(t.Context())
 	defer resume()
-	r.store.Fail(errors.New("no space"))
+	f.store.Fail(errors.New("no space"))
 	other.Publish(edge.Message{Data: []byte("m"), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) { close(failed); <-sent })
 	<-failed
-	r.store.Fail(nil)
+	f.store.Fail(nil)
 	other.Close(func() { <-late.Done() }) // blocks the store between CLOSE_PRODUCER and the SEND's callback
 	c.publish(1, 0, "0")
 	c.sync()
@@ -619,25 +619,25 @@ func (stubProducer) Version() string { return "" }
 
 func TestDeviceFailureIsReportedToPublishers(t *testing.T) {
 	const want = "The broker cannot write to its storage: read-only file system"
-	r := serve(t)
-	c := r.connect().withProducer("t")
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("t")
+	f.store.Hold()
 	c.publish(1, 0, "first")
 	c.publish(1, 1, "second")
 	c.sync()
-	r.store.Fail(&fs.PathError{Op: "write", Path: "/data/journal", Err: syscall.EROFS})
-	r.store.Release()
+	f.store.Fail(&fs.PathError{Op: "write", Path: "/data/journal", Err: syscall.EROFS})
+	f.store.Release()
 	if e := c.receive().GetSendError(); e.GetError() != pulsarpb.ServerError_PersistenceError || e.GetMessage() != want || e.GetSequenceId() != 0 {
 		t.Fatalf("want SEND_ERROR %q for the first message:\n%s", want, c.transcript())
 	}
 	if c.receive().GetCloseProducer() == nil {
 		t.Fatalf("want CLOSE_PRODUCER:\n%s", c.transcript())
 	}
-	again := r.connect()
+	again := f.connect()
 	again.send(producerCmd("t", 1, 1))
 	if e := again.receive().GetError(); e.GetError() != pulsarpb.ServerError_PersistenceError || e.GetMessage() != want {
 		t.Errorf("want ERROR %q for a new producer:\n%s", want, again.transcript())
 	}
-	r.store.Fail(nil)
-	r.connect().withProducer("t")
+	f.store.Fail(nil)
+	f.connect().withProducer("t")
 }

@@ -16,24 +16,24 @@ import (
 )
 
 func TestCloseWritesOutstandingResponses(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("stopping").withConsumer("stopping", "s", exclusive, 1)
-	idle := r.connect()
-	early := r.dial()
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("stopping").withConsumer("stopping", "s", exclusive, 1)
+	idle := f.connect()
+	early := f.dial()
+	f.store.Hold()
 	for i := range 10 {
 		c.publish(1, uint64(i), "m")
 	}
 	c.send(ackCmd(1, 7, id(1, 0)))
 	c.sync()
 	closed := make(chan error)
-	go func() { closed <- r.server.Close(t.Context()) }()
+	go func() { closed <- f.server.Close(t.Context()) }()
 	idle.expectClosed()
 	early.expectClosed()
-	if _, err := net.Dial("tcp", r.addr); err == nil {
+	if _, err := net.Dial("tcp", f.addr); err == nil {
 		t.Error("the listener is still open")
 	}
-	r.store.Release()
+	f.store.Release()
 	for range 10 {
 		c.expect("SEND_RECEIPT *")
 	}
@@ -57,7 +57,7 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 	}
 	for name, begun := range map[string][]byte{"entry": send[:500], "command": lookup[:len(lookup)-1]} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+			inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 				c := dial()
 				if _, err := c.Connect(); err != nil {
 					t.Fatal(err)
@@ -68,7 +68,7 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 				}
 				synctest.Wait()
 				start := time.Now()
-				go r.server.Close(context.Background())
+				go f.server.Close(context.Background())
 				c.expectClosed()
 				if elapsed := time.Since(start); elapsed != 0 {
 					t.Errorf("Close took %v", elapsed)
@@ -79,21 +79,21 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 }
 
 func TestCloseAbortsWhenContextEnds(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("stopping")
-	r.store.Hold()
+	f := serve(t)
+	c := f.connect().withProducer("stopping")
+	f.store.Hold()
 	c.publish(1, 0, "m")
 	c.sync()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
 	defer cancel()
-	if err := r.server.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
+	if err := f.server.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Close: %v", err)
 	}
 	c.expectClosed()
-	if n := r.server.Sessions(); n != 0 {
+	if n := f.server.Sessions(); n != 0 {
 		t.Errorf("%d sessions are left", n)
 	}
-	if err := r.server.Serve(brokenListener{}); !errors.Is(err, ErrServerClosed) {
+	if err := f.server.Serve(brokenListener{}); !errors.Is(err, ErrServerClosed) {
 		t.Errorf("Serve after Close: %v", err)
 	}
 }
@@ -122,8 +122,8 @@ func TestServeRetriesAcceptErrors(t *testing.T) {
 }
 
 func TestIdleSessionHoldsNoBuffers(t *testing.T) {
-	r := serve(t)
-	c := r.connect().withProducer("idle")
+	f := serve(t)
+	c := f.connect().withProducer("idle")
 	for i := range 300 {
 		c.publish(1, uint64(i), "m")
 	}
@@ -131,13 +131,13 @@ func TestIdleSessionHoldsNoBuffers(t *testing.T) {
 		c.expect("SEND_RECEIPT *")
 	}
 	c.sync()
-	s := r.onlySession()
+	s := f.onlySession()
 	s.out.mu.Lock()
 	defer s.out.mu.Unlock()
 	if s.out.control.pooled || !s.out.queue.empty() || cap(s.out.notifiers) > 64 {
 		t.Error("an idle outbox holds buffers")
 	}
-	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
+	if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("%d bytes of publishes are held", used)
 	}
 }

@@ -16,13 +16,13 @@ import (
 
 // withSlowConsumer runs test in a bubble with n entries of the given size in topic "slow". The slow
 // client is consumer 1 of a Shared subscription; it has enough permits but does not read.
-func withSlowConsumer(t *testing.T, n, size int, test func(t *testing.T, r *fixture, slow *client, dial func() *client)) {
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+func withSlowConsumer(t *testing.T, n, size int, test func(t *testing.T, f *fixture, slow *client, dial func() *client)) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		connect := fillTopic(t, dial, "slow", n, size)
 		slow := connect().withConsumer("slow", "s", shared, 1)
 		slow.send(flowCmd(1, 10_000))
 		synctest.Wait()
-		test(t, r, slow, connect)
+		test(t, f, slow, connect)
 	})
 }
 
@@ -46,19 +46,19 @@ func fillTopic(t *testing.T, dial func() *client, topic string, n, size int) (co
 
 func TestStalledClientReleasesMemoryAndResumes(t *testing.T) {
 	const n, size = 100, 16 << 10
-	withSlowConsumer(t, n, size, func(t *testing.T, r *fixture, slow *client, _ func() *client) {
-		limit := r.server.deliveryBytes
-		if held := r.readMemory(); held < limit/2 || held > limit+256<<10 {
+	withSlowConsumer(t, n, size, func(t *testing.T, f *fixture, slow *client, _ func() *client) {
+		limit := f.server.deliveryBytes
+		if held := f.readMemory(); held < limit/2 || held > limit+256<<10 {
 			t.Errorf("%d bytes are queued for the client, want about %d", held, limit)
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		if held := r.readMemory(); held > size+1<<10 {
+		if held := f.readMemory(); held > size+1<<10 {
 			t.Errorf("%d bytes are held for a stalled client", held)
 		}
 		slow.expectEntries(1, 0, n-1)
 		synctest.Wait()
-		if held := r.readMemory(); held != 0 {
+		if held := f.readMemory(); held != 0 {
 			t.Errorf("%d bytes are still held", held)
 		}
 	})
@@ -66,7 +66,7 @@ func TestStalledClientReleasesMemoryAndResumes(t *testing.T) {
 
 func TestStalledClientsEntriesGoToOtherConsumers(t *testing.T) {
 	const n, size = 100, 1 << 10
-	withSlowConsumer(t, n, size, func(t *testing.T, r *fixture, slow *client, dial func() *client) {
+	withSlowConsumer(t, n, size, func(t *testing.T, f *fixture, slow *client, dial func() *client) {
 		time.Sleep(3 * time.Second)
 		other := dial().withConsumer("slow", "s", shared, 1)
 		other.send(flowCmd(1, 10_000))
@@ -79,28 +79,28 @@ func TestStalledClientsEntriesGoToOtherConsumers(t *testing.T) {
 }
 
 func TestClientThatNeverReadsIsClosed(t *testing.T) {
-	withSlowConsumer(t, 100, 16<<10, func(t *testing.T, r *fixture, slow *client, dial func() *client) {
+	withSlowConsumer(t, 100, 16<<10, func(t *testing.T, f *fixture, slow *client, dial func() *client) {
 		time.Sleep(29 * time.Second)
 		synctest.Wait()
-		if r.server.Sessions() != 1 {
+		if f.server.Sessions() != 1 {
 			t.Fatal("closed too early")
 		}
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
-		if r.server.Sessions() != 0 || r.readMemory() != 0 {
-			t.Fatalf("%d sessions left, %d bytes held", r.server.Sessions(), r.readMemory())
+		if f.server.Sessions() != 0 || f.readMemory() != 0 {
+			t.Fatalf("%d sessions left, %d bytes held", f.server.Sessions(), f.readMemory())
 		}
 		other := dial().withConsumer("slow", "s", shared, 1)
 		other.send(flowCmd(1, 10_000))
 		other.expectEntries(1, 0, 99)
-		if lines := r.log.matching("is not reading"); len(lines) != 1 {
+		if lines := f.log.matching("is not reading"); len(lines) != 1 {
 			t.Errorf("want one log line, got %q", lines)
 		}
 	})
 }
 
 func TestNoMessageFollowsSeekDuringStall(t *testing.T) {
-	withSlowConsumer(t, 50, 16<<10, func(t *testing.T, r *fixture, slow *client, dial func() *client) {
+	withSlowConsumer(t, 50, 16<<10, func(t *testing.T, f *fixture, slow *client, dial func() *client) {
 		other := dial().withConsumer("slow", "s", shared, 2)
 		done := make(chan struct{})
 		go func() {
@@ -117,14 +117,14 @@ func TestNoMessageFollowsSeekDuringStall(t *testing.T) {
 			}
 		}
 		slow.sync()
-		if held := r.readMemory(); held != 0 {
+		if held := f.readMemory(); held != 0 {
 			t.Errorf("%d bytes are still held", held)
 		}
 	})
 }
 
 func TestSlowClientDoesNotDelayOthers(t *testing.T) {
-	withSlowConsumer(t, 100, 16<<10, func(t *testing.T, r *fixture, slow *client, dial func() *client) {
+	withSlowConsumer(t, 100, 16<<10, func(t *testing.T, f *fixture, slow *client, dial func() *client) {
 		d := dial().withConsumer("slow", "d", shared, 1)
 		d.send(flowCmd(1, 10_000))
 		d.expectEntries(1, 0, 99)
@@ -140,8 +140,8 @@ func TestDeliveryIsBoundedAndComplete(t *testing.T) {
 	for _, size := range []int{10, maxCopiedEntry - 100, 2 * maxCopiedEntry, 100 << 10} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			n := min(limit, 8<<20/(size+1))
-			r := serve(t, func(o *Options, _ *broker.Options) { o.DeliveryBytes = 64 << 10 })
-			c := r.connect().withProducer("bounded")
+			f := serve(t, func(o *Options, _ *broker.Options) { o.DeliveryBytes = 64 << 10 })
+			c := f.connect().withProducer("bounded")
 			go func() {
 				for i := range n {
 					c.publish(1, uint64(i), string(make([]byte, size)))
@@ -158,7 +158,7 @@ func TestDeliveryIsBoundedAndComplete(t *testing.T) {
 					t.Fatalf("message %d: got %d, %v\n%s", i, m.SequenceID, err, c.transcript())
 				}
 			}
-			if free := r.onlySession().out.free.Load(); free > 64<<10 {
+			if free := f.onlySession().out.free.Load(); free > 64<<10 {
 				t.Errorf("%d bytes free of %d", free, 64<<10)
 			}
 		})
@@ -171,7 +171,7 @@ const maxContentionDelay = 5 * time.Second
 // A slowly arriving frame may hold memory only until others need it.
 func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 	const size = 1 << 20
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		connect := func(topic string) *client {
 			c := dial()
 			if _, err := c.Connect(); err != nil {
@@ -206,7 +206,7 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 		}
 		time.Sleep(2 * maxContentionDelay)
 		synctest.Wait()
-		if n := r.server.Sessions(); n != 7 {
+		if n := f.server.Sessions(); n != 7 {
 			t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 		}
 		slow = append(slow, trickle(6)) // exhausts the memory
@@ -222,10 +222,10 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second) // let the senders exit
 		synctest.Wait()
-		if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
+		if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 			t.Errorf("%d bytes are held", used)
 		}
-		if lines := r.log.matching("read timed out"); len(lines) == 0 {
+		if lines := f.log.matching("read timed out"); len(lines) == 0 {
 			t.Error("nothing was logged")
 		}
 	})
@@ -235,7 +235,7 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 	const size = 1 << 20
 	for _, bytesPerSecond := range []int{0, 1} {
-		withSlowConsumer(t, 1, size, func(t *testing.T, r *fixture, first *client, dial func() *client) {
+		withSlowConsumer(t, 1, size, func(t *testing.T, f *fixture, first *client, dial func() *client) {
 			consume := func(topic string, i int) *client {
 				c := dial().withConsumer(topic, fmt.Sprint("slow", i), exclusive, 1)
 				c.send(flowCmd(1, 10))
@@ -262,7 +262,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 			}
 			time.Sleep(2 * maxContentionDelay)
 			synctest.Wait()
-			if n := r.server.Sessions(); n != len(all) {
+			if n := f.server.Sessions(); n != len(all) {
 				t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 			}
 			all = append(all, consume("slow", 5)) // exhausts the memory
@@ -277,7 +277,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 				t.Errorf("others waited for %v", elapsed)
 			}
 			time.Sleep(maxContentionDelay)
-			if lines := r.log.matching("reads too slowly"); len(lines) == 0 {
+			if lines := f.log.matching("reads too slowly"); len(lines) == 0 {
 				t.Error("no slow reader was disconnected")
 			}
 			for _, c := range append(all, p, other) {
@@ -285,7 +285,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 			}
 			time.Sleep(2 * time.Second) // let the readers exit
 			synctest.Wait()
-			if held := r.readMemory(); held != 0 {
+			if held := f.readMemory(); held != 0 {
 				t.Errorf("%d bytes are held", held)
 			}
 		})
@@ -295,7 +295,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 // Many subscriptions catch up at once on more data than fits in memory.
 func TestStalledConsumersShareReadMemory(t *testing.T) {
 	const n, size, subs = 40, 50 << 10, 60
-	inBubble(t, func(t *testing.T, r *fixture, dial func() *client) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
 		connect := fillTopic(t, dial, "catchup", n, size)
 		slow := make([]*client, subs)
 		for i := range slow {
@@ -303,14 +303,14 @@ func TestStalledConsumersShareReadMemory(t *testing.T) {
 			slow[i].send(flowCmd(1, 1000))
 			synctest.Wait()
 		}
-		_, limit := r.broker.Memory().Usage(memory.PoolRead)
+		_, limit := f.broker.Memory().Usage(memory.PoolRead)
 		if wanted := int64(subs * n * size); wanted < 4*limit {
 			t.Fatalf("%d bytes are too few to test a pool of %d", wanted, limit)
 		}
 		// Each read may exceed its lease by one entry.
-		most := limit + int64(r.broker.Options().ConcurrentReads*(size+1<<10))
+		most := limit + int64(f.broker.Options().ConcurrentReads*(size+1<<10))
 		for range 5 {
-			if held := r.readMemory(); held > most {
+			if held := f.readMemory(); held > most {
 				t.Errorf("%d bytes are held in a pool of %d", held, limit)
 			}
 			time.Sleep(time.Second)
@@ -338,7 +338,7 @@ func TestStalledConsumersShareReadMemory(t *testing.T) {
 		}
 		reading.Wait()
 		synctest.Wait()
-		if held := r.readMemory(); held != 0 {
+		if held := f.readMemory(); held != 0 {
 			t.Errorf("%d bytes are still held", held)
 		}
 	})
@@ -346,12 +346,12 @@ func TestStalledConsumersShareReadMemory(t *testing.T) {
 
 func TestClientsConnectWhileStoreIsBlocked(t *testing.T) {
 	const clients, each = 100, 10
-	r := serve(t)
+	f := serve(t)
 	var all []*client
 	for range clients {
-		all = append(all, r.connect().withProducer("busy"))
+		all = append(all, f.connect().withProducer("busy"))
 	}
-	r.store.Hold()
+	f.store.Hold()
 	for _, c := range all {
 		for i := range uint64(each) {
 			c.publish(1, i, "m")
@@ -359,15 +359,15 @@ func TestClientsConnectWhileStoreIsBlocked(t *testing.T) {
 	}
 	for range 10 {
 		begin := time.Now()
-		r.connect().sync()
-		if st := r.broker.Stats(); st.Producers != clients {
+		f.connect().sync()
+		if st := f.broker.Stats(); st.Producers != clients {
 			t.Errorf("%d producers", st.Producers)
 		}
 		if elapsed := time.Since(begin); elapsed > 2*time.Second {
 			t.Errorf("a new connection took %s", elapsed)
 		}
 	}
-	r.store.Release()
+	f.store.Release()
 	for _, c := range all {
 		for range each {
 			c.expect("SEND_RECEIPT *")

@@ -24,7 +24,7 @@ func listsTopic(local string) edge.TopicName {
 
 // The expected hashes come from Apache Pulsar.
 func TestWatcherReportsCreatedAndDeletedTopics(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	ctx := t.Context()
 	must := func(err error) {
 		t.Helper()
@@ -32,20 +32,20 @@ func TestWatcherReportsCreatedAndDeletedTopics(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	must(r.broker.Catalog().CreateNamespace(ctx, "public/lists", nil))
-	must(r.broker.CreateTopic(ctx, listsTopic("a")))
-	c := r.connect()
+	must(f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil))
+	must(f.broker.CreateTopic(ctx, listsTopic("a")))
+	c := f.connect()
 	c.send(watchCmd(17, 5, "persistent://public/lists/w.*"))
 	c.expect(`WATCH_TOPIC_LIST_SUCCESS {request_id:17 watcher_id:5 topics_hash:"00000000"}`)
-	must(r.broker.CreateTopic(ctx, listsTopic("w1")))
+	must(f.broker.CreateTopic(ctx, listsTopic("w1")))
 	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:5 new_topics:"persistent://public/lists/w1" topics_hash:"0c853b12"}`)
-	must(r.broker.CreateTopic(ctx, listsTopic("x1")))
+	must(f.broker.CreateTopic(ctx, listsTopic("x1")))
 	np := listsTopic("w0")
 	np.Domain = edge.NonPersistent
-	must(r.broker.CreateTopic(ctx, np))
-	must(r.broker.CreateTopic(ctx, listsTopic("w2-partition-0")))
+	must(f.broker.CreateTopic(ctx, np))
+	must(f.broker.CreateTopic(ctx, listsTopic("w2-partition-0")))
 	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:5 new_topics:"persistent://public/lists/w2-partition-0" topics_hash:"1b8fe6d2"}`)
-	must(r.broker.Delete(ctx, listsTopic("w1"), false))
+	must(f.broker.Delete(ctx, listsTopic("w1"), false))
 	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:5 deleted_topics:"persistent://public/lists/w1" topics_hash:*`)
 
 	c.send(watchCmd(18, 7, ""))
@@ -64,14 +64,14 @@ func TestWatcherReportsCreatedAndDeletedTopics(t *testing.T) {
 
 	c.send(&pulsarpb.CommandWatchTopicListClose{RequestId: num(23), WatcherId: num(5)})
 	c.expect("SUCCESS {request_id:23}")
-	must(r.broker.CreateTopic(ctx, listsTopic("w4")))
+	must(f.broker.CreateTopic(ctx, listsTopic("w4")))
 	c.send(&pulsarpb.CommandPing{}) // an update would arrive before the PONG
 	c.expect("PONG {}")
 }
 
 func TestWatchValidationAndLimits(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	c.send(watchCmd(1, 1, "persistent://public/lists/"+strings.Repeat("a", 37))) // 50 without scheme
 	c.expect("WATCH_TOPIC_LIST_SUCCESS {request_id:1 *")
 	c.send(&pulsarpb.CommandWatchTopicListClose{RequestId: num(1), WatcherId: num(1)})
@@ -92,10 +92,10 @@ func TestWatchValidationAndLimits(t *testing.T) {
 	c.expect(`ERROR {request_id:4 error:NotAllowedError *`)
 	c.send(watchCmd(5, 0, ".*")) // replaces an existing watcher
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
-	r.server.watchers.Add(maxWatchersPerBroker)
+	f.server.watchers.Add(maxWatchersPerBroker)
 	c.send(watchCmd(6, 0, ".*"))
 	c.expect(`ERROR {request_id:6 error:NotAllowedError message:"Unable to create topic list watcher: at most 1000 per broker"}`)
-	r.server.watchers.Add(-maxWatchersPerBroker)
+	f.server.watchers.Add(-maxWatchersPerBroker)
 }
 
 // Counted repetition and Unicode classes let a short pattern compile to
@@ -111,38 +111,38 @@ func TestExpensiveWatchPatternsAreRefused(t *testing.T) {
 }
 
 func TestLaggingWatcherGetsFullList(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	ctx := t.Context()
-	if err := r.broker.Catalog().CreateNamespace(ctx, "public/lists", nil); err != nil {
+	if err := f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil); err != nil {
 		t.Fatal(err)
 	}
-	c := r.connect()
+	c := f.connect()
 	const many = 1_000
 	for i := range many {
-		if err := r.broker.CreateTopic(ctx, listsTopic(fmt.Sprint("t", i))); err != nil {
+		if err := f.broker.CreateTopic(ctx, listsTopic(fmt.Sprint("t", i))); err != nil {
 			t.Fatal(err)
 		}
 	}
 	c.send(watchCmd(1, 1, "public/lists/t.*"))
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
-	if err := r.server.listLock.acquire(ctx); err != nil { // block the watcher while topics are deleted
+	if err := f.server.listLock.acquire(ctx); err != nil { // block the watcher while topics are deleted
 		t.Fatal(err)
 	}
 	for i := range many {
-		if err := r.broker.Delete(ctx, listsTopic(fmt.Sprint("t", i)), false); err != nil {
+		if err := f.broker.Delete(ctx, listsTopic(fmt.Sprint("t", i)), false); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := r.broker.CreateTopic(ctx, listsTopic("t9999")); err != nil {
+	if err := f.broker.CreateTopic(ctx, listsTopic("t9999")); err != nil {
 		t.Fatal(err)
 	}
-	r.server.listLock.release()
+	f.server.listLock.release()
 	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:1 new_topics:"persistent://public/lists/t9999" topics_hash:*`)
 }
 
 func TestNonPersistentTopics(t *testing.T) {
-	r := serve(t)
-	c := r.connect()
+	f := serve(t)
+	c := f.connect()
 	name := "non-persistent://public/default/np"
 	c.send(&pulsarpb.CommandProducer{Topic: &name, ProducerId: num(1), RequestId: num(1)})
 	c.expect(`PRODUCER_SUCCESS {request_id:1 *`)
@@ -169,23 +169,23 @@ func TestNonPersistentTopics(t *testing.T) {
 }
 
 func TestGetTopicsOfNamespace(t *testing.T) {
-	r := serve(t)
-	if err := r.broker.Catalog().CreateNamespace(t.Context(), "public/lists", nil); err != nil {
+	f := serve(t)
+	if err := f.broker.Catalog().CreateNamespace(t.Context(), "public/lists", nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, local := range []string{"a", "ccc"} {
-		if err := r.broker.CreateTopic(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: local}); err != nil {
+		if err := f.broker.CreateTopic(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: local}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := r.broker.CreatePartitions(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: "b"}, 2); err != nil {
+	if err := f.broker.CreatePartitions(t.Context(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "lists", Local: "b"}, 2); err != nil {
 		t.Fatal(err)
 	}
 	const (
 		a, b0, b1, ccc = `topics:"persistent://public/lists/a" `, `topics:"persistent://public/lists/b-partition-0" `, `topics:"persistent://public/lists/b-partition-1" `, `topics:"persistent://public/lists/ccc" `
 		all            = a + b0 + b1 + ccc
 	)
-	c := r.connect()
+	c := f.connect()
 	for _, test := range []struct {
 		m    *pulsarpb.CommandGetTopicsOfNamespace
 		want string
@@ -229,8 +229,8 @@ func TestTopicsHashWithBothDomains(t *testing.T) {
 }
 
 func TestOnlyWatchersGetTopicUpdates(t *testing.T) {
-	r := serve(t)
-	c, watching := r.connect(), r.connect()
+	f := serve(t)
+	c, watching := f.connect(), f.connect()
 	cmd := watchCmd(1, 1, "public/default/.*")
 	cmd.Namespace = proto.String("public/default")
 	watching.send(cmd)
@@ -242,11 +242,11 @@ func TestOnlyWatchersGetTopicUpdates(t *testing.T) {
 }
 
 func TestPartitionsAreListedIndividually(t *testing.T) {
-	r := serve(t)
-	if err := r.broker.CreatePartitions(t.Context(), publicTopic("p"), 2); err != nil {
+	f := serve(t)
+	if err := f.broker.CreatePartitions(t.Context(), publicTopic("p"), 2); err != nil {
 		t.Fatal(err)
 	}
-	m := r.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}).GetGetTopicsOfNamespaceResponse()
+	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}).GetGetTopicsOfNamespaceResponse()
 	if got := strings.Join(m.GetTopics(), " "); got != public+"p-partition-0 "+public+"p-partition-1" {
 		t.Errorf("listed: %s", got)
 	}
@@ -254,21 +254,21 @@ func TestPartitionsAreListedIndividually(t *testing.T) {
 
 // The expected hash comes from Apache Pulsar.
 func TestTopicsHashMatchesPulsar(t *testing.T) {
-	r := serve(t)
+	f := serve(t)
 	for _, name := range []string{"a", "b-partition-0", "b-partition-1", "ccc"} {
-		if _, err := r.broker.Open(t.Context(), listsTopic(name), true); err == nil {
+		if _, err := f.broker.Open(t.Context(), listsTopic(name), true); err == nil {
 			t.Fatal("Open created a namespace")
 		}
 	}
-	if err := r.broker.Catalog().CreateNamespace(t.Context(), "public/lists", nil); err != nil {
+	if err := f.broker.Catalog().CreateNamespace(t.Context(), "public/lists", nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"ccc", "b-partition-1", "a", "b-partition-0"} {
-		if _, err := r.broker.Open(t.Context(), listsTopic(name), true); err != nil {
+		if _, err := f.broker.Open(t.Context(), listsTopic(name), true); err != nil {
 			t.Fatal(err)
 		}
 	}
-	m := r.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/lists")}).GetGetTopicsOfNamespaceResponse()
+	m := f.connect().roundTrip(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/lists")}).GetGetTopicsOfNamespaceResponse()
 	if m.GetTopicsHash() != "554d52f9" {
 		t.Errorf("hash %s of %v", m.GetTopicsHash(), m.GetTopics())
 	}

@@ -34,7 +34,7 @@ func incompatible(format string, args ...any) error {
 }
 
 // Validate implements edge.SchemaChecker.
-func (r Checker) Validate(s *edge.Schema) error {
+func (c Checker) Validate(s *edge.Schema) error {
 	return validate(s)
 }
 
@@ -71,7 +71,7 @@ func usesAvro(t int32) bool { return t == typeAvro || t == typeJSON || t == type
 // Find implements edge.SchemaChecker. Avro definitions are compared with avro.Equal. All others are
 // compared byte by byte; as in Pulsar 4.0.7, that includes KEY_VALUE schemas whose properties name
 // different types.
-func (r Checker) Find(s *edge.Schema, versions []edge.Schema) int {
+func (c Checker) Find(s *edge.Schema, versions []edge.Schema) int {
 	for i := range versions {
 		if versions[i].Type == s.Type && bytes.Equal(versions[i].Data, s.Data) {
 			return i
@@ -96,7 +96,7 @@ func (r Checker) Find(s *edge.Schema, versions []edge.Schema) int {
 }
 
 // CheckCompatible implements edge.SchemaChecker.
-func (r Checker) CheckCompatible(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
+func (c Checker) CheckCompatible(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
 	if len(versions) == 0 {
 		return nil
 	}
@@ -128,7 +128,7 @@ func compatible(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStra
 
 // CheckReadable implements edge.SchemaChecker. As in Pulsar 4.0.7, most strategies only require
 // that a consumer can read the latest version.
-func (r Checker) CheckReadable(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
+func (c Checker) CheckReadable(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
 	switch strategy {
 	case edge.Backward, edge.Forward, edge.ForwardTransitive, edge.Full:
 		return compatible(s, versions[max(0, len(versions)-1):], edge.Backward)

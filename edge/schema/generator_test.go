@@ -24,34 +24,34 @@ func randomChoices(random *rand.Rand) []byte {
 }
 
 // pick consumes a choice and returns a number in [0, n), or 0 if no choices are left.
-func (m *generator) pick(n int) int {
-	if len(m.choices) == 0 {
+func (g *generator) pick(n int) int {
+	if len(g.choices) == 0 {
 		return 0
 	}
-	c := m.choices[0]
-	m.choices = m.choices[1:]
+	c := g.choices[0]
+	g.choices = g.choices[1:]
 	return int(c) % n
 }
 
-func (m *generator) oneIn(n int) bool { return m.pick(n) == n-1 }
+func (g *generator) oneIn(n int) bool { return g.pick(n) == n-1 }
 
-func (m *generator) oneOf(list ...any) any { return list[m.pick(len(list))] }
+func (g *generator) oneOf(list ...any) any { return list[g.pick(len(list))] }
 
 type object = map[string]any
 
 var primitives = []any{"int", "null", "string", "long", "bytes", "double", "float", "boolean"}
 
 // pair returns a definition and an edited copy of it.
-func (m *generator) pair() (one, two string) {
-	parsed := m.record(0)
-	if m.oneIn(8) {
-		parsed = m.anyType(0)
+func (g *generator) pair() (one, two string) {
+	parsed := g.record(0)
+	if g.oneIn(8) {
+		parsed = g.anyType(0)
 	}
 	one = toJSON(parsed)
 	var copied any
 	_ = json.Unmarshal([]byte(one), &copied)
-	for range 1 + m.pick(3) {
-		copied = m.edit(copied)
+	for range 1 + g.pick(3) {
+		copied = g.edit(copied)
 	}
 	return one, toJSON(copied)
 }
@@ -62,62 +62,62 @@ func toJSON(parsed any) string {
 }
 
 // anyType returns a type of any kind.
-func (m *generator) anyType(depth int) any {
+func (g *generator) anyType(depth int) any {
 	if depth > 5 {
-		return m.oneOf(primitives...)
+		return g.oneOf(primitives...)
 	}
-	switch m.pick(14) {
+	switch g.pick(14) {
 	case 1:
-		return m.record(depth)
+		return g.record(depth)
 	case 2:
-		symbols := []any{"A", "B", "C", "D"}[:m.pick(5)]
-		if m.oneIn(20) {
-			symbols = append(symbols, m.oneOf("A", "b-c", "ß", 5, "ⅷ"))
+		symbols := []any{"A", "B", "C", "D"}[:g.pick(5)]
+		if g.oneIn(20) {
+			symbols = append(symbols, g.oneOf("A", "b-c", "ß", 5, "ⅷ"))
 		}
-		e := m.name(object{"type": "enum", "symbols": symbols})
-		if m.oneIn(4) {
-			e["default"] = m.oneOf("A", "B", 7)
+		e := g.name(object{"type": "enum", "symbols": symbols})
+		if g.oneIn(4) {
+			e["default"] = g.oneOf("A", "B", 7)
 		}
 		return e
 	case 3:
-		f := m.name(object{"type": "fixed", "size": m.oneOf(4, 4, 4, 8, 16, 12)})
-		if m.oneIn(20) {
-			f["size"] = m.oneOf(-1, "4", 4.5, 1<<31, nil, 0)
+		f := g.name(object{"type": "fixed", "size": g.oneOf(4, 4, 4, 8, 16, 12)})
+		if g.oneIn(20) {
+			f["size"] = g.oneOf(-1, "4", 4.5, 1<<31, nil, 0)
 		}
-		return m.extra(f)
+		return g.extra(f)
 	case 4:
-		return m.extra(object{"type": "array", "items": m.anyType(depth + 1)})
+		return g.extra(object{"type": "array", "items": g.anyType(depth + 1)})
 	case 5:
-		return m.extra(object{"type": "map", "values": m.anyType(depth + 1)})
+		return g.extra(object{"type": "map", "values": g.anyType(depth + 1)})
 	case 6, 7, 8:
 		union := []any{}
-		for range m.pick(5) {
-			k := m.anyType(depth + 1)
-			if _, isUnion := k.([]any); isUnion && !m.oneIn(20) {
+		for range g.pick(5) {
+			k := g.anyType(depth + 1)
+			if _, isUnion := k.([]any); isUnion && !g.oneIn(20) {
 				continue
 			}
-			if !slices.ContainsFunc(union, func(u any) bool { return toJSON(u) == toJSON(k) }) || m.oneIn(20) {
+			if !slices.ContainsFunc(union, func(u any) bool { return toJSON(u) == toJSON(k) }) || g.oneIn(20) {
 				union = append(union, k)
 			}
 		}
 		return union
 	case 9, 10:
-		if len(m.named) > 0 {
-			return m.reference()
+		if len(g.named) > 0 {
+			return g.reference()
 		}
 	case 11:
-		return m.extra(object{"type": m.oneOf(primitives...)})
+		return g.extra(object{"type": g.oneOf(primitives...)})
 	case 12:
-		if m.oneIn(10) {
-			return m.oneOf("array", "record", "Unknown", 5, nil, object{}, true, object{"type": []any{"int"}}, object{"type": "array"}, "x.int", "union")
+		if g.oneIn(10) {
+			return g.oneOf("array", "record", "Unknown", 5, nil, object{}, true, object{"type": []any{"int"}}, object{"type": "array"}, "x.int", "union")
 		}
 	}
-	return m.oneOf(primitives...)
+	return g.oneOf(primitives...)
 }
 
-func (m *generator) reference() any {
-	name := m.named[m.pick(len(m.named))]
-	switch m.pick(8) {
+func (g *generator) reference() any {
+	name := g.named[g.pick(len(g.named))]
+	switch g.pick(8) {
 	case 1:
 		return unqualified(name)
 	case 2:
@@ -132,38 +132,38 @@ func (m *generator) reference() any {
 	return name
 }
 
-func (m *generator) record(depth int) any {
+func (g *generator) record(depth int) any {
 	fields := []any{}
-	r := m.name(object{"type": m.oneOf("record", "record", "record", "error")})
-	for i := range m.pick(5) {
-		f := m.extra(object{"name": string(rune('a' + i)), "type": m.anyType(depth + 1)})
-		if m.oneIn(3) {
-			f["default"] = m.defaultFor(f["type"])
+	r := g.name(object{"type": g.oneOf("record", "record", "record", "error")})
+	for i := range g.pick(5) {
+		f := g.extra(object{"name": string(rune('a' + i)), "type": g.anyType(depth + 1)})
+		if g.oneIn(3) {
+			f["default"] = g.defaultFor(f["type"])
 		}
-		if m.oneIn(6) {
-			f["aliases"] = []any{m.oneOf("b", "c", "z")}
+		if g.oneIn(6) {
+			f["aliases"] = []any{g.oneOf("b", "c", "z")}
 		}
-		if m.oneIn(30) {
-			f[m.oneOf("name", "type", "order", "aliases").(string)] = m.oneOf(nil, "a-b", "DESCENDING", "sideways", []any{"q"}, "", 5, "a")
+		if g.oneIn(30) {
+			f[g.oneOf("name", "type", "order", "aliases").(string)] = g.oneOf(nil, "a-b", "DESCENDING", "sideways", []any{"q"}, "", 5, "a")
 		}
 		fields = append(fields, f)
 	}
 	r["fields"] = fields
-	if m.oneIn(50) {
-		r["fields"] = m.oneOf(nil, object{}, []any{5}, []any{"int"})
+	if g.oneIn(50) {
+		r["fields"] = g.oneOf(nil, object{}, []any{5}, []any{"int"})
 	}
 	return r
 }
 
 // defaultFor returns a default that usually matches the type.
-func (m *generator) defaultFor(kind any) any {
-	if m.oneIn(10) {
-		return m.oneOf(nil, 1, "x", []any{}, 1.5, "2.5", object{}, true)
+func (g *generator) defaultFor(kind any) any {
+	if g.oneIn(10) {
+		return g.oneOf(nil, 1, "x", []any{}, 1.5, "2.5", object{}, true)
 	}
 	switch k := kind.(type) {
 	case []any:
 		if len(k) > 0 {
-			return m.defaultFor(k[0])
+			return g.defaultFor(k[0])
 		}
 	case object:
 		if symbols, ok := k["symbols"].([]any); ok && len(symbols) > 0 {
@@ -172,7 +172,7 @@ func (m *generator) defaultFor(kind any) any {
 		if size, ok := k["size"].(int); ok && size > 0 && size < 20 {
 			return strings.Repeat("x", size)
 		}
-		return m.defaultFor(k["type"])
+		return g.defaultFor(k["type"])
 	}
 	name, _ := kind.(string)
 	return map[string]any{
@@ -182,111 +182,111 @@ func (m *generator) defaultFor(kind any) any {
 }
 
 // name gives a type a name, usually an unused one.
-func (m *generator) name(v object) object {
-	name := m.oneOf("R", "S", "T", "U", "x.R", "x.S", "y.R", "y.T", "x.y.S").(string)
-	namespace := m.oneOf(nil, nil, nil, "x", "", "y")
-	for i := 0; slices.Contains(m.named, name) && !m.oneIn(30); i++ {
+func (g *generator) name(v object) object {
+	name := g.oneOf("R", "S", "T", "U", "x.R", "x.S", "y.R", "y.T", "x.y.S").(string)
+	namespace := g.oneOf(nil, nil, nil, "x", "", "y")
+	for i := 0; slices.Contains(g.named, name) && !g.oneIn(30); i++ {
 		name = fmt.Sprintf("%s%d", strings.TrimRight(name, "0123456789"), i)
 	}
-	if m.oneIn(60) {
-		name = m.oneOf("int", "", "x.", ".Q", "a-b", "5", "ä", "record").(string)
+	if g.oneIn(60) {
+		name = g.oneOf("int", "", "x.", ".Q", "a-b", "5", "ä", "record").(string)
 	}
 	v["name"] = name
-	m.named = append(m.named, name)
+	g.named = append(g.named, name)
 	if namespace != nil {
 		v["namespace"] = namespace
-		m.named = append(m.named, strings.TrimPrefix(fmt.Sprint(namespace, ".", name), "."))
+		g.named = append(g.named, strings.TrimPrefix(fmt.Sprint(namespace, ".", name), "."))
 	}
-	if m.oneIn(6) {
-		v["aliases"] = []any{m.oneOf("R", "S", "x.T", "y.R", "Old")}
+	if g.oneIn(6) {
+		v["aliases"] = []any{g.oneOf("R", "S", "x.T", "y.R", "Old")}
 	}
-	if m.oneIn(60) {
-		v["aliases"] = m.oneOf(nil, "Old", []any{5}, []any{"a-b"})
+	if g.oneIn(60) {
+		v["aliases"] = g.oneOf(nil, "Old", []any{5}, []any{"a-b"})
 	}
 	return v
 }
 
 // extra sometimes adds an optional attribute.
-func (m *generator) extra(v object) object {
-	switch m.pick(16) {
+func (g *generator) extra(v object) object {
+	switch g.pick(16) {
 	case 1:
-		v["logicalType"] = m.oneOf("decimal", "date", "uuid", "odd", 5)
+		v["logicalType"] = g.oneOf("decimal", "date", "uuid", "odd", 5)
 	case 2:
 		v["doc"] = "d"
 	case 3:
-		v[m.oneOf("p", "size", "items", "namespace", "order", "symbols", "default").(string)] = m.oneOf(1, 1.5, "x", nil, []any{"A"})
+		v[g.oneOf("p", "size", "items", "namespace", "order", "symbols", "default").(string)] = g.oneOf(1, 1.5, "x", nil, []any{"A"})
 	}
 	return v
 }
 
 // edit makes a random change somewhere in a definition.
-func (m *generator) edit(parsed any) any {
+func (g *generator) edit(parsed any) any {
 	switch v := parsed.(type) {
 	case []any:
-		if len(v) > 0 && !m.oneIn(3) {
-			i := m.pick(len(v))
-			v[i] = m.edit(v[i])
+		if len(v) > 0 && !g.oneIn(3) {
+			i := g.pick(len(v))
+			v[i] = g.edit(v[i])
 			return v
 		}
-		switch m.pick(4) {
+		switch g.pick(4) {
 		case 1:
-			return slices.DeleteFunc(v, func(any) bool { return m.oneIn(2) })
+			return slices.DeleteFunc(v, func(any) bool { return g.oneIn(2) })
 		case 2:
 			slices.Reverse(v)
 			return v
 		}
-		return append(v, m.anyType(3))
+		return append(v, g.anyType(3))
 	case object:
-		return m.editObject(v)
+		return g.editObject(v)
 	}
-	switch m.pick(4) {
+	switch g.pick(4) {
 	case 1:
 		return []any{"null", parsed}
 	case 2:
 		return object{"type": parsed}
 	case 3:
-		return m.anyType(3)
+		return g.anyType(3)
 	}
-	return m.oneOf(primitives...)
+	return g.oneOf(primitives...)
 }
 
-func (m *generator) editObject(v object) any {
+func (g *generator) editObject(v object) any {
 	for _, in := range []string{"fields", "items", "values"} {
-		if v[in] != nil && !m.oneIn(3) {
-			if list, ok := v[in].([]any); ok && m.oneIn(3) {
-				v[in] = m.editFields(list)
-			} else if v[in] = m.edit(v[in]); in == "fields" {
+		if v[in] != nil && !g.oneIn(3) {
+			if list, ok := v[in].([]any); ok && g.oneIn(3) {
+				v[in] = g.editFields(list)
+			} else if v[in] = g.edit(v[in]); in == "fields" {
 				return v
 			}
 			return v
 		}
 	}
 	if v["type"] != nil && v["name"] != nil && v["fields"] == nil && v["symbols"] == nil && v["size"] == nil { // a field
-		switch m.pick(6) {
+		switch g.pick(6) {
 		case 1:
-			v["default"] = m.defaultFor(v["type"])
+			v["default"] = g.defaultFor(v["type"])
 		case 2:
 			delete(v, "default")
 		case 3:
-			v["aliases"], v["name"] = []any{v["name"]}, m.oneOf("a", "b", "z")
+			v["aliases"], v["name"] = []any{v["name"]}, g.oneOf("a", "b", "z")
 		default:
-			v["type"] = m.edit(v["type"])
+			v["type"] = g.edit(v["type"])
 		}
 		return v
 	}
-	switch m.pick(7) {
+	switch g.pick(7) {
 	case 1:
 		if v["name"] != nil {
 			v["aliases"] = []any{v["name"]}
-			v["name"] = m.oneOf("R", "S", "New", "x.New")
+			v["name"] = g.oneOf("R", "S", "New", "x.New")
 		}
 	case 2:
 		if v["symbols"] != nil {
-			v["symbols"] = []any{"A", "B", "C", "D", "E"}[m.pick(3):]
+			v["symbols"] = []any{"A", "B", "C", "D", "E"}[g.pick(3):]
 		}
 	case 3:
 		if v["name"] != nil {
-			v["namespace"] = m.oneOf("x", "y", "")
+			v["namespace"] = g.oneOf("x", "y", "")
 		}
 	case 4:
 		if v["size"] != nil {
@@ -295,21 +295,21 @@ func (m *generator) editObject(v object) any {
 	case 5:
 		return []any{"null", v}
 	case 6:
-		return m.oneOf(primitives...)
+		return g.oneOf(primitives...)
 	default:
-		return m.extra(v)
+		return g.extra(v)
 	}
 	return v
 }
 
-func (m *generator) editFields(list []any) []any {
-	if len(list) > 0 && m.oneIn(2) {
-		i := m.pick(len(list))
+func (g *generator) editFields(list []any) []any {
+	if len(list) > 0 && g.oneIn(2) {
+		i := g.pick(len(list))
 		return slices.Delete(list, i, i+1)
 	}
-	f := object{"name": m.oneOf("a", "n", "o"), "type": m.anyType(3)}
-	if !m.oneIn(3) {
-		f["default"] = m.defaultFor(f["type"])
+	f := object{"name": g.oneOf("a", "n", "o"), "type": g.anyType(3)}
+	if !g.oneIn(3) {
+		f["default"] = g.defaultFor(f["type"])
 	}
 	return append(list, f)
 }

@@ -54,26 +54,26 @@ func TestAvroCompatibilityMatchesPulsar(t *testing.T) {
 	}
 }
 
-func (v *referenceCase) check(t *testing.T, kind int32) {
+func (c *referenceCase) check(t *testing.T, kind int32) {
 	var r Checker
-	old, next := edge.Schema{Type: kind, Data: v.Old}, edge.Schema{Type: kind, Data: v.New}
-	if err := r.Validate(&old); (err != nil) != v.Invalid {
+	old, next := edge.Schema{Type: kind, Data: c.Old}, edge.Schema{Type: kind, Data: c.New}
+	if err := r.Validate(&old); (err != nil) != c.Invalid {
 		t.Fatalf("Validate(old) = %v", err)
 	}
-	if v.Invalid {
+	if c.Invalid {
 		return
 	}
-	if err := r.Validate(&next); (err != nil) != (v.NewInvalid > 0) {
+	if err := r.Validate(&next); (err != nil) != (c.NewInvalid > 0) {
 		t.Fatalf("Validate(new) = %v", err)
 	}
-	if v.NewInvalid > 0 {
+	if c.NewInvalid > 0 {
 		return
 	}
 	versions := []edge.Schema{old}
-	if same := r.Find(&next, versions) == 0; same != v.Same {
-		t.Errorf("same version = %v, want %v", same, v.Same)
+	if same := r.Find(&next, versions) == 0; same != c.Same {
+		t.Errorf("same version = %v, want %v", same, c.Same)
 	}
-	for strategy, want := range map[edge.SchemaStrategy]bool{edge.Backward: v.Backward, edge.Forward: v.Forward, edge.Full: v.Backward && v.Forward} {
+	for strategy, want := range map[edge.SchemaStrategy]bool{edge.Backward: c.Backward, edge.Forward: c.Forward, edge.Full: c.Backward && c.Forward} {
 		if err := compatible(&next, versions, strategy); (err == nil) != want {
 			t.Errorf("%s: error %v, want compatible = %v", strategy, err, want)
 		}

@@ -77,7 +77,7 @@ func (s *Subscription) ackPartsLocked(v *dispatch.Bounds, parts []edge.AckID, cu
 
 // ackLocked acknowledges an entry, except for the batch indexes set in rest. It reports whether the
 // cursor changed.
-func (s *Subscription) ackLocked(v *dispatch.Bounds, p edge.Position, rest []uint64) bool {
+func (s *Subscription) ackLocked(v *dispatch.Bounds, p edge.Position, ackSet []uint64) bool {
 	if v.Limit.Less(p) {
 		return false
 	}
@@ -85,7 +85,7 @@ func (s *Subscription) ackLocked(v *dispatch.Bounds, p edge.Position, rest []uin
 	if s.txnAcks.pending != nil {
 		before, _ = s.txnAcks.deliverableLocked(p)
 	}
-	out := s.cursor.Ack(v.Ledgers, p, rest)
+	out := s.cursor.Ack(v.Ledgers, p, ackSet)
 	changed := out.Changed
 	if s.txnAcks.pending != nil && changed {
 		s.txnAcks.adjustResultLocked(p, before, &out)
@@ -167,15 +167,15 @@ func (s *Subscription) starvesClientsLocked(parts int64) bool {
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.
 // A pending entry of a Shared subscription can always be acknowledged as a whole, because
 // that frees as much as it takes.
-func (s *Subscription) ackExceedsLocked(v *dispatch.Bounds, p edge.Position, rest []uint64) *memory.Account {
-	full := s.topic.account.ExceededWithGrace(8 * int64(len(rest)))
+func (s *Subscription) ackExceedsLocked(v *dispatch.Bounds, p edge.Position, ackSet []uint64) *memory.Account {
+	full := s.topic.account.ExceededWithGrace(8 * int64(len(ackSet)))
 	if full == nil && s.starvesClientsLocked(2) {
 		full = s.topic.env.limiter.Objects()
 	}
-	if full == nil || !s.cursor.AckGrowsState(v.Ledgers, p, rest) {
+	if full == nil || !s.cursor.AckGrowsState(v.Ledgers, p, ackSet) {
 		return nil
 	}
-	if d, ok := s.dispatcher.(*dispatch.Shared); ok && len(rest) == 0 && d.IsPending(p) {
+	if d, ok := s.dispatcher.(*dispatch.Shared); ok && len(ackSet) == 0 && d.IsPending(p) {
 		return nil
 	}
 	return full

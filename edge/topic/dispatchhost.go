@@ -49,14 +49,14 @@ func (h dispatchHost) WakeAt(t time.Time) { h.s.loop.wakeAtLocked(t, time.Now())
 // consumerSink adapts a consumer to the dispatcher. The subscription's lock is held in all methods.
 type consumerSink struct{ c *Consumer }
 
-func (k consumerSink) WritableBytes() int { return k.c.receiver.WritableBytes() }
+func (cs consumerSink) WritableBytes() int { return cs.c.receiver.WritableBytes() }
 
-func (k consumerSink) ActiveChanged(active bool) { k.c.receiver.ActiveChanged(active) }
+func (cs consumerSink) ActiveChanged(active bool) { cs.c.receiver.ActiveChanged(active) }
 
-func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, count uint32, lease *memory.Lease) {
-	c, s := k.c, k.c.sub
-	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, rest), len(e.Data), count > 0)
-	s.loop.consumeRateLocked(dispatch.UnackedMessages(e, rest), len(e.Data))
+func (cs consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, ackSet []uint64, count uint32, lease *memory.Lease) {
+	c, s := cs.c, cs.c.sub
+	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, ackSet), len(e.Data), count > 0)
+	s.loop.consumeRateLocked(dispatch.UnackedMessages(e, ackSet), len(e.Data))
 	c.lastSent.Store(v.WallMillis)
 	s.lastSent.Store(v.WallMillis)
 	size := int64(len(e.Data))
@@ -64,7 +64,7 @@ func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, 
 		size = max(size, queuedEntryBytes)
 	}
 	c.receiver.Deliver(edge.Delivery{
-		Entry: *e, Redelivered: count, AckSet: rest, Epoch: c.deliveredEpoch(),
+		Entry: *e, Redelivered: count, AckSet: ackSet, Epoch: c.deliveredEpoch(),
 		Lease: lease.Split(size),
 	})
 	if n := len(s.loop.unflushed); n == 0 || s.loop.unflushed[n-1] != c.receiver {
@@ -74,8 +74,8 @@ func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, 
 
 // Blocked logs, at most once a minute, which consumer is blocked. Other consumers may
 // keep the subscription from being paused.
-func (k consumerSink) Blocked() {
-	c, s := k.c, k.c.sub
+func (cs consumerSink) Blocked() {
+	c, s := cs.c, cs.c.sub
 	s.pauses.logLimited(slog.LevelWarn, edge.PausedConsumerUnacked, "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
 }
 

@@ -100,14 +100,14 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 
 // addUnreadableLocked records a gap for each lost range of b, bounded by the messages read before
 // and after it.
-func (gt *gapTracker) addUnreadableLocked(v *dispatch.Bounds, b *edge.ReadResult) {
+func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, b *edge.ReadResult) {
 	s := gt.sub
 	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return
 	}
 	for _, r := range b.Lost {
 		before := r.First.Before()
-		from, to := uint64(v.Ledgers.MessagesUpTo(before)), uint64(v.Ledgers.MessagesUpTo(r.Last))
+		from, to := uint64(bounds.Ledgers.MessagesUpTo(before)), uint64(bounds.Ledgers.MessagesUpTo(r.Last))
 		if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.DeliveredEnd() > 0 {
 			from = d.DeliveredEnd()
 		}
@@ -120,7 +120,7 @@ func (gt *gapTracker) addUnreadableLocked(v *dispatch.Bounds, b *edge.ReadResult
 			from = e.LastIndex() + 1
 		}
 		if from < to {
-			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: v.Ledgers.BytesBetween(before, r.Last), Why: edge.DropDamage})
+			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: bounds.Ledgers.BytesBetween(before, r.Last), Why: edge.DropDamage})
 		}
 	}
 }

@@ -44,9 +44,9 @@ const (
 )
 
 // throttle queues m if it may not be published now. It reports whether it has taken over m.
-func (h *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Receipt, error)) bool {
-	if h.t.env.stopping.Load() {
-		h.release(true) // preserve the order
+func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Receipt, error)) bool {
+	if l.t.env.stopping.Load() {
+		l.release(true) // preserve the order
 		return false
 	}
 	switch {
@@ -54,98 +54,98 @@ func (h *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 		return false
 	case p.closing: // the client published after closing the producer
 		m.Lease.Release()
-		h.t.log.Barrier(func(error) { done(edge.Receipt{}, edge.ErrClosed) })
+		l.t.log.Barrier(func(error) { done(edge.Receipt{}, edge.ErrClosed) })
 		return true
 	}
-	if len(h.queue) == 0 {
-		if h.bucket.Refill(time.Now()); h.bucket.Delay() == 0 {
-			h.bucket.Consume(&m)
+	if len(l.queue) == 0 {
+		if l.bucket.Refill(time.Now()); l.bucket.Delay() == 0 {
+			l.bucket.Consume(&m)
 			return false
 		}
-		h.timesLimited++
+		l.timesLimited++
 	}
-	h.enqueue(throttledSend{p: p, m: m, done: done})
+	l.enqueue(throttledSend{p: p, m: m, done: done})
 	return true
 }
 
-func (h *publishLimiter) enqueue(x throttledSend) {
-	h.queue = append(h.queue, x)
-	h.queued.Store(int64(len(h.queue)))
+func (l *publishLimiter) enqueue(x throttledSend) {
+	l.queue = append(l.queue, x)
+	l.queued.Store(int64(len(l.queue)))
 	x.p.throttled++
-	h.t.env.throttleQuota.add(x.cost())
-	if h.timer == nil {
-		h.resetTimer()
+	l.t.env.throttleQuota.add(x.cost())
+	if l.timer == nil {
+		l.resetTimer()
 	}
 }
 
-func (x *throttledSend) cost() int64 { return int64(len(x.m.Data)) + throttledSendOverhead }
+func (s *throttledSend) cost() int64 { return int64(len(s.m.Data)) + throttledSendOverhead }
 
 // resetTimer schedules the next release.
-func (h *publishLimiter) resetTimer() {
-	if h.timer != nil {
-		h.timer.Stop()
-		h.timer = nil
+func (l *publishLimiter) resetTimer() {
+	if l.timer != nil {
+		l.timer.Stop()
+		l.timer = nil
 	}
-	if len(h.queue) > 0 {
-		h.timer = time.AfterFunc(max(h.bucket.Delay(), minThrottleDelay), h.onTimer)
+	if len(l.queue) > 0 {
+		l.timer = time.AfterFunc(max(l.bucket.Delay(), minThrottleDelay), l.onTimer)
 	}
 }
 
-func (h *publishLimiter) onTimer() {
-	h.t.mu.Lock()
-	defer h.t.mu.Unlock()
-	h.release(false)
+func (l *publishLimiter) onTimer() {
+	l.t.mu.Lock()
+	defer l.t.mu.Unlock()
+	l.release(false)
 }
 
 // release resumes the queued items that the rate permits, or all of them.
-func (h *publishLimiter) release(all bool) {
-	h.bucket.Refill(time.Now())
+func (l *publishLimiter) release(all bool) {
+	l.bucket.Refill(time.Now())
 	n := 0
-	for ; len(h.queue) > 0 && (all || !h.queue[0].isMessage() || h.bucket.Delay() == 0); n++ {
-		x := h.queue[0]
-		h.queue[0] = throttledSend{}
-		h.queue = h.queue[1:]
-		h.uncount(&x)
+	for ; len(l.queue) > 0 && (all || !l.queue[0].isMessage() || l.bucket.Delay() == 0); n++ {
+		x := l.queue[0]
+		l.queue[0] = throttledSend{}
+		l.queue = l.queue[1:]
+		l.uncount(&x)
 		if x.isMessage() {
-			h.bucket.Consume(&x.m)
+			l.bucket.Consume(&x.m)
 		}
 		x.resume()
 	}
-	h.afterDequeue(n)
+	l.afterDequeue(n)
 }
 
 // isMessage reports whether x counts against the rate.
-func (x *throttledSend) isMessage() bool { return x.refusal == nil && x.onClosed == nil }
+func (s *throttledSend) isMessage() bool { return s.refusal == nil && s.onClosed == nil }
 
 // resume performs the queued operation.
-func (x *throttledSend) resume() {
+func (s *throttledSend) resume() {
 	switch {
-	case x.onClosed != nil:
-		x.p.closeLocked(x.onClosed)
-	case x.refusal != nil:
-		x.p.topic.log.Barrier(func(error) { x.done(edge.Receipt{}, x.refusal) })
+	case s.onClosed != nil:
+		s.p.closeLocked(s.onClosed)
+	case s.refusal != nil:
+		s.p.topic.log.Barrier(func(error) { s.done(edge.Receipt{}, s.refusal) })
 	default:
-		x.p.publishLocked(x.m, x.done)
+		s.p.publishLocked(s.m, s.done)
 	}
 }
 
 // dropProducer removes the queued items of a closed producer. Its messages were never stored and
 // get no receipt, so the client can resend them.
-func (h *publishLimiter) dropProducer(p *Producer) {
+func (l *publishLimiter) dropProducer(p *Producer) {
 	var dropped []throttledSend
-	rest := h.queue[:0]
-	for _, x := range h.queue {
+	rest := l.queue[:0]
+	for _, x := range l.queue {
 		if x.p != p {
 			rest = append(rest, x)
 			continue
 		}
-		h.uncount(&x)
+		l.uncount(&x)
 		x.m.Lease.Release()
 		dropped = append(dropped, x)
 	}
-	clear(h.queue[len(rest):])
-	h.queue = rest
-	h.t.log.Barrier(func(error) {
+	clear(l.queue[len(rest):])
+	l.queue = rest
+	l.t.log.Barrier(func(error) {
 		for _, x := range dropped {
 			if x.onClosed != nil {
 				x.onClosed()
@@ -154,24 +154,24 @@ func (h *publishLimiter) dropProducer(p *Producer) {
 			}
 		}
 	})
-	h.afterDequeue(len(dropped))
+	l.afterDequeue(len(dropped))
 }
 
 // uncount reverses the accounting of enqueue.
-func (h *publishLimiter) uncount(x *throttledSend) {
+func (l *publishLimiter) uncount(x *throttledSend) {
 	x.p.throttled--
-	h.t.env.throttleQuota.add(-x.cost())
+	l.t.env.throttleQuota.add(-x.cost())
 }
 
 // afterDequeue updates the limiter after n items were removed.
-func (h *publishLimiter) afterDequeue(n int) {
-	h.queued.Store(int64(len(h.queue)))
-	if len(h.queue) == 0 {
-		h.queue = nil
+func (l *publishLimiter) afterDequeue(n int) {
+	l.queued.Store(int64(len(l.queue)))
+	if len(l.queue) == 0 {
+		l.queue = nil
 	}
-	h.resetTimer()
+	l.resetTimer()
 	if n > 0 {
-		h.t.env.throttleQuota.notify()
+		l.t.env.throttleQuota.notify()
 	}
 }
 
@@ -214,35 +214,35 @@ type throttleQuota struct {
 	freed chan struct{} // closed when quota is freed; nil without waiters
 }
 
-func (r *throttleQuota) add(n int64) {
-	r.mu.Lock()
-	r.used += n
-	r.mu.Unlock()
+func (q *throttleQuota) add(n int64) {
+	q.mu.Lock()
+	q.used += n
+	q.mu.Unlock()
 }
 
-func (r *throttleQuota) available() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.used < r.limit
+func (q *throttleQuota) available() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.used < q.limit
 }
 
 // watch returns a channel that is closed when quota is next freed.
-func (r *throttleQuota) watch() <-chan struct{} {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.freed == nil {
-		r.freed = make(chan struct{})
+func (q *throttleQuota) watch() <-chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.freed == nil {
+		q.freed = make(chan struct{})
 	}
-	return r.freed
+	return q.freed
 }
 
 // notify wakes all waiters.
-func (r *throttleQuota) notify() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.freed != nil {
-		close(r.freed)
-		r.freed = nil
+func (q *throttleQuota) notify() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.freed != nil {
+		close(q.freed)
+		q.freed = nil
 	}
 }
 

@@ -83,7 +83,7 @@ func (s *Subscription) resolveSeek(to edge.SeekTarget, readCompacted bool) (edge
 }
 
 // reset moves the cursor to next and saves it.
-func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)) {
+func (s *Subscription) reset(next edge.Position, ackSet []uint64, done func(error)) {
 	ledgers := s.topic.log.Ledgers()
 	updateGaps := s.gaps.prepareSeek(ledgers, next)
 	s.mu.Lock()
@@ -92,7 +92,7 @@ func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)
 		done(s.closed)
 		return
 	}
-	s.cursor.Reset(s.topic.log.Ledgers(), next, cursor.ClampAckSet(ledgers, next, rest))
+	s.cursor.Reset(s.topic.log.Ledgers(), next, cursor.ClampAckSet(ledgers, next, ackSet))
 	updateGaps(s.cursor)
 	s.compacted.cursor = s.topic.compactedCursorAt(next)
 	s.dispatcher.Reset()

@@ -19,7 +19,7 @@ type txnAcks struct {
 // deliverableLocked returns the ack set of an entry's messages that are neither acknowledged nor
 // pending in a transaction, or nil for the whole entry. none reports that transactions cover all of
 // it.
-func (a *txnAcks) deliverableLocked(p edge.Position) (rest []uint64, none bool) {
+func (a *txnAcks) deliverableLocked(p edge.Position) (ackSet []uint64, none bool) {
 	return a.pending.Unacked(p, a.sub.cursor.AckSet(p))
 }
 

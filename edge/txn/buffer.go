@@ -73,13 +73,13 @@ func (b *Buffer) Appended(id edge.TxnID, p edge.Position, last EntryInfo) {
 	b.updateOldest()
 }
 
-func (x *openTxn) add(p edge.Position, last EntryInfo) {
-	if x.entries.Last.Ledger == 0 {
-		x.after, x.before, x.entries.First, x.contiguous = p.Before(), last, p, true
-	} else if x.entries.Last.Next() != p {
-		x.contiguous = false
+func (t *openTxn) add(p edge.Position, last EntryInfo) {
+	if t.entries.Last.Ledger == 0 {
+		t.after, t.before, t.entries.First, t.contiguous = p.Before(), last, p, true
+	} else if t.entries.Last.Next() != p {
+		t.contiguous = false
 	}
-	x.entries.Last = p
+	t.entries.Last = p
 }
 
 // AppendFailed records that a pending append has failed.

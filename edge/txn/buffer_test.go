@@ -21,16 +21,16 @@ type bufferModel struct {
 	aborted map[edge.TxnID]bool
 }
 
-func (w *bufferModel) end() edge.Position {
+func (m *bufferModel) end() edge.Position {
 	end := edge.Position{Ledger: 1, Entry: -1}
-	for _, e := range w.entries {
+	for _, e := range m.entries {
 		end = e.at
 	}
 	return end
 }
 
-func (w *bufferModel) last(upTo edge.Position) (last EntryInfo) {
-	for _, e := range w.entries {
+func (m *bufferModel) last(upTo edge.Position) (last EntryInfo) {
+	for _, e := range m.entries {
 		if !upTo.Less(e.at) && e.meta.Marker == 0 {
 			last.Position = e.at
 		}
@@ -39,10 +39,10 @@ func (w *bufferModel) last(upTo edge.Position) (last EntryInfo) {
 }
 
 // limit returns the expected ReadLimit.
-func (w *bufferModel) limit() edge.Position {
-	limit := w.end()
-	for id, end := range w.begun {
-		for _, e := range w.entries {
+func (m *bufferModel) limit() edge.Position {
+	limit := m.end()
+	for id, end := range m.begun {
+		for _, e := range m.entries {
 			if e.meta.InTxn && e.meta.Txn == id && e.meta.Marker == 0 {
 				end = e.at.Before()
 				break
@@ -128,16 +128,16 @@ func TestBufferAgainstModel(t *testing.T) {
 	}
 }
 
-func (w *bufferModel) check(t *testing.T, seed uint64, b *Buffer) {
+func (m *bufferModel) check(t *testing.T, seed uint64, b *Buffer) {
 	t.Helper()
-	if got, want := b.ReadLimit(w.end()), w.limit(); got != want {
+	if got, want := b.ReadLimit(m.end()), m.limit(); got != want {
 		t.Fatalf("seed %d: ReadLimit() = %v, want %v", seed, got, want)
 	}
-	if got, ok := b.LastVisible(); ok && got.Position != w.last(w.limit()).Position {
-		t.Fatalf("seed %d: LastVisible() = %v, want %v", seed, got.Position, w.last(w.limit()).Position)
+	if got, ok := b.LastVisible(); ok && got.Position != m.last(m.limit()).Position {
+		t.Fatalf("seed %d: LastVisible() = %v, want %v", seed, got.Position, m.last(m.limit()).Position)
 	}
-	for _, e := range w.entries {
-		want := e.meta.InTxn && e.meta.Marker == 0 && w.aborted[e.meta.Txn]
+	for _, e := range m.entries {
+		want := e.meta.InTxn && e.meta.Marker == 0 && m.aborted[e.meta.Txn]
 		if got := b.IsAborted(e.at, &e.meta); got != want && e.meta.Marker == 0 {
 			t.Fatalf("seed %d: IsAborted(%v) = %t, want %t", seed, e.at, got, want)
 		}

@@ -255,8 +255,8 @@ func (c *Coordinator) saveMembersLocked(x *transaction) {
 }
 
 // bytes estimates the memory of x with more members, whose names have text bytes.
-func (x *transaction) bytes(members, nameBytes int) int64 {
-	return int64(txnBytes + len(x.record.Owner) + (len(x.members)+members)*txnMemberBytes + 4*(x.nameBytes+nameBytes))
+func (tx *transaction) bytes(members, nameBytes int) int64 {
+	return int64(txnBytes + len(tx.record.Owner) + (len(tx.members)+members)*txnMemberBytes + 4*(tx.nameBytes+nameBytes))
 }
 
 // addMembersLocked adds participants to x, or returns an error if that exceeds a limit.
@@ -287,17 +287,17 @@ func (c *Coordinator) addMembersLocked(x *transaction, joining []participant) er
 }
 
 // addMember assigns a member the next index in the record. It returns false for an existing member.
-func (x *transaction) addMember(m Member, name edge.TopicName) bool {
+func (tx *transaction) addMember(m Member, name edge.TopicName) bool {
 	member := Member{name.String(), m.Subscription}
-	if _, ok := x.members[member]; ok {
+	if _, ok := tx.members[member]; ok {
 		return false
 	}
-	index := len(x.record.Topics)
+	index := len(tx.record.Topics)
 	if m.Subscription != "" {
-		index = len(x.record.Subscriptions)
+		index = len(tx.record.Subscriptions)
 	}
-	x.members[member] = index
-	x.nameBytes += len(m.Topic) + len(m.Subscription)
+	tx.members[member] = index
+	tx.nameBytes += len(m.Topic) + len(m.Subscription)
 	return true
 }
 
@@ -355,12 +355,12 @@ func (c *Coordinator) All() []Info {
 }
 
 // info requires the coordinator's lock.
-func (x *transaction) info() Info {
+func (tx *transaction) info() Info {
 	info := Info{
-		ID: x.id, State: x.state, Opened: x.opened, Timeout: time.Duration(x.record.Timeout) * time.Millisecond,
-		Subscriptions: slices.Clone(x.record.Subscriptions),
+		ID: tx.id, State: tx.state, Opened: tx.opened, Timeout: time.Duration(tx.record.Timeout) * time.Millisecond,
+		Subscriptions: slices.Clone(tx.record.Subscriptions),
 	}
-	for _, t := range x.record.Topics {
+	for _, t := range tx.record.Topics {
 		info.Topics = append(info.Topics, t.Name)
 	}
 	return info

@@ -141,19 +141,19 @@ func (c *Coordinator) load(id string, value []byte) error {
 }
 
 // restoreMembers rebuilds x.members from the record.
-func (x *transaction) restoreMembers() {
-	for i, t := range x.record.Topics {
-		x.addMemberAt(Member{Topic: t.Name}, i)
+func (tx *transaction) restoreMembers() {
+	for i, t := range tx.record.Topics {
+		tx.addMemberAt(Member{Topic: t.Name}, i)
 	}
-	for i, s := range x.record.Subscriptions {
-		x.addMemberAt(s, i)
+	for i, s := range tx.record.Subscriptions {
+		tx.addMemberAt(s, i)
 	}
 }
 
-func (x *transaction) addMemberAt(m Member, index int) {
-	x.nameBytes += len(m.Topic) + len(m.Subscription)
+func (tx *transaction) addMemberAt(m Member, index int) {
+	tx.nameBytes += len(m.Topic) + len(m.Subscription)
 	if name, err := edge.ParseTopicName(m.Topic); err == nil {
-		x.members[Member{name.String(), m.Subscription}] = index
+		tx.members[Member{name.String(), m.Subscription}] = index
 	}
 }
 
@@ -174,16 +174,16 @@ func (c *Coordinator) PartsOf(topic edge.TopicName) (parts []Part) {
 }
 
 // part returns a topic's part in the transaction.
-func (x *transaction) part(topic string) Part {
-	p := Part{ID: x.id, Commit: x.state == Committing}
-	for m, index := range x.members {
+func (tx *transaction) part(topic string) Part {
+	p := Part{ID: tx.id, Commit: tx.state == Committing}
+	for m, index := range tx.members {
 		switch {
 		case m.Topic != topic:
 		case m.Subscription == "":
-			t := x.record.Topics[index]
+			t := tx.record.Topics[index]
 			p.Published, p.After = true, edge.Position{Ledger: t.Ledger, Entry: t.Entry}
 		default:
-			p.Acks = append(p.Acks, AckParticipant{m.Subscription, acksKey(x.id, index)})
+			p.Acks = append(p.Acks, AckParticipant{m.Subscription, acksKey(tx.id, index)})
 		}
 	}
 	return p

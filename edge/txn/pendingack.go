@@ -282,16 +282,16 @@ type batchAckRecord struct {
 }
 
 // Encode returns the stored form of x.
-func (x *AckSet) Encode() []byte {
+func (s *AckSet) Encode() []byte {
 	var v ackRecord
-	for rng := range x.Whole.From(edge.Position{}) {
+	for rng := range s.Whole.From(edge.Position{}) {
 		v.Whole = append(v.Whole, [3]int64{rng.Ledger, rng.First, rng.Last})
 	}
-	for p, ackSet := range x.Batches {
+	for p, ackSet := range s.Batches {
 		v.Parts = append(v.Parts, batchAckRecord{p.Ledger, p.Entry, ackSet})
 	}
-	if x.Cumulative != nil {
-		v.UpTo = &batchAckRecord{x.Cumulative.Position.Ledger, x.Cumulative.Position.Entry, x.Cumulative.AckSet}
+	if s.Cumulative != nil {
+		v.UpTo = &batchAckRecord{s.Cumulative.Position.Ledger, s.Cumulative.Position.Entry, s.Cumulative.AckSet}
 	}
 	raw, _ := json.Marshal(v)
 	return raw

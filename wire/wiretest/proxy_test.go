@@ -52,65 +52,65 @@ func newFixture(t *testing.T, raw bool) *fixture {
 	return s
 }
 
-func (s *fixture) dial() *wiretest.Peer {
-	s.t.Helper()
-	c, err := wiretest.Dial(s.proxy.Addr(), testTimeout)
+func (f *fixture) dial() *wiretest.Peer {
+	f.t.Helper()
+	c, err := wiretest.Dial(f.proxy.Addr(), testTimeout)
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { c.Close() })
+	f.t.Cleanup(func() { c.Close() })
 	return c
 }
 
-func (s *fixture) accept() *wiretest.Peer {
-	s.t.Helper()
-	c, err := s.listener.Accept()
+func (f *fixture) accept() *wiretest.Peer {
+	f.t.Helper()
+	c, err := f.listener.Accept()
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { c.Close() })
+	f.t.Cleanup(func() { c.Close() })
 	return c
 }
 
-func (s *fixture) setMode(m wiretest.Mode) {
-	s.t.Helper()
-	if err := s.proxy.SetMode(m); err != nil {
-		s.t.Fatal(err)
+func (f *fixture) setMode(m wiretest.Mode) {
+	f.t.Helper()
+	if err := f.proxy.SetMode(m); err != nil {
+		f.t.Fatal(err)
 	}
 }
 
 // send sends SUCCESS with request ID n, and expect expects it.
-func (s *fixture) send(p *wiretest.Peer, n uint64) {
-	s.t.Helper()
+func (f *fixture) send(p *wiretest.Peer, n uint64) {
+	f.t.Helper()
 	if err := p.Send(&pulsarpb.CommandSuccess{RequestId: &n}); err != nil {
-		s.t.Fatalf("send %d: %v", n, err)
+		f.t.Fatalf("send %d: %v", n, err)
 	}
 }
 
-func (s *fixture) expect(p *wiretest.Peer, n uint64) {
-	s.t.Helper()
+func (f *fixture) expect(p *wiretest.Peer, n uint64) {
+	f.t.Helper()
 	got, err := p.Expect(pulsarpb.BaseCommand_SUCCESS)
 	if err != nil {
-		s.t.Fatalf("expect %d: %v", n, err)
+		f.t.Fatalf("expect %d: %v", n, err)
 	}
 	if got.GetSuccess().GetRequestId() != n {
-		s.t.Fatalf("got %d, want %d", got.GetSuccess().GetRequestId(), n)
+		f.t.Fatalf("got %d, want %d", got.GetSuccess().GetRequestId(), n)
 	}
 }
 
 // waitDropped waits until the given numbers of frames have been dropped in mode m.
-func (s *fixture) waitDropped(m wiretest.Mode, up, down int64) {
-	s.t.Helper()
-	s.eventually(func() bool { return s.proxy.Counts(m).Dropped == [2]int64{up, down} }, "%+v", s.proxy.Counts(m))
+func (f *fixture) waitDropped(m wiretest.Mode, up, down int64) {
+	f.t.Helper()
+	f.eventually(func() bool { return f.proxy.Counts(m).Dropped == [2]int64{up, down} }, "%+v", f.proxy.Counts(m))
 }
 
-func (s *fixture) eventually(cond func() bool, format string, args ...any) {
-	s.t.Helper()
+func (f *fixture) eventually(cond func() bool, format string, args ...any) {
+	f.t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(testTimeout); !cond(); <-tick.C {
 		if time.Now().After(end) {
-			s.t.Fatalf(format, args...)
+			f.t.Fatalf(format, args...)
 		}
 	}
 }

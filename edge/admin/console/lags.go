@@ -26,13 +26,13 @@ func (s *service) lags(topics []TopicStatus) []SubscriptionLag {
 	for i := range topics {
 		listed[topics[i].Name] = true
 	}
-	all, open := []SubscriptionLag{}, map[string]*topic.Topic{}
+	all, loaded := []SubscriptionLag{}, map[string]*topic.Topic{}
 	for _, t := range s.Broker.OpenTopics() {
 		topic := t.Name().String()
 		if !listed[topic] {
 			continue
 		}
-		open[topic] = t
+		loaded[topic] = t
 		for name, sub := range t.Stats().Subscriptions {
 			if sub.Backlog > 0 {
 				all = append(all, SubscriptionLag{topic, name, sub.Backlog, sub.BacklogBytes, sub.MsgOut, len(sub.Consumers)})
@@ -46,7 +46,7 @@ func (s *service) lags(topics []TopicStatus) []SubscriptionLag {
 	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
 	defer cancel()
 	for i := range all {
-		all[i].Backlog = open[all[i].Topic].Subscriptions().BacklogMessages(ctx, all[i].Subscription)
+		all[i].Backlog = loaded[all[i].Topic].Subscriptions().BacklogMessages(ctx, all[i].Subscription)
 	}
 	return all
 }

@@ -64,25 +64,25 @@ type collectorAdapter struct {
 }
 
 // Describe sends one descriptor per name, because the registry allows only one label set for each.
-func (r *collectorAdapter) Describe(out chan<- *prometheus.Desc) {
+func (a *collectorAdapter) Describe(out chan<- *prometheus.Desc) {
 	seen := map[string]bool{}
-	for _, f := range r.source.Families {
+	for _, f := range a.source.Families {
 		if !seen[f.Name] {
 			seen[f.Name] = true
-			out <- f.desc(r.cluster)
+			out <- f.desc(a.cluster)
 		}
 	}
 }
 
 // Collect runs on a goroutine of the registry, where net/http cannot recover a panic.
-func (r *collectorAdapter) Collect(out chan<- prometheus.Metric) {
+func (a *collectorAdapter) Collect(out chan<- prometheus.Metric) {
 	defer func() {
 		if p := recover(); p != nil {
 			err := fmt.Errorf("collector panicked: %v", p)
 			out <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(err), err)
 		}
 	}()
-	r.source.Collect(&Scrape{owner: r, out: out, families: map[*Family]*scrapedFamily{}})
+	a.source.Collect(&Scrape{owner: a, out: out, families: map[*Family]*scrapedFamily{}})
 }
 
 // Scrape receives the values of one Collect call. It is not safe for concurrent use.

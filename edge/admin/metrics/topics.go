@@ -26,20 +26,20 @@ type topicSample struct {
 	backlog                     int64 // entries
 }
 
-func (f *topicSample) add(o *topicSample) {
-	f.topics += o.topics
-	f.subscriptions += o.subscriptions
-	f.producers += o.producers
-	f.consumers += o.consumers
-	f.rateIn += o.rateIn
-	f.rateOut += o.rateOut
-	f.throughputIn += o.throughputIn
-	f.throughputOut += o.throughputOut
-	f.messagesIn += o.messagesIn
-	f.bytesIn += o.bytesIn
-	f.stored += o.stored
-	f.backlogBytes += o.backlogBytes
-	f.backlog += o.backlog
+func (s *topicSample) add(o *topicSample) {
+	s.topics += o.topics
+	s.subscriptions += o.subscriptions
+	s.producers += o.producers
+	s.consumers += o.consumers
+	s.rateIn += o.rateIn
+	s.rateOut += o.rateOut
+	s.throughputIn += o.throughputIn
+	s.throughputOut += o.throughputOut
+	s.messagesIn += o.messagesIn
+	s.bytesIn += o.bytesIn
+	s.stored += o.stored
+	s.backlogBytes += o.backlogBytes
+	s.backlog += o.backlog
 }
 
 // topicMetrics are the metrics that exist per topic or per namespace.

@@ -31,50 +31,50 @@ func NewCursor(markDelete edge.Position) *Cursor {
 const cursorPrefix = "below "
 
 // Encode returns the mark-delete position as a cursor attachment.
-func (b *Cursor) Encode() []byte {
-	return fmt.Appendf(nil, "%s%d %d", cursorPrefix, b.markDelete.Ledger, b.markDelete.Entry)
+func (c *Cursor) Encode() []byte {
+	return fmt.Appendf(nil, "%s%d %d", cursorPrefix, c.markDelete.Ledger, c.markDelete.Entry)
 }
 
 // Acked reports whether the entry at p is known to be acknowledged.
-func (b *Cursor) Acked(p edge.Position) bool {
-	if !b.markDelete.Less(p) {
+func (c *Cursor) Acked(p edge.Position) bool {
+	if !c.markDelete.Less(p) {
 		return true
 	}
-	_, pending := slices.BinarySearchFunc(b.pending, p, edge.Position.Compare)
-	return !b.overflowed && !b.lastDelivered.Less(p) && !pending
+	_, pending := slices.BinarySearchFunc(c.pending, p, edge.Position.Compare)
+	return !c.overflowed && !c.lastDelivered.Less(p) && !pending
 }
 
 // MarkDelivered records the delivery of the entry at p. It ignores redeliveries.
-func (b *Cursor) MarkDelivered(p edge.Position) {
-	if !b.lastDelivered.Less(p) {
+func (c *Cursor) MarkDelivered(p edge.Position) {
+	if !c.lastDelivered.Less(p) {
 		return
 	}
-	b.lastDelivered = p
-	if b.overflowed = b.overflowed || len(b.pending) >= maxPending; !b.overflowed {
-		b.pending = append(b.pending, p)
+	c.lastDelivered = p
+	if c.overflowed = c.overflowed || len(c.pending) >= maxPending; !c.overflowed {
+		c.pending = append(c.pending, p)
 	}
 }
 
 // Ack acknowledges the entry at p and, if cumulative is set, all earlier entries.
-func (b *Cursor) Ack(p edge.Position, cumulative bool) {
-	i, found := slices.BinarySearchFunc(b.pending, p, edge.Position.Compare)
+func (c *Cursor) Ack(p edge.Position, cumulative bool) {
+	i, found := slices.BinarySearchFunc(c.pending, p, edge.Position.Compare)
 	switch {
 	case cumulative:
 		if found {
 			i++
 		}
-		b.pending = slices.Delete(b.pending, 0, i)
-		b.markDelete, b.lastDelivered = edge.Max(b.markDelete, p), edge.Max(b.lastDelivered, p)
-		b.overflowed = b.overflowed && p.Less(b.lastDelivered)
+		c.pending = slices.Delete(c.pending, 0, i)
+		c.markDelete, c.lastDelivered = edge.Max(c.markDelete, p), edge.Max(c.lastDelivered, p)
+		c.overflowed = c.overflowed && p.Less(c.lastDelivered)
 	case found:
-		b.pending = slices.Delete(b.pending, i, i+1)
+		c.pending = slices.Delete(c.pending, i, i+1)
 	}
 	switch {
-	case b.overflowed:
-	case len(b.pending) > 0:
-		b.markDelete = edge.Max(b.markDelete, b.pending[0].Before())
+	case c.overflowed:
+	case len(c.pending) > 0:
+		c.markDelete = edge.Max(c.markDelete, c.pending[0].Before())
 	default:
-		b.markDelete = b.lastDelivered
+		c.markDelete = c.lastDelivered
 	}
 }
 
@@ -95,7 +95,7 @@ func DecodeCursor(attachment []byte) (c *Cursor, found bool) {
 }
 
 // MarkDelete returns the position up to which everything is acknowledged.
-func (b *Cursor) MarkDelete() edge.Position { return b.markDelete }
+func (c *Cursor) MarkDelete() edge.Position { return c.markDelete }
 
 // AllAcked reports whether every delivered entry is known to be acknowledged.
-func (b *Cursor) AllAcked() bool { return !b.overflowed && len(b.pending) == 0 }
+func (c *Cursor) AllAcked() bool { return !c.overflowed && len(c.pending) == 0 }

@@ -31,34 +31,34 @@ func newKeyIndex() *keyIndex {
 }
 
 // hasRoom reports whether that many more keys fit.
-func (t *keyIndex) hasRoom(more int) bool { return t.n+more <= MaxKeysPerRound }
+func (ix *keyIndex) hasRoom(more int) bool { return ix.n+more <= MaxKeysPerRound }
 
-func (t *keyIndex) clear() {
-	clear(t.slots)
-	t.n = 0
+func (ix *keyIndex) clear() {
+	clear(ix.slots)
+	ix.n = 0
 }
 
 // slot returns the slot of a key, or the free slot for it, and the key's hash.
-func (t *keyIndex) slot(key []byte) (*indexSlot, [2]uint64) {
-	hash := [2]uint64{maphash.Bytes(t.seeds[0], key), maphash.Bytes(t.seeds[1], key)}
+func (ix *keyIndex) slot(key []byte) (*indexSlot, [2]uint64) {
+	hash := [2]uint64{maphash.Bytes(ix.seeds[0], key), maphash.Bytes(ix.seeds[1], key)}
 	for i := hash[0] % indexSlots; ; i = (i + 1) % indexSlots {
-		if s := &t.slots[i]; s.newest == 0 || s.hash == hash {
+		if s := &ix.slots[i]; s.newest == 0 || s.hash == hash {
 			return s, hash
 		}
 	}
 }
 
 // put sets the newest message of a key. newest must not be 0, and the index must have room.
-func (t *keyIndex) put(key []byte, newest uint64) {
-	s, hash := t.slot(key)
+func (ix *keyIndex) put(key []byte, newest uint64) {
+	s, hash := ix.slot(key)
 	if s.newest == 0 {
-		t.n++
+		ix.n++
 	}
 	*s = indexSlot{hash, newest}
 }
 
 // get returns the newest message of a key, or 0.
-func (t *keyIndex) get(key []byte) uint64 {
-	s, _ := t.slot(key)
+func (ix *keyIndex) get(key []byte) uint64 {
+	s, _ := ix.slot(key)
 	return s.newest
 }

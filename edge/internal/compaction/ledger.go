@@ -79,110 +79,110 @@ const retainCursor = "kept"
 var ErrLedgerGone = errors.New("the compacted ledger is corrupt or missing")
 
 // State describes the ledger. The caller must not modify it.
-func (c *Ledger) State() *State { return &c.state }
+func (cl *Ledger) State() *State { return &cl.state }
 
 // pin opens the log if necessary and prevents its deletion until unpin. It may block on I/O.
-func (c *Ledger) pin() (edge.Log, error) {
-	c.openMu.Lock()
-	defer c.openMu.Unlock()
-	c.mu.Lock()
-	l, err := c.log, c.failed
+func (cl *Ledger) pin() (edge.Log, error) {
+	cl.openMu.Lock()
+	defer cl.openMu.Unlock()
+	cl.mu.Lock()
+	l, err := cl.log, cl.failed
 	if l != nil || err != nil {
-		defer c.mu.Unlock()
-		return c.pinLocked()
+		defer cl.mu.Unlock()
+		return cl.pinLocked()
 	}
-	c.mu.Unlock()
-	l, err = c.open()
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	cl.mu.Unlock()
+	l, err = cl.open()
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
 	if err != nil && !errors.Is(err, ErrLedgerGone) {
 		return nil, err // a retry may succeed
 	}
-	c.log, c.failed = l, err
-	return c.pinLocked()
+	cl.log, cl.failed = l, err
+	return cl.pinLocked()
 }
 
-func (c *Ledger) pinLocked() (edge.Log, error) {
+func (cl *Ledger) pinLocked() (edge.Log, error) {
 	switch {
-	case c.failed != nil:
-		return nil, c.failed
-	case c.retired && c.pins == 0:
+	case cl.failed != nil:
+		return nil, cl.failed
+	case cl.retired && cl.pins == 0:
 		return nil, edge.ErrClosed
 	}
-	c.pins++
-	return c.log, nil
+	cl.pins++
+	return cl.log, nil
 }
 
 // open opens the log and verifies its incarnation ID.
-func (c *Ledger) open() (edge.Log, error) {
-	cfg := &c.owner.svc.cfg
-	name := c.owner.topic.Name().CompactedLogName(c.state.Side)
+func (cl *Ledger) open() (edge.Log, error) {
+	cfg := &cl.owner.svc.cfg
+	name := cl.owner.topic.Name().CompactedLogName(cl.state.Side)
 	l, err := cfg.Store.OpenLog(name, []string{retainCursor})
 	if err != nil {
-		return nil, fmt.Errorf("open compacted ledger of %s: %w: %w", c.owner.topic.Name(), edge.ErrStorage, err)
+		return nil, fmt.Errorf("open compacted ledger of %s: %w: %w", cl.owner.topic.Name(), edge.ErrStorage, err)
 	}
 	entries, _, _ := l.Ledgers().Totals()
-	if incarnation := l.IncarnationID(); incarnation == c.state.IncarnationID || edge.SameLineage(incarnation, c.state.IncarnationID) { // a restore or a recovery changes the ID
+	if incarnation := l.IncarnationID(); incarnation == cl.state.IncarnationID || edge.SameLineage(incarnation, cl.state.IncarnationID) { // a restore or a recovery changes the ID
 		return l, nil
 	}
 	cfg.Store.DeleteLog(name, func(error) {})
 	cfg.Logger.Error("dropped corrupt compacted ledger; readers receive only the entries that the topic still stores",
-		"topic", c.owner.topic.Name().String(), "entries", entries, "expected", c.state.Entries)
-	c.owner.topic.CountLost(1)
-	c.owner.current.CompareAndSwap(c, nil)
+		"topic", cl.owner.topic.Name().String(), "entries", entries, "expected", cl.state.Entries)
+	cl.owner.topic.CountLost(1)
+	cl.owner.current.CompareAndSwap(cl, nil)
 	return nil, ErrLedgerGone
 }
 
-func (c *Ledger) unpin() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.pins--
-	if c.retired && c.pins == 0 {
-		c.deleteLocked()
+func (cl *Ledger) unpin() {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	cl.pins--
+	if cl.retired && cl.pins == 0 {
+		cl.deleteLocked()
 	}
 }
 
 // retire deletes the ledger once it has no readers. A compaction that reuses its name must wait for
 // the deleted channel.
-func (c *Ledger) retire() {
-	c.owner.mu.Lock()
-	c.owner.retiring = c
-	c.owner.mu.Unlock()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.retired = true; c.pins == 0 {
-		c.deleteLocked()
+func (cl *Ledger) retire() {
+	cl.owner.mu.Lock()
+	cl.owner.retiring = cl
+	cl.owner.mu.Unlock()
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	if cl.retired = true; cl.pins == 0 {
+		cl.deleteLocked()
 	}
 }
 
-func (c *Ledger) deleteLocked() {
-	c.log, c.failed = nil, edge.ErrClosed
-	c.owner.svc.cfg.Store.DeleteLog(c.owner.topic.Name().CompactedLogName(c.state.Side), func(err error) {
+func (cl *Ledger) deleteLocked() {
+	cl.log, cl.failed = nil, edge.ErrClosed
+	cl.owner.svc.cfg.Store.DeleteLog(cl.owner.topic.Name().CompactedLogName(cl.state.Side), func(err error) {
 		if err != nil { // retried when the topic is next loaded
-			c.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", c.owner.topic.Name().String(), "err", err)
+			cl.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", cl.owner.topic.Name().String(), "err", err)
 		}
-		close(c.deleted)
+		close(cl.deleted)
 	})
 }
 
 // Bytes returns the size of the ledger, or 0 if it has not been opened yet.
-func (c *Ledger) Bytes() (n int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.log != nil {
-		_, _, n = c.log.Ledgers().Totals()
+func (cl *Ledger) Bytes() (n int64) {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	if cl.log != nil {
+		_, _, n = cl.log.Ledgers().Totals()
 	}
 	return n
 }
 
 // Close closes the ledger, which must have no readers, and then calls done.
-func (c *Ledger) Close(done func(error)) {
-	c.mu.Lock()
-	l := c.log
-	if c.log = nil; c.failed == nil {
-		c.failed = edge.ErrUnloaded
+func (cl *Ledger) Close(done func(error)) {
+	cl.mu.Lock()
+	l := cl.log
+	if cl.log = nil; cl.failed == nil {
+		cl.failed = edge.ErrUnloaded
 	}
-	c.mu.Unlock()
+	cl.mu.Unlock()
 	if l == nil {
 		done(nil)
 		return
@@ -200,17 +200,17 @@ type ReadHint struct {
 // Read returns the copies at or after the topic position from, with their original positions and
 // indexes. Every entry up to passed is either in list or was removed by compaction. Read blocks on
 // I/O. It returns ErrRepairPending instead of skipping damaged copies that may be restored.
-func (c *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes int) (list []edge.Entry, passed edge.Position, err error) {
-	l, err := c.pin()
+func (cl *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes int) (list []edge.Entry, passed edge.Position, err error) {
+	l, err := cl.pin()
 	if err != nil {
 		return nil, edge.Position{}, err
 	}
-	defer c.unpin()
-	if stored, _, _ := l.Ledgers().Totals(); stored < c.state.Entries && c.requestRepair() {
+	defer cl.unpin()
+	if stored, _, _ := l.Ledgers().Totals(); stored < cl.state.Entries && cl.requestRepair() {
 		return nil, edge.Position{}, ErrRepairPending
 	}
 	at := hint.copyPos
-	if hint.ledger != c || hint.from != from {
+	if hint.ledger != cl || hint.from != from {
 		if at, err = findCopy(l, from); err != nil {
 			return nil, edge.Position{}, err
 		}
@@ -221,20 +221,20 @@ func (c *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes i
 		if err != nil {
 			return nil, edge.Position{}, err
 		}
-		if len(b.Lost) > 0 && c.requestRepair() {
+		if len(b.Lost) > 0 && cl.requestRepair() {
 			return nil, edge.Position{}, ErrRepairPending
 		}
 		at = nextReadPosition(&b, end)
-		c.countLost(&b)
+		cl.countLost(&b)
 		if list = toSourcePositions(b.Entries, from); len(list) > 0 {
 			break
 		}
 	}
-	passed = c.state.Horizon
+	passed = cl.state.Horizon
 	if len(list) > 0 && !end.Less(at) {
 		passed = list[len(list)-1].Position
 	}
-	*hint = ReadHint{c, passed.Next(), at}
+	*hint = ReadHint{cl, passed.Next(), at}
 	return list, passed, nil
 }
 
@@ -251,12 +251,12 @@ func nextReadPosition(b *edge.ReadResult, end edge.Position) edge.Position {
 }
 
 // countLost counts and logs the damaged copies that a read has skipped.
-func (c *Ledger) countLost(b *edge.ReadResult) {
+func (cl *Ledger) countLost(b *edge.ReadResult) {
 	if len(b.Lost) == 0 {
 		return
 	}
-	c.owner.topic.CountLost(int64(len(b.Lost)))
-	c.owner.svc.cfg.Logger.Warn("skipped damaged entries in compacted ledger", "topic", c.owner.topic.Name().String())
+	cl.owner.topic.CountLost(int64(len(b.Lost)))
+	cl.owner.svc.cfg.Logger.Warn("skipped damaged entries in compacted ledger", "topic", cl.owner.topic.Name().String())
 }
 
 // toSourcePositions restores the original positions of copies in place and drops those before from.
@@ -300,12 +300,12 @@ func findCopy(l edge.Log, from edge.Position) (edge.Position, error) {
 }
 
 // FindByTime returns the original position of the first copy published at or after ms, a Unix time.
-func (c *Ledger) FindByTime(ms int64) (at edge.Position, ok bool, err error) {
-	l, err := c.pin()
+func (cl *Ledger) FindByTime(ms int64) (at edge.Position, ok bool, err error) {
+	l, err := cl.pin()
 	if err != nil {
 		return edge.Position{}, false, err
 	}
-	defer c.unpin()
+	defer cl.unpin()
 	p, ok, err := l.Find(l.Ledgers().Start(), ms)
 	if err != nil || !ok {
 		return edge.Position{}, false, err

@@ -11,12 +11,12 @@ var ErrRepairPending = errors.New("the compacted ledger is damaged and is being 
 
 // requestRepair is called by a reader that has found copies missing. It reports whether a repair
 // is queued or running. If not, the reader must skip the damage. It does not block.
-func (c *Ledger) requestRepair() bool {
-	c.damaged.Store(true)
-	if c.repairFailed.Load() {
+func (cl *Ledger) requestRepair() bool {
+	cl.damaged.Store(true)
+	if cl.repairFailed.Load() {
 		return false
 	}
-	err := c.owner.start(true)
+	err := cl.owner.start(true)
 	return err == nil || errors.Is(err, edge.ErrExists)
 }
 

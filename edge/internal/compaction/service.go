@@ -38,16 +38,16 @@ type Service struct {
 // topic no longer exists, which a crash during a deletion can leave behind.
 func NewService(cfg Config, exists func(edge.TopicName) bool) *Service {
 	s := &Service{cfg: cfg, stored: map[edge.TopicName]bool{}}
-	for _, r := range cfg.Store.Summaries() {
-		if !r.Name.IsCompactedLog() {
+	for _, summary := range cfg.Store.Summaries() {
+		if !summary.Name.IsCompactedLog() {
 			continue
 		}
-		topic := r.Name
+		topic := summary.Name
 		topic.Domain, topic.Local = edge.Persistent, topic.Local[:max(strings.LastIndexByte(topic.Local, '/'), 0)]
 		if exists(topic) {
-			s.stored[r.Name] = true
+			s.stored[summary.Name] = true
 		} else {
-			cfg.Store.DeleteLog(r.Name, func(error) {})
+			cfg.Store.DeleteLog(summary.Name, func(error) {})
 		}
 	}
 	return s

@@ -20,11 +20,11 @@ type AckResult struct {
 
 // FreedOf returns the number of newly acknowledged messages, given the number of messages in the
 // entry.
-func (o AckResult) FreedOf(messages int) int {
-	if o.Freed < 0 {
-		return max(0, messages-o.Remaining)
+func (r AckResult) FreedOf(messages int) int {
+	if r.Freed < 0 {
+		return max(0, messages-r.Remaining)
 	}
-	return o.Freed
+	return r.Freed
 }
 
 // Ack acknowledges the entry at p, except for the messages whose bits are set in ackSet. A nil

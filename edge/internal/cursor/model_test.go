@@ -19,16 +19,16 @@ type modelCursor struct {
 	counts  map[edge.Position]uint32
 }
 
-func (n *modelCursor) ack(p edge.Position) {
-	n.acked[p] = true
-	delete(n.ackSets, p)
-	delete(n.counts, p)
+func (m *modelCursor) ack(p edge.Position) {
+	m.acked[p] = true
+	delete(m.ackSets, p)
+	delete(m.counts, p)
 }
 
-func (n *modelCursor) unacked(topic *ledgertest.Model, from edge.Position) []edge.Position {
+func (m *modelCursor) unacked(topic *ledgertest.Model, from edge.Position) []edge.Position {
 	var out []edge.Position
 	for _, p := range topic.Stored {
-		if !p.Less(from) && !n.acked[p] {
+		if !p.Less(from) && !m.acked[p] {
 			out = append(out, p)
 		}
 	}
@@ -36,18 +36,18 @@ func (n *modelCursor) unacked(topic *ledgertest.Model, from edge.Position) []edg
 }
 
 // ackPart assumes batches of at most 64 messages, so that an ack set is one word.
-func (n *modelCursor) ackPart(p edge.Position, ackSet uint64) {
-	if n.acked[p] {
+func (m *modelCursor) ackPart(p edge.Position, ackSet uint64) {
+	if m.acked[p] {
 		return
 	}
-	if old, ok := n.ackSets[p]; ok {
+	if old, ok := m.ackSets[p]; ok {
 		ackSet &= old
 	}
 	if ackSet == 0 {
-		n.ack(p)
+		m.ack(p)
 		return
 	}
-	n.ackSets[p] = ackSet
+	m.ackSets[p] = ackSet
 }
 
 // While ledgers grow, roll over and are removed, the cursor must satisfy these invariants:
@@ -148,18 +148,18 @@ func TestCursorAgainstModel(t *testing.T) {
 	})
 }
 
-func (n *modelCursor) ackUpTo(topic *ledgertest.Model, p edge.Position) {
+func (m *modelCursor) ackUpTo(topic *ledgertest.Model, p edge.Position) {
 	for _, q := range topic.Stored {
 		if !p.Less(q) {
-			n.ack(q)
+			m.ack(q)
 		}
 	}
 }
 
-func (n *modelCursor) ackBelow(topic *ledgertest.Model, p edge.Position) {
+func (m *modelCursor) ackBelow(topic *ledgertest.Model, p edge.Position) {
 	for _, q := range topic.Stored {
 		if q.Less(p) {
-			n.ack(q)
+			m.ack(q)
 		}
 	}
 }

@@ -73,18 +73,18 @@ func chooseByHashRing(topic string, candidates []candidate, eligible []int, curr
 }
 
 // distance returns the distance along the ring from target to the candidate's next point.
-func (s *candidate) distance(target uint32) uint32 {
-	if s.ring != nil && s.ring.known {
-		return s.ring.distance
+func (c *candidate) distance(target uint32) uint32 {
+	if c.ring != nil && c.ring.known {
+		return c.ring.distance
 	}
-	name := []byte(s.name)
+	name := []byte(c.name)
 	distance := ^uint32(0)
 	for n := range int64(ringPoints) {
 		point := ringHash(strconv.AppendInt(name, n, 10))
 		distance = min(distance, (point-target)&0x7fffffff)
 	}
-	if s.ring != nil {
-		*s.ring = ringDistance{true, distance}
+	if c.ring != nil {
+		*c.ring = ringDistance{true, distance}
 	}
 	return distance
 }

@@ -43,14 +43,14 @@ func (e *rangeConflict[C]) Unwrap() error { return edge.ErrHashRangeConflict }
 
 // addAutoSplit gives c the lower half of the largest range, choosing the lowest on a tie. The error
 // wraps edge.ErrHashRangeConflict if no range can be split.
-func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
-	o.sticky = false
-	if len(o.owned) == 0 {
-		o.owned = []ownedRange[C]{{edge.HashRange{First: 0, Last: hashRangeSize}, c}}
+func (s *hashRangeSelector[C]) addAutoSplit(c C) error {
+	s.sticky = false
+	if len(s.owned) == 0 {
+		s.owned = []ownedRange[C]{{edge.HashRange{First: 0, Last: hashRangeSize}, c}}
 		return nil
 	}
 	biggest, size, lower := 0, 0, 0
-	for i, r := range o.owned {
+	for i, r := range s.owned {
 		// No key hashes to 0, so ranges are measured as (lower, upper].
 		if n := r.Last - lower; n > size {
 			biggest, size = i, n
@@ -60,16 +60,16 @@ func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
 	if size <= 1 {
 		return rangeError("No range is left to be split.")
 	}
-	r := &o.owned[biggest]
+	r := &s.owned[biggest]
 	half := ownedRange[C]{edge.HashRange{First: r.First, Last: r.Last - size/2}, c}
 	r.First = half.Last + 1
-	o.owned = slices.Insert(o.owned, biggest, half)
+	s.owned = slices.Insert(s.owned, biggest, half)
 	return nil
 }
 
 // addSticky gives c all of the requested ranges or none. The error wraps edge.ErrHashRangeConflict,
 // and is a rangeConflict if another consumer owns part of them.
-func (o *hashRangeSelector[C]) addSticky(c C, ranges []edge.HashRange) error {
+func (s *hashRangeSelector[C]) addSticky(c C, ranges []edge.HashRange) error {
 	if len(ranges) == 0 {
 		return rangeError("Ranges for KeyShared policy must not be empty.")
 	}
@@ -77,15 +77,15 @@ func (o *hashRangeSelector[C]) addSticky(c C, ranges []edge.HashRange) error {
 		if r.First > r.Last {
 			return rangeError(fmt.Sprintf("Fixed hash range start > end for range: [%d,%d]", r.First, r.Last))
 		}
-		if i := o.search(r.First); i < len(o.owned) && o.owned[i].First <= r.Last {
-			return &rangeConflict[C]{o.owned[i].owner}
+		if i := s.search(r.First); i < len(s.owned) && s.owned[i].First <= r.Last {
+			return &rangeConflict[C]{s.owned[i].owner}
 		}
 	}
-	o.sticky = true
+	s.sticky = true
 	for _, r := range union(ranges) {
-		o.owned = append(o.owned, ownedRange[C]{r, c})
+		s.owned = append(s.owned, ownedRange[C]{r, c})
 	}
-	slices.SortFunc(o.owned, func(a, b ownedRange[C]) int { return cmp.Compare(a.First, b.First) })
+	slices.SortFunc(s.owned, func(a, b ownedRange[C]) int { return cmp.Compare(a.First, b.First) })
 	return nil
 }
 
@@ -110,44 +110,44 @@ func union(ranges []edge.HashRange) []edge.HashRange {
 
 // remove removes c. With AUTO_SPLIT its range passes to the next higher consumer, or to the next
 // lower one if it was the highest. STICKY ranges become unowned.
-func (o *hashRangeSelector[C]) remove(c C) {
-	kept := o.owned[:0]
+func (s *hashRangeSelector[C]) remove(c C) {
+	kept := s.owned[:0]
 	first := 0
-	for _, r := range o.owned {
+	for _, r := range s.owned {
 		if r.owner == c {
 			continue
 		}
-		if !o.sticky {
+		if !s.sticky {
 			r.First, first = first, r.Last+1
 		}
 		kept = append(kept, r)
 	}
-	clear(o.owned[len(kept):])
-	o.owned = kept
-	if n := len(kept); n > 0 && !o.sticky {
+	clear(s.owned[len(kept):])
+	s.owned = kept
+	if n := len(kept); n > 0 && !s.sticky {
 		kept[n-1].Last = hashRangeSize
 	}
 }
 
 // owner returns the consumer that owns a key hash, if any.
-func (o *hashRangeSelector[C]) owner(keyHash uint16) (C, bool) {
-	i := o.search(int(keyHash))
-	if i == len(o.owned) || o.owned[i].First > int(keyHash) {
+func (s *hashRangeSelector[C]) owner(keyHash uint16) (C, bool) {
+	i := s.search(int(keyHash))
+	if i == len(s.owned) || s.owned[i].First > int(keyHash) {
 		var none C
 		return none, false
 	}
-	return o.owned[i].owner, true
+	return s.owned[i].owner, true
 }
 
 // search returns the index of the first range that ends at or after keyHash.
-func (o *hashRangeSelector[C]) search(keyHash int) int {
-	return sort.Search(len(o.owned), func(i int) bool { return o.owned[i].Last >= keyHash })
+func (s *hashRangeSelector[C]) search(keyHash int) int {
+	return sort.Search(len(s.owned), func(i int) bool { return s.owned[i].Last >= keyHash })
 }
 
 // ranges returns the ranges that c owns, in ascending order.
-func (o *hashRangeSelector[C]) ranges(c C) []edge.HashRange {
+func (s *hashRangeSelector[C]) ranges(c C) []edge.HashRange {
 	var out []edge.HashRange
-	for _, r := range o.owned {
+	for _, r := range s.owned {
 		if r.owner == c {
 			out = append(out, r.HashRange)
 		}

@@ -55,40 +55,40 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 // splitModel is a naive AUTO_SPLIT selector: a map from upper bound to consumer.
 type splitModel map[int]int
 
-func (h splitModel) uppers() []int {
+func (m splitModel) uppers() []int {
 	var out []int
-	for u := range h {
+	for u := range m {
 		out = append(out, u)
 	}
 	slices.Sort(out)
 	return out
 }
 
-func (h splitModel) join(c int) {
-	if len(h) == 0 {
-		h[65536] = c
+func (m splitModel) join(c int) {
+	if len(m) == 0 {
+		m[65536] = c
 		return
 	}
 	lower, at, size := 0, 0, 0
-	for _, u := range h.uppers() {
+	for _, u := range m.uppers() {
 		if u-lower > size {
 			at, size = u, u-lower
 		}
 		lower = u
 	}
-	h[at-size/2] = c
+	m[at-size/2] = c
 }
 
-func (h splitModel) leave(c int) {
-	uppers := h.uppers()
+func (m splitModel) leave(c int) {
+	uppers := m.uppers()
 	for i, u := range uppers {
-		if h[u] != c {
+		if m[u] != c {
 			continue
 		}
-		delete(h, u)
+		delete(m, u)
 		if u == 65536 && i > 0 {
-			h[65536] = h[uppers[i-1]]
-			delete(h, uppers[i-1])
+			m[65536] = m[uppers[i-1]]
+			delete(m, uppers[i-1])
 		}
 	}
 }

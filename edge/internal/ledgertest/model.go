@@ -34,20 +34,20 @@ func ModelOf(counts ...int) *Model {
 }
 
 // Append adds n entries of one message and ten bytes each.
-func (t *Model) Append(n int) {
+func (m *Model) Append(n int) {
 	for range n {
-		t.Ledgers.Open.Last++
-		t.Stored = append(t.Stored, t.Ledgers.Open.End())
+		m.Ledgers.Open.Last++
+		m.Stored = append(m.Stored, m.Ledgers.Open.End())
 	}
-	t.Ledgers.Open.Messages += int64(n)
-	t.Ledgers.Open.Bytes += 10 * int64(n)
+	m.Ledgers.Open.Messages += int64(n)
+	m.Ledgers.Open.Bytes += 10 * int64(n)
 }
 
 // Roll closes the open ledger and opens the next one.
-func (t *Model) Roll() {
-	old := t.Ledgers.Open
-	t.Ledgers = edge.LedgerList{
-		Closed: append(slices.Clone(t.Ledgers.Closed), old),
+func (m *Model) Roll() {
+	old := m.Ledgers.Open
+	m.Ledgers = edge.LedgerList{
+		Closed: append(slices.Clone(m.Ledgers.Closed), old),
 		Open: edge.LedgerInfo{
 			Ledger: old.Ledger + 1, Last: -1,
 			EntriesBefore:  old.EntriesBefore + old.Entries(),
@@ -58,16 +58,16 @@ func (t *Model) Roll() {
 }
 
 // DropLedger removes the closed ledger at index i.
-func (t *Model) DropLedger(i int) {
-	gone := t.Ledgers.Closed[i].Ledger
-	t.Ledgers.Closed = slices.Delete(slices.Clone(t.Ledgers.Closed), i, i+1)
-	t.Stored = slices.DeleteFunc(slices.Clone(t.Stored), func(p edge.Position) bool { return p.Ledger == gone })
+func (m *Model) DropLedger(i int) {
+	gone := m.Ledgers.Closed[i].Ledger
+	m.Ledgers.Closed = slices.Delete(slices.Clone(m.Ledgers.Closed), i, i+1)
+	m.Stored = slices.DeleteFunc(slices.Clone(m.Stored), func(p edge.Position) bool { return p.Ledger == gone })
 }
 
 // DropHead removes the first n entries of the closed ledger at index i.
-func (t *Model) DropHead(i, n int) {
-	t.Ledgers.Closed = slices.Clone(t.Ledgers.Closed)
-	span := &t.Ledgers.Closed[i]
+func (m *Model) DropHead(i, n int) {
+	m.Ledgers.Closed = slices.Clone(m.Ledgers.Closed)
+	span := &m.Ledgers.Closed[i]
 	n = min(n, int(span.Entries()))
 	span.First += int64(n)
 	span.EntriesBefore += int64(n)
@@ -75,43 +75,43 @@ func (t *Model) DropHead(i, n int) {
 	span.BytesBefore += 10 * int64(n)
 	span.Messages -= int64(n)
 	span.Bytes -= 10 * int64(n)
-	t.Stored = slices.DeleteFunc(slices.Clone(t.Stored), func(p edge.Position) bool {
+	m.Stored = slices.DeleteFunc(slices.Clone(m.Stored), func(p edge.Position) bool {
 		return p.Ledger == span.Ledger && p.Entry < span.First
 	})
 }
 
 // Mutate applies a random change and reports whether it removed entries or ledgers.
-func (t *Model) Mutate(r *rapid.T) (lost bool) {
-	closed := len(t.Ledgers.Closed)
+func (m *Model) Mutate(r *rapid.T) (lost bool) {
+	closed := len(m.Ledgers.Closed)
 	switch kind := rapid.IntRange(0, 9).Draw(r, "change"); {
 	case kind < 5 || closed == 0 && kind > 6:
-		t.Append(rapid.IntRange(1, 8).Draw(r, "entries"))
+		m.Append(rapid.IntRange(1, 8).Draw(r, "entries"))
 	case kind < 7:
-		t.Roll()
+		m.Roll()
 	case kind == 7:
-		t.DropLedger(0)
+		m.DropLedger(0)
 		return true
 	case kind == 8:
-		t.DropLedger(rapid.IntRange(0, closed-1).Draw(r, "ledger"))
+		m.DropLedger(rapid.IntRange(0, closed-1).Draw(r, "ledger"))
 		return true
 	default:
-		t.DropHead(rapid.IntRange(0, closed-1).Draw(r, "ledger"), rapid.IntRange(1, 9).Draw(r, "head"))
+		m.DropHead(rapid.IntRange(0, closed-1).Draw(r, "ledger"), rapid.IntRange(1, 9).Draw(r, "head"))
 		return true
 	}
 	return false
 }
 
 // DrawPosition draws a position in, between, before or beyond the ledgers.
-func (t *Model) DrawPosition(r *rapid.T) edge.Position {
+func (m *Model) DrawPosition(r *rapid.T) edge.Position {
 	ends := []edge.Position{edge.Earliest, edge.Latest}
-	if len(t.Stored) > 0 && rapid.IntRange(0, 9).Draw(r, "stored") > 0 {
-		return rapid.SampledFrom(t.Stored).Draw(r, "position")
+	if len(m.Stored) > 0 && rapid.IntRange(0, 9).Draw(r, "stored") > 0 {
+		return rapid.SampledFrom(m.Stored).Draw(r, "position")
 	}
 	if rapid.IntRange(0, 9).Draw(r, "end") == 0 {
 		return rapid.SampledFrom(ends).Draw(r, "position")
 	}
 	return edge.Position{
-		Ledger: rapid.Int64Range(0, t.Ledgers.Open.Ledger+1).Draw(r, "ledger"),
+		Ledger: rapid.Int64Range(0, m.Ledgers.Open.Ledger+1).Draw(r, "ledger"),
 		Entry:  rapid.Int64Range(-1, 12).Draw(r, "entry"),
 	}
 }

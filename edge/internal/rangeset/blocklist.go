@@ -19,27 +19,27 @@ type BlockList[T any] struct {
 type Index struct{ block, i int }
 
 // Len returns the number of elements.
-func (o *BlockList[T]) Len() int { return o.n }
+func (l *BlockList[T]) Len() int { return l.n }
 
 // End returns the index after the last element.
-func (o *BlockList[T]) End() Index { return Index{len(o.blocks), 0} }
+func (l *BlockList[T]) End() Index { return Index{len(l.blocks), 0} }
 
 // Search returns the index of the first element for which match is true, or End. As with
 // sort.Search, match must then be true for all later elements.
-func (o *BlockList[T]) Search(match func(*T) bool) Index {
-	lo, hi := 0, len(o.blocks) // the first block whose last element matches
+func (l *BlockList[T]) Search(match func(*T) bool) Index {
+	lo, hi := 0, len(l.blocks) // the first block whose last element matches
 	for lo < hi {
 		mid := int(uint(lo+hi) >> 1)
-		if b := o.blocks[mid]; match(&b[len(b)-1]) {
+		if b := l.blocks[mid]; match(&b[len(b)-1]) {
 			hi = mid
 		} else {
 			lo = mid + 1
 		}
 	}
-	if lo == len(o.blocks) {
+	if lo == len(l.blocks) {
 		return Index{lo, 0}
 	}
-	block := o.blocks[lo]
+	block := l.blocks[lo]
 	i, j := 0, len(block)-1
 	for i < j {
 		mid := int(uint(i+j) >> 1)
@@ -53,23 +53,23 @@ func (o *BlockList[T]) Search(match func(*T) bool) Index {
 }
 
 // At returns a pointer to the element at p, or nil at the end.
-func (o *BlockList[T]) At(p Index) *T {
-	if p.block >= len(o.blocks) {
+func (l *BlockList[T]) At(p Index) *T {
+	if p.block >= len(l.blocks) {
 		return nil
 	}
-	return &o.blocks[p.block][p.i]
+	return &l.blocks[p.block][p.i]
 }
 
 // Next returns the index after p, which must not be the end.
-func (o *BlockList[T]) Next(p Index) Index {
-	if p.i+1 < len(o.blocks[p.block]) {
+func (l *BlockList[T]) Next(p Index) Index {
+	if p.i+1 < len(l.blocks[p.block]) {
 		return Index{p.block, p.i + 1}
 	}
 	return Index{p.block + 1, 0}
 }
 
 // Before returns the element before p and its index, or nil if p is the first.
-func (o *BlockList[T]) Before(p Index) (*T, Index) {
+func (l *BlockList[T]) Before(p Index) (*T, Index) {
 	if p.i > 0 {
 		p.i--
 	} else {
@@ -77,36 +77,36 @@ func (o *BlockList[T]) Before(p Index) (*T, Index) {
 			return nil, p
 		}
 		p.block--
-		p.i = len(o.blocks[p.block]) - 1
+		p.i = len(l.blocks[p.block]) - 1
 	}
-	return o.At(p), p
+	return l.At(p), p
 }
 
 // Insert inserts v before p.
-func (o *BlockList[T]) Insert(p Index, v T) {
-	o.n++
-	if p.block == len(o.blocks) {
-		if p.block == 0 || len(o.blocks[p.block-1]) >= blockLen {
-			o.blocks = append(o.blocks, []T{v})
+func (l *BlockList[T]) Insert(p Index, v T) {
+	l.n++
+	if p.block == len(l.blocks) {
+		if p.block == 0 || len(l.blocks[p.block-1]) >= blockLen {
+			l.blocks = append(l.blocks, []T{v})
 			return
 		}
 		p.block--
-		p.i = len(o.blocks[p.block])
+		p.i = len(l.blocks[p.block])
 	}
-	if len(o.blocks[p.block]) >= blockLen {
-		p = o.split(p)
+	if len(l.blocks[p.block]) >= blockLen {
+		p = l.split(p)
 	}
-	o.blocks[p.block] = slices.Insert(o.blocks[p.block], p.i, v)
+	l.blocks[p.block] = slices.Insert(l.blocks[p.block], p.i, v)
 }
 
 // split halves the block of p and returns the updated index.
-func (o *BlockList[T]) split(p Index) Index {
-	block := o.blocks[p.block]
+func (l *BlockList[T]) split(p Index) Index {
+	block := l.blocks[p.block]
 	half := len(block) / 2
 	upper := append(make([]T, 0, blockLen), block[half:]...)
 	clear(block[half:])
-	o.blocks[p.block] = block[:half]
-	o.blocks = slices.Insert(o.blocks, p.block+1, upper)
+	l.blocks[p.block] = block[:half]
+	l.blocks = slices.Insert(l.blocks, p.block+1, upper)
 	if p.i > half {
 		return Index{p.block + 1, p.i - half}
 	}
@@ -114,51 +114,51 @@ func (o *BlockList[T]) split(p Index) Index {
 }
 
 // Remove removes the element at p.
-func (o *BlockList[T]) Remove(p Index) {
-	o.n--
-	o.blocks[p.block] = slices.Delete(o.blocks[p.block], p.i, p.i+1)
-	o.shrinkBlock(p.block)
+func (l *BlockList[T]) Remove(p Index) {
+	l.n--
+	l.blocks[p.block] = slices.Delete(l.blocks[p.block], p.i, p.i+1)
+	l.shrinkBlock(p.block)
 }
 
 // RemoveBefore removes all elements before p.
-func (o *BlockList[T]) RemoveBefore(p Index) {
-	for _, b := range o.blocks[:p.block] {
-		o.n -= len(b)
+func (l *BlockList[T]) RemoveBefore(p Index) {
+	for _, b := range l.blocks[:p.block] {
+		l.n -= len(b)
 	}
-	o.blocks = slices.Delete(o.blocks, 0, p.block)
+	l.blocks = slices.Delete(l.blocks, 0, p.block)
 	if p.i > 0 {
-		o.n -= p.i
-		o.blocks[0] = slices.Delete(o.blocks[0], 0, p.i)
+		l.n -= p.i
+		l.blocks[0] = slices.Delete(l.blocks[0], 0, p.i)
 	}
-	o.shrinkBlock(0)
+	l.shrinkBlock(0)
 }
 
 // shrinkBlock frees the spare memory of block b.
-func (o *BlockList[T]) shrinkBlock(b int) {
-	if o.n == 0 {
-		o.blocks = nil
+func (l *BlockList[T]) shrinkBlock(b int) {
+	if l.n == 0 {
+		l.blocks = nil
 		return
 	}
-	block := o.blocks[b]
+	block := l.blocks[b]
 	switch {
 	case len(block) == 0:
-		o.blocks = slices.Delete(o.blocks, b, b+1)
+		l.blocks = slices.Delete(l.blocks, b, b+1)
 	case len(block) > blockLen/8:
-	case b+1 < len(o.blocks) && len(o.blocks[b+1]) <= blockLen/2:
-		o.blocks[b] = append(block, o.blocks[b+1]...)
-		o.blocks = slices.Delete(o.blocks, b+1, b+2)
+	case b+1 < len(l.blocks) && len(l.blocks[b+1]) <= blockLen/2:
+		l.blocks[b] = append(block, l.blocks[b+1]...)
+		l.blocks = slices.Delete(l.blocks, b+1, b+2)
 	case cap(block) > 8 && len(block)*4 <= cap(block):
-		o.blocks[b] = append(make([]T, 0, 2*len(block)), block...)
+		l.blocks[b] = append(make([]T, 0, 2*len(block)), block...)
 	}
 }
 
 // All returns a copy of the elements, in order.
-func (o *BlockList[T]) All() []T {
-	if o.n == 0 {
+func (l *BlockList[T]) All() []T {
+	if l.n == 0 {
 		return nil
 	}
-	out := make([]T, 0, o.n)
-	for _, b := range o.blocks {
+	out := make([]T, 0, l.n)
+	for _, b := range l.blocks {
 		out = append(out, b...)
 	}
 	return out

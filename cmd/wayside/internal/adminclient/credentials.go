@@ -17,44 +17,44 @@ type Credentials struct {
 }
 
 // ReadToken returns the content of TokenFile, or "" if TokenFile is not set.
-func (p Credentials) ReadToken() (string, error) {
-	if p.TokenFile == "" {
+func (c Credentials) ReadToken() (string, error) {
+	if c.TokenFile == "" {
 		return "", nil
 	}
-	token, err := os.ReadFile(p.TokenFile)
+	token, err := os.ReadFile(c.TokenFile)
 	if err != nil {
-		return "", exit.New(exit.Usage, "cannot read the token", p.TokenFile, exit.OSReason(err))
+		return "", exit.New(exit.Usage, "cannot read the token", c.TokenFile, exit.OSReason(err))
 	}
 	text := strings.TrimSpace(string(token))
 	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) { // may be a secret key, which must not be sent
-		return "", exit.New(exit.Usage, "invalid token", p.TokenFile, "if this is a key file, create a token from it with wayside token create")
+		return "", exit.New(exit.Usage, "invalid token", c.TokenFile, "if this is a key file, create a token from it with wayside token create")
 	}
 	return text, nil
 }
 
 // tlsConfig returns a configuration that trusts CAFile, or nil to use the system roots.
-func (p Credentials) tlsConfig() (*tls.Config, error) {
-	if p.CAFile == "" {
+func (c Credentials) tlsConfig() (*tls.Config, error) {
+	if c.CAFile == "" {
 		return nil, nil
 	}
-	pem, err := os.ReadFile(p.CAFile)
+	pem, err := os.ReadFile(c.CAFile)
 	if err != nil {
-		return nil, exit.New(exit.Usage, "cannot read the CA file", p.CAFile, exit.OSReason(err))
+		return nil, exit.New(exit.Usage, "cannot read the CA file", c.CAFile, exit.OSReason(err))
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
-		return nil, exit.New(exit.Usage, "no certificate found", p.CAFile, "specify a file with PEM-encoded CA certificates")
+		return nil, exit.New(exit.Usage, "no certificate found", c.CAFile, "specify a file with PEM-encoded CA certificates")
 	}
 	return &tls.Config{RootCAs: pool}, nil
 }
 
 // PulsarAuth returns the same credentials for the binary protocol.
-func (p Credentials) PulsarAuth() (a uplink.Auth) {
-	if token, _ := p.ReadToken(); token != "" { // callers report an unreadable file
-		a.Token = p.ReadToken
+func (c Credentials) PulsarAuth() (a uplink.Auth) {
+	if token, _ := c.ReadToken(); token != "" { // callers report an unreadable file
+		a.Token = c.ReadToken
 	}
-	if p.CAFile != "" {
-		a.Roots = func() ([]byte, error) { return os.ReadFile(p.CAFile) }
+	if c.CAFile != "" {
+		a.Roots = func() ([]byte, error) { return os.ReadFile(c.CAFile) }
 	}
 	return a
 }

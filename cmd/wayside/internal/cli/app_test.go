@@ -91,13 +91,13 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		{"consume", topic, "-s", "s" + hostile, "--url", b.url}, // refused: the subscription is exclusive
 		{"consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url},
 	} {
-		o := run(t, "", args...)
-		wantEscaped(t, strings.Join(args[:2], " "), o.stdout+o.stderr)
+		res := run(t, "", args...)
+		wantEscaped(t, strings.Join(args[:2], " "), res.stdout+res.stderr)
 	}
 	var m jsonMessage
-	o := run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
-	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
-		t.Errorf("escaping changed the JSON values: %q, %v", o.stdout, err)
+	res := run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
+	if err := json.Unmarshal([]byte(res.stdout), &m); err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
+		t.Errorf("escaping changed the JSON values: %q, %v", res.stdout, err)
 	}
 	// A pipe gets the payload unchanged.
 	run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, hostile+"\n", "")

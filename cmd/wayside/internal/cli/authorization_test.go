@@ -67,56 +67,56 @@ func serveWithAuth(t *testing.T, args ...string) *authBroker {
 }
 
 // request sends "METHOD PATH BODY" with a role's token.
-func (g *authBroker) request(role, request string) (status int, text string) {
-	g.t.Helper()
+func (b *authBroker) request(role, request string) (status int, text string) {
+	b.t.Helper()
 	parts := append(strings.SplitN(request, " ", 3), "")
-	r, err := http.NewRequest(parts[0], g.admin+parts[1], strings.NewReader(parts[2]))
+	r, err := http.NewRequest(parts[0], b.admin+parts[1], strings.NewReader(parts[2]))
 	if err != nil {
-		g.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	if parts[2] != "" {
 		r.Header.Set("Content-Type", "application/json")
 	}
-	if token := g.tokens[role]; token != "" {
+	if token := b.tokens[role]; token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
 	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: cmdtest.Timeout}).Do(r)
 	if err != nil {
-		g.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	defer response.Body.Close()
 	raw, err := io.ReadAll(response.Body)
 	if err != nil {
-		g.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	return response.StatusCode, string(raw)
 }
 
 // dial connects with a role's token and returns the broker's response.
-func (g *authBroker) dial(role string) (*wiretest.Peer, string) {
-	g.t.Helper()
-	p, err := wiretest.Dial(strings.TrimPrefix(g.url, "pulsar://"), cmdtest.Timeout)
+func (b *authBroker) dial(role string) (*wiretest.Peer, string) {
+	b.t.Helper()
+	p, err := wiretest.Dial(strings.TrimPrefix(b.url, "pulsar://"), cmdtest.Timeout)
 	if err != nil {
-		g.t.Fatal(err)
+		b.t.Fatal(err)
 	}
-	g.t.Cleanup(func() { _ = p.Close() })
+	b.t.Cleanup(func() { _ = p.Close() })
 	m := &pulsarpb.CommandConnect{ClientVersion: proto.String("x"), ProtocolVersion: proto.Int32(21)}
-	if token := g.tokens[role]; token != "" {
+	if token := b.tokens[role]; token != "" {
 		m.AuthMethodName, m.AuthData = proto.String("token"), []byte(token)
 	}
-	return p, g.roundTrip(p, m)
+	return p, b.roundTrip(p, m)
 }
 
 // roundTrip sends a command and returns the response in wire.Dump format.
-func (g *authBroker) roundTrip(p *wiretest.Peer, m proto.Message) string {
-	g.t.Helper()
+func (b *authBroker) roundTrip(p *wiretest.Peer, m proto.Message) string {
+	b.t.Helper()
 	if err := p.Send(m); err != nil {
-		g.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	for {
 		answer, err := p.Next()
 		if err != nil {
-			g.t.Fatalf("%s: %v", wire.Wrap(m).GetType(), err)
+			b.t.Fatalf("%s: %v", wire.Wrap(m).GetType(), err)
 		}
 		if answer.GetType() != pulsarpb.BaseCommand_PING {
 			return wire.Dump(answer.Frame)
@@ -130,7 +130,7 @@ var roles = []string{"none", "wrong", "expired", "other", "producer", "consumer"
 
 // A denied command must not close the connection.
 func TestPulsarPermissionsByRole(t *testing.T) {
-	g := serveWithAuth(t)
+	b := serveWithAuth(t)
 	const topic = "persistent://plant/line/t"
 	id := func(n uint64) *uint64 { return &n }
 	subscribe := func(name string) *pulsarpb.CommandSubscribe {
@@ -158,10 +158,10 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 		{"register a schema", "!!!-+-++", &pulsarpb.CommandGetOrCreateSchema{RequestId: id(7), Topic: proto.String(topic), Schema: text}},
 	} {
 		for i, role := range roles {
-			p, hello := g.dial(role)
+			p, hello := b.dial(role)
 			got := byte('!')
 			if strings.HasPrefix(hello, "CONNECTED") {
-				answer := g.roundTrip(p, action.command)
+				answer := b.roundTrip(p, action.command)
 				got = '+'
 				if strings.Contains(answer, "rror:") || strings.Contains(answer, "error_code:") {
 					got = '-'
@@ -170,7 +170,7 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 				if missing := strings.Contains(action.name, "missing") && (role == "tenantadmin" || role == "root"); got == '-' && denied == missing {
 					t.Errorf("%s as %s: %s", action.name, role, answer)
 				}
-				if answer := g.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(answer, "PONG") {
+				if answer := b.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(answer, "PONG") {
 					t.Errorf("%s as %s: got %s, want PONG", action.name, role, answer)
 				}
 			} else if !strings.Contains(hello, "AuthenticationError") {
@@ -185,7 +185,7 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 }
 
 func TestHTTPPermissionsByRole(t *testing.T) {
-	g := serveWithAuth(t)
+	b := serveWithAuth(t)
 	const topic = "/admin/v2/persistent/plant/line/t"
 	for _, action := range []struct{ request, allowed string }{
 		{"GET /healthz", "++++++++"},
@@ -238,7 +238,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 		{"DELETE " + topic, "!!!---++"},
 	} {
 		for i, role := range roles {
-			status, text := g.request(role, action.request)
+			status, text := b.request(role, action.request)
 			got := byte('+') // any other status means that the request passed authorization
 			switch status {
 			case http.StatusUnauthorized:
@@ -349,13 +349,13 @@ func TestPermissionsSurviveRestart(t *testing.T) {
 // Transaction IDs are easy to guess, so other roles must not extend or end a transaction. The owner
 // is limited to its own permissions.
 func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
-	g := serveWithAuth(t)
+	b := serveWithAuth(t)
 	id := func(n uint64) *uint64 { return &n }
-	owner, _ := g.dial("producer")
-	if got := g.roundTrip(owner, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
+	owner, _ := b.dial("producer")
+	if got := b.roundTrip(owner, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
-	if got := g.roundTrip(owner, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
+	if got := b.roundTrip(owner, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
 	add := func(topic string) proto.Message {
@@ -372,8 +372,8 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 		{"tenantadmin", add("plant/line/t"), false}, {"tenantadmin", end, false}, {"other", end, false},
 		{"producer", add("public/default/t"), false}, {"producer", subscribed, false}, {"producer", add("plant/line/t"), true}, {"producer", end, true},
 	} {
-		p, _ := g.dial(step.role)
-		if got := g.roundTrip(p, step.command); strings.Contains(got, "AuthorizationError") == step.allowed || step.allowed && strings.Contains(got, "error") {
+		p, _ := b.dial(step.role)
+		if got := b.roundTrip(p, step.command); strings.Contains(got, "AuthorizationError") == step.allowed || step.allowed && strings.Contains(got, "error") {
 			t.Errorf("%s: %s", step.role, got)
 		}
 		_ = p.Close()
@@ -383,9 +383,9 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 // Every role can read a transaction's metadata, as on Pulsar, but sees only the topics on
 // which it has a permission. Only the owner and superusers can abort it.
 func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
-	g := serveWithAuth(t)
+	b := serveWithAuth(t)
 	id := proto.Uint64
-	root, _ := g.dial("root")
+	root, _ := b.dial("root")
 	for _, command := range []proto.Message{
 		&pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)},
 		&pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)},
@@ -394,37 +394,37 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 		&pulsarpb.CommandAddSubscriptionToTxn{RequestId: id(5), TxnidMostBits: id(0), TxnidLeastBits: id(0),
 			Subscription: []*pulsarpb.Subscription{{Topic: proto.String("plant/line/t"), Subscription: proto.String("s")}}},
 	} {
-		if got := g.roundTrip(root, command); strings.Contains(got, "error") {
+		if got := b.roundTrip(root, command); strings.Contains(got, "error") {
 			t.Fatal(got)
 		}
 	}
 	for role, want := range map[string][2]int{"root": {2, 1}, "tenantadmin": {2, 0}, "consumer": {2, 0}, "other": {0, 0}} {
-		status, text := g.request(role, "GET /admin/v3/transactions/transactionMetadata/0/0")
+		status, text := b.request(role, "GET /admin/v3/transactions/transactionMetadata/0/0")
 		if got := [2]int{strings.Count(text, "plant/line/t"), strings.Count(text, "secret")}; status != http.StatusOK || got != want {
 			t.Errorf("%s: %d %s, want the two topics named %v times", role, status, text, want)
 		}
 	}
-	if status, _ := g.request("none", "GET /admin/v3/transactions/transactionMetadata/0/0"); status != http.StatusUnauthorized {
+	if status, _ := b.request("none", "GET /admin/v3/transactions/transactionMetadata/0/0"); status != http.StatusUnauthorized {
 		t.Errorf("without credentials: %d", status)
 	}
-	if status, _ := g.request("tenantadmin", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
+	if status, _ := b.request("tenantadmin", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
 		t.Errorf("abort by another role: %d", status)
 	}
 }
 
 func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 	t.Parallel()
-	g := serveWithAuth(t)
+	b := serveWithAuth(t)
 	id, topic := proto.Uint64(1), proto.String("persistent://nobody/line/t")
 	for _, role := range []string{"other", "producer", "tenantadmin", "root"} {
-		p, _ := g.dial(role)
+		p, _ := b.dial(role)
 		for _, command := range []proto.Message{
 			&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: id},
 			&pulsarpb.CommandLookupTopic{Topic: topic, RequestId: id},
 			&pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id},
 			&pulsarpb.CommandSubscribe{Topic: topic, Subscription: proto.String("s"), SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id},
 		} {
-			if got := g.roundTrip(p, command); !strings.Contains(got, "TopicNotFound") {
+			if got := b.roundTrip(p, command); !strings.Contains(got, "TopicNotFound") {
 				t.Errorf("%s: %s", role, got)
 			}
 		}
@@ -432,13 +432,13 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 			"/lookup/v2/topic/persistent/nobody/line/t", "/admin/v2/persistent/nobody/line/t/partitions", "/admin/v2/persistent/nobody/line/t/stats",
 			"/admin/v2/persistent/nobody/line", "/admin/v2/namespaces/nobody/line/topics", "/admin/v2/schemas/nobody/line/t/schema",
 		} {
-			g.expect(role, "GET "+path, http.StatusNotFound)
+			b.expect(role, "GET "+path, http.StatusNotFound)
 		}
 	}
 }
 
 func TestDashboardReflectsRolePermissions(t *testing.T) {
-	g := serveWithAuth(t)
+	b := serveWithAuth(t)
 	for role, want := range map[string]struct {
 		topics int
 		access console.Access
@@ -451,12 +451,12 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 	} {
 		want.access.Enabled, want.access.Role = true, role
 		var page console.TopicPage
-		status, text := g.request(role, "GET "+console.TopicPagePath)
+		status, text := b.request(role, "GET "+console.TopicPagePath)
 		if err := json.Unmarshal([]byte(text), &page); err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {
 			t.Errorf("%s: got %s, want %d topics", role, text, want.topics)
 		}
 		var access console.Access
-		status, text = g.request(role, "GET "+console.AccessPath+"?topic=persistent://plant/line/t")
+		status, text = b.request(role, "GET "+console.AccessPath+"?topic=persistent://plant/line/t")
 		if err := json.Unmarshal([]byte(text), &access); err != nil || status != 200 || access != want.access {
 			t.Errorf("%s: got access %s, want %+v", role, text, want.access)
 		}
@@ -464,22 +464,22 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 }
 
 // statusWithHost sends "METHOD PATH" as a browser does after DNS rebinding, and returns the status.
-func (g *authBroker) statusWithHost(role, host, request string) int {
-	g.t.Helper()
+func (b *authBroker) statusWithHost(role, host, request string) int {
+	b.t.Helper()
 	method, path, _ := strings.Cut(request, " ")
-	r, err := http.NewRequest(method, g.admin+path, nil)
+	r, err := http.NewRequest(method, b.admin+path, nil)
 	if err != nil {
-		g.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	r.Host, r.Close = host, true
 	r.Header.Set("Origin", "http://"+host)
 	r.Header.Set("Sec-Fetch-Site", "same-origin")
-	if token := g.tokens[role]; token != "" {
+	if token := b.tokens[role]; token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
 	response, err := http.DefaultClient.Do(r)
 	if err != nil {
-		g.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	defer response.Body.Close()
 	return response.StatusCode
@@ -505,7 +505,7 @@ func TestForeignHostIsRefusedWithoutAuthentication(t *testing.T) {
 
 func TestForeignHostGetsNoAnonymousRole(t *testing.T) {
 	t.Parallel()
-	g := serveWithAuth(t, setFlags("auth.anonymous_role=root", "listen.admin_hosts=[pump.example]")...)
+	b := serveWithAuth(t, setFlags("auth.anonymous_role=root", "listen.admin_hosts=[pump.example]")...)
 	for _, c := range []struct {
 		role, host string
 		want       int
@@ -515,7 +515,7 @@ func TestForeignHostGetsNoAnonymousRole(t *testing.T) {
 		{"root", "evil.example", http.StatusOK},
 		{"none", "pump.example:8080", http.StatusOK},
 	} {
-		if status := g.statusWithHost(c.role, c.host, "GET /admin/v2/tenants"); status != c.want {
+		if status := b.statusWithHost(c.role, c.host, "GET /admin/v2/tenants"); status != c.want {
 			t.Errorf("%+v: %d", c, status)
 		}
 	}
@@ -523,10 +523,10 @@ func TestForeignHostGetsNoAnonymousRole(t *testing.T) {
 
 func TestMetricsCanRequireAuthentication(t *testing.T) {
 	t.Parallel()
-	g := serveWithAuth(t, setFlags("auth.authenticate_metrics=true", "auth.anonymous_role=guest")...)
-	g.expect("none", "GET /metrics", http.StatusUnauthorized)
-	g.expect("expired", "GET /metrics", http.StatusUnauthorized)
-	g.expect("other", "GET /metrics", http.StatusOK)
-	g.expect("none", "GET /healthz", http.StatusOK)
+	b := serveWithAuth(t, setFlags("auth.authenticate_metrics=true", "auth.anonymous_role=guest")...)
+	b.expect("none", "GET /metrics", http.StatusUnauthorized)
+	b.expect("expired", "GET /metrics", http.StatusUnauthorized)
+	b.expect("other", "GET /metrics", http.StatusOK)
+	b.expect("none", "GET /healthz", http.StatusOK)
 	run(t, "", append([]string{"serve", "--data", t.TempDir()}, setFlags("auth.authenticate_metrics=true")...)...).want(t, exit.Usage, "", "auth.enabled")
 }

@@ -61,9 +61,9 @@ func TestServeProduceConsume(t *testing.T) {
 	b.stop()
 
 	b = serve(t, dir)
-	o := run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "--from", "earliest", "-n", "2", "--json")
-	o.want(t, exit.OK, anything, "")
-	checkMessages(t, o.stdout, "21.5", "21.7")
+	res := run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "--from", "earliest", "-n", "2", "--json")
+	res.want(t, exit.OK, anything, "")
+	checkMessages(t, res.stdout, "21.5", "21.7")
 	b.stop()
 
 	b = serve(t, dir)

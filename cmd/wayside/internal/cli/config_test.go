@@ -13,12 +13,12 @@ import (
 
 func TestConfigCommands(t *testing.T) {
 	run(t, "", "config", "check").want(t, exit.OK, "built-in defaults: ok\n", "")
-	if o := run(t, "", "config", "default"); o.stdout != configs.Default() || o.code != exit.OK {
-		t.Errorf("exit %d, %q", o.code, o.stdout)
+	if res := run(t, "", "config", "default"); res.stdout != configs.Default() || res.code != exit.OK {
+		t.Errorf("exit %d, %q", res.code, res.stdout)
 	}
 	cmdtest.ChdirWithConfig(t, "storage: {quota: 2GiB}\nuplink:\n  url: pulsar+ssl://cloud:6651\n  auth: {token: \"${TOKEN}\"}\n  routes:\n    - {from: \"a/b/*\", to: \"{edge}\", compression: lz4}\n")
-	o := runWithEnv(t, cmdtest.Env("TOKEN", "s3cret"), "", "config", "show", "-c", "f.yaml", "--listen", ":7000")
-	o.want(t, exit.OK, anything, "")
+	res := runWithEnv(t, cmdtest.Env("TOKEN", "s3cret"), "", "config", "show", "-c", "f.yaml", "--listen", ":7000")
+	res.want(t, exit.OK, anything, "")
 	for _, line := range []string{
 		"storage:\n",
 		"  quota: 2GiB                              # f.yaml:1\n",
@@ -27,11 +27,11 @@ func TestConfigCommands(t *testing.T) {
 		"    token: \"***\"                           # f.yaml:4\n",
 		"  routes:\n    - {from: a/b/*, to: \"{edge}\", forward: stored, compression: lz4, provenance: id, order: fifo, mix_ordering_keys: false, dead_letter_topic: \"{tenant}/{namespace}/wayside.dlq\", apply_ttl: false, rate_limit: 0} # f.yaml:6\n",
 	} {
-		if !strings.Contains(o.stdout, line) {
-			t.Errorf("lacks %q:\n%s", line, o.stdout)
+		if !strings.Contains(res.stdout, line) {
+			t.Errorf("lacks %q:\n%s", line, res.stdout)
 		}
 	}
-	if strings.Contains(o.stdout, "s3cret") {
+	if strings.Contains(res.stdout, "s3cret") {
 		t.Error("the output contains the secret")
 	}
 }

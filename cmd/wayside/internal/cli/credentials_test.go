@@ -61,12 +61,12 @@ func TestServesWithoutCredentials(t *testing.T) {
 	status := func(code int, text string) {
 		t.Helper()
 		for end := time.Now().Add(cmdtest.Timeout); ; {
-			o := run(t, "", "status", "--admin", e.admin)
-			if output += o.stdout + o.stderr; o.code == code && strings.Contains(o.stdout, text) {
+			res := run(t, "", "status", "--admin", e.admin)
+			if output += res.stdout + res.stderr; res.code == code && strings.Contains(res.stdout, text) {
 				return
 			}
 			if time.Now().After(end) {
-				t.Fatalf("exit %d, not %d with %q:\n%s", o.code, code, text, o.stdout)
+				t.Fatalf("exit %d, not %d with %q:\n%s", res.code, code, text, res.stdout)
 			}
 		}
 	}

@@ -73,11 +73,11 @@ func (a *App) demo(ctx context.Context, f *demoFlags) error {
 	if err != nil {
 		return err
 	}
-	s := &demoRun{client: client, out: a.Stdout}
-	closers, err := s.run(ctx, f)
+	d := &demoRun{client: client, out: a.Stdout}
+	closers, err := d.run(ctx, f)
 	closeWithTimeout(append(closers, client.Close)...)
 	if err == nil {
-		fmt.Fprintf(a.Stdout, "%d published, %d confirmed, %d received\n", s.published.Load(), s.confirmed.Load(), s.received.Load())
+		fmt.Fprintf(a.Stdout, "%d published, %d confirmed, %d received\n", d.published.Load(), d.confirmed.Load(), d.received.Load())
 	}
 	return err
 }
@@ -106,37 +106,37 @@ type reading struct {
 }
 
 // run blocks until ctx ends. The caller must call closers in order, even after an error.
-func (s *demoRun) run(ctx context.Context, f *demoFlags) (closers []func(), err error) {
-	consumer, err := s.client.Subscribe(s.consumerOptions())
+func (d *demoRun) run(ctx context.Context, f *demoFlags) (closers []func(), err error) {
+	consumer, err := d.client.Subscribe(d.consumerOptions())
 	if err != nil {
 		return nil, exit.New(exit.Failure, "cannot subscribe", "temperature, humidity, vibration", err.Error())
 	}
 	closers = append(closers, consumer.Close)
-	producers, err := s.producers()
+	producers, err := d.producers()
 	for _, p := range producers {
 		closers = append(closers, func() { flushWithTimeout(p) }, p.Close)
 	}
 	if err != nil {
 		return closers, err
 	}
-	fmt.Fprintf(s.out, "%d sensors each publish %g readings/s to temperature, humidity and vibration; press Ctrl-C to stop\n", f.sensors, f.rate)
+	fmt.Fprintf(d.out, "%d sensors each publish %g readings/s to temperature, humidity and vibration; press Ctrl-C to stop\n", f.sensors, f.rate)
 	sending, cancel := withGracePeriod(ctx)
 	closers = append(closers, cancel)
 	var group sync.WaitGroup
 	for i := range f.sensors {
-		group.Go(func() { s.runSensor(ctx, sending, i, producers[i%len(producers)], f.rate) })
+		group.Go(func() { d.runSensor(ctx, sending, i, producers[i%len(producers)], f.rate) })
 	}
-	group.Go(func() { s.consume(ctx, consumer) })
-	group.Go(func() { s.printStats(ctx) })
+	group.Go(func() { d.consume(ctx, consumer) })
+	group.Go(func() { d.printStats(ctx) })
 	group.Wait()
 	return closers, nil
 }
 
 // consumerOptions returns the options for a non-durable subscription to all demo topics.
-func (s *demoRun) consumerOptions() pulsar.ConsumerOptions {
+func (d *demoRun) consumerOptions() pulsar.ConsumerOptions {
 	var topics []string
-	for _, q := range sensorKinds() {
-		topics = append(topics, q.name)
+	for _, kind := range sensorKinds() {
+		topics = append(topics, kind.name)
 	}
 	return pulsar.ConsumerOptions{
 		Topics: topics, SubscriptionName: fmt.Sprintf("wayside-demo-%d", time.Now().UnixNano()),
@@ -144,12 +144,12 @@ func (s *demoRun) consumerOptions() pulsar.ConsumerOptions {
 	}
 }
 
-func (s *demoRun) producers() ([]pulsar.Producer, error) {
+func (d *demoRun) producers() ([]pulsar.Producer, error) {
 	var created []pulsar.Producer
-	for _, q := range sensorKinds() {
-		p, err := s.client.CreateProducer(pulsar.ProducerOptions{Topic: q.name})
+	for _, kind := range sensorKinds() {
+		p, err := d.client.CreateProducer(pulsar.ProducerOptions{Topic: kind.name})
 		if err != nil {
-			return created, exit.New(exit.Failure, "cannot publish", q.name, err.Error())
+			return created, exit.New(exit.Failure, "cannot publish", kind.name, err.Error())
 		}
 		created = append(created, p)
 	}
@@ -158,55 +158,55 @@ func (s *demoRun) producers() ([]pulsar.Producer, error) {
 
 // runSensor publishes the readings of sensor i until ctx ends, after a random initial delay. Sends
 // in flight use the sending context.
-func (s *demoRun) runSensor(ctx, sending context.Context, i int, p pulsar.Producer, perSecond float64) {
-	q := sensorKinds()[i%len(sensorKinds())]
+func (d *demoRun) runSensor(ctx, sending context.Context, i int, p pulsar.Producer, perSecond float64) {
+	kind := sensorKinds()[i%len(sensorKinds())]
 	name := fmt.Sprintf("sensor-%02d", i+1)
 	limiter := newRateLimiter(perSecond)
 	sleep(ctx, time.Duration(rand.Float64()/perSecond*float64(time.Second)))
 	for n := 1; limiter.Wait(ctx) == nil; n++ {
 		now := time.Now()
-		phase := 2*math.Pi*float64(now.UnixMilli())/1000/q.period + float64(i)
-		value := q.mean + q.amplitude*math.Sin(phase) + q.noise*rand.NormFloat64()
-		payload, err := json.Marshal(reading{name, n, math.Round(value*100) / 100, q.unit, now.UTC().Format(time.RFC3339Nano)})
+		phase := 2*math.Pi*float64(now.UnixMilli())/1000/kind.period + float64(i)
+		value := kind.mean + kind.amplitude*math.Sin(phase) + kind.noise*rand.NormFloat64()
+		payload, err := json.Marshal(reading{name, n, math.Round(value*100) / 100, kind.unit, now.UTC().Format(time.RFC3339Nano)})
 		if err != nil {
-			s.fail(err)
+			d.fail(err)
 			return
 		}
-		s.published.Add(1)
+		d.published.Add(1)
 		p.SendAsync(sending, &pulsar.ProducerMessage{Payload: payload, Key: name, EventTime: now}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 			if err != nil {
-				s.fail(err)
+				d.fail(err)
 				return
 			}
-			s.confirmed.Add(1)
+			d.confirmed.Add(1)
 		})
 	}
 }
 
-func (s *demoRun) fail(err error) {
+func (d *demoRun) fail(err error) {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.failure = err
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.failure = err
 }
 
-func (s *demoRun) consume(ctx context.Context, consumer pulsar.Consumer) {
+func (d *demoRun) consume(ctx context.Context, consumer pulsar.Consumer) {
 	for {
 		message, err := consumer.Receive(ctx)
 		if err != nil {
 			return
 		}
-		s.received.Add(1)
-		s.latency.Store(int64(time.Since(message.EventTime())))
+		d.received.Add(1)
+		d.latency.Store(int64(time.Since(message.EventTime())))
 		if err := consumer.Ack(message); err != nil {
-			s.fail(err)
+			d.fail(err)
 		}
 	}
 }
 
-func (s *demoRun) printStats(ctx context.Context) {
+func (d *demoRun) printStats(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for before := int64(0); ; {
@@ -214,23 +214,23 @@ func (s *demoRun) printStats(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case now := <-ticker.C:
-			published := s.published.Load()
-			fmt.Fprintf(s.out, "%s  %d msg/s, %d published, %d confirmed, %d received, latency %v%s\n",
-				now.Format(time.TimeOnly), published-before, published, s.confirmed.Load(), s.received.Load(),
-				time.Duration(s.latency.Load()).Round(100*time.Microsecond), s.lastFailure())
+			published := d.published.Load()
+			fmt.Fprintf(d.out, "%s  %d msg/s, %d published, %d confirmed, %d received, latency %v%s\n",
+				now.Format(time.TimeOnly), published-before, published, d.confirmed.Load(), d.received.Load(),
+				time.Duration(d.latency.Load()).Round(100*time.Microsecond), d.lastFailure())
 			before = published
 		}
 	}
 }
 
-func (s *demoRun) lastFailure() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.failure == nil {
+func (d *demoRun) lastFailure() string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.failure == nil {
 		return ""
 	}
-	text := "; last error: " + s.failure.Error()
-	s.failure = nil
+	text := "; last error: " + d.failure.Error()
+	d.failure = nil
 	return text
 }
 

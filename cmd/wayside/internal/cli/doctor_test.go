@@ -19,11 +19,11 @@ import (
 // runDoctor runs doctor with free ports, checks its exit code and returns its output.
 func runDoctor(t *testing.T, code int, args ...string) string {
 	t.Helper()
-	o := run(t, "", append([]string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"}, args...)...)
-	if o.code != code {
-		t.Errorf("exit %d, want %d: %s%s", o.code, code, o.stdout, o.stderr)
+	res := run(t, "", append([]string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"}, args...)...)
+	if res.code != code {
+		t.Errorf("exit %d, want %d: %s%s", res.code, code, res.stdout, res.stderr)
 	}
-	return o.stdout
+	return res.stdout
 }
 
 func wantLine(t *testing.T, text string, words ...string) {

@@ -66,12 +66,12 @@ func runWithEnv(t *testing.T, env func(string) (string, bool), stdin string, arg
 
 // want checks the exit code and that each stream contains the given text. An empty text requires
 // empty output.
-func (o result) want(t *testing.T, code int, stdout, stderr string) {
+func (r result) want(t *testing.T, code int, stdout, stderr string) {
 	t.Helper()
-	if o.code != code {
-		t.Errorf("exit %d, want %d", o.code, code)
+	if r.code != code {
+		t.Errorf("exit %d, want %d", r.code, code)
 	}
-	for _, c := range []struct{ name, got, want string }{{"stdout", o.stdout, stdout}, {"stderr", o.stderr, stderr}} {
+	for _, c := range []struct{ name, got, want string }{{"stdout", r.stdout, stdout}, {"stderr", r.stderr, stderr}} {
 		if c.want == anything {
 			continue
 		}
@@ -135,46 +135,46 @@ func (w lockedWriter) Write(p []byte) (int, error) {
 	return w.b.stdout.Write(p)
 }
 
-func (b *process) collect(r io.Reader) {
+func (p *process) collect(r io.Reader) {
 	scanner := bufio.NewScanner(r)
 	for scanner.Scan() {
-		b.mu.Lock()
-		b.lines = append(b.lines, scanner.Text())
-		b.changed.Broadcast()
-		b.mu.Unlock()
+		p.mu.Lock()
+		p.lines = append(p.lines, scanner.Text())
+		p.changed.Broadcast()
+		p.mu.Unlock()
 	}
-	b.mu.Lock()
-	b.closed = true
-	b.changed.Broadcast()
-	b.mu.Unlock()
+	p.mu.Lock()
+	p.closed = true
+	p.changed.Broadcast()
+	p.mu.Unlock()
 }
 
 // waitFor blocks until condition, which is called with b.mu held, is true.
-func (b *process) waitFor(what string, condition func() bool) {
-	b.t.Helper()
+func (p *process) waitFor(what string, condition func() bool) {
+	p.t.Helper()
 	timer := time.AfterFunc(cmdtest.Timeout, func() {
-		b.mu.Lock()
-		b.closed = true
-		b.changed.Broadcast()
-		b.mu.Unlock()
+		p.mu.Lock()
+		p.closed = true
+		p.changed.Broadcast()
+		p.mu.Unlock()
 	})
 	defer timer.Stop()
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for !condition() {
-		if b.closed {
-			b.t.Fatalf("gave up waiting for %s; standard error:\n%s\nstandard output:\n%s", what, strings.Join(b.lines, "\n"), b.stdout.String())
+		if p.closed {
+			p.t.Fatalf("gave up waiting for %s; standard error:\n%s\nstandard output:\n%s", what, strings.Join(p.lines, "\n"), p.stdout.String())
 		}
-		b.changed.Wait()
+		p.changed.Wait()
 	}
 }
 
 // waitLog waits for a log line with that message and returns it.
-func (b *process) waitLog(message string, pairs ...string) map[string]any {
-	b.t.Helper()
+func (p *process) waitLog(message string, pairs ...string) map[string]any {
+	p.t.Helper()
 	var found map[string]any
-	b.waitFor(message, func() bool {
-		for _, line := range b.lines {
+	p.waitFor(message, func() bool {
+		for _, line := range p.lines {
 			var l map[string]any
 			if json.Unmarshal([]byte(line), &l) != nil || l["msg"] != message {
 				continue
@@ -188,20 +188,20 @@ func (b *process) waitLog(message string, pairs ...string) map[string]any {
 	return found
 }
 
-func (b *process) wait() int {
-	b.t.Helper()
+func (p *process) wait() int {
+	p.t.Helper()
 	select {
-	case <-b.ended:
+	case <-p.ended:
 	case <-time.After(cmdtest.Timeout):
-		b.t.Error("the command did not exit")
+		p.t.Error("the command did not exit")
 	}
-	return b.code
+	return p.code
 }
 
-func (b *process) stderr() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return strings.Join(b.lines, "\n")
+func (p *process) stderr() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return strings.Join(p.lines, "\n")
 }
 
 // testBroker is a wayside serve in the background.
@@ -224,16 +224,16 @@ func serveArgs(dir string, args ...string) []string {
 }
 
 // ready waits until the broker is serving.
-func (b *process) ready() *testBroker {
-	b.t.Helper()
-	b.waitLog("ready")
-	return &testBroker{b, "pulsar://" + b.address("pulsar"), "http://" + b.address("admin")}
+func (p *process) ready() *testBroker {
+	p.t.Helper()
+	p.waitLog("ready")
+	return &testBroker{p, "pulsar://" + p.address("pulsar"), "http://" + p.address("admin")}
 }
 
 // address returns the address of the named listener from the log.
-func (b *process) address(of string) string {
-	b.t.Helper()
-	return b.waitLog("listening", "for", of)["address"].(string)
+func (p *process) address(of string) string {
+	p.t.Helper()
+	return p.waitLog("listening", "for", of)["address"].(string)
 }
 
 // stop sends SIGTERM and checks for a clean exit.
@@ -510,10 +510,10 @@ func listDir(t *testing.T, dir string) string {
 // statusSection decodes one section of status --json.
 func statusSection(t *testing.T, b *testBroker, name string, to any) {
 	t.Helper()
-	o := run(t, "", "status", "--json", "--admin", b.admin)
-	o.want(t, exit.OK, anything, "")
+	res := run(t, "", "status", "--json", "--admin", b.admin)
+	res.want(t, exit.OK, anything, "")
 	var s struct{ Sections map[string]json.RawMessage }
-	if err := json.Unmarshal([]byte(o.stdout), &s); err != nil {
+	if err := json.Unmarshal([]byte(res.stdout), &s); err != nil {
 		t.Fatal(err)
 	}
 	if err := json.Unmarshal(s.Sections[name], to); err != nil {

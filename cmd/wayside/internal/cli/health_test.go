@@ -17,8 +17,8 @@ type healthReport struct {
 	Problems []struct{ Code, Severity, Message string }
 }
 
-func (v *healthReport) codes() (codes []string) {
-	for _, p := range v.Problems {
+func (h *healthReport) codes() (codes []string) {
+	for _, p := range h.Problems {
 		if p.Severity != "info" {
 			codes = append(codes, p.Code)
 		}
@@ -39,12 +39,12 @@ func (b *testBroker) wantHealth(codes ...string) {
 	var status, ready healthReport
 	cmdtest.Eventually(t, "health problems "+strings.Join(codes, ", "), func() bool {
 		status = healthReport{}
-		o := run(t, "", "status", "--json", "--admin", b.admin)
-		if err := json.Unmarshal([]byte(o.stdout), &status); err != nil {
+		res := run(t, "", "status", "--json", "--admin", b.admin)
+		if err := json.Unmarshal([]byte(res.stdout), &status); err != nil {
 			t.Fatal(err)
 		}
-		if status.Healthy != (o.code == exit.OK) {
-			t.Fatalf("status --json says healthy=%v and exits with %d", status.Healthy, o.code)
+		if status.Healthy != (res.code == exit.OK) {
+			t.Fatalf("status --json says healthy=%v and exits with %d", status.Healthy, res.code)
 		}
 		return status.Healthy == healthy && slices.Equal(status.codes(), codes)
 	})

@@ -44,27 +44,27 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 
 // The limits apply to both the Pulsar protocol and the admin API.
 func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
-	g := serveWithAuth(t, setFlags("limits.topics_per_role=1", "limits.subscriptions_per_role=1")...)
-	p, _ := g.dial("tenantadmin")
+	b := serveWithAuth(t, setFlags("limits.topics_per_role=1", "limits.subscriptions_per_role=1")...)
+	p, _ := b.dial("tenantadmin")
 	for i, step := range []struct{ topic, subscription, want string }{
 		{"a", "", "PRODUCER_SUCCESS"}, {"b", "", "limits.topics_per_role"}, {"b", "s", "limits.topics_per_role"},
 		{"a", "s", "SUCCESS"}, {"a", "other", "limits.subscriptions_per_role"}, {"t", "s", "SUCCESS"},
 	} {
 		id, topic, got := new(uint64(i)), new("persistent://plant/line/"+step.topic), ""
 		if step.subscription == "" {
-			got = g.roundTrip(p, &pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id})
+			got = b.roundTrip(p, &pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id})
 		} else {
-			got = g.roundTrip(p, &pulsarpb.CommandSubscribe{Topic: topic, Subscription: &step.subscription, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id})
+			got = b.roundTrip(p, &pulsarpb.CommandSubscribe{Topic: topic, Subscription: &step.subscription, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id})
 		}
 		if !strings.Contains(got, step.want) {
 			t.Errorf("%+v: %s", step, got)
 		}
 	}
-	if status, _ := g.request("producer", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
+	if status, _ := b.request("producer", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
 		t.Errorf("schema upload to a missing topic: got %d, want 403", status)
 	}
 	for _, what := range []string{"b", "b/partitions 2", "a/subscription/other"} {
-		if got := fmt.Sprint(g.request("tenantadmin", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
+		if got := fmt.Sprint(b.request("tenantadmin", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
 			t.Errorf("%s: %s", what, got)
 		}
 	}

@@ -144,28 +144,28 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := serveWithAuth(t, "--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.client_ca_file="+filepath.Join(dir, "device"),
+	b := serveWithAuth(t, "--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.client_ca_file="+filepath.Join(dir, "device"),
 		"--set", "tls.cert_file="+filepath.Join(dir, "cert"), "--set", "tls.key_file="+filepath.Join(dir, "key"))
-	conn, err := tls.Dial("tcp", g.waitLog("listening", "for", "pulsar_tls")["address"].(string), &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true})
+	conn, err := tls.Dial("tcp", b.waitLog("listening", "for", "pulsar_tls")["address"].(string), &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	secure := wiretest.NewPeer(conn, cmdtest.Timeout)
 	t.Cleanup(func() { _ = secure.Close() })
 	hello := &pulsarpb.CommandConnect{ClientVersion: proto.String("x"), ProtocolVersion: proto.Int32(21), AuthMethodName: proto.String("tls")}
-	if got := g.roundTrip(secure, hello); !strings.HasPrefix(got, "CONNECTED") {
+	if got := b.roundTrip(secure, hello); !strings.HasPrefix(got, "CONNECTED") {
 		t.Fatal(got)
 	}
-	plain, _ := g.dial("producer")
+	plain, _ := b.dial("producer")
 	for range 20 {
-		g.signals <- syscall.SIGHUP
+		b.signals <- syscall.SIGHUP
 		for _, p := range []*wiretest.Peer{secure, plain} {
-			if got := g.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
+			if got := b.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
 				t.Fatal(got)
 			}
 		}
 	}
-	g.waitLog("configuration reloaded")
+	b.waitLog("configuration reloaded")
 }
 
 // HTTP lookups return the advertised address verbatim. A host without a port gets the listener's

@@ -14,9 +14,9 @@ import (
 )
 
 // logLines returns the log lines of a level that contain all the given texts.
-func (b *process) logLines(level string, texts ...string) (found []map[string]any) {
+func (p *process) logLines(level string, texts ...string) (found []map[string]any) {
 lines:
-	for line := range strings.Lines(b.stderr()) {
+	for line := range strings.Lines(p.stderr()) {
 		var l map[string]any
 		if json.Unmarshal([]byte(line), &l) != nil || l["level"] != level {
 			continue
@@ -32,10 +32,10 @@ lines:
 }
 
 func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
-	g := serveWithAuth(t, setFlags("log.level=debug")...)
+	b := serveWithAuth(t, setFlags("log.level=debug")...)
 	const topic = "persistent://public/default/t"
-	root, _ := g.dial("root")
-	other, _ := g.dial("other")
+	root, _ := b.dial("root")
+	other, _ := b.dial("other")
 	id := uint64(0)
 	next := func() *uint64 { id++; return proto.Uint64(id) }
 	subscribe := func(kind pulsarpb.CommandSubscribe_SubType) proto.Message {
@@ -44,23 +44,23 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 	produce := func(topic string) proto.Message {
 		return &pulsarpb.CommandProducer{Topic: &topic, ProducerName: proto.String("meter"), ProducerId: next(), RequestId: next()}
 	}
-	g.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Shared))
-	g.roundTrip(root, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerAccessMode: pulsarpb.ProducerAccessMode_Exclusive.Enum(), ProducerId: next(), RequestId: next()})
+	b.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Shared))
+	b.roundTrip(root, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerAccessMode: pulsarpb.ProducerAccessMode_Exclusive.Enum(), ProducerId: next(), RequestId: next()})
 	for range 3 {
-		g.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Exclusive))
-		g.roundTrip(root, produce(topic))
-		g.roundTrip(other, produce(topic))
-		g.roundTrip(other, produce(topic+"-second"))
-		g.roundTrip(root, &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://public/nowhere/t"), RequestId: next()})
-		g.roundTrip(root, &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("persistent://public/elsewhere/t"), RequestId: next()})
-		g.request("other", "DELETE /admin/v2/persistent/public/default/t")
-		g.request("wrong", "GET /admin/v2/tenants")
-		g.request("root", "DELETE /admin/v2/namespaces/public/default")
+		b.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Exclusive))
+		b.roundTrip(root, produce(topic))
+		b.roundTrip(other, produce(topic))
+		b.roundTrip(other, produce(topic+"-second"))
+		b.roundTrip(root, &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://public/nowhere/t"), RequestId: next()})
+		b.roundTrip(root, &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("persistent://public/elsewhere/t"), RequestId: next()})
+		b.request("other", "DELETE /admin/v2/persistent/public/default/t")
+		b.request("wrong", "GET /admin/v2/tenants")
+		b.request("root", "DELETE /admin/v2/namespaces/public/default")
 	}
 	for i := range 200 {
-		g.roundTrip(other, &pulsarpb.CommandLookupTopic{Topic: proto.String(fmt.Sprint("persistent://public/default/flood-", i)), RequestId: next()})
+		b.roundTrip(other, &pulsarpb.CommandLookupTopic{Topic: proto.String(fmt.Sprint("persistent://public/default/flood-", i)), RequestId: next()})
 	}
-	g.stop()
+	b.stop()
 	for _, want := range [][]string{
 		{`"role":"root"`, topic, "only-one", "ConsumerBusy"},
 		{`"role":"root"`, topic, "meter", "ProducerBusy"},
@@ -72,15 +72,15 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 		{"/admin/v2/tenants", "authentication failed"},
 		{`"role":"root"`, "DELETE", "/namespaces/public/default", "409"},
 	} {
-		if got := g.logLines("WARN", append(want, "127.0.0.1:")...); len(got) != 1 {
+		if got := b.logLines("WARN", append(want, "127.0.0.1:")...); len(got) != 1 {
 			t.Errorf("%d warnings with %q, want 1", len(got), want)
 		}
 	}
-	if n := len(g.logLines("WARN", "flood-")); n == 0 || n > 10 {
+	if n := len(b.logLines("WARN", "flood-")); n == 0 || n > 10 {
 		t.Errorf("%d warnings for 200 refused lookups, want 1 to 10", n)
 	}
 	for _, message := range []string{"client connected", "producer created", "consumer subscribed"} {
-		if len(g.logLines("DEBUG", message, `"role":"root"`)) != 1 {
+		if len(b.logLines("DEBUG", message, `"role":"root"`)) != 1 {
 			t.Errorf("want one DEBUG line %q", message)
 		}
 	}

@@ -24,23 +24,23 @@ func offlineRoute() []string {
 	return setFlags("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{name: r, from: "plant/line/*", apply_ttl: true}]`)
 }
 
-func (g *authBroker) expect(role, request string, want int) string {
-	g.t.Helper()
-	status, text := g.request(role, request)
+func (b *authBroker) expect(role, request string, want int) string {
+	b.t.Helper()
+	status, text := b.request(role, request)
 	if status != want {
-		g.t.Errorf("%s as %s: %d %s, want %d", request, role, status, text, want)
+		b.t.Errorf("%s as %s: %d %s, want %d", request, role, status, text, want)
 	}
 	return text
 }
 
 // metricSum adds up the series of a metric that contain part.
-func (g *authBroker) metricSum(name, part string) (sum float64) {
-	g.t.Helper()
-	for line := range strings.Lines(g.expect("root", "GET /metrics", http.StatusOK)) {
+func (b *authBroker) metricSum(name, part string) (sum float64) {
+	b.t.Helper()
+	for line := range strings.Lines(b.expect("root", "GET /metrics", http.StatusOK)) {
 		if strings.HasPrefix(line, name+"{") && strings.Contains(line, part) {
 			n, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
 			if err != nil {
-				g.t.Fatal(err)
+				b.t.Fatal(err)
 			}
 			sum += n
 		}
@@ -50,12 +50,12 @@ func (g *authBroker) metricSum(name, part string) (sum float64) {
 
 func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 	t.Parallel()
-	g := serveWithAuth(t, offlineRoute()...)
+	b := serveWithAuth(t, offlineRoute()...)
 	const sub = routedPath + "/subscription/" + uplinkSubscription
-	g.expect("root", "PUT /admin/v2/persistent/plant/line/empty", http.StatusNoContent)
-	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
+	b.expect("root", "PUT /admin/v2/persistent/plant/line/empty", http.StatusNoContent)
+	b.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
 	for range 20 {
-		g.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
+		b.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
 	}
 	for _, name := range []string{uplinkSubscription, uplinkSubscription + "%2F1.0", "wayside.dlq", "__compaction"} {
 		sub := routedPath + "/subscription/" + name
@@ -65,22 +65,22 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 			"PUT " + sub + `/properties {"a":"b"}`, "PUT " + sub, "DELETE " + sub + "?force=true",
 			"POST /admin/v2/namespaces/plant/line/clearBacklog/" + name, "POST /admin/v2/namespaces/plant/line/unsubscribe/" + name,
 		} {
-			g.expect("consumer", request, http.StatusForbidden)
+			b.expect("consumer", request, http.StatusForbidden)
 		}
 	}
-	g.expect("consumer", "DELETE "+routedPath+"/truncate", http.StatusForbidden)
-	g.expect("consumer", "POST "+routedPath+"/all_subscription/expireMessages/-1", http.StatusNoContent)
-	g.expect("consumer", "GET "+sub+"/position/1", http.StatusOK)
+	b.expect("consumer", "DELETE "+routedPath+"/truncate", http.StatusForbidden)
+	b.expect("consumer", "POST "+routedPath+"/all_subscription/expireMessages/-1", http.StatusNoContent)
+	b.expect("consumer", "GET "+sub+"/position/1", http.StatusOK)
 
 	// These would lose messages without a gap record, so not even a superuser may.
-	g.expect("root", "PUT "+routedPath+"/subscription/wayside.uplink.future", http.StatusForbidden)
-	g.expect("root", "DELETE /admin/v2/persistent/plant/line/empty/subscription/"+uplinkSubscription, http.StatusPreconditionFailed)
-	g.expect("root", "PUT "+routedPath+`/subscription/s/properties {"wayside.gaps":"[{\"f\":0,\"l\":9}]"}`, http.StatusBadRequest)
+	b.expect("root", "PUT "+routedPath+"/subscription/wayside.uplink.future", http.StatusForbidden)
+	b.expect("root", "DELETE /admin/v2/persistent/plant/line/empty/subscription/"+uplinkSubscription, http.StatusPreconditionFailed)
+	b.expect("root", "PUT "+routedPath+`/subscription/s/properties {"wayside.gaps":"[{\"f\":0,\"l\":9}]"}`, http.StatusBadRequest)
 
-	cmdtest.Eventually(t, "the backlog is intact", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 20 })
-	g.expect("tenantadmin", "POST "+sub+"/skip_all", http.StatusNoContent)
+	cmdtest.Eventually(t, "the backlog is intact", func() bool { return b.metricSum("pulsar_replication_backlog", routedTopic) == 20 })
+	b.expect("tenantadmin", "POST "+sub+"/skip_all", http.StatusNoContent)
 	// The uplink may already hold the first message, and then still delivers it.
-	cmdtest.Eventually(t, "the skipped messages are recorded as a gap", func() bool { return g.metricSum("wayside_uplink_missing_total", `"skipped"`) >= 19 })
+	cmdtest.Eventually(t, "the skipped messages are recorded as a gap", func() bool { return b.metricSum("wayside_uplink_missing_total", `"skipped"`) >= 19 })
 }
 
 func TestClientsCannotUseInternalObjects(t *testing.T) {
@@ -141,16 +141,16 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 
 func TestLossCounterSurvivesUnloadingAndDeletion(t *testing.T) {
 	t.Parallel()
-	g := serveWithAuth(t, offlineRoute()...)
-	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
+	b := serveWithAuth(t, offlineRoute()...)
+	b.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
 	for range 20 {
-		g.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
+		b.expect("producer", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
 	}
-	g.expect("tenantadmin", "POST "+routedPath+"/subscription/"+uplinkSubscription+"/skip/10", http.StatusNoContent)
-	g.expect("tenantadmin", "PUT "+routedPath+"/unload", http.StatusNoContent)
-	missing := func(reason string) float64 { return g.metricSum("wayside_uplink_missing_total", reason) }
+	b.expect("tenantadmin", "POST "+routedPath+"/subscription/"+uplinkSubscription+"/skip/10", http.StatusNoContent)
+	b.expect("tenantadmin", "PUT "+routedPath+"/unload", http.StatusNoContent)
+	missing := func(reason string) float64 { return b.metricSum("wayside_uplink_missing_total", reason) }
 	cmdtest.Eventually(t, "the skipped messages are counted", func() bool { return missing(`"skipped"`) == 10 })
-	g.expect("tenantadmin", "DELETE "+routedPath+"?force=true", http.StatusNoContent)
-	cmdtest.Eventually(t, "the topic has left the uplink", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 0 })
+	b.expect("tenantadmin", "DELETE "+routedPath+"?force=true", http.StatusNoContent)
+	cmdtest.Eventually(t, "the topic has left the uplink", func() bool { return b.metricSum("pulsar_replication_backlog", routedTopic) == 0 })
 	cmdtest.Eventually(t, "all messages are counted once", func() bool { return missing(`"skipped"`) == 10 && missing(`"deleted"`) == 10 })
 }

@@ -53,10 +53,10 @@ func TestSecondInstanceFailsOnALockedDataDir(t *testing.T) {
 		}
 	}
 	before := listDir(t, dir)
-	o := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
-	o.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
-	if !strings.Contains(o.stderr, fmt.Sprintf("locked by process %d;", os.Getpid())) {
-		t.Errorf("the error does not name the process: %s", o.stderr)
+	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+	res.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
+	if !strings.Contains(res.stderr, fmt.Sprintf("locked by process %d;", os.Getpid())) {
+		t.Errorf("the error does not name the process: %s", res.stderr)
 	}
 	// If the port is also taken, the error is still about the directory.
 	run(t, "", "serve", "--data", dir, "--listen", strings.TrimPrefix(b.url, "pulsar://"), "--set", "log.level=error").
@@ -76,10 +76,10 @@ func TestStartFailsIfAPortIsInUse(t *testing.T) {
 	taken := l.Addr().String()
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{{"--listen", taken, "--admin", "127.0.0.1:0"}, {"--listen", "127.0.0.1:0", "--admin", taken}} {
-		o := run(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
-		o.want(t, exit.Failure, "", "wayside: address already in use: "+taken+": stop the process that listens there, or set listen.")
-		if strings.Count(o.stderr, "\n") != 1 {
-			t.Errorf("more than one line: %s", o.stderr)
+		res := run(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
+		res.want(t, exit.Failure, "", "wayside: address already in use: "+taken+": stop the process that listens there, or set listen.")
+		if strings.Count(res.stderr, "\n") != 1 {
+			t.Errorf("more than one line: %s", res.stderr)
 		}
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
@@ -100,8 +100,8 @@ func TestBadDataDirectory(t *testing.T) {
 		{"/proc/wayside", "wayside: cannot create the data directory: /proc/wayside: "},
 		{"/sys/kernel", "wayside: cannot "},
 	} {
-		o := run(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
-		o.want(t, exit.Failure, "", c.want)
+		res := run(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+		res.want(t, exit.Failure, "", c.want)
 	}
 	if got := listDir(t, root); strings.Count(got, "\n") != 1 {
 		t.Errorf("the failed starts left files:\n%s", got)
@@ -112,9 +112,9 @@ func TestBadDataDirectory(t *testing.T) {
 func TestFailedStartRemovesTheDataDir(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "data")
-	o := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
+	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
 		"--set", "uplink.url=pulsar+ssl://cloud:6651", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.tls.ca_file="+filepath.Join(root, "none.pem"))
-	o.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": no such file or directory")
+	res.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": no such file or directory")
 	if got := listDir(t, root); got != "" {
 		t.Errorf("the failed start left files:\n%s", got)
 	}

@@ -58,9 +58,9 @@ func TestStoreStatCheckCompact(t *testing.T) {
 	dir := populatedDataDir(t)
 	run(t, "", "store", "stat", dir).want(t, exit.OK, "persistent://public/default/pump, ", "")
 	var r storeReport
-	o := run(t, "", "store", "stat", dir, "--json", "-n", "1")
-	if err := json.Unmarshal([]byte(o.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
-		t.Errorf("%v: %s", err, o.stdout)
+	res := run(t, "", "store", "stat", dir, "--json", "-n", "1")
+	if err := json.Unmarshal([]byte(res.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
+		t.Errorf("%v: %s", err, res.stdout)
 	}
 	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": ok, 1 topic, ", "")
 	run(t, "", "store", "repair", dir).want(t, exit.OK, dir+": nothing to repair, 1 topic, ", "")
@@ -86,8 +86,8 @@ func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
 	if err := os.WriteFile(paths[0], raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := run(t, "", "store", "check", dir)
-	o.want(t, exit.Failure, "the main file is damaged: wayside-000001.db", "wayside: data directory is damaged: "+dir)
+	res := run(t, "", "store", "check", dir)
+	res.want(t, exit.Failure, "the main file is damaged: wayside-000001.db", "wayside: data directory is damaged: "+dir)
 	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
 		t.Error("check modified the file")
 	}
@@ -128,9 +128,9 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	run(t, "", "produce", "pump", "-m", "two", "--url", b.url).want(t, exit.OK, anything, anything)
 
 	other := serve(t, target)
-	o := run(t, "", "consume", "pump", "--from", "earliest", "-n", "1", "--url", other.url)
-	o.want(t, exit.OK, "one", anything)
-	if strings.Contains(o.stdout, "two") {
+	res := run(t, "", "consume", "pump", "--from", "earliest", "-n", "1", "--url", other.url)
+	res.want(t, exit.OK, "one", anything)
+	if strings.Contains(res.stdout, "two") {
 		t.Error("the backup contains a later message")
 	}
 	other.stop()

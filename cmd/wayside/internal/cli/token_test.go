@@ -33,28 +33,28 @@ func TestTokenCommands(t *testing.T) {
 		"--set", "auth.token.public_key_file="+private+".pub", "--set", "auth.superuser_roles=[ops]")
 	defer b.stop()
 	for signs, checks := range map[string]string{secret: secret, private: private + ".pub"} {
-		o := run(t, "", "token", "create", "ops", "--key", signs, "--expires", "2h")
-		if o.code != exit.OK {
-			t.Fatal(o)
+		res := run(t, "", "token", "create", "ops", "--key", signs, "--expires", "2h")
+		if res.code != exit.OK {
+			t.Fatal(res)
 		}
-		token, file := o.stdout, filepath.Join(dir, "token")
+		token, file := res.stdout, filepath.Join(dir, "token")
 		cmdtest.WriteFile(t, file, []byte(token))
-		if o := run(t, "", "token", "verify", file, "--key", checks); o.code != exit.OK || !strings.HasPrefix(o.stdout, "role ops, expires 2") {
-			t.Errorf("by %s: %+v", checks, o)
+		if res := run(t, "", "token", "verify", file, "--key", checks); res.code != exit.OK || !strings.HasPrefix(res.stdout, "role ops, expires 2") {
+			t.Errorf("by %s: %+v", checks, res)
 		}
-		if o := run(t, "", "status", "--admin", b.admin, "--token-file", file); o.code != exit.OK {
-			t.Errorf("status: %+v", o)
+		if res := run(t, "", "status", "--admin", b.admin, "--token-file", file); res.code != exit.OK {
+			t.Errorf("status: %+v", res)
 		}
 		run(t, "", "produce", "a", "-m", "x", "--url", b.url, "--token-file", file).want(t, exit.OK, "1 confirmed", "")
 		other := map[string]string{secret: private + ".pub", private: secret}[signs]
-		if o := run(t, token, "token", "verify", "-", "--key", other); o.code != exit.Failure || strings.Contains(o.stderr, strings.TrimSpace(token)) {
-			t.Errorf("by another key: %+v", o)
+		if res := run(t, token, "token", "verify", "-", "--key", other); res.code != exit.Failure || strings.Contains(res.stderr, strings.TrimSpace(token)) {
+			t.Errorf("by another key: %+v", res)
 		}
 	}
-	if o := run(t, "", "status", "--admin", b.admin); o.code != exit.Failure || !strings.Contains(o.stderr, "--token-file") {
-		t.Errorf("without a token: %+v", o)
+	if res := run(t, "", "status", "--admin", b.admin); res.code != exit.Failure || !strings.Contains(res.stderr, "--token-file") {
+		t.Errorf("without a token: %+v", res)
 	}
-	if o := run(t, "", "token", "create", "ops", "--key", private+".pub"); o.code != exit.Usage || !strings.Contains(o.stderr, "use the private key") {
-		t.Errorf("by the public key: %+v", o)
+	if res := run(t, "", "token", "create", "ops", "--key", private+".pub"); res.code != exit.Usage || !strings.Contains(res.stderr, "use the private key") {
+		t.Errorf("by the public key: %+v", res)
 	}
 }

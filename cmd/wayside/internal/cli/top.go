@@ -95,27 +95,27 @@ func takeSnapshot(ctx context.Context, client *adminclient.Client) (*snapshot, e
 }
 
 // lines renders the screen, cropped to width and height. A height of 0 means unlimited.
-func (l *snapshot) lines(before *snapshot, width, height int) []string {
+func (sn *snapshot) lines(before *snapshot, width, height int) []string {
 	var out bytes.Buffer
 	w := printer{&out}
-	if l.fetchError != "" {
-		w.line("", "NOT REACHABLE, last seen %s", l.time.Format(time.TimeOnly))
-		w.line("", "%s", l.fetchError)
+	if sn.fetchError != "" {
+		w.line("", "NOT REACHABLE, last seen %s", sn.time.Format(time.TimeOnly))
+		w.line("", "%s", sn.fetchError)
 	}
-	w.header(l.url, &l.status)
-	w.line("in", "%s", l.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesIn, t.BytesIn }))
-	w.line("out", "%s", l.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesOut, t.BytesOut }))
-	w.clients(l.status.Topics)
-	w.disk(l.status.Disk)
-	if up := l.status.Sections.Uplink; up != nil {
+	w.header(sn.url, &sn.status)
+	w.line("in", "%s", sn.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesIn, t.BytesIn }))
+	w.line("out", "%s", sn.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesOut, t.BytesOut }))
+	w.clients(sn.status.Topics)
+	w.disk(sn.status.Disk)
+	if up := sn.status.Sections.Uplink; up != nil {
 		w.uplinkSummary(up)
 		for _, text := range describeDataCap(&up.DataCap) {
 			w.line("", "%s", text)
 		}
 	}
-	w.line("backlog", "%s in %s", units.HumanBytes(l.status.Topics.BacklogBytes), units.Count(len(l.status.Topics.Largest)+l.status.Topics.Omitted, "topic"))
-	if len(l.status.Topics.Lags) > 0 {
-		tty.Table(w, "", l.lagRows(before))
+	w.line("backlog", "%s in %s", units.HumanBytes(sn.status.Topics.BacklogBytes), units.Count(len(sn.status.Topics.Largest)+sn.status.Topics.Omitted, "topic"))
+	if len(sn.status.Topics.Lags) > 0 {
+		tty.Table(w, "", sn.lagRows(before))
 	}
 	all := strings.Split(strings.TrimRight(out.String(), "\n"), "\n")
 	if height > 0 && len(all) > height {
@@ -128,12 +128,12 @@ func (l *snapshot) lines(before *snapshot, width, height int) []string {
 }
 
 // rate formats the rate since the previous snapshot, or the totals if there is none.
-func (l *snapshot) rate(before *snapshot, of func(*console.TopicTotals) (messages, bytes int64)) string {
-	messages, bytes := of(&l.status.Topics)
-	if before == nil || l.time.Sub(before.time) <= 0 {
+func (sn *snapshot) rate(before *snapshot, of func(*console.TopicTotals) (messages, bytes int64)) string {
+	messages, bytes := of(&sn.status.Topics)
+	if before == nil || sn.time.Sub(before.time) <= 0 {
 		return fmt.Sprintf("%d messages since start (%s)", messages, units.HumanBytes(bytes))
 	}
-	seconds := l.time.Sub(before.time).Seconds()
+	seconds := sn.time.Sub(before.time).Seconds()
 	m, b := of(&before.status.Topics)
 	// The counters reset when the broker restarts.
 	return fmt.Sprintf("%.1f messages/s, %s/s", max(float64(messages-m), 0)/seconds, units.HumanBytes(int64(max(float64(bytes-b), 0)/seconds)))
@@ -142,7 +142,7 @@ func (l *snapshot) rate(before *snapshot, of func(*console.TopicTotals) (message
 // maxSubscriptionWidth is the width at which subscription names are truncated.
 const maxSubscriptionWidth = 28
 
-func (l *snapshot) lagRows(before *snapshot) [][]string {
+func (sn *snapshot) lagRows(before *snapshot) [][]string {
 	out := map[[2]string]int64{}
 	if before != nil {
 		for _, s := range before.status.Topics.Lags {
@@ -150,10 +150,10 @@ func (l *snapshot) lagRows(before *snapshot) [][]string {
 		}
 	}
 	rows := [][]string{{"LAG", "BYTES", "OUT/S", "CONSUMERS", "SUBSCRIPTION", "TOPIC"}}
-	for _, s := range l.status.Topics.Lags {
+	for _, s := range sn.status.Topics.Lags {
 		rate := "-"
 		if was, known := out[[2]string{s.Topic, s.Subscription}]; known && s.MessagesOut > was {
-			rate = fmt.Sprintf("%.1f", float64(s.MessagesOut-was)/l.time.Sub(before.time).Seconds())
+			rate = fmt.Sprintf("%.1f", float64(s.MessagesOut-was)/sn.time.Sub(before.time).Seconds())
 		}
 		rows = append(rows, []string{
 			fmt.Sprint(s.Backlog), units.HumanBytes(s.BacklogBytes), rate, fmt.Sprint(s.Consumers), tty.Truncate(s.Subscription, maxSubscriptionWidth),

@@ -21,12 +21,12 @@ func TestTopInAPipe(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	createSubscription(t, b, "a", "late")
 	run(t, "", "produce", "a", "-m", "x", "-n", "5", "--url", b.url).want(t, exit.OK, anything, anything)
-	o := run(t, "", "top", "-n", "2", "--admin", b.admin)
-	o.want(t, exit.OK, "in       5 messages since start (", "")
-	o.want(t, exit.OK, "in       0.0 messages/s, 0 B/s\n", "")
-	o.want(t, exit.OK, "uplink   off\n", "")
-	if frames := strings.Split(o.stdout, "\n\n"); len(frames) != 3 || strings.Contains(o.stdout, "\x1b") {
-		t.Errorf("%d screens: %q", len(frames)-1, o.stdout)
+	res := run(t, "", "top", "-n", "2", "--admin", b.admin)
+	res.want(t, exit.OK, "in       5 messages since start (", "")
+	res.want(t, exit.OK, "in       0.0 messages/s, 0 B/s\n", "")
+	res.want(t, exit.OK, "uplink   off\n", "")
+	if frames := strings.Split(res.stdout, "\n\n"); len(frames) != 3 || strings.Contains(res.stdout, "\x1b") {
+		t.Errorf("%d screens: %q", len(frames)-1, res.stdout)
 	}
 	b.stop()
 	run(t, "", "top", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
@@ -62,18 +62,18 @@ type virtualTerminal struct {
 	bytes         int
 }
 
-func (g *virtualTerminal) write(text string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.bytes += len(text)
+func (v *virtualTerminal) write(text string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.bytes += len(text)
 	for len(text) > 0 {
 		if rest, ok := strings.CutPrefix(text, "\x1b["); ok {
 			i := strings.IndexFunc(rest, func(r rune) bool { return r >= '@' && r <= '~' })
 			if i < 0 {
-				g.bad = "incomplete escape sequence" // writes must not split a sequence
+				v.bad = "incomplete escape sequence" // writes must not split a sequence
 				return
 			}
-			g.applyCSI(rest[:i], rest[i])
+			v.applyCSI(rest[:i], rest[i])
 			text = rest[i+1:]
 			continue
 		}
@@ -81,40 +81,40 @@ func (g *virtualTerminal) write(text string) {
 		text = text[len(string(r)):]
 		switch {
 		case r == '\r':
-			g.column = 0
+			v.column = 0
 		case r == '\n':
-			g.row++
-		case g.column >= g.width || g.row >= g.height:
-			g.bad = fmt.Sprintf("%q at line %d, column %d", r, g.row+1, g.column+1)
+			v.row++
+		case v.column >= v.width || v.row >= v.height:
+			v.bad = fmt.Sprintf("%q at line %d, column %d", r, v.row+1, v.column+1)
 		default:
-			g.rows[g.row][g.column] = r
-			g.column++
+			v.rows[v.row][v.column] = r
+			v.column++
 		}
 	}
 }
 
-func (g *virtualTerminal) applyCSI(what string, verb byte) {
+func (v *virtualTerminal) applyCSI(what string, verb byte) {
 	switch {
 	case verb == 'J':
-		g.rows = make([][]rune, g.height)
-		for i := range g.rows {
-			g.rows[i] = []rune(strings.Repeat(" ", g.width))
+		v.rows = make([][]rune, v.height)
+		for i := range v.rows {
+			v.rows[i] = []rune(strings.Repeat(" ", v.width))
 		}
 	case verb == 'K':
-		copy(g.rows[g.row][g.column:], []rune(strings.Repeat(" ", g.width)))
+		copy(v.rows[v.row][v.column:], []rune(strings.Repeat(" ", v.width)))
 	case verb == 'H':
-		fmt.Sscanf(what, "%d;%d", &g.row, &g.column)
-		g.row, g.column = g.row-1, g.column-1
+		fmt.Sscanf(what, "%d;%d", &v.row, &v.column)
+		v.row, v.column = v.row-1, v.column-1
 	case what != "?25" || verb != 'l' && verb != 'h':
-		g.bad = "unknown " + what + string(verb)
+		v.bad = "unknown " + what + string(verb)
 	}
 }
 
-func (g *virtualTerminal) text() string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (v *virtualTerminal) text() string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
 	all := ""
-	for _, r := range g.rows {
+	for _, r := range v.rows {
 		all += strings.TrimRight(string(r), " ") + "\n"
 	}
 	return all

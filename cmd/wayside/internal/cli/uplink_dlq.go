@@ -85,9 +85,9 @@ func deadLetterRows(all []api.DeadLetter) [][]string {
 }
 
 // page fetches up to limit dead letters, starting at ID from in the dead-letter topic at.
-func (p *dlqFlags) page(ctx context.Context, client *adminclient.Client, at, from string, limit int) (page api.DeadLetterPage, err error) {
+func (f *dlqFlags) page(ctx context.Context, client *adminclient.Client, at, from string, limit int) (page api.DeadLetterPage, err error) {
 	v := url.Values{}
-	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(limit)} {
+	for name, value := range map[string]string{"topic": f.topic, "at": at, "from": from, "reason": f.reason, "n": strconv.Itoa(limit)} {
 		if value != "" {
 			v.Set(name, value)
 		}

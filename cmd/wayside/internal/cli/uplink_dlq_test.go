@@ -94,8 +94,8 @@ func TestDLQRetryAllPagesAndStopsWhenOffline(t *testing.T) {
 		w.Write(marshal(t, answer))
 	}))
 	defer server.Close()
-	o := run(t, "", "uplink", "dlq", "retry", "--all", "--admin", server.URL)
-	o.want(t, exit.Failure, "1:1: sent to x\n1 message processed\n", "wayside: retry failed, message kept: 1:2: too large\nwayside: retry failed, message kept: 1:3: no link\n")
+	res := run(t, "", "uplink", "dlq", "retry", "--all", "--admin", server.URL)
+	res.want(t, exit.Failure, "1:1: sent to x\n1 message processed\n", "wayside: retry failed, message kept: 1:2: too large\nwayside: retry failed, message kept: 1:3: no link\n")
 	if requests != "a1:2 b1:1 b1:3 " {
 		t.Errorf("unexpected retry requests: %s", requests)
 	}

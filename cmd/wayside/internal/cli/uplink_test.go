@@ -52,8 +52,8 @@ func checkReport(t *testing.T, e *testBroker) {
 	if r.EdgeID != "pump-7" || r.Routes != 2 || len(r.Topics) != 2 || r.Sent < 4 || r.DeadLetters != 0 {
 		t.Errorf("unexpected status: %+v", r)
 	}
-	o := run(t, "", "status", "--admin", e.admin)
-	o.want(t, exit.OK, "persistent://public/default/temperature -> persistent://public/default/pump-7-temperature: ", "")
+	res := run(t, "", "status", "--admin", e.admin)
+	res.want(t, exit.OK, "persistent://public/default/temperature -> persistent://public/default/pump-7-temperature: ", "")
 	response, err := http.Get(e.admin + "/metrics")
 	if err != nil {
 		t.Fatal(err)

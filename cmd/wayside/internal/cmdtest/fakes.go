@@ -33,19 +33,19 @@ func ListenNotifySocket(t *testing.T, watchdogUsec string) *NotifySocket {
 }
 
 // looks up the environment variables that systemd would set.
-func (m *NotifySocket) Env(name string) (string, bool) {
-	value, ok := m.env[name]
+func (s *NotifySocket) Env(name string) (string, bool) {
+	value, ok := s.env[name]
 	return value, ok
 }
 
 // Receive returns the next message, or "" on timeout.
-func (m *NotifySocket) Receive(within time.Duration) string {
-	m.t.Helper()
-	_ = m.conn.SetReadDeadline(time.Now().Add(within))
+func (s *NotifySocket) Receive(within time.Duration) string {
+	s.t.Helper()
+	_ = s.conn.SetReadDeadline(time.Now().Add(within))
 	b := make([]byte, 100)
-	n, err := m.conn.Read(b)
+	n, err := s.conn.Read(b)
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		m.t.Fatal(err)
+		s.t.Fatal(err)
 	}
 	return string(b[:n])
 }

@@ -30,11 +30,11 @@ type FieldError struct {
 	message string
 }
 
-func (p FieldError) String() string {
-	if p.path == "" {
-		return fmt.Sprintf("%v: %s", p.pos, p.message)
+func (e FieldError) String() string {
+	if e.path == "" {
+		return fmt.Sprintf("%v: %s", e.pos, e.message)
 	}
-	return fmt.Sprintf("%v: %s: %s", p.pos, p.path, p.message)
+	return fmt.Sprintf("%v: %s: %s", e.pos, e.path, e.message)
 }
 
 // decoder applies a YAML document or a flag to a configuration. It collects all errors instead of
@@ -46,24 +46,24 @@ type decoder struct {
 	errs    []FieldError
 }
 
-func (r *decoder) report(n *yaml.Node, path, format string, args ...any) {
-	r.errs = append(r.errs, FieldError{r.position(n), path, fmt.Sprintf(format, args...)})
+func (d *decoder) report(n *yaml.Node, path, format string, args ...any) {
+	d.errs = append(d.errs, FieldError{d.position(n), path, fmt.Sprintf(format, args...)})
 }
 
-func (r *decoder) position(n *yaml.Node) Position {
+func (d *decoder) position(n *yaml.Node) Position {
 	if n.Line == 0 {
-		return Position{source: r.source}
+		return Position{source: d.source}
 	}
-	return Position{r.source, n.Line, n.Column}
+	return Position{d.source, n.Line, n.Column}
 }
 
 // readGroup decodes a mapping of keys and nested groups into to. A null node changes nothing.
-func readGroup[T any](r *decoder, to T, n *yaml.Node, prefix, group string, keys []field[T]) {
+func readGroup[T any](d *decoder, to T, n *yaml.Node, prefix, group string, keys []field[T]) {
 	if n.Kind == yaml.ScalarNode && n.Tag == "!!null" {
 		return
 	}
 	if n.Kind != yaml.MappingNode {
-		r.report(n, strings.TrimSuffix(prefix+group, "."), "expected a mapping, got %s", describe(n))
+		d.report(n, strings.TrimSuffix(prefix+group, "."), "expected a mapping, got %s", describe(n))
 		return
 	}
 	seen := map[string]int{}
@@ -71,53 +71,53 @@ func readGroup[T any](r *decoder, to T, n *yaml.Node, prefix, group string, keys
 		name, value := n.Content[i], n.Content[i+1]
 		path := join(group, name.Value)
 		if first, ok := seen[name.Value]; ok {
-			r.report(name, prefix+path, "duplicate key, first set on line %d", first)
+			d.report(name, prefix+path, "duplicate key, first set on line %d", first)
 			continue
 		}
 		seen[name.Value] = name.Line
-		readMember(r, to, name, value, prefix, path, keys)
+		readMember(d, to, name, value, prefix, path, keys)
 	}
 }
 
-func readMember[T any](r *decoder, to T, name, value *yaml.Node, prefix, path string, keys []field[T]) {
+func readMember[T any](d *decoder, to T, name, value *yaml.Node, prefix, path string, keys []field[T]) {
 	at := slices.IndexFunc(keys, func(k field[T]) bool { return k.path == path })
 	switch {
 	case value.Kind == yaml.AliasNode || value.Anchor != "":
-		r.report(value, prefix+path, "YAML anchors and aliases are not supported")
+		d.report(value, prefix+path, "YAML anchors and aliases are not supported")
 	case at >= 0:
-		readKey(r, to, value, prefix+path, keys[at])
+		readKey(d, to, value, prefix+path, keys[at])
 	case isGroup(keys, path):
-		readGroup(r, to, value, prefix, path, keys)
+		readGroup(d, to, value, prefix, path, keys)
 	default:
-		r.report(name, prefix+path, "unknown key%s", suggestKey(keys, prefix, path))
+		d.report(name, prefix+path, "unknown key%s", suggestKey(keys, prefix, path))
 	}
 }
 
 // readKey decodes one value. It checks the YAML type first, to distinguish `id: 12` from `id:
 // "12"`.
-func readKey[T any](r *decoder, to T, n *yaml.Node, path string, k field[T]) {
+func readKey[T any](d *decoder, to T, n *yaml.Node, path string, k field[T]) {
 	switch {
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
-		r.report(n, path, "missing value, expected %s", k.expected)
+		d.report(n, path, "missing value, expected %s", k.expected)
 		return
 	case !slices.Contains(k.tags, n.Tag) && k.secret: // do not print a numeric password
-		r.report(n, path, "invalid secret, expected %s", k.expected)
+		d.report(n, path, "invalid secret, expected %s", k.expected)
 		return
 	case !slices.Contains(k.tags, n.Tag):
-		r.report(n, path, "expected %s, got %s", k.expected, describe(n))
+		d.report(n, path, "expected %s, got %s", k.expected, describe(n))
 		return
 	}
-	r.origins[path] = r.position(n)
+	d.origins[path] = d.position(n)
 	if k.decodeList != nil {
-		k.decodeList(r, to, n, path)
+		k.decodeList(d, to, n, path)
 		return
 	}
-	text, err := r.expand(n.Value, k.secret)
+	text, err := d.expand(n.Value, k.secret)
 	if err == nil {
 		err = k.set(to, text)
 	}
 	if err != nil {
-		r.report(n, path, "%v", err)
+		d.report(n, path, "%v", err)
 	}
 }
 
@@ -125,7 +125,7 @@ var envReference = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)\}$`)
 
 // expand resolves a ${NAME} environment reference, which only secrets may use. Literal secrets are
 // rejected, because configuration files and command lines are often readable by other users.
-func (r *decoder) expand(text string, secret bool) (string, error) {
+func (d *decoder) expand(text string, secret bool) (string, error) {
 	match := envReference.FindStringSubmatch(text)
 	switch {
 	case !secret && match != nil:
@@ -135,7 +135,7 @@ func (r *decoder) expand(text string, secret bool) (string, error) {
 	case match == nil:
 		return "", fmt.Errorf("literal secrets are not allowed; use a ${NAME} environment reference or a file")
 	}
-	value, ok := r.env(match[1])
+	value, ok := d.env(match[1])
 	if !ok || value == "" {
 		return "", fmt.Errorf("%s is not set in the environment", match[1])
 	}
@@ -143,37 +143,37 @@ func (r *decoder) expand(text string, secret bool) (string, error) {
 }
 
 // readRoutes reads uplink.routes. Each route starts from the defaults.
-func readRoutes(r *decoder, to *Config, n *yaml.Node, path string) {
+func readRoutes(d *decoder, to *Config, n *yaml.Node, path string) {
 	to.Uplink.Routes = nil
 	for i, item := range n.Content {
 		route, prefix := defaultRoute(), fmt.Sprintf("%s[%d]", path, i)
-		before := len(r.errs)
-		readGroup(r, &route, item, prefix+".", "", routeFields())
-		if len(r.errs) == before {
-			r.checkRoute(item, prefix, route)
+		before := len(d.errs)
+		readGroup(d, &route, item, prefix+".", "", routeFields())
+		if len(d.errs) == before {
+			d.checkRoute(item, prefix, route)
 		}
-		r.origins[prefix] = r.position(item)
+		d.origins[prefix] = d.position(item)
 		to.Uplink.Routes = append(to.Uplink.Routes, route)
 	}
 }
 
 // readRoles reads auth.superuser_roles.
-func readRoles(r *decoder, to *Config, n *yaml.Node, path string) {
+func readRoles(d *decoder, to *Config, n *yaml.Node, path string) {
 	to.Auth.Superusers = nil
 	for i, item := range n.Content {
 		if item.Tag != "!!str" || item.Value == "" {
-			r.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a role name, got %s", describe(item))
+			d.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a role name, got %s", describe(item))
 		}
 		to.Auth.Superusers = append(to.Auth.Superusers, item.Value)
 	}
 }
 
 // readAdminHosts reads listen.admin_hosts.
-func readAdminHosts(r *decoder, to *Config, n *yaml.Node, path string) {
+func readAdminHosts(d *decoder, to *Config, n *yaml.Node, path string) {
 	to.Listen.AdminHosts = nil
 	for i, item := range n.Content {
 		if item.Tag != "!!str" || item.Value == "" || checkHost(item.Value) != nil || strings.Contains(item.Value, "*") {
-			r.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a host name without port or wildcard, got %s", describe(item))
+			d.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a host name without port or wildcard, got %s", describe(item))
 		}
 		to.Listen.AdminHosts = append(to.Listen.AdminHosts, item.Value)
 	}
@@ -194,14 +194,14 @@ func readDownlinks(r *decoder, to *Config, n *yaml.Node, path string) {
 	}
 }
 
-func (r *decoder) checkRoute(n *yaml.Node, path string, route Route) {
+func (d *decoder) checkRoute(n *yaml.Node, path string, route Route) {
 	switch {
 	case route.From == "":
-		r.report(n, path, "missing from, the topic or pattern to forward")
+		d.report(n, path, "missing from, the topic or pattern to forward")
 	case route.Forward == "acknowledged" && route.Subscription == "":
-		r.report(n, path, "missing subscription, which forward: acknowledged requires")
+		d.report(n, path, "missing subscription, which forward: acknowledged requires")
 	case route.Forward != "acknowledged" && route.Subscription != "":
-		r.report(n, path+".subscription", "requires forward: acknowledged")
+		d.report(n, path+".subscription", "requires forward: acknowledged")
 	}
 }
 

@@ -28,19 +28,19 @@ func (c *Config) Listeners() []ListenerSpec {
 
 // RemoteHint says how to accept remote Pulsar clients if this listener is the only one and is on
 // loopback. Otherwise it returns "".
-func (d *ListenerSpec) RemoteHint(c *Config, scope string) string {
-	if d.Key != "listen.pulsar" || scope != host.ScopeLocal || c.Listen.PulsarTLS != "" {
+func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
+	if l.Key != "listen.pulsar" || scope != host.ScopeLocal || c.Listen.PulsarTLS != "" {
 		return ""
 	}
 	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
 }
 
 // AuthMode describes how this listener authenticates clients. reach is its host.Scope.
-func (d *ListenerSpec) AuthMode(c *Config, scope string) string {
+func (l *ListenerSpec) AuthMode(c *Config, scope string) string {
 	switch {
 	case c.Auth.Enabled:
 		return "on"
-	case d.TLS && c.TLS.ClientCAFile != "":
+	case l.TLS && c.TLS.ClientCAFile != "":
 		return "client certificate, any valid one has full access"
 	case scope != host.ScopeLocal:
 		return "off, all clients have full access"

@@ -17,13 +17,13 @@ import (
 )
 
 // DataDir inspects the configured data directory. It creates the parents of the per-user default.
-func (s *Loaded) DataDir() (host.DataDir, error) {
-	if s.perUser {
-		if err := os.MkdirAll(filepath.Dir(s.Storage.Path), 0o700); err != nil {
-			return host.DataDir{}, exit.New(exit.Failure, "cannot create the data directory", s.Storage.Path, exit.OSReason(err)+"; choose another directory with --data")
+func (l *Loaded) DataDir() (host.DataDir, error) {
+	if l.perUser {
+		if err := os.MkdirAll(filepath.Dir(l.Storage.Path), 0o700); err != nil {
+			return host.DataDir{}, exit.New(exit.Failure, "cannot create the data directory", l.Storage.Path, exit.OSReason(err)+"; choose another directory with --data")
 		}
 	}
-	return host.InspectDataDir(s.Storage.Path)
+	return host.InspectDataDir(l.Storage.Path)
 }
 
 // maxConfigFile bounds the size of a configuration file, in bytes.
@@ -80,28 +80,28 @@ func exitError(errs []FieldError) error {
 
 // readFile returns an error if the file is unreadable or empty. Other errors are collected in
 // r.errs.
-func (r *decoder) readFile(to *Config) error {
-	data, err := readBounded(r.source)
+func (d *decoder) readFile(to *Config) error {
+	data, err := readBounded(d.source)
 	if err != nil {
 		return err
 	}
-	return r.readText(to, data)
+	return d.readText(to, data)
 }
 
-func (r *decoder) readText(to *Config, data []byte) error {
+func (d *decoder) readText(to *Config, data []byte) error {
 	var document, second yaml.Node
 	decoder := yaml.NewDecoder(strings.NewReader(string(data)))
 	err := decoder.Decode(&document)
 	switch {
 	case errors.Is(err, io.EOF):
-		return exit.New(exit.Usage, "configuration file is empty", r.source, "set at least one key, or omit -c to use the defaults")
+		return exit.New(exit.Usage, "configuration file is empty", d.source, "set at least one key, or omit -c to use the defaults")
 	case err != nil:
-		r.errs = syntaxErrors(r.source, string(data), err)
+		d.errs = syntaxErrors(d.source, string(data), err)
 		return nil
 	}
-	readGroup(r, to, document.Content[0], "", "", allFields())
+	readGroup(d, to, document.Content[0], "", "", allFields())
 	if err := decoder.Decode(&second); err == nil {
-		r.report(&second, "", "multiple YAML documents are not supported")
+		d.report(&second, "", "multiple YAML documents are not supported")
 	}
 	return nil
 }
@@ -144,15 +144,15 @@ func syntaxErrors(source, text string, err error) []FieldError {
 }
 
 // readOverride sets one key from a flag. A scalar is used verbatim, and a list is parsed as YAML.
-func (r *decoder) readOverride(to *Config, o Override) {
+func (d *decoder) readOverride(to *Config, o Override) {
 	keys, at := allFields(), &yaml.Node{}
 	i := slices.IndexFunc(keys, func(k field[*Config]) bool { return k.path == o.Path })
 	switch {
 	case i < 0 && isGroup(keys, o.Path):
-		r.report(at, o.Path, "is a section; specify one of its keys")
+		d.report(at, o.Path, "is a section; specify one of its keys")
 		return
 	case i < 0:
-		r.report(at, o.Path, "unknown key%s", suggestKey(keys, "", o.Path))
+		d.report(at, o.Path, "unknown key%s", suggestKey(keys, "", o.Path))
 		return
 	}
 	k := keys[i]
@@ -160,13 +160,13 @@ func (r *decoder) readOverride(to *Config, o Override) {
 	if k.decodeList != nil {
 		var document yaml.Node
 		if err := yaml.Unmarshal([]byte(o.Value), &document); err != nil || len(document.Content) == 0 {
-			r.report(at, o.Path, "expected %s in YAML syntax", k.expected)
+			d.report(at, o.Path, "expected %s in YAML syntax", k.expected)
 			return
 		}
 		value = document.Content[0]
 		clearPositions(value)
 	}
-	readKey(r, to, value, o.Path, k)
+	readKey(d, to, value, o.Path, k)
 }
 
 // clearPositions removes line and column numbers, which are meaningless for a flag.
@@ -178,8 +178,8 @@ func clearPositions(n *yaml.Node) {
 }
 
 // origin returns the position at which a key was set.
-func (s *Loaded) origin(path string) Position {
-	if at, ok := s.origins[path]; ok {
+func (l *Loaded) origin(path string) Position {
+	if at, ok := l.origins[path]; ok {
 		return at
 	}
 	return Position{source: "default"}
@@ -187,20 +187,20 @@ func (s *Loaded) origin(path string) Position {
 
 // UseUserDataDir switches to the per-user data directory if storage.path is not set and this user
 // cannot use the system-wide default.
-func (s *Loaded) UseUserDataDir(env func(string) (string, bool)) {
-	if _, configured := s.origins["storage.path"]; configured {
+func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
+	if _, configured := l.origins["storage.path"]; configured {
 		return
 	}
-	if dir := host.UserDataDir(s.Storage.Path, os.Geteuid(), env); dir != "" {
-		s.Storage.Path, s.perUser = dir, true
-		s.origins["storage.path"] = Position{source: "default for this user"}
+	if dir := host.UserDataDir(l.Storage.Path, os.Geteuid(), env); dir != "" {
+		l.Storage.Path, l.perUser = dir, true
+		l.origins["storage.path"] = Position{source: "default for this user"}
 	}
 }
 
 // Source returns the configuration's file name, or "built-in defaults".
-func (s *Loaded) Source() string {
-	if s.file == "" {
+func (l *Loaded) Source() string {
+	if l.file == "" {
 		return "built-in defaults"
 	}
-	return s.file
+	return l.file
 }

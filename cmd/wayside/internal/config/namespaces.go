@@ -39,46 +39,46 @@ func namespaceFields() []field[*Namespace] {
 	}
 }
 
-func readNamespaces(r *decoder, to *Config, n *yaml.Node, path string) {
+func readNamespaces(d *decoder, to *Config, n *yaml.Node, path string) {
 	to.Namespaces = nil
 	seen := map[string]bool{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		name, group := n.Content[i], n.Content[i+1]
 		ns, prefix := Namespace{Name: name.Value}, join(path, name.Value)
-		readGroup(r, &ns, group, prefix+".", "", namespaceFields())
+		readGroup(d, &ns, group, prefix+".", "", namespaceFields())
 		for k := 0; k < len(group.Content); k += 2 {
 			ns.ExplicitKeys = append(ns.ExplicitKeys, group.Content[k].Value)
 		}
 		slices.Sort(ns.ExplicitKeys)
 		switch tenant, local, _ := strings.Cut(ns.Name, "/"); {
 		case !edge.ValidPart(tenant) || !edge.ValidPart(local):
-			r.report(name, prefix, "expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'")
+			d.report(name, prefix, "expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'")
 		case seen[ns.Name]:
-			r.report(name, prefix, "duplicate namespace")
+			d.report(name, prefix, "duplicate namespace")
 		case ns.isSet("when_full") && !ns.isSet("quota"):
-			r.report(name, prefix+".when_full", "requires quota")
+			d.report(name, prefix+".when_full", "requires quota")
 		}
-		seen[ns.Name], r.origins[prefix] = true, r.position(name)
+		seen[ns.Name], d.origins[prefix] = true, d.position(name)
 		to.Namespaces = append(to.Namespaces, ns)
 	}
 }
 
 func (n *Namespace) isSet(key string) bool { return slices.Contains(n.ExplicitKeys, key) }
 
-func (s *Loaded) printNamespaces(w io.Writer, name string) {
-	if len(s.Namespaces) == 0 {
-		printLine(w, name+" {}", s.origin("namespaces"))
+func (l *Loaded) printNamespaces(w io.Writer, name string) {
+	if len(l.Namespaces) == 0 {
+		printLine(w, name+" {}", l.origin("namespaces"))
 		return
 	}
 	fmt.Fprintln(w, name)
-	for _, ns := range s.Namespaces {
+	for _, ns := range l.Namespaces {
 		var members []string
 		for _, k := range namespaceFields() {
 			if ns.isSet(k.path) {
 				members = append(members, k.path+": "+k.get(&ns))
 			}
 		}
-		printLine(w, "  "+strconv.Quote(ns.Name)+": {"+strings.Join(members, ", ")+"}", s.origin(join("namespaces", ns.Name)))
+		printLine(w, "  "+strconv.Quote(ns.Name)+": {"+strings.Join(members, ", ")+"}", l.origin(join("namespaces", ns.Name)))
 	}
 }
 

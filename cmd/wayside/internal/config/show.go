@@ -10,7 +10,7 @@ import (
 )
 
 // Print writes the effective configuration as YAML, with the source of each value in a comment.
-func (s *Loaded) Print(w io.Writer) {
+func (l *Loaded) Print(w io.Writer) {
 	group := ""
 	for _, k := range allFields() {
 		indent := ""
@@ -20,7 +20,7 @@ func (s *Loaded) Print(w io.Writer) {
 				fmt.Fprintf(w, "%s%s:\n", indent, part)
 			}
 			if depth == k.path {
-				s.printField(w, indent+part+":", k)
+				l.printField(w, indent+part+":", k)
 			}
 			indent += "  "
 		}
@@ -28,29 +28,29 @@ func (s *Loaded) Print(w io.Writer) {
 	}
 }
 
-func (s *Loaded) printField(w io.Writer, name string, k field[*Config]) {
+func (l *Loaded) printField(w io.Writer, name string, k field[*Config]) {
 	switch k.path {
 	case "namespaces":
-		s.printNamespaces(w, name)
+		l.printNamespaces(w, name)
 		return
 	case "uplink.routes":
-		printList(s, w, name, k.path, s.Uplink.Routes, routeFields())
+		printList(l, w, name, k.path, l.Uplink.Routes, routeFields())
 		return
 	case "uplink.downlinks":
-		printList(s, w, name, k.path, s.Uplink.Downlinks, downlinkFields())
+		printList(l, w, name, k.path, l.Uplink.Downlinks, downlinkFields())
 		return
 	}
-	value := yamlScalar(k.tags, k.get(&s.Config))
-	if k.secret && k.get(&s.Config) != "" {
+	value := yamlScalar(k.tags, k.get(&l.Config))
+	if k.secret && k.get(&l.Config) != "" {
 		value = `"***"`
 	}
-	printLine(w, name+" "+value, s.origin(k.path))
+	printLine(w, name+" "+value, l.origin(k.path))
 }
 
 // printList prints a list of mappings, one per line.
-func printList[T any](s *Loaded, w io.Writer, name, path string, list []T, keys []field[*T]) {
+func printList[T any](cfg *Loaded, w io.Writer, name, path string, list []T, keys []field[*T]) {
 	if len(list) == 0 {
-		printLine(w, name+" []", s.origin(path))
+		printLine(w, name+" []", cfg.origin(path))
 		return
 	}
 	fmt.Fprintln(w, name)
@@ -62,7 +62,7 @@ func printList[T any](s *Loaded, w io.Writer, name, path string, list []T, keys 
 				members = append(members, k.path+": "+yamlScalar(k.tags, text))
 			}
 		}
-		at := s.origin(fmt.Sprintf("%s[%d]", path, i))
+		at := cfg.origin(fmt.Sprintf("%s[%d]", path, i))
 		printLine(w, fmt.Sprintf("%s  - {%s}", indent, strings.Join(members, ", ")), at)
 	}
 }

@@ -9,29 +9,29 @@ import (
 )
 
 // validate checks the constraints that involve more than one key.
-func (s *Loaded) validate() []FieldError {
+func (l *Loaded) validate() []FieldError {
 	var found []FieldError
 	report := func(path, format string, args ...any) {
-		found = append(found, FieldError{s.origin(path), path, fmt.Sprintf(format, args...)})
+		found = append(found, FieldError{l.origin(path), path, fmt.Sprintf(format, args...)})
 	}
-	if s.Storage.FileLimit != 0 && s.Storage.FileLimit < s.Storage.Quota {
-		report("storage.file_limit", "%s is less than storage.quota (%s)", units.FormatSize(s.Storage.FileLimit), units.FormatSize(s.Storage.Quota))
+	if l.Storage.FileLimit != 0 && l.Storage.FileLimit < l.Storage.Quota {
+		report("storage.file_limit", "%s is less than storage.quota (%s)", units.FormatSize(l.Storage.FileLimit), units.FormatSize(l.Storage.Quota))
 	}
-	if s.Limits.MessageSize > s.Limits.Memory/4 {
-		report("limits.message_size", "%s exceeds a quarter of limits.memory (%s)", units.FormatSize(s.Limits.MessageSize), units.FormatSize(s.Limits.Memory))
+	if l.Limits.MessageSize > l.Limits.Memory/4 {
+		report("limits.message_size", "%s exceeds a quarter of limits.memory (%s)", units.FormatSize(l.Limits.MessageSize), units.FormatSize(l.Limits.Memory))
 	}
-	if minimum := s.Uplink.InFlight * max(s.Uplink.BatchSize*memoryPerByte, s.Uplink.BatchCount*memoryPerMessage); minimum > s.Limits.Memory {
-		report("limits.memory", "%s is too small for uplink.batch, which needs %dMiB", units.FormatSize(s.Limits.Memory), (minimum-1)>>20+1)
+	if minimum := l.Uplink.InFlight * max(l.Uplink.BatchSize*memoryPerByte, l.Uplink.BatchCount*memoryPerMessage); minimum > l.Limits.Memory {
+		report("limits.memory", "%s is too small for uplink.batch, which needs %dMiB", units.FormatSize(l.Limits.Memory), (minimum-1)>>20+1)
 	}
-	s.checkListeners(report)
-	s.checkAuth(report)
-	s.checkUplink(report)
+	l.checkListeners(report)
+	l.checkAuth(report)
+	l.checkUplink(report)
 	return found
 }
 
-func (s *Loaded) checkUplink(report func(path, format string, args ...any)) {
-	u := s.Uplink
-	_, urlGiven := s.origins["uplink.url"]
+func (l *Loaded) checkUplink(report func(path, format string, args ...any)) {
+	u := l.Uplink
+	_, urlGiven := l.origins["uplink.url"]
 	switch {
 	case len(u.Routes) > 0 && !urlGiven:
 		report("uplink.routes", "requires uplink.url (set it to \"\" to disable the uplink)")
@@ -41,33 +41,33 @@ func (s *Loaded) checkUplink(report func(path, format string, args ...any)) {
 		report("uplink.url", "requires at least one entry in uplink.routes or uplink.downlinks")
 	}
 	if len(u.Routes)+len(u.Downlinks) > 0 {
-		s.checkRoutes(report)
+		l.checkRoutes(report)
 	}
-	s.checkUplinkAuth(report)
+	l.checkUplinkAuth(report)
 }
 
 // checkListeners checks that addresses are distinct and that the TLS keys match the listeners.
-func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
+func (l *Loaded) checkListeners(report func(path, format string, args ...any)) {
 	taken, tlsKey := map[string]string{}, ""
-	for _, d := range s.Listeners() {
-		if other := taken[d.Address]; other != "" && !strings.HasSuffix(d.Address, ":0") {
-			report(d.Key, "%s is already used by %s", d.Address, other)
+	for _, spec := range l.Listeners() {
+		if other := taken[spec.Address]; other != "" && !strings.HasSuffix(spec.Address, ":0") {
+			report(spec.Key, "%s is already used by %s", spec.Address, other)
 		}
-		taken[d.Address] = d.Key
-		if d.TLS {
-			tlsKey = d.Key
+		taken[spec.Address] = spec.Key
+		if spec.TLS {
+			tlsKey = spec.Key
 		}
 	}
-	if s.Listen.Pulsar == "" && s.Listen.PulsarTLS == "" {
+	if l.Listen.Pulsar == "" && l.Listen.PulsarTLS == "" {
 		report("listen.pulsar", "must be set unless listen.pulsar_tls is set")
 	}
-	for _, f := range []struct{ path, value string }{{"tls.cert_file", s.TLS.CertFile}, {"tls.key_file", s.TLS.KeyFile}} {
+	for _, f := range []struct{ path, value string }{{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}} {
 		if tlsKey != "" && f.value == "" {
 			report(tlsKey, "requires %s", f.path)
 		}
 	}
 	for _, f := range []struct{ path, value string }{
-		{"tls.cert_file", s.TLS.CertFile}, {"tls.key_file", s.TLS.KeyFile}, {"tls.client_ca_file", s.TLS.ClientCAFile},
+		{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}, {"tls.client_ca_file", l.TLS.ClientCAFile},
 	} {
 		if tlsKey == "" && f.value != "" {
 			report(f.path, "requires listen.pulsar_tls or listen.admin_tls")
@@ -76,16 +76,16 @@ func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
 }
 
 // checkAuth checks that some client can authenticate, and that no auth key is silently ignored.
-func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
-	a := &s.Auth
-	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+s.TLS.ClientCAFile == "" {
+func (l *Loaded) checkAuth(report func(path, format string, args ...any)) {
+	a := &l.Auth
+	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+l.TLS.ClientCAFile == "" {
 		report("auth.enabled", "requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
 	}
 	if a.Metrics && !a.Enabled {
 		report("auth.authenticate_metrics", "requires auth.enabled: true")
 	}
-	s.checkJWKS(report)
-	if _, isSet := s.origins["auth.enabled"]; isSet {
+	l.checkJWKS(report)
+	if _, isSet := l.origins["auth.enabled"]; isSet {
 		return
 	}
 	for _, f := range []struct{ path, value string }{
@@ -99,9 +99,9 @@ func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 	}
 }
 
-func (s *Loaded) checkJWKS(report func(path, format string, args ...any)) {
+func (l *Loaded) checkJWKS(report func(path, format string, args ...any)) {
 	const needsJWKS = "requires auth.token.jwks_file or auth.token.jwks_url"
-	switch a := &s.Auth; {
+	switch a := &l.Auth; {
 	case a.JWKSFile != "" && a.JWKSURL != "":
 		report("auth.token.jwks_url", "cannot be combined with auth.token.jwks_file")
 	case a.JWKSFile+a.JWKSURL != "":
@@ -125,11 +125,11 @@ var uplinkAuthMethods = []struct{ group, required string }{
 }
 
 // checkUplinkAuth checks that at most one authentication method is set and that it is complete.
-func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) {
+func (l *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) {
 	set := map[string]bool{}
 	var order []string
 	for _, k := range uplinkFields() {
-		if k.decodeList == nil && k.get(&s.Config) != "" {
+		if k.decodeList == nil && k.get(&l.Config) != "" {
 			set[k.path] = true
 			order = append(order, k.path)
 		}
@@ -150,7 +150,7 @@ func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 			break
 		}
 	}
-	switch u := &s.Uplink; {
+	switch u := &l.Uplink; {
 	case u.CertFile != "" && u.KeyFile == "":
 		report("uplink.auth.tls.cert_file", "requires uplink.auth.tls.key_file")
 	case u.Password != "" && u.PasswordFile != "":
@@ -158,22 +158,22 @@ func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 	case u.User != "" && u.Password+u.PasswordFile == "":
 		report("uplink.auth.basic.user", "requires uplink.auth.basic.password_file")
 	}
-	if s.Uplink.URL == "" || strings.HasPrefix(s.Uplink.URL, "pulsar+ssl://") {
+	if l.Uplink.URL == "" || strings.HasPrefix(l.Uplink.URL, "pulsar+ssl://") {
 		return
 	}
 	for _, path := range []string{"uplink.auth.tls.cert_file", "uplink.tls.ca_file", "uplink.tls.server_name"} {
 		if set[path] {
-			report(path, "requires a pulsar+ssl:// URL, but uplink.url is %s", s.Uplink.URL)
+			report(path, "requires a pulsar+ssl:// URL, but uplink.url is %s", l.Uplink.URL)
 		}
 	}
 }
 
 // checkRoutes validates each route and downlink alone, so that errors have a position, and then all
 // together to detect duplicate names and loops.
-func (s *Loaded) checkRoutes(report func(path, format string, args ...any)) {
-	o := UplinkOptions(&s.Config, "edge")
-	if s.Edge.ID != "" {
-		o.EdgeID = s.Edge.ID
+func (l *Loaded) checkRoutes(report func(path, format string, args ...any)) {
+	o := UplinkOptions(&l.Config, "edge")
+	if l.Edge.ID != "" {
+		o.EdgeID = l.Edge.ID
 	}
 	valid := true
 	for i := range o.Routes {

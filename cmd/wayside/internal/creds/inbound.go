@@ -63,11 +63,11 @@ func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 }
 
 // Certificate returns the server certificate, or nil.
-func (w *Inbound) Certificate() *x509.Certificate {
-	if w.TLS.KeyPair == nil {
+func (in *Inbound) Certificate() *x509.Certificate {
+	if in.TLS.KeyPair == nil {
 		return nil
 	}
-	pem, err := w.TLS.KeyPair()
+	pem, err := in.TLS.KeyPair()
 	if err != nil {
 		return nil // reported when the files were first read
 	}
@@ -77,19 +77,19 @@ func (w *Inbound) Certificate() *x509.Certificate {
 
 // Warnings reports invalid files, JWKS fetch errors and a server certificate that is expired or not
 // yet valid.
-func (w *Inbound) Warnings() (all []string) {
-	if c := w.Certificate(); c != nil {
+func (in *Inbound) Warnings() (all []string) {
+	if c := in.Certificate(); c != nil {
 		if text := listener.ExplainValidity("the server certificate for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
 			all = append(all, text)
 		}
 	}
-	for _, f := range w.Files {
+	for _, f := range in.Files {
 		if text := f.Warning(); text != "" {
 			all = append(all, text)
 		}
 	}
-	if w.JWKS != nil {
-		if text := w.JWKS.warning(); text != "" {
+	if in.JWKS != nil {
+		if text := in.JWKS.warning(); text != "" {
 			all = append(all, text)
 		}
 	}

@@ -67,12 +67,12 @@ type incident struct {
 	durable bool // not stored, because the source reports it again after a restart
 }
 
-func (n *incident) problem() edge.Problem {
-	message := n.Message
-	if n.Unit != "" {
-		message = units.Count(n.Count, n.Unit) + " " + message
+func (i *incident) problem() edge.Problem {
+	message := i.Message
+	if i.Unit != "" {
+		message = units.Count(i.Count, i.Unit) + " " + message
 	}
-	return edge.Problem{Code: n.Code, Severity: n.Severity, Count: n.Count, Message: fmt.Sprintf("%s (as of %s)", message, n.Last.UTC().Format(time.RFC3339))}
+	return edge.Problem{Code: i.Code, Severity: i.Severity, Count: i.Count, Message: fmt.Sprintf("%s (as of %s)", message, i.Last.UTC().Format(time.RFC3339))}
 }
 
 // healthMonitor turns the counters of incidents, which start at zero in every process, into

@@ -22,9 +22,9 @@ func (l *listeners) byKey(key string) *net.Listener {
 	}[key]
 }
 
-func listen(s *config.Loaded) (l listeners, err error) {
-	for _, d := range s.Listeners() {
-		if *l.byKey(d.Key), err = host.Listen(d.Address, d.Key, d.Flag); err != nil {
+func listen(cfg *config.Loaded) (l listeners, err error) {
+	for _, spec := range cfg.Listeners() {
+		if *l.byKey(spec.Key), err = host.Listen(spec.Address, spec.Key, spec.Flag); err != nil {
 			l.close()
 			return l, err
 		}
@@ -42,10 +42,10 @@ func (l *listeners) close() {
 
 // logAddresses logs each listener's address, scope and authentication mode.
 func (l *listeners) logAddresses(log *slog.Logger, c *config.Config) {
-	for _, d := range c.Listeners() {
-		at := (*l.byKey(d.Key)).Addr()
-		args := []any{"for", strings.TrimPrefix(d.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", d.AuthMode(c, host.Scope(at))}
-		if hint := d.RemoteHint(c, host.Scope(at)); hint != "" {
+	for _, spec := range c.Listeners() {
+		at := (*l.byKey(spec.Key)).Addr()
+		args := []any{"for", strings.TrimPrefix(spec.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", spec.AuthMode(c, host.Scope(at))}
+		if hint := spec.RemoteHint(c, host.Scope(at)); hint != "" {
 			args = append(args, "hint", hint)
 		}
 		log.Info("listening", args...)

@@ -139,16 +139,16 @@ type shutdownStep struct {
 	stop func(context.Context) error
 }
 
-func (k *shutdownStack) push(name string, stop func(context.Context) error) {
-	k.steps = append(k.steps, shutdownStep{name, stop})
+func (s *shutdownStack) push(name string, stop func(context.Context) error) {
+	s.steps = append(s.steps, shutdownStep{name, stop})
 }
 
 // stop calls each step once, in reverse order, and continues after errors.
-func (k *shutdownStack) stop(ctx context.Context) error {
+func (s *shutdownStack) stop(ctx context.Context) error {
 	var errs []error
-	for len(k.steps) > 0 {
-		last := k.steps[len(k.steps)-1]
-		k.steps = k.steps[:len(k.steps)-1]
+	for len(s.steps) > 0 {
+		last := s.steps[len(s.steps)-1]
+		s.steps = s.steps[:len(s.steps)-1]
 		if err := last.stop(ctx); err != nil {
 			errs = append(errs, fmt.Errorf("stop %s: %w", last.name, err))
 		}

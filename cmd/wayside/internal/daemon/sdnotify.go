@@ -38,18 +38,18 @@ func newSDNotifier(env func(string) (string, bool), log *slog.Logger) *sdNotifie
 	return v
 }
 
-func (v *sdNotifier) notify(state string) {
-	if _, err := v.conn.Write([]byte(state)); err != nil {
-		v.log.Warn("failed to notify systemd", "state", state, "err", err)
+func (n *sdNotifier) notify(state string) {
+	if _, err := n.conn.Write([]byte(state)); err != nil {
+		n.log.Warn("failed to notify systemd", "state", state, "err", err)
 	}
 }
 
 // runWatchdog sends a keepalive after each successful ping until ctx ends.
-func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error))) {
-	if v.watchdogTimeout <= 0 {
+func (n *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error))) {
+	if n.watchdogTimeout <= 0 {
 		return
 	}
-	ticker := time.NewTicker(v.watchdogTimeout / 4)
+	ticker := time.NewTicker(n.watchdogTimeout / 4)
 	defer ticker.Stop()
 	result := make(chan error, 1)
 	for {
@@ -57,7 +57,7 @@ func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error)
 		select {
 		case err := <-result:
 			if err == nil {
-				v.notify("WATCHDOG=1")
+				n.notify("WATCHDOG=1")
 			}
 		case <-ctx.Done():
 			return

@@ -128,11 +128,11 @@ type batchCodec struct {
 }
 
 // Keys implements edge.BatchCodec.
-func (o *batchCodec) Keys(data []byte, visit func(edge.MessageKey)) error {
-	return o.unpacker.Keys(data, o.limit, func(k wire.MessageKey) { visit(edge.MessageKey(k)) })
+func (c *batchCodec) Keys(data []byte, visit func(edge.MessageKey)) error {
+	return c.unpacker.Keys(data, c.limit, func(k wire.MessageKey) { visit(edge.MessageKey(k)) })
 }
 
 // FilterBatch implements edge.BatchCodec.
-func (o *batchCodec) FilterBatch(data []byte, keep func(index int) bool) ([]byte, error) {
-	return o.unpacker.FilterBatch(data, o.limit, keep)
+func (c *batchCodec) FilterBatch(data []byte, keep func(index int) bool) ([]byte, error) {
+	return c.unpacker.FilterBatch(data, c.limit, keep)
 }

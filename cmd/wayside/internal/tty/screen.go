@@ -61,56 +61,56 @@ func terminalFD(stream any) int {
 }
 
 // Close restores the terminal mode and moves the cursor below the last frame.
-func (t *Screen) Close() error {
-	if t.outFD >= 0 && t.displayed != nil {
-		fmt.Fprintf(t.out, "\x1b[%d;1H\x1b[?25h\r\n", max(len(t.displayed), 1))
+func (s *Screen) Close() error {
+	if s.outFD >= 0 && s.displayed != nil {
+		fmt.Fprintf(s.out, "\x1b[%d;1H\x1b[?25h\r\n", max(len(s.displayed), 1))
 	}
-	if t.savedState == nil {
+	if s.savedState == nil {
 		return nil
 	}
-	return term.Restore(t.inFD, t.savedState)
+	return term.Restore(s.inFD, s.savedState)
 }
 
 // Size returns the terminal's size, or 0, 0 if the output is not a terminal.
-func (t *Screen) Size() (width, height int) {
-	if t.outFD < 0 {
+func (s *Screen) Size() (width, height int) {
+	if s.outFD < 0 {
 		return 0, 0
 	}
 	width, height = defaultWidth, defaultHeight
-	if w, h, err := term.GetSize(t.outFD); err == nil && w > 0 && h > 0 {
+	if w, h, err := term.GetSize(s.outFD); err == nil && w > 0 && h > 0 {
 		width, height = w, h
 	}
-	if width != t.width || height != t.height {
-		t.width, t.height, t.displayed = width, height, nil
+	if width != s.width || height != s.height {
+		s.width, s.height, s.displayed = width, height, nil
 	}
 	return width, height
 }
 
 // Draw displays a frame. On a terminal it rewrites only the lines that changed.
-func (t *Screen) Draw(lines []string) error {
+func (s *Screen) Draw(lines []string) error {
 	var b strings.Builder
 	switch {
-	case t.outFD < 0:
+	case s.outFD < 0:
 		b.WriteString(strings.Join(lines, "\n") + "\n\n")
-	case t.displayed == nil:
+	case s.displayed == nil:
 		b.WriteString("\x1b[?25l\x1b[2J")
 	}
-	if t.outFD >= 0 {
-		for i := range max(len(lines), len(t.displayed)) {
+	if s.outFD >= 0 {
+		for i := range max(len(lines), len(s.displayed)) {
 			line, old := "", ""
 			if i < len(lines) {
 				line = lines[i]
 			}
-			if i < len(t.displayed) {
-				old = t.displayed[i]
+			if i < len(s.displayed) {
+				old = s.displayed[i]
 			}
 			if line != old {
 				fmt.Fprintf(&b, "\x1b[%d;1H\x1b[K%s", i+1, line)
 			}
 		}
-		t.displayed = lines
+		s.displayed = lines
 	}
-	_, err := io.WriteString(t.out, b.String())
+	_, err := io.WriteString(s.out, b.String())
 	return err
 }
 

@@ -26,16 +26,16 @@ type Receiver struct {
 func newReceiver(wanted int) *Receiver { return &Receiver{wanted: wanted, full: make(chan struct{})} }
 
 // WritableBytes implements edge.Receiver.
-func (c *Receiver) WritableBytes() int { return 1 << 20 }
+func (r *Receiver) WritableBytes() int { return 1 << 20 }
 
 // Deliver implements edge.Receiver.
-func (c *Receiver) Deliver(d edge.Delivery) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (r *Receiver) Deliver(d edge.Delivery) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	d.Lease.Release()
-	c.Deliveries = append(c.Deliveries, d)
-	if len(c.Deliveries) == c.wanted {
-		close(c.full)
+	r.Deliveries = append(r.Deliveries, d)
+	if len(r.Deliveries) == r.wanted {
+		close(r.full)
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 // fakeListener has a port and accepts nothing.
 type fakeListener struct{ port int }
 
-func (a fakeListener) Addr() net.Addr { return &net.TCPAddr{Port: a.port} }
+func (l fakeListener) Addr() net.Addr { return &net.TCPAddr{Port: l.port} }
 
 func (fakeListener) Accept() (net.Conn, error) { return nil, net.ErrClosed }
 

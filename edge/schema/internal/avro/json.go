@@ -36,22 +36,22 @@ func TooDeep(data []byte) bool { return depth(data) > maxDepth }
 
 // depth returns the maximum nesting of brackets outside strings.
 func depth(data []byte) int {
-	deep, most, text := 0, 0, false
+	level, deepest, inString := 0, 0, false
 	for i := 0; i < len(data); i++ {
 		switch c := data[i]; {
-		case text && c == '\\':
+		case inString && c == '\\':
 			i++
 		case c == '"':
-			text = !text
-		case text:
+			inString = !inString
+		case inString:
 		case c == '{' || c == '[':
-			deep++
-			most = max(most, deep)
+			level++
+			deepest = max(deepest, level)
 		case c == '}' || c == ']':
-			deep--
+			level--
 		}
 	}
-	return most
+	return deepest
 }
 
 // stripComments replaces Java-style comments with spaces, up to the end of the top-level value, as
@@ -61,20 +61,20 @@ func stripComments(data []byte) []byte {
 		return data
 	}
 	data = bytes.Clone(data)
-	deep, text := 0, false
+	level, inString := 0, false
 	for i := 0; i < len(data); i++ {
 		switch c := data[i]; {
-		case text && c == '\\':
+		case inString && c == '\\':
 			i++
 		case c == '"':
-			if text = !text; !text && deep == 0 {
+			if inString = !inString; !inString && level == 0 {
 				return data
 			}
-		case text:
+		case inString:
 		case c == '{' || c == '[':
-			deep++
+			level++
 		case c == '}' || c == ']':
-			if deep--; deep <= 0 {
+			if level--; level <= 0 {
 				return data
 			}
 		case c == '/':

@@ -34,17 +34,17 @@ type field struct {
 	props      map[string]any
 }
 
-func (n *Schema) fullName() string {
-	if n.namespace == "" {
-		return n.name
+func (s *Schema) fullName() string {
+	if s.namespace == "" {
+		return s.name
 	}
-	return n.namespace + "." + n.name
+	return s.namespace + "." + s.name
 }
 
 // IsUnion reports whether n is a union.
-func (n *Schema) IsUnion() bool { return n.kind == "union" }
+func (s *Schema) IsUnion() bool { return s.kind == "union" }
 
-func (n *Schema) named() bool { return n.kind == "record" || n.kind == "enum" || n.kind == "fixed" }
+func (s *Schema) named() bool { return s.kind == "record" || s.kind == "enum" || s.kind == "fixed" }
 
 // Parse parses a definition. It accepts the same input as the Java library; see the package
 // documentation.
@@ -60,14 +60,14 @@ func Parse(data []byte) (*Schema, error) {
 type parser map[string]*Schema
 
 // parse returns the schema for value, resolving short names in the given namespace.
-func (b parser) parse(value any, namespace string) (*Schema, error) {
+func (p parser) parse(value any, namespace string) (*Schema, error) {
 	switch v := value.(type) {
 	case string:
-		return b.lookup(v, namespace)
+		return p.lookup(v, namespace)
 	case []any:
-		return b.union(v, namespace)
+		return p.union(v, namespace)
 	case map[string]any:
-		return b.object(v, namespace)
+		return p.object(v, namespace)
 	}
 	return nil, fmt.Errorf("a type must be a name, an object or an array, got %.40v", value)
 }
@@ -81,14 +81,14 @@ func isPrimitive(kind string) bool {
 }
 
 // lookup resolves a type name, first in the given namespace and then in the null namespace.
-func (b parser) lookup(name, namespace string) (*Schema, error) {
+func (p parser) lookup(name, namespace string) (*Schema, error) {
 	if isPrimitive(name) {
 		return &Schema{kind: name}, nil
 	}
-	if n := b[qualify(name, namespace)]; n != nil {
+	if n := p[qualify(name, namespace)]; n != nil {
 		return n, nil
 	}
-	if n := b[name]; n != nil {
+	if n := p[name]; n != nil {
 		return n, nil
 	}
 	return nil, undefined(name)
@@ -96,10 +96,10 @@ func (b parser) lookup(name, namespace string) (*Schema, error) {
 
 func undefined(name string) error { return fmt.Errorf("undefined type %.40q", name) }
 
-func (b parser) union(list []any, namespace string) (*Schema, error) {
+func (p parser) union(list []any, namespace string) (*Schema, error) {
 	n, seen := &Schema{kind: "union"}, map[string]bool{}
 	for i, value := range list {
-		branch, err := b.parse(value, namespace)
+		branch, err := p.parse(value, namespace)
 		if err != nil {
 			return nil, fmt.Errorf("branch %d: %w", i+1, err)
 		}
@@ -121,18 +121,18 @@ func (b parser) union(list []any, namespace string) (*Schema, error) {
 
 // object parses a type written as a JSON object. Reserved attributes are removed even where they do
 // not apply; the remaining ones become the type's properties.
-func (b parser) object(v map[string]any, namespace string) (n *Schema, err error) {
+func (p parser) object(v map[string]any, namespace string) (n *Schema, err error) {
 	kind, ok := v["type"].(string)
 	n = &Schema{kind: kind}
 	switch kind {
 	case "record", "error", "enum", "fixed":
-		err = b.define(n, v, namespace)
+		err = p.define(n, v, namespace)
 	case "array":
-		n.item, err = b.item(v, "items", namespace)
+		n.item, err = p.item(v, "items", namespace)
 	case "map":
-		n.item, err = b.item(v, "values", namespace)
+		n.item, err = p.item(v, "values", namespace)
 	default:
-		if n := b[qualify(kind, namespace)]; n != nil && !isPrimitive(kind) {
+		if n := p[qualify(kind, namespace)]; n != nil && !isPrimitive(kind) {
 			return n, nil // other attributes of a reference are ignored
 		}
 		switch {
@@ -149,8 +149,8 @@ func (b parser) object(v map[string]any, namespace string) (n *Schema, err error
 	return n, err
 }
 
-func (b parser) item(v map[string]any, in, namespace string) (*Schema, error) {
-	n, err := b.parse(v[in], namespace)
+func (p parser) item(v map[string]any, in, namespace string) (*Schema, error) {
+	n, err := p.parse(v[in], namespace)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", in, err)
 	}
@@ -158,7 +158,7 @@ func (b parser) item(v map[string]any, in, namespace string) (*Schema, error) {
 }
 
 // define registers the named type n and parses the attributes of its kind.
-func (b parser) define(n *Schema, v map[string]any, namespace string) (err error) {
+func (p parser) define(n *Schema, v map[string]any, namespace string) (err error) {
 	name, _ := v["name"].(string)
 	if own, ok := v["namespace"].(string); ok {
 		namespace = own
@@ -171,10 +171,10 @@ func (b parser) define(n *Schema, v map[string]any, namespace string) (err error
 		return fmt.Errorf("illegal name %.40q", name)
 	case isPrimitive(full):
 		return fmt.Errorf("%s is the name of a primitive type", full)
-	case b[full] != nil:
+	case p[full] != nil:
 		return fmt.Errorf("%.40q is defined twice", full)
 	}
-	b[full] = n
+	p[full] = n
 	switch n.kind {
 	case "enum":
 		err = n.readSymbols(v)
@@ -182,7 +182,7 @@ func (b parser) define(n *Schema, v map[string]any, namespace string) (err error
 		n.size, err = readSize(v["size"])
 	default:
 		n.kind = "record"
-		err = b.readFields(n, v)
+		err = p.readFields(n, v)
 	}
 	if err == nil {
 		n.aliases, err = readAliases(v)
@@ -209,7 +209,7 @@ func qualify(name, namespace string) string {
 
 // readFields parses the fields of a record. It rejects type attributes placed on the field itself:
 // in {"type":"array","items":...}, "array" is taken as a type name.
-func (b parser) readFields(n *Schema, v map[string]any) error {
+func (p parser) readFields(n *Schema, v map[string]any) error {
 	list, ok := v["fields"].([]any)
 	if !ok {
 		return errors.New("\"fields\" must be an array")
@@ -225,7 +225,7 @@ func (b parser) readFields(n *Schema, v map[string]any) error {
 			return fmt.Errorf("duplicate field %.40s", name)
 		}
 		seen[name] = true
-		f, err := b.readField(v, n.namespace)
+		f, err := p.readField(v, n.namespace)
 		if err != nil {
 			return fmt.Errorf("field %.40s: %w", name, err)
 		}
@@ -237,8 +237,8 @@ func (b parser) readFields(n *Schema, v map[string]any) error {
 
 // readField parses a field and keeps its default among the properties. The default need not match
 // the field's type, except that a string default of a float or double must be numeric.
-func (b parser) readField(v map[string]any, namespace string) (f field, err error) {
-	if f.typ, err = b.parse(v["type"], namespace); err != nil {
+func (p parser) readField(v map[string]any, namespace string) (f field, err error) {
+	if f.typ, err = p.parse(v["type"], namespace); err != nil {
 		return f, err
 	}
 	if order, ok := v["order"]; ok {
@@ -288,7 +288,7 @@ func readFloat(text string) (any, error) {
 	return floatNumber(s), nil
 }
 
-func (n *Schema) readSymbols(v map[string]any) error {
+func (s *Schema) readSymbols(v map[string]any) error {
 	list, ok := v["symbols"].([]any)
 	if !ok {
 		return errors.New("\"symbols\" must be an array")
@@ -303,9 +303,9 @@ func (n *Schema) readSymbols(v map[string]any) error {
 			return fmt.Errorf("duplicate symbol %.40q", symbol)
 		}
 		seen[symbol] = true
-		n.symbols = append(n.symbols, symbol)
+		s.symbols = append(s.symbols, symbol)
 	}
-	if symbol, ok := v["default"].(string); ok && !slices.Contains(n.symbols, symbol) {
+	if symbol, ok := v["default"].(string); ok && !slices.Contains(s.symbols, symbol) {
 		return fmt.Errorf("default %.40q is not a symbol of the enum", symbol)
 	}
 	delete(v, "default") // an enum's default does not affect equality

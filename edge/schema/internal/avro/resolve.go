@@ -23,11 +23,11 @@ func NewBudget() *Budget { return &Budget{steps: maxSteps} }
 
 // CanRead returns nil if data written with writer can be read with reader. Otherwise, or if the
 // budget runs out, it returns the reason.
-func (w *Budget) CanRead(reader, writer *Schema) error {
+func (b *Budget) CanRead(reader, writer *Schema) error {
 	if Equal(reader, writer) {
 		return nil // even if their aliases conflict
 	}
-	r := resolution{Budget: w, seen: map[pair]error{}, types: map[string]string{}, fields: map[string]map[string]string{}}
+	r := resolution{Budget: b, seen: map[pair]error{}, types: map[string]string{}, fields: map[string]map[string]string{}}
 	r.collectAliases(reader, map[*Schema]bool{})
 	err := r.resolve(reader, writer)
 	return cmp.Or(r.badDefault, err)
