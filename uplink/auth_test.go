@@ -132,16 +132,16 @@ func TestUnreadableCredentials(t *testing.T) {
 		"the credentials": func(a *Auth, _ *tls.Certificate, _ []byte) {
 			a.Token = func() (string, error) { return "t", read() }
 		},
-		"our certificate": func(a *Auth, c *tls.Certificate, _ []byte) {
+		"the client certificate": func(a *Auth, c *tls.Certificate, _ []byte) {
 			a.Certificate = func() (*tls.Certificate, error) { return c, read() }
 		},
-		"the trusted certificates": func(a *Auth, _ *tls.Certificate, pem []byte) {
+		"the CA certificates": func(a *Auth, _ *tls.Certificate, pem []byte) {
 			a.Roots = func() ([]byte, error) { return pem, read() }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			readable.Store(false)
-			r := newTLSFixture(t, name == "our certificate", func(o *Options, cert tls.Certificate, roots []byte) {
+			r := newTLSFixture(t, name == "the client certificate", func(o *Options, cert tls.Certificate, roots []byte) {
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 				change(&o.Auth, &cert, roots)
 			})

@@ -29,7 +29,9 @@ func TestDataCap(t *testing.T) {
 	for range 100 {
 		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte(long))
 	}
-	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && strings.Contains(s.Reason, "used up") })
+	s := r.status("in-a", func(s TopicStatus) bool {
+		return s.State == api.Waiting && strings.Contains(s.Reason, "data cap reached")
+	})
 	if s.Sent < 55 || s.Sent > 70 || s.Reason != "monthly data cap reached; resumes at 2027-01-01 00:00 UTC" {
 		t.Errorf("%+v", s)
 	}

@@ -215,7 +215,7 @@ func (se *sender) postResult(r remote.Result) {
 	if r.Disconnected {
 		kind = producerLost
 	}
-	se.f.post(event{kind: kind, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{r.ID.Ledger, r.ID.Entry}, err: r.Err})
+	se.f.post(event{kind: kind, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{Ledger: r.ID.Ledger, Entry: r.ID.Entry}, err: r.Err})
 }
 
 // checkTimeouts closes the producer if a receipt is overdue, or if the producer is idle or bloated.
@@ -310,7 +310,7 @@ func (u *Uplink) readBack(ctx context.Context, q *plan.ReadbackQuery) plan.Readb
 	defer cancel()
 	s := plan.NewScan(q, u.entries.Open)
 	visit := func(at remote.MessageID, entry []byte) bool {
-		return s.Visit(plan.MessageID{at.Ledger, at.Entry}, entry)
+		return s.Visit(plan.MessageID{Ledger: at.Ledger, Entry: at.Entry}, entry)
 	}
 	return s.Result(markDenied(u.pool.ReadTail(ctx, u.entries, q.Topic, remote.MessageID{Ledger: q.Start.Ledger, Entry: q.Start.Entry}, visit)))
 }

@@ -107,7 +107,7 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 	err := m.ParseStored(e.Data)
 	h := r.newEntryRef(d)
 	forward := err == nil && !m.LocalOnly && !e.Meta.Downlink
-	if forward && !(r.readSchema(e, &header, now) && r.takeMemory(h, e, &m, now)) {
+	if forward && (!r.readSchema(e, &header, now) || !r.takeMemory(h, e, &m, now)) {
 		return nil, false
 	}
 	r.begin(e)

@@ -355,7 +355,7 @@ func nextIndex(t *topic.Topic) uint64 {
 // createCursors creates the missing subscriptions for the shards of a range.
 func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
 	for k := range st.Width() {
-		name := r.UplinkSubscription() + shard.ID{st.Lane, k}.Suffix()
+		name := r.UplinkSubscription() + shard.ID{Lane: st.Lane, Partition: k}.Suffix()
 		if err := t.Subscriptions().Create(a.u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
 			return err
 		}
