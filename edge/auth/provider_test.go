@@ -58,35 +58,35 @@ func TestTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	public := der(t, &private.PublicKey)
-	m := Config{Clock: func() time.Time { return now }, Secret: static(secret), PublicKey: static(public), AnonymousRole: "anonymous"}
-	byRSA := Config{Clock: m.Clock, PublicKey: static(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der(t, &old.PublicKey)}))}
+	cfg := Config{Clock: func() time.Time { return now }, Secret: static(secret), PublicKey: static(public), AnonymousRole: "anonymous"}
+	byRSA := Config{Clock: cfg.Clock, PublicKey: static(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der(t, &old.PublicKey)}))}
 	hs, es := jwt.SigningMethodHS256, jwt.SigningMethodES256
 	for _, test := range []struct {
 		name, token, role, why string
 		m                      Config
 	}{
-		{"good", signed(t, hs, secret, "sub", "rw"), "rw", "", m},
-		{"expires in an hour", signed(t, hs, secret, "sub", "rw", "exp", now.Add(time.Hour).Unix()), "rw", "", m},
-		{"trailing newline", signed(t, hs, secret, "sub", "rw") + "\n", "rw", "", m},
-		{"subject list", signed(t, hs, secret, "sub", []string{"rw", "admin"}), "rw", "", m},
-		{"ECDSA", signed(t, es, private, "sub", "rw"), "rw", "", m},
+		{"good", signed(t, hs, secret, "sub", "rw"), "rw", "", cfg},
+		{"expires in an hour", signed(t, hs, secret, "sub", "rw", "exp", now.Add(time.Hour).Unix()), "rw", "", cfg},
+		{"trailing newline", signed(t, hs, secret, "sub", "rw") + "\n", "rw", "", cfg},
+		{"subject list", signed(t, hs, secret, "sub", []string{"rw", "admin"}), "rw", "", cfg},
+		{"ECDSA", signed(t, es, private, "sub", "rw"), "rw", "", cfg},
 		{"RSA", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "rw", "", byRSA},
-		{"wrong key", signed(t, hs, []byte(strings.Repeat("x", 32)), "sub", "rw"), "", "signed with an unknown key", m},
-		{"wrong key type", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "", "signed with an unknown key", m},
-		{"public key as HMAC secret", signed(t, hs, public, "sub", "admin"), "", "signed with an unknown key", m},
+		{"wrong key", signed(t, hs, []byte(strings.Repeat("x", 32)), "sub", "rw"), "", "signed with an unknown key", cfg},
+		{"wrong key type", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "", "signed with an unknown key", cfg},
+		{"public key as HMAC secret", signed(t, hs, public, "sub", "admin"), "", "signed with an unknown key", cfg},
 		{"public key as HMAC secret, no secret configured", signed(t, hs, public, "sub", "admin"), "", "auth.token.secret_key_file is not set", byRSA},
-		{"unsigned", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "", "signed with an unknown key", m},
+		{"unsigned", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "", "signed with an unknown key", cfg},
 		{"expired", signed(t, hs, secret, "sub", "rw", "exp", now.Add(-time.Hour).Unix()), "",
-			`token for role "rw" expired on ` + listener.FormatTime(now.Add(-time.Hour)) + " and the system time is " + listener.FormatTime(now), m},
-		{"not yet valid", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "", "is not valid before", m},
-		{"non-numeric exp", signed(t, hs, secret, "sub", "rw", "exp", "soon"), "", "exp is not a number", m},
-		{"no subject", signed(t, hs, secret, "name", "rw"), "", "role has 0 bytes", m},
-		{"empty subject", signed(t, hs, secret, "sub", ""), "", "role has 0 bytes", m},
-		{"numeric subject", signed(t, hs, secret, "sub", 7), "", "role has 0 bytes", m},
-		{"long subject", signed(t, hs, secret, "sub", strings.Repeat("a", 2000)), "", "role has 2000 bytes", m},
-		{"Bearer prefix", "Bearer " + signed(t, hs, secret, "sub", "rw"), "", "not a valid JWT", m},
-		{"empty", "", "", "not a valid JWT", m},
-		{"not a JWT", "hello", "", "not a valid JWT", m},
+			`token for role "rw" expired on ` + listener.FormatTime(now.Add(-time.Hour)) + " and the system time is " + listener.FormatTime(now), cfg},
+		{"not yet valid", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "", "is not valid before", cfg},
+		{"non-numeric exp", signed(t, hs, secret, "sub", "rw", "exp", "soon"), "", "exp is not a number", cfg},
+		{"no subject", signed(t, hs, secret, "name", "rw"), "", "role has 0 bytes", cfg},
+		{"empty subject", signed(t, hs, secret, "sub", ""), "", "role has 0 bytes", cfg},
+		{"numeric subject", signed(t, hs, secret, "sub", 7), "", "role has 0 bytes", cfg},
+		{"long subject", signed(t, hs, secret, "sub", strings.Repeat("a", 2000)), "", "role has 2000 bytes", cfg},
+		{"Bearer prefix", "Bearer " + signed(t, hs, secret, "sub", "rw"), "", "not a valid JWT", cfg},
+		{"empty", "", "", "not a valid JWT", cfg},
+		{"not a JWT", "hello", "", "not a valid JWT", cfg},
 		{"no keys", signed(t, hs, secret, "sub", "rw"), "", "no auth.token key is set", Config{AnonymousRole: "anonymous"}},
 		{"short secret", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, needs at least 32", Config{Secret: static(secret[:8])}},
 	} {
@@ -125,15 +125,15 @@ new:$2y$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a
 broken
 plain:secret
 `
-	m := Config{Htpasswd: func() ([]byte, error) { return []byte(lines), nil }}
-	d := New(m)
+	cfg := Config{Htpasswd: func() ([]byte, error) { return []byte(lines), nil }}
+	provider := New(cfg)
 	for credentials, good := range map[string]bool{
 		"admin:secret": true, "long:longer than sixteen bytes, by far": true, "letter:a": true, "nothing:": true, "old:secret": true, "sha:secret": true,
 		"new:secret": true, "new:Secret": false, "admin:Secret": false, "admin:": false, "sha:": false, "plain:secret": false, "bob:secret": false,
 		"admin": false, "": false, ":": false, "# users:": false, "broken:": false,
 	} {
 		for range 2 { // the second attempt uses the cache
-			identity, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
+			identity, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
 			user, password, _ := strings.Cut(credentials, ":")
 			if (err == nil) != good || good && identity.Role != user {
 				t.Errorf("%q: %+v, %v", credentials, identity, err)
@@ -144,7 +144,7 @@ plain:secret
 		}
 	}
 	lines = "admin:{SHA}none\n" // a changed file invalidates the cache
-	if _, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("admin:secret")}); err == nil {
+	if _, err := provider.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("admin:secret")}); err == nil {
 		t.Error("the old password is still accepted")
 	}
 	if err := CheckHtpasswd([]byte("a:$apr1$x$y\nplain:secret\n")); err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), `"plain"`) {
@@ -153,11 +153,11 @@ plain:secret
 }
 
 func TestWaitingPasswordCheckCanBeCanceled(t *testing.T) {
-	d := New(Config{Htpasswd: static([]byte("a:{SHA}x"))})
-	d.passwords.hashing <- struct{}{}
+	provider := New(Config{Htpasswd: static([]byte("a:{SHA}x"))})
+	provider.passwords.hashing <- struct{}{}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := d.Authenticate(ctx, edge.Credentials{Method: "basic", Data: []byte("a:b")}); !errors.Is(err, context.Canceled) {
+	if _, err := provider.Authenticate(ctx, edge.Credentials{Method: "basic", Data: []byte("a:b")}); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
 }
@@ -251,20 +251,20 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	_, others := newCert(t, "other", nil)
 	chain := []*x509.Certificate{device.Leaf}
 	secret, users := NewSecret(), "a:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"
-	m := Config{AnonymousRole: "any", Clock: func() time.Time { return now }}
-	m.Secret = func() ([]byte, error) { return secret, nil }
-	m.Htpasswd = func() ([]byte, error) { return []byte(users), nil }
-	m.ClientCAs = func() ([]byte, error) { return roots, nil }
+	cfg := Config{AnonymousRole: "any", Clock: func() time.Time { return now }}
+	cfg.Secret = func() ([]byte, error) { return secret, nil }
+	cfg.Htpasswd = func() ([]byte, error) { return []byte(users), nil }
+	cfg.ClientCAs = func() ([]byte, error) { return roots, nil }
 	token, err := Sign(secret, "a", now.Add(time.Hour))
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := New(m)
+	provider := New(cfg)
 	var identities []edge.Identity
 	credentials := []edge.Credentials{{Method: "token", Data: []byte(token)}, {Method: "basic", Data: []byte("a:secret")},
 		{Method: "tls", TLS: &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}}, {}}
 	for _, c := range credentials {
-		identity, err := d.Authenticate(t.Context(), c)
+		identity, err := provider.Authenticate(t.Context(), c)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -272,9 +272,9 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	}
 	want := func(what string, holds ...bool) {
 		t.Helper()
-		for i, l := range identities {
-			if got := d.Valid(l); got != holds[i] {
-				t.Errorf("%s: Valid(identity %d, method %q) = %v", what, i, l.Method, got)
+		for i, identity := range identities {
+			if got := provider.Valid(identity); got != holds[i] {
+				t.Errorf("%s: Valid(identity %d, method %q) = %v", what, i, identity.Method, got)
 			}
 		}
 	}
@@ -287,11 +287,11 @@ func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	want("secret replaced", false, false, true, true)
 	roots = append(roots, others...)
 	want("CA added", false, false, false, true)
-	if _, err := d.Authenticate(t.Context(), credentials[2]); err != nil {
+	if _, err := provider.Authenticate(t.Context(), credentials[2]); err != nil {
 		t.Errorf("authenticating again after adding a CA: %v", err)
 	}
 	roots = others
-	if _, err := d.Authenticate(t.Context(), credentials[2]); err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
+	if _, err := provider.Authenticate(t.Context(), credentials[2]); err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
 		t.Errorf("after removing the CA: got %v, want a verification error", err)
 	}
 	now = now.Add(2 * time.Hour)

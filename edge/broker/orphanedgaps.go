@@ -13,7 +13,8 @@ import (
 // OrphanedGaps holds the unreported gaps of a system subscription whose topic was deleted. They
 // stay in the store until DeleteOrphanedGaps is called.
 type OrphanedGaps struct {
-	Topic, Birth string // topic name and incarnation ID
+	Topic        string
+	Birth        string `json:"Birth"`
 	Subscription string
 	Gaps         []edge.Gap
 }

@@ -13,8 +13,8 @@ import (
 
 // replaceCorruptValues overwrites each corrupt value with the replacement that cannot lose or
 // expose messages, and deletes the values that have none. It runs before the catalog is loaded.
-// The result is the store plus the replacements that a full store has refused;
-// the next start makes them again.
+// If the store is full, the returned KV overlays the unsaved replacements, and the next start
+// retries them.
 func (b *Broker) replaceCorruptValues() (edge.KV, error) {
 	unsaved := map[string][]byte{}
 	for _, key := range b.store.Stats().Damage.Values {

@@ -16,7 +16,8 @@ type Harness struct {
 	// Reopen opens the data of a closed store.
 	Reopen func(t *testing.T, s edge.Store) edge.Store
 	// Fail makes the store's commits fail with err, or succeed again if err is nil.
-	Fail      func(s edge.Store, err error)
+	Fail func(s edge.Store, err error)
+	// RollAfter is the number of entries per ledger.
 	RollAfter int
 }
 

@@ -22,7 +22,7 @@ type memTopic struct {
 	lastAppend  int64
 }
 
-// A memLog is a ledger with its entries.
+// A memLedger is a ledger with its entries.
 type memLedger struct {
 	edge.LedgerInfo
 	entries []edge.Entry

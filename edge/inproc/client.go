@@ -31,7 +31,7 @@ func (p Peer) Version() string { return p.ClientVersion }
 
 // Discard is an [edge.ProducerListener] and an [edge.Receiver] that ignores all events and
 // accepts no deliveries. It suits a consumer that only acknowledges. The client learns that it
-// was closed from the error of its next publish or acknowledgment.
+// was closed from the error of its next publish or acknowledgement.
 type Discard struct{}
 
 // Ready does nothing.

@@ -244,7 +244,7 @@ func TestNackRedeliversOnlyUnackedPartOfBatch(t *testing.T) {
 	c.withConsumer("batches", "s", shared, 1)
 	c.send(flowCmd(1, 100))
 	c.expectEntries(1, 0, 2)
-	// With batch index acknowledgment: 0 to 8 are acknowledged, 9 is not.
+	// With batch index acknowledgement: 0 to 8 are acknowledged, 9 is not.
 	c.send(ackCmd(1, 2, id(l, 1, lastOfTen)), nackCmd(1, id(l, 1)))
 	c.expectAnyOrder("ACK_RESPONSE {consumer_id:1 request_id:2}",
 		fmt.Sprintf("MESSAGE {consumer_id:1 message_id {ledgerId:%d entryId:1 partition:-1} redelivery_count:1 ack_set:512} *", l))
@@ -270,7 +270,7 @@ func TestCumulativeAckWithinBatchKeepsTheRest(t *testing.T) {
 		c.sync()
 	}
 	again(1, "0 partition:-1}}", "1 partition:-1}}", "2 partition:-1}}")
-	// Without batch index acknowledgment, the client acknowledges the entry before the batch.
+	// Without batch index acknowledgement, the client acknowledges the entry before the batch.
 	c.send(cumulative(ackCmd(1, 2, id(l, 0))))
 	c.expect("ACK_RESPONSE {consumer_id:1 request_id:2}")
 	again(2, "1 partition:-1}}", "2 partition:-1}}")

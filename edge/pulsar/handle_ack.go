@@ -12,7 +12,7 @@ import (
 // handleAck handles ACK (protocol version 0; multiple IDs since 12, ACK_RESPONSE since 17).
 //
 // An ID without ack_set acknowledges the whole entry; with it, the messages whose bits are clear.
-// If the command has a request ID, ACK_RESPONSE is sent once the acknowledgment is durable, and
+// If the command has a request ID, ACK_RESPONSE is sent once the acknowledgement is durable, and
 // success is a response without error and message. An ACK for an unknown consumer is ignored. A
 // validation_error means that the client discarded an unreadable message, which counts as
 // acknowledged.

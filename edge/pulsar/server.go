@@ -202,7 +202,7 @@ func (s *Server) removeSession(c *session, from string) {
 
 // Problems reports a connection limit that has refused a client within the last minute and is
 // still more than 90% used.
-func (s *Server) Problems() (l edge.Problems) {
+func (s *Server) Problems() (problems edge.Problems) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r, open := s.refused, len(s.sessions)
@@ -210,10 +210,10 @@ func (s *Server) Problems() (l edge.Problems) {
 		open = s.hosts[r.host]
 	}
 	if time.Since(r.at) < time.Minute && open*10 > r.limit*9 {
-		l.Add("connections_refused", edge.SeverityWarning, "new clients are refused because %s (%d) is reached, most recently from %s; close clients or raise the limit",
+		problems.Add("connections_refused", edge.SeverityWarning, "new clients are refused because %s (%d) is reached, most recently from %s; close clients or raise the limit",
 			r.key, r.limit, r.host)
 	}
-	return l
+	return problems
 }
 
 // Sessions returns the number of open connections.

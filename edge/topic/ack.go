@@ -75,17 +75,17 @@ func (s *Subscription) ackPartsLocked(v *dispatch.Bounds, parts []edge.AckID, cu
 	return s.cursor.AckCumulative(v.Ledgers, p, rest), nil
 }
 
-// ackLocked acknowledges an entry, except for the batch indexes set in rest. It reports whether the
-// cursor changed.
-func (s *Subscription) ackLocked(v *dispatch.Bounds, p edge.Position, ackSet []uint64) bool {
-	if v.Limit.Less(p) {
+// ackLocked acknowledges an entry, except for the batch indexes set in ackSet. It reports whether
+// the cursor changed.
+func (s *Subscription) ackLocked(bounds *dispatch.Bounds, p edge.Position, ackSet []uint64) bool {
+	if bounds.Limit.Less(p) {
 		return false
 	}
 	var before []uint64
 	if s.txnAcks.pending != nil {
 		before, _ = s.txnAcks.deliverableLocked(p)
 	}
-	out := s.cursor.Ack(v.Ledgers, p, ackSet)
+	out := s.cursor.Ack(bounds.Ledgers, p, ackSet)
 	changed := out.Changed
 	if s.txnAcks.pending != nil && changed {
 		s.txnAcks.adjustResultLocked(p, before, &out)

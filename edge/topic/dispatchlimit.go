@@ -28,27 +28,27 @@ func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *
 
 // limitRateLocked caps a planned read at what the topic's and the subscription's dispatch rates
 // allow. It reports whether anything may be read.
-func (l *readLoop) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
+func (l *readLoop) limitRateLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 	s := l.sub
 	policies := s.topic.policies.Load()
 	own := l.dispatchRate(policies)
 	if !policies.DispatchRate.Enabled() && !own.Enabled() {
 		return true
 	}
-	for _, x := range []struct {
+	for _, limit := range []struct {
 		rate    *catalog.DispatchRate
 		limiter *ratelimit.DispatchLimiter
 	}{{policies.DispatchRate, &s.topic.dispatchLimiter}, {own, &l.dispatchLimiter}} {
-		if !x.rate.Enabled() {
+		if !limit.rate.Enabled() {
 			continue
 		}
-		n, until := x.limiter.Available(absoluteRate(x.rate, &s.topic.counts, v.Now), v.Now)
+		n, until := limit.limiter.Available(absoluteRate(limit.rate, &s.topic.counts, bounds.Now), bounds.Now)
 		if n == 0 {
 			s.pauses.reason = edge.PausedDispatchRate
 			p.IgnoreAppends, p.WakeAt = true, until
 			return false
 		}
-		p.MaxEntries = min(p.MaxEntries, v.EntriesFor(int(min(n, dispatch.MaxReadEntries))))
+		p.MaxEntries = min(p.MaxEntries, bounds.EntriesFor(int(min(n, dispatch.MaxReadEntries))))
 	}
 	return true
 }

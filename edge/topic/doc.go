@@ -24,8 +24,8 @@
 // # Retention
 //
 // [Retention] applies the TTL and the backlog quotas, and trims acknowledged ledgers. The broker's own
-// subscriptions, such as the uplink's, are protected from some of that. Entries that are dropped from
-// them anyway are recorded as gaps; see [edge.SystemSubscription].
+// subscriptions, such as the uplink's, can be exempt from expiry. Entries that are dropped from
+// them are recorded as gaps; see [edge.SystemSubscription].
 //
 // A non-persistent topic is the same code on a log that stores nothing.
 //

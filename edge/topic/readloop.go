@@ -321,13 +321,13 @@ func (l *readLoop) readFailed(err error) {
 
 // scanDelayed rescans ledgers whose delayed entries did not all fit into memory, including those
 // that are now due.
-func (rl *readLoop) scanDelayed(ledgers []int64) bool {
-	for _, l := range ledgers {
-		all := edge.Range{First: edge.Position{Ledger: l, Entry: 0}, Last: edge.Position{Ledger: l, Entry: math.MaxInt64}}
-		err := rl.withReadSlot(func() error { return rl.sub.topic.log.Scan(all, rl.restoreDelayed) })
+func (l *readLoop) scanDelayed(ledgers []int64) bool {
+	for _, ledger := range ledgers {
+		all := edge.Range{First: edge.Position{Ledger: ledger, Entry: 0}, Last: edge.Position{Ledger: ledger, Entry: math.MaxInt64}}
+		err := l.withReadSlot(func() error { return l.sub.topic.log.Scan(all, l.restoreDelayed) })
 		if err != nil {
-			rl.requestRescan(ledgers)
-			rl.readFailed(err)
+			l.requestRescan(ledgers)
+			l.readFailed(err)
 			return false
 		}
 	}

@@ -19,8 +19,8 @@ type SubscriptionLag struct {
 	Consumers    int    `json:"consumers"`
 }
 
-// lags returns the subscriptions with the largest backlogs on those of the topics that are loaded.
-// It returns at most Options.StatusTopics.
+// lags returns up to Options.StatusTopics subscriptions of the given topics, largest backlog first.
+// It skips topics that are not loaded.
 func (s *service) lags(topics []TopicStatus) []SubscriptionLag {
 	listed := map[string]bool{}
 	for i := range topics {

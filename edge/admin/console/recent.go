@@ -37,7 +37,7 @@ type RecentMessage struct {
 	Problem    string            `json:"problem,omitempty"` // why Payload is missing
 }
 
-// maxRecentMessages returns the newest messages that are visible to consumers, newest first.
+// recentMessages returns the newest messages that are visible to consumers, newest first.
 func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, error) {
 	unlock, err := s.LockEntries(r.Context())
 	if err != nil {

@@ -20,10 +20,10 @@ type brokerCollector struct {
 
 // brokerMetrics are the broker's metrics that have a single series.
 var brokerMetrics = []struct {
-	counts bool
-	name   string
-	help   string
-	value  func(*brokerSample) float64
+	counter bool
+	name    string
+	help    string
+	value   func(*brokerSample) float64
 }{
 	{false, "pulsar_broker_topics_count", "Number of topics, counting each partition.", func(c *brokerSample) float64 { return float64(c.stats.Topics) }},
 	{false, "pulsar_broker_subscriptions_count", "Number of subscriptions on all topics.", func(c *brokerSample) float64 { return float64(c.stats.Subscriptions) }},
@@ -79,7 +79,7 @@ type brokerSample struct {
 func newBrokerCollector(b *backend.Backend, opts Options) *brokerCollector {
 	c := &brokerCollector{backend: b, opts: opts, families: map[string]*Family{}, topics: newTopicFamilies()}
 	for _, f := range brokerMetrics {
-		c.families[f.name] = &Family{Name: f.name, Help: f.help, Counter: f.counts}
+		c.families[f.name] = &Family{Name: f.name, Help: f.help, Counter: f.counter}
 	}
 	c.families[versionInfo] = &Family{Name: versionInfo, Help: "Always 1; the version label is the Wayside version.", Labels: []string{"version"}}
 	c.families[healthProblem] = &Family{Name: healthProblem, Help: "1 for each current health problem.", Labels: []string{"code", "severity"}}

@@ -1,8 +1,6 @@
 package metrics
 
 import (
-	"maps"
-	"slices"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -31,7 +29,7 @@ func TestMetricTablesAreValid(t *testing.T) {
 	for _, c := range subscriptionMetrics {
 		check(c.name, c.help)
 	}
-	if len(slices.Collect(maps.Keys(seen))) < 40 {
+	if len(seen) < 40 {
 		t.Errorf("only %d families", len(seen))
 	}
 }

@@ -134,7 +134,7 @@ func (c *Cursor) Reset(ledgers edge.LedgerList, next edge.Position, ackSet []uin
 	}
 }
 
-// AdvanceToTrimmed updates the cursor after ledgers were removed from s. Their entries count as
+// AdvanceToTrimmed updates the cursor after ledgers were trimmed. Their entries count as
 // acknowledged.
 func (c *Cursor) AdvanceToTrimmed(ledgers edge.LedgerList) {
 	c.setMarkDelete(edge.Max(c.markDelete, ledgers.Start()))

@@ -50,7 +50,7 @@ func parseDemoSummary(line string, published, confirmed, seen *int) (int, error)
 	return fmt.Sscanf(line, "%d published, %d confirmed, %d received", published, confirmed, seen)
 }
 
-// Messages and acknowledgments both survive restarts.
+// Messages and acknowledgements both survive restarts.
 func TestServeProduceConsume(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)

@@ -124,7 +124,7 @@ func TestStartsOnAFullDisk(t *testing.T) {
 		})
 		cmdtest.Eventually(t, "the broker is ready", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		c.Close()
-		after := crashImage(t, dir) // acknowledgments made while the disk was full must be durable
+		after := crashImage(t, dir) // acknowledgements made while the disk was full must be durable
 		b.stop()
 		b = serve(t, after)
 		c = b.client()

@@ -152,11 +152,11 @@ func (f *produceFlags) payloads(ctx context.Context, stdin io.Reader) func() ([]
 func nextLine(ctx context.Context, lines <-chan inputLine) func() ([]byte, error) {
 	return func() ([]byte, error) {
 		select {
-		case p, more := <-lines:
+		case line, more := <-lines:
 			if !more {
 				return nil, io.EOF
 			}
-			return p.data, p.err
+			return line.data, line.err
 		case <-ctx.Done():
 			return nil, io.EOF
 		}

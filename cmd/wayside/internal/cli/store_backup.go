@@ -68,20 +68,20 @@ func (a *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error
 	if err != nil {
 		return exit.New(exit.Usage, "invalid usage", "--to "+f.to, err.Error())
 	}
-	d, i, err := inspectStore(args[0], " or back it up online with --admin URL")
+	dir, inspector, err := inspectStore(args[0], " or back it up online with --admin URL")
 	if err != nil {
 		return err
 	}
 	copied, bar := int64(0), tty.StartProgress(a.Stderr, "backup")
-	err = i.Backup(ctx, target, rate, func(done, total int64) {
+	err = inspector.Backup(ctx, target, rate, func(done, total int64) {
 		copied = done
 		bar.Set(done, total)
 	})
 	bar.Stop()
-	if err = errors.Join(err, i.Close()); err != nil {
-		return backupError(&d, target, err)
+	if err = errors.Join(err, inspector.Close()); err != nil {
+		return backupError(&dir, target, err)
 	}
-	fmt.Fprintf(a.Stdout, "%s: backup of %s, %s copied\n", target, d.Path, units.HumanBytes(copied))
+	fmt.Fprintf(a.Stdout, "%s: backup of %s, %s copied\n", target, dir.Path, units.HumanBytes(copied))
 	return nil
 }
 

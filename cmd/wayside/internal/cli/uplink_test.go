@@ -17,7 +17,7 @@ import (
 )
 
 // A broker forwards to a second one, in order, including messages published while that was down. A
-// route with forward: acknowledged waits for the local acknowledgment.
+// route with forward: acknowledged waits for the local acknowledgement.
 func TestUplink(t *testing.T) {
 	root := t.TempDir()
 	cloud := serve(t, filepath.Join(root, "cloud"), "--set", "topics.deduplication=true")

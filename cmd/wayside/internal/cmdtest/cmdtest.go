@@ -66,7 +66,7 @@ func YAMLComment(n *yaml.Node, path []string) string {
 	return ""
 }
 
-// writes a file or fails the test.
+// WriteFile writes a file or fails the test.
 func WriteFile(t *testing.T, name string, text []byte) {
 	t.Helper()
 	if err := os.WriteFile(name, text, 0o600); err != nil {

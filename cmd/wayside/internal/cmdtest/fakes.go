@@ -20,7 +20,7 @@ type NotifySocket struct {
 	env  map[string]string
 }
 
-// opens a NotifySocket that is closed when the test ends.
+// ListenNotifySocket opens a NotifySocket that is closed when the test ends.
 func ListenNotifySocket(t *testing.T, watchdogUsec string) *NotifySocket {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "notify")
@@ -32,7 +32,7 @@ func ListenNotifySocket(t *testing.T, watchdogUsec string) *NotifySocket {
 	return &NotifySocket{t, conn, map[string]string{"NOTIFY_SOCKET": name, "WATCHDOG_USEC": watchdogUsec}}
 }
 
-// looks up the environment variables that systemd would set.
+// Env looks up the environment variables that systemd would set.
 func (s *NotifySocket) Env(name string) (string, bool) {
 	value, ok := s.env[name]
 	return value, ok

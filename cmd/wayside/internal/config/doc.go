@@ -13,7 +13,7 @@
 //
 //   - Add a member to [Config], and its default to [Default].
 //   - Bind it in fields.go.
-//   - Add it with a comment to configs/wayside.yaml, and run scripts/dev/gen.
+//   - Add it with a comment to configs/wayside.yaml, and run "make gen".
 //   - If it can change without a restart, add it to Config.apply.
 //   - Pass it to its component in package daemon.
 package config

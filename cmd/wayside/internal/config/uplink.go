@@ -8,8 +8,8 @@ import (
 // memoryPerProducer is how many bytes of limits.memory allow one open producer in the cloud.
 const memoryPerProducer = 256 << 10
 
-// converts the configuration to uplink options. The caller sets the credentials, the store and the
-// logger.
+// UplinkOptions converts the configuration to uplink options. The caller sets the credentials, the
+// store and the logger.
 func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o := uplink.DefaultOptions()
 	o.URL, o.EdgeID = c.Uplink.URL, edgeID
@@ -27,12 +27,12 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	return o
 }
 
-// returns the uplink's data cap and schedule.
+// DataCap returns the uplink's data cap and schedule.
 func (c *Config) DataCap() uplink.DataCap {
 	return uplink.DataCap{Monthly: c.Uplink.MonthlyCap, ResetDay: int(c.Uplink.CapResetDay), Schedule: c.Uplink.Schedule}
 }
 
-// converts the configured routes.
+// UplinkRoutes converts the configured routes.
 func UplinkRoutes(c *Config) (all []uplink.Route) {
 	for _, r := range c.Uplink.Routes {
 		all = append(all, r.toUplink())

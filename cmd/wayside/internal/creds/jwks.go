@@ -84,7 +84,7 @@ func (k *JWKSCache) Load(store edge.KV) {
 	}
 }
 
-// refreshes the set and saves changes in store until ctx ends.
+// Run refreshes the set and saves changes in store until ctx ends.
 func (k *JWKSCache) Run(ctx context.Context, store edge.KV) {
 	sleep := func(d time.Duration, wake <-chan struct{}) {
 		select {

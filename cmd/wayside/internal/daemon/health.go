@@ -77,7 +77,7 @@ func (i *incident) problem() edge.Problem {
 
 // healthMonitor turns the counters of incidents, which start at zero in every process, into
 // problems that last until they are acknowledged, also across restarts. It implements
-// admin.HealthSource.
+// health.Source.
 type healthMonitor struct {
 	collect func() edge.Problems
 	values  edge.KV
@@ -152,7 +152,7 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 	}
 }
 
-// Problems implements admin.HealthSource.
+// Problems implements health.Source.
 func (m *healthMonitor) Problems() edge.Problems {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -195,7 +195,7 @@ func singleLine(message string) string {
 	return strings.ReplaceAll(message, "\n", "; ")
 }
 
-// Acknowledge implements admin.HealthSource.
+// Acknowledge implements health.Source.
 func (m *healthMonitor) Acknowledge(context.Context) (cleared edge.Problems, err error) {
 	m.mu.Lock()
 	m.updateLocked()

@@ -96,7 +96,7 @@ func NetCause(err error) error {
 	return err
 }
 
-// returns the lines of an *Error, or the text of any other error.
+// Lines returns the lines of an *Error, or the text of any other error.
 func Lines(err error) []string {
 	var e *Error
 	if errors.As(err, &e) {

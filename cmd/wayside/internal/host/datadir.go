@@ -123,7 +123,7 @@ func foreignOwner(info fs.FileInfo) string {
 	return ""
 }
 
-// updates the file system's name, free space and capacity from the path at.
+// StatFileSystem updates the file system's name, free space and capacity from the path at.
 func (d *DataDir) StatFileSystem(at string) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(at, &st); err != nil {

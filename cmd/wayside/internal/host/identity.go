@@ -74,7 +74,7 @@ func LoadValue(values edge.KV, key string) (stored string, err error) {
 	return stored, err
 }
 
-// sets key and waits for the commit.
+// StoreValue sets key and waits for the commit.
 func StoreValue(values edge.KV, key, value string) error {
 	done := make(chan error, 1)
 	values.PutValue(key, []byte(value), func(err error) { done <- err })
@@ -100,7 +100,7 @@ func newEdgeID(machine string) string {
 	return name + "-" + hex.EncodeToString(digits[:])
 }
 
-// returns the host name. On failure it logs a warning and returns "".
+// Hostname returns the host name. On failure it logs a warning and returns "".
 func Hostname(log *slog.Logger) string {
 	name, err := os.Hostname()
 	if err != nil {
@@ -122,7 +122,7 @@ func parseBootID(text string) uint64 {
 	return n
 }
 
-// returns a number that changes with every boot, or 0 if it is unknown.
+// BootID returns a number that changes with every boot, or 0 if it is unknown.
 func BootID(log *slog.Logger) uint64 {
 	text, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {

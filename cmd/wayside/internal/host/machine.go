@@ -16,7 +16,7 @@ type Machine struct {
 	machineID   string // assigned when the operating system was installed
 }
 
-// returns the identity of the local machine.
+// ThisMachine returns the identity of the local machine.
 func ThisMachine() Machine {
 	return Machine{
 		boardSerial: firstWord("/sys/firmware/devicetree/base/serial-number", "/sys/class/dmi/id/product_uuid"),

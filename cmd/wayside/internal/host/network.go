@@ -12,7 +12,8 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// binds a TCP address. Its errors name the configuration key and the flag that change the address.
+// Listen binds a TCP address. Its errors name the configuration key and the flag that change the
+// address.
 func Listen(address, key, flag string) (net.Listener, error) {
 	l, err := net.Listen("tcp", address)
 	switch {
@@ -31,7 +32,7 @@ func Listen(address, key, flag string) (net.Listener, error) {
 // ScopeLocal is the Scope of a loopback address.
 const ScopeLocal = "this machine only"
 
-// describes on which interfaces a listener accepts connections.
+// Scope describes on which interfaces a listener accepts connections.
 func Scope(a net.Addr) string {
 	tcp, ok := a.(*net.TCPAddr)
 	switch {

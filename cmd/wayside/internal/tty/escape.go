@@ -45,6 +45,7 @@ func escapeExcept(text, keep string) string {
 // consist of whole characters.
 type EscapingWriter struct{ W io.Writer }
 
+// Write escapes p and writes it to W.
 func (e EscapingWriter) Write(p []byte) (int, error) {
 	if _, err := io.WriteString(e.W, escapeExcept(string(p), "\n\t")); err != nil {
 		return 0, err

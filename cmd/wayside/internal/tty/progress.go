@@ -48,7 +48,7 @@ func (p *Progress) draw(t *Screen) {
 	}
 }
 
-// updates the completed and the total amount of work.
+// Set updates the completed and the total amount of work.
 func (p *Progress) Set(done, total int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

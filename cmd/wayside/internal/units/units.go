@@ -184,7 +184,7 @@ func Count[N int | int64](n N, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// formats a number of seconds as a duration, rounded to a second.
+// Seconds formats a number of seconds as a duration, rounded to a second.
 func Seconds(s float64) string {
 	return (time.Duration(s * float64(time.Second))).Round(time.Second).String()
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // transactionRoutes registers the state of the only coordinator, whose ID is 0, of open
-// transactions, and of transaction buffers and pending acknowledgments. Pulsar's endpoints for its
+// transactions, and of transaction buffers and pending acknowledgements. Pulsar's endpoints for its
 // internal transaction logs do not exist here.
 func (s *txnService) transactionRoutes(rt *rest.Router) {
 	const root = " /admin/v3/transactions/"
