@@ -109,8 +109,10 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, h *topic
 
 // Terminate permanently ends publishing on a topic. It returns the last position, whose entry is -1
 // if the topic is empty. It blocks on the store.
-func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (last edge.Position, err error) {
-	err = b.tasks.RunDetached(ctx, func(ctx context.Context) error {
+func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (edge.Position, error) {
+	// last is not a named result: after ctx ends, the detached work may still write it.
+	var last edge.Position
+	err := b.tasks.RunDetached(ctx, func(ctx context.Context) error {
 		for {
 			t, err := b.Open(ctx, name, false)
 			if err != nil {
@@ -122,7 +124,7 @@ func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (last edge.
 		}
 	})
 	if err != nil {
-		return edge.Position{}, err // the detached work may still write last
+		return edge.Position{}, err
 	}
 	return last, nil
 }
