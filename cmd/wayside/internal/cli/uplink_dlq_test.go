@@ -61,7 +61,7 @@ func TestDLQCommands(t *testing.T) {
 	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
-	dlq("drop", "--all", "--reason", "larger").want(t, exit.OK, "1 message processed\n", "")
+	dlq("drop", "--all", "--reason", "size limit").want(t, exit.OK, "1 message processed\n", "")
 	dlq("drop", first[0]).want(t, exit.Failure, "0 messages processed\n", "dead letter "+first[0]+" not found")
 	if o := dlq("list"); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, third) {
 		t.Errorf("left:\n%s", o.stdout)
