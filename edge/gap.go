@@ -3,10 +3,10 @@ package edge
 // Gap is a range of messages that a system subscription dropped without forwarding them. It is
 // saved in the cursor by the commit that drops them, and stays until the consumer has reported it.
 type Gap struct {
-	First uint64     `json:"f"` // First and Last are message indexes, inclusive
-	Last  uint64     `json:"l"`
-	Bytes int64      `json:"b"` // estimated stored size
-	Why   DropReason `json:"w"`
+	First  uint64     `json:"f"` // First and Last are message indexes, inclusive
+	Last   uint64     `json:"l"`
+	Bytes  int64      `json:"b"` // estimated stored size
+	Reason DropReason `json:"w"`
 	// Unsure is the exclusive end of the messages that may have been forwarded anyway, because the
 	// consumer held them when it disconnected. There are none if Unsure <= First.
 	Unsure uint64 `json:"u,omitempty"`

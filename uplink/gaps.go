@@ -101,7 +101,7 @@ func (t *gapReporter) reportDeletedTopics() {
 		if err != nil || !t.canReport(route, to) {
 			continue
 		}
-		r, reported := gapRecord{Topic: orphan.Topic, Incarnation: orphan.Birth, Target: to.String()}, true
+		r, reported := gapRecord{Topic: orphan.Topic, Incarnation: orphan.IncarnationID, Target: to.String()}, true
 		for _, g := range orphan.Gaps {
 			reported = reported && t.send(&r, to, orphan.Subscription, &g, uint64(g.Messages()))
 		}
@@ -128,7 +128,7 @@ func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription str
 		t.linkDown = true
 		return false
 	}
-	r.Edge, r.From, r.To, r.Messages, r.Reason = u.opts.EdgeID, g.First, g.Last, n, g.Why.String()
+	r.Edge, r.From, r.To, r.Messages, r.Reason = u.opts.EdgeID, g.First, g.Last, n, g.Reason.String()
 	r.Unsure = max(g.Unsure, g.First) - g.First
 	r.Bytes = int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
 	payload, _ := json.Marshal(r) // strings and numbers cannot fail

@@ -20,7 +20,7 @@ func withGapTracking(o *broker.Options) {
 // comparableGaps returns the gaps with only their deterministic fields.
 func comparableGaps(list []edge.Gap) (all []edge.Gap) {
 	for _, g := range list {
-		all = append(all, edge.Gap{First: g.First, Last: g.Last, Why: g.Why, Unsure: g.Unsure})
+		all = append(all, edge.Gap{First: g.First, Last: g.Last, Reason: g.Reason, Unsure: g.Unsure})
 	}
 	return all
 }
@@ -61,18 +61,18 @@ func TestDroppedEntriesRecordGaps(t *testing.T) {
 	c.SaveAttachment(nil, 3, &at[0], nil)
 	k.wantGaps(c)
 	c.SaveAttachment(nil, 6, &at[1], nil)
-	full := edge.Gap{First: 6, Last: last, Why: edge.DropFull}
+	full := edge.Gap{First: 6, Last: last, Reason: edge.DropFull}
 	k.wantGaps(c, full)
 
 	if err := topic.Subscriptions().Skip(t.Context(), "up", 2); err != nil {
 		t.Fatal(err)
 	}
-	skipped := edge.Gap{First: last + 1, Last: last + 6, Why: edge.DropSkip}
+	skipped := edge.Gap{First: last + 1, Last: last + 6, Reason: edge.DropSkip}
 	now.advance(time.Hour)
 	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.publishAll(p, messages(5, func(i int, m *edge.Message) { batchOfThree(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	k.broker.RunMaintenance(0)
-	old := edge.Gap{First: last + 7, Last: 59, Why: edge.DropAge}
+	old := edge.Gap{First: last + 7, Last: 59, Reason: edge.DropAge}
 	k.wantGaps(c, full, skipped, old)
 
 	done := make(chan error, 1)
@@ -104,7 +104,7 @@ func TestGapIncludesUnconfirmedInFlightEntries(t *testing.T) {
 	}
 	c.SaveAttachment(nil, 2, &at[1], nil)
 	k.wantGaps(c)
-	want := edge.Gap{First: 2, Last: 7, Why: edge.DropSkip, Unsure: 5} // three were in flight
+	want := edge.Gap{First: 2, Last: 7, Reason: edge.DropSkip, Unsure: 5} // three were in flight
 	c.Close()
 	c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
 	k.wantGaps(c, want)
@@ -127,9 +127,9 @@ func TestSeekRecordsAndRemovesGaps(t *testing.T) {
 		c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
 		k.wantGaps(c, want...)
 	}
-	seek(at[4], edge.Gap{First: 0, Last: 11, Why: edge.DropSeek})
-	seek(at[2], edge.Gap{First: 0, Last: 5, Why: edge.DropSeek})
-	seek(edge.Latest, edge.Gap{First: 0, Last: 5, Why: edge.DropSeek}, edge.Gap{First: 6, Last: 29, Why: edge.DropSeek})
+	seek(at[4], edge.Gap{First: 0, Last: 11, Reason: edge.DropSeek})
+	seek(at[2], edge.Gap{First: 0, Last: 5, Reason: edge.DropSeek})
+	seek(edge.Latest, edge.Gap{First: 0, Last: 5, Reason: edge.DropSeek}, edge.Gap{First: 6, Last: 29, Reason: edge.DropSeek})
 	seek(edge.Earliest)
 	if c.Close(); topic.Stats().Subscriptions["up"].Gaps != 0 {
 		t.Error("a gap remains")
@@ -148,7 +148,7 @@ func TestDamagedEntriesRecordGaps(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
 	c.Flow(100)
 	in.await(t, 6)
-	damaged := func(first, last uint64) edge.Gap { return edge.Gap{First: first, Last: last, Why: edge.DropDamage} }
+	damaged := func(first, last uint64) edge.Gap { return edge.Gap{First: first, Last: last, Reason: edge.DropDamage} }
 	eventually(t, "three gaps are recorded", func() bool { return topic.Stats().Subscriptions["up"].Gaps == 3 })
 	k.wantGaps(c, damaged(0, 2), damaged(12, 17), damaged(27, 29))
 }

@@ -13,10 +13,10 @@ import (
 // OrphanedGaps holds the unreported gaps of a system subscription whose topic was deleted. They
 // stay in the store until DeleteOrphanedGaps is called.
 type OrphanedGaps struct {
-	Topic        string
-	Birth        string `json:"Birth"`
-	Subscription string
-	Gaps         []edge.Gap
+	Topic         string
+	IncarnationID string `json:"Birth"`
+	Subscription  string
+	Gaps          []edge.Gap
 }
 
 // Orphaned gaps are stored under keyGaps by incarnation ID and subscription, in at most
@@ -26,7 +26,7 @@ const (
 	maxOrphanedGaps = 1_000
 )
 
-func (o *OrphanedGaps) key() string { return keyGaps + o.Birth + "/" + o.Subscription }
+func (o *OrphanedGaps) key() string { return keyGaps + o.IncarnationID + "/" + o.Subscription }
 
 // saveOrphanedGaps saves the gaps of a closed topic that is about to be deleted. A failure does not
 // prevent the deletion, whose purpose may be to free space.
@@ -71,7 +71,7 @@ func (b *Broker) DeleteOrphanedGaps(o *OrphanedGaps) { b.store.PutValue(o.key(),
 func (b *Broker) deleteStaleGaps() error {
 	all, err := b.OrphanedGaps()
 	for i := range all {
-		if slices.ContainsFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.IncarnationID == all[i].Birth }) {
+		if slices.ContainsFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.IncarnationID == all[i].IncarnationID }) {
 			b.DeleteOrphanedGaps(&all[i])
 		}
 	}

@@ -30,7 +30,7 @@ func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done fun
 		dropped = before - s.cursor.Backlog(ledgers)
 		s.dispatcher.Drop(edge.Range{Last: upTo})
 		if hasGap {
-			gap.Bytes, gap.Why = ledgers.BytesBetween(mark, upTo), reason
+			gap.Bytes, gap.Reason = ledgers.BytesBetween(mark, upTo), reason
 			s.gaps.addLocked(gap)
 		}
 	} else if done == nil {
@@ -94,7 +94,7 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 			c.Gaps.Rewind(to)
 			return
 		}
-		c.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: ledgers.BytesBetween(mark, next.Before()), Why: edge.DropSeek})
+		c.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: ledgers.BytesBetween(mark, next.Before()), Reason: edge.DropSeek})
 	}
 }
 
@@ -120,7 +120,7 @@ func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, b *edge.ReadR
 			from = e.LastIndex() + 1
 		}
 		if from < to {
-			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: bounds.Ledgers.BytesBetween(before, r.Last), Why: edge.DropDamage})
+			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: bounds.Ledgers.BytesBetween(before, r.Last), Reason: edge.DropDamage})
 		}
 	}
 }
@@ -171,6 +171,6 @@ func (c *Consumer) AckGap(gap edge.Gap, done func(error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cursor.Gaps.Remove(gap)
-	s.gaps.reported[gap.Why] += gap.Messages()
+	s.gaps.reported[gap.Reason] += gap.Messages()
 	s.cursorChangedLocked(done)
 }

@@ -77,7 +77,7 @@ func (l GapList) insert(i int, g gap) GapList {
 
 // canAbsorb reports whether next continues g with no forwarded message between them.
 func (g *gap) canAbsorb(next *gap) bool {
-	return !g.reported && g.Why == next.Why && g.Last+1 == next.First && next.inFlightEnd <= next.First
+	return !g.reported && g.Reason == next.Reason && g.Last+1 == next.First && next.inFlightEnd <= next.First
 }
 
 // trimBefore removes the messages below index. The gap may become empty.
@@ -170,7 +170,7 @@ func (l GapList) All() []edge.Gap {
 // Count adds the messages that are certainly missing to sums, by reason.
 func (l GapList) Count(sums *[edge.NumDropReasons]int64) {
 	for i := range l {
-		sums[l[i].Why] += int64(l[i].Last + 1 - max(l[i].First, l[i].inFlightEnd))
+		sums[l[i].Reason] += int64(l[i].Last + 1 - max(l[i].First, l[i].inFlightEnd))
 	}
 }
 
@@ -198,7 +198,7 @@ func decodeGaps(props map[string]string) (map[string]string, GapList) {
 	if json.Unmarshal([]byte(text), &l) != nil {
 		l = nil // set by a client; the store's checksums rule out corruption
 	}
-	l = slices.DeleteFunc(l, func(g gap) bool { return g.Last < g.First || g.Why < 0 || g.Why >= edge.NumDropReasons })
+	l = slices.DeleteFunc(l, func(g gap) bool { return g.Last < g.First || g.Reason < 0 || g.Reason >= edge.NumDropReasons })
 	for i := range l {
 		l[i].reported = true
 	}

@@ -42,15 +42,15 @@ func TestGapListAgainstModel(t *testing.T) {
 			case 4: // an undelivered message is unreadable
 				i := max(mark, delivered) + uint64(rng.IntN(5))
 				if _, known := why[i]; !known {
-					l.Add(edge.Gap{First: i, Last: i, Why: edge.DropDamage})
+					l.Add(edge.Gap{First: i, Last: i, Reason: edge.DropDamage})
 					why[i] = edge.DropDamage
 				}
 			case 5:
-				g := edge.Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Why: edge.DropFull}
+				g := edge.Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Reason: edge.DropFull}
 				inFlightEnd := min(max(delivered, g.First), g.Last+1)
 				for i := g.First; i <= g.Last; i++ {
 					if _, known := why[i]; !known {
-						why[i], inFlight[i] = g.Why, i < inFlightEnd
+						why[i], inFlight[i] = g.Reason, i < inFlightEnd
 					}
 				}
 				l.AddInFlight(g, delivered, 0)
@@ -73,7 +73,7 @@ func TestGapListAgainstModel(t *testing.T) {
 				t.Fatalf("seed %d: gaps are not ascending and disjoint: %+v", seed, l)
 			}
 			for at := g.First; at <= g.Last; at++ {
-				got[at] = g.Why
+				got[at] = g.Reason
 			}
 		}
 		for i, reason := range why {
