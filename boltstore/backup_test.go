@@ -332,8 +332,8 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 			s := mustOpen(t, o)
 			defer s.Close()
 			ids = map[edge.TopicName]string{}
-			for _, r := range s.Summaries() {
-				ids[r.Name] = r.IncarnationID
+			for _, sum := range s.Summaries() {
+				ids[sum.Name] = sum.IncarnationID
 			}
 			end = s.ids.LeaseEnd
 			if n := verifyEntries(t, s, stored); n != 123 {

@@ -167,21 +167,21 @@ func newRawDisk(b *testing.B, size int) *rawDisk {
 	return &rawDisk{b: b, f: f, data: data}
 }
 
-func (l *rawDisk) write() time.Duration {
-	if l.at+int64(len(l.data)) > rawDiskSize {
-		l.at = 0
+func (d *rawDisk) write() time.Duration {
+	if d.at+int64(len(d.data)) > rawDiskSize {
+		d.at = 0
 	}
 	start := time.Now()
-	if _, err := l.f.WriteAt(l.data, l.at); err != nil {
-		l.b.Fatal(err)
+	if _, err := d.f.WriteAt(d.data, d.at); err != nil {
+		d.b.Fatal(err)
 	}
-	if err := syscall.Fdatasync(int(l.f.Fd())); err != nil {
-		l.b.Fatal(err)
+	if err := syscall.Fdatasync(int(d.f.Fd())); err != nil {
+		d.b.Fatal(err)
 	}
 	took := time.Since(start)
-	first, last := l.at/boltfile.PageSize, (l.at+int64(len(l.data))-1)/boltfile.PageSize
-	l.written += (last - first + 1) * boltfile.PageSize
-	l.at += int64(len(l.data))
+	first, last := d.at/boltfile.PageSize, (d.at+int64(len(d.data))-1)/boltfile.PageSize
+	d.written += (last - first + 1) * boltfile.PageSize
+	d.at += int64(len(d.data))
 	return took
 }
 

@@ -305,8 +305,8 @@ func (fx *storeFixture) names() (list []string) {
 }
 
 func (fx *storeFixture) entries() (n int) {
-	for _, w := range fx.topics {
-		n += len(w.entries)
+	for _, tf := range fx.topics {
+		n += len(tf.entries)
 	}
 	return n
 }
@@ -366,16 +366,16 @@ func (fx *storeFixture) recordContents(t *testing.T, s *Store) {
 	t.Helper()
 	for _, name := range []string{"a", "b"} {
 		l := mustOpenLog(t, s, name)
-		w := &topicFixture{}
+		tf := &topicFixture{}
 		var errs [4]error
-		w.entries, errs[0] = collectEntries(l, l.Ledgers().Start())
-		w.cursors, errs[1] = l.Cursors()
-		w.props, errs[2] = l.Properties()
-		w.sequences, errs[3] = l.Sequences()
-		if err := errors.Join(errs[:]...); err != nil || len(w.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(w.cursors) != 2 || len(w.props) == 0 || len(w.sequences) != 2 {
-			t.Fatalf("%+v: %v", w, err)
+		tf.entries, errs[0] = collectEntries(l, l.Ledgers().Start())
+		tf.cursors, errs[1] = l.Cursors()
+		tf.props, errs[2] = l.Properties()
+		tf.sequences, errs[3] = l.Sequences()
+		if err := errors.Join(errs[:]...); err != nil || len(tf.entries) != smallEntries[0]+smallEntries[1]+smallEntries[2] || len(tf.cursors) != 2 || len(tf.props) == 0 || len(tf.sequences) != 2 {
+			t.Fatalf("%+v: %v", tf, err)
 		}
-		fx.topics[name] = w
+		fx.topics[name] = tf
 		if err := await(l.Close); err != nil {
 			t.Fatal(err)
 		}
@@ -400,8 +400,8 @@ func (fx *storeFixture) verify(dir string) (missing int, reports []string, err e
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
 	unreported := fx.changedValues(s)
-	for name, w := range fx.topics {
-		n, what, err := w.compare(s, name)
+	for name, tf := range fx.topics {
+		n, what, err := tf.compare(s, name)
 		if err != nil {
 			return 0, nil, fmt.Errorf("%s: %w", name, err)
 		}
@@ -431,13 +431,13 @@ func (fx *storeFixture) changedValues(s *Store) (unreported []string) {
 
 // compare compares a topic with the fixture. unreported describes data that is missing although the
 // caller got neither an error nor a lost range.
-func (w *topicFixture) compare(s *Store, name string) (missing int, unreported []string, err error) {
-	if !slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name == topicName(name) }) {
-		return len(w.entries), []string{"topic " + name}, nil
+func (tf *topicFixture) compare(s *Store, name string) (missing int, unreported []string, err error) {
+	if !slices.ContainsFunc(s.Summaries(), func(sum edge.TopicSummary) bool { return sum.Name == topicName(name) }) {
+		return len(tf.entries), []string{"topic " + name}, nil
 	}
 	l, err := s.OpenLog(topicName(name), nil)
 	if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
-		return len(w.entries), nil, nil // the error reports the loss
+		return len(tf.entries), nil, nil // the error reports the loss
 	} else if err != nil {
 		return 0, nil, err
 	}
@@ -445,7 +445,7 @@ func (w *topicFixture) compare(s *Store, name string) (missing int, unreported [
 	if err != nil {
 		return 0, nil, err
 	}
-	for _, e := range w.entries {
+	for _, e := range tf.entries {
 		i := slices.IndexFunc(got, func(g edge.Entry) bool { return g.Position == e.Position })
 		if i >= 0 {
 			if !reflect.DeepEqual(got[i], e) {
@@ -462,22 +462,22 @@ func (w *topicFixture) compare(s *Store, name string) (missing int, unreported [
 	if len(got) > 0 {
 		return 0, nil, fmt.Errorf("entries that were never stored: %v", got)
 	}
-	return missing, append(unreported, w.compareState(l)...), await(l.Close)
+	return missing, append(unreported, tf.compareState(l)...), await(l.Close)
 }
 
-func (w *topicFixture) compareState(l edge.Log) (unreported []string) {
+func (tf *topicFixture) compareState(l edge.Log) (unreported []string) {
 	states, err := l.Cursors()
-	for cursor, state := range w.cursors {
+	for cursor, state := range tf.cursors {
 		if err == nil && !sameState(states[cursor], state) {
 			unreported = append(unreported, fmt.Sprintf("cursor %s: %v", cursor, states[cursor]))
 		}
 	}
-	if props, err := l.Properties(); err == nil && !bytes.Equal(props, w.props) {
+	if props, err := l.Properties(); err == nil && !bytes.Equal(props, tf.props) {
 		unreported = append(unreported, fmt.Sprintf("properties %q", props))
 	}
 	sequences, err := l.Sequences()
-	for name, q := range w.sequences {
-		if err == nil && sequences[name].Highest != q.Highest {
+	for name, state := range tf.sequences {
+		if err == nil && sequences[name].Highest != state.Highest {
 			unreported = append(unreported, fmt.Sprintf("sequence of %s: %v", name, sequences[name]))
 		}
 	}
@@ -486,7 +486,7 @@ func (w *topicFixture) compareState(l edge.Log) (unreported []string) {
 
 // verifyAppends appends to each topic and verifies that no position is reused.
 func (fx *storeFixture) verifyAppends(s *Store) error {
-	for name, w := range fx.topics {
+	for name, tf := range fx.topics {
 		l, err := s.OpenLog(topicName(name), nil)
 		if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
 			continue
@@ -498,7 +498,7 @@ func (fx *storeFixture) verifyAppends(s *Store) error {
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(w.entries, func(was edge.Entry) bool { return was.Position == e.Position }) {
+		if slices.ContainsFunc(tf.entries, func(was edge.Entry) bool { return was.Position == e.Position }) {
 			return fmt.Errorf("%s: position %v was reused", name, e.Position)
 		}
 	}

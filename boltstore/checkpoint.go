@@ -335,13 +335,13 @@ func (cb *commitBatch) writeDirtyProducers(td *topicDelta, dirty *index.DirtySta
 	if err != nil {
 		return err
 	}
-	for name, q := range dirty.Producers {
+	for name, p := range dirty.Producers {
 		if v := b.Get([]byte(name)); v == nil {
 			td.meta.Producers++
 		} else if old, err := format.DecodeProducer(format.UnkeyCRC(td.topic.Number, []byte(name), v)); err == nil {
-			q.Highest = max(q.Highest, old.Highest)
+			p.Highest = max(p.Highest, old.Highest)
 		}
-		if err := format.PutKeyed(b, td.topic.Number, []byte(name), q.Encode()); err != nil {
+		if err := format.PutKeyed(b, td.topic.Number, []byte(name), p.Encode()); err != nil {
 			return fmt.Errorf("write producer sequence of %s: %w", td.topic.Name, err)
 		}
 	}

@@ -131,11 +131,11 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 		}
 		next := l.Ledgers().Start()
 		for {
-			b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 10_000)
+			res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 10_000)
 			if err != nil {
 				t.Fatalf("read %s: %v", name, err)
 			}
-			for _, e := range b.Entries {
+			for _, e := range res.Entries {
 				want, ok := at[e.Position]
 				if !ok || !bytes.Equal(want.Data, e.Data) || want.Index != e.Index {
 					t.Fatalf("%s: entry %v with index %d differs from the stored entry", name, e.Position, e.Index)
@@ -143,10 +143,10 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 				found++
 				next = edge.Max(next, e.Position.Next())
 			}
-			for _, r := range b.Lost {
+			for _, r := range res.Lost {
 				next = edge.Max(next, r.Last.Next())
 			}
-			if len(b.Entries)+len(b.Lost) == 0 {
+			if len(res.Entries)+len(res.Lost) == 0 {
 				break
 			}
 		}
@@ -257,21 +257,21 @@ func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
 	s := mustOpen(t, o)
 	before := s.Summaries()
 	ends := map[string]edge.Position{}
-	for _, r := range before {
-		ends[r.Name.Local] = r.End
+	for _, sum := range before {
+		ends[sum.Name.Local] = sum.End
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b })
 	s = mustOpen(t, o)
-	for i, r := range s.Summaries() {
-		if r.IncarnationID == before[i].IncarnationID {
-			t.Errorf("topic %s kept incarnation ID %s", r.Name.Local, r.IncarnationID)
+	for i, sum := range s.Summaries() {
+		if sum.IncarnationID == before[i].IncarnationID {
+			t.Errorf("topic %s kept incarnation ID %s", sum.Name.Local, sum.IncarnationID)
 		}
-		l := mustOpenLog(t, s, r.Name.Local)
-		if e := mustAppend(t, l, "x")[0]; e.Position.Ledger <= ends[r.Name.Local].Ledger {
-			t.Errorf("topic %s appended at %v, want a ledger after %v", r.Name.Local, e.Position, ends[r.Name.Local])
+		l := mustOpenLog(t, s, sum.Name.Local)
+		if e := mustAppend(t, l, "x")[0]; e.Position.Ledger <= ends[sum.Name.Local].Ledger {
+			t.Errorf("topic %s appended at %v, want a ledger after %v", sum.Name.Local, e.Position, ends[sum.Name.Local])
 		}
 	}
 }
@@ -291,13 +291,13 @@ func TestCorruptEntryIsSkipped(t *testing.T) {
 		t.Errorf("got recovery notes %v, want none", r)
 	}
 	l := mustOpenLog(t, s, "b")
-	b, err := l.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 100, 1<<20)
+	res, err := l.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 100, 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
 	bad := stored["b"][17].Position
-	if len(b.Entries) != 40 || len(b.Lost) != 1 || b.Lost[0] != (edge.Range{First: bad, Last: bad}) {
-		t.Fatalf("got %d entries and lost ranges %v, want 40 entries and only entry 17 lost", len(b.Entries), b.Lost)
+	if len(res.Entries) != 40 || len(res.Lost) != 1 || res.Lost[0] != (edge.Range{First: bad, Last: bad}) {
+		t.Fatalf("got %d entries and lost ranges %v, want 40 entries and only entry 17 lost", len(res.Entries), res.Lost)
 	}
 	if err := await(l.Close); err != nil {
 		t.Fatal(err)

@@ -286,14 +286,14 @@ func (w *worker) publish(n int) {
 	all.Wait()
 }
 
-// requestCursor picks a cursor, prints x as its requested state, and returns its name.
-func (w *worker) requestCursor(op string, x stateVersion) (cursor string) {
+// requestCursor picks a cursor, prints sv as its requested state, and returns its name.
+func (w *worker) requestCursor(op string, sv stateVersion) (cursor string) {
 	cursor = crashCursors[w.r.IntN(len(crashCursors))]
 	w.version++
-	x.n = w.version
-	w.report(op+cursor, x.at, x.n, 0)
-	if !x.deleted { // an earlier save may still read the state
-		w.cursors[cursor].Store(&x)
+	sv.n = w.version
+	w.report(op+cursor, sv.at, sv.n, 0)
+	if !sv.deleted { // an earlier save may still read the state
+		w.cursors[cursor].Store(&sv)
 	}
 	return cursor
 }

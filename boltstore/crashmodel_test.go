@@ -35,28 +35,28 @@ func newCrashModel() *crashModel {
 }
 
 // clone returns a deep copy, because verifying a store updates the model.
-func (k *crashModel) clone() *crashModel {
-	c := &crashModel{topics: maps.Clone(k.topics), values: cloneVersions(k.values), used: maps.Clone(k.used), receipts: k.receipts}
-	for name, w := range c.topics {
-		t := *w
-		t.entries, t.cursors, t.props = slices.Clone(w.entries), cloneVersions(w.cursors), w.props.clone()
+func (m *crashModel) clone() *crashModel {
+	c := &crashModel{topics: maps.Clone(m.topics), values: cloneVersions(m.values), used: maps.Clone(m.used), receipts: m.receipts}
+	for name, ct := range c.topics {
+		t := *ct
+		t.entries, t.cursors, t.props = slices.Clone(ct.entries), cloneVersions(ct.cursors), ct.props.clone()
 		c.topics[name] = &t
 	}
 	return c
 }
 
 func newCrashTopic(incarnation string) *crashTopic {
-	w := &crashTopic{incarnation: incarnation, cursors: map[string]*stateVersions{}, props: &stateVersions{[]stateVersion{{deleted: true}}}}
+	ct := &crashTopic{incarnation: incarnation, cursors: map[string]*stateVersions{}, props: &stateVersions{[]stateVersion{{deleted: true}}}}
 	for i, name := range crashCursors {
-		w.cursors[name] = &stateVersions{[]stateVersion{{deleted: i > 0}}}
+		ct.cursors[name] = &stateVersions{[]stateVersion{{deleted: i > 0}}}
 	}
-	return w
+	return ct
 }
 
 // apply updates the model with one line of the child's output. The fields are the operation with an
 // optional ":object", topic, incarnation ID, ledger ID, entry ID, index or version, and sequence
 // ID.
-func (k *crashModel) apply(line string) error {
+func (m *crashModel) apply(line string) error {
 	var op, name, incarnation string
 	var p edge.Position
 	var n uint64
@@ -65,45 +65,45 @@ func (k *crashModel) apply(line string) error {
 		return fmt.Errorf("line %q: %v", line, err)
 	}
 	op, object, _ := strings.Cut(op, ":")
-	if k.applyValue(op, object, n) {
+	if m.applyValue(op, object, n) {
 		return nil
 	}
-	w := k.topics[name]
-	if w == nil || op == "incarnation" && w.incarnation != incarnation {
-		w = newCrashTopic(incarnation)
-		k.topics[name] = w
+	ct := m.topics[name]
+	if ct == nil || op == "incarnation" && ct.incarnation != incarnation {
+		ct = newCrashTopic(incarnation)
+		m.topics[name] = ct
 	}
 	switch op {
 	case "incarnation":
 	case "append":
 		e := edge.Entry{Position: p, Index: n, Meta: edge.EntryMetadata{SequenceID: seq, Messages: 1}}
-		w.entries = append(w.entries, e)
-		k.receipts++
-		return k.use(name, w, e)
+		ct.entries = append(ct.entries, e)
+		m.receipts++
+		return m.use(name, ct, e)
 	case "ask":
-		w.cursors[object].request(stateVersion{n: n, at: p})
+		ct.cursors[object].request(stateVersion{n: n, at: p})
 	case "drop":
-		w.cursors[object].request(stateVersion{n: n, deleted: true})
+		ct.cursors[object].request(stateVersion{n: n, deleted: true})
 	case "saved":
-		w.cursors[object].confirm(n)
+		ct.cursors[object].confirm(n)
 	case "property":
-		w.props.request(stateVersion{n: n})
+		ct.props.request(stateVersion{n: n})
 	case "property-done":
-		w.props.confirm(n)
+		ct.props.confirm(n)
 	case "trim":
-		w.trimmed = edge.Max(w.trimmed, p)
+		ct.trimmed = edge.Max(ct.trimmed, p)
 	case "delete":
-		w.deleting = true
+		ct.deleting = true
 	case "deleted":
-		*w = crashTopic{cursors: map[string]*stateVersions{}, props: &stateVersions{}}
+		*ct = crashTopic{cursors: map[string]*stateVersions{}, props: &stateVersions{}}
 	default:
 		return fmt.Errorf("unknown operation in line %q", line)
 	}
 	return nil
 }
 
-func (k *crashModel) applyValue(op, key string, n uint64) bool {
-	v := k.values[key]
+func (m *crashModel) applyValue(op, key string, n uint64) bool {
+	v := m.values[key]
 	if v == nil {
 		v = &stateVersions{[]stateVersion{{deleted: true}}}
 	}
@@ -117,56 +117,56 @@ func (k *crashModel) applyValue(op, key string, n uint64) bool {
 	default:
 		return false
 	}
-	k.values[key] = v
+	m.values[key] = v
 	return true
 }
 
 // use records the position of e. It returns an error if the position was used for another entry.
-func (k *crashModel) use(name string, w *crashTopic, e edge.Entry) error {
-	content := fmt.Sprint(name, " ", w.incarnation, " ", e.Meta.SequenceID)
-	if was, ok := k.used[e.Position]; ok && was != content {
+func (m *crashModel) use(name string, ct *crashTopic, e edge.Entry) error {
+	content := fmt.Sprint(name, " ", ct.incarnation, " ", e.Meta.SequenceID)
+	if was, ok := m.used[e.Position]; ok && was != content {
 		return fmt.Errorf("position %v was used for both %q and %q", e.Position, was, content)
 	}
-	k.used[e.Position] = content
+	m.used[e.Position] = content
 	return nil
 }
 
 // verify compares s with the model, and updates the model to the state found.
-func (k *crashModel) verify(s *Store) error {
-	for name, w := range k.topics {
-		if err := k.verifyTopic(s, name, w); err != nil {
+func (m *crashModel) verify(s *Store) error {
+	for name, ct := range m.topics {
+		if err := m.verifyTopic(s, name, ct); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	return k.verifyValues(s)
+	return m.verifyValues(s)
 }
 
-func (k *crashModel) verifyTopic(s *Store, name string, w *crashTopic) error {
-	exists := slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == name })
+func (m *crashModel) verifyTopic(s *Store, name string, ct *crashTopic) error {
+	exists := slices.ContainsFunc(s.Summaries(), func(sum edge.TopicSummary) bool { return sum.Name.Local == name })
 	if !exists {
-		if !w.deleting && w.incarnation != "" {
+		if !ct.deleting && ct.incarnation != "" {
 			return fmt.Errorf("the topic is missing")
 		}
-		k.topics[name] = newCrashTopic("")
+		m.topics[name] = newCrashTopic("")
 		return nil
 	}
 	log, err := s.OpenLog(topicName(name), nil)
 	if err != nil {
 		return err
 	}
-	if log.IncarnationID() != w.incarnation {
-		*w = *newCrashTopic(log.IncarnationID()) // the child was killed before it printed the creation
+	if log.IncarnationID() != ct.incarnation {
+		*ct = *newCrashTopic(log.IncarnationID()) // the child was killed before it printed the creation
 	}
-	w.deleting = false
-	for _, step := range []func(edge.Log, string, *crashTopic) error{k.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
-		if err := step(log, name, w); err != nil {
+	ct.deleting = false
+	for _, step := range []func(edge.Log, string, *crashTopic) error{m.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
+		if err := step(log, name, ct); err != nil {
 			return err
 		}
 	}
 	return await(log.Close)
 }
 
-func (k *crashModel) verifyEntries(log edge.Log, name string, w *crashTopic) error {
+func (m *crashModel) verifyEntries(log edge.Log, name string, ct *crashTopic) error {
 	got, err := collectEntries(log, log.Ledgers().Start())
 	if err != nil {
 		return err
@@ -181,77 +181,77 @@ func (k *crashModel) verifyEntries(log edge.Log, name string, w *crashTopic) err
 				got[i-1].Position, got[i-1].Index, got[i-1].Meta.SequenceID)
 		}
 		at[e.Position] = e
-		if err := k.use(name, w, e); err != nil {
+		if err := m.use(name, ct, e); err != nil {
 			return err
 		}
 	}
-	for _, e := range w.entries {
+	for _, e := range ct.entries {
 		g, ok := at[e.Position]
 		switch {
-		case !ok && e.Position.Less(w.trimmed) && !log.Ledgers().Start().Less(e.Position):
+		case !ok && e.Position.Less(ct.trimmed) && !log.Ledgers().Start().Less(e.Position):
 		case !ok:
 			return fmt.Errorf("confirmed entry %v is missing", e.Position)
 		case g.Index != e.Index || g.Meta.SequenceID != e.Meta.SequenceID:
 			return fmt.Errorf("entry %v changed", e.Position)
 		}
 	}
-	w.entries = got
+	ct.entries = got
 	return nil
 }
 
 // verifyCursors verifies that each cursor equals its last confirmed state or a state requested
 // later.
-func verifyCursors(log edge.Log, name string, w *crashTopic) error {
+func verifyCursors(log edge.Log, name string, ct *crashTopic) error {
 	states, err := log.Cursors()
 	if err != nil {
 		return err
 	}
-	for cursor, v := range w.cursors {
+	for cursor, v := range ct.cursors {
 		state, exists := states[cursor]
-		x, err := v.resolve(crashVersion(&state), !exists)
+		sv, err := v.resolve(crashVersion(&state), !exists)
 		if err != nil {
 			return fmt.Errorf("cursor %s: %w", cursor, err)
 		}
-		if x.deleted {
+		if sv.deleted {
 			continue
 		}
-		if x.n == 0 {
-			x.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // the topic's start or trim position
+		if sv.n == 0 {
+			sv.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // the topic's start or trim position
 			if floor := log.(*topicLog).CurrentView().LastTrimmed; floor != (edge.Position{}) {
-				x.at = floor
+				sv.at = floor
 			}
 		}
-		want := crashState(name+" "+cursor, x).AdvancedTo(log.(*topicLog).CurrentView().LastTrimmed)
+		want := crashState(name+" "+cursor, sv).AdvancedTo(log.(*topicLog).CurrentView().LastTrimmed)
 		if !sameState(state, want) {
-			return fmt.Errorf("cursor %s, version %d: got %v, want %v", cursor, x.n, state, want)
+			return fmt.Errorf("cursor %s, version %d: got %v, want %v", cursor, sv.n, state, want)
 		}
 	}
 	return nil
 }
 
-func verifyProperties(log edge.Log, name string, w *crashTopic) error {
+func verifyProperties(log edge.Log, name string, ct *crashTopic) error {
 	value, err := log.Properties()
 	if err != nil {
 		return err
 	}
-	if _, err := w.props.resolve(crashValueVersion(name, value), value == nil); err != nil {
+	if _, err := ct.props.resolve(crashValueVersion(name, value), value == nil); err != nil {
 		return fmt.Errorf("properties: %w", err)
 	}
 	return nil
 }
 
-func verifySequence(log edge.Log, _ string, w *crashTopic) error {
+func verifySequence(log edge.Log, _ string, ct *crashTopic) error {
 	sequences, err := log.Sequences()
 	if err != nil {
 		return err
 	}
-	if n := len(w.entries); n > 0 && sequences["p"].Highest != w.entries[n-1].Meta.SequenceID {
-		return fmt.Errorf("producer sequence ID %d does not match the last entry %+v", sequences["p"].Highest, w.entries[n-1].Meta)
+	if n := len(ct.entries); n > 0 && sequences["p"].Highest != ct.entries[n-1].Meta.SequenceID {
+		return fmt.Errorf("producer sequence ID %d does not match the last entry %+v", sequences["p"].Highest, ct.entries[n-1].Meta)
 	}
 	return nil
 }
 
-func (k *crashModel) verifyValues(s *Store) error {
+func (m *crashModel) verifyValues(s *Store) error {
 	found := map[string][]byte{}
 	err := s.ScanValues("", func(key string, value []byte) bool {
 		found[key] = value
@@ -260,7 +260,7 @@ func (k *crashModel) verifyValues(s *Store) error {
 	if err != nil {
 		return err
 	}
-	for key, v := range k.values {
+	for key, v := range m.values {
 		value, exists := found[key]
 		if _, err := v.resolve(crashValueVersion(key, value), !exists); err != nil {
 			return fmt.Errorf("value %s: %w", key, err)
@@ -270,33 +270,33 @@ func (k *crashModel) verifyValues(s *Store) error {
 }
 
 // verifyAppends appends to every topic and to a new one, and verifies that no position is reused.
-func (k *crashModel) verifyAppends(s *Store) error {
-	for _, name := range append(slices.Sorted(maps.Keys(k.topics)), "fresh") {
+func (m *crashModel) verifyAppends(s *Store) error {
+	for _, name := range append(slices.Sorted(maps.Keys(m.topics)), "fresh") {
 		log, err := s.OpenLog(topicName(name), crashCursors[:1])
 		if err != nil {
 			return err
 		}
-		w := k.topics[name]
-		if w == nil || w.incarnation != log.IncarnationID() {
-			w = newCrashTopic(log.IncarnationID())
-			k.topics[name] = w
+		ct := m.topics[name]
+		if ct == nil || ct.incarnation != log.IncarnationID() {
+			ct = newCrashTopic(log.IncarnationID())
+			m.topics[name] = ct
 		}
 		seq := int64(0)
-		if n := len(w.entries); n > 0 {
-			seq = w.entries[n-1].Meta.SequenceID + 1
+		if n := len(ct.entries); n > 0 {
+			seq = ct.entries[n-1].Meta.SequenceID + 1
 		} else if states, err := log.Sequences(); err != nil {
 			return err
-		} else if q, ok := states["p"]; ok {
-			seq = q.Highest + 1
+		} else if state, ok := states["p"]; ok {
+			seq = state.Highest + 1
 		}
 		e, err := appendCrash(log, name, seq)
 		if err != nil {
 			return err
 		}
-		if was, ok := k.used[e.Position]; ok {
+		if was, ok := m.used[e.Position]; ok {
 			return fmt.Errorf("%s: position %v was already used for %q", name, e.Position, was)
 		}
-		w.entries = append(w.entries, e)
+		ct.entries = append(ct.entries, e)
 		if err := await(log.Close); err != nil {
 			return err
 		}
@@ -326,17 +326,17 @@ func crashMessage(name string, seq int64) edge.Message {
 // collectEntries reads all entries starting at next. It returns an error if any are lost.
 func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err error) {
 	for {
-		b, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
+		res, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
 		if err != nil {
 			return nil, err
 		}
-		if len(b.Lost) > 0 {
-			return nil, fmt.Errorf("lost %v", b.Lost)
+		if len(res.Lost) > 0 {
+			return nil, fmt.Errorf("lost %v", res.Lost)
 		}
-		if len(b.Entries) == 0 {
+		if len(res.Entries) == 0 {
 			return all, nil
 		}
-		all = append(all, b.Entries...)
+		all = append(all, res.Entries...)
 		next = all[len(all)-1].Position.Next()
 	}
 }
@@ -353,21 +353,21 @@ type stateVersion struct {
 // one and all requested since.
 type stateVersions struct{ valid []stateVersion }
 
-func (v *stateVersions) request(x stateVersion) { v.valid = append(v.valid, x) }
+func (v *stateVersions) request(sv stateVersion) { v.valid = append(v.valid, sv) }
 
 // confirm records that version n or a later one is durable.
 func (v *stateVersions) confirm(n uint64) {
-	i := slices.IndexFunc(v.valid, func(x stateVersion) bool { return x.n == n })
+	i := slices.IndexFunc(v.valid, func(sv stateVersion) bool { return sv.n == n })
 	v.valid = v.valid[max(i, 0):]
 }
 
 // resolve makes the version found after a crash the only valid one. It returns an error if that
 // version was not valid.
 func (v *stateVersions) resolve(n uint64, deleted bool) (stateVersion, error) {
-	for _, x := range v.valid {
-		if x.deleted == deleted && (deleted || x.n == n) {
-			v.valid = []stateVersion{x}
-			return x, nil
+	for _, sv := range v.valid {
+		if sv.deleted == deleted && (deleted || sv.n == n) {
+			v.valid = []stateVersion{sv}
+			return sv, nil
 		}
 	}
 	return stateVersion{}, fmt.Errorf("got version %d (deleted: %t), want one of %v", n, deleted, v.valid)
@@ -386,29 +386,29 @@ func cloneVersions(all map[string]*stateVersions) map[string]*stateVersions {
 // crashCursors are the child's cursors. The first is created with the topic.
 var crashCursors = []string{"c", "d"}
 
-// crashState returns the cursor state for version x. One in 40 is large enough to be split into
+// crashState returns the cursor state for version sv. One in 40 is large enough to be split into
 // pages.
-func crashState(owner string, x stateVersion) edge.CursorState {
-	s := edge.CursorState{MarkDelete: x.at}
-	if x.n == 0 {
+func crashState(owner string, sv stateVersion) edge.CursorState {
+	s := edge.CursorState{MarkDelete: sv.at}
+	if sv.n == 0 {
 		return s // initial state
 	}
-	s.Properties = map[string]string{"of": owner, "v": strconv.FormatUint(x.n, 10)}
-	r := rand.New(rand.NewPCG(x.n, 1))
+	s.Properties = map[string]string{"of": owner, "v": strconv.FormatUint(sv.n, 10)}
+	r := rand.New(rand.NewPCG(sv.n, 1))
 	ranges := r.IntN(6)
 	if r.IntN(40) == 0 {
 		ranges = 1500
 	}
-	at := x.at.Entry
+	at := sv.at.Entry
 	for range ranges {
 		at += 2 + r.Int64N(9)
-		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: x.at.Ledger, First: at, Last: at + r.Int64N(3)})
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: sv.at.Ledger, First: at, Last: at + r.Int64N(3)})
 		at = s.IndividuallyAcked[len(s.IndividuallyAcked)-1].Last
 	}
 	for range r.IntN(4) {
 		at += 2
-		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: x.at.Ledger, First: at, Last: at})
-		p := edge.Position{Ledger: x.at.Ledger, Entry: at}
+		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: sv.at.Ledger, First: at, Last: at})
+		p := edge.Position{Ledger: sv.at.Ledger, Entry: at}
 		s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: []uint64{r.Uint64() | 1}})
 		s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: 1 + r.Uint32N(5)})
 	}

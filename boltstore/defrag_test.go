@@ -63,18 +63,18 @@ func verifyKept(t testing.TB, s *Store, kept []edge.Entry, wanted map[edge.Posit
 	l := mustOpenLog(t, s, "a")
 	got := map[edge.Position]edge.Entry{}
 	for next := kept[0].Position; ; {
-		b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 100, 1<<20)
+		res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 100, 1<<20)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, e := range b.Entries {
+		for _, e := range res.Entries {
 			got[e.Position] = e
 			next = edge.Max(next, e.Position.Next())
 		}
-		for _, r := range b.Lost {
+		for _, r := range res.Lost {
 			next = edge.Max(next, r.Last.Next())
 		}
-		if len(b.Entries)+len(b.Lost) == 0 {
+		if len(res.Entries)+len(res.Lost) == 0 {
 			break
 		}
 	}

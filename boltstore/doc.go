@@ -34,9 +34,10 @@
 //
 // # Concurrency
 //
-// The committer's goroutine is the only one that changes files. The table's mutex guards the set
-// of topics for other goroutines, and the queue's mutex guards the queue and the dirty cursors.
-// Neither is held during I/O or a callback. Readers use immutable views and never wait for a commit.
+// The committer's goroutine is the only one that changes stored data. The journal has a second
+// goroutine that prepares empty segments. The table's mutex guards the set of topics for other
+// goroutines, and the queue's mutex guards the queue and the dirty cursors. Neither is held
+// during I/O or a callback. Readers use immutable views and never wait for a commit.
 //
 // # Failures
 //

@@ -56,7 +56,7 @@ func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
 	bytes := 0
 	cp.resetFlushBuf()
 	for _, t := range batch {
-		f, err := cp.readBlocks(t, flushBytes-bytes, func(c *index.JournalRef) bool { return c.Segment <= upTo })
+		f, err := cp.readBlocks(t, flushBytes-bytes, func(ref *index.JournalRef) bool { return ref.Segment <= upTo })
 		defer f.release()
 		if err != nil {
 			return err
@@ -113,6 +113,12 @@ type flush struct {
 	unmaps []func() // see mapBlock
 }
 
+// flushedBlock is an encoded block and the ID of its ledger.
+type flushedBlock struct {
+	ledger int64
+	format.RawBlock
+}
+
 // release invalidates the values of the blocks. It is called once, after the transaction.
 func (f *flush) release() {
 	for _, unmap := range f.unmaps {
@@ -120,31 +126,26 @@ func (f *flush) release() {
 	}
 }
 
-// mapBlock maps the value of c from the journal until f is released. bbolt copies each value
+// mapBlock maps the value of ref from the journal until f is released. bbolt copies each value
 // into pages on the heap, and two copies of a large message do not fit into the memory limit.
 // If it reports false, the caller reads the value instead, which also handles damage.
-func (cp *checkpointer) mapBlock(f *flush, c *index.JournalRef) (value []byte, ok bool) {
-	pin := cp.store.table.Journal.Pin(c.Segment)
+func (cp *checkpointer) mapBlock(f *flush, ref *index.JournalRef) (value []byte, ok bool) {
+	pin := cp.store.table.Journal.Pin(ref.Segment)
 	if pin == nil {
 		return nil, false
 	}
-	value, unmap, err := pin.Map(c.Offset, int(c.Length))
+	value, unmap, err := pin.Map(ref.Offset, int(ref.Length))
 	if err != nil {
 		pin.Unpin()
 		return nil, false
 	}
 	f.unmaps = append(f.unmaps, func() {
 		if err := unmap(); err != nil {
-			cp.store.logger().Warn("failed to unmap a journal segment", "segment", c.Segment, "err", err)
+			cp.store.logger().Warn("failed to unmap a journal segment", "segment", ref.Segment, "err", err)
 		}
 		pin.Unpin()
 	})
 	return value, true
-}
-
-type flushedBlock struct {
-	ledger int64
-	format.RawBlock
 }
 
 // readBlocks reads about maxBytes of a topic's oldest journal blocks, as long as wanted accepts
@@ -154,39 +155,39 @@ func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*in
 	m := blockMerger{buf: cp.flushBuf}
 	defer func() { cp.flushBuf = m.buf }()
 	for i := range t.JournalRefs {
-		c := &t.JournalRefs[i]
-		if !wanted(c) || f.refs > 0 && f.bytes+int(c.Length) > maxBytes {
+		ref := &t.JournalRefs[i]
+		if !wanted(ref) || f.refs > 0 && f.bytes+int(ref.Length) > maxBytes {
 			break
 		}
 		f.refs++
-		f.bytes += int(c.Length)
-		f.last = c.Last()
-		if !t.Meta.LastTrimmed.Less(c.Last()) {
+		f.bytes += int(ref.Length)
+		f.last = ref.Last()
+		if !t.Meta.LastTrimmed.Less(ref.Last()) {
 			continue // trimmed
 		}
-		err := cp.store.table.ViewJournal(t.JournalRefs[i:i+1], c.Ledger, func(src volume.BlockIter) error {
-			src.SeekEntry(c.First)
+		err := cp.store.table.ViewJournal(t.JournalRefs[i:i+1], ref.Ledger, func(src volume.BlockIter) error {
+			src.SeekEntry(ref.First)
 			_, value, ok := src.Current()
 			if !ok {
 				return index.ErrFlushed
 			}
-			opened, err := format.OpenBlock(c.Ledger, c.First, value)
+			opened, err := format.OpenBlock(ref.Ledger, ref.First, value)
 			if err != nil {
 				return err
 			}
-			if c.Length > memory.Large {
-				if value, ok := cp.mapBlock(&f, c); ok {
+			if ref.Length > memory.Large {
+				if value, ok := cp.mapBlock(&f, ref); ok {
 					m.put(&opened, value)
 					return nil
 				}
 			}
-			if c.Length >= minUnmergedBlock {
+			if ref.Length >= minUnmergedBlock {
 				return m.copy(&opened)
 			}
 			return m.add(&opened)
 		})
 		if errors.Is(err, edge.ErrCorrupt) {
-			cp.store.logger().Error("journal entries are damaged and lost", "topic", t.Name.String(), "entry", edge.Position{Ledger: c.Ledger, Entry: c.First}.String(), "count", c.Count)
+			cp.store.logger().Error("journal entries are damaged and lost", "topic", t.Name.String(), "entry", edge.Position{Ledger: ref.Ledger, Entry: ref.First}.String(), "count", ref.Count)
 			continue
 		}
 		if err != nil {
@@ -210,11 +211,11 @@ func (cb *commitBatch) flushBlocks(f *flush) error {
 		return err
 	}
 	for i := range f.blocks {
-		c := &f.blocks[i]
-		if err := format.PutBlocks(b, c.ledger, []format.RawBlock{c.RawBlock}); err != nil {
+		block := &f.blocks[i]
+		if err := format.PutBlocks(b, block.ledger, []format.RawBlock{block.RawBlock}); err != nil {
 			return err
 		}
-		if err := cb.assignFile(td, b, c.ledger, main); err != nil {
+		if err := cb.assignFile(td, b, block.ledger, main); err != nil {
 			return err
 		}
 	}
@@ -264,7 +265,7 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 func (cp *checkpointer) flushLedger(t *index.Topic) error {
 	cp.resetFlushBuf()
 	id := t.JournalRefs[0].Ledger
-	f, err := cp.readBlocks(t, flushBytes, func(c *index.JournalRef) bool { return c.Ledger == id })
+	f, err := cp.readBlocks(t, flushBytes, func(ref *index.JournalRef) bool { return ref.Ledger == id })
 	defer f.release()
 	if err != nil {
 		return err
@@ -312,14 +313,14 @@ type blockMerger struct {
 	bytes   int
 }
 
-func (m *blockMerger) add(c *format.Block) error {
-	walk := c.FramesFrom(c.FirstEntry)
+func (m *blockMerger) add(blk *format.Block) error {
+	walk := blk.FramesFrom(blk.FirstEntry)
 	for walk.More() {
 		f, ok := walk.ReadFrame()
 		if !ok {
 			continue
 		}
-		e, err := c.Decode(f)
+		e, err := blk.Decode(f)
 		if err != nil {
 			continue
 		}
@@ -333,21 +334,21 @@ func (m *blockMerger) add(c *format.Block) error {
 }
 
 // copy adds a copy of a block without decoding it. Corruption is preserved for readers to detect.
-func (m *blockMerger) copy(c *format.Block) error {
+func (m *blockMerger) copy(blk *format.Block) error {
 	m.flush()
-	value := m.alloc(c.Value.Size())
-	read, err := c.Value.Slice(value, 0, len(value))
+	value := m.alloc(blk.Value.Size())
+	read, err := blk.Value.Slice(value, 0, len(value))
 	if err == nil {
 		copy(value, read) // short values are cached, and not read into value
-		m.put(c, value)
+		m.put(blk, value)
 	}
 	return err
 }
 
-// put adds c unchanged. value is its encoding, and is not copied.
-func (m *blockMerger) put(c *format.Block, value []byte) {
+// put adds blk unchanged. value is its encoding, and is not copied.
+func (m *blockMerger) put(blk *format.Block, value []byte) {
 	m.flush()
-	m.out = append(m.out, flushedBlock{c.Ledger, format.RawBlock{FirstEntry: c.FirstEntry, Value: value}})
+	m.out = append(m.out, flushedBlock{blk.Ledger, format.RawBlock{FirstEntry: blk.FirstEntry, Value: value}})
 }
 
 // alloc returns n bytes for a value, from buf if possible.

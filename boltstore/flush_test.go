@@ -72,20 +72,20 @@ func readWhole(l edge.Log) error {
 	want := l.Ledgers()
 	next, n := want.Start(), 0
 	for !want.End().Less(next) {
-		b, err := l.Read([]edge.Range{{First: next, Last: want.End()}}, 100, 1<<20)
-		if err != nil || len(b.Lost) > 0 {
-			return fmt.Errorf("read from %v: lost %v: %w", next, b.Lost, err)
+		res, err := l.Read([]edge.Range{{First: next, Last: want.End()}}, 100, 1<<20)
+		if err != nil || len(res.Lost) > 0 {
+			return fmt.Errorf("read from %v: lost %v: %w", next, res.Lost, err)
 		}
-		for _, e := range b.Entries {
+		for _, e := range res.Entries {
 			if got, _, _ := strings.Cut(string(e.Data), " "); got != fmt.Sprint(n) {
 				return fmt.Errorf("entry %d has number %s", n, got)
 			}
 			n++
 		}
-		if len(b.Entries) == 0 {
+		if len(res.Entries) == 0 {
 			break
 		}
-		next = b.Entries[len(b.Entries)-1].Position.Next()
+		next = res.Entries[len(res.Entries)-1].Position.Next()
 	}
 	if total, _, _ := want.Totals(); int64(n) != total {
 		return fmt.Errorf("got %d entries, want %d", n, total)

@@ -55,9 +55,9 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
 			t.Errorf("%s: Summary() = %+v, want it to match Stats() = %+v", layout, got, st)
 		}
-		for n, r := range s.Summaries() {
-			if got.Topics[n] != r {
-				t.Errorf("%s: got topic summary %+v, want %+v", layout, got.Topics[n], r)
+		for n, sum := range s.Summaries() {
+			if got.Topics[n] != sum {
+				t.Errorf("%s: got topic summary %+v, want %+v", layout, got.Topics[n], sum)
 			}
 		}
 		if n := verifyEntries(t, s, stored); n != 123 {

@@ -284,8 +284,8 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 		return err
 	}
 	size := 0
-	for _, c := range blocks {
-		size += len(c.Value) + boltfile.PageSize
+	for _, blk := range blocks {
+		size += len(blk.Value) + boltfile.PageSize
 	}
 	if err := r.store.allocator.reserve(int64(size), 1); err != nil {
 		return err
@@ -330,23 +330,23 @@ func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, n
 	rest := wholeLedger(rel.ledger)
 	rest.First.Entry = rel.nextEntry
 	err = r.store.table.ViewLedger(rel.topic, rel.volume, rel.ledger, func(src volume.BlockIter) error {
-		return volume.EachBlock(src, rest, func(c *format.Block, _ edge.Range) error {
+		return volume.EachBlock(src, rest, func(blk *format.Block, _ edge.Range) error {
 			switch {
-			case rel.live.IsDead(c):
-				dead = dead.Plus(c.Totals())
+			case rel.live.IsDead(blk):
+				dead = dead.Plus(blk.Totals())
 				return nil
-			case size > 0 && size+c.Value.Size() > relocateBytes:
-				next = c.FirstEntry
+			case size > 0 && size+blk.Value.Size() > relocateBytes:
+				next = blk.FirstEntry
 				return index.ErrStop
 			}
-			v, err := c.Value.Slice(nil, 0, c.Value.Size())
+			v, err := blk.Value.Slice(nil, 0, blk.Value.Size())
 			if err != nil {
 				return err
 			}
-			if _, borrowed := c.Value.(format.BytesValue); borrowed || len(v) <= memory.Large {
+			if _, borrowed := blk.Value.(format.BytesValue); borrowed || len(v) <= memory.Large {
 				v = slices.Clone(v) // only a large value that was read has a private buffer
 			}
-			blocks = append(blocks, format.RawBlock{FirstEntry: c.FirstEntry, Value: v})
+			blocks = append(blocks, format.RawBlock{FirstEntry: blk.FirstEntry, Value: v})
 			size += len(v)
 			return nil
 		})
@@ -448,9 +448,9 @@ func (r *reclaimer) deadBlocks(t *index.Topic, id int64, live *gcplan.LiveSet) (
 			if !ok {
 				return nil
 			}
-			if c, err := format.OpenBlock(id, first, value); err == nil && live.IsDead(&c) {
+			if blk, err := format.OpenBlock(id, first, value); err == nil && live.IsDead(&blk) {
 				keys = append(keys, format.NumberKey(uint64(first)))
-				dead = dead.Plus(c.Totals())
+				dead = dead.Plus(blk.Totals())
 			}
 		}
 		return nil

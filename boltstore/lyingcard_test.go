@@ -117,20 +117,20 @@ func openPromptly(dir string) (*Store, *errorLog, error) {
 // verifyServed verifies that everything served was stored at that position, and that readers get a
 // lost range for each entry missing before a topic's end. It returns the number of confirmed
 // entries that are missing.
-func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
+func (m *crashModel) verifyServed(s *Store) (missing int, err error) {
 	var unreported error
 	exists := map[string]bool{}
-	for _, r := range s.Summaries() {
-		name := r.Name.Local
+	for _, sum := range s.Summaries() {
+		name := sum.Name.Local
 		exists[name] = true
-		log, err := s.OpenLog(r.Name, nil)
+		log, err := s.OpenLog(sum.Name, nil)
 		if err != nil {
 			if errors.Is(err, edge.ErrStorage) {
 				continue // the topic is quarantined, which is reported
 			}
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
-		n, err := k.verifyTopicServed(log, name)
+		n, err := m.verifyTopicServed(log, name)
 		missing += n
 		if errors.Is(err, errUnreported) {
 			unreported, err = fmt.Errorf("%s: %w", name, err), nil
@@ -139,13 +139,13 @@ func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	for name, w := range k.topics {
-		if !exists[name] && !w.deleting {
-			missing += len(w.entries)
+	for name, ct := range m.topics {
+		if !exists[name] && !ct.deleting {
+			missing += len(ct.entries)
 		}
 	}
 	err = errors.Join(err, s.ScanValues("", func(key string, value []byte) bool {
-		if _, ok := k.values[key]; ok && crashValueVersion(key, value) == 0 {
+		if _, ok := m.values[key]; ok && crashValueVersion(key, value) == 0 {
 			err = fmt.Errorf("catalog value %s is invalid or belongs to another key: %.40q", key, value)
 		}
 		return err == nil
@@ -153,22 +153,22 @@ func (k *crashModel) verifyServed(s *Store) (missing int, err error) {
 	return missing, errors.Join(err, unreported)
 }
 
-func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, err error) {
+func (m *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, err error) {
 	got, lost, err := collectServed(log)
 	if err != nil {
 		return 0, err
 	}
 	for _, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
-			return 0, fmt.Errorf("entry %v has the wrong payload %.40q, want %q; ledgers %v", e.Position, e.Data, k.used[e.Position], log.Ledgers())
+			return 0, fmt.Errorf("entry %v has the wrong payload %.40q, want %q; ledgers %v", e.Position, e.Data, m.used[e.Position], log.Ledgers())
 		}
-		if was := strings.Fields(k.used[e.Position]); len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
+		if was := strings.Fields(m.used[e.Position]); len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
 			return 0, fmt.Errorf("entry %v has sequence ID %d, want %v", e.Position, e.Meta.SequenceID, was)
 		}
 	}
 	var unreported error
-	if w := k.topics[name]; w != nil && !w.deleting {
-		missing, unreported = w.missing(log, got, lost)
+	if ct := m.topics[name]; ct != nil && !ct.deleting {
+		missing, unreported = ct.missing(log, got, lost)
 	}
 	states, err := log.Cursors()
 	if err != nil {
@@ -187,14 +187,14 @@ func (k *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, 
 
 // missing counts the confirmed entries that are not served. It returns errUnreported if one before
 // the topic's end is not in a lost range.
-func (w *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range) (n int, err error) {
+func (ct *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range) (n int, err error) {
 	at := map[edge.Position]bool{}
 	for _, e := range got {
 		at[e.Position] = true
 	}
 	end := log.Ledgers().End()
-	for _, e := range w.entries {
-		if at[e.Position] || e.Position.Less(w.trimmed) {
+	for _, e := range ct.entries {
+		if at[e.Position] || e.Position.Less(ct.trimmed) {
 			continue
 		}
 		n++
@@ -216,19 +216,19 @@ var errUnreported = errors.New("missing entry is not in a lost range")
 func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error) {
 	next := edge.Earliest
 	for {
-		b, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
+		res, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
 		if err != nil {
 			return nil, nil, err
 		}
-		if len(b.Entries)+len(b.Lost) == 0 {
+		if len(res.Entries)+len(res.Lost) == 0 {
 			return all, lost, nil
 		}
-		all, lost = append(all, b.Entries...), append(lost, b.Lost...)
+		all, lost = append(all, res.Entries...), append(lost, res.Lost...)
 		before := next
-		for _, e := range b.Entries {
+		for _, e := range res.Entries {
 			next = edge.Max(next, e.Position.Next())
 		}
-		for _, r := range b.Lost {
+		for _, r := range res.Lost {
 			next = edge.Max(next, r.Last.Next())
 		}
 		if next == before {
@@ -238,18 +238,18 @@ func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error
 }
 
 // checkReuse appends to every topic and returns an error if a position is reused.
-func (k *crashModel) checkReuse(s *Store) error {
-	for name := range k.topics {
+func (m *crashModel) checkReuse(s *Store) error {
+	for name := range m.topics {
 		log, err := s.OpenLog(topicName(name), nil)
 		if err != nil {
 			continue
 		}
 		e, err := appendCrash(log, name, 1<<20)
 		if err == nil {
-			if was, ok := k.used[e.Position]; ok {
+			if was, ok := m.used[e.Position]; ok {
 				err = fmt.Errorf("%s: position %v was already used for %q", name, e.Position, was)
 			}
-			k.used[e.Position] = fmt.Sprint(name, " ", log.IncarnationID(), " ", int64(1<<20))
+			m.used[e.Position] = fmt.Sprint(name, " ", log.IncarnationID(), " ", int64(1<<20))
 		}
 		if err := errors.Join(err, await(log.Close)); err != nil {
 			return err

@@ -34,19 +34,19 @@ func (cb *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, err
 func (cb *commitBatch) evictProducers(td *topicDelta, b *bbolt.Bucket) error {
 	var all []format.NamedProducer
 	err := b.ForEach(func(k, v []byte) error {
-		q, err := format.DecodeProducer(format.UnkeyCRC(td.topic.Number, k, v))
+		p, err := format.DecodeProducer(format.UnkeyCRC(td.topic.Number, k, v))
 		if err != nil {
-			q.LastUsed, q.Generated = 0, true
+			p.LastUsed, p.Generated = 0, true
 		}
-		all = append(all, format.NamedProducer{Name: string(k), ProducerState: q})
+		all = append(all, format.NamedProducer{Name: string(k), ProducerState: p})
 		return nil
 	})
 	if err != nil {
 		return err
 	}
 	evicted := format.ProducersToEvict(all)
-	for _, q := range evicted {
-		if err := format.DeleteKey(b, []byte(q.Name)); err != nil {
+	for _, p := range evicted {
+		if err := format.DeleteKey(b, []byte(p.Name)); err != nil {
 			return err
 		}
 	}
@@ -60,12 +60,12 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 	stored := map[string]format.ProducerState{}
 	damaged := 0
 	err := l.store.table.ViewTopic(l.Topic, func(b *bbolt.Bucket) error {
-		return format.EachProducer(b, l.Topic.Number, func(name string, q format.ProducerState, err error) {
+		return format.EachProducer(b, l.Topic.Number, func(name string, p format.ProducerState, err error) {
 			if err != nil {
 				damaged++
 				return
 			}
-			stored[name] = q
+			stored[name] = p
 		})
 	})
 	if err != nil {
@@ -78,9 +78,9 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 	newer.ApplyProducers(stored)
 	now := l.store.uptime()
 	states := make(map[string]edge.SequenceState, len(stored))
-	for name, q := range stored {
-		q.Idle = max(0, now-q.LastUsed)
-		states[name] = q.SequenceState
+	for name, p := range stored {
+		p.Idle = max(0, now-p.LastUsed)
+		states[name] = p.SequenceState
 	}
 	return states, nil
 }

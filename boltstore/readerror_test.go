@@ -24,13 +24,13 @@ type flakyDevice struct{ after, fails atomic.Int64 }
 
 const forever = 1 << 40
 
-func (c *flakyDevice) set(after, fails int64) {
-	c.after.Store(after)
-	c.fails.Store(fails)
+func (d *flakyDevice) set(after, fails int64) {
+	d.after.Store(after)
+	d.fails.Store(fails)
 }
 
-func (c *flakyDevice) read(f *os.File, b []byte, at int64) (int, error) {
-	if c.after.Add(-1) < 0 && c.fails.Add(-1) >= 0 {
+func (d *flakyDevice) read(f *os.File, b []byte, at int64) (int, error) {
+	if d.after.Add(-1) < 0 && d.fails.Add(-1) >= 0 {
 		return 0, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
 	}
 	return f.ReadAt(b, at)
@@ -112,10 +112,10 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 	if err := s.table.ViewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, vfs.ErrTransientRead) {
 		t.Errorf("ViewLedger() = %v, want ErrTransientRead", err)
 	}
-	change := func(g *commitBatch, at **index.Topic) (err error) {
+	change := func(cb *commitBatch, at **index.Topic) (err error) {
 		if a.QuarantineErr == nil {
 			*at = a
-			_, err = g.bucket(a)
+			_, err = cb.bucket(a)
 		}
 		return err
 	}
@@ -180,9 +180,9 @@ func TestBadSectorIsEventuallySkipped(t *testing.T) {
 		}
 	}
 	device.set(30, 1) // a single error elsewhere in the same file
-	b, err := l.Read(all, 1000, 8<<20)
-	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
-		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(b.Entries), len(stored), b.Lost, err)
+	res, err := l.Read(all, 1000, 8<<20)
+	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position || len(res.Entries) != len(stored)-1 {
+		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(res.Entries), len(stored), res.Lost, err)
 	}
 }
 
@@ -239,12 +239,12 @@ func testBadSectorInMainFile(t *testing.T, failures int) {
 	for range failures {
 		_ = s.table.Retrier.Classify(&vfs.ReadError{Page: page / boltfile.PageSize, Cause: "cannot read a page of the main file"})
 	}
-	b, err := l.Read(all, 1000, 8<<20)
+	res, err := l.Read(all, 1000, 8<<20)
 	for try := 0; errors.Is(err, vfs.ErrTransientRead) && try < 2*vfs.MinReadFailures; try++ {
-		b, err = l.Read(all, 1000, 8<<20)
+		res, err = l.Read(all, 1000, 8<<20)
 	}
-	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
-		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(b.Entries), len(stored), b.Lost, err)
+	if err != nil || len(res.Lost) != 1 || res.Lost[0].First != stored[20].Position || len(res.Entries) != len(stored)-1 {
+		t.Errorf("got %d of %d entries, lost ranges %v, %v; want only entry 20 lost", len(res.Entries), len(stored), res.Lost, err)
 	}
 }
 

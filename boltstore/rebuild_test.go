@@ -158,8 +158,8 @@ func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 			opts.Path = dir
 			s := mustOpen(t, opts)
 			names := map[string]bool{}
-			for _, r := range s.Summaries() {
-				names[r.Name.Local] = true
+			for _, sum := range s.Summaries() {
+				names[sum.Name.Local] = true
 			}
 			if names["gone"] || !names["stays"] || names["again"] != (dir == o.Path) {
 				t.Errorf("%s: unexpected set of topics %v", what, names)

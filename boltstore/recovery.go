@@ -353,23 +353,23 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	t, err := volume.OpenCorrupt(rc.store.table.Retrier.Reader(f))
+	bf, err := volume.OpenCorrupt(rc.store.table.Retrier.Reader(f))
 	if err != nil {
 		return false, nil // the root page is unreadable
 	}
-	t.LimitReads()
+	bf.LimitReads()
 	volumes, err := rc.volumeCandidates()
 	if err != nil {
 		return false, err
 	}
-	if f, err := volume.ReadVersion(t); err == nil && format.CheckVersion(f) != nil {
+	if f, err := volume.ReadVersion(bf); err == nil && format.CheckVersion(f) != nil {
 		return false, nil
 	}
-	meta, _ := format.ReadStoreMeta(t.RootBucket().Bucket(format.BucketMeta)) // best effort
+	meta, _ := format.ReadStoreMeta(bf.RootBucket().Bucket(format.BucketMeta)) // best effort
 	rc.store.ids.LeaseEnd, rc.store.uptimeBase, rc.store.checkpointer.lsn = max(rc.store.ids.LeaseEnd, meta.Lease), meta.Uptime, meta.Checkpoint
 	var report salvage.Report
 	err = rc.store.allocator.buildMain(next, func(db *bbolt.DB) (err error) {
-		if report, err = salvage.Copy(db, t); err == nil {
+		if report, err = salvage.Copy(db, bf); err == nil {
 			err = db.Update(func(tx *bbolt.Tx) error { return rc.store.allocator.writeStoreMeta(tx, volumes) })
 		}
 		return errors.Join(err, rc.store.table.Retrier.Offline())

@@ -338,12 +338,12 @@ func (image *storeImage) served(t *testing.T, s *Store) map[edge.Position]bool {
 		_, err = l.Cursors()
 		must(t, err)
 		for next := l.Ledgers().Start().Next(); ; {
-			b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 1<<20)
+			res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 1<<20)
 			must(t, err)
-			if len(b.Entries)+len(b.Lost) == 0 {
+			if len(res.Entries)+len(res.Lost) == 0 {
 				break
 			}
-			for _, e := range b.Entries {
+			for _, e := range res.Entries {
 				if next = e.Position.Next(); string(e.Data) == "new" {
 					continue // appended after the recovery
 				}
@@ -355,7 +355,7 @@ func (image *storeImage) served(t *testing.T, s *Store) map[edge.Position]bool {
 				}
 				served[e.Position] = true
 			}
-			for _, r := range b.Lost {
+			for _, r := range res.Lost {
 				next = edge.Max(next, r.Last.Next())
 			}
 		}

@@ -282,7 +282,7 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 	if _, err := s.OpenLog(topicName("new"), nil); !errors.Is(err, edge.ErrStorage) {
 		t.Errorf("creating a topic: got %v, want ErrStorage", err)
 	}
-	if slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == "new" }) {
+	if slices.ContainsFunc(s.Summaries(), func(sum edge.TopicSummary) bool { return sum.Name.Local == "new" }) {
 		t.Error("the rejected topic exists")
 	}
 }
@@ -295,12 +295,12 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 		must(t, await(func(done func(error)) { s.PutValue(key, []byte("value"), done) }))
 	}
 	must(t, onCommitter(s, func() error {
-		return s.committer.update(func(g *commitBatch) error {
-			g.changed = true
-			values := g.tx.Bucket(format.BucketCatalog)
+		return s.committer.update(func(cb *commitBatch) error {
+			cb.changed = true
+			values := cb.tx.Bucket(format.BucketCatalog)
 			return errors.Join(
 				corruptValue(values, []byte("one copy")),
-				corruptValue(values, []byte("both copies")), corruptValue(g.tx.Bucket(format.BucketCatalogMirror), []byte("both copies")),
+				corruptValue(values, []byte("both copies")), corruptValue(cb.tx.Bucket(format.BucketCatalogMirror), []byte("both copies")),
 				values.Put([]byte("kez"), bytes.Clone(values.Get([]byte("key")))), values.Delete([]byte("key")))
 		})
 	}))

@@ -73,8 +73,8 @@ func journalIncomplete(t *index.Topic, ledgers []format.LedgerMeta) bool {
 			missing += max(0, lm.Info.Last-first.Entry+1)
 		}
 	}
-	for _, c := range t.JournalRefs {
-		missing -= int64(c.Count)
+	for _, ref := range t.JournalRefs {
+		missing -= int64(ref.Count)
 	}
 	return missing > 0
 }
@@ -112,7 +112,7 @@ func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, file
 		return id > t.Meta.LastTrimmed.Ledger && !slices.ContainsFunc(listed, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
 	}
 	for _, f := range files {
-		err := f.Pread(rc.store.table.Retrier, func(tree *boltfile.File, w *vfs.TolerantReader) error {
+		err := f.Pread(rc.store.table.Retrier, func(tree *boltfile.File, tr *vfs.TolerantReader) error {
 			b, err := tree.Find(format.BucketTopics, format.NumberKey(t.Number), format.BucketBlocks)
 			if err != nil || belongsToOther(tree, t) {
 				return err
@@ -124,7 +124,7 @@ func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, file
 				if !ok || err != nil || !unlisted(id) {
 					continue
 				}
-				err = f.ViewVolume(tree, w, t.Number, id, func(src volume.BlockIter) error {
+				err = f.ViewVolume(tree, tr, t.Number, id, func(src volume.BlockIter) error {
 					return volume.EachBlock(src, wholeLedger(id), l.Add)
 				})
 				if err != nil && !errors.Is(err, edge.ErrCorrupt) {
@@ -145,15 +145,15 @@ func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, file
 			return nil, err
 		}
 	}
-	for i, c := range t.JournalRefs {
-		if !unlisted(c.Ledger) {
+	for i, ref := range t.JournalRefs {
+		if !unlisted(ref.Ledger) {
 			continue
 		}
-		if found[c.Ledger] == nil {
-			found[c.Ledger] = &salvage.FoundLedger{File: format.NoFile}
+		if found[ref.Ledger] == nil {
+			found[ref.Ledger] = &salvage.FoundLedger{File: format.NoFile}
 		}
-		err := rc.store.table.ViewJournal(t.JournalRefs[i:i+1], c.Ledger, func(src volume.BlockIter) error {
-			return volume.EachBlock(src, wholeLedger(c.Ledger), found[c.Ledger].Add)
+		err := rc.store.table.ViewJournal(t.JournalRefs[i:i+1], ref.Ledger, func(src volume.BlockIter) error {
+			return volume.EachBlock(src, wholeLedger(ref.Ledger), found[ref.Ledger].Add)
 		})
 		if err != nil {
 			return nil, err

@@ -165,9 +165,9 @@ func TestSparseVolumesAreReclaimed(t *testing.T) {
 		t.Fatalf("FileBytes = %d, want at most %d", st.FileBytes, st.FileLimit)
 	}
 	for _, e := range pinned {
-		b, err := l.Read([]edge.Range{{First: e.Position, Last: e.Position}}, 1, 1)
-		if err != nil || len(b.Entries) != 1 || string(b.Entries[0].Data) != string(e.Data) {
-			t.Fatalf("reading entry %v: got %d entries, lost ranges %v, %v; want the stored entry", e.Position, len(b.Entries), b.Lost, err)
+		res, err := l.Read([]edge.Range{{First: e.Position, Last: e.Position}}, 1, 1)
+		if err != nil || len(res.Entries) != 1 || string(res.Entries[0].Data) != string(e.Data) {
+			t.Fatalf("reading entry %v: got %d entries, lost ranges %v, %v; want the stored entry", e.Position, len(res.Entries), res.Lost, err)
 		}
 	}
 }

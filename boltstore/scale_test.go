@@ -77,9 +77,9 @@ func TestManyTopics(t *testing.T) {
 	open := (liveHeap() - before) / n
 	t.Logf("%d topics: Open took %v; %d bytes per closed topic, %d per open topic", n, took, closed, open)
 	summaries := s.Summaries()
-	for _, r := range summaries {
-		if r.Entries != 1 {
-			t.Fatalf("got summary %+v, want one entry", r)
+	for _, sum := range summaries {
+		if sum.Entries != 1 {
+			t.Fatalf("got summary %+v, want one entry", sum)
 		}
 	}
 	if len(summaries) != int(n) {
@@ -120,15 +120,15 @@ func countEntries(t testing.TB, l edge.Log) (n int) {
 	t.Helper()
 	next := l.Ledgers().Start()
 	for {
-		b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
-		if err != nil || len(b.Lost) > 0 {
-			t.Fatalf("Read() returned lost ranges %v, %v; want neither", b.Lost, err)
+		res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
+		if err != nil || len(res.Lost) > 0 {
+			t.Fatalf("Read() returned lost ranges %v, %v; want neither", res.Lost, err)
 		}
-		if len(b.Entries) == 0 {
+		if len(res.Entries) == 0 {
 			return n
 		}
-		n += len(b.Entries)
-		next = b.Entries[len(b.Entries)-1].Position.Next()
+		n += len(res.Entries)
+		next = res.Entries[len(res.Entries)-1].Position.Next()
 	}
 }
 
@@ -301,12 +301,12 @@ func TestReadersDoNotBlockFileGrowth(t *testing.T) {
 				return
 			default:
 			}
-			b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 100, 1<<20)
+			res, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 100, 1<<20)
 			if err != nil {
 				t.Error(err)
 			}
-			if next = edge.Earliest; len(b.Entries) > 0 {
-				next = b.Entries[len(b.Entries)-1].Position.Next()
+			if next = edge.Earliest; len(res.Entries) > 0 {
+				next = res.Entries[len(res.Entries)-1].Position.Next()
 			}
 			s.Stats()
 		}

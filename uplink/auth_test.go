@@ -54,47 +54,47 @@ func newTLSFixture(t *testing.T, clients bool, change func(*Options, tls.Certifi
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
-	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+	fx := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
+	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}"})
 	change(&o, cert, roots)
-	r.start(o)
-	t.Cleanup(r.stop)
-	return r
+	fx.start(o)
+	t.Cleanup(fx.stop)
+	return fx
 }
 
 func TestTokenOverTLS(t *testing.T) {
 	var asked atomic.Int64
-	r := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
+	fx := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 		o.Auth.Token = func() (string, error) { return fmt.Sprint("token-", asked.Add(1)), nil }
 	})
-	r.publish("in-a", 0, 3)
-	r.expect("out-a", 3)
-	r.cloud.disconnect()
-	r.publish("in-a", 3, 6)
-	r.expect("out-a", 6)
-	r.cloud.set(func() {
+	fx.publish("in-a", 0, 3)
+	fx.expect("out-a", 3)
+	fx.cloud.disconnect()
+	fx.publish("in-a", 3, 6)
+	fx.expect("out-a", 6)
+	fx.cloud.set(func() {
 		// The token is read again for the second connection, so a renewed token takes effect.
-		if n := len(r.cloud.logins); n < 2 || r.cloud.logins[0] == r.cloud.logins[n-1] || !strings.HasPrefix(r.cloud.logins[0], "token token-") {
-			t.Errorf("%q", r.cloud.logins)
+		if n := len(fx.cloud.logins); n < 2 || fx.cloud.logins[0] == fx.cloud.logins[n-1] || !strings.HasPrefix(fx.cloud.logins[0], "token token-") {
+			t.Errorf("%q", fx.cloud.logins)
 		}
 	})
 }
 
 func TestClientCertificate(t *testing.T) {
-	r := newTLSFixture(t, true, func(o *Options, cert tls.Certificate, roots []byte) {
+	fx := newTLSFixture(t, true, func(o *Options, cert tls.Certificate, roots []byte) {
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 		o.Auth.Certificate = func() (*tls.Certificate, error) { return &cert, nil }
 	})
-	r.publish("in-a", 0, 3)
-	r.expect("out-a", 3)
+	fx.publish("in-a", 0, 3)
+	fx.expect("out-a", 3)
 }
 
 func TestUntrustedServerCertificateIsRejected(t *testing.T) {
-	r := newTLSFixture(t, false, func(*Options, tls.Certificate, []byte) {})
-	r.publish("in-a", 0, 1)
-	s := r.status("in-a", inState(api.Refused))
-	if want := "TLS with " + r.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"; s.Reason != want {
+	fx := newTLSFixture(t, false, func(*Options, tls.Certificate, []byte) {})
+	fx.publish("in-a", 0, 1)
+	s := fx.status("in-a", inState(api.Refused))
+	if want := "TLS with " + fx.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"; s.Reason != want {
 		t.Errorf("%+v", s)
 	}
 }
@@ -105,16 +105,16 @@ func basic(user, password string) func() (string, string, error) {
 }
 
 func TestRejectedCredentialsAreReported(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
-	r.cloud.set(func() { r.cloud.deny = "Failed to authenticate" })
-	r.publish("in-a", 0, 1)
-	s := r.status("in-a", inState(api.Refused))
+	fx := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
+	fx.cloud.set(func() { fx.cloud.deny = "Failed to authenticate" })
+	fx.publish("in-a", 0, 1)
+	s := fx.status("in-a", inState(api.Refused))
 	if s.Reason != "the cloud does not accept the credentials (Failed to authenticate)" {
 		t.Errorf("%+v", s)
 	}
-	r.cloud.set(func() { r.cloud.deny = "" })
-	r.expect("out-a", 1)
-	if got := r.cloud.logins[len(r.cloud.logins)-1]; got != "basic me:wrong" {
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	fx.expect("out-a", 1)
+	if got := fx.cloud.logins[len(fx.cloud.logins)-1]; got != "basic me:wrong" {
 		t.Errorf("%q", got)
 	}
 }
@@ -141,16 +141,16 @@ func TestUnreadableCredentials(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			readable.Store(false)
-			r := newTLSFixture(t, name == "the client certificate", func(o *Options, cert tls.Certificate, roots []byte) {
+			fx := newTLSFixture(t, name == "the client certificate", func(o *Options, cert tls.Certificate, roots []byte) {
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 				change(&o.Auth, &cert, roots)
 			})
-			r.publish("in-a", 0, 1)
-			if s := r.status("in-a", inState(api.Refused)); s.Reason != name+" cannot be used: /etc/x: there is no such file" {
+			fx.publish("in-a", 0, 1)
+			if s := fx.status("in-a", inState(api.Refused)); s.Reason != name+" cannot be used: /etc/x: there is no such file" {
 				t.Errorf("%+v", s)
 			}
 			readable.Store(true)
-			r.expect("out-a", 1)
+			fx.expect("out-a", 1)
 		})
 	}
 }
@@ -168,37 +168,37 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
-	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+	fx := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
+	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}"})
 	o.Auth.Roots = func() ([]byte, error) { return *trusted.Load(), nil }
-	r.start(o)
-	t.Cleanup(r.stop)
-	r.publish("in-a", 0, 1)
-	r.expect("out-a", 1)
+	fx.start(o)
+	t.Cleanup(fx.stop)
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
 	shown.Store(&second)
-	r.cloud.disconnect()
-	r.publish("in-a", 1, 2)
-	r.status("in-a", inState(api.Refused))
+	fx.cloud.disconnect()
+	fx.publish("in-a", 1, 2)
+	fx.status("in-a", inState(api.Refused))
 	trusted.Store(&secondPEM)
-	r.expect("out-a", 2)
+	fx.expect("out-a", 2)
 	trusted.Store(&firstPEM)
-	r.cloud.disconnect()
-	r.publish("in-a", 2, 3)
-	r.status("in-a", inState(api.Refused))
+	fx.cloud.disconnect()
+	fx.publish("in-a", 2, 3)
+	fx.status("in-a", inState(api.Refused))
 	trusted.Store(&secondPEM)
-	r.expect("out-a", 3)
+	fx.expect("out-a", 3)
 }
 
 func TestReloadEndsBackoff(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
-	r.cloud.set(func() { r.cloud.deny = "expired" })
-	r.publish("in-a", 0, 1)
-	r.status("in-a", inState(api.Refused))
-	r.cloud.set(func() { r.cloud.deny = "" })
-	if err := r.up.Reload(r.up.opts.Routes, 0); err != nil {
+	fx := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
+	fx.cloud.set(func() { fx.cloud.deny = "expired" })
+	fx.publish("in-a", 0, 1)
+	fx.status("in-a", inState(api.Refused))
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	if err := fx.up.Reload(fx.up.opts.Routes, 0); err != nil {
 		t.Fatal(err)
 	}
-	r.expect("out-a", 1)
+	fx.expect("out-a", 1)
 }
 
 // fakeIssuer is an OAuth 2.0 issuer whose tokens carry a subject and an expiry time.
@@ -269,7 +269,7 @@ func TestOAuth2(t *testing.T) {
 	is := startIssuer(t)
 	var secret sync.Map
 	secret.Store(0, "s1")
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.Auth.OAuth2 = &OAuth2{Audience: "urn:cloud", Scope: "send", Key: func() ([]byte, error) {
 			s, _ := secret.Load(0)
 			return is.key(s.(string)), nil
@@ -278,9 +278,9 @@ func TestOAuth2(t *testing.T) {
 	n := 0
 	next := func(wantIssued int) {
 		t.Helper()
-		r.publish("in-a", n, n+1)
+		fx.publish("in-a", n, n+1)
 		n++
-		r.expect("out-a", n)
+		fx.expect("out-a", n)
 		is.set(func() {
 			if is.issued != wantIssued {
 				t.Errorf("%d tokens, want %d", is.issued, wantIssued)
@@ -293,26 +293,26 @@ func TestOAuth2(t *testing.T) {
 			t.Errorf("token request form is %s", is.forms[0])
 		}
 	})
-	r.cloud.set(func() {
-		if len(r.cloud.logins) != 2 || r.cloud.logins[0] != r.cloud.logins[1] || !strings.HasPrefix(r.cloud.logins[0], "token e30.") {
-			t.Errorf("%q", r.cloud.logins)
+	fx.cloud.set(func() {
+		if len(fx.cloud.logins) != 2 || fx.cloud.logins[0] != fx.cloud.logins[1] || !strings.HasPrefix(fx.cloud.logins[0], "token e30.") {
+			t.Errorf("%q", fx.cloud.logins)
 		}
 	})
-	r.cloud.disconnect()
+	fx.cloud.disconnect()
 	next(1)
 	secret.Store(0, "s2")
-	r.cloud.disconnect()
+	fx.cloud.disconnect()
 	next(2)
 	// After the cloud rejects a token, the next attempt fetches a new one.
-	r.cloud.set(func() { r.cloud.deny = "expired" })
-	r.cloud.disconnect()
-	r.publish("in-a", n, n+1)
-	s := r.status("in-a", inState(api.Refused))
+	fx.cloud.set(func() { fx.cloud.deny = "expired" })
+	fx.cloud.disconnect()
+	fx.publish("in-a", n, n+1)
+	s := fx.status("in-a", inState(api.Refused))
 	if !strings.Contains(s.Reason, "(expired): the token for device-") || !strings.Contains(s.Reason, "the local time is") {
 		t.Errorf("%+v", s)
 	}
-	r.cloud.set(func() { r.cloud.deny = "" })
-	r.expect("out-a", n+1)
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	fx.expect("out-a", n+1)
 	is.set(func() {
 		if is.issued < 3 {
 			t.Errorf("issued %d tokens after a rejection, want at least 3", is.issued)
@@ -325,21 +325,21 @@ func TestOAuth2(t *testing.T) {
 func TestOAuth2IssuerFailures(t *testing.T) {
 	is := startIssuer(t)
 	is.set(func() { is.down = true })
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.Auth.OAuth2 = &OAuth2{Key: func() ([]byte, error) { return is.key("hunter2"), nil }}
 	})
-	r.publish("in-a", 0, 1)
-	if s := r.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
+	fx.publish("in-a", 0, 1)
+	if s := fx.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
 		t.Errorf("%+v", s)
 	}
 	is.set(func() {
 		is.down, is.refuse = false, `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
 	})
-	if s := r.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "returned no token: 401 Unauthorized invalid_client *** is not its secret") {
+	if s := fx.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "returned no token: 401 Unauthorized invalid_client *** is not its secret") {
 		t.Errorf("%+v", s)
 	}
 	is.set(func() { is.refuse = "" })
-	r.expect("out-a", 1)
+	fx.expect("out-a", 1)
 }
 
 // A certificate error names the subject, the validity dates, the host and the system time, and

@@ -117,18 +117,18 @@ func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, encodi
 		}
 	}
 	began := time.Now()
-	s, err := u.pool.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: encoding}, post)
+	pr, err := u.pool.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: encoding}, post)
 	if err != nil {
 		return u.describeSendFailure(err, began)
 	}
-	defer s.Close()
+	defer pr.Close()
 	u.pool.Breaker.OnConnected()
-	if n := s.Partitions(); n > maxPartitions {
+	if n := pr.Partitions(); n > maxPartitions {
 		return false, api.RequestErrorf("the cloud topic has %d partitions", n)
 	}
-	s.Send(ctx, uint64(m.SequenceID), size, 1, m)
+	pr.Send(ctx, uint64(m.SequenceID), size, 1, m)
 	if m.DeliverAt.IsZero() { // otherwise it is not batched
-		s.Flush()
+		pr.Flush()
 	}
 	return u.awaitReceipt(ctx, began, size, events)
 }
@@ -141,15 +141,15 @@ func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, ev
 	defer t.Stop()
 	reason := "timed out waiting for a receipt from the cloud"
 	select {
-	case e := <-events:
-		refusal, refused := errors.AsType[*remote.SendError](e.Err)
+	case res := <-events:
+		refusal, refused := errors.AsType[*remote.SendError](res.Err)
 		switch {
 		case refused:
 			return false, api.RequestErrorf("the cloud refused it with %v: %s", refusal.Code, refusal.Message)
-		case !e.Disconnected && e.Err == nil:
+		case !res.Disconnected && res.Err == nil:
 			return false, nil
-		case !e.Disconnected:
-			return u.describeSendFailure(e.Err, began)
+		case !res.Disconnected:
+			return u.describeSendFailure(res.Err, began)
 		}
 		reason = "the connection to the cloud was closed"
 	case <-t.C:

@@ -26,10 +26,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-func (r *fixture) wantPayloads(topic string, want ...string) {
-	r.t.Helper()
-	if got := r.storedPayloads(topic); !slices.Equal(got, want) {
-		r.t.Errorf("%s has %d messages %.60q, want %d %.60q", topic, len(got), got, len(want), want)
+func (fx *fixture) wantPayloads(topic string, want ...string) {
+	fx.t.Helper()
+	if got := fx.storedPayloads(topic); !slices.Equal(got, want) {
+		fx.t.Errorf("%s has %d messages %.60q, want %d %.60q", topic, len(got), got, len(want), want)
 	}
 }
 
@@ -40,10 +40,10 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 		plainEntry(""),
 		cloudEntry(&pulsarpb.MessageMetadata{DeliverAtTime: &due}, []byte("later")),
 	)
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.downlinkStatus(received(3))
-	r.wantPayloads("landing", "", "", "later")
-	all := r.entries("landing")
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.downlinkStatus(received(3))
+	fx.wantPayloads("landing", "", "", "later")
+	all := fx.entries("landing")
 	if m := storedMeta(t, all[0]); !m.GetNullValue() || !m.GetPartitionKeyB64Encoded() {
 		t.Errorf("null value with a binary key: %v, %+v", m, all[0].Meta)
 	}
@@ -56,26 +56,26 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 	const a, b = "plant-north-assembly-line-03-gateway-a", "plant-north-assembly-line-03-gateway-b"
 	f := startFakeSource(t)
 	for _, device := range []string{a, b, b[:32]} {
-		name := route.ProducerName(device, "persistent://public/default/t", "birth", "route", 0)
+		name := route.ProducerName(device, "persistent://public/default/t", "incarnation", "route", 0)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{ProducerName: &name}, []byte(device)))
 	}
-	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.EdgeID = b })
-	r.eventually("all acknowledgements", f.allAcked)
-	if s := r.up.Status().Downlinks[0]; s.Own != 1 {
+	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.EdgeID = b })
+	fx.eventually("all acknowledgements", f.allAcked)
+	if s := fx.up.Status().Downlinks[0]; s.Own != 1 {
 		t.Fatalf("%d messages skipped as the device's own, want 1", s.Own)
 	}
-	r.wantPayloads("landing", a, b[:32])
+	fx.wantPayloads("landing", a, b[:32])
 }
 
 // A reply that copies the properties of a downlink message is forwarded.
 func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
-	r := newFixture(t, nil)
-	r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
-	r.publish("in-a", 1, 2)
-	if s := r.status("in-a", func(s TopicStatus) bool { return s.Sent+s.Returned == 2 }); s.Returned != 0 {
+	fx := newFixture(t, nil)
+	fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
+	fx.publish("in-a", 1, 2)
+	if s := fx.status("in-a", func(s TopicStatus) bool { return s.Sent+s.Returned == 2 }); s.Returned != 0 {
 		t.Fatalf("%d messages were not forwarded", s.Returned)
 	}
-	r.expect("out-a", 2)
+	fx.expect("out-a", 2)
 }
 
 // Redelivery stores nothing twice, whether entries are stored whole, split or chunked, and
@@ -89,8 +89,8 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 		chunkEntry("A", 0, 3, 6, "A0"), chunkEntry("B", 0, 2, 2000, x), chunkEntry("A", 1, 3, 6, "A1"),
 		chunkEntry("C", 0, 2, 4, "C0"),
 	)
-	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.MaxMessageSize = 1000 })
-	r.eventually("the first delivery", func() bool {
+	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.MaxMessageSize = 1000 })
+	fx.eventually("the first delivery", func() bool {
 		acks := 0
 		for _, c := range f.seen(pulsarpb.BaseCommand_ACK) {
 			acks += len(c.GetAck().GetMessageId())
@@ -98,11 +98,11 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 		return acks == 8
 	})
 	f.disconnect()
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Duplicates == 7 })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Duplicates == 7 })
 	f.publish(chunkEntry("B", 1, 2, 2000, y[:500]), chunkEntry("A", 2, 3, 6, "A2"), chunkEntry("C", 1, 2, 4, "C1"))
-	r.downlinkStatus(received(10))
-	r.wantPayloads("landing", "plain", "b0", "b1", large, "s0", large, "s2", x+y[:500], "A0A1A2", "C0C1")
-	for _, e := range r.entries("landing") {
+	fx.downlinkStatus(received(10))
+	fx.wantPayloads("landing", "plain", "b0", "b1", large, "s0", large, "s2", x+y[:500], "A0A1A2", "C0C1")
+	for _, e := range fx.entries("landing") {
 		if m, _ := parseEntry(t, &e); len(m.Payload) > 1000 {
 			t.Errorf("entry %v has a payload of %d bytes", e.Position, len(m.Payload))
 		}
@@ -112,9 +112,9 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 func TestDownlinkStoresOnlyUnacknowledgedPartOfBatch(t *testing.T) {
 	f := startFakeSource(t)
 	f.add(sourceEntry{data: batchEntry("0", "1", "2", "3"), ackSet: []int64{0b1010}}, sourceEntry{data: batchEntry("4"), ackSet: []int64{0}})
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.eventually("all acknowledgements", f.allAcked)
-	r.wantPayloads("landing", "1", "3")
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.eventually("all acknowledgements", f.allAcked)
+	fx.wantPayloads("landing", "1", "3")
 }
 
 // After a crash in the middle of a split batch, the whole batch may be redelivered.
@@ -122,38 +122,38 @@ func TestDownlinkCompletesPartlyStoredBatch(t *testing.T) {
 	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
 	f.add(sourceEntry{data: batchEntry("0", "1", "2"), ackSet: []int64{0b001}})
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.downlinkStatus(received(1))
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.downlinkStatus(received(1))
 	f.locked(func() { f.entries[0].ackSet = nil })
 	f.disconnect()
-	r.downlinkStatus(received(3))
-	r.wantPayloads("landing", "0", "1", "2")
+	fx.downlinkStatus(received(3))
+	fx.wantPayloads("landing", "0", "1", "2")
 }
 
 func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 	f := startFakeSource(t)
-	r := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.AutoPartitions = 2 }}
+	fx := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.AutoPartitions = 2 }}
 	o := testOptions(f.url())
 	o.Downlinks = []Downlink{{From: "t", To: "parts"}}
-	r.start(o)
-	t.Cleanup(r.stop)
+	fx.start(o)
+	t.Cleanup(fx.stop)
 	keys, want := strings.Fields("a b c d e f g h"), map[int][]string{}
 	for _, k := range keys {
 		p := int(wire.KeyHash([]byte(k))) % 2
 		want[p] = append(want[p], k)
 	}
 	f.publish(batchEntry(keys...))
-	r.downlinkStatus(received(8))
-	r.wantPayloads("parts-partition-0", want[0]...)
-	r.wantPayloads("parts-partition-1", want[1]...)
+	fx.downlinkStatus(received(8))
+	fx.wantPayloads("parts-partition-0", want[0]...)
+	fx.wantPayloads("parts-partition-1", want[1]...)
 }
 
 func TestDownlinkSplitsHugeBatch(t *testing.T) {
 	f, want := startFakeSource(t), strings.Fields(count(0, 10_001))
 	f.publish(batchEntry(want...), batchEntry("a", "b"))
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.downlinkStatus(received(10_003))
-	if entries, _, _ := r.topic("landing").Ledgers().Totals(); entries != 10_002 {
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.downlinkStatus(received(10_003))
+	if entries, _, _ := fx.topic("landing").Ledgers().Totals(); entries != 10_002 {
 		t.Errorf("%d entries, want 10,001 single messages and one batch", entries)
 	}
 }
@@ -162,9 +162,9 @@ func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
 	f, damaged := startFakeSource(t), plainEntry("1")
 	damaged[len(damaged)-1] ^= 1
 	f.add(sourceEntry{data: plainEntry("0")}, sourceEntry{data: plainEntry("1"), first: damaged}, sourceEntry{data: plainEntry("2")})
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.eventually("all acknowledgements", f.allAcked)
-	r.wantPayloads("landing", "0", "1", "2")
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.eventually("all acknowledgements", f.allAcked)
+	fx.wantPayloads("landing", "0", "1", "2")
 }
 
 // The first host is down, the second redirects the lookup, and the owner is reached through
@@ -189,8 +189,8 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 		Response: pulsarpb.CommandLookupTopicResponse_Connect.Enum(), BrokerServiceUrl: proto.String("pulsar://127.0.0.1:2"), ProxyThroughServiceUrl: proto.Bool(true),
 	})
 	service.publish(plainEntry("0"))
-	r := newDownlinkFixture(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) { o.Listener = "outside" })
-	r.downlinkStatus(received(1))
+	fx := newDownlinkFixture(t, "pulsar://127.0.0.1:1,"+service.listener.Addr().String(), "t", func(o *Options) { o.Listener = "outside" })
+	fx.downlinkStatus(received(1))
 	if q := other.seen(pulsarpb.BaseCommand_LOOKUP)[0].GetLookupTopic(); !q.GetAuthoritative() || q.GetAdvertisedListenerName() != "outside" {
 		t.Errorf("redirected lookup: %v", q)
 	}
@@ -202,13 +202,13 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 	f := startFakeSource(t)
 	var tokens atomic.Int64
-	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) {
+	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) {
 		o.Auth.Token = func() (string, error) { return fmt.Sprint("token-", tokens.Add(1)), nil }
 	})
 	f.publish(plainEntry("0"))
-	r.downlinkStatus(received(1))
+	fx.downlinkStatus(received(1))
 	f.locked(func() { _ = f.consumer.Send(&pulsarpb.CommandAuthChallenge{}) }) // a failure shows below
-	r.eventually("the authentication response", func() bool { return len(f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)) == 1 })
+	fx.eventually("the authentication response", func() bool { return len(f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)) == 1 })
 	if got := f.seen(pulsarpb.BaseCommand_AUTH_RESPONSE)[0].GetAuthResponse().GetResponse(); got.GetAuthMethodName() != "token" || string(got.GetAuthData()) != "token-2" {
 		t.Errorf("authentication response: %v", got)
 	}
@@ -217,13 +217,13 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 		f.consumer = nil
 	})
 	f.publish(plainEntry("1"))
-	r.downlinkStatus(received(2))
+	fx.downlinkStatus(received(2))
 }
 
 func TestDownlinkReplacesSilentConnection(t *testing.T) {
 	f := startFakeSource(t)
-	r := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.KeepAlive = 50 * time.Millisecond })
-	r.eventually("a keepalive", func() (connected bool) {
+	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.KeepAlive = 50 * time.Millisecond })
+	fx.eventually("a keepalive", func() (connected bool) {
 		pinged := len(f.seen(pulsarpb.BaseCommand_PING)) > 0
 		f.locked(func() {
 			if silent := f.consumer; pinged && silent != nil {
@@ -234,7 +234,7 @@ func TestDownlinkReplacesSilentConnection(t *testing.T) {
 		return connected
 	})
 	f.publish(plainEntry("0"))
-	r.downlinkStatus(received(1))
+	fx.downlinkStatus(received(1))
 }
 
 // A schema that the cloud keeps failing to return does not block the topic forever.
@@ -247,25 +247,25 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 		}
 	})
 	f.publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: make([]byte, 8)}, []byte("typed")), plainEntry("next"))
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.eventually("all acknowledgements", f.allAcked)
-	r.wantPayloads("landing", "next")
-	r.wantPayloads("wayside.dlq", "typed")
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.eventually("all acknowledgements", f.allAcked)
+	fx.wantPayloads("landing", "next")
+	fx.wantPayloads("wayside.dlq", "typed")
 }
 
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
 		f, budget := startFakeSource(t), memory.NewLimiter(32<<20)
-		r := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
+		fx := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
 		o := testOptions(f.url())
-		r.start(o)
-		t.Cleanup(r.stop)
-		r.broker.ChargeForwarding(20 << 20)
+		fx.start(o)
+		t.Cleanup(fx.stop)
+		fx.broker.ChargeForwarding(20 << 20)
 		o.Downlinks = []Downlink{{From: "t", To: "public/new/landing", Start: StartEarliest}}
-		r.restart(o)
+		fx.restart(o)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{MarkerType: proto.Int32(21)}, nil), plainEntry("valid"))
-		r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
-		r.wantPayloads(target, "valid")
+		fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
+		fx.wantPayloads(target, "valid")
 	}
 }
 
@@ -327,19 +327,19 @@ func invalidEntries() []invalidEntry {
 
 // checkInvalidEntries publishes each entry followed by a valid one. It expects one dead letter with
 // the entry's exact bytes for each, and all valid messages once and in order.
-func checkInvalidEntries(t *testing.T, r *fixture, cases []invalidEntry, publish func(...[]byte)) {
+func checkInvalidEntries(t *testing.T, fx *fixture, cases []invalidEntry, publish func(...[]byte)) {
 	var want []string
 	for _, c := range cases {
 		publish(c.data, plainEntry(c.name))
 		want = append(want, c.name)
 	}
 	n := int64(len(cases))
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == n && s.DeadLetters == n })
-	if got := r.storedPayloads("landing"); !slices.Equal(got, want) {
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == n && s.DeadLetters == n })
+	if got := fx.storedPayloads("landing"); !slices.Equal(got, want) {
 		t.Errorf("stored %q, want %q", got, want)
 	}
-	listed := r.list(api.DeadLetterQuery{}).Messages
-	for i, payload := range r.storedPayloads("wayside.dlq") {
+	listed := fx.list(api.DeadLetterQuery{}).Messages
+	for i, payload := range fx.storedPayloads("wayside.dlq") {
 		if c := cases[i]; payload != string(c.data) || !strings.Contains(listed[i].Reason, c.reason) || !listed[i].Downlink {
 			t.Errorf("%s: dead letter of %d bytes: %+v", c.name, len(payload), listed[i])
 		}
@@ -348,9 +348,9 @@ func checkInvalidEntries(t *testing.T, r *fixture, cases []invalidEntry, publish
 
 func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
 	f := startFakeSource(t)
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	checkInvalidEntries(t, r, invalidEntries(), f.publish)
-	r.eventually("all acknowledgements", f.allAcked)
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	checkInvalidEntries(t, fx, invalidEntries(), f.publish)
+	fx.eventually("all acknowledgements", f.allAcked)
 }
 
 // An entry that does not fit into memory is skipped on the wire and leaves a dead letter
@@ -358,9 +358,9 @@ func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
 func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 	f := startFakeSource(t)
 	f.publish(plainEntry(strings.Repeat("x", 6<<20)), plainEntry("next"))
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
-	if m := r.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
+	if m := fx.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
 		t.Errorf("dead letter: %+v", m)
 	}
 }
@@ -382,9 +382,9 @@ func FuzzDownlinkEntry(f *testing.F) {
 			e.ackSet = []int64{ackSet}
 		}
 		cloud.add(e, sourceEntry{data: plainEntry("next")})
-		r := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.MaxMessageSize, o.BackoffMin = 256, time.Millisecond })
-		r.eventually("all acknowledgements", cloud.allAcked)
-		stored := r.entries("landing")
+		fx := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.MaxMessageSize, o.BackoffMin = 256, time.Millisecond })
+		fx.eventually("all acknowledgements", cloud.allAcked)
+		stored := fx.entries("landing")
 		if m, _ := parseEntry(t, &stored[len(stored)-1]); string(m.Payload) != "next" {
 			t.Errorf("the last message is %q", m.Payload)
 		}
@@ -399,13 +399,13 @@ func FuzzDownlinkEntry(f *testing.F) {
 				}
 			}
 		}
-		r.eventually("the release of all memory", r.memoryReleased)
+		fx.eventually("the release of all memory", fx.memoryReleased)
 	})
 }
 
-func (r *fixture) memoryReleased() bool {
-	publish, _ := r.broker.Memory().Usage(memory.PoolPublish)
-	uplink, _ := r.broker.Memory().Usage(memory.PoolUplink)
+func (fx *fixture) memoryReleased() bool {
+	publish, _ := fx.broker.Memory().Usage(memory.PoolPublish)
+	uplink, _ := fx.broker.Memory().Usage(memory.PoolUplink)
 	return publish+uplink == 0
 }
 
@@ -446,8 +446,8 @@ func FuzzDownlinkFrames(f *testing.F) {
 			}
 		})
 		cloud.publish(plainEntry("next"))
-		r := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.BackoffMin = time.Millisecond })
-		r.eventually("all acknowledgements", cloud.allAcked)
-		r.eventually("the release of all memory", r.memoryReleased)
+		fx := newDownlinkFixture(t, cloud.url(), "t", func(o *Options) { o.BackoffMin = time.Millisecond })
+		fx.eventually("all acknowledgements", cloud.allAcked)
+		fx.eventually("the release of all memory", fx.memoryReleased)
 	})
 }

@@ -60,34 +60,34 @@ func storedFormat(meta *pulsarpb.MessageMetadata) *pulsarpb.MessageMetadata {
 
 // storedItem returns the item for an entry of one message whose payload stays as stored. It is
 // dead-lettered if reason is not empty.
-func (r *reader) storedItem(h *entryRef, e *edge.Entry, m *wire.Message, reason string) []item {
+func (r *reader) storedItem(ref *entryRef, e *edge.Entry, m *wire.Message, reason string) []item {
 	var meta pulsarpb.MessageMetadata
 	s, err := m.AsSingle()
 	if err == nil {
 		err = proto.Unmarshal(m.Metadata, &meta)
 	}
 	if err != nil {
-		return h.undecodedItem(e, "its metadata is malformed: "+err.Error())
+		return ref.undecodedItem(e, "its metadata is malformed: "+err.Error())
 	}
-	items := []item{{DeadLetter: reason, Msg: message{entry: h, format: storedFormat(&meta)}}}
+	items := []item{{DeadLetter: reason, Msg: message{entry: ref, format: storedFormat(&meta)}}}
 	r.fill(&items[0], e, &s)
 	return items
 }
 
 // encryptedItem returns the item for an end-to-end encrypted entry.
-func (r *reader) encryptedItem(h *entryRef, e *edge.Entry, m *wire.Message) []item {
+func (r *reader) encryptedItem(ref *entryRef, e *edge.Entry, m *wire.Message) []item {
 	const limitation = "; the official client cannot forward that"
 	switch {
 	case e.Meta.Chunk.IsChunk():
-		return h.undecodedItem(e, "it is a chunk of an encrypted message"+limitation)
+		return ref.undecodedItem(e, "it is a chunk of an encrypted message"+limitation)
 	case m.Batch && (m.NumMessages != 1 || m.Compression != 0 || e.Meta.DeliverAt > 0 || m.HasReplicateTo):
-		return h.undecodedItem(e, "it is an encrypted batch"+limitation+", so disable batching in the producer")
+		return ref.undecodedItem(e, "it is an encrypted batch"+limitation+", so disable batching in the producer")
 	case pulsarpb.CompressionType_name[int32(m.Compression)] == "":
-		return h.undecodedItem(e, fmt.Sprintf("its compression type %d is unknown", m.Compression))
+		return ref.undecodedItem(e, fmt.Sprintf("its compression type %d is unknown", m.Compression))
 	case r.exceedsMemory(m):
-		return r.storedItem(h, e, m, r.memoryReason(m))
+		return r.storedItem(ref, e, m, r.memoryReason(m))
 	}
-	return r.storedItem(h, e, m, "")
+	return r.storedItem(ref, e, m, "")
 }
 
 // encrypted reports whether the payload of m is ciphertext.

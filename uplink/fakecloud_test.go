@@ -104,50 +104,50 @@ func startFakeCloud(t *testing.T) *fakeCloud {
 }
 
 func startFakeCloudOn(t *testing.T, l net.Listener, scheme string) *fakeCloud {
-	s := &fakeCloud{
+	fc := &fakeCloud{
 		l: l, scheme: scheme, changed: make(chan struct{}), peers: map[*wiretest.Peer]*connCloser{},
 		topics: map[string]*fakeTopic{}, names: map[string]*wiretest.Peer{},
 	}
-	s.running.Go(s.accept)
-	t.Cleanup(s.stop)
-	return s
+	fc.running.Go(fc.accept)
+	t.Cleanup(fc.stop)
+	return fc
 }
 
-func (s *fakeCloud) url() string { return s.scheme + "://" + s.l.Addr().String() }
+func (fc *fakeCloud) url() string { return fc.scheme + "://" + fc.l.Addr().String() }
 
-func (s *fakeCloud) accept() {
+func (fc *fakeCloud) accept() {
 	for {
-		conn, err := s.l.Accept()
+		conn, err := fc.l.Accept()
 		if err != nil {
 			return
 		}
 		p := wiretest.NewPeer(conn, time.Hour)
-		h := &connCloser{peer: p, starting: map[uint64]bool{}}
-		s.mu.Lock()
-		s.accepts++
-		s.peers[p] = h
-		s.mu.Unlock()
-		s.running.Go(func() {
-			s.serve(p, h)
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			delete(s.peers, p)
+		cc := &connCloser{peer: p, starting: map[uint64]bool{}}
+		fc.mu.Lock()
+		fc.accepts++
+		fc.peers[p] = cc
+		fc.mu.Unlock()
+		fc.running.Go(func() {
+			fc.serve(p, cc)
+			fc.mu.Lock()
+			defer fc.mu.Unlock()
+			delete(fc.peers, p)
 		})
 	}
 }
 
-func (s *fakeCloud) stop() {
-	s.l.Close()
-	s.disconnect()
-	s.running.Wait()
+func (fc *fakeCloud) stop() {
+	fc.l.Close()
+	fc.disconnect()
+	fc.running.Wait()
 }
 
 // disconnect closes all connections.
-func (s *fakeCloud) disconnect() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, h := range s.peers {
-		h.close()
+func (fc *fakeCloud) disconnect() {
+	fc.mu.Lock()
+	defer fc.mu.Unlock()
+	for _, cc := range fc.peers {
+		cc.close()
 	}
 }
 
@@ -161,16 +161,16 @@ type fakeConn struct {
 	readAt int64       // entry ID of unread[0]
 }
 
-func (s *fakeCloud) serve(p *wiretest.Peer, h *connCloser) {
-	c := &fakeConn{fakeCloud: s, p: p, owned: map[uint64][2]string{}}
+func (fc *fakeCloud) serve(p *wiretest.Peer, cc *connCloser) {
+	c := &fakeConn{fakeCloud: fc, p: p, owned: map[uint64][2]string{}}
 	defer c.leave()
 	for {
 		got, err := p.Next()
 		if err != nil {
 			return
 		}
-		if !h.discards(got) && c.handle(got) != nil {
-			h.close()
+		if !cc.discards(got) && c.handle(got) != nil {
+			cc.close()
 		}
 	}
 }
@@ -401,19 +401,19 @@ func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence in
 	return true, err
 }
 
-func (s *fakeCloud) notifyLocked() {
-	close(s.changed)
-	s.changed = make(chan struct{})
+func (fc *fakeCloud) notifyLocked() {
+	close(fc.changed)
+	fc.changed = make(chan struct{})
 }
 
 // frames waits until a topic holds the given number of messages, and returns its entries.
-func (s *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntry {
+func (fc *fakeCloud) frames(t *testing.T, topic string, messages int) []fakeEntry {
 	t.Helper()
 	var found []fakeEntry
-	s.until(t, fmt.Sprintf("%d messages on %s", messages, topic), func() bool {
+	fc.until(t, fmt.Sprintf("%d messages on %s", messages, topic), func() bool {
 		n := 0
 		found = nil
-		if held := s.topics["persistent://public/default/"+topic]; held != nil {
+		if held := fc.topics["persistent://public/default/"+topic]; held != nil {
 			found = held.frames
 		}
 		for _, f := range found {
@@ -435,14 +435,14 @@ func texts(frames []fakeEntry) string {
 	return strings.Join(all, " ")
 }
 
-// until waits for a condition, which it evaluates with s.mu held.
-func (s *fakeCloud) until(t *testing.T, what string, is func() bool) {
+// until waits for a condition, which it evaluates with fc.mu held.
+func (fc *fakeCloud) until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	deadline := time.After(60 * time.Second)
 	for {
-		s.mu.Lock()
-		ok, changed := is(), s.changed
-		s.mu.Unlock()
+		fc.mu.Lock()
+		ok, changed := is(), fc.changed
+		fc.mu.Unlock()
 		if ok {
 			return
 		}
@@ -455,10 +455,10 @@ func (s *fakeCloud) until(t *testing.T, what string, is func() bool) {
 	}
 }
 
-// set runs change with s.mu held.
-func (s *fakeCloud) set(change func()) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// set runs change with fc.mu held.
+func (fc *fakeCloud) set(change func()) {
+	fc.mu.Lock()
+	defer fc.mu.Unlock()
 	change()
 }
 
@@ -478,45 +478,45 @@ type connCloser struct {
 }
 
 // confirm records that the fake cloud is about to confirm a producer.
-func (h *connCloser) confirm(id uint64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (cc *connCloser) confirm(id uint64) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 	if raced {
-		h.starting[id] = true
+		cc.starting[id] = true
 	}
 }
 
 // close closes the connection as soon as no producer is starting.
-func (h *connCloser) close() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.closing = true
-	if len(h.starting) == 0 {
-		h.peer.Close()
+func (cc *connCloser) close() {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	cc.closing = true
+	if len(cc.starting) == 0 {
+		cc.peer.Close()
 		return
 	}
-	time.AfterFunc(time.Second, func() { h.peer.Close() }) // for a producer with nothing to send
+	time.AfterFunc(time.Second, func() { cc.peer.Close() }) // for a producer with nothing to send
 }
 
 // discards records a received command and reports whether it must be ignored because the connection
 // is closing.
-func (h *connCloser) discards(got *wiretest.Received) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (cc *connCloser) discards(got *wiretest.Received) bool {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 	switch got.GetType() {
 	case pulsarpb.BaseCommand_SEND:
 		var send wire.Send
 		if f, err := wire.SplitFrame(got.Frame); err == nil && wire.ParseSend(f.CommandBytes, &send) == nil {
-			delete(h.starting, send.ProducerID)
+			delete(cc.starting, send.ProducerID)
 		}
 	case pulsarpb.BaseCommand_CLOSE_PRODUCER:
-		delete(h.starting, got.GetCloseProducer().GetProducerId())
+		delete(cc.starting, got.GetCloseProducer().GetProducerId())
 	case pulsarpb.BaseCommand_PRODUCER:
 	default:
 		return false
 	}
-	if h.closing && len(h.starting) == 0 {
-		h.peer.Close()
+	if cc.closing && len(cc.starting) == 0 {
+		cc.peer.Close()
 	}
-	return h.closing
+	return cc.closing
 }

@@ -200,34 +200,34 @@ func (f *fakeSource) dispatch() {
 
 // newDownlinkFixture starts a broker whose downlink copies the cloud topic from to "landing".
 func newDownlinkFixture(t *testing.T, url, from string, change func(*Options)) *fixture {
-	r := &fixture{t: t, store: edgetest.NewMemStore()}
+	fx := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions(url)
 	o.OperationTimeout = 10 * time.Second
 	o.Downlinks = []Downlink{{From: from, To: "landing", Start: StartEarliest}}
 	if change != nil {
 		change(&o)
 	}
-	r.start(o)
-	t.Cleanup(r.stop)
-	return r
+	fx.start(o)
+	t.Cleanup(fx.stop)
+	return fx
 }
 
 // eventually waits until done returns true.
-func (r *fixture) eventually(what string, done func() bool) {
-	r.t.Helper()
-	for ctx := r.context(); !done(); time.Sleep(2 * time.Millisecond) {
+func (fx *fixture) eventually(what string, done func() bool) {
+	fx.t.Helper()
+	for ctx := fx.context(); !done(); time.Sleep(2 * time.Millisecond) {
 		if ctx.Err() != nil {
-			r.t.Fatalf("timed out waiting for %s; downlinks: %+v", what, r.up.Status().Downlinks)
+			fx.t.Fatalf("timed out waiting for %s; downlinks: %+v", what, fx.up.Status().Downlinks)
 		}
 	}
 }
 
 // storedPayloads returns the payloads of all messages on a local topic, with chunks joined.
-func (r *fixture) storedPayloads(topic string) (all []string) {
-	r.t.Helper()
+func (fx *fixture) storedPayloads(topic string) (all []string) {
+	fx.t.Helper()
 	chunks := map[string][]byte{}
-	for _, e := range r.entries(topic) {
-		m, _ := parseEntry(r.t, &e)
+	for _, e := range fx.entries(topic) {
+		m, _ := parseEntry(fx.t, &e)
 		if m.IsChunk() {
 			chunks[string(m.UUID)] = append(chunks[string(m.UUID)], m.Payload...)
 			if !e.Meta.Chunk.Last() {
@@ -241,7 +241,7 @@ func (r *fixture) storedPayloads(topic string) (all []string) {
 			return nil
 		})
 		if u.Close(); err != nil {
-			r.t.Fatalf("entry %v on %s: %v", e.Position, topic, err)
+			fx.t.Fatalf("entry %v on %s: %v", e.Position, topic, err)
 		}
 	}
 	return all
@@ -281,17 +281,17 @@ func storedMeta(t *testing.T, e edge.Entry) *pulsarpb.MessageMetadata {
 }
 
 // downlinkStatus waits until the status of the first downlink satisfies is.
-func (r *fixture) downlinkStatus(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
-	r.t.Helper()
-	ctx := r.context()
+func (fx *fixture) downlinkStatus(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
+	fx.t.Helper()
+	ctx := fx.context()
 	for {
-		s := r.up.Status().Downlinks[0]
+		s := fx.up.Status().Downlinks[0]
 		if is(s) {
 			return s
 		}
 		select {
 		case <-ctx.Done():
-			r.t.Fatalf("timed out; downlink status is %+v", s)
+			fx.t.Fatalf("timed out; downlink status is %+v", s)
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
@@ -302,16 +302,16 @@ func received(n int64) func(api.DownlinkStatus) bool {
 }
 
 // entries reads a whole local topic.
-func (r *fixture) entries(topic string) []edge.Entry {
-	r.t.Helper()
-	top := r.topic(topic)
+func (fx *fixture) entries(topic string) []edge.Entry {
+	fx.t.Helper()
+	top := fx.topic(topic)
 	var all []edge.Entry
 	for i := range top.LastID().Last.Entry + 1 {
 		p := top.LastID().Last
 		p.Entry = i
-		e, err := top.Entry(r.context(), p)
+		e, err := top.Entry(fx.context(), p)
 		if err != nil {
-			r.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
 		all = append(all, e)
 	}

@@ -57,40 +57,40 @@ func testOptions(url string, routes ...route.Route) Options {
 }
 
 func newFixture(t *testing.T, change func(*Options)) *fixture {
-	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
+	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
 	if change != nil {
 		change(&o)
 	}
-	r.start(o)
-	t.Cleanup(r.stop)
-	return r
+	fx.start(o)
+	t.Cleanup(fx.stop)
+	return fx
 }
 
-func (r *fixture) start(o Options) {
+func (fx *fixture) start(o Options) {
 	if o.Logger == nil || testing.Verbose() {
-		o.Logger = slog.New(slog.NewTextHandler(logWriter{r.t}, nil))
+		o.Logger = slog.New(slog.NewTextHandler(logWriter{fx.t}, nil))
 	}
 	up, err := New(o)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
 	bo.AutoCreateNamespaces, bo.OnCreate, bo.SystemSubscription, bo.OnClockStep, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
-	if r.brokerOptions != nil {
-		r.brokerOptions(&bo)
+	if fx.brokerOptions != nil {
+		fx.brokerOptions(&bo)
 	}
-	var disk edge.Store = r.store
-	if r.wrapStore != nil {
-		disk = r.wrapStore(disk)
+	var disk edge.Store = fx.store
+	if fx.wrapStore != nil {
+		disk = fx.wrapStore(disk)
 	}
-	if r.broker, err = broker.New(disk, bo); err != nil {
-		r.t.Fatal(err)
+	if fx.broker, err = broker.New(disk, bo); err != nil {
+		fx.t.Fatal(err)
 	}
-	r.up = up
-	r.producers = map[string]*topic.Producer{}
-	r.next = map[string]int64{}
-	up.Start(r.broker)
+	fx.up = up
+	fx.producers = map[string]*topic.Producer{}
+	fx.next = map[string]int64{}
+	up.Start(fx.broker)
 }
 
 // logWriter sends log lines to the test.
@@ -101,119 +101,119 @@ func (w logWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (r *fixture) context() context.Context {
+func (fx *fixture) context() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
-	r.t.Cleanup(cancel)
+	fx.t.Cleanup(cancel)
 	return ctx
 }
 
 // stop closes the uplink and the broker cleanly.
-func (r *fixture) stop() {
-	if r.up == nil {
+func (fx *fixture) stop() {
+	if fx.up == nil {
 		return
 	}
-	if err := r.up.Close(r.context()); err != nil {
-		r.t.Error(err)
+	if err := fx.up.Close(fx.context()); err != nil {
+		fx.t.Error(err)
 	}
-	if err := r.broker.Close(r.context()); err != nil {
-		r.t.Error(err)
+	if err := fx.broker.Close(fx.context()); err != nil {
+		fx.t.Error(err)
 	}
-	if err := r.store.Close(); err != nil {
-		r.t.Error(err)
+	if err := fx.store.Close(); err != nil {
+		fx.t.Error(err)
 	}
-	if n := r.up.heldBytes.Load(); n != 0 {
-		r.t.Errorf("%d bytes are still held after Close, want 0", n)
+	if n := fx.up.heldBytes.Load(); n != 0 {
+		fx.t.Errorf("%d bytes are still held after Close, want 0", n)
 	}
-	r.up = nil
+	fx.up = nil
 }
 
 // restart starts a new broker and uplink on the same store.
-func (r *fixture) restart(o Options) {
-	if r.up != nil {
-		r.stop()
-		r.store = r.store.Reopen()
+func (fx *fixture) restart(o Options) {
+	if fx.up != nil {
+		fx.stop()
+		fx.store = fx.store.Reopen()
 	}
-	r.start(o)
+	fx.start(o)
 }
 
-func (r *fixture) topic(name string) *topic.Topic {
+func (fx *fixture) topic(name string) *topic.Topic {
 	n, err := edge.ParseTopicName(name)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
-	t, err := r.broker.Open(r.context(), n, true)
+	t, err := fx.broker.Open(fx.context(), n, true)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	return t
 }
 
 // put stores an entry and waits for its receipt.
-func (r *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta edge.EntryMetadata, payload []byte) {
-	r.t.Helper()
-	p := r.producers[topic]
+func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta edge.EntryMetadata, payload []byte) {
+	fx.t.Helper()
+	p := fx.producers[topic]
 	if p == nil {
 		var err error
-		if p, err = r.topic(topic).AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer); err != nil {
-			r.t.Fatal(err)
+		if p, err = fx.topic(topic).AddProducer(fx.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer); err != nil {
+			fx.t.Fatal(err)
 		}
-		r.producers[topic] = p
+		fx.producers[topic] = p
 	}
-	sequence := r.next[topic]
-	r.next[topic]++
+	sequence := fx.next[topic]
+	fx.next[topic]++
 	meta.ProducerName, meta.SequenceId = proto.String("sensor"), proto.Uint64(uint64(sequence))
 	if meta.PublishTime == nil {
 		meta.PublishTime = proto.Uint64(uint64(time.Now().UnixMilli()))
 	}
 	data, err := wire.Build(meta, payload)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	entryMeta.Producer, entryMeta.SequenceID, entryMeta.HighestSequenceID = "sensor", sequence, sequence
 	entryMeta.PublishTime = int64(meta.GetPublishTime())
 	if entryMeta.Messages == 0 {
 		entryMeta.Messages = 1
 	}
-	grant, err := r.broker.Memory().Acquire(r.context(), memory.PoolPublish, int64(len(data)))
+	grant, err := fx.broker.Memory().Acquire(fx.context(), memory.PoolPublish, int64(len(data)))
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	done := make(chan error, 1)
 	p.Publish(edge.Message{Meta: entryMeta, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { done <- err })
 	if err := <-done; err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 }
 
 // publish stores the numbers in [from, to) as single messages.
-func (r *fixture) publish(topic string, from, to int) {
-	r.t.Helper()
+func (fx *fixture) publish(topic string, from, to int) {
+	fx.t.Helper()
 	for i := from; i < to; i++ {
-		r.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
+		fx.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
 	}
 }
 
 // batch stores one entry of several messages.
-func (r *fixture) batch(topic string, from, to int) {
-	r.t.Helper()
+func (fx *fixture) batch(topic string, from, to int) {
+	fx.t.Helper()
 	var payload []byte
 	single := &pulsarpb.SingleMessageMetadata{}
-	if r.padding > 0 {
-		single.Properties = []*pulsarpb.KeyValue{{Key: proto.String("padding"), Value: proto.String(strings.Repeat("x", r.padding))}}
+	if fx.padding > 0 {
+		single.Properties = []*pulsarpb.KeyValue{{Key: proto.String("padding"), Value: proto.String(strings.Repeat("x", fx.padding))}}
 	}
 	for i := from; i < to; i++ {
 		var err error
 		if payload, err = wire.AppendSingle(payload, single, []byte(fmt.Sprint(i))); err != nil {
-			r.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
 	}
 	n := int32(to - from)
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
-	if r.compressor != nil {
+	if fx.compressor != nil {
 		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
-		payload = r.compressor.EncodeAll(payload, nil)
+		payload = fx.compressor.EncodeAll(payload, nil)
 	}
-	r.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
+	fx.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
 }
 
 // count returns the numbers in [from, to) in the format of texts.
@@ -226,21 +226,21 @@ func count(from, to int) string {
 }
 
 // expect waits for n messages on a cloud topic, and checks that they are the numbers in [0, n).
-func (r *fixture) expect(topic string, n int) []fakeEntry {
-	r.t.Helper()
-	frames := r.cloud.frames(r.t, topic, n)
+func (fx *fixture) expect(topic string, n int) []fakeEntry {
+	fx.t.Helper()
+	frames := fx.cloud.frames(fx.t, topic, n)
 	if got := texts(frames); got != count(0, n) {
-		r.t.Fatalf("the cloud has %q, want the numbers in order", got)
+		fx.t.Fatalf("the cloud has %q, want the numbers in order", got)
 	}
 	return frames
 }
 
 // status waits until the status of a topic satisfies is.
-func (r *fixture) status(topic string, is func(TopicStatus) bool) TopicStatus {
-	r.t.Helper()
+func (fx *fixture) status(topic string, is func(TopicStatus) bool) TopicStatus {
+	fx.t.Helper()
 	var last TopicStatus
-	r.cloud.until(r.t, "the expected status of "+topic, func() bool {
-		for _, s := range r.up.Status().Topics {
+	fx.cloud.until(fx.t, "the expected status of "+topic, func() bool {
+		for _, s := range fx.up.Status().Topics {
 			if s.Topic == "persistent://public/default/"+topic {
 				last = s
 				return is(s)
@@ -256,9 +256,9 @@ func inState(want api.State) func(TopicStatus) bool {
 }
 
 // awaitDrained waits until a topic has no backlog.
-func (r *fixture) awaitDrained(topic string) TopicStatus {
-	r.t.Helper()
-	return r.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
+func (fx *fixture) awaitDrained(topic string) TopicStatus {
+	fx.t.Helper()
+	return fx.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
 }
 
 // errNotYet makes a polling loop try again.
@@ -300,50 +300,50 @@ type diskFixture struct {
 }
 
 func newDiskFixture(t *testing.T, dir string, o Options) *diskFixture {
-	l := &diskFixture{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(logWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	fx := &diskFixture{fixture: &fixture{t: t}, log: slog.New(slog.NewTextHandler(logWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	so := boltstore.DefaultOptions()
-	so.Path, so.Logger, so.JournalBytes = dir, l.log, 16<<20
+	so.Path, so.Logger, so.JournalBytes = dir, fx.log, 16<<20
 	var err error
-	if l.disk, err = boltstore.Open(so); err != nil {
+	if fx.disk, err = boltstore.Open(so); err != nil {
 		t.Fatal(err)
 	}
-	o.Logger, o.Store = l.log, l.disk
-	if l.up, err = New(o); err != nil {
+	o.Logger, o.Store = fx.log, fx.disk
+	if fx.up, err = New(o); err != nil {
 		t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
 	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // large enough for the uplink's pool to hold the window
-	bo.OnCreate, bo.SystemSubscription, bo.Logger = l.up.InitialSubscriptions, l.up.SystemSubscription, l.log
-	if l.broker, err = broker.New(l.disk, bo); err != nil {
+	bo.OnCreate, bo.SystemSubscription, bo.Logger = fx.up.InitialSubscriptions, fx.up.SystemSubscription, fx.log
+	if fx.broker, err = broker.New(fx.disk, bo); err != nil {
 		t.Fatal(err)
 	}
-	l.producers, l.next = map[string]*topic.Producer{}, map[string]int64{}
-	l.up.Start(l.broker)
-	t.Cleanup(l.close)
-	return l
+	fx.producers, fx.next = map[string]*topic.Producer{}, map[string]int64{}
+	fx.up.Start(fx.broker)
+	t.Cleanup(fx.close)
+	return fx
 }
 
-func (l *diskFixture) close() {
-	if l.up == nil {
+func (fx *diskFixture) close() {
+	if fx.up == nil {
 		return
 	}
-	for _, c := range []func(context.Context) error{l.up.Close, l.broker.Close} {
-		if err := c(l.context()); err != nil {
-			l.t.Error(err)
+	for _, c := range []func(context.Context) error{fx.up.Close, fx.broker.Close} {
+		if err := c(fx.context()); err != nil {
+			fx.t.Error(err)
 		}
 	}
-	if err := l.disk.Close(); err != nil {
-		l.t.Error(err)
+	if err := fx.disk.Close(); err != nil {
+		fx.t.Error(err)
 	}
-	l.up = nil
+	fx.up = nil
 }
 
 // drained waits until no topic has a backlog.
-func (l *diskFixture) drained() {
-	l.t.Helper()
+func (fx *diskFixture) drained() {
+	fx.t.Helper()
 	deadline := time.After(2 * time.Minute)
 	for {
-		left, status := int64(0), l.up.Status()
+		left, status := int64(0), fx.up.Status()
 		for _, s := range status.Topics {
 			left += s.Backlog
 		}
@@ -353,7 +353,7 @@ func (l *diskFixture) drained() {
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-deadline:
-			l.t.Fatalf("%d messages are left: %+v", left, l.up.Status())
+			fx.t.Fatalf("%d messages are left: %+v", left, fx.up.Status())
 		}
 	}
 }

@@ -93,8 +93,8 @@ var _ edge.Receiver = (*localConsumer)(nil)
 // WritableBytes returns the free space in the window and the uplink's memory pool. An empty window
 // always accepts one entry, so that no topic starves. So does a window that lacks the rest of a
 // batch planned under larger limits. Without a producer, nothing more is read.
-func (a *localConsumer) WritableBytes() int {
-	f := a.f
+func (lc *localConsumer) WritableBytes() int {
+	f := lc.f
 	if room := f.freeBytes(); room > 0 {
 		return room
 	}
@@ -152,11 +152,11 @@ func (f *forwarder) acquireMemory(n int64, overdraft bool) (memory.Lease, bool) 
 
 // Deliver takes ownership of an entry. Its memory is moved to the uplink's pool if that has room,
 // and otherwise stays charged to the original pool.
-func (a *localConsumer) Deliver(d edge.Delivery) {
-	f := a.f
-	if g, ok := f.acquireMemory(cost(&d.Entry), f.holdsOverdraft()); ok {
+func (lc *localConsumer) Deliver(d edge.Delivery) {
+	f := lc.f
+	if lease, ok := f.acquireMemory(cost(&d.Entry), f.holdsOverdraft()); ok {
 		d.Lease.Release()
-		d.Lease = g
+		d.Lease = lease
 	}
 	if d.Entry.LastIndex()+1 >= f.starved.Load() { // the planned batch is complete, so the normal limits apply again
 		f.starved.Store(0)
@@ -167,7 +167,7 @@ func (a *localConsumer) Deliver(d edge.Delivery) {
 }
 
 // Flush wakes the forwarder to process the delivered entries.
-func (a *localConsumer) Flush() { a.f.up.start(a.f, a.f.mailbox.signal()) }
+func (lc *localConsumer) Flush() { lc.f.up.start(lc.f, lc.f.mailbox.signal()) }
 
 // Estimates of the memory that an entry uses while in flight. Its bytes exist three times: here, in
 // the client's batch and in the client's frame. Each message also has metadata here and in the
@@ -185,14 +185,14 @@ func cost(e *edge.Entry) int64 {
 }
 
 // ActiveChanged is never called for an exclusive consumer.
-func (a *localConsumer) ActiveChanged(bool) {}
+func (lc *localConsumer) ActiveChanged(bool) {}
 
 // EndReached does nothing: a terminated topic simply delivers no more entries.
-func (a *localConsumer) EndReached() {}
+func (lc *localConsumer) EndReached() {}
 
 // Closed notifies the forwarder that the broker has closed the consumer.
-func (a *localConsumer) Closed(reason error) {
-	a.f.post(event{kind: consumerClosed, consumer: a, err: reason})
+func (lc *localConsumer) Closed(reason error) {
+	lc.f.post(event{kind: consumerClosed, consumer: lc, err: reason})
 }
 
 // forwarderBytes is memoryBytes without the topic names.
@@ -235,32 +235,32 @@ func (f *forwarder) attach(now time.Time) {
 
 // subscribe creates the consumer and posts the result.
 func (f *forwarder) subscribe() {
-	a := &localConsumer{f: f}
-	err := a.subscribe()
-	f.post(event{kind: consumerAttached, consumer: a, err: err})
+	lc := &localConsumer{f: f}
+	err := lc.subscribe()
+	f.post(event{kind: consumerAttached, consumer: lc, err: err})
 }
 
 // subscribe attaches to the system subscription. If the topic is older than the route, the
 // subscription is created at the earliest message.
-func (a *localConsumer) subscribe() error {
-	f := a.f
+func (lc *localConsumer) subscribe() error {
+	f := lc.f
 	t, err := f.up.broker.Open(f.run, f.name, false)
 	if err != nil {
 		return err
 	}
-	a.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
+	lc.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
 		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.Subscription, System: true,
-	}, a, local.Peer)
+	}, lc, local.Peer)
 	return err
 }
 
 // initConsumer loads the plan from the cursor and grants the initial flow permits.
-func (f *forwarder) initConsumer(a *localConsumer) {
+func (f *forwarder) initConsumer(lc *localConsumer) {
 	f.attaching = false
-	f.setConsumer(a)
-	f.topic, f.reader.begun = a.consumer.Topic(), false
-	stored, err := plan.Decode(a.consumer.Attachment())
+	f.setConsumer(lc)
+	f.topic, f.reader.begun = lc.consumer.Topic(), false
+	stored, err := plan.Decode(lc.consumer.Attachment())
 	if err != nil {
 		// The producer names in use are unknown, so choose an epoch that was never used.
 		f.up.opts.Logger.Error("failed to decode the uplink plan; resending unconfirmed messages under a new producer name",
@@ -285,7 +285,7 @@ func (f *forwarder) initConsumer(a *localConsumer) {
 	f.sharder.assignment.Commit(f.sharder.id, f.planner.Plan.Next)
 	f.reader.decodedBelow, f.skipped, f.skipAt = 0, 0, time.Time{}
 	f.sharder.removeStaleCursors()
-	a.consumer.Flow(max(f.up.opts.WindowMessages, f.planner.LargestBatch()))
+	lc.consumer.Flow(max(f.up.opts.WindowMessages, f.planner.LargestBatch()))
 }
 
 // releaseConsumer releases all entries from a closed consumer. Messages that were in flight are
@@ -297,10 +297,10 @@ func (f *forwarder) releaseConsumer() {
 	f.reader.dropUndecoded()
 	w := &f.planner.Window
 	for !w.Empty() {
-		h := w.Oldest().Msg.entry
+		ref := w.Oldest().Msg.entry
 		w.Pop()
-		if h.refs--; h.refs == 0 {
-			f.drop(h)
+		if ref.refs--; ref.refs == 0 {
+			f.drop(ref)
 		}
 	}
 	f.setConsumer(nil)
@@ -310,16 +310,16 @@ func (f *forwarder) releaseConsumer() {
 }
 
 // setConsumer sets the consumer, also in the status snapshot.
-func (f *forwarder) setConsumer(a *localConsumer) {
-	f.consumer = a
+func (f *forwarder) setConsumer(lc *localConsumer) {
+	f.consumer = lc
 	f.reporter.mu.Lock()
-	f.reporter.snapshot.consumer = a
+	f.reporter.snapshot.consumer = lc
 	f.reporter.mu.Unlock()
 }
 
-func (f *forwarder) drop(h *entryRef) {
-	h.release()
-	f.addHeldBytes(-h.bytes)
+func (f *forwarder) drop(ref *entryRef) {
+	ref.release()
+	f.addHeldBytes(-ref.bytes)
 }
 
 // forgetIfDeleted is the last call of an exiting goroutine. If the topic was deleted, it

@@ -51,7 +51,7 @@ func (a *assembler) maxSize() int {
 // add adds a chunk. After the last chunk, it replaces the payload of m by the whole message and
 // returns true. If reason is not empty, the chunk must be dead-lettered. Duplicate chunks are
 // ignored.
-func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Time) (whole bool, reason string) {
+func (a *assembler) add(ref *entryRef, e *edge.Entry, m *wire.Message, now time.Time) (whole bool, reason string) {
 	i := slices.IndexFunc(a.chunks, func(c *chunkAssembly) bool { return c.uuid == string(m.UUID) && !c.abandoned })
 	if m.ChunkID == 0 {
 		if i >= 0 {
@@ -86,10 +86,10 @@ func (a *assembler) add(h *entryRef, e *edge.Entry, m *wire.Message, now time.Ti
 	c.bytes += len(m.Payload)
 	if m.ChunkID+1 < m.NumChunks {
 		kept := *e
-		h.entry = &kept
-		h.isChunk = true
-		c.parts = append(c.parts, h)
-		a.f.addHeldBytes(-h.bytes) // it must not block the delivery of later chunks
+		ref.entry = &kept
+		ref.isChunk = true
+		c.parts = append(c.parts, ref)
+		a.f.addHeldBytes(-ref.bytes) // it must not block the delivery of later chunks
 		return false, ""
 	}
 	if c.bytes != c.total {

@@ -75,19 +75,19 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 	}
 	se.f.up.wg.Go(func() {
 		previous.AwaitClose(se.f.up.opts.OperationTimeout)
-		var s *remote.Producer
+		var pr *remote.Producer
 		n, err := se.f.sharder.fetchPartitionCount(spec.Topic)
 		if err == nil && n == known && !se.f.sharder.obsolete(spec.Topic, n) {
-			s, err = se.f.up.pool.OpenProducer(se.f.run, opts, se.postResult)
+			pr, err = se.f.up.pool.OpenProducer(se.f.run, opts, se.postResult)
 		}
-		se.f.post(event{kind: producerOpened, producer: s, spec: spec, began: now, err: err, partitions: n})
+		se.f.post(event{kind: producerOpened, producer: pr, spec: spec, began: now, err: err, partitions: n})
 	})
 	return false
 }
 
 func (se *sender) onOpened(e *event, now time.Time) {
 	se.opening = false
-	s := e.producer
+	pr := e.producer
 	if e.err != nil {
 		if !se.handleSchemaRequired(e.err, now) {
 			se.openFailed(e.err, e.began, now)
@@ -95,12 +95,12 @@ func (se *sender) onOpened(e *event, now time.Time) {
 		return
 	}
 	se.f.up.pool.Breaker.OnConnected()
-	n, recounted := e.partitions, s == nil
-	if s != nil && s.Partitions() > 1 {
-		n, recounted = s.Partitions(), true
-		s.Close()
+	n, recounted := e.partitions, pr == nil
+	if pr != nil && pr.Partitions() > 1 {
+		n, recounted = pr.Partitions(), true
+		pr.Close()
 	}
-	if s == nil && n == se.f.sharder.assignment.Partitions() && !se.f.sharder.obsolete(e.spec.Topic, n) {
+	if pr == nil && n == se.f.sharder.assignment.Partitions() && !se.f.sharder.obsolete(e.spec.Topic, n) {
 		return // the new count became known during this attempt; the plan is still valid
 	}
 	if recounted {
@@ -108,16 +108,16 @@ func (se *sender) onOpened(e *event, now time.Time) {
 		return
 	}
 	if se.f.consumer == nil || se.f.stopping() {
-		s.Close()
+		pr.Close()
 		return
 	}
-	se.producer, se.lastUsed, se.busySince, se.bloated = s, now, time.Time{}, false
+	se.producer, se.lastUsed, se.busySince, se.bloated = pr, now, time.Time{}, false
 	se.f.slot.beginTurn(now)
 	se.watchdog.Start(now)
 	offline, known := se.f.up.broker.Clock().Since(se.f.planner.Plan.LastContact)
-	se.f.planner.OnOpened(e.spec, s.LastSequenceID, !known || offline >= se.f.up.opts.DedupWindow)
+	se.f.planner.OnOpened(e.spec, pr.LastSequenceID, !known || offline >= se.f.up.opts.DedupWindow)
 	if se.f.planner.Recovery.NameTaken() {
-		se.onSequenceConflict(uint64(s.LastSequenceID), now)
+		se.onSequenceConflict(uint64(pr.LastSequenceID), now)
 		return
 	}
 	if !se.f.planner.Recovery.Needed {
@@ -129,7 +129,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	se.f.sharder.checkAt = now.Add(se.f.up.opts.PartitionCheckInterval)
 	se.f.reporter.setState(api.Connected, "")
 	se.f.sharder.openLiveLane()
-	if s.ConnectionLost() {
+	if pr.ConnectionLost() {
 		se.fail(remote.ClassUnreachable, "", now)
 	}
 }
@@ -187,10 +187,10 @@ func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
 	if se.producer == nil {
 		return
 	}
-	s := se.producer
+	pr := se.producer
 	se.closeProducer()
 	if reason == "" {
-		reason, _ = se.f.up.pool.HintSince(s.OpenedAt)
+		reason, _ = se.f.up.pool.HintSince(pr.OpenedAt)
 	}
 	if reason == "" {
 		reason = "the connection was closed"
@@ -200,8 +200,8 @@ func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
 	if kind == remote.ClassRefused || kind == remote.ClassCredentials {
 		maxDelay, state = se.f.up.opts.RefusedBackoffMax, api.Refused
 	}
-	if kind == remote.ClassUnreachable && se.f.up.pool.Breaker.NoReceiptSince(s.OpenedAt) {
-		se.f.up.pool.Breaker.OnFailure(now, s.OpenedAt, false, reason)
+	if kind == remote.ClassUnreachable && se.f.up.pool.Breaker.NoReceiptSince(pr.OpenedAt) {
+		se.f.up.pool.Breaker.OnFailure(now, pr.OpenedAt, false, reason)
 	}
 	se.f.counters.reconnects.Add(1)
 	se.reconnects.Record(now)
@@ -296,15 +296,15 @@ const (
 )
 
 // readBack reads the end of the cloud topic. It blocks until it has a result or ctx ends.
-func (u *Uplink) readBack(ctx context.Context, q *plan.ReadbackQuery) plan.ReadbackResult {
+func (u *Uplink) readBack(ctx context.Context, q *plan.ReadBackQuery) plan.ReadBackResult {
 	if q.Contested && q.Incarnation == "" {
-		return plan.ReadbackResult{Inconclusive: "the route has provenance: none, so messages from a copy of this store cannot be recognized"}
+		return plan.ReadBackResult{Inconclusive: "the route has provenance: none, so messages from a copy of this store cannot be recognized"}
 	}
 	select {
 	case u.readBacks <- struct{}{}:
 		defer func() { <-u.readBacks }()
 	case <-ctx.Done():
-		return plan.ReadbackResult{Err: ctx.Err()}
+		return plan.ReadBackResult{Err: ctx.Err()}
 	}
 	ctx, cancel := context.WithTimeout(ctx, readReceipts*u.opts.ReceiptTimeout)
 	defer cancel()
@@ -318,18 +318,18 @@ func (u *Uplink) readBack(ctx context.Context, q *plan.ReadbackQuery) plan.Readb
 // readBack starts a read-back. The producer stays open meanwhile: while it holds the producer name,
 // no earlier connection can add entries under that name.
 func (se *sender) readBack() {
-	s, q := se.producer, se.f.planner.Recovery.Query()
+	pr, q := se.producer, se.f.planner.Recovery.Query()
 	q.MaxBytes = readWindows * flow.MaxGrowth * se.f.up.opts.WindowBytes
 	if se.f.route.Provenance != ProvenanceNone {
 		q.Incarnation = se.f.incarnation
 	}
 	se.f.up.wg.Go(func() {
-		se.f.post(event{kind: readBackDone, producer: s, readback: new(se.f.up.readBack(s.ConnContext(), q))})
+		se.f.post(event{kind: readBackDone, producer: pr, readback: new(se.f.up.readBack(pr.ConnContext(), q))})
 	})
 }
 
 // onReadBack applies the result of a read-back, or closes the producer to retry it.
-func (se *sender) onReadBack(a *plan.ReadbackResult, now time.Time) {
+func (se *sender) onReadBack(a *plan.ReadBackResult, now time.Time) {
 	if se.producer.ConnectionLost() { // producerLost follows; this does not count as an attempt
 		return
 	}

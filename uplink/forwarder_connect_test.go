@@ -18,25 +18,25 @@ import (
 
 // A refused topic reports the reason and does not block other topics.
 func TestRefusedTopicWaits(t *testing.T) {
-	r := newFixture(t, nil)
-	r.cloud.set(func() {
-		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+	fx := newFixture(t, nil)
+	fx.cloud.set(func() {
+		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_AuthorizationError, topic == "persistent://public/default/out-a"
 		}
 	})
-	r.publish("in-a", 0, 5)
-	r.publish("in-b", 0, 5)
-	r.expect("out-b", 5)
-	s := r.status("in-a", inState(api.Refused))
+	fx.publish("in-a", 0, 5)
+	fx.publish("in-b", 0, 5)
+	fx.expect("out-b", 5)
+	s := fx.status("in-a", inState(api.Refused))
 	if s.Reason != "the cloud does not allow producing to this topic (by script)" || s.Backlog != 5 || s.OldestAge < 0 {
 		t.Errorf("%+v", s)
 	}
-	if all := r.up.Status(); all.State != api.Refused || all.Reason != s.Reason {
+	if all := fx.up.Status(); all.State != api.Refused || all.Reason != s.Reason {
 		t.Errorf("%+v", all)
 	}
-	r.cloud.set(func() { r.cloud.refuse = nil })
-	r.expect("out-a", 5)
-	r.awaitDrained("in-a")
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	fx.expect("out-a", 5)
+	fx.awaitDrained("in-a")
 }
 
 // While one topic makes the first connection attempt, other topics with a backlog report
@@ -47,70 +47,70 @@ func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
-	r := newFixture(t, func(o *Options) { o.URL, o.OperationTimeout = "pulsar://"+mute.Addr().String(), 2*time.Second })
+	fx := newFixture(t, func(o *Options) { o.URL, o.OperationTimeout = "pulsar://"+mute.Addr().String(), 2*time.Second })
 	for _, topic := range []string{"in-a", "in-b", "in-c"} {
-		r.publish(topic, 0, 1)
+		fx.publish(topic, 0, 1)
 	}
 	for _, topic := range []string{"in-a", "in-b", "in-c"} {
-		r.status(topic, inState(api.Connecting))
+		fx.status(topic, inState(api.Connecting))
 	}
 }
 
 func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
 		o.ReconnectsPerMinute, o.ReconnectWindow = 5, time.Second
 	})
-	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_UnknownError) })
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_UnknownError) })
 	for i := range 5 {
-		r.publish(fmt.Sprint("in-", i), 0, 3)
+		fx.publish(fmt.Sprint("in-", i), 0, 3)
 	}
 	begin := time.Now()
-	r.cloud.until(t, "11 attempts to open a producer", func() bool { return r.cloud.creations >= 11 })
+	fx.cloud.until(t, "11 attempts to open a producer", func() bool { return fx.cloud.creations >= 11 })
 	if took := time.Since(begin); took < 900*time.Millisecond { // six attempts wait at least half of BackoffMax
 		t.Errorf("11 attempts took %v, want at least 900ms", took)
 	}
-	r.cloud.set(func() { r.cloud.refuse = nil })
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	for i := range 5 {
-		r.expect(fmt.Sprint("out-", i), 3)
+		fx.expect(fmt.Sprint("out-", i), 3)
 	}
 }
 
 func TestRateLimitCoversAllTopics(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
+	fx := newFixture(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
 	begin := time.Now()
 	payload := make([]byte, 900)
 	for range 8 {
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
-		r.put("in-b", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
+		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
+		fx.put("in-b", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
 	}
-	r.cloud.frames(t, "out-a", 8)
-	r.cloud.frames(t, "out-b", 8)
+	fx.cloud.frames(t, "out-a", 8)
+	fx.cloud.frames(t, "out-b", 8)
 	if took := time.Since(begin); took < 400*time.Millisecond { // 15,400 bytes, of which the burst is free
 		t.Errorf("16 messages took %v, want at least 400ms", took)
 	}
 }
 
 func TestStopWaitsForReceipts(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
-	r.cloud.set(func() {
-		r.cloud.onSend = func(s *fakeSend) fakeAnswer { return answerNothing }
+	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	fx.cloud.set(func() {
+		fx.cloud.onSend = func(s *fakeSend) fakeAnswer { return answerNothing }
 	})
-	r.publish("in-a", 0, 1)
-	r.cloud.frames(t, "out-a", 1)
+	fx.publish("in-a", 0, 1)
+	fx.cloud.frames(t, "out-a", 1)
 	ctx, cancel := testContext(200 * time.Millisecond)
 	defer cancel()
 	begin := time.Now()
-	_ = r.up.Close(ctx)
+	_ = fx.up.Close(ctx)
 	if took := time.Since(begin); took < 200*time.Millisecond {
 		t.Errorf("closed after %v without the receipt", took)
 	}
-	o := r.up.opts
-	r.crash()
-	r.cloud.set(func() { r.cloud.onSend = nil })
-	r.restart(o)
-	r.awaitDrained("in-a")
-	r.expect("out-a", 1)
+	o := fx.up.opts
+	fx.crash()
+	fx.cloud.set(func() { fx.cloud.onSend = nil })
+	fx.restart(o)
+	fx.awaitDrained("in-a")
+	fx.expect("out-a", 1)
 }
 
 // When credentials or certificates become invalid, one connection retries with a growing backoff,
@@ -122,7 +122,7 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 			t.Parallel()
 			var untrusted atomic.Bool
 			_, others := selfSigned(t)
-			r := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
+			fx := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
 				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
 				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
 				o.Auth.Token = func() (string, error) { return "t", nil }
@@ -134,25 +134,25 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 				}
 			})
 			for i := range topics {
-				r.publish(fmt.Sprint("in-", i), 0, 1)
+				fx.publish(fmt.Sprint("in-", i), 0, 1)
 			}
 			for i := range topics {
-				r.expect(fmt.Sprint("out-", i), 1)
+				fx.expect(fmt.Sprint("out-", i), 1)
 			}
 			before := 0
-			r.cloud.set(func() {
+			fx.cloud.set(func() {
 				if untrusted.Store(fault == "trust"); fault == "credentials" {
-					r.cloud.deny = "expired"
+					fx.cloud.deny = "expired"
 				}
-				before = r.cloud.accepts
+				before = fx.cloud.accepts
 			})
-			r.cloud.disconnect()
+			fx.cloud.disconnect()
 			for i := range topics {
-				r.publish(fmt.Sprint("in-", i), 1, 2)
+				fx.publish(fmt.Sprint("in-", i), 1, 2)
 			}
 			time.Sleep(3 * time.Second) // observation period
-			r.cloud.set(func() {
-				if n := r.cloud.accepts - before; n < 2 || n > 25 {
+			fx.cloud.set(func() {
+				if n := fx.cloud.accepts - before; n < 2 || n > 25 {
 					t.Errorf("got %d connections for %d topics, want 2 to 25", n, topics)
 				}
 			})
@@ -162,28 +162,28 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 
 func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 	const topics = 10
-	r := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
-	r.cloud.set(func() {
-		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
+	fx := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
+	fx.cloud.set(func() {
+		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
 	})
 	for i := range topics {
-		r.publish(fmt.Sprint("in-", i), 0, 3)
-		r.status(fmt.Sprint("in-", i), inState(api.Refused))
+		fx.publish(fmt.Sprint("in-", i), 0, 3)
+		fx.status(fmt.Sprint("in-", i), inState(api.Refused))
 	}
-	r.cloud.set(func() { r.cloud.refuse = nil })
-	first := r.up.forwarders()[0] // as if its backoff had elapsed
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	first := fx.up.forwarders()[0] // as if its backoff had elapsed
 	first.retryNow.Store(true)
-	r.up.start(first, first.mailbox.signal())
+	fx.up.start(first, first.mailbox.signal())
 	for i := range topics {
-		r.expect(fmt.Sprint("out-", i), 3)
+		fx.expect(fmt.Sprint("out-", i), 3)
 	}
 }
 
 // A name that the official client cannot parse is that topic's problem, not an outage.
 func TestUnparsableTargetIsRefused(t *testing.T) {
-	r := newFixture(t, nil)
-	r.publish("in-partition-north", 0, 1)
-	s := r.status("in-partition-north", func(s TopicStatus) bool { return s.State.Failing() })
+	fx := newFixture(t, nil)
+	fx.publish("in-partition-north", 0, 1)
+	s := fx.status("in-partition-north", func(s TopicStatus) bool { return s.State.Failing() })
 	if s.State != api.Refused || !strings.Contains(s.Reason, `"-partition-"`) {
 		t.Errorf("state is %s: %s", s.State, s.Reason)
 	}
@@ -232,11 +232,11 @@ func TestLiveHostIsUsed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newProxiedFixture(t, func(live string) string { return strings.Replace(hosts, "LIVE", live, 1) })
-			r.cloud.set(func() { r.cloud.proxied = true })
-			r.publish("in-a", 0, 10)
-			r.expect("out-a", 10)
-			if _, err := Probe(t.Context(), r.up.opts); err != nil {
+			fx := newProxiedFixture(t, func(live string) string { return strings.Replace(hosts, "LIVE", live, 1) })
+			fx.cloud.set(func() { fx.cloud.proxied = true })
+			fx.publish("in-a", 0, 10)
+			fx.expect("out-a", 10)
+			if _, err := Probe(t.Context(), fx.up.opts); err != nil {
 				t.Errorf("Probe: %v", err)
 			}
 		})
@@ -245,11 +245,11 @@ func TestLiveHostIsUsed(t *testing.T) {
 
 func TestFailoverBetweenHosts(t *testing.T) {
 	var hosts [2]*wiretest.Proxy
-	r := newProxiedFixture(t, func(live string) string {
+	fx := newProxiedFixture(t, func(live string) string {
 		hosts = [2]*wiretest.Proxy{proxyTo(t, live), proxyTo(t, live)}
 		return hosts[0].Addr() + "," + hosts[1].Addr()
 	})
-	r.cloud.set(func() { r.cloud.proxied = true })
+	fx.cloud.set(func() { fx.cloud.proxied = true })
 	for i, failure := range []wiretest.Mode{wiretest.Reset, wiretest.Reset, wiretest.HalfOpen} {
 		if err := hosts[i%2].SetMode(wiretest.Pass); err != nil {
 			t.Fatal(err)
@@ -257,8 +257,8 @@ func TestFailoverBetweenHosts(t *testing.T) {
 		if err := hosts[1-i%2].SetMode(failure); err != nil {
 			t.Fatal(err)
 		}
-		r.publish("in-a", 10*i, 10*i+10)
-		r.expect("out-a", 10*i+10)
+		fx.publish("in-a", 10*i, 10*i+10)
+		fx.expect("out-a", 10*i+10)
 	}
 }
 
@@ -274,13 +274,13 @@ func TestHostWithUntrustedCertificateIsSkipped(t *testing.T) {
 	untrusted, _ := selfSigned(t)
 	good, bad := listen(trusted), listen(untrusted)
 	good.set(func() { good.proxied = true })
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.URL, o.OperationTimeout = bad.url()+","+good.l.Addr().String(), 10*time.Second
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 	})
-	r.cloud = good
-	r.publish("in-a", 0, 10)
-	r.expect("out-a", 10)
+	fx.cloud = good
+	fx.publish("in-a", 0, 10)
+	fx.expect("out-a", 10)
 }
 
 func TestErrorNamesEveryHost(t *testing.T) {
@@ -292,7 +292,7 @@ func TestErrorNamesEveryHost(t *testing.T) {
 
 // A host that completes the handshake but answers no lookup is skipped.
 func TestHostThatCannotServeIsSkipped(t *testing.T) {
-	r := newProxiedFixture(t, func(live string) string {
+	fx := newProxiedFixture(t, func(live string) string {
 		broken, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: live})
 		if err != nil {
 			t.Fatal(err)
@@ -304,6 +304,6 @@ func TestHostThatCannotServeIsSkipped(t *testing.T) {
 		})
 		return broken.Addr() + "," + live
 	})
-	r.publish("in-a", 0, 10)
-	r.expect("out-a", 10)
+	fx.publish("in-a", 0, 10)
+	fx.expect("out-a", 10)
 }

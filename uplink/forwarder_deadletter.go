@@ -26,20 +26,20 @@ type deadLetterer struct {
 }
 
 // start writes an item to the dead letter topic in the background, and posts deadLetterStored.
-func (p *deadLetterer) start(it *item) {
-	f, consumer, name := p.f, p.f.consumer, p.name()
-	p.busy = true
-	data, err := p.entry(it, name)
+func (d *deadLetterer) start(it *item) {
+	f, consumer, name := d.f, d.f.consumer, d.name()
+	d.busy = true
+	data, err := d.entry(it, name)
 	if m := &it.Msg; err == nil && !it.Undecoded && !m.recompress && len(m.payload) > precompressAbove {
 		m.payload = data[len(data)-len(m.payload):] // free the original while the store makes its copy
 		it.Msg.detach()
 	}
 	f.up.wg.Go(func() {
 		if err == nil {
-			err = p.writer.Write(f.run, f.up.broker, f.deadLetterTopic, name, data)
+			err = d.writer.Write(f.run, f.up.broker, f.deadLetterTopic, name, data)
 		}
 		if err != nil {
-			p.writer.Close()
+			d.writer.Close()
 			err = fmt.Errorf("write to %s: %w", f.deadLetterTopic, err)
 		}
 		f.post(event{kind: deadLetterStored, consumer: consumer, err: err})
@@ -48,29 +48,29 @@ func (p *deadLetterer) start(it *item) {
 
 // name returns the producer name. It identifies the topic incarnation whose indexes are the
 // sequence IDs.
-func (p *deadLetterer) name() string {
-	return route.ProducerName(p.f.up.opts.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".dlq"+p.f.sharder.id.Suffix(), 0)
+func (d *deadLetterer) name() string {
+	return route.ProducerName(d.f.up.opts.EdgeID, d.f.name.String(), d.f.topic.IncarnationID(), d.f.route.Name+".dlq"+d.f.sharder.id.Suffix(), 0)
 }
 
 // release closes the writer, unless a write is in progress.
-func (p *deadLetterer) release() {
-	if !p.busy {
-		p.writer.Close()
+func (d *deadLetterer) release() {
+	if !d.busy {
+		d.writer.Close()
 	}
 }
 
 // entry encodes the dead letter for an item. A decoded message is stored by itself. An undecoded
 // entry keeps its header if it is a readable chunk or encrypted message, and otherwise becomes the
 // payload of a new entry.
-func (p *deadLetterer) entry(it *item, name string) ([]byte, error) {
+func (d *deadLetterer) entry(it *item, name string) ([]byte, error) {
 	e := it.Msg.entry.entry
 	meta := &pulsarpb.MessageMetadata{}
 	payload := it.Msg.payload
 	switch {
 	case !it.Undecoded:
-		p.describe(meta, it)
+		d.describe(meta, it)
 		if it.Msg.recompress { // uncompressed, it might exceed limits.message_size
-			encoder, err := p.f.up.pool.ZstdEncoder()
+			encoder, err := d.f.up.pool.ZstdEncoder()
 			if err != nil {
 				return nil, err
 			}
@@ -92,8 +92,8 @@ func (p *deadLetterer) entry(it *item, name string) ([]byte, error) {
 	}
 	meta.ProducerName = proto.String(name)
 	meta.SequenceId = proto.Uint64(it.First)
-	meta.PublishTime = proto.Uint64(uint64(p.f.up.opts.Clock().UnixMilli()))
-	meta.Properties = append(meta.Properties, p.reason(it)...)
+	meta.PublishTime = proto.Uint64(uint64(d.f.up.opts.Clock().UnixMilli()))
+	meta.Properties = append(meta.Properties, d.reason(it)...)
 	memory.MakeRoom(len(payload))
 	return wire.Build(meta, payload)
 }
@@ -105,16 +105,16 @@ func decodable(data []byte) bool {
 }
 
 // describe copies to meta the fields that are needed to retry a decoded message.
-func (p *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
+func (d *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	m := &it.Msg
-	for key, value := range p.f.sender.properties(it) { // as they would be sent to the cloud
+	for key, value := range d.f.sender.properties(it) { // as they would be sent to the cloud
 		meta.Properties = append(meta.Properties, local.Property(key, value))
 	}
 	if len(m.key) > 0 {
 		meta.PartitionKey = proto.String(string(m.key))
 	}
 	meta.OrderingKey = m.orderingKey
-	meta.EventTime = proto.Uint64(uint64(p.f.up.eventTime(it)))
+	meta.EventTime = proto.Uint64(uint64(d.f.up.eventTime(it)))
 	meta.ReplicateTo = m.replicateTo
 	if m.null {
 		meta.NullValue = proto.Bool(true)
@@ -134,15 +134,15 @@ func (p *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 }
 
 // reason returns the properties that record the message's origin and why it was dead-lettered.
-func (p *deadLetterer) reason(it *item) []*pulsarpb.KeyValue {
+func (d *deadLetterer) reason(it *item) []*pulsarpb.KeyValue {
 	all := []*pulsarpb.KeyValue{
 		local.Property(dlq.PropertyPrefix+"reason", it.DeadLetter),
-		local.Property(dlq.PropertyPrefix+"topic", p.f.name.String()),
-		local.Property(dlq.PropertyPrefix+"target", p.f.planner.Plan.Target),
+		local.Property(dlq.PropertyPrefix+"topic", d.f.name.String()),
+		local.Property(dlq.PropertyPrefix+"target", d.f.planner.Plan.Target),
 		local.Property(dlq.PropertyPrefix+"entry", it.Msg.entry.position.String()),
 		local.Property(dlq.PropertyPrefix+"index", strconv.FormatUint(it.First, 10)),
 		local.Property(dlq.PropertyPrefix+"messages", strconv.FormatUint(it.Last-it.First+1, 10)),
-		local.Property(dlq.PropertyPrefix+"route", p.f.route.Name),
+		local.Property(dlq.PropertyPrefix+"route", d.f.route.Name),
 	}
 	if it.Undecoded {
 		all = append(all, local.Property(dlq.PropertyPrefix+"whole", "true"))

@@ -105,21 +105,21 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 	var m wire.Message
 	var header entryHeader
 	err := m.ParseStored(e.Data)
-	h := r.newEntryRef(d)
+	ref := r.newEntryRef(d)
 	forward := err == nil && !m.LocalOnly && !e.Meta.Downlink
-	if forward && (!r.readSchema(e, &header, now) || !r.takeMemory(h, e, &m, now)) {
+	if forward && (!r.readSchema(e, &header, now) || !r.takeMemory(ref, e, &m, now)) {
 		return nil, false
 	}
 	r.begin(e)
-	r.decoding = decoding{entry: h, header: header, charged: d.Lease.Bytes() >= cost(e), permits: unacked(d)}
+	r.decoding = decoding{entry: ref, header: header, charged: d.Lease.Bytes() >= cost(e), permits: unacked(d)}
 	committed := e.LastIndex() < r.f.planner.Plan.Next // it was reread only because of an earlier chunk
 	switch {
 	case forward:
-		items = r.openEntry(h, e, &m)
+		items = r.openEntry(ref, e, &m)
 	case e.Meta.Downlink: // it came from the cloud, so forwarding it would create a loop
 		r.f.counters.returned.Add(int64(unacked(d)))
 	case err != nil:
-		items = h.undecodedItem(e, "its metadata is malformed: "+err.Error())
+		items = ref.undecodedItem(e, "its metadata is malformed: "+err.Error())
 	case !committed && layout.Owns(r.f.sharder.id, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
 		if n := int64(unacked(d)); r.f.counters.localOnly.Add(n) == n {
 			r.f.up.opts.Logger.Info("messages with replication disabled are not forwarded", "topic", r.f.name.String(), "route", r.f.route.Name)
@@ -132,23 +132,23 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 }
 
 // openEntry prepares r.decoding.messages, or returns the one item that represents the entry.
-func (r *reader) openEntry(h *entryRef, e *edge.Entry, m *wire.Message) []item {
+func (r *reader) openEntry(ref *entryRef, e *edge.Entry, m *wire.Message) []item {
 	if m.ListItems > wire.MaxListItems {
-		return h.undecodedItem(e, fmt.Sprintf("it has more than %d properties", wire.MaxListItems))
+		return ref.undecodedItem(e, fmt.Sprintf("it has more than %d properties", wire.MaxListItems))
 	}
 	if m.IsChunk() && !e.Meta.Chunk.IsChunk() {
-		return h.undecodedItem(e, "it is a chunk with an invalid uuid or chunk ID")
+		return ref.undecodedItem(e, "it is a chunk with an invalid uuid or chunk ID")
 	}
 	header := &r.decoding.header
 	header.replicateTo, header.compressed = m.ReplicateTo(), m.Compression != 0
 	header.altered.addIf(m.HasReplicatedFrom, AlteredReplicatedFrom)
 	if m.EncryptionKeys > 0 {
-		return r.encryptedItem(h, e, m)
+		return r.encryptedItem(ref, e, m)
 	}
 	if e.Meta.Chunk.IsChunk() {
-		switch complete, reason := r.f.assembler.add(h, e, m, r.f.now); {
+		switch complete, reason := r.f.assembler.add(ref, e, m, r.f.now); {
 		case reason != "":
-			return h.undecodedItem(e, reason)
+			return ref.undecodedItem(e, reason)
 		case !complete:
 			return nil
 		}
@@ -156,13 +156,13 @@ func (r *reader) openEntry(h *entryRef, e *edge.Entry, m *wire.Message) []item {
 	messages, err := r.f.up.unpacker.Iterate(m, r.f.up.opts.MaxUncompressedSize)
 	switch {
 	case errors.Is(err, wire.ErrTooLarge) && r.exceedsMemory(m) && !m.Batch:
-		return r.storedItem(h, e, m, r.memoryReason(m))
+		return r.storedItem(ref, e, m, r.memoryReason(m))
 	case errors.Is(err, wire.ErrTooLarge) && r.exceedsMemory(m):
-		return h.undecodedItem(e, r.memoryReason(m))
+		return ref.undecodedItem(e, r.memoryReason(m))
 	case err != nil:
-		return h.undecodedItem(e, fmt.Sprintf("it cannot be decoded: %v", err))
+		return ref.undecodedItem(e, fmt.Sprintf("it cannot be decoded: %v", err))
 	case messages.Remaining() != int(e.Meta.Messages):
-		return h.undecodedItem(e, fmt.Sprintf("it holds %d messages, but its header says %d", messages.Remaining(), e.Meta.Messages))
+		return ref.undecodedItem(e, fmt.Sprintf("it holds %d messages, but its header says %d", messages.Remaining(), e.Meta.Messages))
 	}
 	if m.Compression == pulsarpb.CompressionType_ZSTD && !m.Batch {
 		header.zstdPayload = m.Payload
@@ -204,12 +204,12 @@ func (r *reader) addPartialEntry(e *edge.Entry, items []item) {
 	r.decodedBelow = e.Index + uint64(r.decoding.messages.Message.Index) + 1
 	owner := r.decoding.entry
 	if len(items) > 0 {
-		h := &entryRef{
+		ref := &entryRef{
 			position: e.Position, through: r.f.assembler.ackLimit(e.Position.Before()), refs: len(items),
 			publishTime: owner.publishTime, receiveTime: owner.receiveTime, receiveMono: owner.receiveMono, boot: owner.boot, producer: owner.producer,
 		}
 		for i := range items {
-			items[i].Msg.entry = h
+			items[i].Msg.entry = ref
 			r.f.planner.Window.Add(&items[i])
 		}
 		r.decoding.permits -= len(items)
@@ -219,26 +219,26 @@ func (r *reader) addPartialEntry(e *edge.Entry, items []item) {
 
 // finishEntry adds the last items of an entry.
 func (r *reader) finishEntry(e *edge.Entry, items []item, now time.Time) {
-	h, permits := r.decoding.entry, r.decoding.permits
+	ref, permits := r.decoding.entry, r.decoding.permits
 	r.decoding = decoding{}
 	if w := &r.f.planner.Window; len(items) == 0 && !w.Empty() {
-		if last := w.Newest().Msg.entry; last.position == h.position { // an earlier step still uses the memory
-			last.lease, last.decodedLease, last.oversized = h.lease, h.decodedLease, h.oversized
-			h.lease, h.decodedLease, h.oversized = memory.Lease{}, memory.Lease{}, nil
+		if last := w.Newest().Msg.entry; last.position == ref.position { // an earlier step still uses the memory
+			last.lease, last.decodedLease, last.oversized = ref.lease, ref.decodedLease, ref.oversized
+			ref.lease, ref.decodedLease, ref.oversized = memory.Lease{}, memory.Lease{}, nil
 		}
 	}
 	r.decodedBelow, r.lastPosition, r.lastReceiveTime = e.LastIndex()+1, e.Position, e.Meta.ReceiveTime
-	r.addItems(h, permits, items, now)
+	r.addItems(ref, permits, items, now)
 }
 
 // dropUndecoded releases the entries that were delivered and are not completely decoded.
 func (r *reader) dropUndecoded() {
 	for i := range r.undecoded {
-		h := r.decoding.entry
-		if i > 0 || h == nil {
-			h = r.newEntryRef(&r.undecoded[i])
+		ref := r.decoding.entry
+		if i > 0 || ref == nil {
+			ref = r.newEntryRef(&r.undecoded[i])
 		}
-		r.f.drop(h)
+		r.f.drop(ref)
 	}
 	r.undecoded, r.decoding = nil, decoding{}
 	r.f.up.oversized.leave(r.f)
@@ -263,21 +263,21 @@ func (r *reader) begin(e *edge.Entry) {
 
 // addItems adds an entry's items to the window, and returns the flow permits of messages without an
 // item.
-func (r *reader) addItems(h *entryRef, permits int, items []item, now time.Time) {
+func (r *reader) addItems(ref *entryRef, permits int, items []item, now time.Time) {
 	taken := 0
 	for i := range items {
 		taken += int(items[i].Last - items[i].First + 1)
 		r.f.planner.Window.Add(&items[i])
 	}
 	clear(r.scratch)
-	h.refs, h.through = len(items), r.f.assembler.ackLimit(h.position)
+	ref.refs, ref.through = len(items), r.f.assembler.ackLimit(ref.position)
 	r.f.permits += permits - taken
-	if h.refs > 0 {
+	if ref.refs > 0 {
 		return
 	}
-	r.skipTo(h.position, now)
-	if !h.isChunk {
-		r.f.drop(h)
+	r.skipTo(ref.position, now)
+	if !ref.isChunk {
+		r.f.drop(ref)
 	}
 }
 
@@ -295,13 +295,13 @@ func (r *reader) skipTo(p edge.Position, now time.Time) {
 }
 
 // filterShard removes the items that belong to other shards.
-func (r *reader) filterShard(w shard.Layout, items []item) []item {
-	if len(w) == 1 && w[0].Lane == r.f.sharder.id.Lane && w[0].Width() == 1 {
+func (r *reader) filterShard(l shard.Layout, items []item) []item {
+	if len(l) == 1 && l[0].Lane == r.f.sharder.id.Lane && l[0].Width() == 1 {
 		return items
 	}
 	kept := items[:0]
 	for i := range items {
-		if it := &items[i]; w.Owns(r.f.sharder.id, it.First, it.Msg.orderingKey, it.Msg.key) {
+		if it := &items[i]; l.Owns(r.f.sharder.id, it.First, it.Msg.orderingKey, it.Msg.key) {
 			kept = append(kept, *it)
 		}
 	}
@@ -360,7 +360,7 @@ type oversizedTurn struct {
 
 // takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or
 // assembled from chunks, or takes a turn in the oversizedQueue. It returns false if the entry has to wait.
-func (r *reader) takeMemory(h *entryRef, e *edge.Entry, m *wire.Message, now time.Time) bool {
+func (r *reader) takeMemory(ref *entryRef, e *edge.Entry, m *wire.Message, now time.Time) bool {
 	more := int64(0)
 	if m.Compression != 0 && !r.exceedsMemory(m) {
 		more = max(int64(m.UncompressedSize)-int64(len(m.Payload)), 0)
@@ -377,10 +377,10 @@ func (r *reader) takeMemory(h *entryRef, e *edge.Entry, m *wire.Message, now tim
 	if fits && more == 0 {
 		return true
 	}
-	var g memory.Lease
+	var lease memory.Lease
 	ok := false
 	if overdraft := r.f.planner.Starved && r.f.up.overdraftHolder.Load() == r.f; fits || overdraft {
-		g, ok = r.f.acquireMemory(copiesOfEntry*more, overdraft)
+		lease, ok = r.f.acquireMemory(copiesOfEntry*more, overdraft)
 	}
 	switch {
 	case ok:
@@ -394,10 +394,10 @@ func (r *reader) takeMemory(h *entryRef, e *edge.Entry, m *wire.Message, now tim
 		r.memoryRetryAt = now.Add(oversizedRetry)
 		return false
 	default:
-		h.oversized, r.turn.progress, r.turn.next = r.f, now, r.f.planner.Plan.Next
+		ref.oversized, r.turn.progress, r.turn.next = r.f, now, r.f.planner.Plan.Next
 	}
-	h.decodedLease = g
-	h.bytes += more
+	ref.decodedLease = lease
+	ref.bytes += more
 	r.f.addHeldBytes(more)
 	return true
 }

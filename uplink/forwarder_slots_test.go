@@ -33,11 +33,11 @@ func newFewProducersFixture(t *testing.T, change func(*Options)) *fixture {
 }
 
 // awaitFewActive waits until no more forwarders run or hold entries than have a slot or are on standby.
-func (r *fixture) awaitFewActive() {
-	r.t.Helper()
-	r.cloud.until(r.t, "all but a few forwarders to be suspended", func() bool {
+func (fx *fixture) awaitFewActive() {
+	fx.t.Helper()
+	fx.cloud.until(fx.t, "all but a few forwarders to be suspended", func() bool {
 		active := 0
-		for _, f := range r.up.forwarders() {
+		for _, f := range fx.up.forwarders() {
 			f.mailbox.mu.Lock()
 			if f.mailbox.running || f.heldBytes.Load() > 0 {
 				active++
@@ -50,124 +50,124 @@ func (r *fixture) awaitFewActive() {
 
 func TestTopicsShareFewProducers(t *testing.T) {
 	const topics = 20
-	r := newFewProducersFixture(t, nil)
-	r.cloud.set(func() { r.cloud.deny = "not yet" })
+	fx := newFewProducersFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
 	for i := range topics {
-		r.publish(fmt.Sprint("in-", i), 0, 3)
-		r.batch(fmt.Sprint("in-", i), 3, 250)
+		fx.publish(fmt.Sprint("in-", i), 0, 3)
+		fx.batch(fmt.Sprint("in-", i), 3, 250)
 	}
 	for i := range topics {
-		r.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.State == api.Refused && s.Backlog == 250 && s.OldestAge > 0 })
+		fx.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.State == api.Refused && s.Backlog == 250 && s.OldestAge > 0 })
 	}
-	r.awaitFewActive()
-	r.cloud.set(func() { r.cloud.deny = "" })
+	fx.awaitFewActive()
+	fx.cloud.set(func() { fx.cloud.deny = "" })
 	for i := range topics {
-		r.publish(fmt.Sprint("in-", i), 250, 255)
+		fx.publish(fmt.Sprint("in-", i), 250, 255)
 	}
 	for i := range topics {
-		r.expect(fmt.Sprint("out-", i), 255)
-		if s := r.awaitDrained(fmt.Sprint("in-", i)); s.Duplicates+s.Conflicts+s.Repeated != 0 {
+		fx.expect(fmt.Sprint("out-", i), 255)
+		if s := fx.awaitDrained(fmt.Sprint("in-", i)); s.Duplicates+s.Conflicts+s.Repeated != 0 {
 			t.Errorf("%+v", s)
 		}
 	}
-	r.cloud.until(t, "the other producers to close", func() bool { return len(r.cloud.names) <= fewProducers })
+	fx.cloud.until(t, "the other producers to close", func() bool { return len(fx.cloud.names) <= fewProducers })
 }
 
 func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 	const topics = 10
-	r := newFewProducersFixture(t, func(o *Options) {
+	fx := newFewProducersFixture(t, func(o *Options) {
 		o.Routes = append(o.Routes, Route{Name: "paused", From: "paused-*", To: "out-paused-{1}"})
 	})
-	r.cloud.set(func() {
-		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+	fx.cloud.set(func() {
+		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_AuthorizationError, strings.Contains(topic, "refused")
 		}
 	})
-	if err := r.up.Pause(r.context(), "paused"); err != nil {
+	if err := fx.up.Pause(fx.context(), "paused"); err != nil {
 		t.Fatal(err)
 	}
 	for i := range topics {
-		r.publish(fmt.Sprint("paused-", i), 0, 3)
+		fx.publish(fmt.Sprint("paused-", i), 0, 3)
 	}
-	r.awaitFewActive()
+	fx.awaitFewActive()
 	for i := range topics {
-		r.publish(fmt.Sprint("in-refused-", i), 0, 3)
-		r.status(fmt.Sprint("in-refused-", i), inState(api.Refused))
+		fx.publish(fmt.Sprint("in-refused-", i), 0, 3)
+		fx.status(fmt.Sprint("in-refused-", i), inState(api.Refused))
 	}
-	r.publish("in-healthy", 0, 3)
-	r.expect("out-healthy", 3)
+	fx.publish("in-healthy", 0, 3)
+	fx.expect("out-healthy", 3)
 
-	r.cloud.set(func() { r.cloud.refuse = nil })
-	if err := r.up.Resume(r.context(), "paused"); err != nil {
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	if err := fx.up.Resume(fx.context(), "paused"); err != nil {
 		t.Fatal(err)
 	}
 	for i := range topics {
-		r.expect(fmt.Sprint("out-refused-", i), 3)
-		r.expect(fmt.Sprint("out-paused-", i), 3)
+		fx.expect(fmt.Sprint("out-refused-", i), 3)
+		fx.expect(fmt.Sprint("out-paused-", i), 3)
 	}
 }
 
 // Connections fail for some topics, as when one broker of the cloud is down.
 func TestTopicsThatCannotConnectGiveUpTheirSlots(t *testing.T) {
-	r := newFewProducersFixture(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
+	fx := newFewProducersFixture(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
 	owners, dead := map[string]string{}, "pulsar://"+freeAddress(t)
 	for i := range fewProducers {
 		owners[fmt.Sprint("persistent://public/default/out-down-", i)] = dead
 	}
-	r.cloud.set(func() { r.cloud.owners = owners })
+	fx.cloud.set(func() { fx.cloud.owners = owners })
 	for i := range fewProducers {
-		r.publish(fmt.Sprint("in-down-", i), 0, 3)
-		r.status(fmt.Sprint("in-down-", i), inState(api.BackingOff))
+		fx.publish(fmt.Sprint("in-down-", i), 0, 3)
+		fx.status(fmt.Sprint("in-down-", i), inState(api.BackingOff))
 	}
-	r.publish("in-healthy", 0, 3)
-	r.expect("out-healthy", 3)
+	fx.publish("in-healthy", 0, 3)
+	fx.expect("out-healthy", 3)
 }
 
 // During an outage, large entries of many topics leave memory for local consumers.
 func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 	const topics = 40
-	r := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
-	r.cloud.set(func() { r.cloud.deny = "not yet" })
+	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
+	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
 	for i := range topics {
-		r.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
+		fx.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
 	}
 	for i := range topics {
-		r.status(fmt.Sprint("in-", i), inState(api.Refused))
+		fx.status(fmt.Sprint("in-", i), inState(api.Refused))
 	}
-	r.cloud.until(t, "half of the memory for reads to be free", func() bool {
-		used, limit := r.broker.Memory().Usage(memory.PoolRead)
+	fx.cloud.until(t, "half of the memory for reads to be free", func() bool {
+		used, limit := fx.broker.Memory().Usage(memory.PoolRead)
 		return used < limit/2
 	})
-	r.cloud.set(func() { r.cloud.deny = "" })
+	fx.cloud.set(func() { fx.cloud.deny = "" })
 	for i := range topics {
-		r.cloud.frames(t, fmt.Sprint("out-", i), 1)
+		fx.cloud.frames(t, fmt.Sprint("out-", i), 1)
 	}
 }
 
 // Routed topics stay loaded, so their number is limited before clients run out of memory.
 func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
-	r := newFixture(t, nil)
-	r.brokerOptions = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
-	r.restart(r.up.opts)
-	r.cloud.set(func() { r.cloud.partitions = shard.MaxPartitions })
+	fx := newFixture(t, nil)
+	fx.brokerOptions = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
+	fx.restart(fx.up.opts)
+	fx.cloud.set(func() { fx.cloud.partitions = shard.MaxPartitions })
 	topics := 0
 	for ; ; topics++ {
 		name := fmt.Sprint("in-", topics)
-		if _, err := r.broker.Open(r.context(), mustName(t, name), true); err != nil {
+		if _, err := fx.broker.Open(fx.context(), mustName(t, name), true); err != nil {
 			if !errors.Is(err, edge.ErrLimit) || !strings.Contains(err.Error(), "uplink route") {
 				t.Fatalf("topic %d: %v", topics, err)
 			}
 			break
 		}
-		r.publish(name, 0, 2)
-		r.expect(fmt.Sprint("out-", topics, "-partition-0"), 2) // no memory for the other partitions
+		fx.publish(name, 0, 2)
+		fx.expect(fmt.Sprint("out-", topics, "-partition-0"), 2) // no memory for the other partitions
 	}
-	r.publish("not-routed", 0, 1)
-	if err := r.broker.Delete(r.context(), mustName(t, "in-0"), true); err != nil {
+	fx.publish("not-routed", 0, 1)
+	if err := fx.broker.Delete(fx.context(), mustName(t, "in-0"), true); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.until(t, "room for a new routed topic", func() bool {
-		_, err := r.broker.Open(r.context(), mustName(t, "in-new"), true)
+	fx.cloud.until(t, "room for a new routed topic", func() bool {
+		_, err := fx.broker.Open(fx.context(), mustName(t, "in-new"), true)
 		return err == nil
 	})
 }
@@ -175,25 +175,25 @@ func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 // Topics with a long backlog do not starve other topics.
 func TestBusyTopicsTakeTurns(t *testing.T) {
 	const topics, each = 3 * fewProducers, 200
-	r := newFewProducersFixture(t, func(o *Options) {
+	fx := newFewProducersFixture(t, func(o *Options) {
 		o.ProducerTurn, o.BatchMessages, o.BatchBytes, o.WindowBytes = 20*time.Millisecond, 10, 1<<10, 2<<10
 		o.Routes[0].RateLimit = 1
 		o.Routes = append(o.Routes, Route{From: "urgent"})
 	})
 	for i := range topics {
-		r.batch(fmt.Sprint("in-", i), 0, each)
+		fx.batch(fmt.Sprint("in-", i), 0, each)
 	}
-	r.cloud.until(t, "a busy topic to send", func() bool { return len(r.cloud.topics) > 0 })
-	r.publish("urgent", 0, 1)
-	r.expect("urgent", 1)
+	fx.cloud.until(t, "a busy topic to send", func() bool { return len(fx.cloud.topics) > 0 })
+	fx.publish("urgent", 0, 1)
+	fx.expect("urgent", 1)
 
-	routes := r.up.opts.Routes
+	routes := fx.up.opts.Routes
 	routes[0].RateLimit = 0
-	if err := r.up.Reload(routes, 0); err != nil {
+	if err := fx.up.Reload(routes, 0); err != nil {
 		t.Fatal(err)
 	}
 	for i := range topics {
-		r.expect(fmt.Sprint("out-", i), each)
+		fx.expect(fmt.Sprint("out-", i), each)
 	}
 }
 
@@ -214,32 +214,32 @@ func TestFiveHundredTopics(t *testing.T) {
 	if raced {
 		topics = 50
 	}
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.Routes, o.IdleTimeout = nil, 500*time.Millisecond
 		for i := range topics {
 			o.Routes = append(o.Routes, Route{From: fmt.Sprint("in-", i), To: fmt.Sprint("out-", i)})
 		}
 	})
 	empty := resident()
-	r.cloud.set(func() { r.cloud.deny = "not yet" })
+	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
 	for i := range topics {
-		r.publish(fmt.Sprint("in-", i), 0, each)
+		fx.publish(fmt.Sprint("in-", i), 0, each)
 	}
-	r.cloud.set(func() { r.cloud.deny = "" })
+	fx.cloud.set(func() { fx.cloud.deny = "" })
 	begin, cpu := time.Now(), cpuTime()
 	for i := range topics {
-		r.expect(fmt.Sprint("out-", i), each)
+		fx.expect(fmt.Sprint("out-", i), each)
 	}
 	took, cpu := time.Since(begin), cpuTime()-cpu
-	r.cloud.until(t, "all topics to be idle", func() bool {
-		for _, f := range r.up.forwarders() {
+	fx.cloud.until(t, "all topics to be idle", func() bool {
+		for _, f := range fx.up.forwarders() {
 			if f.reporter.status().State != api.Idle {
 				return false
 			}
 		}
-		return len(r.cloud.names) == 0
+		return len(fx.cloud.names) == 0
 	})
-	r.cloud.set(func() { clear(r.cloud.topics) })
+	fx.cloud.set(func() { clear(fx.cloud.topics) })
 	perTopic := (resident() - empty) / int64(topics)
 	t.Logf("drained %d messages on %d topics in %v with %v of CPU time; %d bytes per idle topic",
 		topics*each, topics, took.Round(time.Millisecond), cpu.Round(time.Millisecond), perTopic)
@@ -268,13 +268,13 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 		"fenced": pulsarpb.ServerError_ProducerFenced, "terminated": pulsarpb.ServerError_TopicTerminatedError,
 	}
 	var logged lineCounter
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = time.Millisecond, 10*time.Millisecond, short
 		o.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 	})
 	asked := map[string]int{}
-	r.cloud.set(func() {
-		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+	fx.cloud.set(func() {
+		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			asked[topic]++
 			reason, _, _ := strings.Cut(strings.TrimPrefix(topic, "persistent://public/default/out-"), "-")
 			code, bad := reasons[reason]
@@ -283,29 +283,29 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	})
 	for reason := range reasons {
 		for i := range each {
-			r.publish(fmt.Sprint("in-", reason, "-", i), 0, 20)
+			fx.publish(fmt.Sprint("in-", reason, "-", i), 0, 20)
 		}
 	}
-	r.publish("in-welcome", 0, 20)
-	r.expect("out-welcome", 20)
+	fx.publish("in-welcome", 0, 20)
+	fx.expect("out-welcome", 20)
 	time.Sleep(hour / 2) // let the backoff reach its maximum
 	before, lines := resident(), logged.lines.Load()
 	time.Sleep(hour)
 	grown, more := resident()-before, logged.lines.Load()-lines
-	r.cloud.set(func() {
+	fx.cloud.set(func() {
 		for topic, n := range asked {
 			if n > 60 { // about ten at first, then one per 2.5 scaled minutes
 				t.Errorf("%s had %d attempts, want at most 60", topic, n)
 			}
 		}
-		r.cloud.refuse = nil
+		fx.cloud.refuse = nil
 	})
 	t.Logf("%d log lines at first, %d during the hour; memory grew by %d bytes", lines, more, grown)
 	if more > 20 || grown > 1<<20 { // the fake cloud's records take some memory too
 		t.Errorf("got %d more log lines and %d more bytes, want at most 20 and 1 MiB", more, grown)
 	}
 	for reason := range reasons {
-		r.expect(fmt.Sprint("out-", reason, "-", 0), 20)
+		fx.expect(fmt.Sprint("out-", reason, "-", 0), 20)
 	}
 }
 

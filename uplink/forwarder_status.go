@@ -11,17 +11,6 @@ import (
 	"wayside/uplink/internal/flow"
 )
 
-// countDeadLetter counts a dead letter, and logs at most one per minute.
-func (re *reporter) countDeadLetter(it *item, now time.Time) {
-	n := re.f.counters.deadLetters.Add(1)
-	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
-		return
-	}
-	re.deadLetterLoggedAt = now
-	re.f.up.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.f.name.String(),
-		"index", it.First, "reason", it.DeadLetter, "dlq_topic", re.f.deadLetterTopic.String(), "total", n)
-}
-
 // reporter keeps the snapshot of a forwarder that other goroutines read for Status.
 type reporter struct {
 	f *forwarder
@@ -97,24 +86,35 @@ func (re *reporter) setBreakerState() {
 	re.mu.Unlock()
 }
 
+// countDeadLetter counts a dead letter, and logs at most one per minute.
+func (re *reporter) countDeadLetter(it *item, now time.Time) {
+	n := re.f.counters.deadLetters.Add(1)
+	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
+		return
+	}
+	re.deadLetterLoggedAt = now
+	re.f.up.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.f.name.String(),
+		"index", it.First, "reason", it.DeadLetter, "dlq_topic", re.f.deadLetterTopic.String(), "total", n)
+}
+
 // publish refreshes the snapshot.
 func (re *reporter) publish(now time.Time) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
-	r := &re.snapshot
-	r.next, r.reordered, r.repeated = re.f.planner.Plan.Next, re.f.planner.Plan.Reordered, re.f.planner.Plan.Repeated
+	snap := &re.snapshot
+	snap.next, snap.reordered, snap.repeated = re.f.planner.Plan.Next, re.f.planner.Plan.Reordered, re.f.planner.Plan.Repeated
 	if !re.f.slot.suspended.Load() {
-		r.oldest = 0
+		snap.oldest = 0
 	}
 	if w := &re.f.planner.Window; !w.Empty() {
-		r.oldest = w.Oldest().Msg.entry.publishTime
+		snap.oldest = w.Oldest().Msg.entry.publishTime
 	}
-	if passed := now.Sub(r.lastAt); passed >= time.Second {
+	if passed := now.Sub(snap.lastAt); passed >= time.Second {
 		sent := re.f.counters.sentBytes.Load()
-		if !r.lastAt.IsZero() {
-			r.rate = float64(sent-r.last) / passed.Seconds()
+		if !snap.lastAt.IsZero() {
+			snap.rate = float64(sent-snap.last) / passed.Seconds()
 		}
-		r.last, r.lastAt = sent, now
+		snap.last, snap.lastAt = sent, now
 	}
 }
 
@@ -137,14 +137,14 @@ func (re *reporter) backlog(t *topic.Topic, sub *edge.SubscriptionStats, next ui
 
 func (re *reporter) status() TopicStatus {
 	re.mu.Lock()
-	r := re.snapshot
+	snap := re.snapshot
 	re.mu.Unlock()
 	var sub edge.SubscriptionStats
 	var backlog, backlogBytes int64 // read before the counters, so that no message is missing from both
-	if r.consumer != nil {
-		topic := r.consumer.consumer.Topic()
+	if snap.consumer != nil {
+		topic := snap.consumer.consumer.Topic()
 		sub = topic.Stats().Subscriptions[re.f.subscription()]
-		backlog, backlogBytes = re.backlog(topic, &sub, r.next)
+		backlog, backlogBytes = re.backlog(topic, &sub, snap.next)
 	} else {
 		sub.Missing = re.savedMissing()
 	}
@@ -152,13 +152,13 @@ func (re *reporter) status() TopicStatus {
 	t := TopicStatus{
 		TopicStatus: api.TopicStatus{
 			Route: re.f.route.Name, Topic: re.f.name.String(), Target: re.f.target.String(),
-			State: r.state, Since: api.NewTime(r.since), RetrySeconds: secondsUntil(r.until), Reason: r.reason,
+			State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handedBytes.Load(), Duplicates: c.duplicates.Load(),
 			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), NameConflicts: c.nameConflicts.Load(),
-			Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
+			Refusals: c.refusals.Load(), Repeated: int64(snap.repeated), Reordered: int64(snap.reordered),
 		},
-		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.consumer != nil,
+		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil,
 		newRepeated: c.repeated.Load(), newReordered: c.reordered.Load(),
 	}
 	t.LocalOnly, t.Altered = c.localOnly.Load(), c.altered.Load()
@@ -170,11 +170,11 @@ func (re *reporter) status() TopicStatus {
 		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message exceeds the remaining monthly data cap"
 		t.overBudget = true
 	}
-	if r.oldest > 0 {
-		t.OldestAge = max(0, re.f.up.opts.Clock().Sub(time.UnixMilli(r.oldest)).Seconds())
+	if snap.oldest > 0 {
+		t.OldestAge = max(0, re.f.up.opts.Clock().Sub(time.UnixMilli(snap.oldest)).Seconds())
 	}
-	if time.Since(r.lastAt) < 5*time.Second {
-		t.Rate = r.rate
+	if time.Since(snap.lastAt) < 5*time.Second {
+		t.Rate = snap.rate
 	}
 	return t
 }

@@ -48,11 +48,11 @@ func (u *Uplink) reportGaps() {
 		case <-u.run.Done():
 			return
 		}
-		t := gapReporter{u: u, refused: map[edge.TopicName]bool{}}
+		gr := gapReporter{u: u, refused: map[edge.TopicName]bool{}}
 		for _, f := range u.forwarders() {
-			t.reportForwarder(f)
+			gr.reportForwarder(f)
 		}
-		t.reportDeletedTopics()
+		gr.reportDeletedTopics()
 	}
 }
 
@@ -64,17 +64,17 @@ type gapReporter struct {
 }
 
 // reportForwarder reports the gaps of one forwarder's cursor.
-func (t *gapReporter) reportForwarder(f *forwarder) {
+func (gr *gapReporter) reportForwarder(f *forwarder) {
 	f.reporter.mu.Lock()
 	consumer := f.reporter.snapshot.consumer
 	f.reporter.mu.Unlock()
-	if consumer == nil || !consumer.consumer.HasGaps() || !t.canReport(f.route, f.target) {
+	if consumer == nil || !consumer.consumer.HasGaps() || !gr.canReport(f.route, f.target) {
 		return
 	}
-	topic, w := consumer.consumer.Topic(), f.sharder.assignment.Current()
+	topic, l := consumer.consumer.Topic(), f.sharder.assignment.Current()
 	r := gapRecord{Topic: f.name.String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.sharder.assignment.Partitions()).String()}
 	for _, g := range consumer.consumer.Gaps() {
-		if n := w.CountAtLeastOne(f.sharder.id, g.First, g.Last+1); n > 0 && !t.send(&r, f.target, f.subscription(), &g, n) {
+		if n := l.CountAtLeastOne(f.sharder.id, g.First, g.Last+1); n > 0 && !gr.send(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
 		consumer.consumer.AckGap(g, nil)
@@ -83,37 +83,37 @@ func (t *gapReporter) reportForwarder(f *forwarder) {
 
 // reportDeletedTopics reports the gaps of deleted topics. It skips removed routes, whose target is
 // unknown.
-func (t *gapReporter) reportDeletedTopics() {
-	all, err := t.u.broker.OrphanedGaps()
+func (gr *gapReporter) reportDeletedTopics() {
+	all, err := gr.u.broker.OrphanedGaps()
 	if err != nil {
-		t.u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
+		gr.u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
 	}
 	for i := range all {
 		orphan := &all[i]
 		name, _, _ := strings.Cut(strings.TrimPrefix(orphan.Subscription, route.SubscriptionPrefix), "/")
 		topic, err := edge.ParseTopicName(orphan.Topic)
-		table := t.u.routes.Load()
+		table := gr.u.routes.Load()
 		route := table.Lookup(name)
 		if err != nil || route == nil {
 			continue
 		}
 		to, _, err := table.Resolve(route, topic)
-		if err != nil || !t.canReport(route, to) {
+		if err != nil || !gr.canReport(route, to) {
 			continue
 		}
 		r, reported := gapRecord{Topic: orphan.Topic, Incarnation: orphan.IncarnationID, Target: to.String()}, true
 		for _, g := range orphan.Gaps {
-			reported = reported && t.send(&r, to, orphan.Subscription, &g, uint64(g.Messages()))
+			reported = reported && gr.send(&r, to, orphan.Subscription, &g, uint64(g.Messages()))
 		}
 		if reported {
-			t.u.broker.DeleteOrphanedGaps(orphan)
+			gr.u.broker.DeleteOrphanedGaps(orphan)
 		}
 	}
 }
 
 // canReport reports whether a gap record for target could be sent now.
-func (t *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
-	return !t.linkDown && !t.refused[gapTopicFor(target)] && t.u.pausedSince(r.Name) == nil && t.u.blockedReason() == ""
+func (gr *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
+	return !gr.linkDown && !gr.refused[gapTopicFor(target)] && gr.u.pausedSince(r.Name) == nil && gr.u.blockedReason() == ""
 }
 
 func gapTopicFor(target edge.TopicName) edge.TopicName {
@@ -122,10 +122,10 @@ func gapTopicFor(target edge.TopicName) edge.TopicName {
 }
 
 // send sends a record for n messages of a gap, and reports whether the cloud stored it.
-func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription string, g *edge.Gap, n uint64) bool {
-	u, to, began := t.u, gapTopicFor(target), time.Now()
+func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription string, g *edge.Gap, n uint64) bool {
+	u, to, began := gr.u, gapTopicFor(target), time.Now()
 	if ok, _, _ := u.pool.Breaker.Allow(began); !ok {
-		t.linkDown = true
+		gr.linkDown = true
 		return false
 	}
 	r.Edge, r.From, r.To, r.Messages, r.Reason = u.opts.EdgeID, g.First, g.Last, n, g.Reason.String()
@@ -138,10 +138,10 @@ func (t *gapReporter) send(r *gapRecord, target edge.TopicName, subscription str
 	linkDown, err := u.sendOne(u.run, to.String(), name, remote.Encoding{Compression: remote.CodecNone}, m, shard.MaxPartitions)
 	switch {
 	case linkDown:
-		t.linkDown = true
+		gr.linkDown = true
 		u.pool.Breaker.OnFailure(time.Now(), began, false, err.Error())
 	case err != nil:
-		t.refused[to] = true
+		gr.refused[to] = true
 		u.pool.Breaker.OnInconclusive()
 		u.setGapError(fmt.Sprintf("%s: %v", to, err))
 	default:

@@ -40,30 +40,30 @@ func (fixedIncarnationLog) IncarnationID() string { return goldenIncarnation }
 
 // newGoldenFixture returns a paused uplink with one route and a fixed incarnation ID.
 func newGoldenFixture(t *testing.T, edgeID string, rt Route) *fixture {
-	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	r.wrapStore = func(s edge.Store) edge.Store { return fixedIncarnation{s} }
-	o := testOptions(r.cloud.url(), rt)
+	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+	fx.wrapStore = func(s edge.Store) edge.Store { return fixedIncarnation{s} }
+	o := testOptions(fx.cloud.url(), rt)
 	o.EdgeID, o.BatchMessages, o.ReceiptTimeout, o.OperationTimeout = edgeID, 3, time.Minute, time.Minute
-	r.start(o)
-	t.Cleanup(r.stop)
-	if err := r.up.Pause(t.Context(), ""); err != nil {
+	fx.start(o)
+	t.Cleanup(fx.stop)
+	if err := fx.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	return r
+	return fx
 }
 
-func (r *fixture) resume() {
-	r.t.Helper()
-	if err := r.up.Resume(r.t.Context(), ""); err != nil {
-		r.t.Fatal(err)
+func (fx *fixture) resume() {
+	fx.t.Helper()
+	if err := fx.up.Resume(fx.t.Context(), ""); err != nil {
+		fx.t.Fatal(err)
 	}
 }
 
 // publishFixed publishes a message whose metadata does not depend on the clock.
-func (r *fixture) publishFixed(topic, key, payload string, properties ...*pulsarpb.KeyValue) {
-	r.t.Helper()
+func (fx *fixture) publishFixed(topic, key, payload string, properties ...*pulsarpb.KeyValue) {
+	fx.t.Helper()
 	meta := &pulsarpb.MessageMetadata{PartitionKey: &key, PublishTime: proto.Uint64(1_700_000_000_000), Properties: properties}
-	r.put(topic, meta, edge.EntryMetadata{}, []byte(payload))
+	fx.put(topic, meta, edge.EntryMetadata{}, []byte(payload))
 }
 
 // wantGolden compares cloud entries with one line for each entry and one for each message.
@@ -99,7 +99,7 @@ func TestGoldenProducerNames(t *testing.T) {
 }
 
 func TestGoldenBatch(t *testing.T) {
-	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
+	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	var payload []byte
 	for i := range 3 {
 		var err error
@@ -109,11 +109,11 @@ func TestGoldenBatch(t *testing.T) {
 		}
 	}
 	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3), PublishTime: proto.Uint64(1_700_000_000_000)}
-	r.put("a", meta, edge.EntryMetadata{Messages: 3, Batch: true}, payload)
-	r.resume()
-	r.awaitDrained("a")
-	r.publishFixed("a", "k", "3")
-	wantGolden(t, r.cloud.frames(t, "out", 4), `
+	fx.put("a", meta, edge.EntryMetadata{Messages: 3, Batch: true}, payload)
+	fx.resume()
+	fx.awaitDrained("a")
+	fx.publishFixed("a", "k", "3")
+	wantGolden(t, fx.cloud.frames(t, "out", 4), `
 producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=0 batch=3
   sequence=0 key=k event=1700000000000 payload=0 map[wayside:00112233445566a0:0]
   sequence=1 key=k event=1700000000000 payload=1 map[wayside:00112233445566a0:1]
@@ -124,22 +124,22 @@ producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=3 batch=1
 }
 
 func TestGoldenProperties(t *testing.T) {
-	r := newGoldenFixture(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Order: OrderLiveFirst})
-	r.publishFixed("in-a", "k", "0", local.Property("unit", "bar"), local.Property("wayside.edge", "forged"))
-	r.resume()
-	wantGolden(t, r.cloud.frames(t, "out-a", 1), `
+	fx := newGoldenFixture(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Order: OrderLiveFirst})
+	fx.publishFixed("in-a", "k", "0", local.Property("unit", "bar"), local.Property("wayside.edge", "forged"))
+	fx.resume()
+	wantGolden(t, fx.cloud.frames(t, "out-a", 1), `
 producer=edge-1:BKbOqHjesPxxdetnmeH5iInDczg sequence=0 batch=1
   sequence=0 key=k event=1700000000000 payload=0 map[unit:bar wayside:00112233445566a0:0 wayside.altered:reserved-property wayside.edge:edge-1 wayside.entry:1:0 wayside.lane:0 wayside.original.wayside.edge:forged wayside.producer:sensor wayside.published:1700000000000 wayside.sequence:0 wayside.topic:persistent://public/default/in-a]
 `)
 }
 
 func TestGoldenPartitions(t *testing.T) {
-	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out", Provenance: ProvenanceNone})
-	r.cloud.set(func() { r.cloud.partitions = 2 })
-	r.publishFixed("a", "b", "0")
-	r.publishFixed("a", "a", "1")
-	r.resume()
-	wantGolden(t, slices.Concat(r.cloud.frames(t, "out-partition-0", 1), r.cloud.frames(t, "out-partition-1", 1)), `
+	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out", Provenance: ProvenanceNone})
+	fx.cloud.set(func() { fx.cloud.partitions = 2 })
+	fx.publishFixed("a", "b", "0")
+	fx.publishFixed("a", "a", "1")
+	fx.resume()
+	wantGolden(t, slices.Concat(fx.cloud.frames(t, "out-partition-0", 1), fx.cloud.frames(t, "out-partition-1", 1)), `
 producer=e:persistent://public/default/a:00112233445566a0:r.1 sequence=0 batch=1
   sequence=0 key=b event=1700000000000 payload=0 map[]
 producer=e:persistent://public/default/a:00112233445566a0:r/0.1.0 sequence=1 batch=1
@@ -148,37 +148,37 @@ producer=e:persistent://public/default/a:00112233445566a0:r/0.1.0 sequence=1 bat
 }
 
 func TestGoldenGapRecord(t *testing.T) {
-	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
-	o := r.up.opts
+	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
+	o := fx.up.opts
 	o.Clock = func() time.Time { return time.UnixMilli(1_800_000_000_000) }
 	for i := range 3 {
-		r.publishFixed("a", "k", fmt.Sprint(i))
+		fx.publishFixed("a", "k", fmt.Sprint(i))
 	}
 	// Without the route there is no forwarder that would hold a message and send it anyway.
 	withoutRoute := o
 	withoutRoute.Routes = nil
-	r.restart(withoutRoute)
-	if err := r.topic("a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.r"); err != nil {
+	fx.restart(withoutRoute)
+	if err := fx.topic("a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.r"); err != nil {
 		t.Fatal(err)
 	}
-	r.restart(o)
-	wantGolden(t, r.cloud.frames(t, "wayside.gaps", 1), `
+	fx.restart(o)
+	wantGolden(t, fx.cloud.frames(t, "wayside.gaps", 1), `
 producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
   sequence=2 key=persistent://public/default/a event=1800000000000 payload={"edge":"e","topic":"persistent://public/default/a","birth":"00112233445566a0","target":"persistent://public/default/out","from":0,"to":2,"messages":3,"bytes":93,"reason":"skipped"} map[]
 `)
 }
 
 func TestGoldenDeadLetterRetry(t *testing.T) {
-	r := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
-	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
-	r.publishFixed("a", "k", "0", local.Property("unit", "bar"))
-	r.resume()
-	r.status("a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
-	r.cloud.set(func() { r.cloud.onSend = nil })
-	if _, _, err := r.up.RetryDeadLetter(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
+	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
+	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
+	fx.publishFixed("a", "k", "0", local.Property("unit", "bar"))
+	fx.resume()
+	fx.status("a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
+	fx.cloud.set(func() { fx.cloud.onSend = nil })
+	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", idsOf(fx.list(api.DeadLetterQuery{}))[0]); err != nil {
 		t.Fatal(err)
 	}
-	wantGolden(t, r.cloud.frames(t, "out", 1), `
+	wantGolden(t, fx.cloud.frames(t, "out", 1), `
 producer=e:-dsqyfRjsIbZR_WWJGgoqMVBzy4 sequence=0 batch=1
   sequence=0 key=k event=1700000000000 payload=0 map[unit:bar wayside:00112233445566a0:0]
 `)
@@ -187,8 +187,8 @@ producer=e:-dsqyfRjsIbZR_WWJGgoqMVBzy4 sequence=0 batch=1
 func TestGoldenDownlinkNames(t *testing.T) {
 	f := startFakeSource(t)
 	f.publish(plainEntry("0"))
-	r := newDownlinkFixture(t, f.url(), "t", nil)
-	r.downlinkStatus(received(1))
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.downlinkStatus(received(1))
 	var q *pulsarpb.CommandSubscribe
 	for _, c := range f.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
 		q = c.GetSubscribe()

@@ -14,10 +14,10 @@ import (
 // Problems returns the health problems that s shows. Every counter of lost, duplicated or
 // altered messages belongs here.
 func (s *Status) Problems() edge.Problems {
-	var l edge.Problems
-	s.addConditions(&l)
+	var problems edge.Problems
+	s.addConditions(&problems)
 	if s.Deferred > 0 {
-		l.Add("uplink_topics_deferred", edge.SeverityWarning, "%s", deferredReason(s.Deferred))
+		problems.Add("uplink_topics_deferred", edge.SeverityWarning, "%s", deferredReason(s.Deferred))
 	}
 	var total TopicStatus
 	for i := range s.Topics {
@@ -28,27 +28,27 @@ func (s *Status) Problems() edge.Problems {
 		total.newReordered += t.newReordered
 		total.NameConflicts += t.NameConflicts
 	}
-	l.AddIncident("uplink_dead_letters", edge.SeverityError, total.DeadLetters, "message",
+	problems.AddIncident("uplink_dead_letters", edge.SeverityError, total.DeadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
-	l.AddIncident("uplink_messages_altered", edge.SeverityWarning, total.Altered, "message",
+	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, total.Altered, "message",
 		"forwarded with a field changed, such as a binary key; the property wayside.altered and wayside status say which")
-	l.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, total.newRepeated, "message",
+	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, total.newRepeated, "message",
 		"resent without proof that the first send was lost; the cloud may hold duplicates, and the log says why")
-	l.AddIncident("uplink_reordered", edge.SeverityWarning, total.newReordered, "message",
+	problems.AddIncident("uplink_reordered", edge.SeverityWarning, total.newReordered, "message",
 		"stored out of order because the cloud refused a send and accepted later ones; none was lost")
-	l.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, total.NameConflicts, "producer conflict",
+	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, total.NameConflicts, "producer conflict",
 		"with another device that uses this edge.id, or with a restored copy of the data; give each device its own edge.id")
-	s.addMissing(&l)
+	s.addMissing(&problems)
 	var down api.DownlinkStatus
 	for i := range s.Downlinks {
 		down.DeadLetters += s.Downlinks[i].DeadLetters
 		down.WithoutSchema += s.Downlinks[i].WithoutSchema
 	}
-	l.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters, "cloud message",
+	problems.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters, "cloud message",
 		"dead-lettered instead of stored; see wayside uplink dlq list")
-	l.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
+	problems.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")
-	return l
+	return problems
 }
 
 // ReasonCode classifies Reason as one of a fixed set of words, for use as a metric label.
@@ -74,7 +74,7 @@ const maxReasons = 3
 
 // addConditions adds a problem for each distinct reason that keeps topics or downlinks from their
 // destination, and names the first topic that it affects.
-func (s *Status) addConditions(l *edge.Problems) {
+func (s *Status) addConditions(problems *edge.Problems) {
 	reasons, restricted := map[api.State][]string{}, s.restricted
 	add := func(state api.State, topic, reason string) {
 		known := slices.ContainsFunc(reasons[state], func(text string) bool {
@@ -96,27 +96,27 @@ func (s *Status) addConditions(l *edge.Problems) {
 		add(d.State, d.From, d.Reason)
 	}
 	for _, reason := range reasons[api.Refused] {
-		l.Add("uplink_refused", edge.SeverityWarning, "uplink is refused: %s", reason)
+		problems.Add("uplink_refused", edge.SeverityWarning, "uplink is refused: %s", reason)
 	}
 	for _, reason := range reasons[api.BackingOff] {
-		l.Add("uplink_offline", edge.SeverityWarning, "uplink is offline, messages are kept on disk: %s", reason)
+		problems.Add("uplink_offline", edge.SeverityWarning, "uplink is offline, messages are kept on disk: %s", reason)
 	}
 	if restricted != "" {
-		l.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
+		problems.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
 		reasons[api.Waiting] = nil
 	}
 	for _, reason := range reasons[api.Waiting] {
-		l.Add("uplink_stalled", edge.SeverityWarning, "uplink is stalled by a local problem: %s", reason)
+		problems.Add("uplink_stalled", edge.SeverityWarning, "uplink is stalled by a local problem: %s", reason)
 	}
 	for i := range s.Routes {
 		if r := &s.Routes[i]; !r.PausedSince.IsZero() {
-			l.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with wayside uplink resume", r.Name)
+			problems.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with wayside uplink resume", r.Name)
 		}
 	}
 }
 
 // addMissing adds the messages that left the backlog with a gap record.
-func (s *Status) addMissing(l *edge.Problems) {
+func (s *Status) addMissing(problems *edge.Problems) {
 	var sum int64
 	var causes []string
 	for cause := range edge.NumDropReasons {
@@ -133,7 +133,7 @@ func (s *Status) addMissing(l *edge.Problems) {
 	}
 	if sum > 0 {
 		// Gap records stay in the cursor until the cloud has them.
-		*l = append(*l, edge.Problem{
+		*problems = append(*problems, edge.Problem{
 			Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: sum, Unit: "message", Durable: true,
 			Message: fmt.Sprintf("will never reach the cloud (%s); the cloud topic wayside.gaps lists them", strings.Join(causes, ", ")),
 		})

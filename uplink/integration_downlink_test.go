@@ -69,13 +69,13 @@ func TestCloudDownlink(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	r := &scenario{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
+	sc := &scenario{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
 		Data: filepath.Join(dir, "data"), Listen: freeAddress(t), URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener,
 		Downlinks: []Downlink{{From: topic, To: "landed-{topic}", Start: StartEarliest}},
 	}}
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
-	r.startBroker()
+	sc.startBroker()
 	published := make(chan error, 1)
 	c := cloud.client(t)
 	spread := time.Duration(kills+cuts) * 1500 * time.Millisecond
@@ -85,21 +85,21 @@ func TestCloudDownlink(t *testing.T) {
 	}()
 	var faults []func()
 	for range kills {
-		faults = append(faults, func() { r.kill(); r.startBroker() })
+		faults = append(faults, func() { sc.kill(); sc.startBroker() })
 	}
 	modes := []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen}
 	for i := range cuts {
-		faults = append(faults, func() { r.cut(modes[i%len(modes)]) })
+		faults = append(faults, func() { sc.cut(modes[i%len(modes)]) })
 	}
 	faults = append(faults, func() {
-		if err := cloud.restart([]string{"stop", "kill"}[r.rng.IntN(2)]); err != nil {
+		if err := cloud.restart([]string{"stop", "kill"}[sc.rng.IntN(2)]); err != nil {
 			t.Error(err)
 		}
 	})
-	r.rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
+	sc.rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	for _, x := range faults {
 		select {
-		case <-time.After(time.Duration(r.rng.IntN(2000)) * time.Millisecond):
+		case <-time.After(time.Duration(sc.rng.IntN(2000)) * time.Millisecond):
 		case <-ctx.Done():
 		}
 		x()
@@ -107,7 +107,7 @@ func TestCloudDownlink(t *testing.T) {
 	if err := <-published; err != nil {
 		t.Fatal(err)
 	}
-	local, err := quietClient("pulsar://"+r.config.Listen, true)
+	local, err := quietClient("pulsar://"+sc.config.Listen, true)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,10 +118,10 @@ func TestCloudDownlink(t *testing.T) {
 	}
 	t.Logf("%d messages, %d kills, %d cuts, 1 restart of the cloud: %v", count, kills, cuts, &got)
 	if !got.clean() {
-		r.showLog()
+		sc.showLog()
 		t.Errorf("%v", &got)
 	}
-	if err := r.broker.stop(); err != nil {
+	if err := sc.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 	wantNoBacklog(ctx, t, c, topic, "wayside.edge-under-test")
@@ -155,7 +155,7 @@ func wantNoBacklog(ctx context.Context, t *testing.T, c pulsar.Client, topic, su
 
 // newCloudDownlinkFixture returns a fixture whose cloud is a real Pulsar.
 func newCloudDownlinkFixture(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *fixture {
-	r := &fixture{t: t, store: edgetest.NewMemStore()}
+	fx := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions("pulsar://" + cloud.proxy.Addr())
 	o.Listener, o.OperationTimeout, o.EdgeID = edgeListener, 5*time.Second, uniqueName("e")
 	bo := broker.DefaultOptions()
@@ -166,14 +166,14 @@ func newCloudDownlinkFixture(t *testing.T, cloud *realPulsar, change func(*Optio
 		t.Fatal(err)
 	}
 	bo.OnCreate, bo.SystemSubscription, bo.Logger = up.InitialSubscriptions, up.SystemSubscription, o.Logger
-	if r.broker, err = broker.New(r.store, bo); err != nil {
+	if fx.broker, err = broker.New(fx.store, bo); err != nil {
 		t.Fatal(err)
 	}
-	r.edgeID = o.EdgeID
-	r.up, r.producers, r.next = up, map[string]*topic.Producer{}, map[string]int64{}
-	up.Start(r.broker)
-	t.Cleanup(r.stop)
-	return r
+	fx.edgeID = o.EdgeID
+	fx.up, fx.producers, fx.next = up, map[string]*topic.Producer{}, map[string]int64{}
+	up.Start(fx.broker)
+	t.Cleanup(fx.stop)
+	return fx
 }
 
 func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
@@ -197,28 +197,28 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
 	above, other := uniqueName("above"), uniqueName("other")
-	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
+	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: above, To: "x", Start: StartEarliest}, {From: other, To: "y", Start: StartEarliest}}
 		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: ProvenanceNone}}
 	})
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: above}, &pulsar.ProducerMessage{Payload: []byte("from above")})
-	r.downlinkStatus(received(1))
-	r.publish("x", 0, 3)
-	r.publish("y", 0, 2)
+	fx.downlinkStatus(received(1))
+	fx.publish("x", 0, 3)
+	fx.publish("y", 0, 2)
 	own := func(i int, n int64) {
-		ctx := r.context()
-		for r.up.Status().Downlinks[i].Own != n {
+		ctx := fx.context()
+		for fx.up.Status().Downlinks[i].Own != n {
 			select {
 			case <-ctx.Done():
-				t.Fatalf("%+v", r.up.Status())
+				t.Fatalf("%+v", fx.up.Status())
 			case <-time.After(10 * time.Millisecond):
 			}
 		}
 	}
 	own(1, 3) // forwarded from x
 	own(0, 2) // forwarded from y
-	st := r.up.Status()
+	st := fx.up.Status()
 	returned := int64(0)
 	for _, s := range st.Topics {
 		returned += s.Returned
@@ -229,7 +229,7 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	if returned != 1 || st.Downlinks[0].Received != 1 || st.Downlinks[1].Received != 0 {
 		t.Errorf("%d returned, %+v", returned, st.Downlinks)
 	}
-	if got := fmt.Sprint(len(r.entries("x")), " ", len(r.entries("y"))); got != "4 2" {
+	if got := fmt.Sprint(len(fx.entries("x")), " ", len(fx.entries("y"))); got != "4 2" {
 		t.Errorf("x and y have %s entries", got)
 	}
 }
@@ -238,20 +238,20 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("full")
-	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
+	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	boom := fmt.Errorf("disk: %w", edge.ErrStoreFull)
-	r.store.Fail(boom)
+	fx.store.Fail(boom)
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("1")}, &pulsar.ProducerMessage{Payload: []byte("2")})
-	s := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
+	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
 	if !strings.Contains(s.Reason, edge.ErrStoreFull.Error()) && !strings.Contains(s.Reason, edge.ErrQuotaHold.Error()) || s.Received != 0 {
 		t.Errorf("%+v", s)
 	}
-	r.store.Fail(nil)
-	r.downlinkStatus(received(2))
-	if n := len(r.entries("landing")); n != 2 {
+	fx.store.Fail(nil)
+	fx.downlinkStatus(received(2))
+	if n := len(fx.entries("landing")); n != 2 {
 		t.Errorf("got %d entries, want 2", n)
 	}
 }
@@ -260,16 +260,16 @@ func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("durable")
-	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
+	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("first")})
-	r.downlinkStatus(received(1))
-	r.store.Hold()
+	fx.downlinkStatus(received(1))
+	fx.store.Hold()
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("held")})
-	for ctx := r.context(); ; {
-		if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > 0 {
+	for ctx := fx.context(); ; {
+		if used, _ := fx.broker.Memory().Usage(memory.PoolPublish); used > 0 {
 			break
 		}
 		select {
@@ -280,20 +280,20 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	}
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	_ = r.up.Close(short) // a timeout is irrelevant here
+	_ = fx.up.Close(short) // a timeout is irrelevant here
 	var held pulsar.Consumer
-	if err := retry(r.context(), func() (err error) {
-		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "wayside." + r.edgeID})
+	if err := retry(fx.context(), func() (err error) {
+		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "wayside." + fx.edgeID})
 		return err
 	}); err != nil {
 		t.Fatal(err)
 	}
-	m, err := held.Receive(r.context())
+	m, err := held.Receive(fx.context())
 	if err != nil || string(m.Payload()) != "held" {
 		t.Errorf("%v, %v", m, err)
 	}
 	held.Close()
-	r.store.Release()
+	fx.store.Release()
 }
 
 // cloudEntries returns the first n entries of a topic on the real Pulsar as it stores them.
@@ -354,8 +354,8 @@ func cloudAdmin(t *testing.T, method, path, body string) {
 func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	url, topic := directPulsar(t), uniqueName("fidelity")
 	c := (&realPulsar{url: url}).client(t)
-	r := newDownlinkFixture(t, url, topic, nil)
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx := newDownlinkFixture(t, url, topic, nil)
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	var total int64
 	produce := func(o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
 		o.Topic, o.BatchingMaxPublishDelay, o.SendTimeout = topic, time.Hour, -1
@@ -401,11 +401,11 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	const record = `{"type":"record","name":"r","fields":[{"name":"a","type":"int"}%s]}`
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, ""), nil)})
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil)}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
-	if s := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total }); s.DeadLetters+s.WithoutSchema > 0 {
+	if s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total }); s.DeadLetters+s.WithoutSchema > 0 {
 		t.Fatalf("%+v", s)
 	}
 
-	local, typed := r.entries("landing"), 0
+	local, typed := fx.entries("landing"), 0
 	for i, original := range cloudEntries(t, url, topic, len(local)) {
 		want := &pulsarpb.MessageMetadata{}
 		if err := proto.Unmarshal(original.Metadata, want); err != nil {
@@ -421,7 +421,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes", i, got, len(m.Payload), want, len(original.Payload))
 		}
 	}
-	if s, _, err := r.broker.Schemas().Get(r.context(), mustName(t, "landing"), 0); err != nil || typed != 1 || !strings.Contains(string(s.Data), `"name":"b"`) {
+	if s, _, err := fx.broker.Schemas().Get(fx.context(), mustName(t, "landing"), 0); err != nil || typed != 1 || !strings.Contains(string(s.Data), `"name":"b"`) {
 		t.Errorf("%d entries have a schema; local version 0 is %s, %v", typed, s.Data, err)
 	}
 }
@@ -430,22 +430,22 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	url, topic := directPulsar(t), uniqueName("growing")
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
-	r := newDownlinkFixture(t, url, topic, func(o *Options) {
+	fx := newDownlinkFixture(t, url, topic, func(o *Options) {
 		o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond
 	})
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
 		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)}, &pulsar.ProducerMessage{Payload: []byte(payload)})
 	}
 	put(0, "first")
-	r.downlinkStatus(received(1))
+	fx.downlinkStatus(received(1))
 	cloudAdmin(t, http.MethodPut, "persistent/public/default/"+topic+"/unload", "")
 	put(0, "after unload")
-	r.downlinkStatus(received(2))
+	fx.downlinkStatus(received(2))
 	setPartitions(t, http.MethodPost, topic, 2)
 	put(1, "new partition")
-	r.downlinkStatus(received(3))
-	r.wantPayloads("landing", "first", "after unload", "new partition")
+	fx.downlinkStatus(received(3))
+	fx.wantPayloads("landing", "first", "after unload", "new partition")
 }
 
 // The downlink authenticates over TLS with each method, and reports a missing permission.
@@ -467,15 +467,15 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 		"by-issuer":      {OAuth2: &OAuth2{Key: func() ([]byte, error) { return issuer.key("x"), nil }}},
 	} {
 		t.Run(role, func(t *testing.T) {
-			r := newDownlinkFixture(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
+			fx := newDownlinkFixture(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
 				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedBackoffMax = role, auth, 200*time.Millisecond, time.Second
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 			})
-			if st := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {
+			if st := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {
 				t.Errorf("%+v", st)
 			}
 			cloudAdmin(t, http.MethodPost, "persistent/public/default/"+topic+"/permissions/"+role, `["consume"]`)
-			r.downlinkStatus(received(1))
+			fx.downlinkStatus(received(1))
 		})
 	}
 }
@@ -521,18 +521,18 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 
 func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 	url, topic := directPulsar(t), uniqueName("hostile")
-	r := newDownlinkFixture(t, url, topic, nil)
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx := newDownlinkFixture(t, url, topic, nil)
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	publish := rawProducer(t, url, topic)
 	cases := slices.DeleteFunc(invalidEntries(), func(c invalidEntry) bool { return c.scripted })
-	checkInvalidEntries(t, r, cases, publish)
+	checkInvalidEntries(t, fx, cases, publish)
 
 	// Schema versions that the cloud never assigned do not stall the topic either.
 	versions := []string{"abc", "\x00\x00\x00\x00\x00\x00\x03\x00", "\xff\xff\xff\xff\xff\xff\xff\x00"}
 	for _, v := range versions {
 		publish(cloudEntry(&pulsarpb.MessageMetadata{SchemaVersion: []byte(v)}, []byte("x")))
 	}
-	if s := r.downlinkStatus(received(int64(len(cases) + len(versions)))); s.WithoutSchema != int64(len(versions)) {
+	if s := fx.downlinkStatus(received(int64(len(cases) + len(versions)))); s.WithoutSchema != int64(len(versions)) {
 		t.Errorf("%d messages counted as stored without a schema, want %d", s.WithoutSchema, len(versions))
 	}
 }
@@ -542,10 +542,10 @@ func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 func TestCloudDownlinkPreservesFields(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("fields")
-	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
+	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	at := time.UnixMilli(1_700_000_000_123)
 	before := time.Now().UnixMilli()
 	schema := pulsar.NewJSONSchema(`{"type":"record","name":"r","fields":[{"name":"a","type":"int"}]}`, nil)
@@ -553,22 +553,22 @@ func TestCloudDownlinkPreservesFields(t *testing.T) {
 		&pulsar.ProducerMessage{Payload: []byte("all"), Key: "k", OrderingKey: "o", EventTime: at, Properties: map[string]string{"p": "1", "wayside": "b:7"}},
 		&pulsar.ProducerMessage{Payload: []byte{}, Key: "gone", Properties: map[string]string{"p": "2"}})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: schema}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
-	r.downlinkStatus(received(3))
-	all := r.entries("landing")
+	fx.downlinkStatus(received(3))
+	all := fx.entries("landing")
 	m, meta := parseEntry(t, &all[0])
 	if string(m.Payload) != "all" || meta.GetPartitionKey() != "k" || string(meta.GetOrderingKey()) != "o" || int64(meta.GetEventTime()) != at.UnixMilli() ||
 		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
-	if f := all[0].Meta; f.KeyHash != wire.KeyHash([]byte("o")) {
-		t.Errorf("%+v", f)
+	if meta := all[0].Meta; meta.KeyHash != wire.KeyHash([]byte("o")) {
+		t.Errorf("%+v", meta)
 	}
 	if m, meta := parseEntry(t, &all[1]); len(m.Payload) != 0 || meta.GetPartitionKey() != "gone" {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	m, meta = parseEntry(t, &all[2])
-	s, _, err := r.broker.Schemas().Get(r.context(), mustName(t, "landing"), 0)
-	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) || string(meta.GetSchemaVersion()) != "\x00\x00\x00\x00\x00\x00\x00\x00" || r.storedPayloads("landing")[2] != `{"a":5}` {
+	s, _, err := fx.broker.Schemas().Get(fx.context(), mustName(t, "landing"), 0)
+	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) || string(meta.GetSchemaVersion()) != "\x00\x00\x00\x00\x00\x00\x00\x00" || fx.storedPayloads("landing")[2] != `{"a":5}` {
 		t.Errorf("schema %+v, %v; %v %q", s, err, meta, m.Payload)
 	}
 }
@@ -578,50 +578,50 @@ func TestCloudDownlinkPreservesFields(t *testing.T) {
 func TestCloudDownlinkDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("park")
-	r := newCloudDownlinkFixture(t, cloud, func(o *Options, b *broker.Options) {
+	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, b *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 		b.SchemaAutoUpdate = false
 	})
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("1")})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "2"})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "3"})
-	s := r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.DeadLetters == 2 })
+	s := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.DeadLetters == 2 })
 	if s.Received != 1 || s.State != api.Connected {
 		t.Errorf("%+v", s)
 	}
-	all := r.entries("wayside.dlq")
+	all := fx.entries("wayside.dlq")
 	if m, meta := parseEntry(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	// A retry succeeds once the local topic accepts the schema.
-	page := r.list(api.DeadLetterQuery{})
+	page := fx.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 || !page.Messages[0].Downlink || page.Messages[0].NotRetryable != "" {
 		t.Fatalf("%+v", page)
 	}
-	if _, _, err := r.up.RetryDeadLetter(r.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
+	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
 		t.Errorf("retry while the schema is rejected: %v", err)
 	}
-	if _, err := r.broker.Schemas().Register(r.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
+	if _, err := fx.broker.Schemas().Register(fx.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range page.Messages {
-		if to, _, err := r.up.RetryDeadLetter(r.context(), m.DeadLetterTopic, m.ID); err != nil || to != mustName(t, "landing").String() {
+		if to, _, err := fx.up.RetryDeadLetter(fx.context(), m.DeadLetterTopic, m.ID); err != nil || to != mustName(t, "landing").String() {
 			t.Errorf("%q, %v", to, err)
 		}
 	}
-	landed := r.entries("landing")
+	landed := fx.entries("landing")
 	for i, want := range []string{"1", "2", "3"} {
 		m, meta := parseEntry(t, &landed[i])
 		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.dlq.reason") != "" || property(meta, downlink.SourceProperty) == "" {
 			t.Errorf("%v %q", meta, m.Payload)
 		}
 	}
-	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
+	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
 		t.Errorf("remaining dead letters: %+v", left)
 	}
-	r.stop()
-	wantNoBacklog(t.Context(), t, c, topic, "wayside."+r.edgeID)
+	fx.stop()
+	wantNoBacklog(t.Context(), t, c, topic, "wayside."+fx.edgeID)
 }
 
 // A message above the local size limit is stored in chunks. Every partition is copied in order,
@@ -630,11 +630,11 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("parts")
 	setPartitions(t, http.MethodPut, topic, 2)
-	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
+	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing"}}
 		o.MaxMessageSize = 10_000
 	})
-	r.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(part, from, to int) {
 		var all []*pulsar.ProducerMessage
 		for i := from; i < to; i++ {
@@ -644,15 +644,15 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	}
 	put(0, 0, 50)
 	put(1, 0, 50)
-	r.downlinkStatus(received(100))
+	fx.downlinkStatus(received(100))
 	setPartitions(t, http.MethodPost, topic, 3)
 	put(2, 0, 5)
 	cloud.proxy.ResetAll() // otherwise the new partition is discovered only after minutes
-	r.downlinkStatus(received(105))
+	fx.downlinkStatus(received(105))
 	send(t, c, pulsar.ProducerOptions{Topic: topic + "-partition-0"}, &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("z", 25_000))})
-	r.downlinkStatus(received(106))
+	fx.downlinkStatus(received(106))
 	next, chunked := map[string]int{}, ""
-	for _, e := range r.entries("landing") {
+	for _, e := range fx.entries("landing") {
 		m, _ := parseEntry(t, &e)
 		if m.IsChunk() {
 			chunked += string(m.Payload)
@@ -676,7 +676,7 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic, dir := cloud.client(t), uniqueName("sealed"), t.TempDir()
-	r := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
+	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
 	pair, err := rsa.GenerateKey(cryptorand.Reader, 2048)
@@ -694,8 +694,8 @@ func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 	seal := &pulsar.ProducerEncryptionInfo{KeyReader: crypto.NewFileKeyReader(file, file), Keys: []string{"mine"}}
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Encryption: seal, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("secret"), Key: "k"})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("plain")})
-	r.downlinkStatus(received(2))
-	all := r.entries("landing")
+	fx.downlinkStatus(received(2))
+	all := fx.entries("landing")
 	m, meta := parseEntry(t, &all[0])
 	keys := meta.GetEncryptionKeys()
 	if !all[0].Meta.Encrypted || len(keys) != 1 || keys[0].GetKey() != "mine" || len(keys[0].GetValue()) == 0 || len(meta.GetEncryptionParam()) == 0 ||
@@ -705,6 +705,6 @@ func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 	if m, _ := parseEntry(t, &all[1]); string(m.Payload) != "plain" {
 		t.Errorf("%q", m.Payload)
 	}
-	r.stop()
-	wantNoBacklog(t.Context(), t, c, topic, "wayside."+r.edgeID)
+	fx.stop()
+	wantNoBacklog(t.Context(), t, c, topic, "wayside."+fx.edgeID)
 }

@@ -16,37 +16,37 @@ func (s sendMode) backlog(t *testing.T, url, topic string, n int) *diskFixture {
 	o := DefaultOptions()
 	o.URL, o.EdgeID = url, "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
-	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
-	l.up.pool.Breaker.RetryNow() // exclude the delay after boot from the measurement
-	if err := l.up.Pause(t.Context(), ""); err != nil {
+	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
+	fx.up.pool.Breaker.RetryNow() // exclude the delay after boot from the measurement
+	if err := fx.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	for i := range s.topics {
-		l.publishBacklog(fmt.Sprint("in-", i), n/s.topics, s.order)
+		fx.publishBacklog(fmt.Sprint("in-", i), n/s.topics, s.order)
 	}
-	return l
+	return fx
 }
 
 // drain forwards n more messages, and returns the messages per second after the first tenth.
-func (l *diskFixture) drain(n int) float64 {
-	before := l.awaitSent(0)
-	if err := l.up.Resume(l.t.Context(), ""); err != nil {
-		l.t.Fatal(err)
+func (fx *diskFixture) drain(n int) float64 {
+	before := fx.awaitSent(0)
+	if err := fx.up.Resume(fx.t.Context(), ""); err != nil {
+		fx.t.Fatal(err)
 	}
-	first, begin := l.awaitSent(before+n/10), time.Now()
-	rate := float64(l.awaitSent(before+n)-first) / time.Since(begin).Seconds()
-	if err := l.up.Pause(l.t.Context(), ""); err != nil {
-		l.t.Fatal(err)
+	first, begin := fx.awaitSent(before+n/10), time.Now()
+	rate := float64(fx.awaitSent(before+n)-first) / time.Since(begin).Seconds()
+	if err := fx.up.Pause(fx.t.Context(), ""); err != nil {
+		fx.t.Fatal(err)
 	}
 	return rate
 }
 
 // awaitSent waits until the cloud has confirmed at least want messages, and returns the actual
 // number.
-func (r *fixture) awaitSent(limit int) int {
+func (fx *fixture) awaitSent(limit int) int {
 	for late := time.After(10 * time.Minute); ; {
 		sent := 0
-		for _, f := range r.up.forwarders() {
+		for _, f := range fx.up.forwarders() {
 			sent += int(f.counters.sent.Load() + f.counters.duplicates.Load())
 		}
 		if sent >= limit {
@@ -55,7 +55,7 @@ func (r *fixture) awaitSent(limit int) int {
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-late:
-			r.t.Fatalf("%d of %d messages after ten minutes", sent, limit)
+			fx.t.Fatalf("%d of %d messages after ten minutes", sent, limit)
 		}
 	}
 }
@@ -108,21 +108,21 @@ func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 	cloud, o := findPulsar(t), DefaultOptions()
 	o.URL, o.EdgeID = cloud.url, "many"
 	o.Routes = []Route{{From: "in-*", To: uniqueName("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
-	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
-	l.up.pool.Breaker.RetryNow()
+	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
+	fx.up.pool.Breaker.RetryNow()
 	for round := range 1 + repetitions() {
-		if err := l.up.Pause(t.Context(), ""); err != nil {
+		if err := fx.up.Pause(t.Context(), ""); err != nil {
 			t.Fatal(err)
 		}
-		l.publish("refused", round, round+1)
+		fx.publish("refused", round, round+1)
 		for i := range topics {
-			l.publish(fmt.Sprint("in-", i), round*each, (round+1)*each)
+			fx.publish(fmt.Sprint("in-", i), round*each, (round+1)*each)
 		}
-		if err := l.up.Resume(t.Context(), ""); err != nil {
+		if err := fx.up.Resume(t.Context(), ""); err != nil {
 			t.Fatal(err)
 		}
 		begin := time.Now()
-		l.awaitSent((round + 1) * topics * each)
+		fx.awaitSent((round + 1) * topics * each)
 		t.Logf("round %d: drained in %v", round, time.Since(begin).Round(time.Millisecond))
 	}
 }

@@ -95,20 +95,20 @@ const (
 
 func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scenario {
 	seed := seedOf(t)
-	r := &scenario{t: t, workload: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, plain, liveFirst}}
+	sc := &scenario{t: t, workload: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, plain, liveFirst}}
 	if fault {
-		r.shapes = []string{plain}
+		sc.shapes = []string{plain}
 	}
 	dir := t.TempDir()
 	log, err := os.Create(filepath.Join(dir, "broker.log"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.log = log
+	sc.log = log
 	t.Cleanup(func() { log.Close() })
-	r.config = childConfig{
+	sc.config = childConfig{
 		Data: filepath.Join(dir, "data"), Listen: freeAddress(t),
-		URL: "pulsar://" + r.cloud.proxy.Addr(), Listener: edgeListener, Fault: fault,
+		URL: "pulsar://" + sc.cloud.proxy.Addr(), Listener: edgeListener, Fault: fault,
 	}
 	stamp := strconv.FormatInt(time.Now().UnixNano(), 36)
 	for _, shape := range []string{plain, partitioned, liveFirst} {
@@ -119,33 +119,33 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 		if fault { // otherwise a read-back would compensate for the missing plan
 			ro.Provenance = ProvenanceNone
 		}
-		r.config.Routes = append(r.config.Routes, ro)
+		sc.config.Routes = append(sc.config.Routes, ro)
 	}
-	r.stamp = stamp
+	sc.stamp = stamp
 	t.Logf("seed %d", seed)
-	return r
+	return sc
 }
 
 // startBroker starts a broker process with new random batch limits.
-func (r *scenario) startBroker() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.starts++
-	r.config.Messages = 10 + r.rng.IntN(150)
-	r.config.Bytes = 8<<10 + r.rng.IntN(60<<10)
-	life, err := startChild(r.config, r.log)
+func (sc *scenario) startBroker() {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.starts++
+	sc.config.Messages = 10 + sc.rng.IntN(150)
+	sc.config.Bytes = 8<<10 + sc.rng.IntN(60<<10)
+	life, err := startChild(sc.config, sc.log)
 	if err != nil {
-		r.t.Fatal(err)
+		sc.t.Fatal(err)
 	}
-	r.broker = life
+	sc.broker = life
 }
 
-func (r *scenario) kill() {
-	r.mu.Lock()
-	life := r.broker
-	r.mu.Unlock()
+func (sc *scenario) kill() {
+	sc.mu.Lock()
+	life := sc.broker
+	sc.mu.Unlock()
 	if err := life.kill(); err != nil {
-		r.t.Fatal(err)
+		sc.t.Fatal(err)
 	}
 }
 
@@ -155,7 +155,7 @@ type injectedFault struct {
 	do   func(*scenario)
 }
 
-func (r *scenario) faults() []injectedFault {
+func (sc *scenario) faults() []injectedFault {
 	var all []injectedFault
 	add := func(n int, name string, do func(*scenario)) {
 		for range n {
@@ -163,72 +163,72 @@ func (r *scenario) faults() []injectedFault {
 		}
 	}
 	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.Refuse, wiretest.Blackhole, wiretest.HalfOpen} {
-		add(r.workload.cuts, mode.String(), func(r *scenario) { r.cut(mode) })
+		add(sc.workload.cuts, mode.String(), func(sc *scenario) { sc.cut(mode) })
 	}
-	add(r.workload.cuts, "slow", (*scenario).slow)
-	add(r.workload.kills, "kill -9", func(r *scenario) { r.kill(); r.startBroker() })
-	add(r.workload.restarts, "restart of Pulsar", func(r *scenario) {
-		if err := r.cloud.restart([]string{"stop", "kill"}[r.rng.IntN(2)]); err != nil {
-			r.t.Fatal(err)
+	add(sc.workload.cuts, "slow", (*scenario).slow)
+	add(sc.workload.kills, "kill -9", func(sc *scenario) { sc.kill(); sc.startBroker() })
+	add(sc.workload.restarts, "restart of Pulsar", func(sc *scenario) {
+		if err := sc.cloud.restart([]string{"stop", "kill"}[sc.rng.IntN(2)]); err != nil {
+			sc.t.Fatal(err)
 		}
 	})
-	r.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	sc.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	return all
 }
 
 // cut puts the link into a failure mode for up to four seconds.
-func (r *scenario) cut(mode wiretest.Mode) {
-	if err := r.cloud.proxy.SetMode(mode); err != nil {
-		r.t.Error(err)
+func (sc *scenario) cut(mode wiretest.Mode) {
+	if err := sc.cloud.proxy.SetMode(mode); err != nil {
+		sc.t.Error(err)
 	}
 	if mode == wiretest.Refuse {
-		r.cloud.proxy.ResetAll()
+		sc.cloud.proxy.ResetAll()
 	}
-	time.Sleep(time.Duration(r.rng.IntN(4000)) * time.Millisecond)
-	if err := retry(context.Background(), func() error { return r.cloud.proxy.SetMode(wiretest.Pass) }); err != nil {
-		r.t.Error(err)
+	time.Sleep(time.Duration(sc.rng.IntN(4000)) * time.Millisecond)
+	if err := retry(context.Background(), func() error { return sc.cloud.proxy.SetMode(wiretest.Pass) }); err != nil {
+		sc.t.Error(err)
 	}
 }
 
 // slow throttles the link for a few seconds.
-func (r *scenario) slow() {
-	r.cloud.proxy.SetRate(20<<10 + r.rng.IntN(100<<10))
-	time.Sleep(time.Duration(2000+r.rng.IntN(4000)) * time.Millisecond)
-	r.cloud.proxy.SetRate(0)
+func (sc *scenario) slow() {
+	sc.cloud.proxy.SetRate(20<<10 + sc.rng.IntN(100<<10))
+	time.Sleep(time.Duration(2000+sc.rng.IntN(4000)) * time.Millisecond)
+	sc.cloud.proxy.SetRate(0)
 }
 
 // injectFaults spreads the faults over the duration of the load.
-func (r *scenario) injectFaults() {
-	all := r.faults()
+func (sc *scenario) injectFaults() {
+	all := sc.faults()
 	count := map[string]int{}
 	begin := time.Now()
 	for i, x := range all {
-		due := begin.Add(r.workload.spread * time.Duration(i) / time.Duration(len(all)))
+		due := begin.Add(sc.workload.spread * time.Duration(i) / time.Duration(len(all)))
 		time.Sleep(time.Until(due))
-		time.Sleep(time.Duration(r.rng.IntN(500)) * time.Millisecond)
+		time.Sleep(time.Duration(sc.rng.IntN(500)) * time.Millisecond)
 		count[x.name]++
-		x.do(r)
+		x.do(sc)
 	}
-	r.t.Logf("%v", count)
+	sc.t.Logf("%v", count)
 }
 
 // publish sends the whole load and waits for all receipts.
-func (r *scenario) publish(ctx context.Context) error {
-	c, err := quietClient("pulsar://"+r.config.Listen, false)
+func (sc *scenario) publish(ctx context.Context) error {
+	c, err := quietClient("pulsar://"+sc.config.Listen, false)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	var wg sync.WaitGroup
-	errs := make(chan error, r.workload.topics)
-	for i := range r.workload.topics {
+	errs := make(chan error, sc.workload.topics)
+	for i := range sc.workload.topics {
 		wg.Go(func() {
-			l := load{topic: r.topic(i), count: r.count(), batched: i%2 == 1, seed: r.seed + uint64(i), spread: r.workload.spread}
+			l := load{topic: sc.topic(i), count: sc.count(), batched: i%2 == 1, seed: sc.seed + uint64(i), spread: sc.workload.spread}
 			errs <- l.run(ctx, c)
 		})
 	}
 	wg.Wait()
-	for range r.workload.topics {
+	for range sc.workload.topics {
 		if err := <-errs; err != nil {
 			return err
 		}
@@ -236,52 +236,52 @@ func (r *scenario) publish(ctx context.Context) error {
 	return nil
 }
 
-func (r *scenario) shape(i int) string { return r.shapes[i%len(r.shapes)] }
+func (sc *scenario) shape(i int) string { return sc.shapes[i%len(sc.shapes)] }
 
-func (r *scenario) topic(i int) string { return fmt.Sprintf("%s-%d", r.shape(i), i) }
+func (sc *scenario) topic(i int) string { return fmt.Sprintf("%s-%d", sc.shape(i), i) }
 
-func (r *scenario) target(i int) string { return "edge-under-test-" + r.stamp + "-" + r.topic(i) }
+func (sc *scenario) target(i int) string { return "edge-under-test-" + sc.stamp + "-" + sc.topic(i) }
 
-func (r *scenario) count() int { return r.workload.messages / r.workload.topics }
+func (sc *scenario) count() int { return sc.workload.messages / sc.workload.topics }
 
 // run executes the scenario and compares the cloud and local topics with what was published.
-func (r *scenario) run() (cloud, local comparison) {
-	ctx, cancel := context.WithTimeout(context.Background(), r.workload.limit)
+func (sc *scenario) run() (cloud, local comparison) {
+	ctx, cancel := context.WithTimeout(context.Background(), sc.workload.limit)
 	defer cancel()
-	r.subscribeAll(ctx)
-	r.startBroker()
+	sc.subscribeAll(ctx)
+	sc.startBroker()
 	published := make(chan error, 1)
 	begin := time.Now()
-	go func() { published <- r.publish(ctx) }()
-	r.injectFaults()
+	go func() { published <- sc.publish(ctx) }()
+	sc.injectFaults()
 	if err := <-published; err != nil {
-		r.t.Fatal(err)
+		sc.t.Fatal(err)
 	}
-	r.t.Logf("published %d messages in %v with %d broker starts", r.count()*r.workload.topics, time.Since(begin).Round(time.Second), r.starts)
-	cloud = r.compareAll(ctx, r.cloud.url, r.target)
-	local = r.compareAll(ctx, "pulsar://"+r.config.Listen, r.topic)
-	r.t.Logf("cloud: %v; local: %v; after %v", &cloud, &local, time.Since(begin).Round(time.Second))
-	if err := r.broker.stop(); err != nil {
-		r.t.Errorf("the broker did not stop cleanly: %v", err)
+	sc.t.Logf("published %d messages in %v with %d broker starts", sc.count()*sc.workload.topics, time.Since(begin).Round(time.Second), sc.starts)
+	cloud = sc.compareAll(ctx, sc.cloud.url, sc.target)
+	local = sc.compareAll(ctx, "pulsar://"+sc.config.Listen, sc.topic)
+	sc.t.Logf("cloud: %v; local: %v; after %v", &cloud, &local, time.Since(begin).Round(time.Second))
+	if err := sc.broker.stop(); err != nil {
+		sc.t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 	return cloud, local
 }
 
 // subscribeAll subscribes to every cloud topic, because Pulsar discards messages without a
 // subscription.
-func (r *scenario) subscribeAll(ctx context.Context) {
-	c, err := quietClient(r.cloud.url, true)
+func (sc *scenario) subscribeAll(ctx context.Context) {
+	c, err := quietClient(sc.cloud.url, true)
 	if err != nil {
-		r.t.Fatal(err)
+		sc.t.Fatal(err)
 	}
 	defer c.Close()
-	for i := range r.workload.topics {
-		if r.shape(i) == partitioned {
-			setPartitions(r.t, http.MethodPut, r.target(i), 3)
+	for i := range sc.workload.topics {
+		if sc.shape(i) == partitioned {
+			setPartitions(sc.t, http.MethodPut, sc.target(i), 3)
 		}
 		err := retry(ctx, func() error {
 			held, err := c.Subscribe(pulsar.ConsumerOptions{
-				Topic: r.target(i), SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+				Topic: sc.target(i), SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 			})
 			if err == nil {
 				held.Close()
@@ -289,42 +289,42 @@ func (r *scenario) subscribeAll(ctx context.Context) {
 			return err
 		})
 		if err != nil {
-			r.t.Fatal(err)
+			sc.t.Fatal(err)
 		}
 	}
 }
 
-func (r *scenario) compareAll(ctx context.Context, service string, topic func(int) string) comparison {
+func (sc *scenario) compareAll(ctx context.Context, service string, topic func(int) string) comparison {
 	c, err := quietClient(service, true)
 	if err != nil {
-		r.t.Fatal(err)
+		sc.t.Fatal(err)
 	}
 	defer c.Close()
 	var sum comparison
-	for i := range r.workload.topics {
-		t, err := compare(ctx, c, topic(i), r.topic(i), r.count())
+	for i := range sc.workload.topics {
+		res, err := compare(ctx, c, topic(i), sc.topic(i), sc.count())
 		if err != nil {
-			r.t.Fatal(err)
+			sc.t.Fatal(err)
 		}
-		sum.add(t)
+		sum.add(res)
 	}
 	return sum
 }
 
 // showLog prints the notable lines and the end of the broker's log.
-func (r *scenario) showLog() {
-	b, err := os.ReadFile(r.log.Name())
+func (sc *scenario) showLog() {
+	b, err := os.ReadFile(sc.log.Name())
 	if err != nil {
 		return
 	}
 	for line := range strings.Lines(string(b)) {
 		for _, word := range []string{"level=ERROR", "local < remote", "dead-lettered", "moved back", "failed to", "damaged", "panic"} {
 			if strings.Contains(line, word) {
-				r.t.Log(strings.TrimSpace(line))
+				sc.t.Log(strings.TrimSpace(line))
 			}
 		}
 	}
-	r.t.Logf("end of the broker's log:\n%s", b[max(0, len(b)-20_000):])
+	sc.t.Logf("end of the broker's log:\n%s", b[max(0, len(b)-20_000):])
 }
 
 // Every acknowledged message reaches the cloud once, in order and unchanged, despite failures of
@@ -334,31 +334,31 @@ func TestCloud(t *testing.T) {
 	pulsar := findPulsar(t)
 	full, control := workloads()
 	t.Run("once in order", func(t *testing.T) {
-		r := newScenario(t, pulsar, full, false)
-		if cloud, local := r.run(); !cloud.clean() || !local.clean() {
-			r.showLog()
+		sc := newScenario(t, pulsar, full, false)
+		if cloud, local := sc.run(); !cloud.clean() || !local.clean() {
+			sc.showLog()
 			t.Errorf("cloud: %v; local: %v", &cloud, &local)
 		}
 	})
 	t.Run("at least once without deduplication", func(t *testing.T) {
-		r := newScenario(t, pulsar, control, false)
-		r.shapes = []string{plain}
-		r.subscribeAll(t.Context())
-		for i := range r.workload.topics {
-			pulsar.deduplicate(t, r.target(i), 0, false)
+		sc := newScenario(t, pulsar, control, false)
+		sc.shapes = []string{plain}
+		sc.subscribeAll(t.Context())
+		for i := range sc.workload.topics {
+			pulsar.deduplicate(t, sc.target(i), 0, false)
 		}
-		cloud, local := r.run()
+		cloud, local := sc.run()
 		// The messages in flight, plus those confirmed since the singles watermark was last synced.
 		window := 2 * DefaultOptions().WindowMessages
 		t.Logf("at most %d messages were resent at once", cloud.repeat)
 		if cloud.duplicated = 0; !cloud.clean() || !local.clean() || cloud.repeat > window {
-			r.showLog()
+			sc.showLog()
 			t.Errorf("want none lost or out of order, and at most %d resent", window)
 		}
 	})
 	t.Run("missing plan is caught", func(t *testing.T) {
-		r := newScenario(t, pulsar, control, true)
-		cloud, local := r.run()
+		sc := newScenario(t, pulsar, control, true)
+		cloud, local := sc.run()
 		if !local.clean() {
 			t.Errorf("local: %v", &local)
 		}
@@ -372,20 +372,20 @@ func TestCloud(t *testing.T) {
 // despite kills and connection resets.
 func TestCloudChunks(t *testing.T) {
 	cloud := findPulsar(t)
-	r := newScenario(t, cloud, workload{topics: 1, messages: 6_000, spread: 15 * time.Second, limit: 2 * time.Minute}, false)
-	ctx, cancel := context.WithTimeout(t.Context(), r.workload.limit)
+	sc := newScenario(t, cloud, workload{topics: 1, messages: 6_000, spread: 15 * time.Second, limit: 2 * time.Minute}, false)
+	ctx, cancel := context.WithTimeout(t.Context(), sc.workload.limit)
 	defer cancel()
-	r.subscribeAll(ctx)
-	r.startBroker()
+	sc.subscribeAll(ctx)
+	sc.startBroker()
 	const pictures = 60
 	picture := func(i int) []byte {
 		return bytes.Repeat(fmt.Appendf(nil, "picture %d ", i), 5_000+i)
 	}
 	done := make(chan error, 2)
-	go func() { done <- r.publish(ctx) }()
+	go func() { done <- sc.publish(ctx) }()
 	go func() {
 		done <- func() error {
-			c, err := quietClient("pulsar://"+r.config.Listen, false)
+			c, err := quietClient("pulsar://"+sc.config.Listen, false)
 			if err != nil {
 				return err
 			}
@@ -393,7 +393,7 @@ func TestCloudChunks(t *testing.T) {
 			var p pulsar.Producer
 			err = retry(ctx, func() (err error) {
 				p, err = c.CreateProducer(pulsar.ProducerOptions{
-					Topic: r.topic(0), Name: "camera", SendTimeout: -1, DisableBatching: true, EnableChunking: true, ChunkMaxMessageSize: 20_000,
+					Topic: sc.topic(0), Name: "camera", SendTimeout: -1, DisableBatching: true, EnableChunking: true, ChunkMaxMessageSize: 20_000,
 				})
 				return err
 			})
@@ -411,9 +411,9 @@ func TestCloudChunks(t *testing.T) {
 		}()
 	}()
 	for range 6 {
-		r.cut(wiretest.Reset)
-		r.kill()
-		r.startBroker()
+		sc.cut(wiretest.Reset)
+		sc.kill()
+		sc.startBroker()
 	}
 	for range 2 {
 		if err := <-done; err != nil {
@@ -425,16 +425,16 @@ func TestCloudChunks(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	held, err := c.Subscribe(pulsar.ConsumerOptions{Topic: r.target(0), SubscriptionName: "hold"})
+	held, err := c.Subscribe(pulsar.ConsumerOptions{Topic: sc.target(0), SubscriptionName: "hold"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer held.Close()
 	seen := map[string]int{}
-	for len(seen) < pictures+r.count() {
+	for len(seen) < pictures+sc.count() {
 		m, err := held.Receive(ctx)
 		if err != nil {
-			t.Fatalf("after %d of %d messages: %v", len(seen), pictures+r.count(), err)
+			t.Fatalf("after %d of %d messages: %v", len(seen), pictures+sc.count(), err)
 		}
 		name := m.Properties()["n"]
 		if text, ok := m.Properties()["picture"]; ok {
@@ -448,7 +448,7 @@ func TestCloudChunks(t *testing.T) {
 			t.Errorf("%s arrived %d times, want once", name, seen[name])
 		}
 	}
-	if err := r.broker.stop(); err != nil {
+	if err := sc.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 }
@@ -461,30 +461,30 @@ type gapAudit struct {
 	both, records         int
 }
 
-func (b *gapAudit) addMessage(i int) {
+func (a *gapAudit) addMessage(i int) {
 	switch {
-	case b.delivered[i]:
-		b.duplicated++
-	case i < b.last:
-		b.reordered++
-	case !b.reported[i]:
-		b.unaccounted--
+	case a.delivered[i]:
+		a.duplicated++
+	case i < a.last:
+		a.reordered++
+	case !a.reported[i]:
+		a.unaccounted--
 	default:
-		b.both++
+		a.both++
 	}
-	b.delivered[i], b.last = true, max(b.last, i)
+	a.delivered[i], a.last = true, max(a.last, i)
 }
 
-func (b *gapAudit) addRecord(g *gapRecord) {
-	b.records++
+func (a *gapAudit) addRecord(g *gapRecord) {
+	a.records++
 	for i := g.From; i <= g.To; i++ {
 		switch {
-		case b.delivered[i]:
-			b.both++
-		case !b.reported[i]:
-			b.unaccounted--
+		case a.delivered[i]:
+			a.both++
+		case !a.reported[i]:
+			a.unaccounted--
 		}
-		b.reported[i] = true
+		a.reported[i] = true
 	}
 }
 
@@ -492,9 +492,9 @@ func (b *gapAudit) addRecord(g *gapRecord) {
 // message is either delivered once and in order, or reported in a gap record.
 func TestCloudGaps(t *testing.T) {
 	cloud := findPulsar(t)
-	r := newScenario(t, cloud, workload{topics: 1, messages: 30_000, spread: 30 * time.Second, limit: 3 * time.Minute}, false)
-	r.config.Quota = 2 << 20
-	ctx, cancel := context.WithTimeout(t.Context(), r.workload.limit)
+	sc := newScenario(t, cloud, workload{topics: 1, messages: 30_000, spread: 30 * time.Second, limit: 3 * time.Minute}, false)
+	sc.config.Quota = 2 << 20
+	ctx, cancel := context.WithTimeout(t.Context(), sc.workload.limit)
 	defer cancel()
 	c, err := quietClient(cloud.url, true)
 	if err != nil {
@@ -502,49 +502,49 @@ func TestCloudGaps(t *testing.T) {
 	}
 	defer c.Close()
 	inbox := make(chan pulsar.ConsumerMessage, 100)
-	for _, topic := range []string{r.target(0), gapTopic} {
+	for _, topic := range []string{sc.target(0), gapTopic} {
 		s, err := c.Subscribe(pulsar.ConsumerOptions{
-			Topic: topic, SubscriptionName: "books-" + r.stamp, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, MessageChannel: inbox,
+			Topic: topic, SubscriptionName: "books-" + sc.stamp, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, MessageChannel: inbox,
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer s.Close()
 	}
-	r.startBroker()
+	sc.startBroker()
 	published := make(chan error, 1)
-	go func() { published <- r.publish(ctx) }()
+	go func() { published <- sc.publish(ctx) }()
 	for range 12 {
-		r.cut(wiretest.Refuse) // down for up to 4s, then briefly up
-		time.Sleep(time.Duration(r.rng.IntN(400)) * time.Millisecond)
-		r.kill()
-		r.startBroker()
+		sc.cut(wiretest.Refuse) // down for up to 4s, then briefly up
+		time.Sleep(time.Duration(sc.rng.IntN(400)) * time.Millisecond)
+		sc.kill()
+		sc.startBroker()
 	}
 	if err := <-published; err != nil {
 		t.Fatal(err)
 	}
-	n := r.count()
+	n := sc.count()
 	lost := -1
-	b := gapAudit{delivered: make([]bool, n), reported: make([]bool, n), last: -1, unaccounted: n}
-	for b.unaccounted > 0 && ctx.Err() == nil {
+	a := gapAudit{delivered: make([]bool, n), reported: make([]bool, n), last: -1, unaccounted: n}
+	for a.unaccounted > 0 && ctx.Err() == nil {
 		select {
 		case m := <-inbox:
 			var g gapRecord
 			if i, err := strconv.Atoi(m.Properties()["n"]); err == nil {
-				b.addMessage(i)
+				a.addMessage(i)
 				if _, at, _ := strings.Cut(m.Properties()["wayside"], ":"); at != strconv.Itoa(i) && lost < 0 {
 					lost = i
 					t.Errorf("message %d has index %s: an earlier acknowledged message was not stored", i, at)
 				}
-			} else if json.Unmarshal(m.Payload(), &g) == nil && g.Target == "persistent://public/default/"+r.target(0) {
-				b.addRecord(&g)
+			} else if json.Unmarshal(m.Payload(), &g) == nil && g.Target == "persistent://public/default/"+sc.target(0) {
+				a.addRecord(&g)
 			}
 			_ = m.Ack(m)
 		case <-ctx.Done():
 		}
 	}
 	for i, from := 0, -1; i <= n; i++ {
-		missing := i < n && !b.delivered[i] && !b.reported[i]
+		missing := i < n && !a.delivered[i] && !a.reported[i]
 		if missing && from < 0 {
 			from = i
 		} else if !missing && from >= 0 {
@@ -553,12 +553,12 @@ func TestCloudGaps(t *testing.T) {
 		}
 	}
 	t.Logf("of %d messages, %d are unaccounted for, %d duplicated, %d out of order, %d both delivered and reported; %d records, %d broker starts",
-		n, b.unaccounted, b.duplicated, b.reordered, b.both, b.records, r.starts)
-	if b.unaccounted+b.duplicated+b.reordered > 0 || b.records == 0 {
-		r.showLog()
+		n, a.unaccounted, a.duplicated, a.reordered, a.both, a.records, sc.starts)
+	if a.unaccounted+a.duplicated+a.reordered > 0 || a.records == 0 {
+		sc.showLog()
 		t.Error("want no unaccounted, duplicated or reordered messages, and at least one gap record")
 	}
-	if err := r.broker.stop(); err != nil {
+	if err := sc.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
 }
@@ -582,18 +582,18 @@ func TestCloudDeadLetters(t *testing.T) {
 	}}
 	o := child.options()
 	o.ReceiptTimeout = 3 * time.Second
-	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
-	l.publish("plain", 0, 3)
-	l.put("plain", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, bytes.Repeat([]byte("x"), 2<<20))
-	at, err := l.broker.Schemas().Register(l.context(), l.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
+	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
+	fx.publish("plain", 0, 3)
+	fx.put("plain", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, bytes.Repeat([]byte("x"), 2<<20))
+	at, err := fx.broker.Schemas().Register(fx.context(), fx.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	version := binary.BigEndian.AppendUint64(nil, uint64(at))
-	l.put("shaped", &pulsarpb.MessageMetadata{PartitionKey: proto.String("k"), EventTime: proto.Uint64(1234567890123), SchemaVersion: version,
+	fx.put("shaped", &pulsarpb.MessageMetadata{PartitionKey: proto.String("k"), EventTime: proto.Uint64(1234567890123), SchemaVersion: version,
 		Properties: []*pulsarpb.KeyValue{local.Property("unit", "C")}}, edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
-	l.drained()
-	page := l.list(api.DeadLetterQuery{})
+	fx.drained()
+	page := fx.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 {
 		t.Fatalf("dead letters are %+v, want 2", page)
 	}
@@ -603,7 +603,7 @@ func TestCloudDeadLetters(t *testing.T) {
 	}
 	t.Logf("%s: %s, %s: %s", large.ID, large.Reason, odd.ID, odd.Reason)
 	retry := func(id string) (bool, error) {
-		_, linkDown, err := l.up.RetryDeadLetter(l.context(), "", id)
+		_, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", id)
 		return linkDown, err
 	}
 	if _, err := retry(large.ID); err == nil || err.Error() != "the message exceeds the cloud's size limit" {
@@ -630,27 +630,27 @@ func TestCloudDeadLetters(t *testing.T) {
 	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" || all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
 		t.Fatalf("got %d messages: %+v", len(all), all)
 	}
-	if got := all[0].Properties(); len(got) != 2 || got["unit"] != "C" || got["wayside"] != l.topic("shaped").IncarnationID()+":0" {
+	if got := all[0].Properties(); len(got) != 2 || got["unit"] != "C" || got["wayside"] != fx.topic("shaped").IncarnationID()+":0" {
 		t.Errorf("properties %v", got)
 	}
 
 	// Add three dead letters. Retry the last one first, and the first one twice, as after a crash
 	// between its receipt and its local acknowledgement.
 	for _, i := range []int{7, 8, 9} {
-		l.put("wayside.dlq", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
+		fx.put("wayside.dlq", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
 			local.Property("wayside.dlq.topic", "persistent://public/default/plain"), local.Property("wayside.dlq.target", "persistent://public/default/"+target),
 			local.Property("wayside.dlq.index", fmt.Sprint(i)), local.Property("wayside.dlq.reason", "by hand"), local.Property("wayside.dlq.route", "plain"),
 		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
 	}
-	ids := idsOf(l.list(api.DeadLetterQuery{Reason: "by hand"}))
+	ids := idsOf(fx.list(api.DeadLetterQuery{Reason: "by hand"}))
 	if _, err := retry(ids[2]); err != nil {
 		t.Fatal(err)
 	}
-	e, err := l.up.deadLetters.Load(l.context(), "", ids[0])
+	e, err := fx.up.deadLetters.Load(fx.context(), "", ids[0])
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := l.up.resend(l.context(), e); err != nil {
+	if _, err := fx.up.resend(fx.context(), e); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := retry(ids[0]); err != nil {
@@ -666,8 +666,8 @@ func TestCloudDeadLetters(t *testing.T) {
 		t.Errorf("without a link: %v, %v", linkDown, err)
 	}
 	mode(wiretest.Pass)
-	if len(l.list(api.DeadLetterQuery{Reason: "by hand"}).Messages) != 1 {
-		t.Errorf("dead letters: %+v", l.list(api.DeadLetterQuery{}))
+	if len(fx.list(api.DeadLetterQuery{Reason: "by hand"}).Messages) != 1 {
+		t.Errorf("dead letters: %+v", fx.list(api.DeadLetterQuery{}))
 	}
 	end := time.Now().Add(time.Minute)
 	for err = errNotYet; err != nil && time.Now().Before(end); {
@@ -683,14 +683,14 @@ func TestCloudDeadLetters(t *testing.T) {
 	if text := strings.Join(got, " "); text != "0 1 2 9 7 8" {
 		t.Errorf("the cloud has %s", text)
 	}
-	if left := l.list(api.DeadLetterQuery{}); len(left.Messages) != 1 || left.Messages[0].ID != large.ID {
+	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 1 || left.Messages[0].ID != large.ID {
 		t.Errorf("remaining dead letters: %+v", left)
 	}
 }
 
 // newCloudFixture forwards in-a to a new topic of the real Pulsar at url, and returns that topic's
 // name.
-func newCloudFixture(t *testing.T, url string) (r *fixture, target string) {
+func newCloudFixture(t *testing.T, url string) (fx *fixture, target string) {
 	target = fmt.Sprint("link-", time.Now().UnixNano())
 	return newFixture(t, func(o *Options) {
 		o.URL, o.Routes = url, []Route{{From: "in-a", To: target}}
@@ -748,12 +748,12 @@ func TestCloudPartitionCounts(t *testing.T) {
 	const missing = -1
 	for _, c := range []struct{ local, cloud int }{{3, missing}, {3, 0}, {3, 1}, {3, 2}, {3, 3}, {2, 4}, {0, 1}, {0, 2}} {
 		t.Run(fmt.Sprintf("%d to %d", c.local, c.cloud), func(t *testing.T) {
-			r, target := newCloudFixture(t, url)
+			fx, target := newCloudFixture(t, url)
 			switch c.cloud {
 			case missing:
-				r.publishToPartitions(c.local, 0, c.local)
+				fx.publishToPartitions(c.local, 0, c.local)
 				for k := range c.local {
-					r.status(sourceTopic(c.local, k), func(s TopicStatus) bool { return s.Sent == 1 })
+					fx.status(sourceTopic(c.local, k), func(s TopicStatus) bool { return s.Sent == 1 })
 				}
 				if stats := new(realPulsar).admin(t, http.MethodGet, target+"/stats", ""); !strings.Contains(stats, `"msgInCounter":3,`) {
 					t.Errorf("the cloud topic has not received 3 messages: %s", stats)
@@ -764,7 +764,7 @@ func TestCloudPartitionCounts(t *testing.T) {
 				setPartitions(t, http.MethodPut, target, c.cloud)
 			}
 			consumer := subscribeInCloud(t, target)
-			r.publishToPartitions(c.local, 0, 60)
+			fx.publishToPartitions(c.local, 0, 60)
 			receiveInOrder(t, consumer, c.local, 60)
 		})
 	}
@@ -773,9 +773,9 @@ func TestCloudPartitionCounts(t *testing.T) {
 func TestCloudBehindDeadHost(t *testing.T) {
 	live := strings.TrimPrefix(realPulsarURL(t), "pulsar://")
 	for _, hosts := range []string{deadHost + "," + live, live + "," + deadHost} {
-		r, target := newCloudFixture(t, "pulsar://"+hosts)
+		fx, target := newCloudFixture(t, "pulsar://"+hosts)
 		consumer := subscribeInCloud(t, target)
-		r.publishToPartitions(0, 0, 10)
+		fx.publishToPartitions(0, 0, 10)
 		receiveInOrder(t, consumer, 0, 10)
 	}
 }

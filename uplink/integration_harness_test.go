@@ -285,24 +285,24 @@ func startChild(c childConfig, out *os.File) (*child, error) {
 	if _, err := io.ReadFull(stdout, make([]byte, len("ready\n"))); err != nil {
 		return nil, fmt.Errorf("child did not come up: %w", errors.Join(err, cmd.Wait()))
 	}
-	k := &child{cmd: cmd, stdin: stdin, ended: make(chan error, 1)}
-	go func() { k.ended <- cmd.Wait() }()
-	return k, nil
+	proc := &child{cmd: cmd, stdin: stdin, ended: make(chan error, 1)}
+	go func() { proc.ended <- cmd.Wait() }()
+	return proc, nil
 }
 
 // kill terminates the broker with SIGKILL.
-func (k *child) kill() error {
-	if err := k.cmd.Process.Kill(); err != nil {
+func (proc *child) kill() error {
+	if err := proc.cmd.Process.Kill(); err != nil {
 		return err
 	}
-	<-k.ended
+	<-proc.ended
 	return nil
 }
 
 // stop shuts the broker down cleanly.
-func (k *child) stop() error {
-	k.stdin.Close()
-	return <-k.ended
+func (proc *child) stop() error {
+	proc.stdin.Close()
+	return <-proc.ended
 }
 
 // planlessStore loses the open segments of every plan that it loads. The tests must notice that.
@@ -464,43 +464,43 @@ type comparison struct {
 	first                                         string // first problem found
 }
 
-func (t *comparison) addProblem(format string, args ...any) {
-	if t.first == "" {
-		t.first = fmt.Sprintf(format, args...)
+func (res *comparison) addProblem(format string, args ...any) {
+	if res.first == "" {
+		res.first = fmt.Sprintf(format, args...)
 	}
 }
 
-func (t *comparison) add(o comparison) {
-	t.arrived += o.arrived
-	t.shards += o.shards
-	t.lost += o.lost
-	t.duplicated += o.duplicated
-	t.reordered += o.reordered
-	t.changed += o.changed
-	t.repeat = max(t.repeat, o.repeat)
-	if t.first == "" {
-		t.first = o.first
+func (res *comparison) add(o comparison) {
+	res.arrived += o.arrived
+	res.shards += o.shards
+	res.lost += o.lost
+	res.duplicated += o.duplicated
+	res.reordered += o.reordered
+	res.changed += o.changed
+	res.repeat = max(res.repeat, o.repeat)
+	if res.first == "" {
+		res.first = o.first
 	}
 }
 
-func (t *comparison) clean() bool { return t.lost+t.duplicated+t.reordered+t.changed == 0 }
+func (res *comparison) clean() bool { return res.lost+res.duplicated+res.reordered+res.changed == 0 }
 
-func (t *comparison) String() string {
+func (res *comparison) String() string {
 	return fmt.Sprintf("%d arrived on %d shards, %d lost, %d duplicated, %d out of order, %d changed %s",
-		t.arrived, t.shards, t.lost, t.duplicated, t.reordered, t.changed, t.first)
+		res.arrived, res.shards, res.lost, res.duplicated, res.reordered, res.changed, res.first)
 }
 
 // compare reads a topic from the beginning up to the last of count numbered messages, and compares
 // each with what was published to the topic called name. It ignores the uplink's properties.
 func compare(ctx context.Context, c pulsar.Client, topic, name string, count int) (comparison, error) {
-	var t comparison
+	var res comparison
 	var r pulsar.Reader
 	err := retry(ctx, func() (err error) {
 		r, err = c.CreateReader(pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.EarliestMessageID()})
 		return err
 	})
 	if err != nil {
-		return t, err
+		return res, err
 	}
 	defer r.Close()
 	seen := make([]int, count)
@@ -511,43 +511,43 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 		m, err := r.Next(wait)
 		cancel()
 		if err != nil {
-			t.addProblem("%s: no message after %d: %v", topic, last, err)
+			res.addProblem("%s: no message after %d: %v", topic, last, err)
 			break
 		}
 		i := -1
 		if _, err := fmt.Sscan(m.Properties()["n"], &i); err != nil || i < 0 || i >= count {
-			return t, fmt.Errorf("%s: message without a number: %v", topic, m.Properties())
+			return res, fmt.Errorf("%s: message without a number: %v", topic, m.Properties())
 		}
-		t.arrived++
+		res.arrived++
 		if seen[i]++; seen[i] == 1 {
 			distinct++
 		}
 		line := fmt.Sprint(m.ID().PartitionIdx(), " ", m.Properties()["wayside.lane"])
 		if before, ok := lines[line]; seen[i] > 1 {
-			t.repeat = max(t.repeat, before-i+1)
+			res.repeat = max(res.repeat, before-i+1)
 		} else if ok && i <= before {
-			t.reordered++
-			t.addProblem("%s: %d arrived after %d", topic, i, before)
+			res.reordered++
+			res.addProblem("%s: %d arrived after %d", topic, i, before)
 		}
 		lines[line] = max(lines[line], i)
 		last = max(last, i)
 		if err := differs(m, numbered{name, i}.message()); err != nil {
-			t.changed++
-			t.addProblem("%s: message %d: %v", topic, i, err)
+			res.changed++
+			res.addProblem("%s: message %d: %v", topic, i, err)
 		}
 	}
-	t.shards = len(lines)
+	res.shards = len(lines)
 	for i, n := range seen {
 		switch {
 		case n == 0:
-			t.lost++
-			t.addProblem("%s: %d is lost", topic, i)
+			res.lost++
+			res.addProblem("%s: %d is lost", topic, i)
 		case n > 1:
-			t.duplicated += n - 1
-			t.addProblem("%s: %d arrived %d times", topic, i, n)
+			res.duplicated += n - 1
+			res.addProblem("%s: %d arrived %d times", topic, i, n)
 		}
 	}
-	return t, nil
+	return res, nil
 }
 
 func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {

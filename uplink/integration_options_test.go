@@ -240,15 +240,15 @@ func TestCloudLogin(t *testing.T) {
 		"by-issuer":      {OAuth2: &OAuth2{Key: func() ([]byte, error) { return is.key("x"), nil }}},
 	} {
 		t.Run(role, func(t *testing.T) {
-			r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-			r.start(options(a))
-			defer r.stop()
-			r.publish("in-a", 0, 3)
-			if st := r.status("in-a", inState(api.Refused)); !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
+			fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+			fx.start(options(a))
+			defer fx.stop()
+			fx.publish("in-a", 0, 3)
+			if st := fx.status("in-a", inState(api.Refused)); !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
 				t.Errorf("%+v", st)
 			}
 			grant(t, "public/default", role)
-			if st := r.awaitDrained("in-a"); st.Sent != 3 {
+			if st := fx.awaitDrained("in-a"); st.Sent != 3 {
 				t.Errorf("%+v", st)
 			}
 		})
@@ -342,16 +342,16 @@ func TestCloudReload(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	child := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: routes(0), Messages: 50, Bytes: 32 << 10}
 	const each, reloads = 3_000, 20
-	l := newDiskFixture(t, dir, child.options())
+	fx := newDiskFixture(t, dir, child.options())
 	sent := 0
 	part := func(n int) { // alternates single messages and batches of ten
 		for _, topic := range []string{"moving", "dressed", "still"} {
 			if sent/n%2 == 0 {
-				l.publish(topic, sent, sent+n)
+				fx.publish(topic, sent, sent+n)
 				continue
 			}
 			for i := sent; i < sent+n; i += 10 {
-				l.batch(topic, i, i+10)
+				fx.batch(topic, i, i+10)
 			}
 		}
 		sent += n
@@ -370,7 +370,7 @@ func TestCloudReload(t *testing.T) {
 			for range 1 + rng.IntN(parts/(reloads/2)) {
 				<-published
 			}
-			if err := l.up.Reload(routes(i), 0); err != nil {
+			if err := fx.up.Reload(routes(i), 0); err != nil {
 				t.Error(err)
 			}
 		}
@@ -378,28 +378,28 @@ func TestCloudReload(t *testing.T) {
 		}
 	}
 	half(1, 1+reloads/2)
-	if err := l.up.Pause(l.context(), ""); err != nil {
+	if err := fx.up.Pause(fx.context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	l.close()
+	fx.close()
 	child.Routes = routes(reloads / 2)
-	l = newDiskFixture(t, dir, child.options())
+	fx = newDiskFixture(t, dir, child.options())
 	before := len(readAll(t, c, targets[3]))
 	half(1+reloads/2, 1+reloads)
 	if now := len(readAll(t, c, targets[3])); now != before {
 		t.Errorf("%d messages arrived while paused, want 0", now-before)
 	}
-	if err := l.up.Resume(l.context(), ""); err != nil {
+	if err := fx.up.Resume(fx.context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	l.drained()
+	fx.drained()
 	for i := range 3 { // reload a few more times while forwarding
 		part(each / 60)
-		if err := l.up.Reload(routes(i), 0); err != nil {
+		if err := fx.up.Reload(routes(i), 0); err != nil {
 			t.Error(err)
 		}
 	}
-	l.drained()
+	fx.drained()
 	seen := map[string]map[string]int{}
 	for i, target := range targets {
 		topic := []string{"moving", "moving", "dressed", "still"}[i]
@@ -431,7 +431,7 @@ func TestCloudReload(t *testing.T) {
 			}
 		}
 	}
-	for _, s := range l.up.Status().Topics {
+	for _, s := range fx.up.Status().Topics {
 		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d dead letters", s.Topic, s.Sent, s.Duplicates, s.Conflicts, s.DeadLetters)
 	}
 }

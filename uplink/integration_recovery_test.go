@@ -82,14 +82,14 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		rounds, topics = 100, 4
 	}
-	r := newScenario(t, cloud, workload{topics: topics, messages: 1600 * rounds, spread: time.Duration(rounds) * 1500 * time.Millisecond}, false)
-	r.config.DedupWindow = 1
+	sc := newScenario(t, cloud, workload{topics: topics, messages: 1600 * rounds, spread: time.Duration(rounds) * 1500 * time.Millisecond}, false)
+	sc.config.DedupWindow = 1
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rounds)*10*time.Second)
 	defer cancel()
-	r.subscribeAll(ctx)
-	r.startBroker()
+	sc.subscribeAll(ctx)
+	sc.startBroker()
 	published := make(chan error, 1)
-	go func() { published <- r.publish(ctx) }()
+	go func() { published <- sc.publish(ctx) }()
 	mode := func(m wiretest.Mode) {
 		if err := retry(ctx, func() error { return cloud.proxy.SetMode(m) }); err != nil {
 			t.Error(err)
@@ -98,7 +98,7 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 	// Wait for the first message. Otherwise all rounds could pass during the first backoff, with no
 	// send in doubt.
 	if err := retry(ctx, func() error {
-		if strings.Contains(cloud.admin(t, http.MethodGet, r.target(0)+"/internalStats", ""), `"entriesAddedCounter":0,`) {
+		if strings.Contains(cloud.admin(t, http.MethodGet, sc.target(0)+"/internalStats", ""), `"entriesAddedCounter":0,`) {
 			return errNotYet
 		}
 		return nil
@@ -106,33 +106,33 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range rounds {
-		time.Sleep(time.Duration(r.rng.IntN(500)) * time.Millisecond)
-		if r.rng.IntN(2) == 0 {
-			cloud.proxy.SetRate(20<<10 + r.rng.IntN(100<<10))
+		time.Sleep(time.Duration(sc.rng.IntN(500)) * time.Millisecond)
+		if sc.rng.IntN(2) == 0 {
+			cloud.proxy.SetRate(20<<10 + sc.rng.IntN(100<<10))
 		}
 		mode(wiretest.DropDown)
-		time.Sleep(time.Duration(r.rng.IntN(700)) * time.Millisecond)
+		time.Sleep(time.Duration(sc.rng.IntN(700)) * time.Millisecond)
 		cloud.proxy.ResetAll()
 		mode(wiretest.Refuse)
 		cloud.proxy.SetRate(0)
-		if r.rng.IntN(2) == 0 {
-			r.kill()
-			r.startBroker()
+		if sc.rng.IntN(2) == 0 {
+			sc.kill()
+			sc.startBroker()
 		}
-		for i := range r.workload.topics {
+		for i := range sc.workload.topics {
 			partitions := 0
-			if r.shape(i) == partitioned {
+			if sc.shape(i) == partitioned {
 				partitions = 3
 			}
-			cloud.resetDeduplication(t, r.target(i), partitions)
+			cloud.resetDeduplication(t, sc.target(i), partitions)
 		}
 		mode(wiretest.Pass)
 	}
 	if err := <-published; err != nil {
 		t.Fatal(err)
 	}
-	got := r.compareAll(ctx, cloud.url, r.target)
-	logged, err := os.ReadFile(r.log.Name())
+	got := sc.compareAll(ctx, cloud.url, sc.target)
+	logged, err := os.ReadFile(sc.log.Name())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,10 +141,10 @@ func TestCloudLosesDeduplicationState(t *testing.T) {
 	// If nothing was confirmed before the first cut, the read-back may be inconclusive, which is
 	// logged.
 	if got.lost+got.changed > 0 || !got.clean() && inconclusive == 0 || read+inconclusive == 0 {
-		r.showLog()
+		sc.showLog()
 		t.Error("want a read-back, no loss, and no duplicates unless a read-back was inconclusive")
 	}
-	if err := r.broker.stop(); err != nil {
+	if err := sc.broker.stop(); err != nil {
 		t.Error(err)
 	}
 }
@@ -156,10 +156,10 @@ func TestCloudReadBackWithoutConfirmedMessage(t *testing.T) {
 	p := startFrameProxy(t, proxyAddresses()[0], nil)
 	subscribeTopics(t, cloud.client(t), topic)
 	o := (&childConfig{URL: "pulsar://" + p.Addr(), Messages: 50, Bytes: 32 << 10, DedupWindow: 1, Routes: []Route{{From: "in", To: topic}}}).options()
-	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
+	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	p.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
-	l.publish("in", 0, 100)
-	l.cloudHas(cloud, topic, 1)
+	fx.publish("in", 0, 100)
+	fx.cloudHas(cloud, topic, 1)
 	if err := p.SetMode(wiretest.Refuse); err != nil {
 		t.Fatal(err)
 	}
@@ -169,15 +169,15 @@ func TestCloudReadBackWithoutConfirmedMessage(t *testing.T) {
 	if err := p.SetMode(wiretest.Pass); err != nil {
 		t.Fatal(err)
 	}
-	l.publish("in", 100, 120)
-	l.drained()
+	fx.publish("in", 100, 120)
+	fx.drained()
 	if got, _ := payloads(t, cloud.client(t), topic); got != count(0, 120) {
 		t.Errorf("the cloud has %s", got)
 	}
-	if s := l.up.Status().Topics[0]; s.Repeated > 0 || s.Duplicates == 0 {
+	if s := fx.up.Status().Topics[0]; s.Repeated > 0 || s.Duplicates == 0 {
 		t.Errorf("%+v", s)
 	}
-	l.close()
+	fx.close()
 }
 
 // replace replaces the cloud by an empty one at the same address.
@@ -210,57 +210,57 @@ func TestCloudRecreated(t *testing.T) {
 				subscribeTopics(t, cloud.client(t), topic)
 				config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, DedupWindow: memory,
 					Routes: []Route{{From: "in", To: topic}}}
-				l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), config.options())
-				l.publish("in", 0, 20)
-				l.drained()
+				fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), config.options())
+				fx.publish("in", 0, 20)
+				fx.drained()
 				mode := func(m wiretest.Mode) {
 					if err := cloud.proxy.SetMode(m); err != nil {
 						t.Fatal(err)
 					}
 				}
 				mode(wiretest.DropDown)
-				l.publish("in", 20, 120)
-				l.cloudHas(cloud, topic, 21)
+				fx.publish("in", 20, 120)
+				fx.cloudHas(cloud, topic, 21)
 				cloud.proxy.ResetAll()
 				mode(wiretest.Refuse)
 				remove(topic)
 				subscribeTopics(t, cloud.client(t), topic)
 				mode(wiretest.Pass)
-				l.publish("in", 120, 150)
-				l.drained()
+				fx.publish("in", 120, 150)
+				fx.drained()
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(20, 150) {
 					t.Errorf("topic recreated during an outage has %s", got)
 				}
-				if s := l.up.Status().Topics[0]; s.Repeated == 0 || s.NameConflicts > 0 {
+				if s := fx.up.Status().Topics[0]; s.Repeated == 0 || s.NameConflicts > 0 {
 					t.Errorf("%+v", s)
 				}
 
 				remove(topic)
 				subscribeTopics(t, cloud.client(t), topic)
-				l.publish("in", 150, 300)
-				l.drained()
+				fx.publish("in", 150, 300)
+				fx.drained()
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(150, 300) {
 					t.Errorf("topic recreated with an open producer has %s", got)
 				}
-				l.close()
+				fx.close()
 			})
 		}
 	}
 }
 
 // cloudHas waits until a cloud topic has at least n messages.
-func (l *diskFixture) cloudHas(cloud *realPulsar, topic string, n int) {
-	l.t.Helper()
+func (fx *diskFixture) cloudHas(cloud *realPulsar, topic string, n int) {
+	fx.t.Helper()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
-	c := cloud.client(l.t)
+	c := cloud.client(fx.t)
 	if err := retry(ctx, func() error {
-		if len(readAll(l.t, c, topic)) < n {
+		if len(readAll(fx.t, c, topic)) < n {
 			return errNotYet
 		}
 		return nil
 	}); err != nil {
-		l.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 }
 
@@ -305,30 +305,30 @@ func TestCloudRestoredStore(t *testing.T) {
 	cloud := findPulsar(t)
 	for how, conflicts := range map[string]int64{"image": 1, "backup": 0, "copy": 0} {
 		t.Run(how, func(t *testing.T) {
-			c, topic, dir := cloud.client(t), uniqueName("put-back"), filepath.Join(t.TempDir(), "data")
+			c, topic, dir := cloud.client(t), uniqueName("restored-store"), filepath.Join(t.TempDir(), "data")
 			subscribeTopics(t, c, topic)
 			config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Messages: 50, Bytes: 32 << 10, Routes: []Route{{From: "in", To: topic}}}
-			l := newDiskFixture(t, dir, config.options())
-			l.publish("in", 0, 20)
-			l.drained()
+			fx := newDiskFixture(t, dir, config.options())
+			fx.publish("in", 0, 20)
+			fx.drained()
 			mode := func(m wiretest.Mode) {
 				if err := cloud.proxy.SetMode(m); err != nil {
 					t.Fatal(err)
 				}
 			}
 			mode(wiretest.Reset)
-			l.publish("in", 20, 120)
-			l.close()
+			fx.publish("in", 20, 120)
+			fx.close()
 			image, backup, other := readFiles(t, dir), backUp(t, dir), dir+"-copy"
 			if out, err := exec.Command("cp", "-a", dir, other).CombinedOutput(); err != nil {
 				t.Fatalf("%v: %s", err, out)
 			}
 			mode(wiretest.Pass)
 
-			l = newDiskFixture(t, dir, config.options())
-			l.publish("in", 120, 180)
-			l.drained()
-			l.close()
+			fx = newDiskFixture(t, dir, config.options())
+			fx.publish("in", 120, 180)
+			fx.drained()
+			fx.close()
 
 			switch how {
 			case "image":
@@ -338,17 +338,17 @@ func TestCloudRestoredStore(t *testing.T) {
 			case "copy":
 				dir = other
 			}
-			l = newDiskFixture(t, dir, config.options())
-			l.publish("in", 1000, 1090)
-			l.drained()
+			fx = newDiskFixture(t, dir, config.options())
+			fx.publish("in", 1000, 1090)
+			fx.drained()
 			got, twice := payloads(t, c, topic)
 			if want := count(0, 180) + " " + count(1000, 1090); got != want || len(twice) > 0 {
 				t.Errorf("the cloud has %s; duplicates: %v", got, twice)
 			}
-			if s := l.up.Status().Topics[0]; s.NameConflicts != conflicts || s.Repeated != 0 {
+			if s := fx.up.Status().Topics[0]; s.NameConflicts != conflicts || s.Repeated != 0 {
 				t.Errorf("%+v", s)
 			}
-			l.close()
+			fx.close()
 		})
 	}
 }
@@ -362,9 +362,9 @@ func TestCloudProducerNameConflict(t *testing.T) {
 	config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: []Route{{From: "in", To: topic}}}
 	o := config.options()
 	o.KeepAlive, o.IdleTimeout = 400*time.Millisecond, 100*time.Millisecond
-	l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
-	l.publish("in", 0, 3)
-	l.drained()
+	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
+	fx.publish("in", 0, 3)
+	fx.drained()
 	name := readAll(t, c, topic)[2].ProducerName()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
@@ -376,18 +376,18 @@ func TestCloudProducerNameConflict(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer twin.Close()
-	l.publish("in", 3, 4)
+	fx.publish("in", 3, 4)
 	sequence := int64(4)
 	if _, err := twin.Send(ctx, &pulsar.ProducerMessage{Payload: []byte("of the twin"), SequenceID: &sequence}); err != nil {
 		t.Fatal(err)
 	}
-	l.publish("in", 4, 9)
-	l.drained()
+	fx.publish("in", 4, 9)
+	fx.drained()
 	got, _ := payloads(t, c, topic)
 	if want := "0 1 2 of the twin " + count(3, 9); got != want {
 		t.Errorf("the cloud has %s", got)
 	}
-	if s := l.up.Status().Topics[0]; s.NameConflicts != 1 {
+	if s := fx.up.Status().Topics[0]; s.NameConflicts != 1 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -411,29 +411,29 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			r.From, r.To = "in", topic
 			o := DefaultOptions()
 			o.URL, o.EdgeID, o.Routes = cloud.url, "edge-under-test", []Route{r}
-			l := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
-			if err := l.up.Pause(t.Context(), ""); err != nil {
+			fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
+			if err := fx.up.Pause(t.Context(), ""); err != nil {
 				t.Fatal(err)
 			}
 			large := make([]byte, 25_000)
 			rand.Read(large)
-			l.publish("in", 0, 150)
-			l.put("in", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, large)
-			l.publish("in", 151, 600)
-			if err := l.up.Resume(t.Context(), ""); err != nil {
+			fx.publish("in", 0, 150)
+			fx.put("in", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, large)
+			fx.publish("in", 151, 600)
+			if err := fx.up.Resume(t.Context(), ""); err != nil {
 				t.Fatal(err)
 			}
 			begin := time.Now()
-			l.drained()
+			fx.drained()
 			t.Logf("drained in %v", time.Since(begin).Round(time.Millisecond))
 			if got, _ := payloads(t, c, topic); got != count(0, 150)+" "+count(151, 600) {
 				t.Errorf("the cloud has %s", got)
 			}
 			// Without a reconnect there was no backoff and no receipt timeout to wait for.
-			if s := l.up.Status().Topics[0]; s.DeadLetters != 1 || s.Reconnects+s.Repeated+s.Reordered > 0 {
+			if s := fx.up.Status().Topics[0]; s.DeadLetters != 1 || s.Reconnects+s.Repeated+s.Reordered > 0 {
 				t.Errorf("%+v", s)
 			}
-			l.close()
+			fx.close()
 		})
 	}
 }
@@ -449,24 +449,24 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 			}
 			subscribeTopics(t, c, topic)
 			config := childConfig{URL: cloud.url, Routes: []Route{{From: "other", To: "other"}}}
-			l := newDiskFixture(t, dir, config.options())
-			l.publish("in", 0, 300)
-			l.close()
+			fx := newDiskFixture(t, dir, config.options())
+			fx.publish("in", 0, 300)
+			fx.close()
 			backup := backUp(t, dir)
 			config.Routes = []Route{{From: "in", To: topic}}
 			for _, dir := range []string{dir, backup} {
-				l = newDiskFixture(t, dir, config.options())
+				fx = newDiskFixture(t, dir, config.options())
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				if err := retry(ctx, func() error {
-					if s := l.up.Status().Topics; len(s) != 1 || s[0].Sent+s[0].Duplicates < 300 {
+					if s := fx.up.Status().Topics; len(s) != 1 || s[0].Sent+s[0].Duplicates < 300 {
 						return fmt.Errorf("not drained: %+v", s)
 					}
 					return nil
 				}); err != nil {
 					t.Fatal(err)
 				}
-				l.close()
+				fx.close()
 			}
 			if all := readAll(t, c, topic); len(all) != 300 {
 				t.Errorf("the cloud has %d messages, want 300", len(all))

@@ -39,7 +39,7 @@ type event struct {
 	before     []uint64             // for a receipt: the other indexes of its batch
 	partitions int                  // partition count of the target
 	chunks     *chunkAssembly       // for chunksDeadLettered
-	readback   *plan.ReadbackResult // for readBackDone
+	readback   *plan.ReadBackResult // for readBackDone
 	id         plan.MessageID       // for a receipt: the message ID in the cloud
 	err        error
 }
@@ -61,65 +61,65 @@ type mailbox struct {
 }
 
 // post queues an event, and reports whether the caller must start the goroutine.
-func (b *mailbox) post(e event) (start bool) {
-	b.mu.Lock()
-	b.events = append(b.events, e)
-	return b.signalAndUnlock()
+func (mb *mailbox) post(e event) (start bool) {
+	mb.mu.Lock()
+	mb.events = append(mb.events, e)
+	return mb.signalAndUnlock()
 }
 
 // deliver queues an entry. The caller must call signal after the last one.
-func (b *mailbox) deliver(d *edge.Delivery) {
-	b.mu.Lock()
-	b.deliveries = append(b.deliveries, *d)
-	b.mu.Unlock()
+func (mb *mailbox) deliver(d *edge.Delivery) {
+	mb.mu.Lock()
+	mb.deliveries = append(mb.deliveries, *d)
+	mb.mu.Unlock()
 }
 
 // signal wakes the goroutine, and reports whether the caller must start it.
-func (b *mailbox) signal() (start bool) {
-	b.mu.Lock()
-	return b.signalAndUnlock()
+func (mb *mailbox) signal() (start bool) {
+	mb.mu.Lock()
+	return mb.signalAndUnlock()
 }
 
-// signalAndUnlock is like signal, but requires b.mu to be held and releases it.
-func (b *mailbox) signalAndUnlock() bool {
-	start := !b.running
-	b.running = true
+// signalAndUnlock is like signal, but requires mb.mu to be held and releases it.
+func (mb *mailbox) signalAndUnlock() bool {
+	start := !mb.running
+	mb.running = true
 	select {
-	case b.wake <- struct{}{}:
+	case mb.wake <- struct{}{}:
 	default:
 	}
-	b.mu.Unlock()
+	mb.mu.Unlock()
 	return start
 }
 
 // takeDeliveries removes and returns the entries, and leaves the events.
-func (b *mailbox) takeDeliveries() []edge.Delivery {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	taken := b.deliveries
-	b.deliveries = nil
+func (mb *mailbox) takeDeliveries() []edge.Delivery {
+	mb.mu.Lock()
+	defer mb.mu.Unlock()
+	taken := mb.deliveries
+	mb.deliveries = nil
 	return taken
 }
 
 // take removes and returns the contents. It reuses the slices of spent, which is its previous
 // result or zero.
-func (b *mailbox) take(spent mailboxContents) mailboxContents {
+func (mb *mailbox) take(spent mailboxContents) mailboxContents {
 	clear(spent.events)
 	clear(spent.deliveries)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	m := b.mailboxContents
-	b.mailboxContents = mailboxContents{spent.events[:0], spent.deliveries[:0]}
+	mb.mu.Lock()
+	defer mb.mu.Unlock()
+	m := mb.mailboxContents
+	mb.mailboxContents = mailboxContents{spent.events[:0], spent.deliveries[:0]}
 	return m
 }
 
 // tryIdle marks the goroutine as exited and returns true, unless work or a wakeup is pending.
-func (b *mailbox) tryIdle() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.events) > 0 || len(b.deliveries) > 0 || len(b.wake) > 0 {
+func (mb *mailbox) tryIdle() bool {
+	mb.mu.Lock()
+	defer mb.mu.Unlock()
+	if len(mb.events) > 0 || len(mb.deliveries) > 0 || len(mb.wake) > 0 {
 		return false
 	}
-	b.running, b.mailboxContents = false, mailboxContents{}
+	mb.running, mb.mailboxContents = false, mailboxContents{}
 	return true
 }

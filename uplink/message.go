@@ -64,35 +64,35 @@ type entryRef struct {
 }
 
 func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
-	h := new(entryRef)
-	h.position, h.through, h.publishTime = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
-	h.lease, h.bytes = d.Lease, int64(len(d.Entry.Data))
-	h.receiveTime, h.receiveMono, h.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
+	ref := new(entryRef)
+	ref.position, ref.through, ref.publishTime = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
+	ref.lease, ref.bytes = d.Lease, int64(len(d.Entry.Data))
+	ref.receiveTime, ref.receiveMono, ref.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
 	if r.f.route.Provenance == ProvenanceFull {
-		h.producer = d.Entry.Meta.Producer
+		ref.producer = d.Entry.Meta.Producer
 	}
-	return h
+	return ref
 }
 
 // release releases all memory of the entry.
-func (h *entryRef) release() {
-	h.lease.Release()
-	h.releaseDecoded()
+func (ref *entryRef) release() {
+	ref.lease.Release()
+	ref.releaseDecoded()
 }
 
 // releaseDecoded releases the memory of the decompressed or assembled payload.
-func (h *entryRef) releaseDecoded() {
-	h.decodedLease.Release()
-	if f := h.oversized; f != nil {
+func (ref *entryRef) releaseDecoded() {
+	ref.decodedLease.Release()
+	if f := ref.oversized; f != nil {
 		f.up.oversized.leave(f)
 	}
 }
 
 // merge takes over the memory of o.
-func (h *entryRef) merge(o *entryRef) {
-	h.lease.JoinOrRelease(o.lease)
+func (ref *entryRef) merge(o *entryRef) {
+	ref.lease.JoinOrRelease(o.lease)
 	o.releaseDecoded()
-	h.bytes += o.bytes
+	ref.bytes += o.bytes
 }
 
 // messageOverhead is added to the size of each message, for its wire headers and its place in the
@@ -115,10 +115,10 @@ func (m *message) size() int {
 }
 
 // undecodedItem returns one item that dead-letters the whole entry.
-func (h *entryRef) undecodedItem(e *edge.Entry, reason string) []item {
+func (ref *entryRef) undecodedItem(e *edge.Entry, reason string) []item {
 	kept := *e
-	h.entry = &kept
-	return []item{{First: e.Index, Last: e.LastIndex(), Size: len(e.Data), DeadLetter: reason, Undecoded: true, Msg: message{entry: h}}}
+	ref.entry = &kept
+	return []item{{First: e.Index, Last: e.LastIndex(), Size: len(e.Data), DeadLetter: reason, Undecoded: true, Msg: message{entry: ref}}}
 }
 
 // fill makes it the item of message s of the entry that is being decoded. It works in place
@@ -189,16 +189,16 @@ func (se *sender) properties(it *item) map[string]string {
 		}
 	}
 	if se.f.route.Provenance == ProvenanceFull {
-		h := it.Msg.entry
-		entry := h.position.String()
+		ref := it.Msg.entry
+		entry := ref.position.String()
 		if m.batchIndex >= 0 {
 			entry += ":" + strconv.Itoa(int(m.batchIndex))
 		}
 		m.setProperty(all, "wayside.edge", se.f.up.opts.EdgeID)
 		m.setProperty(all, "wayside.topic", se.f.name.String())
 		m.setProperty(all, "wayside.entry", entry)
-		m.setProperty(all, "wayside.published", strconv.FormatInt(h.publishTime, 10))
-		m.setProperty(all, "wayside.producer", h.producer)
+		m.setProperty(all, "wayside.published", strconv.FormatInt(ref.publishTime, 10))
+		m.setProperty(all, "wayside.producer", ref.producer)
 		m.setProperty(all, "wayside.sequence", strconv.FormatInt(m.sequence, 10))
 	}
 	if m.altered.has(AlteredEventTime) {
@@ -292,19 +292,19 @@ const (
 // alterations is a set of Alteration values.
 type alterations uint16
 
-func (s *alterations) addIf(applies bool, a Alteration) {
+func (set *alterations) addIf(applies bool, a Alteration) {
 	if applies {
-		*s |= 1 << a
+		*set |= 1 << a
 	}
 }
 
-func (s alterations) has(a Alteration) bool { return s&(1<<a) != 0 }
+func (set alterations) has(a Alteration) bool { return set&(1<<a) != 0 }
 
 // String returns the value of alteredProperty.
-func (s alterations) String() string {
+func (set alterations) String() string {
 	var names []string
 	for a := range NumAlterations {
-		if s.has(a) {
+		if set.has(a) {
 			names = append(names, a.String())
 		}
 	}

@@ -25,31 +25,31 @@ import (
 )
 
 // send stores an entry with the metadata that the Pulsar front end derives from its header.
-func (r *fixture) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
-	r.t.Helper()
-	r.put(topic, meta, edge.EntryMetadata{
+func (fx *fixture) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
+	fx.t.Helper()
+	fx.put(topic, meta, edge.EntryMetadata{
 		Messages: meta.GetNumMessagesInBatch(), Batch: meta.NumMessagesInBatch != nil, Encrypted: len(meta.EncryptionKeys) > 0,
 		DeliverAt: meta.GetDeliverAtTime(), Schema: meta.SchemaVersion,
 	}, payload)
 }
 
 // sendZstd is send with a payload that is compressed first.
-func (r *fixture) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
-	r.t.Helper()
+func (fx *fixture) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
+	fx.t.Helper()
 	encoder, err := wire.NewZstdEncoder(256 << 10)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
-	r.send(topic, meta, encoder.EncodeAll(payload, nil))
+	fx.send(topic, meta, encoder.EncodeAll(payload, nil))
 }
 
 // addSchema adds a version to the schema of a topic and returns it as clients encode it.
-func (r *fixture) addSchema(topic string, typ int32, definition string) []byte {
-	r.t.Helper()
-	version, err := r.broker.Schemas().Register(r.context(), r.topic(topic).Name(), edge.Schema{Type: typ, Data: []byte(definition)}, true)
+func (fx *fixture) addSchema(topic string, typ int32, definition string) []byte {
+	fx.t.Helper()
+	version, err := fx.broker.Schemas().Register(fx.context(), fx.topic(topic).Name(), edge.Schema{Type: typ, Data: []byte(definition)}, true)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	return binary.BigEndian.AppendUint64(nil, uint64(version))
 }
@@ -67,10 +67,10 @@ func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy
 
 // newSchemaFixture is newFixture for a broker that accepts every schema.
 func newSchemaFixture(t *testing.T, change func(*Options)) *fixture {
-	r := newFixture(t, change)
-	r.brokerOptions = func(o *broker.Options) { o.SchemaChecker = anySchemas{} }
-	r.restart(r.up.opts)
-	return r
+	fx := newFixture(t, change)
+	fx.brokerOptions = func(o *broker.Options) { o.SchemaChecker = anySchemas{} }
+	fx.restart(fx.up.opts)
+	return fx
 }
 
 // messagesOf returns the messages of entries, in order.
@@ -81,33 +81,33 @@ func messagesOf(frames []fakeEntry) (all []fakeMessage) {
 	return all
 }
 
-func (r *fixture) hasProblem(code string) bool {
-	status := r.up.Status()
+func (fx *fixture) hasProblem(code string) bool {
+	status := fx.up.Status()
 	return slices.ContainsFunc(status.Problems(), func(p edge.Problem) bool { return p.Code == code })
 }
 
 // retryAll sends all dead letters again.
-func (r *fixture) retryAll() {
-	r.t.Helper()
-	for _, m := range r.list(api.DeadLetterQuery{}).Messages {
-		if _, _, err := r.up.RetryDeadLetter(r.context(), "", m.ID); err != nil {
-			r.t.Fatalf("retry of %q: %v", m.Reason, err)
+func (fx *fixture) retryAll() {
+	fx.t.Helper()
+	for _, m := range fx.list(api.DeadLetterQuery{}).Messages {
+		if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", m.ID); err != nil {
+			fx.t.Fatalf("retry of %q: %v", m.Reason, err)
 		}
 	}
 }
 
 func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
-	r := newFixture(t, nil)
-	r.send("in-a", &pulsarpb.MessageMetadata{NullValue: new(true)}, nil)
-	r.send("in-a", &pulsarpb.MessageMetadata{}, nil)
+	fx := newFixture(t, nil)
+	fx.send("in-a", &pulsarpb.MessageMetadata{NullValue: new(true)}, nil)
+	fx.send("in-a", &pulsarpb.MessageMetadata{}, nil)
 	var batch []byte
 	for _, single := range []*pulsarpb.SingleMessageMetadata{{NullValue: new(true)}, {CompactedOut: new(true)}, {}} {
 		batch, _ = wire.AppendSingle(batch, single, nil)
 	}
-	r.send("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3)}, batch)
-	r.awaitDrained("in-a")
+	fx.send("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3)}, batch)
+	fx.awaitDrained("in-a")
 	var got []bool
-	for _, m := range messagesOf(r.cloud.frames(t, "out-a", 4)) {
+	for _, m := range messagesOf(fx.cloud.frames(t, "out-a", 4)) {
 		got = append(got, m.null)
 	}
 	if want := []bool{true, false, true, false}; !slices.Equal(got, want) {
@@ -116,8 +116,8 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 }
 
 func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
-	r := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
-	version := r.addSchema("in-a", 1, "")
+	fx := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
+	version := fx.addSchema("in-a", 1, "")
 	cases := []struct {
 		meta            *pulsarpb.MessageMetadata
 		altered         string
@@ -135,9 +135,9 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 		{&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("wayside", "mine")}}, "reserved-property", "wayside.original.wayside", "mine"},
 	}
 	for _, c := range cases {
-		r.send("in-a", c.meta, []byte("x"))
+		fx.send("in-a", c.meta, []byte("x"))
 	}
-	frames := r.cloud.frames(t, "out-a", len(cases))
+	frames := fx.cloud.frames(t, "out-a", len(cases))
 	for i, m := range messagesOf(frames) {
 		if c := cases[i]; m.properties["wayside.altered"] != c.altered || m.properties[c.property] != c.value {
 			t.Errorf("%v: properties are %v, want the mark %q", c.meta, m.properties, c.altered)
@@ -146,28 +146,28 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 	if frames[0].meta.SchemaVersion == nil {
 		t.Error("the unaltered message lost its schema version")
 	}
-	s := r.awaitDrained("in-a")
-	if s.Altered != int64(len(cases)-1) || s.AlteredBy[AlteredSchemaVersion] != 2 || !r.hasProblem("uplink_messages_altered") {
+	s := fx.awaitDrained("in-a")
+	if s.Altered != int64(len(cases)-1) || s.AlteredBy[AlteredSchemaVersion] != 2 || !fx.hasProblem("uplink_messages_altered") {
 		t.Errorf("status is %+v, want %d altered messages and a health problem", s, len(cases)-1)
 	}
 }
 
 func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
-	r := newFixture(t, nil)
-	r.publish("in-a", 0, 1)
-	r.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}}, []byte("private"))
-	r.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}, NumMessagesInBatch: proto.Int32(2)}, []byte("unreadable batch"))
-	r.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"eu"}}, []byte("1"))
-	if got := r.expect("out-a", 2)[1].meta.ReplicateTo; !slices.Equal(got, []string{"eu"}) {
+	fx := newFixture(t, nil)
+	fx.publish("in-a", 0, 1)
+	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}}, []byte("private"))
+	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}, NumMessagesInBatch: proto.Int32(2)}, []byte("unreadable batch"))
+	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"eu"}}, []byte("1"))
+	if got := fx.expect("out-a", 2)[1].meta.ReplicateTo; !slices.Equal(got, []string{"eu"}) {
 		t.Errorf("replicate_to is %q, want eu", got)
 	}
-	if s := r.awaitDrained("in-a"); s.LocalOnly != 3 || s.DeadLetters != 0 {
+	if s := fx.awaitDrained("in-a"); s.LocalOnly != 3 || s.DeadLetters != 0 {
 		t.Errorf("status is %+v, want 3 local messages", s)
 	}
 }
 
 func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionLZ4 })
+	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionLZ4 })
 	var sent []*pulsarpb.MessageMetadata
 	for i, meta := range []*pulsarpb.MessageMetadata{
 		{UncompressedSize: proto.Uint32(3)},
@@ -177,14 +177,14 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 	} {
 		meta.EncryptionParam = []byte{byte(i)}
 		meta.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte{byte(i)}, Metadata: []*pulsarpb.KeyValue{local.Property("v", "1")}}}
-		r.send("in-a", meta, fmt.Append(nil, "ciphertext", i))
+		fx.send("in-a", meta, fmt.Append(nil, "ciphertext", i))
 		sent = append(sent, meta)
 	}
-	r.publish("in-a", 0, 1)
-	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 {
+	fx.publish("in-a", 0, 1)
+	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
-	frames := r.cloud.frames(t, "out-a", 5)
+	frames := fx.cloud.frames(t, "out-a", 5)
 	if got := texts(frames); got != "ciphertext0 ciphertext1 ciphertext2 ciphertext3 0" {
 		t.Fatalf("the cloud has %q", got)
 	}
@@ -202,41 +202,41 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 }
 
 func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
-	r := newSchemaFixture(t, nil)
-	r.cloud.set(func() { r.cloud.maxMessageSize = 1 << 20 })
+	fx := newSchemaFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.maxMessageSize = 1 << 20 })
 	large := bytes.Repeat([]byte(`{"celsius":21.5},`), 6_200_000/17)
-	r.sendZstd("in-a", &pulsarpb.MessageMetadata{}, large)
-	r.sendZstd("in-a", &pulsarpb.MessageMetadata{SchemaVersion: r.addSchema("in-a", 1, "")}, large[:2<<20])
-	r.publish("in-a", 0, 1)
-	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 || s.AlteredBy[AlteredSchemaVersion] != 1 {
+	fx.sendZstd("in-a", &pulsarpb.MessageMetadata{}, large)
+	fx.sendZstd("in-a", &pulsarpb.MessageMetadata{SchemaVersion: fx.addSchema("in-a", 1, "")}, large[:2<<20])
+	fx.publish("in-a", 0, 1)
+	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 || s.AlteredBy[AlteredSchemaVersion] != 1 {
 		t.Fatalf("status is %+v", s)
 	}
-	frames := r.cloud.frames(t, "out-a", 3)
+	frames := fx.cloud.frames(t, "out-a", 3)
 	if got := messagesOf(frames); got[0].payload != string(large) || got[1].payload != string(large[:2<<20]) || frames[2].meta.Compression != nil {
 		t.Errorf("the cloud has %d and %d bytes, then %v", len(got[0].payload), len(got[1].payload), frames[2].meta)
 	}
 }
 
 func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
-	r.cloud.set(func() { r.cloud.maxMessageSize = 2000 })
+	fx := newFixture(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
+	fx.cloud.set(func() { fx.cloud.maxMessageSize = 2000 })
 	long := []*pulsarpb.KeyValue{local.Property("long", strings.Repeat("x", 3000))}
 	key := []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte("v")}}
-	r.sendZstd("in-a", &pulsarpb.MessageMetadata{PartitionKey: new("large")}, make([]byte, 2<<20))
-	r.sendZstd("in-a", &pulsarpb.MessageMetadata{Properties: long}, make([]byte, 1<<20))
-	r.send("in-a", &pulsarpb.MessageMetadata{Properties: long, NullValue: new(true), ReplicateTo: []string{"eu"}}, nil)
-	r.send("in-a", &pulsarpb.MessageMetadata{Properties: long, EncryptionKeys: key}, []byte("ciphertext"))
-	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 4 && s.Backlog == 0 })
-	letters := r.list(api.DeadLetterQuery{}).Messages
-	if !strings.Contains(letters[0].Reason, "limits.memory") || letters[1].Size > 2000 || !r.hasProblem("uplink_dead_letters") {
+	fx.sendZstd("in-a", &pulsarpb.MessageMetadata{PartitionKey: new("large")}, make([]byte, 2<<20))
+	fx.sendZstd("in-a", &pulsarpb.MessageMetadata{Properties: long}, make([]byte, 1<<20))
+	fx.send("in-a", &pulsarpb.MessageMetadata{Properties: long, NullValue: new(true), ReplicateTo: []string{"eu"}}, nil)
+	fx.send("in-a", &pulsarpb.MessageMetadata{Properties: long, EncryptionKeys: key}, []byte("ciphertext"))
+	fx.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 4 && s.Backlog == 0 })
+	letters := fx.list(api.DeadLetterQuery{}).Messages
+	if !strings.Contains(letters[0].Reason, "limits.memory") || letters[1].Size > 2000 || !fx.hasProblem("uplink_dead_letters") {
 		t.Errorf("the dead letters are %+v", letters)
 	}
-	r.cloud.set(func() { r.cloud.maxMessageSize = 1 << 20 })
-	o := r.up.opts
+	fx.cloud.set(func() { fx.cloud.maxMessageSize = 1 << 20 })
+	o := fx.up.opts
 	o.MaxUncompressedSize = 2 << 20
-	r.restart(o)
-	r.retryAll()
-	frames := r.cloud.frames(t, "out-a", 4)
+	fx.restart(o)
+	fx.retryAll()
+	frames := fx.cloud.frames(t, "out-a", 4)
 	got := messagesOf(frames)
 	if len(got[0].payload) != 2<<20 || got[0].key != "large" || len(got[1].payload) != 1<<20 || !got[2].null || len(frames[2].meta.ReplicateTo) != 1 ||
 		got[3].payload != "ciphertext" || len(frames[3].meta.EncryptionKeys) != 1 {
@@ -249,11 +249,11 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		"org.apache.avro.AvroTypeException: Non-numeric default value for long: null",
 		"java.lang.StackOverflowError",
 	} {
-		r := newSchemaFixture(t, nil)
-		good, bad := r.addSchema("in-a", 4, "good"), r.addSchema("in-a", 4, "bad")
+		fx := newSchemaFixture(t, nil)
+		good, bad := fx.addSchema("in-a", 4, "good"), fx.addSchema("in-a", 4, "bad")
 		asked := 0
-		r.cloud.set(func() {
-			r.cloud.refuseSchema = func(s *pulsarpb.Schema) string {
+		fx.cloud.set(func() {
+			fx.cloud.refuseSchema = func(s *pulsarpb.Schema) string {
 				if string(s.SchemaData) == "good" {
 					return ""
 				}
@@ -261,14 +261,14 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 				return refusal
 			}
 		})
-		r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("0"))
+		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("0"))
 		for range 20 {
-			r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: bad}, []byte("refused"))
+			fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: bad}, []byte("refused"))
 		}
-		r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("1"))
-		r.expect("out-a", 2)
-		s, letters := r.awaitDrained("in-a"), r.list(api.DeadLetterQuery{}).Messages
-		r.cloud.set(func() {
+		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("1"))
+		fx.expect("out-a", 2)
+		s, letters := fx.awaitDrained("in-a"), fx.list(api.DeadLetterQuery{}).Messages
+		fx.cloud.set(func() {
 			if s.DeadLetters != 20 || !strings.Contains(letters[0].Reason, refusal) || asked > 3 {
 				t.Errorf("%d dead letters with the reason %q after %d requests", s.DeadLetters, letters[0].Reason, asked)
 			}
@@ -277,33 +277,33 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 }
 
 func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
-	r := newSchemaFixture(t, nil)
+	fx := newSchemaFixture(t, nil)
 	failures := 5
-	r.cloud.set(func() {
-		r.cloud.refuseSchema = func(*pulsarpb.Schema) string {
+	fx.cloud.set(func() {
+		fx.cloud.refuseSchema = func(*pulsarpb.Schema) string {
 			if failures--; failures < 0 {
 				return ""
 			}
 			return "org.apache.pulsar.broker.service.schema.exceptions.SchemaException: Not enough non-faulty bookies available"
 		}
 	})
-	r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: r.addSchema("in-a", 4, "good")}, []byte("0"))
-	if s := r.awaitDrained("in-a"); s.DeadLetters != 0 {
+	fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: fx.addSchema("in-a", 4, "good")}, []byte("0"))
+	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
-	r.expect("out-a", 1)
+	fx.expect("out-a", 1)
 }
 
 // The official client caches schema versions by the definition's text alone.
 func TestSchemasWithEqualTextKeepTheirOwnVersions(t *testing.T) {
-	r := newSchemaFixture(t, nil)
-	for i, version := range [][]byte{r.addSchema("in-a", 1, ""), nil, r.addSchema("in-a", 8, ""), r.addSchema("in-a", 2, "same"), r.addSchema("in-a", 4, "same")} {
-		r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
+	fx := newSchemaFixture(t, nil)
+	for i, version := range [][]byte{fx.addSchema("in-a", 1, ""), nil, fx.addSchema("in-a", 8, ""), fx.addSchema("in-a", 2, "same"), fx.addSchema("in-a", 4, "same")} {
+		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
 	}
-	r.expect("out-a", 5)
-	r.cloud.set(func() {
-		if len(r.cloud.schemas) != 4 {
-			t.Errorf("the cloud has the schemas %v, want 4", r.cloud.schemas)
+	fx.expect("out-a", 5)
+	fx.cloud.set(func() {
+		if len(fx.cloud.schemas) != 4 {
+			t.Errorf("the cloud has the schemas %v, want 4", fx.cloud.schemas)
 		}
 	})
 }
@@ -314,31 +314,31 @@ type failingValues struct {
 	failing *atomic.Bool
 }
 
-func (s failingValues) ScanValues(from string, visit func(string, []byte) bool) error {
-	if s.failing.Load() && strings.Contains(from, "schema") {
+func (v failingValues) ScanValues(from string, visit func(string, []byte) bool) error {
+	if v.failing.Load() && strings.Contains(from, "schema") {
 		return errors.New("input/output error")
 	}
-	return s.Store.ScanValues(from, visit)
+	return v.Store.ScanValues(from, visit)
 }
 
 func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
 	var failing atomic.Bool
-	r := newFixture(t, nil)
-	r.wrapStore = func(s edge.Store) edge.Store { return failingValues{s, &failing} }
-	r.restart(r.up.opts)
-	version := r.addSchema("in-a", 1, "")
-	r.publish("in-a", 0, 1)
-	r.awaitDrained("in-a")
+	fx := newFixture(t, nil)
+	fx.wrapStore = func(s edge.Store) edge.Store { return failingValues{s, &failing} }
+	fx.restart(fx.up.opts)
+	version := fx.addSchema("in-a", 1, "")
+	fx.publish("in-a", 0, 1)
+	fx.awaitDrained("in-a")
 	failing.Store(true)
-	r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, []byte("1"))
-	if s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting || s.Sent == 2 }); !strings.Contains(s.Reason, "input/output error") {
+	fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, []byte("1"))
+	if s := fx.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting || s.Sent == 2 }); !strings.Contains(s.Reason, "input/output error") {
 		t.Errorf("status is %+v, want the read error", s)
 	}
 	failing.Store(false)
-	if r.expect("out-a", 2)[1].meta.SchemaVersion == nil {
+	if fx.expect("out-a", 2)[1].meta.SchemaVersion == nil {
 		t.Error("the message was forwarded without its schema")
 	}
-	r.status("in-a", inState(api.Connected))
+	fx.status("in-a", inState(api.Connected))
 }
 
 func liveHeap() int64 {
@@ -350,40 +350,40 @@ func liveHeap() int64 {
 
 func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 	const n = 250_000
-	r := newFixture(t, nil)
-	r.cloud.set(func() { r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLoss } })
+	fx := newFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLoss } })
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x"))
 	before := liveHeap()
-	r.sendZstd("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(n)}, bytes.Repeat(single, n))
-	r.status("in-a", func(s TopicStatus) bool { return s.Handed > 0 })
+	fx.sendZstd("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(n)}, bytes.Repeat(single, n))
+	fx.status("in-a", func(s TopicStatus) bool { return s.Handed > 0 })
 	if grown := liveHeap() - before; grown > 8<<20 {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}
-	r.crash() // a clean stop would wait for receipts
-	_ = r.store.Close()
+	fx.crash() // a clean stop would wait for receipts
+	_ = fx.store.Close()
 }
 
 func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	const n = 5000
-	r := newFixture(t, nil)
-	r.cloud.set(func() {
-		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
+	fx := newFixture(t, nil)
+	fx.cloud.set(func() {
+		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if s.sequence > n/2 {
 				return answerLoss
 			}
 			return answerReceipt
 		}
 	})
-	r.batch("in-a", 0, n)
-	r.cloud.frames(t, "out-a", n/2)
-	o := r.up.opts
-	r.crash()
-	r.cloud.set(func() { r.cloud.onSend = nil })
-	r.restart(o)
-	r.publish("in-a", n, n+1)
-	r.expect("out-a", n+1)
-	r.awaitDrained("in-a")
-	if used, _ := r.broker.Memory().Usage(memory.PoolUplink); used != 0 {
+	fx.batch("in-a", 0, n)
+	fx.cloud.frames(t, "out-a", n/2)
+	o := fx.up.opts
+	fx.crash()
+	fx.cloud.set(func() { fx.cloud.onSend = nil })
+	fx.restart(o)
+	fx.publish("in-a", n, n+1)
+	fx.expect("out-a", n+1)
+	fx.awaitDrained("in-a")
+	if used, _ := fx.broker.Memory().Usage(memory.PoolUplink); used != 0 {
 		t.Errorf("%d bytes are still charged", used)
 	}
 }
@@ -392,28 +392,28 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 // the others.
 func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	const topics, size = 6, 4 << 20
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.ReceiptTimeout, o.Routes[0].Compression = 200*time.Millisecond, CompressionZstd
 	})
-	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_AuthorizationError) })
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_AuthorizationError) })
 	before := liveHeap()
 	for i := range topics {
-		r.sendZstd(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, make([]byte, size))
+		fx.sendZstd(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, make([]byte, size))
 		if i == 0 {
-			r.status("in-0", inState(api.Refused))
+			fx.status("in-0", inState(api.Refused))
 		}
 	}
-	r.status("in-1", inState(api.Refused))
+	fx.status("in-1", inState(api.Refused))
 	if grown := liveHeap() - before; grown > 3*size {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}
-	r.cloud.set(func() {
-		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+	fx.cloud.set(func() {
+		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_AuthorizationError, strings.HasSuffix(topic, "out-1")
 		}
 	})
 	for _, topic := range []string{"out-0", "out-2", "out-3", "out-4", "out-5"} {
-		if got := messagesOf(r.cloud.frames(t, topic, 1)); len(got) != 1 || len(got[0].payload) != size {
+		if got := messagesOf(fx.cloud.frames(t, topic, 1)); len(got) != 1 || len(got[0].payload) != size {
 			t.Errorf("%s has %d messages", topic, len(got))
 		}
 	}
@@ -423,17 +423,17 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 // which waits for the memory. Only the receipt timeout would end that wait.
 func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
 	const topics, size = 4, 4 << 20
-	r := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, CompressionZstd })
-	if err := r.up.Pause(t.Context(), ""); err != nil {
+	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, CompressionZstd })
+	if err := fx.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 2 * topics {
-		r.sendZstd(fmt.Sprint("in-", i%topics), &pulsarpb.MessageMetadata{}, make([]byte, size))
+		fx.sendZstd(fmt.Sprint("in-", i%topics), &pulsarpb.MessageMetadata{}, make([]byte, size))
 	}
-	if err := r.up.Resume(t.Context(), ""); err != nil {
+	if err := fx.up.Resume(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	for i := range topics {
-		r.awaitDrained(fmt.Sprint("in-", i))
+		fx.awaitDrained(fmt.Sprint("in-", i))
 	}
 }

@@ -34,22 +34,22 @@ type orphans struct {
 // orphanScanInterval is how long a scan result is cached. A scan has to open topics.
 const orphanScanInterval = 5 * time.Minute
 
-func loadOrphans(values edge.KV) (f orphans, err error) {
-	f.patterns = map[string][]string{}
+func loadOrphans(values edge.KV) (o orphans, err error) {
+	o.patterns = map[string][]string{}
 	if values == nil {
-		return f, nil
+		return o, nil
 	}
 	err = values.ScanValues(routeKey, func(key string, value []byte) bool {
 		name, found := strings.CutPrefix(key, routeKey)
 		if found {
-			f.patterns[name] = strings.Split(string(value), "\n")
+			o.patterns[name] = strings.Split(string(value), "\n")
 		}
 		return found
 	})
 	if err != nil {
-		return f, fmt.Errorf("read known routes: %w", err)
+		return o, fmt.Errorf("read known routes: %w", err)
 	}
-	return f, nil
+	return o, nil
 }
 
 // recordRoutes persists the patterns of the configured routes.
@@ -237,9 +237,9 @@ func (o *orphans) forget(ctx context.Context, name string) error {
 	o.u.mu.Lock()
 	delete(o.patterns, name)
 	delete(o.u.pauses, name)
-	for key, s := range o.u.assignments.byStream {
+	for key, a := range o.u.assignments.byStream {
 		if key.route == name {
-			o.u.assignments.remove(key, s)
+			o.u.assignments.remove(key, a)
 			delete(o.u.assignments.byStream, key)
 		}
 	}

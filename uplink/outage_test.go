@@ -21,7 +21,7 @@ import (
 // newFaultyLinkFixture returns a fixture that reaches the cloud through a fault-injecting proxy.
 func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy) {
 	var p *wiretest.Proxy
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		var err error
 		if p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true}); err != nil {
 			t.Fatal(err)
@@ -32,8 +32,8 @@ func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiret
 			change(o)
 		}
 	})
-	r.cloud.set(func() { r.cloud.lookupURL = "pulsar://" + p.Addr() })
-	return r, p
+	fx.cloud.set(func() { fx.cloud.lookupURL = "pulsar://" + p.Addr() })
+	return fx, p
 }
 
 func setMode(t *testing.T, p *wiretest.Proxy, m wiretest.Mode) {
@@ -44,19 +44,19 @@ func setMode(t *testing.T, p *wiretest.Proxy, m wiretest.Mode) {
 }
 
 func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
-	r, p := newFaultyLinkFixture(t, nil)
+	fx, p := newFaultyLinkFixture(t, nil)
 	sent := 0
 	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.AcceptClose} {
 		for _, tries := range []int{1, 2, 3, 10} {
 			setMode(t, p, mode)
 			p.ResetAll()
 			before := p.Counts(mode).Accepted
-			r.publish("in-a", sent, sent+5)
-			r.cloud.until(t, fmt.Sprint(tries, " attempts"), func() bool { return p.Counts(mode).Accepted-before >= tries })
+			fx.publish("in-a", sent, sent+5)
+			fx.cloud.until(t, fmt.Sprint(tries, " attempts"), func() bool { return p.Counts(mode).Accepted-before >= tries })
 			setMode(t, p, wiretest.Pass)
 			begin := time.Now()
 			sent += 5
-			r.expect("out-a", sent)
+			fx.expect("out-a", sent)
 			if took := time.Since(begin); took > 5*time.Second {
 				t.Errorf("%v, %d attempts: recovery took %v, want at most 5s", mode, tries, took)
 			}
@@ -68,13 +68,13 @@ func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
 func TestRetriesSoonAfterLongOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for outage := time.Second; outage < 5*time.Minute; outage += 1700 * time.Millisecond {
-			g := defaultBreaker()
+			cb := defaultBreaker()
 			back := time.Now().Add(outage)
 			for time.Now().Before(back) {
 				now := time.Now()
-				g.Allow(now)
-				g.OnFailure(now, now, false, "gone")
-				_, _, until := g.State()
+				cb.Allow(now)
+				cb.OnFailure(now, now, false, "gone")
+				_, _, until := cb.State()
 				time.Sleep(time.Until(until))
 			}
 			if late := time.Since(back); late > 7*time.Second {
@@ -85,14 +85,14 @@ func TestRetriesSoonAfterLongOutage(t *testing.T) {
 }
 
 func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
-	g, now := defaultBreaker(), time.Now()
+	cb, now := defaultBreaker(), time.Now()
 	for i := range 50 {
-		g.Allow(now)
-		g.OnConnected()
-		g.OnReceipt(now.Add(time.Millisecond))
+		cb.Allow(now)
+		cb.OnConnected()
+		cb.OnReceipt(now.Add(time.Millisecond))
 		now = now.Add(time.Second)
-		g.OnFailure(now, now, false, "gone")
-		_, _, until := g.State()
+		cb.OnFailure(now, now, false, "gone")
+		_, _, until := cb.State()
 		if pause := until.Sub(now); pause > 7*time.Second {
 			t.Fatalf("backoff is %v after %d disconnects, want at most 7s", pause, i+1)
 		}
@@ -106,29 +106,29 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 	for _, at := range []string{"producer", "message"} {
 		t.Run(at, func(t *testing.T) {
 			t.Parallel()
-			r := newFixture(t, func(o *Options) {
+			fx := newFixture(t, func(o *Options) {
 				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
 				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
 			})
-			r.cloud.set(func() {
+			fx.cloud.set(func() {
 				if at == "producer" {
-					r.cloud.refuse = deny(pulsarpb.ServerError_UnknownError)
+					fx.cloud.refuse = deny(pulsarpb.ServerError_UnknownError)
 				}
-				r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerClose }
+				fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerClose }
 			})
 			for i := range 5 {
-				r.publish(fmt.Sprint("in-", i), 0, 5)
+				fx.publish(fmt.Sprint("in-", i), 0, 5)
 			}
 			time.Sleep(3 * time.Second) // observation period
-			r.cloud.set(func() {
-				t.Logf("%d connections", r.cloud.accepts)
-				if n := r.cloud.accepts; n < 5 || n > 60 {
+			fx.cloud.set(func() {
+				t.Logf("%d connections", fx.cloud.accepts)
+				if n := fx.cloud.accepts; n < 5 || n > 60 {
 					t.Errorf("got %d connections, want 5 to 60", n)
 				}
-				r.cloud.refuse, r.cloud.onSend = nil, nil
+				fx.cloud.refuse, fx.cloud.onSend = nil, nil
 			})
 			for i := range 5 {
-				r.expect(fmt.Sprint("out-", i), 5)
+				fx.expect(fmt.Sprint("out-", i), 5)
 			}
 		})
 	}
@@ -140,11 +140,11 @@ func TestFleetReconnectsAreSpreadOut(t *testing.T) {
 	const fleet, away = 5000, time.Minute
 	lost, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
-		g, now := defaultBreaker(), lost
+		cb, now := defaultBreaker(), lost
 		for now.Before(lost.Add(away)) {
-			g.Allow(now)
-			g.OnFailure(now, now, false, "gone")
-			_, _, now = g.State()
+			cb.Allow(now)
+			cb.OnFailure(now, now, false, "gone")
+			_, _, now = cb.State()
 		}
 		bins[now.Sub(lost).Truncate(time.Second)]++
 	}
@@ -160,9 +160,9 @@ func TestFleetConnectsAreSpreadOutAfterBoot(t *testing.T) {
 	const fleet = 5000
 	now, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
-		g := defaultBreaker()
-		g.DelayAfterBoot(time.Minute, now)
-		ok, pause, _ := g.Allow(now)
+		cb := defaultBreaker()
+		cb.DelayAfterBoot(time.Minute, now)
+		ok, pause, _ := cb.Allow(now)
 		if ok {
 			t.Fatal("the first attempt was not delayed")
 		}
@@ -173,9 +173,9 @@ func TestFleetConnectsAreSpreadOutAfterBoot(t *testing.T) {
 			t.Errorf("%d of %d devices connect in the second after %v, want at most a fifth", n, fleet, at)
 		}
 	}
-	g := defaultBreaker()
-	g.DelayAfterBoot(time.Hour, now)
-	if ok, _, _ := g.Allow(now); !ok {
+	cb := defaultBreaker()
+	cb.DelayAfterBoot(time.Hour, now)
+	if ok, _, _ := cb.Allow(now); !ok {
 		t.Error("a process restart without a reboot was delayed")
 	}
 }
@@ -188,16 +188,16 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 		}
 		return len(names)
 	}
-	r, p := newFaultyLinkFixture(t, func(o *Options) { o.BackoffMin, o.BackoffMax = time.Microsecond, 100*time.Microsecond })
-	r.publish("in-a", 0, 1)
-	r.expect("out-a", 1)
+	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.BackoffMin, o.BackoffMax = time.Microsecond, 100*time.Microsecond })
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
 	before := open()
 	for _, mode := range []wiretest.Mode{wiretest.AcceptClose, wiretest.Reset} {
 		setMode(t, p, mode)
 		p.ResetAll()
-		r.publish("in-a", 1, 2)
-		r.next["in-a"] = 1
-		r.cloud.until(t, "2000 attempts", func() bool { return p.Counts(mode).Accepted >= 2000 })
+		fx.publish("in-a", 1, 2)
+		fx.next["in-a"] = 1
+		fx.cloud.until(t, "2000 attempts", func() bool { return p.Counts(mode).Accepted >= 2000 })
 		if now := open(); now > before+10 {
 			t.Errorf("%v: %d files open before, %d after", mode, before, now)
 		}
@@ -208,26 +208,26 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 		t.Errorf("refused: %d files open before, %d after", before, now)
 	}
 	setMode(t, p, wiretest.Pass)
-	r.cloud.frames(t, "out-a", 2)
+	fx.cloud.frames(t, "out-a", 2)
 }
 
 func TestDrainSurvivesSilentDisconnect(t *testing.T) {
-	r, p := newFaultyLinkFixture(t, func(o *Options) { o.BatchMessages = 10 })
+	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.BatchMessages = 10 })
 	setMode(t, p, wiretest.Refuse)
-	r.publish("in-a", 0, 500)
-	if s := r.up.Status().Topics[0]; s.Backlog != 500 {
+	fx.publish("in-a", 0, 500)
+	if s := fx.up.Status().Topics[0]; s.Backlog != 500 {
 		t.Errorf("%+v", s)
 	}
 	p.SetRate(20 << 10)
 	setMode(t, p, wiretest.Pass)
-	r.cloud.frames(t, "out-a", 20)
+	fx.cloud.frames(t, "out-a", 20)
 	setMode(t, p, wiretest.Blackhole)
 	p.SetRate(0)
-	r.status("in-a", inState(api.BackingOff))
-	r.cloud.disconnect() // as the cloud's keepalive would
+	fx.status("in-a", inState(api.BackingOff))
+	fx.cloud.disconnect() // as the cloud's keepalive would
 	setMode(t, p, wiretest.Pass)
-	r.expect("out-a", 500)
-	r.awaitDrained("in-a")
+	fx.expect("out-a", 500)
+	fx.awaitDrained("in-a")
 }
 
 // slowDisk delays every read by 20 ms.
@@ -252,26 +252,26 @@ func (l slowLog) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, e
 // does not stall.
 func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 	const n = 10_000
-	r := newFixture(t, nil)
-	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
-	r.publish("in-a", 0, n)
-	o := r.up.opts
-	r.stop()
-	r.store = r.store.Reopen()
-	r.wrapStore = func(s edge.Store) edge.Store { return slowDisk{s} }
+	fx := newFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	fx.publish("in-a", 0, n)
+	o := fx.up.opts
+	fx.stop()
+	fx.store = fx.store.Reopen()
+	fx.wrapStore = func(s edge.Store) edge.Store { return slowDisk{s} }
 	sends := 0
-	r.cloud.set(func() {
-		r.cloud.refuse = nil
-		r.cloud.onSend = func(*fakeSend) fakeAnswer {
+	fx.cloud.set(func() {
+		fx.cloud.refuse = nil
+		fx.cloud.onSend = func(*fakeSend) fakeAnswer {
 			if sends++; sends%20 == 0 { // each send is a batch of up to 100
 				return answerClose
 			}
 			return answerReceipt
 		}
 	})
-	r.start(o)
-	r.expect("out-a", n)
-	r.awaitDrained("in-a")
+	fx.start(o)
+	fx.expect("out-a", n)
+	fx.awaitDrained("in-a")
 }
 
 // The connection stays open, but one response is lost.
@@ -281,11 +281,11 @@ func TestOneLostReceipt(t *testing.T) {
 		for _, messages := range []int{1, 100} {
 			t.Run(fmt.Sprint(kind, " ", messages), func(t *testing.T) {
 				t.Parallel()
-				r, p := newFaultyLinkFixture(t, nil)
+				fx, p := newFaultyLinkFixture(t, nil)
 				p.DropFrames(wiretest.NextOf(1, kind))
-				r.publish("in-a", 0, messages)
-				r.expect("out-a", messages)
-				r.awaitDrained("in-a")
+				fx.publish("in-a", 0, messages)
+				fx.expect("out-a", messages)
+				fx.awaitDrained("in-a")
 			})
 		}
 	}
@@ -296,22 +296,22 @@ func TestOneLostReceipt(t *testing.T) {
 func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
 	const backlog = 50_000
 	l := &slowLink{delay: 25 * time.Millisecond}
-	r := newSlowLinkFixture(t, l, func(*Options) {})
-	r.padding = 1024
+	fx := newSlowLinkFixture(t, l, func(*Options) {})
+	fx.padding = 1024
 	for i := 0; i < backlog; i += 100 {
-		r.batch("in-a", i, i+100)
+		fx.batch("in-a", i, i+100)
 	}
-	if err := r.up.Resume(t.Context(), ""); err != nil {
+	if err := fx.up.Resume(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	live, begin := 0, time.Now()
 	for sent := int64(0); sent < backlog; live++ {
-		r.publish("in-a", backlog+live, backlog+live+1)
-		r.publish("in-b", live, live+1)
-		r.expect("out-b", live+1)
-		sent = r.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
+		fx.publish("in-a", backlog+live, backlog+live+1)
+		fx.publish("in-b", live, live+1)
+		fx.expect("out-b", live+1)
+		sent = fx.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
 	}
-	frames := r.expect("out-a", backlog+live)
+	frames := fx.expect("out-a", backlog+live)
 	t.Logf("%.0f msg/s in %d frames, with %d round trips of the other topic", backlog/time.Since(begin).Seconds(), len(frames), live)
 	if len(frames) > backlog/10 || live < 5 {
 		t.Error("the backlog was sent unbatched, or blocked the other topic")
@@ -319,18 +319,18 @@ func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
 }
 
 func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
-	r, p := newFaultyLinkFixture(t, nil)
-	r.publish("in-a", 0, 1)
-	r.expect("out-a", 1)
+	fx, p := newFaultyLinkFixture(t, nil)
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
 	setMode(t, p, wiretest.Blackhole)
 	for i := 1; i < 60; i++ {
-		r.publish("in-a", i, i+1)
+		fx.publish("in-a", i, i+1)
 		time.Sleep(10 * time.Millisecond) // the receipt timeout expires during this loop
 	}
-	r.cloud.disconnect() // as the cloud's keepalive would
+	fx.cloud.disconnect() // as the cloud's keepalive would
 	setMode(t, p, wiretest.Pass)
-	r.expect("out-a", 60)
-	r.awaitDrained("in-a")
+	fx.expect("out-a", 60)
+	fx.awaitDrained("in-a")
 }
 
 // defaultBreaker returns a circuit breaker with the default settings.

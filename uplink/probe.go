@@ -17,10 +17,10 @@ func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 		return ProbeResult{}, fmt.Errorf("uplink: %w", err)
 	}
 	wg := newTaskGroup()
-	l := remote.NewPool(o.poolConfig(), wg)
+	pool := remote.NewPool(o.poolConfig(), wg)
 	defer wg.Wait()
-	defer l.Disconnect()
-	return l.Probe(ctx, o.probeTopics())
+	defer pool.Disconnect()
+	return pool.Probe(ctx, o.probeTopics())
 }
 
 // Handshake connects and authenticates to a broker, and returns the service URL of
@@ -31,9 +31,9 @@ func Handshake(ctx context.Context, url string, a Auth) (hostURL string, err err
 	if _, err := Hosts(url); err != nil {
 		return "", err
 	}
-	l := defaultPool(url, a)
-	defer l.Disconnect()
-	return l.FirstHost(ctx)
+	pool := defaultPool(url, a)
+	defer pool.Disconnect()
+	return pool.FirstHost(ctx)
 }
 
 // defaultPool returns a pool with default settings for a single request.
@@ -67,9 +67,9 @@ func Hosts(serviceURL string) ([]string, error) { return remote.Hosts(serviceURL
 // topic. It creates nothing. Any other refusal, such as an unknown namespace or a missing
 // permission, yields false; so does a broker older than protocol version 21 (PIP-344).
 func TopicMissing(ctx context.Context, url string, a Auth, topic string) (bool, error) {
-	l := defaultPool(url, a)
-	defer l.Disconnect()
-	return l.TopicMissing(ctx, topic)
+	pool := defaultPool(url, a)
+	defer pool.Disconnect()
+	return pool.TopicMissing(ctx, topic)
 }
 
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"

@@ -11,24 +11,24 @@ import (
 )
 
 func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
-	r := newFixture(t, nil)
-	r.publish("in-a", 0, 3)
-	r.expect("out-a", 3)
-	before := r.up.routes.Load()
-	err := r.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}, {From: "c", RateLimit: -1}}, -5)
+	fx := newFixture(t, nil)
+	fx.publish("in-a", 0, 3)
+	fx.expect("out-a", 3)
+	before := fx.up.routes.Load()
+	err := fx.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}, {From: "c", RateLimit: -1}}, -5)
 	for _, want := range []string{"x/y", "{b}", "route c: rate limit: -1", "rate limit must not be negative, got -5"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to contain %q", err, want)
 		}
 	}
-	if r.up.routes.Load() != before || r.up.RateLimit() != 0 {
+	if fx.up.routes.Load() != before || fx.up.RateLimit() != 0 {
 		t.Error("a failed Reload changed the routes or the rate limit")
 	}
-	r.publish("in-a", 3, 5)
-	r.expect("out-a", 5)
-	r.cloud.set(func() {
-		if r.cloud.creations != 1 {
-			t.Errorf("got %d producers, want 1", r.cloud.creations)
+	fx.publish("in-a", 3, 5)
+	fx.expect("out-a", 5)
+	fx.cloud.set(func() {
+		if fx.cloud.creations != 1 {
+			t.Errorf("got %d producers, want 1", fx.cloud.creations)
 		}
 	})
 }
@@ -39,51 +39,51 @@ func TestReload(t *testing.T) {
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
 	same := Route{Name: "same", From: "same-*", To: "same-out-{1}", Provenance: ProvenanceNone}
 	other := Route{Name: "other", From: "other-*", To: "other-out-{1}", Provenance: ProvenanceNone}
-	r := newFixture(t, func(o *Options) { o.Routes = []Route{in, same} })
-	r.publish("in-a", 0, 5)
-	r.publish("same-a", 0, 5)
-	r.publish("other-a", 0, 5)
-	r.expect("out-a", 5)
-	r.expect("same-out-a", 5)
-	r.awaitDrained("in-a")
+	fx := newFixture(t, func(o *Options) { o.Routes = []Route{in, same} })
+	fx.publish("in-a", 0, 5)
+	fx.publish("same-a", 0, 5)
+	fx.publish("other-a", 0, 5)
+	fx.expect("out-a", 5)
+	fx.expect("same-out-a", 5)
+	fx.awaitDrained("in-a")
 	in.To = "new-{1}"
-	if err := r.up.Reload([]Route{same, in, other}, 0); err != nil {
+	if err := fx.up.Reload([]Route{same, in, other}, 0); err != nil {
 		t.Fatal(err)
 	}
-	r.expect("other-out-a", 5)
-	r.publish("in-a", 5, 9)
-	if got := texts(r.cloud.frames(t, "new-a", 4)); got != count(5, 9) {
+	fx.expect("other-out-a", 5)
+	fx.publish("in-a", 5, 9)
+	if got := texts(fx.cloud.frames(t, "new-a", 4)); got != count(5, 9) {
 		t.Errorf("the new target has %q", got)
 	}
-	if s := r.awaitDrained("in-a"); s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
+	if s := fx.awaitDrained("in-a"); s.Sent != 9 || s.Target != "persistent://public/default/new-a" || s.Duplicates != 0 {
 		t.Errorf("%+v", s)
 	}
-	if err := r.up.Reload([]Route{same, other}, 0); err != nil {
+	if err := fx.up.Reload([]Route{same, other}, 0); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.until(t, "the removed route to stop", func() bool { return len(r.up.forwarders()) == 2 })
-	r.publish("in-a", 9, 12)
-	if b := r.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 3 {
+	fx.cloud.until(t, "the removed route to stop", func() bool { return len(fx.up.forwarders()) == 2 })
+	fx.publish("in-a", 9, 12)
+	if b := fx.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 3 {
 		t.Errorf("backlog of the removed route is %d, want 3", b)
 	}
-	if names := r.up.InitialSubscriptions(r.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
+	if names := fx.up.InitialSubscriptions(fx.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
 		t.Errorf("InitialSubscriptions = %v", names)
 	}
-	r.publish("same-a", 5, 6)
-	r.expect("same-out-a", 6)
-	if err := r.up.Reload([]Route{same, other, in}, 0); err != nil {
+	fx.publish("same-a", 5, 6)
+	fx.expect("same-out-a", 6)
+	if err := fx.up.Reload([]Route{same, other, in}, 0); err != nil {
 		t.Fatal(err)
 	}
-	if got := texts(r.cloud.frames(t, "new-a", 7)); got != count(5, 12) {
+	if got := texts(fx.cloud.frames(t, "new-a", 7)); got != count(5, 12) {
 		t.Errorf("the restored route forwarded %q", got)
 	}
-	r.cloud.set(func() {
+	fx.cloud.set(func() {
 		names := map[string]bool{}
-		for _, f := range r.cloud.topics["persistent://public/default/same-out-a"].frames {
+		for _, f := range fx.cloud.topics["persistent://public/default/same-out-a"].frames {
 			names[f.producer] = true
 		}
-		if len(names) != 1 || r.cloud.creations != 5 {
-			t.Errorf("got %d names and %d producers, want 1 and 5", len(names), r.cloud.creations)
+		if len(names) != 1 || fx.cloud.creations != 5 {
+			t.Errorf("got %d names and %d producers, want 1 and 5", len(names), fx.cloud.creations)
 		}
 	})
 }
@@ -92,56 +92,56 @@ func TestReload(t *testing.T) {
 // producer name. Only later messages go to the new target.
 func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
-	r := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
+	fx := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
 	mute := true
-	r.cloud.set(func() {
-		r.cloud.onSend = func(s *fakeSend) fakeAnswer {
+	fx.cloud.set(func() {
+		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
 			if mute && s.sequence > 0 {
 				return answerNothing
 			}
 			return answerReceipt
 		}
 	})
-	r.publish("in-a", 0, 7)
-	r.cloud.frames(t, "out-a", 7)
+	fx.publish("in-a", 0, 7)
+	fx.cloud.frames(t, "out-a", 7)
 	in.To, in.Compression = "new-{1}", CompressionLZ4
-	if err := r.up.Reload([]Route{in}, 0); err != nil {
+	if err := fx.up.Reload([]Route{in}, 0); err != nil {
 		t.Fatal(err)
 	}
-	r.cloud.until(t, "the forwarder to be replaced", func() bool {
-		for _, f := range r.up.forwarders() {
+	fx.cloud.until(t, "the forwarder to be replaced", func() bool {
+		for _, f := range fx.up.forwarders() {
 			return f.target.Local == "new-a"
 		}
 		return false
 	})
-	r.cloud.set(func() { mute = false })
-	s := r.awaitDrained("in-a")
+	fx.cloud.set(func() { mute = false })
+	s := fx.awaitDrained("in-a")
 	if s.Duplicates != 6 || s.Conflicts != 0 {
 		t.Errorf("%+v", s)
 	}
-	r.expect("out-a", 7)
-	r.publish("in-a", 7, 9)
-	if got := texts(r.cloud.frames(t, "new-a", 2)); got != count(7, 9) {
+	fx.expect("out-a", 7)
+	fx.publish("in-a", 7, 9)
+	if got := texts(fx.cloud.frames(t, "new-a", 2)); got != count(7, 9) {
 		t.Errorf("the new target has %q", got)
 	}
-	r.expect("out-a", 7)
+	fx.expect("out-a", 7)
 }
 
 func TestReloadWhileUnreachable(t *testing.T) {
-	r := newFixture(t, nil)
-	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
-	r.publish("in-a", 0, 30)
+	fx := newFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	fx.publish("in-a", 0, 30)
 	for i := range 20 {
-		if err := r.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: ProvenanceNone}}, 0); err != nil {
+		if err := fx.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: ProvenanceNone}}, 0); err != nil {
 			t.Fatal(err)
 		}
 		if i%5 == 0 {
-			r.status("in-a", inState(api.BackingOff))
+			fx.status("in-a", inState(api.BackingOff))
 		}
 	}
-	r.cloud.set(func() { r.cloud.refuse = nil })
-	r.expect("out-1-a", 30)
-	r.awaitDrained("in-a")
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	fx.expect("out-1-a", 30)
+	fx.awaitDrained("in-a")
 }
 
 func TestSystemSubscription(t *testing.T) {
@@ -212,9 +212,9 @@ func TestValidateRoutesFindsLoopsOnlyThroughThisBroker(t *testing.T) {
 // An asterisk in a topic's name is an ordinary character. As a wildcard it would match the dead
 // letter topic, which is not forwarded.
 func TestTopicNamesAreNotPatterns(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "*"}} })
+	fx := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "*"}} })
 	for _, name := range []string{"*", "wayside.*", strings.Repeat("*", 60) + "x"} {
-		r.publish(name, 0, 3)
-		r.expect(name, 3)
+		fx.publish(name, 0, 3)
+		fx.expect(name, 3)
 	}
 }

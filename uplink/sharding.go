@@ -159,11 +159,11 @@ func (sh *sharder) siblings() (all []*forwarder) {
 // openLiveLane assigns new messages of a live-first route to a new lane if the backlog is at least
 // two batches.
 func (sh *sharder) openLiveLane() {
-	w := sh.assignment.Current()
-	if last := w.Last(); sh.f.route.Order != OrderLiveFirst || sh.id != (shard.ID{Lane: last.Lane}) || sh.f.topic == nil {
+	l := sh.assignment.Current()
+	if last := l.Last(); sh.f.route.Order != OrderLiveFirst || sh.id != (shard.ID{Lane: last.Lane}) || sh.f.topic == nil {
 		return
 	}
-	if n := w.Count(sh.id, sh.f.planner.Plan.Next, nextIndex(sh.f.topic)); n < uint64(2*sh.f.up.opts.BatchMessages) {
+	if n := l.Count(sh.id, sh.f.planner.Plan.Next, nextIndex(sh.f.topic)); n < uint64(2*sh.f.up.opts.BatchMessages) {
 		return
 	}
 	taken := map[int]bool{}
@@ -171,7 +171,7 @@ func (sh *sharder) openLiveLane() {
 		taken[other.sharder.id.Lane] = true
 	}
 	if lane := sh.assignment.FreeLane(taken); lane >= 0 {
-		sh.changeLayout(&shard.Range{Lane: lane, Partitions: w.Last().Partitions}, "new messages are sent ahead of the backlog")
+		sh.changeLayout(&shard.Range{Lane: lane, Partitions: l.Last().Partitions}, "new messages are sent ahead of the backlog")
 	}
 }
 
@@ -225,8 +225,8 @@ func (sh *sharder) removeStaleCursors() {
 		return
 	}
 	wanted := map[string]bool{}
-	for _, s := range assignment.Shards() {
-		wanted[sh.f.route.UplinkSubscription()+s.Suffix()] = true
+	for _, id := range assignment.Shards() {
+		wanted[sh.f.route.UplinkSubscription()+id.Suffix()] = true
 	}
 	var stale []string
 	for name := range topic.Stats().Subscriptions {
@@ -315,16 +315,16 @@ func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
 		}
 		route, topic, _ := strings.Cut(suffix, "/")
 		name, err := edge.ParseTopicName(topic)
-		var s *shard.Assignment
+		var a *shard.Assignment
 		if err == nil {
-			s, err = shard.Decode(value)
+			a, err = shard.Decode(value)
 		}
 		if err != nil {
 			o.Logger.Error("failed to decode a shard assignment; unconfirmed messages may be duplicated",
 				"route", route, "topic", topic, "err", err)
 			return true
 		}
-		all[streamKey{route: route, topic: name}] = s
+		all[streamKey{route: route, topic: name}] = a
 		return true
 	})
 	if err != nil {
@@ -337,13 +337,13 @@ func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
 func (a *assignmentStore) get(key streamKey, target edge.TopicName) *shard.Assignment {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
-	s := a.byStream[key]
-	if s == nil {
-		s = shard.NewAssignment(target.String())
-		a.byStream[key] = s
+	assignment := a.byStream[key]
+	if assignment == nil {
+		assignment = shard.NewAssignment(target.String())
+		a.byStream[key] = assignment
 	}
-	s.SetTarget(target.String())
-	return s
+	assignment.SetTarget(target.String())
+	return assignment
 }
 
 // nextIndex returns the index that the next message of t will get.
@@ -365,9 +365,9 @@ func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.
 
 // save makes an assignment durable. It retries until it succeeds, because a failed write may or may
 // not have been stored. It returns false if the uplink stops first.
-func (a *assignmentStore) save(key streamKey, s *shard.Assignment) bool {
+func (a *assignmentStore) save(key streamKey, assignment *shard.Assignment) bool {
 	for {
-		err := a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), s.Encode())
+		err := a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), assignment.Encode())
 		if err == nil {
 			return true
 		}
@@ -395,28 +395,28 @@ func sleep(ctx context.Context, d time.Duration) bool {
 
 // repartition divides the backlog among the partitions. All forwarders of the topic must have
 // stopped.
-func (a *assignmentStore) repartition(key streamKey, r *route.Rule, s *shard.Assignment) {
+func (a *assignmentStore) repartition(key streamKey, r *route.Rule, assignment *shard.Assignment) {
 	defer a.u.requestRescan()
-	for !a.tryRepartition(key, r, s) {
+	for !a.tryRepartition(key, r, assignment) {
 		if !sleep(a.u.run, attachRetry) {
 			return
 		}
 	}
 }
 
-func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, s *shard.Assignment) bool {
+func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, assignment *shard.Assignment) bool {
 	t, err := a.u.broker.Open(a.u.run, key.topic, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
-		s.FinishRepartition(nil)
+		assignment.FinishRepartition(nil)
 		return true
 	}
-	w, value := s.Repartitioned()
-	if err == nil && len(w) > shard.MaxRanges {
-		err = fmt.Errorf("%d ranges exceed the limit of %d", len(w), shard.MaxRanges)
+	l, value := assignment.Repartitioned()
+	if err == nil && len(l) > shard.MaxRanges {
+		err = fmt.Errorf("%d ranges exceed the limit of %d", len(l), shard.MaxRanges)
 	}
-	for i := range w {
+	for i := range l {
 		if err == nil {
-			err = a.createCursors(t, r, w[i], edge.Earliest)
+			err = a.createCursors(t, r, l[i], edge.Earliest)
 		}
 	}
 	if err == nil {
@@ -427,13 +427,13 @@ func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, s *shard.
 			"topic", key.topic.String(), "route", key.route, "err", err)
 		return false
 	}
-	s.FinishRepartition(w)
+	assignment.FinishRepartition(l)
 	return true
 }
 
 // remove deletes the saved assignment of a deleted topic.
-func (a *assignmentStore) remove(key streamKey, s *shard.Assignment) {
-	if s.MarkDeleted() && a.u.opts.Store != nil {
+func (a *assignmentStore) remove(key streamKey, assignment *shard.Assignment) {
+	if assignment.MarkDeleted() && a.u.opts.Store != nil {
 		a.u.opts.Store.PutValue(assignmentKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // a leftover is detected by its incarnation ID
 	}
 }

@@ -23,14 +23,14 @@ import (
 )
 
 // publishKeyed stores the numbers in [from, to). Two of every three messages have a key.
-func (r *fixture) publishKeyed(topic string, from, to int) {
-	r.t.Helper()
+func (fx *fixture) publishKeyed(topic string, from, to int) {
+	fx.t.Helper()
 	for i := from; i < to; i++ {
 		m := &pulsarpb.MessageMetadata{}
 		if i%3 > 0 {
 			m.PartitionKey = proto.String(keyOf(i))
 		}
-		r.put(topic, m, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
+		fx.put(topic, m, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
 	}
 }
 
@@ -38,12 +38,12 @@ func keyOf(i int) string { return fmt.Sprint("key-", i%7) }
 
 // expectPartitions waits until the partitions hold each number below n exactly once, in order
 // within each partition.
-func (r *fixture) expectPartitions(topic string, partitions, n int) {
-	r.t.Helper()
+func (fx *fixture) expectPartitions(topic string, partitions, n int) {
+	fx.t.Helper()
 	held := func() (all [][]fakeMessage, sum int) {
 		for k := range partitions {
 			var one []fakeMessage
-			if t := r.cloud.topics[fmt.Sprintf("persistent://public/default/%s-partition-%d", topic, k)]; t != nil {
+			if t := fx.cloud.topics[fmt.Sprintf("persistent://public/default/%s-partition-%d", topic, k)]; t != nil {
 				for _, f := range t.frames {
 					one = append(one, f.messages...)
 				}
@@ -52,9 +52,9 @@ func (r *fixture) expectPartitions(topic string, partitions, n int) {
 		}
 		return all, sum
 	}
-	r.cloud.until(r.t, fmt.Sprint(n, " messages on the partitions"), func() bool { _, sum := held(); return sum >= n })
-	r.cloud.mu.Lock()
-	defer r.cloud.mu.Unlock()
+	fx.cloud.until(fx.t, fmt.Sprint(n, " messages on the partitions"), func() bool { _, sum := held(); return sum >= n })
+	fx.cloud.mu.Lock()
+	defer fx.cloud.mu.Unlock()
 	all, _ := held()
 	seen := map[int]bool{}
 	for k, one := range all {
@@ -63,20 +63,20 @@ func (r *fixture) expectPartitions(topic string, partitions, n int) {
 			var i int
 			fmt.Sscan(m.payload, &i)
 			if seen[i] || i <= last {
-				r.t.Fatalf("message %d is duplicated or out of order on partition %d", i, k)
+				fx.t.Fatalf("message %d is duplicated or out of order on partition %d", i, k)
 			}
 			seen[i], last = true, i
 		}
 	}
 	if len(seen) != n {
-		r.t.Fatalf("got %d messages, want %d", len(seen), n)
+		fx.t.Fatalf("got %d messages, want %d", len(seen), n)
 	}
 }
 
 // withSharding persists shard assignments and checks the partition count often.
-func withSharding(r *fixture, change func(*Options)) func(*Options) {
+func withSharding(fx *fixture, change func(*Options)) func(*Options) {
 	return func(o *Options) {
-		o.Store = r.store
+		o.Store = fx.store
 		o.PartitionCheckInterval = 30 * time.Millisecond
 		if change != nil {
 			change(o)
@@ -85,65 +85,65 @@ func withSharding(r *fixture, change func(*Options)) func(*Options) {
 }
 
 func newShardingFixture(t *testing.T, change func(*Options)) (*fixture, func() Options) {
-	r := newFixture(t, nil)
+	fx := newFixture(t, nil)
 	options := func() Options {
-		o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}"})
-		withSharding(r, change)(&o)
+		o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+		withSharding(fx, change)(&o)
 		return o
 	}
-	r.stop()
-	r.store = r.store.Reopen()
-	r.start(options())
-	return r, options
+	fx.stop()
+	fx.store = fx.store.Reopen()
+	fx.start(options())
+	return fx, options
 }
 
 // The backlog and new messages are divided by key, across restarts, disconnects and an increase in
 // partitions.
 func TestPartitionedTarget(t *testing.T) {
-	r, options := newShardingFixture(t, nil)
-	r.cloud.set(func() { r.cloud.partitions = 3 })
-	r.publishKeyed("in-a", 0, 200)
-	r.expectPartitions("out-a", 3, 200)
-	if s := r.awaitDrained("in-a"); s.Sent != 200 || s.Shards != 3 || s.Conflicts != 0 {
+	fx, options := newShardingFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.partitions = 3 })
+	fx.publishKeyed("in-a", 0, 200)
+	fx.expectPartitions("out-a", 3, 200)
+	if s := fx.awaitDrained("in-a"); s.Sent != 200 || s.Shards != 3 || s.Conflicts != 0 {
 		t.Errorf("%+v", s)
 	}
 	for i := range 3 {
-		r.stop()
-		r.store = r.store.Reopen()
-		r.start(options())
-		r.publishKeyed("in-a", 200+100*i, 300+100*i)
-		r.cloud.disconnect()
+		fx.stop()
+		fx.store = fx.store.Reopen()
+		fx.start(options())
+		fx.publishKeyed("in-a", 200+100*i, 300+100*i)
+		fx.cloud.disconnect()
 	}
-	r.expectPartitions("out-a", 3, 500)
-	before := r.partitionsOfKeys(3)
-	r.cloud.set(func() { r.cloud.partitions = 5 })
-	r.status("in-a", func(s TopicStatus) bool {
-		r.publishKeyed("in-a", r.messageCount("in-a"), r.messageCount("in-a")+1)
+	fx.expectPartitions("out-a", 3, 500)
+	before := fx.partitionsOfKeys(3)
+	fx.cloud.set(func() { fx.cloud.partitions = 5 })
+	fx.status("in-a", func(s TopicStatus) bool {
+		fx.publishKeyed("in-a", fx.messageCount("in-a"), fx.messageCount("in-a")+1)
 		return s.Shards == 5
 	})
-	n := r.messageCount("in-a")
-	r.publishKeyed("in-a", n, n+200)
-	r.expectPartitions("out-a", 5, n+200)
-	r.awaitDrained("in-a")
+	n := fx.messageCount("in-a")
+	fx.publishKeyed("in-a", n, n+200)
+	fx.expectPartitions("out-a", 5, n+200)
+	fx.awaitDrained("in-a")
 	for key, k := range before {
 		if want := int(shard.KeyHash([]byte(key)) % 3); k != want {
 			t.Errorf("key %s is on partition %d, want %d", key, k, want)
 		}
 	}
-	if len(r.cloud.topics) != 5 {
-		t.Errorf("got %d cloud topics, want 5", len(r.cloud.topics))
+	if len(fx.cloud.topics) != 5 {
+		t.Errorf("got %d cloud topics, want 5", len(fx.cloud.topics))
 	}
 }
 
-func (r *fixture) messageCount(topic string) int { return int(nextIndex(r.topic(topic))) }
+func (fx *fixture) messageCount(topic string) int { return int(nextIndex(fx.topic(topic))) }
 
 // partitionsOfKeys returns the partition of each key.
-func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
-	r.cloud.mu.Lock()
-	defer r.cloud.mu.Unlock()
+func (fx *fixture) partitionsOfKeys(partitions int) map[string]int {
+	fx.cloud.mu.Lock()
+	defer fx.cloud.mu.Unlock()
 	where := map[string]int{}
 	for k := range partitions {
-		for _, f := range r.cloud.topics[fmt.Sprint("persistent://public/default/out-a-partition-", k)].frames {
+		for _, f := range fx.cloud.topics[fmt.Sprint("persistent://public/default/out-a-partition-", k)].frames {
 			for _, m := range f.messages {
 				if m.key != "" {
 					where[m.key] = k
@@ -158,29 +158,29 @@ func (r *fixture) partitionsOfKeys(partitions int) map[string]int {
 // arrives once and in order, and its lane is removed afterward.
 func TestLiveFirst(t *testing.T) {
 	const waited = 900
-	r, options := newShardingFixture(t, func(o *Options) {
+	fx, options := newShardingFixture(t, func(o *Options) {
 		o.Routes[0].Order, o.WindowMessages, o.BatchMessages, o.WindowBytes = OrderLiveFirst, 100, 10, 16<<10
 		o.BatchBytes = 4 << 10
 	})
-	r.cloud.set(func() { r.cloud.deny = "not now" })
-	r.publishKeyed("in-a", 0, waited)
-	r.up.SetRateLimit(60 << 10)
-	r.cloud.set(func() { r.cloud.deny = "" })
-	r.status("in-a", func(s TopicStatus) bool { return s.Shards == 2 })
-	from := r.messageCount("in-a")
-	r.publishKeyed("in-a", from, from+20)
-	r.stop() // during the drain
-	r.store = r.store.Reopen()
+	fx.cloud.set(func() { fx.cloud.deny = "not now" })
+	fx.publishKeyed("in-a", 0, waited)
+	fx.up.SetRateLimit(60 << 10)
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	fx.status("in-a", func(s TopicStatus) bool { return s.Shards == 2 })
+	from := fx.messageCount("in-a")
+	fx.publishKeyed("in-a", from, from+20)
+	fx.stop() // during the drain
+	fx.store = fx.store.Reopen()
 	o := options()
 	o.RateLimit = 60 << 10
-	r.start(o)
-	r.publishKeyed("in-a", from+20, from+40)
-	r.cloud.until(t, "the new messages", func() bool { return liveOf(r, from) == 40 })
-	if n := r.status("in-a", func(TopicStatus) bool { return true }).Backlog; n == 0 {
+	fx.start(o)
+	fx.publishKeyed("in-a", from+20, from+40)
+	fx.cloud.until(t, "the new messages", func() bool { return liveOf(fx, from) == 40 })
+	if n := fx.status("in-a", func(TopicStatus) bool { return true }).Backlog; n == 0 {
 		t.Error("the new messages arrived after the backlog")
 	}
-	r.up.SetRateLimit(0)
-	frames := r.cloud.frames(t, "out-a", from+40)
+	fx.up.SetRateLimit(0)
+	frames := fx.cloud.frames(t, "out-a", from+40)
 	seen, last := map[string]bool{}, map[string]int{} // by lane: there may be a third
 	for _, f := range frames {
 		for _, m := range f.messages {
@@ -193,34 +193,34 @@ func TestLiveFirst(t *testing.T) {
 			seen[m.payload], last[lane] = true, i
 		}
 	}
-	r.awaitDrained("in-a")
+	fx.awaitDrained("in-a")
 	// After the next outage, the free lane takes the new messages.
-	r.cloud.set(func() { r.cloud.deny = "again" })
-	r.cloud.disconnect()
-	n := r.messageCount("in-a")
-	r.publishKeyed("in-a", n, n+waited)
-	r.cloud.set(func() { r.cloud.deny = "" })
-	r.publishKeyed("in-a", n+waited, n+waited+10)
-	r.cloud.frames(t, "out-a", n+waited+10)
-	r.awaitDrained("in-a")
-	r.status("in-a", func(s TopicStatus) bool { return s.Shards <= 2 })
-	if subs := len(r.topic("in-a").Stats().Subscriptions); subs > 2 {
+	fx.cloud.set(func() { fx.cloud.deny = "again" })
+	fx.cloud.disconnect()
+	n := fx.messageCount("in-a")
+	fx.publishKeyed("in-a", n, n+waited)
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	fx.publishKeyed("in-a", n+waited, n+waited+10)
+	fx.cloud.frames(t, "out-a", n+waited+10)
+	fx.awaitDrained("in-a")
+	fx.status("in-a", func(s TopicStatus) bool { return s.Shards <= 2 })
+	if subs := len(fx.topic("in-a").Stats().Subscriptions); subs > 2 {
 		t.Errorf("got %d subscriptions, want at most 2", subs)
 	}
 	// A finished lane does not start again after a restart.
-	r.stop()
-	r.store = r.store.Reopen()
-	r.start(options())
-	n = r.messageCount("in-a")
-	r.publishKeyed("in-a", n, n+10)
-	r.cloud.frames(t, "out-a", n+10)
-	if s := r.awaitDrained("in-a"); s.Conflicts != 0 || s.Sent != 10 {
+	fx.stop()
+	fx.store = fx.store.Reopen()
+	fx.start(options())
+	n = fx.messageCount("in-a")
+	fx.publishKeyed("in-a", n, n+10)
+	fx.cloud.frames(t, "out-a", n+10)
+	if s := fx.awaitDrained("in-a"); s.Conflicts != 0 || s.Sent != 10 {
 		t.Errorf("status after a restart: %+v", s)
 	}
 }
 
-func liveOf(r *fixture, from int) (n int) {
-	if t := r.cloud.topics["persistent://public/default/out-a"]; t != nil {
+func liveOf(fx *fixture, from int) (n int) {
+	if t := fx.cloud.topics["persistent://public/default/out-a"]; t != nil {
 		for _, f := range t.frames {
 			for _, m := range f.messages {
 				var i int
@@ -243,23 +243,23 @@ func sourceTopic(n, k int) string {
 }
 
 // publishToPartitions publishes the numbers in [from, to) round-robin on the n partitions of in-a.
-func (r *fixture) publishToPartitions(n, from, to int) {
-	r.t.Helper()
+func (fx *fixture) publishToPartitions(n, from, to int) {
+	fx.t.Helper()
 	for i := from; i < to; i++ {
-		r.publishKeyed(sourceTopic(n, i%max(n, 1)), i, i+1)
+		fx.publishKeyed(sourceTopic(n, i%max(n, 1)), i, i+1)
 	}
 }
 
 // expectOnce waits until the cloud has the numbers below total, each once, and
 // returns the local names of the topics that hold them.
-func (r *fixture) expectOnce(total int) (topics []string) {
-	r.t.Helper()
+func (fx *fixture) expectOnce(total int) (topics []string) {
+	fx.t.Helper()
 	var seen map[string]int
-	r.cloud.until(r.t, fmt.Sprint(total, " different messages"), func() bool {
+	fx.cloud.until(fx.t, fmt.Sprint(total, " different messages"), func() bool {
 		seen, topics = map[string]int{}, nil
-		for _, name := range slices.Sorted(maps.Keys(r.cloud.topics)) {
+		for _, name := range slices.Sorted(maps.Keys(fx.cloud.topics)) {
 			topics = append(topics, strings.TrimPrefix(name, "persistent://public/default/"))
-			for _, payload := range strings.Fields(texts(r.cloud.topics[name].frames)) {
+			for _, payload := range strings.Fields(texts(fx.cloud.topics[name].frames)) {
 				seen[payload]++
 			}
 		}
@@ -267,7 +267,7 @@ func (r *fixture) expectOnce(total int) (topics []string) {
 	})
 	for payload, n := range seen {
 		if n != 1 {
-			r.t.Fatalf("message %s arrived %d times", payload, n)
+			fx.t.Fatalf("message %s arrived %d times", payload, n)
 		}
 	}
 	return topics
@@ -289,13 +289,13 @@ func TestEveryCombinationOfPartitionCounts(t *testing.T) {
 		for _, cloud := range []int{0, 1, 2, 3, 5, shard.MaxPartitions + 6} {
 			t.Run(fmt.Sprintf("%d to %d", local, cloud), func(t *testing.T) {
 				t.Parallel()
-				r, options := newShardingFixture(t, nil)
-				r.cloud.set(func() { r.cloud.partitions = uint32(cloud) })
-				r.publishToPartitions(local, 0, 30)
-				r.expectOnce(30)
-				r.restart(options())
-				r.publishToPartitions(local, 30, 60)
-				topics := r.expectOnce(60)
+				fx, options := newShardingFixture(t, nil)
+				fx.cloud.set(func() { fx.cloud.partitions = uint32(cloud) })
+				fx.publishToPartitions(local, 0, 30)
+				fx.expectOnce(30)
+				fx.restart(options())
+				fx.publishToPartitions(local, 30, 60)
+				topics := fx.expectOnce(60)
 				wantExisting(t, topics, cloud)
 				if local > 0 && len(topics) != max(1, min(local, cloud)) {
 					t.Errorf("messages went to %v", topics)
@@ -311,21 +311,21 @@ func TestPartitionCountGrowsWhileSendsAreUnconfirmed(t *testing.T) {
 	for _, c := range []struct{ local, before, after int }{{0, 1, 3}, {3, 1, 3}, {3, 2, 4}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
-			r, _ := newShardingFixture(t, nil)
-			r.cloud.set(func() {
-				r.cloud.partitions = uint32(c.before)
-				r.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
+			fx, _ := newShardingFixture(t, nil)
+			fx.cloud.set(func() {
+				fx.cloud.partitions = uint32(c.before)
+				fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
 			})
 			unconfirmed := max(c.local, 1) // a producer's first send is the only one in flight
-			r.publishToPartitions(c.local, 0, unconfirmed)
-			r.expectOnce(unconfirmed)
-			r.cloud.set(func() { r.cloud.partitions, r.cloud.onSend = uint32(c.after), nil })
-			r.cloud.disconnect()
-			for total := unconfirmed; !slices.Contains(r.expectOnce(total), "out-a-partition-2"); total += 300 {
+			fx.publishToPartitions(c.local, 0, unconfirmed)
+			fx.expectOnce(unconfirmed)
+			fx.cloud.set(func() { fx.cloud.partitions, fx.cloud.onSend = uint32(c.after), nil })
+			fx.cloud.disconnect()
+			for total := unconfirmed; !slices.Contains(fx.expectOnce(total), "out-a-partition-2"); total += 300 {
 				if total > 10_000 {
 					t.Fatal("the new partition is not used")
 				}
-				r.publishToPartitions(c.local, total, total+300)
+				fx.publishToPartitions(c.local, total, total+300)
 			}
 		})
 	}
@@ -337,20 +337,20 @@ func TestTargetIsRecreatedWithFewerPartitions(t *testing.T) {
 	for _, c := range []struct{ local, after int }{{0, 0}, {0, 2}, {3, 0}, {3, 2}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
-			r, options := newShardingFixture(t, nil)
-			r.cloud.set(func() { r.cloud.partitions = 4 })
-			r.publishToPartitions(c.local, 0, 30)
-			r.expectOnce(30)
+			fx, options := newShardingFixture(t, nil)
+			fx.cloud.set(func() { fx.cloud.partitions = 4 })
+			fx.publishToPartitions(c.local, 0, 30)
+			fx.expectOnce(30)
 			for k := range max(c.local, 1) {
-				r.awaitDrained(sourceTopic(c.local, k))
+				fx.awaitDrained(sourceTopic(c.local, k))
 			}
-			r.cloud.set(func() { r.cloud.partitions = uint32(c.after); clear(r.cloud.topics) })
+			fx.cloud.set(func() { fx.cloud.partitions = uint32(c.after); clear(fx.cloud.topics) })
 			if c.after == 0 {
-				r.restart(options())
+				fx.restart(options())
 			}
-			r.cloud.disconnect()
-			r.publishToPartitions(c.local, 30, 60)
-			wantExisting(t, r.expectOnce(30), c.after)
+			fx.cloud.disconnect()
+			fx.publishToPartitions(c.local, 30, 60)
+			wantExisting(t, fx.expectOnce(30), c.after)
 		})
 	}
 }
@@ -376,18 +376,18 @@ func TestRestoredPartitions(t *testing.T) {
 	cloud := startFakeCloud(t)
 	cloud.set(func() { cloud.partitions = 3 })
 	dir := filepath.Join(t.TempDir(), "data")
-	l := newDiskFixture(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
-	l.cloud = cloud
-	l.publishKeyed("in", 0, 60)
-	l.expectPartitions("out", 3, 60) // during repartitioning, the status may show no backlog
-	l.drained()
+	fx := newDiskFixture(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
+	fx.cloud = cloud
+	fx.publishKeyed("in", 0, 60)
+	fx.expectPartitions("out", 3, 60) // during repartitioning, the status may show no backlog
+	fx.drained()
 	cloud.set(func() {
 		cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_ServiceNotReady, strings.HasSuffix(topic, "-partition-1")
 		}
 	})
 	cloud.disconnect()
-	l.publishKeyed("in", 60, 120)
+	fx.publishKeyed("in", 60, 120)
 	others := 0
 	for i := range 120 {
 		if i < 60 || !(shard.Layout{{Partitions: 3}}).Owns(shard.ID{Partition: 1}, uint64(i), nil, keyIf(i)) {
@@ -403,12 +403,12 @@ func TestRestoredPartitions(t *testing.T) {
 		}
 		return n == others
 	})
-	l.close()
+	fx.close()
 	dir = backUp(t, dir)
 	cloud.set(func() { cloud.refuse = nil })
-	l = newDiskFixture(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
-	l.cloud = cloud
-	l.expectPartitions("out", 3, 120)
+	fx = newDiskFixture(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
+	fx.cloud = cloud
+	fx.expectPartitions("out", 3, 120)
 }
 
 // keyIf returns the key that publishKeyed gives message i, or nil.
@@ -422,10 +422,10 @@ func keyIf(i int) []byte {
 // Each partition drains independently, across bursts and disconnects. A partition that is missing
 // in the cloud reports its backlog and blocks no other.
 func TestPartitionsDrainIndependently(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
-	r.cloud.set(func() {
-		r.cloud.partitions = 4
-		r.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
+	fx := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
+	fx.cloud.set(func() {
+		fx.cloud.partitions = 4
+		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
 			return pulsarpb.ServerError_TopicNotFound, strings.HasSuffix(topic, "out-a-partition-3")
 		}
 	})
@@ -433,32 +433,32 @@ func TestPartitionsDrainIndependently(t *testing.T) {
 	out := func(i int) string { return fmt.Sprint("out-a-partition-", i) }
 	const burst = 600
 	for i := range 4 {
-		r.publish(in(i), 0, 10)
+		fx.publish(in(i), 0, 10)
 	}
 	for n := 10; n < burst; n += 118 {
-		r.publish(in(2), n, n+118)
+		fx.publish(in(2), n, n+118)
 		if n == 128 || n == 364 {
-			r.cloud.disconnect()
+			fx.cloud.disconnect()
 		}
 	}
 	for i, want := range []int{10, 10, burst} {
-		r.expect(out(i), want)
-		r.awaitDrained(in(i))
+		fx.expect(out(i), want)
+		fx.awaitDrained(in(i))
 	}
-	if s := r.status(in(3), inState(api.Refused)); s.Backlog != 10 {
+	if s := fx.status(in(3), inState(api.Refused)); s.Backlog != 10 {
 		t.Errorf("status of the missing partition: %+v", s)
 	}
-	r.cloud.set(func() { r.cloud.refuse = nil })
-	r.expect(out(3), 10)
-	r.awaitDrained(in(3))
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	fx.expect(out(3), 10)
+	fx.awaitDrained(in(3))
 }
 
 // A topic at its backlog quota accepts producers again as soon as part of the backlog is forwarded.
 func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.RateLimit = 200 << 10 })
-	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	fx := newFixture(t, func(o *Options) { o.RateLimit = 200 << 10 })
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	const limit, n = 400_000, 900
-	err := r.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+	err := fx.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
 		p.BacklogSize = &catalog.BacklogQuota{Size: limit, Policy: catalog.QuotaFail}
 		return nil
 	})
@@ -466,10 +466,10 @@ func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range n { // half a KB each
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 450))
+		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 450))
 	}
 	admitted := func() bool {
-		p, err := r.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, local.Peer)
+		p, err := fx.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, local.Peer)
 		if err != nil && !errors.Is(err, edge.ErrQuotaFail) {
 			t.Fatal(err)
 		}
@@ -481,8 +481,8 @@ func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
 	if admitted() {
 		t.Fatal("the topic is not full")
 	}
-	r.cloud.set(func() { r.cloud.refuse = nil })
-	s := r.status("in-a", func(s TopicStatus) bool { return admitted() })
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	s := fx.status("in-a", func(s TopicStatus) bool { return admitted() })
 	if s.Backlog < n/2 || s.Missing[edge.DropFull] != 0 {
 		t.Errorf("producers were admitted too late, or messages were dropped: %+v", s)
 	}

@@ -162,12 +162,12 @@ func (s sendMode) order(i int) string {
 }
 
 // publishBacklog stores n sensor messages on a local topic, one per entry.
-func (r *fixture) publishBacklog(name string, n int, order func(int) string) {
-	r.t.Helper()
-	payloads, topic := wiretest.SensorPayloads(), r.topic(name)
-	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
+func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
+	fx.t.Helper()
+	payloads, topic := wiretest.SensorPayloads(), fx.topic(name)
+	p, err := topic.AddProducer(fx.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	var stored sync.WaitGroup
 	defer p.Close(nil)
@@ -178,17 +178,17 @@ func (r *fixture) publishBacklog(name string, n int, order func(int) string) {
 		}
 		data, err := wire.Build(meta, payloads[i%len(payloads)])
 		if err != nil {
-			r.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
-		grant, err := r.broker.Memory().Acquire(r.t.Context(), memory.PoolPublish, int64(len(data)))
+		grant, err := fx.broker.Memory().Acquire(fx.t.Context(), memory.PoolPublish, int64(len(data)))
 		if err != nil {
-			r.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
 		stored.Add(1)
 		entryMeta := edge.EntryMetadata{Producer: "sensor", SequenceID: int64(i), HighestSequenceID: int64(i), Messages: 1, PublishTime: int64(meta.GetPublishTime())}
 		p.Publish(edge.Message{Meta: entryMeta, Data: data, Lease: grant}, func(_ edge.Receipt, err error) {
 			if err != nil {
-				r.t.Error(err)
+				fx.t.Error(err)
 			}
 			stored.Done()
 		})

@@ -107,8 +107,8 @@ func (u *Uplink) Status() Status {
 			st.State, st.Reason, st.Since = t.State, t.Reason, t.Since.Time
 		}
 	}
-	for _, r := range u.downlinks {
-		d := r.Status()
+	for _, w := range u.downlinks {
+		d := w.Status()
 		st.Downlinks = append(st.Downlinks, d)
 		if severity(d.State) > severity(st.State) {
 			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since.Time

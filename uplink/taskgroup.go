@@ -10,6 +10,12 @@ type taskGroup struct {
 	empty sync.Cond
 }
 
+func newTaskGroup() *taskGroup {
+	g := &taskGroup{}
+	g.empty.L = &g.mu
+	return g
+}
+
 // Go runs f on a goroutine of the group.
 func (g *taskGroup) Go(f func()) {
 	g.mu.Lock()
@@ -36,10 +42,4 @@ func (g *taskGroup) Wait() {
 	for g.n > 0 {
 		g.empty.Wait()
 	}
-}
-
-func newTaskGroup() *taskGroup {
-	g := &taskGroup{}
-	g.empty.L = &g.mu
-	return g
 }

@@ -34,12 +34,12 @@ const sameClockTolerance = 60_000
 
 // publishTime returns an entry's publish time in Unix milliseconds. If the producer's clock agreed
 // with the broker's, it gets the same correction as the receive time.
-func (u *Uplink) publishTime(h *entryRef) int64 {
-	if skew := h.publishTime - h.receiveTime; skew > sameClockTolerance || skew < -sameClockTolerance {
-		return h.publishTime
+func (u *Uplink) publishTime(ref *entryRef) int64 {
+	if skew := ref.publishTime - ref.receiveTime; skew > sameClockTolerance || skew < -sameClockTolerance {
+		return ref.publishTime
 	}
-	f := edge.EntryMetadata{ReceiveTime: h.receiveTime, ReceiveMono: h.receiveMono, Boot: h.boot}
-	return h.publishTime + u.broker.Clock().ReceivedAt(&f) - h.receiveTime
+	meta := edge.EntryMetadata{ReceiveTime: ref.receiveTime, ReceiveMono: ref.receiveMono, Boot: ref.boot}
+	return ref.publishTime + u.broker.Clock().ReceivedAt(&meta) - ref.receiveTime
 }
 
 // eventTime returns a message's event time in Unix milliseconds, or its publish time if it has

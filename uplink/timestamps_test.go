@@ -24,36 +24,36 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 	var now, up atomic.Int64
 	now.Store(int64(time.Hour))
 	up.Store(int64(since))
-	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	r.brokerOptions = func(o *broker.Options) {
+	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+	fx.brokerOptions = func(o *broker.Options) {
 		o.Boot, o.EarliestTime = 7, realTime.AddDate(-1, 0, 0)
 		o.Clock = func() time.Time { return time.Unix(0, now.Load()) }
 		o.SinceBoot = func() time.Duration { return time.Duration(up.Load()) }
 		o.MaintenanceInterval = time.Millisecond
 	}
-	r.start(testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
-	t.Cleanup(r.stop)
+	fx.start(testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
+	t.Cleanup(fx.stop)
 
 	n := 0
 	stamped := func(publish int64) {
-		var f edge.EntryMetadata
-		r.broker.Clock().Stamp(&f)
+		var meta edge.EntryMetadata
+		fx.broker.Clock().Stamp(&meta)
 		if publish == 0 {
-			publish = f.ReceiveTime
+			publish = meta.ReceiveTime
 		}
-		r.put("in-a", &pulsarpb.MessageMetadata{PublishTime: proto.Uint64(uint64(publish))}, f, []byte(strconv.Itoa(n)))
+		fx.put("in-a", &pulsarpb.MessageMetadata{PublishTime: proto.Uint64(uint64(publish))}, meta, []byte(strconv.Itoa(n)))
 		n++
 	}
 	stamped(0)
 	stamped(realTime.UnixMilli()) // this producer has a correct clock
-	s := r.status("in-a", inState(api.Waiting))
+	s := fx.status("in-a", inState(api.Waiting))
 	if !strings.HasPrefix(s.Reason, "waiting for time: clock is before 2032-05-18") {
 		t.Errorf("reason %q", s.Reason)
 	}
 	up.Add(int64(time.Minute))
 	now.Store(realTime.UnixNano())
 	stamped(0)
-	frames := r.expect("out-a", 3)
+	frames := fx.expect("out-a", 3)
 	var got []time.Duration
 	for _, f := range frames {
 		for _, m := range f.messages {
@@ -67,9 +67,9 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 			break
 		}
 	}
-	r.cloud.set(func() {
-		if r.cloud.accepts != 2 { // the uplink's handshake and the official client's
-			t.Errorf("got %d connections, want 2", r.cloud.accepts)
+	fx.cloud.set(func() {
+		if fx.cloud.accepts != 2 { // the uplink's handshake and the official client's
+			t.Errorf("got %d connections, want 2", fx.cloud.accepts)
 		}
 	})
 }
@@ -77,20 +77,20 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 func TestClockStepEndsBackoff(t *testing.T) {
 	var ahead atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
-	r := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	r.brokerOptions = func(o *broker.Options) {
+	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
+	fx.brokerOptions = func(o *broker.Options) {
 		start := time.Now()
 		o.Clock, o.SinceBoot = now, func() time.Duration { return time.Since(start) }
 		o.MaintenanceInterval = time.Millisecond
 	}
-	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
+	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
 	o.BackoffMin, o.RefusedBackoffMax, o.Clock = time.Hour, time.Hour, now
-	r.cloud.set(func() { r.cloud.deny = "token has expired" })
-	r.start(o)
-	t.Cleanup(r.stop)
-	r.publish("in-a", 0, 1)
-	r.status("in-a", inState(api.Refused))
-	r.cloud.set(func() { r.cloud.deny = "" })
+	fx.cloud.set(func() { fx.cloud.deny = "token has expired" })
+	fx.start(o)
+	t.Cleanup(fx.stop)
+	fx.publish("in-a", 0, 1)
+	fx.status("in-a", inState(api.Refused))
+	fx.cloud.set(func() { fx.cloud.deny = "" })
 	ahead.Store(int64(time.Hour))
-	r.expect("out-a", 1)
+	fx.expect("out-a", 1)
 }

@@ -141,8 +141,8 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.wg.Go(func() { u.pool.WatchRoutes(u.run) })
 	u.wg.Go(u.reportGaps)
 	u.wg.Go(u.retryAfterSuccess)
-	for _, r := range u.downlinks {
-		u.wg.Go(func() { r.Run(u.downlinkConfig) })
+	for _, w := range u.downlinks {
+		u.wg.Go(func() { w.Run(u.downlinkConfig) })
 	}
 }
 

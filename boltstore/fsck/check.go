@@ -140,40 +140,40 @@ func (v *verifier) checkCatalog() {
 func (v *verifier) checkTopic(t *index.Topic) {
 	v.sum.Topics++
 	name := "topic " + t.Name.String()
-	p := v.i.loadTopic(t)
-	if p.err != nil {
-		f := Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, p.err), Advice: adviceDataLost}
+	ts := v.i.loadTopic(t)
+	if ts.err != nil {
+		f := Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err), Advice: adviceDataLost}
 		f.Repairable = v.i.MainFileCorrupt()
 		v.add(f)
 	}
-	for cursor, err := range p.corrupt {
+	for cursor, err := range ts.corrupt {
 		f := Finding{Problem: "the cursor of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "no action needed; the subscription restarts at the earliest message"}
 		if errors.Is(err, format.ErrPendingLost) {
 			f.Problem, f.Advice = "the pending set of a subscription is damaged", "no action needed; acknowledged parts of batches are redelivered"
 		}
 		v.add(f)
 	}
-	_ = format.EachProducer(p.bucket, t.Number, func(producer string, _ format.ProducerState, err error) { // corrupt pages have been reported
+	_ = format.EachProducer(ts.bucket, t.Number, func(producer string, _ format.ProducerState, err error) { // corrupt pages have been reported
 		if err != nil {
 			v.add(Finding{Problem: "the deduplication state of a producer is damaged", Subject: fmt.Sprintf("%s, producer %s", name, producer), Advice: "no action needed; messages that the producer resends may be stored twice"})
 		}
 	})
-	if _, err := format.ReadProperties(p.bucket, t.Number); err != nil {
-		replaced := string(format.GetValue(format.LookupBucket(p.bucket, format.BucketProperties), format.KeyValue)) == format.LostProperties
+	if _, err := format.ReadProperties(ts.bucket, t.Number); err != nil {
+		replaced := string(format.GetValue(format.LookupBucket(ts.bucket, format.BucketProperties), format.KeyValue)) == format.LostProperties
 		v.add(Finding{Problem: "the properties of a topic are damaged", Subject: name, Advice: "set them again", Note: replaced})
 	}
-	w := p.reader.CurrentView()
-	for n := range w.Ledgers.Len() {
-		ledger := w.Ledgers.At(n)
+	view := ts.reader.CurrentView()
+	for n := range view.Ledgers.Len() {
+		ledger := view.Ledgers.At(n)
 		if ledger.Entries() == 0 {
 			continue
 		}
 		whole := edge.Range{First: ledger.Start().Next(), Last: ledger.End()}
 		whole.First.Entry = ledger.First
-		reclaimed := format.GetValue(format.LookupBucket(p.bucket, format.BucketLedgers), format.ReclaimedKey(ledger.Ledger)) != nil
-		for part := range w.SplitAtFlushed(whole) {
-			e := rangeCheck{v: v, name: name, state: &p, entries: part, reclaimed: reclaimed, file: w.File(n)}
-			e.run(w, n)
+		reclaimed := format.GetValue(format.LookupBucket(ts.bucket, format.BucketLedgers), format.ReclaimedKey(ledger.Ledger)) != nil
+		for part := range view.SplitAtFlushed(whole) {
+			rc := rangeCheck{v: v, name: name, state: &ts, entries: part, reclaimed: reclaimed, file: view.File(n)}
+			rc.run(view, n)
 		}
 	}
 }
@@ -192,76 +192,76 @@ type rangeCheck struct {
 	next       edge.Position
 }
 
-// run verifies every entry in the range, which belongs to ledger n of w.
-func (e *rangeCheck) run(w *index.View, n int) {
-	e.next, e.lost = e.entries.First, edge.Range{Last: edge.Earliest}
-	err := e.state.reader.ViewBlocks(w, n, e.entries, func(src volume.BlockIter) error {
-		return volume.EachBlock(src, e.entries, func(c *format.Block, covers edge.Range) error {
-			e.gap(covers.First)
-			e.checkBlock(c, covers)
+// run verifies every entry in the range, which belongs to ledger n of view.
+func (rc *rangeCheck) run(view *index.View, n int) {
+	rc.next, rc.lost = rc.entries.First, edge.Range{Last: edge.Earliest}
+	err := rc.state.reader.ViewBlocks(view, n, rc.entries, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, rc.entries, func(blk *format.Block, covers edge.Range) error {
+			rc.gap(covers.First)
+			rc.checkBlock(blk, covers)
 			return nil
 		})
 	})
-	e.unreadable = err != nil
-	e.gap(e.entries.Last.Next())
-	e.reportLost()
+	rc.unreadable = err != nil
+	rc.gap(rc.entries.Last.Next())
+	rc.reportLost()
 }
 
-// gap reports the entries from e.next up to, but not including, upTo as missing.
-func (e *rangeCheck) gap(upTo edge.Position) {
-	if !e.next.Less(upTo) {
+// gap reports the entries from rc.next up to, but not including, upTo as missing.
+func (rc *rangeCheck) gap(upTo edge.Position) {
+	if !rc.next.Less(upTo) {
 		return
 	}
-	missing := edge.Range{First: e.next, Last: upTo.Before()}
-	e.next = upTo
-	inJournal := !missing.First.Less(e.state.reader.CurrentView().FlushedTo)
-	if e.unreadable || inJournal || !e.reclaimed || e.v.i.corrupt[e.file] {
-		e.addLost(missing)
+	missing := edge.Range{First: rc.next, Last: upTo.Before()}
+	rc.next = upTo
+	inJournal := !missing.First.Less(rc.state.reader.CurrentView().FlushedTo)
+	if rc.unreadable || inJournal || !rc.reclaimed || rc.v.i.corrupt[rc.file] {
+		rc.addLost(missing)
 		return
 	}
-	e.v.add(Finding{Problem: "entries are missing", Subject: e.describe(missing), Advice: "no action needed; they were deleted after all subscriptions acknowledged them, or were lost earlier", Note: true})
+	rc.v.add(Finding{Problem: "entries are missing", Subject: rc.describe(missing), Advice: "no action needed; they were deleted after all subscriptions acknowledged them, or were lost earlier", Note: true})
 }
 
-func (e *rangeCheck) checkBlock(c *format.Block, covers edge.Range) {
-	frames := c.FramesFrom(covers.First.Entry)
-	for e.next.Entry <= covers.Last.Entry && frames.More() {
+func (rc *rangeCheck) checkBlock(blk *format.Block, covers edge.Range) {
+	frames := blk.FramesFrom(covers.First.Entry)
+	for rc.next.Entry <= covers.Last.Entry && frames.More() {
 		f, ok := frames.ReadFrame()
 		if !ok {
-			upTo := edge.Position{Ledger: c.Ledger, Entry: min(frames.NextEntry(), covers.Last.Entry+1)}
-			e.addLost(edge.Range{First: e.next, Last: upTo.Before()})
-			e.next = upTo
+			upTo := edge.Position{Ledger: blk.Ledger, Entry: min(frames.NextEntry(), covers.Last.Entry+1)}
+			rc.addLost(edge.Range{First: rc.next, Last: upTo.Before()})
+			rc.next = upTo
 			continue
 		}
-		if f.Entry < e.next.Entry {
+		if f.Entry < rc.next.Entry {
 			continue
 		}
-		if _, err := c.Decode(f); err != nil {
-			e.addLost(edge.Range{First: e.next, Last: e.next})
+		if _, err := blk.Decode(f); err != nil {
+			rc.addLost(edge.Range{First: rc.next, Last: rc.next})
 		} else {
-			e.v.countEntry()
+			rc.v.countEntry()
 		}
-		e.next = e.next.Next()
+		rc.next = rc.next.Next()
 	}
 }
 
 // addLost records lost entries, merging adjacent ranges into one finding.
-func (e *rangeCheck) addLost(r edge.Range) {
-	if !e.lost.Empty() && e.lost.Last.Next() == r.First {
-		e.lost.Last = r.Last
+func (rc *rangeCheck) addLost(r edge.Range) {
+	if !rc.lost.Empty() && rc.lost.Last.Next() == r.First {
+		rc.lost.Last = r.Last
 		return
 	}
-	e.reportLost()
-	e.lost = r
+	rc.reportLost()
+	rc.lost = r
 }
 
-func (e *rangeCheck) reportLost() {
-	if e.lost.Empty() {
+func (rc *rangeCheck) reportLost() {
+	if rc.lost.Empty() {
 		return
 	}
-	e.v.add(Finding{Problem: "entries are damaged", Subject: e.describe(e.lost), Advice: adviceSkipped})
-	e.lost = edge.Range{Last: edge.Earliest}
+	rc.v.add(Finding{Problem: "entries are damaged", Subject: rc.describe(rc.lost), Advice: adviceSkipped})
+	rc.lost = edge.Range{Last: edge.Earliest}
 }
 
-func (e *rangeCheck) describe(r edge.Range) string {
-	return fmt.Sprintf("%s, ledger %d, entries %d to %d", e.name, r.First.Ledger, r.First.Entry, r.Last.Entry)
+func (rc *rangeCheck) describe(r edge.Range) string {
+	return fmt.Sprintf("%s, ledger %d, entries %d to %d", rc.name, r.First.Ledger, r.First.Entry, r.Last.Entry)
 }

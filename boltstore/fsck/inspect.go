@@ -25,6 +25,9 @@ import (
 // ErrNoStore reports a directory that contains no store files.
 var ErrNoStore = errors.New("directory contains no store")
 
+// ErrNeedsRepair reports a data directory that must be repaired before the operation can proceed.
+var ErrNeedsRepair = errors.New("data directory needs repair")
+
 // Inspection is a read-only view of a data directory. It holds a shared lock that prevents a broker
 // from opening the directory. It is not safe for concurrent use.
 type Inspection struct {
@@ -276,34 +279,31 @@ type topicState struct {
 
 // loadTopic reads a topic's ledgers and cursors, and recomputes its backlog.
 func (i *Inspection) loadTopic(t *index.Topic) topicState {
-	p := topicState{cursors: map[string]edge.CursorState{}, corrupt: map[string]error{}}
-	p.bucket, _ = i.tree.Find(format.BucketTopics, format.NumberKey(t.Number))
+	ts := topicState{cursors: map[string]edge.CursorState{}, corrupt: map[string]error{}}
+	ts.bucket, _ = i.tree.Find(format.BucketTopics, format.NumberKey(t.Number))
 	for _, name := range [][]byte{format.BucketLedgers, format.BucketCursors} {
-		if _, err := i.tree.Find(format.BucketTopics, format.NumberKey(t.Number), name); p.err == nil {
-			p.err = err
+		if _, err := i.tree.Find(format.BucketTopics, format.NumberKey(t.Number), name); ts.err == nil {
+			ts.err = err
 		}
 	}
-	closed, corrupt, err := format.ReadLedgers(p.bucket, t.Number)
-	if p.err = errors.Join(p.err, err); corrupt > 0 {
-		p.err = errors.Join(p.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
+	closed, corrupt, err := format.ReadLedgers(ts.bucket, t.Number)
+	if ts.err = errors.Join(ts.err, err); corrupt > 0 {
+		ts.err = errors.Join(ts.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
 	}
-	p.reader = new(index.Reader)
-	p.reader.Init(i.table, t, i.table.AppendDirtyLedgers(closed, t), &t.Meta)
+	ts.reader = new(index.Reader)
+	ts.reader.Init(i.table, t, i.table.AppendDirtyLedgers(closed, t), &t.Meta)
 	var marks []format.CursorMark
-	err = format.EachNewestCursor(p.bucket, t.Number, i.table.DirtyCursors(t), func(name string, c edge.CursorState, err error) {
+	err = format.EachNewestCursor(ts.bucket, t.Number, i.table.DirtyCursors(t), func(name string, c edge.CursorState, err error) {
 		if err != nil {
-			p.corrupt[name] = err
+			ts.corrupt[name] = err
 		}
-		p.cursors[name] = p.reader.CurrentView().UsableCursor(c, err)
-		marks = append(marks, format.CursorMark{Name: name, MarkDelete: p.cursors[name].MarkDelete})
+		ts.cursors[name] = ts.reader.CurrentView().UsableCursor(c, err)
+		marks = append(marks, format.CursorMark{Name: name, MarkDelete: ts.cursors[name].MarkDelete})
 	})
-	p.err = errors.Join(p.err, err)
+	ts.err = errors.Join(ts.err, err)
 	t.Meta.Cursors, t.Meta.Slowest, t.Meta.BacklogBytes = len(marks), format.SlowestMark(marks), 0
-	if ledgers := p.reader.Ledgers(); len(marks) > 0 {
+	if ledgers := ts.reader.Ledgers(); len(marks) > 0 {
 		t.Meta.BacklogBytes = ledgers.BytesBetween(t.Meta.Slowest, ledgers.End())
 	}
-	return p
+	return ts
 }
-
-// ErrNeedsRepair reports a data directory that must be repaired before the operation can proceed.
-var ErrNeedsRepair = errors.New("data directory needs repair")

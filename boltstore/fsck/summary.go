@@ -58,19 +58,19 @@ func (i *Inspection) Summary() Summary {
 		}
 	}
 	for _, t := range i.sortedTopics() {
-		p := i.loadTopic(t)
-		for _, name := range slices.Sorted(maps.Keys(p.cursors)) {
-			if set := newPendingSet(t.Name, name, p.cursors[name]); set.Ranges+set.PartialBatches+set.Redelivered > 0 {
+		ts := i.loadTopic(t)
+		for _, name := range slices.Sorted(maps.Keys(ts.cursors)) {
+			if set := newPendingSet(t.Name, name, ts.cursors[name]); set.Ranges+set.PartialBatches+set.Redelivered > 0 {
 				sum.Pending = append(sum.Pending, set)
 			}
 		}
-		if p.err != nil {
+		if ts.err != nil {
 			sum.Findings = append(sum.Findings, Finding{Problem: "a topic is partly unreadable", Subject: t.Name.String(), Advice: "run wayside store check"})
 		}
-		r := t.Summary()
-		sum.Topics = append(sum.Topics, r)
-		sum.Entries += r.Entries
-		sum.LiveBytes += r.BacklogBytes
+		summary := t.Summary()
+		sum.Topics = append(sum.Topics, summary)
+		sum.Entries += summary.Entries
+		sum.LiveBytes += summary.BacklogBytes
 	}
 	return sum
 }

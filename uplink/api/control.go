@@ -34,7 +34,7 @@ type RequestError string
 // Error implements error.
 func (r RequestError) Error() string { return string(r) }
 
-// returns a RequestError with a formatted message.
+// RequestErrorf returns a RequestError with a formatted message.
 func RequestErrorf(format string, args ...any) error {
 	return RequestError(fmt.Sprintf(format, args...))
 }

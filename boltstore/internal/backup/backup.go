@@ -222,9 +222,9 @@ func (b *Backup) AddMain(number uint64, lease int64, from io.ReaderAt, size int6
 // is called before each write. It reports whether to ignore the rate limit, or returns an error to
 // abort.
 func (b *Backup) AddJournal(segments []journal.SegmentSnapshot, urgent func() (bool, error)) {
-	for _, p := range segments {
-		b.parts = append(b.parts, part{name: p.Name, from: p, bytes: p.Bytes, urgent: urgent, release: func() error {
-			p.Unpin()
+	for _, snap := range segments {
+		b.parts = append(b.parts, part{name: snap.Name, from: snap, bytes: snap.Bytes, urgent: urgent, release: func() error {
+			snap.Unpin()
 			return nil
 		}})
 	}

@@ -28,7 +28,7 @@ const (
 )
 
 // copy writes the first n bytes of from to a new file and syncs it. See AddJournal for urgent.
-func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func() (bool, error)) (err error) {
+func (c *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func() (bool, error)) (err error) {
 	f, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -43,7 +43,7 @@ func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func
 			}
 		}
 		piece := buf[:min(int64(len(buf)), n-at)]
-		if err := p.wait(int64(len(piece)), unthrottled); err != nil {
+		if err := c.wait(int64(len(piece)), unthrottled); err != nil {
 			return err
 		}
 		if _, err := from.ReadAt(piece, at); err != nil {
@@ -63,31 +63,31 @@ func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func
 
 // wait reports progress and, unless urgent is true, blocks until the rate limit allows n more
 // bytes.
-func (p *throttledCopier) wait(n int64, urgent bool) error {
-	if err := p.ctx.Err(); err != nil {
-		return context.Cause(p.ctx)
+func (c *throttledCopier) wait(n int64, urgent bool) error {
+	if err := c.ctx.Err(); err != nil {
+		return context.Cause(c.ctx)
 	}
-	if p.start.IsZero() {
-		p.start = time.Now()
+	if c.start.IsZero() {
+		c.start = time.Now()
 	}
-	p.done += n
-	if p.progress != nil {
-		p.progress(p.done, p.total)
+	c.done += n
+	if c.progress != nil {
+		c.progress(c.done, c.total)
 	}
 	if urgent {
-		p.unthrottled += n
+		c.unthrottled += n
 	}
-	if p.rate <= 0 || urgent {
+	if c.rate <= 0 || urgent {
 		return nil
 	}
-	due := time.Duration(float64(p.done-p.unthrottled) / float64(p.rate) * float64(time.Second))
-	t := time.NewTimer(due - time.Since(p.start))
+	due := time.Duration(float64(c.done-c.unthrottled) / float64(c.rate) * float64(time.Second))
+	t := time.NewTimer(due - time.Since(c.start))
 	defer t.Stop()
 	select {
 	case <-t.C:
 		return nil
-	case <-p.ctx.Done():
-		return context.Cause(p.ctx)
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
 	}
 }
 
@@ -102,6 +102,6 @@ func CopyFile(from, to string) error {
 	if err != nil {
 		return err
 	}
-	p := throttledCopier{ctx: context.Background()}
-	return p.copy(to, f, st.Size(), nil)
+	c := throttledCopier{ctx: context.Background()}
+	return c.copy(to, f, st.Size(), nil)
 }

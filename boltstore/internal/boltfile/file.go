@@ -41,19 +41,19 @@ func Open(f io.ReaderAt) (*File, error) {
 		return nil, err
 	}
 	for _, m := range metas {
-		t := m.State(f)
-		if _, err = t.load(Bucket{page: t.root}); err == nil {
-			return t, nil
+		bf := m.State(f)
+		if _, err = bf.load(Bucket{page: bf.root}); err == nil {
+			return bf, nil
 		}
 	}
 	return nil, err
 }
 
-func (t *File) load(b Bucket) (page, error) {
+func (bf *File) load(b Bucket) (page, error) {
 	if b.page == 0 {
 		return inlinePage(b.inline)
 	}
-	return readPage(t.f, b.page, t.highWater, make([]byte, PageSize))
+	return readPage(bf.f, b.page, bf.highWater, make([]byte, PageSize))
 }
 
 // Cursor iterates over the elements of a bucket in key order. It skips unreadable pages and reports
@@ -76,10 +76,10 @@ func (b *Bucket) Seek(key []byte) *Cursor {
 	if b == nil {
 		return &Cursor{}
 	}
-	t := b.file
-	c := &Cursor{file: t, budget: t.pageBudget}
+	bf := b.file
+	c := &Cursor{file: bf, budget: bf.pageBudget}
 	if c.budget == nil {
-		own := t.highWater
+		own := bf.highWater
 		c.budget = &own
 	}
 	if c.descend(*b, key) {
@@ -217,8 +217,8 @@ func (c *Cursor) Bucket() (*Bucket, error) {
 
 // Find returns the bucket at a path of keys. It returns edge.ErrCorrupt if the bucket does not
 // exist.
-func (t *File) Find(path ...[]byte) (*Bucket, error) {
-	b := t.RootBucket()
+func (bf *File) Find(path ...[]byte) (*Bucket, error) {
+	b := bf.RootBucket()
 	for _, key := range path {
 		c := b.Seek(key)
 		if !c.At(key) {
@@ -236,10 +236,10 @@ func (t *File) Find(path ...[]byte) (*Bucket, error) {
 func (c *Cursor) At(key []byte) bool { return c.Valid() && bytes.Equal(c.Key(), key) }
 
 // RootBucket returns the bucket that holds the top-level buckets.
-func (t *File) RootBucket() *Bucket { return t.BucketAt(t.root) }
+func (bf *File) RootBucket() *Bucket { return bf.BucketAt(bf.root) }
 
 // BucketAt returns the bucket whose tree starts at a page, which need not be reachable.
-func (t *File) BucketAt(page uint64) *Bucket { return &Bucket{file: t, page: page} }
+func (bf *File) BucketAt(page uint64) *Bucket { return &Bucket{file: bf, page: page} }
 
 // Get returns a copy of the value for key. It returns nil if the key is missing, unreadable or
 // that of a nested bucket, or if the value is longer than MaxValueSize.
@@ -292,38 +292,38 @@ func NewFile(f io.ReaderAt, root, high uint64) *File {
 // State returns the state of a file that a meta page describes.
 func (m *MetaPage) State(f io.ReaderAt) *File { return NewFile(f, m.Root, m.HighWater) }
 
-// WithReader returns a copy of t that reads through f and has not skipped any pages yet.
-func (t *File) WithReader(f io.ReaderAt) *File {
-	return &File{f: f, root: t.root, highWater: t.highWater, pageBudget: t.pageBudget}
+// WithReader returns a copy of bf that reads through f and has not skipped any pages yet.
+func (bf *File) WithReader(f io.ReaderAt) *File {
+	return &File{f: f, root: bf.root, highWater: bf.highWater, pageBudget: bf.pageBudget}
 }
 
 // LimitReads bounds the pages that all traversals together may read to a multiple of the file's
 // size. It is for corrupt files, whose buckets may form a cycle.
-func (t *File) LimitReads() {
-	left := 16 * t.highWater
-	t.pageBudget = &left
+func (bf *File) LimitReads() {
+	left := 16 * bf.highWater
+	bf.pageBudget = &left
 }
 
 // Size returns the size of the pages in use, in bytes.
-func (t *File) Size() int64 { return int64(t.highWater) * PageSize }
+func (bf *File) Size() int64 { return int64(bf.highWater) * PageSize }
 
 // SkippedPages reports whether a cursor has skipped an unreadable page.
-func (t *File) SkippedPages() bool { return t.skipped }
+func (bf *File) SkippedPages() bool { return bf.skipped }
 
 // Err describes the pages that the cursor has skipped. It is nil if there are none.
 func (c *Cursor) Err() error { return c.skipErr }
 
 // UnreachableLeaves scans the file for leaf pages that the root does not lead to, including free
 // pages. BucketAt reads them.
-func (t *File) UnreachableLeaves() iter.Seq[uint64] {
+func (bf *File) UnreachableLeaves() iter.Seq[uint64] {
 	return func(yield func(uint64) bool) {
-		pages := checker{f: t.f, highWater: t.highWater, visited: make([]uint64, t.highWater/64+1)}
-		pages.markReachable(t.root, 0)
-		for id := uint64(2); id < t.highWater; id++ {
+		pages := checker{f: bf.f, highWater: bf.highWater, visited: make([]uint64, bf.highWater/64+1)}
+		pages.markReachable(bf.root, 0)
+		for id := uint64(2); id < bf.highWater; id++ {
 			if pages.visited[id/64]&(1<<(id%64)) != 0 {
 				continue
 			}
-			if p, err := t.load(Bucket{page: id}); err == nil && p.flags == flagLeaf && !yield(id) {
+			if p, err := bf.load(Bucket{page: id}); err == nil && p.flags == flagLeaf && !yield(id) {
 				return
 			}
 		}

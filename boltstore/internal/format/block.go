@@ -50,10 +50,10 @@ func AppendBlock(b []byte, p edge.Position, index uint64, n int, entry func(int)
 		if i > 0 && i%blockStride == 0 {
 			binary.LittleEndian.PutUint32(b[offsets+(i/blockStride-1)*offsetSize:], uint32(len(b)-frames))
 		}
-		f, data := entry(i)
-		b = appendFrame(b, edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, messages, f, data)
-		messages += uint64(max(f.Messages, 1))
-		maxPublishTime = max(maxPublishTime, f.PublishTime)
+		meta, data := entry(i)
+		b = appendFrame(b, edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, messages, meta, data)
+		messages += uint64(max(meta.Messages, 1))
+		maxPublishTime = max(maxPublishTime, meta.PublishTime)
 	}
 	head := b[start:]
 	head[0] = blockVersion
@@ -67,11 +67,11 @@ func AppendBlock(b []byte, p edge.Position, index uint64, n int, entry func(int)
 	return b
 }
 
-func appendFrame(b []byte, p edge.Position, index uint64, f *edge.EntryMetadata, data []byte) []byte {
+func appendFrame(b []byte, p edge.Position, index uint64, meta *edge.EntryMetadata, data []byte) []byte {
 	start := len(b)
 	b = append(b, make([]byte, frameHeader)...)
 	b = binary.AppendUvarint(b, index)
-	b = appendSizedEntryMeta(b, f)
+	b = appendSizedEntryMeta(b, meta)
 	b = append(b, data...)
 	body := b[start+frameHeader:]
 	binary.LittleEndian.PutUint32(b[start:], uint32(len(body)))
@@ -81,9 +81,9 @@ func appendFrame(b []byte, p edge.Position, index uint64, f *edge.EntryMetadata,
 
 // appendSizedEntryMeta appends length-prefixed metadata. It is optimized for the usual one-byte
 // length.
-func appendSizedEntryMeta(b []byte, f *edge.EntryMetadata) []byte {
+func appendSizedEntryMeta(b []byte, meta *edge.EntryMetadata) []byte {
 	start := len(b)
-	b = appendEntryMeta(append(b, 0), f)
+	b = appendEntryMeta(append(b, 0), meta)
 	n := len(b) - start - 1
 	if n < 0x80 {
 		b[start] = byte(n)
@@ -147,23 +147,23 @@ type Block struct {
 // OpenBlock verifies the header of a block that was found at the given position. It returns
 // edge.ErrCorrupt if the header is invalid or belongs to another position.
 func OpenBlock(ledger, first int64, value BlockValue) (Block, error) {
-	c, head, err := readBlockHeader(value)
+	blk, head, err := readBlockHeader(value)
 	if n := len(head) - 4; err != nil || PositionCRC(ledger, first, head[:n]) != binary.LittleEndian.Uint32(head[n:]) {
 		return Block{}, fmt.Errorf("block %d:%d: %w", ledger, first, errors.Join(edge.ErrCorrupt, err))
 	}
-	c.Ledger, c.FirstEntry = ledger, first
-	return c, nil
+	blk.Ledger, blk.FirstEntry = ledger, first
+	return blk, nil
 }
 
 // PeekBlock reads the header of a value whose position is unknown, and reports whether it is
 // plausible. If the header is intact, position equals PositionCRC(ledger, first, nil).
-func PeekBlock(value BlockValue) (c Block, position uint32, ok bool) {
-	c, head, err := readBlockHeader(value)
+func PeekBlock(value BlockValue) (blk Block, position uint32, ok bool) {
+	blk, head, err := readBlockHeader(value)
 	if err != nil {
 		return Block{}, 0, false
 	}
 	n := len(head) - 4
-	return c, undoCRC(binary.LittleEndian.Uint32(head[n:]), head[:n]), true
+	return blk, undoCRC(binary.LittleEndian.Uint32(head[n:]), head[:n]), true
 }
 
 // readBlockHeader parses a header without verifying its checksum, and returns its bytes too.
@@ -172,7 +172,7 @@ func readBlockHeader(value BlockValue) (Block, []byte, error) {
 	if err != nil {
 		return Block{}, nil, err
 	}
-	c := Block{
+	blk := Block{
 		Value:          value,
 		Count:          int(binary.LittleEndian.Uint32(head[4:])),
 		FirstIndex:     binary.LittleEndian.Uint64(head[8:]),
@@ -180,21 +180,23 @@ func readBlockHeader(value BlockValue) (Block, []byte, error) {
 		MaxPublishTime: int64(binary.LittleEndian.Uint64(head[24:])),
 		length:         int(binary.LittleEndian.Uint32(head[32:])),
 	}
-	if head[0] != blockVersion || c.Count < 1 || c.Count > MaxBlockEntries || value.Size() != c.framesOffset()+c.length {
+	if head[0] != blockVersion || blk.Count < 1 || blk.Count > MaxBlockEntries || value.Size() != blk.framesOffset()+blk.length {
 		return Block{}, nil, edge.ErrCorrupt
 	}
-	if head, err = value.Slice(nil, 0, c.framesOffset()); err != nil {
+	if head, err = value.Slice(nil, 0, blk.framesOffset()); err != nil {
 		return Block{}, nil, err
 	}
-	c.offsets = head[blockHeaderSize : len(head)-4]
-	return c, head, nil
+	blk.offsets = head[blockHeaderSize : len(head)-4]
+	return blk, head, nil
 }
 
 // framesOffset returns the offset of the first frame in the value.
-func (c *Block) framesOffset() int { return blockHeaderSize + (c.Count-1)/blockStride*offsetSize + 4 }
+func (blk *Block) framesOffset() int {
+	return blockHeaderSize + (blk.Count-1)/blockStride*offsetSize + 4
+}
 
 // LastEntry returns the ID of the block's last entry.
-func (c *Block) LastEntry() int64 { return c.FirstEntry + int64(c.Count) - 1 }
+func (blk *Block) LastEntry() int64 { return blk.FirstEntry + int64(blk.Count) - 1 }
 
 // Frame is one encoded entry of a block. Its checksum has not been verified.
 type Frame struct {
@@ -218,9 +220,9 @@ type FrameReader struct {
 }
 
 // FramesFrom returns a reader that starts at an entry of the block.
-func (c *Block) FramesFrom(entry int64) FrameReader {
-	r := FrameReader{Block: c}
-	r.seekStride(int(entry-c.FirstEntry) / blockStride)
+func (blk *Block) FramesFrom(entry int64) FrameReader {
+	r := FrameReader{Block: blk}
+	r.seekStride(int(entry-blk.FirstEntry) / blockStride)
 	for r.More() && r.FirstEntry+int64(r.next) < entry {
 		r.skip(r.frameSize())
 	}
@@ -305,18 +307,18 @@ func (r *FrameReader) skip(n int) {
 
 // Decode verifies and decodes a frame. The entry's metadata is a copy, but its data aliases the
 // frame. The entry is undefined after an error.
-func (c *Block) Decode(f Frame) (e edge.Entry, err error) {
-	err = c.DecodeInto(&e, &f)
+func (blk *Block) Decode(f Frame) (e edge.Entry, err error) {
+	err = blk.DecodeInto(&e, &f)
 	return e, err
 }
 
 // DecodeInto is like Decode, but fills in the empty entry e to avoid copying the large struct.
-func (c *Block) DecodeInto(e *edge.Entry, f *Frame) error {
-	e.Position = edge.Position{Ledger: c.Ledger, Entry: f.Entry}
+func (blk *Block) DecodeInto(e *edge.Entry, f *Frame) error {
+	e.Position = edge.Position{Ledger: blk.Ledger, Entry: f.Entry}
 	d := decoder{b: f.Body}
-	e.Index = c.FirstIndex + d.uvarint()
+	e.Index = blk.FirstIndex + d.uvarint()
 	meta := d.bytes()
-	if d.bad || PositionCRC(c.Ledger, f.Entry, f.Body) != f.crc {
+	if d.bad || PositionCRC(blk.Ledger, f.Entry, f.Body) != f.crc {
 		return fmt.Errorf("entry %v: %w", e.Position, edge.ErrCorrupt)
 	}
 	e.Data = d.b
@@ -339,16 +341,16 @@ func undoCRC(sum uint32, b []byte) uint32 {
 	return ^sum
 }
 
-// EachEntry visits the intact entries of c that lie in covers. An entry's data is valid only
+// EachEntry visits the intact entries of blk that lie in covers. An entry's data is valid only
 // during the call.
-func (c *Block) EachEntry(covers edge.Range, visit func(*edge.Entry) error) error {
+func (blk *Block) EachEntry(covers edge.Range, visit func(*edge.Entry) error) error {
 	var e edge.Entry
-	for frames := c.FramesFrom(covers.First.Entry); frames.More(); {
+	for frames := blk.FramesFrom(covers.First.Entry); frames.More(); {
 		f, ok := frames.ReadFrame()
 		if f.Entry > covers.Last.Entry {
 			break
 		}
-		if e = (edge.Entry{}); !ok || f.Entry < covers.First.Entry || c.DecodeInto(&e, &f) != nil {
+		if e = (edge.Entry{}); !ok || f.Entry < covers.First.Entry || blk.DecodeInto(&e, &f) != nil {
 			continue
 		}
 		if err := visit(&e); err != nil {
@@ -359,7 +361,7 @@ func (c *Block) EachEntry(covers edge.Range, visit func(*edge.Entry) error) erro
 }
 
 // Totals returns the number of entries and messages in the block.
-func (c *Block) Totals() Amount { return Amount{int64(c.Count), int64(c.Messages)} }
+func (blk *Block) Totals() Amount { return Amount{int64(blk.Count), int64(blk.Messages)} }
 
 // RawBlock is an encoded block with the ID of its first entry.
 type RawBlock struct {
@@ -375,14 +377,14 @@ func PutBlocks(topic *bbolt.Bucket, id int64, blocks []RawBlock) error {
 		return err
 	}
 	ledger.FillPercent = appendFill
-	for _, c := range blocks {
-		b, err := EnsureBucket(ledger, NumberKey(uint64(c.FirstEntry)))
+	for _, blk := range blocks {
+		b, err := EnsureBucket(ledger, NumberKey(uint64(blk.FirstEntry)))
 		if err != nil {
 			return err
 		}
 		b.FillPercent = appendFill
-		memory.MakeRoom(len(c.Value)) // the commit copies it into pages
-		if err := PutValue(b, KeyValue, c.Value); err != nil {
+		memory.MakeRoom(len(blk.Value)) // the commit copies it into pages
+		if err := PutValue(b, KeyValue, blk.Value); err != nil {
 			return err
 		}
 	}

@@ -20,27 +20,27 @@ func TestBlockRoundTrip(t *testing.T) {
 		index := rapid.Uint64Max(1<<60).Draw(t, "index")
 		next := index
 		for i := range rapid.IntRange(1, 70).Draw(t, "n") {
-			f := edge.EntryMetadata{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", PublishTime: int64(i)}
+			meta := edge.EntryMetadata{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", PublishTime: int64(i)}
 			if i%7 == 0 {
-				f = drawEntryMeta(t)
-				f.Messages = 1
+				meta = drawEntryMeta(t)
+				meta.Messages = 1
 			}
 			entries = append(entries, edge.Entry{
-				Position: edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, Index: next, Meta: f,
+				Position: edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, Index: next, Meta: meta,
 				Data: rapid.SliceOfN(rapid.Byte(), 0, 100).Draw(t, "data"),
 			})
-			next += uint64(f.Messages)
+			next += uint64(meta.Messages)
 		}
 		v := AppendBlock([]byte("before"), p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
-		c, err := OpenBlock(p.Ledger, p.Entry, BytesValue(v))
-		if err != nil || c.LastEntry() != entries[len(entries)-1].Position.Entry || c.Messages != next-index {
-			t.Fatalf("OpenBlock = %+v, %v", c, err)
+		blk, err := OpenBlock(p.Ledger, p.Entry, BytesValue(v))
+		if err != nil || blk.LastEntry() != entries[len(entries)-1].Position.Entry || blk.Messages != next-index {
+			t.Fatalf("OpenBlock = %+v, %v", blk, err)
 		}
 		from := rapid.IntRange(0, len(entries)-1).Draw(t, "from")
-		frames := c.FramesFrom(p.Entry + int64(from))
+		frames := blk.FramesFrom(p.Entry + int64(from))
 		for _, want := range entries[from:] {
 			f, ok := frames.ReadFrame()
-			got, err := c.Decode(f)
+			got, err := blk.Decode(f)
 			if !ok || err != nil || !reflect.DeepEqual(got, want) {
 				t.Fatalf("entry %+v decoded as %+v, %v", want, got, err)
 			}
@@ -73,7 +73,7 @@ func corruptEachByte(t *testing.T, padding int) {
 		}
 		v := bytes.Clone(clean)
 		v[i] ^= 0xff
-		c, err := OpenBlock(3, 10, BytesValue(v))
+		blk, err := OpenBlock(3, 10, BytesValue(v))
 		if (err != nil) != (i < head) {
 			t.Fatalf("byte %d: OpenBlock error = %v, want an error only for header bytes", i, err)
 		}
@@ -81,12 +81,12 @@ func corruptEachByte(t *testing.T, padding int) {
 			continue
 		}
 		good := 0
-		for frames := c.FramesFrom(10); frames.More(); {
+		for frames := blk.FramesFrom(10); frames.More(); {
 			f, ok := frames.ReadFrame()
 			if !ok {
 				continue
 			}
-			if e, err := c.Decode(f); err == nil {
+			if e, err := blk.Decode(f); err == nil {
 				k := int(e.Position.Entry - 10)
 				if want, data := entry(k); e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
 					t.Fatalf("byte %d: entry %d decoded as %+v", i, k, e)
@@ -119,13 +119,13 @@ func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 	all := AppendBlock(nil, edge.Position{Ledger: 3}, 0, n, entry)
 	for i := range n {
 		v := &countingValue{BytesValue: all}
-		c, err := OpenBlock(3, 0, v)
+		blk, err := OpenBlock(3, 0, v)
 		if err != nil {
 			t.Fatal(err)
 		}
-		frames := c.FramesFrom(int64(i))
+		frames := blk.FramesFrom(int64(i))
 		f, _ := frames.ReadFrame()
-		e, err := c.Decode(f)
+		e, err := blk.Decode(f)
 		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
 			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
 		}

@@ -151,8 +151,8 @@ func (c Change) Roll() (closed LedgerMeta, next int64, ok bool) {
 	return closed, next, err == nil && !d.bad
 }
 
-// AppendCursorChange appends the body of a ChangeCursor, or of a ChangeDeleteCursor or ChangeLargeCursor if state
-// is nil. state comes from EncodeCursor.
+// AppendCursorChange appends the body of a ChangeCursor, or of a ChangeDeleteCursor or
+// ChangeLargeCursor if state is nil. state comes from EncodeCursor.
 func AppendCursorChange(b []byte, name string, state []byte) []byte {
 	if b = appendBytes(b, name); state != nil {
 		b = appendBytes(b, state)

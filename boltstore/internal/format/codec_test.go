@@ -22,7 +22,7 @@ func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 		return nil
 	}
 	n := rapid.Int64()
-	f := edge.EntryMetadata{
+	meta := edge.EntryMetadata{
 		Producer: text.Draw(t, "producer"), SequenceID: n.Draw(t, "sequence"), HighestSequenceID: n.Draw(t, "highest"),
 		Messages: rapid.Int32Range(1, 1<<31-1).Draw(t, "messages"), Batch: rapid.Bool().Draw(t, "batch"),
 		KeyHash: rapid.Uint16().Draw(t, "slot"), Encrypted: rapid.Bool().Draw(t, "encrypted"),
@@ -33,21 +33,21 @@ func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 		Schema: maybe("schema"),
 	}
 	if rapid.Bool().Draw(t, "chunk") {
-		f.Chunk = edge.Chunk{UUID: text.Draw(t, "uuid"), ID: rapid.Int32().Draw(t, "id"), Total: rapid.Int32Min(1).Draw(t, "of")}
+		meta.Chunk = edge.Chunk{UUID: text.Draw(t, "uuid"), ID: rapid.Int32().Draw(t, "id"), Total: rapid.Int32Min(1).Draw(t, "of")}
 	}
 	if rapid.Bool().Draw(t, "copy") {
-		f.Source = &edge.SourcePosition{Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")}, Index: rapid.Uint64().Draw(t, "index")}
+		meta.Source = &edge.SourcePosition{Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")}, Index: rapid.Uint64().Draw(t, "index")}
 	}
-	return f
+	return meta
 }
 
 func TestEntryMetaRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		f := drawEntryMeta(t)
-		b := appendEntryMeta(nil, &f)
+		meta := drawEntryMeta(t)
+		b := appendEntryMeta(nil, &meta)
 		var got edge.EntryMetadata
-		if err := decodeEntryMeta(&got, b); err != nil || !reflect.DeepEqual(got, f) {
-			t.Fatalf("%+v\ndecoded as %+v, %v", f, got, err)
+		if err := decodeEntryMeta(&got, b); err != nil || !reflect.DeepEqual(got, meta) {
+			t.Fatalf("%+v\ndecoded as %+v, %v", meta, got, err)
 		}
 		if again := appendEntryMeta(nil, &got); !bytes.Equal(again, b) {
 			t.Fatalf("re-encoded as %x, want %x", again, b)
@@ -57,7 +57,7 @@ func TestEntryMetaRoundTrip(t *testing.T) {
 
 // TestEntryMetaEncoding pins the encoding: a change needs a new format number.
 func TestEntryMetaEncoding(t *testing.T) {
-	f := edge.EntryMetadata{
+	meta := edge.EntryMetadata{
 		Producer: "p", SequenceID: 1, HighestSequenceID: 3, Messages: 3, Batch: true, KeyHash: 300,
 		PublishTime: 1000, ReceiveTime: 1001, ReceiveMono: 5, Boot: 7, Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 2},
 		Marker: 4, InTxn: true, Txn: edge.TxnID{Most: 1, Least: 2}, DeliverAt: 8, Schema: []byte{9},
@@ -65,7 +65,7 @@ func TestEntryMetaEncoding(t *testing.T) {
 	}
 	const want = "0501700204" + "03ac02d00f02" + "0a0700000000000000" +
 		"0103020475" + "020108" + "031001000000000000000200000000000000" + "040110" + "050109" + "060314160c"
-	got := fmt.Sprintf("%x", appendEntryMeta(nil, &f))
+	got := fmt.Sprintf("%x", appendEntryMeta(nil, &meta))
 	if got != want {
 		t.Fatalf("encoding is\n%s, want\n%s", got, want)
 	}
@@ -149,24 +149,24 @@ func decodePage(b []byte) error {
 
 // walkBlock decodes b as a block, bypassing the checksums so that the fuzzer reaches the frames.
 func walkBlock(b []byte) error {
-	c := Block{Ledger: 1, FirstEntry: 5}
+	blk := Block{Ledger: 1, FirstEntry: 5}
 	if len(b) < 2 {
 		return edge.ErrCorrupt
 	}
-	c.Count = 1 + int(b[0])
-	offsets := min((c.Count-1)/blockStride*offsetSize, len(b)-1)
-	if offsets < (c.Count-1)/blockStride*offsetSize {
+	blk.Count = 1 + int(b[0])
+	offsets := min((blk.Count-1)/blockStride*offsetSize, len(b)-1)
+	if offsets < (blk.Count-1)/blockStride*offsetSize {
 		_, err := OpenBlock(1, 5, BytesValue(b))
 		return err
 	}
-	c.offsets = b[1 : 1+offsets]
-	v := append(make([]byte, c.framesOffset()), b[1+offsets:]...)
-	c.Value, c.length = BytesValue(v), len(v)-c.framesOffset()
-	for frames := c.FramesFrom(5 + int64(b[1])%int64(c.Count)); frames.More(); {
+	blk.offsets = b[1 : 1+offsets]
+	v := append(make([]byte, blk.framesOffset()), b[1+offsets:]...)
+	blk.Value, blk.length = BytesValue(v), len(v)-blk.framesOffset()
+	for frames := blk.FramesFrom(5 + int64(b[1])%int64(blk.Count)); frames.More(); {
 		before := frames.next
 		if f, ok := frames.ReadFrame(); ok {
 			f.crc = PositionCRC(1, f.Entry, f.Body)
-			if _, err := c.Decode(f); err != nil {
+			if _, err := blk.Decode(f); err != nil {
 				continue
 			}
 		}
@@ -188,8 +188,8 @@ func FuzzDecoders(f *testing.F) {
 	rec := TopicMeta{}
 	enc := rec.Encode(edge.TopicName{Local: "x"})
 	f.Add(enc[:len(enc)-4])
-	q := ProducerState{}
-	f.Add(q.Encode())
+	p := ProducerState{}
+	f.Add(p.Encode())
 	f.Add(append([]byte{3}, AppendBlock(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, decode := range decoders {

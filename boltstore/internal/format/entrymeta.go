@@ -30,23 +30,23 @@ const (
 const MaxEntryMetaSize = 256 << 10
 
 // appendEntryMeta writes the fixed fields, and the tagged ones that are set.
-func appendEntryMeta(b []byte, f *edge.EntryMetadata) []byte {
-	b = binary.AppendUvarint(b, entryFlags(f))
-	b = appendBytes(b, f.Producer)
-	b = binary.AppendVarint(b, f.SequenceID)
-	b = binary.AppendVarint(b, f.HighestSequenceID-f.SequenceID)
-	b = binary.AppendUvarint(b, uint64(max(f.Messages, 1)))
-	b = binary.AppendUvarint(b, uint64(f.KeyHash))
-	b = binary.AppendVarint(b, f.PublishTime)
-	b = binary.AppendVarint(b, f.ReceiveTime-f.PublishTime)
-	b = binary.AppendVarint(b, f.ReceiveMono)
-	b = binary.LittleEndian.AppendUint64(b, f.Boot)
-	return appendTagged(b, f)
+func appendEntryMeta(b []byte, meta *edge.EntryMetadata) []byte {
+	b = binary.AppendUvarint(b, entryFlags(meta))
+	b = appendBytes(b, meta.Producer)
+	b = binary.AppendVarint(b, meta.SequenceID)
+	b = binary.AppendVarint(b, meta.HighestSequenceID-meta.SequenceID)
+	b = binary.AppendUvarint(b, uint64(max(meta.Messages, 1)))
+	b = binary.AppendUvarint(b, uint64(meta.KeyHash))
+	b = binary.AppendVarint(b, meta.PublishTime)
+	b = binary.AppendVarint(b, meta.ReceiveTime-meta.PublishTime)
+	b = binary.AppendVarint(b, meta.ReceiveMono)
+	b = binary.LittleEndian.AppendUint64(b, meta.Boot)
+	return appendTagged(b, meta)
 }
 
-func entryFlags(f *edge.EntryMetadata) uint64 {
-	return bit(f.Batch, flagBatch) | bit(f.Encrypted, flagEncrypted) | bit(f.InTxn, flagInTxn) | bit(f.Downlink, flagDownlink) |
-		bit(f.Chunk.Sequenced, flagChunkSequenced)
+func entryFlags(meta *edge.EntryMetadata) uint64 {
+	return bit(meta.Batch, flagBatch) | bit(meta.Encrypted, flagEncrypted) | bit(meta.InTxn, flagInTxn) | bit(meta.Downlink, flagDownlink) |
+		bit(meta.Chunk.Sequenced, flagChunkSequenced)
 }
 
 func bit(set bool, mask uint64) uint64 {
@@ -56,29 +56,29 @@ func bit(set bool, mask uint64) uint64 {
 	return 0
 }
 
-func appendTagged(b []byte, f *edge.EntryMetadata) []byte {
+func appendTagged(b []byte, meta *edge.EntryMetadata) []byte {
 	var field [3*binary.MaxVarintLen64 + 64]byte
-	if f.Chunk != (edge.Chunk{}) {
-		v := binary.AppendVarint(field[:0], int64(f.Chunk.ID))
-		v = binary.AppendVarint(v, int64(f.Chunk.Total))
-		b = appendTag(b, tagChunk, append(v, f.Chunk.UUID...))
+	if meta.Chunk != (edge.Chunk{}) {
+		v := binary.AppendVarint(field[:0], int64(meta.Chunk.ID))
+		v = binary.AppendVarint(v, int64(meta.Chunk.Total))
+		b = appendTag(b, tagChunk, append(v, meta.Chunk.UUID...))
 	}
-	if f.Marker != 0 {
-		b = appendTag(b, tagMarker, binary.AppendVarint(field[:0], int64(f.Marker)))
+	if meta.Marker != 0 {
+		b = appendTag(b, tagMarker, binary.AppendVarint(field[:0], int64(meta.Marker)))
 	}
-	if f.InTxn || f.Txn != (edge.TxnID{}) {
-		v := binary.LittleEndian.AppendUint64(field[:0], f.Txn.Most)
-		b = appendTag(b, tagTxn, binary.LittleEndian.AppendUint64(v, f.Txn.Least))
+	if meta.InTxn || meta.Txn != (edge.TxnID{}) {
+		v := binary.LittleEndian.AppendUint64(field[:0], meta.Txn.Most)
+		b = appendTag(b, tagTxn, binary.LittleEndian.AppendUint64(v, meta.Txn.Least))
 	}
-	if f.DeliverAt != 0 {
-		b = appendTag(b, tagDeliverAt, binary.AppendVarint(field[:0], f.DeliverAt))
+	if meta.DeliverAt != 0 {
+		b = appendTag(b, tagDeliverAt, binary.AppendVarint(field[:0], meta.DeliverAt))
 	}
-	if f.Schema != nil {
-		b = appendTag(b, tagSchema, f.Schema)
+	if meta.Schema != nil {
+		b = appendTag(b, tagSchema, meta.Schema)
 	}
-	if f.Source != nil {
-		v := appendPosition(field[:0], f.Source.Position)
-		b = appendTag(b, tagSource, binary.AppendUvarint(v, f.Source.Index))
+	if meta.Source != nil {
+		v := appendPosition(field[:0], meta.Source.Position)
+		b = appendTag(b, tagSource, binary.AppendUvarint(v, meta.Source.Index))
 	}
 	return b
 }
@@ -87,26 +87,26 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 	return appendBytes(binary.AppendUvarint(b, tag), value)
 }
 
-// decodeEntryMeta is the inverse of appendEntryMeta. f must be empty. The result does not alias b.
-func decodeEntryMeta(f *edge.EntryMetadata, b []byte) error {
+// decodeEntryMeta is the inverse of appendEntryMeta. meta must be empty. The result does not alias b.
+func decodeEntryMeta(meta *edge.EntryMetadata, b []byte) error {
 	d := decoder{b: b}
 	flags := d.uvarint()
-	f.Batch = flags&flagBatch != 0
-	f.Encrypted, f.InTxn = flags&flagEncrypted != 0, flags&flagInTxn != 0
-	f.Downlink, f.Chunk.Sequenced = flags&flagDownlink != 0, flags&flagChunkSequenced != 0
-	f.Producer = string(d.bytes())
-	f.SequenceID = d.varint()
-	f.HighestSequenceID = f.SequenceID + d.varint()
-	f.Messages = int32(d.uvarint())
-	f.KeyHash = uint16(d.uvarint())
-	f.PublishTime = d.varint()
-	f.ReceiveTime = f.PublishTime + d.varint()
-	f.ReceiveMono = d.varint()
-	f.Boot = d.uint64()
+	meta.Batch = flags&flagBatch != 0
+	meta.Encrypted, meta.InTxn = flags&flagEncrypted != 0, flags&flagInTxn != 0
+	meta.Downlink, meta.Chunk.Sequenced = flags&flagDownlink != 0, flags&flagChunkSequenced != 0
+	meta.Producer = string(d.bytes())
+	meta.SequenceID = d.varint()
+	meta.HighestSequenceID = meta.SequenceID + d.varint()
+	meta.Messages = int32(d.uvarint())
+	meta.KeyHash = uint16(d.uvarint())
+	meta.PublishTime = d.varint()
+	meta.ReceiveTime = meta.PublishTime + d.varint()
+	meta.ReceiveMono = d.varint()
+	meta.Boot = d.uint64()
 	for len(d.b) > 0 {
-		d.tagged(f)
+		d.tagged(meta)
 	}
-	if f.Messages < 1 {
+	if meta.Messages < 1 {
 		d.fail()
 	}
 	if err := d.err(); err != nil {
@@ -116,7 +116,7 @@ func decodeEntryMeta(f *edge.EntryMetadata, b []byte) error {
 }
 
 // tagged reads one tagged field, or skips it if the tag is unknown.
-func (d *decoder) tagged(f *edge.EntryMetadata) {
+func (d *decoder) tagged(meta *edge.EntryMetadata) {
 	tag := d.uvarint()
 	v := decoder{b: d.bytes()}
 	if d.bad {
@@ -124,18 +124,18 @@ func (d *decoder) tagged(f *edge.EntryMetadata) {
 	}
 	switch tag {
 	case tagChunk:
-		f.Chunk.ID, f.Chunk.Total = int32(v.varint()), int32(v.varint())
-		f.Chunk.UUID = string(v.b)
+		meta.Chunk.ID, meta.Chunk.Total = int32(v.varint()), int32(v.varint())
+		meta.Chunk.UUID = string(v.b)
 	case tagMarker:
-		f.Marker = int32(v.varint())
+		meta.Marker = int32(v.varint())
 	case tagTxn:
-		f.Txn.Most, f.Txn.Least = v.uint64(), v.uint64()
+		meta.Txn.Most, meta.Txn.Least = v.uint64(), v.uint64()
 	case tagDeliverAt:
-		f.DeliverAt = v.varint()
+		meta.DeliverAt = v.varint()
 	case tagSchema:
-		f.Schema = cloneNonNil(v.b)
+		meta.Schema = cloneNonNil(v.b)
 	case tagSource:
-		f.Source = &edge.SourcePosition{Position: v.position(), Index: v.uvarint()}
+		meta.Source = &edge.SourcePosition{Position: v.position(), Index: v.uvarint()}
 	}
 	if v.bad {
 		d.fail()

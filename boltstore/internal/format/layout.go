@@ -231,6 +231,7 @@ func BlocksPath(topic uint64, ledger int64) [][]byte {
 	return [][]byte{BucketTopics, NumberKey(topic), BucketBlocks, LedgerKey(ledger)}
 }
 
+// Parts of the names of data files.
 const (
 	FilePrefix   = "wayside-"
 	FileSuffix   = ".db"

@@ -24,12 +24,12 @@ type ProducerState struct {
 }
 
 // Encode returns the encoded state with a checksum.
-func (q *ProducerState) Encode() []byte {
-	b := append(make([]byte, 0, 32), byte(bit(q.Generated, producerGenerated)))
-	b = binary.AppendVarint(b, q.Highest)
-	b = binary.AppendVarint(b, q.LastUsed)
-	b = appendBytes(b, q.ChunkUUID)
-	return AppendCRC(binary.AppendVarint(b, int64(q.ChunkID)))
+func (p *ProducerState) Encode() []byte {
+	b := append(make([]byte, 0, 32), byte(bit(p.Generated, producerGenerated)))
+	b = binary.AppendVarint(b, p.Highest)
+	b = binary.AppendVarint(b, p.LastUsed)
+	b = appendBytes(b, p.ChunkUUID)
+	return AppendCRC(binary.AppendVarint(b, int64(p.ChunkID)))
 }
 
 // DecodeProducer is the inverse of ProducerState.Encode.
@@ -39,18 +39,18 @@ func DecodeProducer(v []byte) (ProducerState, error) {
 		return ProducerState{}, fmt.Errorf("producer state: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
-	q := ProducerState{}
-	q.Generated = b[0]&producerGenerated != 0
-	q.Highest, q.LastUsed = d.varint(), d.varint()
-	q.ChunkUUID, q.ChunkID = string(d.bytes()), int32(d.varint())
-	return q, d.err()
+	p := ProducerState{}
+	p.Generated = b[0]&producerGenerated != 0
+	p.Highest, p.LastUsed = d.varint(), d.varint()
+	p.ChunkUUID, p.ChunkID = string(d.bytes()), int32(d.varint())
+	return p, d.err()
 }
 
 // EachProducer visits the producers in the bucket of a topic. A corrupt one comes with an error.
-func EachProducer[B BucketReader[B]](b B, topic uint64, visit func(name string, q ProducerState, err error)) error {
+func EachProducer[B BucketReader[B]](b B, topic uint64, visit func(name string, p ProducerState, err error)) error {
 	return ForEach(LookupBucket(b, BucketProducers), func(k, v []byte) {
-		q, err := DecodeProducer(UnkeyCRC(topic, k, v))
-		visit(string(k), q, err)
+		p, err := DecodeProducer(UnkeyCRC(topic, k, v))
+		visit(string(k), p, err)
 	})
 }
 

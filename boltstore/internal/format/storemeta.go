@@ -36,9 +36,28 @@ func decodeVolume(number uint64, value []byte) (VolumeMeta, error) {
 	return v, d.err()
 }
 
+// AddLedger counts lm if it has entries in the volume.
+func (v *VolumeMeta) AddLedger(lm *LedgerMeta) {
+	if lm.File == v.Number && lm.Info.Entries() > 0 {
+		v.Ledgers++
+		v.Bytes += lm.Info.Bytes
+	}
+}
+
 // PutNumber writes a number with a checksum.
 func PutNumber(b *bbolt.Bucket, key []byte, n int64) error {
 	return PutValue(b, key, AppendCRC(binary.AppendVarint(nil, n)))
+}
+
+// DecodeNumber decodes a value that PutNumber wrote.
+func DecodeNumber(v []byte) (int64, error) {
+	b, err := CheckCRC(v)
+	if err != nil {
+		return 0, err
+	}
+	d := decoder{b: b}
+	n := d.varint()
+	return n, d.err()
 }
 
 // getNumber reads a number. It returns 0 if the number is missing or corrupt.
@@ -84,23 +103,4 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 		m.Volumes[n] = &v
 	})
 	return m, err
-}
-
-// DecodeNumber decodes a value that PutNumber wrote.
-func DecodeNumber(v []byte) (int64, error) {
-	b, err := CheckCRC(v)
-	if err != nil {
-		return 0, err
-	}
-	d := decoder{b: b}
-	n := d.varint()
-	return n, d.err()
-}
-
-// AddLedger counts p if it has entries in the volume.
-func (v *VolumeMeta) AddLedger(p *LedgerMeta) {
-	if p.File == v.Number && p.Info.Entries() > 0 {
-		v.Ledgers++
-		v.Bytes += p.Info.Bytes
-	}
 }

@@ -41,25 +41,28 @@ type Location struct {
 	MaxPublishTime int64  // latest publish time of the entries
 }
 
+// NoFile is the file number of a ledger that has no entries in any data file.
+const NoFile = 0
+
 const topicMetaVersion = 2
 
 // TotalsBefore returns the topic's totals before the ledger's first entry.
-func (p *LedgerMeta) TotalsBefore() Totals {
-	return Totals{p.Info.EntriesBefore, p.Info.MessagesBefore, p.Info.BytesBefore}
+func (lm *LedgerMeta) TotalsBefore() Totals {
+	return Totals{lm.Info.EntriesBefore, lm.Info.MessagesBefore, lm.Info.BytesBefore}
 }
 
 // TotalsAfter returns the topic's totals after the ledger's last entry.
-func (p *LedgerMeta) TotalsAfter() Totals {
+func (lm *LedgerMeta) TotalsAfter() Totals {
 	return Totals{
-		p.Info.EntriesBefore + p.Info.Entries(),
-		p.Info.MessagesBefore + p.Info.Messages,
-		p.Info.BytesBefore + p.Info.Bytes,
+		lm.Info.EntriesBefore + lm.Info.Entries(),
+		lm.Info.MessagesBefore + lm.Info.Messages,
+		lm.Info.BytesBefore + lm.Info.Bytes,
 	}
 }
 
-// Next returns the metadata of an empty ledger that follows p.
-func (p *LedgerMeta) Next(id, created int64) LedgerMeta {
-	b := p.TotalsAfter()
+// Next returns the metadata of an empty ledger that follows lm.
+func (lm *LedgerMeta) Next(id, created int64) LedgerMeta {
+	b := lm.TotalsAfter()
 	return LedgerMeta{
 		Info: edge.LedgerInfo{
 			Ledger: id, Last: -1, Created: created,
@@ -69,19 +72,19 @@ func (p *LedgerMeta) Next(id, created int64) LedgerMeta {
 }
 
 // Stored returns the number and size of the entries that have not been trimmed.
-func (r *TopicMeta) Stored() (entries, bytes int64) {
-	end := r.Open.TotalsAfter()
-	return end.Entries - r.TrimmedTotals.Entries, end.Bytes - r.TrimmedTotals.Bytes
+func (m *TopicMeta) Stored() (entries, bytes int64) {
+	end := m.Open.TotalsAfter()
+	return end.Entries - m.TrimmedTotals.Entries, end.Bytes - m.TrimmedTotals.Bytes
 }
 
 // Encode returns the encoded name and metadata of a topic, with a checksum.
-func (r *TopicMeta) Encode(name edge.TopicName) []byte {
+func (m *TopicMeta) Encode(name edge.TopicName) []byte {
 	b := appendTopicName(append(make([]byte, 0, 192), topicMetaVersion), name)
-	b = binary.LittleEndian.AppendUint64(b, r.Incarnation)
-	b = appendLedgerMeta(b, &r.Open)
+	b = binary.LittleEndian.AppendUint64(b, m.Incarnation)
+	b = appendLedgerMeta(b, &m.Open)
 	for _, v := range []int64{
-		r.TrimmedTotals.Entries, r.TrimmedTotals.Messages, r.TrimmedTotals.Bytes, r.LastTrimmed.Ledger, r.LastTrimmed.Entry,
-		int64(r.ClosedLedgers), r.LastClosed.Ledger, r.LastClosed.Entry, int64(r.Cursors), int64(r.Producers), r.Slowest.Ledger, r.Slowest.Entry, r.BacklogBytes, r.LastAppend, r.FlushedTo.Ledger, r.FlushedTo.Entry,
+		m.TrimmedTotals.Entries, m.TrimmedTotals.Messages, m.TrimmedTotals.Bytes, m.LastTrimmed.Ledger, m.LastTrimmed.Entry,
+		int64(m.ClosedLedgers), m.LastClosed.Ledger, m.LastClosed.Entry, int64(m.Cursors), int64(m.Producers), m.Slowest.Ledger, m.Slowest.Entry, m.BacklogBytes, m.LastAppend, m.FlushedTo.Ledger, m.FlushedTo.Entry,
 	} {
 		b = binary.AppendVarint(b, v)
 	}
@@ -96,18 +99,18 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	}
 	d := decoder{b: b[1:]}
 	name := d.topicName()
-	r := TopicMeta{Incarnation: d.uint64(), Open: d.ledgerMeta()}
-	r.TrimmedTotals = Totals{d.varint(), d.varint(), d.varint()}
-	r.LastTrimmed = edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	r.ClosedLedgers, r.LastClosed = int(d.varint()), edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	r.Cursors, r.Producers = int(d.varint()), int(d.varint())
-	r.Slowest = edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	r.BacklogBytes, r.LastAppend = d.varint(), d.varint()
-	r.FlushedTo = d.position()
+	m := TopicMeta{Incarnation: d.uint64(), Open: d.ledgerMeta()}
+	m.TrimmedTotals = Totals{d.varint(), d.varint(), d.varint()}
+	m.LastTrimmed = edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	m.ClosedLedgers, m.LastClosed = int(d.varint()), edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	m.Cursors, m.Producers = int(d.varint()), int(d.varint())
+	m.Slowest = edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	m.BacklogBytes, m.LastAppend = d.varint(), d.varint()
+	m.FlushedTo = d.position()
 	if err := d.err(); err != nil {
 		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", err)
 	}
-	return name, r, nil
+	return name, m, nil
 }
 
 func appendTopicName(b []byte, name edge.TopicName) []byte {
@@ -123,10 +126,10 @@ func (d *decoder) topicName() edge.TopicName {
 	}
 }
 
-func appendLedgerMeta(b []byte, p *LedgerMeta) []byte {
+func appendLedgerMeta(b []byte, lm *LedgerMeta) []byte {
 	for _, v := range []int64{
-		p.Info.Ledger, p.Info.First, p.Info.Last, p.Info.EntriesBefore, p.Info.MessagesBefore, p.Info.BytesBefore,
-		p.Info.Messages, p.Info.Bytes, p.Info.Created, p.Info.LastTime, p.MaxPublishTime, int64(p.File),
+		lm.Info.Ledger, lm.Info.First, lm.Info.Last, lm.Info.EntriesBefore, lm.Info.MessagesBefore, lm.Info.BytesBefore,
+		lm.Info.Messages, lm.Info.Bytes, lm.Info.Created, lm.Info.LastTime, lm.MaxPublishTime, int64(lm.File),
 	} {
 		b = binary.AppendVarint(b, v)
 	}
@@ -134,17 +137,17 @@ func appendLedgerMeta(b []byte, p *LedgerMeta) []byte {
 }
 
 func (d *decoder) ledgerMeta() LedgerMeta {
-	p := LedgerMeta{Info: edge.LedgerInfo{
+	lm := LedgerMeta{Info: edge.LedgerInfo{
 		Ledger: d.varint(), First: d.varint(), Last: d.varint(),
 		EntriesBefore: d.varint(), MessagesBefore: d.varint(), BytesBefore: d.varint(),
 		Messages: d.varint(), Bytes: d.varint(), Created: d.varint(), LastTime: d.varint(),
 	}}
-	p.Location = Location{MaxPublishTime: d.varint(), File: uint64(d.varint())}
-	return p
+	lm.Location = Location{MaxPublishTime: d.varint(), File: uint64(d.varint())}
+	return lm
 }
 
 // encode returns the encoded metadata with a checksum.
-func (p *LedgerMeta) encode() []byte { return AppendCRC(appendLedgerMeta(make([]byte, 0, 64), p)) }
+func (lm *LedgerMeta) encode() []byte { return AppendCRC(appendLedgerMeta(make([]byte, 0, 64), lm)) }
 
 func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
 	b, err := CheckCRC(v)
@@ -152,11 +155,11 @@ func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
 		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}
 	d := decoder{b: b}
-	p := d.ledgerMeta()
+	lm := d.ledgerMeta()
 	if err := d.err(); err != nil {
 		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}
-	return p, nil
+	return lm, nil
 }
 
 // ReadLedgers reads the closed ledgers from the bucket of a topic. It leaves out those whose
@@ -166,8 +169,8 @@ func ReadLedgers[B BucketReader[B]](b B, topic uint64) (list []LedgerMeta, corru
 		if _, ok := ParseNumberKey(k); !ok {
 			return
 		}
-		if p, err := decodeLedgerMeta(UnkeyCRC(topic, k, v)); err == nil {
-			list = append(list, p)
+		if lm, err := decodeLedgerMeta(UnkeyCRC(topic, k, v)); err == nil {
+			list = append(list, lm)
 		} else {
 			corrupt++
 		}
@@ -176,27 +179,24 @@ func ReadLedgers[B BucketReader[B]](b B, topic uint64) (list []LedgerMeta, corru
 }
 
 // PutLedger writes the metadata of a closed ledger into the bucket of a topic.
-func PutLedger(b *bbolt.Bucket, topic uint64, p *LedgerMeta) error {
+func PutLedger(b *bbolt.Bucket, topic uint64, lm *LedgerMeta) error {
 	ledgers, err := EnsureBucket(b, BucketLedgers)
 	if err != nil {
 		return err
 	}
-	return PutKeyed(ledgers, topic, LedgerKey(p.Info.Ledger), p.encode())
+	return PutKeyed(ledgers, topic, LedgerKey(lm.Info.Ledger), lm.encode())
 }
 
-// NoFile is the file number of a ledger that has no entries in any data file.
-const NoFile = 0
-
 // IncarnationID returns the incarnation ID in hexadecimal.
-func (r *TopicMeta) IncarnationID() string { return fmt.Sprintf("%016x", r.Incarnation) }
+func (m *TopicMeta) IncarnationID() string { return fmt.Sprintf("%016x", m.Incarnation) }
 
 // End returns the position of the last entry or, if there is none, the position before the next
 // entry.
-func (r *TopicMeta) End() edge.Position {
-	if r.Open.Info.Entries() > 0 || r.ClosedLedgers == 0 {
-		return r.Open.Info.End()
+func (m *TopicMeta) End() edge.Position {
+	if m.Open.Info.Entries() > 0 || m.ClosedLedgers == 0 {
+		return m.Open.Info.End()
 	}
-	return r.LastClosed
+	return m.LastClosed
 }
 
 // PutTopicMeta writes the metadata of topic n and its copy. The topic's bucket must exist.

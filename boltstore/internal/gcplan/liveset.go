@@ -26,13 +26,13 @@ func NewLiveSet(states []edge.CursorState) *LiveSet {
 
 // IsDead reports whether every cursor has acknowledged all entries of a block. Without cursors it
 // returns false, because the entries are retained for another reason.
-func (w *LiveSet) IsDead(c *format.Block) bool {
-	for i := range w.States {
-		if !isAcked(&w.States[i], c.Ledger, c.FirstEntry, c.LastEntry()) {
+func (ls *LiveSet) IsDead(blk *format.Block) bool {
+	for i := range ls.States {
+		if !isAcked(&ls.States[i], blk.Ledger, blk.FirstEntry, blk.LastEntry()) {
 			return false
 		}
 	}
-	return len(w.States) > 0
+	return len(ls.States) > 0
 }
 
 // isAcked reports whether s acknowledges all entries from first to last.
@@ -50,29 +50,29 @@ func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 }
 
 // LiveEntries returns an upper bound on the number of live entries in a ledger.
-func (w *LiveSet) LiveEntries(s edge.LedgerInfo) (n int64) {
-	if len(w.States) == 0 {
-		return s.Entries()
+func (ls *LiveSet) LiveEntries(info edge.LedgerInfo) (n int64) {
+	if len(ls.States) == 0 {
+		return info.Entries()
 	}
-	for i := range w.States {
-		n += s.Entries() - ackedEntries(&w.States[i], s)
+	for i := range ls.States {
+		n += info.Entries() - ackedEntries(&ls.States[i], info)
 	}
-	return min(n, s.Entries())
+	return min(n, info.Entries())
 }
 
 // ackedEntries returns the number of entries in a ledger that c acknowledges.
-func ackedEntries(c *edge.CursorState, s edge.LedgerInfo) (n int64) {
-	first := s.First
+func ackedEntries(c *edge.CursorState, info edge.LedgerInfo) (n int64) {
+	first := info.First
 	switch {
-	case c.MarkDelete.Ledger > s.Ledger:
-		return s.Entries()
-	case c.MarkDelete.Ledger == s.Ledger:
-		first = max(first, min(c.MarkDelete.Entry, s.Last)+1)
+	case c.MarkDelete.Ledger > info.Ledger:
+		return info.Entries()
+	case c.MarkDelete.Ledger == info.Ledger:
+		first = max(first, min(c.MarkDelete.Entry, info.Last)+1)
 	}
-	n = first - s.First
-	i, _ := slices.BinarySearchFunc(c.IndividuallyAcked, s.Ledger, func(r edge.EntryRange, id int64) int { return cmp.Compare(r.Ledger, id) })
-	for ; i < len(c.IndividuallyAcked) && c.IndividuallyAcked[i].Ledger == s.Ledger; i++ {
-		n += max(0, min(c.IndividuallyAcked[i].Last, s.Last)-max(c.IndividuallyAcked[i].First, first)+1)
+	n = first - info.First
+	i, _ := slices.BinarySearchFunc(c.IndividuallyAcked, info.Ledger, func(r edge.EntryRange, id int64) int { return cmp.Compare(r.Ledger, id) })
+	for ; i < len(c.IndividuallyAcked) && c.IndividuallyAcked[i].Ledger == info.Ledger; i++ {
+		n += max(0, min(c.IndividuallyAcked[i].Last, info.Last)-max(c.IndividuallyAcked[i].First, first)+1)
 	}
 	return n
 }

@@ -27,38 +27,38 @@ const (
 
 // fingerprintOf returns the fingerprint of the ID file f on the given device.
 func fingerprintOf(f *os.File, deviceID string) dirFingerprint {
-	var h dirFingerprint
+	var fp dirFingerprint
 	if deviceID != "" {
-		h.device = max(crc32.ChecksumIEEE([]byte(deviceID)), 1)
+		fp.device = max(crc32.ChecksumIEEE([]byte(deviceID)), 1)
 	}
 	var st unix.Statx_t
 	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st); err == nil && st.Mask&unix.STATX_BTIME != 0 {
-		h.created = st.Btime.Sec*int64(time.Second) + int64(st.Btime.Nsec)
+		fp.created = st.Btime.Sec*int64(time.Second) + int64(st.Btime.Nsec)
 	}
-	return h
+	return fp
 }
 
 // differs reports whether the fingerprints belong to different directories. It ignores time
 // differences that are multiples of 15 minutes, because file systems that store local time shift it
 // with the time zone.
-func (h dirFingerprint) differs(current dirFingerprint) bool {
-	return h.created != 0 && current.created != 0 && (current.created-h.created)%int64(15*time.Minute) != 0 ||
-		h.device != 0 && current.device != 0 && h.device != current.device
+func (fp dirFingerprint) differs(current dirFingerprint) bool {
+	return fp.created != 0 && current.created != 0 && (current.created-fp.created)%int64(15*time.Minute) != 0 ||
+		fp.device != 0 && current.device != 0 && fp.device != current.device
 }
 
-// or returns h with its unknown fields taken from other.
-func (h dirFingerprint) or(other dirFingerprint) dirFingerprint {
-	return dirFingerprint{cmp.Or(h.created, other.created), cmp.Or(h.device, other.device)}
+// or returns fp with its unknown fields taken from other.
+func (fp dirFingerprint) or(other dirFingerprint) dirFingerprint {
+	return dirFingerprint{cmp.Or(fp.created, other.created), cmp.Or(fp.device, other.device)}
 }
 
-func (h dirFingerprint) encode() []byte {
-	return format.AppendCRC(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(h.created)), h.device))
+func (fp dirFingerprint) encode() []byte {
+	return format.AppendCRC(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(fp.created)), fp.device))
 }
 
 // decodeFingerprint returns the zero fingerprint if b is invalid.
-func decodeFingerprint(b []byte) (h dirFingerprint) {
+func decodeFingerprint(b []byte) (fp dirFingerprint) {
 	if v, err := format.CheckCRC(b); err == nil {
-		h = dirFingerprint{int64(binary.LittleEndian.Uint64(v)), binary.LittleEndian.Uint32(v[8:])}
+		fp = dirFingerprint{int64(binary.LittleEndian.Uint64(v)), binary.LittleEndian.Uint32(v[8:])}
 	}
-	return h
+	return fp
 }

@@ -40,16 +40,16 @@ type Allocator struct {
 }
 
 // Open opens or creates the ID file. Unreadable slots are treated as empty.
-func Open(dir, deviceID string, m *vfs.ReadRetrier) (*Allocator, error) {
+func Open(dir, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
 	f, err := os.OpenFile(filepath.Join(dir, FileName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open ID file: %w", err)
 	}
-	i := &Allocator{file: f, fingerprint: fingerprintOf(f, deviceID)}
-	if err := i.read(m); err != nil {
+	a := &Allocator{file: f, fingerprint: fingerprintOf(f, deviceID)}
+	if err := a.read(rr); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	i.fingerprint = i.fingerprint.or(i.recorded)
+	a.fingerprint = a.fingerprint.or(a.recorded)
 	if st, err := f.Stat(); err == nil && st.Size() == 0 { // allocate both slots before the disk can fill up
 		for slot := range int64(2) { // separately, or newer kernels cache and dirty both as one folio
 			if _, err := f.WriteAt(make([]byte, slotSize), slot*slotSize); err != nil {
@@ -57,14 +57,14 @@ func Open(dir, deviceID string, m *vfs.ReadRetrier) (*Allocator, error) {
 			}
 		}
 	}
-	return i, nil
+	return a, nil
 }
 
 // read loads the newer valid slot. It returns format.ErrFormat if a slot has another format.
-func (i *Allocator) read(m *vfs.ReadRetrier) error {
+func (a *Allocator) read(rr *vfs.ReadRetrier) error {
 	for slot := range int64(2) {
 		var b [fingerprintOffset + fingerprintSize]byte
-		if _, err := m.ReadAt(i.file, b[:], slot*slotSize); err != nil {
+		if _, err := rr.ReadAt(a.file, b[:], slot*slotSize); err != nil {
 			continue
 		}
 		v, err := format.CheckCRC(b[:36])
@@ -74,56 +74,56 @@ func (i *Allocator) read(m *vfs.ReadRetrier) error {
 		if err := format.CheckVersion(int64(binary.LittleEndian.Uint32(v[4:]))); err != nil {
 			return err
 		}
-		if writes := int64(binary.LittleEndian.Uint64(v[8:])); writes > i.writes {
-			i.writes = writes
-			i.LeaseEnd = int64(binary.LittleEndian.Uint64(v[16:]))
-			i.MainFile = binary.LittleEndian.Uint64(v[24:])
-			i.recorded = decodeFingerprint(b[fingerprintOffset : fingerprintOffset+fingerprintSize])
+		if writes := int64(binary.LittleEndian.Uint64(v[8:])); writes > a.writes {
+			a.writes = writes
+			a.LeaseEnd = int64(binary.LittleEndian.Uint64(v[16:]))
+			a.MainFile = binary.LittleEndian.Uint64(v[24:])
+			a.recorded = decodeFingerprint(b[fingerprintOffset : fingerprintOffset+fingerprintSize])
 		}
 	}
 	return nil
 }
 
 // Write durably records the end of the lease and the number of the main file.
-func (i *Allocator) Write(end int64, main uint64) error {
+func (a *Allocator) Write(end int64, main uint64) error {
 	b := binary.LittleEndian.AppendUint64(nil, format.Version<<32|idMagic)
-	b = binary.LittleEndian.AppendUint64(b, uint64(i.writes+1))
+	b = binary.LittleEndian.AppendUint64(b, uint64(a.writes+1))
 	b = binary.LittleEndian.AppendUint64(b, uint64(end))
 	b = format.AppendCRC(binary.LittleEndian.AppendUint64(b, main))
 	page := make([]byte, slotSize)
 	copy(page, b)
-	copy(page[fingerprintOffset:], i.fingerprint.encode())
-	if _, err := i.file.WriteAt(page, (i.writes+1)%2*slotSize); err != nil {
+	copy(page[fingerprintOffset:], a.fingerprint.encode())
+	if _, err := a.file.WriteAt(page, (a.writes+1)%2*slotSize); err != nil {
 		return fmt.Errorf("write ID file: %w", err)
 	}
-	if err := syscall.Fdatasync(int(i.file.Fd())); err != nil {
+	if err := syscall.Fdatasync(int(a.file.Fd())); err != nil {
 		return fmt.Errorf("sync ID file: %w", err)
 	}
-	i.writes++
-	i.LeaseEnd, i.MainFile, i.recorded = end, main, i.fingerprint
+	a.writes++
+	a.LeaseEnd, a.MainFile, a.recorded = end, main, a.fingerprint
 	return nil
 }
 
 // SkipTo continues allocation after the recorded lease, and not below used.
-func (i *Allocator) SkipTo(used int64) {
-	i.nextID = max(i.LeaseEnd, used, 1)
-	i.LeaseEnd = i.nextID
+func (a *Allocator) SkipTo(used int64) {
+	a.nextID = max(a.LeaseEnd, used, 1)
+	a.LeaseEnd = a.nextID
 }
 
 // Next allocates an ID, renewing the lease if it is exhausted. The new lease is written to the ID
 // file immediately; the caller records it in the main file with the current commit.
-func (i *Allocator) Next() (int64, error) {
-	if i.nextID >= i.LeaseEnd {
-		if err := i.Write(i.nextID+LeaseSize, i.MainFile); err != nil {
+func (a *Allocator) Next() (int64, error) {
+	if a.nextID >= a.LeaseEnd {
+		if err := a.Write(a.nextID+LeaseSize, a.MainFile); err != nil {
 			return 0, err
 		}
 	}
-	i.nextID++
-	return i.nextID - 1, nil
+	a.nextID++
+	return a.nextID - 1, nil
 }
 
 // Close closes the file.
-func (i *Allocator) Close() error { return i.file.Close() }
+func (a *Allocator) Close() error { return a.file.Close() }
 
 // Read reads the ID file of a directory without changing it. intact reports whether it has a valid
 // slot. The error is os.ErrNotExist if there is no such file.
@@ -133,40 +133,40 @@ func Read(dir string) (lease int64, main uint64, intact bool, err error) {
 		return 0, 0, false, err
 	}
 	defer f.Close()
-	i := Allocator{file: f}
-	err = i.read(nil)
-	return i.LeaseEnd, i.MainFile, i.writes > 0, err
+	a := Allocator{file: f}
+	err = a.read(nil)
+	return a.LeaseEnd, a.MainFile, a.writes > 0, err
 }
 
 // InitCopy writes the ID file of a backup, so that its first start recognizes it as a copy.
 func InitCopy(dir string, lease int64, main uint64) error {
-	i, err := Open(dir, "", nil)
+	a, err := Open(dir, "", nil)
 	if err != nil {
 		return err
 	}
-	i.fingerprint.created = 1 // no file was created at that time
-	return errors.Join(i.Write(lease, main), i.Close())
+	a.fingerprint.created = 1 // no file was created at that time
+	return errors.Join(a.Write(lease, main), a.Close())
 }
 
 // SetMainFile records the number of the main file and the directory's fingerprint, if either has changed.
-func (i *Allocator) SetMainFile(main uint64) error {
-	if i.MainFile == main && i.recorded == i.fingerprint {
+func (a *Allocator) SetMainFile(main uint64) error {
+	if a.MainFile == main && a.recorded == a.fingerprint {
 		return nil
 	}
-	return i.Write(i.LeaseEnd, main)
+	return a.Write(a.LeaseEnd, main)
 }
 
 // DetachCopy reports whether the directory is a copy of the one in which the file was last written.
 // If so, it skips the IDs that the original may allocate. The directory is detected as a copy at
 // every startup until commit is called.
-func (i *Allocator) DetachCopy() (commit func(), copied bool) {
-	current := i.fingerprint
-	if !i.recorded.differs(current) {
+func (a *Allocator) DetachCopy() (commit func(), copied bool) {
+	current := a.fingerprint
+	if !a.recorded.differs(current) {
 		return nil, false
 	}
-	i.nextID += RandomIDGap()
-	i.LeaseEnd, i.fingerprint = i.nextID, i.recorded
-	return func() { i.fingerprint = current }, true
+	a.nextID += RandomIDGap()
+	a.LeaseEnd, a.fingerprint = a.nextID, a.recorded
+	return func() { a.fingerprint = current }, true
 }
 
 // MinIDGap is the minimum distance between the ledger IDs of a copy and those of the original.

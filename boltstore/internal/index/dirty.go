@@ -23,58 +23,58 @@ const dirtyEntryBytes = 128
 
 // DirtyOf returns the dirty state of t, creating it if necessary.
 func (tb *Table) DirtyOf(t *Topic) *DirtyState {
-	u := tb.Dirty[t]
-	if u == nil {
-		u = &DirtyState{}
-		tb.Dirty[t] = u
+	ds := tb.Dirty[t]
+	if ds == nil {
+		ds = &DirtyState{}
+		tb.Dirty[t] = ds
 	}
-	return u
+	return ds
 }
 
 // SetCursor records the encoded state of a cursor, or its deletion if value is nil. It retains
 // value.
-func (u *DirtyState) SetCursor(name string, value []byte) {
-	if u.Cursors == nil {
-		u.Cursors = map[string][]byte{}
+func (ds *DirtyState) SetCursor(name string, value []byte) {
+	if ds.Cursors == nil {
+		ds.Cursors = map[string][]byte{}
 	}
-	old, ok := u.Cursors[name]
+	old, ok := ds.Cursors[name]
 	if !ok {
-		u.Bytes += dirtyEntryBytes + len(name)
+		ds.Bytes += dirtyEntryBytes + len(name)
 	}
-	u.Bytes += cap(value) - cap(old)
-	u.Cursors[name] = value
+	ds.Bytes += cap(value) - cap(old)
+	ds.Cursors[name] = value
 }
 
 // AdvanceProducer updates the deduplication state of an entry's producer.
-func (u *DirtyState) AdvanceProducer(f *edge.EntryMetadata, generated bool, uptime int64) {
-	if u.Producers == nil {
-		u.Producers = map[string]format.ProducerState{}
+func (ds *DirtyState) AdvanceProducer(meta *edge.EntryMetadata, generated bool, uptime int64) {
+	if ds.Producers == nil {
+		ds.Producers = map[string]format.ProducerState{}
 	}
-	q, ok := u.Producers[f.Producer]
+	p, ok := ds.Producers[meta.Producer]
 	if !ok {
-		q.Highest = -1
-		u.Bytes += dirtyEntryBytes + len(f.Producer)
+		p.Highest = -1
+		ds.Bytes += dirtyEntryBytes + len(meta.Producer)
 	}
-	u.Bytes -= len(q.ChunkUUID)
-	q.SequenceState = q.Advance(f)
-	u.Bytes += len(q.ChunkUUID)
-	q.Generated, q.LastUsed = generated, uptime
-	u.Producers[f.Producer] = q
+	ds.Bytes -= len(p.ChunkUUID)
+	p.SequenceState = p.Advance(meta)
+	ds.Bytes += len(p.ChunkUUID)
+	p.Generated, p.LastUsed = generated, uptime
+	ds.Producers[meta.Producer] = p
 }
 
 // DropProducers records the deletion of the named producers, or of all producers if names is nil.
-func (u *DirtyState) DropProducers(names []string) {
+func (ds *DirtyState) DropProducers(names []string) {
 	if names == nil {
-		u.Producers, u.Dropped, u.DroppedAll = nil, nil, true
+		ds.Producers, ds.Dropped, ds.DroppedAll = nil, nil, true
 		return
 	}
 	for _, name := range names {
-		delete(u.Producers, name)
-		if u.Dropped == nil {
-			u.Dropped = map[string]bool{}
+		delete(ds.Producers, name)
+		if ds.Dropped == nil {
+			ds.Dropped = map[string]bool{}
 		}
-		u.Dropped[name] = true
-		u.Bytes += dirtyEntryBytes + len(name)
+		ds.Dropped[name] = true
+		ds.Bytes += dirtyEntryBytes + len(name)
 	}
 }
 
@@ -82,8 +82,8 @@ func (u *DirtyState) DropProducers(names []string) {
 func (tb *Table) DirtyCursors(t *Topic) map[string][]byte {
 	tb.Mu.RLock()
 	defer tb.Mu.RUnlock()
-	if u := tb.Dirty[t]; u != nil {
-		return maps.Clone(u.Cursors)
+	if ds := tb.Dirty[t]; ds != nil {
+		return maps.Clone(ds.Cursors)
 	}
 	return nil
 }
@@ -92,35 +92,35 @@ func (tb *Table) DirtyCursors(t *Topic) map[string][]byte {
 func (tb *Table) DirtyProducers(t *Topic) DirtyState {
 	tb.Mu.RLock()
 	defer tb.Mu.RUnlock()
-	if u := tb.Dirty[t]; u != nil {
-		return DirtyState{Producers: maps.Clone(u.Producers), Dropped: maps.Clone(u.Dropped), DroppedAll: u.DroppedAll}
+	if ds := tb.Dirty[t]; ds != nil {
+		return DirtyState{Producers: maps.Clone(ds.Producers), Dropped: maps.Clone(ds.Dropped), DroppedAll: ds.DroppedAll}
 	}
 	return DirtyState{}
 }
 
-// ApplyProducers applies u to producer states that were read from the main file, and evicts
+// ApplyProducers applies ds to producer states that were read from the main file, and evicts
 // producers if there are too many.
-func (u *DirtyState) ApplyProducers(stored map[string]format.ProducerState) {
-	if u.DroppedAll {
+func (ds *DirtyState) ApplyProducers(stored map[string]format.ProducerState) {
+	if ds.DroppedAll {
 		clear(stored)
 	}
-	for name := range u.Dropped {
+	for name := range ds.Dropped {
 		delete(stored, name)
 	}
-	for name, q := range u.Producers {
+	for name, p := range ds.Producers {
 		if old, ok := stored[name]; ok {
-			q.Highest = max(q.Highest, old.Highest)
+			p.Highest = max(p.Highest, old.Highest)
 		}
-		stored[name] = q
+		stored[name] = p
 	}
 	if len(stored) <= edge.MaxSequences {
 		return
 	}
 	all := make([]format.NamedProducer, 0, len(stored))
-	for name, q := range stored {
-		all = append(all, format.NamedProducer{Name: name, ProducerState: q})
+	for name, p := range stored {
+		all = append(all, format.NamedProducer{Name: name, ProducerState: p})
 	}
-	for _, q := range format.ProducersToEvict(all) {
-		delete(stored, q.Name)
+	for _, p := range format.ProducersToEvict(all) {
+		delete(stored, p.Name)
 	}
 }

@@ -23,8 +23,8 @@ type JournalRef struct {
 }
 
 // Last returns the position of the block's last entry.
-func (c *JournalRef) Last() edge.Position {
-	return edge.Position{Ledger: c.Ledger, Entry: c.First + int64(c.Count) - 1}
+func (ref *JournalRef) Last() edge.Position {
+	return edge.Position{Ledger: ref.Ledger, Entry: ref.First + int64(ref.Count) - 1}
 }
 
 // ErrFlushed reports that a block was flushed or trimmed after the reader obtained its view.
@@ -44,8 +44,8 @@ type journalIter struct {
 // ViewJournal runs fn on the unflushed blocks of a ledger. It returns ErrFlushed if one of them is
 // no longer in the journal, and vfs.ErrTransientRead if the results of fn must be discarded.
 func (tb *Table) ViewJournal(refs []JournalRef, id int64, fn func(src volume.BlockIter) error) error {
-	from, _ := slices.BinarySearchFunc(refs, id, func(c JournalRef, id int64) int { return cmp.Compare(c.Ledger, id) })
-	to, _ := slices.BinarySearchFunc(refs, id+1, func(c JournalRef, id int64) int { return cmp.Compare(c.Ledger, id) })
+	from, _ := slices.BinarySearchFunc(refs, id, func(ref JournalRef, id int64) int { return cmp.Compare(ref.Ledger, id) })
+	to, _ := slices.BinarySearchFunc(refs, id+1, func(ref JournalRef, id int64) int { return cmp.Compare(ref.Ledger, id) })
 	src := &journalIter{refs: refs[from:to], log: tb.Journal, reader: tb.Retrier.Tolerant(nil)}
 	defer src.release()
 	err := fn(src)
@@ -55,40 +55,40 @@ func (tb *Table) ViewJournal(refs []JournalRef, id int64, fn func(src volume.Blo
 	return src.reader.Result(err)
 }
 
-func (l *journalIter) release() {
-	if l.pin != nil {
-		l.pin.Unpin()
-		l.pin = nil
+func (it *journalIter) release() {
+	if it.pin != nil {
+		it.pin.Unpin()
+		it.pin = nil
 	}
 }
 
-func (l *journalIter) SeekEntry(entry int64) {
-	i, found := slices.BinarySearchFunc(l.refs, entry, func(c JournalRef, entry int64) int { return cmp.Compare(c.First, entry) })
+func (it *journalIter) SeekEntry(entry int64) {
+	i, found := slices.BinarySearchFunc(it.refs, entry, func(ref JournalRef, entry int64) int { return cmp.Compare(ref.First, entry) })
 	if !found {
 		i = max(i-1, 0)
 	}
-	l.i = i
+	it.i = i
 }
 
-func (l *journalIter) Trusted() bool { return true } // the keys are in memory
+func (it *journalIter) Trusted() bool { return true } // the keys are in memory
 
-func (l *journalIter) Next() { l.i++ }
+func (it *journalIter) Next() { it.i++ }
 
-func (l *journalIter) Current() (int64, format.BlockValue, bool) {
-	if l.err != nil || l.i >= len(l.refs) {
+func (it *journalIter) Current() (int64, format.BlockValue, bool) {
+	if it.err != nil || it.i >= len(it.refs) {
 		return 0, nil, false
 	}
-	c := &l.refs[l.i]
-	if l.pin == nil || l.pinned != c.Segment {
-		l.release()
-		if l.pin = l.log.Pin(c.Segment); l.pin == nil {
-			l.err = ErrFlushed
+	ref := &it.refs[it.i]
+	if it.pin == nil || it.pinned != ref.Segment {
+		it.release()
+		if it.pin = it.log.Pin(ref.Segment); it.pin == nil {
+			it.err = ErrFlushed
 			return 0, nil, false
 		}
-		l.pinned = c.Segment
-		l.reader.Reset(l.pin)
+		it.pinned = ref.Segment
+		it.reader.Reset(it.pin)
 	}
-	return c.First, &journalValue{reader: l.reader, offset: c.Offset, length: int(c.Length)}, true
+	return ref.First, &journalValue{reader: it.reader, offset: ref.Offset, length: int(ref.Length)}, true
 }
 
 // journalValue is an encoded block in the journal.
@@ -126,11 +126,11 @@ func (v *journalValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 
 // ViewBlocks runs fn on the blocks for a range of ledger i. The range must be entirely flushed or
 // entirely unflushed; see SplitAtFlushed.
-func (l *Reader) ViewBlocks(v *View, i int, want edge.Range, fn func(src volume.BlockIter) error) error {
+func (rd *Reader) ViewBlocks(v *View, i int, want edge.Range, fn func(src volume.BlockIter) error) error {
 	if want.First.Less(v.FlushedTo) {
-		return l.table.ViewLedger(l.Topic, v.File(i), want.First.Ledger, fn)
+		return rd.table.ViewLedger(rd.Topic, v.File(i), want.First.Ledger, fn)
 	}
-	return l.table.ViewJournal(v.journalRefs, want.First.Ledger, fn)
+	return rd.table.ViewJournal(v.journalRefs, want.First.Ledger, fn)
 }
 
 // ViewLedger runs fn on the blocks of a ledger of t in a data file.

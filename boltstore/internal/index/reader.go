@@ -14,27 +14,27 @@ import (
 )
 
 // Ledgers returns the durable ledgers of the topic.
-func (l *Reader) Ledgers() edge.LedgerList { return l.view.Load().Ledgers }
+func (rd *Reader) Ledgers() edge.LedgerList { return rd.view.Load().Ledgers }
 
 // SetView publishes a new view with the given closed ledgers and topic metadata.
-func (l *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
+func (rd *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
 	v := &View{
 		Ledgers:   edge.LedgerList{Closed: make([]edge.LedgerInfo, len(closed)), Open: meta.Open.Info},
 		Locations: make([]format.Location, len(closed)), open: meta.Open.Location, LastTrimmed: meta.LastTrimmed,
-		FlushedTo: meta.FlushedTo, journalRefs: l.Topic.JournalRefs,
+		FlushedTo: meta.FlushedTo, journalRefs: rd.Topic.JournalRefs,
 	}
 	for i := range closed {
 		v.Ledgers.Closed[i], v.Locations[i] = closed[i].Info, closed[i].Location
 	}
-	l.view.Store(v)
+	rd.view.Store(v)
 }
 
 // AdvanceView publishes a new view after an append or a flush. The closed ledgers are unchanged.
-func (l *Reader) AdvanceView(meta *format.TopicMeta) {
-	v := *l.view.Load()
+func (rd *Reader) AdvanceView(meta *format.TopicMeta) {
+	v := *rd.view.Load()
 	v.Ledgers.Open, v.open = meta.Open.Info, meta.Open.Location
-	v.FlushedTo, v.journalRefs = meta.FlushedTo, l.Topic.JournalRefs
-	l.view.Store(&v)
+	v.FlushedTo, v.journalRefs = meta.FlushedTo, rd.Topic.JournalRefs
+	rd.view.Store(&v)
 }
 
 // Reader reads the durable entries of one topic. It is safe for concurrent use.
@@ -45,13 +45,13 @@ type Reader struct {
 }
 
 // Init prepares the reader for t, whose closed ledgers and metadata are given.
-func (l *Reader) Init(table *Table, t *Topic, closed []format.LedgerMeta, meta *format.TopicMeta) {
-	l.table, l.Topic = table, t
-	l.SetView(closed, meta)
+func (rd *Reader) Init(table *Table, t *Topic, closed []format.LedgerMeta, meta *format.TopicMeta) {
+	rd.table, rd.Topic = table, t
+	rd.SetView(closed, meta)
 }
 
 // CurrentView returns the latest view.
-func (l *Reader) CurrentView() *View { return l.view.Load() }
+func (rd *Reader) CurrentView() *View { return rd.view.Load() }
 
 // readState is the state of one call to ReadEntries.
 type readState struct {
@@ -78,26 +78,26 @@ const readBufferSize = max(format.MaxStrideRead, 136<<10)
 var ErrStop = errors.New("stop")
 
 // ReadEntries is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
-func (l *Reader) ReadEntries(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
-	buf, ok := l.table.buffers.Get().(*[readBufferSize]byte)
+func (rd *Reader) ReadEntries(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
+	buf, ok := rd.table.buffers.Get().(*[readBufferSize]byte)
 	if !ok {
 		buf = new([readBufferSize]byte)
 	}
-	defer l.table.buffers.Put(buf)
+	defer rd.table.buffers.Put(buf)
 	for {
-		r := readState{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, buffer: buf[:]}
+		r := readState{l: rd, v: rd.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, buffer: buf[:]}
 		r.result.Entries = make([]edge.Entry, 0, expectedEntries(want, maxEntries))
 		err := r.readRanges(want)
 		if errors.Is(err, ErrFlushed) {
-			if r.v != l.view.Load() {
+			if r.v != rd.view.Load() {
 				continue // retry with the newer view
 			}
 			err = edge.ErrClosed // the view is no longer updated
 		}
 		if err != nil {
-			return edge.ReadResult{}, nil, fmt.Errorf("read %s: %w", l.Topic.Name, err)
+			return edge.ReadResult{}, nil, fmt.Errorf("read %s: %w", rd.Topic.Name, err)
 		}
-		if slices.ContainsFunc(r.missing, func(w edge.Range) bool { return r.v.Relocated(l.view.Load(), w.First.Ledger) }) {
+		if slices.ContainsFunc(r.missing, func(want edge.Range) bool { return r.v.Relocated(rd.view.Load(), want.First.Ledger) }) {
 			continue // the entries were moved during the read, not lost
 		}
 		if len(r.result.Entries) == 0 {
@@ -123,11 +123,11 @@ func (r *readState) readRanges(want []edge.Range) error {
 func expectedEntries(want []edge.Range, maxEntries int) int {
 	const usual = 256
 	n := int64(0)
-	for _, w := range want {
-		if w.First.Ledger != w.Last.Ledger {
+	for _, r := range want {
+		if r.First.Ledger != r.Last.Ledger {
 			return min(maxEntries, usual)
 		}
-		n += max(0, w.Last.Entry-w.First.Entry+1)
+		n += max(0, r.Last.Entry-r.First.Entry+1)
 	}
 	return int(min(n, int64(maxEntries), usual))
 }
@@ -138,12 +138,12 @@ func (r *readState) full() bool {
 	return n >= r.maxEntries || n > 0 && r.bytes >= r.maxBytes || r.framesSeen > maxFramesPerRead
 }
 
-func (r *readState) readRange(w edge.Range) error {
-	if lost := r.v.trimmedPart(w); !lost.Empty() {
+func (r *readState) readRange(want edge.Range) error {
+	if lost := r.v.trimmedPart(want); !lost.Empty() {
 		r.result.Lost = appendRange(r.result.Lost, lost)
 	}
 	for i := range r.v.Ledgers.Len() {
-		clipped, ok := r.v.clip(i, w)
+		clipped, ok := r.v.clip(i, want)
 		if !ok {
 			continue
 		}
@@ -160,17 +160,17 @@ func (r *readState) readRange(w edge.Range) error {
 }
 
 // addLost reports entries of a listed ledger that cannot be read.
-func (r *readState) addLost(w edge.Range) {
-	r.result.Lost, r.missing = appendRange(r.result.Lost, w), appendRange(r.missing, w)
+func (r *readState) addLost(want edge.Range) {
+	r.result.Lost, r.missing = appendRange(r.result.Lost, want), appendRange(r.missing, want)
 }
 
-// appendRange appends w to list, or extends the last range if w follows it directly.
-func appendRange(list []edge.Range, w edge.Range) []edge.Range {
-	if n := len(list); n > 0 && list[n-1].Last.Next() == w.First {
-		list[n-1].Last = w.Last
+// appendRange appends r to list, or extends the last range if r follows it directly.
+func appendRange(list []edge.Range, r edge.Range) []edge.Range {
+	if n := len(list); n > 0 && list[n-1].Last.Next() == r.First {
+		list[n-1].Last = r.Last
 		return list
 	}
-	return append(list, w)
+	return append(list, r)
 }
 
 // readLedger reads a range of one ledger in one transaction. Unreadable entries are reported as
@@ -178,12 +178,12 @@ func appendRange(list []edge.Range, w edge.Range) []edge.Range {
 func (r *readState) readLedger(i int, want edge.Range) error {
 	next := want.First
 	err := r.l.ViewBlocks(r.v, i, want, func(src volume.BlockIter) error {
-		return volume.EachBlock(src, want, func(c *format.Block, covers edge.Range) error {
+		return volume.EachBlock(src, want, func(blk *format.Block, covers edge.Range) error {
 			if next.Less(covers.First) {
 				r.addLost(edge.Range{First: next, Last: covers.First.Before()})
 			}
 			next = covers.First
-			return r.readBlock(c, &next, covers.Last)
+			return r.readBlock(blk, &next, covers.Last)
 		})
 	})
 	switch {
@@ -199,9 +199,9 @@ func (r *readState) readLedger(i int, want edge.Range) error {
 }
 
 // readBlock copies the entries from next to last out of a block, and advances next.
-func (r *readState) readBlock(c *format.Block, next *edge.Position, last edge.Position) error {
-	c.Buffer = r.buffer
-	frames := c.FramesFrom(next.Entry)
+func (r *readState) readBlock(blk *format.Block, next *edge.Position, last edge.Position) error {
+	blk.Buffer = r.buffer
+	frames := blk.FramesFrom(next.Entry)
 	for next.Entry <= last.Entry {
 		if r.full() {
 			return ErrStop
@@ -222,14 +222,14 @@ func (r *readState) readBlock(c *format.Block, next *edge.Position, last edge.Po
 		}
 		extended := append(r.result.Entries, edge.Entry{}) // not in the result until complete, because a page fault can abort the read
 		e := &extended[len(extended)-1]
-		err := c.DecodeInto(e, &f)
+		err := blk.DecodeInto(e, &f)
 		*next = next.Next()
 		if err != nil {
 			*e, r.result.Entries = edge.Entry{}, extended[:len(extended)-1]
 			r.addLost(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}
-		if _, borrowed := c.Value.(format.BytesValue); borrowed || !f.OwnsBody {
+		if _, borrowed := blk.Value.(format.BytesValue); borrowed || !f.OwnsBody {
 			memory.MakeRoom(len(e.Data))
 			e.Data = append(make([]byte, 0, len(e.Data)), e.Data...)
 		}
@@ -249,17 +249,17 @@ type scannedEntry struct {
 
 // Scan calls visit for each readable entry in want until it returns false. visit runs outside any
 // transaction, so it may block.
-func (l *Reader) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
-	return l.scan(want, math.MinInt64, visit)
+func (rd *Reader) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
+	return rd.scan(want, math.MinInt64, visit)
 }
 
 // Find returns the first entry at or after from whose publish time is >= publish. It skips ledgers
 // and blocks that have only older entries.
-func (l *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
+func (rd *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	var found edge.Position
 	ok := false
-	err := l.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, f edge.EntryMetadata) bool {
-		found, ok = p, f.PublishTime >= publish
+	err := rd.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, meta edge.EntryMetadata) bool {
+		found, ok = p, meta.PublishTime >= publish
 		return !ok
 	})
 	return found, ok, err
@@ -267,12 +267,12 @@ func (l *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, e
 
 // scan is like Scan, but skips ledgers and blocks whose entries were all published before
 // minPublishTime.
-func (l *Reader) scan(want edge.Range, minPublishTime int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
+func (rd *Reader) scan(want edge.Range, minPublishTime int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	next := want.First
 	for !want.Last.Less(next) {
-		batch, after, err := l.collect(edge.Range{First: next, Last: want.Last}, minPublishTime)
+		batch, after, err := rd.collect(edge.Range{First: next, Last: want.Last}, minPublishTime)
 		if err != nil {
-			return fmt.Errorf("scan %s: %w", l.Topic.Name, err)
+			return fmt.Errorf("scan %s: %w", rd.Topic.Name, err)
 		}
 		for i := range batch {
 			if !visit(batch[i].at, batch[i].meta) {
@@ -289,18 +289,18 @@ func (l *Reader) scan(want edge.Range, minPublishTime int64, visit func(edge.Pos
 
 // collect returns one batch of a scan and the position at which to continue, which is zero at the
 // end.
-func (l *Reader) collect(want edge.Range, minPublishTime int64) (batch []scannedEntry, after edge.Position, err error) {
-	v := l.view.Load()
+func (rd *Reader) collect(want edge.Range, minPublishTime int64) (batch []scannedEntry, after edge.Position, err error) {
+	v := rd.view.Load()
 	for i := range v.Ledgers.Len() {
 		whole, ok := v.clip(i, want)
 		if !ok || v.maxPublishTime(i) < minPublishTime {
 			continue
 		}
 		for part := range v.SplitAtFlushed(whole) {
-			batch, err = l.collectLedger(v, i, part, minPublishTime)
+			batch, err = rd.collectLedger(v, i, part, minPublishTime)
 			switch {
-			case errors.Is(err, ErrFlushed) && v != l.view.Load(), v.Relocated(l.view.Load(), part.First.Ledger):
-				return l.collect(want, minPublishTime) // retry with the newer view
+			case errors.Is(err, ErrFlushed) && v != rd.view.Load(), v.Relocated(rd.view.Load(), part.First.Ledger):
+				return rd.collect(want, minPublishTime) // retry with the newer view
 			case errors.Is(err, edge.ErrCorrupt), errors.Is(err, edge.ErrClosed), errors.Is(err, ErrFlushed):
 				err = nil
 			case errors.Is(err, ErrStop):
@@ -314,13 +314,13 @@ func (l *Reader) collect(want edge.Range, minPublishTime int64) (batch []scanned
 	return nil, edge.Position{}, nil
 }
 
-func (l *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime int64) (batch []scannedEntry, err error) {
-	err = l.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
-		return volume.EachBlock(src, part, func(c *format.Block, covers edge.Range) error {
-			if c.MaxPublishTime < minPublishTime {
+func (rd *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime int64) (batch []scannedEntry, err error) {
+	err = rd.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, part, func(blk *format.Block, covers edge.Range) error {
+			if blk.MaxPublishTime < minPublishTime {
 				return nil
 			}
-			return c.EachEntry(covers, func(e *edge.Entry) error {
+			return blk.EachEntry(covers, func(e *edge.Entry) error {
 				if batch = append(batch, scannedEntry{e.Position, e.Meta}); len(batch) >= scanBatch {
 					return ErrStop
 				}
@@ -335,7 +335,7 @@ func (l *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime i
 const maxMissingRanges = 256
 
 // FindMissing returns the unreadable ranges of ledger i of v, and the amount that they held.
-func (l *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.Amount, err error) {
+func (rd *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.Amount, err error) {
 	ledger := v.Ledgers.At(i)
 	lost = format.Amount{Entries: ledger.Entries(), Messages: ledger.Messages}
 	next := ledger.Start().Next()
@@ -350,9 +350,9 @@ func (l *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.
 		next = p.Next()
 	}
 	for part := range v.SplitAtFlushed(edge.Range{First: next, Last: ledger.End()}) {
-		err := l.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
-			return volume.EachBlock(src, part, func(c *format.Block, covers edge.Range) error {
-				return c.EachEntry(covers, func(e *edge.Entry) error {
+		err := rd.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
+			return volume.EachBlock(src, part, func(blk *format.Block, covers edge.Range) error {
+				return blk.EachEntry(covers, func(e *edge.Entry) error {
 					missingBefore(e.Position)
 					lost.Entries--
 					lost.Messages -= int64(e.Meta.Messages)

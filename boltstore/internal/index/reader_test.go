@@ -13,18 +13,18 @@ import (
 func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
 	v := format.AppendBlock(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
-	c, err := format.OpenBlock(3, 0, format.BytesValue(v))
+	blk, err := format.OpenBlock(3, 0, format.BytesValue(v))
 	if err != nil {
 		t.Fatal(err)
 	}
-	first, _ := new(c.FramesFrom(0)).ReadFrame()
+	first, _ := new(blk.FramesFrom(0)).ReadFrame()
 	v[len(v)-40*(8+len(first.Body))+3] ^= 0xff // the length in the first frame's 8-byte header
 	r, next := readState{maxEntries: 100, maxBytes: 1 << 20}, at(7)
-	if err := r.readBlock(&c, &next, at(17)); err != nil {
+	if err := r.readBlock(&blk, &next, at(17)); err != nil {
 		t.Fatal(err)
 	}
-	if b := r.result; !reflect.DeepEqual(b.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(b.Entries) != 2 || b.Entries[0].Position != at(16) {
-		t.Errorf("got %d entries and lost %v, want entries 16-17 and lost 7-15", len(b.Entries), b.Lost)
+	if res := r.result; !reflect.DeepEqual(res.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(res.Entries) != 2 || res.Entries[0].Position != at(16) {
+		t.Errorf("got %d entries and lost %v, want entries 16-17 and lost 7-15", len(res.Entries), res.Lost)
 	}
 }
 
@@ -55,10 +55,10 @@ func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 		if k < len(sizes) {
 			value = copyingValue{stored}
 		}
-		c, err := format.OpenBlock(3, 0, value)
+		blk, err := format.OpenBlock(3, 0, value)
 		r := readState{maxEntries: 100, maxBytes: 4 << 20, buffer: make([]byte, format.MaxStrideRead)}
 		if err == nil {
-			err = r.readBlock(&c, &next, edge.Position{Ledger: 3, Entry: 39})
+			err = r.readBlock(&blk, &next, edge.Position{Ledger: 3, Entry: 39})
 		}
 		if err != nil || len(r.result.Entries) != 40 {
 			t.Fatalf("got %d entries, %v; want 40", len(r.result.Entries), err)

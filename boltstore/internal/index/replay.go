@@ -53,23 +53,23 @@ func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
 	return r.result, nil
 }
 
-func (r *replayer) record(g journal.Record) error {
+func (r *replayer) record(rec journal.Record) error {
 	// If cursors were lost, records before the checkpoint must be applied too.
-	fresh := g.Corrupt || g.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
+	fresh := rec.Corrupt || rec.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
 	apply := func(c format.Change) {
 		if t := r.topics[c.Topic]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // otherwise the topic was deleted
-			r.apply(t, c, fresh, g.At)
+			r.apply(t, c, fresh, rec.At)
 		}
 	}
-	if g.Corrupt {
+	if rec.Corrupt {
 		r.result.Corrupt = true
-		format.CarveBlocks(g.Data, apply)
+		format.CarveBlocks(rec.Data, apply)
 		return nil
 	}
-	r.table.LastLSN[g.At.Segment] = g.LSN
-	r.now = format.RecordTime(g.Data)
-	if err := format.EachChange(g.Data, apply); err != nil {
-		r.opts.Logger.Error("failed to decode journal record", "lsn", g.LSN)
+	r.table.LastLSN[rec.At.Segment] = rec.LSN
+	r.now = format.RecordTime(rec.Data)
+	if err := format.EachChange(rec.Data, apply); err != nil {
+		r.opts.Logger.Error("failed to decode journal record", "lsn", rec.LSN)
 	}
 	return nil
 }
@@ -84,7 +84,7 @@ func (r *replayer) apply(t *Topic, c format.Change, fresh bool, at journal.Offse
 	if !fresh {
 		return
 	}
-	u := r.table.DirtyOf(t)
+	ds := r.table.DirtyOf(t)
 	switch c.Kind {
 	case format.ChangeRoll:
 		if closed, next, ok := c.Roll(); ok {
@@ -97,14 +97,14 @@ func (r *replayer) apply(t *Topic, c format.Change, fresh bool, at journal.Offse
 		}
 	case format.ChangeCursor, format.ChangeDeleteCursor:
 		if name, state, ok := c.Cursor(); ok {
-			u.SetCursor(name, state)
+			ds.SetCursor(name, state)
 		}
 	case format.ChangeLargeCursor:
 		if name, _, ok := c.Cursor(); ok {
-			delete(u.Cursors, name)
+			delete(ds.Cursors, name)
 		}
 	case format.ChangeDropProducers:
-		u.DropProducers(c.Producers())
+		ds.DropProducers(c.Producers())
 	}
 }
 
@@ -124,8 +124,8 @@ func (r *replayer) catchUp(t *Topic, to format.LedgerMeta) {
 		open.Info, open.MaxPublishTime = to.Info, to.MaxPublishTime
 	case to.Info.Ledger > open.Info.Ledger:
 		if open.Info.Entries() > 0 {
-			u := r.table.DirtyOf(t)
-			u.Closed = append(u.Closed, *open)
+			ds := r.table.DirtyOf(t)
+			ds.Closed = append(ds.Closed, *open)
 			t.Meta.ClosedLedgers++
 			t.Meta.LastClosed = open.Info.End()
 		}
@@ -137,60 +137,60 @@ func (r *replayer) catchUp(t *Topic, to format.LedgerMeta) {
 // restoreCursors recreates cursors that the main file has lost, at their recorded positions.
 func (r *replayer) restoreCursors(t *Topic, marks []format.CursorMark) {
 	intact, lost := r.opts.IntactCursors[t]
-	u := r.table.DirtyOf(t)
+	ds := r.table.DirtyOf(t)
 	for _, m := range marks {
-		if _, newer := u.Cursors[m.Name]; lost && !intact[m.Name] && !newer {
+		if _, newer := ds.Cursors[m.Name]; lost && !intact[m.Name] && !newer {
 			value, _ := format.EncodeCursor(&edge.CursorState{MarkDelete: m.MarkDelete})
-			u.SetCursor(m.Name, value)
+			ds.SetCursor(m.Name, value)
 		}
 	}
 }
 
 // applyBlock records the location of a block and, if fresh, applies its entries.
 func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal.Offset) {
-	c, flags, err := in.Block()
+	blk, flags, err := in.Block()
 	if err != nil {
 		r.opts.Logger.Error("journal entries are damaged and lost", "topic", t.Name.String(), "err", err)
 		return
 	}
-	if n := len(t.JournalRefs); n > 0 && !t.JournalRefs[n-1].Last().Less(edge.Position{Ledger: c.Ledger, Entry: c.FirstEntry}) {
+	if n := len(t.JournalRefs); n > 0 && !t.JournalRefs[n-1].Last().Less(edge.Position{Ledger: blk.Ledger, Entry: blk.FirstEntry}) {
 		return // carved from an earlier use of the segment
 	}
 	l := JournalRef{
-		Ledger: c.Ledger, First: c.FirstEntry, Count: int32(c.Count),
-		Segment: at.Segment, Offset: at.Pos + in.Offset + int64(len(in.Body)-c.Value.Size()), Length: int32(c.Value.Size()),
+		Ledger: blk.Ledger, First: blk.FirstEntry, Count: int32(blk.Count),
+		Segment: at.Segment, Offset: at.Pos + in.Offset + int64(len(in.Body)-blk.Value.Size()), Length: int32(blk.Value.Size()),
 	}
 	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
 		r.table.AddJournalRefs(t, l)
 	}
 	if fresh {
-		r.applyEntries(t, &c, flags, r.now)
+		r.applyEntries(t, &blk, flags, r.now)
 	}
 }
 
 // applyEntries updates the open ledger and the producer states with the entries of a block.
-func (r *replayer) applyEntries(t *Topic, c *format.Block, flags []byte, now int64) {
-	u := r.table.DirtyOf(t)
+func (r *replayer) applyEntries(t *Topic, blk *format.Block, flags []byte, now int64) {
+	ds := r.table.DirtyOf(t)
 	open := &t.Meta.Open
-	if c.Ledger > open.Info.Ledger {
+	if blk.Ledger > open.Info.Ledger {
 		// The roll record is lost. Assume one message for each entry in between.
-		next := open.Next(c.Ledger, now)
-		skipped := max(int64(c.FirstIndex)-c.FirstEntry-next.Info.MessagesBefore, 0)
+		next := open.Next(blk.Ledger, now)
+		skipped := max(int64(blk.FirstIndex)-blk.FirstEntry-next.Info.MessagesBefore, 0)
 		next.Info.MessagesBefore += skipped
 		next.Info.EntriesBefore += skipped
 		r.catchUp(t, next)
 	}
-	grows := c.Ledger == open.Info.Ledger && c.LastEntry() > open.Info.Last
+	grows := blk.Ledger == open.Info.Ledger && blk.LastEntry() > open.Info.Last
 	if grows && open.Info.Entries() == 0 {
 		open.MaxPublishTime = math.MinInt64
 	}
-	frames := c.FramesFrom(c.FirstEntry)
+	frames := blk.FramesFrom(blk.FirstEntry)
 	for i := 0; frames.More(); i++ {
 		f, ok := frames.ReadFrame()
 		if !ok {
 			continue
 		}
-		e, err := c.Decode(f)
+		e, err := blk.Decode(f)
 		if err != nil {
 			continue
 		}
@@ -200,12 +200,12 @@ func (r *replayer) applyEntries(t *Topic, c *format.Block, flags []byte, now int
 			open.MaxPublishTime = max(open.MaxPublishTime, e.Meta.PublishTime)
 		}
 		if flag := flags[min(i, len(flags)-1)]; flag&format.FlagSequenced != 0 {
-			u.AdvanceProducer(&e.Meta, flag&format.FlagGenerated != 0, r.opts.Uptime)
+			ds.AdvanceProducer(&e.Meta, flag&format.FlagGenerated != 0, r.opts.Uptime)
 		}
 	}
 	if grows {
-		open.Info.Last = c.LastEntry()
-		open.Info.Messages = int64(c.FirstIndex+c.Messages) - open.Info.MessagesBefore
+		open.Info.Last = blk.LastEntry()
+		open.Info.Messages = int64(blk.FirstIndex+blk.Messages) - open.Info.MessagesBefore
 		t.Meta.LastAppend = now
 	}
 }

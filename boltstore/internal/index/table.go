@@ -57,10 +57,10 @@ func (tb *Table) ViewTopic(t *Topic, fn func(b *bbolt.Bucket) error) error {
 	})
 }
 
-// NewTable returns an empty table whose files are read through m, which may be nil.
-func NewTable(m *vfs.ReadRetrier) *Table {
+// NewTable returns an empty table whose files are read through rr, which may be nil.
+func NewTable(rr *vfs.ReadRetrier) *Table {
 	return &Table{
-		Files: volume.NewSet(), Retrier: m, Topics: map[edge.TopicName]*Topic{},
+		Files: volume.NewSet(), Retrier: rr, Topics: map[edge.TopicName]*Topic{},
 		Dirty: map[*Topic]*DirtyState{}, Unflushed: map[*Topic]struct{}{}, LastLSN: map[uint64]uint64{},
 	}
 }
@@ -83,18 +83,18 @@ type Topic struct {
 
 // Summary returns the topic's statistics. The caller must be the committer or hold Table.Mu.
 func (t *Topic) Summary() edge.TopicSummary {
-	r := &t.Meta
-	entries, bytes := r.Stored()
+	m := &t.Meta
+	entries, bytes := m.Stored()
 	return edge.TopicSummary{
 		Name:          t.Name,
-		IncarnationID: r.IncarnationID(),
-		End:           r.End(),
+		IncarnationID: m.IncarnationID(),
+		End:           m.End(),
 		Entries:       entries,
 		Bytes:         bytes,
-		BacklogBytes:  r.BacklogBytes,
-		NextIndex:     uint64(r.Open.TotalsAfter().Messages),
-		Subscriptions: r.Cursors,
-		LastAppend:    r.LastAppend,
+		BacklogBytes:  m.BacklogBytes,
+		NextIndex:     uint64(m.Open.TotalsAfter().Messages),
+		Subscriptions: m.Cursors,
+		LastAppend:    m.LastAppend,
 	}
 }
 
@@ -168,10 +168,10 @@ func (tb *Table) ClosedLedgers(t *Topic) (closed []format.LedgerMeta, err error)
 
 // AppendDirtyLedgers appends the closed ledgers of t that are only in the journal.
 func (tb *Table) AppendDirtyLedgers(closed []format.LedgerMeta, t *Topic) []format.LedgerMeta {
-	if u := tb.Dirty[t]; u != nil {
-		for _, p := range u.Closed {
-			if t.Meta.LastTrimmed.Less(p.Info.End()) {
-				closed = append(closed, p)
+	if ds := tb.Dirty[t]; ds != nil {
+		for _, lm := range ds.Closed {
+			if t.Meta.LastTrimmed.Less(lm.Info.End()) {
+				closed = append(closed, lm)
 			}
 		}
 	}

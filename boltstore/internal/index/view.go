@@ -56,7 +56,7 @@ func (v *View) Index(id int64) (int, bool) {
 	if id == v.Ledgers.Open.Ledger {
 		return len(v.Ledgers.Closed), true
 	}
-	return slices.BinarySearchFunc(v.Ledgers.Closed, id, func(s edge.LedgerInfo, id int64) int { return cmp.Compare(s.Ledger, id) })
+	return slices.BinarySearchFunc(v.Ledgers.Closed, id, func(info edge.LedgerInfo, id int64) int { return cmp.Compare(info.Ledger, id) })
 }
 
 // Relocated reports whether a ledger of v has been trimmed or moved to another file in a newer view.
@@ -68,29 +68,29 @@ func (v *View) Relocated(newer *View, id int64) bool {
 
 // trimmedPart returns the part of a range that no longer exists: the trimmed entries or, for a
 // range within one closed ledger, the entries past its end.
-func (v *View) trimmedPart(w edge.Range) edge.Range {
+func (v *View) trimmedPart(r edge.Range) edge.Range {
 	none := edge.Range{Last: edge.Earliest}
-	if w.Empty() || w.First.Ledger < 1 || !w.First.Less(v.Ledgers.Open.Start()) {
+	if r.Empty() || r.First.Ledger < 1 || !r.First.Less(v.Ledgers.Open.Start()) {
 		return none
 	}
-	if w.First.Ledger != w.Last.Ledger {
-		w.Last = edge.Min(w.Last, v.LastTrimmed)
-		return w
+	if r.First.Ledger != r.Last.Ledger {
+		r.Last = edge.Min(r.Last, v.LastTrimmed)
+		return r
 	}
 	for i := range v.Ledgers.Closed {
-		if s := &v.Ledgers.Closed[i]; s.Ledger == w.First.Ledger {
-			w.First.Entry = max(w.First.Entry, s.Last+1)
+		if info := &v.Ledgers.Closed[i]; info.Ledger == r.First.Ledger {
+			r.First.Entry = max(r.First.Entry, info.Last+1)
 		}
 	}
-	return w
+	return r
 }
 
 // clip returns the part of a range that is in ledger i, and whether it is non-empty.
-func (v *View) clip(i int, w edge.Range) (edge.Range, bool) {
-	s := v.Ledgers.At(i)
+func (v *View) clip(i int, r edge.Range) (edge.Range, bool) {
+	info := v.Ledgers.At(i)
 	clipped := edge.Range{
-		First: edge.Max(w.First, edge.Position{Ledger: s.Ledger, Entry: s.First}),
-		Last:  edge.Min(w.Last, s.End()),
+		First: edge.Max(r.First, edge.Position{Ledger: info.Ledger, Entry: info.First}),
+		Last:  edge.Min(r.Last, info.End()),
 	}
 	return clipped, !clipped.Empty()
 }

@@ -16,7 +16,7 @@ func TestFailedAppendIsNeverReplayed(t *testing.T) {
 	for seed := range uint64(20) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		fail := 0 // 1: before the write, 2: torn write, 3: at the sync
-		r := newFixture(t, func(o *Options) {
+		fx := newFixture(t, func(o *Options) {
 			o.hooks.write = func(f *os.File, b []byte, at int64) error {
 				switch fail {
 				case 1:
@@ -35,38 +35,38 @@ func TestFailedAppendIsNeverReplayed(t *testing.T) {
 			}
 		})
 		for i := range 60 {
-			r.mustAppend(testPayload(i, rnd.IntN(3000)))
+			fx.mustAppend(testPayload(i, rnd.IntN(3000)))
 			if rnd.IntN(4) > 0 {
 				continue
 			}
 			fail = 1 + rnd.IntN(3)
-			if _, err := r.tryAppend(testPayload(-i, rnd.IntN(6000))); !errors.Is(err, broken) {
+			if _, err := fx.tryAppend(testPayload(-i, rnd.IntN(6000))); !errors.Is(err, broken) {
 				t.Fatalf("%v", err)
 			}
-			if _, err := r.tryAppend(testPayload(-i, 10)); !errors.Is(err, broken) {
+			if _, err := fx.tryAppend(testPayload(-i, 10)); !errors.Is(err, broken) {
 				t.Fatalf("Append after a failure = %v, want the same error", err)
 			}
 			if rnd.IntN(3) == 0 {
-				if err := r.log.Start(); !errors.Is(err, broken) {
+				if err := fx.log.Start(); !errors.Is(err, broken) {
 					t.Fatalf("Start = %v, want the injected error", err)
 				}
 			}
 			fail = 0
-			if err := r.log.Start(); err != nil {
+			if err := fx.log.Start(); err != nil {
 				t.Fatal(err)
 			}
 			if rnd.IntN(4) == 0 {
-				r.reopen()
+				fx.reopen()
 			}
 		}
-		r.reopen()
+		fx.reopen()
 	}
 }
 
 // newFullDiskFixture returns a fixture that cannot create segments while full is set.
-func newFullDiskFixture(t *testing.T) (r *fixture, full *atomic.Bool) {
+func newFullDiskFixture(t *testing.T) (fx *fixture, full *atomic.Bool) {
 	full = &atomic.Bool{}
-	r = newFixture(t, func(o *Options) {
+	fx = newFixture(t, func(o *Options) {
 		o.MaxRecycled = 0
 		o.hooks.create = func() error {
 			if full.Load() {
@@ -75,37 +75,37 @@ func newFullDiskFixture(t *testing.T) (r *fixture, full *atomic.Bool) {
 			return nil
 		}
 	})
-	return r, full
+	return fx, full
 }
 
 // Without space for a new segment, only records that fit into the current one are accepted. Appends
 // resume when space is freed.
 func TestNoSpaceForASegment(t *testing.T) {
-	r, full := newFullDiskFixture(t)
-	r.mustAppend(testPayload(1, 1000))
+	fx, full := newFullDiskFixture(t)
+	fx.mustAppend(testPayload(1, 1000))
 	full.Store(true)
 	for i := range 100 {
-		if _, err := r.tryAppend(testPayload(i, 3000)); err == nil {
+		if _, err := fx.tryAppend(testPayload(i, 3000)); err == nil {
 			continue
-		} else if !errors.Is(err, syscall.ENOSPC) || r.log.Failed() != nil {
-			t.Fatalf("Append = %v, Failed = %v; want ENOSPC, nil", err, r.log.Failed())
+		} else if !errors.Is(err, syscall.ENOSPC) || fx.log.Failed() != nil {
+			t.Fatalf("Append = %v, Failed = %v; want ENOSPC, nil", err, fx.log.Failed())
 		}
 		break
 	}
-	r.mustAppend(testPayload(0, 40)) // still fits
-	if err := r.log.Prepare(); !errors.Is(err, syscall.ENOSPC) {
+	fx.mustAppend(testPayload(0, 40)) // still fits
+	if err := fx.log.Prepare(); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("Prepare = %v, want ENOSPC", err)
 	}
 	full.Store(false)
 	for i := range 20 {
-		r.mustAppend(testPayload(i, 3000))
+		fx.mustAppend(testPayload(i, 3000))
 	}
-	r.reopen()
+	fx.reopen()
 }
 
 func TestFailedRestartsLeaveNoSegments(t *testing.T) {
 	var broken atomic.Bool
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.Sync = func(f *os.File) error {
 			if broken.Load() {
 				return syscall.EIO
@@ -113,23 +113,23 @@ func TestFailedRestartsLeaveNoSegments(t *testing.T) {
 			return f.Sync()
 		}
 	})
-	r.mustAppend(testPayload(1, 100))
+	fx.mustAppend(testPayload(1, 100))
 	broken.Store(true)
-	_, _ = r.tryAppend(testPayload(2, 100))
+	_, _ = fx.tryAppend(testPayload(2, 100))
 	for range 30 {
-		if err := r.log.Start(); !errors.Is(err, syscall.EIO) {
+		if err := fx.log.Start(); !errors.Is(err, syscall.EIO) {
 			t.Fatal(err)
 		}
 	}
-	if files, err := os.ReadDir(r.opts.Dir); err != nil || len(files) > 5 {
+	if files, err := os.ReadDir(fx.opts.Dir); err != nil || len(files) > 5 {
 		t.Errorf("got %d files, %v; want at most 5", len(files), err)
 	}
 	broken.Store(false)
-	if err := r.log.Start(); err != nil {
+	if err := fx.log.Start(); err != nil {
 		t.Fatal(err)
 	}
-	r.mustAppend(testPayload(3, 100))
-	r.reopen()
+	fx.mustAppend(testPayload(3, 100))
+	fx.reopen()
 }
 
 // tear writes a random subset of the sectors of b.
@@ -147,7 +147,7 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 	for seed := range uint64(60) {
 		rnd := rand.New(rand.NewPCG(seed, 2))
 		powerLost := false
-		r := newFixture(t, func(o *Options) {
+		fx := newFixture(t, func(o *Options) {
 			o.hooks.write = func(f *os.File, b []byte, at int64) error {
 				if powerLost {
 					tear(rnd, f, b, at)
@@ -158,21 +158,21 @@ func TestPowerLossTearsOnlyTheLastRecord(t *testing.T) {
 		})
 		for range 1 + rnd.IntN(5) {
 			for i := range rnd.IntN(40) {
-				r.mustAppend(testPayload(i, rnd.IntN(3000)))
+				fx.mustAppend(testPayload(i, rnd.IntN(3000)))
 			}
 			powerLost = true
 			payload := testPayload(-1, rnd.IntN(8000))
-			next := r.log.NextLSN()
-			_, _ = r.tryAppend(payload)
+			next := fx.log.NextLSN()
+			_, _ = fx.tryAppend(payload)
 			powerLost = false
-			seen, gaps := r.open(0)
-			if damage := r.log.Damage(); len(gaps)+len(damage) > 0 || strings.Contains(r.logs.String(), "level=ERROR") {
-				t.Fatalf("seed %d: gaps %v, damage %q\n%s", seed, gaps, damage, r.logs.String())
+			seen, gaps := fx.open(0)
+			if damage := fx.log.Damage(); len(gaps)+len(damage) > 0 || strings.Contains(fx.logs.String(), "level=ERROR") {
+				t.Fatalf("seed %d: gaps %v, damage %q\n%s", seed, gaps, damage, fx.logs.String())
 			}
 			if bytes.Equal(seen[next], payload) {
-				r.appended[next] = payload // every sector was written
+				fx.appended[next] = payload // every sector was written
 			}
-			r.compare(seen)
+			fx.compare(seen)
 		}
 	}
 }
@@ -182,7 +182,7 @@ func TestStartsOnAFullDisk(t *testing.T) {
 	for seed := range uint64(20) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
 		powerLost, full := false, false
-		r := newFixture(t, func(o *Options) {
+		fx := newFixture(t, func(o *Options) {
 			o.SegmentBytes, o.MaxRecycled = 128<<10, 0
 			o.hooks.create = func() error {
 				if full {
@@ -199,24 +199,24 @@ func TestStartsOnAFullDisk(t *testing.T) {
 			}
 		})
 		for i := range 5 {
-			r.mustAppend(testPayload(i, rnd.IntN(3000)))
+			fx.mustAppend(testPayload(i, rnd.IntN(3000)))
 		}
-		r.close() // then delete the preallocated segment
+		fx.close() // then delete the preallocated segment
 		full = true
-		if err := os.Remove(r.opts.Dir + "/" + segmentName(2)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := os.Remove(fx.opts.Dir + "/" + segmentName(2)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Fatal(err)
 		}
 		for i := range 10 {
-			seen, gaps := r.open(0)
-			if last := uint64(len(r.appended)) + 1; seen[last] != nil {
-				r.appended[last] = seen[last] // every sector was written
+			seen, gaps := fx.open(0)
+			if last := uint64(len(fx.appended)) + 1; seen[last] != nil {
+				fx.appended[last] = seen[last] // every sector was written
 			}
-			if r.compare(seen); len(gaps) > 0 || len(r.log.Segments()) != 1 {
-				t.Fatalf("start %d: gaps %v, segments %v", i, gaps, r.log.Segments())
+			if fx.compare(seen); len(gaps) > 0 || len(fx.log.Segments()) != 1 {
+				t.Fatalf("start %d: gaps %v, segments %v", i, gaps, fx.log.Segments())
 			}
-			r.mustAppend(testPayload(i, rnd.IntN(2000)))
+			fx.mustAppend(testPayload(i, rnd.IntN(2000)))
 			powerLost = true
-			if _, err := r.tryAppend(testPayload(-i, rnd.IntN(6000))); err == nil {
+			if _, err := fx.tryAppend(testPayload(-i, rnd.IntN(6000))); err == nil {
 				t.Fatal("Append succeeded despite the power loss")
 			}
 			powerLost = false
@@ -226,30 +226,30 @@ func TestStartsOnAFullDisk(t *testing.T) {
 
 // A log that cannot create its first segment starts with the first Append after space is freed.
 func TestStartsWithoutASegment(t *testing.T) {
-	r, full := newFullDiskFixture(t)
-	r.close()
-	if err := os.RemoveAll(r.opts.Dir); err != nil {
+	fx, full := newFullDiskFixture(t)
+	fx.close()
+	if err := os.RemoveAll(fx.opts.Dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Mkdir(r.opts.Dir, 0o700); err != nil {
+	if err := os.Mkdir(fx.opts.Dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	full.Store(true)
-	l, err := Open(r.opts)
+	l, err := Open(fx.opts)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.log = l
+	fx.log = l
 	if _, err := l.Replay(0, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := l.Start(); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("Start = %v, want ENOSPC", err)
 	}
-	if _, err := r.tryAppend(testPayload(1, 10)); !errors.Is(err, syscall.ENOSPC) || l.Failed() != nil {
+	if _, err := fx.tryAppend(testPayload(1, 10)); !errors.Is(err, syscall.ENOSPC) || l.Failed() != nil {
 		t.Fatalf("Append = %v, Failed = %v; want ENOSPC, nil", err, l.Failed())
 	}
 	full.Store(false)
-	r.mustAppend(testPayload(1, 10))
-	r.reopen()
+	fx.mustAppend(testPayload(1, 10))
+	fx.reopen()
 }

@@ -24,108 +24,108 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T, tweak func(*Options)) *fixture {
-	r := &fixture{t: t, opts: DefaultOptions(), appended: map[uint64][]byte{}, segmentOf: map[uint64]uint64{}}
-	r.opts.Dir, r.opts.SegmentBytes = t.TempDir(), minSegment
-	r.opts.Logger = slog.New(slog.NewTextHandler(&r.logs, nil))
+	fx := &fixture{t: t, opts: DefaultOptions(), appended: map[uint64][]byte{}, segmentOf: map[uint64]uint64{}}
+	fx.opts.Dir, fx.opts.SegmentBytes = t.TempDir(), minSegment
+	fx.opts.Logger = slog.New(slog.NewTextHandler(&fx.logs, nil))
 	if tweak != nil {
-		tweak(&r.opts)
+		tweak(&fx.opts)
 	}
-	r.open(0)
-	t.Cleanup(func() { r.close() })
-	return r
+	fx.open(0)
+	t.Cleanup(func() { fx.close() })
+	return fx
 }
 
-func (r *fixture) close() {
-	r.t.Helper()
-	if r.log == nil {
+func (fx *fixture) close() {
+	fx.t.Helper()
+	if fx.log == nil {
 		return
 	}
-	if err := r.log.Close(); err != nil {
-		r.t.Errorf("close: %v", err)
+	if err := fx.log.Close(); err != nil {
+		fx.t.Errorf("close: %v", err)
 	}
-	r.log = nil
+	fx.log = nil
 }
 
 // open reopens, replays and starts the log. It returns the replayed records and the gaps.
-func (r *fixture) open(checkpoint uint64) (seen map[uint64][]byte, gaps []Gap) {
-	r.t.Helper()
-	r.close()
-	l, err := Open(r.opts)
+func (fx *fixture) open(checkpoint uint64) (seen map[uint64][]byte, gaps []Gap) {
+	fx.t.Helper()
+	fx.close()
+	l, err := Open(fx.opts)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
-	r.log = l
+	fx.log = l
 	seen = map[uint64][]byte{}
 	last := uint64(0)
-	gaps, err = l.Replay(checkpoint, func(g Record) error {
-		if g.LSN <= last {
-			r.t.Fatalf("LSN %d replayed after %d", g.LSN, last)
+	gaps, err = l.Replay(checkpoint, func(rec Record) error {
+		if rec.LSN <= last {
+			fx.t.Fatalf("LSN %d replayed after %d", rec.LSN, last)
 		}
-		last = g.LSN
-		seen[g.LSN] = bytes.Clone(g.Data)
-		r.checkRead(g.At, g.Data)
+		last = rec.LSN
+		seen[rec.LSN] = bytes.Clone(rec.Data)
+		fx.checkRead(rec.At, rec.Data)
 		return nil
 	})
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	if err := l.Start(); err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	return seen, gaps
 }
 
 // checkRead verifies the payload at a location.
-func (r *fixture) checkRead(at Offset, want []byte) {
-	r.t.Helper()
-	pin := r.log.Pin(at.Segment)
+func (fx *fixture) checkRead(at Offset, want []byte) {
+	fx.t.Helper()
+	pin := fx.log.Pin(at.Segment)
 	if pin == nil {
-		r.t.Fatalf("segment %d does not exist", at.Segment)
+		fx.t.Fatalf("segment %d does not exist", at.Segment)
 	}
 	defer pin.Unpin()
 	got := make([]byte, len(want))
 	if _, err := pin.ReadAt(got, at.Pos); err != nil || !bytes.Equal(got, want) {
-		r.t.Fatalf("wrong payload at %v (error %v)", at, err)
+		fx.t.Fatalf("wrong payload at %v (error %v)", at, err)
 	}
 }
 
 // reopen verifies that a replay returns exactly the appended records.
-func (r *fixture) reopen() {
-	r.t.Helper()
-	seen, gaps := r.open(0)
+func (fx *fixture) reopen() {
+	fx.t.Helper()
+	seen, gaps := fx.open(0)
 	if len(gaps) > 0 {
-		r.t.Fatalf("gaps: %v", gaps)
+		fx.t.Fatalf("gaps: %v", gaps)
 	}
-	r.compare(seen)
+	fx.compare(seen)
 }
 
-func (r *fixture) compare(seen map[uint64][]byte) {
-	r.t.Helper()
-	for n, want := range r.appended {
+func (fx *fixture) compare(seen map[uint64][]byte) {
+	fx.t.Helper()
+	for n, want := range fx.appended {
 		if !bytes.Equal(seen[n], want) {
-			r.t.Fatalf("record %d: got %d bytes, want %d", n, len(seen[n]), len(want))
+			fx.t.Fatalf("record %d: got %d bytes, want %d", n, len(seen[n]), len(want))
 		}
 	}
-	if len(seen) != len(r.appended) {
-		r.t.Fatalf("got %d records, want %d", len(seen), len(r.appended))
+	if len(seen) != len(fx.appended) {
+		fx.t.Fatalf("got %d records, want %d", len(seen), len(fx.appended))
 	}
 }
 
-func (r *fixture) tryAppend(payload []byte) (Offset, error) {
-	at, n, err := r.log.Append(append(make([]byte, FrameHeaderSize), payload...))
+func (fx *fixture) tryAppend(payload []byte) (Offset, error) {
+	at, n, err := fx.log.Append(append(make([]byte, FrameHeaderSize), payload...))
 	if err == nil {
-		r.appended[n], r.segmentOf[n] = payload, at.Segment
+		fx.appended[n], fx.segmentOf[n] = payload, at.Segment
 	}
 	return at, err
 }
 
-func (r *fixture) mustAppend(payload []byte) Offset {
-	r.t.Helper()
-	at, err := r.tryAppend(payload)
+func (fx *fixture) mustAppend(payload []byte) Offset {
+	fx.t.Helper()
+	at, err := fx.tryAppend(payload)
 	if err != nil {
-		r.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
-	r.checkRead(at, payload)
+	fx.checkRead(at, payload)
 	return at
 }
 
@@ -136,30 +136,30 @@ func testPayload(i, n int) []byte {
 }
 
 func TestAppendedRecordsAreReplayed(t *testing.T) {
-	r := newFixture(t, nil)
-	r.reopen()
+	fx := newFixture(t, nil)
+	fx.reopen()
 	for i := range 400 {
-		r.mustAppend(testPayload(i, i*7%900))
+		fx.mustAppend(testPayload(i, i*7%900))
 		if i%97 == 0 {
-			r.reopen()
+			fx.reopen()
 		}
 	}
-	r.reopen()
-	if n := len(r.log.Segments()); n < 10 {
+	fx.reopen()
+	if n := len(fx.log.Segments()); n < 10 {
 		t.Errorf("got %d segments, want at least 10", n)
 	}
 }
 
 func TestLargeRecordGetsItsOwnSegment(t *testing.T) {
-	r := newFixture(t, nil)
-	r.mustAppend(testPayload(1, 100))
-	r.mustAppend(testPayload(2, 300_000))
-	r.mustAppend(testPayload(3, 100))
-	r.reopen()
-	if err := r.log.Release(r.log.Segments()[len(r.log.Segments())-1]); err != nil {
+	fx := newFixture(t, nil)
+	fx.mustAppend(testPayload(1, 100))
+	fx.mustAppend(testPayload(2, 300_000))
+	fx.mustAppend(testPayload(3, 100))
+	fx.reopen()
+	if err := fx.log.Release(fx.log.Segments()[len(fx.log.Segments())-1]); err != nil {
 		t.Fatal(err)
 	}
-	if n := r.log.DiskBytes(); n > 4*minSegment {
+	if n := fx.log.DiskBytes(); n > 4*minSegment {
 		t.Errorf("DiskBytes = %d, want the large segment deleted", n)
 	}
 }
@@ -168,30 +168,30 @@ func TestLargeRecordGetsItsOwnSegment(t *testing.T) {
 func TestRecordsOfAllSizes(t *testing.T) {
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		r := newFixture(t, nil)
+		fx := newFixture(t, nil)
 		for i := range 150 {
 			size := rnd.IntN(2000)
 			if rnd.IntN(4) == 0 {
 				size = rnd.IntN(3 * minSegment)
 			}
-			at := r.mustAppend(testPayload(i, size))
+			at := fx.mustAppend(testPayload(i, size))
 			if rnd.IntN(10) == 0 {
-				if err := r.log.Release(at.Segment); err != nil {
+				if err := fx.log.Release(at.Segment); err != nil {
 					t.Fatal(err)
 				}
-				oldest := r.log.Segments()[0]
-				for n := range r.appended {
-					if r.segmentOf[n] < oldest {
-						delete(r.appended, n)
+				oldest := fx.log.Segments()[0]
+				for n := range fx.appended {
+					if fx.segmentOf[n] < oldest {
+						delete(fx.appended, n)
 					}
 				}
 			}
 			if rnd.IntN(20) == 0 {
-				seen, gaps := r.open(r.log.NextLSN() - 1)
+				seen, gaps := fx.open(fx.log.NextLSN() - 1)
 				if len(gaps) > 0 {
 					t.Fatalf("seed %d: %v", seed, gaps)
 				}
-				for n, want := range r.appended {
+				for n, want := range fx.appended {
 					if !bytes.Equal(seen[n], want) {
 						t.Fatalf("seed %d: record %d: got %d bytes, want %d", seed, n, len(seen[n]), len(want))
 					}
@@ -202,26 +202,26 @@ func TestRecordsOfAllSizes(t *testing.T) {
 }
 
 func TestReleasedSegmentsAreRecycled(t *testing.T) {
-	r := newFixture(t, nil)
+	fx := newFixture(t, nil)
 	const rounds = 300
 	for i := range rounds {
-		at := r.mustAppend(testPayload(i, 3000))
-		if err := r.log.Release(at.Segment); err != nil {
+		at := fx.mustAppend(testPayload(i, 3000))
+		if err := fx.log.Release(at.Segment); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := r.log.DiskBytes(); n > 6*minSegment {
+	if n := fx.log.DiskBytes(); n > 6*minSegment {
 		t.Errorf("DiskBytes = %d, want at most 6 segments", n)
 	}
-	files, _ := os.ReadDir(r.opts.Dir)
+	files, _ := os.ReadDir(fx.opts.Dir)
 	if len(files) > 6 {
 		t.Errorf("got %d files, want at most 6", len(files))
 	}
 	lastLSN := uint64(0)
-	seen, gaps := r.open(rounds)
+	seen, gaps := fx.open(rounds)
 	for n := range seen {
 		lastLSN = max(lastLSN, n)
-		if !bytes.Equal(seen[n], r.appended[n]) {
+		if !bytes.Equal(seen[n], fx.appended[n]) {
 			t.Errorf("record %d has the wrong payload", n)
 		}
 	}
@@ -231,14 +231,14 @@ func TestReleasedSegmentsAreRecycled(t *testing.T) {
 }
 
 func TestPinnedSegmentIsNotReleased(t *testing.T) {
-	r := newFixture(t, nil)
-	first := r.mustAppend(testPayload(1, 1000))
-	pin := r.log.Pin(first.Segment)
+	fx := newFixture(t, nil)
+	first := fx.mustAppend(testPayload(1, 1000))
+	pin := fx.log.Pin(first.Segment)
 	var last Offset
 	for i := range 100 {
-		last = r.mustAppend(testPayload(i, 1000))
+		last = fx.mustAppend(testPayload(i, 1000))
 	}
-	if err := r.log.Release(last.Segment); err != nil {
+	if err := fx.log.Release(last.Segment); err != nil {
 		t.Fatal(err)
 	}
 	got := make([]byte, 1000)
@@ -246,10 +246,10 @@ func TestPinnedSegmentIsNotReleased(t *testing.T) {
 		t.Errorf("read: %v", err)
 	}
 	pin.Unpin()
-	if err := r.log.Release(last.Segment); err != nil {
+	if err := fx.log.Release(last.Segment); err != nil {
 		t.Fatal(err)
 	}
-	if r.log.Pin(first.Segment) != nil {
+	if fx.log.Pin(first.Segment) != nil {
 		t.Error("the unpinned segment was not released")
 	}
 }
@@ -260,7 +260,7 @@ func TestWritesAreWholePages(t *testing.T) {
 	const size = 2500 // two do not fit a page
 	fresh := int64(-1)
 	segment := ""
-	r := newFixture(t, func(o *Options) {
+	fx := newFixture(t, func(o *Options) {
 		o.hooks.write = func(f *os.File, b []byte, at int64) error {
 			if segment != f.Name() {
 				segment, fresh = f.Name(), segmentHeaderSize
@@ -277,8 +277,8 @@ func TestWritesAreWholePages(t *testing.T) {
 		}
 	})
 	for i := range 20 {
-		r.mustAppend(testPayload(i, size))
-		r.mustAppend(testPayload(i, 300))
+		fx.mustAppend(testPayload(i, size))
+		fx.mustAppend(testPayload(i, 300))
 	}
-	r.reopen()
+	fx.reopen()
 }

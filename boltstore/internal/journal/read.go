@@ -29,8 +29,8 @@ type SegmentRef struct {
 }
 
 // ReadAt reads durable data from the segment. Bytes past the end of a truncated file read as zeros.
-func (p *SegmentRef) ReadAt(b []byte, at int64) (int, error) {
-	n, err := p.seg.readAt(p.seg.file, b, at)
+func (r *SegmentRef) ReadAt(b []byte, at int64) (int, error) {
+	n, err := r.seg.readAt(r.seg.file, b, at)
 	if errors.Is(err, io.EOF) {
 		clear(b[n:])
 		return len(b), nil
@@ -41,26 +41,26 @@ func (p *SegmentRef) ReadAt(b []byte, at int64) (int, error) {
 // Map maps n durable bytes at offset at into memory, read-only. It reads them first and fails
 // if any is unreadable, because a failed read through a mapping is a fault. The caller must
 // keep the segment pinned while it uses data, and then call unmap once.
-func (p *SegmentRef) Map(at int64, n int) (data []byte, unmap func() error, err error) {
+func (r *SegmentRef) Map(at int64, n int) (data []byte, unmap func() error, err error) {
 	piece := make([]byte, 64<<10)
 	for done := 0; done < n; done += len(piece) {
-		if _, err := p.seg.readAt(p.seg.file, piece[:min(len(piece), n-done)], at+int64(done)); err != nil {
-			return nil, nil, fmt.Errorf("map segment %d: %w", p.seg.number, err)
+		if _, err := r.seg.readAt(r.seg.file, piece[:min(len(piece), n-done)], at+int64(done)); err != nil {
+			return nil, nil, fmt.Errorf("map segment %d: %w", r.seg.number, err)
 		}
 	}
 	skip := int(at % int64(os.Getpagesize()))
-	pages, err := syscall.Mmap(int(p.seg.file.Fd()), at-int64(skip), skip+n, syscall.PROT_READ, syscall.MAP_SHARED)
+	pages, err := syscall.Mmap(int(r.seg.file.Fd()), at-int64(skip), skip+n, syscall.PROT_READ, syscall.MAP_SHARED)
 	if err != nil {
-		return nil, nil, fmt.Errorf("map segment %d: %w", p.seg.number, err)
+		return nil, nil, fmt.Errorf("map segment %d: %w", r.seg.number, err)
 	}
 	return pages[skip:], func() error { return syscall.Munmap(pages) }, nil
 }
 
 // Unpin releases the pin. It must be called exactly once.
-func (p *SegmentRef) Unpin() {
-	p.log.mu.Lock()
-	defer p.log.mu.Unlock()
-	p.seg.pins--
+func (r *SegmentRef) Unpin() {
+	r.log.mu.Lock()
+	defer r.log.mu.Unlock()
+	r.seg.pins--
 }
 
 // Release recycles the segments whose numbers are below before. It stops at the first pinned

@@ -12,13 +12,13 @@ import (
 
 // Whichever byte is corrupt, intact records are replayed and the others are reported as gaps.
 func TestCorruptionOfEveryByte(t *testing.T) {
-	r := newFixture(t, nil)
+	fx := newFixture(t, nil)
 	for i := range 12 {
-		r.mustAppend(testPayload(i, 40+1500*(i%4)))
+		fx.mustAppend(testPayload(i, 40+1500*(i%4)))
 	}
-	r.close()
+	fx.close()
 	const records = 12
-	dir := r.opts.Dir
+	dir := fx.opts.Dir
 	files, err := filepath.Glob(filepath.Join(dir, "journal-*.seg"))
 	if err != nil || len(files) < 3 {
 		t.Fatalf("%v %v", files, err)
@@ -45,7 +45,7 @@ func TestCorruptionOfEveryByte(t *testing.T) {
 			if err := os.WriteFile(filepath.Join(trial, filepath.Base(file)), bad, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			checkCorruptReplay(t, r, trial, records, fmt.Sprintf("%s byte %d", filepath.Base(file), at))
+			checkCorruptReplay(t, fx, trial, records, fmt.Sprintf("%s byte %d", filepath.Base(file), at))
 			_ = os.RemoveAll(trial)
 		}
 	}
@@ -53,9 +53,9 @@ func TestCorruptionOfEveryByte(t *testing.T) {
 
 // checkCorruptReplay replays a corrupt log and verifies that each record is either replayed or in a
 // gap.
-func checkCorruptReplay(t *testing.T, r *fixture, dir string, records uint64, what string) {
+func checkCorruptReplay(t *testing.T, fx *fixture, dir string, records uint64, what string) {
 	t.Helper()
-	o := r.opts
+	o := fx.opts
 	logs := bytes.Buffer{}
 	o.Dir, o.Logger = dir, slog.New(slog.NewTextHandler(&logs, nil))
 	l, err := Open(o)
@@ -64,17 +64,17 @@ func checkCorruptReplay(t *testing.T, r *fixture, dir string, records uint64, wh
 	}
 	defer func() { _ = l.Close() }()
 	seen := map[uint64]bool{}
-	gaps, err := l.Replay(0, func(g Record) error {
-		if g.Corrupt {
-			if was := r.appended[g.LSN]; len(g.Data) < len(was) {
-				t.Fatalf("%s: corrupt span of record %d has %d bytes, want at least %d", what, g.LSN, len(g.Data), len(was))
+	gaps, err := l.Replay(0, func(rec Record) error {
+		if rec.Corrupt {
+			if was := fx.appended[rec.LSN]; len(rec.Data) < len(was) {
+				t.Fatalf("%s: corrupt span of record %d has %d bytes, want at least %d", what, rec.LSN, len(rec.Data), len(was))
 			}
 			return nil
 		}
-		if !bytes.Equal(g.Data, r.appended[g.LSN]) {
-			t.Fatalf("%s: record %d has the wrong payload", what, g.LSN)
+		if !bytes.Equal(rec.Data, fx.appended[rec.LSN]) {
+			t.Fatalf("%s: record %d has the wrong payload", what, rec.LSN)
 		}
-		seen[g.LSN] = true
+		seen[rec.LSN] = true
 		return nil
 	})
 	if err != nil {
@@ -95,28 +95,28 @@ func checkCorruptReplay(t *testing.T, r *fixture, dir string, records uint64, wh
 // recovered from its link. If the link is stale too, the segment is set aside and reported.
 func TestStaleSegmentHeader(t *testing.T) {
 	for _, linked := range []bool{true, false} {
-		r := newFixture(t, nil)
+		fx := newFixture(t, nil)
 		for i := range 30 {
-			r.mustAppend(testPayload(i, 3000))
+			fx.mustAppend(testPayload(i, 3000))
 		}
-		last := r.log.segments[len(r.log.segments)-1]
+		last := fx.log.segments[len(fx.log.segments)-1]
 		lost := 0
 		earlier := segment{number: last.number - 3, salt: newSalt()}
 		bad := earlier.encodeHeader()
 		if !linked {
 			bad = appendLink(bad, earlier.salt, 1, link{})
-			for _, number := range r.segmentOf {
+			for _, number := range fx.segmentOf {
 				lost += map[bool]int{true: 1}[number == last.number]
 			}
 		}
 		if _, err := last.file.WriteAt(bad, 0); err != nil {
 			t.Fatal(err)
 		}
-		seen, gaps := r.open(0)
-		if len(seen) != len(r.appended)-lost || len(gaps) > 0 {
-			t.Errorf("linked %t: replayed %d of %d records, gaps %v", linked, len(seen), len(r.appended), gaps)
+		seen, gaps := fx.open(0)
+		if len(seen) != len(fx.appended)-lost || len(gaps) > 0 {
+			t.Errorf("linked %t: replayed %d of %d records, gaps %v", linked, len(seen), len(fx.appended), gaps)
 		}
-		if damage := r.log.Damage(); len(damage) != map[bool]int{false: 1}[linked] {
+		if damage := fx.log.Damage(); len(damage) != map[bool]int{false: 1}[linked] {
 			t.Errorf("linked %t: damage %q", linked, damage)
 		}
 	}
@@ -135,17 +135,17 @@ func copyDir(t *testing.T, dir string) string {
 }
 
 func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
-	r := newFixture(t, func(o *Options) { o.SegmentBytes = 64 << 10 })
+	fx := newFixture(t, func(o *Options) { o.SegmentBytes = 64 << 10 })
 	var starts []int // frame offsets of records 1 to 3
 	for _, size := range []int{100, 1500, 3000} {
-		at, _, err := r.log.Append(append(make([]byte, FrameHeaderSize), bytes.Repeat([]byte("x"), size)...))
+		at, _, err := fx.log.Append(append(make([]byte, FrameHeaderSize), bytes.Repeat([]byte("x"), size)...))
 		if err != nil {
 			t.Fatal(err)
 		}
 		starts = append(starts, int(at.Pos)-FrameHeaderSize)
 	}
-	r.close()
-	path := filepath.Join(r.opts.Dir, segmentName(1))
+	fx.close()
+	path := filepath.Join(fx.opts.Dir, segmentName(1))
 	good, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -157,7 +157,7 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		o := r.opts
+		o := fx.opts
 		o.ReadOnly = true
 		l, err := Open(o)
 		if err != nil {

@@ -20,9 +20,9 @@ type Report struct {
 // Copy copies everything but blocks from a corrupt file into the new main file dst, as far as it
 // is readable, and marks dst as needing new incarnation IDs. Errors are those of dst.
 func Copy(dst *bbolt.DB, src *boltfile.File) (Report, error) {
-	r := salvager{src: src}
-	err := r.run(dst)
-	return r.report, err
+	s := salvager{src: src}
+	err := s.run(dst)
+	return s.report, err
 }
 
 // salvager is the state of Copy.
@@ -39,31 +39,31 @@ const salvageBatch = 200
 const maxBucketDepth = 8
 
 // run fills the new main file db. It returns only errors from db.
-func (r *salvager) run(db *bbolt.DB) error {
+func (s *salvager) run(db *bbolt.DB) error {
 	var allTopicMeta bool
 	err := db.Update(func(tx *bbolt.Tx) error {
-		allValues, err1 := r.copyRoot(tx, format.BucketCatalog, format.BucketCatalog)
+		allValues, err1 := s.copyRoot(tx, format.BucketCatalog, format.BucketCatalog)
 		allMirror, err2 := true, error(nil)
 		if !allValues {
-			allMirror, err2 = r.copyRoot(tx, format.BucketCatalog, format.BucketCatalogMirror)
+			allMirror, err2 = s.copyRoot(tx, format.BucketCatalog, format.BucketCatalogMirror)
 		}
-		r.report.LostCatalog = !allMirror
-		_, err3 := r.copyRoot(tx, format.BucketCatalogMirror, format.BucketCatalogMirror)
-		_, err4 := r.copyRoot(tx, format.BucketCatalogLarge, format.BucketCatalogLarge)
+		s.report.LostCatalog = !allMirror
+		_, err3 := s.copyRoot(tx, format.BucketCatalogMirror, format.BucketCatalogMirror)
+		_, err4 := s.copyRoot(tx, format.BucketCatalogLarge, format.BucketCatalogLarge)
 		return errors.Join(err1, err2, err3, err4)
 	})
 	if err == nil {
 		err = db.Update(func(tx *bbolt.Tx) (err error) {
-			allTopicMeta, err = r.copyRoot(tx, format.BucketTopicMeta, format.BucketTopicMeta)
+			allTopicMeta, err = s.copyRoot(tx, format.BucketTopicMeta, format.BucketTopicMeta)
 			return err
 		})
 	}
-	topics, unreachable := r.src.Find(format.BucketTopics)
+	topics, unreachable := s.src.Find(format.BucketTopics)
 	c := topics.Seek(nil)
 	for err == nil && c.Valid() {
 		err = db.Update(func(tx *bbolt.Tx) error {
 			for n := 0; c.Valid() && n < salvageBatch; n++ {
-				if err := r.copyTopic(tx, c); err != nil {
+				if err := s.copyTopic(tx, c); err != nil {
 					return err
 				}
 				c.Next()
@@ -75,28 +75,28 @@ func (r *salvager) run(db *bbolt.DB) error {
 		return err
 	}
 	if !allTopicMeta && (unreachable != nil || c.Err() != nil) {
-		r.report.LostTopics = true // a topic may have lost both its metadata and its bucket
+		s.report.LostTopics = true // a topic may have lost both its metadata and its bucket
 	}
 	return db.Update(func(tx *bbolt.Tx) error {
-		r.report.Topics = max(r.report.Topics, tx.Bucket(format.BucketTopicMeta).Stats().KeyN)
+		s.report.Topics = max(s.report.Topics, tx.Bucket(format.BucketTopicMeta).Stats().KeyN)
 		return format.PutNumber(tx.Bucket(format.BucketMeta), format.KeyRenewIncarnations, 1)
 	})
 }
 
 // copyRoot adds the keys of a top-level bucket of the corrupt file to a bucket of the new file, and
 // reports whether it could read them all.
-func (r *salvager) copyRoot(tx *bbolt.Tx, to, from []byte) (complete bool, err error) {
-	b, err := r.src.Find(from)
+func (s *salvager) copyRoot(tx *bbolt.Tx, to, from []byte) (complete bool, err error) {
+	b, err := s.src.Find(from)
 	if err != nil {
 		return false, nil
 	}
-	r.incomplete = false
-	err = r.copy(tx.Bucket(to), b, nil, 1)
-	return !r.incomplete, err
+	s.incomplete = false
+	err = s.copy(tx.Bucket(to), b, nil, 1)
+	return !s.incomplete, err
 }
 
 // copyTopic copies the bucket that c points to, if it is that of a topic that was not deleted.
-func (r *salvager) copyTopic(tx *bbolt.Tx, c *boltfile.Cursor) error {
+func (s *salvager) copyTopic(tx *bbolt.Tx, c *boltfile.Cursor) error {
 	key := c.Key()
 	n, ok := format.ParseNumberKey(key)
 	from, err := c.Bucket()
@@ -104,37 +104,37 @@ func (r *salvager) copyTopic(tx *bbolt.Tx, c *boltfile.Cursor) error {
 		return nil
 	}
 	recorded := tx.Bucket(format.BucketTopicMeta).Get(format.NumberKey(n)) != nil
-	if !recorded && r.isDeleted(key) {
+	if !recorded && s.isDeleted(key) {
 		return nil
 	}
 	to, err := tx.Bucket(format.BucketTopics).CreateBucket(key)
 	if err != nil {
 		return err
 	}
-	if err := r.copy(to, from, format.BucketBlocks, 1); err != nil {
+	if err := s.copy(to, from, format.BucketBlocks, 1); err != nil {
 		return err
 	}
 	if _, _, err := format.ReadTopicMetaCopy(to, n); err != nil && !recorded {
-		r.report.LostTopics = true
+		s.report.LostTopics = true
 		return tx.Bucket(format.BucketTopics).DeleteBucket(key)
 	}
-	r.report.Topics++
+	s.report.Topics++
 	return nil
 }
 
 // isDeleted reports whether a topic was deleted and its bucket was waiting to be purged.
-func (r *salvager) isDeleted(key []byte) bool {
-	return r.src.RootBucket().Bucket(format.BucketDeleted).Seek(key).At(key)
+func (s *salvager) isDeleted(key []byte) bool {
+	return s.src.RootBucket().Bucket(format.BucketDeleted).Seek(key).At(key)
 }
 
 // copy copies the readable contents of a bucket, except the key skip. It returns only errors from
 // the new file.
-func (r *salvager) copy(to *bbolt.Bucket, from *boltfile.Bucket, skip []byte, depth int) error {
+func (s *salvager) copy(to *bbolt.Bucket, from *boltfile.Bucket, skip []byte, depth int) error {
 	if depth > maxBucketDepth {
 		return nil
 	}
 	c := from.Seek(nil)
-	defer func() { r.incomplete = r.incomplete || c.Err() != nil }()
+	defer func() { s.incomplete = s.incomplete || c.Err() != nil }()
 	for ; c.Valid(); c.Next() {
 		k := c.Key()
 		if len(k) > bbolt.MaxKeySize {
@@ -143,18 +143,18 @@ func (r *salvager) copy(to *bbolt.Bucket, from *boltfile.Bucket, skip []byte, de
 		if bytes.Equal(k, skip) || to.Get(k) != nil || to.Bucket(k) != nil {
 			continue
 		}
-		if err := r.copyElement(to, c, k, depth); err != nil {
+		if err := s.copyElement(to, c, k, depth); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *salvager) copyElement(to *bbolt.Bucket, c *boltfile.Cursor, k []byte, depth int) error {
+func (s *salvager) copyElement(to *bbolt.Bucket, c *boltfile.Cursor, k []byte, depth int) error {
 	if !c.IsBucket() {
 		v, err := c.Value(boltfile.MaxValueSize)
 		if err != nil {
-			r.incomplete = true
+			s.incomplete = true
 			return nil
 		}
 		return to.Put(k, v)
@@ -167,5 +167,5 @@ func (r *salvager) copyElement(to *bbolt.Bucket, c *boltfile.Cursor, k []byte, d
 	if err != nil {
 		return err
 	}
-	return r.copy(b, sub, nil, depth+1)
+	return s.copy(b, sub, nil, depth+1)
 }

@@ -11,11 +11,11 @@ import (
 // Contiguous reports whether the first ledger starts at the totals at, and each other ledger starts
 // where its predecessor ends.
 func Contiguous(at format.Totals, ledgers []format.LedgerMeta) bool {
-	for _, p := range ledgers {
-		if p.TotalsBefore() != at {
+	for _, lm := range ledgers {
+		if lm.TotalsBefore() != at {
 			return false
 		}
-		at = p.TotalsAfter()
+		at = lm.TotalsAfter()
 	}
 	return true
 }
@@ -30,12 +30,12 @@ type FoundLedger struct {
 }
 
 // Add counts a block. Blocks must be added in order.
-func (f *FoundLedger) Add(c *format.Block, _ edge.Range) error {
+func (f *FoundLedger) Add(blk *format.Block, _ edge.Range) error {
 	if f.Entries == 0 {
-		f.begin = int64(c.FirstIndex)
+		f.begin = int64(blk.FirstIndex)
 	}
-	f.Entries += int64(c.Count)
-	f.last, f.end, f.newest = c.LastEntry(), int64(c.FirstIndex+c.Messages), max(f.newest, c.MaxPublishTime)
+	f.Entries += int64(blk.Count)
+	f.last, f.end, f.newest = blk.LastEntry(), int64(blk.FirstIndex+blk.Messages), max(f.newest, blk.MaxPublishTime)
 	return nil
 }
 
@@ -44,22 +44,22 @@ func (f *FoundLedger) Add(c *format.Block, _ edge.Range) error {
 // recomputed, because those of a gap may be estimates.
 func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found map[int64]*FoundLedger) (list []format.LedgerMeta) {
 	at, previous := meta.TrimmedTotals, meta.LastTrimmed.Ledger
-	add := func(p format.LedgerMeta) {
-		p.Info.EntriesBefore, p.Info.BytesBefore = at.Entries, at.Bytes
-		p.Info.Messages += p.Info.MessagesBefore - at.Messages
-		p.Info.MessagesBefore = at.Messages
-		list, at, previous = append(list, p), p.TotalsAfter(), p.Info.Ledger
+	add := func(lm format.LedgerMeta) {
+		lm.Info.EntriesBefore, lm.Info.BytesBefore = at.Entries, at.Bytes
+		lm.Info.Messages += lm.Info.MessagesBefore - at.Messages
+		lm.Info.MessagesBefore = at.Messages
+		list, at, previous = append(list, lm), lm.TotalsAfter(), lm.Info.Ledger
 	}
 	ids := slices.Sorted(maps.Keys(found))
 	for _, next := range listed {
 		end := next.TotalsBefore()
 		// filler is a ledger that reaches from at to the message index upTo.
-		filler := func(id, last, upTo int64, w format.Location) format.LedgerMeta {
+		filler := func(id, last, upTo int64, loc format.Location) format.LedgerMeta {
 			share := float64(upTo-at.Messages) / float64(end.Messages-at.Messages)
 			return format.LedgerMeta{Info: edge.LedgerInfo{
 				Ledger: id, Last: last, MessagesBefore: at.Messages, Messages: upTo - at.Messages,
-				Bytes: int64(share * float64(max(end.Bytes-at.Bytes, 0))), Created: next.Info.Created, LastTime: w.MaxPublishTime,
-			}, Location: w}
+				Bytes: int64(share * float64(max(end.Bytes-at.Bytes, 0))), Created: next.Info.Created, LastTime: loc.MaxPublishTime,
+			}, Location: loc}
 		}
 		// addPlaceholder accounts for the lost messages from at to the index upTo, where the ledger
 		// following starts.

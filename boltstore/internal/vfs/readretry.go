@@ -65,9 +65,9 @@ type ReadError struct {
 	Cause string  // includes the file name
 }
 
-func (m *ReadError) Error() string { return m.Cause }
+func (e *ReadError) Error() string { return e.Cause }
 
-func (m *ReadError) Unwrap() error { return edge.ErrCorrupt }
+func (e *ReadError) Unwrap() error { return edge.ErrCorrupt }
 
 // failingFile tracks a file or a mapped page that has failed while the device was responding.
 type failingFile struct {
@@ -76,8 +76,8 @@ type failingFile struct {
 	failures    int
 }
 
-func (s *failingFile) permanent(timeout time.Duration) bool {
-	return s.failures >= MinReadFailures && s.last.Sub(s.first) >= timeout
+func (f *failingFile) permanent(timeout time.Duration) bool {
+	return f.failures >= MinReadFailures && f.last.Sub(f.first) >= timeout
 }
 
 // NewReadRetrier returns a retrier, in blocking mode, for the files in dir. A timeout of 0 selects the
@@ -90,33 +90,33 @@ func NewReadRetrier(dir string, timeout time.Duration, read func(*os.File, []byt
 }
 
 // SetBlocking selects blocking mode, for a single caller that cannot retry by itself.
-func (m *ReadRetrier) SetBlocking(blocking bool) { m.blocking = blocking }
+func (rr *ReadRetrier) SetBlocking(blocking bool) { rr.blocking = blocking }
 
-// IsBlocking reports whether m is nil or in blocking mode.
-func (m *ReadRetrier) IsBlocking() bool { return m == nil || m.blocking }
+// IsBlocking reports whether rr is nil or in blocking mode.
+func (rr *ReadRetrier) IsBlocking() bool { return rr == nil || rr.blocking }
 
-// Offline returns the error that made m give up on the device in blocking mode, or nil.
-func (m *ReadRetrier) Offline() error { return m.offlineErr }
+// Offline returns the error that made rr give up on the device in blocking mode, or nil.
+func (rr *ReadRetrier) Offline() error { return rr.offlineErr }
 
-// Reader returns f as an io.ReaderAt that reads through m.
-func (m *ReadRetrier) Reader(f *os.File) io.ReaderAt { return retryReader{m, f} }
+// Reader returns f as an io.ReaderAt that reads through rr.
+func (rr *ReadRetrier) Reader(f *os.File) io.ReaderAt { return retryReader{rr, f} }
 
 // Tolerant returns a reader of from for a single traversal.
-func (m *ReadRetrier) Tolerant(from io.ReaderAt) *TolerantReader {
-	return &TolerantReader{retrier: m, from: from}
+func (rr *ReadRetrier) Tolerant(from io.ReaderAt) *TolerantReader {
+	return &TolerantReader{retrier: rr, from: from}
 }
 
 // deviceResponds reports whether the first page of any probed file can be read from the device,
 // bypassing the page cache. It also returns true if there is nothing to read.
-func (m *ReadRetrier) deviceResponds() bool {
-	names, failed := os.ReadDir(m.dir)
+func (rr *ReadRetrier) deviceResponds() bool {
+	names, failed := os.ReadDir(rr.dir)
 	names = slices.DeleteFunc(names, func(e os.DirEntry) bool {
 		return e.Name() == LockFileName || !strings.HasPrefix(e.Name(), "wayside") // keep the data files and the ID file
 	})
 	for _, e := range names[max(0, len(names)-probeFiles):] {
-		n, err := m.probe(e.Name(), syscall.O_DIRECT)
+		n, err := rr.probe(e.Name(), syscall.O_DIRECT)
 		if errors.Is(err, syscall.EINVAL) { // without O_DIRECT, only the timeout decides
-			n, err = m.probe(e.Name(), 0)
+			n, err = rr.probe(e.Name(), 0)
 		}
 		if n > 0 {
 			return true
@@ -128,22 +128,22 @@ func (m *ReadRetrier) deviceResponds() bool {
 	return failed == nil
 }
 
-func (m *ReadRetrier) probe(name string, flag int) (int, error) {
-	f, err := os.OpenFile(filepath.Join(m.dir, name), flag, 0)
+func (rr *ReadRetrier) probe(name string, flag int) (int, error) {
+	f, err := os.OpenFile(filepath.Join(rr.dir, name), flag, 0)
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
-	return m.read(f, make([]byte, ioPage), 0) // the allocator aligns this size, as O_DIRECT requires
+	return rr.read(f, make([]byte, ioPage), 0) // the allocator aligns this size, as O_DIRECT requires
 }
 
 // CheckOffline returns ErrTransientRead if the device is offline. In blocking mode, call it before
 // discarding data because of cause.
-func (m *ReadRetrier) CheckOffline(cause error) error {
-	if m.offlineErr == nil && !m.deviceResponds() {
-		m.offlineErr = fmt.Errorf("%w: %s", ErrTransientRead, cause.Error())
+func (rr *ReadRetrier) CheckOffline(cause error) error {
+	if rr.offlineErr == nil && !rr.deviceResponds() {
+		rr.offlineErr = fmt.Errorf("%w: %s", ErrTransientRead, cause.Error())
 	}
-	return m.offlineErr
+	return rr.offlineErr
 }
 
 // readFailed reports whether err is an error other than io.EOF.
@@ -151,65 +151,65 @@ func readFailed(err error) bool { return err != nil && !errors.Is(err, io.EOF) }
 
 // Classify returns ErrTransientRead if err is a ReadError that has not yet proven permanent.
 // Otherwise it returns err.
-func (m *ReadRetrier) Classify(err error) error {
-	if err == nil || m == nil {
+func (rr *ReadRetrier) Classify(err error) error {
+	if err == nil || rr == nil {
 		return err
 	}
 	var r *ReadError
 	switch {
 	case !errors.As(err, &r):
 		return err
-	case m.blocking:
-		return cmp.Or(m.CheckOffline(r), err)
-	case m.recordFailure(*r, m.deviceResponds(), time.Now()):
+	case rr.blocking:
+		return cmp.Or(rr.CheckOffline(r), err)
+	case rr.recordFailure(*r, rr.deviceResponds(), time.Now()):
 		return err
 	}
 	return fmt.Errorf("%w: %s", ErrTransientRead, r.Cause)
 }
 
 // recordFailure records a failed read and reports whether the failure is now permanent.
-func (m *ReadRetrier) recordFailure(r ReadError, deviceOnline bool, now time.Time) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+func (rr *ReadRetrier) recordFailure(r ReadError, deviceOnline bool, now time.Time) bool {
+	rr.mu.Lock()
+	defer rr.mu.Unlock()
 	if !deviceOnline {
-		m.failing = nil
+		rr.failing = nil
 		return false
 	}
-	m.failing = slices.DeleteFunc(m.failing, func(s failingFile) bool { return now.Sub(s.last) > failingFileTTL })
-	for i := range m.failing {
-		if s := &m.failing[i]; s.ReadError == r {
-			s.last, s.failures = now, s.failures+1
-			return s.permanent(m.timeout)
+	rr.failing = slices.DeleteFunc(rr.failing, func(f failingFile) bool { return now.Sub(f.last) > failingFileTTL })
+	for i := range rr.failing {
+		if f := &rr.failing[i]; f.ReadError == r {
+			f.last, f.failures = now, f.failures+1
+			return f.permanent(rr.timeout)
 		}
 	}
-	if len(m.failing) == maxFailingFiles {
-		m.failing = slices.DeleteFunc(m.failing, func(s failingFile) bool { return s.permanent(m.timeout) })
+	if len(rr.failing) == maxFailingFiles {
+		rr.failing = slices.DeleteFunc(rr.failing, func(f failingFile) bool { return f.permanent(rr.timeout) })
 	}
-	if len(m.failing) < maxFailingFiles {
-		m.failing = append(m.failing, failingFile{r, now, now, 1})
+	if len(rr.failing) < maxFailingFiles {
+		rr.failing = append(rr.failing, failingFile{r, now, now, 1})
 	}
 	return false
 }
 
 // ReadAt reads from f. In blocking mode it retries failed reads for a limited time, and then
 // returns ErrTransientRead if the whole device is offline.
-func (m *ReadRetrier) ReadAt(f *os.File, b []byte, at int64) (int, error) {
-	if m == nil {
+func (rr *ReadRetrier) ReadAt(f *os.File, b []byte, at int64) (int, error) {
+	if rr == nil {
 		return f.ReadAt(b, at)
 	}
-	for m.offlineErr == nil {
-		n, err := m.read(f, b, at)
-		switch backoff := m.timeout / 300; {
-		case !readFailed(err) || !m.blocking:
+	for rr.offlineErr == nil {
+		n, err := rr.read(f, b, at)
+		switch backoff := rr.timeout / 300; {
+		case !readFailed(err) || !rr.blocking:
 			return n, err
-		case m.waited < m.timeout/6:
-			m.waited += backoff
+		case rr.waited < rr.timeout/6:
+			rr.waited += backoff
 			time.Sleep(backoff)
-		case m.CheckOffline(err) == nil:
-			return m.read(f, b, at) // the device may have just recovered
+		case rr.CheckOffline(err) == nil:
+			return rr.read(f, b, at) // the device may have just recovered
 		}
 	}
-	return 0, m.offlineErr
+	return 0, rr.offlineErr
 }
 
 // retryReader reads a file through a ReadRetrier.
@@ -218,7 +218,7 @@ type retryReader struct {
 	f       *os.File
 }
 
-func (o retryReader) ReadAt(b []byte, at int64) (int, error) { return o.retrier.ReadAt(o.f, b, at) }
+func (r retryReader) ReadAt(b []byte, at int64) (int, error) { return r.retrier.ReadAt(r.f, b, at) }
 
 // TolerantReader is the reader for one traversal. It returns zeros for permanently unreadable data,
 // which checksums then detect.
@@ -230,11 +230,11 @@ type TolerantReader struct {
 
 // ReadAt implements io.ReaderAt. It continues after an unreadable page, and doubles the skipped
 // distance after each further failure, because a failing read can take seconds.
-func (w *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
+func (tr *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 	for skip := int64(ioPage); done < len(b); skip *= 2 {
-		n, err := w.readTwice(b[done:], at+int64(done))
-		if w.transient != nil {
-			return 0, w.transient
+		n, err := tr.readTwice(b[done:], at+int64(done))
+		if tr.transient != nil {
+			return 0, tr.transient
 		}
 		if done += n; !readFailed(err) {
 			clear(b[done:]) // truncation is corruption, so a retry would not help
@@ -247,24 +247,24 @@ func (w *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 	return done, nil
 }
 
-// readTwice retries a failed read once. A failure is permanent unless it sets w.transient.
-func (w *TolerantReader) readTwice(b []byte, at int64) (n int, err error) {
-	for attempt := 0; attempt < 2 && w.transient == nil; attempt++ {
-		if n, err = w.from.ReadAt(b, at); !readFailed(err) {
+// readTwice retries a failed read once. A failure is permanent unless it sets tr.transient.
+func (tr *TolerantReader) readTwice(b []byte, at int64) (n int, err error) {
+	for attempt := 0; attempt < 2 && tr.transient == nil; attempt++ {
+		if n, err = tr.from.ReadAt(b, at); !readFailed(err) {
 			return n, err
 		}
-		if err := w.retrier.Classify(&ReadError{Cause: err.Error()}); errors.Is(err, ErrTransientRead) {
-			w.transient = err
+		if err := tr.retrier.Classify(&ReadError{Cause: err.Error()}); errors.Is(err, ErrTransientRead) {
+			tr.transient = err
 		}
 	}
 	return n, err
 }
 
 // Result returns the transient error if there was one, and otherwise err, the traversal's result.
-func (w *TolerantReader) Result(err error) error { return cmp.Or(w.transient, err) }
+func (tr *TolerantReader) Result(err error) error { return cmp.Or(tr.transient, err) }
 
 // Err returns the transient error that invalidates the traversal, or nil.
-func (w *TolerantReader) Err() error { return w.transient }
+func (tr *TolerantReader) Err() error { return tr.transient }
 
-// Reset makes w read from another source within the same traversal.
-func (w *TolerantReader) Reset(from io.ReaderAt) { w.from = from }
+// Reset makes tr read from another source within the same traversal.
+func (tr *TolerantReader) Reset(from io.ReaderAt) { tr.from = from }

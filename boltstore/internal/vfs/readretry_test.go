@@ -6,18 +6,18 @@ import (
 )
 
 func TestAllFailingFilesAreEventuallyClassified(t *testing.T) {
-	m, now, left := NewReadRetrier("", 0, nil), time.Now(), map[uintptr]bool{}
+	rr, now, left := NewReadRetrier("", 0, nil), time.Now(), map[uintptr]bool{}
 	for at := range uintptr(3 * maxFailingFiles) {
 		left[at] = true
 	}
 	for passed := time.Duration(0); passed < 4*defaultReadTimeout; passed += time.Second {
 		for at := range left {
-			if m.recordFailure(ReadError{Page: at}, true, now.Add(passed)) {
+			if rr.recordFailure(ReadError{Page: at}, true, now.Add(passed)) {
 				delete(left, at)
 			}
 		}
-		if len(m.failing) > maxFailingFiles || passed < defaultReadTimeout && len(left) < 3*maxFailingFiles {
-			t.Fatalf("after %v: %d files tracked, %d unclassified", passed, len(m.failing), len(left))
+		if len(rr.failing) > maxFailingFiles || passed < defaultReadTimeout && len(left) < 3*maxFailingFiles {
+			t.Fatalf("after %v: %d files tracked, %d unclassified", passed, len(rr.failing), len(left))
 		}
 	}
 	if len(left) > 0 {

@@ -14,22 +14,22 @@ import (
 // checkContents verifies that a state has all essential buckets. It returns format.ErrFormat if the
 // state has another format.
 func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
-	t := m.State(f)
-	version, err := ReadVersion(t)
+	bf := m.State(f)
+	version, err := ReadVersion(bf)
 	if err == nil {
 		err = format.CheckVersion(version)
 	}
 	for _, name := range [][]byte{format.BucketTopics, format.BucketTopicMeta, format.BucketCatalog, format.BucketCatalogLarge, format.BucketDeleted} {
 		if err == nil {
-			_, err = t.Find(name)
+			_, err = bf.Find(name)
 		}
 	}
 	return err
 }
 
 // ReadVersion returns the on-disk format version of a file.
-func ReadVersion(t *boltfile.File) (int64, error) {
-	b, err := t.Find(format.BucketMeta)
+func ReadVersion(bf *boltfile.File) (int64, error) {
+	b, err := bf.Find(format.BucketMeta)
 	if err != nil {
 		return 0, err
 	}
@@ -45,9 +45,9 @@ func ReadVersion(t *boltfile.File) (int64, error) {
 func OpenCorrupt(f io.ReaderAt) (*boltfile.File, error) {
 	metas, _ := boltfile.ReadMetas(f) // boltfile.Open returns the error
 	for _, m := range metas {
-		t := m.State(f)
-		if t.RootBucket().Bucket(format.BucketTopics).Seek(nil).Valid() {
-			return t, nil
+		bf := m.State(f)
+		if bf.RootBucket().Bucket(format.BucketTopics).Seek(nil).Valid() {
+			return bf, nil
 		}
 	}
 	return boltfile.Open(f)
@@ -55,8 +55,8 @@ func OpenCorrupt(f io.ReaderAt) (*boltfile.File, error) {
 
 // NewestIntactState returns the valid meta pages of a file, newest first, and the index of the
 // first one whose state passes verification.
-func NewestIntactState(file *os.File, m *vfs.ReadRetrier) (metas []boltfile.MetaPage, i int, err error) {
-	f := m.Reader(file)
+func NewestIntactState(file *os.File, rr *vfs.ReadRetrier) (metas []boltfile.MetaPage, i int, err error) {
+	f := rr.Reader(file)
 	st, err := file.Stat()
 	if err != nil {
 		return nil, 0, err

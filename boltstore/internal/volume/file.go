@@ -62,7 +62,7 @@ func (f *File) View(fn func(tx *bbolt.Tx) error) error {
 
 // Pread runs fn on a volume, opening it if necessary. It returns ErrRoleChanged if the file is open
 // through bbolt.
-func (f *File) Pread(m *vfs.ReadRetrier, fn func(t *boltfile.File, w *vfs.TolerantReader) error) error {
+func (f *File) Pread(rr *vfs.ReadRetrier, fn func(bf *boltfile.File, tr *vfs.TolerantReader) error) error {
 	f.lastRead.Store(time.Now().UnixNano())
 	for {
 		f.mu.RLock()
@@ -72,26 +72,26 @@ func (f *File) Pread(m *vfs.ReadRetrier, fn func(t *boltfile.File, w *vfs.Tolera
 		}
 		if f.tree != nil {
 			defer f.mu.RUnlock()
-			w := m.Tolerant(m.Reader(f.f))
-			return w.Result(fn(f.tree.WithReader(w), w))
+			tr := rr.Tolerant(rr.Reader(f.f))
+			return tr.Result(fn(f.tree.WithReader(tr), tr))
 		}
 		f.mu.RUnlock()
-		if err := f.openPread(m); err != nil {
+		if err := f.openPread(rr); err != nil {
 			return err
 		}
 	}
 }
 
 // preadTx runs fn on the main file using pread. tx prevents the pages from being reused.
-func (f *File) preadTx(m *vfs.ReadRetrier, tx *bbolt.Tx, fn func(t *boltfile.File) error) error {
+func (f *File) preadTx(rr *vfs.ReadRetrier, tx *bbolt.Tx, fn func(bf *boltfile.File) error) error {
 	h, err := os.Open(f.Path)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), err)
 	}
 	defer h.Close()
-	w := m.Tolerant(m.Reader(h))
+	tr := rr.Tolerant(rr.Reader(h))
 	root := uint64(tx.Cursor().Bucket().Root())
-	return w.Result(fn(boltfile.NewFile(w, root, uint64(tx.Size()/boltfile.PageSize))))
+	return tr.Result(fn(boltfile.NewFile(tr, root, uint64(tx.Size()/boltfile.PageSize))))
 }
 
 // LockMetaPages locks the two mapped meta pages in memory, if permitted. bbolt reads them while it
@@ -100,7 +100,7 @@ func (f *File) LockMetaPages() {
 	_, _, _ = syscall.Syscall(syscall.SYS_MLOCK, f.DB.Info().Data, 2*boltfile.PageSize, 0)
 }
 
-func (f *File) openPread(m *vfs.ReadRetrier) error {
+func (f *File) openPread(rr *vfs.ReadRetrier) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.DB != nil || f.tree != nil {
@@ -110,12 +110,12 @@ func (f *File) openPread(m *vfs.ReadRetrier) error {
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), err)
 	}
-	w := m.Tolerant(m.Reader(h))
-	t, err := boltfile.Open(w)
-	if err = w.Result(err); err != nil {
+	tr := rr.Tolerant(rr.Reader(h))
+	bf, err := boltfile.Open(tr)
+	if err = tr.Result(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), errors.Join(err, h.Close()))
 	}
-	f.Adopt(h, t)
+	f.Adopt(h, bf)
 	return nil
 }
 
@@ -178,8 +178,8 @@ func NewFile(number uint64, path string, size int64) *File {
 	return f
 }
 
-// Adopt makes f read the state t of the open file h. f takes ownership of h.
-func (f *File) Adopt(h *os.File, t *boltfile.File) {
-	f.f, f.tree, f.orphans = h, t, new(orphanIndex)
+// Adopt makes f read the state bf of the open file h. f takes ownership of h.
+func (f *File) Adopt(h *os.File, bf *boltfile.File) {
+	f.f, f.tree, f.orphans = h, bf, new(orphanIndex)
 	f.isOpen.Store(true)
 }

@@ -114,9 +114,9 @@ func (v preadValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 // before a read.
 var ErrRoleChanged = errors.New("file changed between main file and volume")
 
-func (f *File) viewLedger(m *vfs.ReadRetrier, topic uint64, id int64, fn func(src BlockIter) error) error {
-	viewPread := func(t *boltfile.File) error {
-		blocks, err := t.Find(format.BlocksPath(topic, id)...)
+func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(src BlockIter) error) error {
+	viewPread := func(bf *boltfile.File) error {
+		blocks, err := bf.Find(format.BlocksPath(topic, id)...)
 		if err != nil {
 			return err
 		}
@@ -124,9 +124,9 @@ func (f *File) viewLedger(m *vfs.ReadRetrier, topic uint64, id int64, fn func(sr
 	}
 	switch {
 	case !f.isMapped():
-		return f.Pread(m, func(t *boltfile.File, w *vfs.TolerantReader) error { return f.ViewVolume(t, w, topic, id, fn) })
+		return f.Pread(rr, func(t *boltfile.File, tr *vfs.TolerantReader) error { return f.ViewVolume(t, tr, topic, id, fn) })
 	case f.faulted.Load():
-		return f.View(func(tx *bbolt.Tx) error { return f.preadTx(m, tx, viewPread) })
+		return f.View(func(tx *bbolt.Tx) error { return f.preadTx(rr, tx, viewPread) })
 	}
 	err := f.View(func(tx *bbolt.Tx) error {
 		if blocks := format.LookupBucket(format.RootBucket(tx), format.BlocksPath(topic, id)...); blocks != nil {
@@ -136,7 +136,7 @@ func (f *File) viewLedger(m *vfs.ReadRetrier, topic uint64, id int64, fn func(sr
 	})
 	if err != nil && errors.As(err, new(*vfs.ReadError)) {
 		f.faulted.Store(true)
-		if !m.IsBlocking() { // even if the page is known to be bad: the retry uses pread and can read past it
+		if !rr.IsBlocking() { // even if the page is known to be bad: the retry uses pread and can read past it
 			return fmt.Errorf("%w: %s", vfs.ErrTransientRead, err.Error())
 		}
 	}
@@ -146,27 +146,27 @@ func (f *File) viewLedger(m *vfs.ReadRetrier, topic uint64, id int64, fn func(sr
 // EachBlock visits, in order, the intact blocks that overlap a range of one ledger, each with the
 // part of the range that it covers. Keys have no checksum, so a key is trusted only if its block's
 // checksum confirms it.
-func EachBlock(src BlockIter, want edge.Range, visit func(c *format.Block, covers edge.Range) error) error {
+func EachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, covers edge.Range) error) error {
 	rewound := src.Trusted()
 	next := want.First
 	for src.SeekEntry(next.Entry); ; {
 		first, value, ok := src.Current()
-		var c format.Block
+		var blk format.Block
 		err := edge.ErrCorrupt
 		if ok {
-			c, err = format.OpenBlock(next.Ledger, first, value)
+			blk, err = format.OpenBlock(next.Ledger, first, value)
 		}
 		switch {
-		case !rewound && (err != nil || first > next.Entry || c.LastEntry() < next.Entry):
+		case !rewound && (err != nil || first > next.Entry || blk.LastEntry() < next.Entry):
 			rewound = true // a corrupt key may have misled the search
 			src.SeekEntry(0)
 			continue
 		case !ok || err == nil && first > want.Last.Entry:
 			return nil
-		case err == nil && c.LastEntry() >= next.Entry:
+		case err == nil && blk.LastEntry() >= next.Entry:
 			covers := edge.Range{First: next, Last: want.Last}
-			covers.First.Entry, covers.Last.Entry = max(first, next.Entry), min(c.LastEntry(), want.Last.Entry)
-			if err := visit(&c, covers); err != nil || covers.Last == want.Last {
+			covers.First.Entry, covers.Last.Entry = max(first, next.Entry), min(blk.LastEntry(), want.Last.Entry)
+			if err := visit(&blk, covers); err != nil || covers.Last == want.Last {
 				return err
 			}
 			next = covers.Last.Next()

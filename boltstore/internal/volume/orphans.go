@@ -39,20 +39,20 @@ type orphanIndex struct {
 }
 
 // forLedger returns the orphans of a ledger. reachable iterates over its other blocks. The first call
-// scans the whole file. Nothing is cached if w reports a transient read error.
-func (x *orphanIndex) forLedger(t *boltfile.File, id int64, reachable *preadIter, w *vfs.TolerantReader) []orphan {
+// scans the whole file. Nothing is cached if tr reports a transient read error.
+func (x *orphanIndex) forLedger(bf *boltfile.File, id int64, reachable *preadIter, tr *vfs.TolerantReader) []orphan {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.scanned {
-		all := scanOrphans(t, w)
-		if w.Err() != nil {
+		all := scanOrphans(bf, tr)
+		if tr.Err() != nil {
 			return nil
 		}
 		x.scanned, x.all, x.ledgers = true, all, map[int64][]orphan{}
 	}
 	list, ok := x.ledgers[id]
 	if !ok {
-		if list = attributeOrphans(x.all, id, reachable); w.Err() == nil {
+		if list = attributeOrphans(x.all, id, reachable); tr.Err() == nil {
 			x.ledgers[id] = list
 		}
 	}
@@ -68,8 +68,8 @@ func attributeOrphans(all []orphan, id int64, reachable *preadIter) []orphan {
 	}
 	for reachable.SeekEntry(0); reachable.cur.Valid(); reachable.Next() {
 		first, value, _ := reachable.Current()
-		if c, err := format.OpenBlock(id, first, value); err == nil {
-			record(first, int64(c.Count), c.FirstIndex, c.Messages)
+		if blk, err := format.OpenBlock(id, first, value); err == nil {
+			record(first, int64(blk.Count), blk.FirstIndex, blk.Messages)
 		}
 	}
 	try := func(o orphan, first int64) {
@@ -95,13 +95,13 @@ func attributeOrphans(all []orphan, id int64, reachable *preadIter) []orphan {
 }
 
 // scanOrphans returns the blocks in the unreachable pages of a file, free pages included.
-func scanOrphans(t *boltfile.File, w *vfs.TolerantReader) (all []orphan) {
+func scanOrphans(bf *boltfile.File, tr *vfs.TolerantReader) (all []orphan) {
 	seen := map[orphan]bool{} // free pages hold many copies of a leaf
-	for id := range t.UnreachableLeaves() {
-		if w.Err() != nil {
+	for id := range bf.UnreachableLeaves() {
+		if tr.Err() != nil {
 			break
 		}
-		src := preadIter{cur: t.BucketAt(id).Seek(nil)}
+		src := preadIter{cur: bf.BucketAt(id).Seek(nil)}
 		for ; src.cur.Valid() && len(all) < maxOrphans; src.Next() {
 			o := orphan{first: -1, keyed: src.cur.IsBucket()}
 			var value format.BlockValue = preadValue{src.cur}
@@ -121,8 +121,8 @@ func scanOrphans(t *boltfile.File, w *vfs.TolerantReader) (all []orphan) {
 
 // readHeader fills in o from a value, and reports whether the value looks like a block.
 func (o *orphan) readHeader(value format.BlockValue) bool {
-	c, position, ok := format.PeekBlock(value)
-	o.count, o.index, o.messages, o.position = int32(c.Count), c.FirstIndex, c.Messages, position
+	blk, position, ok := format.PeekBlock(value)
+	o.count, o.index, o.messages, o.position = int32(blk.Count), blk.FirstIndex, blk.Messages, position
 	return ok
 }
 
@@ -137,10 +137,10 @@ type volumeIter struct {
 }
 
 // ViewVolume runs fn on the blocks of a ledger in a read-only file.
-func (f *File) ViewVolume(t *boltfile.File, w *vfs.TolerantReader, topic uint64, id int64, fn func(src BlockIter) error) error {
-	ledger, err := t.Find(format.BlocksPath(topic, id)...)
-	v := &volumeIter{file: t, tree: preadIter{ledger: ledger}}
-	v.load = func() []orphan { return f.orphans.forLedger(t, id, &preadIter{ledger: ledger}, w) }
+func (f *File) ViewVolume(bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, id int64, fn func(src BlockIter) error) error {
+	ledger, err := bf.Find(format.BlocksPath(topic, id)...)
+	v := &volumeIter{file: bf, tree: preadIter{ledger: ledger}}
+	v.load = func() []orphan { return f.orphans.forLedger(bf, id, &preadIter{ledger: ledger}, tr) }
 	if v.loadIfCorrupt(); err != nil && len(v.orphans) == 0 {
 		return err
 	}
@@ -204,13 +204,13 @@ func (v *volumeIter) Current() (int64, format.BlockValue, bool) {
 	if !v.atOrphan() {
 		return v.tree.Current()
 	}
-	o, t := v.orphans[v.i], v.file
+	o, bf := v.orphans[v.i], v.file
 	if o.keyed {
-		leaf := preadIter{cur: t.BucketAt(o.page).Seek(format.NumberKey(uint64(o.first)))}
+		leaf := preadIter{cur: bf.BucketAt(o.page).Seek(format.NumberKey(uint64(o.first)))}
 		if _, value, ok := leaf.Current(); ok {
 			return o.first, value, true
 		}
-	} else if c := t.BucketAt(o.page).Seek(format.KeyValue); c.Valid() {
+	} else if c := bf.BucketAt(o.page).Seek(format.KeyValue); c.Valid() {
 		return o.first, preadValue{c}, true
 	}
 	return o.first, format.BytesValue(nil), true

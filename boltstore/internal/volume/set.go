@@ -23,43 +23,43 @@ type Set struct {
 func NewSet() *Set { return &Set{files: map[uint64]*File{}} }
 
 // Put adds or replaces a file, and makes it the main file if main is true.
-func (h *Set) Put(f *File, main bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.files[f.Number] = f
+func (s *Set) Put(f *File, main bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.files[f.Number] = f
 	if main {
-		h.main = f
+		s.main = f
 	}
 }
 
 // MainFile returns the current main file.
-func (h *Set) MainFile() *File {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.main
+func (s *Set) MainFile() *File {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.main
 }
 
 // Get returns a file, or nil.
-func (h *Set) Get(number uint64) *File {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.files[number]
+func (s *Set) Get(number uint64) *File {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.files[number]
 }
 
 // acquire returns a file for reading, and closes the least recently used volumes if too many are
 // open.
-func (h *Set) acquire(number uint64) (*File, error) {
-	f := h.Get(number)
+func (s *Set) acquire(number uint64) (*File, error) {
+	f := s.Get(number)
 	if f == nil {
 		return nil, fmt.Errorf("file %d: %w", number, edge.ErrClosed)
 	}
-	h.evict(f)
+	s.evict(f)
 	return f, nil
 }
 
-func (h *Set) evict(except *File) {
+func (s *Set) evict(except *File) {
 	for range maxOpenVolumes {
-		idle := h.leastRecentlyUsed(except)
+		idle := s.leastRecentlyUsed(except)
 		if idle == nil || !idle.closeIdle() {
 			return
 		}
@@ -67,12 +67,12 @@ func (h *Set) evict(except *File) {
 }
 
 // leastRecentlyUsed returns the volume to evict, or nil if the limit has not been reached.
-func (h *Set) leastRecentlyUsed(except *File) (idle *File) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (s *Set) leastRecentlyUsed(except *File) (idle *File) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	open := 0
-	for _, f := range h.files {
-		if f == h.main || f == except || !f.isOpen.Load() {
+	for _, f := range s.files {
+		if f == s.main || f == except || !f.isOpen.Load() {
 			continue
 		}
 		open++
@@ -87,32 +87,32 @@ func (h *Set) leastRecentlyUsed(except *File) (idle *File) {
 }
 
 // Remove removes a file from the set and returns it. Readers can use it until it is closed.
-func (h *Set) Remove(number uint64) *File {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	f := h.files[number]
-	delete(h.files, number)
+func (s *Set) Remove(number uint64) *File {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f := s.files[number]
+	delete(s.files, number)
 	return f
 }
 
 // DiskBytes returns the total size of all files.
-func (h *Set) DiskBytes() (n int64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, f := range h.files {
+func (s *Set) DiskBytes() (n int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.files {
 		n += f.Size.Load()
 	}
 	return n
 }
 
 // CloseAll closes all files. They remain in the set.
-func (h *Set) CloseAll() error {
-	h.mu.Lock()
-	files := make([]*File, 0, len(h.files))
-	for _, f := range h.files {
+func (s *Set) CloseAll() error {
+	s.mu.Lock()
+	files := make([]*File, 0, len(s.files))
+	for _, f := range s.files {
 		files = append(files, f)
 	}
-	h.mu.Unlock()
+	s.mu.Unlock()
 	var errs []error
 	for _, f := range files {
 		errs = append(errs, f.Close())
@@ -123,14 +123,14 @@ func (h *Set) CloseAll() error {
 // ViewLedger runs fn on the blocks of a ledger in the file with the given number. It returns
 // edge.ErrClosed if the ledger no longer exists, and vfs.ErrTransientRead if the results of fn must
 // be discarded.
-func (h *Set) ViewLedger(m *vfs.ReadRetrier, number, topic uint64, id int64, fn func(src BlockIter) error) error {
-	f, err := h.acquire(number)
+func (s *Set) ViewLedger(rr *vfs.ReadRetrier, number, topic uint64, id int64, fn func(src BlockIter) error) error {
+	f, err := s.acquire(number)
 	if err != nil {
 		return err
 	}
 	for {
-		if err := f.viewLedger(m, topic, id, fn); !errors.Is(err, ErrRoleChanged) {
-			return m.Classify(err)
+		if err := f.viewLedger(rr, topic, id, fn); !errors.Is(err, ErrRoleChanged) {
+			return rr.Classify(err)
 		}
 	}
 }

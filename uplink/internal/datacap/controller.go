@@ -48,12 +48,12 @@ type Controller struct {
 
 // New validates limits and loads the month's usage from the store.
 func New(limits Limits, cfg Config) (*Controller, error) {
-	t, err := limits.parse()
+	parsed, err := limits.parse()
 	if err != nil {
 		return nil, err
 	}
 	c := &Controller{cfg: cfg, limitsChanged: make(chan struct{}, 1), blockChanged: make(chan struct{})}
-	if c.usage, err = loadUsage(newMeter(cfg.Descriptors), cfg.Store, t); err != nil {
+	if c.usage, err = loadUsage(newMeter(cfg.Descriptors), cfg.Store, parsed); err != nil {
 		return nil, err
 	}
 	c.usage.notify = cfg.OnAvailable
@@ -88,11 +88,11 @@ func (c *Controller) Blocked() *block { return c.block.Load() }
 
 // SetLimits replaces the limits, unless the new ones are invalid.
 func (c *Controller) SetLimits(limits Limits) error {
-	t, err := limits.parse()
+	parsed, err := limits.parse()
 	if err != nil {
 		return err
 	}
-	c.usage.setLimits(t)
+	c.usage.setLimits(parsed)
 	select {
 	case c.limitsChanged <- struct{}{}:
 	default:
@@ -140,29 +140,29 @@ func (c *Controller) evaluate() time.Duration {
 		c.usage.rollOver(now)
 	}
 	err := c.usage.meter.Poll()
-	t, spent := c.usage.state()
-	_, ends := t.month(now)
-	left := t.limit() - spent - c.cfg.Headroom
+	limits, spent := c.usage.state()
+	_, ends := limits.month(now)
+	left := limits.limit() - spent - c.cfg.Headroom
 	reason := ""
 	switch {
-	case len(t.ranges) > 0 && !clock.Trusted:
+	case len(limits.ranges) > 0 && !clock.Trusted:
 		reason = "cannot apply the schedule without a trusted clock: " + clock.Reason
-	case !t.inSchedule(now):
-		reason = fmt.Sprintf("outside the schedule %s; resumes at %s", t.Schedule, formatTime(t.nextOpening(now)))
-	case t.Monthly > 0 && err != nil:
+	case !limits.inSchedule(now):
+		reason = fmt.Sprintf("outside the schedule %s; resumes at %s", limits.Schedule, formatTime(limits.nextOpening(now)))
+	case limits.Monthly > 0 && err != nil:
 		reason = "cannot measure traffic for the data cap: " + err.Error()
-	case t.Monthly > 0 && left <= 0:
+	case limits.Monthly > 0 && left <= 0:
 		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
 	c.setBlock(reason)
 	c.cfg.OnAvailable()
-	if !t.restricts() {
+	if !limits.restricts() {
 		return 0
 	}
 	switch {
 	case reason != "": // jitter keeps a fleet from resuming at the same moment
 		return rand.N(c.cfg.MaxJitter) + time.Millisecond
-	case t.Monthly == 0:
+	case limits.Monthly == 0:
 		return maxCheckInterval
 	}
 	speed := float64(spent-c.lastSample.spent) / time.Since(c.lastSample.at).Seconds()
@@ -215,17 +215,17 @@ const defaultWireRatio = 1.1
 // Status reports the usage. sent and backlog are stored sizes in bytes.
 func (c *Controller) Status(sent, backlog int64) api.DataCapStatus {
 	_ = c.usage.meter.Poll() // evaluate reports errors
-	t, spent := c.usage.state()
-	s := api.DataCapStatus{Wire: c.usage.meter.reported(), Monthly: t.Monthly, Schedule: t.Schedule}
-	if t.Monthly == 0 {
+	limits, spent := c.usage.state()
+	s := api.DataCapStatus{Wire: c.usage.meter.reported(), Monthly: limits.Monthly, Schedule: limits.Schedule}
+	if limits.Monthly == 0 {
 		return s
 	}
-	s.Spent = min(spent, t.Monthly)
-	_, s.Ends = t.month(c.cfg.Clock())
+	s.Spent = min(spent, limits.Monthly)
+	_, s.Ends = limits.month(c.cfg.Clock())
 	ratio := defaultWireRatio
 	if sent > MinMonthly {
 		ratio = float64(s.Wire) / float64(sent)
 	}
-	s.Later = max(backlog-int64(float64(max(t.limit()-spent, 0))/ratio), 0)
+	s.Later = max(backlog-int64(float64(max(limits.limit()-spent, 0))/ratio), 0)
 	return s
 }

@@ -53,15 +53,15 @@ func (l Limits) parse() (*parsedLimits, error) {
 			break
 		}
 		from, to, _ := strings.Cut(text, "-")
-		s, err := timeRange{}, error(nil)
-		if s.from, err = parseTimeOfDay(from); err == nil {
-			s.to, err = parseTimeOfDay(to)
+		r, err := timeRange{}, error(nil)
+		if r.from, err = parseTimeOfDay(from); err == nil {
+			r.to, err = parseTimeOfDay(to)
 		}
-		if err != nil || s.from == s.to || s.from == minutesPerDay {
+		if err != nil || r.from == r.to || r.from == minutesPerDay {
 			errs = append(errs, fmt.Errorf("%q is not a time of day such as 22:00-06:00", text))
 			continue
 		}
-		p.ranges = append(p.ranges, s)
+		p.ranges = append(p.ranges, r)
 	}
 	return p, errors.Join(errs...)
 }
@@ -84,8 +84,8 @@ func (l *parsedLimits) restricts() bool { return l.Monthly > 0 || len(l.ranges) 
 // inSchedule reports whether the schedule allows using the link at now.
 func (l *parsedLimits) inSchedule(now time.Time) bool {
 	at := now.Hour()*60 + now.Minute()
-	for _, s := range l.ranges {
-		if s.from < s.to && s.from <= at && at < s.to || s.from > s.to && (s.from <= at || at < s.to) {
+	for _, r := range l.ranges {
+		if r.from < r.to && r.from <= at && at < r.to || r.from > r.to && (r.from <= at || at < r.to) {
 			return true
 		}
 	}
@@ -95,9 +95,9 @@ func (l *parsedLimits) inSchedule(now time.Time) bool {
 // nextOpening returns when the next range of the schedule starts.
 func (l *parsedLimits) nextOpening(now time.Time) (next time.Time) {
 	year, month, day := now.Date()
-	for _, s := range l.ranges {
+	for _, r := range l.ranges {
 		for more := range 2 {
-			at := time.Date(year, month, day+more, 0, s.from, 0, 0, now.Location())
+			at := time.Date(year, month, day+more, 0, r.from, 0, 0, now.Location())
 			if at.After(now) && (next.IsZero() || at.Before(next)) {
 				next = at
 			}

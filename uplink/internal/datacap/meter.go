@@ -82,24 +82,24 @@ func (m *Meter) listen() {
 		if err != nil && !errors.Is(err, unix.ENOBUFS) { // ENOBUFS only means that events were dropped
 			return
 		}
-		if e, ok := parseClosedConn(b[:max(n, 0)]); ok {
-			m.onClosed(e)
+		if c, ok := parseClosedConn(b[:max(n, 0)]); ok {
+			m.onClosed(c)
 		}
 	}
 }
 
 // onClosed applies the final counters of a socket. A connection that opened and closed between two
 // polls is recognized by its peer address.
-func (m *Meter) onClosed(e closedConn) {
+func (m *Meter) onClosed(c closedConn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	f := m.conns[e.cookie]
-	delete(m.conns, e.cookie)
+	stats := m.conns[c.cookie]
+	delete(m.conns, c.cookie)
 	switch {
-	case f == nil && m.peers[e.to]:
-		m.total += e.bytes
-	case f != nil && f.outgoing:
-		m.total += e.bytes - f.bytes
+	case stats == nil && m.peers[c.to]:
+		m.total += c.bytes
+	case stats != nil && stats.outgoing:
+		m.total += c.bytes - stats.bytes
 	}
 }
 
@@ -118,10 +118,10 @@ func (m *Meter) Poll() error {
 		if err != nil {
 			return // not a socket
 		}
-		if f := m.conns[cookie]; f == nil {
+		if stats := m.conns[cookie]; stats == nil {
 			fresh = append(fresh, fd)
-		} else if f.round = m.round; f.outgoing {
-			m.measure(fd, cookie, f)
+		} else if stats.round = m.round; stats.outgoing {
+			m.measure(fd, cookie, stats)
 		}
 	})
 	for _, fd := range fresh {
@@ -158,14 +158,14 @@ func (m *Meter) addSocket(fd int) {
 	if port == 0 || err != nil {
 		return
 	}
-	f := &connStats{outgoing: !m.ports[port], round: m.round}
-	m.conns[cookie] = f
-	if f.outgoing {
-		m.measure(fd, cookie, f)
+	stats := &connStats{outgoing: !m.ports[port], round: m.round}
+	m.conns[cookie] = stats
+	if stats.outgoing {
+		m.measure(fd, cookie, stats)
 	}
 }
 
-func (m *Meter) measure(fd int, cookie uint64, f *connStats) {
+func (m *Meter) measure(fd int, cookie uint64, stats *connStats) {
 	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 	if err != nil {
 		return
@@ -174,33 +174,33 @@ func (m *Meter) measure(fd int, cookie uint64, f *connStats) {
 	if domain, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || domain != unix.AF_INET {
 		headers = headers6
 	}
-	to, named := peer{}, f.peerKnown
-	if !f.peerKnown {
+	to, named := peer{}, stats.peerKnown
+	if !stats.peerKnown {
 		to, named = peerOf(fd)
 	}
 	if now, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE); err != nil || now != cookie {
 		return // the socket was closed and its descriptor reused
 	}
-	if named && !f.peerKnown && len(m.peers) < maxPeers {
+	if named && !stats.peerKnown && len(m.peers) < maxPeers {
 		m.peers[to] = true
 	}
 	bytes := wireBytes(info, headers)
-	m.total += bytes - f.bytes
-	f.bytes, f.unsent, f.peerKnown = bytes, int64(info.Notsent_bytes), named
+	m.total += bytes - stats.bytes
+	stats.bytes, stats.unsent, stats.peerKnown = bytes, int64(info.Notsent_bytes), named
 }
 
 // sweepClosed handles the sockets that the current poll did not see. Until the kernel reports their
 // final counters, everything that may have been written since the previous poll counts as sent.
 func (m *Meter) sweepClosed() {
-	for cookie, f := range m.conns {
+	for cookie, stats := range m.conns {
 		switch {
-		case f.round == m.round:
-		case !f.outgoing, !f.closedAt.IsZero() && time.Since(f.closedAt) > closeLinger:
+		case stats.round == m.round:
+		case !stats.outgoing, !stats.closedAt.IsZero() && time.Since(stats.closedAt) > closeLinger:
 			delete(m.conns, cookie)
-		case f.closedAt.IsZero():
-			f.closedAt = time.Now()
-			more := f.unsent + m.expected - m.expectedAtPoll
-			f.bytes += more
+		case stats.closedAt.IsZero():
+			stats.closedAt = time.Now()
+			more := stats.unsent + m.expected - m.expectedAtPoll
+			stats.bytes += more
 			m.total += more
 			if m.closeEvents == nil {
 				delete(m.conns, cookie)
@@ -220,7 +220,7 @@ func (m *Meter) Reserve(cost int64) {
 	m.expected += cost
 }
 
-// marks a reservation as complete. The next poll replaces it with the actual cost.
+// Release marks a reservation as complete. The next poll replaces it with the actual cost.
 func (m *Meter) Release(cost int64) {
 	if m == nil {
 		return

@@ -93,17 +93,17 @@ const (
 )
 
 // parseClosedConn parses a sock_diag message. ok is false if the message has no TCP counters.
-func parseClosedConn(b []byte) (e closedConn, ok bool) {
+func parseClosedConn(b []byte) (c closedConn, ok bool) {
 	if len(b) < diagRest {
-		return e, false
+		return c, false
 	}
-	e.cookie = binary.NativeEndian.Uint64(b[diagCookie:])
-	copy(e.to[:2], b[diagPort:])
+	c.cookie = binary.NativeEndian.Uint64(b[diagCookie:])
+	copy(c.to[:2], b[diagPort:])
 	headers, address := int64(headers4), 4
 	if b[diagFamily] == unix.AF_INET6 {
 		headers, address = headers6, 16
 	}
-	copy(e.to[2:], b[diagPeer:][:address])
+	copy(c.to[2:], b[diagPeer:][:address])
 	for b = b[diagRest:]; len(b) >= 4; {
 		n, kind := int(binary.NativeEndian.Uint16(b)), binary.NativeEndian.Uint16(b[2:])
 		if n < 4 || n > len(b) {
@@ -112,10 +112,10 @@ func parseClosedConn(b []byte) (e closedConn, ok bool) {
 		if kind == diagInfo {
 			var info unix.TCPInfo // its size depends on the kernel version
 			copy(unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info)), b[4:n])
-			e.bytes = wireBytes(&info, headers)
-			return e, true
+			c.bytes = wireBytes(&info, headers)
+			return c, true
 		}
 		b = b[min((n+3)&^3, len(b)):]
 	}
-	return e, false
+	return c, false
 }

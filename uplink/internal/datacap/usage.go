@@ -54,8 +54,8 @@ func WireCost(bytes, frames int) int64 {
 	return int64(bytes) + int64(bytes)/16 + int64(frames)*FrameCost
 }
 
-func loadUsage(m *Meter, values edge.KV, t *parsedLimits) (*usage, error) {
-	a := &usage{meter: m, store: values, limits: t}
+func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
+	a := &usage{meter: m, store: values, limits: limits}
 	if values == nil {
 		return a, nil
 	}
@@ -66,7 +66,7 @@ func loadUsage(m *Meter, values edge.KV, t *parsedLimits) (*usage, error) {
 			n[i], _ = strconv.ParseInt(words[i], 10, 64)
 		}
 		a.month = monthUsage{int(n[0]), n[1]}
-		if len(words) >= len(n) && n[2] == int64(t.ResetDay) { // a different reset day invalidates the previous month
+		if len(words) >= len(n) && n[2] == int64(limits.ResetDay) { // a different reset day invalidates the previous month
 			a.previous = monthUsage{int(n[3]), n[4]}
 		}
 		return false
@@ -181,19 +181,19 @@ func (u *usage) rollOver(now time.Time) {
 }
 
 // state returns the limits and the month's measured traffic.
-func (u *usage) state() (t *parsedLimits, spent int64) {
+func (u *usage) state() (limits *parsedLimits, spent int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.limits, max(u.month.spent+u.meter.counted()-u.meterBase, 0)
 }
 
-func (u *usage) setLimits(t *parsedLimits) {
+func (u *usage) setLimits(limits *parsedLimits) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if t.ResetDay != u.limits.ResetDay {
+	if limits.ResetDay != u.limits.ResetDay {
 		u.previous = monthUsage{}
 	}
-	u.limits = t
+	u.limits = limits
 }
 
 // close saves the current usage in place of the upper bound, and stops the meter.

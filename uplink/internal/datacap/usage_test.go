@@ -26,29 +26,29 @@ func openUsage(t *testing.T, store *edgetest.MemStore, limits Limits) *usageFixt
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &usageFixture{a, t, store, make(chan struct{}, 100)}
-	a.notify = func() { w.notified <- struct{}{} }
-	return w
+	fx := &usageFixture{a, t, store, make(chan struct{}, 100)}
+	a.notify = func() { fx.notified <- struct{}{} }
+	return fx
 }
 
 // spend reserves and sends until the cap is reached, and returns the bytes sent.
-func (p *usageFixture) spend(cost int64) (sum int64) {
-	p.t.Helper()
+func (fx *usageFixture) spend(cost int64) (sum int64) {
+	fx.t.Helper()
 	for {
-		granted, final := p.reserve(cost)
+		granted, final := fx.reserve(cost)
 		switch {
 		case final:
 			return sum
 		case !granted:
 			select {
-			case <-p.notified:
+			case <-fx.notified:
 			case <-time.After(10 * time.Second):
-				p.t.Fatal("the stored bound was not raised")
+				fx.t.Fatal("the stored bound was not raised")
 			}
 			continue
 		}
-		p.meter.total += cost
-		p.release(cost)
+		fx.meter.total += cost
+		fx.release(cost)
 		sum += cost
 	}
 }
@@ -67,27 +67,27 @@ func TestUsageSurvivesCrash(t *testing.T) {
 	limits := Limits{Monthly: 100 << 20}
 	sum := int64(0)
 	for crash := range 10 {
-		p := openUsage(t, store, limits)
-		p.rollOver(at("2026-12-05 10:00"))
+		fx := openUsage(t, store, limits)
+		fx.rollOver(at("2026-12-05 10:00"))
 		for sent := int64(0); sent < 5<<20; {
-			if granted, _ := p.reserve(10_000); granted {
-				p.meter.total += 10_000
-				p.release(10_000)
+			if granted, _ := fx.reserve(10_000); granted {
+				fx.meter.total += 10_000
+				fx.release(10_000)
 				sent += 10_000
 				sum += 10_000
 				continue
 			}
-			<-p.notified
+			<-fx.notified
 		}
 		if _, spent := openUsage(t, store, limits).state(); spent < sum || spent > sum+int64(crash+1)*200<<10 {
 			t.Fatalf("after %d crashes: usage = %d, want slightly more than %d", crash+1, spent, sum)
 		}
 	}
-	p := openUsage(t, store, limits)
-	p.rollOver(at("2026-12-31 23:59"))
-	wantNearlySpent(t, sum+p.spend(10_000), limits.Monthly)
-	p.rollOver(at("2027-01-01 00:00"))
-	wantNearlySpent(t, p.spend(10_000), limits.Monthly)
+	fx := openUsage(t, store, limits)
+	fx.rollOver(at("2026-12-31 23:59"))
+	wantNearlySpent(t, sum+fx.spend(10_000), limits.Monthly)
+	fx.rollOver(at("2027-01-01 00:00"))
+	wantNearlySpent(t, fx.spend(10_000), limits.Monthly)
 	if err := store.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -96,16 +96,16 @@ func TestUsageSurvivesCrash(t *testing.T) {
 func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 	store := edgetest.NewMemStore()
 	defer store.Close()
-	p := openUsage(t, store, Limits{Monthly: 10 << 20})
-	p.rollOver(at("2026-12-05 10:00"))
-	p.spend(10_000)
-	p.rollOver(at("2027-01-05 10:00"))
-	if granted, _ := p.reserve(10_000); !granted {
-		<-p.notified
+	fx := openUsage(t, store, Limits{Monthly: 10 << 20})
+	fx.rollOver(at("2026-12-05 10:00"))
+	fx.spend(10_000)
+	fx.rollOver(at("2027-01-05 10:00"))
+	if granted, _ := fx.reserve(10_000); !granted {
+		<-fx.notified
 	}
-	p = openUsage(t, store, Limits{Monthly: 10 << 20}) // December's usage survives a restart
-	p.rollOver(at("2026-12-05 12:00"))
-	if sum := p.spend(10_000); sum > 0 {
+	fx = openUsage(t, store, Limits{Monthly: 10 << 20}) // December's usage survives a restart
+	fx.rollOver(at("2026-12-05 12:00"))
+	if sum := fx.spend(10_000); sum > 0 {
 		t.Errorf("sent %d more bytes in the first month, want 0", sum)
 	}
 }

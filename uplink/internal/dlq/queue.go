@@ -97,7 +97,7 @@ func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.D
 		}
 		at = t.Name()
 	}
-	l := pager{queue: q, q: &query, page: &page, limit: min(max(query.Limit, 1), api.MaxDeadLetterPage)}
+	p := pager{queue: q, q: &query, page: &page, limit: min(max(query.Limit, 1), api.MaxDeadLetterPage)}
 	for _, name := range topics {
 		if name.String() < at.String() {
 			continue
@@ -106,7 +106,7 @@ func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.D
 		if name == at && query.From != "" {
 			start = from
 		}
-		if err := l.scanTopic(ctx, name, start); err != nil || page.Next != "" {
+		if err := p.scanTopic(ctx, name, start); err != nil || page.Next != "" {
 			return page, err
 		}
 	}

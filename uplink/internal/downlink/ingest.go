@@ -56,7 +56,7 @@ type ingestion struct {
 // run publishes the entry or its dead letter. After an error the entry must not be
 // acknowledged.
 func (in *ingestion) run() (err error) {
-	r, cfg, f := in.worker, in.worker.cfg, in.frame
+	w, cfg, f := in.worker, in.worker.cfg, in.frame
 	if f.size > len(f.data) {
 		return in.deadLetter(fmt.Sprintf("the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept", f.size, cfg.Entries.MaxEntrySize(), len(f.data)))
 	}
@@ -72,10 +72,10 @@ func (in *ingestion) run() (err error) {
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
 	if route.IsOwnProducer(cfg.EdgeID, string(m.ProducerName)) {
-		r.recordOwn(int(m.NumMessages))
+		w.recordOwn(int(m.NumMessages))
 		return nil
 	}
-	if in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), r.rule.Target, true); err != nil {
+	if in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target, true); err != nil {
 		return err
 	}
 	partition, mixed, err := in.inspect(&m)
@@ -90,7 +90,7 @@ func (in *ingestion) run() (err error) {
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
 	if len(m.SchemaVersion) > 0 {
-		if in.schema, err = r.schemas.lookup(m.SchemaVersion); err != nil {
+		if in.schema, err = w.schemas.lookup(m.SchemaVersion); err != nil {
 			return err
 		}
 		meta.SchemaVersion = in.schema.version
@@ -323,8 +323,8 @@ func (in *ingestion) publishMessage(e localEntry) error {
 	if len(e.meta.EncryptionKeys) > 0 || !metadataFits {
 		return fmt.Errorf("the message is %w", errDoesNotFit)
 	}
-	n, o := (len(payload)+size-1)/size, in.entry.id
-	e.meta.Uuid = proto.String(fmt.Sprintf("%s-%d-%d", o.producer(in.entry.consumer.stream), o.sequence(e.index), size))
+	n, id := (len(payload)+size-1)/size, in.entry.id
+	e.meta.Uuid = proto.String(fmt.Sprintf("%s-%d-%d", id.producer(in.entry.consumer.stream), id.sequence(e.index), size))
 	e.meta.NumChunksFromMsg, e.meta.TotalChunkMsgSize = proto.Int32(int32(n)), proto.Int32(int32(len(payload)))
 	for i := range n {
 		e.meta.ChunkId = proto.Int32(int32(i))
@@ -377,8 +377,8 @@ func (in *ingestion) producer(topic edge.TopicName) (*inproc.Producer, error) {
 
 // publish hands one entry to its local topic. It blocks while too much is in flight.
 func (in *ingestion) publish(e localEntry) error {
-	r := in.worker
-	if err := r.awaitRoom(in.sub, len(e.payload)); err != nil {
+	w := in.worker
+	if err := w.awaitRoom(in.sub, len(e.payload)); err != nil {
 		return err
 	}
 	p, err := in.producer(e.topic)
@@ -392,13 +392,13 @@ func (in *ingestion) publish(e localEntry) error {
 	m.Meta.Chunk.Sequenced = e.sequenced
 	result := publishResult{entry: in.entry, messages: e.messages, bytes: len(m.Data), deadLetter: e.deadLetter, noSchema: in.schema.missing}
 	in.entry.refs++
-	r.inFlight++
-	r.inFlightBytes += result.bytes
+	w.inFlight++
+	w.inFlightBytes += result.bytes
 	// Waiting for memory here could deadlock with the lease of the cloud entry. awaitRoom
 	// bounds the excess.
 	p.PublishAsync(m, func(receipt edge.Receipt, err error) {
 		result.duplicate, result.err = receipt.Duplicate, err
-		r.post(result)
+		w.post(result)
 	})
 	return nil
 }

@@ -36,54 +36,54 @@ type cachedProducer struct {
 const baseProducerCache = 16
 
 // probe returns an error if the target topic of d does not accept a producer now.
-func (l *publisher) probe(ctx context.Context, d *route.DownlinkRule) error {
+func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) error {
 	to := d.Target
-	n, err := l.cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(ctx), to, true)
+	n, err := pub.cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(ctx), to, true)
 	if err != nil {
 		return err
 	}
 	if n > 0 {
 		to = to.WithPartition(0)
 	}
-	_, err = l.producer(ctx, producerKey{to, streamName(l.cfg.URL, d.Source.String(), d.Subscription)})
+	_, err = pub.producer(ctx, producerKey{to, streamName(pub.cfg.URL, d.Source.String(), d.Subscription)})
 	return err
 }
 
 // producer returns a cached producer or opens one, evicting the least recently used if the cache is
 // full.
-func (l *publisher) producer(ctx context.Context, at producerKey) (*inproc.Producer, error) {
-	l.lruClock++
-	if p := l.producers[at]; p != nil {
-		p.used = l.lruClock
+func (pub *publisher) producer(ctx context.Context, at producerKey) (*inproc.Producer, error) {
+	pub.lruClock++
+	if p := pub.producers[at]; p != nil {
+		p.used = pub.lruClock
 		return p.Producer, nil
 	}
-	p, err := local.OpenProducer(catalog.WithSystemTopic(ctx), l.cfg.Broker, at.topic, at.name)
+	p, err := local.OpenProducer(catalog.WithSystemTopic(ctx), pub.cfg.Broker, at.topic, at.name)
 	if err != nil {
 		return nil, err
 	}
-	if len(l.producers) >= l.maxProducers {
+	if len(pub.producers) >= pub.maxProducers {
 		var oldest producerKey
-		for k, q := range l.producers {
-			if o := l.producers[oldest]; o == nil || q.used < o.used {
+		for k, q := range pub.producers {
+			if o := pub.producers[oldest]; o == nil || q.used < o.used {
 				oldest = k
 			}
 		}
-		l.producers[oldest].Close()
-		delete(l.producers, oldest)
+		pub.producers[oldest].Close()
+		delete(pub.producers, oldest)
 	}
-	if l.producers == nil {
-		l.producers = map[producerKey]*cachedProducer{}
+	if pub.producers == nil {
+		pub.producers = map[producerKey]*cachedProducer{}
 	}
-	l.producers[at] = &cachedProducer{p, l.lruClock}
+	pub.producers[at] = &cachedProducer{p, pub.lruClock}
 	return p, nil
 }
 
 // close closes all cached producers.
-func (l *publisher) close() {
-	for _, p := range l.producers {
+func (pub *publisher) close() {
+	for _, p := range pub.producers {
 		p.Close()
 	}
-	clear(l.producers)
+	clear(pub.producers)
 }
 
 // downlinkMessage builds a local entry that is marked as coming from the cloud. The name of p

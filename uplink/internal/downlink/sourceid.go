@@ -12,11 +12,11 @@ import (
 // than that of any earlier entry of the same partition.
 type sourceID struct {
 	ledger, entry int64
-	publishTime   int64 // the producer's clock, ms since 1970; 0 if the entry is unreadable
+	publishTime   int64 // the producer's clock, Unix milliseconds; 0 if the entry is unreadable
 }
 
-func (o sourceID) String() string {
-	return strconv.FormatInt(o.ledger, 10) + ":" + strconv.FormatInt(o.entry, 10)
+func (id sourceID) String() string {
+	return strconv.FormatInt(id.ledger, 10) + ":" + strconv.FormatInt(id.entry, 10)
 }
 
 // A local sequence ID consists of the low entryBits of the entry ID and an index within the entry.
@@ -27,8 +27,8 @@ const (
 )
 
 // sequence returns the local sequence ID of a part of the entry. index is at most lastPartIndex.
-func (o sourceID) sequence(index int) int64 {
-	return o.entry&(1<<entryBits-1)<<indexBits | int64(index)
+func (id sourceID) sequence(index int) int64 {
+	return id.entry&(1<<entryBits-1)<<indexBits | int64(index)
 }
 
 // producerNameSpan is the range of publish times that one producer name covers, in ms. A cluster
@@ -39,9 +39,9 @@ const producerNameSpan = 6 * 60 * 60 * 1000
 // producer returns the local producer name for the entry. There is one name per ledger, because a
 // whole message ID does not fit into a sequence ID. The name depends only on the entry, so a
 // redelivery is deduplicated.
-func (o sourceID) producer(stream string) string {
-	name := stream + ":" + strconv.FormatInt(o.ledger, 10) + "." + strconv.FormatInt(o.publishTime/producerNameSpan, 10)
-	if high := o.entry >> entryBits; high != 0 {
+func (id sourceID) producer(stream string) string {
+	name := stream + ":" + strconv.FormatInt(id.ledger, 10) + "." + strconv.FormatInt(id.publishTime/producerNameSpan, 10)
+	if high := id.entry >> entryBits; high != 0 {
 		name += "." + strconv.FormatInt(high, 10)
 	}
 	return name
@@ -59,8 +59,8 @@ func streamName(cloud, topic, subscription string) string {
 const SourceProperty = "wayside.down"
 
 // property returns the value of SourceProperty. batchIndex is -1 for an unbatched message.
-func (o sourceID) property(cluster string, batchIndex int) string {
-	s := cluster + ":" + o.String()
+func (id sourceID) property(cluster string, batchIndex int) string {
+	s := cluster + ":" + id.String()
 	if batchIndex >= 0 {
 		s += ":" + strconv.Itoa(batchIndex)
 	}

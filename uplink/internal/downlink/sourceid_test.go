@@ -17,9 +17,9 @@ func TestSequenceIDsKeepEntryOrder(t *testing.T) {
 			last = s
 		}
 	}
-	for _, o := range []sourceID{{entry: -1}, {entry: 1 << entryBits}} {
-		if o.sequence(0) < 0 || o.producer("x") == (sourceID{}).producer("x") {
-			t.Errorf("%+v: sequence ID %d of producer %s", o, o.sequence(0), o.producer("x"))
+	for _, id := range []sourceID{{entry: -1}, {entry: 1 << entryBits}} {
+		if id.sequence(0) < 0 || id.producer("x") == (sourceID{}).producer("x") {
+			t.Errorf("%+v: sequence ID %d of producer %s", id, id.sequence(0), id.producer("x"))
 		}
 	}
 }

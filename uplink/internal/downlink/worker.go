@@ -524,7 +524,7 @@ func (w *Worker) logLimited(level slog.Level, message string, args ...any) {
 	w.cfg.Logger.With("from", w.rule.Source.String(), "to", w.rule.Target.String()).Log(w.cfg.Context, level, message, args...)
 }
 
-// returns a snapshot of the downlink's status. It is safe for concurrent use.
+// Status returns a snapshot of the downlink's status. It is safe for concurrent use.
 func (w *Worker) Status() api.DownlinkStatus {
 	w.mu.Lock()
 	defer w.mu.Unlock()

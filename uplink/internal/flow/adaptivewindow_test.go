@@ -21,23 +21,23 @@ func TestWindowAdaptsToLink(t *testing.T) {
 		{"50 Mbit, 100 ms", 6.25e6, 100 * time.Millisecond, 1, 1, 2},
 		{"LAN", 1e9, 3 * time.Millisecond, 1, 1, 7},
 	} {
-		var b AdaptiveWindow
+		var w AdaptiveWindow
 		now := time.Unix(0, 0)
 		travel := func(index uint64, bytes int) {
-			b.OnSend(index, index == 0, now)
+			w.OnSend(index, index == 0, now)
 			now = now.Add(max(c.delay, time.Duration(float64(bytes)*c.packed/c.rate*float64(time.Second))))
-			b.OnAck(index, true, now)
+			w.OnAck(index, true, now)
 		}
 		travel(0, 1000)
 		for i := range 100 {
-			travel(uint64(i+1), b.Scale(first))
+			travel(uint64(i+1), w.Scale(first))
 		}
 		holds := max(c.rate*c.delay.Seconds()/c.packed, first)
-		if got := float64(b.Scale(first)) / holds; got < c.least && b.percent.Load() < maxPercent || got > c.most {
-			t.Errorf("%s: window = %d bytes, %.2f times the link capacity", c.name, b.Scale(first), got)
+		if got := float64(w.Scale(first)) / holds; got < c.least && w.percent.Load() < maxPercent || got > c.most {
+			t.Errorf("%s: window = %d bytes, %.2f times the link capacity", c.name, w.Scale(first), got)
 		}
-		if b.Reset(); b.Scale(first) != first {
-			t.Errorf("%s: window after Reset = %d, want the initial size", c.name, b.Scale(first))
+		if w.Reset(); w.Scale(first) != first {
+			t.Errorf("%s: window after Reset = %d, want the initial size", c.name, w.Scale(first))
 		}
 	}
 }
@@ -45,12 +45,12 @@ func TestWindowAdaptsToLink(t *testing.T) {
 // A slow start of the cloud must not be mistaken for link latency.
 func TestColdCloudDoesNotGrowWindow(t *testing.T) {
 	const first, rate, delay, cold = 110_000, 1.25e6, 45 * time.Millisecond, 150 * time.Millisecond
-	var b AdaptiveWindow
+	var w AdaptiveWindow
 	begin := time.Unix(0, 0)
 	now, emptied := begin, 0
 	for i := range uint64(100) {
-		alone := i == 0 || b.Draining
-		took := max(delay, time.Duration(float64(b.Scale(first))/rate*float64(time.Second)))
+		alone := i == 0 || w.Draining
+		took := max(delay, time.Duration(float64(w.Scale(first))/rate*float64(time.Second)))
 		if alone {
 			took = delay
 			emptied++
@@ -58,10 +58,10 @@ func TestColdCloudDoesNotGrowWindow(t *testing.T) {
 		if now.Sub(begin) < warmup/2 {
 			took = max(took, cold)
 		}
-		b.OnSend(i, alone, now)
+		w.OnSend(i, alone, now)
 		now = now.Add(took)
-		if b.OnAck(i, true, now); b.Scale(first) > first*5/4 {
-			t.Fatalf("%d bytes after %v", b.Scale(first), now.Sub(begin))
+		if w.OnAck(i, true, now); w.Scale(first) > first*5/4 {
+			t.Fatalf("%d bytes after %v", w.Scale(first), now.Sub(begin))
 		}
 	}
 	if emptied != 2 {
@@ -71,28 +71,28 @@ func TestColdCloudDoesNotGrowWindow(t *testing.T) {
 
 // With many topics, a send sometimes hits an idle moment on a saturated link.
 func TestSingleFastReceiptDoesNotGrowWindow(t *testing.T) {
-	b, now := AdaptiveWindow{baseRTT: 70 * time.Millisecond, remeasured: true}, time.Unix(0, 0)
+	w, now := AdaptiveWindow{baseRTT: 70 * time.Millisecond, remeasured: true}, time.Unix(0, 0)
 	for i, ms := range []time.Duration{130, 80, 130, 80, 130} {
-		b.OnSend(uint64(i), false, now)
+		w.OnSend(uint64(i), false, now)
 		now = now.Add(ms * time.Millisecond)
-		if b.OnAck(uint64(i), true, now); b.Scale(minPercent) != minPercent {
-			t.Fatalf("scale = %d%% after receipt %d, want no growth", b.Scale(minPercent), i)
+		if w.OnAck(uint64(i), true, now); w.Scale(minPercent) != minPercent {
+			t.Fatalf("scale = %d%% after receipt %d, want no growth", w.Scale(minPercent), i)
 		}
 	}
 }
 
 // The first send after a disconnect is often a duplicate. Another send is then timed instead.
 func TestWindowGrowsAfterDuplicateReceipt(t *testing.T) {
-	var b AdaptiveWindow
+	var w AdaptiveWindow
 	now := time.Unix(0, 0)
-	b.OnSend(0, true, now)
-	b.OnDuplicate(0)
+	w.OnSend(0, true, now)
+	w.OnDuplicate(0)
 	for i := range uint64(30) {
-		b.OnSend(i+1, false, now)
+		w.OnSend(i+1, false, now)
 		now = now.Add(100 * time.Millisecond)
-		b.OnAck(i+1, true, now)
+		w.OnAck(i+1, true, now)
 	}
-	if b.Scale(minPercent) != maxPercent {
-		t.Errorf("scale = %d%% on a high-latency link, want the maximum", b.Scale(minPercent))
+	if w.Scale(minPercent) != maxPercent {
+		t.Errorf("scale = %d%% on a high-latency link, want the maximum", w.Scale(minPercent))
 	}
 }

@@ -6,15 +6,15 @@ import (
 )
 
 func TestSharedWindowAdmitsInOrder(t *testing.T) {
-	f, now := SharedWindow{initialBytes: 100, timeout: time.Second}, time.Unix(0, 0)
+	w, now := SharedWindow{initialBytes: 100, timeout: time.Second}, time.Unix(0, 0)
 	a, b, c := make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
 	sends := func(why string, sender waiter, want bool) {
 		t.Helper()
-		if f.Admit(sender, 40, now) != want {
+		if w.Admit(sender, 40, now) != want {
 			t.Fatalf("%s: want Admit = %v", why, want)
 		}
 		if want {
-			f.OnSend(sender, 40, now)
+			w.OnSend(sender, 40, now)
 		}
 	}
 	woken := func(sender chan struct{}) {
@@ -30,49 +30,49 @@ func TestSharedWindowAdmitsInOrder(t *testing.T) {
 	sends("window full", b, false)
 	sends("second in the queue", c, false)
 	sends("no longer the sole sender", a, false)
-	f.OnAck(120, now)
+	w.OnAck(120, now)
 	woken(b)
 	sends("window open, but not at the head of the queue", c, false)
 	sends("head of the queue", b, true)
 	woken(c)
-	f.Leave(c)
+	w.Leave(c)
 	woken(a)
 	sends("window full", a, false)
 	now = now.Add(time.Second)
 	sends("timeout without a receipt", a, true)
 	sends("only one send per timeout", c, false)
-	if f.LastAckBefore(200).IsZero() {
+	if w.LastAckBefore(200).IsZero() {
 		t.Error("LastAckBefore is zero after receipts of earlier sends only")
 	}
-	f.OnAck(240, now)
-	if !f.LastAckBefore(200).IsZero() {
+	w.OnAck(240, now)
+	if !w.LastAckBefore(200).IsZero() {
 		t.Error("LastAckBefore is not zero after the receipt of a later send")
 	}
 	sends("overtaken sends do not occupy the window", c, true)
 	sends("room for two", b, true)
-	f.OnLoss(320)
+	w.OnLoss(320)
 	sends("lost sends do not occupy the window", a, true)
-	f.OnSend(b, 200, now) // live traffic does not call Admit
+	w.OnSend(b, 200, now) // live traffic does not call Admit
 	sends("window full", c, false)
-	f.OnSend(b, 200, now)
-	f.OnAck(560, now)
+	w.OnSend(b, 200, now)
+	w.OnAck(560, now)
 	sends("live traffic does not starve the queue", c, true)
 }
 
 // A live send during a drain is not a base RTT probe, and a drained link admits any sender.
 func TestDrainIgnoresLiveSends(t *testing.T) {
-	f, now := SharedWindow{initialBytes: 100, timeout: time.Second}, time.Unix(0, 0)
+	w, now := SharedWindow{initialBytes: 100, timeout: time.Second}, time.Unix(0, 0)
 	a, b, live := make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
-	f.OnSend(a, 40, now)
-	f.size.sent, f.size.Draining = time.Time{}, true
-	if f.OnSend(live, 1, now); !f.size.Draining || f.Admit(b, 40, now) {
+	w.OnSend(a, 40, now)
+	w.size.sent, w.size.Draining = time.Time{}, true
+	if w.OnSend(live, 1, now); !w.size.Draining || w.Admit(b, 40, now) {
 		t.Fatal("a live send ended the drain")
 	}
-	f.Leave(b)
-	if f.OnAck(41, now); !f.Admit(b, 40, now) {
+	w.Leave(b)
+	if w.OnAck(41, now); !w.Admit(b, 40, now) {
 		t.Fatal("a send on a drained link was not admitted")
 	}
-	if f.OnSend(b, 40, now); f.size.Draining || !f.size.alone {
+	if w.OnSend(b, 40, now); w.size.Draining || !w.size.alone {
 		t.Error("a send on a drained link is not a base RTT probe")
 	}
 }

@@ -17,7 +17,7 @@ func (p *Planner[T]) worthBatching(items []Item[T], full int) bool {
 	return n >= full || n > 1 && (items[0].BatchOfOne || TotalSize(items) >= p.Limits.batchBytes)
 }
 
-// returns the sum of the sizes of items.
+// TotalSize returns the sum of the sizes of items.
 func TotalSize[T any](items []Item[T]) int {
 	bytes := 0
 	for i := range items {

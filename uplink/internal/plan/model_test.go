@@ -178,9 +178,9 @@ func (w *modelWorld) act() {
 	}
 }
 
-// asDecoded answers the pending query with the real scan.
+// readBack answers the pending query with the real scan.
 func (w *modelWorld) readBack() {
-	s := &scan{ReadbackQuery: w.client.query, found: map[uint64]foundMessage{}}
+	s := &scan{ReadBackQuery: w.client.query, found: map[uint64]FoundMessage{}}
 	w.client.query = nil
 	w.readBacks++
 	from, err := max(int(s.Start.Entry)-1, 0), error(nil)
@@ -472,7 +472,7 @@ type modelClient struct {
 	wire         []modelFrame   // written, not yet at the cloud
 	answers      []modelAnswer  // receipts in transit, one per message
 	answersLost  bool           // no more answers arrive
-	query        *ReadbackQuery // the read-back in progress
+	query        *ReadBackQuery // the read-back in progress
 }
 
 type modelAnswer struct {

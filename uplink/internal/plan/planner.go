@@ -80,11 +80,11 @@ func grow[T any](s sendSize, items []Item[T]) sendSize {
 	return s
 }
 
-type action int
+type Action int
 
 // The actions of a Step.
 const (
-	ActionWait       action = iota // wait for an event
+	ActionWait       Action = iota // wait for an event
 	ActionOpen                     // close the current producer and open Step.Producer
 	ActionSave                     // save the plan with an fsync
 	ActionSend                     // pass the next Step.Count messages to the producer
@@ -96,7 +96,7 @@ const (
 
 // Step is an instruction for the forwarder.
 type Step struct {
-	Action     action
+	Action     Action
 	Count      int
 	Batch      bool         // for ActionSend: one batch of Count messages rather than singles
 	SequenceID uint64       // of the batch

@@ -33,38 +33,38 @@ func openPlan() Plan {
 
 // A skip or an expiry moves the cursor forward.
 func TestCursorMovedForward(t *testing.T) {
-	l := testPlanner(openPlan())
-	if l.Begin(110, 110) || len(l.Plan.segments) != 2 || l.Plan.Next != 110 {
-		t.Errorf("%+v", l.Plan)
+	p := testPlanner(openPlan())
+	if p.Begin(110, 110) || len(p.Plan.segments) != 2 || p.Plan.Next != 110 {
+		t.Errorf("%+v", p.Plan)
 	}
 	// In the middle of a batch, the rest keeps the batch's sequence ID.
-	l = testPlanner(openPlan())
-	l.Begin(105, 112)
-	l.OnOpened(ProducerSpec{"edge:0", "t", 10}, noSequence, false)
+	p = testPlanner(openPlan())
+	p.Begin(105, 112)
+	p.OnOpened(ProducerSpec{"edge:0", "t", 10}, noSequence, false)
 	for i := uint64(105); i < 113; i++ {
-		l.Window.Add(&item{First: i, Last: i, Size: 10})
+		p.Window.Add(&item{First: i, Last: i, Size: 10})
 	}
-	if s := l.Next(); s.Action != ActionSend || !s.Batch || s.Count != 5 || s.SequenceID != 100 || l.Plan.Next != 105 {
-		t.Errorf("%+v of %+v", s, l.Plan)
+	if s := p.Next(); s.Action != ActionSend || !s.Batch || s.Count != 5 || s.SequenceID != 100 || p.Plan.Next != 105 {
+		t.Errorf("%+v of %+v", s, p.Plan)
 	}
-	l = testPlanner(openPlan())
-	if l.Begin(500, 500) || len(l.Plan.segments) != 0 {
-		t.Errorf("%+v", l.Plan)
+	p = testPlanner(openPlan())
+	if p.Begin(500, 500) || len(p.Plan.segments) != 0 {
+		t.Errorf("%+v", p.Plan)
 	}
 }
 
 // Redelivering a partly committed entry does not count as moving the cursor back.
 func TestCursorInsideAnEntry(t *testing.T) {
-	l := testPlanner(openPlan())
-	if l.Begin(95, 130) || l.Plan.Epoch != 0 || l.Plan.Next != 100 || len(l.Plan.segments) != 3 {
-		t.Errorf("%+v", l.Plan)
+	p := testPlanner(openPlan())
+	if p.Begin(95, 130) || p.Plan.Epoch != 0 || p.Plan.Next != 100 || len(p.Plan.segments) != 3 {
+		t.Errorf("%+v", p.Plan)
 	}
 }
 
 func TestCursorMovedBackRaisesEpoch(t *testing.T) {
-	l := testPlanner(openPlan())
-	if !l.Begin(50, 50) || l.Plan.Epoch != 1 || len(l.Plan.segments) != 0 || l.Plan.Next != 50 {
-		t.Errorf("%+v", l.Plan)
+	p := testPlanner(openPlan())
+	if !p.Begin(50, 50) || p.Plan.Epoch != 1 || len(p.Plan.segments) != 0 || p.Plan.Next != 50 {
+		t.Errorf("%+v", p.Plan)
 	}
 }
 
@@ -74,36 +74,36 @@ func TestChangedTargetRaisesTheEpoch(t *testing.T) {
 		edge, target string
 		epoch        uint64
 	}{{"edge", "t", 0}, {"edge", "u", 1}, {"other", "t", 1}} {
-		l := testPlanner(Plan{})
-		l.Load(openPlan(), c.edge, c.target)
-		if l.Plan.Epoch != c.epoch || len(l.Plan.segments) != 3 || l.Plan.segments[0].producer.Topic != "t" || l.Plan.segments[0].producer.Name != "edge:0" {
-			t.Errorf("%+v: %+v", c, l.Plan)
+		p := testPlanner(Plan{})
+		p.Load(openPlan(), c.edge, c.target)
+		if p.Plan.Epoch != c.epoch || len(p.Plan.segments) != 3 || p.Plan.segments[0].producer.Topic != "t" || p.Plan.segments[0].producer.Name != "edge:0" {
+			t.Errorf("%+v: %+v", c, p.Plan)
 		}
 	}
 }
 
 // A duplicate receipt is accepted for a message that may have been sent before the restart.
 func TestDuplicateReceiptAfterRestart(t *testing.T) {
-	l := testPlanner(openPlan())
-	l.Begin(100, 100)
+	p := testPlanner(openPlan())
+	p.Begin(100, 100)
 	for i := uint64(100); i < 110; i++ {
-		l.Window.Add(&item{First: i, Last: i, Size: 10})
+		p.Window.Add(&item{First: i, Last: i, Size: 10})
 	}
-	if s := l.Next(); s.Action != ActionOpen || s.Producer.BatchSize != 10 {
+	if s := p.Next(); s.Action != ActionOpen || s.Producer.BatchSize != 10 {
 		t.Fatalf("%+v", s)
 	}
-	l.OnOpened(ProducerSpec{"edge:0", "t", 10}, 100, false)
-	if s := l.Next(); s.Action != ActionSend || s.Count != 10 || !s.Batch {
+	p.OnOpened(ProducerSpec{"edge:0", "t", 10}, 100, false)
+	if s := p.Next(); s.Action != ActionSend || s.Count != 10 || !s.Batch {
 		t.Fatalf("%+v", s)
 	}
-	if v := l.OnReceipt(100, duplicateReceipt); v != ReceiptDuplicate {
-		t.Errorf("outcome = %d, want ReceiptDuplicate", v)
+	if outcome := p.OnReceipt(100, duplicateReceipt); outcome != ReceiptDuplicate {
+		t.Errorf("outcome = %d, want ReceiptDuplicate", outcome)
 	}
-	if v := l.OnReceipt(100, duplicateReceipt); v != ReceiptUnexpected {
-		t.Errorf("outcome of a second receipt = %d, want ReceiptUnexpected", v)
+	if outcome := p.OnReceipt(100, duplicateReceipt); outcome != ReceiptUnexpected {
+		t.Errorf("outcome of a second receipt = %d, want ReceiptUnexpected", outcome)
 	}
-	if v := l.OnReceipt(7, MessageID{1, 1}); v != ReceiptUnexpected {
-		t.Errorf("outcome for an unknown index = %d, want ReceiptUnexpected", v)
+	if outcome := p.OnReceipt(7, MessageID{1, 1}); outcome != ReceiptUnexpected {
+		t.Errorf("outcome for an unknown index = %d, want ReceiptUnexpected", outcome)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestFoundMessagesAreNotResent(t *testing.T) {
 	for i := range uint64(3) {
 		p.Window.Add(&item{First: i, Last: i, Size: 1})
 	}
-	p.Recovery.OnReadBack(map[uint64]foundMessage{1: {}, 2: {}}, true)
+	p.Recovery.OnReadBack(map[uint64]FoundMessage{1: {}, 2: {}}, true)
 	for range 2 {
 		var sent []uint64
 		for range 20 {
@@ -186,12 +186,12 @@ func addMessages(p *planner, messages int) {
 // The client holds a full batch until the next one arrives. With a long queue that is several turns
 // later, although the shared window already counts the batch as sent.
 func TestSaturatedLinkFlushesBatch(t *testing.T) {
-	f, now := flow.NewSharedWindow(300, time.Second), time.Unix(0, 0)
-	f.OnSend(make(chan struct{}), 300, now)
+	w, now := flow.NewSharedWindow(300, time.Second), time.Unix(0, 0)
+	w.OnSend(make(chan struct{}), 300, now)
 	for waiting := 1; waiting <= 4; waiting++ {
-		f.Admit(make(chan struct{}), 100, now)
+		w.Admit(make(chan struct{}), 100, now)
 		p := plannerWithBacklog(20)
-		p.LinkSaturated = f.Saturated(100)
+		p.LinkSaturated = w.Saturated(100)
 		p.Next()
 		p.OnSaved()
 		if s := p.Next(); s.Action != ActionSend || s.Flush != (waiting == 4) {

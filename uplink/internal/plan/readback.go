@@ -15,8 +15,8 @@ import (
 // the memory of a result regardless of compression.
 const foundMessageCost = 128
 
-// ReadbackQuery describes a read-back: which unconfirmed messages does the cloud topic hold?
-type ReadbackQuery struct {
+// ReadBackQuery describes a read-back: which unconfirmed messages does the cloud topic hold?
+type ReadBackQuery struct {
 	Topic       string
 	Start       MessageID // a confirmed entry that precedes them; zero to read from the earliest entry
 	first       uint64    // index of the oldest message in doubt
@@ -30,9 +30,9 @@ type ReadbackQuery struct {
 	MaxBytes    int       // limit on the bytes read, excluding the messages in doubt
 }
 
-// ReadbackResult is the result of a read-back.
-type ReadbackResult struct {
-	Found        map[uint64]foundMessage
+// ReadBackResult is the result of a read-back.
+type ReadBackResult struct {
+	Found        map[uint64]FoundMessage
 	Inconclusive string // why the result does not prove that the other messages are absent; empty if it does
 	Err          error  // the read-back failed and may be retried
 }
@@ -42,10 +42,10 @@ var errNotReadable = errors.New("the last entry that the cloud has accepted is n
 
 // scan evaluates the entries of a cloud topic, in order.
 type scan struct {
-	*ReadbackQuery
+	*ReadBackQuery
 	decode func(*wire.Message, func(wire.SingleMessage) error) error
 
-	found       map[uint64]foundMessage
+	found       map[uint64]FoundMessage
 	storedBelow uint64 // one past the highest index found under this forwarder's names
 	read        int    // bytes that count against the limit
 	anchored    bool   // no message in doubt can precede the entries that were read
@@ -123,11 +123,11 @@ func (s *scan) origin(single *wire.SingleMessage) (uint64, bool) {
 	return 0, false
 }
 
-func (s *scan) record(index uint64, t Fingerprint) {
-	own := t == Fingerprint{}
+func (s *scan) record(index uint64, f Fingerprint) {
+	own := f == Fingerprint{}
 	s.anchored = s.anchored || index == s.first && s.ordered
 	if _, seen := s.found[index]; index >= s.from && index < s.To && (own || !seen) {
-		s.found[index] = foundMessage{fingerprint: t, reordered: own && index+1 < s.storedBelow}
+		s.found[index] = FoundMessage{fingerprint: f, reordered: own && index+1 < s.storedBelow}
 	}
 	if own {
 		s.storedBelow = max(s.storedBelow, index+1)
@@ -135,32 +135,32 @@ func (s *scan) record(index uint64, t Fingerprint) {
 }
 
 // Result concludes a scan. err is the error that ended it, or nil.
-func (s *scan) Result(err error) ReadbackResult {
-	f := ReadbackResult{Found: s.found}
+func (s *scan) Result(err error) ReadBackResult {
+	res := ReadBackResult{Found: s.found}
 	switch {
 	case errors.Is(err, ErrReadDenied):
-		f.Inconclusive = "the cloud does not allow reading the topic; grant this role the consume permission"
+		res.Inconclusive = "the cloud does not allow reading the topic; grant this role the consume permission"
 	case err != nil:
-		f.Err = err
+		res.Err = err
 	case s.decodeErr != nil:
-		f.Inconclusive = "an entry in the cloud topic cannot be decoded: " + s.decodeErr.Error()
+		res.Inconclusive = "an entry in the cloud topic cannot be decoded: " + s.decodeErr.Error()
 	case uint64(len(s.found)) == s.To-s.from && !s.Contested:
 	case s.read > s.MaxBytes && !s.complete():
-		f.Inconclusive = fmt.Sprintf("the cloud topic has more than %d KiB to read", s.MaxBytes>>10)
+		res.Inconclusive = fmt.Sprintf("the cloud topic has more than %d KiB to read", s.MaxBytes>>10)
 	case !s.anchored && s.Start == MessageID{}:
-		f.Inconclusive = "no earlier message was confirmed, and the cloud topic may have discarded entries"
+		res.Inconclusive = "no earlier message was confirmed, and the cloud topic may have discarded entries"
 	case !s.anchored:
-		f.Inconclusive = "the cloud topic no longer holds the last confirmed message; give it a retention policy"
+		res.Inconclusive = "the cloud topic no longer holds the last confirmed message; give it a retention policy"
 	case s.highest != noSequence && !s.sawHighest && !s.complete():
-		f.Err = errNotReadable
+		res.Err = errNotReadable
 	}
-	return f
+	return res
 }
 
 // Query returns the read-back that the open producer needs. The caller sets Incarnation and
 // MaxBytes.
-func (r *Recovery[T]) Query() *ReadbackQuery {
-	q := &ReadbackQuery{
+func (r *Recovery[T]) Query() *ReadBackQuery {
+	q := &ReadBackQuery{
 		Topic: r.p.producer.Topic, Start: r.p.Plan.lastConfirmed, first: r.oldest(), from: r.p.Plan.Next, To: r.DoubtEnd(),
 		ordered: r.p.Plan.foundBelow == 0 || r.p.Plan.lastConfirmed == MessageID{}, names: r.names(), Contested: r.p.Plan.contested,
 		producer: r.p.producer.Name, highest: noSequence,
@@ -178,8 +178,8 @@ const entryCost = 64
 var ErrReadDenied = errors.New("reading the cloud topic is denied")
 
 // NewScan returns a scan for q. decode calls its second argument for each message of an entry.
-func NewScan(q *ReadbackQuery, decode func(*wire.Message, func(wire.SingleMessage) error) error) *scan {
-	return &scan{ReadbackQuery: q, decode: decode, found: map[uint64]foundMessage{}}
+func NewScan(q *ReadBackQuery, decode func(*wire.Message, func(wire.SingleMessage) error) error) *scan {
+	return &scan{ReadBackQuery: q, decode: decode, found: map[uint64]FoundMessage{}}
 }
 
 // OriginProperty is the property that identifies a message by its topic's incarnation ID and its

@@ -23,9 +23,9 @@ type scanned struct {
 }
 
 // scanAll runs a read-back over entries at positions 1:first, 1:first+1 and so on.
-func scanAll(t *testing.T, q ReadbackQuery, first int64, entries []scanned) ReadbackResult {
+func scanAll(t *testing.T, q ReadBackQuery, first int64, entries []scanned) ReadBackResult {
 	t.Helper()
-	s := &scan{ReadbackQuery: &q, found: map[uint64]foundMessage{}}
+	s := &scan{ReadBackQuery: &q, found: map[uint64]FoundMessage{}}
 	for i, e := range entries {
 		meta := &pulsarpb.MessageMetadata{ProducerName: &e.producer, SequenceId: &e.sequence, PublishTime: proto.Uint64(1)}
 		entry, err := wire.Build(meta, make([]byte, e.size))
@@ -41,7 +41,7 @@ func scanAll(t *testing.T, q ReadbackQuery, first int64, entries []scanned) Read
 
 func TestReadBackProvesAbsenceOnlyWithoutGaps(t *testing.T) {
 	// Message 9 is confirmed at 1:5, 10 to 13 are in doubt, and the cloud's highest ID is 12.
-	q := ReadbackQuery{Start: MessageID{1, 5}, first: 10, from: 10, To: 14, ordered: true, names: []string{"edge"}, producer: "edge", highest: 12, MaxBytes: 4000}
+	q := ReadBackQuery{Start: MessageID{1, 5}, first: 10, from: 10, To: 14, ordered: true, names: []string{"edge"}, producer: "edge", highest: 12, MaxBytes: 4000}
 	own := func(sequence uint64) scanned { return scanned{"edge", sequence, 3000} }
 	other := scanned{"other", 11, 3000}
 	for name, c := range map[string]struct {
@@ -57,21 +57,21 @@ func TestReadBackProvesAbsenceOnlyWithoutGaps(t *testing.T) {
 		"too much of other producers": {5, []scanned{own(9), own(10), other, other, own(12)}, []uint64{10}, "more than 3 KiB", nil},
 		"highest not yet readable":    {5, []scanned{own(9), own(10)}, []uint64{10}, "", errNotReadable},
 	} {
-		f := scanAll(t, q, c.first, c.entries)
-		found := slices.Sorted(maps.Keys(f.Found))
-		if !slices.Equal(found, c.found) || !errors.Is(f.Err, c.err) || (f.Inconclusive == "") != (c.why == "") || !strings.Contains(f.Inconclusive, c.why) {
-			t.Errorf("%s: found %v, reason %q, error %v", name, found, f.Inconclusive, f.Err)
+		res := scanAll(t, q, c.first, c.entries)
+		found := slices.Sorted(maps.Keys(res.Found))
+		if !slices.Equal(found, c.found) || !errors.Is(res.Err, c.err) || (res.Inconclusive == "") != (c.why == "") || !strings.Contains(res.Inconclusive, c.why) {
+			t.Errorf("%s: found %v, reason %q, error %v", name, found, res.Inconclusive, res.Err)
 		}
 	}
 }
 
 // contestedScan returns a scan for the first n messages of a restored topic, anchored at 1:1.
 func contestedScan(n uint64, limit int) *scan {
-	q := &ReadbackQuery{Start: MessageID{1, 1}, To: n, highest: noSequence, Incarnation: "00000000000000a1", Contested: true, MaxBytes: limit}
+	q := &ReadBackQuery{Start: MessageID{1, 1}, To: n, highest: noSequence, Incarnation: "00000000000000a1", Contested: true, MaxBytes: limit}
 	decode := func(m *wire.Message, visit func(wire.SingleMessage) error) error {
 		return new(wire.BatchReader).UnpackParsed(m, 100, visit)
 	}
-	return &scan{ReadbackQuery: q, decode: decode, found: map[uint64]foundMessage{}}
+	return &scan{ReadBackQuery: q, decode: decode, found: map[uint64]FoundMessage{}}
 }
 
 // originalEntry returns message index as the original of the topic in contestedScan sent it.
@@ -90,11 +90,11 @@ func TestReadBackAfterRestoreDoesNotOverlookUndecodableEntries(t *testing.T) {
 	keys := []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}}
 	s := contestedScan(2, 1<<20)
 	s.Visit(MessageID{1, 1}, originalEntry(t, 0, &pulsarpb.MessageMetadata{EncryptionKeys: keys}, []byte("ciphertext")))
-	if f := s.Result(nil); f.Found[0].fingerprint != NewFingerprint("", []byte("ciphertext"), 0) || f.Inconclusive != "" {
-		t.Errorf("an encrypted message: %+v", f)
+	if res := s.Result(nil); res.Found[0].fingerprint != NewFingerprint("", []byte("ciphertext"), 0) || res.Inconclusive != "" {
+		t.Errorf("an encrypted message: %+v", res)
 	}
 	s.Visit(MessageID{1, 2}, originalEntry(t, 1, &pulsarpb.MessageMetadata{}, make([]byte, 101)))
-	if f := s.Result(nil); f.Inconclusive == "" {
-		t.Errorf("a message above the size limit is taken as absent: %+v", f)
+	if res := s.Result(nil); res.Inconclusive == "" {
+		t.Errorf("a message above the size limit is taken as absent: %+v", res)
 	}
 }

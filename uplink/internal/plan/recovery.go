@@ -33,7 +33,7 @@ type Recovery[T any] struct {
 	p *Planner[T] // set by Planner.Load
 
 	highest       int64                   // highest sequence ID that the cloud reported for the open producer's name
-	foundMessages map[uint64]foundMessage // messages found in the cloud and not yet skipped; nil before any read-back
+	foundMessages map[uint64]FoundMessage // messages found in the cloud and not yet skipped; nil before any read-back
 	StoredBelow   uint64                  // one past the highest index that this forwarder is known to have stored
 	Needed        bool                    // the open producer must read back before it sends
 	reading       bool                    // the read-back has started
@@ -41,8 +41,8 @@ type Recovery[T any] struct {
 	unproven      bool                    // the cloud's answer contradicted highest; the name cannot be used again
 }
 
-// foundMessage describes a message that a read-back found.
-type foundMessage struct {
+// FoundMessage describes a message that a read-back found.
+type FoundMessage struct {
 	fingerprint Fingerprint // zero if one of this forwarder's producers sent it
 	reordered   bool        // stored after a message with a higher index
 	repeated    bool        // it may have been stored more than once
@@ -113,18 +113,18 @@ func (r *Recovery[T]) needsReadBack(expired bool) bool {
 
 // OnReadBack applies the result of a read-back. If it is not conclusive, messages that were not found
 // may be in the cloud too. Nothing is sent until the plan has recorded the result.
-func (r *Recovery[T]) OnReadBack(found map[uint64]foundMessage, conclusive bool) {
+func (r *Recovery[T]) OnReadBack(found map[uint64]FoundMessage, conclusive bool) {
 	end := r.storedEnd()
 	if r.p.Plan.foundBelow == 0 {
 		r.p.Plan.doubtEpoch = r.p.Plan.Epoch
 	}
 	if r.foundMessages == nil {
-		r.foundMessages = make(map[uint64]foundMessage, len(found))
+		r.foundMessages = make(map[uint64]FoundMessage, len(found))
 	}
-	for i, s := range found {
-		s.repeated = i < r.p.Plan.uncertainBelow
-		r.foundMessages[i] = s
-		if s.fingerprint == (Fingerprint{}) {
+	for i, m := range found {
+		m.repeated = i < r.p.Plan.uncertainBelow
+		r.foundMessages[i] = m
+		if m.fingerprint == (Fingerprint{}) {
 			r.StoredBelow = max(r.StoredBelow, i+1)
 		}
 	}
@@ -197,19 +197,19 @@ func (r *Recovery[T]) SetIncarnation(incarnation string, restored bool, end uint
 // Fingerprint distinguishes different messages that have the same index.
 type Fingerprint struct {
 	Sum       uint32 // of key and payload
-	EventTime int64  // ms since 1970
+	EventTime int64  // Unix milliseconds
 }
 
 // eventTimeTolerance is how far two event times of one message may differ, in ms. An event time that is
 // derived from the arrival time changes when the clock is corrected.
 const eventTimeTolerance = 2000
 
-func (t Fingerprint) matches(other Fingerprint) bool {
-	delta := t.EventTime - other.EventTime
-	return t.Sum == other.Sum && delta <= eventTimeTolerance && delta >= -eventTimeTolerance
+func (f Fingerprint) matches(other Fingerprint) bool {
+	delta := f.EventTime - other.EventTime
+	return f.Sum == other.Sum && delta <= eventTimeTolerance && delta >= -eventTimeTolerance
 }
 
-// returns the fingerprint of a message with the given event time, in ms since 1970.
+// NewFingerprint returns the fingerprint of a message with the given event time, in Unix milliseconds.
 func NewFingerprint(key string, payload []byte, event int64) Fingerprint {
 	table := castagnoli()
 	return Fingerprint{crc32.Update(crc32.Checksum([]byte(key), table), table, payload), event}
@@ -220,8 +220,8 @@ func (r *Recovery[T]) InCloud(it *Item[T]) bool {
 	if it.Found { // skipped under an earlier producer, after an unconfirmed send
 		return true
 	}
-	s, ok := r.foundMessages[it.First]
-	return ok && !it.Undecoded && (s.fingerprint == Fingerprint{} || s.fingerprint.matches(r.p.Fingerprint(it)))
+	m, ok := r.foundMessages[it.First]
+	return ok && !it.Undecoded && (m.fingerprint == Fingerprint{} || m.fingerprint.matches(r.p.Fingerprint(it)))
 }
 
 // skipFound skips the next messages that are already in the cloud, and reports whether there were any.
@@ -233,8 +233,8 @@ func (r *Recovery[T]) skipFound() (skipped bool) {
 		}
 		skipped = true
 		if !it.Found {
-			s := r.foundMessages[it.First]
-			it.Found, it.Reordered, it.Repeated = true, s.reordered, s.repeated
+			m := r.foundMessages[it.First]
+			it.Found, it.Reordered, it.Repeated = true, m.reordered, m.repeated
 			delete(r.foundMessages, it.First)
 		}
 		r.p.Window.send(1)

@@ -98,11 +98,11 @@ func (p *Planner[T]) OnSaveFailed() {
 	}
 }
 
-// receiptOutcome is the meaning of a receipt.
-type receiptOutcome int
+// ReceiptOutcome is the meaning of a receipt.
+type ReceiptOutcome int
 
 const (
-	ReceiptStored     receiptOutcome = iota // the cloud has stored the message
+	ReceiptStored     ReceiptOutcome = iota // the cloud has stored the message
 	ReceiptDuplicate                        // an earlier attempt had stored it
 	ReceiptConflict                         // duplicate receipt for a message that was never sent
 	ReceiptUnproven                         // duplicate receipt that a later send may have caused
@@ -111,7 +111,7 @@ const (
 
 // OnReceipt applies the receipt of a message: its position in the cloud, or {-1, -1} for a
 // duplicate. After ReceiptConflict and ReceiptUnproven the caller must close the producer.
-func (p *Planner[T]) OnReceipt(index uint64, at MessageID) receiptOutcome {
+func (p *Planner[T]) OnReceipt(index uint64, at MessageID) ReceiptOutcome {
 	it, dup := p.Window.At(index), at == duplicateReceipt
 	switch {
 	case it == nil || it.acked:

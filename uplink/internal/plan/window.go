@@ -34,7 +34,7 @@ type Window[T any] struct {
 	SentBytes  int // size of items[head:sent]
 }
 
-// appends a copy of it.
+// Add appends a copy of the item.
 func (w *Window[T]) Add(it *Item[T]) {
 	if len(w.items) == cap(w.items) {
 		w.grow()

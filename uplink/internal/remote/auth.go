@@ -39,9 +39,9 @@ type CredentialInfo struct {
 // secrets used to obtain them.
 const maxSecrets = 4
 
-func newAuthProvider(o *Config) *authProvider {
-	g := &authProvider{Provider: pulsarauth.NewAuthDisabled(), cfg: o}
-	g.oauth2 = &oauth2Source{cfg: o, auth: g}
+func newAuthProvider(cfg *Config) *authProvider {
+	g := &authProvider{Provider: pulsarauth.NewAuthDisabled(), cfg: cfg}
+	g.oauth2 = &oauth2Source{cfg: cfg, auth: g}
 	return g
 }
 
@@ -114,10 +114,10 @@ func (ap *authProvider) certificate(*tls.CertificateRequestInfo) (*tls.Certifica
 	return cert, nil
 }
 
-func (ap *authProvider) setInfo(p CredentialInfo) {
+func (ap *authProvider) setInfo(info CredentialInfo) {
 	ap.mu.Lock()
 	defer ap.mu.Unlock()
-	ap.info = p
+	ap.info = info
 }
 
 func (ap *authProvider) currentInfo() CredentialInfo {
@@ -129,16 +129,16 @@ func (ap *authProvider) currentInfo() CredentialInfo {
 // validityHint returns a suffix for an authentication error that compares the credential's validity
 // period with the local time. It helps to diagnose a wrong clock on either side.
 func (ap *authProvider) validityHint() string {
-	p, now := ap.currentInfo(), ap.cfg.Clock()
-	switch text := listener.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, now); {
-	case p.Description == "":
+	info, now := ap.currentInfo(), ap.cfg.Clock()
+	switch text := listener.ExplainValidity(info.Description, info.NotBefore, info.NotAfter, now); {
+	case info.Description == "":
 		return ""
 	case text != "":
 		return ": " + text
-	case p.NotAfter.IsZero():
-		return fmt.Sprintf(": %s does not expire, and the local time is %s", p.Description, listener.FormatTime(now))
+	case info.NotAfter.IsZero():
+		return fmt.Sprintf(": %s does not expire, and the local time is %s", info.Description, listener.FormatTime(now))
 	}
-	return fmt.Sprintf(": %s is valid until %s, and the local time is %s", p.Description, listener.FormatTime(p.NotAfter), listener.FormatTime(now))
+	return fmt.Sprintf(": %s is valid until %s, and the local time is %s", info.Description, listener.FormatTime(info.NotAfter), listener.FormatTime(now))
 }
 
 func (ap *authProvider) addSecret(secret string) {
@@ -220,27 +220,27 @@ func describeTLSError(err error, clientHint string, now time.Time) string {
 
 // inspectJWT returns the subject and validity period of token if it is a JWT. It does not verify
 // the signature.
-func inspectJWT(token string) (p CredentialInfo) {
+func inspectJWT(token string) (info CredentialInfo) {
 	parts := strings.Split(token, ".")
 	if len(parts) != 3 {
-		return p
+		return info
 	}
 	var claims struct {
 		Subject string  `json:"sub"`
-		Issued  float64 `json:"iat"` // s since 1970
+		Issued  float64 `json:"iat"` // Unix seconds
 		From    float64 `json:"nbf"`
 		Until   float64 `json:"exp"`
 	}
 	data, err := base64.RawURLEncoding.DecodeString(parts[1])
 	if err != nil || json.Unmarshal(data, &claims) != nil {
-		return p
+		return info
 	}
-	p.Description = "the token for " + claims.Subject
+	info.Description = "the token for " + claims.Subject
 	if from := max(claims.From, claims.Issued); from > 0 {
-		p.NotBefore = time.Unix(int64(from), 0)
+		info.NotBefore = time.Unix(int64(from), 0)
 	}
 	if claims.Until > 0 {
-		p.NotAfter = time.Unix(int64(claims.Until), 0)
+		info.NotAfter = time.Unix(int64(claims.Until), 0)
 	}
-	return p
+	return info
 }

@@ -35,17 +35,17 @@ func TestSecretsAreRedacted(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })
 			var output bytes.Buffer
-			o := testConfig(cloud)
-			o.Auth, o.Logger = auth, slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelDebug}))
+			cfg := testConfig(cloud)
+			cfg.Auth, cfg.Logger = auth, slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelDebug}))
 			wg := new(sync.WaitGroup)
-			l := NewPool(o, wg)
-			_, err := l.acquire()
+			pool := NewPool(cfg, wg)
+			_, err := pool.acquire()
 			if err == nil {
 				t.Fatal("acquire succeeded, want an authentication error")
 			}
 			fmt.Fprintln(&output, err)
-			l.needsPreflight.Store(false) // let the official client see the error
-			c, err := l.acquire()
+			pool.needsPreflight.Store(false) // let the official client see the error
+			c, err := pool.acquire()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -54,16 +54,16 @@ func TestSecretsAreRedacted(t *testing.T) {
 			if !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("error = %v, want context.DeadlineExceeded", err)
 			}
-			reason, denied := l.Describe(err, began)
+			reason, denied := pool.Describe(err, began)
 			c.release()
-			l.Disconnect()
+			pool.Disconnect()
 			wg.Wait()
 			fmt.Fprintln(&output, reason, denied)
 			text := output.String()
 			if n := strings.Count(text, "no authentication by ***, that is ***"); n < 3 || !denied {
 				t.Errorf("%d redacted messages, denied = %t; want at least 3, true", n, denied)
 			}
-			for _, planted := range append(l.auth.secrets, secret) {
+			for _, planted := range append(pool.auth.secrets, secret) {
 				if strings.Contains(text, planted) {
 					t.Errorf("secret %q appears in\n%s", planted, text)
 				}

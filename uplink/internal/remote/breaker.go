@@ -40,11 +40,11 @@ type CircuitBreaker struct {
 	bootWindowEnd time.Time     // no early retries before this time; see bootWindow
 }
 
-func newCircuitBreaker(o *Config) *CircuitBreaker {
+func newCircuitBreaker(cfg *Config) *CircuitBreaker {
 	return &CircuitBreaker{
-		maxBackoff: o.BackoffMax, maxRefusedBackoff: o.RefusedBackoffMax,
-		backoff: flow.Backoff{Min: o.BackoffMin},
-		limiter: flow.ReconnectLimiter{Limit: o.ReconnectsPerMinute, Window: o.ReconnectWindow},
+		maxBackoff: cfg.BackoffMax, maxRefusedBackoff: cfg.RefusedBackoffMax,
+		backoff: flow.Backoff{Min: cfg.BackoffMin},
+		limiter: flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow},
 		tripped: true, // the first topic probes for all
 		changed: make(chan struct{}),
 		early:   rate.NewLimiter(rate.Every(earlyEvery), earlyBurst),
@@ -235,14 +235,14 @@ func listenRoutes() (*os.File, error) {
 }
 
 // readRouteEvents reads events until ctx is canceled, and then closes the file.
-func readRouteEvents(ctx context.Context, events *os.File, g *CircuitBreaker) {
+func readRouteEvents(ctx context.Context, events *os.File, cb *CircuitBreaker) {
 	defer events.Close()
 	defer context.AfterFunc(ctx, func() { _ = events.SetReadDeadline(time.Now()) })()
 	for b := make([]byte, routeHeaderSize); ; { // longer messages are truncated
 		n, err := events.Read(b)
 		switch {
 		case errors.Is(err, unix.ENOBUFS) || isNewExternalRoute(b[:max(n, 0)]): // a dropped event may have been a new route
-			g.onNewRoute(time.Now())
+			cb.onNewRoute(time.Now())
 		case err != nil:
 			return
 		}

@@ -17,7 +17,7 @@ func testBreaker() *CircuitBreaker { return newCircuitBreaker(new(testConfig("pu
 // During an outage, five topics together make about ten attempts a minute at most.
 func TestBreakerLimitsAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := testBreaker()
+		cb := testBreaker()
 		attempts := 0
 		var mu sync.Mutex
 		var wg sync.WaitGroup
@@ -25,7 +25,7 @@ func TestBreakerLimitsAttempts(t *testing.T) {
 		for range 5 {
 			wg.Go(func() {
 				for time.Now().Before(end) {
-					ok, delay, changed := g.Allow(time.Now())
+					ok, delay, changed := cb.Allow(time.Now())
 					if !ok {
 						select {
 						case <-changed:
@@ -38,7 +38,7 @@ func TestBreakerLimitsAttempts(t *testing.T) {
 					mu.Unlock()
 					began := time.Now()
 					time.Sleep(20 * time.Millisecond) // the duration of the attempt
-					g.OnFailure(time.Now(), began, false, "gone")
+					cb.OnFailure(time.Now(), began, false, "gone")
 				}
 			})
 		}
@@ -51,31 +51,31 @@ func TestBreakerLimitsAttempts(t *testing.T) {
 
 func TestBreakerResetsOnReceipt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := testBreaker()
+		cb := testBreaker()
 		begin := time.Now()
 		for range 8 {
-			g.OnFailure(time.Now(), time.Now(), false, "gone")
+			cb.OnFailure(time.Now(), time.Now(), false, "gone")
 			time.Sleep(time.Minute)
 		}
-		if ok, _, _ := g.Allow(time.Now()); !ok {
+		if ok, _, _ := cb.Allow(time.Now()); !ok {
 			t.Fatal("the first attempt was not allowed")
 		}
-		if ok, _, changed := g.Allow(time.Now()); ok {
+		if ok, _, changed := cb.Allow(time.Now()); ok {
 			t.Fatal("a concurrent attempt was allowed")
 		} else {
-			g.OnReceipt(time.Now())
+			cb.OnReceipt(time.Now())
 			<-changed
 		}
 		for range 3 {
-			if ok, _, _ := g.Allow(time.Now()); !ok {
+			if ok, _, _ := cb.Allow(time.Now()); !ok {
 				t.Fatal("the breaker is still tripped after a receipt")
 			}
 		}
 		// A late report about the old connection is ignored.
-		g.OnFailure(time.Now(), time.Now(), false, "gone again")
-		_, _, until := g.State()
-		g.OnFailure(time.Now(), begin, false, "old")
-		if reason, _, now := g.State(); now != until || reason != "gone again" {
+		cb.OnFailure(time.Now(), time.Now(), false, "gone again")
+		_, _, until := cb.State()
+		cb.OnFailure(time.Now(), begin, false, "old")
+		if reason, _, now := cb.State(); now != until || reason != "gone again" {
 			t.Errorf("%v, %s", now.Sub(until), reason)
 		}
 		if d := time.Until(until); d > time.Second {
@@ -86,9 +86,9 @@ func TestBreakerResetsOnReceipt(t *testing.T) {
 
 // The topic that had the last receipt must still be able to detect a stalled connection.
 func TestNoReceiptSinceLastReceipt(t *testing.T) {
-	g, now := testBreaker(), time.Now()
-	g.OnReceipt(now)
-	if !g.NoReceiptSince(now) || g.NoReceiptSince(now.Add(-time.Second)) {
+	cb, now := testBreaker(), time.Now()
+	cb.OnReceipt(now)
+	if !cb.NoReceiptSince(now) || cb.NoReceiptSince(now.Add(-time.Second)) {
 		t.Error("NoReceiptSince must count only receipts strictly after t")
 	}
 }
@@ -96,15 +96,15 @@ func TestNoReceiptSinceLastReceipt(t *testing.T) {
 // The cloud accepts connections and then closes them.
 func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := testBreaker()
+		cb := testBreaker()
 		longest := time.Duration(0)
 		for range 60 {
 			now := time.Now()
-			g.OnFailure(now, now, false, "closed")
-			_, _, until := g.State()
+			cb.OnFailure(now, now, false, "closed")
+			_, _, until := cb.State()
 			longest = max(longest, until.Sub(now))
 			time.Sleep(until.Sub(now))
-			g.OnConnected()
+			cb.OnConnected()
 			time.Sleep(time.Millisecond)
 		}
 		if longest < 4*time.Second {
@@ -117,19 +117,19 @@ func TestBackoffStaysLongWithoutReceipt(t *testing.T) {
 // backoff after it started. The rate stays bounded.
 func TestAttemptDurationCountsTowardBackoff(t *testing.T) {
 	for _, wait := range []time.Duration{0, 3 * time.Second, 5 * time.Second, 10 * time.Second} {
-		g, now, attempts := testBreaker(), time.Now(), 0
+		cb, now, attempts := testBreaker(), time.Now(), 0
 		for end := now.Add(time.Hour); now.Before(end); attempts++ {
-			if ok, _, _ := g.Allow(now); !ok {
+			if ok, _, _ := cb.Allow(now); !ok {
 				t.Fatalf("attempts of %v: not allowed after the backoff", wait)
 			}
-			if wait > g.maxBackoff && attempts%2 == 1 {
-				g.OnInconclusive() // a starting cloud answers another topic with an error
+			if wait > cb.maxBackoff && attempts%2 == 1 {
+				cb.OnInconclusive() // a starting cloud answers another topic with an error
 			}
-			g.onUnreachable(now.Add(wait), now, "silent")
-			if apart := g.until.Sub(now); apart > max(wait+time.Second, g.maxBackoff) {
+			cb.onUnreachable(now.Add(wait), now, "silent")
+			if apart := cb.until.Sub(now); apart > max(wait+time.Second, cb.maxBackoff) {
 				t.Fatalf("attempts of %v start %v apart", wait, apart)
 			}
-			now = g.until
+			now = cb.until
 		}
 		if attempts > 12*60 {
 			t.Errorf("%d attempts of %v in an hour, want at most 720", attempts, wait)
@@ -139,11 +139,11 @@ func TestAttemptDurationCountsTowardBackoff(t *testing.T) {
 
 // trippedBreaker returns a breaker whose next attempt is due in an hour.
 func trippedBreaker(now time.Time) *CircuitBreaker {
-	g := testBreaker()
-	g.Allow(now)
-	g.onUnreachable(now, now, "no route")
-	g.until = now.Add(time.Hour)
-	return g
+	cb := testBreaker()
+	cb.Allow(now)
+	cb.onUnreachable(now, now, "no route")
+	cb.until = now.Add(time.Hour)
+	return cb
 }
 
 func listenRoutesIn(i *netnstest.Namespace) (events *os.File) {
@@ -183,19 +183,19 @@ func TestIsNewExternalRoute(t *testing.T) {
 }
 
 func TestNewRouteWakesBreaker(t *testing.T) {
-	ns, g := netnstest.New(t), trippedBreaker(time.Now())
+	ns, cb := netnstest.New(t), trippedBreaker(time.Now())
 	ctx, stop := context.WithCancel(t.Context())
 	events, ended := listenRoutesIn(ns), make(chan struct{})
-	go func() { defer close(ended); readRouteEvents(ctx, events, g) }()
+	go func() { defer close(ended); readRouteEvents(ctx, events, cb) }()
 	defer func() { stop(); <-ended }()
-	_, _, changed := g.Allow(time.Now())
+	_, _, changed := cb.Allow(time.Now())
 	ns.IP("route add default dev lo")
 	select {
 	case <-changed:
 	case <-time.After(20 * time.Second):
 		t.Fatal("the new route did not wake the waiter")
 	}
-	if ok, delay, _ := g.Allow(time.Now().Add(2 * earlyDelay)); !ok {
+	if ok, delay, _ := cb.Allow(time.Now().Add(2 * earlyDelay)); !ok {
 		t.Errorf("the next attempt is due in %v, want now", delay)
 	}
 }
@@ -209,26 +209,26 @@ func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 	}{
 		"during backoff": {want: true},
 		"during a failing attempt": {
-			before: func(g *CircuitBreaker) { g.RetryNow(); g.Allow(now) },
-			after:  func(g *CircuitBreaker) { g.onUnreachable(now, now, "silent") }, want: true,
+			before: func(cb *CircuitBreaker) { cb.RetryNow(); cb.Allow(now) },
+			after:  func(cb *CircuitBreaker) { cb.onUnreachable(now, now, "silent") }, want: true,
 		},
 		"just before an attempt that is too early for the route": {
-			after: func(g *CircuitBreaker) { g.RetryNow(); g.Allow(now); g.onUnreachable(now, now, "no name server") }, want: true,
+			after: func(cb *CircuitBreaker) { cb.RetryNow(); cb.Allow(now); cb.onUnreachable(now, now, "no name server") }, want: true,
 		},
-		"not after the early retry was used": {after: func(g *CircuitBreaker) { g.Allow(soon); g.onUnreachable(soon, soon, "silent") }},
-		"not with rejected credentials":      {before: func(g *CircuitBreaker) { g.OnFailure(now, now, true, "expired") }},
-		"not just after boot":                {before: func(g *CircuitBreaker) { g.DelayAfterBoot(bootWindow/2, now) }},
+		"not after the early retry was used": {after: func(cb *CircuitBreaker) { cb.Allow(soon); cb.onUnreachable(soon, soon, "silent") }},
+		"not with rejected credentials":      {before: func(cb *CircuitBreaker) { cb.OnFailure(now, now, true, "expired") }},
+		"not just after boot":                {before: func(cb *CircuitBreaker) { cb.DelayAfterBoot(bootWindow/2, now) }},
 	} {
-		g := trippedBreaker(now)
+		cb := trippedBreaker(now)
 		if c.before != nil {
-			c.before(g)
+			c.before(cb)
 		}
-		g.onNewRoute(now)
+		cb.onNewRoute(now)
 		if c.after != nil {
-			c.after(g)
+			c.after(cb)
 		}
-		g.until = now.Add(time.Hour)
-		if ok, _, _ := g.Allow(soon); ok != c.want {
+		cb.until = now.Add(time.Hour)
+		if ok, _, _ := cb.Allow(soon); ok != c.want {
 			t.Errorf("%s: Allow = %v", name, ok)
 		}
 	}
@@ -236,13 +236,13 @@ func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 
 func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 	now := time.Now()
-	g, attempts := trippedBreaker(now), 0
+	cb, attempts := trippedBreaker(now), 0
 	for end := now.Add(5 * time.Minute); now.Before(end); now = now.Add(100 * time.Millisecond) {
-		g.onNewRoute(now)
-		if ok, _, _ := g.Allow(now); ok {
+		cb.onNewRoute(now)
+		if ok, _, _ := cb.Allow(now); ok {
 			attempts++
-			g.onUnreachable(now, now, "no route")
-			g.until = now.Add(time.Hour)
+			cb.onUnreachable(now, now, "no route")
+			cb.until = now.Add(time.Hour)
 		}
 	}
 	if attempts != earlyBurst+4 {

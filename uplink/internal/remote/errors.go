@@ -62,7 +62,7 @@ func unparsableName(err error) bool {
 	return ok
 }
 
-// returns the class of the ServerError with the given name.
+// ClassifyServerError returns the class of the ServerError with the given name.
 func ClassifyServerError(name string) ErrorClass {
 	switch name {
 	case "AuthenticationError":
@@ -89,7 +89,7 @@ func ParseServerError(text string) (name, message string) {
 	return "", ""
 }
 
-// returns the first line of s without surrounding white space.
+// FirstLine returns the first line of s without surrounding white space.
 func FirstLine(s string) string {
 	line, _, _ := strings.Cut(s, "\n")
 	return strings.TrimSpace(line)
@@ -178,12 +178,12 @@ func containsAny(text string, words ...string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
 }
 
-// reports whether text says that the cloud rejected a schema as incompatible or invalid.
+// IsPermanentSchemaError reports whether text says that the cloud rejected a schema as incompatible or invalid.
 func IsPermanentSchemaError(text string) bool {
 	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro")
 }
 
-// reports whether text suggests that registering a schema failed because of the link or the cloud's
+// IsTransientSchemaError reports whether text suggests that registering a schema failed because of the link or the cloud's
 // storage.
 func IsTransientSchemaError(text string) bool {
 	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed", "not ready", "topic not found",

@@ -47,12 +47,12 @@ func (p *Pool) OpenBrokerSet(ctx context.Context) (*BrokerSet, error) {
 // that began at since has failed with err. It covers a host that accepts connections but
 // cannot serve them, and does nothing while other traffic passes.
 func (s *BrokerSet) FailOver(err error, since time.Time) {
-	if l, host := s.pool, s.service.host; Classify(err) == ClassUnreachable && l.Breaker.NoReceiptSince(since) {
-		l.host.CompareAndSwap(int32(host), int32((host+1)%len(l.hosts)))
+	if pool, host := s.pool, s.service.host; Classify(err) == ClassUnreachable && pool.Breaker.NoReceiptSince(since) {
+		pool.host.CompareAndSwap(int32(host), int32((host+1)%len(pool.hosts)))
 	}
 }
 
-// closes all connections.
+// Close closes all connections.
 func (s *BrokerSet) Close() { s.Retain(nil) }
 
 // Retain closes all connections except those in keep.

@@ -113,16 +113,16 @@ type client struct {
 // NewPool returns a pool that has no connection yet. config.URL must be valid. Producers and
 // clients are closed in the background, on goroutines that wg starts.
 func NewPool(config Config, wg runner) *Pool {
-	o := &config
-	l := &Pool{cfg: o, Breaker: newCircuitBreaker(o), auth: newAuthProvider(o), compressor: newSharedCompressor(), wg: wg}
-	l.hosts, _ = Hosts(o.URL) // callers have validated the URL
-	if o.DataCap != nil {
-		l.meter = o.DataCap.Meter()
+	cfg := &config
+	pool := &Pool{cfg: cfg, Breaker: newCircuitBreaker(cfg), auth: newAuthProvider(cfg), compressor: newSharedCompressor(), wg: wg}
+	pool.hosts, _ = Hosts(cfg.URL) // callers have validated the URL
+	if cfg.DataCap != nil {
+		pool.meter = cfg.DataCap.Meter()
 	}
-	l.needsPreflight.Store(true)
-	l.log = newLogDeduper(o.Logger, l.onClientLog, l.auth.redact)
-	l.log.onConnected = l.onConnected
-	return l
+	pool.needsPreflight.Store(true)
+	pool.log = newLogDeduper(cfg.Logger, pool.onClientLog, pool.auth.redact)
+	pool.log.onConnected = pool.onConnected
+	return pool
 }
 
 // onConnected polls the meter for each new connection, so that a short-lived one is counted.

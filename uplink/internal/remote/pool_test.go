@@ -21,9 +21,9 @@ func testConfig(url string) Config {
 }
 
 func TestPoolTakesHintsFromClientLog(t *testing.T) {
-	l := NewPool(testConfig("pulsar://c:1"), new(sync.WaitGroup))
+	pool := NewPool(testConfig("pulsar://c:1"), new(sync.WaitGroup))
 	before := time.Now().Add(-time.Second)
-	if hint, _ := l.HintSince(before); hint != "" {
+	if hint, _ := pool.HintSince(before); hint != "" {
 		t.Errorf("%q", hint)
 	}
 	for _, c := range []struct {
@@ -39,12 +39,12 @@ func TestPoolTakesHintsFromClientLog(t *testing.T) {
 		{"Failed to load auth credentials", credentialError("the credentials", errors.New("no such file")), "the credentials cannot be used: no such file", true},
 		{"Detected stale connection to broker", nil, "the connection stopped responding", false},
 	} {
-		l.onClientLog(c.line, c.cause)
-		if hint, denied := l.HintSince(before); hint != c.hint || denied != c.denied {
+		pool.onClientLog(c.line, c.cause)
+		if hint, denied := pool.HintSince(before); hint != c.hint || denied != c.denied {
 			t.Errorf("%s: %q, %t", c.line, hint, denied)
 		}
 	}
-	if hint, _ := l.HintSince(time.Now().Add(time.Second)); hint != "" {
+	if hint, _ := pool.HintSince(time.Now().Add(time.Second)); hint != "" {
 		t.Errorf("an old hint: %q", hint)
 	}
 }

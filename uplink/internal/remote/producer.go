@@ -80,15 +80,15 @@ func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func
 	if err != nil {
 		return nil, err
 	}
-	s := &Producer{client: c, post: post, OpenedAt: time.Now(), closed: make(chan struct{})}
-	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.connCtx, s.endConn = context.WithCancel(ctx)
+	pr := &Producer{client: c, post: post, OpenedAt: time.Now(), closed: make(chan struct{})}
+	pr.ctx, pr.cancel = context.WithCancel(context.Background())
+	pr.connCtx, pr.endConn = context.WithCancel(ctx)
 	var encryption *pulsar.ProducerEncryptionInfo
 	if opts.Encoding.encryption != "" || opts.Encoding.Precompressed {
-		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &s.crypto}
+		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &pr.crypto}
 	}
-	s.reserve(datacap.ProducerCost)
-	s.inner, err = p.compressor.create(c, pulsar.ProducerOptions{
+	pr.reserve(datacap.ProducerCost)
+	pr.inner, err = p.compressor.create(c, pulsar.ProducerOptions{
 		Topic:                           opts.Topic,
 		Name:                            opts.Name,
 		SendTimeout:                     -1, // flow.Watchdog detects timeouts
@@ -100,44 +100,44 @@ func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func
 		BatchingMaxSize:                 noLimit,
 		BatchingMaxPublishDelay:         never,
 		PartitionsAutoDiscoveryInterval: never,
-		BackOffPolicyFunc:               s.reconnecting,
+		BackOffPolicyFunc:               pr.reconnecting,
 	})
 	if err != nil {
-		s.cancel()
-		s.endConn()
-		s.release(datacap.ProducerCost)
+		pr.cancel()
+		pr.endConn()
+		pr.release(datacap.ProducerCost)
 		c.release()
 		return nil, err
 	}
-	s.release(datacap.ProducerCost - datacap.FrameCost) // the rest covers closing it
-	s.readPrivateFields()
-	c.sendErrors.add(s)
-	return s, nil
+	pr.release(datacap.ProducerCost - datacap.FrameCost) // the rest covers closing it
+	pr.readPrivateFields()
+	c.sendErrors.add(pr)
+	return pr, nil
 }
 
-// readPrivateFields reads two facts that the client has but does not export: the producer's ID, and the
+// readPrivateFields reads two values that the client has but does not export: the producer's ID, and the
 // last_sequence_id of PRODUCER_SUCCESS (its LastSequenceID method ignores that field).
-func (s *Producer) readPrivateFields() {
-	s.LastSequenceID = -1
-	for _, p := range partitionProducers(s.inner) {
+func (pr *Producer) readPrivateFields() {
+	pr.LastSequenceID = -1
+	for _, p := range partitionProducers(pr.inner) {
 		if id := privateField[uint64](p, "producerID"); id != nil {
-			s.producerIDs = append(s.producerIDs, *id)
+			pr.producerIDs = append(pr.producerIDs, *id)
 		}
 		if next := privateField[*uint64](p, "sequenceIDGenerator"); next != nil && *next != nil {
-			s.LastSequenceID = max(int64(**next)-1, -1)
+			pr.LastSequenceID = max(int64(**next)-1, -1)
 		}
 	}
 }
 
 // reserve reserves wire bytes in the meter. release returns them once they are sent or abandoned.
-func (s *Producer) reserve(cost int64) {
-	s.reservedBytes.Add(cost)
-	s.client.pool.meter.Reserve(cost)
+func (pr *Producer) reserve(cost int64) {
+	pr.reservedBytes.Add(cost)
+	pr.client.pool.meter.Reserve(cost)
 }
 
-func (s *Producer) release(cost int64) {
-	if s.reservedBytes.Add(-cost) >= 0 { // otherwise Close has already released them
-		s.client.pool.meter.Release(cost)
+func (pr *Producer) release(cost int64) {
+	if pr.reservedBytes.Add(-cost) >= 0 { // otherwise Close has already released them
+		pr.client.pool.meter.Release(cost)
 	}
 }
 
@@ -158,12 +158,12 @@ func compressionOf(codec Codec) pulsar.CompressionType {
 // reconnecting is called by the client at the start of each reconnect, before it resends anything.
 // It reports the disconnect and blocks until the producer is closed, after which the client gives
 // up.
-func (s *Producer) reconnecting() backoff.Policy {
-	s.lost.Store(true)
-	s.client.pool.needsPreflight.Store(true)
-	s.endConn()
-	s.post(Result{Producer: s, Disconnected: true})
-	<-s.closed
+func (pr *Producer) reconnecting() backoff.Policy {
+	pr.lost.Store(true)
+	pr.client.pool.needsPreflight.Store(true)
+	pr.endConn()
+	pr.post(Result{Producer: pr, Disconnected: true})
+	<-pr.closed
 	return &backoff.DefaultBackoff{}
 }
 
@@ -172,8 +172,8 @@ func (s *Producer) reconnecting() backoff.Policy {
 func Unbatched() time.Time { return time.Unix(0, 0) }
 
 // Flush closes the open batch. It does not block, although the client waits for all receipts.
-func (s *Producer) Flush() {
-	s.flushes.Go(func() { _ = s.inner.FlushWithCtx(s.ctx) }) // errors are reported per message
+func (pr *Producer) Flush() {
+	pr.flushes.Go(func() { _ = pr.inner.FlushWithCtx(pr.ctx) }) // errors are reported per message
 }
 
 // ClosingProducer tracks a producer that is being closed, without retaining its memory.
@@ -190,62 +190,62 @@ const closeGrace = 250 * time.Millisecond
 
 // Close closes the producer in the background, because that can block on a dead peer. Send and
 // Flush must not be called afterward. It returns nil if the connection has already ended.
-func (s *Producer) Close() *ClosingProducer {
-	s.cancel()
-	s.endConn()
-	s.client.sendErrors.remove(s)
-	lost := s.lost.Load()
-	s.client.pool.wg.Go(func() {
-		s.flushes.Wait()
+func (pr *Producer) Close() *ClosingProducer {
+	pr.cancel()
+	pr.endConn()
+	pr.client.sendErrors.remove(pr)
+	lost := pr.lost.Load()
+	pr.client.pool.wg.Go(func() {
+		pr.flushes.Wait()
 		if lost {
 			<-time.After(closeGrace)
 		}
-		s.inner.Close()
-		s.client.pool.meter.Release(s.reservedBytes.Swap(0))
-		close(s.closed)
-		s.client.addLeaked(s.bytes.Load())
-		s.client.release()
+		pr.inner.Close()
+		pr.client.pool.meter.Release(pr.reservedBytes.Swap(0))
+		close(pr.closed)
+		pr.client.addLeaked(pr.bytes.Load())
+		pr.client.release()
 	})
 	if lost {
 		return nil
 	}
-	return &ClosingProducer{s.client, s.closed}
+	return &ClosingProducer{pr.client, pr.closed}
 }
 
 // AwaitClose waits up to timeout for the producer to close, because the cloud allows only one
 // producer per name. It returns immediately for a nil receiver or a retired client.
-func (s *ClosingProducer) AwaitClose(timeout time.Duration) {
-	if s == nil || s.client.isRetired() {
+func (p *ClosingProducer) AwaitClose(timeout time.Duration) {
+	if p == nil || p.client.isRetired() {
 		return
 	}
 	t := time.NewTimer(timeout)
 	defer t.Stop()
 	select {
-	case <-s.closed:
+	case <-p.closed:
 	case <-t.C:
 	}
 }
 
 // ConnectionLost reports whether the producer's connection has ended.
-func (s *Producer) ConnectionLost() bool { return s.lost.Load() }
+func (pr *Producer) ConnectionLost() bool { return pr.lost.Load() }
 
 // Disconnected reports whether the connection has ended or its client was retired.
-func (s *Producer) Disconnected() bool { return s.lost.Load() || s.client.isRetired() }
+func (pr *Producer) Disconnected() bool { return pr.lost.Load() || pr.client.isRetired() }
 
 // HasFailed reports whether a send has failed. Nothing more may be sent then.
-func (s *Producer) HasFailed() bool { return s.failed.Load() }
+func (pr *Producer) HasFailed() bool { return pr.failed.Load() }
 
 // SendContext returns a context for sends that ends after timeout, or when the producer is closed.
-func (s *Producer) SendContext(timeout time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(s.ctx, timeout)
+func (pr *Producer) SendContext(timeout time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(pr.ctx, timeout)
 }
 
 // ConnContext returns a context that ends with the producer or its connection.
-func (s *Producer) ConnContext() context.Context { return s.connCtx }
+func (pr *Producer) ConnContext() context.Context { return pr.connCtx }
 
 // Partitions returns the number of partitions that the producer writes to, at least 1.
-func (s *Producer) Partitions() int {
-	if p, ok := s.inner.(interface{ NumPartitions() uint32 }); ok {
+func (pr *Producer) Partitions() int {
+	if p, ok := pr.inner.(interface{ NumPartitions() uint32 }); ok {
 		return int(p.NumPartitions())
 	}
 	return 1
@@ -302,30 +302,30 @@ type pendingSend struct {
 
 // Send hands m to the client. It may wait for the client's memory until ctx ends. index identifies
 // m in the result. size is its bytes, and frames is 0 if it joins an open batch and 1 otherwise.
-func (s *Producer) Send(ctx context.Context, index uint64, size, frames int, m *Message) {
-	p := &pendingSend{sequence: m.SequenceID, producer: s, index: index, size: size, cost: datacap.WireCost(size, frames)}
+func (pr *Producer) Send(ctx context.Context, index uint64, size, frames int, m *Message) {
+	p := &pendingSend{sequence: m.SequenceID, producer: pr, index: index, size: size, cost: datacap.WireCost(size, frames)}
 	p.ProducerMessage = pulsar.ProducerMessage{
 		Payload: m.payload, Key: m.Key, OrderingKey: m.OrderingKey, Properties: m.Properties, SequenceID: &p.sequence,
 		EventTime: m.EventTime, DeliverAt: m.DeliverAt, Schema: m.Schema, ReplicationClusters: m.ReplicationClusters,
 	}
-	s.reserve(p.cost)
-	s.bytes.Add(int64(size))
+	pr.reserve(p.cost)
+	pr.bytes.Add(int64(size))
 	if m.ciphertext != nil {
-		s.crypto.push(m.ciphertext)
+		pr.crypto.push(m.ciphertext)
 	}
-	s.inner.SendAsync(ctx, &p.ProducerMessage, p.onResult)
+	pr.inner.SendAsync(ctx, &p.ProducerMessage, p.onResult)
 }
 
 func (p *pendingSend) onResult(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-	s := p.producer
+	pr := p.producer
 	if err != nil {
-		s.bytes.Add(-int64(p.size))
-		s.release(p.cost)
-		s.failed.Store(true)
-		s.post(Result{Producer: s, Index: p.index, Err: err})
+		pr.bytes.Add(-int64(p.size))
+		pr.release(p.cost)
+		pr.failed.Store(true)
+		pr.post(Result{Producer: pr, Index: p.index, Err: err})
 		return
 	}
-	r := &s.receipt
+	r := &pr.receipt
 	r.bytes, r.cost = r.bytes+int64(p.size), r.cost+p.cost
 	if others := id.BatchSize() - 1; id.BatchIdx() < others && id.BatchIdx() >= 0 {
 		if r.before == nil {
@@ -334,11 +334,11 @@ func (p *pendingSend) onResult(id pulsar.MessageID, _ *pulsar.ProducerMessage, e
 		r.before = append(r.before, p.index)
 		return
 	}
-	e := Result{Producer: s, Index: p.index, Before: r.before, ID: MessageID{id.LedgerID(), id.EntryID()}}
-	s.bytes.Add(-r.bytes)
-	s.release(r.cost)
+	res := Result{Producer: pr, Index: p.index, Before: r.before, ID: MessageID{id.LedgerID(), id.EntryID()}}
+	pr.bytes.Add(-r.bytes)
+	pr.release(r.cost)
 	*r = batchReceipt{}
-	s.post(e)
+	pr.post(res)
 }
 
 // batchReceipt collects the client's per-message callbacks for a batch, so that one Result is

@@ -23,15 +23,15 @@ func TestLostProducersAreClosedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, lost := range []bool{false, true} {
 			wg, p := new(sync.WaitGroup), &closeRecorder{}
-			s := &Producer{client: &client{pool: NewPool(testConfig("pulsar://c:1"), wg), sendErrors: new(sendErrorRouter), refs: 2}, inner: p, closed: make(chan struct{}), cancel: func() {}, endConn: func() {}}
-			s.lost.Store(lost)
+			pr := &Producer{client: &client{pool: NewPool(testConfig("pulsar://c:1"), wg), sendErrors: new(sendErrorRouter), refs: 2}, inner: p, closed: make(chan struct{}), cancel: func() {}, endConn: func() {}}
+			pr.lost.Store(lost)
 			begin := time.Now()
-			left := s.Close()
+			left := pr.Close()
 			left.AwaitClose(time.Hour)
 			if (left == nil) != lost || !time.Now().Equal(begin) {
 				t.Errorf("lost %t: waited %v", lost, time.Since(begin))
 			}
-			<-s.closed
+			<-pr.closed
 			if late := p.at.Sub(begin) >= closeGrace; late != lost {
 				t.Errorf("lost %t: closed after %v", lost, p.at.Sub(begin))
 			}

@@ -170,6 +170,6 @@ func fromProto(id *pulsarpb.MessageIdData) MessageID {
 	return MessageID{int64(id.GetLedgerId()), int64(id.GetEntryId())}
 }
 
-func (p MessageID) compare(other MessageID) int {
-	return cmp.Or(cmp.Compare(p.Ledger, other.Ledger), cmp.Compare(p.Entry, other.Entry))
+func (id MessageID) compare(other MessageID) int {
+	return cmp.Or(cmp.Compare(id.Ledger, other.Ledger), cmp.Compare(id.Entry, other.Entry))
 }

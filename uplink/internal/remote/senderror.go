@@ -55,21 +55,21 @@ const receivedCommand = "Received command: %s -- payload: %v"
 // sendErrorField is the number of BaseCommand.send_error.
 const sendErrorField = protoreflect.FieldNumber(pulsarpb.BaseCommand_SEND_ERROR)
 
-func (r *sendErrorRouter) add(s *Producer) {
+func (r *sendErrorRouter) add(pr *Producer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.producers == nil {
 		r.producers = map[uint64]*Producer{}
 	}
-	for _, id := range s.producerIDs {
-		r.producers[id] = s
+	for _, id := range pr.producerIDs {
+		r.producers[id] = pr
 	}
 }
 
-func (r *sendErrorRouter) remove(s *Producer) {
+func (r *sendErrorRouter) remove(pr *Producer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, id := range s.producerIDs {
+	for _, id := range pr.producerIDs {
 		delete(r.producers, id)
 	}
 }
@@ -91,15 +91,15 @@ func (r *sendErrorRouter) observe(command proto.Message) {
 	}
 	frame := decoded.GetSendError()
 	r.mu.Lock()
-	s := r.producers[frame.GetProducerId()]
+	pr := r.producers[frame.GetProducerId()]
 	r.mu.Unlock()
-	if s == nil {
+	if pr == nil {
 		return
 	}
-	e := &SendError{frame.GetSequenceId(), frame.GetError(), FirstLine(s.client.pool.auth.redact(frame.GetMessage()))}
+	e := &SendError{frame.GetSequenceId(), frame.GetError(), FirstLine(pr.client.pool.auth.redact(frame.GetMessage()))}
 	if e.endsConnection() {
-		s.lost.Store(true) // see closeGrace
+		pr.lost.Store(true) // see closeGrace
 	}
-	s.failed.Store(true)
-	s.post(Result{Producer: s, Index: e.Sequence, Err: e})
+	pr.failed.Store(true)
+	pr.post(Result{Producer: pr, Index: e.Sequence, Err: e})
 }

@@ -16,11 +16,11 @@ type ID struct{ Lane, Partition int }
 
 // Suffix returns the suffix of the shard's subscription and producer names. It is empty for the
 // first shard.
-func (s ID) Suffix() string {
-	if s == (ID{}) {
+func (id ID) Suffix() string {
+	if id == (ID{}) {
 		return ""
 	}
-	return "/" + strconv.Itoa(s.Lane) + "." + strconv.Itoa(s.Partition)
+	return "/" + strconv.Itoa(id.Lane) + "." + strconv.Itoa(id.Partition)
 }
 
 // Range assigns the message indexes from From up to the next range to a lane.
@@ -60,23 +60,23 @@ func (l Layout) at(index uint64) *Range {
 	return nil
 }
 
-// Owns reports whether a message belongs to shard s. The partition follows from the ordering key,
+// Owns reports whether a message belongs to shard id. The partition follows from the ordering key,
 // or else the key, or else the index.
-func (l Layout) Owns(s ID, index uint64, ordering, key []byte) bool {
+func (l Layout) Owns(id ID, index uint64, ordering, key []byte) bool {
 	r := l.at(index)
-	if r == nil || r.Lane != s.Lane {
+	if r == nil || r.Lane != id.Lane {
 		return false
 	}
 	n := uint64(r.Width())
 	switch {
 	case n == 1:
-		return s.Partition == 0
+		return id.Partition == 0
 	case len(ordering) > 0:
 		key = ordering
 	case len(key) == 0:
-		return index%n == uint64(s.Partition)
+		return index%n == uint64(id.Partition)
 	}
-	return uint64(KeyHash(key))%n == uint64(s.Partition)
+	return uint64(KeyHash(key))%n == uint64(id.Partition)
 }
 
 // KeyHash is the hash with which the official clients choose a partition by default, so a key maps
@@ -100,11 +100,11 @@ func (l Layout) end(i int) uint64 {
 // Last returns the range for new messages.
 func (l Layout) Last() Range { return l[len(l)-1] }
 
-// Count estimates how many messages in [from, to) belong to shard s.
-func (l Layout) Count(s ID, from, to uint64) (n uint64) {
+// Count estimates how many messages in [from, to) belong to shard id.
+func (l Layout) Count(id ID, from, to uint64) (n uint64) {
 	for i := range l {
 		a, b := max(from, l[i].From), min(to, l.end(i))
-		if l[i].Lane == s.Lane && s.Partition < l[i].Width() && a < b {
+		if l[i].Lane == id.Lane && id.Partition < l[i].Width() && a < b {
 			n += (b - a) / uint64(l[i].Width())
 		}
 	}
@@ -130,10 +130,10 @@ func (l Layout) repartition(partitions int, next func(lane int) uint64) (divided
 	return divided
 }
 
-// Uses reports whether shard s has a part in any range.
-func (l Layout) Uses(s ID) bool {
+// Uses reports whether shard id has a part in any range.
+func (l Layout) Uses(id ID) bool {
 	for i := range l {
-		if l[i].Lane == s.Lane && s.Partition < l[i].Width() {
+		if l[i].Lane == id.Lane && id.Partition < l[i].Width() {
 			return true
 		}
 	}
@@ -160,7 +160,7 @@ type Assignment struct {
 	stored         bool // the store has a value for it
 }
 
-// returns an assignment with a single shard.
+// NewAssignment returns an assignment with a single shard.
 func NewAssignment(target string) *Assignment {
 	return &Assignment{target: target, layout: Layout{{}}, committed: map[ID]uint64{}}
 }
@@ -258,7 +258,7 @@ func (a *Assignment) TryLock() bool {
 	return true
 }
 
-// ends a change that TryLock started.
+// Unlock ends a change that TryLock started.
 func (a *Assignment) Unlock() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -335,19 +335,19 @@ func (a *Assignment) FreeLane(taken map[int]bool) int {
 func (a *Assignment) Encode() []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	w := a.layout
+	l := a.layout
 	if a.staged != nil {
-		w = a.staged
+		l = a.staged
 	}
-	return encodeAssignment(a.incarnation, a.partitionCount, a.target, w)
+	return encodeAssignment(a.incarnation, a.partitionCount, a.target, l)
 }
 
-func encodeAssignment(incarnation string, count int, target string, w Layout) []byte {
+func encodeAssignment(incarnation string, count int, target string, l Layout) []byte {
 	if strings.ContainsFunc(target, unicode.IsSpace) {
 		target = strconv.Quote(target)
 	}
 	b := fmt.Appendf(nil, "1 %s %d %s\n", incarnation, count, target)
-	for _, r := range w {
+	for _, r := range l {
 		b = fmt.Appendf(b, "%d %d %d\n", r.From, r.Lane, r.Partitions)
 	}
 	return b
@@ -363,16 +363,16 @@ func Decode(b []byte) (*Assignment, error) {
 	if target, err := strconv.Unquote(words[3]); err == nil && strings.ContainsFunc(target, unicode.IsSpace) {
 		words[3] = target
 	}
-	s := NewAssignment(words[3])
-	s.incarnation, s.stored, s.layout = words[1], true, nil
+	a := NewAssignment(words[3])
+	a.incarnation, a.stored, a.layout = words[1], true, nil
 	var err error
-	if s.partitionCount, err = parseBounded(words[2], math.MaxInt32); err != nil {
+	if a.partitionCount, err = parseBounded(words[2], math.MaxInt32); err != nil {
 		return nil, err
 	}
 	for line := range strings.Lines(rest) {
 		var r Range
 		words := strings.Fields(line)
-		if len(words) != 3 || len(s.layout) == MaxRanges {
+		if len(words) != 3 || len(a.layout) == MaxRanges {
 			return nil, fmt.Errorf("malformed: %q", line)
 		}
 		if r.From, err = strconv.ParseUint(words[0], 10, 62); err != nil {
@@ -384,15 +384,15 @@ func Decode(b []byte) (*Assignment, error) {
 		if r.Partitions, err = parseBounded(words[2], MaxPartitions); err != nil {
 			return nil, err
 		}
-		if n := len(s.layout); n > 0 && s.layout[n-1].From >= r.From {
+		if n := len(a.layout); n > 0 && a.layout[n-1].From >= r.From {
 			return nil, fmt.Errorf("malformed: %q out of order", line)
 		}
-		s.layout = append(s.layout, r)
+		a.layout = append(a.layout, r)
 	}
-	if len(s.layout) == 0 {
+	if len(a.layout) == 0 {
 		return nil, fmt.Errorf("malformed: no ranges")
 	}
-	return s, nil
+	return a, nil
 }
 
 func parseBounded(word string, limit int) (int, error) {
@@ -425,13 +425,13 @@ func (a *Assignment) Width() int {
 	return last.Width()
 }
 
-// FinishRepartition ends repartitioning and installs w, which must be durable. A nil w keeps the
+// FinishRepartition ends repartitioning and installs l, which must be durable. A nil l keeps the
 // current layout.
-func (a *Assignment) FinishRepartition(w Layout) {
+func (a *Assignment) FinishRepartition(l Layout) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if w != nil {
-		a.layout, a.stored = w, true
+	if l != nil {
+		a.layout, a.stored = l, true
 	}
 	a.repartitionTo = 0
 }
@@ -443,19 +443,19 @@ func (a *Assignment) Unsharded() bool {
 	return len(a.layout) == 1 && a.layout[0].Lane == 0 && a.layout[0].Width() == 1 && a.repartitionTo == 0
 }
 
-// reports whether repartitioning has begun and not finished.
+// Repartitioning reports whether repartitioning has begun and not finished.
 func (a *Assignment) Repartitioning() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.repartitionTo > 0
 }
 
-// CountAtLeastOne is like Count, but counts at least one message for each range of s that overlaps
+// CountAtLeastOne is like Count, but counts at least one message for each range of id that overlaps
 // [from, to).
-func (l Layout) CountAtLeastOne(s ID, from, to uint64) (n uint64) {
+func (l Layout) CountAtLeastOne(id ID, from, to uint64) (n uint64) {
 	for i := range l {
 		a, b := max(from, l[i].From), min(to, l.end(i))
-		if l[i].Lane == s.Lane && s.Partition < l[i].Width() && a < b {
+		if l[i].Lane == id.Lane && id.Partition < l[i].Width() && a < b {
 			n += max(1, (b-a)/uint64(l[i].Width()))
 		}
 	}
@@ -485,8 +485,8 @@ func (a *Assignment) BeginRepartition(width int) (first bool) {
 func (a *Assignment) Repartitioned() (Layout, []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	w := a.layout.repartition(a.repartitionTo, func(lane int) uint64 { return a.committed[ID{Lane: lane}] })
-	return w, encodeAssignment(a.incarnation, a.partitionCount, a.target, w)
+	l := a.layout.repartition(a.repartitionTo, func(lane int) uint64 { return a.committed[ID{Lane: lane}] })
+	return l, encodeAssignment(a.incarnation, a.partitionCount, a.target, l)
 }
 
 // Remaining estimates how many of a shard's messages below end are not committed.

@@ -9,31 +9,31 @@ import (
 )
 
 func randomLayout(rng *rand.Rand) Layout {
-	w, from := Layout{}, uint64(0)
+	l, from := Layout{}, uint64(0)
 	for range 1 + rng.IntN(MaxRanges-1) {
-		w = append(w, Range{from, rng.IntN(maxLanes), rng.IntN(5)})
+		l = append(l, Range{from, rng.IntN(maxLanes), rng.IntN(5)})
 		from += 1 + rng.Uint64N(50)
 	}
-	return w
+	return l
 }
 
 func TestEachMessageHasOneShard(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
-		w := randomLayout(rng)
+		l := randomLayout(rng)
 		index := rng.Uint64N(2000)
 		key := []byte(strings.Repeat("k", rng.IntN(3)))
 		ordering := []byte(strings.Repeat("o", rng.IntN(2)))
 		owners := 0
 		for lane := range maxLanes {
 			for k := range MaxPartitions {
-				if w.Owns(ID{lane, k}, index, ordering, key) {
+				if l.Owns(ID{lane, k}, index, ordering, key) {
 					owners++
 				}
 			}
 		}
 		if owners != 1 {
-			t.Fatalf("%d shards own index %d of %v, want 1", owners, index, w)
+			t.Fatalf("%d shards own index %d of %v, want 1", owners, index, l)
 		}
 	}
 	if (Layout{{From: 10}}).Owns(ID{}, 9, nil, nil) {
@@ -52,8 +52,8 @@ func TestKeyHashMatchesOfficialClients(t *testing.T) {
 
 // Repartitioning keeps the lanes and leaves committed messages unchanged.
 func TestRepartition(t *testing.T) {
-	w := Layout{{0, 0, 0}, {100, 1, 0}, {200, 2, 0}}
-	got := w.repartition(3, func(lane int) uint64 { return []uint64{120, 130, 0}[lane] })
+	l := Layout{{0, 0, 0}, {100, 1, 0}, {200, 2, 0}}
+	got := l.repartition(3, func(lane int) uint64 { return []uint64{120, 130, 0}[lane] })
 	if want := (Layout{{0, 0, 0}, {100, 1, 0}, {130, 1, 3}, {200, 2, 3}}); !reflect.DeepEqual(got, want) {
 		t.Errorf("%v", got)
 	}
@@ -62,10 +62,10 @@ func TestRepartition(t *testing.T) {
 func TestAssignmentRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(2, 2))
 	for range 200 {
-		s := NewAssignment("persistent://a/b/c")
-		s.layout, s.partitionCount, s.incarnation = randomLayout(rng), rng.IntN(MaxPartitions+1), "birth"
-		got, err := Decode(s.Encode())
-		if err != nil || !reflect.DeepEqual(got.layout, s.layout) || got.partitionCount != s.partitionCount || got.incarnation != s.incarnation || got.target != s.target {
+		a := NewAssignment("persistent://a/b/c")
+		a.layout, a.partitionCount, a.incarnation = randomLayout(rng), rng.IntN(MaxPartitions+1), "birth"
+		got, err := Decode(a.Encode())
+		if err != nil || !reflect.DeepEqual(got.layout, a.layout) || got.partitionCount != a.partitionCount || got.incarnation != a.incarnation || got.target != a.target {
 			t.Fatalf("%+v, %v", got, err)
 		}
 	}
@@ -74,49 +74,49 @@ func TestAssignmentRoundTrip(t *testing.T) {
 func FuzzAssignment(f *testing.F) {
 	f.Add([]byte("1 birth 3 persistent://a/b/c\n0 0 0\n12 1 3\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		s, err := Decode(b)
+		a, err := Decode(b)
 		if err != nil {
 			return
 		}
-		again, err := Decode(s.Encode())
-		if err != nil || !reflect.DeepEqual(again.layout, s.layout) || !bytes.Equal(again.Encode(), s.Encode()) {
-			t.Fatalf("%v: %v, %v", s.layout, again, err)
+		again, err := Decode(a.Encode())
+		if err != nil || !reflect.DeepEqual(again.layout, a.layout) || !bytes.Equal(again.Encode(), a.Encode()) {
+			t.Fatalf("%v: %v, %v", a.layout, again, err)
 		}
 	})
 }
 
 // A new range starts after all resolved indexes, and staging it prunes the committed ranges.
 func TestStagedRangeFollowsResolvedIndexes(t *testing.T) {
-	s := NewAssignment("t")
-	s.Resolve(41)
-	s.Stage(&Range{Lane: 1}, 40)
-	if _, ok := s.Resolve(42); ok {
+	a := NewAssignment("t")
+	a.Resolve(41)
+	a.Stage(&Range{Lane: 1}, 40)
+	if _, ok := a.Resolve(42); ok {
 		t.Fatal("Resolve succeeded for a range that is not durable")
 	}
-	if w, ok := s.Resolve(41); !ok || !w.Owns(ID{}, 41, nil, nil) {
+	if l, ok := a.Resolve(41); !ok || !l.Owns(ID{}, 41, nil, nil) {
 		t.Fatal("an index that was already resolved is blocked or has changed its shard")
 	}
-	s.ApplyStaged()
-	w, ok := s.Resolve(42)
-	if !ok || w.Owns(ID{}, 42, nil, nil) || !w.Owns(ID{Lane: 1}, 42, nil, nil) || !w.Owns(ID{}, 41, nil, nil) {
-		t.Fatal(w)
+	a.ApplyStaged()
+	l, ok := a.Resolve(42)
+	if !ok || l.Owns(ID{}, 42, nil, nil) || !l.Owns(ID{Lane: 1}, 42, nil, nil) || !l.Owns(ID{}, 41, nil, nil) {
+		t.Fatal(l)
 	}
-	s.Commit(ID{}, 42)
-	s.Stage(&Range{Lane: 2}, 50)
-	s.ApplyStaged()
-	if got := s.Current(); !reflect.DeepEqual(got, Layout{{42, 1, 0}, {50, 2, 0}}) {
+	a.Commit(ID{}, 42)
+	a.Stage(&Range{Lane: 2}, 50)
+	a.ApplyStaged()
+	if got := a.Current(); !reflect.DeepEqual(got, Layout{{42, 1, 0}, {50, 2, 0}}) {
 		t.Error(got)
 	}
-	if lane := s.FreeLane(map[int]bool{0: true, 1: true, 2: true}); lane != 0 {
+	if lane := a.FreeLane(map[int]bool{0: true, 1: true, 2: true}); lane != 0 {
 		t.Error("lane", lane)
 	}
 }
 
 func TestPartitionLayoutKeepsAnyTargetName(t *testing.T) {
 	for _, local := range []string{"two words", "two\nlines", `"quoted"`} {
-		s := NewAssignment("persistent://a/b/" + local)
-		s.incarnation = "birth"
-		if got, err := Decode(s.Encode()); err != nil || got.target != s.target {
+		a := NewAssignment("persistent://a/b/" + local)
+		a.incarnation = "birth"
+		if got, err := Decode(a.Encode()); err != nil || got.target != a.target {
 			t.Errorf("%q: decoded %+v, %v", local, got, err)
 		}
 	}

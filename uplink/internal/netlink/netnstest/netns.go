@@ -19,7 +19,7 @@ type Namespace struct {
 	ns int
 }
 
-// creates a namespace. It skips the test with -short, without root privileges or without the ip
+// New creates a namespace. It skips the test with -short, without root privileges or without the ip
 // command.
 func New(t *testing.T) *Namespace {
 	if testing.Short() || os.Geteuid() != 0 {
@@ -81,7 +81,7 @@ func (n *Namespace) Transferred() (bytes int64) {
 	return bytes
 }
 
-// runs the ip command in the namespace, with space-separated arguments.
+// IP runs the ip command in the namespace, with space-separated arguments.
 func (n *Namespace) IP(args string) {
 	n.t.Helper()
 	n.Do(func() error {
