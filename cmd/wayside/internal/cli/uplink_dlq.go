@@ -139,7 +139,7 @@ func (a *App) dlqRetryCommand() *cobra.Command {
 		Use:     "retry ID... | --all",
 		Short:   "Resend dead letters to their original destination",
 		Long:    "Each message is removed from the dead-letter topic once it has been delivered. A message that is rejected again is kept, and the reason is printed. Messages that were dead-lettered as raw entries (encrypted, chunked or unreadable) cannot be resent. --all stops if the cloud is unreachable.",
-		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
+		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason 'size limit'",
 	}
 	return a.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
 		var errs []error
