@@ -9,6 +9,9 @@ linters:
   settings:
     misspell:
       locale: US
+      ignore-rules: [mosquitto]
+    staticcheck:
+      checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022] # the defaults, without refactoring hints
   exclusions:
     presets: [std-error-handling]
     rules:

@@ -123,7 +123,7 @@ func (s *Server) Serve(ctx context.Context) error {
 		_ = s.http.Close() // stop the other listener too
 	}
 	for range n - 1 {
-		<-done
+		<-done //nolint:errcheck // only the first error is reported
 	}
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil

@@ -64,7 +64,7 @@ func producerDifferences() []difference {
 		{name: "fenced producer is notified", kind: deliberate, scenarios: "access-fencing*",
 			pulsar: ``, wayside: `CLOSE_PRODUCER {producer_id:\d request_id:-1}`,
 			cause: "AbstractTopic removes fenced producers silently, so their next SEND closes the connection; Wayside sends CLOSE_PRODUCER"},
-		{name: "created before the cancellation", kind: deliberate, scenarios: "*-cancelled", rare: true,
+		{name: "created before the cancellation", kind: deliberate, scenarios: "*-canceled", rare: true,
 			pulsar: `SUCCESS {request_id:2}`, wayside: `(PRODUCER_)?SUCCESS {request_id:1.*}; SUCCESS {request_id:2}`,
 			cause: "ServerCnx loads a new topic asynchronously and keeps reading; Wayside may create the producer or consumer before it reads the close"},
 		{name: "epoch of a closed waiting producer", kind: deliberate, scenarios: "access-wait-given-up",

@@ -30,7 +30,7 @@ func producerScenarios() []scenario {
 			a.ack(0, "m0"), a.closeConsumer(0), a.closeProducer(0),
 		}},
 		{name: "producer-empty-name", steps: []step{a.producer(1, "t", `producer_name:""`)}},
-		{name: "producer-cancelled", steps: []step{
+		{name: "producer-canceled", steps: []step{
 			together(a.producer(1, "t", `producer_name:"p"`), a.closeProducer(1)).unanswered(), b.producer(1, "t", `producer_name:"p"`),
 		}},
 		{name: "producer-at-once", steps: []step{

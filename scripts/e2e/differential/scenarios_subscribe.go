@@ -28,7 +28,7 @@ func subscribeScenarios() []scenario {
 		{name: "subscribe-same-id", steps: []step{
 			a.subscribe(1, "t", "s", "Shared", ""), a.subscribe(1, "u", "other", "Exclusive", ""), a.producer(1, "t", ""), a.flow(1, 5), a.publish(1, "m0"),
 		}},
-		{name: "subscribe-cancelled", steps: []step{
+		{name: "subscribe-canceled", steps: []step{
 			together(a.subscribe(1, "t", "s", "Exclusive", ""), a.closeConsumer(1)).unanswered(), b.subscribe(1, "t", "s", "Exclusive", ""),
 		}},
 		{name: "subscribe-at-once", steps: []step{

@@ -23,7 +23,7 @@ func TestPeekAndExamineMessages(t *testing.T) {
 	compressed := admintest.Zlib(t, batch)
 	admintest.Produce(t, topic, "maker", 0,
 		admintest.Entry(t, []byte("plain"), func(m *pulsarpb.MessageMetadata) {
-			m.Properties = []*pulsarpb.KeyValue{admintest.Property("colour", "blau"), admintest.Property("ü", "\U0001F600\n")}
+			m.Properties = []*pulsarpb.KeyValue{admintest.Property("color", "blau"), admintest.Property("ü", "\U0001F600\n")}
 			m.PartitionKey, m.EventTime, m.UncompressedSize = proto.String("k\r\n0"), proto.Uint64(1_600_000_000_000), proto.Uint32(5)
 		}),
 		admintest.Entry(t, compressed, func(m *pulsarpb.MessageMetadata) {
@@ -49,7 +49,7 @@ func TestPeekAndExamineMessages(t *testing.T) {
 		{"/subscription/s/position/1", 200, "plain", map[string]string{
 			"Message-Id": fmt.Sprint(ledger, ":0"), "Publish-Time": "2023-11-14T22:13:20Z", "Event-Time": "2020-09-13T12:26:40Z",
 			"Producer-Name": "maker", "Sequence-Id": "7", "Is-Encrypted": "false", "Txn-Uncommitted": "false",
-			"Partition-Key": "k  0", "Uncompressed-Size": "5", "PROPERTY": `{"colour":"blau","\u00fc":"\ud83d\ude00\n"}`,
+			"Partition-Key": "k  0", "Uncompressed-Size": "5", "PROPERTY": `{"color":"blau","\u00fc":"\ud83d\ude00\n"}`,
 		}},
 		{"/subscription/s/position/2", 200, string(batch), map[string]string{
 			"Message-Id": fmt.Sprint(ledger, ":1"), "Num-Batch-Message": "2", "Batch-Size": fmt.Sprint(10 + len(compressed)), "PROPERTY": `{"n":"0"}`,

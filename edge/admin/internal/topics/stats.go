@@ -319,7 +319,7 @@ func newConsumerStats(c edge.ConsumerStats) consumerStats {
 	if c.Type == edge.KeyShared {
 		v.DrainingHashes = &[]struct{}{}
 		for _, r := range c.Ranges {
-			v.KeyRanges = append(v.KeyRanges, [2]int{int(r.First), int(r.Last)})
+			v.KeyRanges = append(v.KeyRanges, [2]int{r.First, r.Last})
 		}
 	}
 	return v
