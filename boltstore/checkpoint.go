@@ -29,7 +29,7 @@ const (
 	checkpointMemory   = 1 << 20   // bytes of dirty state that force a checkpoint
 	flushBytes         = 512 << 10 // per transaction
 	flushTopics        = 64        // per transaction
-	maxJournalBlocks   = 48 << 10
+	maxJournalBlocks   = 48 << 10  // unflushed blocks that trigger a flush
 	// A flush merges blocks smaller than minUnmergedBlock into blocks of about maxMergedBlock
 	// bytes.
 	maxMergedBlock   = 256 << 10
@@ -188,8 +188,8 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 
 // checkpoint is the state of a checkpoint in progress.
 type checkpoint struct {
-	upTo   uint64
-	topics []*index.Topic
+	upTo   uint64         // LSN of the last record that it covers
+	topics []*index.Topic // not written yet
 }
 
 // onJournalAppend accounts for a record that was appended to the journal.
@@ -211,10 +211,10 @@ func (cp *checkpointer) checkpointStep() error {
 		}
 		cp.dirtyBytes, cp.dirtyMemory = 0, 0
 	}
-	v := cp.running
-	n := min(len(v.topics), checkpointTopics)
-	batch := v.topics[:n]
-	last := n == len(v.topics)
+	running := cp.running
+	n := min(len(running.topics), checkpointTopics)
+	batch := running.topics[:n]
+	last := n == len(running.topics)
 	cp.store.allocator.tryReserve(int64(n) * cursorBytes)
 	err := cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
 		for _, *at = range batch {
@@ -224,22 +224,22 @@ func (cp *checkpointer) checkpointStep() error {
 		}
 		*at = nil
 		if cp.store.table.DirtyQuarantined() != nil {
-			v.upTo = cp.lsn // the next start must replay the later records
+			running.upTo = cp.lsn // the next start must replay the later records
 		}
 		if !last {
 			return nil
 		}
 		cb.changed = true
-		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint, int64(v.upTo))
+		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint, int64(running.upTo))
 	})
 	if err != nil {
 		cp.running = nil
 		cp.dirtyBytes = max(cp.dirtyBytes, 1)
 		return fmt.Errorf("checkpoint: %w", err)
 	}
-	v.topics = v.topics[n:]
+	running.topics = running.topics[n:]
 	if last {
-		cp.lsn, cp.running = v.upTo, nil
+		cp.lsn, cp.running = running.upTo, nil
 		cp.store.committer.payload = nil // so that an idle store does not keep the memory of a burst
 	}
 	return nil

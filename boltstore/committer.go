@@ -20,7 +20,7 @@ import (
 const backgroundStepInterval = 8
 
 // committer takes batches from the queue and makes them durable. Its goroutine is the only one
-// that changes files; the other parts of a Store run in steps between its commits.
+// that changes stored data; the other parts of a Store run in steps between its commits.
 type committer struct {
 	store *Store
 

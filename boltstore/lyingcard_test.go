@@ -60,7 +60,7 @@ type lyingCardStats struct {
 }
 
 // verify checks the directory that a power cut has left, and counts the outcome.
-func (l *lyingCardStats) verify(dir string, model *crashModel) error {
+func (st *lyingCardStats) verify(dir string, model *crashModel) error {
 	s, logged, err := openPromptly(dir)
 	if err != nil {
 		return err
@@ -71,13 +71,13 @@ func (l *lyingCardStats) verify(dir string, model *crashModel) error {
 	if err != nil && (reported == nil || !errors.Is(err, errUnreported)) {
 		return errors.Join(err, reported)
 	}
-	l.Cuts++
-	l.Reported += int(boolToInt(reported != nil))
-	l.WithLoss += int(boolToInt(missing > 0))
-	l.Silent += int(boolToInt(missing > 0 && reported == nil))
+	st.Cuts++
+	st.Reported += int(boolToInt(reported != nil))
+	st.WithLoss += int(boolToInt(missing > 0))
+	st.Silent += int(boolToInt(missing > 0 && reported == nil))
 	if reused := model.checkReuse(s); reused != nil {
-		l.Reused++
-		if notes := s.Stats().RecoveryNotes; len(withoutPermanentNotes(notes)) > 0 && l.reliableIDFile {
+		st.Reused++
+		if notes := s.Stats().RecoveryNotes; len(withoutPermanentNotes(notes)) > 0 && st.reliableIDFile {
 			return fmt.Errorf("%w despite recovery notes %q", reused, notes)
 		}
 	}

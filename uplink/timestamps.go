@@ -20,7 +20,7 @@ func (u *Uplink) blockedReason() string {
 	return ""
 }
 
-// ClockChanged implements edge.Options.OnClock. It retries the connection at once, because
+// ClockChanged is the callback for broker.Options.OnClockStep. It reconnects at once, because
 // certificates and tokens that failed their date check may be valid now. u may be nil.
 func (u *Uplink) ClockChanged() {
 	if u != nil {

@@ -124,7 +124,7 @@ func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(s
 	}
 	switch {
 	case !f.isMapped():
-		return f.Pread(rr, func(t *boltfile.File, tr *vfs.TolerantReader) error { return f.ViewVolume(t, tr, topic, id, fn) })
+		return f.Pread(rr, func(bf *boltfile.File, tr *vfs.TolerantReader) error { return f.ViewVolume(bf, tr, topic, id, fn) })
 	case f.faulted.Load():
 		return f.View(func(tx *bbolt.Tx) error { return f.preadTx(rr, tx, viewPread) })
 	}

@@ -12,7 +12,7 @@ import (
 // than that of any earlier entry of the same partition.
 type sourceID struct {
 	ledger, entry int64
-	publishTime   int64 // the producer's clock, Unix milliseconds; 0 if the entry is unreadable
+	publishTime   int64 // Unix milliseconds on the producer's clock; 0 if the entry is unreadable
 }
 
 func (id sourceID) String() string {

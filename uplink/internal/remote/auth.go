@@ -40,9 +40,9 @@ type CredentialInfo struct {
 const maxSecrets = 4
 
 func newAuthProvider(cfg *Config) *authProvider {
-	g := &authProvider{Provider: pulsarauth.NewAuthDisabled(), cfg: cfg}
-	g.oauth2 = &oauth2Source{cfg: cfg, auth: g}
-	return g
+	ap := &authProvider{Provider: pulsarauth.NewAuthDisabled(), cfg: cfg}
+	ap.oauth2 = &oauth2Source{cfg: cfg, auth: ap}
+	return ap
 }
 
 // connectError is a connection or authentication failure, with a message for the user.
