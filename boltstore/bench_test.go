@@ -73,7 +73,7 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 		now, _ := deviceBytes(b, o.Path)
 		b.ReportMetric(float64(now-written-baseline.written)/float64(b.N*group*size), "device/payload")
 	}
-	b.ReportMetric(float64(median(baselineLatencies).Microseconds()), "limit-µs")
+	b.ReportMetric(float64(median(baselineLatencies).Microseconds()), "baseline-µs")
 }
 
 // median sorts d and returns its median, which is less sensitive to other disk users than the mean.
@@ -149,7 +149,7 @@ type rawDisk struct {
 const rawDiskSize = 16 << 20
 
 func newRawDisk(b *testing.B, size int) *rawDisk {
-	f, err := os.Create(filepath.Join(b.TempDir(), "limit"))
+	f, err := os.Create(filepath.Join(b.TempDir(), "baseline"))
 	if err != nil {
 		b.Fatal(err)
 	}

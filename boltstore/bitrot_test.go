@@ -21,9 +21,9 @@ import (
 	"wayside/edge"
 )
 
-// TestRottenPages corrupts random pages and bits of the main file. The store must open, serve only
+// TestBitRotInPages corrupts random pages and bits of the main file. The store must open, serve only
 // entries that were stored, and not loop.
-func TestRottenPages(t *testing.T) {
+func TestBitRotInPages(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	clean := o.Path
@@ -76,10 +76,10 @@ func corruptRandomPages(r *rand.Rand, b []byte) []byte {
 	return b
 }
 
-// TestRottenWhileOpen corrupts the main file of an open store and reads from it. It does not write:
+// TestBitRotWhileOpen corrupts the main file of an open store and reads from it. It does not write:
 // after a failed commit, bbolt walks the pages where a panic cannot be recovered. The process then
 // exits, and the next start checks the file.
-func TestRottenWhileOpen(t *testing.T) {
+func TestBitRotWhileOpen(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	clean := o.Path

@@ -141,9 +141,9 @@ func (r *reclaimer) bytesToRelocate(pass *gcPass, done int64) (bytes int64) {
 	return bytes
 }
 
-// newOfflinePass starts a pass over the files of a stopped store, up to file number upTo.
+// newOfflinePass starts a pass over the files of a stopped store, up to file number lastFile.
 func (r *reclaimer) newOfflinePass(upTo uint64) *gcPass {
-	pass := &gcPass{live: map[uint64]int64{}, upTo: upTo}
+	pass := &gcPass{live: map[uint64]int64{}, lastFile: upTo}
 	r.startStage(pass)
 	return pass
 }

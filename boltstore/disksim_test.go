@@ -216,7 +216,7 @@ func parseRecording(t *testing.T, dir, log string) *recording {
 		r.parseLine(strings.TrimSuffix(line, "\n"))
 	}
 	if len(r.events) < 100 {
-		t.Skipf("strace recorded only %d calls", len(r.events))
+		t.Fatalf("strace recorded only %d calls, want at least 100", len(r.events))
 	}
 	return r
 }

@@ -160,8 +160,8 @@ func (c *committer) quarantine(t *index.Topic, cause error) {
 	c.store.table.DropJournalRefs(t, len(t.JournalRefs))
 }
 
-// blockedBy fails the store, because it cannot free journal space without dropping data of the
+// failOnQuarantined fails the store, because it cannot free journal space without dropping data of the
 // quarantined topic t.
-func (c *committer) blockedBy(t *index.Topic) error {
+func (c *committer) failOnQuarantined(t *index.Topic) error {
 	return c.failUntilRestart(fmt.Errorf("the journal is full and holds data of a damaged topic; restart the broker to repair it: %w", t.QuarantineErr))
 }

@@ -198,7 +198,7 @@ func TestFullDiskRejectsOnlyAppends(t *testing.T) {
 }
 
 // Writes to an unlinked file must fail, because they would be lost at the next start.
-func TestRemovedFileConfirmsNothing(t *testing.T) {
+func TestWritesFailAfterMainFileIsRemoved(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	o := DefaultOptions()
 	o.Path = dir

@@ -25,13 +25,13 @@ func (cp *checkpointer) flushStep() (bool, error) {
 	oldest := segments[0]
 	if end, ok := cp.store.table.LastLSN[oldest]; ok && end > cp.lsn {
 		if t := cp.store.table.DirtyQuarantined(); t != nil {
-			return false, cp.store.committer.blockedBy(t)
+			return false, cp.store.committer.failOnQuarantined(t)
 		}
 		return true, cp.checkpointStep()
 	}
 	batch := cp.store.table.UnflushedTopics(oldest, flushTopics)
 	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
-		return false, cp.store.committer.blockedBy(batch[i])
+		return false, cp.store.committer.failOnQuarantined(batch[i])
 	}
 	if len(batch) == 0 {
 		if cp.lastFlushTxID == cp.store.committer.lastTxID {
@@ -50,7 +50,7 @@ func (cp *checkpointer) flushStep() (bool, error) {
 }
 
 // flushTopics flushes about flushBytes of the topics' blocks from segments up to and including
-// upTo.
+// lastFile.
 func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
 	var flushes []flush
 	bytes := 0
@@ -251,7 +251,7 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 		return false, nil
 	}
 	if t.QuarantineErr != nil {
-		return false, cp.store.committer.blockedBy(t)
+		return false, cp.store.committer.failOnQuarantined(t)
 	}
 	if id := t.JournalRefs[0].Ledger; id == t.Meta.Open.Info.Ledger {
 		if err := cp.store.reclaimer.forceRoll(t); err != nil {

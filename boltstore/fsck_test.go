@@ -129,7 +129,7 @@ func TestCheckReportsCorruptEntries(t *testing.T) {
 			edit(t, path, func(b []byte) []byte { b[at] ^= 1; return b })
 		}
 		if !hit {
-			continue // the entry is in the journal, which TestCheckMissesNothing covers
+			continue // the entry is in the journal, which TestCheckFindsWhatRecoveryFinds covers
 		}
 		sum, found := checkDir(t, o.Path)
 		if sum.Problems != 1 || !strings.Contains(found[0].String(), "/b, ledger ") || !strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
@@ -140,7 +140,7 @@ func TestCheckReportsCorruptEntries(t *testing.T) {
 
 // If Check finds no problem, recovery finds none either and serves every entry. If recovery repairs
 // something, Check has reported a repairable problem.
-func TestCheckMissesNothing(t *testing.T) {
+func TestCheckFindsWhatRecoveryFinds(t *testing.T) {
 	rounds := scaledRounds(60)
 	if testing.Short() {
 		rounds = min(rounds, 15)

@@ -42,18 +42,18 @@ type gcPass struct {
 	relocation *relocation
 	inPlace    bool // deleting dead blocks from the main file
 	freed      bool
-	upTo       uint64 // last file to consider in a stopped store, 0 in a running one
+	lastFile   uint64 // last file to consider in a stopped store, 0 in a running one
 }
 
 // reclaimer frees the space of deleted ledgers and, when space is short, of acknowledged entries.
 type reclaimer struct {
 	store *Store
 
-	purging  bool
-	pass     *gcPass         // nil if no pass is in progress
-	stuck    map[uint64]bool // volumes that cannot be relocated
-	nextPass time.Time
-	backoff  time.Duration
+	purging       bool
+	pass          *gcPass         // nil if no pass is in progress
+	unrelocatable map[uint64]bool // volumes that cannot be relocated
+	nextPass      time.Time
+	backoff       time.Duration
 }
 
 // spaceIsShort reports whether a garbage collection pass is needed.
@@ -150,7 +150,7 @@ func (r *reclaimer) survey(pass *gcPass, t *index.Topic) error {
 	}
 	live := gcplan.NewLiveSet(states)
 	for _, lm := range append(ledgers, t.Meta.Open) {
-		if (lm.File != r.store.main.Number || pass.upTo > 0) && lm.Info.Entries() > 0 {
+		if (lm.File != r.store.main.Number || pass.lastFile > 0) && lm.Info.Entries() > 0 {
 			pass.live[lm.File] += lm.Info.Bytes * live.LiveEntries(lm.Info) / lm.Info.Entries()
 		}
 	}
@@ -163,7 +163,7 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 	var best *format.VolumeMeta
 	for _, v := range r.store.volumes {
 		f := r.store.table.Files.Get(v.Number)
-		if f == nil || r.stuck[v.Number] || !pass.worthRelocating(v.Number, pass.live[v.Number], f.Size.Load()) {
+		if f == nil || r.unrelocatable[v.Number] || !pass.worthRelocating(v.Number, pass.live[v.Number], f.Size.Load()) {
 			continue
 		}
 		if best == nil || pass.live[v.Number] < pass.live[best.Number] {
@@ -171,7 +171,7 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 		}
 	}
 	r.startStage(pass)
-	online := pass.upTo == 0
+	online := pass.lastFile == 0
 	if best == nil || online && r.store.allocator.space.available()-r.store.allocator.space.reserve < pass.live[best.Number]+pass.live[best.Number]/4 {
 		pass.inPlace = online
 		return
@@ -182,8 +182,8 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 // worthRelocating reports whether relocating a volume with the given live bytes and size frees
 // enough space.
 func (pass *gcPass) worthRelocating(number uint64, live, size int64) bool {
-	if pass.upTo > 0 {
-		return number <= pass.upTo && live+live/8 <= size/8*7
+	if pass.lastFile > 0 {
+		return number <= pass.lastFile && live+live/8 <= size/8*7
 	}
 	return live <= size/2
 }
@@ -231,7 +231,7 @@ func (r *reclaimer) relocateStep(pass *gcPass) (more bool, err error) {
 		if rel.topic == nil {
 			if rel.topic = r.nextTopic(pass); rel.topic == nil {
 				if r.store.volumes[rel.volume] != nil {
-					r.stuck[rel.volume] = true // its ledger count is wrong, so it cannot be deleted
+					r.unrelocatable[rel.volume] = true // its ledger count is wrong, so it cannot be deleted
 				}
 				return false, nil
 			}
@@ -434,7 +434,7 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 				return nil
 			}
 			cb.changed = true
-			return errors.Join(deleteBuckets(ledger, keys), format.AddReclaimed(b, t.Number, lm.Info.Ledger, dead))
+			return errors.Join(deleteKeys(ledger, keys), format.AddReclaimed(b, t.Number, lm.Info.Ledger, dead))
 		})
 	}
 	return false, nil
@@ -458,7 +458,7 @@ func (r *reclaimer) deadBlocks(t *index.Topic, id int64, live *gcplan.LiveSet) (
 	return keys, dead, err
 }
 
-func deleteBuckets(b *bbolt.Bucket, keys [][]byte) error {
+func deleteKeys(b *bbolt.Bucket, keys [][]byte) error {
 	for _, k := range keys {
 		if err := format.DeleteKey(b, k); err != nil {
 			return err

@@ -45,9 +45,7 @@ type ledgerLoss struct {
 	missing []edge.Range  // ascending; the last may cover intact entries too
 }
 
-const (
-	maxLostMetadata = 1000
-)
+const maxLostMetadata = 1000
 
 // addUncounted records that messages may be lost that cannot be counted.
 func (t *lossTable) addUncounted() {
@@ -94,8 +92,8 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 	return l.lost != old
 }
 
-// trimmed frees the audit details of a trimmed ledger. Its loss stays counted.
-func (t *lossTable) trimmed(id ledgerID) {
+// onTrimmed frees the audit details of a trimmed ledger. Its loss stays counted.
+func (t *lossTable) onTrimmed(id ledgerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if l := t.ledgers[id]; l != nil && l.lost == (format.Amount{}) {

@@ -370,7 +370,7 @@ func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
 		}
 	}
 	id := ledgerID{td.topic.Number, lm.Info.Ledger}
-	cb.onCommit = append(cb.onCommit, func() { cb.store.loss.trimmed(id) })
+	cb.onCommit = append(cb.onCommit, func() { cb.store.loss.onTrimmed(id) })
 	if lm.File != cb.store.main.Number {
 		if err := cb.removeFromVolume(lm); err != nil {
 			return err

@@ -124,7 +124,7 @@ func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error
 	if k == nil {
 		return budget - len(keys), true, blocks.DeleteBucket(key)
 	}
-	return 0, false, deleteBuckets(ledger, keys)
+	return 0, false, deleteKeys(ledger, keys)
 }
 
 // dropIfEmpty deletes a volume that has no ledgers. A file that was set aside is closed but kept.

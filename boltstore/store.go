@@ -153,7 +153,7 @@ func newStore(o Options, lock *os.File) *Store {
 		logs: map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
 	}
 	s.committer.store, s.checkpointer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s, s
-	s.reclaimer = reclaimer{store: s, stuck: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff)}
+	s.reclaimer = reclaimer{store: s, unrelocatable: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff)}
 	return s
 }
 

@@ -164,7 +164,7 @@ func TestRefusedMessageIsDeadLettered(t *testing.T) {
 		t.Errorf("the cloud has %q", got)
 	}
 	m := fx.deadLetters(1)[0]
-	if reason := reasonOf(t, &m); reason != "the cloud refused a send with NotAllowedError: by script" {
+	if reason := reasonOf(t, &m); reason != "the cloud refused a send with NotAllowedError: injected error" {
 		t.Errorf("%q", reason)
 	}
 }
@@ -243,7 +243,7 @@ func TestListDeadLetters(t *testing.T) {
 	}
 	m := all.Messages[1]
 	if m.Index != "5" || m.DeadLetterTopic != "persistent://public/default/dead-a" || m.Topic != "persistent://public/default/in-a" ||
-		m.Target != "persistent://public/default/out-a" || m.Reason != "the cloud refused a send with NotAllowedError: by script" || m.Size != 1 || m.NotRetryable != "" || m.Downlink {
+		m.Target != "persistent://public/default/out-a" || m.Reason != "the cloud refused a send with NotAllowedError: injected error" || m.Size != 1 || m.NotRetryable != "" || m.Downlink {
 		t.Errorf("%+v", m)
 	}
 	if s := all.Messages[3]; !strings.Contains(s.Reason, "encrypted batch") || s.NotRetryable != "it is encrypted end to end" || s.Size != 6 {
@@ -287,7 +287,7 @@ func TestRetryDeadLetter(t *testing.T) {
 		target, _, err := fx.up.RetryDeadLetter(fx.context(), "", id)
 		return target, err
 	}
-	if _, err := retry(ids[0]); err == nil || err.Error() != "the cloud refused it with NotAllowedError: by script" {
+	if _, err := retry(ids[0]); err == nil || err.Error() != "the cloud refused it with NotAllowedError: injected error" {
 		t.Errorf("retry while the cloud refuses: %v", err)
 	}
 	if _, err := retry(ids[3]); err == nil || !strings.Contains(err.Error(), "cannot be retried") {

@@ -266,7 +266,7 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 		if code == pulsarpb.ServerError_UnknownError {
 			return fmt.Errorf("hang up")
 		}
-		return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: &code, Message: proto.String("by script")})
+		return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: &code, Message: proto.String("injected error")})
 	}
 	c.peers[c.p].confirm(q.GetProducerId())
 	c.names[q.GetTopic()+name] = c.p
@@ -286,7 +286,7 @@ func (c *fakeConn) read(got *wiretest.Received) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.writeOnly || q.GetDurable() {
-			return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: pulsarpb.ServerError_AuthorizationError.Enum(), Message: proto.String("by script")})
+			return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: pulsarpb.ServerError_AuthorizationError.Enum(), Message: proto.String("injected error")})
 		}
 		if t := c.topics[q.GetTopic()]; t != nil {
 			c.readAt = min(max(int64(q.GetStartMessageId().GetEntryId()), 0), int64(len(t.frames)))
@@ -351,7 +351,7 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 		}
 	case answerRefusal:
 		return c.p.Send(&pulsarpb.CommandSendError{ProducerId: &q.ProducerID, SequenceId: proto.Uint64(uint64(q.SequenceID)),
-			Error: pulsarpb.ServerError_NotAllowedError.Enum(), Message: proto.String("by script")})
+			Error: pulsarpb.ServerError_NotAllowedError.Enum(), Message: proto.String("injected error")})
 	case answerLongDelay:
 		return c.p.Send(&pulsarpb.CommandSendError{ProducerId: &q.ProducerID, SequenceId: proto.Uint64(uint64(q.SequenceID)),
 			Error: pulsarpb.ServerError_NotAllowedError.Enum(), Message: proto.String("Exceeds max allowed delivery delay of 10000 milliseconds")})
@@ -481,7 +481,7 @@ type connCloser struct {
 func (cc *connCloser) confirm(id uint64) {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
-	if raced {
+	if raceEnabled {
 		cc.starting[id] = true
 	}
 }

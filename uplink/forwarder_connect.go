@@ -19,7 +19,7 @@ type sender struct {
 	confirmed        bool // a receipt has arrived since the start or the last failure
 	producer         *remote.Producer
 	previous         *remote.ClosingProducer // the last producer, which may still be closing
-	bloated          bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
+	oversizedBuffer  bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
 	config           producerConfig          // of the producer that is open or being opened
 	opening          bool
 	reconnects       flow.ReconnectLimiter // limits how often producers are replaced
@@ -111,7 +111,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 		pr.Close()
 		return
 	}
-	se.producer, se.lastUsed, se.busySince, se.bloated = pr, now, time.Time{}, false
+	se.producer, se.lastUsed, se.busySince, se.oversizedBuffer = pr, now, time.Time{}, false
 	se.f.slot.beginTurn(now)
 	se.watchdog.Start(now)
 	offline, known := se.f.up.broker.Clock().Since(se.f.planner.Plan.LastContact)
@@ -154,7 +154,7 @@ func (se *sender) openFailed(err error, since, now time.Time) {
 		se.busySince = time.Time{}
 	} else if se.busySince.IsZero() {
 		se.busySince = now
-	} else if now.Sub(se.busySince) > busyPings*se.f.up.opts.KeepAlive {
+	} else if now.Sub(se.busySince) > busyKeepAlives*se.f.up.opts.KeepAlive {
 		se.busySince = time.Time{}
 		se.onNameConflict(now, "another client is connected with this device's producer name")
 		return
@@ -162,9 +162,9 @@ func (se *sender) openFailed(err error, since, now time.Time) {
 	se.f.backOff(now, maxDelay, state, reason)
 }
 
-// busyPings is the number of keepalive intervals after which ProducerBusy cannot be caused by a
+// busyKeepAlives is the number of keepalive intervals after which ProducerBusy cannot be caused by a
 // dead connection of this device. The cloud closes a dead connection after two.
-const busyPings = 6
+const busyKeepAlives = 6
 
 // closeProducer closes the producer. All unconfirmed sends are then in doubt.
 func (se *sender) closeProducer() {
@@ -183,7 +183,7 @@ func (se *sender) closeProducer() {
 
 // fail closes the producer after an error and backs off. An unreachable cloud counts against the
 // circuit breaker only if no topic has had a receipt since the producer was opened.
-func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
+func (se *sender) fail(class remote.ErrorClass, reason string, now time.Time) {
 	if se.producer == nil {
 		return
 	}
@@ -197,10 +197,10 @@ func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
 	}
 	maxDelay := se.f.up.opts.BackoffMax
 	state := api.BackingOff
-	if kind == remote.ClassRefused || kind == remote.ClassCredentials {
+	if class == remote.ClassRefused || class == remote.ClassCredentials {
 		maxDelay, state = se.f.up.opts.RefusedBackoffMax, api.Refused
 	}
-	if kind == remote.ClassUnreachable && se.f.up.pool.Breaker.NoReceiptSince(pr.OpenedAt) {
+	if class == remote.ClassUnreachable && se.f.up.pool.Breaker.NoReceiptSince(pr.OpenedAt) {
 		se.f.up.pool.Breaker.OnFailure(now, pr.OpenedAt, false, reason)
 	}
 	se.f.counters.reconnects.Add(1)
@@ -218,7 +218,7 @@ func (se *sender) postResult(r remote.Result) {
 	se.f.post(event{kind: kind, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{Ledger: r.ID.Ledger, Entry: r.ID.Entry}, err: r.Err})
 }
 
-// checkTimeouts closes the producer if a receipt is overdue, or if the producer is idle or bloated.
+// checkTimeouts closes the producer if a receipt is overdue, or if the producer is idle or holds an oversized buffer.
 func (se *sender) checkTimeouts(now time.Time) {
 	if se.producer == nil {
 		return
@@ -230,7 +230,7 @@ func (se *sender) checkTimeouts(now time.Time) {
 			return
 		}
 	}
-	if se.bloated && se.f.planner.Window.InFlight == 0 {
+	if se.oversizedBuffer && se.f.planner.Window.InFlight == 0 {
 		se.closeProducer()
 		se.f.reporter.setState(api.Idle, "")
 		return
@@ -289,8 +289,8 @@ func (se *sender) noteSuccess() {
 
 // Limits of a read-back.
 const (
-	readWindows         = 4 // limit on bytes of other producers' entries, in send windows
-	readReceipts        = 3 // duration, in receipt timeouts
+	readBackWindows     = 4 // limit on bytes of other producers' entries, in send windows
+	readBackTimeouts    = 3 // duration, in receipt timeouts
 	maxReadBackAttempts = 5 // failed attempts before the result counts as inconclusive
 	maxReadBacks        = 2 // concurrent read-backs; each has a connection and holds one entry
 )
@@ -306,7 +306,7 @@ func (u *Uplink) readBack(ctx context.Context, q *plan.ReadBackQuery) plan.ReadB
 	case <-ctx.Done():
 		return plan.ReadBackResult{Err: ctx.Err()}
 	}
-	ctx, cancel := context.WithTimeout(ctx, readReceipts*u.opts.ReceiptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, readBackTimeouts*u.opts.ReceiptTimeout)
 	defer cancel()
 	s := plan.NewScan(q, u.entries.Open)
 	visit := func(at remote.MessageID, entry []byte) bool {
@@ -319,7 +319,7 @@ func (u *Uplink) readBack(ctx context.Context, q *plan.ReadBackQuery) plan.ReadB
 // no earlier connection can add entries under that name.
 func (se *sender) readBack() {
 	pr, q := se.producer, se.f.planner.Recovery.Query()
-	q.MaxBytes = readWindows * flow.MaxGrowth * se.f.up.opts.WindowBytes
+	q.MaxBytes = readBackWindows * flow.MaxGrowth * se.f.up.opts.WindowBytes
 	if se.f.route.Provenance != ProvenanceNone {
 		q.Incarnation = se.f.incarnation
 	}
@@ -329,27 +329,27 @@ func (se *sender) readBack() {
 }
 
 // onReadBack applies the result of a read-back, or closes the producer to retry it.
-func (se *sender) onReadBack(a *plan.ReadBackResult, now time.Time) {
+func (se *sender) onReadBack(result *plan.ReadBackResult, now time.Time) {
 	if se.producer.ConnectionLost() { // producerLost follows; this does not count as an attempt
 		return
 	}
-	if a.Err != nil {
-		a.Inconclusive = "failed to read the cloud topic: " + se.f.up.pool.Redact(a.Err.Error())
+	if result.Err != nil {
+		result.Inconclusive = "failed to read the cloud topic: " + se.f.up.pool.Redact(result.Err.Error())
 		if se.readBackFailures++; se.readBackFailures < maxReadBackAttempts {
-			se.fail(remote.ClassUnreachable, a.Inconclusive, now)
+			se.fail(remote.ClassUnreachable, result.Inconclusive, now)
 			return
 		}
 	}
 	se.readBackFailures = 0
 	log := se.f.up.opts.Logger.With("topic", se.f.name.String(), "route", se.f.route.Name,
-		"from", se.f.planner.Plan.Next, "to", se.f.planner.Recovery.DoubtEnd()-1, "found", len(a.Found))
-	se.f.planner.Recovery.OnReadBack(a.Found, a.Inconclusive == "")
+		"from", se.f.planner.Plan.Next, "to", se.f.planner.Recovery.DoubtEnd()-1, "found", len(result.Found))
+	se.f.planner.Recovery.OnReadBack(result.Found, result.Inconclusive == "")
 	se.f.planner.Plan.LastContact = se.f.up.broker.Clock().Now()
-	if a.Inconclusive == "" {
+	if result.Inconclusive == "" {
 		log.Info("read back the cloud topic; resending only the unconfirmed messages that are missing")
 		return
 	}
-	log.Warn("read-back is inconclusive; unconfirmed messages are delivered at least once", "reason", a.Inconclusive)
+	log.Warn("read-back is inconclusive; unconfirmed messages are delivered at least once", "reason", result.Inconclusive)
 }
 
 // markDenied replaces an authentication or authorization error by plan.ErrReadDenied.

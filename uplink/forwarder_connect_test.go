@@ -28,7 +28,7 @@ func TestRefusedTopicWaits(t *testing.T) {
 	fx.publish("in-b", 0, 5)
 	fx.expect("out-b", 5)
 	s := fx.status("in-a", inState(api.Refused))
-	if s.Reason != "the cloud does not allow producing to this topic (by script)" || s.Backlog != 5 || s.OldestAge < 0 {
+	if s.Reason != "the cloud does not allow producing to this topic (injected error)" || s.Backlog != 5 || s.OldestAge < 0 {
 		t.Errorf("%+v", s)
 	}
 	if all := fx.up.Status(); all.State != api.Refused || all.Reason != s.Reason {

@@ -49,7 +49,7 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 			m.SequenceID = int64(s.SequenceID)
 		}
 		bytes += it.Size
-		se.bloated = se.bloated || it.BatchOfOne && it.Size > largeBatchBuffer
+		se.oversizedBuffer = se.oversizedBuffer || it.BatchOfOne && it.Size > largeBatchBuffer
 		se.producer.Send(ctx, it.First, it.Size, frames, &m)
 		if s.Batch {
 			frames = 0

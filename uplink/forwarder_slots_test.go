@@ -108,7 +108,7 @@ func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 }
 
 // Connections fail for some topics, as when one broker of the cloud is down.
-func TestTopicsThatCannotConnectGiveUpTheirSlots(t *testing.T) {
+func TestTopicsThatCannotConnectReleaseTheirSlots(t *testing.T) {
 	fx := newFewProducersFixture(t, func(o *Options) { o.OperationTimeout = 500 * time.Millisecond })
 	owners, dead := map[string]string{}, "pulsar://"+freeAddress(t)
 	for i := range fewProducers {
@@ -211,7 +211,7 @@ func resident() int64 {
 func TestFiveHundredTopics(t *testing.T) {
 	const each, soon, small = 10, 5 * time.Second, 60 << 10
 	topics := 500
-	if raced {
+	if raceEnabled {
 		topics = 50
 	}
 	fx := newFixture(t, func(o *Options) {
@@ -243,7 +243,7 @@ func TestFiveHundredTopics(t *testing.T) {
 	perTopic := (resident() - empty) / int64(topics)
 	t.Logf("drained %d messages on %d topics in %v with %v of CPU time; %d bytes per idle topic",
 		topics*each, topics, took.Round(time.Millisecond), cpu.Round(time.Millisecond), perTopic)
-	if raced {
+	if raceEnabled {
 		return
 	}
 	if cpu > soon || perTopic > small { // CPU time does not depend on the machine's load
@@ -286,8 +286,8 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 			fx.publish(fmt.Sprint("in-", reason, "-", i), 0, 20)
 		}
 	}
-	fx.publish("in-welcome", 0, 20)
-	fx.expect("out-welcome", 20)
+	fx.publish("in-allowed", 0, 20)
+	fx.expect("out-allowed", 20)
 	time.Sleep(hour / 2) // let the backoff reach its maximum
 	before, lines := resident(), logged.lines.Load()
 	time.Sleep(hour)

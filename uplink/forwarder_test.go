@@ -142,7 +142,7 @@ func TestRestartKeepsBounds(t *testing.T) {
 
 // A duplicate receipt for a message that was never sent is a name conflict. The message is resent
 // under a new producer name.
-func TestForeignDuplicateIsNoReceipt(t *testing.T) {
+func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
 	// A timeout on a slow machine would cause a resend, for which a duplicate receipt is valid.
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.publish("in-a", 0, 3)

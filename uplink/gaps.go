@@ -202,7 +202,7 @@ func (d *deletedLosses) add(namespace, route string, missing [edge.NumDropReason
 	}
 }
 
-// TopicDeleted implements edge.Options.OnDelete. u may be nil.
+// TopicDeleted is the callback for broker.Options.OnDelete. u may be nil.
 func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 	if u == nil {
 		return

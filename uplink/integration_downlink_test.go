@@ -235,7 +235,7 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 }
 
 // A downlink reports a full local store, and resumes when there is room.
-func TestCloudDownlinkWaitsForRoom(t *testing.T) {
+func TestCloudDownlinkWaitsForFreeSpace(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("full")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {

@@ -76,9 +76,9 @@ func (o *orphans) recordRoutes() {
 	}
 }
 
-// OrphanedRoutes returns the removed routes that still have subscriptions, as of the last scan. It
+// orphanedRoutes returns the removed routes that still have subscriptions, as of the last scan. It
 // starts a background scan if that result is stale.
-func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
+func (u *Uplink) orphanedRoutes() []api.OrphanedRoute {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	names := u.orphans.namesLocked()

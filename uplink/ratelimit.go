@@ -31,8 +31,8 @@ func rateOf(l *rate.Limiter) int64 {
 	return int64(l.Limit())
 }
 
-// limitLocked creates or updates the rate limiter of each route in t.
-func (u *Uplink) limitLocked(t *route.Table) {
+// updateLimitersLocked creates or updates the rate limiter of each route in t.
+func (u *Uplink) updateLimitersLocked(t *route.Table) {
 	for _, r := range t.Routes {
 		if u.limits[r.Name] == nil {
 			u.limits[r.Name] = rate.NewLimiter(rate.Inf, u.opts.WindowBytes)

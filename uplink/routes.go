@@ -26,7 +26,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	}
 	u.mu.Lock()
 	before := u.routes.Swap(t)
-	u.limitLocked(t)
+	u.updateLimitersLocked(t)
 	var stopping []*forwarder
 	for _, f := range u.streams {
 		if !t.Unchanged(f.route, f.name) {
@@ -94,7 +94,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	return policy
 }
 
-// InternalTopic implements edge.Options.InternalTopic. It reports whether a topic is a
+// InternalTopic is the callback for broker.Options.InternalTopic. It reports whether a topic is a
 // dead-letter topic, or would be forwarded to a gap topic in the cloud. u may be nil.
 func (u *Uplink) InternalTopic(name edge.TopicName) bool {
 	if base, _ := name.Partition(); name.IsPersistent() && base.Local == route.DeadLetterSubscription {

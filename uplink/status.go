@@ -76,7 +76,7 @@ type TopicStatus struct {
 
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.pool.CredentialInfo()}
+	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.orphanedRoutes(), Credentials: u.pool.CredentialInfo()}
 	st.Deleted = u.deleted.list()
 	block := u.dataCap.Blocked()
 	if block != nil {

@@ -116,7 +116,7 @@ func New(o Options) (*Uplink, error) {
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
-	u.limitLocked(t)
+	u.updateLimitersLocked(t)
 	u.window = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
 	config := o.poolConfig()
 	config.DataCap = u.dataCap

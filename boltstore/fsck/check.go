@@ -43,7 +43,7 @@ type CheckReport struct {
 // Check verifies all data in the directory and calls report for each finding, in no particular
 // order. It returns an error only if it cannot complete the check.
 func (i *Inspection) Check(report func(Finding)) (CheckReport, error) {
-	v := verifier{i: i, report: report}
+	v := verifier{inspection: i, report: report}
 	for _, f := range i.findings {
 		v.add(f)
 	}
@@ -78,16 +78,16 @@ func (i *Inspection) isVolume(name string) bool {
 
 // verifier holds the state of one call to Check.
 type verifier struct {
-	i      *Inspection
-	report func(Finding)
-	sum    CheckReport
-	total  int64 // number of entries to verify
+	inspection *Inspection
+	report     func(Finding)
+	sum        CheckReport
+	total      int64 // number of entries to verify
 }
 
 // countEntry counts a verified entry and reports progress.
 func (v *verifier) countEntry() {
-	if v.sum.Entries++; v.i.Progress != nil {
-		v.i.Progress(v.sum.Entries, v.total)
+	if v.sum.Entries++; v.inspection.Progress != nil {
+		v.inspection.Progress(v.sum.Entries, v.total)
 	}
 }
 
@@ -100,10 +100,10 @@ func (v *verifier) add(f Finding) {
 
 // checkVolumes verifies the page structure of every volume.
 func (v *verifier) checkVolumes() error {
-	for n, vol := range v.i.meta.Volumes {
-		f, err := os.Open(filepath.Join(v.i.dir, vol.Name))
+	for n, vol := range v.inspection.meta.Volumes {
+		f, err := os.Open(filepath.Join(v.inspection.dir, vol.Name))
 		if errors.Is(err, os.ErrNotExist) {
-			v.i.corrupt[n] = true
+			v.inspection.corrupt[n] = true
 			continue // reported by findVolumes
 		}
 		if err != nil {
@@ -116,7 +116,7 @@ func (v *verifier) checkVolumes() error {
 		if err == nil {
 			continue
 		}
-		v.i.corrupt[n] = true
+		v.inspection.corrupt[n] = true
 		if strings.Contains(vol.Name, format.SetAsideMark) {
 			v.add(Finding{Problem: "a damaged file is in use as a volume", Subject: vol.Name, Advice: "no action needed; it is deleted with its last ledger", Note: true})
 		} else {
@@ -128,7 +128,7 @@ func (v *verifier) checkVolumes() error {
 
 // checkCatalog verifies the checksums of the catalog values.
 func (v *verifier) checkCatalog() {
-	root := v.i.tree.RootBucket()
+	root := v.inspection.tree.RootBucket()
 	_ = format.ForEach(root.Bucket(format.BucketCatalog), func(k, stored []byte) { // corrupt pages have been reported
 		if _, err := format.ReadCatalogValue(root, k, stored); err != nil || !format.CatalogValueIntact(k, stored) {
 			v.add(Finding{Problem: "a catalog value is damaged", Subject: fmt.Sprintf("%q", k), Advice: "start the broker; it restores the value from its copy or logs which setting to apply again"})
@@ -140,10 +140,10 @@ func (v *verifier) checkCatalog() {
 func (v *verifier) checkTopic(t *index.Topic) {
 	v.sum.Topics++
 	name := "topic " + t.Name.String()
-	ts := v.i.loadTopic(t)
+	ts := v.inspection.loadTopic(t)
 	if ts.err != nil {
 		f := Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err), Advice: adviceDataLost}
-		f.Repairable = v.i.MainFileCorrupt()
+		f.Repairable = v.inspection.MainFileCorrupt()
 		v.add(f)
 	}
 	for cursor, err := range ts.corrupt {
@@ -215,7 +215,7 @@ func (rc *rangeCheck) gap(upTo edge.Position) {
 	missing := edge.Range{First: rc.next, Last: upTo.Before()}
 	rc.next = upTo
 	inJournal := !missing.First.Less(rc.state.reader.CurrentView().FlushedTo)
-	if rc.unreadable || inJournal || !rc.reclaimed || rc.v.i.corrupt[rc.file] {
+	if rc.unreadable || inJournal || !rc.reclaimed || rc.v.inspection.corrupt[rc.file] {
 		rc.addLost(missing)
 		return
 	}

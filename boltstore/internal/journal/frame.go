@@ -96,7 +96,7 @@ func (s *segment) readLink() (l link, lsn uint64, err error) {
 	}
 	f, ok := parseFrame(b[:], s.salt, s.size-segmentHeaderSize)
 	if !ok || f.kind != kindLink || !f.verify(b[:]) {
-		return link{}, 0, fmt.Errorf("segment %d has no link: %w", s.number, ErrCorrupt)
+		return link{}, 0, fmt.Errorf("segment %d has no link: %w", s.number, errCorrupt)
 	}
 	return parseLink(b[FrameHeaderSize:]), f.lsn, nil
 }

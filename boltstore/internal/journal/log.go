@@ -118,7 +118,7 @@ func (l *Log) EndLost() bool { return l.endLost }
 func (l *Log) openFile(path string, number uint64) (isRecycled bool, err error) {
 	s, err := openSegment(path, number, &l.opts)
 	switch {
-	case errors.Is(err, ErrCorrupt):
+	case errors.Is(err, errCorrupt):
 		return false, l.setAside(path, err)
 	case err != nil:
 		return false, err
@@ -226,7 +226,7 @@ func (l *Log) Append(buf []byte) (at Offset, lsn uint64, err error) {
 			return Offset{}, 0, err
 		}
 	}
-	if len(buf)-FrameHeaderSize > MaxRecord {
+	if len(buf)-FrameHeaderSize > maxRecord {
 		return Offset{}, 0, fmt.Errorf("journal: record of %d bytes is too large", len(buf)-FrameHeaderSize)
 	}
 	if at, err = l.append(buf); err != nil {

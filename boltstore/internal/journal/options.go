@@ -42,14 +42,14 @@ func DefaultOptions() Options {
 // minSegment is the minimum size of a segment, which leaves space after the header and the link.
 const minSegment = 16 << 10
 
-// MaxRecord is the maximum size of a record's payload, in bytes.
-const MaxRecord = 1 << 30
+// maxRecord is the maximum size of a record's payload, in bytes.
+const maxRecord = 1 << 30
 
 func (o Options) check() error {
 	switch {
 	case o.Dir == "" || o.Logger == nil:
 		return errors.New("journal: Dir and Logger are required")
-	case o.SegmentBytes < minSegment || o.SegmentBytes > MaxRecord || o.SegmentBytes%segmentHeaderSize != 0:
+	case o.SegmentBytes < minSegment || o.SegmentBytes > maxRecord || o.SegmentBytes%segmentHeaderSize != 0:
 		return fmt.Errorf("journal: invalid SegmentBytes %d", o.SegmentBytes)
 	case o.MaxRecycled < 0:
 		return errors.New("journal: MaxRecycled must not be negative")

@@ -369,12 +369,12 @@ func (s *segment) bitFlipped(at, limit int64) bool {
 		_, err := io.Copy(h, io.NewSectionReader(s, at+FrameHeaderSize, int64(n)))
 		return h.Sum32() ^ binary.LittleEndian.Uint32(head[8:]), err == nil
 	}
-	wrong := bits.OnesCount64(binary.LittleEndian.Uint64(head[:]) ^ s.salt)
-	if wrong > 1 {
+	saltBitErrors := bits.OnesCount64(binary.LittleEndian.Uint64(head[:]) ^ s.salt)
+	if saltBitErrors > 1 {
 		return false
 	}
 	diff, ok := syndrome(length)
-	if wrong == 1 {
+	if saltBitErrors == 1 {
 		return ok && diff == 0
 	}
 	if ok && bits.OnesCount32(diff) == 1 {

@@ -30,8 +30,8 @@ const (
 
 var segmentMagic = []byte("waysegmt")
 
-// ErrCorrupt reports journal data that fails verification.
-var ErrCorrupt = errors.New("journal is damaged")
+// errCorrupt reports journal data that fails verification.
+var errCorrupt = errors.New("journal is damaged")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -109,7 +109,7 @@ func (s *segment) encodeHeader() []byte {
 var errUnsupported = errors.New("unsupported journal format")
 
 // openSegment opens a segment file. A corrupt header is recovered if the segment is in use;
-// otherwise openSegment returns ErrCorrupt.
+// otherwise openSegment returns errCorrupt.
 func openSegment(path string, number uint64, o *Options) (*segment, error) {
 	flag := os.O_RDWR
 	if o.ReadOnly {
@@ -126,9 +126,9 @@ func openSegment(path string, number uint64, o *Options) (*segment, error) {
 		err = s.readHeader()
 	}
 	if err == nil && s.number < number { // the header is synced before the file is renamed
-		err = fmt.Errorf("stale segment header: %w", ErrCorrupt)
+		err = fmt.Errorf("stale segment header: %w", errCorrupt)
 	}
-	if errors.Is(err, ErrCorrupt) && s.recoverHeader(number) {
+	if errors.Is(err, errCorrupt) && s.recoverHeader(number) {
 		err = nil
 	}
 	if s.readErr != nil {
@@ -147,7 +147,7 @@ func (s *segment) readHeader() error {
 	}
 	sum := binary.LittleEndian.Uint32(b[headerBaseSize-4:])
 	if !bytes.Equal(b[:8], segmentMagic) || sum != crc32.Checksum(b[:headerBaseSize-4], castagnoli) {
-		return fmt.Errorf("segment header: %w", ErrCorrupt)
+		return fmt.Errorf("segment header: %w", errCorrupt)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != segmentVersion {
 		return fmt.Errorf("version %d: %w", v, errUnsupported)

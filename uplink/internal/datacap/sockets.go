@@ -88,13 +88,13 @@ const (
 	diagPort   = diagFamily + 6 // of the peer
 	diagPeer   = diagFamily + 24
 	diagCookie = diagFamily + 44
-	diagRest   = diagFamily + 72
+	diagAttrs  = diagFamily + 72
 	diagInfo   = 2 // attribute: struct tcp_info
 )
 
 // parseClosedConn parses a sock_diag message. ok is false if the message has no TCP counters.
 func parseClosedConn(b []byte) (c closedConn, ok bool) {
-	if len(b) < diagRest {
+	if len(b) < diagAttrs {
 		return c, false
 	}
 	c.cookie = binary.NativeEndian.Uint64(b[diagCookie:])
@@ -104,7 +104,7 @@ func parseClosedConn(b []byte) (c closedConn, ok bool) {
 		headers, address = headers6, 16
 	}
 	copy(c.to[2:], b[diagPeer:][:address])
-	for b = b[diagRest:]; len(b) >= 4; {
+	for b = b[diagAttrs:]; len(b) >= 4; {
 		n, kind := int(binary.NativeEndian.Uint16(b)), binary.NativeEndian.Uint16(b[2:])
 		if n < 4 || n > len(b) {
 			break

@@ -21,9 +21,9 @@ type Writer struct {
 
 // Write stores an entry on a dead letter topic, and blocks until it is durable. The topic drops an
 // entry whose sequence ID it already has under this producer name.
-func (w *Writer) Write(ctx context.Context, b *broker.Broker, on edge.TopicName, name string, data []byte) (err error) {
+func (w *Writer) Write(ctx context.Context, b *broker.Broker, topic edge.TopicName, producerName string, data []byte) (err error) {
 	if w.producer == nil {
-		if w.producer, err = local.OpenProducer(catalog.WithSystemTopic(ctx), b, on, name); err != nil {
+		if w.producer, err = local.OpenProducer(catalog.WithSystemTopic(ctx), b, topic, producerName); err != nil {
 			return err
 		}
 	}

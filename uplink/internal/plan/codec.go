@@ -15,7 +15,7 @@ import (
 //	number of segments; for each: gap after the previous one, last-first, producer<<1 | batch
 //	since version 2: foundBelow<<1 | contested, incarnation,
 //	    LastContact (Wall and Up in seconds, Boot in 8 bytes), lastConfirmed (ledger, entry)
-//	since version 3: doubtEpoch, uncertainBelow, Reordered, Repeated
+//	since version 3: uncertainEpoch, uncertainBelow, Reordered, Repeated
 //	CRC-32C of all of the above (4 bytes)
 //
 // Fixed-size numbers are little-endian.
@@ -37,7 +37,7 @@ var errCorrupt = errors.New("uplink plan is damaged")
 
 // Encode returns the stored form of the plan.
 func (p *Plan) Encode() []byte {
-	ids, of := p.producers()
+	ids, producerIndex := p.producers()
 	b := make([]byte, 0, 64+len(p.edgeID)+len(p.Target)+len(p.segments)*6)
 	b = append(b, planVersion)
 	b = binary.AppendUvarint(b, p.Epoch)
@@ -55,7 +55,7 @@ func (p *Plan) Encode() []byte {
 	for i, s := range p.segments {
 		b = binary.AppendUvarint(b, s.first-from)
 		b = binary.AppendUvarint(b, s.last-s.first)
-		b = binary.AppendUvarint(b, of[i]<<1|bit(s.batch))
+		b = binary.AppendUvarint(b, producerIndex[i]<<1|bit(s.batch))
 		from = s.last + 1
 	}
 	b = binary.AppendUvarint(b, p.foundBelow<<1|bit(p.contested))
@@ -64,7 +64,7 @@ func (p *Plan) Encode() []byte {
 	b = binary.AppendUvarint(b, uint64(max(p.LastContact.Up, 0)/1000))
 	b = binary.LittleEndian.AppendUint64(b, p.LastContact.Boot)
 	b = binary.AppendUvarint(b, uint64(p.lastConfirmed.Ledger))
-	for _, n := range []uint64{uint64(p.lastConfirmed.Entry), p.doubtEpoch, p.uncertainBelow, p.Reordered, p.Repeated} {
+	for _, n := range []uint64{uint64(p.lastConfirmed.Entry), p.uncertainEpoch, p.uncertainBelow, p.Reordered, p.Repeated} {
 		b = binary.AppendUvarint(b, n)
 	}
 	return appendCRC(b)
@@ -75,8 +75,8 @@ func appendCRC(b []byte) []byte {
 }
 
 // producers returns the distinct producers of the segments, and each segment's index into them.
-func (p *Plan) producers() (ids []ProducerSpec, of []uint64) {
-	of = make([]uint64, len(p.segments))
+func (p *Plan) producers() (ids []ProducerSpec, producerIndex []uint64) {
+	producerIndex = make([]uint64, len(p.segments))
 	for i := range p.segments {
 		n := 0
 		for n < len(ids) && ids[n] != p.segments[i].producer {
@@ -85,9 +85,9 @@ func (p *Plan) producers() (ids []ProducerSpec, of []uint64) {
 		if n == len(ids) {
 			ids = append(ids, p.segments[i].producer)
 		}
-		of[i] = uint64(n)
+		producerIndex[i] = uint64(n)
 	}
-	return ids, of
+	return ids, producerIndex
 }
 
 func bit(set bool) uint64 {
@@ -125,7 +125,7 @@ func Decode(b []byte) (Plan, error) {
 		r.recoveryState(&p)
 	}
 	if body[0] == planVersion {
-		p.doubtEpoch, p.uncertainBelow, p.Reordered, p.Repeated = r.number(p.Epoch), r.number(maxIndex), r.number(maxIndex), r.number(maxIndex)
+		p.uncertainEpoch, p.uncertainBelow, p.Reordered, p.Repeated = r.number(p.Epoch), r.number(maxIndex), r.number(maxIndex), r.number(maxIndex)
 	}
 	if r.bad || len(r.b) > 0 {
 		return Plan{}, fmt.Errorf("%w: malformed", errCorrupt)

@@ -505,7 +505,7 @@ func (c *modelClient) flush() {
 // modelOutcome counts messages by how they are in the cloud.
 type modelOutcome struct {
 	lost, duplicated, late int
-	irregular              int // doubled or late, each once
+	irregular              int // duplicated or late, each counted once
 }
 
 // outcome compares the cloud with the local topic. A message that a gap names may be absent or

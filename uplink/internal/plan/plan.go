@@ -35,7 +35,7 @@ type Plan struct {
 	segments []segment
 
 	foundBelow     uint64          // a read-back found uncommitted messages below this index; 0 for none
-	doubtEpoch     uint64          // while foundBelow is set: the oldest epoch under which they were sent
+	uncertainEpoch uint64          // while foundBelow is set: the oldest epoch under which they were sent
 	contested      bool            // while foundBelow is set: another device or copy may have sent these indexes
 	uncertainBelow uint64          // lower indexes are resent although they may be in the cloud
 	incarnation    string          // the topic's incarnation ID when nothing was last in doubt

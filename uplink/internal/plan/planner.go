@@ -80,6 +80,7 @@ func grow[T any](s sendSize, items []Item[T]) sendSize {
 	return s
 }
 
+// Action is what a Step asks the caller to do.
 type Action int
 
 // The actions of a Step.

@@ -116,7 +116,7 @@ func (r *Recovery[T]) needsReadBack(expired bool) bool {
 func (r *Recovery[T]) OnReadBack(found map[uint64]FoundMessage, conclusive bool) {
 	end := r.storedEnd()
 	if r.p.Plan.foundBelow == 0 {
-		r.p.Plan.doubtEpoch = r.p.Plan.Epoch
+		r.p.Plan.uncertainEpoch = r.p.Plan.Epoch
 	}
 	if r.foundMessages == nil {
 		r.foundMessages = make(map[uint64]FoundMessage, len(found))
@@ -179,7 +179,7 @@ func (r *Recovery[T]) OnNameConflict(end, epochs uint64) {
 	r.p.BumpEpoch()
 	r.p.Plan.Epoch += epochs
 	r.reset()
-	r.p.Plan.doubtEpoch, r.p.Plan.foundBelow, r.p.Plan.contested = r.p.Plan.Epoch, max(end, r.p.Plan.Next+1), true
+	r.p.Plan.uncertainEpoch, r.p.Plan.foundBelow, r.p.Plan.contested = r.p.Plan.Epoch, max(end, r.p.Plan.Next+1), true
 }
 
 // SetIncarnation records the topic's incarnation ID; end is the index of its next message. A topic
@@ -251,7 +251,7 @@ func (r *Recovery[T]) names() []string {
 	}
 	epochs := uint64(0)
 	if r.p.Plan.foundBelow > 0 {
-		epochs = min(r.p.Plan.Epoch-r.p.Plan.doubtEpoch, maxDoubtEpochs)
+		epochs = min(r.p.Plan.Epoch-r.p.Plan.uncertainEpoch, maxDoubtEpochs)
 	}
 	for back := range epochs + 1 {
 		all = append(all, r.p.ProducerName(r.p.Plan.Epoch-back))

@@ -26,7 +26,7 @@ func (p *Planner[T]) Retarget(target string) {
 		}
 		p.BumpEpoch()
 		if contested { // the conflicting sender will have written to the new target too
-			p.Plan.foundBelow, p.Plan.doubtEpoch = foundBelow, p.Plan.Epoch
+			p.Plan.foundBelow, p.Plan.uncertainEpoch = foundBelow, p.Plan.Epoch
 		}
 	}
 }

@@ -35,19 +35,19 @@ type CircuitBreaker struct {
 	changed     chan struct{} // closed when waiters should call Allow again
 	lastReceipt time.Time
 
-	early         *rate.Limiter // limits the early retries that new IP routes trigger
-	earlyAt       time.Time     // time of the pending early retry, or zero
+	earlyRetries  *rate.Limiter // limits the early retries that new IP routes trigger
+	earlyRetryAt  time.Time     // time of the pending early retry, or zero
 	bootWindowEnd time.Time     // no early retries before this time; see bootWindow
 }
 
 func newCircuitBreaker(cfg *Config) *CircuitBreaker {
 	return &CircuitBreaker{
 		maxBackoff: cfg.BackoffMax, maxRefusedBackoff: cfg.RefusedBackoffMax,
-		backoff: flow.Backoff{Min: cfg.BackoffMin},
-		limiter: flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow},
-		tripped: true, // the first topic probes for all
-		changed: make(chan struct{}),
-		early:   rate.NewLimiter(rate.Every(earlyEvery), earlyBurst),
+		backoff:      flow.Backoff{Min: cfg.BackoffMin},
+		limiter:      flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow},
+		tripped:      true, // the first topic probes for all
+		changed:      make(chan struct{}),
+		earlyRetries: rate.NewLimiter(rate.Every(earlyRetryInterval), earlyRetryBurst),
 	}
 }
 
@@ -57,37 +57,37 @@ const bootWindow = 3 * time.Minute
 
 // DelayAfterBoot delays the first attempt by a random time if the system uptime is less than
 // bootWindow.
-func (cb *CircuitBreaker) DelayAfterBoot(up time.Duration, now time.Time) {
-	if up < bootWindow {
+func (cb *CircuitBreaker) DelayAfterBoot(uptime time.Duration, now time.Time) {
+	if uptime < bootWindow {
 		cb.mu.Lock()
 		defer cb.mu.Unlock()
-		cb.until, cb.bootWindowEnd = now.Add(rand.N(cb.maxBackoff)), now.Add(bootWindow-up)
+		cb.until, cb.bootWindowEnd = now.Add(rand.N(cb.maxBackoff)), now.Add(bootWindow-uptime)
 	}
 }
 
-// A new IP route triggers an early retry. earlyBurst and earlyEvery limit those on a flapping link.
-// The retry waits for one to two earlyDelay, so that further routes and DNS servers can be
+// A new IP route triggers an early retry. earlyRetryBurst and earlyRetryInterval limit those on a flapping link.
+// The retry waits for one to two earlyRetryDelay, so that further routes and DNS servers can be
 // configured.
 const (
-	earlyBurst = 2
-	earlyEvery = time.Minute
-	earlyDelay = 200 * time.Millisecond
+	earlyRetryBurst    = 2
+	earlyRetryInterval = time.Minute
+	earlyRetryDelay    = 200 * time.Millisecond
 )
 
 // onNewRoute schedules an early retry, because a new IP route may make the cloud reachable.
 func (cb *CircuitBreaker) onNewRoute(now time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
-	if cb.tripped && !cb.refused && cb.earlyAt.IsZero() && !now.Before(cb.bootWindowEnd) && cb.early.AllowN(now, 1) {
-		cb.earlyAt = now.Add(earlyDelay + rand.N(earlyDelay))
+	if cb.tripped && !cb.refused && cb.earlyRetryAt.IsZero() && !now.Before(cb.bootWindowEnd) && cb.earlyRetries.AllowN(now, 1) {
+		cb.earlyRetryAt = now.Add(earlyRetryDelay + rand.N(earlyRetryDelay))
 		cb.wakeLocked()
 	}
 }
 
 // dueLocked returns the earliest time of the next attempt.
 func (cb *CircuitBreaker) dueLocked() time.Time {
-	if !cb.earlyAt.IsZero() && !cb.refused && cb.earlyAt.Before(cb.until) {
-		return cb.earlyAt
+	if !cb.earlyRetryAt.IsZero() && !cb.refused && cb.earlyRetryAt.Before(cb.until) {
+		return cb.earlyRetryAt
 	}
 	return cb.until
 }
@@ -104,8 +104,8 @@ func (cb *CircuitBreaker) Allow(now time.Time) (ok bool, delay time.Duration, ch
 		return false, cb.maxBackoff, cb.changed
 	case now.Before(due):
 		return false, due.Sub(now), cb.changed
-	case !now.Before(cb.earlyAt): // otherwise keep the early retry: the new route may not be usable yet
-		cb.earlyAt = time.Time{}
+	case !now.Before(cb.earlyRetryAt): // otherwise keep the early retry: the new route may not be usable yet
+		cb.earlyRetryAt = time.Time{}
 	}
 	cb.probing = true
 	cb.limiter.Record(now)
@@ -161,7 +161,7 @@ func (cb *CircuitBreaker) OnConnected() {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
 	if cb.tripped {
-		cb.tripped, cb.probing, cb.earlyAt = false, false, time.Time{}
+		cb.tripped, cb.probing, cb.earlyRetryAt = false, false, time.Time{}
 		cb.wakeLocked()
 	}
 }
@@ -178,7 +178,7 @@ func (cb *CircuitBreaker) OnReceipt(now time.Time) {
 	cb.lastReceipt = now
 	cb.reason = ""
 	if cb.tripped {
-		cb.tripped, cb.probing, cb.earlyAt = false, false, time.Time{}
+		cb.tripped, cb.probing, cb.earlyRetryAt = false, false, time.Time{}
 		cb.wakeLocked()
 	}
 }

@@ -146,8 +146,8 @@ func trippedBreaker(now time.Time) *CircuitBreaker {
 	return cb
 }
 
-func listenRoutesIn(i *netnstest.Namespace) (events *os.File) {
-	i.Do(func() (err error) {
+func listenRoutesIn(ns *netnstest.Namespace) (events *os.File) {
+	ns.Do(func() (err error) {
 		events, err = listenRoutes()
 		return err
 	})
@@ -195,14 +195,14 @@ func TestNewRouteWakesBreaker(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Fatal("the new route did not wake the waiter")
 	}
-	if ok, delay, _ := cb.Allow(time.Now().Add(2 * earlyDelay)); !ok {
+	if ok, delay, _ := cb.Allow(time.Now().Add(2 * earlyRetryDelay)); !ok {
 		t.Errorf("the next attempt is due in %v, want now", delay)
 	}
 }
 
 func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 	now := time.Now()
-	soon := now.Add(2 * earlyDelay)
+	soon := now.Add(2 * earlyRetryDelay)
 	for name, c := range map[string]struct {
 		before, after func(*CircuitBreaker)
 		want          bool
@@ -245,7 +245,7 @@ func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 			cb.until = now.Add(time.Hour)
 		}
 	}
-	if attempts != earlyBurst+4 {
+	if attempts != earlyRetryBurst+4 {
 		t.Errorf("%d attempts in five minutes, want earlyBurst+4", attempts)
 	}
 }

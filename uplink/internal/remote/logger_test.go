@@ -35,8 +35,8 @@ func TestClientLogIsDeduplicated(t *testing.T) {
 		if len(seen) != 51 || seen[50] != "Failed to write on connection: read 127.0.0.1:9: reset by hunter2" {
 			t.Errorf("onWarning was called %d times, want 51", len(seen))
 		}
-		l.Debugf("not said %d", 1)
-		if strings.Contains(out.String(), "not said") {
+		l.Debugf("debug line %d", 1)
+		if strings.Contains(out.String(), "debug line") {
 			t.Error(out.String())
 		}
 		before := strings.Count(out.String(), "\n")

@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"strconv"
@@ -177,10 +178,10 @@ func (a *Assignment) Shards() []ID {
 	seen := map[ID]bool{{}: true}
 	for i := range a.layout {
 		for k := range a.layout[i].Width() {
-			at := ID{a.layout[i].Lane, k}
-			if !seen[at] && at.Lane != noLane {
-				seen[at] = true
-				all = append(all, at)
+			id := ID{a.layout[i].Lane, k}
+			if !seen[id] && id.Lane != noLane {
+				seen[id] = true
+				all = append(all, id)
 			}
 		}
 	}
@@ -212,16 +213,16 @@ func (a *Assignment) Resolve(last uint64) (Layout, bool) {
 }
 
 // Commit records that a shard has committed all its messages below next.
-func (a *Assignment) Commit(at ID, next uint64) {
+func (a *Assignment) Commit(id ID, next uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	was := a.committed[at]
+	was := a.committed[id]
 	if next <= was {
 		return
 	}
-	a.committed[at] = next
+	a.committed[id] = next
 	for i := range a.layout[:len(a.layout)-1] {
-		if end := a.layout.end(i); a.layout[i].Lane == at.Lane && was < end && end <= next {
+		if end := a.layout.end(i); a.layout[i].Lane == id.Lane && was < end && end <= next {
 			a.needsPruning = a.needsPruning || a.rangeCommitted(i)
 		}
 	}
@@ -371,17 +372,17 @@ func Decode(b []byte) (*Assignment, error) {
 	}
 	for line := range strings.Lines(rest) {
 		var r Range
-		words := strings.Fields(line)
-		if len(words) != 3 || len(a.layout) == MaxRanges {
+		fields := strings.Fields(line)
+		if len(fields) != 3 || len(a.layout) == MaxRanges {
 			return nil, fmt.Errorf("malformed: %q", line)
 		}
-		if r.From, err = strconv.ParseUint(words[0], 10, 62); err != nil {
+		if r.From, err = strconv.ParseUint(fields[0], 10, 62); err != nil {
 			return nil, err
 		}
-		if r.Lane, err = parseBounded(words[1], noLane); err != nil {
+		if r.Lane, err = parseBounded(fields[1], noLane); err != nil {
 			return nil, err
 		}
-		if r.Partitions, err = parseBounded(words[2], MaxPartitions); err != nil {
+		if r.Partitions, err = parseBounded(fields[2], MaxPartitions); err != nil {
 			return nil, err
 		}
 		if n := len(a.layout); n > 0 && a.layout[n-1].From >= r.From {
@@ -390,13 +391,13 @@ func Decode(b []byte) (*Assignment, error) {
 		a.layout = append(a.layout, r)
 	}
 	if len(a.layout) == 0 {
-		return nil, fmt.Errorf("malformed: no ranges")
+		return nil, errors.New("malformed: no ranges")
 	}
 	return a, nil
 }
 
-func parseBounded(word string, limit int) (int, error) {
-	n, err := strconv.Atoi(word)
+func parseBounded(s string, limit int) (int, error) {
+	n, err := strconv.Atoi(s)
 	if err == nil && (n < 0 || n > limit) {
 		err = fmt.Errorf("%d is not between 0 and %d", n, limit)
 	}
@@ -490,13 +491,13 @@ func (a *Assignment) Repartitioned() (Layout, []byte) {
 }
 
 // Remaining estimates how many of a shard's messages below end are not committed.
-func (a *Assignment) Remaining(at ID, end uint64) uint64 {
+func (a *Assignment) Remaining(id ID, end uint64) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.layout.Count(at, a.committed[at], end)
+	return a.layout.Count(id, a.committed[id], end)
 }
 
-// MarkDeleted reports whether the store has a value for s, which the caller must delete.
+// MarkDeleted reports whether the store has a value for a, which the caller must delete.
 func (a *Assignment) MarkDeleted() (stored bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -19,7 +19,7 @@ const lieDepth = 40
 // maxStartTime limits how long Open may take on these small corrupt stores.
 const maxStartTime = 10 * time.Second
 
-// TestLyingCard simulates power cuts on a device that acknowledges fsync before the data is
+// TestIgnoredFsync simulates power cuts on a device that acknowledges fsync before the data is
 // durable. Some of each file's last synced writes are lost or torn. That may lose data, and a lost
 // tail may go unreported because it looks like an older state. The store must still:
 //
@@ -29,10 +29,10 @@ const maxStartTime = 10 * time.Second
 //   - reuse no position if it has detected corruption and the ID file is intact.
 //
 // WAYSIDE_LYING_CUTS sets the number of cuts.
-func TestLyingCard(t *testing.T) {
+func TestIgnoredFsync(t *testing.T) {
 	cuts := envNumber("WAYSIDE_LYING_CUTS", 30)
 	seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
-	total := lyingCardStats{}
+	total := powerCutStats{}
 	perRecording := min(500, (cuts+1)/2)
 	for round := uint64(0); cuts > 0; round++ {
 		n := min(cuts, perRecording)
@@ -53,14 +53,14 @@ func TestLyingCard(t *testing.T) {
 	}
 }
 
-// lyingCardStats counts the outcomes of power cuts.
-type lyingCardStats struct {
+// powerCutStats counts the outcomes of power cuts.
+type powerCutStats struct {
 	Cuts, Reported, WithLoss, Silent, Reused int
 	reliableIDFile                           bool // the ID file loses no synced writes
 }
 
 // verify checks the directory that a power cut has left, and counts the outcome.
-func (st *lyingCardStats) verify(dir string, model *crashModel) error {
+func (st *powerCutStats) verify(dir string, model *crashModel) error {
 	s, logged, err := openPromptly(dir)
 	if err != nil {
 		return err

@@ -2,4 +2,4 @@
 
 package uplink
 
-const raced = true
+const raceEnabled = true

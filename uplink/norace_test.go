@@ -2,4 +2,4 @@
 
 package uplink
 
-const raced = false
+const raceEnabled = false
