@@ -90,7 +90,7 @@ func TestFailedBackupLeavesNothing(t *testing.T) {
 		"relative", full, filepath.Join(full, "x"), filepath.Join(dir, "none", "b"), filepath.Join(dir, "busy"),
 		o.Path, filepath.Join(o.Path, "b"), filepath.Join(dir, "link", "b"),
 	} {
-		if err := backupStopped(t.Context(), t, o.Path, target, nil); !errors.Is(err, ErrTarget) {
+		if err := backupStopped(t.Context(), t, o.Path, target, nil); !errors.Is(err, ErrBackupTarget) {
 			t.Errorf("%s: %v", target, err)
 		}
 	}
@@ -270,7 +270,7 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 			done <- s.Backup(ctx, filepath.Join(dir, "b"), 1, func(int64, int64) { progress() })
 		}()
 		<-started
-		if err := s.Backup(t.Context(), filepath.Join(dir, "c"), 0, nil); !errors.Is(err, ErrBackupBusy) {
+		if err := s.Backup(t.Context(), filepath.Join(dir, "c"), 0, nil); !errors.Is(err, ErrBackupInProgress) {
 			t.Error(err)
 		}
 		abort()

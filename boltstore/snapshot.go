@@ -45,10 +45,10 @@ type snapshotter struct {
 
 // Backup copies a consistent snapshot of the running store to target and blocks until it is
 // complete. rate limits the copy in bytes per second; 0 means no limit. Backup returns
-// [ErrBackupBusy] if another backup is in progress and [ErrTarget] if target cannot be used.
+// [ErrBackupInProgress] if another backup is in progress and [ErrBackupTarget] if target cannot be used.
 func (s *Store) Backup(ctx context.Context, target string, rate int64, progress backup.Progress) error {
 	if !s.snapshotter.mu.TryLock() {
-		return ErrBackupBusy
+		return ErrBackupInProgress
 	}
 	defer s.snapshotter.mu.Unlock()
 	select {

@@ -162,8 +162,8 @@ var (
 	ErrLocked = vfs.ErrLocked
 	// ErrFormat reports a directory in an unsupported on-disk format. It has not been changed.
 	ErrFormat = format.ErrFormat
-	// ErrTarget reports a backup target that cannot be used.
-	ErrTarget = backup.ErrTarget
-	// ErrBackupBusy reports that another backup is in progress.
-	ErrBackupBusy = errors.New("another backup is in progress")
+	// ErrBackupTarget reports a backup target that cannot be used.
+	ErrBackupTarget = backup.ErrBadTarget
+	// ErrBackupInProgress reports that another backup is in progress.
+	ErrBackupInProgress = errors.New("another backup is in progress")
 )

@@ -139,7 +139,7 @@ func TestLargeMessagesArePipelined(t *testing.T) {
 	for i := range 5 {
 		fx.batch("in-a", i, i+1)
 	}
-	fx.status("in-a", func(s TopicStatus) bool { return s.Handed-s.SentBytes > int64(fx.up.opts.WindowBytes) })
+	fx.status("in-a", func(s TopicStatus) bool { return s.SubmittedBytes-s.SentBytes > int64(fx.up.opts.WindowBytes) })
 	fx.cloud.set(func() { fx.cloud.onSend = nil })
 	fx.cloud.disconnect()
 	fx.expect("out-a", 5)

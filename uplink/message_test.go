@@ -355,7 +355,7 @@ func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x"))
 	before := liveHeap()
 	fx.sendZstd("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(n)}, bytes.Repeat(single, n))
-	fx.status("in-a", func(s TopicStatus) bool { return s.Handed > 0 })
+	fx.status("in-a", func(s TopicStatus) bool { return s.SubmittedBytes > 0 })
 	if grown := liveHeap() - before; grown > 8<<20 {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}

@@ -10,7 +10,7 @@ import (
 
 // Backup copies the data directory to target, which must be the absolute path of an empty or
 // nonexistent directory. rate limits the copy in bytes per second; 0 means no limit. Backup returns
-// boltstore.ErrTarget if target is unusable, and ErrNeedsRepair if the data directory must be
+// boltstore.ErrBackupTarget if target is unusable, and ErrNeedsRepair if the data directory must be
 // repaired first.
 func (i *Inspection) Backup(ctx context.Context, target string, rate int64, progress backup.Progress) error {
 	b, err := backup.New(ctx, i.dir, target, rate, progress)

@@ -95,15 +95,15 @@ type TopicStatus struct {
 	Rate         float64 `json:"bytesPerSecond"`         // recently confirmed, before compression
 	Drain        float64 `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
 
-	Sent        int64 `json:"sent"`        // messages that the cloud confirmed
-	SentBytes   int64 `json:"sentBytes"`   // their size before compression
-	Handed      int64 `json:"handedBytes"` // bytes passed to the client library, including resends
-	Duplicates  int64 `json:"duplicates"`  // messages that the cloud already had
-	DeadLetters int64 `json:"deadLetters"` // messages moved to the dead letter topic
-	LocalOnly   int64 `json:"localOnly"`   // messages skipped because their producer disabled replication
-	Altered     int64 `json:"altered"`     // messages forwarded with at least one field changed
-	Returned    int64 `json:"returned"`    // messages skipped because they came from a downlink
-	Reconnects  int64 `json:"reconnects"`  // producers opened in the cloud
+	Sent           int64 `json:"sent"`        // messages that the cloud confirmed
+	SentBytes      int64 `json:"sentBytes"`   // their size before compression
+	SubmittedBytes int64 `json:"handedBytes"` // bytes passed to the client library, including resends
+	Duplicates     int64 `json:"duplicates"`  // messages that the cloud already had
+	DeadLetters    int64 `json:"deadLetters"` // messages moved to the dead letter topic
+	LocalOnly      int64 `json:"localOnly"`   // messages skipped because their producer disabled replication
+	Altered        int64 `json:"altered"`     // messages forwarded with at least one field changed
+	Returned       int64 `json:"returned"`    // messages skipped because they came from a downlink
+	Reconnects     int64 `json:"reconnects"`  // producers opened in the cloud
 
 	// Conflicts counts changes of the producer name because another sender had used it.
 	Conflicts int64 `json:"conflicts"`

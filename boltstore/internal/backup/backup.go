@@ -21,8 +21,8 @@ import (
 	"wayside/edge"
 )
 
-// ErrTarget reports that a backup cannot be written to the requested directory.
-var ErrTarget = errors.New("cannot use backup target")
+// ErrBadTarget reports that a backup cannot be written to the requested directory.
+var ErrBadTarget = errors.New("cannot use backup target")
 
 // Progress receives the completed and the total amount of work. For a backup, the unit is bytes.
 type Progress = func(done, total int64)
@@ -51,9 +51,11 @@ type part struct {
 const UnfinishedSuffix = ".unfinished"
 
 // New validates target and returns an empty backup of dir. rate is in bytes per second; 0 means no
-// limit. progress may be nil. New returns ErrTarget if target is unusable.
+// limit. progress may be nil. New returns ErrBadTarget if target is unusable.
 func New(ctx context.Context, dir, target string, rate int64, progress Progress) (*Backup, error) {
-	reject := func(reason string) (*Backup, error) { return nil, fmt.Errorf("%w: %s: %s", ErrTarget, target, reason) }
+	reject := func(reason string) (*Backup, error) {
+		return nil, fmt.Errorf("%w: %s: %s", ErrBadTarget, target, reason)
+	}
 	if !filepath.IsAbs(target) || rate < 0 {
 		return reject("the path must be absolute and the rate must not be negative")
 	}
@@ -98,7 +100,7 @@ func (b *Backup) checkSpace() error {
 	}
 	free := int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
 	if need := b.copier.total + b.copier.total/64 + spaceMargin; free < need {
-		return fmt.Errorf("%w: %s: %d bytes are free, but %d are needed", ErrTarget, b.target, free, need)
+		return fmt.Errorf("%w: %s: %d bytes are free, but %d are needed", ErrBadTarget, b.target, free, need)
 	}
 	return nil
 }
@@ -113,7 +115,7 @@ func (b *Backup) Write() (err error) {
 		return err
 	}
 	if err := os.Mkdir(b.temp, 0o750); err != nil {
-		return fmt.Errorf("%w: %w", ErrTarget, err)
+		return fmt.Errorf("%w: %w", ErrBadTarget, err)
 	}
 	if err = b.copyParts(); err == nil {
 		err = b.finish()

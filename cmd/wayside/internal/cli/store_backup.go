@@ -87,7 +87,7 @@ func (a *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error
 
 func backupError(d *host.DataDir, target string, err error) error {
 	switch {
-	case errors.Is(err, boltstore.ErrTarget):
+	case errors.Is(err, boltstore.ErrBackupTarget):
 		return exit.New(exit.Failure, "cannot back up the data directory", d.Path, err.Error())
 	case errors.Is(err, context.Canceled):
 		return exit.New(exit.Failure, "backup canceled", target, "interrupted by a signal; the partial copy was removed")

@@ -57,7 +57,7 @@ var uplinkTopicMetrics = []struct {
 	{name: "wayside_uplink_sent_total", help: "Messages acknowledged by the cloud.", counter: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Sent) }},
 	{name: "wayside_uplink_handed_bytes_total", help: "Bytes passed to the Pulsar client for sending, including resends.", counter: true,
-		value: func(t *uplink.TopicStatus) float64 { return float64(t.Handed) }},
+		value: func(t *uplink.TopicStatus) float64 { return float64(t.SubmittedBytes) }},
 	{name: "wayside_uplink_duplicates_total", help: "Messages that the cloud had already stored.", counter: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Duplicates) }},
 	{name: "wayside_uplink_dead_letters_total", help: "Messages dead-lettered because they cannot be delivered to the cloud.", counter: true,
