@@ -18,10 +18,10 @@ func (t SubscriptionType) String() string {
 	return [...]string{"Exclusive", "Shared", "Failover", "Key_Shared"}[t]
 }
 
-// Valid reports whether k is one of the four types.
+// Valid reports whether t is one of the four types.
 func (t SubscriptionType) Valid() bool { return t >= Exclusive && t <= KeyShared }
 
-// IsShared reports whether k is Shared or KeyShared, which deliver to several consumers at once.
+// IsShared reports whether t is Shared or KeyShared, which deliver to several consumers at once.
 func (t SubscriptionType) IsShared() bool { return t == Shared || t == KeyShared }
 
 // InitialPosition is where a new durable subscription begins.

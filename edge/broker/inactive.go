@@ -66,7 +66,7 @@ func (m *monitor) deleteInactive(now time.Time) {
 	}
 }
 
-// observe updates l from a loaded topic.
+// observe updates the record from a loaded topic.
 func (in *inactivity) observe(t *topic.Topic, now time.Time) {
 	if used, idle := t.IdleSince(); !idle {
 		in.topicSince = now

@@ -80,7 +80,7 @@ func (r *Retention) Covers(inactive time.Duration) bool {
 	return r.Enabled() && (r.Minutes < 0 || int64(inactive/time.Minute) < r.Minutes)
 }
 
-// Applies reports whether the policy deletes a topic once it has no clients. p may be nil.
+// Applies reports whether the policy deletes a topic once it has no clients. t may be nil.
 func (t *InactiveTopics) Applies(r *edge.TopicSummary) bool {
 	return t != nil && t.Delete && (r.Subscriptions == 0 || t.Mode == InactiveCaughtUp && r.BacklogBytes == 0)
 }

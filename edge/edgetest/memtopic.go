@@ -32,7 +32,7 @@ func (d *memDisk) create(name edge.TopicName, reserved []string) *memTopic {
 	d.incarnations++
 	t := &memTopic{
 		name:        name,
-		incarnation: fmt.Sprintf("birth-%d", d.incarnations),
+		incarnation: fmt.Sprintf("incarnation-%d", d.incarnations),
 		damaged:     map[edge.Position]bool{},
 		cursors:     map[string]edge.CursorState{},
 		sequences:   map[string]edge.SequenceState{},

@@ -37,7 +37,7 @@ type TLSConfig struct {
 // maxHandshakes limits concurrent handshakes, each of which needs about 40 KiB.
 const maxHandshakes = 32
 
-// NewTLS wraps l in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns a
+// NewTLS wraps inner in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns a
 // *tls.Conn whose handshake is complete. Failed handshakes are logged with an explanation.
 func NewTLS(inner net.Listener, cfg TLSConfig) net.Listener {
 	l := &tlsListener{Listener: inner, cfg: cfg, results: make(chan acceptResult), admission: NewAdmission(maxHandshakes, cfg.Log)}

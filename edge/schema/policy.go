@@ -6,47 +6,49 @@ import (
 	"wayside/edge"
 )
 
-// Policy is how a topic's schemas are looked after.
+// Policy is the effective schema configuration of a topic.
 type Policy struct {
-	Strategy   edge.SchemaStrategy // never StrategyUndefined
-	AutoUpdate bool                // producers and consumers may bring new schemas
-	Enforced   bool                // producers without a schema are refused where there is one
+	Strategy   edge.SchemaStrategy // compatibility strategy; never StrategyUndefined
+	AutoUpdate bool                // producers and consumers may register new schema versions
+	Enforced   bool                // producers without a schema are rejected if the topic has one
 }
 
-// AutoUpdateOff is the older name of a strategy which says that clients may not bring new
-// schemas; see autoUpdateStrategies for the others.
-const AutoUpdateOff = "AutoUpdateDisabled"
-
-// autoUpdateStrategies are the names under which strategies once were set for clients.
+// autoUpdateStrategies maps the names of Pulsar's deprecated auto-update strategies to
+// compatibility strategies.
 var autoUpdateStrategies = map[string]edge.SchemaStrategy{
-	AutoUpdateOff: edge.AlwaysIncompatible,
-	"Backward":    edge.Backward, "Forward": edge.Forward, "Full": edge.Full,
+	"AutoUpdateDisabled": edge.AlwaysIncompatible,
 	"AlwaysCompatible":   edge.AlwaysCompatible,
-	"BackwardTransitive": edge.BackwardTransitive, "ForwardTransitive": edge.ForwardTransitive, "FullTransitive": edge.FullTransitive,
+	"Backward":           edge.Backward,
+	"Forward":            edge.Forward,
+	"Full":               edge.Full,
+	"BackwardTransitive": edge.BackwardTransitive,
+	"ForwardTransitive":  edge.ForwardTransitive,
+	"FullTransitive":     edge.FullTransitive,
 }
 
-// KnownAutoUpdate reports whether a name is one of a strategy for clients.
+// KnownAutoUpdate reports whether name is one of Pulsar's deprecated auto-update strategies.
 func KnownAutoUpdate(name string) bool {
 	_, ok := autoUpdateStrategies[name]
 	return ok
 }
 
-// Policy merges what topic, namespace and broker say. A broker that enforces does
-// so everywhere (watched on 4.0.7).
+// Policy returns the effective policy of a topic. The topic's settings override the namespace's,
+// which override the broker's. As in Pulsar 4.0.7, schema validation that the broker enforces
+// cannot be turned off for a namespace or topic.
 func (r *Registry) Policy(name edge.TopicName) Policy {
-	own := r.cfg.Defaults
+	policy := r.cfg.Defaults
 	p := r.cfg.Catalog.Effective(name)
 	if p.SchemaStrategy != nil {
-		own.Strategy, _ = edge.ParseSchemaStrategy(*p.SchemaStrategy)
+		policy.Strategy, _ = edge.ParseSchemaStrategy(*p.SchemaStrategy)
 	} else if p.SchemaAutoUpdateStrategy != nil {
-		own.Strategy = autoUpdateStrategies[*p.SchemaAutoUpdateStrategy]
+		policy.Strategy = autoUpdateStrategies[*p.SchemaAutoUpdateStrategy]
 	}
-	own.Strategy = cmp.Or(own.Strategy, r.cfg.Defaults.Strategy, edge.Full)
+	policy.Strategy = cmp.Or(policy.Strategy, r.cfg.Defaults.Strategy, edge.Full)
 	if p.SchemaAutoUpdate != nil {
-		own.AutoUpdate = *p.SchemaAutoUpdate
+		policy.AutoUpdate = *p.SchemaAutoUpdate
 	}
 	if p.SchemaEnforced != nil {
-		own.Enforced = own.Enforced || *p.SchemaEnforced
+		policy.Enforced = policy.Enforced || *p.SchemaEnforced
 	}
-	return own
+	return policy
 }

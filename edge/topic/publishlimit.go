@@ -114,7 +114,7 @@ func (l *publishLimiter) release(all bool) {
 	l.afterDequeue(n)
 }
 
-// isMessage reports whether x counts against the rate.
+// isMessage reports whether s counts against the rate.
 func (s *throttledSend) isMessage() bool { return s.refusal == nil && s.onClosed == nil }
 
 // resume performs the queued operation.

@@ -210,7 +210,7 @@ func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 		if up := set.Cumulative; up != nil {
 			changed = s.cursor.AckCumulative(v.Ledgers, edge.Min(up.Position, v.Limit), up.AckSet) || changed
 		}
-		a.pending.DropKeyHashes(set)
+		a.pending.DropKeyHashes()
 	}
 	s.cursorChangedLocked(done)
 	wake := s.afterAckLocked(&v, changed)
@@ -249,7 +249,7 @@ func (a *txnAcks) abort(id edge.TxnID, done func(error)) {
 			d.Rewind()
 		}
 	}
-	a.pending.DropKeyHashes(set)
+	a.pending.DropKeyHashes()
 	s.cursorChangedLocked(nil)
 	s.mu.Unlock()
 	done(nil)

@@ -254,7 +254,7 @@ func (c *Coordinator) saveMembersLocked(x *transaction) {
 	})
 }
 
-// bytes estimates the memory of x with more members, whose names have text bytes.
+// bytes estimates the memory of tx with more members, whose names total nameBytes.
 func (tx *transaction) bytes(members, nameBytes int) int64 {
 	return int64(txnBytes + len(tx.record.Owner) + (len(tx.members)+members)*txnMemberBytes + 4*(tx.nameBytes+nameBytes))
 }

@@ -140,7 +140,7 @@ func (c *Coordinator) load(id string, value []byte) error {
 	return nil
 }
 
-// restoreMembers rebuilds x.members from the record.
+// restoreMembers rebuilds tx.members from the record.
 func (tx *transaction) restoreMembers() {
 	for i, t := range tx.record.Topics {
 		tx.addMemberAt(Member{Topic: t.Name}, i)

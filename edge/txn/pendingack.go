@@ -281,7 +281,7 @@ type batchAckRecord struct {
 	AckSet []uint64 `json:"r,omitempty"`
 }
 
-// Encode returns the stored form of x.
+// Encode returns the stored form of s.
 func (s *AckSet) Encode() []byte {
 	var v ackRecord
 	for rng := range s.Whole.From(edge.Position{}) {
@@ -364,7 +364,7 @@ func (a *PendingAcks) SetKeyHash(p edge.Position, keyHash uint16) {
 }
 
 // DropKeyHashes drops the key hashes of entries that no transaction holds.
-func (a *PendingAcks) DropKeyHashes(set *AckSet) {
+func (a *PendingAcks) DropKeyHashes() {
 	for p := range a.keyHashes {
 		if _, ok := a.batches[p]; !ok && !a.whole.Contains(p) {
 			delete(a.keyHashes, p)

@@ -41,7 +41,7 @@ func (s *Schema) fullName() string {
 	return s.namespace + "." + s.name
 }
 
-// IsUnion reports whether n is a union.
+// IsUnion reports whether s is a union.
 func (s *Schema) IsUnion() bool { return s.kind == "union" }
 
 func (s *Schema) named() bool { return s.kind == "record" || s.kind == "enum" || s.kind == "fixed" }
