@@ -67,7 +67,7 @@ func (cb *commitBatch) run() {
 		cb.collectCursors()
 		began := time.Now()
 		if err = cb.write(); cb.appends > 0 && cb.store.opts.CommitDelay == 0 {
-			cb.store.committer.delay.committed(cb.appends, cb.store.queue.queuedAppends(), began, time.Now())
+			cb.store.committer.delay.onCommit(cb.appends, cb.store.queue.queuedAppends(), began, time.Now())
 		}
 	}
 	cb.store.committer.dropLargePayload()

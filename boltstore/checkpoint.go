@@ -76,27 +76,27 @@ func (cp *checkpointer) urgent() bool {
 }
 
 // step runs one checkpoint or flush step if one is due, and reports whether it made progress.
-func (cp *checkpointer) step() (did bool) {
+func (cp *checkpointer) step() (progressed bool) {
 	if cp.store.committer.failure() != nil || time.Now().Before(cp.retryAt) {
 		return false
 	}
 	var err error
 	if cp.rotationPending {
-		did, err = cp.flushPartialStep()
+		progressed, err = cp.flushPartialStep()
 	}
 	switch {
-	case did || err != nil:
+	case progressed || err != nil:
 	case cp.running != nil || cp.checkpointDue():
-		did, err = true, cp.checkpointStep()
+		progressed, err = true, cp.checkpointStep()
 	case cp.flushDue():
-		did, err = cp.flushStep()
+		progressed, err = cp.flushStep()
 	}
 	if err != nil {
 		cp.retryAt = time.Now().Add(checkpointBackoff)
 		cp.store.logger().Warn("checkpoint or flush failed; retrying", "err", err)
 		return false
 	}
-	return did
+	return progressed
 }
 
 // checkpointBackoff is the delay after a failed checkpoint or flush step.

@@ -42,7 +42,7 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 		return report, fmt.Errorf("compact store: %w", err)
 	}
 	o.JournalBytes, o.JournalSegment = minJournalSegment, minJournalSegment // it is removed below
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", err)
 	}
@@ -142,8 +142,8 @@ func (r *reclaimer) bytesToRelocate(pass *gcPass, done int64) (bytes int64) {
 }
 
 // newOfflinePass starts a pass over the files of a stopped store, up to file number lastFile.
-func (r *reclaimer) newOfflinePass(upTo uint64) *gcPass {
-	pass := &gcPass{live: map[uint64]int64{}, lastFile: upTo}
+func (r *reclaimer) newOfflinePass(lastFile uint64) *gcPass {
+	pass := &gcPass{live: map[uint64]int64{}, lastFile: lastFile}
 	r.startStage(pass)
 	return pass
 }

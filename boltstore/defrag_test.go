@@ -136,7 +136,7 @@ func TestRelocationSurvivesRotation(t *testing.T) {
 	o.LedgerBytes = 8 << 20
 	kept, wanted := populateSparse(t, o, 12<<20)
 	o.VolumeBytes = 2 << 20
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 // completion.
 func reclaimAll(t *testing.T, o Options, retains func(edge.TopicName) bool) {
 	t.Helper()
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	if err != nil {
 		t.Fatal(err)
 	}

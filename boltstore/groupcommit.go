@@ -29,8 +29,8 @@ type groupCommitDelay struct {
 	skip       int // commits still to skip
 }
 
-// committed records a commit of answered appends, at the end of which queued more were waiting.
-func (c *groupCommitDelay) committed(answered, queued int, began, ended time.Time) {
+// onCommit records a commit of answered appends, at the end of which queued more were waiting.
+func (c *groupCommitDelay) onCommit(answered, queued int, began, ended time.Time) {
 	took := ended.Sub(began)
 	c.commitTime = min(took, c.commitTime+took/4) // damp the effect of one slow sync
 	c.answered, c.expected = answered, answered+queued

@@ -55,7 +55,7 @@ func (s *Store) failCommits(err error) {
 // drainJournal flushes the journal of a stopped store to the main file and deletes it.
 func drainJournal(t testing.TB, o Options) {
 	t.Helper()
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	must(t, err)
 	must(t, errors.Join(s.checkpointer.removeJournal(), s.closeFiles()))
 }

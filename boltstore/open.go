@@ -24,7 +24,7 @@ import (
 // the directory is in use and [ErrFormat] if it has an unsupported format. Corruption is not an
 // error: Open repairs it, and [Store.Stats] reports the repairs and any loss.
 func Open(o Options) (*Store, error) {
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	if err != nil {
 		return nil, err
 	}
@@ -32,8 +32,9 @@ func Open(o Options) (*Store, error) {
 	return s, nil
 }
 
-// prepare is like Open but does not start the committer's goroutine. The caller takes its role.
-func prepare(o Options) (*Store, error) {
+// openWithoutCommitter is like Open but does not start the committer's goroutine. The caller takes
+// its role.
+func openWithoutCommitter(o Options) (*Store, error) {
 	o, err := o.withLimits()
 	if err != nil {
 		return nil, err

@@ -156,7 +156,7 @@ func (cb *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
 		return nil, err
 	}
 	if len(closed) < meta.ClosedLedgers && cb.store.serving {
-		cb.store.lostMetadata(t, "ledger list, which the next start rebuilds")
+		cb.store.reportLostMetadata(t, "ledger list, which the next start rebuilds")
 	}
 	log := cb.store.newLog(t, closed, meta)
 	log.marks, err = loadMarks(b, t.Number, log.CurrentView())
@@ -463,7 +463,7 @@ func (l *topicLog) Properties() (value []byte, err error) {
 		return err
 	})
 	if err = l.store.table.Retrier.Classify(err); errors.Is(err, edge.ErrCorrupt) {
-		l.store.lostMetadata(l.Topic, "properties")
+		l.store.reportLostMetadata(l.Topic, "properties")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("properties of %s: %w", l.Topic.Name, err)

@@ -80,7 +80,7 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 	o, device, stored := populateOnFlakyDevice(t)
 	o.hooks.readTimeout = time.Nanosecond // the timeout alone must not make an error permanent
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	must(t, err)
 	a := s.table.Topics[topicName("a")]
 	device.set(0, forever)
@@ -105,7 +105,7 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 100<<10)
 	must(t, s.Close())
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	must(t, err)
 	a, whole := s.table.Topics[topicName("a")], readDirFiles(t, o.Path)[format.FileName(1)]
 	must(t, os.Truncate(s.main.Path, 2*boltfile.PageSize))
@@ -134,7 +134,7 @@ func TestOpenWithDeviceOffline(t *testing.T) {
 	o.hooks.readTimeout = time.Millisecond
 	for after := int64(0); ; after++ {
 		device.set(after, forever)
-		s, err := prepare(o)
+		s, err := openWithoutCommitter(o)
 		if err == nil && device.after.Load() >= 0 && after > 10 {
 			must(t, s.closeFiles())
 			return
@@ -143,7 +143,7 @@ func TestOpenWithDeviceOffline(t *testing.T) {
 			t.Fatalf("device offline after %d reads: got %v, want ErrTransientRead", after, err)
 		}
 		device.set(after, 5)
-		s, err = prepare(o)
+		s, err = openWithoutCommitter(o)
 		must(t, err)
 		device.set(0, 0)
 		go s.committer.run()
@@ -197,7 +197,7 @@ func TestUnreadableFilesDoNotBlockTheStore(t *testing.T) {
 		}
 		return f.ReadAt(b, at)
 	}
-	s, err := prepare(o)
+	s, err := openWithoutCommitter(o)
 	must(t, err)
 	bad = ".seg"
 	for range vfs.MinReadFailures {

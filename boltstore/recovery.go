@@ -192,7 +192,7 @@ func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
 		return err
 	}
 	if b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0 {
-		rc.store.lostMetadata(t, "producer sequences")
+		rc.store.reportLostMetadata(t, "producer sequences")
 		t.Meta.Producers = 0
 	}
 	propertiesLost := b.Bucket(format.BucketProperties) == nil
@@ -200,7 +200,7 @@ func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
 		return err
 	}
 	if propertiesLost {
-		// An invalid value makes Properties fail, so that the core rebuilds the list of
+		// An invalid value makes Properties fail, so that the broker rebuilds the list of
 		// aborted transactions instead of assuming that it is empty.
 		if err := format.PutValue(b.Bucket(format.BucketProperties), format.KeyValue, []byte(format.LostProperties)); err != nil {
 			return err
@@ -209,8 +209,8 @@ func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
 	return format.PutTopicMeta(tx, t.Number, t.Meta.Encode(t.Name))
 }
 
-// lostMetadata logs and counts the loss of a part of a topic's state.
-func (s *Store) lostMetadata(t *index.Topic, what string) {
+// reportLostMetadata logs and counts the loss of a part of a topic's state.
+func (s *Store) reportLostMetadata(t *index.Topic, what string) {
 	s.loss.addMetadata(t.Name.String() + " " + what)
 	s.logger().Error("topic metadata is damaged and lost", "topic", t.Name.String(), "metadata", what)
 }
@@ -219,7 +219,7 @@ func (s *Store) lostMetadata(t *index.Topic, what string) {
 func (rc *recovery) recoverLedgers() error {
 	for t, want := range rc.wantCursors {
 		if rc.store.table.Topics[t.Name] == t && t.Meta.Cursors < want {
-			rc.store.lostMetadata(t, fmt.Sprintf("%d subscriptions", want-t.Meta.Cursors))
+			rc.store.reportLostMetadata(t, fmt.Sprintf("%d subscriptions", want-t.Meta.Cursors))
 		}
 	}
 	if err := rc.relinkLedgers(); err != nil {

@@ -44,7 +44,7 @@ func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out Repa
 	if err == nil && repairable {
 		var s *Store
 		// Without the committer the loss is not marked as reported, so the broker reports it too.
-		if s, err = prepare(o); err == nil {
+		if s, err = openWithoutCommitter(o); err == nil {
 			err = s.closeFiles()
 			out.Notes = append(out.Notes, s.recoveryNotes...)
 			for _, loss := range s.loss.report().Topics {

@@ -45,7 +45,8 @@ type snapshotter struct {
 
 // Backup copies a consistent snapshot of the running store to target and blocks until it is
 // complete. rate limits the copy in bytes per second; 0 means no limit. Backup returns
-// [ErrBackupInProgress] if another backup is in progress and [ErrBackupTarget] if target cannot be used.
+// [ErrBackupInProgress] if another backup is in progress and [ErrBackupTarget] if target cannot be
+// used.
 func (s *Store) Backup(ctx context.Context, target string, rate int64, progress backup.Progress) error {
 	if !s.snapshotter.mu.TryLock() {
 		return ErrBackupInProgress

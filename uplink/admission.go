@@ -20,9 +20,9 @@ func deferredReason(n int) string {
 }
 
 // admits reports whether a topic has forwarders on a route already, or there is memory for them.
-func (a *admission) admits(key streamKey) bool {
+func (a *admission) admits(key topicRouteKey) bool {
 	a.u.mu.Lock()
-	running, assignment := a.u.streams[key] != nil, a.u.assignments.byStream[key]
+	running, assignment := a.u.forwardersByKey[key] != nil, a.u.assignments.byKey[key]
 	a.u.mu.Unlock()
 	if running {
 		return true
@@ -36,7 +36,7 @@ func (a *admission) admits(key streamKey) bool {
 
 // retain creates the subscription of a deferred topic in the background, unless that was done
 // before. After a failure the next call tries again.
-func (a *admission) retain(r *route.Rule, key streamKey) {
+func (a *admission) retain(r *route.Rule, key topicRouteKey) {
 	a.u.mu.Lock()
 	known := a.retained[key]
 	a.retained[key] = true
@@ -67,7 +67,7 @@ func (a *admission) retain(r *route.Rule, key streamKey) {
 	})
 }
 
-// setDeferred records the number of deferred topics, and logs when there begin or cease to be any.
+// setDeferred records the number of deferred topics, and logs when it changes from or to zero.
 func (a *admission) setDeferred(n int, first edge.TopicName) {
 	switch before := a.deferred.Swap(int64(n)); {
 	case n > 0 && before == 0:
@@ -81,13 +81,13 @@ func (a *admission) setDeferred(n int, first edge.TopicName) {
 func (a *admission) forgetRetained() {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
-	a.retained = map[streamKey]bool{}
+	a.retained = map[topicRouteKey]bool{}
 }
 
 // admission tracks the routed topics that wait for memory. Uplink.mu guards retained.
 type admission struct {
 	u *Uplink
 
-	deferred atomic.Int64       // number of topics that wait for memory
-	retained map[streamKey]bool // deferred topics whose subscription exists or is being created
+	deferred atomic.Int64           // number of topics that wait for memory
+	retained map[topicRouteKey]bool // deferred topics whose subscription exists or is being created
 }

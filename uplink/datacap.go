@@ -18,7 +18,8 @@ func (u *Uplink) SetDataCap(c DataCap) error {
 func (u *Uplink) newDataCap(downlinks int) (*datacap.Controller, error) {
 	return datacap.New(u.opts.DataCap, datacap.Config{
 		Store: u.opts.Store, Descriptors: u.opts.Descriptors, Logger: u.opts.Logger, Clock: u.opts.Clock, MaxJitter: u.opts.BackoffMax,
-		// Less than a batch is left for keepalives. What the cloud has sent to a downlink arrives anyway.
+		// Less than a batch is left for keepalives. What the cloud has sent to a downlink arrives
+		// anyway.
 		Headroom:    datacap.WireCost(u.opts.BatchBytes, 1) + int64(downlinks*u.opts.downlinkWindowBytes()),
 		OnBlock:     u.onBlock,
 		OnAvailable: u.wakeDataCapWaiters,

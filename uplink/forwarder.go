@@ -51,7 +51,7 @@ type forwarder struct {
 	deleted     bool      // the topic was deleted
 
 	planner     plan.Planner[message]
-	through     edge.Position  // storage for ackUpTo
+	ackPosition edge.Position  // storage for ackUpTo
 	ackUpTo     *edge.Position // committed position that is not yet passed to the cursor
 	permits     int            // flow permits to return
 	roomFreed   bool           // window space was freed since the last requestEntries
@@ -154,14 +154,14 @@ func (f *forwarder) acquireMemory(n int64, overdraft bool) (memory.Lease, bool) 
 // and otherwise stays charged to the original pool.
 func (lc *localConsumer) Deliver(d edge.Delivery) {
 	f := lc.f
-	if lease, ok := f.acquireMemory(cost(&d.Entry), f.holdsOverdraft()); ok {
+	if lease, ok := f.acquireMemory(entryMemoryCost(&d.Entry), f.holdsOverdraft()); ok {
 		d.Lease.Release()
 		d.Lease = lease
 	}
 	if d.Entry.LastIndex()+1 >= f.starved.Load() { // the planned batch is complete, so the normal limits apply again
 		f.starved.Store(0)
 	}
-	f.lastCost.Store(cost(&d.Entry))
+	f.lastCost.Store(entryMemoryCost(&d.Entry))
 	f.addHeldBytes(int64(len(d.Entry.Data)))
 	f.mailbox.deliver(&d)
 }
@@ -175,12 +175,12 @@ func (lc *localConsumer) Flush() { lc.f.up.start(lc.f, lc.f.mailbox.signal()) }
 const (
 	copiesOfEntry = 3
 	costOfMessage = 1500
-	// chargedMessages is the most messages of an entry that are charged. A larger batch is
+	// chargedMessages is the maximum number of messages of an entry that are charged. A larger batch is
 	// decoded in steps.
 	chargedMessages = 1000
 )
 
-func cost(e *edge.Entry) int64 {
+func entryMemoryCost(e *edge.Entry) int64 {
 	return copiesOfEntry*int64(len(e.Data)) + costOfMessage*int64(min(e.Meta.Messages, chargedMessages))
 }
 
@@ -204,7 +204,7 @@ func (f *forwarder) memoryBytes() int64 {
 	return forwarderBytes + 3*int64(len(f.name.Local)+len(f.target.Local))
 }
 
-func newForwarder(u *Uplink, r *route.Rule, key streamKey, assignment *shard.Assignment, target, deadLetterTopic edge.TopicName) *forwarder {
+func newForwarder(u *Uplink, r *route.Rule, key topicRouteKey, assignment *shard.Assignment, target, deadLetterTopic edge.TopicName) *forwarder {
 	name := key.topic
 	f := &forwarder{up: u, route: r, name: name, target: target, deadLetterTopic: deadLetterTopic}
 	f.sharder.id, f.sharder.assignment = key.shard, assignment

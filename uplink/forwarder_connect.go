@@ -218,7 +218,8 @@ func (se *sender) postResult(r remote.Result) {
 	se.f.post(event{kind: kind, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{Ledger: r.ID.Ledger, Entry: r.ID.Entry}, err: r.Err})
 }
 
-// checkTimeouts closes the producer if a receipt is overdue, or if the producer is idle or holds an oversized buffer.
+// checkTimeouts closes the producer if a receipt is overdue, or if the producer is idle or holds an
+// oversized buffer.
 func (se *sender) checkTimeouts(now time.Time) {
 	if se.producer == nil {
 		return
@@ -342,7 +343,7 @@ func (se *sender) onReadBack(result *plan.ReadBackResult, now time.Time) {
 	}
 	se.readBackFailures = 0
 	log := se.f.up.opts.Logger.With("topic", se.f.name.String(), "route", se.f.route.Name,
-		"from", se.f.planner.Plan.Next, "to", se.f.planner.Recovery.DoubtEnd()-1, "found", len(result.Found))
+		"from", se.f.planner.Plan.Next, "to", se.f.planner.Recovery.UncertainEnd()-1, "found", len(result.Found))
 	se.f.planner.Recovery.OnReadBack(result.Found, result.Inconclusive == "")
 	se.f.planner.Plan.LastContact = se.f.up.broker.Clock().Now()
 	if result.Inconclusive == "" {

@@ -98,9 +98,9 @@ func (f *forwarder) handle(e *event, now time.Time) {
 	}
 }
 
-// attachRetry is the delay between attempts to subscribe, for example while the followed
+// attachRetryDelay is the delay between attempts to subscribe, for example while the followed
 // subscription does not exist yet.
-const attachRetry = 2 * time.Second
+const attachRetryDelay = 2 * time.Second
 
 func (f *forwarder) onAttached(e *event, now time.Time) {
 	if e.err == nil {
@@ -111,7 +111,7 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 		return
 	}
 	f.attaching = false
-	f.attachAt = now.Add(attachRetry)
+	f.attachAt = now.Add(attachRetryDelay)
 	if errors.Is(e.err, edge.ErrTopicNotFound) {
 		f.deleted = true
 	}
@@ -135,8 +135,8 @@ func (f *forwarder) onConsumerClosed(e *event, now time.Time) {
 	f.attachAt = now
 }
 
-// saveRetry is the delay before a failed save is retried.
-const saveRetry = time.Second
+// saveRetryDelay is the delay before a failed save is retried.
+const saveRetryDelay = time.Second
 
 func (f *forwarder) onSaved(e *event, now time.Time) {
 	switch {
@@ -144,7 +144,7 @@ func (f *forwarder) onSaved(e *event, now time.Time) {
 	case e.err == nil:
 		f.planner.OnSaved()
 	default:
-		f.saveAt = now.Add(saveRetry)
+		f.saveAt = now.Add(saveRetryDelay)
 		f.reporter.setState(api.Waiting, "failed to save the plan: "+e.err.Error())
 	}
 }
@@ -223,7 +223,7 @@ func (f *forwarder) completePlannedBatch(now time.Time) {
 	if f.planner.Starved && f.sender.producer != nil {
 		f.starved.Store(f.planner.StarvedUntil + 1)
 		f.up.overdraftHolder.CompareAndSwap(nil, f)
-		f.reader.memoryRetryAt = now.Add(memoryRetry)
+		f.reader.memoryRetryAt = now.Add(memoryRetryDelay)
 		f.consumer.consumer.Wake()
 		return
 	}
@@ -259,7 +259,7 @@ func (f *forwarder) commit() {
 	if f.consumer == nil {
 		return
 	}
-	var deleted entryRef // collects the memory, to release it at once
+	var released entryRef // collects the memory, to release it at once
 	moved := f.planner.Commit(func(it *item) {
 		f.permits += int(it.Last - it.First + 1)
 		f.reporter.countAltered(it)
@@ -273,18 +273,18 @@ func (f *forwarder) commit() {
 			f.counters.reordered.Add(1)
 		}
 		if it.Msg.entry.refs--; it.Msg.entry.refs == 0 {
-			f.through, f.ackUpTo = it.Msg.entry.through, &f.through
-			deleted.merge(it.Msg.entry)
+			f.ackPosition, f.ackUpTo = it.Msg.entry.through, &f.ackPosition
+			released.merge(it.Msg.entry)
 		}
 	})
-	f.drop(&deleted)
+	f.drop(&released)
 	if f.planner.Window.Empty() && !f.planner.DeadLettering {
 		f.planner.Plan.Commit(f.reader.decodedBelow)
 	}
 	f.sender.draining = f.sender.draining && len(f.planner.Window.Unsent()) > 0
 	skipped := f.ackUpTo != nil
 	if moved || f.skippedDue() {
-		f.consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, nil)
+		f.consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, nil)
 		f.ackUpTo, f.skipped, f.skipAt = nil, 0, time.Time{}
 		f.sharder.assignment.Commit(f.sharder.id, f.planner.Plan.Next)
 	}
@@ -304,8 +304,8 @@ func (f *forwarder) requestEntries() {
 	f.roomFreed = false
 }
 
-// encode returns the plan in its on-disk format.
-func (f *forwarder) encode() []byte { return f.planner.Plan.EncodeFor(f.incarnation) }
+// encodePlan returns the plan in its on-disk format.
+func (f *forwarder) encodePlan() []byte { return f.planner.Plan.EncodeFor(f.incarnation) }
 
 // execute performs one step. It returns false if further steps have to wait.
 func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
@@ -314,7 +314,7 @@ func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 		return f.sender.connect(s.Producer, now)
 	case plan.ActionSave:
 		consumer := f.consumer
-		consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
+		consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
 			f.post(event{kind: planSaved, consumer: consumer, err: err})
 		})
 		f.ackUpTo = nil
@@ -457,7 +457,7 @@ func (f *forwarder) finish(now time.Time) bool {
 		return false
 	}
 	if f.consumer != nil {
-		f.consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, nil)
+		f.consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, nil)
 		f.consumer.consumer.Close()
 		f.releaseConsumer()
 	}
@@ -472,7 +472,7 @@ func (f *forwarder) saveFinalPlan(now time.Time) bool {
 	}
 	f.savingFinal = true
 	consumer := f.consumer
-	consumer.consumer.SaveAttachment(f.encode(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
+	consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
 		f.post(event{kind: finalPlanSaved, consumer: consumer, err: err})
 	})
 	f.ackUpTo = nil
@@ -485,7 +485,7 @@ func (f *forwarder) onFinalPlanSaved(e *event, now time.Time) {
 	}
 	f.savingFinal, f.savedFinal = false, e.err == nil
 	if e.err != nil {
-		f.saveAt = now.Add(saveRetry)
+		f.saveAt = now.Add(saveRetryDelay)
 		f.reporter.setState(api.Waiting, "failed to save the plan: "+e.err.Error())
 	}
 }

@@ -29,7 +29,7 @@ type reader struct {
 	lastReceiveTime int64         // its receive time in Unix milliseconds
 }
 
-// decodeStep is the most messages of an entry that become items at once. An item takes
+// decodeStep is the maximum number of messages of an entry that become items at once. An item takes
 // some 300 bytes, a message in a batch as few as 6, so a large batch is decoded in steps
 // as the window drains.
 const decodeStep = 128
@@ -111,7 +111,7 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 		return nil, false
 	}
 	r.begin(e)
-	r.decoding = decoding{entry: ref, header: header, charged: d.Lease.Bytes() >= cost(e), permits: unacked(d)}
+	r.decoding = decoding{entry: ref, header: header, charged: d.Lease.Bytes() >= entryMemoryCost(e), permits: unacked(d)}
 	committed := e.LastIndex() < r.f.planner.Plan.Next // it was reread only because of an earlier chunk
 	switch {
 	case forward:
@@ -286,7 +286,7 @@ func (r *reader) addItems(ref *entryRef, permits int, items []item, now time.Tim
 func (r *reader) skipTo(p edge.Position, now time.Time) {
 	p = r.f.assembler.ackLimit(p)
 	if w := &r.f.planner.Window; w.Empty() {
-		r.f.through, r.f.ackUpTo = p, &r.f.through
+		r.f.ackPosition, r.f.ackUpTo = p, &r.f.ackPosition
 		r.f.skip(now)
 	} else {
 		last := w.Newest().Msg.entry
@@ -316,8 +316,8 @@ type oversizedQueue struct {
 	forwarders []*forwarder
 }
 
-// oversizedRetry is how often a queued forwarder checks whether the pool has room again.
-const oversizedRetry = time.Second
+// oversizedRetryInterval is how often a queued forwarder checks whether the pool has room again.
+const oversizedRetryInterval = time.Second
 
 // enter adds f unless it is queued already, and reports whether it is first.
 func (q *oversizedQueue) enter(f *forwarder) bool {
@@ -353,13 +353,14 @@ func (q *oversizedQueue) contended() bool {
 
 // oversizedTurn is a forwarder's state in the oversizedQueue.
 type oversizedTurn struct {
-	queued   bool
-	progress time.Time // when it took its turn or last committed a message; zero while it waits
-	next     uint64    // Plan.Next at that time
+	queued     bool
+	progressAt time.Time // when it took its turn or last committed a message; zero while it waits
+	next       uint64    // Plan.Next at that time
 }
 
 // takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or
-// assembled from chunks, or takes a turn in the oversizedQueue. It returns false if the entry has to wait.
+// assembled from chunks, or takes a turn in the oversizedQueue. It returns false if the entry has
+// to wait.
 func (r *reader) takeMemory(ref *entryRef, e *edge.Entry, m *wire.Message, now time.Time) bool {
 	more := int64(0)
 	if m.Compression != 0 && !r.exceedsMemory(m) {
@@ -384,17 +385,17 @@ func (r *reader) takeMemory(ref *entryRef, e *edge.Entry, m *wire.Message, now t
 	}
 	switch {
 	case ok:
-		if r.turn.progress.IsZero() {
+		if r.turn.progressAt.IsZero() {
 			r.f.up.oversized.leave(r.f)
 		}
 	case !r.f.planner.Window.Empty():
-		r.memoryRetryAt = now.Add(memoryRetry)
+		r.memoryRetryAt = now.Add(memoryRetryDelay)
 		return false
 	case !r.f.up.oversized.enter(r.f):
-		r.memoryRetryAt = now.Add(oversizedRetry)
+		r.memoryRetryAt = now.Add(oversizedRetryInterval)
 		return false
 	default:
-		ref.oversized, r.turn.progress, r.turn.next = r.f, now, r.f.planner.Plan.Next
+		ref.oversized, r.turn.progressAt, r.turn.next = r.f, now, r.f.planner.Plan.Next
 	}
 	ref.decodedLease = lease
 	ref.bytes += more
@@ -407,17 +408,17 @@ func (r *reader) takeMemory(ref *entryRef, e *edge.Entry, m *wire.Message, now t
 // The forwarder subscribes again and rereads the entry.
 func (r *reader) yieldOversized(now time.Time) {
 	t := &r.turn
-	if t.progress.IsZero() {
+	if t.progressAt.IsZero() {
 		return
 	}
 	if t.next != r.f.planner.Plan.Next {
-		t.progress, t.next = now, r.f.planner.Plan.Next
+		t.progressAt, t.next = now, r.f.planner.Plan.Next
 	}
 	if r.memoryRetryAt.IsZero() {
-		r.memoryRetryAt = now.Add(min(oversizedRetry, r.f.up.opts.ReceiptTimeout))
+		r.memoryRetryAt = now.Add(min(oversizedRetryInterval, r.f.up.opts.ReceiptTimeout))
 	}
 	busy := r.f.planner.Window.InFlight > 0 || r.f.sender.opening || r.f.planner.Saving || r.f.deadLetters.busy
-	if busy || now.Sub(t.progress) < r.f.up.opts.ReceiptTimeout || !r.f.up.oversized.contended() {
+	if busy || now.Sub(t.progressAt) < r.f.up.opts.ReceiptTimeout || !r.f.up.oversized.contended() {
 		return
 	}
 	r.f.up.opts.Logger.Debug("releasing a large entry so that another topic can use the memory", "topic", r.f.name.String(), "route", r.f.route.Name)

@@ -13,8 +13,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// memoryRetry is the delay before a failed memory reservation is retried.
-const memoryRetry = 200 * time.Millisecond
+// memoryRetryDelay is the delay before a failed memory reservation is retried.
+const memoryRetryDelay = 200 * time.Millisecond
 
 // send passes messages to the producer. After an immediate failure it skips the rest, which are
 // then in doubt like all other unconfirmed sends.
@@ -61,7 +61,7 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 		se.producer.Flush()
 	}
 	se.lastUsed = now
-	se.f.counters.handedBytes.Add(int64(bytes))
+	se.f.counters.submittedBytes.Add(int64(bytes))
 	se.nextSendAt = now.Add(se.chargeRateLimits(bytes, now))
 	return true
 }
@@ -145,9 +145,9 @@ func (se *sender) onNameConflict(now time.Time, cause string, attrs ...any) {
 type shortfall int32
 
 const (
-	shortfallNone  shortfall = iota
-	shortfallBrief           // until the persisted usage bound is raised, or measurements replace estimates
-	shortfallMonth           // until the next month
+	shortfallNone      shortfall = iota
+	shortfallTemporary           // until the persisted usage bound is raised, or measurements replace estimates
+	shortfallMonth               // until the next month
 )
 
 // reserveDataCap reserves the wire cost of a send and reports whether it was granted.
@@ -160,7 +160,7 @@ func (se *sender) reserveDataCap(bytes, frames int) bool {
 	case final:
 		se.shortfall = shortfallMonth
 	default:
-		se.shortfall = shortfallBrief
+		se.shortfall = shortfallTemporary
 	}
 	return granted
 }
@@ -219,7 +219,7 @@ func (se *sender) sendFailed(e *event, now time.Time) {
 }
 
 // classifySendError classifies a SEND_ERROR and describes it.
-func (se *sender) classifySendError(e *remote.SendError) (kind remote.ErrorClass, reason string) {
+func (se *sender) classifySendError(e *remote.SendError) (class remote.ErrorClass, reason string) {
 	reason = fmt.Sprintf("the cloud refused a send with %v: %s", e.Code, e.Message)
 	switch {
 	case e.TooLarge():

@@ -72,7 +72,7 @@ func (p *slotPool) acquire(f *forwarder) bool {
 	defer p.mu.Unlock()
 	if f.slot.state.Load() == slotNone {
 		f.slot.state.Store(slotQueued)
-		if f.reader.turn.progress.IsZero() {
+		if f.reader.turn.progressAt.IsZero() {
 			f.slot.weight = f.slot.currentWeight()
 			p.queue = append(p.queue, f)
 		} else { // slot holders may be waiting for its turn in the oversizedQueue to end
@@ -248,7 +248,7 @@ func (s *slot) suspend(now time.Time) {
 	s.f.reporter.publish(now)
 	s.suspended.Store(true)
 	s.f.planner.Plan.Trim()
-	consumer.consumer.SaveAttachment(s.f.encode(), s.f.planner.Plan.Next, s.f.ackUpTo, nil)
+	consumer.consumer.SaveAttachment(s.f.encodePlan(), s.f.planner.Plan.Next, s.f.ackUpTo, nil)
 	consumer.consumer.Close()
 	s.f.reader.undecoded = append(s.f.reader.undecoded, s.f.mailbox.takeDeliveries()...)
 	s.f.onConsumerClosed(&event{consumer: consumer}, now)

@@ -26,7 +26,7 @@ type counters struct {
 	alteredBy          [NumAlterations]atomic.Int64
 
 	sent, sentBytes, duplicates, deadLetters atomic.Int64
-	handedBytes, reconnects, conflicts       atomic.Int64
+	submittedBytes, reconnects, conflicts    atomic.Int64
 	returned, refusals, nameConflicts        atomic.Int64
 	repeated, reordered                      atomic.Int64
 }
@@ -154,7 +154,7 @@ func (re *reporter) status() TopicStatus {
 			Route: re.f.route.Name, Topic: re.f.name.String(), Target: re.f.target.String(),
 			State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
-			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), SubmittedBytes: c.handedBytes.Load(), Duplicates: c.duplicates.Load(),
+			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), SubmittedBytes: c.submittedBytes.Load(), Duplicates: c.duplicates.Load(),
 			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), NameConflicts: c.nameConflicts.Load(),
 			Refusals: c.refusals.Load(), Repeated: int64(snap.repeated), Reordered: int64(snap.reordered),
 		},

@@ -61,8 +61,8 @@ type Options struct {
 	BatchBytes    int
 	// MaxMessageSize is the largest message that the local broker accepts, in bytes.
 	MaxMessageSize int
-	// MaxUncompressedSize is the most bytes that an entry is decompressed to. A larger one is
-	// dead-lettered.
+	// MaxUncompressedSize is the maximum number of bytes that an entry is decompressed to. A larger
+	// one is dead-lettered.
 	MaxUncompressedSize int
 
 	// ReceiptTimeout is how long a topic waits for a receipt before it closes its producer, in
@@ -102,7 +102,7 @@ type Options struct {
 }
 
 type (
-	// Route says which local topics are forwarded to which cloud topics, and how.
+	// Route specifies which local topics are forwarded to which cloud topics, and how.
 	Route = route.Route
 	// Forward selects the messages of a topic that a route forwards.
 	Forward = route.Forward
@@ -112,7 +112,7 @@ type (
 	Order = route.Order
 	// Provenance selects the properties that a route adds to each message.
 	Provenance = route.Provenance
-	// Downlink says which cloud topic is copied to which local topic.
+	// Downlink specifies which cloud topic is copied to which local topic.
 	Downlink = route.Downlink
 	// Start is where a downlink begins in a cloud topic on which it has no subscription yet.
 	Start = route.Start
@@ -232,8 +232,9 @@ func (o *Options) validate() error {
 	return errors.Join(errs...)
 }
 
-// grace returns how long Close waits for goroutines after it has stopped waiting for receipts.
-func (o *Options) grace() time.Duration { return o.BackoffMin }
+// closeGracePeriod returns how long Close waits for goroutines after it has stopped waiting for
+// receipts.
+func (o *Options) closeGracePeriod() time.Duration { return o.BackoffMin }
 
 // ValidateRoutes checks o.Routes and o.Downlinks, and returns an error with one line for each
 // problem. It also uses o.EdgeID, and o.URL and o.SelfAddresses to detect loops, but does not

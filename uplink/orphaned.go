@@ -237,10 +237,10 @@ func (o *orphans) forget(ctx context.Context, name string) error {
 	o.u.mu.Lock()
 	delete(o.patterns, name)
 	delete(o.u.pauses, name)
-	for key, a := range o.u.assignments.byStream {
+	for key, a := range o.u.assignments.byKey {
 		if key.route == name {
 			o.u.assignments.remove(key, a)
-			delete(o.u.assignments.byStream, key)
+			delete(o.u.assignments.byKey, key)
 		}
 	}
 	o.u.mu.Unlock()

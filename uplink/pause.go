@@ -36,8 +36,8 @@ func loadPauses(values edge.KV) (pauseSet, error) {
 	return p, nil
 }
 
-// of returns when a route or the whole uplink was paused, or nil if neither is.
-func (p pauseSet) of(route string) *time.Time {
+// pausedSince returns when a route or the whole uplink was paused, or nil if neither is.
+func (p pauseSet) pausedSince(route string) *time.Time {
 	for _, name := range []string{"", route} {
 		if since, ok := p[name]; ok {
 			return &since
@@ -154,8 +154,8 @@ func (u *Uplink) putValue(ctx context.Context, key string, value []byte) error {
 func (u *Uplink) applyPauses() {
 	u.mu.Lock()
 	var changed []*forwarder
-	for key, f := range u.streams {
-		if now := u.pauses.of(key.route) != nil; f.paused.Swap(now) != now {
+	for key, f := range u.forwardersByKey {
+		if now := u.pauses.pausedSince(key.route) != nil; f.paused.Swap(now) != now {
 			changed = append(changed, f)
 		}
 	}

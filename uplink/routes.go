@@ -28,7 +28,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	before := u.routes.Swap(t)
 	u.updateLimitersLocked(t)
 	var stopping []*forwarder
-	for _, f := range u.streams {
+	for _, f := range u.forwardersByKey {
 		if !t.Unchanged(f.route, f.name) {
 			stopping = append(stopping, f)
 		}

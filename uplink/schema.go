@@ -115,7 +115,7 @@ const (
 	// schemaRefusalTTL is how long messages with a refused schema are dead-lettered without
 	// asking the cloud again.
 	schemaRefusalTTL = time.Minute
-	// maxSchemaReason is the most bytes of the cloud's error that a dead letter carries.
+	// maxSchemaReason is the maximum number of bytes of the cloud's error that a dead letter carries.
 	maxSchemaReason = 500
 )
 

@@ -80,7 +80,7 @@ func (f *forwarder) subscription() string {
 }
 
 // fetchPartitionCount asks the cloud how many partitions the target has: 0 if it is not
-// partitioned or does not exist yet. For a topic that is no part of the target it
+// partitioned or does not exist yet. For a topic that is not part of the target it
 // returns the known count without asking.
 func (sh *sharder) fetchPartitionCount(topic string) (int, error) {
 	n := sh.assignment.Partitions()
@@ -148,7 +148,7 @@ func (sh *sharder) onPartitionsChanged(n int, now time.Time) {
 func (sh *sharder) siblings() (all []*forwarder) {
 	sh.f.up.mu.Lock()
 	defer sh.f.up.mu.Unlock()
-	for key, other := range sh.f.up.streams {
+	for key, other := range sh.f.up.forwardersByKey {
 		if key.route == sh.f.route.Name && key.topic == sh.f.name {
 			all = append(all, other)
 		}
@@ -210,7 +210,7 @@ func (sh *sharder) changeLayout(to *shard.Range, reason string) {
 	})
 }
 
-func (f *forwarder) key() streamKey { return streamKey{route: f.route.Name, topic: f.name} }
+func (f *forwarder) key() topicRouteKey { return topicRouteKey{route: f.route.Name, topic: f.name} }
 
 // finished reports whether the shard has no messages left and will get no more.
 func (sh *sharder) finished() bool {
@@ -293,18 +293,18 @@ func (sh *sharder) checkPartitions(now time.Time) {
 }
 
 // assignmentStore holds the shard assignment of each routed topic, and saves it. Uplink.mu guards
-// byStream.
+// byKey.
 type assignmentStore struct {
 	u *Uplink
 
-	byStream map[streamKey]*shard.Assignment
+	byKey map[topicRouteKey]*shard.Assignment
 }
 
 // assignmentKey is the key prefix in Options.Store for shard assignments, followed by route/topic.
 const assignmentKey = "uplink/spread/"
 
-func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
-	all := map[streamKey]*shard.Assignment{}
+func loadAssignments(o *Options) (map[topicRouteKey]*shard.Assignment, error) {
+	all := map[topicRouteKey]*shard.Assignment{}
 	if o.Store == nil {
 		return all, nil
 	}
@@ -324,7 +324,7 @@ func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
 				"route", route, "topic", topic, "err", err)
 			return true
 		}
-		all[streamKey{route: route, topic: name}] = a
+		all[topicRouteKey{route: route, topic: name}] = a
 		return true
 	})
 	if err != nil {
@@ -334,13 +334,13 @@ func loadAssignments(o *Options) (map[streamKey]*shard.Assignment, error) {
 }
 
 // get returns the assignment of a topic on a route, creating it if necessary, and sets its target.
-func (a *assignmentStore) get(key streamKey, target edge.TopicName) *shard.Assignment {
+func (a *assignmentStore) get(key topicRouteKey, target edge.TopicName) *shard.Assignment {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
-	assignment := a.byStream[key]
+	assignment := a.byKey[key]
 	if assignment == nil {
 		assignment = shard.NewAssignment(target.String())
-		a.byStream[key] = assignment
+		a.byKey[key] = assignment
 	}
 	assignment.SetTarget(target.String())
 	return assignment
@@ -365,7 +365,7 @@ func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.
 
 // save makes an assignment durable. It retries until it succeeds, because a failed write may or may
 // not have been stored. It returns false if the uplink stops first.
-func (a *assignmentStore) save(key streamKey, assignment *shard.Assignment) bool {
+func (a *assignmentStore) save(key topicRouteKey, assignment *shard.Assignment) bool {
 	for {
 		err := a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), assignment.Encode())
 		if err == nil {
@@ -375,7 +375,7 @@ func (a *assignmentStore) save(key streamKey, assignment *shard.Assignment) bool
 			return false
 		}
 		a.u.opts.Logger.Error("failed to save a shard assignment; retrying", "topic", key.topic.String(), "route", key.route, "err", err)
-		if !sleep(a.u.run, saveRetry) {
+		if !sleep(a.u.run, saveRetryDelay) {
 			return false
 		}
 	}
@@ -395,16 +395,16 @@ func sleep(ctx context.Context, d time.Duration) bool {
 
 // repartition divides the backlog among the partitions. All forwarders of the topic must have
 // stopped.
-func (a *assignmentStore) repartition(key streamKey, r *route.Rule, assignment *shard.Assignment) {
+func (a *assignmentStore) repartition(key topicRouteKey, r *route.Rule, assignment *shard.Assignment) {
 	defer a.u.requestRescan()
 	for !a.tryRepartition(key, r, assignment) {
-		if !sleep(a.u.run, attachRetry) {
+		if !sleep(a.u.run, attachRetryDelay) {
 			return
 		}
 	}
 }
 
-func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, assignment *shard.Assignment) bool {
+func (a *assignmentStore) tryRepartition(key topicRouteKey, r *route.Rule, assignment *shard.Assignment) bool {
 	t, err := a.u.broker.Open(a.u.run, key.topic, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		assignment.FinishRepartition(nil)
@@ -432,7 +432,7 @@ func (a *assignmentStore) tryRepartition(key streamKey, r *route.Rule, assignmen
 }
 
 // remove deletes the saved assignment of a deleted topic.
-func (a *assignmentStore) remove(key streamKey, assignment *shard.Assignment) {
+func (a *assignmentStore) remove(key topicRouteKey, assignment *shard.Assignment) {
 	if assignment.MarkDeleted() && a.u.opts.Store != nil {
 		a.u.opts.Store.PutValue(assignmentKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // a leftover is detected by its incarnation ID
 	}

@@ -145,7 +145,7 @@ const pausedReason = "paused by an operator; run wayside uplink resume"
 func (u *Uplink) pausedSince(route string) *time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.pauses.of(route)
+	return u.pauses.pausedSince(route)
 }
 
 func (u *Uplink) routeStatus() []api.RouteStatus {
@@ -154,7 +154,7 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 	defer u.mu.Unlock()
 	for _, r := range u.routes.Load().Routes {
 		s := api.RouteStatus{Name: r.Name, State: api.Idle, RateLimit: r.RateLimit}
-		if since := u.pauses.of(r.Name); since != nil {
+		if since := u.pauses.pausedSince(r.Name); since != nil {
 			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
 		}
 		all = append(all, s)
@@ -184,7 +184,7 @@ func severity(s api.State) int {
 func (u *Uplink) topicStatus() []TopicStatus {
 	forwarders := u.forwarders()
 	all := slices.Grow([]TopicStatus(nil), len(forwarders))
-	at := make(map[streamKey]int, len(forwarders))
+	at := make(map[topicRouteKey]int, len(forwarders))
 	for _, f := range forwarders {
 		t := f.reporter.status()
 		i, known := at[f.key()]

@@ -60,21 +60,21 @@ type Uplink struct {
 
 	exclusive chan struct{} // capacity one; held by runExclusive
 
-	mu          sync.Mutex
-	streams     map[streamKey]*forwarder
-	totals      map[streamKey]*counters  // by topic and route; they outlive forwarders
-	limits      map[string]*rate.Limiter // by route name
-	pauses      pauseSet
-	orphans     orphans
-	gapError    string // why gap records cannot be sent, or ""
-	ended       bool   // no more goroutines may start
-	admission   admission
-	assignments assignmentStore
+	mu              sync.Mutex
+	forwardersByKey map[topicRouteKey]*forwarder
+	totals          map[topicRouteKey]*counters // by topic and route; they outlive forwarders
+	limits          map[string]*rate.Limiter    // by route name
+	pauses          pauseSet
+	orphans         orphans
+	gapError        string // why gap records cannot be sent, or ""
+	ended           bool   // no more goroutines may start
+	admission       admission
+	assignments     assignmentStore
 }
 
-// streamKey identifies one shard of a topic on a route. With a zero shard it also identifies the
+// topicRouteKey identifies one shard of a topic on a route. With a zero shard it also identifies the
 // whole topic on that route.
-type streamKey struct {
+type topicRouteKey struct {
 	route string
 	topic edge.TopicName
 	shard shard.ID
@@ -93,11 +93,11 @@ func New(o Options) (*Uplink, error) {
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u := &Uplink{opts: o, abort: make(chan struct{}), streams: map[streamKey]*forwarder{}, totals: map[streamKey]*counters{}, limits: map[string]*rate.Limiter{},
+	u := &Uplink{opts: o, abort: make(chan struct{}), forwardersByKey: map[topicRouteKey]*forwarder{}, totals: map[topicRouteKey]*counters{}, limits: map[string]*rate.Limiter{},
 		wg: newTaskGroup(), attaches: make(chan struct{}, concurrentAttaches), rescan: make(chan struct{}, 1), exclusive: make(chan struct{}, 1),
 		succeeded: make(chan struct{}, 1)}
 	u.readBacks = make(chan struct{}, maxReadBacks)
-	u.admission.retained = map[streamKey]bool{}
+	u.admission.retained = map[topicRouteKey]bool{}
 	u.slots.limit = o.MaxProducers
 	u.routes.Store(t)
 	if u.pauses, err = loadPauses(o.Store); err != nil {
@@ -106,7 +106,7 @@ func New(o Options) (*Uplink, error) {
 	if u.orphans, err = loadOrphans(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if u.assignments.byStream, err = loadAssignments(&u.opts); err != nil {
+	if u.assignments.byKey, err = loadAssignments(&u.opts); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
@@ -161,7 +161,7 @@ func (u *Uplink) watch() {
 		var first edge.TopicName
 		for _, name := range u.broker.Names("") {
 			for _, r := range t.Match(name) {
-				if key := (streamKey{route: r.Name, topic: name}); !u.admission.admits(key) {
+				if key := (topicRouteKey{route: r.Name, topic: name}); !u.admission.admits(key) {
 					u.admission.retain(r, key)
 					deferred, first = deferred+1, cmp.Or(first, name)
 				} else if !u.startTopic(t, r, name) {
@@ -190,9 +190,9 @@ func (u *Uplink) watch() {
 // startTopic starts the missing forwarders for a topic's shards. It returns false if the uplink is
 // stopping.
 func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) bool {
-	key := streamKey{route: r.Name, topic: name}
+	key := topicRouteKey{route: r.Name, topic: name}
 	u.mu.Lock()
-	f, assignment := u.streams[key], u.assignments.byStream[key]
+	f, assignment := u.forwardersByKey[key], u.assignments.byKey[key]
 	u.mu.Unlock()
 	if f != nil && assignment.Unsharded() {
 		return u.run.Err() == nil
@@ -213,9 +213,9 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) 
 
 // startShard starts the forwarder of a shard unless it exists. It returns false if the uplink is
 // stopping.
-func (u *Uplink) startShard(t *route.Table, key streamKey, create func() *forwarder) bool {
+func (u *Uplink) startShard(t *route.Table, key topicRouteKey, create func() *forwarder) bool {
 	u.mu.Lock()
-	f := u.streams[key]
+	f := u.forwardersByKey[key]
 	u.mu.Unlock()
 	if f != nil {
 		return u.run.Err() == nil
@@ -240,20 +240,20 @@ func (u *Uplink) startShard(t *route.Table, key streamKey, create func() *forwar
 
 // register adds a forwarder. It returns false if t is no longer the current route table; a rescan
 // then follows.
-func (u *Uplink) register(t *route.Table, key streamKey, f *forwarder) bool {
+func (u *Uplink) register(t *route.Table, key topicRouteKey, f *forwarder) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.routes.Load() != t {
 		return false
 	}
-	all := streamKey{route: key.route, topic: key.topic}
+	all := topicRouteKey{route: key.route, topic: key.topic}
 	if u.totals[all] == nil {
 		u.totals[all] = &counters{}
 	}
 	f.counters, f.limiter = u.totals[all], u.limits[key.route]
-	f.paused.Store(u.pauses.of(key.route) != nil)
+	f.paused.Store(u.pauses.pausedSince(key.route) != nil)
 	f.memory = u.broker.ChargeForwarding(f.memoryBytes())
-	u.streams[key] = f
+	u.forwardersByKey[key] = f
 	return true
 }
 
@@ -261,18 +261,18 @@ func (u *Uplink) register(t *route.Table, key streamKey, f *forwarder) bool {
 func (u *Uplink) unregister(f *forwarder, deleted bool) {
 	f.cancel()
 	all := f.key()
-	key := streamKey{all.route, all.topic, f.sharder.id}
+	key := topicRouteKey{all.route, all.topic, f.sharder.id}
 	u.mu.Lock()
-	if u.streams[key] == f {
-		delete(u.streams, key)
+	if u.forwardersByKey[key] == f {
+		delete(u.forwardersByKey, key)
 		f.memory.Release()
 		if deleted {
 			delete(u.totals, all)
-			delete(u.assignments.byStream, all)
+			delete(u.assignments.byKey, all)
 		}
 	}
 	left := 0
-	for other := range u.streams {
+	for other := range u.forwardersByKey {
 		if other.route == all.route && other.topic == all.topic {
 			left++
 		}
@@ -322,8 +322,8 @@ func (u *Uplink) aborted() bool {
 func (u *Uplink) forwarders() []*forwarder {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	all := make([]*forwarder, 0, len(u.streams))
-	for _, f := range u.streams {
+	all := make([]*forwarder, 0, len(u.forwardersByKey))
+	for _, f := range u.forwardersByKey {
 		all = append(all, f)
 	}
 	return all
@@ -353,7 +353,7 @@ func (u *Uplink) Close(ctx context.Context) error {
 	select {
 	case <-done:
 		return nil
-	case <-time.After(u.opts.grace()):
+	case <-time.After(u.opts.closeGracePeriod()):
 		return err
 	}
 }

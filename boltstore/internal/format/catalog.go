@@ -17,8 +17,8 @@ const (
 	ValueLarge
 )
 
-// ReadCatalogValue returns a copy of the catalog value that is stored under key as v. If v is corrupt it
-// reads the mirror, because a full disk may have prevented the repair.
+// ReadCatalogValue returns a copy of the catalog value that is stored under key as v. If v is
+// corrupt it reads the mirror, because a full disk may have prevented the repair.
 func ReadCatalogValue[B BucketReader[B]](root B, key, v []byte) ([]byte, error) {
 	raw, err := CheckCRC(UnkeyCRC(0, key, v))
 	if err != nil {

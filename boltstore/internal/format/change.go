@@ -185,7 +185,8 @@ func (c Change) Producers() (names []string) {
 	return names
 }
 
-// AppendTopicHeader appends the body of a ChangeTopicHeader, with as many marks as maxHeaderCursors allows.
+// AppendTopicHeader appends the body of a ChangeTopicHeader, with as many marks as maxHeaderCursors
+// allows.
 func AppendTopicHeader(b []byte, name edge.TopicName, open *LedgerMeta, marks []CursorMark) []byte {
 	b = appendLedgerMeta(appendTopicName(b, name), open)
 	limit := len(b) + maxHeaderCursors

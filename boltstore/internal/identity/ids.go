@@ -148,7 +148,8 @@ func InitCopy(dir string, lease int64, main uint64) error {
 	return errors.Join(a.Write(lease, main), a.Close())
 }
 
-// SetMainFile records the number of the main file and the directory's fingerprint, if either has changed.
+// SetMainFile records the number of the main file and the directory's fingerprint, if either has
+// changed.
 func (a *Allocator) SetMainFile(main uint64) error {
 	if a.MainFile == main && a.recorded == a.fingerprint {
 		return nil

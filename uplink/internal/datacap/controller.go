@@ -37,7 +37,7 @@ type Config struct {
 type Controller struct {
 	cfg           Config
 	usage         *usage
-	block         atomic.Pointer[block]
+	block         atomic.Pointer[Block]
 	clockState    func() *clock.Monitor // set by Start
 	limitsChanged chan struct{}         // capacity one: the limits have changed
 	lastSample    usageSample           // owned by the Run goroutine
@@ -84,7 +84,7 @@ func (c *Controller) Reserve(n int64) (ok, final bool) { return c.usage.reserve(
 func (c *Controller) Release(n int64) { c.usage.release(n) }
 
 // Blocked returns why the link must not be used now, or nil.
-func (c *Controller) Blocked() *block { return c.block.Load() }
+func (c *Controller) Blocked() *Block { return c.block.Load() }
 
 // SetLimits replaces the limits, unless the new ones are invalid.
 func (c *Controller) SetLimits(limits Limits) error {
@@ -100,8 +100,8 @@ func (c *Controller) SetLimits(limits Limits) error {
 	return nil
 }
 
-// block describes why the schedule or the data cap forbids using the link.
-type block struct {
+// Block describes why the schedule or the data cap forbids using the link.
+type Block struct {
 	Since  time.Time // wall clock
 	Reason string
 }
@@ -189,10 +189,10 @@ func (c *Controller) setBlock(reason string) {
 		c.block.Store(nil)
 		c.cfg.Logger.Info("uplink unblocked")
 	case old != nil:
-		c.block.Store(&block{old.Since, reason})
+		c.block.Store(&Block{old.Since, reason})
 		return
 	default:
-		c.block.Store(&block{c.cfg.Clock(), reason})
+		c.block.Store(&Block{c.cfg.Clock(), reason})
 		c.cfg.Logger.Info("uplink blocked", "reason", reason)
 	}
 	c.mu.Lock()

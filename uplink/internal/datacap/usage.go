@@ -114,7 +114,7 @@ func (u *usage) reserve(cost int64) (granted, final bool) {
 	return granted, final
 }
 
-// minPollInterval is the least time between polls by reserve, which polls near the cap and under
+// minPollInterval is the minimum time between polls by reserve, which polls near the cap and under
 // heavy traffic.
 const minPollInterval = 50 * time.Millisecond
 

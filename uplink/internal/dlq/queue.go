@@ -404,7 +404,8 @@ func (q *Queue) Drop(ctx context.Context, topicName string, ids []string) error 
 	return nil
 }
 
-// RetryProducerName returns the producer name under which the dead letter is retried, in the cloud or locally.
+// RetryProducerName returns the producer name under which the dead letter is retried, in the cloud
+// or locally.
 func (e *Entry) RetryProducerName(edgeID string) string {
 	return route.ProducerName(edgeID, e.topic.Name().String(), e.topic.IncarnationID(), "retry."+e.position.String(), 0)
 }

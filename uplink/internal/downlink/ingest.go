@@ -21,9 +21,10 @@ import (
 )
 
 const (
-	// maxBatchMessages is the most messages that a cloud entry may hold, as for local clients.
+	// maxBatchMessages is the maximum number of messages that a cloud entry may hold, as for local
+	// clients.
 	maxBatchMessages = 1 << 18
-	// maxWholeBatch is the most messages of a batch that is stored as one entry. Consumers
+	// maxWholeBatch is the maximum number of messages of a batch that is stored as one entry. Consumers
 	// allocate all messages of an entry at once, so larger batches are split.
 	maxWholeBatch = 10_000
 	// maxSplitOverhead bounds the bytes of metadata that splitting one batch may repeat.

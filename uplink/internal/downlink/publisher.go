@@ -51,13 +51,13 @@ func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) error {
 
 // producer returns a cached producer or opens one, evicting the least recently used if the cache is
 // full.
-func (pub *publisher) producer(ctx context.Context, at producerKey) (*inproc.Producer, error) {
+func (pub *publisher) producer(ctx context.Context, key producerKey) (*inproc.Producer, error) {
 	pub.lruClock++
-	if p := pub.producers[at]; p != nil {
+	if p := pub.producers[key]; p != nil {
 		p.used = pub.lruClock
 		return p.Producer, nil
 	}
-	p, err := local.OpenProducer(catalog.WithSystemTopic(ctx), pub.cfg.Broker, at.topic, at.name)
+	p, err := local.OpenProducer(catalog.WithSystemTopic(ctx), pub.cfg.Broker, key.topic, key.name)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +74,7 @@ func (pub *publisher) producer(ctx context.Context, at producerKey) (*inproc.Pro
 	if pub.producers == nil {
 		pub.producers = map[producerKey]*cachedProducer{}
 	}
-	pub.producers[at] = &cachedProducer{p, pub.lruClock}
+	pub.producers[key] = &cachedProducer{p, pub.lruClock}
 	return p, nil
 }
 

@@ -67,7 +67,7 @@ func (c *Config) aborted() bool {
 // Worker runs one downlink. Its goroutine receives an entry, publishes it on the local topic
 // without waiting for the disk, and acknowledges it in the cloud once it is durable. Any
 // failure ends the subscription, and the cloud redelivers what was not acknowledged. Fields
-// without a remark belong to that goroutine.
+// without a comment belong to that goroutine.
 type Worker struct {
 	cfg        *Config
 	rule       *route.DownlinkRule
@@ -115,7 +115,7 @@ type publishResult struct {
 }
 
 const (
-	// Permits granted before the size of the messages is known, and the least afterwards.
+	// Permits granted before the size of the messages is known, and the minimum afterwards.
 	initialPermits = 16
 	minPermits     = 4
 	// maxInFlightBytes bounds the local entries of one downlink that wait for the disk. A
@@ -512,7 +512,7 @@ func (w *Worker) recordOwn(messages int) {
 	}
 }
 
-// logInterval is the least time between two equal log messages of a downlink.
+// logInterval is the minimum time between two equal log messages of a downlink.
 const logInterval = 10 * time.Second
 
 // logLimited logs a message unless it was logged within logInterval.

@@ -97,7 +97,7 @@ func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
 func (w *modelWorld) start() {
 	w.p = &planner{
 		Admit: func(int, int) bool { return !w.throttled || w.rng.IntN(8) > 0 },
-		Limits: limits{
+		Limits: Limits{
 			batchMessages: 2 + w.rng.IntN(9), batchBytes: 20 + w.rng.IntN(80), maxBatchBytes: 120,
 			MaxSingles: 1 + w.rng.IntN(12), maxInFlight: 10 + w.rng.IntN(30), watermarkStep: uint64(1 + w.rng.IntN(25)),
 		},
@@ -180,7 +180,7 @@ func (w *modelWorld) act() {
 
 // readBack answers the pending query with the real scan.
 func (w *modelWorld) readBack() {
-	s := &scan{ReadBackQuery: w.client.query, found: map[uint64]FoundMessage{}}
+	s := &Scan{ReadBackQuery: w.client.query, found: map[uint64]FoundMessage{}}
 	w.client.query = nil
 	w.readBacks++
 	from, err := max(int(s.Start.Entry)-1, 0), error(nil)

@@ -16,7 +16,7 @@ import "cmp"
 //   - A send that is larger than every earlier send of its producer is the only one in flight. The
 //     cloud does not announce a topic's size limit, and later sends would overtake a refused one.
 type Planner[T any] struct {
-	Limits       limits
+	Limits       Limits
 	ProducerName func(epoch uint64) string    // returns the producer name of an epoch
 	Admit        func(bytes, frames int) bool // reports whether a send of this size is allowed now; nil means always
 	Compatible   func(*Item[T]) bool          // reports whether the open producer can send an item; nil means always
@@ -46,8 +46,8 @@ type Planner[T any] struct {
 	LinkSaturated bool // flush every batch, because an open one would miss its turn on the shared link
 }
 
-// limits bounds the sends of a planner.
-type limits struct {
+// Limits bounds the sends of a planner.
+type Limits struct {
 	batchMessages int    // maximum messages per batch
 	batchBytes    int    // target size of a batch
 	maxBatchBytes int    // maximum size of a batch
@@ -58,8 +58,8 @@ type limits struct {
 
 // NewLimits returns the limits for batches of at most batchMessages with a target size of
 // batchBytes, in a window of the given size.
-func NewLimits(batchMessages, batchBytes, windowMessages, windowBytes int) limits {
-	return limits{
+func NewLimits(batchMessages, batchBytes, windowMessages, windowBytes int) Limits {
+	return Limits{
 		batchMessages: batchMessages, batchBytes: batchBytes, maxBatchBytes: min(windowBytes, max(2*batchBytes, 192<<10)),
 		MaxSingles: batchMessages, maxInFlight: windowMessages, watermarkStep: uint64(windowMessages),
 	}
@@ -71,7 +71,7 @@ type sendSize struct {
 	longest         int // bytes of the largest message
 }
 
-// grow returns s, raised where a send of items exceeds it.
+// grow returns the field-wise maximum of s and the size of a send of items.
 func grow[T any](s sendSize, items []Item[T]) sendSize {
 	s.messages, s.bytes = max(s.messages, len(items)), max(s.bytes, TotalSize(items))
 	for i := range items {

@@ -11,7 +11,7 @@ import (
 
 func testPlanner(p Plan) *planner {
 	l := &planner{
-		Limits:       limits{batchMessages: 10, batchBytes: 1000, maxBatchBytes: 5000, MaxSingles: 10, maxInFlight: 100, watermarkStep: 100},
+		Limits:       Limits{batchMessages: 10, batchBytes: 1000, maxBatchBytes: 5000, MaxSingles: 10, maxInFlight: 100, watermarkStep: 100},
 		ProducerName: func(epoch uint64) string { return fmt.Sprint("edge:", epoch) },
 	}
 	l.Load(p, "edge", "t")
@@ -110,7 +110,7 @@ func TestDuplicateReceiptAfterRestart(t *testing.T) {
 // Messages that a read-back found stay skipped if the producer ends while an earlier message is in
 // flight.
 func TestFoundMessagesAreNotResent(t *testing.T) {
-	p := &planner{Limits: limits{batchMessages: 1, MaxSingles: 10, maxInFlight: 10, watermarkStep: 10, maxBatchBytes: 100}, ProducerName: func(epoch uint64) string { return fmt.Sprint(epoch) }}
+	p := &planner{Limits: Limits{batchMessages: 1, MaxSingles: 10, maxInFlight: 10, watermarkStep: 10, maxBatchBytes: 100}, ProducerName: func(epoch uint64) string { return fmt.Sprint(epoch) }}
 	p.Load(Plan{}, "edge", "cloud")
 	for i := range uint64(3) {
 		p.Window.Add(&item{First: i, Last: i, Size: 1})
@@ -167,7 +167,7 @@ func TestLargeWindowBoundsBatches(t *testing.T) {
 // plannerWithBacklog returns a planner with the given number of 10-byte messages. It allows four
 // batches of ten in flight.
 func plannerWithBacklog(messages int) *planner {
-	p := &planner{Limits: limits{batchMessages: 10, batchBytes: 100, maxBatchBytes: 400, MaxSingles: 10, maxInFlight: 40, watermarkStep: 40}, ProducerName: func(uint64) string { return "edge" }}
+	p := &planner{Limits: Limits{batchMessages: 10, batchBytes: 100, maxBatchBytes: 400, MaxSingles: 10, maxInFlight: 40, watermarkStep: 40}, ProducerName: func(uint64) string { return "edge" }}
 	p.Load(Plan{lastConfirmed: MessageID{1, 0}}, "edge", "cloud")
 	p.OnOpened(ProducerSpec{"edge", "cloud", 10}, noSequence, false)
 	p.largest = sendSize{10, 100, 10}

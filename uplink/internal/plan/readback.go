@@ -40,8 +40,8 @@ type ReadBackResult struct {
 // errNotReadable means that the cloud has accepted an entry that it does not deliver yet.
 var errNotReadable = errors.New("the last entry that the cloud has accepted is not readable yet")
 
-// scan evaluates the entries of a cloud topic, in order.
-type scan struct {
+// Scan evaluates the entries of a cloud topic, in order.
+type Scan struct {
 	*ReadBackQuery
 	decode func(*wire.Message, func(wire.SingleMessage) error) error
 
@@ -54,7 +54,7 @@ type scan struct {
 }
 
 // Visit evaluates the next entry and reports whether more are needed.
-func (s *scan) Visit(at MessageID, entry []byte) bool {
+func (s *Scan) Visit(at MessageID, entry []byte) bool {
 	s.anchored = s.anchored || at == s.Start
 	s.read += entryCost + len(entry)
 	if m, err := wire.ParseMessage(entry); err == nil {
@@ -71,13 +71,13 @@ func (s *scan) Visit(at MessageID, entry []byte) bool {
 }
 
 // complete reports whether later entries cannot add to the result.
-func (s *scan) complete() bool {
+func (s *Scan) complete() bool {
 	return s.sawHighest && !s.Contested || uint64(len(s.found)) == s.To-s.from
 }
 
 // open records the messages of an entry. Those from a conflicting sender are recorded with a
 // fingerprint.
-func (s *scan) open(m *wire.Message, own bool) {
+func (s *Scan) open(m *wire.Message, own bool) {
 	if own && (!m.Batch || m.EncryptionKeys > 0) {
 		s.record(uint64(m.SequenceID), Fingerprint{})
 		return
@@ -111,7 +111,7 @@ func (s *scan) open(m *wire.Message, own bool) {
 
 // origin returns the index in a message's origin property, if that names this topic or a topic that
 // it was restored from.
-func (s *scan) origin(single *wire.SingleMessage) (uint64, bool) {
+func (s *Scan) origin(single *wire.SingleMessage) (uint64, bool) {
 	for _, p := range single.Properties {
 		if string(p.Key) != OriginProperty || s.Incarnation == "" {
 			continue
@@ -123,7 +123,7 @@ func (s *scan) origin(single *wire.SingleMessage) (uint64, bool) {
 	return 0, false
 }
 
-func (s *scan) record(index uint64, f Fingerprint) {
+func (s *Scan) record(index uint64, f Fingerprint) {
 	own := f == Fingerprint{}
 	s.anchored = s.anchored || index == s.first && s.ordered
 	if _, seen := s.found[index]; index >= s.from && index < s.To && (own || !seen) {
@@ -135,7 +135,7 @@ func (s *scan) record(index uint64, f Fingerprint) {
 }
 
 // Result concludes a scan. err is the error that ended it, or nil.
-func (s *scan) Result(err error) ReadBackResult {
+func (s *Scan) Result(err error) ReadBackResult {
 	res := ReadBackResult{Found: s.found}
 	switch {
 	case errors.Is(err, ErrReadDenied):
@@ -161,7 +161,7 @@ func (s *scan) Result(err error) ReadBackResult {
 // MaxBytes.
 func (r *Recovery[T]) Query() *ReadBackQuery {
 	q := &ReadBackQuery{
-		Topic: r.p.producer.Topic, Start: r.p.Plan.lastConfirmed, first: r.oldest(), from: r.p.Plan.Next, To: r.DoubtEnd(),
+		Topic: r.p.producer.Topic, Start: r.p.Plan.lastConfirmed, first: r.oldest(), from: r.p.Plan.Next, To: r.UncertainEnd(),
 		ordered: r.p.Plan.foundBelow == 0 || r.p.Plan.lastConfirmed == MessageID{}, names: r.names(), Contested: r.p.Plan.contested,
 		producer: r.p.producer.Name, highest: noSequence,
 	}
@@ -178,8 +178,8 @@ const entryCost = 64
 var ErrReadDenied = errors.New("reading the cloud topic is denied")
 
 // NewScan returns a scan for q. decode calls its second argument for each message of an entry.
-func NewScan(q *ReadBackQuery, decode func(*wire.Message, func(wire.SingleMessage) error) error) *scan {
-	return &scan{ReadBackQuery: q, decode: decode, found: map[uint64]FoundMessage{}}
+func NewScan(q *ReadBackQuery, decode func(*wire.Message, func(wire.SingleMessage) error) error) *Scan {
+	return &Scan{ReadBackQuery: q, decode: decode, found: map[uint64]FoundMessage{}}
 }
 
 // OriginProperty is the property that identifies a message by its topic's incarnation ID and its

@@ -25,7 +25,7 @@ type scanned struct {
 // scanAll runs a read-back over entries at positions 1:first, 1:first+1 and so on.
 func scanAll(t *testing.T, q ReadBackQuery, first int64, entries []scanned) ReadBackResult {
 	t.Helper()
-	s := &scan{ReadBackQuery: &q, found: map[uint64]FoundMessage{}}
+	s := &Scan{ReadBackQuery: &q, found: map[uint64]FoundMessage{}}
 	for i, e := range entries {
 		meta := &pulsarpb.MessageMetadata{ProducerName: &e.producer, SequenceId: &e.sequence, PublishTime: proto.Uint64(1)}
 		entry, err := wire.Build(meta, make([]byte, e.size))
@@ -66,12 +66,12 @@ func TestReadBackProvesAbsenceOnlyWithoutGaps(t *testing.T) {
 }
 
 // contestedScan returns a scan for the first n messages of a restored topic, anchored at 1:1.
-func contestedScan(n uint64, limit int) *scan {
+func contestedScan(n uint64, limit int) *Scan {
 	q := &ReadBackQuery{Start: MessageID{1, 1}, To: n, highest: noSequence, Incarnation: "00000000000000a1", Contested: true, MaxBytes: limit}
 	decode := func(m *wire.Message, visit func(wire.SingleMessage) error) error {
 		return new(wire.BatchReader).UnpackParsed(m, 100, visit)
 	}
-	return &scan{ReadBackQuery: q, decode: decode, found: map[uint64]FoundMessage{}}
+	return &Scan{ReadBackQuery: q, decode: decode, found: map[uint64]FoundMessage{}}
 }
 
 // originalEntry returns message index as the original of the topic in contestedScan sent it.

@@ -25,8 +25,8 @@ import (
 // noSequence is the highest sequence ID of a producer name that the cloud does not know.
 const noSequence = -1
 
-// maxDoubtEpochs bounds the producer epochs that a read-back looks for.
-const maxDoubtEpochs = 1024
+// maxUncertainEpochs bounds the producer epochs that a read-back looks for.
+const maxUncertainEpochs = 1024
 
 // Recovery is the planner's volatile knowledge of unconfirmed sends.
 type Recovery[T any] struct {
@@ -74,8 +74,8 @@ func (r *Recovery[T]) unconfirmedEnd() uint64 {
 	return end
 }
 
-// DoubtEnd returns one past the highest index that may be in the cloud, under any name.
-func (r *Recovery[T]) DoubtEnd() uint64 { return max(r.p.Plan.foundBelow, r.unconfirmedEnd()) }
+// UncertainEnd returns one past the highest index that may be in the cloud, under any name.
+func (r *Recovery[T]) UncertainEnd() uint64 { return max(r.p.Plan.foundBelow, r.unconfirmedEnd()) }
 
 // sequenceID returns the sequence ID of the send that carries the message at index.
 func (p *Planner[T]) sequenceID(index uint64) int64 {
@@ -147,10 +147,10 @@ func (r *Recovery[T]) OnReadBack(found map[uint64]FoundMessage, conclusive bool)
 	r.p.Dirty = true
 }
 
-// storedEnd is DoubtEnd, lowered to the end of the send that the cloud reports as its highest.
+// storedEnd is UncertainEnd, lowered to the end of the send that the cloud reports as its highest.
 func (r *Recovery[T]) storedEnd() uint64 {
 	if r.highest == noSequence || r.unproven {
-		return r.DoubtEnd()
+		return r.UncertainEnd()
 	}
 	end := uint64(r.highest) + 1
 	if s := r.p.Plan.find(end - 1); s != nil && s.batch {
@@ -165,8 +165,8 @@ func (r *Recovery[T]) shadowed(index uint64) bool {
 	return r.verified && r.p.sequenceID(index) < r.highest
 }
 
-// discard drops all doubt. It is for a change of target or cursor, after which earlier sends no
-// longer matter.
+// discard forgets all unconfirmed sends. It is for a change of target or cursor, after which
+// earlier sends no longer matter.
 func (r *Recovery[T]) discard() {
 	r.reset()
 	r.p.Plan.foundBelow, r.p.Plan.uncertainBelow = 0, 0
@@ -210,9 +210,9 @@ func (f Fingerprint) matches(other Fingerprint) bool {
 }
 
 // NewFingerprint returns the fingerprint of a message with the given event time, in Unix milliseconds.
-func NewFingerprint(key string, payload []byte, event int64) Fingerprint {
+func NewFingerprint(key string, payload []byte, eventTime int64) Fingerprint {
 	table := castagnoli()
-	return Fingerprint{crc32.Update(crc32.Checksum([]byte(key), table), table, payload), event}
+	return Fingerprint{crc32.Update(crc32.Checksum([]byte(key), table), table, payload), eventTime}
 }
 
 // InCloud reports whether a read-back found the message in the cloud.
@@ -251,7 +251,7 @@ func (r *Recovery[T]) names() []string {
 	}
 	epochs := uint64(0)
 	if r.p.Plan.foundBelow > 0 {
-		epochs = min(r.p.Plan.Epoch-r.p.Plan.uncertainEpoch, maxDoubtEpochs)
+		epochs = min(r.p.Plan.Epoch-r.p.Plan.uncertainEpoch, maxUncertainEpochs)
 	}
 	for back := range epochs + 1 {
 		all = append(all, r.p.ProducerName(r.p.Plan.Epoch-back))

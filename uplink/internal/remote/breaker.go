@@ -65,9 +65,9 @@ func (cb *CircuitBreaker) DelayAfterBoot(uptime time.Duration, now time.Time) {
 	}
 }
 
-// A new IP route triggers an early retry. earlyRetryBurst and earlyRetryInterval limit those on a flapping link.
-// The retry waits for one to two earlyRetryDelay, so that further routes and DNS servers can be
-// configured.
+// A new IP route triggers an early retry. earlyRetryBurst and earlyRetryInterval limit those on a
+// flapping link. The retry waits for one to two earlyRetryDelay, so that further routes and DNS
+// servers can be configured.
 const (
 	earlyRetryBurst    = 2
 	earlyRetryInterval = time.Minute

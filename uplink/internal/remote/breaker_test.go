@@ -246,6 +246,6 @@ func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 		}
 	}
 	if attempts != earlyRetryBurst+4 {
-		t.Errorf("%d attempts in five minutes, want earlyBurst+4", attempts)
+		t.Errorf("%d attempts in five minutes, want earlyRetryBurst+4", attempts)
 	}
 }

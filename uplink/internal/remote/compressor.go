@@ -82,8 +82,8 @@ func (sc *sharedCompressor) share(p pulsar.Producer, path ...string) {
 
 // privateField returns a pointer to the nested field at path, or nil if there is no such field of
 // type T.
-func privateField[T any](of any, path ...string) *T {
-	v := reflect.ValueOf(of)
+func privateField[T any](owner any, path ...string) *T {
+	v := reflect.ValueOf(owner)
 	for _, name := range path {
 		for v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
 			v = v.Elem()

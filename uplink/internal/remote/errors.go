@@ -178,13 +178,14 @@ func containsAny(text string, words ...string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
 }
 
-// IsPermanentSchemaError reports whether text says that the cloud rejected a schema as incompatible or invalid.
+// IsPermanentSchemaError reports whether text says that the cloud rejected a schema as incompatible
+// or invalid.
 func IsPermanentSchemaError(text string) bool {
 	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro")
 }
 
-// IsTransientSchemaError reports whether text suggests that registering a schema failed because of the link or the cloud's
-// storage.
+// IsTransientSchemaError reports whether text suggests that registering a schema failed because of
+// the link or the cloud's storage.
 func IsTransientSchemaError(text string) bool {
 	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed", "not ready", "topic not found",
 		"bookie", "bookkeeper", "ledger", "metadatastore", "zookeeper")

@@ -93,7 +93,7 @@ type Pool struct {
 	hintAt  time.Time // when it was logged
 	denied  bool      // the hint concerns credentials or certificates
 
-	failedOver time.Time // when failOver last changed the host, guarded by mu
+	failedOverAt time.Time // when failOver last changed the host, guarded by mu
 }
 
 // client is a reference-counted official client.
@@ -425,8 +425,8 @@ func (p *Pool) failOver(since time.Time) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c := p.current; c != nil && since.After(p.failedOver) {
-		p.failedOver = time.Now()
+	if c := p.current; c != nil && since.After(p.failedOverAt) {
+		p.failedOverAt = time.Now()
 		p.host.Store(int32((c.host + 1) % len(p.hosts)))
 		p.needsPreflight.Store(true)
 		c.retireLocked()

@@ -115,8 +115,8 @@ func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func
 	return pr, nil
 }
 
-// readPrivateFields reads two values that the client has but does not export: the producer's ID, and the
-// last_sequence_id of PRODUCER_SUCCESS (its LastSequenceID method ignores that field).
+// readPrivateFields reads two values that the client has but does not export: the producer's ID,
+// and the last_sequence_id of PRODUCER_SUCCESS (its LastSequenceID method ignores that field).
 func (pr *Producer) readPrivateFields() {
 	pr.LastSequenceID = -1
 	for _, p := range partitionProducers(pr.inner) {

@@ -241,7 +241,7 @@ func TestTableDiff(t *testing.T) {
 		{"none", nil, nil, nil, []string{"a", "b"}, false, false},
 	} {
 		after := tableOf(t, x.routes...)
-		if got, want := before.Diff(after), (routeDiff{x.added, x.changed, x.removed}); !reflect.DeepEqual(got, want) {
+		if got, want := before.Diff(after), (Changes{x.added, x.changed, x.removed}); !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %+v, want %+v", x.name, got, want)
 		}
 		for route, want := range map[string]bool{"a": x.keepsA, "b": x.keepsB} {

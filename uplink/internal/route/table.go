@@ -121,12 +121,12 @@ func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.Top
 	return to, deadLetter, nil
 }
 
-// routeDiff lists the sorted names of the routes that differ between two tables.
-type routeDiff struct{ Added, Changed, Removed []string }
+// Changes lists the sorted names of the routes that differ between two tables.
+type Changes struct{ Added, Changed, Removed []string }
 
 // Diff compares t with its successor.
-func (t *Table) Diff(next *Table) routeDiff {
-	var d routeDiff
+func (t *Table) Diff(next *Table) Changes {
+	var d Changes
 	for _, r := range t.Routes {
 		switch now := next.Lookup(r.Name); {
 		case now == nil:
