@@ -53,8 +53,7 @@ func (ps *Problems) AddIncident(code string, severity Severity, count int64, uni
 type Damage struct {
 	// Messages and Entries count stored data that is lost, whether or not a subscription
 	// had acknowledged it. Each message counts once, also across restarts.
-	// If a ledger's metadata is lost too, Entries
-	// is an estimate.
+	// If a ledger's metadata is lost too, Entries is an estimate.
 	Messages, Entries int64
 	// Topics lists the topics with the largest losses, largest first, at most MaxDamageTopics.
 	Topics []TopicLoss
@@ -84,22 +83,22 @@ type TopicLoss struct {
 }
 
 // AddProblems appends the health problems that d causes.
-func (d *Damage) AddProblems(l *Problems) {
+func (d *Damage) AddProblems(problems *Problems) {
 	if d.Messages > 0 {
 		worst := d.Topics[0]
-		l.AddIncident("messages_lost", SeverityError, d.Messages, "message",
+		problems.AddIncident("messages_lost", SeverityError, d.Messages, "message",
 			fmt.Sprintf("lost to storage damage, including %d of %s; check the storage device with wayside doctor", worst.Messages, worst.Topic))
 	}
 	if d.Uncounted {
-		l.AddIncident("messages_lost_uncounted", SeverityError, 1, "",
+		problems.AddIncident("messages_lost_uncounted", SeverityError, 1, "",
 			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
 	}
 	if d.TornCommit {
-		l.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, otherwise check the storage device with wayside doctor")
+		problems.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, otherwise check the storage device with wayside doctor")
 	}
-	l.AddIncident("metadata_lost", SeverityError, d.Metadata, "record",
+	problems.AddIncident("metadata_lost", SeverityError, d.Metadata, "record",
 		"of subscriptions, policies or other metadata lost to storage damage; the log names each one")
 	if d.Quarantined > 0 {
-		l.Add("topic_quarantined", SeverityError, "%d damaged topics refuse writes; restart the broker to repair them", d.Quarantined)
+		problems.Add("topic_quarantined", SeverityError, "%d damaged topics refuse writes; restart the broker to repair them", d.Quarantined)
 	}
 }

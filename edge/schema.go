@@ -101,11 +101,11 @@ func (s SchemaStrategy) Forward() bool {
 type SchemaChecker interface {
 	// Validate returns an error if a definition is malformed.
 	Validate(s *Schema) error
-	// Find returns the index of an equivalent schema in among, or -1.
-	Find(s *Schema, among []Schema) int
-	// CheckCompatible returns an error if s may not follow the versions in have, oldest first.
-	CheckCompatible(s *Schema, have []Schema, strategy SchemaStrategy) error
-	// CheckReadable returns an error if a consumer with schema s cannot read the versions in have,
-	// oldest first.
-	CheckReadable(s *Schema, have []Schema, strategy SchemaStrategy) error
+	// Find returns the index of an equivalent schema in versions, or -1.
+	Find(s *Schema, versions []Schema) int
+	// CheckCompatible returns an error if s may not follow versions, which are ordered oldest first.
+	CheckCompatible(s *Schema, versions []Schema, strategy SchemaStrategy) error
+	// CheckReadable returns an error if a consumer with schema s cannot read versions, which are
+	// ordered oldest first.
+	CheckReadable(s *Schema, versions []Schema, strategy SchemaStrategy) error
 }

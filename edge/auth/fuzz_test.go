@@ -33,8 +33,8 @@ func FuzzToken(f *testing.F) {
 			}
 			signature = code(mac)
 		}
-		d := New(Config{Secret: static(secret), JWKS: static([]byte(claims)), Audience: "edge", AnonymousRole: "nobody", Clock: time.Now})
-		identity, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(signed + "." + signature)})
+		p := New(Config{Secret: static(secret), JWKS: static([]byte(claims)), Audience: "edge", AnonymousRole: "nobody", Clock: time.Now})
+		identity, err := p.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(signed + "." + signature)})
 		if (err == nil) != (identity.Role != "") || err == nil && forged != "" {
 			t.Errorf("%+v, %v", identity, err)
 		}

@@ -27,7 +27,7 @@ func TestJWKSTokens(t *testing.T) {
 		{"kty":"RSA","kid":"r","use":"sig","n":%q,"e":"AQAB"}, {"kty":"RSA","kid":"enc","use":"enc","n":%[4]q,"e":"AQAB"}]}`,
 		code(secret), code(point[1:49]), code(point[49:]), code(rsaKey.N.Bytes()))
 	missed := false
-	d := New(Config{Clock: time.Now, PublicKey: static(der(t, &localKey.PublicKey)), Audience: "edge", Issuer: "us",
+	p := New(Config{Clock: time.Now, PublicKey: static(der(t, &localKey.PublicKey)), Audience: "edge", Issuer: "us",
 		JWKS: func() ([]byte, error) { return set, nil }, OnUnknownKey: func() { missed = true }})
 	rs := jwt.SigningMethodRS256
 	var good edge.Identity
@@ -51,7 +51,7 @@ func TestJWKSTokens(t *testing.T) {
 		token := jwt.NewWithClaims(c.method, jwt.MapClaims{"sub": "pump", "aud": c.aud, "iss": c.iss})
 		token.Header["kid"], missed = c.id, false
 		text, _ := token.SignedString(c.key)
-		identity, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
+		identity, err := p.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
 		if (identity.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) || missed != (c.why == "unknown key") {
 			t.Errorf("%s: role %q, error %v, OnUnknownKey called: %v", name, identity.Role, err, missed)
 		}
@@ -59,9 +59,9 @@ func TestJWKSTokens(t *testing.T) {
 			good = identity
 		}
 	}
-	validBefore := d.Valid(good)
+	validBefore := p.Valid(good)
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
-	if keys, err := parseJWKS(set); !validBefore || d.Valid(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
+	if keys, err := parseJWKS(set); !validBefore || p.Valid(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
 		t.Error("an identity stays valid after its key was removed, or an invalid key or JWKS is accepted")
 	}
 }

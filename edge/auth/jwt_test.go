@@ -55,13 +55,13 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := New(Config{Htpasswd: static([]byte("known:" + string(hash)))})
+	p := New(Config{Htpasswd: static([]byte("known:" + string(hash)))})
 	// Load only lengthens a measurement, so the minimum of several is stable.
 	fastest := func(credentials string) time.Duration {
 		best := time.Hour
 		for range 7 {
 			start := time.Now()
-			_, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
+			_, err := p.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
 			best = min(best, time.Since(start))
 			if err == nil || !strings.Contains(err.Error(), "wrong user or password") {
 				t.Fatalf("%s: %v", credentials, err)

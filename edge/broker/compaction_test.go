@@ -53,11 +53,11 @@ func (k *kit) put(p *topic.Producer, entries ...string) (at []edge.Position) {
 		m := message(e)
 		m.Meta.Messages = int32(strings.Count(e, " ") + 1)
 		m.Meta.Batch = m.Meta.Messages > 1
-		a := recv(k.T, send(p, m))
-		if a.err != nil {
-			k.Fatal(a.err)
+		res := recv(k.T, send(p, m))
+		if res.err != nil {
+			k.Fatal(res.err)
 		}
-		at = append(at, a.Position)
+		at = append(at, res.Position)
 	}
 	return at
 }
@@ -324,8 +324,8 @@ func (k *kit) chunk(p *topic.Producer, body, uuid string, id, of int32) {
 	k.Helper()
 	m := message(body)
 	m.Meta.Chunk = edge.Chunk{UUID: uuid, ID: id, Total: of}
-	if a := recv(k.T, send(p, m)); a.err != nil {
-		k.Fatal(a.err)
+	if res := recv(k.T, send(p, m)); res.err != nil {
+		k.Fatal(res.err)
 	}
 }
 
@@ -597,8 +597,8 @@ func (k *kit) damageCopy(origin edge.Position) {
 	l, err := k.store.OpenLog(hidden[0], nil)
 	k.must(err)
 	found := false
-	k.must(l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
-		if found = f.Source.Position == origin; found {
+	k.must(l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, meta edge.EntryMetadata) bool {
+		if found = meta.Source.Position == origin; found {
 			k.store.Damage(hidden[0], p)
 		}
 		return !found
@@ -680,7 +680,7 @@ func TestCompactedRepairKeepsCopiesOfTrimmedEntries(t *testing.T) {
 	}
 }
 
-func TestCompactedRepairWithMoreKeysThanTheTableHolds(t *testing.T) {
+func TestCompactedRepairWithMoreKeysThanTheIndexHolds(t *testing.T) {
 	t.Parallel()
 	k := newKit(t, withCompaction)
 	topic := k.topic("t")

@@ -25,11 +25,11 @@ func numbered(sequence int64) edge.Message {
 func (k *kit) send(p *topic.Producer, m edge.Message) edge.Receipt {
 	k.Helper()
 	m.Meta.Producer = p.Name()
-	a := recv(k.T, send(p, m))
-	if a.err != nil {
-		k.Fatal(a.err)
+	res := recv(k.T, send(p, m))
+	if res.err != nil {
+		k.Fatal(res.err)
 	}
-	return a.Receipt
+	return res.Receipt
 }
 
 func TestGeneratedProducerNamesAreEvictedFirst(t *testing.T) {
@@ -241,11 +241,11 @@ func TestDeduplicationPolicyAppliesToConnectedProducers(t *testing.T) {
 	same := func() bool {
 		m := message("x")
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "meter", 7, 7
-		a := recv(t, send(p, m))
-		if a.err != nil {
-			t.Fatal(a.err)
+		res := recv(t, send(p, m))
+		if res.err != nil {
+			t.Fatal(res.err)
 		}
-		return a.Duplicate
+		return res.Duplicate
 	}
 	if first, second := same(), same(); first || second {
 		t.Fatal("duplicate dropped with deduplication off")

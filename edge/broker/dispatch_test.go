@@ -426,11 +426,11 @@ func messages(n int, change func(i int, m *edge.Message)) []edge.Message {
 }
 
 // from returns the positions of all deliveries after the first n.
-func (b *inbox) from(n int) []edge.Position {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (in *inbox) from(n int) []edge.Position {
+	in.mu.Lock()
+	defer in.mu.Unlock()
 	var at []edge.Position
-	for _, d := range b.got[n:] {
+	for _, d := range in.got[n:] {
 		at = append(at, d.Entry.Position)
 	}
 	return at

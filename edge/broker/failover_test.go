@@ -18,10 +18,10 @@ func consumerOptions(kind edge.SubscriptionType, name string, priority int) edge
 }
 
 // activeChanges returns the arguments of all ActiveChanged calls.
-func (b *inbox) activeChanges() []bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return slices.Clone(b.active)
+func (in *inbox) activeChanges() []bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return slices.Clone(in.active)
 }
 
 func TestNewActiveConsumerIsNotifiedOnce(t *testing.T) {

@@ -38,28 +38,28 @@ func (m *monitor) deleteInactive(now time.Time) {
 		if !expires && !policies.InactiveTopics.Applies(&summary) {
 			continue
 		}
-		l, t := before[summary.Name], open[summary.Name]
-		if l == nil {
-			l = &inactivity{topicSince: now}
+		in, t := before[summary.Name], open[summary.Name]
+		if in == nil {
+			in = &inactivity{topicSince: now}
 		}
-		m.inactive[summary.Name] = l
+		m.inactive[summary.Name] = in
 		if t != nil {
-			l.observe(t, now)
+			in.observe(t, now)
 		}
-		if p := policies.InactiveTopics; p.Applies(&summary) && now.Sub(l.topicSince) >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(now.Sub(l.topicSince)) {
+		if p := policies.InactiveTopics; p.Applies(&summary) && now.Sub(in.topicSince) >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(now.Sub(in.topicSince)) {
 			m.logDeletion(m.broker.Delete(m.broker.ctx, summary.Name, false), "topic", summary.Name, "")
 			continue
 		}
 		if !expires {
 			continue
 		}
-		due := l.expiredSubscriptions(now.Add(-time.Duration(*policies.SubscriptionExpiry) * time.Minute))
+		due := in.expiredSubscriptions(now.Add(-time.Duration(*policies.SubscriptionExpiry) * time.Minute))
 		switch {
 		case t != nil:
 			for _, name := range due {
 				m.logDeletion(t.Subscriptions().Delete(m.broker.ctx, name, false), "subscription", summary.Name, name)
 			}
-		case (l.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round observes it
+		case (in.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round observes it
 			opened++
 			_, _ = m.broker.Open(m.broker.ctx, summary.Name, false) // a later round retries after a failure
 		}

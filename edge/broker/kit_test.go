@@ -177,11 +177,11 @@ func (k *kit) publish(p *topic.Producer, bodies ...string) []edge.Position {
 	for i, b := range bodies {
 		m := message(b)
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(i), int64(i)
-		a := recv(k.T, send(p, m))
-		if a.err != nil {
-			k.Fatal(a.err)
+		res := recv(k.T, send(p, m))
+		if res.err != nil {
+			k.Fatal(res.err)
 		}
-		at = append(at, a.Position)
+		at = append(at, res.Position)
 	}
 	return at
 }
@@ -220,47 +220,51 @@ type inbox struct {
 	writable  int // writable bytes; negative means unlimited
 }
 
-func (b *inbox) WritableBytes() int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.writable < 0 {
+func (in *inbox) WritableBytes() int {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.writable < 0 {
 		return 1 << 20
 	}
-	return b.writable
+	return in.writable
 }
 
-func (b *inbox) Flush() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.got, b.unflushed = append(b.got, b.unflushed...), nil
+func (in *inbox) Flush() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.got, in.unflushed = append(in.got, in.unflushed...), nil
 }
 
-func (b *inbox) Deliver(d edge.Delivery) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.writable >= 0 {
-		b.writable -= len(d.Entry.Data)
+func (in *inbox) Deliver(d edge.Delivery) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.writable >= 0 {
+		in.writable -= len(d.Entry.Data)
 	}
 	d.Lease.Release()
 	d.Lease = memory.Lease{}
-	b.unflushed = append(b.unflushed, d)
+	in.unflushed = append(in.unflushed, d)
 }
 
-func (b *inbox) ActiveChanged(a bool) { b.mu.Lock(); b.active = append(b.active, a); b.mu.Unlock() }
-
-func (b *inbox) EndReached() { b.mu.Lock(); b.ended++; b.mu.Unlock() }
-
-func (b *inbox) Closed(err error) { b.mu.Lock(); b.closed = err; b.mu.Unlock() }
-
-func (b *inbox) all() []edge.Delivery {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return append([]edge.Delivery(nil), b.got...)
+func (in *inbox) ActiveChanged(a bool) {
+	in.mu.Lock()
+	in.active = append(in.active, a)
+	in.mu.Unlock()
 }
 
-func (b *inbox) count() int { b.mu.Lock(); defer b.mu.Unlock(); return len(b.got) }
+func (in *inbox) EndReached() { in.mu.Lock(); in.ended++; in.mu.Unlock() }
 
-func (b *inbox) bodies() []string { return bodiesOf(b.all()) }
+func (in *inbox) Closed(err error) { in.mu.Lock(); in.closed = err; in.mu.Unlock() }
+
+func (in *inbox) all() []edge.Delivery {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return append([]edge.Delivery(nil), in.got...)
+}
+
+func (in *inbox) count() int { in.mu.Lock(); defer in.mu.Unlock(); return len(in.got) }
+
+func (in *inbox) bodies() []string { return bodiesOf(in.all()) }
 
 func bodiesOf(all []edge.Delivery) []string {
 	var s []string
@@ -270,13 +274,13 @@ func bodiesOf(all []edge.Delivery) []string {
 	return s
 }
 
-func (b *inbox) closeErr() error { b.mu.Lock(); defer b.mu.Unlock(); return b.closed }
+func (in *inbox) closeErr() error { in.mu.Lock(); defer in.mu.Unlock(); return in.closed }
 
 // await waits for a total of n deliveries and returns all bodies.
-func (b *inbox) await(t *testing.T, n int) []string {
+func (in *inbox) await(t *testing.T, n int) []string {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%d entries are delivered", n), func() bool { return b.count() >= n })
-	return b.bodies()
+	eventually(t, fmt.Sprintf("%d entries are delivered", n), func() bool { return in.count() >= n })
+	return in.bodies()
 }
 
 func subscription(name string, kind edge.SubscriptionType) edge.SubscribeOptions {

@@ -18,8 +18,9 @@ type monitor struct {
 	started   time.Time     // when the goroutine started
 	untrimmed atomic.Int64  // bytes stored since the last trim
 	trimDue   chan struct{} // capacity one
-	// ttlAppliedUpTo holds the last entry of each unloaded topic that was loaded to apply its TTL. What remains
-	// up to that entry is exempt from the TTL, so loading the topic again would gain nothing.
+	// ttlAppliedUpTo holds the last entry of each unloaded topic that was loaded to apply its
+	// TTL. The entries that remain up to it are exempt from the TTL, so loading the topic again
+	// would gain nothing.
 	ttlAppliedUpTo map[edge.TopicName]edge.Position
 	inactive       map[edge.TopicName]*inactivity // topics with a policy for inactive topics or subscriptions
 }

@@ -112,8 +112,8 @@ func TestNonPersistentTopicIsRemovedWithoutClients(t *testing.T) {
 	if !errors.Is(pe.closeErr(), edge.ErrUnloaded) || k.broker.Exists(name) {
 		t.Fatalf("after unload: producer close error = %v, want ErrUnloaded and no topic", pe.closeErr())
 	}
-	if a := recv(t, send(p, message("late"))); !errors.Is(a.err, edge.ErrClosed) {
-		t.Fatalf("publish after unload: got %v, want ErrClosed", a.err)
+	if res := recv(t, send(p, message("late"))); !errors.Is(res.err, edge.ErrClosed) {
+		t.Fatalf("publish after unload: got %v, want ErrClosed", res.err)
 	}
 	p, _ = k.producer(k.topic(nonPersistentTopic), edge.ProducerOptions{})
 	if err := k.broker.Delete(t.Context(), name, false); !errors.Is(err, edge.ErrTopicInUse) {

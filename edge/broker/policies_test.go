@@ -505,8 +505,8 @@ func TestPoliciesRejectMessages(t *testing.T) {
 			if a.err != nil && !strings.HasSuffix(a.err.Error(), ": "+x.text) || e.closeErr() != nil {
 				t.Errorf("unexpected publish error %q or close error %v", a.err, e.closeErr())
 			}
-			if a := recv(t, send(bound, m)); a.err != nil {
-				t.Errorf("system producer: got %v, want nil", a.err)
+			if res := recv(t, send(bound, m)); res.err != nil {
+				t.Errorf("system producer: got %v, want nil", res.err)
 			}
 		})
 	}
@@ -537,7 +537,7 @@ func TestDelayedDeliveryPolicy(t *testing.T) {
 		k := newKit(t, nil)
 		topic := k.topic("t")
 		p, _ := k.producer(topic, edge.ProducerOptions{})
-		later := func(f *edge.EntryMetadata) { f.DeliverAt = time.Now().Add(time.Hour).UnixMilli() }
+		later := func(meta *edge.EntryMetadata) { meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli() }
 		c, in := k.subscribe(topic, subscription("s", edge.Shared))
 		c.Flow(100)
 		wantDelivered := func(n int, when string) {

@@ -24,8 +24,8 @@ func TestProducerNamesAreUnique(t *testing.T) {
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1}, &producerEvents{}, &peer{}); err != nil {
 		t.Fatalf("the successor got %v", err)
 	}
-	if a := recv(t, send(p, message("old"))); !errors.Is(a.err, edge.ErrClosed) || e.closeErr() != nil {
-		t.Fatalf("replaced producer: publish error %v, close error %v; want ErrClosed and nil", a.err, e.closeErr())
+	if res := recv(t, send(p, message("old"))); !errors.Is(res.err, edge.ErrClosed) || e.closeErr() != nil {
+		t.Fatalf("replaced producer: publish error %v, close error %v; want ErrClosed and nil", res.err, e.closeErr())
 	}
 	q, _ := k.producer(topic, edge.ProducerOptions{})
 	r, _ := k.producer(topic, edge.ProducerOptions{})
@@ -102,7 +102,7 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 	one, two := send(p, numbered(1)), send(p, numbered(2))
 	k.store.Release()
 	for _, ch := range []<-chan publishResult{one, two} {
-		if a := recv(t, ch); a.err == nil {
+		if res := recv(t, ch); res.err == nil {
 			t.Fatal("a failed write got a receipt")
 		}
 	}
@@ -112,8 +112,8 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 	if p.LastSequence() != -1 {
 		t.Fatalf("last sequence after a failed write = %d, want -1", p.LastSequence())
 	}
-	if a := recv(t, send(p, numbered(1))); a.err != nil || a.Duplicate {
-		t.Fatalf("the resend: %+v: %v", a, a.err)
+	if res := recv(t, send(p, numbered(1))); res.err != nil || res.Duplicate {
+		t.Fatalf("the resend: %+v: %v", res, res.err)
 	}
 }
 
@@ -211,8 +211,8 @@ func TestRejectedAppendKeepsProducerOpen(t *testing.T) {
 	k.hooks.rejectAppend.Store(&refuse)
 	bad := numbered(0)
 	bad.Data = []byte("bad")
-	if a := recv(t, send(p, bad)); !errors.Is(a.err, edge.ErrBadRequest) || errors.Is(a.err, edge.ErrStorage) {
-		t.Fatalf("got %v, want ErrBadRequest without ErrStorage", a.err)
+	if res := recv(t, send(p, bad)); !errors.Is(res.err, edge.ErrBadRequest) || errors.Is(res.err, edge.ErrStorage) {
+		t.Fatalf("got %v, want ErrBadRequest without ErrStorage", res.err)
 	}
 	if r := k.send(p, numbered(0)); r.Duplicate {
 		t.Fatal("the rejected message counts for deduplication")

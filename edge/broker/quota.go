@@ -20,89 +20,89 @@ type storeQuota struct {
 }
 
 // checkProducer returns an error while the store is too full for new producers.
-func (s *storeQuota) checkProducer() error {
-	if s.broker.opts.WhenFull == FullDropOldest {
+func (q *storeQuota) checkProducer() error {
+	if q.broker.opts.WhenFull == FullDropOldest {
 		return nil
 	}
-	st := s.broker.store.Stats()
-	if s.broker.env.DiskFullBackoff() || st.Quota > 0 && st.BacklogBytes >= st.Quota {
-		return s.err()
+	st := q.broker.store.Stats()
+	if q.broker.env.DiskFullBackoff() || st.Quota > 0 && st.BacklogBytes >= st.Quota {
+		return q.err()
 	}
 	return nil
 }
 
 // err returns the error that producers get at the quota.
-func (s *storeQuota) err() error {
-	if s.broker.opts.WhenFull == FullFail {
+func (q *storeQuota) err() error {
+	if q.broker.opts.WhenFull == FullFail {
 		return edge.ErrQuotaFail
 	}
 	return edge.ErrQuotaHold
 }
 
-// Publishing triggers at most one check per 1/quotaSteps of the quota.
+// quotaSteps limits the checks that publishing triggers to one per 1/quotaSteps of the quota.
 const quotaSteps = 64
 
 // renewAllowance schedules the next check for when enough bytes are stored to reach the quota. A
 // burst can therefore exceed the quota by only one step, plus what is admitted during the check. It
 // returns the store's statistics.
-func (s *storeQuota) renewAllowance() edge.StoreStats {
-	left := s.allowance.Load() // bytes stored from here on may be missing from st, so they stay deducted
-	st := s.broker.store.Stats()
+func (q *storeQuota) renewAllowance() edge.StoreStats {
+	left := q.allowance.Load() // bytes stored from here on may be missing from st, so they stay deducted
+	st := q.broker.store.Stats()
 	room := max(st.Quota-st.BacklogBytes, st.Quota/quotaSteps)
 	if st.Quota <= 0 {
 		room = math.MaxInt64 / 2
 	}
-	s.allowance.Add(room - left)
+	q.allowance.Add(room - left)
 	return st
 }
 
 // enforce disconnects all producers or drops the oldest messages if the backlog has reached the
 // quota.
-func (s *storeQuota) enforce() {
-	st := s.renewAllowance()
+func (q *storeQuota) enforce() {
+	st := q.renewAllowance()
 	if st.Quota <= 0 || st.BacklogBytes < st.Quota {
 		return
 	}
-	records, backlog := s.backlogs()
+	summaries, backlog := q.backlogs()
 	switch {
 	case backlog < st.Quota:
-	case s.broker.opts.WhenFull == FullDropOldest:
-		s.dropOldest(records, backlog-st.Quota/10*9)
+	case q.broker.opts.WhenFull == FullDropOldest:
+		q.dropOldest(summaries, backlog-st.Quota/10*9)
 	default:
-		for _, t := range s.broker.topics.snapshot() {
-			t.DisconnectProducers(s.err())
+		for _, t := range q.broker.topics.snapshot() {
+			t.DisconnectProducers(q.err())
 		}
 	}
 }
 
 // backlogs returns the store's summaries and their total backlog in bytes. It excludes entries that
 // are acknowledged or dropped but whose cursor is not saved yet, which can take a second.
-func (s *storeQuota) backlogs() (records []edge.TopicSummary, total int64) {
-	records, open := s.broker.store.Summaries(), map[edge.TopicName]*topic.Topic{}
-	for _, t := range s.broker.topics.snapshot() {
+func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
+	summaries, open := q.broker.store.Summaries(), map[edge.TopicName]*topic.Topic{}
+	for _, t := range q.broker.topics.snapshot() {
 		open[t.Name()] = t
 	}
-	for i := range records {
-		r := &records[i]
+	for i := range summaries {
+		r := &summaries[i]
 		if t := open[r.Name]; t != nil {
 			r.BacklogBytes = min(r.BacklogBytes, t.Retention().BacklogBytes())
 		}
 		total += r.BacklogBytes
 	}
-	return records, total
+	return summaries, total
 }
 
 // dropOldest drops excess bytes of the oldest messages, starting with the topic that has the
 // largest backlog.
-func (s *storeQuota) dropOldest(records []edge.TopicSummary, excess int64) {
-	records = slices.DeleteFunc(records, func(summary edge.TopicSummary) bool { return summary.Name.IsCompactedLog() })
-	slices.SortFunc(records, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
-	for _, summary := range records {
+func (q *storeQuota) dropOldest(summaries []edge.TopicSummary, excess int64) {
+	summaries = slices.DeleteFunc(summaries, func(summary edge.TopicSummary) bool { return summary.Name.IsCompactedLog() })
+	slices.SortFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
+	for _, summary := range summaries {
 		if excess <= 0 || summary.BacklogBytes == 0 {
 			return
 		}
-		ctx, cancel := context.WithTimeout(s.broker.ctx, 10*time.Second)
-		t, err := s.broker.Open(ctx, summary.Name, false)
+		ctx, cancel := context.WithTimeout(q.broker.ctx, 10*time.Second)
+		t, err := q.broker.Open(ctx, summary.Name, false)
 		cancel()
 		if err != nil {
 			continue

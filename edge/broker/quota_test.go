@@ -393,7 +393,7 @@ func (k *kit) failPublish(topic *topic.Topic, cause error) {
 	k.Helper()
 	p, e := k.producer(topic, edge.ProducerOptions{})
 	k.store.Fail(cause)
-	if a := recv(k.T, send(p, message("a"))); a.err == nil {
+	if res := recv(k.T, send(p, message("a"))); res.err == nil {
 		k.Fatal("a failed write got a receipt")
 	}
 	eventually(k.T, "the producer is closed", func() bool { return e.closeErr() != nil })

@@ -400,8 +400,8 @@ type stressInbox struct {
 	got     []edge.Delivery
 }
 
-func (b *stressInbox) WritableBytes() int {
-	if b.stalled.Load() {
+func (in *stressInbox) WritableBytes() int {
+	if in.stalled.Load() {
 		return 0
 	}
 	return 1 << 20
@@ -409,17 +409,17 @@ func (b *stressInbox) WritableBytes() int {
 
 func (*stressInbox) Flush() {}
 
-func (b *stressInbox) Deliver(d edge.Delivery) {
-	if b.closed.Load() {
-		b.s.Errorf("%v was delivered to a closed consumer", d.Entry.Position)
+func (in *stressInbox) Deliver(d edge.Delivery) {
+	if in.closed.Load() {
+		in.s.Errorf("%v was delivered to a closed consumer", d.Entry.Position)
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.permits <= 0 {
-		b.s.Errorf("%v was delivered with %d permits", d.Entry.Position, b.permits)
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.permits <= 0 {
+		in.s.Errorf("%v was delivered with %d permits", d.Entry.Position, in.permits)
 	}
-	b.permits -= unacked(&d)
-	b.got = append(b.got, d)
+	in.permits -= unacked(&d)
+	in.got = append(in.got, d)
 }
 
 func unacked(d *edge.Delivery) int {
@@ -435,51 +435,51 @@ func unacked(d *edge.Delivery) int {
 	return min(n, int(d.Entry.Meta.Messages))
 }
 
-func (b *stressInbox) ActiveChanged(bool) {}
+func (in *stressInbox) ActiveChanged(bool) {}
 
-func (b *stressInbox) EndReached() {}
+func (in *stressInbox) EndReached() {}
 
-func (b *stressInbox) Closed(error) { b.closed.Store(true); b.drop() }
+func (in *stressInbox) Closed(error) { in.closed.Store(true); in.drop() }
 
-func (b *stressInbox) flow(c *topic.Consumer, n int) {
-	b.mu.Lock()
-	b.permits += n
-	b.mu.Unlock()
+func (in *stressInbox) flow(c *topic.Consumer, n int) {
+	in.mu.Lock()
+	in.permits += n
+	in.mu.Unlock()
 	c.Flow(n)
 }
 
 // take removes the oldest n deliveries and returns their positions.
-func (b *stressInbox) take(n int) []edge.Position {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (in *stressInbox) take(n int) []edge.Position {
+	in.mu.Lock()
+	defer in.mu.Unlock()
 	var at []edge.Position
-	for _, d := range b.got[:min(n, len(b.got))] {
+	for _, d := range in.got[:min(n, len(in.got))] {
 		d.Lease.Release()
 		at = append(at, d.Entry.Position)
 	}
-	b.got = b.got[len(at):]
+	in.got = in.got[len(at):]
 	return at
 }
 
 // returnUnsent returns the newer half of the deliveries to the consumer.
-func (b *stressInbox) returnUnsent(c *topic.Consumer) {
-	b.mu.Lock()
-	half := len(b.got) / 2
-	back := b.got[half:]
-	b.got = b.got[:half:half]
+func (in *stressInbox) returnUnsent(c *topic.Consumer) {
+	in.mu.Lock()
+	half := len(in.got) / 2
+	back := in.got[half:]
+	in.got = in.got[:half:half]
 	for i := range back {
-		b.permits += unacked(&back[i])
+		in.permits += unacked(&back[i])
 	}
-	b.mu.Unlock()
+	in.mu.Unlock()
 	c.Return(back)
 }
 
 // drop releases all queued deliveries.
-func (b *stressInbox) drop() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, d := range b.got {
+func (in *stressInbox) drop() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for _, d := range in.got {
 		d.Lease.Release()
 	}
-	b.got = nil
+	in.got = nil
 }

@@ -106,8 +106,8 @@ func TestMarkerIsRefusedOnRoutedTopic(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	m := message("reading")
 	m.Meta.Producer, m.Meta.Marker = p.Name(), 10
-	if a := recv(t, send(p, m)); !errors.Is(a.err, edge.ErrNotAllowed) {
-		t.Errorf("got %v, want ErrNotAllowed", a.err)
+	if res := recv(t, send(p, m)); !errors.Is(res.err, edge.ErrNotAllowed) {
+		t.Errorf("got %v, want ErrNotAllowed", res.err)
 	}
 }
 

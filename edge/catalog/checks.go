@@ -27,13 +27,13 @@ func (p *Policies) CheckProducer(t edge.TopicName, o *edge.ProducerOptions) erro
 // CheckMessage returns an error if the policies reject a message. The error affects only that
 // message, not its producer. Chunks are exempt from the size limit.
 func (p *Policies) CheckMessage(m *edge.Message) error {
-	f, d := &m.Meta, p.DelayedDelivery
+	meta, d := &m.Meta, p.DelayedDelivery
 	switch {
-	case p.requiresEncryption() && !f.Encrypted:
+	case p.requiresEncryption() && !meta.Encrypted:
 		return fmt.Errorf("%w: Messages must be encrypted", edge.ErrBadMessage)
-	case p.MessageSize != nil && *p.MessageSize > 0 && int64(len(m.Data)) > *p.MessageSize && f.Chunk.Total == 0:
+	case p.MessageSize != nil && *p.MessageSize > 0 && int64(len(m.Data)) > *p.MessageSize && meta.Chunk.Total == 0:
 		return fmt.Errorf("%w: Exceed maximum message size", edge.ErrNotAllowed)
-	case d != nil && d.Active && d.MaxDelay > 0 && f.DeliverAt-f.PublishTime > d.MaxDelay:
+	case d != nil && d.Active && d.MaxDelay > 0 && meta.DeliverAt-meta.PublishTime > d.MaxDelay:
 		return fmt.Errorf("%w: Exceeds max allowed delivery delay of %d milliseconds", edge.ErrNotAllowed, d.MaxDelay)
 	}
 	return nil
@@ -81,8 +81,8 @@ func (r *Retention) Covers(inactive time.Duration) bool {
 }
 
 // Applies reports whether the policy deletes a topic once it has no clients. t may be nil.
-func (t *InactiveTopics) Applies(r *edge.TopicSummary) bool {
-	return t != nil && t.Delete && (r.Subscriptions == 0 || t.Mode == InactiveCaughtUp && r.BacklogBytes == 0)
+func (t *InactiveTopics) Applies(summary *edge.TopicSummary) bool {
+	return t != nil && t.Delete && (summary.Subscriptions == 0 || t.Mode == InactiveCaughtUp && summary.BacklogBytes == 0)
 }
 
 // Enabled reports whether r sets a limit. r may be nil.

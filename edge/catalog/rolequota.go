@@ -102,13 +102,13 @@ func (q *RoleQuota) CheckTopics(ctx context.Context, topics int) error {
 	return q.checkLocked(quotaKey{role: role}, topics)
 }
 
-func (q *RoleQuota) checkLocked(a quotaKey, more int) error {
+func (q *RoleQuota) checkLocked(key quotaKey, more int) error {
 	limit, kind := q.limits.Topics, "topics"
-	if a.subscriptions {
+	if key.subscriptions {
 		limit, kind = q.limits.Subscriptions, "subscriptions"
 	}
-	if q.counts[a]+more > limit {
-		return edge.WithHint(edge.ErrLimit, "Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", a.role, q.counts[a], limit, kind)
+	if q.counts[key]+more > limit {
+		return edge.WithHint(edge.ErrLimit, "Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", key.role, q.counts[key], limit, kind)
 	}
 	return nil
 }
@@ -160,9 +160,9 @@ func (q *RoleQuota) removeLocked(res Resource) {
 		return
 	}
 	delete(q.owners, res)
-	a := quotaKey{role, res.Subscription != ""}
-	if q.counts[a]--; q.counts[a] == 0 {
-		delete(q.counts, a)
+	key := quotaKey{role, res.Subscription != ""}
+	if q.counts[key]--; q.counts[key] == 0 {
+		delete(q.counts, key)
 	}
 	if res.Topic.IsPersistent() {
 		q.save(res.key(), nil)

@@ -188,23 +188,23 @@ func (m *Monitor) Snapshot() Snapshot {
 
 // evaluateLocked updates m.status.
 func (m *Monitor) evaluateLocked(wall int64, up time.Duration, synchronized bool) {
-	r := Status{Steps: m.status.Steps, LastStep: m.status.LastStep}
+	st := Status{Steps: m.status.Steps, LastStep: m.status.LastStep}
 	if behind := m.lastKnown - wall; behind > behindTolerance && !synchronized {
-		r.Behind = milliseconds(behind)
+		st.Behind = milliseconds(behind)
 	}
 	floor := m.cfg.EarliestTime
 	switch {
 	case wall < floor.UnixMilli():
-		r.Reason = "clock is before " + floor.UTC().Format(time.DateOnly) + ": set it or enable NTP"
-	case r.Behind > 0:
-		r.Reason = fmt.Sprintf("clock is %v behind the last known time: set it or enable NTP; if it is correct, run wayside clock trust",
-			r.Behind.Round(time.Second))
+		st.Reason = "clock is before " + floor.UTC().Format(time.DateOnly) + ": set it or enable NTP"
+	case st.Behind > 0:
+		st.Reason = fmt.Sprintf("clock is %v behind the last known time: set it or enable NTP; if it is correct, run wayside clock trust",
+			st.Behind.Round(time.Second))
 	case up < m.settledAt && !synchronized:
-		r.Reason = fmt.Sprintf("clock was recently stepped by %v", r.LastStep.Round(time.Second))
+		st.Reason = fmt.Sprintf("clock was recently stepped by %v", st.LastStep.Round(time.Second))
 	}
-	r.Trusted = r.Reason == ""
-	r.Lost = wall < floor.UnixMilli() || r.Behind > 0
-	m.status = r
+	st.Trusted = st.Reason == ""
+	st.Lost = wall < floor.UnixMilli() || st.Behind > 0
+	m.status = st
 }
 
 func milliseconds(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
@@ -217,9 +217,9 @@ func (m *Monitor) encodeLocked() []byte {
 	if m.cfg.Boot != 0 {
 		boots = append(boots[max(0, len(boots)-maxBoots+1):len(boots):len(boots)], bootRecord{m.cfg.Boot, m.bootTime})
 	}
-	for _, s := range boots {
-		b = binary.LittleEndian.AppendUint64(b, s.boot)
-		b = binary.AppendVarint(b, s.time)
+	for _, rec := range boots {
+		b = binary.LittleEndian.AppendUint64(b, rec.boot)
+		b = binary.AppendVarint(b, rec.time)
 	}
 	return b
 }
@@ -234,13 +234,13 @@ func (m *Monitor) decode(b []byte) error {
 		if len(b) < 9 {
 			return fmt.Errorf("truncated boot record of %d bytes", len(b))
 		}
-		s := bootRecord{boot: binary.LittleEndian.Uint64(b)}
+		rec := bootRecord{boot: binary.LittleEndian.Uint64(b)}
 		b = b[8:]
-		if s.time, n = binary.Varint(b); n <= 0 {
+		if rec.time, n = binary.Varint(b); n <= 0 {
 			return fmt.Errorf("invalid boot time in %d bytes", len(b))
 		}
-		if s.boot != m.cfg.Boot { // the current boot's time is recomputed
-			m.boots = append(m.boots, s)
+		if rec.boot != m.cfg.Boot { // the current boot's time is recomputed
+			m.boots = append(m.boots, rec)
 		}
 	}
 	return nil

@@ -170,15 +170,15 @@ func (f *fixture) readAll(l edge.Log) []edge.Entry {
 	var entries []edge.Entry
 	next := edge.Range{First: l.Ledgers().Start(), Last: edge.Latest}
 	for {
-		batch, err := l.Read([]edge.Range{next}, 100, 1<<20)
+		result, err := l.Read([]edge.Range{next}, 100, 1<<20)
 		f.check(err)
-		if len(batch.Lost) > 0 {
-			f.Fatalf("lost %v", batch.Lost)
+		if len(result.Lost) > 0 {
+			f.Fatalf("lost %v", result.Lost)
 		}
-		if len(batch.Entries) == 0 {
+		if len(result.Entries) == 0 {
 			return entries
 		}
-		entries = append(entries, batch.Entries...)
+		entries = append(entries, result.Entries...)
 		next.First = entries[len(entries)-1].Position.Next()
 	}
 }

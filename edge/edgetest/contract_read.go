@@ -9,9 +9,9 @@ import (
 
 func (f *fixture) read(l edge.Log, maxEntries, maxBytes int, want ...edge.Range) edge.ReadResult {
 	f.Helper()
-	batch, err := l.Read(want, maxEntries, maxBytes)
+	result, err := l.Read(want, maxEntries, maxBytes)
 	f.check(err)
-	return batch
+	return result
 }
 
 func positions(entries []edge.Entry) (list []edge.Position) {
@@ -47,13 +47,13 @@ func testRead(t *testing.T, f *fixture) {
 		{"none", nil, nil},
 		{"twice", []edge.Range{between(at(7), at(7)), between(at(7), at(7))}, []int{7, 7}},
 	} {
-		batch := f.read(l, 100, 1<<20, c.want...)
+		result := f.read(l, 100, 1<<20, c.want...)
 		var want []edge.Entry
 		for _, i := range c.ids {
 			want = append(want, e[i])
 		}
-		if !reflect.DeepEqual(batch.Entries, want) || len(batch.Lost) > 0 {
-			t.Errorf("%s: read %v, lost %v, want %v", c.name, positions(batch.Entries), batch.Lost, positions(want))
+		if !reflect.DeepEqual(result.Entries, want) || len(result.Lost) > 0 {
+			t.Errorf("%s: read %v, lost %v, want %v", c.name, positions(result.Entries), result.Lost, positions(want))
 		}
 	}
 }
@@ -103,27 +103,27 @@ func testReadLost(t *testing.T, f *fixture) {
 		{"beyond the end", between(at(22).Next(), at(22).Next()), nil, nil},
 	} {
 		for round := range 2 {
-			batch := f.read(l, 100, 1<<20, c.want)
+			result := f.read(l, 100, 1<<20, c.want)
 			var want []edge.Entry
 			for _, i := range c.ids {
 				want = append(want, e[i])
 			}
-			if !reflect.DeepEqual(batch.Entries, want) || !reflect.DeepEqual(batch.Lost, c.lost) {
-				t.Errorf("%s, round %d: read %v, lost %v, want %v, %v", c.name, round, positions(batch.Entries), batch.Lost, positions(want), c.lost)
+			if !reflect.DeepEqual(result.Entries, want) || !reflect.DeepEqual(result.Lost, c.lost) {
+				t.Errorf("%s, round %d: read %v, lost %v, want %v, %v", c.name, round, positions(result.Entries), result.Lost, positions(want), c.lost)
 			}
 		}
 	}
 }
 
-func testScan(t *testing.T, b *fixture) {
-	l := b.open("scan")
-	e := b.fill(l, 0, 15)
-	b.do(l.Roll)
-	e = append(e, b.fill(l, 15, 1500)...)
+func testScan(t *testing.T, f *fixture) {
+	l := f.open("scan")
+	e := f.fill(l, 0, 15)
+	f.do(l.Roll)
+	e = append(e, f.fill(l, 15, 1500)...)
 	var got []edge.Entry
-	b.check(l.Scan(between(e[3].Position, e[1400].Position), func(p edge.Position, f edge.EntryMetadata) bool {
-		b.read(l, 1, 1, all) // the callback may use the log
-		got = append(got, edge.Entry{Position: p, Meta: f})
+	f.check(l.Scan(between(e[3].Position, e[1400].Position), func(p edge.Position, meta edge.EntryMetadata) bool {
+		f.read(l, 1, 1, all) // the callback may use the log
+		got = append(got, edge.Entry{Position: p, Meta: meta})
 		return p != e[1300].Position
 	}))
 	if len(got) != 1298 {
@@ -143,7 +143,7 @@ func testScan(t *testing.T, b *fixture) {
 		{edge.Earliest, 2514, 1514}, {edge.Earliest, 2515, -1}, {e[20].Position, 1001, 20}, {edge.Latest, 0, -1},
 	} {
 		p, ok, err := l.Find(c.from, c.publish)
-		b.check(err)
+		f.check(err)
 		if ok != (c.want >= 0) || ok && p != e[c.want].Position {
 			t.Errorf("find from %v at %d: %v %v, want entry %d", c.from, c.publish, p, ok, c.want)
 		}

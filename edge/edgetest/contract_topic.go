@@ -18,13 +18,13 @@ func testRollTrim(t *testing.T, f *fixture) {
 	}
 	n := 3*f.h.RollAfter + 1
 	e := f.fill(l, 0, n)
-	s := l.Ledgers()
-	if s.Len() != 4 || s.Open.Entries() != 1 {
-		t.Fatalf("%d entries in %d ledgers, the last with %d", n, s.Len(), s.Open.Entries())
+	ledgers := l.Ledgers()
+	if ledgers.Len() != 4 || ledgers.Open.Entries() != 1 {
+		t.Fatalf("%d entries in %d ledgers, the last with %d", n, ledgers.Len(), ledgers.Open.Entries())
 	}
-	for i := range s.Len() - 1 {
-		if !s.At(i).End().Less(s.At(i + 1).End()) {
-			t.Fatalf("ledgers out of order: %+v", s)
+	for i := range ledgers.Len() - 1 {
+		if !ledgers.At(i).End().Less(ledgers.At(i + 1).End()) {
+			t.Fatalf("ledgers out of order: %+v", ledgers)
 		}
 	}
 	trim := func(p edge.Position) { f.do(func(done func(error)) { l.Trim(p, done) }) }
@@ -37,13 +37,13 @@ func testRollTrim(t *testing.T, f *fixture) {
 		t.Fatalf("after trim %+v", got)
 	}
 	trim(edge.Latest)
-	if got := l.Ledgers(); got.Len() != 1 || got.Open != s.Open {
-		t.Fatalf("Trim changed the open ledger to %+v, want %+v", got.Open, s.Open)
+	if got := l.Ledgers(); got.Len() != 1 || got.Open != ledgers.Open {
+		t.Fatalf("Trim changed the open ledger to %+v, want %+v", got.Open, ledgers.Open)
 	}
 	f.do(l.Roll)
 	trim(edge.Latest)
 	empty := l.Ledgers()
-	if empty.Len() != 1 || empty.Open.Entries() != 0 || !s.Open.End().Less(empty.Open.Start()) {
+	if empty.Len() != 1 || empty.Open.Entries() != 0 || !ledgers.Open.End().Less(empty.Open.Start()) {
 		t.Fatalf("after all was trimmed %+v", empty)
 	}
 	f.reopen()
@@ -62,19 +62,19 @@ func testLedgerTotals(t *testing.T, f *fixture) {
 	n := f.h.RollAfter + f.h.RollAfter/2
 	e := f.fill(l, 0, n)
 	for range 2 {
-		s := l.Ledgers()
+		ledgers := l.Ledgers()
 		var messages, size int64
 		for i := range e {
 			messages += int64(e[i].Meta.Messages)
 			size += int64(len(e[i].Data))
 		}
-		if entries, m, bytes := s.Totals(); entries != int64(n) || m != messages || bytes != size {
+		if entries, m, bytes := ledgers.Totals(); entries != int64(n) || m != messages || bytes != size {
 			t.Fatalf("totals %d %d %d, want %d %d %d", entries, m, bytes, n, messages, size)
 		}
-		if s.End() != e[n-1].Position || s.Open.LastTime != e[n-1].Meta.PublishTime || s.Closed[0].LastTime != e[f.h.RollAfter-1].Meta.PublishTime {
-			t.Fatalf("ends %+v", s)
+		if ledgers.End() != e[n-1].Position || ledgers.Open.LastTime != e[n-1].Meta.PublishTime || ledgers.Closed[0].LastTime != e[f.h.RollAfter-1].Meta.PublishTime {
+			t.Fatalf("ends %+v", ledgers)
 		}
-		if got := s.EntriesBetween(e[10].Position, e[n-1].Position); got != int64(n-11) {
+		if got := ledgers.EntriesBetween(e[10].Position, e[n-1].Position); got != int64(n-11) {
 			t.Fatalf("%d entries after entry 10, want %d", got, n-11)
 		}
 		f.reopen()
@@ -82,10 +82,10 @@ func testLedgerTotals(t *testing.T, f *fixture) {
 	}
 }
 
-func testSequences(t *testing.T, b *fixture) {
-	l := b.open("sequences")
-	send := func(f edge.EntryMetadata, sequenced, generated bool) {
-		b.appendAll(l, edge.Message{Meta: f, Data: []byte("x"), Sequenced: sequenced, Generated: generated})
+func testSequences(t *testing.T, f *fixture) {
+	l := f.open("sequences")
+	send := func(meta edge.EntryMetadata, sequenced, generated bool) {
+		f.appendAll(l, edge.Message{Meta: meta, Data: []byte("x"), Sequenced: sequenced, Generated: generated})
 	}
 	send(edge.EntryMetadata{Producer: "a", SequenceID: 5, HighestSequenceID: 9, Messages: 5}, true, false)
 	send(edge.EntryMetadata{Producer: "a", SequenceID: 7, HighestSequenceID: 7, Messages: 1}, true, false)
@@ -103,7 +103,7 @@ func testSequences(t *testing.T, b *fixture) {
 	expect := func() {
 		t.Helper()
 		got, err := l.Sequences()
-		b.check(err)
+		f.check(err)
 		for name, s := range got {
 			s.Idle = 0
 			got[name] = s
@@ -113,15 +113,15 @@ func testSequences(t *testing.T, b *fixture) {
 		}
 	}
 	expect()
-	b.do(l.Roll)
-	b.do(func(done func(error)) { l.Trim(edge.Latest, done) })
-	b.reopen()
-	l = b.open("sequences")
+	f.do(l.Roll)
+	f.do(func(done func(error)) { l.Trim(edge.Latest, done) })
+	f.reopen()
+	l = f.open("sequences")
 	expect()
-	b.do(func(done func(error)) { l.DropSequences([]string{"a", "nobody"}, done) })
+	f.do(func(done func(error)) { l.DropSequences([]string{"a", "nobody"}, done) })
 	delete(want, "a")
 	expect()
-	b.do(func(done func(error)) { l.DropSequences(nil, done) })
+	f.do(func(done func(error)) { l.DropSequences(nil, done) })
 	clear(want)
 	expect()
 	send(edge.EntryMetadata{Producer: "a", SequenceID: 1, HighestSequenceID: 1, Messages: 1}, true, false)

@@ -88,50 +88,50 @@ func (f *fixture) walk(r *rand.Rand, name string, w *walkTopic, topics map[strin
 	}
 }
 
-func (f *fixture) walkAppend(m *walkTopic, n int) {
+func (f *fixture) walkAppend(w *walkTopic, n int) {
 	f.Helper()
 	next := uint64(0)
-	if len(m.entries) > 0 {
-		next = m.entries[len(m.entries)-1].LastIndex() + 1
+	if len(w.entries) > 0 {
+		next = w.entries[len(w.entries)-1].LastIndex() + 1
 	}
-	for _, e := range f.fill(m.log, len(m.entries), n) {
-		if m.seen[e.Position] || len(m.entries) > 0 && !m.entries[len(m.entries)-1].Position.Less(e.Position) {
+	for _, e := range f.fill(w.log, len(w.entries), n) {
+		if w.seen[e.Position] || len(w.entries) > 0 && !w.entries[len(w.entries)-1].Position.Less(e.Position) {
 			f.Fatalf("position %v is reused or out of order", e.Position)
 		}
 		if e.Index != next {
 			f.Fatalf("index %d at %v, want %d", e.Index, e.Position, next)
 		}
 		next = e.LastIndex() + 1
-		m.seen[e.Position] = true
-		m.entries = append(m.entries, e)
+		w.seen[e.Position] = true
+		w.entries = append(w.entries, e)
 	}
 }
 
-func (f *fixture) walkTrim(m *walkTopic, before edge.Position) {
+func (f *fixture) walkTrim(w *walkTopic, before edge.Position) {
 	f.Helper()
-	for _, s := range m.log.Ledgers().Closed {
+	for _, s := range w.log.Ledgers().Closed {
 		if s.End().Less(before) {
-			m.floor = s.End()
+			w.floor = s.End()
 		}
 	}
-	f.do(func(done func(error)) { m.log.Trim(before, done) })
+	f.do(func(done func(error)) { w.log.Trim(before, done) })
 }
 
-func (f *fixture) compare(m *walkTopic) {
+func (f *fixture) compare(w *walkTopic) {
 	f.Helper()
-	if m.log == nil {
+	if w.log == nil {
 		return
 	}
-	kept := slices.Clone(m.entries)
-	kept = slices.DeleteFunc(kept, func(e edge.Entry) bool { return !m.floor.Less(e.Position) })
-	if got := f.readAll(m.log); len(got) != len(kept) || len(kept) > 0 && !reflect.DeepEqual(got, kept) {
+	kept := slices.Clone(w.entries)
+	kept = slices.DeleteFunc(kept, func(e edge.Entry) bool { return !w.floor.Less(e.Position) })
+	if got := f.readAll(w.log); len(got) != len(kept) || len(kept) > 0 && !reflect.DeepEqual(got, kept) {
 		f.Fatalf("read %d entries, want %d", len(got), len(kept))
 	}
-	for name, s := range m.cursors {
-		m.cursors[name] = s.AdvancedTo(m.floor)
+	for name, s := range w.cursors {
+		w.cursors[name] = s.AdvancedTo(w.floor)
 	}
-	if got := f.cursors(m.log); !reflect.DeepEqual(normalize(got), normalize(m.cursors)) {
-		f.Fatalf("cursors %+v, want %+v", got, m.cursors)
+	if got := f.cursors(w.log); !reflect.DeepEqual(normalize(got), normalize(w.cursors)) {
+		f.Fatalf("cursors %+v, want %+v", got, w.cursors)
 	}
 }
 

@@ -86,23 +86,23 @@ func (l *memLog) Recover(done func(error)) {
 func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
-	var b edge.ReadResult
+	var result edge.ReadResult
 	bytes := 0
 	for _, r := range want {
-		for p := range l.topic.walk(r, &b.Lost) {
-			if len(b.Entries) >= maxEntries || len(b.Entries) > 0 && bytes >= maxBytes {
-				return b, nil
+		for p := range l.topic.walk(r, &result.Lost) {
+			if len(result.Entries) >= maxEntries || len(result.Entries) > 0 && bytes >= maxBytes {
+				return result, nil
 			}
 			e, ok := l.topic.entry(p)
 			if !ok {
-				b.Lost = addLost(b.Lost, edge.Range{First: p, Last: p})
+				result.Lost = addLost(result.Lost, edge.Range{First: p, Last: p})
 				continue
 			}
-			b.Entries = append(b.Entries, e)
+			result.Entries = append(result.Entries, e)
 			bytes += len(e.Data)
 		}
 	}
-	return b, nil
+	return result, nil
 }
 
 // Scan implements edge.Log.
@@ -126,8 +126,8 @@ func (l *memLog) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetad
 // Find implements edge.Log.
 func (l *memLog) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	found, ok := edge.Position{}, false
-	err := l.Scan(edge.Range{First: from, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
-		found, ok = p, f.PublishTime >= publish
+	err := l.Scan(edge.Range{First: from, Last: edge.Latest}, func(p edge.Position, meta edge.EntryMetadata) bool {
+		found, ok = p, meta.PublishTime >= publish
 		return !ok
 	})
 	if !ok {

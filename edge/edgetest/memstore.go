@@ -304,9 +304,9 @@ func (s *MemStore) Stats() edge.StoreStats {
 	st := s.stats
 	st.Failed, st.FreeBytes = s.fail, 1<<40
 	for _, t := range s.disk.topics {
-		r := t.summary()
-		st.BacklogBytes += r.BacklogBytes
-		st.FileBytes += r.Bytes
+		summary := t.summary()
+		st.BacklogBytes += summary.BacklogBytes
+		st.FileBytes += summary.Bytes
 	}
 	return st
 }

@@ -56,21 +56,21 @@ func (t *memTopic) append(m edge.Message, d *memDisk) edge.Entry {
 	if t.open().Entries() >= d.rollAfter {
 		t.roll(d)
 	}
-	s := t.open()
+	ledger := t.open()
 	e := edge.Entry{
-		Position: s.End().Next(),
-		Index:    uint64(s.MessagesBefore + s.Messages),
+		Position: ledger.End().Next(),
+		Index:    uint64(ledger.MessagesBefore + ledger.Messages),
 		Meta:     m.Meta,
 		Data:     m.Data,
 	}
 	kept := e
 	kept.Data = bytes.Clone(m.Data)
 	kept.Meta.Schema = bytes.Clone(kept.Meta.Schema)
-	s.entries = append(s.entries, kept)
-	s.Last++
-	s.Messages += int64(m.Meta.Messages)
-	s.Bytes += int64(len(m.Data))
-	s.LastTime = m.Meta.PublishTime
+	ledger.entries = append(ledger.entries, kept)
+	ledger.Last++
+	ledger.Messages += int64(m.Meta.Messages)
+	ledger.Bytes += int64(len(m.Data))
+	ledger.LastTime = m.Meta.PublishTime
 	t.lastAppend = m.Meta.ReceiveTime
 	if m.Sequenced && m.Meta.Producer != "" {
 		t.sequence(&m)
@@ -110,11 +110,11 @@ func (t *memTopic) roll(d *memDisk) {
 	if old.Entries() == 0 {
 		return
 	}
-	s := d.newLedger()
-	s.EntriesBefore = old.EntriesBefore + old.Entries()
-	s.MessagesBefore = old.MessagesBefore + old.Messages
-	s.BytesBefore = old.BytesBefore + old.Bytes
-	t.ledgers = append(t.ledgers, s)
+	ledger := d.newLedger()
+	ledger.EntriesBefore = old.EntriesBefore + old.Entries()
+	ledger.MessagesBefore = old.MessagesBefore + old.Messages
+	ledger.BytesBefore = old.BytesBefore + old.Bytes
+	t.ledgers = append(t.ledgers, ledger)
 }
 
 func (t *memTopic) trim(before edge.Position) {
@@ -125,18 +125,18 @@ func (t *memTopic) trim(before edge.Position) {
 }
 
 func (t *memTopic) ledgerList() edge.LedgerList {
-	var s edge.LedgerList
+	var ledgers edge.LedgerList
 	for _, closed := range t.ledgers[:len(t.ledgers)-1] {
-		s.Closed = append(s.Closed, closed.LedgerInfo)
+		ledgers.Closed = append(ledgers.Closed, closed.LedgerInfo)
 	}
-	s.Open = t.open().LedgerInfo
-	return s
+	ledgers.Open = t.open().LedgerInfo
+	return ledgers
 }
 
 func (t *memTopic) entry(p edge.Position) (edge.Entry, bool) {
-	for _, s := range t.ledgers {
-		if s.Ledger == p.Ledger && p.Entry >= 0 && p.Entry <= s.Last && !t.damaged[p] {
-			return s.entries[p.Entry], true
+	for _, ledger := range t.ledgers {
+		if ledger.Ledger == p.Ledger && p.Entry >= 0 && p.Entry <= ledger.Last && !t.damaged[p] {
+			return ledger.entries[p.Entry], true
 		}
 	}
 	return edge.Entry{}, false
@@ -164,8 +164,8 @@ func (t *memTopic) missing(ledgers edge.LedgerList, r edge.Range) []edge.Range {
 	}
 	if r.First.Ledger == r.Last.Ledger {
 		for i := range ledgers.Closed {
-			if span := ledgers.Closed[i]; span.Ledger == r.First.Ledger {
-				r.First.Entry = max(r.First.Entry, span.Last+1)
+			if ledger := ledgers.Closed[i]; ledger.Ledger == r.First.Ledger {
+				r.First.Entry = max(r.First.Entry, ledger.Last+1)
 				return nonEmpty(r)
 			}
 		}

@@ -88,14 +88,14 @@ func (m *Model) Relax(on bool) {
 }
 
 // Published records an entry. It must be called before the entry is acknowledged.
-func (m *Model) Published(p edge.Position, f *edge.EntryMetadata) {
+func (m *Model) Published(p edge.Position, meta *edge.EntryMetadata) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.entry(p, f)
+	m.entry(p, meta)
 }
 
 // entry returns the entry at p. If there is none and f is not nil, it inserts one.
-func (m *Model) entry(p edge.Position, f *edge.EntryMetadata) *modelEntry {
+func (m *Model) entry(p edge.Position, meta *edge.EntryMetadata) *modelEntry {
 	at := len(m.entries)
 	for at > 0 && !m.entries[at-1].position.Less(p) {
 		at--
@@ -103,10 +103,10 @@ func (m *Model) entry(p edge.Position, f *edge.EntryMetadata) *modelEntry {
 	if at < len(m.entries) && m.entries[at].position == p {
 		return m.entries[at]
 	}
-	if f == nil {
+	if meta == nil {
 		return nil
 	}
-	e := &modelEntry{position: p, keyHash: f.KeyHash, due: f.DeliverAt, all: ^uint64(0) >> (64 - f.Messages)}
+	e := &modelEntry{position: p, keyHash: meta.KeyHash, due: meta.DeliverAt, all: ^uint64(0) >> (64 - meta.Messages)}
 	e.unacked = e.all
 	m.entries = append(m.entries[:at], append([]*modelEntry{e}, m.entries[at:]...)...)
 	return e
@@ -155,8 +155,8 @@ func (m *Model) Left(name string, unloading bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c := m.consumer(name)
-	for i, s := range m.consumers {
-		if s == c {
+	for i, consumer := range m.consumers {
+		if consumer == c {
 			m.consumers = append(m.consumers[:i:i], m.consumers[i+1:]...)
 			break
 		}

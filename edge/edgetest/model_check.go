@@ -150,9 +150,9 @@ func (m *Model) checkUndelivered(e *modelEntry, now time.Time) {
 			return
 		}
 	case m.kind == edge.Shared:
-		for _, s := range m.consumers {
-			if m.canReceive(s) {
-				receiver = s
+		for _, consumer := range m.consumers {
+			if m.canReceive(consumer) {
+				receiver = consumer
 			}
 		}
 	case e.delivered:
@@ -184,15 +184,15 @@ func (m *Model) blocked(e *modelEntry, receiver *modelConsumer, now time.Time) b
 	return false
 }
 
-// canReceive reports whether the subscription must deliver to s if it has an entry.
-func (m *Model) canReceive(s *modelConsumer) bool {
+// canReceive reports whether the subscription must deliver to consumer if it has an entry.
+func (m *Model) canReceive(consumer *modelConsumer) bool {
 	held := 0
 	for _, e := range m.entries {
-		if e.holder == s {
+		if e.holder == consumer {
 			held += ones(e.unacked)
 		}
 	}
-	return s.permits > 0 && !s.stalled && (m.limit == 0 || held <= m.limit/2)
+	return consumer.permits > 0 && !consumer.stalled && (m.limit == 0 || held <= m.limit/2)
 }
 
 // modelHashRanges assigns Key_Shared hash ranges to consumers, with linear search.

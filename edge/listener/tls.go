@@ -37,8 +37,8 @@ type TLSConfig struct {
 // maxHandshakes limits concurrent handshakes, each of which needs about 40 KiB.
 const maxHandshakes = 32
 
-// NewTLS wraps inner in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns a
-// *tls.Conn whose handshake is complete. Failed handshakes are logged with an explanation.
+// NewTLS wraps inner in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns
+// a *tls.Conn whose handshake is complete. Failed handshakes are logged with an explanation.
 func NewTLS(inner net.Listener, cfg TLSConfig) net.Listener {
 	l := &tlsListener{Listener: inner, cfg: cfg, results: make(chan acceptResult), admission: NewAdmission(maxHandshakes, cfg.Log)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
@@ -103,12 +103,12 @@ func (l *tlsListener) acceptLoop() {
 	}
 }
 
-func (l *tlsListener) deliver(c acceptResult) {
+func (l *tlsListener) deliver(result acceptResult) {
 	select {
-	case l.results <- c:
+	case l.results <- result:
 	case <-l.ctx.Done():
-		if c.conn != nil {
-			_ = c.conn.Close()
+		if result.conn != nil {
+			_ = result.conn.Close()
 		}
 	}
 }

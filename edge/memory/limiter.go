@@ -52,8 +52,8 @@ type waiter struct {
 func NewLimiter(limit int64) *Limiter {
 	l := &Limiter{limit: limit}
 	rest := limit - limit/4
-	for s, part := range [numPools]int64{4, 4, 2, 1, 3} {
-		l.pools[s].limit = rest * part / 14
+	for pool, part := range [numPools]int64{4, 4, 2, 1, 3} {
+		l.pools[pool].limit = rest * part / 14
 	}
 	l.objects.limit, l.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/8*3, "topics, namespaces, policies and open transactions"
@@ -62,8 +62,8 @@ func NewLimiter(limit int64) *Limiter {
 	l.pinned.parent.Store(&l.objects)
 	l.metadata.parent.Store(&l.pinned)
 	l.forwarding.parent.Store(&l.pinned)
-	for _, s := range []Pool{PoolPublish, PoolRead, PoolCache} {
-		l.pools[s].objects = &l.objects
+	for _, pool := range []Pool{PoolPublish, PoolRead, PoolCache} {
+		l.pools[pool].objects = &l.objects
 	}
 	return l
 }

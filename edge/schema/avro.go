@@ -21,7 +21,7 @@ func validateAvro(s *edge.Schema) error {
 	return nil
 }
 
-func checkAvro(w *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
+func checkAvro(budget *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
 	before, err := avro.Parse(old.Data)
 	if err != nil {
 		return checkLegacyJSON(old, next)
@@ -34,10 +34,10 @@ func checkAvro(w *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrat
 		return incompatible("%w", err)
 	}
 	if strategy.Backward() {
-		err = w.CanRead(after, before)
+		err = budget.CanRead(after, before)
 	}
 	if err == nil && strategy.Forward() {
-		err = w.CanRead(before, after)
+		err = budget.CanRead(before, after)
 	}
 	if err != nil {
 		return incompatible("Error during schema compatibility check with strategy %s: %w", strategy, err)

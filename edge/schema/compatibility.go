@@ -139,7 +139,7 @@ func (c Checker) CheckReadable(s *edge.Schema, versions []edge.Schema, strategy 
 	return checkAll(s, versions, strategy)
 }
 
-// checkAll checks s against every version in have, newest first.
+// checkAll checks s against all versions, newest first.
 func checkAll(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
 	for i := range versions {
 		if versions[i].Type != s.Type {
@@ -147,9 +147,9 @@ func checkAll(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrate
 				edge.SchemaTypeName(versions[i].Type), edge.SchemaTypeName(s.Type))
 		}
 	}
-	w := avro.NewBudget()
+	budget := avro.NewBudget()
 	for i := len(versions) - 1; i >= 0; i-- {
-		if err := checkVersion(w, &versions[i], s, strategy); err != nil {
+		if err := checkVersion(budget, &versions[i], s, strategy); err != nil {
 			return err
 		}
 	}
@@ -157,15 +157,15 @@ func checkAll(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrate
 }
 
 // checkVersion checks next against one existing version of the same type.
-func checkVersion(w *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
+func checkVersion(budget *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
 	if strategy == edge.AlwaysIncompatible {
 		return incompatible("Schema compatibility strategy is ALWAYS_INCOMPATIBLE")
 	}
 	switch {
 	case usesAvro(next.Type):
-		return checkAvro(w, old, next, strategy)
+		return checkAvro(budget, old, next, strategy)
 	case next.Type == typeKeyValue:
-		return checkKeyValue(w, old, next, strategy)
+		return checkKeyValue(budget, old, next, strategy)
 	case next.Type == typeProtobufNative:
 		return checkProtobufNative(old, next)
 	}

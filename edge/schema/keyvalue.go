@@ -55,7 +55,7 @@ func validateKeyValue(s *edge.Schema) error {
 	return err
 }
 
-func checkKeyValue(w *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
+func checkKeyValue(budget *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
 	oldKey, oldValue, err := splitKeyValue(old)
 	if err != nil {
 		return incompatible("%w", err)
@@ -69,8 +69,8 @@ func checkKeyValue(w *avro.Budget, old, next *edge.Schema, strategy edge.SchemaS
 			edge.SchemaTypeName(key.Type), edge.SchemaTypeName(value.Type),
 			edge.SchemaTypeName(oldKey.Type), edge.SchemaTypeName(oldValue.Type))
 	}
-	if err := checkVersion(w, &oldKey, &key, strategy); err != nil {
+	if err := checkVersion(budget, &oldKey, &key, strategy); err != nil {
 		return err
 	}
-	return checkVersion(w, &oldValue, &value, strategy)
+	return checkVersion(budget, &oldValue, &value, strategy)
 }

@@ -55,22 +55,22 @@ func TestAvroCompatibilityMatchesPulsar(t *testing.T) {
 }
 
 func (c *referenceCase) check(t *testing.T, kind int32) {
-	var r Checker
+	var checker Checker
 	old, next := edge.Schema{Type: kind, Data: c.Old}, edge.Schema{Type: kind, Data: c.New}
-	if err := r.Validate(&old); (err != nil) != c.Invalid {
+	if err := checker.Validate(&old); (err != nil) != c.Invalid {
 		t.Fatalf("Validate(old) = %v", err)
 	}
 	if c.Invalid {
 		return
 	}
-	if err := r.Validate(&next); (err != nil) != (c.NewInvalid > 0) {
+	if err := checker.Validate(&next); (err != nil) != (c.NewInvalid > 0) {
 		t.Fatalf("Validate(new) = %v", err)
 	}
 	if c.NewInvalid > 0 {
 		return
 	}
 	versions := []edge.Schema{old}
-	if same := r.Find(&next, versions) == 0; same != c.Same {
+	if same := checker.Find(&next, versions) == 0; same != c.Same {
 		t.Errorf("same version = %v, want %v", same, c.Same)
 	}
 	for strategy, want := range map[edge.SchemaStrategy]bool{edge.Backward: c.Backward, edge.Forward: c.Forward, edge.Full: c.Backward && c.Forward} {

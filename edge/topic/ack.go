@@ -24,9 +24,9 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 		}
 		return
 	}
-	v := s.boundsLocked()
-	changed := s.compacted.ackLocked(&v, parts, cumulative)
-	acked, refusal := s.ackPartsLocked(&v, parts, cumulative)
+	bounds := s.boundsLocked()
+	changed := s.compacted.ackLocked(&bounds, parts, cumulative)
+	acked, refusal := s.ackPartsLocked(&bounds, parts, cumulative)
 	changed = changed || acked
 	switch {
 	case refusal != nil && done != nil:
@@ -37,7 +37,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	case changed || done != nil:
 		s.cursorChangedLocked(done)
 	}
-	wake := s.afterAckLocked(&v, changed) || refusal != nil
+	wake := s.afterAckLocked(&bounds, changed) || refusal != nil
 	s.mu.Unlock()
 	if wake {
 		s.wake()
@@ -45,34 +45,34 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 }
 
 // ackPartsLocked applies all parts that fit into memory. refusal is set if one does not.
-func (s *Subscription) ackPartsLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
+func (s *Subscription) ackPartsLocked(bounds *dispatch.Bounds, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
 	if !cumulative {
 		for i := range parts {
 			p := parts[i].Position
-			rest := cursor.ClampAckSet(v.Ledgers, p, parts[i].AckSet)
-			if full := s.ackExceedsLocked(v, p, rest); full != nil {
+			ackSet := cursor.ClampAckSet(bounds.Ledgers, p, parts[i].AckSet)
+			if full := s.ackExceedsLocked(bounds, p, ackSet); full != nil {
 				if refusal == nil {
 					refusal = s.topic.env.Pressure.Refuse(full, "an acknowledgement")
 				}
 				continue
 			}
-			changed = s.ackLocked(v, p, rest) || changed
+			changed = s.ackLocked(bounds, p, ackSet) || changed
 			s.chargeLocked()
 		}
 		return changed, refusal
 	}
 	// A position beyond the read limit would acknowledge entries that were never delivered.
-	if len(parts) != 1 || s.subType.IsShared() || v.Limit.Less(parts[0].Position) {
+	if len(parts) != 1 || s.subType.IsShared() || bounds.Limit.Less(parts[0].Position) {
 		return false, nil
 	}
 	p := parts[0].Position
-	rest := cursor.ClampAckSet(v.Ledgers, p, parts[0].AckSet)
-	if len(rest) > 0 {
-		if full := s.ackExceedsLocked(v, p, rest); full != nil {
-			return s.cursor.AckCumulative(v.Ledgers, p.Before(), nil), s.topic.env.Pressure.Refuse(full, "an acknowledgement")
+	ackSet := cursor.ClampAckSet(bounds.Ledgers, p, parts[0].AckSet)
+	if len(ackSet) > 0 {
+		if full := s.ackExceedsLocked(bounds, p, ackSet); full != nil {
+			return s.cursor.AckCumulative(bounds.Ledgers, p.Before(), nil), s.topic.env.Pressure.Refuse(full, "an acknowledgement")
 		}
 	}
-	return s.cursor.AckCumulative(v.Ledgers, p, rest), nil
+	return s.cursor.AckCumulative(bounds.Ledgers, p, ackSet), nil
 }
 
 // ackLocked acknowledges an entry, except for the batch indexes set in ackSet. It reports whether
@@ -85,25 +85,25 @@ func (s *Subscription) ackLocked(bounds *dispatch.Bounds, p edge.Position, ackSe
 	if s.txnAcks.pending != nil {
 		before, _ = s.txnAcks.deliverableLocked(p)
 	}
-	out := s.cursor.Ack(bounds.Ledgers, p, ackSet)
-	changed := out.Changed
+	result := s.cursor.Ack(bounds.Ledgers, p, ackSet)
+	changed := result.Changed
 	if s.txnAcks.pending != nil && changed {
-		s.txnAcks.adjustResultLocked(p, before, &out)
+		s.txnAcks.adjustResultLocked(p, before, &result)
 	}
 	if changed {
-		s.dispatcher.Acked(p, out)
+		s.dispatcher.Acked(p, result)
 	}
 	return changed
 }
 
 // afterAckLocked handles the effects of a cursor change. It reports whether blocked dispatch can
 // resume.
-func (s *Subscription) afterAckLocked(v *dispatch.Bounds, changed bool) bool {
+func (s *Subscription) afterAckLocked(bounds *dispatch.Bounds, changed bool) bool {
 	if !changed {
 		return false
 	}
 	if s.topic.terminated.Load() {
-		s.notifyEndOfTopicLocked(v)
+		s.notifyEndOfTopicLocked(bounds)
 	}
 	return s.pauses.reason.EndsWithAck() || s.dispatcher.Unblocked()
 }
@@ -132,10 +132,10 @@ func (c *Consumer) SaveAttachment(attachment []byte, next uint64, upTo *edge.Pos
 	s.cursor.SetAttachment(attachment)
 	s.gaps.forwarded = next
 	s.cursor.Gaps.MarkForwarded(next)
-	v := s.boundsLocked()
-	acked := upTo != nil && s.cursor.AckCumulative(v.Ledgers, edge.Min(*upTo, v.Limit), nil)
+	bounds := s.boundsLocked()
+	acked := upTo != nil && s.cursor.AckCumulative(bounds.Ledgers, edge.Min(*upTo, bounds.Limit), nil)
 	s.cursorChangedLocked(done)
-	wake := s.afterAckLocked(&v, acked)
+	wake := s.afterAckLocked(&bounds, acked)
 	s.mu.Unlock()
 	if wake {
 		s.wake()
@@ -167,12 +167,12 @@ func (s *Subscription) starvesClientsLocked(parts int64) bool {
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.
 // A pending entry of a Shared subscription can always be acknowledged as a whole, because
 // that frees as much as it takes.
-func (s *Subscription) ackExceedsLocked(v *dispatch.Bounds, p edge.Position, ackSet []uint64) *memory.Account {
+func (s *Subscription) ackExceedsLocked(bounds *dispatch.Bounds, p edge.Position, ackSet []uint64) *memory.Account {
 	full := s.topic.account.ExceededWithGrace(8 * int64(len(ackSet)))
 	if full == nil && s.starvesClientsLocked(2) {
 		full = s.topic.env.limiter.Objects()
 	}
-	if full == nil || !s.cursor.AckGrowsState(v.Ledgers, p, ackSet) {
+	if full == nil || !s.cursor.AckGrowsState(bounds.Ledgers, p, ackSet) {
 		return nil
 	}
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok && len(ackSet) == 0 && d.IsPending(p) {

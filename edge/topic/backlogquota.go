@@ -56,8 +56,8 @@ func (re *Retention) backlogAge() (ms int64, err error) {
 		return 0, nil
 	}
 	now := re.topic.env.Clock.Snapshot()
-	err = re.topic.log.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, f edge.EntryMetadata) bool {
-		ms = now.Age(&f)
+	err = re.topic.log.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, meta edge.EntryMetadata) bool {
+		ms = now.Age(&meta)
 		return false
 	})
 	return ms, err

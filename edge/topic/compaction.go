@@ -143,12 +143,12 @@ func (c compactionSource) WakeReaders() {
 // their first read alone, whereas here they can be read again.
 
 // readLog reads the planned entries from the log or from the compacted ledger.
-func (l *readLoop) readLog(p *plannedRead) (b edge.ReadResult, err error) {
+func (l *readLoop) readLog(p *plannedRead) (result edge.ReadResult, err error) {
 	if p.compacted == nil {
 		return l.sub.topic.log.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
 	}
-	b.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &l.sub.compacted.hint, p.MaxEntries, dispatch.MaxReadBytes)
-	return b, err
+	result.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &l.sub.compacted.hint, p.MaxEntries, dispatch.MaxReadBytes)
+	return result, err
 }
 
 // compactedReader is a subscription's state for consumers that read the compacted ledger.
@@ -162,48 +162,48 @@ type compactedReader struct {
 
 // assignLocked dispatches entries read from the compacted ledger. It reports whether it made
 // progress.
-func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, lease *memory.Lease) bool {
+func (c *compactedReader) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result *edge.ReadResult, lease *memory.Lease) bool {
 	d, ok := c.sub.dispatcher.(*dispatch.SingleActive)
 	if !ok {
 		return true
 	}
 	defer c.sub.cursorChangedLocked(nil)
-	for i := range b.Entries {
-		e := &b.Entries[i]
-		c.ackCompactedAwayLocked(v, d.ReadPosition(), e.Position)
+	for i := range result.Entries {
+		e := &result.Entries[i]
+		c.ackCompactedAwayLocked(bounds, d.ReadPosition(), e.Position)
 		switch {
-		case c.isAckedLocked(v, e.Position):
+		case c.isAckedLocked(bounds, e.Position):
 			d.Skip(&p.Plan, e.Position)
-		case !d.Offer(v, &p.Plan, e, lease):
+		case !d.Offer(bounds, &p.Plan, e, lease):
 			return p.Progressed
 		case c.cursor != nil:
 			c.cursor.MarkDelivered(e.Position)
 		}
 	}
 	next := p.readTo.Next()
-	c.ackCompactedAwayLocked(v, d.ReadPosition(), next)
+	c.ackCompactedAwayLocked(bounds, d.ReadPosition(), next)
 	if d.ReadPosition().Less(next) {
 		d.Skip(&p.Plan, p.readTo)
 	}
-	c.releaseCursorLocked(v)
+	c.releaseCursorLocked(bounds)
 	return true
 }
 
 // ackCompactedAwayLocked acknowledges the entries in [from, to), which compaction has removed. It
 // limits the acknowledged ranges that this creates for a consumer that does not acknowledge.
 // Entries beyond the limit remain backlog until a cumulative acknowledgement.
-func (c *compactedReader) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.Position) {
+func (c *compactedReader) ackCompactedAwayLocked(bounds *dispatch.Bounds, from, to edge.Position) {
 	s := c.sub
 	const maxAckedRanges = 5_000
 	if gap := (edge.Range{First: from, Last: to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxAckedRanges && !s.ackMemoryFullLocked() {
-		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
+		s.cursor.AckLost(bounds.Ledgers, []edge.Range{gap})
 		s.chargeLocked()
 	}
 }
 
 // isAckedLocked reports whether an entry of the compacted ledger is acknowledged.
-func (c *compactedReader) isAckedLocked(v *dispatch.Bounds, p edge.Position) bool {
-	if c.cursor != nil && !v.Ledgers.Start().Less(p) {
+func (c *compactedReader) isAckedLocked(bounds *dispatch.Bounds, p edge.Position) bool {
+	if c.cursor != nil && !bounds.Ledgers.Start().Less(p) {
 		return c.cursor.Acked(p)
 	}
 	return c.sub.cursor.Acked(p)
@@ -237,24 +237,24 @@ func (t *Topic) initialCompactedCursor(o *edge.SubscribeOptions) *compaction.Cur
 
 // ackLocked acknowledges entries that exist only in the compacted ledger, and reports whether parts
 // had any.
-func (c *compactedReader) ackLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (acked bool) {
+func (c *compactedReader) ackLocked(bounds *dispatch.Bounds, parts []edge.AckID, cumulative bool) (acked bool) {
 	if c.cursor == nil {
 		return false
 	}
 	for i := range parts {
 		p := parts[i].Position
-		if p.Ledger >= 0 && (cumulative || !v.Ledgers.Start().Less(p) && parts[i].AckSet == nil) {
+		if p.Ledger >= 0 && (cumulative || !bounds.Ledgers.Start().Less(p) && parts[i].AckSet == nil) {
 			c.cursor.Ack(p, cumulative)
 			acked = true
 		}
 	}
-	c.releaseCursorLocked(v)
+	c.releaseCursorLocked(bounds)
 	return acked
 }
 
 // releaseCursorLocked drops the cursor once all its entries are delivered and acknowledged.
-func (c *compactedReader) releaseCursorLocked(v *dispatch.Bounds) {
-	if b := c.cursor; b != nil && b.AllAcked() && v.Ledgers.Start().Less(c.readPositionLocked()) {
+func (c *compactedReader) releaseCursorLocked(bounds *dispatch.Bounds) {
+	if b := c.cursor; b != nil && b.AllAcked() && bounds.Ledgers.Start().Less(c.readPositionLocked()) {
 		c.cursor = nil
 	}
 }

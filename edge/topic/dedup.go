@@ -134,9 +134,9 @@ func (d *deduplicator) dropSequencesLocked(names []string) {
 // Duplicates from a reconnecting producer are expected and not logged. A new producer that starts
 // below its last sequence ID, such as a device that counts from zero after a reboot, loses
 // everything it publishes, so that case is logged.
-func (p *Producer) recordDuplicate(f *edge.EntryMetadata, mixed bool) {
+func (p *Producer) recordDuplicate(meta *edge.EntryMetadata, mixed bool) {
 	env := p.topic.env
-	env.duplicates.Add(int64(f.Messages))
+	env.duplicates.Add(int64(meta.Messages))
 	if p.opts.Deduplicate || p.opts.Epoch > 0 && !mixed {
 		return
 	}
@@ -146,5 +146,5 @@ func (p *Producer) recordDuplicate(f *edge.EntryMetadata, mixed bool) {
 	}
 	name := p.topic.name.String()
 	env.logLimiter.Warn(name+" "+p.name, msg,
-		"topic", name, "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "last_stored", p.lastSequence)
+		"topic", name, "producer", p.name, "first", meta.SequenceID, "last", max(meta.HighestSequenceID, meta.SequenceID), "last_stored", p.lastSequence)
 }

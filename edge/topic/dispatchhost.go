@@ -53,12 +53,12 @@ func (cs consumerSink) WritableBytes() int { return cs.c.receiver.WritableBytes(
 
 func (cs consumerSink) ActiveChanged(active bool) { cs.c.receiver.ActiveChanged(active) }
 
-func (cs consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, ackSet []uint64, count uint32, lease *memory.Lease) {
+func (cs consumerSink) Deliver(bounds *dispatch.Bounds, e *edge.Entry, ackSet []uint64, count uint32, lease *memory.Lease) {
 	c, s := cs.c, cs.c.sub
 	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, ackSet), len(e.Data), count > 0)
 	s.loop.consumeRateLocked(dispatch.UnackedMessages(e, ackSet), len(e.Data))
-	c.lastSent.Store(v.WallMillis)
-	s.lastSent.Store(v.WallMillis)
+	c.lastSent.Store(bounds.WallMillis)
+	s.lastSent.Store(bounds.WallMillis)
 	size := int64(len(e.Data))
 	if !c.opts.System { // small entries take more in a client's queue than their data
 		size = max(size, queuedEntryBytes)

@@ -133,8 +133,8 @@ func (re *Retention) lastOlderThan(ledgers edge.LedgerList, after edge.Position,
 	if after == ledgers.End() {
 		return edge.Position{}, false
 	}
-	err := re.topic.log.Scan(edge.Range{First: after.Next(), Last: ledgers.End()}, func(p edge.Position, f edge.EntryMetadata) bool {
-		if now.Age(&f) <= ms {
+	err := re.topic.log.Scan(edge.Range{First: after.Next(), Last: ledgers.End()}, func(p edge.Position, meta edge.EntryMetadata) bool {
+		if now.Age(&meta) <= ms {
 			return false
 		}
 		last, ok = p, true

@@ -98,21 +98,21 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 	}
 }
 
-// addUnreadableLocked records a gap for each lost range of b, bounded by the messages read before
-// and after it.
-func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, b *edge.ReadResult) {
+// addUnreadableLocked records a gap for each lost range of result, bounded by the messages read
+// before and after it.
+func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, result *edge.ReadResult) {
 	s := gt.sub
 	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return
 	}
-	for _, r := range b.Lost {
+	for _, r := range result.Lost {
 		before := r.First.Before()
 		from, to := uint64(bounds.Ledgers.MessagesUpTo(before)), uint64(bounds.Ledgers.MessagesUpTo(r.Last))
 		if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.DeliveredEnd() > 0 {
 			from = d.DeliveredEnd()
 		}
-		for i := range b.Entries {
-			e := &b.Entries[i]
+		for i := range result.Entries {
+			e := &result.Entries[i]
 			if r.Last.Less(e.Position) {
 				to = e.Index
 				break

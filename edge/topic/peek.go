@@ -23,14 +23,14 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 		return edge.Entry{}, err
 	}
 	defer lease.Release()
-	batch, err := t.log.Read([]edge.Range{{First: p, Last: p}}, 1, dispatch.MaxReadBytes)
+	result, err := t.log.Read([]edge.Range{{First: p, Last: p}}, 1, dispatch.MaxReadBytes)
 	if err != nil {
 		return edge.Entry{}, fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, p, t.name, err)
 	}
-	if len(batch.Entries) == 0 {
+	if len(result.Entries) == 0 {
 		return edge.Entry{}, fmt.Errorf("%w: %v of topic %s is damaged", edge.ErrMessageNotFound, p, t.name)
 	}
-	return batch.Entries[0], nil
+	return result.Entries[0], nil
 }
 
 // Peek is like Topic.Entry for the nth unacknowledged entry of a subscription, counting from 1.
@@ -121,7 +121,7 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog,
 			return b, ctx.Err()
 		}
 		for _, r := range ranges {
-			err := ss.topic.log.Scan(r, func(p edge.Position, f edge.EntryMetadata) bool {
+			err := ss.topic.log.Scan(r, func(p edge.Position, meta edge.EntryMetadata) bool {
 				if b.Truncated = b.Entries == maxAnalyzed || ctx.Err() != nil; b.Truncated {
 					return false
 				}
@@ -130,7 +130,7 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog,
 				}
 				b.Last = p
 				b.Entries++
-				b.Messages += int64(f.Messages)
+				b.Messages += int64(meta.Messages)
 				return true
 			})
 			if err != nil {
@@ -220,7 +220,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 		return entries
 	}
 	index, acked := int64(-1), int64(0) // unknown
-	if span := ledgers.At(ledgers.Search(first.Ledger)); span.Messages > span.Entries() && (first.Entry > span.First || rest > 0) {
+	if ledger := ledgers.At(ledgers.Search(first.Ledger)); ledger.Messages > ledger.Entries() && (first.Entry > ledger.First || rest > 0) {
 		if e, ok := ss.topic.sampleEntry(ctx, first); ok {
 			index = int64(e.Index)
 			if size := int64(e.Meta.Messages); 0 < rest && rest < size {

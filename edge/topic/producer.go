@@ -113,7 +113,7 @@ func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if h := t.publishLimiter.Load(); h != nil && h.throttle(p, m, done) {
+	if limiter := t.publishLimiter.Load(); limiter != nil && limiter.throttle(p, m, done) {
 		return
 	}
 	p.publishLocked(m, done)
@@ -224,15 +224,15 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 
 // answerDuplicate responds to a message with a known sequence ID. It reports a duplicate only if
 // the original is durable.
-func (p *Producer) answerDuplicate(seq *dedup.Sequence, f *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error)) {
+func (p *Producer) answerDuplicate(seq *dedup.Sequence, meta *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error)) {
 	p.topic.mu.Lock()
-	ok := seq.IsPersisted(f)
+	ok := seq.IsPersisted(meta)
 	p.topic.mu.Unlock()
 	if !ok {
 		done(edge.Receipt{}, edge.ErrClosed) // the original's append failed, which closed the producer
 		return
 	}
-	p.recordDuplicate(f, mixed)
+	p.recordDuplicate(meta, mixed)
 	done(edge.Receipt{Duplicate: true}, nil)
 }
 

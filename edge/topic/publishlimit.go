@@ -68,11 +68,11 @@ func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 	return true
 }
 
-func (l *publishLimiter) enqueue(x throttledSend) {
-	l.queue = append(l.queue, x)
+func (l *publishLimiter) enqueue(send throttledSend) {
+	l.queue = append(l.queue, send)
 	l.queued.Store(int64(len(l.queue)))
-	x.p.throttled++
-	l.t.env.throttleQuota.add(x.cost())
+	send.p.throttled++
+	l.t.env.throttleQuota.add(send.cost())
 	if l.timer == nil {
 		l.resetTimer()
 	}
@@ -102,14 +102,14 @@ func (l *publishLimiter) release(all bool) {
 	l.bucket.Refill(time.Now())
 	n := 0
 	for ; len(l.queue) > 0 && (all || !l.queue[0].isMessage() || l.bucket.Delay() == 0); n++ {
-		x := l.queue[0]
+		send := l.queue[0]
 		l.queue[0] = throttledSend{}
 		l.queue = l.queue[1:]
-		l.uncount(&x)
-		if x.isMessage() {
-			l.bucket.Consume(&x.m)
+		l.uncount(&send)
+		if send.isMessage() {
+			l.bucket.Consume(&send.m)
 		}
-		x.resume()
+		send.resume()
 	}
 	l.afterDequeue(n)
 }
@@ -134,23 +134,23 @@ func (s *throttledSend) resume() {
 func (l *publishLimiter) dropProducer(p *Producer) {
 	var dropped []throttledSend
 	rest := l.queue[:0]
-	for _, x := range l.queue {
-		if x.p != p {
-			rest = append(rest, x)
+	for _, send := range l.queue {
+		if send.p != p {
+			rest = append(rest, send)
 			continue
 		}
-		l.uncount(&x)
-		x.m.Lease.Release()
-		dropped = append(dropped, x)
+		l.uncount(&send)
+		send.m.Lease.Release()
+		dropped = append(dropped, send)
 	}
 	clear(l.queue[len(rest):])
 	l.queue = rest
 	l.t.log.Barrier(func(error) {
-		for _, x := range dropped {
-			if x.onClosed != nil {
-				x.onClosed()
+		for _, send := range dropped {
+			if send.onClosed != nil {
+				send.onClosed()
 			} else {
-				x.done(edge.Receipt{}, edge.ErrClosed)
+				send.done(edge.Receipt{}, edge.ErrClosed)
 			}
 		}
 	})
@@ -158,9 +158,9 @@ func (l *publishLimiter) dropProducer(p *Producer) {
 }
 
 // uncount reverses the accounting of enqueue.
-func (l *publishLimiter) uncount(x *throttledSend) {
-	x.p.throttled--
-	l.t.env.throttleQuota.add(-x.cost())
+func (l *publishLimiter) uncount(send *throttledSend) {
+	send.p.throttled--
+	l.t.env.throttleQuota.add(-send.cost())
 }
 
 // afterDequeue updates the limiter after n items were removed.
@@ -179,16 +179,16 @@ func (l *publishLimiter) afterDequeue(n int) {
 func (t *Topic) applyPublishRate() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h, rate := t.publishLimiter.Load(), t.policies.Load().PublishRate
+	limiter, rate := t.publishLimiter.Load(), t.policies.Load().PublishRate
 	switch {
-	case h == nil && rate.Enabled():
+	case limiter == nil && rate.Enabled():
 		t.publishLimiter.Store(&publishLimiter{t: t, bucket: ratelimit.NewPublishBucket(*rate, time.Now())})
-	case h == nil || rate.Enabled() && h.bucket.Rate() == *rate:
+	case limiter == nil || rate.Enabled() && limiter.bucket.Rate() == *rate:
 	case rate.Enabled():
-		h.bucket.SetRate(*rate, time.Now())
-		h.release(false)
+		limiter.bucket.SetRate(*rate, time.Now())
+		limiter.release(false)
 	default:
-		h.release(true)
+		limiter.release(true)
 		t.publishLimiter.Store(nil)
 	}
 }
@@ -198,8 +198,8 @@ func (t *Topic) applyPublishRate() {
 func (t *Topic) FlushThrottled() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if h := t.publishLimiter.Load(); h != nil {
-		h.release(true)
+	if limiter := t.publishLimiter.Load(); limiter != nil {
+		limiter.release(true)
 	}
 }
 
@@ -249,8 +249,8 @@ func (q *throttleQuota) notify() {
 // MayRead reports whether the front end may read another message of the producer. It returns false
 // only while the topic is throttled and the memory for throttled messages is exhausted.
 func (p *Producer) MayRead() bool {
-	h := p.topic.publishLimiter.Load()
-	return h == nil || h.queued.Load() == 0 || p.topic.env.throttleQuota.available()
+	limiter := p.topic.publishLimiter.Load()
+	return limiter == nil || limiter.queued.Load() == 0 || p.topic.env.throttleQuota.available()
 }
 
 // WaitMayRead blocks until MayRead returns true or the producer is closed. If ctx ends first, it

@@ -63,8 +63,8 @@ func (l *readLoop) step() bool {
 	var p plannedRead
 	s.mu.Lock()
 	l.ignoreAppends.Store(false) // first, so that an append after boundsLocked wakes the loop
-	v := l.boundsLocked()
-	ok := l.planLocked(&v, &p)
+	bounds := l.boundsLocked()
+	ok := l.planLocked(&bounds, &p)
 	l.ignoreAppends.Store(p.IgnoreAppends)
 	generation := s.readGeneration
 	s.mu.Unlock()
@@ -74,7 +74,7 @@ func (l *readLoop) step() bool {
 	if !ok {
 		return false
 	}
-	batch, lease, err := l.fetch(&v, &p)
+	batch, lease, err := l.fetch(&bounds, &p)
 	if p.compacted != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, compaction.ErrLedgerGone)) {
 		return true
 	}
@@ -83,8 +83,8 @@ func (l *readLoop) step() bool {
 		return false
 	}
 	s.mu.Lock()
-	v = l.boundsLocked()
-	more := l.assignLocked(&v, &p, &batch, generation, &lease)
+	bounds = l.boundsLocked()
+	more := l.assignLocked(&bounds, &p, &batch, generation, &lease)
 	receivers := l.unflushed
 	l.unflushed = nil
 	s.mu.Unlock()
@@ -97,14 +97,14 @@ func (l *readLoop) step() bool {
 
 func (l *readLoop) boundsLocked() dispatch.Bounds {
 	s := l.sub
-	v := s.boundsLocked()
-	v.MessagesPerEntry = l.messagesPerEntry
-	v.Now, v.WallMillis = time.Now(), s.topic.env.cfg.Clock().UnixMilli()
-	v.DueMillis, v.ReceivedAt = v.WallMillis-1, s.topic.env.arrival // clients round down, so the millisecond must have passed
+	bounds := s.boundsLocked()
+	bounds.MessagesPerEntry = l.messagesPerEntry
+	bounds.Now, bounds.WallMillis = time.Now(), s.topic.env.cfg.Clock().UnixMilli()
+	bounds.DueMillis, bounds.ReceivedAt = bounds.WallMillis-1, s.topic.env.arrival // clients round down, so the millisecond must have passed
 	if !s.topic.policies.Load().DelaysDelivery() {
-		v.DueMillis = math.MaxInt64
+		bounds.DueMillis = math.MaxInt64
 	}
-	return v
+	return bounds
 }
 
 // boundsLocked returns the dispatch bounds without their time fields.
@@ -118,33 +118,33 @@ func (s *Subscription) boundsLocked() dispatch.Bounds {
 }
 
 // planLocked plans the next read and sets the timer. It reports whether there is anything to read.
-func (l *readLoop) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
+func (l *readLoop) planLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 	s := l.sub
 	if s.closed != nil || s.fenced != nil || len(s.consumers) == 0 {
 		p.IgnoreAppends = true
 		return false
 	}
 	previous := s.pauses.reason
-	s.notifyEndOfTopicLocked(v)
+	s.notifyEndOfTopicLocked(bounds)
 	compacted := s.topic.compactor.Ledger()
 	if compacted != nil {
-		v.CompactionHorizon = &compacted.State().Horizon
+		bounds.CompactionHorizon = &compacted.State().Horizon
 	}
-	if p.Plan = s.dispatcher.Plan(v); p.Compacted {
+	if p.Plan = s.dispatcher.Plan(bounds); p.Compacted {
 		p.compacted = compacted
 	}
 	s.pauses.reason = p.Paused
-	shouldRead := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(v, p)
-	if s.pauses.reason == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && l.blockedByTransactionLocked(v) {
+	shouldRead := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(bounds, p)
+	if s.pauses.reason == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && l.blockedByTransactionLocked(bounds) {
 		s.pauses.reason = edge.PausedTransaction
 	}
 	if s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory { // other subscriptions may free memory
-		if at := v.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
+		if at := bounds.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
 			p.WakeAt = at
 		}
 	}
-	s.pauses.updateLocked(previous, v.Now)
-	l.wakeAtLocked(p.WakeAt, v.Now)
+	s.pauses.updateLocked(previous, bounds.Now)
+	l.wakeAtLocked(p.WakeAt, bounds.Now)
 	return shouldRead
 }
 
@@ -162,7 +162,7 @@ func (l *readLoop) wakeAtLocked(at, now time.Time) {
 
 // assignLocked dispatches the entries of a read, and reports whether the loop should continue. It
 // discards entries read before a seek or rewind, which are then read again.
-func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, lease *memory.Lease) bool {
+func (l *readLoop) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result *edge.ReadResult, generation uint64, lease *memory.Lease) bool {
 	s := l.sub
 	if s.closed != nil || s.fenced != nil {
 		return false
@@ -171,21 +171,21 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 		return true
 	}
 	if p.compacted != nil {
-		return s.compacted.assignLocked(v, p, b, lease)
+		return s.compacted.assignLocked(bounds, p, result, lease)
 	}
-	if len(b.Lost) > 0 {
-		s.gaps.addUnreadableLocked(v, b)
-		l.skipLostLocked(v, b.Lost)
+	if len(result.Lost) > 0 {
+		s.gaps.addUnreadableLocked(bounds, result)
+		l.skipLostLocked(bounds, result.Lost)
 		p.Progressed = true
 	}
-	for i := range b.Entries {
-		e := &b.Entries[i]
+	for i := range result.Entries {
+		e := &result.Entries[i]
 		switch {
 		case s.cursor.Acked(e.Position): // acknowledged since the read was planned
 			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
 			p.Progressed = true
 		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.IsAborted(e.Position, &e.Meta):
-			s.ackLocked(v, e.Position, nil)
+			s.ackLocked(bounds, e.Position, nil)
 			s.cursorChangedLocked(nil)
 			p.Progressed = true
 		case s.txnAcks.coversEntryLocked(e.Position):
@@ -195,7 +195,7 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 			s.dispatcher.Skip(&p.Plan, e.Position)
 		default:
 			l.messagesPerEntry += (float64(e.Meta.Messages) - l.messagesPerEntry) / 16
-			if !s.dispatcher.Offer(v, &p.Plan, e, lease) {
+			if !s.dispatcher.Offer(bounds, &p.Plan, e, lease) {
 				return p.Progressed
 			}
 		}
@@ -204,14 +204,14 @@ func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.Read
 }
 
 // skipLostLocked acknowledges ranges that are missing or corrupt.
-func (l *readLoop) skipLostLocked(v *dispatch.Bounds, lost []edge.Range) {
+func (l *readLoop) skipLostLocked(bounds *dispatch.Bounds, lost []edge.Range) {
 	s := l.sub
 	s.topic.counts.lost.Add(int64(len(lost)))
 	s.topic.env.counts.lost.Add(int64(len(lost)))
 	s.topic.env.cfg.Logger.Warn("skipping missing or corrupt entries",
 		"topic", s.topic.name.String(), "subscription", s.name, "first", lost[0].First.String(),
 		"last", lost[len(lost)-1].Last.String())
-	s.cursor.AckLost(v.Ledgers, lost)
+	s.cursor.AckLost(bounds.Ledgers, lost)
 	for _, r := range lost {
 		s.dispatcher.Drop(r)
 	}
@@ -220,8 +220,8 @@ func (l *readLoop) skipLostLocked(v *dispatch.Bounds, lost []edge.Range) {
 
 // notifyEndOfTopicLocked notifies each consumer of a terminated topic once, when the backlog is
 // empty.
-func (s *Subscription) notifyEndOfTopicLocked(v *dispatch.Bounds) {
-	if !s.topic.terminated.Load() || s.cursor.Backlog(v.Ledgers) > 0 {
+func (s *Subscription) notifyEndOfTopicLocked(bounds *dispatch.Bounds) {
+	if !s.topic.terminated.Load() || s.cursor.Backlog(bounds.Ledgers) > 0 {
 		return
 	}
 	for _, c := range s.consumers {
@@ -233,7 +233,7 @@ func (s *Subscription) notifyEndOfTopicLocked(v *dispatch.Bounds) {
 }
 
 // fetch returns the planned entries from the cache, or else from the log.
-func (l *readLoop) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
+func (l *readLoop) fetch(bounds *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
 	env := l.sub.topic.env
 	var entries []edge.Entry
 	var bytes int64
@@ -242,7 +242,7 @@ func (l *readLoop) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, m
 		entries, bytes, ok = env.cache.Read(l.sub.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
 	}
 	if !ok {
-		return l.read(p, l.estimateBytes(v, p.Ranges[0].First))
+		return l.read(p, l.estimateBytes(bounds, p.Ranges[0].First))
 	}
 	lease, err := env.limiter.Acquire(env.ctx, memory.PoolRead, bytes)
 	return edge.ReadResult{Entries: entries}, lease, err
@@ -250,8 +250,8 @@ func (l *readLoop) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, m
 
 // estimateBytes estimates the size of a read that starts at from. A single large entry can exceed
 // dispatch.MaxReadBytes.
-func (l *readLoop) estimateBytes(v *dispatch.Bounds, from edge.Position) int64 {
-	one := v.Ledgers.BytesBetween(from.Before(), from) // the average of its ledger
+func (l *readLoop) estimateBytes(bounds *dispatch.Bounds, from edge.Position) int64 {
+	one := bounds.Ledgers.BytesBetween(from.Before(), from) // the average of its ledger
 	return min(max(one, dispatch.MaxReadBytes), int64(max(l.sub.topic.env.cfg.MaxMessageSize, dispatch.MaxReadBytes)))
 }
 
@@ -259,7 +259,7 @@ func (l *readLoop) estimateBytes(v *dispatch.Bounds, from edge.Position) int64 {
 // the pool's limit, so that further readers wait. Each concurrent read can exceed the limit by one
 // entry, so reads are serialized under memory pressure and once large entries are known to exist. A
 // read that expects a large entry has already reserved its memory.
-func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, lease memory.Lease, err error) {
+func (l *readLoop) read(p *plannedRead, bytes int64) (result edge.ReadResult, lease memory.Lease, err error) {
 	env := l.sub.topic.env
 	err = l.withReadSlot(func() error {
 		if env.limiter.UnderPressure(memory.PoolRead) || env.largeEntries.Load() && !env.limiter.IsLarge(memory.PoolRead, bytes) {
@@ -269,11 +269,11 @@ func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, lea
 		if lease, err = env.limiter.Acquire(env.ctx, memory.PoolRead, bytes); err != nil {
 			return err
 		}
-		batch, err = l.readLog(p)
+		result, err = l.readLog(p)
 		readBytes := int64(0)
-		for i := range batch.Entries {
-			readBytes += int64(len(batch.Entries[i].Data))
-			env.noteEntrySize(len(batch.Entries[i].Data))
+		for i := range result.Entries {
+			readBytes += int64(len(result.Entries[i].Data))
+			env.noteEntrySize(len(result.Entries[i].Data))
 		}
 		lease.GrowTo(readBytes)
 		return err
@@ -282,7 +282,7 @@ func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, lea
 		lease.Release()
 		return edge.ReadResult{}, memory.Lease{}, err
 	}
-	return batch, lease, nil
+	return result, lease, nil
 }
 
 // noteEntrySize records that an entry of n bytes was stored or read.
@@ -335,17 +335,17 @@ func (l *readLoop) scanDelayed(ledgers []int64) bool {
 }
 
 // restoreDelayed is the scan callback of scanDelayed.
-func (l *readLoop) restoreDelayed(p edge.Position, f edge.EntryMetadata) bool {
+func (l *readLoop) restoreDelayed(p edge.Position, meta edge.EntryMetadata) bool {
 	s := l.sub
-	if f.DeliverAt == 0 {
+	if meta.DeliverAt == 0 {
 		return true
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d, ok := s.dispatcher.(*dispatch.Shared)
 	if ok {
-		f.DeliverAt = dispatch.DueTime(&f, s.topic.env.arrival)
-		d.RestoreDelayed(p, &f)
+		meta.DeliverAt = dispatch.DueTime(&meta, s.topic.env.arrival)
+		d.RestoreDelayed(p, &meta)
 	}
 	return ok && s.closed == nil
 }
@@ -410,14 +410,14 @@ func (p *pauseTracker) currentLocked() edge.PauseReason {
 }
 
 // blockedByTransactionLocked reports whether an open transaction hides stored entries.
-func (l *readLoop) blockedByTransactionLocked(v *dispatch.Bounds) bool {
+func (l *readLoop) blockedByTransactionLocked(bounds *dispatch.Bounds) bool {
 	x := l.sub.topic.txns.buffer.Load()
 	if x == nil {
 		return false
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.buf.ReadLimit(v.Ledgers.End()).Less(v.Ledgers.End())
+	return x.buf.ReadLimit(bounds.Ledgers.End()).Less(bounds.Ledgers.End())
 }
 
 // logLimited logs a pause unless one was logged for the subscription within the last minute, and

@@ -40,26 +40,26 @@ func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Posit
 	}
 	kept, now := ledgers.Start(), re.topic.env.Clock.Snapshot()
 	for i := range ledgers.Closed {
-		span := &ledgers.Closed[i]
-		old := r.Minutes >= 0 && re.ledgerOlderThan(span, &now, r.Minutes*60_000)
-		if !old && left-span.Bytes < limit {
+		ledger := &ledgers.Closed[i]
+		old := r.Minutes >= 0 && re.ledgerOlderThan(ledger, &now, r.Minutes*60_000)
+		if !old && left-ledger.Bytes < limit {
 			break
 		}
-		left -= span.Bytes
-		kept = span.End()
+		left -= ledger.Bytes
+		kept = ledger.End()
 	}
 	return edge.Min(floor, kept)
 }
 
 // ledgerOlderThan reports whether a ledger's last entry is older than ms milliseconds. It reads
 // from the store unless the wall clock already rules that out.
-func (re *Retention) ledgerOlderThan(s *edge.LedgerInfo, now *clock.Snapshot, ms int64) (old bool) {
-	if passed := now.Wall - s.LastTime; passed >= 0 && passed <= ms {
+func (re *Retention) ledgerOlderThan(ledger *edge.LedgerInfo, now *clock.Snapshot, ms int64) (old bool) {
+	if passed := now.Wall - ledger.LastTime; passed >= 0 && passed <= ms {
 		return false
 	}
-	end := s.End()
-	err := re.topic.log.Scan(edge.Range{First: end, Last: end}, func(_ edge.Position, f edge.EntryMetadata) bool {
-		old = now.Age(&f) > ms
+	end := ledger.End()
+	err := re.topic.log.Scan(edge.Range{First: end, Last: end}, func(_ edge.Position, meta edge.EntryMetadata) bool {
+		old = now.Age(&meta) > ms
 		return false
 	})
 	return old && err == nil

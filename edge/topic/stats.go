@@ -97,8 +97,8 @@ func (t *Topic) Stats() edge.TopicStats {
 	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.producers.waiting), t.state.Terminated, t.state.Epoch-1, t.state.Properties
 	producers := t.producers.allLocked()
 	subs := *t.subs.snapshot.Load()
-	if h := t.publishLimiter.Load(); h != nil {
-		st.RateLimited = h.timesLimited
+	if limiter := t.publishLimiter.Load(); limiter != nil {
+		st.RateLimited = limiter.timesLimited
 	}
 	t.mu.Unlock()
 	st.Publishers = slices.Grow(st.Publishers, len(producers))

@@ -61,12 +61,12 @@ func (ss *SubscriptionSet) createLocked(o *edge.SubscribeOptions, start func(*cu
 // placeCursor moves a new cursor from the end of the log to its initial position. A non-durable
 // cursor's start is inclusive. As in Pulsar 4.0.7, o.Initial applies if the start is missing or
 // more than one entry beyond the end.
-func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, s edge.LedgerList) {
+func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, ledgers edge.LedgerList) {
 	switch {
-	case !o.Durable && o.Start != nil && !s.End().Next().Less(*o.Start):
-		c.Reset(s, *o.Start, nil)
+	case !o.Durable && o.Start != nil && !ledgers.End().Next().Less(*o.Start):
+		c.Reset(ledgers, *o.Start, nil)
 	case o.Initial == edge.InitialEarliest:
-		c.Reset(s, edge.Earliest, nil)
+		c.Reset(ledgers, edge.Earliest, nil)
 	}
 }
 
@@ -164,7 +164,7 @@ func (ss *SubscriptionSet) CreateWithProperties(ctx context.Context, name string
 		defer ss.topic.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
 	}
-	s, err := ss.createLocked(&o, func(c *cursor.Cursor, s edge.LedgerList) { c.Reset(s, at, nil) })
+	s, err := ss.createLocked(&o, func(c *cursor.Cursor, l edge.LedgerList) { c.Reset(l, at, nil) })
 	ss.topic.mu.Unlock()
 	if err != nil {
 		return err
@@ -386,4 +386,20 @@ func (ss *SubscriptionSet) removeIfAbandoned(s *Subscription, now time.Time) {
 	if done {
 		ss.removeLocked(s)
 	}
+}
+
+// updateSnapshotLocked rebuilds ss.snapshot. Topic.mu is held, or the topic is not shared yet.
+func (ss *SubscriptionSet) updateSnapshotLocked() {
+	list := make([]*Subscription, 0, len(ss.byName))
+	for _, s := range ss.byName {
+		list = append(list, s)
+	}
+	ss.snapshot.Store(&list)
+}
+
+func (ss *SubscriptionSet) consumerCountLocked() (n int) {
+	for _, s := range ss.byName {
+		n += s.consumerCount()
+	}
+	return n
 }

@@ -19,10 +19,10 @@ type logTail struct {
 	visible edge.Position
 }
 
-func (l *logTail) setLast(p edge.Position, f *edge.EntryMetadata) {
-	if f.Marker == 0 {
+func (l *logTail) setLast(p edge.Position, meta *edge.EntryMetadata) {
+	if meta.Marker == 0 {
 		l.mu.Lock()
-		l.last, l.lastPublishTime = txn.EntryInfo{Position: p, Messages: f.Messages, Batch: f.Batch}, f.PublishTime
+		l.last, l.lastPublishTime = txn.EntryInfo{Position: p, Messages: meta.Messages, Batch: meta.Batch}, meta.PublishTime
 		l.mu.Unlock()
 	}
 }
@@ -70,9 +70,9 @@ func (l *logTail) findLast(upTo edge.Position) (last txn.EntryInfo, err error) {
 	ledgers, batchSize := l.topic.log.Ledgers(), int64(1)
 	for p, ok := ledgers.AtOrBefore(upTo); ok && last.Position.Ledger == 0; batchSize = findLastBatch {
 		from := edge.Position{Ledger: p.Ledger, Entry: max(p.Entry-batchSize+1, 0)}
-		err := l.topic.log.Scan(edge.Range{First: from, Last: p}, func(p edge.Position, f edge.EntryMetadata) bool {
-			if f.Marker == 0 && !l.topic.IsAborted(p, &f) {
-				last = txn.EntryInfo{Position: p, Messages: f.Messages, Batch: f.Batch}
+		err := l.topic.log.Scan(edge.Range{First: from, Last: p}, func(p edge.Position, meta edge.EntryMetadata) bool {
+			if meta.Marker == 0 && !l.topic.IsAborted(p, &meta) {
+				last = txn.EntryInfo{Position: p, Messages: meta.Messages, Batch: meta.Batch}
 			}
 			return true
 		})
@@ -115,9 +115,9 @@ func (l *logTail) repairLast() error {
 
 // readLimit returns the last position that readers may reach: the visible end of the log, or the
 // position before the first entry of an open transaction.
-func (l *logTail) readLimit(s edge.LedgerList) edge.Position {
+func (l *logTail) readLimit(ledgers edge.LedgerList) edge.Position {
 	l.mu.Lock()
-	end := edge.Min(s.End(), l.visible)
+	end := edge.Min(ledgers.End(), l.visible)
 	l.mu.Unlock()
 	x := l.topic.txns.buffer.Load()
 	if x == nil {

@@ -118,15 +118,6 @@ func (t *Topic) IncarnationID() string { return t.log.IncarnationID() }
 // Ledgers returns the topic's current ledgers.
 func (t *Topic) Ledgers() edge.LedgerList { return t.log.Ledgers() }
 
-// updateSnapshotLocked rebuilds ss.snapshot. Topic.mu is held, or the topic is not shared yet.
-func (ss *SubscriptionSet) updateSnapshotLocked() {
-	list := make([]*Subscription, 0, len(ss.byName))
-	for _, s := range ss.byName {
-		list = append(list, s)
-	}
-	ss.snapshot.Store(&list)
-}
-
 // onAppended runs on the store's goroutine when an entry is durable. It reports whether the topic
 // retains e.Data.
 func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
@@ -158,13 +149,6 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 // clientCountLocked counts producers and consumers.
 func (t *Topic) clientCountLocked() int {
 	return len(t.producers.byName) + len(t.producers.waiting) + t.subs.consumerCountLocked()
-}
-
-func (ss *SubscriptionSet) consumerCountLocked() (n int) {
-	for _, s := range ss.byName {
-		n += s.consumerCount()
-	}
-	return n
 }
 
 // Seal makes the topic reject new clients. Without force, it fails if the topic has clients or a
@@ -389,17 +373,17 @@ func (t *Topic) saveState(ctx context.Context) error {
 // never committed.
 func (t *Topic) rebuildState() error {
 	var buf txn.Buffer
-	err := t.log.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
+	err := t.log.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, meta edge.EntryMetadata) bool {
 		switch {
-		case !f.InTxn:
-		case f.Marker == 0:
-			buf.Restore(f.Txn, p)
-		case f.Marker == txn.MarkerAbort:
-			buf.Abort(f.Txn)
+		case !meta.InTxn:
+		case meta.Marker == 0:
+			buf.Restore(meta.Txn, p)
+		case meta.Marker == txn.MarkerAbort:
+			buf.Abort(meta.Txn)
 			buf.AbortMarkerStored(p)
 			fallthrough
 		default:
-			buf.End(f.Txn)
+			buf.End(meta.Txn)
 		}
 		return true
 	})

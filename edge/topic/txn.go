@@ -35,36 +35,36 @@ func (t *Topic) ReadLimit() edge.Position { return t.tail.readLimit(t.log.Ledger
 
 // IsAborted reports whether an entry belongs to an aborted transaction. Subscriptions acknowledge
 // such entries without delivering them.
-func (t *Topic) IsAborted(p edge.Position, f *edge.EntryMetadata) bool {
-	x := t.txns.buffer.Load()
-	if x == nil {
+func (t *Topic) IsAborted(p edge.Position, meta *edge.EntryMetadata) bool {
+	locked := t.txns.buffer.Load()
+	if locked == nil {
 		return false
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.buf.IsAborted(p, f)
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	return locked.buf.IsAborted(p, meta)
 }
 
 // counts returns the numbers of the topic's open, committed and aborted transactions.
 func (t *txnState) counts() (open, committed, aborted int64) {
-	x := t.buffer.Load()
-	if x == nil {
+	locked := t.buffer.Load()
+	if locked == nil {
 		return 0, t.committed.Load(), t.aborted.Load()
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return int64(x.buf.OpenCount()), t.committed.Load(), t.aborted.Load()
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	return int64(locked.buf.OpenCount()), t.committed.Load(), t.aborted.Load()
 }
 
 // bufferLocked returns the transaction buffer, creating it if necessary. Topic.mu is held, or the
 // topic is not shared yet.
 func (t *txnState) bufferLocked() *lockedBuffer {
-	x := t.buffer.Load()
-	if x == nil {
-		x = &lockedBuffer{}
-		t.buffer.Store(x)
+	locked := t.buffer.Load()
+	if locked == nil {
+		locked = &lockedBuffer{}
+		t.buffer.Store(locked)
 	}
-	return x
+	return locked
 }
 
 // checkPublishLocked returns an error if the transaction may not publish on the topic.
@@ -75,10 +75,10 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 	if err := t.topic.env.Txns.CheckPublish(id, t.topic.name); err != nil {
 		return err
 	}
-	x := t.bufferLocked()
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if !x.buf.Admits(id) {
+	locked := t.bufferLocked()
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	if !locked.buf.Admits(id) {
 		return fmt.Errorf("%w: topic %s has too many aborted transactions; retry after their entries are consumed and trimmed", edge.ErrNotAllowed, t.topic.name)
 	}
 	return nil
@@ -87,15 +87,15 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 // trimAborted trims acknowledged ledgers early once the table of aborted transactions is half full.
 // A transaction stays in that table as long as its entries are stored.
 func (t *txnState) trimAborted() {
-	x := t.buffer.Load()
-	if x == nil {
+	locked := t.buffer.Load()
+	if locked == nil {
 		return
 	}
 	ledgers := t.topic.log.Ledgers()
-	x.mu.Lock()
-	x.buf.Trim(ledgers.Start())
-	crowded := x.buf.Crowded()
-	x.mu.Unlock()
+	locked.mu.Lock()
+	locked.buf.Trim(ledgers.Start())
+	crowded := locked.buf.Crowded()
+	locked.mu.Unlock()
 	switch {
 	case !crowded:
 	case len(ledgers.Closed) > 0:
@@ -108,10 +108,10 @@ func (t *txnState) trimAborted() {
 // beginAppendLocked records that an entry of a transaction is about to be appended.
 func (t *txnState) beginAppendLocked(id edge.TxnID) {
 	end, last := t.topic.log.Ledgers().End(), t.topic.tail.lastEntry()
-	x := t.bufferLocked()
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.buf.BeginAppend(id, end, last)
+	locked := t.bufferLocked()
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	locked.buf.BeginAppend(id, end, last)
 }
 
 // onAppended runs on the store's goroutine when an entry of a transaction is durable.
@@ -124,10 +124,10 @@ func (t *txnState) onAppended(e *edge.Entry) {
 
 // onAppendFailed runs on the store's goroutine when an entry of a transaction could not be stored.
 func (t *txnState) onAppendFailed(id edge.TxnID) {
-	x := t.buffer.Load()
-	x.mu.Lock()
-	x.buf.AppendFailed(id)
-	x.mu.Unlock()
+	locked := t.buffer.Load()
+	locked.mu.Lock()
+	locked.buf.AppendFailed(id)
+	locked.mu.Unlock()
 	t.topic.subs.wakeAll()
 }
 
@@ -186,11 +186,11 @@ func (t *txnState) commitEntries(ctx context.Context, id edge.TxnID) error {
 	if err := async.Wait(ctx, func(done func(error)) { t.appendMarker(id, txn.MarkerCommit, done) }); err != nil {
 		return err
 	}
-	if x := t.buffer.Load(); x != nil {
-		x.mu.Lock()
-		x.buf.End(id)
+	if locked := t.buffer.Load(); locked != nil {
+		locked.mu.Lock()
+		locked.buf.End(id)
 		t.committed.Add(1)
-		x.mu.Unlock()
+		locked.mu.Unlock()
 	}
 	return nil
 }
@@ -210,11 +210,11 @@ func (t *txnState) abortEntries(ctx context.Context, id edge.TxnID) error {
 	if err := t.topic.tail.repairLast(); err != nil {
 		return err
 	}
-	x := t.buffer.Load()
-	x.mu.Lock()
-	x.buf.End(id)
+	locked := t.buffer.Load()
+	locked.mu.Lock()
+	locked.buf.End(id)
 	t.aborted.Add(1)
-	x.mu.Unlock()
+	locked.mu.Unlock()
 	return nil
 }
 
@@ -226,12 +226,12 @@ func (t *txnState) saveAborted(id edge.TxnID, done func(error)) {
 		done(t.topic.closed)
 		return
 	}
-	x := t.bufferLocked()
-	x.mu.Lock()
-	x.buf.Trim(t.topic.log.Ledgers().Start())
-	x.buf.Abort(id)
-	t.topic.state.Txns = &bufferSnapshot{Aborted: x.buf.Encode()}
-	x.mu.Unlock()
+	locked := t.bufferLocked()
+	locked.mu.Lock()
+	locked.buf.Trim(t.topic.log.Ledgers().Start())
+	locked.buf.Abort(id)
+	t.topic.state.Txns = &bufferSnapshot{Aborted: locked.buf.Encode()}
+	locked.mu.Unlock()
 	t.topic.log.SetProperties(t.topic.state.encode(), done)
 }
 
@@ -252,10 +252,10 @@ func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 	t.topic.log.Append(t.newMarker(id, marker), func(e edge.Entry, err error) {
 		switch {
 		case err == nil:
-			if x := t.buffer.Load(); x != nil && marker == txn.MarkerAbort {
-				x.mu.Lock()
-				x.buf.AbortMarkerStored(e.Position)
-				x.mu.Unlock()
+			if locked := t.buffer.Load(); locked != nil && marker == txn.MarkerAbort {
+				locked.mu.Lock()
+				locked.buf.AbortMarkerStored(e.Position)
+				locked.mu.Unlock()
 			}
 			t.topic.onAppended(&e)
 		case errors.Is(err, edge.ErrClosing):
@@ -285,8 +285,8 @@ func (t *txnState) loadBuffer() error {
 	if !t.topic.name.IsPersistent() {
 		return nil
 	}
-	if f := t.topic.state.Txns; f != nil && f.Aborted != "" {
-		if err := t.bufferLocked().buf.Decode(f.Aborted); err != nil {
+	if saved := t.topic.state.Txns; saved != nil && saved.Aborted != "" {
+		if err := t.bufferLocked().buf.Decode(saved.Aborted); err != nil {
 			return fmt.Errorf("read topic state: %w", err)
 		}
 	}
@@ -304,17 +304,17 @@ func (t *txnState) loadBuffer() error {
 	if len(open) == 0 {
 		return nil
 	}
-	err := t.topic.log.Scan(edge.Range{First: from.Next(), Last: t.topic.log.Ledgers().End()}, func(p edge.Position, f edge.EntryMetadata) bool {
-		if open[f.Txn] && f.InTxn && f.Marker == 0 {
-			t.bufferLocked().buf.Restore(f.Txn, p)
+	err := t.topic.log.Scan(edge.Range{First: from.Next(), Last: t.topic.log.Ledgers().End()}, func(p edge.Position, meta edge.EntryMetadata) bool {
+		if open[meta.Txn] && meta.InTxn && meta.Marker == 0 {
+			t.bufferLocked().buf.Restore(meta.Txn, p)
 		}
 		return true
 	})
 	if err != nil {
 		return fmt.Errorf("scan for open transactions: %w", err)
 	}
-	if x := t.buffer.Load(); x != nil {
-		return x.buf.FinishRestore(t.topic.tail.findLast)
+	if locked := t.buffer.Load(); locked != nil {
+		return locked.buf.FinishRestore(t.topic.tail.findLast)
 	}
 	return nil
 }

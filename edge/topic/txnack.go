@@ -35,14 +35,14 @@ func (a *txnAcks) coversEntryLocked(p edge.Position) bool {
 // adjustResultLocked corrects the result of a non-transactional batch acknowledgement for the
 // messages that are pending in transactions. before is the deliverable ack set before that
 // acknowledgement.
-func (a *txnAcks) adjustResultLocked(p edge.Position, before []uint64, out *cursor.AckResult) {
-	if before == nil || out.Complete {
+func (a *txnAcks) adjustResultLocked(p edge.Position, before []uint64, result *cursor.AckResult) {
+	if before == nil || result.Complete {
 		return
 	}
 	after, none := a.deliverableLocked(p)
-	out.Remaining = cursor.AckSetLen(after)
-	out.Freed = cursor.AckSetLen(before) - out.Remaining
-	out.Complete = none
+	result.Remaining = cursor.AckSetLen(after)
+	result.Freed = cursor.AckSetLen(before) - result.Remaining
+	result.Complete = none
 }
 
 // AckIn acknowledges entries in a transaction. They become acknowledged if it commits, and are
@@ -120,13 +120,13 @@ func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cum
 // addLocked adds one acknowledgement to a transaction.
 func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 	s := a.sub
-	v := s.boundsLocked()
+	bounds := s.boundsLocked()
 	p := part.Position
 	if cumulative {
-		a.pending.SetCumulative(a.pending.Of(id), &edge.AckID{Position: edge.Min(p, v.Limit), AckSet: slices.Clone(part.AckSet)})
+		a.pending.SetCumulative(a.pending.Of(id), &edge.AckID{Position: edge.Min(p, bounds.Limit), AckSet: slices.Clone(part.AckSet)})
 		return
 	}
-	if v.Limit.Less(p) || !v.Ledgers.Contains(p) {
+	if bounds.Limit.Less(p) || !bounds.Ledgers.Contains(p) {
 		return
 	}
 	if a.pending.CheckAck(s.cursor, id, part) != nil {
@@ -138,11 +138,11 @@ func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 			a.pending.SetKeyHash(p, hash)
 		}
 	}
-	rest := part.AckSet
-	if part.Size == 0 && len(rest) > 0 {
-		rest = txn.Narrow(rest, before)
+	ackSet := part.AckSet
+	if part.Size == 0 && len(ackSet) > 0 {
+		ackSet = txn.Narrow(ackSet, before)
 	}
-	a.pending.Add(id, p, rest)
+	a.pending.Add(id, p, ackSet)
 	after, none := a.deliverableLocked(p)
 	out := cursor.AckResult{Changed: true, Freed: -1, Remaining: cursor.AckSetLen(after), Complete: none}
 	if before != nil {
@@ -192,28 +192,28 @@ func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
 		done(err)
 		return
 	}
-	v := s.boundsLocked()
+	bounds := s.boundsLocked()
 	changed := false
 	if set := a.pending.Remove(id); set != nil {
 		for run := range set.Whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
-				changed = s.ackLocked(&v, p, nil) || changed
+				changed = s.ackLocked(&bounds, p, nil) || changed
 			}
 		}
-		for p, rest := range set.Batches { // addLocked has already released them from their consumer
-			out := s.cursor.Ack(v.Ledgers, p, rest)
-			if out.Complete {
-				s.dispatcher.Acked(p, out)
+		for p, ackSet := range set.Batches { // addLocked has already released them from their consumer
+			result := s.cursor.Ack(bounds.Ledgers, p, ackSet)
+			if result.Complete {
+				s.dispatcher.Acked(p, result)
 			}
-			changed = out.Changed || changed
+			changed = result.Changed || changed
 		}
 		if up := set.Cumulative; up != nil {
-			changed = s.cursor.AckCumulative(v.Ledgers, edge.Min(up.Position, v.Limit), up.AckSet) || changed
+			changed = s.cursor.AckCumulative(bounds.Ledgers, edge.Min(up.Position, bounds.Limit), up.AckSet) || changed
 		}
 		a.pending.DropKeyHashes()
 	}
 	s.cursorChangedLocked(done)
-	wake := s.afterAckLocked(&v, changed)
+	wake := s.afterAckLocked(&bounds, changed)
 	s.mu.Unlock()
 	if wake {
 		s.wake()

@@ -48,28 +48,28 @@ func (b *Buffer) AbortedCount() int { return len(b.abortedIDs) + b.abortedRanges
 // BeginAppend records a pending append of a transaction. end is the current end of the log, and
 // last is its last user entry.
 func (b *Buffer) BeginAppend(id edge.TxnID, end edge.Position, last EntryInfo) {
-	x := b.open[id]
-	if x == nil {
+	tx := b.open[id]
+	if tx == nil {
 		if b.open == nil {
 			b.open = map[edge.TxnID]*openTxn{}
 		}
-		x = &openTxn{after: end, before: last}
-		b.open[id] = x
+		tx = &openTxn{after: end, before: last}
+		b.open[id] = tx
 		if b.oldest == nil { // otherwise an earlier transaction is open
-			b.oldest = x
+			b.oldest = tx
 		}
 	}
-	x.inFlight++
+	tx.inFlight++
 }
 
 // Appended records that an entry was stored at p. last is the user entry before it.
 func (b *Buffer) Appended(id edge.TxnID, p edge.Position, last EntryInfo) {
-	x := b.open[id]
-	if x == nil {
+	tx := b.open[id]
+	if tx == nil {
 		return
 	}
-	x.inFlight--
-	x.add(p, last)
+	tx.inFlight--
+	tx.add(p, last)
 	b.updateOldest()
 }
 
@@ -84,12 +84,12 @@ func (t *openTxn) add(p edge.Position, last EntryInfo) {
 
 // AppendFailed records that a pending append has failed.
 func (b *Buffer) AppendFailed(id edge.TxnID) {
-	x := b.open[id]
-	if x == nil {
+	tx := b.open[id]
+	if tx == nil {
 		return
 	}
-	x.inFlight--
-	if x.inFlight == 0 && x.entries.Last.Ledger == 0 {
+	tx.inFlight--
+	if tx.inFlight == 0 && tx.entries.Last.Ledger == 0 {
 		b.End(id)
 	}
 }
@@ -102,9 +102,9 @@ func (b *Buffer) End(id edge.TxnID) {
 
 func (b *Buffer) updateOldest() {
 	b.oldest = nil
-	for _, x := range b.open {
-		if b.oldest == nil || x.after.Less(b.oldest.after) {
-			b.oldest = x
+	for _, tx := range b.open {
+		if b.oldest == nil || tx.after.Less(b.oldest.after) {
+			b.oldest = tx
 		}
 	}
 }
@@ -127,16 +127,16 @@ func (b *Buffer) LastVisible() (EntryInfo, bool) {
 
 // Abort marks the entries of a transaction as aborted. The transaction stays open until End.
 func (b *Buffer) Abort(id edge.TxnID) {
-	x := b.open[id]
+	tx := b.open[id]
 	switch {
-	case x == nil || x.entries.Last.Ledger == 0:
-	case x.contiguous:
-		b.abortedRanges.AddRange(edge.EntryRange{Ledger: x.entries.First.Ledger, First: x.entries.First.Entry, Last: x.entries.Last.Entry})
+	case tx == nil || tx.entries.Last.Ledger == 0:
+	case tx.contiguous:
+		b.abortedRanges.AddRange(edge.EntryRange{Ledger: tx.entries.First.Ledger, First: tx.entries.First.Entry, Last: tx.entries.Last.Entry})
 	default:
 		if b.abortedIDs == nil {
 			b.abortedIDs = map[edge.TxnID]edge.Range{}
 		}
-		b.abortedIDs[id] = x.entries
+		b.abortedIDs[id] = tx.entries
 	}
 }
 
@@ -148,12 +148,12 @@ func (b *Buffer) AbortMarkerStored(p edge.Position) {
 }
 
 // IsAborted reports whether an entry belongs to an aborted transaction.
-func (b *Buffer) IsAborted(p edge.Position, f *edge.EntryMetadata) bool {
+func (b *Buffer) IsAborted(p edge.Position, meta *edge.EntryMetadata) bool {
 	if b.abortedRanges.Contains(p) {
 		return true
 	}
-	_, ok := b.abortedIDs[f.Txn]
-	return ok && f.InTxn
+	_, ok := b.abortedIDs[meta.Txn]
+	return ok && meta.InTxn
 }
 
 // FindStaleLast returns a cached last-entry position that may be aborted and is not in seen. It
@@ -162,8 +162,8 @@ func (b *Buffer) FindStaleLast(last edge.Position, seen map[edge.Position]bool) 
 	if !seen[last] && b.mayBeAborted(last) {
 		return last, true
 	}
-	for _, x := range b.open {
-		if p := x.before.Position; !seen[p] && b.mayBeAborted(p) {
+	for _, tx := range b.open {
+		if p := tx.before.Position; !seen[p] && b.mayBeAborted(p) {
 			return p, true
 		}
 	}
@@ -317,8 +317,8 @@ func (b *Buffer) Restore(id edge.TxnID, p edge.Position) {
 // FinishRestore makes the restored transactions hold back readers. lastUpTo must return the last
 // visible entry at or before a position.
 func (b *Buffer) FinishRestore(lastUpTo func(edge.Position) (EntryInfo, error)) (err error) {
-	for _, x := range b.open {
-		if x.before, err = lastUpTo(x.after); err != nil {
+	for _, tx := range b.open {
+		if tx.before, err = lastUpTo(tx.after); err != nil {
 			return err
 		}
 	}
@@ -328,9 +328,9 @@ func (b *Buffer) FinishRestore(lastUpTo func(edge.Position) (EntryInfo, error)) 
 
 // ReplaceLast corrects the last visible entry of the open transactions that had the one at stale.
 func (b *Buffer) ReplaceLast(stale edge.Position, e EntryInfo) {
-	for _, x := range b.open {
-		if x.before.Position == stale {
-			x.before = e
+	for _, tx := range b.open {
+		if tx.before.Position == stale {
+			tx.before = e
 		}
 	}
 }

@@ -56,21 +56,21 @@ func (m *bufferModel) limit() edge.Position {
 func TestBufferAgainstModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rnd := rand.New(rand.NewPCG(seed, 7))
-		b, w := &Buffer{}, &bufferModel{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
+		b, model := &Buffer{}, &bufferModel{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
 		next, ledger, entry := uint64(0), int64(1), int64(-1)
 		inFlight := map[edge.TxnID]int{}
-		index := func(f edge.EntryMetadata) edge.Position {
+		index := func(meta edge.EntryMetadata) edge.Position {
 			if rnd.IntN(12) == 0 {
 				ledger, entry = ledger+1+rnd.Int64N(3), -1
 			}
 			entry++
 			p := edge.Position{Ledger: ledger, Entry: entry}
-			w.entries = append(w.entries, bufferEntry{at: p, meta: f})
+			model.entries = append(model.entries, bufferEntry{at: p, meta: meta})
 			return p
 		}
 		for range 120 {
 			var ids []edge.TxnID
-			for id := range w.begun {
+			for id := range model.begun {
 				ids = append(ids, id)
 			}
 			slices.SortFunc(ids, func(x, y edge.TxnID) int { return int(x.Least) - int(y.Least) })
@@ -80,17 +80,17 @@ func TestBufferAgainstModel(t *testing.T) {
 			case op < 4 || len(ids) == 0: // a transaction publishes for the first time
 				id := edge.TxnID{Most: next % 2, Least: next}
 				next++
-				b.BeginAppend(id, w.end(), w.last(w.end()))
-				w.begun[id] = w.end()
+				b.BeginAppend(id, model.end(), model.last(model.end()))
+				model.begun[id] = model.end()
 				inFlight[id]++
 			case op < 7: // an append succeeds
 				id := ids[rnd.IntN(len(ids))]
 				if inFlight[id] == 0 || rnd.IntN(3) == 0 {
-					b.BeginAppend(id, w.end(), w.last(w.end()))
+					b.BeginAppend(id, model.end(), model.last(model.end()))
 					inFlight[id]++
 				}
 				inFlight[id]--
-				last := w.last(w.end())
+				last := model.last(model.end())
 				b.Appended(id, index(edge.EntryMetadata{InTxn: true, Txn: id}), last)
 			case op == 7: // an append fails
 				id := ids[rnd.IntN(len(ids))]
@@ -99,9 +99,9 @@ func TestBufferAgainstModel(t *testing.T) {
 				}
 				inFlight[id]--
 				b.AppendFailed(id)
-				some := slices.ContainsFunc(w.entries, func(e bufferEntry) bool { return e.meta.InTxn && e.meta.Txn == id })
+				some := slices.ContainsFunc(model.entries, func(e bufferEntry) bool { return e.meta.InTxn && e.meta.Txn == id })
 				if inFlight[id] == 0 && !some {
-					delete(w.begun, id)
+					delete(model.begun, id)
 				}
 			default: // a transaction ends
 				id := ids[rnd.IntN(len(ids))]
@@ -110,11 +110,11 @@ func TestBufferAgainstModel(t *testing.T) {
 				}
 				if rnd.IntN(2) == 0 {
 					b.Abort(id)
-					w.aborted[id] = true
+					model.aborted[id] = true
 					b.AbortMarkerStored(index(edge.EntryMetadata{InTxn: true, Txn: id, Marker: MarkerAbort}))
 				}
 				b.End(id)
-				delete(w.begun, id)
+				delete(model.begun, id)
 			}
 			if rnd.IntN(20) == 0 { // simulate a restart
 				again := &Buffer{}
@@ -123,7 +123,7 @@ func TestBufferAgainstModel(t *testing.T) {
 				}
 				b.abortedRanges, b.abortedIDs = again.abortedRanges, again.abortedIDs
 			}
-			w.check(t, seed, b)
+			model.check(t, seed, b)
 		}
 	}
 }

@@ -86,19 +86,19 @@ func (c *Coordinator) begin(role string, timeout time.Duration, done func(edge.T
 	if timeout < 0 || timeout > maxTimeout {
 		timeout = maxTimeout
 	}
-	x := &transaction{id: edge.TxnID{Least: c.next}, record: record{Timeout: timeout.Milliseconds(), Owner: role}}
-	x.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
-	if err := c.cfg.Pressure.Refuse(x.memory.TrySet(x.bytes(0, 0)), "a transaction"); err != nil {
+	tx := &transaction{id: edge.TxnID{Least: c.next}, record: record{Timeout: timeout.Milliseconds(), Owner: role}}
+	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
+	if err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(0, 0)), "a transaction"); err != nil {
 		return err
 	}
 	c.next++
 	c.leaseLocked()
-	c.addLocked(x)
-	c.saveLocked(x, func(err error) {
+	c.addLocked(tx)
+	c.saveLocked(tx, func(err error) {
 		if err != nil {
-			c.discard(x)
+			c.discard(tx)
 		}
-		done(x.id, err)
+		done(tx.id, err)
 	})
 	return nil
 }
@@ -119,64 +119,64 @@ func (c *Coordinator) checkBeginLocked() error {
 }
 
 // addLocked registers a transaction and, if it is open, starts its timeout.
-func (c *Coordinator) addLocked(x *transaction) {
-	x.opened, x.members, x.ended = c.cfg.Now(), map[Member]int{}, map[edge.TopicName]bool{}
-	c.open[x.id.Least] = x
-	if x.state == Open {
-		c.armLocked(x, time.Duration(x.record.Timeout)*time.Millisecond)
+func (c *Coordinator) addLocked(tx *transaction) {
+	tx.opened, tx.members, tx.ended = c.cfg.Now(), map[Member]int{}, map[edge.TopicName]bool{}
+	c.open[tx.id.Least] = tx
+	if tx.state == Open {
+		c.armLocked(tx, time.Duration(tx.record.Timeout)*time.Millisecond)
 	}
 }
 
-func (c *Coordinator) armLocked(x *transaction, after time.Duration) {
-	x.timer = time.AfterFunc(after, func() { c.expire(x) })
+func (c *Coordinator) armLocked(tx *transaction, after time.Duration) {
+	tx.timer = time.AfterFunc(after, func() { c.expire(tx) })
 }
 
 // expireRetry is the delay before retrying the abort of a timed-out transaction.
 const expireRetry = time.Second
 
 // expire aborts a transaction that has timed out.
-func (c *Coordinator) expire(x *transaction) {
-	c.End(x.id, false, func(err error) {
+func (c *Coordinator) expire(tx *transaction) {
+	c.End(tx.id, false, func(err error) {
 		if err == nil {
 			return
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if x.state == Open && c.open[x.id.Least] == x && !c.closed {
-			c.armLocked(x, expireRetry)
+		if tx.state == Open && c.open[tx.id.Least] == tx && !c.closed {
+			c.armLocked(tx, expireRetry)
 		}
 	})
 }
 
 // findLocked returns a transaction that is open or ending.
 func (c *Coordinator) findLocked(id edge.TxnID) (*transaction, error) {
-	switch x := c.open[id.Least]; {
+	switch tx := c.open[id.Least]; {
 	case c.closed:
 		return nil, edge.ErrClosing
 	case id.Most != 0:
 		return nil, fmt.Errorf("%w: Transaction coordinator with id %d not found", edge.ErrTxnCoordinator, id.Most)
-	case x == nil:
+	case tx == nil:
 		return nil, fmt.Errorf("%w: The transaction with this txdID `%v`not found ", edge.ErrTxnNotFound, id)
 	default:
-		return x, nil
+		return tx, nil
 	}
 }
 
 func (c *Coordinator) findOpenLocked(id edge.TxnID) (*transaction, error) {
-	x, err := c.findLocked(id)
-	if err == nil && x.state != Open {
-		return nil, fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, x.state)
+	tx, err := c.findLocked(id)
+	if err == nil && tx.state != Open {
+		return nil, fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, tx.state)
 	}
-	return x, err
+	return tx, err
 }
 
 // Allow returns an error if role may not change a transaction; the check is needed because IDs are
 // guessable. It returns nil for an unknown transaction, which the operation itself reports.
 func (c *Coordinator) Allow(role string, id edge.TxnID) error {
 	c.mu.Lock()
-	x, err := c.findLocked(id)
+	tx, err := c.findLocked(id)
 	c.mu.Unlock()
-	if err != nil || x.record.Owner == role || c.cfg.IsSuperuser(role) {
+	if err != nil || tx.record.Owner == role || c.cfg.IsSuperuser(role) {
 		return nil
 	}
 	return fmt.Errorf("%w: Client is not authorized to change transaction %v", edge.ErrUnauthorized, id)
@@ -225,27 +225,27 @@ func (c *Coordinator) add(id edge.TxnID, joining []participant, done func(error)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x, err := c.findOpenLocked(id)
+	tx, err := c.findOpenLocked(id)
 	if err == nil {
-		err = c.addMembersLocked(x, joining)
+		err = c.addMembersLocked(tx, joining)
 	}
 	if err == nil {
-		if x.pendingJoins = append(x.pendingJoins, done); !x.saving {
-			c.saveMembersLocked(x)
+		if tx.pendingJoins = append(tx.pendingJoins, done); !tx.saving {
+			c.saveMembersLocked(tx)
 		}
 	}
 	return err
 }
 
-// saveMembersLocked writes the record of x. Members that join meanwhile share the next write,
+// saveMembersLocked writes the record of tx. Members that join meanwhile share the next write,
 // so that pipelined requests do not each queue a copy of the record.
-func (c *Coordinator) saveMembersLocked(x *transaction) {
-	waiting := x.pendingJoins
-	x.pendingJoins, x.saving = nil, true
-	c.saveLocked(x, func(err error) {
+func (c *Coordinator) saveMembersLocked(tx *transaction) {
+	waiting := tx.pendingJoins
+	tx.pendingJoins, tx.saving = nil, true
+	c.saveLocked(tx, func(err error) {
 		c.mu.Lock()
-		if x.saving = false; len(x.pendingJoins) > 0 {
-			c.saveMembersLocked(x)
+		if tx.saving = false; len(tx.pendingJoins) > 0 {
+			c.saveMembersLocked(tx)
 		}
 		c.mu.Unlock()
 		for _, done := range waiting {
@@ -259,28 +259,28 @@ func (tx *transaction) bytes(members, nameBytes int) int64 {
 	return int64(txnBytes + len(tx.record.Owner) + (len(tx.members)+members)*txnMemberBytes + 4*(tx.nameBytes+nameBytes))
 }
 
-// addMembersLocked adds participants to x, or returns an error if that exceeds a limit.
-func (c *Coordinator) addMembersLocked(x *transaction, joining []participant) error {
+// addMembersLocked adds participants to tx, or returns an error if that exceeds a limit.
+func (c *Coordinator) addMembersLocked(tx *transaction, joining []participant) error {
 	nameBytes := 0
 	for _, a := range joining {
 		nameBytes += len(a.Topic) + len(a.Subscription)
 	}
-	if len(x.members)+len(joining) > maxParticipants || x.nameBytes+nameBytes > maxNameBytes || c.nameBytes+nameBytes > maxTotalNameBytes {
+	if len(tx.members)+len(joining) > maxParticipants || tx.nameBytes+nameBytes > maxNameBytes || c.nameBytes+nameBytes > maxTotalNameBytes {
 		return fmt.Errorf("%w: too many topics and subscriptions in open transactions", edge.ErrLimit)
 	}
-	if err := c.cfg.Pressure.Refuse(x.memory.TrySet(x.bytes(len(joining), nameBytes)), "a transaction's topics"); err != nil {
+	if err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(len(joining), nameBytes)), "a transaction's topics"); err != nil {
 		return err
 	}
-	defer func() { x.memory.Set(x.bytes(0, 0)) }() // some may be members already
+	defer func() { tx.memory.Set(tx.bytes(0, 0)) }() // some may be members already
 	for _, a := range joining {
-		if !x.addMember(a.Member, a.name) {
+		if !tx.addMember(a.Member, a.name) {
 			continue
 		}
 		c.nameBytes += len(a.Topic) + len(a.Subscription)
 		if a.Subscription == "" {
-			x.record.Topics = append(x.record.Topics, topicRecord{Name: a.Topic, Ledger: a.end.Ledger, Entry: a.end.Entry})
+			tx.record.Topics = append(tx.record.Topics, topicRecord{Name: a.Topic, Ledger: a.end.Ledger, Entry: a.end.Entry})
 		} else {
-			x.record.Subscriptions = append(x.record.Subscriptions, a.Member)
+			tx.record.Subscriptions = append(tx.record.Subscriptions, a.Member)
 		}
 	}
 	return nil
@@ -321,11 +321,11 @@ func (c *Coordinator) member(id edge.TxnID, m Member) (index int, err error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x, err := c.findOpenLocked(id)
+	tx, err := c.findOpenLocked(id)
 	if err != nil {
 		return 0, fmt.Errorf("%w: Transaction %v has ended or does not exist. Please use a new transaction", edge.ErrNotAllowed, id)
 	}
-	index, ok := x.members[m]
+	index, ok := tx.members[m]
 	if !ok {
 		return 0, fmt.Errorf("%w: %s was not added to transaction %v", edge.ErrNotAllowed, m.Topic, id)
 	}
@@ -336,11 +336,11 @@ func (c *Coordinator) member(id edge.TxnID, m Member) (index int, err error) {
 func (c *Coordinator) Info(id edge.TxnID) (Info, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x, err := c.findLocked(id)
+	tx, err := c.findLocked(id)
 	if err != nil {
 		return Info{}, err
 	}
-	return x.info(), nil
+	return tx.info(), nil
 }
 
 // All describes all transactions that have not ended, in no particular order.
@@ -348,8 +348,8 @@ func (c *Coordinator) All() []Info {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	all := make([]Info, 0, len(c.open))
-	for _, x := range c.open {
-		all = append(all, x.info())
+	for _, tx := range c.open {
+		all = append(all, tx.info())
 	}
 	return all
 }

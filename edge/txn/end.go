@@ -21,7 +21,7 @@ func (c *Coordinator) End(id edge.TxnID, commit bool, done func(error)) {
 func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x, err := c.findLocked(id)
+	tx, err := c.findLocked(id)
 	want := Aborting
 	if commit {
 		want = Committing
@@ -29,25 +29,25 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 	switch {
 	case err != nil:
 		return err
-	case x.state == want:
-		x.endWaiters = append(x.endWaiters, done)
+	case tx.state == want:
+		tx.endWaiters = append(tx.endWaiters, done)
 		return nil
-	case x.state != Open:
-		return fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, x.state)
+	case tx.state != Open:
+		return fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, tx.state)
 	}
-	x.timer.Stop()
-	x.state, x.record.State = want, want // no participant can join from here on
-	x.endWaiters = append(x.endWaiters, done)
-	if len(x.members) == 0 {
-		c.cfg.Store.PutValue(recordKey(x.id), nil, func(err error) { c.onDecisionSaved(x, err) })
+	tx.timer.Stop()
+	tx.state, tx.record.State = want, want // no participant can join from here on
+	tx.endWaiters = append(tx.endWaiters, done)
+	if len(tx.members) == 0 {
+		c.cfg.Store.PutValue(recordKey(tx.id), nil, func(err error) { c.onDecisionSaved(tx, err) })
 	} else {
-		joining := x.pendingJoins // this write has their members too, and must be the last
-		x.pendingJoins = nil
-		c.saveLocked(x, func(err error) {
+		joining := tx.pendingJoins // this write has their members too, and must be the last
+		tx.pendingJoins = nil
+		c.saveLocked(tx, func(err error) {
 			for _, done := range joining {
 				done(err)
 			}
-			c.onDecisionSaved(x, err)
+			c.onDecisionSaved(tx, err)
 		})
 	}
 	return nil
@@ -55,19 +55,19 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 
 // onDecisionSaved runs on the store's goroutine after the write of the decision. If the write
 // failed, it reopens the transaction.
-func (c *Coordinator) onDecisionSaved(x *transaction, err error) {
-	if err == nil && c.cfg.Tasks.Go(func() { c.finish(x) }) {
+func (c *Coordinator) onDecisionSaved(tx *transaction, err error) {
+	if err == nil && c.cfg.Tasks.Go(func() { c.finish(tx) }) {
 		return
 	}
 	if err == nil {
 		err = edge.ErrClosing
 	}
 	c.mu.Lock()
-	waiting := x.endWaiters
-	x.endWaiters = nil
+	waiting := tx.endWaiters
+	tx.endWaiters = nil
 	if !errors.Is(err, edge.ErrClosing) && !c.closed {
-		x.state, x.record.State = Open, Open
-		c.armLocked(x, time.Duration(x.record.Timeout)*time.Millisecond)
+		tx.state, tx.record.State = Open, Open
+		c.armLocked(tx, time.Duration(tx.record.Timeout)*time.Millisecond)
 	}
 	c.mu.Unlock()
 	for _, done := range waiting {
@@ -79,12 +79,12 @@ func (c *Coordinator) onDecisionSaved(x *transaction, err error) {
 const maxConcurrentEnds = 8
 
 // finish ends a decided transaction on all its topics, retrying as needed, and then deletes it.
-func (c *Coordinator) finish(x *transaction) {
+func (c *Coordinator) finish(tx *transaction) {
 	c.mu.Lock()
 	topics := map[edge.TopicName]Part{}
-	for m := range x.members {
-		if name, err := edge.ParseTopicName(m.Topic); err == nil && !x.ended[name] {
-			topics[name] = x.part(m.Topic)
+	for m := range tx.members {
+		if name, err := edge.ParseTopicName(m.Topic); err == nil && !tx.ended[name] {
+			topics[name] = tx.part(m.Topic)
 		}
 	}
 	c.mu.Unlock()
@@ -103,11 +103,11 @@ func (c *Coordinator) finish(x *transaction) {
 		err = edge.ErrClosing
 	}
 	c.mu.Lock()
-	waiting := x.endWaiters
-	x.endWaiters = nil
+	waiting := tx.endWaiters
+	tx.endWaiters = nil
 	if err == nil {
-		c.removeLocked(x)
-		c.deleteRecordsLocked(x)
+		c.removeLocked(tx)
+		c.deleteRecordsLocked(tx)
 	}
 	c.mu.Unlock()
 	for _, done := range waiting {
@@ -115,20 +115,20 @@ func (c *Coordinator) finish(x *transaction) {
 	}
 }
 
-func (c *Coordinator) removeLocked(x *transaction) {
-	if c.open[x.id.Least] == x {
-		delete(c.open, x.id.Least)
-		c.nameBytes -= x.nameBytes
-		x.memory.Release()
+func (c *Coordinator) removeLocked(tx *transaction) {
+	if c.open[tx.id.Least] == tx {
+		delete(c.open, tx.id.Least)
+		c.nameBytes -= tx.nameBytes
+		tx.memory.Release()
 	}
 }
 
 // discard removes a transaction whose first record could not be stored.
-func (c *Coordinator) discard(x *transaction) {
+func (c *Coordinator) discard(tx *transaction) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	x.timer.Stop()
-	c.removeLocked(x)
+	tx.timer.Stop()
+	c.removeLocked(tx)
 }
 
 // finishRetry is the delay before retrying EndTxn.
@@ -160,8 +160,8 @@ func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if x := c.open[id.Least]; x != nil {
-		x.ended[name] = true
+	if tx := c.open[id.Least]; tx != nil {
+		tx.ended[name] = true
 	}
 }
 
@@ -169,9 +169,9 @@ func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 func (c *Coordinator) Resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, x := range c.open {
-		if x.state != Open {
-			c.cfg.Tasks.Go(func() { c.finish(x) })
+	for _, tx := range c.open {
+		if tx.state != Open {
+			c.cfg.Tasks.Go(func() { c.finish(tx) })
 		}
 	}
 }
@@ -182,9 +182,9 @@ func (c *Coordinator) Stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
-	for _, x := range c.open {
-		if x.timer != nil {
-			x.timer.Stop()
+	for _, tx := range c.open {
+		if tx.timer != nil {
+			tx.timer.Stop()
 		}
 	}
 }

@@ -51,22 +51,22 @@ func (c *Coordinator) leaseLocked() {
 }
 
 // saveLocked queues a write of a transaction's record.
-func (c *Coordinator) saveLocked(x *transaction, done func(error)) {
-	raw, _ := json.Marshal(x.record) // cannot fail
-	c.cfg.Store.PutValue(recordKey(x.id), raw, func(err error) {
+func (c *Coordinator) saveLocked(tx *transaction, done func(error)) {
+	raw, _ := json.Marshal(tx.record) // cannot fail
+	c.cfg.Store.PutValue(recordKey(tx.id), raw, func(err error) {
 		if err != nil {
-			err = fmt.Errorf("%w: save transaction %v: %w", edge.ErrStorage, x.id, err)
+			err = fmt.Errorf("%w: save transaction %v: %w", edge.ErrStorage, tx.id, err)
 		}
 		done(err)
 	})
 }
 
 // deleteRecordsLocked queues the deletion of all stored state of a transaction.
-func (c *Coordinator) deleteRecordsLocked(x *transaction) {
-	for i := range x.record.Subscriptions {
-		c.cfg.Store.PutValue(acksKey(x.id, i), nil, func(error) {})
+func (c *Coordinator) deleteRecordsLocked(tx *transaction) {
+	for i := range tx.record.Subscriptions {
+		c.cfg.Store.PutValue(acksKey(tx.id, i), nil, func(error) {})
 	}
-	c.cfg.Store.PutValue(recordKey(x.id), nil, func(error) {})
+	c.cfg.Store.PutValue(recordKey(tx.id), nil, func(error) {})
 }
 
 // ReadAcks reads the stored acknowledgements under key. It returns nil if there are none.
@@ -103,9 +103,9 @@ func Load(cfg Config) (*Coordinator, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, x := range c.open {
-		for i := range x.record.Subscriptions {
-			delete(acks, acksKey(x.id, i))
+	for _, tx := range c.open {
+		for i := range tx.record.Subscriptions {
+			delete(acks, acksKey(tx.id, i))
 		}
 	}
 	for key := range acks { // left by transactions that have ended
@@ -121,22 +121,22 @@ func Load(cfg Config) (*Coordinator, error) {
 
 func (c *Coordinator) load(id string, value []byte) error {
 	least, err := strconv.ParseUint(id, 16, 64)
-	x := &transaction{id: edge.TxnID{Least: least}}
+	tx := &transaction{id: edge.TxnID{Least: least}}
 	if err == nil {
-		err = json.Unmarshal(value, &x.record)
+		err = json.Unmarshal(value, &tx.record)
 	}
 	if err != nil {
 		return fmt.Errorf("load transaction %s: %w", id, err)
 	}
-	x.state = min(max(x.record.State, Open), Aborting)
+	tx.state = min(max(tx.record.State, Open), Aborting)
 	c.next = max(c.next, least+1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.addLocked(x)
-	x.restoreMembers()
-	c.nameBytes += x.nameBytes
-	x.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
-	x.memory.Set(x.bytes(0, 0))
+	c.addLocked(tx)
+	tx.restoreMembers()
+	c.nameBytes += tx.nameBytes
+	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
+	tx.memory.Set(tx.bytes(0, 0))
 	return nil
 }
 
@@ -165,8 +165,8 @@ func (c *Coordinator) PartsOf(topic edge.TopicName) (parts []Part) {
 		return nil
 	}
 	full := topic.String()
-	for _, x := range c.open {
-		if p := x.part(full); !x.ended[topic] && (p.Published || len(p.Acks) > 0) {
+	for _, tx := range c.open {
+		if p := tx.part(full); !tx.ended[topic] && (p.Published || len(p.Acks) > 0) {
 			parts = append(parts, p)
 		}
 	}

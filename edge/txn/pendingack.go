@@ -36,15 +36,15 @@ type AckSet struct {
 
 // Of returns the acknowledgements of a transaction, creating an empty set if necessary.
 func (a *PendingAcks) Of(id edge.TxnID) *AckSet {
-	x := a.sets[id]
-	if x == nil {
+	set := a.sets[id]
+	if set == nil {
 		if a.sets == nil {
 			a.sets = map[edge.TxnID]*AckSet{}
 		}
-		x = &AckSet{}
-		a.sets[id] = x
+		set = &AckSet{}
+		a.sets[id] = set
 	}
-	return x
+	return set
 }
 
 // Full reports whether the subscription has reached its limit of pending acknowledgements.
@@ -69,23 +69,23 @@ func (a *PendingAcks) Unacked(p edge.Position, ackSet []uint64) (left []uint64, 
 
 // Add records a transaction's acknowledgement of an entry, except for the messages in ackSet.
 func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, ackSet []uint64) {
-	x := a.Of(id)
+	set := a.Of(id)
 	if ackSet = cursor.TrimAckSet(ackSet); len(ackSet) > 0 {
-		ackSet = cursor.IntersectAckSets(x.Batches[p], ackSet)
+		ackSet = cursor.IntersectAckSets(set.Batches[p], ackSet)
 	}
-	a.count(x.Batches[p], -1)
+	a.count(set.Batches[p], -1)
 	a.count(ackSet, 1)
 	if len(ackSet) == 0 {
-		delete(x.Batches, p)
-		x.Whole.Add(p)
+		delete(set.Batches, p)
+		set.Whole.Add(p)
 		a.whole.Add(p)
 		a.setBatch(p, nil)
 		return
 	}
-	if x.Batches == nil {
-		x.Batches = map[edge.Position][]uint64{}
+	if set.Batches == nil {
+		set.Batches = map[edge.Position][]uint64{}
 	}
-	x.Batches[p] = ackSet
+	set.Batches[p] = ackSet
 	a.setBatch(p, cursor.IntersectAckSets(a.batches[p], ackSet))
 }
 
@@ -98,11 +98,11 @@ func (a *PendingAcks) count(words []uint64, sign int) {
 }
 
 // SetCumulative replaces a transaction's cumulative acknowledgement.
-func (a *PendingAcks) SetCumulative(x *AckSet, upTo *edge.AckID) {
-	if x.Cumulative != nil {
-		a.count(x.Cumulative.AckSet, -1)
+func (a *PendingAcks) SetCumulative(set *AckSet, upTo *edge.AckID) {
+	if set.Cumulative != nil {
+		a.count(set.Cumulative.AckSet, -1)
 	}
-	x.Cumulative = upTo
+	set.Cumulative = upTo
 	a.count(upTo.AckSet, 1)
 }
 
@@ -126,29 +126,29 @@ func (a *PendingAcks) Remove(id edge.TxnID) *AckSet {
 	if a == nil || a.sets[id] == nil {
 		return nil
 	}
-	x := a.sets[id]
+	set := a.sets[id]
 	delete(a.sets, id)
-	for rng := range x.Whole.From(edge.Position{}) {
+	for rng := range set.Whole.From(edge.Position{}) {
 		a.whole.RemoveRange(rng.Range())
 	}
-	for p, ackSet := range x.Batches {
+	for p, ackSet := range set.Batches {
 		a.count(ackSet, -1)
 		a.setBatch(p, a.mergeBatches(p))
 	}
-	if x.Cumulative != nil {
-		a.count(x.Cumulative.AckSet, -1)
+	if set.Cumulative != nil {
+		a.count(set.Cumulative.AckSet, -1)
 	}
 	if len(a.sets) == 0 {
 		a.sets, a.batches = nil, nil // frees their buckets
 	}
-	return x
+	return set
 }
 
 // mergeBatches returns the messages of a batch that no remaining transaction holds, or nil if none
 // holds any.
 func (a *PendingAcks) mergeBatches(p edge.Position) (words []uint64) {
-	for _, x := range a.sets {
-		if part, ok := x.Batches[p]; ok {
+	for _, set := range a.sets {
+		if part, ok := set.Batches[p]; ok {
 			words = cursor.IntersectAckSets(words, part)
 			if words == nil {
 				words = []uint64{}
@@ -183,8 +183,8 @@ func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, ack *edge.AckID)
 
 // heldOnlyBy reports whether no other transaction holds messages of the batch at p.
 func (a *PendingAcks) heldOnlyBy(id edge.TxnID, p edge.Position) bool {
-	for other, x := range a.sets {
-		if _, ok := x.Batches[p]; ok && other != id {
+	for other, set := range a.sets {
+		if _, ok := set.Batches[p]; ok && other != id {
 			return false
 		}
 	}
@@ -252,9 +252,9 @@ func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, ack *e
 	if a == nil {
 		return nil
 	}
-	for other, x := range a.sets {
-		if x.Cumulative != nil && (other != id || !acksLess(x.Cumulative, ack)) {
-			return fmt.Errorf("%w: position %v is within range of position %v", edge.ErrTxnConflict, p, x.Cumulative.Position)
+	for other, set := range a.sets {
+		if set.Cumulative != nil && (other != id || !acksLess(set.Cumulative, ack)) {
+			return fmt.Errorf("%w: position %v is within range of position %v", edge.ErrTxnConflict, p, set.Cumulative.Position)
 		}
 	}
 	return nil
@@ -304,18 +304,18 @@ func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
 	if err := json.Unmarshal(raw, &v); err != nil {
 		return fmt.Errorf("decode acknowledgements of transaction %v: %w", id, err)
 	}
-	x := a.Of(id)
-	x.Key = key
+	set := a.Of(id)
+	set.Key = key
 	for _, r := range v.Whole {
 		rng := edge.EntryRange{Ledger: r[0], First: r[1], Last: r[2]}
-		x.Whole.AddRange(rng)
+		set.Whole.AddRange(rng)
 		a.whole.AddRange(rng)
 	}
 	for _, p := range v.Parts {
 		a.Add(id, edge.Position{Ledger: p.Ledger, Entry: p.Entry}, slices.Clone(p.AckSet))
 	}
 	if v.UpTo != nil {
-		a.SetCumulative(x, &edge.AckID{Position: edge.Position{Ledger: v.UpTo.Ledger, Entry: v.UpTo.Entry}, AckSet: v.UpTo.AckSet})
+		a.SetCumulative(set, &edge.AckID{Position: edge.Position{Ledger: v.UpTo.Ledger, Entry: v.UpTo.Entry}, AckSet: v.UpTo.AckSet})
 	}
 	return nil
 }

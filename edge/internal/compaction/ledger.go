@@ -217,16 +217,16 @@ func (cl *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes 
 	}
 	end := l.Ledgers().End()
 	for !end.Less(at) {
-		b, err := l.Read([]edge.Range{{First: at, Last: end}}, maxEntries, maxBytes)
+		result, err := l.Read([]edge.Range{{First: at, Last: end}}, maxEntries, maxBytes)
 		if err != nil {
 			return nil, edge.Position{}, err
 		}
-		if len(b.Lost) > 0 && cl.requestRepair() {
+		if len(result.Lost) > 0 && cl.requestRepair() {
 			return nil, edge.Position{}, ErrRepairPending
 		}
-		at = nextReadPosition(&b, end)
-		cl.countLost(&b)
-		if list = toSourcePositions(b.Entries, from); len(list) > 0 {
+		at = nextReadPosition(&result, end)
+		cl.countLost(&result)
+		if list = toSourcePositions(result.Entries, from); len(list) > 0 {
 			break
 		}
 	}
@@ -240,22 +240,22 @@ func (cl *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes 
 
 // nextReadPosition returns the position after a read result, or the one after end if the result is
 // empty.
-func nextReadPosition(b *edge.ReadResult, end edge.Position) edge.Position {
-	switch e, l := len(b.Entries), len(b.Lost); {
+func nextReadPosition(result *edge.ReadResult, end edge.Position) edge.Position {
+	switch e, l := len(result.Entries), len(result.Lost); {
 	case e > 0:
-		return b.Entries[e-1].Position.Next()
+		return result.Entries[e-1].Position.Next()
 	case l > 0:
-		return b.Lost[l-1].Last.Next()
+		return result.Lost[l-1].Last.Next()
 	}
 	return end.Next()
 }
 
 // countLost counts and logs the damaged copies that a read has skipped.
-func (cl *Ledger) countLost(b *edge.ReadResult) {
-	if len(b.Lost) == 0 {
+func (cl *Ledger) countLost(result *edge.ReadResult) {
+	if len(result.Lost) == 0 {
 		return
 	}
-	cl.owner.topic.CountLost(int64(len(b.Lost)))
+	cl.owner.topic.CountLost(int64(len(result.Lost)))
 	cl.owner.svc.cfg.Logger.Warn("skipped damaged entries in compacted ledger", "topic", cl.owner.topic.Name().String())
 }
 

@@ -63,7 +63,7 @@ func (r *run) repairIfDamaged() error {
 
 // rebuild compacts the originals up to w's horizon again, and takes the copies in old for the
 // positions whose originals are trimmed or damaged. It works on as many keys at a time as the
-// table holds. Topics are trimmed from the start, so if an original still exists, so does the
+// index holds. Topics are trimmed from the start, so if an original still exists, so does the
 // update or tombstone that supersedes it: a deleted key does not come back.
 func (r *run) rebuild(old edge.Log, w *writer) error {
 	horizon := w.state.Horizon
@@ -89,7 +89,7 @@ func (r *run) rebuild(old edge.Log, w *writer) error {
 	return nil
 }
 
-// merge writes the originals in part that the table keeps, and fills the gaps between the
+// merge writes the originals in part that the index keeps, and fills the gaps between the
 // originals from old. It never reads both ledgers at once, which could exhaust PoolRead.
 func (r *run) merge(old edge.Log, w *writer, part edge.Range) error {
 	for !part.Empty() {

@@ -113,13 +113,13 @@ func (r *run) forEach(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool,
 		if err != nil {
 			return last, err
 		}
-		b, err := l.Read([]edge.Range{all}, readEntries, readBytes)
+		result, err := l.Read([]edge.Range{all}, readEntries, readBytes)
 		if err != nil {
 			lease.Release()
 			return last, fmt.Errorf("read for compaction: %w", err)
 		}
-		growLease(&lease, b.Entries)
-		next, more, err := visitAll(b.Entries, visit)
+		growLease(&lease, result.Entries)
+		next, more, err := visitAll(result.Entries, visit)
 		lease.Release()
 		if next != (edge.Position{}) {
 			last = next
@@ -127,19 +127,19 @@ func (r *run) forEach(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool,
 		if err != nil || !more {
 			return last, err
 		}
-		all.First = nextReadPosition(&b, all.Last)
+		all.First = nextReadPosition(&result, all.Last)
 		last = edge.Max(last, all.First.Before())
 	}
 	return last, nil
 }
 
 // growLease grows a lease to the size of the entries that were read.
-func growLease(g *memory.Lease, list []edge.Entry) {
+func growLease(lease *memory.Lease, list []edge.Entry) {
 	n := int64(0)
 	for i := range list {
 		n += int64(len(list[i].Data))
 	}
-	g.GrowTo(n)
+	lease.GrowTo(n)
 }
 
 func visitAll(list []edge.Entry, visit func(*edge.Entry) (bool, error)) (last edge.Position, more bool, err error) {

@@ -10,7 +10,7 @@ import (
 
 // queueDue moves the delayed entries that are due to the redelivery queue.
 func (d *Shared) queueDue(bounds *Bounds) {
-	for _, p := range d.delayed.Due(bounds.DueMillis, MaxReadEntries) {
+	for _, p := range d.delayed.takeDue(bounds.DueMillis, MaxReadEntries) {
 		if !d.cursor.Acked(p) {
 			d.requeue(p, d.delayedHashes[p])
 		}
@@ -36,7 +36,7 @@ const minDelayed = 16
 // block the delivery of other messages.
 func (d *Shared) delayedLimit() int {
 	used, limit := d.limiter.Usage(memory.PoolSubscription)
-	if tracked := d.delayed.Len(); used > limit/2 || d.reserveMemory(1) < 1 {
+	if tracked := d.delayed.len(); used > limit/2 || d.reserveMemory(1) < 1 {
 		return min(max(tracked, minDelayed), maxDelayed)
 	}
 	return maxDelayed
@@ -47,7 +47,7 @@ const maxDelayWait = time.Minute
 
 // nextDue returns when to check for due entries next, or the zero time if none are delayed.
 func (d *Shared) nextDue(bounds *Bounds) time.Time {
-	due, ok := d.delayed.Next()
+	due, ok := d.delayed.nextDue()
 	if !ok {
 		return time.Time{}
 	}
@@ -77,6 +77,6 @@ func DueTime(meta *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) 
 // Rescan requests another scan of ledgers from a plan that could not be scanned. now is in Unix milliseconds.
 func (d *Shared) Rescan(ledgers []int64, now int64) {
 	for _, l := range ledgers {
-		d.delayed.AddOverflow(l, now)
+		d.delayed.addOverflow(l, now)
 	}
 }

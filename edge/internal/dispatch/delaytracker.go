@@ -12,7 +12,7 @@ import (
 const maxDelayed = 10_000
 
 // delayTracker holds the entries that are not due yet. It tracks the earliest maxDelayed entries
-// individually. For the rest it keeps only the earliest due time per ledger, and LedgersToScan
+// individually. For the rest it keeps only the earliest due time per ledger, and ledgersToScan
 // reports when to scan a ledger for them. Due times are Unix ms. The zero value is empty. The
 // subscription's lock guards it.
 type delayTracker struct {
@@ -26,29 +26,24 @@ type delayedEntry struct {
 	position edge.Position
 }
 
-func (e *delayedEntry) compareDue(f delayedEntry) int {
-	return cmp.Or(cmp.Compare(e.due, f.due), e.position.Compare(f.position))
+func (e *delayedEntry) compareDue(other delayedEntry) int {
+	return cmp.Or(cmp.Compare(e.due, other.due), e.position.Compare(other.position))
 }
 
-// Add tracks an entry or updates its due time. If the tracker is full, full is true and out is the
-// entry that was evicted, which may be p.
-func (d *delayTracker) Add(p edge.Position, due int64) (out edge.Position, full bool) {
-	return d.addWithin(p, due, maxDelayed)
-}
-
-// addWithin is like Add with a custom limit, which must be positive.
+// addWithin tracks an entry or updates its due time. If that exceeds limit, which must be positive,
+// full is true and out is the entry that was evicted, which may be p.
 func (d *delayTracker) addWithin(p edge.Position, due int64, limit int) (out edge.Position, full bool) {
-	d.Remove(p)
+	d.remove(p)
 	e := delayedEntry{due, p}
-	if d.Len() >= limit {
+	if d.len() >= limit {
 		_, at := d.byDue.Before(d.byDue.End())
 		latest := *d.byDue.At(at)
 		if latest.compareDue(e) <= 0 {
-			d.AddOverflow(p.Ledger, due)
+			d.addOverflow(p.Ledger, due)
 			return p, true
 		}
-		d.Remove(latest.position)
-		d.AddOverflow(latest.position.Ledger, latest.due)
+		d.remove(latest.position)
+		d.addOverflow(latest.position.Ledger, latest.due)
 		out, full = latest.position, true
 	}
 	d.byDue.Insert(d.dueIndex(e), e)
@@ -56,8 +51,8 @@ func (d *delayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 	return out, full
 }
 
-// AddOverflow records that a ledger has an untracked entry with the given due time.
-func (d *delayTracker) AddOverflow(ledger, due int64) {
+// addOverflow records that a ledger has an untracked entry with the given due time.
+func (d *delayTracker) addOverflow(ledger, due int64) {
 	if old, ok := d.overflow[ledger]; ok && old <= due {
 		return
 	}
@@ -67,8 +62,8 @@ func (d *delayTracker) AddOverflow(ledger, due int64) {
 	d.overflow[ledger] = due
 }
 
-// Remove stops tracking an entry.
-func (d *delayTracker) Remove(p edge.Position) {
+// remove stops tracking an entry.
+func (d *delayTracker) remove(p edge.Position) {
 	at := d.positionIndex(p)
 	e := d.byPosition.At(at)
 	if e == nil || e.position != p {
@@ -78,9 +73,9 @@ func (d *delayTracker) Remove(p edge.Position) {
 	d.byPosition.Remove(at)
 }
 
-// Due removes up to limit due entries, earliest first, and returns their positions in ascending
+// takeDue removes up to limit due entries, earliest first, and returns their positions in ascending
 // order.
-func (d *delayTracker) Due(now int64, limit int) []edge.Position {
+func (d *delayTracker) takeDue(now int64, limit int) []edge.Position {
 	var out []edge.Position
 	for len(out) < limit {
 		e := d.byDue.At(rangeset.Index{})
@@ -88,14 +83,14 @@ func (d *delayTracker) Due(now int64, limit int) []edge.Position {
 			break
 		}
 		out = append(out, e.position)
-		d.Remove(e.position)
+		d.remove(e.position)
 	}
 	slices.SortFunc(out, edge.Position.Compare)
 	return out
 }
 
-// Next returns the earliest due time, including untracked entries, or false if nothing is delayed.
-func (d *delayTracker) Next() (due int64, ok bool) {
+// nextDue returns the earliest due time, including untracked entries, or false if nothing is delayed.
+func (d *delayTracker) nextDue() (due int64, ok bool) {
 	if e := d.byDue.At(rangeset.Index{}); e != nil {
 		due, ok = e.due, true
 	}
@@ -107,11 +102,11 @@ func (d *delayTracker) Next() (due int64, ok bool) {
 	return due, ok
 }
 
-// LedgersToScan returns, in ascending order, the ledgers whose untracked entries are due before all
+// ledgersToScan returns, in ascending order, the ledgers whose untracked entries are due before all
 // tracked ones, and removes their overflow records. The caller must add all delayed entries of
 // those ledgers again, and repeat the call until it returns none.
-func (d *delayTracker) LedgersToScan() []int64 {
-	due, ok := d.Next()
+func (d *delayTracker) ledgersToScan() []int64 {
+	due, ok := d.nextDue()
 	if e := d.byDue.At(rangeset.Index{}); !ok || e != nil && e.due == due {
 		return nil
 	}
@@ -126,11 +121,11 @@ func (d *delayTracker) LedgersToScan() []int64 {
 	return out
 }
 
-// Clear empties the tracker.
-func (d *delayTracker) Clear() { *d = delayTracker{} }
+// clear empties the tracker.
+func (d *delayTracker) clear() { *d = delayTracker{} }
 
-// Len returns the number of individually tracked entries.
-func (d *delayTracker) Len() int { return d.byDue.Len() }
+// len returns the number of individually tracked entries.
+func (d *delayTracker) len() int { return d.byDue.Len() }
 
 func (d *delayTracker) dueIndex(e delayedEntry) rangeset.Index {
 	return d.byDue.Search(func(f *delayedEntry) bool { return f.compareDue(e) >= 0 })

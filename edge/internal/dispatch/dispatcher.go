@@ -155,7 +155,7 @@ func (d *base) unread(bounds *Bounds, from edge.Position) []edge.Range {
 }
 
 // pausedByAckMemory reports whether new entries must wait because acknowledged ranges have used up
-// their memory. Entries that fill the first hole still pass, one read at a time: the next read is
+// their memory. Entries that fill the first gap still pass, one read at a time: the next read is
 // allowed once all of the previous one is acknowledged.
 func (d *base) pausedByAckMemory(bounds *Bounds, read edge.Position) bool {
 	if !d.host.AckMemoryFull() {

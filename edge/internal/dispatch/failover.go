@@ -35,11 +35,11 @@ type ringDistance struct {
 // the same name.
 func chooseActive(topic string, partition int, candidates []candidate, current int) int {
 	var best []int // indexes into candidates
-	for i, s := range candidates {
-		if len(best) > 0 && s.priority > candidates[best[0]].priority {
+	for i, c := range candidates {
+		if len(best) > 0 && c.priority > candidates[best[0]].priority {
 			continue
 		}
-		if len(best) > 0 && s.priority < candidates[best[0]].priority {
+		if len(best) > 0 && c.priority < candidates[best[0]].priority {
 			best = best[:0]
 		}
 		best = append(best, i)

@@ -82,22 +82,22 @@ func (k *keySharedState) removeQueuedRange(r edge.Range) {
 
 // addPending counts an entry that was delivered to c and is not acknowledged yet.
 func (k *keySharedState) addPending(keyHash uint16, c *Consumer) {
-	h := k.owners[keyHash]
-	h.consumer = c
-	h.entries++
-	k.owners[keyHash] = h
+	owner := k.owners[keyHash]
+	owner.consumer = c
+	owner.entries++
+	k.owners[keyHash] = owner
 }
 
 func (k *keySharedState) removePending(keyHash uint16) {
-	h := k.owners[keyHash]
-	if h.entries--; h.entries <= 0 {
+	owner := k.owners[keyHash]
+	if owner.entries--; owner.entries <= 0 {
 		delete(k.owners, keyHash)
 		if k.queuedPerHash[keyHash] > 0 {
 			k.allBlocked, k.unblocked = false, true
 		}
 		return
 	}
-	k.owners[keyHash] = h
+	k.owners[keyHash] = owner
 }
 
 // readyConsumer returns the consumer that can receive an entry with keyHash now, or nil.

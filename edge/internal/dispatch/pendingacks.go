@@ -24,12 +24,12 @@ func (d *Shared) dequeue(p edge.Position) {
 }
 
 // removePending removes the pending ack of an entry.
-func (d *Shared) removePending(p edge.Position, h pendingAck) {
+func (d *Shared) removePending(p edge.Position, ack pendingAck) {
 	delete(d.pending, p)
 	d.delivered.Remove(p)
-	d.reduceUnacked(h.consumer, int(h.messages))
+	d.reduceUnacked(ack.consumer, int(ack.messages))
 	if d.keys != nil {
-		d.keys.removePending(h.keyHash)
+		d.keys.removePending(ack.keyHash)
 	}
 }
 
@@ -59,19 +59,19 @@ func (d *Shared) UpdateBlocked() {
 
 // Acked implements Dispatcher.
 func (d *Shared) Acked(p edge.Position, result cursor.AckResult) {
-	h, held := d.pending[p]
+	ack, held := d.pending[p]
 	switch {
 	case held && result.Complete:
-		d.removePending(p, h)
+		d.removePending(p, ack)
 	case held:
-		freed := result.FreedOf(int(h.messages))
-		h.messages -= int32(freed)
-		d.pending[p] = h
-		d.reduceUnacked(h.consumer, freed)
+		freed := result.FreedOf(int(ack.messages))
+		ack.messages -= int32(freed)
+		d.pending[p] = ack
+		d.reduceUnacked(ack.consumer, freed)
 	case result.Complete:
 		d.dequeue(p)
 		d.chunks.drop(edge.Range{First: p, Last: p})
-		d.delayed.Remove(p)
+		d.delayed.remove(p)
 		delete(d.delayedHashes, p)
 	}
 	d.releaseMemory()
@@ -80,9 +80,9 @@ func (d *Shared) Acked(p edge.Position, result cursor.AckResult) {
 
 // Drop implements Dispatcher.
 func (d *Shared) Drop(r edge.Range) {
-	for p, h := range d.pending {
+	for p, ack := range d.pending {
 		if r.Contains(p) {
-			d.removePending(p, h)
+			d.removePending(p, ack)
 		}
 	}
 	d.redeliveries.RemoveRange(r)
@@ -96,11 +96,11 @@ func (d *Shared) Drop(r edge.Range) {
 // Reset implements Dispatcher. The subscription must have no consumers, or be about to disconnect
 // them.
 func (d *Shared) Reset() {
-	for p, h := range d.pending {
-		d.removePending(p, h)
+	for p, ack := range d.pending {
+		d.removePending(p, ack)
 	}
 	d.redeliveries.Clear()
-	d.delayed.Clear()
+	d.delayed.clear()
 	clear(d.delayedHashes)
 	d.chunks = chunkOwners{}
 	if d.keys != nil {
@@ -117,10 +117,10 @@ func (d *Shared) Reset() {
 func (d *Shared) RemoveConsumer(c *Consumer) {
 	d.deleteConsumer(c)
 	d.turnRemaining = 0
-	for p, h := range d.pending {
-		if h.consumer == c {
-			d.removePending(p, h)
-			d.requeue(p, h.keyHash)
+	for p, ack := range d.pending {
+		if ack.consumer == c {
+			d.removePending(p, ack)
+			d.requeue(p, ack.keyHash)
 		}
 	}
 	d.chunks.removeConsumer(c)
@@ -133,7 +133,7 @@ func (d *Shared) RemoveConsumer(c *Consumer) {
 
 // tracked returns the number of per-entry records that use memory.
 func (d *Shared) tracked() int {
-	return d.outstanding() + d.delayed.Len() + len(d.delayedHashes) + len(d.chunks.owners)
+	return d.outstanding() + d.delayed.len() + len(d.delayedHashes) + len(d.chunks.owners)
 }
 
 // outstanding counts the entries that were read, are due, and are not acknowledged.
@@ -180,21 +180,21 @@ func (d *Shared) shrinkMaps() {
 // Redeliver implements Dispatcher.
 func (d *Shared) Redeliver(c *Consumer, ids []edge.Position) bool {
 	if ids == nil {
-		for p, h := range d.pending {
-			if h.consumer == c {
+		for p, ack := range d.pending {
+			if ack.consumer == c {
 				ids = append(ids, p)
 			}
 		}
 	}
 	changed := false
 	for _, p := range ids {
-		h, ok := d.pending[p]
-		if !ok || h.consumer != c {
+		ack, ok := d.pending[p]
+		if !ok || ack.consumer != c {
 			continue
 		}
-		d.removePending(p, h)
+		d.removePending(p, ack)
 		d.cursor.IncRedeliveryCount(p)
-		d.requeue(p, h.keyHash)
+		d.requeue(p, ack.keyHash)
 		changed = true
 	}
 	if changed && c.blocked {
@@ -210,8 +210,8 @@ func (d *Shared) RedeliverAborted(p edge.Position, keyHash uint16) {
 	if d.cursor.Acked(p) || !p.Less(d.readPos) || len(d.consumers) == 0 {
 		return
 	}
-	if h, ok := d.pending[p]; ok {
-		d.removePending(p, h)
+	if ack, ok := d.pending[p]; ok {
+		d.removePending(p, ack)
 	}
 	d.cursor.IncRedeliveryCount(p)
 	d.requeue(p, keyHash)
@@ -219,9 +219,9 @@ func (d *Shared) RedeliverAborted(p edge.Position, keyHash uint16) {
 
 // Return implements Dispatcher.
 func (d *Shared) Return(c *Consumer, p edge.Position) {
-	if h, ok := d.pending[p]; ok && h.consumer == c {
-		d.removePending(p, h)
-		d.requeue(p, h.keyHash)
+	if ack, ok := d.pending[p]; ok && ack.consumer == c {
+		d.removePending(p, ack)
+		d.requeue(p, ack.keyHash)
 		d.UpdateBlocked()
 	}
 }
@@ -238,8 +238,8 @@ func (d *Shared) KeyHash(p edge.Position) (hash uint16, ok bool) {
 	if d.keys == nil {
 		return 0, false
 	}
-	if h, ok := d.pending[p]; ok {
-		return h.keyHash, true
+	if ack, ok := d.pending[p]; ok {
+		return ack.keyHash, true
 	}
 	hash, ok = d.keys.queued[p]
 	return hash, ok

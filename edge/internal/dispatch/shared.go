@@ -118,7 +118,7 @@ func (d *Shared) Plan(bounds *Bounds) Plan {
 		}
 	}
 	d.queueDue(bounds)
-	p := Plan{ScanLedgers: d.delayed.LedgersToScan(), WakeAt: d.nextDue(bounds), IgnoreAppends: permits == 0}
+	p := Plan{ScanLedgers: d.delayed.ledgersToScan(), WakeAt: d.nextDue(bounds), IgnoreAppends: permits == 0}
 	if permits == 0 && blocked {
 		p.Paused = edge.PausedConsumerUnacked
 	}
@@ -323,5 +323,5 @@ func (d *Shared) SelectConsumer(e *edge.Entry) *Consumer {
 // FillStats implements Dispatcher.
 func (d *Shared) FillStats(st *edge.SubscriptionStats) {
 	st.Read, st.Unacked, st.Blocked = d.readPos, int64(d.unacked), d.blocked
-	st.Replay, st.Delayed = d.redeliveries.Len(), int64(d.delayed.Len())
+	st.Replay, st.Delayed = d.redeliveries.Len(), int64(d.delayed.len())
 }

@@ -42,9 +42,9 @@ const entryOverhead = 768
 const maxEntryDivisor = 4
 
 // New returns an empty cache that takes its memory from memory.PoolCache.
-func New[K comparable](b *memory.Limiter) *Cache[K] {
-	_, limit := b.Usage(memory.PoolCache)
-	return &Cache[K]{limiter: b, maxEntryBytes: limit / maxEntryDivisor, topics: map[K]*topicCache{}}
+func New[K comparable](limiter *memory.Limiter) *Cache[K] {
+	_, limit := limiter.Usage(memory.PoolCache)
+	return &Cache[K]{limiter: limiter, maxEntryBytes: limit / maxEntryDivisor, topics: map[K]*topicCache{}}
 }
 
 // Put caches the newest entry of a topic and retains its data. It runs on the store's goroutine.

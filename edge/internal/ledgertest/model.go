@@ -23,14 +23,14 @@ func NewModel(ledger int64) *Model {
 // ModelOf returns a model with one ledger per entry count. Ledger IDs start at 1, and the last
 // ledger is open.
 func ModelOf(counts ...int) *Model {
-	t := NewModel(1)
+	m := NewModel(1)
 	for i, n := range counts {
 		if i > 0 {
-			t.Roll()
+			m.Roll()
 		}
-		t.Append(n)
+		m.Append(n)
 	}
-	return t
+	return m
 }
 
 // Append adds n entries of one message and ten bytes each.
@@ -67,16 +67,16 @@ func (m *Model) DropLedger(i int) {
 // DropHead removes the first n entries of the closed ledger at index i.
 func (m *Model) DropHead(i, n int) {
 	m.Ledgers.Closed = slices.Clone(m.Ledgers.Closed)
-	span := &m.Ledgers.Closed[i]
-	n = min(n, int(span.Entries()))
-	span.First += int64(n)
-	span.EntriesBefore += int64(n)
-	span.MessagesBefore += int64(n)
-	span.BytesBefore += 10 * int64(n)
-	span.Messages -= int64(n)
-	span.Bytes -= 10 * int64(n)
+	ledger := &m.Ledgers.Closed[i]
+	n = min(n, int(ledger.Entries()))
+	ledger.First += int64(n)
+	ledger.EntriesBefore += int64(n)
+	ledger.MessagesBefore += int64(n)
+	ledger.BytesBefore += 10 * int64(n)
+	ledger.Messages -= int64(n)
+	ledger.Bytes -= 10 * int64(n)
 	m.Stored = slices.DeleteFunc(slices.Clone(m.Stored), func(p edge.Position) bool {
-		return p.Ledger == span.Ledger && p.Entry < span.First
+		return p.Ledger == ledger.Ledger && p.Entry < ledger.First
 	})
 }
 

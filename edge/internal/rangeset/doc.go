@@ -1,7 +1,7 @@
 // Package rangeset provides compact sets of entry positions.
 //
 // A [Set] stores adjacent positions of a ledger as one range, so its size depends on the number of
-// holes and not on the number of entries. Cursors use it for individually acknowledged entries,
+// ranges and not on the number of entries. Cursors use it for individually acknowledged entries,
 // and dispatchers for entries that await redelivery.
 //
 // A [BlockList] is the sorted list underneath. It splits its elements into small blocks, so that

@@ -145,24 +145,6 @@ func (s *Set) Contains(p edge.Position) bool {
 	return rng != nil && !p.Less(rng.Start())
 }
 
-// First returns the lowest position, or false if the set is empty.
-func (s *Set) First() (edge.Position, bool) {
-	rng := s.list.At(Index{})
-	if rng == nil {
-		return edge.Position{}, false
-	}
-	return rng.Start(), true
-}
-
-// AtOrAfter returns the lowest position >= p, or false if there is none.
-func (s *Set) AtOrAfter(p edge.Position) (edge.Position, bool) {
-	rng := s.list.At(s.firstEndingAtOrAfter(p))
-	if rng == nil {
-		return edge.Position{}, false
-	}
-	return edge.Max(p, rng.Start()), true
-}
-
 // Len returns the number of positions.
 func (s *Set) Len() int64 { return s.n }
 
@@ -205,10 +187,10 @@ func (s *Set) Head(count int) []edge.Range {
 	return out
 }
 
-// Positions yields the positions of r in order.
-func Positions(r *Set) iter.Seq[edge.Position] {
+// Positions yields the positions of s in order.
+func Positions(s *Set) iter.Seq[edge.Position] {
 	return func(yield func(edge.Position) bool) {
-		for rng := range r.From(edge.Position{}) {
+		for rng := range s.From(edge.Position{}) {
 			for e := rng.First; e <= rng.Last; e++ {
 				if !yield(edge.Position{Ledger: rng.Ledger, Entry: e}) {
 					return

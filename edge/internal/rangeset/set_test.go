@@ -105,13 +105,6 @@ func checkQueries(r *rapid.T, set *Set, want map[edge.Position]bool, p edge.Posi
 	if set.Contains(p) != want[p] {
 		r.Fatalf("Contains(%v) = %v", p, !want[p])
 	}
-	if first, ok := set.First(); ok != (len(sorted) > 0) || ok && first != sorted[0] {
-		r.Fatalf("First() = %v, %v", first, ok)
-	}
-	i, _ := slices.BinarySearchFunc(sorted, p, edge.Position.Compare)
-	if q, ok := set.AtOrAfter(p); ok != (i < len(sorted)) || ok && q != sorted[i] {
-		r.Fatalf("AtOrAfter(%v) = %v, %v", p, q, ok)
-	}
 	from := slices.Collect(set.From(p))
 	all := set.All()
 	if want := all[len(all)-len(from):]; !slices.Equal(from, want) {

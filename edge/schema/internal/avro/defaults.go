@@ -41,22 +41,22 @@ type defaultCheck struct {
 	strict bool
 }
 
-// valid reports whether value is a valid default for type n.
-func (c defaultCheck) valid(n *Schema, value any, depth int) bool {
+// valid reports whether value is a valid default for type s.
+func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 	if c.steps--; c.steps < 0 || depth > maxDepth {
 		return false
 	}
 	object, isObject := value.(map[string]any)
 	list, isList := value.([]any)
-	switch n.kind {
+	switch s.kind {
 	case "union":
-		return len(n.branches) > 0 && c.valid(n.branches[0], value, depth+1)
+		return len(s.branches) > 0 && c.valid(s.branches[0], value, depth+1)
 	case "enum":
 		symbol, ok := value.(string)
-		return ok && (c.strict || slices.Contains(n.symbols, symbol))
+		return ok && (c.strict || slices.Contains(s.symbols, symbol))
 	case "record":
-		for i := range n.fields {
-			f := &n.fields[i]
+		for i := range s.fields {
+			f := &s.fields[i]
 			member, ok := object[f.name]
 			if !ok {
 				member, ok = f.props["default"], f.hasDefault
@@ -67,30 +67,30 @@ func (c defaultCheck) valid(n *Schema, value any, depth int) bool {
 		}
 		return isObject || !c.strict
 	case "array", "map":
-		if c.strict && (n.kind == "array" && !isList || n.kind == "map" && !isObject) {
+		if c.strict && (s.kind == "array" && !isList || s.kind == "map" && !isObject) {
 			return false
 		}
 		for _, item := range object {
-			if !c.valid(n.item, item, depth+1) {
+			if !c.valid(s.item, item, depth+1) {
 				return false
 			}
 		}
-		return n.kind == "map" || !slices.ContainsFunc(list, func(item any) bool { return !c.valid(n.item, item, depth+1) })
+		return s.kind == "map" || !slices.ContainsFunc(list, func(item any) bool { return !c.valid(s.item, item, depth+1) })
 	}
-	return validScalar(n, value)
+	return validScalar(s, value)
 }
 
-func validScalar(n *Schema, value any) bool {
+func validScalar(s *Schema, value any) bool {
 	switch v := value.(type) {
 	case nil:
-		return n.kind == "null"
+		return s.kind == "null"
 	case bool:
-		return n.kind == "boolean"
+		return s.kind == "boolean"
 	case string:
-		return n.kind == "string" || n.kind == "bytes" || n.kind == "fixed"
+		return s.kind == "string" || s.kind == "bytes" || s.kind == "fixed"
 	case json.Number:
 		i, err := strconv.ParseInt(string(v), 10, 64)
-		return n.kind == "float" || n.kind == "double" || err == nil && (n.kind == "long" || n.kind == "int" && i == int64(int32(i)))
+		return s.kind == "float" || s.kind == "double" || err == nil && (s.kind == "long" || s.kind == "int" && i == int64(int32(i)))
 	}
 	return false
 }

@@ -121,19 +121,19 @@ func (p parser) union(list []any, namespace string) (*Schema, error) {
 
 // object parses a type written as a JSON object. Reserved attributes are removed even where they do
 // not apply; the remaining ones become the type's properties.
-func (p parser) object(v map[string]any, namespace string) (n *Schema, err error) {
-	kind, ok := v["type"].(string)
-	n = &Schema{kind: kind}
+func (p parser) object(obj map[string]any, namespace string) (result *Schema, err error) {
+	kind, ok := obj["type"].(string)
+	result = &Schema{kind: kind}
 	switch kind {
 	case "record", "error", "enum", "fixed":
-		err = p.define(n, v, namespace)
+		err = p.define(result, obj, namespace)
 	case "array":
-		n.item, err = p.item(v, "items", namespace)
+		result.item, err = p.item(obj, "items", namespace)
 	case "map":
-		n.item, err = p.item(v, "values", namespace)
+		result.item, err = p.item(obj, "values", namespace)
 	default:
-		if n := p[qualify(kind, namespace)]; n != nil && !isPrimitive(kind) {
-			return n, nil // other attributes of a reference are ignored
+		if s := p[qualify(kind, namespace)]; s != nil && !isPrimitive(kind) {
+			return s, nil // other attributes of a reference are ignored
 		}
 		switch {
 		case !ok:
@@ -143,58 +143,58 @@ func (p parser) object(v map[string]any, namespace string) (n *Schema, err error
 		}
 	}
 	for _, name := range []string{"aliases", "doc", "fields", "items", "name", "namespace", "size", "symbols", "type", "values"} {
-		delete(v, name)
+		delete(obj, name)
 	}
-	n.props = v
-	return n, err
+	result.props = obj
+	return result, err
 }
 
-func (p parser) item(v map[string]any, in, namespace string) (*Schema, error) {
-	n, err := p.parse(v[in], namespace)
+func (p parser) item(obj map[string]any, in, namespace string) (*Schema, error) {
+	n, err := p.parse(obj[in], namespace)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", in, err)
 	}
 	return n, err
 }
 
-// define registers the named type n and parses the attributes of its kind.
-func (p parser) define(n *Schema, v map[string]any, namespace string) (err error) {
-	name, _ := v["name"].(string)
-	if own, ok := v["namespace"].(string); ok {
+// define registers the named type s and parses the attributes of its kind.
+func (p parser) define(s *Schema, obj map[string]any, namespace string) (err error) {
+	name, _ := obj["name"].(string)
+	if own, ok := obj["namespace"].(string); ok {
 		namespace = own
 	}
 	full := qualify(name, namespace)
-	n.name = shortName(full)
-	n.namespace = strings.TrimSuffix(full[:len(full)-len(n.name)], ".")
+	s.name = shortName(full)
+	s.namespace = strings.TrimSuffix(full[:len(full)-len(s.name)], ".")
 	switch {
-	case !validName(n.name):
+	case !validName(s.name):
 		return fmt.Errorf("illegal name %.40q", name)
 	case isPrimitive(full):
 		return fmt.Errorf("%s is the name of a primitive type", full)
 	case p[full] != nil:
 		return fmt.Errorf("%.40q is defined twice", full)
 	}
-	p[full] = n
-	switch n.kind {
+	p[full] = s
+	switch s.kind {
 	case "enum":
-		err = n.readSymbols(v)
+		err = s.readSymbols(obj)
 	case "fixed":
-		n.size, err = readSize(v["size"])
+		s.size, err = readSize(obj["size"])
 	default:
-		n.kind = "record"
-		err = p.readFields(n, v)
+		s.kind = "record"
+		err = p.readFields(s, obj)
 	}
 	if err == nil {
-		n.aliases, err = readAliases(v)
+		s.aliases, err = readAliases(obj)
 	}
-	for i, alias := range n.aliases {
-		n.aliases[i] = qualify(alias, n.namespace)
+	for i, alias := range s.aliases {
+		s.aliases[i] = qualify(alias, s.namespace)
 		if !validName(shortName(alias)) {
 			return fmt.Errorf("illegal alias %.40q", alias)
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%s %.40s: %w", n.kind, n.name, err)
+		return fmt.Errorf("%s %.40s: %w", s.kind, s.name, err)
 	}
 	return nil
 }
@@ -209,15 +209,15 @@ func qualify(name, namespace string) string {
 
 // readFields parses the fields of a record. It rejects type attributes placed on the field itself:
 // in {"type":"array","items":...}, "array" is taken as a type name.
-func (p parser) readFields(n *Schema, v map[string]any) error {
+func (p parser) readFields(s *Schema, v map[string]any) error {
 	list, ok := v["fields"].([]any)
 	if !ok {
 		return errors.New("\"fields\" must be an array")
 	}
 	seen := map[string]bool{}
 	for i, value := range list {
-		v, _ := value.(map[string]any)
-		name, _ := v["name"].(string)
+		obj, _ := value.(map[string]any)
+		name, _ := obj["name"].(string)
 		if !validName(name) {
 			return fmt.Errorf("field %d: illegal name %.40q", i+1, name)
 		}
@@ -225,23 +225,23 @@ func (p parser) readFields(n *Schema, v map[string]any) error {
 			return fmt.Errorf("duplicate field %.40s", name)
 		}
 		seen[name] = true
-		f, err := p.readField(v, n.namespace)
+		f, err := p.readField(obj, s.namespace)
 		if err != nil {
 			return fmt.Errorf("field %.40s: %w", name, err)
 		}
 		f.name = name
-		n.fields = append(n.fields, f)
+		s.fields = append(s.fields, f)
 	}
 	return nil
 }
 
 // readField parses a field and keeps its default among the properties. The default need not match
 // the field's type, except that a string default of a float or double must be numeric.
-func (p parser) readField(v map[string]any, namespace string) (f field, err error) {
-	if f.typ, err = p.parse(v["type"], namespace); err != nil {
+func (p parser) readField(obj map[string]any, namespace string) (f field, err error) {
+	if f.typ, err = p.parse(obj["type"], namespace); err != nil {
 		return f, err
 	}
-	if order, ok := v["order"]; ok {
+	if order, ok := obj["order"]; ok {
 		name, _ := order.(string)
 		switch f.order = strings.ToUpper(name); f.order {
 		case "ASCENDING":
@@ -252,17 +252,17 @@ func (p parser) readField(v map[string]any, namespace string) (f field, err erro
 		}
 	}
 	var value any
-	value, f.hasDefault = v["default"]
+	value, f.hasDefault = obj["default"]
 	if text, ok := value.(string); ok && (f.typ.kind == "float" || f.typ.kind == "double") {
-		if v["default"], err = readFloat(text); err != nil {
+		if obj["default"], err = readFloat(text); err != nil {
 			return f, err
 		}
 	}
-	f.aliases, err = readAliases(v)
+	f.aliases, err = readAliases(obj)
 	for _, name := range []string{"aliases", "doc", "name", "order", "type"} {
-		delete(v, name)
+		delete(obj, name)
 	}
-	f.props = v
+	f.props = obj
 	return f, err
 }
 
@@ -288,8 +288,8 @@ func readFloat(text string) (any, error) {
 	return floatNumber(s), nil
 }
 
-func (s *Schema) readSymbols(v map[string]any) error {
-	list, ok := v["symbols"].([]any)
+func (s *Schema) readSymbols(obj map[string]any) error {
+	list, ok := obj["symbols"].([]any)
 	if !ok {
 		return errors.New("\"symbols\" must be an array")
 	}
@@ -305,10 +305,10 @@ func (s *Schema) readSymbols(v map[string]any) error {
 		seen[symbol] = true
 		s.symbols = append(s.symbols, symbol)
 	}
-	if symbol, ok := v["default"].(string); ok && !slices.Contains(s.symbols, symbol) {
+	if symbol, ok := obj["default"].(string); ok && !slices.Contains(s.symbols, symbol) {
 		return fmt.Errorf("default %.40q is not a symbol of the enum", symbol)
 	}
-	delete(v, "default") // an enum's default does not affect equality
+	delete(obj, "default") // an enum's default does not affect equality
 	return nil
 }
 
@@ -326,8 +326,8 @@ func readSize(value any) (int, error) {
 
 // readAliases accepts arbitrary strings. For named types, the caller checks that they are valid
 // names.
-func readAliases(v map[string]any) (aliases []string, err error) {
-	value, ok := v["aliases"]
+func readAliases(obj map[string]any) (aliases []string, err error) {
+	value, ok := obj["aliases"]
 	if !ok {
 		return nil, nil
 	}

@@ -49,35 +49,35 @@ type resolution struct {
 }
 
 // collectAliases records the aliases of the reader's schema.
-func (r *resolution) collectAliases(n *Schema, seen map[*Schema]bool) {
-	if seen[n] {
+func (r *resolution) collectAliases(s *Schema, seen map[*Schema]bool) {
+	if seen[s] {
 		return
 	}
-	seen[n] = true
-	for _, alias := range n.aliases {
-		r.types[alias] = n.fullName()
+	seen[s] = true
+	for _, alias := range s.aliases {
+		r.types[alias] = s.fullName()
 	}
-	for i := range n.fields {
-		f := &n.fields[i]
+	for i := range s.fields {
+		f := &s.fields[i]
 		for _, alias := range f.aliases {
-			of := r.fields[n.fullName()]
+			of := r.fields[s.fullName()]
 			if of == nil {
 				of = map[string]string{}
-				r.fields[n.fullName()] = of
+				r.fields[s.fullName()] = of
 			}
 			of[alias] = f.name
 		}
 		r.collectAliases(f.typ, seen)
 	}
-	if of := r.fields[n.fullName()]; of != nil && n.kind == "record" {
-		for _, alias := range n.aliases {
+	if of := r.fields[s.fullName()]; of != nil && s.kind == "record" {
+		for _, alias := range s.aliases {
 			r.fields[alias] = of
 		}
 	}
-	if n.item != nil {
-		r.collectAliases(n.item, seen)
+	if s.item != nil {
+		r.collectAliases(s.item, seen)
 	}
-	for _, b := range n.branches {
+	for _, b := range s.branches {
 		r.collectAliases(b, seen)
 	}
 }
