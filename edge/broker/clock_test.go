@@ -43,8 +43,8 @@ type clockCase struct {
 	m *fakeHost
 }
 
-func newClockCase(t *testing.T, m *fakeHost) *clockCase {
-	c := &clockCase{t, newKit(t, m.options), m}
+func newClockCase(t *testing.T, host *fakeHost) *clockCase {
+	c := &clockCase{t, newKit(t, host.options), host}
 	c.k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(3600)) })
 	c.k.subscribe(c.k.topic("ttl"), subscription("s", edge.Shared))
 	return c
@@ -74,10 +74,10 @@ func (c *clockCase) saveClock() {
 	}
 }
 
-// reboot restarts the broker on the newly booted host m.
-func (c *clockCase) reboot(m *fakeHost) {
-	c.m = m
-	c.k.restart(m.options)
+// reboot restarts the broker on the newly booted host.
+func (c *clockCase) reboot(host *fakeHost) {
+	c.m = host
+	c.k.restart(host.options)
 }
 
 func TestTTLIgnoresClockSteps(t *testing.T) {

@@ -311,7 +311,7 @@ func TestFollowerReadsUpToLeaderMarkDelete(t *testing.T) {
 	if got := in.await(t, 2); !slices.Equal(got, []string{"0", "1"}) {
 		t.Fatalf("got %v", got)
 	}
-	k.ack(lead, at[3]) // leaves a hole at 2
+	k.ack(lead, at[3]) // leaves entry 2 unacknowledged
 	k.ack(lead, at[2])
 	if got := in.await(t, 4); !slices.Equal(got, numbers(0, 4)) {
 		t.Fatalf("got %v", got)

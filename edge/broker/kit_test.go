@@ -246,9 +246,9 @@ func (in *inbox) Deliver(d edge.Delivery) {
 	in.unflushed = append(in.unflushed, d)
 }
 
-func (in *inbox) ActiveChanged(a bool) {
+func (in *inbox) ActiveChanged(active bool) {
 	in.mu.Lock()
-	in.active = append(in.active, a)
+	in.active = append(in.active, active)
 	in.mu.Unlock()
 }
 

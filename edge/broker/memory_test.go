@@ -170,7 +170,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		},
 		edge.PausedReplayLimit: func(k *kit, topic *topic.Topic) {
 			o := subscription("s", edge.KeyShared)
-			o.Sticky, o.Ranges = true, []edge.HashRange{{First: 1, Last: 1}} // no consumer owns slot 0
+			o.Sticky, o.Ranges = true, []edge.HashRange{{First: 1, Last: 1}} // no consumer owns key hash 0
 			consume(k, topic, o, messages(2_500, nil))
 		},
 		edge.PausedTransaction: func(k *kit, topic *topic.Topic) {

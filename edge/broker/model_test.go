@@ -159,7 +159,7 @@ const (
 )
 
 // randomOp runs one random operation.
-func (r *modelRun) randomOp(m timing) {
+func (r *modelRun) randomOp(when timing) {
 	switch n := r.rnd.IntN(100); {
 	case n < 25:
 		r.publish(1 + r.rnd.IntN(6))
@@ -167,17 +167,17 @@ func (r *modelRun) randomOp(m timing) {
 		r.join()
 	case n < 40:
 		switch {
-		case n < 38 && m != concurrent: // a seek waits for a commit, which may be held
+		case n < 38 && when != concurrent: // a seek waits for a commit, which may be held
 			r.seek()
-		case n >= 38 && m == whileIdle: // a restart waits for reads
+		case n >= 38 && when == whileIdle: // a restart waits for reads
 			r.restart()
 		}
 	case len(r.clients) > 0:
-		r.randomClientOp(r.clients[r.rnd.IntN(len(r.clients))], n, m)
+		r.randomClientOp(r.clients[r.rnd.IntN(len(r.clients))], n, when)
 	}
 }
 
-func (r *modelRun) randomClientOp(c *modelClient, n int, m timing) {
+func (r *modelRun) randomClientOp(c *modelClient, n int, when timing) {
 	shares := r.sub.Type == edge.Shared || r.sub.Type == edge.KeyShared
 	switch {
 	case n < 60:
@@ -185,10 +185,10 @@ func (r *modelRun) randomClientOp(c *modelClient, n int, m timing) {
 	case n < 80:
 		c.receive()
 		c.ack()
-	case n < 87 && m != concurrent: // the model could not determine the affected deliveries
+	case n < 87 && when != concurrent: // the model could not determine the affected deliveries
 		c.receive()
 		c.nack()
-	case n < 91 && (m != concurrent || shares): // nor the delivery order of Exclusive and Failover
+	case n < 91 && (when != concurrent || shares): // nor the delivery order of Exclusive and Failover
 		c.returnUnsent()
 	case n < 95:
 		c.stall(!c.stalled.Load())

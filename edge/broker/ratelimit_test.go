@@ -63,7 +63,7 @@ func (c *publishCounts) callback(n int64) func(edge.Receipt, error) {
 }
 
 // send publishes n messages that hold memory leases, with sequence IDs starting at from.
-func (th throttled) send(p *topic.Producer, a *publishCounts, from, n int, body string) {
+func (th throttled) send(p *topic.Producer, counts *publishCounts, from, n int, body string) {
 	th.Helper()
 	for i := range n {
 		m := message(body)
@@ -72,15 +72,15 @@ func (th throttled) send(p *topic.Producer, a *publishCounts, from, n int, body 
 			th.Fatal("the publish pool is exhausted")
 		}
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(from+i), int64(from+i)
-		p.Publish(m, a.callback(int64(from+i)))
+		p.Publish(m, counts.callback(int64(from+i)))
 	}
 	synctest.Wait()
 }
 
-func (th throttled) wantStored(a *publishCounts, want int64, when string) {
+func (th throttled) wantStored(counts *publishCounts, want int64, when string) {
 	th.Helper()
-	if n := a.stored.Load(); n != want || a.outOfOrder.Load() {
-		th.Fatalf("%d messages stored %s, want %d; out of order: %t", n, when, want, a.outOfOrder.Load())
+	if n := counts.stored.Load(); n != want || counts.outOfOrder.Load() {
+		th.Fatalf("%d messages stored %s, want %d; out of order: %t", n, when, want, counts.outOfOrder.Load())
 	}
 }
 

@@ -32,9 +32,9 @@ func (k *kit) tryProducer(topic *topic.Topic, s *edge.Schema) (int64, error) {
 	return p.SchemaVersion(), nil
 }
 
-func (k *kit) tryConsumer(topic *topic.Topic, name string, s *edge.Schema, any bool) error {
+func (k *kit) tryConsumer(topic *topic.Topic, name string, s *edge.Schema, anySchema bool) error {
 	o := subscription(name, edge.Shared)
-	o.Schema, o.AnySchema = s, any
+	o.Schema, o.AnySchema = s, anySchema
 	_, err := topic.Subscribe(k.Context(), o, &inbox{}, &peer{})
 	return err
 }

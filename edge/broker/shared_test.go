@@ -283,9 +283,9 @@ func TestUnackedLimitsApplyPerEntryAndRelease(t *testing.T) {
 	}
 }
 
-func withKeyHash(body string, slot uint16) edge.Message {
+func withKeyHash(body string, keyHash uint16) edge.Message {
 	m := message(body)
-	m.Meta.KeyHash = slot
+	m.Meta.KeyHash = keyHash
 	return m
 }
 
@@ -293,8 +293,8 @@ func TestKeyUnblocksWhenItsQueuedEntryIsAcked(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("slots")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	put := func(body string, slot uint16) edge.Position {
-		return recv(t, send(p, withKeyHash(body, slot))).Position
+	put := func(body string, keyHash uint16) edge.Position {
+		return recv(t, send(p, withKeyHash(body, keyHash))).Position
 	}
 	a, inA := k.subscribe(topic, subscription("s", edge.KeyShared))
 	a.Flow(100)

@@ -94,7 +94,7 @@ func (m *Model) Published(p edge.Position, meta *edge.EntryMetadata) {
 	m.entry(p, meta)
 }
 
-// entry returns the entry at p. If there is none and f is not nil, it inserts one.
+// entry returns the entry at p. If there is none and meta is not nil, it inserts one.
 func (m *Model) entry(p edge.Position, meta *edge.EntryMetadata) *modelEntry {
 	at := len(m.entries)
 	for at > 0 && !m.entries[at-1].position.Less(p) {

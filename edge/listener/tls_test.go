@@ -48,22 +48,22 @@ func (l *logBuffer) waitFor(t *testing.T, want string) {
 }
 
 // startEcho starts an echo server on a TLS listener.
-func startEcho(t *testing.T, d TLSConfig) (addr string, log *logBuffer) {
+func startEcho(t *testing.T, cfg TLSConfig) (addr string, log *logBuffer) {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	log = &logBuffer{}
-	d.Log = &LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
-	if d.Clock == nil {
-		d.Clock = time.Now
+	cfg.Log = &LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
+	if cfg.Clock == nil {
+		cfg.Clock = time.Now
 	}
-	if d.HandshakeTimeout == 0 {
-		d.HandshakeTimeout = testTimeout
+	if cfg.HandshakeTimeout == 0 {
+		cfg.HandshakeTimeout = testTimeout
 	}
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := NewTLS(plain, d)
+	l := NewTLS(plain, cfg)
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		for {

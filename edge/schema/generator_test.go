@@ -182,7 +182,7 @@ func (g *generator) defaultFor(kind any) any {
 }
 
 // name gives a type a name, usually an unused one.
-func (g *generator) name(v object) object {
+func (g *generator) name(obj object) object {
 	name := g.oneOf("R", "S", "T", "U", "x.R", "x.S", "y.R", "y.T", "x.y.S").(string)
 	namespace := g.oneOf(nil, nil, nil, "x", "", "y")
 	for i := 0; slices.Contains(g.named, name) && !g.oneIn(30); i++ {
@@ -191,32 +191,32 @@ func (g *generator) name(v object) object {
 	if g.oneIn(60) {
 		name = g.oneOf("int", "", "x.", ".Q", "a-b", "5", "ä", "record").(string)
 	}
-	v["name"] = name
+	obj["name"] = name
 	g.named = append(g.named, name)
 	if namespace != nil {
-		v["namespace"] = namespace
+		obj["namespace"] = namespace
 		g.named = append(g.named, strings.TrimPrefix(fmt.Sprint(namespace, ".", name), "."))
 	}
 	if g.oneIn(6) {
-		v["aliases"] = []any{g.oneOf("R", "S", "x.T", "y.R", "Old")}
+		obj["aliases"] = []any{g.oneOf("R", "S", "x.T", "y.R", "Old")}
 	}
 	if g.oneIn(60) {
-		v["aliases"] = g.oneOf(nil, "Old", []any{5}, []any{"a-b"})
+		obj["aliases"] = g.oneOf(nil, "Old", []any{5}, []any{"a-b"})
 	}
-	return v
+	return obj
 }
 
 // extra sometimes adds an optional attribute.
-func (g *generator) extra(v object) object {
+func (g *generator) extra(obj object) object {
 	switch g.pick(16) {
 	case 1:
-		v["logicalType"] = g.oneOf("decimal", "date", "uuid", "odd", 5)
+		obj["logicalType"] = g.oneOf("decimal", "date", "uuid", "odd", 5)
 	case 2:
-		v["doc"] = "d"
+		obj["doc"] = "d"
 	case 3:
-		v[g.oneOf("p", "size", "items", "namespace", "order", "symbols", "default").(string)] = g.oneOf(1, 1.5, "x", nil, []any{"A"})
+		obj[g.oneOf("p", "size", "items", "namespace", "order", "symbols", "default").(string)] = g.oneOf(1, 1.5, "x", nil, []any{"A"})
 	}
-	return v
+	return obj
 }
 
 // edit makes a random change somewhere in a definition.
@@ -250,56 +250,56 @@ func (g *generator) edit(parsed any) any {
 	return g.oneOf(primitives...)
 }
 
-func (g *generator) editObject(v object) any {
+func (g *generator) editObject(obj object) any {
 	for _, in := range []string{"fields", "items", "values"} {
-		if v[in] != nil && !g.oneIn(3) {
-			if list, ok := v[in].([]any); ok && g.oneIn(3) {
-				v[in] = g.editFields(list)
-			} else if v[in] = g.edit(v[in]); in == "fields" {
-				return v
+		if obj[in] != nil && !g.oneIn(3) {
+			if list, ok := obj[in].([]any); ok && g.oneIn(3) {
+				obj[in] = g.editFields(list)
+			} else if obj[in] = g.edit(obj[in]); in == "fields" {
+				return obj
 			}
-			return v
+			return obj
 		}
 	}
-	if v["type"] != nil && v["name"] != nil && v["fields"] == nil && v["symbols"] == nil && v["size"] == nil { // a field
+	if obj["type"] != nil && obj["name"] != nil && obj["fields"] == nil && obj["symbols"] == nil && obj["size"] == nil { // a field
 		switch g.pick(6) {
 		case 1:
-			v["default"] = g.defaultFor(v["type"])
+			obj["default"] = g.defaultFor(obj["type"])
 		case 2:
-			delete(v, "default")
+			delete(obj, "default")
 		case 3:
-			v["aliases"], v["name"] = []any{v["name"]}, g.oneOf("a", "b", "z")
+			obj["aliases"], obj["name"] = []any{obj["name"]}, g.oneOf("a", "b", "z")
 		default:
-			v["type"] = g.edit(v["type"])
+			obj["type"] = g.edit(obj["type"])
 		}
-		return v
+		return obj
 	}
 	switch g.pick(7) {
 	case 1:
-		if v["name"] != nil {
-			v["aliases"] = []any{v["name"]}
-			v["name"] = g.oneOf("R", "S", "New", "x.New")
+		if obj["name"] != nil {
+			obj["aliases"] = []any{obj["name"]}
+			obj["name"] = g.oneOf("R", "S", "New", "x.New")
 		}
 	case 2:
-		if v["symbols"] != nil {
-			v["symbols"] = []any{"A", "B", "C", "D", "E"}[g.pick(3):]
+		if obj["symbols"] != nil {
+			obj["symbols"] = []any{"A", "B", "C", "D", "E"}[g.pick(3):]
 		}
 	case 3:
-		if v["name"] != nil {
-			v["namespace"] = g.oneOf("x", "y", "")
+		if obj["name"] != nil {
+			obj["namespace"] = g.oneOf("x", "y", "")
 		}
 	case 4:
-		if v["size"] != nil {
-			v["size"] = 8
+		if obj["size"] != nil {
+			obj["size"] = 8
 		}
 	case 5:
-		return []any{"null", v}
+		return []any{"null", obj}
 	case 6:
 		return g.oneOf(primitives...)
 	default:
-		return g.extra(v)
+		return g.extra(obj)
 	}
-	return v
+	return obj
 }
 
 func (g *generator) editFields(list []any) []any {

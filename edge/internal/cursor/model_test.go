@@ -61,7 +61,7 @@ func TestCursorAgainstModel(t *testing.T) {
 		topic := ledgertest.NewModel(1)
 		topic.Append(rapid.IntRange(0, 20).Draw(r, "entries"))
 		c := New(edge.CursorState{MarkDelete: topic.Ledgers.Start()}, topic.Ledgers)
-		n := &modelCursor{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
+		model := &modelCursor{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
 		mark := c.MarkDelete()
 		word := func(r *rapid.T) uint64 { return rapid.Uint64Range(0, 15).Draw(r, "ackSet") }
 		r.Repeat(map[string]func(*rapid.T){
@@ -72,41 +72,41 @@ func TestCursorAgainstModel(t *testing.T) {
 			},
 			"ack": func(r *rapid.T) {
 				p := topic.DrawPosition(r)
-				was := n.acked[p] || !topic.Ledgers.Contains(p)
+				was := model.acked[p] || !topic.Ledgers.Contains(p)
 				if out := c.Ack(topic.Ledgers, p, nil); out.Complete == was || out.Changed == was {
 					r.Fatalf("Ack(%v) = %+v", p, out)
 				}
 				if !was {
-					n.ack(p)
+					model.ack(p)
 				}
 			},
 			"ack part": func(r *rapid.T) {
 				p, ackSet := topic.DrawPosition(r), word(r)
 				c.Ack(topic.Ledgers, p, []uint64{ackSet})
 				if topic.Ledgers.Contains(p) {
-					n.ackPart(p, ackSet)
+					model.ackPart(p, ackSet)
 				}
 			},
 			"ack cumulative": func(r *rapid.T) {
 				p := topic.DrawPosition(r)
 				c.AckCumulative(topic.Ledgers, p, nil)
-				n.ackUpTo(topic, p)
+				model.ackUpTo(topic, p)
 			},
 			"ack cumulative part": func(r *rapid.T) {
 				p, ackSet := topic.DrawPosition(r), word(r)
 				c.AckCumulative(topic.Ledgers, p, []uint64{ackSet})
-				n.ackUpTo(topic, p.Before())
+				model.ackUpTo(topic, p.Before())
 				if topic.Ledgers.Contains(p) {
-					n.ackPart(p, ackSet)
+					model.ackPart(p, ackSet)
 				} else {
-					n.ackUpTo(topic, p)
+					model.ackUpTo(topic, p)
 				}
 			},
 			"reset": func(r *rapid.T) {
 				p := topic.DrawPosition(r)
 				c.Reset(topic.Ledgers, p, nil)
-				*n = modelCursor{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
-				n.ackBelow(topic, p)
+				*model = modelCursor{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
+				model.ackBelow(topic, p)
 				mark = c.MarkDelete()
 			},
 			"lost": func(r *rapid.T) {
@@ -114,7 +114,7 @@ func TestCursorAgainstModel(t *testing.T) {
 				c.AckLost(topic.Ledgers, []edge.Range{lost})
 				for _, p := range topic.Stored {
 					if lost.Contains(p) {
-						n.ack(p)
+						model.ack(p)
 					}
 				}
 			},
@@ -123,11 +123,11 @@ func TestCursorAgainstModel(t *testing.T) {
 					return
 				}
 				p := rapid.SampledFrom(topic.Stored).Draw(r, "position")
-				if got := c.IncRedeliveryCount(p); n.acked[p] && got != 0 || !n.acked[p] && got != n.counts[p]+1 {
-					r.Fatalf("IncRedeliveryCount(%v) = %d, previous count %d", p, got, n.counts[p])
+				if got := c.IncRedeliveryCount(p); model.acked[p] && got != 0 || !model.acked[p] && got != model.counts[p]+1 {
+					r.Fatalf("IncRedeliveryCount(%v) = %d, previous count %d", p, got, model.counts[p])
 				}
-				if !n.acked[p] {
-					n.counts[p]++
+				if !model.acked[p] {
+					model.counts[p]++
 				}
 			},
 			"restart": func(r *rapid.T) {
@@ -138,7 +138,7 @@ func TestCursorAgainstModel(t *testing.T) {
 				}
 			},
 			"": func(r *rapid.T) {
-				checkCursor(r, topic, c, n)
+				checkCursor(r, topic, c, model)
 				if c.MarkDelete().Less(mark) {
 					r.Fatalf("mark-delete went from %v to %v", mark, c.MarkDelete())
 				}
@@ -164,20 +164,20 @@ func (m *modelCursor) ackBelow(topic *ledgertest.Model, p edge.Position) {
 	}
 }
 
-func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor) {
+func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, model *modelCursor) {
 	ledgers := topic.Ledgers
 	for _, p := range topic.Stored {
-		if c.Acked(p) != n.acked[p] {
+		if c.Acked(p) != model.acked[p] {
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
-		if ackSet := c.AckSet(p); n.ackSets[p] == 0 && ackSet != nil || n.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{n.ackSets[p]}) {
-			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, n.ackSets[p])
+		if ackSet := c.AckSet(p); model.ackSets[p] == 0 && ackSet != nil || model.ackSets[p] != 0 && !slices.Equal(ackSet, []uint64{model.ackSets[p]}) {
+			r.Fatalf("AckSet(%v) = %x, want %x", p, ackSet, model.ackSets[p])
 		}
-		if c.RedeliveryCount(p) != n.counts[p] {
-			r.Fatalf("RedeliveryCount(%v) = %d, want %d", p, c.RedeliveryCount(p), n.counts[p])
+		if c.RedeliveryCount(p) != model.counts[p] {
+			r.Fatalf("RedeliveryCount(%v) = %d, want %d", p, c.RedeliveryCount(p), model.counts[p])
 		}
 	}
-	unacked := n.unacked(topic, edge.Earliest)
+	unacked := model.unacked(topic, edge.Earliest)
 	if got := c.Backlog(ledgers); got != int64(len(unacked)) {
 		r.Fatalf("Backlog() = %d, want %d", got, len(unacked))
 	}
@@ -191,11 +191,11 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor)
 	if next, ok := ledgers.After(c.MarkDelete()); ok && next != first {
 		r.Fatalf("mark-delete %v, but first unacknowledged is %v", c.MarkDelete(), first)
 	}
-	checkUnacked(r, topic, c, n)
+	checkUnacked(r, topic, c, model)
 }
 
 // checkUnacked verifies that Unacked returns maximal ranges that match the model.
-func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor) {
+func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, model *modelCursor) {
 	from := topic.DrawPosition(r)
 	limit := rapid.IntRange(0, 6).Draw(r, "ranges")
 	ranges := c.Unacked(topic.Ledgers, from, limit)
@@ -215,7 +215,7 @@ func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor
 			}
 		}
 	}
-	want := n.unacked(topic, from)
+	want := model.unacked(topic, from)
 	if len(ranges) == limit && len(got) < len(want) {
 		want = want[:len(got)]
 	}
