@@ -124,17 +124,17 @@ func TestEncodersMatchGeneratedCode(t *testing.T) {
 	}
 }
 
-func messageOf(h *wire.MessageCommand) *pulsarpb.CommandMessage {
+func messageOf(c *wire.MessageCommand) *pulsarpb.CommandMessage {
 	m := &pulsarpb.CommandMessage{
-		ConsumerId: &h.ConsumerID,
-		MessageId:  &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(h.Ledger)), EntryId: proto.Uint64(uint64(h.Entry)), Partition: &h.Partition},
-		AckSet:     h.AckSet,
+		ConsumerId: &c.ConsumerID,
+		MessageId:  &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(c.Ledger)), EntryId: proto.Uint64(uint64(c.Entry)), Partition: &c.Partition},
+		AckSet:     c.AckSet,
 	}
-	if h.RedeliveryCount > 0 {
-		m.RedeliveryCount = &h.RedeliveryCount
+	if c.RedeliveryCount > 0 {
+		m.RedeliveryCount = &c.RedeliveryCount
 	}
-	if h.HasEpoch {
-		m.ConsumerEpoch = proto.Uint64(uint64(h.ConsumerEpoch))
+	if c.HasEpoch {
+		m.ConsumerEpoch = proto.Uint64(uint64(c.ConsumerEpoch))
 	}
 	return m
 }

@@ -43,23 +43,23 @@ type MessageCommand struct {
 
 // AppendMessage appends a MESSAGE frame without its entry. The caller must write entryLength bytes
 // of entry after it.
-func AppendMessage(dst []byte, h *MessageCommand, entryLength int) []byte {
-	id := 3 + protowire.SizeVarint(uint64(h.Ledger)) + protowire.SizeVarint(uint64(h.Entry)) +
-		protowire.SizeVarint(uint64(h.Partition))
-	dst = appendFrameHeader(dst, pulsarpb.BaseCommand_MESSAGE, h.size(id), entryLength)
-	dst = appendVarint(dst, 1, h.ConsumerID)
+func AppendMessage(dst []byte, c *MessageCommand, entryLength int) []byte {
+	id := 3 + protowire.SizeVarint(uint64(c.Ledger)) + protowire.SizeVarint(uint64(c.Entry)) +
+		protowire.SizeVarint(uint64(c.Partition))
+	dst = appendFrameHeader(dst, pulsarpb.BaseCommand_MESSAGE, c.size(id), entryLength)
+	dst = appendVarint(dst, 1, c.ConsumerID)
 	dst = appendLength(dst, 2, id)
-	dst = appendVarint(dst, 1, uint64(h.Ledger))
-	dst = appendVarint(dst, 2, uint64(h.Entry))
-	dst = appendVarint(dst, 3, uint64(h.Partition))
-	if h.RedeliveryCount > 0 {
-		dst = appendVarint(dst, 3, uint64(h.RedeliveryCount))
+	dst = appendVarint(dst, 1, uint64(c.Ledger))
+	dst = appendVarint(dst, 2, uint64(c.Entry))
+	dst = appendVarint(dst, 3, uint64(c.Partition))
+	if c.RedeliveryCount > 0 {
+		dst = appendVarint(dst, 3, uint64(c.RedeliveryCount))
 	}
-	for _, w := range h.AckSet {
+	for _, w := range c.AckSet {
 		dst = appendVarint(dst, 4, uint64(w))
 	}
-	if h.HasEpoch {
-		dst = appendVarint(dst, 5, uint64(h.ConsumerEpoch))
+	if c.HasEpoch {
+		dst = appendVarint(dst, 5, uint64(c.ConsumerEpoch))
 	}
 	return dst
 }

@@ -20,28 +20,28 @@ import (
 // newBenchFixture serves an in-memory broker.
 func newBenchFixture(b *testing.B) *fixture {
 	b.Helper()
-	r := &fixture{store: edgetest.NewMemStore(), log: &logBuffer{}}
+	f := &fixture{store: edgetest.NewMemStore(), log: &logBuffer{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.Memory = memory.NewLimiter(64 << 20)
 	var err error
-	if r.broker, err = broker.New(r.store, bo); err != nil {
+	if f.broker, err = broker.New(f.store, bo); err != nil {
 		b.Fatal(err)
 	}
-	if r.server, err = New(r.broker, so); err != nil {
+	if f.server, err = New(f.broker, so); err != nil {
 		b.Fatal(err)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
 	}
-	r.addr = l.Addr().String()
-	go r.server.Serve(l)
+	f.addr = l.Addr().String()
+	go f.server.Serve(l)
 	b.Cleanup(func() {
-		r.server.Close(b.Context())
-		r.broker.Close(b.Context())
-		r.store.Close()
+		f.server.Close(b.Context())
+		f.broker.Close(b.Context())
+		f.store.Close()
 	})
-	return r
+	return f
 }
 
 func frameOf(b *testing.B, sub proto.Message, entry []byte) []byte {
@@ -87,8 +87,8 @@ func skipFrame(b *testing.B, in *bufio.Reader) {
 func BenchmarkPublish(b *testing.B) {
 	for _, size := range []int{128, 1024} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
-			r := newBenchFixture(b)
-			c, in := r.dialProducer(b, "bench")
+			f := newBenchFixture(b)
+			c, in := f.dialProducer(b, "bench")
 			meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(0), PublishTime: num(1)}
 			entry, err := wire.Build(meta, make([]byte, size))
 			if err != nil {
@@ -119,8 +119,8 @@ func BenchmarkPublish(b *testing.B) {
 
 // BenchmarkDeliver delivers a backlog to one consumer that does not acknowledge.
 func BenchmarkDeliver(b *testing.B) {
-	r := newBenchFixture(b)
-	c, in := r.dialProducer(b, "bench")
+	f := newBenchFixture(b)
+	c, in := f.dialProducer(b, "bench")
 	const stored = 10_000
 	meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(0), PublishTime: num(1)}
 	entry, err := wire.Build(meta, make([]byte, 128))
@@ -170,13 +170,13 @@ func BenchmarkDeliver(b *testing.B) {
 // BenchmarkIdleSession reports the heap and stack bytes of an idle connection. They include the
 // client's end, which is small.
 func BenchmarkIdleSession(b *testing.B) {
-	r := newBenchFixture(b)
+	f := newBenchFixture(b)
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	const clients = 500
 	for range clients {
-		c, in := r.dialIdle(b)
+		c, in := f.dialIdle(b)
 		if _, err := c.Write([]byte(wire.PingFrame)); err != nil {
 			b.Fatal(err)
 		}

@@ -206,11 +206,11 @@ func TestConnectionsAreLimited(t *testing.T) {
 
 type staticToken struct{ token, role string }
 
-func (a staticToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
-	if c.Method != "token" || string(c.Data) != a.token {
+func (s staticToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+	if c.Method != "token" || string(c.Data) != s.token {
 		return edge.Identity{}, errors.New("wrong token")
 	}
-	return edge.Identity{Role: a.role}, nil
+	return edge.Identity{Role: s.role}, nil
 }
 
 func (staticToken) Valid(edge.Identity) bool { return true }

@@ -218,8 +218,8 @@ func (h *consumerHandler) handleFlow(cmd []byte) error {
 //
 // Deviations: an unknown consumer yields ConsumerNotFound in the response, whereas Pulsar closes
 // the connection. msgRateExpired is always 0.
-func (h *consumerHandler) handleConsumerStats(d *pulsarpb.BaseCommand) error {
-	m := d.GetConsumerStats()
+func (h *consumerHandler) handleConsumerStats(cmd *pulsarpb.BaseCommand) error {
+	m := cmd.GetConsumerStats()
 	c, ok := h.find(m.GetConsumerId())
 	if !ok {
 		h.s.out.reply(&pulsarpb.CommandConsumerStatsResponse{
@@ -228,9 +228,9 @@ func (h *consumerHandler) handleConsumerStats(d *pulsarpb.BaseCommand) error {
 		})
 		return nil
 	}
-	answer := statsResponse(c.core.Stats())
-	answer.RequestId = m.RequestId
-	h.s.out.reply(answer)
+	response := statsResponse(c.core.Stats())
+	response.RequestId = m.RequestId
+	h.s.out.reply(response)
 	return nil
 }
 
@@ -257,8 +257,8 @@ func statsResponse(st edge.ConsumerStats) *pulsarpb.CommandConsumerStatsResponse
 // The response has the position of the last entry (-1:-1 for an empty topic), its partition, the
 // index of its last message if it is a batch (otherwise -1), and the subscription's mark-delete
 // position.
-func (h *consumerHandler) handleLastMessageID(d *pulsarpb.BaseCommand) error {
-	m := d.GetGetLastMessageId()
+func (h *consumerHandler) handleLastMessageID(cmd *pulsarpb.BaseCommand) error {
+	m := cmd.GetGetLastMessageId()
 	c, ok := h.find(m.GetConsumerId())
 	if !ok {
 		h.s.failRequest(operation{name: "last message ID request"}, m.GetRequestId(), edge.ErrConsumerNotFound)
@@ -270,10 +270,10 @@ func (h *consumerHandler) handleLastMessageID(d *pulsarpb.BaseCommand) error {
 	if id.Batch {
 		last.BatchIndex = proto.Int32(id.Messages - 1)
 	}
-	answer := &pulsarpb.CommandGetLastMessageIdResponse{LastMessageId: last, RequestId: m.RequestId}
+	response := &pulsarpb.CommandGetLastMessageIdResponse{LastMessageId: last, RequestId: m.RequestId}
 	if id.MarkDelete.Ledger >= 0 {
-		answer.ConsumerMarkDeletePosition = messageID(id.MarkDelete)
+		response.ConsumerMarkDeletePosition = messageID(id.MarkDelete)
 	}
-	h.s.out.reply(answer)
+	h.s.out.reply(response)
 	return nil
 }

@@ -82,16 +82,16 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	url, urlTLS := s.serviceURLs()
-	answer := &pulsarpb.CommandLookupTopicResponse{
+	response := &pulsarpb.CommandLookupTopicResponse{
 		BrokerServiceUrl: &url,
 		Response:         pulsarpb.CommandLookupTopicResponse_Connect.Enum(),
 		RequestId:        m.RequestId,
 		Authoritative:    proto.Bool(true), ProxyThroughServiceUrl: &s.srv.proxied,
 	}
 	if s.tls != nil || s.srv.opts.AdvertisedTLS != "" {
-		answer.BrokerServiceUrlTls = &urlTLS
+		response.BrokerServiceUrlTls = &urlTLS
 	}
-	s.out.reply(answer)
+	s.out.reply(response)
 	return nil
 }
 

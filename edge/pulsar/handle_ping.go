@@ -83,12 +83,12 @@ func (s *session) Alive(ctx context.Context) bool {
 // runProbe sends the PING for p and records the result.
 func (s *session) runProbe(p *livenessProbe) {
 	s.out.sendPing()
-	limit := time.NewTimer(s.srv.opts.LivenessTimeout)
-	defer limit.Stop()
+	timeout := time.NewTimer(s.srv.opts.LivenessTimeout)
+	defer timeout.Stop()
 	select {
 	case <-p.received:
 		p.alive = true
-	case <-limit.C:
+	case <-timeout.C:
 		p.alive = s.reader.paused.Load()
 	case <-s.ctx.Done():
 	}

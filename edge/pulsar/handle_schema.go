@@ -153,14 +153,14 @@ func (s *session) getOrCreateSchema(ctx context.Context, name edge.TopicName, m 
 }
 
 func (s *session) replyGetOrCreateSchema(m *pulsarpb.CommandGetOrCreateSchema, version int64, err error) {
-	answer := &pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: m.RequestId}
+	response := &pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: m.RequestId}
 	if err != nil {
 		code, text := s.reportError(operation{name: "schema", topic: m.GetTopic()}, err)
-		answer.ErrorCode, answer.ErrorMessage = &code, &text
+		response.ErrorCode, response.ErrorMessage = &code, &text
 	} else {
-		answer.SchemaVersion = versionBytes(version)
+		response.SchemaVersion = versionBytes(version)
 	}
-	s.out.reply(answer)
+	s.out.reply(response)
 }
 
 // producerSchema converts a producer's schema. It returns nil if there is none.

@@ -16,8 +16,8 @@ import (
 // wanted; batch_index is ignored.
 //
 // Deviations: none.
-func (h *consumerHandler) handleSeek(d *pulsarpb.BaseCommand) error {
-	m := d.GetSeek()
+func (h *consumerHandler) handleSeek(cmd *pulsarpb.BaseCommand) error {
+	m := cmd.GetSeek()
 	c, ok := h.find(m.GetConsumerId())
 	if !ok {
 		h.s.failRequest(operation{name: "seek"}, m.GetRequestId(), edge.ErrConsumerNotFound)

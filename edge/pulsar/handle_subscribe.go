@@ -24,8 +24,8 @@ import (
 //
 // Deviations: the base name of a partitioned topic is rejected. replicate_subscription_state is
 // ignored.
-func (h *consumerHandler) handleSubscribe(d *pulsarpb.BaseCommand) error {
-	m := d.GetSubscribe()
+func (h *consumerHandler) handleSubscribe(cmd *pulsarpb.BaseCommand) error {
+	m := cmd.GetSubscribe()
 	if c, ok := h.consumers.find(m.GetConsumerId()); ok {
 		switch c.state.Load() {
 		case stateCreating:
@@ -186,8 +186,8 @@ func setKeyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
 //
 // It deletes the subscription, frees the consumer's ID and responds with SUCCESS. If there are
 // other consumers, it fails with MetadataError, or with force sends them CLOSE_CONSUMER.
-func (h *consumerHandler) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
-	m := d.GetUnsubscribe()
+func (h *consumerHandler) handleUnsubscribe(cmd *pulsarpb.BaseCommand) error {
+	m := cmd.GetUnsubscribe()
 	c, ok := h.find(m.GetConsumerId())
 	if !ok {
 		h.s.failRequest(operation{name: "unsubscribe"}, m.GetRequestId(), edge.ErrConsumerNotFound)
@@ -222,8 +222,8 @@ func asConsumerNotFound(err error) error {
 //
 // The response is SUCCESS, even for an unknown ID, and no MESSAGE follows it. If the consumer is
 // still being created, the SUBSCRIBE is canceled.
-func (h *consumerHandler) handleCloseConsumer(d *pulsarpb.BaseCommand) error {
-	m := d.GetCloseConsumer()
+func (h *consumerHandler) handleCloseConsumer(cmd *pulsarpb.BaseCommand) error {
+	m := cmd.GetCloseConsumer()
 	if c, ok := h.consumers.find(m.GetConsumerId()); ok {
 		c.close()
 	}

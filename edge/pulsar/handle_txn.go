@@ -80,14 +80,14 @@ func (h *txnHandler) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
 	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
-	answer := &pulsarpb.CommandTcClientConnectResponse{RequestId: m.RequestId}
+	response := &pulsarpb.CommandTcClientConnectResponse{RequestId: m.RequestId}
 	if id := m.GetTcId(); id != 0 {
 		_, text := h.s.reportError(operation{name: "transaction request"}, errNoCoordinator(id))
-		answer.Error, answer.Message = pulsarpb.ServerError_ServiceNotReady.Enum(), &text
+		response.Error, response.Message = pulsarpb.ServerError_ServiceNotReady.Enum(), &text
 	} else {
 		h.s.srv.coordinatorConnected.Store(true)
 	}
-	h.s.out.reply(answer)
+	h.s.out.reply(response)
 	return nil
 }
 
@@ -98,20 +98,20 @@ func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
-	limit := m.GetTcId()
-	answer := func(id edge.TxnID, err error) {
-		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &limit}
+	coordinator := m.GetTcId()
+	respond := func(id edge.TxnID, err error) {
+		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &coordinator}
 		if r.Error, r.Message = h.errorFields(id, err); err == nil {
 			r.TxnidLeastBits = &id.Least
 		}
 		h.s.out.reply(r)
 	}
-	if limit != 0 || !h.s.srv.coordinatorConnected.Load() {
-		answer(edge.TxnID{}, errNoCoordinator(limit))
+	if coordinator != 0 || !h.s.srv.coordinatorConnected.Load() {
+		respond(edge.TxnID{}, errNoCoordinator(coordinator))
 		return nil
 	}
 	ttl := time.Duration(min(m.GetTxnTtlSeconds(), maxTxnTimeoutMillis)) * time.Millisecond
-	h.s.srv.broker.Coordinator().Begin(h.s.auth.role, ttl, answer)
+	h.s.srv.broker.Coordinator().Begin(h.s.auth.role, ttl, respond)
 	return nil
 }
 
@@ -124,12 +124,12 @@ func (h *txnHandler) authorize(id edge.TxnID, topics []string, subs []txn.Member
 	b, role := h.s.srv.broker, h.s.auth.role
 	err := b.Coordinator().Allow(role, id)
 	for i := 0; err == nil && i < len(topics); i++ {
-		if name, bad := edge.ParseTopicName(topics[i]); bad == nil {
+		if name, parseErr := edge.ParseTopicName(topics[i]); parseErr == nil {
 			err = b.Authorizer().AllowProduce(role, "Produce", name)
 		}
 	}
 	for i := 0; err == nil && i < len(subs); i++ {
-		if name, bad := edge.ParseTopicName(subs[i].Topic); bad == nil {
+		if name, parseErr := edge.ParseTopicName(subs[i].Topic); parseErr == nil {
 			err = b.Authorizer().AllowConsume(role, name, subs[i].Subscription)
 		}
 	}
@@ -142,16 +142,16 @@ func (h *txnHandler) handleAddPartitions(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
-	answer := func(err error) {
+	respond := func(err error) {
 		r := &pulsarpb.CommandAddPartitionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
 		r.Error, r.Message = h.errorFields(id, err)
 		h.s.out.reply(r)
 	}
 	if err := h.authorize(id, m.GetPartitions(), nil); err != nil {
-		answer(err)
+		respond(err)
 		return nil
 	}
-	h.s.srv.broker.Coordinator().AddTopics(id, m.GetPartitions(), answer)
+	h.s.srv.broker.Coordinator().AddTopics(id, m.GetPartitions(), respond)
 	return nil
 }
 
@@ -165,16 +165,16 @@ func (h *txnHandler) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	for _, sub := range m.GetSubscription() {
 		subs = append(subs, txn.Member{Topic: sub.GetTopic(), Subscription: sub.GetSubscription()})
 	}
-	answer := func(err error) {
+	respond := func(err error) {
 		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
 		r.Error, r.Message = h.errorFields(id, err)
 		h.s.out.reply(r)
 	}
 	if err := h.authorize(id, nil, subs); err != nil {
-		answer(err)
+		respond(err)
 		return nil
 	}
-	h.s.srv.broker.Coordinator().AddSubscriptions(id, subs, answer)
+	h.s.srv.broker.Coordinator().AddSubscriptions(id, subs, respond)
 	return nil
 }
 
@@ -184,19 +184,19 @@ func (h *txnHandler) handleEndTxn(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
-	answer := func(err error) {
+	respond := func(err error) {
 		r := &pulsarpb.CommandEndTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
 		r.Error, r.Message = h.errorFields(id, err)
 		h.s.out.reply(r)
 	}
 	if m.TxnAction == nil { // the protobuf default would be COMMIT
-		answer(fmt.Errorf("%w: END_TXN has no txn_action", edge.ErrBadRequest))
+		respond(fmt.Errorf("%w: END_TXN has no txn_action", edge.ErrBadRequest))
 		return nil
 	}
 	if err := h.authorize(id, nil, nil); err != nil {
-		answer(err)
+		respond(err)
 		return nil
 	}
-	h.s.srv.broker.Coordinator().End(id, m.GetTxnAction() == pulsarpb.TxnAction_COMMIT, answer)
+	h.s.srv.broker.Coordinator().End(id, m.GetTxnAction() == pulsarpb.TxnAction_COMMIT, respond)
 	return nil
 }

@@ -68,24 +68,24 @@ func newFixture(t *testing.T, opts ...option) *fixture {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
-	r := &fixture{t: t, store: edgetest.NewMemStore(), log: &logBuffer{}}
+	f := &fixture{t: t, store: edgetest.NewMemStore(), log: &logBuffer{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.FailoverDelay = time.Millisecond
 	bo.Memory = memory.NewLimiter(32 << 20)
-	so.Logger = slog.New(slog.NewTextHandler(r.log, nil))
+	so.Logger = slog.New(slog.NewTextHandler(f.log, nil))
 	so.MaxMessageSize = 1 << 20
 	for _, opt := range opts {
 		opt(&so, &bo)
 	}
 	var err error
-	if r.broker, err = broker.New(r.store, bo); err != nil {
+	if f.broker, err = broker.New(f.store, bo); err != nil {
 		t.Fatal(err)
 	}
-	if r.server, err = New(r.broker, so); err != nil {
+	if f.server, err = New(f.broker, so); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(r.stop)
-	return r
+	t.Cleanup(f.stop)
+	return f
 }
 
 // listen serves on loopback.

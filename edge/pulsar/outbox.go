@@ -64,8 +64,8 @@ func (o *outbox) wake() {
 }
 
 // reply queues a response. The request's reply slot is released when it has been written.
-func (o *outbox) reply(answer proto.Message) {
-	o.replyFunc(func() proto.Message { return answer })
+func (o *outbox) reply(response proto.Message) {
+	o.replyFunc(func() proto.Message { return response })
 }
 
 // replyFunc calls build with the outbox locked and queues the response that it returns. If that is
@@ -75,8 +75,8 @@ func (o *outbox) replyFunc(build func() proto.Message) bool {
 }
 
 // replyLarge is like reply, and also releases lease when the response has been written.
-func (o *outbox) replyLarge(answer proto.Message, lease memory.Lease) {
-	o.replyLargeFunc(func() proto.Message { return answer }, lease)
+func (o *outbox) replyLarge(response proto.Message, lease memory.Lease) {
+	o.replyLargeFunc(func() proto.Message { return response }, lease)
 }
 
 func (o *outbox) replyLargeFunc(build func() proto.Message, lease memory.Lease) bool {
@@ -94,11 +94,11 @@ func (o *outbox) tryReply(build func() proto.Message, lease memory.Lease) (built
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.flushLocked()
-	answer := build()
-	if answer == nil || o.closed {
-		return answer != nil, false
+	response := build()
+	if response == nil || o.closed {
+		return response != nil, false
 	}
-	o.addLocked(encode(answer))
+	o.addLocked(encode(response))
 	o.control.responses++
 	o.control.lease.Join(lease)
 	return true, true
@@ -127,8 +127,8 @@ func (o *outbox) notifyLarge(m proto.Message, lease memory.Lease) {
 }
 
 // encode returns the frame for a command. It panics if a required field is missing.
-func encode(answer proto.Message) []byte {
-	frame, err := wire.AppendCommand(nil, wire.Wrap(answer))
+func encode(command proto.Message) []byte {
+	frame, err := wire.AppendCommand(nil, wire.Wrap(command))
 	if err != nil {
 		panic(err) // recovered by session.recoverPanic
 	}
@@ -176,9 +176,9 @@ func (o *outbox) sendPing() {
 	o.wake()
 }
 
-// notifyLocked schedules the notifications of p. The caller must not add p twice and must wake the
+// notifyLocked schedules the notifications of n. The caller must not add n twice and must wake the
 // writer.
-func (o *outbox) notifyLocked(p notifier) { o.notifiers = append(o.notifiers, p) }
+func (o *outbox) notifyLocked(n notifier) { o.notifiers = append(o.notifiers, n) }
 
 // flushLocked encodes the pending PING and notifications as control frames.
 func (o *outbox) flushLocked() {
@@ -186,8 +186,8 @@ func (o *outbox) flushLocked() {
 		o.ping = false
 		o.addLocked([]byte(wire.PingFrame))
 	}
-	for _, p := range o.notifiers {
-		o.addLocked(p.takeNotifications())
+	for _, n := range o.notifiers {
+		o.addLocked(n.takeNotifications())
 	}
 	clear(o.notifiers)
 	o.notifiers = o.notifiers[:0]
@@ -199,15 +199,15 @@ func (o *outbox) flushLocked() {
 // deliver queues an entry for c without waking the writer. The entry's lease is released when it
 // has been written or dropped.
 func (o *outbox) deliver(c *consumer, d edge.Delivery) {
-	it := delivery{c, d}
+	item := delivery{c, d}
 	o.mu.Lock()
 	if o.closed || c.stopped {
 		o.mu.Unlock()
 		d.Lease.Release()
 		return
 	}
-	o.queue.push(it)
-	o.free.Add(-it.cost())
+	o.queue.push(item)
+	o.free.Add(-item.cost())
 	o.mu.Unlock()
 }
 
@@ -257,18 +257,18 @@ func (o *outbox) close() {
 		o.closed = true
 		o.free.Add(-pausedBias)
 	}
-	g := o.control.take()
-	o.control.release(g)
+	batch := o.control.take()
+	o.control.release(batch)
 	var leases []memory.Lease
 	for !o.queue.empty() {
 		leases = append(leases, o.queue.pop().d.Lease)
 	}
 	o.notifiers, o.blocked = nil, nil
 	o.mu.Unlock()
-	o.slots.written(g.responses, len(g.buf))
-	g.lease.Release()
-	for _, g := range leases {
-		g.Release()
+	o.slots.written(batch.responses, len(batch.buf))
+	batch.lease.Release()
+	for _, l := range leases {
+		l.Release()
 	}
 }
 
@@ -328,16 +328,16 @@ type controlBatch struct {
 // take removes and returns the buffered frames. The result must be passed to release before the
 // next take.
 func (c *controlFrames) take() controlBatch {
-	g := controlBatch{c.buf, c.pooled, c.responses, c.lease}
+	b := controlBatch{c.buf, c.pooled, c.responses, c.lease}
 	c.buf, c.pooled, c.responses, c.lease = nil, false, 0, memory.Lease{}
 	c.half = 1 - c.half
-	return g
+	return b
 }
 
-// release returns the buffer of g to the pool.
-func (c *controlFrames) release(g controlBatch) {
-	if g.pooled {
-		c.pool.Put(g.buf)
+// release returns the buffer of b to the pool.
+func (c *controlFrames) release(b controlBatch) {
+	if b.pooled {
+		c.pool.Put(b.buf)
 	}
 }
 
@@ -368,33 +368,33 @@ type queueChunk struct {
 
 func (q *deliveryQueue) empty() bool { return q.head == nil }
 
-func (q *deliveryQueue) push(it delivery) {
+func (q *deliveryQueue) push(d delivery) {
 	if q.tail == nil || q.next == len(q.tail.items) {
-		p := q.chunks.Get().(*queueChunk)
+		chunk := q.chunks.Get().(*queueChunk)
 		if q.tail == nil {
-			q.head, q.first = p, 0
+			q.head, q.first = chunk, 0
 		} else {
-			q.tail.next = p
+			q.tail.next = chunk
 		}
-		q.tail, q.next = p, 0
+		q.tail, q.next = chunk, 0
 	}
-	q.tail.items[q.next] = it
+	q.tail.items[q.next] = d
 	q.next++
 }
 
 // pop removes the oldest delivery. The queue must not be empty.
 func (q *deliveryQueue) pop() delivery {
-	p := q.head
-	it := p.items[q.first]
-	p.items[q.first] = delivery{}
+	chunk := q.head
+	d := chunk.items[q.first]
+	chunk.items[q.first] = delivery{}
 	q.first++
-	if last := p == q.tail; last && q.first == q.next || q.first == len(p.items) {
-		q.head, q.first = p.next, 0
+	if last := chunk == q.tail; last && q.first == q.next || q.first == len(chunk.items) {
+		q.head, q.first = chunk.next, 0
 		if last {
 			q.tail = nil
 		}
-		p.next = nil
-		q.chunks.Put(p)
+		chunk.next = nil
+		q.chunks.Put(chunk)
 	}
-	return it
+	return d
 }

@@ -190,10 +190,10 @@ func (s *Server) reachedLimitLocked(conn net.Conn) (key string, limit int) {
 	return "", 0
 }
 
-func (s *Server) removeSession(c *session, from string) {
+func (s *Server) removeSession(sess *session, from string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.sessions, c)
+	delete(s.sessions, sess)
 	s.connections.Add(-1)
 	if s.hosts[from]--; s.hosts[from] == 0 {
 		delete(s.hosts, from)

@@ -108,15 +108,15 @@ func (l brokenListener) Close() error { return nil }
 func (l brokenListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 func TestServeRetriesAcceptErrors(t *testing.T) {
-	r := newFixture(t)
+	f := newFixture(t)
 	l := brokenListener{make(chan error, 3)}
 	l.fails <- errors.New("too many open files")
 	l.fails <- errors.New("too many open files")
 	l.fails <- net.ErrClosed
-	if err := r.server.Serve(l); !errors.Is(err, net.ErrClosed) {
+	if err := f.server.Serve(l); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("Serve: %v", err)
 	}
-	if lines := r.log.matching("too many open files"); len(lines) != 1 {
+	if lines := f.log.matching("too many open files"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
 	}
 }

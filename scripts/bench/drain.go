@@ -10,12 +10,12 @@ import (
 const drainTimeout = 5 * time.Minute
 
 // runDrain publishes a backlog and then times one consumer that receives and acknowledges it.
-func (c scenario) runDrain(p *peer, o options) (result, error) {
+func (s scenario) runDrain(p *peer, o options) (result, error) {
 	t := newTopic([]string{"s"}, false)
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
-	if err := c.fill(p, t, o); err != nil {
+	if err := s.fill(p, t, o); err != nil {
 		return result{}, fmt.Errorf("publish backlog: %w", err)
 	}
 	var got atomic.Int64
@@ -44,8 +44,8 @@ func (c scenario) runDrain(p *peer, o options) (result, error) {
 }
 
 // fill publishes the backlog of a drain run.
-func (c scenario) fill(p *peer, t topic, o options) error {
-	publisher, err := p.driver.open(t, c.batch)
+func (s scenario) fill(p *peer, t topic, o options) error {
+	publisher, err := p.driver.open(t, s.batch)
 	if err != nil {
 		return err
 	}

@@ -24,60 +24,60 @@ type consumerGroup struct {
 	release         chan struct{}
 }
 
-// runFanout publishes to many consumers at a fixed rate. If c.stopped is set, the first consumer
+// runFanout publishes to many consumers at a fixed rate. If s.stopped is set, the first consumer
 // blocks on its first message, and the run does not wait for it.
-func (c scenario) runFanout(p *peer, o options) (result, error) {
-	t := newTopic([]string{"s"}, c.shared)
+func (s scenario) runFanout(p *peer, o options) (result, error) {
+	t := newTopic([]string{"s"}, s.shared)
 	rate, copies := o.rate*sharedRate, 1
-	if !c.shared {
+	if !s.shared {
 		t.subscriptions = make([]string, o.consumers)
 		for i := range t.subscriptions {
 			t.subscriptions[i] = fmt.Sprintf("s%03d", i)
 		}
 		rate, copies = o.rate, o.consumers
-		if c.stopped {
+		if s.stopped {
 			copies--
 		}
 	}
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
-	a := &consumerGroup{release: make(chan struct{}), consumers: make([]consumer, o.consumers), latencies: make([][]time.Duration, o.consumers)}
-	err := a.connect(c, p, t)
+	g := &consumerGroup{release: make(chan struct{}), consumers: make([]consumer, o.consumers), latencies: make([][]time.Duration, o.consumers)}
+	err := g.connect(s, p, t)
 	var r result
 	if err == nil {
-		r, err = a.measure(c, p, t, o, rate, copies)
+		r, err = g.measure(s, p, t, o, rate, copies)
 	}
-	if err = errors.Join(err, a.close()); err != nil {
+	if err = errors.Join(err, g.close()); err != nil {
 		return result{}, err
 	}
-	latencies := slices.Concat(a.latencies...)
+	latencies := slices.Concat(g.latencies...)
 	slices.Sort(latencies)
 	r.median, r.p99 = latencies[len(latencies)/2], latencies[len(latencies)*99/100]
 	return r, p.driver.drop(t)
 }
 
-func (a *consumerGroup) connect(c scenario, p *peer, t topic) error {
-	return connectAll(len(a.consumers), func(i int) error {
-		got, prefetch := func(payload []byte) { a.record(i, payload) }, window
-		if c.stopped && i == 0 {
-			got, prefetch = func([]byte) { <-a.release }, stalledPrefetch
+func (g *consumerGroup) connect(s scenario, p *peer, t topic) error {
+	return connectAll(len(g.consumers), func(i int) error {
+		got, prefetch := func(payload []byte) { g.record(i, payload) }, window
+		if s.stopped && i == 0 {
+			got, prefetch = func([]byte) { <-g.release }, stalledPrefetch
 		}
 		one, err := p.driver.consume(t, t.subscriptions[i%len(t.subscriptions)], prefetch, got)
 		if err == nil {
-			a.consumers[i] = one
+			g.consumers[i] = one
 		}
 		return err
 	})
 }
 
 // record notes the latency of a delivery. Warm-up messages have no timestamp and are ignored.
-func (a *consumerGroup) record(i int, payload []byte) {
+func (g *consumerGroup) record(i int, payload []byte) {
 	now := time.Now().UnixNano()
 	if sent := stamp(payload); sent > 0 {
-		a.latencies[i] = append(a.latencies[i], time.Duration(now-sent))
-		a.last.Store(now)
-		a.delivered.Add(1)
+		g.latencies[i] = append(g.latencies[i], time.Duration(now-sent))
+		g.last.Store(now)
+		g.delivered.Add(1)
 	}
 }
 
@@ -90,7 +90,7 @@ func stamp(payload []byte) int64 {
 
 // measure publishes and waits for the deliveries. On a shared subscription, the messages prefetched
 // by the stalled consumer are never delivered.
-func (a *consumerGroup) measure(c scenario, p *peer, t topic, o options, rate float64, copies int) (result, error) {
+func (g *consumerGroup) measure(s scenario, p *peer, t topic, o options, rate float64, copies int) (result, error) {
 	publishers, err := scenario{}.open(p, t, max(o.size, stampSize))
 	defer closeAll(publishers)
 	if err != nil {
@@ -98,25 +98,25 @@ func (a *consumerGroup) measure(c scenario, p *peer, t topic, o options, rate fl
 	}
 	count := max(int(rate*o.duration.Seconds()), 1)
 	before, begin := p.cpu(), time.Now()
-	if err := a.publish(publishers[0], o, count, rate); err != nil {
+	if err := g.publish(publishers[0], o, count, rate); err != nil {
 		return result{}, err
 	}
 	want := int64(count * copies)
-	a.last.CompareAndSwap(0, time.Now().UnixNano())
+	g.last.CompareAndSwap(0, time.Now().UnixNano())
 	quiet := fanoutIdleTimeout
-	if c.stopped && c.shared {
+	if s.stopped && s.shared {
 		quiet = time.Second
 	}
-	for tick := time.NewTicker(5 * time.Millisecond); a.delivered.Load() < want; <-tick.C {
-		if time.Since(time.Unix(0, a.last.Load())) > quiet {
+	for tick := time.NewTicker(5 * time.Millisecond); g.delivered.Load() < want; <-tick.C {
+		if time.Since(time.Unix(0, g.last.Load())) > quiet {
 			tick.Stop()
 			break
 		}
 	}
-	took, used := time.Unix(0, a.last.Load()).Sub(begin), p.cpu()-before
-	n := a.delivered.Load()
+	took, used := time.Unix(0, g.last.Load()).Sub(begin), p.cpu()-before
+	n := g.delivered.Load()
 	switch {
-	case n == 0 || n < want && !(c.stopped && c.shared):
+	case n == 0 || n < want && !(s.stopped && s.shared):
 		return result{}, fmt.Errorf("got %d deliveries, want %d", n, want)
 	case want-n > window:
 		return result{}, fmt.Errorf("the stalled consumer holds %d of %d messages", want-n, want)
@@ -125,7 +125,7 @@ func (a *consumerGroup) measure(c scenario, p *peer, t topic, o options, rate fl
 }
 
 // publish sends count timestamped messages at the given rate and waits for their receipts.
-func (a *consumerGroup) publish(to publisher, o options, count int, rate float64) error {
+func (g *consumerGroup) publish(to publisher, o options, count int, rate float64) error {
 	data := payloads(max(o.size, stampSize))
 	var sendErr atomic.Pointer[error]
 	begin := time.Now()
@@ -147,11 +147,11 @@ func (a *consumerGroup) publish(to publisher, o options, count int, rate float64
 }
 
 // close closes all consumers. After it returns, latencies is safe to read.
-func (a *consumerGroup) close() error {
-	close(a.release)
-	failures := make([]error, len(a.consumers))
+func (g *consumerGroup) close() error {
+	close(g.release)
+	failures := make([]error, len(g.consumers))
 	var all sync.WaitGroup
-	for i, c := range a.consumers {
+	for i, c := range g.consumers {
 		if c != nil {
 			all.Go(func() { failures[i] = c.close() })
 		}

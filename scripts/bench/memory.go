@@ -140,20 +140,20 @@ func newActiveClient(ctx context.Context, d *pulsarDriver, i int) (*activeClient
 	return t, nil
 }
 
-func (t *activeClient) roundTrip(ctx context.Context) error {
-	if _, err := t.producer.Send(ctx, &pulsar.ProducerMessage{Payload: make([]byte, 128)}); err != nil {
+func (c *activeClient) roundTrip(ctx context.Context) error {
+	if _, err := c.producer.Send(ctx, &pulsar.ProducerMessage{Payload: make([]byte, 128)}); err != nil {
 		return err
 	}
-	m, err := t.consumer.Receive(ctx)
+	m, err := c.consumer.Receive(ctx)
 	if err != nil {
 		return err
 	}
-	return t.consumer.Ack(m)
+	return c.consumer.Ack(m)
 }
 
 // run does one round trip per second until ctx is done, and counts the failures.
-func (t *activeClient) run(ctx context.Context, failed *atomic.Int64) {
-	defer t.client.Close()
+func (c *activeClient) run(ctx context.Context, failed *atomic.Int64) {
+	defer c.client.Close()
 	for tick := time.NewTicker(time.Second); ; {
 		select {
 		case <-ctx.Done():
@@ -161,7 +161,7 @@ func (t *activeClient) run(ctx context.Context, failed *atomic.Int64) {
 			return
 		case <-tick.C:
 		}
-		if err := t.roundTrip(ctx); err != nil && ctx.Err() == nil {
+		if err := c.roundTrip(ctx); err != nil && ctx.Err() == nil {
 			failed.Add(1)
 		}
 	}

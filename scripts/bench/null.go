@@ -12,23 +12,23 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// The commands that a producer needs: their BaseCommand.Type and their field number in BaseCommand,
-// from PulsarApi.proto.
+// The commands that a producer needs. In Pulsar's PulsarApi.proto, each number is both the
+// BaseCommand.Type and the command's field number in BaseCommand.
 const (
-	cmdConnect, fieldConnect                       = 2, 2
-	cmdConnected, fieldConnected                   = 3, 3
-	cmdProducer, fieldProducer                     = 5, 5
-	cmdSend, fieldSend                             = 6, 6
-	cmdSendReceipt, fieldSendReceipt               = 7, 7
-	cmdSuccess, fieldSuccess                       = 13, 13
-	cmdCloseProducer, fieldCloseProducer           = 15, 15
-	cmdProducerSuccess, fieldProducerSuccess       = 17, 17
-	cmdPing                                        = 18
-	cmdPong, fieldPong                             = 19, 19
-	cmdPartitions, fieldPartitions                 = 21, 21
-	cmdPartitionsResponse, fieldPartitionsResponse = 22, 22
-	cmdLookup, fieldLookup                         = 23, 23
-	cmdLookupResponse, fieldLookupResponse         = 24, 24
+	cmdConnect            = 2
+	cmdConnected          = 3
+	cmdProducer           = 5
+	cmdSend               = 6
+	cmdSendReceipt        = 7
+	cmdSuccess            = 13
+	cmdCloseProducer      = 15
+	cmdProducerSuccess    = 17
+	cmdPing               = 18
+	cmdPong               = 19
+	cmdPartitions         = 21
+	cmdPartitionsResponse = 22
+	cmdLookup             = 23
+	cmdLookupResponse     = 24
 )
 
 // maxFrame is the 5 MiB that CONNECTED announces, plus room for headers.
@@ -145,40 +145,40 @@ func (s *nullSession) next() (command, rest []byte, err error) {
 func (s *nullSession) handle(command, rest []byte) {
 	switch number(command, 1) {
 	case cmdConnect:
-		s.write(cmdConnected, fieldConnected, message{}.text(1, "null").number(2, 21).number(3, 5<<20))
+		s.write(cmdConnected, message{}.text(1, "null").number(2, 21).number(3, 5<<20))
 	case cmdPartitions:
-		s.write(cmdPartitionsResponse, fieldPartitionsResponse, message{}.number(1, 0).number(2, number(part(command, fieldPartitions), 2)).number(3, 0))
+		s.write(cmdPartitionsResponse, message{}.number(1, 0).number(2, number(part(command, cmdPartitions), 2)).number(3, 0))
 	case cmdLookup:
-		s.write(cmdLookupResponse, fieldLookupResponse,
-			message{}.text(1, s.url).number(3, 1).number(4, number(part(command, fieldLookup), 2)).number(5, 1))
+		s.write(cmdLookupResponse,
+			message{}.text(1, s.url).number(3, 1).number(4, number(part(command, cmdLookup), 2)).number(5, 1))
 	case cmdProducer:
-		s.write(cmdProducerSuccess, fieldProducerSuccess, message{}.number(1, number(part(command, fieldProducer), 3)).text(2, "null").number(3, ^uint64(0)))
+		s.write(cmdProducerSuccess, message{}.number(1, number(part(command, cmdProducer), 3)).text(2, "null").number(3, ^uint64(0)))
 	case cmdSend:
 		s.entry++
-		send := part(command, fieldSend)
+		send := part(command, cmdSend)
 		id := message{}.number(1, 1).number(2, s.entry)
 		receipt := message{}.number(1, number(send, 1)).number(2, number(send, 2)).text(3, string(id))
 		if s.store == nil {
-			s.write(cmdSendReceipt, fieldSendReceipt, receipt)
+			s.write(cmdSendReceipt, receipt)
 			return
 		}
 		s.store(bytes.Clone(rest), func() {
-			s.write(cmdSendReceipt, fieldSendReceipt, receipt)
+			s.write(cmdSendReceipt, receipt)
 			select {
 			case s.written <- struct{}{}:
 			default:
 			}
 		})
 	case cmdCloseProducer:
-		s.write(cmdSuccess, fieldSuccess, message{}.number(1, number(part(command, fieldCloseProducer), 2)))
+		s.write(cmdSuccess, message{}.number(1, number(part(command, cmdCloseProducer), 2)))
 	case cmdPing:
-		s.write(cmdPong, fieldPong, nil)
+		s.write(cmdPong, nil)
 	}
 }
 
 // write buffers a command. The next flush reports any error.
-func (s *nullSession) write(kind uint64, field protowire.Number, m message) {
-	command := message{}.number(1, kind).text(field, string(m))
+func (s *nullSession) write(kind protowire.Number, m message) {
+	command := message{}.number(1, uint64(kind)).text(kind, string(m))
 	head := binary.BigEndian.AppendUint32(nil, uint32(len(command)+4))
 	head = binary.BigEndian.AppendUint32(head, uint32(len(command)))
 	s.mu.Lock()

@@ -22,18 +22,18 @@ type candidate struct {
 	make    func(dir string, address, second string) (*peer, error)
 }
 
-func candidates(files programs, self string) []candidate {
+func candidates(paths programs, self string) []candidate {
 	stream := func(sync string) func(string, string, string) (*peer, error) {
 		return func(dir, address, _ string) (*peer, error) {
 			config := fmt.Sprintf("listen: %q\njetstream { store_dir: %q, sync_interval: %s, max_file_store: 40GB }\n", address, dir, sync)
 			return &peer{driver: &natsDriver{url: "nats://" + address}, consumes: true,
-				command: []string{files.nats, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
+				command: []string{paths.nats, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
 		}
 	}
 	return []candidate{
-		{"wayside", files.wayside, func(dir, address, admin string) (*peer, error) {
+		{"wayside", paths.wayside, func(dir, address, admin string) (*peer, error) {
 			return &peer{driver: &pulsarDriver{url: "pulsar://" + address, admin: "http://" + admin}, batches: true, consumes: true,
-				command: []string{files.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", address, "--admin", admin,
+				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", address, "--admin", admin,
 					"--set", "storage.quota=16GiB"}}, nil
 		}},
 		{"null", self, func(dir, address, _ string) (*peer, error) {
@@ -43,16 +43,16 @@ func candidates(files programs, self string) []candidate {
 			return &peer{driver: &pulsarDriver{url: "pulsar://" + address}, batches: true,
 				command: []string{self, "limit", address, filepath.Join(dir, "ring")}}, nil
 		}},
-		{"jetstream", files.nats, stream("always")},
-		{"jetstream-default", files.nats, stream("2m")},
-		{"redis", files.redis, func(dir, address, _ string) (*peer, error) {
+		{"jetstream", paths.nats, stream("always")},
+		{"jetstream-default", paths.nats, stream("2m")},
+		{"redis", paths.redis, func(dir, address, _ string) (*peer, error) {
 			_, port, err := net.SplitHostPort(address)
 			return &peer{driver: &redisDriver{address: address}, consumes: true,
-				command: []string{files.redis, "--bind", "127.0.0.1", "--port", port, "--dir", dir, "--save", "",
+				command: []string{paths.redis, "--bind", "127.0.0.1", "--port", port, "--dir", dir, "--save", "",
 					"--appendonly", "yes", "--appendfsync", "always"}}, err
 		}},
-		{"mosquitto", files.mosquitto, newMosquitto(files.mosquitto)},
-		{"pulsar", files.pulsar, newPulsar(files.pulsar)},
+		{"mosquitto", paths.mosquitto, newMosquitto(paths.mosquitto)},
+		{"pulsar", paths.pulsar, newPulsar(paths.pulsar)},
 	}
 }
 
@@ -86,12 +86,12 @@ func newPulsar(script string) func(string, string, string) (*peer, error) {
 
 // newPeers creates the named peers in order; "all" selects every one. For each that is not
 // installed it returns a notice instead.
-func newPeers(names string, files programs, dir string) (peers []*peer, out []string, err error) {
+func newPeers(names string, paths programs, dir string) (peers []*peer, notices []string, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
 	}
-	all := candidates(files, self)
+	all := candidates(paths, self)
 	chosen := all
 	if names != "all" {
 		chosen = nil
@@ -105,7 +105,7 @@ func newPeers(names string, files programs, dir string) (peers []*peer, out []st
 	}
 	for _, c := range chosen {
 		if c.program == "" {
-			out = append(out, fmt.Sprintf("%s is skipped: it is not installed", c.name))
+			notices = append(notices, fmt.Sprintf("%s is skipped: it is not installed", c.name))
 			continue
 		}
 		p, err := newPeer(c, filepath.Join(dir, c.name))
@@ -117,7 +117,7 @@ func newPeers(names string, files programs, dir string) (peers []*peer, out []st
 	if len(peers) == 0 {
 		return nil, nil, fmt.Errorf("-peers %s: none is installed", names)
 	}
-	return peers, out, nil
+	return peers, notices, nil
 }
 
 func newPeer(c candidate, dir string) (*peer, error) {

@@ -13,15 +13,15 @@ import (
 func retainedTopic() topic { return newTopic([]string{"keep"}, false) }
 
 // runPublish publishes to a new topic for o.duration and then deletes the topic.
-func (c scenario) runPublish(p *peer, o options) (result, error) {
+func (s scenario) runPublish(p *peer, o options) (result, error) {
 	t := retainedTopic()
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
-	publishers, err := c.open(p, t, o.size)
+	publishers, err := s.open(p, t, o.size)
 	var r result
 	if err == nil {
-		r, err = c.publishWith(p, publishers, o)
+		r, err = s.publishWith(p, publishers, o)
 	}
 	closeAll(publishers) // before the drop, or they would reconnect and recreate the topic
 	if err != nil {
@@ -30,10 +30,10 @@ func (c scenario) runPublish(p *peer, o options) (result, error) {
 	return r, p.driver.drop(t)
 }
 
-func (c scenario) publishWith(p *peer, publishers []publisher, o options) (_ result, err error) {
+func (s scenario) publishWith(p *peer, publishers []publisher, o options) (_ result, err error) {
 	before, begin := p.cpu(), time.Now()
 	var latencies []time.Duration
-	if c.publishers > 0 {
+	if s.publishers > 0 {
 		latencies, err = synchronous(publishers, o.size, o.duration)
 	} else {
 		latencies, err = asynchronous(publishers[0], o.size, o.duration)
@@ -49,10 +49,10 @@ func (c scenario) publishWith(p *peer, publishers []publisher, o options) (_ res
 }
 
 // open creates the publishers and sends one message with each, so that connecting is not timed.
-func (c scenario) open(p *peer, t topic, size int) ([]publisher, error) {
-	publishers := make([]publisher, max(c.publishers, 1))
+func (s scenario) open(p *peer, t topic, size int) ([]publisher, error) {
+	publishers := make([]publisher, max(s.publishers, 1))
 	return publishers, connectAll(len(publishers), func(i int) error {
-		one, err := p.driver.open(t, c.batch)
+		one, err := p.driver.open(t, s.batch)
 		if err != nil {
 			return err
 		}

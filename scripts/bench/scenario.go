@@ -64,11 +64,11 @@ func selectScenarios(names string) ([]scenario, error) {
 	all, wanted := scenarios(), map[string]bool{}
 	for name := range strings.SplitSeq(names, ",") {
 		found := false
-		for _, c := range all {
-			if name == "all" || c.name == name || strings.HasPrefix(c.name, name+"-") {
-				found, wanted[c.name] = true, true
-				if c.base != "" {
-					wanted[c.base] = true
+		for _, s := range all {
+			if name == "all" || s.name == name || strings.HasPrefix(s.name, name+"-") {
+				found, wanted[s.name] = true, true
+				if s.base != "" {
+					wanted[s.base] = true
 				}
 			}
 		}
@@ -76,7 +76,7 @@ func selectScenarios(names string) ([]scenario, error) {
 			return nil, fmt.Errorf("-cells: unknown name %q; want %s, a prefix before a dash, or all", name, scenarioNames(all))
 		}
 	}
-	return slices.DeleteFunc(all, func(c scenario) bool { return !wanted[c.name] }), nil
+	return slices.DeleteFunc(all, func(s scenario) bool { return !wanted[s.name] }), nil
 }
 
 func scenarioNames(all []scenario) string {
@@ -88,8 +88,8 @@ func scenarioNames(all []scenario) string {
 }
 
 // applies reports whether the peer supports the scenario.
-func (c scenario) applies(p *peer) bool {
-	return (c.batch == 0 || p.batches) && (c.kind == publish || p.consumes)
+func (s scenario) applies(p *peer) bool {
+	return (s.batch == 0 || p.batches) && (s.kind == publish || p.consumes)
 }
 
 // options are shared by all scenarios.
@@ -104,14 +104,14 @@ type options struct {
 // sharedRate multiplies options.rate when the consumers share one subscription.
 const sharedRate = 10
 
-func (c scenario) run(p *peer, o options) (result, error) {
-	switch c.kind {
+func (s scenario) run(p *peer, o options) (result, error) {
+	switch s.kind {
 	case drain:
-		return c.runDrain(p, o)
+		return s.runDrain(p, o)
 	case fanout:
-		return c.runFanout(p, o)
+		return s.runFanout(p, o)
 	}
-	return c.runPublish(p, o)
+	return s.runPublish(p, o)
 }
 
 func newTopic(subscriptions []string, shared bool) topic {

@@ -64,22 +64,22 @@ func formatRuns(runs []result) string {
 
 // formatRatio formats the ratio of the first peer to p. For a scenario with a stalled consumer, it
 // compares p's latency with and without the stall instead.
-func (r results) formatRatio(c scenario, p, first *peer, runs []result, size int) string {
-	if c.stopped {
-		if v := ratios(runs, r[c.base][p.name], p99Of); len(v) > 0 {
+func (r results) formatRatio(s scenario, p, first *peer, runs []result, size int) string {
+	if s.stopped {
+		if v := ratios(runs, r[s.base][p.name], p99Of); len(v) > 0 {
 			return "p99 " + spread(v) + " of the unstalled run"
 		}
 		return ""
 	}
-	of, to, what := r[c.name][first.name], runs, rateOf
-	if c.kind == fanout {
-		of, to, what = runs, r[c.name][first.name], cpuOf
+	of, to, what := r[s.name][first.name], runs, rateOf
+	if s.kind == fanout {
+		of, to, what = runs, r[s.name][first.name], cpuOf
 	}
 	v := ratios(of, to, what)
 	if p == first || len(v) == 0 {
 		return ""
 	}
-	want := targetRatio(c.name, p.name, size)
+	want := targetRatio(s.name, p.name, size)
 	if first.name != "wayside" || want == 0 {
 		return spread(v)
 	}

@@ -65,9 +65,9 @@ func TestFanOutComparesCost(t *testing.T) {
 	r.add("fanout-each-stopped", "redis", result{rate: 10, cpu: 25 * time.Microsecond, p99: 12 * time.Millisecond})
 	peers := []*peer{{name: "wayside", consumes: true}, {name: "redis", consumes: true}}
 	fan := []scenario{}
-	for _, c := range scenarios() {
-		if c.kind == fanout {
-			fan = append(fan, c)
+	for _, sc := range scenarios() {
+		if sc.kind == fanout {
+			fan = append(fan, sc)
 		}
 	}
 	for cell, want := range map[string]string{

@@ -34,15 +34,15 @@ func ReadGolden(path string) ([]Golden, error) {
 		if line == "" {
 			continue
 		}
-		part := strings.Split(line, "\t")
-		if len(part) != 4 {
-			return nil, fmt.Errorf("%s:%d: %d columns, want 4", path, i+1, len(part))
+		columns := strings.Split(line, "\t")
+		if len(columns) != 4 {
+			return nil, fmt.Errorf("%s:%d: %d columns, want 4", path, i+1, len(columns))
 		}
-		frame, err := hex.DecodeString(part[3])
+		frame, err := hex.DecodeString(columns[3])
 		if err != nil {
 			return nil, fmt.Errorf("%s:%d: %w", path, i+1, err)
 		}
-		all = append(all, Golden{Name: part[0], Sender: part[1], Origin: part[2], Text: text, Frame: frame})
+		all = append(all, Golden{Name: columns[0], Sender: columns[1], Origin: columns[2], Text: text, Frame: frame})
 	}
 	return all, nil
 }

@@ -53,54 +53,54 @@ type topicJournal struct {
 }
 
 func newJournal() *journal {
-	b := &journal{topic: map[string]*topicJournal{}, txns: newTxnJournal()}
+	j := &journal{topic: map[string]*topicJournal{}, txns: newTxnJournal()}
 	for _, t := range topics {
-		b.topic[t] = &topicJournal{
+		j.topic[t] = &topicJournal{
 			receipts: map[string]entryID{}, lastNumber: map[string]int{}, ackSent: map[string]bool{},
 			confirmed: map[string]bool{}, unacked: map[string]bool{}, last: entryID{ledger: -1},
 		}
 	}
-	return b
+	return j
 }
 
-func (b *journal) receipt(topic, payload string, id pulsar.MessageID) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.topic[topic].receipts[payload] = idOf(id)
-	b.totals.receipts++
+func (j *journal) receipt(topic, payload string, id pulsar.MessageID) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.topic[topic].receipts[payload] = idOf(id)
+	j.totals.receipts++
 }
 
-func (b *journal) ackSent(topic, payload string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.topic[topic].ackSent[payload] = true
+func (j *journal) ackSent(topic, payload string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.topic[topic].ackSent[payload] = true
 }
 
-func (b *journal) ackConfirmed(topic, payload string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.topic[topic].confirmed[payload] = true
-	b.totals.acks++
+func (j *journal) ackConfirmed(topic, payload string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.topic[topic].confirmed[payload] = true
+	j.totals.acks++
 }
 
 // untested names an operation that never succeeded, or returns "". A run whose load did nothing
 // must not pass.
-func (b *journal) untested() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (j *journal) untested() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	switch {
-	case b.totals.receipts == 0:
+	case j.totals.receipts == 0:
 		return "no message got a receipt"
-	case b.totals.seen == 0:
+	case j.totals.seen == 0:
 		return "no message was read"
-	case b.totals.acks == 0:
+	case j.totals.acks == 0:
 		return "no acknowledgement was confirmed"
 	}
 	return ""
 }
 
-func (b *journal) summary() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return fmt.Sprintf("%d receipts, %d messages read, %d confirmed acknowledgements", b.totals.receipts, b.totals.seen, b.totals.acks)
+func (j *journal) summary() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return fmt.Sprintf("%d receipts, %d messages read, %d confirmed acknowledgements", j.totals.receipts, j.totals.seen, j.totals.acks)
 }

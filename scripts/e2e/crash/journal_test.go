@@ -58,6 +58,6 @@ type fakeMessage struct {
 	entry   int64
 }
 
-func (s fakeMessage) ID() pulsar.MessageID { return pulsar.NewMessageID(1, s.entry, -1, -1) }
+func (m fakeMessage) ID() pulsar.MessageID { return pulsar.NewMessageID(1, m.entry, -1, -1) }
 
-func (s fakeMessage) Payload() []byte { return []byte(s.payload) }
+func (m fakeMessage) Payload() []byte { return []byte(m.payload) }

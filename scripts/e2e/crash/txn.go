@@ -41,19 +41,19 @@ type txnJournal struct {
 }
 
 func newTxnJournal() *txnJournal {
-	l := &txnJournal{published: map[string]bool{}, committed: map[string]bool{}, copies: map[string]map[string]int{}}
+	j := &txnJournal{published: map[string]bool{}, committed: map[string]bool{}, copies: map[string]map[string]int{}}
 	for _, t := range txnTargets {
-		l.copies[t] = map[string]int{}
+		j.copies[t] = map[string]int{}
 	}
-	return l
+	return j
 }
 
 // feed publishes to the source. It does not batch, because the Go client's transactional ack of a
 // batch repeats the acks of an earlier, aborted transaction.
-func (l *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round int) {
-	l.mu.Lock()
-	enough := l.backlog >= txnBacklog
-	l.mu.Unlock()
+func (j *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round int) {
+	j.mu.Lock()
+	enough := j.backlog >= txnBacklog
+	j.mu.Unlock()
 	if enough {
 		return
 	}
@@ -65,9 +65,9 @@ func (l *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, ro
 		payload := fmt.Sprintf("%d/%d", round, n)
 		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: []byte(payload)}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 			if err == nil {
-				l.mu.Lock()
-				l.published[payload] = true
-				l.mu.Unlock()
+				j.mu.Lock()
+				j.published[payload] = true
+				j.mu.Unlock()
 			}
 		})
 		sleep(ctx, time.Duration(r.IntN(6))*time.Millisecond)
@@ -76,7 +76,7 @@ func (l *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, ro
 
 // transform copies messages from the source to the targets until ctx is done. It aborts some
 // transactions.
-func (l *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
+func (j *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: txnSource, SubscriptionName: txnSub, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 	})
@@ -92,14 +92,14 @@ func (l *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Ran
 		to = append(to, p)
 	}
 	for ctx.Err() == nil {
-		if !l.runTxn(ctx, c, r, s, to) {
+		if !j.runTxn(ctx, c, r, s, to) {
 			return
 		}
 	}
 }
 
 // runTxn runs one transaction. It returns false once the broker is dead.
-func (l *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsar.Consumer, to []pulsar.Producer) bool {
+func (j *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsar.Consumer, to []pulsar.Producer) bool {
 	txn, err := c.NewTransaction(txnTimeout)
 	if err != nil {
 		return ctx.Err() == nil
@@ -129,43 +129,43 @@ func (l *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, 
 	if err != nil {
 		return ctx.Err() == nil
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	if abort {
-		l.totals.aborts++
+		j.totals.aborts++
 		return true
 	}
-	l.totals.commits++
-	l.stalled = 0
+	j.totals.commits++
+	j.stalled = 0
 	for _, payload := range moved {
-		l.committed[payload] = true
+		j.committed[payload] = true
 	}
 	return true
 }
 
 // verify checks the location of every message.
-func (l *txnJournal) verify(c pulsar.Client) error {
+func (j *txnJournal) verify(c pulsar.Client) error {
 	for _, t := range txnTargets {
-		if err := l.readTarget(c, t); err != nil {
+		if err := j.readTarget(c, t); err != nil {
 			return fmt.Errorf("topic %s: %w", t, err)
 		}
 	}
-	left, err := l.readSource(c)
+	left, err := j.readSource(c)
 	if err != nil {
 		return fmt.Errorf("topic %s: %w", txnSource, err)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.backlog, l.stalled = len(left), l.stalled+1; l.stalled > txnStall {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.backlog, j.stalled = len(left), j.stalled+1; j.stalled > txnStall {
 		return fmt.Errorf("no transaction was committed in %d rounds", txnStall)
 	}
-	for _, all := range []map[string]int{l.copies[txnTargets[0]], l.copies[txnTargets[1]]} {
+	for _, all := range []map[string]int{j.copies[txnTargets[0]], j.copies[txnTargets[1]]} {
 		for payload := range all {
-			l.published[payload] = true // even if its receipt was lost
+			j.published[payload] = true // even if its receipt was lost
 		}
 	}
-	for payload := range l.published {
-		if err := l.check(payload, left[payload]); err != nil {
+	for payload := range j.published {
+		if err := j.check(payload, left[payload]); err != nil {
 			return err
 		}
 	}
@@ -173,12 +173,12 @@ func (l *txnJournal) verify(c pulsar.Client) error {
 }
 
 // check verifies one message. inSource reports whether the source still delivers it.
-func (l *txnJournal) check(payload string, inSource bool) error {
-	x, y := l.copies[txnTargets[0]][payload], l.copies[txnTargets[1]][payload]
+func (j *txnJournal) check(payload string, inSource bool) error {
+	x, y := j.copies[txnTargets[0]][payload], j.copies[txnTargets[1]][payload]
 	switch {
 	case x != y || x > 1:
 		return fmt.Errorf("message %s occurs %d times in %s and %d times in %s", payload, x, txnTargets[0], y, txnTargets[1])
-	case l.committed[payload] && x == 0:
+	case j.committed[payload] && x == 0:
 		return fmt.Errorf("message %s was committed but is lost", payload)
 	case inSource && x == 1:
 		return fmt.Errorf("message %s was copied but is redelivered", payload)
@@ -188,19 +188,19 @@ func (l *txnJournal) check(payload string, inSource bool) error {
 	return nil
 }
 
-func (l *txnJournal) summary() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return fmt.Sprintf("%d commits, %d aborts, %d messages copied", l.totals.commits, l.totals.aborts, len(l.copies[txnTargets[0]]))
+func (j *txnJournal) summary() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return fmt.Sprintf("%d commits, %d aborts, %d messages copied", j.totals.commits, j.totals.aborts, len(j.copies[txnTargets[0]]))
 }
 
-func (l *txnJournal) untested() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (j *txnJournal) untested() string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	switch {
-	case l.totals.commits == 0:
+	case j.totals.commits == 0:
 		return "no transaction was committed"
-	case l.totals.aborts == 0:
+	case j.totals.aborts == 0:
 		return "no transaction was aborted"
 	}
 	return ""
@@ -208,7 +208,7 @@ func (l *txnJournal) untested() string {
 
 // readTarget reads up to a new fence message, which is delivered only after all earlier
 // transactions have ended.
-func (l *txnJournal) readTarget(c pulsar.Client, topic string) error {
+func (j *txnJournal) readTarget(c pulsar.Client, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: auditSub, Type: pulsar.Exclusive, AckWithResponse: true,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
@@ -230,9 +230,9 @@ func (l *txnJournal) readTarget(c pulsar.Client, topic string) error {
 		case payload == fence:
 			return s.AckCumulative(m)
 		case !strings.HasPrefix(payload, txnFence):
-			l.mu.Lock()
-			l.copies[topic][payload]++
-			l.mu.Unlock()
+			j.mu.Lock()
+			j.copies[topic][payload]++
+			j.mu.Unlock()
 		}
 	}
 }
@@ -254,7 +254,7 @@ func publishFence(c pulsar.Client, topic string) (string, error) {
 const txnQuiet = 500 * time.Millisecond
 
 // readSource returns the messages that the source still delivers, without acknowledging them.
-func (l *txnJournal) readSource(c pulsar.Client) (left map[string]bool, err error) {
+func (j *txnJournal) readSource(c pulsar.Client) (left map[string]bool, err error) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: txnSource, SubscriptionName: txnSub, Type: pulsar.Shared, ReceiverQueueSize: 10_000,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,

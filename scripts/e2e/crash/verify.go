@@ -14,20 +14,20 @@ import (
 const receiveTimeout = 20 * time.Second
 
 // verify compares the broker's data with the journal.
-func verify(c pulsar.Client, b *journal) error {
+func verify(c pulsar.Client, j *journal) error {
 	for _, t := range topics {
-		if err := audit(c, b, t); err != nil {
+		if err := audit(c, j, t); err != nil {
 			return fmt.Errorf("topic %s: %w", t, err)
 		}
-		if err := drain(c, b, t); err != nil {
+		if err := drain(c, j, t); err != nil {
 			return fmt.Errorf("topic %s: %w", t, err)
 		}
 	}
-	return b.txns.verify(c)
+	return j.txns.verify(c)
 }
 
 // audit reads all messages since the last verification, and checks them against their receipts.
-func audit(c pulsar.Client, b *journal, topic string) error {
+func audit(c pulsar.Client, j *journal, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: auditSub, Type: pulsar.Exclusive, AckWithResponse: true,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, EnableBatchIndexAcknowledgment: true,
@@ -36,7 +36,7 @@ func audit(c pulsar.Client, b *journal, topic string) error {
 		return fmt.Errorf("audit: %w", err)
 	}
 	defer s.Close()
-	state := b.topic[topic]
+	state := j.topic[topic]
 	end, err := lastID(s)
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func audit(c pulsar.Client, b *journal, topic string) error {
 			return fmt.Errorf("message %.60s had the receipt %v but has the ID %v", payload, id, got)
 		}
 	}
-	b.totals.seen += len(seen)
+	j.totals.seen += len(seen)
 	clear(state.receipts)
 	for payload := range seen {
 		state.unacked[payload] = true
@@ -81,10 +81,10 @@ type message interface {
 
 // read checks that IDs increase, that no payload repeats, and that each producer's numbers are
 // consecutive.
-func (p *topicJournal) read(m message, seen map[string]entryID) error {
+func (j *topicJournal) read(m message, seen map[string]entryID) error {
 	id, payload := idOf(m.ID()), string(m.Payload())
-	if !p.last.less(id) {
-		return fmt.Errorf("id %v came after %v", id, p.last)
+	if !j.last.less(id) {
+		return fmt.Errorf("id %v came after %v", id, j.last)
 	}
 	if old, ok := seen[payload]; ok {
 		return fmt.Errorf("message %.60s is duplicated, as %v and %v", payload, old, id)
@@ -98,16 +98,16 @@ func (p *topicJournal) read(m message, seen map[string]entryID) error {
 		return err
 	}
 	producer := part[0] + "/" + part[1]
-	if last, ok := p.lastNumber[producer]; ok && n != last+1 || !ok && n != 0 {
+	if last, ok := j.lastNumber[producer]; ok && n != last+1 || !ok && n != 0 {
 		return fmt.Errorf("message %v is number %d of %s, after %d", id, n, producer, last)
 	}
-	p.lastNumber[producer], p.last, seen[payload] = n, id, id
+	j.lastNumber[producer], j.last, seen[payload] = n, id, id
 	return nil
 }
 
 // drain empties workSub. Unacknowledged messages must be redelivered, and those with a confirmed
 // acknowledgement must not be.
-func drain(c pulsar.Client, b *journal, topic string) error {
+func drain(c pulsar.Client, j *journal, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: workSub, Type: pulsar.Shared,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, EnableBatchIndexAcknowledgment: true,
@@ -116,7 +116,7 @@ func drain(c pulsar.Client, b *journal, topic string) error {
 		return fmt.Errorf("drain: %w", err)
 	}
 	defer s.Close()
-	state := b.topic[topic]
+	state := j.topic[topic]
 	for payload := range state.ackSent {
 		delete(state.unacked, payload)
 	}
@@ -143,12 +143,12 @@ func drain(c pulsar.Client, b *journal, topic string) error {
 	return nil
 }
 
-func (p *topicJournal) ackRedelivered(s pulsar.Consumer, m pulsar.Message) error {
+func (j *topicJournal) ackRedelivered(s pulsar.Consumer, m pulsar.Message) error {
 	payload := string(m.Payload())
-	if p.confirmed[payload] {
+	if j.confirmed[payload] {
 		return fmt.Errorf("message %v was redelivered after its acknowledgement was confirmed: %.60s", idOf(m.ID()), payload)
 	}
-	delete(p.unacked, payload)
+	delete(j.unacked, payload)
 	return s.Ack(m)
 }
 

@@ -54,20 +54,20 @@ type pendingSend struct {
 
 // dial connects a client. A raw client may send invalid frames, and its frames are not recorded in
 // the transcript.
-func (w *session) dial(name string, raw bool) (*client, error) {
+func (sess *session) dial(name string, raw bool) (*client, error) {
 	c := &client{
-		session: w, name: name, ended: make(chan struct{}), ready: make(chan struct{}), nextSequence: map[uint64]int64{},
+		session: sess, name: name, ended: make(chan struct{}), ready: make(chan struct{}), nextSequence: map[uint64]int64{},
 		owners: map[uint64]string{}, outstanding: map[uint64]bool{}, pendingSends: map[uint64][]*pendingSend{}, txnNames: map[uint64]string{}, framed: !raw,
 	}
 	var err error
-	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: w.broker.Addr(), Raw: raw, OnFrame: c.watch})
+	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: sess.broker.Addr(), Raw: raw, OnFrame: c.watch})
 	if err != nil {
 		return nil, err
 	}
 	if c.conn, err = net.DialTimeout("tcp", c.proxy.Addr(), ioTimeout); err != nil {
 		return nil, err
 	}
-	w.clients[name] = c
+	sess.clients[name] = c
 	go c.readLoop()
 	return c, nil
 }

@@ -44,8 +44,8 @@ func TestEveryDifferenceHasACauseAndAScenario(t *testing.T) {
 				t.Errorf("difference %q: %v", d.name, err)
 			}
 		}
-		if d.scenarios != "" && !slices.ContainsFunc(scenarios(), func(p scenario) bool {
-			ok, err := path.Match(d.scenarios, p.name)
+		if d.scenarios != "" && !slices.ContainsFunc(scenarios(), func(sc scenario) bool {
+			ok, err := path.Match(d.scenarios, sc.name)
 			return ok && err == nil
 		}) {
 			t.Errorf("difference %q: no scenario matches %q", d.name, d.scenarios)
@@ -115,14 +115,14 @@ func TestPositionsBecomeLabels(t *testing.T) {
 func TestCompareFindsDifferingStreams(t *testing.T) {
 	p, _ := newTestSession()
 	w, _ := newTestSession()
-	r := &pair{scenario: &scenario{name: "x"}, pulsar: p, wayside: w, fold: (*session).rendered}
+	pr := &pair{scenario: &scenario{name: "x"}, pulsar: p, wayside: w, fold: (*session).rendered}
 	closed := func(on *session) { on.addEvent(&event{client: on.clients["a"], stream: "connection", text: "closed"}) }
 	closed(p)
-	if got := r.compare(&step{}); len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].known != nil {
+	if got := pr.compare(&step{}); len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].known != nil {
 		t.Errorf("found %+v", got)
 	}
 	closed(w)
-	if got := r.compare(&step{}); len(got) != 0 {
+	if got := pr.compare(&step{}); len(got) != 0 {
 		t.Errorf("found %+v", got)
 	}
 }

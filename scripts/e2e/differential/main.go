@@ -75,8 +75,8 @@ func run(o *options) error {
 	if err := prepare(&o.pulsar, instances); err != nil {
 		return err
 	}
-	t := &runner{options: o, instances: instances, prefix: fmt.Sprintf("d%x", time.Now().Unix()), seen: map[string]int{}}
-	return errors.Join(t.runScripted(), t.runRandom())
+	rn := &runner{options: o, instances: instances, prefix: fmt.Sprintf("d%x", time.Now().Unix()), seen: map[string]int{}}
+	return errors.Join(rn.runScripted(), rn.runRandom())
 }
 
 // A runner runs scenarios and collects their results.
@@ -93,36 +93,36 @@ type runner struct {
 }
 
 // runScripted runs the hand-written scenarios.
-func (t *runner) runScripted() error {
+func (rn *runner) runScripted() error {
 	table := differences()
 	var chosen []*scenario
 	all := scenarios()
 	for i := range all {
-		if ok, err := path.Match(t.only, all[i].name); err != nil {
+		if ok, err := path.Match(rn.only, all[i].name); err != nil {
 			return err
-		} else if ok && (!t.quick || all[i].quick()) {
+		} else if ok && (!rn.quick || all[i].quick()) {
 			chosen = append(chosen, &all[i])
 		}
 	}
-	t.forEach(len(chosen), func(i int) { t.runScenario(chosen[i], table) })
+	rn.forEach(len(chosen), func(i int) { rn.runScenario(chosen[i], table) })
 	for i := range table {
-		if t.only == "*" && !t.self && !t.quick && !table[i].rare && t.seen[table[i].name] == 0 {
-			t.failures++
+		if rn.only == "*" && !rn.self && !rn.quick && !table[i].rare && rn.seen[table[i].name] == 0 {
+			rn.failures++
 			fmt.Printf("known difference %q did not occur: remove it\n", table[i].name)
 		}
 	}
-	fmt.Printf("%d scenarios run, %d failed, %d known differences seen\n", t.ran, t.failures, len(t.seen))
-	if t.failures > 0 {
-		return fmt.Errorf("%d scenarios or known differences failed", t.failures)
+	fmt.Printf("%d scenarios run, %d failed, %d known differences seen\n", rn.ran, rn.failures, len(rn.seen))
+	if rn.failures > 0 {
+		return fmt.Errorf("%d scenarios or known differences failed", rn.failures)
 	}
 	return nil
 }
 
 // forEach calls do for 0 to n-1 on the configured number of workers.
-func (t *runner) forEach(n int, do func(i int)) {
+func (rn *runner) forEach(n int, do func(i int)) {
 	var all sync.WaitGroup
 	next := make(chan int)
-	for range t.workers {
+	for range rn.workers {
 		all.Go(func() {
 			for i := range next {
 				do(i)
@@ -137,51 +137,51 @@ func (t *runner) forEach(n int, do func(i int)) {
 }
 
 // sessions returns the two sessions of a scenario.
-func (t *runner) sessions(name, profileName string) (pulsar, wayside *session) {
+func (rn *runner) sessions(name, profileName string) (pulsar, wayside *session) {
 	var namespace string
 	for _, s := range profiles() {
 		if s.name == profileName {
 			namespace = s.namespace
 		}
 	}
-	prefix, now := t.prefix+"-"+name, time.Now().UnixMilli()
-	if t.self {
-		pulsar, wayside = newSession(&t.pulsar, prefix+"-1", namespace, now), newSession(&t.pulsar, prefix+"-2", namespace, now)
+	prefix, now := rn.prefix+"-"+name, time.Now().UnixMilli()
+	if rn.self {
+		pulsar, wayside = newSession(&rn.pulsar, prefix+"-1", namespace, now), newSession(&rn.pulsar, prefix+"-2", namespace, now)
 		pulsar.sameBroker, wayside.sameBroker = true, true
 		return pulsar, wayside
 	}
-	return newSession(&t.pulsar, prefix, namespace, now), newSession(t.instances[profileName], prefix, namespace, now)
+	return newSession(&rn.pulsar, prefix, namespace, now), newSession(rn.instances[profileName], prefix, namespace, now)
 }
 
 // runScenario runs a scenario and prints its findings.
-func (t *runner) runScenario(p *scenario, table []difference) {
-	pulsar, wayside := t.sessions(p.name, p.profile)
-	r, err := execute(p, table, &t.latency, pulsar, wayside)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.ran++
+func (rn *runner) runScenario(sc *scenario, table []difference) {
+	pulsar, wayside := rn.sessions(sc.name, sc.profile)
+	r, err := execute(sc, table, &rn.latency, pulsar, wayside)
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
+	rn.ran++
 	failed := err != nil
 	if failed {
 		fmt.Printf("%v\n", err)
 	}
-	t.report(p, r, &failed)
+	rn.report(sc, r, &failed)
 	if failed {
-		t.failures++
-		if t.verbose {
-			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", p.name, pulsar.transcript(), p.name, wayside.transcript())
+		rn.failures++
+		if rn.verbose {
+			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", sc.name, pulsar.transcript(), sc.name, wayside.transcript())
 		}
 	}
 }
 
-// report counts and prints the findings. The caller holds t.mu.
-func (t *runner) report(p *scenario, r *pair, failed *bool) {
-	for _, f := range r.findings {
+// report counts and prints the findings. The caller holds rn.mu.
+func (rn *runner) report(sc *scenario, pr *pair, failed *bool) {
+	for _, f := range pr.findings {
 		if f.known != nil {
-			t.seen[f.known.name]++
+			rn.seen[f.known.name]++
 		} else {
 			*failed = true
 		}
-		if f.known == nil || t.verbose {
+		if f.known == nil || rn.verbose {
 			fmt.Print(f.String())
 		}
 	}

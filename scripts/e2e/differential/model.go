@@ -46,28 +46,28 @@ const manyPermits = 100_000 // more than any scenario uses
 
 func newModel(seed uint64, run *pair) *model {
 	r := rand.New(rand.NewPCG(seed, 20))
-	w := &model{rand: r, pair: run, kind: []string{"Exclusive", "Shared", "Key_Shared", "Failover"}[seed%4], topic: "t", fewPermits: r.IntN(3) == 0}
-	if w.kind == "Key_Shared" {
-		w.fewPermits = false
+	m := &model{rand: r, pair: run, kind: []string{"Exclusive", "Shared", "Key_Shared", "Failover"}[seed%4], topic: "t", fewPermits: r.IntN(3) == 0}
+	if m.kind == "Key_Shared" {
+		m.fewPermits = false
 	}
 	if seed%8 == 7 { // on a partition, Failover chooses by index instead of by hash
-		w.topic = "t-partition-1"
+		m.topic = "t-partition-1"
 	}
-	run.fold = w.fold
-	return w
+	run.fold = m.fold
+	return m
 }
 
 // run generates and runs the steps until the first finding.
-func (w *model) run() error {
-	steps := []func() error{w.begin, w.join}
+func (m *model) run() error {
+	steps := []func() error{m.begin, m.join}
 	for range operations {
-		steps = append(steps, w.operation)
+		steps = append(steps, m.operation)
 	}
-	for _, step := range append(steps, w.end) {
+	for _, step := range append(steps, m.end) {
 		if err := step(); err != nil {
 			return err
 		}
-		if len(w.pair.findings) > 0 {
+		if len(m.pair.findings) > 0 {
 			return nil
 		}
 	}
@@ -75,23 +75,23 @@ func (w *model) run() error {
 }
 
 // begin creates the topic.
-func (w *model) begin() error {
-	first := a.producer(1, w.topic, "")
-	if base, partition := strings.CutSuffix(w.topic, "-partition-1"); partition {
+func (m *model) begin() error {
+	first := a.producer(1, m.topic, "")
+	if base, partition := strings.CutSuffix(m.topic, "-partition-1"); partition {
 		first = together(admin("PUT", "/admin/v2/persistent/{ns}/{p}-"+base+"/partitions", "2"), first)
 	}
-	return w.do(first)
+	return m.do(first)
 }
 
 // do runs a step on both brokers and records the deliveries.
-func (w *model) do(s step) error {
-	if err := w.pair.step(&s); err != nil {
+func (m *model) do(s step) error {
+	if err := m.pair.step(&s); err != nil {
 		return err
 	}
-	p := w.pair.pulsar
+	p := m.pair.pulsar
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, e := range w.entries {
+	for _, e := range m.entries {
 		if p.holders[e.label] != "" {
 			e.delivered = true
 		}
@@ -100,17 +100,17 @@ func (w *model) do(s step) error {
 }
 
 // operation runs one randomly chosen operation.
-func (w *model) operation() error {
+func (m *model) operation() error {
 	type weighed struct {
 		weight int
 		do     func() error
 	}
-	all := []weighed{{6, w.publish}, {6, w.acknowledge}, {4, w.redeliver}, {2, w.flow}, {2, w.join}, {2, w.leave}, {1, w.seek}, {2, w.ackBatch}, {2, w.cumulative}}
+	all := []weighed{{6, m.publish}, {6, m.acknowledge}, {4, m.redeliver}, {2, m.flow}, {2, m.join}, {2, m.leave}, {1, m.seek}, {2, m.ackBatch}, {2, m.cumulative}}
 	n := 0
 	for _, o := range all {
 		n += o.weight
 	}
-	n = w.rand.IntN(n)
+	n = m.rand.IntN(n)
 	for _, o := range all {
 		if n -= o.weight; n < 0 {
 			return o.do()
@@ -122,33 +122,33 @@ func (w *model) operation() error {
 // keys returns the message keys, which have distinct hashes.
 func keys() []string { return []string{"a", "order-42", "key-1", "b", "c"} }
 
-func (w *model) publish() error {
+func (m *model) publish() error {
 	var all []step
-	for range 1 + w.rand.IntN(4) {
-		e := &entry{label: fmt.Sprintf("m%d", len(w.entries)), key: keys()[w.rand.IntN(len(keys()))], messages: 1}
-		if w.fewPermits || w.rand.IntN(3) > 0 {
+	for range 1 + m.rand.IntN(4) {
+		e := &entry{label: fmt.Sprintf("m%d", len(m.entries)), key: keys()[m.rand.IntN(len(keys()))], messages: 1}
+		if m.fewPermits || m.rand.IntN(3) > 0 {
 			all = append(all, a.keyed(1, e.key, e.label))
 		} else {
-			e.messages = 2 + w.rand.IntN(5)
+			e.messages = 2 + m.rand.IntN(5)
 			all = append(all, a.batch(1, e.label, e.messages, "", fmt.Sprintf("partition_key:%q", e.key)))
 		}
 		e.unacked = 1<<e.messages - 1
-		w.entries = append(w.entries, e)
+		m.entries = append(m.entries, e)
 	}
-	return w.do(together(all...))
+	return m.do(together(all...))
 }
 
 // unacked returns the delivered entries that are not fully acknowledged.
-func (w *model) unacked() []*entry {
-	return slices.DeleteFunc(slices.Clone(w.entries), func(e *entry) bool { return !e.delivered || e.unacked == 0 })
+func (m *model) unacked() []*entry {
+	return slices.DeleteFunc(slices.Clone(m.entries), func(e *entry) bool { return !e.delivered || e.unacked == 0 })
 }
 
 // holder returns the connection that last received an entry, or "" if that consumer has left.
-func (w *model) holder(on *session, e *entry) conn {
+func (m *model) holder(on *session, e *entry) conn {
 	on.mu.Lock()
 	defer on.mu.Unlock()
 	name, _, _ := strings.Cut(on.holders[e.label], " ")
-	for _, s := range w.consumers {
+	for _, s := range m.consumers {
 		if string(s.conn) == name {
 			return s.conn
 		}
@@ -157,9 +157,9 @@ func (w *model) holder(on *session, e *entry) conn {
 }
 
 // onHolder runs a step on the holder of an entry, which may differ between the brokers.
-func (w *model) onHolder(e *entry, what func(conn) step) step {
+func (m *model) onHolder(e *entry, what func(conn) step) step {
 	return step{title: what("holder").title, do: func(on *session) error {
-		c := w.holder(on, e)
+		c := m.holder(on, e)
 		if c == "" {
 			return nil // the holder has left
 		}
@@ -167,149 +167,149 @@ func (w *model) onHolder(e *entry, what func(conn) step) step {
 	}}
 }
 
-func (w *model) acknowledge() error {
-	all := w.unacked()
+func (m *model) acknowledge() error {
+	all := m.unacked()
 	if len(all) == 0 {
-		return w.publish()
+		return m.publish()
 	}
-	e := all[w.rand.IntN(len(all))]
-	if w.holder(w.pair.pulsar, e) == "" || w.holder(w.pair.wayside, e) == "" {
+	e := all[m.rand.IntN(len(all))]
+	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
 	e.unacked = 0
-	return w.do(w.onHolder(e, func(c conn) step { return c.ack(1, e.label) }))
+	return m.do(m.onHolder(e, func(c conn) step { return c.ack(1, e.label) }))
 }
 
-func (w *model) ackBatch() error {
-	all := slices.DeleteFunc(w.unacked(), func(e *entry) bool {
-		return e.messages == 1 || w.isShared() && e.redelivered // Pulsar 4.0.7 would reset the redelivery count
+func (m *model) ackBatch() error {
+	all := slices.DeleteFunc(m.unacked(), func(e *entry) bool {
+		return e.messages == 1 || m.isShared() && e.redelivered // Pulsar 4.0.7 would reset the redelivery count
 	})
 	if len(all) == 0 {
-		return w.acknowledge()
+		return m.acknowledge()
 	}
-	e := all[w.rand.IntN(len(all))]
-	if w.holder(w.pair.pulsar, e) == "" || w.holder(w.pair.wayside, e) == "" {
+	e := all[m.rand.IntN(len(all))]
+	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
-	keep := w.rand.Uint64N(1 << e.messages)
+	keep := m.rand.Uint64N(1 << e.messages)
 	e.unacked &= keep
 	e.partlyAcked = true
-	return w.do(w.onHolder(e, func(c conn) step { return c.ackBatch(1, "Individual", e.label, fmt.Sprint(keep)) }))
+	return m.do(m.onHolder(e, func(c conn) step { return c.ackBatch(1, "Individual", e.label, fmt.Sprint(keep)) }))
 }
 
-func (w *model) cumulative() error {
-	all := w.unacked()
-	if w.isShared() || len(all) == 0 {
-		return w.acknowledge()
+func (m *model) cumulative() error {
+	all := m.unacked()
+	if m.isShared() || len(all) == 0 {
+		return m.acknowledge()
 	}
-	e := all[w.rand.IntN(len(all))]
-	if w.holder(w.pair.pulsar, e) == "" || w.holder(w.pair.wayside, e) == "" {
+	e := all[m.rand.IntN(len(all))]
+	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
-	for _, o := range w.entries {
+	for _, o := range m.entries {
 		o.unacked = 0
 		if o == e {
 			break
 		}
 	}
-	return w.do(w.onHolder(e, func(c conn) step { return c.cumulative(1, e.label) }))
+	return m.do(m.onHolder(e, func(c conn) step { return c.cumulative(1, e.label) }))
 }
 
 // redeliver requests redelivery of one entry or of all entries of a consumer. On Shared and
 // Key_Shared it avoids partly acknowledged entries, whose redelivery count Pulsar 4.0.7 has reset.
-func (w *model) redeliver() error {
-	all := w.unacked()
-	whole := slices.DeleteFunc(slices.Clone(all), func(e *entry) bool { return w.isShared() && e.partlyAcked })
+func (m *model) redeliver() error {
+	all := m.unacked()
+	whole := slices.DeleteFunc(slices.Clone(all), func(e *entry) bool { return m.isShared() && e.partlyAcked })
 	if len(whole) == 0 {
-		return w.publish()
+		return m.publish()
 	}
-	e := whole[w.rand.IntN(len(whole))]
-	if w.holder(w.pair.pulsar, e) == "" || w.holder(w.pair.wayside, e) == "" {
+	e := whole[m.rand.IntN(len(whole))]
+	if m.holder(m.pair.pulsar, e) == "" || m.holder(m.pair.wayside, e) == "" {
 		return nil
 	}
 	e.redelivered = true
-	if w.kind == "Shared" || len(whole) < len(all) || w.rand.IntN(2) == 0 { // a Shared consumer's other entries differ between the brokers
-		return w.do(w.onHolder(e, func(c conn) step { return c.redeliver(1, e.label) }))
+	if m.kind == "Shared" || len(whole) < len(all) || m.rand.IntN(2) == 0 { // a Shared consumer's other entries differ between the brokers
+		return m.do(m.onHolder(e, func(c conn) step { return c.redeliver(1, e.label) }))
 	}
 	for _, o := range all {
 		o.redelivered = true
 	}
-	return w.do(w.onHolder(e, func(c conn) step { return c.redeliver(1, "") }))
+	return m.do(m.onHolder(e, func(c conn) step { return c.redeliver(1, "") }))
 }
 
-func (w *model) isShared() bool { return w.kind == "Shared" || w.kind == "Key_Shared" }
+func (m *model) isShared() bool { return m.kind == "Shared" || m.kind == "Key_Shared" }
 
-func (w *model) flow() error {
-	if len(w.consumers) == 0 {
-		return w.join()
+func (m *model) flow() error {
+	if len(m.consumers) == 0 {
+		return m.join()
 	}
-	return w.do(w.consumers[w.rand.IntN(len(w.consumers))].conn.flow(1, 1+w.rand.IntN(5)))
+	return m.do(m.consumers[m.rand.IntN(len(m.consumers))].conn.flow(1, 1+m.rand.IntN(5)))
 }
 
 // wait returns the waiting time of a step that may change the active consumer.
-func (w *model) wait() time.Duration {
-	if w.kind == "Failover" {
+func (m *model) wait() time.Duration {
+	if m.kind == "Failover" {
 		return failoverDelay
 	}
 	return 0
 }
 
-func (w *model) join() error {
-	if most := map[string]int{"Exclusive": 1, "Failover": 3, "Shared": 3, "Key_Shared": 3}[w.kind]; len(w.consumers) >= most {
-		return w.flow()
+func (m *model) join() error {
+	if most := map[string]int{"Exclusive": 1, "Failover": 3, "Shared": 3, "Key_Shared": 3}[m.kind]; len(m.consumers) >= most {
+		return m.flow()
 	}
-	w.next++
-	s := &consumer{conn: conn(fmt.Sprintf("c%d", w.next)), name: fmt.Sprintf("n%d", w.rand.IntN(1000))}
-	w.consumers = append(w.consumers, s)
-	return w.subscribe(s)
+	m.next++
+	c := &consumer{conn: conn(fmt.Sprintf("c%d", m.next)), name: fmt.Sprintf("n%d", m.rand.IntN(1000))}
+	m.consumers = append(m.consumers, c)
+	return m.subscribe(c)
 }
 
 // subscribe creates a consumer and grants it permits.
-func (w *model) subscribe(s *consumer) error {
+func (m *model) subscribe(c *consumer) error {
 	permits := manyPermits
-	if w.fewPermits {
-		permits = w.rand.IntN(6) + 1
+	if m.fewPermits {
+		permits = m.rand.IntN(6) + 1
 	}
-	sub := s.conn.subscribe(1, w.topic, "s", w.kind, fmt.Sprintf("consumer_name:%q %s", s.name, earliest))
-	if err := w.do(sub.waitFor(w.wait())); err != nil {
+	sub := c.conn.subscribe(1, m.topic, "s", m.kind, fmt.Sprintf("consumer_name:%q %s", c.name, earliest))
+	if err := m.do(sub.waitFor(m.wait())); err != nil {
 		return err
 	}
-	return w.do(s.conn.flow(1, permits))
+	return m.do(c.conn.flow(1, permits))
 }
 
-func (w *model) leave() error {
-	if len(w.consumers) == 0 || w.kind == "Shared" && w.fewPermits { // the remaining permits differ between the brokers
-		return w.publish()
+func (m *model) leave() error {
+	if len(m.consumers) == 0 || m.kind == "Shared" && m.fewPermits { // the remaining permits differ between the brokers
+		return m.publish()
 	}
-	i := w.rand.IntN(len(w.consumers))
-	s := w.consumers[i]
-	w.consumers = slices.Delete(w.consumers, i, i+1)
-	if w.rand.IntN(2) == 0 {
-		return w.do(together(s.conn.drop(), awaitConsumers(w.topic, len(w.consumers))).waitFor(w.wait()))
+	i := m.rand.IntN(len(m.consumers))
+	s := m.consumers[i]
+	m.consumers = slices.Delete(m.consumers, i, i+1)
+	if m.rand.IntN(2) == 0 {
+		return m.do(together(s.conn.drop(), awaitConsumers(m.topic, len(m.consumers))).waitFor(m.wait()))
 	}
-	return w.do(s.conn.closeConsumer(1).waitFor(w.wait()))
+	return m.do(s.conn.closeConsumer(1).waitFor(m.wait()))
 }
 
 // seek seeks to a random entry and resubscribes the consumers that the broker closes.
-func (w *model) seek() error {
-	parted := slices.ContainsFunc(w.entries, func(e *entry) bool { return e.partlyAcked }) // ack sets survive a seek on Pulsar 4.0.7
-	if len(w.consumers) == 0 || len(w.entries) == 0 || w.kind == "Shared" && w.fewPermits || w.isShared() && parted {
-		return w.publish()
+func (m *model) seek() error {
+	parted := slices.ContainsFunc(m.entries, func(e *entry) bool { return e.partlyAcked }) // ack sets survive a seek on Pulsar 4.0.7
+	if len(m.consumers) == 0 || len(m.entries) == 0 || m.kind == "Shared" && m.fewPermits || m.isShared() && parted {
+		return m.publish()
 	}
-	to := w.rand.IntN(len(w.entries))
-	s := w.consumers[w.rand.IntN(len(w.consumers))]
-	if err := w.do(s.conn.seek(1, "$"+w.entries[to].label)); err != nil {
+	to := m.rand.IntN(len(m.entries))
+	s := m.consumers[m.rand.IntN(len(m.consumers))]
+	if err := m.do(s.conn.seek(1, "$"+m.entries[to].label)); err != nil {
 		return err
 	}
-	for i, e := range w.entries {
+	for i, e := range m.entries {
 		e.unacked = 0
 		if i >= to {
 			e.unacked = 1<<e.messages - 1
 		}
 	}
-	away := slices.DeleteFunc(slices.Clone(w.consumers), func(s *consumer) bool { return !w.wasClosed(s) })
-	for _, s := range away {
-		if err := w.subscribe(s); err != nil {
+	away := slices.DeleteFunc(slices.Clone(m.consumers), func(c *consumer) bool { return !m.wasClosed(c) })
+	for _, c := range away {
+		if err := m.subscribe(c); err != nil {
 			return err
 		}
 	}
@@ -317,8 +317,8 @@ func (w *model) seek() error {
 }
 
 // wasClosed reports whether Pulsar closed a consumer in the last step.
-func (w *model) wasClosed(s *consumer) bool {
-	for _, line := range w.pair.pulsar.rendered()[string(s.conn)+" "+consumerStream(1)] {
+func (m *model) wasClosed(c *consumer) bool {
+	for _, line := range m.pair.pulsar.rendered()[string(c.conn)+" "+consumerStream(1)] {
 		if strings.HasPrefix(line, pulsarpb.BaseCommand_CLOSE_CONSUMER.String()) {
 			return true
 		}
@@ -327,41 +327,41 @@ func (w *model) wasClosed(s *consumer) bool {
 }
 
 // end disconnects all consumers and reads the remaining backlog with a new one.
-func (w *model) end() error {
+func (m *model) end() error {
 	var all []step
-	for _, s := range w.consumers {
+	for _, s := range m.consumers {
 		all = append(all, s.conn.drop())
 	}
-	all = append(all, awaitConsumers(w.topic, 0))
-	w.consumers = nil
-	w.pair.fold = func(*session) map[string][]string { return nil } // redeliveries depend on the order in which the disconnects are noticed
-	if err := w.do(together(all...)); err != nil {
+	all = append(all, awaitConsumers(m.topic, 0))
+	m.consumers = nil
+	m.pair.fold = func(*session) map[string][]string { return nil } // redeliveries depend on the order in which the disconnects are noticed
+	if err := m.do(together(all...)); err != nil {
 		return err
 	}
-	w.pair.fold = w.fold
+	m.pair.fold = m.fold
 	last := conn("last")
-	w.consumers = []*consumer{{conn: last}}
-	if err := w.do(last.subscribe(1, w.topic, "s", w.kind, `consumer_name:"last" `+earliest).waitFor(w.wait())); err != nil {
+	m.consumers = []*consumer{{conn: last}}
+	if err := m.do(last.subscribe(1, m.topic, "s", m.kind, `consumer_name:"last" `+earliest).waitFor(m.wait())); err != nil {
 		return err
 	}
-	if err := w.do(last.flow(1, manyPermits)); err != nil {
+	if err := m.do(last.flow(1, manyPermits)); err != nil {
 		return err
 	}
-	if err := w.checkBacklog(); err != nil {
+	if err := m.checkBacklog(); err != nil {
 		return err
 	}
-	return w.do(topicStats(w.topic, "subscriptions/s/msgBacklog", "subscriptions/s/unackedMessages"))
+	return m.do(topicStats(m.topic, "subscriptions/s/msgBacklog", "subscriptions/s/unackedMessages"))
 }
 
 // checkBacklog compares the final deliveries with the model.
-func (w *model) checkBacklog() error {
+func (m *model) checkBacklog() error {
 	var want []string
-	for _, e := range w.entries {
+	for _, e := range m.entries {
 		if e.unacked != 0 {
 			want = append(want, e.label)
 		}
 	}
-	for _, on := range []*session{w.pair.pulsar, w.pair.wayside} {
+	for _, on := range []*session{m.pair.pulsar, m.pair.wayside} {
 		var got []string
 		for _, line := range on.rendered()["last "+consumerStream(1)] {
 			if label, ok := strings.CutPrefix(line, pulsarpb.BaseCommand_MESSAGE.String()+" "); ok {
@@ -379,49 +379,49 @@ func (w *model) checkBacklog() error {
 const operations = 30
 
 // runRandom runs one random scenario per seed.
-func (t *runner) runRandom() error {
-	if t.only != "*" && t.only != "random" {
+func (rn *runner) runRandom() error {
+	if rn.only != "*" && rn.only != "random" {
 		return nil
 	}
-	before := t.failures
-	t.forEach(t.random, func(i int) { t.runSeed(t.seed + uint64(i)) })
-	fmt.Printf("%d random scenarios run, seeds %d to %d, %d failed\n", t.random, t.seed, t.seed+uint64(t.random)-1, t.failures-before)
-	if t.failures > before {
-		return fmt.Errorf("%d random scenarios failed", t.failures-before)
+	before := rn.failures
+	rn.forEach(rn.random, func(i int) { rn.runSeed(rn.seed + uint64(i)) })
+	fmt.Printf("%d random scenarios run, seeds %d to %d, %d failed\n", rn.random, rn.seed, rn.seed+uint64(rn.random)-1, rn.failures-before)
+	if rn.failures > before {
+		return fmt.Errorf("%d random scenarios failed", rn.failures-before)
 	}
 	return nil
 }
 
-func (t *runner) runSeed(seed uint64) {
-	if t.self && seed%8 == 3 || t.quick && seed%4 == 3 {
+func (rn *runner) runSeed(seed uint64) {
+	if rn.self && seed%8 == 3 || rn.quick && seed%4 == 3 {
 		return // Failover is slow, and its choice of consumer depends on the topic name
 	}
-	p := &scenario{name: fmt.Sprintf("random-%d", seed)}
-	pulsar, wayside := t.sessions(p.name, "")
-	run := &pair{scenario: p, pulsar: pulsar, wayside: wayside, latency: &t.latency}
+	sc := &scenario{name: fmt.Sprintf("random-%d", seed)}
+	pulsar, wayside := rn.sessions(sc.name, "")
+	run := &pair{scenario: sc, pulsar: pulsar, wayside: wayside, latency: &rn.latency}
 	err := newModel(seed, run).run()
 	pulsar.close()
 	wayside.close()
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
 	failed := err != nil
 	if failed {
-		fmt.Printf("%s: %v\n", p.name, err)
+		fmt.Printf("%s: %v\n", sc.name, err)
 	}
-	t.report(p, run, &failed)
+	rn.report(sc, run, &failed)
 	if failed {
-		t.failures++
-		fmt.Printf("%s, step by step:\n%s\n", p.name, titles(run.pulsar))
-		if t.verbose {
-			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", p.name, pulsar.transcript(), p.name, wayside.transcript())
+		rn.failures++
+		fmt.Printf("%s, step by step:\n%s\n", sc.name, titles(run.pulsar))
+		if rn.verbose {
+			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", sc.name, pulsar.transcript(), sc.name, wayside.transcript())
 		}
 	}
 }
 
 // titles returns the steps in a session's transcript.
-func titles(w *session) string {
+func titles(sess *session) string {
 	var all []string
-	for _, line := range strings.Split(w.transcript(), "\n") {
+	for _, line := range strings.Split(sess.transcript(), "\n") {
 		if strings.HasPrefix(line, "-- ") {
 			all = append(all, "  "+line)
 		}
@@ -432,7 +432,7 @@ func titles(w *session) string {
 // fold returns the events of a step that must be equal. Deliveries are compared by consumer for
 // Exclusive and Failover, and by consumer and key for Key_Shared. For Shared, only the set of
 // unacknowledged entries is compared.
-func (w *model) fold(on *session) map[string][]string {
+func (m *model) fold(on *session) map[string][]string {
 	all := map[string][]string{}
 	for stream, lines := range on.rendered() {
 		if strings.HasSuffix(stream, "handshake") {
@@ -442,19 +442,19 @@ func (w *model) fold(on *session) map[string][]string {
 			key := stream
 			label, isMessage := strings.CutPrefix(line, pulsarpb.BaseCommand_MESSAGE.String()+" ")
 			switch {
-			case strings.HasPrefix(line, pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE.String()), isMessage && w.kind == "Shared":
+			case strings.HasPrefix(line, pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE.String()), isMessage && m.kind == "Shared":
 				continue
-			case w.kind == "Shared":
+			case m.kind == "Shared":
 				key, line = "all consumers", idFields().ReplaceAllString(line, "")
-			case w.kind == "Key_Shared" && isMessage:
-				key += " key " + w.key(strings.Fields(label)[0])
+			case m.kind == "Key_Shared" && isMessage:
+				key += " key " + m.key(strings.Fields(label)[0])
 			}
 			all[key] = append(all[key], line)
 		}
 	}
-	if w.kind == "Shared" {
+	if m.kind == "Shared" {
 		slices.Sort(all["all consumers"])
-		all["held"] = w.unackedCounts(on)
+		all["held"] = m.unackedCounts(on)
 	}
 	return all
 }
@@ -462,8 +462,8 @@ func (w *model) fold(on *session) map[string][]string {
 // idFields matches the fields that depend on which consumer received an entry.
 func idFields() *regexp.Regexp { return regexp.MustCompile(`(request_id|consumer_id):\d+ ?`) }
 
-func (w *model) key(label string) string {
-	for _, e := range w.entries {
+func (m *model) key(label string) string {
+	for _, e := range m.entries {
 		if e.label == label {
 			return e.key
 		}
@@ -473,10 +473,10 @@ func (w *model) key(label string) string {
 
 // unackedCounts lists the unacknowledged entries of connected consumers with their redelivery
 // counts.
-func (w *model) unackedCounts(on *session) []string {
+func (m *model) unackedCounts(on *session) []string {
 	var all []string
-	for _, e := range w.entries {
-		if e.unacked != 0 && w.holder(on, e) != "" {
+	for _, e := range m.entries {
+		if e.unacked != 0 && m.holder(on, e) != "" {
 			on.mu.Lock()
 			all = append(all, fmt.Sprintf("%s count %d", e.label, on.counts[e.label]))
 			on.mu.Unlock()

@@ -52,70 +52,69 @@ type latencyTracker struct {
 }
 
 // observe records the time that both brokers took to respond.
-func (p *latencyTracker) observe(took time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.worst = max(took, p.worst*98/100)
+func (l *latencyTracker) observe(took time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.worst = max(took, l.worst*98/100)
 }
 
 // quietPeriod returns how long both brokers must be silent before a step is complete.
-func (p *latencyTracker) quietPeriod() time.Duration {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return min(max(minQuiet, 2*p.worst), maxQuiet)
+func (l *latencyTracker) quietPeriod() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return min(max(minQuiet, 2*l.worst), maxQuiet)
 }
 
 // execute runs all steps of a scenario. The returned pair holds the findings.
-func execute(p *scenario, table []difference, latency *latencyTracker, pulsar, wayside *session) (*pair, error) {
-	run := &pair{scenario: p, table: table, pulsar: pulsar, wayside: wayside, fold: (*session).rendered, latency: latency}
+func execute(sc *scenario, table []difference, latency *latencyTracker, pulsar, wayside *session) (*pair, error) {
+	pr := &pair{scenario: sc, table: table, pulsar: pulsar, wayside: wayside, fold: (*session).rendered, latency: latency}
 	defer pulsar.close()
 	defer wayside.close()
-	for i := range p.steps {
-		if err := run.step(&p.steps[i]); err != nil {
-			return run, fmt.Errorf("scenario %s: %s: %w", p.name, p.steps[i].title, err)
+	for i := range sc.steps {
+		if err := pr.step(&sc.steps[i]); err != nil {
+			return pr, fmt.Errorf("scenario %s: %s: %w", sc.name, sc.steps[i].title, err)
 		}
 	}
-	return run, nil
+	return pr, nil
 }
 
 // step runs one step on both brokers concurrently.
-func (r *pair) step(s *step) error {
+func (pr *pair) step(s *step) error {
 	done := make(chan error, 2)
-	for _, w := range []*session{r.pulsar, r.wayside} {
-		w.begin(s.title)
+	for _, sess := range []*session{pr.pulsar, pr.wayside} {
+		sess.begin(s.title)
 		go func() {
-			if err := s.do(w); err != nil {
-				err = fmt.Errorf("on %s: %w", w.broker.name, err)
-				done <- err
+			if err := s.do(sess); err != nil {
+				done <- fmt.Errorf("on %s: %w", sess.broker.name, err)
 				return
 			}
-			w.probe()
+			sess.probe()
 			done <- nil
 		}()
 	}
 	if err := errors.Join(<-done, <-done); err != nil {
 		return err
 	}
-	r.findings = append(r.findings, r.await(s)...)
-	r.pulsar.clearOutstanding()
-	r.wayside.clearOutstanding()
+	pr.findings = append(pr.findings, pr.await(s)...)
+	pr.pulsar.clearOutstanding()
+	pr.wayside.clearOutstanding()
 	return nil
 }
 
 // await waits until both brokers are silent, and returns their differences.
-func (r *pair) await(s *step) []finding {
+func (pr *pair) await(s *step) []finding {
 	begin, answered := time.Now(), false
 	for {
 		time.Sleep(tick)
-		outstanding := r.pulsar.outstanding() + r.wayside.outstanding()
+		outstanding := pr.pulsar.outstanding() + pr.wayside.outstanding()
 		if !answered && outstanding == 0 && s.wait == 0 {
 			answered = true
-			r.latency.observe(time.Since(begin))
+			pr.latency.observe(time.Since(begin))
 		}
-		quiet := min(r.pulsar.quiet(), r.wayside.quiet())
-		all := r.compare(s)
+		quiet := min(pr.pulsar.quiet(), pr.wayside.quiet())
+		all := pr.compare(s)
 		known := !slices.ContainsFunc(all, func(f finding) bool { return f.known == nil })
-		need := r.latency.quietPeriod()
+		need := pr.latency.quietPeriod()
 		switch {
 		case outstanding > 0:
 			need = responseTimeout
@@ -134,8 +133,8 @@ func (r *pair) await(s *step) []finding {
 }
 
 // compare returns the streams that differ so far.
-func (r *pair) compare(s *step) []finding {
-	pulsar, wayside := r.fold(r.pulsar), r.fold(r.wayside)
+func (pr *pair) compare(s *step) []finding {
+	pulsar, wayside := pr.fold(pr.pulsar), pr.fold(pr.wayside)
 	streams := maps.Clone(pulsar)
 	maps.Copy(streams, wayside)
 	var all []finding
@@ -144,8 +143,8 @@ func (r *pair) compare(s *step) []finding {
 		if p == w {
 			continue
 		}
-		f := finding{scenario: r.scenario.name, step: s.title, stream: stream, pulsar: p, wayside: w}
-		f.known = explain(r.table, &f)
+		f := finding{scenario: pr.scenario.name, step: s.title, stream: stream, pulsar: p, wayside: w}
+		f.known = explain(pr.table, &f)
 		all = append(all, f)
 	}
 	return all

@@ -28,10 +28,10 @@ func profiles() []profile {
 }
 
 // start starts a Wayside instance with the profile's settings and its data below dir.
-func (s *profile) start(bin, dir string) (*harness.Process, error) {
+func (p *profile) start(bin, dir string) (*harness.Process, error) {
 	return harness.Start(harness.Config{
-		Command: []string{bin}, Dir: filepath.Join(dir, "wayside-"+s.name),
-		Args: harness.Set(append([]string{"limits.memory=128MiB", "log.level=warn"}, s.set...)...),
+		Command: []string{bin}, Dir: filepath.Join(dir, "wayside-"+p.name),
+		Args: harness.Set(append([]string{"limits.memory=128MiB", "log.level=warn"}, p.set...)...),
 	})
 }
 

@@ -20,24 +20,26 @@ func subCommand(c *pulsarpb.BaseCommand) protoreflect.Message {
 // renderLocked formats an event without the details in which two brokers must differ. Message IDs
 // become labels; generated names, times and error texts become placeholders. The output shows which
 // fields are set.
-func (w *session) renderLocked(e *event) string {
+func (sess *session) renderLocked(e *event) string {
 	if e.cmd == nil {
-		return w.stripPrefix(e.text)
+		return sess.stripPrefix(e.text)
 	}
-	r := renderer{session: w, event: e, typ: e.cmd.GetType()}
+	r := renderer{session: sess, event: e, typ: e.cmd.GetType()}
 	r.out.WriteString(e.cmd.GetType().String())
 	if e.label != "" {
 		r.out.WriteString(" of " + e.label)
 	}
 	if e.cmd.GetType() == pulsarpb.BaseCommand_MESSAGE {
-		r.out.WriteString(" " + w.labelLocked(e))
+		r.out.WriteString(" " + sess.labelLocked(e))
 	}
 	r.message(subCommand(e.cmd))
-	return w.stripPrefix(r.out.String())
+	return sess.stripPrefix(r.out.String())
 }
 
 // stripPrefix replaces the session's topic prefix with {p}.
-func (w *session) stripPrefix(text string) string { return strings.ReplaceAll(text, w.prefix, "{p}") }
+func (sess *session) stripPrefix(text string) string {
+	return strings.ReplaceAll(text, sess.prefix, "{p}")
+}
 
 // renderer writes the fields of one command.
 type renderer struct {
@@ -172,8 +174,8 @@ func (r *renderer) position(m protoreflect.Message) {
 }
 
 // describe returns the label of the entry at a position, or the name of a special position.
-func (w *session) describe(at id) string {
-	if label, ok := w.ids[at]; ok {
+func (sess *session) describe(at id) string {
+	if label, ok := sess.ids[at]; ok {
 		return label
 	}
 	switch {

@@ -9,7 +9,7 @@ import (
 )
 
 // expandTimes replaces {in N} with the Unix time in milliseconds, N milliseconds from now.
-func (w *session) expandTimes(text string) string {
+func (sess *session) expandTimes(text string) string {
 	return regexp.MustCompile(`\{in (-?\d+)\}`).ReplaceAllStringFunc(text, func(s string) string {
 		n, _ := strconv.ParseInt(s[len("{in "):len(s)-1], 10, 64)
 		return fmt.Sprint(time.Now().UnixMilli() + n)

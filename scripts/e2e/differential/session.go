@@ -56,83 +56,83 @@ type event struct {
 	label  string // of the SEND that the event responds to
 }
 
-func newSession(s *broker, prefix, namespace string, clock int64) *session {
+func newSession(b *broker, prefix, namespace string, clock int64) *session {
 	return &session{
-		broker: s, prefix: prefix, namespace: namespace, start: clock, clock: clock, clients: map[string]*client{}, last: time.Now(),
+		broker: b, prefix: prefix, namespace: namespace, start: clock, clock: clock, clients: map[string]*client{}, last: time.Now(),
 		ids: map[id]string{}, labels: map[string]id{}, entries: map[string][]string{}, holders: map[string]string{}, counts: map[string]uint32{},
 		names: map[string]bool{}, txns: map[string]id{},
 	}
 }
 
 // close closes all connections.
-func (w *session) close() {
-	for _, c := range w.clients {
+func (sess *session) close() {
+	for _, c := range sess.clients {
 		c.close()
 	}
 }
 
-func (w *session) note(line string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.record = append(w.record, line)
+func (sess *session) note(line string) {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	sess.record = append(sess.record, line)
 }
 
-func (w *session) closed(c *client) {
-	w.mu.Lock()
+func (sess *session) closed(c *client) {
+	sess.mu.Lock()
 	clear(c.outstanding)
 	clear(c.pendingSends)
 	c.probes, c.pings = 0, 0
 	gone := c.dropped
-	w.mu.Unlock()
+	sess.mu.Unlock()
 	if !gone {
-		w.addEvent(&event{client: c, stream: "connection", text: "closed"})
+		sess.addEvent(&event{client: c, stream: "connection", text: "closed"})
 	}
 }
 
 // addEvent records an event, matches it with its request, and records the IDs that it assigns.
-func (w *session) addEvent(e *event) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.last = time.Now()
-	w.events = append(w.events, e)
+func (sess *session) addEvent(e *event) {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	sess.last = time.Now()
+	sess.events = append(sess.events, e)
 	if e.cmd == nil {
 		return
 	}
-	e.stream = w.streamLocked(e)
+	e.stream = sess.streamLocked(e)
 	switch e.cmd.GetType() {
 	case pulsarpb.BaseCommand_SEND_RECEIPT:
 		r := e.cmd.GetSendReceipt()
-		w.matchSendLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
+		sess.matchSendLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
 		at := id{int64(r.GetMessageId().GetLedgerId()), int64(r.GetMessageId().GetEntryId())}
 		if e.label != "" && at.ledger >= 0 {
-			w.setLabelLocked(at, e.label)
+			sess.setLabelLocked(at, e.label)
 		}
 	case pulsarpb.BaseCommand_SEND_ERROR:
 		r := e.cmd.GetSendError()
-		w.matchSendLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
+		sess.matchSendLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
 	case pulsarpb.BaseCommand_MESSAGE:
 		m := e.cmd.GetMessage()
-		label := w.labelLocked(e)
-		w.holders[label] = e.client.name + " " + strconv.FormatUint(m.GetConsumerId(), 10)
-		w.counts[label] = m.GetRedeliveryCount()
+		label := sess.labelLocked(e)
+		sess.holders[label] = e.client.name + " " + strconv.FormatUint(m.GetConsumerId(), 10)
+		sess.counts[label] = m.GetRedeliveryCount()
 	case pulsarpb.BaseCommand_CLOSE_PRODUCER:
 		delete(e.client.pendingSends, e.cmd.GetCloseProducer().GetProducerId())
 	case pulsarpb.BaseCommand_NEW_TXN_RESPONSE:
-		w.recordTxnLocked(e)
+		sess.recordTxnLocked(e)
 	}
 }
 
 // setLabelLocked records the position of an entry. All entries of non-persistent topics have the
 // zero position, which therefore identifies none.
-func (w *session) setLabelLocked(at id, label string) {
-	w.labels[label] = at
+func (sess *session) setLabelLocked(at id, label string) {
+	sess.labels[label] = at
 	if at != (id{}) {
-		w.ids[at] = label
+		sess.ids[at] = label
 	}
 }
 
 // matchSendLocked attributes a response to the first pending SEND with that sequence ID.
-func (w *session) matchSendLocked(e *event, producer uint64, sequence int64) {
+func (sess *session) matchSendLocked(e *event, producer uint64, sequence int64) {
 	all := e.client.pendingSends[producer]
 	for i, s := range all {
 		if s.sequence == sequence || s.highest == sequence {
@@ -144,7 +144,7 @@ func (w *session) matchSendLocked(e *event, producer uint64, sequence int64) {
 }
 
 // streamLocked returns the stream within which the order of an event is compared.
-func (w *session) streamLocked(e *event) string {
+func (sess *session) streamLocked(e *event) string {
 	c := e.cmd
 	switch c.GetType() {
 	case pulsarpb.BaseCommand_CONNECTED:
@@ -192,19 +192,19 @@ func requestOf(c *pulsarpb.BaseCommand) (uint64, bool) {
 
 // labelLocked identifies the entry of a MESSAGE by its position, or by its bytes if its receipt has
 // not arrived yet.
-func (w *session) labelLocked(e *event) string {
+func (sess *session) labelLocked(e *event) string {
 	m := e.cmd.GetMessage().GetMessageId()
 	at := id{int64(m.GetLedgerId()), int64(m.GetEntryId())}
-	same := w.entries[string(e.entry)]
-	if label, ok := w.ids[at]; ok {
+	same := sess.entries[string(e.entry)]
+	if label, ok := sess.ids[at]; ok {
 		if !slices.Contains(same, label) {
 			return label + " altered" + compactedTo(e.entry)
 		}
 		return label
 	}
 	for _, label := range same {
-		if known, ok := w.labels[label]; !ok || known == at {
-			w.setLabelLocked(at, label)
+		if known, ok := sess.labels[label]; !ok || known == at {
+			sess.setLabelLocked(at, label)
 			return label
 		}
 	}
@@ -215,11 +215,11 @@ func (w *session) labelLocked(e *event) string {
 }
 
 // outstanding returns the number of responses that have not arrived.
-func (w *session) outstanding() int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (sess *session) outstanding() int {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
 	n := 0
-	for _, e := range w.clients {
+	for _, e := range sess.clients {
 		n += len(e.outstanding) + e.probes + e.pings
 		for _, s := range e.pendingSends {
 			n += len(s)
@@ -229,10 +229,10 @@ func (w *session) outstanding() int {
 }
 
 // clearOutstanding stops waiting for the responses that have not arrived.
-func (w *session) clearOutstanding() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, c := range w.clients {
+func (sess *session) clearOutstanding() {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	for _, c := range sess.clients {
 		clear(c.outstanding)
 		clear(c.pendingSends)
 		c.probes, c.pings = 0, 0
@@ -240,47 +240,47 @@ func (w *session) clearOutstanding() {
 }
 
 // probe probes every connection.
-func (w *session) probe() {
-	for _, c := range w.clients {
+func (sess *session) probe() {
+	for _, c := range sess.clients {
 		c.probe()
 	}
 }
 
 // quiet returns the time since the latest event.
-func (w *session) quiet() time.Duration {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return time.Since(w.last)
+func (sess *session) quiet() time.Duration {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	return time.Since(sess.last)
 }
 
 // begin starts a step.
-func (w *session) begin(title string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.events, w.last = nil, time.Now()
-	w.record = append(w.record, "-- "+title)
+func (sess *session) begin(title string) {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	sess.events, sess.last = nil, time.Now()
+	sess.record = append(sess.record, "-- "+title)
 }
 
 // rendered returns the normalized events of the current step, by connection and stream.
-func (w *session) rendered() map[string][]string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (sess *session) rendered() map[string][]string {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
 	all := map[string][]string{}
-	for _, e := range w.events {
+	for _, e := range sess.events {
 		key := e.stream
 		if e.client != nil {
 			key = e.client.name + " " + e.stream
 		}
-		all[key] = append(all[key], w.renderLocked(e))
+		all[key] = append(all[key], sess.renderLocked(e))
 	}
 	return all
 }
 
 // transcript returns all recorded steps and frames.
-func (w *session) transcript() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return strings.Join(w.record, "\n")
+func (sess *session) transcript() string {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	return strings.Join(sess.record, "\n")
 }
 
 // position matches $LABEL with an optional entry offset.
@@ -288,14 +288,14 @@ func position() *regexp.Regexp { return regexp.MustCompile(`\$([A-Za-z]\w*)([+-]
 
 // expand replaces the placeholders in a step's text with this session's names and positions. A
 // label whose SEND was rejected becomes a position that does not exist.
-func (w *session) expand(text string) string {
-	text = strings.ReplaceAll(strings.ReplaceAll(text, "{p}", w.prefix), "{ns}", w.namespace)
-	text = w.expandTimes(w.expandTxns(text))
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (sess *session) expand(text string) string {
+	text = strings.ReplaceAll(strings.ReplaceAll(text, "{p}", sess.prefix), "{ns}", sess.namespace)
+	text = sess.expandTimes(sess.expandTxns(text))
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
 	return position().ReplaceAllStringFunc(text, func(s string) string {
 		m := position().FindStringSubmatch(s)
-		at, ok := w.labels[m[1]]
+		at, ok := sess.labels[m[1]]
 		if !ok {
 			at = id{1 << 40, 0}
 		}

@@ -24,8 +24,8 @@ type scenario struct {
 
 // quick reports whether the scenario is part of the short form, which excludes waits of a second or
 // more.
-func (p *scenario) quick() bool {
-	return !p.full && !slices.ContainsFunc(p.steps, func(s step) bool { return s.wait >= time.Second })
+func (sc *scenario) quick() bool {
+	return !sc.full && !slices.ContainsFunc(sc.steps, func(s step) bool { return s.wait >= time.Second })
 }
 
 // fullOnly excludes all scenarios from the short form, except the named ones.
@@ -53,9 +53,9 @@ func (s step) waitFor(d time.Duration) step {
 // unanswered returns a step that does not require a response to every request.
 func (s step) unanswered() step {
 	do := s.do
-	s.do = func(w *session) error {
-		defer w.clearOutstanding()
-		return do(w)
+	s.do = func(sess *session) error {
+		defer sess.clearOutstanding()
+		return do(sess)
 	}
 	return s.waitFor(unansweredWait)
 }
@@ -71,9 +71,9 @@ func together(steps ...step) step {
 		titles = append(titles, s.title)
 		wait = max(wait, s.wait)
 	}
-	return step{title: strings.Join(titles, " + "), wait: wait, do: func(w *session) error {
+	return step{title: strings.Join(titles, " + "), wait: wait, do: func(sess *session) error {
 		for _, s := range steps {
-			if err := s.do(w); err != nil {
+			if err := s.do(sess); err != nil {
 				return err
 			}
 		}
@@ -85,15 +85,15 @@ func together(steps ...step) step {
 type conn string
 
 // client returns the connection, and connects it if necessary.
-func (c conn) client(w *session) (*client, error) {
-	if have := w.clients[string(c)]; have != nil {
+func (c conn) client(sess *session) (*client, error) {
+	if have := sess.clients[string(c)]; have != nil {
 		return have, nil
 	}
-	made, err := w.dial(string(c), false)
+	dialed, err := sess.dial(string(c), false)
 	if err != nil {
 		return nil, err
 	}
-	return made, made.connect()
+	return dialed, dialed.connect()
 }
 
 const handshake = `client_version:"Pulsar-Go-differ" protocol_version:21 auth_method_name:"none"
@@ -101,19 +101,19 @@ const handshake = `client_version:"Pulsar-Go-differ" protocol_version:21 auth_me
 
 // step returns a step that calls do with the connection.
 func (c conn) step(title string, do func(*session, *client) error) step {
-	return step{title: string(c) + ": " + title, do: func(w *session) error {
-		cl, err := c.client(w)
+	return step{title: string(c) + ": " + title, do: func(sess *session) error {
+		cl, err := c.client(sess)
 		if err != nil {
 			return err
 		}
-		return do(w, cl)
+		return do(sess, cl)
 	}}
 }
 
 // raw opens a connection without a handshake, which may send invalid frames.
 func (c conn) raw() step {
-	return step{title: string(c) + ": open", do: func(w *session) error {
-		_, err := w.dial(string(c), true)
+	return step{title: string(c) + ": open", do: func(sess *session) error {
+		_, err := sess.dial(string(c), true)
 		return err
 	}}
 }
@@ -131,7 +131,7 @@ func (c conn) bytes(text string) step {
 
 // cmd sends a command that is given in prototext. A missing request ID is filled in.
 func (c conn) cmd(name, text string) step {
-	return c.step(name+" {"+text+"}", func(w *session, cl *client) error { return cl.sendCommand(name, w.expand(text)) })
+	return c.step(name+" {"+text+"}", func(sess *session, cl *client) error { return cl.sendCommand(name, sess.expand(text)) })
 }
 
 // dropWait is how long a broker may take to notice a closed connection.
@@ -140,9 +140,9 @@ const dropWait = 250 * time.Millisecond
 // drop closes the connection without closing its producers and consumers. A later step reconnects
 // it.
 func (c conn) drop() step {
-	s := c.step("drop", func(w *session, cl *client) error {
+	s := c.step("drop", func(sess *session, cl *client) error {
 		cl.close()
-		delete(w.clients, string(c))
+		delete(sess.clients, string(c))
 		return nil
 	})
 	return s.waitFor(dropWait)
@@ -150,9 +150,9 @@ func (c conn) drop() step {
 
 // mute stops answering the broker's PINGs.
 func (c conn) mute() step {
-	return c.step("mute", func(w *session, cl *client) error {
-		w.mu.Lock()
-		defer w.mu.Unlock()
+	return c.step("mute", func(sess *session, cl *client) error {
+		sess.mu.Lock()
+		defer sess.mu.Unlock()
 		cl.mute = true
 		return nil
 	})
@@ -161,15 +161,15 @@ func (c conn) mute() step {
 // producer creates a producer. more holds additional fields.
 func (c conn) producer(id int, topic, more string) step {
 	text := fmt.Sprintf("topic:%q producer_id:%d %s", fullName(topic), id, more)
-	return c.step("PRODUCER {"+text+"}", func(w *session, cl *client) error {
-		text := w.expand(text)
+	return c.step("PRODUCER {"+text+"}", func(sess *session, cl *client) error {
+		text := sess.expand(text)
 		m, err := command("PRODUCER", text)
 		if err != nil {
 			return err
 		}
-		w.mu.Lock()
-		w.names[m.(*pulsarpb.CommandProducer).GetProducerName()] = true
-		w.mu.Unlock()
+		sess.mu.Lock()
+		sess.names[m.(*pulsarpb.CommandProducer).GetProducerName()] = true
+		sess.mu.Unlock()
 		return cl.sendCommand("PRODUCER", text)
 	})
 }
@@ -219,14 +219,14 @@ func (c conn) keyed(id int, key, labels string) step {
 
 // send sends one entry. send and meta override the default fields of the command and the metadata.
 func (c conn) send(id int, label, send, meta string) step {
-	return c.step(fmt.Sprintf("send %s {%s} {%s}", label, send, meta), func(w *session, cl *client) error {
-		return cl.publish(id, label, w.expand(send), w.expand(meta), []byte(label))
+	return c.step(fmt.Sprintf("send %s {%s} {%s}", label, send, meta), func(sess *session, cl *client) error {
+		return cl.publish(id, label, sess.expand(send), sess.expand(meta), []byte(label))
 	})
 }
 
 // batch sends a batch of n messages.
 func (c conn) batch(id int, label string, n int, send, meta string) step {
-	return c.step(fmt.Sprintf("batch %s of %d {%s} {%s}", label, n, send, meta), func(w *session, cl *client) error {
+	return c.step(fmt.Sprintf("batch %s of %d {%s} {%s}", label, n, send, meta), func(sess *session, cl *client) error {
 		var payload []byte
 		for i := range n {
 			var err error
@@ -235,8 +235,8 @@ func (c conn) batch(id int, label string, n int, send, meta string) step {
 				return err
 			}
 		}
-		return cl.publish(id, label, fmt.Sprintf("num_messages:%d ", n)+w.expand(send),
-			fmt.Sprintf("num_messages_in_batch:%d ", n)+w.expand(meta), payload)
+		return cl.publish(id, label, fmt.Sprintf("num_messages:%d ", n)+sess.expand(send),
+			fmt.Sprintf("num_messages_in_batch:%d ", n)+sess.expand(meta), payload)
 	})
 }
 
@@ -320,8 +320,8 @@ func (c conn) ackWith(id int, kind, labels, more string) step {
 
 // request is like cmd, and replaces {r} with the next request ID.
 func (c conn) request(name, text string) step {
-	return c.step(name+" {"+text+"}", func(w *session, cl *client) error {
-		return cl.sendCommand(name, strings.ReplaceAll(w.expand(text), "{r}", fmt.Sprint(cl.requests+1)))
+	return c.step(name+" {"+text+"}", func(sess *session, cl *client) error {
+		return cl.sendCommand(name, strings.ReplaceAll(sess.expand(text), "{r}", fmt.Sprint(cl.requests+1)))
 	})
 }
 
@@ -349,8 +349,8 @@ func (c conn) seek(id int, position string) step {
 
 // seekTime seeks to the publish time of the scenario's nth entry, counted from 1.
 func (c conn) seekTime(id int, n int) step {
-	return c.step(fmt.Sprintf("SEEK to the time of entry %d", n), func(w *session, cl *client) error {
-		return cl.sendCommand("SEEK", fmt.Sprintf("consumer_id:%d message_publish_time:%d", id, w.start+int64(n)))
+	return c.step(fmt.Sprintf("SEEK to the time of entry %d", n), func(sess *session, cl *client) error {
+		return cl.sendCommand("SEEK", fmt.Sprintf("consumer_id:%d message_publish_time:%d", id, sess.start+int64(n)))
 	})
 }
 

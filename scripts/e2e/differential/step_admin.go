@@ -13,12 +13,12 @@ const adminTimeout = 20 * time.Second
 
 // admin sends a request to the admin API. Only the status code is compared.
 func admin(method, path, body string) step {
-	return step{title: method + " " + path + " " + body, do: func(w *session) error {
-		code, _, err := w.broker.Do(method, w.expand(path), w.expand(body))
+	return step{title: method + " " + path + " " + body, do: func(sess *session) error {
+		code, _, err := sess.broker.Do(method, sess.expand(path), sess.expand(body))
 		if err != nil {
 			return err
 		}
-		w.addEvent(&event{stream: "admin", text: fmt.Sprintf("%s %s: %d", method, path, code)})
+		sess.addEvent(&event{stream: "admin", text: fmt.Sprintf("%s %s: %d", method, path, code)})
 		return nil
 	}}
 }
@@ -26,8 +26,8 @@ func admin(method, path, body string) step {
 // topicStats requests a topic's statistics and compares the fields at the given paths.
 func topicStats(topic string, fields ...string) step {
 	path := "/admin/v2/" + strings.Replace(fullName(topic), "://", "/", 1) + "/stats?getPreciseBacklog=true"
-	return step{title: "stats of " + topic, do: func(w *session) error {
-		code, body, err := w.broker.Do("GET", w.expand(path), "")
+	return step{title: "stats of " + topic, do: func(sess *session) error {
+		code, body, err := sess.broker.Do("GET", sess.expand(path), "")
 		if err != nil {
 			return err
 		}
@@ -41,7 +41,7 @@ func topicStats(topic string, fields ...string) step {
 		for _, f := range fields {
 			values = append(values, f+"="+find(all, f))
 		}
-		w.addEvent(&event{stream: "admin", text: strings.Join(values, " ")})
+		sess.addEvent(&event{stream: "admin", text: strings.Join(values, " ")})
 		return nil
 	}}
 }
@@ -50,9 +50,9 @@ func topicStats(topic string, fields ...string) step {
 // asynchronously.
 func awaitConsumers(topic string, n int) step {
 	path := "/admin/v2/" + strings.Replace(fullName(topic), "://", "/", 1) + "/stats"
-	return step{title: fmt.Sprintf("wait for %d consumers", n), do: func(w *session) error {
+	return step{title: fmt.Sprintf("wait for %d consumers", n), do: func(sess *session) error {
 		for end := time.Now().Add(adminTimeout); time.Now().Before(end); time.Sleep(10 * tick) {
-			_, body, err := w.broker.Do("GET", w.expand(path), "")
+			_, body, err := sess.broker.Do("GET", sess.expand(path), "")
 			if err != nil {
 				return err
 			}

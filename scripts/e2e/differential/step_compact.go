@@ -18,14 +18,14 @@ const compactTimeout = 90 * time.Second
 // compact compacts a topic and waits for the result.
 func compact(topic string) step {
 	path := "/admin/v2/" + strings.Replace(fullName(topic), "://", "/", 1) + "/compaction"
-	return step{title: "compact " + topic, do: func(w *session) error {
-		code, _, err := w.broker.Do("PUT", w.expand(path), "")
+	return step{title: "compact " + topic, do: func(sess *session) error {
+		code, _, err := sess.broker.Do("PUT", sess.expand(path), "")
 		if err != nil {
 			return err
 		}
 		status := ""
 		for end := time.Now().Add(compactTimeout); time.Now().Before(end) && code/100 == 2; time.Sleep(10 * tick) {
-			_, body, err := w.broker.Do("GET", w.expand(path), "")
+			_, body, err := sess.broker.Do("GET", sess.expand(path), "")
 			if err != nil {
 				return err
 			}
@@ -37,7 +37,7 @@ func compact(topic string) step {
 				break
 			}
 		}
-		w.addEvent(&event{stream: "admin", text: fmt.Sprintf("compaction: %d %s", code, status)})
+		sess.addEvent(&event{stream: "admin", text: fmt.Sprintf("compaction: %d %s", code, status)})
 		return nil
 	}}
 }

@@ -8,10 +8,10 @@ import (
 // begin starts a named transaction. In later commands {name} stands for its ID, which differs
 // between the brokers.
 func (c conn) begin(name string, ttl int) step {
-	return c.step(fmt.Sprintf("NEW_TXN %s {txn_ttl_seconds:%d}", name, ttl), func(w *session, cl *client) error {
-		w.mu.Lock()
+	return c.step(fmt.Sprintf("NEW_TXN %s {txn_ttl_seconds:%d}", name, ttl), func(sess *session, cl *client) error {
+		sess.mu.Lock()
 		cl.txnNames[cl.requests+1] = name
-		w.mu.Unlock()
+		sess.mu.Unlock()
 		return cl.sendCommand("NEW_TXN", fmt.Sprintf("txn_ttl_seconds:%d", ttl))
 	})
 }
@@ -46,19 +46,19 @@ func (c conn) commit(name string) step { return c.cmd("END_TXN", "{"+name+"} txn
 func (c conn) abort(name string) step { return c.cmd("END_TXN", "{"+name+"} txn_action:ABORT") }
 
 // recordTxnLocked records the ID that a NEW_TXN_RESPONSE assigns.
-func (w *session) recordTxnLocked(e *event) {
+func (sess *session) recordTxnLocked(e *event) {
 	r := e.cmd.GetNewTxnResponse()
 	if name := e.client.txnNames[r.GetRequestId()]; name != "" && r.Error == nil {
-		w.txns[name] = id{int64(r.GetTxnidMostBits()), int64(r.GetTxnidLeastBits())}
+		sess.txns[name] = id{int64(r.GetTxnidMostBits()), int64(r.GetTxnidLeastBits())}
 	}
 }
 
 // expandTxns replaces transaction names with their IDs. An unknown name becomes noTxn.
-func (w *session) expandTxns(text string) string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (sess *session) expandTxns(text string) string {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
 	return regexp.MustCompile(`\{(txn\w*)\}`).ReplaceAllStringFunc(text, func(s string) string {
-		at, ok := w.txns[s[1:len(s)-1]]
+		at, ok := sess.txns[s[1:len(s)-1]]
 		if !ok {
 			at = id{0, noTxn}
 		}
@@ -70,8 +70,8 @@ func (w *session) expandTxns(text string) string {
 const noTxn = 1 << 40
 
 // txn returns the scenario's name for a transaction ID.
-func (w *session) txn(at id) string {
-	for name, have := range w.txns {
+func (sess *session) txn(at id) string {
+	for name, have := range sess.txns {
 		if have == at {
 			return name
 		}

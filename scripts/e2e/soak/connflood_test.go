@@ -54,17 +54,17 @@ func TestBuiltConnectionFlood(t *testing.T) {
 	for round := 0; round == 0 || strict && round < 3; round++ {
 		baseline := harness.PublishP99(t, p, duration)
 		descriptors, goroutines := b.Descriptors(), b.Metric("go_goroutines")
-		h := &attacker{t: t}
-		h.start(b, []string{b.Addr(), tlsAddr, b.Config.AdminAddr, adminTLSAddr}, int(duration.Seconds()*floodRate))
+		a := &attacker{t: t}
+		a.start(b, []string{b.Addr(), tlsAddr, b.Config.AdminAddr, adminTLSAddr}, int(duration.Seconds()*floodRate))
 		flooded := harness.PublishP99(t, p, duration)
 		waited := publishAsNewClients(t, roots, b.AdminURL, "https://"+adminTLSAddr)
 		harness.Eventually(t, "the broker to close all hostile connections", func() bool {
-			return h.done() && b.Descriptors() <= descriptors+2 && b.Metric("go_goroutines") <= goroutines+2
+			return a.done() && b.Descriptors() <= descriptors+2 && b.Metric("go_goroutines") <= goroutines+2
 		})
-		h.stop()
+		a.stop()
 		t.Logf("%d connections: p99 %v without, %v with; peak %.1f MiB and %d additional descriptors; new clients served in %v; %d log lines",
-			len(h.conns), baseline, flooded, h.memory, h.descriptors-descriptors, waited, b.LogLines())
-		if h.memory > floodMiB || h.descriptors-descriptors > floodDescriptors || b.LogLines() > 200*(round+1) {
+			len(a.conns), baseline, flooded, a.memory, a.descriptors-descriptors, waited, b.LogLines())
+		if a.memory > floodMiB || a.descriptors-descriptors > floodDescriptors || b.LogLines() > 200*(round+1) {
 			t.Error("memory, descriptors or log lines exceed their limit")
 		}
 		ratios = append(ratios, float64(flooded)/float64(baseline))
@@ -99,25 +99,25 @@ type attacker struct {
 	descriptors int
 }
 
-// start opens n connections to addrs in the background. h.done reports when all have been opened.
-func (h *attacker) start(b *harness.Broker, addrs []string, n int) {
+// start opens n connections to addrs in the background. a.done reports when all have been opened.
+func (a *attacker) start(b *harness.Broker, addrs []string, n int) {
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil || files.Cur < uint64(n)+500 {
-		h.t.Fatalf("%d connections exceed the limit of %d open files: raise ulimit -Hn", n, files.Cur)
+		a.t.Fatalf("%d connections exceed the limit of %d open files: raise ulimit -Hn", n, files.Cur)
 	}
 	kinds := attacks()
-	ctx, cancel := context.WithCancel(h.t.Context())
+	ctx, cancel := context.WithCancel(a.t.Context())
 	opening, opened := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
 		defer opened()
 		for i, began := 0, time.Now(); ctx.Err() == nil; i++ {
 			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / floodRate)))
-			for old := i % floodRate; old < len(h.conns); old += floodRate {
-				h.send(old, kinds[old%len(kinds)].then)
+			for old := i % floodRate; old < len(a.conns); old += floodRate {
+				a.send(old, kinds[old%len(kinds)].then)
 			}
 			if i%(floodRate/10) == 0 {
-				h.memory, h.descriptors = max(h.memory, b.MemoryMiB()), max(h.descriptors, b.Descriptors())
+				a.memory, a.descriptors = max(a.memory, b.MemoryMiB()), max(a.descriptors, b.Descriptors())
 			}
 			if i >= n {
 				opened()
@@ -126,37 +126,37 @@ func (h *attacker) start(b *harness.Broker, addrs []string, n int) {
 			from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%floodHosts))}, Timeout: harness.Timeout}
 			conn, err := from.Dial("tcp", addrs[i%len(addrs)])
 			if err != nil {
-				h.t.Error(err)
+				a.t.Error(err)
 				return
 			}
-			h.conns = append(h.conns, conn)
-			h.send(i, kinds[i%len(kinds)].first)
+			a.conns = append(a.conns, conn)
+			a.send(i, kinds[i%len(kinds)].first)
 		}
 	})
-	h.done = func() bool { return opening.Err() != nil }
-	h.stop = func() {
+	a.done = func() bool { return opening.Err() != nil }
+	a.stop = func() {
 		cancel()
 		running.Wait()
-		for i := range h.conns {
-			h.drop(i)
+		for i := range a.conns {
+			a.drop(i)
 		}
 	}
-	h.t.Cleanup(h.stop)
+	a.t.Cleanup(a.stop)
 }
 
-func (h *attacker) send(i int, data []byte) {
-	if h.conns[i] == nil || data == nil {
+func (a *attacker) send(i int, data []byte) {
+	if a.conns[i] == nil || data == nil {
 		return
 	}
-	_ = h.conns[i].SetWriteDeadline(time.Now().Add(time.Second)) // Write reports a closed connection
-	if _, err := h.conns[i].Write(data); err != nil {
-		h.drop(i)
+	_ = a.conns[i].SetWriteDeadline(time.Now().Add(time.Second)) // Write reports a closed connection
+	if _, err := a.conns[i].Write(data); err != nil {
+		a.drop(i)
 	}
 }
 
-func (h *attacker) drop(i int) {
-	if h.conns[i] != nil {
-		_ = h.conns[i].Close()
-		h.conns[i] = nil
+func (a *attacker) drop(i int) {
+	if a.conns[i] != nil {
+		_ = a.conns[i].Close()
+		a.conns[i] = nil
 	}
 }

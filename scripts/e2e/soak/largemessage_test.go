@@ -38,17 +38,17 @@ type largeBacklog struct {
 	refused bool // by the cloud, as too large
 }
 
-func (c largeBacklog) drain(t *testing.T) {
+func (l largeBacklog) drain(t *testing.T) {
 	const limitMiB, topics, messages = 32, 4, 3
 	cloudLimit, counter := "5MiB", "wayside_uplink_sent_total"
-	if c.refused {
+	if l.refused {
 		cloudLimit, counter = "1MiB", "wayside_uplink_dead_letters_total"
 	}
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
 	link := cloud.Proxy()
 	harness.Must(t, link.SetMode(wiretest.Reset))
 	var consumer pulsar.Consumer
-	if !c.refused {
+	if !l.refused {
 		var err error
 		if consumer, err = cloud.Client().Subscribe(pulsar.ConsumerOptions{Topic: "out-0", SubscriptionName: "check"}); err != nil {
 			t.Fatal(err)
@@ -62,7 +62,7 @@ func (c largeBacklog) drain(t *testing.T) {
 	_, _ = rand.Read(payload) // it never fails
 	for i := range topics {
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{
-			Topic: fmt.Sprint("in-", i), CompressionType: c.codec, DisableBatching: !c.batched, BatchingMaxSize: 5 << 20,
+			Topic: fmt.Sprint("in-", i), CompressionType: l.codec, DisableBatching: !l.batched, BatchingMaxSize: 5 << 20,
 		})
 		harness.Must(t, err)
 		for range messages {

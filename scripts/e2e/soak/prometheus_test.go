@@ -115,8 +115,8 @@ func startPrometheus(t *testing.T, targets map[string]string) *prometheusServer 
 }
 
 // query returns the result of a PromQL expression, or nil while Prometheus is starting.
-func (m *prometheusServer) query(expression string) []json.RawMessage {
-	response, err := http.PostForm("http://"+m.address+"/api/v1/query", url.Values{"query": {expression}})
+func (p *prometheusServer) query(expression string) []json.RawMessage {
+	response, err := http.PostForm("http://"+p.address+"/api/v1/query", url.Values{"query": {expression}})
 	if err != nil {
 		return nil
 	}
@@ -126,26 +126,26 @@ func (m *prometheusServer) query(expression string) []json.RawMessage {
 		Data  struct{ Result []json.RawMessage }
 	}
 	if json.NewDecoder(response.Body).Decode(&answer) == nil && answer.Error != "" {
-		m.t.Fatalf("%s: %s", expression, answer.Error)
+		p.t.Fatalf("%s: %s", expression, answer.Error)
 	}
 	return answer.Data.Result
 }
 
-func (m *prometheusServer) await(expression string) {
-	m.t.Helper()
-	harness.Eventually(m.t, expression, func() bool { return len(m.query(expression)) > 0 })
+func (p *prometheusServer) await(expression string) {
+	p.t.Helper()
+	harness.Eventually(p.t, expression, func() bool { return len(p.query(expression)) > 0 })
 }
 
-func (m *prometheusServer) awaitDashboard() {
+func (p *prometheusServer) awaitDashboard() {
 	var dashboard struct {
 		Panels []struct{ Targets []struct{ Expr string } }
 	}
-	if err := json.Unmarshal([]byte(readConfig(m.t, "grafana.json")), &dashboard); err != nil || len(dashboard.Panels) == 0 {
-		m.t.Fatalf("%d panels, %v", len(dashboard.Panels), err)
+	if err := json.Unmarshal([]byte(readConfig(p.t, "grafana.json")), &dashboard); err != nil || len(dashboard.Panels) == 0 {
+		p.t.Fatalf("%d panels, %v", len(dashboard.Panels), err)
 	}
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
-			m.await(strings.NewReplacer("$device", ".+", "$__rate_interval", "1m").Replace(target.Expr))
+			p.await(strings.NewReplacer("$device", ".+", "$__rate_interval", "1m").Replace(target.Expr))
 		}
 	}
 }

@@ -210,9 +210,9 @@ type verifier struct {
 }
 
 // start consumes on a new connection until the returned function is called or the test ends.
-func (f *verifier) start(t *testing.T, url string) (disconnect func()) {
+func (v *verifier) start(t *testing.T, url string) (disconnect func()) {
 	client := harness.NewClient(t, url)
-	c, err := client.Subscribe(pulsar.ConsumerOptions{Topics: soakTopicNames(), SubscriptionName: f.name})
+	c, err := client.Subscribe(pulsar.ConsumerOptions{Topics: soakTopicNames(), SubscriptionName: v.name})
 	harness.Must(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -221,29 +221,29 @@ func (f *verifier) start(t *testing.T, url string) (disconnect func()) {
 		for ctx.Err() == nil {
 			m, err := c.Receive(ctx)
 			if err == nil {
-				err = f.check(binary.BigEndian.Uint64(m.Payload()))
+				err = v.check(binary.BigEndian.Uint64(m.Payload()))
 			}
 			if err == nil {
 				err = c.Ack(m)
 			}
 			if err != nil && ctx.Err() == nil {
-				t.Errorf("%s: %v", f.name, err)
+				t.Errorf("%s: %v", v.name, err)
 				return
 			}
-			time.Sleep(time.Duration(f.delay.Load()))
+			time.Sleep(time.Duration(v.delay.Load()))
 		}
 	})
 	t.Cleanup(running.Wait)
 	return func() { stop(); running.Wait() }
 }
 
-func (f *verifier) check(n uint64) error {
+func (v *verifier) check(n uint64) error {
 	switch topic, i := n%soakTopics, n/soakTopics; {
-	case i == f.next[topic]:
-		f.next[topic]++
-		f.count.Add(1)
-	case i > f.next[topic] || f.once:
-		return fmt.Errorf("got message %d of topic %d, want %d", i, topic, f.next[topic])
+	case i == v.next[topic]:
+		v.next[topic]++
+		v.count.Add(1)
+	case i > v.next[topic] || v.once:
+		return fmt.Errorf("got message %d of topic %d, want %d", i, topic, v.next[topic])
 	}
 	return nil
 }
@@ -294,8 +294,8 @@ func TestSoakChecksDetectGrowthDuplicatesAndGaps(t *testing.T) {
 	if got := growth([]float64{98, 99, 100, 101, 102}); math.Abs(got-1) > 1e-9 {
 		t.Errorf("growth = %v, want 1", got)
 	}
-	f := verifier{once: true}
-	if f.check(0) != nil || f.check(0) == nil || f.check(2*soakTopics) == nil {
+	v := verifier{once: true}
+	if v.check(0) != nil || v.check(0) == nil || v.check(2*soakTopics) == nil {
 		t.Error("a duplicate or a gap was not detected")
 	}
 }

@@ -63,23 +63,23 @@ func TestOutageBacklog(t *testing.T) {
 }
 
 // runPhase calls do, logs its duration and checks the broker's memory meanwhile.
-func runPhase(t *testing.T, p *harness.Broker, what string, do func()) {
+func runPhase(t *testing.T, b *harness.Broker, what string, do func()) {
 	ctx, stop := context.WithCancel(t.Context())
 	var watching sync.WaitGroup
-	memory := []float64{p.MemoryMiB()}
+	memory := []float64{b.MemoryMiB()}
 	watching.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
-			memory = append(memory, p.MemoryMiB())
+			memory = append(memory, b.MemoryMiB())
 		}
 	})
 	defer watching.Wait()
 	defer stop()
-	began, sent := time.Now(), p.MetricSum("wayside_uplink_sent_total")
+	began, sent := time.Now(), b.MetricSum("wayside_uplink_sent_total")
 	do()
 	stop()
 	watching.Wait()
 	t.Logf("%s: %v, %.0f messages sent, anonymous memory %.1f MiB, peak %.1f", what,
-		time.Since(began).Round(time.Second), p.MetricSum("wayside_uplink_sent_total")-sent, harness.Median(memory), slices.Max(memory))
+		time.Since(began).Round(time.Second), b.MetricSum("wayside_uplink_sent_total")-sent, harness.Median(memory), slices.Max(memory))
 	if slices.Max(memory) > backlogMiB {
 		t.Errorf("want at most %d MiB", backlogMiB)
 	}

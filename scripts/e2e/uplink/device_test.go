@@ -44,45 +44,45 @@ func newDevices(t *testing.T) []*device {
 	cloud := harness.FindPulsar(t)
 	all, stamp := make([]*device, len(cloud.Listeners)), time.Now().UnixMilli()
 	for i, listener := range cloud.Listeners {
-		s := &device{t: t, name: fmt.Sprintf("device-%d-%d", stamp, i), cloud: cloud.URL,
+		dev := &device{t: t, name: fmt.Sprintf("device-%d-%d", stamp, i), cloud: cloud.URL,
 			rng: rand.New(rand.NewPCG(harness.Seed(t), uint64(i))), stop: make(chan struct{}), sent: make(chan int, 1), arrived: make(chan time.Time, 1)}
-		s.proxy = listener.Proxy(t, wiretest.ProxyOptions{DropRest: true, OnFrame: s.watch})
-		s.config = harness.Config{Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr()}
-		s.setRoute("")
-		all[i] = s
+		dev.proxy = listener.Proxy(t, wiretest.ProxyOptions{DropRest: true, OnFrame: dev.watch})
+		dev.config = harness.Config{Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr()}
+		dev.setRoute("")
+		all[i] = dev
 	}
 	return all
 }
 
 // setRoute configures the uplink for the next start. options are more keys of its route, in YAML.
-func (s *device) setRoute(options string) {
-	s.config.Args = harness.Set("edge.id="+s.name, "topics.deduplication=true", "uplink.url=pulsar://"+s.proxy.Addr(),
+func (dev *device) setRoute(options string) {
+	dev.config.Args = harness.Set("edge.id="+dev.name, "topics.deduplication=true", "uplink.url=pulsar://"+dev.proxy.Addr(),
 		fmt.Sprintf(`uplink.routes=[{from: %s, to: "{edge}", %s}]`, deviceTopic, options))
 }
 
 // start starts the broker and the sensor. It first subscribes to the cloud topic, because Pulsar
 // retains no messages without a subscription.
-func (s *device) start(ctx context.Context, pause time.Duration) error {
-	c, err := newClient(s.cloud, 30*time.Second)
+func (dev *device) start(ctx context.Context, pause time.Duration) error {
+	c, err := newClient(dev.cloud, 30*time.Second)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	held, err := c.Subscribe(pulsar.ConsumerOptions{Topic: s.name, SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest})
+	held, err := c.Subscribe(pulsar.ConsumerOptions{Topic: dev.name, SubscriptionName: "hold", SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest})
 	if err != nil {
 		return err
 	}
 	held.Close()
-	if err := s.startBroker(); err != nil {
+	if err := dev.startBroker(); err != nil {
 		return err
 	}
-	go s.publish(ctx, pause)
+	go dev.publish(ctx, pause)
 	return nil
 }
 
-func (s *device) startBroker() (err error) {
-	if s.broker, err = harness.Start(s.config); err == nil {
-		s.t.Cleanup(s.broker.Kill)
+func (dev *device) startBroker() (err error) {
+	if dev.broker, err = harness.Start(dev.config); err == nil {
+		dev.t.Cleanup(dev.broker.Kill)
 	}
 	return err
 }
@@ -96,10 +96,10 @@ func newClient(url string, operationTimeout time.Duration) (pulsar.Client, error
 
 // publish sends bursts of about ten numbered messages, separated by about pause, until stopSensor
 // is called.
-func (s *device) publish(ctx context.Context, pause time.Duration) {
-	c, err := newClient("pulsar://"+s.config.Addr, 5*time.Second)
+func (dev *device) publish(ctx context.Context, pause time.Duration) {
+	c, err := newClient("pulsar://"+dev.config.Addr, 5*time.Second)
 	if err != nil {
-		s.t.Error(err)
+		dev.t.Error(err)
 		return
 	}
 	defer c.Close()
@@ -108,7 +108,7 @@ func (s *device) publish(ctx context.Context, pause time.Duration) {
 		p, err = c.CreateProducer(pulsar.ProducerOptions{Topic: deviceTopic, Name: "sensor", SendTimeout: -1, MaxPendingMessages: 2000, DisableBatching: true})
 		return err
 	}); err != nil {
-		s.t.Error(err)
+		dev.t.Error(err)
 		return
 	}
 	defer p.Close()
@@ -119,16 +119,16 @@ func (s *device) publish(ctx context.Context, pause time.Duration) {
 		case <-time.After(pause/2 + rand.N(pause)):
 		case <-ctx.Done():
 			return
-		case <-s.stop:
+		case <-dev.stop:
 			confirmed.Wait()
-			s.sent <- n
+			dev.sent <- n
 			return
 		}
 		for range 1 + rng.IntN(20) {
 			confirmed.Add(1)
 			p.SendAsync(ctx, numbered{deviceTopic, n}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 				if err != nil && ctx.Err() == nil {
-					s.t.Errorf("%s: %v", s.name, err)
+					dev.t.Errorf("%s: %v", dev.name, err)
 				}
 				confirmed.Done()
 			})
@@ -138,7 +138,7 @@ func (s *device) publish(ctx context.Context, pause time.Duration) {
 }
 
 // watch inspects each frame that the proxy has forwarded.
-func (s *device) watch(_ wiretest.Direction, frame []byte) {
+func (dev *device) watch(_ wiretest.Direction, frame []byte) {
 	f, err := wire.SplitFrame(frame)
 	if err != nil || f.Type != pulsarpb.BaseCommand_SEND_RECEIPT {
 		return
@@ -147,57 +147,57 @@ func (s *device) watch(_ wiretest.Direction, frame []byte) {
 	if err != nil {
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.wanted != nil && s.wanted(c.SendReceipt.GetSequenceId()) {
-		s.wanted = nil
-		s.arrived <- time.Now()
+	dev.mu.Lock()
+	defer dev.mu.Unlock()
+	if dev.wanted != nil && dev.wanted(c.SendReceipt.GetSequenceId()) {
+		dev.wanted = nil
+		dev.arrived <- time.Now()
 	}
 }
 
 func anyReceipt(uint64) bool { return true }
 
 // awaitReceipt returns the time until the proxy forwards a receipt that wanted accepts.
-func (s *device) awaitReceipt(wanted func(sequence uint64) bool, timeout time.Duration) (time.Duration, error) {
+func (dev *device) awaitReceipt(wanted func(sequence uint64) bool, timeout time.Duration) (time.Duration, error) {
 	begin := time.Now()
-	s.mu.Lock()
-	s.wanted = wanted
-	s.mu.Unlock()
+	dev.mu.Lock()
+	dev.wanted = wanted
+	dev.mu.Unlock()
 	select {
-	case at := <-s.arrived:
+	case at := <-dev.arrived:
 		return at.Sub(begin), nil
 	case <-time.After(timeout):
-		return 0, fmt.Errorf("%s: no receipt within %v", s.name, timeout)
+		return 0, fmt.Errorf("%s: no receipt within %v", dev.name, timeout)
 	}
 }
 
 // compare stops the device and compares the cloud topic with the published messages.
-func (s *device) compare(ctx context.Context) (tally, error) {
-	n, err := s.stopSensor(ctx)
+func (dev *device) compare(ctx context.Context) (tally, error) {
+	n, err := dev.stopSensor(ctx)
 	if err != nil {
 		return tally{}, err
 	}
-	return s.compareSent(ctx, n)
+	return dev.compareSent(ctx, n)
 }
 
 // stopSensor returns how many messages were published, once all are acknowledged.
-func (s *device) stopSensor(ctx context.Context) (int, error) {
-	close(s.stop)
+func (dev *device) stopSensor(ctx context.Context) (int, error) {
+	close(dev.stop)
 	select {
-	case n := <-s.sent:
+	case n := <-dev.sent:
 		return n, nil
 	case <-ctx.Done():
-		return 0, fmt.Errorf("%s: the sensor is missing receipts: %w", s.name, ctx.Err())
+		return 0, fmt.Errorf("%s: the sensor is missing receipts: %w", dev.name, ctx.Err())
 	}
 }
 
 // compareSent compares the cloud topic with the first n messages and stops the broker.
-func (s *device) compareSent(ctx context.Context, n int) (tally, error) {
-	c, err := newClient(s.cloud, 30*time.Second)
+func (dev *device) compareSent(ctx context.Context, n int) (tally, error) {
+	c, err := newClient(dev.cloud, 30*time.Second)
 	if err != nil {
 		return tally{}, err
 	}
 	defer c.Close()
-	got, err := compare(ctx, c, s.name, deviceTopic, n)
-	return got, errors.Join(err, s.broker.Shutdown(os.Interrupt))
+	got, err := compare(ctx, c, dev.name, deviceTopic, n)
+	return got, errors.Join(err, dev.broker.Shutdown(os.Interrupt))
 }

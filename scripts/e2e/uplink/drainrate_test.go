@@ -52,31 +52,31 @@ func TestDrainRateVersusClient(t *testing.T) {
 // both. Each runs first after the store is filled equally often, because on a virtual machine
 // filling it slows Pulsar's next memory accesses. A round lasts several seconds, so that the
 // initial growth of the broker's heap is negligible.
-func (s drainCase) measure(t *testing.T, server *harness.Pulsar, rounds int) {
+func (dc drainCase) measure(t *testing.T, server *harness.Pulsar, rounds int) {
 	harness.Must(t, server.Reset()) // each shape leaves gigabytes behind
-	n, compression, direct := 900_000, "none", s.producer("bare-"+s.name, s.batch)
-	if s.batch == 1 {
+	n, compression, direct := 900_000, "none", dc.producer("bare-"+dc.name, dc.batch)
+	if dc.batch == 1 {
 		n = 300_000
 	}
-	if s.zstd {
+	if dc.zstd {
 		compression, direct.CompressionType = "zstd", pulsar.ZSTD
 	}
-	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(s.settings, "storage.quota=4GiB", "uplink.url="+server.URL,
-		fmt.Sprintf("uplink.routes=[{from: in, to: drained-%s, provenance: none, compression: %s}]", s.name, compression))...)...)
+	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(dc.settings, "storage.quota=4GiB", "uplink.url="+server.URL,
+		fmt.Sprintf("uplink.routes=[{from: in, to: drained-%s, provenance: none, compression: %s}]", dc.name, compression))...)...)
 	cloud, local := harness.NewClient(t, server.URL), b.Client()
-	for _, topic := range []string{direct.Topic, "drained-" + s.name} { // Pulsar retains both alike
+	for _, topic := range []string{direct.Topic, "drained-" + dc.name} { // Pulsar retains both alike
 		harness.NewConsumer(t, cloud, topic, "held").Close()
 	}
-	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), n) // warms up the JVM
+	dc.send(t, cloud, dc.producer("warm-"+dc.name, dc.batch), n) // warms up the JVM
 	var ratios []float64
 	var theirs, ours float64 // seconds per message, summed over the rounds
 	for round := range rounds {
 		harness.Run(t, "uplink", "pause", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
-		s.send(t, local, s.producer("in", s.entry), n)
+		dc.send(t, local, dc.producer("in", dc.entry), n)
 		var took [2]float64
 		for k := range 2 {
 			if k == round%2 {
-				took[0] = s.send(t, cloud, direct, n)
+				took[0] = dc.send(t, cloud, direct, n)
 			} else {
 				took[1] = timeDrain(t, b, round*n, n)
 			}
@@ -84,23 +84,23 @@ func (s drainCase) measure(t *testing.T, server *harness.Pulsar, rounds int) {
 		ratios, theirs, ours = append(ratios, took[0]/took[1]), theirs+took[0], ours+took[1]
 	}
 	slices.Sort(ratios)
-	t.Logf("%-16s %6.0f msg/s, direct client %6.0f: %.2f over %d rounds, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", s.name,
+	t.Logf("%-16s %6.0f msg/s, direct client %6.0f: %.2f over %d rounds, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", dc.name,
 		float64(rounds)/ours, float64(rounds)/theirs, theirs/ours, rounds, (ratios[rounds/2-1]+ratios[rounds/2])/2, ratios[0], ratios[rounds-1], b.MemoryMiB())
 }
 
 // producer returns the options of a producer with the given batch size.
-func (s drainCase) producer(topic string, batch int) pulsar.ProducerOptions {
+func (dc drainCase) producer(topic string, batch int) pulsar.ProducerOptions {
 	return pulsar.ProducerOptions{
-		Topic: topic, MaxPendingMessages: s.pending, SendTimeout: -1, DisableBatching: batch == 1,
+		Topic: topic, MaxPendingMessages: dc.pending, SendTimeout: -1, DisableBatching: batch == 1,
 		BatchingMaxMessages: uint(batch), BatchingMaxSize: 1 << 20, BatchingMaxPublishDelay: 100 * time.Millisecond,
 	}
 }
 
 // send publishes n messages and returns the seconds per message, excluding the first tenth.
-func (s drainCase) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
+func (dc drainCase) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
 	p, payloads, keys := harness.NewProducer(t, c, o), wiretest.SensorPayloads(), []string{""}
 	defer p.Close()
-	if s.batch == 1 { // the uplink does not batch messages with different ordering keys
+	if dc.batch == 1 { // the uplink does not batch messages with different ordering keys
 		keys = []string{"a", "b"}
 	}
 	var began time.Time

@@ -46,10 +46,10 @@ type linkFault struct {
 
 func linkFaults() []linkFault {
 	cut := func(m wiretest.Mode, reset, silent bool) linkFault {
-		return linkFault{m.String(), silent, func(s *device) (time.Duration, error) { return s.cut(m, reset) }}
+		return linkFault{m.String(), silent, func(dev *device) (time.Duration, error) { return dev.cut(m, reset) }}
 	}
 	lose := func(kind pulsarpb.BaseCommand_Type) linkFault {
-		return linkFault{"lost " + kind.String(), true, func(s *device) (time.Duration, error) { return s.lose(kind) }}
+		return linkFault{"lost " + kind.String(), true, func(dev *device) (time.Duration, error) { return dev.lose(kind) }}
 	}
 	return []linkFault{
 		cut(wiretest.Reset, false, false), cut(wiretest.Refuse, true, false), cut(wiretest.AcceptClose, true, false),
@@ -61,34 +61,34 @@ func linkFaults() []linkFault {
 }
 
 // cut puts the link into a failure mode for up to three seconds.
-func (s *device) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
-	if err := s.proxy.SetMode(m); err != nil {
+func (dev *device) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
+	if err := dev.proxy.SetMode(m); err != nil {
 		return 0, err
 	}
 	if reset {
-		s.proxy.ResetAll()
+		dev.proxy.ResetAll()
 	}
-	time.Sleep(time.Duration(s.rng.IntN(3000)) * time.Millisecond)
-	if err := harness.Retry(s.t.Context(), func() error { return s.proxy.SetMode(wiretest.Pass) }); err != nil {
+	time.Sleep(time.Duration(dev.rng.IntN(3000)) * time.Millisecond)
+	if err := harness.Retry(dev.t.Context(), func() error { return dev.proxy.SetMode(wiretest.Pass) }); err != nil {
 		return 0, err
 	}
-	return s.awaitReceipt(anyReceipt, 2*time.Minute)
+	return dev.awaitReceipt(anyReceipt, 2*time.Minute)
 }
 
 // slow limits the link to a few KiB per second for a while.
-func (s *device) slow() (time.Duration, error) {
-	s.proxy.SetRate(2<<10 + s.rng.IntN(20<<10))
-	time.Sleep(time.Duration(1000+s.rng.IntN(4000)) * time.Millisecond)
-	s.proxy.SetRate(0)
-	return s.awaitReceipt(anyReceipt, 2*time.Minute)
+func (dev *device) slow() (time.Duration, error) {
+	dev.proxy.SetRate(2<<10 + dev.rng.IntN(20<<10))
+	time.Sleep(time.Duration(1000+dev.rng.IntN(4000)) * time.Millisecond)
+	dev.proxy.SetRate(0)
+	return dev.awaitReceipt(anyReceipt, 2*time.Minute)
 }
 
 // lose drops one frame of the given type. Types other than receipts occur only on a new connection,
 // so it forces one.
-func (s *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
+func (dev *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 	lost, wanted := make(chan struct{}, 1), anyReceipt
-	connections := s.proxy.Counts(wiretest.Pass).Accepted
-	s.proxy.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
+	connections := dev.proxy.Counts(wiretest.Pass).Accepted
+	dev.proxy.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
 		if d == wiretest.Up || f.Type != kind || len(lost) > 0 {
 			return false
 		}
@@ -96,18 +96,18 @@ func (s *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 		return true
 	})
 	if kind != pulsarpb.BaseCommand_SEND_RECEIPT {
-		s.proxy.ResetAll()
+		dev.proxy.ResetAll()
 	}
 	for end := time.Now().Add(2 * time.Minute); len(lost) == 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			return 0, fmt.Errorf("%s: no %v arrived", s.name, kind)
+			return 0, fmt.Errorf("%s: no %v arrived", dev.name, kind)
 		}
 	}
-	s.proxy.DropFrames(nil)
+	dev.proxy.DropFrames(nil)
 	if kind == pulsarpb.BaseCommand_SEND_RECEIPT { // later receipts on that connection confirm nothing
-		wanted = func(uint64) bool { return s.proxy.Counts(wiretest.Pass).Accepted > connections }
+		wanted = func(uint64) bool { return dev.proxy.Counts(wiretest.Pass).Accepted > connections }
 	}
-	return s.awaitReceipt(wanted, 2*time.Minute)
+	return dev.awaitReceipt(wanted, 2*time.Minute)
 }
 
 // Every message reaches the cloud once and in order through kills and link faults, and forwarding
@@ -124,9 +124,9 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 			faults = append(faults, slices.Repeat([]linkFault{w}, n)...)
 		}
 		delays := resumeTimes{t: t, all: map[string][]time.Duration{}}
-		injectFaults(t, e.limit, 100*time.Millisecond, len(faults), func(s *device, i int) error {
+		injectFaults(t, e.limit, 100*time.Millisecond, len(faults), func(dev *device, i int) error {
 			w := faults[i]
-			took, err := w.inject(s)
+			took, err := w.inject(dev)
 			if err == nil {
 				delays.add(w, took)
 			}
@@ -135,11 +135,11 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 		delays.log()
 	})
 	t.Run("kills", func(t *testing.T) {
-		injectFaults(t, e.limit, 50*time.Millisecond, e.kills, func(s *device, _ int) error {
-			s.proxy.SetRate(20 << 10) // below the publish rate, so there is always a backlog
-			time.Sleep(time.Duration(s.rng.IntN(3000)) * time.Millisecond)
-			s.broker.Kill()
-			return s.startBroker()
+		injectFaults(t, e.limit, 50*time.Millisecond, e.kills, func(dev *device, _ int) error {
+			dev.proxy.SetRate(20 << 10) // below the publish rate, so there is always a backlog
+			time.Sleep(time.Duration(dev.rng.IntN(3000)) * time.Millisecond)
+			dev.broker.Kill()
+			return dev.startBroker()
 		})
 	})
 	t.Run("restarts", func(t *testing.T) {
@@ -156,9 +156,9 @@ func TestCloudLinkFaultsAndKills(t *testing.T) {
 			harness.Must(t, cloud.Restart(how))
 			var resumed sync.WaitGroup
 			var stuck atomic.Bool
-			for _, s := range all.devices {
+			for _, dev := range all.devices {
 				resumed.Go(func() {
-					took, err := s.awaitReceipt(anyReceipt, 2*time.Minute)
+					took, err := dev.awaitReceipt(anyReceipt, 2*time.Minute)
 					if err != nil {
 						t.Error(err)
 						stuck.Store(true)
@@ -246,23 +246,23 @@ type resumeTimes struct {
 	all map[string][]time.Duration
 }
 
-func (d *resumeTimes) add(w linkFault, took time.Duration) {
+func (r *resumeTimes) add(f linkFault, took time.Duration) {
 	limit := resumeAfterReset
-	if w.silent {
+	if f.silent {
 		limit = resumeAfterTimeout
 	}
 	if took > limit {
-		d.t.Errorf("%s: resumed after %v", w.name, took.Round(time.Millisecond))
+		r.t.Errorf("%s: resumed after %v", f.name, took.Round(time.Millisecond))
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.all[w.name] = append(d.all[w.name], took)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.all[f.name] = append(r.all[f.name], took)
 }
 
-func (d *resumeTimes) log() {
-	for _, name := range slices.Sorted(maps.Keys(d.all)) {
-		took := d.all[name]
+func (r *resumeTimes) log() {
+	for _, name := range slices.Sorted(maps.Keys(r.all)) {
+		took := r.all[name]
 		slices.Sort(took)
-		d.t.Logf("%s: %d times, resumed after %v, at most %v", name, len(took), took[len(took)/2].Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond))
+		r.t.Logf("%s: %d times, resumed after %v, at most %v", name, len(took), took[len(took)/2].Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond))
 	}
 }

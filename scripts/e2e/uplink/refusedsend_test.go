@@ -71,14 +71,14 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 
 // refuseOne makes the proxy refuse one of the next sends with a random error, and may add a cut or
 // a kill.
-func (s *device) refuseOne(ctx context.Context) error {
+func (dev *device) refuseOne(ctx context.Context) error {
 	codes := slices.Sorted(maps.Keys(pulsarpb.ServerError_name))
 	r := &wiretest.Refusal{
-		Code: pulsarpb.ServerError(codes[s.rng.IntN(len(codes))]), Message: "injected",
-		Corrupt: s.rng.IntN(5) == 0, LoseReply: s.rng.IntN(2) == 0,
+		Code: pulsarpb.ServerError(codes[dev.rng.IntN(len(codes))]), Message: "injected",
+		Corrupt: dev.rng.IntN(5) == 0, LoseReply: dev.rng.IntN(2) == 0,
 	}
-	skip, refused := s.rng.IntN(12), make(chan struct{})
-	s.proxy.RefuseSends(func(wire.Send) *wiretest.Refusal {
+	skip, refused := dev.rng.IntN(12), make(chan struct{})
+	dev.proxy.RefuseSends(func(wire.Send) *wiretest.Refusal {
 		if skip--; skip != -1 {
 			return nil
 		}
@@ -88,37 +88,37 @@ func (s *device) refuseOne(ctx context.Context) error {
 	select {
 	case <-refused:
 	case <-ctx.Done():
-		return fmt.Errorf("%s: no send arrived: %w", s.name, ctx.Err())
+		return fmt.Errorf("%s: no send arrived: %w", dev.name, ctx.Err())
 	}
-	time.Sleep(time.Duration(s.rng.IntN(300)) * time.Millisecond)
-	kill := s.rng.IntN(3) == 0
+	time.Sleep(time.Duration(dev.rng.IntN(300)) * time.Millisecond)
+	kill := dev.rng.IntN(3) == 0
 	if kill {
-		s.broker.Kill()
+		dev.broker.Kill()
 	}
-	if r.LoseReply || s.rng.IntN(4) == 0 {
-		s.proxy.ResetAll()
+	if r.LoseReply || dev.rng.IntN(4) == 0 {
+		dev.proxy.ResetAll()
 	}
 	if kill {
-		return s.startBroker()
+		return dev.startBroker()
 	}
 	return nil
 }
 
 // drainAndCompare stops the sensor, waits for an empty backlog, and compares the cloud topic with
 // what was published.
-func (s *device) drainAndCompare(ctx context.Context) (tally, api.TopicStatus, error) {
-	n, err := s.stopSensor(ctx)
+func (dev *device) drainAndCompare(ctx context.Context) (tally, api.TopicStatus, error) {
+	n, err := dev.stopSensor(ctx)
 	if err != nil {
 		return tally{}, api.TopicStatus{}, err
 	}
 	var counted api.TopicStatus
 	err = harness.Retry(ctx, func() error {
-		u, err := s.broker.FetchUplinkStatus()
+		u, err := dev.broker.FetchUplinkStatus()
 		if err != nil {
 			return err
 		}
 		if len(u.Topics) != 1 || u.Uncounted > 0 || u.Topics[0].Backlog > 0 {
-			return fmt.Errorf("%s is not drained: %+v", s.name, u)
+			return fmt.Errorf("%s is not drained: %+v", dev.name, u)
 		}
 		counted = u.Topics[0]
 		return nil
@@ -126,6 +126,6 @@ func (s *device) drainAndCompare(ctx context.Context) (tally, api.TopicStatus, e
 	if err != nil {
 		return tally{}, counted, err
 	}
-	got, err := s.compareSent(ctx, n)
+	got, err := dev.compareSent(ctx, n)
 	return got, counted, err
 }

@@ -43,13 +43,13 @@ type outage struct {
 	args     []string
 }
 
-func (r outage) run(t *testing.T, resolver string) {
+func (o outage) run(t *testing.T, resolver string) {
 	const topics, maxAttempts, maxLines = 100, 60, 200
 	total, _ := harness.Duration(t, time.Hour)
 	first := min(5*time.Minute, total/3)
 	b := harness.StartBrokerWith(t, harness.Config{
 		Command: []string{"unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver, harness.Env(t, "WAYSIDE_BINARY")},
-		Dir:     t.TempDir(), Args: append(r.args, harness.Set("uplink.routes=[{from: in-*}]")...),
+		Dir:     t.TempDir(), Args: append(o.args, harness.Set("uplink.routes=[{from: in-*}]")...),
 	})
 	connects, client := traceConnects(t, b), b.Client()
 	for i := range topics {
@@ -57,38 +57,38 @@ func (r outage) run(t *testing.T, resolver string) {
 	}
 	client.Close()
 	early := sampleResources(t, b, first)
-	attempts := connects() / r.connects
+	attempts := connects() / o.connects
 	time.Sleep(total - 2*first)
 	late, lines := sampleResources(t, b, first), b.LogLines()
 	status := b.UplinkStatus()
 	t.Logf("%d attempts in %v, %d in %v; %d log lines; at first %+v, at last %+v; %+v",
-		attempts, first, connects()/r.connects, total, lines, early, late, fmt.Sprint(status.State, ": ", status.Reason))
+		attempts, first, connects()/o.connects, total, lines, early, late, fmt.Sprint(status.State, ": ", status.Reason))
 	if attempts == 0 || attempts > maxAttempts || lines > maxLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines {
 		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", maxAttempts, maxLines)
 	}
-	if !strings.Contains(status.Reason, r.reason) {
-		t.Errorf("the status does not mention %q", r.reason)
+	if !strings.Contains(status.Reason, o.reason) {
+		t.Errorf("the status does not mention %q", o.reason)
 	}
 }
 
 type resources struct{ descriptors, goroutines float64 }
 
 // sampleResources returns the broker's median descriptor and goroutine counts over a period.
-func sampleResources(t *testing.T, p *harness.Broker, duration time.Duration) resources {
+func sampleResources(t *testing.T, b *harness.Broker, duration time.Duration) resources {
 	var descriptors, goroutines []float64
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(duration / 30) {
-		descriptors, goroutines = append(descriptors, float64(p.Descriptors())), append(goroutines, p.Metric("go_goroutines"))
+		descriptors, goroutines = append(descriptors, float64(b.Descriptors())), append(goroutines, b.Metric("go_goroutines"))
 	}
 	return resources{harness.Median(descriptors), harness.Median(goroutines)}
 }
 
 // traceConnects counts calls of connect(2) from now on.
-func traceConnects(t *testing.T, p *harness.Broker) (count func() int) {
+func traceConnects(t *testing.T, b *harness.Broker) (count func() int) {
 	file := filepath.Join(t.TempDir(), "trace")
-	tracer := exec.CommandContext(t.Context(), "strace", "-f", "-e", "trace=connect", "-e", "signal=none", "-o", file, "-p", strconv.Itoa(p.PID))
+	tracer := exec.CommandContext(t.Context(), "strace", "-f", "-e", "trace=connect", "-e", "signal=none", "-o", file, "-p", strconv.Itoa(b.PID))
 	harness.Must(t, tracer.Start())
 	t.Cleanup(func() { _ = tracer.Wait() }) // the test's context kills it
-	harness.Eventually(t, "strace to attach", func() bool { return p.ProcValue("status", "TracerPid") != 0 })
+	harness.Eventually(t, "strace to attach", func() bool { return b.ProcValue("status", "TracerPid") != 0 })
 	return func() int {
 		text, err := os.ReadFile(file)
 		harness.Must(t, err)

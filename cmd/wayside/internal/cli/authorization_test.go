@@ -43,27 +43,27 @@ func serveWithAuth(t *testing.T, args ...string) *authBroker {
 	t.Helper()
 	dir := t.TempDir()
 	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
-	g := &authBroker{tokens: map[string]string{"none": ""}}
-	g.testBroker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
+	b := &authBroker{tokens: map[string]string{"none": ""}}
+	b.testBroker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
 		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}, args...)...)
-	t.Cleanup(g.stop)
+	t.Cleanup(b.stop)
 	hour := time.Now().Add(time.Hour)
 	for _, role := range []string{"producer", "consumer", "tenantadmin", "root", "other"} {
-		g.tokens[role] = tokenFor(t, testSecret, role, hour)
+		b.tokens[role] = tokenFor(t, testSecret, role, hour)
 	}
-	g.tokens["wrong"] = tokenFor(t, []byte(strings.Repeat("x", 32)), "root", hour)
-	g.tokens["expired"] = tokenFor(t, testSecret, "root", time.Now().Add(-time.Hour))
+	b.tokens["wrong"] = tokenFor(t, []byte(strings.Repeat("x", 32)), "root", hour)
+	b.tokens["expired"] = tokenFor(t, testSecret, "root", time.Now().Add(-time.Hour))
 	for _, step := range []string{
 		`PUT /admin/v2/tenants/plant {"adminRoles":["tenantadmin"],"allowedClusters":["standalone"]}`, "PUT /admin/v2/namespaces/plant/line",
 		`POST /admin/v2/namespaces/plant/line/permissions/producer ["produce"]`, `POST /admin/v2/namespaces/plant/line/permissions/consumer ["consume"]`,
 		"PUT /admin/v2/persistent/plant/line/t", `POST /admin/v2/schemas/plant/line/t/schema {"type":"STRING","schema":"","properties":{}}`,
 		"PUT /admin/v2/persistent/plant/line/t/subscription/s",
 	} {
-		if status, text := g.request("root", step); status >= 300 {
+		if status, text := b.request("root", step); status >= 300 {
 			t.Fatalf("%s: %d %s", step, status, text)
 		}
 	}
-	return g
+	return b
 }
 
 // request sends "METHOD PATH BODY" with a role's token.
@@ -487,17 +487,17 @@ func (b *authBroker) statusWithHost(role, host, request string) int {
 
 func TestForeignHostIsRefusedWithoutAuthentication(t *testing.T) {
 	t.Parallel()
-	g := &authBroker{serve(t, filepath.Join(t.TempDir(), "data"), setFlags("listen.advertised=edge.example:6650")...), map[string]string{"any": "ignored"}}
-	t.Cleanup(g.stop)
+	b := &authBroker{serve(t, filepath.Join(t.TempDir(), "data"), setFlags("listen.advertised=edge.example:6650")...), map[string]string{"any": "ignored"}}
+	t.Cleanup(b.stop)
 	for _, host := range []string{"evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example", "edge.example.evil.example", "2130706433"} {
 		for _, request := range []string{"GET /", "GET /metrics", "GET /readyz", "GET /admin/v2/tenants", "PUT /admin/v2/persistent/public/default/t", "POST /admin/v2/wayside/backup"} {
-			if status := g.statusWithHost("any", host, request); status != http.StatusForbidden {
+			if status := b.statusWithHost("any", host, request); status != http.StatusForbidden {
 				t.Errorf("%s with host %s: %d, want 403", request, host, status)
 			}
 		}
 	}
 	for _, host := range []string{"localhost", "LocalHost.:1", "192.0.2.7", "192.0.2.7:8080", "[::1]", "[2001:db8::1]:8080", "Edge.Example:8080"} {
-		if status := g.statusWithHost("", host, "GET /admin/v2/tenants"); status != http.StatusOK {
+		if status := b.statusWithHost("", host, "GET /admin/v2/tenants"); status != http.StatusOK {
 			t.Errorf("host %s: %d, want 200", host, status)
 		}
 	}

@@ -123,27 +123,27 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 }
 
 func TestClientErrorsIncludeAdvice(t *testing.T) {
-	g, dir := serveWithAuth(t), t.TempDir()
-	g.tokens["key"] = "\x01\xfe"
+	b, dir := serveWithAuth(t), t.TempDir()
+	b.tokens["key"] = "\x01\xfe"
 	for _, c := range []struct {
 		url, role, topic string
 		code             int
 		want             string
 	}{
-		{g.url, "none", "t", exit.Failure, "with --token-file"},
-		{g.url, "wrong", "t", exit.Failure, "the broker does not accept the credentials"},
-		{g.url, "key", "t", exit.Usage, "wayside token create"},
-		{g.url, "other", "t", exit.Failure, "/permissions/ROLE"},
-		{g.url, "root", "public/missing/t", exit.Failure, "that its namespace exists"},
-		{"pulsar+ssl://" + g.address("pulsar"), "root", "t", exit.Failure, "for pulsar+ssl://"},
-		{"pulsar://" + g.address("admin"), "root", "t", exit.Failure, "is the address for pulsar://"},
+		{b.url, "none", "t", exit.Failure, "with --token-file"},
+		{b.url, "wrong", "t", exit.Failure, "the broker does not accept the credentials"},
+		{b.url, "key", "t", exit.Usage, "wayside token create"},
+		{b.url, "other", "t", exit.Failure, "/permissions/ROLE"},
+		{b.url, "root", "public/missing/t", exit.Failure, "that its namespace exists"},
+		{"pulsar+ssl://" + b.address("pulsar"), "root", "t", exit.Failure, "for pulsar+ssl://"},
+		{"pulsar://" + b.address("admin"), "root", "t", exit.Failure, "is the address for pulsar://"},
 	} {
-		cmdtest.WriteFile(t, filepath.Join(dir, c.role), []byte(g.tokens[c.role]))
+		cmdtest.WriteFile(t, filepath.Join(dir, c.role), []byte(b.tokens[c.role]))
 		for _, verb := range []string{"produce", "consume"} {
 			run(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "", c.want)
 		}
 	}
-	run(t, "", "status", "--admin", g.url).want(t, exit.Usage, "", "expected http://")
+	run(t, "", "status", "--admin", b.url).want(t, exit.Usage, "", "expected http://")
 }
 
 // The uplink, doctor and the client commands all use the one host of a service

@@ -107,14 +107,14 @@ func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
 		{"url=" + issuer.URL + "/other", "failed to fetch the JWKS", "auth_credentials", "ERROR", 401},
 		{"file=" + file, "ready", "", "CONNECTED", 200},
 	} {
-		g := &authBroker{serve(t, dir, setFlags("auth.enabled=true", "auth.token.audience=edge", "auth.token.jwks_"+tc.from)...), map[string]string{"pump": token}}
-		g.waitLog(tc.logs)
-		_, answer := g.dial("pump")
-		status, _ := g.request("pump", "GET /admin/v2/clusters")
-		if _, health := g.get("/readyz"); !strings.HasPrefix(answer, tc.answer) || status != tc.status || !strings.Contains(health, tc.remark) {
+		b := &authBroker{serve(t, dir, setFlags("auth.enabled=true", "auth.token.audience=edge", "auth.token.jwks_"+tc.from)...), map[string]string{"pump": token}}
+		b.waitLog(tc.logs)
+		_, answer := b.dial("pump")
+		status, _ := b.request("pump", "GET /admin/v2/clusters")
+		if _, health := b.get("/readyz"); !strings.HasPrefix(answer, tc.answer) || status != tc.status || !strings.Contains(health, tc.remark) {
 			t.Errorf("%+v: %s, %d, %s", tc, answer, status, health)
 		}
-		g.stop()
+		b.stop()
 		issuer.Close()
 	}
 }
@@ -161,29 +161,29 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		{"uplink.auth.oauth2.issuer=" + issuer.URL, "uplink.auth.oauth2.key_file=" + file("client", `{"client_id":"pump","client_secret":"`+secretMarker+`"}`)},
 	} {
 		args := serveArgs(t.TempDir(), setFlags(append(append(credential, listenerConfig...), "uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)...)
-		g := &authBroker{start(t, env, args...).ready(), map[string]string{"root": root, "wrong": root + secretMarker}}
-		output := fmt.Sprintln(run(t, "", "produce", "t", "-m", "x", "--url", g.url, "--token-file", file("root", root)))
+		b := &authBroker{start(t, env, args...).ready(), map[string]string{"root": root, "wrong": root + secretMarker}}
+		output := fmt.Sprintln(run(t, "", "produce", "t", "-m", "x", "--url", b.url, "--token-file", file("root", root)))
 		cmdtest.Eventually(t, "the cloud refuses", func() bool {
-			_, status := g.request("root", "GET "+console.StatusPath)
+			_, status := b.request("root", "GET "+console.StatusPath)
 			return strings.Contains(status, `"state":"refused"`)
 		})
 		for method, data := range map[string]string{"token": root + secretMarker, "basic": password, "other": secretMarker} {
-			p, err := wiretest.Dial(g.address("pulsar"), cmdtest.Timeout)
+			p, err := wiretest.Dial(b.address("pulsar"), cmdtest.Timeout)
 			if err != nil {
 				t.Fatal(err)
 			}
-			output += g.roundTrip(p, &pulsarpb.CommandConnect{ClientVersion: new("x"), AuthMethodName: &method, AuthData: []byte(data)})
+			output += b.roundTrip(p, &pulsarpb.CommandConnect{ClientVersion: new("x"), AuthMethodName: &method, AuthData: []byte(data)})
 			_ = p.Close()
 		}
 		for _, path := range []string{console.StatusPath, "/readyz", "/metrics", "/admin/v2/brokers/configuration/runtime", "/admin/v2/persistent/public/default/t/stats"} {
-			output += fmt.Sprintln(g.request("root", "GET "+path)) + fmt.Sprintln(g.request("wrong", "GET "+path))
+			output += fmt.Sprintln(b.request("root", "GET "+path)) + fmt.Sprintln(b.request("wrong", "GET "+path))
 		}
 		for _, words := range [][]string{{"config", "show"}, {"doctor"}} {
 			output += fmt.Sprintln(runWithEnv(t, env, "", append(words, args[1:]...)...))
 		}
-		output += fmt.Sprintln(run(t, "", "status", "--admin", g.admin, "--token-file", file("root", root)))
-		g.stop()
-		wantNoSecret(t, output+g.stderr()+cloud.stderr(), root[len(root)-20:], strings.Split(string(key), "\n")[1], base64.StdEncoding.EncodeToString([]byte(password)))
+		output += fmt.Sprintln(run(t, "", "status", "--admin", b.admin, "--token-file", file("root", root)))
+		b.stop()
+		wantNoSecret(t, output+b.stderr()+cloud.stderr(), root[len(root)-20:], strings.Split(string(key), "\n")[1], base64.StdEncoding.EncodeToString([]byte(password)))
 	}
 }
 

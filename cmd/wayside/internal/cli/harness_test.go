@@ -149,7 +149,7 @@ func (p *process) collect(r io.Reader) {
 	p.mu.Unlock()
 }
 
-// waitFor blocks until condition, which is called with b.mu held, is true.
+// waitFor blocks until condition, which is called with p.mu held, is true.
 func (p *process) waitFor(what string, condition func() bool) {
 	p.t.Helper()
 	timer := time.AfterFunc(cmdtest.Timeout, func() {

@@ -160,10 +160,10 @@ func (p printer) disk(d console.DiskStatus) {
 	}
 }
 
-func describeFlashLife(r *console.DataDirStatus) string {
-	lifetime := fmt.Sprintf("%.1f years", r.Years)
-	if r.Years >= 20 {
+func describeFlashLife(d *console.DataDirStatus) string {
+	lifetime := fmt.Sprintf("%.1f years", d.Years)
+	if d.Years >= 20 {
 		lifetime = "over 20 years"
 	}
-	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s", units.HumanBytes(r.PerDay), units.HumanBytes(r.Endurance), lifetime)
+	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s", units.HumanBytes(d.PerDay), units.HumanBytes(d.Endurance), lifetime)
 }

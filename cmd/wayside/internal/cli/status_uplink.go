@@ -16,39 +16,39 @@ import (
 )
 
 // uplink prints the uplink section of a status.
-func (p printer) uplink(r *api.Status) {
-	if r == nil {
+func (p printer) uplink(s *api.Status) {
+	if s == nil {
 		return
 	}
-	p.uplinkSummary(r)
-	if r.State == api.Off {
+	p.uplinkSummary(s)
+	if s.State == api.Off {
 		return
 	}
-	p.lost(r.Missing)
-	p.altered(r)
-	p.routes(r)
-	for _, text := range unmatchedRoutes(r) {
+	p.lost(s.Missing)
+	p.altered(s)
+	p.routes(s)
+	for _, text := range unmatchedRoutes(s) {
 		p.line("", "%s", text)
 	}
-	for _, t := range r.Topics {
+	for _, t := range s.Topics {
 		p.line("", "%s -> %s: %s", t.Topic, t.Target, describeTopic(&t))
-		if t.Reason != "" && t.Reason != r.Reason {
+		if t.Reason != "" && t.Reason != s.Reason {
 			p.line("", "  %s", t.Reason)
 		}
 	}
-	if r.Omitted > 0 {
-		p.line("", "%s omitted", units.Count(r.Omitted, "topic"))
+	if s.Omitted > 0 {
+		p.line("", "%s omitted", units.Count(s.Omitted, "topic"))
 	}
-	for i := range r.Downlinks {
-		d := &r.Downlinks[i]
+	for i := range s.Downlinks {
+		d := &s.Downlinks[i]
 		p.line("", "%s <- %s: %s", d.To, d.From, describeDownlink(d))
 	}
 }
 
 // unmatchedRoutes returns a warning for each route that matches no topic, which suggests a typo.
-func unmatchedRoutes(r *api.Status) (texts []string) {
-	for _, route := range r.ByRoute {
-		if route.Topics == 0 && r.Uncounted == 0 {
+func unmatchedRoutes(s *api.Status) (texts []string) {
+	for _, route := range s.ByRoute {
+		if route.Topics == 0 && s.Uncounted == 0 {
 			texts = append(texts, "route "+route.Name+" matches no topic yet; check its from pattern")
 		}
 	}
@@ -56,26 +56,26 @@ func unmatchedRoutes(r *api.Status) (texts []string) {
 }
 
 // uplinkSummary prints the uplink's state and totals.
-func (p printer) uplinkSummary(r *api.Status) {
-	if r.State == api.Off {
+func (p printer) uplinkSummary(s *api.Status) {
+	if s.State == api.Off {
 		p.line("uplink", "off")
 		return
 	}
-	state := string(r.State)
-	if !r.Since.IsZero() {
-		state += " since " + r.Since.String()
+	state := string(s.State)
+	if !s.Since.IsZero() {
+		state += " since " + s.Since.String()
 	}
-	p.line("uplink", "%s, to %s as %s", state, r.URL, r.EdgeID)
-	if r.Reason != "" {
-		p.line("", "%s", r.Reason)
-	} else if r.LastError != "" {
-		p.line("", "recovered; last error at %s: %s", r.LastErrorAt, r.LastError)
+	p.line("uplink", "%s, to %s as %s", state, s.URL, s.EdgeID)
+	if s.Reason != "" {
+		p.line("", "%s", s.Reason)
+	} else if s.LastError != "" {
+		p.line("", "recovered; last error at %s: %s", s.LastErrorAt, s.LastError)
 	}
-	for _, text := range r.Credentials {
+	for _, text := range s.Credentials {
 		p.line("", "%s", text)
 	}
-	p.line("", "backlog: %s (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), describeDrain(r.OldestAge, r.Rate, r.Drain))
-	p.line("", "since start: %d forwarded, %d deduplicated, %d dead-lettered", r.Sent, r.Duplicates, r.DeadLetters)
+	p.line("", "backlog: %s (%s)%s", units.Count(int(s.Backlog), "message"), units.HumanBytes(s.BacklogBytes), describeDrain(s.OldestAge, s.Rate, s.Drain))
+	p.line("", "since start: %d forwarded, %d deduplicated, %d dead-lettered", s.Sent, s.Duplicates, s.DeadLetters)
 }
 
 func describeTopic(t *api.TopicStatus) string {
@@ -114,22 +114,22 @@ func describeDrain(oldest, rate, drain float64) (text string) {
 }
 
 // routes prints limits and paused routes, and a table if there are several routes.
-func (p printer) routes(r *api.Status) {
-	if r.RateLimit > 0 {
-		p.line("", "global rate limit: %s/s", units.HumanBytes(r.RateLimit))
+func (p printer) routes(s *api.Status) {
+	if s.RateLimit > 0 {
+		p.line("", "global rate limit: %s/s", units.HumanBytes(s.RateLimit))
 	}
-	for _, text := range describeDataCap(&r.DataCap) {
+	for _, text := range describeDataCap(&s.DataCap) {
 		p.line("", "%s", text)
 	}
-	for _, f := range r.OrphanedRoutes {
+	for _, f := range s.OrphanedRoutes {
 		p.line("", "%s", daemon.DescribeOrphanedRoute(f))
 	}
-	if len(r.ByRoute) > 1 {
-		tty.Table(p, "         ", routeRows(r.ByRoute))
+	if len(s.ByRoute) > 1 {
+		tty.Table(p, "         ", routeRows(s.ByRoute))
 		return
 	}
-	for i := range r.ByRoute {
-		if item := &r.ByRoute[i]; !item.PausedSince.IsZero() {
+	for i := range s.ByRoute {
+		if item := &s.ByRoute[i]; !item.PausedSince.IsZero() {
 			p.line("", "route %s paused since %s", item.Name, item.PausedSince)
 		}
 	}
@@ -155,55 +155,55 @@ func routeRows(all []api.RouteStatus) [][]string {
 }
 
 // describeDataCap returns a line each for the data cap and the schedule, if they are set.
-func describeDataCap(t *api.DataCapStatus) (all []string) {
-	if t.Monthly > 0 {
-		day := t.Ends.Format(time.DateOnly)
-		text := fmt.Sprintf("data cap: %s of %s used, resets on %s", units.HumanBytes(t.Spent), units.HumanBytes(t.Monthly), day)
-		if t.Later > 0 {
-			text += fmt.Sprintf("; about %s of backlog must wait for the reset", units.HumanBytes(t.Later))
+func describeDataCap(c *api.DataCapStatus) (all []string) {
+	if c.Monthly > 0 {
+		day := c.Ends.Format(time.DateOnly)
+		text := fmt.Sprintf("data cap: %s of %s used, resets on %s", units.HumanBytes(c.Spent), units.HumanBytes(c.Monthly), day)
+		if c.Later > 0 {
+			text += fmt.Sprintf("; about %s of backlog must wait for the reset", units.HumanBytes(c.Later))
 		}
 		all = append(all, text)
 	}
-	if t.Schedule != "" {
-		all = append(all, "schedule: "+t.Schedule)
+	if c.Schedule != "" {
+		all = append(all, "schedule: "+c.Schedule)
 	}
 	return all
 }
 
 // lost prints the number of dropped messages by reason.
-func (p printer) lost(r *api.Losses) {
-	if r == nil {
+func (p printer) lost(l *api.Losses) {
+	if l == nil {
 		return
 	}
 	var parts []string
 	sum := int64(0)
 	for reason := range edge.NumDropReasons {
-		if n := r.Messages[reason.String()]; n > 0 {
+		if n := l.Messages[reason.String()]; n > 0 {
 			sum += n
 			parts = append(parts, fmt.Sprintf("%d %s", n, reason))
 		}
 	}
 	text := units.Count(int(sum), "message") + " dropped before forwarding (" + strings.Join(parts, ", ") + ")"
 	switch {
-	case r.GapError != "":
-		text += "; cannot send gap records: " + r.GapError
-	case r.Gaps > 0:
+	case l.GapError != "":
+		text += "; cannot send gap records: " + l.GapError
+	case l.Gaps > 0:
 		text += "; gap records are pending"
 	}
 	p.line("", "%s", text)
 }
 
 // altered prints the numbers of messages that were not forwarded as published.
-func (p printer) altered(r *api.Status) {
-	if r.Altered > 0 {
+func (p printer) altered(s *api.Status) {
+	if s.Altered > 0 {
 		var kinds []string
-		for _, kind := range slices.Sorted(maps.Keys(r.AlteredBy)) {
-			kinds = append(kinds, fmt.Sprintf("%d %s", r.AlteredBy[kind], kind))
+		for _, kind := range slices.Sorted(maps.Keys(s.AlteredBy)) {
+			kinds = append(kinds, fmt.Sprintf("%d %s", s.AlteredBy[kind], kind))
 		}
-		p.line("", "%s altered and marked with the property wayside.altered (%s)", units.Count(int(r.Altered), "message"), strings.Join(kinds, ", "))
+		p.line("", "%s altered and marked with the property wayside.altered (%s)", units.Count(int(s.Altered), "message"), strings.Join(kinds, ", "))
 	}
-	if r.LocalOnly > 0 {
-		p.line("", "%s not forwarded because the producer disabled replication", units.Count(int(r.LocalOnly), "message"))
+	if s.LocalOnly > 0 {
+		p.line("", "%s not forwarded because the producer disabled replication", units.Count(int(s.LocalOnly), "message"))
 	}
 }
 

@@ -27,8 +27,8 @@ func (a *App) storeCommand() *cobra.Command {
 		a.storeStatCommand(), a.storeCheckCommand(), a.storeRepairCommand(), a.storeCompactCommand(), backup)
 }
 
-// inspectStore opens the data directory of a stopped broker read-only. running is appended to the
-// error if the directory is in use.
+// inspectStore opens the data directory of a stopped broker read-only. alternative is appended to
+// the error if the directory is in use.
 func inspectStore(path, alternative string) (host.DataDir, *fsck.Inspection, error) {
 	d, err := host.UnusedDataDir(path, alternative)
 	if err != nil {

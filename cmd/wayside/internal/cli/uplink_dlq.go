@@ -113,25 +113,25 @@ func (a *App) dlqShowCommand() *cobra.Command {
 	})
 }
 
-func (a *App) printDeadLetter(r *api.DeadLetter) {
-	rows := [][]string{{"id", r.ID}, {"on", r.DeadLetterTopic}, {"from", r.Topic}, {"to", r.Target}, {"index", r.Index}, {"key", r.Key},
-		{"reason", r.Reason}, {"since", r.Time.String()}}
-	if r.Downlink {
+func (a *App) printDeadLetter(d *api.DeadLetter) {
+	rows := [][]string{{"id", d.ID}, {"on", d.DeadLetterTopic}, {"from", d.Topic}, {"to", d.Target}, {"index", d.Index}, {"key", d.Key},
+		{"reason", d.Reason}, {"since", d.Time.String()}}
+	if d.Downlink {
 		rows = append(rows, []string{"direction", "downlink"})
 	}
-	if r.NotRetryable != "" {
-		rows = append(rows, []string{"retry", "not possible: " + r.NotRetryable})
+	if d.NotRetryable != "" {
+		rows = append(rows, []string{"retry", "not possible: " + d.NotRetryable})
 	}
-	for _, name := range slices.Sorted(maps.Keys(r.Properties)) {
-		rows = append(rows, []string{"property", name + "=" + r.Properties[name]})
+	for _, name := range slices.Sorted(maps.Keys(d.Properties)) {
+		rows = append(rows, []string{"property", name + "=" + d.Properties[name]})
 	}
 	kind := "text"
-	if r.Hex {
+	if d.Hex {
 		kind = "hex"
 	}
-	rows = append(rows, []string{"payload", fmt.Sprintf("%d bytes, first %d shown as %s:", r.Size, r.Shown, kind)})
+	rows = append(rows, []string{"payload", fmt.Sprintf("%d bytes, first %d shown as %s:", d.Size, d.Shown, kind)})
 	tty.Table(a.Stdout, "", rows)
-	fmt.Fprintln(a.Stdout, r.Payload)
+	fmt.Fprintln(a.Stdout, d.Payload)
 }
 
 func (a *App) dlqRetryCommand() *cobra.Command {

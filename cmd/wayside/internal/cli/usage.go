@@ -42,8 +42,8 @@ func unknownCommand(c *cobra.Command, args []string) error {
 		return nil
 	}
 	var known []string
-	for _, each := range c.Commands() {
-		known = append(known, each.Name())
+	for _, sub := range c.Commands() {
+		known = append(known, sub.Name())
 	}
 	_, group, _ := strings.Cut(c.CommandPath()+" ", " ")
 	advice := "see " + c.CommandPath() + " --help"

@@ -180,16 +180,16 @@ func readAdminHosts(d *decoder, to *Config, n *yaml.Node, path string) {
 }
 
 // readDownlinks reads uplink.downlinks. Each downlink starts from the defaults.
-func readDownlinks(r *decoder, to *Config, n *yaml.Node, path string) {
+func readDownlinks(dec *decoder, to *Config, n *yaml.Node, path string) {
 	to.Uplink.Downlinks = nil
 	for i, item := range n.Content {
 		d, prefix := defaultDownlink(), fmt.Sprintf("%s[%d]", path, i)
-		before := len(r.errs)
-		readGroup(r, &d, item, prefix+".", "", downlinkFields())
-		if len(r.errs) == before && d.From == "" {
-			r.report(item, prefix, "missing from, the cloud topic to read")
+		before := len(dec.errs)
+		readGroup(dec, &d, item, prefix+".", "", downlinkFields())
+		if len(dec.errs) == before && d.From == "" {
+			dec.report(item, prefix, "missing from, the cloud topic to read")
 		}
-		r.origins[prefix] = r.position(item)
+		dec.origins[prefix] = dec.position(item)
 		to.Uplink.Downlinks = append(to.Uplink.Downlinks, d)
 	}
 }

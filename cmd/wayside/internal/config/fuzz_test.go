@@ -21,12 +21,12 @@ func FuzzConfig(f *testing.F) {
 	f.Add("a: &x [*x]\n\tb: !!seq |\n c\n---\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		s := Loaded{Config: Default(), origins: map[string]Position{}}
-		r := &decoder{source: "f.yaml", env: cmdtest.Env("T", "secret"), origins: s.origins}
-		if r.readText(&s.Config, []byte(text)) == nil && len(r.errs) == 0 {
-			r.errs = s.validate()
+		d := &decoder{source: "f.yaml", env: cmdtest.Env("T", "secret"), origins: s.origins}
+		if d.readText(&s.Config, []byte(text)) == nil && len(d.errs) == 0 {
+			d.errs = s.validate()
 			s.StaticPolicies()
 		}
-		for _, p := range r.errs {
+		for _, p := range d.errs {
 			if p.message == "" || p.pos.source == "" {
 				t.Errorf("%q", p)
 			}

@@ -23,7 +23,7 @@ func (c *Config) Listeners() []ListenerSpec {
 		{Address: c.Listen.Admin, Key: "listen.admin", Flag: "--admin"},
 		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", TLS: true},
 	}
-	return slices.DeleteFunc(all, func(d ListenerSpec) bool { return d.Address == "" })
+	return slices.DeleteFunc(all, func(l ListenerSpec) bool { return l.Address == "" })
 }
 
 // RemoteHint says how to accept remote Pulsar clients if this listener is the only one and is on
@@ -35,7 +35,7 @@ func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
 	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
 }
 
-// AuthMode describes how this listener authenticates clients. reach is its host.Scope.
+// AuthMode describes how this listener authenticates clients. scope is its host.Scope.
 func (l *ListenerSpec) AuthMode(c *Config, scope string) string {
 	switch {
 	case c.Auth.Enabled:

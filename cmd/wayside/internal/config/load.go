@@ -47,39 +47,39 @@ type Loaded struct {
 // Load applies file, unless it is empty, and then overrides to the defaults. The error is an
 // *exit.Error that lists every problem.
 func Load(file string, overrides []Override, env func(string) (string, bool)) (Loaded, error) {
-	s := Loaded{Config: Default(), file: file, origins: map[string]Position{}}
+	l := Loaded{Config: Default(), file: file, origins: map[string]Position{}}
 	var errs []FieldError
 	if file != "" {
-		r := &decoder{source: file, env: env, origins: s.origins}
-		if err := r.readFile(&s.Config); err != nil {
-			return s, err
+		d := &decoder{source: file, env: env, origins: l.origins}
+		if err := d.readFile(&l.Config); err != nil {
+			return l, err
 		}
-		errs = r.errs
+		errs = d.errs
 	}
 	for _, o := range overrides {
-		r := &decoder{source: o.Flag, env: env, origins: s.origins}
-		r.readOverride(&s.Config, o)
-		errs = append(errs, r.errs...)
+		d := &decoder{source: o.Flag, env: env, origins: l.origins}
+		d.readOverride(&l.Config, o)
+		errs = append(errs, d.errs...)
 	}
 	if len(errs) == 0 {
-		errs = s.validate()
+		errs = l.validate()
 	}
 	if len(errs) > 0 {
-		return s, exitError(errs)
+		return l, exitError(errs)
 	}
-	return s, nil
+	return l, nil
 }
 
 func exitError(errs []FieldError) error {
 	lines := make([]string, len(errs))
-	for i, p := range errs {
-		lines[i] = p.String()
+	for i, e := range errs {
+		lines[i] = e.String()
 	}
 	return &exit.Error{Code: exit.Usage, Lines: lines}
 }
 
 // readFile returns an error if the file is unreadable or empty. Other errors are collected in
-// r.errs.
+// d.errs.
 func (d *decoder) readFile(to *Config) error {
 	data, err := readBounded(d.source)
 	if err != nil {

@@ -25,23 +25,23 @@ type Inbound struct {
 const handshakeTimeout = 10 * time.Second
 
 // NewInbound returns the inbound credentials of c. It does not read any file.
-func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
+func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	reloading := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
 		f := &ReloadingFile{Key: key, Paths: names, check: check, log: log}
-		w.Files = append(w.Files, f)
+		in.Files = append(in.Files, f)
 		return f.Read
 	}
-	w.TLS = listener.TLSConfig{Clock: time.Now, Log: &listener.LogLimiter{Log: log}, RequireClientCert: !c.Auth.Enabled, HandshakeTimeout: handshakeTimeout}
+	in.TLS = listener.TLSConfig{Clock: time.Now, Log: &listener.LogLimiter{Log: log}, RequireClientCert: !c.Auth.Enabled, HandshakeTimeout: handshakeTimeout}
 	if c.TLS.CertFile != "" {
-		w.TLS.KeyPair = reloading("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
+		in.TLS.KeyPair = reloading("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}
 	if c.TLS.ClientCAFile != "" {
-		w.TLS.ClientCAs = reloading("tls.client_ca_file", checkCABundle, c.TLS.ClientCAFile)
+		in.TLS.ClientCAs = reloading("tls.client_ca_file", checkCABundle, c.TLS.ClientCAFile)
 	}
 	if !c.Auth.Enabled {
-		return w
+		return in
 	}
-	m := auth.Config{AnonymousRole: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, ClientCAs: w.TLS.ClientCAs, Clock: time.Now}
+	m := auth.Config{AnonymousRole: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, ClientCAs: in.TLS.ClientCAs, Clock: time.Now}
 	if c.Auth.SecretKeyFile != "" {
 		m.Secret = reloading("auth.token.secret_key_file", auth.CheckSecret, c.Auth.SecretKeyFile)
 	}
@@ -52,14 +52,14 @@ func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 		m.JWKS = reloading("auth.token.jwks_file", auth.CheckJWKS, c.Auth.JWKSFile)
 	}
 	if c.Auth.JWKSURL != "" {
-		w.JWKS = newJWKSCache(c.Auth.JWKSURL, log)
-		m.JWKS, m.OnUnknownKey = w.JWKS.read, w.JWKS.requestRefresh
+		in.JWKS = newJWKSCache(c.Auth.JWKSURL, log)
+		m.JWKS, m.OnUnknownKey = in.JWKS.read, in.JWKS.requestRefresh
 	}
 	if c.Auth.PasswordFile != "" {
 		m.Htpasswd = reloading("auth.basic.htpasswd_file", auth.CheckHtpasswd, c.Auth.PasswordFile)
 	}
-	w.Authenticator = auth.New(m)
-	return w
+	in.Authenticator = auth.New(m)
+	return in
 }
 
 // Certificate returns the server certificate, or nil.

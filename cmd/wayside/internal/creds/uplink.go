@@ -62,7 +62,7 @@ const expiryWarning = 30 * 24 * time.Hour
 
 // ExpiresSoon reports whether a certificate or token expires within 30 days and, if its start is
 // known, is in the last quarter of its lifetime.
-func ExpiresSoon(p uplink.CredentialInfo) bool {
-	left := time.Until(p.NotAfter)
-	return !p.NotAfter.IsZero() && left < expiryWarning && (p.NotBefore.IsZero() || left < p.NotAfter.Sub(p.NotBefore)/4)
+func ExpiresSoon(c uplink.CredentialInfo) bool {
+	left := time.Until(c.NotAfter)
+	return !c.NotAfter.IsZero() && left < expiryWarning && (c.NotBefore.IsZero() || left < c.NotAfter.Sub(c.NotBefore)/4)
 }

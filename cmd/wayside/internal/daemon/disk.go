@@ -30,11 +30,11 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 
 // forecastWear fills in the write rate and the expected flash lifetime. If tbw is 0, it is
 // estimated from the volume size.
-func forecastWear(r *console.DataDirStatus, written int64, up time.Duration, tbw int64) {
-	r.Written, r.UpSeconds, r.Endurance = written, int64(up.Seconds()), cmp.Or(tbw, r.Volume*defaultFullWrites)
+func forecastWear(d *console.DataDirStatus, written int64, up time.Duration, tbw int64) {
+	d.Written, d.UpSeconds, d.Endurance = written, int64(up.Seconds()), cmp.Or(tbw, d.Volume*defaultFullWrites)
 	if written > 0 && up >= minUptimeForForecast {
 		perDay := float64(written) * 24 / up.Hours()
-		r.PerDay, r.Years = int64(perDay), float64(r.Endurance)/perDay/365
+		d.PerDay, d.Years = int64(perDay), float64(d.Endurance)/perDay/365
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 )
 
 // problems collects the health problems of every part of the process. Problems of the broker
-// and the store are added in edge.Broker.Health, those of the uplink and the downlinks in
+// and the store are added in broker.Broker.Health, those of the uplink and the downlinks in
 // uplink.Status.Problems, and all others here. docs/health.md lists the codes.
 func (s *server) problems() edge.Problems {
 	l := s.broker.Health()

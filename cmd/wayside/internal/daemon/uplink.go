@@ -90,7 +90,7 @@ func (s *server) uplinkStatus() *api.Status {
 }
 
 // DescribeOrphanedRoute describes the backlog of a removed route and how to discard it.
-func DescribeOrphanedRoute(f api.OrphanedRoute) string {
+func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s; discard with: wayside uplink routes delete %s",
-		f.Name, units.Count(int(f.Messages), "message"), units.HumanBytes(f.Bytes), units.Count(f.Topics, "topic"), f.Name)
+		r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), r.Name)
 }

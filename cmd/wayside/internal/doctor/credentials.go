@@ -33,16 +33,16 @@ func (d *doctor) checkFiles(files []*creds.ReloadingFile, advice string) {
 
 // checkInboundAuth checks the server certificate and the files that authenticate clients.
 func (d *doctor) checkInboundAuth(ctx context.Context) {
-	w := creds.NewInbound(&d.Config, slog.New(slog.DiscardHandler))
-	d.checkFiles(w.Files, "install a valid file; until then, clients that need it are rejected")
-	if w.JWKS != nil {
-		if _, err := w.JWKS.Fetch(ctx); err != nil {
+	inbound := creds.NewInbound(&d.Config, slog.New(slog.DiscardHandler))
+	d.checkFiles(inbound.Files, "install a valid file; until then, clients that need it are rejected")
+	if inbound.JWKS != nil {
+		if _, err := inbound.JWKS.Fetch(ctx); err != nil {
 			d.report(Fail, "credentials", "auth.token.jwks_url: "+err.Error(), "check the URL and the network connection")
 		} else {
 			d.report(OK, "credentials", "auth.token.jwks_url is valid", "")
 		}
 	}
-	if c := w.Certificate(); c != nil {
+	if c := inbound.Certificate(); c != nil {
 		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + listener.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
 		d.checkCertificateHost(c)
 	}
@@ -63,16 +63,16 @@ func (d *doctor) checkCertificateHost(c *x509.Certificate) {
 }
 
 // checkExpiry reports when a certificate or token expires.
-func (d *doctor) checkExpiry(check string, p uplink.CredentialInfo) {
-	dates := listener.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, time.Now())
-	switch until := p.NotAfter.UTC().Format(time.DateOnly); {
-	case p.NotAfter.IsZero():
-		d.report(OK, check, p.Description+" does not expire", "")
+func (d *doctor) checkExpiry(check string, c uplink.CredentialInfo) {
+	dates := listener.ExplainValidity(c.Description, c.NotBefore, c.NotAfter, time.Now())
+	switch until := c.NotAfter.UTC().Format(time.DateOnly); {
+	case c.NotAfter.IsZero():
+		d.report(OK, check, c.Description+" does not expire", "")
 	case dates != "":
 		d.report(Fail, check, dates, "")
-	case creds.ExpiresSoon(p):
-		d.report(Warn, check, fmt.Sprintf("%s is valid until %s, %d days from now", p.Description, until, int(time.Until(p.NotAfter).Hours()/24)), "renew it")
+	case creds.ExpiresSoon(c):
+		d.report(Warn, check, fmt.Sprintf("%s is valid until %s, %d days from now", c.Description, until, int(time.Until(c.NotAfter).Hours()/24)), "renew it")
 	default:
-		d.report(OK, check, fmt.Sprintf("%s is valid until %s", p.Description, until), "")
+		d.report(OK, check, fmt.Sprintf("%s is valid until %s", c.Description, until), "")
 	}
 }

@@ -11,6 +11,7 @@ import (
 // Severity classifies a finding.
 type Severity string
 
+// The severities, in ascending order.
 const (
 	OK   Severity = "ok"
 	Note Severity = "note" // informational

@@ -165,24 +165,24 @@ func (d *DataDir) Warnings() []string {
 
 // Problems returns the health problems of the directory. A placement that may be intended does
 // not degrade health.
-func (d *DataDir) Problems() (l edge.Problems) {
+func (d *DataDir) Problems() (problems edge.Problems) {
 	const risk, misplaced = "data_dir_risk", "data_dir_misplaced"
 	if d.Volatile {
-		l.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents will be lost on reboot", d.FileSystem)
+		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents will be lost on reboot", d.FileSystem)
 	}
 	if d.unmounted != "" {
-		l.Add(misplaced, edge.SeverityWarning, "data directory is not on its volume: %s is in /etc/fstab but not mounted; mount it and restart the broker", d.unmounted)
+		problems.Add(misplaced, edge.SeverityWarning, "data directory is not on its volume: %s is in /etc/fstab but not mounted; mount it and restart the broker", d.unmounted)
 	}
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
-		l.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
+		problems.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
 	}
 	if d.foreignOwner != "" {
-		l.Add(risk, edge.SeverityInfo, "data directory is owned by user %s, who will not be able to use newly created files", d.foreignOwner)
+		problems.Add(risk, edge.SeverityInfo, "data directory is owned by user %s, who will not be able to use newly created files", d.foreignOwner)
 	}
 	if d.CloneWarning != "" {
-		l.Add(risk, edge.SeverityInfo, "%s", d.CloneWarning)
+		problems.Add(risk, edge.SeverityInfo, "%s", d.CloneWarning)
 	}
-	return l
+	return problems
 }
 
 // Create creates the directory if it does not exist. undo removes a newly created directory with

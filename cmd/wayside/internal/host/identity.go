@@ -29,7 +29,7 @@ type EdgeID struct{ Name, Warning string }
 // saves an ID from the host name and random digits, because devices flashed from one image share a
 // host name. It also generates one if the store is a copy and the machine differs, because the
 // original may still be running. A storage card that was moved to another machine is not a copy.
-func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machine, name string) (EdgeID, error) {
+func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machine, hostname string) (EdgeID, error) {
 	stored, err := LoadValue(values, edgeIDKey)
 	if err != nil {
 		return EdgeID{}, fmt.Errorf("read edge ID: %w", err)
@@ -47,7 +47,7 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 	case stored != "" && !cloned:
 		id.Name = stored
 	default:
-		id.Name = newEdgeID(name)
+		id.Name = newEdgeID(hostname)
 		if stored != "" {
 			id.Warning = fmt.Sprintf("data directory is a copy from another machine, so the edge ID is now %s; if this device replaces the original, set edge.id to %s", id.Name, stored)
 		}
@@ -81,14 +81,14 @@ func StoreValue(values edge.KV, key, value string) error {
 	return <-done
 }
 
-func newEdgeID(machine string) string {
+func newEdgeID(hostname string) string {
 	sanitize := func(r rune) rune {
 		if edge.ValidPart(string(r)) {
 			return r
 		}
 		return '-'
 	}
-	name := strings.Map(sanitize, machine)
+	name := strings.Map(sanitize, hostname)
 	if len(name) > maxHostnameLen {
 		name = name[:maxHostnameLen]
 	}

@@ -34,12 +34,12 @@ func StartProgress(out io.Writer, label string) *Progress {
 	return p
 }
 
-func (p *Progress) draw(t *Screen) {
+func (p *Progress) draw(s *Screen) {
 	const wipe = "\r\x1b[K"
-	defer fmt.Fprint(t.out, wipe)
+	defer fmt.Fprint(s.out, wipe)
 	for {
-		width, _ := t.Size()
-		fmt.Fprintf(t.out, "%s%.*s", wipe, width-1, p.line(time.Since(p.start)))
+		width, _ := s.Size()
+		fmt.Fprintf(s.out, "%s%.*s", wipe, width-1, p.line(time.Since(p.start)))
 		select {
 		case <-time.After(redrawInterval):
 		case <-p.stopped:

@@ -29,12 +29,12 @@ const (
 
 // OpenScreen returns a screen that draws to out. If in and out are terminals, it switches in to
 // raw mode and calls quit when the user presses q or Ctrl-C. The caller must close the screen.
-func OpenScreen(in io.Reader, out io.Writer, quit func()) (t *Screen, err error) {
-	t = &Screen{out: Unescaped(out), inFD: terminalFD(in), outFD: terminalFD(out)}
-	if t.outFD < 0 || t.inFD < 0 {
-		return t, nil
+func OpenScreen(in io.Reader, out io.Writer, quit func()) (s *Screen, err error) {
+	s = &Screen{out: Unescaped(out), inFD: terminalFD(in), outFD: terminalFD(out)}
+	if s.outFD < 0 || s.inFD < 0 {
+		return s, nil
 	}
-	if t.savedState, err = term.MakeRaw(t.inFD); err != nil {
+	if s.savedState, err = term.MakeRaw(s.inFD); err != nil {
 		return nil, err
 	}
 	go func() { // a read cannot be interrupted, so this goroutine may outlive the screen
@@ -45,7 +45,7 @@ func OpenScreen(in io.Reader, out io.Writer, quit func()) (t *Screen, err error)
 			}
 		}
 	}()
-	return t, nil
+	return s, nil
 }
 
 // terminalFD returns the file descriptor of stream, or -1 if it is not a terminal.

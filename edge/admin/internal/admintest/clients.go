@@ -104,9 +104,9 @@ func AttachClients(t *testing.T, topic *topic.Topic) {
 	Produce(t, topic, "maker", 0, "one", "two", "three", "four")
 	properties := map[string]string{"made-by": "hold"}
 	site := map[string]string{"site": "north"}
-	add := func(sub, consumer string, contentType edge.SubscriptionType, durable bool, wanted int) {
+	add := func(sub, consumer string, subType edge.SubscriptionType, durable bool, wanted int) {
 		o := edge.SubscribeOptions{
-			Name: sub, Consumer: consumer, Type: contentType, Durable: durable, Initial: edge.InitialEarliest, Metadata: site,
+			Name: sub, Consumer: consumer, Type: subType, Durable: durable, Initial: edge.InitialEarliest, Metadata: site,
 		}
 		if durable {
 			o.Properties = properties

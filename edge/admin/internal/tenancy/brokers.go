@@ -70,7 +70,7 @@ const (
 func (s *clusterService) dynamicSettings(*http.Request) (any, error) {
 	all := map[string]any{}
 	for _, name := range []string{autoSubscriptions, sheddingExclusions} {
-		if value := opaqueValue(s.Broker.Catalog().Policies(catalog.BrokerScope), name); value != nil {
+		if value := passthroughValue(s.Broker.Catalog().Policies(catalog.BrokerScope), name); value != nil {
 			all[name] = value
 		}
 	}
@@ -90,7 +90,7 @@ func (s *clusterService) updateSetting(r *http.Request) (any, error) {
 			if name == autoSubscriptions {
 				p.AutoSubscriptions = nil
 			}
-			setOpaqueValue(p, name, nil)
+			setPassthroughValue(p, name, nil)
 			return nil
 		case name == sheddingExclusions:
 		case err == nil:
@@ -101,7 +101,7 @@ func (s *clusterService) updateSetting(r *http.Request) (any, error) {
 			return rest.Errorf(http.StatusPreconditionFailed, "%s must be true or false", autoSubscriptions)
 		}
 		data, err := rest.Marshal(value)
-		setOpaqueValue(p, name, data)
+		setPassthroughValue(p, name, data)
 		return err
 	})
 }

@@ -218,7 +218,7 @@ func (s *policyService) policiesObject(stored []byte, policies *catalog.Policies
 			policies.Retention, policies.TTL, policies.Deduplication, policies.Producers, policies.Consumers,
 			policies.ConsumersPerSubscription, policies.Subscriptions, policies.UnackedPerConsumer, policies.UnackedPerSubscription,
 			policies.DelayedDelivery, policies.Topics, policies.AutoTopics, policies.AutoSubscriptions, policies.InactiveTopics, policies.SubscriptionExpiry,
-			opaqueValue(policies, "persistence"), opaqueValue(policies, "deduplicationSnapshotInterval"),
+			passthroughValue(policies, "persistence"), passthroughValue(policies, "deduplicationSnapshotInterval"),
 		},
 	}
 	if policies.SubscriptionTypes != nil {

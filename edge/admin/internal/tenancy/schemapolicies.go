@@ -141,8 +141,8 @@ func (s *policyService) topicEnforced(r *http.Request, name edge.TopicName) (any
 	if err := s.CheckTopicExists(name); err != nil {
 		return nil, err
 	}
-	own := s.Broker.Catalog().Effective(name).SchemaEnforced
-	return own != nil && *own, nil
+	enforced := s.Broker.Catalog().Effective(name).SchemaEnforced
+	return enforced != nil && *enforced, nil
 }
 
 func (s *policyService) setTopicEnforced(r *http.Request, name edge.TopicName) (any, error) {
@@ -156,10 +156,10 @@ func (s *policyService) setTopicEnforced(r *http.Request, name edge.TopicName) (
 // parseSchemaPolicies sets the schema policies in p from the fields of a policies object.
 func parseSchemaPolicies(fields map[string]json.RawMessage, p *catalog.Policies) error {
 	var in struct {
-		Strategy   *string `json:"schema_compatibility_strategy"`
-		Older      *string `json:"schema_auto_update_compatibility_strategy"`
-		AutoUpdate *bool   `json:"is_allow_auto_update_schema"`
-		Enforced   *bool   `json:"schema_validation_enforced"`
+		Strategy           *string `json:"schema_compatibility_strategy"`
+		AutoUpdateStrategy *string `json:"schema_auto_update_compatibility_strategy"`
+		AutoUpdate         *bool   `json:"is_allow_auto_update_schema"`
+		Enforced           *bool   `json:"schema_validation_enforced"`
 	}
 	raw, err := rest.Marshal(fields)
 	if err == nil {
@@ -171,8 +171,8 @@ func parseSchemaPolicies(fields map[string]json.RawMessage, p *catalog.Policies)
 	if in.Strategy != nil {
 		p.SchemaStrategy = knownStrategy(in.Strategy)
 	}
-	if in.Older != nil {
-		p.SchemaAutoUpdateStrategy = knownAutoUpdate(in.Older)
+	if in.AutoUpdateStrategy != nil {
+		p.SchemaAutoUpdateStrategy = knownAutoUpdate(in.AutoUpdateStrategy)
 	}
 	p.SchemaAutoUpdate = in.AutoUpdate
 	if in.Enforced != nil && *in.Enforced {

@@ -68,28 +68,28 @@ func (s *policyService) unsupportedPolicyTable() []policy {
 	return all
 }
 
-func (s *policyService) newUnsupportedPolicy(m *unsupportedPolicy) policy {
-	name := cmp.Or(m.namespace, m.topic)
+func (s *policyService) newUnsupportedPolicy(u *unsupportedPolicy) policy {
+	name := cmp.Or(u.namespace, u.topic)
 	pol := policy{
-		namespace: m.namespace, topic: m.topic, field: m.field, topicMethod: http.MethodPost, namespaceMethod: http.MethodPost,
-		unsetStatus: http.StatusOK, emptyUnsets: true, unsetValue: m.unsetValue, defaultValue: m.defaultValue, plainText: m.plainText,
-		get: func(p *catalog.Policies) any { return opaqueValue(p, name) },
+		namespace: u.namespace, topic: u.topic, field: u.field, topicMethod: http.MethodPost, namespaceMethod: http.MethodPost,
+		unsetStatus: http.StatusOK, emptyUnsets: true, unsetValue: u.unsetValue, defaultValue: u.defaultValue, plainText: u.plainText,
+		get: func(p *catalog.Policies) any { return passthroughValue(p, name) },
 		set: func(p *catalog.Policies, data []byte) error {
 			switch {
-			case m.satisfied != nil && m.satisfied(data):
-			case m.ignorable && s.ignoreUnsupported:
+			case u.satisfied != nil && u.satisfied(data):
+			case u.ignorable && s.ignoreUnsupported:
 				s.Log.Warn("stored a policy that has no effect", "policy", name)
 			case isDefault(data):
 				data = nil
 			default:
 				return rest.Errorf(http.StatusNotImplemented, "Policy %s cannot be enforced by this broker", name)
 			}
-			setOpaqueValue(p, name, data)
+			setPassthroughValue(p, name, data)
 			return nil
 		},
-		unset: func(p *catalog.Policies) { setOpaqueValue(p, name, nil) },
+		unset: func(p *catalog.Policies) { setPassthroughValue(p, name, nil) },
 	}
-	if m.put {
+	if u.put {
 		pol.namespaceMethod = http.MethodPut
 	}
 	return pol
@@ -97,8 +97,8 @@ func (s *policyService) newUnsupportedPolicy(m *unsupportedPolicy) policy {
 
 // clusterListPolicy returns a policy whose value is a list of clusters that contains no other than
 // this one.
-func (s *policyService) clusterListPolicy(m *unsupportedPolicy) policy {
-	pol := s.newUnsupportedPolicy(m)
+func (s *policyService) clusterListPolicy(u *unsupportedPolicy) policy {
+	pol := s.newUnsupportedPolicy(u)
 	pol.set = func(p *catalog.Policies, data []byte) error {
 		var clusters []string
 		if json.Unmarshal(data, &clusters) != nil {
@@ -107,26 +107,26 @@ func (s *policyService) clusterListPolicy(m *unsupportedPolicy) policy {
 		if others := s.otherClusters(clusters); len(others) > 0 {
 			return rest.Errorf(http.StatusForbidden, "Invalid cluster id: %s", others[0])
 		}
-		if m.topic != "" {
-			setOpaqueValue(p, m.topic, data)
+		if u.topic != "" {
+			setPassthroughValue(p, u.topic, data)
 		}
 		return nil
 	}
 	return pol
 }
 
-// opaqueValue returns the JSON that was stored for a policy that the core does not interpret, or
+// passthroughValue returns the JSON that was stored for a policy that the core does not interpret, or
 // nil.
-func opaqueValue(p *catalog.Policies, name string) any {
+func passthroughValue(p *catalog.Policies, name string) any {
 	if p.Passthrough == nil || (*p.Passthrough)[name] == "" {
 		return nil
 	}
 	return json.RawMessage((*p.Passthrough)[name])
 }
 
-// setOpaqueValue stores data for such a policy, or deletes it if data is nil. It copies the map,
+// setPassthroughValue stores data for such a policy, or deletes it if data is nil. It copies the map,
 // which is shared.
-func setOpaqueValue(p *catalog.Policies, name string, data []byte) {
+func setPassthroughValue(p *catalog.Policies, name string, data []byte) {
 	all := map[string]string{}
 	if p.Passthrough != nil {
 		maps.Copy(all, *p.Passthrough)

@@ -120,12 +120,12 @@ func (s *messageService) serveEntry(r *http.Request, name edge.TopicName, find f
 }
 
 // setTxnHeaders sets the headers by which pulsar-admin hides entries that consumers do not receive.
-func setTxnHeaders(m *rest.Binary, t *topic.Topic, e *edge.Entry) {
+func setTxnHeaders(b *rest.Binary, t *topic.Topic, e *edge.Entry) {
 	aborted := t.IsAborted(e.Position, &e.Meta)
-	m.Header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
-	m.Header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.ReadLimit().Less(e.Position)))
+	b.Header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
+	b.Header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.ReadLimit().Less(e.Position)))
 	if e.Meta.Marker != 0 {
-		m.Header.Set("X-Pulsar-marker-type", strconv.Itoa(int(e.Meta.Marker)))
+		b.Header.Set("X-Pulsar-marker-type", strconv.Itoa(int(e.Meta.Marker)))
 	}
 }
 
@@ -188,7 +188,7 @@ func metadataHeaders(e *edge.Entry, m *wire.Message) http.Header {
 }
 
 // setPropertyHeader sets the header that holds all properties as one JSON object.
-func setPropertyHeader(m *rest.Binary, properties []wire.Property) {
+func setPropertyHeader(b *rest.Binary, properties []wire.Property) {
 	if len(properties) == 0 {
 		return
 	}
@@ -200,7 +200,7 @@ func setPropertyHeader(m *rest.Binary, properties []wire.Property) {
 	if err != nil { // unreachable: strings are always encodable
 		return
 	}
-	m.Header["X-Pulsar-PROPERTY"] = []string{escapeNonASCII(string(text))} // pulsar-admin requires this capitalization
+	b.Header["X-Pulsar-PROPERTY"] = []string{escapeNonASCII(string(text))} // pulsar-admin requires this capitalization
 }
 
 // escapeNonASCII replaces non-ASCII characters with JSON escapes, because headers have no defined
