@@ -156,7 +156,7 @@ func (b *backlogRun) latency(shallow *pulsarDriver) (string, error) {
 			if err != nil {
 				return "", err
 			}
-			took, err := synchronous([]publisher{p}, b.size, time.Second)
+			took, err := publishSync([]publisher{p}, b.size, time.Second)
 			p.close()
 			if err != nil {
 				return "", err

@@ -31,7 +31,7 @@ func TestNullBrokerAcknowledgesEveryPublishMode(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", c.name, err)
 		}
-		latencies, err := asynchronous(publishers[0], 100, 10*time.Millisecond)
+		latencies, err := publishAsync(publishers[0], 100, 10*time.Millisecond)
 		if err != nil || len(latencies) == 0 {
 			t.Errorf("%s: got %d receipts, error %v", c.name, len(latencies), err)
 		}

@@ -150,12 +150,12 @@ func (g *consumerGroup) publish(to publisher, o options, count int, rate float64
 func (g *consumerGroup) close() error {
 	close(g.release)
 	failures := make([]error, len(g.consumers))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, c := range g.consumers {
 		if c != nil {
-			all.Go(func() { failures[i] = c.close() })
+			wg.Go(func() { failures[i] = c.close() })
 		}
 	}
-	all.Wait()
+	wg.Wait()
 	return errors.Join(failures...)
 }

@@ -62,8 +62,8 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 	}
 	defer p.stop()
 	ctx, cancel := context.WithCancel(context.Background())
-	var working sync.WaitGroup
-	defer working.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	defer cancel()
 	var failed atomic.Int64
 	for i := range clients {
@@ -71,9 +71,9 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 		if err != nil {
 			return err
 		}
-		working.Go(func() { t.run(ctx, &failed) })
+		wg.Go(func() { t.run(ctx, &failed) })
 	}
-	peak := watchPeak(ctx, &working, p)
+	peak := watchPeak(ctx, &wg, p)
 	fmt.Printf("uplink on, %d clients, no backlog: %s\n", clients, p.memory())
 	have := 0
 	for _, m := range strings.Split(millions, ",") {
@@ -127,17 +127,17 @@ func newActiveClient(ctx context.Context, d *pulsarDriver, i int) (*activeClient
 	if err != nil {
 		return nil, err
 	}
-	t, topic := &activeClient{client: c}, fmt.Sprintf("memory-chat-%d", i)
-	if t.consumer, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: pulsar.Shared}); err == nil {
-		if t.producer, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: true}); err == nil {
-			err = t.roundTrip(ctx)
+	active, topic := &activeClient{client: c}, fmt.Sprintf("memory-chat-%d", i)
+	if active.consumer, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: pulsar.Shared}); err == nil {
+		if active.producer, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: true}); err == nil {
+			err = active.roundTrip(ctx)
 		}
 	}
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("client %d: %w", i, err)
 	}
-	return t, nil
+	return active, nil
 }
 
 func (c *activeClient) roundTrip(ctx context.Context) error {
@@ -168,9 +168,9 @@ func (c *activeClient) run(ctx context.Context, failed *atomic.Int64) {
 }
 
 // watchPeak tracks the peak anonymous memory of p, across restarts, until ctx is done.
-func watchPeak(ctx context.Context, working *sync.WaitGroup, p *peer) *atomic.Int64 {
+func watchPeak(ctx context.Context, wg *sync.WaitGroup, p *peer) *atomic.Int64 {
 	var peak atomic.Int64
-	working.Go(func() {
+	wg.Go(func() {
 		for tick := time.NewTicker(20 * time.Millisecond); ; {
 			select {
 			case <-ctx.Done():
@@ -191,15 +191,15 @@ func idleTopics(wayside, dir string, n int) error {
 		return err
 	}
 	defer p.stop()
-	const each = 500
-	before, routines := p.anonymous(), goroutines(d)
-	for from := 0; from < n; from += each {
+	const topicsPerClient = 500
+	before, goroutinesBefore := p.anonymous(), goroutines(d)
+	for from := 0; from < n; from += topicsPerClient {
 		c, err := d.client()
 		if err != nil {
 			return err
 		}
 		defer c.Close()
-		for i := from; i < min(from+each, n); i++ {
+		for i := from; i < min(from+topicsPerClient, n); i++ {
 			if _, err := c.Subscribe(pulsar.ConsumerOptions{
 				Topic: fmt.Sprintf("idle-%d", i), SubscriptionName: "s", ReceiverQueueSize: 1,
 			}); err != nil {
@@ -207,9 +207,9 @@ func idleTopics(wayside, dir string, n int) error {
 			}
 		}
 	}
-	after, now := p.anonymous(), goroutines(d)
+	after, goroutinesAfter := p.anonymous(), goroutines(d)
 	fmt.Printf("%d topics with an idle consumer each: %s, %.2f KiB per topic, %d additional goroutines\n",
-		n, p.memory(), float64(after-before)/1024/float64(n), now-routines)
+		n, p.memory(), float64(after-before)/1024/float64(n), goroutinesAfter-goroutinesBefore)
 	return nil
 }
 

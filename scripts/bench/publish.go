@@ -34,9 +34,9 @@ func (s scenario) publishWith(p *peer, publishers []publisher, o options) (_ res
 	before, begin := p.cpu(), time.Now()
 	var latencies []time.Duration
 	if s.publishers > 0 {
-		latencies, err = synchronous(publishers, o.size, o.duration)
+		latencies, err = publishSync(publishers, o.size, o.duration)
 	} else {
-		latencies, err = asynchronous(publishers[0], o.size, o.duration)
+		latencies, err = publishAsync(publishers[0], o.size, o.duration)
 	}
 	took, used := time.Since(begin), p.cpu()-before
 	if err != nil {
@@ -52,12 +52,12 @@ func (s scenario) publishWith(p *peer, publishers []publisher, o options) (_ res
 func (s scenario) open(p *peer, t topic, size int) ([]publisher, error) {
 	publishers := make([]publisher, max(s.publishers, 1))
 	return publishers, connectAll(len(publishers), func(i int) error {
-		one, err := p.driver.open(t, s.batch)
+		pub, err := p.driver.open(t, s.batch)
 		if err != nil {
 			return err
 		}
-		publishers[i] = one
-		return one.publish(make([]byte, size))
+		publishers[i] = pub
+		return pub.publish(make([]byte, size))
 	})
 }
 
@@ -65,27 +65,27 @@ func (s scenario) open(p *peer, t topic, size int) ([]publisher, error) {
 // overflow.
 func connectAll(n int, connect func(i int) error) error {
 	failures := make([]error, n)
-	gate := make(chan struct{}, 16)
-	var all sync.WaitGroup
+	sem := make(chan struct{}, 16)
+	var wg sync.WaitGroup
 	for i := range n {
-		gate <- struct{}{}
-		all.Go(func() {
-			defer func() { <-gate }()
+		sem <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-sem }()
 			failures[i] = connect(i)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	return errors.Join(failures...)
 }
 
 func closeAll(publishers []publisher) {
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, p := range publishers {
 		if p != nil {
-			all.Go(p.close)
+			wg.Go(p.close)
 		}
 	}
-	all.Wait()
+	wg.Wait()
 }
 
 // payloads returns random texts of the given size.
@@ -102,13 +102,13 @@ func payloads(size int) [][]byte {
 	return all
 }
 
-func synchronous(publishers []publisher, size int, duration time.Duration) ([]time.Duration, error) {
+func publishSync(publishers []publisher, size int, duration time.Duration) ([]time.Duration, error) {
 	data := payloads(size)
 	latencies, failures := make([][]time.Duration, len(publishers)), make([]error, len(publishers))
 	end := time.Now().Add(duration)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, p := range publishers {
-		all.Go(func() {
+		wg.Go(func() {
 			for k := i; time.Now().Before(end); k++ {
 				begin := time.Now()
 				if failures[i] = p.publish(data[k%len(data)]); failures[i] != nil {
@@ -118,11 +118,11 @@ func synchronous(publishers []publisher, size int, duration time.Duration) ([]ti
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	return slices.Concat(latencies...), errors.Join(failures...)
 }
 
-func asynchronous(p publisher, size int, duration time.Duration) ([]time.Duration, error) {
+func publishAsync(p publisher, size int, duration time.Duration) ([]time.Duration, error) {
 	data := payloads(size)
 	var mu sync.Mutex
 	var latencies []time.Duration

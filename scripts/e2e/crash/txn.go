@@ -99,14 +99,14 @@ func (j *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Ran
 }
 
 // runTxn runs one transaction. It returns false once the broker is dead.
-func (j *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsar.Consumer, to []pulsar.Producer) bool {
+func (j *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, consumer pulsar.Consumer, to []pulsar.Producer) bool {
 	txn, err := c.NewTransaction(txnTimeout)
 	if err != nil {
 		return ctx.Err() == nil
 	}
 	var moved []string
 	for range 1 + r.IntN(4) {
-		m, err := s.Receive(ctx)
+		m, err := consumer.Receive(ctx)
 		if err != nil {
 			return false
 		}
@@ -115,7 +115,7 @@ func (j *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, 
 				return ctx.Err() == nil
 			}
 		}
-		if s.AckWithTxn(m, txn) != nil {
+		if consumer.AckWithTxn(m, txn) != nil {
 			return ctx.Err() == nil
 		}
 		moved = append(moved, string(m.Payload()))

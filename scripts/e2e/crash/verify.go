@@ -143,27 +143,29 @@ func drain(c pulsar.Client, j *journal, topic string) error {
 	return nil
 }
 
-func (j *topicJournal) ackRedelivered(s pulsar.Consumer, m pulsar.Message) error {
+func (j *topicJournal) ackRedelivered(consumer pulsar.Consumer, m pulsar.Message) error {
 	payload := string(m.Payload())
 	if j.confirmed[payload] {
 		return fmt.Errorf("message %v was redelivered after its acknowledgement was confirmed: %.60s", idOf(m.ID()), payload)
 	}
 	delete(j.unacked, payload)
-	return s.Ack(m)
+	return consumer.Ack(m)
 }
 
-func lastID(s pulsar.Consumer) (entryID, error) {
-	ids, err := s.GetLastMessageIDs()
+func lastID(consumer pulsar.Consumer) (entryID, error) {
+	ids, err := consumer.GetLastMessageIDs()
 	if err != nil {
 		return entryID{}, fmt.Errorf("last message id: %w", err)
 	}
 	return idOf(ids[0]), nil
 }
 
-func receive(s pulsar.Consumer) (pulsar.Message, error) { return receiveWithin(s, receiveTimeout) }
+func receive(consumer pulsar.Consumer) (pulsar.Message, error) {
+	return receiveWithin(consumer, receiveTimeout)
+}
 
-func receiveWithin(s pulsar.Consumer, d time.Duration) (pulsar.Message, error) {
+func receiveWithin(consumer pulsar.Consumer, d time.Duration) (pulsar.Message, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	defer cancel()
-	return s.Receive(ctx)
+	return consumer.Receive(ctx)
 }

@@ -120,10 +120,10 @@ func (rn *runner) runScripted() error {
 
 // forEach calls do for 0 to n-1 on the configured number of workers.
 func (rn *runner) forEach(n int, do func(i int)) {
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	next := make(chan int)
 	for range rn.workers {
-		all.Go(func() {
+		wg.Go(func() {
 			for i := range next {
 				do(i)
 			}
@@ -133,7 +133,7 @@ func (rn *runner) forEach(n int, do func(i int)) {
 		next <- i
 	}
 	close(next)
-	all.Wait()
+	wg.Wait()
 }
 
 // sessions returns the two sessions of a scenario.

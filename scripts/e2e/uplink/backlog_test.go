@@ -65,19 +65,19 @@ func TestOutageBacklog(t *testing.T) {
 // runPhase calls do, logs its duration and checks the broker's memory meanwhile.
 func runPhase(t *testing.T, b *harness.Broker, what string, do func()) {
 	ctx, stop := context.WithCancel(t.Context())
-	var watching sync.WaitGroup
+	var wg sync.WaitGroup
 	memory := []float64{b.MemoryMiB()}
-	watching.Go(func() {
+	wg.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 			memory = append(memory, b.MemoryMiB())
 		}
 	})
-	defer watching.Wait()
+	defer wg.Wait()
 	defer stop()
 	began, sent := time.Now(), b.MetricSum("wayside_uplink_sent_total")
 	do()
 	stop()
-	watching.Wait()
+	wg.Wait()
 	t.Logf("%s: %v, %.0f messages sent, anonymous memory %.1f MiB, peak %.1f", what,
 		time.Since(began).Round(time.Second), b.MetricSum("wayside_uplink_sent_total")-sent, harness.Median(memory), slices.Max(memory))
 	if slices.Max(memory) > backlogMiB {
@@ -93,14 +93,14 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 	for i := range body {
 		body[i] = byte(rand.Uint32())
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range backlogRoutes {
 		p := harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i), BatchingMaxMessages: 100})
-		all.Go(func() {
+		wg.Go(func() {
 			for n := 0; n < each && !t.Failed(); n++ {
-				all.Add(1)
+				wg.Add(1)
 				p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: body}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-					defer all.Done()
+					defer wg.Done()
 					if err != nil {
 						t.Error(err)
 					}
@@ -108,7 +108,7 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }
 
 // restoreLink ends the outage. It logs the time until the broker connects, and until all routes

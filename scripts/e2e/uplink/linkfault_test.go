@@ -220,9 +220,9 @@ func startFleet(t *testing.T, limit, pause time.Duration) *fleet {
 func (f *fleet) verify() {
 	var sum tally
 	var mu sync.Mutex
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, s := range f.devices {
-		all.Go(func() {
+		wg.Go(func() {
 			got, err := s.compare(f.ctx)
 			if err != nil {
 				f.t.Error(err)
@@ -235,7 +235,7 @@ func (f *fleet) verify() {
 			sum.add(got)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	f.t.Logf("%v", &sum)
 }
 

@@ -51,11 +51,11 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 	if f.file == "" && c.Flags().Changed("config") {
 		return config.Loaded{}, exit.New(exit.Usage, "invalid usage", "-c", "specify a file, or omit -c to use the defaults")
 	}
-	s, err := config.Load(f.file, overrides, env)
+	cfg, err := config.Load(f.file, overrides, env)
 	if err == nil {
-		s.UseUserDataDir(env)
+		cfg.UseUserDataDir(env)
 	}
-	return s, err
+	return cfg, err
 }
 
 func (a *App) configCommand() *cobra.Command {
@@ -75,9 +75,9 @@ func (a *App) configCheckCommand() *cobra.Command {
 	c := &cobra.Command{Use: "check", Short: "Validate a configuration and report all errors", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		s, err := f.load(c, a.Env)
+		cfg, err := f.load(c, a.Env)
 		if err == nil {
-			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", s.Source())
+			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cfg.Source())
 		}
 		return err
 	}
@@ -89,9 +89,9 @@ func (a *App) configShowCommand() *cobra.Command {
 	c := &cobra.Command{Use: "show", Short: "Show the effective configuration and the source of each value, with secrets masked", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		s, err := f.load(c, a.Env)
+		cfg, err := f.load(c, a.Env)
 		if err == nil {
-			s.Print(c.OutOrStdout())
+			cfg.Print(c.OutOrStdout())
 		}
 		return err
 	}

@@ -30,13 +30,13 @@ func (a *App) doctorCommand() *cobra.Command {
 	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file"
 	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file"
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		s, err := f.load(c, a.Env)
+		cfg, err := f.load(c, a.Env)
 		if err != nil {
 			return err
 		}
 		ctx, cancel := a.signalContext(c.Context())
 		defer cancel()
-		return a.doctor(ctx, s, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: a.credentials}, asJSON)
+		return a.doctor(ctx, cfg, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: a.credentials}, asJSON)
 	}
 	return c
 }
@@ -55,10 +55,10 @@ type reportFinding struct {
 }
 
 func (a *App) doctor(ctx context.Context, cfg config.Loaded, opts doctor.Options, asJSON bool) error {
-	bad, report := 0, doctorReport{}
+	failed, report := 0, doctorReport{}
 	err := doctor.Run(ctx, cfg, opts, func(f doctor.Finding) {
 		if f.Severity == doctor.Fail {
-			bad++
+			failed++
 		}
 		if asJSON {
 			report.Findings = append(report.Findings, reportFinding{strings.ToLower(string(f.Severity)), f.Check, f.Message, f.Advice})
@@ -72,13 +72,13 @@ func (a *App) doctor(ctx context.Context, cfg config.Loaded, opts doctor.Options
 	if err != nil {
 		return err
 	}
-	if report.OK = bad == 0; asJSON {
+	if report.OK = failed == 0; asJSON {
 		if err := json.NewEncoder(a.Stdout).Encode(report); err != nil {
 			return exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
 		}
 	}
-	if bad > 0 {
-		return exit.New(exit.Failure, "checks failed", units.Count(bad, "finding"), "see the lines marked BAD")
+	if failed > 0 {
+		return exit.New(exit.Failure, "checks failed", units.Count(failed, "finding"), "see the lines marked BAD")
 	}
 	return nil
 }

@@ -56,8 +56,8 @@ func runWithEnv(t *testing.T, env func(string) (string, bool), stdin string, arg
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	m := &App{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
-	code := m.Run(ctx, args)
+	app := &App{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
+	code := app.Run(ctx, args)
 	if ctx.Err() != nil {
 		t.Errorf("wayside %s timed out", strings.Join(args, " "))
 	}
@@ -100,39 +100,39 @@ type process struct {
 // start runs a command in the background until the test ends.
 func start(t *testing.T, env func(string) (string, bool), args ...string) *process {
 	t.Helper()
-	return startFunc(t, env, func(ctx context.Context, m *App) int { return m.Run(ctx, args) })
+	return startFunc(t, env, func(ctx context.Context, app *App) int { return app.Run(ctx, args) })
 }
 
 // startFunc is like start but runs a function.
 func startFunc(t *testing.T, env func(string) (string, bool), run func(context.Context, *App) int) *process {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	b := &process{t: t, signals: make(chan os.Signal, 2), cancel: cancel, ended: make(chan struct{})}
-	b.changed = sync.NewCond(&b.mu)
+	p := &process{t: t, signals: make(chan os.Signal, 2), cancel: cancel, ended: make(chan struct{})}
+	p.changed = sync.NewCond(&p.mu)
 	r, w := io.Pipe()
 	var reading sync.WaitGroup
-	reading.Go(func() { b.collect(r) })
-	m := &App{Stdin: strings.NewReader(""), Stdout: lockedWriter{b}, Stderr: w, Env: env, Signals: b.signals}
+	reading.Go(func() { p.collect(r) })
+	app := &App{Stdin: strings.NewReader(""), Stdout: lockedWriter{p}, Stderr: w, Env: env, Signals: p.signals}
 	go func() {
-		defer close(b.ended)
-		b.code = run(ctx, m)
+		defer close(p.ended)
+		p.code = run(ctx, app)
 		_ = w.Close()
 		reading.Wait()
 	}()
 	t.Cleanup(func() {
 		cancel()
-		b.wait()
+		p.wait()
 	})
-	return b
+	return p
 }
 
-type lockedWriter struct{ b *process }
+type lockedWriter struct{ proc *process }
 
 func (w lockedWriter) Write(p []byte) (int, error) {
-	w.b.mu.Lock()
-	defer w.b.mu.Unlock()
-	w.b.changed.Broadcast()
-	return w.b.stdout.Write(p)
+	w.proc.mu.Lock()
+	defer w.proc.mu.Unlock()
+	w.proc.changed.Broadcast()
+	return w.proc.stdout.Write(p)
 }
 
 func (p *process) collect(r io.Reader) {
@@ -231,9 +231,9 @@ func (p *process) ready() *testBroker {
 }
 
 // address returns the address of the named listener from the log.
-func (p *process) address(of string) string {
+func (p *process) address(listener string) string {
 	p.t.Helper()
-	return p.waitLog("listening", "for", of)["address"].(string)
+	return p.waitLog("listening", "for", listener)["address"].(string)
 }
 
 // stop sends SIGTERM and checks for a clean exit.
@@ -310,12 +310,12 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 }
 
 // receive receives and acknowledges n messages.
-func receive(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
+func receive(t *testing.T, consumer pulsar.Consumer, n int) (bodies []string) {
 	t.Helper()
 	for range n {
 		select {
-		case m := <-s.Chan():
-			if err := s.Ack(m.Message); err != nil {
+		case m := <-consumer.Chan():
+			if err := consumer.Ack(m.Message); err != nil {
 				t.Fatal(err)
 			}
 			bodies = append(bodies, string(m.Payload()))

@@ -185,8 +185,8 @@ func TestTopOnATerminal(t *testing.T) {
 	}
 	done := make(chan int, 1)
 	go func() {
-		m := &App{Stdin: terminal, Stdout: terminal, Stderr: terminal, Env: cmdtest.Env()}
-		done <- m.Run(t.Context(), []string{"top", "--admin", b.admin})
+		app := &App{Stdin: terminal, Stdout: terminal, Stderr: terminal, Env: cmdtest.Env()}
+		done <- app.Run(t.Context(), []string{"top", "--admin", b.admin})
 	}()
 	until := func(what string) {
 		t.Helper()

@@ -212,9 +212,9 @@ func TestUplinkWaitShowsProgress(t *testing.T) {
 	run(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exit.OK, anything, anything)
 	run(t, "", "uplink", "wait", "--timeout", "100ms", "--admin", b.admin).want(t, exit.Failure, "", "timed out")
 	_, terminal, output := openPty(t)
-	drain := startFunc(t, cmdtest.Env(), func(ctx context.Context, m *App) int {
-		m.Stderr = terminal
-		return m.Run(ctx, []string{"uplink", "wait", "--admin", b.admin})
+	drain := startFunc(t, cmdtest.Env(), func(ctx context.Context, app *App) int {
+		app.Stderr = terminal
+		return app.Run(ctx, []string{"uplink", "wait", "--admin", b.admin})
 	})
 	cmdtest.Eventually(t, "the progress bar", func() bool { return strings.Contains(output.text(), " B left  paused by an operator") })
 	run(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.OK, "resumed", "")

@@ -155,7 +155,7 @@ func TestOverrideErrors(t *testing.T) {
 func TestConfigPrecedence(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "storage:\n  quota: 2GiB\n  keep_acked: 0\nlog:\n  level: warn\nuplink:\n  url: pulsar://cloud:6650\n  auth: {token: \"${TOKEN}\"}\n"+
 		"  routes:\n    - {from: a, to: \"x-{edge}\"}\n    - {from: b, to: y, forward: acknowledged, subscription: archive, compression: zstd}\n")
-	s, err := Load("f.yaml", []Override{{"--set", "storage.quota", "3GiB"}, {"--data", "storage.path", "12"}}, cmdtest.Env("TOKEN", "s3cret"))
+	cfg, err := Load("f.yaml", []Override{{"--set", "storage.quota", "3GiB"}, {"--data", "storage.path", "12"}}, cmdtest.Env("TOKEN", "s3cret"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,13 +167,13 @@ func TestConfigPrecedence(t *testing.T) {
 		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
 		{From: "b", To: "y", Forward: "acknowledged", Subscription: "archive", Compression: "zstd", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
 	}
-	if !reflect.DeepEqual(s.Config, want) {
-		t.Errorf("got %+v\nwant %+v", s.Config, want)
+	if !reflect.DeepEqual(cfg.Config, want) {
+		t.Errorf("got %+v\nwant %+v", cfg.Config, want)
 	}
 	for path, from := range map[string]string{
 		"storage.quota": "--set", "storage.path": "--data", "log.level": "f.yaml:5:10", "log.format": "default", "uplink.routes[1]": "f.yaml:11:7",
 	} {
-		if got := s.origin(path).String(); got != from {
+		if got := cfg.origin(path).String(); got != from {
 			t.Errorf("origin of %s is %s, want %s", path, got, from)
 		}
 	}
@@ -182,24 +182,24 @@ func TestConfigPrecedence(t *testing.T) {
 // An explicit empty URL switches the uplink off and keeps its routes.
 func TestEmptyUplinkURLKeepsRoutes(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "uplink:\n  url: pulsar://cloud:6650\n  routes: [{from: a, to: b}]\n")
-	s, err := Load("f.yaml", []Override{{"--set", "uplink.url", ""}}, cmdtest.Env())
+	cfg, err := Load("f.yaml", []Override{{"--set", "uplink.url", ""}}, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s.Uplink.URL != "" || len(s.Uplink.Routes) != 1 {
-		t.Errorf("url %q with %d routes", s.Uplink.URL, len(s.Uplink.Routes))
+	if cfg.Uplink.URL != "" || len(cfg.Uplink.Routes) != 1 {
+		t.Errorf("url %q with %d routes", cfg.Uplink.URL, len(cfg.Uplink.Routes))
 	}
 }
 
 func TestDefaultFileMatchesDefaults(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, configs.Default())
-	s, err := Load("f.yaml", nil, cmdtest.Env())
+	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := Default(); s.Edge != want.Edge || s.Storage != want.Storage || !reflect.DeepEqual(s.Listen, want.Listen) || s.Limits != want.Limits ||
-		s.Topics != want.Topics || s.Log != want.Log || len(s.Uplink.Routes)+len(s.Uplink.Downlinks) != 0 || s.Uplink.URL != "" {
-		t.Errorf("the file has %+v\nwant %+v", s.Config, want)
+	if want := Default(); cfg.Edge != want.Edge || cfg.Storage != want.Storage || !reflect.DeepEqual(cfg.Listen, want.Listen) || cfg.Limits != want.Limits ||
+		cfg.Topics != want.Topics || cfg.Log != want.Log || len(cfg.Uplink.Routes)+len(cfg.Uplink.Downlinks) != 0 || cfg.Uplink.URL != "" {
+		t.Errorf("the file has %+v\nwant %+v", cfg.Config, want)
 	}
 	var document yaml.Node
 	if err := yaml.Unmarshal([]byte(configs.Default()), &document); err != nil {
@@ -262,7 +262,7 @@ func TestFormerKeysSuggestTheirNewNames(t *testing.T) {
 
 func TestDownlinkConfig(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "edge: {id: e1}\nuplink:\n  url: pulsar://cloud:6650\n  downlinks:\n    - {from: a}\n    - {from: x/y/b, to: \"n/s/{edge}-{topic}\", subscription: mine, start: earliest}\n")
-	s, err := Load("f.yaml", nil, cmdtest.Env())
+	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err.(*exit.Error).Lines)
 	}
@@ -270,12 +270,12 @@ func TestDownlinkConfig(t *testing.T) {
 		{From: "a", To: "{tenant}/{namespace}/{topic}", Subscription: "wayside.{edge}", Start: "latest"},
 		{From: "x/y/b", To: "n/s/{edge}-{topic}", Subscription: "mine", Start: "earliest"},
 	}
-	if !reflect.DeepEqual(s.Uplink.Downlinks, want) || s.origin("uplink.downlinks[1]").String() != "f.yaml:6:7" {
-		t.Errorf("%+v at %v", s.Uplink.Downlinks, s.origin("uplink.downlinks[1]"))
+	if !reflect.DeepEqual(cfg.Uplink.Downlinks, want) || cfg.origin("uplink.downlinks[1]").String() != "f.yaml:6:7" {
+		t.Errorf("%+v at %v", cfg.Uplink.Downlinks, cfg.origin("uplink.downlinks[1]"))
 	}
-	other := s.Config
+	other := cfg.Config
 	other.Uplink.Downlinks = want[:1]
-	if got := changedKeys(&s.Config, &other); !reflect.DeepEqual(got, []string{"uplink.downlinks"}) {
+	if got := changedKeys(&cfg.Config, &other); !reflect.DeepEqual(got, []string{"uplink.downlinks"}) {
 		t.Errorf("changed: %v", got)
 	}
 	for text, wrong := range map[string]string{

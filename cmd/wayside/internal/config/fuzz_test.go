@@ -20,11 +20,11 @@ func FuzzConfig(f *testing.F) {
 	f.Add("auth: {enabled: true, token: {jwks_url: \"https://a/k\", audience: e}}")
 	f.Add("a: &x [*x]\n\tb: !!seq |\n c\n---\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		s := Loaded{Config: Default(), origins: map[string]Position{}}
-		d := &decoder{source: "f.yaml", env: cmdtest.Env("T", "secret"), origins: s.origins}
-		if d.readText(&s.Config, []byte(text)) == nil && len(d.errs) == 0 {
-			d.errs = s.validate()
-			s.StaticPolicies()
+		cfg := Loaded{Config: Default(), origins: map[string]Position{}}
+		d := &decoder{source: "f.yaml", env: cmdtest.Env("T", "secret"), origins: cfg.origins}
+		if d.readText(&cfg.Config, []byte(text)) == nil && len(d.errs) == 0 {
+			d.errs = cfg.validate()
+			cfg.StaticPolicies()
 		}
 		for _, p := range d.errs {
 			if p.message == "" || p.pos.source == "" {

@@ -20,7 +20,7 @@ func missingMount(path string) string {
 // findUnmounted implements missingMount for two tables in fstab(5) format.
 func findUnmounted(path, fstab, mounted string) string {
 	if want := mountPointOf(path, fstab); want != "" && mountPointOf(want, mounted) != want {
-		if real, err := filepath.EvalSymlinks(want); err != nil || mountPointOf(real, mounted) != real {
+		if resolved, err := filepath.EvalSymlinks(want); err != nil || mountPointOf(resolved, mounted) != resolved {
 			return want
 		}
 	}

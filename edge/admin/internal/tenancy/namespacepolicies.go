@@ -180,34 +180,34 @@ func (s *policyService) encodeNamespaceData(tenant string, fields map[string]jso
 	if err != nil {
 		return nil, fmt.Errorf("encode policies: %w", err)
 	}
-	var k namespaceData
-	if err := json.Unmarshal(raw, &k); err != nil {
+	var nsData namespaceData
+	if err := json.Unmarshal(raw, &nsData); err != nil {
 		return nil, rest.InvalidBody(err)
 	}
-	if others := s.otherClusters(k.ReplicationClusters); len(others) > 0 {
+	if others := s.otherClusters(nsData.ReplicationClusters); len(others) > 0 {
 		return nil, rest.Errorf(http.StatusForbidden, "Cluster [%s] is not in the list of allowed clusters list for tenant [%s]", others[0], tenant)
 	}
-	if k.Bundles != nil && (k.Bundles.Number < 0 || k.Bundles.Number > maxBundles) {
+	if nsData.Bundles != nil && (nsData.Bundles.Number < 0 || nsData.Bundles.Number > maxBundles) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Number of bundles must be from 1 to %d", maxBundles)
 	}
-	return rest.Marshal(k)
+	return rest.Marshal(nsData)
 }
 
 // policiesObject returns the policies object of a namespace. The caller sets Auth and Bundles.
 func (s *policyService) policiesObject(stored []byte, policies *catalog.Policies) (namespacePolicies, error) {
-	var k namespaceData
-	if err := json.Unmarshal(stored, &k); err != nil {
+	var nsData namespaceData
+	if err := json.Unmarshal(stored, &nsData); err != nil {
 		return namespacePolicies{}, fmt.Errorf("read stored policies: %w", err)
 	}
 	p := namespacePolicies{
-		ReplicationClusters:     k.ReplicationClusters,
+		ReplicationClusters:     nsData.ReplicationClusters,
 		AllowedClusters:         []string{},
 		SubscriptionAuthMode:    "None",
 		OffloadThreshold:        -1,
 		OffloadThresholdSeconds: -1,
 		EncryptionRequired:      policies.EncryptionRequired != nil && *policies.EncryptionRequired,
 		SubscriptionTypes:       []string{},
-		Properties:              k.Properties,
+		Properties:              nsData.Properties,
 		BacklogQuota:            quotaMap(policies),
 		TopicDispatchRate:       byCluster(s, policies.DispatchRate),
 		SubscriptionDispatch:    byCluster(s, policies.SubscriptionRate),

@@ -59,30 +59,30 @@ func (s *namespaceService) updateProperties(r *http.Request, change func(map[str
 	if err != nil {
 		return nil, err
 	}
-	var k namespaceData
+	var nsData namespaceData
 	read := func(stored []byte) error {
-		if err := json.Unmarshal(stored, &k); err != nil {
+		if err := json.Unmarshal(stored, &nsData); err != nil {
 			return fmt.Errorf("read stored data of namespace %s: %w", ns, err)
 		}
-		k.Properties = rest.NonNilMap(k.Properties)
+		nsData.Properties = rest.NonNilMap(nsData.Properties)
 		return nil
 	}
 	if change == nil {
 		stored, _ := s.Broker.Catalog().NamespaceData(ns)
 		err = read(stored)
-		return k.Properties, err
+		return nsData.Properties, err
 	}
 	err = s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
 		return s.Broker.Catalog().UpdateNamespaceData(ctx, ns, func(stored []byte) ([]byte, error) {
 			if err := read(stored); err != nil {
 				return nil, err
 			}
-			change(k.Properties)
-			return rest.Marshal(k)
+			change(nsData.Properties)
+			return rest.Marshal(nsData)
 		})
 	})
 	if err != nil {
 		return nil, err // the change may still be running and write k
 	}
-	return k.Properties, nil
+	return nsData.Properties, nil
 }
