@@ -271,6 +271,7 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	fx := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = time.Millisecond, 10*time.Millisecond, short
 		o.Logger = slog.New(slog.NewTextHandler(&logged, nil))
+		o.OnStateChange = func() { logged.lines.Add(1) } // the caller logs failing topics, not the uplink
 	})
 	asked := map[string]int{}
 	fx.cloud.set(func() {
@@ -301,6 +302,9 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 		fx.cloud.refuse = nil
 	})
 	t.Logf("%d log lines at first, %d during the hour; memory grew by %d bytes", lines, more, grown)
+	if lines == 0 {
+		t.Error("the refusals were never reported")
+	}
 	if more > 20 || grown > 1<<20 { // the fake cloud's records take some memory too
 		t.Errorf("got %d more log lines and %d more bytes, want at most 20 and 1 MiB", more, grown)
 	}
