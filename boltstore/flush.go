@@ -50,7 +50,7 @@ func (cp *checkpointer) flushStep() (bool, error) {
 }
 
 // flushTopics flushes about flushBytes of the topics' blocks from segments up to and including
-// lastFile.
+// upTo.
 func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
 	var flushes []flush
 	bytes := 0

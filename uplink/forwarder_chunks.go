@@ -38,7 +38,7 @@ type chunkAssembly struct {
 // maxAssemblies limits the incomplete messages of a topic.
 const maxAssemblies = 8
 
-// maxAssembledChunks is the most chunks that a message may have. Each takes memory however small it is.
+// maxAssembledChunks limits the chunks of a message. Each takes memory however small it is.
 const maxAssembledChunks = 1024
 
 // maxSize returns the size limit of an assembled message in bytes. All copies of it must fit into
@@ -196,7 +196,7 @@ func (a *assembler) onDeadLettered(e *event, now time.Time) {
 	}
 	a.f.counters.deadLetters.Add(int64(len(c.parts)))
 	a.f.up.opts.Logger.Warn("dead-lettered an incomplete chunked message", "topic", a.f.name.String(),
-		"chunks", len(c.parts), "dlq_topic", a.f.deadLetterTopic.String())
+		"chunks", len(c.parts), "dead_letter_topic", a.f.deadLetterTopic.String())
 	a.drop(i)
 	a.f.reader.skipTo(a.f.reader.lastPosition, now)
 }

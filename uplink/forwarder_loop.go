@@ -273,7 +273,7 @@ func (f *forwarder) commit() {
 			f.counters.reordered.Add(1)
 		}
 		if it.Msg.entry.refs--; it.Msg.entry.refs == 0 {
-			f.ackPosition, f.ackUpTo = it.Msg.entry.through, &f.ackPosition
+			f.ackPosition, f.ackUpTo = it.Msg.entry.ackPosition, &f.ackPosition
 			released.merge(it.Msg.entry)
 		}
 	})

@@ -205,7 +205,7 @@ func (r *reader) addPartialEntry(e *edge.Entry, items []item) {
 	owner := r.decoding.entry
 	if len(items) > 0 {
 		ref := &entryRef{
-			position: e.Position, through: r.f.assembler.ackLimit(e.Position.Before()), refs: len(items),
+			position: e.Position, ackPosition: r.f.assembler.ackLimit(e.Position.Before()), refs: len(items),
 			publishTime: owner.publishTime, receiveTime: owner.receiveTime, receiveMono: owner.receiveMono, boot: owner.boot, producer: owner.producer,
 		}
 		for i := range items {
@@ -270,7 +270,7 @@ func (r *reader) addItems(ref *entryRef, permits int, items []item, now time.Tim
 		r.f.planner.Window.Add(&items[i])
 	}
 	clear(r.scratch)
-	ref.refs, ref.through = len(items), r.f.assembler.ackLimit(ref.position)
+	ref.refs, ref.ackPosition = len(items), r.f.assembler.ackLimit(ref.position)
 	r.f.permits += permits - taken
 	if ref.refs > 0 {
 		return
@@ -290,7 +290,7 @@ func (r *reader) skipTo(p edge.Position, now time.Time) {
 		r.f.skip(now)
 	} else {
 		last := w.Newest().Msg.entry
-		last.through = edge.Max(last.through, p)
+		last.ackPosition = edge.Max(last.ackPosition, p)
 	}
 }
 

@@ -17,8 +17,8 @@ import (
 //   - A forwarder needs a slot to open a producer. Slots are granted in FIFO order.
 //     While others are queued, a holder yields its slot once it has nothing to send
 //     or has had its turn. One that is paused or backing off holds no slot.
-//   - As many forwarders again may keep entries without a slot. Any further one is
-//     suspended: it drops its entries, ends its goroutine, and reads them again when
+//   - The same number of forwarders may keep entries without a slot. Any more are
+//     suspended: each drops its entries, ends its goroutine, and reads them again when
 //     it is granted a slot.
 //   - Entries cannot drain while the cloud is unreachable, and must not fill the
 //     memory that local consumers read into. So a forwarder counts once more for

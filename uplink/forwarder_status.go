@@ -94,7 +94,7 @@ func (re *reporter) countDeadLetter(it *item, now time.Time) {
 	}
 	re.deadLetterLoggedAt = now
 	re.f.up.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.f.name.String(),
-		"index", it.First, "reason", it.DeadLetter, "dlq_topic", re.f.deadLetterTopic.String(), "total", n)
+		"index", it.First, "reason", it.DeadLetter, "dead_letter_topic", re.f.deadLetterTopic.String(), "total", n)
 }
 
 // publish refreshes the snapshot.
@@ -168,7 +168,7 @@ func (re *reporter) status() TopicStatus {
 	re.f.slot.describeQueued(&t)
 	if shortfall(re.f.shortfall.Load()) == shortfallMonth {
 		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message exceeds the remaining monthly data cap"
-		t.overBudget = true
+		t.overDataCap = true
 	}
 	if snap.oldest > 0 {
 		t.OldestAge = max(0, re.f.up.opts.Clock().Sub(time.UnixMilli(snap.oldest)).Seconds())

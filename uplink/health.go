@@ -61,7 +61,7 @@ func (s *Status) ReasonCode() string {
 	case api.Paused:
 		return "paused"
 	case api.Waiting:
-		if s.restricted != "" || slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overBudget }) {
+		if s.restricted != "" || slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap }) {
 			return "restricted"
 		}
 		return "local"
@@ -85,7 +85,7 @@ func (s *Status) addConditions(problems *edge.Problems) {
 		}
 	}
 	for i := range s.Topics {
-		if t := &s.Topics[i]; !t.overBudget {
+		if t := &s.Topics[i]; !t.overDataCap {
 			add(t.State, t.Topic, t.Reason)
 		} else {
 			restricted = cmp.Or(restricted, t.Reason)

@@ -48,7 +48,7 @@ type message struct {
 // entryRef holds the memory and metadata of an entry whose messages are in the window.
 type entryRef struct {
 	position     edge.Position
-	through      edge.Position // where its commit moves the cursor: position, or that of skipped entries after it
+	ackPosition  edge.Position // where its commit moves the cursor: position, or that of skipped entries after it
 	publishTime  int64         // Unix milliseconds
 	receiveTime  int64         // by the broker's clock, in Unix milliseconds
 	receiveMono  int64         // receive time since boot
@@ -65,7 +65,7 @@ type entryRef struct {
 
 func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
 	ref := new(entryRef)
-	ref.position, ref.through, ref.publishTime = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
+	ref.position, ref.ackPosition, ref.publishTime = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
 	ref.lease, ref.bytes = d.Lease, int64(len(d.Entry.Data))
 	ref.receiveTime, ref.receiveMono, ref.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
 	if r.f.route.Provenance == ProvenanceFull {
@@ -121,7 +121,7 @@ func (ref *entryRef) undecodedItem(e *edge.Entry, reason string) []item {
 	return []item{{First: e.Index, Last: e.LastIndex(), Size: len(e.Data), DeadLetter: reason, Undecoded: true, Msg: message{entry: ref}}}
 }
 
-// fill makes it the item of message s of the entry that is being decoded. It works in place
+// fill initializes an item from message s of the entry that is being decoded. It works in place
 // because items are large.
 func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	m, header := &it.Msg, &r.decoding.header
@@ -235,7 +235,7 @@ func unacked(d *edge.Delivery) int {
 	return n
 }
 
-// outgoing returns the message to send for it. The sequence ID is the topic-wide index, which
+// outgoing returns the message to send for an item. The sequence ID is the topic-wide index, which
 // is the same after any restart.
 func (se *sender) outgoing(it *item) remote.Message {
 	m := &it.Msg

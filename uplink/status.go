@@ -70,8 +70,8 @@ type TopicStatus struct {
 
 	newRepeated, newReordered int64 // since the process started
 
-	counted    bool // the backlog is known
-	overBudget bool // the state is Waiting because of the data cap
+	counted     bool // the backlog is known
+	overDataCap bool // the state is Waiting because of the data cap
 }
 
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
@@ -207,7 +207,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	t.Shards += other.Shards
 	t.Gaps += other.Gaps
 	t.Queued = t.Queued || other.Queued
-	t.overBudget = t.overBudget || other.overBudget
+	t.overDataCap = t.overDataCap || other.overDataCap
 	t.Repeated += other.Repeated
 	t.Reordered += other.Reordered
 	t.counted = t.counted && other.counted

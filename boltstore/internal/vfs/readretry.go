@@ -28,7 +28,7 @@ type ReadRetrier struct {
 	timeout time.Duration
 	read    func(f *os.File, b []byte, at int64) (int, error)
 
-	// State of blocking mode, which is used at startup and by Compact. These run on one goroutine
+	// State of blocking mode, which is used at startup and by Defragment. These run on one goroutine
 	// and cannot retry.
 	blocking   bool
 	waited     time.Duration
