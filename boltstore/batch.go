@@ -258,8 +258,9 @@ func (cb *commitBatch) begin() (err error) {
 func (c *committer) resetPayload(expected int) {
 	if expected > cap(c.payload) {
 		memory.MakeRoom(expected)
+		c.payload = make([]byte, 0, expected)
 	}
-	c.payload = slices.Grow(c.payload[:0], expected)
+	c.payload = c.payload[:0]
 }
 
 // dropLargePayload releases a buffer that has grown for a large message.
