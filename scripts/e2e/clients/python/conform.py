@@ -257,6 +257,7 @@ def redeliver(b, topic):
     consumer = b.subscribe(topic)
     b.publish(topic, numbered("m", 5))
     consumer.acknowledge(take(consumer, 5, ack=False)[0])
+    b.await_equal("backlog", 4, lambda: b.backlog(topic))  # the client sends acknowledgements in the background
     consumer.redeliver_unacknowledged_messages()
     assert_equal("redelivered", [f"m-{i}" for i in range(1, 5)], texts(take(consumer, 4)))
 
