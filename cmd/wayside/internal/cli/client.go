@@ -90,7 +90,14 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 	defer cancel()
 	hostURL, err := uplink.Handshake(ctx, f.url, credentials.PulsarAuth())
 	if err != nil {
-		replacer := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "with --token-file", "uplink.tls.ca_file", "--ca-file")
+		// The error is worded for the uplink, whose settings do not apply here.
+		replacer := strings.NewReplacer(
+			"the cloud", "the broker",
+			"in uplink.auth", "with --token-file",
+			"uplink.tls.ca_file", "--ca-file",
+			"check the address, or set uplink.tls.server_name", "use a name from the certificate in --url",
+			"see uplink.auth.tls", "this command cannot present one",
+		)
 		return "", exit.New(exit.Failure, "connection rejected", f.url, replacer.Replace(err.Error()))
 	}
 	return hostURL, nil

@@ -167,3 +167,12 @@ func TestServiceURLWithDeadHosts(t *testing.T) {
 		t.Errorf("the cloud has %q", got)
 	}
 }
+
+func TestTLSNameMismatchAdviceNamesTheURLFlag(t *testing.T) {
+	dir := t.TempDir()
+	b, url, _ := serveTLS(t, dir)
+	defer b.stop()
+	url = strings.Replace(url, "127.0.0.1", "localhost", 1) // the certificate is for 127.0.0.1
+	run(t, "", "produce", "t", "-m", "x", "--url", url, "--ca-file", filepath.Join(dir, "cert")).
+		want(t, exit.Failure, "", "not for localhost: use a name from the certificate in --url")
+}
