@@ -188,7 +188,11 @@ func (a *App) storeRepairCommand() *cobra.Command {
 				return err
 			}
 			bar := tty.StartProgress(a.Stderr, "repair")
-			out, err := boltstore.Repair(d.Path, slog.New(slog.DiscardHandler), bar.Set)
+			var out boltstore.RepairReport
+			err = d.PreserveOwner(func() (err error) {
+				out, err = boltstore.Repair(d.Path, slog.New(slog.DiscardHandler), bar.Set)
+				return err
+			})
 			bar.Stop()
 			for _, r := range out.Notes {
 				fmt.Fprintln(a.Stdout, tty.Escape(r))
@@ -241,7 +245,11 @@ func (a *App) storeCompactCommand() *cobra.Command {
 		ctx, cancel := a.signalContext(c.Context())
 		defer cancel()
 		bar := tty.StartProgress(a.Stderr, "compact")
-		r, err := boltstore.Defragment(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)
+		var r boltstore.DefragReport
+		err = d.PreserveOwner(func() (err error) {
+			r, err = boltstore.Defragment(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)
+			return err
+		})
 		bar.Stop()
 		if err != nil {
 			return d.StoreError("cannot compact the data directory", err)

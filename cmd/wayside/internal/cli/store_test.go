@@ -205,3 +205,44 @@ func TestStoreStatMarksTruncatedPendingSets(t *testing.T) {
 		}
 	}
 }
+
+func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("requires root")
+	}
+	const owner = 1234
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, command := range []string{"compact", "repair"} {
+		dir := populatedDataDir(t)
+		must(os.Remove(filepath.Join(dir, "wayside.lock"))) // as in a restored backup
+		if command == "repair" {
+			cmdtest.WriteFile(t, filepath.Join(dir, "wayside-000001.db"), make([]byte, 1<<16))
+		}
+		paths, _ := filepath.Glob(filepath.Join(dir, "*"))
+		for _, path := range append(paths, dir) {
+			must(os.Chown(path, owner, owner))
+		}
+		unrelated := filepath.Join(dir, "notes.txt")
+		cmdtest.WriteFile(t, unrelated, nil)
+
+		run(t, "", "store", command, dir).want(t, exit.OK, anything, "")
+
+		paths, _ = filepath.Glob(filepath.Join(dir, "*"))
+		for _, path := range paths {
+			var st syscall.Stat_t
+			must(syscall.Stat(path, &st))
+			want := uint32(owner)
+			if path == unrelated {
+				want = 0
+			}
+			if st.Uid != want {
+				t.Errorf("after %s, %s belongs to user %d, want %d", command, filepath.Base(path), st.Uid, want)
+			}
+		}
+	}
+}

@@ -308,3 +308,58 @@ func (d *DataDir) StoreError(summary string, err error) error {
 	f.Cause = err
 	return f
 }
+
+// PreserveOwner runs modify and then gives the files that it created to the directory's owner,
+// even if modify fails. Otherwise a command that root runs would leave files that the broker's
+// user cannot open. For a user other than root, PreserveOwner only runs modify.
+func (d *DataDir) PreserveOwner(modify func() error) error {
+	info, err := os.Stat(d.Path)
+	if err != nil {
+		return err
+	}
+	dir, ok := info.Sys().(*syscall.Stat_t)
+	if !ok || dir.Uid == 0 || os.Geteuid() != 0 {
+		return modify()
+	}
+	before, err := rootOwnedFiles(d.Path)
+	if err != nil {
+		return err
+	}
+	modifyErr := modify()
+	after, err := rootOwnedFiles(d.Path)
+	for _, name := range after {
+		if !slices.Contains(before, name) {
+			err = errors.Join(err, chownFile(name, int(dir.Uid), int(dir.Gid)))
+		}
+	}
+	return errors.Join(modifyErr, err)
+}
+
+// rootOwnedFiles returns the paths of the regular files in dir that belong to root.
+func rootOwnedFiles(dir string) (paths []string, err error) {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && info.Mode().IsRegular() && ownerOf(info) == 0 {
+			paths = append(paths, filepath.Join(dir, e.Name()))
+		}
+	}
+	return paths, err
+}
+
+// chownFile changes the owner of a file. It refuses symbolic and hard links, through which the
+// directory's owner could obtain a file from elsewhere.
+func chownFile(name string, uid, gid int) error {
+	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var st unix.Stat_t
+	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
+		return fmt.Errorf("stat %s: %w", name, err)
+	}
+	if st.Nlink != 1 {
+		return fmt.Errorf("cannot change the owner of %s: it has %d hard links", name, st.Nlink)
+	}
+	return f.Chown(uid, gid)
+}
