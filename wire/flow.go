@@ -17,7 +17,7 @@ func ParseFlow(cmd []byte, f *Flow) error {
 	}
 	*f = Flow{}
 	var x field
-	var consumer, permits bool
+	var hasConsumer, hasPermits bool
 	for all := fields(sub); ; {
 		ok, bad := all.next(&x)
 		if bad {
@@ -28,12 +28,12 @@ func ParseFlow(cmd []byte, f *Flow) error {
 		}
 		switch {
 		case x.varint(1):
-			f.ConsumerID, consumer = x.v, true
+			f.ConsumerID, hasConsumer = x.v, true
 		case x.varint(2):
-			f.Permits, permits = uint32(x.v), true
+			f.Permits, hasPermits = uint32(x.v), true
 		}
 	}
-	if !consumer || !permits {
+	if !hasConsumer || !hasPermits {
 		return malformed(typ, "consumer_id or messagePermits missing")
 	}
 	return nil

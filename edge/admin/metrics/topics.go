@@ -48,19 +48,19 @@ var topicMetrics = []struct {
 	help  string
 	value func(*topicSample) float64
 }{
-	{"pulsar_subscriptions_count", "Number of subscriptions.", func(f *topicSample) float64 { return float64(f.subscriptions) }},
-	{"pulsar_producers_count", "Number of connected producers.", func(f *topicSample) float64 { return float64(f.producers) }},
-	{"pulsar_consumers_count", "Number of connected consumers.", func(f *topicSample) float64 { return float64(f.consumers) }},
-	{"pulsar_rate_in", "Messages published per second.", func(f *topicSample) float64 { return f.rateIn }},
-	{"pulsar_rate_out", "Messages dispatched per second.", func(f *topicSample) float64 { return f.rateOut }},
-	{"pulsar_throughput_in", "Bytes published per second.", func(f *topicSample) float64 { return f.throughputIn }},
-	{"pulsar_throughput_out", "Bytes dispatched per second.", func(f *topicSample) float64 { return f.throughputOut }},
-	{"pulsar_in_messages_total", "Messages published since the process started.", func(f *topicSample) float64 { return float64(f.messagesIn) }},
-	{"pulsar_in_bytes_total", "Bytes published since the process started.", func(f *topicSample) float64 { return float64(f.bytesIn) }},
-	{"pulsar_storage_size", "Bytes stored.", func(f *topicSample) float64 { return float64(f.stored) }},
-	{"pulsar_storage_logical_size", "Bytes stored.", func(f *topicSample) float64 { return float64(f.stored) }},
-	{"pulsar_storage_backlog_size", "Bytes that the slowest subscription has not acknowledged.", func(f *topicSample) float64 { return float64(f.backlogBytes) }},
-	{"pulsar_msg_backlog", "Unacknowledged entries, summed over all subscriptions; estimated for an unloaded topic.", func(f *topicSample) float64 { return float64(f.backlog) }},
+	{"pulsar_subscriptions_count", "Number of subscriptions.", func(s *topicSample) float64 { return float64(s.subscriptions) }},
+	{"pulsar_producers_count", "Number of connected producers.", func(s *topicSample) float64 { return float64(s.producers) }},
+	{"pulsar_consumers_count", "Number of connected consumers.", func(s *topicSample) float64 { return float64(s.consumers) }},
+	{"pulsar_rate_in", "Messages published per second.", func(s *topicSample) float64 { return s.rateIn }},
+	{"pulsar_rate_out", "Messages dispatched per second.", func(s *topicSample) float64 { return s.rateOut }},
+	{"pulsar_throughput_in", "Bytes published per second.", func(s *topicSample) float64 { return s.throughputIn }},
+	{"pulsar_throughput_out", "Bytes dispatched per second.", func(s *topicSample) float64 { return s.throughputOut }},
+	{"pulsar_in_messages_total", "Messages published since the process started.", func(s *topicSample) float64 { return float64(s.messagesIn) }},
+	{"pulsar_in_bytes_total", "Bytes published since the process started.", func(s *topicSample) float64 { return float64(s.bytesIn) }},
+	{"pulsar_storage_size", "Bytes stored.", func(s *topicSample) float64 { return float64(s.stored) }},
+	{"pulsar_storage_logical_size", "Bytes stored.", func(s *topicSample) float64 { return float64(s.stored) }},
+	{"pulsar_storage_backlog_size", "Bytes that the slowest subscription has not acknowledged.", func(s *topicSample) float64 { return float64(s.backlogBytes) }},
+	{"pulsar_msg_backlog", "Unacknowledged entries, summed over all subscriptions; estimated for an unloaded topic.", func(s *topicSample) float64 { return float64(s.backlog) }},
 }
 
 // subscriptionMetrics are the metrics that exist per subscription.
@@ -103,12 +103,12 @@ type topicFamilies struct {
 
 func newTopicFamilies() topicFamilies {
 	f := topicFamilies{count: &Family{Name: "pulsar_topics_count", Help: "Number of topics, counting each partition.", Labels: []string{"namespace"}}}
-	for _, c := range topicMetrics {
-		f.topic = append(f.topic, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace", "topic"}})
-		f.namespace = append(f.namespace, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace"}})
+	for _, metric := range topicMetrics {
+		f.topic = append(f.topic, &Family{Name: metric.name, Help: metric.help, Labels: []string{"namespace", "topic"}})
+		f.namespace = append(f.namespace, &Family{Name: metric.name, Help: metric.help, Labels: []string{"namespace"}})
 	}
-	for _, c := range subscriptionMetrics {
-		f.subscriptions = append(f.subscriptions, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace", "topic", "subscription"}})
+	for _, metric := range subscriptionMetrics {
+		f.subscriptions = append(f.subscriptions, &Family{Name: metric.name, Help: metric.help, Labels: []string{"namespace", "topic", "subscription"}})
 	}
 	return f
 }
@@ -200,7 +200,7 @@ func sampleUnloaded(summary *edge.TopicSummary) topicSample {
 }
 
 func sampleLoaded(stats *edge.TopicStats) topicSample {
-	f := topicSample{
+	s := topicSample{
 		topics:        1,
 		subscriptions: len(stats.Subscriptions),
 		producers:     len(stats.Publishers),
@@ -214,8 +214,8 @@ func sampleLoaded(stats *edge.TopicStats) topicSample {
 		backlogBytes:  stats.BacklogSize,
 	}
 	for _, sub := range stats.Subscriptions {
-		f.consumers += len(sub.Consumers)
-		f.backlog += sub.Backlog
+		s.consumers += len(sub.Consumers)
+		s.backlog += sub.Backlog
 	}
-	return f
+	return s
 }

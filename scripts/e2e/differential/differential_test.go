@@ -116,7 +116,9 @@ func TestCompareFindsDifferingStreams(t *testing.T) {
 	p, _ := newTestSession()
 	w, _ := newTestSession()
 	pr := &pair{scenario: &scenario{name: "x"}, pulsar: p, wayside: w, fold: (*session).rendered}
-	closed := func(on *session) { on.addEvent(&event{client: on.clients["a"], stream: "connection", text: "closed"}) }
+	closed := func(sess *session) {
+		sess.addEvent(&event{client: sess.clients["a"], stream: "connection", text: "closed"})
+	}
 	closed(p)
 	if got := pr.compare(&step{}); len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].known != nil {
 		t.Errorf("found %+v", got)
@@ -132,8 +134,8 @@ func TestModelDetectsALostEntry(t *testing.T) {
 	w, _ := newTestSession()
 	m := newModel(1, &pair{pulsar: p, wayside: w})
 	m.entries = []*entry{{label: "m0"}, {label: "m1", unacked: 1}}
-	for _, on := range []*session{p, w} {
-		on.events = []*event{{stream: "last " + consumerStream(1), text: "MESSAGE m1 {}"}}
+	for _, sess := range []*session{p, w} {
+		sess.events = []*event{{stream: "last " + consumerStream(1), text: "MESSAGE m1 {}"}}
 	}
 	if err := m.checkBacklog(); err != nil {
 		t.Error(err)

@@ -60,7 +60,7 @@ func newModel(seed uint64, run *pair) *model {
 // run generates and runs the steps until the first finding.
 func (m *model) run() error {
 	steps := []func() error{m.begin, m.join}
-	for range operations {
+	for range randomScenarioLength {
 		steps = append(steps, m.operation)
 	}
 	for _, step := range append(steps, m.end) {
@@ -101,11 +101,11 @@ func (m *model) do(s step) error {
 
 // operation runs one randomly chosen operation.
 func (m *model) operation() error {
-	type weighed struct {
+	type weighted struct {
 		weight int
 		do     func() error
 	}
-	all := []weighed{{6, m.publish}, {6, m.acknowledge}, {4, m.redeliver}, {2, m.flow}, {2, m.join}, {2, m.leave}, {1, m.seek}, {2, m.ackBatch}, {2, m.cumulative}}
+	all := []weighted{{6, m.publish}, {6, m.acknowledge}, {4, m.redeliver}, {2, m.flow}, {2, m.join}, {2, m.leave}, {1, m.seek}, {2, m.ackBatch}, {2, m.cumulative}}
 	n := 0
 	for _, o := range all {
 		n += o.weight
@@ -144,26 +144,26 @@ func (m *model) unacked() []*entry {
 }
 
 // holder returns the connection that last received an entry, or "" if that consumer has left.
-func (m *model) holder(on *session, e *entry) conn {
-	on.mu.Lock()
-	defer on.mu.Unlock()
-	name, _, _ := strings.Cut(on.holders[e.label], " ")
-	for _, s := range m.consumers {
-		if string(s.conn) == name {
-			return s.conn
+func (m *model) holder(sess *session, e *entry) conn {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	name, _, _ := strings.Cut(sess.holders[e.label], " ")
+	for _, c := range m.consumers {
+		if string(c.conn) == name {
+			return c.conn
 		}
 	}
 	return ""
 }
 
 // onHolder runs a step on the holder of an entry, which may differ between the brokers.
-func (m *model) onHolder(e *entry, what func(conn) step) step {
-	return step{title: what("holder").title, do: func(on *session) error {
-		c := m.holder(on, e)
+func (m *model) onHolder(e *entry, makeStep func(conn) step) step {
+	return step{title: makeStep("holder").title, do: func(sess *session) error {
+		c := m.holder(sess, e)
 		if c == "" {
 			return nil // the holder has left
 		}
-		return what(c).do(on)
+		return makeStep(c).do(sess)
 	}}
 }
 
@@ -255,7 +255,7 @@ func (m *model) wait() time.Duration {
 }
 
 func (m *model) join() error {
-	if most := map[string]int{"Exclusive": 1, "Failover": 3, "Shared": 3, "Key_Shared": 3}[m.kind]; len(m.consumers) >= most {
+	if limit := map[string]int{"Exclusive": 1, "Failover": 3, "Shared": 3, "Key_Shared": 3}[m.kind]; len(m.consumers) >= limit {
 		return m.flow()
 	}
 	m.next++
@@ -282,23 +282,23 @@ func (m *model) leave() error {
 		return m.publish()
 	}
 	i := m.rand.IntN(len(m.consumers))
-	s := m.consumers[i]
+	c := m.consumers[i]
 	m.consumers = slices.Delete(m.consumers, i, i+1)
 	if m.rand.IntN(2) == 0 {
-		return m.do(together(s.conn.drop(), awaitConsumers(m.topic, len(m.consumers))).waitFor(m.wait()))
+		return m.do(together(c.conn.drop(), awaitConsumers(m.topic, len(m.consumers))).waitFor(m.wait()))
 	}
-	return m.do(s.conn.closeConsumer(1).waitFor(m.wait()))
+	return m.do(c.conn.closeConsumer(1).waitFor(m.wait()))
 }
 
 // seek seeks to a random entry and resubscribes the consumers that the broker closes.
 func (m *model) seek() error {
-	parted := slices.ContainsFunc(m.entries, func(e *entry) bool { return e.partlyAcked }) // ack sets survive a seek on Pulsar 4.0.7
-	if len(m.consumers) == 0 || len(m.entries) == 0 || m.kind == "Shared" && m.fewPermits || m.isShared() && parted {
+	anyPartlyAcked := slices.ContainsFunc(m.entries, func(e *entry) bool { return e.partlyAcked }) // ack sets survive a seek on Pulsar 4.0.7
+	if len(m.consumers) == 0 || len(m.entries) == 0 || m.kind == "Shared" && m.fewPermits || m.isShared() && anyPartlyAcked {
 		return m.publish()
 	}
 	to := m.rand.IntN(len(m.entries))
-	s := m.consumers[m.rand.IntN(len(m.consumers))]
-	if err := m.do(s.conn.seek(1, "$"+m.entries[to].label)); err != nil {
+	seeker := m.consumers[m.rand.IntN(len(m.consumers))]
+	if err := m.do(seeker.conn.seek(1, "$"+m.entries[to].label)); err != nil {
 		return err
 	}
 	for i, e := range m.entries {
@@ -307,8 +307,8 @@ func (m *model) seek() error {
 			e.unacked = 1<<e.messages - 1
 		}
 	}
-	away := slices.DeleteFunc(slices.Clone(m.consumers), func(c *consumer) bool { return !m.wasClosed(c) })
-	for _, c := range away {
+	closed := slices.DeleteFunc(slices.Clone(m.consumers), func(c *consumer) bool { return !m.wasClosed(c) })
+	for _, c := range closed {
 		if err := m.subscribe(c); err != nil {
 			return err
 		}
@@ -329,8 +329,8 @@ func (m *model) wasClosed(c *consumer) bool {
 // end disconnects all consumers and reads the remaining backlog with a new one.
 func (m *model) end() error {
 	var all []step
-	for _, s := range m.consumers {
-		all = append(all, s.conn.drop())
+	for _, c := range m.consumers {
+		all = append(all, c.conn.drop())
 	}
 	all = append(all, awaitConsumers(m.topic, 0))
 	m.consumers = nil
@@ -361,22 +361,22 @@ func (m *model) checkBacklog() error {
 			want = append(want, e.label)
 		}
 	}
-	for _, on := range []*session{m.pair.pulsar, m.pair.wayside} {
+	for _, sess := range []*session{m.pair.pulsar, m.pair.wayside} {
 		var got []string
-		for _, line := range on.rendered()["last "+consumerStream(1)] {
+		for _, line := range sess.rendered()["last "+consumerStream(1)] {
 			if label, ok := strings.CutPrefix(line, pulsarpb.BaseCommand_MESSAGE.String()+" "); ok {
 				got = append(got, strings.Fields(label)[0])
 			}
 		}
 		if !slices.Equal(got, want) {
-			return fmt.Errorf("final backlog on %s is %v, the model has %v", on.broker.name, got, want)
+			return fmt.Errorf("final backlog on %s is %v, the model has %v", sess.broker.name, got, want)
 		}
 	}
 	return nil
 }
 
-// operations is the length of a random scenario.
-const operations = 30
+// randomScenarioLength is the length of a random scenario.
+const randomScenarioLength = 30
 
 // runRandom runs one random scenario per seed.
 func (rn *runner) runRandom() error {
@@ -432,9 +432,9 @@ func titles(sess *session) string {
 // fold returns the events of a step that must be equal. Deliveries are compared by consumer for
 // Exclusive and Failover, and by consumer and key for Key_Shared. For Shared, only the set of
 // unacknowledged entries is compared.
-func (m *model) fold(on *session) map[string][]string {
+func (m *model) fold(sess *session) map[string][]string {
 	all := map[string][]string{}
-	for stream, lines := range on.rendered() {
+	for stream, lines := range sess.rendered() {
 		if strings.HasSuffix(stream, "handshake") {
 			continue
 		}
@@ -454,7 +454,7 @@ func (m *model) fold(on *session) map[string][]string {
 	}
 	if m.kind == "Shared" {
 		slices.Sort(all["all consumers"])
-		all["held"] = m.unackedCounts(on)
+		all["held"] = m.unackedCounts(sess)
 	}
 	return all
 }
@@ -473,13 +473,13 @@ func (m *model) key(label string) string {
 
 // unackedCounts lists the unacknowledged entries of connected consumers with their redelivery
 // counts.
-func (m *model) unackedCounts(on *session) []string {
+func (m *model) unackedCounts(sess *session) []string {
 	var all []string
 	for _, e := range m.entries {
-		if e.unacked != 0 && m.holder(on, e) != "" {
-			on.mu.Lock()
-			all = append(all, fmt.Sprintf("%s count %d", e.label, on.counts[e.label]))
-			on.mu.Unlock()
+		if e.unacked != 0 && m.holder(sess, e) != "" {
+			sess.mu.Lock()
+			all = append(all, fmt.Sprintf("%s count %d", e.label, sess.counts[e.label]))
+			sess.mu.Unlock()
 		}
 	}
 	return all

@@ -86,8 +86,8 @@ type conn string
 
 // client returns the connection, and connects it if necessary.
 func (c conn) client(sess *session) (*client, error) {
-	if have := sess.clients[string(c)]; have != nil {
-		return have, nil
+	if existing := sess.clients[string(c)]; existing != nil {
+		return existing, nil
 	}
 	dialed, err := sess.dial(string(c), false)
 	if err != nil {

@@ -38,21 +38,21 @@ func (f *dlqFlags) add(c *cobra.Command) {
 const defaultDLQListSize = 20
 
 func (a *App) dlqListCommand() *cobra.Command {
-	var p dlqFlags
+	var f dlqFlags
 	c := &cobra.Command{
 		Use:   "list",
 		Short: "List dead letters, oldest first",
 		Args:  noArgs,
 	}
-	p.add(c)
-	c.Flags().IntVarP(&p.limit, "count", "n", defaultDLQListSize, "list `N` messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
-	c.Flags().StringVar(&p.from, "from", "", "start at this message `ID`")
-	c.Flags().StringVar(&p.reason, "reason", "", "select only messages whose reason contains `TEXT`")
+	f.add(c)
+	c.Flags().IntVarP(&f.limit, "count", "n", defaultDLQListSize, "list `N` messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
+	c.Flags().StringVar(&f.from, "from", "", "start at this message `ID`")
+	c.Flags().StringVar(&f.reason, "reason", "", "select only messages whose reason contains `TEXT`")
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
-		if p.limit < 1 || p.limit > api.MaxDeadLetterPage {
-			return exit.New(exit.Usage, "invalid usage", "-n "+strconv.Itoa(p.limit), "expected 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
+		if f.limit < 1 || f.limit > api.MaxDeadLetterPage {
+			return exit.New(exit.Usage, "invalid usage", "-n "+strconv.Itoa(f.limit), "expected 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
 		}
-		page, err := p.page(ctx, client, "", p.from, p.limit)
+		page, err := f.page(ctx, client, "", f.from, f.limit)
 		if err != nil {
 			return err
 		}
@@ -71,23 +71,23 @@ func (a *App) dlqListCommand() *cobra.Command {
 func deadLetterRows(all []api.DeadLetter) [][]string {
 	rows := [][]string{{"ID", "TOPIC", "INDEX", "SIZE", "AGE", "REASON"}}
 	for i := range all {
-		r := &all[i]
-		topic, index := r.Topic, r.Index
-		if r.Downlink {
+		d := &all[i]
+		topic, index := d.Topic, d.Index
+		if d.Downlink {
 			topic = "cloud " + topic
 		}
 		if index == "" {
 			index = "-"
 		}
-		rows = append(rows, []string{r.ID, topic, index, units.HumanBytes(int64(r.Size)), units.Seconds(r.AgeSeconds), r.Reason})
+		rows = append(rows, []string{d.ID, topic, index, units.HumanBytes(int64(d.Size)), units.Seconds(d.AgeSeconds), d.Reason})
 	}
 	return rows
 }
 
-// page fetches up to limit dead letters, starting at ID from in the dead-letter topic at.
-func (f *dlqFlags) page(ctx context.Context, client *adminclient.Client, at, from string, limit int) (page api.DeadLetterPage, err error) {
+// page fetches up to limit dead letters, starting at ID from in the dead-letter topic pageTopic.
+func (f *dlqFlags) page(ctx context.Context, client *adminclient.Client, pageTopic, from string, limit int) (page api.DeadLetterPage, err error) {
 	v := url.Values{}
-	for name, value := range map[string]string{"topic": f.topic, "at": at, "from": from, "reason": f.reason, "n": strconv.Itoa(limit)} {
+	for name, value := range map[string]string{"topic": f.topic, "at": pageTopic, "from": from, "reason": f.reason, "n": strconv.Itoa(limit)} {
 		if value != "" {
 			v.Set(name, value)
 		}
@@ -96,19 +96,19 @@ func (f *dlqFlags) page(ctx context.Context, client *adminclient.Client, at, fro
 }
 
 func (a *App) dlqShowCommand() *cobra.Command {
-	var p dlqFlags
+	var f dlqFlags
 	c := &cobra.Command{
 		Use:   "show ID",
 		Short: "Show a dead letter's properties and the start of its payload",
 		Args:  exactlyOne("ID"),
 	}
-	p.add(c)
+	f.add(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
-		var r api.DeadLetter
-		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
+		var d api.DeadLetter
+		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {f.topic}, "id": args}.Encode(), &d); err != nil {
 			return err
 		}
-		a.printDeadLetter(&r)
+		a.printDeadLetter(&d)
 		return nil
 	})
 }
@@ -188,15 +188,15 @@ const maxReportedFailures = 10
 // dlqBatchCommand completes c as a command that applies do to the given IDs or to all dead letters.
 // do returns the number of messages that it processed.
 func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
-	var p dlqFlags
-	p.add(c)
-	c.Flags().BoolVar(&p.all, "all", false, "select all current dead letters")
-	c.Flags().StringVar(&p.reason, "reason", "", "with --all, select only messages whose reason contains `TEXT`")
+	var f dlqFlags
+	f.add(c)
+	c.Flags().BoolVar(&f.all, "all", false, "select all current dead letters")
+	c.Flags().StringVar(&f.reason, "reason", "", "with --all, select only messages whose reason contains `TEXT`")
 	c.Args = func(c *cobra.Command, args []string) error {
 		switch {
-		case len(args) == 0 && !p.all:
+		case len(args) == 0 && !f.all:
 			return usageError(c, "missing ID", "specify IDs or --all; ")
-		case len(args) > 0 && (p.all || p.reason != ""):
+		case len(args) > 0 && (f.all || f.reason != ""):
 			return usageError(c, strings.Join(args, " "), "--all and --reason cannot be combined with IDs; ")
 		}
 		return nil
@@ -205,17 +205,17 @@ func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, cli
 		var errs []error
 		done, page := 0, api.DeadLetterPage{}
 		for first := true; first || page.Next != ""; first = false {
-			groups := map[string][]string{p.topic: args} // IDs by dead-letter topic
-			if p.all {
+			groups := map[string][]string{f.topic: args} // IDs by dead-letter topic
+			if f.all {
 				var err error
-				if page, err = p.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
+				if page, err = f.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
 					errs = append(errs, err)
 					break
 				}
 				groups = map[string][]string{}
 				for i := range page.Messages {
-					r := &page.Messages[i]
-					groups[r.DeadLetterTopic] = append(groups[r.DeadLetterTopic], r.ID)
+					d := &page.Messages[i]
+					groups[d.DeadLetterTopic] = append(groups[d.DeadLetterTopic], d.ID)
 				}
 			}
 			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })
