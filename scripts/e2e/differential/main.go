@@ -104,6 +104,9 @@ func (rn *runner) runScripted() error {
 			chosen = append(chosen, &all[i])
 		}
 	}
+	if len(chosen) == 0 {
+		return fmt.Errorf("no scenario matches %q", rn.only)
+	}
 	rn.forEach(len(chosen), func(i int) { rn.runScenario(chosen[i], table) })
 	for i := range table {
 		if rn.only == "*" && !rn.self && !rn.quick && !table[i].rare && rn.seen[table[i].name] == 0 {
