@@ -48,10 +48,18 @@ listen:
   admin: "127.0.0.1:8080"
   # Address for the admin API with TLS (https://), usually ":8443". Empty disables the listener.
   admin_tls: ""
-  # DNS names under which the admin listeners accept requests without credentials, such as [pump-7.local]. Other names
-  # get 403, which protects against DNS rebinding. Always accepted: IP addresses, localhost, the hosts of listen.admin,
-  # listen.admin_tls and listen.advertised, and the names in tls.cert_file.
+  # DNS names under which the admin and HTTP listeners accept requests without credentials, such as [pump-7.local].
+  # Other names get 403, which protects against DNS rebinding. Always accepted: IP addresses, localhost, the hosts of
+  # those listeners and of listen.advertised, and the names in tls.cert_file.
   admin_hosts: []
+  # Address for devices that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves no admin API,
+  # dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the listener.
+  http: ""
+  # Address for the endpoints of listen.http with TLS (https:// and wss://). Empty disables the listener.
+  http_tls: ""
+  # Origins of the web pages that may publish over HTTP or use Pulsar's WebSocket API, such as [http://hmi.local:1880].
+  # Pages of other origins get 403. "*" allows every page, including any site that a user on your network visits.
+  http_origins: []
   # The host, HOST:PORT or pulsar:// URL that topic lookups return. TLS clients get the same host with the port of
   # listen.pulsar_tls. If empty, clients stay on the address that they dialed.
   advertised: ""

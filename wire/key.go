@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"math"
 	"strconv"
+	"unicode/utf16"
 
 	"github.com/twmb/murmur3"
 )
@@ -56,4 +57,15 @@ func appendDecoded(dst, key []byte) []byte {
 		return append(dst[:from], noKey...)
 	}
 	return dst[:from+n]
+}
+
+// JavaStringHash returns the hash by which the Java client assigns a key to a partition by default:
+// String.hashCode, which is defined on UTF-16 code units, with the sign bit cleared. The partition
+// is the hash modulo the number of partitions.
+func JavaStringHash(key string) int {
+	var hash uint32
+	for _, unit := range utf16.Encode([]rune(key)) {
+		hash = 31*hash + uint32(unit)
+	}
+	return int(hash & math.MaxInt32)
 }

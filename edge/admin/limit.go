@@ -50,10 +50,10 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		conn := &httpConn{Conn: c}
 		conn.closed, conn.markClosed = context.WithCancel(context.Background())
 		if release := l.admission.Enter(l.ctx, conn); release != nil {
-			return &limitConn{conn, sync.OnceFunc(func() {
+			return &limitConn{httpConn: conn, slots: l.unreleased, release: func() {
 				release()
 				<-l.unreleased
-			})}, nil
+			}}, nil
 		}
 	}
 }
@@ -67,13 +67,36 @@ func (l *limitListener) Close() error {
 // limitConn releases its slot when it is closed.
 type limitConn struct {
 	*httpConn
-	release func()
+	slots chan struct{} // limitListener.unreleased
+	data  atomic.Bool   // counted by dataConns instead of the listener
+
+	mu      sync.Mutex
+	release func() // nil after Close
+}
+
+// promote frees the connection's slot in its listener, and arranges for Close to call release.
+func (c *limitConn) promote(release func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.data.Store(true)
+	if c.release == nil {
+		release()
+		return
+	}
+	c.release()
+	c.release = release
 }
 
 // Close may be called more than once, and concurrently.
 func (c *limitConn) Close() error {
-	defer c.release()
-	return c.httpConn.Close()
+	err := c.httpConn.Close()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.release != nil {
+		c.release()
+		c.release = nil
+	}
+	return err
 }
 
 // httpConn is a connection that knows whether its current request has arrived in full.
@@ -93,7 +116,7 @@ func (c *httpConn) Close() error {
 	return c.Conn.Close()
 }
 
-// connKey is the context key of a request's *httpConn.
+// connKey is the context key of a request's *limitConn.
 type connKey struct{}
 
 // connContext implements http.Server.ConnContext. The context ends when the connection is evicted:
@@ -108,20 +131,20 @@ func connContext(ctx context.Context, conn net.Conn) context.Context {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	context.AfterFunc(c.closed, cancel)
-	return context.WithValue(ctx, connKey{}, c.httpConn)
+	return context.WithValue(ctx, connKey{}, c)
 }
 
 // trackRequest marks the connection of r as busy from the end of r's body until done is called.
 // If the connection was evicted, done aborts the handler, so that net/http releases it at once.
 func trackRequest(r *http.Request) (done func()) {
-	c, ok := r.Context().Value(connKey{}).(*httpConn)
+	c, ok := r.Context().Value(connKey{}).(*limitConn)
 	if !ok {
 		return func() {}
 	}
 	if r.ContentLength == 0 {
 		c.busy.Store(true)
 	} else {
-		r.Body = trackedBody{r.Body, c}
+		r.Body = trackedBody{r.Body, c.httpConn}
 	}
 	return func() {
 		c.busy.Store(false)
@@ -148,12 +171,8 @@ func (b trackedBody) Read(p []byte) (int, error) {
 // browserConnections is the number of connections that a browser keeps open to one host.
 const browserConnections = 6
 
-// countConn implements http.Server.ConnState.
-func (s *Server) countConn(_ net.Conn, state http.ConnState) {
-	switch state {
-	case http.StateNew:
-		s.open.Add(1)
-	case http.StateClosed:
-		s.open.Add(-1)
-	}
+// isCrowded reports whether more than half of the slots in the listener of r are in use.
+func isCrowded(r *http.Request) bool {
+	c, ok := r.Context().Value(connKey{}).(*limitConn)
+	return ok && len(c.slots) > max(cap(c.slots)/unreleasedFactor/2, browserConnections)
 }

@@ -15,14 +15,18 @@ import (
 
 // Options configure a Server. Start from DefaultOptions, and set at least Broker and one listener.
 type Options struct {
-	// Listener and TLSListener are bound TCP listeners, which the server closes. One may be nil.
+	// Listener and TLSListener are bound TCP listeners, which the server closes. Both may be nil.
 	// Secure wraps TLSListener and must yield connections of type *tls.Conn.
 	Listener    net.Listener
 	TLSListener net.Listener
 	Secure      func(net.Listener) net.Listener
-	Broker      *broker.Broker
-	Logger      *slog.Logger
-	Clock       func() time.Time // the wall clock; not used for uptime
+	// DataListener and DataTLSListener are like Listener and TLSListener, but serve only the
+	// endpoints that carry messages. Both may be nil.
+	DataListener, DataTLSListener net.Listener
+
+	Broker *broker.Broker
+	Logger *slog.Logger
+	Clock  func() time.Time // the wall clock; not used for uptime
 
 	Cluster string // the name of the only cluster, which is also a label of the metrics
 	Version string // the version of this program
@@ -47,12 +51,20 @@ type Options struct {
 	// KnownHost may be nil, and is called concurrently.
 	KnownHost func(name string) bool
 
+	// Origins are the web origins whose pages may publish and consume. See rest.Config.
+	Origins []string
+	// DataConnections and DataConnectionsPerHost limit the connections that publish or consume, on
+	// all listeners together. Those do not count against Connections.
+	DataConnections, DataConnectionsPerHost int
+	// MaxMessageSize is the size of the largest message, in bytes.
+	MaxMessageSize int
+
 	// IgnoreUnsupportedPolicies makes the server store and return, instead of rejecting, policies
 	// for tiered storage and bookie affinity and invalid values of dynamic settings. They have no
 	// effect.
 	IgnoreUnsupportedPolicies bool
 
-	MaxBody        int64         // the largest request body, in bytes
+	MaxBody        int64         // the largest request body, in bytes, except for messages
 	HeaderTimeout  time.Duration // for reading the request header
 	ReadTimeout    time.Duration // for reading the header and the body
 	RequestTimeout time.Duration // for the handler, including its waits for the disk
@@ -80,19 +92,22 @@ type Options struct {
 // DefaultOptions returns the default options.
 func DefaultOptions() Options {
 	return Options{
-		Logger:               slog.New(slog.DiscardHandler),
-		Clock:                time.Now,
-		Cluster:              "standalone",
-		Version:              "unknown",
-		PulsarPort:           6650,
-		MaxBody:              1 << 20,
-		HeaderTimeout:        5 * time.Second,
-		ReadTimeout:          10 * time.Second,
-		RequestTimeout:       30 * time.Second,
-		IdleTimeout:          30 * time.Second,
-		Connections:          64,
-		MetricsTopics:        100,
-		MetricsSubscriptions: 500,
-		StatusTopics:         20,
+		Logger:                 slog.New(slog.DiscardHandler),
+		Clock:                  time.Now,
+		Cluster:                "standalone",
+		Version:                "unknown",
+		PulsarPort:             6650,
+		MaxBody:                1 << 20,
+		HeaderTimeout:          5 * time.Second,
+		ReadTimeout:            10 * time.Second,
+		RequestTimeout:         30 * time.Second,
+		IdleTimeout:            30 * time.Second,
+		Connections:            64,
+		DataConnections:        1000,
+		DataConnectionsPerHost: 250,
+		MaxMessageSize:         5 << 20,
+		MetricsTopics:          100,
+		MetricsSubscriptions:   500,
+		StatusTopics:           20,
 	}
 }

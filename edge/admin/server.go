@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,10 +28,11 @@ type Server struct {
 	opts       Options
 	backend    *backend.Backend
 	router     *rest.Router
+	dataRouter *rest.Router // serves the data listeners
+	dataConns  dataConns
 	http       *http.Server
 	logLimiter listener.LogLimiter
 	closing    atomic.Bool        // Close has been called
-	open       atomic.Int64       // number of open connections
 	cancel     context.CancelFunc // cancels all requests
 }
 
@@ -42,20 +44,29 @@ func New(o Options) (*Server, error) {
 		PulsarPort: o.PulsarPort, PulsarTLSPort: o.PulsarTLSPort,
 		Advertised: o.Advertised, AdvertisedTLS: o.AdvertisedTLS,
 	})
-	s.router = rest.NewRouter(rest.Config{
+	s.dataConns = dataConns{
+		memory: o.Broker.Memory(), limit: o.DataConnections, perHost: o.DataConnectionsPerHost,
+		keepAlive: o.Connections, hosts: map[string]int{},
+	}
+	routing := rest.Config{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
 		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout,
-	})
+		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.dataConns.admit,
+	}
+	s.router, s.dataRouter = rest.NewRouter(routing), rest.NewRouter(routing)
+	s.registerDataRoutes(s.router)
+	s.registerDataRoutes(s.dataRouter)
 	if err := s.registerRoutes(); err != nil {
 		return nil, err
 	}
 	base, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
 	s.http = &http.Server{
-		Handler:           s,
-		BaseContext:       func(net.Listener) context.Context { return base },
+		Handler: s,
+		BaseContext: func(l net.Listener) context.Context {
+			return context.WithValue(base, routerKey{}, l.(routedListener).router)
+		},
 		ConnContext:       connContext,
-		ConnState:         s.countConn,
 		ReadHeaderTimeout: o.HeaderTimeout,
 		ReadTimeout:       o.ReadTimeout,
 		WriteTimeout:      o.ReadTimeout + o.RequestTimeout + o.HeaderTimeout,
@@ -106,21 +117,25 @@ func (s *Server) Serve(ctx context.Context) error {
 		_ = s.http.Close()
 	})
 	defer stop()
-	done := make(chan error, 2)
+	done := make(chan error, 4)
 	n := 0
-	serve := func(l net.Listener) {
+	serve := func(l net.Listener, secure bool, router *rest.Router) {
+		if l == nil {
+			return
+		}
+		if l = newLimitListener(l, s.opts.Connections, &s.logLimiter); secure {
+			l = s.opts.Secure(l)
+		}
 		n++
-		go func() { done <- s.http.Serve(l) }()
+		go func() { done <- s.http.Serve(routedListener{l, router}) }()
 	}
-	if s.opts.Listener != nil {
-		serve(newLimitListener(s.opts.Listener, s.opts.Connections, &s.logLimiter))
-	}
-	if s.opts.TLSListener != nil {
-		serve(s.opts.Secure(newLimitListener(s.opts.TLSListener, s.opts.Connections, &s.logLimiter)))
-	}
+	serve(s.opts.Listener, false, s.router)
+	serve(s.opts.TLSListener, true, s.router)
+	serve(s.opts.DataListener, false, s.dataRouter)
+	serve(s.opts.DataTLSListener, true, s.dataRouter)
 	err := <-done
 	if !errors.Is(err, http.ErrServerClosed) {
-		_ = s.http.Close() // stop the other listener too
+		_ = s.http.Close() // stop the other listeners too
 	}
 	for range n - 1 {
 		<-done //nolint:errcheck // only the first error is reported
@@ -137,7 +152,7 @@ func (s *Server) Close(ctx context.Context) error {
 	s.closing.Store(true)
 	defer s.cancel()
 	err := s.http.Shutdown(ctx)
-	for _, l := range []net.Listener{s.opts.Listener, s.opts.TLSListener} {
+	for _, l := range []net.Listener{s.opts.Listener, s.opts.TLSListener, s.opts.DataListener, s.opts.DataTLSListener} {
 		if l != nil {
 			_ = l.Close() // Serve may never have been called
 		}
@@ -150,13 +165,22 @@ func (s *Server) Close(ctx context.Context) error {
 	return nil
 }
 
+// routedListener is a listener together with the router for its requests.
+type routedListener struct {
+	net.Listener
+	router *rest.Router
+}
+
+// routerKey is the context key of a request's *rest.Router.
+type routerKey struct{}
+
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// Under load, keep-alive connections must not use up the connection limit.
-	if s.open.Load() > max(int64(s.opts.Connections)/2, browserConnections) {
+	if isCrowded(r) {
 		w.Header().Set("Connection", "close")
 	}
 	defer trackRequest(r)()
-	r.Body = http.MaxBytesReader(w, r.Body, s.opts.MaxBody)
-	s.router.ServeHTTP(w, r)
+	router, _ := r.Context().Value(routerKey{}).(*rest.Router)
+	cmp.Or(router, s.router).ServeHTTP(w, r)
 }

@@ -32,7 +32,8 @@ func (rt *Router) logUnauthenticated(r *http.Request, err error) {
 	rt.cfg.LogLimiter.Warn(host, "admin request refused: authentication failed", "from", r.RemoteAddr, "path", r.URL.EscapedPath(), "err", err)
 }
 
-// credentials returns the Authorization header of r, or else its client certificate.
+// credentials returns the Authorization header of r, or else its client certificate. Browsers
+// cannot add headers to a WebSocket request, so as in Pulsar it may have the query parameter "token".
 func credentials(r *http.Request) edge.Credentials {
 	c := edge.Credentials{TLS: r.TLS}
 	scheme, value, _ := strings.Cut(r.Header.Get("Authorization"), " ")
@@ -45,6 +46,8 @@ func credentials(r *http.Request) edge.Credentials {
 		if strings.EqualFold(scheme, "Bearer") {
 			c.Data = []byte(value)
 		}
+	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && r.URL.Query().Has("token"):
+		c.Method, c.Data = "token", []byte(r.URL.Query().Get("token"))
 	case r.TLS != nil && len(r.TLS.PeerCertificates) > 0:
 		c.Method = "tls"
 	}

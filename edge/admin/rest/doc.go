@@ -13,6 +13,8 @@
 //  4. It calls the handler with a deadline and with the client's role in the context.
 //  5. It writes the handler's value as JSON, or its error as {"reason": "..."}.
 //
+// Routes that carry messages are registered with [Router.HandleData], and skip steps 3 to 5.
+//
 // Handlers return the errors of the broker core unchanged, and one table maps them to the
 // statuses that Pulsar uses. [Errorf] creates an error with an explicit status, and [Reword]
 // replaces only the text. The text of any other error is logged but never sent to the client.

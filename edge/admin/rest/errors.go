@@ -119,6 +119,12 @@ func asError(err error) *Error {
 	return &Error{Status: m.status, Reason: m.reason, Cause: err}
 }
 
+// Status returns the HTTP status with which a Router answers err.
+func Status(err error) int { return asError(err).Status }
+
+// Reason returns the text with which a Router answers err.
+func Reason(err error) string { return asError(err).Reason }
+
 func mappingFor(err error) errorMapping {
 	for _, m := range errorMappings {
 		if errors.Is(err, m.err) {

@@ -44,24 +44,24 @@ func (p Permission) String() string {
 }
 
 // authorize authenticates the client of r and checks that it has p. It returns the client's
-// role, which is "" if no authentication took place. A denied request gets 403 on every
+// identity, which is empty if no authentication took place. A denied request gets 403 on every
 // route, whereas Pulsar answers 401 on some.
-func (rt *Router) authorize(r *http.Request, p Permission) (role string, err error) {
+func (rt *Router) authorize(r *http.Request, p Permission) (edge.Identity, error) {
 	if rt.cfg.Authenticator == nil || p == Public {
-		return "", nil
+		return edge.Identity{}, nil
 	}
 	identity, err := rt.authenticate(r)
 	if err == nil && identity.Method == "" {
 		err = rt.checkHost(r)
 	}
 	if err != nil {
-		return "", err
+		return edge.Identity{}, err
 	}
 	err = p.check(rt.cfg.Broker, identity.Role, r)
 	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) {
 		err = Errorf(http.StatusForbidden, "Role %s is not authorized to %s %s", identity.Role, r.Method, r.URL.EscapedPath())
 	}
-	return identity.Role, err
+	return identity, err
 }
 
 // check returns nil if role has p on the objects in the path of r.

@@ -49,6 +49,14 @@ type Config struct {
 	KnownHost func(name string) bool
 	// Timeout is the deadline of a Handler, including its wait for a concurrency slot.
 	Timeout time.Duration
+	// MaxBody is the largest request body of a Handler, in bytes. 0 means no limit.
+	MaxBody int64
+
+	// Origins are the web origins, such as "https://app.example", whose pages may use the routes
+	// of HandleData. "*" allows all.
+	Origins []string
+	// AdmitData, if not nil, may refuse an authorized request before its DataHandler is called.
+	AdmitData DataHandler
 }
 
 // Router dispatches requests to routes. All routes must be registered before it serves a request.
@@ -56,13 +64,14 @@ type Router struct {
 	cfg     Config
 	mux     http.ServeMux
 	routes  []Route
+	data    map[string]bool // the patterns of HandleData
 	origins http.CrossOriginProtection
 	slots   requestSlots
 }
 
 // NewRouter returns a Router without routes.
 func NewRouter(cfg Config) *Router {
-	return &Router{cfg: cfg, slots: newRequestSlots()}
+	return &Router{cfg: cfg, data: map[string]bool{}, slots: newRequestSlots()}
 }
 
 // Routes returns the pattern and permission of each route. Their Handler fields are nil.
@@ -73,8 +82,11 @@ func (rt *Router) Handle(pattern string, p Permission, h Handler) {
 	rt.register(pattern, p, func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 		defer cancel()
-		role, err := rt.authorize(r.WithContext(ctx), p)
-		r = r.WithContext(catalog.WithRole(ctx, role))
+		identity, err := rt.authorize(r.WithContext(ctx), p)
+		r = r.WithContext(catalog.WithRole(ctx, identity.Role))
+		if rt.cfg.MaxBody > 0 {
+			r.Body = http.MaxBytesReader(w, r.Body, rt.cfg.MaxBody)
+		}
 		if err == nil {
 			err = rt.run(w, r, h)
 		}
@@ -82,7 +94,7 @@ func (rt *Router) Handle(pattern string, p Permission, h Handler) {
 		case err != nil:
 			rt.WriteError(w, r, err)
 		case !isRead(r):
-			rt.cfg.Logger.Info("admin request", "method", r.Method, "path", r.URL.EscapedPath(), "from", r.RemoteAddr, "role", role)
+			rt.cfg.Logger.Info("admin request", "method", r.Method, "path", r.URL.EscapedPath(), "from", r.RemoteAddr, "role", identity.Role)
 		}
 	})
 }
@@ -164,11 +176,11 @@ func (rt *Router) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		rt.WriteError(w, r, ErrNotFound)
 		return
 	}
-	if rt.origins.Check(r) != nil {
+	fallback, pattern := rt.mux.Handler(r)
+	if !rt.data[pattern] && rt.origins.Check(r) != nil {
 		rt.WriteError(w, r, Errorf(http.StatusForbidden, "Cross-origin requests may not change anything"))
 		return
 	}
-	fallback, pattern := rt.mux.Handler(r)
 	if pattern != "" {
 		rt.mux.ServeHTTP(w, r)
 		return
@@ -225,7 +237,11 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	host, _ := SplitHostPort(r.RemoteAddr)
 	role, path := Role(r), fmt.Sprintf(longest, r.URL.EscapedPath())
 	args := []any{"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status, "err", fmt.Sprintf(longest, err)}
-	message := "admin request refused"
+	kind := "admin request"
+	if rt.data[r.Pattern] {
+		kind = "HTTP request"
+	}
+	message := kind + " refused"
 	switch {
 	case status == http.StatusUnauthorized: // logged by authenticate, which knows the cause
 		return
@@ -234,7 +250,7 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 		rt.cfg.Logger.Debug(message, args...)
 		return
 	case status >= http.StatusInternalServerError:
-		message = "admin request failed"
+		message = kind + " failed"
 	}
 	rt.cfg.LogLimiter.WarnObject(host, message, fmt.Sprint(role, r.Method, path, status), args...)
 }

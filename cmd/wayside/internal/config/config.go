@@ -25,9 +25,11 @@ type Config struct {
 	Listen struct {
 		Pulsar, PulsarTLS string // at most one may be empty (disabled)
 		Admin, AdminTLS   string // empty: disabled
+		HTTP, HTTPTLS     string // empty: disabled
 		Advertised        string // empty: clients keep the address they dialed
 
-		AdminHosts []string // DNS names accepted in unauthenticated admin requests
+		AdminHosts  []string // DNS names accepted in unauthenticated admin requests
+		HTTPOrigins []string // web origins that may publish and consume
 	}
 	TLS  struct{ CertFile, KeyFile, ClientCAFile string }
 	Auth struct {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -176,6 +177,19 @@ func readAdminHosts(d *decoder, to *Config, n *yaml.Node, path string) {
 			d.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a host name without port or wildcard, got %s", describe(item))
 		}
 		to.Listen.AdminHosts = append(to.Listen.AdminHosts, item.Value)
+	}
+}
+
+// readHTTPOrigins reads listen.http_origins.
+func readHTTPOrigins(d *decoder, to *Config, n *yaml.Node, path string) {
+	to.Listen.HTTPOrigins = nil
+	for i, item := range n.Content {
+		u, err := url.Parse(item.Value)
+		isOrigin := err == nil && u.Host != "" && strings.EqualFold(item.Value, u.Scheme+"://"+u.Host) && !strings.Contains(u.Host, "*")
+		if item.Tag != "!!str" || !isOrigin && item.Value != "*" {
+			d.report(item, fmt.Sprintf("%s[%d]", path, i), `expected SCHEME://HOST[:PORT] without a path, or "*", got %s`, describe(item))
+		}
+		to.Listen.HTTPOrigins = append(to.Listen.HTTPOrigins, item.Value)
 	}
 }
 

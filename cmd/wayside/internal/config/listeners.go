@@ -22,6 +22,8 @@ func (c *Config) Listeners() []ListenerSpec {
 		{Address: c.Listen.PulsarTLS, Key: "listen.pulsar_tls", Flag: "--set", TLS: true},
 		{Address: c.Listen.Admin, Key: "listen.admin", Flag: "--admin"},
 		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", TLS: true},
+		{Address: c.Listen.HTTP, Key: "listen.http", Flag: "--set"},
+		{Address: c.Listen.HTTPTLS, Key: "listen.http_tls", Flag: "--set", TLS: true},
 	}
 	return slices.DeleteFunc(all, func(l ListenerSpec) bool { return l.Address == "" })
 }

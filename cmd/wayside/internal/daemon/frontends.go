@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -79,11 +80,14 @@ func (s *server) pulsarOptions() pulsar.Options {
 }
 
 func (s *server) startAdmin(clients *pulsar.Server) error {
-	if s.listeners.admin == nil && s.listeners.adminTLS == nil {
+	if cmp.Or(s.listeners.admin, s.listeners.adminTLS, s.listeners.http, s.listeners.httpTLS) == nil {
 		return nil
 	}
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener, o.Secure = s.listeners.admin, s.listeners.adminTLS, s.wrapTLS
+	o.DataListener, o.DataTLSListener, o.Origins = s.listeners.http, s.listeners.httpTLS, s.Listen.HTTPOrigins
+	o.DataConnections, o.DataConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
+	o.MaxMessageSize = int(s.Limits.MessageSize)
 	o.Broker, o.Logger = s.broker, s.log
 	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
 	o.PulsarPort, o.PulsarTLSPort = portOf(s.listeners.pulsar), portOf(s.listeners.pulsarTLS)

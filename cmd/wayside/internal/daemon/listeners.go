@@ -13,12 +13,13 @@ import (
 
 // listeners holds the bound sockets; each may be nil. They are bound before the data directory is
 // created, so that a port conflict leaves no files.
-type listeners struct{ pulsar, pulsarTLS, admin, adminTLS net.Listener }
+type listeners struct{ pulsar, pulsarTLS, admin, adminTLS, http, httpTLS net.Listener }
 
 // byKey returns the field for the listener with the given configuration key.
 func (l *listeners) byKey(key string) *net.Listener {
 	return map[string]*net.Listener{
 		"listen.pulsar": &l.pulsar, "listen.pulsar_tls": &l.pulsarTLS, "listen.admin": &l.admin, "listen.admin_tls": &l.adminTLS,
+		"listen.http": &l.http, "listen.http_tls": &l.httpTLS,
 	}[key]
 }
 
@@ -33,7 +34,7 @@ func listen(cfg *config.Loaded) (l listeners, err error) {
 }
 
 func (l *listeners) close() {
-	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS} {
+	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS, l.http, l.httpTLS} {
 		if each != nil {
 			_ = each.Close() // best-effort cleanup
 		}
@@ -82,7 +83,7 @@ func (s *server) advertised() (plain, tls string) {
 // in listen, or in the current TLS certificate.
 func (s *server) knownHosts() func(string) bool {
 	names := slices.Clone(s.Listen.AdminHosts)
-	for _, address := range []string{s.Listen.Advertised, s.Listen.Admin, s.Listen.AdminTLS} {
+	for _, address := range []string{s.Listen.Advertised, s.Listen.Admin, s.Listen.AdminTLS, s.Listen.HTTP, s.Listen.HTTPTLS} {
 		names = append(names, config.AdvertisedHost(address))
 	}
 	return func(host string) bool {

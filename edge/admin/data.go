@@ -1,0 +1,102 @@
+package admin
+
+import (
+	"net/http"
+	"sync"
+
+	"wayside/edge/admin/rest"
+	"wayside/edge/listener"
+	"wayside/edge/memory"
+)
+
+// registerDataRoutes registers the endpoints that carry messages. It is called for the router of
+// the admin listeners and for that of the data listeners.
+func (s *Server) registerDataRoutes(rt *rest.Router) {
+}
+
+// The estimated memory of a connection in net/http, in bytes: buffers, two goroutines and a request.
+const (
+	dataConnBytes    = 32 << 10
+	dataConnTLSBytes = 40 << 10 // in addition
+)
+
+// dataConns limits the connections that have made an authorized request to a data endpoint. Such a
+// connection gives up its slot in its listener, so devices that wait for the disk or keep a
+// WebSocket open cannot lock out an operator.
+type dataConns struct {
+	memory         *memory.Limiter
+	limit, perHost int
+	keepAlive      int // with more connections than this, each is closed after its response
+
+	mu    sync.Mutex
+	open  int
+	hosts map[string]int
+}
+
+// admit implements rest.Config.AdmitData. A connection stays counted until it is closed.
+func (d *dataConns) admit(w http.ResponseWriter, r *http.Request) error {
+	c, ok := r.Context().Value(connKey{}).(*limitConn)
+	if !ok {
+		return nil
+	}
+	if !c.data.Load() {
+		leave, err := d.enter(listener.HostOf(c.RemoteAddr()), connBytes(r))
+		if err != nil {
+			return err
+		}
+		c.promote(leave)
+	}
+	if d.count() > d.keepAlive {
+		w.Header().Set("Connection", "close")
+	} else {
+		w.Header().Del("Connection")
+	}
+	return nil
+}
+
+// connBytes estimates the memory of the connection of r.
+func connBytes(r *http.Request) int64 {
+	const fieldBytes = 100
+	n := dataConnBytes + 2*len(r.RequestURI)
+	if r.TLS != nil {
+		n += dataConnTLSBytes
+	}
+	for name, values := range r.Header {
+		for _, value := range values {
+			n += fieldBytes + len(name) + len(value)
+		}
+	}
+	return int64(n)
+}
+
+// enter counts a connection that needs the given memory, or returns a 503 error.
+func (d *dataConns) enter(host string, bytes int64) (leave func(), err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case d.open >= d.limit:
+		return nil, rest.Errorf(http.StatusServiceUnavailable, "The broker has %d HTTP connections: retry, or raise limits.connections", d.open)
+	case d.hosts[host] >= d.perHost:
+		return nil, rest.Errorf(http.StatusServiceUnavailable, "%s has %d HTTP connections: retry, or raise limits.connections_per_address", host, d.hosts[host])
+	case !d.memory.FitsClients(bytes, 0):
+		return nil, rest.Errorf(http.StatusServiceUnavailable, "No memory is left for another connection: retry, or raise limits.memory")
+	}
+	d.memory.Objects().Add(bytes)
+	d.open++
+	d.hosts[host]++
+	return func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.memory.Objects().Add(-bytes)
+		d.open--
+		if d.hosts[host]--; d.hosts[host] == 0 {
+			delete(d.hosts, host)
+		}
+	}, nil
+}
+
+func (d *dataConns) count() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.open
+}

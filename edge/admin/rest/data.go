@@ -1,0 +1,108 @@
+package rest
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+)
+
+// DataHandler serves a route that carries messages. It writes its own response, or hijacks the
+// connection. If it returns an error, it must have done neither.
+type DataHandler func(w http.ResponseWriter, r *http.Request) error
+
+// identityKey is the context key of a data request's edge.Identity.
+type identityKey struct{}
+
+// Identity returns the authenticated client of a request that a DataHandler received. It is the
+// zero value if authentication is disabled.
+func Identity(r *http.Request) edge.Identity {
+	identity, _ := r.Context().Value(identityKey{}).(edge.Identity)
+	return identity
+}
+
+// HandleData registers a route that carries messages. Unlike with Handle, h has no deadline, no
+// body limit and no concurrency slot, so it must charge its memory itself, and successful requests
+// are not logged. Web pages may use the route if they are same-origin or listed in Config.Origins.
+// That also applies to GET, because browsers do not restrict WebSocket connections.
+//
+// If p is Authenticated, h checks the permissions of Role(r) itself.
+func (rt *Router) HandleData(pattern string, p Permission, h DataHandler) {
+	rt.data[pattern] = true
+	rt.register(pattern, p, func(w http.ResponseWriter, r *http.Request) {
+		r, err := rt.admitData(w, r, p)
+		if err == nil {
+			err = h(w, r)
+		}
+		if err != nil {
+			rt.writeDataError(w, r, err)
+		}
+	})
+	if path, ok := strings.CutPrefix(pattern, "POST "); ok {
+		rt.mux.HandleFunc("OPTIONS "+path, rt.preflight)
+	}
+}
+
+// admitData checks everything that precedes a DataHandler, and returns r with its client's identity.
+func (rt *Router) admitData(w http.ResponseWriter, r *http.Request, p Permission) (*http.Request, error) {
+	if err := rt.checkOrigin(w, r); err != nil {
+		return r, err
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
+	defer cancel()
+	identity, err := rt.authorize(r.WithContext(ctx), p)
+	r = r.WithContext(context.WithValue(catalog.WithRole(r.Context(), identity.Role), identityKey{}, identity))
+	if err == nil && rt.cfg.AdmitData != nil {
+		err = rt.cfg.AdmitData(w, r)
+	}
+	return r, err
+}
+
+// retryAfter is the value of the Retry-After header, in seconds.
+const retryAfter = "5"
+
+func (rt *Router) writeDataError(w http.ResponseWriter, r *http.Request, err error) {
+	switch Status(err) {
+	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusInsufficientStorage:
+		w.Header().Set("Retry-After", retryAfter)
+	}
+	if r.ContentLength != 0 {
+		w.Header().Set("Connection", "close") // or net/http would wait for the unread body first
+	}
+	rt.WriteError(w, r, err)
+}
+
+// checkOrigin rejects a request from a web page of another origin, unless that origin is allowed.
+// Browsers send Origin with every POST and WebSocket request; most other clients send none.
+func (rt *Router) checkOrigin(w http.ResponseWriter, r *http.Request) error {
+	origin := r.Header.Get("Origin")
+	if origin == "" && r.Header.Get("Sec-Fetch-Site") != "cross-site" {
+		return nil
+	}
+	if u, err := url.Parse(origin); err == nil && u.Host != "" && strings.EqualFold(u.Host, r.Host) {
+		return nil
+	}
+	if !slices.ContainsFunc(rt.cfg.Origins, func(allowed string) bool { return allowed == "*" || strings.EqualFold(allowed, origin) }) {
+		return Errorf(http.StatusForbidden, "Origin %.100q is not allowed: add it to listen.http_origins", origin)
+	}
+	w.Header().Set("Access-Control-Allow-Origin", origin)
+	w.Header().Set("Access-Control-Expose-Headers", "Retry-After")
+	w.Header().Set("Vary", "Origin")
+	return nil
+}
+
+// preflight answers the CORS preflight request for a data route.
+func (rt *Router) preflight(w http.ResponseWriter, r *http.Request) {
+	if err := rt.checkOrigin(w, r); err != nil {
+		rt.WriteError(w, r, err)
+		return
+	}
+	w.Header().Set("Access-Control-Allow-Methods", http.MethodPost)
+	w.Header().Set("Access-Control-Allow-Headers", "Authorization, Content-Type")
+	w.Header().Set("Access-Control-Max-Age", "600")
+	w.WriteHeader(http.StatusNoContent)
+}
