@@ -30,8 +30,8 @@ type commitBatch struct {
 	piggybacked []dirtyCursor
 	now         int64 // Unix milliseconds
 
-	appends      int   // number of accepted appends
-	appendBytes  int   // their size on disk, including overhead
+	appends      int   // number of accepted appends, except lazy ones
+	appendBytes  int   // size on disk of all accepted appends, including overhead
 	otherBytes   int   // the same for all other operations
 	dataBytes    int64 // size of the appended entries
 	checkpointed map[*index.Topic]bool
@@ -93,9 +93,11 @@ func (cb *commitBatch) prepare() {
 
 // addSize adds the size of op to the batch's totals.
 func (cb *commitBatch) addSize(op operation) {
-	if _, ok := op.(*appendOp); ok {
+	if a, ok := op.(*appendOp); ok {
 		cb.appendBytes += op.size()
-		cb.appends++
+		if !a.lazy() {
+			cb.appends++
+		}
 	} else {
 		cb.otherBytes += op.size()
 	}

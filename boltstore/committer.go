@@ -39,9 +39,9 @@ type committer struct {
 func (c *committer) run() {
 	defer close(c.store.done)
 	for {
-		work, save, closed := c.store.queue.next(c.store.opts.SaveInterval)
+		due, closed := c.store.queue.next(c.store.opts.SaveInterval)
 		switch {
-		case work || save == 0 || closed && save > 0:
+		case due == 0 || closed && due > 0:
 			if wait := c.groupDelay(); wait > 0 {
 				c.sleep(wait)
 			} else {
@@ -52,7 +52,7 @@ func (c *committer) run() {
 			return
 		case c.backgroundStep():
 		default:
-			c.idle(save)
+			c.idle(due)
 		}
 	}
 }
@@ -94,10 +94,9 @@ func (c *committer) waitCommitDelay(d time.Duration) {
 	}
 }
 
-// idle waits for new work, a retry, a checkpoint or the next cursor save. A negative save means
-// that no cursor is dirty.
-func (c *committer) idle(save time.Duration) {
-	wait := save
+// idle waits for new work, a retry, a checkpoint or the commit that is due after wait. A negative
+// wait means that there is nothing to commit.
+func (c *committer) idle(wait time.Duration) {
 	if retry, ok := c.retryIn(); ok && (wait < 0 || retry < wait) {
 		wait = retry
 	}

@@ -15,6 +15,7 @@
 //  1. A call such as Append puts an operation in a queue and returns.
 //  2. The committer takes the operations that have accumulated during the previous sync as one
 //     batch. It may delay the batch briefly for publishers that have just been answered (group commit).
+//     Lazy appends start no batch before their deadline.
 //  3. A batch of appends and cursor updates becomes one journal record. Any other batch, such as a
 //     topic creation or a trim, becomes one bbolt transaction.
 //  4. When the batch is durable, the committer publishes a new view to the readers of each topic

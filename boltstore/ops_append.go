@@ -27,9 +27,12 @@ func (l *topicLog) Append(m edge.Message, done func(edge.Entry, error)) {
 
 func (op *appendOp) log() *topicLog { return op.topicLog }
 
+// lazy reports whether the append may wait for a commit that has another cause.
+func (op *appendOp) lazy() bool { return op.msg.Linger > 0 }
+
 func (op *appendOp) size() int {
 	meta := &op.msg.Meta
-	return len(op.msg.Data) + len(meta.Producer) + len(meta.Chunk.UUID) + len(meta.Schema) + frameOverhead
+	return len(op.msg.Data) + len(meta.Producer) + len(meta.Chunk.UUID) + len(meta.Schema) + len(meta.Annotation) + frameOverhead
 }
 
 func (op *appendOp) prepare(cb *commitBatch) error {
@@ -37,7 +40,7 @@ func (op *appendOp) prepare(cb *commitBatch) error {
 	switch {
 	case op.topicLog.closed || op.topicLog.Topic.QuarantineErr != nil:
 		return op.topicLog.checkUsable("append")
-	case size-len(op.msg.Data) > format.MaxEntryMetaSize || len(op.msg.Data) > format.MaxEntrySize:
+	case size-len(op.msg.Data) > format.MaxEntryMetaSize || len(op.msg.Data) > format.MaxEntrySize || len(op.msg.Meta.Annotation) > edge.MaxAnnotation:
 		return fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, edge.ErrBadRequest)
 	}
 	cb.needsCommit = true

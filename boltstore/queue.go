@@ -41,10 +41,13 @@ type queue struct {
 	dirtyLogs []dirtyLog
 	closed    bool
 
-	appends     int // number of appends in ops
-	bytes       int // their total size
+	appends     int // number of appends in ops, except lazy ones
+	bytes       int // total size of all appends in ops
 	wakeAppends int // an append wakes the committer at this count
 	wakeBytes   int // or at this total size
+
+	lazyAppends  int       // number of lazy appends in ops
+	lazyDeadline time.Time // when the first of them must be committed; valid if there are any
 }
 
 // dirtyLog is a log with dirty cursors and the time at which the first became dirty.
@@ -81,8 +84,7 @@ func (q *queue) signal() {
 func (q *queue) put(op operation) {
 	q.mu.Lock()
 	if !q.closed {
-		q.putLocked(op)
-		wake := q.appends >= q.wakeAppends || q.readyLocked()
+		wake := q.putLocked(op)
 		q.mu.Unlock()
 		if wake {
 			q.signal()
@@ -94,16 +96,32 @@ func (q *queue) put(op operation) {
 	go op.finish(edge.ErrClosing)
 }
 
-func (q *queue) putLocked(op operation) {
+// putLocked enqueues op and reports whether the committer must be woken.
+func (q *queue) putLocked(op operation) (wake bool) {
 	q.ops = append(q.ops, op)
 	q.countLocked(op, 1)
+	a, ok := op.(*appendOp)
+	if !ok || !a.lazy() {
+		return q.appends >= q.wakeAppends || q.readyLocked()
+	}
+	if deadline := time.Now().Add(a.msg.Linger); q.lazyAppends == 1 || deadline.Before(q.lazyDeadline) {
+		q.lazyDeadline = deadline
+		return true
+	}
+	return q.bytes >= edge.MaxLingerBytes
 }
 
 // countLocked adds op to the append totals (sign 1) or subtracts it (sign -1).
 func (q *queue) countLocked(op operation, sign int) {
-	if a, ok := op.(*appendOp); ok {
+	a, ok := op.(*appendOp)
+	if !ok {
+		return
+	}
+	q.bytes += sign * a.size()
+	if a.lazy() {
+		q.lazyAppends += sign
+	} else {
 		q.appends += sign
-		q.bytes += sign * a.size()
 	}
 }
 
@@ -120,10 +138,10 @@ func (q *queue) setWakeThreshold(appends, bytes int) (queued int, ready bool) {
 // readyLocked reports whether the next batch must not be delayed: it is full, an operation other
 // than an append is queued, or the queue is closed.
 func (q *queue) readyLocked() bool {
-	return q.bytes >= q.wakeBytes || q.appends < len(q.ops) || q.closed
+	return q.bytes >= q.wakeBytes || q.appends+q.lazyAppends < len(q.ops) || q.closed
 }
 
-// queuedAppends returns the number of appends in the queue.
+// queuedAppends returns the number of appends in the queue, except lazy ones.
 func (q *queue) queuedAppends() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -283,16 +301,25 @@ func (q *queue) setLargeCursors(l *topicLog, large bool) {
 	l.largeCursors = large
 }
 
-// next reports whether operations are queued, the time until the next cursor save (negative if none
-// is dirty), and whether the queue is closed.
-func (q *queue) next(interval time.Duration) (work bool, save time.Duration, closed bool) {
+// next returns the time until a commit is due, and whether the queue is closed. Lazy appends and
+// dirty cursors are due at their deadlines, and other operations at once. due is negative if there
+// is nothing to commit.
+func (q *queue) next(interval time.Duration) (due time.Duration, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	save = -1
-	if len(q.dirtyLogs) > 0 {
-		save = max(0, interval-time.Since(q.dirtyLogs[0].since))
+	if len(q.ops) > q.lazyAppends || q.bytes >= edge.MaxLingerBytes {
+		return 0, q.closed
 	}
-	return len(q.ops) > 0, save, q.closed
+	due = -1
+	if len(q.dirtyLogs) > 0 {
+		due = max(0, interval-time.Since(q.dirtyLogs[0].since))
+	}
+	if q.lazyAppends > 0 {
+		if left := max(0, time.Until(q.lazyDeadline)); due < 0 || left < due {
+			due = left
+		}
+	}
+	return due, q.closed
 }
 
 // close rejects further operations. Those already queued are still committed. It reports whether

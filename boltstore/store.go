@@ -92,7 +92,7 @@ func (s *Store) retainsAcked(name edge.TopicName) bool {
 	s.table.Mu.RLock()
 	retains := s.retains
 	s.table.Mu.RUnlock()
-	return retains == nil || retains(name)
+	return !name.IsHidden() && (retains == nil || retains(name))
 }
 
 // Stats implements edge.Store.

@@ -2,6 +2,7 @@ package edge
 
 import (
 	"fmt"
+	"time"
 
 	"wayside/edge/memory"
 )
@@ -36,8 +37,17 @@ type EntryMetadata struct {
 
 	Schema []byte // schema version, or nil
 
+	// Annotation is opaque state of the front end that stored the entry, at most MaxAnnotation
+	// bytes. Clients can neither set nor see it, and compaction does not copy it. Readers may share
+	// the slice, so it must never be modified after the append. An empty one is read back as nil.
+	Annotation []byte
+
 	Source *SourcePosition // set only in a compacted ledger
 }
+
+// MaxAnnotation bounds EntryMetadata.Annotation, in bytes. An append with a longer one fails with
+// ErrBadRequest.
+const MaxAnnotation = 255
 
 // SourcePosition locates the original of an entry in a compacted ledger. It is immutable.
 type SourcePosition struct {
@@ -78,7 +88,14 @@ type Message struct {
 	// Generated means that the broker chose the producer name. Such names are evicted first from
 	// the deduplication state.
 	Generated bool
+	// Linger, if positive, makes the append lazy. It keeps its order and is confirmed after a sync
+	// like any other, but causes a commit only when Linger has passed, when MaxLingerBytes of lazy
+	// appends are queued, or when the store closes. Any other change commits it earlier.
+	Linger time.Duration
 }
+
+// MaxLingerBytes is the size of the queued lazy appends at which a store commits them at once.
+const MaxLingerBytes = 256 << 10
 
 // Entry is a stored message or batch.
 type Entry struct {

@@ -1,5 +1,7 @@
 package edge
 
+import "strings"
+
 // AccessMode is a Pulsar producer access mode (PIP-68).
 type AccessMode int
 
@@ -47,3 +49,12 @@ type Receipt struct {
 // InternalProducerPrefix starts the names of the broker's own producers on ordinary topics.
 // A client that published under such a name would make deduplication drop their messages.
 const InternalProducerPrefix = "wayside.down:"
+
+// MQTTProducer is the name of the MQTT listener's producers.
+const MQTTProducer = "wayside.mqtt"
+
+// IsInternalProducer reports whether a producer name is reserved for the broker. Only a producer
+// with ProducerOptions.System may use it, and its deduplication state is never evicted.
+func IsInternalProducer(name string) bool {
+	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix)
+}

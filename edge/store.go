@@ -5,7 +5,7 @@ import "strconv"
 // Store durably stores the logs of all topics. Its methods are safe for concurrent use. Those that
 // take a done callback never wait for the disk.
 type Store interface {
-	// Summaries returns a summary of every log, open or not.
+	// Summaries returns a summary of every log, open or not, including those that are not topics.
 	Summaries() []TopicSummary
 	// OpenLog opens a topic's log, creating it with a new incarnation ID if necessary. It must not
 	// be called again for the log before Log.Close. The commit that creates the log also creates
@@ -16,7 +16,7 @@ type Store interface {
 	DeleteLog(name TopicName, done func(error))
 	// Retain sets the function that reports whether a topic's fully acknowledged entries must be
 	// kept. Until it is set, all are kept. Log.Trim deletes them regardless. keeps runs on the
-	// store's goroutine and must not block.
+	// store's goroutine and must not block. It does not apply to hidden logs.
 	Retain(keeps func(TopicName) bool)
 	KV
 	// Stats returns a snapshot of the store's statistics.

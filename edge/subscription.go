@@ -96,6 +96,9 @@ type SystemSubscription struct {
 	// Active means that the broker is consuming the subscription or will do so. Only its owner may
 	// then delete it.
 	Active bool
+	// Owner names the consumer in error messages, for example "the MQTT listener". It is empty for
+	// the uplink's subscriptions.
+	Owner string
 }
 
 // HashRange is the Key_Shared key hashes from First to Last, inclusive. Clients and stats may use

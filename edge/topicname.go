@@ -159,3 +159,38 @@ func (t TopicName) CompactedLogName(side int) TopicName {
 	t.Domain, t.Local = compactedDomain, fmt.Sprintf("%s/%d", t.Local, side)
 	return t
 }
+
+// hiddenDomain is the domain of hidden logs. ParseTopicName rejects it, so clients cannot name them.
+// The tenant is the kind of log.
+const (
+	hiddenDomain = "hidden"
+	queueTenant  = "queue"
+	tableTenant  = "table"
+)
+
+// IsHidden reports whether t names a hidden log: a queue or a table that a front end opens directly
+// on the Store. It is not a topic, so listings, routes and policies ignore it, and only its owner
+// trims or deletes it.
+func (t TopicName) IsHidden() bool { return t.Domain == hiddenDomain }
+
+// QueueLogName returns the name of a hidden log that is read through a cursor. Its backlog counts
+// toward the store's quota, and the store may reclaim its acknowledged entries. owner must satisfy
+// ValidPart. id must be UTF-8 and at most 1 KiB; it appears in logs and damage reports.
+func QueueLogName(owner, id string) TopicName { return TopicName{hiddenDomain, queueTenant, owner, id} }
+
+// QueueID returns the id that QueueLogName was given, or false if t is not a queue of owner.
+func (t TopicName) QueueID(owner string) (id string, ok bool) {
+	if t != QueueLogName(owner, t.Local) {
+		return "", false
+	}
+	return t.Local, true
+}
+
+// TableLogName returns the name of a hidden log that has no cursor. Only Log.Trim removes its
+// entries, even on a full disk. name has the limits of a queue's id.
+func TableLogName(name string) TopicName {
+	return TopicName{hiddenDomain, tableTenant, "default", name}
+}
+
+// IsTopic reports whether t names a topic, as opposed to a compacted ledger or a hidden log.
+func (t TopicName) IsTopic() bool { return !t.IsCompactedLog() && !t.IsHidden() }

@@ -173,7 +173,7 @@ func (b *Broker) Options() Options { return b.opts }
 
 // Summaries returns a summary of every stored topic, loaded or not.
 func (b *Broker) Summaries() []edge.TopicSummary {
-	return slices.DeleteFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name.IsCompactedLog() })
+	return slices.DeleteFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return !summary.Name.IsTopic() })
 }
 
 // Exists reports whether a topic exists, loaded or not.

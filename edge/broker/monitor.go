@@ -98,9 +98,11 @@ func (m *monitor) excessAcked() (excess int64, full bool) {
 	var kept, retained, backlog int64
 	for _, summary := range m.broker.store.Summaries() {
 		backlog += summary.BacklogBytes
-		if m.broker.catalog.Retains(summary.Name) {
+		switch {
+		case summary.Name.IsHidden(): // its owner trims it
+		case m.broker.catalog.Retains(summary.Name):
 			retained += summary.Bytes - summary.BacklogBytes
-		} else {
+		default:
 			kept += summary.Bytes - summary.BacklogBytes
 		}
 	}

@@ -95,7 +95,7 @@ func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
 // dropOldest drops excess bytes of the oldest messages, starting with the topic that has the
 // largest backlog.
 func (q *storeQuota) dropOldest(summaries []edge.TopicSummary, excess int64) {
-	summaries = slices.DeleteFunc(summaries, func(summary edge.TopicSummary) bool { return summary.Name.IsCompactedLog() })
+	summaries = slices.DeleteFunc(summaries, func(summary edge.TopicSummary) bool { return !summary.Name.IsTopic() })
 	slices.SortFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
 	for _, summary := range summaries {
 		if excess <= 0 || summary.BacklogBytes == 0 {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"wayside/edge"
 )
@@ -19,7 +20,7 @@ type memLog struct {
 // change queues a change to the topic. apply runs with the store locked.
 func (l *memLog) change(done func(error), apply func() error) {
 	s := l.store
-	s.submit(true, func() func() {
+	s.submit(func() func() {
 		switch {
 		case l.closed:
 			return completion(done, edge.ErrClosed)
@@ -51,7 +52,10 @@ func (l *memLog) Append(m edge.Message, done func(edge.Entry, error)) {
 		m.Lease.Release()
 		done(edge.Entry{}, err)
 	}
-	s.submit(true, func() func() {
+	s.submitWithin(m.Linger, len(m.Data), func() func() {
+		if len(m.Meta.Annotation) > edge.MaxAnnotation {
+			return func() { refuse(edge.ErrBadRequest) }
+		}
 		err := l.state()
 		if err == nil && s.fail != nil {
 			err = fmt.Errorf("append to %s: %w", l.topic.name, s.fail)
@@ -71,12 +75,12 @@ func (l *memLog) Append(m edge.Message, done func(edge.Entry, error)) {
 
 // Barrier implements edge.Log.
 func (l *memLog) Barrier(done func(error)) {
-	l.store.submit(true, func() func() { return completion(done, l.state()) }, done)
+	l.store.submit(func() func() { return completion(done, l.state()) }, done)
 }
 
 // Recover implements edge.Log.
 func (l *memLog) Recover(done func(error)) {
-	l.store.submit(true, func() func() {
+	l.store.submit(func() func() {
 		l.failed = nil
 		return completion(done, l.state())
 	}, done)
@@ -216,7 +220,11 @@ func (l *memLog) Cursors() (map[string]edge.CursorState, error) {
 // SaveCursor implements edge.Log.
 func (l *memLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
 	s := l.store
-	s.submit(done != nil, func() func() {
+	var delay time.Duration
+	if done == nil {
+		delay = memSaveInterval
+	}
+	s.submitWithin(delay, 0, func() func() {
 		if l.closed {
 			return completion(done, edge.ErrClosed)
 		}
@@ -236,7 +244,7 @@ func (l *memLog) DeleteCursor(name string, done func(error)) {
 
 // Close implements edge.Log.
 func (l *memLog) Close(done func(error)) {
-	l.store.submit(true, func() func() {
+	l.store.submit(func() func() {
 		if l.closed {
 			return completion(done, nil)
 		}

@@ -17,16 +17,17 @@ type MemStore struct {
 	wake    chan struct{} // capacity 1
 	stopped chan struct{} // closed when commitLoop has returned
 
-	mu     sync.Mutex // guards the fields below and all topic data
-	queue  []memOp
-	disk   *memDisk
-	logs   map[edge.TopicName]*memLog // open logs
-	dirty  map[memCursor]func() edge.CursorState
-	urgent bool // a queued operation needs an immediate commit
-	held   bool
-	fail   error
-	closed bool
-	stats  edge.StoreStats
+	mu          sync.Mutex // guards the fields below and all topic data
+	queue       []memOp
+	disk        *memDisk
+	logs        map[edge.TopicName]*memLog // open logs
+	dirty       map[memCursor]func() edge.CursorState
+	due         time.Time // when the queue must be committed, unless it is empty
+	queuedBytes int       // size of the queued appends
+	held        bool
+	fail        error
+	closed      bool
+	stats       edge.StoreStats
 }
 
 // A memCursor identifies a cursor within the store.
@@ -119,23 +120,26 @@ func (s *MemStore) signal() {
 	}
 }
 
-// submit queues an operation. Unless it is urgent, it is committed with the next urgent one or
-// after the save interval. After Close, refuse runs on a new goroutine, because the caller may hold
-// a lock that refuse needs.
-func (s *MemStore) submit(urgent bool, op memOp, refuse func(error)) {
+// submit queues an operation and has it committed at once. After Close, refuse runs on a new
+// goroutine, because the caller may hold a lock that refuse needs.
+func (s *MemStore) submit(op memOp, refuse func(error)) { s.submitWithin(0, 0, op, refuse) }
+
+// submitWithin is like submit, but the commit may wait for delay. bytes is the size of an append.
+func (s *MemStore) submitWithin(delay time.Duration, bytes int, op memOp, refuse func(error)) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	if s.closed {
-		s.mu.Unlock()
 		if refuse != nil {
 			go refuse(edge.ErrClosing)
 		}
 		return
 	}
 	s.queue = append(s.queue, op)
-	s.urgent = s.urgent || urgent
-	first := len(s.queue) == 1
-	s.mu.Unlock()
-	if urgent || first {
+	if s.queuedBytes += bytes; s.queuedBytes >= edge.MaxLingerBytes {
+		delay = 0
+	}
+	if due := time.Now().Add(delay); len(s.queue) == 1 || due.Before(s.due) {
+		s.due = due
 		s.signal()
 	}
 }
@@ -145,39 +149,20 @@ func (s *MemStore) commitLoop() {
 	defer close(s.stopped)
 	for {
 		s.mu.Lock()
-		queued, urgent, held, closed := len(s.queue) > 0, s.urgent, s.held, s.closed
+		ready, wait, closed := len(s.queue) > 0 && !s.held, time.Until(s.due), s.closed
 		s.mu.Unlock()
 		switch {
-		case queued && !held && (urgent || closed):
+		case ready && (wait <= 0 || closed):
 			s.commit()
 		case closed:
 			return
-		case s.waitForWork(queued && !held):
-			s.commit()
-		}
-	}
-}
-
-// waitForWork blocks until the state changes. It reports whether the save interval has elapsed for
-// queued operations.
-func (s *MemStore) waitForWork(queued bool) (due bool) {
-	if !queued {
-		<-s.wake
-		return false
-	}
-	t := time.NewTimer(memSaveInterval)
-	defer t.Stop()
-	for {
-		select {
-		case <-s.wake:
-			s.mu.Lock()
-			changed := s.urgent || s.held || s.closed
-			s.mu.Unlock()
-			if changed {
-				return false
+		case ready:
+			select {
+			case <-s.wake:
+			case <-time.After(wait):
 			}
-		case <-t.C:
-			return true
+		default:
+			<-s.wake
 		}
 	}
 }
@@ -185,7 +170,7 @@ func (s *MemStore) waitForWork(queued bool) (due bool) {
 func (s *MemStore) commit() {
 	s.mu.Lock()
 	ops := s.queue
-	s.queue, s.urgent = nil, false
+	s.queue, s.queuedBytes = nil, 0
 	answers := make([]func(), 0, len(ops))
 	for _, op := range ops {
 		answers = append(answers, op())
@@ -251,7 +236,7 @@ func (s *MemStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, er
 
 // DeleteLog implements edge.Store.
 func (s *MemStore) DeleteLog(name edge.TopicName, done func(error)) {
-	s.submit(true, func() func() {
+	s.submit(func() func() {
 		if s.fail != nil {
 			return completion(done, s.fail)
 		}
@@ -279,7 +264,7 @@ func (s *MemStore) ScanValues(prefix string, visit func(key string, value []byte
 // PutValue implements edge.KV.
 func (s *MemStore) PutValue(key string, value []byte, done func(error)) {
 	value = slices.Clone(value)
-	s.submit(true, func() func() {
+	s.submit(func() func() {
 		switch {
 		case s.fail != nil:
 			return completion(done, s.fail)

@@ -66,6 +66,7 @@ func (t *memTopic) append(m edge.Message, d *memDisk) edge.Entry {
 	kept := e
 	kept.Data = bytes.Clone(m.Data)
 	kept.Meta.Schema = bytes.Clone(kept.Meta.Schema)
+	kept.Meta.Annotation = append([]byte(nil), m.Meta.Annotation...)
 	ledger.entries = append(ledger.entries, kept)
 	ledger.Last++
 	ledger.Messages += int64(m.Meta.Messages)
@@ -95,10 +96,10 @@ func (t *memTopic) sequence(m *edge.Message) {
 func (t *memTopic) evictSequence(keep string) {
 	var victim string
 	for name, s := range t.sequences {
-		if name != keep && (victim == "" || s.Generated) {
-			victim = name
+		if name == keep || edge.IsInternalProducer(name) {
+			continue
 		}
-		if name != keep && s.Generated {
+		if victim = name; s.Generated {
 			break
 		}
 	}

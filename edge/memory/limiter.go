@@ -203,6 +203,10 @@ func (l *Limiter) Usage(pool Pool) (used, limit int64) {
 	return st.used, st.limit
 }
 
+// Capacity returns the bytes of a pool that leases may hold at present: its limit, minus what
+// objects have borrowed.
+func (l *Limiter) Capacity(pool Pool) int64 { return l.pools[pool].limit - l.pools[pool].borrowed() }
+
 func (st *poolState) isLarge(n int64) bool { return n > st.limit/4 }
 
 func (st *poolState) fits(n int64) bool {

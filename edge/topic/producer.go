@@ -196,7 +196,7 @@ func (p *Producer) checkMessageLocked(m *edge.Message) error {
 		return fmt.Errorf("%w: Only the broker writes transaction markers", edge.ErrNotAllowed)
 	}
 	// A marker is delivered to no subscription, so the uplink would never see it.
-	if m.Meta.Marker != 0 && slices.ContainsFunc(*t.subs.snapshot.Load(), func(s *Subscription) bool { return t.IsProtected(s.name) }) {
+	if m.Meta.Marker != 0 && slices.ContainsFunc(*t.subs.snapshot.Load(), (*Subscription).isForUplink) {
 		return fmt.Errorf("%w: a message with marker_type cannot be forwarded from %s; publish it without", edge.ErrNotAllowed, t.name)
 	}
 	if m.Meta.InTxn {

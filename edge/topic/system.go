@@ -25,6 +25,12 @@ func (t *Topic) IsProtected(subscription string) bool {
 	return t.systemSubscription(subscription).Protected
 }
 
+// isForUplink reports whether a subscription holds the uplink's backlog or dead letters.
+func (s *Subscription) isForUplink() bool {
+	r := s.topic.systemSubscription(s.name)
+	return r.Protected && r.Owner == ""
+}
+
 // ExemptFromTTL reports whether messages never expire on a subscription.
 func (t *Topic) ExemptFromTTL(subscription string) bool {
 	r := t.systemSubscription(subscription)
@@ -49,16 +55,21 @@ func (s *Subscription) checkForwarded() error {
 	switch {
 	case n == 0:
 		return nil
+	case r.Owner != "":
+		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for %s (subscription %s, backlog %d): try again later, or delete by force", s.topic.name, r.Owner, s.name, n)
 	case !r.TrackGaps:
 		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds dead letters (backlog %d): see wayside uplink dlq list, or delete by force", s.topic.name, n)
 	}
 	return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): wait until the uplink has forwarded them, or delete by force", s.topic.name, s.name, n)
 }
 
-// checkDeletable returns an error if a client may not delete the subscription. One that the uplink
-// is using cannot be deleted even by force: the uplink would recreate it and resend its messages.
+// checkDeletable returns an error if a client may not delete the subscription. One that its owner
+// is using cannot be deleted even by force: the owner would recreate it and resend its messages.
 func (s *Subscription) checkDeletable(force bool) error {
 	r := s.topic.systemSubscription(s.name)
+	if r.Active && r.Owner != "" {
+		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s belongs to %s and cannot be deleted while that is enabled", s.name, r.Owner)
+	}
 	if err := s.checkForwarded(); err != nil && !force {
 		return err
 	}
@@ -112,10 +123,13 @@ func (ss *SubscriptionSet) PendingGaps() map[string][]edge.Gap {
 
 // checkProducerName rejects a client's producer that claims an internal name.
 func checkProducerName(o *edge.ProducerOptions) error {
-	if !o.System && strings.HasPrefix(o.Name, edge.InternalProducerPrefix) {
+	switch {
+	case o.System || !edge.IsInternalProducer(o.Name):
+		return nil
+	case strings.HasPrefix(o.Name, edge.InternalProducerPrefix):
 		return edge.WithHint(edge.ErrNotAllowed, "Producer names starting with %s are reserved for the broker: use another name", edge.InternalProducerPrefix)
 	}
-	return nil
+	return edge.WithHint(edge.ErrNotAllowed, "Producer name %s is reserved for the broker: use another name", o.Name)
 }
 
 // checkPropertyKeys rejects the subscription property in which cursors store their gaps.

@@ -24,6 +24,7 @@ const (
 	tagDeliverAt
 	tagSchema
 	tagSource
+	tagAnnotation
 )
 
 // MaxEntryMetaSize is the maximum size of an entry's encoded metadata, in bytes.
@@ -79,6 +80,9 @@ func appendTagged(b []byte, meta *edge.EntryMetadata) []byte {
 	if meta.Source != nil {
 		v := appendPosition(field[:0], meta.Source.Position)
 		b = appendTag(b, tagSource, binary.AppendUvarint(v, meta.Source.Index))
+	}
+	if len(meta.Annotation) > 0 {
+		b = appendTag(b, tagAnnotation, meta.Annotation)
 	}
 	return b
 }
@@ -136,6 +140,8 @@ func (d *decoder) tagged(meta *edge.EntryMetadata) {
 		meta.Schema = cloneNonNil(v.b)
 	case tagSource:
 		meta.Source = &edge.SourcePosition{Position: v.position(), Index: v.uvarint()}
+	case tagAnnotation:
+		meta.Annotation = cloneNonNil(v.b)
 	}
 	if v.bad {
 		d.fail()

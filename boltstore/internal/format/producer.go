@@ -61,10 +61,12 @@ type NamedProducer struct {
 }
 
 // ProducersToEvict sorts all, which must exceed edge.MaxSequences, and returns the producers to
-// evict: those with generated names first, then the least recently used.
+// evict: those with generated names first, then the least recently used. The broker's own
+// producers come last.
 func ProducersToEvict(all []NamedProducer) []NamedProducer {
 	slices.SortFunc(all, func(a, b NamedProducer) int {
-		return cmp.Or(cmp.Compare(bit(b.Generated, 1), bit(a.Generated, 1)), cmp.Compare(a.LastUsed, b.LastUsed), strings.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(bit(edge.IsInternalProducer(a.Name), 1), bit(edge.IsInternalProducer(b.Name), 1)),
+			cmp.Compare(bit(b.Generated, 1), bit(a.Generated, 1)), cmp.Compare(a.LastUsed, b.LastUsed), strings.Compare(a.Name, b.Name))
 	})
 	return all[:min(len(all), len(all)-edge.MaxSequences+evictionBatch)]
 }

@@ -85,6 +85,7 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 	}
 	w.state.Last, w.state.LastIndex = e.Position, last
 	meta := e.Meta
+	meta.Annotation = nil
 	meta.Source = &edge.SourcePosition{Position: e.Position, Index: e.Index}
 	w.log.Append(edge.Message{Meta: meta, Data: data, Lease: lease}, func(_ edge.Entry, err error) {
 		w.recordError(err)

@@ -12,7 +12,6 @@ package dedup
 
 import (
 	"slices"
-	"strings"
 
 	"wayside/edge"
 	"wayside/edge/memory"
@@ -114,15 +113,14 @@ func (t *Table) SetFrozen(frozen bool) {
 	}
 }
 
-// Excess returns the names to evict to make up for the growth of a frozen table. It spares the
-// names of the broker's own producers.
+// Excess returns the names to evict to make up for the growth of a frozen table.
 func (t *Table) Excess() (names []string) {
 	excess := t.bytes - t.frozenAt
 	if t.frozenAt == 0 || excess <= 0 {
 		return nil
 	}
 	for _, name := range t.unused() {
-		if excess > 0 && !strings.HasPrefix(name, edge.InternalProducerPrefix) {
+		if excess > 0 {
 			names, excess = append(names, name), excess-t.sequences[name].bytes(name)
 		}
 	}
@@ -142,10 +140,11 @@ func (t *Table) StaleGenerated() []string {
 	return names[:len(names)-evictBatch]
 }
 
-// unused returns the names without a producer, in eviction order.
+// unused returns the names without a producer, in eviction order. It omits the names of the
+// broker's own producers.
 func (t *Table) unused() (names []string) {
 	for name, s := range t.sequences {
-		if s.users == 0 {
+		if s.users == 0 && !edge.IsInternalProducer(name) {
 			names = append(names, name)
 		}
 	}
