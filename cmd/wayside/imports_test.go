@@ -74,6 +74,7 @@ var libraries = map[string][]string{
 	"github.com/go-jose/...":                 {"edge/auth"},
 	"github.com/tg123/go-htpasswd":           {"edge/auth"},
 	"golang.org/x/crypto/...":                {"edge/auth"},
+	"github.com/google/btree":                {"edge/kvlog"},
 	"github.com/twmb/avro/...":               nil, // a reference for tests only
 }
 

@@ -1,0 +1,318 @@
+package kvlog
+
+import (
+	"cmp"
+	"container/list"
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+)
+
+// Options configures a [Table].
+type Options struct {
+	// Account is charged for the index and for the changes that are not durable yet, even beyond
+	// its limit. It may be nil.
+	Account *memory.Account
+	// Logger receives reports of lost records and failed compactions. It may be nil.
+	Logger *slog.Logger
+}
+
+// Stats describes a [Table]. Keys and Bytes include the changes that are not durable yet.
+type Stats struct {
+	Keys        int
+	Bytes       int64 // size of all keys and values
+	DirtyBytes  int64 // memory of the changes that wait for a Flush
+	MemoryBytes int64 // memory of the index, and of all records that are not durable yet
+	Lost        int64 // corrupt records found by Open or since
+}
+
+// Table is a sorted key-value table. It is safe for concurrent use. Only Get and Close block; the
+// other methods may be called from the store's callbacks and from those of Flush.
+type Table struct {
+	name    string
+	log     edge.Log
+	logger  *slog.Logger
+	account *memory.Account
+	tasks   *async.Group // runs the compaction
+
+	mu     sync.Mutex // guards the fields below; held while appends are queued, to keep their order
+	index  index
+	lost   int64
+	closed bool
+
+	dirty         list.List // the *write of each change that waits for a Flush, oldest first
+	dirtyBytes    int64
+	inFlight      []*write // queued in the store, in order
+	inFlightBytes int64
+	charged       int64 // bytes charged to account
+
+	failure   error    // why the log rejects appends until Recover, or nil
+	failures  int      // number of failures so far; callbacks from before the last are ignored
+	results   []func() // callbacks of Flush that are due, in order
+	notifying bool     // a goroutine is running results
+
+	logBytes   int64 // diskBytes of all records in the log
+	compaction compaction
+}
+
+// A read of the log returns at most stepRecords records, and ends once it has stepBytes.
+const (
+	stepRecords = 512
+	stepBytes   = 256 << 10
+)
+
+// Open opens the table with the given name, creating it if necessary. It blocks while it reads the
+// table's whole log. The caller must close the table before the store.
+func Open(store edge.Store, name string, o Options) (*Table, error) {
+	log, err := store.OpenLog(edge.TableLogName(name), nil)
+	if err != nil {
+		return nil, fmt.Errorf("open table %s: %w", name, err)
+	}
+	t := &Table{
+		name: name, log: log, account: o.Account, index: newIndex(),
+		logger: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)).With("table", name),
+	}
+	ledgers := log.Ledgers()
+	for r := range ledgers.Split(edge.Range{First: edge.Earliest, Last: edge.Latest}) {
+		if err := t.replay(r); err != nil {
+			_ = async.Wait(context.Background(), log.Close) // nothing was written
+			return nil, fmt.Errorf("open table %s: %w", name, err)
+		}
+	}
+	if t.lost > 0 {
+		t.logger.Error("records of a table are damaged and lost; their keys have an earlier state", "records", t.lost)
+	}
+	for i := range ledgers.Len() {
+		t.logBytes += ledgerBytes(ledgers.At(i))
+	}
+	t.tasks = async.NewGroup()
+	t.mu.Lock()
+	defer t.unlock()
+	t.compaction.forced = t.lost > 0 // so that the next Open does not report the loss again
+	t.compactIfDueLocked()
+	return t, nil
+}
+
+// replay applies the records of one ledger to the index.
+func (t *Table) replay(rest edge.EntryRange) error {
+	for rest.Len() > 0 {
+		result, err := t.log.Read([]edge.Range{rest.Range()}, stepRecords, stepBytes)
+		if err != nil {
+			return err
+		}
+		last, applied := rest.First-1, int64(0)
+		for i := range result.Entries {
+			e := &result.Entries[i]
+			last = e.Position.Entry
+			if key, _, ok := record(e.Data).parse(); ok {
+				it := t.index.findOrAdd(string(key))
+				t.index.update(it, func() { it.setStored(e.Data, e.Position) })
+				applied++
+			}
+		}
+		for _, lost := range result.Lost {
+			last = max(last, lost.Last.Entry)
+		}
+		if last < rest.First {
+			return fmt.Errorf("%w: the log returned nothing at %s", edge.ErrStorage, rest.Start())
+		}
+		t.lost += last - rest.First + 1 - applied
+		rest.First = last + 1
+	}
+	return nil
+}
+
+// unlock brings the memory charge up to date and releases t.mu.
+func (t *Table) unlock() {
+	bytes := t.memoryBytesLocked()
+	if t.closed {
+		bytes = 0
+	}
+	if t.account != nil && bytes != t.charged {
+		t.account.Add(bytes - t.charged)
+		t.charged = bytes
+	}
+	t.mu.Unlock()
+}
+
+func (t *Table) memoryBytesLocked() int64 {
+	return t.index.memoryBytes + t.dirtyBytes + t.inFlightBytes
+}
+
+// Put sets the value of a key, and copies both. Together they must not exceed the size of the
+// largest message that the store accepts, or every Flush fails until the key is changed again.
+func (t *Table) Put(key string, value []byte) {
+	r := newRecord(kindPut, key, value)
+	t.mu.Lock()
+	defer t.unlock()
+	t.changeLocked(t.index.findOrAdd(key), r)
+}
+
+// Delete removes a key. It does nothing if the key does not exist.
+func (t *Table) Delete(key string) {
+	t.mu.Lock()
+	defer t.unlock()
+	it := t.index.find(key)
+	switch _, exists := it.currentSize(); {
+	case !exists:
+	case it.isStored() || it.inFlight > 0 || t.failure != nil: // a failed append may have reached the disk
+		t.changeLocked(it, newRecord(kindDelete, key, nil))
+	default:
+		t.index.update(it, func() { t.discardChangeLocked(it) })
+	}
+}
+
+// changeLocked makes r the newest change of a key.
+func (t *Table) changeLocked(it *item, r record) {
+	t.index.update(it, func() {
+		t.discardChangeLocked(it)
+		it.change = &write{item: it, record: r}
+		it.change.dirty = t.dirty.PushBack(it.change)
+		t.dirtyBytes += it.change.dirtyBytes()
+	})
+}
+
+// discardChangeLocked forgets the newest change of a key, if it has one.
+func (t *Table) discardChangeLocked(it *item) {
+	if it.change != nil && it.change.dirty != nil {
+		t.removeDirtyLocked(it.change)
+	}
+	it.change = nil
+}
+
+func (t *Table) removeDirtyLocked(w *write) {
+	t.dirty.Remove(w.dirty)
+	t.dirtyBytes -= w.dirtyBytes()
+	w.dirty = nil
+}
+
+// Size returns the size of a key's value in bytes, or false if the key does not exist.
+func (t *Table) Size(key string) (int, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.index.find(key).currentSize()
+}
+
+// Keys calls visit with each key that is >= from and with the size of its value, in ascending order,
+// until visit returns false. visit may use the table, and sees changes to the keys that follow.
+func (t *Table) Keys(from string, visit func(key string, size int) bool) {
+	key, size, ok := t.nextKey(from, true)
+	for ok && visit(key, size) {
+		key, size, ok = t.nextKey(key, false)
+	}
+}
+
+// nextKey returns the first key after from, or from itself if it exists and inclusive is set.
+func (t *Table) nextKey(from string, inclusive bool) (key string, size int, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.index.ascend(from, func(it *item) bool {
+		if inclusive || it.key != from {
+			key = it.key
+			size, ok = it.currentSize()
+		}
+		return !ok
+	})
+	return key, size, ok
+}
+
+// Get returns the value of a key, which must not be modified, or false if the key does not exist or
+// its record is corrupt. It may wait for the disk, so the store's callbacks must not call it. After
+// Close, the error wraps edge.ErrClosed.
+func (t *Table) Get(key string) ([]byte, bool, error) {
+	for {
+		t.mu.Lock()
+		closed, it := t.closed, t.index.find(key)
+		_, exists := it.currentSize()
+		var state item
+		if exists {
+			state = *it
+		}
+		t.mu.Unlock()
+		switch {
+		case closed:
+			return nil, false, fmt.Errorf("read table %s: %w", t.name, edge.ErrClosed)
+		case !exists:
+			return nil, false, nil
+		case state.change != nil:
+			return state.change.record.value(), true, nil
+		}
+		r, err := t.read(it, state.position)
+		if err != nil {
+			return nil, false, err
+		}
+		if r != nil {
+			return r.value(), true, nil
+		}
+	}
+}
+
+// read returns the record of it at position p. It returns nil if the record is gone, either because
+// a compaction has trimmed it or because it is corrupt. In both cases it no longer points to p.
+func (t *Table) read(it *item, p edge.Position) (record, error) {
+	result, err := t.log.Read([]edge.Range{{First: p, Last: p}}, 1, stepBytes)
+	if err != nil {
+		return nil, fmt.Errorf("read table %s: %w", t.name, err)
+	}
+	if len(result.Entries) == 1 && holdsValue(result.Entries[0].Data, it.key) {
+		return result.Entries[0].Data, nil
+	}
+	if t.dropCorrupt(it, p) {
+		t.logger.Error("a record of a table is damaged and lost", "key", fmt.Sprintf("%.200q", it.key), "position", p.String())
+	}
+	return nil, nil
+}
+
+// holdsValue reports whether r is a well-formed record with a value for key.
+func holdsValue(r record, key string) bool {
+	k, _, ok := r.parse()
+	return ok && !r.isTombstone() && string(k) == key
+}
+
+// dropCorrupt counts the record at p as lost, and reports true, if it is still the key's durable
+// value.
+func (t *Table) dropCorrupt(it *item, p edge.Position) bool {
+	t.mu.Lock()
+	defer t.unlock()
+	if t.closed || it.position != p {
+		return false
+	}
+	t.lost++
+	if it.change == nil { // without a tombstone, the next Open would find an earlier value
+		t.changeLocked(it, newRecord(kindDelete, it.key, nil))
+	}
+	t.index.update(it, func() { it.position = edge.Position{} })
+	t.compaction.forced = true
+	return true
+}
+
+// Stats returns a snapshot of the table's statistics.
+func (t *Table) Stats() Stats {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return Stats{Keys: t.index.keys, Bytes: t.index.bytes, DirtyBytes: t.dirtyBytes, MemoryBytes: t.memoryBytesLocked(), Lost: t.lost}
+}
+
+// Close stops a compaction, flushes the table, closes its log and releases its memory charge. It
+// blocks until that is done or ctx ends; the store completes the flush in either case. Later
+// changes are not stored, and Flush fails with edge.ErrClosed. Further calls do nothing.
+func (t *Table) Close(ctx context.Context) error {
+	t.mu.Lock()
+	closed := t.closed
+	t.closed = true
+	t.unlock()
+	if closed {
+		return nil
+	}
+	stopErr := t.tasks.Close(ctx)
+	flushErr := async.Wait(ctx, t.Flush)
+	if err := cmp.Or(flushErr, async.Wait(ctx, t.log.Close), stopErr); err != nil {
+		return fmt.Errorf("close table %s: %w", t.name, err)
+	}
+	return nil
+}
