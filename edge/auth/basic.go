@@ -74,12 +74,7 @@ func (p *Provider) verifyPassword(ctx context.Context, credentials string) (stri
 func (c *passwordCache) find(data []byte, user, credentials string) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.users == nil || !bytes.Equal(data, c.source) {
-		c.source, c.users, c.accepted = data, parseHtpasswd(data), map[[sha256.Size]byte]struct{}{}
-		c.hashes = slices.Sorted(maps.Values(c.users))
-		c.key = make([]byte, sha256.Size)
-		rand.Read(c.key)
-	}
+	c.loadLocked(data)
 	mac := hmac.New(sha256.New, c.key)
 	mac.Write([]byte(credentials))
 	mac.Sum(digest[:0])
@@ -89,6 +84,25 @@ func (c *passwordCache) find(data []byte, user, credentials string) (hash string
 		hash = c.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(c.hashes))]
 	}
 	return hash, exists, digest, accepted
+}
+
+// hashOf returns the hash of a user, or "" if the user does not exist.
+func (c *passwordCache) hashOf(data []byte, user string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.loadLocked(data)
+	return c.users[user]
+}
+
+// loadLocked parses the file if it has changed.
+func (c *passwordCache) loadLocked(data []byte) {
+	if c.users != nil && bytes.Equal(data, c.source) {
+		return
+	}
+	c.source, c.users, c.accepted = data, parseHtpasswd(data), map[[sha256.Size]byte]struct{}{}
+	c.hashes = slices.Sorted(maps.Values(c.users))
+	c.key = make([]byte, sha256.Size)
+	rand.Read(c.key)
 }
 
 func (c *passwordCache) remember(data []byte, digest [sha256.Size]byte) {
@@ -109,7 +123,7 @@ func parseHtpasswd(data []byte) map[string]string {
 	for line := range strings.Lines(string(data)) {
 		user, hash, ok := strings.Cut(strings.TrimSpace(line), ":")
 		if ok && !strings.HasPrefix(user, "#") {
-			users[user] = hash
+			users[strings.TrimSpace(user)] = strings.TrimSpace(hash)
 		}
 	}
 	return users
@@ -119,8 +133,8 @@ func parseHtpasswd(data []byte) map[string]string {
 func CheckHtpasswd(data []byte) error {
 	users := parseHtpasswd(data)
 	for user, hash := range users {
-		if !strings.HasPrefix(hash, "$2") && !strings.HasPrefix(hash, "{SHA}") && !strings.HasPrefix(hash, "$apr1$") && !strings.HasPrefix(hash, "$1$") {
-			return fmt.Errorf("the hash for user %.64q is not bcrypt, SHA-1 or MD5-crypt: recreate it with htpasswd -B", user)
+		if !isSupported(hash) {
+			return fmt.Errorf("the hash for user %.64q is not bcrypt, SHA-1, MD5-crypt or a $6$ or $7$ hash of Mosquitto: recreate it with htpasswd -B", user)
 		}
 	}
 	if len(users) == 0 {
@@ -129,8 +143,18 @@ func CheckHtpasswd(data []byte) error {
 	return nil
 }
 
-// matches reports whether password matches a bcrypt, SHA-1 or MD5-crypt hash.
+func isSupported(hash string) bool {
+	_, isMosquitto := parseMosquittoHash(hash)
+	return isMosquitto || slices.ContainsFunc([]string{"$2", "{SHA}", "$apr1$", "$1$"}, func(prefix string) bool {
+		return strings.HasPrefix(hash, prefix)
+	})
+}
+
+// matches reports whether password matches a bcrypt, SHA-1, MD5-crypt or Mosquitto hash.
 func matches(hash, password string) bool {
+	if h, ok := parseMosquittoHash(hash); ok {
+		return h.matches(password)
+	}
 	if strings.HasPrefix(hash, "$2") { // htpasswd.AcceptBcrypt does not know all bcrypt versions
 		return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
 	}

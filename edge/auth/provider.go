@@ -28,7 +28,8 @@ type Config struct {
 	JWKS             func() ([]byte, error)
 	Audience, Issuer string
 	OnUnknownKey     func()
-	// Htpasswd returns lines of user:hash with bcrypt, SHA-1 or MD5-crypt hashes.
+	// Htpasswd returns lines of user:hash with bcrypt, SHA-1 or MD5-crypt hashes, or with the $6$
+	// and $7$ hashes of mosquitto_passwd.
 	Htpasswd func() ([]byte, error)
 	// ClientCAs returns the CAs for client certificates as PEM.
 	ClientCAs func() ([]byte, error)
@@ -103,8 +104,10 @@ func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 	case "tls":
 		add(p.cfg.ClientCAs)
 	case "basic":
-		add(p.cfg.Htpasswd)
-		all = []byte(parseHtpasswd(all)[user])
+		if p.cfg.Htpasswd != nil {
+			data, _ := p.cfg.Htpasswd()
+			all = []byte(p.passwords.hashOf(data, user))
+		}
 	}
 	return sha256.Sum256(all)
 }
