@@ -62,7 +62,8 @@ var layers = []struct {
 // libraries lists the only packages that may import a library.
 var libraries = map[string][]string{
 	"flag":                                   nil,
-	"net/http/...":                           {"edge/admin/...", "cmd/...", "uplink/internal/remote"},
+	"net/http/...":                           {"edge/admin/...", "edge/mqtt/websocket", "cmd/...", "uplink/internal/remote"},
+	"github.com/coder/websocket":             {"edge/admin/...", "edge/mqtt/websocket"},
 	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
 	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/..."},
 	"github.com/spf13/...":                   {"cmd/..."},

@@ -1,0 +1,10 @@
+// Package websocket carries MQTT over WebSocket, as defined in section 6 of the MQTT 3.1.1 and 5.0
+// standards. [NewListener] returns a net.Listener whose connections are plain byte streams, so the
+// MQTT server treats them like TCP connections.
+//
+// A client may request any path and must offer the subprotocol "mqtt" or "mqttv3.1". Messages are
+// binary and not compressed. Their boundaries need not be those of MQTT packets.
+//
+// Any web page can make a browser open a WebSocket to any address. A request with an Origin header is
+// therefore accepted only from a page on the listener's own host or from one of [Options].Origins.
+package websocket
