@@ -6,6 +6,8 @@
 // language and are handled by the internal avro package. KEY_VALUE schemas are checked part by
 // part. PROTOBUF_NATIVE schemas are compatible if they have the same root message.
 //
+// [TextEncoder] converts the payloads of the REST producer to the encoding of their schema.
+//
 // Definitions are untrusted input. Their length is limited, one schema is checked at a time, and
 // the avro package limits nesting depth and comparison work. Parsed definitions are not cached:
 // identical bytes match without parsing, so only a schema with different text costs a parse.

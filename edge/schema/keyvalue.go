@@ -2,6 +2,7 @@ package schema
 
 import (
 	"encoding/binary"
+	"encoding/json"
 
 	"wayside/edge"
 	"wayside/edge/schema/internal/avro"
@@ -73,4 +74,24 @@ func checkKeyValue(budget *avro.Budget, old, next *edge.Schema, strategy edge.Sc
 		return err
 	}
 	return checkVersion(budget, &oldValue, &value, strategy)
+}
+
+// JoinKeyValue returns the KEY_VALUE schema for messages whose key and payload have the given
+// schemas, which is Pulsar's encoding SEPARATED.
+func JoinKeyValue(key, value *edge.Schema) edge.Schema {
+	s := edge.Schema{Type: typeKeyValue, Properties: map[string]string{"kv.encoding.type": "SEPARATED"}}
+	add := func(prefix string, part *edge.Schema) {
+		s.Data = append(binary.BigEndian.AppendUint32(s.Data, uint32(len(part.Data))), part.Data...)
+		typeName, properties := "BYTES", []byte("{}")
+		if part.Type != typeNone {
+			typeName = edge.SchemaTypeName(part.Type)
+		}
+		if len(part.Properties) > 0 {
+			properties, _ = json.Marshal(part.Properties) // strings are always encodable
+		}
+		s.Properties[prefix+"name"], s.Properties[prefix+"type"], s.Properties[prefix+"properties"] = part.Name, typeName, string(properties)
+	}
+	add("key.schema.", key)
+	add("value.schema.", value)
+	return s
 }
