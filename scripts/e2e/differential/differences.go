@@ -10,7 +10,7 @@ const (
 
 // differences returns all known differences. The causes name classes of Apache Pulsar 4.0.7.
 func differences() []difference {
-	return slices.Concat(connectionDifferences(), lookupDifferences(), producerDifferences(), messageDifferences(), subscriptionDifferences(), seekDifferences(), adminDifferences(), featureDifferences())
+	return slices.Concat(connectionDifferences(), lookupDifferences(), producerDifferences(), messageDifferences(), subscriptionDifferences(), seekDifferences(), adminDifferences(), featureDifferences(), restDifferences())
 }
 
 func connectionDifferences() []difference {

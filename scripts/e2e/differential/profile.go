@@ -23,6 +23,7 @@ func profiles() []profile {
 		{name: "", namespace: "public/default"},
 		{name: "dedup", namespace: "public/dedup", policies: [][2]string{{"deduplication", "true"}}, set: []string{"topics.deduplication=true"}},
 		{name: "fixed", namespace: "public/fixed", policies: [][2]string{{"autoTopicCreation", `{"allowAutoTopicCreation":false}`}}, set: []string{"topics.auto_create=false"}},
+		{name: "rest", namespace: "public/rest", policies: [][2]string{{"deduplication", "false"}}}, // Pulsar's REST producer fails with deduplication
 		{name: "trimmed", namespace: "public/trimmed", set: []string{"storage.keep_acked=0", "topics.backlog_check_interval=1s"}},
 	}
 }

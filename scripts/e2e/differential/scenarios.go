@@ -27,5 +27,6 @@ func scenarios() []scenario {
 		failoverScenarios(), keySharedScenarios(), stickyScenarios(), ackScenarios(), batchAckScenarios(), redeliveryScenarios(), permitScenarios(),
 		seekScenarios(), seekEdgeScenarios(), readerScenarios(), lastIDScenarios(), unsubscribeScenarios(), consumerStatsScenarios(), schemaScenarios(), adminScenarios(),
 		txnScenarios(), compactionScenarios(), delayScenarios(), watchScenarios(), nonPersistentScenarios(), policyScenarios(), trimScenarios(), priorityLevelScenarios(),
+		restScenarios(),
 	)
 }

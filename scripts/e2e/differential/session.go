@@ -41,6 +41,8 @@ type session struct {
 	counts  map[string]uint32   // the latest redelivery count of each label
 	names   map[string]bool     // producer names that the scenario chose
 	txns    map[string]id       // transaction IDs (most and least bits), by name
+
+	describeEntries bool // the broker builds entries itself, so unknown ones are compared by content
 }
 
 // id is a position in a topic.
@@ -210,6 +212,9 @@ func (sess *session) labelLocked(e *event) string {
 	}
 	if len(same) > 0 {
 		return same[0] + " at another position"
+	}
+	if sess.describeEntries {
+		return describeEntry(e.entry)
 	}
 	return "unknown entry"
 }
