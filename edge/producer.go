@@ -33,6 +33,7 @@ type ProducerOptions struct {
 	Encrypted           bool    // its messages are end-to-end encrypted
 	System              bool    // the broker's own producer, exempt from message policies
 	Deduplicate         bool    // deduplicate even if the topic does not
+	Unsequenced         bool    // its messages have no sequence IDs, so they are never deduplicated
 	// PeerKey identifies the connection and producer ID. A producer with the same key and name and
 	// a higher Epoch replaces the existing one.
 	PeerKey any

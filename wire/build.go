@@ -26,8 +26,14 @@ func Build(meta *pulsarpb.MessageMetadata, payload []byte) ([]byte, error) {
 		return nil, fmt.Errorf("wire: %w: %w", ErrMetadata, err)
 	}
 	out = append(out, payload...)
-	binary.BigEndian.PutUint32(out[magicLength:], crc32c(out[checksumLength:]))
+	UpdateChecksum(out)
 	return out, nil
+}
+
+// UpdateChecksum recomputes the checksum of an entry from Build, after the caller has appended to
+// its payload. That avoids copying a payload that arrives after its metadata.
+func UpdateChecksum(entry []byte) {
+	binary.BigEndian.PutUint32(entry[magicLength:], crc32c(entry[checksumLength:]))
 }
 
 // BuildPlain returns an entry for one uncompressed message. An empty key sets no key. publishTime

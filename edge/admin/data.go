@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"sync"
 
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
 	"wayside/edge/listener"
 	"wayside/edge/memory"
@@ -12,6 +14,43 @@ import (
 // registerDataRoutes registers the endpoints that carry messages. It is called for the router of
 // the admin listeners and for that of the data listeners.
 func (s *Server) registerDataRoutes(rt *rest.Router) {
+	s.publish.Register(rt)
+}
+
+func (s *Server) dataStatus() console.HTTPStatus {
+	messages, failures := s.publish.Stats()
+	return console.HTTPStatus{Connections: s.dataConns.count(), Messages: messages, Failures: failures}
+}
+
+// sections returns Options.Sections, and the status of the data endpoints once they are in use.
+func (s *Server) sections() (all console.Sections) {
+	if s.opts.Sections != nil {
+		all = s.opts.Sections()
+	}
+	if status := s.dataStatus(); status != (console.HTTPStatus{}) || s.opts.DataListener != nil || s.opts.DataTLSListener != nil {
+		all.HTTP = &status
+	}
+	return all
+}
+
+var (
+	httpConnections = &metrics.Family{Name: "wayside_http_connections", Help: "Number of connections that publish over HTTP or use Pulsar's WebSocket API."}
+	httpMessages    = &metrics.Family{Name: "wayside_http_messages_total", Help: "Messages stored through /publish and the REST producer.", Counter: true}
+	httpFailures    = &metrics.Family{Name: "wayside_http_publish_failures_total", Help: "Requests to /publish and the REST producer that were admitted and then failed, in whole or in part.", Counter: true}
+)
+
+// DataMetricFamilies describes the metrics of the endpoints that carry messages.
+func DataMetricFamilies() []*metrics.Family {
+	return []*metrics.Family{httpConnections, httpMessages, httpFailures}
+}
+
+func (s *Server) dataCollector() metrics.Collector {
+	return metrics.Collector{Families: DataMetricFamilies(), Collect: func(to *metrics.Scrape) {
+		status := s.dataStatus()
+		to.Put(httpConnections, float64(status.Connections))
+		to.Put(httpMessages, float64(status.Messages))
+		to.Put(httpFailures, float64(status.Failures))
+	}}
 }
 
 // The estimated memory of a connection in net/http, in bytes: buffers, two goroutines and a request.

@@ -7,6 +7,9 @@
 // requires. Other components add endpoints through [Options.Routes] and metrics through
 // [Options.Collectors].
 //
+// The endpoints that carry messages are also served by the data listeners, which serve nothing else.
+// Their connections have a separate limit, so devices cannot lock out an operator.
+//
 // Handlers keep no state between requests. They call the broker core under the request's deadline
 // and return a value or an error, which the router encodes.
 //

@@ -68,6 +68,7 @@ type Options struct {
 	HeaderTimeout  time.Duration // for reading the request header
 	ReadTimeout    time.Duration // for reading the header and the body
 	RequestTimeout time.Duration // for the handler, including its waits for the disk
+	StallTimeout   time.Duration // for each read of a large message, instead of ReadTimeout
 	IdleTimeout    time.Duration // closes a connection that has no requests
 	Connections    int           // per listener; shared among hosts by listener.Admission
 
@@ -101,6 +102,7 @@ func DefaultOptions() Options {
 		HeaderTimeout:          5 * time.Second,
 		ReadTimeout:            10 * time.Second,
 		RequestTimeout:         30 * time.Second,
+		StallTimeout:           5 * time.Second,
 		IdleTimeout:            30 * time.Second,
 		Connections:            64,
 		DataConnections:        1000,

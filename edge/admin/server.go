@@ -8,10 +8,12 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"sync/atomic"
 
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/internal/publish"
 	"wayside/edge/admin/internal/tenancy"
 	"wayside/edge/admin/internal/topics"
 	"wayside/edge/admin/metrics"
@@ -30,6 +32,7 @@ type Server struct {
 	router     *rest.Router
 	dataRouter *rest.Router // serves the data listeners
 	dataConns  dataConns
+	publish    *publish.Service
 	http       *http.Server
 	logLimiter listener.LogLimiter
 	closing    atomic.Bool        // Close has been called
@@ -48,6 +51,11 @@ func New(o Options) (*Server, error) {
 		memory: o.Broker.Memory(), limit: o.DataConnections, perHost: o.DataConnectionsPerHost,
 		keepAlive: o.Connections, hosts: map[string]int{},
 	}
+	base, cancel := context.WithCancel(context.Background())
+	s.cancel = cancel
+	s.publish = publish.New(base, publish.Options{
+		Broker: o.Broker, Clock: o.Clock, MaxMessageSize: o.MaxMessageSize, Timeout: o.RequestTimeout, StallTimeout: o.StallTimeout,
+	})
 	routing := rest.Config{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
 		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout,
@@ -59,8 +67,6 @@ func New(o Options) (*Server, error) {
 	if err := s.registerRoutes(); err != nil {
 		return nil, err
 	}
-	base, cancel := context.WithCancel(context.Background())
-	s.cancel = cancel
 	s.http = &http.Server{
 		Handler: s,
 		BaseContext: func(l net.Listener) context.Context {
@@ -86,7 +92,7 @@ func (s *Server) registerRoutes() error {
 
 	scrape, err := metrics.NewHandler(s.backend, metrics.Options{
 		Version: o.Version, MaxTopics: o.MetricsTopics, MaxSubscriptions: o.MetricsSubscriptions,
-		Health: s.health, Clients: clients, Collectors: o.Collectors, LogLimiter: &s.logLimiter,
+		Health: s.health, Clients: clients, Collectors: append(slices.Clip(o.Collectors), s.dataCollector()), LogLimiter: &s.logLimiter,
 	})
 	if err != nil {
 		return fmt.Errorf("set up metrics: %w", err)
@@ -99,7 +105,7 @@ func (s *Server) registerRoutes() error {
 	s.healthRoutes(rt)
 	console.Register(rt, s.backend, console.Options{
 		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics,
-		Health: s.health, Clients: clients, Sections: o.Sections,
+		Health: s.health, Clients: clients, Sections: s.sections,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)
@@ -181,6 +187,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Connection", "close")
 	}
 	defer trackRequest(r)()
+	publish.NormalizeURL(r.URL)
 	router, _ := r.Context().Value(routerKey{}).(*rest.Router)
 	cmp.Or(router, s.router).ServeHTTP(w, r)
 }

@@ -168,6 +168,10 @@ func (b *Broker) Coordinator() *txn.Coordinator { return b.txns }
 // Memory returns the broker's memory limiter.
 func (b *Broker) Memory() *memory.Limiter { return b.limiter }
 
+// CheckStoreQuota returns edge.ErrQuotaHold or edge.ErrQuotaFail while the store is too full for
+// new producers. It does not block.
+func (b *Broker) CheckStoreQuota() error { return b.quota.checkProducer() }
+
 // Options returns the options that the broker was created with.
 func (b *Broker) Options() Options { return b.opts }
 

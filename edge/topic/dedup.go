@@ -31,7 +31,7 @@ func (p *Producer) generated() bool { return p.opts.Name == "" || !p.opts.UserPr
 // initSequenceLocked starts deduplication for a new producer. If deduplication is off, it drops the
 // stored sequence of the name instead, because the producer may restart its sequence IDs.
 func (d *deduplicator) initSequenceLocked(p *Producer) {
-	off := !d.enabled() && !p.opts.Deduplicate || !d.topic.name.IsPersistent()
+	off := !d.enabled() && !p.opts.Deduplicate || p.opts.Unsequenced || !d.topic.name.IsPersistent()
 	// A newly generated name has a sequence only if a client guessed it in advance.
 	if (off || p.opts.Name == "") && d.table.Has(p.name) {
 		d.dropSequencesLocked([]string{p.name})
@@ -62,7 +62,7 @@ func (d *deduplicator) applyPolicy() {
 	on := d.enabled() && d.topic.name.IsPersistent()
 	for _, p := range d.topic.producers.allLocked() {
 		switch {
-		case on && p.seq == nil:
+		case on && p.seq == nil && !p.opts.Unsequenced:
 			d.acquireSequenceLocked(p)
 		case !on && p.seq != nil && !p.opts.Deduplicate:
 			p.seq.Release()

@@ -36,8 +36,16 @@ type Status struct {
 
 // Sections are the parts of a Status that come from outside the broker core.
 type Sections struct {
+	HTTP   *HTTPStatus    `json:"http,omitempty"` // nil without listen.http and before the first request
 	Data   *DataDirStatus `json:"data,omitempty"`
 	Uplink *api.Status    `json:"uplink,omitempty"`
+}
+
+// HTTPStatus describes the endpoints that carry messages over HTTP.
+type HTTPStatus struct {
+	Connections int   `json:"connections"` // including those of the WebSocket API
+	Messages    int64 `json:"messages"`    // stored through /publish and the REST producer
+	Failures    int64 `json:"failures"`    // publish requests that failed in whole or in part
 }
 
 // DataDirStatus describes the data directory and the wear of its storage device. Sizes are in bytes.

@@ -116,6 +116,9 @@ func (p printer) status(url string, s *console.Status) {
 	t := s.Topics
 	p.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	p.clients(t)
+	if h := s.Sections.HTTP; h != nil {
+		p.line("http", "%s, %s published, %s", units.Count(h.Connections, "connection"), units.Count(h.Messages, "message"), units.Count(h.Failures, "failed request"))
+	}
 	p.line("rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
 	p.backlog(t)
 	p.disk(s.Disk)

@@ -1,6 +1,9 @@
 package daemon
 
 import (
+	"slices"
+
+	"wayside/edge/admin"
 	"wayside/edge/admin/metrics"
 	"wayside/uplink"
 )
@@ -17,7 +20,7 @@ func (s *server) collectors() []metrics.Collector {
 // MetricFamilies describes the metrics of a broker with all features enabled. docs/metrics.md is
 // generated from it.
 func MetricFamilies() []*metrics.Family {
-	families := metrics.BuiltinFamilies()
+	families := slices.Concat(metrics.BuiltinFamilies(), admin.DataMetricFamilies())
 	for _, c := range (&server{uplink: new(uplink.Uplink)}).collectors() {
 		families = append(families, c.Families...)
 	}

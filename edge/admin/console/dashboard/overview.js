@@ -162,10 +162,12 @@ function disk({ disk: d, sections }) {
 }
 
 function about(s) {
+  const http = s.sections?.http
   return section('about', 'Broker', figures(
     ['Version', s.version],
     ['Uptime', duration(s.uptimeSeconds), `device time ${clock(s.time)}`],
     s.topics.clients >= 0 && ['Clients', number(s.topics.clients), `${count(s.topics.producers, 'producer')}, ${count(s.topics.consumers, 'consumer')}`],
+    http && ['HTTP clients', number(http.connections), `${count(http.messages, 'message')}, ${count(http.failures, 'failed request')}`],
     ['Messages in', `${rate(s.topics.rateIn)}/s`, `${rate(s.topics.rateOut)}/s out`],
     ['Memory', size(s.memory.heap + s.memory.stacks)],
   ))
