@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -45,6 +46,43 @@ func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 	if n := strings.Count(log.String(), "invalid credential file"); n != 1 || strings.Contains(log.String(), "second") {
 		t.Errorf("got %d warnings, want 1 and no secret: %s", n, log.String())
 	}
+}
+
+func TestReloadingFileIsReadOnlyWhenItMayHaveChanged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		name := filepath.Join(t.TempDir(), "secret")
+		f := &ReloadingFile{Paths: []string{name}, check: checkSecret, log: slog.New(slog.DiscardHandler)}
+		write := func(name, text string, modified int64) {
+			cmdtest.WriteFile(t, name, []byte(text))
+			if err := os.Chtimes(name, time.Time{}, time.Unix(modified, 0)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, step := range []struct {
+			name   string
+			change func()
+			want   string
+		}{
+			{"created", func() { write(name, "a", 1) }, "a"},
+			{"same metadata, so not read", func() { write(name, "b", 1) }, "a"},
+			{"new time", func() { write(name, "c", 2) }, "c"},
+			{"new size", func() { write(name, "dd", 2) }, "dd"},
+			{"new file", func() { write(name+".new", "ee", 2); os.Rename(name+".new", name) }, "ee"},
+			{"written twice within one tick", func() { write(name, "ff", 3); f.Read(); write(name, "gg", 3) }, "gg"},
+			{"removed", func() { os.Remove(name) }, "gg"},
+		} {
+			step.change()
+			for range 2 {
+				if got, err := f.Read(); err != nil || string(got) != step.want {
+					t.Errorf("%s: got %q, %v, want %q", step.name, got, err, step.want)
+				}
+				time.Sleep(2 * settleTime)
+			}
+		}
+		if f.Warning() == "" {
+			t.Error("no warning about the removed file")
+		}
+	})
 }
 
 // The certificate and the key are replaced one after the other.

@@ -1,8 +1,8 @@
 // Package creds supplies the credentials that the configuration names: TLS certificates, tokens,
 // passwords and JSON Web Key Sets.
 //
-// Credentials can be rotated while the broker runs. A [ReloadingFile] is read again for every
-// connection and keeps its last valid content if the file is missing, truncated or inconsistent. A
+// Credentials can be rotated while the broker runs. A [ReloadingFile] is read again when it
+// changes, and keeps its last valid content if the file is missing, truncated or inconsistent. A
 // [JWKSCache] fetches an issuer's keys in the background and saves them in the store, so that
 // clients can authenticate after a restart without a network.
 //

@@ -9,15 +9,17 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"wayside/cmd/wayside/internal/exit"
 )
 
 // ReloadingFile is a credential file, or a certificate and key pair, that may be replaced while the
-// broker runs. It is read for each connection that needs it. A replacement may be incomplete or cut
-// off by a power loss, so missing or invalid content leaves the last valid content in use.
+// broker runs. It is checked for changes on every use. A replacement may be incomplete or cut off by
+// a power loss, so missing or invalid content leaves the last valid content in use.
 type ReloadingFile struct {
 	Key   string // configuration key
 	Paths []string
@@ -27,11 +29,26 @@ type ReloadingFile struct {
 	mu        sync.Mutex
 	lastGood  []byte // nil before the first successful read
 	lastError string // problem with the current content, if any
+
+	// Every connection checks its credentials periodically, so Read skips files that are unchanged.
+	stats      []os.FileInfo // of Paths, before they were last read; nil elements for errors
+	statsSince time.Time     // when stats last changed
+	settled    bool          // lastGood is current for as long as stats is
 }
+
+// settleTime is the coarsest resolution of modification times, that of FAT. A file that is written
+// twice within it may keep its modification time.
+const settleTime = 2 * time.Second
 
 // Read reads the files and returns their concatenated content, or the last valid content. It fails
 // only if there has never been valid content.
 func (f *ReloadingFile) Read() ([]byte, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.updateStatsLocked(); f.settled {
+		return f.lastGood, nil
+	}
+	age := time.Since(f.statsSince)
 	var data []byte
 	var err error
 	for _, name := range f.Paths {
@@ -45,8 +62,6 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		}
 		data = append(data, part...)
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
 	if err == nil && !bytes.Equal(data, f.lastGood) {
 		if err = f.check(data); err != nil {
 			err = fmt.Errorf("%s: %w", strings.Join(f.Paths, " and "), err)
@@ -60,6 +75,7 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		if f.lastError = ""; !bytes.Equal(data, f.lastGood) {
 			f.lastGood = data
 		}
+		f.settled = age > settleTime
 	case f.lastGood == nil:
 		return nil, err
 	case f.lastError != err.Error():
@@ -67,6 +83,20 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		f.log.Warn("invalid credential file; keeping the previous content", "key", f.Key, "problem", f.lastError)
 	}
 	return f.lastGood, nil
+}
+
+func (f *ReloadingFile) updateStatsLocked() {
+	stats := make([]os.FileInfo, len(f.Paths))
+	for i, name := range f.Paths {
+		stats[i], _ = os.Stat(name) // reading the file reports the error
+	}
+	if !slices.EqualFunc(stats, f.stats, unchanged) {
+		f.stats, f.statsSince, f.settled = stats, time.Now(), false
+	}
+}
+
+func unchanged(a, b os.FileInfo) bool {
+	return os.SameFile(a, b) && a.Size() == b.Size() && a.Mode() == b.Mode() && a.ModTime().Equal(b.ModTime())
 }
 
 // Warning returns the problem with the file's current content, or "".
