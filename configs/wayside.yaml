@@ -99,7 +99,7 @@ auth:
     # Required iss claim. Empty accepts any issuer.
     issuer: ""
   basic:
-    # File of user names and password hashes in htpasswd format: bcrypt (-B), SHA (-s) or MD5 (-m).
+    # File of user names and password hashes, written by htpasswd (-B, -s or -m) or by mosquitto_passwd.
     htpasswd_file: ""
   # Roles with all permissions, including tenant management and status. Grant permissions to other roles through the
   # admin API; see docs/authentication.md.
