@@ -45,7 +45,7 @@ var layers = []struct {
 
 	// Front ends and the uplink never import each other or the store.
 	{"edge/pulsar", slices.Concat(core, codec, []string{"edge/inproc"})},
-	{"edge/mqtt/...", slices.Concat(core, codec, []string{"edge/mqtt/...", "edge/inproc", "edge/kvlog"})},
+	{"edge/mqtt/...", slices.Concat(core, codec, []string{"edge/mqtt/...", "edge/inproc", "edge/kvlog", "edge/internal/async"})},
 	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "edge/edgetest"})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},

@@ -154,3 +154,6 @@ func (t transport) tlsState() *tls.ConnectionState {
 	}
 	return nil
 }
+
+// MemoryBytes returns ConnBytes, so that a server can charge it without knowing the transport.
+func (*Conn) MemoryBytes() int64 { return ConnBytes }

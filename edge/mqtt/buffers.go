@@ -1,0 +1,68 @@
+package mqtt
+
+import "wayside/edge/memory"
+
+// How many bytes one subscriber may have in memory depends on how much of the budget is used, so
+// that slow subscribers leave room for the others.
+const (
+	minShare      = 2 << 10  // always; it is part of connectionBytes
+	normalShare   = 32 << 10 // while less than three quarters are used
+	burstShare    = 1 << 20  // while less than half is used
+	deliveryBytes = 64       // memory of a delivery without its message
+)
+
+// bufferBudget accounts for the messages that wait in memory to be written to subscribers. They may
+// use half of [memory.PoolRead]; the routers and Pulsar consumers need the rest. Server.mu guards it.
+type bufferBudget struct {
+	limiter *memory.Limiter
+	used    int64
+}
+
+func (b *bufferBudget) limit() int64 { return b.limiter.Capacity(memory.PoolRead) / 2 }
+
+// chunk returns how many bytes to read or write at once for one subscriber.
+func (b *bufferBudget) chunk() int {
+	if b.used < b.limit()/4*3 {
+		return normalShare
+	}
+	return minShare
+}
+
+// fits reports whether a subscriber that has buffered bytes in memory may add m.
+func (b *bufferBudget) fits(buffered int64, m *message) bool {
+	size := m.size()
+	if buffered+size <= minShare {
+		return true
+	}
+	cost, limit := int64(deliveryBytes), b.limit()
+	if m.refs == 0 {
+		cost += size
+	}
+	switch {
+	case buffered == 0: // a message of any size must get through eventually
+		return m.refs > 0 || b.used+cost <= limit || b.used <= limit/4
+	case buffered+size <= normalShare:
+		return b.used+cost <= limit/4*3
+	}
+	return buffered+size <= burstShare && b.used+cost <= limit/2
+}
+
+// retain charges a delivery of m, and returns the size of m.
+func (b *bufferBudget) retain(m *message) int64 {
+	size := m.size()
+	if m.refs++; m.refs == 1 {
+		m.lease = b.limiter.ForceAcquire(memory.PoolRead, size)
+		b.used += size
+	}
+	b.used += deliveryBytes
+	return size
+}
+
+// release undoes retain.
+func (b *bufferBudget) release(m *message) {
+	b.used -= deliveryBytes
+	if m.refs--; m.refs == 0 {
+		b.used -= m.lease.Bytes()
+		m.lease.Release()
+	}
+}

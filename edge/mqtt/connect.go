@@ -1,0 +1,301 @@
+package mqtt
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"wayside/edge/mqtt/internal/packet"
+)
+
+// Estimated memory of a connection in bytes, measured on a 64-bit platform.
+const (
+	connectionBytes = 11 << 10 // with its reader's stack, its read buffer and minShare
+	tlsBytes        = 24 << 10
+)
+
+const (
+	// connectMemory limits the total size of the CONNECT packets above smallConnect that are being read.
+	connectMemory = 1 << 20
+	smallConnect  = 4 << 10
+	// takeoverGrace is how long a connection may take to end by itself when its client ID is used again.
+	// A client that reconnects quickly must not lose the last packets of its previous connection.
+	takeoverGrace = 100 * time.Millisecond
+	// sendBufferSize keeps PINGRESP from waiting behind a long backlog in the kernel.
+	sendBufferSize = 64 << 10
+	// smallRecordSize fits the TLS buffers of microcontrollers. They request it with an extension that
+	// Go does not support, and use TLS 1.2.
+	smallRecordSize = 1 << 10
+)
+
+// connect reads and answers CONNECT.
+func (c *conn) connect(authenticated func()) error {
+	p, err := c.readConnect()
+	if err == nil {
+		err = c.authenticate(&p)
+	}
+	if err == nil {
+		authenticated()
+		err = c.configure(&p)
+	}
+	if err == nil {
+		err = c.openSession(&p)
+	}
+	if refusal, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(refusal.Reason) {
+		c.srv.mu.Lock()
+		defer c.srv.mu.Unlock()
+		c.sendLocked(packet.AppendConnack(c.control, max(c.version, packet.V31), &packet.Connack{Reason: refusal.Reason}))
+	}
+	return err
+}
+
+// expectsConnack reports whether a refusal is answered. Before 5.0, a malformed CONNECT is not.
+func (c *conn) expectsConnack(r packet.Reason) bool {
+	return c.version == packet.V5 || r == packet.UnsupportedProtocolVersion || c.version != 0 && !isViolation(r)
+}
+
+func (c *conn) readConnect() (p packet.Connect, err error) {
+	s := c.srv
+	s.mu.Lock()
+	if !c.closed {
+		_ = c.nc.SetReadDeadline(time.Now().Add(connectTimeout)) // the read reports a closed connection
+	}
+	s.mu.Unlock()
+	h, err := packet.ReadHeader(c.reader)
+	switch {
+	case err != nil:
+		return p, explainTimeout(err)
+	case h.Type != packet.TypeConnect:
+		return p, packet.Errorf(packet.ProtocolError, "the first packet is not an MQTT CONNECT; check the client's port and its TLS and WebSocket settings")
+	case h.Size() > maxControlPacket:
+		return p, packet.Errorf(packet.PacketTooLarge, "CONNECT has %d bytes, but the limit is %d", h.Size(), maxControlPacket)
+	case h.Length > smallConnect:
+		defer s.connectBytes.Add(-int64(h.Length))
+		if s.connectBytes.Add(int64(h.Length)) > connectMemory {
+			return p, packet.Errorf(packet.ServerUnavailable, "too many large CONNECT packets are being read")
+		}
+	}
+	body := make([]byte, h.Length)
+	if _, err := io.ReadFull(c.reader, body); err != nil {
+		return p, explainTimeout(err)
+	}
+	p, err = packet.ParseConnect(h, body)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.version = p.Version; !c.closed {
+		_ = c.nc.SetReadDeadline(time.Time{})
+	}
+	return p, err
+}
+
+func explainTimeout(err error) error {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return packet.Errorf(packet.MaximumConnectTime, "no complete CONNECT within %v", connectTimeout)
+	}
+	return err
+}
+
+func (c *conn) authenticate(p *packet.Connect) (err error) {
+	switch {
+	case p.HasAuthMethod:
+		return packet.Errorf(packet.BadAuthenticationMethod, "enhanced authentication is not supported; send a password or a token")
+	case p.ClientID == "" && (p.Version == packet.V31 || p.Version == packet.V311 && !p.CleanStart):
+		return packet.Errorf(packet.ClientIDNotValid, "the client ID is empty")
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, connectTimeout)
+	defer cancel()
+	if c.identity, err = c.srv.authenticate(ctx, c.nc, p); err != nil && ctx.Err() != nil {
+		return packet.Errorf(packet.ServerUnavailable, "client %q: authentication timed out", abbreviate(p.ClientID))
+	} else if err != nil {
+		return packet.Errorf(packet.NotAuthorized, "client %q: %v", abbreviate(p.ClientID), err)
+	}
+	return nil
+}
+
+// configure applies the client's settings and reserves the connection's memory.
+func (c *conn) configure(p *packet.Connect) (err error) {
+	c.bridge, c.keepAlive = p.Bridge, time.Duration(p.KeepAlive)*1500*time.Millisecond
+	c.window, c.maxPacketSize = maxInflight, int64(p.MaxPacketSize)
+	if p.ReceiveMaximum > 0 {
+		c.window = min(c.window, int(p.ReceiveMaximum))
+	}
+	n, raw := int64(connectionBytes), c.nc
+	if state := tlsState(c.nc); state != nil {
+		n += tlsBytes
+	}
+	if secured, ok := c.nc.(*tls.Conn); ok {
+		if raw = secured.NetConn(); secured.ConnectionState().Version <= tls.VersionTLS12 {
+			c.recordSize = smallRecordSize
+		}
+	}
+	if tcp, ok := raw.(*net.TCPConn); ok {
+		_ = tcp.SetWriteBuffer(sendBufferSize) // only an optimization
+	}
+	if sized, ok := c.nc.(interface{ MemoryBytes() int64 }); ok {
+		n += sized.MemoryBytes()
+	}
+	if c.memory, err = c.srv.broker.Reserve(n, "an MQTT connection"); err != nil {
+		return packet.Errorf(packet.QuotaExceeded, "%v", err)
+	}
+	return nil
+}
+
+// openSession attaches the connection to a new or existing session and sends CONNACK.
+func (c *conn) openSession(p *packet.Connect) error {
+	s := c.srv
+	ack := &packet.Connack{ReceiveMaximum: maxInflight, TopicAliasMaximum: maxTopicAliases, MaxPacketSize: uint32(s.opts.MaxMessageSize)}
+	if p.ClientID == "" {
+		p.ClientID = "auto-" + rand.Text()
+		ack.AssignedClientID = p.ClientID
+	}
+	expiry := time.Duration(p.SessionExpiry) * time.Second
+	if p.Version < packet.V5 && !p.CleanStart || expiry > s.opts.SessionExpiry {
+		expiry = s.opts.SessionExpiry
+		ack.SessionExpiry = new(uint32(expiry / time.Second))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c.awaitPredecessorLocked(p.ClientID)
+	if c.closed || s.closing {
+		return packet.Errorf(packet.ServerUnavailable, "the broker is stopping")
+	}
+	sess, w, err := c.prepareSessionLocked(p, expiry)
+	if err != nil {
+		return err
+	}
+	present, replaced := c.takeOverLocked(sess, p.CleanStart)
+	if present != nil {
+		present.role, present.anonymous = sess.role, sess.anonymous
+		sess.memory.Release()
+		sess, ack.SessionPresent = present, p.Version != packet.V31
+	} else {
+		s.sessions.add(sess)
+	}
+	sess.attachLocked(c)
+	sess.expiry, sess.will = expiry, w
+	s.connected++
+	c.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
+	// A client that cannot be stored is refused only if it would lose a new persistent session.
+	if err := c.storeSessionLocked(replaced); err != nil && sess.persistent && present == nil && !c.closed {
+		sess.expiry = 0
+		sess.discardWillLocked()
+		return packet.Errorf(packet.ServerUnavailable, "the session cannot be stored: %v", err)
+	}
+	if c.closed {
+		return net.ErrClosed
+	}
+	c.acknowledged = true
+	c.sendLocked(packet.AppendConnack(c.control, c.version, ack))
+	c.offerSharedLocked()
+	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr(), "client", abbreviate(sess.clientID), "protocol", versionName(c.version),
+		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
+	return nil
+}
+
+// awaitPredecessorLocked gives the current connection of a client ID a moment to end.
+func (c *conn) awaitPredecessorLocked(clientID string) {
+	old := c.srv.sessions.byClientID[clientID]
+	if old == nil || old.conn == nil {
+		return
+	}
+	closed := old.conn.ctx.Done()
+	c.srv.mu.Unlock()
+	defer c.srv.mu.Lock()
+	select {
+	case <-closed:
+	case <-time.After(takeoverGrace):
+	}
+}
+
+// prepareSessionLocked checks permissions and limits without changing any session. It returns the
+// session to use if none is resumed, and the will or nil. Their memory is charged.
+func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*session, *will, error) {
+	s := c.srv
+	sess := s.newSession(newID(), p.ClientID, expiry > 0)
+	sess.role, sess.anonymous = c.identity.Role, c.identity.Method == anonymousMethod
+	old := s.sessions.byClientID[p.ClientID]
+	stored := old != nil && old.persistent
+	switch {
+	case old != nil && old.role != sess.role && old.role != "" && sess.role != "":
+		return nil, nil, packet.Errorf(packet.NotAuthorized, "client ID %q belongs to role %q, not %q; use another ID or delete that session", abbreviate(p.ClientID), old.role, sess.role)
+	case stored:
+		sess.memory.Set(sess.baseBytes()) // it replaces the old one
+	case sess.persistent && len(s.sessions.persistent) >= s.opts.Sessions:
+		return nil, nil, packet.Errorf(packet.QuotaExceeded, "client %q: there are %d persistent sessions already; delete some or raise mqtt.sessions", abbreviate(p.ClientID), s.opts.Sessions)
+	case !sess.persistent:
+		sess.memory.Set(sess.baseBytes()) // admitted with the connection
+	case !sess.reserve(sess.baseBytes()):
+		return nil, nil, packet.Errorf(packet.QuotaExceeded, "client %q: no memory for another persistent session; delete some or raise limits.memory", abbreviate(p.ClientID))
+	}
+	if p.Will == nil {
+		return sess, nil, nil
+	}
+	w := &will{id: newID(), msg: &message{Message: *p.Will, sender: p.ClientID}, delay: time.Duration(p.WillDelay) * time.Second}
+	w.memory = s.broker.Memory().Objects().NewCharge()
+	var err error
+	if l, _ := s.logFor(w.msg.Topic); !sess.mayWriteLocked(l, w.msg.Topic) {
+		err = packet.Errorf(packet.NotAuthorized, "client %q: role %q may not publish its will to %q", abbreviate(p.ClientID), sess.role, abbreviate(w.msg.Topic))
+	} else if w.memory.Set(w.msg.size()); !s.broker.Memory().FitsClients(0, 0) {
+		err = packet.Errorf(packet.QuotaExceeded, "client %q: no memory for its will; raise limits.memory", abbreviate(p.ClientID))
+	}
+	if err != nil {
+		w.release()
+		sess.memory.Release()
+	}
+	return sess, w, err
+}
+
+// takeOverLocked closes the connection that uses the client ID of sess (MQTT-3.1.4-3). It returns the
+// session to resume, or ends it and reports whether it was a persistent one.
+func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session, replaced bool) {
+	s := c.srv
+	old := s.sessions.byClientID[sess.clientID]
+	if old == nil {
+		return nil, false
+	}
+	if old.conn != nil {
+		s.counters.Takeovers++
+		s.logLimiter.WarnObject("", "same MQTT client ID from two addresses; closing the older connection. If this repeats, give each device its own ID", sess.clientID,
+			"client", abbreviate(sess.clientID), "old", old.address, "new", c.nc.RemoteAddr())
+		old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
+	}
+	if !old.ended && !cleanStart {
+		return old, false
+	}
+	old.endLocked()
+	return nil, old.persistent
+}
+
+// storeSessionLocked saves the session and its will, if there is anything to save, and waits for the sync.
+func (c *conn) storeSessionLocked(replaced bool) (err error) {
+	sess := c.session
+	if sess.persistent {
+		sess.saveLocked()
+	}
+	if sess.will != nil {
+		sess.will.saveLocked(sess)
+	}
+	if !sess.persistent && sess.will == nil && !replaced {
+		return nil
+	}
+	done := false
+	c.srv.flushState(func(result error) {
+		done, err = true, result
+		c.changed.Signal()
+	})
+	c.throttleLocked(func() bool { return done })
+	failure := err // the callback may still run if the connection was closed
+	if failure != nil {
+		c.warn("failed to store an MQTT session or will; it would not survive a crash", "err", failure)
+	}
+	return failure
+}
+
+func versionName(v packet.Version) string {
+	return map[packet.Version]string{packet.V31: "3.1", packet.V311: "3.1.1", packet.V5: "5.0"}[v]
+}

@@ -1,0 +1,44 @@
+// Package mqtt is the front end for MQTT 3.1, 3.1.1 and 5.0, as the OASIS standards define them.
+// Numbers such as MQTT-3.1.4-3 refer to the normative statements of version 5.0.
+//
+// # Logs and routers
+//
+// A PUBLISH becomes an entry in an ordinary topic, its log, with the MQTT topic name as the key.
+// PUBACK and PUBREC follow the sync. Each log has a router, which consumes it through a system
+// subscription and hands every message to the matching sessions. Messages of Pulsar producers and
+// downlinks reach MQTT subscribers the same way.
+//
+// A QoS 0 message is stored too, but is routed from memory as soon as everything admitted before it
+// has been routed. The router skips its entry later.
+//
+// # Sessions and queues
+//
+// A session has an outbox in memory and, if needed, a queue on disk. The queue is a hidden log. It
+// takes the QoS 1 and 2 deliveries of a persistent session, whatever does not fit into the outbox,
+// and all deliveries while it has unsent ones. The outbox therefore always precedes the queue. A
+// shared subscription has one queue for all its members.
+//
+// # Recovery
+//
+// Sessions, subscriptions, wills and inbound QoS 2 packet IDs are in one table, and retained
+// messages in another. A router acknowledges its entries only at a checkpoint, when their copies
+// in queues and their effects on both tables are durable. After a crash it replays the rest, which
+// is harmless because:
+//
+//   - A copy has a sequence ID that is derived from its source, so a queue recognizes it.
+//   - A subscription records the position in each log after which it applies.
+//   - An entry's annotation names the QoS 2 packet ID or the will that it came from. Storing the
+//     entry thus also records the packet ID or retires the will, in the same commit.
+//   - The packet ID of a queued message is derived from its index, so it is the same when it is
+//     resent. PUBREL is sent only when the queue's cursor has recorded the PUBREC.
+//
+// # Concurrency
+//
+// Server.mu guards all sessions, connections, queues and logs. It ranks above the locks of the
+// core, and is never held while waiting for a socket or the disk. A method whose name ends in Locked
+// needs it. The store's callbacks take it briefly.
+//
+// A connection has a reader goroutine, and a writer goroutine while there is something to write.
+// Each log has a router and a goroutine that reconnects it to its topic. One loader reads queues and
+// retained messages for all sessions. Maintenance and checkpoints have a goroutine each.
+package mqtt

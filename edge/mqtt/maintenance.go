@@ -1,0 +1,173 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+	"wayside/edge/mqtt/internal/packet"
+)
+
+const (
+	maintenanceInterval = time.Second
+
+	// A checkpoint costs a sync. Retained messages change often, so they gather for longer.
+	checkpointInterval         = 10 * time.Second
+	retainedCheckpointInterval = time.Minute
+	maxCheckpointBytes         = 1 << 20
+
+	// While others wait for memory, a client is disconnected if it holds some and transfers nothing for
+	// stallTimeout, or takes longer than packetTimeout to send a packet.
+	stallTimeout  = 5 * time.Second
+	packetTimeout = 30 * time.Second
+)
+
+func (s *Server) maintenanceLoop() {
+	tick := time.NewTicker(maintenanceInterval)
+	defer tick.Stop()
+	for ticks := 1; ; {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-s.maintenanceDue:
+			s.mu.Lock()
+			s.queues.maintainLocked()
+			s.mu.Unlock()
+		case <-tick.C:
+			s.maintain(ticks%int(systemTopicInterval/maintenanceInterval) == 0)
+			ticks++
+		}
+	}
+}
+
+func (s *Server) maintain(updateSystemTopics bool) {
+	for _, l := range s.logs {
+		l.router.skipDropped()
+	}
+	limiter := s.broker.Memory()
+	var authenticated []*conn
+	s.mu.Lock()
+	s.accessEpoch++
+	s.queues.maintainLocked()
+	readsWait, publishesWait := s.loader.starved || limiter.Contended(memory.PoolRead), limiter.Contended(memory.PoolPublish)
+	s.loader.starved = false
+	s.loader.resumeLocked()
+	for c := range s.conns {
+		if !c.acknowledged || c.closed {
+			continue
+		}
+		if s.opts.Authenticator != nil {
+			authenticated = append(authenticated, c)
+		}
+		c.abandonStaleLocked()
+		if c.hoardsDeliveries() && readsWait || publishesWait && c.hoardsPacket() {
+			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
+		}
+	}
+	if updateSystemTopics {
+		s.updateSystemTopicsLocked()
+	}
+	s.mu.Unlock()
+	for _, c := range authenticated {
+		if !s.opts.Authenticator.Valid(c.identity) {
+			s.mu.Lock()
+			c.closeLocked(packet.Errorf(packet.NotAuthorized, "the credentials of role %q have expired or changed", c.identity.Role))
+			s.mu.Unlock()
+		}
+	}
+}
+
+// hoardsDeliveries reports whether the connection holds more than its minimum share without progress.
+// It must be called regularly.
+func (c *conn) hoardsDeliveries() bool {
+	held := c.writeBytes + c.session.outboxBytes
+	if q := c.session.queue; q != nil {
+		held += q.readyBytes
+	}
+	for _, sl := range c.assigned {
+		held += sl.msg.size()
+	}
+	if held <= 4*minShare {
+		c.lastProgress.Store(int64(c.srv.uptime()))
+	}
+	return c.srv.uptime()-time.Duration(c.lastProgress.Load()) > stallTimeout
+}
+
+// hoardsPacket reports whether the connection holds a lease for a packet that does not arrive.
+func (c *conn) hoardsPacket() bool {
+	since := time.Duration(c.bodySince.Load())
+	return since != 0 && (c.silence() > stallTimeout || c.srv.uptime()-since > packetTimeout)
+}
+
+// noteRoutedLocked requests a checkpoint once enough bytes would be replayed. They also count toward
+// the store's quota until then.
+func (s *Server) noteRoutedLocked(n int) {
+	if s.routedBytes += int64(n); s.routedBytes >= s.checkpointBytes {
+		async.Signal(s.checkpointDue)
+	}
+}
+
+func (s *Server) checkpointLoop() {
+	tick := time.NewTicker(checkpointInterval)
+	defer tick.Stop()
+	for last := time.Now(); ; {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-s.checkpointDue:
+		case <-tick.C:
+			s.batches.Close() // frees the decompressors
+			if s.retained.table.Stats().DirtyBytes > 0 && time.Since(last) < retainedCheckpointInterval {
+				continue
+			}
+		}
+		last = time.Now()
+		if err := s.checkpoint(s.ctx); err != nil && s.ctx.Err() == nil {
+			s.logLimiter.Warn("", "failed to save the MQTT state; retrying", "err", err)
+		}
+	}
+}
+
+// checkpoint makes everything durable that the routed entries have caused, and then acknowledges them.
+func (s *Server) checkpoint(ctx context.Context) error {
+	routed := make([]edge.Position, len(s.logs))
+	s.mu.Lock()
+	for i, l := range s.logs {
+		routed[i] = l.router.routed
+	}
+	for sess := range s.sessions.unsaved {
+		sess.saveReceivedLocked()
+	}
+	s.routedBytes = 0
+	epochs := s.queues.endEpochLocked()
+	s.mu.Unlock()
+	results := make(chan error, 2)
+	s.retained.table.Flush(func(err error) { results <- err })
+	s.state.Flush(func(err error) { results <- err })
+	if err := errors.Join(<-results, <-results); err != nil {
+		return err
+	}
+	s.poll(ctx, func() bool { return s.areDurable(epochs) })
+	if !s.areDurable(epochs) {
+		return errors.New("queued messages are not stored yet")
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, l := range s.logs {
+		if r := &l.router; r.acked.Less(routed[i]) {
+			r.acked = routed[i]
+			r.consumer.Ack([]edge.AckID{{Position: routed[i]}}, true, nil)
+		}
+	}
+	return nil
+}
+
+func (s *Server) areDurable(epochs []*copyEpoch) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !slices.ContainsFunc(epochs, func(e *copyEpoch) bool { return e.pending > 0 })
+}

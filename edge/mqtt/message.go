@@ -1,0 +1,186 @@
+package mqtt
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+	"wayside/edge/memory"
+	"wayside/edge/mqtt/internal/packet"
+)
+
+// message is an application message. All its deliveries share it.
+type message struct {
+	packet.Message
+	sender   string          // client ID of the publisher, or "" if it is not an MQTT client
+	received clock.Timestamp // when its expiry interval began
+
+	record []byte       // cached result of encode
+	refs   int          // deliveries that are charged to the buffer budget
+	lease  memory.Lease // held while refs > 0
+}
+
+// messageBytes and userPropertyBytes are the memory of a message and a user property without
+// their strings.
+const (
+	messageBytes      = 256
+	userPropertyBytes = 32
+)
+
+// size estimates the message's memory in bytes.
+func (m *message) size() int64 {
+	n := messageBytes + len(m.Topic) + len(m.Payload) + len(m.ContentType) + len(m.ResponseTopic) + len(m.Correlation)
+	for _, p := range m.User {
+		n += userPropertyBytes + len(p.Key) + len(p.Value)
+	}
+	return int64(n)
+}
+
+// remaining returns the seconds that are left of the message's expiry interval, and whether it has
+// expired. A message that is younger than a second has not.
+func (m *message) remaining(monitor *clock.Monitor) (seconds uint32, expired bool) {
+	if !m.HasExpiry {
+		return 0, false
+	}
+	now := monitor.Snapshot()
+	waited := max(now.Age(&edge.EntryMetadata{ReceiveTime: m.received.Wall, ReceiveMono: m.received.Up, Boot: m.received.Boot}), 0) / 1000
+	return uint32(max(int64(m.Expiry)-waited, 0)), waited >= max(int64(m.Expiry), 1)
+}
+
+// Flags of a record, above the two bits of its QoS.
+const (
+	recordRetain = 4 << iota
+	recordUTF8
+	recordExpiry
+	recordCorrelation
+)
+
+// encode returns the record in which queues and tables store the message:
+//
+//	flags(1) topic contentType responseTopic [correlation] [expiry wall up boot] count {key value}... payload
+//
+// Numbers are uvarints, and strings have a uvarint length. The result must not be modified.
+func (m *message) encode() []byte {
+	if m.record != nil {
+		return m.record
+	}
+	flags := m.QoS | flagIf(m.Retain, recordRetain) | flagIf(m.UTF8, recordUTF8) |
+		flagIf(m.HasExpiry, recordExpiry) | flagIf(m.Correlation != nil, recordCorrelation)
+	b := append(make([]byte, 0, 128), flags)
+	b = appendString(appendString(appendString(b, m.Topic), m.ContentType), m.ResponseTopic)
+	if m.Correlation != nil {
+		b = appendString(b, string(m.Correlation))
+	}
+	if m.HasExpiry {
+		for _, n := range []uint64{uint64(m.Expiry), uint64(m.received.Wall), uint64(m.received.Up), m.received.Boot} {
+			b = binary.AppendUvarint(b, n)
+		}
+	}
+	b = binary.AppendUvarint(b, uint64(len(m.User)))
+	for _, p := range m.User {
+		b = appendString(appendString(b, p.Key), p.Value)
+	}
+	memory.MakeRoom(len(m.Payload))
+	m.record = append(append(make([]byte, 0, len(b)+len(m.Payload)), b...), m.Payload...)
+	m.Payload = m.record[len(b):] // so that only one copy stays in memory
+	return m.record
+}
+
+// decodeMessage is the inverse of encode. The message refers to record.
+func decodeMessage(record []byte) (*message, error) {
+	if len(record) == 0 {
+		return nil, fmt.Errorf("empty message record: %w", edge.ErrCorrupt)
+	}
+	flags, d := record[0], decoder{rest: record[1:]}
+	m := &message{record: record}
+	m.QoS, m.Retain, m.UTF8, m.HasExpiry = flags&3, flags&recordRetain != 0, flags&recordUTF8 != 0, flags&recordExpiry != 0
+	m.Topic, m.ContentType, m.ResponseTopic = d.string(), d.string(), d.string()
+	if flags&recordCorrelation != 0 {
+		m.Correlation = append([]byte{}, d.string()...)
+	}
+	if m.HasExpiry {
+		m.Expiry = uint32(d.number())
+		m.received = clock.Timestamp{Wall: int64(d.number()), Up: int64(d.number()), Boot: d.number()}
+	}
+	for n := d.number(); n > 0 && !d.failed; n-- {
+		m.User = append(m.User, packet.UserProperty{Key: d.string(), Value: d.string()})
+	}
+	if m.Payload = d.rest; d.failed {
+		return nil, fmt.Errorf("truncated message record: %w", edge.ErrCorrupt)
+	}
+	return m, nil
+}
+
+func flagIf(set bool, flag byte) byte {
+	if set {
+		return flag
+	}
+	return 0
+}
+
+func appendString(b []byte, s string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}
+
+// decoder reads uvarints and strings. After the input has ended, it sets failed and returns zeros.
+type decoder struct {
+	rest   []byte
+	failed bool
+}
+
+func (d *decoder) number() uint64 {
+	v, n := binary.Uvarint(d.rest)
+	if n <= 0 {
+		d.rest, d.failed = nil, true
+		return 0
+	}
+	d.rest = d.rest[n:]
+	return v
+}
+
+func (d *decoder) string() string {
+	n := d.number()
+	if n > uint64(len(d.rest)) {
+		d.rest, d.failed = nil, true
+		return ""
+	}
+	s := string(d.rest[:n])
+	d.rest = d.rest[n:]
+	return s
+}
+
+// delivery is a message on its way to one subscriber.
+type delivery struct {
+	msg            *message
+	subscriptionID uint32 // 0 for none
+	qos            byte
+	retain         bool
+}
+
+// annotation encodes the fields other than the message, for an entry in a queue.
+func (d delivery) annotation() []byte {
+	return binary.AppendUvarint([]byte{d.qos | flagIf(d.retain, recordRetain)}, uint64(d.subscriptionID))
+}
+
+// decodeDelivery returns the delivery that an entry of a queue holds.
+func decodeDelivery(e *edge.Entry) (delivery, error) {
+	d := decoder{rest: e.Meta.Annotation}
+	flags, id := d.number(), d.number()
+	if d.failed {
+		return delivery{}, fmt.Errorf("queue entry has no delivery options: %w", edge.ErrCorrupt)
+	}
+	m, err := decodeMessage(e.Data)
+	return delivery{msg: m, subscriptionID: uint32(id), qos: byte(flags & 3), retain: flags&recordRetain != 0}, err
+}
+
+// popFront removes and returns the first element of a FIFO, and frees the array with the last one.
+func popFront[T any](fifo *[]T) T {
+	var zero T
+	first := (*fifo)[0]
+	(*fifo)[0] = zero
+	if *fifo = (*fifo)[1:]; len(*fifo) == 0 {
+		*fifo = nil
+	}
+	return first
+}

@@ -1,0 +1,227 @@
+package mqtt
+
+import (
+	"net"
+	"slices"
+
+	"wayside/edge/memory"
+	"wayside/edge/mqtt/internal/packet"
+)
+
+const (
+	// maxAdmittedBytes limits the publishes of one session that are not routed or not answered yet.
+	maxAdmittedBytes = 512 << 10
+	// publishBytes is the memory of a publish in progress, without its message.
+	publishBytes = 600
+	// maxRepeats limits the retransmissions of an unanswered publish that get an answer of their own.
+	maxRepeats = 16
+)
+
+// readPublish reads and handles the PUBLISH that begins with h.
+func (c *conn) readPublish(h packet.Header) error {
+	s, sess, size := c.srv, c.session, int64(h.Length)+publishBytes
+	s.mu.Lock()
+	open := c.throttleLocked(func() bool {
+		return (sess.admitted == 0 || sess.admitted < maxInflight && sess.admittedBytes+size <= maxAdmittedBytes) && len(c.answers) <= maxInflight &&
+			(h.QoS() == 0 || s.heldBytes == 0 || s.heldBytes+size <= s.broker.Memory().Limit()/16) && !s.closing
+	})
+	s.mu.Unlock()
+	if !open {
+		return net.ErrClosed
+	}
+	body, lease, err := c.readBody(h, size+int64(h.Length)) // the entry is a second copy
+	if err != nil {
+		return err
+	}
+	defer func() { lease.Release() }()
+	in, err := packet.ParsePublish(c.version, h, body)
+	if err == nil {
+		err = c.resolveAlias(&in)
+	}
+	if err != nil {
+		return err
+	}
+	m := &message{Message: in.Message, sender: sess.clientID, received: s.broker.Clock().Now()}
+	return c.apply(nil, func() {
+		c.publishLocked(&publish{msg: m, size: m.size() + publishBytes - messageBytes, session: sess, conn: c, qos: m.QoS, packetID: in.ID}, in.Dup, &lease)
+	})
+}
+
+// resolveAlias sets or uses the Topic Alias of p (section 3.3.2.3.4 of the standard).
+func (c *conn) resolveAlias(p *packet.Publish) error {
+	if p.Alias == 0 {
+		return nil
+	}
+	if p.Alias > maxTopicAliases {
+		return packet.Errorf(packet.TopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxTopicAliases)
+	}
+	if c.aliases == nil {
+		c.aliases = make([]string, maxTopicAliases)
+	}
+	known := &c.aliases[p.Alias-1]
+	if p.Topic == "" {
+		if p.Topic = *known; p.Topic == "" {
+			return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)
+		}
+		return nil
+	}
+	c.memory.Set(c.memory.Bytes() + int64(len(p.Topic)-len(*known)))
+	if len(p.Topic) > max(len(*known), 256) && !c.srv.broker.Memory().FitsClients(0, 0) {
+		return packet.Errorf(packet.QuotaExceeded, "no memory for a topic alias of %d bytes", len(p.Topic))
+	}
+	*known = p.Topic
+	return nil
+}
+
+// publishLocked admits a message from the client. It takes the memory of p from lease.
+func (c *conn) publishLocked(p *publish, dup bool, lease *memory.Lease) {
+	s, sess, m := c.srv, c.session, p.msg
+	s.counters.Received[m.QoS]++
+	if m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
+		return
+	}
+	l, storeQoS0 := s.logFor(m.Topic)
+	if !sess.mayWriteLocked(l, m.Topic) {
+		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "role %q has no permission, or the topic is reserved", sess.role))
+		return
+	}
+	switch {
+	case m.QoS == 0:
+		p.origin.kind = originLive
+	case m.QoS == 2 && sess.persistent:
+		p.origin = origin{kind: originQoS2, id: sess.id, packetID: p.packetID}
+	default:
+		p.origin.kind = originClient
+	}
+	p.lease, p.counted = lease.Split(p.size), true
+	sess.admitted++
+	sess.admittedBytes += p.size
+	l.admitLocked(p, storeQoS0 || m.Retain)
+}
+
+// expectAnswerLocked queues the answer to a QoS 1 or 2 publish. It returns false if p must not be
+// stored, usually because it is a retransmission.
+func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
+	sess, exactlyOnce := c.session, p.qos == 2
+	if first := sess.unanswered[p.packetID]; first != nil && first.qos == p.qos && (exactlyOnce || dup && first.conn == c) {
+		if first.conn == c {
+			first.repeats = min(first.repeats+1, maxRepeats)
+		} else {
+			first.conn, first.repeats, c.answers = c, 0, append(c.answers, first)
+		}
+		return false
+	}
+	c.answers = append(c.answers, p)
+	if _, known := slices.BinarySearch(sess.received, p.packetID); known && exactlyOnce { // MQTT-4.3.3-10
+		p.answerLocked(packet.Success)
+		return false
+	}
+	if exactlyOnce && c.version == packet.V5 && len(sess.received) >= maxInflight {
+		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released", maxInflight))
+		return false
+	}
+	if sess.unanswered == nil {
+		sess.unanswered = map[uint16]*publish{}
+	}
+	sess.unanswered[p.packetID] = p
+	return true
+}
+
+// answerLocked sends PUBACK or PUBREC for p, after the answers to all earlier publishes (MQTT-4.6.0-2).
+func (p *publish) answerLocked(reason packet.Reason) {
+	c, sess := p.conn, p.session
+	p.answered, p.reason = true, reason
+	if sess.unanswered[p.packetID] == p {
+		delete(sess.unanswered, p.packetID)
+		sess.unanswered = memory.ShrinkMap(sess.unanswered, &sess.unansweredPeak)
+	}
+	for len(c.answers) > 0 && c.answers[0].answered {
+		next := popFront(&c.answers)
+		ack := packet.Ack{Type: packet.TypePuback, ID: next.packetID, Reason: next.reason}
+		if next.qos == 2 {
+			ack.Type = packet.TypePubrec
+		}
+		for range next.repeats + 1 {
+			c.sendLocked(packet.AppendAck(c.control, c.version, ack))
+		}
+	}
+	if sess.conn != nil {
+		sess.conn.changed.Signal()
+	}
+}
+
+// rejectLocked refuses a publish from a client. Before 5.0 an acknowledgement cannot be negative,
+// so the connection is closed. So it is after a storage failure, which makes the client resend.
+func (p *publish) rejectLocked(reason packet.Reason, err error) {
+	c, name := p.conn, abbreviate(p.msg.Topic)
+	switch {
+	case c.closed:
+	case p.qos > 0 && (c.version < packet.V5 || reason == packet.ServerUnavailable || reason == packet.PacketTooLarge):
+		c.srv.counters.Rejected++
+		c.closeLocked(packet.Errorf(reason, "PUBLISH to %q refused: %v", name, err))
+	default:
+		c.srv.counters.Rejected++
+		c.warnAbout("MQTT publish refused", reason.String(), "name", name, "err", err)
+	}
+	if p.qos > 0 {
+		p.answerLocked(reason)
+	}
+}
+
+// settleLocked frees what p no longer needs.
+func (p *publish) settleLocked() {
+	if p.attempt != nil {
+		return
+	}
+	if sess := p.session; p.counted && (p.isLive() || !p.storing) { // QoS 0 does not wait for its sync
+		p.counted = false
+		sess.admitted--
+		sess.admittedBytes -= p.size
+		if sess.conn != nil {
+			sess.conn.changed.Signal()
+		}
+	}
+	if !p.storing {
+		p.lease.Release()
+		p.lease, p.msg = memory.Lease{}, nil
+	}
+}
+
+// releaseLocked handles PUBREL. PUBCOMP allows the client to reuse the packet ID, so it has to wait until
+// a crash cannot bring the ID back.
+func (c *conn) releaseLocked(packetID uint16) {
+	sess := c.session
+	if p := sess.unanswered[packetID]; p != nil && p.qos == 2 && !c.throttleLocked(func() bool { return p.answered }) {
+		return // the client has not waited for PUBREC
+	}
+	if i, found := slices.BinarySearch(sess.received, packetID); found {
+		if sess.received = slices.Delete(sess.received, i, i+1); len(sess.received) == 0 {
+			sess.received = nil
+		}
+	}
+	c.releases = append(c.releases, packetID)
+	c.pendingReplies++
+	c.completeReleasesLocked()
+}
+
+// completeReleasesLocked saves the session's packet IDs once for all waiting PUBRELs, and answers them.
+func (c *conn) completeReleasesLocked() {
+	if c.releasing || len(c.releases) == 0 {
+		return
+	}
+	ids := c.releases
+	c.releases, c.releasing = nil, true
+	if c.session.persistent {
+		c.session.saveReceivedLocked()
+	}
+	c.replyWhenDurableLocked(0, func() []byte {
+		c.pendingReplies -= len(ids)
+		c.releasing = false
+		c.completeReleasesLocked()
+		b := c.control
+		for _, id := range ids {
+			b = packet.AppendAck(b, c.version, packet.Ack{Type: packet.TypePubcomp, ID: id})
+		}
+		return b
+	})
+}

@@ -1,0 +1,253 @@
+package mqtt
+
+import (
+	"slices"
+	"strings"
+
+	"wayside/edge/kvlog"
+	"wayside/edge/mqtt/filter"
+	"wayside/edge/mqtt/internal/packet"
+)
+
+const (
+	maxScanKeys    = 2048 // keys that one step of a scan examines
+	scanBytes      = 160  // memory of a scan
+	scanEntryBytes = 64   // memory of a name in retainedScan.handled, without its bytes
+)
+
+// retainedStore holds the retained message of each topic name. It is derived from the logs, and
+// written at the routers' checkpoints.
+type retainedStore struct {
+	srv   *Server
+	table *kvlog.Table
+	scans int // in progress
+}
+
+// storeLocked makes m the retained message of its topic. An empty payload deletes it (MQTT-3.3.1-6).
+func (rs *retainedStore) storeLocked(m *message) {
+	s := rs.srv
+	if len(m.Payload) == 0 {
+		rs.table.Delete(m.Topic)
+		return
+	}
+	record := m.encode()
+	old, exists := rs.table.Size(m.Topic)
+	stats, limiter := rs.table.Stats(), s.broker.Memory()
+	full := len(record) > old && stats.Bytes+int64(len(record)-old) > s.opts.RetainedQuota
+	if index := kvlog.KeyBytes(m.Topic); !exists {
+		full = full || stats.MemoryBytes+index > limiter.Objects().Limit()/2 || limiter.Pinned().Exceeded(index) != nil
+	}
+	// While the store refuses writes, changes gather in memory.
+	full = full || stats.DirtyBytes > limiter.Limit()/4
+	if full {
+		rs.table.Delete(m.Topic) // the old message is out of date
+		s.counters.Dropped.NotRetained++
+		s.logLoss("MQTT message was delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory", "name", abbreviate(m.Topic))
+		return
+	}
+	rs.table.Put(m.Topic, record)
+	s.noteRoutedLocked(len(record))
+}
+
+// read returns the retained message of a topic name, or nil. It may wait for the disk.
+func (rs *retainedStore) read(name string) (*message, error) {
+	record, ok, err := rs.table.Get(name)
+	if err != nil || !ok {
+		return nil, err
+	}
+	return decodeMessage(record)
+}
+
+// previousLocked returns the retained message of a topic name if a scan may need it before a newer
+// message is delivered. It releases Server.mu while it reads.
+func (rs *retainedStore) previousLocked(name string) *message {
+	if rs.scans == 0 {
+		return nil
+	}
+	s := rs.srv
+	if _, ok := rs.table.Size(name); !ok {
+		return nil
+	}
+	if !slices.ContainsFunc(s.subscriptions.AppendMatches(nil, name), func(sub *subscription) bool { return sub.scan != nil && sub.scan.isAhead(name) }) {
+		return nil
+	}
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	m, _ := rs.read(name) // the newer message replaces one that cannot be read
+	return m
+}
+
+// retainedScan delivers the messages that were retained when a subscription was made, in steps. It
+// keeps no snapshot: if a newer message overtakes it, the retained one is delivered just before that.
+type retainedScan struct {
+	sub     *subscription
+	from    string              // the next name to visit
+	handled map[string]struct{} // names from there on that have had a newer message
+	memory  int64               // charged to the session
+	// done is set if the messages go to the queue of a persistent session. Such a scan does not wait
+	// for the client, and SUBACK waits for it, so that a crash cannot cut it short.
+	done func()
+}
+
+// startScanLocked starts delivering the retained messages of a subscription. It returns nil if there
+// are none.
+func (rs *retainedStore) startScanLocked(sub *subscription) *retainedScan {
+	prefix, found := filter.Prefix(sub.filter), false
+	rs.table.Keys(prefix, func(name string, _ int) bool {
+		found = name == sub.filter || filter.HasWildcard(sub.filter) && strings.HasPrefix(name, prefix)
+		return false
+	})
+	if !found {
+		return nil
+	}
+	sess := sub.session
+	sub.scan = &retainedScan{sub: sub, from: prefix, memory: scanBytes}
+	sess.memory.Set(sess.memory.Bytes() + scanBytes)
+	sess.scans = append(sess.scans, sub.scan)
+	rs.scans++
+	return sub.scan
+}
+
+// stopLocked ends a scan. It may be nil.
+func (sc *retainedScan) stopLocked() {
+	if sc == nil || sc.sub.scan != sc {
+		return
+	}
+	sess := sc.sub.session
+	sc.sub.scan = nil
+	sess.scans = slices.DeleteFunc(sess.scans, func(other *retainedScan) bool { return other == sc })
+	sess.memory.Set(sess.memory.Bytes() - sc.memory)
+	sess.srv.retained.scans--
+	if sc.done != nil {
+		sc.done()
+	}
+}
+
+// isAhead reports whether the scan has yet to handle a name.
+func (sc *retainedScan) isAhead(name string) bool {
+	_, handled := sc.handled[name]
+	return name >= sc.from && !handled
+}
+
+// precedeLocked delivers previous, the retained message of m's topic or nil, before m is routed.
+func (sc *retainedScan) precedeLocked(m, previous *message) {
+	if previous == nil && !m.Retain || !sc.isAhead(m.Topic) {
+		return
+	}
+	if previous != nil {
+		sc.deliverLocked(previous)
+	}
+	sess, n := sc.sub.session, int64(scanEntryBytes+len(m.Topic))
+	if !sess.reserve(n) {
+		sc.stopLocked()
+		if sess.conn != nil {
+			sess.conn.closeSoonLocked(packet.Errorf(packet.QuotaExceeded, "the client reads its retained messages too slowly for the available memory"))
+		}
+		return
+	}
+	if sc.handled == nil {
+		sc.handled = map[string]struct{}{}
+	}
+	sc.handled[m.Topic], sc.memory = struct{}{}, sc.memory+n
+}
+
+func (sc *retainedScan) deliverLocked(m *message) {
+	sess := sc.sub.session
+	if _, expired := m.remaining(sess.srv.broker.Clock()); expired {
+		sess.srv.retained.table.Delete(m.Topic)
+	} else if sess.mayReadLocked(m.Topic) {
+		d := sc.sub.deliveryOf(m)
+		d.retain = true
+		sess.deliverLocked(d, source{}, 0)
+	}
+}
+
+// stepLocked delivers the next messages. It releases Server.mu while it reads them.
+func (sc *retainedScan) stepLocked() error {
+	s := sc.sub.session.srv
+	names, next := sc.nextNames(s.buffers.chunk() / 2)
+	messages := make([]*message, len(names))
+	var err error
+	s.mu.Unlock()
+	for i := 0; i < len(names) && err == nil; i++ {
+		messages[i], err = s.retained.read(names[i])
+	}
+	s.mu.Lock()
+	if err != nil || sc.sub.scan != sc {
+		return err
+	}
+	for _, m := range messages {
+		if m != nil && sc.isAhead(m.Topic) {
+			sc.deliverLocked(m)
+		}
+	}
+	if sc.from = next; next == "" {
+		sc.stopLocked()
+	}
+	return nil
+}
+
+// nextNames returns the next matching names, whose messages take about maxBytes, and the name at
+// which to continue, or "" at the end.
+func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
+	pattern := sc.sub.filter
+	if !filter.HasWildcard(pattern) {
+		return []string{pattern}, ""
+	}
+	prefix, visited := filter.Prefix(pattern), 0
+	sc.sub.session.srv.retained.table.Keys(sc.from, func(name string, size int) bool {
+		if !strings.HasPrefix(name, prefix) {
+			return false
+		}
+		matches := filter.Match(pattern, name) && sc.isAhead(name)
+		if visited++; visited > maxScanKeys || matches && len(names) > 0 && size+messageBytes > maxBytes {
+			next = name
+			return false
+		}
+		if matches {
+			names, maxBytes = append(names, name), maxBytes-size-messageBytes
+		}
+		return true
+	})
+	return names, next
+}
+
+// nextScan returns the scan that may do a step now, or nil.
+func (sess *session) nextScan() *retainedScan {
+	if i := slices.IndexFunc(sess.scans, func(sc *retainedScan) bool { return sc.done != nil }); i >= 0 {
+		return sess.scans[i]
+	}
+	// The others wait until the client has been sent the messages of the previous step.
+	if q := sess.queue; len(sess.scans) == 0 || len(sess.outbox) > 0 || q != nil && q.next < sess.scanMark {
+		return nil
+	}
+	return sess.scans[0]
+}
+
+// scheduleScanLocked has the loader continue the session's scans if they can.
+func (sess *session) scheduleScanLocked() {
+	if len(sess.scans) > 0 && !sess.scheduled && sess.nextScan() != nil {
+		sess.scheduled = true
+		sess.srv.loader.addLocked(sess)
+	}
+}
+
+// loadLocked does one step of a scan.
+func (sess *session) loadLocked() bool {
+	s := sess.srv
+	if sc := sess.nextScan(); sc != nil {
+		if (sc.done != nil || sess.queue.hasUnsent()) && s.queues.congested() && !s.queues.stalled() || sc.done != nil && (sess.queue.log == nil || sess.queue.failed) {
+			return false
+		}
+		if err := sc.stepLocked(); err != nil {
+			s.logLimiter.Warn("", "failed to read a retained MQTT message; retrying", "err", err)
+			return false
+		}
+		if q := sess.queue; q != nil {
+			sess.scanMark = q.end + int64(len(q.pending))
+		}
+	}
+	sess.scheduled = false
+	sess.scheduleScanLocked()
+	return true
+}

@@ -1,0 +1,92 @@
+package mqtt
+
+import (
+	"cmp"
+	"slices"
+
+	"wayside/edge/mqtt/filter"
+)
+
+// logFor returns the log of a topic name, and whether it stores QoS 0 messages.
+func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
+	for i, m := range s.opts.Mappings {
+		if filter.Match(m.Filter, name) {
+			return s.mappedLogs[i], m.StoreQoS0
+		}
+	}
+	return s.logs[0], true
+}
+
+// routeLocked updates the retained message of m's topic and delivers m to the matching sessions.
+// If a retained scan is in progress, it may release s.mu to read the disk.
+func (s *Server) routeLocked(m *message, src source) {
+	previous := s.retained.previousLocked(m.Topic)
+	matches := s.subscriptions.AppendMatches(s.matches[:0], m.Topic)
+	s.routings++
+	var overlapping []*subscription
+	for _, sub := range matches {
+		if sub.scan != nil {
+			sub.scan.precedeLocked(m, previous)
+		}
+		switch sess := sub.session; {
+		case sub.noLocal && m.sender == sess.clientID, src.isReplay() && !sub.since.before(src.router.log, src.position), !sess.mayReadLocked(m.Topic):
+		case sub.group != nil:
+			sub.group.noteMatch(sub, s.routings)
+		case sess.match.routing != s.routings:
+			sess.match = match{routing: s.routings, first: sub}
+		default:
+			if !sess.match.several {
+				sess.match.several, overlapping = true, append(overlapping, sess.match.first)
+			}
+			overlapping = append(overlapping, sub)
+		}
+	}
+	for _, sub := range matches {
+		switch sess := sub.session; {
+		case sub.group != nil && sub.group.match.first == sub:
+			sub.group.match.first = nil
+			sub.group.deliverLocked(m, src)
+		case sess.match.first == sub:
+			sess.match.first = nil
+			if !sess.match.several {
+				sess.deliverLocked(sub.deliveryOf(m), src, 0)
+			}
+		}
+	}
+	deliverOverlappingLocked(overlapping, m, src)
+	clear(matches)
+	s.matches = matches
+	if m.Retain {
+		s.retained.storeLocked(m)
+	}
+}
+
+// match is the scratch state of a session or group while one message is routed.
+type match struct {
+	routing uint64 // the value of Server.routings that it belongs to
+	first   *subscription
+	several bool
+}
+
+// deliverOverlappingLocked delivers m to sessions with several matching subscriptions: one copy at the
+// highest QoS (MQTT-3.3.4-2) for each Subscription Identifier. Some clients, such as Node-RED, ignore
+// a PUBLISH with several identifiers.
+func deliverOverlappingLocked(subs []*subscription, m *message, src source) {
+	slices.SortFunc(subs, func(a, b *subscription) int {
+		return cmp.Or(cmp.Compare(a.session.id, b.session.id), cmp.Compare(a.id, b.id))
+	})
+	number := 0
+	for i := 0; i < len(subs); {
+		first := subs[i]
+		if i > 0 && subs[i-1].session != first.session {
+			number = 0
+		}
+		d := first.deliveryOf(m)
+		for i++; i < len(subs) && subs[i].session == first.session && subs[i].id == first.id; i++ {
+			other := subs[i].deliveryOf(m)
+			d.qos, d.retain = max(d.qos, other.qos), d.retain || other.retain
+		}
+		first.session.deliverLocked(d, src, number)
+		number++
+	}
+}

@@ -1,0 +1,426 @@
+package mqtt
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"sync"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+const (
+	inboxBytes    = 256 << 10 // entries that the core may deliver ahead of the router
+	routerPermits = 4096
+)
+
+// router consumes a log and routes its messages in order.
+type router struct {
+	log   *messageLog
+	wake  chan struct{}
+	inbox inbox
+
+	consumer    *topic.Consumer // nil before the first subscribe
+	incarnation string          // of the topic
+	replayStart edge.Position   // the first entry that may be replayed
+	replayEnd   edge.Position   // the last entry that was stored before the server started
+	routed      edge.Position   // all entries up to this one are routed
+	acked       edge.Position   // routed as of the last checkpoint
+
+	// order holds what the server has admitted to this log and not routed yet, in admission order.
+	order []*routingItem
+	// resolved is the sequence ID up to which no stored publish is awaited any longer.
+	resolved int64
+	busy     bool // a message is being routed, possibly with Server.mu released
+}
+
+// routingItem is a place in the routing order. It is a publish that is awaited from the log, a
+// publish to route from memory, or a barrier.
+type routingItem struct {
+	sequence int64    // of the last entry that had been submitted when the item was added
+	publish  *publish // nil for a barrier or a canceled publish
+	live     bool
+	barrier  func()
+}
+
+// source identifies a stored message.
+type source struct {
+	router   *router // nil if the message is routed from memory
+	position edge.Position
+	index    uint64
+}
+
+// isReplay reports whether the message may have been routed before the server started.
+func (src source) isReplay() bool {
+	return src.router != nil && !src.router.replayEnd.Less(src.position)
+}
+
+// addStoredLocked reserves the place of a publish that the router will read from the log.
+func (r *router) addStoredLocked(p *publish) {
+	p.attempt = &routingItem{sequence: r.log.sequence, publish: p}
+	r.order = append(r.order, p.attempt)
+}
+
+// cancelLocked gives up the place of a publish that was not stored.
+func (r *router) cancelLocked(p *publish) {
+	if p.attempt != nil {
+		p.attempt.publish, p.attempt = nil, nil
+		async.Signal(r.wake)
+	}
+}
+
+// addLiveLocked routes p from memory, at once if nothing precedes it.
+func (r *router) addLiveLocked(p *publish) {
+	s := r.log.srv
+	// A will can arise in the middle of routing, and a retained scan can make routing read the disk.
+	if p.conn != nil && len(r.order) == 0 && !r.busy && s.retained.scans == 0 && !s.queues.congested() {
+		s.routeLocked(p.msg, source{})
+		return
+	}
+	p.attempt = &routingItem{sequence: r.log.sequence, publish: p, live: true}
+	r.order = append(r.order, p.attempt)
+	async.Signal(r.wake)
+}
+
+// addBarrierLocked calls fn, with Server.mu held, when everything admitted so far has been routed.
+func (r *router) addBarrierLocked(fn func()) {
+	if len(r.order) == 0 {
+		fn()
+		return
+	}
+	r.order = append(r.order, &routingItem{sequence: r.log.sequence, barrier: fn})
+}
+
+// advanceLocked processes the head of the routing order until it has to wait.
+func (r *router) advanceLocked() {
+	s := r.log.srv
+	for len(r.order) > 0 {
+		item := r.order[0]
+		p := item.publish
+		switch {
+		case item.barrier != nil:
+			item.barrier()
+		case p == nil:
+		case s.queues.stalled() && !item.live: // QoS 0 goes on while the store refuses copies
+		case !item.live && item.sequence > r.resolved, item.live && s.queues.congested() && !s.queues.stalled():
+			return
+		case item.live:
+			r.routeLocked(p.msg, source{})
+			if p.origin.kind == originWill {
+				s.state.Delete(willKey(p.origin.id))
+				s.state.Flush(nil)
+			}
+		}
+		popFront(&r.order)
+		if p != nil {
+			p.attempt = nil
+			p.settleLocked()
+		}
+	}
+}
+
+func (r *router) routeLocked(m *message, src source) {
+	r.busy = true
+	r.log.srv.routeLocked(m, src)
+	r.busy = false
+}
+
+// waitLocked keeps the routing order moving until ready returns true. It returns false if the
+// server is closed.
+func (r *router) waitLocked(ready func() bool) bool {
+	s := r.log.srv
+	for r.advanceLocked(); !ready(); r.advanceLocked() {
+		s.mu.Unlock()
+		select {
+		case <-r.wake:
+		case <-s.ctx.Done():
+		}
+		s.mu.Lock()
+		if s.ctx.Err() != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// run routes until the server is closed.
+func (r *router) run() {
+	s := r.log.srv
+	for {
+		var batch []edge.Delivery
+		s.mu.Lock()
+		open := r.waitLocked(func() bool {
+			batch = r.inbox.take()
+			return len(batch) > 0
+		})
+		consumer := r.consumer
+		s.mu.Unlock()
+		if !open {
+			return
+		}
+		permits := 0
+		for i := range batch {
+			permits += int(batch[i].Entry.Meta.Messages)
+			open = open && r.routeEntry(&batch[i].Entry)
+			batch[i].Lease.Release()
+			batch[i] = edge.Delivery{}
+		}
+		consumer.Flow(permits)
+		if r.inbox.wasFull() {
+			consumer.Wake()
+		}
+	}
+}
+
+// routeEntry routes the messages of an entry. It returns false if the server is closed.
+func (r *router) routeEntry(e *edge.Entry) bool {
+	s := r.log.srv
+	if !r.routed.Less(e.Position) { // redelivered to a new consumer; only this goroutine writes routed
+		return true
+	}
+	from := decodeOrigin(e.Meta.Annotation)
+	skip := from.kind == originLive && r.replayEnd.Less(e.Position)
+	open := true
+	if !skip {
+		err := r.eachMessage(e, from, func(m *message, index uint64) bool {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
+			if open {
+				r.routeLocked(m, source{r, e.Position, index})
+			}
+			return open
+		})
+		if err != nil {
+			r.countUnroutable(e, int64(e.Meta.Messages), err)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !open || !r.finishEntryLocked(e, from) {
+		return false
+	}
+	r.routed = e.Position
+	s.noteRoutedLocked(len(e.Data))
+	return true
+}
+
+// awaitTurnLocked waits until everything that was admitted before e has been routed.
+func (r *router) awaitTurnLocked(e *edge.Entry, from origin) bool {
+	return from.kind == originPulsar || r.resolveLocked(e.Meta.SequenceID-1)
+}
+
+// resolveLocked waits until the routing order is past a sequence ID. The publishes up to it that the
+// router has not seen were dropped or lost in the log.
+func (r *router) resolveLocked(sequence int64) bool {
+	r.resolved = max(r.resolved, sequence)
+	return r.waitLocked(func() bool { return len(r.order) == 0 || r.order[0].sequence > sequence })
+}
+
+// finishEntryLocked applies what an entry's origin records.
+func (r *router) finishEntryLocked(e *edge.Entry, from origin) bool {
+	s := r.log.srv
+	switch from.kind {
+	case originPulsar:
+		return true
+	case originQoS2:
+		if sess := s.sessions.persistent[from.id]; sess != nil {
+			sess.noteReceivedLocked(r.log, e.Position, from.packetID)
+		}
+	case originWill:
+		s.state.Delete(willKey(from.id))
+	case originClient, originLive:
+	}
+	return r.resolveLocked(e.Meta.SequenceID)
+}
+
+// eachMessage calls visit for the messages of an entry until it returns false. It skips and counts
+// those that are not valid in MQTT.
+func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, index uint64) bool) error {
+	s := r.log.srv
+	var parsed wire.Message
+	if err := parsed.ParseStored(e.Data); err != nil {
+		return err
+	}
+	if parsed.IsChunk() {
+		return errors.New("the message is chunked")
+	}
+	limit := s.broker.Options().MaxUncompressedSize
+	if parsed.Compression != pulsarpb.CompressionType_NONE {
+		defer s.broker.Memory().ForceAcquire(memory.PoolRead, min(int64(parsed.UncompressedSize), int64(limit))).Release()
+	}
+	it, err := s.batches.Iterate(&parsed, max(limit, len(e.Data)))
+	if err != nil {
+		return err
+	}
+	for it.Next() {
+		if it.Message.CompactedOut {
+			continue
+		}
+		m, err := fromPulsar(&it.Message, r.log.defaultTopic)
+		if err == nil && from.kind == originPulsar {
+			m.sender, err = "", r.checkKey(m.Topic)
+		}
+		if err != nil {
+			r.countUnroutable(e, 1, err)
+			continue
+		}
+		if parsed.Batch {
+			m.Payload = bytes.Clone(m.Payload) // a slow subscriber must not keep the whole batch in memory
+		}
+		m.received = clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot}
+		if !visit(m, e.Index+uint64(it.Message.Index)) {
+			break
+		}
+	}
+	return nil
+}
+
+// checkKey returns an error unless a topic name belongs to this log. Otherwise the permission to
+// produce on one log would reach all MQTT topics.
+func (r *router) checkKey(name string) error {
+	if l, _ := r.log.srv.logFor(name); l != r.log {
+		return fmt.Errorf("key %q maps to topic %s; publish it there", abbreviate(name), l.name)
+	}
+	if isReserved(name) {
+		return fmt.Errorf("key %q is reserved for the broker", abbreviate(name))
+	}
+	return nil
+}
+
+func (r *router) countUnroutable(e *edge.Entry, messages int64, err error) {
+	s := r.log.srv
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counters.Dropped.Unroutable += messages
+	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id", e.Position.String(), "producer", e.Meta.Producer, "err", err)
+}
+
+// subscribe adds the consumer if it is missing.
+func (r *router) subscribe(t *topic.Topic) error {
+	s := r.log.srv
+	if !r.inbox.reopen() {
+		return nil
+	}
+	consumer, err := t.Subscribe(s.ctx, edge.SubscribeOptions{
+		Name: Subscription, Consumer: Subscription, Type: edge.Exclusive, Initial: edge.InitialLatest, Epoch: -1,
+		Durable: true, AutoSubscribe: true, AnySchema: true, System: true,
+	}, &r.inbox, s.peer())
+	if err != nil {
+		r.inbox.Closed(err)
+		return err
+	}
+	markDelete := consumer.LastID().MarkDelete
+	s.mu.Lock()
+	if r.consumer == nil {
+		r.routed, r.replayStart, r.replayEnd = markDelete, markDelete.Next(), t.Ledgers().End()
+	}
+	r.consumer, r.incarnation, r.acked = consumer, t.IncarnationID(), markDelete
+	s.mu.Unlock()
+	consumer.Flow(routerPermits)
+	return nil
+}
+
+// hasUnrouted reports whether an entry up to limit is still to be routed.
+func (r *router) hasUnrouted(limit edge.Position) bool {
+	s := r.log.srv
+	s.mu.Lock()
+	t, routed := r.consumer.Topic(), r.routed
+	s.mu.Unlock()
+	next, err := t.Subscriptions().Unacked(s.ctx, Subscription, routed.Next(), 1)
+	return err != nil || len(next) > 0 && !limit.Less(next[0])
+}
+
+// skipDropped ends the wait for a publish that was stored but will never be delivered, because a
+// quota, an administrator or damage has removed it. A later entry would do that too, if one came.
+func (r *router) skipDropped() {
+	s := r.log.srv
+	var sequence int64
+	var at edge.Position
+	s.mu.Lock()
+	for _, item := range r.order {
+		if item.publish != nil && !item.live && !item.publish.storing {
+			sequence, at = item.sequence, item.publish.position
+		}
+	}
+	s.mu.Unlock()
+	if at == (edge.Position{}) || r.hasUnrouted(at) {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r.resolved = max(r.resolved, sequence)
+	async.Signal(r.wake)
+}
+
+// inbox implements [edge.Receiver] for a router. It has its own lock, because the core calls it
+// with locks that rank below Server.mu.
+type inbox struct {
+	router *router
+
+	mu         sync.Mutex
+	deliveries []edge.Delivery
+	bytes      int
+	full       bool // WritableBytes has stopped dispatch
+	open       bool // a consumer exists or is being added
+}
+
+func (in *inbox) WritableBytes() int {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.full = in.full || in.bytes >= inboxBytes
+	return inboxBytes - in.bytes
+}
+
+func (in *inbox) Deliver(d edge.Delivery) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.deliveries = append(in.deliveries, d)
+	in.bytes += len(d.Entry.Data) + messageBytes
+	in.full = in.full || in.bytes >= inboxBytes
+}
+
+func (in *inbox) Flush() { async.Signal(in.router.wake) }
+
+func (*inbox) ActiveChanged(bool) {}
+
+func (*inbox) EndReached() {}
+
+func (in *inbox) Closed(error) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.open = false
+	async.Signal(in.router.log.disconnected)
+}
+
+// reopen prepares for a new consumer. It returns false if there is one already.
+func (in *inbox) reopen() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	was := in.open
+	in.open = true
+	return !was
+}
+
+func (in *inbox) take() []edge.Delivery {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	all := in.deliveries
+	in.deliveries, in.bytes = nil, 0
+	return all
+}
+
+// wasFull reports whether dispatch may have stopped since the last call.
+func (in *inbox) wasFull() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	was := in.full
+	in.full = false
+	return was
+}

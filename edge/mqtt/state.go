@@ -1,0 +1,291 @@
+package mqtt
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+)
+
+// Names of the tables, and the prefixes of the keys in the state table. A prefix is followed by a
+// hexadecimal ID. Values are JSON.
+const (
+	stateTable    = "mqtt-sessions"
+	retainedTable = "mqtt-retained"
+
+	sessionPrefix      = "session/"
+	subscriptionPrefix = "filter/" // the ID is followed by a slash and the filter
+	receivedPrefix     = "received/"
+	willPrefix         = "will/"
+)
+
+func sessionKey(id uint64) string  { return sessionPrefix + formatID(id) }
+func receivedKey(id uint64) string { return receivedPrefix + formatID(id) }
+func willKey(id uint64) string     { return willPrefix + formatID(id) }
+
+func subscriptionKey(id uint64, filter string) string {
+	return subscriptionPrefix + formatID(id) + "/" + filter
+}
+
+type sessionRecord struct {
+	ClientID       string          `json:"client"`
+	Role           string          `json:"role,omitempty"`
+	Anonymous      bool            `json:"anonymous,omitempty"`
+	Expiry         int64           `json:"expiry"`                // seconds
+	DisconnectedAt clock.Timestamp `json:"disconnected,omitzero"` // zero while connected
+	Interrupted    bool            `json:"interrupted,omitempty"`
+}
+
+type subscriptionRecord struct {
+	QoS               byte      `json:"qos"`
+	ID                uint32    `json:"id,omitempty"`
+	NoLocal           bool      `json:"noLocal,omitempty"`
+	RetainAsPublished bool      `json:"retainAsPublished,omitempty"`
+	Group             uint64    `json:"group,omitempty"`
+	Since             positions `json:"since"`
+}
+
+type receivedRecord struct {
+	PacketIDs []byte    `json:"ids"` // two bytes each, big endian
+	UpTo      positions `json:"upTo"`
+}
+
+type willRecord struct {
+	Session  uint64 `json:"session"`
+	ClientID string `json:"client"`
+	Delay    int64  `json:"delay,omitempty"` // seconds
+	Message  []byte `json:"message"`
+}
+
+// positions holds a position for each of some logs.
+type positions []logPosition
+
+type logPosition struct {
+	Topic string        `json:"topic"`
+	At    edge.Position `json:"at"`
+}
+
+// before reports whether p is after the position for a log, or there is none.
+func (ps positions) before(l *messageLog, p edge.Position) bool {
+	return !slices.ContainsFunc(ps, func(lp logPosition) bool { return lp.Topic == l.key && !lp.At.Less(p) })
+}
+
+func (ps *positions) set(l *messageLog, p edge.Position) {
+	if i := slices.IndexFunc(*ps, func(lp logPosition) bool { return lp.Topic == l.key }); i >= 0 {
+		(*ps)[i].At = p
+	} else {
+		*ps = append(*ps, logPosition{l.key, p})
+	}
+}
+
+// putState sets a record. It becomes durable with the next flush.
+func (s *Server) putState(key string, record any) {
+	value, _ := json.Marshal(record) // the record types cannot fail
+	s.state.Put(key, value)
+}
+
+// flushState makes the state table durable, and then calls done with s.mu held.
+func (s *Server) flushState(done func(error)) {
+	s.state.Flush(func(err error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		done(err)
+	})
+}
+
+func (sess *session) saveLocked() {
+	r := sessionRecord{ClientID: sess.clientID, Role: sess.role, Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second)}
+	if sess.conn == nil {
+		r.DisconnectedAt = sess.disconnectedAt
+		r.Interrupted = sess.queue != nil && sess.queue.next < sess.queue.uncertainEnd
+	}
+	sess.srv.putState(sessionKey(sess.id), r)
+}
+
+func (sess *session) saveReceivedLocked() {
+	r := receivedRecord{PacketIDs: make([]byte, 0, 2*len(sess.received)), UpTo: sess.receivedUpTo}
+	for _, id := range sess.received {
+		r.PacketIDs = binary.BigEndian.AppendUint16(r.PacketIDs, id)
+	}
+	sess.srv.putState(receivedKey(sess.id), r)
+	delete(sess.srv.sessions.unsaved, sess)
+}
+
+func (sub *subscription) saveLocked() {
+	s := sub.session.srv
+	r := subscriptionRecord{QoS: sub.qos, ID: sub.id, NoLocal: sub.noLocal, RetainAsPublished: sub.retainAsPublished}
+	if sub.group != nil {
+		r.Group = sub.group.id
+	}
+	for _, l := range s.logs {
+		r.Since.set(l, l.router.routed)
+	}
+	s.putState(subscriptionKey(sub.session.id, sub.key), r)
+}
+
+func (w *will) saveLocked(sess *session) {
+	sess.srv.putState(willKey(w.id), willRecord{Session: sess.id, ClientID: sess.clientID, Delay: int64(w.delay / time.Second), Message: w.msg.encode()})
+}
+
+// loadRecords calls restore for each record with a prefix, with its ID and the rest of its key. It
+// deletes the records that cannot be decoded, and those for which restore returns false.
+func loadRecords[R any](s *Server, prefix string, restore func(id uint64, rest string, record *R) bool) error {
+	var keys []string
+	s.state.Keys(prefix, func(key string, _ int) bool {
+		if !strings.HasPrefix(key, prefix) {
+			return false
+		}
+		keys = append(keys, key)
+		return true
+	})
+	for _, key := range keys {
+		value, ok, err := s.state.Get(key)
+		if err != nil {
+			return fmt.Errorf("read %.64q: %w", key, err)
+		}
+		var record R
+		digits, rest, _ := strings.Cut(key[len(prefix):], "/")
+		id, err := strconv.ParseUint(digits, 16, 64)
+		s.mu.Lock()
+		if !ok || err != nil || json.Unmarshal(value, &record) != nil || !restore(id, rest, &record) {
+			s.state.Delete(key)
+		}
+		s.mu.Unlock()
+	}
+	return nil
+}
+
+// restoreSessions loads the persistent sessions and opens their queues.
+func (s *Server) restoreSessions() error {
+	if err := loadRecords(s, sessionPrefix, s.restoreSessionLocked); err != nil {
+		return err
+	}
+	if err := loadRecords(s, subscriptionPrefix, s.restoreSubscriptionLocked); err != nil {
+		return err
+	}
+	err := loadRecords(s, receivedPrefix, func(id uint64, _ string, r *receivedRecord) bool {
+		sess := s.sessions.persistent[id]
+		if sess == nil {
+			return false
+		}
+		for b := r.PacketIDs; len(b) >= 2; b = b[2:] {
+			sess.received = append(sess.received, binary.BigEndian.Uint16(b))
+		}
+		sess.receivedUpTo = r.UpTo
+		return true
+	})
+	if err == nil {
+		s.restoreQueues()
+	}
+	return err
+}
+
+func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) bool {
+	if s.sessions.byClientID[r.ClientID] != nil {
+		return false // the deletion of one of them was damaged
+	}
+	sess := s.newSession(id, r.ClientID, true)
+	sess.role, sess.anonymous = r.Role, r.Anonymous
+	sess.expiry = min(time.Duration(r.Expiry)*time.Second, s.opts.SessionExpiry)
+	sess.disconnectedAt, sess.lastSeen = r.DisconnectedAt, r.DisconnectedAt.Wall
+	sess.interrupted = r.Interrupted || r.DisconnectedAt == clock.Timestamp{}
+	sess.memory.Set(sess.baseBytes())
+	s.sessions.add(sess)
+	return true
+}
+
+func (s *Server) restoreSubscriptionLocked(id uint64, key string, r *subscriptionRecord) bool {
+	sess := s.sessions.persistent[id]
+	if sess == nil {
+		return false
+	}
+	sub := newSubscription(sess, key)
+	sub.subscriptionOptions = subscriptionOptions{id: r.ID, qos: r.QoS, noLocal: r.NoLocal, retainAsPublished: r.RetainAsPublished}
+	for _, l := range s.logs { // most were made long before the entries that are replayed
+		if !r.Since.before(l, l.router.replayStart) {
+			sub.since = r.Since
+		}
+	}
+	sess.memory.Set(sess.memory.Bytes() + sub.bytes())
+	sub.addLocked(r.Group)
+	return true
+}
+
+// restoreQueues opens the stored queues that have an owner, and deletes the others.
+func (s *Server) restoreQueues() {
+	s.mu.Lock()
+	groups := map[uint64]*group{}
+	for _, g := range s.groups {
+		groups[g.id] = g
+	}
+	for _, summary := range s.store.Summaries() {
+		digits, ok := summary.Name.QueueID(queueOwner)
+		if !ok {
+			continue
+		}
+		id, _ := strconv.ParseUint(digits, 16, 64)
+		sess, g := s.sessions.persistent[id], groups[id]
+		if sess == nil && g == nil {
+			s.queues.deleteLog(summary.Name)
+			continue
+		}
+		q := s.queues.addLocked(id, sess, g)
+		if s.queues.unopened = append(s.queues.unopened, q); sess != nil {
+			sess.queue = q
+		} else {
+			g.queue = q
+		}
+	}
+	s.mu.Unlock()
+	s.queues.openAll()
+}
+
+// resumeTimers publishes the wills of the connections that the last stop has ended, and starts the
+// timers of all sessions. The routers must have replayed their logs, which retires the wills that
+// were published.
+func (s *Server) resumeTimers() error {
+	err := loadRecords(s, willPrefix, func(id uint64, _ string, r *willRecord) bool {
+		m, err := decodeMessage(r.Message)
+		if err != nil {
+			return false
+		}
+		m.sender = r.ClientID
+		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second, memory: s.broker.Memory().Objects().NewCharge()}
+		if sess := s.sessions.persistent[r.Session]; sess != nil && sess.will == nil {
+			w.memory.Set(m.size())
+			sess.will = w
+		} else {
+			s.publishWillLocked(w)
+		}
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, sess := range s.sessions.persistent {
+		elapsed, known := s.broker.Clock().Since(sess.disconnectedAt)
+		if sess.disconnectedAt == (clock.Timestamp{}) {
+			sess.disconnectedAt, known = s.broker.Clock().Now(), false
+			sess.saveLocked()
+		}
+		if !known { // nothing expires early
+			elapsed = 0
+		}
+		if sess.expiry > elapsed {
+			sess.startTimersLocked(elapsed)
+		} else {
+			sess.countDropLocked(dropSessionEnded, sess.queue.backlog())
+			sess.endLocked()
+		}
+	}
+	s.state.Flush(nil)
+	return nil
+}

@@ -1,0 +1,156 @@
+package mqtt
+
+import (
+	"cmp"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/mqtt/api"
+)
+
+// dropCause is why a delivery to one subscriber was dropped.
+type dropCause int
+
+const (
+	dropQueueFull dropCause = iota
+	dropSessionEnded
+	dropExpired
+	dropTooLarge
+	dropDenied
+	dropUnacknowledged
+	dropDamaged
+)
+
+// dropKind describes a dropCause.
+type dropKind struct {
+	count    *int64
+	code     string // of the health problem; "" for none
+	severity edge.Severity
+	text     string // continues "3 MQTT messages"
+}
+
+func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
+	return [...]dropKind{
+		dropQueueFull:      {&d.QueueFull, "mqtt_queue_full", edge.SeverityError, "dropped for slow or absent subscribers; delete unused sessions, or raise mqtt.queue_quota"},
+		dropSessionEnded:   {&d.SessionEnded, "mqtt_session_ended", edge.SeverityWarning, "dropped with a session that expired or was deleted"},
+		dropExpired:        {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
+		dropTooLarge:       {&d.TooLarge, "mqtt_too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
+		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a subscriber that has lost its permission"},
+		dropUnacknowledged: {&d.Unacknowledged, "mqtt_unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
+		dropDamaged:        {&d.Damaged, "mqtt_queue_damaged", edge.SeverityError, "lost to storage damage in a queue; check the storage device with wayside doctor"},
+	}
+}
+
+// countDropLocked counts and logs n dropped deliveries. key and subscriber are a log attribute.
+func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber string) {
+	if n == 0 {
+		return
+	}
+	kind := dropKinds(&s.counters.Dropped)[cause]
+	*kind.count += n
+	level := slog.LevelWarn
+	switch kind.severity {
+	case edge.SeverityInfo:
+		level = slog.LevelInfo
+	case edge.SeverityError, edge.SeverityCritical:
+		level = slog.LevelError
+	case edge.SeverityWarning:
+	}
+	s.logLimiter.LogAt(level, abbreviate(subscriber), kind.text, "MQTT messages "+kind.text, key, abbreviate(subscriber), "messages", n)
+}
+
+// logLoss logs a lost message, at a limited rate.
+func (s *Server) logLoss(message string, args ...any) {
+	s.logLimiter.LogAt(slog.LevelError, "", message, message, args...)
+}
+
+// Stats returns a snapshot of the server. It does not wait for the disk.
+func (s *Server) Stats() api.Stats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	retained := s.retained.table.Stats()
+	st := api.Stats{
+		Connections: s.connected, Sessions: len(s.sessions.byClientID), PersistentSessions: len(s.sessions.persistent),
+		RetainedMessages: retained.Keys, RetainedBytes: retained.Bytes, RetainedQuota: s.opts.RetainedQuota,
+		QueueQuota: s.opts.QueueQuota, Held: s.heldLocked(), Counters: s.counters,
+	}
+	for _, sess := range s.sessions.byClientID {
+		st.Subscriptions += len(sess.subscriptions)
+	}
+	for _, q := range s.queues.all {
+		st.QueuedMessages += q.backlog()
+		st.QueuedBytes += q.diskBytes()
+	}
+	return st
+}
+
+func (s *Server) heldLocked() (n int) {
+	for _, l := range s.logs {
+		n += len(l.returned) + len(l.held)
+	}
+	return n
+}
+
+// Sessions returns all sessions, sorted by client ID. It does not wait for the disk.
+func (s *Server) Sessions() []api.Session {
+	s.mu.Lock()
+	all := make([]api.Session, 0, len(s.sessions.byClientID))
+	for _, sess := range s.sessions.byClientID {
+		all = append(all, sess.statusLocked())
+	}
+	s.mu.Unlock()
+	slices.SortFunc(all, func(a, b api.Session) int { return cmp.Compare(a.ClientID, b.ClientID) })
+	return all
+}
+
+func (sess *session) statusLocked() api.Session {
+	filters := slices.Sorted(maps.Keys(sess.subscriptions))
+	st := api.Session{
+		ClientID: sess.clientID, Role: sess.role, Persistent: sess.persistent, Address: sess.address, Protocol: versionName(sess.version),
+		LastSeen: sess.lastSeen, Subscriptions: len(filters), Filters: append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
+		Backlog: int64(len(sess.outbox)) + sess.queue.backlog(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
+	}
+	c := sess.conn
+	if c == nil {
+		st.ExpiresIn = int64(max(time.Until(sess.expiresAt), 0) / time.Second)
+		return st
+	}
+	st.Connected, st.LastSeen, st.Inflight = true, c.lastSeen(), len(c.inflight)
+	for _, sl := range c.inflight {
+		if sl.queue == nil || sl.queue != sess.queue {
+			st.Backlog++
+		}
+	}
+	return st
+}
+
+// Problems returns the server's health problems. It does not wait for the disk.
+func (s *Server) Problems() (problems edge.Problems) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	const unit = "MQTT message"
+	drops := &s.counters.Dropped
+	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, "delivered but not stored or forwarded, because the store was full or had failed")
+	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, "delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory")
+	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "of Pulsar producers not delivered to MQTT subscribers; the log has the reason")
+	for _, kind := range dropKinds(drops) {
+		if kind.code != "" {
+			problems.AddIncident(kind.code, kind.severity, *kind.count, unit, kind.text)
+		}
+	}
+	problems.AddIncident("mqtt_state_damaged", edge.SeverityError, s.state.Stats().Lost+s.retained.table.Stats().Lost, "record",
+		"of MQTT sessions or retained messages lost to storage damage; check the storage device with wayside doctor")
+	if n := s.heldLocked(); n > 0 {
+		problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for space in the store", n)
+	}
+	if s.queues.stalled() {
+		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space")
+	}
+	if !s.refusedAt.IsZero() && time.Since(s.refusedAt) < time.Minute {
+		problems.Add("mqtt_connections_refused", edge.SeverityWarning, "new MQTT clients are refused; close clients, or raise limits.connections or limits.connections_per_address")
+	}
+	return problems
+}

@@ -1,0 +1,246 @@
+package mqtt
+
+import (
+	"errors"
+	"slices"
+
+	"wayside/edge/kvlog"
+	"wayside/edge/memory"
+	"wayside/edge/mqtt/filter"
+	"wayside/edge/mqtt/internal/packet"
+)
+
+// subscriptionBytes is the memory of a subscription without its filter.
+const subscriptionBytes = 200
+
+// subscription is a session's subscription to a topic filter.
+type subscription struct {
+	session *session
+	key     string // as the client wrote it
+	filter  string // without the prefix of a shared subscription
+	group   *group // nil unless it is shared
+	subscriptionOptions
+	since positions // for a restored subscription: it applies to the entries after these
+	scan  *retainedScan
+}
+
+type subscriptionOptions struct {
+	id                uint32 // Subscription Identifier, or 0
+	qos               byte   // granted
+	noLocal           bool
+	retainAsPublished bool
+}
+
+func (sub *subscription) deliveryOf(m *message) delivery {
+	return delivery{msg: m, subscriptionID: sub.id, qos: min(m.QoS, sub.qos), retain: m.Retain && sub.retainAsPublished}
+}
+
+func (sub *subscription) bytes() int64 {
+	n := subscriptionBytes + int64(len(sub.key)) + filter.TrieBytes(sub.filter)
+	if sub.key != sub.filter {
+		n += groupBytes
+	}
+	if sub.session.persistent {
+		n += kvlog.KeyBytes(sub.key) // the table charges it again, but without a limit for the session
+	}
+	return n
+}
+
+func newSubscription(sess *session, key string) *subscription {
+	sub := &subscription{session: sess, key: key, filter: key}
+	if _, rest, shared := filter.SplitShared(key); shared {
+		sub.filter = rest
+	}
+	return sub
+}
+
+// addLocked registers a subscription whose memory is charged. groupID is used if it is the first member
+// of a shared subscription.
+func (sub *subscription) addLocked(groupID uint64) {
+	sess := sub.session
+	s := sess.srv
+	if sess.subscriptions == nil {
+		sess.subscriptions = map[string]*subscription{}
+	}
+	sess.subscriptions[sub.key] = sub
+	s.subscriptions.Add(sub.filter, sub)
+	if sub.key != sub.filter {
+		s.joinGroupLocked(sub, groupID)
+		sess.shared = append(sess.shared, sub)
+	}
+}
+
+func (sub *subscription) removeLocked() {
+	sess := sub.session
+	s := sess.srv
+	if sess.subscriptions[sub.key] != sub {
+		return
+	}
+	sub.scan.stopLocked()
+	delete(sess.subscriptions, sub.key)
+	if n := len(sess.subscriptions); n&(n-1) == 0 && n >= 8 && !sess.ended { // a map never shrinks by itself
+		sess.subscriptions = memory.CompactMap(sess.subscriptions)
+	}
+	s.subscriptions.Remove(sub.filter, sub)
+	sess.memory.Set(sess.memory.Bytes() - sub.bytes())
+	if sub.group != nil {
+		sess.shared = slices.DeleteFunc(sess.shared, func(other *subscription) bool { return other == sub })
+		sub.group.leaveLocked(sub)
+	}
+	if sess.persistent {
+		s.state.Delete(subscriptionKey(sess.id, sub.key))
+	}
+}
+
+// subscribeRequest is a SUBSCRIBE whose SUBACK is outstanding.
+type subscribeRequest struct {
+	conn    *conn
+	id      uint16
+	reasons []packet.Reason
+	changed map[int]*subscription // of a persistent session, by index in reasons
+	waits   int                   // scans that SUBACK waits for, and the handler itself
+	queued  bool                  // there were such scans
+}
+
+// subscribeLocked handles SUBSCRIBE. The subscriptions apply to the messages after those that are
+// admitted by now.
+func (c *conn) subscribeLocked(p *packet.Subscribe) {
+	if !c.awaitRoutersLocked() {
+		return
+	}
+	req := &subscribeRequest{conn: c, id: p.ID, reasons: make([]packet.Reason, len(p.Subscriptions)), waits: 1}
+	c.pendingSubacks++
+	c.pendingReplies += len(req.reasons)
+	for i, want := range p.Subscriptions {
+		options := subscriptionOptions{id: p.SubscriptionID, qos: want.QoS, noLocal: want.NoLocal, retainAsPublished: want.RetainAsPublished}
+		req.reasons[i] = req.addLocked(i, want, options)
+	}
+	c.session.scheduleScanLocked()
+	req.continueLocked()
+}
+
+// addLocked makes or replaces the subscription with index i, and returns its reason code.
+func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options subscriptionOptions) packet.Reason {
+	c := req.conn
+	s, sess := c.srv, c.session
+	sub := sess.subscriptions[want.Filter]
+	existed := sub != nil
+	if !existed {
+		sub = newSubscription(sess, want.Filter)
+	}
+	switch {
+	case !sess.maySubscribeLocked(sub.filter):
+		c.warn("MQTT subscription denied", "filter", abbreviate(want.Filter), "role", sess.role)
+		return packet.NotAuthorized
+	case existed:
+	case len(sess.subscriptions) >= maxSubscriptions || !sess.reserve(sub.bytes()):
+		c.warn("MQTT subscription refused: no memory for more topic filters; raise limits.memory", "filter", abbreviate(want.Filter))
+		return packet.QuotaExceeded
+	default:
+		sub.addLocked(newID())
+	}
+	if sub.group != nil {
+		options.qos = min(options.qos, 1) // a QoS 2 exchange cannot move to another member
+	} else if c.bridge {
+		options.noLocal, options.retainAsPublished = true, true
+	}
+	changed := !existed || sub.subscriptionOptions != options
+	sub.subscriptionOptions = options
+	if changed && sess.persistent {
+		if req.changed == nil {
+			req.changed = map[int]*subscription{}
+		}
+		req.changed[i] = sub
+		sub.saveLocked()
+	}
+	queued := sess.persistent && sub.qos > 0 && sub.group == nil
+	if queued {
+		sess.queueLocked()
+	}
+	if sub.group == nil && (want.RetainHandling == 0 || want.RetainHandling == 1 && !existed) {
+		s.deliverSystemTopicsLocked(sub)
+		sub.scan.stopLocked()
+		if sc := s.retained.startScanLocked(sub); sc != nil && queued {
+			req.waits++
+			req.queued, sc.done = true, req.continueLocked
+		}
+	}
+	return packet.Reason(sub.qos)
+}
+
+// continueLocked sends SUBACK once the scans have ended and the changes are durable.
+func (req *subscribeRequest) continueLocked() {
+	if req.waits--; req.waits > 0 {
+		return
+	}
+	if len(req.changed) == 0 && !req.queued && req.conn.pendingSubacks == 1 {
+		req.answerLocked(nil)
+		return
+	}
+	req.conn.srv.flushState(req.answerLocked)
+}
+
+func (req *subscribeRequest) answerLocked(err error) {
+	c := req.conn
+	if err != nil && len(req.changed) > 0 {
+		c.warn("MQTT subscription refused: it cannot be stored", "err", err)
+		for i, sub := range req.changed {
+			req.reasons[i] = packet.UnspecifiedError
+			sub.removeLocked()
+		}
+	}
+	c.pendingSubacks--
+	c.pendingReplies -= len(req.reasons)
+	c.sendLocked(packet.AppendSuback(c.control, c.version, req.id, req.reasons))
+	c.changed.Signal()
+	c.offerSharedLocked()
+}
+
+// unsubscribeLocked handles UNSUBSCRIBE. Messages that are already queued are still delivered.
+func (c *conn) unsubscribeLocked(p *packet.Unsubscribe) {
+	if !c.awaitRoutersLocked() {
+		return
+	}
+	reasons := make([]packet.Reason, len(p.Filters))
+	for i, key := range p.Filters {
+		if sub := c.session.subscriptions[key]; sub != nil {
+			sub.removeLocked()
+		} else {
+			reasons[i] = packet.NoSubscriptionExisted
+		}
+	}
+	id := p.ID
+	c.replyWhenDurableLocked(len(reasons), func() []byte { return packet.AppendUnsuback(c.control, c.version, id, reasons) })
+}
+
+// replyWhenDurableLocked sends the packets that build appends to c.control, once the state of a
+// persistent session is durable. weight is their share of maxPendingReplies.
+func (c *conn) replyWhenDurableLocked(weight int, build func() []byte) {
+	if !c.session.persistent {
+		c.sendLocked(build())
+		return
+	}
+	c.pendingReplies += weight
+	c.srv.flushState(func(err error) {
+		c.pendingReplies -= weight
+		c.changed.Signal()
+		if err != nil {
+			c.closeLocked(errors.Join(errNotDurable, err))
+		} else if !c.closed {
+			c.sendLocked(build())
+		}
+	})
+}
+
+// awaitRoutersLocked waits until all messages that are admitted by now have been routed. It returns
+// false if the connection is closed.
+func (c *conn) awaitRoutersLocked() bool {
+	waits := len(c.srv.logs)
+	for _, l := range c.srv.logs {
+		l.router.addBarrierLocked(func() {
+			waits--
+			c.changed.Signal()
+		})
+	}
+	return c.throttleLocked(func() bool { return waits == 0 })
+}
