@@ -13,20 +13,27 @@ storage:
   commit_delay: 200ms
 
 listen:
-  # Accepts clients on this machine only. For sensors on the network use ":6650", and enable auth unless you trust
-  # everyone on that network.
+  # Accepts clients on this machine only. For sensors on the network use ":6650" and ":1883", and enable auth unless
+  # you trust everyone on that network.
   pulsar: "127.0.0.1:6650"
+  mqtt: "127.0.0.1:1883"
   admin: "127.0.0.1:8080"
 
 limits:
   message_size: 1MiB
   memory: 32MiB
-  connections: 200
 
 topics:
   auto_create_namespaces: true
   # Discard messages that a sensor resends after a lost receipt.
   deduplication: true
+
+mqtt:
+  # MQTT messages are stored here, keyed by their MQTT topic, and the first route forwards them.
+  topic: plant/sensors/mqtt
+  mappings:
+    # Messages of the downlink with a key such as settings/pump-7 reach the subscribers of that MQTT topic.
+    - {filter: "settings/#", topic: plant/settings/current}
 
 uplink:
   url: pulsar+ssl://pulsar.example.com:6651

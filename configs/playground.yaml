@@ -10,6 +10,7 @@ storage:
 
 listen:
   pulsar: "127.0.0.1:6650"
+  mqtt: "127.0.0.1:1883"
   admin: "127.0.0.1:8080"
 
 topics:
@@ -20,6 +21,7 @@ uplink:
   # Started by: PULSAR_PORT=16650 PULSAR_ADMIN=18080 scripts/dev/pulsar start
   url: pulsar://127.0.0.1:16650
   routes:
+    # This includes the topic mqtt, which stores what MQTT clients publish.
     - from: public/default/*
       to: public/default/{edge}-{topic}
       compression: zstd

@@ -43,6 +43,15 @@ listen:
   pulsar: "127.0.0.1:6650"
   # Address for Pulsar clients with TLS (pulsar+ssl://), usually ":6651". Empty disables the listener.
   pulsar_tls: ""
+  # Address for MQTT clients, usually ":1883". Without auth.enabled, keep it on loopback or a trusted network. Empty
+  # disables the listener.
+  mqtt: ""
+  # Address for MQTT clients with TLS, usually ":8883". Empty disables the listener.
+  mqtt_tls: ""
+  # Address for MQTT over WebSocket (ws://), usually ":8083". Empty disables the listener.
+  mqtt_ws: ""
+  # Address for MQTT over WebSocket with TLS (wss://), usually ":8084". Empty disables the listener.
+  mqtt_wss: ""
   # Address for the dashboard, health checks, metrics and admin API. Without auth.enabled, keep it on loopback or a
   # trusted network. Empty disables the listener.
   admin: "127.0.0.1:8080"
@@ -112,9 +121,10 @@ limits:
   # it. Mapped files are not counted. Connections, topics, subscriptions and other objects may use five eighths of it;
   # further ones are refused. Above about 100MiB, garbage collection also runs less often.
   memory: 32MiB
-  # Maximum concurrent Pulsar connections. Each is charged to limits.memory: 13KiB, or 37KiB with TLS.
-  connections: 1000
-  # Maximum concurrent Pulsar connections from one remote address.
+  # Maximum concurrent Pulsar connections, and separately the maximum of MQTT connections. Each is charged to
+  # limits.memory; see docs/sizing.md.
+  connections: 1100
+  # Maximum concurrent Pulsar connections from one remote address, and separately the maximum of MQTT connections.
   connections_per_address: 250
   # Maximum number of existing topics created by one role, counting each partition. It applies only with auth.enabled,
   # and not to superusers.
@@ -162,6 +172,36 @@ schemas:
   auto_update: true
   # Refuse producers without a schema on topics that have one.
   required: false
+
+mqtt:
+  # The topic that stores the MQTT messages that no mapping matches. A message's key is its MQTT topic name. The topic
+  # is created at startup and cannot be partitioned. See docs/mqtt.md.
+  topic: mqtt
+  # Up to 16 rules that store MQTT messages in other topics; the first match applies. For example, {filter: "tele/#",
+  # topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud. Keys of a mapping:
+  #   filter      An MQTT topic filter, with + and # as wildcards
+  #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic
+  #   store_qos0  false delivers QoS 0 messages to MQTT subscribers without storing them, unless they are retained.
+  #               Default: true
+  mappings: []
+  # QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval. 0s: sync at once.
+  qos0_sync_interval: 250ms
+  # Maximum number of persistent MQTT sessions.
+  sessions: 5000
+  # Time after which the session of a disconnected MQTT client is deleted. An MQTT 5.0 client can request less.
+  session_expiry: 30d
+  # Bytes of the queues of all MQTT sessions together, within storage.quota. At this limit, the largest queue loses its
+  # oldest unsent messages. 0: half of storage.quota.
+  queue_quota: 0
+  # Bytes of all retained MQTT messages. At this limit, messages on new MQTT topics are delivered but not retained. If
+  # this key is not set, it is at most a quarter of storage.quota.
+  retained_quota: 32MiB
+  # Access control list for MQTT topics, in Mosquitto's format. It requires auth.enabled, and a reload reads it again.
+  # If empty, MQTT clients need the produce and consume permissions on the topics that store the messages.
+  acl_file: ""
+  # Origins of the web pages that may use the WebSocket listeners in addition to the listener's own, such as
+  # ["https://hmi.example.com"]. "*" allows every page. Clients other than browsers are not affected.
+  ws_origins: []
 
 uplink:
   # Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the uplink.

@@ -244,6 +244,12 @@ func ValidateRoutes(o Options) error {
 	return err
 }
 
+// Forwards reports whether a route of o matches the topic. It returns false if the routes are invalid.
+func Forwards(o Options, topic edge.TopicName) bool {
+	t, err := o.routeTable(o.Routes)
+	return err == nil && len(t.InitialSubscriptions(topic)) > 0
+}
+
 // routeTable compiles routes together with o.Downlinks.
 func (o *Options) routeTable(routes []Route) (*route.Table, error) {
 	return route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())

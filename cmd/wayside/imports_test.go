@@ -47,7 +47,7 @@ var layers = []struct {
 	{"edge/pulsar", slices.Concat(core, codec, []string{"edge/inproc"})},
 	{"edge/mqtt/...", slices.Concat(core, codec, []string{"edge/mqtt/...", "edge/inproc", "edge/kvlog", "edge/internal/async"})},
 	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "edge/edgetest"})},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "uplink/api"})},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "edge/mqtt/api", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},
 	{"edge/inproc", slices.Concat(core, codec)},
 

@@ -11,6 +11,7 @@ import (
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	mqttapi "wayside/edge/mqtt/api"
 	"wayside/uplink/api"
 )
 
@@ -36,9 +37,10 @@ type Status struct {
 
 // Sections are the parts of a Status that come from outside the broker core.
 type Sections struct {
-	HTTP   *HTTPStatus    `json:"http,omitempty"` // nil without listen.http and before the first request
-	Data   *DataDirStatus `json:"data,omitempty"`
-	Uplink *api.Status    `json:"uplink,omitempty"`
+	HTTP   *HTTPStatus     `json:"http,omitempty"` // nil without listen.http and before the first request
+	Data   *DataDirStatus  `json:"data,omitempty"`
+	Uplink *api.Status     `json:"uplink,omitempty"`
+	MQTT   *mqttapi.Status `json:"mqtt,omitempty"` // nil if MQTT is off
 }
 
 // HTTPStatus describes the endpoints that carry messages over HTTP.

@@ -14,9 +14,9 @@ import (
 
 // configFlags holds the flags of commands that load the configuration.
 type configFlags struct {
-	file                string
-	data, listen, admin string
-	sets                []string
+	file                      string
+	data, listen, mqtt, admin string
+	sets                      []string
 }
 
 func (f *configFlags) add(c *cobra.Command) {
@@ -24,6 +24,7 @@ func (f *configFlags) add(c *cobra.Command) {
 	flags.StringVarP(&f.file, "config", "c", "", "read the configuration from `FILE` (default: built-in defaults)")
 	flags.StringVar(&f.data, "data", "", "store data in `DIR` (storage.path)")
 	flags.StringVar(&f.listen, "listen", "", "listen for Pulsar clients on `ADDR` (listen.pulsar)")
+	flags.StringVar(&f.mqtt, "mqtt", "", "listen for MQTT clients on `ADDR` (listen.mqtt)")
 	flags.StringVar(&f.admin, "admin", "", "serve the admin API and metrics on `ADDR` (listen.admin)")
 	flags.StringArrayVar(&f.sets, "set", nil, "override a configuration key with `KEY=VALUE` (repeatable)")
 }
@@ -34,6 +35,7 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 	for _, o := range []config.Override{
 		{Flag: "data", Path: "storage.path", Value: f.data},
 		{Flag: "listen", Path: "listen.pulsar", Value: f.listen},
+		{Flag: "mqtt", Path: "listen.mqtt", Value: f.mqtt},
 		{Flag: "admin", Path: "listen.admin", Value: f.admin},
 	} {
 		if c.Flags().Changed(o.Flag) {

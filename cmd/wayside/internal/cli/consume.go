@@ -25,6 +25,7 @@ type consumeFlags struct {
 	count            int
 	from             string
 	asJSON           bool
+	keys             bool
 }
 
 func (a *App) consumeCommand() *cobra.Command {
@@ -32,8 +33,8 @@ func (a *App) consumeCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "consume TOPIC",
 		Short:   "Print the messages of a topic",
-		Long:    "With -s, consume uses a durable subscription and acknowledges each message after printing it. Without -s, it uses a reader, which creates nothing and waits if the topic does not exist yet. On a terminal, control characters in payloads are escaped.",
-		Example: "  wayside consume temperature\n  wayside consume temperature -s display --from earliest -n 10 --json",
+		Long:    "With -s, consume uses a durable subscription and acknowledges each message after printing it. Without -s, it uses a reader, which creates nothing and waits if the topic does not exist yet. On a terminal, control characters are escaped, and a message's key precedes its payload. The key of an MQTT message is its MQTT topic name.",
+		Example: "  wayside consume temperature\n  wayside consume temperature -s display --from earliest -n 10 --json\n  wayside consume mqtt --keys | grep ^kitchen/",
 		Args:    exactlyOne("TOPIC"),
 	}
 	f.add(c)
@@ -42,10 +43,14 @@ func (a *App) consumeCommand() *cobra.Command {
 	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive", "subscription `TYPE`: exclusive, shared, failover or key_shared")
 	flags.IntVarP(&f.count, "count", "n", 0, "exit after `COUNT` messages")
 	flags.StringVar(&f.from, "from", "latest", "initial position of a reader or a new subscription: earliest or latest")
+	flags.BoolVar(&f.keys, "keys", false, "print a message's key and a space before its payload (default: only on a terminal)")
 	flags.BoolVar(&f.asJSON, "json", false, "print each message and its metadata as a line of JSON")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if err := f.check(c.Flags().Changed("type")); err != nil {
 			return err
+		}
+		if !c.Flags().Changed("keys") {
+			f.keys = tty.IsTerminal(a.Stdout)
 		}
 		return a.consume(c.Context(), args[0], f)
 	}
@@ -202,7 +207,11 @@ func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 		if !tty.IsTerminal(w) { // a pipe or file gets the exact bytes
 			w = tty.Unescaped(w)
 		}
-		_, err := fmt.Fprintf(w, "%s\n", message.Payload())
+		prefix := ""
+		if f.keys && message.Key() != "" {
+			prefix = tty.Escape(message.Key()) + " "
+		}
+		_, err := fmt.Fprintf(w, "%s%s\n", prefix, message.Payload())
 		return err
 	}
 	id := message.ID()

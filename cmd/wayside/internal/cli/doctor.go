@@ -20,7 +20,7 @@ func (a *App) doctorCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose the installation and the connection to the cloud",
-		Long:  "Checks the configuration, the file system and its fsync latency, free space, stored data, the clock, ports, resource limits and the cloud connection. It is safe to run while a broker is running.\n\nExit status: 0 no check failed, 1 a check failed, 2 invalid configuration.",
+		Long:  "Checks the configuration, the file system and its fsync latency, free space, stored data, the clock, ports, resource limits, credentials, the MQTT ACL and the cloud connection. It is safe to run while a broker is running.\n\nExit status: 0 no check failed, 1 a check failed, 2 invalid configuration.",
 		Args:  noArgs,
 	}
 	f.add(c)

@@ -15,7 +15,7 @@ func (a *App) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reload",
 		Short: "Reload the configuration of a running broker",
-		Long:  "Equivalent to sending SIGHUP. If the configuration is invalid, all errors are reported and nothing changes. Changed keys that require a restart are listed.",
+		Long:  "Equivalent to sending SIGHUP. It also reads mqtt.acl_file again. If either file is invalid, all errors are reported and nothing changes. Changed keys that require a restart are listed.",
 		Args:  noArgs,
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {

@@ -12,8 +12,8 @@ func (a *App) serveCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "serve",
 		Short:   "Run the broker",
-		Long:    "Flags override the configuration file, which overrides the defaults. SIGTERM or SIGINT shuts the broker down gracefully, and a second signal aborts the shutdown. SIGHUP reloads the configuration.",
-		Example: "  wayside serve\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
+		Long:    "Flags override the configuration file, which overrides the defaults. SIGTERM or SIGINT shuts the broker down gracefully, and a second signal aborts the shutdown. SIGHUP reloads the configuration and mqtt.acl_file.",
+		Example: "  wayside serve\n  wayside serve --mqtt 127.0.0.1:1883\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
 		Args:    noArgs,
 	}
 	f.add(c)

@@ -24,7 +24,7 @@ import (
 func (a *App) statusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
-		Short: "Show health, topics, backlog, disk and uplink of a running broker",
+		Short: "Show health, topics, backlog, disk, MQTT and uplink of a running broker",
 		Long:  "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
 		Args:  noArgs,
 	}
@@ -69,6 +69,7 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 		w.Writer = io.Discard
 	}
 	w.status(url, &s)
+	w.mqtt(s.Sections.MQTT)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
 		return exit.New(exit.Failure, "broker is degraded", url, strings.Join(s.Reasons, "; "))

@@ -26,6 +26,8 @@ type Config struct {
 		Pulsar, PulsarTLS string // at most one may be empty (disabled)
 		Admin, AdminTLS   string // empty: disabled
 		HTTP, HTTPTLS     string // empty: disabled
+		MQTT, MQTTTLS     string // empty: disabled
+		MQTTWS, MQTTWSS   string // MQTT over WebSocket; empty: disabled
 		Advertised        string // empty: clients keep the address they dialed
 
 		AdminHosts  []string // DNS names accepted in unauthenticated admin requests
@@ -58,6 +60,7 @@ type Config struct {
 		IgnoreUnsupportedPolicies bool
 	}
 	Namespaces []Namespace
+	MQTT       MQTT
 	Schemas    struct {
 		Compatibility string // name of a strategy
 		AutoUpdate    bool
@@ -125,7 +128,7 @@ func Default() Config {
 	c.Listen.Admin = "127.0.0.1:8080"
 	c.Limits.MessageSize = 5 << 20
 	c.Limits.Memory = 32 << 20
-	c.Limits.Connections = 1000
+	c.Limits.Connections = 1100 // 1,000 devices and the programs that serve them
 	c.Limits.PerAddress = 250
 	c.Limits.RoleTopics = 1000
 	c.Limits.RoleSubscriptions = 5000
@@ -135,6 +138,10 @@ func Default() Config {
 	c.Topics.DelayedDelivery = "absolute"
 	c.Schemas.Compatibility = edge.Full.String()
 	c.Schemas.AutoUpdate = true
+	c.MQTT.Topic = "mqtt"
+	c.MQTT.QoS0SyncInterval = 250 * time.Millisecond
+	c.MQTT.Sessions, c.MQTT.SessionExpiry = 5000, 30*24*time.Hour
+	c.MQTT.RetainedQuota = 32 << 20
 	c.Uplink.DedupWindow = 5 * time.Hour
 	c.Uplink.BatchCount, c.Uplink.BatchSize, c.Uplink.InFlight = 100, 32<<10, 6
 	c.Uplink.CapResetDay = 1

@@ -21,9 +21,8 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"key without its group", "commit_delay: 1s\n", "f.yaml:1:1: commit_delay: unknown key, did you mean storage.commit_delay?"},
 		{"key of another group", "listen:\n  memory: 1GiB\n", "f.yaml:2:3: listen.memory: unknown key, did you mean limits.memory?"},
 		{"no similar key", "zzzzzzzzz: 1\n", "f.yaml:1:1: zzzzzzzzz: unknown key"},
-		{"unsupported key", "listen:\n  mqtt: \":1883\"\n", "f.yaml:2:3: listen.mqtt: unknown key"},
 		{"TLS without a key", "listen: {pulsar_tls: \":6651\"}\ntls: {cert_file: x}\n", "f.yaml:1:22: listen.pulsar_tls: requires tls.key_file"},
-		{"CA without a TLS listener", "tls: {client_ca_file: x}\n", "f.yaml:1:23: tls.client_ca_file: requires listen.pulsar_tls or listen.admin_tls"},
+		{"CA without a TLS listener", "tls: {client_ca_file: x}\n", "f.yaml:1:23: tls.client_ca_file: requires a TLS listener, such as listen.pulsar_tls"},
 		{"auth without a method", "auth: {enabled: true}\n", "f.yaml:1:17: auth.enabled: requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role"},
 		{"key without auth", "auth: {token: {secret_key_file: x}}\n", "f.yaml:1:33: auth.token.secret_key_file: requires auth.enabled: true"},
 		{"roles", "auth: {enabled: false, superuser_roles: [admin, 7]}\n", "f.yaml:1:49: auth.superuser_roles[1]: expected a role name, got the number 7"},
@@ -199,7 +198,7 @@ func TestDefaultFileMatchesDefaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := Default(); cfg.Edge != want.Edge || cfg.Storage != want.Storage || !reflect.DeepEqual(cfg.Listen, want.Listen) || cfg.Limits != want.Limits ||
-		cfg.Topics != want.Topics || cfg.Log != want.Log || len(cfg.Uplink.Routes)+len(cfg.Uplink.Downlinks) != 0 || cfg.Uplink.URL != "" {
+		cfg.Topics != want.Topics || !reflect.DeepEqual(cfg.MQTT, want.MQTT) || cfg.Log != want.Log || len(cfg.Uplink.Routes)+len(cfg.Uplink.Downlinks) != 0 || cfg.Uplink.URL != "" {
 		t.Errorf("the file has %+v\nwant %+v", cfg.Config, want)
 	}
 	var document yaml.Node
@@ -214,7 +213,7 @@ func TestDefaultFileMatchesDefaults(t *testing.T) {
 		if k.get != nil {
 			continue
 		}
-		members := map[string][]string{"uplink.routes": pathsOf(routeFields()), "uplink.downlinks": pathsOf(downlinkFields()), "namespaces": pathsOf(namespaceFields())}
+		members := map[string][]string{"uplink.routes": pathsOf(routeFields()), "uplink.downlinks": pathsOf(downlinkFields()), "namespaces": pathsOf(namespaceFields()), "mqtt.mappings": pathsOf(mappingFields())}
 		for _, member := range members[k.path] {
 			if !strings.Contains(comment, "  "+member+" ") {
 				t.Errorf("the comment of %s does not explain %s", k.path, member)

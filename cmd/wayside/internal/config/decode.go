@@ -180,17 +180,17 @@ func readAdminHosts(d *decoder, to *Config, n *yaml.Node, path string) {
 	}
 }
 
-// readHTTPOrigins reads listen.http_origins.
-func readHTTPOrigins(d *decoder, to *Config, n *yaml.Node, path string) {
-	to.Listen.HTTPOrigins = nil
+// readOrigins reads a list of web origins (RFC 6454).
+func readOrigins(d *decoder, n *yaml.Node, path string) (origins []string) {
 	for i, item := range n.Content {
 		u, err := url.Parse(item.Value)
 		isOrigin := err == nil && u.Host != "" && strings.EqualFold(item.Value, u.Scheme+"://"+u.Host) && !strings.Contains(u.Host, "*")
 		if item.Tag != "!!str" || !isOrigin && item.Value != "*" {
 			d.report(item, fmt.Sprintf("%s[%d]", path, i), `expected SCHEME://HOST[:PORT] without a path, or "*", got %s`, describe(item))
 		}
-		to.Listen.HTTPOrigins = append(to.Listen.HTTPOrigins, item.Value)
+		origins = append(origins, item.Value)
 	}
+	return origins
 }
 
 // readDownlinks reads uplink.downlinks. Each downlink starts from the defaults.

@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -71,7 +72,7 @@ func bind[T, V any](path string, k valueType[V], f func(T) *V) field[T] {
 
 // allFields returns all keys in display order.
 func allFields() []field[*Config] {
-	return slices.Concat(storageFields(), brokerFields(), schemaFields(), uplinkFields(), []field[*Config]{
+	return slices.Concat(storageFields(), brokerFields(), schemaFields(), mqttFields(), uplinkFields(), []field[*Config]{
 		bind("log.level", enumType("debug", "info", "warn", "error"), func(c *Config) *string { return &c.Log.Level }),
 		bind("log.format", enumType("text", "json"), func(c *Config) *string { return &c.Log.Format }),
 	})
@@ -83,6 +84,20 @@ func addressField(path string, field func(*Config) *string) field[*Config] {
 
 func fileField(path string, field func(*Config) *string) field[*Config] {
 	return bind(path, stringType("a file path", anyString), field)
+}
+
+func originsField(path string, list func(*Config) *[]string) field[*Config] {
+	return field[*Config]{
+		path: path, tags: []string{"!!seq"}, expected: "a list of web origins",
+		decodeList: func(d *decoder, to *Config, n *yaml.Node, path string) { *list(to) = readOrigins(d, n, path) },
+		get: func(c *Config) string {
+			var quoted []string // YAML reads a plain * as an alias
+			for _, origin := range *list(c) {
+				quoted = append(quoted, strconv.Quote(origin))
+			}
+			return "[" + strings.Join(quoted, ", ") + "]"
+		},
+	}
 }
 
 func storageFields() []field[*Config] {
@@ -103,14 +118,17 @@ func brokerFields() []field[*Config] {
 	return []field[*Config]{
 		addressField("listen.pulsar", func(c *Config) *string { return &c.Listen.Pulsar }),
 		addressField("listen.pulsar_tls", func(c *Config) *string { return &c.Listen.PulsarTLS }),
+		addressField("listen.mqtt", func(c *Config) *string { return &c.Listen.MQTT }),
+		addressField("listen.mqtt_tls", func(c *Config) *string { return &c.Listen.MQTTTLS }),
+		addressField("listen.mqtt_ws", func(c *Config) *string { return &c.Listen.MQTTWS }),
+		addressField("listen.mqtt_wss", func(c *Config) *string { return &c.Listen.MQTTWSS }),
 		addressField("listen.admin", func(c *Config) *string { return &c.Listen.Admin }),
 		addressField("listen.admin_tls", func(c *Config) *string { return &c.Listen.AdminTLS }),
 		{path: "listen.admin_hosts", tags: []string{"!!seq"}, expected: "a list of host names", decodeList: readAdminHosts,
 			get: func(c *Config) string { return "[" + strings.Join(c.Listen.AdminHosts, ", ") + "]" }},
 		addressField("listen.http", func(c *Config) *string { return &c.Listen.HTTP }),
 		addressField("listen.http_tls", func(c *Config) *string { return &c.Listen.HTTPTLS }),
-		{path: "listen.http_origins", tags: []string{"!!seq"}, expected: "a list of web origins", decodeList: readHTTPOrigins,
-			get: func(c *Config) string { return "[" + strings.Join(c.Listen.HTTPOrigins, ", ") + "]" }},
+		originsField("listen.http_origins", func(c *Config) *[]string { return &c.Listen.HTTPOrigins }),
 		bind("listen.advertised", stringType("a host or a pulsar:// URL", checkAdvertised), func(c *Config) *string { return &c.Listen.Advertised }),
 		fileField("tls.cert_file", func(c *Config) *string { return &c.TLS.CertFile }),
 		fileField("tls.key_file", func(c *Config) *string { return &c.TLS.KeyFile }),

@@ -20,6 +20,10 @@ func (c *Config) Listeners() []ListenerSpec {
 	all := []ListenerSpec{
 		{Address: c.Listen.Pulsar, Key: "listen.pulsar", Flag: "--listen"},
 		{Address: c.Listen.PulsarTLS, Key: "listen.pulsar_tls", Flag: "--set", TLS: true},
+		{Address: c.Listen.MQTT, Key: "listen.mqtt", Flag: "--mqtt"},
+		{Address: c.Listen.MQTTTLS, Key: "listen.mqtt_tls", Flag: "--set", TLS: true},
+		{Address: c.Listen.MQTTWS, Key: "listen.mqtt_ws", Flag: "--set"},
+		{Address: c.Listen.MQTTWSS, Key: "listen.mqtt_wss", Flag: "--set", TLS: true},
 		{Address: c.Listen.Admin, Key: "listen.admin", Flag: "--admin"},
 		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", TLS: true},
 		{Address: c.Listen.HTTP, Key: "listen.http", Flag: "--set"},
@@ -28,13 +32,17 @@ func (c *Config) Listeners() []ListenerSpec {
 	return slices.DeleteFunc(all, func(l ListenerSpec) bool { return l.Address == "" })
 }
 
-// RemoteHint says how to accept remote Pulsar clients if this listener is the only one and is on
-// loopback. Otherwise it returns "".
+// RemoteHint says how to accept remote Pulsar or MQTT clients if this listener is on loopback and
+// has no TLS counterpart. Otherwise it returns "".
 func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
-	if l.Key != "listen.pulsar" || scope != host.ScopeLocal || c.Listen.PulsarTLS != "" {
-		return ""
+	switch {
+	case scope != host.ScopeLocal:
+	case l.Key == "listen.pulsar" && c.Listen.PulsarTLS == "":
+		return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
+	case l.Key == "listen.mqtt" && c.Listen.MQTTTLS == "":
+		return `to accept remote clients, set listen.mqtt to ":1883" (or pass --mqtt :1883) and set auth.enabled`
 	}
-	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
+	return ""
 }
 
 // AuthMode describes how this listener authenticates clients. scope is its host.Scope.

@@ -62,6 +62,7 @@ func Load(file string, overrides []Override, env func(string) (string, bool)) (L
 		errs = append(errs, d.errs...)
 	}
 	if len(errs) == 0 {
+		l.fitRetainedQuota()
 		errs = l.validate()
 	}
 	if len(errs) > 0 {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 )
 
@@ -73,6 +74,8 @@ func changedKeys(a, b *Config) []string {
 		switch k.path {
 		case "uplink.routes":
 			same = reflect.DeepEqual(a.Uplink.Routes, b.Uplink.Routes)
+		case "mqtt.mappings":
+			same = slices.Equal(a.MQTT.Mappings, b.MQTT.Mappings)
 		case "namespaces":
 			same = reflect.DeepEqual(a.Namespaces, b.Namespaces)
 		case "uplink.downlinks":

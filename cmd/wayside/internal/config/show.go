@@ -33,6 +33,9 @@ func (l *Loaded) printField(w io.Writer, name string, k field[*Config]) {
 	case "namespaces":
 		l.printNamespaces(w, name)
 		return
+	case "mqtt.mappings":
+		printList(l, w, name, k.path, l.MQTT.Mappings, mappingFields())
+		return
 	case "uplink.routes":
 		printList(l, w, name, k.path, l.Uplink.Routes, routeFields())
 		return

@@ -25,6 +25,7 @@ func (l *Loaded) validate() []FieldError {
 	}
 	l.checkListeners(report)
 	l.checkAuth(report)
+	l.checkMQTT(report)
 	l.checkUplink(report)
 	return found
 }
@@ -70,7 +71,7 @@ func (l *Loaded) checkListeners(report func(path, format string, args ...any)) {
 		{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}, {"tls.client_ca_file", l.TLS.ClientCAFile},
 	} {
 		if tlsKey == "" && f.value != "" {
-			report(f.path, "requires listen.pulsar_tls or listen.admin_tls")
+			report(f.path, "requires a TLS listener, such as listen.pulsar_tls")
 		}
 	}
 }

@@ -9,7 +9,8 @@
 //  2. Set the memory limit, open the store and resolve the edge ID.
 //  3. Create the uplink, open the broker and start the uplink. The uplink is created first because
 //     the broker asks it which subscriptions a new topic needs.
-//  4. Start the health monitor and the front ends, and notify systemd.
+//  4. Start the health monitor and the front ends, and notify systemd. MQTT is the first front end,
+//     so that the wills of a previous run precede every new message.
 //
 // A new front end is started in startFrontEnds.
 //
@@ -28,5 +29,6 @@
 // # Endpoints and metrics
 //
 // The daemon supplies the parts of the admin API that involve more than the broker: uplink control,
-// backups, health, and the metrics of the uplink, the disk and the TLS certificate.
+// MQTT sessions, backups, health, and the metrics of the uplink, MQTT, the disk and the TLS
+// certificate.
 package daemon

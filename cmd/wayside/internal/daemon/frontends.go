@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 
 	"wayside/cmd/wayside/internal/exit"
@@ -15,6 +16,9 @@ import (
 )
 
 func (s *server) startFrontEnds() error {
+	if err := s.startMQTT(); err != nil {
+		return err
+	}
 	clients, err := s.startPulsar()
 	if err != nil {
 		return err
@@ -94,11 +98,11 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients = clients.Sessions
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
-	o.Routes = append(s.controlRoutes(), s.startBackups().routes()...)
+	o.Routes = slices.Concat(s.controlRoutes(), s.mqttRoutes(), s.startBackups().routes())
 	o.Authenticator = s.inbound.Authenticator
 	o.Health = s.health
 	o.Sections = func() console.Sections {
-		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus()}
+		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus()}
 	}
 	o.Collectors = s.collectors()
 	server, err := admin.New(o)

@@ -26,6 +26,7 @@ func (s *server) problems() edge.Problems {
 	if clients := s.pulsarServer.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
 	}
+	l = append(l, s.mqttProblems()...)
 	for _, text := range s.inbound.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
@@ -189,10 +190,15 @@ func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
 
 // singleLine joins the lines of a message and truncates it to maxProblemMessage.
 func singleLine(message string) string {
-	if len(message) > maxProblemMessage {
-		message = strings.ToValidUTF8(message[:maxProblemMessage], "") + "..."
+	return strings.ReplaceAll(truncate(message, maxProblemMessage), "\n", "; ")
+}
+
+// truncate replaces everything after the first n bytes of s with an ellipsis.
+func truncate(s string, n int) string {
+	if len(s) <= n {
+		return s
 	}
-	return strings.ReplaceAll(message, "\n", "; ")
+	return strings.ToValidUTF8(s[:n], "") + "..."
 }
 
 // Acknowledge implements health.Source.

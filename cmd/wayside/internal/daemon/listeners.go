@@ -13,13 +13,17 @@ import (
 
 // listeners holds the bound sockets; each may be nil. They are bound before the data directory is
 // created, so that a port conflict leaves no files.
-type listeners struct{ pulsar, pulsarTLS, admin, adminTLS, http, httpTLS net.Listener }
+type listeners struct {
+	pulsar, pulsarTLS, admin, adminTLS, http, httpTLS net.Listener
+	mqtt, mqttTLS, mqttWS, mqttWSS                    net.Listener
+}
 
 // byKey returns the field for the listener with the given configuration key.
 func (l *listeners) byKey(key string) *net.Listener {
 	return map[string]*net.Listener{
 		"listen.pulsar": &l.pulsar, "listen.pulsar_tls": &l.pulsarTLS, "listen.admin": &l.admin, "listen.admin_tls": &l.adminTLS,
 		"listen.http": &l.http, "listen.http_tls": &l.httpTLS,
+		"listen.mqtt": &l.mqtt, "listen.mqtt_tls": &l.mqttTLS, "listen.mqtt_ws": &l.mqttWS, "listen.mqtt_wss": &l.mqttWSS,
 	}[key]
 }
 
@@ -34,7 +38,7 @@ func listen(cfg *config.Loaded) (l listeners, err error) {
 }
 
 func (l *listeners) close() {
-	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS, l.http, l.httpTLS} {
+	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS, l.http, l.httpTLS, l.mqtt, l.mqttTLS, l.mqttWS, l.mqttWSS} {
 		if each != nil {
 			_ = each.Close() // best-effort cleanup
 		}

@@ -14,6 +14,9 @@ func (s *server) collectors() []metrics.Collector {
 	if s.uplink != nil {
 		all = append(all, newUplinkMetrics(s.uplink.Status))
 	}
+	if server := s.mqttServer.Load(); server != nil {
+		all = append(all, newMQTTMetrics(server.Stats))
+	}
 	return all
 }
 
@@ -21,7 +24,7 @@ func (s *server) collectors() []metrics.Collector {
 // generated from it.
 func MetricFamilies() []*metrics.Family {
 	families := slices.Concat(metrics.BuiltinFamilies(), admin.DataMetricFamilies())
-	for _, c := range (&server{uplink: new(uplink.Uplink)}).collectors() {
+	for _, c := range append((&server{uplink: new(uplink.Uplink)}).collectors(), newMQTTMetrics(nil)) {
 		families = append(families, c.Families...)
 	}
 	return families

@@ -5,13 +5,18 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/mqtt/acl"
 	"wayside/uplink/api"
 )
 
-// reload applies the reloadable keys of cfg and reports the changed keys that need a restart. If
-// err is not nil, it is logged and nothing changes.
+// reload applies the reloadable keys of cfg and the MQTT ACL, and reports the changed keys that need
+// a restart. If err is not nil or the ACL is invalid, that is logged and nothing changes.
 func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) {
 	r := api.ReloadResult{Waiting: []string{}}
+	var list *acl.List
+	if err == nil {
+		list, err = s.readACL()
+	}
 	if err == nil {
 		err = s.reloadUplink(&cfg.Config)
 	}
@@ -20,6 +25,10 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 			s.log.Error("failed to reload the configuration", "problem", line)
 		}
 		return r, err
+	}
+	if list != nil {
+		s.mqttServer.Load().SetACL(list)
+		s.aclProblem.Store(nil)
 	}
 	r.Waiting = s.Update(&cfg.Config)
 	s.level.Set(logLevel(s.Log.Level))

@@ -46,7 +46,7 @@ func Run(ctx context.Context, opts Options) error {
 	level.Set(logLevel(cfg.Log.Level))
 	s := &server{
 		Loaded: cfg, log: newLogger(opts.Log, cfg.Log.Format, level, opts.Env), level: level, env: opts.Env,
-		listenerErrs: make(chan error, 3), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
+		listenerErrs: make(chan error, len(cfg.Listeners())), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
 	}
 	if err := s.start(); err != nil {
 		return errors.Join(err, s.rollback())

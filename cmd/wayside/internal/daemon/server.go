@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/mqtt"
 	"wayside/edge/pulsar"
 	"wayside/uplink"
 	"wayside/wire"
@@ -40,6 +41,10 @@ type server struct {
 
 	pulsarServer atomic.Pointer[pulsar.Server] // nil until it is started, after the health monitor
 
+	mqttOptions *mqtt.Options                // nil if MQTT is off
+	mqttServer  atomic.Pointer[mqtt.Server]  // nil until it is started, after the health monitor
+	aclProblem  atomic.Pointer[edge.Problem] // nil unless the latest read of mqtt.acl_file failed
+
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
 	uplinkFiles []*creds.ReloadingFile // the uplink's credential files
@@ -54,7 +59,7 @@ func (s *server) start() error {
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
 	s.log.Info("configuration", "from", s.Source())
 	for _, step := range []func() error{
-		s.checkDataDir, s.bindListeners, s.loadInboundCredentials, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
+		s.checkDataDir, s.bindListeners, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
 		s.startUplink, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
@@ -117,7 +122,7 @@ func (s *server) brokerOptions() broker.Options {
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
 	o.InternalTopic, o.OnDelete = s.uplink.InternalTopic, s.uplink.TopicDeleted
-	o.OnCreate, o.SystemSubscription, o.OnClockStep = s.uplinkSubscriptions(), s.uplink.SystemSubscription, s.uplink.ClockChanged
+	o.OnCreate, o.SystemSubscription, o.OnClockStep = s.uplinkSubscriptions(), s.systemSubscription, s.uplink.ClockChanged
 	return o
 }
 

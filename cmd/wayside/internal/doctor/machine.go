@@ -20,10 +20,14 @@ import (
 // checkLimits checks the open file limit and the available memory.
 func (d *doctor) checkLimits(context.Context) {
 	const spare = 100 // for the store, the listeners and the uplink
+	clients := d.Limits.Connections
+	if d.MQTTEnabled() { // the limit applies to each protocol
+		clients *= 2
+	}
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
-		if need := uint64(d.Limits.Connections) + spare; files.Cur < need {
-			d.report(Fail, "open files", fmt.Sprintf("the limit is %d, but %d clients and the store need %d", files.Cur, d.Limits.Connections, need),
+		if need := uint64(clients) + spare; files.Cur < need {
+			d.report(Fail, "open files", fmt.Sprintf("the limit is %d, but %d clients and the store need %d", files.Cur, clients, need),
 				"raise LimitNOFILE of the service, or lower limits.connections")
 		} else {
 			d.report(OK, "open files", fmt.Sprintf("the limit is %d", files.Cur), "")

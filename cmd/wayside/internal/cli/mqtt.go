@@ -1,0 +1,133 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
+	mqttapi "wayside/edge/mqtt/api"
+)
+
+func (a *App) mqttCommand() *cobra.Command {
+	return group("mqtt", "Manage MQTT sessions", a.mqttSessionsCommand(), a.mqttDeleteCommand())
+}
+
+func (a *App) mqttSessionsCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:     "sessions",
+		Short:   "List MQTT sessions, the largest backlog first",
+		Example: "  wayside mqtt sessions --search tasmota",
+		Args:    noArgs,
+	}
+	search := c.Flags().String("search", "", "list only client IDs that contain `TEXT`")
+	count := c.Flags().IntP("count", "n", 50, "list `N` sessions, at most "+strconv.Itoa(mqttapi.MaxSessionPage))
+	from := c.Flags().Uint("from", 0, "skip the first `N` sessions")
+	asJSON := c.Flags().Bool("json", false, "print the sessions as JSON")
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		if *count < 1 || *count > mqttapi.MaxSessionPage {
+			return exit.New(exit.Usage, "invalid usage", "-n "+strconv.Itoa(*count), "expected 1 to "+strconv.Itoa(mqttapi.MaxSessionPage))
+		}
+		query := url.Values{"sort": {"backlog"}, "search": {*search}, "n": {strconv.Itoa(*count)}, "from": {fmt.Sprint(*from)}}
+		var page mqttapi.SessionPage
+		if err := client.Call(ctx, http.MethodGet, mqttapi.SessionsPath+"?"+query.Encode(), nil, &page); err != nil {
+			return err
+		}
+		switch {
+		case *asJSON:
+			return json.NewEncoder(a.Stdout).Encode(page)
+		case len(page.Sessions) == 0:
+			fmt.Fprintln(a.Stdout, "no sessions")
+			return nil
+		}
+		tty.Table(a.Stdout, "", sessionRows(page.Sessions))
+		if end := page.From + len(page.Sessions); end < page.Total {
+			fmt.Fprintf(a.Stdout, "%d more: continue with --from %d\n", page.Total-end, end)
+		}
+		return nil
+	})
+}
+
+func (a *App) mqttDeleteCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "delete CLIENT_ID",
+		Short: "Delete an MQTT session with its subscriptions and queued messages",
+		Long:  "A connected client is disconnected. It can connect again, and then starts a new session.",
+		Args:  exactlyOne("CLIENT_ID"),
+	}
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		body, _ := json.Marshal(mqttapi.DeleteRequest{ClientID: args[0]}) // a string is always encodable
+		if err := client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, body, nil); err != nil {
+			return err
+		}
+		fmt.Fprintf(a.Stdout, "%s: deleted\n", tty.Escape(args[0]))
+		return nil
+	})
+}
+
+// shownFilters is the number of topic filters in a session's row.
+const shownFilters = 3
+
+func sessionRows(sessions []mqttapi.Session) [][]string {
+	rows := [][]string{{"CLIENT ID", "STATE", "ROLE", "ADDRESS", "BACKLOG", "DROPPED", "LAST SEEN", "FILTERS"}}
+	for i := range sessions {
+		s := &sessions[i]
+		state, seen := "offline", "-"
+		if s.Connected {
+			state = "connected"
+		}
+		if s.LastSeen > 0 {
+			seen = time.UnixMilli(s.LastSeen).UTC().Format(time.RFC3339)
+		}
+		shown := s.Filters[:min(len(s.Filters), shownFilters)]
+		filters := strings.Join(shown, " ")
+		if more := s.Subscriptions - len(shown); more > 0 {
+			filters += fmt.Sprintf(" and %d more", more)
+		}
+		rows = append(rows, []string{
+			s.ClientID, state, cmp.Or(s.Role, "-"), cmp.Or(s.Address, "-"), strconv.FormatInt(s.Backlog, 10), strconv.FormatInt(s.Dropped, 10), seen, filters,
+		})
+	}
+	return rows
+}
+
+// mqtt prints the MQTT section of the status, if there is one.
+func (p printer) mqtt(s *mqttapi.Status) {
+	if s == nil {
+		return
+	}
+	p.line("mqtt", "%s, %s (%d persistent), %s", units.Count(s.Connections, "connection"), units.Count(s.Sessions, "session"),
+		s.PersistentSessions, units.Count(s.Subscriptions, "subscription"))
+	p.line("", "%s received, %d sent", units.Count(s.Received[0]+s.Received[1]+s.Received[2], "message"), s.Sent[0]+s.Sent[1]+s.Sent[2])
+	p.line("", "%d queued (%s of %s), %d retained (%s of %s)", s.QueuedMessages, units.HumanBytes(s.QueuedBytes), units.HumanBytes(s.QueueQuota),
+		s.RetainedMessages, units.HumanBytes(s.RetainedBytes), units.HumanBytes(s.RetainedQuota))
+	if s.Held > 0 {
+		p.line("", "%s held until the store has space", units.Count(s.Held, "message"))
+	}
+	var drops []string
+	for reason, n := range s.Dropped.All() {
+		if n > 0 {
+			drops = append(drops, fmt.Sprintf("%d %s", n, reason))
+		}
+	}
+	if len(drops) > 0 {
+		p.line("", "dropped: %s", strings.Join(drops, ", "))
+	}
+	if len(s.Largest) > 0 {
+		tty.Table(p, strings.Repeat(" ", 9), sessionRows(s.Largest))
+	}
+	if more := s.Sessions - len(s.Largest); more > 0 {
+		p.line("", "%s omitted; see wayside mqtt sessions", units.Count(more, "session"))
+	}
+}

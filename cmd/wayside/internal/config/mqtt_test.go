@@ -1,0 +1,96 @@
+package config
+
+import (
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/uplink"
+)
+
+func TestMQTTErrorsHavePositions(t *testing.T) {
+	const on = "listen: {mqtt: \":1883\"}\n"
+	for _, c := range []struct{ name, text, want string }{
+		{"non-persistent topic", "mqtt:\n  topic: non-persistent://a/b/c\n", `f.yaml:2:10: mqtt.topic: "non-persistent://a/b/c" is not persistent`},
+		{"partition", "mqtt:\n  topic: t-partition-0\n", `f.yaml:2:10: mqtt.topic: "t-partition-0" is named like a partition`},
+		{"MQTT name as topic", "mqtt:\n  mappings:\n    - {filter: a, topic: a/b}\n", "f.yaml:3:26: mqtt.mappings[0].topic: invalid topic name"},
+		{"wildcard in the middle", "mqtt:\n  mappings:\n    - {filter: a/#/b, topic: t}\n", `f.yaml:3:16: mqtt.mappings[0].filter: "a/#/b" is not an MQTT topic filter`},
+		{"shared filter", "mqtt:\n  mappings:\n    - {filter: $share/g/a, topic: t}\n", `f.yaml:3:16: mqtt.mappings[0].filter: "$share/g/a" is a shared subscription`},
+		{"no filter", "mqtt:\n  mappings:\n    - {topic: t}\n", "f.yaml:3:7: mqtt.mappings[0]: missing filter"},
+		{"no topic", "mqtt:\n  mappings:\n    - {filter: a}\n", "f.yaml:3:7: mqtt.mappings[0]: missing topic"},
+		{"shadowed mapping", "mqtt:\n  mappings:\n    - {filter: a/#, topic: t}\n    - {filter: a/+, topic: u}\n", `f.yaml:4:7: mqtt.mappings[1]: never applies, because the earlier filter "a/#"`},
+		{"too many mappings", "mqtt:\n  mappings: [" + strings.Repeat("{}, ", 17) + "]\n", "f.yaml:2:13: mqtt.mappings: 17 mappings exceed the maximum of 16"},
+		{"ACL without authentication", "mqtt: {acl_file: acl}\n", "f.yaml:1:18: mqtt.acl_file: requires auth.enabled: true"},
+		{"queues above the quota", on + "mqtt: {queue_quota: 2GiB}\n", "f.yaml:2:21: mqtt.queue_quota: 2GiB exceeds storage.quota (1GiB)"},
+		{"retained above the quota", on + "mqtt: {retained_quota: 2GiB}\n", "f.yaml:2:24: mqtt.retained_quota: 2GiB exceeds storage.quota (1GiB)"},
+		{"origin with a path", "mqtt: {ws_origins: [\"https://a/b\"]}\n", "f.yaml:1:21: mqtt.ws_origins[0]: expected SCHEME://HOST[:PORT]"},
+		{"TLS without a certificate", "listen: {mqtt_wss: \":8084\"}\ntls: {key_file: k}\n", "f.yaml:1:20: listen.mqtt_wss: requires tls.cert_file"},
+		{"shared address", "listen: {mqtt: \":1883\", mqtt_ws: \":1883\"}\n", "f.yaml:1:34: listen.mqtt_ws: :1883 is already used by listen.mqtt"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			cmdtest.ChdirWithConfig(t, c.text)
+			_, err := Load("f.yaml", nil, cmdtest.Env())
+			if err == nil {
+				t.Fatal("the configuration is accepted")
+			}
+			if lines := exit.Lines(err); len(lines) != 1 || !strings.HasPrefix(lines[0], c.want) {
+				t.Errorf("got %q, want one line that starts with %q", lines, c.want)
+			}
+		})
+	}
+}
+
+func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
+	for _, c := range []struct {
+		text            string
+		queue, retained int64
+	}{
+		{"storage: {quota: 1GiB}", 512 << 20, 32 << 20},
+		{"storage: {quota: 8MiB}", 4 << 20, 2 << 20},
+		{"storage: {quota: 64MiB}\nmqtt: {queue_quota: 1MiB, retained_quota: 32MiB}", 1 << 20, 32 << 20},
+	} {
+		cmdtest.ChdirWithConfig(t, c.text)
+		cfg, err := Load("f.yaml", []Override{{"--mqtt", "listen.mqtt", ":1883"}}, cmdtest.Env())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if o := MQTTOptions(&cfg.Config); o.QueueQuota != c.queue || o.RetainedQuota != c.retained {
+			t.Errorf("%q: quotas are %d and %d, want %d and %d", c.text, o.QueueQuota, o.RetainedQuota, c.queue, c.retained)
+		}
+	}
+}
+
+func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "mqtt:\n  ws_origins: [\"*\"]\n  mappings:\n    - {filter: \"+/a\", topic: t, store_qos0: false}\n    - {filter: \"#\", topic: a/b/c}\n")
+	cfg, err := Load("f.yaml", nil, cmdtest.Env())
+	if err != nil {
+		t.Fatal(err)
+	}
+	var text strings.Builder
+	cfg.Print(&text)
+	cmdtest.ChdirWithConfig(t, text.String())
+	again, err := Load("f.yaml", nil, cmdtest.Env())
+	want := []Mapping{{"+/a", "t", false}, {"#", "a/b/c", true}}
+	if err != nil || !reflect.DeepEqual(again.MQTT, cfg.MQTT) || !reflect.DeepEqual(again.MQTT.Mappings, want) {
+		t.Errorf("got %+v, %v from:\n%s", again.MQTT, err, &text)
+	}
+	again.MQTT.Mappings[0].StoreQoS0 = true
+	if got := cfg.Update(&again.Config); !reflect.DeepEqual(got, []string{"mqtt.mappings"}) {
+		t.Errorf("keys that need a restart: %q, want mqtt.mappings", got)
+	}
+}
+
+func TestSamplesForwardMQTTMessages(t *testing.T) {
+	for _, name := range []string{"playground", "gateway"} {
+		cfg, err := Load(filepath.Join("..", "..", "..", "..", "configs", name+".yaml"), nil, cmdtest.Env())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if o := MQTTOptions(&cfg.Config); !cfg.MQTTEnabled() || !uplink.Forwards(UplinkOptions(&cfg.Config, "edge"), o.Topic) {
+			t.Errorf("%s: MQTT is off, or no route matches %v", name, o.Topic)
+		}
+	}
+}

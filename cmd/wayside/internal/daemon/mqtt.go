@@ -1,0 +1,127 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/creds"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
+	"wayside/edge/mqtt"
+	"wayside/edge/mqtt/acl"
+	"wayside/edge/mqtt/websocket"
+)
+
+// configureMQTT sets s.mqttOptions and reads the ACL. As with other credential files, an invalid
+// ACL is fatal only on the first start. Later starts deny all MQTT topics and serve everything else.
+func (s *server) configureMQTT() error {
+	if !s.MQTTEnabled() {
+		return nil
+	}
+	o := config.MQTTOptions(&s.Config)
+	o.Logger, o.Version, o.Authenticator = s.log, "Wayside "+host.ReadBuild().Version, s.inbound.Authenticator
+	s.mqttOptions = &o
+	if s.MQTT.ACLFile == "" {
+		return nil
+	}
+	var err error
+	if o.ACL, err = creds.ReadACL(s.MQTT.ACLFile); err == nil {
+		return nil
+	}
+	if !s.dataDir.Exists {
+		return &exit.Error{Code: exit.Usage, Lines: []string{"cannot use mqtt.acl_file: " + err.Error()}}
+	}
+	o.ACL = new(acl.List)
+	s.log.Error("failed to load mqtt.acl_file; MQTT clients can neither publish nor subscribe", "problem", err)
+	s.aclProblem.Store(&edge.Problem{Code: "mqtt_acl", Severity: edge.SeverityError,
+		Message: "mqtt.acl_file: " + err.Error() + "; MQTT clients can neither publish nor subscribe until you fix it and run wayside reload"})
+	return nil
+}
+
+// readACL reads the ACL for a reload. It returns nil if the broker uses none. After an error,
+// health reports that the previous ACL is still in use.
+func (s *server) readACL() (*acl.List, error) {
+	if s.mqttOptions == nil || s.MQTT.ACLFile == "" {
+		return nil, nil
+	}
+	list, err := creds.ReadACL(s.MQTT.ACLFile)
+	if err != nil {
+		s.aclProblem.CompareAndSwap(nil, &edge.Problem{Code: "mqtt_acl", Severity: edge.SeverityWarning,
+			Message: "mqtt.acl_file: " + err.Error() + "; using the previous content until you fix it and run wayside reload"})
+		return nil, &exit.Error{Code: exit.Usage, Lines: []string{"cannot use mqtt.acl_file: " + err.Error()}}
+	}
+	return list, nil
+}
+
+// systemSubscription is the callback for broker.Options.SystemSubscription.
+func (s *server) systemSubscription(topic edge.TopicName, name string) edge.SystemSubscription {
+	if s.mqttOptions != nil && name == mqtt.Subscription {
+		return s.mqttOptions.SystemSubscription(topic, name)
+	}
+	return s.uplink.SystemSubscription(topic, name)
+}
+
+// startMQTT recovers the MQTT sessions and serves the MQTT listeners. Without a listener, it removes
+// the subscriptions of an earlier run, whose backlog would otherwise fill the quota.
+func (s *server) startMQTT() error {
+	if s.mqttOptions == nil {
+		if err := mqtt.Disable(context.Background(), s.broker, s.store); err != nil {
+			s.log.Warn("failed to delete the subscriptions of the disabled MQTT listener; the next start tries again", "err", err)
+		}
+		return nil
+	}
+	server, err := mqtt.New(s.broker, s.store, *s.mqttOptions)
+	if err != nil {
+		return exit.New(exit.Failure, "cannot start the MQTT listener", s.dataDir.Path, err.Error())
+	}
+	s.mqttServer.Store(server)
+	var serving sync.WaitGroup
+	for _, l := range s.mqttListeners() {
+		serving.Go(func() {
+			if err := server.Serve(l); !errors.Is(err, mqtt.ErrServerClosed) {
+				s.listenerErrs <- err
+			}
+		})
+	}
+	s.push("MQTT", func(ctx context.Context) error {
+		err := server.Close(ctx)
+		serving.Wait()
+		return err
+	})
+	return nil
+}
+
+// mqttListeners wraps the bound MQTT sockets in their transports.
+func (s *server) mqttListeners() (all []net.Listener) {
+	upgrade := func(l net.Listener) net.Listener {
+		return websocket.NewListener(l, websocket.Options{Origins: s.MQTT.WSOrigins, KnownHost: s.knownHosts(), Log: s.inbound.TLS.Log})
+	}
+	if l := s.listeners.mqtt; l != nil {
+		all = append(all, l)
+	}
+	if l := s.listeners.mqttTLS; l != nil {
+		all = append(all, s.wrapTLS(l))
+	}
+	if l := s.listeners.mqttWS; l != nil {
+		all = append(all, upgrade(l))
+	}
+	if l := s.listeners.mqttWSS; l != nil {
+		all = append(all, upgrade(s.wrapTLS(l)))
+	}
+	return all
+}
+
+// mqttProblems returns the health problems of the MQTT front end and its ACL.
+func (s *server) mqttProblems() (l edge.Problems) {
+	if server := s.mqttServer.Load(); server != nil {
+		l = server.Problems()
+	}
+	if p := s.aclProblem.Load(); p != nil {
+		l = append(l, *p)
+	}
+	return l
+}
