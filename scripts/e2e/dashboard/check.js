@@ -3,7 +3,7 @@
 //   node check.js http://BUSY http://GUARDED http://SMALL
 //
 // BUSY has TOPICS topics, the demo's sensors and an unreachable cloud. The last check stops it through BROKER_PID.
-// GUARDED requires tokens: OPS is a superuser, and PUMP may publish to the topic flow.
+// GUARDED requires tokens: OPS is a superuser, and PUMP may publish to the topic flow. It serves MQTT on MQTT_PORT.
 // SMALL has the messages of Shapes.java and little disk space.
 //
 // Each check prints one line. The first failure ends the program with exit code 1.
@@ -11,10 +11,11 @@
 const { chromium } = require('playwright-core')
 const assert = require('node:assert/strict')
 const fs = require('node:fs')
+const mqtt = require('./mqtt.js')
 const axe = fs.readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8')
 
 const [busy, guarded, small] = process.argv.slice(2)
-const { BROWSER, PICTURES, TOPICS, BROKER_PID, OPS, PUMP } = process.env
+const { BROWSER, PICTURES, TOPICS, BROKER_PID, MQTT_PORT, OPS, PUMP } = process.env
 const SENSORS = 3 // topics of the demo
 const POLL = 2000
 const DESKTOP = { width: 1280, height: 900 }
@@ -207,6 +208,58 @@ const checks = {
     await page.getByRole('heading', { name: 'Healthy', level: 1 }).waitFor()
     await page.getByRole('link', { name: 'secret' }).waitFor()
     assert.equal(await page.evaluate(() => localStorage.length + document.cookie.length), 0, 'the token outlives the tab')
+    await page.context().close()
+  },
+
+  async 'MQTT sessions with hostile client IDs are shown as text and can be deleted'(browser) {
+    const html = '<img src=x onerror="document.title=1"><script>alert(1)</script>'
+    const hostile = ['..', '#/?&%2F+ "\'\\', html, '\u202egnp.exe', 'W'.repeat(60000)]
+    const connect = (id, filter) => mqtt.connect(MQTT_PORT, id, OPS, filter)
+    const sleeper = await connect('sleeper', 'cmnd/#')
+    await sleeper.disconnect()
+    const clients = await Promise.all(hostile.map((id) => connect(id, `${html}/${'f'.repeat(5000)}`)))
+    for (let i = 0; i < 20; i++) await (await connect(`plug-${i}`, 'tele/#')).disconnect()
+    await clients[0].publish('cmnd/pump', 'ON')
+
+    const page = await open(browser, guarded)
+    await page.getByLabel('Token').fill(OPS)
+    await page.getByRole('button', { name: 'Sign in', exact: true }).click()
+    await waitForText(page, '26 sessions, 26 persistent')
+    await page.getByRole('link', { name: 'MQTT sessions' }).click()
+    await waitForText(page, '1–20 of 26')
+    const sessions = page.locator('section[aria-labelledby=sessions] tbody tr')
+    await sessions.getByText(html, { exact: true }).waitFor()
+    assert.equal(await page.locator('main img, main script').count(), 0)
+    await audit(page, 'mqtt-desktop-light')
+    await page.getByRole('button', { name: 'Next' }).click()
+    await waitForText(page, '21–26 of 26')
+    await page.getByRole('button', { name: 'Backlog' }).click()
+    await sessions.first().getByText('sleeper').waitFor()
+    await sessions.first().getByRole('cell', { name: /^1\b/ }).waitFor()
+    await sessions.first().getByRole('button').click()
+    await page.getByRole('button', { name: 'Cancel' }).click()
+
+    await page.emulateMedia({ colorScheme: 'dark' })
+    await page.setViewportSize(PHONE)
+    for (const [i, id] of hostile.entries()) {
+      await page.getByLabel('Search client IDs').fill(id.slice(0, 50))
+      await page.waitForFunction((start) => {
+        const names = document.querySelectorAll('tbody th > .name:first-child')
+        return names.length === 1 && names[0].textContent.startsWith(start)
+      }, id.slice(0, 50))
+      await sessions.getByRole('button').click()
+      if (id.length > 1000) await audit(page, 'mqtt-phone-dark')
+      await page.getByRole('button', { name: 'Delete session' }).click()
+      await waitForText(page, 'No client IDs match')
+      await clients[i].closed
+    }
+    await page.getByLabel('Search client IDs').fill('')
+    await waitForText(page, '1–20 of 21')
+
+    await page.getByRole('button', { name: 'change token' }).click()
+    await page.getByLabel('Token').fill(PUMP)
+    await page.getByRole('button', { name: 'Sign in', exact: true }).click()
+    await waitForText(page, 'Permission denied')
     await page.context().close()
   },
 

@@ -23,7 +23,7 @@ export class HTTPError extends Error {
 export let brokerTime = Date.now()
 
 /**
- * request sends a GET, or a POST with the body post, and returns the JSON response. It throws an HTTPError for an error
+ * request sends a GET, or a POST with the body post, and returns the JSON response, if any. It throws an HTTPError for an error
  * status other than acceptStatus, and another error if the broker is unreachable.
  */
 export async function request(path, { post, acceptStatus } = {}) {
@@ -34,6 +34,7 @@ export async function request(path, { post, acceptStatus } = {}) {
     method: post ? 'POST' : 'GET', headers, body: post && JSON.stringify(post), cache: 'no-store', signal: AbortSignal.timeout(timeoutMillis),
   })
   brokerTime = Date.parse(response.headers.get('Date')) || Date.now()
+  if (response.status === 204) return undefined
   if (response.ok || response.status === acceptStatus) return response.json()
   const body = await response.json().catch(() => ({}))
   throw new HTTPError(response.status, body.reason ?? `The request failed with status ${response.status}.`)

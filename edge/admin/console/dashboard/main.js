@@ -5,6 +5,7 @@
 import { HTTPError, request, setToken, token } from './broker.js'
 import { clock, duration } from './format.js'
 import { headline, problems } from './health.js'
+import * as mqtt from './mqtt.js'
 import * as overview from './overview.js'
 import { h, render } from './render.js'
 import * as topic from './topic.js'
@@ -16,8 +17,9 @@ const head = document.getElementById('head')
 const state = { generation: 0, pages: {}, editingToken: false }
 let timer
 
-/** route returns the page that the URL selects, and its key: a topic name, or '' for the overview. */
+/** route returns the page that the URL selects, and its key: a topic name, '#mqtt', or '' for the overview. */
 function route() {
+  if (location.hash === '#/mqtt') return { page: mqtt, key: '#mqtt' }
   const name = location.hash.match(/^#\/topic\/(.+)/)?.[1]
   try {
     return name ? { page: topic, key: decodeURIComponent(name) } : { page: overview, key: '' }
@@ -35,7 +37,7 @@ async function refresh() {
   const start = Date.now()
   try {
     result.ready = await request('readyz', { acceptStatus: 503 })
-    result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(key && { topic: key })}`)
+    result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(page === topic ? { topic: key } : '')}`)
     const [status, data] = await Promise.all([result.access.superuser ? request('admin/v2/wayside/status') : null, page.load(key, result.access)])
     Object.assign(result, { status, data })
   } catch (error) {
@@ -85,7 +87,7 @@ function offlineBanner(title) {
 
 function healthBanner(title, list, key) {
   const level = list[0]?.level ?? 0
-  if (key && level < 2) return null // a topic page shows only warnings and errors
+  if (key && level < 2) return null // other pages than the overview show only warnings and errors
   return h('section', { class: `health level${level}`, 'aria-label': 'Health' },
     h('div', { role: 'status' }, h(key ? 'p' : 'h1', { class: 'title' }, title)),
     list.length > 0 && h('ul', null, list.map((p) => h('li', null, h('p', null, p.message), h('p', { class: 'detail' }, p.detail)))))

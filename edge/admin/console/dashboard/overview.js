@@ -1,4 +1,4 @@
-// The overview page: uplink, topics, lagging subscriptions, disk and process.
+// The overview page: uplink, MQTT, topics, lagging subscriptions, disk and process.
 
 import { request, brokerTime } from './broker.js'
 import { clock, count, day, duration, number, rate, shortName, size } from './format.js'
@@ -15,6 +15,7 @@ export function view(state) {
   return [
     !access.superuser && h('p', { class: 'notice' }, `Showing the topics that ${access.role || 'the anonymous role'} may use. Uplink and disk require a superuser.`),
     status && uplink(status.sections?.uplink),
+    status && mqtt(status.sections?.mqtt),
     topics(state),
     status && lags(status.topics),
     status && disk(status),
@@ -61,6 +62,19 @@ function uplink(up) {
     up.byRoute.length > 1 && table('Routes', ['Route', 'State', '#Backlog', '#Size'],
       up.byRoute.map((r) => [r.name, stateLabels[r.state] ?? r.state, number(r.backlog), size(r.backlogBytes)])))
 }
+
+const sum = (numbers) => numbers.reduce((a, b) => a + b, 0)
+
+export const mqttFigures = (m) => figures(
+  ['Connections', number(m.connections), `${count(m.sessions, 'session')}, ${number(m.persistentSessions)} persistent`],
+  ['Received', number(sum(m.received)), `${number(sum(m.sent))} sent`],
+  ['Queued', number(m.queuedMessages), `${size(m.queuedBytes)} of ${size(m.queueQuota)}`, bar('Queue quota in use', m.queuedBytes, m.queueQuota)],
+  ['Retained', number(m.retainedMessages), `${size(m.retainedBytes)} of ${size(m.retainedQuota)}`, bar('Retained quota in use', m.retainedBytes, m.retainedQuota)],
+  ['Dropped', number(sum(Object.values(m.dropped))), 'since the start'],
+  m.held > 0 && ['Held', number(m.held), 'until the store has space'],
+)
+
+const mqtt = (m) => m && section('mqtt', 'MQTT', mqttFigures(m), h('p', { class: 'notice' }, h('a', { href: '#/mqtt' }, 'MQTT sessions')))
 
 /** table has a caption for screen readers. In a column name, the prefix '#' marks numbers and '-' hides the column on phones. */
 export function table(caption, columns, rows, sorting) {

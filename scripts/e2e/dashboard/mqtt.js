@@ -1,0 +1,39 @@
+// A minimal MQTT 3.1.1 client that creates the sessions for check.js. It expects no deliveries.
+'use strict'
+const assert = require('node:assert/strict')
+const { once } = require('node:events')
+const net = require('node:net')
+
+function string(text) {
+  const bytes = Buffer.from(text)
+  return Buffer.concat([Buffer.from([bytes.length >> 8, bytes.length & 0xff]), bytes])
+}
+
+function packet(first, ...parts) {
+  const body = Buffer.concat(parts.map((part) => Buffer.from(part)))
+  const header = [first]
+  let rest = body.length
+  for (; rest > 0x7f; rest >>= 7) header.push(rest & 0x7f | 0x80)
+  return Buffer.concat([Buffer.from([...header, rest]), body])
+}
+
+// connect opens a persistent session with a QoS 1 subscription. The token is the password.
+exports.connect = async (port, clientId, token, filter) => {
+  const socket = net.connect(Number(port), '127.0.0.1')
+  const closed = new Promise((resolve) => socket.on('error', () => {}).on('close', resolve))
+  const exchange = async (request, response) => {
+    socket.write(request)
+    const [got] = await once(socket, 'data', { signal: AbortSignal.timeout(30000) })
+    assert.deepEqual([...got], response)
+  }
+  await exchange(packet(0x10, string('MQTT'), [4, 0xc0, 0, 0], string(clientId), string('token'), string(token)), [0x20, 2, 0, 0])
+  await exchange(packet(0x82, [0, 1], string(filter), [1]), [0x90, 3, 0, 1, 1])
+  return {
+    closed,
+    publish: (topic, payload) => exchange(packet(0x32, string(topic), [0, 2], payload), [0x40, 2, 0, 2]),
+    disconnect() {
+      socket.end(packet(0xe0))
+      return closed
+    }
+  }
+}
