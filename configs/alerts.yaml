@@ -88,6 +88,33 @@ groups:
         annotations:
           summary: "Messages of {{ $labels.instance }} will never reach the cloud: {{ $labels.reason }}"
           description: The gap records in the cloud topic wayside.gaps identify the messages.
+      - alert: WaysideMQTTMessagesLost
+        expr: sum by (instance, reason) (increase(wayside_mqtt_dropped_total{reason=~"not_stored|queue_full|damaged"}[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped MQTT messages: {{ $labels.reason }}"
+          description: wayside status gives the cause, and wayside mqtt sessions shows the affected subscribers.
+      - alert: WaysideMQTTQueueQuotaNearlyUsed
+        expr: wayside_mqtt_queued_bytes / wayside_mqtt_queue_quota_bytes > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of mqtt.queue_quota"
+          description: wayside mqtt sessions shows the largest queues. Reconnect their clients, delete the sessions, or raise the quota.
+      - alert: WaysideMQTTRetainedQuotaNearlyUsed
+        expr: wayside_mqtt_retained_bytes / wayside_mqtt_retained_quota_bytes > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of mqtt.retained_quota"
+          description: At the quota, messages on new topics are not retained. Clear unused retained messages, or raise the quota.
+      - alert: WaysideMQTTClientIDConflict
+        expr: increase(wayside_mqtt_takeovers_total[10m]) > 20 and increase(wayside_mqtt_takeovers_total[10m]) > 2 * wayside_mqtt_connections
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "MQTT clients of {{ $labels.instance }} keep disconnecting each other"
+          description: Two devices probably share a client ID. The log names the ID and both addresses.
       - alert: WaysideClockWrong
         expr: wayside_clock_trusted == 0
         for: 30m

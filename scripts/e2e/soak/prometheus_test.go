@@ -15,6 +15,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/edge/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 )
 
@@ -30,17 +31,20 @@ func TestBuiltPrometheus(t *testing.T) {
 	startWithUplink := func(url, topic string, more ...string) *harness.Broker {
 		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, frequentChecks, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
-	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
+	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB", "listen.mqtt="+harness.FreeAddr())
 	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
 	refused := startWithUplink(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
 	metered := startWithUplink(cloud.URL, "metered", "uplink.data_cap.monthly=4MiB")
 	misconfigured := clock.StartBroker(filepath.Join(dir, "data"), harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
 		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair)...)
 	harness.Must(t, os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")))
+	mqttAddr := harness.FreeAddr()
+	crowded := harness.StartBroker(t, t.TempDir(), harness.Set("listen.mqtt="+mqttAddr, "mqtt.queue_quota=1MiB", "mqtt.retained_quota=1MiB")...)
 	alertsByInstance := map[string]string{
 		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed UplinkDown",
 		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed MessagesDeadLettered",
 		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk FlashWear ClockWrong CertificateExpiring",
+		crowded.Config.AdminAddr:       "MQTTMessagesLost MQTTQueueQuotaNearlyUsed MQTTRetainedQuotaNearlyUsed MQTTClientIDConflict",
 	}
 	p := startPrometheus(t, alertsByInstance)
 	publishN(t, healthy, 1, 10)
@@ -50,6 +54,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	p.await(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.Config.AdminAddr))
 	publishN(t, metered, 1, 100<<10)
 	publishN(t, metered, 500, 10<<10)
+	p.await(fmt.Sprintf(`wayside_mqtt_takeovers_total{instance=%q}`, crowded.Config.AdminAddr))
+	overloadMQTT(t, mqttAddr, crowded)
 
 	tried := 0
 	for instance, alerts := range alertsByInstance {
@@ -75,6 +81,24 @@ func publishN(t *testing.T, b *harness.Broker, n, size int) {
 	defer p.Close()
 	for range n {
 		harness.Publish(t, p, strings.Repeat("x", size))
+	}
+}
+
+// overloadMQTT reuses a client ID, and exceeds the quotas of queues and of retained messages. It
+// leaves the queues nearly full.
+func overloadMQTT(t *testing.T, addr string, b *harness.Broker) {
+	absent := mqtttest.Connect(t, addr, mqtttest.V311, mqtttest.Packet{ClientID: "absent"})
+	absent.Subscribe("#", 1)
+	absent.Disconnect()
+	var c *mqtttest.Client
+	for range 30 {
+		c = mqtttest.Connect(t, addr, mqtttest.V311, mqtttest.Packet{ClientID: "clone", CleanStart: true})
+	}
+	for i := 0; i < 200 || b.Metric("wayside_mqtt_queued_bytes") < 0.85*(1<<20); i++ {
+		if i == 1000 {
+			t.Fatal("the queues do not approach their quota")
+		}
+		c.Publish(mqtttest.Packet{Topic: fmt.Sprint("t/", i), Payload: strings.Repeat("x", 10<<10), QoS: 1, Retain: true})
 	}
 }
 
