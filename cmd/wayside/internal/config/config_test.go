@@ -31,7 +31,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"namespace without tenant", "namespaces: {line: {}}\n", "f.yaml:1:14: namespaces.line: expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'"},
 		{"when_full without quota", "namespaces: {a/b: {when_full: fail}}\n", "f.yaml:1:14: namespaces.a/b.when_full: requires quota"},
 		{"no Pulsar listener", "listen: {pulsar: \"\"}\n", "f.yaml:1:18: listen.pulsar: must be set unless listen.pulsar_tls is set"},
-		{"origin with a path", "listen: {http_origins: [\"http://hmi/\"]}\n", "f.yaml:1:25: listen.http_origins[0]: expected SCHEME://HOST[:PORT] without a path, or \"*\", got \"http://hmi/\""},
+		{"origin with a path", "listen: {http_origins: [\"http://hmi/\"]}\n", "f.yaml:1:25: listen.http_origins[0]: expected SCHEME://HOST[:PORT] without a path, or \"*\", got the string http://hmi/"},
 		{"shared address", "listen: {pulsar: \":8443\", admin_tls: \":8443\"}\ntls: {cert_file: x, key_file: x}\n", "f.yaml:1:38: listen.admin_tls: :8443 is already used by listen.pulsar"},
 		{"repeated key", "log:\n  level: info\n  level: warn\n", "f.yaml:3:3: log.level: duplicate key, first set on line 2"},
 		{"repeated group", "log: {level: info}\nstorage: {}\nlog: {format: json}\n", "f.yaml:3:1: log: duplicate key, first set on line 1"},
