@@ -31,7 +31,7 @@ type node[V comparable] struct {
 // up to 16 bytes. It assumes that the filter shares no level with another one.
 func TrieBytes(filter string) int64 {
 	const (
-		levelBytes = 120 // a node, a slot in a map that has just grown, and the padding of a string
+		levelBytes = 144 // a node, a slot in a map that has just grown, and the padding of a string
 		valueBytes = 96  // a set of one value, or one element of a set with an index
 	)
 	return int64(countLevels(filter)*levelBytes + len(filter) + len(filter)/4 + valueBytes)

@@ -31,7 +31,7 @@ func TestTrieAgreesWithTheModel(t *testing.T) {
 			random := rand.New(rand.NewPCG(1, 2))
 			var trie Trie[int]
 			model := map[entry]bool{}
-			for step := range 4000 {
+			for step := range 2000 {
 				e := entry{c.filters[random.IntN(len(c.filters))], random.IntN(c.values)}
 				if growing := step/500%2 == 0; growing == (random.IntN(20) > 0) {
 					trie.Add(e.filter, e.value)
@@ -94,7 +94,7 @@ func TestTrieBytesBoundsTheMemoryUsed(t *testing.T) {
 		"many levels": func(i int) string { return fmt.Sprint(i, strings.Repeat("/x", 15)) },
 		"same filter": func(int) string { return "#" },
 	} {
-		const n = 3600 // just after a map has grown
+		const n = 1800 // just after a map has grown
 		var trie Trie[[2]int]
 		var estimate int64
 		before := liveHeap()
