@@ -87,7 +87,7 @@ func restScenarios() []scenario {
 		return scenario{name: "rest-" + name, profile: "rest", steps: append(steps, b.flow(1, 100))}
 	}
 	typed := func(typ, definition string, payloads ...string) scenario {
-		return published("schema-"+strings.ToLower(typ), restPublish(topic, restBody(restSchema(typ, definition), payloads...)))
+		return published("schema-"+strings.ToLower(strings.ReplaceAll(typ, "_", "-")), restPublish(topic, restBody(restSchema(typ, definition), payloads...)))
 	}
 	keyValue, _ := json.Marshal(map[string]any{
 		"keySchema": restSchema("INT32", ""), "valueSchema": restSchema("STRING", ""), "messages": []any{map[string]string{"key": "7", "payload": "v"}},
