@@ -85,6 +85,9 @@ func (d *dataConns) admit(w http.ResponseWriter, r *http.Request) error {
 		}
 		c.promote(leave)
 	}
+	if err := c.closed.Err(); err != nil {
+		return err // evicted; the client would retry a message that is stored
+	}
 	if d.count() > d.keepAlive {
 		w.Header().Set("Connection", "close")
 	} else {

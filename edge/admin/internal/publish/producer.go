@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"sync/atomic"
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
@@ -33,7 +34,15 @@ type producer struct {
 	core    *topic.Producer
 	topic   edge.TopicName
 	name    string // "" unless its messages are deduplicated
+
+	closeReason atomic.Pointer[error] // set if the broker has closed the producer
 }
+
+// Ready implements edge.ProducerListener. A shared producer never waits.
+func (p *producer) Ready(int64) {}
+
+// Closed implements edge.ProducerListener.
+func (p *producer) Closed(reason error) { p.closeReason.Store(&reason) }
 
 // addProducer adds a producer to a topic that is not partitioned, or to a partition. name is "" for
 // messages without sequence IDs, and schema may be nil. The caller must call close.
@@ -48,17 +57,18 @@ func (s *Service) addProducer(ctx context.Context, r *request, to edge.TopicName
 		if err != nil {
 			return nil, err
 		}
-		core, err := t.AddProducer(ctx, o, inproc.Discard{}, peer)
+		p := &producer{service: s, topic: to, name: name}
+		p.core, err = t.AddProducer(ctx, o, p, peer)
 		switch {
 		case errors.Is(err, edge.ErrUnloaded) && ctx.Err() == nil:
 			continue
 		case err != nil:
 			return nil, err
-		case !core.MayRead():
-			core.Close(nil)
+		case !p.core.MayRead():
+			p.close()
 			return nil, rest.Errorf(http.StatusTooManyRequests, "The publish rate of %s is exceeded: retry later", to)
 		}
-		return &producer{service: s, core: core, topic: to, name: name}, nil
+		return p, nil
 	}
 }
 
@@ -77,6 +87,9 @@ type outcome struct {
 func (p *producer) publish(entry []byte, lease memory.Lease) *outcome {
 	o := &outcome{topic: p.topic, done: make(chan struct{})}
 	done := func(receipt edge.Receipt, err error) {
+		if reason := p.closeReason.Load(); reason != nil && errors.Is(err, edge.ErrClosed) {
+			err = *reason // such as a quota that filled while the body was read
+		}
 		o.receipt, o.err = receipt, err
 		close(o.done)
 	}

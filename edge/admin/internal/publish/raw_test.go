@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
@@ -245,4 +246,33 @@ func TestTruncatedOrEndlessBodyIsNotStored(t *testing.T) {
 		r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", size, strings.Repeat("x", size))).expect(413, reason)
 	}
 	r.stored("t", 0)
+}
+
+func TestQuotaThatFillsDuringARequestIsReported(t *testing.T) {
+	r := newRig(t)
+	topic := admintest.OpenTopic(t, r.Server, "t")
+	c := r.begin(r.data, "POST", "/publish/t", 5000).send(strings.Repeat("x", 4999))
+	r.await("the upload", func() bool { return r.publishMemory() > 0 })
+	topic.DisconnectProducers(edge.ErrQuotaHold)
+	c.send("x").expect(507, "not stored")
+	r.stored("t", 0)
+}
+
+func TestMessageThatTimesOutBehindAPublishRateIsDropped(t *testing.T) {
+	r := newRig(t)
+	r.configure("PUT", admintest.TopicPath, "")
+	r.configure("POST", admintest.TopicPath+"/publishRate", `{"publishThrottlingRateInMsg":-1,"publishThrottlingRateInByte":1}`)
+	r.post("/publish/t", strings.Repeat("x", 1000)).expect(200, "") // uses up the next 1000 seconds
+
+	o := r.Options
+	o.Listener, o.DataListener, o.RequestTimeout = nil, nil, 10*time.Millisecond
+	impatient, err := admin.New(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer impatient.Close(t.Context())
+	if got := admintest.Do(impatient, "POST", "/publish/t", "", "y"); got.Code != 503 || got.Header().Get("Retry-After") == "" {
+		t.Errorf("response = %d %s, want 503 with Retry-After", got.Code, got.Body)
+	}
+	r.stored("t", 1)
 }
