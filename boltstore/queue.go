@@ -36,7 +36,7 @@ type queue struct {
 
 	mu        sync.Mutex // guards the fields below and each log's dirty cursors
 	ops       []operation
-	seen      map[*topicLog]bool // scratch space for batchLen
+	seen      map[*topicLog]bool // scratch space for selectBatch
 	taken     uint64             // operations taken so far, the queue index of ops[0]
 	dirtyLogs []dirtyLog
 	closed    bool
@@ -192,7 +192,7 @@ func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorStat
 func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := q.batchLen(maxBytes)
+	n := q.selectBatch(maxBytes)
 	ops = q.ops[:n:n]
 	q.ops = q.ops[n:]
 	if len(q.ops) == 0 {
@@ -210,30 +210,41 @@ func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, sav
 	return ops, q.takeOverdue(interval, saves)
 }
 
-// batchLen returns the number of operations in the next batch.
-func (q *queue) batchLen(maxBytes int) int {
-	bytes := 0
+// selectBatch moves the operations of the next batch to the front of the queue and returns their
+// number.
+//
+// A batch has only journaled operations or none. A journaled batch overtakes calls of OpenLog, so
+// that many of them among appends cost few commits. That is safe because OpenLog blocks: a later
+// operation cannot depend on it. Overtaking ends at a cursor deletion, whose queue index is in use.
+func (q *queue) selectBatch(maxBytes int) (n int) {
+	var overtaken []operation
 	var last *topicLog
+	bytes := 0
+	journaled := len(q.ops) > 0 && isJournaled(q.ops[0])
 	clear(q.seen)
-	for n, op := range q.ops {
-		if n > 0 && isJournaled(op) != isJournaled(q.ops[0]) {
-			return n
-		}
-		size := op.size()
-		if n > 0 && bytes+size > maxBytes && size > 0 {
-			return n
-		}
-		bytes += size
-		l := op.log()
-		if l == nil || l == last {
+	for _, op := range q.ops {
+		if _, opens := op.(*openOp); opens && journaled {
+			overtaken = append(overtaken, op)
 			continue
 		}
-		if last = l; !q.seen[l] && len(q.seen) == maxBatchTopics {
-			return n
+		if _, deletes := op.(*deleteCursorOp); deletes && len(overtaken) > 0 || isJournaled(op) != journaled {
+			break
 		}
-		q.seen[l] = true
+		size := op.size()
+		if bytes += size; n > 0 && bytes > maxBytes && size > 0 {
+			break
+		}
+		if l := op.log(); l != nil && l != last {
+			if !q.seen[l] && len(q.seen) == maxBatchTopics {
+				break
+			}
+			last, q.seen[l] = l, true
+		}
+		q.ops[n] = op
+		n++
 	}
-	return len(q.ops)
+	copy(q.ops[n:], overtaken)
+	return n
 }
 
 // flushesCursors reports whether all dirty cursors of a topic must be saved before op.
