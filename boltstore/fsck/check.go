@@ -35,7 +35,7 @@ const (
 
 // CheckReport summarizes the result of Check.
 type CheckReport struct {
-	Topics   int
+	Topics   int // excludes hidden logs, which are verified too
 	Entries  int64
 	Problems int // findings other than notes
 }
@@ -138,8 +138,11 @@ func (v *verifier) checkCatalog() {
 
 // checkTopic verifies the metadata, cursors, producers, properties and entries of a topic.
 func (v *verifier) checkTopic(t *index.Topic) {
-	v.sum.Topics++
-	name := "topic " + t.Name.String()
+	name := "log " + t.Name.String()
+	if !t.Name.IsHidden() {
+		v.sum.Topics++
+		name = "topic " + t.Name.String()
+	}
 	ts := v.inspection.loadTopic(t)
 	if ts.err != nil {
 		f := Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err), Advice: adviceDataLost}

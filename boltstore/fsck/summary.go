@@ -12,7 +12,7 @@ import (
 // Summary describes the contents of a data directory.
 type Summary struct {
 	Format       int64
-	Topics       []edge.TopicSummary // sorted by name
+	Topics       []edge.TopicSummary // sorted by name; includes hidden logs
 	Pending      []PendingSet        // non-empty sets, sorted by topic and subscription
 	Entries      int64
 	LiveBytes    int64 // total backlog of all topics

@@ -55,7 +55,7 @@ func (b *Broker) replacementFor(key string) (value []byte, action string, err er
 		value, err = txn.RebuildRecord(id, b.scanAllTopics)
 		return value, "the transaction is aborted, unless a topic has already committed it", err
 	}
-	value, action = catalog.ReplaceCorrupt(key, b.store.Summaries)
+	value, action = catalog.ReplaceCorrupt(key, b.Summaries)
 	return value, action, nil
 }
 

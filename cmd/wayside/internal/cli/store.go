@@ -46,6 +46,7 @@ type storeReport struct {
 	Path          string             `json:"path"`
 	Format        int64              `json:"format"`
 	Topics        int                `json:"topics"`
+	HiddenLogs    int                `json:"hiddenLogs,omitempty"` // queues and tables of front ends; not among Topics
 	Entries       int64              `json:"entries"`
 	LiveBytes     int64              `json:"liveBytes"`
 	FileBytes     int64              `json:"fileBytes"`
@@ -53,7 +54,7 @@ type storeReport struct {
 	Volumes       int                `json:"volumes"`
 	RecoveryNotes []string           `json:"recoveryNotes"`
 	Largest       []storeTopicReport `json:"largest"`
-	Omitted       int                `json:"omitted"` // topics omitted from Largest
+	Omitted       int                `json:"omitted"` // topics and hidden logs omitted from Largest
 }
 
 type storeTopicReport struct {
@@ -117,6 +118,12 @@ func newStoreReport(path string, s fsck.Summary, n int) *storeReport {
 	for _, f := range s.Findings {
 		r.RecoveryNotes = append(r.RecoveryNotes, f.String())
 	}
+	for _, t := range s.Topics {
+		if t.Name.IsHidden() {
+			r.Topics--
+			r.HiddenLogs++
+		}
+	}
 	pending := map[edge.TopicName][]storePendingReport{}
 	for _, p := range s.Pending {
 		pending[p.Topic] = append(pending[p.Topic], storePendingReport{p.Subscription, p.Entries, p.Ranges, p.PartialBatches, p.Redelivered})
@@ -131,7 +138,11 @@ func newStoreReport(path string, s fsck.Summary, n int) *storeReport {
 
 func (r *storeReport) print(w printer) {
 	w.line("data", "%s, format %d", r.Path, r.Format)
-	w.line("topics", "%s, %s", units.Count(r.Topics, "topic"), units.Count(r.Entries, "entry"))
+	logs := units.Count(r.Topics, "topic")
+	if r.HiddenLogs > 0 {
+		logs += ", " + units.Count(r.HiddenLogs, "hidden log")
+	}
+	w.line("topics", "%s, %s", logs, units.Count(r.Entries, "entry"))
 	for _, t := range r.Largest {
 		w.line("", "%10s  %s, %s, %s unacknowledged, %s", units.HumanBytes(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
 		for _, p := range t.Pending {
