@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,17 +17,19 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge"
+	"wayside/edge/kvlog"
 )
 
 // TestCrash kills a child process at random times. The child appends, trims, rotates files, deletes
-// topics, sets catalog values, and saves, seeks and deletes cursors. After each kill, the test
-// verifies that:
+// topics, sets catalog values, changes a kvlog table, and saves, seeks and deletes cursors. Some of
+// its appends are lazy or annotated, and one log is hidden. After each kill, the test verifies that:
 //
 //  1. Every confirmed entry is present, in order and unchanged, unless it precedes a requested
 //     trim.
 //  2. No position is reused, even across crashes and topic deletions.
 //  3. Each cursor has its last confirmed state or a state requested later, including acknowledged
-//     ranges, ack sets and redelivery counts. The same holds for properties and catalog values.
+//     ranges, ack sets and redelivery counts. The same holds for properties, catalog values
+//     and the keys of the table.
 //  4. A producer's sequence ID is that of its last entry.
 //
 // WAYSIDE_CRASH_ROUNDS sets the number of kills, and WAYSIDE_CRASH_SEED their timing.
@@ -114,6 +117,14 @@ func topicName(local string) edge.TopicName {
 	return edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}
 }
 
+// crashLogName returns the name of one of the child's logs. t1 is hidden.
+func crashLogName(local string) edge.TopicName {
+	if local == "t1" {
+		return edge.QueueLogName("crash", local)
+	}
+	return topicName(local)
+}
+
 // crashData returns the payload of a topic's entry seq. Topic t2 has large entries to force
 // rotation.
 func crashData(name string, seq int64) string {
@@ -154,6 +165,7 @@ func crashChild(dir string) {
 		go crashWorker(s, fmt.Sprint("t", i), uint64(i), turns)
 	}
 	go crashCatalogWorker(s, turns)
+	go crashTableWorker(s)
 	select {}
 }
 
@@ -238,6 +250,44 @@ func crashCatalogWorker(s *Store, turns <-chan struct{}) {
 	}
 }
 
+// crashTable is the name of the child's kvlog table.
+const crashTable = "table"
+
+// crashTableOwner returns the owner for the crashValue of a key of the table. It is long, so that
+// the table is compacted often.
+func crashTableOwner(key string) string { return strings.Repeat(key, 2000) }
+
+// crashTableWorker changes and flushes a table. Most keys rarely change, so compactions copy them.
+func crashTableWorker(s *Store) {
+	w := &worker{s: s, name: crashTable, incarnation: "-", r: rand.New(rand.NewPCG(10, uint64(os.Getpid()))), version: firstVersion()}
+	table, err := kvlog.Open(s, crashTable, kvlog.Options{})
+	if err != nil {
+		fail(err)
+	}
+	for {
+		changed := map[string]uint64{}
+		for range 1 + w.r.IntN(4) {
+			key := fmt.Sprint("k", w.r.IntN(3))
+			if w.r.IntN(8) == 0 {
+				key = fmt.Sprint("k", w.r.IntN(12))
+			}
+			w.version++
+			changed[key] = w.version
+			if w.r.IntN(4) == 0 {
+				w.report("unset:"+key, edge.Position{}, w.version, 0)
+				table.Delete(key)
+			} else {
+				w.report("put:"+key, edge.Position{}, w.version, 0)
+				table.Put(key, crashValue(crashTableOwner(key), w.version))
+			}
+		}
+		w.wait(table.Flush)
+		for key, version := range changed {
+			w.report("put-done:"+key, edge.Position{}, version, 0)
+		}
+	}
+}
+
 func (w *worker) report(op string, p edge.Position, index uint64, seq int64) {
 	fmt.Println(op, w.name, w.incarnation, p.Ledger, p.Entry, index, seq)
 }
@@ -251,7 +301,7 @@ func (w *worker) wait(call func(func(error))) {
 }
 
 func (w *worker) open() {
-	log, err := w.s.OpenLog(topicName(w.name), []string{crashCursors[0], "keep"})
+	log, err := w.s.OpenLog(crashLogName(w.name), []string{crashCursors[0], "keep"})
 	if err != nil {
 		fail(err)
 	}
@@ -338,7 +388,7 @@ func (w *worker) trim() {
 
 func (w *worker) deleteTopic() {
 	w.report("delete", edge.Position{}, 0, 0)
-	w.wait(func(done func(error)) { w.s.DeleteLog(topicName(w.name), done) })
+	w.wait(func(done func(error)) { w.s.DeleteLog(crashLogName(w.name), done) })
 	w.report("deleted", edge.Position{}, 0, 0)
 	w.open()
 }

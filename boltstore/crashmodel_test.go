@@ -1,21 +1,27 @@
 package boltstore
 
 import (
+	"bytes"
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"wayside/boltstore/internal/format"
 	"wayside/edge"
+	"wayside/edge/kvlog"
 )
 
 // crashModel is the expected state of the store, built from the child's output over all rounds.
 type crashModel struct {
 	topics   map[string]*crashTopic
 	values   map[string]*stateVersions
+	table    map[string]*stateVersions
 	used     map[edge.Position]string // content of every position ever used, in any topic
 	receipts int
 }
@@ -31,12 +37,12 @@ type crashTopic struct {
 }
 
 func newCrashModel() *crashModel {
-	return &crashModel{topics: map[string]*crashTopic{}, values: map[string]*stateVersions{}, used: map[edge.Position]string{}}
+	return &crashModel{topics: map[string]*crashTopic{}, values: map[string]*stateVersions{}, table: map[string]*stateVersions{}, used: map[edge.Position]string{}}
 }
 
 // clone returns a deep copy, because verifying a store updates the model.
 func (m *crashModel) clone() *crashModel {
-	c := &crashModel{topics: maps.Clone(m.topics), values: cloneVersions(m.values), used: maps.Clone(m.used), receipts: m.receipts}
+	c := &crashModel{topics: maps.Clone(m.topics), values: cloneVersions(m.values), table: cloneVersions(m.table), used: maps.Clone(m.used), receipts: m.receipts}
 	for name, ct := range c.topics {
 		t := *ct
 		t.entries, t.cursors, t.props = slices.Clone(ct.entries), cloneVersions(ct.cursors), ct.props.clone()
@@ -65,7 +71,11 @@ func (m *crashModel) apply(line string) error {
 		return fmt.Errorf("line %q: %v", line, err)
 	}
 	op, object, _ := strings.Cut(op, ":")
-	if m.applyValue(op, object, n) {
+	values := m.values
+	if name == crashTable {
+		values = m.table
+	}
+	if applyValue(values, op, object, n) {
 		return nil
 	}
 	ct := m.topics[name]
@@ -102,8 +112,8 @@ func (m *crashModel) apply(line string) error {
 	return nil
 }
 
-func (m *crashModel) applyValue(op, key string, n uint64) bool {
-	v := m.values[key]
+func applyValue(values map[string]*stateVersions, op, key string, n uint64) bool {
+	v := values[key]
 	if v == nil {
 		v = &stateVersions{[]stateVersion{{deleted: true}}}
 	}
@@ -117,7 +127,7 @@ func (m *crashModel) applyValue(op, key string, n uint64) bool {
 	default:
 		return false
 	}
-	m.values[key] = v
+	values[key] = v
 	return true
 }
 
@@ -138,7 +148,28 @@ func (m *crashModel) verify(s *Store) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	return m.verifyValues(s)
+	return errors.Join(m.verifyValues(s), m.verifyTable(s))
+}
+
+func (m *crashModel) verifyTable(s *Store) (err error) {
+	table, err := kvlog.Open(s, crashTable, kvlog.Options{})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, table.Close(context.Background())) }()
+	for key, v := range m.table {
+		value, exists, err := table.Get(key)
+		if err == nil {
+			_, err = v.resolve(crashValueVersion(crashTableOwner(key), value), !exists)
+		}
+		if err != nil {
+			return fmt.Errorf("table key %s: %w", key, err)
+		}
+	}
+	if lost := table.Stats().Lost; lost > 0 {
+		return fmt.Errorf("the table has lost %d records", lost)
+	}
+	return nil
 }
 
 func (m *crashModel) verifyTopic(s *Store, name string, ct *crashTopic) error {
@@ -150,7 +181,7 @@ func (m *crashModel) verifyTopic(s *Store, name string, ct *crashTopic) error {
 		m.topics[name] = newCrashTopic("")
 		return nil
 	}
-	log, err := s.OpenLog(topicName(name), nil)
+	log, err := s.OpenLog(crashLogName(name), nil)
 	if err != nil {
 		return err
 	}
@@ -175,6 +206,9 @@ func (m *crashModel) verifyEntries(log edge.Log, name string, ct *crashTopic) er
 	for i, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
 			return fmt.Errorf("entry %v has the wrong payload", e.Position)
+		}
+		if !bytes.Equal(e.Meta.Annotation, crashAnnotation(e.Meta.SequenceID)) {
+			return fmt.Errorf("entry %v has the wrong annotation", e.Position)
 		}
 		if i > 0 && (e.Index != got[i-1].Index+1 || e.Meta.SequenceID != got[i-1].Meta.SequenceID+1) {
 			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d", e.Position, e.Index, e.Meta.SequenceID,
@@ -272,7 +306,7 @@ func (m *crashModel) verifyValues(s *Store) error {
 // verifyAppends appends to every topic and to a new one, and verifies that no position is reused.
 func (m *crashModel) verifyAppends(s *Store) error {
 	for _, name := range append(slices.Sorted(maps.Keys(m.topics)), "fresh") {
-		log, err := s.OpenLog(topicName(name), crashCursors[:1])
+		log, err := s.OpenLog(crashLogName(name), crashCursors[:1])
 		if err != nil {
 			return err
 		}
@@ -317,11 +351,15 @@ func appendCrash(log edge.Log, name string, seq int64) (edge.Entry, error) {
 
 func crashMessage(name string, seq int64) edge.Message {
 	return edge.Message{
-		Meta:      edge.EntryMetadata{Producer: "p", SequenceID: seq, HighestSequenceID: seq, Messages: 1},
+		Meta:      edge.EntryMetadata{Producer: "p", SequenceID: seq, HighestSequenceID: seq, Messages: 1, Annotation: crashAnnotation(seq)},
 		Data:      []byte(crashData(name, seq)),
 		Sequenced: true,
+		Linger:    time.Duration(seq%3) * 200 * time.Microsecond,
 	}
 }
+
+// crashAnnotation returns the annotation of entry seq. Every other entry has none.
+func crashAnnotation(seq int64) []byte { return bytes.Repeat([]byte{byte(seq)}, int(seq%2*seq%256)) }
 
 // collectEntries reads all entries starting at next. It returns an error if any are lost.
 func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err error) {

@@ -110,3 +110,44 @@ func TestDefragmentRespectsConfiguredRetention(t *testing.T) {
 		must(t, s.Close())
 	}
 }
+
+// When space is short, a queue loses its acknowledged entries whatever the retention, and a table
+// loses nothing.
+func TestGCReclaimsQueuesButNotTables(t *testing.T) {
+	o := testOptions(t)
+	o.VolumeBytes, o.LedgerEntries, o.BatchBytes = 1<<20, 20, 64<<10
+	s := mustOpen(t, o)
+	open := func(name edge.TopicName, cursors ...string) edge.Log {
+		l, err := s.OpenLog(name, cursors)
+		must(t, err)
+		return l
+	}
+	queueName, tableName := edge.QueueLogName("test", "1"), edge.TableLogName("test")
+	queue, table := open(queueName, "c"), open(tableName)
+	var records []edge.Entry
+	for range 8 {
+		records = append(records, fillBytes(t, table, 64<<10)...)
+		fillBytes(t, queue, 256<<10)
+	}
+	acked := edge.CursorState{MarkDelete: queue.Ledgers().End()}
+	must(t, await(func(done func(error)) { queue.SaveCursor("c", func() edge.CursorState { return acked }, done) }))
+	must(t, s.Close())
+	tight := o
+	tight.FileLimit = minFileLimit
+	reclaimAll(t, tight, nil)
+	s = mustOpen(t, o)
+	served, lost, err := collectServed(open(queueName))
+	if must(t, err); len(lost) == 0 {
+		t.Errorf("the queue still has all %d entries", len(served))
+	}
+	must(t, s.Close())
+	reclaimAll(t, tight, retainNothing)
+	_, err = Defragment(t.Context(), o.Path, false, discardLogger, nil)
+	must(t, err)
+	report, err := Repair(o.Path, discardLogger, nil)
+	if must(t, err); report.Check.Problems != 0 || report.Check.Topics != 0 {
+		t.Errorf("the check reports %+v, want no problem and no topic", report)
+	}
+	s = mustOpen(t, o)
+	wantEntries(t, open(tableName), records)
+}

@@ -138,3 +138,106 @@ func TestOtherOperationsEndTheGroupCommitDelay(t *testing.T) {
 		}
 	})
 }
+
+// streamLazily makes n lazy appends, one every interval, and waits for them. It
+// returns the longest latency.
+func streamLazily(t *testing.T, l edge.Log, n int, interval, linger time.Duration) (longest time.Duration) {
+	var all sync.WaitGroup
+	all.Add(n)
+	for range n {
+		began := time.Now()
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading"), Linger: linger}, func(_ edge.Entry, err error) {
+			if err != nil {
+				t.Error(err)
+			}
+			longest = max(longest, time.Since(began))
+			all.Done()
+		})
+		time.Sleep(interval)
+	}
+	all.Wait()
+	return longest
+}
+
+func TestLazyAppendsCauseOneSyncPerLinger(t *testing.T) {
+	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+		const linger = 250 * time.Millisecond
+		before := s.Stats().Syncs
+		longest := streamLazily(t, l, 1000, linger/50, linger)
+		if n := s.Stats().Syncs - before; n < 19 || n > 21 || longest != linger+syncLatency {
+			t.Errorf("got %d syncs and a latency of %v, want about 20 and %v", n, longest, linger+syncLatency)
+		}
+	})
+}
+
+func TestLazyAppendsDoNotDisturbGroupCommit(t *testing.T) {
+	for publishers, limit := range map[int]float64{1: 1, 16: 1.1} {
+		onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+			var lazy sync.WaitGroup
+			defer lazy.Wait()
+			lazy.Go(func() { streamLazily(t, l, 1000, time.Millisecond, time.Second) })
+			if took := publishSynchronously(t, l, publishers, 50); took > limit+0.001 {
+				t.Errorf("%d publishers: mean latency is %.3f syncs, want at most %.1f", publishers, took, limit)
+			}
+		})
+	}
+}
+
+func TestBackgroundWorkRunsWhileLazyAppendsWait(t *testing.T) {
+	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+		mustAppend(t, l, "awaits a checkpoint")
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Linger: time.Hour}, func(edge.Entry, error) {})
+		before := s.Stats().Commits
+		time.Sleep(time.Hour / 2)
+		if entries, _, _ := l.Ledgers().Totals(); entries != 1 || s.Stats().Commits == before {
+			t.Errorf("got %d entries after %d commits, want only a checkpoint", entries, s.Stats().Commits-before)
+		}
+	})
+}
+
+func TestCreationsAmongAppendsShareCommits(t *testing.T) {
+	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+		const n = 100
+		release := make(chan struct{})
+		s.Pulse(func(error) { <-release })
+		var all sync.WaitGroup
+		for _, text := range numbered(0, n) {
+			all.Go(func() {
+				if _, err := s.OpenLog(topicName(text), nil); err != nil {
+					t.Error(err)
+				}
+			})
+			synctest.Wait()
+			l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(text)}, func(edge.Entry, error) {})
+		}
+		before := s.Stats().Commits
+		close(release)
+		all.Wait()
+		must(t, await(l.Barrier))
+		wantTexts(t, l, numbered(0, n)...)
+		if commits := s.Stats().Commits - before; commits > 8 || len(s.Summaries()) != n+1 {
+			t.Errorf("got %d commits and %d logs, want at most 8 and %d", commits, len(s.Summaries()), n+1)
+		}
+	})
+}
+
+// A cursor that is deleted, saved again and closed keeps the save, also behind a creation.
+func TestOvertakingACreationKeepsCursorOrder(t *testing.T) {
+	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+		release := make(chan struct{})
+		s.Pulse(func(error) { <-release })
+		l.Barrier(func(error) {})
+		var created sync.WaitGroup
+		for _, name := range []string{"b", "c"} {
+			created.Go(func() { s.OpenLog(topicName(name), nil) })
+		}
+		synctest.Wait()
+		l.DeleteCursor("c", func(error) {})
+		l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{Attachment: []byte("new")} }, nil)
+		must(t, await(func(done func(error)) { l.Close(done); close(release) }))
+		created.Wait()
+		if states, err := mustOpenLog(t, s, "a").Cursors(); err != nil || string(states["c"].Attachment) != "new" {
+			t.Errorf("got cursors %+v, %v, want the saved state", states, err)
+		}
+	})
+}

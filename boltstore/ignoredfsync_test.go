@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -11,6 +12,7 @@ import (
 
 	"wayside/boltstore/internal/identity"
 	"wayside/edge"
+	"wayside/edge/kvlog"
 )
 
 // lieDepth is the number of a file's last synced writes that the simulated device may lose.
@@ -122,6 +124,12 @@ func (m *crashModel) verifyServed(s *Store) (missing int, err error) {
 	exists := map[string]bool{}
 	for _, sum := range s.Summaries() {
 		name := sum.Name.Local
+		if name == crashTable {
+			if err := verifyTableServed(s); err != nil {
+				return 0, err
+			}
+			continue
+		}
 		exists[name] = true
 		log, err := s.OpenLog(sum.Name, nil)
 		if err != nil {
@@ -151,6 +159,22 @@ func (m *crashModel) verifyServed(s *Store) (missing int, err error) {
 		return err == nil
 	}))
 	return missing, errors.Join(err, unreported)
+}
+
+// verifyTableServed verifies that the table opens and that each of its values belongs to its key.
+func verifyTableServed(s *Store) error {
+	table, err := kvlog.Open(s, crashTable, kvlog.Options{})
+	if err != nil {
+		return err
+	}
+	table.Keys("", func(key string, _ int) bool {
+		value, exists, getErr := table.Get(key)
+		if err = getErr; exists && crashValueVersion(crashTableOwner(key), value) == 0 {
+			err = fmt.Errorf("table key %s has a value that is invalid or belongs to another key: %.40q", key, value)
+		}
+		return err == nil
+	})
+	return errors.Join(err, table.Close(context.Background()))
 }
 
 func (m *crashModel) verifyTopicServed(log edge.Log, name string) (missing int, err error) {
@@ -240,7 +264,7 @@ func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error
 // checkReuse appends to every topic and returns an error if a position is reused.
 func (m *crashModel) checkReuse(s *Store) error {
 	for name := range m.topics {
-		log, err := s.OpenLog(topicName(name), nil)
+		log, err := s.OpenLog(crashLogName(name), nil)
 		if err != nil {
 			continue
 		}

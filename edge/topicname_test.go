@@ -129,3 +129,20 @@ func TestTopicNameCompareMatchesStringOrder(t *testing.T) {
 		}
 	}
 }
+
+func TestHiddenLogNamesAreNotTopics(t *testing.T) {
+	queue, table := QueueLogName("mqtt", "7"), TableLogName("7")
+	for _, name := range []TopicName{queue, table} {
+		if _, err := ParseTopicName(name.String()); err == nil || !name.IsHidden() || name.IsTopic() {
+			t.Errorf("%s passes as a topic", name)
+		}
+	}
+	if id, ok := queue.QueueID("mqtt"); !ok || id != "7" {
+		t.Errorf("QueueID = %q, %t, want 7", id, ok)
+	}
+	for _, name := range []TopicName{table, QueueLogName("other", "7"), {Domain: Persistent, Tenant: "queue", Namespace: "default", Local: "7"}} {
+		if _, ok := name.QueueID("default"); ok {
+			t.Errorf("%s passes as a queue of the owner", name)
+		}
+	}
+}

@@ -727,3 +727,23 @@ func TestCompactedReaderSkipsDamageThatCannotBeRepaired(t *testing.T) {
 		t.Errorf("after the next compaction: %q", got)
 	}
 }
+
+func TestCompactionDoesNotCopyAnnotations(t *testing.T) {
+	k := newKit(t, withCompaction)
+	topic := k.topic("annotated")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	m := message("a=1")
+	m.Meta.Annotation = []byte("origin")
+	k.publishAll(p, m)
+	k.mustCompact(topic)
+	for compacted, want := range map[bool]string{false: "origin", true: ""} {
+		o := compactedReader(fmt.Sprint(compacted))
+		o.ReadCompacted = compacted
+		c, in := k.subscribe(topic, o)
+		c.Flow(1)
+		in.await(t, 1)
+		if got := string(in.all()[0].Entry.Meta.Annotation); got != want {
+			t.Errorf("ReadCompacted %t: annotation is %q, want %q", compacted, got, want)
+		}
+	}
+}

@@ -10,6 +10,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 )
 
 // withSystemSubscriptions protects subscriptions whose names start with "up". Names that end in "!"
@@ -143,4 +145,96 @@ func TestClientsCannotWriteTransactionMarkers(t *testing.T) {
 	if err := <-answer; !errors.Is(err, edge.ErrNotAllowed) || !strings.Contains(err.Error(), "marker") {
 		t.Errorf("got %v, want the marker refused", err)
 	}
+}
+
+func TestSubscriptionOfAnotherOwnerIsNotDescribedAsTheUplink(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) {
+		o.SystemSubscription = func(edge.TopicName, string) edge.SystemSubscription {
+			return edge.SystemSubscription{Protected: true, Active: true, Owner: "the test listener"}
+		}
+	})
+	topic := k.topic("owned")
+	c, _ := k.subscribe(topic, subscription("owned", edge.Exclusive))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publish(p, "a")
+	errs := []error{c.Unsubscribe(t.Context(), false), c.Unsubscribe(t.Context(), true)}
+	c.Close()
+	p.Close(nil)
+	for _, err := range append(errs, k.broker.Delete(t.Context(), topic.Name(), false)) {
+		if text := fmt.Sprint(err); !strings.Contains(text, "the test listener") || strings.Contains(text, "uplink") {
+			t.Errorf("got %v, want a refusal that names only the owner", err)
+		}
+	}
+}
+
+func TestMQTTProducerNameIsReservedAndNeverEvicted(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { o.Deduplication, o.Memory = true, memory.NewLimiter(4<<20) })
+	topic := k.topic("names")
+	o := edge.ProducerOptions{Name: edge.MQTTProducer, UserProvided: true}
+	if _, err := topic.AddProducer(t.Context(), o, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrNotAllowed) {
+		t.Errorf("a client got %v, want ErrNotAllowed", err)
+	}
+	o.System = true
+	client := func(i int) edge.ProducerOptions {
+		return edge.ProducerOptions{Name: fmt.Sprintf("%01000d", i), UserProvided: true}
+	}
+	for _, o := range []edge.ProducerOptions{o, client(0)} {
+		p, _ := k.producer(topic, o)
+		k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.Producer, m.Meta.SequenceID = o.Name, 7 })...)
+		p.Close(nil)
+	}
+	for i := range 1000 {
+		p, _ := k.producer(topic, client(i+1))
+		p.Close(nil)
+	}
+	own, _ := k.producer(topic, o)
+	if other, _ := k.producer(topic, client(0)); own.LastSequence() != 7 || other.LastSequence() != -1 {
+		t.Errorf("last sequence IDs are %d and %d, want 7 and an evicted client", own.LastSequence(), other.LastSequence())
+	}
+}
+
+// fillHiddenLog opens a hidden log and appends one entry of the given size.
+func (k *kit) fillHiddenLog(name edge.TopicName, size int, cursors ...string) {
+	k.Helper()
+	l, err := k.store.OpenLog(name, cursors)
+	if err == nil {
+		done := make(chan error, 1)
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size)}, func(_ edge.Entry, err error) { done <- err })
+		err = recv(k.T, done)
+	}
+	if err != nil {
+		k.Fatal(err)
+	}
+}
+
+func TestHiddenLogsAreNotTopics(t *testing.T) {
+	k := newKit(t, nil)
+	k.fillHiddenLog(edge.QueueLogName("test", "1"), 100, "c")
+	k.fillHiddenLog(edge.TableLogName("test"), 100)
+	k.restart(func(o *broker.Options) { o.KeepAcked, o.WhenFull = 0, broker.FullDropOldest })
+	k.setQuota(50)
+	k.broker.RunMaintenance(time.Hour)
+	if n := len(k.broker.Names("")) + len(k.broker.Summaries()) + len(k.broker.OpenTopics()); n != 0 {
+		t.Errorf("the broker lists %v and has loaded %d topics", k.broker.Summaries(), len(k.broker.OpenTopics()))
+	}
+	if st := k.store.Summaries(); len(st) != 2 || st[0].BacklogBytes != 100 || st[1].Bytes != 100 {
+		t.Errorf("the store has %+v, want both logs unchanged", st)
+	}
+}
+
+func TestQueuesCountTowardTheQuotaButTablesNotTowardKeepAcked(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 300 * edgetest.MemRollAfter })
+	k.fillHiddenLog(edge.TableLogName("test"), 300*edgetest.MemRollAfter)
+	topic := k.topic("acked")
+	p, events := k.producer(topic, edge.ProducerOptions{})
+	k.publishAll(p, messages(2*edgetest.MemRollAfter, hundredBytes)...)
+	k.setQuota(1000)
+	k.broker.RunMaintenance(0)
+	barrier(t, k, topic)
+	if entries, _, _ := topic.Ledgers().Totals(); entries != 2*edgetest.MemRollAfter || events.closeErr() != nil {
+		t.Errorf("%d entries are stored and the producer got %v, want no effect of the table", entries, events.closeErr())
+	}
+	k.fillHiddenLog(edge.QueueLogName("test", "1"), 1000, "c")
+	k.broker.RunMaintenance(0)
+	eventually(t, "the producer is closed", func() bool { return errors.Is(events.closeErr(), edge.ErrQuotaHold) })
 }

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"sync"
 	"testing"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/memory"
@@ -147,5 +148,58 @@ func testFailure(t *testing.T, f *fixture) {
 	f.reopen()
 	if got := f.readAll(f.open("failing")); !reflect.DeepEqual(got, kept) {
 		t.Fatalf("after reopening %v, want %v", got, kept)
+	}
+}
+
+func testLongAnnotation(t *testing.T, f *fixture) {
+	l := f.open("annotations")
+	m := message(0)
+	m.Meta.Annotation = make([]byte, edge.MaxAnnotation+1)
+	f.want(await(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) }), edge.ErrBadRequest)
+	m.Meta.Annotation = []byte{}
+	f.appendAll(l, m)
+	if got := f.readAll(l); len(got) != 1 || got[0].Meta.Annotation != nil {
+		t.Fatalf("read %+v, want one entry without an annotation", got)
+	}
+}
+
+// testLazyAppend checks each cause that commits a lazy append.
+func testLazyAppend(t *testing.T, f *fixture) {
+	l, other := f.open("lazy"), f.open("other")
+	lazy := func(linger time.Duration, size int) edge.Message {
+		return edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size), Linger: linger}
+	}
+	for _, c := range []struct {
+		name  string
+		cause func()
+	}{
+		{"an append", func() { f.fill(l, 0, 1) }},
+		{"an append to another log", func() { f.fill(other, 0, 1) }},
+		{"a barrier", func() { f.do(l.Barrier) }},
+		{"a value", func() { f.do(func(done func(error)) { f.store.PutValue("key", []byte("x"), done) }) }},
+		{"an earlier deadline", func() { f.appendAll(l, lazy(time.Millisecond, 1)) }},
+		{"the size limit", func() { f.appendAll(l, lazy(time.Hour, edge.MaxLingerBytes)) }},
+		{"closing the store", f.reopen},
+	} {
+		want := l.Ledgers().End().Next()
+		stored := make(chan edge.Position, 1)
+		l.Append(lazy(time.Hour, 1), func(e edge.Entry, _ error) { stored <- e.Position })
+		select {
+		case <-stored:
+			t.Fatalf("the lazy append was committed before %s", c.name)
+		case <-time.After(5 * time.Millisecond):
+		}
+		c.cause()
+		select {
+		case got := <-stored:
+			if got != want {
+				t.Fatalf("after %s, the lazy append is at %v, want %v", c.name, got, want)
+			}
+		default:
+			t.Fatalf("%s did not commit the lazy append first", c.name)
+		}
+	}
+	if got := f.readAll(f.open("lazy")); len(got) != 10 {
+		t.Fatalf("read %d entries, want 10", len(got))
 	}
 }

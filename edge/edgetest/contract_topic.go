@@ -139,6 +139,7 @@ func testSequenceBound(t *testing.T, f *fixture) {
 			Sequenced: true, Generated: i < 1000,
 		}
 	}
+	messages[0].Meta.Producer = edge.MQTTProducer // the oldest, and marked as generated
 	for len(messages) > 0 {
 		step := min(700, len(messages))
 		f.appendAll(l, messages[:step]...)
@@ -148,6 +149,9 @@ func testSequenceBound(t *testing.T, f *fixture) {
 	f.check(err)
 	if len(got) > edge.MaxSequences || len(got) < edge.MaxSequences-500 {
 		t.Fatalf("%d names are kept", len(got))
+	}
+	if _, ok := got[edge.MQTTProducer]; !ok {
+		t.Fatal("the broker's own producer was evicted")
 	}
 	named := 0
 	for _, s := range got {
@@ -328,5 +332,30 @@ func testSummaries(t *testing.T, f *fixture) {
 	f.do(func(done func(error)) { l.DeleteCursor("fast", done) })
 	if r := f.store.Summaries()[1]; r.BacklogBytes != 0 || r.Subscriptions != 0 {
 		t.Fatalf("summary %+v", r)
+	}
+}
+
+func testHiddenLogs(t *testing.T, f *fixture) {
+	cursors := map[edge.TopicName][]string{edge.QueueLogName("owner", "a/b ü"): {"c"}, edge.TableLogName("a/b ü"): nil}
+	entries := map[edge.TopicName][]edge.Entry{}
+	for name, reserved := range cursors {
+		l, err := f.store.OpenLog(name, reserved)
+		f.check(err)
+		entries[name] = f.fill(l, 0, 10)
+	}
+	f.reopen()
+	summaries := f.store.Summaries()
+	if len(summaries) != 2 {
+		t.Fatalf("summaries are %+v, want the queue and the table", summaries)
+	}
+	if queue, table := summaries[0], summaries[1]; queue.BacklogBytes != queue.Bytes || table.BacklogBytes != 0 || f.store.Stats().BacklogBytes != queue.Bytes {
+		t.Fatalf("summaries are %+v and the store's backlog is %d, want only the queue to count", summaries, f.store.Stats().BacklogBytes)
+	}
+	for _, summary := range summaries {
+		l, err := f.store.OpenLog(summary.Name, nil)
+		f.check(err)
+		if got := f.readAll(l); len(got) == 0 || !reflect.DeepEqual(got, entries[summary.Name]) {
+			t.Fatalf("%s holds %+v, want %+v", summary.Name, got, entries[summary.Name])
+		}
 	}
 }
