@@ -68,7 +68,7 @@ var libraries = map[string][]string{
 	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/..."},
 	"github.com/spf13/...":                   {"cmd/..."},
 	"gopkg.in/yaml.v3":                       {"cmd/..."},
-	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/pulsar", "uplink/...", "edge/admin/internal/admintest"},
+	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/pulsar", "uplink/...", "edge/admin/internal/admintest", "edge/admin/internal/wsapi"},
 	"github.com/klauspost/compress/...":      {"wire"},
 	"github.com/pierrec/lz4/...":             {"wire"},
 	"github.com/golang-jwt/jwt/...":          {"edge/auth"},

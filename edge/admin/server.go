@@ -16,6 +16,7 @@ import (
 	"wayside/edge/admin/internal/publish"
 	"wayside/edge/admin/internal/tenancy"
 	"wayside/edge/admin/internal/topics"
+	"wayside/edge/admin/internal/wsapi"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
 	"wayside/edge/listener"
@@ -34,6 +35,7 @@ type Server struct {
 	dataConns  dataConns
 	publish    *publish.Service
 	http       *http.Server
+	websocket  *wsapi.Server
 	logLimiter listener.LogLimiter
 	closing    atomic.Bool        // Close has been called
 	cancel     context.CancelFunc // cancels all requests
@@ -61,6 +63,9 @@ func New(o Options) (*Server, error) {
 		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout,
 		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.dataConns.admit,
 	}
+	s.websocket = wsapi.New(wsapi.Options{
+		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, Authenticator: o.Authenticator, MaxMessageSize: o.MaxMessageSize,
+	})
 	s.router, s.dataRouter = rest.NewRouter(routing), rest.NewRouter(routing)
 	s.registerDataRoutes(s.router)
 	s.registerDataRoutes(s.dataRouter)
@@ -157,7 +162,9 @@ func (s *Server) Serve(ctx context.Context) error {
 func (s *Server) Close(ctx context.Context) error {
 	s.closing.Store(true)
 	defer s.cancel()
-	err := s.http.Shutdown(ctx)
+	websockets := make(chan error, 1) // net/http does not track hijacked connections
+	go func() { websockets <- s.websocket.Close(ctx) }()
+	err := cmp.Or(s.http.Shutdown(ctx), <-websockets)
 	for _, l := range []net.Listener{s.opts.Listener, s.opts.TLSListener, s.opts.DataListener, s.opts.DataTLSListener} {
 		if l != nil {
 			_ = l.Close() // Serve may never have been called

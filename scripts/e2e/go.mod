@@ -44,6 +44,7 @@ require (
 require wayside v0.0.0
 
 require (
+	github.com/coder/websocket v1.8.16 // indirect
 	golang.org/x/net v0.58.0 // indirect
 	golang.org/x/text v0.42.0 // indirect
 )

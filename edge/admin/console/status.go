@@ -37,10 +37,11 @@ type Status struct {
 
 // Sections are the parts of a Status that come from outside the broker core.
 type Sections struct {
-	HTTP   *HTTPStatus     `json:"http,omitempty"` // nil without listen.http and before the first request
-	Data   *DataDirStatus  `json:"data,omitempty"`
-	Uplink *api.Status     `json:"uplink,omitempty"`
-	MQTT   *mqttapi.Status `json:"mqtt,omitempty"` // nil if MQTT is off
+	HTTP      *HTTPStatus      `json:"http,omitempty"` // nil without listen.http and before the first request
+	Data      *DataDirStatus   `json:"data,omitempty"`
+	Uplink    *api.Status      `json:"uplink,omitempty"`
+	MQTT      *mqttapi.Status  `json:"mqtt,omitempty"`      // nil if MQTT is off
+	WebSocket *WebSocketStatus `json:"websocket,omitempty"` // nil while all its numbers are 0
 }
 
 // HTTPStatus describes the endpoints that carry messages over HTTP.
@@ -63,6 +64,15 @@ type DataDirStatus struct {
 	Endurance  int64    `json:"flashTbw"`                // total writes that the device is rated for
 	Years      float64  `json:"flashYears,omitempty"`    // expected life of a new device at PerDay
 	Warnings   []string `json:"warnings"`
+}
+
+// WebSocketStatus describes Pulsar's WebSocket API.
+type WebSocketStatus struct {
+	Producers    int   `json:"producers"`
+	Consumers    int   `json:"consumers"`
+	Readers      int   `json:"readers"`
+	Dropped      int64 `json:"dropped"`      // connections that the broker closed because of an error
+	DeadLettered int64 `json:"deadLettered"` // messages that consumers' dead letter policies have moved
 }
 
 // TopicTotals holds sums over all topics and lists those with the largest backlogs.

@@ -19,7 +19,7 @@ func Role(r *http.Request) string { return catalog.RoleFrom(r.Context()) }
 
 // authenticate identifies the client of r. The identity's Method is "" for the anonymous role.
 func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
-	identity, err := rt.cfg.Authenticator.Authenticate(r.Context(), credentials(r))
+	identity, err := rt.cfg.Authenticator.Authenticate(r.Context(), Credentials(r))
 	if err != nil {
 		rt.logUnauthenticated(r, err)
 		return identity, errUnauthenticated
@@ -32,9 +32,9 @@ func (rt *Router) logUnauthenticated(r *http.Request, err error) {
 	rt.cfg.LogLimiter.Warn(host, "admin request refused: authentication failed", "from", r.RemoteAddr, "path", r.URL.EscapedPath(), "err", err)
 }
 
-// credentials returns the Authorization header of r, or else its client certificate. Browsers
+// Credentials returns the Authorization header of r, or else its client certificate. Browsers
 // cannot add headers to a WebSocket request, so as in Pulsar it may have the query parameter "token".
-func credentials(r *http.Request) edge.Credentials {
+func Credentials(r *http.Request) edge.Credentials {
 	c := edge.Credentials{TLS: r.TLS}
 	scheme, value, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	user, password, basic := r.BasicAuth()
@@ -47,7 +47,7 @@ func credentials(r *http.Request) edge.Credentials {
 			c.Data = []byte(value)
 		}
 	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && r.URL.Query().Has("token"):
-		c.Method, c.Data = "token", []byte(r.URL.Query().Get("token"))
+		c.Method, c.Data = "token", []byte(strings.TrimPrefix(r.URL.Query().Get("token"), "Bearer "))
 	case r.TLS != nil && len(r.TLS.PeerCertificates) > 0:
 		c.Method = "tls"
 	}

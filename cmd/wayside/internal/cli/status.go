@@ -120,6 +120,9 @@ func (p printer) status(url string, s *console.Status) {
 	if h := s.Sections.HTTP; h != nil {
 		p.line("http", "%s, %s published, %s", units.Count(h.Connections, "connection"), units.Count(h.Messages, "message"), units.Count(h.Failures, "failed request"))
 	}
+	if w := s.Sections.WebSocket; w != nil {
+		p.line("ws", "%s, %s, %s, %d closed after an error", units.Count(w.Producers, "producer"), units.Count(w.Consumers, "consumer"), units.Count(w.Readers, "reader"), w.Dropped)
+	}
 	p.line("rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
 	p.backlog(t)
 	p.disk(s.Disk)
