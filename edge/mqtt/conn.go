@@ -322,7 +322,7 @@ func (c *conn) closeLocked(reason error) {
 	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // fails only if it is closed already
 	if c.session != nil {
 		c.timer.Stop()
-		s.connected--
+		s.countConnectedLocked(c, -1)
 		for _, l := range s.logs {
 			l.releaseHeldLocked(func(p *publish) bool { return p.conn == c }, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
 		}

@@ -164,6 +164,9 @@ func (c *conn) openSession(p *packet.Connect) error {
 	if c.closed || s.closing {
 		return packet.Errorf(packet.ServerUnavailable, "the broker is stopping")
 	}
+	if err := s.checkConnectionLimitsLocked(c, s.sessions.byClientID[p.ClientID]); err != nil {
+		return err
+	}
 	sess, w, err := c.prepareSessionLocked(p, expiry)
 	if err != nil {
 		return err
@@ -178,7 +181,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	}
 	sess.attachLocked(c)
 	sess.expiry, sess.will = expiry, w
-	s.connected++
+	s.countConnectedLocked(c, 1)
 	c.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
 	// A client that cannot be stored is refused only if it would lose a new persistent session.
 	if err := c.storeSessionLocked(replaced); err != nil && sess.persistent && present == nil && !c.closed {

@@ -56,7 +56,7 @@ type Options struct {
 
 	// MaxMessageSize limits a PUBLISH packet, in bytes.
 	MaxMessageSize int
-	// Connections limits all connections, and ConnectionsPerHost those from another machine.
+	// Connections limits the connected clients, and ConnectionsPerHost those on one other machine.
 	Connections, ConnectionsPerHost int
 
 	// Authenticator verifies clients. Nil accepts all of them.
@@ -85,14 +85,14 @@ func DefaultOptions() Options {
 // SystemSubscription describes the routers' subscriptions, and returns the zero value for all others.
 // The broker that the server runs on needs it in its options.
 func (o *Options) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
-	if subscription != Subscription || !slices.Contains(o.logNames(), topic) {
+	if subscription != Subscription || !slices.Contains(o.Topics(), topic) {
 		return edge.SystemSubscription{}
 	}
 	return edge.SystemSubscription{Protected: true, Active: true, Owner: "the MQTT listener"}
 }
 
-// logNames returns the distinct logs, the default one first.
-func (o *Options) logNames() []edge.TopicName {
+// Topics returns the distinct logs, the default one first.
+func (o *Options) Topics() []edge.TopicName {
 	names := []edge.TopicName{o.Topic}
 	for _, m := range o.Mappings {
 		if !slices.Contains(names, m.Topic) {
@@ -111,7 +111,7 @@ func (o *Options) validate() error {
 			return fmt.Errorf("mapping for %q: %w", m.Filter, err)
 		}
 	}
-	for _, name := range o.logNames() {
+	for _, name := range o.Topics() {
 		if !name.IsPersistent() || name.LikePartition() {
 			return fmt.Errorf("topic %s cannot store MQTT messages: it must be persistent and not a partition", name)
 		}

@@ -65,8 +65,8 @@ type Server struct {
 	closing   bool
 	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}
-	hosts     map[string]int // connections per remote host
 	connected int            // connections that have a session
+	hosts     map[string]int // the same per remote host
 
 	sessions      sessionTable
 	subscriptions filter.Trie[*subscription]
@@ -119,7 +119,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.writeBatches.New = func() any { return new(writeBatch) }
 	s.admission = listener.NewAdmission(min(maxPreAuth, o.Connections/2), &s.logLimiter)
 	s.queues = queueSet{srv: s, all: map[uint64]*queue{}, failed: map[*queue]struct{}{}, epochs: []*copyEpoch{{}}, memory: b.Memory().Pinned().NewCharge()}
-	names := o.logNames()
+	names := o.Topics()
 	for i, name := range names {
 		l := &messageLog{srv: s, name: name, key: name.String(), number: i, disconnected: make(chan struct{}, 1)}
 		l.router.log, l.router.wake, l.router.inbox.router = l, make(chan struct{}, 1), &l.router
@@ -135,7 +135,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 }
 
 func (s *Server) start() (err error) {
-	if err := replaceLogs(s.ctx, s.broker, s.store, s.opts.logNames()); err != nil {
+	if err := replaceLogs(s.ctx, s.broker, s.store, s.opts.Topics()); err != nil {
 		return err
 	}
 	tables := kvlog.Options{Account: s.broker.Memory().Pinned(), Logger: s.opts.Logger}
@@ -273,7 +273,7 @@ func (s *Server) Serve(l net.Listener) error {
 	return ErrServerClosed
 }
 
-// accept serves nc, or closes it if a limit is reached.
+// accept serves nc, or closes it if there are far too many connections.
 func (s *Server) accept(nc net.Conn) {
 	authenticated := s.admission.Enter(s.ctx, nc)
 	if authenticated == nil {
@@ -281,10 +281,16 @@ func (s *Server) accept(nc net.Conn) {
 	}
 	c := newConn(s, nc)
 	s.mu.Lock()
-	admitted := !s.closing && s.withinLimitsLocked(c)
+	// Each client may have a second connection that replaces a broken one. CONNECT applies the exact limits.
+	full := len(s.conns) >= 2*s.opts.Connections
+	if full {
+		s.counters.Refused++
+		s.refusedAt = time.Now()
+		c.warn("MQTT connection refused: too many connections", "key", "limits.connections", "limit", s.opts.Connections)
+	}
+	admitted := !s.closing && !full
 	if admitted {
 		s.conns[c] = struct{}{}
-		s.hosts[c.host]++
 		s.wg.Go(func() {
 			c.serve(authenticated)
 			authenticated()
@@ -299,27 +305,38 @@ func (s *Server) accept(nc net.Conn) {
 	}
 }
 
-func (s *Server) withinLimitsLocked(c *conn) bool {
-	key, limit := "limits.connections", s.opts.Connections
-	if len(s.conns) < limit {
-		key, limit = "limits.connections_per_address", s.opts.ConnectionsPerHost
-		if s.hosts[c.host] < limit || c.host == listener.HostOf(c.nc.LocalAddr()) {
-			return true
+// checkConnectionLimitsLocked returns an error if c may not get a session. The connection of old, which
+// may be nil, does not count: after a network outage, it stays open until c takes it over.
+func (s *Server) checkConnectionLimitsLocked(c *conn, old *session) error {
+	total, fromHost := s.connected, s.hosts[c.host]
+	if old != nil && old.conn != nil {
+		if total--; old.conn.host == c.host {
+			fromHost--
 		}
 	}
-	s.counters.Refused++
+	key, limit := "limits.connections", s.opts.Connections
+	if total < limit {
+		key, limit = "limits.connections_per_address", s.opts.ConnectionsPerHost
+		if fromHost < limit || c.host == listener.HostOf(c.nc.LocalAddr()) {
+			return nil
+		}
+	}
 	s.refusedAt = time.Now()
-	c.warn("MQTT connection refused: too many connections", "key", key, "limit", limit)
-	return false
+	return packet.Errorf(packet.QuotaExceeded, "too many connections; close some or raise %s, which is %d", key, limit)
+}
+
+// countConnectedLocked adds delta to the connections that have a session.
+func (s *Server) countConnectedLocked(c *conn, delta int) {
+	s.connected += delta
+	if s.hosts[c.host] += delta; s.hosts[c.host] == 0 {
+		delete(s.hosts, c.host)
+	}
 }
 
 func (s *Server) remove(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, c)
-	if s.hosts[c.host]--; s.hosts[c.host] == 0 {
-		delete(s.hosts, c.host)
-	}
 }
 
 // DeleteSession disconnects a client and deletes its session with its backlog. It publishes the
