@@ -175,7 +175,7 @@ schemas:
 
 mqtt:
   # The topic that stores the MQTT messages that no mapping matches. A message's key is its MQTT topic name. The topic
-  # is created at startup and cannot be partitioned. See docs/mqtt.md.
+  # and its namespace are created at startup. It cannot be partitioned. See docs/mqtt.md.
   topic: mqtt
   # Up to 16 rules that store MQTT messages in other topics; the first match applies. For example, {filter: "tele/#",
   # topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud. Keys of a mapping:

@@ -128,6 +128,29 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 	}
 }
 
+func TestMQTTTopicsAreCreatedWhateverTheTopicSettings(t *testing.T) {
+	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "mqtt.topic=plant/line/mqtt", "topics.auto_create=false", "topics.auto_partitions=4")...)
+	b.connectMQTT("plug", "").Publish(mqtttest.Packet{Topic: "a", Payload: "stored", QoS: 1})
+	run(t, "", "consume", "plant/line/mqtt", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, "stored", "")
+}
+
+// After a network outage, the broker still has the old connection of each client.
+func TestMQTTClientReconnectsAtTheConnectionLimit(t *testing.T) {
+	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "limits.connections=3")...)
+	for _, id := range []string{"a", "b", "c", "a"} {
+		b.connectMQTT(id, "")
+	}
+	c := mqtttest.Open(t, b.address("mqtt"), mqtttest.V5)
+	c.Send(mqtttest.Packet{Type: mqtttest.CONNECT, ClientID: "d"})
+	if got := c.Expect(mqtttest.CONNACK).Reason; got != 0x97 {
+		t.Errorf("a fourth client gets reason %#x, want 0x97", got)
+	}
+	b.wantHealth("mqtt_connections_refused")
+	if got := b.metric("wayside_mqtt_refused_connections_total"); got != "1" {
+		t.Errorf("%s refused connections, want 1", got)
+	}
+}
+
 func TestDisabledMQTTLeavesNoSubscription(t *testing.T) {
 	const subscriptions = "GET /admin/v2/persistent/public/default/mqtt/subscriptions"
 	dir := t.TempDir()

@@ -154,6 +154,15 @@ func (c *Config) MQTTEnabled() bool {
 	return c.Listen.MQTT+c.Listen.MQTTTLS+c.Listen.MQTTWS+c.Listen.MQTTWSS != ""
 }
 
+// MQTTTopics returns the distinct topics that store MQTT messages, or nil if MQTT is off.
+func (c *Config) MQTTTopics() []edge.TopicName {
+	if !c.MQTTEnabled() {
+		return nil
+	}
+	o := MQTTOptions(c)
+	return o.Topics()
+}
+
 // MQTTOptions converts a validated configuration to MQTT options. The caller sets the logger, the
 // version, the authenticator and the ACL.
 func MQTTOptions(c *Config) mqtt.Options {

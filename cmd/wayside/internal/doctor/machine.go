@@ -21,13 +21,13 @@ import (
 func (d *doctor) checkLimits(context.Context) {
 	const spare = 100 // for the store, the listeners and the uplink
 	clients := d.Limits.Connections
-	if d.MQTTEnabled() { // the limit applies to each protocol
-		clients *= 2
+	if d.MQTTEnabled() { // MQTT has its own limit, and a reconnecting client briefly has two connections
+		clients *= 3
 	}
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
 		if need := uint64(clients) + spare; files.Cur < need {
-			d.report(Fail, "open files", fmt.Sprintf("the limit is %d, but %d clients and the store need %d", files.Cur, clients, need),
+			d.report(Fail, "open files", fmt.Sprintf("the limit is %d, but %d connections and the store need %d", files.Cur, clients, need),
 				"raise LimitNOFILE of the service, or lower limits.connections")
 		} else {
 			d.report(OK, "open files", fmt.Sprintf("the limit is %d", files.Cur), "")

@@ -3,11 +3,9 @@ package doctor
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/creds"
-	"wayside/edge"
 	"wayside/uplink"
 )
 
@@ -33,14 +31,7 @@ func (d *doctor) checkMQTTRoutes() {
 		return
 	}
 	routes := config.UplinkOptions(&d.Config, cmp.Or(d.Edge.ID, "doctor"))
-	o := config.MQTTOptions(&d.Config)
-	topics := []edge.TopicName{o.Topic}
-	for _, m := range o.Mappings {
-		if !slices.Contains(topics, m.Topic) {
-			topics = append(topics, m.Topic)
-		}
-	}
-	for _, topic := range topics {
+	for _, topic := range d.MQTTTopics() {
 		if uplink.Forwards(routes, topic) {
 			d.report(OK, "mqtt", "the messages in "+topic.String()+" are forwarded to the cloud", "")
 		} else {
