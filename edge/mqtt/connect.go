@@ -128,10 +128,11 @@ func (c *conn) configure(p *packet.Connect) (err error) {
 	if state := tlsState(c.nc); state != nil {
 		n += tlsBytes
 	}
-	if secured, ok := c.nc.(*tls.Conn); ok {
-		if raw = secured.NetConn(); secured.ConnectionState().Version <= tls.VersionTLS12 {
-			c.recordSize = smallRecordSize
-		}
+	if secured, ok := c.nc.(*tls.Conn); ok && secured.ConnectionState().Version <= tls.VersionTLS12 {
+		c.recordSize = smallRecordSize
+	}
+	if layered, ok := c.nc.(interface{ NetConn() net.Conn }); ok { // TLS or WebSocket
+		raw = layered.NetConn()
 	}
 	if tcp, ok := raw.(*net.TCPConn); ok {
 		_ = tcp.SetWriteBuffer(sendBufferSize) // only an optimization

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
+
+	"wayside/edge/listener"
 )
 
 // ConnBytes is an upper estimate of the heap memory that a Conn needs in addition to the TCP or TLS
@@ -23,6 +25,7 @@ var errTextMessage = errors.New("received a WebSocket text message; MQTT needs b
 type Conn struct {
 	transport transport
 	ws        *websocket.Conn
+	log       *listener.LogLimiter
 
 	message io.Reader // the rest of the current message; nil between messages
 	readErr error
@@ -39,12 +42,23 @@ type Conn struct {
 // [MQTT-6.0.0-1].
 func (c *Conn) Read(p []byte) (n int, err error) {
 	for n == 0 && len(p) > 0 && c.readErr == nil {
-		n, c.readErr = c.read(p)
-	}
-	if c.readErr != nil && (errors.Is(c.readErr, io.EOF) || websocket.CloseStatus(c.readErr) != -1) {
-		c.readErr = io.EOF
+		if n, err = c.read(p); err != nil {
+			c.failRead(err)
+		}
 	}
 	return n, c.readErr
+}
+
+// failRead records the error for all further reads, and logs it if the client has broken the protocol.
+func (c *Conn) failRead(err error) {
+	_, isNetwork := errors.AsType[net.Error](err) // includes timeouts and net.ErrClosed
+	switch {
+	case errors.Is(err, io.EOF), websocket.CloseStatus(err) != -1:
+		err = io.EOF
+	case !isNetwork && !errors.Is(err, io.ErrUnexpectedEOF):
+		c.log.Warn(listener.HostOf(c.RemoteAddr()), "WebSocket connection closed", "peer", c.RemoteAddr(), "err", err)
+	}
+	c.readErr = err
 }
 
 // read returns no bytes and no error at the end of a message.
@@ -112,6 +126,15 @@ func (c *Conn) SetDeadline(t time.Time) error {
 	return errors.Join(c.SetReadDeadline(t), c.SetWriteDeadline(t))
 }
 
+// CloseWrite performs the closing handshake, so that the client receives all messages and sees a normal
+// closure. It blocks until the client answers or a deadline passes, and for 10 seconds at most.
+// Afterwards Read fails too.
+func (c *Conn) CloseWrite() error {
+	c.setWriting(true)
+	defer c.setWriting(false)
+	return c.ws.Close(websocket.StatusNormalClosure, "")
+}
+
 // Close closes the connection and interrupts Read and Write. It never waits for the client, and
 // therefore sends no close frame.
 func (c *Conn) Close() error {
@@ -130,6 +153,11 @@ func (c *Conn) RemoteAddr() net.Addr {
 	return c.transport.RemoteAddr()
 }
 
+// NetConn returns the socket below c and below TLS, for setting its options.
+func (c *Conn) NetConn() net.Conn {
+	return c.transport.socket()
+}
+
 // TLSState returns the state of the TLS connection below c, or nil if there is none.
 func (c *Conn) TLSState() *tls.ConnectionState {
 	return c.transport.tlsState()
@@ -142,10 +170,14 @@ type transport struct {
 
 // Close closes the socket. Unlike tls.Conn.Close it sends no alert, which could block.
 func (t transport) Close() error {
+	return t.socket().Close()
+}
+
+func (t transport) socket() net.Conn {
 	if conn, ok := t.Conn.(*tls.Conn); ok {
-		return conn.NetConn().Close()
+		return conn.NetConn()
 	}
-	return t.Conn.Close()
+	return t.Conn
 }
 
 func (t transport) tlsState() *tls.ConnectionState {

@@ -23,7 +23,7 @@ type Options struct {
 	KnownHost func(host string) bool
 	// HandshakeTimeout limits the duration of an opening handshake. The default is 10 seconds.
 	HandshakeTimeout time.Duration
-	// Log receives the reasons for failed handshakes. It may be nil.
+	// Log receives the reasons for failed handshakes and for protocol violations. It may be nil.
 	Log *listener.LogLimiter
 }
 

@@ -12,6 +12,7 @@ import (
 	"os"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -275,6 +276,48 @@ func TestTextMessageClosesTheConnection(t *testing.T) {
 	}
 	if got, _ := io.ReadAll(client); len(got) < 4 || got[0] != 0x88 || string(got[2:4]) != "\x03\xeb" {
 		t.Errorf("the client received %q, want a close frame with status 1003", got)
+	}
+}
+
+func TestOnlyProtocolViolationsAreLogged(t *testing.T) {
+	for frames, want := range map[string]string{
+		frame(0x81, "text"):          "text message",
+		"\x82\x01x":                  "unmasked",
+		frame(0x83, ""):              "unknown opcode",
+		frame(0x88, ""):              "",
+		frame(0x82, "truncated")[:8]: "",
+		"":                           "",
+	} {
+		var log bytes.Buffer
+		client, server := connect(t)
+		server.log = &listener.LogLimiter{Log: slog.New(slog.NewTextHandler(&log, nil))}
+		io.WriteString(client, frames)
+		client.(*net.TCPConn).CloseWrite()
+		io.ReadAll(server)
+		if got := log.String(); !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("frames %q: logged %q, want %q", frames, got, want)
+		}
+	}
+}
+
+func TestCloseWriteSendsANormalClosure(t *testing.T) {
+	for name, finish := range map[string]func(client net.Conn, server *Conn){
+		"the client answers":  func(client net.Conn, _ *Conn) { io.WriteString(client, frame(0x88, "\x03\xe8")) },
+		"the deadline passes": func(_ net.Conn, server *Conn) { server.SetDeadline(time.Now()) },
+		"Close is called":     func(_ net.Conn, server *Conn) { server.Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			client, server := connect(t)
+			var calls sync.WaitGroup
+			calls.Go(func() { io.ReadAll(server) })
+			calls.Go(func() {
+				io.WriteString(server, "bye")
+				server.CloseWrite()
+			})
+			expect(t, client, "\x82\x03bye"+"\x88\x02\x03\xe8")
+			finish(client, server)
+			calls.Wait()
+		})
 	}
 }
 
