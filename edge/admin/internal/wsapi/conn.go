@@ -261,8 +261,14 @@ func (c *conn) ping() bool {
 
 // Alive implements edge.Peer.
 func (c *conn) Alive(ctx context.Context) bool {
+	select {
+	case <-c.upgraded:
+	case <-c.ctx.Done():
+	case <-time.After(pingTimeout): // it is still attaching, and may be probing the caller
+		return true
+	}
 	if c.ctx.Err() == nil {
-		if !isClosed(c.upgraded) || c.paused.Load() || c.ping() || c.paused.Load() {
+		if c.paused.Load() || c.ping() || c.paused.Load() {
 			return true
 		}
 		c.abort(errors.New("no answer to a ping after another client requested its producer name or subscription"))
@@ -310,14 +316,5 @@ func handOver[T any](c *conn, to chan<- T, v T) error {
 		return nil
 	case <-c.ctx.Done():
 		return c.ctx.Err()
-	}
-}
-
-func isClosed(ch <-chan struct{}) bool {
-	select {
-	case <-ch:
-		return true
-	default:
-		return false
 	}
 }
