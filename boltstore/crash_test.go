@@ -255,7 +255,7 @@ const crashTable = "table"
 
 // crashTableOwner returns the owner for the crashValue of a key of the table. It is long, so that
 // the table is compacted often.
-func crashTableOwner(key string) string { return strings.Repeat(key, 2000) }
+func crashTableOwner(key string) string { return strings.Repeat(key, 10_000) }
 
 // crashTableWorker changes and flushes a table. Most keys rarely change, so compactions copy them.
 func crashTableWorker(s *Store) {
