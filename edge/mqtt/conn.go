@@ -209,9 +209,15 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 		return c.apply(err, func() { c.acknowledgeLocked(p) })
 	case packet.TypeSubscribe:
 		p, err := packet.ParseSubscribe(c.version, h, body)
+		if err == nil {
+			err = c.checkAnswerFits(h.Type, len(p.Subscriptions))
+		}
 		return c.apply(err, func() { c.subscribeLocked(&p) })
 	case packet.TypeUnsubscribe:
 		p, err := packet.ParseUnsubscribe(c.version, h, body)
+		if err == nil {
+			err = c.checkAnswerFits(h.Type, len(p.Filters))
+		}
 		return c.apply(err, func() { c.unsubscribeLocked(&p) })
 	case packet.TypePingreq:
 		return c.apply(packet.ParsePingreq(c.version, h), func() { c.sendLocked(packet.AppendPingresp(c.control)) })
@@ -224,6 +230,18 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 		}
 		return packet.Errorf(packet.ProtocolError, "unexpected %v packet", h.Type)
 	}
+}
+
+// fits reports whether the client accepts a packet of size bytes (MQTT-3.1.2-24).
+func (c *conn) fits(size int) bool { return c.maxPacketSize == 0 || int64(size) <= c.maxPacketSize }
+
+// checkAnswerFits returns an error if the client would not accept the answer to a SUBSCRIBE or
+// UNSUBSCRIBE with that many filters.
+func (c *conn) checkAnswerFits(request packet.Type, filters int) error {
+	if c.fits(packet.Header{Length: 3 + filters}.Size()) { // after the packet ID and the property length
+		return nil
+	}
+	return packet.Errorf(packet.PacketTooLarge, "the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d", request, filters, c.maxPacketSize)
 }
 
 // apply returns parseErr if it is set. Otherwise it calls handler with Server.mu held, and waits until
@@ -355,8 +373,8 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 // isViolation reports whether a reason code blames the client for breaking the protocol.
 func isViolation(r packet.Reason) bool {
 	switch r {
-	case packet.MalformedPacket, packet.ProtocolError, packet.TopicFilterInvalid, packet.TopicNameInvalid,
-		packet.TopicAliasInvalid, packet.ReceiveMaximumExceeded, packet.PacketTooLarge, packet.UnsupportedProtocolVersion:
+	case packet.MalformedPacket, packet.ProtocolError, packet.TopicAliasInvalid,
+		packet.ReceiveMaximumExceeded, packet.PacketTooLarge, packet.UnsupportedProtocolVersion:
 		return true
 	default:
 		return false

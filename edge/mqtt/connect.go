@@ -49,14 +49,17 @@ func (c *conn) connect(authenticated func()) error {
 	if refusal, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(refusal.Reason) {
 		c.srv.mu.Lock()
 		defer c.srv.mu.Unlock()
-		c.sendLocked(packet.AppendConnack(c.control, max(c.version, packet.V31), &packet.Connack{Reason: refusal.Reason}))
+		if ack := packet.AppendConnack(nil, max(c.version, packet.V31), &packet.Connack{Reason: refusal.Reason}); c.fits(len(ack)) {
+			c.sendLocked(ack)
+		}
 	}
 	return err
 }
 
-// expectsConnack reports whether a refusal is answered. Before 5.0, a malformed CONNECT is not.
+// expectsConnack reports whether a refusal is answered. A malformed CONNECT is not, and before 5.0
+// neither is one with any other violation.
 func (c *conn) expectsConnack(r packet.Reason) bool {
-	return c.version == packet.V5 || r == packet.UnsupportedProtocolVersion || c.version != 0 && !isViolation(r)
+	return c.version == packet.V5 && r != packet.MalformedPacket || r == packet.UnsupportedProtocolVersion || c.version != 0 && !isViolation(r)
 }
 
 func (c *conn) readConnect() (p packet.Connect, err error) {
@@ -158,6 +161,12 @@ func (c *conn) openSession(p *packet.Connect) error {
 	if p.Version < packet.V5 && !p.CleanStart || expiry > s.opts.SessionExpiry {
 		expiry = s.opts.SessionExpiry
 		ack.SessionExpiry = new(uint32(expiry / time.Second))
+	}
+	if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
+		ack.ReceiveMaximum, ack.TopicAliasMaximum, ack.MaxPacketSize = 0, 0, 0 // a client can do without them
+		if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
+			return packet.Errorf(packet.ImplementationSpecificError, "client %q: its Maximum Packet Size of %d is too small for CONNACK", abbreviate(p.ClientID), c.maxPacketSize)
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

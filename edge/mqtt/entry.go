@@ -40,10 +40,11 @@ func buildEntry(m *message, sequence int64) ([]byte, error) {
 	add(true, propertyClient, m.sender)
 	add(m.Retain, propertyRetain, "1")
 	add(m.HasExpiry, propertyExpiry, strconv.FormatUint(uint64(m.Expiry), 10))
-	add(m.ContentType != "", propertyContentType, m.ContentType)
+	add(m.ContentType != "" || m.EmptyContentType, propertyContentType, m.ContentType)
 	add(m.ResponseTopic != "", propertyResponseTopic, m.ResponseTopic)
 	add(m.Correlation != nil, propertyCorrelation, base64.StdEncoding.EncodeToString(m.Correlation))
 	add(m.UTF8, propertyUTF8, "1")
+	add(m.NotUTF8, propertyUTF8, "0")
 	for _, p := range m.User {
 		if strings.HasPrefix(p.Key, propertyPrefix) || strings.HasPrefix(p.Key, "wayside") {
 			p.Key = userPrefix + p.Key
@@ -98,12 +99,13 @@ func (m *message) setProperty(p wire.Property) (err error) {
 		m.Retain, err = strconv.ParseBool(value)
 	case propertyUTF8:
 		m.UTF8, err = strconv.ParseBool(value)
+		m.NotUTF8 = !m.UTF8
 	case propertyExpiry:
 		var seconds uint64
 		seconds, err = strconv.ParseUint(value, 10, 32)
 		m.Expiry, m.HasExpiry = uint32(seconds), true
 	case propertyContentType:
-		m.ContentType = value
+		m.ContentType, m.EmptyContentType = value, value == ""
 	case propertyResponseTopic:
 		m.ResponseTopic = value
 	case propertyCorrelation:

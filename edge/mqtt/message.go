@@ -54,6 +54,8 @@ const (
 	recordUTF8
 	recordExpiry
 	recordCorrelation
+	recordNotUTF8
+	recordEmptyContentType
 )
 
 // encode returns the record in which queues and tables store the message:
@@ -66,7 +68,8 @@ func (m *message) encode() []byte {
 		return m.record
 	}
 	flags := m.QoS | flagIf(m.Retain, recordRetain) | flagIf(m.UTF8, recordUTF8) |
-		flagIf(m.HasExpiry, recordExpiry) | flagIf(m.Correlation != nil, recordCorrelation)
+		flagIf(m.HasExpiry, recordExpiry) | flagIf(m.Correlation != nil, recordCorrelation) |
+		flagIf(m.NotUTF8, recordNotUTF8) | flagIf(m.EmptyContentType, recordEmptyContentType)
 	b := append(make([]byte, 0, 128), flags)
 	b = appendString(appendString(appendString(b, m.Topic), m.ContentType), m.ResponseTopic)
 	if m.Correlation != nil {
@@ -95,6 +98,7 @@ func decodeMessage(record []byte) (*message, error) {
 	flags, d := record[0], decoder{rest: record[1:]}
 	m := &message{record: record}
 	m.QoS, m.Retain, m.UTF8, m.HasExpiry = flags&3, flags&recordRetain != 0, flags&recordUTF8 != 0, flags&recordExpiry != 0
+	m.NotUTF8, m.EmptyContentType = flags&recordNotUTF8 != 0, flags&recordEmptyContentType != 0
 	m.Topic, m.ContentType, m.ResponseTopic = d.string(), d.string(), d.string()
 	if flags&recordCorrelation != 0 {
 		m.Correlation = append([]byte{}, d.string()...)

@@ -116,7 +116,7 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 		p.answerLocked(packet.Success)
 		return false
 	}
-	if exactlyOnce && c.version == packet.V5 && len(sess.received) >= maxInflight {
+	if exactlyOnce && c.version == packet.V5 && sess.unreleased() >= maxInflight {
 		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released", maxInflight))
 		return false
 	}
@@ -125,6 +125,20 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 	}
 	sess.unanswered[p.packetID] = p
 	return true
+}
+
+// unreleased returns the number of inbound QoS 2 messages that have no PUBREL yet. Below maxInflight
+// it may be too high.
+func (sess *session) unreleased() int {
+	n := len(sess.received) + len(sess.unanswered)
+	if n >= maxInflight {
+		for _, p := range sess.unanswered {
+			if p.qos != 2 {
+				n--
+			}
+		}
+	}
+	return n
 }
 
 // answerLocked sends PUBACK or PUBREC for p, after the answers to all earlier publishes (MQTT-4.6.0-2).

@@ -233,7 +233,7 @@ func (c *conn) addPublishLocked(batch *writeBatch, limit int, d delivery, packet
 	case expired && !dup: // MQTT-3.3.2-5
 		c.session.countDropLocked(dropExpired, 1)
 		return false
-	case c.maxPacketSize > 0 && int64(packet.PublishSize(c.version, &p)) > c.maxPacketSize: // MQTT-3.1.2-25
+	case c.maxPacketSize > 0 && !c.fits(packet.PublishSize(c.version, &p)): // MQTT-3.1.2-25
 		c.session.countDropLocked(dropTooLarge, 1)
 		return false
 	case !c.session.mayReadLocked(m.Topic):
@@ -292,7 +292,9 @@ func (c *conn) acknowledgeLocked(ack packet.Ack) {
 		}
 	case ack.Type == packet.TypePuback && sl.qos == 1, ack.Type == packet.TypePubcomp && sl.state == slotReleased:
 		c.finishLocked(sl)
-	case ack.Type != packet.TypePubrec || sl.qos != 2 || sl.state == slotReceived:
+	case ack.Type != packet.TypePubrec || sl.qos != 2:
+		c.closeLocked(packet.Errorf(packet.ProtocolError, "unexpected %v for the QoS %d message with packet ID %d", ack.Type, sl.qos, ack.ID))
+	case sl.state == slotReceived: // repeated; PUBREL follows the save
 	case ack.Reason >= packet.UnspecifiedError: // MQTT-4.3.3-4
 		c.finishLocked(sl)
 	case sl.queue == nil || sl.state == slotReleased:

@@ -11,7 +11,8 @@ const (
 	// MaxLength is the length in bytes of the longest MQTT string [MQTT-4.7.3-3].
 	MaxLength = 65535
 	// MaxLevels is the highest number of levels in a name or filter. The standard sets no limit.
-	MaxLevels = 200
+	// Mosquitto allows 200 separators.
+	MaxLevels = 201
 )
 
 // ValidateString returns an error unless s may be sent as a UTF-8 Encoded String. It rejects invalid

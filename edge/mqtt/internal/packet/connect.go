@@ -114,7 +114,7 @@ func (d *decoder) will(flags byte) (will *Message, delay uint32) {
 	m.QoS = flags & connectWillQoS >> 3
 	m.Retain = flags&connectWillRetain != 0
 	m.Topic = d.string("will topic")
-	d.checkName(m.Topic, TopicNameInvalid, "will topic")
+	d.checkName(m.Topic, MalformedPacket, "will topic")
 	m.Payload = bytes.Clone(d.binary("will payload"))
 	return &m, p.willDelay
 }
@@ -215,7 +215,10 @@ func ParseDisconnect(v Version, h Header, body []byte) (Disconnect, error) {
 }
 
 // AppendDisconnect appends an MQTT 5.0 DISCONNECT packet. In earlier versions a server sends none.
+// ServerUnavailable, which only CONNACK has, is sent as ServerBusy.
 func AppendDisconnect(dst []byte, r Reason) []byte {
-	// The property length is optional here, but some clients ignore a reason code that comes without it.
-	return append(appendHeader(dst, TypeDisconnect, 2), byte(r), 0)
+	if r == ServerUnavailable {
+		r = ServerBusy
+	}
+	return append(appendHeader(dst, TypeDisconnect, 1), byte(r))
 }

@@ -138,7 +138,7 @@ func (d *decoder) checkName(name string, reason Reason, field string) {
 func (d *decoder) topicFilter() string {
 	s := d.string("topic filter")
 	if err := filter.ValidateFilter(s); err != nil {
-		d.failf(TopicFilterInvalid, "%.100q: %v", s, err)
+		d.failf(MalformedPacket, "invalid topic filter %.100q: %v", s, err)
 	}
 	return s
 }

@@ -37,7 +37,7 @@ func TestEncodersProduceTheBytesOfTheStandard(t *testing.T) {
 		"long SUBACK":        {AppendSuback(nil, V5, 1, make([]Reason, 500)), frame(0x90, "\x00\x01\x00", strings.Repeat("\x00", 500))},
 		"UNSUBACK 3.1.1":     {AppendUnsuback(nil, V311, 1, []Reason{NoSubscriptionExisted}), "\xb0\x02\x00\x01"},
 		"UNSUBACK 5.0":       {AppendUnsuback(nil, V5, 1, []Reason{NoSubscriptionExisted}), "\xb0\x04\x00\x01\x00\x11"},
-		"DISCONNECT":         {AppendDisconnect(nil, SessionTakenOver), "\xe0\x02\x8e\x00"},
+		"DISCONNECT":         {AppendDisconnect(nil, SessionTakenOver), "\xe0\x01\x8e"},
 		"appended PINGRESP":  {AppendPingresp([]byte("x")), "x\xd0\x00"},
 	} {
 		if string(c.got) != c.want {

@@ -213,7 +213,11 @@ func TestEveryPropertyInEveryPacket(t *testing.T) {
 		check("\xff\xff\xff\xff\x01", MalformedPacket)
 		user := "\x26" + str("") + str("")
 		check(sized(strings.Repeat(user, MaxUserProperties)), Success)
-		check(sized(strings.Repeat(user, MaxUserProperties+1)), QuotaExceeded)
+		tooMany := Success
+		if strings.IndexByte(c.allowed, propPayloadFormat) >= 0 { // only those of a message are kept
+			tooMany = QuotaExceeded
+		}
+		check(sized(strings.Repeat(user, MaxUserProperties+1)), tooMany)
 	}
 }
 
@@ -260,15 +264,15 @@ func TestInvalidValuesHaveTheirReasonCode(t *testing.T) {
 		{withProperty("CONNECT", "\x17\x02"), ProtocolError, "request problem information is 2"},
 		{withProperty("CONNECT", "\x19\x02"), ProtocolError, "request response information is 2"},
 		{withProperty("will", "\x08"+str("#")), ProtocolError, "response topic"},
-		{connect(V5, 4, sized(), str("c"), sized(), str("a/+"), str("")), TopicNameInvalid, `will topic "a/+"`},
-		{connect(V5, 4, sized(), str("c"), sized(), str(""), str("")), TopicNameInvalid, "is empty"},
+		{connect(V5, 4, sized(), str("c"), sized(), str("a/+"), str("")), MalformedPacket, `will topic "a/+"`},
+		{connect(V5, 4, sized(), str("c"), sized(), str(""), str("")), MalformedPacket, "is empty"},
 		{withProperty("PUBLISH", "\x01\x02"), ProtocolError, "payload format indicator is 2"},
 		{withProperty("PUBLISH", "\x08"+str("")), ProtocolError, "response topic"},
 		{withProperty("PUBLISH", "\x23\x00\x00"), TopicAliasInvalid, "topic alias is 0"},
 		{frame(0x30, str(""), sized("\x23\x00\x00")), TopicAliasInvalid, "topic alias is 0"},
 		{frame(0x30, str(""), sized()), ProtocolError, "no topic alias"},
-		{frame(0x30, str("a/#"), sized("\x23\x00\x01")), TopicNameInvalid, "wildcard"},
-		{frame(0x30, str(strings.Repeat("/", 200)), sized()), TopicNameInvalid, "201 levels"},
+		{frame(0x30, str("a/#"), sized("\x23\x00\x01")), MalformedPacket, "wildcard"},
+		{frame(0x30, str(strings.Repeat("/", 201)), sized()), MalformedPacket, "202 levels"},
 		{frame(0x32, str("a"), "\x00\x00", sized()), ProtocolError, "PUBLISH: packet identifier is 0"},
 		{frame(0x62, "\x00\x00"), ProtocolError, "PUBREL: packet identifier is 0"},
 		{frame(0x82, "\x00\x00", sized(), str("a"), "\x00"), ProtocolError, "packet identifier is 0"},
@@ -278,10 +282,10 @@ func TestInvalidValuesHaveTheirReasonCode(t *testing.T) {
 		{withProperty("SUBSCRIBE", "\x0b\x80\x80\x80\x80\x01"), MalformedPacket, "subscription identifier"},
 		{frame(0x82, "\x00\x01", sized()), ProtocolError, "SUBSCRIBE: no topic filter"},
 		{frame(0xA2, "\x00\x01", sized()), ProtocolError, "UNSUBSCRIBE: no topic filter"},
-		{frame(0x82, "\x00\x01", sized(), str("a"), "\x00", str("a#"), "\x00"), TopicFilterInvalid, `"a#"`},
-		{frame(0x82, "\x00\x01", sized(), str("$share/g"), "\x00"), TopicFilterInvalid, "shared subscription"},
+		{frame(0x82, "\x00\x01", sized(), str("a"), "\x00", str("a#"), "\x00"), MalformedPacket, `"a#"`},
+		{frame(0x82, "\x00\x01", sized(), str("$share/g"), "\x00"), MalformedPacket, "shared subscription"},
 		{frame(0x82, "\x00\x01", sized(), str("$share/g/a"), "\x04"), ProtocolError, "No Local"},
-		{frame(0xA2, "\x00\x01", sized(), str("")), TopicFilterInvalid, "is empty"},
+		{frame(0xA2, "\x00\x01", sized(), str("")), MalformedPacket, "is empty"},
 	} {
 		_, err := parse(V5, c.wire)
 		if e, ok := err.(*Error); !ok || e.Reason != c.want || !strings.Contains(e.Error(), c.text) {

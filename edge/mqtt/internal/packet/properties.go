@@ -5,7 +5,7 @@ import (
 	"math"
 )
 
-// MaxUserProperties is the highest number of user properties in one packet or will. The standard sets
+// MaxUserProperties is the highest number of user properties in one message or will. The standard sets
 // no limit.
 const MaxUserProperties = 1024
 
@@ -87,6 +87,9 @@ func (d *decoder) properties(allowed propertySet) properties {
 			d.failf(MalformedPacket, "property 0x%02X is not allowed here", id)
 		case p.present.has(id) && id != propUser:
 			d.failf(ProtocolError, "property 0x%02X appears more than once", id)
+		case id == propUser && !allowed.has(propPayloadFormat): // only those of a message are kept
+			d.string("user property name")
+			d.string("user property value")
 		default:
 			p.present |= 1 << id
 			d.property(id, &p)
@@ -104,10 +107,12 @@ func (d *decoder) property(id byte, p *properties) {
 	switch id {
 	case propPayloadFormat:
 		m.UTF8 = d.bool("payload format indicator")
+		m.NotUTF8 = !m.UTF8
 	case propMessageExpiry:
 		m.Expiry, m.HasExpiry = d.uint32("message expiry interval"), true
 	case propContentType:
 		m.ContentType = d.string("content type")
+		m.EmptyContentType = m.ContentType == ""
 	case propResponseTopic:
 		m.ResponseTopic = d.string("response topic")
 		d.checkName(m.ResponseTopic, ProtocolError, "response topic") // [MQTT-3.3.2-14]

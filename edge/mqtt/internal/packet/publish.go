@@ -23,6 +23,10 @@ type Message struct {
 	ResponseTopic string // empty if absent
 	Correlation   []byte // nil if absent
 	User          []UserProperty
+
+	// These are set if the property is present with its zero value. A server must forward that
+	// unaltered too (MQTT-3.3.2-4, MQTT-3.3.2-20).
+	NotUTF8, EmptyContentType bool
 }
 
 // Validate returns an error if m cannot be sent to a client.
@@ -91,7 +95,7 @@ func ParsePublish(v Version, h Header, body []byte) (Publish, error) {
 	case props.present.has(propSubscriptionID): // [MQTT-3.3.4-6]
 		d.failf(ProtocolError, "a client must not send a subscription identifier")
 	case topic != "":
-		d.checkName(topic, TopicNameInvalid, "topic") // [MQTT-3.3.2-2]
+		d.checkName(topic, MalformedPacket, "topic") // [MQTT-3.3.2-2]
 	case props.topicAlias == 0: // section 3.3.2.1
 		d.failf(ProtocolError, "topic name is empty and there is no topic alias")
 	}
@@ -142,13 +146,13 @@ func (p *Publish) variableHeaderSize(v Version) int {
 // propertiesSize returns the number of bytes that appendProperties appends.
 func (p *Publish) propertiesSize() int {
 	n := 0
-	if p.UTF8 {
+	if p.UTF8 || p.NotUTF8 {
 		n += 1 + 1
 	}
 	if p.HasExpiry {
 		n += 1 + 4
 	}
-	if p.ContentType != "" {
+	if p.ContentType != "" || p.EmptyContentType {
 		n += 1 + 2 + len(p.ContentType)
 	}
 	if p.ResponseTopic != "" {
@@ -172,11 +176,13 @@ func (p *Publish) propertiesSize() int {
 func (p *Publish) appendProperties(dst []byte) []byte {
 	if p.UTF8 {
 		dst = append(dst, propPayloadFormat, 1)
+	} else if p.NotUTF8 {
+		dst = append(dst, propPayloadFormat, 0)
 	}
 	if p.HasExpiry {
 		dst = binary.BigEndian.AppendUint32(append(dst, propMessageExpiry), p.Expiry)
 	}
-	if p.ContentType != "" {
+	if p.ContentType != "" || p.EmptyContentType {
 		dst = appendString(append(dst, propContentType), p.ContentType)
 	}
 	if p.ResponseTopic != "" {
