@@ -8,6 +8,9 @@ ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 CACHE=${WAYSIDE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/wayside}
 PULSAR_VERSION=4.0.7
 
+# Debian installs mosquitto in /usr/sbin, which only root has in PATH.
+[[ :$PATH: = *:/usr/sbin:* ]] || PATH+=:/usr/sbin
+
 # Pin the Go toolchain, so that builds are reproducible and include the standard library's security fixes. The go
 # command fetches it like any other module. If that fails, the local toolchain is used.
 if [ -z "${GOTOOLCHAIN:-}" ] && command -v go >/dev/null; then
@@ -39,6 +42,7 @@ debian_package() {
     java | javac) echo openjdk-17-jdk-headless ;;
     losetup) echo mount ;;
     mkfs.ext4) echo e2fsprogs ;;
+    mosquitto_pub | mosquitto_sub) echo mosquitto-clients ;;
     mvn) echo maven ;;
     node) echo nodejs ;;
     promtool) echo prometheus ;;
@@ -68,6 +72,7 @@ go_tool() {
     nfpm) echo github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 ;;
     govulncheck) echo golang.org/x/vuln/cmd/govulncheck@v1.9.0 ;;
     nats-server) echo github.com/nats-io/nats-server/v2@v2.15.2 ;;
+    telegraf) echo github.com/influxdata/telegraf/cmd/telegraf@v1.37.2 ;;
   esac
 }
 
@@ -81,6 +86,9 @@ component_dir() {
     node) echo "$CACHE/conformance/node-$(digest e2e/clients/node/package.json)" ;;
     pulsar-cli) echo "$CACHE/pulsar-cli-$(digest e2e/differential/commands/pom.xml)" ;;
     browser) echo "$CACHE/browser-$(digest e2e/dashboard/package.json)" ;;
+    mqtt) echo "$CACHE/mqtt-$(digest e2e/mqtt/python/requirements.txt)-$(digest e2e/mqtt/node/package.json)" ;;
+    hivemq) echo "$CACHE/hivemq-$(digest e2e/mqtt/java/pom.xml)" ;;
+    node-red) echo "$CACHE/node-red-$(digest e2e/mqtt/nodered/package.json)" ;;
     *) echo "$CACHE/tools/$(go env GOVERSION)/$1@$(go_tool "$1" | cut -d@ -f2)" ;;
   esac
 }

@@ -41,10 +41,16 @@ require (
 	golang.org/x/oauth2 v0.28.0 // indirect
 )
 
-require wayside v0.0.0
+require (
+	github.com/coder/websocket v1.8.16
+	github.com/eclipse/paho.golang v0.24.0
+	github.com/eclipse/paho.mqtt.golang v1.5.2
+	wayside v0.0.0
+)
 
 require (
-	github.com/coder/websocket v1.8.16 // indirect
+	github.com/gorilla/websocket v1.5.3 // indirect
 	golang.org/x/net v0.58.0 // indirect
+	golang.org/x/sync v0.23.0 // indirect
 	golang.org/x/text v0.42.0 // indirect
 )
