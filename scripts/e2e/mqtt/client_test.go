@@ -124,6 +124,8 @@ const (
 	sessionPresent
 	subscriptionID
 	noLocal
+	emptyLevel       // Node-RED drops a message in which + matches an empty topic level
+	repeatedProperty // Node-RED joins the values of a repeated user property
 )
 
 // client is an MQTT client under test.
@@ -155,7 +157,7 @@ func clients() []client {
 		{name: "hivemq", versions: []int{v311, v5}, lacks: []feature{subscriptionID}, full: true, start: func(t *testing.T) connectFunc {
 			return startDriver(t, "java", "-Xmx256m", "-cp", harness.Env(t, "WAYSIDE_HIVEMQ")+"/*", "java/Driver.java")
 		}},
-		{name: "node-red", versions: all, lacks: []feature{subscriptionID}, full: true, start: func(t *testing.T) connectFunc {
+		{name: "node-red", versions: all, lacks: []feature{subscriptionID, emptyLevel, repeatedProperty}, full: true, start: func(t *testing.T) connectFunc {
 			return startDriver(t, "node", "nodered/driver.js", harness.Env(t, "WAYSIDE_NODE_RED"), t.TempDir())
 		}},
 	}

@@ -217,7 +217,10 @@ func payloads(s *stage) {
 
 func wildcards(s *stage) {
 	c := s.subscribe("subscriber", 1, "a/+/c", "b/#")
-	matching := []message{text("a/b/c", "1", 1), text("a//c", "2", 1), text("b", "3", 1), text("b/c/d", "4", 1)}
+	matching := []message{text("a/b/c", "1", 1), text("b", "2", 1), text("b/c/d", "3", 1)}
+	if s.client.has(emptyLevel) {
+		matching = append(matching, text("a//c", "4", 1))
+	}
 	s.publish(append(matching, text("a/c", "5", 1), text("A/b/c", "6", 1), text("/b", "7", 1))...)
 	s.expect(c, matching...)
 }
@@ -335,6 +338,9 @@ func properties(s *stage) {
 	m := message{
 		Topic: "request", Payload: []byte("ping"), QoS: 1, Retain: true, ContentType: "text/plain", ResponseTopic: "response/7",
 		Correlation: "id-7", UTF8: true, Expiry: 3600, User: [][2]string{{"unit", "C"}, {"unit", "K"}, {"mqtt.qos", "x"}, {"area", "north"}},
+	}
+	if !s.client.has(repeatedProperty) {
+		m.User = m.User[1:]
 	}
 	live := s.open(request{ID: "live", QoS: 1, RetainAsPublished: true, Filters: []string{"request"}}).mustSucceed()
 	s.publish(m)

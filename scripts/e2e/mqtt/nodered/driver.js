@@ -75,7 +75,10 @@ async function connect(r, report) {
     }
     if (client.connected) report({ outcome })
   })
-  return () => inTurn(() => RED.runtime.flows.deleteFlow({ id: flow }))
+  return async () => {
+    await new Promise((resolve) => broker.disconnect(resolve))
+    await inTurn(() => RED.runtime.flows.deleteFlow({ id: flow }))
+  }
 }
 
 async function main() {
