@@ -20,8 +20,6 @@ func startBridge(t *testing.T, version string) bridge {
 	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: remote.addr, Raw: true})
 	harness.Must(t, err)
 	t.Cleanup(func() { link.Close() })
-	remote.write("acl", acl+"\nuser ops\ntopic $SYS/broker/connection/+/state\n")
-	remote.reload()
 	remote.publish(retained("ready", "1", 1))
 	local := startBroker(t, mosquitto, settings{}, "connection wayside", "address "+link.Addr(), "bridge_protocol_version "+version,
 		"remote_clientid site", "remote_username ops", "remote_password ops-secret", "cleansession false", "restart_timeout 1",

@@ -36,9 +36,11 @@ const (
 	acl      = `# Each client may read its own end marker.
 pattern read end/%c
 pattern readwrite devices/%u/#
+pattern write $SYS/broker/connection/%c/state
 
 user ops
 topic #
+topic read $SYS/#
 
 user panel
 topic read devices/#

@@ -24,7 +24,8 @@ const (
 	sharedQoS      = "Wayside moves a leaving member's unacknowledged messages to another member, which QoS 2 does not allow (MQTT-4.8.2-5)."
 	overlap        = "Wayside sends one copy for overlapping filters. Mosquitto sends 5.0 clients one for each filter. Section 3.3.4 allows both."
 	tokens         = "Mosquitto needs a plugin for tokens, and takes this one for a wrong password."
-	badPassword    = "Wayside reports wrong credentials as Bad User Name or Password. Mosquitto reports Not authorized."
+	deniedWill     = "Wayside checks a will at CONNECT, when it can still tell the client. Mosquitto drops it when it is due."
+	ownedClientID  = "In Wayside a client ID belongs to the role of its session. In Mosquitto any user can take it over."
 	deniedPublish  = "Before 5.0, PUBACK cannot refuse. Mosquitto acknowledges and drops the message. Wayside closes the connection. MQTT-3.3.5-2 allows both."
 	deniedFilter   = "Wayside refuses a filter that can match nothing readable. Mosquitto grants it and delivers nothing."
 	checkedOrigin  = "Wayside accepts only web pages from mqtt.ws_origins and from the listener's own origin. Mosquitto does not check."
@@ -64,6 +65,8 @@ func scenarios() []scenario {
 		{name: "token", run: token, settings: auth},
 		{name: "certificate", run: certificate, needs: []feature{clientCertificate}, settings: settings{scheme: "mqtts", auth: true, certificates: true}},
 		{name: "acl", run: accessControl, settings: auth},
+		{name: "denied-will", run: willDenied, settings: auth},
+		{name: "foreign-client-id", run: foreignClientID, settings: auth},
 		{name: "acl-reload", run: aclReload, settings: auth},
 		{name: "password-reload", run: passwordReload, settings: auth},
 	}
@@ -384,8 +387,8 @@ func (s *stage) as(user string, filters ...string) *connection {
 func passwords(s *stage) {
 	want(s.T, "CONNACK for the right password", s.login("pump", "pump-secret"), 0)
 	want(s.T, "CONNACK without credentials", s.login("", ""), s.code(0x87, 5))
-	s.differ("CONNACK for a wrong password", s.login("pump", "wrong"), s.code(0x86, 4), s.code(0x87, 5), badPassword)
-	s.differ("CONNACK for an unknown user", s.login("nobody", "pump-secret"), s.code(0x86, 4), s.code(0x87, 5), badPassword)
+	want(s.T, "CONNACK for a wrong password", s.login("pump", "wrong"), s.code(0x87, 5))
+	want(s.T, "CONNACK for an unknown user", s.login("nobody", "pump-secret"), s.code(0x87, 5))
 }
 
 const tokenKey = "a test key with at least 32 bytes, for HS256"
@@ -397,7 +400,7 @@ func token(s *stage) {
 		return signed
 	}
 	s.differ("CONNACK for a token", s.login("any", sign(tokenKey)), 0, s.code(0x87, 5), tokens)
-	s.differ("CONNACK for a forged token", s.login("any", sign("another key")), s.code(0x86, 4), s.code(0x87, 5), badPassword)
+	want(s.T, "CONNACK for a forged token", s.login("any", sign("another key")), s.code(0x87, 5))
 }
 
 func certificate(s *stage) {
@@ -430,6 +433,17 @@ func accessControl(s *stage) {
 	}
 	s.broker.publish(text("billing/total", "4", 1))
 	s.expect(panel, text("devices/pump/flow", "1", 1))
+}
+
+func willDenied(s *stage) {
+	c := s.open(request{ID: "pump", User: "pump", Password: "pump-secret", Will: new(text("devices/fan/status", "offline", 1)), Filters: []string{"devices/pump/#"}})
+	s.differ("CONNACK", c.Connack, s.code(0x87, 5), 0, deniedWill)
+}
+
+func foreignClientID(s *stage) {
+	s.as("panel", "devices/#")
+	c := s.open(request{ID: "panel", User: "pump", Password: "pump-secret", Publish: []message{text("devices/pump/flow", "1", 1)}})
+	s.differ("CONNACK", c.Connack, s.code(0x87, 5), 0, ownedClientID)
 }
 
 func aclReload(s *stage) {
