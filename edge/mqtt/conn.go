@@ -131,7 +131,7 @@ func (c *conn) serve(authenticated func()) {
 func (c *conn) readPackets(authenticated func()) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			c.srv.opts.Logger.Error("panic while serving an MQTT client", "peer", c.nc.RemoteAddr(), "panic", r, "stack", string(debug.Stack()))
+			c.srv.opts.Logger.Error("panic while serving an MQTT client", "peer", c.nc.RemoteAddr().String(), "panic", r, "stack", string(debug.Stack()))
 			err = packet.Errorf(packet.UnspecifiedError, "internal error")
 		}
 	}()
@@ -355,7 +355,7 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 	s := c.srv
 	if code == nil || code.Reason == packet.ServerShuttingDown || code.Reason == packet.SessionTakenOver {
 		if c.session != nil && s.opts.Logger.Enabled(c.ctx, slog.LevelDebug) {
-			s.opts.Logger.Debug("MQTT client disconnected", "peer", c.nc.RemoteAddr(), "client", abbreviate(c.session.clientID), "err", reason)
+			s.opts.Logger.Debug("MQTT client disconnected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(c.session.clientID), "err", reason)
 		}
 		return
 	}
@@ -386,7 +386,7 @@ func (c *conn) warn(message string, args ...any) { c.warnAbout(message, "", args
 
 // warnAbout is like warn, but logs each kind of a message separately.
 func (c *conn) warnAbout(message, kind string, args ...any) {
-	attrs := []any{"peer", c.nc.RemoteAddr()}
+	attrs := []any{"peer", c.nc.RemoteAddr().String()}
 	if c.session != nil {
 		kind += c.session.clientID
 		attrs = append(attrs, "client", abbreviate(c.session.clientID))

@@ -205,7 +205,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	c.acknowledged = true
 	c.sendLocked(packet.AppendConnack(c.control, c.version, ack))
 	c.offerSharedLocked()
-	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr(), "client", abbreviate(sess.clientID), "protocol", versionName(c.version),
+	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(sess.clientID), "protocol", versionName(c.version),
 		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
 	return nil
 }
@@ -274,7 +274,7 @@ func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session,
 	if old.conn != nil {
 		s.counters.Takeovers++
 		s.logLimiter.WarnObject("", "same MQTT client ID from two addresses; closing the older connection. If this repeats, give each device its own ID", sess.clientID,
-			"client", abbreviate(sess.clientID), "old", old.address, "new", c.nc.RemoteAddr())
+			"client", abbreviate(sess.clientID), "old", old.address, "new", c.nc.RemoteAddr().String())
 		old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
 	}
 	if !old.ended && !cleanStart {

@@ -124,7 +124,7 @@ func (l *upgradeListener) handshake(t transport) {
 	// Port scanners and health checks close without a request.
 	if !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
 		l.opts.Log.Warn(listener.HostOf(t.RemoteAddr()), "WebSocket handshake failed",
-			"peer", t.RemoteAddr(), "listener", l.Addr(), "err", err)
+			"peer", t.RemoteAddr().String(), "listener", l.Addr().String(), "err", err)
 	}
 	_ = t.Close()
 }
