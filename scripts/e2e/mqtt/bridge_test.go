@@ -16,7 +16,7 @@ type bridge struct {
 
 // startBridge starts both brokers and waits until the bridge has subscribed.
 func startBridge(t *testing.T, version string) bridge {
-	remote := startBroker(t, wayside, settings{auth: true})
+	remote := startBroker(t, wayside, settings{auth: true}, "auth.anonymous_role=audit", "auth.superuser_roles=[audit]") // for the Pulsar client
 	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: remote.addr, Raw: true})
 	harness.Must(t, err)
 	t.Cleanup(func() { link.Close() })
@@ -59,8 +59,7 @@ func TestBuiltBridgeSurvivesOutage(t *testing.T) {
 	atLocal := b.local.subscribe("watcher", "down/#")
 	state := b.remote.subscribe("state", "$SYS/broker/connection/site/state")
 	want(t, "the bridge's state", string(state.take(1)[0].Payload), "1")
-	consumer := harness.NewConsumer(t, b.remote.wayside.Client(), "mqtt", "audit")
-	consumer.Close()
+	harness.NewConsumer(t, b.remote.wayside.Client(), "mqtt", "audit").Close() // the subscription keeps the messages
 
 	// The link fails while messages are in flight. Then Wayside is killed with a backlog for the bridge.
 	up, down := numbered("up/a", 2, 0, 2*n+1), numbered("down/a", 2, 0, 2*n+1)

@@ -73,7 +73,8 @@ func startBroker(t *testing.T, kind string, s settings, extra ...string) *broker
 		b.writeCertificate("pump") // self-signed, so it is also the clients' CA
 	}
 	if s.auth {
-		b.writePasswords(accounts)
+		b.write("passwd", accounts)
+		b.editPasswords("-U") // hashes them
 		b.write("acl", acl)
 		b.write("token.key", tokenKey)
 	}
@@ -93,13 +94,11 @@ func (b *broker) writeCertificate(name string) {
 	b.write(name+".pem", string(pem))
 }
 
-// writePasswords writes the password file from "user:password" lines, hashed by mosquitto_passwd.
-func (b *broker) writePasswords(lines string) {
-	b.write("passwd.new", lines)
-	if output, err := exec.Command("mosquitto_passwd", "-U", b.path("passwd.new")).CombinedOutput(); err != nil {
+// editPasswords runs mosquitto_passwd on the password file.
+func (b *broker) editPasswords(option string, args ...string) {
+	if output, err := exec.Command("mosquitto_passwd", append([]string{option, b.path("passwd")}, args...)...).CombinedOutput(); err != nil {
 		b.t.Fatalf("mosquitto_passwd: %v: %s", err, output)
 	}
-	harness.Must(b.t, os.Rename(b.path("passwd.new"), b.path("passwd")))
 }
 
 func (b *broker) start() {

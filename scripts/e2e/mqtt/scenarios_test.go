@@ -459,9 +459,10 @@ func aclReload(s *stage) {
 
 func passwordReload(s *stage) {
 	pump, panel := s.as("pump", "devices/pump/#"), s.as("panel", "devices/#")
-	s.broker.writePasswords(strings.Replace(accounts, "pump-secret", "changed", 1))
+	s.broker.editPasswords("-b", "pump", "changed")
 	s.broker.reload()
 	pump.waitClosed()
+	pump.disconnect()
 	if s.login("pump", "pump-secret") == 0 {
 		s.Error("the old password was accepted")
 	}
