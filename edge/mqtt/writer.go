@@ -167,8 +167,17 @@ func (c *conn) addNextLocked(batch *writeBatch, limit int) bool {
 	return true
 }
 
+// legacyQoS2Window is the window for QoS 2 before 5.0, where a client cannot state how many messages it
+// can hold until PUBREL. A Mosquitto bridge holds 20, and acknowledges and discards all further ones.
+const legacyQoS2Window = 16
+
 // hasWindow reports whether the client's Receive Maximum allows another message (MQTT-3.3.4-9).
-func (c *conn) hasWindow(qos byte) bool { return qos == 0 || len(c.inflight) < c.window }
+func (c *conn) hasWindow(qos byte) bool {
+	if qos == 2 && c.version != packet.V5 {
+		return len(c.inflight) < legacyQoS2Window
+	}
+	return qos == 0 || len(c.inflight) < c.window
+}
 
 // maySendLocked reports whether a slot of the session's queue can be sent now.
 func (c *conn) maySendLocked(sl *slot) bool {

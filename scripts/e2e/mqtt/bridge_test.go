@@ -43,11 +43,16 @@ func TestBuiltBridgeForwardsBothWays(t *testing.T) {
 				want(t, "at Mosquitto", atLocal.take(1)[0], m)
 				want(t, "at Wayside", atRemote.take(1)[0], m)
 			}
-			up, down := text("up/a", "21.5", 2), text("down/a", "on", 2)
-			b.local.publish(up)
-			b.remote.publish(down)
-			want(t, "at Wayside", atRemote.take(1)[0], up)
-			want(t, "at Mosquitto", atLocal.take(1)[0], down)
+			up := numbered("up/a", 2, 0, 30)
+			b.local.publish(up...)
+			want(t, "at Wayside", atRemote.take(len(up)), up)
+
+			// Mosquitto discards what arrives while it holds 20 QoS 2 messages, so a burst must not exceed that.
+			down := append(numbered("down/a", 2, 0, 100), numbered("down/a", 1, 100, 10)...)
+			harness.Must(t, b.link.SetMode(wiretest.Stall))
+			b.remote.publish(down...)
+			harness.Must(t, b.link.SetMode(wiretest.Pass))
+			want(t, "at Mosquitto", sorted(atLocal.take(len(down))...), sorted(down...))
 		})
 	}
 }
