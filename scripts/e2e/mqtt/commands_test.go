@@ -67,6 +67,9 @@ func number(s string) int {
 }
 
 func mosquittoPub(t *testing.T, r request, m message, o *outcome) {
+	if m.QoS == 0 {
+		r.ID += "-qos0" // or the next connection could take over before the broker has read the message
+	}
 	args := append(connectArgs(t, r), "-t", m.Topic, "-q", fmt.Sprint(m.QoS))
 	args = appendIf(args, len(m.Payload) == 0, "-n")
 	args = appendIf(args, len(m.Payload) > 0, "-s")
