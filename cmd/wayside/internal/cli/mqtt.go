@@ -76,8 +76,10 @@ func (a *App) mqttDeleteCommand() *cobra.Command {
 	})
 }
 
-// shownFilters is the number of topic filters in a session's row.
-const shownFilters = 3
+const (
+	shownFilters  = 3   // topic filters in a session's row
+	shownClientID = 100 // characters; --json has the whole ID
+)
 
 func sessionRows(sessions []mqttapi.Session) [][]string {
 	rows := [][]string{{"CLIENT ID", "STATE", "ROLE", "ADDRESS", "BACKLOG", "DROPPED", "LAST SEEN", "FILTERS"}}
@@ -90,13 +92,17 @@ func sessionRows(sessions []mqttapi.Session) [][]string {
 		if s.LastSeen > 0 {
 			seen = time.UnixMilli(s.LastSeen).UTC().Format(time.RFC3339)
 		}
+		id := fmt.Sprintf("%.*s", shownClientID, s.ClientID)
+		if id != s.ClientID {
+			id += "..."
+		}
 		shown := s.Filters[:min(len(s.Filters), shownFilters)]
 		filters := strings.Join(shown, " ")
 		if more := s.Subscriptions - len(shown); more > 0 {
 			filters += fmt.Sprintf(" and %d more", more)
 		}
 		rows = append(rows, []string{
-			s.ClientID, state, cmp.Or(s.Role, "-"), cmp.Or(s.Address, "-"), strconv.FormatInt(s.Backlog, 10), strconv.FormatInt(s.Dropped, 10), seen, filters,
+			id, state, cmp.Or(s.Role, "-"), cmp.Or(s.Address, "-"), strconv.FormatInt(s.Backlog, 10), strconv.FormatInt(s.Dropped, 10), seen, filters,
 		})
 	}
 	return rows
