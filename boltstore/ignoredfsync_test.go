@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/disktest"
 	"wayside/boltstore/internal/identity"
 	"wayside/edge"
 	"wayside/edge/kvlog"
@@ -39,11 +40,11 @@ func TestIgnoredFsync(t *testing.T) {
 	for round := uint64(0); cuts > 0; round++ {
 		n := min(cuts, perRecording)
 		cuts -= n
-		d := newSimulatedDisk()
-		d.lieDepth = lieDepth
+		d := disktest.NewDisk()
+		d.LieDepth = lieDepth
 		total.reliableIDFile = round%2 == 1
 		if total.reliableIDFile {
-			d.reliable = identity.FileName
+			d.Reliable = identity.FileName
 		}
 		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.verify); err != nil {
 			t.Fatal(err)

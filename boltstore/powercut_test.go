@@ -15,6 +15,7 @@ import (
 	"sync"
 	"testing"
 
+	"wayside/boltstore/disktest"
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 )
@@ -31,12 +32,15 @@ func TestPowerCut(t *testing.T) {
 		n := min(cuts, perRecording)
 		cuts -= n
 		rec := recordChild(t)
-		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), rec, n, newSimulatedDisk(), startAfterCut); err != nil {
+		if _, err := replayWithCuts(rand.New(rand.NewPCG(seed, round)), rec, n, disktest.NewDisk(), startAfterCut); err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%d cuts in %d events, %d renames", n, len(rec.events), rec.count(eventRename))
+		t.Logf("%d cuts in %d events, %d renames", n, len(rec.events), rec.count(disktest.Rename))
 	}
 }
+
+// recording is the sequence of a child's system calls.
+type recording struct{ events []disktest.Event }
 
 // recordChild runs the crash child under strace until it exits.
 func recordChild(t *testing.T) *recording {
@@ -47,32 +51,35 @@ func recordChild(t *testing.T) *recording {
 	if raceEnabled {
 		t.Skip("too slow with the race detector; scripts/e2e/crash/run runs it without")
 	}
-	strace, err := exec.LookPath("strace")
-	if err != nil {
+	if _, err := exec.LookPath("strace"); err != nil {
 		t.Skip("strace is not installed")
 	}
 	dir, log := t.TempDir(), filepath.Join(t.TempDir(), "strace")
-	cmd := exec.Command(strace, "-f", "-qq", "-y", "-xx", "-s", "67108864", "-o", log,
-		"-e", "trace=pwrite64,write,fdatasync,fsync,ftruncate,fallocate,rename,renameat,unlink,unlinkat,openat", os.Args[0], "-test.run=^$")
+	args := append(disktest.Strace(log), os.Args[0], "-test.run=^$")
+	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), crashDirEnv+"="+dir, crashLifetimeEnv+"=1200ms")
 	if out, err := cmd.CombinedOutput(); err != nil && !bytes.Contains(out, []byte("open\n")) {
 		t.Skipf("strace does not work here: %v: %.200s", err, out)
 	}
-	return parseRecording(t, dir, log)
+	events, err := disktest.Parse(dir, log)
+	if err != nil || len(events) < 100 {
+		t.Fatalf("strace recorded %d calls, want at least 100; error %v", len(events), err)
+	}
+	return &recording{events}
 }
 
 // replayWithCuts replays rec on disk and simulates n power cuts. For each, it calls verify with the
 // resulting directory and the model at that point. It returns the number of cuts made and the first
 // error.
-func replayWithCuts(r *rand.Rand, rec *recording, n int, disk *simulatedDisk, verify func(dir string, model *crashModel) error) (cuts int, err error) {
+func replayWithCuts(r *rand.Rand, rec *recording, n int, disk *disktest.Disk, verify func(dir string, model *crashModel) error) (cuts int, err error) {
 	model := newCrashModel()
 	next := 0
 	for _, cut := range cutPoints(r, rec, n) {
 		for ; next < cut; next++ {
 			ev := rec.events[next]
-			if ev.kind != eventStdout {
-				disk.apply(ev)
-			} else if line := string(ev.data); line != "open\n" {
+			if ev.Kind != disktest.Stdout {
+				disk.Apply(ev)
+			} else if line := string(ev.Data); line != "open\n" {
 				if err := model.apply(line); err != nil {
 					return cuts, err
 				}
@@ -81,7 +88,7 @@ func replayWithCuts(r *rand.Rand, rec *recording, n int, disk *simulatedDisk, ve
 		cuts++
 		dir, err := os.MkdirTemp("", "powercut")
 		if err == nil {
-			err = disk.cut(r, dir)
+			err = disk.Cut(r, dir)
 		}
 		if err == nil {
 			err = verify(dir, model.clone())
@@ -97,9 +104,9 @@ func replayWithCuts(r *rand.Rand, rec *recording, n int, disk *simulatedDisk, ve
 }
 
 // count returns the number of events of a kind.
-func (rec *recording) count(kind eventKind) (n int) {
+func (rec *recording) count(kind disktest.Kind) (n int) {
 	for _, ev := range rec.events {
-		n += int(boolToInt(ev.kind == kind))
+		n += int(boolToInt(ev.Kind == kind))
 	}
 	return n
 }
@@ -111,12 +118,12 @@ func cutPoints(r *rand.Rand, rec *recording, n int) []int {
 	var mains, names, metas []int
 	for i, ev := range rec.events {
 		switch {
-		case ev.isMetaWrite():
+		case isMetaWrite(ev):
 			metas = append(metas, i+1)
-		case ev.kind == eventRename && strings.HasSuffix(ev.to, format.FileSuffix):
+		case ev.Kind == disktest.Rename && strings.HasSuffix(ev.To, format.FileSuffix):
 			mains = append(mains, i)
 		}
-		if ev.kind == eventRename {
+		if ev.Kind == disktest.Rename {
 			names = append(names, i)
 		}
 	}
@@ -137,8 +144,8 @@ func cutPoints(r *rand.Rand, rec *recording, n int) []int {
 }
 
 // isMetaWrite reports whether ev writes a meta page of a main file.
-func (ev event) isMetaWrite() bool {
-	return ev.kind == eventWrite && strings.HasSuffix(ev.name, format.FileSuffix) && ev.offset < 2*boltfile.PageSize
+func isMetaWrite(ev disktest.Event) bool {
+	return ev.Kind == disktest.Write && strings.HasSuffix(ev.Name, format.FileSuffix) && ev.Offset < 2*boltfile.PageSize
 }
 
 // startAfterCut verifies that the store opens without reporting corruption, holds all confirmed
@@ -215,23 +222,25 @@ func (l *errorLog) damage(s *Store) error {
 // omittedSyncs lists the kinds of sync that a faulty store might omit.
 var omittedSyncs = []struct {
 	name string
-	omit func(ev event, meta bool) bool // meta reports whether the file's last write was to a meta page
+	omit func(ev disktest.Event, meta bool) bool // meta reports whether the file's last write was to a meta page
 }{
-	{"journal frames", func(ev event, _ bool) bool { return ev.kind == eventSync && strings.HasPrefix(ev.name, "journal-") }},
-	{"journal segment headers", func(ev event, _ bool) bool {
-		return ev.kind == eventSync && (strings.HasPrefix(ev.name, "next") || strings.HasPrefix(ev.name, "spare-"))
+	{"journal frames", func(ev disktest.Event, _ bool) bool {
+		return ev.Kind == disktest.Sync && strings.HasPrefix(ev.Name, "journal-")
 	}},
-	{"main file", func(ev event, _ bool) bool { return isMainSync(ev) }},
-	{"pages of the main file", func(ev event, meta bool) bool { return isMainSync(ev) && !meta }},
-	{"meta pages of the main file", func(ev event, meta bool) bool { return isMainSync(ev) && meta }},
-	{"directory", func(ev event, _ bool) bool { return ev.kind == eventSyncDir }},
-	{"temporary files before rename", func(ev event, _ bool) bool {
-		return ev.kind == eventSync && strings.HasSuffix(ev.name, format.TempSuffix)
+	{"journal segment headers", func(ev disktest.Event, _ bool) bool {
+		return ev.Kind == disktest.Sync && (strings.HasPrefix(ev.Name, "next") || strings.HasPrefix(ev.Name, "spare-"))
+	}},
+	{"main file", func(ev disktest.Event, _ bool) bool { return isMainSync(ev) }},
+	{"pages of the main file", func(ev disktest.Event, meta bool) bool { return isMainSync(ev) && !meta }},
+	{"meta pages of the main file", func(ev disktest.Event, meta bool) bool { return isMainSync(ev) && meta }},
+	{"directory", func(ev disktest.Event, _ bool) bool { return ev.Kind == disktest.SyncDir }},
+	{"temporary files before rename", func(ev disktest.Event, _ bool) bool {
+		return ev.Kind == disktest.Sync && strings.HasSuffix(ev.Name, format.TempSuffix)
 	}},
 }
 
-func isMainSync(ev event) bool {
-	return ev.kind == eventSync && strings.HasSuffix(ev.name, format.FileSuffix)
+func isMainSync(ev disktest.Event) bool {
+	return ev.Kind == disktest.Sync && strings.HasSuffix(ev.Name, format.FileSuffix)
 }
 
 // TestPowerCutDetectsMissingSyncs tests the simulation. With any kind of sync removed from the
@@ -247,7 +256,7 @@ func TestPowerCutDetectsMissingSyncs(t *testing.T) {
 				t.Logf("omitted %d syncs from %d events", n, len(rec.events))
 			}
 			seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
-			cuts, err := replayWithCuts(rand.New(rand.NewPCG(seed, 3)), broken, 100, newSimulatedDisk(), startAfterCut)
+			cuts, err := replayWithCuts(rand.New(rand.NewPCG(seed, 3)), broken, 100, disktest.NewDisk(), startAfterCut)
 			if err == nil {
 				t.Fatalf("%d cuts did not detect the missing syncs", cuts)
 			}
@@ -257,14 +266,14 @@ func TestPowerCutDetectsMissingSyncs(t *testing.T) {
 }
 
 // without returns a copy of rec without the events that omit selects.
-func (rec *recording) without(omit func(ev event, meta bool) bool) *recording {
-	broken := &recording{dir: rec.dir}
+func (rec *recording) without(omit func(ev disktest.Event, meta bool) bool) *recording {
+	broken := &recording{}
 	meta := map[string]bool{}
 	for _, ev := range rec.events {
-		if ev.kind == eventWrite {
-			meta[ev.name] = ev.isMetaWrite()
+		if ev.Kind == disktest.Write {
+			meta[ev.Name] = isMetaWrite(ev)
 		}
-		if !omit(ev, meta[ev.name]) {
+		if !omit(ev, meta[ev.Name]) {
 			broken.events = append(broken.events, ev)
 		}
 	}

@@ -1,0 +1,156 @@
+package disktest
+
+import (
+	"bytes"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"wayside/boltstore/internal/boltfile"
+)
+
+// Disk replays the recorded file and directory operations of a child process, and tracks
+// which of them are durable.
+type Disk struct {
+	LieDepth int                  // number of a file's last synced writes that may also be lost
+	Reliable string               // name of a file that is exempt from LieDepth
+	names    map[string]*diskFile // durable directory entries
+	pending  []Event              // directory operations since the last directory sync
+	visible  map[string]*diskFile // directory entries as the child sees them
+}
+
+type diskFile struct {
+	synced  []byte
+	recent  []Event // synced, but may be lost by a device that ignores fsync
+	pending []Event // writes and truncations since the last sync
+}
+
+// NewDisk returns a disk with an empty directory.
+func NewDisk() *Disk {
+	return &Disk{names: map[string]*diskFile{}, visible: map[string]*diskFile{}}
+}
+
+// Apply replays the next event.
+func (d *Disk) Apply(ev Event) {
+	switch ev.Kind {
+	case Stdout, Send:
+	case Write, Truncate:
+		if f := d.visible[ev.Name]; f != nil {
+			f.pending = append(f.pending, ev)
+		}
+	case Sync:
+		if f := d.visible[ev.Name]; f != nil {
+			f.recent = append(f.recent, f.pending...)
+			n := len(f.recent)
+			if ev.Name != d.Reliable {
+				n = max(0, n-d.LieDepth)
+			}
+			for _, p := range f.recent[:n] {
+				f.synced = p.applyTo(f.synced)
+			}
+			f.recent = slices.Clone(f.recent[n:])
+			f.pending = nil
+		}
+	case SyncDir:
+		d.names, d.pending = maps.Clone(d.visible), nil
+	default:
+		d.pending = append(d.pending, ev)
+		applyToDir(d.visible, &d.pending[len(d.pending)-1])
+	}
+}
+
+// applyToDir applies a directory operation to names. A create event yields the same diskFile each
+// time it is applied.
+func applyToDir(names map[string]*diskFile, ev *Event) {
+	switch ev.Kind {
+	case Create:
+		if names[ev.Name] == nil {
+			if ev.file == nil {
+				ev.file = &diskFile{}
+			}
+			names[ev.Name] = ev.file
+		}
+	case Rename:
+		if f := names[ev.Name]; f != nil {
+			names[ev.To] = f
+			delete(names, ev.Name)
+		}
+	case Unlink:
+		delete(names, ev.Name)
+	}
+}
+
+// Cut writes to dir one random state that a power cut could leave.
+func (d *Disk) Cut(r *rand.Rand, dir string) error {
+	names := maps.Clone(d.names)
+	for i := range r.IntN(len(d.pending) + 1) { // a journaling file system preserves their order
+		applyToDir(names, &d.pending[i])
+	}
+	sector := []int64{512, 4096}[r.IntN(2)]
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		f := names[name]
+		b := f.syncedContent(r)
+		for _, i := range r.Perm(len(f.pending)) {
+			b = f.pending[i].applyTorn(r, b, sector)
+		}
+		if err := os.WriteFile(filepath.Join(dir, name), b, 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// syncedContent returns the synced content of f, with some of the recent writes lost or torn.
+func (f *diskFile) syncedContent(r *rand.Rand) []byte {
+	b := bytes.Clone(f.synced)
+	rate, from := r.IntN(8), len(f.recent) // loss rate, and the index from which all writes are lost
+	if len(f.recent) > 0 && r.IntN(4) == 0 {
+		from = r.IntN(len(f.recent))
+	}
+	for i, ev := range f.recent {
+		switch lost := i >= from || r.IntN(8) < rate && r.IntN(4) == 0; {
+		case !lost || ev.Kind == Truncate:
+			b = ev.applyTo(b)
+		case r.IntN(2) == 0:
+			b = ev.applyTorn(r, b, boltfile.PageSize)
+		}
+	}
+	return b
+}
+
+// applyTo applies a write or truncation to a file's content.
+func (ev Event) applyTo(b []byte) []byte {
+	if ev.Kind == Truncate {
+		if int(ev.Offset) <= len(b) {
+			return b[:ev.Offset]
+		}
+		return append(b, make([]byte, int(ev.Offset)-len(b))...)
+	}
+	if end := int(ev.Offset) + len(ev.Data); end > len(b) {
+		b = append(b, make([]byte, end-len(b))...)
+	}
+	copy(b[ev.Offset:], ev.Data)
+	return b
+}
+
+// applyTorn applies all, none or a random subset of the sectors of ev.
+func (ev Event) applyTorn(r *rand.Rand, b []byte, sector int64) []byte {
+	switch r.IntN(3) {
+	case 0:
+		return b
+	case 1:
+		return ev.applyTo(b)
+	}
+	for at, end := ev.Offset, ev.Offset+int64(len(ev.Data)); at < end; {
+		next := min((at/sector+1)*sector, end)
+		if r.IntN(2) == 0 {
+			part := ev
+			part.Offset, part.Data = at, ev.Data[at-ev.Offset:next-ev.Offset]
+			b = part.applyTo(b)
+		}
+		at = next
+	}
+	return b
+}
