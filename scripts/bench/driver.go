@@ -6,6 +6,9 @@ type topic struct {
 	name          string
 	subscriptions []string
 	shared        bool // the consumers of a subscription divide its messages among them
+	unread        bool // nobody will consume the messages
+	clean         bool // MQTT: subscriptions end with their connections
+	qos0          bool // MQTT: messages are not acknowledged
 }
 
 // A driver is the client for one kind of server. A message counts as published when its receipt

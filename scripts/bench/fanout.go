@@ -28,6 +28,7 @@ type consumerGroup struct {
 // blocks on its first message, and the run does not wait for it.
 func (s scenario) runFanout(p *peer, o options) (result, error) {
 	t := newTopic([]string{"s"}, s.shared)
+	t.clean, t.qos0 = s.clean, s.kind == latency
 	rate, copies := o.rate*sharedRate, 1
 	if !s.shared {
 		t.subscriptions = make([]string, o.consumers)

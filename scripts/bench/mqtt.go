@@ -3,17 +3,48 @@ package main
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"sync/atomic"
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 )
 
-// mqttDriver publishes with QoS 1. A subscription is a persistent session. A shared subscription
-// consists of its consumers' sessions, and exists once the first has connected.
+// mqttDriver publishes with QoS 1 unless the topic asks for QoS 0. A subscription is a persistent
+// session. Clean and shared subscriptions exist only while their consumers are connected.
 type mqttDriver struct {
 	url   string
-	names atomic.Int64 // numbers the sessions of shared consumers
+	names atomic.Int64 // numbers the clean sessions of consumers
+}
+
+// waysideMQTTDriver keeps unread messages with a Pulsar subscription, as an uplink route does, and
+// not in a session. The broker then stores what it stores for a Pulsar producer: one copy.
+type waysideMQTTDriver struct {
+	*mqttDriver
+	admin string
+}
+
+const keepSubscription = "/admin/v2/persistent/public/default/mqtt/subscription/keep"
+
+func (d waysideMQTTDriver) prepare(t topic) error {
+	if t.unread {
+		return adminRequest(http.MethodPut, d.admin+keepSubscription)
+	}
+	return d.mqttDriver.prepare(t)
+}
+
+func (d waysideMQTTDriver) drop(t topic) error {
+	if t.unread {
+		return adminRequest(http.MethodDelete, d.admin+keepSubscription)
+	}
+	return d.mqttDriver.drop(t)
+}
+
+func (t topic) qos() byte {
+	if t.qos0 {
+		return 0
+	}
+	return 1
 }
 
 const mqttTimeout = 30 * time.Second
@@ -40,7 +71,7 @@ func mqttWait(t mqtt.Token) error {
 func mqttDisconnect(c mqtt.Client) { c.Disconnect(20) }
 
 func (d *mqttDriver) prepare(t topic) error {
-	if t.shared {
+	if t.shared || t.clean {
 		return nil
 	}
 	for _, s := range t.subscriptions {
@@ -59,7 +90,7 @@ func (d *mqttDriver) prepare(t topic) error {
 
 // drop ends the persistent sessions by reconnecting them as clean sessions.
 func (d *mqttDriver) drop(t topic) error {
-	if t.shared {
+	if t.shared || t.clean {
 		return nil
 	}
 	for _, s := range t.subscriptions {
@@ -77,22 +108,23 @@ func (d *mqttDriver) open(t topic, _ int) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &mqttPublisher{client: c, topic: t.name, pipeline: newPipeline()}, nil
+	return &mqttPublisher{client: c, topic: t.name, qos: t.qos(), pipeline: newPipeline()}, nil
 }
 
 type mqttPublisher struct {
 	client   mqtt.Client
 	topic    string
+	qos      byte
 	pipeline *pipeline
 }
 
 func (p *mqttPublisher) publish(payload []byte) error {
-	return mqttWait(p.client.Publish(p.topic, 1, false, payload))
+	return mqttWait(p.client.Publish(p.topic, p.qos, false, payload))
 }
 
 func (p *mqttPublisher) send(payload []byte, done func(error)) {
 	p.pipeline.enter()
-	t := p.client.Publish(p.topic, 1, false, payload)
+	t := p.client.Publish(p.topic, p.qos, false, payload)
 	p.pipeline.add(func() error { return mqttWait(t) }, done)
 }
 
@@ -107,7 +139,7 @@ func (p *mqttPublisher) close() {
 }
 
 func (d *mqttDriver) consume(t topic, subscription string, _ int, handle func([]byte)) (consumer, error) {
-	if !t.shared {
+	if !t.shared && !t.clean {
 		c, err := d.connect(t.name+subscription, false, handle)
 		return mqttConsumer{c}, err
 	}
@@ -115,7 +147,11 @@ func (d *mqttDriver) consume(t topic, subscription string, _ int, handle func([]
 	if err != nil {
 		return nil, err
 	}
-	if err := mqttWait(c.Subscribe("$share/"+subscription+"/"+t.name, 1, nil)); err != nil {
+	filter := t.name
+	if t.shared {
+		filter = "$share/" + subscription + "/" + t.name
+	}
+	if err := mqttWait(c.Subscribe(filter, t.qos(), nil)); err != nil {
 		mqttDisconnect(c)
 		return nil, err
 	}

@@ -26,6 +26,7 @@ type peer struct {
 	driver   driver
 	batches  bool // its protocol supports batches
 	consumes bool // it delivers messages to consumers
+	mqtt     bool // it is driven through MQTT
 	command  []string
 	dir      string // holds its data and log
 	address  string

@@ -36,6 +36,12 @@ func candidates(paths programs, self string) []candidate {
 				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", address, "--admin", admin,
 					"--set", "storage.quota=16GiB"}}, nil
 		}},
+		{"wayside-mqtt", paths.wayside, func(dir, address, admin string) (*peer, error) {
+			unused, err := freeAddress()
+			return &peer{driver: waysideMQTTDriver{&mqttDriver{url: "tcp://" + address}, "http://" + admin}, consumes: true, mqtt: true,
+				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", unused, "--admin", admin,
+					"--mqtt", address, "--set", "storage.quota=16GiB"}}, err
+		}},
 		{"null", self, func(dir, address, _ string) (*peer, error) {
 			return &peer{driver: &pulsarDriver{url: "pulsar://" + address}, batches: true, command: []string{self, "null", address}}, nil
 		}},
@@ -66,7 +72,7 @@ func newMosquitto(file string) func(string, string, string) (*peer, error) {
 		// interval.
 		config := fmt.Sprintf("listener %s %s\nallow_anonymous true\nuser root\npersistence true\npersistence_location %s/\n"+
 			"max_queued_messages 0\nmax_queued_bytes 0\nmax_inflight_messages %d\nset_tcp_nodelay true\nlog_type error\n", port, host, dir, window)
-		return &peer{driver: &mqttDriver{url: "tcp://" + address}, consumes: true,
+		return &peer{driver: &mqttDriver{url: "tcp://" + address}, consumes: true, mqtt: true,
 			command: []string{file, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
 	}
 }

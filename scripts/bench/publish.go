@@ -15,6 +15,7 @@ func retainedTopic() topic { return newTopic([]string{"keep"}, false) }
 // runPublish publishes to a new topic for o.duration and then deletes the topic.
 func (s scenario) runPublish(p *peer, o options) (result, error) {
 	t := retainedTopic()
+	t.unread = true
 	if err := p.driver.prepare(t); err != nil {
 		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}

@@ -56,7 +56,12 @@ func (d *pulsarDriver) drop(t topic) error {
 	if d.admin == "" {
 		return nil
 	}
-	request, err := http.NewRequest(http.MethodDelete, d.admin+"/admin/v2/persistent/public/default/"+t.name+"?force=true", nil)
+	return adminRequest(http.MethodDelete, d.admin+"/admin/v2/persistent/public/default/"+t.name+"?force=true")
+}
+
+// adminRequest sends a request without a body and expects status 204.
+func adminRequest(method, url string) error {
+	request, err := http.NewRequest(method, url, nil)
 	if err != nil {
 		return err
 	}
@@ -66,7 +71,7 @@ func (d *pulsarDriver) drop(t topic) error {
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusNoContent {
-		return fmt.Errorf("delete %s: status %d", t.name, response.StatusCode)
+		return fmt.Errorf("%s %s: status %d", method, url, response.StatusCode)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ type scenario struct {
 	batch      int    // messages per batch, 0 for none
 	shared     bool   // fan-out: all consumers share one subscription
 	stopped    bool   // fan-out: one consumer stalls
+	clean      bool   // MQTT only: the consumers have clean sessions
 	base       string // the fallback for peers without batches, or the scenario without the stalled consumer
 }
 
@@ -25,17 +26,20 @@ const (
 	publish kind = iota // publish for a fixed time, once per payload size
 	drain               // consume an existing backlog
 	fanout              // deliver to many consumers at a fixed rate
+	latency             // deliver QoS 0 to one MQTT consumer at a fixed rate
 	kinds
 )
 
 func (k kind) String() string {
-	return [...]string{publish: "publish", drain: "drain", fanout: "fanout"}[k]
+	return [...]string{publish: "publish", drain: "drain", fanout: "fanout", latency: "latency"}[k]
 }
 
 const (
 	pipelined    = "publish-pipelined"
 	batched      = "publish-batches"
 	fanoutEach   = "fanout-each"
+	fanoutClean  = "fanout-clean"
+	latencyQoS0  = "latency-qos0"
 	fanoutShared = "fanout-shared"
 )
 
@@ -55,6 +59,8 @@ func scenarios() []scenario {
 		{name: "fanout-each-stopped", kind: fanout, stopped: true, base: fanoutEach},
 		{name: fanoutShared, kind: fanout, shared: true},
 		{name: "fanout-shared-stopped", kind: fanout, shared: true, stopped: true, base: fanoutShared},
+		{name: fanoutClean, kind: fanout, clean: true},
+		{name: latencyQoS0, kind: latency, clean: true},
 	}
 }
 
@@ -89,7 +95,7 @@ func scenarioNames(all []scenario) string {
 
 // applies reports whether the peer supports the scenario.
 func (s scenario) applies(p *peer) bool {
-	return (s.batch == 0 || p.batches) && (s.kind == publish || p.consumes)
+	return (s.batch == 0 || p.batches) && (s.kind == publish || p.consumes) && (!s.clean || p.mqtt)
 }
 
 // options are shared by all scenarios.
@@ -109,6 +115,9 @@ func (s scenario) run(p *peer, o options) (result, error) {
 	case drain:
 		return s.runDrain(p, o)
 	case fanout:
+		return s.runFanout(p, o)
+	case latency:
+		o.consumers = 1
 		return s.runFanout(p, o)
 	}
 	return s.runPublish(p, o)

@@ -21,14 +21,18 @@ func (r results) add(cell, peer string, one result) {
 }
 
 // print writes one line per scenario and peer, with its ratio to the first peer. The ratio compares
-// rates, or CPU time per delivery for fan-out; higher is always better for the first peer.
+// rates, CPU time per delivery for fan-out, or median latency; higher is always better for the first
+// peer.
 func (r results) print(w io.Writer, selected []scenario, peers []*peer, size int) {
 	if len(selected) == 0 {
 		return
 	}
 	unit, compared := "messages/s", peers[0].name+" / peer"
-	if selected[0].kind == fanout {
+	switch selected[0].kind {
+	case fanout:
 		unit, compared = "deliveries/s", "server µs, peer / "+peers[0].name
+	case latency:
+		unit, compared = "deliveries/s", "median ms, peer / "+peers[0].name
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "%d B\tbroker\t%s\t(spread)\tmedian ms\tp99 ms\tserver µs/message\t%s\n", size, unit, compared)
@@ -72,27 +76,31 @@ func (r results) formatRatio(s scenario, p, first *peer, runs []result, size int
 		return ""
 	}
 	of, to, what := r[s.name][first.name], runs, rateOf
-	if s.kind == fanout {
-		of, to, what = runs, r[s.name][first.name], cpuOf
+	switch s.kind {
+	case fanout:
+		of, to, what = to, of, cpuOf
+	case latency:
+		of, to, what = to, of, medianOf
 	}
 	v := ratios(of, to, what)
 	if p == first || len(v) == 0 {
 		return ""
 	}
-	want := targetRatio(s.name, p.name, size)
-	if first.name != "wayside" || want == 0 {
+	want := targetRatio(first.name, s.name, p.name, size)
+	if want == 0 {
 		return spread(v)
 	}
 	verdict := ""
 	if median(v) < want {
 		verdict = ", missed"
 	}
-	return fmt.Sprintf("target %gx: %s%s", want, spread(v), verdict)
+	return fmt.Sprintf("target %.3gx: %s%s", want, spread(v), verdict)
 }
 
-func rateOf(r result) float64 { return r.rate }
-func cpuOf(r result) float64  { return r.cpu.Seconds() }
-func p99Of(r result) float64  { return r.p99.Seconds() }
+func rateOf(r result) float64   { return r.rate }
+func cpuOf(r result) float64    { return r.cpu.Seconds() }
+func medianOf(r result) float64 { return r.median.Seconds() }
+func p99Of(r result) float64    { return r.p99.Seconds() }
 
 // ratios divides the results of the same repetition, which ran back to back. It skips repetitions
 // with a missing or zero divisor.

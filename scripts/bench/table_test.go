@@ -2,7 +2,9 @@ package main
 
 import (
 	"bytes"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -79,9 +81,20 @@ func TestFanOutComparesCost(t *testing.T) {
 	}
 }
 
+func TestLatencyComparesMedians(t *testing.T) {
+	r := newResults()
+	r.add(latencyQoS0, "wayside-mqtt", result{rate: 10, median: 4 * time.Millisecond})
+	r.add(latencyQoS0, "mosquitto", result{rate: 10, median: time.Millisecond})
+	selected, _ := selectScenarios(latencyQoS0)
+	got := lineOf(r, selected, []*peer{{name: "wayside-mqtt"}, {name: "mosquitto"}}, 128, latencyQoS0, "mosquitto")
+	if want := " target 0.5x: 0.25x (0.25–0.25), missed"; !strings.HasSuffix(got, want) {
+		t.Errorf("%q does not end with %q", got, want)
+	}
+}
+
 func TestEveryTargetNamesAScenarioAndAPeer(t *testing.T) {
 	peers := candidates(programs{}, "")
-	for _, want := range targets() {
+	for _, want := range slices.Concat(slices.Collect(maps.Values(targets()))...) {
 		if _, err := selectScenarios(want.scenario); err != nil {
 			t.Error(err)
 		}
