@@ -1,0 +1,250 @@
+package mqttload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"wayside/edge/mqtt/mqtttest"
+	"wayside/scripts/e2e/harness"
+)
+
+// window is the number of messages that a publisher has in flight.
+const window = 8
+
+// errViolation marks a mistake of the broker, as opposed to a failed connection.
+var errViolation = errors.New("protocol violation")
+
+// A session is the client side of an MQTT session, with the exact QoS 2 state of MQTT 5.0, section
+// 4.3.3. Client libraries lose some of that state when they reconnect. The state depends only on the
+// packets that were received, so a recording of the broker's output restores it.
+type session struct {
+	version mqtttest.Version
+	connect packet
+	filter  string             // subscribed to with QoS 2, unless empty
+	message func(n int) packet // the messages to publish
+	pause   time.Duration      // after each published message
+
+	mu          sync.Mutex
+	established bool // CONNACK has arrived
+	subscribed  bool
+	next, limit int             // the next message to publish, and the first not to
+	inflight    []outgoing      // in the order of publication
+	unreleased  map[uint16]bool // QoS 2 messages that were received, until PUBREL
+	received    []string        // payloads
+}
+
+type outgoing struct {
+	publish  packet
+	released bool // PUBREC has arrived
+}
+
+// newSession returns a persistent session that does nothing.
+func newSession(id string, v mqtttest.Version) *session {
+	connect := packet{ClientID: id, Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(86400), mqtttest.ReceiveMaximum.Int(50)}}
+	return &session{version: v, connect: connect, unreleased: map[uint16]bool{}}
+}
+
+// newPublisher returns a session that publishes the stream id without end. The messages are
+// retained, on ten topics in turn.
+func newPublisher(id string, v mqtttest.Version, qos byte, padding int) *session {
+	s := newSession(id, v)
+	s.limit = math.MaxInt
+	s.message = func(n int) packet {
+		return packet{Topic: fmt.Sprint("load/", id, "/", n%10), Payload: numbered(id, n, n%7*padding), QoS: qos, Retain: true}
+	}
+	return s
+}
+
+// handle advances the state by one packet from the broker and returns the packets to send.
+func (s *session) handle(p packet) (out []packet, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p.Reason != 0 && p.Type != mqtttest.PUBCOMP { // a repeated PUBREL may find no packet identifier
+		return nil, fmt.Errorf("%w: got %v", errViolation, p)
+	}
+	switch p.Type {
+	case mqtttest.CONNACK:
+		if s.established && !p.SessionPresent {
+			return nil, fmt.Errorf("%w: the session is lost", errViolation)
+		}
+		s.established, out = true, s.resume()
+	case mqtttest.SUBACK:
+		s.subscribed = true
+	case mqtttest.PUBLISH:
+		out = s.receive(p)
+	case mqtttest.PUBREL:
+		delete(s.unreleased, p.ID)
+		out = []packet{{Type: mqtttest.PUBCOMP, ID: p.ID}}
+	case mqtttest.PUBACK, mqtttest.PUBREC, mqtttest.PUBCOMP:
+		i := s.find(p.ID)
+		if i < 0 || s.inflight[i].released != (p.Type == mqtttest.PUBCOMP) {
+			return nil, fmt.Errorf("%w: unexpected %v", errViolation, p)
+		}
+		if p.Type == mqtttest.PUBREC {
+			s.inflight[i].released, out = true, []packet{{Type: mqtttest.PUBREL, ID: p.ID}}
+		} else {
+			s.inflight = slices.Delete(s.inflight, i, i+1)
+		}
+	}
+	return append(out, s.fillWindow()...), nil
+}
+
+// resume returns the packets that follow CONNACK.
+func (s *session) resume() (out []packet) {
+	for _, o := range s.inflight {
+		p := o.publish
+		if p.Dup = true; o.released {
+			p = packet{Type: mqtttest.PUBREL, ID: p.ID}
+		}
+		out = append(out, p)
+	}
+	if s.filter != "" && !s.subscribed {
+		out = append(out, packet{Type: mqtttest.SUBSCRIBE, ID: window + 1, Filters: []mqtttest.Filter{{Topic: s.filter, Options: 2}}})
+	}
+	return out
+}
+
+func (s *session) receive(p packet) []packet {
+	if p.QoS < 2 || !s.unreleased[p.ID] {
+		s.received = append(s.received, p.Payload)
+	}
+	switch p.QoS {
+	case 1:
+		return []packet{{Type: mqtttest.PUBACK, ID: p.ID}}
+	case 2:
+		s.unreleased[p.ID] = true
+		return []packet{{Type: mqtttest.PUBREC, ID: p.ID}}
+	}
+	return nil
+}
+
+// fillWindow publishes further messages. It reuses packet identifiers as early as it may.
+func (s *session) fillWindow() (out []packet) {
+	for id := uint16(1); id <= window && s.next < s.limit; id++ {
+		if s.find(id) < 0 {
+			p := s.message(s.next)
+			p.Type, p.ID = mqtttest.PUBLISH, id
+			s.next, s.inflight, out = s.next+1, append(s.inflight, outgoing{publish: p}), append(out, p)
+		}
+	}
+	return out
+}
+
+func (s *session) find(id uint16) int {
+	return slices.IndexFunc(s.inflight, func(o outgoing) bool { return o.publish.ID == id })
+}
+
+// serve sends CONNECT and answers the broker until the connection fails or n packets have arrived.
+func (s *session) serve(conn *mqtttest.Conn, n int) error {
+	connect := s.connect
+	connect.Type = mqtttest.CONNECT
+	for out := []packet{connect}; n > 0; n-- {
+		if len(out) > 0 {
+			if err := conn.Send(out...); err != nil {
+				return err
+			}
+		}
+		p, err := conn.Next()
+		if err != nil {
+			return err
+		}
+		if p.Type == mqtttest.PUBACK || p.Type == mqtttest.PUBCOMP {
+			time.Sleep(s.pause)
+		}
+		if out, err = s.handle(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepConnected serves the session until stop is called or the test ends. It reconnects after a
+// failure, and now and then without one, so that a new connection takes over from a busy one.
+func (s *session) keepConnected(t *testing.T, addr string) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		closePrevious := func() {}
+		defer func() { closePrevious() }()
+		for ctx.Err() == nil {
+			conn, err := mqtttest.Dial(addr, s.version)
+			if err == nil {
+				release := context.AfterFunc(ctx, func() { conn.Close() })
+				err = s.serve(conn, 200+rand.IntN(5000))
+				release()
+				closePrevious()
+				closePrevious = func() { conn.Close() }
+			}
+			if errors.Is(err, errViolation) || errors.Is(err, mqtttest.ErrInvalid) {
+				t.Errorf("%s: %v", s.connect.ClientID, err)
+				return
+			}
+			if err != nil {
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+	})
+	stop = func() { cancel(); running.Wait() }
+	t.Cleanup(stop)
+	return stop
+}
+
+// stopPublishing ends the stream with the messages that are in flight, and returns its length.
+func (s *session) stopPublishing() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.limit = s.next
+	return s.limit
+}
+
+// await waits until done, which runs under the session's lock, returns true. It fails the test if the
+// session makes no progress for harness.Timeout.
+func (s *session) await(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for finished, last := false, -1; !finished; {
+		harness.Eventually(t, s.connect.ClientID+": "+what, func() bool {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			before := last
+			finished, last = done(), s.next+len(s.received)
+			return finished || last != before
+		})
+		if !finished {
+			time.Sleep(5 * time.Millisecond)
+		}
+	}
+}
+
+// awaitPublished waits until all messages are acknowledged.
+func (s *session) awaitPublished(t *testing.T) {
+	t.Helper()
+	s.await(t, "acknowledgements", func() bool { return s.established && s.next == s.limit && len(s.inflight) == 0 })
+}
+
+// awaitLast waits until the latest message begins with prefix, and returns all payloads.
+func (s *session) awaitLast(t *testing.T, prefix string) (payloads []string) {
+	t.Helper()
+	s.await(t, "the message "+prefix, func() bool {
+		payloads = s.received
+		return len(payloads) > 0 && strings.HasPrefix(payloads[len(payloads)-1], prefix)
+	})
+	return payloads
+}
+
+// checkRetained checks that each of a publisher's topics retains its last message.
+func (s *session) checkRetained(t *testing.T, retained map[string]string) {
+	t.Helper()
+	for n := max(0, s.limit-10); n < s.limit; n++ {
+		if p := s.message(n); retained[p.Topic] != p.Payload {
+			t.Errorf("%s retains %.20q, want %.20q", p.Topic, retained[p.Topic], p.Payload)
+		}
+	}
+}
