@@ -7,9 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-
-	"wayside/boltstore/internal/boltfile"
 )
+
+// pageSize is the unit in which a device that ignores fsync loses data.
+const pageSize = 4096
 
 // Disk replays the recorded file and directory operations of a child process, and tracks
 // which of them are durable.
@@ -114,7 +115,7 @@ func (f *diskFile) syncedContent(r *rand.Rand) []byte {
 		case !lost || ev.Kind == Truncate:
 			b = ev.applyTo(b)
 		case r.IntN(2) == 0:
-			b = ev.applyTorn(r, b, boltfile.PageSize)
+			b = ev.applyTorn(r, b, pageSize)
 		}
 	}
 	return b
