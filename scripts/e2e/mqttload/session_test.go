@@ -72,7 +72,7 @@ func (s *session) handle(p packet) (out []packet, err error) {
 	}
 	switch p.Type {
 	case mqtttest.CONNACK:
-		if s.established && !p.SessionPresent {
+		if s.established && !p.SessionPresent && s.version != mqtttest.V31 { // 3.1 has no such flag
 			return nil, fmt.Errorf("%w: the session is lost", errViolation)
 		}
 		s.established, out = true, s.resume()
