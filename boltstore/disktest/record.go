@@ -56,7 +56,7 @@ var (
 // arguments. The started process is the program itself, so it can be signaled. The log is complete
 // once the process's standard error is closed.
 func Strace(log string) []string {
-	return []string{"strace", "-D", "-f", "-qq", "-yy", "-xx", "-s", "67108864", "-o", log,
+	return []string{"strace", "-D", "-f", "--seccomp-bpf", "-qq", "-yy", "-xx", "-s", "67108864", "-o", log,
 		"-e", "trace=pwrite64,write,writev,fdatasync,fsync,ftruncate,fallocate,rename,renameat,unlink,unlinkat,openat"}
 }
 

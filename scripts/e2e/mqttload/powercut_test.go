@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,10 +19,13 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// record runs a broker under strace while load runs, and returns its disk and network activity.
-func record(t *testing.T, load func(*broker)) []disktest.Event {
-	dir, log := t.TempDir(), filepath.Join(t.TempDir(), "strace")
-	b := startBroker(t, dir, disktest.Strace(log))
+// smallStore makes the recording small, and the store's checkpoints frequent.
+func smallStore() []string { return []string{"storage.quota=64MiB", "storage.segment_size=1MiB"} }
+
+// record runs a broker on dir under strace while load runs, and returns its disk and network activity.
+func record(t *testing.T, dir string, load func(*broker)) []disktest.Event {
+	log := filepath.Join(t.TempDir(), "strace")
+	b := startBroker(t, dir, disktest.Strace(log), smallStore()...)
 	load(b)
 	b.Stop()
 	events, err := disktest.Parse(dir, log)
@@ -45,7 +49,7 @@ func TestBuiltAcknowledgementsFollowTheSync(t *testing.T) {
 	const messages, burst = 100, 5
 	payload := func(id uint16) string { return fmt.Sprintf("<message %d>", id) }
 	var clients []string
-	events := record(t, func(b *broker) {
+	events := record(t, t.TempDir(), func(b *broker) {
 		for _, id := range []string{"", "persistent"} {
 			c := b.connect(id)
 			first := len(clients)*messages + 1
@@ -142,7 +146,8 @@ func (s *site) run(t *testing.T, b *broker) (addrs []string) {
 // messages and wills must be as acknowledged.
 func TestBuiltPowerCut(t *testing.T) {
 	var addrs []string
-	events := record(t, func(b *broker) {
+	dir := t.TempDir()
+	events := record(t, dir, func(b *broker) {
 		b.createSession("subscriber", "#", 2)
 		b.createSession("absent", "#", 2)
 		addrs = newSite().run(t, b)
@@ -158,21 +163,34 @@ func TestBuiltPowerCut(t *testing.T) {
 			}
 		}
 		passed := t.Run(fmt.Sprint("event ", cut), func(t *testing.T) {
-			s, dir := newSite(), t.TempDir()
+			s := newSite()
 			for i, client := range s.sessions() {
 				for _, p := range decode(sent[addrs[i]], client.version) {
 					_, err := client.handle(p)
 					harness.Must(t, err)
 				}
 			}
+			clearStore(t, dir)
 			harness.Must(t, disk.Cut(rng, dir))
-			s.verify(t, startBroker(t, dir, nil))
+			s.verify(t, startBroker(t, dir, nil, smallStore()...))
 		})
 		if !passed {
 			return
 		}
 	}
 	t.Logf("%d cuts in %d events", len(cuts), len(events))
+}
+
+// clearStore deletes the files in dir, except the one by whose creation time the store would recognize
+// the directory as a copy.
+func clearStore(t *testing.T, dir string) {
+	files, err := os.ReadDir(dir)
+	harness.Must(t, err)
+	for _, f := range files {
+		if f.Name() != "wayside.ids" {
+			harness.Must(t, os.Remove(filepath.Join(dir, f.Name())))
+		}
+	}
 }
 
 // cutPoints returns n sorted event indexes, all after the first client has connected. A third each
