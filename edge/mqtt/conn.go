@@ -44,6 +44,7 @@ type conn struct {
 	host   string
 	ctx    context.Context // canceled when it is closed
 	cancel context.CancelFunc
+	freed  chan struct{} // closed when serve returns
 
 	// Owned by the reader.
 	reader  *bufio.Reader
@@ -91,7 +92,7 @@ type conn struct {
 }
 
 func newConn(s *Server, nc net.Conn) *conn {
-	c := &conn{srv: s, nc: nc, host: listener.HostOf(nc.RemoteAddr())}
+	c := &conn{srv: s, nc: nc, host: listener.HostOf(nc.RemoteAddr()), freed: make(chan struct{})}
 	c.ctx, c.cancel = context.WithCancel(s.ctx)
 	c.reader, c.changed.L = bufio.NewReaderSize(c, readBufferSize), &s.mu
 	return c
@@ -126,6 +127,7 @@ func (c *conn) serve(authenticated func()) {
 	s.mu.Unlock()
 	_ = c.nc.Close()
 	c.memory.Release()
+	close(c.freed)
 }
 
 func (c *conn) readPackets(authenticated func()) (err error) {

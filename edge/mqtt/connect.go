@@ -26,6 +26,8 @@ const (
 	// takeoverGrace is how long a connection may take to end by itself when its client ID is used again.
 	// A client that reconnects quickly must not lose the last packets of its previous connection.
 	takeoverGrace = 100 * time.Millisecond
+	// evictionLinger replaces lingerTimeout for a connection whose successor needs its memory.
+	evictionLinger = 10 * time.Millisecond
 	// sendBufferSize keeps PINGRESP from waiting behind a long backlog in the kernel.
 	sendBufferSize = 64 << 10
 	// smallRecordSize fits the TLS buffers of microcontrollers. They request it with an extension that
@@ -40,6 +42,7 @@ func (c *conn) connect(authenticated func()) error {
 		err = c.authenticate(&p)
 	}
 	if err == nil {
+		c.evictPredecessor(p.ClientID)
 		authenticated()
 		err = c.configure(&p)
 	}
@@ -210,6 +213,27 @@ func (c *conn) openSession(p *packet.Connect) error {
 	return nil
 }
 
+// evictPredecessor closes the client's previous connection at once if memory is short, and waits until
+// that has freed its memory. After a network outage all clients reconnect while their broken connections
+// are still open, and there may be no room for both.
+func (c *conn) evictPredecessor(clientID string) {
+	s, limiter := c.srv, c.srv.broker.Memory()
+	if limiter.FitsClients(limiter.Objects().Limit()/8, 0) {
+		return
+	}
+	s.mu.Lock()
+	old := s.sessions.byClientID[clientID]
+	if old == nil || old.conn == nil || old.role != c.identity.Role {
+		s.mu.Unlock()
+		return
+	}
+	previous := old.conn
+	c.closePredecessorLocked(old)
+	_ = previous.nc.SetDeadline(time.Now().Add(evictionLinger)) // fails only if it is closed already
+	s.mu.Unlock()
+	<-previous.freed
+}
+
 // awaitPredecessorLocked gives the current connection of a client ID a moment to end.
 func (c *conn) awaitPredecessorLocked(clientID string) {
 	old := c.srv.sessions.byClientID[clientID]
@@ -272,16 +296,22 @@ func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session,
 		return nil, false
 	}
 	if old.conn != nil {
-		s.counters.Takeovers++
-		s.logLimiter.WarnObject("", "same MQTT client ID from two addresses; closing the older connection. If this repeats, give each device its own ID", sess.clientID,
-			"client", abbreviate(sess.clientID), "old", old.address, "new", c.nc.RemoteAddr().String())
-		old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
+		c.closePredecessorLocked(old)
 	}
 	if !old.ended && !cleanStart {
 		return old, false
 	}
 	old.endLocked()
 	return nil, old.persistent
+}
+
+// closePredecessorLocked closes the connection of old, whose client ID c uses.
+func (c *conn) closePredecessorLocked(old *session) {
+	s := c.srv
+	s.counters.Takeovers++
+	s.logLimiter.WarnObject("", "same MQTT client ID from two addresses; closing the older connection. If this repeats, give each device its own ID", old.clientID,
+		"client", abbreviate(old.clientID), "old", old.address, "new", c.nc.RemoteAddr().String())
+	old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
 }
 
 // storeSessionLocked saves the session and its will, if there is anything to save, and waits for the sync.

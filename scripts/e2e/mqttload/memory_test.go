@@ -52,9 +52,9 @@ func (b *watchedBroker) crash() {
 	b.peakMiB = b.WatchMemory()
 }
 
-// dial connects client i, from one of several addresses because connections per address are limited.
+// dial connects client i, from an address of its own.
 func (b *broker) dial(i int, connect packet) (*mqtttest.Conn, packet, error) {
-	from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%64))}, Timeout: harness.Timeout}
+	from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 1, byte(i/250), byte(1+i%250))}, Timeout: harness.Timeout}
 	nc, err := from.Dial("tcp", b.mqtt)
 	if err != nil {
 		return nil, packet{}, err
@@ -235,8 +235,7 @@ func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
 // Devices with persistent sessions and wills all connect at the same moment: after a network outage,
 // when the broker still has their connections, and after the broker has crashed.
 func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
-	// Half-open connections count until they are taken over.
-	n, b := size(200, 1000), startWatched(t, limitMiB, "limits.connections=2000")
+	n, b := 1000, startWatched(t, limitMiB)
 	b.connectFleet(n, false)
 	storm := func(when string) {
 		waits := make([]time.Duration, n)
