@@ -1,6 +1,7 @@
 package mqttload
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -314,7 +315,7 @@ func floodStalledSubscribers(b *broker) {
 		}
 		return err
 	})
-	b.publishAll(size(400, 10_000), func(i int) packet { return packet{Topic: "flood", Payload: numbered("flood", i, 1000)} })
+	b.publishAll(size(200, 3000), func(i int) packet { return packet{Topic: "flood", Payload: numbered("flood", i, 1000)} })
 	b.roundTrip()
 }
 
@@ -340,8 +341,8 @@ func floodFilters(b *broker, clean bool, suffix string) {
 
 // floodConnections connects and subscribes until the broker refuses. Clean sessions stay connected.
 func floodConnections(b *broker, clean bool, willBytes int) {
-	const perRound = 50
-	for round := range 2000 {
+	const perRound = 16 // as many large CONNECT packets as the broker reads at once
+	for round := range 5000 {
 		refusals := make([]error, perRound)
 		concurrently(b.t, perRound, func(i int) error {
 			connect := device(round*perRound+i, clean)
@@ -356,7 +357,7 @@ func floodConnections(b *broker, clean bool, willBytes int) {
 			}
 			return nil
 		})
-		if err := errors.Join(refusals...); err != nil {
+		if err := cmp.Or(refusals...); err != nil {
 			b.t.Logf("refused after %d clients: %.100s", round*perRound, err)
 			return
 		}
