@@ -22,7 +22,7 @@ func TestTokenTimesAreNeverIgnored(t *testing.T) {
 		value any
 		valid bool
 	}{
-		{"exp", 0, false}, {"exp", 0.5, false}, {"exp", -1, false}, {"exp", yearOne, false}, {"exp", -1e300, false},
+		{"exp", 0, false}, {"exp", 0.5, false}, {"exp", -1, false}, {"exp", int64(yearOne), false}, {"exp", -1e300, false},
 		{"exp", nil, false}, {"exp", "0", false}, {"exp", "99999999999", false}, {"exp", false, false}, {"nbf", 1e300, false}, {"nbf", "soon", false},
 		{"exp", 1e300, true}, {"nbf", 0, true},
 		{"EXP", 0, true}, // claim names are case-sensitive
