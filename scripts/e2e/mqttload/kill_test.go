@@ -198,6 +198,7 @@ func consume(t *testing.T, client pulsar.Client, topic string) (wait func() []st
 		if <-done; !timeout.Stop() {
 			t.Errorf("%s: the last message did not arrive", topic)
 		}
+		c.Close() // while the broker still runs
 		return payloads
 	}
 }
