@@ -252,3 +252,19 @@ func TestSysTopicsAreReadOnly(t *testing.T) {
 	version.Payload, version.QoS = "Wayside test", 0
 	s.receiveOnly(c, version)
 }
+
+func TestClientReplacesItsBrokenConnectionWhenMemoryIsFull(t *testing.T) {
+	t.Parallel()
+	b := startBroker(t)
+	connect := Packet{ClientID: "pump", CleanStart: true}
+	broken := Connect(t, b.addr, V311, connect)
+	objects := b.broker.Memory().Objects()
+	filler := objects.NewCharge()
+	filler.Set(objects.Limit() - objects.Used() - 4<<10)
+	defer filler.Release()
+	if _, err := Open(t, b.addr, V311).Conn.Handshake(Packet{ClientID: "other", CleanStart: true}); err == nil {
+		t.Fatal("another client was accepted, although the memory is full")
+	}
+	Connect(t, b.addr, V311, connect).Ping()
+	broken.ExpectClosed()
+}

@@ -236,7 +236,7 @@ func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
 // Devices with persistent sessions and wills all connect at the same moment: after a network outage,
 // when the broker still has their connections, and after the broker has crashed.
 func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
-	n, b := 1000, startWatched(t, limitMiB)
+	n, b := size(200, 1000), startWatched(t, limitMiB)
 	b.connectFleet(n, false)
 	storm := func(when string) {
 		waits := make([]time.Duration, n)
