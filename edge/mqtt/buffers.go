@@ -28,19 +28,25 @@ func (b *bufferBudget) chunk() int {
 	return minShare
 }
 
+// deliveryCost returns the memory that each delivery of m needs. Deliveries share the payload, but each
+// writer encodes the topic name and the properties anew.
+func deliveryCost(m *message) int64 {
+	return deliveryBytes + m.size() - messageBytes - int64(len(m.Payload))
+}
+
 // fits reports whether a subscriber that has buffered bytes in memory may add m.
 func (b *bufferBudget) fits(buffered int64, m *message) bool {
 	size := m.size()
 	if buffered+size <= minShare {
 		return true
 	}
-	cost, limit := int64(deliveryBytes), b.limit()
+	cost, limit := deliveryCost(m), b.limit()
 	if m.refs == 0 {
 		cost += size
 	}
 	switch {
 	case buffered == 0: // a message of any size must get through eventually
-		return m.refs > 0 || b.used+cost <= limit || b.used <= limit/4
+		return cost <= minShare && m.refs > 0 || b.used+cost <= limit || b.used <= limit/4
 	case buffered+size <= normalShare:
 		return b.used+cost <= limit/4*3
 	}
@@ -54,13 +60,13 @@ func (b *bufferBudget) retain(m *message) int64 {
 		m.lease = b.limiter.ForceAcquire(memory.PoolRead, size)
 		b.used += size
 	}
-	b.used += deliveryBytes
+	b.used += deliveryCost(m)
 	return size
 }
 
 // release undoes retain.
 func (b *bufferBudget) release(m *message) {
-	b.used -= deliveryBytes
+	b.used -= deliveryCost(m)
 	if m.refs--; m.refs == 0 {
 		b.used -= m.lease.Bytes()
 		m.lease.Release()

@@ -81,11 +81,10 @@ type conn struct {
 	pendingReplies int
 	pendingSubacks int
 
-	inflight     map[uint16]*slot    // sent and not finished, by packet ID
-	inflightPeak int                 // for memory.ShrinkMap
-	lastPacketID uint16              // of those that are not derived from a queue index
-	assigned     []*slot             // from shared subscriptions, not sent yet
-	groups       map[*group]struct{} // that have assigned slots to this connection
+	inflight     map[uint16]*slot // sent and not finished, by packet ID
+	inflightPeak int              // for memory.ShrinkMap
+	lastPacketID uint16           // of those that are not derived from a queue index
+	assigned     []*slot          // from shared subscriptions, not sent yet
 
 	writing    bool  // the writer's goroutine exists
 	writeBytes int64 // memory of the write in progress
@@ -346,9 +345,9 @@ func (c *conn) closeLocked(reason error) {
 		for _, l := range s.logs {
 			l.releaseHeldLocked(func(p *publish) bool { return p.conn == c }, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
 		}
-		c.dropAssignedLocked()
 		c.session.detachLocked()
-		c.inflight, c.groups, c.answers = nil, nil, nil
+		s.inflight -= int64(len(c.inflight))
+		c.inflight, c.assigned, c.answers = nil, nil, nil
 	}
 	c.wakeWriterLocked()
 }

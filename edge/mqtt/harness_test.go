@@ -29,7 +29,8 @@ var errDisk = errors.New("input/output error")
 type settings struct {
 	mqtt   mqtt.Options
 	broker broker.Options
-	disk   *boltstore.Options // nil selects the in-memory store
+	disk   *boltstore.Options          // nil selects the in-memory store
+	wrap   func(edge.Store) edge.Store // if not nil, it returns the store that the server sees
 }
 
 // onDisk selects the real store, with a quota in bytes.
@@ -103,7 +104,11 @@ func (b *testBroker) start() {
 	}
 	b.broker, err = broker.New(b.store, b.settings.broker)
 	b.check(err)
-	b.server, err = mqtt.New(b.broker, b.store, b.settings.mqtt)
+	store := b.store
+	if b.settings.wrap != nil {
+		store = b.settings.wrap(store)
+	}
+	b.server, err = mqtt.New(b.broker, store, b.settings.mqtt)
 	b.check(err)
 	tcp, ws := b.listen(), websocket.NewListener(b.listen(), websocket.Options{})
 	b.addr, b.wsAddr = tcp.Addr().String(), ws.Addr().String()

@@ -91,6 +91,11 @@ func (c *conn) hoardsDeliveries() bool {
 	for _, sl := range c.assigned {
 		held += sl.msg.size()
 	}
+	for _, sub := range c.session.shared {
+		if q := sub.group.queue; q != nil {
+			held += q.readyBytes / int64(len(sub.group.members))
+		}
+	}
 	if held <= 4*minShare {
 		c.lastProgress.Store(int64(c.srv.uptime()))
 	}

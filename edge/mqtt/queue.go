@@ -134,6 +134,10 @@ func (q *queue) wakeConsumersLocked() {
 // several copies of the same message.
 func (q *queue) appendLocked(d delivery, src source, number int) {
 	entry := edge.Message{Meta: edge.EntryMetadata{Messages: 1, Annotation: d.annotation()}}
+	if queues := &q.srv.queues; src.router == nil && queues.congested() && queues.stalled() {
+		q.countDropLocked(dropQueueFull, 1) // only a stored message can wait for the store
+		return
+	}
 	if src.router != nil {
 		sequence := int64(src.index)<<copyBits | int64(number)
 		if src.isReplay() && q.copied != nil && sequence <= q.copied[src.router.log.number] {
@@ -248,7 +252,7 @@ func (q *queue) finishLocked(sl *slot) {
 	q.markDirtyLocked()
 }
 
-// requeueLocked makes the slots of a connection, and the ready ones, available to be sent again.
+// requeueLocked moves the ready slots to replay, and also those of c, which may be nil.
 func (q *queue) requeueLocked(c *conn) {
 	if q.closed {
 		return

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -88,6 +89,11 @@ func (qs *queueSet) open(q *queue) {
 			log.Close(func(error) {})
 		}
 		qs.deleteLog(q.name())
+	case errors.Is(err, edge.ErrCorrupt):
+		// It would never open, and its pending copies would stop the routers. The retry creates a new log.
+		q.countDropLocked(dropDamaged, 1) // the true number is unknown
+		qs.deleteLog(q.name())
+		qs.setFailedLocked(q, err)
 	case err != nil:
 		qs.setFailedLocked(q, err)
 	default:

@@ -232,11 +232,21 @@ func (sess *session) scheduleScanLocked() {
 	}
 }
 
+// mustWait reports whether the queues have no room for the messages of another step. While the store
+// refuses copies, a scan that can do without the queue goes on.
+func (sc *retainedScan) mustWait() bool {
+	q, queues := sc.sub.session.queue, &sc.sub.session.srv.queues
+	if sc.done != nil {
+		return queues.congested() || q.log == nil || q.failed
+	}
+	return queues.congested() && !queues.stalled()
+}
+
 // loadLocked does one step of a scan.
 func (sess *session) loadLocked() bool {
 	s := sess.srv
 	if sc := sess.nextScan(); sc != nil {
-		if (sc.done != nil || sess.queue.hasUnsent()) && s.queues.congested() && !s.queues.stalled() || sc.done != nil && (sess.queue.log == nil || sess.queue.failed) {
+		if sc.mustWait() {
 			return false
 		}
 		if err := sc.stepLocked(); err != nil {

@@ -38,15 +38,16 @@ type session struct {
 	interrupted    bool // it was connected when the server last stopped without saving its queue
 
 	// Outbound.
-	subscriptions map[string]*subscription // by filter, including a $share prefix
-	shared        []*subscription          // those of them that are shared
-	match         match
-	outbox        []delivery
-	outboxBytes   int64
-	queue         *queue // nil until it is needed
-	scans         []*retainedScan
-	scanMark      int64 // queue index after the messages of the last scan step
-	scheduled     bool  // the loader has the session in its list
+	subscriptions     map[string]*subscription // by filter, including a $share prefix
+	subscriptionsPeak int                      // for memory.ShrinkMap
+	shared            []*subscription          // the shared ones
+	match             match
+	outbox            []delivery
+	outboxBytes       int64
+	queue             *queue // nil until it is needed
+	scans             []*retainedScan
+	scanMark          int64 // queue index after the messages of the last scan step
+	scheduled         bool  // the loader has the session in its list
 
 	// Inbound.
 	unanswered     map[uint16]*publish // QoS 1 and 2 publishes that are not stored yet, by packet ID
@@ -188,9 +189,7 @@ func (sess *session) detachLocked() {
 			sc.stopLocked()
 		}
 	}
-	for g := range c.groups {
-		g.queue.requeueLocked(c)
-	}
+	c.returnSharedLocked()
 	if sess.expiry == 0 {
 		sess.endLocked()
 		return

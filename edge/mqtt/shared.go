@@ -36,6 +36,7 @@ func (s *Server) joinGroupLocked(sub *subscription, id uint64) {
 func (g *group) leaveLocked(sub *subscription) {
 	g.members = slices.DeleteFunc(g.members, func(other *subscription) bool { return other == sub })
 	if len(g.members) > 0 {
+		g.unloadIfIdleLocked()
 		return
 	}
 	if sess := sub.session; sess.persistent && sess.ended && g.queue != nil {
@@ -102,10 +103,7 @@ func (g *group) dispatchLocked() {
 			continue
 		}
 		c := sub.session.conn
-		if c.groups == nil {
-			c.groups = map[*group]struct{}{}
-		}
-		sl.delivery, sl.conn, c.groups[g] = sub.deliveryOf(m), c, struct{}{}
+		sl.delivery, sl.conn = sub.deliveryOf(m), c
 		c.assigned = append(c.assigned, sl)
 		c.wakeWriterLocked()
 	}
@@ -114,7 +112,7 @@ func (g *group) dispatchLocked() {
 
 // acceptsShared reports whether the connection can take another message of a shared subscription.
 func (c *conn) acceptsShared() bool {
-	return c.mayDeliver() && len(c.assigned) < maxAssigned && len(c.assigned)+len(c.inflight) < c.window &&
+	return c.mayDeliver() && len(c.assigned) < maxAssigned && len(c.assigned)+len(c.inflight) < c.currentWindow() &&
 		(len(c.assigned) == 0 || c.assigned[len(c.assigned)-1].msg.size() < minShare)
 }
 
@@ -128,10 +126,29 @@ func (c *conn) offerSharedLocked() {
 	}
 }
 
-// dropAssignedLocked releases the assigned messages of a closed connection.
-func (c *conn) dropAssignedLocked() {
+// returnSharedLocked gives the messages of a detached connection back to their groups.
+func (c *conn) returnSharedLocked() {
+	queues := map[*queue]struct{}{}
 	for _, sl := range c.assigned {
 		sl.unloadLocked(&c.srv.buffers)
+		queues[sl.queue] = struct{}{}
 	}
-	c.assigned = nil
+	for _, sl := range c.inflight {
+		if sl.queue != nil && sl.queue.group != nil {
+			queues[sl.queue] = struct{}{}
+		}
+	}
+	for q := range queues {
+		q.requeueLocked(c)
+	}
+	for _, sub := range c.session.shared {
+		sub.group.unloadIfIdleLocked()
+	}
+}
+
+// unloadIfIdleLocked frees the ready messages of a group that has no connected member.
+func (g *group) unloadIfIdleLocked() {
+	if q := g.queue; q != nil && len(q.ready) > 0 && !g.hasConnectedMember() {
+		q.requeueLocked(nil)
+	}
 }

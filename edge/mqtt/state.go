@@ -103,7 +103,7 @@ func (sess *session) saveLocked() {
 	r := sessionRecord{ClientID: sess.clientID, Role: sess.role, Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second)}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
-		r.Interrupted = sess.queue != nil && sess.queue.next < sess.queue.uncertainEnd
+		r.Interrupted = sess.queue != nil && sess.queue.floor() < sess.queue.uncertainEnd
 	}
 	sess.srv.putState(sessionKey(sess.id), r)
 }

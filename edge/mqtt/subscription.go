@@ -78,9 +78,7 @@ func (sub *subscription) removeLocked() {
 	}
 	sub.scan.stopLocked()
 	delete(sess.subscriptions, sub.key)
-	if n := len(sess.subscriptions); n&(n-1) == 0 && n >= 8 && !sess.ended { // a map never shrinks by itself
-		sess.subscriptions = memory.CompactMap(sess.subscriptions)
-	}
+	sess.subscriptions = memory.ShrinkMap(sess.subscriptions, &sess.subscriptionsPeak)
 	s.subscriptions.Remove(sub.filter, sub)
 	sess.memory.Set(sess.memory.Bytes() - sub.bytes())
 	if sub.group != nil {
@@ -173,11 +171,17 @@ func (req *subscribeRequest) continueLocked() {
 	if req.waits--; req.waits > 0 {
 		return
 	}
-	if len(req.changed) == 0 && !req.queued && req.conn.pendingSubacks == 1 {
+	s, q := req.conn.srv, req.conn.session.queue
+	switch {
+	case req.queued && q.log != nil && !q.closed:
+		// A flush alone may end with a commit that began before the scans' last copies.
+		s.state.Flush(nil)
+		q.log.Barrier(func(error) { s.flushState(req.answerLocked) })
+	case !req.queued && len(req.changed) == 0 && req.conn.pendingSubacks == 1:
 		req.answerLocked(nil)
-		return
+	default:
+		s.flushState(req.answerLocked)
 	}
-	req.conn.srv.flushState(req.answerLocked)
 }
 
 func (req *subscribeRequest) answerLocked(err error) {

@@ -32,7 +32,11 @@ func (s *Server) deliverSystemTopicsLocked(sub *subscription) {
 		return
 	}
 	for _, m := range s.systemMessagesLocked() {
-		if filter.Match(sub.filter, m.Topic) && sub.session.mayReadLocked(m.Topic) {
+		switch {
+		case !filter.Match(sub.filter, m.Topic) || !sub.session.mayReadLocked(m.Topic):
+		case s.queues.congested() && sub.session.queue.hasUnsent(): // one SUBSCRIBE can repeat a filter many times
+			sub.session.countDropLocked(dropQueueFull, 1)
+		default:
 			sub.session.deliverLocked(delivery{msg: m, subscriptionID: sub.id, retain: true}, source{}, 0)
 		}
 	}

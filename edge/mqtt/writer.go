@@ -176,7 +176,22 @@ func (c *conn) hasWindow(qos byte) bool {
 	if qos == 2 && c.version != packet.V5 {
 		return len(c.inflight) < legacyQoS2Window
 	}
-	return qos == 0 || len(c.inflight) < c.window
+	return qos == 0 || len(c.inflight) < c.currentWindow()
+}
+
+// The messages in flight to all clients may take a sixteenth of the memory. Beyond that, each client has
+// minWindow of them.
+const (
+	slotBytes = 128 // memory of a message in flight
+	minWindow = 16
+)
+
+// currentWindow returns the present limit of c.inflight.
+func (c *conn) currentWindow() int {
+	if s := c.srv; s.inflight*slotBytes >= s.broker.Memory().Limit()/16 {
+		return min(c.window, minWindow)
+	}
+	return c.window
 }
 
 // maySendLocked reports whether a slot of the session's queue can be sent now.
@@ -284,6 +299,9 @@ func (c *conn) trackLocked(sl *slot, packetID uint16) {
 		c.inflight = map[uint16]*slot{}
 	}
 	sl.conn, sl.packetID, sl.sentAt = c, packetID, c.srv.uptime()
+	if c.inflight[packetID] == nil {
+		c.srv.inflight++
+	}
 	c.inflight[packetID] = sl
 }
 
@@ -319,6 +337,7 @@ func (c *conn) acknowledgeLocked(ack packet.Ack) {
 // finishLocked ends a delivery that is in flight.
 func (c *conn) finishLocked(sl *slot) {
 	delete(c.inflight, sl.packetID)
+	c.srv.inflight--
 	c.inflight = memory.ShrinkMap(c.inflight, &c.inflightPeak)
 	if sl.queue != nil {
 		sl.queue.finishLocked(sl)
