@@ -24,6 +24,9 @@ const (
 	// lingerTimeout is how long a closed connection may take to write its last packets and to read the
 	// client's. Closing a socket with unread data would discard them.
 	lingerTimeout = 500 * time.Millisecond
+	// longLinger replaces it for a write that begins after the connection was closed, because on a busy
+	// machine lingerTimeout can pass before the writer runs.
+	longLinger = 5 * time.Second
 	// maxControlBytes and maxPendingReplies limit the responses that are unwritten, and those that wait
 	// for a sync. The reader pauses at either limit.
 	maxControlBytes   = 4 << 10
@@ -338,7 +341,10 @@ func (c *conn) closeLocked(reason error) {
 	c.closed = true
 	c.cancel()
 	c.changed.Signal()
-	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // fails only if it is closed already
+	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout))        // fails only if it is closed already
+	if coded && code.Reason == packet.ReceiveMaximumExceeded { // the client answers many PUBRECs before it sees DISCONNECT
+		_ = c.nc.SetReadDeadline(time.Now().Add(longLinger))
+	}
 	if c.session != nil {
 		c.timer.Stop()
 		s.countConnectedLocked(c, -1)

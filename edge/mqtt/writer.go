@@ -79,6 +79,9 @@ func (c *conn) flushLocked(batch *writeBatch) bool {
 		c.writeBytes += int64(len(payload))
 	}
 	c.lastProgress.Store(int64(s.uptime()))
+	if c.closed {
+		_ = c.nc.SetWriteDeadline(time.Now().Add(longLinger)) // the write reports a closed socket
+	}
 	s.mu.Unlock()
 	err := c.write(batch.buf)
 	if err == nil {
