@@ -370,3 +370,15 @@ func TestSharedSubscriptionReassignsUnacknowledgedMessages(t *testing.T) {
 		}
 	})
 }
+
+// Clients often subscribe on one connection and publish on another without waiting for SUBACK.
+func TestSubscriptionAppliesToConcurrentPublish(t *testing.T) {
+	b, s := startScene(t, V311)
+	pub, sub, m := s.client(), s.client(), withID(s.message("a", "x", 1), 1)
+	b.memory.Hold()
+	pub.Send(m)
+	pub.Ping()
+	sub.Subscribe(m.Topic, 1)
+	b.memory.Release()
+	s.receiveOnly(sub, m)
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"wayside/edge"
@@ -88,13 +89,25 @@ func (r *router) addLiveLocked(p *publish) {
 	async.Signal(r.wake)
 }
 
-// addBarrierLocked calls fn, with Server.mu held, when everything admitted so far has been routed.
-func (r *router) addBarrierLocked(fn func()) {
-	if len(r.order) == 0 {
+// addBarrierLocked calls fn, with Server.mu held, when everything admitted so far has been routed,
+// except for the last publishes if they are concurrent with a request of sess.
+func (r *router) addBarrierLocked(sess *session, fn func()) {
+	i, sequence := len(r.order), r.log.sequence
+	for ; i > 0 && r.order[i-1].publish.isConcurrentWith(sess); i-- {
+		sequence = r.order[i-1].sequence - 1
+	}
+	if i == 0 {
 		fn()
 		return
 	}
-	r.order = append(r.order, &routingItem{sequence: r.log.sequence, barrier: fn})
+	r.order = slices.Insert(r.order, i, &routingItem{sequence: sequence, barrier: fn})
+}
+
+// isConcurrentWith reports whether a request of sess may take effect before p, which may be nil. It
+// may if p is another client's and is not acknowledged yet, so SUBACK need not wait for its sync. A
+// retained message keeps its place, because that decides the RETAIN flag of its delivery.
+func (p *publish) isConcurrentWith(sess *session) bool {
+	return p != nil && p.qos > 0 && p.conn != nil && p.session != sess && !p.answered && !p.msg.Retain
 }
 
 // advanceLocked processes the head of the routing order until it has to wait.

@@ -101,7 +101,7 @@ type subscribeRequest struct {
 }
 
 // subscribeLocked handles SUBSCRIBE. The subscriptions apply to the messages after those that are
-// admitted by now.
+// admitted by now, and to concurrent ones.
 func (c *conn) subscribeLocked(p *packet.Subscribe) {
 	if !c.awaitRoutersLocked() {
 		return
@@ -236,12 +236,12 @@ func (c *conn) replyWhenDurableLocked(weight int, build func() []byte) {
 	})
 }
 
-// awaitRoutersLocked waits until all messages that are admitted by now have been routed. It returns
-// false if the connection is closed.
+// awaitRoutersLocked waits until all messages that are admitted by now have been routed, apart
+// from concurrent ones. It returns false if the connection is closed.
 func (c *conn) awaitRoutersLocked() bool {
 	waits := len(c.srv.logs)
 	for _, l := range c.srv.logs {
-		l.router.addBarrierLocked(func() {
+		l.router.addBarrierLocked(c.session, func() {
 			waits--
 			c.changed.Signal()
 		})
