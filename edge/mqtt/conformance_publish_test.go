@@ -2,6 +2,7 @@ package mqtt_test
 
 import (
 	"cmp"
+	"encoding/binary"
 	"slices"
 	"strconv"
 	"strings"
@@ -198,7 +199,7 @@ var publishScenarios = []scenario{
 		if !ok {
 			s.Skip("the server announces no maximum")
 		}
-		reason := s.closes(c, s.message("a", strings.Repeat("x", int(limit.Int)), 0).Encode(s.v))
+		reason := s.closes(c, binary.AppendUvarint([]byte{0x30}, uint64(limit.Int))) // the header is enough
 		s.require(reason == 0x95 || s.foreign, "reason %#x, want Packet too large", reason)
 	}},
 	{"a message above the client's maximum is skipped", "", "3.1.2-24 3.1.2-25", func(s *scene) {

@@ -14,7 +14,8 @@ import (
 	. "wayside/edge/mqtt/mqtttest"
 )
 
-// A scenario checks one behavior. It runs once for each statement that it lists.
+// A scenario checks one behavior. It runs once for each version, and decides the result of every
+// statement that it lists.
 type scenario struct {
 	name     string
 	v311, v5 string // statement numbers without "MQTT-", separated by spaces
@@ -46,22 +47,43 @@ func TestConformance(t *testing.T) {
 		at = startBroker(t).endpoint
 	}
 	// t.Parallel would run only as many subtests as there are CPUs, and some wait for seconds.
-	slots := make(chan struct{}, 48)
+	slots := make(chan struct{}, 16)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for _, v := range []Version{V311, V5} {
 		index := scenariosByStatement(v)
+		var outcomes sync.Map // by scenario name
 		for _, number := range slices.Sorted(maps.Keys(index)) {
 			slots <- struct{}{}
 			wg.Go(func() {
 				defer func() { <-slots }()
 				t.Run(v.String()+"/"+number, func(t *testing.T) {
 					for _, sc := range index[number] {
-						t.Run(sc.name, func(t *testing.T) { sc.run(at.scene(t, v)) })
+						o, _ := outcomes.LoadOrStore(sc.name, &outcome{})
+						t.Run(sc.name, func(t *testing.T) { o.(*outcome).decide(t, func() { sc.run(at.scene(t, v)) }) })
 					}
 				})
 			})
 		}
+	}
+}
+
+// outcome shares one run of a scenario among the subtests of its statements.
+type outcome struct {
+	once  sync.Once
+	first *testing.T
+}
+
+// decide calls run for the first subtest, and gives each later one the same result.
+func (o *outcome) decide(t *testing.T, run func()) {
+	o.once.Do(func() {
+		o.first = t
+		run()
+	})
+	if o.first.Failed() {
+		t.Fatalf("see %s", o.first.Name())
+	} else if o.first.Skipped() {
+		t.Skipf("see %s", o.first.Name())
 	}
 }
 
