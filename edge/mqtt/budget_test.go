@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/memory"
@@ -149,4 +150,31 @@ func TestQueueThatCannotBeOpenedIsReplaced(t *testing.T) {
 	s.publish(m)
 	s.receiveOnly(s.resume(s.persistent("a")), m)
 	s.require(b.server.Stats().Dropped.Damaged > 0, "the loss was not counted")
+}
+
+func TestUnacknowledgedMessagesOfAbsentClientsShrinkWindows(t *testing.T) {
+	b, s := startScene(t, V311, withMemory(8<<20))
+	names, messages := []string{"a", "b", "c", "d"}, s.numbered("a", 1024, 1)
+	for _, name := range names {
+		c := s.connect(s.persistent(name))
+		c.Subscribe(s.topic("a"), 1)
+		c.Disconnect()
+	}
+	s.pipeline(s.client(), messages)
+	for _, name := range names {
+		c := s.resume(s.persistent(name))
+		s.take(c, messages...)
+		c.Disconnect()
+	}
+	publisher, messages := s.client(), s.numbered("b", 17, 1)
+	b.eventually("a window of 16", func() bool {
+		c := s.subscriber("b", 1)
+		defer c.Disconnect()
+		s.pipeline(publisher, messages)
+		s.take(c, messages[:16]...)
+		c.Subscribe(s.topic("idle"), 0)
+		c.Ping()
+		time.Sleep(20 * time.Millisecond) // paces the attempts
+		return c.Pending() == 0
+	})
 }

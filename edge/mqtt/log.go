@@ -136,6 +136,9 @@ func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
 
 func (l *messageLog) storedLocked(p *publish, at edge.Position) {
 	p.storing, p.position = false, at
+	if p.origin.kind == originWill { // the router does this too, unless a quota drops the entry first
+		l.srv.state.Delete(willKey(p.origin.id))
+	}
 	if p.conn == nil || p.isLive() {
 		return
 	}

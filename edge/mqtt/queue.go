@@ -274,8 +274,23 @@ func (q *queue) requeueLocked(c *conn) {
 		}
 		q.replay = append(q.replay, sl)
 	}
+	q.dropReadAhead()
 	q.countDropLocked(dropQueueFull, dropped)
 	q.scheduleLocked()
+}
+
+// dropReadAhead frees the last slots in replay if they were never sent, and moves next back to them.
+func (q *queue) dropReadAhead() {
+	n := 0
+	for _, sl := range slices.Backward(q.replay) {
+		if sl.index != q.next-1 || sl.mayBeDuplicate() {
+			break
+		}
+		q.next--
+		n++
+	}
+	q.replay = append([]*slot(nil), q.replay[:len(q.replay)-n]...)
+	q.open = append([]*slot(nil), q.open[:len(q.open)-n]...)
 }
 
 // abandonLocked gives up the message of a slot that no connection has. It reports whether the slot

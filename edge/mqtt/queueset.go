@@ -28,6 +28,7 @@ type queueSet struct {
 	copying  int64        // bytes of copies that are not durable yet
 	epochs   []*copyEpoch // those with pending copies, and last the one for new copies
 	appended int64        // bytes copied since the quota was checked
+	absent   int64        // open entries of queues without a consumer, as of the last maintenance
 	changed  bool         // a queue may need maintenance
 }
 
@@ -198,6 +199,12 @@ func (qs *queueSet) endEpochLocked() []*copyEpoch {
 func (qs *queueSet) maintainLocked() {
 	for _, q := range slices.Collect(maps.Keys(qs.failed)) {
 		q.retryLocked()
+	}
+	qs.absent = 0
+	for _, q := range qs.all {
+		if !q.hasConsumer() {
+			qs.absent += int64(len(q.open))
+		}
 	}
 	if !qs.changed {
 		return

@@ -7,7 +7,7 @@ import (
 )
 
 // will is a client's Will Message (section 3.1.2.5 of the standard). Its record exists from CONNECT
-// until it is discarded, or until the router sees the entry in which it was published.
+// until it is discarded, or until the entry in which it was published is stored.
 type will struct {
 	id     uint64
 	msg    *message

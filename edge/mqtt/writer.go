@@ -182,8 +182,8 @@ func (c *conn) hasWindow(qos byte) bool {
 	return qos == 0 || len(c.inflight) < c.currentWindow()
 }
 
-// The messages in flight to all clients may take a sixteenth of the memory. Beyond that, each client has
-// minWindow of them.
+// The unacknowledged messages of all clients, connected or not, may take a sixteenth of the memory.
+// Beyond that, each client has minWindow of them.
 const (
 	slotBytes = 128 // memory of a message in flight
 	minWindow = 16
@@ -191,7 +191,7 @@ const (
 
 // currentWindow returns the present limit of c.inflight.
 func (c *conn) currentWindow() int {
-	if s := c.srv; s.inflight*slotBytes >= s.broker.Memory().Limit()/16 {
+	if s := c.srv; (s.inflight+s.queues.absent)*slotBytes >= s.broker.Memory().Limit()/16 {
 		return min(c.window, minWindow)
 	}
 	return c.window
