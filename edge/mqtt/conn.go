@@ -183,7 +183,7 @@ func (c *conn) readBody(h packet.Header, n int64) ([]byte, memory.Lease, error) 
 	limiter := c.srv.broker.Memory()
 	lease, ok := limiter.TryAcquire(memory.PoolPublish, n)
 	if !ok {
-		c.srv.state.Flush(func(error) {}) // commits the lazy appends, which frees their memory
+		c.srv.commitLazyAppends() // frees their memory
 		c.throttled.Store(true)
 		var err error
 		lease, err = limiter.Acquire(c.ctx, memory.PoolPublish, n)

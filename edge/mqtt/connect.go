@@ -93,7 +93,8 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 	p, err = packet.ParseConnect(h, body)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.version = p.Version; !c.closed {
+	c.version = p.Version
+	if !c.closed {
 		_ = c.nc.SetReadDeadline(time.Time{})
 	}
 	return p, err
@@ -208,7 +209,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	c.acknowledged = true
 	c.sendLocked(packet.AppendConnack(c.control, c.version, ack))
 	c.offerSharedLocked()
-	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(sess.clientID), "protocol", versionName(c.version),
+	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(sess.clientID), "protocol", c.version.String(),
 		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
 	return nil
 }
@@ -337,8 +338,4 @@ func (c *conn) storeSessionLocked(replaced bool) (err error) {
 		c.warn("failed to store an MQTT session or will; it would not survive a crash", "err", failure)
 	}
 	return failure
-}
-
-func versionName(v packet.Version) string {
-	return map[packet.Version]string{packet.V31: "3.1", packet.V311: "3.1.1", packet.V5: "5.0"}[v]
 }

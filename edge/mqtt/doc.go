@@ -18,6 +18,10 @@
 // and all deliveries while it has unsent ones. The outbox therefore always precedes the queue. A
 // shared subscription has one queue for all its members.
 //
+// A delivery on its way into a queue is a copy. The queues are congested while too many copies are not
+// durable yet, and routing then waits. They are stalled while the store refuses copies. Stored messages
+// then wait in their logs, and QoS 0 messages overtake them.
+//
 // # Recovery
 //
 // Sessions, subscriptions, wills and inbound QoS 2 packet IDs are in one table, and retained

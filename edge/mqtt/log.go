@@ -59,7 +59,7 @@ type publish struct {
 	position edge.Position // set once it is stored
 	answered bool          // reason is final
 	reason   packet.Reason
-	attempt  *routingItem // its place in the routing order, or nil once it has left
+	routing  *routingItem // its place in the routing order, or nil once it has left
 	storing  bool         // held or submitted
 	counted  bool         // in session.admitted
 }
@@ -338,7 +338,8 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if listener.producer = producer; listener.closed {
+	listener.producer = producer
+	if listener.closed {
 		async.Signal(l.disconnected)
 		return nil
 	}

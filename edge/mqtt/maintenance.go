@@ -64,7 +64,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 			authenticated = append(authenticated, c)
 		}
 		c.abandonStaleLocked()
-		if c.hoardsDeliveries() && readsWait || publishesWait && c.hoardsPacket() {
+		if c.isStuckWriting() && readsWait || publishesWait && c.isStuckReading() {
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
 		}
 	}
@@ -81,9 +81,9 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	}
 }
 
-// hoardsDeliveries reports whether the connection holds more than its minimum share without progress.
+// isStuckWriting reports whether the connection holds more than its minimum share without progress.
 // It must be called regularly.
-func (c *conn) hoardsDeliveries() bool {
+func (c *conn) isStuckWriting() bool {
 	held := c.writeBytes + c.session.outboxBytes
 	if q := c.session.queue; q != nil {
 		held += q.readyBytes
@@ -102,8 +102,8 @@ func (c *conn) hoardsDeliveries() bool {
 	return c.srv.uptime()-time.Duration(c.lastProgress.Load()) > stallTimeout
 }
 
-// hoardsPacket reports whether the connection holds a lease for a packet that does not arrive.
-func (c *conn) hoardsPacket() bool {
+// isStuckReading reports whether the connection holds a lease for a packet that does not arrive.
+func (c *conn) isStuckReading() bool {
 	since := time.Duration(c.bodySince.Load())
 	return since != 0 && (c.silence() > stallTimeout || c.srv.uptime()-since > packetTimeout)
 }

@@ -110,7 +110,8 @@ func decodeMessage(record []byte) (*message, error) {
 	for n := d.number(); n > 0 && !d.failed; n-- {
 		m.User = append(m.User, packet.UserProperty{Key: d.string(), Value: d.string()})
 	}
-	if m.Payload = d.rest; d.failed {
+	m.Payload = d.rest
+	if d.failed {
 		return nil, fmt.Errorf("truncated message record: %w", edge.ErrCorrupt)
 	}
 	return m, nil

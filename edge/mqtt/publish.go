@@ -184,7 +184,7 @@ func (p *publish) rejectLocked(reason packet.Reason, err error) {
 
 // settleLocked frees what p no longer needs.
 func (p *publish) settleLocked() {
-	if p.attempt != nil {
+	if p.routing != nil {
 		return
 	}
 	if sess := p.session; p.counted && (p.isLive() || !p.storing) { // QoS 0 does not wait for its sync

@@ -133,11 +133,11 @@ func (q *queue) wakeConsumersLocked() {
 // appendLocked adds a copy of a message, unless it was added before a restart. number distinguishes
 // several copies of the same message.
 func (q *queue) appendLocked(d delivery, src source, number int) {
-	entry := edge.Message{Meta: edge.EntryMetadata{Messages: 1, Annotation: d.annotation()}}
 	if queues := &q.srv.queues; src.router == nil && queues.congested() && queues.stalled() {
-		q.countDropLocked(dropQueueFull, 1) // only a stored message can wait for the store
+		q.countDropLocked(dropQueueFull, 1) // only a stored message can wait until the store recovers
 		return
 	}
+	entry := edge.Message{Meta: edge.EntryMetadata{Messages: 1, Annotation: d.annotation()}}
 	if src.router != nil {
 		sequence := int64(src.index)<<copyBits | int64(number)
 		if src.isReplay() && q.copied != nil && sequence <= q.copied[src.router.log.number] {
@@ -165,11 +165,12 @@ func (q *queue) appended(_ edge.Entry, err error) {
 	s := q.srv
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	hopeless := q.refused == 0 && (errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrBadRequest))
+	// A retry would not help a copy that is too large, or a log that is damaged.
+	permanent := q.refused == 0 && (errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrBadRequest))
 	switch {
 	case q.closed:
 		return
-	case err != nil && !hopeless:
+	case err != nil && !permanent:
 		q.refused++
 		s.queues.setFailedLocked(q, err)
 		return
@@ -182,6 +183,7 @@ func (q *queue) appended(_ edge.Entry, err error) {
 		return
 	}
 	q.end++
+	// If nothing precedes the copy, it is sent from memory instead of being read back.
 	if q.next == q.end-1 && len(q.replay) == 0 && q.hasConsumer() && q.readyBytes < maxReady && s.buffers.fits(q.readyBytes, c.msg) {
 		q.makeReadyLocked(q.openNext(), c.delivery)
 		q.wakeConsumersLocked()
@@ -191,7 +193,7 @@ func (q *queue) appended(_ edge.Entry, err error) {
 
 // retryLocked resubmits the pending copies after a failure.
 func (q *queue) retryLocked() {
-	if q.refused < q.submitted {
+	if q.refused < q.submitted { // the log has yet to refuse the others
 		return
 	}
 	q.submitted, q.refused = 0, 0
@@ -416,7 +418,8 @@ func (q *queue) saveLocked() {
 	q.log.SaveCursor(queueCursor, q.cursorState, func(err error) {
 		q.srv.mu.Lock()
 		defer q.srv.mu.Unlock()
-		if q.saving = false; q.closed {
+		q.saving = false
+		if q.closed {
 			return
 		}
 		if err != nil {
@@ -426,7 +429,8 @@ func (q *queue) saveLocked() {
 		}
 		q.savedFloor = floor
 		for _, sl := range received {
-			if sl.state = slotReleased; sl.conn != nil && !sl.finished {
+			sl.state = slotReleased
+			if sl.conn != nil && !sl.finished {
 				sl.conn.sendReleaseLocked(sl.packetID)
 			}
 		}
@@ -497,7 +501,8 @@ func (q *queue) restoreLocked(log edge.Log, attachment []byte) {
 			q.open = append(q.open, sl)
 		}
 	}
-	if q.next = min(max(next, ledgers.At(0).EntriesBefore), q.end); d.failed {
+	q.next = min(max(next, ledgers.At(0).EntriesBefore), q.end)
+	if d.failed {
 		q.open, q.next = nil, ledgers.At(0).EntriesBefore
 	}
 	q.savedFloor = q.floor()

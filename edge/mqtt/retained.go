@@ -181,7 +181,8 @@ func (sc *retainedScan) stepLocked() error {
 			sc.deliverLocked(m)
 		}
 	}
-	if sc.from = next; next == "" {
+	sc.from = next
+	if next == "" {
 		sc.stopLocked()
 	}
 	return nil

@@ -23,13 +23,14 @@ func (s *Server) routeLocked(m *message, src source) {
 	previous := s.retained.previousLocked(m.Topic)
 	matches := s.subscriptions.AppendMatches(s.matches[:0], m.Topic)
 	s.routings++
+	// The first pass finds the matches of each session and group, and the second one delivers.
 	var overlapping []*subscription
 	for _, sub := range matches {
 		if sub.scan != nil {
 			sub.scan.precedeLocked(m, previous)
 		}
 		switch sess := sub.session; {
-		case sub.noLocal && m.sender == sess.clientID, src.isReplay() && !sub.since.before(src.router.log, src.position), !sess.mayReadLocked(m.Topic):
+		case !sub.acceptsLocked(m, src):
 		case sub.group != nil:
 			sub.group.noteMatch(sub, s.routings)
 		case sess.match.routing != s.routings:
@@ -59,6 +60,17 @@ func (s *Server) routeLocked(m *message, src source) {
 	if m.Retain {
 		s.retained.storeLocked(m)
 	}
+}
+
+// acceptsLocked reports whether a message that matches the subscription's filter is delivered for it.
+func (sub *subscription) acceptsLocked(m *message, src source) bool {
+	switch {
+	case sub.noLocal && m.sender == sub.session.clientID: // MQTT-3.8.3-3
+		return false
+	case src.isReplay() && sub.since.covers(src.router.log, src.position): // it precedes the subscription
+		return false
+	}
+	return sub.session.mayReadLocked(m.Topic)
 }
 
 // match is the scratch state of a session or group while one message is routed.

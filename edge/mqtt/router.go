@@ -46,7 +46,7 @@ type router struct {
 type routingItem struct {
 	sequence int64    // of the last entry that had been submitted when the item was added
 	publish  *publish // nil for a barrier or a canceled publish
-	live     bool
+	live     bool     // route the publish from memory
 	barrier  func()
 }
 
@@ -64,14 +64,14 @@ func (src source) isReplay() bool {
 
 // addStoredLocked reserves the place of a publish that the router will read from the log.
 func (r *router) addStoredLocked(p *publish) {
-	p.attempt = &routingItem{sequence: r.log.sequence, publish: p}
-	r.order = append(r.order, p.attempt)
+	p.routing = &routingItem{sequence: r.log.sequence, publish: p}
+	r.order = append(r.order, p.routing)
 }
 
 // cancelLocked gives up the place of a publish that was not stored.
 func (r *router) cancelLocked(p *publish) {
-	if p.attempt != nil {
-		p.attempt.publish, p.attempt = nil, nil
+	if p.routing != nil {
+		p.routing.publish, p.routing = nil, nil
 		async.Signal(r.wake)
 	}
 }
@@ -84,8 +84,8 @@ func (r *router) addLiveLocked(p *publish) {
 		s.routeLocked(p.msg, source{})
 		return
 	}
-	p.attempt = &routingItem{sequence: r.log.sequence, publish: p, live: true}
-	r.order = append(r.order, p.attempt)
+	p.routing = &routingItem{sequence: r.log.sequence, publish: p, live: true}
+	r.order = append(r.order, p.routing)
 	async.Signal(r.wake)
 }
 
@@ -119,9 +119,11 @@ func (r *router) advanceLocked() {
 		switch {
 		case item.barrier != nil:
 			item.barrier()
-		case p == nil:
+		case p == nil: // canceled
 		case s.queues.stalled() && !item.live: // QoS 0 goes on while the store refuses copies
-		case !item.live && item.sequence > r.resolved, item.live && s.queues.congested() && !s.queues.stalled():
+		case !item.live && item.sequence > r.resolved: // its entry is still to come
+			return
+		case item.live && s.queues.congested() && !s.queues.stalled():
 			return
 		case item.live:
 			r.routeLocked(p.msg, source{})
@@ -132,7 +134,7 @@ func (r *router) advanceLocked() {
 		}
 		popFront(&r.order)
 		if p != nil {
-			p.attempt = nil
+			p.routing = nil
 			p.settleLocked()
 		}
 	}

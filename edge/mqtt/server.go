@@ -112,7 +112,8 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		sessions: sessionTable{byClientID: map[string]*session{}, persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{}},
 		buffers:  bufferBudget{limiter: b.Memory()},
 	}
-	if s.checkpointBytes = maxCheckpointBytes; store.Stats().Quota > 0 {
+	s.checkpointBytes = maxCheckpointBytes
+	if store.Stats().Quota > 0 {
 		s.checkpointBytes = min(s.checkpointBytes, store.Stats().Quota/16)
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -128,7 +129,8 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	}
 	for _, m := range o.Mappings {
 		l := s.logs[slices.Index(names, m.Topic)]
-		if s.mappedLogs = append(s.mappedLogs, l); l.defaultTopic == "" && !filter.HasWildcard(m.Filter) {
+		s.mappedLogs = append(s.mappedLogs, l)
+		if l.defaultTopic == "" && !filter.HasWildcard(m.Filter) {
 			l.defaultTopic = m.Filter
 		}
 	}
@@ -174,9 +176,9 @@ func (s *Server) start() (err error) {
 // poll waits until done returns true. It gives up when ctx ends, or when the routers make no progress
 // because of a full store or an open transaction.
 func (s *Server) poll(ctx context.Context, done func() bool) {
-	const patience = 3 * time.Second
+	const noProgressTimeout = 3 * time.Second
 	var routings uint64
-	for last := time.Now(); !done() && ctx.Err() == nil && time.Since(last) < patience; time.Sleep(pollInterval) {
+	for last := time.Now(); !done() && ctx.Err() == nil && time.Since(last) < noProgressTimeout; time.Sleep(pollInterval) {
 		s.mu.Lock()
 		if s.routings != routings || s.queues.copying > 0 && !s.queues.stalled() {
 			routings, last = s.routings, time.Now()
@@ -311,7 +313,8 @@ func (s *Server) accept(nc net.Conn) {
 func (s *Server) checkConnectionLimitsLocked(c *conn, old *session) error {
 	total, fromHost := s.connected, s.hosts[c.host]
 	if old != nil && old.conn != nil {
-		if total--; old.conn.host == c.host {
+		total--
+		if old.conn.host == c.host {
 			fromHost--
 		}
 	}
@@ -376,7 +379,7 @@ func (s *Server) Close(ctx context.Context) error {
 	for l := range listeners {
 		_ = l.Close() // Serve closes it too
 	}
-	s.state.Flush(func(error) {}) // commits the lazy appends
+	s.commitLazyAppends()
 	s.poll(ctx, func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -405,7 +408,8 @@ func (s *Server) stop(ctx context.Context) error {
 	var closing sync.WaitGroup
 	s.mu.Lock()
 	for _, q := range s.queues.all {
-		if q.closed = true; q.log != nil {
+		q.closed = true
+		if q.log != nil {
 			closing.Add(1)
 			q.log.Close(func(error) { closing.Done() }) // an unsaved acknowledgement causes a redelivery
 		}

@@ -125,7 +125,7 @@ func (sess *session) deliverLocked(d delivery, src source, number int) {
 	switch {
 	case sess.persistent && d.qos > 0:
 		sess.queueLocked().appendLocked(d, src, number)
-	case sess.conn == nil:
+	case sess.conn == nil: // QoS 0 is not queued for an absent client
 	case (bypass || !sess.queue.hasUnsent()) && s.buffers.fits(sess.outboxBytes, d.msg):
 		sess.outboxBytes += s.buffers.retain(d.msg)
 		sess.outbox = append(sess.outbox, d)
@@ -153,7 +153,7 @@ func (sess *session) countDropLocked(cause dropCause, n int64) {
 // noteReceivedLocked records the packet ID of a QoS 2 message that is stored at a position. It has no
 // effect the second time, even if the ID was released in between.
 func (sess *session) noteReceivedLocked(l *messageLog, at edge.Position, packetID uint16) {
-	if sess.ended || !sess.receivedUpTo.before(l, at) {
+	if sess.ended || sess.receivedUpTo.covers(l, at) {
 		return
 	}
 	sess.receivedUpTo.set(l, at)

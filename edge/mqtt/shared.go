@@ -63,7 +63,8 @@ func (g *group) pick(accept func(*session) bool) *subscription {
 	for range g.members {
 		g.turn %= len(g.members)
 		sub := g.members[g.turn]
-		if g.turn++; sub.session.conn != nil && accept(sub.session) {
+		g.turn++
+		if sub.session.conn != nil && accept(sub.session) {
 			return sub
 		}
 	}

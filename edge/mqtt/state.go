@@ -71,9 +71,9 @@ type logPosition struct {
 	At    edge.Position `json:"at"`
 }
 
-// before reports whether p is after the position for a log, or there is none.
-func (ps positions) before(l *messageLog, p edge.Position) bool {
-	return !slices.ContainsFunc(ps, func(lp logPosition) bool { return lp.Topic == l.key && !lp.At.Less(p) })
+// covers reports whether there is a position for l, and p is not after it.
+func (ps positions) covers(l *messageLog, p edge.Position) bool {
+	return slices.ContainsFunc(ps, func(lp logPosition) bool { return lp.Topic == l.key && !lp.At.Less(p) })
 }
 
 func (ps *positions) set(l *messageLog, p edge.Position) {
@@ -98,6 +98,10 @@ func (s *Server) flushState(done func(error)) {
 		done(err)
 	})
 }
+
+// commitLazyAppends makes the store commit the QoS 0 messages that wait for QoS0SyncInterval. A flush with
+// a callback causes a commit even if the table has no changes.
+func (s *Server) commitLazyAppends() { s.state.Flush(func(error) {}) }
 
 func (sess *session) saveLocked() {
 	r := sessionRecord{ClientID: sess.clientID, Role: sess.role, Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second)}
@@ -208,7 +212,7 @@ func (s *Server) restoreSubscriptionLocked(id uint64, key string, r *subscriptio
 	sub := newSubscription(sess, key)
 	sub.subscriptionOptions = subscriptionOptions{id: r.ID, qos: r.QoS, noLocal: r.NoLocal, retainAsPublished: r.RetainAsPublished}
 	for _, l := range s.logs { // most were made long before the entries that are replayed
-		if !r.Since.before(l, l.router.replayStart) {
+		if r.Since.covers(l, l.router.replayStart) {
 			sub.since = r.Since
 		}
 	}
@@ -236,7 +240,8 @@ func (s *Server) restoreQueues() {
 			continue
 		}
 		q := s.queues.addLocked(id, sess, g)
-		if s.queues.unopened = append(s.queues.unopened, q); sess != nil {
+		s.queues.unopened = append(s.queues.unopened, q)
+		if sess != nil {
 			sess.queue = q
 		} else {
 			g.queue = q

@@ -109,9 +109,12 @@ func (s *Server) Sessions() []api.Session {
 func (sess *session) statusLocked() api.Session {
 	filters := slices.Sorted(maps.Keys(sess.subscriptions))
 	st := api.Session{
-		ClientID: sess.clientID, Role: sess.role, Persistent: sess.persistent, Address: sess.address, Protocol: versionName(sess.version),
+		ClientID: sess.clientID, Role: sess.role, Persistent: sess.persistent, Address: sess.address,
 		LastSeen: sess.lastSeen, Subscriptions: len(filters), Filters: append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
 		Backlog: int64(len(sess.outbox)) + sess.queue.backlog(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
+	}
+	if sess.version != 0 { // unknown until the first connection after a restart
+		st.Protocol = sess.version.String()
 	}
 	c := sess.conn
 	if c == nil {

@@ -130,7 +130,7 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 	case !sess.maySubscribeLocked(sub.filter):
 		c.warn("MQTT subscription denied", "filter", abbreviate(want.Filter), "role", sess.role)
 		return packet.NotAuthorized
-	case existed:
+	case existed: // only its options change
 	case len(sess.subscriptions) >= maxSubscriptions || !sess.reserve(sub.bytes()):
 		c.warn("MQTT subscription refused: no memory for more topic filters; raise limits.memory", "filter", abbreviate(want.Filter))
 		return packet.QuotaExceeded

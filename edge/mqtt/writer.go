@@ -51,7 +51,8 @@ func (c *conn) writeLoop() {
 		}
 		c.fillLocked(batch, limit)
 		more := len(batch.buf) > 0 && c.flushLocked(batch)
-		if batch.buf = batch.buf[:0]; limit > minShare && cap(batch.buf) <= 2*normalShare {
+		batch.buf = batch.buf[:0]
+		if limit > minShare && cap(batch.buf) <= 2*normalShare {
 			s.writeBatches.Put(batch)
 		}
 		if !more {
@@ -134,7 +135,8 @@ func (c *conn) fillLocked(batch *writeBatch, limit int) {
 		c.changed.Signal()
 	}
 	batch.buf = append(batch.buf, c.control...)
-	if c.control = c.control[:0]; cap(c.control) > 256 {
+	c.control = c.control[:0]
+	if cap(c.control) > 256 {
 		c.control = nil
 	}
 	for c.mayDeliver() && len(batch.buf) < limit && batch.tail == nil && c.addNextLocked(batch, limit) {
