@@ -82,7 +82,7 @@ func (c *conn) publishLocked(p *publish, dup bool, lease *memory.Lease) {
 	}
 	l, storeQoS0 := s.logFor(m.Topic)
 	if !sess.mayWriteLocked(l, m.Topic) {
-		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "role %q has no permission, or the topic is reserved", sess.role))
+		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "role %q needs a grant in mqtt.acl_file or, without that file, the produce permission; or the topic is reserved", sess.role))
 		return
 	}
 	switch {

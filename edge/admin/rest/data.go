@@ -87,6 +87,9 @@ func (rt *Router) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if !slices.ContainsFunc(rt.cfg.Origins, func(allowed string) bool { return allowed == "*" || strings.EqualFold(allowed, origin) }) {
+		if origin == "null" { // the configuration cannot list it
+			return Errorf(http.StatusForbidden, "Pages from files or sandboxes are not allowed: serve the page over HTTP, and add its origin to listen.http_origins")
+		}
 		return Errorf(http.StatusForbidden, "Origin %.100q is not allowed: add it to listen.http_origins", origin)
 	}
 	w.Header().Set("Access-Control-Allow-Origin", origin)

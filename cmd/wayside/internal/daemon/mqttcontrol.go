@@ -107,7 +107,7 @@ func deleteSession(server *mqtt.Server, r *http.Request) (any, error) {
 	}
 	err := server.DeleteSession(req.ClientID)
 	if errors.Is(err, edge.ErrSubscriptionNotFound) {
-		return nil, conflict("no MQTT session has this client ID")
+		return nil, conflict("no MQTT session has this client ID; list them with wayside mqtt sessions")
 	}
 	return nil, err
 }

@@ -26,8 +26,12 @@ type rawResponse struct {
 }
 
 // NormalizeURL rewrites /publish/persistent://tenant/namespace/topic, whose empty path segment no
-// route can match, to /publish/persistent/tenant/namespace/topic. It leaves other URLs unchanged.
+// route can match, to /publish/persistent/tenant/namespace/topic. It escapes the slash of /publish/a/b,
+// so that the response explains the invalid topic name. It leaves other URLs unchanged.
 func NormalizeURL(u *url.URL) {
+	if name, ok := strings.CutPrefix(u.EscapedPath(), "/publish/"); ok && strings.Count(name, "/") == 1 && !strings.HasSuffix(name, "/") {
+		u.RawPath = "/publish/" + strings.Replace(name, "/", "%2F", 1)
+	}
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		if prefix := "/publish/" + domain + "://"; strings.HasPrefix(u.Path, prefix) && strings.HasPrefix(u.EscapedPath(), prefix) {
 			u.Path, u.RawPath = strings.Replace(u.Path, "://", "/", 1), strings.Replace(u.RawPath, "://", "/", 1)

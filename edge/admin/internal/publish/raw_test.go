@@ -88,6 +88,8 @@ func TestRefusalsPrecedeTheBody(t *testing.T) {
 		{"/publish/missing", root, 1, 404, "missing not found"},
 		{"/publish/public/missing/t", root, 1, 404, "Namespace"},
 		{"/publish/a%2Fb", root, 1, 412, "a/b"},
+		{"/publish/a/b", root, 1, 412, "/publish/mqtt?key="},
+		{"/publish/t", sensor + "\r\nOrigin: null", 1, 403, "serve the page over HTTP"},
 		{"/publish/t", sensor, 1001, 413, "limits.message_size"},
 		{"/publish/t?key=" + strings.Repeat("k", 10_000), sensor, 1, 413, "limits.message_size"},
 		{"/publish/t-small", root, 100, 413, "100 bytes"},

@@ -111,6 +111,8 @@ func explain(err error, name edge.TopicName) error {
 	switch {
 	case errors.Is(err, edge.ErrQuotaHold), errors.Is(err, edge.ErrQuotaFail):
 		reason = "The message was not stored, because the store or the backlog quota of " + name.String() + " is full: retry later"
+	case errors.Is(err, edge.ErrInvalidTopicName):
+		reason += "; to publish to an MQTT topic, use /publish/mqtt?key=NAME"
 	case errors.Is(err, edge.ErrNotAllowed):
 		status = http.StatusBadRequest // 405 would blame the method
 	case errors.Is(err, edge.ErrLimit):
