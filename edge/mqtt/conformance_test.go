@@ -70,20 +70,21 @@ func TestConformance(t *testing.T) {
 
 // outcome shares one run of a scenario among the subtests of its statements.
 type outcome struct {
-	once  sync.Once
-	first *testing.T
+	once            sync.Once
+	first           string // name of the subtest that ran it
+	failed, skipped bool
 }
 
 // decide calls run for the first subtest, and gives each later one the same result.
 func (o *outcome) decide(t *testing.T, run func()) {
 	o.once.Do(func() {
-		o.first = t
+		defer func() { o.first, o.failed, o.skipped = t.Name(), t.Failed(), t.Skipped() }()
 		run()
 	})
-	if o.first.Failed() {
-		t.Fatalf("see %s", o.first.Name())
-	} else if o.first.Skipped() {
-		t.Skipf("see %s", o.first.Name())
+	if o.failed {
+		t.Fatalf("see %s", o.first)
+	} else if o.skipped {
+		t.Skipf("see %s", o.first)
 	}
 }
 

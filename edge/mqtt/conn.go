@@ -341,8 +341,9 @@ func (c *conn) closeLocked(reason error) {
 	c.closed = true
 	c.cancel()
 	c.changed.Signal()
-	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout))        // fails only if it is closed already
-	if coded && code.Reason == packet.ReceiveMaximumExceeded { // the client answers many PUBRECs before it sees DISCONNECT
+	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // fails only if it is closed already
+	if coded && code.Reason == packet.ReceiveMaximumExceeded {
+		// The client answers many PUBRECs before it sees DISCONNECT.
 		_ = c.nc.SetReadDeadline(time.Now().Add(longLinger))
 	}
 	if c.session != nil {
