@@ -32,7 +32,7 @@ func (l *readLoop) limitRateLocked(bounds *dispatch.Bounds, p *plannedRead) bool
 	s := l.sub
 	policies := s.topic.policies.Load()
 	own := l.dispatchRate(policies)
-	if !policies.DispatchRate.Enabled() && !own.Enabled() {
+	if !policies.DispatchRate.Enabled() && !own.Enabled() || s.isForFrontEnd() {
 		return true
 	}
 	for _, limit := range []struct {
@@ -64,7 +64,7 @@ func (l *readLoop) dispatchRate(policies *catalog.Policies) *catalog.DispatchRat
 // consumeRateLocked counts a delivery against the rates.
 func (l *readLoop) consumeRateLocked(messages, bytes int) {
 	policies := l.sub.topic.policies.Load()
-	if policies.DispatchRate.Enabled() {
+	if policies.DispatchRate.Enabled() && !l.sub.isForFrontEnd() {
 		l.sub.topic.dispatchLimiter.Consume(int64(messages), int64(bytes))
 	}
 	if l.dispatchRate(policies).Enabled() {

@@ -31,6 +31,10 @@ func (s *Subscription) isForUplink() bool {
 	return r.Protected && r.Owner == ""
 }
 
+// isForFrontEnd reports whether a front end delivers to all of its clients through the subscription.
+// Dispatch rates do not apply to it.
+func (s *Subscription) isForFrontEnd() bool { return s.topic.systemSubscription(s.name).Owner != "" }
+
 // ExemptFromTTL reports whether messages never expire on a subscription.
 func (t *Topic) ExemptFromTTL(subscription string) bool {
 	r := t.systemSubscription(subscription)
