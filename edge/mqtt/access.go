@@ -80,6 +80,8 @@ func (sess *session) permissionsLocked() *accessCache {
 func (sess *session) mayReadLocked(name string) bool {
 	s := sess.srv
 	switch {
+	case s.replayOnly: // a queued message is checked again when it is sent
+		return true
 	case s.acl != nil:
 		return s.acl.CanRead(sess.client(), name)
 	case !s.broker.Authorizer().Enabled():

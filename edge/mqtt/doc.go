@@ -36,6 +36,8 @@
 //   - The packet ID of a queued message is derived from its index, so it is the same when it is
 //     resent. PUBREL is sent only when the queue's cursor has recorded the PUBREC.
 //
+// If the logs or mappings have changed, or MQTT is disabled, the replay first runs with the former ones.
+//
 // # Concurrency
 //
 // Server.mu guards all sessions, connections, queues and logs. It ranks above the locks of the

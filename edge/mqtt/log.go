@@ -203,9 +203,15 @@ func refusalReason(err error) packet.Reason {
 	return packet.ImplementationSpecificError
 }
 
+// isRefused reports whether the topic refuses the producer for a reason that the broker's own health
+// does not cover, such as its schema, an exclusive producer or its termination.
+func (l *messageLog) isRefused() bool {
+	return l.refusal != nil && refusalReason(l.refusal) == packet.ImplementationSpecificError
+}
+
 func (l *messageLog) countNotStoredLocked(p *publish) {
 	l.srv.counters.Dropped.NotStored++
-	l.srv.logLoss("MQTT message was delivered but not stored, because the store is full or has failed", "topic", l.name.String(), "name", abbreviate(p.msg.Topic))
+	l.srv.logLoss("MQTT message was delivered but not stored, because the store is full, has failed or refuses it", "topic", l.name.String(), "name", abbreviate(p.msg.Topic))
 }
 
 // releaseHeldLocked removes the held publishes that take selects, and passes them to do in order.
@@ -307,6 +313,9 @@ func (l *messageLog) connect() error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if l.router.acked.Less(l.router.routed) { // the router's own backlog may be what exceeds a quota
+		async.Signal(s.checkpointDue)
+	}
 	l.refusal = nil
 	if !errors.Is(err, edge.ErrQuotaHold) && !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrUnloaded) && s.ctx.Err() == nil {
 		l.refusal = err

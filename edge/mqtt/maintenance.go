@@ -47,6 +47,7 @@ func (s *Server) maintenanceLoop() {
 func (s *Server) maintain(updateSystemTopics bool) {
 	for _, l := range s.logs {
 		l.router.skipDropped()
+		l.router.noteOpenTransaction()
 	}
 	limiter := s.broker.Memory()
 	var authenticated []*conn

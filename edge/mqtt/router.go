@@ -19,6 +19,8 @@ import (
 const (
 	inboxBytes    = 256 << 10 // entries that the core may deliver ahead of the router
 	routerPermits = 4096
+	// blockedTicksLimit is the number of maintenance intervals after which health reports a transaction.
+	blockedTicksLimit = 3
 )
 
 // router consumes a log and routes its messages in order.
@@ -39,6 +41,9 @@ type router struct {
 	// resolved is the sequence ID up to which no stored publish is awaited any longer.
 	resolved int64
 	busy     bool // a message is being routed, possibly with Server.mu released
+
+	blockedAt    edge.Position // the topic's read limit at the last maintenance
+	blockedTicks int           // maintenance intervals for which a transaction has held it there
 }
 
 // routingItem is a place in the routing order. It is a publish that is awaited from the log, a
@@ -372,6 +377,23 @@ func (r *router) skipDropped() {
 	defer s.mu.Unlock()
 	r.resolved = max(r.resolved, sequence)
 	async.Signal(r.wake)
+}
+
+// noteOpenTransaction measures how long an open transaction has kept the router from reading on.
+func (r *router) noteOpenTransaction() {
+	s := r.log.srv
+	s.mu.Lock()
+	t := r.consumer.Topic()
+	s.mu.Unlock()
+	end := t.Ledgers().End()
+	limit := t.ReadLimit()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if limit.Less(end) && limit == r.blockedAt {
+		r.blockedTicks++
+	} else {
+		r.blockedAt, r.blockedTicks = limit, 0
+	}
 }
 
 // inbox implements [edge.Receiver] for a router. It has its own lock, because the core calls it

@@ -6,14 +6,12 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/kvlog"
@@ -29,8 +27,6 @@ const (
 	maxPreAuth = 128 // connections that have not authenticated yet
 	// pollInterval is how often starting and stopping check whether the routers have caught up.
 	pollInterval = 2 * time.Millisecond
-	// logsKey is the store's value that lists the topics on which a router has a subscription.
-	logsKey = "mqtt/logs"
 )
 
 // ErrServerClosed is returned by Serve after Close.
@@ -47,6 +43,8 @@ type Server struct {
 	state      *kvlog.Table
 	// checkpointBytes is the number of routed bytes that causes a checkpoint.
 	checkpointBytes int64
+	// replayOnly is set if the server only routes the backlog of a former layout.
+	replayOnly bool
 
 	logLimiter   listener.LogLimiter
 	admission    *listener.Admission
@@ -96,10 +94,7 @@ func New(b *broker.Broker, store edge.Store, o Options) (*Server, error) {
 	}
 	s := newServer(b, store, o)
 	if err := s.start(); err != nil {
-		s.mu.Lock()
-		s.closing = true
-		s.mu.Unlock()
-		return nil, errors.Join(err, s.stop(context.Background()))
+		return nil, errors.Join(err, s.abort(context.Background()))
 	}
 	return s, nil
 }
@@ -137,10 +132,21 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	return s
 }
 
-func (s *Server) start() (err error) {
-	if err := replaceLogs(s.ctx, s.broker, s.store, s.opts.Topics()); err != nil {
+func (s *Server) start() error {
+	if err := replaceLayout(s.ctx, s.broker, s.store, &s.opts); err != nil {
 		return err
 	}
+	if err := s.restore(); err != nil {
+		return err
+	}
+	if err := s.resumeTimers(); err != nil {
+		return fmt.Errorf("restore the MQTT wills: %w", err)
+	}
+	return nil
+}
+
+// restore loads the state, starts the background work and waits for the routers' replay.
+func (s *Server) restore() (err error) {
 	tables := kvlog.Options{Account: s.broker.Memory().Pinned(), Logger: s.opts.Logger}
 	if s.state, err = kvlog.Open(s.store, stateTable, tables); err != nil {
 		return fmt.Errorf("open the MQTT sessions: %w", err)
@@ -167,9 +173,6 @@ func (s *Server) start() (err error) {
 	for _, l := range s.logs {
 		s.poll(s.ctx, func() bool { return !l.router.hasUnrouted(l.router.replayEnd) })
 	}
-	if err := s.resumeTimers(); err != nil {
-		return fmt.Errorf("restore the MQTT wills: %w", err)
-	}
 	return nil
 }
 
@@ -185,49 +188,6 @@ func (s *Server) poll(ctx context.Context, done func() bool) {
 		}
 		s.mu.Unlock()
 	}
-}
-
-// Disable deletes the subscriptions that an earlier Server has left on the broker, which would keep
-// their topics' messages forever. Call it at startup instead of New. Sessions and retained messages stay
-// in the store.
-func Disable(ctx context.Context, b *broker.Broker, store edge.Store) error {
-	return replaceLogs(ctx, b, store, nil)
-}
-
-// replaceLogs records the topics that serve as logs, and deletes the routers' subscriptions on former ones.
-func replaceLogs(ctx context.Context, b *broker.Broker, store edge.Store, logs []edge.TopicName) error {
-	var stored, wanted string // names, each followed by a NUL
-	for _, name := range logs {
-		if _, partitioned := b.Catalog().Partitions(name); partitioned {
-			return fmt.Errorf("topic %s cannot store MQTT messages, because it is partitioned; choose another one", name)
-		}
-		wanted += name.String() + "\x00"
-	}
-	err := store.ScanValues(logsKey, func(_ string, value []byte) bool {
-		stored = string(value)
-		return false
-	})
-	if err != nil || stored == wanted {
-		return err
-	}
-	for text := range strings.SplitSeq(stored, "\x00") {
-		name, err := edge.ParseTopicName(text)
-		if err != nil || slices.Contains(logs, name) || !b.Exists(name) {
-			continue
-		}
-		t, err := b.Open(catalog.WithSystemTopic(ctx), name, false)
-		if err == nil {
-			err = t.Subscriptions().DeleteSystem(ctx, Subscription)
-		}
-		if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) {
-			return fmt.Errorf("delete subscription %s of %s: %w", Subscription, name, err)
-		}
-	}
-	var value []byte
-	if wanted != "" {
-		value = []byte(wanted)
-	}
-	return async.Wait(ctx, func(done func(error)) { store.PutValue(logsKey, value, done) })
 }
 
 func (s *Server) peer() inproc.Peer {
@@ -391,6 +351,14 @@ func (s *Server) Close(ctx context.Context) error {
 	}
 	s.mu.Unlock()
 	s.wg.Wait()
+	return s.stop(ctx)
+}
+
+// abort stops a server that has never had clients.
+func (s *Server) abort(ctx context.Context) error {
+	s.mu.Lock()
+	s.closing = true
+	s.mu.Unlock()
 	return s.stop(ctx)
 }
 

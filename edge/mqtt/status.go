@@ -136,7 +136,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 	defer s.mu.Unlock()
 	const unit = "MQTT message"
 	drops := &s.counters.Dropped
-	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, "delivered but not stored or forwarded, because the store was full or had failed")
+	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, "delivered but not stored or forwarded, because the store was full, had failed or refused them")
 	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, "delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory")
 	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "of Pulsar producers not delivered to MQTT subscribers; the log has the reason")
 	for _, kind := range dropKinds(drops) {
@@ -148,6 +148,14 @@ func (s *Server) Problems() (problems edge.Problems) {
 		"of MQTT sessions or retained messages lost to storage damage; check the storage device with wayside doctor")
 	if n := s.heldLocked(); n > 0 {
 		problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for space in the store", n)
+	}
+	for _, l := range s.logs {
+		if l.isRefused() {
+			problems.Add("mqtt_topic_refused", edge.SeverityWarning, "MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, l.refusal)
+		}
+		if l.router.blockedTicks >= blockedTicksLimit {
+			problems.Add("mqtt_transaction_open", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
+		}
 	}
 	if s.queues.stalled() {
 		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space")

@@ -1,0 +1,117 @@
+package mqtt_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/catalog"
+	"wayside/edge/inproc"
+	"wayside/edge/internal/async"
+	"wayside/edge/mqtt"
+	. "wayside/edge/mqtt/mqtttest"
+	"wayside/wire"
+)
+
+func (b *testBroker) hasProblem(code string) bool {
+	return slices.ContainsFunc(b.server.Problems(), func(p edge.Problem) bool { return p.Code == code })
+}
+
+func (b *testBroker) setPolicies(p catalog.Policies) {
+	b.t.Helper()
+	b.check(b.broker.UpdatePolicies(b.t.Context(), "public/default", func(stored *catalog.Policies) error {
+		*stored = p
+		return nil
+	}))
+}
+
+// Messages that are stored after the server has closed are what a crash leaves: acknowledged, but not routed.
+func TestBacklogIsRoutedBeforeItsLogIsRetired(t *testing.T) {
+	for name, change := range map[string]func(*testBroker){
+		"another topic": func(b *testBroker) { b.settings.mqtt.Topic.Local = "other" },
+		"new mapping": func(b *testBroker) {
+			other := b.settings.mqtt.Topic
+			other.Local = "other"
+			b.settings.mqtt.Mappings = []mqtt.Mapping{{Filter: "#", Topic: other}}
+		},
+		"disabled": func(b *testBroker) { b.check(mqtt.Disable(b.t.Context(), b.broker, b.store)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			b, s := startScene(t, V311)
+			s.absent("a", 1)
+			b.check(b.server.Close(t.Context()))
+			b.check(b.broker.Close(t.Context()))
+			b.check(b.store.Close())
+			b.memory = b.memory.Reopen()
+			b.store = b.memory
+			var err error
+			b.broker, err = broker.New(b.store, b.settings.broker)
+			b.check(err)
+			m := s.message("a", "acknowledged", 1)
+			b.produce(m)
+			change(b)
+			b.restart(s)
+			s.receiveOnly(s.resume(s.persistent("a")), m)
+			s.require(len(b.log.matching("no longer uses")) == 0, "a loss was logged")
+		})
+	}
+}
+
+func TestHealthReportsATopicThatRefusesPublishes(t *testing.T) {
+	b, s := startScene(t, V5)
+	_, err := b.broker.Terminate(t.Context(), b.settings.mqtt.Topic)
+	b.check(err)
+	b.eventually("the problem", func() bool { return b.hasProblem("mqtt_topic_refused") })
+	b.check(b.broker.Delete(t.Context(), b.settings.mqtt.Topic, true))
+	b.eventually("the problem to end", func() bool { return !b.hasProblem("mqtt_topic_refused") })
+	s.publish(s.message("a", "accepted", 1))
+}
+
+func TestDispatchRateDoesNotDelaySubscribers(t *testing.T) {
+	b, s := startScene(t, V311)
+	rate := &catalog.DispatchRate{Messages: 1, Period: 3600}
+	b.setPolicies(catalog.Policies{DispatchRate: rate, SubscriptionRate: rate})
+	c, consumer, messages := s.subscriber("a", 1), b.consume(), s.numbered("a", 3, 1)
+	for _, m := range messages {
+		s.publish(m)
+		s.receive(c, m)
+	}
+	consumer.expect(messages[0]) // the router has not used up the topic's rate
+}
+
+func TestHealthReportsATransactionThatDelaysSubscribers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for 4 seconds")
+	}
+	b, s := startScene(t, V311)
+	c, name, txns := s.subscriber("a", 1), b.settings.mqtt.Topic, b.broker.Coordinator()
+	var id edge.TxnID
+	b.check(async.Wait(t.Context(), func(done func(error)) {
+		txns.Begin("", time.Hour, func(begun edge.TxnID, err error) {
+			id = begun
+			done(err)
+		})
+	}))
+	b.check(async.Wait(t.Context(), func(done func(error)) { txns.AddTopics(id, []string{name.String()}, done) }))
+	log, err := b.broker.Open(t.Context(), name, false)
+	b.check(err)
+	producer, err := inproc.NewProducer(t.Context(), b.broker, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
+	b.check(err)
+	defer producer.Close()
+	data, err := wire.BuildPlain(producer.Name(), 1, s.topic("a"), []byte("aborted"))
+	b.check(err)
+	entry, err := producer.NewMessage(data)
+	b.check(err)
+	entry.Meta.Txn, entry.Meta.InTxn = id, true
+	_, err = producer.Publish(t.Context(), entry)
+	b.check(err)
+
+	m := s.message("a", "delayed", 1)
+	s.publish(m)
+	b.eventually("the problem", func() bool { return b.hasProblem("mqtt_transaction_open") })
+	b.check(async.Wait(t.Context(), func(done func(error)) { txns.End(id, false, done) }))
+	s.receive(c, m)
+	b.eventually("the problem to end", func() bool { return !b.hasProblem("mqtt_transaction_open") })
+}
