@@ -29,7 +29,7 @@ func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 
 func (rt *Router) logUnauthenticated(r *http.Request, err error) {
 	host, _ := SplitHostPort(r.RemoteAddr)
-	rt.cfg.LogLimiter.Warn(host, "admin request refused: authentication failed", "from", r.RemoteAddr, "path", r.URL.EscapedPath(), "err", err)
+	rt.cfg.LogLimiter.Warn(host, rt.requestKind(r)+" refused: authentication failed", "from", r.RemoteAddr, "path", r.URL.EscapedPath(), "err", err)
 }
 
 // Credentials returns the Authorization header of r, or else its client certificate. Browsers

@@ -163,6 +163,9 @@ func describeJSONError(err error) string {
 		if t.Field != "" {
 			where = strconv.Quote(t.Field)
 		}
+		if t.Value == "array" || t.Value == "object" {
+			return fmt.Sprintf("%s cannot be an %s", where, t.Value)
+		}
 		return fmt.Sprintf("%s cannot be a %s", where, t.Value)
 	}
 	return err.Error()

@@ -236,11 +236,11 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	const longest = "%.512s" // paths and errors contain client input
 	host, _ := SplitHostPort(r.RemoteAddr)
 	role, path := Role(r), fmt.Sprintf(longest, r.URL.EscapedPath())
-	args := []any{"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status, "err", fmt.Sprintf(longest, err)}
-	kind := "admin request"
-	if rt.data[r.Pattern] {
-		kind = "HTTP request"
+	if role == edge.SystemPrincipal { // the default of a request that was refused before authentication
+		role = ""
 	}
+	args := []any{"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status, "err", fmt.Sprintf(longest, err)}
+	kind := rt.requestKind(r)
 	message := kind + " refused"
 	switch {
 	case status == http.StatusUnauthorized: // logged by authenticate, which knows the cause
@@ -253,6 +253,14 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 		message = kind + " failed"
 	}
 	rt.cfg.LogLimiter.WarnObject(host, message, fmt.Sprint(role, r.Method, path, status), args...)
+}
+
+// requestKind names r in log messages.
+func (rt *Router) requestKind(r *http.Request) string {
+	if rt.data[r.Pattern] {
+		return "HTTP request"
+	}
+	return "admin request"
 }
 
 func isRead(r *http.Request) bool { return r.Method == http.MethodGet || r.Method == http.MethodHead }

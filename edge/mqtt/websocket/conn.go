@@ -56,7 +56,7 @@ func (c *Conn) failRead(err error) {
 	case errors.Is(err, io.EOF), websocket.CloseStatus(err) != -1:
 		err = io.EOF
 	case !isNetwork && !errors.Is(err, io.ErrUnexpectedEOF):
-		c.log.Warn(listener.HostOf(c.RemoteAddr()), "WebSocket connection closed", "peer", c.RemoteAddr(), "err", err)
+		c.log.Warn(listener.HostOf(c.RemoteAddr()), "WebSocket connection closed", "peer", c.RemoteAddr().String(), "err", err)
 	}
 	c.readErr = err
 }
