@@ -82,11 +82,18 @@ func (b *bodyReader) read(r *request, prefix []byte, cost func(data []byte) int6
 	if r.ContentLength < 0 {
 		data = bytes.Clone(data) // drop the spare capacity, which the topic's cache would retain
 	}
-	if err == nil && cost(data) > lease.Bytes() {
-		lease.Release()
-		lease, err = b.acquire(r, cost(data))
+	if err != nil {
+		return nil, lease, err
 	}
-	return data, lease, err
+	n := cost(data)
+	if n > lease.Bytes() {
+		lease.Release()
+		lease, err = b.acquire(r, n)
+		return data, lease, err
+	}
+	kept := lease.Split(n) // a body of unknown length has leased the maximum
+	lease.Release()
+	return data, kept, nil
 }
 
 // upload appends up to n more bytes of the body to start. After an error, the lease is empty.
