@@ -94,7 +94,8 @@ func (d *dataConns) admit(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if !c.data.Load() {
-		leave, err := d.enter(listener.HostOf(c.RemoteAddr()), connBytes(r))
+		host := listener.HostOf(c.RemoteAddr())
+		leave, err := d.enter(host, host == listener.HostOf(c.LocalAddr()), connBytes(r))
 		if err != nil {
 			return err
 		}
@@ -126,14 +127,15 @@ func connBytes(r *http.Request) int64 {
 	return int64(n)
 }
 
-// enter counts a connection that needs the given memory, or returns a 503 error.
-func (d *dataConns) enter(host string, bytes int64) (leave func(), err error) {
+// enter counts a connection that needs the given memory, or returns a 503 error. As on the Pulsar
+// listeners, a local client is exempt from the limit per host.
+func (d *dataConns) enter(host string, local bool, bytes int64) (leave func(), err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
 	case d.open >= d.limit:
 		return nil, rest.Errorf(http.StatusServiceUnavailable, "The broker has %d HTTP connections: retry, or raise limits.connections", d.open)
-	case d.hosts[host] >= d.perHost:
+	case d.hosts[host] >= d.perHost && !local:
 		return nil, rest.Errorf(http.StatusServiceUnavailable, "%s has %d HTTP connections: retry, or raise limits.connections_per_address", host, d.hosts[host])
 	case !d.memory.FitsClients(bytes, 0):
 		return nil, rest.Errorf(http.StatusServiceUnavailable, "No memory is left for another connection: retry, or raise limits.memory")

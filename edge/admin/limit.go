@@ -16,7 +16,7 @@ import (
 // newLimitListener returns a listener that has at most n open connections. HTTP authenticates each
 // request and never a connection, so every connection stays subject to eviction. At the limit, the
 // oldest one without a complete request is evicted first.
-func newLimitListener(l net.Listener, n int, logLimiter *listener.LogLimiter) net.Listener {
+func newLimitListener(l net.Listener, n int, logLimiter *listener.LogLimiter) *limitListener {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &limitListener{l, listener.NewAdmission(n, logLimiter), ctx, cancel, make(chan struct{}, unreleasedFactor*max(n, 1))}
 }
@@ -50,7 +50,7 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		conn := &httpConn{Conn: c}
 		conn.closed, conn.markClosed = context.WithCancel(context.Background())
 		if release := l.admission.Enter(l.ctx, conn); release != nil {
-			return &limitConn{httpConn: conn, slots: l.unreleased, release: func() {
+			return &limitConn{httpConn: conn, admission: l.admission, slots: l.unreleased, release: func() {
 				release()
 				<-l.unreleased
 			}}, nil
@@ -67,8 +67,9 @@ func (l *limitListener) Close() error {
 // limitConn releases its slot when it is closed.
 type limitConn struct {
 	*httpConn
-	slots chan struct{} // limitListener.unreleased
-	data  atomic.Bool   // counted by dataConns instead of the listener
+	admission *listener.Admission
+	slots     chan struct{} // limitListener.unreleased
+	data      atomic.Bool   // counted by dataConns instead of the listener
 
 	mu      sync.Mutex
 	release func() // nil after Close
@@ -132,6 +133,13 @@ func connContext(ctx context.Context, conn net.Conn) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	context.AfterFunc(c.closed, cancel)
 	return context.WithValue(ctx, connKey{}, c)
+}
+
+// trustHost protects the other connections from the host of the authorized request r against eviction.
+func trustHost(r *http.Request) {
+	if c, ok := r.Context().Value(connKey{}).(*limitConn); ok {
+		c.admission.Trust(listener.HostOf(c.RemoteAddr()))
+	}
 }
 
 // trackRequest marks the connection of r as busy from the end of r's body until done is called.

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
 	"wayside/edge/listener"
+	"wayside/edge/memory"
 )
 
 func TestConnectionAboveLimitWaits(t *testing.T) {
@@ -46,6 +48,21 @@ func TestConnectionAboveLimitWaits(t *testing.T) {
 	third.Close()
 	l.Close()
 	<-ended
+}
+
+func TestDataConnectionsAreLimitedPerRemoteHost(t *testing.T) {
+	d := dataConns{memory: memory.NewLimiter(32 << 20), limit: 10, perHost: 1, hosts: map[string]int{}}
+	leave, err := d.enter("10.0.0.1", false, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.enter("10.0.0.1", false, 1); err == nil || !strings.Contains(err.Error(), "limits.connections_per_address") {
+		t.Errorf("second connection of a host: %v", err)
+	}
+	leave()
+	if _, err := d.enter("10.0.0.1", false, 1); err != nil {
+		t.Errorf("connection after the first has ended: %v", err)
+	}
 }
 
 func TestLimitListenerCloseUnblocksAccept(t *testing.T) {

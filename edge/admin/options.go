@@ -54,7 +54,8 @@ type Options struct {
 	// Origins are the web origins whose pages may publish and consume. See rest.Config.
 	Origins []string
 	// DataConnections and DataConnectionsPerHost limit the connections that publish or consume, on
-	// all listeners together. Those do not count against Connections.
+	// all listeners together. Those do not count against Connections. Local clients are exempt from
+	// the limit per host.
 	DataConnections, DataConnectionsPerHost int
 	// MaxMessageSize is the size of the largest message, in bytes.
 	MaxMessageSize int

@@ -66,7 +66,12 @@ func New(o Options) (*Server, error) {
 	s.websocket = wsapi.New(wsapi.Options{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, Authenticator: o.Authenticator, MaxMessageSize: o.MaxMessageSize,
 	})
-	s.router, s.dataRouter = rest.NewRouter(routing), rest.NewRouter(routing)
+	s.router = rest.NewRouter(routing)
+	routing.AdmitData = func(w http.ResponseWriter, r *http.Request) error {
+		trustHost(r) // not on the admin listeners, where a device could then lock out an operator
+		return s.dataConns.admit(w, r)
+	}
+	s.dataRouter = rest.NewRouter(routing)
 	s.registerDataRoutes(s.router)
 	s.registerDataRoutes(s.dataRouter)
 	if err := s.registerRoutes(); err != nil {
@@ -134,7 +139,11 @@ func (s *Server) Serve(ctx context.Context) error {
 		if l == nil {
 			return
 		}
-		if l = newLimitListener(l, s.opts.Connections, &s.logLimiter); secure {
+		limited := newLimitListener(l, s.opts.Connections, &s.logLimiter)
+		if router == s.dataRouter { // a burst of TLS handshakes needs seconds to yield its first request
+			limited.admission.OverloadAfter = max(limited.admission.OverloadAfter, s.opts.HeaderTimeout)
+		}
+		if l = limited; secure {
 			l = s.opts.Secure(l)
 		}
 		n++

@@ -2,6 +2,7 @@ package listener
 
 import (
 	"context"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -9,11 +10,12 @@ import (
 )
 
 const (
-	// overloadAfter is the total waiting time of new connections after which an Admission is
-	// overloaded. A normal burst of connections ends sooner.
+	// overloadAfter is the default of Admission.OverloadAfter. A normal burst of connections ends sooner.
 	overloadAfter = time.Second
 	// recoverAfter is how long no connection must find it full for the waiting time to be reset.
 	recoverAfter = 5 * time.Second
+	// trustFor is how long Trust protects a host.
+	trustFor = 5 * time.Second
 )
 
 // Admission limits the connections that have not authenticated yet, and shares the slots fairly
@@ -28,17 +30,23 @@ const (
 //     that reconnect at once to a slow broker all succeed.
 //
 // A host that must give up a connection loses its oldest Evictable one that is not busy, if it has
-// one. A host's stalled connections therefore do not lock out its new ones.
+// one. A host's stalled connections therefore do not lock out its new ones. A host for which
+// [Admission.Trust] was called recently gives up none.
 type Admission struct {
+	// OverloadAfter is the total waiting time of new connections after which the Admission is
+	// overloaded. It may be changed before the first Enter.
+	OverloadAfter time.Duration
+
 	slots int
 	log   *LogLimiter
 	freed chan struct{} // wakes a waiting Enter
 
 	mu       sync.Mutex
-	conns    []*pendingConn // oldest first
-	hosts    map[string]int // slots in use per host
-	lastFull time.Time      // when a connection last found no free slot
-	waited   time.Duration  // total wait since the last recovery
+	conns    []*pendingConn       // oldest first
+	hosts    map[string]int       // slots in use per host
+	trusted  map[string]time.Time // when Trust was last called for a host
+	lastFull time.Time            // when a connection last found no free slot
+	waited   time.Duration        // total wait since the last recovery
 }
 
 // Evictable is implemented by connections that an Admission should close first while they are not
@@ -56,7 +64,30 @@ type pendingConn struct {
 // NewAdmission returns an Admission with the given number of slots, at least one. Evictions are
 // logged to log.
 func NewAdmission(slots int, log *LogLimiter) *Admission {
-	return &Admission{slots: max(slots, 1), log: log, freed: make(chan struct{}, 1), hosts: map[string]int{}}
+	return &Admission{
+		OverloadAfter: overloadAfter, slots: max(slots, 1), log: log, freed: make(chan struct{}, 1),
+		hosts: map[string]int{}, trusted: map[string]time.Time{},
+	}
+}
+
+// Trust records that a connection from host, which still has its slot, has made an authorized request.
+// For the next few seconds, that host's connections wait instead of being closed: a gateway or proxy
+// that sends a burst is not a flood.
+func (a *Admission) Trust(host string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.isTrustedLocked(host) {
+		if a.hosts[host] < 2 { // it cannot be evicted, so the map need not grow
+			return
+		}
+		maps.DeleteFunc(a.trusted, func(other string, _ time.Time) bool { return !a.isTrustedLocked(other) })
+	}
+	a.trusted[host] = time.Now()
+}
+
+func (a *Admission) isTrustedLocked(host string) bool {
+	at, ok := a.trusted[host]
+	return ok && time.Since(at) < trustFor
 }
 
 // Enter takes a slot for a newly accepted connection, blocking if necessary. Until leave is called,
@@ -69,7 +100,7 @@ func (a *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 		if victim != nil {
 			_ = victim.conn.Close()
 			a.log.Warn(victim.host, "connection closed: too many pending connections from this host",
-				"peer", victim.conn.RemoteAddr(), "listener", victim.conn.LocalAddr())
+				"peer", victim.conn.RemoteAddr().String(), "listener", victim.conn.LocalAddr().String())
 		}
 		switch {
 		case admitted:
@@ -110,15 +141,15 @@ func (a *Admission) tryEnter(c *pendingConn, waited time.Duration) (admitted boo
 
 // victimLocked returns c or the admitted connection to evict for it, or nil if c must wait.
 func (a *Admission) victimLocked(c *pendingConn) (victim *pendingConn) {
-	if a.waited < overloadAfter {
+	if a.waited < a.OverloadAfter {
 		return nil
 	}
 	most := a.hosts[c.host] + 1
-	if most > 1 {
+	if most > 1 && !a.isTrustedLocked(c.host) {
 		victim = c
 	}
 	for _, other := range a.conns {
-		if n := a.hosts[other.host]; n > most {
+		if n := a.hosts[other.host]; n > most && !a.isTrustedLocked(other.host) {
 			victim, most = other, n
 		}
 	}

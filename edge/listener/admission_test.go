@@ -94,6 +94,40 @@ func TestAdmissionResistsShortLivedConnectionFlood(t *testing.T) {
 	})
 }
 
+func TestAdmissionLetsATrustedHostWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := NewAdmission(4, &LogLimiter{Log: slog.New(slog.DiscardHandler)})
+		// Each connection takes half a second, so the burst overloads l.
+		burst := func(authorized bool) (closed int) {
+			conns := make([]fakeConn, 100)
+			for i := range conns {
+				conns[i].host = 1
+				if leave := l.Enter(t.Context(), &conns[i]); leave != nil {
+					time.AfterFunc(overloadAfter/2, func() {
+						if authorized {
+							l.Trust("10.0.0.1")
+						}
+						leave()
+					})
+				}
+			}
+			time.Sleep(overloadAfter)
+			for _, c := range conns {
+				if c.closed {
+					closed++
+				}
+			}
+			return closed
+		}
+		if n := burst(true); n > 0 {
+			t.Errorf("%d connections of an authorized burst were closed", n)
+		}
+		if burst(false) == 0 {
+			t.Error("the host is still trusted without authorized requests")
+		}
+	})
+}
+
 func TestLogLimiterIsBoundedForManyHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
@@ -106,6 +140,42 @@ func TestLogLimiterIsBoundedForManyHosts(t *testing.T) {
 				t.Errorf("%d lines in %d minutes", got, minute)
 			}
 			time.Sleep(logInterval)
+		}
+	})
+}
+
+// admittedConn is a connection that another Admission already limits.
+type admittedConn struct{ net.Conn }
+
+func (admittedConn) Busy() bool { return false }
+
+// queueListener accepts the connections in a channel.
+type queueListener struct {
+	net.Listener
+	conns chan net.Conn
+}
+
+func (l queueListener) Accept() (net.Conn, error) {
+	if c, ok := <-l.conns; ok {
+		return c, nil
+	}
+	return nil, net.ErrClosed
+}
+
+func (l queueListener) Close() error { close(l.conns); return nil }
+
+func TestTLSListenerDoesNotEvictAdmittedConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		inner := queueListener{conns: make(chan net.Conn)}
+		l := NewTLS(inner, TLSConfig{HandshakeTimeout: time.Hour, Log: &LogLimiter{Log: slog.New(slog.NewTextHandler(&log, nil))}})
+		for range 2 * maxHandshakes {
+			_, conn := net.Pipe()
+			inner.conns <- admittedConn{conn}
+		}
+		time.Sleep(2 * overloadAfter)
+		if l.Close(); log.Len() > 0 {
+			t.Error(log.String())
 		}
 	})
 }

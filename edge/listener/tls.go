@@ -39,6 +39,9 @@ const maxHandshakes = 32
 
 // NewTLS wraps inner in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns
 // a *tls.Conn whose handshake is complete. Failed handshakes are logged with an explanation.
+//
+// The listener limits concurrent handshakes, unless inner returns [Evictable] connections. Those are
+// limited by the Admission of inner, and a second one would evict what the first means to keep.
 func NewTLS(inner net.Listener, cfg TLSConfig) net.Listener {
 	l := &tlsListener{Listener: inner, cfg: cfg, results: make(chan acceptResult), admission: NewAdmission(maxHandshakes, cfg.Log)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
@@ -94,7 +97,9 @@ func (l *tlsListener) acceptLoop() {
 			l.deliver(acceptResult{err: err}) // the caller of Accept decides whether to retry
 			continue
 		}
-		if leave := l.admission.Enter(l.ctx, conn); leave != nil {
+		if _, admitted := conn.(Evictable); admitted {
+			l.wg.Go(func() { l.handshake(conn) })
+		} else if leave := l.admission.Enter(l.ctx, conn); leave != nil {
 			l.wg.Go(func() {
 				defer leave()
 				l.handshake(conn)
@@ -123,7 +128,7 @@ func (l *tlsListener) handshake(raw net.Conn) {
 		return
 	}
 	if l.ctx.Err() == nil && !isDisconnect(err) {
-		l.cfg.Log.Warn(HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr(), "listener", l.Addr(),
+		l.cfg.Log.Warn(HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr().String(), "listener", l.Addr().String(),
 			"err", l.explain(err, conn.ConnectionState().ServerName))
 	}
 	_ = raw.Close()

@@ -13,6 +13,7 @@ import (
 	"wayside/edge/admin"
 	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 )
 
@@ -183,7 +184,10 @@ func TestFailedSyncIsNoSuccess(t *testing.T) {
 
 func TestWaitingSensorsShareSyncsAndLeaveRoomForTheOperator(t *testing.T) {
 	const sensors = 40
-	r := newRig(t, func(o *admin.Options, _ *broker.Options) { o.Connections, o.DataConnectionsPerHost = 4, sensors })
+	r := newRig(t, func(o *admin.Options, _ *broker.Options) {
+		o.Connections, o.DataConnections = 4, sensors
+		o.DataConnectionsPerHost = 1 // does not apply to local clients
+	})
 	r.post("/publish/t", "").expect(200, "")
 	r.await("the connection to close", func() bool { return r.metric("wayside_http_connections") == 0 })
 	commits := r.store.Stats().Commits
@@ -195,7 +199,7 @@ func TestWaitingSensorsShareSyncsAndLeaveRoomForTheOperator(t *testing.T) {
 		r.await("the request to be queued", func() bool { return r.publishMemory() > before })
 	}
 	r.begin(r.admin, "GET", "/admin/v2/clusters", 0).expect(200, "")
-	r.post("/publish/t", "").expect(503, "limits.connections_per_address")
+	r.post("/publish/t", "").expect(503, "limits.connections")
 	if n := r.metric("wayside_http_messages_total"); n != 1 {
 		t.Errorf("%d messages were confirmed before their sync", n-1)
 	}
@@ -277,4 +281,47 @@ func TestMessageThatTimesOutBehindAPublishRateIsDropped(t *testing.T) {
 		t.Errorf("response = %d %s, want 503 with Retry-After", got.Code, got.Body)
 	}
 	r.stored("t", 1)
+}
+
+func TestPublishRateRefusesRequestsOnceItsQueueIsFull(t *testing.T) {
+	r := newRig(t, func(_ *admin.Options, bo *broker.Options) { bo.Memory = memory.NewLimiter(16 << 20) })
+	r.configure("PUT", admintest.TopicPath, "")
+	r.configure("POST", admintest.TopicPath+"/publishRate", `{"publishThrottlingRateInMsg":-1,"publishThrottlingRateInByte":1}`)
+	r.post("/publish/t", strings.Repeat("x", 1000)).expect(200, "") // uses up the next 1000 seconds
+
+	// The queue may use a quarter of the publish memory.
+	probe, err := admintest.OpenTopic(t, r.Server, "t").AddProducer(t.Context(), edge.ProducerOptions{}, ignoreEvents{}, inproc.Peer{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer probe.Close(nil)
+	_, limit := r.Broker.Memory().Usage(memory.PoolPublish)
+	queued := r.post("/publish/t", strings.Repeat("x", int(limit/3)))
+	r.await("the queue to fill", func() bool { return !probe.MayRead() })
+
+	if header := r.post("/publish/t", "refused").expect(429, "publish rate"); header.Get("Retry-After") == "" {
+		t.Error("Retry-After is missing")
+	}
+	r.post("/publish/other", "").expect(200, "")
+	r.configure("DELETE", admintest.TopicPath+"/publishRate", "")
+	queued.expect(200, "")
+	r.stored("t", 2)
+}
+
+type ignoreEvents struct{}
+
+func (ignoreEvents) Ready(int64)  {}
+func (ignoreEvents) Closed(error) {}
+
+func TestChunkedBodyKeepsOnlyTheMemoryOfItsSize(t *testing.T) {
+	r := newRig(t)
+	r.post("/publish/t", "").expect(200, "")
+	r.await("memory to be released", func() bool { return r.publishMemory() == 0 })
+	r.store.Hold()
+	c := r.begin(r.data, "POST", "/publish/t", -1).send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", 5000, strings.Repeat("x", 5000)))
+	func() {
+		defer r.store.Release()
+		r.await("a small lease", func() bool { used := r.publishMemory(); return used > 5000 && used < 10_000 })
+	}()
+	c.expect(200, "")
 }
