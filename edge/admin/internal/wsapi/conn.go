@@ -198,14 +198,18 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 // logClosed logs the end of the connection, as a warning unless it is routine.
 func (c *conn) logClosed(err error) {
 	args := []any{"type", c.kind, "topic", c.topic.String(), "peer", c.address, "role", c.role, "err", fmt.Sprintf("%.512s", err)}
-	_, network := errors.AsType[*net.OpError](err)
-	if network || websocket.CloseStatus(err) != -1 ||
-		isAny(err, errUnsubscribed, edge.ErrClosing, context.Canceled, net.ErrClosed, io.EOF, io.ErrUnexpectedEOF) {
+	if isDisconnect(err) || isAny(err, errUnsubscribed, edge.ErrClosing) {
 		c.srv.opts.Logger.Debug("WebSocket connection closed", args...)
 		return
 	}
 	c.srv.dropped.Add(1)
 	c.warn("WebSocket client disconnected", args...)
+}
+
+// isDisconnect reports whether err means that either side has closed the connection.
+func isDisconnect(err error) bool {
+	_, network := errors.AsType[*net.OpError](err)
+	return network || websocket.CloseStatus(err) != -1 || isAny(err, context.Canceled, net.ErrClosed, io.EOF, io.ErrUnexpectedEOF)
 }
 
 func (c *conn) warn(message string, args ...any) {

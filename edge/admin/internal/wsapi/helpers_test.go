@@ -162,6 +162,7 @@ type reply struct {
 type client struct {
 	t       *testing.T
 	ws      *websocket.Conn
+	socket  net.Conn
 	replies chan reply // closed when err is set
 	err     error
 }
@@ -169,8 +170,8 @@ type client struct {
 // tryDial returns a client that does not read yet, or the HTTP status of the refusal.
 func (s *site) tryDial(path string) (*client, int) {
 	s.t.Helper()
+	ours, theirs := net.Pipe()
 	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
-		ours, theirs := net.Pipe()
 		s.listener.conns <- theirs
 		return ours, nil
 	}}
@@ -183,7 +184,7 @@ func (s *site) tryDial(path string) (*client, int) {
 	}
 	ws.SetReadLimit(-1)
 	s.t.Cleanup(func() { ws.CloseNow() })
-	return &client{t: s.t, ws: ws, replies: make(chan reply, 2000)}, response.StatusCode
+	return &client{t: s.t, ws: ws, socket: ours, replies: make(chan reply, 2000)}, response.StatusCode
 }
 
 func (s *site) dialSilent(path string) *client {

@@ -206,6 +206,10 @@ func (p *producer) answer() error {
 	case s.ack.Result != "":
 	case s.err != nil:
 		s.ack.fail(resultFailed, sendErrorText(s.err))
+	case s.receipt.Duplicate && p.publisher.initialSequence == nil:
+		// The broker chose the sequence ID, so this is a new message. Another client has used the name
+		// while this producer was detached, or before deduplication was enabled.
+		s.ack.fail(resultFailed, "The message was not stored, because another connection has used its producer name: connect again")
 	default:
 		_, partition := s.target.topic.Partition()
 		id := messageID{position: s.receipt.Position, partition: int32(partition), index: -1}

@@ -203,6 +203,19 @@ func TestSequenceIDsDeduplicate(t *testing.T) {
 	}, func(_ *admin.Options, b *broker.Options) { b.Deduplication = true })
 }
 
+func TestNewMessageIsNotConfirmedAsADuplicate(t *testing.T) {
+	run(t, func(t *testing.T, s *site) {
+		c, idle := s.consumer(""), s.producer("producerName=p")
+		s.admin("PUT", "/unload", "")
+		other := s.producer("producerName=p")
+		other.publish("other")
+		other.ws.Close(websocket.StatusNormalClosure, "")
+		idle.sendPayloads("not stored")
+		idle.expectResult("send-error:8")
+		c.expect("other")
+	}, func(_ *admin.Options, b *broker.Options) { b.Deduplication = true })
+}
+
 func TestLargeMessagesFromManyProducersFitSmallMemory(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		payload := strings.Repeat("x", 100<<10)

@@ -4,8 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
+	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -70,6 +73,14 @@ func TestMalformedInputClosesConnection(t *testing.T) {
 			client.ws.Write(t.Context(), c.typ, []byte(c.text))
 			client.expectClose(c.want)
 		}
+	})
+}
+
+func TestInvalidFrameIsAProtocolError(t *testing.T) {
+	run(t, func(t *testing.T, s *site) {
+		p := s.producer("")
+		p.socket.Write([]byte("\x81\xff" + strings.Repeat("\xff", 8))) // a negative length
+		p.expectClose(websocket.StatusProtocolError)
 	})
 }
 
@@ -157,6 +168,27 @@ func TestPermissionsAreCheckedAndRevoked(t *testing.T) {
 	}, withTokens)
 }
 
+func TestDetachedProducerLosesItsPermissionToo(t *testing.T) {
+	run(t, func(t *testing.T, s *site) {
+		s.grant(catalog.Permissions{"in": {catalog.Produce}})
+		p := s.producer("token=in-secret")
+		s.topic().DisconnectProducers(edge.ErrUnloaded)
+		s.grant(catalog.Permissions{})
+		p.sendPayloads("a")
+		p.expectClose(websocket.StatusPolicyViolation)
+	}, withTokens)
+}
+
+func TestRefusalsAreNotLoggedAsAdminOrSystemRequests(t *testing.T) {
+	run(t, func(t *testing.T, s *site) {
+		s.tryDial("producer/" + topicPath)
+		s.tryDial("unknown")
+		if log := s.log.String(); !strings.Contains(log, "HTTP request refused: authentication failed") || strings.Contains(log, edge.SystemPrincipal) {
+			t.Error("the log has the wrong kind of request or the wrong role")
+		}
+	}, withTokens)
+}
+
 func TestExpiredTokenClosesConnection(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		s.grant(catalog.Permissions{"in": {catalog.Produce}})
@@ -185,4 +217,24 @@ func TestStatusAndMetricsCountConnections(t *testing.T) {
 			t.Errorf("the metric has %v readers", n)
 		}
 	})
+}
+
+// The clients connect at once, and then take two seconds each to send their requests.
+func TestBurstOfSlowClientsFromOneHostIsServed(t *testing.T) {
+	run(t, func(t *testing.T, s *site) {
+		var wg sync.WaitGroup
+		for range 40 {
+			wg.Go(func() {
+				ours, theirs := net.Pipe()
+				defer ours.Close()
+				s.listener.conns <- theirs
+				time.Sleep(2 * time.Second)
+				io.WriteString(ours, "POST /publish/t HTTP/1.0\r\nContent-Length: 0\r\n\r\n")
+				if response, _ := io.ReadAll(ours); !strings.Contains(string(response), "200 OK") {
+					t.Errorf("response = %q", response)
+				}
+			})
+		}
+		wg.Wait()
+	}, func(o *admin.Options, _ *broker.Options) { o.Connections = 4 })
 }

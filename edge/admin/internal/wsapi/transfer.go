@@ -35,10 +35,22 @@ func (in *input) next(limit int) (io.Reader, error) {
 	in.conn.ws.SetReadLimit(int64(limit))
 	typ, r, err := in.conn.ws.Reader(context.Background())
 	in.conn.active.Store(true)
-	if err == nil && typ != websocket.MessageText {
-		err = closef(websocket.StatusUnsupportedData, "Binary messages are not supported: send JSON as text")
+	switch {
+	case err != nil:
+		return nil, readError(err)
+	case typ != websocket.MessageText:
+		return nil, closef(websocket.StatusUnsupportedData, "Binary messages are not supported: send JSON as text")
 	}
-	return r, err
+	return r, nil
+}
+
+// readError gives an invalid frame the status of a protocol error. For most of them, the library has
+// already sent a close frame.
+func readError(err error) error {
+	if isDisconnect(err) {
+		return err
+	}
+	return closef(websocket.StatusProtocolError, "%v", err)
 }
 
 // read reads the message from next. The result is valid until the next call. If it exceeds
@@ -64,7 +76,7 @@ func (in *input) read(r io.Reader, mem *reservation) ([]byte, error) {
 		case errors.Is(err, io.EOF):
 			return text, nil
 		case err != nil:
-			return nil, err
+			return nil, readError(err)
 		}
 	}
 }
