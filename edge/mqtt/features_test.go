@@ -27,7 +27,18 @@ func (b *testBroker) setPolicies(p catalog.Policies) {
 	}))
 }
 
-// Messages that are stored after the server has closed are what a crash leaves: acknowledged, but not routed.
+// leaveUnrouted reopens the broker without a server, and stores a message as a crash would leave it.
+func (b *testBroker) leaveUnrouted(m Packet) {
+	b.t.Helper()
+	b.stop()
+	b.memory = b.memory.Reopen()
+	b.store = b.memory
+	var err error
+	b.broker, err = broker.New(b.store, b.settings.broker)
+	b.check(err)
+	b.produce(m)
+}
+
 func TestBacklogIsRoutedBeforeItsLogIsRetired(t *testing.T) {
 	for name, change := range map[string]func(*testBroker){
 		"another topic": func(b *testBroker) { b.settings.mqtt.Topic.Local = "other" },
@@ -41,22 +52,38 @@ func TestBacklogIsRoutedBeforeItsLogIsRetired(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b, s := startScene(t, V311)
 			s.absent("a", 1)
-			b.check(b.server.Close(t.Context()))
-			b.check(b.broker.Close(t.Context()))
-			b.check(b.store.Close())
-			b.memory = b.memory.Reopen()
-			b.store = b.memory
-			var err error
-			b.broker, err = broker.New(b.store, b.settings.broker)
-			b.check(err)
 			m := s.message("a", "acknowledged", 1)
-			b.produce(m)
+			b.leaveUnrouted(m)
 			change(b)
 			b.restart(s)
 			s.receiveOnly(s.resume(s.persistent("a")), m)
 			s.require(len(b.log.matching("no longer uses")) == 0, "a loss was logged")
 		})
 	}
+}
+
+// fullQueues is a store that has no room for queues.
+type fullQueues struct{ edge.Store }
+
+func (s fullQueues) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	if _, isQueue := name.QueueID("mqtt"); isQueue {
+		return nil, edge.ErrStoreFull
+	}
+	return s.Store.OpenLog(name, reserved)
+}
+
+func TestBacklogThatCannotBeQueuedIsKeptOrCounted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for 6 seconds")
+	}
+	b, s := startScene(t, V311)
+	s.absent("a", 1)
+	b.leaveUnrouted(s.message("a", "acknowledged", 1))
+	s.require(mqtt.Disable(t.Context(), b.broker, fullQueues{b.store}) != nil, "Disable has discarded the backlog")
+	b.settings.mqtt.Topic.Local = "other"
+	b.settings.wrap = func(store edge.Store) edge.Store { return fullQueues{store} }
+	b.restart(s)
+	s.require(b.server.Stats().Dropped.Unroutable == 1, "stats: %+v", b.server.Stats())
 }
 
 func TestHealthReportsATopicThatRefusesPublishes(t *testing.T) {

@@ -58,72 +58,89 @@ func decodeLayout(value []byte) (Options, bool) {
 }
 
 // Disable deletes the subscriptions that an earlier Server has left on the broker, which would keep
-// their topics' messages forever. It first routes their backlog, which a crash leaves. Call it at
-// startup instead of New. Sessions and retained messages stay in the store.
+// their topics' messages forever. It first routes their backlog, which a crash leaves, and returns an
+// error if it cannot. Call it at startup instead of New. Sessions and retained messages stay in the store.
 func Disable(ctx context.Context, b *broker.Broker, store edge.Store) error {
-	return replaceLayout(ctx, b, store, nil)
+	logs, changed, err := drainFormerLogs(ctx, b, store, nil)
+	if err != nil || !changed {
+		return err
+	}
+	for _, t := range logs {
+		if n := routerBacklog(ctx, t); n > 0 {
+			return fmt.Errorf("topic %s has %d messages that cannot be queued for MQTT subscribers yet; free disk space", t.Name(), n)
+		}
+	}
+	return replaceLayout(ctx, store, logs, nil)
 }
 
-// replaceLayout retires the stored layout if it differs from that of o, and stores the new one. o is
-// nil if MQTT is disabled.
-func replaceLayout(ctx context.Context, b *broker.Broker, store edge.Store, o *Options) error {
-	var stored, wanted []byte
-	var logs []edge.TopicName
-	if o != nil {
-		wanted, logs = encodeLayout(o), o.Topics()
-	}
-	for _, name := range logs {
-		if _, partitioned := b.Catalog().Partitions(name); partitioned {
+// applyLayout retires the stored layout if it differs from the server's. A backlog that cannot be routed
+// is counted as lost, because a broker that refused to start could never free its disk.
+func (s *Server) applyLayout() error {
+	names, wanted := s.opts.Topics(), encodeLayout(&s.opts)
+	for _, name := range names {
+		if _, partitioned := s.broker.Catalog().Partitions(name); partitioned {
 			return fmt.Errorf("topic %s cannot store MQTT messages, because it is partitioned; choose another one", name)
 		}
 	}
-	err := store.ScanValues(layoutKey, func(_ string, value []byte) bool {
+	logs, changed, err := drainFormerLogs(s.ctx, s.broker, s.store, wanted)
+	if err != nil || !changed {
+		return err
+	}
+	logs = slices.DeleteFunc(logs, func(t *topic.Topic) bool { return slices.Contains(names, t.Name()) })
+	for _, t := range logs {
+		if n := routerBacklog(s.ctx, t); n > 0 {
+			s.counters.Dropped.Unroutable += n
+			s.opts.Logger.Error("messages of a topic that MQTT no longer uses could not be queued or retained", "topic", t.Name().String(), "messages", n)
+		}
+	}
+	return replaceLayout(s.ctx, s.store, logs, wanted)
+}
+
+func routerBacklog(ctx context.Context, t *topic.Topic) int64 {
+	return t.Subscriptions().BacklogMessages(ctx, Subscription)
+}
+
+// drainFormerLogs reports whether the stored layout differs from wanted. If so, it routes as much of the
+// backlog of its logs as it can, and returns them.
+func drainFormerLogs(ctx context.Context, b *broker.Broker, store edge.Store, wanted []byte) (logs []*topic.Topic, changed bool, err error) {
+	var stored []byte
+	err = store.ScanValues(layoutKey, func(_ string, value []byte) bool {
 		stored = bytes.Clone(value)
 		return false
 	})
 	if err != nil || bytes.Equal(stored, wanted) {
-		return err
+		return nil, false, err
 	}
-	if former, ok := decodeLayout(stored); ok {
-		if err := retireLayout(ctx, b, store, &former, logs); err != nil {
-			return err
-		}
+	former, ok := decodeLayout(stored)
+	if !ok {
+		return nil, true, nil
 	}
-	return async.Wait(ctx, func(done func(error)) { store.PutValue(layoutKey, wanted, done) })
-}
-
-// retireLayout routes the backlog of a former layout, and deletes the routers' subscriptions except on
-// the logs to keep.
-func retireLayout(ctx context.Context, b *broker.Broker, store edge.Store, former *Options, keep []edge.TopicName) error {
-	var logs []*topic.Topic
 	for _, name := range former.Topics() {
 		if !b.Exists(name) {
 			continue
 		}
 		t, err := b.Open(catalog.WithSystemTopic(ctx), name, false)
 		if err != nil {
-			return fmt.Errorf("open topic %s, which has stored MQTT messages: %w", name, err)
+			return nil, false, fmt.Errorf("open topic %s, which has stored MQTT messages: %w", name, err)
 		}
 		logs = append(logs, t)
 	}
-	backlog := func(t *topic.Topic) int64 { return t.Subscriptions().BacklogMessages(ctx, Subscription) }
-	var replayErr error
-	if slices.ContainsFunc(logs, func(t *topic.Topic) bool { return backlog(t) > 0 }) {
-		replayErr = replayBacklog(ctx, b, store, *former)
+	if slices.ContainsFunc(logs, func(t *topic.Topic) bool { return routerBacklog(ctx, t) > 0 }) {
+		if err := replayBacklog(ctx, b, store, former); err != nil {
+			b.Options().Logger.Warn("failed to route the backlog of the former MQTT topics", "err", err)
+		}
 	}
-	for _, t := range logs {
-		if slices.Contains(keep, t.Name()) {
-			continue
-		}
-		if n := backlog(t); n > 0 {
-			b.Options().Logger.Error("messages of a topic that MQTT no longer uses may not reach its subscribers or be retained",
-				"topic", t.Name().String(), "messages", n, "err", replayErr)
-		}
+	return logs, true, nil
+}
+
+// replaceLayout deletes the routers' subscriptions on the retired logs, and stores an encoded layout.
+func replaceLayout(ctx context.Context, store edge.Store, retired []*topic.Topic, value []byte) error {
+	for _, t := range retired {
 		if err := t.Subscriptions().DeleteSystem(ctx, Subscription); err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) {
 			return fmt.Errorf("delete subscription %s of %s: %w", Subscription, t.Name(), err)
 		}
 	}
-	return nil
+	return async.Wait(ctx, func(done func(error)) { store.PutValue(layoutKey, value, done) })
 }
 
 // replayBacklog runs a server without clients until the logs of o are routed into the queues and the

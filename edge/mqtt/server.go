@@ -133,7 +133,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 }
 
 func (s *Server) start() error {
-	if err := replaceLayout(s.ctx, s.broker, s.store, &s.opts); err != nil {
+	if err := s.applyLayout(); err != nil {
 		return err
 	}
 	if err := s.restore(); err != nil {
