@@ -56,7 +56,7 @@ type conn struct {
 
 	// Times are durations since the server started.
 	lastRead     atomic.Int64
-	lastProgress atomic.Int64 // when a write last began or made progress
+	lastProgress atomic.Int64 // when writing messages last began or made progress
 	bodySince    atomic.Int64 // when reading began of a packet that holds a lease, or 0
 	throttled    atomic.Bool  // the server keeps the reader waiting, so the client cannot time out
 

@@ -42,6 +42,7 @@ func (c *conn) connect(authenticated func()) error {
 		err = c.authenticate(&p)
 	}
 	if err == nil {
+		c.srv.admission.Trust(c.host)
 		c.evictPredecessor(p.ClientID)
 		authenticated()
 		err = c.configure(&p)

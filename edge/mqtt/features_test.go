@@ -113,27 +113,8 @@ func TestHealthReportsATransactionThatDelaysSubscribers(t *testing.T) {
 		t.Skip("waits for 4 seconds")
 	}
 	b, s := startScene(t, V311)
-	c, name, txns := s.subscriber("a", 1), b.settings.mqtt.Topic, b.broker.Coordinator()
-	var id edge.TxnID
-	b.check(async.Wait(t.Context(), func(done func(error)) {
-		txns.Begin("", time.Hour, func(begun edge.TxnID, err error) {
-			id = begun
-			done(err)
-		})
-	}))
-	b.check(async.Wait(t.Context(), func(done func(error)) { txns.AddTopics(id, []string{name.String()}, done) }))
-	log, err := b.broker.Open(t.Context(), name, false)
-	b.check(err)
-	producer, err := inproc.NewProducer(t.Context(), b.broker, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
-	b.check(err)
-	defer producer.Close()
-	data, err := wire.BuildPlain(producer.Name(), 1, s.topic("a"), []byte("aborted"))
-	b.check(err)
-	entry, err := producer.NewMessage(data)
-	b.check(err)
-	entry.Meta.Txn, entry.Meta.InTxn = id, true
-	_, err = producer.Publish(t.Context(), entry)
-	b.check(err)
+	c, txns := s.subscriber("a", 1), b.broker.Coordinator()
+	id := publishInTransaction(t, b.broker, s.topic("a"))
 
 	m := s.message("a", "delayed", 1)
 	s.publish(m)
@@ -141,4 +122,37 @@ func TestHealthReportsATransactionThatDelaysSubscribers(t *testing.T) {
 	b.check(async.Wait(t.Context(), func(done func(error)) { txns.End(id, false, done) }))
 	s.receive(c, m)
 	b.eventually("the problem to end", func() bool { return !b.hasProblem("mqtt_transaction_open") })
+}
+
+// publishInTransaction publishes a message on the default log in a transaction, which stays open.
+func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID {
+	t.Helper()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	name, txns := mqtt.DefaultOptions().Topic, b.Coordinator()
+	var id edge.TxnID
+	check(async.Wait(t.Context(), func(done func(error)) {
+		txns.Begin("", time.Hour, func(begun edge.TxnID, err error) {
+			id = begun
+			done(err)
+		})
+	}))
+	check(async.Wait(t.Context(), func(done func(error)) { txns.AddTopics(id, []string{name.String()}, done) }))
+	log, err := b.Open(t.Context(), name, false)
+	check(err)
+	producer, err := inproc.NewProducer(t.Context(), b, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
+	check(err)
+	defer producer.Close()
+	data, err := wire.BuildPlain(producer.Name(), 1, key, []byte("aborted"))
+	check(err)
+	entry, err := producer.NewMessage(data)
+	check(err)
+	entry.Meta.Txn, entry.Meta.InTxn = id, true
+	_, err = producer.Publish(t.Context(), entry)
+	check(err)
+	return id
 }

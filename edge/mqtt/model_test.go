@@ -10,8 +10,10 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -28,10 +30,11 @@ const (
 
 // model is a publisher and two subscribers that follow QoS 2 exactly, on a server that crashes.
 type model struct {
-	t     *testing.T
-	disk  *edgetest.MemStore
-	addr  string
-	eager bool // checkpoints and cursor saves are frequent
+	t      *testing.T
+	disk   *edgetest.MemStore
+	server *mqtt.Server
+	addr   string
+	eager  bool // checkpoints and cursor saves are frequent
 
 	mu      sync.Mutex
 	conns   []*mqtttest.Conn
@@ -84,7 +87,7 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 	store.left.Store(math.MaxInt64)
 	o, core := mqtt.DefaultOptions(), broker.DefaultOptions()
 	o.QueueQuota = 1 << 20
-	core.SystemSubscription = o.SystemSubscription
+	core.SystemSubscription, core.Transactions = o.SystemSubscription, true
 	b, err := broker.New(store, core)
 	if err != nil {
 		m.t.Fatal(err)
@@ -105,7 +108,7 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 		}
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = server.Serve(l) })
-		m.addr = l.Addr().String()
+		m.server, m.addr = server, l.Addr().String()
 		err = clients(b)
 		crashed = store.left.Swap(-1) <= 0 // every run ends in a crash
 		m.cut()
@@ -299,4 +302,66 @@ func storedByKey(ctx context.Context, b *broker.Broker) (map[string][]string, er
 		stored[string(parsed.PartitionKey)] = append(stored[string(parsed.PartitionKey)], string(parsed.Payload))
 	}
 	return stored, nil
+}
+
+// An entry that the replay cannot reach still records its packet ID.
+func TestResentQoS2MessageIsStoredOnceWhileTheReplayIsBlocked(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the replay to give up")
+	}
+	t.Parallel()
+	m := &model{t: t, disk: edgetest.NewMemStore()}
+	defer func() { _ = m.disk.Close() }() // it has no changes
+	send := func(*broker.Broker) error {
+		c, _, err := m.connect(mqtttest.Packet{ClientID: "publisher"})
+		if err == nil {
+			client := mqtttest.NewClient(t, c)
+			client.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, QoS: 2, Topic: "data", Payload: "once"})
+			client.ExpectAck(mqtttest.PUBREC, 1)
+		}
+		return err
+	}
+	m.run(math.MaxInt64, func(b *broker.Broker) error {
+		publishInTransaction(t, b, "blocker")
+		return send(b)
+	})
+	m.run(math.MaxInt64, func(b *broker.Broker) error {
+		if err := send(b); err != nil {
+			return err
+		}
+		stored, err := storedByKey(t.Context(), b)
+		if len(stored["data"]) != 1 {
+			t.Errorf("the log has %q, want one message", stored["data"])
+		}
+		return err
+	})
+}
+
+func TestQoS2MessageSentBeforeACrashIsReleasedAfterItsEviction(t *testing.T) {
+	t.Parallel()
+	m := &model{t: t, disk: edgetest.NewMemStore()}
+	defer func() { _ = m.disk.Close() }() // it has no changes
+	client := func(id string) *mqtttest.Client {
+		c, _, err := m.connect(mqtttest.Packet{ClientID: id})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return mqtttest.NewClient(t, c)
+	}
+	var sent mqtttest.Packet
+	m.run(math.MaxInt64, func(*broker.Broker) error {
+		c := client("subscriber")
+		c.Subscribe("data", 2)
+		client("publisher").Publish(mqtttest.Packet{QoS: 2, Topic: "data"})
+		sent = c.Expect(mqtttest.PUBLISH)
+		return nil
+	})
+	m.run(math.MaxInt64, func(*broker.Broker) error {
+		publisher := client("publisher")
+		for deadline := time.Now().Add(mqtttest.DefaultTimeout); m.server.Stats().Dropped.QueueFull == 0 && time.Now().Before(deadline); {
+			publisher.Publish(mqtttest.Packet{QoS: 1, Topic: "data", Payload: strings.Repeat("x", 100<<10)})
+		}
+		client("subscriber").ExpectAck(mqtttest.PUBREL, sent.ID)
+		return nil
+	})
 }

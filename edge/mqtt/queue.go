@@ -311,6 +311,12 @@ func (q *queue) abandonLocked(sl *slot) (open bool) {
 // evictLocked drops the entries below an index. Those in flight are counted only if they turn out
 // to be needed again.
 func (q *queue) evictLocked(below int64) {
+	if q.next < q.uncertainEnd && q.session.subscribesAtQoS2() {
+		// The client may have been sent these before a crash, so their packet IDs have to be released.
+		for limit := min(below, q.uncertainEnd, q.next+maxInflight); q.next < limit; {
+			q.openNext().qos = 2
+		}
+	}
 	dropped := max(below-q.next, 0)
 	q.next += dropped
 	for _, sl := range q.open {

@@ -243,21 +243,37 @@ func (r *router) resolveLocked(sequence int64) bool {
 	return r.waitLocked(func() bool { return len(r.order) == 0 || r.order[0].sequence > sequence })
 }
 
-// finishEntryLocked applies what an entry's origin records.
+// finishEntryLocked applies an entry's origin, and lets the routing order pass the entry.
 func (r *router) finishEntryLocked(e *edge.Entry, from origin) bool {
+	r.applyOriginLocked(e.Position, from)
+	return from.kind == originPulsar || r.resolveLocked(e.Meta.SequenceID)
+}
+
+// applyOriginLocked records the packet ID, or retires the will, that an entry came from. It is idempotent.
+func (r *router) applyOriginLocked(at edge.Position, from origin) {
 	s := r.log.srv
-	switch from.kind {
-	case originPulsar:
-		return true
-	case originQoS2:
-		if sess := s.sessions.persistent[from.id]; sess != nil {
-			sess.noteReceivedLocked(r.log, e.Position, from.packetID)
-		}
-	case originWill:
+	if sess := s.sessions.persistent[from.id]; sess != nil && from.kind == originQoS2 {
+		sess.noteReceivedLocked(r.log, at, from.packetID)
+	} else if from.kind == originWill {
 		s.state.Delete(willKey(from.id))
-	case originClient, originLive:
 	}
-	return r.resolveLocked(e.Meta.SequenceID)
+}
+
+// applyUnroutedOrigins applies the origins of the entries that the replay has not reached, because of a
+// full store or an open transaction. Otherwise their QoS 2 messages and wills could be stored again.
+func (r *router) applyUnroutedOrigins() {
+	s := r.log.srv
+	s.mu.Lock()
+	t, routed := r.consumer.Topic(), r.routed
+	s.mu.Unlock()
+	ledgers := t.Ledgers()
+	for at, ok := ledgers.After(routed); ok && !r.replayEnd.Less(at); at, ok = ledgers.After(at) {
+		if e, err := t.Entry(s.ctx, at); err == nil { // the router reports damage when it gets there
+			s.mu.Lock()
+			r.applyOriginLocked(at, decodeOrigin(e.Meta.Annotation))
+			s.mu.Unlock()
+		}
+	}
 }
 
 // eachMessage calls visit for the messages of an entry until it returns false. It skips and counts

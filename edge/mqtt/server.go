@@ -172,6 +172,7 @@ func (s *Server) restore() (err error) {
 	s.background.Go(s.checkpointLoop)
 	for _, l := range s.logs {
 		s.poll(s.ctx, func() bool { return !l.router.hasUnrouted(l.router.replayEnd) })
+		l.router.applyUnroutedOrigins()
 	}
 	return nil
 }

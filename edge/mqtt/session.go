@@ -137,6 +137,15 @@ func (sess *session) deliverLocked(d delivery, src source, number int) {
 	}
 }
 
+func (sess *session) subscribesAtQoS2() bool {
+	for _, sub := range sess.subscriptions {
+		if sub.qos == 2 {
+			return true
+		}
+	}
+	return false
+}
+
 // queueLocked returns the session's queue, which it creates if necessary.
 func (sess *session) queueLocked() *queue {
 	if sess.queue == nil {

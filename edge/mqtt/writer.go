@@ -79,7 +79,6 @@ func (c *conn) flushLocked(batch *writeBatch) bool {
 		payload = batch.tail.Payload
 		c.writeBytes += int64(len(payload))
 	}
-	c.lastProgress.Store(int64(s.uptime()))
 	if c.closed {
 		_ = c.nc.SetWriteDeadline(time.Now().Add(longLinger)) // the write reports a closed socket
 	}
@@ -116,8 +115,9 @@ func (c *conn) write(b []byte) error {
 		if err != nil {
 			return err
 		}
-		b = b[n:]
-		c.lastProgress.Store(int64(c.srv.uptime()))
+		if b = b[n:]; len(b) > 0 {
+			c.lastProgress.Store(int64(c.srv.uptime()))
+		}
 	}
 	return nil
 }
@@ -139,7 +139,11 @@ func (c *conn) fillLocked(batch *writeBatch, limit int) {
 	if cap(c.control) > 256 {
 		c.control = nil
 	}
+	control := len(batch.buf)
 	for c.mayDeliver() && len(batch.buf) < limit && batch.tail == nil && c.addNextLocked(batch, limit) {
+	}
+	if len(batch.buf) > control {
+		c.lastProgress.Store(int64(c.srv.uptime()))
 	}
 	if c.mayDeliver() {
 		c.session.scheduleScanLocked()
