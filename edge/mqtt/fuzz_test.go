@@ -103,11 +103,12 @@ func (c *scriptConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (*scriptConn) Close() error                    { return nil }
-func (*scriptConn) SetDeadline(time.Time) error     { return nil }
-func (*scriptConn) SetReadDeadline(time.Time) error { return nil }
-func (*scriptConn) LocalAddr() net.Addr             { return &net.TCPAddr{} }
-func (*scriptConn) RemoteAddr() net.Addr            { return &net.TCPAddr{} }
+func (*scriptConn) Close() error                     { return nil }
+func (*scriptConn) SetDeadline(time.Time) error      { return nil }
+func (*scriptConn) SetReadDeadline(time.Time) error  { return nil }
+func (*scriptConn) SetWriteDeadline(time.Time) error { return nil }
+func (*scriptConn) LocalAddr() net.Addr              { return &net.TCPAddr{} }
+func (*scriptConn) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 
 // play serves one connection and checks that the server's packets are valid.
 func (s *fuzzServer) play(t *testing.T, input []byte) {
