@@ -123,5 +123,5 @@ func Truncate(line string, width int) string {
 	return string(text)
 }
 
-// IsTerminal reports whether w writes to a terminal.
-func IsTerminal(w io.Writer) bool { return terminalFD(w) >= 0 }
+// IsTerminal reports whether stream, a reader or a writer, is a terminal.
+func IsTerminal(stream any) bool { return terminalFD(stream) >= 0 }
