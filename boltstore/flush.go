@@ -152,7 +152,7 @@ func (cp *checkpointer) mapBlock(f *flush, ref *index.JournalRef) (value []byte,
 // them, and merges small ones. The caller must release the result, even after an error.
 func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*index.JournalRef) bool) (flush, error) {
 	f := flush{topic: t}
-	m := blockMerger{buf: cp.flushBuf}
+	m := blockMerger{topic: t.Number, buf: cp.flushBuf}
 	defer func() { cp.flushBuf = m.buf }()
 	for i := range t.JournalRefs {
 		ref := &t.JournalRefs[i]
@@ -307,6 +307,7 @@ func (cp *checkpointer) releaseFlushed() error {
 
 // blockMerger merges consecutive small blocks.
 type blockMerger struct {
+	topic   uint64
 	out     []flushedBlock
 	buf     []byte // backs the values; one that does not fit is allocated separately
 	entries []edge.Entry
@@ -372,7 +373,7 @@ func (m *blockMerger) flush() {
 	}
 	first := &m.entries[0]
 	start := len(m.buf)
-	value := format.AppendBlock(m.buf, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
+	value := format.AppendBlock(m.buf, m.topic, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
 		return &m.entries[i].Meta, m.entries[i].Data
 	})
 	if cap(value) == cap(m.buf) {

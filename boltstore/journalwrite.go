@@ -82,7 +82,7 @@ func (cb *commitBatch) journalBlocks(td *topicDelta) {
 		cb.appendChange(format.ChangeBlock, td, func(b []byte) []byte {
 			b = format.AppendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
 			at = len(b)
-			return format.AppendBlock(b, first, in, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data })
+			return format.AppendBlock(b, td.topic.Number, first, in, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data })
 		})
 		td.journalRefs = append(td.journalRefs, index.JournalRef{
 			Ledger: first.Ledger, First: first.Entry, Count: int32(len(ops)),

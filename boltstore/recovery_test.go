@@ -382,3 +382,34 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		})
 	}
 }
+
+// TestRecoveryDoesNotAdoptAnotherTopicsLedger covers a device that has lost a write: the page with
+// a topic's blocks then still has its previous content, which can be the blocks of another topic.
+func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
+	o := testOptions(t)
+	o.LedgerEntries = 4
+	s := mustOpen(t, o)
+	for _, topic := range []string{"a", "b"} { // the ledgers of a have lower IDs and would fit into b
+		l := mustOpenLog(t, s, topic, "sub")
+		for range 10 {
+			mustAppend(t, l, topic)
+		}
+	}
+	must(t, s.Close())
+	drainJournal(t, o)
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		a, b := format.TopicBucket(tx, 1), format.TopicBucket(tx, 2)
+		return errors.Join(b.DeleteBucket(format.BucketLedgers), b.DeleteBucket(format.BucketBlocks), a.MoveBucket(format.BucketBlocks, b))
+	})
+
+	entries, lost, err := collectServed(mustOpenLog(t, mustOpen(t, o), "b"))
+	must(t, err)
+	for _, e := range entries {
+		if string(e.Data) != "b" {
+			t.Errorf("topic b serves entry %v of topic %s", e.Position, e.Data)
+		}
+	}
+	if len(lost) == 0 {
+		t.Error("topic b reports no lost range")
+	}
+}

@@ -125,7 +125,12 @@ func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, file
 					continue
 				}
 				err = f.ViewVolume(tree, tr, t.Number, id, func(src volume.BlockIter) error {
-					return volume.EachBlock(src, wholeLedger(id), l.Add)
+					return volume.EachBlock(src, wholeLedger(id), func(blk *format.Block, r edge.Range) error {
+						if !blk.BelongsTo(t.Number) { // a stale page can lead to the blocks of another topic
+							return nil
+						}
+						return l.Add(blk, r)
+					})
 				})
 				if err != nil && !errors.Is(err, edge.ErrCorrupt) {
 					return err

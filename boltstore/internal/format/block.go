@@ -16,7 +16,7 @@ import (
 
 // A block encodes consecutive entries of one ledger as one value:
 //
-//	block: version(1) zero(3) count(4) firstIndex(8) messages(8) maxPublishTime(8) length(4)
+//	block: version(1) topic(3) count(4) firstIndex(8) messages(8) maxPublishTime(8) length(4)
 //	       offset(4)... crc(4) frame...
 //	frame: length(4) crc(4) index(uvarint) metadata(bytes) data
 //
@@ -25,22 +25,23 @@ import (
 // block, and a corrupt frame length loses at most 15 other entries.
 //
 // A frame's length counts the bytes after its crc, and its index is relative to firstIndex. Both
-// checksums also cover the ledger ID and the entry ID, which detects a misplaced block. Numbers are
-// little endian.
+// checksums also cover the ledger ID and the entry ID, which detects a misplaced block. topic is the
+// low 24 bits of the topic number, or 0 if unknown. Numbers are little endian.
 const (
 	blockVersion    = 1
 	blockHeaderSize = 36
 	offsetSize      = 4
 	blockStride     = 16
 	frameHeader     = 8
+	blockTopicMask  = 1<<24 - 1
 
 	// MaxBlockEntries limits the entries in a block, which keeps its offset table small.
 	MaxBlockEntries = 1 << 16
 )
 
-// AppendBlock appends a block of n entries to b. The first entry has position p and the given
-// message index.
-func AppendBlock(b []byte, p edge.Position, index uint64, n int, entry func(int) (*edge.EntryMetadata, []byte)) []byte {
+// AppendBlock appends a block of n entries of the numbered topic to b. The first entry has position
+// p and the given message index.
+func AppendBlock(b []byte, topic uint64, p edge.Position, index uint64, n int, entry func(int) (*edge.EntryMetadata, []byte)) []byte {
 	start := len(b)
 	offsets := start + blockHeaderSize
 	frames := offsets + (n-1)/blockStride*offsetSize + 4
@@ -56,7 +57,7 @@ func AppendBlock(b []byte, p edge.Position, index uint64, n int, entry func(int)
 		maxPublishTime = max(maxPublishTime, meta.PublishTime)
 	}
 	head := b[start:]
-	head[0] = blockVersion
+	binary.LittleEndian.PutUint32(head, uint32(topic&blockTopicMask)<<8|blockVersion)
 	binary.LittleEndian.PutUint32(head[4:], uint32(n))
 	binary.LittleEndian.PutUint64(head[8:], index)
 	binary.LittleEndian.PutUint64(head[16:], messages)
@@ -138,7 +139,8 @@ type Block struct {
 	FirstIndex     uint64
 	Messages       uint64
 	MaxPublishTime int64
-	length         int // size of all frames
+	topic          uint64 // see BelongsTo
+	length         int    // size of all frames
 	offsets        []byte
 	Value          BlockValue
 	Buffer         []byte // optional read buffer; a frame in it is valid only until the next is read
@@ -174,6 +176,7 @@ func readBlockHeader(value BlockValue) (Block, []byte, error) {
 	}
 	blk := Block{
 		Value:          value,
+		topic:          uint64(binary.LittleEndian.Uint32(head) >> 8),
 		Count:          int(binary.LittleEndian.Uint32(head[4:])),
 		FirstIndex:     binary.LittleEndian.Uint64(head[8:]),
 		Messages:       binary.LittleEndian.Uint64(head[16:]),
@@ -193,6 +196,12 @@ func readBlockHeader(value BlockValue) (Block, []byte, error) {
 // framesOffset returns the offset of the first frame in the value.
 func (blk *Block) framesOffset() int {
 	return blockHeaderSize + (blk.Count-1)/blockStride*offsetSize + 4
+}
+
+// BelongsTo reports whether the block may be one of the numbered topic. A block's position shows
+// this only if its ledger is known to be the topic's.
+func (blk *Block) BelongsTo(topic uint64) bool {
+	return blk.topic == 0 || blk.topic == topic&blockTopicMask
 }
 
 // LastEntry returns the ID of the block's last entry.

@@ -31,7 +31,7 @@ func TestBlockRoundTrip(t *testing.T) {
 			})
 			next += uint64(meta.Messages)
 		}
-		v := AppendBlock([]byte("before"), p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
+		v := AppendBlock([]byte("before"), 1, p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
 		blk, err := OpenBlock(p.Ledger, p.Entry, BytesValue(v))
 		if err != nil || blk.LastEntry() != entries[len(entries)-1].Position.Entry || blk.Messages != next-index {
 			t.Fatalf("OpenBlock = %+v, %v", blk, err)
@@ -65,7 +65,7 @@ func corruptEachByte(t *testing.T, padding int) {
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
 		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
 	}
-	clean := AppendBlock(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
+	clean := AppendBlock(nil, 1, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
 	head := blockHeaderSize + 2*offsetSize + 4
 	for i := range clean {
 		if bytes.HasPrefix(clean[i:], []byte("   ")) { // test only the end of the padding
@@ -116,7 +116,7 @@ func TestLargeEntryIsReadWithoutNeighbors(t *testing.T) {
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
 		return &edge.EntryMetadata{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
 	}
-	all := AppendBlock(nil, edge.Position{Ledger: 3}, 0, n, entry)
+	all := AppendBlock(nil, 1, edge.Position{Ledger: 3}, 0, n, entry)
 	for i := range n {
 		v := &countingValue{BytesValue: all}
 		blk, err := OpenBlock(3, 0, v)

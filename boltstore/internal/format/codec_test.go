@@ -190,7 +190,7 @@ func FuzzDecoders(f *testing.F) {
 	f.Add(enc[:len(enc)-4])
 	p := ProducerState{}
 	f.Add(p.Encode())
-	f.Add(append([]byte{3}, AppendBlock(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
+	f.Add(append([]byte{3}, AppendBlock(nil, 1, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, decode := range decoders {
 			_ = decode(b) // only panics fail the test

@@ -12,7 +12,7 @@ import (
 
 func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
-	v := format.AppendBlock(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
+	v := format.AppendBlock(nil, 1, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
 	blk, err := format.OpenBlock(3, 0, format.BytesValue(v))
 	if err != nil {
 		t.Fatal(err)
@@ -50,7 +50,7 @@ func TestEntriesDoNotAliasTheReadBuffer(t *testing.T) {
 			return &edge.EntryMetadata{Messages: 1, Producer: "p", Schema: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
 		}
 		next := edge.Position{Ledger: 3}
-		stored := format.BytesValue(format.AppendBlock(nil, next, 0, 40, entry))
+		stored := format.BytesValue(format.AppendBlock(nil, 1, next, 0, 40, entry))
 		value := format.BlockValue(stored)
 		if k < len(sizes) {
 			value = copyingValue{stored}
