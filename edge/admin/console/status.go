@@ -93,6 +93,11 @@ type TopicTotals struct {
 	Largest       []TopicStatus     `json:"largest"`      // the largest backlog first; bounded
 	Omitted       int               `json:"omitted"`      // topics with a backlog that Largest omits
 	Lags          []SubscriptionLag `json:"lags"`         // subscriptions of the topics in Largest, the largest backlog first; bounded
+
+	// SilentKeys counts the message keys, such as sensors and MQTT topics, that have published
+	// regularly and then stopped. If it is not 0, the dashboard's overview shows a warning that links
+	// to #/topics, where the topics with silent keys are marked.
+	SilentKeys int `json:"silentKeys"`
 }
 
 // TopicStatus describes the stored data of one topic.

@@ -39,8 +39,30 @@ type TopicRow struct {
 	Clients       int     `json:"clients"`    // producers and consumers
 	LastAppend    string  `json:"lastAppend"` // RFC 3339; "" if the topic was never written
 
+	// BacklogMessages counts the messages that the slowest subscription has not acknowledged.
+	BacklogMessages int64      `json:"backlogMessages"`
+	Cloud           CloudState `json:"cloud"`
+	// Sparkline holds the messages received in each of the last 30 minutes, oldest first. The last
+	// minute is incomplete. It is empty if there were none.
+	Sparkline []uint32 `json:"sparkline"`
+	// LastValue is the start of the newest payload as one line of printable text. It is "" if the
+	// payload is unknown or the role may not consume.
+	LastValue  string `json:"lastValue"`
+	SilentKeys int    `json:"silentKeys"` // keys that have stopped publishing
+
 	name edge.TopicName
 }
+
+// CloudState says whether the messages of a topic are in the cloud.
+type CloudState string
+
+// The cloud states.
+const (
+	CloudLocal   CloudState = "local"   // no route forwards the topic
+	CloudSynced  CloudState = "synced"  // the cloud has confirmed every message
+	CloudPending CloudState = "pending" // messages are being sent, or their route is paused
+	CloudFailing CloudState = "failing" // messages wait because the cloud is unreachable or refuses them
+)
 
 // compare orders rows by the column named by, largest first, and then by name.
 func (t *TopicRow) compare(other *TopicRow, by string) int {
