@@ -174,6 +174,13 @@ type DataCapStatus struct {
 	Ends     time.Time `json:"monthEnds,omitzero"` // when the cap resets, in the device's time zone
 	Later    int64     `json:"laterBytes"`         // estimated stored size of the backlog that exceeds the cap
 	Schedule string    `json:"schedule,omitempty"` // the schedule; "" means always
+
+	// Forecast is the traffic that the month would have by Ends at the average rate so far, if there
+	// were no cap. It is 0 without a cap and until enough time has passed for an estimate.
+	Forecast int64 `json:"forecast,omitempty"`
+	// ExhaustedAt is when that rate reaches the cap. It is zero if that is not before Ends, or if
+	// the cap is already reached.
+	ExhaustedAt Time `json:"exhaustedAt,omitzero"`
 }
 
 // Losses counts the messages that will never reach the cloud.

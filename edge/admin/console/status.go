@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/health"
+	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	mqttapi "wayside/edge/mqtt/api"
@@ -31,6 +32,9 @@ type Status struct {
 	Topics TopicTotals  `json:"topics"`
 	Disk   DiskStatus   `json:"disk"`
 	Memory MemoryStatus `json:"memory"`
+
+	Forecast history.Forecast `json:"forecast,omitzero"`
+	Recent   history.Rates    `json:"recent"`
 
 	Sections Sections `json:"sections,omitzero"`
 }
@@ -57,12 +61,13 @@ type DataDirStatus struct {
 	Path       string   `json:"path"`
 	FileSystem string   `json:"fileSystem"`
 	Free       int64    `json:"free"`
-	Volume     int64    `json:"volume"`                  // size of the file system
-	Written    int64    `json:"written,omitempty"`       // to the device since boot, by all programs
-	UpSeconds  int64    `json:"machineSeconds"`          // time since boot
-	PerDay     int64    `json:"writtenPerDay,omitempty"` // average since boot; 0 if not known yet
-	Endurance  int64    `json:"flashTbw"`                // total writes that the device is rated for
-	Years      float64  `json:"flashYears,omitempty"`    // expected life of a new device at PerDay
+	Volume     int64    `json:"volume"`                   // size of the file system
+	Flash      bool     `json:"flash"`                    // the device is flash; otherwise the wear fields are 0
+	Written    int64    `json:"written,omitempty"`        // to the device since boot, by all programs
+	UpSeconds  int64    `json:"machineSeconds,omitempty"` // time since boot
+	PerDay     int64    `json:"writtenPerDay,omitempty"`  // average since boot; 0 if not known yet
+	Endurance  int64    `json:"flashTbw,omitempty"`       // total writes that the device is rated for
+	Years      float64  `json:"flashYears,omitempty"`     // expected life of a new device at PerDay
 	Warnings   []string `json:"warnings"`
 }
 
@@ -135,6 +140,9 @@ type MemoryStatus struct {
 	Stacks uint64       `json:"stacks"` // goroutine stacks
 	System uint64       `json:"system"` // all memory mapped by the Go runtime
 	Shares []PoolStatus `json:"shares"`
+
+	RSS       int64 `json:"rss"`       // resident set size, including mapped files; 0 if unknown
+	Anonymous int64 `json:"anonymous"` // the part of RSS that the kernel cannot reclaim
 
 	// EvictedProducerNames counts the unused producer names whose deduplication state was
 	// dropped because of a limit, since the start.
@@ -264,4 +272,14 @@ func (s *service) memoryStatus() MemoryStatus {
 		report.Shares = append(report.Shares, PoolStatus(u))
 	}
 	return report
+}
+
+// ConfigPath is where a GET returns the Config. The process that loaded the configuration serves it
+// through admin.Options.Routes.
+const ConfigPath = "/admin/v2/wayside/config"
+
+// Config is the configuration in effect, without secrets.
+type Config struct {
+	Source string `json:"source"` // where it was loaded from
+	YAML   string `json:"yaml"`
 }

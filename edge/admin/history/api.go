@@ -1,0 +1,96 @@
+package history
+
+import "time"
+
+// Path is where a GET returns a Report. The parameter range is 1h (the default), 24h or 7d.
+const Path = "/admin/v2/wayside/history"
+
+// Report is the history of one range. Its series have the same length and are ordered oldest
+// first. A nil element means that the broker was not running during that step.
+type Report struct {
+	StepSeconds int64 `json:"stepSeconds"`
+	End         int64 `json:"end"` // of the last step, in Unix seconds
+
+	In          []*int64 `json:"in"`          // messages stored during the step
+	Forwarded   []*int64 `json:"forwarded"`   // messages that the cloud confirmed during the step
+	Backlog     []*int64 `json:"backlog"`     // messages not yet in the cloud; the peak of the step
+	StoredBytes []*int64 `json:"storedBytes"` // data that counts toward the quota; the peak of the step
+	Link        []*Link  `json:"link"`        // the worst state during the step
+
+	Events []Event `json:"events"` // newest first
+}
+
+// Link is the state of the uplink.
+type Link string
+
+// The states of the uplink.
+const (
+	LinkOff    Link = "off"    // no uplink is configured
+	LinkUp     Link = "up"     // nothing prevents forwarding
+	LinkPaused Link = "paused" // by an operator, the schedule or the data cap
+	LinkDown   Link = "down"   // the cloud is unreachable or refuses, or a local problem prevents forwarding
+)
+
+// Kind classifies an Event.
+type Kind string
+
+// The kinds of events.
+const (
+	KindStart     Kind = "start"
+	KindStop      Kind = "stop"
+	KindCrash     Kind = "crash"     // the broker ended without a clean stop
+	KindOutage    Kind = "outage"    // the uplink went down
+	KindRecovered Kind = "recovered" // the uplink works again
+	KindDrop      Kind = "drop"      // messages were dropped, lost or dead-lettered
+	KindRefusal   Kind = "refusal"   // clients were refused
+	KindHealth    Kind = "health"    // a health problem began or ended
+	KindReload    Kind = "reload"
+	KindClock     Kind = "clock" // the wall clock was stepped
+)
+
+// Severity ranks an Event.
+type Severity string
+
+// The severities of events.
+const (
+	Info    Severity = "info"
+	Warning Severity = "warning"
+	Error   Severity = "error"
+)
+
+// Event is one item of the timeline. Repetitions in close succession are combined into one.
+type Event struct {
+	Time     time.Time `json:"time"` // of the first occurrence
+	Kind     Kind      `json:"kind"`
+	Severity Severity  `json:"severity"`
+	Text     string    `json:"text"`  // of the latest occurrence
+	Count    int64     `json:"count"` // occurrences; for KindDrop, what was lost
+}
+
+// Limit names what bounds the buffer.
+type Limit string
+
+// The limits of the buffer.
+const (
+	LimitQuota Limit = "quota"      // storage.quota
+	LimitFile  Limit = "file_limit" // storage.file_limit
+	LimitDisk  Limit = "disk"       // the free space of the file system
+)
+
+// Forecast estimates when the buffer will be full.
+type Forecast struct {
+	// SecondsUntilFull is the time left at the current growth. It is nil if the backlog is not growing.
+	SecondsUntilFull *int64 `json:"secondsUntilFull,omitempty"`
+	// OfflineSeconds is the time left if nothing were forwarded or consumed from now on. It is nil
+	// if there is no input.
+	OfflineSeconds *int64  `json:"offlineSeconds,omitempty"`
+	LimitedBy      Limit   `json:"limitedBy"`            // the limit that is reached first
+	FreeBytes      int64   `json:"freeBytes"`            // by how much the backlog can still grow
+	Growth         float64 `json:"growthBytesPerSecond"` // of the backlog; negative while it drains
+}
+
+// Rates are in messages per second, averaged over about 10 seconds.
+type Rates struct {
+	In        float64 `json:"in"`
+	Forwarded float64 `json:"forwarded"`
+}
