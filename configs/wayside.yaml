@@ -4,6 +4,7 @@
 # Durations: 500ms, 90s, 15m, 36h, 7d.
 #
 # Flags override the file:     wayside serve -c FILE --set storage.quota=2GiB
+# So does the environment:     WAYSIDE_STORAGE_QUOTA=2GiB wayside serve -c FILE
 # Validate a file:             wayside config check -c FILE
 # Print the effective values:  wayside config show -c FILE
 

@@ -55,6 +55,28 @@ const configurationIntro = `# Configuration reference
 A file needs only the keys that differ from the defaults. Sizes are written as 512KiB, 32MiB, 2GiB (powers of two) or 512KB,
 32MB, 2GB (powers of ten), and durations as 500ms, 90s, 15m, 36h, 7d. Keys marked *reloadable* are applied by [a reload](cli.md#wayside-reload).
 All others take effect at the next start.
+
+## Environment variables
+
+Flags override environment variables, which override the file, which overrides the defaults. The variable of each key is listed
+below. [config show](cli.md#wayside-config-show) prints where each value came from.
+
+    WAYSIDE_STORAGE_QUOTA=2GiB WAYSIDE_UPLINK_URL=pulsar://cloud:6650 WAYSIDE_UPLINK_ROUTES='[{from: "*"}]' wayside serve
+
+- A list or a mapping is written in YAML and replaces the whole value from the file. Other values are used verbatim.
+- An empty variable sets an empty value: WAYSIDE_LISTEN_MQTT= disables the listener that the file enables.
+- WAYSIDE_UPLINK_AUTH_TOKEN and WAYSIDE_UPLINK_AUTH_BASIC_PASSWORD hold the secret itself.
+- A variable still overrides the file after a reload. Changing it takes a restart.
+- An unknown variable is ignored, with a warning if its name is close to a known one.
+
+These variables stand for a flag, and are ignored if they are empty:
+
+| Variable | Flag | Commands |
+|---|---|---|
+| WAYSIDE_CONFIG | --config | Those that load the configuration, such as serve and doctor |
+| WAYSIDE_URL | --url | Those that use the Pulsar protocol, such as produce and consume |
+| WAYSIDE_ADMIN_URL | --admin | Those that use the admin API, such as status |
+| WAYSIDE_TOKEN_FILE, WAYSIDE_CA_FILE | --token-file, --ca-file | Both kinds of client commands |
 `
 
 func configurationReference(t *testing.T) string {
@@ -78,6 +100,7 @@ func describeKey(k config.KeyInfo, comment string) string {
 	if k.Default != "" {
 		facts += "; default `" + k.Default + "`"
 	}
+	facts += "; `" + k.Env + "`"
 	if k.Reloadable {
 		facts += "; *reloadable*"
 	}
@@ -208,7 +231,7 @@ func TestDocumentedConfigurationsLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	file, blocks := filepath.Join(t.TempDir(), "block.yaml"), 0
-	anySecret := func(string) (string, bool) { return "secret", true }
+	anySecret := func(name string) (string, bool) { return "secret", !strings.HasPrefix(name, "WAYSIDE_") }
 	for _, page := range pages {
 		text, err := fs.ReadFile(repo, page)
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 )
@@ -21,6 +22,8 @@ type App struct {
 	Stdout io.Writer
 	Stderr io.Writer
 	Env    func(string) (string, bool)
+	// Environ lists the environment like os.Environ, to find misspelled variables. It may be nil.
+	Environ []string
 	// Signals delivers process signals and may be nil. SIGINT and SIGTERM stop a command, and a
 	// second one aborts its shutdown. SIGHUP makes serve reload its configuration.
 	Signals <-chan os.Signal
@@ -35,7 +38,8 @@ func (a *App) Run(ctx context.Context, args []string) int {
 	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: a.Stdout}, tty.EscapingWriter{W: a.Stderr}
 	root := safe.Command()
 	root.SetArgs(args)
-	return exit.Print(safe.Stderr, root.ExecuteContext(ctx))
+	c, err := root.ExecuteContextC(ctx)
+	return exit.Print(safe.Stderr, safe.nameEnv(c, err))
 }
 
 // Command returns the root of the command tree. The documentation is generated from it.
@@ -48,8 +52,9 @@ func (a *App) Command() *cobra.Command {
 		Args: unknownCommand,
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 
-		SilenceErrors: true,
-		SilenceUsage:  true,
+		PersistentPreRun: a.applyEnv,
+		SilenceErrors:    true,
+		SilenceUsage:     true,
 	}
 	root.SetIn(a.Stdin)
 	root.SetOut(a.Stdout)
@@ -91,6 +96,8 @@ func (a *App) addAuthFlags(commands ...*cobra.Command) {
 		flags := c.PersistentFlags()
 		flags.StringVar(&a.credentials.TokenFile, "token-file", "", "read the authentication token from `FILE`")
 		flags.StringVar(&a.credentials.CAFile, "ca-file", "", "verify the broker's TLS certificate with the CAs in `FILE` instead of the system roots")
+		bindEnv(flags, "token-file", config.EnvTokenFile)
+		bindEnv(flags, "ca-file", config.EnvCAFile)
 	}
 }
 
@@ -98,6 +105,7 @@ func (a *App) addAuthFlags(commands ...*cobra.Command) {
 // --admin flag, and cancels the context of run on SIGINT or SIGTERM.
 func (a *App) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
 	url := c.Flags().String("admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
+	bindEnv(c.Flags(), "admin", config.EnvAdminURL)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := a.signalContext(c.Context())
 		defer cancel()

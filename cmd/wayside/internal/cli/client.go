@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
@@ -36,6 +37,7 @@ type clientFlags struct {
 
 func (f *clientFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.url, "url", "pulsar://localhost:6650", "service `URL` of a Wayside or Pulsar broker")
+	bindEnv(c.Flags(), "url", config.EnvURL)
 	c.Flags().BoolVarP(&f.verbose, "verbose", "v", false, "write client logs to standard error")
 }
 

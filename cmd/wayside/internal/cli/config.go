@@ -22,6 +22,7 @@ type configFlags struct {
 func (f *configFlags) add(c *cobra.Command) {
 	flags := c.Flags()
 	flags.StringVarP(&f.file, "config", "c", "", "read the configuration from `FILE` (default: built-in defaults)")
+	bindEnv(flags, "config", config.EnvConfig)
 	flags.StringVar(&f.data, "data", "", "store data in `DIR` (storage.path)")
 	flags.StringVar(&f.listen, "listen", "", "listen for Pulsar clients on `ADDR` (listen.pulsar)")
 	flags.StringVar(&f.mqtt, "mqtt", "", "listen for MQTT clients on `ADDR` (listen.mqtt)")
@@ -29,8 +30,8 @@ func (f *configFlags) add(c *cobra.Command) {
 	flags.StringArrayVar(&f.sets, "set", nil, "override a configuration key with `KEY=VALUE` (repeatable)")
 }
 
-// load reads the file named by -c and applies the flags to it, --set last.
-func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (config.Loaded, error) {
+// load reads the file named by -c and applies the environment and the flags to it, --set last.
+func (f *configFlags) load(c *cobra.Command, a *App) (config.Loaded, error) {
 	overrides := []config.Override{}
 	for _, o := range []config.Override{
 		{Flag: "data", Path: "storage.path", Value: f.data},
@@ -53,10 +54,11 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 	if f.file == "" && c.Flags().Changed("config") {
 		return config.Loaded{}, exit.New(exit.Usage, "invalid usage", "-c", "specify a file, or omit -c to use the defaults")
 	}
-	cfg, err := config.Load(f.file, overrides, env)
+	cfg, err := config.Load(f.file, overrides, a.Env)
 	if err == nil {
-		cfg.UseUserDataDir(env)
+		cfg.UseUserDataDir(a.Env)
 	}
+	cfg.CheckEnvironment(a.Environ)
 	return cfg, err
 }
 
@@ -77,7 +79,8 @@ func (a *App) configCheckCommand() *cobra.Command {
 	c := &cobra.Command{Use: "check", Short: "Validate a configuration and report all errors", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		cfg, err := f.load(c, a.Env)
+		cfg, err := f.load(c, a)
+		a.warn(cfg.Warnings)
 		if err == nil {
 			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cfg.Source())
 		}
@@ -91,7 +94,8 @@ func (a *App) configShowCommand() *cobra.Command {
 	c := &cobra.Command{Use: "show", Short: "Show the effective configuration and the source of each value, with secrets masked", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		cfg, err := f.load(c, a.Env)
+		cfg, err := f.load(c, a)
+		a.warn(cfg.Warnings)
 		if err == nil {
 			cfg.Print(c.OutOrStdout())
 		}

@@ -26,12 +26,13 @@ func (a *App) doctorCommand() *cobra.Command {
 	f.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
 	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")
-	a.addAuthFlags(c)
-	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file"
-	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file"
+	// These two have no variables: WAYSIDE_TOKEN_FILE is for the broker and must not be sent to the cloud.
+	c.Flags().StringVar(&a.credentials.TokenFile, "token-file", "", "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file")
+	c.Flags().StringVar(&a.credentials.CAFile, "ca-file", "", "`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file")
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		cfg, err := f.load(c, a.Env)
+		cfg, err := f.load(c, a)
 		if err != nil {
+			a.warn(cfg.Warnings)
 			return err
 		}
 		ctx, cancel := a.signalContext(c.Context())

@@ -13,6 +13,7 @@ import (
 
 	"wayside/boltstore"
 	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/tty"
@@ -35,6 +36,9 @@ func (a *App) storeBackupCommand() *cobra.Command {
 		Example: "  wayside store backup /var/lib/wayside --to /media/usb/wayside-monday\n" +
 			"  wayside store backup --admin http://127.0.0.1:8080 --to /media/usb/wayside-monday --rate 2MiB",
 		Args: func(c *cobra.Command, args []string) error {
+			if f.admin == "" && len(args) == 0 { // not bindEnv, because a DIR overrides the variable
+				f.admin, _ = a.Env(config.EnvAdminURL)
+			}
 			if f.admin == "" {
 				return exactlyOne("DIR")(c, args)
 			}
@@ -43,7 +47,7 @@ func (a *App) storeBackupCommand() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.to, "to", "", "write the backup to `DIRECTORY`")
 	c.Flags().StringVar(&f.rate, "rate", "0", "copy at most `SIZE` per second, such as 4MiB (0: unlimited)")
-	c.Flags().StringVar(&f.admin, "admin", "", "`URL` of a running broker's admin listener")
+	c.Flags().StringVar(&f.admin, "admin", "", "`URL` of a running broker's admin listener [$"+config.EnvAdminURL+" if there is no DIR]")
 	c.RunE = func(c *cobra.Command, args []string) error { return a.storeBackup(c, f, args) }
 	return c
 }

@@ -10,10 +10,10 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Position is the source of a value: a location in a file, or a flag.
+// Position is the source of a value: a location in a file, a flag or an environment variable.
 type Position struct {
 	source string
-	line   int // 1-based; 0 for a flag
+	line   int // 1-based; 0 for a flag or a variable
 	column int
 }
 
@@ -45,6 +45,8 @@ type decoder struct {
 	env     func(string) (string, bool)
 	origins map[string]Position // by key path, for every value that was set
 	errs    []FieldError
+
+	literalSecrets bool // the source is an environment variable, which may hold a secret itself
 }
 
 func (d *decoder) report(n *yaml.Node, path, format string, args ...any) {
@@ -131,7 +133,7 @@ func (d *decoder) expand(text string, secret bool) (string, error) {
 	switch {
 	case !secret && match != nil:
 		return "", fmt.Errorf("%s: environment references are allowed only for secrets", text)
-	case !secret || text == "":
+	case !secret || text == "" || match == nil && d.literalSecrets:
 		return text, nil
 	case match == nil:
 		return "", fmt.Errorf("literal secrets are not allowed; use a ${NAME} environment reference or a file")

@@ -1,13 +1,15 @@
 // Package config defines, loads and validates the broker's configuration.
 //
-// [Load] starts from [Default], overlays a YAML file and then command-line overrides, and returns
-// a [Loaded]: the [Config] together with the position at which each value was set. It continues
-// after an error, so that one run reports every mistake with its line, its column and, for an
-// unknown key, a suggestion. Validation across keys runs only after all keys have been decoded.
+// [Load] starts from [Default], overlays a YAML file, environment variables and command-line
+// overrides in that order, and returns a [Loaded]: the [Config] together with the position at which
+// each value was set. It continues after an error, so that one run reports every mistake with its
+// line, its column and, for an unknown key, a suggestion. Validation across keys runs only after
+// all keys have been decoded.
 //
 // Each key is declared once, as a field that binds a dotted path and a value type to a member of
-// Config. Decoding, --set, "wayside config show", reloading and the generated reference all work
-// from that list. Secrets are accepted only as ${NAME} references to the environment, or in files.
+// Config. Decoding, --set, the WAYSIDE_* variables, "wayside config show", reloading and the
+// generated reference all work from that list. Secrets are accepted only from the environment, or
+// in files of their own.
 //
 // # Adding a key
 //

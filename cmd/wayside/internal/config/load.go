@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"os"
@@ -39,15 +40,27 @@ type Override struct {
 // Loaded is a configuration with the source of each value.
 type Loaded struct {
 	Config
-	file    string // empty if there is none
+	// Warnings lists misspelled environment variables. See [Loaded.CheckEnvironment].
+	Warnings []string
+
+	file    string   // empty if there is none
+	fromEnv bool     // a variable has set a key
+	envRead []string // the variables that Load has read, including ${NAME} references
 	origins map[string]Position
 	perUser bool // Storage.Path is the per-user default, whose parents are created on demand
 }
 
-// Load applies file, unless it is empty, and then overrides to the defaults. The error is an
-// *exit.Error that lists every problem.
-func Load(file string, overrides []Override, env func(string) (string, bool)) (Loaded, error) {
+// Load applies file, unless it is empty, then the WAYSIDE_* environment variables, and then
+// overrides to the defaults. The error is an *exit.Error that lists every problem.
+func Load(file string, overrides []Override, lookupEnv func(string) (string, bool)) (Loaded, error) {
 	l := Loaded{Config: Default(), file: file, origins: map[string]Position{}}
+	env := func(name string) (string, bool) {
+		value, ok := lookupEnv(name)
+		if ok {
+			l.envRead = append(l.envRead, name)
+		}
+		return value, ok
+	}
 	var errs []FieldError
 	if file != "" {
 		d := &decoder{source: file, env: env, origins: l.origins}
@@ -56,6 +69,7 @@ func Load(file string, overrides []Override, env func(string) (string, bool)) (L
 		}
 		errs = d.errs
 	}
+	errs = append(errs, l.readEnvironment(env)...)
 	for _, o := range overrides {
 		d := &decoder{source: o.Flag, env: env, origins: l.origins}
 		d.readOverride(&l.Config, o)
@@ -144,7 +158,8 @@ func syntaxErrors(source, text string, err error) []FieldError {
 	return []FieldError{{at, "", "invalid YAML: " + message}}
 }
 
-// readOverride sets one key from a flag. A scalar is used verbatim, and a list is parsed as YAML.
+// readOverride sets one key from a flag or a variable. A scalar is used verbatim, and a list or a
+// mapping is parsed as YAML.
 func (d *decoder) readOverride(to *Config, o Override) {
 	keys, at := allFields(), &yaml.Node{}
 	i := slices.IndexFunc(keys, func(k field[*Config]) bool { return k.path == o.Path })
@@ -198,10 +213,12 @@ func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 	}
 }
 
-// Source returns the configuration's file name, or "built-in defaults".
+// Source returns the configuration's file name, or "built-in defaults", and says whether the
+// environment has set keys too.
 func (l *Loaded) Source() string {
-	if l.file == "" {
-		return "built-in defaults"
+	source := cmp.Or(l.file, "built-in defaults")
+	if l.fromEnv {
+		source += " and environment"
 	}
-	return l.file
+	return source
 }

@@ -46,6 +46,7 @@ func (c *Config) apply(path string, from *Config) bool {
 // KeyInfo describes a configuration key for the generated reference.
 type KeyInfo struct {
 	Path       string // such as "storage.quota"
+	Env        string // the variable that sets it, such as "WAYSIDE_STORAGE_QUOTA"
 	Type       string // accepted values, such as "true or false"
 	Default    string // as written in a file; empty if there is none
 	Reloadable bool   // applied by a reload, without a restart
@@ -57,7 +58,7 @@ func Keys() []KeyInfo {
 	running.Uplink.URL = "pulsar://cloud"
 	var all []KeyInfo
 	for _, k := range allFields() {
-		info := KeyInfo{Path: k.path, Type: k.expected, Reloadable: running.apply(k.path, &defaults)}
+		info := KeyInfo{Path: k.path, Env: envName(k.path), Type: k.expected, Reloadable: running.apply(k.path, &defaults)}
 		if k.get != nil {
 			info.Default = k.get(&defaults)
 		}

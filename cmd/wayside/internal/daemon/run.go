@@ -40,6 +40,9 @@ type Options struct {
 func Run(ctx context.Context, opts Options) error {
 	cfg, err := opts.Load()
 	if err != nil {
+		for _, warning := range cfg.Warnings { // a misspelled variable may be the cause
+			fmt.Fprintln(opts.Log, "wayside: warning:", warning)
+		}
 		return err
 	}
 	level := &slog.LevelVar{}

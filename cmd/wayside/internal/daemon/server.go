@@ -58,6 +58,9 @@ func (s *server) start() error {
 	build := host.ReadBuild()
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
 	s.log.Info("configuration", "from", s.Source())
+	for _, warning := range s.Warnings {
+		s.log.Warn("misspelled environment variable", "problem", warning)
+	}
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
 		s.startUplink, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,

@@ -48,6 +48,9 @@ type doctor struct {
 func Run(ctx context.Context, cfg config.Loaded, opts Options, report func(Finding)) error {
 	d := &doctor{Loaded: cfg, Options: opts, emit: report}
 	d.report(OK, "configuration", "read from "+d.Source(), "")
+	for _, warning := range d.Warnings {
+		d.report(Warn, "configuration", warning, "")
+	}
 	for _, check := range []func(context.Context){d.checkDataDir, d.checkStore, d.checkLimits, d.checkClock, d.checkPorts, d.checkAdvertised, d.checkInboundAuth, d.checkMQTT, d.checkUplink, d.checkCloudPolicies} {
 		if ctx.Err() != nil {
 			return exit.New(exit.Failure, "stopped", "doctor", "run it again")

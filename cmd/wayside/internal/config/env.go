@@ -1,0 +1,86 @@
+package config
+
+import (
+	"slices"
+	"strings"
+)
+
+// envPrefix starts the name of every environment variable that Wayside defines.
+const envPrefix = "WAYSIDE_"
+
+// The environment variables that stand for a flag instead of a key.
+const (
+	EnvConfig    = envPrefix + "CONFIG"     // the configuration file
+	EnvURL       = envPrefix + "URL"        // the broker's Pulsar service URL
+	EnvAdminURL  = envPrefix + "ADMIN_URL"  // the URL of the broker's admin listener
+	EnvTokenFile = envPrefix + "TOKEN_FILE" // the file with a client command's token
+	EnvCAFile    = envPrefix + "CA_FILE"    // the file with the CAs that verify the broker
+)
+
+// envName returns the environment variable that sets a key.
+func envName(path string) string {
+	return envPrefix + strings.ToUpper(strings.ReplaceAll(path, ".", "_"))
+}
+
+// readEnvironment sets each key whose variable is defined, even if its value is empty.
+func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldError) {
+	for _, k := range allFields() {
+		name := envName(k.path)
+		value, ok := env(name)
+		if !ok {
+			continue
+		}
+		d := &decoder{source: name, env: env, origins: l.origins, literalSecrets: true}
+		d.readOverride(&l.Config, Override{Flag: name, Path: k.path, Value: value})
+		errs, l.fromEnv = append(errs, d.errs...), true
+	}
+	return errs
+}
+
+// CheckEnvironment sets Warnings to the [EnvWarnings] of the variables that Load has not read.
+func (l *Loaded) CheckEnvironment(environ []string) {
+	l.Warnings = EnvWarnings(slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {
+		name, _, _ := strings.Cut(entry, "=")
+		return slices.Contains(l.envRead, name)
+	}))
+}
+
+// EnvWarnings returns a warning with a suggestion for each variable in environ whose name resembles
+// a known one. environ is in the form of os.Environ. Other unknown variables are not reported,
+// because Kubernetes defines WAYSIDE_PORT and others for a service named wayside. The warnings
+// contain no values.
+func EnvWarnings(environ []string) (warnings []string) {
+	known := []string{EnvConfig, EnvURL, EnvAdminURL, EnvTokenFile, EnvCAFile}
+	for _, k := range allFields() {
+		known = append(known, envName(k.path))
+	}
+	for _, entry := range environ {
+		name, _, _ := strings.Cut(entry, "=")
+		if !strings.HasPrefix(strings.ToUpper(name), envPrefix) || slices.Contains(known, name) {
+			continue
+		}
+		if near := suggestEnv(strings.ToUpper(name), known); near != "" {
+			warnings = append(warnings, "unknown environment variable "+name+" is ignored, did you mean "+near+"?")
+		}
+	}
+	slices.Sort(warnings)
+	return warnings
+}
+
+// suggestEnv returns the known variable that name probably stands for, or "". It allows fewer edits
+// than Suggest, because an unknown variable need not be a mistake.
+func suggestEnv(name string, known []string) string {
+	rest := strings.TrimPrefix(name, envPrefix)
+	nearest := slices.MinFunc(known, func(a, b string) int { return editDistance(name, a) - editDistance(name, b) })
+	if editDistance(name, nearest) <= min(len(rest)/6+1, 3) {
+		return nearest
+	}
+	section, key, _ := strings.Cut(rest, "_")
+	for _, k := range known {
+		lacksGroup := strings.HasPrefix(k, envPrefix+section+"_") && strings.HasSuffix(k, "_"+key)
+		if lacksGroup || strings.HasPrefix(name, k+"_") { // WAYSIDE_UPLINK_TOKEN, or WAYSIDE_UPLINK_ROUTES_0_FROM
+			return k
+		}
+	}
+	return ""
+}
