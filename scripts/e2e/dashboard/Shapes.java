@@ -9,7 +9,7 @@ import org.apache.pulsar.client.api.*;
 import org.apache.pulsar.common.schema.KeyValue;
 import org.apache.pulsar.common.schema.KeyValueEncodingType;
 
-/** Publishes a message of each schema type with the official client. check.js has the text that the dashboard must show. */
+/** Publishes a message of each schema type with the official client. checks/topics.js has the text that the dashboard must show. */
 public class Shapes {
     public enum State { OFF, ON }
 

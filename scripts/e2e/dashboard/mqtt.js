@@ -1,4 +1,4 @@
-// A minimal MQTT 3.1.1 client that creates the sessions for check.js. It expects no deliveries.
+// A minimal MQTT 3.1.1 client that creates the sessions for the checks. It expects no deliveries.
 'use strict'
 const assert = require('node:assert/strict')
 const { once } = require('node:events')

@@ -1,30 +1,43 @@
-// The entry point of the dashboard: routing, polling, the health banner and the token form.
+// The entry point of the dashboard: navigation, polling and the token form.
 //
-// Each page is a module with load(key, access), which fetches its data, and view(state), which returns its elements.
+// Each page is a module that exports:
+//   view(state)        returns its elements, starting with a heading. state has key, data, status (for superusers), ready, access,
+//                      refresh() to load again now, and draw() to render again.
+//   load(key, access)  optional; fetches the page's data at every poll
+//   title(key)         optional; replaces the label in the title of the tab
 
 import { HTTPError, request, setToken, token } from './broker.js'
-import { clock, duration } from './format.js'
-import { headline, problems } from './health.js'
+import { clock } from './format.js'
+import { summary } from './health.js'
 import * as mqtt from './mqtt.js'
 import * as overview from './overview.js'
 import { h, render } from './render.js'
 import * as topic from './topic.js'
+import * as topics from './topics.js'
+import { badge, button, callout, heading, icon } from './ui.js'
+
+// A page is at #/PATH or #/PATH/KEY. Those with an icon are in the navigation; the others name the entry that they belong to.
+const pages = [
+  { path: '', label: 'Overview', icon: 'overview', module: overview },
+  { path: 'topics', label: 'Topics', icon: 'topics', module: topics },
+  { path: 'topic', label: 'Topic', parent: 'topics', module: topic },
+  { path: 'mqtt', label: 'MQTT', parent: 'clients', module: mqtt, superuser: true },
+]
 
 const pollMillis = 2000 // from a response to the next request; longer if the broker is slow
 
 const main = document.getElementById('main')
 const head = document.getElementById('head')
-const state = { generation: 0, pages: {}, editingToken: false }
+const state = { generation: 0, loaded: {}, editingToken: false }
 let timer
 
-/** route returns the page that the URL selects, and its key: a topic name, '#mqtt', or '' for the overview. */
+/** route returns the page that the URL selects and its key, such as a topic name. The id identifies both. */
 function route() {
-  if (location.hash === '#/mqtt') return { page: mqtt, key: '#mqtt' }
-  const name = location.hash.match(/^#\/topic\/(.+)/)?.[1]
+  const [, path = '', encoded = ''] = location.hash.match(/^#\/([^/]*)\/?(.*)/) ?? []
   try {
-    return name ? { page: topic, key: decodeURIComponent(name) } : { page: overview, key: '' }
+    return { page: pages.find((p) => p.path === path) ?? pages[0], key: decodeURIComponent(encoded), id: `${path}/${encoded}` }
   } catch {
-    return { page: overview, key: '' }
+    return { page: pages[0], key: '', id: '/' }
   }
 }
 
@@ -32,80 +45,72 @@ function route() {
 async function refresh() {
   clearTimeout(timer)
   const generation = ++state.generation
-  const { page, key } = route()
+  const { page, key, id } = route()
   const result = {}
-  const start = Date.now()
+  const start = performance.now()
   try {
-    result.ready = await request('readyz', { acceptStatus: 503 })
-    result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(page === topic ? { topic: key } : '')}`)
-    const [status, data] = await Promise.all([result.access.superuser ? request('admin/v2/wayside/status') : null, page.load(key, result.access)])
-    Object.assign(result, { status, data })
+    const access = result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(page.module === topic ? { topic: key } : '')}`)
+    if (access.superuser) result.status = await request('admin/v2/wayside/status')
+    else result.ready = await request('readyz', { acceptStatus: 503 })
+    if (access.superuser || !page.superuser) result.data = await page.module.load?.(key, access, result.status)
   } catch (error) {
     result.error = error
   }
   if (generation !== state.generation) return // a newer refresh has started
-  update(result, key)
+  if (!document.hidden) timer = setTimeout(refresh, Math.max(pollMillis, 4 * (performance.now() - start)))
+  update(result, id)
   draw()
-  if (!document.hidden) timer = setTimeout(refresh, Math.max(pollMillis, 4 * (Date.now() - start)))
 }
 
-function update(result, key) {
-  if (result.error && !(result.error instanceof HTTPError)) {
+function update({ error, access, status, ready, data }, id) {
+  if (error && !(error instanceof HTTPError)) {
     state.offlineSince ??= Date.now() // the previous data stays, marked as stale
     return
   }
-  Object.assign(state, { ready: result.ready, access: result.access, error: result.error, offlineSince: undefined, updatedAt: Date.now() })
-  if (result.error) return
-  state.status = result.status
-  state.pages = { '': state.pages[''], [key]: result.data }
+  Object.assign(state, { ready, access, status, error, offlineSince: undefined, updatedAt: Date.now() })
+  if (!error) state.loaded = { id, data }
 }
 
 function draw() {
-  const { page, key } = route()
-  const status = state.error ? null : state.status
-  const list = problems(state.ready, status)
-  const title = state.offlineSince ? 'Broker unreachable' : headline(state.ready, status)
+  const { page, key, id } = route()
+  const health = state.offlineSince ? { level: 'error', label: 'Unreachable' } : summary(state.status ?? state.ready)
   const device = state.status?.sections?.data?.edgeId
-  const icon = state.offlineSince || list[0]?.level > 1 ? '⚠ ' : ''
-  document.title = icon + [key ? page.title(key) : title, device, 'Wayside'].filter(Boolean).join(' · ')
+  const mark = ['warning', 'error'].includes(health?.level) ? '⚠ ' : ''
+  document.title = mark + [page.module.title?.(key) ?? page.label, device, 'Wayside'].filter(Boolean).join(' · ')
   render(head,
-    h('a', { class: 'brand', href: '#/' }, 'Wayside'),
+    h('a', { class: 'brand', href: '#/' }, h('img', { src: 'dashboard/icon.svg', alt: '', width: 26, height: 26 }), 'Wayside'),
     h('span', { class: 'device' }, device),
-    state.access?.enabled && h('button', { type: 'button', class: 'plain', onclick: changeToken },
-      state.access.role ? `${state.access.role}: change token` : 'Sign in with a token'))
-  render(main, state.offlineSince ? offlineBanner(title) : healthBanner(title, list, key), content(page, key))
-  main.classList.toggle('stale', Boolean(state.offlineSince))
+    h('nav', { class: 'tabs', 'aria-label': 'Pages' }, pages.filter((p) => p.icon).map((p) =>
+      h('a', { href: `#/${p.path}`, 'aria-current': p.path === (page.parent ?? page.path) ? 'page' : null }, icon(p.icon), p.label))),
+    h('span', { class: 'state', role: 'status' }, health && h('a', { href: '#/' }, badge(health.level, health.label))),
+    state.access?.enabled && button(state.access.role ? `${state.access.role}: change token` : 'Sign in with a token', changeToken, { class: 'plain' }))
+  render(main,
+    h('div', { role: 'alert' }, state.offlineSince && offlineBanner()),
+    h('div', { key: id, class: state.offlineSince ? 'page stale' : 'page' }, content(page, key, id)))
 }
 
-function offlineBanner(title) {
+function offlineBanner() {
   const age = state.updatedAt ? `The data below is from ${clock(state.updatedAt)}. ` : ''
-  return h('section', { class: 'health level3', 'aria-label': 'Health' },
-    h('div', { role: 'status' }, h('h1', null, title)),
-    h('p', null, `No response since ${clock(state.offlineSince)} (${duration((Date.now() - state.offlineSince) / 1000)}). ${age}Retrying.`),
-    h('p', { class: 'detail' }, 'Check that the device has power, is on this network, and is running “wayside serve”.'))
+  return callout('error', h('h2', null, 'Broker unreachable'),
+    h('p', null, `No response since ${clock(state.offlineSince)}. ${age}Retrying.`),
+    h('p', null, 'Check that the device has power, is on this network, and is running “wayside serve”.'))
 }
 
-function healthBanner(title, list, key) {
-  const level = list[0]?.level ?? 0
-  if (key && level < 2) return null // other pages than the overview show only warnings and errors
-  return h('section', { class: `health level${level}`, 'aria-label': 'Health' },
-    h('div', { role: 'status' }, h(key ? 'p' : 'h1', { class: 'title' }, title)),
-    list.length > 0 && h('ul', null, list.map((p) => h('li', null, h('p', null, p.message), h('p', { class: 'detail' }, p.detail)))))
-}
-
-function content(page, key) {
+function content(page, key, id) {
   if (state.error?.status === 401 || state.editingToken) return tokenForm()
-  if (state.error) {
-    return h('section', null, h('h2', null, state.error.status === 403 ? 'Permission denied' : 'Request failed'),
-      h('p', null, state.error.message), h('p', null, h('a', { href: '#/' }, 'All topics')))
+  if (state.error) return refusal(state.error.status === 403 ? 'Permission denied' : 'Request failed', state.error.message)
+  if (state.loaded.id !== id) return state.offlineSince ? null : h('p', { class: 'empty' }, 'Loading…')
+  if (page.superuser && !state.access.superuser) {
+    return refusal('Permission denied', `The ${page.label} page requires a role in auth.superuser_roles.`)
   }
-  if (!state.pages[key]) return state.offlineSince ? null : h('p', { class: 'muted' }, 'Loading…')
-  return page.view({ ...state, key, data: state.pages[key], refresh, draw })
+  return page.module.view({ ...state, key, data: state.loaded.data, refresh, draw })
 }
+
+const refusal = (title, text) => [heading(title), h('section', null, h('p', { class: 'name' }, text), h('p', { class: 'notice' }, h('a', { href: '#/topics' }, 'All topics')))]
 
 function tokenForm() {
-  return h('section', null,
-    h('h2', null, 'Sign in'),
+  return h('section', { class: 'sign-in' },
+    h('h1', null, 'Sign in'),
     h('p', null, token() && state.error
       ? 'The broker rejected this token. It may have expired or belong to another device.'
       : 'This broker requires authentication.'),
@@ -120,19 +125,24 @@ function submitToken(event) {
   event.preventDefault()
   setToken(new FormData(event.target).get('token'))
   event.target.reset()
-  Object.assign(state, { editingToken: false, error: undefined, status: undefined, pages: {} })
+  Object.assign(state, { editingToken: false, error: undefined, status: undefined, loaded: {} })
   draw()
   refresh()
 }
 
 function changeToken() {
   setToken('')
-  Object.assign(state, { editingToken: !state.editingToken, status: undefined, pages: {} })
+  Object.assign(state, { editingToken: !state.editingToken, status: undefined, loaded: {} })
   draw()
   document.getElementById('token')?.focus()
   refresh()
 }
 
+// The link must not change the URL, whose fragment selects the page.
+document.querySelector('.skip').onclick = (event) => {
+  event.preventDefault()
+  main.focus()
+}
 addEventListener('hashchange', () => {
   state.error = undefined
   state.editingToken = false

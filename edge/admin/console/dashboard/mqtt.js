@@ -2,8 +2,8 @@
 
 import { HTTPError, request } from './broker.js'
 import { count, duration, number, size } from './format.js'
-import { ago, mqttFigures, table } from './overview.js'
 import { h } from './render.js'
+import { ago, bar, figures, table } from './ui.js'
 
 const path = 'admin/v2/wayside/mqtt/sessions'
 const pageSize = 20
@@ -26,6 +26,17 @@ export async function load() {
 const shorten = (text) => (text.length > 80 ? `${text.slice(0, 80)}…` : text)
 const untrusted = (text) => h('span', { class: 'name' }, shorten(text))
 
+const sum = (numbers) => numbers.reduce((a, b) => a + b, 0)
+
+export const mqttFigures = (m) => figures(
+  ['Connections', number(m.connections), `${count(m.sessions, 'session')}, ${number(m.persistentSessions)} persistent`],
+  ['Received', number(sum(m.received)), `${number(sum(m.sent))} sent`],
+  ['Queued', number(m.queuedMessages), `${size(m.queuedBytes)} of ${size(m.queueQuota)}`, bar('Queue quota in use', m.queuedBytes, m.queueQuota)],
+  ['Retained', number(m.retainedMessages), `${size(m.retainedBytes)} of ${size(m.retainedQuota)}`, bar('Retained quota in use', m.retainedBytes, m.retainedQuota)],
+  ['Dropped', number(sum(Object.values(m.dropped))), 'since the start'],
+  m.held > 0 && ['Held', number(m.held), 'until the store has space'],
+)
+
 export function view({ data: page, status, refresh, draw }) {
   const change = (part) => {
     Object.assign(query, { from: 0 }, part)
@@ -38,7 +49,7 @@ export function view({ data: page, status, refresh, draw }) {
   const pageButton = (name, from, enabled) => h('button', { type: 'button', 'aria-disabled': String(!enabled), onclick: () => enabled && change({ from }) }, name)
   const sortKeys = { 0: 'id', 3: 'backlog' }
   return [
-    h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/' }, '← Overview')),
+    h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/clients' }, '← Clients')),
     h('h1', null, 'MQTT'),
     status?.sections?.mqtt && mqttFigures(status.sections.mqtt),
     h('section', { 'aria-labelledby': 'sessions' }, h('h2', { id: 'sessions' }, 'Sessions'),
@@ -100,7 +111,7 @@ function confirmation(refresh, draw) {
     }
     refresh()
   }
-  return h('div', { class: 'health level2 confirm' },
+  return h('div', { class: 'callout warning confirm' },
     h('p', null, 'Delete the session of ', h('strong', null, untrusted(clientId)), '? Its subscriptions and queued messages are lost, and the client is disconnected.'),
     h('div', { class: 'pages' },
       h('button', { type: 'button', id: 'keep', onclick: () => close() }, 'Cancel'), h('button', { type: 'button', onclick: remove }, 'Delete session')))

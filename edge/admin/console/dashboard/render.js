@@ -1,7 +1,10 @@
 // A minimal virtual DOM. Unchanged nodes are not touched, so an update preserves focus, selection and scroll position.
 // Strings always become text nodes, never HTML.
 
-/** h describes an element. Props that start with "on" are event handlers, key identifies the node, and all others are attributes. */
+/**
+ * h describes an element. Props that start with "on" are event handlers, key identifies the node, and all others are attributes.
+ * An element with onrender manages its own children: the function gets the node after every update.
+ */
 export function h(tag, props, ...children) {
   return { tag, props: props ?? {}, children: children.flat(Infinity).filter((child) => child != null && child !== false && child !== '') }
 }
@@ -21,7 +24,7 @@ function patch(parent, children) {
     let node = parent.childNodes[i]
     const isText = typeof child !== 'object'
     if (isText ? node?.nodeType !== Node.TEXT_NODE : node?.localName !== child.tag || node.key !== child.props.key) {
-      const created = isText ? document.createTextNode('') : document.createElement(child.tag)
+      const created = isText ? document.createTextNode('') : create(child.tag, parent)
       if (node) node.replaceWith(created)
       else parent.append(created)
       node = created
@@ -31,9 +34,14 @@ function patch(parent, children) {
       return
     }
     patchProps(node, child.props)
-    patch(node, child.children)
+    if (child.props.onrender) child.props.onrender(node)
+    else patch(node, child.children)
   })
   while (parent.childNodes.length > children.length) parent.lastChild.remove()
+}
+
+function create(tag, parent) {
+  return tag === 'svg' || parent instanceof SVGElement ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag)
 }
 
 function patchProps(node, props) {

@@ -2,9 +2,9 @@
 
 import { request, topicPath, HTTPError } from './broker.js'
 import { clock, count, number, rate, shortName, size } from './format.js'
-import { figures, subscriptionLabel, stateLabels, table } from './overview.js'
 import { h } from './render.js'
 import { formatMessage } from './schema.js'
+import { figures, subscriptionLabel, stateLabels, table } from './ui.js'
 
 export const title = shortName
 
@@ -45,7 +45,7 @@ export function view({ key, data, access, status, refresh, draw }) {
   stateOf(key)
   const up = status?.sections?.uplink?.topics?.filter((t) => t.topic === key) ?? []
   return [
-    h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/' }, '← All topics')),
+    h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/topics' }, '← All topics')),
     h('h1', { class: 'name' }, shortName(key)),
     figures(
       ['In', `${rate(stats.msgRateIn)}/s`, `${size(stats.msgThroughputIn)}/s`],

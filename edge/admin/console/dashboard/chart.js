@@ -1,0 +1,112 @@
+// Time series charts, drawn by uPlot (uplot.min.js), and sparklines.
+
+import { clock, number } from './format.js'
+import { h } from './render.js'
+
+const darkMode = matchMedia('(prefers-color-scheme: dark)')
+const plots = new Map() // by element
+
+const cssColor = (name) => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim()
+const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 4 })
+
+/**
+ * chart draws series over time.
+ *
+ *   label   the text alternative; it should state what the chart shows, with its key figures
+ *   times   Unix seconds, ascending
+ *   series  [{ label, values, color, fill, dash }]; a null value is a gap. color names a CSS variable, by default series1 to series6
+ *   bands   [{ from, to, color }], shaded periods
+ *   format  formats a value in the legend, and on the axis unless formatAxis is set
+ *   zero    whether the axis starts at 0 (default) or fits the values
+ *   binary  whether the ticks are powers of two, for sizes
+ */
+export function chart(options) {
+  const key = [options.series.map((s) => s.label), options.height].join()
+  return h('div', { key, class: 'chart', role: 'img', 'aria-label': options.label, onrender: (element) => show(element, options) })
+}
+
+function show(element, options) {
+  element.options = options
+  const data = [options.times, ...options.series.map((s) => s.values)]
+  if (plots.has(element)) return plots.get(element).setData(data)
+  plots.set(element, new uPlot(configure(element), data, element))
+  resizes.observe(element)
+}
+
+// An element that leaves the document is reported too, because its size becomes 0.
+const resizes = new ResizeObserver((entries) => requestAnimationFrame(() => {
+  for (const { target } of entries) {
+    const plot = plots.get(target)
+    if (target.isConnected) {
+      if (plot.width !== target.clientWidth) plot.setSize({ width: target.clientWidth, height: plot.height })
+      continue
+    }
+    plot?.destroy()
+    plots.delete(target)
+    resizes.unobserve(target)
+  }
+}))
+
+darkMode.addEventListener('change', () => plots.forEach((plot) => plot.redraw()))
+
+function configure(element) {
+  const { series, height = 200, zero = true, binary, format = number, formatAxis = element.options.format ?? compact.format } = element.options
+  const axis = { stroke: () => cssColor('muted'), font: '12px system-ui, sans-serif', ticks: { show: false } }
+  const powersOfTwo = Array.from({ length: 50 }, (_, i) => 2 ** i)
+  // Without a pointer on the chart, the legend shows the latest values.
+  const latest = (values) => values.findLast((v) => v != null)
+  const legend = (text) => (plot, value, i, index) => {
+    const shown = index == null ? latest(plot.data[i]) : value
+    return shown == null ? '–' : text(shown)
+  }
+  return {
+    width: element.clientWidth,
+    height,
+    padding: [10, 16, 0, 0],
+    cursor: { y: false, drag: { x: false, y: false }, sync: { key: 'time', setSeries: false }, bind: { click: () => null } },
+    scales: { y: zero ? { range: (_, min, max) => [Math.min(min ?? 0, 0), max > 0 ? max * 1.1 : 1] } : {} },
+    axes: [
+      { ...axis, size: 28, space: 70, grid: { show: false }, values: (_, ticks, i, space, step) => ticks.map((t) => timeLabel(t, step)) },
+      { ...axis, size: binary ? 72 : 52, space: 36, ...(binary && { incrs: powersOfTwo }), grid: { stroke: () => cssColor('border'), width: 1 }, values: (_, ticks) => ticks.map((v) => formatAxis(v)) },
+    ],
+    series: [
+      { label: 'Time', value: legend((t) => clock(t * 1000)) },
+      ...series.map(({ label, color, fill, dash }, i) => {
+        const stroke = () => cssColor(color ?? `series${i % 6 + 1}`)
+        return { label, stroke, dash, width: 2, fill: fill ? () => `${stroke()}26` : undefined, value: legend(format), points: { show: false, filter: isolated } }
+      }),
+    ],
+    hooks: { drawClear: [(plot) => drawBands(plot, element.options.bands ?? [])] },
+  }
+}
+
+/** isolated returns the indexes of the values between two gaps, which no line would show. */
+function isolated(plot, i) {
+  const values = plot.data[i]
+  return values.flatMap((v, at) => (v != null && values[at - 1] == null && values[at + 1] == null ? [at] : []))
+}
+
+function timeLabel(seconds, step) {
+  const at = new Date(seconds * 1000)
+  if (step >= 86400 || (step >= 3600 && at.getHours() === 0)) return at.toLocaleDateString('en-GB', { weekday: 'short', day: 'numeric' })
+  return at.toLocaleTimeString('en-GB', { timeStyle: step < 60 ? 'medium' : 'short' })
+}
+
+function drawBands(plot, bands) {
+  const { ctx, bbox } = plot
+  const x = (time) => Math.min(Math.max(plot.valToPos(time, 'x', true), bbox.left), bbox.left + bbox.width)
+  ctx.save()
+  for (const { from, to, color } of bands) {
+    ctx.fillStyle = cssColor(color)
+    ctx.fillRect(x(from), bbox.top, Math.max(x(to) - x(from), 1), bbox.height)
+  }
+  ctx.restore()
+}
+
+/** sparkline draws non-negative values without axes. Without a label it is decorative. */
+export function sparkline(values, label) {
+  const top = Math.max(...values.map((v) => v ?? 0)) || 1
+  const line = values.map((v, i) => `${(100 * i / Math.max(values.length - 1, 1)).toFixed(1)},${(23 - 21 * (v ?? 0) / top).toFixed(1)}`).join(' ')
+  return h('svg', { class: 'sparkline', viewBox: '0 0 100 24', preserveAspectRatio: 'none', ...(label ? { role: 'img', 'aria-label': label } : { 'aria-hidden': 'true' }) },
+    values.length > 1 && [h('polygon', { points: `0,24 ${line} 100,24` }), h('polyline', { points: line })])
+}

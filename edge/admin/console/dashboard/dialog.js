@@ -1,0 +1,45 @@
+// Confirmations, and the outcome of actions. Both are outside the page, so that an update cannot move them.
+
+import { HTTPError } from './broker.js'
+import { h, render } from './render.js'
+import { button, callout } from './ui.js'
+
+const dialog = document.getElementById('dialog')
+const toast = document.getElementById('toast')
+const toastMillis = 8000
+let toastTimer
+
+/**
+ * confirm asks before a destructive action, and resolves to true if the user presses the button named action. The body is text or
+ * elements, and must say what is lost. Cancel has the focus; Escape and leaving the page also cancel.
+ */
+export function confirm({ title, body, action }) {
+  render(dialog, h('h2', { id: 'dialog-title' }, title), h('p', null, body),
+    h('div', { class: 'actions' },
+      button('Cancel', () => dialog.close(), { autofocus: true }), button(action, () => dialog.close('confirmed'), { class: 'danger' })))
+  dialog.returnValue = ''
+  dialog.showModal()
+  return new Promise((resolve) => { dialog.onclose = () => resolve(dialog.returnValue === 'confirmed') })
+}
+
+/** notify shows a message. One of level 'error' stays until the user dismisses it or leaves the page. */
+export function notify(level, text) {
+  clearTimeout(toastTimer)
+  render(toast, callout(level, h('p', { class: 'name' }, text), button('Dismiss', () => render(toast), { class: 'plain' })))
+  if (level !== 'error') toastTimer = setTimeout(() => render(toast), toastMillis)
+}
+
+/** act runs an asynchronous action, shows the message that it returns or its error, and then calls refresh. */
+export async function act(action, refresh) {
+  try {
+    notify('ok', await action())
+  } catch (error) {
+    notify('error', error instanceof HTTPError ? error.message : 'The broker did not respond. The action may have taken effect.')
+  }
+  refresh()
+}
+
+addEventListener('hashchange', () => {
+  dialog.close()
+  render(toast)
+})

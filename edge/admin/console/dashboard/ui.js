@@ -1,0 +1,95 @@
+// The components that pages share. A level is one of 'ok', 'info', 'warning', 'error' and 'off'.
+
+import { brokerTime } from './broker.js'
+import { duration, shortName } from './format.js'
+import { h } from './render.js'
+
+const circle = 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18z'
+
+// The levels differ in shape, so that color is never the only signal.
+const icons = {
+  ok: `${circle}M8 12.5l2.8 2.8L16 9.5`,
+  info: `${circle}M12 11v5.5M12 7.7v.1`,
+  warning: 'M12 3.5L2.5 20h19zM12 10v4.5M12 17.2v.1',
+  error: 'M8.3 3h7.4L21 8.3v7.4L15.7 21H8.3L3 15.7V8.3zM9 9l6 6M15 9l-6 6',
+  off: `${circle}M8 12h8`,
+  overview: 'M3 12h4l3-7 4 14 3-7h4',
+  history: `${circle}M12 7v5l3.5 2`,
+  topics: 'M4 6h16M4 12h16M4 18h10',
+  clients: 'M7 7h10v10H7zM10 3v4M14 3v4M10 17v4M14 17v4M3 10h4M3 14h4M17 10h4M17 14h4',
+  cloud: 'M7 19a4.5 4.5 0 0 1-.6-8.96 6 6 0 0 1 11.6 1.03A4 4 0 0 1 17.5 19z',
+  buffer: 'M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0',
+  system: 'M4 7h9M17 7h3M4 17h3M11 17h9M15 4.5v5M9 14.5v5',
+  arrow: 'M4 12h16M14 6l6 6-6 6',
+}
+
+/** icon is decorative: the text beside it must say the same. The name is a level or another key of icons. */
+export const icon = (name) => h('svg', { class: `icon icon-${name}`, viewBox: '0 0 24 24', 'aria-hidden': 'true' }, h('path', { d: icons[name] }))
+
+/** badge shows a state with the color and the icon of its level. */
+export const badge = (level, text) => h('span', { class: `badge ${level}` }, icon(level), text)
+
+/** callout is a message on the background of its level. */
+export const callout = (level, ...children) => h('div', { class: `callout ${level}` }, icon(level), h('div', null, children))
+
+/** heading is the title of a page, with optional controls beside it. */
+export const heading = (title, ...controls) => h('div', { class: 'heading' }, h('h1', { class: 'name' }, title), h('div', { class: 'actions' }, controls))
+
+/** section is a card with a title. The id must be unique on the page. */
+export const section = (id, title, ...children) => h('section', { key: id, 'aria-labelledby': id }, h('h2', { id }, title), children)
+
+/** details hides raw errors and other long text until the user asks for them. */
+export const details = (summary, ...children) => h('details', null, h('summary', null, summary), children)
+
+/** button is a push button. Add the class 'primary', 'danger' or 'plain' through props. */
+export const button = (label, onclick, props) => h('button', { type: 'button', onclick, ...props }, label)
+
+/** segments is a group of buttons, one for each [value, label], of which one is pressed. */
+export const segments = (label, options, current, choose) => h('div', { class: 'segments', role: 'group', 'aria-label': label },
+  options.map(([value, text]) => button(text, () => choose(value), { 'aria-pressed': String(value === current) })))
+
+/** untrusted shows a name that a client chose. It is shortened, and cannot change the direction of the text around it. */
+export const untrusted = (text, length = 80) => h('span', { class: 'name' }, text.length > length ? `${text.slice(0, length)}…` : text)
+
+/** figures lays out items of the form [name, value, note, extra element]. It skips falsy items. */
+export const figures = (...list) => h('dl', { class: 'figures' }, list.filter(Boolean).map(([name, value, note, extra]) =>
+  h('div', null, h('dt', null, name), h('dd', null, value, note && h('small', null, note), extra))))
+
+/** bar shows how much of a limit is in use. Without a level, it turns amber at 80% and red at 95%. */
+export const bar = (name, part, all, level = part >= 0.95 * all ? 'error' : part >= 0.8 * all ? 'warning' : null) =>
+  h('progress', { 'aria-label': name, class: level, max: all, value: Math.min(part, all) })
+
+/** table has a caption for screen readers. In a column name, the prefix '#' marks numbers and '-' hides the column on phones. */
+export function table(caption, columns, rows, sorting) {
+  const classes = columns.map((c) => [/^-?#/.test(c) && 'numeric', /^#?-/.test(c) && 'wide'].filter(Boolean).join(' ') || null)
+  return h('table', null, h('caption', null, caption),
+    h('thead', null, h('tr', null, columns.map((c, i) => {
+      const name = c.replace(/^[#-]+/, '')
+      return h('th', { scope: 'col', class: classes[i], 'aria-sort': sorting?.direction(i) },
+        sorting?.sortable(i) ? h('button', { type: 'button', 'data-name': `sort ${i}`, onclick: () => sorting.sortBy(i) }, name) : name)
+    }))),
+    h('tbody', null, rows.map((row) => h('tr', null, row.map((cell, i) => h(i ? 'td' : 'th', { class: classes[i], scope: i ? null : 'row' }, cell))))))
+}
+
+/** pager has the buttons Previous and Next for a page of shown rows that starts at offset from. It is empty if all rows are shown. */
+export function pager(label, { from, total }, shown, pageSize, go) {
+  const step = (name, to, enabled) => button(name, () => enabled && go(to), { 'aria-disabled': String(!enabled) })
+  return total > shown && h('nav', { class: 'pages', 'aria-label': label },
+    step('Previous', Math.max(0, from - pageSize), from > 0), step('Next', from + shown, from + shown < total))
+}
+
+export const topicLink = (name, keyPrefix = '') => h('a', { class: 'name', 'data-name': keyPrefix + name, href: `#/topic/${encodeURIComponent(name)}` }, shortName(name))
+
+/** ago formats the age of an RFC 3339 time by the broker's clock. */
+export function ago(at) {
+  const seconds = (brokerTime - Date.parse(at)) / 1000
+  return !at ? 'never' : seconds < 5 ? 'now' : `${duration(seconds)} ago`
+}
+
+/** subscriptionLabel shows the uplink's subscriptions by their route. */
+export const subscriptionLabel = (subscription) => subscription.replace(/^wayside\.uplink\./, 'uplink route ')
+
+export const stateLabels = {
+  off: 'Off', idle: 'Idle', connecting: 'Connecting', connected: 'Connected', 'backing off': 'Offline',
+  refused: 'Rejected by the cloud', waiting: 'Waiting', paused: 'Paused',
+}
