@@ -13,7 +13,7 @@ var (
 	// core is the part of the broker that front ends and the uplink are built on.
 	core = []string{
 		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
-		"edge/clock", "edge/listener",
+		"edge/clock", "edge/listener", "edge/clients",
 	}
 	codec   = []string{"wire", "wire/pulsarpb"}
 	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}

@@ -11,6 +11,7 @@ import (
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/clients"
 )
 
 // Options configure a Server. Start from DefaultOptions, and set at least Broker and one listener.
@@ -81,6 +82,8 @@ type Options struct {
 
 	// Clients returns the number of Pulsar connections. It may be nil.
 	Clients func() int
+	// Registry lists the clients of all front ends, and receives those of this server. It may be nil.
+	Registry *clients.Registry
 	// Sections supplies the optional parts of the status. It may be nil, and is called concurrently.
 	Sections func() console.Sections
 	// Health supplies the problems that decide health. If it is nil, the broker's own are used.

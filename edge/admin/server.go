@@ -19,6 +19,7 @@ import (
 	"wayside/edge/admin/internal/wsapi"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 )
 
@@ -43,6 +44,9 @@ type Server struct {
 
 // New returns a server that is ready for Serve. It fails if the collectors in o conflict.
 func New(o Options) (*Server, error) {
+	if o.Registry == nil {
+		o.Registry = clients.NewRegistry(o.Clock)
+	}
 	s := &Server{opts: o, logLimiter: listener.LogLimiter{Log: o.Logger}}
 	s.backend = backend.New(o.Broker, o.Logger, o.Cluster, backend.Listeners{
 		Listener: o.Listener, TLSListener: o.TLSListener,
@@ -115,7 +119,7 @@ func (s *Server) registerRoutes() error {
 	s.healthRoutes(rt)
 	console.Register(rt, s.backend, console.Options{
 		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics,
-		Health: s.health, Clients: clients, Sections: s.sections,
+		Health: s.health, Clients: clients, Sections: s.sections, Registry: o.Registry,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)

@@ -6,6 +6,7 @@ import (
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
+	"wayside/edge/clients"
 )
 
 // Options configure the console. Its functions are called concurrently.
@@ -14,6 +15,7 @@ type Options struct {
 	Clock        func() time.Time // the wall clock
 	StatusTopics int              // the maximum number of topics and of subscriptions in the status
 
+	Registry *clients.Registry
 	Health   func() health.Report
 	Clients  func() int      // returns the number of Pulsar connections, or -1 if it is unknown
 	Sections func() Sections // may be nil
@@ -30,5 +32,6 @@ type service struct {
 func Register(rt *rest.Router, b *backend.Backend, opts Options) {
 	s := &service{Backend: b, opts: opts, started: time.Now()}
 	s.statusRoutes(rt)
+	s.clientRoutes(rt)
 	s.dashboardRoutes(rt)
 }

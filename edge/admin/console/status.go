@@ -12,6 +12,7 @@ import (
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/clients"
 	mqttapi "wayside/edge/mqtt/api"
 	"wayside/uplink/api"
 )
@@ -35,6 +36,8 @@ type Status struct {
 
 	Forecast history.Forecast `json:"forecast,omitzero"`
 	Recent   history.Rates    `json:"recent"`
+
+	Clients clients.Summary `json:"clients"`
 
 	Sections Sections `json:"sections,omitzero"`
 }
@@ -173,6 +176,7 @@ func (s *service) status() Status {
 		Disk:          diskStatus(stats.Store),
 		Memory:        s.memoryStatus(),
 	}
+	status.Clients = s.opts.Registry.Summary()
 	status.Memory.EvictedProducerNames = stats.EvictedProducerNames
 	if s.opts.Sections != nil {
 		status.Sections = s.opts.Sections()

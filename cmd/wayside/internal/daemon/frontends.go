@@ -96,7 +96,7 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
 	o.PulsarPort, o.PulsarTLSPort = portOf(s.listeners.pulsar), portOf(s.listeners.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
-	o.Clients = clients.Sessions
+	o.Clients, o.Registry = clients.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.mqttRoutes(), s.startBackups().routes())
 	o.Authenticator = s.inbound.Authenticator

@@ -12,6 +12,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/clients"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt"
 	"wayside/edge/pulsar"
@@ -38,6 +39,7 @@ type server struct {
 	uplink    *uplink.Uplink // nil if disabled
 	health    *healthMonitor
 	edgeID    string
+	clients   *clients.Registry
 
 	pulsarServer atomic.Pointer[pulsar.Server] // nil until it is started, after the health monitor
 
@@ -62,7 +64,7 @@ func (s *server) start() error {
 		s.log.Warn("misspelled environment variable", "problem", warning)
 	}
 	for _, step := range []func() error{
-		s.checkDataDir, s.bindListeners, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
+		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
 		s.startUplink, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {

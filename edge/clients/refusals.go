@@ -1,0 +1,171 @@
+package clients
+
+import (
+	"errors"
+	"hash/crc32"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"wayside/edge"
+)
+
+// ReasonFor returns the reason for an error of the core.
+func ReasonFor(err error) Reason {
+	is := func(targets ...error) bool {
+		return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+	}
+	switch {
+	case is(edge.ErrUnauthorized):
+		return ReasonPermission
+	case is(edge.ErrQuotaHold, edge.ErrQuotaFail, edge.ErrStoreFull):
+		return ReasonQuota
+	case is(edge.ErrLimit):
+		return ReasonLimit
+	case is(edge.ErrIncompatibleSchema, edge.ErrInvalidSchema, edge.ErrSchemaNotFound):
+		return ReasonSchema
+	case is(edge.ErrStorage, edge.ErrLogFailed, edge.ErrCorrupt):
+		return ReasonStorage
+	case is(edge.ErrChecksum, edge.ErrBadMessage):
+		return ReasonProtocol
+	}
+	return ReasonRequest
+}
+
+// Summary.RecentlyRefused is the sum of recentSteps counters.
+const (
+	recentStep  = 10 * time.Second
+	recentSteps = 30
+)
+
+// recorder keeps the recent refusals.
+type recorder struct {
+	mu       sync.Mutex // leaf
+	records  []*record  // the least recently repeated first
+	total    int64
+	byReason map[Reason]int64
+	recent   [recentSteps]struct{ step, count int64 }
+}
+
+type record struct {
+	Refusal
+	key recordKey
+}
+
+// recordKey is equal for the repetitions of a refusal.
+type recordKey struct {
+	cause                       uint32 // checksum of the detail without digits, which vary: times, ports and sizes
+	reason                      Reason
+	protocol, host, name, topic string
+	role                        string
+}
+
+// add records f, whose text must be clean. uptime is monotonic.
+func (r *recorder) add(f Refusal, uptime time.Duration) {
+	cause := crc32.ChecksumIEEE([]byte(withoutNumbers(f.Detail)))
+	key := recordKey{cause: cause, reason: f.Reason, protocol: f.Protocol, host: f.host(), name: f.Name, topic: f.Topic, role: f.Role}
+	f.FirstTime, f.Count = f.Time, 1
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.total++
+	r.byReason[f.Reason]++
+	step := int64(uptime / recentStep)
+	counter := &r.recent[step%recentSteps]
+	if counter.step != step {
+		counter.step, counter.count = step, 0
+	}
+	counter.count++
+
+	if i := slices.IndexFunc(r.records, func(old *record) bool { return old.key == key }); i >= 0 {
+		f.FirstTime, f.Count = r.records[i].FirstTime, r.records[i].Count+1
+		r.records = slices.Delete(r.records, i, i+1)
+	}
+	r.records = append(r.records, &record{f, key})
+	if len(r.records) > MaxRefusals {
+		r.evictLocked()
+	}
+}
+
+// withoutNumbers removes the digits from text, except in quoted names.
+func withoutNumbers(text string) string {
+	quoted := false
+	return strings.Map(func(c rune) rune {
+		if c == '"' {
+			quoted = !quoted
+		}
+		if unicode.IsDigit(c) && !quoted {
+			return -1
+		}
+		return c
+	}, text)
+}
+
+// evictLocked removes the oldest record of the most frequent kind from the host with the most records.
+// A device that varies its client ID or topic thus evicts only its own, even behind a shared address.
+func (r *recorder) evictLocked() {
+	candidates := slices.Clone(r.records)
+	candidates = largestGroup(candidates, func(k *recordKey) string { return k.host })
+	candidates = largestGroup(candidates, func(k *recordKey) Reason { return k.reason })
+	candidates = largestGroup(candidates, func(k *recordKey) uint32 { return k.cause })
+	i := slices.Index(r.records, candidates[0])
+	r.records = slices.Delete(r.records, i, i+1)
+}
+
+// largestGroup filters records in place. It keeps those whose group is the largest, or one of the largest.
+func largestGroup[K comparable](records []*record, group func(*recordKey) K) []*record {
+	sizes, largest := map[K]int{}, 0
+	for _, r := range records {
+		k := group(&r.key)
+		sizes[k]++
+		largest = max(largest, sizes[k])
+	}
+	return slices.DeleteFunc(records, func(r *record) bool { return sizes[group(&r.key)] < largest })
+}
+
+// latest returns the newest refusal of a named client, or nil. The result must not be changed.
+func (r *recorder) latest(protocol, host, name string) *Refusal {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, old := range slices.Backward(r.records) {
+		if old.key.name == name && old.key.host == host && old.key.protocol == protocol {
+			return &old.Refusal
+		}
+	}
+	return nil
+}
+
+func (r *recorder) counts(uptime time.Duration) (total, recent int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, counter := range r.recent {
+		if int64(uptime/recentStep)-counter.step < recentSteps {
+			recent += counter.count
+		}
+	}
+	return r.total, recent
+}
+
+// Refusals returns the n newest refusals that contain search in any field, ignoring case.
+func (r *Registry) Refusals(search string, n int) RefusalList {
+	r.refusals.mu.Lock()
+	list, records := RefusalList{Total: r.refusals.total, Refusals: []Refusal{}}, slices.Clone(r.refusals.records)
+	r.refusals.mu.Unlock()
+	search = strings.ToLower(search)
+	for _, f := range slices.Backward(records) {
+		if len(list.Refusals) < n && (search == "" || f.matches(search, f.Protocol, f.Topic, string(f.Reason), f.Detail)) {
+			list.Refusals = append(list.Refusals, f.Refusal)
+		}
+	}
+	return list
+}
+
+// RefusedByReason returns the number of refusals since the process started.
+func (r *Registry) RefusedByReason() map[Reason]int64 {
+	r.refusals.mu.Lock()
+	defer r.refusals.mu.Unlock()
+	return maps.Clone(r.refusals.byReason)
+}

@@ -1,0 +1,174 @@
+package clients
+
+import (
+	"cmp"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"wayside/edge/memory"
+)
+
+// Registry holds the clients and the refusals of all front ends. It is safe for concurrent use.
+type Registry struct {
+	clock    func() time.Time
+	started  time.Time // monotonic
+	refusals recorder
+
+	mu         sync.Mutex // leaf
+	lastID     uint64
+	entries    map[uint64]*Entry
+	peak       int // for memory.ShrinkMap
+	byProtocol map[string]int
+	stuck      int // entries that have a problem
+}
+
+// NewRegistry returns an empty Registry. clock supplies the times that it reports.
+func NewRegistry(clock func() time.Time) *Registry {
+	return &Registry{
+		clock: clock, started: time.Now(), entries: map[uint64]*Entry{}, byProtocol: map[string]int{},
+		refusals: recorder{byReason: map[Reason]int64{}},
+		lastID:   1<<20 + rand.Uint64N(1<<23), // an ID from before a restart should not denote another client
+	}
+}
+
+// FrontEnd returns the part of the registry for a protocol. A nil Registry returns the zero value.
+func (r *Registry) FrontEnd(protocol string) FrontEnd {
+	if r == nil {
+		return FrontEnd{}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.byProtocol[protocol] += 0
+	return FrontEnd{r, protocol}
+}
+
+func (r *Registry) now() time.Time { return r.clock().UTC().Truncate(time.Millisecond) }
+
+func (r *Registry) add(e *Entry) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lastID++
+	e.id = r.lastID
+	r.entries[e.id] = e
+	r.byProtocol[e.frontEnd.protocol]++
+}
+
+func (r *Registry) remove(e *Entry) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.entries[e.id] == nil {
+		return
+	}
+	r.setProblemLocked(e, "")
+	delete(r.entries, e.id)
+	r.entries = memory.ShrinkMap(r.entries, &r.peak)
+	r.byProtocol[e.frontEnd.protocol]--
+}
+
+func (r *Registry) setProblemLocked(e *Entry, problem string) {
+	if e.problem != "" {
+		r.stuck--
+	}
+	if e.problem = problem; problem != "" {
+		r.stuck++
+	}
+}
+
+// Summary returns the totals. Its cost does not depend on the number of clients.
+func (r *Registry) Summary() (s Summary) {
+	s.Refused, s.RecentlyRefused = r.refusals.counts(time.Since(r.started))
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s.Total, s.ByProtocol, s.Stuck = len(r.entries), maps.Clone(r.byProtocol), r.stuck
+	return s
+}
+
+// List returns a page of the clients. Without a search, it calls only the connections on that page.
+func (r *Registry) List(q Query) Page {
+	search := strings.ToLower(q.Search)
+	all := slices.DeleteFunc(r.sorted(), func(e *Entry) bool {
+		return q.Protocol != "" && q.Protocol != e.frontEnd.protocol || search != "" && !e.matches(search)
+	})
+	page := Page{Total: len(all), From: min(q.From, len(all))}
+	all = all[page.From:]
+	page.Clients = make([]Client, min(q.N, len(all)))
+	for i := range page.Clients {
+		page.Clients[i] = r.describe(all[i])
+	}
+	return page
+}
+
+// sorted returns the entries in the order of a Page.
+func (r *Registry) sorted() []*Entry {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := slices.AppendSeq(make([]*Entry, 0, len(r.entries)), maps.Values(r.entries))
+	slices.SortFunc(all, func(a, b *Entry) int {
+		return cmp.Or(min(len(b.problem), 1)-min(len(a.problem), 1), cmp.Compare(a.id, b.id))
+	})
+	return all
+}
+
+func (e *Entry) formatID() string { return strconv.FormatUint(e.id, 16) }
+
+// matches reports whether the client matches search, which is in lower case.
+func (e *Entry) matches(search string) bool {
+	found := e.peer.matches(search, e.formatID())
+	if !found {
+		e.conn.Topics(func(name string) { found = found || strings.Contains(strings.ToLower(name), search) })
+	}
+	return found
+}
+
+func (r *Registry) describe(e *Entry) Client {
+	c := Client{
+		ID: e.formatID(), Protocol: e.frontEnd.protocol, Peer: e.peer, ConnectedAt: e.connectedAt,
+		Topics: []string{}, MessagesIn: e.in.Load(), MessagesOut: e.out.Load(),
+	}
+	e.conn.Topics(c.addTopic)
+	for i, name := range c.Topics {
+		c.Topics[i] = Clean(name, maxTopic)
+	}
+	if last := e.lastError.Load(); last != nil {
+		c.LastError, c.LastErrorAt = last.Detail, last.Time
+		if !strings.Contains(last.Detail, last.Topic) {
+			c.LastError = last.Topic + ": " + last.Detail
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c.Unacked, c.Problem = e.unacked, e.problem
+	seconds := max(time.Since(r.started)-e.previous.at, time.Second).Seconds()
+	c.RateIn, c.RateOut = float64(max(c.MessagesIn-e.previous.in, 0))/seconds, float64(max(c.MessagesOut-e.previous.out, 0))/seconds
+	return c
+}
+
+// addTopic keeps the first MaxTopics names in sorted order, so that the list does not vary between requests.
+func (c *Client) addTopic(name string) {
+	if i, found := slices.BinarySearch(c.Topics, name); !found {
+		c.Topics = slices.Insert(c.Topics, i, name)
+	}
+	if len(c.Topics) > MaxTopics {
+		c.Topics, c.MoreTopics = c.Topics[:MaxTopics], true
+	}
+}
+
+// Disconnect begins to close the connection with the given Client.ID, and returns that client. ok is
+// false if there is none.
+func (r *Registry) Disconnect(id string) (c Client, ok bool) {
+	n, _ := strconv.ParseUint(id, 16, 64) // the result of a failure is not an ID
+	r.mu.Lock()
+	e := r.entries[n]
+	r.mu.Unlock()
+	if e == nil {
+		return c, false
+	}
+	c = r.describe(e)
+	e.conn.Disconnect()
+	return c, true
+}

@@ -1,0 +1,130 @@
+package clients
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"wayside/edge"
+)
+
+const (
+	sampleInterval = 5 * time.Second
+	// stuckAfter is how long a consumer must make no progress to count as stuck.
+	stuckAfter = 30 * time.Second
+)
+
+// sample holds a client's counters at one time.
+type sample struct {
+	at      time.Duration // since the registry was created
+	in, out int64
+}
+
+type consumerKey struct {
+	id    uint64
+	topic edge.TopicName
+}
+
+// wait is the state of a consumer for which the broker is waiting.
+type wait struct {
+	progress    int64 // Consumer.Acks, plus Consumer.Deliveries if nothing is unacknowledged
+	since, seen time.Duration
+}
+
+// Run samples all clients periodically until ctx ends. It must not be called concurrently.
+func (r *Registry) Run(ctx context.Context) {
+	ticker := time.NewTicker(sampleInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			r.sample()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (r *Registry) sample() {
+	r.mu.Lock()
+	all := slices.AppendSeq(make([]*Entry, 0, len(r.entries)), maps.Values(r.entries))
+	r.mu.Unlock()
+	check := &stuckCheck{now: time.Since(r.started)}
+	visit := check.visit
+	for _, e := range all {
+		*check = stuckCheck{now: check.now, entry: e}
+		e.conn.Consumers(visit)
+		maps.DeleteFunc(e.waits, func(_ consumerKey, w wait) bool { return w.seen != check.now })
+		if len(e.waits) == 0 {
+			e.waits = nil
+		}
+		problem := check.explain()
+		r.mu.Lock()
+		if r.entries[e.id] != nil {
+			e.previous, e.current = e.current, sample{check.now, e.in.Load(), e.out.Load()}
+			e.unacked = check.unacked
+			r.setProblemLocked(e, problem)
+		}
+		r.mu.Unlock()
+	}
+}
+
+// stuckCheck examines the consumers of one client.
+type stuckCheck struct {
+	now     time.Duration
+	entry   *Entry
+	unacked int64
+
+	stuck   int // number of stuck consumers
+	worst   Consumer
+	longest time.Duration // for which worst has made no progress
+}
+
+func (s *stuckCheck) visit(c Consumer) {
+	s.unacked += c.Unacked
+	progress := c.Acks
+	if c.Unacked == 0 {
+		if !c.Starved {
+			return
+		}
+		progress += c.Deliveries
+	}
+	key := consumerKey{c.ID, c.Topic}
+	w, ok := s.entry.waits[key]
+	if !ok || w.progress != progress {
+		w = wait{progress: progress, since: s.now}
+	}
+	w.seen = s.now
+	if s.entry.waits == nil {
+		s.entry.waits = map[consumerKey]wait{}
+	}
+	s.entry.waits[key] = w
+	if waited := s.now - w.since; waited >= stuckAfter {
+		s.stuck++
+		if waited > s.longest {
+			s.worst, s.longest = c, waited
+		}
+	}
+}
+
+// explain returns the text for Client.Problem.
+func (s *stuckCheck) explain() string {
+	if s.stuck == 0 {
+		return ""
+	}
+	c, waited := &s.worst, s.longest.Round(time.Second)
+	subject := "The subscriber"
+	if c.Subscription != "" {
+		subject = fmt.Sprintf("The consumer of subscription %q on %s", Clean(c.Subscription, maxName), Clean(c.Topic.String(), maxTopic))
+	}
+	text := fmt.Sprintf("%s has accepted no messages for %v, although some are waiting. Check that the application still receives.", subject, waited)
+	if c.Unacked > 0 {
+		text = fmt.Sprintf("%s has acknowledged nothing for %v (%d unacknowledged). Check that the application processes and acknowledges its messages.", subject, waited, c.Unacked)
+	}
+	if s.stuck > 1 {
+		text += fmt.Sprintf(" In total, %d consumers of this client are stuck.", s.stuck)
+	}
+	return text
+}

@@ -1,0 +1,73 @@
+package clients
+
+import (
+	"net"
+	"strings"
+	"unicode/utf8"
+)
+
+// Limits of stored text, in bytes.
+const (
+	maxName   = 100
+	maxTopic  = 200
+	maxDetail = 400
+)
+
+// Redacted replaces a secret.
+const Redacted = "[redacted]"
+
+// Clean returns a copy of text from a client that is safe to store and to log. It is valid UTF-8,
+// shortened to about limit bytes, and has no JSON Web Token or beginning of one.
+func Clean(text string, limit int) string {
+	const tokenPrefix = "eyJ" // {" in base64
+	const minToken = 12       // shorter matches are ordinary words, such as "keyJar"
+	var b strings.Builder
+	for text != "" && b.Len() <= limit {
+		start := strings.Index(text, tokenPrefix)
+		if start < 0 {
+			start = len(text)
+		}
+		b.WriteString(text[:min(start, limit+1)])
+		text = text[start:]
+		rest := strings.TrimLeftFunc(text, isTokenCharacter)
+		if word := text[:len(text)-len(rest)]; len(word) < minToken {
+			b.WriteString(word)
+		} else {
+			b.WriteString(Redacted)
+		}
+		text = rest
+	}
+	clean := b.String()
+	if len(clean) > limit {
+		return strings.ToValidUTF8(clean[:limit], "") + "…"
+	}
+	return strings.ToValidUTF8(clean, string(utf8.RuneError))
+}
+
+func isTokenCharacter(r rune) bool {
+	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.=", r)
+}
+
+func (p Peer) clean() Peer {
+	p.Name, p.Library, p.Role = Clean(p.Name, maxName), Clean(p.Library, maxName), Clean(p.Role, maxName)
+	return p
+}
+
+func (p *Peer) host() string {
+	if host, _, err := net.SplitHostPort(p.Address); err == nil {
+		return host
+	}
+	return p.Address
+}
+
+// matches reports whether p or one of others contains search, which is in lower case.
+func (p *Peer) matches(search string, others ...string) bool {
+	for _, texts := range [][]string{{p.Address, p.Name, p.Library, p.Role}, others} {
+		for _, text := range texts {
+			if strings.Contains(strings.ToLower(text), search) {
+				return true
+			}
+		}
+	}
+	return false
+}
