@@ -107,13 +107,13 @@ type Backlog struct {
 	Truncated         bool          // the scan stopped before the end of the backlog
 }
 
-// Analyze counts the unacknowledged messages of a subscription by scanning the store.
-func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog, err error) {
+// Analyze counts the unacknowledged messages of a subscription within a range by scanning the store.
+func (ss *SubscriptionSet) Analyze(ctx context.Context, name string, within edge.Range) (b Backlog, err error) {
 	s, err := ss.get(ctx, name)
 	if err != nil {
 		return b, err
 	}
-	for from := (edge.Position{}); ; from = b.Last.Next() {
+	for from, done := within.First, false; ; from = b.Last.Next() {
 		s.mu.Lock()
 		ranges := s.cursor.Unacked(ss.topic.log.Ledgers(), from, dispatch.MaxReadRanges)
 		s.mu.Unlock()
@@ -122,6 +122,9 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog,
 		}
 		for _, r := range ranges {
 			err := ss.topic.log.Scan(r, func(p edge.Position, meta edge.EntryMetadata) bool {
+				if done = within.Last.Less(p); done {
+					return false
+				}
 				if b.Truncated = b.Entries == maxAnalyzed || ctx.Err() != nil; b.Truncated {
 					return false
 				}
@@ -136,7 +139,7 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string) (b Backlog,
 			if err != nil {
 				return b, fmt.Errorf("%w: read the backlog of %s on %s: %w", edge.ErrStorage, name, ss.topic.name, err)
 			}
-			if b.Truncated {
+			if done || b.Truncated {
 				return b, ctx.Err()
 			}
 			b.Last = r.Last

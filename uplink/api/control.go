@@ -38,3 +38,11 @@ func (r RequestError) Error() string { return string(r) }
 func RequestErrorf(format string, args ...any) error {
 	return RequestError(fmt.Sprintf(format, args...))
 }
+
+// The names of the uplink's system subscriptions.
+const (
+	// SubscriptionPrefix is followed by the name of a route, and for a shard by a slash and its ID.
+	SubscriptionPrefix = "wayside.uplink."
+	// DeadLetterSubscription retains the messages of a dead letter topic.
+	DeadLetterSubscription = "wayside.dlq"
+)

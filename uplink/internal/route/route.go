@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 )
 
 // Forward selects which messages of a topic are forwarded.
@@ -81,9 +82,9 @@ type Route struct {
 
 const (
 	// SubscriptionPrefix starts the name of every route's system subscription.
-	SubscriptionPrefix = "wayside.uplink."
+	SubscriptionPrefix = api.SubscriptionPrefix
 	// DeadLetterSubscription retains dead letters. It is also the default name of their topic.
-	DeadLetterSubscription = "wayside.dlq"
+	DeadLetterSubscription = api.DeadLetterSubscription
 
 	defaultTarget          = "{tenant}/{namespace}/{topic}"
 	defaultDeadLetterTopic = "{tenant}/{namespace}/wayside.dlq"

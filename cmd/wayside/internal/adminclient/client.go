@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"strings"
 	"time"
 
@@ -39,14 +40,18 @@ func New(url string, credentials Credentials) *Client {
 	return &Client{URL: url, credentials: credentials}
 }
 
-// Do sends one request and returns the status code and the body. Statuses 401 and 403 are errors.
+// Do sends one request and returns the status code and the body. path is URL-encoded and may have a
+// query. Statuses 401 and 403 are errors.
 func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (status int, raw []byte, err error) {
 	request, err := http.NewRequestWithContext(ctx, method, c.URL, body)
 	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
 		return 0, nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
 	}
 	path, query, _ := strings.Cut(path, "?")
-	request.URL.Path, request.URL.RawQuery = strings.TrimSuffix(request.URL.Path, "/")+path, query
+	request.URL.RawPath, request.URL.RawQuery = strings.TrimSuffix(request.URL.EscapedPath(), "/")+path, query
+	if request.URL.Path, err = url.PathUnescape(request.URL.RawPath); err != nil {
+		return 0, nil, exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
+	}
 	token, err := c.credentials.ReadToken()
 	if err != nil {
 		return 0, nil, err

@@ -63,6 +63,7 @@ func (a *App) Command() *cobra.Command {
 	clientCommands := []*cobra.Command{
 		a.statusCommand(), a.topCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(), a.mqttCommand(),
 		a.produceCommand(), a.consumeCommand(), a.demoCommand(),
+		a.topicsCommand(), a.subscriptionsCommand(), a.namespacesCommand(), a.permissionsCommand(),
 	}
 	a.addAuthFlags(clientCommands...)
 	root.AddCommand(clientCommands...)

@@ -20,7 +20,7 @@ func TestUsageErrors(t *testing.T) {
 		{"prodcue x", exit.Usage, `wayside: unknown command: prodcue: did you mean wayside produce?`},
 		{"subscribe x", exit.Usage, `wayside: unknown command: subscribe: see wayside --help`},
 		{"config chek", exit.Usage, `wayside: unknown command: config chek: did you mean wayside config check?`},
-		{"serve --lisen :1", exit.Usage, "wayside: invalid usage: unknown flag: --lisen: see wayside serve --help"},
+		{"serve --lisen :1", exit.Usage, "wayside: invalid usage: unknown flag: --lisen: did you mean --listen?"},
 		{"serve extra", exit.Usage, "wayside: invalid usage: extra: wayside serve takes no arguments; see wayside serve --help"},
 		{"serve -c", exit.Usage, "wayside: invalid usage: flag needs an argument: 'c' in -c: see wayside serve --help"},
 		{"serve --config=", exit.Usage, "wayside: invalid usage: -c: specify a file"},

@@ -109,9 +109,9 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 func withAdvice(err error) string {
 	switch text := err.Error(); {
 	case strings.Contains(text, "AuthorizationError"):
-		return text + "; the role lacks permission: grant it with POST /admin/v2/namespaces/TENANT/NAMESPACE/permissions/ROLE"
+		return text + "; the role lacks permission: grant it with wayside permissions grant"
 	case strings.Contains(text, "TopicNotFound"):
-		return text + "; check the topic name and that its namespace exists"
+		return text + "; check the topic name and that its namespace exists with wayside namespaces"
 	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err, pulsar.ErrSendTimeout):
 		return text + "; the broker may be full or unable to write: see wayside status"
 	default:
@@ -121,14 +121,20 @@ func withAdvice(err error) string {
 
 // parseTopic expands a short or fully qualified topic name.
 func parseTopic(s string) (string, error) {
+	name, err := parseTopicName(s)
+	return name.String(), err
+}
+
+// parseTopicName parses a short or fully qualified topic name.
+func parseTopicName(s string) (edge.TopicName, error) {
 	name, err := edge.ParseTopicName(s)
 	if err != nil && strings.Count(s, "/") == 2 {
-		return "", exit.New(exit.Usage, "invalid topic", s, err.Error())
+		return name, exit.New(exit.Usage, "invalid topic", s, err.Error())
 	}
 	if err != nil {
-		return "", exit.New(exit.Usage, "invalid topic", s, "expected TOPIC, TENANT/NAMESPACE/TOPIC or persistent://TENANT/NAMESPACE/TOPIC")
+		return name, exit.New(exit.Usage, "invalid topic", s, "expected TOPIC, TENANT/NAMESPACE/TOPIC or persistent://TENANT/NAMESPACE/TOPIC")
 	}
-	return name.String(), nil
+	return name, nil
 }
 
 // withGracePeriod returns a context that ends closeTimeout after ctx, so that a signal does not

@@ -11,6 +11,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
 )
 
@@ -77,4 +78,15 @@ func didYouMean(name string, known []string, fallback string) string {
 		return "did you mean " + suggestion + "?"
 	}
 	return fallback
+}
+
+// confirmFunc binds confirm to a command's context and its --yes flag.
+func (a *App) confirmFunc(ctx context.Context, yes bool) manage.Confirm {
+	return func(action string, consequences ...string) error { return a.confirm(ctx, yes, action, consequences...) }
+}
+
+// sentence returns a function that prints one escaped line to standard output.
+func (a *App) sentence(format string, args ...any) func() {
+	line := fmt.Sprintf(format, args...)
+	return func() { fmt.Fprintln(a.Stdout, tty.Escape(line)) }
 }

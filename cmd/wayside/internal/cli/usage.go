@@ -1,12 +1,17 @@
 package cli
 
 import (
+	"errors"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/units"
 )
 
 // group returns a command that only holds subcommands.
@@ -42,14 +47,18 @@ func unknownCommand(c *cobra.Command, args []string) error {
 		return nil
 	}
 	var known []string
+	typed := args[0] // or the command that it is a synonym of
 	for _, sub := range c.Commands() {
 		known = append(known, sub.Name())
+		if slices.Contains(sub.SuggestFor, args[0]) {
+			typed = sub.Name()
+		}
 	}
 	_, group, _ := strings.Cut(c.CommandPath()+" ", " ")
 	advice := "see " + c.CommandPath() + " --help"
 	if renamed, ok := renamedCommands[group+args[0]]; ok {
 		advice = "did you mean wayside " + renamed + "?"
-	} else if suggestion := config.Suggest(args[0], known); suggestion != "" {
+	} else if suggestion := config.Suggest(typed, known); suggestion != "" {
 		advice = "did you mean " + c.CommandPath() + " " + suggestion + "?"
 	}
 	return exit.New(exit.Usage, "unknown command", group+args[0], advice)
@@ -59,6 +68,13 @@ func unknownCommand(c *cobra.Command, args []string) error {
 func flagError(c *cobra.Command, err error) error {
 	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 {
 		return unknownCommand(c, args)
+	}
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && unknown.GetSpecifiedShortnames() == "" {
+		var known []string
+		c.Flags().VisitAll(func(f *pflag.Flag) { known = append(known, f.Name) })
+		if suggestion := config.Suggest(unknown.GetSpecifiedName(), known); suggestion != "" {
+			return exit.New(exit.Usage, "invalid usage", err.Error(), "did you mean --"+suggestion+"?")
+		}
 	}
 	return usageError(c, err.Error(), "")
 }
@@ -88,4 +104,41 @@ func exactlyOne(argName string) cobra.PositionalArgs {
 		}
 		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes exactly one "+argName+"; ")
 	}
+}
+
+// exactly requires one non-empty positional argument for each name.
+func exactly(argNames ...string) cobra.PositionalArgs {
+	return func(c *cobra.Command, args []string) error {
+		for i, name := range argNames {
+			if i >= len(args) || args[i] == "" {
+				return usageError(c, "missing "+name, "")
+			}
+		}
+		if extra := args[len(argNames):]; len(extra) > 0 {
+			return usageError(c, strings.Join(extra, " "), c.CommandPath()+" takes only "+strings.Join(argNames, " and ")+"; ")
+		}
+		return nil
+	}
+}
+
+// oneOf returns a usage error unless value is one of the choices. name is a flag or an argument.
+func oneOf(name, value string, choices ...string) error {
+	if slices.Contains(choices, value) {
+		return nil
+	}
+	last := len(choices) - 1
+	expected := "expected " + strings.Join(choices[:last], ", ") + " or " + choices[last]
+	return exit.New(exit.Usage, "invalid usage", name+" "+value, didYouMean(value, choices, expected))
+}
+
+// durationValue is a flag with the syntax of durations in the configuration, which includes days.
+type durationValue time.Duration
+
+func (d *durationValue) String() string { return units.FormatDuration(time.Duration(*d)) }
+func (d *durationValue) Type() string   { return "duration" }
+
+func (d *durationValue) Set(s string) error {
+	parsed, err := units.ParseDuration(s)
+	*d = durationValue(parsed)
+	return err
 }

@@ -1,6 +1,7 @@
 package topics
 
 import (
+	"fmt"
 	"net/http"
 	"strconv"
 
@@ -55,13 +56,23 @@ func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any,
 	return bytes, err
 }
 
+// analyzeBacklog counts a subscription's backlog. The parameters waysideFrom and waysideTo, each
+// "ledger:entry" and inclusive, restrict it to a range.
 func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Analyze backlog on a partitioned topic is not allowed")
 	}
+	within := edge.Range{Last: edge.Latest}
+	for param, p := range map[string]*edge.Position{"waysideFrom": &within.First, "waysideTo": &within.Last} {
+		if text := r.URL.Query().Get(param); text != "" {
+			if _, err := fmt.Sscanf(text, "%d:%d", &p.Ledger, &p.Entry); err != nil {
+				return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter %s must be ledger:entry", param)
+			}
+		}
+	}
 	var b topic.Backlog
 	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) (err error) {
-		b, err = t.Subscriptions().Analyze(r.Context(), subscription)
+		b, err = t.Subscriptions().Analyze(r.Context(), subscription, within)
 		return err
 	})
 	response := map[string]any{

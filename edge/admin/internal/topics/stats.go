@@ -53,7 +53,7 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 			return nil, err
 		}
 	}
-	if rest.BoolParam(r, "waysideCountMessages") { // for the dashboard
+	if rest.BoolParam(r, "waysideCountMessages") { // for the dashboard and the command line
 		if err := s.countMessages(r.Context(), name, &view); err != nil {
 			return nil, err
 		}
@@ -326,11 +326,12 @@ func newConsumerStats(c edge.ConsumerStats) consumerStats {
 }
 
 // countMessages replaces the backlogs in view, which count entries as in Pulsar, with numbers of
-// messages.
+// messages, and adds the number of stored messages.
 func (s *statsService) countMessages(ctx context.Context, name edge.TopicName, view *topicStats) error {
 	return s.WithTopic(ctx, name, func(t *topic.Topic) error {
 		ctx, cancel := context.WithTimeout(ctx, backend.CountTimeout)
 		defer cancel()
+		_, view.StoredMessages, _ = t.Ledgers().Totals()
 		for subscription, stats := range view.Subscriptions {
 			stats.Backlog = t.Subscriptions().BacklogMessages(ctx, subscription)
 			view.Subscriptions[subscription] = stats

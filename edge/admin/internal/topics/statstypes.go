@@ -52,7 +52,9 @@ type topicStats struct {
 	LastPublish         int64                        `json:"lastPublishTimeStamp,omitempty"`
 	QuotaVerdict        string                       `json:"backlogQuotaVerdict,omitempty"` // this field and the next are Wayside's; set if there is a quota
 	QuotaCheck          *int64                       `json:"backlogQuotaNextCheckSeconds,omitempty"`
-	DropRate            *rate                        `json:"msgDropRate,omitempty"` // non-persistent topics only
+
+	StoredMessages int64 `json:"waysideStoredMessages,omitempty"` // only with waysideCountMessages
+	DropRate       *rate `json:"msgDropRate,omitempty"`           // non-persistent topics only
 }
 
 type compactionStats struct {

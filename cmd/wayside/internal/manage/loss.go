@@ -1,0 +1,82 @@
+package manage
+
+import (
+	"fmt"
+	"strings"
+
+	"wayside/cmd/wayside/internal/units"
+	"wayside/edge"
+)
+
+// Loss is what a deletion discards.
+type Loss struct {
+	Messages   int64 `json:"discardedMessages"`
+	NotInCloud int64 `json:"notInCloud"` // the part of Messages that had yet to be forwarded
+	Clients    int   `json:"disconnectedClients"`
+
+	subscriptions int   // durable subscriptions of clients
+	unacked       int64 // the sum of their backlogs
+	mqtt          bool  // a topic stores MQTT messages
+}
+
+// loss returns what deleting t would discard.
+func (t *Topic) loss() Loss {
+	loss := Loss{Messages: t.StoredMessages, NotInCloud: t.NotInCloud}
+	for _, p := range t.Producers {
+		if p.Name != edge.MQTTProducer && !strings.HasPrefix(p.Name, edge.InternalProducerPrefix) && p.Address != "" {
+			loss.Clients++
+		}
+	}
+	durable := map[string]bool{}
+	for i := range t.Subscriptions {
+		s := &t.Subscriptions[i]
+		if s.Owner != "" {
+			loss.mqtt = loss.mqtt || s.Owner == ownerMQTT
+			continue
+		}
+		loss.Clients += len(s.Consumers)
+		if s.Durable {
+			durable[s.Name] = true
+			loss.unacked += s.Backlog
+		}
+	}
+	loss.subscriptions = len(durable)
+	return loss
+}
+
+// needsForce explains why a deletion requires --force, or returns "".
+func (l Loss) needsForce() string {
+	switch {
+	case l.NotInCloud > 0:
+		return fmt.Sprintf("it holds %s that did not reach the cloud yet; see wayside uplink status, or pass --force to discard them", units.Count(l.NotInCloud, "message"))
+	case l.mqtt:
+		return "it stores the messages of MQTT clients (mqtt.topic or mqtt.mappings); pass --force to delete it anyway"
+	case l.Clients > 0:
+		return fmt.Sprintf("it is in use by %s; stop them, or pass --force to disconnect them", units.Count(l.Clients, "client"))
+	}
+	return ""
+}
+
+// describe returns sentences for a confirmation. The first one starts with action.
+func (l Loss) describe(action string) []string {
+	lines := []string{fmt.Sprintf("%s discards %s.", action, units.Count(l.Messages, "message"))}
+	if l.NotInCloud > 0 {
+		lines = append(lines, NotInCloudWarning(l.NotInCloud))
+	}
+	if l.subscriptions > 0 {
+		lines = append(lines, fmt.Sprintf("It also deletes %s with a backlog of %s.", units.Count(l.subscriptions, "subscription"), units.Count(l.unacked, "message")))
+	}
+	if l.mqtt {
+		lines = append(lines, "The MQTT listener stores its messages there. Subscribers lose those that it has not routed yet.")
+	}
+	if l.Clients > 0 {
+		lines = append(lines, fmt.Sprintf("It disconnects %s. A client that reconnects may create what it uses again.", units.Count(l.Clients, "client")))
+	}
+	return lines
+}
+
+// NotInCloudWarning is the sentence for a confirmation that says that n of the discarded messages
+// exist nowhere else.
+func NotInCloudWarning(n int64) string {
+	return fmt.Sprintf("WARNING: %d of them did NOT reach the cloud, and never will.", n)
+}
