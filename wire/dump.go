@@ -3,6 +3,7 @@ package wire
 import (
 	"encoding/binary"
 	"encoding/hex"
+	"fmt"
 	"math"
 	"strconv"
 	"strings"
@@ -26,10 +27,10 @@ const (
 // shows as much as possible of a malformed frame, omits credentials, and limits its length.
 func Dump(frame []byte) string {
 	f, err := SplitFrame(frame)
-	if err != nil {
-		return string(appendBroken(nil, frame, err))
-	}
 	var d dumper
+	if err != nil {
+		return string(d.appendBroken(nil, frame, err))
+	}
 	d.command(f)
 	if f.Payload() > 0 {
 		d.entry(f.Entry)
@@ -37,7 +38,10 @@ func Dump(frame []byte) string {
 	return string(d.out)
 }
 
-func appendBroken(dst, b []byte, err error) []byte {
+func (d *dumper) appendBroken(dst, b []byte, err error) []byte {
+	if d.hideUnparsed {
+		return fmt.Appendf(dst, "? malformed <%d bytes>", len(b))
+	}
 	dst = append(dst, "? "...)
 	dst = append(dst, err.Error()...)
 	dst = append(dst, ": "...)
@@ -50,14 +54,16 @@ func appendBroken(dst, b []byte, err error) []byte {
 
 // dumper writes fields in protobuf text format on one line.
 type dumper struct {
-	out []byte
+	out          []byte
+	hideUnparsed bool // show only the length of malformed data and unknown fields
+	hideContent  bool // omit payloads, and show only the length of keys and property values
 }
 
 // command writes the frame's type and the fields of its command.
 func (d *dumper) command(f Frame) {
 	num, sub, ok := namedCommand(f.CommandBytes)
 	if !ok {
-		d.out = appendBroken(d.out, f.CommandBytes, ErrMalformed)
+		d.out = d.appendBroken(d.out, f.CommandBytes, ErrMalformed)
 		return
 	}
 	d.out = append(d.out, pulsarpb.BaseCommand_Type(num).String()...)
@@ -111,7 +117,7 @@ func (d *dumper) entry(b []byte) {
 	m, err := ParseMessage(b) // the checksum has been stripped
 	if err != nil {
 		d.out = append(append(d.out, " crc="...), checksum...)
-		d.out = appendBroken(append(d.out, ' '), b, err)
+		d.out = d.appendBroken(append(d.out, ' '), b, err)
 		return
 	}
 	d.out = append(d.out, " meta{"...)
@@ -125,7 +131,7 @@ func (d *dumper) entry(b []byte) {
 func (d *dumper) brokerEntry(b []byte) ([]byte, bool) {
 	meta, rest, err := SplitBrokerEntry(b)
 	if err != nil {
-		d.out = appendBroken(append(d.out, ' '), b, err)
+		d.out = d.appendBroken(append(d.out, ' '), b, err)
 		return nil, false
 	}
 	if meta != nil {
@@ -154,7 +160,7 @@ func (d *dumper) payload(m *Message) {
 		}
 		rest, err := cutSingle(b, &s)
 		if err != nil {
-			d.out = appendBroken(append(d.out, ' '), b, err)
+			d.out = d.appendBroken(append(d.out, ' '), b, err)
 			return
 		}
 		d.out = strconv.AppendInt(append(d.out, " ["...), int64(i), 10)
@@ -168,7 +174,7 @@ func (d *dumper) payload(m *Message) {
 }
 
 func (d *dumper) preview(b []byte) {
-	if len(b) > 0 {
+	if len(b) > 0 && !d.hideContent {
 		d.quote(append(d.out, ' '), b, dumpPreview)
 	}
 }
@@ -179,7 +185,7 @@ func (d *dumper) message(desc protoreflect.MessageDescriptor, b []byte) {
 	for all, first := fields(b), true; ; first = false {
 		ok, bad := all.next(&f)
 		if bad {
-			d.out = appendBroken(append(d.out, ' '), all, ErrMalformed)
+			d.out = d.appendBroken(append(d.out, ' '), all, ErrMalformed)
 			return
 		}
 		if !ok {
@@ -252,7 +258,7 @@ func (d *dumper) bytes(desc protoreflect.FieldDescriptor, b []byte) {
 		d.out = append(d.out, " {"...)
 		d.message(desc.Message(), b)
 		d.out = append(d.out, '}')
-	case desc != nil && len(b) > 0 && isSecret(string(desc.Name())):
+	case len(b) > 0 && d.hides(desc):
 		d.out = strconv.AppendInt(append(d.out, ":<"...), int64(len(b)), 10)
 		d.out = append(d.out, " bytes>"...)
 	case kind == protoreflect.BytesKind || kind == protoreflect.StringKind:
@@ -262,8 +268,20 @@ func (d *dumper) bytes(desc protoreflect.FieldDescriptor, b []byte) {
 	}
 }
 
-// isSecret reports whether the named field carries a token or password.
-func isSecret(name string) bool { return strings.HasSuffix(name, "auth_data") }
+// hides reports whether only the length of a field is shown. desc is nil for an unknown field.
+func (d *dumper) hides(desc protoreflect.FieldDescriptor) bool {
+	if desc == nil {
+		return d.hideUnparsed
+	}
+	switch name := string(desc.Name()); name {
+	case "value", "partition_key", "ordering_key", "encryption_param":
+		return d.hideContent
+	case "key":
+		return d.hideContent && desc.Parent().Name() == "EncryptionKeys"
+	default:
+		return strings.HasSuffix(name, "auth_data") // a token or password
+	}
+}
 
 func (d *dumper) packed(desc protoreflect.FieldDescriptor, b []byte) {
 	d.out = append(d.out, ":["...)

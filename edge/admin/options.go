@@ -12,6 +12,7 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
+	"wayside/edge/tap"
 )
 
 // Options configure a Server. Start from DefaultOptions, and set at least Broker and one listener.
@@ -90,6 +91,8 @@ type Options struct {
 	Health health.Source
 	// Collectors supply additional metrics, whose names are Pulsar's or start with wayside_.
 	Collectors []metrics.Collector
+	// Tap supplies the frames for traces. It must not be nil.
+	Tap *tap.Hub
 	// Routes are additional endpoints, such as those of the uplink.
 	Routes []rest.Route
 }
@@ -98,6 +101,7 @@ type Options struct {
 func DefaultOptions() Options {
 	return Options{
 		Logger:                 slog.New(slog.DiscardHandler),
+		Tap:                    new(tap.Hub),
 		Clock:                  time.Now,
 		Cluster:                "standalone",
 		Version:                "unknown",

@@ -21,6 +21,7 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/clients"
 	"wayside/edge/listener"
+	"wayside/edge/tap"
 )
 
 // maxHeader bounds the request header in bytes. A topic name of 2 KiB takes 18 KiB if it is escaped
@@ -39,6 +40,7 @@ type Server struct {
 	websocket  *wsapi.Server
 	logLimiter listener.LogLimiter
 	closing    atomic.Bool        // Close has been called
+	stopTraces context.Context    // done when shutdown begins
 	cancel     context.CancelFunc // cancels all requests
 }
 
@@ -94,6 +96,9 @@ func New(o Options) (*Server, error) {
 		MaxHeaderBytes:    maxHeader,
 		ErrorLog:          slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
+	var stop context.CancelFunc
+	s.stopTraces, stop = context.WithCancel(base)
+	s.http.RegisterOnShutdown(stop)
 	return s, nil
 }
 
@@ -123,6 +128,7 @@ func (s *Server) registerRoutes() error {
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)
+	rt.HandleData("GET "+tap.Path, rest.Superuser, s.serveTrace)
 	for _, r := range o.Routes {
 		rt.Handle(r.Pattern, r.Permission, r.Handler)
 	}

@@ -17,6 +17,7 @@ import (
 	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
+	"wayside/edge/tap"
 )
 
 const (
@@ -47,6 +48,7 @@ type conn struct {
 	host   string
 	ctx    context.Context // canceled when it is closed
 	cancel context.CancelFunc
+	tap    *tap.Conn     // set before serve
 	freed  chan struct{} // closed when serve returns
 
 	// Owned by the reader.
@@ -117,6 +119,7 @@ func (c *conn) lastSeen() int64 { return c.srv.broker.Clock().Now().Wall - c.sil
 // serve reads packets until the connection ends. authenticated is called once the client is known.
 func (c *conn) serve(authenticated func()) {
 	s := c.srv
+	defer c.tap.Close()
 	err := c.readPackets(authenticated)
 	s.mu.Lock()
 	c.closeLocked(err)
@@ -207,6 +210,7 @@ func (c *conn) readBody(h packet.Header, n int64) ([]byte, memory.Lease, error) 
 
 // handle handles a packet other than the first CONNECT and PUBLISH.
 func (c *conn) handle(h packet.Header, body []byte) error {
+	c.tracePacket(tap.KindClient, h, body, nil)
 	switch h.Type {
 	case packet.TypePuback, packet.TypePubrec, packet.TypePubrel, packet.TypePubcomp:
 		p, err := packet.ParseAck(c.version, h, body)

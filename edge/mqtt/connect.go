@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge/mqtt/internal/packet"
+	"wayside/edge/tap"
 )
 
 // Estimated memory of a connection in bytes, measured on a 64-bit platform.
@@ -91,6 +92,7 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 	if _, err := io.ReadFull(c.reader, body); err != nil {
 		return p, explainTimeout(err)
 	}
+	c.tracePacket(tap.KindClient, h, body, nil)
 	p, err = packet.ParseConnect(h, body)
 	s.mu.Lock()
 	defer s.mu.Unlock()

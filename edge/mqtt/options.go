@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/mqtt/acl"
 	"wayside/edge/mqtt/filter"
+	"wayside/edge/tap"
 	"wayside/wire"
 )
 
@@ -40,6 +41,8 @@ type Options struct {
 	Logger *slog.Logger
 	// Version is published on $SYS/broker/version.
 	Version string
+	// Tap receives the packets of all connections. It may be nil.
+	Tap *tap.Hub
 
 	// Topic is the log of the messages that no mapping matches. The first matching mapping wins.
 	// Logs must be persistent and not partitioned. They are created if necessary.

@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
+	"wayside/edge/tap"
 )
 
 const (
@@ -34,6 +35,7 @@ func (c *conn) readPublish(h packet.Header) error {
 		return err
 	}
 	defer func() { lease.Release() }()
+	c.tracePacket(tap.KindClient, h, body, nil)
 	in, err := packet.ParsePublish(c.version, h, body)
 	if err == nil {
 		err = c.resolveAlias(&in)

@@ -20,6 +20,7 @@ import (
 	"wayside/edge/mqtt/api"
 	"wayside/edge/mqtt/filter"
 	"wayside/edge/mqtt/internal/packet"
+	"wayside/edge/tap"
 	"wayside/wire"
 )
 
@@ -255,6 +256,7 @@ func (s *Server) accept(nc net.Conn) {
 	admitted := !s.closing && !full
 	if admitted {
 		s.conns[c] = struct{}{}
+		c.tap = s.opts.Tap.Open(tap.MQTT, nc.RemoteAddr().String(), nil)
 		s.wg.Go(func() {
 			c.serve(authenticated)
 			authenticated()

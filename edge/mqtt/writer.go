@@ -83,6 +83,7 @@ func (c *conn) flushLocked(batch *writeBatch) bool {
 		_ = c.nc.SetWriteDeadline(time.Now().Add(longLinger)) // the write reports a closed socket
 	}
 	s.mu.Unlock()
+	c.traceBatch(batch.buf, payload)
 	err := c.write(batch.buf)
 	if err == nil {
 		err = c.write(payload)

@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
+	"wayside/edge/tap"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -41,8 +42,13 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 	if header.Command > maxSendCommand {
 		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w", header.Command, maxSendCommand, wire.ErrTooLarge)
 	}
-	p, err := h.readSend(header.Command)
+	cmd, err := h.readSend(header.Command)
+	if err != nil {
+		return err
+	}
+	p, err := h.parseSend(cmd)
 	if err != nil || p == nil {
+		h.s.traceFrame(tap.KindClient, cmd, nil)
 		return err // the reader skips the entry
 	}
 	if err := h.awaitThrottle(p); err != nil {
@@ -59,6 +65,7 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 		h.s.slots.release(1) // no response will be sent
 		return err
 	}
+	h.s.traceFrame(tap.KindClient, cmd, m.Data)
 	done := p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, buf)
 	if err := h.fillMetadata(&m); err != nil {
 		p.core.Reject(m, err, done)
@@ -103,16 +110,18 @@ func (h *producerHandler) readEntry(size int) (m edge.Message, buf *entryBuffer,
 	return m, buf, nil
 }
 
-// readSend reads the SEND command and returns its producer, or nil if the SEND must be ignored.
-func (h *producerHandler) readSend(size int) (*producer, error) {
+// readSend reads the SEND command. The result is valid until the next frame.
+func (h *producerHandler) readSend(size int) ([]byte, error) {
 	cmd := h.s.reader.scratch[:]
 	if size > len(cmd) {
 		cmd = make([]byte, size)
 	}
 	cmd = cmd[:size]
-	if err := h.s.reader.fill(cmd); err != nil {
-		return nil, err
-	}
+	return cmd, h.s.reader.fill(cmd)
+}
+
+// parseSend parses a SEND command and returns its producer, or nil if the SEND must be ignored.
+func (h *producerHandler) parseSend(cmd []byte) (*producer, error) {
 	if err := wire.ParseSend(cmd, &h.send); err != nil {
 		return nil, err
 	}

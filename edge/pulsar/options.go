@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/tap"
 	"wayside/wire"
 )
 
@@ -63,6 +64,8 @@ type Options struct {
 	// Authenticator verifies credentials and assigns roles. If it is nil, all clients are accepted
 	// and have no role.
 	Authenticator edge.Authenticator
+	// Tap receives the frames of all connections. It may be nil.
+	Tap *tap.Hub
 }
 
 // DefaultOptions returns the default configuration. Timeouts match Pulsar's where it has an

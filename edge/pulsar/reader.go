@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge/memory"
+	"wayside/edge/tap"
 	"wayside/wire"
 )
 
@@ -54,6 +55,8 @@ func (r *frameReader) run() (err error) {
 		h, err := r.in.Next()
 		if err == nil {
 			err = r.handleFrame(h)
+		} else {
+			r.s.traceBadHeader(err)
 		}
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return fmt.Errorf("%w: %w", errReadTimeout, err)
@@ -64,8 +67,8 @@ func (r *frameReader) run() (err error) {
 	}
 }
 
-func (r *frameReader) handleFrame(h wire.Header) error {
-	c := r.s.commandFor(h.Type)
+// checkHeader returns an error if the frame must end the session without being read.
+func (r *frameReader) checkHeader(h wire.Header, c commandSpec) error {
 	switch {
 	case c.refusal == refusalUnknown: // keep the client's number out of the log message, which is the rate limiter's key
 		return fmt.Errorf("%s %s: %w", h.Type, c.refusal, wire.ErrMalformed)
@@ -76,6 +79,15 @@ func (r *frameReader) handleFrame(h wire.Header) error {
 	case h.Command > maxCommand:
 		return fmt.Errorf("%s of %d bytes, limit %d: %w", h.Type, h.Command, maxCommand, wire.ErrTooLarge)
 	}
+	return nil
+}
+
+func (r *frameReader) handleFrame(h wire.Header) error {
+	c := r.s.commandFor(h.Type)
+	if err := r.checkHeader(h, c); err != nil {
+		r.s.traceRefused(h)
+		return err
+	}
 	if c.hasPayload {
 		return r.s.producerCmds.handleSend(h)
 	}
@@ -85,6 +97,9 @@ func (r *frameReader) handleFrame(h wire.Header) error {
 		}
 	}
 	cmd, err := r.readCommand(h.Command)
+	if err == nil {
+		r.s.traceFrame(tap.KindClient, cmd, nil)
+	}
 	switch {
 	case err != nil && c.hasResponse:
 		r.s.slots.release(1) // no response will be sent

@@ -14,6 +14,7 @@ import (
 
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
+	"wayside/edge/tap"
 	"wayside/wire"
 )
 
@@ -50,6 +51,7 @@ type session struct {
 	memory   memory.Charge // for the connection itself
 
 	reader frameReader
+	tap    *tap.Conn // set by serve
 
 	// Handlers for groups of commands, with the state that belongs to each.
 	producerCmds  producerHandler
@@ -79,6 +81,8 @@ func newSession(srv *Server, conn net.Conn) *session {
 // serve runs the session until the connection ends. It returns after the session's goroutines have
 // exited and its producers and consumers are removed from the core.
 func (s *session) serve() {
+	s.tap = s.srv.opts.Tap.Open(tap.Pulsar, s.address, s.traceState)
+	defer s.tap.Close()
 	stop := context.AfterFunc(s.ctx, func() {
 		s.conn.Close()
 		s.out.wake()

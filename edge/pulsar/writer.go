@@ -16,6 +16,7 @@ import (
 
 // writer writes a session's outbox to its connection. It is used only by the writer goroutine.
 type writer struct {
+	s         *session
 	out       *outbox
 	timeouts  writeTimeouts
 	contended func() bool // reports whether others are waiting for read memory
@@ -44,7 +45,7 @@ const smallBatchBytes = 4 << 10
 func newWriter(s *session) *writer {
 	o := s.srv.opts
 	return &writer{
-		out: s.out, batches: &s.srv.batches,
+		s: s, out: s.out, batches: &s.srv.batches,
 		timeouts:  writeTimeouts{stall: o.StallTimeout, grace: o.SlowClientGrace, close: o.WriteTimeout, resumable: s.tls == nil},
 		contended: func() bool { return s.srv.broker.Memory().Contended(memory.PoolRead) },
 	}
@@ -60,6 +61,7 @@ func (w *writer) flush() error {
 			}
 			return nil
 		}
+		w.s.traceBatch(b)
 		err := w.write(b)
 		wake := w.finish(b, err == nil)
 		if err != nil {
@@ -155,6 +157,7 @@ func (w *writer) write(b *writeBatch) error {
 			return errWriteTimeout
 		default:
 			w.stall(b)
+			w.s.tap.Restate()
 		}
 	}
 }

@@ -79,6 +79,7 @@ func (s *server) pulsarOptions() pulsar.Options {
 	o.Connections, o.ConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Authenticator = s.inbound.Authenticator
+	o.Tap = &s.tap
 	o.ServerVersion = "Wayside " + host.ReadBuild().Version
 	return o
 }
@@ -101,6 +102,7 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Routes = slices.Concat(s.controlRoutes(), s.mqttRoutes(), s.startBackups().routes())
 	o.Authenticator = s.inbound.Authenticator
 	o.Health = s.health
+	o.Tap = &s.tap
 	o.Sections = func() console.Sections {
 		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus()}
 	}

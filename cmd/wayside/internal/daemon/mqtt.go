@@ -24,6 +24,7 @@ func (s *server) configureMQTT() error {
 	}
 	o := config.MQTTOptions(&s.Config)
 	o.Logger, o.Version, o.Authenticator = s.log, "Wayside "+host.ReadBuild().Version, s.inbound.Authenticator
+	o.Tap = &s.tap
 	s.mqttOptions = &o
 	if s.MQTT.ACLFile == "" {
 		return nil

@@ -16,6 +16,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/mqtt"
 	"wayside/edge/pulsar"
+	"wayside/edge/tap"
 	"wayside/uplink"
 	"wayside/wire"
 )
@@ -39,6 +40,7 @@ type server struct {
 	uplink    *uplink.Uplink // nil if disabled
 	health    *healthMonitor
 	edgeID    string
+	tap       tap.Hub
 	clients   *clients.Registry
 
 	pulsarServer atomic.Pointer[pulsar.Server] // nil until it is started, after the health monitor
