@@ -9,7 +9,7 @@ const Path = "/admin/v2/wayside/history"
 // first. A nil element means that the broker was not running during that step.
 type Report struct {
 	StepSeconds int64 `json:"stepSeconds"`
-	End         int64 `json:"end"` // of the last step, in Unix seconds
+	End         int64 `json:"end"` // of the last step, which is still in progress, in Unix seconds
 
 	In          []*int64 `json:"in"`          // messages stored during the step
 	Forwarded   []*int64 `json:"forwarded"`   // messages that the cloud confirmed during the step
@@ -61,6 +61,7 @@ const (
 // Event is one item of the timeline. Repetitions in close succession are combined into one.
 type Event struct {
 	Time     time.Time `json:"time"` // of the first occurrence
+	Until    time.Time `json:"until,omitzero"` // of the latest occurrence, if that was later
 	Kind     Kind      `json:"kind"`
 	Severity Severity  `json:"severity"`
 	Text     string    `json:"text"`  // of the latest occurrence

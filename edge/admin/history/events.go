@@ -1,0 +1,100 @@
+package history
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// eventsPerKind bounds the events of each kind, so that a flood of one evicts no other.
+	eventsPerKind = 32
+	// maxText is the length in bytes at which the text of an event is truncated.
+	maxText = 220
+	// coalesceWindow is the longest pause between two occurrences of one event, in ms.
+	coalesceWindow = 10 * 60_000
+)
+
+// The file stores the indexes in these lists.
+var (
+	kinds      = []Kind{KindStart, KindStop, KindCrash, KindOutage, KindRecovered, KindDrop, KindRefusal, KindHealth, KindReload, KindClock}
+	severities = []Severity{Info, Warning, Error}
+)
+
+// event is an Event as it is recorded.
+type event struct {
+	stamp
+	span     int64 // ms from the first to the latest occurrence
+	kind     Kind
+	severity Severity
+	text     string
+	count    int64
+	key      string // events of one kind and key are combined, unless it is ""; not saved
+}
+
+// add records an event, and reports whether it was combined with an earlier one.
+func (h *state) add(e event) (combined bool) {
+	if len(e.text) > maxText {
+		e.text = strings.ToValidUTF8(e.text[:maxText-3], "") + "..."
+	}
+	n, oldest := 0, 0
+	for i := len(h.events) - 1; i >= 0; i-- {
+		other := &h.events[i]
+		if other.kind != e.kind {
+			continue
+		}
+		if e.key != "" && other.key == e.key && e.at-(other.at+other.span) <= coalesceWindow {
+			other.span, other.text, other.severity = e.at-other.at, e.text, e.severity
+			other.count += e.count
+			return true
+		}
+		if n++; n == 1 || h.timeOf(other.stamp)+other.span <= h.timeOf(h.events[oldest].stamp)+h.events[oldest].span {
+			oldest = i
+		}
+	}
+	if n >= eventsPerKind {
+		h.events = slices.Delete(h.events, oldest, oldest+1)
+	}
+	h.events = append(h.events, e)
+	return false
+}
+
+// outage returns the event of the outage that has not ended yet, or nil.
+func (h *state) outage() *event {
+	for i := len(h.events) - 1; i >= 0 && h.events[i].kind != KindRecovered; i-- {
+		if h.events[i].kind == KindOutage {
+			return &h.events[i]
+		}
+	}
+	return nil
+}
+
+// timeline returns the events that last occurred at or after since, newest first.
+func (h *state) timeline(since int64) []Event {
+	list := []Event{}
+	for i, e := range slices.Backward(h.events) {
+		at := h.timeOf(e.stamp)
+		if at+e.span < since {
+			continue
+		}
+		out := Event{Time: wallTime(at), Kind: e.kind, Severity: e.severity, Text: e.text, Count: e.count}
+		if until := wallTime(at + e.span); until.After(out.Time) {
+			out.Until = until
+		}
+		// The gap is computed here because the clock may be corrected after the start.
+		if e.kind == KindStart && i > 0 {
+			if before := &h.events[i-1]; before.kind == KindStop || before.kind == KindCrash {
+				out.Text += fmt.Sprintf(" after a gap of %v", roundedDuration(at-h.timeOf(before.stamp)))
+			}
+		}
+		list = append(list, out)
+	}
+	return list
+}
+
+func wallTime(ms int64) time.Time { return time.UnixMilli(ms).UTC().Truncate(time.Second) }
+
+func roundedDuration(ms int64) time.Duration {
+	return (time.Duration(ms) * time.Millisecond).Round(time.Second)
+}

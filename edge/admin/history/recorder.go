@@ -1,0 +1,311 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/clock"
+)
+
+// Durations in ms.
+const (
+	saveInterval = 10 * 60_000
+	// firstSaveDelay replaces saveInterval after the start, so that the activity that a start
+	// causes is not written when the broker has long been idle.
+	firstSaveDelay = 60_000
+	// maxSampleAge is the age at which a reader takes a new sample.
+	maxSampleAge = 2_000
+	// stepTolerance is the largest change of the wall clock that is not taken for a step.
+	stepTolerance = 2_000
+)
+
+// Sample is the state of the broker at one time. Its counters start at zero with the process.
+type Sample struct {
+	In, Forwarded int64 // counters of messages
+	WrittenBytes  int64 // counter of stored bytes
+	Backlog       int64 // messages that are not in the cloud yet
+	StoredBytes   int64 // what counts toward the quota
+	FreeBytes     int64 // by how much StoredBytes can grow
+	LimitedBy     Limit
+
+	Link       Link   // "" while it is not known whether the cloud is reachable
+	LinkReason string // explains LinkDown
+
+	ClockTrusted bool
+	Conditions   edge.Problems // their beginnings and ends become events
+	Counters     []Counter     // their growth becomes events
+}
+
+// Counter counts occurrences of an event since the process started.
+type Counter struct {
+	Key      string // identifies the counter; the number of keys must be bounded
+	Kind     Kind
+	Severity Severity
+	Text     string // describes the latest occurrence
+	Total    int64
+}
+
+// Options configure a Recorder.
+type Options struct {
+	// Sample reads the state of the broker. Calls are serialized. It must not use the Recorder.
+	Sample func() Sample
+	// Now reads the machine's clocks.
+	Now func() clock.Timestamp
+	// File holds the history across restarts. It may be nil, and the caller closes it.
+	File File
+	// LastRunning is the latest time at which the previous process is known to have run, or zero.
+	LastRunning time.Time
+	Version     string // of this program
+	Logger      *slog.Logger
+}
+
+// Recorder keeps the history of one broker. Tick and Close must be called by one goroutine. The
+// other methods are safe for concurrent use and never wait for the file.
+type Recorder struct {
+	opts Options
+
+	// Owned by the goroutine that calls Tick.
+	sequence uint32 // of the last successful save
+	saveAt   int64  // the earliest time of the next save, in ms since boot
+	failing  bool   // the last save failed
+
+	mu         sync.Mutex // held during Options.Sample, so that counters are seen in order
+	state      state
+	dirty      bool   // there was activity since the last save
+	last       Sample // its Link is never ""
+	estimator  estimator
+	totals     map[string]int64 // by Counter.Key
+	conditions []string         // codes
+}
+
+// Open loads the saved history, records the start and saves it. A file that cannot be read or
+// written is logged and otherwise ignored.
+func Open(o Options) *Recorder {
+	r := &Recorder{opts: o, totals: map[string]int64{}}
+	var saved *state
+	if o.File != nil {
+		var err error
+		if saved, r.sequence, err = load(o.File); err != nil {
+			o.Logger.Warn("failed to read the history file; some or all of the history is lost, but no messages", "err", err)
+		}
+	}
+	now := o.Now()
+	h := &r.state
+	if saved != nil {
+		*h = *saved
+		if !h.stopped {
+			h.recordCrash(o.LastRunning)
+		}
+	}
+	if saved == nil || now.Boot == 0 || now.Boot != h.boot || now.Up < h.end-h.offset {
+		h.endBoot()
+		h.boot, h.offset, h.begin = now.Boot, now.Wall-now.Up, now.Wall
+	}
+	h.stopped, h.end = false, now.Up+h.offset
+	r.last.Link = LinkUp
+	if h.outage() != nil {
+		r.last.Link = LinkDown
+	}
+	r.addLocked(h.end, event{kind: KindStart, severity: Info, text: "Wayside " + o.Version + " started"})
+	r.sampleLocked(now)
+	r.save()
+	r.saveAt = now.Up + firstSaveDelay
+	return r
+}
+
+// recordCrash ends the history of a process that did not stop cleanly.
+func (h *state) recordCrash(lastRunning time.Time) {
+	// A process that ran for so long after its last save was idle, or it would have saved again.
+	if until, steps := lastRunning.UnixMilli(), h.steps[0]; h.trusted && until > h.end+saveInterval+firstSaveDelay && len(steps) > 0 {
+		last := steps[len(steps)-1]
+		h.record(h.end, until, step{backlog: last.backlog, stored: last.stored, link: last.link})
+		h.end = until
+	}
+	h.add(event{stamp: stamp{at: h.end}, kind: KindCrash, severity: Error, count: 1,
+		text: "the broker crashed, was killed or lost power; this is its last record, and it may have run for 10 more minutes"})
+}
+
+// Tick takes a sample and saves the history if that is due. Call it at least every 15 seconds,
+// and when the state of the uplink changes. It can block on the file.
+func (r *Recorder) Tick() {
+	r.mu.Lock()
+	now := r.opts.Now()
+	r.sampleLocked(now)
+	due := r.dirty && now.Up >= r.saveAt
+	r.mu.Unlock()
+	if due {
+		r.save()
+		r.saveAt = now.Up + saveInterval
+	}
+}
+
+// Close records a clean stop and saves the history.
+func (r *Recorder) Close() {
+	r.mu.Lock()
+	r.sampleLocked(r.opts.Now())
+	r.addLocked(r.state.end, event{kind: KindStop, severity: Info, text: "the broker stopped"})
+	r.state.stopped = true
+	r.mu.Unlock()
+	r.save()
+}
+
+func (r *Recorder) save() {
+	if r.opts.File == nil {
+		return
+	}
+	r.mu.Lock()
+	slot := r.state.encode()
+	r.dirty = false
+	r.mu.Unlock()
+	err := store(r.opts.File, slot, r.sequence+1)
+	if err == nil {
+		r.sequence, r.failing = r.sequence+1, false
+		return
+	}
+	if !r.failing {
+		r.opts.Logger.Warn("failed to save the history; retrying every 10 minutes", "err", err)
+	}
+	r.failing = true
+	r.mu.Lock()
+	r.dirty = true
+	r.mu.Unlock()
+}
+
+// Add records an event that occurs now. Close repetitions of the same text are combined.
+func (r *Recorder) Add(kind Kind, severity Severity, text string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.addLocked(r.opts.Now().Up+r.state.offset, event{kind: kind, severity: severity, text: text, key: text})
+}
+
+func (r *Recorder) addLocked(at int64, e event) (combined bool) {
+	e.at, e.count, r.dirty = at, max(e.count, 1), true
+	return r.state.add(e)
+}
+
+func (r *Recorder) sampleLocked(now clock.Timestamp) {
+	h, s := &r.state, r.opts.Sample()
+	if by := now.Wall - now.Up - h.offset; by > stepTolerance || by < -stepTolerance {
+		h.shift(by)
+		r.addLocked(now.Up+h.offset, event{kind: KindClock, severity: Info,
+			text: fmt.Sprintf("the system clock was stepped by %v; the history since the boot was moved with it", roundedDuration(by))})
+	}
+	at := max(now.Up+h.offset, h.end)
+	if s.Link = cmp.Or(s.Link, r.last.Link); len(r.estimator.short) == 0 {
+		r.last.Link = s.Link // nothing precedes the first sample
+	}
+	// A sum over topics shrinks when one is deleted.
+	in, forwarded := max(s.In-r.last.In, 0), max(s.Forwarded-r.last.Forwarded, 0)
+	h.record(h.end, at, step{in: in, forwarded: forwarded, backlog: s.Backlog, stored: s.StoredBytes, link: slices.Index(links, r.last.Link)})
+	h.record(at, at, step{link: slices.Index(links, s.Link)})
+	r.dirty = r.dirty || in > 0 || forwarded > 0 || s.Link != r.last.Link
+	total := r.estimator.last
+	r.estimator.add(point{up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: s.StoredBytes})
+
+	r.trackLinkLocked(at, &s)
+	r.trackConditionsLocked(at, s.Conditions)
+	for _, c := range s.Counters {
+		if n := c.Total - r.totals[c.Key]; n > 0 {
+			r.addLocked(at, event{kind: c.Kind, severity: c.Severity, text: c.Text, count: n, key: c.Key})
+		}
+	}
+	clear(r.totals)
+	for _, c := range s.Counters {
+		r.totals[c.Key] = c.Total
+	}
+	s.Conditions, s.Counters = nil, nil
+	h.end, h.trusted, r.last = at, s.ClockTrusted, s
+}
+
+// trackLinkLocked records the beginning and the end of an outage. A pause or restart does not end it.
+func (r *Recorder) trackLinkLocked(at int64, s *Sample) {
+	switch outage := r.state.outage(); {
+	case outage == nil && s.Link == LinkDown:
+		r.addLocked(at, event{kind: KindOutage, severity: Warning, text: "the uplink is down: " + s.LinkReason})
+	case outage != nil && s.Link == LinkUp:
+		text := fmt.Sprintf("the uplink recovered after %v", roundedDuration(at-r.state.timeOf(outage.stamp)))
+		r.addLocked(at, event{kind: KindRecovered, severity: Info, text: text})
+	case outage != nil && s.Link == LinkOff:
+		r.addLocked(at, event{kind: KindRecovered, severity: Info, text: "the uplink was turned off"})
+	}
+}
+
+// trackConditionsLocked records the conditions that have begun or ended. One that comes and goes
+// has a single event for its beginnings, and another while it is resolved.
+func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
+	const resolved = "resolved: "
+	var codes []string
+	for _, p := range conditions {
+		known := slices.Contains(codes, p.Code) || slices.Contains(r.conditions, p.Code)
+		if !slices.Contains(codes, p.Code) {
+			codes = append(codes, p.Code)
+		}
+		if known || !r.addLocked(at, event{kind: KindHealth, severity: SeverityOf(p.Severity), text: p.Code + ": " + p.Message, key: p.Code}) {
+			continue
+		}
+		for i, e := range slices.Backward(r.state.events) {
+			if e.key == resolved+p.Code {
+				r.state.events = slices.Delete(r.state.events, i, i+1)
+				break
+			}
+		}
+	}
+	for _, code := range r.conditions {
+		if !slices.Contains(codes, code) {
+			r.addLocked(at, event{kind: KindHealth, severity: Info, text: resolved + code, key: resolved + code})
+		}
+	}
+	r.conditions = codes
+}
+
+// SeverityOf converts the severity of a health problem.
+func SeverityOf(s edge.Severity) Severity {
+	switch s {
+	case edge.SeverityInfo:
+		return Info
+	case edge.SeverityWarning:
+		return Warning
+	}
+	return Error
+}
+
+// Current returns the forecast and the recent rates, as of at most two seconds ago.
+func (r *Recorder) Current() (Forecast, Rates) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if now := r.opts.Now(); now.Up-r.estimator.last.up >= maxSampleAge {
+		r.sampleLocked(now)
+	}
+	return r.estimator.forecast(r.last.FreeBytes, r.last.LimitedBy, r.last.Link), r.estimator.rates()
+}
+
+// Report returns the history up to now of the range 1h, 24h or 7d, or false for another name.
+func (r *Recorder) Report(name string) (Report, bool) {
+	for i := range ranges {
+		if ranges[i].name == name {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.sampleLocked(r.opts.Now())
+			return r.state.report(i), true
+		}
+	}
+	return Report{}, false
+}
+
+// Route returns the endpoint at Path.
+func (r *Recorder) Route() rest.Route {
+	return rest.Route{Pattern: "GET " + Path, Permission: rest.Superuser, Handler: func(req *http.Request) (any, error) {
+		report, ok := r.Report(cmp.Or(req.URL.Query().Get("range"), ranges[0].name))
+		if !ok {
+			return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter range must be 1h, 24h or 7d")
+		}
+		return report, nil
+	}}
+}
