@@ -46,6 +46,12 @@ type snapshot struct {
 	lastAt              time.Time
 }
 
+func (re *reporter) state() api.State {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	return re.snapshot.state
+}
+
 // setState records a state and its reason.
 func (re *reporter) setState(state api.State, reason string) {
 	re.mu.Lock()

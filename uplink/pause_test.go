@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/uplink/api"
+	"wayside/wire/pulsarpb"
 )
 
 // A paused route closes its producer while other routes continue. The pause survives a restart, and
@@ -85,4 +86,40 @@ func TestRouteRateLimit(t *testing.T) {
 	}
 	fx.expect("out-a", 300)
 	t.Log("the rest took", time.Since(begin))
+}
+
+// With a backoff of many hours, only RetryNow can cause a second attempt.
+func TestRetryNowEndsTheBackoff(t *testing.T) {
+	for name, code := range map[string]pulsarpb.ServerError{
+		"topic":           pulsarpb.ServerError_AuthorizationError,
+		"circuit breaker": pulsarpb.ServerError_AuthenticationError,
+	} {
+		t.Run(name, func(t *testing.T) {
+			const long = 10000 * time.Hour
+			fx := newFixture(t, func(o *Options) { o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = long, long, long })
+			fx.up.pool.Breaker.RetryNow() // the delay after a boot
+			fx.cloud.set(func() { fx.cloud.refuse = deny(code) })
+			fx.publish("in-a", 0, 5)
+			fx.status("in-a", func(s TopicStatus) bool { return s.State.Failing() && s.RetrySeconds > 0 })
+			if _, _, until := fx.up.pool.Breaker.State(); until.IsZero() != (name == "topic") {
+				t.Fatalf("the circuit breaker is tripped until %v", until)
+			}
+			fx.cloud.set(func() { fx.cloud.refuse = nil })
+			if err := fx.up.RetryNow(""); err != nil {
+				t.Fatal(err)
+			}
+			fx.expect("out-a", 5)
+
+			var rejected api.RequestError
+			if err := fx.up.RetryNow("unknown"); !errors.As(err, &rejected) {
+				t.Errorf("unknown route: got %v, want a request error", err)
+			}
+			if err := fx.up.Pause(fx.context(), ""); err != nil {
+				t.Fatal(err)
+			}
+			if err := fx.up.RetryNow(""); !errors.As(err, &rejected) {
+				t.Errorf("paused: got %v, want a request error", err)
+			}
+		})
+	}
 }

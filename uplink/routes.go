@@ -50,14 +50,40 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	return nil
 }
 
+// RetryNow ends the backoff of the circuit breaker and of the topics of a route. If route is "",
+// it does so for all routes and downlinks. It does not wait for the attempts. It returns an
+// api.RequestError if a pause, the data cap, the schedule or a wrong clock prevents them.
+func (u *Uplink) RetryNow(route string) error {
+	if err := u.checkRouteName(route); err != nil {
+		return err
+	}
+	if u.pausedSince(route) != nil {
+		return api.RequestError("forwarding is " + pausedReason)
+	}
+	if reason := u.blockedReason(); reason != "" {
+		return api.RequestErrorf("the uplink cannot retry now: %s", reason)
+	}
+	u.opts.Logger.Info("uplink retry requested", "route", orAll(route))
+	u.pool.Breaker.RetryNow()
+	for _, f := range u.forwarders() {
+		if (route == "" || f.key().route == route) && f.reporter.state().Failing() {
+			f.retryNow.Store(true)
+			f.wake()
+		}
+	}
+	if route == "" {
+		for _, w := range u.downlinks {
+			w.RetryNow()
+		}
+	}
+	return nil
+}
+
 // retryRefused ends the backoff of topics that the cloud has refused, because the cause may be
 // fixed. It reports whether there were any.
 func (u *Uplink) retryRefused() (found bool) {
 	for _, f := range u.forwarders() {
-		f.reporter.mu.Lock()
-		refused := f.reporter.snapshot.state == api.Refused
-		f.reporter.mu.Unlock()
-		if refused {
+		if f.reporter.state() == api.Refused {
 			f.retryNow.Store(true)
 			f.wake()
 			found = true

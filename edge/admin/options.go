@@ -8,6 +8,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/health"
+	"wayside/edge/admin/history"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
@@ -87,6 +88,10 @@ type Options struct {
 	Registry *clients.Registry
 	// Sections supplies the optional parts of the status. It may be nil, and is called concurrently.
 	Sections func() console.Sections
+	// History supplies the history, and the forecast and recent rates of the status. It may be nil.
+	History *history.Recorder
+	// ResidentMemory returns the resident and the anonymous bytes of the process. It may be nil.
+	ResidentMemory func() (rss, anonymous int64)
 	// Health supplies the problems that decide health. If it is nil, the broker's own are used.
 	Health health.Source
 	// Collectors supply additional metrics, whose names are Pulsar's or start with wayside_.

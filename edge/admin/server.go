@@ -123,7 +123,7 @@ func (s *Server) registerRoutes() error {
 
 	s.healthRoutes(rt)
 	console.Register(rt, s.backend, console.Options{
-		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics,
+		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics, History: o.History, ResidentMemory: o.ResidentMemory,
 		Health: s.health, Clients: clients, Sections: s.sections, Registry: o.Registry,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)

@@ -26,7 +26,7 @@ func (b *Broker) Health() edge.Problems {
 		l.Add("quota_exceeded", severity, "the store is full: the backlog is %d bytes of a quota of %d; restore the consumer or the uplink, or raise storage.quota",
 			st.BacklogBytes, st.Quota)
 	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
-		l.Add("quota_nearly_full", edge.SeverityInfo, "the backlog uses %d%% of storage.quota", st.BacklogBytes*100/st.Quota)
+		l.Add("quota_nearly_full", edge.SeverityWarning, "the backlog uses %d%% of storage.quota; restore the consumer or the uplink, or raise the quota", st.BacklogBytes*100/st.Quota)
 	}
 	if count, first := b.quotaBlockedTopics(); count > 0 {
 		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; restore the consumer or the uplink, or raise the quota", count, first)

@@ -59,6 +59,7 @@ type Status struct {
 type Monitor struct {
 	cfg   Config
 	store edge.KV
+	saved int64 // the last known time as Load found it, in Unix ms; 0 if there was none
 
 	mu          sync.Mutex
 	boots       []bootRecord  // earlier boots, oldest first
@@ -91,6 +92,7 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "err", decodeErr)
 		m.lastKnown, m.boots = 0, nil
 	}
+	m.saved = m.lastKnown
 	wall, up := m.read()
 	m.bootTime = wall - up.Milliseconds()
 	m.evaluateLocked(wall, up, m.synchronized())
@@ -98,6 +100,15 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 		cfg.Logger.Warn("wall clock is not trusted", "reason", m.status.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 	return m, nil
+}
+
+// LastRunning returns the last trusted time that an earlier process has saved, or the zero time.
+// A process with a trusted clock saves it every ten minutes.
+func (m *Monitor) LastRunning() time.Time {
+	if m.saved == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(m.saved)
 }
 
 func (m *Monitor) read() (wall int64, up time.Duration) {

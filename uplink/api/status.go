@@ -176,7 +176,7 @@ type DataCapStatus struct {
 	Schedule string    `json:"schedule,omitempty"` // the schedule; "" means always
 
 	// Forecast is the traffic that the month would have by Ends at the average rate so far, if there
-	// were no cap. It is 0 without a cap and until enough time has passed for an estimate.
+	// were no cap. It is 0 without a cap and while the clock is not trusted.
 	Forecast int64 `json:"forecast,omitempty"`
 	// ExhaustedAt is when that rate reaches the cap. It is zero if that is not before Ends, or if
 	// the cap is already reached.

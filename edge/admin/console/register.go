@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"wayside/edge/admin/health"
+	"wayside/edge/admin/history"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
 	"wayside/edge/clients"
@@ -15,7 +16,10 @@ type Options struct {
 	Clock        func() time.Time // the wall clock
 	StatusTopics int              // the maximum number of topics and of subscriptions in the status
 
-	Registry *clients.Registry
+	Registry       *clients.Registry
+	History        *history.Recorder             // may be nil
+	ResidentMemory func() (rss, anonymous int64) // may be nil
+
 	Health   func() health.Report
 	Clients  func() int      // returns the number of Pulsar connections, or -1 if it is unknown
 	Sections func() Sections // may be nil
@@ -32,6 +36,10 @@ type service struct {
 func Register(rt *rest.Router, b *backend.Backend, opts Options) {
 	s := &service{Backend: b, opts: opts, started: time.Now()}
 	s.statusRoutes(rt)
+	if opts.History != nil {
+		r := opts.History.Route()
+		rt.Handle(r.Pattern, r.Permission, r.Handler)
+	}
 	s.clientRoutes(rt)
 	s.dashboardRoutes(rt)
 }

@@ -178,6 +178,12 @@ func (s *service) status() Status {
 	}
 	status.Clients = s.opts.Registry.Summary()
 	status.Memory.EvictedProducerNames = stats.EvictedProducerNames
+	if s.opts.ResidentMemory != nil {
+		status.Memory.RSS, status.Memory.Anonymous = s.opts.ResidentMemory()
+	}
+	if s.opts.History != nil {
+		status.Forecast, status.Recent = s.opts.History.Current()
+	}
 	if s.opts.Sections != nil {
 		status.Sections = s.opts.Sections()
 	}

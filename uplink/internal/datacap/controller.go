@@ -36,6 +36,7 @@ type Config struct {
 // Controller enforces a data cap and a schedule. It is safe for concurrent use.
 type Controller struct {
 	cfg           Config
+	created       time.Time
 	usage         *usage
 	block         atomic.Pointer[Block]
 	clockState    func() *clock.Monitor // set by Start
@@ -52,7 +53,7 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Controller{cfg: cfg, limitsChanged: make(chan struct{}, 1), blockChanged: make(chan struct{})}
+	c := &Controller{cfg: cfg, created: time.Now(), limitsChanged: make(chan struct{}, 1), blockChanged: make(chan struct{})}
 	if c.usage, err = loadUsage(newMeter(cfg.Descriptors), cfg.Store, parsed); err != nil {
 		return nil, err
 	}
@@ -221,11 +222,34 @@ func (c *Controller) Status(sent, backlog int64) api.DataCapStatus {
 		return s
 	}
 	s.Spent = min(spent, limits.Monthly)
-	_, s.Ends = limits.month(c.cfg.Clock())
+	now := c.cfg.Clock()
+	number, ends := limits.month(now)
+	s.Ends = ends
+	if c.clockState != nil && c.clockState().Status().Trusted {
+		measured := now.Sub(limits.monthStart(number, now.Location()))
+		if spent <= s.Wire { // the device or the cap is new: this process has caused all the traffic
+			measured = min(measured, time.Since(c.created))
+		}
+		forecast(&s, limits.limit(), measured, now)
+	}
 	ratio := defaultWireRatio
 	if sent > MinMonthly {
 		ratio = float64(s.Wire) / float64(sent)
 	}
 	s.Later = max(backlog-int64(float64(max(limits.limit()-spent, 0))/ratio), 0)
 	return s
+}
+
+// minForecastBasis is the shortest time from which traffic is extrapolated, so that a burst after
+// a start or a reset is not taken for the normal rate.
+const minForecastBasis = time.Hour
+
+// forecast extrapolates s.Spent, which took the time measured, to the end of the month. limit is
+// the usable part of the cap.
+func forecast(s *api.DataCapStatus, limit int64, measured time.Duration, now time.Time) {
+	rate := float64(s.Spent) / max(measured, minForecastBasis).Seconds()
+	s.Forecast = s.Spent + int64(rate*s.Ends.Sub(now).Seconds())
+	if s.Spent < limit && s.Forecast > limit {
+		s.ExhaustedAt = api.NewTime(now.Add(time.Duration(float64(limit-s.Spent) / rate * float64(time.Second))))
+	}
 }

@@ -88,7 +88,8 @@ type Worker struct {
 
 	lastLogged map[string]time.Time // by log message, see logLimited
 
-	wake chan struct{} // capacity one: results is not empty
+	wake  chan struct{} // capacity one: results is not empty
+	retry chan struct{} // capacity one: end the backoff
 
 	mu      sync.Mutex
 	results []publishResult    // guarded by mu
@@ -130,7 +131,7 @@ const (
 // NewWorker returns the worker for a downlink, in the state Connecting since now.
 func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 	return &Worker{
-		rule: d, wake: make(chan struct{}, 1), corrupt: map[uint64]sourceID{}, lastLogged: map[string]time.Time{},
+		rule: d, wake: make(chan struct{}, 1), retry: make(chan struct{}, 1), corrupt: map[uint64]sourceID{}, lastLogged: map[string]time.Time{},
 		status: api.DownlinkStatus{From: d.Source.String(), To: d.Target.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(now)},
 	}
 }
@@ -152,9 +153,20 @@ func (w *Worker) Run(cfg *Config) {
 		select {
 		case <-t.C:
 		case <-changed:
+		case <-w.retry:
 		case <-w.cfg.Context.Done():
 		}
 		t.Stop()
+	}
+}
+
+// RetryNow ends the backoff of a failing worker. It does not block.
+func (w *Worker) RetryNow() {
+	if w.Status().State.Failing() {
+		select {
+		case w.retry <- struct{}{}:
+		default:
+		}
 	}
 }
 

@@ -61,7 +61,7 @@ func (a *App) Command() *cobra.Command {
 	root.SetErr(a.Stderr)
 	root.SetFlagErrorFunc(flagError)
 	clientCommands := []*cobra.Command{
-		a.statusCommand(), a.topCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(), a.mqttCommand(),
+		a.statusCommand(), a.topCommand(), a.historyCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(), a.mqttCommand(),
 		a.produceCommand(), a.consumeCommand(), a.demoCommand(),
 		a.topicsCommand(), a.subscriptionsCommand(), a.namespacesCommand(), a.permissionsCommand(),
 	}

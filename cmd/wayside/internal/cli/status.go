@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/health"
+	"wayside/edge/admin/history"
 )
 
 func (a *App) statusCommand() *cobra.Command {
@@ -126,6 +128,7 @@ func (p printer) status(url string, s *console.Status) {
 	p.line("rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
 	p.backlog(t)
 	p.disk(s.Disk)
+	p.forecast(s.Forecast)
 	p.line("memory", "%s heap, %s stacks", units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
 	if n := s.Memory.EvictedProducerNames; n > 0 {
 		p.line("", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
@@ -165,6 +168,38 @@ func (p printer) disk(d console.DiskStatus) {
 	for _, loss := range d.LostByTopic {
 		p.line("", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), loss.Topic)
 	}
+}
+
+func (p printer) forecast(f history.Forecast) {
+	limit := map[history.Limit]string{history.LimitQuota: "storage.quota", history.LimitFile: "storage.file_limit", history.LimitDisk: "the disk"}[f.LimitedBy]
+	room := fmt.Sprintf("%s left, limited by %s", units.HumanBytes(f.FreeBytes), limit)
+	switch {
+	case limit == "": // an older broker
+	case f.FreeBytes == 0:
+		p.line("buffer", "FULL, limited by %s", limit)
+	case f.SecondsUntilFull != nil:
+		p.line("buffer", "full in %s at %s/s; %s", roughDuration(*f.SecondsUntilFull), units.HumanBytes(int64(math.Ceil(f.Growth))), room)
+	case f.OfflineSeconds != nil:
+		p.line("buffer", "not growing, would last %s offline; %s", roughDuration(*f.OfflineSeconds), room)
+	default:
+		p.line("buffer", "not growing; %s", room)
+	}
+}
+
+// roughDuration formats an estimate in its largest unit that has at least two.
+func roughDuration(seconds int64) string {
+	const minute, hour, day, year = 60, 3600, 86400, 365 * 86400
+	switch {
+	case seconds > year:
+		return "over a year"
+	case seconds >= 2*day:
+		return units.Count(seconds/day, "day")
+	case seconds >= 2*hour:
+		return units.Count(seconds/hour, "hour")
+	case seconds >= 2*minute:
+		return units.Count(seconds/minute, "minute")
+	}
+	return units.Count(seconds, "second")
 }
 
 func describeFlashLife(d *console.DataDirStatus) string {

@@ -163,6 +163,11 @@ func describeDataCap(c *api.DataCapStatus) (all []string) {
 			text += fmt.Sprintf("; about %s of backlog must wait for the reset", units.HumanBytes(c.Later))
 		}
 		all = append(all, text)
+		if !c.ExhaustedAt.IsZero() {
+			all = append(all, "data cap forecast: reached on "+c.ExhaustedAt.In(c.Ends.Location()).Format("2006-01-02 15:04")+" at the average rate so far")
+		} else if c.Forecast > 0 && c.Forecast <= c.Monthly {
+			all = append(all, "data cap forecast: "+units.HumanBytes(c.Forecast)+" by the reset")
+		}
 	}
 	if c.Schedule != "" {
 		all = append(all, "schedule: "+c.Schedule)

@@ -20,7 +20,7 @@ import (
 
 func (a *App) uplinkCommand() *cobra.Command {
 	return group("uplink", "Control the uplink of a running broker",
-		a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
+		a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRetryCommand(), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
 		a.uplinkWaitCommand(), a.dlqCommand())
 }
 
@@ -43,6 +43,31 @@ func (a *App) uplinkPauseCommand(verb string) *cobra.Command {
 			return err
 		}
 		fmt.Fprintf(a.Stdout, "%s: %sd\n", name, verb)
+		return nil
+	})
+}
+
+func (a *App) uplinkRetryCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:     "retry [ROUTE]",
+		Short:   "End the backoff and connect to the cloud now",
+		Long:    "Without ROUTE, all routes and downlinks are retried. The command does not wait for the result; wayside status shows it.",
+		Example: "  wayside uplink retry && wayside uplink wait --timeout 1m",
+		Args:    atMost(1, "ROUTE"),
+	}
+	asJSON := jsonFlag(c)
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		name, req := "all routes", api.Request{}
+		if len(args) == 1 && args[0] != "" {
+			name, req.Route = "route "+args[0], args[0]
+		}
+		if err := client.PostUplink(ctx, "retry", req, nil); err != nil {
+			return err
+		}
+		if *asJSON {
+			return a.printJSON(req)
+		}
+		fmt.Fprintf(a.Stdout, "%s: retrying now\n", name)
 		return nil
 	})
 }

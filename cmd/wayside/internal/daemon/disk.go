@@ -2,10 +2,14 @@ package daemon
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/units"
+	"wayside/edge"
 	"wayside/edge/admin/console"
+	"wayside/edge/admin/history"
 	"wayside/edge/admin/metrics"
 )
 
@@ -17,14 +21,59 @@ const (
 	minUptimeForForecast = 10 * time.Minute
 )
 
-func (s *server) dataDirStatus() console.DataDirStatus {
+// currentDataDir returns the data directory with its current free space, or else that at startup.
+func (s *server) currentDataDir() host.DataDir {
 	dir := s.dataDir
-	// On failure, report the values from startup.
 	if err := dir.StatFileSystem(dir.Path); err != nil {
-		dir = s.dataDir
+		return s.dataDir
 	}
+	return dir
+}
+
+// bufferSpace describes the limit that the backlog reaches first. Sizes are in bytes.
+type bufferSpace struct {
+	limit          history.Limit
+	capacity, used int64
+}
+
+func (b bufferSpace) free() int64 { return max(b.capacity-b.used, 0) }
+
+// measureBuffer finds the tightest limit. The store's files count as available, because the store
+// reuses the space of acknowledged data. Trimming therefore does not change the result.
+func measureBuffer(st *edge.StoreStats, dir *host.DataDir, keepAcked int64) bufferSpace {
+	files, limit := st.FileLimit, history.LimitFile
+	if disk := dir.Free + st.FileBytes; dir.Capacity > 0 && disk <= files {
+		files, limit = disk, history.LimitDisk
+	}
+	if usable := files - journalBytes(keepAcked, files); st.Quota <= 0 || usable < st.Quota {
+		return bufferSpace{limit, usable, st.BacklogBytes}
+	}
+	return bufferSpace{history.LimitQuota, st.Quota, st.BacklogBytes}
+}
+
+// addProblems warns of a disk or file limit that is nearly used up. The broker warns of the quota.
+func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
+	const code = "disk_nearly_full"
+	switch crowded := b.used > b.capacity/10*8; {
+	case hasProblem(*l, "disk_full"):
+	case b.limit == history.LimitDisk && (crowded || dir.Free < dir.Capacity/10):
+		l.Add(code, edge.SeverityWarning, "the disk has only %s free and will be full before storage.quota is reached; free disk space", units.HumanBytes(dir.Free))
+	case b.limit == history.LimitFile && crowded:
+		l.Add(code, edge.SeverityWarning, "storage.file_limit leaves room for only %s more; restore the consumer or the uplink, or raise the limit", units.HumanBytes(b.free()))
+	}
+}
+
+func hasProblem(l edge.Problems, code string) bool {
+	return slices.ContainsFunc(l, func(p edge.Problem) bool { return p.Code == code })
+}
+
+func (s *server) dataDirStatus() console.DataDirStatus {
+	dir := s.currentDataDir()
 	r := console.DataDirStatus{EdgeID: s.edgeID, Path: dir.Path, FileSystem: dir.FileSystem, Free: dir.Free, Volume: dir.Capacity, Warnings: dir.Warnings()}
-	forecastWear(&r, host.DeviceBytesWritten(dir.Path), host.SinceBoot(), s.Storage.FlashTBW)
+	// A configured endurance declares a device to be flash that cannot be recognized.
+	if r.Flash = s.Storage.FlashTBW > 0 || host.OnFlash(dir.Path); r.Flash {
+		forecastWear(&r, host.DeviceBytesWritten(dir.Path), host.SinceBoot(), s.Storage.FlashTBW)
+	}
 	return r
 }
 
@@ -41,7 +90,7 @@ func forecastWear(d *console.DataDirStatus, written int64, up time.Duration, tbw
 var (
 	diskFree     = &metrics.Family{Name: "wayside_disk_free_bytes", Help: "Free bytes on the data directory's file system."}
 	diskWritten  = &metrics.Family{Name: "wayside_disk_written_bytes_total", Help: "Bytes written to the data directory's device by all processes since boot.", Counter: true}
-	diskFlashTBW = &metrics.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "Configured or estimated write endurance of the data directory's device, in bytes."}
+	diskFlashTBW = &metrics.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "Configured or estimated write endurance of the data directory's device, in bytes. Absent unless the device is flash."}
 	diskWarnings = &metrics.Family{Name: "wayside_disk_warnings", Help: "Number of data directory conditions that risk data loss. See wayside status for details."}
 )
 
@@ -49,8 +98,10 @@ func (s *server) diskCollector() metrics.Collector {
 	return metrics.Collector{Families: []*metrics.Family{diskFree, diskWritten, diskFlashTBW, diskWarnings}, Collect: func(to *metrics.Scrape) {
 		r := s.dataDirStatus()
 		to.Put(diskFree, float64(r.Free))
-		to.Put(diskWritten, float64(r.Written))
-		to.Put(diskFlashTBW, float64(r.Endurance))
+		to.Put(diskWritten, float64(host.DeviceBytesWritten(r.Path)))
+		if r.Flash {
+			to.Put(diskFlashTBW, float64(r.Endurance))
+		}
 		to.Put(diskWarnings, float64(len(r.Warnings)))
 	}}
 }

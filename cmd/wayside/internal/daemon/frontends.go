@@ -99,9 +99,9 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients, o.Registry = clients.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
-	o.Routes = slices.Concat(s.controlRoutes(), s.mqttRoutes(), s.startBackups().routes())
+	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.mqttRoutes(), s.startBackups().routes())
 	o.Authenticator = s.inbound.Authenticator
-	o.Health = s.health
+	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
 	o.Sections = func() console.Sections {
 		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus()}

@@ -20,8 +20,21 @@ import (
 // problems collects the health problems of every part of the process. Problems of the broker
 // and the store are added in broker.Broker.Health, those of the uplink and the downlinks in
 // uplink.Status.Problems, and all others here. docs/health.md lists the codes.
-func (s *server) problems() edge.Problems {
+func (s *server) problems() edge.Problems { return s.problemsWith(s.uplinkSnapshot()) }
+
+// uplinkSnapshot returns the status of the uplink, or nil if there is no uplink.
+func (s *server) uplinkSnapshot() *uplink.Status {
+	if s.uplink == nil {
+		return nil
+	}
+	return new(s.uplink.Status())
+}
+
+// problemsWith is like problems, for a caller that has a result of uplinkSnapshot.
+func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	l := s.broker.Health()
+	dir := s.currentDataDir()
+	measureBuffer(new(s.store.Stats()), &dir, s.Storage.KeepAcked).addProblems(&l, &dir)
 	l = append(l, s.dataDir.Problems()...)
 	if clients := s.pulsarServer.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
@@ -30,12 +43,11 @@ func (s *server) problems() edge.Problems {
 	for _, text := range s.inbound.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
-	if s.uplink == nil {
+	if st == nil {
 		return l
 	}
-	st := s.uplink.Status()
 	l = append(l, st.Problems()...)
-	for _, text := range s.uplinkCredentialWarnings(&st) {
+	for _, text := range s.uplinkCredentialWarnings(st) {
 		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
 	}
 	for _, f := range st.OrphanedRoutes {
@@ -81,6 +93,7 @@ func (i *incident) problem() edge.Problem {
 // health.Source.
 type healthMonitor struct {
 	collect func() edge.Problems
+	onCheck func() // called by run after each check
 	values  edge.KV
 	now     func() time.Time
 	log     *slog.Logger
@@ -95,7 +108,7 @@ type healthMonitor struct {
 
 // startHealthMonitor loads the stored incidents and saves new ones until the server stops.
 func (s *server) startHealthMonitor() error {
-	m := &healthMonitor{collect: s.problems, values: s.store, now: time.Now, log: s.log}
+	m := &healthMonitor{collect: s.problems, onCheck: s.history.Tick, values: s.store, now: time.Now, log: s.log}
 	m.load()
 	s.health = m
 	ctx, cancel := context.WithCancel(context.Background())
@@ -139,6 +152,7 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 		if stopping {
 			return
 		}
+		m.onCheck()
 		select {
 		case <-time.After(minCheckInterval):
 		case <-ctx.Done():

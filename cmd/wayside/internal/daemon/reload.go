@@ -1,10 +1,14 @@
 package daemon
 
 import (
+	"net/http"
 	"strings"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/history"
+	"wayside/edge/admin/rest"
 	"wayside/edge/mqtt/acl"
 	"wayside/uplink/api"
 )
@@ -24,16 +28,20 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 		for _, line := range exit.Lines(err) {
 			s.log.Error("failed to reload the configuration", "problem", line)
 		}
+		s.history.Add(history.KindReload, history.Warning, "the configuration was not reloaded, because it is invalid; see the log")
 		return r, err
 	}
 	if list != nil {
 		s.mqttServer.Load().SetACL(list)
 		s.aclProblem.Store(nil)
 	}
+	s.configMu.Lock()
 	r.Waiting = s.Update(&cfg.Config)
+	s.configMu.Unlock()
 	s.level.Set(logLevel(s.Log.Level))
 	r.From = cfg.Source()
 	s.log.Info("configuration reloaded", "from", r.From)
+	s.history.Add(history.KindReload, history.Info, "the configuration was reloaded from "+r.From)
 	if len(r.Waiting) > 0 {
 		s.log.Warn("some configuration changes require a restart", "keys", strings.Join(r.Waiting, ", "))
 	}
@@ -49,4 +57,15 @@ func (s *server) reloadUplink(from *config.Config) error {
 		return err
 	}
 	return s.uplink.SetDataCap(from.DataCap()) // validated by config.Load
+}
+
+// configRoutes returns the endpoint that shows the configuration in effect.
+func (s *server) configRoutes() []rest.Route {
+	return []rest.Route{{Pattern: "GET " + console.ConfigPath, Permission: rest.Superuser, Handler: func(*http.Request) (any, error) {
+		s.configMu.Lock()
+		defer s.configMu.Unlock()
+		var text strings.Builder
+		s.Print(&text)
+		return console.Config{Source: s.Source(), YAML: text.String()}, nil
+	}}}
 }

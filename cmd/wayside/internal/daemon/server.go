@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"wayside/boltstore"
@@ -11,6 +12,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/admin/history"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
 	"wayside/edge/memory"
@@ -30,6 +32,7 @@ type server struct {
 	env          func(string) (string, bool)
 	listenerErrs chan error // errors of front ends that stopped unexpectedly
 
+	configMu sync.Mutex              // held to change the reloadable keys, and to read them on other goroutines
 	reloads  chan chan reloadOutcome // requests to the goroutine that owns the configuration
 	stopping chan struct{}           // closed when reloads is no longer read
 
@@ -39,6 +42,7 @@ type server struct {
 	broker    *broker.Broker
 	uplink    *uplink.Uplink // nil if disabled
 	health    *healthMonitor
+	history   *history.Recorder
 	edgeID    string
 	tap       tap.Hub
 	clients   *clients.Registry
@@ -67,7 +71,7 @@ func (s *server) start() error {
 	}
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
-		s.startUplink, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
+		s.startUplink, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err

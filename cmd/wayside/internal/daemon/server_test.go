@@ -11,7 +11,9 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/units"
+	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/broker"
 )
@@ -88,6 +90,29 @@ func TestFlashWearForecast(t *testing.T) {
 		forecastWear(&r, 1<<30, 6*time.Hour, tbw)
 		if got := fmt.Sprintf("%s, %.1f years", units.HumanBytes(r.Endurance), r.Years); got != want || r.PerDay != 4<<30 {
 			t.Errorf("got %s at %d bytes a day, want %s at 4 GiB", got, r.PerDay, want)
+		}
+	}
+}
+
+func TestBufferHasTheTightestLimit(t *testing.T) {
+	for _, c := range []struct {
+		name                        string
+		fileLimit, diskFree, stored int64
+		want                        string
+	}{
+		{"roomy", 2000, 5000, 100, "quota 900 false"},
+		{"file limit", 800, 5000, 100, "file_limit 600 false"},
+		{"file limit nearly used", 800, 5000, 600, "file_limit 100 true"},
+		{"disk filled by others", 2000, 200, 0, "disk 700 true"},
+	} {
+		for _, trimmed := range []int64{0, 64} { // trimming must not change the result
+			dir := host.DataDir{Free: c.diskFree + trimmed, Capacity: 10_000}
+			b := measureBuffer(&edge.StoreStats{Quota: 1000, FileLimit: c.fileLimit, FileBytes: 600 - trimmed, BacklogBytes: c.stored}, &dir, 0)
+			var l edge.Problems
+			b.addProblems(&l, &dir)
+			if got := fmt.Sprint(b.limit, " ", b.free(), hasProblem(l, "disk_nearly_full")); got != c.want {
+				t.Errorf("%s: got %s, want %s", c.name, got, c.want)
+			}
 		}
 	}
 }

@@ -40,6 +40,7 @@ func (s *server) controlRoutes() []rest.Route {
 		post("/routes/delete", c.deleteRoute, "route"),
 		post("/pause", c.pause, "route"),
 		post("/resume", c.resume, "route"),
+		post("/retry", c.retry, "route"),
 		post("/rate", c.setRate, "rate"),
 		post("/reload", c.reload),
 		post("/trust-clock", c.trustClock),
@@ -89,6 +90,10 @@ func (c controlService) pause(ctx context.Context, req *api.Request) (any, error
 
 func (c controlService) resume(ctx context.Context, req *api.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.Resume(ctx, req.Route) })
+}
+
+func (c controlService) retry(_ context.Context, req *api.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.RetryNow(req.Route) })
 }
 
 func (c controlService) setRate(_ context.Context, req *api.Request) (any, error) {

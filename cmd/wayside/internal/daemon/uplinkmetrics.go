@@ -173,6 +173,8 @@ var dataCapMetrics = []struct {
 		value: func(t *api.DataCapStatus) int64 { return t.Monthly }},
 	{name: "wayside_uplink_data_cap_spent_bytes", help: "Bytes of the data cap used in the current month.",
 		value: func(t *api.DataCapStatus) int64 { return t.Spent }},
+	{name: "wayside_uplink_data_cap_forecast_bytes", help: "Bytes that the current month would use by its end at the average rate so far; 0 if unknown.",
+		value: func(t *api.DataCapStatus) int64 { return t.Forecast }},
 	{name: "wayside_uplink_data_cap_later_bytes", help: "Approximate backlog bytes that exceed the rest of this month's data cap.",
 		value: func(t *api.DataCapStatus) int64 { return t.Later }},
 }

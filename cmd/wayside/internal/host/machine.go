@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -92,4 +93,51 @@ func VisitDescriptors(visit func(fd int)) error {
 		}
 	}
 	return err
+}
+
+// OnFlash reports whether path is stored on flash memory. It is false for rotating disks, the disks
+// of virtual machines, and unknown devices.
+func OnFlash(path string) bool {
+	device := sysfsDevice(path)
+	return device != "" && isFlash(device)
+}
+
+// virtualDisks are parts of the sysfs paths and models of hypervisors' disks, in lowercase. Many
+// of those claim not to rotate.
+var virtualDisks = []string{"virtual", "virtio", "vmbus", "/vbd-", "qemu", "vbox", "vmware", "amazon", "persistentdisk", "nvme_card"}
+
+// isFlash examines the sysfs directory of a block device.
+func isFlash(device string) bool {
+	if _, err := os.Stat(device + "/partition"); err == nil {
+		device = filepath.Dir(device)
+	}
+	if below, _ := filepath.Glob(device + "/slaves/*"); len(below) > 0 { // LVM, LUKS or RAID
+		return slices.ContainsFunc(below, func(link string) bool {
+			target, err := filepath.EvalSymlinks(link)
+			return err == nil && isFlash(target)
+		})
+	}
+	if name := filepath.Base(device); strings.HasPrefix(name, "mmcblk") || strings.HasPrefix(name, "mtdblock") {
+		return true
+	}
+	vendor, _ := os.ReadFile(device + "/device/vendor")
+	model, _ := os.ReadFile(device + "/device/model")
+	identity := strings.ToLower(device + string(vendor) + string(model))
+	if slices.ContainsFunc(virtualDisks, func(part string) bool { return strings.Contains(identity, part) }) {
+		return false
+	}
+	// USB sticks and card readers claim to rotate.
+	return firstWord(device+"/queue/rotational") == "0" || firstWord(device+"/removable") == "1"
+}
+
+// ResidentMemory returns the resident set size of this process and its anonymous part, in bytes.
+// Both are 0 if they are unknown.
+func ResidentMemory() (rss, anonymous int64) {
+	text, _ := os.ReadFile("/proc/self/statm")
+	var size, resident, shared int64 // pages
+	if _, err := fmt.Sscan(string(text), &size, &resident, &shared); err != nil {
+		return 0, 0
+	}
+	page := int64(os.Getpagesize())
+	return resident * page, (resident - shared) * page
 }

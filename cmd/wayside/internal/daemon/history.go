@@ -1,0 +1,147 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/units"
+	"wayside/edge"
+	"wayside/edge/admin/history"
+	"wayside/edge/admin/metrics"
+	"wayside/edge/clients"
+	"wayside/uplink"
+	"wayside/uplink/api"
+)
+
+// historyFile is the name of the history in the data directory. The store ignores it.
+const historyFile = "wayside.history"
+
+// openHistory starts recording. Without a usable file, the history is kept only in memory.
+func (s *server) openHistory() error {
+	clock := s.broker.Clock()
+	o := history.Options{Sample: s.sample, Now: clock.Now, LastRunning: clock.LastRunning(), Version: host.ReadBuild().Version, Logger: s.log}
+	file, err := os.OpenFile(filepath.Join(s.dataDir.Path, historyFile), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	if err != nil {
+		s.log.Warn("failed to open the history file; the history will not survive a restart", "err", err)
+	} else {
+		o.File = file
+		// With its space allocated, the history can be saved on a full disk. A failed save is logged.
+		_ = syscall.Fallocate(int(file.Fd()), 0, 0, history.FileSize)
+	}
+	s.history = history.Open(o)
+	s.push("history", func(context.Context) error {
+		s.history.Close()
+		if file != nil {
+			_ = file.Close() // it has been synced
+		}
+		return nil
+	})
+	return nil
+}
+
+// sample reads the state of the process for the history.
+func (s *server) sample() history.Sample {
+	stats, dir, up := s.broker.Stats(), s.currentDataDir(), s.uplinkSnapshot()
+	space, problems := measureBuffer(&stats.Store, &dir, s.Storage.KeepAcked), s.problemsWith(up)
+	sample := history.Sample{
+		In: stats.MsgIn, WrittenBytes: stats.Store.WrittenData, StoredBytes: space.used, FreeBytes: space.free(), LimitedBy: space.limit,
+		Link: history.LinkOff, ClockTrusted: stats.Clock.Trusted, Counters: refusalCounters(s.clients),
+	}
+	if hasProblem(problems, "disk_full") {
+		sample.FreeBytes = 0
+	}
+	if up != nil {
+		for i := range up.Topics {
+			sample.Forwarded += up.Topics[i].Sent
+			sample.Backlog += up.Topics[i].Backlog
+		}
+		sample.Link, sample.LinkReason = linkState(up, sample.Backlog), up.Reason
+	}
+	for _, p := range problems {
+		switch {
+		case p.Count > 0:
+			sample.Counters = append(sample.Counters, incidentCounter(p))
+		case p.Severity != edge.SeverityInfo && !slices.Contains(outageCodes, p.Code):
+			sample.Conditions = append(sample.Conditions, p)
+		}
+	}
+	if server := s.mqttServer.Load(); server != nil { // the only drops that are not incidents
+		sample.Counters = append(sample.Counters, history.Counter{
+			Key: "mqtt_expired", Kind: history.KindDrop, Severity: history.Info, Total: server.Stats().Dropped.Expired,
+			Text: "MQTT messages dropped at the end of their expiry interval",
+		})
+	}
+	return sample
+}
+
+// linkState returns "" while the uplink has work but has not reached the cloud yet.
+func linkState(st *uplink.Status, backlog int64) history.Link {
+	switch {
+	case st.State == api.Paused || st.ReasonCode() == "restricted":
+		return history.LinkPaused
+	case st.State.Failing():
+		return history.LinkDown
+	case st.State == api.Connected || st.State == api.Idle && backlog == 0 && st.Uncounted == 0:
+		return history.LinkUp
+	}
+	return ""
+}
+
+// incidentCounter converts an incident. All of MQTT's are drops, and so are all others that are errors.
+func incidentCounter(p edge.Problem) history.Counter {
+	c := history.Counter{Key: p.Code, Kind: history.KindHealth, Severity: history.SeverityOf(p.Severity), Text: singleLine(p.Message), Total: p.Count}
+	if p.Unit != "" {
+		_, plural, _ := strings.Cut(units.Count(2, p.Unit), " ")
+		c.Text = plural + " " + c.Text
+	}
+	if p.Durable {
+		c.Text += " (counted again after a restart until then)"
+	}
+	if c.Severity == history.Error || strings.HasPrefix(p.Code, "mqtt_") {
+		c.Kind = history.KindDrop
+	}
+	return c
+}
+
+// refusalCounters returns a counter for each reason for which clients were refused.
+func refusalCounters(registry *clients.Registry) (counters []history.Counter) {
+	totals := registry.RefusedByReason()
+	recent := registry.Refusals("", clients.MaxRefusals).Refusals
+	for reason, total := range totals {
+		text := fmt.Sprintf("clients refused (%s)", reason)
+		if i := slices.IndexFunc(recent, func(r clients.Refusal) bool { return r.Reason == reason }); i >= 0 {
+			r := &recent[i]
+			text += fmt.Sprintf(", last %s: %s", strings.TrimSpace(r.Protocol+" "+r.Address+" "+r.Name), r.Detail)
+		}
+		counters = append(counters, history.Counter{Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: history.Warning, Text: text, Total: total})
+	}
+	return counters
+}
+
+var (
+	bufferFree    = &metrics.Family{Name: "wayside_buffer_free_bytes", Help: "Bytes by which the backlog can grow until it reaches the quota, the file limit or the end of the disk."}
+	bufferFull    = &metrics.Family{Name: "wayside_buffer_full_seconds", Help: "Time until the buffer is full at the backlog's current growth; +Inf if it is not growing."}
+	bufferOffline = &metrics.Family{Name: "wayside_buffer_offline_seconds", Help: "Time until the buffer would be full if nothing were forwarded or consumed; +Inf without input."}
+)
+
+func (s *server) forecastCollector() metrics.Collector {
+	orInf := func(seconds *int64) float64 {
+		if seconds == nil {
+			return math.Inf(1)
+		}
+		return float64(*seconds)
+	}
+	return metrics.Collector{Families: []*metrics.Family{bufferFree, bufferFull, bufferOffline}, Collect: func(to *metrics.Scrape) {
+		f, _ := s.history.Current()
+		to.Put(bufferFree, float64(f.FreeBytes))
+		to.Put(bufferFull, orInf(f.SecondsUntilFull))
+		to.Put(bufferOffline, orInf(f.OfflineSeconds))
+	}}
+}

@@ -1,0 +1,34 @@
+package host
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestFlashIsToldFromOtherDisks(t *testing.T) {
+	root := t.TempDir()
+	for path, text := range map[string]string{
+		"mmc/mmcblk0/mmcblk0p2/partition": "2", "pci/nvme0n1/queue/rotational": "0", "ata/sda/queue/rotational": "1",
+		"usb/sdb/queue/rotational": "1", "usb/sdb/removable": "1", "virtio1/vda/queue/rotational": "0",
+		"scsi/sdc/queue/rotational": "0", "scsi/sdc/device/model": "QEMU HARDDISK", "virtual/loop0/queue/rotational": "0",
+		"virtual/dm-0/slaves/.keep": "",
+	} {
+		path = filepath.Join(root, path)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.Symlink("../../../mmc/mmcblk0/mmcblk0p2", root+"/virtual/dm-0/slaves/mmcblk0p2"); err != nil {
+		t.Fatal(err)
+	}
+	for device, want := range map[string]bool{
+		"mmc/mmcblk0/mmcblk0p2": true, "pci/nvme0n1": true, "usb/sdb": true, "virtual/dm-0": true,
+		"ata/sda": false, "virtio1/vda": false, "scsi/sdc": false, "virtual/loop0": false,
+	} {
+		if got := isFlash(filepath.Join(root, device)); got != want {
+			t.Errorf("%s: flash = %v, want %v", device, got, want)
+		}
+	}
+}
