@@ -32,6 +32,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of storage.quota"
           description: wayside top shows the lagging subscription. Restore its consumer or the link, or raise the quota.
+      - alert: WaysideBufferFullSoon
+        expr: wayside_buffer_full_seconds < 6 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The buffer of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}"
+          description: wayside status names the limit. Restore the link or the lagging consumer, or make more room.
       - alert: WaysideDiskSmallerThanQuota
         expr: wayside_disk_free_bytes + wayside_store_file_bytes < wayside_store_quota_bytes
         for: 1h
@@ -73,6 +80,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its monthly data cap"
           description: At the cap, forwarding stops until the next month. Raise uplink.data_cap.monthly, or compress the routes.
+      - alert: WaysideDataCapWillBeReached
+        expr: wayside_uplink_data_cap_forecast_bytes / (wayside_uplink_data_cap_bytes > 0) > 0.99
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is on course for {{ $value | humanizePercentage }} of its monthly data cap"
+          description: wayside status gives the date on which forwarding would stop. Raise uplink.data_cap.monthly, or compress the routes.
       - alert: WaysideMessagesDeadLettered
         expr: sum by (instance) (increase(wayside_uplink_dead_letters_total[1h])) > 0
         labels: {severity: warning}

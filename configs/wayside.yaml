@@ -35,7 +35,8 @@ storage:
   # two spare segments. 0: a quarter of the journal, at most 16MiB.
   segment_size: 0
   # The storage device's rated lifetime writes (TBW), such as 17TB, for the wear forecast in status, dashboard and
-  # metrics. 0: 250 times the size of the file system, which is typical of a consumer SD card.
+  # metrics. 0: 250 times the size of the file system, which is typical of a consumer SD card, if the
+  # device is recognized as flash. Any other value also declares that it is flash.
   flash_tbw: 0
 
 listen:

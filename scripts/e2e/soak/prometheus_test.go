@@ -41,8 +41,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	mqttAddr := harness.FreeAddr()
 	crowded := harness.StartBroker(t, t.TempDir(), harness.Set("listen.mqtt="+mqttAddr, "mqtt.queue_quota=1MiB", "mqtt.retained_quota=1MiB")...)
 	alertsByInstance := map[string]string{
-		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed UplinkDown",
-		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed MessagesDeadLettered",
+		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed BufferFullSoon UplinkDown",
+		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed DataCapWillBeReached MessagesDeadLettered",
 		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk FlashWear ClockWrong CertificateExpiring",
 		crowded.Config.AdminAddr:       "MQTTMessagesLost MQTTQueueQuotaNearlyUsed MQTTRetainedQuotaNearlyUsed MQTTClientIDConflict",
 	}

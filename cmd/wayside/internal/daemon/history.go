@@ -102,7 +102,7 @@ func incidentCounter(p edge.Problem) history.Counter {
 		c.Text = plural + " " + c.Text
 	}
 	if p.Durable {
-		c.Text += " (counted again after a restart until then)"
+		c.Text += "; a restart counts those again that are not listed yet"
 	}
 	if c.Severity == history.Error || strings.HasPrefix(p.Code, "mqtt_") {
 		c.Kind = history.KindDrop
