@@ -60,7 +60,7 @@ const (
 
 // Event is one item of the timeline. Repetitions in close succession are combined into one.
 type Event struct {
-	Time     time.Time `json:"time"` // of the first occurrence
+	Time     time.Time `json:"time"`           // of the first occurrence
 	Until    time.Time `json:"until,omitzero"` // of the latest occurrence, if that was later
 	Kind     Kind      `json:"kind"`
 	Severity Severity  `json:"severity"`

@@ -22,7 +22,9 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 		return r, kinds
 	}
 	b := serve(t, dir, args...)
-	publish(t, newProducer(t, b.client(), producerOptions("t")), bodies("m", 3)...)
+	producer := newProducer(t, b.client(), producerOptions("t"))
+	publish(t, producer, bodies("m", 3)...)
+	producer.Close()
 	b.waitFor("the outage and the forecast", func() bool {
 		var s console.Status
 		r, kinds := report(b)
@@ -38,10 +40,9 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 	b = serve(t, dir, args...)
 	crashed := serve(t, crashImage(t, dir), args...)
 	out := run(t, "", "history", "--admin", crashed.admin).stdout
-	t.Log("\n" + out)
 	for _, want := range []string{"| 3 messages", "the uplink is down: ", "the broker stopped", "ERROR    crash", "started after a gap of "} {
 		if !strings.Contains(out, want) {
-			t.Errorf("the history lacks %q", want)
+			t.Errorf("the history lacks %q:\n%s", want, out)
 		}
 	}
 	b.stop()
