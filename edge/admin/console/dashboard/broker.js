@@ -2,10 +2,12 @@
 
 const timeoutMillis = 8000
 const tokenKey = 'wayside.token'
+const cache = new Map() // by path
 
 export const token = () => sessionStorage.getItem(tokenKey) ?? ''
 
 export function setToken(text) {
+  cache.clear()
   const clean = text.replace(/[^!-~]/g, '') // other characters are invalid in a token and in a header
   if (clean) sessionStorage.setItem(tokenKey, clean)
   else sessionStorage.removeItem(tokenKey)
@@ -33,6 +35,7 @@ export async function request(path, { post, acceptStatus } = {}) {
   const response = await fetch(path, {
     method: post ? 'POST' : 'GET', headers, body: post && JSON.stringify(post), cache: 'no-store', signal: AbortSignal.timeout(timeoutMillis),
   })
+  if (post) cache.clear()
   brokerTime = Date.parse(response.headers.get('Date')) || Date.now()
   if (response.status === 204) return undefined
   if (response.ok || response.status === acceptStatus) return response.json()
@@ -45,4 +48,12 @@ export function topicPath(topic) {
   const [domain, rest] = topic.split('://')
   const [tenant, namespace, ...local] = rest.split('/')
   return `admin/v2/${domain}/${[tenant, namespace, local.join('/')].map(encodeURIComponent).join('/')}`
+}
+
+/** cached is a GET that reuses its response for the given time, or until the next POST. It is for data that is costly or changes slowly. */
+export async function cached(path, millis) {
+  if (cache.get(path)?.until > performance.now()) return cache.get(path).value
+  const value = await request(path)
+  cache.set(path, { value, until: performance.now() + millis })
+  return value
 }

@@ -47,6 +47,19 @@ export function clock(time) {
   return at.toLocaleString('en-GB', today ? timeFormat : { ...dateFormat, ...timeFormat })
 }
 
+/** zonedClock adds the time zone, for times that a user compares with those of “wayside status”, which are in UTC. */
+export const zonedClock = (time) => `${clock(time)} ${new Date(time).toLocaleTimeString('en-GB', { timeZoneName: 'short' }).split(' ').at(-1)}`
+
+/** estimate formats a forecast in seconds without false precision. */
+export function estimate(seconds) {
+  if (seconds < 60) return 'under a minute'
+  if (seconds > 365 * 86400) return 'over a year'
+  const [length, unit] = seconds >= 2 * 86400 ? [86400, 'day'] : seconds >= 2 * 3600 ? [3600, 'hour'] : [60, 'minute']
+  return `about ${count(Math.round(seconds / length), unit)}`
+}
+
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1)
+
 /** shortName omits the default domain and namespace. */
 export const shortName = (topic) => topic.replace(/^persistent:\/\//, '').replace(/^public\/default\//, '')
 

@@ -1,7 +1,86 @@
-// Presents the health report, which the broker computes. See docs/health.md.
+// Presents the health report, which the broker computes (see docs/health.md), and the signs of trouble in the rest of the status.
 
-/** summary returns the level and the label of a report, which is the status or the response of /readyz. */
-export function summary(report) {
+import { capitalize, count, estimate, size } from './format.js'
+import { h } from './render.js'
+import { callout, details } from './ui.js'
+
+const levels = { critical: 'error', error: 'error', warning: 'warning', info: 'info' }
+const order = ['error', 'warning', 'info']
+const fullSoonSeconds = 24 * 3600
+
+// These replace the messages that can contain a raw error.
+const explanations = {
+  uplink_offline: 'The cloud is unreachable. Messages are kept on disk, and forwarded when the link returns.',
+  uplink_refused: 'The cloud rejects the credentials, a topic or a namespace. Messages are kept on disk.',
+  uplink_stalled: 'A local failure has stopped forwarding.',
+  uplink_credentials: 'The credentials for the cloud expire soon or cannot be loaded.',
+  auth_credentials: 'The server certificate expires soon, or a key or password file cannot be loaded.',
+  storage_failed: 'Writes to the data directory fail, so publishes are rejected. Check the storage device.',
+  disk_full: 'The disk or storage.file_limit is full, so publishes are rejected. Free disk space or raise the limit.',
+  topic_quarantined: 'A damaged topic rejects writes. Restart the broker to repair it.',
+}
+
+const links = {
+  clients: ['#/clients', 'Show clients'], mqtt: ['#/mqtt', 'Show MQTT sessions'], topics: ['#/topics', 'Show topics'],
+  uplink: ['#/uplink', 'Show uplink'], system: ['#/system', 'Show system'],
+}
+
+function pageOf(code) {
+  if (/^(up|down)link_/.test(code)) return 'uplink'
+  if (/connections_refused|delivery_paused/.test(code)) return 'clients'
+  if (/^mqtt_/.test(code)) return 'mqtt'
+  return /quota|topic/.test(code) ? 'topics' : 'system'
+}
+
+/** reported returns the problems of a report, which is the status or the response of /readyz. */
+export const reported = (report) => report.problems.map((p) => ({
+  level: levels[p.severity],
+  text: explanations[p.code] ?? capitalize(p.message || p.code),
+  detail: `${p.severity}: ${p.code}${p.code in explanations && p.message ? `\n${p.message}` : ''}`,
+  page: pageOf(p.code),
+  incident: p.count > 0,
+}))
+
+/** diskIsLow reports whether the file system is nearly full. A tenth of a large disk is plenty, unless the buffer may need it. */
+export function diskIsLow({ sections, forecast }) {
+  const data = sections?.data
+  return data?.free < 0.1 * data?.volume && (forecast?.limitedBy === 'disk' || data.free < 2 ** 30)
+}
+
+export const fillsSoon = ({ forecast }) => forecast?.secondsUntilFull < fullSoonSeconds
+
+/** observed returns what needs a look although it does not degrade the broker's health. */
+function observed(status) {
+  const { clients, topics, forecast, ready } = status
+  const { data, uplink } = status.sections ?? {}
+  const unmatched = topics.count > 0 && !uplink?.uncounted ? uplink?.byRoute?.filter((r) => r.topics === 0) ?? [] : []
+  const warn = (page, text) => ({ level: 'warning', page, text })
+  return [
+    ready && diskIsLow(status) && warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
+    ready && fillsSoon(status) && warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`),
+    clients?.recentlyRefused > 0 && warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`),
+    clients?.stuck > 0 && warn('clients', `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`),
+    topics.silentKeys > 0 && warn('topics', `${count(topics.silentKeys, 'sensor')} stopped publishing.`),
+    uplink?.dataCap.exhaustedAt && warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
+    ...unmatched.map((r) => ({ level: 'info', page: 'uplink', text: `Route “${r.name}” matches no topic, so it forwards nothing.` })),
+  ].filter(Boolean)
+}
+
+/** problems returns everything that needs attention, the most severe first. Only superusers have a status. */
+export const problems = (status, ready) =>
+  (status ? [...reported(status), ...observed(status)] : reported(ready)).sort((a, b) => order.indexOf(a.level) - order.indexOf(b.level))
+
+/** problemList shows problems. If linked is set, each links to the page that explains it. */
+export const problemList = (list, linked) => list.length > 0 && h('ul', { class: 'problems', 'aria-label': 'Problems' }, list.map((p) =>
+  h('li', { key: p.detail?.split('\n')[0] }, callout(p.level,
+    h('p', { class: 'name' }, p.text),
+    linked && h('a', { href: links[p.page][0] }, links[p.page][1]),
+    p.detail && details('Details', h('pre', { tabindex: 0 }, p.detail),
+      linked && p.incident && h('p', null, 'This is a past incident. ', h('a', { href: '#/system' }, 'Acknowledge it'), ' to clear it.'))))))
+
+/** summary returns the level and the label of the broker's health, or null if it is unknown. */
+export function summary(status, ready) {
+  const report = status ?? ready
   if (!report) return null
   if (!report.ready) return { level: 'error', label: 'Not ready' }
   if (report.healthy) return { level: 'ok', label: 'Healthy' }

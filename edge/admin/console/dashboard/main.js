@@ -1,25 +1,31 @@
 // The entry point of the dashboard: navigation, polling and the token form.
 //
 // Each page is a module that exports:
-//   view(state)        returns its elements, starting with a heading. state has key, data, status (for superusers), ready, access,
-//                      refresh() to load again now, and draw() to render again.
-//   load(key, access)  optional; fetches the page's data at every poll
-//   title(key)         optional; replaces the label in the title of the tab
+//   view(state)                returns its elements, starting with a heading. state has key, data, status (for superusers), ready, access,
+//                              refresh() to load again now, and draw() to render again.
+//   load(key, access, status)  optional; fetches the page's data at every poll
+//   title(key)                 optional; replaces the label in the title of the tab
 
 import { HTTPError, request, setToken, token } from './broker.js'
 import { clock } from './format.js'
 import { summary } from './health.js'
+import * as history from './history.js'
 import * as mqtt from './mqtt.js'
 import * as overview from './overview.js'
 import { h, render } from './render.js'
+import * as system from './system.js'
 import * as topic from './topic.js'
 import * as topics from './topics.js'
 import { badge, button, callout, heading, icon } from './ui.js'
+import * as uplink from './uplink.js'
 
 // A page is at #/PATH or #/PATH/KEY. Those with an icon are in the navigation; the others name the entry that they belong to.
 const pages = [
   { path: '', label: 'Overview', icon: 'overview', module: overview },
+  { path: 'history', label: 'History', icon: 'history', module: history, superuser: true },
   { path: 'topics', label: 'Topics', icon: 'topics', module: topics },
+  { path: 'uplink', label: 'Uplink', icon: 'cloud', module: uplink, superuser: true },
+  { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
   { path: 'topic', label: 'Topic', parent: 'topics', module: topic },
   { path: 'mqtt', label: 'MQTT', parent: 'clients', module: mqtt, superuser: true },
 ]
@@ -73,7 +79,7 @@ function update({ error, access, status, ready, data }, id) {
 
 function draw() {
   const { page, key, id } = route()
-  const health = state.offlineSince ? { level: 'error', label: 'Unreachable' } : summary(state.status ?? state.ready)
+  const health = state.offlineSince ? { level: 'error', label: 'Unreachable' } : summary(state.status, state.ready)
   const device = state.status?.sections?.data?.edgeId
   const mark = ['warning', 'error'].includes(health?.level) ? '⚠ ' : ''
   document.title = mark + [page.module.title?.(key) ?? page.label, device, 'Wayside'].filter(Boolean).join(' · ')

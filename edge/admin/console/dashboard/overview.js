@@ -1,70 +1,93 @@
-// The overview page: uplink, MQTT, topics, lagging subscriptions, disk and process.
+// The Overview page: the path from the devices through the buffer to the cloud, the problems, and the last hour.
 
-import { clock, count, day, duration, number, rate, shortName, size } from './format.js'
-import { mqttFigures } from './mqtt.js'
+import { count, estimate, number, rate, size } from './format.js'
+import { diskIsLow, fillsSoon, problemList, problems } from './health.js'
+import { backlogChart, bandKey, eventList, fetchHistory, messageChart } from './history.js'
 import { h } from './render.js'
-import { bar, figures, section, stateLabels, table } from './ui.js'
+import { bufferOutlook } from './system.js'
+import { badge, bar, heading, icon, section } from './ui.js'
+import { linkState, since } from './uplink.js'
 
-export function view(state) {
-  const { status } = state
+const shownEvents = 5
+
+export const load = (key, access) => (access.superuser ? fetchHistory('1h') : null)
+
+export function view({ status, ready, access, data: history }) {
+  if (!status) {
+    return [
+      heading(ready.ready ? 'The broker accepts messages' : 'Publishes are rejected'),
+      problemList(problems(status, ready)),
+      h('section', null, h('p', { class: 'name' }, `The overview requires a superuser. `,
+        h('a', { href: '#/topics' }, `Show the topics that ${access.role || 'the anonymous role'} may use`), '.')),
+    ]
+  }
+  const up = status.sections.uplink
+  const forwarding = !['backing off', 'refused', 'waiting', 'paused'].includes(up.state)
   return [
-    status && uplink(status.sections?.uplink),
-    status && mqtt(status.sections?.mqtt),
-    status && disk(status),
-    status && about(status),
+    heading(headline(status, up)),
+    h('div', { class: 'flow' }, devices(status), icon(status.ready ? 'arrow' : 'blocked'), buffer(status, up), icon(forwarding ? 'arrow' : 'blocked'), cloud(status, up)),
+    problemList(problems(status), true),
+    h('div', { class: 'columns' },
+      section('messages', 'Messages per second', messageChart(history, 170)),
+      section('backlog', up.state === 'off' ? 'Buffer in use' : 'Waiting for the cloud', backlogChart(history, 170, up.state === 'off'))),
+    bandKey(history),
+    section('events', 'Events of the last hour', eventList(history.events.slice(0, shownEvents)),
+      h('p', { class: 'notice' }, h('a', { href: '#/history/24h' }, 'Show the last 24 hours'))),
   ]
 }
 
-function uplink(up) {
-  if (!up) return null
-  if (up.state === 'off') {
-    return section('uplink', 'Uplink', h('p', { class: 'muted' }, 'Off. To forward messages to a cloud, configure “uplink”.'))
-  }
-  const { dataCap } = up
-  return section('uplink', 'Uplink',
-    h('p', { class: 'name' },
-      h('strong', null, stateLabels[up.state] ?? up.state), up.since && ` since ${clock(up.since)}`, h('span', { class: 'muted' }, ` to ${up.url}`)),
-    up.reason && !['backing off', 'refused'].includes(up.state) && h('p', null, up.reason), // the health banner shows those reasons
-    figures(
-      ['Backlog', number(up.backlog), `${up.backlog === 1 ? 'message' : 'messages'}, ${size(up.backlogBytes)}`],
-      ['Oldest message', up.backlog > 0 ? duration(up.oldestSeconds) : '–'],
-      ['Send rate', `${size(up.bytesPerSecond)}/s`, up.rateLimit > 0 && `limit ${size(up.rateLimit)}/s`],
-      up.backlog === 0 ? ['Time to drain', '–']
-        : up.drainSeconds ? ['Time to drain', `about ${duration(up.drainSeconds)}`]
-          : ['Time to drain', 'unknown', 'not sending'],
-      dataCap.monthly > 0 && [
-        'Data this month', size(dataCap.spent), `of ${size(dataCap.monthly)}, until ${day(dataCap.monthEnds)}`,
-        bar('Data used this month', dataCap.spent, dataCap.monthly),
-      ],
-      dataCap.schedule && ['Schedule', dataCap.schedule],
-    ),
-    up.byRoute.length > 1 && table('Routes', ['Route', 'State', '#Backlog', '#Size'],
-      up.byRoute.map((r) => [r.name, stateLabels[r.state] ?? r.state, number(r.backlog), size(r.backlogBytes)])))
+/** isDraining distinguishes a backlog from the few messages that are always in flight. */
+const isDraining = (up) => up.state === 'connected' && up.backlog > 0 && up.oldestSeconds > 10
+
+function headline(status, up) {
+  if (!status.ready) return 'Publishes are rejected'
+  if (up.state === 'backing off') return 'The cloud is offline: messages are buffered'
+  if (up.state === 'refused') return 'The cloud rejects messages: they are buffered'
+  if (up.state === 'paused' || up.state === 'waiting') return 'Forwarding is on hold: messages are buffered'
+  if (isDraining(up)) return 'The backlog is draining to the cloud'
+  if (status.recent.in === 0) return 'No messages are arriving right now'
+  return status.recent.forwarded > 0 ? 'Data is flowing to the cloud' : 'Data is arriving'
 }
 
-const mqtt = (m) => m && section('mqtt', 'MQTT', mqttFigures(m), h('p', { class: 'notice' }, h('a', { href: '#/mqtt' }, 'MQTT sessions')))
+const stage = ({ name, symbol, href, level, label, value, unit }, ...notes) => h('section', { class: `stage ${level}`, 'aria-label': name },
+  h('header', null, h('h2', null, h('a', { href }, icon(symbol), name)), badge(level, label)),
+  h('p', { class: 'value' }, h('strong', null, value), ` ${unit}`),
+  notes)
 
-function disk({ disk: d, sections }) {
-  const data = sections?.data
-  const [perDay, years] = [data?.writtenPerDay, Math.floor(data?.flashYears)]
-  return section('disk', 'Disk',
-    figures(
-      ['Unacknowledged', size(d.liveBytes), d.quota > 0 && `of ${size(d.quota)}`, d.quota > 0 && bar('Storage in use', d.liveBytes, d.quota)],
-      ['Files', size(d.fileBytes), d.fileLimit > 0 && `of ${size(d.fileLimit)}`],
-      data && ['Free', size(data.free), `on ${data.fileSystem}`],
-      perDay && ['Written per day', size(perDay), 'by all programs'],
-      perDay && ['Flash lifetime', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this rate, if rated for ${size(data.flashTbw)}`],
-    ))
+const lead = (text) => h('p', { class: 'lead' }, text)
+const note = (text) => h('small', { class: 'name' }, text)
+
+function devices({ ready, recent, clients, topics }) {
+  const [level, label] = !ready ? ['error', 'Rejected']
+    : clients?.recentlyRefused > 0 ? ['warning', 'Some refused']
+      : topics.silentKeys > 0 ? ['warning', 'Some silent']
+        : recent.in > 0 ? ['ok', 'Publishing'] : ['off', 'Idle']
+  return stage({ name: 'Devices', symbol: 'clients', href: '#/clients', level, label, value: rate(recent.in), unit: 'messages/s in' },
+    lead(`${count(clients?.total ?? topics.clients, 'client')} connected`),
+    note(`${count(topics.count, 'topic')} · ${count(topics.messagesIn, 'message')} since the start`))
 }
 
-function about(s) {
-  const http = s.sections?.http
-  return section('about', 'Broker', figures(
-    ['Version', s.version],
-    ['Uptime', duration(s.uptimeSeconds), `device time ${clock(s.time)}`],
-    s.topics.clients >= 0 && ['Clients', number(s.topics.clients), `${count(s.topics.producers, 'producer')}, ${count(s.topics.consumers, 'consumer')}`],
-    http && ['HTTP clients', number(http.connections), `${count(http.messages, 'message')}, ${count(http.failures, 'failed request')}`],
-    ['Messages in', `${rate(s.topics.rateIn)}/s`, `${rate(s.topics.rateOut)}/s out`],
-    ['Memory', size(s.memory.heap + s.memory.stacks)],
-  ))
+function buffer(status, up) {
+  const { ready, disk, forecast } = status
+  const capacity = disk.liveBytes + (forecast?.freeBytes ?? 0)
+  const dropping = status.problems.some((p) => p.code === 'quota_exceeded')
+  const [level, label] = !ready ? ['error', status.problems.some((p) => p.code === 'storage_failed') ? 'Failed' : 'Full']
+    : dropping ? ['error', 'Dropping']
+      : diskIsLow(status) || disk.liveBytes > 0.8 * capacity ? ['warning', 'Nearly full']
+        : fillsSoon(status) ? ['warning', 'Filling']
+          : ['ok', isDraining(up) ? 'Draining' : forecast?.secondsUntilFull ? 'Buffering' : 'OK']
+  const growth = forecast?.growthBytesPerSecond ?? 0
+  return stage({ name: 'Buffer', symbol: 'buffer', href: '#/system', level, label, value: size(disk.liveBytes), unit: `of ${size(capacity)}` },
+    lead(bufferOutlook(status)),
+    bar('Buffer in use', disk.liveBytes, capacity || 1, level),
+    Math.abs(growth) >= 1 && note(`${growth > 0 ? 'Growing' : 'Shrinking'} by ${size(Math.abs(growth))}/s`))
+}
+
+function cloud({ recent }, up) {
+  const props = { name: 'Cloud', symbol: 'cloud', href: '#/uplink', ...linkState(up.state) }
+  if (up.state === 'off') return stage({ ...props, value: '–', unit: '' }, lead('No uplink is configured'), note('Messages stay on this device.'))
+  return stage({ ...props, value: rate(recent.forwarded), unit: 'messages/s out' },
+    lead(up.backlog > 0 && (isDraining(up) || props.level !== 'ok') ? `${count(up.backlog, 'message')} waiting` : 'Up to date'),
+    isDraining(up) && up.drainSeconds > 0 ? note(`Caught up in ${estimate(up.drainSeconds)}`)
+      : note(props.level !== 'ok' && up.since ? `${props.label} ${since(up.since)}` : `${number(up.sent)} forwarded since the start`))
 }

@@ -1,0 +1,114 @@
+// The History page: charts and events of the last hour, day or week. The key of the page is the range.
+
+import { cached } from './broker.js'
+import { chart } from './chart.js'
+import { capitalize, clock, count, duration, number, rate, size } from './format.js'
+import { h } from './render.js'
+import { badge, button, details, figures, heading, section, segments } from './ui.js'
+
+const ranges = [['1h', '1 hour'], ['24h', '24 hours'], ['7d', '7 days']]
+const cacheMillis = 10000
+const minSteps = 6
+const eventsPerPage = 30
+
+// The periods that are shaded, by link state. null means that the broker was not running.
+const shades = new Map([['down', ['error', 'Cloud unavailable']], ['paused', ['warning', 'Forwarding paused']], [null, ['off', 'Broker not running']]])
+
+const kinds = {
+  start: 'Start', stop: 'Stop', crash: 'Crash', outage: 'Outage', recovered: 'Recovered', drop: 'Loss', refusal: 'Refusal',
+  health: 'Health', reload: 'Reload', clock: 'Clock',
+}
+
+let onlyProblems = false
+let shownEvents = eventsPerPage
+
+const rangeOf = (key) => (ranges.some(([range]) => range === key) ? key : '1h')
+
+export const load = (key) => fetchHistory(rangeOf(key))
+
+/** fetchHistory returns a range without the steps before its first record, and adds the time at which each step ends. */
+export async function fetchHistory(range) {
+  const report = await cached(`admin/v2/wayside/history?range=${range}`, cacheMillis)
+  const steps = report.link.length
+  const recorded = report.link.findIndex((state) => state !== null)
+  const first = Math.max(0, Math.min(recorded < 0 ? steps : recorded, steps - minSteps))
+  const series = ['in', 'forwarded', 'backlog', 'storedBytes', 'link'].map((name) => [name, report[name].slice(first)])
+  const times = report.link.map((_, i) => report.end - (steps - 1 - i) * report.stepSeconds).slice(first)
+  return { ...report, ...Object.fromEntries(series), times, events: report.events ?? [] }
+}
+
+const sum = (values) => values.reduce((a, b) => a + (b ?? 0), 0)
+const peak = (values) => values.reduce((a, b) => Math.max(a, b ?? 0), 0)
+const hasUplink = (history) => history.link.some((state) => state !== null && state !== 'off')
+
+export function view({ key, data: history, draw }) {
+  const down = history.link.filter((state) => state === 'down').length * history.stepSeconds
+  const events = history.events.filter((e) => !onlyProblems || e.severity !== 'info')
+  const uplink = hasUplink(history)
+  return [
+    heading('History', segments('Range', ranges, rangeOf(key), (range) => location.replace(`#/history/${range}`))),
+    figures(
+      ['Messages in', number(sum(history.in))],
+      uplink && ['Forwarded', number(sum(history.forwarded))],
+      uplink && ['Largest backlog', number(peak(history.backlog))],
+      uplink && ['Cloud unavailable', down > 0 ? `up to ${duration(down)}` : 'never'],
+      ['Resolution', duration(history.stepSeconds)],
+    ),
+    section('messages', 'Messages per second', messageChart(history, 220), bandKey(history)),
+    h('div', { class: 'columns' },
+      uplink && section('backlog', 'Waiting for the cloud', backlogChart(history, 170)),
+      section('stored', 'Buffer in use', backlogChart(history, 170, true))),
+    h('section', { 'aria-labelledby': 'events' },
+      h('div', { class: 'heading' }, h('h2', { id: 'events' }, 'Events'),
+        segments('Events to show', [[false, 'All'], [true, 'Problems']], onlyProblems, (choice) => { onlyProblems = choice; draw() })),
+      eventList(events.slice(0, shownEvents)),
+      events.length > shownEvents && button('Show older events', () => { shownEvents += eventsPerPage; draw() })),
+  ]
+}
+
+/** periods returns the runs of steps that are shaded. Steps before the first record are not. */
+function periods({ link, times, stepSeconds }) {
+  const all = []
+  link.forEach((state, i) => {
+    if (!shades.has(state) || (state === null && link.slice(0, i).every((earlier) => earlier === null))) return
+    if (link[i - 1] === state) all.at(-1).to = times[i]
+    else all.push({ state, from: times[i] - stepSeconds, to: times[i], color: `${shades.get(state)[0]}-tint` })
+  })
+  return all
+}
+
+/** bandKey explains the shaded periods. */
+export function bandKey(history) {
+  const states = [...new Set(periods(history).map((p) => p.state))]
+  return states.length > 0 && h('ul', { class: 'key', 'aria-label': 'Shaded periods' }, states.map((s) => h('li', { class: shades.get(s)[0] }, shades.get(s)[1])))
+}
+
+export function messageChart(history, height) {
+  const perSecond = (values) => values.map((n) => (n === null ? null : n / history.stepSeconds))
+  return chart({
+    label: `Messages per second. In total, ${count(sum(history.in), 'message')} came in and ${number(sum(history.forwarded))} were forwarded.`,
+    times: history.times, bands: periods(history), height, format: (n) => `${rate(n)}/s`, formatAxis: (n) => n.toLocaleString('en'),
+    series: [
+      { label: 'In', values: perSecond(history.in), color: 'series1' },
+      hasUplink(history) && { label: 'Forwarded', values: perSecond(history.forwarded), color: 'series2', fill: true },
+    ].filter(Boolean),
+  })
+}
+
+/** backlogChart shows the messages that are not in the cloud yet or, with bytes, all data that counts toward the quota. */
+export function backlogChart(history, height, bytes) {
+  const common = { times: history.times, bands: periods(history), height }
+  return chart(bytes
+    ? { ...common, label: `Buffer in use, at most ${size(peak(history.storedBytes))}.`, format: size, binary: true, series: [{ label: 'Stored', values: history.storedBytes, color: 'series6', fill: true }] }
+    : { ...common, label: `Backlog, at most ${count(peak(history.backlog), 'message')}.`, series: [{ label: 'Messages', values: history.backlog, color: 'series3', fill: true }] })
+}
+
+export function eventList(events) {
+  if (events.length === 0) return h('p', { class: 'empty' }, 'No events.')
+  return h('ol', { class: 'events' }, events.map((e) => h('li', { key: `${e.time} ${e.kind}` },
+    h('time', { datetime: e.time }, clock(e.time)),
+    badge(e.kind === 'recovered' ? 'ok' : e.severity, kinds[e.kind] ?? e.kind),
+    h('div', { class: 'name' },
+      e.kind === 'outage' ? ['Forwarding to the cloud stopped', details('Details', h('pre', { tabindex: 0 }, e.text))] : capitalize(e.text),
+      e.count > 1 && h('small', null, e.kind === 'drop' ? `${number(e.count)} in total` : count(e.count, 'time'))))))
+}

@@ -1,0 +1,79 @@
+// The System page: health, disk, memory and the effective configuration.
+
+import { cached, request } from './broker.js'
+import { act, confirm } from './dialog.js'
+import { capitalize, count, duration, estimate, size, zonedClock } from './format.js'
+import { diskIsLow, problemList, reported } from './health.js'
+import { h } from './render.js'
+import { bar, button, callout, figures, heading, section, table } from './ui.js'
+
+const cacheMillis = 30000
+const limits = { quota: 'storage.quota', file_limit: 'storage.file_limit', disk: 'the free disk space' }
+
+export const load = () => cached('admin/v2/wayside/config', cacheMillis)
+
+export const view = ({ status, data: config, refresh }) => [
+  heading('System'),
+  about(status),
+  health(status, refresh),
+  h('div', { class: 'columns' }, disk(status), memory(status.memory)),
+  section('config', 'Effective configuration',
+    h('p', { class: 'muted name' }, `Source: ${config.source}. Secrets are not shown.`),
+    h('pre', { class: 'config', tabindex: 0, role: 'region', 'aria-label': 'Configuration in YAML' }, config.yaml)),
+]
+
+/** bufferOutlook says when the buffer will be full. */
+export function bufferOutlook({ ready, forecast, problems }) {
+  if (!ready) return 'Not accepting messages'
+  if (problems.some((p) => p.code === 'quota_exceeded')) return 'Full: the oldest messages are dropped'
+  if (forecast?.secondsUntilFull !== undefined) return `Full in ${estimate(forecast.secondsUntilFull)}`
+  return forecast?.offlineSeconds === undefined ? 'Not growing' : `Lasts ${estimate(forecast.offlineSeconds)} offline`
+}
+
+const about = (s) => figures(
+  ['Device', s.sections.data.edgeId],
+  ['Version', s.version],
+  ['Uptime', duration(s.uptimeSeconds)],
+  ['Device clock', zonedClock(s.time), s.clock && `not trusted: ${s.clock}`],
+  s.sections.http && ['HTTP publishing', count(s.sections.http.messages, 'message'), `${count(s.sections.http.connections, 'connection')}, ${count(s.sections.http.failures, 'failed request')}`],
+)
+
+function health(status, refresh) {
+  const list = reported(status)
+  const incidents = list.filter((p) => p.incident).length
+  const acknowledge = async () => {
+    const body = 'They no longer degrade health, until they occur again. No messages are discarded, and the metrics keep their values.'
+    if (!await confirm({ title: `Acknowledge ${count(incidents, 'incident')}?`, body, action: 'Acknowledge' })) return
+    act(async () => `Acknowledged ${count((await request('admin/v2/wayside/health/acknowledge', { post: {} }))?.length ?? 0, 'incident')}.`, refresh)
+  }
+  return section('health', 'Health',
+    list.length === 0 ? callout('ok', h('p', null, 'The broker reports no problems.')) : problemList(list),
+    incidents > 0 && h('p', { class: 'notice' }, button(`Acknowledge ${count(incidents, 'incident')}`, acknowledge)))
+}
+
+function disk(status) {
+  const { disk: d, forecast, sections: { data } } = status
+  const years = Math.floor(data.flashYears)
+  const wear = data.flash && data.writtenPerDay > 0
+  return section('disk', 'Disk',
+    h('p', { class: 'muted name' }, `${data.path} on ${data.fileSystem}`),
+    diskIsLow(status) && callout('warning', h('p', null, 'The disk is nearly full. Delete other files, or move the data directory.')),
+    figures(
+      ['Buffer', size(d.liveBytes), d.quota > 0 ? `of a quota of ${size(d.quota)}` : 'no quota', d.quota > 0 && bar('Quota in use', d.liveBytes, d.quota)],
+      ['Files', size(d.fileBytes), d.fileLimit > 0 && `of ${size(d.fileLimit)}`, d.fileLimit > 0 && bar('File limit in use', d.fileBytes, d.fileLimit)],
+      data.volume > 0 && ['Free on the disk', size(data.free), `of ${size(data.volume)}`, bar('Disk in use', data.volume - data.free, data.volume)],
+      forecast && ['Room left', size(forecast.freeBytes), `limited by ${limits[forecast.limitedBy]}`],
+      ['Forecast', bufferOutlook(status)],
+      wear && ['Written per day', size(data.writtenPerDay), 'by all programs'],
+      wear && ['Flash lifetime', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this rate, if rated for ${size(data.flashTbw)}`],
+    ))
+}
+
+const memory = (m) => section('memory', 'Memory',
+  figures(
+    m.rss > 0 && ['Resident (RSS)', size(m.rss), 'including mapped files'],
+    m.rss > 0 && ['Anonymous', size(m.anonymous), 'cannot be reclaimed'],
+    ['Heap and stacks', size(m.heap + m.stacks)],
+  ),
+  h('div', { class: 'notice' }, table('Memory pools', ['Pool', 'Use', '#Used', '#Limit'], m.shares.map((p) =>
+    [capitalize(p.name), p.limit > 0 && bar(`Pool ${p.name} in use`, p.used, p.limit), size(p.used), size(p.limit)]))))

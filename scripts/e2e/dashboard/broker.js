@@ -1,0 +1,89 @@
+// Starts brokers (BINARY) and proxies for the checks that need their own. They end with this process at the latest.
+'use strict'
+const assert = require('node:assert/strict')
+const { spawn } = require('node:child_process')
+const { once } = require('node:events')
+const fs = require('node:fs')
+const net = require('node:net')
+const os = require('node:os')
+const { setTimeout: sleep } = require('node:timers/promises')
+
+for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(signal, () => process.exit(130))
+process.setMaxListeners(100)
+
+// until polls a condition for at most a minute. An exception counts as false.
+async function until(what, condition) {
+  for (const end = performance.now() + 60000; !await condition().catch(() => false); await sleep(100)) {
+    assert(performance.now() < end, `timed out waiting for ${what}`)
+  }
+}
+
+// freePort avoids the kernel's ephemeral ports, which another connection could take before the port is used.
+async function freePort() {
+  for (let i = 0; i < 100; i++) {
+    const port = 20000 + Math.floor(Math.random() * 10000)
+    const server = net.createServer().listen(port, '127.0.0.1')
+    if (await once(server, 'listening').catch(() => null)) return new Promise((resolve) => server.close(() => resolve(port)))
+  }
+  assert.fail('no free port between 20000 and 30000')
+}
+
+function run(...args) {
+  const child = spawn(process.env.BINARY, args, { stdio: 'ignore' })
+  process.on('exit', () => child.kill('SIGKILL'))
+  return child
+}
+
+// serve starts a broker with a configuration, given as an object.
+async function serve(config) {
+  const dir = fs.mkdtempSync(`${os.tmpdir()}/wayside-`)
+  const [port, admin] = [await freePort(), await freePort()]
+  const url = `http://127.0.0.1:${admin}`
+  const write = (object) => fs.writeFileSync(`${dir}/wayside.yaml`, JSON.stringify(object))
+  const request = async (method, path, body) => {
+    const response = await fetch(`${url}/admin/v2/${path}`, { method, body: JSON.stringify(body) })
+    const text = await response.text()
+    assert(response.ok, `${method} ${path}: ${response.status} ${text}`)
+    return text && JSON.parse(text)
+  }
+  write(config)
+  const child = run('serve', '-c', `${dir}/wayside.yaml`, '--data', `${dir}/data`, '--listen', `127.0.0.1:${port}`, '--admin', `127.0.0.1:${admin}`)
+  process.on('exit', () => fs.rmSync(dir, { recursive: true, force: true, maxRetries: 5 }))
+  await until('the broker to start', async () => (await fetch(`${url}/readyz`)).ok)
+  return {
+    url,
+    port,
+    request,
+    uplink: async () => (await request('GET', 'wayside/status')).sections.uplink,
+    async publish(topic, payload) {
+      const response = await fetch(`${url}/publish/${encodeURIComponent(topic)}`, { method: 'POST', body: payload })
+      assert(response.ok, await response.text())
+    },
+    reload(object) {
+      write(object)
+      return request('POST', 'wayside/uplink/reload', {})
+    },
+    stop() {
+      child.kill('SIGKILL')
+      return once(child, 'exit')
+    }
+  }
+}
+
+// proxy forwards connections to a port, except between cut and restore.
+async function proxy(port, host = '127.0.0.1') {
+  const sockets = new Set()
+  const server = net.createServer((client) => {
+    const target = net.connect(port, host)
+    for (const [from, to] of [[client, target], [target, client]]) {
+      sockets.add(from)
+      from.on('error', () => {}).on('close', () => { sockets.delete(from); to.destroy() }).pipe(to)
+    }
+  }).unref()
+  const own = await freePort()
+  const restore = () => once(server.listen(own, '127.0.0.1'), 'listening')
+  await restore()
+  return { url: `pulsar://127.0.0.1:${own}`, restore, cut() { server.close(); sockets.forEach((socket) => socket.destroy()) } }
+}
+
+module.exports = { until, run, serve, proxy }
