@@ -27,7 +27,7 @@ type Status struct {
 	// State is the most severe state of any topic or downlink, and Reason explains it.
 	State  api.State
 	Reason string
-	Since  time.Time // when State was entered, or zero if unknown
+	Since  time.Time // when the first topic or downlink that has State entered it, or zero if unknown
 	// LastError is the most recent failure, even if the uplink has recovered.
 	LastError LastError
 	Topics    []TopicStatus // sorted by route, then by topic
@@ -103,16 +103,12 @@ func (u *Uplink) Status() Status {
 		for i := range st.Routes {
 			addToRoute(&st.Routes[i], t)
 		}
-		if severity(t.State) > severity(st.State) {
-			st.State, st.Reason, st.Since = t.State, t.Reason, t.Since.Time
-		}
+		st.consider(t.State, t.Reason, t.Since.Time)
 	}
 	for _, w := range u.downlinks {
 		d := w.Status()
 		st.Downlinks = append(st.Downlinks, d)
-		if severity(d.State) > severity(st.State) {
-			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since.Time
-		}
+		st.consider(d.State, d.Reason, d.Since.Time)
 	}
 	if st.Deferred = int(u.admission.deferred.Load()); st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
@@ -122,6 +118,19 @@ func (u *Uplink) Status() Status {
 	})
 	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
 	return st
+}
+
+// consider makes the state of a topic or downlink that of the whole uplink, if it outranks it.
+func (s *Status) consider(state api.State, reason string, since time.Time) {
+	if outranks(state, since, s.State, s.Since) {
+		s.State, s.Reason, s.Since = state, reason, since
+	}
+}
+
+// outranks reports whether state a is more severe than b, or equally severe and older. The age
+// decides ties so that the start of an outage does not depend on the order of the topics.
+func outranks(a api.State, aSince time.Time, b api.State, bSince time.Time) bool {
+	return severity(a) > severity(b) || a == b && !aSince.IsZero() && aSince.Before(bSince)
 }
 
 func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
@@ -214,7 +223,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	for reason, n := range other.Missing { // each cursor passes the same messages
 		t.Missing[reason] = max(t.Missing[reason], n)
 	}
-	if severity(other.State) > severity(t.State) {
+	if outranks(other.State, other.Since.Time, t.State, t.Since.Time) {
 		t.State, t.Reason, t.Since, t.RetrySeconds = other.State, other.Reason, other.Since, other.RetrySeconds
 	}
 }

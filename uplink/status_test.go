@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 )
 
 func TestBacklogCountsMessagesNotEntries(t *testing.T) {
@@ -34,4 +35,22 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 	}
 	fx.batch("in-a", 103, 200)
 	awaitBacklog(200)
+}
+
+func TestFailureBeginsWithItsFirstTopic(t *testing.T) {
+	fx := newFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.deny = "not now" })
+	refused := func(s TopicStatus) bool { return s.State == api.Refused }
+	for _, topic := range []string{"in-b", "in-a", "in-c"} {
+		fx.publish(topic, 0, 1)
+		fx.status(topic, refused)
+	}
+	for range 20 { // the topics are visited in random order
+		st := fx.up.Status()
+		for _, topic := range st.Topics {
+			if topic.State == st.State && topic.Since.Before(st.Since) {
+				t.Fatalf("the uplink is %s since %v, but topic %s since %v", st.State, st.Since, topic.Topic, topic.Since.Time)
+			}
+		}
+	}
 }
