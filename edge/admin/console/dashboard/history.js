@@ -1,6 +1,6 @@
 // The History page: charts and events of the last hour, day or week. The key of the page is the range.
 
-import { cached } from './broker.js'
+import { brokerTime, cached } from './broker.js'
 import { chart } from './chart.js'
 import { capitalize, clock, count, duration, number, rate, size } from './format.js'
 import { h } from './render.js'
@@ -9,6 +9,7 @@ import { badge, button, details, figures, heading, section, segments } from './u
 const ranges = [['1h', '1 hour'], ['24h', '24 hours'], ['7d', '7 days']]
 const cacheMillis = 10000
 const minSteps = 6
+const minPartialSeconds = 60 // a shorter part of a step gives no reliable rate
 const eventsPerPage = 30
 
 // The periods that are shaded, by link state. null means that the broker was not running.
@@ -34,6 +35,9 @@ export async function fetchHistory(range) {
   const first = Math.max(0, Math.min(recorded < 0 ? steps : recorded, steps - minSteps))
   const series = ['in', 'forwarded', 'backlog', 'storedBytes', 'link'].map((name) => [name, report[name].slice(first)])
   const times = report.link.map((_, i) => report.end - (steps - 1 - i) * report.stepSeconds).slice(first)
+  // The last step is still in progress.
+  report.lastStepSeconds ??= Math.min(Math.max(report.stepSeconds - (report.end - brokerTime / 1000), 1), report.stepSeconds)
+  times[times.length - 1] += report.lastStepSeconds - report.stepSeconds
   return { ...report, ...Object.fromEntries(series), times, events: report.events ?? [] }
 }
 
@@ -72,7 +76,7 @@ function periods({ link, times, stepSeconds }) {
   link.forEach((state, i) => {
     if (!shades.has(state) || (state === null && link.slice(0, i).every((earlier) => earlier === null))) return
     if (link[i - 1] === state) all.at(-1).to = times[i]
-    else all.push({ state, from: times[i] - stepSeconds, to: times[i], color: `${shades.get(state)[0]}-tint` })
+    else all.push({ state, from: times[i - 1] ?? times[i] - stepSeconds, to: times[i], color: `${shades.get(state)[0]}-tint` })
   })
   return all
 }
@@ -84,7 +88,11 @@ export function bandKey(history) {
 }
 
 export function messageChart(history, height) {
-  const perSecond = (values) => values.map((n) => (n === null ? null : n / history.stepSeconds))
+  const perSecond = (values) => values.map((n, i) => {
+    if (n === null) return null
+    if (i < values.length - 1) return n / history.stepSeconds
+    return history.lastStepSeconds < minPartialSeconds ? null : n / history.lastStepSeconds
+  })
   return chart({
     label: `Messages per second. In total, ${count(sum(history.in), 'message')} came in and ${number(sum(history.forwarded))} were forwarded.`,
     times: history.times, bands: periods(history), height, format: (n) => `${rate(n)}/s`, formatAxis: (n) => n.toLocaleString('en'),

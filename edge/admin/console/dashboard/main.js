@@ -20,9 +20,10 @@ import { badge, button, callout, heading, icon } from './ui.js'
 import * as uplink from './uplink.js'
 
 // A page is at #/PATH or #/PATH/KEY. Those with an icon are in the navigation; the others name the entry that they belong to.
+// The key of a tabbed page selects a variant of the same content.
 const pages = [
   { path: '', label: 'Overview', icon: 'overview', module: overview },
-  { path: 'history', label: 'History', icon: 'history', module: history, superuser: true },
+  { path: 'history', label: 'History', icon: 'history', module: history, superuser: true, tabbed: true },
   { path: 'topics', label: 'Topics', icon: 'topics', module: topics },
   { path: 'uplink', label: 'Uplink', icon: 'cloud', module: uplink, superuser: true },
   { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
@@ -64,17 +65,17 @@ async function refresh() {
   }
   if (generation !== state.generation) return // a newer refresh has started
   if (!document.hidden) timer = setTimeout(refresh, Math.max(pollMillis, 4 * (performance.now() - start)))
-  update(result, id)
+  update(result, page, id)
   draw()
 }
 
-function update({ error, access, status, ready, data }, id) {
+function update({ error, access, status, ready, data }, page, id) {
   if (error && !(error instanceof HTTPError)) {
     state.offlineSince ??= Date.now() // the previous data stays, marked as stale
     return
   }
   Object.assign(state, { ready, access, status, error, offlineSince: undefined, updatedAt: Date.now() })
-  if (!error) state.loaded = { id, data }
+  if (!error) state.loaded = { page, id, data }
 }
 
 function draw() {
@@ -92,7 +93,7 @@ function draw() {
     state.access?.enabled && button(state.access.role ? `${state.access.role}: change token` : 'Sign in with a token', changeToken, { class: 'plain' }))
   render(main,
     h('div', { role: 'alert' }, state.offlineSince && offlineBanner()),
-    h('div', { key: id, class: state.offlineSince ? 'page stale' : 'page' }, content(page, key, id)))
+    h('div', { key: page.tabbed ? page.path : id, class: state.offlineSince ? 'page stale' : 'page' }, content(page, key, id)))
 }
 
 function offlineBanner() {
@@ -150,6 +151,7 @@ document.querySelector('.skip').onclick = (event) => {
   main.focus()
 }
 addEventListener('hashchange', () => {
+  if (route().page.tabbed && route().page === state.loaded.page) return refresh() // the view and the focus stay
   state.error = undefined
   state.editingToken = false
   draw()

@@ -1,6 +1,5 @@
 // A broker whose disk is full.
 'use strict'
-const assert = require('node:assert/strict')
 const { small, PHONE, open, audit, waitForText, navigate } = require('../lib.js')
 
 module.exports = {
@@ -11,7 +10,9 @@ module.exports = {
     let sent = 0
     const filling = setInterval(() => sent++ < 3000 && fetch(`${topic}/wayside/messages`, picture).then((r) => r.text()), 25).unref()
     const page = await open(browser, small)
-    await waitForText(page, 'Not ready')
+    await page.getByRole('heading', { name: 'Publishes are rejected', level: 1 }).waitFor()
+    await page.getByRole('region', { name: 'Buffer', exact: true }).getByText('Full', { exact: true }).waitFor()
+    await waitForText(page, /Free disk space|raise storage.quota/)
     await audit(page, 'full-desktop-light')
     await page.emulateMedia({ colorScheme: 'dark' })
     await page.setViewportSize(PHONE)
