@@ -36,6 +36,19 @@ func Handshake(ctx context.Context, url string, a Auth) (hostURL string, err err
 	return pool.FirstHost(ctx)
 }
 
+// Client is the official Pulsar client.
+type Client = remote.Client
+
+// Dial returns a client that connects to o.URL with the credentials, TLS settings and timeouts of o,
+// as an Uplink would. It blocks for at most o.OperationTimeout to test the connection. Its errors
+// are written for operators. The caller must close the client.
+func Dial(ctx context.Context, o Options) (Client, error) {
+	if _, err := Hosts(o.URL); err != nil {
+		return nil, err
+	}
+	return remote.NewPool(o.poolConfig(), newTaskGroup()).NewClient(ctx)
+}
+
 // defaultPool returns a pool with default settings for a single request.
 func defaultPool(url string, a Auth) *remote.Pool {
 	o := DefaultOptions()

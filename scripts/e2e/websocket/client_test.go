@@ -20,7 +20,7 @@ import (
 // quietTime is how long a client waits before it records that nothing has arrived.
 const quietTime = time.Second
 
-// session runs a scenario against one broker and records what its clients see.
+// session runs a scenario against one broker and records the responses that its clients receive.
 type session struct {
 	harness.Endpoint
 	t     *testing.T

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
 	"wayside/wire"
@@ -210,4 +211,22 @@ func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 	}
 	answer, err = conn.Request(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: conn.RequestID()}, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
 	return err == nil && answer.GetLookupTopicResponse().GetResponse() != pulsarpb.CommandLookupTopicResponse_Failed, err
+}
+
+// Client is the official client.
+type Client = pulsar.Client
+
+// NewClient returns an official client for the first host that completes the handshake. The client
+// is not part of the pool, and the caller must close it.
+func (p *Pool) NewClient(ctx context.Context) (Client, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.OperationTimeout)
+	defer cancel()
+	if _, err := p.FirstHost(ctx); err != nil {
+		return nil, err
+	}
+	roots, err := p.auth.roots()
+	if err != nil {
+		return nil, err
+	}
+	return p.dial(int(p.host.Load()), roots, new(sendErrorRouter))
 }
