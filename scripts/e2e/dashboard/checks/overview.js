@@ -1,7 +1,7 @@
 // The Overview, History and System pages.
 'use strict'
 const assert = require('node:assert/strict')
-const { execFileSync } = require('node:child_process')
+const { spawnSync } = require('node:child_process')
 const { busy, guarded, DESKTOP, PHONE, open, audit, auditBoth, waitForText, waitForHeading, press, navigate, signIn } = require('../lib.js')
 
 const { BINARY, OPS, PUMP } = process.env
@@ -14,7 +14,7 @@ module.exports = {
     await stage(page, 'Devices').getByText('messages/s in').waitFor()
     await stage(page, 'Buffer').getByText(/^(Full in|Lasts) /).waitFor()
     await stage(page, 'Cloud').getByText(/messages waiting/).waitFor()
-    const [, since] = execFileSync(BINARY, ['uplink', 'status', '--admin', busy], { encoding: 'utf8' }).match(/since \S+T(\S+)Z/)
+    const [, since] = spawnSync(BINARY, ['status', '--admin', busy], { encoding: 'utf8' }).stdout.match(/since \S+T(\S+)Z/)
     await stage(page, 'Cloud').getByText(`${since} UTC`).waitFor()
     for (const [size, viewport, colorScheme] of [['phone', PHONE, 'light'], ['desktop', DESKTOP, 'dark'], ['desktop', DESKTOP, 'light']]) {
       await page.setViewportSize(viewport)
