@@ -1,4 +1,4 @@
-// Records an outage and takes a screenshot while its backlog drains: node picture.js PULSAR_URL FILE
+// Records an outage and its drain, and takes a screenshot: node picture.js PULSAR_URL FILE
 'use strict'
 const { chromium } = require('playwright-core')
 const { setTimeout: sleep } = require('node:timers/promises')

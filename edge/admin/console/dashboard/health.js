@@ -72,7 +72,7 @@ export const problems = (status, ready) =>
 
 /** problemList shows problems. If linked is set, each links to the page that explains it. */
 export const problemList = (list, linked) => list.length > 0 && h('ul', { class: 'problems', 'aria-label': 'Problems' }, list.map((p) =>
-  h('li', { key: p.detail?.split('\n')[0] }, callout(p.level,
+  h('li', { key: p.detail?.split('\n')[0] ?? p.page }, callout(p.level,
     h('p', { class: 'name' }, p.text),
     linked && h('a', { href: links[p.page][0] }, links[p.page][1]),
     p.detail && details('Details', h('pre', { tabindex: 0 }, p.detail),

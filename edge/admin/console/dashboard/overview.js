@@ -63,8 +63,9 @@ function devices({ ready, recent, clients, topics }) {
       : topics.silentKeys > 0 ? ['warning', 'Some silent']
         : recent.in > 0 ? ['ok', 'Publishing'] : ['off', 'Idle']
   return stage({ name: 'Devices', symbol: 'clients', href: '#/clients', level, label, value: rate(recent.in), unit: 'messages/s in' },
-    lead(`${count(clients?.total ?? topics.clients, 'client')} connected`),
-    note(`${count(topics.count, 'topic')} · ${count(topics.messagesIn, 'message')} since the start`))
+    lead(`${count(topics.messagesIn, 'message')} since the start`),
+    // Devices that publish over HTTP need not stay connected, so zero clients is not a finding.
+    note([clients?.total > 0 && `${count(clients.total, 'client')} connected`, count(topics.count, 'topic')].filter(Boolean).join(' · ')))
 }
 
 function buffer(status, up) {
