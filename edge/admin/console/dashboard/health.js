@@ -8,10 +8,13 @@ const levels = { critical: 'error', error: 'error', warning: 'warning', info: 'i
 const order = ['error', 'warning', 'info']
 const fullSoonSeconds = 24 * 3600
 
-// These replace the messages that can contain a raw error.
+// These replace the messages that can contain a raw error, or that name a command for which the dashboard has a button.
 const explanations = {
   uplink_offline: 'The cloud is unreachable. Messages are kept on disk, and forwarded when the link returns.',
   uplink_refused: 'The cloud rejects the credentials, a topic or a namespace. Messages are kept on disk.',
+  uplink_dead_letters: 'Messages could not be forwarded and became dead letters.',
+  uplink_route_removed: 'A route that is no longer configured still has a backlog.',
+  uplink_paused: 'Forwarding is paused. Messages are kept on disk until you resume it.',
   uplink_stalled: 'A local failure has stopped forwarding.',
   uplink_credentials: 'The credentials for the cloud expire soon or cannot be loaded.',
   auth_credentials: 'The server certificate expires soon, or a key or password file cannot be loaded.',
