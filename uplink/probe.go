@@ -85,6 +85,13 @@ func TopicMissing(ctx context.Context, url string, a Auth, topic string) (bool, 
 	return pool.TopicMissing(ctx, topic)
 }
 
+// ListTopics returns the full names of the topics and partitions in a namespace of the broker at url.
+func ListTopics(ctx context.Context, url string, a Auth, namespace string) ([]string, error) {
+	pool := defaultPool(url, a)
+	defer pool.Disconnect()
+	return pool.ListTopics(ctx, namespace)
+}
+
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"
 // stands for each part that depends on the local topic, and for the edge ID if EdgeID is empty.
 func (o *Options) Targets() (targets []string) {

@@ -3,6 +3,7 @@ package uplink
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"wayside/edge"
@@ -153,4 +154,24 @@ func (u *Uplink) retryAfterSuccess() {
 			return
 		}
 	}
+}
+
+// Unrouted returns the first limit topics that no route forwards. It loads no topic.
+func (u *Uplink) Unrouted(limit int) api.Unrouted {
+	table := u.routes.Load()
+	var names []edge.TopicName
+	for _, name := range u.broker.Names("") {
+		base, _ := name.Partition()
+		isDownlink := slices.ContainsFunc(table.Downlinks, func(d *route.DownlinkRule) bool { return d.Target == base })
+		if name.IsPersistent() && !isDownlink && !table.IsDeadLetterTopic(name) && len(table.Match(name)) == 0 {
+			names = append(names, base)
+		}
+	}
+	slices.SortFunc(names, edge.TopicName.Compare)
+	names = slices.Compact(names)
+	r := api.Unrouted{Topics: []string{}, Omitted: max(len(names)-limit, 0)}
+	for _, name := range names[:len(names)-r.Omitted] {
+		r.Topics = append(r.Topics, name.String())
+	}
+	return r
 }

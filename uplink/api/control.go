@@ -22,6 +22,13 @@ type Routes struct {
 	DataCap        DataCapStatus   `json:"dataCap"`
 }
 
+// Unrouted lists the persistent topics that no route forwards. It excludes dead letter topics and
+// the targets of downlinks.
+type Unrouted struct {
+	Topics  []string `json:"topics"`  // sorted and bounded; a partitioned topic appears once
+	Omitted int      `json:"omitted"` // number of topics that Topics omits
+}
+
 // ReloadResult is the response to a successful reload of the configuration.
 type ReloadResult struct {
 	From    string   `json:"from"`    // the name of the configuration

@@ -147,6 +147,8 @@ type DownlinkStatus struct {
 // RouteStatus describes one configured route.
 type RouteStatus struct {
 	Name         string  `json:"name"`
+	From         string  `json:"from"` // the pattern of local topics, as configured
+	To           string  `json:"to"`   // the template of cloud topics
 	State        State   `json:"state"`
 	Reason       string  `json:"reason,omitempty"` // explains State
 	Topics       int     `json:"topics"`           // number of matching topics

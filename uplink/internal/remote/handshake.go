@@ -197,6 +197,18 @@ func (p *Pool) FirstHost(ctx context.Context) (string, error) {
 	return p.hostURL(conn.host), nil
 }
 
+// ListTopics returns the full names of the topics and partitions in a namespace.
+func (p *Pool) ListTopics(ctx context.Context, namespace string) ([]string, error) {
+	conn, err := p.handshake(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.close()
+	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{Namespace: &namespace, RequestId: conn.RequestID(), Mode: pulsarpb.CommandGetTopicsOfNamespace_ALL.Enum()},
+		pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
+	return answer.GetGetTopicsOfNamespaceResponse().GetTopics(), err
+}
+
 // TopicMissing reports whether the cloud serves the namespace of topic but has no such topic.
 func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 	conn, err := p.handshake(ctx)

@@ -50,7 +50,6 @@ func (a *App) Command() *cobra.Command {
 		Long: "Wayside is a store-and-forward message broker. It speaks the Apache Pulsar protocol and MQTT, and forwards topics to a cloud cluster.\n\n" +
 			"Exit status: 0 success, 1 failure (for status: degraded), 2 invalid usage or configuration, 3 broker unreachable, 4 data directory in use.",
 		Args: unknownCommand,
-		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 
 		PersistentPreRun: a.applyEnv,
 		SilenceErrors:    true,
@@ -60,6 +59,7 @@ func (a *App) Command() *cobra.Command {
 	root.SetOut(a.Stdout)
 	root.SetErr(a.Stderr)
 	root.SetFlagErrorFunc(flagError)
+	a.addVersionFlag(root)
 	clientCommands := []*cobra.Command{
 		a.statusCommand(), a.topCommand(), a.historyCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(), a.mqttCommand(),
 		a.produceCommand(), a.consumeCommand(), a.demoCommand(),

@@ -2,11 +2,14 @@ package cli
 
 import (
 	"encoding/json"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/exit"
 )
@@ -28,7 +31,27 @@ func TestUsageErrors(t *testing.T) {
 		{"serve --set storage.quota", exit.Usage, "wayside: invalid usage: --set storage.quota: expected --set KEY=VALUE"},
 		{"serve --set storage.quota=10mb", exit.Usage, `wayside: --set: storage.quota: "10mb" has an unknown unit, did you mean MB or MiB?`},
 		{"produce", exit.Usage, "wayside: invalid usage: missing TOPIC: see wayside produce --help"},
-		{"consume a b", exit.Usage, "wayside: invalid usage: a b: wayside consume takes exactly one TOPIC; see wayside consume --help"},
+		{"produce a b", exit.Usage, "wayside: invalid usage: a b: wayside produce takes exactly one TOPIC; see wayside produce --help"},
+		{"consume", exit.Usage, "missing TOPIC"},
+		{"consume a/b", exit.Usage, "for an MQTT topic, use --mqtt a/b"},
+		{"consume a/*/c", exit.Usage, "invalid pattern: a/*/c"},
+		{"consume a/#/c", exit.Usage, "invalid MQTT topic filter: a/#/c"},
+		{"consume a/# -s x", exit.Usage, "a subscription receives every message"},
+		{"consume a --since 5", exit.Usage, "--since 5: expected a duration"},
+		{"consume a --since 5m -s x", exit.Usage, "use wayside subscriptions reset"},
+		{"consume a --from erliest", exit.Usage, "did you mean earliest?"},
+		{"topic list", exit.Usage, "did you mean wayside topics?"},
+		{"topics rm x", exit.Usage, "did you mean wayside topics delete?"},
+		{"topics list --sort backlg", exit.Usage, "did you mean backlog?"},
+		{"topics list plant", exit.Usage, "invalid namespace: plant: expected TENANT/NAMESPACE"},
+		{"topics peek x -n 21", exit.Usage, "expected 1 to 20"},
+		{"namespaces craete a/b", exit.Usage, "did you mean wayside namespaces create?"},
+		{"subscriptions delete x", exit.Usage, "missing SUBSCRIPTION"},
+		{"subscriptions reset x y", exit.Usage, "--to: expected earliest, latest, a message ID"},
+		{"subscriptions reset x y --to lastest", exit.Usage, "did you mean latest?"},
+		{"permissions grant r", exit.Usage, "missing ACTION"},
+		{"permissions grant r produce,consum", exit.Usage, "action consum: did you mean consume?"},
+		{"permissions grant r produce --topic=", exit.Usage, "invalid topic"},
 		{"produce a/b -m x", exit.Usage, "wayside: invalid topic: a/b: expected TOPIC, TENANT/NAMESPACE/TOPIC"},
 		{"produce t/n!/a -m x", exit.Usage, "wayside: invalid topic: t/n!/a: invalid topic name"},
 		{"produce x -p a", exit.Usage, "wayside: invalid usage: -p a: expected -p NAME=VALUE"},
@@ -45,6 +68,8 @@ func TestUsageErrors(t *testing.T) {
 
 func TestVersionCompletionAndHelp(t *testing.T) {
 	run(t, "", "version").want(t, exit.OK, "wayside ", "")
+	run(t, "", "--version").want(t, exit.OK, run(t, "", "version").stdout, "")
+	run(t, "", "version", "--json").want(t, exit.OK, `"platform":"linux/`, "")
 	run(t, "", "completion", "bash").want(t, exit.OK, "bash completion", "")
 	run(t, "").want(t, exit.OK, "Usage:", "")
 }
@@ -106,4 +131,34 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	b.stop()
 	wantEscaped(t, "the log", b.stderr())
 	wantEscaped(t, "store stat", run(t, "", "store", "stat", dir).stdout)
+}
+
+func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
+	// These print only progress or a confirmation, or their output is a file's content.
+	noData := []string{
+		"serve", "demo", "produce", "clock trust", "config check", "config default", "mqtt delete", "token keygen", "token create",
+		"store backup", "store compact", "store repair",
+		"uplink pause", "uplink resume", "uplink retry", "uplink rate", "uplink wait", "uplink dlq retry", "uplink dlq drop",
+	}
+	var visit func(*cobra.Command)
+	visit = func(c *cobra.Command) {
+		for _, sub := range c.Commands() {
+			visit(sub)
+		}
+		if c.HasSubCommands() && !c.LocalNonPersistentFlags().HasFlags() || !c.HasParent() {
+			return // a group, which prints its help
+		}
+		if !strings.Contains(c.Example, c.CommandPath()) {
+			t.Errorf("%s has no example", c.CommandPath())
+		}
+		for _, flag := range regexp.MustCompile(` --([a-z-]+)`).FindAllStringSubmatch(c.Example, -1) {
+			if c.Flag(flag[1]) == nil && !c.HasSubCommands() {
+				t.Errorf("the example of %s has the unknown flag --%s", c.CommandPath(), flag[1])
+			}
+		}
+		if c.Flag("json") == nil && !slices.Contains(noData, strings.TrimPrefix(c.CommandPath(), "wayside ")) {
+			t.Errorf("%s has no --json", c.CommandPath())
+		}
+	}
+	visit(new(App).Command())
 }

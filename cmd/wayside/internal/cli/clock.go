@@ -16,9 +16,10 @@ func (a *App) clockCommand() *cobra.Command {
 
 func (a *App) clockTrustCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "trust",
-		Short: "Trust the system clock even though the broker has recorded a later time",
-		Args:  noArgs,
+		Use:     "trust",
+		Short:   "Trust the system clock even though the broker has recorded a later time",
+		Example: "  wayside clock trust",
+		Args:    noArgs,
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"gopkg.in/yaml.v3"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
@@ -64,9 +66,10 @@ func (f *configFlags) load(c *cobra.Command, a *App) (config.Loaded, error) {
 
 func (a *App) configCommand() *cobra.Command {
 	return group("config", "Print and validate the configuration", &cobra.Command{
-		Use:   "default",
-		Short: "Print the default configuration file with comments",
-		Args:  noArgs,
+		Use:     "default",
+		Short:   "Print the default configuration file with comments",
+		Example: "  wayside config default > wayside.yaml",
+		Args:    noArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			_, err := io.WriteString(c.OutOrStdout(), configs.Default())
 			return err
@@ -76,7 +79,12 @@ func (a *App) configCommand() *cobra.Command {
 
 func (a *App) configCheckCommand() *cobra.Command {
 	var f configFlags
-	c := &cobra.Command{Use: "check", Short: "Validate a configuration and report all errors", Args: noArgs}
+	c := &cobra.Command{
+		Use:     "check",
+		Short:   "Validate a configuration and report all errors",
+		Example: "  wayside config check -c /etc/wayside/wayside.yaml",
+		Args:    noArgs,
+	}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		cfg, err := f.load(c, a)
@@ -91,15 +99,31 @@ func (a *App) configCheckCommand() *cobra.Command {
 
 func (a *App) configShowCommand() *cobra.Command {
 	var f configFlags
-	c := &cobra.Command{Use: "show", Short: "Show the effective configuration and the source of each value, with secrets masked", Args: noArgs}
+	c := &cobra.Command{
+		Use:     "show",
+		Short:   "Show the effective configuration and the source of each value, with secrets masked",
+		Example: "  wayside config show -c /etc/wayside/wayside.yaml",
+		Args:    noArgs,
+	}
+	asJSON := c.Flags().Bool("json", false, "print the values as JSON, without their sources")
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		cfg, err := f.load(c, a)
 		a.warn(cfg.Warnings)
-		if err == nil {
-			cfg.Print(c.OutOrStdout())
+		if err != nil {
+			return err
 		}
-		return err
+		if !*asJSON {
+			cfg.Print(c.OutOrStdout())
+			return nil
+		}
+		var text bytes.Buffer
+		var values map[string]any
+		cfg.Print(&text)
+		if err := yaml.Unmarshal(text.Bytes(), &values); err != nil {
+			return exit.New(exit.Failure, "cannot convert the configuration to JSON", cfg.Source(), err.Error())
+		}
+		return a.printJSON(values)
 	}
 	return c
 }

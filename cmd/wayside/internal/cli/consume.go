@@ -1,11 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -13,9 +14,11 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/spf13/cobra"
 
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/manage"
+	"wayside/cmd/wayside/internal/tail"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/uplink"
 )
 
 type consumeFlags struct {
@@ -23,19 +26,25 @@ type consumeFlags struct {
 	subscription     string
 	subscriptionType string
 	count            int
-	from             string
+	from, since      string
+	filters          []string
 	asJSON           bool
 	keys             bool
+	topics           bool // print each message's topic
 }
 
 func (a *App) consumeCommand() *cobra.Command {
 	f := &consumeFlags{}
 	c := &cobra.Command{
-		Use:     "consume TOPIC",
-		Short:   "Print the messages of a topic",
-		Long:    "With -s, consume uses a durable subscription and acknowledges each message after printing it. Without -s, it uses a reader, which creates nothing and waits if the topic does not exist yet. On a terminal, control characters are escaped, and a message's key precedes its payload. The key of an MQTT message is its MQTT topic name.",
-		Example: "  wayside consume temperature\n  wayside consume temperature -s display --from earliest -n 10 --json\n  wayside consume mqtt --keys | grep ^kitchen/",
-		Args:    exactlyOne("TOPIC"),
+		Use:   "consume TOPIC|PATTERN|FILTER...",
+		Short: "Print the messages of topics",
+		Long: "In a PATTERN such as 'plant/line-1/temp*', a * matches any text in the topic's name, also of topics that are created later.\n\n" +
+			"A FILTER is an MQTT topic filter with + or # as a level, such as 'kitchen/#'; pass one without wildcards with --mqtt. It selects messages by their key, which for an MQTT message is its MQTT topic name. " +
+			"Filters apply to all topics on the command line, or else to the topic mqtt. If mqtt.topic or mqtt.mappings store the messages elsewhere, name that topic too.\n\n" +
+			"With -s, consume uses a durable subscription and acknowledges each message after printing it. Without -s, it uses a reader, which creates nothing and waits if a topic does not exist yet. " +
+			"On a terminal, control characters are escaped, and a message's key precedes its payload.",
+		Example: "  wayside consume temperature humidity --since 5m\n  wayside consume temperature -s display --from earliest -n 10 --json\n" +
+			"  wayside consume 'plant/line-1/*'\n  wayside consume 'tele/+/SENSOR' --mqtt kitchen/temperature",
 	}
 	f.add(c)
 	flags := c.Flags()
@@ -43,148 +52,105 @@ func (a *App) consumeCommand() *cobra.Command {
 	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive", "subscription `TYPE`: exclusive, shared, failover or key_shared")
 	flags.IntVarP(&f.count, "count", "n", 0, "exit after `COUNT` messages")
 	flags.StringVar(&f.from, "from", "latest", "initial position of a reader or a new subscription: earliest or latest")
-	flags.BoolVar(&f.keys, "keys", false, "print a message's key and a space before its payload (default: only on a terminal)")
+	flags.StringVar(&f.since, "since", "", "start with the stored messages that were published since `TIME`, such as 5m or 2026-03-01T08:00")
+	flags.StringArrayVar(&f.filters, "mqtt", nil, "select messages with the MQTT topic `FILTER` (repeatable)")
+	flags.BoolVar(&f.keys, "keys", false, "print a message's key, and its topic if there are several, before its payload (default: only on a terminal)")
 	flags.BoolVar(&f.asJSON, "json", false, "print each message and its metadata as a line of JSON")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		if err := f.check(c.Flags().Changed("type")); err != nil {
+		o, err := f.options(c, args)
+		if err != nil {
 			return err
 		}
 		if !c.Flags().Changed("keys") {
 			f.keys = tty.IsTerminal(a.Stdout)
 		}
-		return a.consume(c.Context(), args[0], f)
+		f.topics = f.keys && o.Several()
+		return a.consume(c.Context(), f, o)
 	}
 	return c
 }
 
-// source abstracts over a consumer and a reader.
-type source struct {
-	next  func(context.Context) (pulsar.Message, error)
-	ack   func(pulsar.Message) error
-	close func()
-}
-
-func (f *consumeFlags) check(typeSet bool) error {
-	_, validType := subscriptionTypes()[f.subscriptionType]
-	switch {
-	case !validType:
-		return exit.New(exit.Usage, "invalid usage", "-t "+f.subscriptionType, "expected exclusive, shared, failover or key_shared")
-	case typeSet && f.subscription == "":
-		return exit.New(exit.Usage, "invalid usage", "-t "+f.subscriptionType, "requires -s")
-	case f.from != "earliest" && f.from != "latest":
-		return exit.New(exit.Usage, "invalid usage", "--from "+f.from, "expected earliest or latest")
-	case f.count < 0:
-		return exit.New(exit.Usage, "invalid usage", "-n", "must not be negative")
-	}
-	return nil
-}
-
-func subscriptionTypes() map[string]pulsar.SubscriptionType {
-	return map[string]pulsar.SubscriptionType{
+// options validates the flags and arguments.
+func (f *consumeFlags) options(c *cobra.Command, args []string) (o tail.Options, err error) {
+	types := map[string]pulsar.SubscriptionType{
 		"exclusive": pulsar.Exclusive, "shared": pulsar.Shared, "failover": pulsar.Failover, "key_shared": pulsar.KeyShared,
 	}
+	o = tail.Options{URL: f.url, Subscription: f.subscription, Type: types[f.subscriptionType], Earliest: f.from == "earliest", Count: f.count, Explain: withAdvice}
+	if err := cmp.Or(oneOf("-t", f.subscriptionType, "exclusive", "shared", "failover", "key_shared"), oneOf("--from", f.from, "earliest", "latest")); err != nil {
+		return o, err
+	}
+	if o.Selection, err = parseSelection(args, f.filters); err != nil {
+		return o, err
+	}
+	since, validSince := manage.ParseTime(f.since, time.Now())
+	switch o.Since = since; {
+	case len(args)+len(f.filters) == 0:
+		return o, usageError(c, "missing TOPIC", "")
+	case c.Flags().Changed("type") && f.subscription == "":
+		return o, exit.New(exit.Usage, "invalid usage", "-t "+f.subscriptionType, "requires -s")
+	case f.count < 0:
+		return o, exit.New(exit.Usage, "invalid usage", "-n", "must not be negative")
+	case c.Flags().Changed("since") && !validSince:
+		return o, exit.New(exit.Usage, "invalid usage", "--since "+f.since, "expected "+manage.TimeSyntax)
+	case validSince && c.Flags().Changed("from"):
+		return o, exit.New(exit.Usage, "invalid usage", "--since and --from", "specify only one")
+	case validSince && f.subscription != "":
+		return o, exit.New(exit.Usage, "invalid usage", "--since and -s", "to move a subscription, use wayside subscriptions reset")
+	case len(o.Filters) > 0 && f.subscription != "":
+		return o, exit.New(exit.Usage, "invalid usage", "-s with an MQTT topic filter", "a subscription receives every message of its topic; omit -s or the filter")
+	}
+	return o, nil
 }
 
-func (f *consumeFlags) open(client pulsar.Client, topic string) (*source, error) {
-	if f.subscription == "" {
-		return f.openReader(client, topic)
+// parseSelection sorts arguments into topics, patterns and MQTT topic filters.
+func parseSelection(args, filters []string) (s tail.Selection, err error) {
+	for _, arg := range args {
+		name, err := parseTopicName(arg)
+		switch {
+		case tail.IsFilter(arg):
+			filters = append(filters, arg)
+		case err == nil:
+			s.Add(name)
+		case strings.Contains(arg, "*"):
+			return s, exit.New(exit.Usage, "invalid pattern", arg, "a * may appear only in the last part of TOPIC or TENANT/NAMESPACE/TOPIC; the wildcards of MQTT are + and #")
+		case strings.Contains(arg, "/") && !strings.Contains(arg, "://"):
+			return s, exit.New(exit.Usage, "invalid topic", arg, "expected TOPIC or TENANT/NAMESPACE/TOPIC; for an MQTT topic, use --mqtt "+arg)
+		default:
+			return s, err
+		}
 	}
-	o := pulsar.ConsumerOptions{
-		Topic: topic, SubscriptionName: f.subscription, Type: subscriptionTypes()[f.subscriptionType], EnableBatchIndexAcknowledgment: true,
+	for _, filter := range filters {
+		if err := s.AddFilter(filter); err != nil {
+			return s, err
+		}
 	}
-	if f.from == "earliest" {
-		o.SubscriptionInitialPosition = pulsar.SubscriptionPositionEarliest
+	if len(s.Topics)+len(s.Patterns) == 0 {
+		name, err := parseTopicName(config.Default().MQTT.Topic)
+		s.Add(name)
+		return s, err
 	}
-	consumer, err := client.Subscribe(o)
-	if err != nil {
-		return nil, err
-	}
-	return &source{consumer.Receive, consumer.Ack, consumer.Close}, nil
+	return s, nil
 }
 
-func (f *consumeFlags) openReader(client pulsar.Client, topic string) (*source, error) {
-	o := pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.LatestMessageID(), SubscriptionRolePrefix: "wayside-consume"}
-	if f.from == "earliest" {
-		o.StartMessageID = pulsar.EarliestMessageID()
-	}
-	reader, err := client.CreateReader(o)
-	if err != nil {
-		return nil, err
-	}
-	return &source{reader.Next, func(pulsar.Message) error { return nil }, reader.Close}, nil
-}
-
-func (a *App) consume(ctx context.Context, topicArg string, f *consumeFlags) error {
-	topic, err := parseTopic(topicArg)
-	if err != nil {
-		return err
-	}
+func (a *App) consume(ctx context.Context, f *consumeFlags, o tail.Options) error {
 	ctx, cancel := a.signalContext(ctx)
 	defer cancel()
 	client, err := f.connect(ctx, a.credentials, a.Stderr)
 	if err != nil {
 		return err
 	}
-	if f.subscription == "" && a.awaitTopic(ctx, f, topic) {
-		f.from = "earliest" // every message was published after the command started
-	}
-	if ctx.Err() != nil {
-		closeWithTimeout(client.Close)
-		return nil
-	}
-	in, err := f.open(client, topic)
-	if err != nil {
-		closeWithTimeout(client.Close)
-		return exit.New(exit.Failure, "cannot subscribe", topic, withAdvice(err))
-	}
-	defer closeWithTimeout(in.close, client.Close)
 	if tty.IsTerminal(a.Stderr) {
-		fmt.Fprintf(a.Stderr, "reading %s; use wayside top to see which topics have messages\n", topic)
+		var names []string
+		for _, name := range slices.Concat(o.Topics, o.Patterns) {
+			names = append(names, name.String())
+		}
+		fmt.Fprintf(a.Stderr, "reading %s; use wayside topics list to see which topics have messages\n", tty.Escape(strings.Join(names, ", ")))
 	}
-	return f.receive(ctx, in, topic, a.Stdout)
-}
-
-// topicPollInterval is how often consume asks whether a missing topic has been created.
-const topicPollInterval = 500 * time.Millisecond
-
-// awaitTopic blocks while a persistent topic does not exist, because a reader would create it.
-// It reports whether it had to wait. Refusals are left for the reader to report.
-func (a *App) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
-	for strings.HasPrefix(topic, "persistent://") && ctx.Err() == nil {
-		attempt, cancel := context.WithTimeout(ctx, operationTimeout)
-		missing, err := uplink.TopicMissing(attempt, f.url, a.credentials.PulsarAuth(), topic)
-		cancel()
-		if !missing && (err == nil || !waited) { // keep waiting across a broker restart
-			break
-		}
-		if !waited {
-			fmt.Fprintf(a.Stderr, "topic %s does not exist yet; waiting for it (press Ctrl-C to stop)\n", tty.Escape(topic))
-		}
-		waited = true
-		sleep(ctx, topicPollInterval)
-	}
-	return waited
-}
-
-// receive acknowledges each message after printing it, so that a message that could not be printed
-// is redelivered.
-func (f *consumeFlags) receive(ctx context.Context, in *source, topic string, w io.Writer) error {
-	for n := 0; f.count == 0 || n < f.count; n++ {
-		message, err := in.next(ctx)
-		if errors.Is(err, context.Canceled) {
-			return nil
-		}
-		if err != nil {
-			return exit.New(exit.Failure, "cannot receive", topic, err.Error())
-		}
-		if err := f.print(w, message); err != nil {
-			return exit.New(exit.Failure, "cannot write", "standard output", err.Error())
-		}
-		if err := in.ack(message); err != nil {
-			return exit.New(exit.Failure, "cannot acknowledge", topic, err.Error())
-		}
-	}
-	return nil
+	o.Auth, o.Notices = a.credentials.PulsarAuth(), a.Stderr
+	o.Handle = func(m pulsar.Message) error { return f.print(a.Stdout, m) }
+	closeSources, err := tail.Run(ctx, client, o)
+	closeWithTimeout(closeSources, client.Close)
+	return err
 }
 
 // jsonMessage is the --json form of a message. A payload that is not valid UTF-8 is stored in
@@ -208,8 +174,11 @@ func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 			w = tty.Unescaped(w)
 		}
 		prefix := ""
+		if f.topics {
+			prefix = tty.Escape(manage.ShortName(message.Topic())) + " "
+		}
 		if f.keys && message.Key() != "" {
-			prefix = tty.Escape(message.Key()) + " "
+			prefix += tty.Escape(message.Key()) + " "
 		}
 		_, err := fmt.Fprintf(w, "%s%s\n", prefix, message.Payload())
 		return err

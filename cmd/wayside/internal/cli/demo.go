@@ -46,10 +46,11 @@ func sensorKinds() []sensorKind {
 func (a *App) demoCommand() *cobra.Command {
 	f := &demoFlags{}
 	c := &cobra.Command{
-		Use:   "demo",
-		Short: "Publish simulated sensor readings to a running broker",
-		Long:  "Simulated sensors publish JSON readings to the topics temperature, humidity and vibration in public/default, keyed by sensor name. A consumer reads them back, and statistics are printed every second until the demo is interrupted.",
-		Args:  noArgs,
+		Use:     "demo",
+		Short:   "Publish simulated sensor readings to a running broker",
+		Long:    "Simulated sensors publish JSON readings to the topics temperature, humidity and vibration in public/default, keyed by sensor name. A consumer reads them back, and statistics are printed every second until the demo is interrupted.",
+		Example: "  wayside demo --sensors 50",
+		Args:    noArgs,
 	}
 	f.add(c)
 	c.Flags().IntVar(&f.sensors, "sensors", 12, "simulate `N` sensors")

@@ -18,10 +18,11 @@ import (
 func (a *App) doctorCommand() *cobra.Command {
 	f, asJSON, cloudAdmin := &configFlags{}, false, ""
 	c := &cobra.Command{
-		Use:   "doctor",
-		Short: "Diagnose the installation and the connection to the cloud",
-		Long:  "Checks the configuration, the file system and its fsync latency, free space, stored data, the clock, ports, resource limits, credentials, the MQTT ACL and the cloud connection. It is safe to run while a broker is running.\n\nExit status: 0 no check failed, 1 a check failed, 2 invalid configuration.",
-		Args:  noArgs,
+		Use:     "doctor",
+		Short:   "Diagnose the installation and the connection to the cloud",
+		Long:    "Checks the configuration, the file system and its fsync latency, free space, stored data, the clock, ports, resource limits, credentials, the MQTT ACL and the cloud connection. It is safe to run while a broker is running.\n\nExit status: 0 no check failed, 1 a check failed, 2 invalid configuration.",
+		Example: "  wayside doctor -c /etc/wayside/wayside.yaml",
+		Args:    noArgs,
 	}
 	f.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")

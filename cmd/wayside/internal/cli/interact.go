@@ -30,6 +30,15 @@ func (a *App) printJSON(v any) error {
 	return nil
 }
 
+// printResult prints result as JSON, or else calls text.
+func (a *App) printResult(asJSON bool, result any, text func()) error {
+	if asJSON {
+		return a.printJSON(result)
+	}
+	text()
+	return nil
+}
+
 // yesFlag adds --yes to a command that calls confirm.
 func yesFlag(c *cobra.Command) *bool {
 	return c.Flags().BoolP("yes", "y", false, "do not ask for confirmation")

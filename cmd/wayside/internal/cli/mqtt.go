@@ -61,12 +61,26 @@ func (a *App) mqttSessionsCommand() *cobra.Command {
 
 func (a *App) mqttDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "delete CLIENT_ID",
-		Short: "Delete an MQTT session with its subscriptions and queued messages",
-		Long:  "A connected client is disconnected. It can connect again, and then starts a new session.",
-		Args:  exactlyOne("CLIENT_ID"),
+		Use:     "delete CLIENT_ID",
+		Short:   "Delete an MQTT session with its subscriptions and queued messages",
+		Long:    "States how many messages would be discarded and asks for confirmation. A connected client is disconnected. It can connect again, and then starts a new session.",
+		Example: "  wayside mqtt delete plug-7",
+		Args:    exactlyOne("CLIENT_ID"),
 	}
+	yes := yesFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		s, err := findSession(ctx, client, args[0])
+		if err != nil {
+			return err
+		}
+		consequences := []string{fmt.Sprintf("Deleting MQTT session %s discards %s and %s. The uplink is not affected.",
+			s.ClientID, units.Count(s.Backlog, "queued message"), units.Count(s.Subscriptions, "subscription"))}
+		if s.Connected {
+			consequences = append(consequences, "It disconnects the client at "+s.Address+".")
+		}
+		if err := a.confirm(ctx, *yes, "delete MQTT session "+s.ClientID, consequences...); err != nil {
+			return err
+		}
 		body, _ := json.Marshal(mqttapi.DeleteRequest{ClientID: args[0]}) // a string is always encodable
 		if err := client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, body, nil); err != nil {
 			return err
@@ -74,6 +88,37 @@ func (a *App) mqttDeleteCommand() *cobra.Command {
 		fmt.Fprintf(a.Stdout, "%s: deleted\n", tty.Escape(args[0]))
 		return nil
 	})
+}
+
+// maxSessionSearch bounds the part of a client ID that is sent in a URL, in bytes.
+const maxSessionSearch = 256
+
+// findSession returns the session with a client ID, or an error that suggests another.
+func findSession(ctx context.Context, client *adminclient.Client, id string) (*mqttapi.Session, error) {
+	search := id
+	if len(search) > maxSessionSearch {
+		search = strings.ToValidUTF8(search[:maxSessionSearch], "")
+	}
+	var known []string
+	for _, search := range []string{search, ""} { // all sessions are needed only for a suggestion
+		for from, total := 0, 1; from < total; {
+			var page mqttapi.SessionPage
+			query := url.Values{"search": {search}, "n": {strconv.Itoa(mqttapi.MaxSessionPage)}, "from": {strconv.Itoa(from)}}
+			if err := client.Call(ctx, http.MethodGet, mqttapi.SessionsPath+"?"+query.Encode(), nil, &page); err != nil {
+				return nil, err
+			}
+			for i := range page.Sessions {
+				if page.Sessions[i].ClientID == id {
+					return &page.Sessions[i], nil
+				}
+				if len(page.Sessions[i].ClientID) <= maxSessionSearch {
+					known = append(known, page.Sessions[i].ClientID)
+				}
+			}
+			from, total = from+max(len(page.Sessions), 1), page.Total
+		}
+	}
+	return nil, notFound("MQTT session", id, known, "wayside mqtt sessions")
 }
 
 const (

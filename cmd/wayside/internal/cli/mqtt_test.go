@@ -121,8 +121,12 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 	for _, query := range []string{"n=0", "n=201", "from=-1", "sort=size"} {
 		b.wantResponse("GET "+mqttapi.SessionsPath+"?"+query, http.StatusPreconditionFailed, "Parameter")
 	}
-	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.OK, "deleted", "")
-	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Failure, "", "no MQTT session has this client ID")
+	refused := run(t, "", "mqtt", "delete", hostile, "--admin", b.admin)
+	refused.want(t, exit.Usage, "", "queued message")
+	wantEscaped(t, "mqtt delete", refused.stderr)
+	run(t, "", "mqtt", "delete", hostile+"x", "--admin", b.admin).want(t, exit.Failure, "", "did you mean")
+	run(t, "", "mqtt", "delete", hostile, "--yes", "--admin", b.admin).want(t, exit.OK, "deleted", anything)
+	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Failure, "", "MQTT session not found")
 	if b.connectMQTT(hostile, "").Connack.SessionPresent {
 		t.Error("the deleted session is present")
 	}

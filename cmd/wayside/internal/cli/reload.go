@@ -13,15 +13,20 @@ import (
 
 func (a *App) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "reload",
-		Short: "Reload the configuration of a running broker",
-		Long:  "Equivalent to sending SIGHUP. It also reads mqtt.acl_file again. If either file is invalid, all errors are reported and nothing changes. Changed keys that require a restart are listed.",
-		Args:  noArgs,
+		Use:     "reload",
+		Short:   "Reload the configuration of a running broker",
+		Long:    "Equivalent to sending SIGHUP. It also reads mqtt.acl_file again. If either file is invalid, all errors are reported and nothing changes. Changed keys that require a restart are listed.",
+		Example: "  wayside reload",
+		Args:    noArgs,
 	}
+	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.ReloadResult
 		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
 			return err
+		}
+		if *asJSON {
+			return a.printJSON(r)
 		}
 		fmt.Fprintf(a.Stdout, "%s: reloaded\n", r.From)
 		if len(r.Waiting) > 0 {

@@ -25,10 +25,11 @@ import (
 
 func (a *App) statusCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "status",
-		Short: "Show health, topics, backlog, disk, MQTT and uplink of a running broker",
-		Long:  "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
-		Args:  noArgs,
+		Use:     "status",
+		Short:   "Show health, topics, backlog, disk, MQTT and uplink of a running broker",
+		Long:    "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
+		Example: "  wayside status\n  wayside status --admin pump-7:8080 --token-file ops.token --json",
+		Args:    noArgs,
 	}
 	asJSON := c.Flags().Bool("json", false, "print the full status as JSON")
 	c.AddCommand(a.acknowledgeCommand())
@@ -39,15 +40,20 @@ func (a *App) statusCommand() *cobra.Command {
 
 func (a *App) acknowledgeCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "acknowledge",
-		Short: "Clear past incidents, such as lost messages, from the broker's health",
-		Long:  "Incidents degrade health until they are acknowledged, also across restarts. Ongoing problems and metric counters are not affected.",
-		Args:  noArgs,
+		Use:     "acknowledge",
+		Short:   "Clear past incidents, such as lost messages, from the broker's health",
+		Long:    "Incidents degrade health until they are acknowledged, also across restarts. Ongoing problems and metric counters are not affected.",
+		Example: "  wayside status acknowledge",
+		Args:    noArgs,
 	}
+	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var cleared edge.Problems
 		if err := client.Call(ctx, http.MethodPost, health.AcknowledgePath, nil, &cleared); err != nil {
 			return err
+		}
+		if *asJSON {
+			return a.printJSON(append(edge.Problems{}, cleared...))
 		}
 		fmt.Fprintln(a.Stdout, units.Count(len(cleared), "incident"), "acknowledged")
 		printer{a.Stdout}.problems(cleared)

@@ -1,19 +1,127 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/daemon"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/uplink/api"
 )
+
+// uplinkReport is the output of uplink status --json.
+type uplinkReport struct {
+	*api.Status
+	Unrouted api.Unrouted `json:"unrouted"`
+}
+
+func (a *App) uplinkStatusCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:     "status",
+		Short:   "Show the routes, the state of each forwarded topic, and the topics that match no route",
+		Long:    "Topics with problems and large backlogs are listed first. The exit status does not depend on the uplink's state; use wayside status for that.",
+		Example: "  wayside uplink status",
+		Args:    noArgs,
+	}
+	asJSON := jsonFlag(c)
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		sn, err := takeSnapshot(ctx, client)
+		if err != nil {
+			return err
+		}
+		r := uplinkReport{Status: sn.status.Sections.Uplink, Unrouted: api.Unrouted{Topics: []string{}}}
+		if r.Status == nil {
+			return exit.New(exit.Unreachable, "invalid status response", client.URL, "check that the address matches listen.admin")
+		}
+		if r.State != api.Off {
+			if err := client.GetUplink(ctx, "unrouted", &r.Unrouted); err != nil {
+				return err
+			}
+		}
+		return a.printResult(*asJSON, r, func() { printer{a.Stdout}.uplinkReport(r) })
+	})
+}
+
+func (p printer) uplinkReport(r uplinkReport) {
+	p.uplinkSummary(r.Status)
+	if r.State == api.Off {
+		p.line("", "no topic is forwarded; set uplink.url and uplink.routes")
+		return
+	}
+	p.lost(r.Missing)
+	p.altered(r.Status)
+	p.limits(r.Status)
+	routes := [][]string{{"ROUTE", "FROM", "TO", "STATE", "TOPICS", "BACKLOG"}}
+	for _, route := range r.ByRoute {
+		routes = append(routes, []string{route.Name, route.From, route.To, string(route.State), strconv.Itoa(route.Topics), fmt.Sprint(route.Backlog)})
+	}
+	topics := [][]string{{"TOPIC", "ROUTE", "CLOUD TOPIC", "STATE", "BACKLOG", "FORWARDED", "REASON"}}
+	for i := range r.Topics {
+		t := &r.Topics[i]
+		reason := t.Reason
+		if reason != "" && reason == r.Reason {
+			reason = "as above"
+		}
+		topics = append(topics, []string{manage.ShortName(t.Topic), t.Route, strings.TrimPrefix(t.Target, "persistent://"), string(t.State), fmt.Sprint(t.Backlog), fmt.Sprint(t.Sent), reason})
+	}
+	if r.Omitted > 0 {
+		topics = append(topics, []string{fmt.Sprintf("and %d more", r.Omitted)})
+	}
+	downlinks := [][]string{{"DOWNLINK FROM", "TO", "STATE"}}
+	for i := range r.Downlinks {
+		d := &r.Downlinks[i]
+		downlinks = append(downlinks, []string{d.From, d.To, describeDownlink(d)})
+	}
+	unrouted := [][]string{{"NOT FORWARDED: no route matches these topics"}}
+	for _, name := range r.Unrouted.Topics {
+		unrouted = append(unrouted, []string{strings.TrimPrefix(name, "persistent://")})
+	}
+	if r.Unrouted.Omitted > 0 {
+		unrouted = append(unrouted, []string{fmt.Sprintf("and %d more", r.Unrouted.Omitted)})
+	}
+	for _, table := range [][][]string{routes, topics, downlinks, unrouted} {
+		if len(table) > 1 {
+			fmt.Fprintln(p)
+			tty.Table(p, "", table)
+		}
+	}
+	for _, route := range r.ByRoute {
+		if route.Topics == 0 && r.Uncounted == 0 {
+			fmt.Fprintf(p, "\nWARNING: route %s matches no topic: from is %s; %s\n", tty.Escape(route.Name), tty.Escape(route.From), tty.Escape(suggestSource(route.From, r.Unrouted.Topics)))
+		}
+	}
+}
+
+// suggestSource suggests a from pattern that resembles the given one and matches one of the topics.
+func suggestSource(from string, topics []string) string {
+	from = manage.ShortName("persistent://" + strings.TrimPrefix(from, "persistent://"))
+	local := from[strings.LastIndex(from, "/")+1:]
+	var known []string
+	for _, topic := range topics {
+		short := manage.ShortName(topic)
+		namespace, name := path.Split(short)
+		if name == local || local == "*" && namespace != "" && from == "*" {
+			return "did you mean " + namespace + local + "?"
+		}
+		if known = append(known, short); local == "*" {
+			known = append(known, namespace+local)
+		}
+	}
+	return didYouMean(from, known, "a name without a namespace is in public/default, and * is the only wildcard")
+}
 
 // uplink prints the uplink section of a status.
 func (p printer) uplink(s *api.Status) {
@@ -49,7 +157,7 @@ func (p printer) uplink(s *api.Status) {
 func unmatchedRoutes(s *api.Status) (texts []string) {
 	for _, route := range s.ByRoute {
 		if route.Topics == 0 && s.Uncounted == 0 {
-			texts = append(texts, "route "+route.Name+" matches no topic yet; check its from pattern")
+			texts = append(texts, "route "+route.Name+" matches no topic yet; check its from pattern with wayside uplink status")
 		}
 	}
 	return texts
@@ -113,8 +221,8 @@ func describeDrain(oldest, rate, drain float64) (text string) {
 	return text
 }
 
-// routes prints limits and paused routes, and a table if there are several routes.
-func (p printer) routes(s *api.Status) {
+// limits prints the rate limit, the data cap and the routes that are no longer configured.
+func (p printer) limits(s *api.Status) {
 	if s.RateLimit > 0 {
 		p.line("", "global rate limit: %s/s", units.HumanBytes(s.RateLimit))
 	}
@@ -124,6 +232,11 @@ func (p printer) routes(s *api.Status) {
 	for _, f := range s.OrphanedRoutes {
 		p.line("", "%s", daemon.DescribeOrphanedRoute(f))
 	}
+}
+
+// routes prints limits and paused routes, and a table if there are several routes.
+func (p printer) routes(s *api.Status) {
+	p.limits(s)
 	if len(s.ByRoute) > 1 {
 		tty.Table(p, "         ", routeRows(s.ByRoute))
 		return

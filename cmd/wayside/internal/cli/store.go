@@ -80,10 +80,11 @@ func (a *App) storeStatCommand() *cobra.Command {
 	var asJSON bool
 	var n int
 	c := &cobra.Command{
-		Use:   "stat DIR",
-		Short: "Show the contents of a stopped broker's data directory",
-		Long:  "The directory is not modified. For a running broker, use wayside status.",
-		Args:  exactlyOne("DIR"),
+		Use:     "stat DIR",
+		Short:   "Show the contents of a stopped broker's data directory",
+		Long:    "The directory is not modified. For a running broker, use wayside status.",
+		Example: "  wayside store stat /var/lib/wayside",
+		Args:    exactlyOne("DIR"),
 	}
 	c.Flags().BoolVar(&asJSON, "json", false, "print the report as JSON")
 	c.Flags().IntVarP(&n, "topics", "n", 20, "list the `N` largest topics")
@@ -163,36 +164,51 @@ func (r *storeReport) print(w printer) {
 }
 
 func (a *App) storeCheckCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "check DIR",
-		Short: "Verify the integrity of a stopped broker's data directory",
-		Long:  "Reads every page, entry, cursor and journal frame without modifying the directory. Each finding names the damage, the affected topic, ledger and entries, and the remedy.\n\nExit status: 0 intact, 1 damaged, 4 data directory in use.",
-		Args:  exactlyOne("DIR"),
-		RunE: func(c *cobra.Command, args []string) error {
-			d, i, err := inspectStore(args[0], "")
-			if err != nil {
-				return err
-			}
-			sum, err := i.Check(func(f fsck.Finding) { fmt.Fprintln(a.Stdout, tty.Escape(f.String())) })
-			if err = errors.Join(err, i.Close()); err != nil {
-				return d.StoreError("cannot check the data directory", err)
-			}
-			read := fmt.Sprintf("%s, %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
-			if sum.Problems > 0 {
-				return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Problems, "finding"), read))
-			}
-			fmt.Fprintf(a.Stdout, "%s: ok, %s\n", d.Path, read)
-			return nil
-		},
+	c := &cobra.Command{
+		Use:     "check DIR",
+		Short:   "Verify the integrity of a stopped broker's data directory",
+		Long:    "Reads every page, entry, cursor and journal frame without modifying the directory. Each finding names the damage, the affected topic, ledger and entries, and the remedy.\n\nExit status: 0 intact, 1 damaged, 4 data directory in use.",
+		Example: "  wayside store check /var/lib/wayside",
+		Args:    exactlyOne("DIR"),
 	}
+	asJSON := jsonFlag(c)
+	c.RunE = func(_ *cobra.Command, args []string) error {
+		d, i, err := inspectStore(args[0], "")
+		if err != nil {
+			return err
+		}
+		findings := []string{}
+		sum, err := i.Check(func(f fsck.Finding) {
+			if *asJSON {
+				findings = append(findings, f.String())
+			} else {
+				fmt.Fprintln(a.Stdout, tty.Escape(f.String()))
+			}
+		})
+		if err = errors.Join(err, i.Close()); err != nil {
+			return d.StoreError("cannot check the data directory", err)
+		}
+		read := fmt.Sprintf("%s, %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
+		if *asJSON {
+			err = a.printJSON(map[string]any{"path": d.Path, "ok": sum.Problems == 0, "topics": sum.Topics, "entries": sum.Entries, "findings": findings})
+		} else if sum.Problems == 0 {
+			fmt.Fprintf(a.Stdout, "%s: ok, %s\n", d.Path, read)
+		}
+		if sum.Problems > 0 {
+			return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Problems, "finding"), read))
+		}
+		return err
+	}
+	return c
 }
 
 func (a *App) storeRepairCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "repair DIR",
-		Short: "Repair a damaged data directory",
-		Long:  "Performs the same recovery as a broker start: renames damaged files with a date suffix, salvages their readable data and replays the journal. It reports what was quarantined and what was lost. No file is deleted, and an intact directory is not changed.\n\nExit status: 0 if the remaining data is consistent.",
-		Args:  exactlyOne("DIR"),
+		Use:     "repair DIR",
+		Short:   "Repair a damaged data directory",
+		Long:    "Performs the same recovery as a broker start: renames damaged files with a date suffix, salvages their readable data and replays the journal. It reports what was quarantined and what was lost. No file is deleted, and an intact directory is not changed.\n\nExit status: 0 if the remaining data is consistent.",
+		Example: "  wayside store repair /var/lib/wayside",
+		Args:    exactlyOne("DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			d, err := host.UnusedDataDir(args[0], "")
 			if err != nil {
@@ -242,10 +258,11 @@ func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) er
 func (a *App) storeCompactCommand() *cobra.Command {
 	var keep bool
 	c := &cobra.Command{
-		Use:   "compact DIR",
-		Short: "Reclaim unused space in a stopped broker's data directory",
-		Long:  "Rewrites files that hold little live data. It is safe to interrupt at any time, even by a power cut. It needs as much free space as the live data of the largest file.\n\nMessages that all subscriptions have acknowledged are deleted and can no longer be read by readers, unless a retention policy or --keep-acked keeps them. Topics without a subscription are not changed.",
-		Args:  exactlyOne("DIR"),
+		Use:     "compact DIR",
+		Short:   "Reclaim unused space in a stopped broker's data directory",
+		Long:    "Rewrites files that hold little live data. It is safe to interrupt at any time, even by a power cut. It needs as much free space as the live data of the largest file.\n\nMessages that all subscriptions have acknowledged are deleted and can no longer be read by readers, unless a retention policy or --keep-acked keeps them. Topics without a subscription are not changed.",
+		Example: "  wayside store compact /var/lib/wayside",
+		Args:    exactlyOne("DIR"),
 	}
 	c.Flags().BoolVar(&keep, "keep-acked", false, "keep acknowledged messages that have not been trimmed yet")
 	c.RunE = func(c *cobra.Command, args []string) error {

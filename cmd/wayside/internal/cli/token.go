@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/auth"
@@ -87,6 +86,7 @@ func (a *App) tokenVerifyCommand() *cobra.Command {
 		Args:    exactlyOne("FILE"),
 	}
 	c.Flags().StringVar(&key, "key", "", "verify with the secret or public key in `FILE`")
+	asJSON := jsonFlag(c)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		secret, err := a.readKey(key, "--key")
 		if err != nil {
@@ -104,8 +104,10 @@ func (a *App) tokenVerifyCommand() *cobra.Command {
 		if !login.Expires.IsZero() {
 			until = "expires " + listener.FormatTime(login.Expires)
 		}
-		fmt.Fprintf(a.Stdout, "role %s, %s\n", tty.Escape(login.Role), until)
-		return nil
+		return a.printResult(*asJSON, struct {
+			Role    string    `json:"role"`
+			Expires time.Time `json:"expires,omitzero"`
+		}{login.Role, login.Expires}, a.sentence("role %s, %s", login.Role, until))
 	}
 	return c
 }

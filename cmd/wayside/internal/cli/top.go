@@ -24,10 +24,11 @@ const topInterval = time.Second
 func (a *App) topCommand() *cobra.Command {
 	frames := 0
 	c := &cobra.Command{
-		Use:   "top",
-		Short: "Show a live view of rates, backlog, subscriptions, disk and uplink",
-		Long:  "On a terminal, only changes are redrawn, which suits slow links. Press q or Ctrl-C to quit. Otherwise a full screen is printed every second.",
-		Args:  noArgs,
+		Use:     "top",
+		Short:   "Show a live view of rates, backlog, subscriptions, disk and uplink",
+		Long:    "On a terminal, only changes are redrawn, which suits slow links. Press q or Ctrl-C to quit. Otherwise a full screen is printed every second.",
+		Example: "  wayside top\n  wayside top -n 60 --json > minute.jsonl",
+		Args:    noArgs,
 	}
 	c.Flags().IntVarP(&frames, "count", "n", 0, "exit after `N` refreshes (0: never)")
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {

@@ -32,14 +32,10 @@ func (a *App) manageCommand(c *cobra.Command, run func(ctx context.Context, b ma
 	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		result, text, err := run(ctx, manage.Broker{Client: client}, args)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case *asJSON:
-			return a.printJSON(result)
 		}
-		text()
-		return nil
+		return a.printResult(*asJSON, result, text)
 	})
 }
 

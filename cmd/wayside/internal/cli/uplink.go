@@ -5,11 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
@@ -20,16 +22,17 @@ import (
 
 func (a *App) uplinkCommand() *cobra.Command {
 	return group("uplink", "Control the uplink of a running broker",
-		a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRetryCommand(), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
+		a.uplinkStatusCommand(), a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRetryCommand(), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
 		a.uplinkWaitCommand(), a.dlqCommand())
 }
 
 func (a *App) uplinkPauseCommand(verb string) *cobra.Command {
 	c := &cobra.Command{
-		Use:   verb + " [ROUTE]",
-		Short: "Pause forwarding on one route or on all routes",
-		Long:  "Waits for sends in flight to complete. Other messages stay in the backlog until wayside uplink resume. A pause persists across restarts.",
-		Args:  atMost(1, "ROUTE"),
+		Use:     verb + " [ROUTE]",
+		Short:   "Pause forwarding on one route or on all routes",
+		Long:    "Waits for sends in flight to complete. Other messages stay in the backlog until wayside uplink resume. A pause persists across restarts.",
+		Example: "  wayside uplink " + verb + "\n  wayside uplink " + verb + " sensors",
+		Args:    atMost(1, "ROUTE"),
 	}
 	if verb == "resume" {
 		c.Short, c.Long = "Resume forwarding on one route or on all routes", "Without ROUTE, all paused routes are resumed."
@@ -40,7 +43,7 @@ func (a *App) uplinkPauseCommand(verb string) *cobra.Command {
 			route, name = args[0], "route "+args[0]
 		}
 		if err := client.PostUplink(ctx, verb, api.Request{Route: route}, nil); err != nil {
-			return err
+			return suggestRoute(ctx, client, route, err)
 		}
 		fmt.Fprintf(a.Stdout, "%s: %sd\n", name, verb)
 		return nil
@@ -104,15 +107,20 @@ func (a *App) uplinkRateCommand() *cobra.Command {
 
 func (a *App) uplinkRoutesCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "routes",
-		Short: "List routes with their state, backlog, rate and limit",
-		Args:  noArgs,
+		Use:     "routes",
+		Short:   "List routes with their state, backlog, rate and limit",
+		Example: "  wayside uplink routes",
+		Args:    noArgs,
 	}
 	c.AddCommand(a.routesDeleteCommand())
+	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.Routes
 		if err := client.GetUplink(ctx, "routes", &r); err != nil {
 			return err
+		}
+		if *asJSON {
+			return a.printJSON(r)
 		}
 		tty.Table(a.Stdout, "", routeRows(r.Routes))
 		for _, orphaned := range r.OrphanedRoutes {
@@ -130,19 +138,67 @@ func (a *App) uplinkRoutesCommand() *cobra.Command {
 
 func (a *App) routesDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "delete ROUTE",
-		Short: "Discard the backlog of a route that is no longer configured",
-		Long:  "A route that is removed from the configuration keeps its subscriptions and backlog, so that it can resume if it is added again. This command deletes those subscriptions. A new route with the same name then starts at the earliest message.",
-		Args:  exactlyOne("ROUTE"),
+		Use:     "delete ROUTE",
+		Short:   "Discard the backlog of a route that is no longer configured",
+		Long:    "A route that is removed from the configuration keeps its subscriptions and backlog, so that it can resume if it is added again. This command deletes those subscriptions, after stating how many messages they hold and asking for confirmation. A new route with the same name then starts at the earliest message.",
+		Example: "  wayside uplink routes delete old-sensors",
+		Args:    exactlyOne("ROUTE"),
 	}
+	yes, asJSON := yesFlag(c), jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
-		var r api.OrphanedRoute
+		r, err := findOrphanedRoute(ctx, client, args[0])
+		if err != nil {
+			return err
+		}
+		consequences := []string{fmt.Sprintf("Deleting route %s discards its backlog of %s (%s) in %s.", r.Name, units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))}
+		if r.Messages > 0 {
+			consequences = append(consequences, "WARNING: they did NOT reach the cloud on this route. To forward them, add the route to uplink.routes again.")
+		}
+		if err := a.confirm(ctx, *yes, "delete route "+r.Name, consequences...); err != nil {
+			return err
+		}
 		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
 			return err
+		}
+		if *asJSON {
+			return a.printJSON(r)
 		}
 		fmt.Fprintf(a.Stdout, "route %s deleted, discarding %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
 		return nil
 	})
+}
+
+func findOrphanedRoute(ctx context.Context, client *adminclient.Client, name string) (api.OrphanedRoute, error) {
+	var all api.Routes
+	if err := client.GetUplink(ctx, "routes", &all); err != nil {
+		return api.OrphanedRoute{}, err
+	}
+	if slices.ContainsFunc(all.Routes, func(r api.RouteStatus) bool { return r.Name == name }) {
+		return api.OrphanedRoute{}, exit.New(exit.Failure, "cannot delete route", name, "it is configured; remove it from uplink.routes and reload first")
+	}
+	var known []string
+	for _, r := range all.OrphanedRoutes {
+		if known = append(known, r.Name); r.Name == name {
+			return r, nil
+		}
+	}
+	return api.OrphanedRoute{}, notFound("removed route", name, known, "wayside uplink routes")
+}
+
+// suggestRoute returns the error of a request for a route, or a suggestion if name is misspelled.
+func suggestRoute(ctx context.Context, client *adminclient.Client, name string, err error) error {
+	var all api.Routes
+	if name == "" || client.GetUplink(ctx, "routes", &all) != nil {
+		return err
+	}
+	var known []string
+	for _, r := range all.Routes {
+		known = append(known, r.Name)
+	}
+	if suggestion := config.Suggest(name, known); suggestion == "" || slices.Contains(known, name) {
+		return err
+	}
+	return notFound("route", name, known, "wayside uplink routes")
 }
 
 // drainPollInterval is how often uplink wait polls the backlog.
@@ -150,10 +206,11 @@ const drainPollInterval = 500 * time.Millisecond
 
 func (a *App) uplinkWaitCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "wait",
-		Short: "Wait until the uplink backlog is empty",
-		Long:  "Shows progress and changes nothing. Run it before you decommission a device or replace its storage, after stopping the producers.",
-		Args:  noArgs,
+		Use:     "wait",
+		Short:   "Wait until the uplink backlog is empty",
+		Long:    "Shows progress and changes nothing. Run it before you decommission a device or replace its storage, after stopping the producers.",
+		Example: "  wayside uplink wait --timeout 2h",
+		Args:    noArgs,
 	}
 	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {

@@ -40,14 +40,16 @@ const defaultDLQListSize = 20
 func (a *App) dlqListCommand() *cobra.Command {
 	var f dlqFlags
 	c := &cobra.Command{
-		Use:   "list",
-		Short: "List dead letters, oldest first",
-		Args:  noArgs,
+		Use:     "list",
+		Short:   "List dead letters, oldest first",
+		Example: "  wayside uplink dlq list --reason 'size limit'",
+		Args:    noArgs,
 	}
 	f.add(c)
 	c.Flags().IntVarP(&f.limit, "count", "n", defaultDLQListSize, "list `N` messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
 	c.Flags().StringVar(&f.from, "from", "", "start at this message `ID`")
 	c.Flags().StringVar(&f.reason, "reason", "", "select only messages whose reason contains `TEXT`")
+	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if f.limit < 1 || f.limit > api.MaxDeadLetterPage {
 			return exit.New(exit.Usage, "invalid usage", "-n "+strconv.Itoa(f.limit), "expected 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
@@ -55,6 +57,9 @@ func (a *App) dlqListCommand() *cobra.Command {
 		page, err := f.page(ctx, client, "", f.from, f.limit)
 		if err != nil {
 			return err
+		}
+		if *asJSON {
+			return a.printJSON(page)
 		}
 		if len(page.Messages) > 0 {
 			tty.Table(a.Stdout, "", deadLetterRows(page.Messages))
@@ -98,18 +103,19 @@ func (f *dlqFlags) page(ctx context.Context, client *adminclient.Client, pageTop
 func (a *App) dlqShowCommand() *cobra.Command {
 	var f dlqFlags
 	c := &cobra.Command{
-		Use:   "show ID",
-		Short: "Show a dead letter's properties and the start of its payload",
-		Args:  exactlyOne("ID"),
+		Use:     "show ID",
+		Short:   "Show a dead letter's properties and the start of its payload",
+		Example: "  wayside uplink dlq show 12:0",
+		Args:    exactlyOne("ID"),
 	}
 	f.add(c)
+	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var d api.DeadLetter
 		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {f.topic}, "id": args}.Encode(), &d); err != nil {
 			return err
 		}
-		a.printDeadLetter(&d)
-		return nil
+		return a.printResult(*asJSON, &d, func() { a.printDeadLetter(&d) })
 	})
 }
 
@@ -141,7 +147,7 @@ func (a *App) dlqRetryCommand() *cobra.Command {
 		Long:    "Each message is removed from the dead-letter topic once it has been delivered. A message that is rejected again is kept, and the reason is printed. Messages that were dead-lettered as raw entries (encrypted, chunked or unreadable) cannot be resent. --all stops if the cloud is unreachable.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason 'size limit'",
 	}
-	return a.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
+	return a.dlqBatchCommand(c, nil, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
 		var errs []error
 		for _, id := range ids {
 			var r api.RetryResult
@@ -166,9 +172,16 @@ func (a *App) dlqDropCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "drop ID... | --all",
 		Short:   "Delete dead letters permanently",
+		Long:    "States how many messages would be discarded and asks for confirmation.",
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
 	}
-	return a.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
+	yes := yesFlag(c)
+	confirm := func(ctx context.Context, n int) error {
+		what := units.Count(n, "dead letter")
+		return a.confirm(ctx, *yes, "drop "+what, "This discards "+what+".",
+			"WARNING: a dead letter did NOT reach the cloud (or this broker, if it came from a downlink), and never will. To resend it, use wayside uplink dlq retry.")
+	}
+	return a.dlqBatchCommand(c, confirm, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
 		if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
 			return 0, errors.Join(err, errAbort)
 		}
@@ -186,8 +199,9 @@ const dlqPageSize = 100
 const maxReportedFailures = 10
 
 // dlqBatchCommand completes c as a command that applies do to the given IDs or to all dead letters.
-// do returns the number of messages that it processed.
-func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
+// do returns the number of messages that it processed. Unless confirm is nil, it must first accept
+// their number, and dead letters that arrive later are left alone.
+func (a *App) dlqBatchCommand(c *cobra.Command, confirm func(context.Context, int) error, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
 	var f dlqFlags
 	f.add(c)
 	c.Flags().BoolVar(&f.all, "all", false, "select all current dead letters")
@@ -202,22 +216,27 @@ func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, cli
 		return nil
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
-		var errs []error
-		done, page := 0, api.DeadLetterPage{}
-		for first := true; first || page.Next != ""; first = false {
-			groups := map[string][]string{f.topic: args} // IDs by dead-letter topic
-			if f.all {
-				var err error
-				if page, err = f.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
-					errs = append(errs, err)
-					break
-				}
-				groups = map[string][]string{}
-				for i := range page.Messages {
-					d := &page.Messages[i]
-					groups[d.DeadLetterTopic] = append(groups[d.DeadLetterTopic], d.ID)
-				}
+		pages := []map[string][]string{{f.topic: args}}
+		if f.all {
+			var err error
+			if pages, err = f.allIDs(ctx, client); err != nil {
+				return err
 			}
+		}
+		total := 0
+		for _, groups := range pages {
+			for _, ids := range groups {
+				total += len(ids)
+			}
+		}
+		if confirm != nil && total > 0 {
+			if err := confirm(ctx, total); err != nil {
+				return err
+			}
+		}
+		var errs []error
+		done := 0
+		for _, groups := range pages {
 			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })
 			done += n
 			if err != nil && (len(errs) < maxReportedFailures || errors.Is(err, errAbort)) {
@@ -230,6 +249,22 @@ func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, cli
 		fmt.Fprintf(a.Stdout, "%s processed\n", units.Count(done, "message"))
 		return errors.Join(errs...)
 	})
+}
+
+// allIDs returns the IDs of the selected dead letters in pages, each grouped by dead-letter topic.
+func (f *dlqFlags) allIDs(ctx context.Context, client *adminclient.Client) (pages []map[string][]string, err error) {
+	for page := (api.DeadLetterPage{}); len(pages) == 0 || page.Next != ""; {
+		if page, err = f.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
+			return nil, err
+		}
+		groups := map[string][]string{}
+		for i := range page.Messages {
+			d := &page.Messages[i]
+			groups[d.DeadLetterTopic] = append(groups[d.DeadLetterTopic], d.ID)
+		}
+		pages = append(pages, groups)
+	}
+	return pages, nil
 }
 
 // eachGroup calls do for each group in name order, until errAbort.

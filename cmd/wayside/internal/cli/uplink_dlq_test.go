@@ -61,12 +61,14 @@ func TestDLQCommands(t *testing.T) {
 	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
-	dlq("drop", "--all", "--reason", "size limit").want(t, exit.OK, "1 message processed\n", "")
-	dlq("drop", first[0]).want(t, exit.Failure, "0 messages processed\n", "dead letter "+first[0]+" not found")
+	dlq("list", "--json").want(t, exit.OK, `{"messages":[{"id":"`, "")
+	dlq("drop", "--all").want(t, exit.Usage, "", "discards 2 dead letters.\nWARNING: a dead letter did NOT reach the cloud")
+	dlq("drop", "--all", "-y", "--reason", "size limit").want(t, exit.OK, "1 message processed\n", "discards 1 dead letter.")
+	dlq("drop", "-y", first[0]).want(t, exit.Failure, "0 messages processed\n", "dead letter "+first[0]+" not found")
 	if o := dlq("list"); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, third) {
 		t.Errorf("left:\n%s", o.stdout)
 	}
-	dlq("drop", "--all").want(t, exit.OK, "1 message processed\n", "")
+	dlq("drop", "--all", "-y").want(t, exit.OK, "1 message processed\n", anything)
 	dlq("list").want(t, exit.OK, "no dead letters\n", "")
 	b.stop()
 	dlq("retry", "--all").want(t, exit.Unreachable, "0 messages processed\n", "broker not reachable")

@@ -9,13 +9,28 @@ import (
 )
 
 func (a *App) versionCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "version",
-		Short: "Print version, commit, Go version and platform",
-		Args:  noArgs,
-		RunE: func(c *cobra.Command, _ []string) error {
-			_, err := fmt.Fprintln(c.OutOrStdout(), host.ReadBuild())
-			return err
-		},
+	c := &cobra.Command{
+		Use:     "version",
+		Short:   "Print version, commit, Go version and platform",
+		Example: "  wayside version\n  wayside --version",
+		Args:    noArgs,
+	}
+	asJSON := jsonFlag(c)
+	c.RunE = func(*cobra.Command, []string) error {
+		build := host.ReadBuild()
+		return a.printResult(*asJSON, build, a.sentence("%s", build))
+	}
+	return c
+}
+
+// addVersionFlag makes root print the version for --version, and its help otherwise.
+func (a *App) addVersionFlag(root *cobra.Command) {
+	version := root.Flags().Bool("version", false, "print the version")
+	root.RunE = func(c *cobra.Command, _ []string) error {
+		if !*version {
+			return c.Help()
+		}
+		fmt.Fprintln(a.Stdout, host.ReadBuild())
+		return nil
 	}
 }

@@ -37,6 +37,7 @@ func (s *server) controlRoutes() []rest.Route {
 	c := controlService{s}
 	return []rest.Route{
 		get("/routes", c.listRoutes),
+		get("/unrouted", c.listUnrouted),
 		post("/routes/delete", c.deleteRoute, "route"),
 		post("/pause", c.pause, "route"),
 		post("/resume", c.resume, "route"),
@@ -78,6 +79,10 @@ func (c controlService) listRoutes(*http.Request) (any, error) {
 		st := u.Status()
 		return api.Routes{RateLimit: st.RateLimit, DataCap: st.DataCap, Routes: st.Routes, OrphanedRoutes: st.OrphanedRoutes}, nil
 	})
+}
+
+func (c controlService) listUnrouted(*http.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.Unrouted(maxUplinkTopics), nil })
 }
 
 func (c controlService) deleteRoute(ctx context.Context, req *api.Request) (any, error) {

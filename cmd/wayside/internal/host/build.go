@@ -8,11 +8,11 @@ import (
 
 // Build describes the running binary.
 type Build struct {
-	Version   string
-	Commit    string
+	Version   string `json:"version"`
+	Commit    string `json:"commit"`
 	modified  bool
-	GoVersion string
-	Platform  string
+	GoVersion string `json:"goVersion"`
+	Platform  string `json:"platform"`
 }
 
 // ReadBuild returns the build information that the go command stamped from Git. Test binaries

@@ -107,8 +107,10 @@ type Thresholds struct {
 	Abandoned time.Duration // while none is
 }
 
-// DefaultThresholds returns one minute and one day.
-func DefaultThresholds() Thresholds { return Thresholds{Stuck: time.Minute, Abandoned: 24 * time.Hour} }
+// DefaultThresholds returns 30 seconds and one day.
+func DefaultThresholds() Thresholds {
+	return Thresholds{Stuck: 30 * time.Second, Abandoned: 24 * time.Hour}
+}
 
 // classify sets State and Reason.
 func (s *Subscription) classify(now time.Time, limits Thresholds) {
