@@ -162,13 +162,14 @@ func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic
 			if name != subscription && !strings.HasPrefix(name, subscription+"/") {
 				continue
 			}
+			backlog := t.Subscriptions().BacklogMessages(ctx, name)
 			if do != nil {
 				if err := do(t, name); err != nil {
 					return r, err
 				}
 			}
 			some = true // all shards retain the same messages
-			messages, bytes = max(messages, s.Backlog), max(bytes, s.BacklogBytes)
+			messages, bytes = max(messages, backlog), max(bytes, s.BacklogBytes)
 		}
 		if some {
 			r.Topics++
@@ -179,19 +180,36 @@ func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic
 	return r, nil
 }
 
+// check returns an api.RequestError unless name is an orphaned route.
+func (o *orphans) check(name string) error {
+	o.u.mu.Lock()
+	_, known := o.patterns[name]
+	names := o.namesLocked()
+	o.u.mu.Unlock()
+	switch {
+	case o.u.routes.Load().Lookup(name) != nil:
+		return api.RequestErrorf("route %s is configured; remove it from uplink.routes and reload first", name)
+	case !known:
+		return api.RequestErrorf("no orphaned route %s; orphaned routes: %s", name, orNone(names))
+	}
+	return nil
+}
+
+// OrphanedRoute counts the backlog that DeleteOrphanedRoute would discard. Unlike Status, which
+// reports the last periodic count, it blocks while it loads the route's topics.
+func (u *Uplink) OrphanedRoute(ctx context.Context, name string) (api.OrphanedRoute, error) {
+	if err := u.orphans.check(name); err != nil {
+		return api.OrphanedRoute{}, err
+	}
+	return u.orphans.forEachCursor(ctx, name, nil)
+}
+
 // DeleteOrphanedRoute deletes the subscriptions and saved state of a route that is no longer
 // configured. It returns the backlog that was discarded.
 func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.OrphanedRoute, err error) {
 	err = u.runExclusive(ctx, func(ctx context.Context) error {
-		u.mu.Lock()
-		_, known := u.orphans.patterns[name]
-		names := u.orphans.namesLocked()
-		u.mu.Unlock()
-		switch {
-		case u.routes.Load().Lookup(name) != nil:
-			return api.RequestErrorf("route %s is configured; remove it from uplink.routes and reload first", name)
-		case !known:
-			return api.RequestErrorf("no orphaned route %s; orphaned routes: %s", name, orNone(names))
+		if err := u.orphans.check(name); err != nil {
+			return err
 		}
 		for u.orphans.stillRunning(name) && sleep(ctx, stopPollInterval) { // bounded by the forwarders' stop deadline
 		}

@@ -19,7 +19,7 @@ import (
 
 const (
 	protocolVersion = 20
-	// maxCommandSize bounds a command from the cloud, in bytes. Only a GET_SCHEMA_RESPONSE
+	// maxCommandSize bounds a command from the cloud, in bytes. Only a schema or a list of topics
 	// may be larger, up to maxSchemaResponseSize.
 	maxCommandSize        = 64 << 10
 	maxSchemaResponseSize = 1 << 20
@@ -167,7 +167,8 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 		if _, known := pulsarpb.BaseCommand_Type_name[int32(h.Type)]; !known && h.Type != 0 {
 			continue // a command of a later protocol version
 		}
-		if h.Command > maxSchemaResponseSize || h.Command > maxCommandSize && h.Type != pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE {
+		mayBeLarge := h.Type == pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE || h.Type == pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE
+		if h.Command > maxSchemaResponseSize || h.Command > maxCommandSize && !mayBeLarge {
 			return nil, fmt.Errorf("%v command of %d bytes: %w", h.Type, h.Command, wire.ErrTooLarge)
 		}
 		raw := make([]byte, h.Command)

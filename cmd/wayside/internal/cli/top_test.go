@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
 )
 
 // Without a terminal, frames are printed in sequence without escape sequences.
@@ -25,6 +27,8 @@ func TestTopInAPipe(t *testing.T) {
 	res.want(t, exit.OK, "in       5 messages since start (", "")
 	res.want(t, exit.OK, "in       0.0 messages/s, 0 B/s\n", "")
 	res.want(t, exit.OK, "uplink   off\n", "")
+	res.want(t, exit.OK, "IN/S  OUT/S  BACKLOG  CLOUD", "")
+	run(t, "", "top", "-n", "1", "--json", "--admin", b.admin).want(t, exit.OK, `"messagesIn":5,`, "")
 	if frames := strings.Split(res.stdout, "\n\n"); len(frames) != 3 || strings.Contains(res.stdout, "\x1b") {
 		t.Errorf("%d screens: %q", len(frames)-1, res.stdout)
 	}
@@ -60,6 +64,7 @@ type virtualTerminal struct {
 	row, column   int
 	bad           string
 	bytes         int
+	styles        int // color sequences
 }
 
 func (v *virtualTerminal) write(text string) {
@@ -100,6 +105,8 @@ func (v *virtualTerminal) applyCSI(what string, verb byte) {
 		for i := range v.rows {
 			v.rows[i] = []rune(strings.Repeat(" ", v.width))
 		}
+	case verb == 'm':
+		v.styles++
 	case verb == 'K':
 		copy(v.rows[v.row][v.column:], []rune(strings.Repeat(" ", v.width)))
 	case verb == 'H':
@@ -152,7 +159,7 @@ func openPty(t *testing.T) (keys, terminal *os.File, output *virtualTerminal) {
 			}
 			text += string(b[:n])
 			// Hold back an incomplete escape sequence.
-			if i := strings.LastIndex(text, "\x1b"); i >= 0 && !strings.ContainsAny(text[i:], "HJKlh") {
+			if i := strings.LastIndex(text, "\x1b"); i >= 0 && !strings.ContainsAny(text[i:], "HJKlhm") {
 				output.write(text[:i])
 				text = text[i:]
 				continue
@@ -220,8 +227,23 @@ func TestTopOnATerminal(t *testing.T) {
 	if err != nil || *after != *before {
 		t.Errorf("the terminal was %+v, is %+v, %v", *before, *after, err)
 	}
+	output.mu.Lock()
+	if output.styles == 0 {
+		t.Error("no colors")
+	}
+	output.mu.Unlock()
 	if output.bad != "" {
 		t.Error(output.bad)
 	}
 	t.Logf("\n%s", output.text())
+}
+
+func TestColorNeedsATerminalAndRespectsNoColor(t *testing.T) {
+	_, terminal, _ := openPty(t)
+	if !tty.WantsColor(terminal, cmdtest.Env("NO_COLOR", "")) {
+		t.Error("no color on a terminal")
+	}
+	if tty.WantsColor(terminal, cmdtest.Env("NO_COLOR", "1")) || tty.WantsColor(terminal, cmdtest.Env("TERM", "dumb")) || tty.WantsColor(io.Discard, cmdtest.Env()) {
+		t.Error("unwanted color")
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"slices"
 	"time"
 
@@ -146,9 +147,9 @@ func (a *App) routesDeleteCommand() *cobra.Command {
 	}
 	yes, asJSON := yesFlag(c), jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
-		r, err := findOrphanedRoute(ctx, client, args[0])
-		if err != nil {
-			return err
+		var r api.OrphanedRoute
+		if err := client.GetUplink(ctx, "routes/orphaned?"+url.Values{"route": args}.Encode(), &r); err != nil {
+			return suggestRoute(ctx, client, args[0], err)
 		}
 		consequences := []string{fmt.Sprintf("Deleting route %s discards its backlog of %s (%s) in %s.", r.Name, units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))}
 		if r.Messages > 0 {
@@ -168,23 +169,6 @@ func (a *App) routesDeleteCommand() *cobra.Command {
 	})
 }
 
-func findOrphanedRoute(ctx context.Context, client *adminclient.Client, name string) (api.OrphanedRoute, error) {
-	var all api.Routes
-	if err := client.GetUplink(ctx, "routes", &all); err != nil {
-		return api.OrphanedRoute{}, err
-	}
-	if slices.ContainsFunc(all.Routes, func(r api.RouteStatus) bool { return r.Name == name }) {
-		return api.OrphanedRoute{}, exit.New(exit.Failure, "cannot delete route", name, "it is configured; remove it from uplink.routes and reload first")
-	}
-	var known []string
-	for _, r := range all.OrphanedRoutes {
-		if known = append(known, r.Name); r.Name == name {
-			return r, nil
-		}
-	}
-	return api.OrphanedRoute{}, notFound("removed route", name, known, "wayside uplink routes")
-}
-
 // suggestRoute returns the error of a request for a route, or a suggestion if name is misspelled.
 func suggestRoute(ctx context.Context, client *adminclient.Client, name string, err error) error {
 	var all api.Routes
@@ -195,7 +179,10 @@ func suggestRoute(ctx context.Context, client *adminclient.Client, name string, 
 	for _, r := range all.Routes {
 		known = append(known, r.Name)
 	}
-	if suggestion := config.Suggest(name, known); suggestion == "" || slices.Contains(known, name) {
+	for _, r := range all.OrphanedRoutes {
+		known = append(known, r.Name)
+	}
+	if config.Suggest(name, known) == "" || slices.Contains(known, name) {
 		return err
 	}
 	return notFound("route", name, known, "wayside uplink routes")

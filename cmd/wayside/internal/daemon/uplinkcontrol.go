@@ -37,6 +37,7 @@ func (s *server) controlRoutes() []rest.Route {
 	c := controlService{s}
 	return []rest.Route{
 		get("/routes", c.listRoutes),
+		get("/routes/orphaned", c.showOrphanedRoute),
 		get("/unrouted", c.listUnrouted),
 		post("/routes/delete", c.deleteRoute, "route"),
 		post("/pause", c.pause, "route"),
@@ -79,6 +80,10 @@ func (c controlService) listRoutes(*http.Request) (any, error) {
 		st := u.Status()
 		return api.Routes{RateLimit: st.RateLimit, DataCap: st.DataCap, Routes: st.Routes, OrphanedRoutes: st.OrphanedRoutes}, nil
 	})
+}
+
+func (c controlService) showOrphanedRoute(r *http.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.OrphanedRoute(r.Context(), r.URL.Query().Get("route")) })
 }
 
 func (c controlService) listUnrouted(*http.Request) (any, error) {
