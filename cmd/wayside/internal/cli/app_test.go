@@ -2,7 +2,6 @@ package cli
 
 import (
 	"encoding/json"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -151,9 +150,16 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 		if !strings.Contains(c.Example, c.CommandPath()) {
 			t.Errorf("%s has no example", c.CommandPath())
 		}
-		for _, flag := range regexp.MustCompile(` --([a-z-]+)`).FindAllStringSubmatch(c.Example, -1) {
-			if c.Flag(flag[1]) == nil && !c.HasSubCommands() {
-				t.Errorf("the example of %s has the unknown flag --%s", c.CommandPath(), flag[1])
+		for line := range strings.Lines(c.Example) {
+			_, line, _ = strings.Cut(line, "wayside ")
+			line, _, _ = strings.Cut(line, " | ")
+			line, _, _ = strings.Cut(line, "&&")
+			used, args, err := new(App).Command().Find(strings.Fields(line))
+			if err == nil {
+				err = used.ParseFlags(args)
+			}
+			if err != nil {
+				t.Errorf("example %q: %v", line, err)
 			}
 		}
 		if c.Flag("json") == nil && !slices.Contains(noData, strings.TrimPrefix(c.CommandPath(), "wayside ")) {

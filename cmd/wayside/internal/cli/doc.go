@@ -5,8 +5,8 @@
 // side by side. Each top-level command is in the file of its name.
 //
 // Commands reach a broker in one of three ways: through the admin API (status, top, reload, clock,
-// uplink), through the Pulsar protocol (produce, consume, demo), or by opening the data directory
-// of a stopped broker (store). The serve command runs one, using package daemon.
+// uplink, topics and others), through the Pulsar protocol (produce, consume, demo), or by opening
+// the data directory of a stopped broker (store). The serve command runs one, using package daemon.
 //
 // Commands return errors of type *exit.Error, which determine the exit code. Both output streams
 // escape control characters, because they show names and payloads that clients choose.

@@ -121,9 +121,7 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 	for _, query := range []string{"n=0", "n=201", "from=-1", "sort=size"} {
 		b.wantResponse("GET "+mqttapi.SessionsPath+"?"+query, http.StatusPreconditionFailed, "Parameter")
 	}
-	refused := run(t, "", "mqtt", "delete", hostile, "--admin", b.admin)
-	refused.want(t, exit.Usage, "", "queued message")
-	wantEscaped(t, "mqtt delete", refused.stderr)
+	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Usage, "", `\u202e?a=% discards 1 queued message and 1 subscription`)
 	run(t, "", "mqtt", "delete", hostile+"x", "--admin", b.admin).want(t, exit.Failure, "", "did you mean")
 	run(t, "", "mqtt", "delete", hostile, "--yes", "--admin", b.admin).want(t, exit.OK, "deleted", anything)
 	run(t, "", "mqtt", "delete", hostile, "--admin", b.admin).want(t, exit.Failure, "", "MQTT session not found")

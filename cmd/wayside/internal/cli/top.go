@@ -163,13 +163,15 @@ func (f *frame) render(width, height int, color bool) (lines []string) {
 // frame lays out the screen. before is the previous snapshot, or nil.
 func (sn *snapshot) frame(before *snapshot, busiest []console.TopicRow) *frame {
 	f, s := &frame{}, &sn.status
+	health := healthStyle(s.Problems)
 	if sn.fetchError != "" {
+		health = "" // no longer known
 		f.add(tty.Red, tty.Red, func(w printer) {
 			w.line("", "NOT REACHABLE, last seen %s", sn.time.Format(time.TimeOnly))
 			w.line("", "%s", sn.fetchError)
 		})
 	}
-	f.add(tty.Bold, healthStyle(s.Problems), func(w printer) { w.header(sn.url, s) })
+	f.add(tty.Bold, health, func(w printer) { w.header(sn.url, s) })
 	f.add("", "", func(w printer) {
 		w.line("in", "%s", sn.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesIn, t.BytesIn }))
 		w.line("out", "%s", sn.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesOut, t.BytesOut }))

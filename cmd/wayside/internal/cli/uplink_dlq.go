@@ -216,55 +216,71 @@ func (a *App) dlqBatchCommand(c *cobra.Command, confirm func(context.Context, in
 		return nil
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
-		pages := []map[string][]string{{f.topic: args}}
-		if f.all {
-			var err error
-			if pages, err = f.allIDs(ctx, client); err != nil {
-				return err
-			}
-		}
-		total := 0
-		for _, groups := range pages {
-			for _, ids := range groups {
-				total += len(ids)
-			}
-		}
-		if confirm != nil && total > 0 {
-			if err := confirm(ctx, total); err != nil {
-				return err
-			}
-		}
 		var errs []error
 		done := 0
-		for _, groups := range pages {
+		process := func(groups map[string][]string) bool {
 			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })
 			done += n
 			if err != nil && (len(errs) < maxReportedFailures || errors.Is(err, errAbort)) {
 				errs = append(errs, err)
 			}
-			if errors.Is(err, errAbort) {
-				break
+			return !errors.Is(err, errAbort)
+		}
+		var listErr error
+		if confirm == nil {
+			listErr = f.eachPage(ctx, client, args, process)
+		} else {
+			pages, err := f.confirmedPages(ctx, client, args, confirm)
+			if err != nil {
+				return err
+			}
+			for _, groups := range pages {
+				if !process(groups) {
+					break
+				}
 			}
 		}
 		fmt.Fprintf(a.Stdout, "%s processed\n", units.Count(done, "message"))
-		return errors.Join(errs...)
+		return errors.Join(append(errs, listErr)...)
 	})
 }
 
-// allIDs returns the IDs of the selected dead letters in pages, each grouped by dead-letter topic.
-func (f *dlqFlags) allIDs(ctx context.Context, client *adminclient.Client) (pages []map[string][]string, err error) {
-	for page := (api.DeadLetterPage{}); len(pages) == 0 || page.Next != ""; {
+// eachPage calls visit with ids, or for --all with each page of IDs, until it returns false. The IDs
+// are grouped by dead-letter topic.
+func (f *dlqFlags) eachPage(ctx context.Context, client *adminclient.Client, ids []string, visit func(map[string][]string) bool) (err error) {
+	if !f.all {
+		visit(map[string][]string{f.topic: ids})
+		return nil
+	}
+	for page := (api.DeadLetterPage{}); ; {
 		if page, err = f.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
-			return nil, err
+			return err
 		}
 		groups := map[string][]string{}
 		for i := range page.Messages {
 			d := &page.Messages[i]
 			groups[d.DeadLetterTopic] = append(groups[d.DeadLetterTopic], d.ID)
 		}
-		pages = append(pages, groups)
+		if !visit(groups) || page.Next == "" {
+			return nil
+		}
 	}
-	return pages, nil
+}
+
+// confirmedPages collects the pages of eachPage, and has the number of IDs confirmed unless it is 0.
+func (f *dlqFlags) confirmedPages(ctx context.Context, client *adminclient.Client, ids []string, confirm func(context.Context, int) error) (pages []map[string][]string, err error) {
+	total := 0
+	err = f.eachPage(ctx, client, ids, func(groups map[string][]string) bool {
+		pages = append(pages, groups)
+		for _, group := range groups {
+			total += len(group)
+		}
+		return true
+	})
+	if err == nil && total > 0 {
+		err = confirm(ctx, total)
+	}
+	return pages, err
 }
 
 // eachGroup calls do for each group in name order, until errAbort.
