@@ -137,7 +137,7 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 	noData := []string{
 		"serve", "demo", "produce", "clock trust", "config check", "config default", "mqtt delete", "token keygen", "token create",
 		"store backup", "store compact", "store repair",
-		"uplink pause", "uplink resume", "uplink retry", "uplink rate", "uplink wait", "uplink dlq retry", "uplink dlq drop",
+		"uplink pause", "uplink resume", "uplink rate", "uplink wait", "uplink dlq retry", "uplink dlq drop",
 	}
 	var visit func(*cobra.Command)
 	visit = func(c *cobra.Command) {

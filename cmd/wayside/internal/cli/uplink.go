@@ -66,7 +66,7 @@ func (a *App) uplinkRetryCommand() *cobra.Command {
 			name, req.Route = "route "+args[0], args[0]
 		}
 		if err := client.PostUplink(ctx, "retry", req, nil); err != nil {
-			return err
+			return suggestRoute(ctx, client, req.Route, err)
 		}
 		if *asJSON {
 			return a.printJSON(req)
