@@ -133,7 +133,7 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 		{b.url, "none", "t", exit.Failure, "with --token-file"},
 		{b.url, "wrong", "t", exit.Failure, "the broker does not accept the credentials"},
 		{b.url, "key", "t", exit.Usage, "wayside token create"},
-		{b.url, "other", "t", exit.Failure, "/permissions/ROLE"},
+		{b.url, "other", "t", exit.Failure, "wayside permissions grant"},
 		{b.url, "root", "public/missing/t", exit.Failure, "that its namespace exists"},
 		{"pulsar+ssl://" + b.address("pulsar"), "root", "t", exit.Failure, "for pulsar+ssl://"},
 		{"pulsar://" + b.address("admin"), "root", "t", exit.Failure, "is the address for pulsar://"},

@@ -172,7 +172,7 @@ func (a *App) routesDeleteCommand() *cobra.Command {
 // suggestRoute returns the error of a request for a route, or a suggestion if name is misspelled.
 func suggestRoute(ctx context.Context, client *adminclient.Client, name string, err error) error {
 	var all api.Routes
-	if name == "" || client.GetUplink(ctx, "routes", &all) != nil {
+	if len(name) < 2 || client.GetUplink(ctx, "routes", &all) != nil { // any single character is close to any other
 		return err
 	}
 	var known []string
