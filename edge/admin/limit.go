@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 )
 
@@ -18,7 +19,10 @@ import (
 // oldest one without a complete request is evicted first.
 func newLimitListener(l net.Listener, n int, logLimiter *listener.LogLimiter) *limitListener {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &limitListener{l, listener.NewAdmission(n, logLimiter), ctx, cancel, make(chan struct{}, unreleasedFactor*max(n, 1))}
+	return &limitListener{
+		Listener: l, admission: listener.NewAdmission(n, logLimiter), ctx: ctx, cancel: cancel,
+		unreleased: make(chan struct{}, unreleasedFactor*max(n, 1)),
+	}
 }
 
 // unreleasedFactor bounds the connections that net/http still holds, as a multiple of the limit. It
@@ -30,6 +34,7 @@ type limitListener struct {
 	admission *listener.Admission
 	ctx       context.Context // canceled by Close, which unblocks Accept
 	cancel    context.CancelFunc
+	plain     bool // it does not use TLS
 
 	unreleased chan struct{} // semaphore of accepted connections that the server has not closed
 }
@@ -48,6 +53,9 @@ func (l *limitListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		conn := &httpConn{Conn: c}
+		if l.plain {
+			conn.sniff.Store(&l.admission.Clients)
+		}
 		conn.closed, conn.markClosed = context.WithCancel(context.Background())
 		if release := l.admission.Enter(l.ctx, conn); release != nil {
 			return &limitConn{httpConn: conn, admission: l.admission, slots: l.unreleased, release: func() {
@@ -106,6 +114,19 @@ type httpConn struct {
 	busy       atomic.Bool
 	closed     context.Context // done after Close
 	markClosed context.CancelFunc
+	sniff      atomic.Pointer[clients.FrontEnd] // nil after the first byte, and with TLS
+}
+
+// Read records a client whose first byte cannot begin an HTTP request. net/http does not report those.
+func (c *httpConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n > 0 && c.sniff.Load() != nil {
+		if frontEnd := c.sniff.Swap(nil); frontEnd != nil && (p[0] < 'A' || p[0] > 'z') {
+			frontEnd.Refuse(clients.Peer{Address: c.RemoteAddr().String()}, clients.ReasonProtocol, "",
+				"the client does not use plain HTTP, which "+c.LocalAddr().String()+" serves; check its port and its TLS setting")
+		}
+	}
+	return n, err
 }
 
 // Busy implements listener.Evictable.

@@ -36,6 +36,7 @@ type Server struct {
 	dataRouter *rest.Router // serves the data listeners
 	dataConns  dataConns
 	publish    *publish.Service
+	publishers publishers
 	http       *http.Server
 	websocket  *wsapi.Server
 	logLimiter listener.LogLimiter
@@ -61,16 +62,21 @@ func New(o Options) (*Server, error) {
 	}
 	base, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
+	httpClients, webSocketClients := o.Registry.FrontEnd(clients.HTTP), o.Registry.FrontEnd(clients.WebSocket)
+	s.publishers = publishers{clients: httpClients, byKey: map[publisherKey]*publisher{}}
 	s.publish = publish.New(base, publish.Options{
 		Broker: o.Broker, Clock: o.Clock, MaxMessageSize: o.MaxMessageSize, Timeout: o.RequestTimeout, StallTimeout: o.StallTimeout,
+		Done: s.publishers.done,
 	})
 	routing := rest.Config{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
 		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout,
 		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.dataConns.admit,
+		HTTPClients: httpClients, WebSocketClients: webSocketClients,
 	}
 	s.websocket = wsapi.New(wsapi.Options{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, Authenticator: o.Authenticator, MaxMessageSize: o.MaxMessageSize,
+		Clients: webSocketClients,
 	})
 	s.router = rest.NewRouter(routing)
 	routing.AdmitData = func(w http.ResponseWriter, r *http.Request) error {
@@ -150,6 +156,7 @@ func (s *Server) Serve(ctx context.Context) error {
 			return
 		}
 		limited := newLimitListener(l, s.opts.Connections, &s.logLimiter)
+		limited.admission.Clients, limited.plain = s.publishers.clients, !secure
 		if router == s.dataRouter { // a burst of TLS handshakes needs seconds to yield its first request
 			limited.admission.OverloadAfter = max(limited.admission.OverloadAfter, s.opts.HeaderTimeout)
 		}

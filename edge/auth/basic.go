@@ -61,8 +61,11 @@ func (p *Provider) verifyPassword(ctx context.Context, credentials string) (stri
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
-	if !matches(hash, password) || !exists {
-		return "", fmt.Errorf("wrong user or password for user %.64q", user)
+	switch matched := matches(hash, password); {
+	case !exists: // the name may be a misplaced secret
+		return "", errors.New("unknown user: the name is not in auth.basic.htpasswd_file")
+	case !matched:
+		return "", fmt.Errorf("wrong password for user %.64q", user)
 	}
 	p.passwords.remember(data, digest)
 	return user, nil

@@ -63,7 +63,7 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 			start := time.Now()
 			_, err := p.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
 			best = min(best, time.Since(start))
-			if err == nil || !strings.Contains(err.Error(), "wrong user or password") {
+			if err == nil || !strings.Contains(err.Error(), "wrong password") && !strings.Contains(err.Error(), "unknown user") {
 				t.Fatalf("%s: %v", credentials, err)
 			}
 		}

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"wayside/edge/clients"
 )
 
 const (
@@ -36,6 +38,8 @@ type Admission struct {
 	// OverloadAfter is the total waiting time of new connections after which the Admission is
 	// overloaded. It may be changed before the first Enter.
 	OverloadAfter time.Duration
+	// Clients records the evicted connections. It may be set before the first Enter.
+	Clients clients.FrontEnd
 
 	slots int
 	log   *LogLimiter
@@ -101,6 +105,8 @@ func (a *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 			_ = victim.conn.Close()
 			a.log.Warn(victim.host, "connection closed: too many pending connections from this host",
 				"peer", victim.conn.RemoteAddr().String(), "listener", victim.conn.LocalAddr().String())
+			a.Clients.Refuse(clients.Peer{Address: victim.conn.RemoteAddr().String()}, clients.ReasonLimit, "",
+				"too many connections from this host have not completed their handshake")
 		}
 		switch {
 		case admitted:

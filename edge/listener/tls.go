@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"wayside/edge/clients"
 )
 
 // TLSConfig configures a listener created by NewTLS.
@@ -32,6 +34,8 @@ type TLSConfig struct {
 	Clock func() time.Time
 	// Log receives the reasons for failed handshakes.
 	Log *LogLimiter
+	// Clients records them too. It may be the zero value.
+	Clients clients.FrontEnd
 }
 
 // maxHandshakes limits concurrent handshakes, each of which needs about 40 KiB.
@@ -44,6 +48,7 @@ const maxHandshakes = 32
 // limited by the Admission of inner, and a second one would evict what the first means to keep.
 func NewTLS(inner net.Listener, cfg TLSConfig) net.Listener {
 	l := &tlsListener{Listener: inner, cfg: cfg, results: make(chan acceptResult), admission: NewAdmission(maxHandshakes, cfg.Log)}
+	l.admission.Clients = cfg.Clients
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.base = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: l.configForClient}
 	l.wg.Go(l.acceptLoop)
@@ -128,8 +133,9 @@ func (l *tlsListener) handshake(raw net.Conn) {
 		return
 	}
 	if l.ctx.Err() == nil && !isDisconnect(err) {
-		l.cfg.Log.Warn(HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr().String(), "listener", l.Addr().String(),
-			"err", l.explain(err, conn.ConnectionState().ServerName))
+		peer, cause := raw.RemoteAddr().String(), l.explain(err, conn.ConnectionState().ServerName)
+		l.cfg.Log.Warn(HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", peer, "listener", l.Addr().String(), "err", cause)
+		l.cfg.Clients.Refuse(clients.Peer{Address: peer}, clients.ReasonTLS, "", cause)
 	}
 	_ = raw.Close()
 }

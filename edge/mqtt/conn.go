@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
@@ -78,6 +78,7 @@ type conn struct {
 	closed       bool
 	closeReason  error // makes the timer close the connection
 	timer        *time.Timer
+	listing      listing
 
 	control        []byte     // encoded packets that go ahead of all messages
 	answers        []*publish // QoS 1 and 2 publishes that await their answer, in order
@@ -342,6 +343,7 @@ func (c *conn) closeLocked(reason error) {
 		c.control = packet.AppendDisconnect(c.control, code.Reason)
 	}
 	c.logCloseLocked(code, reason)
+	c.listing.entry.Remove()
 	c.closed = true
 	c.cancel()
 	c.changed.Signal()
@@ -374,9 +376,10 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 	if isViolation(code.Reason) {
 		s.counters.ProtocolErrors++
 	}
+	c.recordCloseLocked(code, reason)
 	if !c.acknowledged {
 		s.counters.Refused++
-		c.warnAbout("MQTT connection refused", code.Reason.String(), "err", reason)
+		c.warnAbout("MQTT connection refused", code.Error(), "err", reason)
 		return
 	}
 	c.warnAbout("MQTT connection closed", code.Reason.String(), "err", reason)
@@ -393,24 +396,18 @@ func isViolation(r packet.Reason) bool {
 	}
 }
 
-// warn logs a warning about the client, at a limited rate.
+// warn logs a warning about the client, at a limited rate. It needs Server.mu.
 func (c *conn) warn(message string, args ...any) { c.warnAbout(message, "", args...) }
 
 // warnAbout is like warn, but logs each kind of a message separately.
 func (c *conn) warnAbout(message, kind string, args ...any) {
 	attrs := []any{"peer", c.nc.RemoteAddr().String()}
-	if c.session != nil {
-		kind += c.session.clientID
-		attrs = append(attrs, "client", abbreviate(c.session.clientID))
+	if name := c.listing.name; name != "" {
+		kind += name
+		attrs = append(attrs, "client", name)
 	}
 	c.srv.logLimiter.WarnObject(c.host, message, kind, append(attrs, args...)...)
 }
 
-// abbreviate shortens a string from a client for the log.
-func abbreviate(s string) string {
-	const limit = 200
-	if len(s) <= limit {
-		return s
-	}
-	return fmt.Sprintf("%.*s...", limit, s)
-}
+// abbreviate shortens a string from a client for the log, and removes tokens from it.
+func abbreviate(s string) string { return clients.Clean(s, 200) }

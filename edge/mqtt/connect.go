@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"time"
 
+	"wayside/edge/clients"
 	"wayside/edge/mqtt/internal/packet"
 	"wayside/edge/tap"
 )
@@ -34,6 +36,8 @@ const (
 	// smallRecordSize fits the TLS buffers of microcontrollers. They request it with an extension that
 	// Go does not support, and use TLS 1.2.
 	smallRecordSize = 1 << 10
+	// tlsHandshakeFlags are the flags of a CONNECT that is really a TLS handshake, which begins with 0x16.
+	tlsHandshakeFlags = 6
 )
 
 // connect reads and answers CONNECT.
@@ -41,6 +45,7 @@ func (c *conn) connect(authenticated func()) error {
 	p, err := c.readConnect()
 	if err == nil {
 		err = c.authenticate(&p)
+		c.identify(&p, err == nil)
 	}
 	if err == nil {
 		c.srv.admission.Trust(c.host)
@@ -51,10 +56,10 @@ func (c *conn) connect(authenticated func()) error {
 	if err == nil {
 		err = c.openSession(&p)
 	}
-	if refusal, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(refusal.Reason) {
+	if code, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(code.Reason) {
 		c.srv.mu.Lock()
 		defer c.srv.mu.Unlock()
-		if ack := packet.AppendConnack(nil, max(c.version, packet.V31), &packet.Connack{Reason: refusal.Reason}); c.fits(len(ack)) {
+		if ack := packet.AppendConnack(nil, max(c.version, packet.V31), &packet.Connack{Reason: code.Reason}); c.fits(len(ack)) {
 			c.sendLocked(ack)
 		}
 	}
@@ -76,6 +81,10 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 	s.mu.Unlock()
 	h, err := packet.ReadHeader(c.reader)
 	switch {
+	case err == nil && h.Type == packet.TypeConnect && h.Flags == tlsHandshakeFlags:
+		return p, packet.Errorf(packet.MalformedPacket, "the client uses TLS, but this port does not; connect to listen.mqtt_tls or turn TLS off in the client")
+	case errors.As(err, new(*packet.Error)):
+		return p, packet.Errorf(packet.MalformedPacket, "the client does not use MQTT; check its port and protocol (%v)", err)
 	case err != nil:
 		return p, explainTimeout(err)
 	case h.Type != packet.TypeConnect:
@@ -120,9 +129,9 @@ func (c *conn) authenticate(p *packet.Connect) (err error) {
 	ctx, cancel := context.WithTimeout(c.ctx, connectTimeout)
 	defer cancel()
 	if c.identity, err = c.srv.authenticate(ctx, c.nc, p); err != nil && ctx.Err() != nil {
-		return packet.Errorf(packet.ServerUnavailable, "client %q: authentication timed out", abbreviate(p.ClientID))
+		return packet.Errorf(packet.ServerUnavailable, "authentication timed out")
 	} else if err != nil {
-		return packet.Errorf(packet.NotAuthorized, "client %q: %v", abbreviate(p.ClientID), err)
+		return &refusal{packet.Errorf(packet.NotAuthorized, "%v", err), clients.ReasonAuthentication, ""}
 	}
 	return nil
 }
@@ -172,7 +181,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
 		ack.ReceiveMaximum, ack.TopicAliasMaximum, ack.MaxPacketSize = 0, 0, 0 // a client can do without them
 		if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
-			return packet.Errorf(packet.ImplementationSpecificError, "client %q: its Maximum Packet Size of %d is too small for CONNACK", abbreviate(p.ClientID), c.maxPacketSize)
+			return packet.Errorf(packet.ImplementationSpecificError, "the client's Maximum Packet Size of %d is too small for CONNACK", c.maxPacketSize)
 		}
 	}
 	s.mu.Lock()
@@ -210,6 +219,8 @@ func (c *conn) openSession(p *packet.Connect) error {
 		return net.ErrClosed
 	}
 	c.acknowledged = true
+	c.listing.name = cmp.Or(c.listing.name, ack.AssignedClientID)
+	c.listing.entry = s.opts.Clients.Add(c.peerLocked(), c)
 	c.sendLocked(packet.AppendConnack(c.control, c.version, ack))
 	c.offerSharedLocked()
 	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(sess.clientID), "protocol", c.version.String(),
@@ -263,15 +274,15 @@ func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*s
 	stored := old != nil && old.persistent
 	switch {
 	case old != nil && old.role != sess.role && old.role != "" && sess.role != "":
-		return nil, nil, packet.Errorf(packet.NotAuthorized, "client ID %q belongs to role %q, not %q; use another ID or delete that session", abbreviate(p.ClientID), old.role, sess.role)
+		return nil, nil, packet.Errorf(packet.NotAuthorized, "the client ID belongs to role %q, not %q; use another ID or delete that session", old.role, sess.role)
 	case stored:
 		sess.memory.Set(sess.baseBytes()) // it replaces the old one
 	case sess.persistent && len(s.sessions.persistent) >= s.opts.Sessions:
-		return nil, nil, packet.Errorf(packet.QuotaExceeded, "client %q: there are %d persistent sessions already; delete some or raise mqtt.sessions", abbreviate(p.ClientID), s.opts.Sessions)
+		return nil, nil, packet.Errorf(packet.QuotaExceeded, "there are %d persistent sessions already; delete some or raise mqtt.sessions", s.opts.Sessions)
 	case !sess.persistent:
 		sess.memory.Set(sess.baseBytes()) // admitted with the connection
 	case !sess.reserve(sess.baseBytes()):
-		return nil, nil, packet.Errorf(packet.QuotaExceeded, "client %q: no memory for another persistent session; delete some or raise limits.memory", abbreviate(p.ClientID))
+		return nil, nil, packet.Errorf(packet.QuotaExceeded, "no memory for another persistent session; delete some or raise limits.memory")
 	}
 	if p.Will == nil {
 		return sess, nil, nil
@@ -280,9 +291,9 @@ func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*s
 	w.memory = s.broker.Memory().Objects().NewCharge()
 	var err error
 	if l, _ := s.logFor(w.msg.Topic); !sess.mayWriteLocked(l, w.msg.Topic) {
-		err = packet.Errorf(packet.NotAuthorized, "client %q: role %q may not publish its will to %q", abbreviate(p.ClientID), sess.role, abbreviate(w.msg.Topic))
+		err = &refusal{packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q", sess.role, abbreviate(w.msg.Topic)), clients.ReasonPermission, w.msg.Topic}
 	} else if w.memory.Set(w.msg.size()); !s.broker.Memory().FitsClients(0, 0) {
-		err = packet.Errorf(packet.QuotaExceeded, "client %q: no memory for its will; raise limits.memory", abbreviate(p.ClientID))
+		err = packet.Errorf(packet.QuotaExceeded, "no memory for the will; raise limits.memory")
 	}
 	if err != nil {
 		w.release()
@@ -313,8 +324,9 @@ func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session,
 func (c *conn) closePredecessorLocked(old *session) {
 	s := c.srv
 	s.counters.Takeovers++
+	c.noteTakeoverLocked(old.conn)
 	s.logLimiter.WarnObject("", "same MQTT client ID from two addresses; closing the older connection. If this repeats, give each device its own ID", old.clientID,
-		"client", abbreviate(old.clientID), "old", old.address, "new", c.nc.RemoteAddr().String())
+		"client", c.listing.name, "old", old.address, "new", c.nc.RemoteAddr().String())
 	old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
@@ -76,7 +77,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	for _, c := range authenticated {
 		if !s.opts.Authenticator.Valid(c.identity) {
 			s.mu.Lock()
-			c.closeLocked(packet.Errorf(packet.NotAuthorized, "the credentials of role %q have expired or changed", c.identity.Role))
+			c.closeLocked(&refusal{packet.Errorf(packet.NotAuthorized, "the credentials of role %q have expired or changed", c.identity.Role), clients.ReasonAuthentication, ""})
 			s.mu.Unlock()
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/edge/mqtt/acl"
 	"wayside/edge/mqtt/filter"
 	"wayside/edge/tap"
@@ -66,6 +67,8 @@ type Options struct {
 	Authenticator edge.Authenticator
 	// ACL decides which topics a client may use. If it is nil, its permissions on the logs do.
 	ACL *acl.List
+	// Clients lists the connections and records refusals. It may be the zero value.
+	Clients clients.FrontEnd
 }
 
 // DefaultOptions returns the options of an empty configuration.

@@ -4,6 +4,7 @@ import (
 	"net"
 	"slices"
 
+	"wayside/edge/clients"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
 	"wayside/edge/tap"
@@ -79,6 +80,7 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 func (c *conn) publishLocked(p *publish, dup bool, lease *memory.Lease) {
 	s, sess, m := c.srv, c.session, p.msg
 	s.counters.Received[m.QoS]++
+	c.listing.countPublish(m.Topic)
 	if m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
 		return
 	}
@@ -169,15 +171,19 @@ func (p *publish) answerLocked(reason packet.Reason) {
 // rejectLocked refuses a publish from a client. Before 5.0 an acknowledgement cannot be negative,
 // so the connection is closed. So it is after a storage failure, which makes the client resend.
 func (p *publish) rejectLocked(reason packet.Reason, err error) {
-	c, name := p.conn, abbreviate(p.msg.Topic)
+	c, name, class := p.conn, abbreviate(p.msg.Topic), clients.ReasonFor(err)
+	if class == clients.ReasonRequest {
+		class = reasonFor(reason)
+	}
 	switch {
 	case c.closed:
 	case p.qos > 0 && (c.version < packet.V5 || reason == packet.ServerUnavailable || reason == packet.PacketTooLarge):
 		c.srv.counters.Rejected++
-		c.closeLocked(packet.Errorf(reason, "PUBLISH to %q refused: %v", name, err))
+		c.closeLocked(&refusal{packet.Errorf(reason, "PUBLISH to %q refused: %s", name, errorText(err)), class, name})
 	default:
 		c.srv.counters.Rejected++
 		c.warnAbout("MQTT publish refused", reason.String(), "name", name, "err", err)
+		c.refuseLocked(class, name, "PUBLISH refused: "+errorText(err))
 	}
 	if p.qos > 0 {
 		p.answerLocked(reason)

@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/clients"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/kvlog"
@@ -116,6 +117,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.logLimiter.Log, s.retained.srv, s.loader.srv = o.Logger, s, s
 	s.writeBatches.New = func() any { return new(writeBatch) }
 	s.admission = listener.NewAdmission(min(maxPreAuth, o.Connections/2), &s.logLimiter)
+	s.admission.Clients = o.Clients
 	s.queues = queueSet{srv: s, all: map[uint64]*queue{}, failed: map[*queue]struct{}{}, epochs: []*copyEpoch{{}}, memory: b.Memory().Pinned().NewCharge()}
 	names := o.Topics()
 	for i, name := range names {
@@ -252,6 +254,7 @@ func (s *Server) accept(nc net.Conn) {
 		s.counters.Refused++
 		s.refusedAt = time.Now()
 		c.warn("MQTT connection refused: too many connections", "key", "limits.connections", "limit", s.opts.Connections)
+		c.refuseLocked(clients.ReasonLimit, "", fmt.Sprintf("too many connections; close some or raise limits.connections, which is %d", s.opts.Connections))
 	}
 	admitted := !s.closing && !full
 	if admitted {

@@ -58,10 +58,11 @@ type session struct {
 	admittedBytes  int64
 
 	// For status.
-	address  string
-	version  packet.Version
-	lastSeen int64 // Unix milliseconds, as of the last disconnection
-	dropped  int64
+	address    string
+	version    packet.Version
+	lastSeen   int64 // Unix milliseconds, as of the last disconnection
+	dropped    int64
+	droppedFor [dropDamaged + 1]bool // by cause
 }
 
 // sessionTable holds all sessions.
@@ -156,6 +157,7 @@ func (sess *session) queueLocked() *queue {
 
 func (sess *session) countDropLocked(cause dropCause, n int64) {
 	sess.dropped += n
+	sess.droppedFor[cause] = sess.droppedFor[cause] || n > 0
 	sess.srv.countDropLocked(cause, n, "client", sess.clientID)
 }
 

@@ -113,6 +113,14 @@ func (sess *session) statusLocked() api.Session {
 		LastSeen: sess.lastSeen, Subscriptions: len(filters), Filters: append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
 		Backlog: int64(len(sess.outbox)) + sess.queue.backlog(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
 	}
+	for cause, name := range [len(sess.droppedFor)]string{
+		dropQueueFull: "queueFull", dropSessionEnded: "sessionEnded", dropExpired: "expired", dropTooLarge: "tooLarge",
+		dropDenied: "denied", dropUnacknowledged: "unacknowledged", dropDamaged: "damaged",
+	} {
+		if sess.droppedFor[cause] {
+			st.DropReasons = append(st.DropReasons, name)
+		}
+	}
 	if sess.version != 0 { // unknown until the first connection after a restart
 		st.Protocol = sess.version.String()
 	}

@@ -2,8 +2,10 @@ package mqtt
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
+	"wayside/edge/clients"
 	"wayside/edge/kvlog"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/filter"
@@ -129,10 +131,13 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 	switch {
 	case !sess.maySubscribeLocked(sub.filter):
 		c.warn("MQTT subscription denied", "filter", abbreviate(want.Filter), "role", sess.role)
+		c.refuseLocked(clients.ReasonPermission, want.Filter,
+			fmt.Sprintf("SUBSCRIBE refused: role %q needs a grant in mqtt.acl_file or, without that file, the consume permission", sess.role))
 		return packet.NotAuthorized
 	case existed: // only its options change
 	case len(sess.subscriptions) >= maxSubscriptions || !sess.reserve(sub.bytes()):
 		c.warn("MQTT subscription refused: no memory for more topic filters; raise limits.memory", "filter", abbreviate(want.Filter))
+		c.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: no memory for more topic filters; raise limits.memory")
 		return packet.QuotaExceeded
 	default:
 		sub.addLocked(newID())
@@ -188,6 +193,7 @@ func (req *subscribeRequest) answerLocked(err error) {
 	c := req.conn
 	if err != nil && len(req.changed) > 0 {
 		c.warn("MQTT subscription refused: it cannot be stored", "err", err)
+		c.refuseLocked(clients.ReasonFor(err), "", "SUBSCRIBE refused: it cannot be stored: "+err.Error())
 		for i, sub := range req.changed {
 			req.reasons[i] = packet.UnspecifiedError
 			sub.removeLocked()

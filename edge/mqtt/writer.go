@@ -275,6 +275,8 @@ func (c *conn) addPublishLocked(batch *writeBatch, limit int, d delivery, packet
 		return false
 	}
 	s.counters.Sent[d.qos]++
+	c.listing.sent++
+	c.listing.entry.CountOut(1)
 	batch.buf = packet.AppendPublishHeader(batch.buf, c.version, &p)
 	if len(m.Payload) <= limit/2 {
 		batch.buf = append(batch.buf, m.Payload...)
@@ -318,6 +320,9 @@ func (c *conn) trackLocked(sl *slot, packetID uint16) {
 // acknowledgeLocked handles PUBACK, PUBREC, PUBREL and PUBCOMP.
 func (c *conn) acknowledgeLocked(ack packet.Ack) {
 	sl := c.inflight[ack.ID]
+	if ack.Type != packet.TypePubrel {
+		c.listing.acks++
+	}
 	switch {
 	case ack.Type == packet.TypePubrel:
 		c.releaseLocked(ack.ID)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -52,7 +53,7 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	}
 	var err error
 	if s.memory, err = s.reader.reserve(size, "a connection"); err != nil {
-		s.warn("client refused: not enough memory", err)
+		s.reportConnection(clients.ReasonLimit, "client refused: not enough memory", err)
 		_, text, _ := mapError(err)
 		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, text)
 		return errRefused
@@ -69,6 +70,7 @@ func (s *session) rejectConnect(code pulsarpb.ServerError, text string) {
 // completeHandshake sends CONNECTED.
 func (s *session) completeHandshake() {
 	s.releaseAdmission()
+	s.listed = s.srv.opts.Clients.Add(s.peer(), s)
 	s.debug("client connected", operation{})
 	s.reader.src.setFixedDeadline(time.Time{})
 	s.reader.in.SetLimit(wire.MaxFrame(s.srv.opts.MaxMessageSize))
@@ -106,7 +108,7 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 		return s.rejectAuth(err)
 	}
 	if m.GetOriginalPrincipal() != "" {
-		s.warn("client refused: proxy authentication (original_principal) is not supported", nil)
+		s.reportConnection(clients.ReasonAuthentication, "client refused: proxy authentication (original_principal) is not supported", nil)
 		s.rejectConnect(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
@@ -128,7 +130,8 @@ func (s *session) authenticate(method string, data []byte) (edge.Identity, error
 
 // rejectAuth logs err and sends AuthenticationError.
 func (s *session) rejectAuth(err error) error {
-	s.warn("client refused: authentication failed", err)
+	s.srv.logLimiter.WarnObject(remoteHost(s.conn), "client refused: authentication failed", err.Error(), append(s.logAttrs(operation{}), "err", err)...)
+	s.refuse(clients.ReasonAuthentication, "", err.Error())
 	s.rejectConnect(pulsarpb.ServerError_AuthenticationError, "Failed to authenticate")
 	return errRefused
 }

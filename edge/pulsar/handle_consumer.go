@@ -64,7 +64,10 @@ const (
 func (c *consumer) WritableBytes() int { return c.s.out.writableBytes(c) }
 
 // Deliver queues an entry. Call Flush to have it written.
-func (c *consumer) Deliver(d edge.Delivery) { c.s.out.deliver(c, d) }
+func (c *consumer) Deliver(d edge.Delivery) {
+	c.s.listed.CountOut(int(d.Entry.Meta.Messages))
+	c.s.out.deliver(c, d)
+}
 
 // Flush wakes the writer goroutine.
 func (c *consumer) Flush() { c.s.out.wake() }

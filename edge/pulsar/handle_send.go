@@ -72,6 +72,7 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 		return nil
 	}
 	m.Meta.Producer = p.core.Name()
+	h.s.listed.CountIn(int(m.Meta.Messages))
 	p.core.Publish(m, done)
 	return nil
 }

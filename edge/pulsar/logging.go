@@ -6,6 +6,7 @@ import (
 	"log/slog"
 
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/wire/pulsarpb"
 )
 
@@ -46,14 +47,15 @@ func (s *session) debug(message string, op operation, args ...any) {
 	}
 }
 
-// logRefusal logs a refused request at WARN with rate limiting, or at DEBUG if the refusal is a
-// normal step of the protocol.
+// logRefusal records a refused request and logs it at WARN with rate limiting. A refusal that is a
+// normal step of the protocol is only logged, at DEBUG.
 func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
 	message, cause := op.name+" refused", truncate(err.Error())
 	if isTransient(err) || op.probe && (errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSchemaNotFound)) {
 		s.debug(message, op, "code", code.String(), "err", cause)
 		return
 	}
+	s.refuse(clients.ReasonFor(err), op.topic, message+": "+s.explain(op, err))
 	object := s.auth.role + "\x00" + op.topic + "\x00" + code.String()
 	if op.key != "producer" { // many clients choose a new producer name for each attempt
 		object += op.value

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/edge/tap"
 	"wayside/wire"
 )
@@ -66,6 +67,8 @@ type Options struct {
 	Authenticator edge.Authenticator
 	// Tap receives the frames of all connections. It may be nil.
 	Tap *tap.Hub
+	// Clients lists the connections and records refusals. It may be the zero value.
+	Clients clients.FrontEnd
 }
 
 // DefaultOptions returns the default configuration. Timeouts match Pulsar's where it has an

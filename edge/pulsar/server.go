@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -77,6 +78,7 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 	}
 	s.logLimiter.Log = o.Logger
 	s.admission = listener.NewAdmission(min(maxPreAuth, o.Connections/2), &s.logLimiter)
+	s.admission.Clients = o.Clients
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.deliveryBytes = int64(o.DeliveryBytes)
 	if s.deliveryBytes <= 0 {
@@ -162,6 +164,8 @@ func (s *Server) accept(conn net.Conn) {
 		conn.Close()
 		if key != "" {
 			s.logLimiter.Warn(from, "connection refused: too many connections", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
+			s.opts.Clients.Refuse(clients.Peer{Address: conn.RemoteAddr().String()}, clients.ReasonLimit, "",
+				fmt.Sprintf("too many connections; close some or raise %s, which is %d", key, limit))
 		}
 		return
 	}

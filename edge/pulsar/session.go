@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge/catalog"
+	"wayside/edge/clients"
 	"wayside/edge/memory"
 	"wayside/edge/tap"
 	"wayside/wire"
@@ -49,6 +50,7 @@ type session struct {
 	java     bool
 	auth     authState
 	memory   memory.Charge // for the connection itself
+	listed   *clients.Entry
 
 	reader frameReader
 	tap    *tap.Conn // set by serve
@@ -96,6 +98,7 @@ func (s *session) serve() {
 		s.drain()
 	}
 	s.cancel(err)
+	s.listed.Remove()
 	s.reader.in.Release()
 	s.reader.lease.Release()
 	s.closeAll()
@@ -140,21 +143,24 @@ func (s *session) closeAll() {
 // fail ends the session. Only the first reason is kept.
 func (s *session) fail(err error) { s.cancel(err) }
 
-// logClose logs why the session ended.
+// logClose logs and records why the session ended.
 func (s *session) logClose(err error) {
 	var violation protocolError
 	var wrongProtocol *wire.WrongProtocolError
 	switch {
 	case errors.As(err, &wrongProtocol):
 		s.warn("connection closed: "+wrongProtocol.Error(), nil)
+		s.refuse(clients.ReasonProtocol, "", fmt.Sprintf("received %s instead of the Pulsar protocol: %s", wrongProtocol.Protocol, wrongProtocol.Hint))
 	case errors.As(err, &violation):
-		s.warn("connection closed: "+string(violation), nil)
+		s.reportConnection(clients.ReasonProtocol, "connection closed: "+string(violation), nil)
 	case errors.Is(err, wire.ErrMalformed), errors.Is(err, wire.ErrTooLarge):
-		s.warn("connection closed: malformed data", err)
+		s.reportConnection(clients.ReasonProtocol, "connection closed: malformed data", err)
 	case errors.Is(err, errReadTimeout):
-		s.warn("connection closed: "+errReadTimeout.Error(), nil)
-	case errors.Is(err, errWriteTimeout), errors.Is(err, errKeepaliveTimeout), errors.Is(err, errSlowReader), errors.Is(err, errCredentialsExpired):
-		s.warn("connection closed: "+err.Error(), nil)
+		s.reportConnection(clients.ReasonTimeout, "connection closed: "+errReadTimeout.Error(), nil)
+	case errors.Is(err, errWriteTimeout), errors.Is(err, errKeepaliveTimeout), errors.Is(err, errSlowReader):
+		s.reportConnection(clients.ReasonTimeout, "connection closed: "+err.Error(), nil)
+	case errors.Is(err, errCredentialsExpired):
+		s.reportConnection(clients.ReasonAuthentication, "connection closed: "+err.Error(), nil)
 	case errors.Is(err, errRefused), errors.Is(err, errPanic): // already logged
 	case errors.Is(err, io.EOF):
 		s.debug("client disconnected", operation{})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
@@ -155,6 +156,31 @@ func (c *Consumer) Stats() edge.ConsumerStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return c.statsLocked(time.Now(), s.cursor.Backlog(s.topic.log.Ledgers()))
+}
+
+// Progress returns what the client list needs to detect that the consumer is stuck. Exclusive and
+// Failover subscriptions count a batch as one unacknowledged message. Readers have none.
+func (c *Consumer) Progress() clients.Consumer {
+	s := c.sub
+	p := clients.Consumer{ID: c.opts.ID, Topic: s.topic.name, Subscription: s.name, Acks: c.lastAck.Load(), Deliveries: c.msgOut.Load()}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	single, isSingle := s.dispatcher.(*dispatch.SingleActive)
+	if c.removed || !s.topic.name.IsPersistent() || isSingle && single.Active() != c.flow {
+		return p
+	}
+	ledgers := s.topic.log.Ledgers()
+	backlog := s.cursor.Backlog(ledgers)
+	unread := min(backlog, ledgers.EntriesBetween(s.dispatcher.ReadPosition().Before(), ledgers.End()))
+	p.Starved = unread > 0 && c.flow.Permits() <= 0
+	switch {
+	case !s.durable:
+	case isSingle:
+		p.Unacked = backlog - unread
+	default:
+		p.Unacked = int64(c.flow.Unacked())
+	}
+	return p
 }
 
 func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats {

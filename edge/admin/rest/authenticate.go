@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/clients"
 )
 
 // errUnauthenticated answers a request whose credentials are missing or invalid.
@@ -29,7 +30,9 @@ func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 
 func (rt *Router) logUnauthenticated(r *http.Request, err error) {
 	host, _ := SplitHostPort(r.RemoteAddr)
-	rt.cfg.LogLimiter.Warn(host, rt.requestKind(r)+" refused: authentication failed", "from", r.RemoteAddr, "path", r.URL.EscapedPath(), "err", err)
+	rt.cfg.LogLimiter.WarnObject(host, rt.requestKind(r)+" refused: authentication failed", err.Error(),
+		"from", r.RemoteAddr, "path", clients.Clean(r.URL.EscapedPath(), 512), "err", err)
+	rt.record(r, "", clients.ReasonAuthentication, err.Error())
 }
 
 // Credentials returns the Authorization header of r, or else its client certificate. Browsers

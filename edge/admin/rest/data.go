@@ -2,6 +2,7 @@ package rest
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
 	"slices"
@@ -33,6 +34,9 @@ func Identity(r *http.Request) edge.Identity {
 // If p is Authenticated, h checks the permissions of Role(r) itself.
 func (rt *Router) HandleData(pattern string, p Permission, h DataHandler) {
 	rt.data[pattern] = true
+	if root := firstSegment(pattern); !slices.Contains(rt.dataRoots, root) {
+		rt.dataRoots = append(rt.dataRoots, root)
+	}
 	rt.register(pattern, p, func(w http.ResponseWriter, r *http.Request) {
 		r, err := rt.admitData(w, r, p)
 		if err == nil {
@@ -45,6 +49,18 @@ func (rt *Router) HandleData(pattern string, p Permission, h DataHandler) {
 	if path, ok := strings.CutPrefix(pattern, "POST "); ok {
 		rt.mux.HandleFunc("OPTIONS "+path, rt.preflight)
 	}
+}
+
+// isData reports whether r is meant for a route of HandleData, even if it matches none.
+func (rt *Router) isData(r *http.Request) bool {
+	return slices.Contains(rt.dataRoots, firstSegment(r.URL.Path))
+}
+
+// firstSegment returns the first segment of a path or of a pattern's path.
+func firstSegment(path string) string {
+	_, path, _ = strings.Cut(path, "/")
+	segment, _, _ := strings.Cut(path, "/")
+	return segment
 }
 
 // admitData checks everything that precedes a DataHandler, and returns r with its client's identity.
@@ -66,6 +82,9 @@ func (rt *Router) admitData(w http.ResponseWriter, r *http.Request, p Permission
 const retryAfter = "5"
 
 func (rt *Router) writeDataError(w http.ResponseWriter, r *http.Request, err error) {
+	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) {
+		err = Reword(err, edge.ErrUnauthorized, "Role %s is not authorized to %s %s", Role(r), dataAction(r), pathTopic(r))
+	}
 	switch Status(err) {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusInsufficientStorage:
 		w.Header().Set("Retry-After", retryAfter)

@@ -14,6 +14,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 )
 
@@ -42,6 +43,8 @@ type Config struct {
 	Broker     *broker.Broker       // decides permissions
 	Logger     *slog.Logger         // receives one record for each successful write
 	LogLimiter *listener.LogLimiter // receives failed requests
+	// HTTPClients and WebSocketClients record refused requests. They may be zero values.
+	HTTPClients, WebSocketClients clients.FrontEnd
 
 	// Authenticator identifies clients. If it is nil, all requests are allowed.
 	Authenticator edge.Authenticator
@@ -61,12 +64,13 @@ type Config struct {
 
 // Router dispatches requests to routes. All routes must be registered before it serves a request.
 type Router struct {
-	cfg     Config
-	mux     http.ServeMux
-	routes  []Route
-	data    map[string]bool // the patterns of HandleData
-	origins http.CrossOriginProtection
-	slots   requestSlots
+	cfg       Config
+	mux       http.ServeMux
+	routes    []Route
+	data      map[string]bool // the patterns of HandleData
+	dataRoots []string        // the first segments of their paths
+	origins   http.CrossOriginProtection
+	slots     requestSlots
 }
 
 // NewRouter returns a Router without routes.
@@ -235,7 +239,7 @@ func (rt *Router) WriteError(w http.ResponseWriter, r *http.Request, err error) 
 func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	const longest = "%.512s" // paths and errors contain client input
 	host, _ := SplitHostPort(r.RemoteAddr)
-	role, path := Role(r), fmt.Sprintf(longest, r.URL.EscapedPath())
+	role, path := Role(r), clients.Clean(r.URL.EscapedPath(), 512)
 	if role == edge.SystemPrincipal { // the default of a request that was refused before authentication
 		role = ""
 	}
@@ -245,19 +249,20 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	switch {
 	case status == http.StatusUnauthorized: // logged by authenticate, which knows the cause
 		return
-	case status == http.StatusNotFound && isRead(r) && !strings.HasPrefix(path, "/lookup/"),
+	case status == http.StatusNotFound && isRead(r) && !rt.isData(r) && !strings.HasPrefix(path, "/lookup/"),
 		errors.Is(r.Context().Err(), context.Canceled): // tools probe for objects, and clients disconnect
 		rt.cfg.Logger.Debug(message, args...)
 		return
 	case status >= http.StatusInternalServerError:
 		message = kind + " failed"
 	}
+	rt.recordFailure(r, role, status, err)
 	rt.cfg.LogLimiter.WarnObject(host, message, fmt.Sprint(role, r.Method, path, status), args...)
 }
 
 // requestKind names r in log messages.
 func (rt *Router) requestKind(r *http.Request) string {
-	if rt.data[r.Pattern] {
+	if rt.isData(r) {
 		return "HTTP request"
 	}
 	return "admin request"

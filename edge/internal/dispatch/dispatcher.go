@@ -57,6 +57,8 @@ type Dispatcher interface {
 	Delivered(ledgers edge.LedgerList) []edge.EntryRange
 	// FillStats sets the dispatcher's fields of st.
 	FillStats(st *edge.SubscriptionStats)
+	// ReadPosition returns the position of the next read.
+	ReadPosition() edge.Position
 }
 
 // Host is the subscription that owns a dispatcher. Its methods are called with the subscription's

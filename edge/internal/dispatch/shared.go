@@ -320,6 +320,9 @@ func (d *Shared) SelectConsumer(e *edge.Entry) *Consumer {
 	return c
 }
 
+// ReadPosition implements Dispatcher.
+func (d *Shared) ReadPosition() edge.Position { return d.readPos }
+
 // FillStats implements Dispatcher.
 func (d *Shared) FillStats(st *edge.SubscriptionStats) {
 	st.Read, st.Unacked, st.Blocked = d.readPos, int64(d.unacked), d.blocked

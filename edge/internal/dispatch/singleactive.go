@@ -204,7 +204,7 @@ func (d *SingleActive) Redeliver(c *Consumer, _ []edge.Position) (cursorChanged 
 // Active returns the active consumer, or nil.
 func (d *SingleActive) Active() *Consumer { return d.active }
 
-// ReadPosition returns the position of the next read.
+// ReadPosition implements Dispatcher.
 func (d *SingleActive) ReadPosition() edge.Position { return d.readPos }
 
 // DeliveredEnd returns the index after the last message that the active consumer has received,

@@ -79,6 +79,8 @@ type Session struct {
 	BacklogBytes int64 `json:"backlogBytes"` // size of those that are on disk
 	Inflight     int   `json:"inflight"`     // sent and not acknowledged
 	Dropped      int64 `json:"dropped"`      // deliveries dropped since the process started
+	// DropReasons names the causes of Dropped by the JSON keys of Drops.
+	DropReasons []string `json:"dropReasons,omitempty"`
 }
 
 // MaxFilters limits Session.Filters.

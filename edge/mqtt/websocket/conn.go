@@ -11,6 +11,7 @@ import (
 
 	"github.com/coder/websocket"
 
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 )
 
@@ -26,6 +27,7 @@ type Conn struct {
 	transport transport
 	ws        *websocket.Conn
 	log       *listener.LogLimiter
+	clients   clients.FrontEnd
 
 	message io.Reader // the rest of the current message; nil between messages
 	readErr error
@@ -57,6 +59,7 @@ func (c *Conn) failRead(err error) {
 		err = io.EOF
 	case !isNetwork && !errors.Is(err, io.ErrUnexpectedEOF):
 		c.log.Warn(listener.HostOf(c.RemoteAddr()), "WebSocket connection closed", "peer", c.RemoteAddr().String(), "err", err)
+		c.clients.Refuse(clients.Peer{Address: c.RemoteAddr().String()}, clients.ReasonProtocol, "", "WebSocket connection closed: "+err.Error())
 	}
 	c.readErr = err
 }

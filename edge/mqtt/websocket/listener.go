@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 )
 
@@ -25,6 +26,8 @@ type Options struct {
 	HandshakeTimeout time.Duration
 	// Log receives the reasons for failed handshakes and for protocol violations. It may be nil.
 	Log *listener.LogLimiter
+	// Clients records them too.
+	Clients clients.FrontEnd
 }
 
 const (
@@ -49,6 +52,7 @@ func NewListener(inner net.Listener, o Options) net.Listener {
 		results:   make(chan acceptResult),
 		admission: listener.NewAdmission(maxHandshakes, o.Log),
 	}
+	l.admission.Clients = o.Clients
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.wg.Go(l.acceptLoop)
 	return l
@@ -125,6 +129,7 @@ func (l *upgradeListener) handshake(t transport) {
 	if !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
 		l.opts.Log.Warn(listener.HostOf(t.RemoteAddr()), "WebSocket handshake failed",
 			"peer", t.RemoteAddr().String(), "listener", l.Addr().String(), "err", err)
+		l.opts.Clients.Refuse(clients.Peer{Address: t.RemoteAddr().String()}, clients.ReasonProtocol, "", "WebSocket handshake failed: "+err.Error())
 	}
 	_ = t.Close()
 }

@@ -67,7 +67,7 @@ func upgrade(t transport, o *Options) (*Conn, error) {
 		return nil, fmt.Errorf("%.200s", err) // The text quotes the request.
 	}
 	ws.SetReadLimit(-1) // Messages are streamed, and the MQTT server limits the size of packets.
-	conn := &Conn{transport: t, ws: ws, log: o.Log}
+	conn := &Conn{transport: t, ws: ws, log: o.Log, clients: o.Clients}
 	if err := t.SetDeadline(time.Time{}); err != nil {
 		_ = conn.Close()
 		return nil, err

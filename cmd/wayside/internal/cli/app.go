@@ -61,7 +61,7 @@ func (a *App) Command() *cobra.Command {
 	root.SetFlagErrorFunc(flagError)
 	a.addVersionFlag(root)
 	clientCommands := []*cobra.Command{
-		a.statusCommand(), a.topCommand(), a.historyCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(), a.mqttCommand(),
+		a.statusCommand(), a.topCommand(), a.historyCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(), a.mqttCommand(), a.clientsCommand(),
 		a.produceCommand(), a.consumeCommand(), a.demoCommand(),
 		a.topicsCommand(), a.subscriptionsCommand(), a.namespacesCommand(), a.permissionsCommand(),
 	}

@@ -125,6 +125,7 @@ func (p printer) status(url string, s *console.Status) {
 	t := s.Topics
 	p.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	p.clients(t)
+	p.connections(s.Clients)
 	if h := s.Sections.HTTP; h != nil {
 		p.line("http", "%s, %s published, %s", units.Count(h.Connections, "connection"), units.Count(h.Messages, "message"), units.Count(h.Failures, "failed request"))
 	}

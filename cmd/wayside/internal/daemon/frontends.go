@@ -12,6 +12,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin"
 	"wayside/edge/admin/console"
+	"wayside/edge/clients"
 	"wayside/edge/pulsar"
 )
 
@@ -19,12 +20,12 @@ func (s *server) startFrontEnds() error {
 	if err := s.startMQTT(); err != nil {
 		return err
 	}
-	clients, err := s.startPulsar()
+	pulsarServer, err := s.startPulsar()
 	if err != nil {
 		return err
 	}
-	s.pulsarServer.Store(clients)
-	if err := s.startAdmin(clients); err != nil {
+	s.pulsarServer.Store(pulsarServer)
+	if err := s.startAdmin(pulsarServer); err != nil {
 		return err
 	}
 	s.listeners.logAddresses(s.log, &s.Config)
@@ -48,7 +49,7 @@ func (s *server) startPulsar() (*pulsar.Server, error) {
 		serve(s.listeners.pulsar)
 	}
 	if s.listeners.pulsarTLS != nil {
-		serve(s.wrapTLS(s.listeners.pulsarTLS))
+		serve(s.withTLS(s.listeners.pulsarTLS, clients.Pulsar))
 	}
 	s.push("clients", func(ctx context.Context) error {
 		err := s.closeClients(ctx, server.Close)
@@ -74,7 +75,7 @@ func (s *server) closeClients(ctx context.Context, closing func(context.Context)
 
 func (s *server) pulsarOptions() pulsar.Options {
 	o := pulsar.DefaultOptions()
-	o.Logger = s.log
+	o.Logger, o.Clients = s.log, s.clients.FrontEnd(clients.Pulsar)
 	o.MaxMessageSize = int(s.Limits.MessageSize)
 	o.Connections, o.ConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
@@ -84,12 +85,13 @@ func (s *server) pulsarOptions() pulsar.Options {
 	return o
 }
 
-func (s *server) startAdmin(clients *pulsar.Server) error {
+func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	if cmp.Or(s.listeners.admin, s.listeners.adminTLS, s.listeners.http, s.listeners.httpTLS) == nil {
 		return nil
 	}
 	o := admin.DefaultOptions()
-	o.Listener, o.TLSListener, o.Secure = s.listeners.admin, s.listeners.adminTLS, s.wrapTLS
+	o.Listener, o.TLSListener = s.listeners.admin, s.listeners.adminTLS
+	o.Secure = func(l net.Listener) net.Listener { return s.withTLS(l, clients.HTTP) }
 	o.DataListener, o.DataTLSListener, o.Origins = s.listeners.http, s.listeners.httpTLS, s.Listen.HTTPOrigins
 	o.DataConnections, o.DataConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
 	o.MaxMessageSize = int(s.Limits.MessageSize)
@@ -97,7 +99,7 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
 	o.PulsarPort, o.PulsarTLSPort = portOf(s.listeners.pulsar), portOf(s.listeners.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
-	o.Clients, o.Registry = clients.Sessions, s.clients
+	o.Clients, o.Registry = pulsarServer.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.mqttRoutes(), s.startBackups().routes())
 	o.Authenticator = s.inbound.Authenticator

@@ -68,7 +68,12 @@ func portOf(l net.Listener) int {
 	return 0
 }
 
-func (s *server) wrapTLS(l net.Listener) net.Listener { return listener.NewTLS(l, s.inbound.TLS) }
+// withTLS wraps a listener of the front end for the given protocol.
+func (s *server) withTLS(l net.Listener, protocol string) net.Listener {
+	cfg := s.inbound.TLS
+	cfg.Clients = s.clients.FrontEnd(protocol)
+	return listener.NewTLS(l, cfg)
+}
 
 // advertised returns the addresses for lookup responses. Empty means the address that the client
 // dialed. The TLS address has the same host and the TLS listener's port.

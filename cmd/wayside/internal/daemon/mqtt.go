@@ -11,6 +11,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/clients"
 	"wayside/edge/mqtt"
 	"wayside/edge/mqtt/acl"
 	"wayside/edge/mqtt/websocket"
@@ -25,6 +26,7 @@ func (s *server) configureMQTT() error {
 	o := config.MQTTOptions(&s.Config)
 	o.Logger, o.Version, o.Authenticator = s.log, "Wayside "+host.ReadBuild().Version, s.inbound.Authenticator
 	o.Tap = &s.tap
+	o.Clients = s.clients.FrontEnd(clients.MQTT)
 	s.mqttOptions = &o
 	if s.MQTT.ACLFile == "" {
 		return nil
@@ -99,19 +101,21 @@ func (s *server) startMQTT() error {
 // mqttListeners wraps the bound MQTT sockets in their transports.
 func (s *server) mqttListeners() (all []net.Listener) {
 	upgrade := func(l net.Listener) net.Listener {
-		return websocket.NewListener(l, websocket.Options{Origins: s.MQTT.WSOrigins, KnownHost: s.knownHosts(), Log: s.inbound.TLS.Log})
+		return websocket.NewListener(l, websocket.Options{
+			Origins: s.MQTT.WSOrigins, KnownHost: s.knownHosts(), Log: s.inbound.TLS.Log, Clients: s.mqttOptions.Clients,
+		})
 	}
 	if l := s.listeners.mqtt; l != nil {
 		all = append(all, l)
 	}
 	if l := s.listeners.mqttTLS; l != nil {
-		all = append(all, s.wrapTLS(l))
+		all = append(all, s.withTLS(l, clients.MQTT))
 	}
 	if l := s.listeners.mqttWS; l != nil {
 		all = append(all, upgrade(l))
 	}
 	if l := s.listeners.mqttWSS; l != nil {
-		all = append(all, upgrade(s.wrapTLS(l)))
+		all = append(all, upgrade(s.withTLS(l, clients.MQTT)))
 	}
 	return all
 }

@@ -7,6 +7,7 @@
 //   title(key)                 optional; replaces the label in the title of the tab
 
 import { HTTPError, request, setToken, token } from './broker.js'
+import * as clients from './clients.js'
 import { clock } from './format.js'
 import { summary } from './health.js'
 import * as history from './history.js'
@@ -28,6 +29,7 @@ const pages = [
   { path: 'uplink', label: 'Uplink', icon: 'cloud', module: uplink, superuser: true },
   { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
   { path: 'topic', label: 'Topic', parent: 'topics', module: topic },
+  { path: 'clients', label: 'Clients', icon: 'clients', module: clients, superuser: true },
   { path: 'mqtt', label: 'MQTT', parent: 'clients', module: mqtt, superuser: true },
 ]
 

@@ -90,6 +90,11 @@ func (s *Service) publishJSON(r *request) (any, error) {
 		return nil, err
 	}
 	response.Results, err = s.awaitAll(ctx, outcomes)
+	for _, result := range response.Results {
+		if result.ErrorCode == codeStored {
+			r.stored++
+		}
+	}
 	return response, err
 }
 

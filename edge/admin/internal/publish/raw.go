@@ -78,6 +78,7 @@ func (s *Service) publishRaw(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	r.stored = 1
 	return rawResponse{Topic: p.topic.String(), MessageID: id, Duplicate: outcome.receipt.Duplicate}, nil
 }
 

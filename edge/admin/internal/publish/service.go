@@ -23,6 +23,10 @@ type Options struct {
 	Timeout time.Duration
 	// StallTimeout is how long a large body may make no progress.
 	StallTimeout time.Duration
+
+	// Done is called after each authorized request with the number of stored messages, and the error
+	// that the client gets. It must not block.
+	Done func(r *http.Request, topic edge.TopicName, messages int, err error)
 }
 
 // Service holds the state that publish requests share. It is safe for concurrent use.
@@ -65,6 +69,8 @@ type request struct {
 	ctx   context.Context // has the client's role, and outlives the client's connection
 	conn  *http.ResponseController
 	topic edge.TopicName
+
+	stored int // messages
 }
 
 // handler returns the handler that authorizes a request, calls publish and sends its value as JSON.
@@ -73,6 +79,7 @@ func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler 
 		req := &request{Request: r, ctx: catalog.WithRole(s.ctx, rest.Role(r)), conn: http.NewResponseController(w)}
 		var value any
 		if req.topic, err = s.authorize(r); err == nil {
+			defer func() { s.opts.Done(r, req.topic, req.stored, err) }()
 			value, err = publish(req)
 		}
 		_ = req.conn.SetWriteDeadline(time.Now().Add(s.opts.Timeout)) // an upload may outlast the server's deadline
@@ -104,7 +111,7 @@ func (s *Service) authorize(r *http.Request) (name edge.TopicName, err error) {
 
 // explain adapts the status and the reason of an error of the core to a client that publishes.
 func explain(err error, name edge.TopicName) error {
-	if errors.As(err, new(*rest.Error)) {
+	if errors.As(err, new(*rest.Error)) || errors.Is(err, edge.ErrUnauthorized) { // the router adds role and topic
 		return err
 	}
 	status, reason := rest.Status(err), err.Error()
@@ -123,7 +130,7 @@ func explain(err error, name edge.TopicName) error {
 	if errors.As(err, new(*edge.HintError)) {
 		reason = rest.Reason(err)
 	}
-	return &rest.Error{Status: status, Reason: reason}
+	return &rest.Error{Status: status, Reason: reason, Cause: err}
 }
 
 func badRequest(format string, args ...any) error {

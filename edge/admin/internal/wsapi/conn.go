@@ -18,6 +18,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/clients"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -68,6 +69,10 @@ type conn struct {
 	paused atomic.Bool   // the reader waits for the broker, so it cannot see pongs
 	in     input         // reader only
 	out    output        // event loop only
+
+	listed    *clients.Entry // set before the event loop starts
+	mu        sync.Mutex     // leaf
+	consumers map[edge.TopicName]*topic.Consumer
 }
 
 func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *conn {
@@ -124,6 +129,7 @@ func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
 		return
 	}
 	c.ws = ws
+	c.listed = c.srv.opts.Clients.Add(rest.Peer(r, c.role), c)
 	close(c.upgraded)
 
 	var wg sync.WaitGroup
@@ -139,6 +145,7 @@ func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
 	context.AfterFunc(c.ctx, func() { time.AfterFunc(closeTimeout, c.killSocket) })
 
 	c.cancel(e.run())
+	c.listed.Remove()
 	e.close()
 	c.setDetached()
 	cause := context.Cause(c.ctx)
@@ -198,11 +205,12 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 // logClosed logs the end of the connection, as a warning unless it is routine.
 func (c *conn) logClosed(err error) {
 	args := []any{"type", c.kind, "topic", c.topic.String(), "peer", c.address, "role", c.role, "err", fmt.Sprintf("%.512s", err)}
-	if isDisconnect(err) || isAny(err, errUnsubscribed, edge.ErrClosing) {
+	if isDisconnect(err) || isAny(err, errUnsubscribed, errDisconnected, edge.ErrClosing) {
 		c.srv.opts.Logger.Debug("WebSocket connection closed", args...)
 		return
 	}
 	c.srv.dropped.Add(1)
+	c.recordClose(err)
 	c.warn("WebSocket client disconnected", args...)
 }
 
@@ -232,7 +240,7 @@ func (c *conn) keepAlive() {
 		}
 		switch {
 		case !c.authenticated():
-			c.cancel(closef(websocket.StatusPolicyViolation, "The credentials have expired or were revoked"))
+			c.cancel(errCredentialsExpired)
 		case time.Since(lastActive) >= idleTimeout:
 			c.cancel(closef(websocket.StatusGoingAway, "Nothing was received for %v", idleTimeout))
 		default:

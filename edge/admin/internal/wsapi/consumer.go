@@ -261,6 +261,7 @@ func (co *consumer) sendMessage() error {
 		co.unacked.put(id, unackedMessage{})
 	}
 	co.permits = max(co.permits-1, 0)
+	co.conn.listed.CountOut(1)
 	writeMessage(out, id, &e.Delivery, &e.messages.Message)
 	return out.end()
 }

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/clients"
 	"wayside/edge/topic"
 	"wayside/wire/pulsarpb"
 )
@@ -169,6 +170,7 @@ func (p *producer) run() error {
 
 // start publishes s, or queues its failure.
 func (p *producer) start(s *send) {
+	p.conn.listed.CountIn(1)
 	if s.meta != nil {
 		var err error
 		if s.target, s.message, err = p.publisher.prepare(s.meta, s.payload); err != nil {
@@ -220,6 +222,7 @@ func (p *producer) answer() error {
 	}
 	if s.ack.Result != resultOK {
 		p.conn.warn("WebSocket message refused", "topic", p.conn.topic.String(), "peer", p.conn.address, "err", s.ack.ErrorMsg)
+		p.conn.listed.Refuse(clients.ReasonFor(s.err), p.conn.topic.String(), "message refused: "+s.ack.ErrorMsg)
 	}
 	return p.conn.out.send(&s.ack)
 }

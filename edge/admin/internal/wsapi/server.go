@@ -16,18 +16,20 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/clients"
 	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/wire"
 )
 
-// Options configure a Server. Only Authenticator may be unset.
+// Options configure a Server. Only Authenticator and Clients may be unset.
 type Options struct {
 	Broker         *broker.Broker
 	Logger         *slog.Logger
 	LogLimiter     *listener.LogLimiter
 	Authenticator  edge.Authenticator // the same as the routers'
-	MaxMessageSize int                // in bytes
+	Clients        clients.FrontEnd
+	MaxMessageSize int // in bytes
 }
 
 // Server serves the WebSocket API on any number of routers. It is safe for concurrent use.

@@ -146,7 +146,9 @@ func (co *consumer) subscribe(name edge.TopicName, o edge.SubscribeOptions) (*so
 	s := &source{inbox: &co.inbox, topic: name, partition: int32(partition)}
 	return s, co.conn.attach(name, func(t *topic.Topic) (err error) {
 		o.AutoSubscribe = t.AutoSubscribes()
-		s.core, err = t.Subscribe(co.conn.ctx, o, s, co.conn)
+		if s.core, err = t.Subscribe(co.conn.ctx, o, s, co.conn); err == nil {
+			co.conn.setConsumer(name, s.core)
+		}
 		return err
 	})
 }
