@@ -1,0 +1,123 @@
+// The Clients page: the connections of all protocols, and why clients were refused. Clients choose their names, libraries and topics,
+// and errors quote them, so all are untrusted.
+
+import { request } from './broker.js'
+import { act, confirm } from './dialog.js'
+import { clock, count, number, rate, shortName } from './format.js'
+import { h } from './render.js'
+import { ago, badge, button, figures, heading, pager, section, segments, table, topicLink, untrusted } from './ui.js'
+
+const path = 'admin/v2/wayside/clients'
+const pageSize = 25
+const shownTopics = 3
+const fewRefusals = 5
+const allRefusals = 200
+
+const protocols = { pulsar: 'Pulsar', mqtt: 'MQTT', websocket: 'WebSocket', http: 'HTTP' }
+const reasons = {
+  authentication: 'Authentication', permission: 'Permission', tls: 'TLS', protocol: 'Protocol', limit: 'Limit', quota: 'Quota', schema: 'Schema',
+  timeout: 'Timeout', takeover: 'Duplicate ID', storage: 'Storage', request: 'Request',
+}
+const protocolName = (protocol) => protocols[protocol] ?? protocol
+
+const query = { search: '', protocol: '', from: 0, n: pageSize }
+let refusalLimit = fewRefusals
+
+export async function load() {
+  const page = await request(`${path}?${new URLSearchParams(query)}`)
+  if (page.clients.length === 0 && query.from > 0) {
+    query.from = 0 // the clients of this page are gone
+    return load()
+  }
+  // One more than is shown tells whether there are more.
+  const { refusals } = await request(`${path}/refusals?${new URLSearchParams({ search: query.search, n: Math.min(refusalLimit + 1, allRefusals) })}`)
+  return { page, refusals }
+}
+
+export function view({ data: { page, refusals }, status, refresh, draw }) {
+  const change = (part) => {
+    Object.assign(query, { from: 0 }, part)
+    draw()
+    refresh()
+  }
+  const summary = status.clients
+  const present = Object.keys(summary.byProtocol).sort((a, b) => summary.byProtocol[b] - summary.byProtocol[a])
+  const mqtt = status.sections?.mqtt
+  return [
+    heading('Clients', h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+      h('label', { for: 'client-search' }, 'Search clients and refusals'),
+      h('input', {
+        id: 'client-search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Address, name, role or topic',
+        value: query.search, oninput: (e) => change({ search: e.target.value.trim() }),
+      }))),
+    figures(
+      ['Connected', number(summary.total), present.filter((p) => summary.byProtocol[p]).map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`).join(', ')],
+      ['Stuck consumers', summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0', 'no progress for 30 s'],
+      ['Refused in 5 min', summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0', `${number(summary.refused)} since the start`],
+      mqtt && ['MQTT sessions', number(mqtt.sessions), h('a', { href: '#/mqtt' }, 'Sessions and queues')]),
+    refusalSection(refusals, refresh),
+    section('connections', 'Connections',
+      h('div', { class: 'search client-filter' },
+        segments('Protocol', [['', 'All'], ...Object.keys({ ...protocols, ...summary.byProtocol }).filter((p) => p in summary.byProtocol).map((p) => [p, protocolName(p)])],
+          query.protocol, (protocol) => change({ protocol })),
+        h('p', { class: 'muted', role: 'status' },
+          page.total > page.clients.length ? `${number(page.from + 1)}–${number(page.from + page.clients.length)} of ${number(page.total)}` : count(page.total, 'client'))),
+      page.total === 0
+        ? h('p', { class: 'empty' }, query.search || query.protocol ? 'No connected client matches.' : 'No client is connected.')
+        : table('Connections', ['Client', '-Topics', '#-In/s', '#-Out/s', '-Connected', '#Action'], page.clients.map((c) => row(c, refresh))),
+      pager('Pages of clients', page, page.clients.length, pageSize, (from) => change({ from }))),
+  ]
+}
+
+/** identity is the name or address of a client, and below it what else is known. */
+const identity = (c) => [
+  h('strong', null, untrusted(c.name || c.address, 60)),
+  h('small', null, [c.name && c.address, protocolName(c.protocol) + (c.tls ? ' over TLS' : ''), c.library, c.role && `role ${c.role}`]
+    .filter(Boolean).map((text, i) => [i > 0 && ' · ', untrusted(text, 50)])),
+]
+
+const topicName = (c, name) => (c.protocol === 'mqtt' || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id))
+
+function row(c, refresh) {
+  const topics = c.topics.slice(0, shownTopics)
+  return [
+    [identity(c),
+      c.problem && h('p', { class: 'client-note' }, badge('warning', 'Stuck'), ' ', untrusted(c.problem, 600)),
+      c.lastError && h('small', { class: 'client-note failed' }, `Last error (${ago(c.lastErrorAt)}): `, untrusted(c.lastError, 300))],
+    [topics.map((name) => h('div', null, topicName(c, name))),
+      c.topics.length > topics.length && h('small', null, c.moreTopics ? 'and more' : `and ${c.topics.length - topics.length} more`)],
+    [rate(c.rateIn), h('small', null, `${number(c.messagesIn)} total`)],
+    [rate(c.rateOut), h('small', null, c.unacked ? `${number(c.unacked)} unacked` : `${number(c.messagesOut)} total`)],
+    ago(c.connectedAt),
+    button('Disconnect', () => disconnect(c, refresh), { class: 'plain', 'data-name': `disconnect ${c.id}`, 'aria-label': `Disconnect ${c.name || c.address}` }),
+  ]
+}
+
+async function disconnect(c, refresh) {
+  const consequence = c.protocol === 'mqtt'
+    ? `Its will is published. Unless its session is persistent, the messages queued for it are discarded (${number(c.unacked)} unacknowledged).`
+    : 'No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again.'
+  const body = ['This closes the connection of ', h('strong', null, untrusted(c.name || c.address)), `. ${consequence} Most clients reconnect by themselves.`]
+  if (!await confirm({ title: 'Disconnect this client?', body, action: 'Disconnect' })) return
+  act(async () => {
+    await request(`${path}/disconnect`, { post: { id: c.id } })
+    return `Disconnected the client at ${c.address}.`
+  }, refresh)
+}
+
+function refusalSection(refusals, refresh) {
+  const toggle = () => {
+    refusalLimit = refusalLimit === fewRefusals ? allRefusals : fewRefusals
+    refresh()
+  }
+  return section('refusals', 'Recent refusals',
+    refusals.length === 0 && h('p', { class: 'empty' }, query.search
+      ? 'No refusal matches. A device that is in neither list does not reach the broker: check its address, port and network.'
+      : 'No client has been refused since the broker started.'),
+    refusals.length > 0 && h('ul', { class: 'refusals' }, refusals.slice(0, refusalLimit).map((f) => h('li', null,
+      h('div', null, identity(f)),
+      h('div', null, badge('warning', reasons[f.reason] ?? f.reason), ' ', untrusted(f.detail, 500),
+        f.topic && h('small', null, 'Topic ', untrusted(shortName(f.topic), 200))),
+      h('div', null, ago(f.time), f.count > 1 && h('small', null, `${number(f.count)} times since ${clock(f.firstTime)}`))))),
+    refusals.length > fewRefusals && button(refusalLimit === fewRefusals ? 'Show all' : 'Show fewer', toggle, { 'data-name': 'all refusals' }))
+}
