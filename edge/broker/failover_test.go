@@ -138,3 +138,33 @@ func (k *kit) close(p *topic.Producer) {
 	p.Close(func() { close(done) })
 	recv(k.T, done)
 }
+
+func TestProgressBlamesOnlyTheConsumerThatHoldsMessages(t *testing.T) {
+	for _, kind := range []edge.SubscriptionType{edge.Failover, edge.Shared} {
+		k := newKit(t, nil)
+		topic := k.topic("progress")
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		c, in := k.subscribe(topic, consumerOptions(kind, "active", 0))
+		if got := c.Progress(); got.Unacked != 0 || got.Starved {
+			t.Errorf("%v, empty topic: %+v", kind, got)
+		}
+		at := k.publish(p, numbers(0, 3)...)
+		c.Flow(2)
+		in.await(t, 2)
+		if got := c.Progress(); got.Unacked != 2 || !got.Starved {
+			t.Errorf("%v, without permits: %+v", kind, got)
+		}
+		if kind == edge.Failover {
+			standby, _ := k.subscribe(topic, consumerOptions(kind, "standby", 1))
+			if got := standby.Progress(); got.Unacked != 0 || got.Starved {
+				t.Errorf("standby: %+v", got)
+			}
+		}
+		c.Flow(1)
+		in.await(t, 3)
+		k.ack(c, at...)
+		if got := c.Progress(); got.Unacked != 0 || got.Starved || got.Acks == 0 {
+			t.Errorf("%v, all acknowledged: %+v", kind, got)
+		}
+	}
+}

@@ -17,8 +17,19 @@ function packet(first, ...parts) {
   return Buffer.concat([Buffer.from([...header, rest]), body])
 }
 
-// connect opens a persistent session with a QoS 1 subscription. The token is the password.
-exports.connect = async (port, clientId, token, filter) => {
+const connectPacket = (clientId, token, clean) => packet(0x10, string('MQTT'), [4, clean ? 0xc2 : 0xc0, 0, 0], string(clientId), string('token'), string(token))
+
+// refused connects with an invalid token, and waits for the refusal.
+exports.refused = async (port, clientId, token) => {
+  const socket = net.connect(Number(port), '127.0.0.1')
+  socket.write(connectPacket(clientId, token, true))
+  const [got] = await once(socket, 'data', { signal: AbortSignal.timeout(30000) })
+  socket.destroy()
+  assert.deepEqual([...got], [0x20, 2, 0, 5])
+}
+
+// connect opens a session with a QoS 1 subscription, which is persistent unless clean is set. The token is the password.
+exports.connect = async (port, clientId, token, filter, { clean } = {}) => {
   const socket = net.connect(Number(port), '127.0.0.1')
   const closed = new Promise((resolve) => socket.on('error', () => {}).on('close', resolve))
   const exchange = async (request, response) => {
@@ -26,7 +37,7 @@ exports.connect = async (port, clientId, token, filter) => {
     const [got] = await once(socket, 'data', { signal: AbortSignal.timeout(30000) })
     assert.deepEqual([...got], response)
   }
-  await exchange(packet(0x10, string('MQTT'), [4, 0xc0, 0, 0], string(clientId), string('token'), string(token)), [0x20, 2, 0, 0])
+  await exchange(connectPacket(clientId, token, clean), [0x20, 2, 0, 0])
   await exchange(packet(0x82, [0, 1], string(filter), [1]), [0x90, 3, 0, 1, 1])
   return {
     closed,
