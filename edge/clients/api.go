@@ -14,7 +14,7 @@ const (
 	MaxPage = 200
 	// MaxTopics limits Client.Topics.
 	MaxTopics = 8
-	// MaxRefusals is the number of distinct refusals that are kept.
+	// MaxRefusals limits the distinct refusals that are kept.
 	MaxRefusals = 200
 )
 

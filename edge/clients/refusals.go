@@ -104,15 +104,16 @@ func withoutNumbers(text string) string {
 	}, text)
 }
 
-// evictLocked removes the oldest record of the most frequent kind from the host with the most records.
+// evictLocked removes the oldest records of the most frequent kind from the host with the most records.
 // A device that varies its client ID or topic thus evicts only its own, even behind a shared address.
+// It removes an eighth of them at once, so that a flood does not repeat the search for each refusal.
 func (r *recorder) evictLocked() {
 	candidates := slices.Clone(r.records)
 	candidates = largestGroup(candidates, func(k *recordKey) string { return k.host })
 	candidates = largestGroup(candidates, func(k *recordKey) Reason { return k.reason })
 	candidates = largestGroup(candidates, func(k *recordKey) uint32 { return k.cause })
-	i := slices.Index(r.records, candidates[0])
-	r.records = slices.Delete(r.records, i, i+1)
+	victims := candidates[:1+len(candidates)/8]
+	r.records = slices.DeleteFunc(r.records, func(old *record) bool { return slices.Contains(victims, old) })
 }
 
 // largestGroup filters records in place. It keeps those whose group is the largest, or one of the largest.
