@@ -195,7 +195,7 @@ func TestBuiltClientsOfEveryProtocolAreListedAndDisconnected(t *testing.T) {
 
 	listed := map[string]clientlist.Client{}
 	for _, want := range []clientlist.Client{
-		{Protocol: "pulsar", Peer: clientlist.Peer{Role: "ops", Library: "Pulsar Go"}, Topics: []string{topic}, MessagesIn: 2, MessagesOut: 3},
+		{Protocol: "pulsar", Peer: clientlist.Peer{Role: "ops", Library: "Pulsar"}, Topics: []string{topic}, MessagesIn: 2, MessagesOut: 3},
 		{Protocol: "websocket", Peer: clientlist.Peer{Role: "ops", Library: "Go-http"}, Topics: []string{topic}, MessagesOut: 3},
 		{Protocol: "http", Peer: clientlist.Peer{Role: "ops", Library: "Go-http"}, Topics: []string{topic}, MessagesIn: 1},
 		{Protocol: "mqtt", Peer: clientlist.Peer{Role: "pump", Library: "MQTT 3.1.1", TLS: true}, Topics: []string{"devices/pump/#", "devices/pump/rpm"}, MessagesIn: 1, MessagesOut: 1},
