@@ -106,12 +106,44 @@ func (s *Server) Sessions() []api.Session {
 	return all
 }
 
+// LargestSessions returns the n sessions with the largest backlogs, in that order and then by client ID.
+// Unlike Sessions, it allocates nothing for the others. It does not wait for the disk.
+func (s *Server) LargestSessions(n int) []api.Session {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	largest := make([]api.Session, 0, n+1)
+	for _, sess := range s.sessions.byClientID {
+		candidate := api.Session{ClientID: sess.clientID, Backlog: sess.backlogLocked()}
+		i, _ := slices.BinarySearchFunc(largest, candidate, func(a, b api.Session) int {
+			return cmp.Or(cmp.Compare(b.Backlog, a.Backlog), cmp.Compare(a.ClientID, b.ClientID))
+		})
+		largest = slices.Insert(largest, i, candidate)[:min(len(largest)+1, n)]
+	}
+	for i := range largest {
+		largest[i] = s.sessions.byClientID[largest[i].ClientID].statusLocked()
+	}
+	return largest
+}
+
+// backlogLocked returns the number of messages that are unsent or unacknowledged.
+func (sess *session) backlogLocked() int64 {
+	n := int64(len(sess.outbox)) + sess.queue.backlog()
+	if sess.conn != nil {
+		for _, sl := range sess.conn.inflight {
+			if sl.queue == nil || sl.queue != sess.queue {
+				n++
+			}
+		}
+	}
+	return n
+}
+
 func (sess *session) statusLocked() api.Session {
 	filters := slices.Sorted(maps.Keys(sess.subscriptions))
 	st := api.Session{
 		ClientID: sess.clientID, Role: sess.role, Persistent: sess.persistent, Address: sess.address,
 		LastSeen: sess.lastSeen, Subscriptions: len(filters), Filters: append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
-		Backlog: int64(len(sess.outbox)) + sess.queue.backlog(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
+		Backlog: sess.backlogLocked(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
 	}
 	for cause, name := range [len(sess.droppedFor)]string{
 		dropQueueFull: "queueFull", dropSessionEnded: "sessionEnded", dropExpired: "expired", dropTooLarge: "tooLarge",
@@ -130,11 +162,6 @@ func (sess *session) statusLocked() api.Session {
 		return st
 	}
 	st.Connected, st.LastSeen, st.Inflight = true, c.lastSeen(), len(c.inflight)
-	for _, sl := range c.inflight {
-		if sl.queue == nil || sl.queue != sess.queue {
-			st.Backlog++
-		}
-	}
 	return st
 }
 

@@ -34,7 +34,7 @@ func Identity(r *http.Request) edge.Identity {
 // If p is Authenticated, h checks the permissions of Role(r) itself.
 func (rt *Router) HandleData(pattern string, p Permission, h DataHandler) {
 	rt.data[pattern] = true
-	if root := firstSegment(pattern); !slices.Contains(rt.dataRoots, root) {
+	if root := firstSegment(pattern); root != "admin" && !slices.Contains(rt.dataRoots, root) {
 		rt.dataRoots = append(rt.dataRoots, root)
 	}
 	rt.register(pattern, p, func(w http.ResponseWriter, r *http.Request) {
@@ -51,7 +51,8 @@ func (rt *Router) HandleData(pattern string, p Permission, h DataHandler) {
 	}
 }
 
-// isData reports whether r is meant for a route of HandleData, even if it matches none.
+// isData reports whether r is meant for a route of HandleData, even if it matches none. Streams below
+// /admin are for operators, and do not count.
 func (rt *Router) isData(r *http.Request) bool {
 	return slices.Contains(rt.dataRoots, firstSegment(r.URL.Path))
 }

@@ -32,7 +32,7 @@ func (s *server) mqttStatus() *mqttapi.Status {
 	if server == nil {
 		return nil
 	}
-	return &mqttapi.Status{Stats: server.Stats(), Largest: pageOfSessions(server.Sessions(), "", true, 0, statusSessions).Sessions}
+	return &mqttapi.Status{Stats: server.Stats(), Largest: pageOfSessions(server.LargestSessions(statusSessions), "", true, 0, statusSessions).Sessions}
 }
 
 // mqttRoutes returns the admin endpoints below mqttapi.SessionsPath.
