@@ -35,10 +35,10 @@ func TestBuiltDashboardCost(t *testing.T) {
 		time.Sleep(duration) // lets the memory of the setup return to the system
 	}
 
-	baseMiB, basePercent := measurePolling(t, p, duration)
+	baseMiB, basePercent := measurePolling(t, p, duration, "")
 	t.Logf("no dashboard: %.1f MiB, %.2f%% of a core", baseMiB, basePercent)
 	for _, page := range []string{"history?range=1h", "topics?sort=backlog", "uplink/dlq?n=20"} {
-		memory, percent := measurePolling(t, p, duration, "access", "status", page)
+		memory, percent := measurePolling(t, p, duration, page)
 		memory, percent = memory-baseMiB, percent-basePercent
 		t.Logf("%s: %+.1f MiB, %+.2f%% of a core", page, memory, percent)
 		if strict && (memory > maxMiB || percent > maxCPUPercent) {
@@ -47,15 +47,20 @@ func TestBuiltDashboardCost(t *testing.T) {
 	}
 }
 
-// measurePolling requests Wayside's endpoints at the dashboard's interval. It returns the median
-// anonymous memory of the broker and its use of one core.
-func measurePolling(t *testing.T, p *harness.Broker, duration time.Duration, endpoints ...string) (memoryMiB, cpuPercent float64) {
-	const interval = 2 * time.Second // pollMillis in main.js
+// measurePolling polls as the dashboard's page with the given endpoint does, or not at all if that
+// is "". It returns the median anonymous memory of the broker and its use of one core.
+func measurePolling(t *testing.T, p *harness.Broker, duration time.Duration, endpoint string) (memoryMiB, cpuPercent float64) {
+	const interval, pollsPerStatus = 2 * time.Second, 5 // see pollMillis and statusMillis in main.js
+	get := func(path string) { p.Request(t, "GET", "/admin/v2/wayside/"+path, "") }
 	var samples []float64
 	begin, used := time.Now(), cpuSeconds(t, p.PID)
 	for time.Since(begin) < duration {
-		for _, endpoint := range endpoints {
-			p.Request(t, "GET", "/admin/v2/wayside/"+endpoint, "")
+		if endpoint != "" {
+			get("access")
+			if len(samples)%pollsPerStatus == 0 {
+				get("status")
+			}
+			get(endpoint)
 		}
 		samples = append(samples, p.MemoryMiB())
 		time.Sleep(interval)

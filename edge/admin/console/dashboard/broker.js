@@ -52,8 +52,8 @@ export function topicPath(topic) {
 
 /** cached is a GET that reuses its response for the given time, or until the next POST. It is for data that is costly or changes slowly. */
 export async function cached(path, millis) {
-  if (cache.get(path)?.until > performance.now()) return cache.get(path).value
+  if (performance.now() - cache.get(path)?.at < millis) return cache.get(path).value
   const value = await request(path)
-  cache.set(path, { value, until: performance.now() + millis })
+  cache.set(path, { value, at: performance.now() })
   return value
 }

@@ -6,7 +6,7 @@
 //   load(key, access, status)  optional; fetches the page's data at every poll
 //   title(key)                 optional; replaces the label in the title of the tab
 
-import { HTTPError, request, setToken, token } from './broker.js'
+import { cached, HTTPError, request, setToken, token } from './broker.js'
 import * as clients from './clients.js'
 import { clock } from './format.js'
 import { summary } from './health.js'
@@ -35,6 +35,9 @@ const pages = [
 
 const pollMillis = 2000 // from a response to the next request; longer if the broker is slow
 
+// The status visits every topic, so with many topics it is fetched less often than the page's own data.
+const statusMillis = () => Math.min(10 * (state.status?.topics.count ?? 0), 30000)
+
 const main = document.getElementById('main')
 const head = document.getElementById('head')
 const state = { generation: 0, loaded: {}, editingToken: false }
@@ -59,7 +62,7 @@ async function refresh() {
   const start = performance.now()
   try {
     const access = result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(page.module === topic ? { topic: key } : '')}`)
-    if (access.superuser) result.status = await request('admin/v2/wayside/status')
+    if (access.superuser) result.status = await cached('admin/v2/wayside/status', statusMillis())
     else result.ready = await request('readyz', { acceptStatus: 503 })
     if (access.superuser || !page.superuser) result.data = await page.module.load?.(key, access, result.status)
   } catch (error) {

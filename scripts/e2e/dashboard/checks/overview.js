@@ -71,7 +71,9 @@ module.exports = {
         Object.assign(json.sections.data, { flash, writtenPerDay: 2 ** 30, flashYears: 7.5, flashTbw: 2 ** 42 })
         await route.fulfill({ json }).catch(() => {}) // the page may be closed
       })
-      await page.getByText('about 7 years').waitFor({ state: flash ? 'visible' : 'detached' })
+      await page.reload()
+      await waitForText(page, 'Resident (RSS)')
+      assert.equal(await page.getByText('about 7 years').isVisible(), flash)
     }
     await page.context().close()
   },

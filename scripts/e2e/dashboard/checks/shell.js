@@ -22,7 +22,7 @@ module.exports = {
     await page.waitForTimeout(POLL + 500)
     assert.equal(requests, 0, 'a hidden page sent requests')
     await hide(false)
-    await page.waitForRequest(/status/)
+    await page.waitForRequest(/access/)
     process.kill(Number(BROKER_PID))
     await page.getByRole('heading', { name: 'Broker unreachable' }).waitFor({ timeout: 30000 })
     await waitForText(page, 'The data below is from')
