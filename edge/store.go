@@ -219,6 +219,7 @@ type TopicSummary struct {
 	IncarnationID string
 	End           Position // last entry, or the start of the open ledger if there is none
 	Entries       int64    // currently stored
+	Messages      int64    // in those entries
 	Bytes         int64    // currently stored, data only
 	BacklogBytes  int64    // the part of Bytes that the slowest cursor has not acknowledged
 	NextIndex     uint64   // index of the next message

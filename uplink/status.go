@@ -320,3 +320,46 @@ func drainSeconds(backlogBytes int64, rate float64) float64 {
 
 // secondsUntil returns the time until t, or 0 if t is zero or has passed.
 func secondsUntil(t time.Time) float64 { return max(0, time.Until(t).Seconds()) }
+
+// Progress returns how far each of the given topics has been forwarded, over all its routes. It
+// omits the topics that no route matches. Unlike Status, it reads the statistics of no other topic.
+// A nil Uplink forwards no topic.
+func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progress {
+	if u == nil {
+		return nil
+	}
+	all, routes := map[edge.TopicName]api.Progress{}, u.routes.Load()
+	for _, name := range names {
+		if len(routes.Match(name)) > 0 {
+			all[name] = api.Progress{State: api.Idle}
+		}
+	}
+	block, counted := u.dataCap.Blocked(), map[topicRouteKey]bool{}
+	for _, f := range u.forwarders() {
+		p, wanted := all[f.name]
+		if !wanted {
+			continue
+		}
+		t := f.reporter.status()
+		counted[topicRouteKey{topic: f.name, route: f.route.Name}] = t.counted
+		if t.counted && t.Backlog == 0 {
+			continue
+		}
+		if u.pausedSince(t.Route) != nil {
+			t.State, t.Reason = api.Paused, pausedReason
+		} else if block != nil {
+			t.State, t.Reason = api.Waiting, block.Reason
+		}
+		if p.Pending = true; severity(t.State) > severity(p.State) {
+			p.State, p.Reason = t.State, t.Reason
+		}
+		all[f.name] = p
+	}
+	for name, p := range all {
+		for _, r := range routes.Match(name) {
+			p.Pending = p.Pending || !counted[topicRouteKey{topic: name, route: r.Name}]
+		}
+		all[name] = p
+	}
+	return all
+}

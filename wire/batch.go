@@ -41,6 +41,31 @@ func (br *BatchReader) UnpackParsed(m *Message, limit int, visit func(SingleMess
 	return err
 }
 
+// Walk calls visit with the key and the payload of each message of an entry. Unlike Unpack, it
+// allocates only to decompress, and it may visit some messages before it finds an error. limit and
+// the errors are those of [BatchReader.Unpack].
+func (br *BatchReader) Walk(m *Message, limit int, visit func(key, payload []byte)) error {
+	if m.EncryptionKeys > 0 {
+		return ErrEncrypted
+	}
+	rest, err := br.decompress(m, limit)
+	if err != nil {
+		return err
+	}
+	if !m.Batch {
+		visit(m.PartitionKey, rest)
+		return nil
+	}
+	s := SingleMessage{skipProperties: true}
+	for range m.NumMessages {
+		if rest, err = cutSingle(rest, &s); err != nil {
+			return err
+		}
+		visit(s.Key, s.Payload)
+	}
+	return nil
+}
+
 // Iterator yields the messages of a validated entry one at a time, so that the caller can process a
 // large batch in steps. It refers to the entry's bytes.
 type Iterator struct {
@@ -165,6 +190,7 @@ type SingleMessage struct {
 	hasPayloadSize  bool
 	hasOwnSequence  bool
 	malformedNested bool
+	skipProperties  bool // leave Properties empty
 }
 
 // cutSingle parses the first message of a batch payload into s, reusing s.Properties, and returns
@@ -178,7 +204,7 @@ func cutSingle(b []byte, s *SingleMessage) (rest []byte, err error) {
 	if uint64(size) > uint64(len(b)) {
 		return nil, fmt.Errorf("wire: batched metadata of %d bytes, %d left: %w", size, len(b), ErrMetadata)
 	}
-	*s = SingleMessage{Index: s.Index, Properties: s.Properties[:0]}
+	*s = SingleMessage{Index: s.Index, Properties: s.Properties[:0], skipProperties: s.skipProperties}
 	if err := s.scan(b[:size]); err != nil {
 		return nil, err
 	}
@@ -213,7 +239,7 @@ func (s *SingleMessage) scan(b []byte) error {
 
 func (s *SingleMessage) set(f *field) {
 	switch {
-	case f.bytes(1):
+	case f.bytes(1) && !s.skipProperties:
 		p, ok := parseProperty(f.b)
 		s.malformedNested = s.malformedNested || !ok
 		s.Properties = append(s.Properties, p)

@@ -48,11 +48,12 @@ var layers = []struct {
 	// Front ends and the uplink never import each other or the store.
 	{"edge/pulsar", slices.Concat(core, codec, []string{"edge/tap", "edge/inproc"})},
 	{"edge/mqtt/...", slices.Concat(core, codec, []string{"edge/tap", "edge/mqtt/...", "edge/inproc", "edge/kvlog", "edge/internal/async"})},
-	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "edge/edgetest"})},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/tap", "edge/admin/...", "edge/inproc", "edge/mqtt/api", "uplink/api"})},
+	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest"})},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/mqtt/api", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},
 	{"edge/tap", codec},
 	{"edge/inproc", slices.Concat(core, codec)},
+	{"edge/activity", slices.Concat([]string{"edge"}, codec)},
 
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},

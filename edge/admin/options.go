@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/history"
@@ -14,6 +15,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/clients"
 	"wayside/edge/tap"
+	"wayside/uplink/api"
 )
 
 // Options configure a Server. Start from DefaultOptions, and set at least Broker and one listener.
@@ -92,6 +94,12 @@ type Options struct {
 	History *history.Recorder
 	// ResidentMemory returns the resident and the anonymous bytes of the process. It may be nil.
 	ResidentMemory func() (rss, anonymous int64)
+	// Activity supplies the sparklines, last values and keys of topics. The caller connects it to
+	// the broker. If it is nil, there are none.
+	Activity *activity.Tracker
+	// Progress reports on those of the topics that the uplink forwards. It may be nil, and is called
+	// concurrently.
+	Progress func([]edge.TopicName) map[edge.TopicName]api.Progress
 	// Health supplies the problems that decide health. If it is nil, the broker's own are used.
 	Health health.Source
 	// Collectors supply additional metrics, whose names are Pulsar's or start with wayside_.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"wayside/edge/activity"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/internal/publish"
@@ -130,6 +131,7 @@ func (s *Server) registerRoutes() error {
 	s.healthRoutes(rt)
 	console.Register(rt, s.backend, console.Options{
 		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics, History: o.History, ResidentMemory: o.ResidentMemory,
+		Activity: cmp.Or(o.Activity, activity.NewTracker(activity.Uptime())), Progress: o.Progress,
 		Health: s.health, Clients: clients, Sections: s.sections, Registry: o.Registry,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
@@ -175,7 +177,7 @@ func (s *Server) Serve(ctx context.Context) error {
 		_ = s.http.Close() // stop the other listeners too
 	}
 	for range n - 1 {
-		<-done //nolint:errcheck // only the first error is reported
+		<-done //nolint:errcheck  // only the first error is reported
 	}
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil

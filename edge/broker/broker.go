@@ -43,6 +43,7 @@ type Broker struct {
 	monitor   monitor
 	quota     storeQuota
 	reclaimer reclaimer
+	backlogs  savedBacklogs
 
 	// loadMu serializes the loading of stored topics, whose size is unknown until they are read.
 	loadMu sync.Mutex

@@ -47,6 +47,7 @@ func (b *Broker) checkNamespace(name edge.TopicName) error {
 func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topicHandle) {
 	record := b.limiter.Metadata().NewCharge()
 	defer record.Release() // setExistsLocked makes the permanent charge
+	b.backlogs.remove(name)
 	if h.creating {
 		h.topic, h.err = b.create(ctx, name, &record)
 	} else {

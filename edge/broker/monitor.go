@@ -62,7 +62,7 @@ func (m *monitor) runMaintenance(now time.Time) {
 	for _, t := range open {
 		t.Maintain(now, full)
 		if since, idle := t.IdleSince(); idle && now.Sub(since) > m.broker.opts.IdleUnload {
-			m.unloadIdle(t, now)
+			m.unloadIdle(t, now, m.broker.opts.IdleUnload)
 		}
 	}
 	topic.TrimOldest(open, excess)
@@ -74,17 +74,18 @@ func (m *monitor) runMaintenance(now time.Time) {
 	}
 }
 
-// unloadIdle unloads a topic if it is still idle. A client that arrives meanwhile waits and loads
-// it again.
-func (m *monitor) unloadIdle(t *topic.Topic, now time.Time) {
+// unloadIdle unloads a topic if it has been idle for longer than minIdle. A client that arrives
+// meanwhile waits and loads it again. Any goroutine may call it.
+func (m *monitor) unloadIdle(t *topic.Topic, now time.Time, minIdle time.Duration) {
 	h, err := m.broker.topics.beginClose(m.broker.ctx, t.Name(), false)
 	if err != nil || h == nil {
 		return
 	}
-	if !h.topic.SealIdle(now, m.broker.opts.IdleUnload) {
+	if !h.topic.SealIdle(now, minIdle) {
 		m.broker.topics.cancelClose(t.Name(), h)
 		return
 	}
+	m.broker.backlogs.save(m.broker.ctx, h.topic)
 	if err := h.topic.Close(context.Background(), edge.ErrUnloaded); err != nil {
 		m.broker.opts.Logger.Error("failed to unload an idle topic", "topic", t.Name().String(), "err", err)
 	}

@@ -100,6 +100,7 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, h *topic
 		b.opts.OnDelete(name, b.Totals(name))
 	}
 	b.env.ForgetTotals(name)
+	b.backlogs.remove(name)
 	b.topics.markDeleted(name)
 	if base, i := name.Partition(); i < 0 {
 		return b.deleteTopicMetadata(ctx, base)

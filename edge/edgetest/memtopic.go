@@ -201,12 +201,13 @@ func (t *memTopic) saveCursor(mu *sync.Mutex, name string, state edge.CursorStat
 
 func (t *memTopic) summary() edge.TopicSummary {
 	ledgers := t.ledgerList()
-	entries, _, bytes := ledgers.Totals()
+	entries, messages, bytes := ledgers.Totals()
 	r := edge.TopicSummary{
 		Name:          t.name,
 		IncarnationID: t.incarnation,
 		End:           ledgers.End(),
 		Entries:       entries,
+		Messages:      messages,
 		Bytes:         bytes,
 		NextIndex:     uint64(ledgers.Open.MessagesBefore + ledgers.Open.Messages),
 		Subscriptions: len(t.cursors),

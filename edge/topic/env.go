@@ -53,6 +53,10 @@ type Config struct {
 	BatchCodec edge.BatchCodec
 	// Marker encodes the payload of a transaction marker. Nil leaves it empty. Markers are never delivered.
 	Marker func(*edge.EntryMetadata) []byte
+	// OnStored receives each entry that a producer has stored, with its number of messages. data is
+	// nil for an entry of a transaction, which may yet be aborted. OnStored runs on the store's
+	// goroutine, and must neither block nor retain data. It may be nil.
+	OnStored func(topic edge.TopicName, messages int32, data []byte)
 	// SystemSubscription describes the broker's own subscriptions. It must not block: locks may be held.
 	// Nil means that there are none.
 	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription

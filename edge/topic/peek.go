@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"math/bits"
+	"time"
 
 	"wayside/edge"
+	"wayside/edge/clock"
 	"wayside/edge/internal/async"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
@@ -224,9 +226,9 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	}
 	index, acked := int64(-1), int64(0) // unknown
 	if ledger := ledgers.At(ledgers.Search(first.Ledger)); ledger.Messages > ledger.Entries() && (first.Entry > ledger.First || rest > 0) {
-		if e, ok := ss.topic.sampleEntry(ctx, first); ok {
-			index = int64(e.Index)
-			if size := int64(e.Meta.Messages); 0 < rest && rest < size {
+		if e := s.sampleFirst(ctx, first); e != nil {
+			index = int64(e.index)
+			if size := int64(e.messages); 0 < rest && rest < size {
 				acked = size - rest
 			}
 		}
@@ -236,6 +238,66 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 		messages = int64(float64(messages) * float64(entries) / float64(all))
 	}
 	return max(messages, entries)
+}
+
+// LargestBacklog returns BacklogMessages of the subscription with the most unacknowledged entries.
+func (ss *SubscriptionSet) LargestBacklog(ctx context.Context) int64 {
+	slowest, most := "", int64(0)
+	for _, s := range *ss.snapshot.Load() {
+		s.mu.Lock()
+		entries := s.cursor.Backlog(ss.topic.log.Ledgers())
+		s.mu.Unlock()
+		if entries > most {
+			slowest, most = s.name, entries
+		}
+	}
+	if most == 0 {
+		return 0
+	}
+	return ss.BacklogMessages(ctx, slowest)
+}
+
+// BacklogAge returns the time since a subscription's oldest unacknowledged entry was received. It
+// reads that entry, and returns 0 if there is none or ctx ends first.
+func (ss *SubscriptionSet) BacklogAge(ctx context.Context, subscription string) time.Duration {
+	s, err := ss.get(ctx, subscription)
+	if err != nil {
+		return 0
+	}
+	first, ok := s.unackedAt(1)
+	if !ok {
+		return 0
+	}
+	e := s.sampleFirst(ctx, first)
+	if e == nil {
+		return 0
+	}
+	now := ss.topic.env.Clock.Snapshot()
+	age := now.Age(&edge.EntryMetadata{ReceiveTime: e.received.Wall, ReceiveMono: e.received.Up, Boot: e.received.Boot})
+	return time.Duration(age) * time.Millisecond
+}
+
+// entrySample is what statistics need to know about an entry. It is immutable.
+type entrySample struct {
+	position edge.Position
+	index    uint64
+	messages int32
+	received clock.Timestamp
+}
+
+// sampleFirst describes the first unacknowledged entry, which is at p, or returns nil if it cannot
+// be read. It remembers the result, so that polling a stalled subscription does not read the disk.
+func (s *Subscription) sampleFirst(ctx context.Context, p edge.Position) *entrySample {
+	if known := s.firstUnacked.Load(); known != nil && known.position == p {
+		return known
+	}
+	e, ok := s.topic.sampleEntry(ctx, p)
+	if !ok {
+		return nil
+	}
+	sample := &entrySample{p, e.Index, e.Meta.Messages, clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot}}
+	s.firstUnacked.Store(sample)
+	return sample
 }
 
 // sampleEntry reads an entry for statistics. It returns when ctx ends, even if the disk hangs,

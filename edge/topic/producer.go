@@ -214,6 +214,13 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	p.topic.counts.addIn(n, int64(len(e.Data)))
 	p.topic.env.counts.addIn(n, int64(len(e.Data)))
 	p.topic.env.diskFull.clear()
+	if observe := p.topic.env.cfg.OnStored; observe != nil && e.Meta.Marker == 0 {
+		data := e.Data
+		if e.Meta.InTxn {
+			data = nil
+		}
+		observe(p.topic.name, e.Meta.Messages, data)
+	}
 	if seq != nil {
 		p.topic.mu.Lock()
 		seq.MarkPersisted(&e.Meta)

@@ -114,6 +114,12 @@ func (t *Topic) Stats() edge.TopicStats {
 	return st
 }
 
+// Rates returns the messages per second in and out, as in Stats.
+func (t *Topic) Rates() (in, out float64) {
+	r := t.counts.rates(time.Now())
+	return r[0], r[2]
+}
+
 func (p *Producer) stats(now time.Time) edge.ProducerStats {
 	r := p.rate.perSecond(now, [5]int64{p.msgIn.Load(), p.bytesIn.Load()})
 	return edge.ProducerStats{

@@ -45,6 +45,7 @@ type Subscription struct {
 	keptUntil      time.Time // keeps a non-durable subscription alive after a seek
 	lastMove       atomic.Int64
 	lastAck        atomic.Int64
+	firstUnacked   atomic.Pointer[entrySample] // see sampleFirst
 	lastFlow       atomic.Int64
 	lastSent       atomic.Int64
 	redelivered    atomic.Int64

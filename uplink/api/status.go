@@ -191,3 +191,10 @@ type Losses struct {
 	Gaps     int              `json:"gaps"`               // gap records that are not sent yet
 	GapError string           `json:"gapError,omitempty"` // why gap records cannot be sent
 }
+
+// Progress says how far one topic has been forwarded, over all its routes.
+type Progress struct {
+	Pending bool   // the cloud has not confirmed every message, or that is not known yet
+	State   State  // the most severe state of the routes with pending messages
+	Reason  string // explains State
+}

@@ -90,6 +90,7 @@ func (t *Topic) Summary() edge.TopicSummary {
 		IncarnationID: m.IncarnationID(),
 		End:           m.End(),
 		Entries:       entries,
+		Messages:      m.Open.TotalsAfter().Messages - m.TrimmedTotals.Messages,
 		Bytes:         bytes,
 		BacklogBytes:  m.BacklogBytes,
 		NextIndex:     uint64(m.Open.TotalsAfter().Messages),

@@ -121,7 +121,7 @@ func TestTopicPage(t *testing.T) {
 		}
 		if test.query == "?sort=backlog" {
 			row := page.Topics[0]
-			if row.Backlog != 2 || row.BacklogBytes != 8 || row.StoredBytes != 8 || row.Subscriptions != 1 || row.LastAppend == "" {
+			if row.BacklogMessages != 2 || row.BacklogBytes != 8 || row.StoredBytes != 8 || row.Subscriptions != 1 || row.LastAppend == "" {
 				t.Errorf("row of topic busy = %+v", row)
 			}
 		}

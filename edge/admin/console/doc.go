@@ -7,5 +7,5 @@
 // few endpoints here that page through topics, show recent messages and publish a test message.
 //
 // Every response is bounded in size, whatever the number of topics or the size of messages. The
-// status and the topic list load no topic.
+// status loads no topic. The topic list leaves none loaded; see broker.Broker.CountBacklog.
 package console

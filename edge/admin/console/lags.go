@@ -20,7 +20,7 @@ type SubscriptionLag struct {
 }
 
 // lags returns up to Options.StatusTopics subscriptions of the given topics, largest backlog first.
-// It skips topics that are not loaded.
+// It skips topics that are not loaded. For the others, it replaces the estimated backlog in topics.
 func (s *service) lags(topics []TopicStatus) []SubscriptionLag {
 	listed := map[string]bool{}
 	for i := range topics {
@@ -47,6 +47,11 @@ func (s *service) lags(topics []TopicStatus) []SubscriptionLag {
 	defer cancel()
 	for i := range all {
 		all[i].Backlog = loaded[all[i].Topic].Subscriptions().BacklogMessages(ctx, all[i].Subscription)
+	}
+	for i := range topics {
+		if t := loaded[topics[i].Name]; t != nil {
+			topics[i].BacklogMessages, topics[i].BacklogEstimated = t.Subscriptions().LargestBacklog(ctx), ctx.Err() != nil
+		}
 	}
 	return all
 }

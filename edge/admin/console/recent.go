@@ -3,6 +3,7 @@ package console
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -17,16 +18,20 @@ import (
 
 // Limits of a response with recent messages. Sizes are in bytes.
 const (
-	maxRecentMessages = 20       // number of messages
-	maxPlainPayload   = 2 << 10  // payload of a message without a schema
-	maxSchemaPayload  = 16 << 10 // payload of a message with a schema, which the page can decode only in full
-	maxRecentRead     = 8 << 20  // entry data read for one response, uncompressed
-	maxTextField      = 1 << 10  // each of the key, the producer name, and all properties together
+	maxRecentMessages = 20        // number of messages, unless the parameter n is set
+	maxRequested      = 100       // the largest n
+	maxRecentBytes    = 320 << 10 // all payloads and text fields together, exceeded by at most one message
+	maxTailRead       = 512 << 10 // replaces maxRecentRead if the parameter after is set
+	maxPlainPayload   = 2 << 10   // payload of a message without a schema
+	maxSchemaPayload  = 16 << 10  // payload of a message with a schema, which the page can decode only in full
+	maxRecentRead     = 8 << 20   // entry data read for one response, uncompressed
+	maxTextField      = 1 << 10   // each of the key, the producer name, and all properties together
 )
 
 // RecentMessage is one of the newest messages of a topic. Long fields are truncated.
 type RecentMessage struct {
 	ID         string            `json:"id"`        // "ledger:entry", or "ledger:entry:index" in a batch
+	Index      uint64            `json:"index"`     // ordinal in the topic
 	Published  string            `json:"published"` // publish time, RFC 3339
 	Producer   string            `json:"producer"`
 	Key        string            `json:"key,omitempty"`
@@ -37,8 +42,16 @@ type RecentMessage struct {
 	Problem    string            `json:"problem,omitempty"` // why Payload is missing
 }
 
-// recentMessages returns the newest messages that are visible to consumers, newest first.
+// recentMessages returns the newest messages that are visible to consumers, newest first. The
+// parameter n is their number. The parameter after is a message ID; only later entries are read.
 func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, error) {
+	count, after, maxRead := countParameter(r, maxRecentMessages, maxRequested), edge.Earliest, maxRecentRead
+	if id := r.URL.Query().Get("after"); id != "" {
+		if _, err := fmt.Sscanf(id, "%d:%d", &after.Ledger, &after.Entry); err != nil {
+			return nil, rest.Errorf(http.StatusBadRequest, "Parameter after must be a message ID, as in 3:17")
+		}
+		maxRead = maxTailRead
+	}
 	unlock, err := s.LockEntries(r.Context())
 	if err != nil {
 		return nil, err
@@ -47,11 +60,17 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 	list := []RecentMessage{}
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		list = list[:0]
-		ledgers, read := t.Ledgers(), 0
+		ledgers, read, room := t.Ledgers(), 0, maxRecentBytes
 		total, _, _ := ledgers.Totals()
-		for n := int64(1); n <= min(total, 10*maxRecentMessages) && len(list) < maxRecentMessages && read < maxRecentRead; n++ {
+		for n := int64(1); n <= min(total, 10*maxRecentMessages) && len(list) < count && read < maxRead && room > 0; n++ {
 			p, _ := backend.NthPosition(ledgers, n, false)
+			if !after.Less(p) {
+				break
+			}
 			e, err := t.Entry(r.Context(), p)
+			if errors.Is(err, edge.ErrMessageNotFound) && !t.Ledgers().Contains(p) {
+				break // trimmed meanwhile
+			}
 			if err != nil {
 				return err
 			}
@@ -61,10 +80,15 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 			}
 			m, err := wire.ParseMessage(e.Data)
 			if err != nil {
-				list = append(list, RecentMessage{ID: e.Position.String(), Problem: "the entry is corrupt"})
+				list = append(list, RecentMessage{ID: e.Position.String(), Index: e.Index, Problem: "the entry is corrupt"})
 				continue
 			}
-			list = append(list, newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, maxRecentMessages-len(list))...)
+			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, count-len(list)) {
+				if room > 0 {
+					list = append(list, msg)
+					room -= len(msg.Payload) + len(msg.Key) + len(msg.Producer) + min(len(msg.Properties), 1)*maxTextField
+				}
+			}
 			if m.Compression != pulsarpb.CompressionType_NONE && uint64(m.UncompressedSize) <= uint64(s.Broker.Options().MaxUncompressedSize) {
 				read += int(m.UncompressedSize)
 			}
@@ -77,7 +101,7 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 // newestInEntry returns the last count messages of an entry, newest first. It decompresses at most
 // limit bytes. For an entry that cannot be decoded, it returns one message with a Problem.
 func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMessage {
-	base := RecentMessage{ID: e.Position.String(), Published: rest.FormatMillis(m.PublishTime), Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload)}
+	base := RecentMessage{ID: e.Position.String(), Index: e.Index, Published: rest.FormatMillis(m.PublishTime), Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload)}
 	maxPayload := maxPlainPayload
 	if len(m.SchemaVersion) == 8 {
 		base.Schema, maxPayload = new(binary.BigEndian.Uint64(m.SchemaVersion)), maxSchemaPayload
@@ -90,6 +114,7 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMes
 		msg := base
 		if m.Batch {
 			msg.ID += ":" + strconv.Itoa(single.Index)
+			msg.Index += uint64(single.Index)
 		}
 		msg.Key, msg.Size = prefix(single.Key, maxTextField), len(single.Payload)
 		msg.Payload = slices.Clone(single.Payload[:min(len(single.Payload), maxPayload)])

@@ -3,11 +3,14 @@ package console
 import (
 	"time"
 
+	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
 	"wayside/edge/clients"
+	"wayside/uplink/api"
 )
 
 // Options configure the console. Its functions are called concurrently.
@@ -23,6 +26,10 @@ type Options struct {
 	Health   func() health.Report
 	Clients  func() int      // returns the number of Pulsar connections, or -1 if it is unknown
 	Sections func() Sections // may be nil
+
+	Activity *activity.Tracker // the source of sparklines, last values and keys
+	// Progress reports on those of the topics that are forwarded. It may be nil.
+	Progress func([]edge.TopicName) map[edge.TopicName]api.Progress
 }
 
 // service implements the console's endpoints.

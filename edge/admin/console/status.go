@@ -116,6 +116,9 @@ type TopicStatus struct {
 	BacklogBytes  int64  `json:"backlogBytes"` // not yet acknowledged by the slowest subscription
 	Subscriptions int    `json:"subscriptions"`
 	LastAppend    string `json:"lastAppend"` // RFC 3339; "" if the topic was never written
+
+	BacklogMessages  int64 `json:"backlogMessages"`            // not yet acknowledged by the slowest subscription
+	BacklogEstimated bool  `json:"backlogEstimated,omitempty"` // BacklogMessages is derived from BacklogBytes
 }
 
 // DiskStatus describes the store.
@@ -217,10 +220,18 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 	})
 	listed := min(len(backlogged), max(s.opts.StatusTopics, 0))
 	for _, summary := range backlogged[:listed] {
-		sum.Largest = append(sum.Largest, topicStatus(summary))
+		t := topicStatus(summary)
+		messages, exact := s.Broker.EstimateBacklog(&summary)
+		t.BacklogMessages, t.BacklogEstimated = messages, !exact
+		sum.Largest = append(sum.Largest, t)
 	}
 	sum.Omitted = len(backlogged) - listed
 	sum.Lags = s.lags(sum.Largest)
+	for name, n := range s.opts.Activity.SilentKeys() {
+		if s.Broker.Exists(name) {
+			sum.SilentKeys += n
+		}
+	}
 	return sum
 }
 

@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 	"slices"
 	"strconv"
@@ -12,19 +13,26 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/catalog"
 	"wayside/edge/topic"
+	"wayside/uplink/api"
 )
 
 // TopicPagePath is where a GET returns a TopicPage. The parameter search is a substring of the
-// name, from is the offset, and sort is in, out, backlog or stored. The default order is by name.
+// name, from is the offset, n is the page size, and sort is in, out, backlog, stored or silent. The
+// default order is by name.
 const TopicPagePath = "/admin/v2/wayside/topics"
 
-const topicPageSize = 20
+// The default and the largest number of topics on a page.
+const (
+	topicPageSize    = 20
+	maxTopicPageSize = 200
+)
 
 // TopicPage is one page of the topics on which the client may produce or consume.
 type TopicPage struct {
-	Total  int        `json:"total"` // topics that match the search
-	From   int        `json:"from"`
-	Topics []TopicRow `json:"topics"`
+	Total      int        `json:"total"` // topics that match the search
+	From       int        `json:"from"`
+	Topics     []TopicRow `json:"topics"`
+	SilentKeys int        `json:"silentKeys"` // of all topics that match the search
 }
 
 // TopicRow describes one topic. A topic that is not loaded has no rates and no clients.
@@ -32,7 +40,6 @@ type TopicRow struct {
 	Name          string  `json:"name"`
 	RateIn        float64 `json:"rateIn"` // messages per second, averaged over one to two minutes
 	RateOut       float64 `json:"rateOut"`
-	Backlog       int64   `json:"backlog"` // entries, over all subscriptions
 	BacklogBytes  int64   `json:"backlogBytes"`
 	StoredBytes   int64   `json:"storedBytes"`
 	Subscriptions int     `json:"subscriptions"`
@@ -40,8 +47,11 @@ type TopicRow struct {
 	LastAppend    string  `json:"lastAppend"` // RFC 3339; "" if the topic was never written
 
 	// BacklogMessages counts the messages that the slowest subscription has not acknowledged.
-	BacklogMessages int64      `json:"backlogMessages"`
-	Cloud           CloudState `json:"cloud"`
+	BacklogMessages int64 `json:"backlogMessages"`
+	// BacklogEstimated means that BacklogMessages could not be counted in time.
+	BacklogEstimated bool       `json:"backlogEstimated,omitempty"`
+	Cloud            CloudState `json:"cloud"`
+	CloudReason      string     `json:"cloudReason,omitempty"` // why messages wait; only for superusers
 	// Sparkline holds the messages received in each of the last 30 minutes, oldest first. The last
 	// minute is incomplete. It is empty if there were none.
 	Sparkline []uint32 `json:"sparkline"`
@@ -50,7 +60,7 @@ type TopicRow struct {
 	LastValue  string `json:"lastValue"`
 	SilentKeys int    `json:"silentKeys"` // keys that have stopped publishing
 
-	name edge.TopicName
+	summary *edge.TopicSummary
 }
 
 // CloudState says whether the messages of a topic are in the cloud.
@@ -64,83 +74,132 @@ const (
 	CloudFailing CloudState = "failing" // messages wait because the cloud is unreachable or refuses them
 )
 
-// compare orders rows by the column named by, largest first, and then by name.
-func (t *TopicRow) compare(other *TopicRow, by string) int {
-	order := 0
-	switch by {
-	case "in":
-		order = cmp.Compare(other.RateIn, t.RateIn)
-	case "out":
-		order = cmp.Compare(other.RateOut, t.RateOut)
-	case "backlog":
-		order = cmp.Compare(other.BacklogBytes, t.BacklogBytes)
-	case "stored":
-		order = cmp.Compare(other.StoredBytes, t.StoredBytes)
-	}
-	return cmp.Or(order, cmp.Compare(t.Name, other.Name))
-}
-
 func (s *service) topicPage(r *http.Request) (any, error) {
 	q := r.URL.Query()
-	by := q.Get("sort")
+	by, size := q.Get("sort"), countParameter(r, topicPageSize, maxTopicPageSize)
 	from, err := strconv.Atoi(q.Get("from"))
 	if err != nil || from < 0 {
 		from = 0
 	}
-	rows, open := s.topicRows(rest.Role(r), strings.ToLower(q.Get("search")))
-	byRate := by == "in" || by == "out"
-	if byRate { // other orders need live statistics only for the rows of the page
-		addLiveStats(rows, open)
+	summaries, open := s.visibleTopics(rest.Role(r), strings.ToLower(q.Get("search")))
+	silent := s.opts.Activity.SilentKeys()
+	page := TopicPage{Total: len(summaries), From: min(from, max(len(summaries)-1, 0)/size*size), Topics: []TopicRow{}}
+	order := make([]topicRank, len(summaries))
+	for i := range summaries {
+		summary := &summaries[i]
+		page.SilentKeys += silent[summary.Name]
+		order[i] = topicRank{summary, summary.Name.String(), s.sortValue(by, summary, open[summary.Name], silent)}
 	}
-	slices.SortFunc(rows, func(a, b TopicRow) int { return a.compare(&b, by) })
-	page := TopicPage{Total: len(rows), From: min(from, max(len(rows)-1, 0)/topicPageSize*topicPageSize)}
-	page.Topics = rows[page.From:min(page.From+topicPageSize, len(rows))]
-	if !byRate {
-		addLiveStats(page.Topics, open)
+	slices.SortFunc(order, func(a, b topicRank) int { return cmp.Or(cmp.Compare(b.value, a.value), cmp.Compare(a.name, b.name)) })
+	for _, rank := range order[page.From:min(page.From+size, len(order))] {
+		row := s.newTopicRow(rank.summary, silent)
+		if t := open[rank.summary.Name]; t != nil {
+			row.addStats(new(t.Stats()))
+		}
+		page.Topics = append(page.Topics, row)
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), backend.CountTimeout)
+	defer cancel()
+	s.completeRows(ctx, rest.Role(r), page.Topics)
+	if by == "backlog" { // the page was selected by estimates
+		slices.SortStableFunc(page.Topics, func(a, b TopicRow) int { return cmp.Compare(b.BacklogMessages, a.BacklogMessages) })
 	}
 	return page, nil
 }
 
-// topicRows returns a row for each matching topic that role may access, filled from the store's
-// summaries. Non-persistent topics have no summary. It also returns the loaded topics.
-func (s *service) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*topic.Topic) {
-	rows, open := []TopicRow{}, map[edge.TopicName]*topic.Topic{}
-	add := func(summary edge.TopicSummary) {
-		name := summary.Name.String()
-		if !strings.Contains(strings.ToLower(name), search) || s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil {
-			return
-		}
-		rows = append(rows, TopicRow{
-			Name: name, Backlog: backend.EstimateBacklog(&summary), BacklogBytes: summary.BacklogBytes, StoredBytes: summary.Bytes, Subscriptions: summary.Subscriptions,
-			LastAppend: topicStatus(summary).LastAppend, name: summary.Name,
-		})
-	}
-	for _, summary := range s.Broker.Summaries() {
-		add(summary)
-	}
-	for _, t := range s.Broker.OpenTopics() {
-		open[t.Name()] = t
-		if !t.Name().IsPersistent() {
-			add(edge.TopicSummary{Name: t.Name()})
-		}
-	}
-	return rows, open
+// topicRank orders topics by value, largest first, and then by name.
+type topicRank struct {
+	summary *edge.TopicSummary
+	name    string
+	value   float64
 }
 
-// addLiveStats updates the rows of loaded topics from their statistics.
-func addLiveStats(rows []TopicRow, open map[edge.TopicName]*topic.Topic) {
-	for i := range rows {
-		row := &rows[i]
-		t, loaded := open[row.name]
-		if !loaded {
-			continue
+// sortValue returns a topic's value in the column named by. t is nil unless the topic is loaded.
+func (s *service) sortValue(by string, summary *edge.TopicSummary, t *topic.Topic, silent map[edge.TopicName]int) float64 {
+	switch {
+	case by == "in" && t != nil:
+		in, _ := t.Rates()
+		return in
+	case by == "out" && t != nil:
+		_, out := t.Rates()
+		return out
+	case by == "backlog":
+		messages, _ := s.Broker.EstimateBacklog(summary)
+		return float64(messages)
+	case by == "stored":
+		return float64(summary.Bytes)
+	case by == "silent":
+		return float64(silent[summary.Name])
+	}
+	return 0
+}
+
+// visibleTopics returns the summary of each matching topic that role may access. That of a
+// non-persistent topic has only a name. It also returns the loaded topics.
+func (s *service) visibleTopics(role, search string) ([]edge.TopicSummary, map[edge.TopicName]*topic.Topic) {
+	summaries, loaded := s.Broker.Summaries(), s.Broker.OpenTopics()
+	open := make(map[edge.TopicName]*topic.Topic, len(loaded))
+	for _, t := range loaded {
+		open[t.Name()] = t
+		if !t.Name().IsPersistent() {
+			summaries = append(summaries, edge.TopicSummary{Name: t.Name()})
 		}
-		stats := t.Stats()
-		row.RateIn, row.RateOut, row.BacklogBytes, row.StoredBytes = stats.RateIn, stats.RateOut, stats.BacklogSize, stats.StorageSize
-		row.Subscriptions, row.Clients, row.Backlog = len(stats.Subscriptions), len(stats.Publishers), 0
-		for _, sub := range stats.Subscriptions {
-			row.Clients += len(sub.Consumers)
-			row.Backlog += sub.Backlog
+	}
+	return slices.DeleteFunc(summaries, func(summary edge.TopicSummary) bool {
+		return search != "" && !strings.Contains(strings.ToLower(summary.Name.String()), search) ||
+			s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil
+	}), open
+}
+
+func (s *service) newTopicRow(summary *edge.TopicSummary, silent map[edge.TopicName]int) TopicRow {
+	return TopicRow{
+		Name: summary.Name.String(), BacklogBytes: summary.BacklogBytes, StoredBytes: summary.Bytes, Subscriptions: summary.Subscriptions,
+		LastAppend: topicStatus(*summary).LastAppend, SilentKeys: silent[summary.Name], summary: summary,
+	}
+}
+
+// addStats updates the row of a loaded topic.
+func (t *TopicRow) addStats(stats *edge.TopicStats) {
+	t.RateIn, t.RateOut, t.BacklogBytes, t.StoredBytes = stats.RateIn, stats.RateOut, stats.BacklogSize, stats.StorageSize
+	t.Subscriptions, t.Clients = len(stats.Subscriptions), len(stats.Publishers)
+	for _, sub := range stats.Subscriptions {
+		t.Clients += len(sub.Consumers)
+	}
+}
+
+// completeRows fills in the backlog, the cloud state and the activity. It may read from the store
+// until ctx ends.
+func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow) {
+	var forwarded map[edge.TopicName]api.Progress
+	if s.opts.Progress != nil {
+		names := make([]edge.TopicName, len(rows))
+		for i := range rows {
+			names[i] = rows[i].summary.Name
+		}
+		forwarded = s.opts.Progress(names)
+	}
+	for i := range rows {
+		row, name := &rows[i], rows[i].summary.Name
+		messages, exact := s.Broker.CountBacklog(ctx, row.summary)
+		row.BacklogMessages, row.BacklogEstimated = messages, !exact
+		progress, routed := forwarded[name]
+		switch {
+		case !routed:
+			row.Cloud = CloudLocal
+		case !progress.Pending:
+			row.Cloud = CloudSynced
+		case progress.State.Failing():
+			row.Cloud = CloudFailing
+		default:
+			row.Cloud = CloudPending
+		}
+		if s.Broker.Authorizer().IsSuperuser(role) { // like the uplink's status
+			row.CloudReason = progress.Reason
+		}
+		recent := s.opts.Activity.Topic(name)
+		row.Sparkline = rest.NonNil(recent.PerMinute)
+		if s.Broker.Authorizer().Allow(role, "", name, catalog.Consume) == nil {
+			row.LastValue = valueText(recent.Last)
 		}
 	}
 }

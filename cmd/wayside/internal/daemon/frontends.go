@@ -105,6 +105,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	o.Authenticator = s.inbound.Authenticator
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
+	o.Activity, o.Progress = s.activity, s.uplink.Progress
 	o.Sections = func() console.Sections {
 		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus()}
 	}

@@ -12,6 +12,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/admin/history"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
@@ -19,6 +20,7 @@ import (
 	"wayside/edge/mqtt"
 	"wayside/edge/pulsar"
 	"wayside/edge/tap"
+	"wayside/edge/topic"
 	"wayside/uplink"
 	"wayside/wire"
 )
@@ -40,6 +42,7 @@ type server struct {
 	listeners listeners
 	store     *boltstore.Store
 	broker    *broker.Broker
+	activity  *activity.Tracker
 	uplink    *uplink.Uplink // nil if disabled
 	health    *healthMonitor
 	history   *history.Recorder
@@ -103,6 +106,7 @@ func (s *server) bindListeners() (err error) {
 }
 
 func (s *server) openBroker() (err error) {
+	s.activity = activity.NewTracker(activity.Uptime())
 	if s.broker, err = broker.New(s.store, s.brokerOptions()); err != nil {
 		return exit.New(exit.Failure, "cannot read the data directory", s.dataDir.Path, err.Error())
 	}
@@ -132,7 +136,11 @@ func (s *server) brokerOptions() broker.Options {
 	o.TopicsPerRole, o.SubscriptionsPerRole = int(s.Limits.RoleTopics), int(s.Limits.RoleSubscriptions)
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
-	o.InternalTopic, o.OnDelete = s.uplink.InternalTopic, s.uplink.TopicDeleted
+	o.InternalTopic, o.OnStored = s.uplink.InternalTopic, s.activity.Observe
+	o.OnDelete = func(name edge.TopicName, totals topic.Totals) {
+		s.uplink.TopicDeleted(name, totals)
+		s.activity.ForgetTopic(name)
+	}
 	o.OnCreate, o.SystemSubscription, o.OnClockStep = s.uplinkSubscriptions(), s.systemSubscription, s.uplink.ClockChanged
 	return o
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/edge/activity"
 	"wayside/edge/admin"
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
@@ -39,6 +40,10 @@ func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*
 	for _, c := range change {
 		c(&o, &brokerOpts)
 	}
+	if o.Activity == nil {
+		o.Activity = activity.NewTracker(activity.Uptime())
+	}
+	brokerOpts.OnStored = o.Activity.Observe
 	broker, err := broker.New(store, brokerOpts)
 	if err != nil {
 		t.Fatal(err)

@@ -1,0 +1,245 @@
+package activity
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/klauspost/compress/snappy"
+
+	"wayside/edge"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+var (
+	sensors = edge.TopicName{Local: "sensors"}
+	orders  = edge.TopicName{Local: "orders"}
+)
+
+type fixture struct {
+	*Tracker
+	t    testing.TB
+	time time.Duration
+}
+
+func newFixture(t testing.TB) *fixture {
+	f := &fixture{t: t, time: time.Second}
+	f.Tracker = NewTracker(func() time.Duration { return f.time })
+	return f
+}
+
+func (f *fixture) entry(payload []byte, change func(*pulsarpb.MessageMetadata)) []byte {
+	meta := &pulsarpb.MessageMetadata{ProducerName: new("p"), SequenceId: new(uint64(1)), PublishTime: new(uint64(1))}
+	change(meta)
+	data, err := wire.Build(meta, payload)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return data
+}
+
+var properties = []*pulsarpb.KeyValue{{Key: new("qos"), Value: new("1")}}
+
+func (f *fixture) single(key, value string) []byte {
+	return f.entry([]byte(value), func(m *pulsarpb.MessageMetadata) { m.PartitionKey, m.Properties = &key, properties })
+}
+
+// batch returns an entry in which each key has the value "v" + key.
+func (f *fixture) batch(compress bool, keys ...string) []byte {
+	var payload []byte
+	for _, key := range keys {
+		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key, Properties: properties}, []byte("v"+key))
+	}
+	size := uint32(len(payload))
+	if compress {
+		payload = snappy.Encode(nil, payload)
+	}
+	return f.entry(payload, func(m *pulsarpb.MessageMetadata) {
+		if m.NumMessagesInBatch = new(int32(len(keys))); compress {
+			m.Compression, m.UncompressedSize = pulsarpb.CompressionType_SNAPPY.Enum(), &size
+		}
+	})
+}
+
+// report publishes each key count times, and lets interval pass before each round.
+func (f *fixture) report(count int, interval time.Duration, keys ...string) {
+	for range count {
+		f.time += interval
+		for _, key := range keys {
+			f.Observe(sensors, 1, f.single(key, "21.5"))
+		}
+	}
+}
+
+func (f *fixture) wantSilent(want ...string) {
+	f.t.Helper()
+	keys, _, n := f.Keys(sensors, "", MaxKeys)
+	var got []string
+	for _, k := range keys[:n] {
+		got = append(got, k.Name)
+	}
+	if count := f.SilentKeys()[sensors]; !slices.Equal(got, want) || count != len(want) {
+		f.t.Fatalf("silent keys = %q, counted as %d; want %q", got, count, want)
+	}
+}
+
+func TestSilenceIsRelativeToTheKeysOwnInterval(t *testing.T) {
+	f := newFixture(t)
+	f.report(1, 0, "once")
+	for range 6 {
+		f.report(1, 0, "hourly")
+		f.report(60, time.Minute, "fast")
+	}
+	f.time += 2 * time.Minute
+	f.wantSilent()
+	f.time += 2 * time.Minute
+	f.wantSilent("fast")
+	f.time += 2 * time.Hour
+	f.wantSilent("fast", "hourly")
+	f.report(1, 0, "fast")
+	f.wantSilent("hourly")
+	f.time += 4 * time.Minute // the outage has not become its usual interval
+	f.wantSilent("fast", "hourly")
+	if keys, _, _ := f.Keys(sensors, "hour", 9); len(keys) != 1 || keys[0].Interval != time.Hour || keys[0].Messages != 6 || string(keys[0].Last.Prefix) != "21.5" {
+		t.Errorf("keys = %+v", keys)
+	}
+	if n := f.ForgetSilent(sensors); n != 2 {
+		t.Errorf("forgot %d keys, want 2", n)
+	}
+	f.wantSilent()
+}
+
+func TestBurstsAreOneReport(t *testing.T) {
+	f := newFixture(t)
+	for range 6 {
+		f.report(20, time.Millisecond, "bursty")
+		f.time += 10 * time.Minute
+	}
+	f.wantSilent()
+	f.time += time.Hour
+	f.wantSilent("bursty")
+}
+
+func TestSilentKeyOutlastsANightOfUniqueKeys(t *testing.T) {
+	f := newFixture(t)
+	f.report(10, time.Minute, "dead", "alive")
+	for minute := range 600 {
+		for i := range 10 {
+			f.Observe([]edge.TopicName{sensors, orders}[i%2], 1, f.single(fmt.Sprint("id", minute, i), "x"))
+		}
+		f.report(1, time.Minute, "alive")
+	}
+	f.wantSilent("dead")
+	if len(f.keys) != MaxKeys || len(f.byHash) != MaxKeys || !f.Topic(orders).Evicted {
+		t.Errorf("%d keys and %d hashes, want %d and an eviction", len(f.keys), len(f.byHash), MaxKeys)
+	}
+	f.time += retention + time.Minute
+	f.wantSilent()
+	if len(f.topics)+len(f.keys)+len(f.byHash) != 0 {
+		t.Error("records remain after the retention period")
+	}
+}
+
+func TestSkippedEntriesNeitherCauseNorClearSilence(t *testing.T) {
+	f := newFixture(t)
+	f.report(10, 5*time.Second, "dead", "rare")
+	f.report(10, 5*time.Second, "rare")
+	flood := f.batch(false, slices.Repeat([]string{"flood"}, topicBudget)...)
+	for range 10 {
+		f.time += 5 * time.Second
+		f.Observe(sensors, topicBudget, flood)
+		f.report(1, 0, "rare") // over the budget
+	}
+	f.wantSilent("dead")
+	if keys, _, _ := f.Keys(sensors, "rare", 1); keys[0].Messages != 20 || !f.Topic(sensors).Sampled {
+		t.Errorf("key = %+v, want 20 messages on a sampled topic", keys[0])
+	}
+}
+
+func TestKeysOfEveryKindOfEntry(t *testing.T) {
+	f := newFixture(t)
+	long := strings.Repeat("k", maxKeyBytes)
+	f.Observe(sensors, 2, f.batch(false, "a", "b"))
+	f.Observe(sensors, 1, f.batch(true, "c"))
+	f.Observe(sensors, 1, f.single(long+"1", strings.Repeat("v", 1000)))
+	f.Observe(sensors, 1, f.single(long+"2", strings.Repeat("v", 1000)))
+	f.Observe(sensors, 1, f.entry([]byte("secret"), func(m *pulsarpb.MessageMetadata) {
+		m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}}
+	}))
+	f.Observe(sensors, 1, []byte("not an entry"))
+	var got []string
+	keys, _, _ := f.Keys(sensors, "", 10)
+	for _, k := range keys {
+		got = append(got, fmt.Sprintf("%.1s %t %.2s %d", k.Name, k.Truncated, k.Last.Prefix, k.Last.Size))
+	}
+	if want := []string{" false  -1", "a false va 2", "b false vb 2", "c false vc 2", "k true vv 1000", "k true vv 1000"}; !slices.Equal(got, want) {
+		t.Errorf("keys = %q, want %q", got, want)
+	}
+	f.ForgetTopic(sensors)
+	if len(f.keys) != 0 || f.Topic(sensors).PerMinute != nil {
+		t.Error("a deleted topic is remembered")
+	}
+}
+
+func TestMessagesPerMinute(t *testing.T) {
+	f := newFixture(t)
+	f.Observe(sensors, 7, nil)
+	f.time += (Minutes - 2) * time.Minute
+	f.Observe(sensors, 5, nil)
+	f.time += 3 * time.Minute
+	f.Observe(sensors, 1, nil)
+	f.time += time.Minute
+	want := append(make([]uint32, Minutes-5), 5, 0, 0, 1, 0)
+	if got := f.Topic(sensors).PerMinute; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestMemoryIsBounded(t *testing.T) {
+	f := newFixture(t)
+	data := f.single("k", "v")
+	for i := range 2 * MaxTopics {
+		f.Observe(edge.TopicName{Local: strconv.Itoa(i)}, 1, data)
+	}
+	if size := len(f.topics)*int(unsafe.Sizeof(topicRecord{})) + len(f.keys)*int(unsafe.Sizeof(keyRecord{})); size > 1400<<10 {
+		t.Errorf("%d topics and %d keys take %d bytes", len(f.topics), len(f.keys), size)
+	}
+}
+
+func TestObserveDoesNotAllocate(t *testing.T) {
+	f := newFixture(t)
+	batch, unique, n := f.batch(false, "a", "b"), f.single("........", "v"), 10_000_000
+	key := unique[bytes.Index(unique, []byte("........")):][:0]
+	observe := func() {
+		f.time += time.Millisecond
+		n++
+		key = strconv.AppendInt(key[:0], int64(n), 10)
+		f.Observe(orders, 1, unique)
+		f.Observe(sensors, 2, batch)
+	}
+	for range MaxKeys {
+		observe()
+	}
+	if allocs := testing.AllocsPerRun(1000, observe); allocs != 0 || f.Topic(orders).Sampled {
+		t.Errorf("%v allocations per run, want 0", allocs)
+	}
+}
+
+func BenchmarkObserve(b *testing.B) {
+	f := newFixture(b)
+	data := f.single("plant/line-1/temperature", `{"celsius": 21.5}`)
+	for name, step := range map[string]time.Duration{"inspected": time.Millisecond, "counted": 0} {
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				f.time += step
+				f.Observe(sensors, 1, data)
+			}
+		})
+	}
+}

@@ -1,0 +1,115 @@
+package console
+
+import (
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"wayside/edge"
+	"wayside/edge/activity"
+	"wayside/edge/admin/rest"
+)
+
+// KeysSuffix, appended to the path of a topic, is where a GET returns its KeyPage. The parameter
+// search is a substring of the key, and n is the number of keys, 100 by default.
+const KeysSuffix = "/wayside/keys"
+
+const defaultKeys = 100
+
+// KeyPage lists the keys that a topic has received since the broker started, the silent ones first.
+type KeyPage struct {
+	Total  int      `json:"total"`  // keys that match the search
+	Silent int      `json:"silent"` // the silent ones among them
+	Keys   []KeyRow `json:"keys"`
+	// Sampled means that the broker has not inspected every recent message, because of their rate
+	// or because they are encrypted batches or in transactions. Ages may then be too high.
+	Sampled bool `json:"sampled"`
+	// Incomplete means that keys are missing because the broker tracks a limited number.
+	Incomplete bool `json:"incomplete"`
+}
+
+// KeyRow describes the last message with a key.
+type KeyRow struct {
+	Key             string  `json:"key"`                     // "" for messages without a key; ends in "…" if truncated
+	Value           string  `json:"value"`                   // the start of the payload as one line of printable text
+	Payload         []byte  `json:"payload"`                 // the start of the payload
+	Size            int     `json:"size"`                    // of the whole payload, in bytes; -1 if it cannot be read
+	Schema          *int64  `json:"schemaVersion,omitempty"` // nil without a schema
+	AgeSeconds      float64 `json:"ageSeconds"`
+	IntervalSeconds float64 `json:"intervalSeconds,omitempty"` // the key's usual interval; 0 if it is not known yet
+	Messages        int64   `json:"messages"`
+	Silent          bool    `json:"silent"` // the key has published regularly and then stopped
+}
+
+func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
+	if !s.Broker.Exists(name) {
+		return nil, s.notATopic(name)
+	}
+	keys, total, silent := s.opts.Activity.Keys(name, r.URL.Query().Get("search"), countParameter(r, defaultKeys, activity.MaxKeys))
+	recent := s.opts.Activity.Topic(name)
+	page := KeyPage{Total: total, Silent: silent, Keys: make([]KeyRow, len(keys)), Sampled: recent.Sampled, Incomplete: recent.Evicted}
+	for i, k := range keys {
+		row := KeyRow{
+			Key: k.Name, Value: valueText(k.Last), Payload: k.Last.Prefix, Size: k.Last.Size,
+			AgeSeconds: float64(k.Age.Milliseconds()) / 1000, IntervalSeconds: k.Interval.Seconds(), Messages: k.Messages, Silent: k.Silent,
+		}
+		if k.Truncated {
+			row.Key = strings.ToValidUTF8(row.Key, "") + "…"
+		}
+		if k.Last.Schema >= 0 {
+			row.Schema = new(k.Last.Schema)
+		}
+		page.Keys[i] = row
+	}
+	return page, nil
+}
+
+// forgetSilentKeys removes the silent keys of a topic, such as those of retired sensors.
+func (s *service) forgetSilentKeys(_ *http.Request, name edge.TopicName) (any, error) {
+	if !s.Broker.Exists(name) {
+		return nil, s.notATopic(name)
+	}
+	return map[string]int{"forgotten": s.opts.Activity.ForgetSilent(name)}, nil
+}
+
+// notATopic returns the error for a name that has no log of its own.
+func (s *service) notATopic(name edge.TopicName) error {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return rest.Errorf(http.StatusMethodNotAllowed, "Topic %s is partitioned; name one partition, such as %s", name, name.WithPartition(0))
+	}
+	return edge.ErrTopicNotFound
+}
+
+// countParameter returns the parameter n, at most limit, or fallback unless it is a positive number.
+func countParameter(r *http.Request, fallback, limit int) int {
+	n, err := strconv.Atoi(r.URL.Query().Get("n"))
+	if err != nil || n < 1 {
+		return fallback
+	}
+	return min(n, limit)
+}
+
+// valueText returns a value as one line of text that is safe to print on a terminal.
+func valueText(v activity.Value) string {
+	switch v.Size {
+	case -1:
+		return ""
+	case 0:
+		return "(empty)"
+	}
+	data, more := v.Prefix, ""
+	if len(data) < v.Size {
+		more = "…"
+		for i := 1; i < utf8.UTFMax && !utf8.Valid(data); i++ { // the prefix may end within a character
+			data = data[:len(data)-1]
+		}
+	}
+	text := strings.Join(strings.Fields(string(data)), " ")
+	if !utf8.Valid(data) || strings.ContainsFunc(text, unicode.IsControl) {
+		return fmt.Sprintf("(binary, %d B)", v.Size)
+	}
+	return text + more
+}
