@@ -14,7 +14,8 @@ const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignif
  *
  *   label   the text alternative; it should state what the chart shows, with its key figures
  *   times   Unix seconds, ascending
- *   series  [{ label, values, color, fill, dash }]; a null value is a gap. color names a CSS variable, by default series1 to series6
+ *   series  [{ label, values, color, fill, dash, spanGaps }]; a null value is a gap unless spanGaps is set.
+ *           color names a CSS variable, by default series1 to series6
  *   bands   [{ from, to, color }], shaded periods
  *   format  formats a value in the legend, and on the axis unless formatAxis is set
  *   zero    whether the axis starts at 0 (default) or fits the values
@@ -71,9 +72,9 @@ function configure(element) {
     ],
     series: [
       { label: 'Time', value: legend((t) => clock(t * 1000)) },
-      ...series.map(({ label, color, fill, dash }, i) => {
+      ...series.map(({ label, color, fill, dash, spanGaps }, i) => {
         const stroke = () => cssColor(color ?? `series${i % 6 + 1}`)
-        return { label, stroke, dash, width: 2, fill: fill ? () => `${stroke()}26` : undefined, value: legend(format), points: { show: false, filter: isolated } }
+        return { label, stroke, dash, spanGaps, width: 2, fill: fill ? () => `${stroke()}26` : undefined, value: legend(format), points: { show: false, filter: isolated } }
       }),
     ],
     hooks: { drawClear: [(plot) => drawBands(plot, element.options.bands ?? [])] },

@@ -77,7 +77,7 @@ export function payload(base64, total) {
     }
   } catch { /* not UTF-8 */ }
   const shown = bytes.subarray(0, maxHexBytes)
-  return { text: hexOf(shown).replace(/(.{47}) /g, '$1\n'), note: `binary, ${part(shown.length)}` }
+  return { binary: true, text: hexOf(shown).replace(/(.{47}) /g, '$1\n'), note: `binary, ${part(shown.length)}` }
 }
 
 /** indentJSON indents JSON without parsing it, so large numbers and truncated input are preserved. */

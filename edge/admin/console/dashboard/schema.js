@@ -83,7 +83,7 @@ export function formatMessage(m, schema) {
   if (bytes.length < m.size) return { ...plain, note: `${plain.note}: too long to decode with its ${label}` }
   try {
     const text = toJSON(decode(bytes, schema, m.key))
-    return { text: text.length > 160 ? indentJSON(text) : text, note: `${numbers[schema.type] ? hexOf(bytes) : size(m.size)}, decoded with its ${label}` }
+    return { decoded: true, text: text.length > 160 ? indentJSON(text) : text, note: `${numbers[schema.type] ? hexOf(bytes) : size(m.size)}, decoded with its ${label}` }
   } catch {
     return { ...plain, note: `${plain.note}: does not match its ${label}` }
   }

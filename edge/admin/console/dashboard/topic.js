@@ -1,104 +1,120 @@
-// The page of one topic: statistics, subscriptions, recent messages and a form to publish a test message.
+// The page of one topic: statistics, keys, a plot, the live tail, subscriptions and a form to publish a test message.
 
 import { request, topicPath, HTTPError } from './broker.js'
-import { clock, count, number, rate, shortName, size } from './format.js'
+import { act, confirm } from './dialog.js'
+import { count, duration, number, rate, shortName, size } from './format.js'
 import { h } from './render.js'
 import { formatMessage } from './schema.js'
-import { figures, subscriptionLabel, stateLabels, table } from './ui.js'
+import { Tail, keyLabel, list, plot, unavailable } from './tail.js'
+import { activity, backlog, cloudBadge } from './topics.js'
+import { ago, badge, button, callout, details, figures, heading, section, subscriptionLabel, table, untrusted } from './ui.js'
 
 export const title = shortName
 
+const maxKeys = 20
 const isPersistent = (topic) => topic.startsWith('persistent://')
 
-// The messages and the publish result of the topic that is displayed.
+// The tail, the search for keys and the publish result of the topic that is displayed.
 let current = {}
 
-function stateOf(topic) {
-  if (current.topic !== topic) current = { topic }
+function stateOf(topic, { role }) {
+  if (current.topic !== topic || current.role !== role) current = { topic, role, tail: new Tail(topic), search: '' }
   return current
 }
 
-/** load fetches messages only once, until the user requests newer ones, so that the list does not move while it is read. */
+addEventListener('hashchange', () => { current = {} })
+
 export async function load(topic, access) {
-  const own = stateOf(topic)
-  const stats = await request(`${topicPath(topic)}/stats?waysideCountMessages=true`)
-  own.version = `${stats.msgInCounter} ${stats.storageSize}`
-  if (!own.messages && access.consume && isPersistent(topic)) {
-    own.messages = await fetchMessages(topic)
-    own.shownVersion = own.version
+  const { tail, search } = stateOf(topic, access)
+  if (!/^(non-)?persistent:\/\/[^/]+\/[^/]+\/./.test(topic)) throw new HTTPError(404, `“${topic}” is not a full topic name.`)
+  const summary = await request(`${topicPath(topic)}/wayside/summary`)
+  if (!access.consume) return { summary }
+  const keys = await request(`${topicPath(topic)}/wayside/keys?${new URLSearchParams({ n: maxKeys, search })}`)
+  for (const k of keys.keys) {
+    const decoded = k.size >= 0 && formatMessage(k, await tail.schema(k.schemaVersion))
+    if (decoded.decoded) k.value = decoded.text
   }
-  return { stats }
+  if (isPersistent(topic)) await tail.poll()
+  return { summary, keys }
 }
 
-/** fetchMessages returns the recent messages, each decoded with its schema unless that was deleted. */
-async function fetchMessages(topic) {
-  const list = await request(`${topicPath(topic)}/wayside/messages`)
-  const schemas = new Map([[undefined, null]])
-  for (const { schemaVersion: v } of list) {
-    if (!schemas.has(v)) schemas.set(v, await request(`${topicPath(topic).replace('persistent', 'schemas')}/schema/${v}`).catch(() => null))
-  }
-  return list.map((m) => ({ ...m, formatted: formatMessage(m, schemas.get(m.schemaVersion)) }))
-}
-
-export function view({ key, data, access, status, refresh, draw }) {
-  const { stats } = data
-  stateOf(key)
-  const up = status?.sections?.uplink?.topics?.filter((t) => t.topic === key) ?? []
+export function view({ key: topic, data: { summary, keys }, access, status, refresh, draw }) {
+  const { tail } = stateOf(topic, access)
+  const targets = status?.sections?.uplink?.topics?.filter((t) => t.topic === topic).map((t) => shortName(t.target)) ?? []
   return [
     h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/topics' }, '← All topics')),
-    h('h1', { class: 'name' }, shortName(key)),
+    heading(shortName(topic)),
     figures(
-      ['In', `${rate(stats.msgRateIn)}/s`, `${size(stats.msgThroughputIn)}/s`],
-      ['Out', `${rate(stats.msgRateOut)}/s`, `${size(stats.msgThroughputOut)}/s`],
-      ['Backlog', size(stats.backlogSize), 'of the slowest subscription'],
-      ['Stored', size(stats.storageSize)],
-      ['Producers', number(stats.publishers.length)],
+      ['In', [`${rate(summary.rateIn)}/s `, activity(summary)], count(summary.producers, 'producer')],
+      ['Last message', ago(summary.lastAppend)],
+      ['Backlog', backlog(summary), `messages, ${size(summary.backlogBytes)}`],
+      ['Stored', size(summary.storedBytes)],
+      ['Cloud', cloudBadge(summary), summary.cloud === 'local' ? 'no route matches this topic' : targets.length > 0 && untrusted(`to ${targets.join(', ')}`)],
     ),
-    up.map((t) => h('p', { class: 'notice name' },
-      `Forwarded to ${shortName(t.target)}: `, h('strong', null, stateLabels[t.state] ?? t.state), `, ${count(t.backlog, 'message')} in the backlog`,
-      t.reason && ` (${t.reason})`)),
-    subscriptions(stats.subscriptions),
-    messages(key, access, refresh),
-    access.produce && isPersistent(key) && publishForm(key, refresh, draw),
+    h('div', { class: 'notes' }, summary.cloud === 'failing' && callout('error', h('p', null, 'Messages are kept here until the cloud accepts them.'),
+      summary.cloudReason && details('Details', h('p', { class: 'name' }, summary.cloudReason)))),
+    keys && keySection(keys, access, refresh, draw),
+    h('div', { class: 'notes' }, keys && plot(tail, draw)),
+    !isPersistent(topic) ? unavailable('A non-persistent topic stores no messages.')
+      : keys ? list(tail, refresh, draw) : unavailable(`${access.role || 'The anonymous role'} has no permission to read messages.`),
+    subscriptions(summary),
+    access.produce && isPersistent(topic) && publishForm(topic, refresh, draw),
   ]
 }
 
-function subscriptions(all) {
-  const list = Object.entries(all).sort(([a, x], [b, y]) => y.msgBacklog - x.msgBacklog || (a < b ? -1 : 1))
-  const maxRows = 100
-  return h('section', { 'aria-labelledby': 'subscriptions' }, h('h2', { id: 'subscriptions' }, 'Subscriptions'),
-    list.length === 0 ? h('p', { class: 'empty' }, 'No subscriptions.')
-      : table('Subscriptions', ['Subscription', '-Type', '#Lag', '#-Size', '#Out/s', '#-Consumers'], list.slice(0, maxRows).map(([name, s]) => [
-        h('span', { class: 'name' }, subscriptionLabel(name)), s.type === 'None' ? '–' : s.type.replace('_', ' '),
-        number(s.msgBacklog), size(s.backlogSize), rate(s.msgRateOut), s.consumers.length || 'none',
+function keySection(page, access, refresh, draw) {
+  const own = current
+  const { tail } = own
+  const select = (key) => {
+    tail.key = tail.key === key ? undefined : key
+    draw()
+  }
+  const forget = async () => {
+    const body = 'Their last values are discarded, and they are no longer reported. No message is deleted. A key reappears when it publishes again.'
+    if (!await confirm({ title: 'Forget the silent keys of this topic?', body, action: 'Forget' })) return
+    act(async () => `Forgot ${count((await request(`${topicPath(own.topic)}/wayside/keys/forget`, { post: {} })).forgotten, 'key')}.`, refresh)
+  }
+  return h('section', { key: 'keys', class: 'keys', 'aria-labelledby': 'keys' },
+    h('div', { class: 'heading' }, h('h2', { id: 'keys' }, 'Latest value per key'), h('div', { class: 'actions' },
+      tail.key !== undefined && button('Plot and tail all keys', () => select(undefined)),
+      page.silent > 0 && access.superuser && button('Forget silent keys', forget))),
+    (page.total > maxKeys || own.searched) && h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+      h('label', { for: 'search' }, 'Search keys'),
+      h('input', {
+        id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 96, placeholder: 'Search keys',
+        oninput: (e) => { Object.assign(own, { search: e.target.value.trim(), searched: true }); refresh() },
+      }),
+      h('p', { class: 'muted' }, `${number(page.keys.length)} of ${number(page.total)}`)),
+    page.total === 0 ? h('p', { class: 'empty' }, own.search ? 'No keys match.' : 'No message has arrived since the broker started.')
+      : table('Keys', ['Key', '-Latest value', '#-Usual interval', '#Age'], page.keys.map((k) => {
+        const value = h('code', { class: 'value' }, k.size < 0 ? '(not readable)' : k.value)
+        return [
+          [button(untrusted(keyLabel(k.key), 100), () => select(k.key), { class: 'plain', 'data-name': `key ${k.key}`, 'aria-pressed': String(tail.key === k.key) }),
+            h('div', { class: 'narrow' }, value)],
+          value,
+          !k.intervalSeconds ? h('span', { class: 'muted' }, '–') : k.intervalSeconds < 0.95 ? 'under 1 s' : duration(k.intervalSeconds),
+          k.silent ? badge('warning', `Silent for ${duration(k.ageSeconds)}`) : duration(k.ageSeconds),
+        ]
+      })),
+    page.sampled && h('p', { class: 'muted notice' }, 'The broker has not inspected every recent message. Ages may be too high, and no further key is marked as silent.'),
+    page.incomplete && h('p', { class: 'muted notice' }, 'Some keys are missing, because the broker tracks a limited number.'))
+}
+
+function subscriptionState(s) {
+  if (s.stuckSeconds) return [badge('error', 'Stuck'), h('small', null, `nothing acknowledged for ${duration(s.stuckSeconds)}`)]
+  if (s.system) return s.backlog > 0 ? badge('info', 'Pending') : badge('ok', 'Up to date')
+  if (s.consumers === 0) return badge(s.backlog > 0 ? 'warning' : 'off', 'No consumer')
+  return badge('ok', 'Active')
+}
+
+function subscriptions({ subscriptionRows: rows, subscriptions: total }) {
+  return section('subscriptions', 'Subscriptions',
+    rows.length === 0 ? h('p', { class: 'empty' }, 'No subscriptions.')
+      : table('Subscriptions', ['Subscription', '#Backlog', '#-Unacknowledged', '#-Out/s', '#-Consumers', 'State'], rows.map((s) => [
+        [untrusted(subscriptionLabel(s.name)), !s.system && s.type && h('small', null, s.type.replace('_', ' '))],
+        number(s.backlog), number(s.unacked), rate(s.rateOut), number(s.consumers), subscriptionState(s),
       ])),
-    list.length > maxRows && h('p', { class: 'muted' }, `and ${number(list.length - maxRows)} more with less lag`))
-}
-
-function messages(topic, access, refresh) {
-  const section = (...children) => h('section', { 'aria-labelledby': 'messages' }, h('h2', { id: 'messages' }, 'Recent messages'), children)
-  if (!isPersistent(topic)) return section(h('p', { class: 'empty' }, 'A non-persistent topic stores no messages.'))
-  if (!access.consume) return section(h('p', { class: 'empty' }, `${access.role || 'The anonymous role'} has no permission to read messages.`))
-  const newer = current.shownVersion !== current.version
-  return section(
-    h('button', { type: 'button', 'aria-disabled': String(!newer), onclick: () => newer && reloadMessages(refresh) }, newer ? 'Show newer messages' : 'No newer messages'),
-    current.messages?.length === 0 ? h('p', { class: 'empty' }, 'No messages are stored.') : h('ol', { class: 'messages' }, current.messages?.map(message)))
-}
-
-function reloadMessages(refresh) {
-  current.messages = undefined
-  refresh()
-}
-
-function message(m) {
-  const { formatted } = m
-  const properties = Object.entries(m.properties ?? {})
-  return h('li', { key: m.id },
-    h('p', { class: 'muted' },
-      h('time', { datetime: m.published }, clock(m.published)), m.key && h('span', { class: 'name' }, `key ${m.key}`),
-      h('span', null, formatted.note), h('span', { class: 'name' }, `from ${m.producer}`)),
-    formatted.text && h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
-    properties.length > 0 && h('p', { class: 'muted name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))
+    total > rows.length && h('p', { class: 'muted' }, `and ${number(total - rows.length)} more with a smaller backlog`))
 }
 
 function publishForm(topic, refresh, draw) {
@@ -113,12 +129,12 @@ function publishForm(topic, refresh, draw) {
       const { id } = await request(`${topicPath(topic)}/wayside/messages`, { post: fields })
       target.reset()
       setResult(`Published and stored with ID ${id}.`)
-      reloadMessages(refresh)
+      refresh()
     } catch (error) {
-      setResult(error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored: check the recent messages before you retry.', true)
+      setResult(error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored: check the live tail before you retry.', true)
     }
   }
-  return h('section', { 'aria-labelledby': 'publish' }, h('h2', { id: 'publish' }, 'Publish a test message'),
+  return h('section', { key: 'publish', 'aria-labelledby': 'publish' }, h('h2', { id: 'publish' }, 'Publish a test message'),
     h('p', { class: 'muted' }, 'Every subscription receives it, and so does the cloud if the topic is forwarded.'),
     h('form', { class: 'publish', onsubmit: send },
       h('label', { for: 'payload' }, 'Text'), h('textarea', { id: 'payload', name: 'payload', rows: 3, required: true, spellcheck: 'false' }),

@@ -1,86 +1,89 @@
-// The Topics page: the table of topics, and the subscriptions that lag.
+// The Topics page: one table with the activity, backlog and cloud state of every topic.
 
 import { request } from './broker.js'
+import { sparkline } from './chart.js'
 import { count, number, rate, size } from './format.js'
 import { h } from './render.js'
-import { ago, heading, section, subscriptionLabel, table, topicLink } from './ui.js'
+import { ago, badge, button, callout, heading, pager, table, topicLink } from './ui.js'
 
+const pageSize = 20
 const query = { search: '', sort: 'backlog', from: 0 }
+const sortKeys = ['name', 'in', null, 'backlog'] // by column
 
 export function load() {
   return request(`admin/v2/wayside/topics?${new URLSearchParams(query)}`)
 }
 
-export function view(state) {
-  const { status, access } = state
-  return [
-    heading('Topics'),
-    !access.superuser && h('p', { class: 'notice' }, `Showing the topics that ${access.role || 'the anonymous role'} may use.`),
-    topics(state),
-    status && lags(status.topics),
-  ]
+const cloudStates = { synced: ['ok', 'Synced'], pending: ['info', 'Pending'], failing: ['error', 'Failing'], local: ['off', 'Local only'] }
+
+export const cloudBadge = (topic) => badge(...cloudStates[topic.cloud])
+
+export const backlog = (topic) => (topic.backlogEstimated ? '≈ ' : '') + number(topic.backlogMessages)
+
+/** activity draws the messages per minute. It omits the current minute, which would look like a drop, unless there is no other. */
+export function activity({ sparkline: minutes }) {
+  const complete = minutes.slice(0, -1)
+  const total = minutes.reduce((sum, n) => sum + n, 0)
+  return total > 0 && sparkline(complete.some(Boolean) ? complete : minutes, `${count(total, 'message')} in the last ${minutes.length} minutes`)
 }
 
-const pageSize = 20
-
-let rowOrders = {} // the most recent row order of each table
+let order = {} // the most recent order of the rows
 
 /** stableOrder keeps the order of an unchanged set of rows for 20 seconds, so that a link does not move just before a click. */
-function stableOrder(tableId, list, name) {
-  const { names = [], at = 0 } = rowOrders[tableId] ?? {}
-  const index = new Map(names.map((n, i) => [n, i]))
-  if (Date.now() - at < 20000 && list.length === names.length && list.every((row) => index.has(name(row)))) {
-    return [...list].sort((a, b) => index.get(name(a)) - index.get(name(b)))
+function stableOrder(page) {
+  const { names = [], at = 0 } = order
+  const index = new Map(names.map((name, i) => [name, i]))
+  if (page === order.ignored) return page.topics
+  if (Date.now() - at < 20000 && page.topics.length === names.length && page.topics.every((t) => index.has(t.name))) {
+    return [...page.topics].sort((a, b) => index.get(a.name) - index.get(b.name))
   }
-  rowOrders[tableId] = { names: list.map(name), at: Date.now() }
-  return list
+  order = { names: page.topics.map((t) => t.name), at: Date.now() }
+  return page.topics
 }
 
-const sortKeys = ['name', 'in', 'out', 'backlog', 'stored']
-
-function topics({ data: page, refresh, draw }) {
+export function view({ data: page, access, refresh, draw }) {
   const change = (part) => {
     Object.assign(query, { from: 0 }, part)
-    rowOrders = {}
+    order = { ignored: page } // it answers the previous query
     draw()
     refresh()
   }
-  const end = page.from + page.topics.length
-  const paged = page.total > page.topics.length
-  const pageButton = (name, from, enabled) => h('button', { type: 'button', 'aria-disabled': String(!enabled), onclick: () => enabled && change({ from }) }, name)
-  return section('topics', 'All topics',
-    h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-      h('label', { for: 'search' }, 'Search'),
-      h('input', {
-        id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Search', value: query.search,
-        oninput: (e) => change({ search: e.target.value.trim() }),
-      }),
-      h('p', { class: 'muted', role: 'status' }, paged ? `${number(page.from + 1)}–${number(end)} of ${number(page.total)}` : count(page.total, 'topic'))),
-    page.total === 0 && h('p', { class: 'empty' },
-      query.search ? `No topics match “${query.search}”.` : 'No topics yet. Publishing a message creates its topic.'),
-    page.total > 0 && table('Topics', ['Topic', '#In/s', '#-Out/s', '#Backlog', '#-Stored', '#-Last message'],
-      stableOrder('topics', page.topics, (t) => t.name).map((t) => [
-        topicLink(t.name), orDash(t.rateIn, rate), orDash(t.rateOut, rate), orDash(t.backlogBytes, size), orDash(t.storedBytes, size), ago(t.lastAppend),
-      ]),
-      {
-        sortable: (i) => i < sortKeys.length,
-        direction: (i) => (sortKeys[i] === query.sort ? (i ? 'descending' : 'ascending') : null),
-        sortBy: (i) => change({ sort: sortKeys[i] }),
-      }),
-    paged && h('nav', { class: 'pages', 'aria-label': 'Pages of topics' },
-      pageButton('Previous', page.from - pageSize, page.from > 0), pageButton('Next', end, end < page.total)))
+  const shown = page.topics.length
+  return [
+    heading('Topics'),
+    h('div', { class: 'notes' },
+      !access.superuser && h('p', null, `Showing the topics that ${access.role || 'the anonymous role'} may use.`),
+      page.silentKeys > 0 && callout('warning', h('div', { class: 'heading' },
+        h('p', null, `${count(page.silentKeys, 'key')} published regularly and then fell silent.`),
+        button('Show silent keys first', () => change({ sort: query.sort === 'silent' ? 'backlog' : 'silent' }), { 'aria-pressed': String(query.sort === 'silent') })))),
+    h('section', { class: 'topics', 'aria-labelledby': 'topics' }, h('h2', { id: 'topics', class: 'hidden' }, 'All topics'),
+      h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+        h('label', { for: 'search' }, 'Search'),
+        h('input', {
+          id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Search', value: query.search,
+          oninput: (e) => change({ search: e.target.value.trim() }),
+        }),
+        h('p', { class: 'muted', role: 'status' },
+          page.total > shown ? `${number(page.from + 1)}–${number(page.from + shown)} of ${number(page.total)}` : count(page.total, 'topic'))),
+      page.total === 0 ? h('p', { class: 'empty name' }, query.search ? `No topics match “${query.search}”.` : 'No topics yet. Publishing a message creates its topic.')
+        : table('Topics', ['Topic', '#-Messages/s', '-Last value', '#Backlog', 'Cloud'], stableOrder(page).map(row), {
+          sortable: (i) => Boolean(sortKeys[i]),
+          direction: (i) => (sortKeys[i] === query.sort ? (i ? 'descending' : 'ascending') : null),
+          sortBy: (i) => change({ sort: sortKeys[i] }),
+        }),
+      pager('Pages of topics', page, shown, pageSize, (from) => change({ from }))),
+  ]
 }
 
-const orDash = (n, format) => (n > 0 ? format(n) : h('span', { class: 'muted' }, '–'))
+const dash = h('span', { class: 'muted' }, '–')
 
-function lags(topics) {
-  // A subscription with consumers always has a few messages in flight.
-  const lagging = topics.lags.filter((l) => l.consumers === 0 || l.backlog >= 10)
-  return section('lags', 'Lagging subscriptions',
-    lagging.length === 0 ? h('p', { class: 'empty' }, 'All subscriptions are up to date.')
-      : table('Lagging subscriptions', ['Topic and subscription', '#Lag', '#-Size', '#-Consumers'],
-        stableOrder('lags', lagging, (l) => `${l.subscription} ${l.topic}`).map((l) => [
-          [topicLink(l.topic, `${l.subscription} `), h('small', { class: 'name' }, subscriptionLabel(l.subscription))],
-          number(l.backlog), size(l.backlogBytes), l.consumers || 'none',
-        ])))
+function row(t) {
+  const last = [t.lastValue && h('code', { class: 'value' }, t.lastValue), t.lastAppend && h('small', null, ago(t.lastAppend))]
+  return [
+    [topicLink(t.name), ' ', t.silentKeys > 0 && badge('warning', `${number(t.silentKeys)} silent`), h('div', { class: 'narrow' }, last)],
+    [activity(t), h('span', { class: 'rate' }, t.rateIn > 0 ? rate(t.rateIn) : dash)],
+    t.lastValue || t.lastAppend ? last : dash,
+    t.backlogMessages > 0 ? [backlog(t), h('small', null, size(t.backlogBytes))] : dash,
+    cloudBadge(t),
+  ]
 }

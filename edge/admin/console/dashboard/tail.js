@@ -1,0 +1,136 @@
+// The live tail of a topic and the plot of its values. It polls for stored messages, so it creates no subscription.
+
+import { request, topicPath } from './broker.js'
+import { chart } from './chart.js'
+import { clock, count, number } from './format.js'
+import { h } from './render.js'
+import { formatMessage } from './schema.js'
+import { button, section, untrusted } from './ui.js'
+
+const perPoll = 100 // messages
+const maxKept = 2000 // messages for the plot
+const maxListed = 20
+const maxFields = 50
+const maxSeries = 6
+
+/** Tail holds the messages that the page has fetched from one topic. */
+export class Tail {
+  messages = [] // newest first
+  skipped = 0 // messages between the fetched ones
+  paused = false
+  key = undefined // if set, only the messages with this key are shown
+  field = undefined // the field that is plotted
+  #schemas = new Map([[undefined, null]])
+
+  constructor(topic) {
+    this.topic = topic
+  }
+
+  /** schema returns a version of the topic's schema, or null if it was deleted. */
+  schema(version) {
+    if (!this.#schemas.has(version)) {
+      this.#schemas.set(version, request(`${topicPath(this.topic).replace(/(non-)?persistent/, 'schemas')}/schema/${version}`).catch(() => null))
+    }
+    return this.#schemas.get(version)
+  }
+
+  async poll() {
+    if (this.paused) return
+    const list = await request(`${topicPath(this.topic)}/wayside/messages?${new URLSearchParams({ n: perPoll, after: this.messages[0]?.id ?? '' })}`)
+    for (const m of list) {
+      m.formatted = formatMessage(m, await this.schema(m.schemaVersion))
+      m.numbers = numbersIn(m.formatted)
+      delete m.payload
+    }
+    const newest = this.messages[0]?.index ?? -1 // another poll may have finished meanwhile
+    const added = list.filter((m) => m.index > newest)
+    if (this.paused || added.length === 0) return
+    if (newest >= 0) this.skipped += added.at(-1).index - newest - 1
+    this.messages = [...added, ...this.messages].slice(0, maxKept)
+  }
+
+  get shown() {
+    return this.key === undefined ? this.messages : this.messages.filter((m) => (m.key ?? '') === this.key)
+  }
+}
+
+/** numbersIn returns the numeric fields of a formatted message by their path. A payload that is a number has the path "value". */
+function numbersIn({ text, binary }) {
+  const found = new Map()
+  const visit = (value, path, depth) => {
+    if (found.size === maxFields) return
+    // The chart cannot scale its axis to larger numbers.
+    if (typeof value === 'number' && Math.abs(value) < 1e21) found.set(path || 'value', value)
+    else if (value && typeof value === 'object' && depth < 4) {
+      for (const [name, member] of Object.entries(value)) visit(member, path ? `${path}.${name}` : name, depth + 1)
+    }
+  }
+  try {
+    if (!binary) visit(JSON.parse(text), '', 0)
+  } catch { /* not JSON */ }
+  return found
+}
+
+export const keyLabel = (key) => key || '(no key)'
+
+const shorten = (text) => (text.length > 40 ? `${text.slice(0, 39)}…` : text)
+
+// Fields that are not plotted by default, because they only count up.
+const counterField = /(^|[._])(ts|time|timestamp|at|id|n|seq|sequence)$/i
+
+/** plot draws one numeric field, with a line for each key. It returns nothing if no message has a number. */
+export function plot(tail, draw) {
+  const all = tail.shown
+  const names = new Set()
+  for (const m of all) for (const name of m.numbers.keys()) if (names.size < maxFields) names.add(name)
+  if (names.size === 0) return null
+  const fields = [...names].sort()
+  if (!names.has(tail.field)) tail.field = [...names].find((name) => !counterField.test(name)) ?? fields[0]
+  const { field } = tail
+  const withField = all.filter((m) => m.numbers.has(field) && Date.parse(m.published) > 0).reverse()
+  const keys = [...new Set(withField.map((m) => m.key ?? ''))].sort()
+  const lines = new Map(keys.slice(0, maxSeries).map((key) => [key, new Map()]))
+  for (const m of withField) lines.get(m.key ?? '')?.set(Date.parse(m.published) / 1000, m.numbers.get(field))
+  const times = [...new Set([...lines.values()].flatMap((line) => [...line.keys()]))].sort((a, b) => a - b)
+  const values = [...lines.values()].flatMap((line) => [...line.values()])
+  const format = (v) => String(Number(v.toPrecision(7)))
+  return h('section', { key: 'plot', 'aria-labelledby': 'plot' },
+    h('div', { class: 'heading' }, h('h2', { id: 'plot' }, 'Plot'),
+      h('select', { key: JSON.stringify(fields), 'aria-label': 'Field', onchange: (e) => { tail.field = fields[e.target.selectedIndex]; draw() } },
+        fields.map((name) => h('option', { selected: name === field }, shorten(name))))),
+    times.length < 2 ? h('p', { class: 'empty' }, 'The plot starts with the next value.') : chart({
+      label: `${shorten(field)}: ${count(values.length, 'value')} from ${format(Math.min(...values))} to ${format(Math.max(...values))}`,
+      times, zero: false, format, formatAxis: (v) => (Math.abs(v) >= 1e5 ? v.toExponential(1) : format(v)),
+      series: [...lines].map(([key, line]) => ({ label: shorten(key || field), spanGaps: true, values: times.map((t) => line.get(t) ?? null) })),
+    }),
+    keys.length > maxSeries && h('p', { class: 'muted' }, `Showing ${maxSeries} of ${number(keys.length)} keys. Select a key to plot it.`))
+}
+
+/** list shows the newest messages. */
+export function list(tail, refresh, draw) {
+  const toggle = () => {
+    tail.paused = !tail.paused
+    draw()
+    refresh()
+  }
+  const shown = tail.shown.slice(0, maxListed)
+  return h('section', { key: 'messages', 'aria-labelledby': 'messages' },
+    h('div', { class: 'heading' }, h('h2', { id: 'messages' }, tail.paused ? 'Live tail (paused)' : 'Live tail'), button(tail.paused ? 'Resume' : 'Pause', toggle)),
+    h('p', { class: 'muted' }, 'Newest first. Reading them here consumes nothing.',
+      tail.skipped > 0 && ` The tail and the plot have skipped ${count(tail.skipped, 'message')} to keep up.`),
+    shown.length === 0 ? h('p', { class: 'empty' }, tail.key === undefined ? 'No messages are stored.' : 'No recent message has this key.')
+      : h('ol', { class: 'messages', tabindex: 0, 'aria-label': 'Messages' }, shown.map(message)))
+}
+
+export const unavailable = (reason) => section('messages', 'Live tail', h('p', { class: 'empty name' }, reason))
+
+function message(m) {
+  const { formatted } = m
+  const properties = Object.entries(m.properties ?? {})
+  return h('li', null,
+    h('p', { class: 'muted' },
+      m.published && h('time', { datetime: m.published }, clock(m.published)), m.key && untrusted(`key ${m.key}`),
+      h('span', null, formatted.note), m.producer && untrusted(`from ${m.producer}`)),
+    formatted.text && h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
+    properties.length > 0 && h('p', { class: 'muted name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))
+}
