@@ -196,6 +196,8 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 		{"GET /admin/v2/wayside/access", "!!!+++++"},
 		{"GET /admin/v2/wayside/topics", "!!!+++++"},
 		{"GET " + topic + "/wayside/messages", "!!!--+++"},
+		{"GET " + topic + "/wayside/keys", "!!!--+++"},
+		{"POST " + topic + "/wayside/keys/forget", "!!!----+"},
 		{"POST " + topic + `/wayside/messages {"payload":"x"}`, "!!!-+-++"},
 		{"GET /admin/v2/clusters", "!!!+++++"},
 		{"GET /admin/v2/brokers/version", "!!!+++++"},
@@ -460,6 +462,24 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 		if err := json.Unmarshal([]byte(text), &access); err != nil || status != 200 || access != want.access {
 			t.Errorf("%s: got access %s, want %+v", role, text, want.access)
 		}
+	}
+}
+
+func TestOnlyConsumersSeeKeysAndValues(t *testing.T) {
+	b := serveWithAuth(t)
+	const path = "/admin/v2/persistent/plant/line/t"
+	b.request("producer", "POST "+path+`/wayside/messages {"key":"secret-key","payload":"secret-value"}`)
+	for role, allowed := range map[string]bool{"other": false, "producer": false, "consumer": true} {
+		for _, endpoint := range []string{console.TopicPagePath, path + "/wayside/summary", path + console.KeysSuffix} {
+			if _, text := b.request(role, "GET "+endpoint); strings.Contains(text, "secret") != allowed {
+				t.Errorf("%s: GET %s = %s", role, endpoint, text)
+			}
+		}
+	}
+	b.request("root", "DELETE "+path+"?force=true")
+	b.request("root", "PUT "+path)
+	if status, text := b.request("root", "GET "+path+console.KeysSuffix); status != http.StatusOK || strings.Contains(text, "secret") {
+		t.Errorf("a new topic of the same name has the keys %s", text)
 	}
 }
 

@@ -133,6 +133,9 @@ func (p printer) status(url string, s *console.Status) {
 		p.line("ws", "%s, %s, %s, %d closed after an error", units.Count(w.Producers, "producer"), units.Count(w.Consumers, "consumer"), units.Count(w.Readers, "reader"), w.Dropped)
 	}
 	p.line("rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
+	if t.SilentKeys > 0 {
+		p.line("", "%s; see wayside topics list", units.Count(t.SilentKeys, "silent key"))
+	}
 	p.backlog(t)
 	p.disk(s.Disk)
 	p.forecast(s.Forecast)
@@ -159,7 +162,11 @@ func (p printer) dataDir(d *console.DataDirStatus) {
 func (p printer) backlog(t console.TopicTotals) {
 	p.line("backlog", "%s", units.HumanBytes(t.BacklogBytes))
 	for _, topic := range t.Largest {
-		p.line("", "%10s  %s, %s", units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
+		messages := units.Count(topic.BacklogMessages, "message")
+		if topic.BacklogEstimated {
+			messages = "about " + messages
+		}
+		p.line("", "%10s  %s, %s, %s", units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"), messages)
 	}
 	if t.Omitted > 0 {
 		p.line("", "%s omitted", units.Count(t.Omitted, "topic"))

@@ -19,6 +19,7 @@ func (a *App) topicsCommand() *cobra.Command {
 		a.topicsListCommand(),
 		a.topicsStatsCommand(),
 		a.topicsPeekCommand(),
+		a.topicsKeysCommand(),
 		a.topicsCreateCommand(),
 		a.topicsDeleteCommand(),
 	)
@@ -111,6 +112,22 @@ func (a *App) topicsPeekCommand() *cobra.Command {
 		}
 		messages, err := b.Peek(ctx, topic, *count)
 		return messages, func() { manage.PrintMessages(a.Stdout, topic, messages) }, err
+	})
+}
+
+func (a *App) topicsKeysCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:        "keys TOPIC",
+		Short:      "Show the last value and age of each key, and which keys have fallen silent",
+		Long:       "A key is silent if it has published regularly and then stopped for three of its own intervals. The key of an MQTT message is its MQTT topic. The broker knows the keys that it has received since it started.",
+		Example:    "  wayside topics keys temperature\n  wayside topics keys mqtt --search plant/line-1/",
+		Args:       exactlyOne("TOPIC"),
+		SuggestFor: []string{"sensors", "silent", "values"},
+	}
+	search := c.Flags().String("search", "", "list only keys that contain `TEXT`")
+	return a.topicCommand(c, func(ctx context.Context, b manage.Broker, topic edge.TopicName, _ []string) (any, func(), error) {
+		page, err := b.Keys(ctx, topic, *search)
+		return page, func() { manage.PrintKeys(a.Stdout, page) }, err
 	})
 }
 

@@ -82,6 +82,11 @@ func PrintTopics(w io.Writer, topics []console.TopicRow) {
 		})
 	}
 	tty.Table(w, "", rows)
+	for i := range topics {
+		if t := &topics[i]; t.SilentKeys > 0 {
+			fmt.Fprintf(w, "%s has %s; see wayside topics keys\n", tty.Escape(ShortName(t.Name)), units.Count(t.SilentKeys, "silent key"))
+		}
+	}
 }
 
 // Partitions returns the partitions of a partitioned topic, or else the topic itself. If the topic
