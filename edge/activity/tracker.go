@@ -27,7 +27,7 @@ const (
 )
 
 // The budgets for inspection, in messages per second. The first entry of a topic in each second is
-// inspected regardless.
+// inspected regardless, unless it alone exceeds topicBudget.
 const (
 	topicBudget = 5_000
 	totalBudget = 20_000
@@ -120,7 +120,7 @@ func (t *topicRecord) count(now time.Duration, messages int32) {
 // inspectLocked records the keys and values of an entry. It reports whether it could read all keys.
 func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte) bool {
 	var m wire.Message
-	if data == nil || m.ParseStored(data) != nil {
+	if data == nil || m.ParseStored(data) != nil || m.NumMessages > topicBudget {
 		return false
 	}
 	cost, limit := int64(max(m.NumMessages, 1)), len(m.Payload)
@@ -211,9 +211,7 @@ func (tr *Tracker) nowLocked() time.Duration {
 	if len(tr.topics) == MaxTopics {
 		maxIdle = protection
 	}
-	tr.removeKeysLocked(func(k *keyRecord) bool {
-		return now-k.topic.lastSeen > maxIdle || now-k.lastSeen > retention || now-k.lastSeen > protection && len(tr.byHash) > MaxKeys/2 && !k.regular()
-	})
+	tr.removeKeysLocked(func(k *keyRecord) bool { return now-k.topic.lastSeen > maxIdle || now-k.lastSeen > retention })
 	maps.DeleteFunc(tr.topics, func(_ edge.TopicName, t *topicRecord) bool { return now-t.lastSeen > maxIdle })
 	return now
 }

@@ -1,12 +1,66 @@
 // The Topics page and the page of one topic.
 'use strict'
 const assert = require('node:assert/strict')
-const { busy, guarded, small, POLL, PHONE, open, audit, waitForText } = require('../lib.js')
+const { setTimeout: sleep } = require('node:timers/promises')
+const { busy, guarded, small, POLL, PHONE, HTML, open, audit, auditBoth, waitForText, press, signIn } = require('../lib.js')
+const mqtt = require('../mqtt.js')
 
-const { OPS, PUMP } = process.env
+const { OPS, PUMP, MQTT_PORT } = process.env
 const rows = (page) => page.locator('section[aria-labelledby=topics] tbody tr')
+const keyRow = (page, key) => page.locator('.keys tbody tr').filter({ has: page.getByRole('button', { name: key, exact: true }) })
+const topicURL = (broker, name) => `${broker}/#/topic/${encodeURIComponent(`persistent://public/default/${name}`)}`
+
+async function call(broker, method, topic, path, body) {
+  const response = await fetch(`${broker}/admin/v2/persistent/public/default/${encodeURIComponent(topic)}${path}`,
+    { method, headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body) })
+  const text = await response.text()
+  assert(response.ok, `${method} ${topic}${path}: ${text}`)
+  return text && JSON.parse(text)
+}
+
+const publish = (broker, topic, key, payload) => call(broker, 'POST', topic, '/wayside/messages', { key, payload })
+
+// A sensor needs 20 seconds to become silent, and a consumer 30 to become stuck. The first check starts both, and the last ones look.
+const faults = {}
+
+// runSensors publishes three MQTT topics until faults.done is set. The boiler stops after 11 seconds.
+async function runSensors() {
+  const client = await mqtt.connect(MQTT_PORT, 'sensors', OPS, 'unused')
+  let first
+  for (let i = 0, reports = 0; !faults.done && i < 1000; i++, await sleep(600)) {
+    if (reports < 8 || performance.now() - first < 11500) {
+      await client.publish('plant/boiler', JSON.stringify({ celsius: 60 + i % 3, pump: { rpm: 900 + i } }))
+      first ??= performance.now()
+      reports++
+    }
+    await client.publish('plant/hall', JSON.stringify({ celsius: Math.round(300 + 50 * Math.sin(i / 4)) / 10 }))
+    await client.publish('plant/level', String(i))
+  }
+  await client.disconnect()
+}
 
 module.exports = {
+  async 'the table shows activity, backlog and cloud state among 1,000 topics'(browser) {
+    faults.sensors = runSensors()
+    faults.consumer = await open(browser, `${small}/readyz`)
+    await faults.consumer.evaluate(() => new Promise((resolve) => {
+      window.socket = new WebSocket(`ws://${location.host}/ws/v2/consumer/persistent/public/default/jobs/worker?subscriptionType=Shared`)
+      window.socket.onopen = resolve
+    }))
+    await call(small, 'PUT', 'jobs', '/subscription/away')
+    for (const job of ['1', '2', '3']) await publish(small, 'jobs', '', job)
+
+    const page = await open(browser, `${busy}/#/topics`)
+    const row = rows(page).filter({ hasText: 'temperature' })
+    await row.getByText('Failing').waitFor()
+    await row.getByRole('img', { name: /messages in the last 30 minutes/ }).waitFor()
+    assert.match(await row.locator('td code').textContent(), /^{"sensor":/)
+    await rows(page).filter({ hasText: 'line-10' }).getByText('Synced').first().waitFor()
+    assert.equal(await rows(page).count(), 20)
+    await auditBoth(page, 'topics')
+    await page.context().close()
+  },
+
   async 'keyboard navigation survives updates'(browser) {
     const page = await open(browser, `${busy}/#/topics`)
     await rows(page).first().waitFor()
@@ -49,7 +103,7 @@ module.exports = {
   },
 
   async 'the topic page publishes messages and shows HTML as text'(browser) {
-    const page = await open(browser, `${busy}/#/topic/${encodeURIComponent('persistent://public/default/temperature')}`)
+    const page = await open(browser, topicURL(busy, 'temperature'))
     await page.getByRole('heading', { name: 'temperature', level: 1 }).waitFor()
     await page.locator('.messages li').nth(5).waitFor()
     const html = '<img src=x onerror="document.title=1"><script>alert(1)</script>'
@@ -69,6 +123,33 @@ module.exports = {
     await page.evaluate(() => { location.hash = `#/topic/${encodeURIComponent('persistent://public/default/nowhere')}` })
     await waitForText(page, 'not found')
     await audit(page, 'missing-phone-dark')
+    await page.context().close()
+  },
+
+  async 'the tail pauses, resumes and survives hostile names, keys and payloads'(browser) {
+    const name = `<img src=x onerror=alert(1)>\u202e%#?${'W'.repeat(150)}`
+    await call(small, 'PUT', name, '')
+    for (const [key, payload] of [
+      [HTML, HTML], ['W'.repeat(5000), 'W'.repeat(5000)], ['\u202e\u0007', '\u001b[2J'], ['__proto__', '1e308'], ['', '{"a":1e999,"b":null}'],
+      ['k', `{"__proto__":1,${JSON.stringify(HTML)}:2,"${'W'.repeat(300)}":3}`], ['k', '{"__proto__":-1e20}'], ['k', '['.repeat(1000) + ']'.repeat(1000)]
+    ]) await publish(small, name, key, payload)
+    const page = await open(browser, `${small}/#/topics`)
+    await rows(page).filter({ hasText: 'onerror' }).getByText('Local only').waitFor()
+    await auditBoth(page, 'topics-hostile')
+    await page.getByRole('link', { name: 'onerror' }).click()
+    await keyRow(page, HTML).waitFor()
+    await page.getByLabel('Field').selectOption('__proto__')
+    await auditBoth(page, 'topic-hostile')
+    assert.equal(await page.locator('main img, main script').count(), 0)
+
+    await press(page, 'Pause')
+    await publish(small, name, 'late', 'while paused')
+    await keyRow(page, 'late').waitFor()
+    assert.equal(await page.locator('.messages li').count(), 8)
+    await press(page, 'Resume')
+    await page.locator('.messages').getByText('while paused').waitFor()
+    assert.equal(await page.locator('.messages li').count(), 9)
+    assert.deepEqual(await call(small, 'GET', name, '/subscriptions'), [])
     await page.context().close()
   },
 
@@ -95,15 +176,11 @@ module.exports = {
 
   async 'tokens and permissions'(browser) {
     const page = await open(browser, `${guarded}/#/topics`)
-    const signIn = async (token) => {
-      await page.getByLabel('Token').fill(token)
-      await page.getByRole('button', { name: 'Sign in', exact: true }).click()
-    }
     await waitForText(page, 'This broker requires authentication.')
     await audit(page, 'token-desktop-light')
-    await signIn('“nonsense”')
+    await signIn(page, '“nonsense”')
     await waitForText(page, 'rejected this token')
-    await signIn(PUMP)
+    await signIn(page, PUMP)
     await waitForText(page, 'the topics that pump may use')
     assert.deepEqual(await rows(page).locator('a').allTextContents(), ['flow'])
     await audit(page, 'role-desktop-light')
@@ -112,14 +189,52 @@ module.exports = {
     await page.getByLabel('Text').fill('42')
     await page.getByRole('button', { name: 'Publish' }).click()
     await waitForText(page, 'Published and stored')
+    assert.equal(await page.locator('.keys, .chart, .messages').count(), 0)
+    await audit(page, 'role-topic-desktop-light')
     await page.evaluate(() => { location.hash = `#/topic/${encodeURIComponent('persistent://public/default/secret')}` })
     await waitForText(page, 'Permission denied')
     assert.equal(await page.getByLabel('Text').count(), 0)
     await page.getByRole('button', { name: 'change token' }).click()
-    await signIn(OPS)
+    await signIn(page, OPS)
     await page.getByRole('link', { name: 'All topics' }).click()
     await page.getByRole('link', { name: 'secret' }).waitFor()
     assert.equal(await page.evaluate(() => localStorage.length + document.cookie.length), 0, 'the token outlives the tab')
+    await page.context().close()
+  },
+
+  async 'a silent MQTT sensor is marked, plotted and forgotten'(browser) {
+    const page = await open(browser, `${guarded}/#/topics`)
+    page.setDefaultTimeout(60000)
+    await signIn(page, OPS)
+    await press(page, 'Show silent keys first')
+    const row = rows(page).first().filter({ hasText: '1 silent' })
+    await row.waitFor()
+    await auditBoth(page, 'topics-silent')
+    await row.getByRole('link').click()
+    await keyRow(page, 'plant/boiler').getByText('Silent for').waitFor()
+    await keyRow(page, 'plant/hall').filter({ hasNotText: 'Silent' }).waitFor()
+    await page.getByLabel('Field').selectOption('celsius')
+    await page.getByRole('img', { name: /^celsius: \d+ values/ }).waitFor()
+    await auditBoth(page, 'topic-silent')
+    await press(page, 'plant/level')
+    await page.getByRole('img', { name: /^value: \d+ values/ }).waitFor()
+    await press(page, 'Forget silent keys')
+    await press(page, 'Forget')
+    await keyRow(page, 'plant/boiler').waitFor({ state: 'detached' })
+    faults.done = true
+    await faults.sensors
+    await page.context().close()
+  },
+
+  async 'a consumer that acknowledges nothing is marked as stuck'(browser) {
+    const page = await open(browser, topicURL(small, 'jobs'))
+    page.setDefaultTimeout(60000)
+    const subscription = (name) => page.locator('section[aria-labelledby=subscriptions] tbody tr').filter({ hasText: name })
+    await subscription('worker').getByText('Stuck').waitFor()
+    assert.deepEqual((await subscription('worker').locator('td').allTextContents()).slice(0, 2), ['3', '3'])
+    await subscription('away').getByText('No consumer').waitFor()
+    await auditBoth(page, 'topic-stuck')
+    await faults.consumer.context().close()
     await page.context().close()
   }
 }
