@@ -74,7 +74,7 @@ function configure(element) {
       { label: 'Time', value: legend((t) => clock(t * 1000)) },
       ...series.map(({ label, color, fill, dash, spanGaps }, i) => {
         const stroke = () => cssColor(color ?? `series${i % 6 + 1}`)
-        return { label, stroke, dash, spanGaps, width: 2, fill: fill ? () => `${stroke()}26` : undefined, value: legend(format), points: { show: false, filter: isolated } }
+        return { label, stroke, dash, spanGaps, width: 2, fill: fill ? () => `${stroke()}26` : undefined, value: legend(format), points: { show: false, filter: spanGaps ? null : isolated } }
       }),
     ],
     hooks: { drawClear: [(plot) => drawBands(plot, element.options.bands ?? [])] },

@@ -75,8 +75,10 @@ export const keyLabel = (key) => key || '(no key)'
 
 const shorten = (text) => (text.length > 40 ? `${text.slice(0, 39)}…` : text)
 
+const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 4 })
+
 // Fields that are not plotted by default, because they only count up.
-const counterField = /(^|[._])(ts|time|timestamp|at|id|n|seq|sequence)$/i
+const counterField = /(^|[._])(ts|time|timestamp|at|id|n|number|seq|sequence)$/i
 
 /** plot draws one numeric field, with a line for each key. It returns nothing if no message has a number. */
 export function plot(tail, draw) {
@@ -100,7 +102,7 @@ export function plot(tail, draw) {
         fields.map((name) => h('option', { selected: name === field }, shorten(name))))),
     times.length < 2 ? h('p', { class: 'empty' }, 'The plot starts with the next value.') : chart({
       label: `${shorten(field)}: ${count(values.length, 'value')} from ${format(Math.min(...values))} to ${format(Math.max(...values))}`,
-      times, zero: false, format, formatAxis: (v) => (Math.abs(v) >= 1e5 ? v.toExponential(1) : format(v)),
+      times, zero: false, format, formatAxis: (v) => (Math.abs(v) >= 1e5 ? compact.format(v) : format(v)),
       series: [...lines].map(([key, line]) => ({ label: shorten(key || field), spanGaps: true, values: times.map((t) => line.get(t) ?? null) })),
     }),
     keys.length > maxSeries && h('p', { class: 'muted' }, `Showing ${maxSeries} of ${number(keys.length)} keys. Select a key to plot it.`))
