@@ -26,10 +26,10 @@ const pages = [
   { path: '', label: 'Overview', icon: 'overview', module: overview },
   { path: 'history', label: 'History', icon: 'history', module: history, superuser: true, tabbed: true },
   { path: 'topics', label: 'Topics', icon: 'topics', module: topics },
+  { path: 'clients', label: 'Clients', icon: 'clients', module: clients, superuser: true },
   { path: 'uplink', label: 'Uplink', icon: 'cloud', module: uplink, superuser: true },
   { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
   { path: 'topic', label: 'Topic', parent: 'topics', module: topic },
-  { path: 'clients', label: 'Clients', icon: 'clients', module: clients, superuser: true },
   { path: 'mqtt', label: 'MQTT', parent: 'clients', module: mqtt, superuser: true },
 ]
 
