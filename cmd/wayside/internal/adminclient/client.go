@@ -43,30 +43,9 @@ func New(url string, credentials Credentials) *Client {
 // Do sends one request and returns the status code and the body. path is URL-encoded and may have a
 // query. Statuses 401 and 403 are errors.
 func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (status int, raw []byte, err error) {
-	request, err := http.NewRequestWithContext(ctx, method, c.URL, body)
-	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
-		return 0, nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
-	}
-	path, query, _ := strings.Cut(path, "?")
-	request.URL.RawPath, request.URL.RawQuery = strings.TrimSuffix(request.URL.EscapedPath(), "/")+path, query
-	if request.URL.Path, err = url.PathUnescape(request.URL.RawPath); err != nil {
-		return 0, nil, exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
-	}
-	token, err := c.credentials.ReadToken()
+	response, err := c.send(ctx, method, path, body)
 	if err != nil {
 		return 0, nil, err
-	}
-	if token != "" {
-		request.Header.Set("Authorization", "Bearer "+token)
-	}
-	tlsConfig, err := c.credentials.tlsConfig()
-	if err != nil {
-		return 0, nil, err
-	}
-	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: tlsConfig}
-	response, err := (&http.Client{Transport: transport}).Do(request)
-	if err != nil {
-		return 0, nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; check that it is running and that the address matches listen.admin", exit.NetCause(err)))
 	}
 	defer response.Body.Close()
 	raw, err = io.ReadAll(io.LimitReader(response.Body, maxResponseSize+1))
@@ -76,10 +55,58 @@ func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (s
 	if err != nil {
 		return 0, nil, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())
 	}
-	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
-		return 0, nil, exit.New(exit.Failure, "access denied", c.URL, fmt.Sprintf("the broker returned %s; pass a superuser token with --token-file", response.Status))
-	}
 	return response.StatusCode, raw, nil
+}
+
+// send is like Do, but returns a response whose body the caller must close.
+func (c *Client) send(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
+	request, err := http.NewRequestWithContext(ctx, method, c.URL, body)
+	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
+		return nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
+	}
+	path, query, _ := strings.Cut(path, "?")
+	request.URL.RawPath, request.URL.RawQuery = strings.TrimSuffix(request.URL.EscapedPath(), "/")+path, query
+	if request.URL.Path, err = url.PathUnescape(request.URL.RawPath); err != nil {
+		return nil, exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
+	}
+	token, err := c.credentials.ReadToken()
+	if err != nil {
+		return nil, err
+	}
+	if token != "" {
+		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	tlsConfig, err := c.credentials.TLSConfig()
+	if err != nil {
+		return nil, err
+	}
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: tlsConfig}
+	response, err := (&http.Client{Transport: transport}).Do(request)
+	if err != nil {
+		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; check that it is running and that the address matches listen.admin", exit.NetCause(err)))
+	}
+	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
+		response.Body.Close()
+		return nil, exit.New(exit.Failure, "access denied", c.URL, fmt.Sprintf("the broker returned %s; pass a superuser token with --token-file", response.Status))
+	}
+	return response, nil
+}
+
+// Stream returns the body of a GET response that has no end. The caller must close it.
+func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error) {
+	response, err := c.send(ctx, http.MethodGet, path, nil)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode == http.StatusOK {
+		return response.Body, nil
+	}
+	defer response.Body.Close()
+	var rejection struct{ Reason string }
+	if json.NewDecoder(io.LimitReader(response.Body, maxResponseSize)).Decode(&rejection) != nil || response.StatusCode == http.StatusNotFound {
+		return nil, unexpectedStatus(c.URL, response.StatusCode)
+	}
+	return nil, exit.New(exit.Failure, "request rejected", c.URL, rejection.Reason)
 }
 
 // Status returns the broker's status document as JSON.

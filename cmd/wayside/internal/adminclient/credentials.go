@@ -32,8 +32,8 @@ func (c Credentials) ReadToken() (string, error) {
 	return text, nil
 }
 
-// tlsConfig returns a configuration that trusts CAFile, or nil to use the system roots.
-func (c Credentials) tlsConfig() (*tls.Config, error) {
+// TLSConfig returns a configuration that trusts the CAs in CAFile, or nil if that is not set.
+func (c Credentials) TLSConfig() (*tls.Config, error) {
 	if c.CAFile == "" {
 		return nil, nil
 	}

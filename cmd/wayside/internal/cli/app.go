@@ -62,7 +62,7 @@ func (a *App) Command() *cobra.Command {
 	a.addVersionFlag(root)
 	clientCommands := []*cobra.Command{
 		a.statusCommand(), a.topCommand(), a.historyCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(), a.mqttCommand(), a.clientsCommand(),
-		a.produceCommand(), a.consumeCommand(), a.demoCommand(),
+		a.produceCommand(), a.consumeCommand(), a.demoCommand(), a.traceCommand(),
 		a.topicsCommand(), a.subscriptionsCommand(), a.namespacesCommand(), a.permissionsCommand(),
 	}
 	a.addAuthFlags(clientCommands...)

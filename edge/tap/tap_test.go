@@ -1,0 +1,53 @@
+package tap
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"wayside/wire"
+)
+
+func TestAnUnreadTraceCountsFramesWithoutDescribingThem(t *testing.T) {
+	var h Hub
+	trace, _ := h.Start(Options{})
+	c := h.Open(Pulsar, "192.0.2.7:1", nil)
+	described := 0
+	for range 1000 {
+		c.Frame(KindClient, func(bool) wire.Summary {
+			described++
+			return wire.Summary{Text: strings.Repeat("\x00", 2000)}
+		})
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	var out bytes.Buffer
+	trace.Stream(ctx, &out, func() error { return nil })
+	if want := fmt.Sprintf(`"missed":%d}`, 1000-described); out.Len() > BufferBytes || !strings.Contains(out.String(), want) {
+		t.Errorf("got %d bytes, want at most %d with %s", out.Len(), BufferBytes, want)
+	}
+	for line := range bytes.Lines(out.Bytes()) {
+		if len(line) > MaxRecordBytes {
+			t.Fatalf("a record has %d bytes", len(line))
+		}
+	}
+}
+
+func TestTheTapIsOnOnlyWhileOneOrTwoTracesRun(t *testing.T) {
+	var h Hub
+	c := h.Open(MQTT, "192.0.2.7:1", nil)
+	first, _ := h.Start(Options{})
+	second, _ := h.Start(Options{})
+	if _, err := h.Start(Options{}); !errors.Is(err, ErrBusy) {
+		t.Errorf("third trace: %v, want ErrBusy", err)
+	}
+	if first.Stop(); !c.On() {
+		t.Error("off while a trace runs")
+	}
+	if second.Stop(); c.On() {
+		t.Error("on without a trace")
+	}
+}
