@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"bufio"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
@@ -79,11 +81,15 @@ func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
 
 func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
 	b := serve(t, t.TempDir(), "--mqtt", anyPort)
-	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get(b.admin + tap.Path)
-	if err != nil || response.StatusCode != http.StatusOK {
-		t.Fatal(response, err)
+	var traces [2]*http.Response
+	for i := range traces {
+		response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get(b.admin + tap.Path)
+		if err != nil || response.StatusCode != http.StatusOK {
+			t.Fatal(response, err)
+		}
+		defer response.Body.Close()
+		traces[i] = response
 	}
-	defer response.Body.Close()
 	c := mqtttest.Connect(t, b.address("mqtt"), mqtttest.V311, mqtttest.Packet{ClientID: "c", CleanStart: true})
 	filters := slices.Repeat([]string{strings.Repeat("<", 200)}, 3) // JSON needs six bytes for each character
 	for range 3000 {                                                // 11 MB of records, which is more than the sockets hold
@@ -92,7 +98,13 @@ func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
 	c.Publish(mqtttest.Packet{Topic: "a", QoS: 1})
 	run(t, "", "produce", "t", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
 	c.Close()
-	b.stop()
+	defer time.AfterFunc(cmdtest.Timeout, b.cancel).Stop() // ends the loop if nothing was missed
+	for lines := bufio.NewScanner(traces[0].Body); !strings.Contains(lines.Text(), `"missed"`); {
+		if !lines.Scan() {
+			t.Fatalf("the trace reports no missed frames: %v", lines.Err())
+		}
+	}
+	b.stop() // the other trace is still stalled
 }
 
 func TestAClientSurvivesAFaultOfTheTraceProxy(t *testing.T) {

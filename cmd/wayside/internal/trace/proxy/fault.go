@@ -119,7 +119,7 @@ func refusal(s *wire.Summary, code pulsarpb.ServerError, text string) []byte {
 	answer := wire.Wrap(&pulsarpb.CommandError{RequestId: request, Error: &code, Message: &text})
 	switch s.Command {
 	case "SEND":
-		answer = wire.Wrap(&pulsarpb.CommandSendError{ProducerId: s.Producer, SequenceId: new(max(s.Sequence, s.Highest)), Error: &code, Message: &text})
+		answer = wire.Wrap(&pulsarpb.CommandSendError{ProducerId: s.Producer, SequenceId: new(uint64(max(int64(s.Sequence), int64(s.Highest)))), Error: &code, Message: &text})
 	case "LOOKUP":
 		answer = wire.Wrap(&pulsarpb.CommandLookupTopicResponse{
 			RequestId: request, Response: pulsarpb.CommandLookupTopicResponse_Failed.Enum(), Error: &code, Message: &text,
