@@ -23,7 +23,7 @@ module.exports = {
     await waitForText(page, '1–25 of 28')
     const rows = page.locator('[aria-labelledby=connections] tbody tr')
     const refusals = page.locator('.refusals li')
-    await rows.getByText(HTML, { exact: true }).waitFor()
+    await rows.locator('strong').getByText(HTML.slice(0, 50)).waitFor()
     await rows.getByText('Last error').waitFor()
     await refusals.first().getByText('2 times since').waitFor()
     await press(page, 'Show all')
