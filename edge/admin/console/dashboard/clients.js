@@ -72,7 +72,7 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
 /** identity is the name or address of a client, and below it what else is known. */
 const identity = (c) => [
   h('strong', null, untrusted(c.name || c.address, 60)),
-  h('small', null, [c.name && c.address, protocolName(c.protocol) + (c.tls ? ' over TLS' : ''), c.library, c.role && `role ${c.role}`]
+  h('small', null, [c.name && c.address, !(c.protocol === 'mqtt' && c.library) && protocolName(c.protocol), c.library, c.tls && 'TLS', c.role && `role ${c.role}`]
     .filter(Boolean).map((text, i) => [i > 0 && ' · ', untrusted(text, 50)])),
 ]
 

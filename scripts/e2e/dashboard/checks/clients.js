@@ -25,7 +25,7 @@ module.exports = {
     const refusals = page.locator('.refusals li')
     await rows.locator('strong').getByText(HTML.slice(0, 50)).waitFor()
     await rows.getByText('Last error').waitFor()
-    await refusals.first().getByText('2 times since').waitFor()
+    await refusals.filter({ hasText: 'boiler' }).getByText('2 times since').waitFor()
     await press(page, 'Show all')
     await refusals.getByText('Role pump is not authorized to publish to persistent://public/default/secret').waitFor()
     assert.equal(await page.locator('main img, main script').count(), 0)
