@@ -54,13 +54,19 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 	if err == nil {
 		err = unix.Stat(at, &st)
 	}
+	var fs unix.Statfs_t
+	if err == nil {
+		err = unix.Statfs(at, &fs)
+	}
 	if err != nil {
 		d.report(Note, "mount", "cannot read the mount options: "+err.Error(), "")
 		return
 	}
 	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))) //nolint:unconvert // the field type depends on the architecture
+	// The options may be those of another mount of the device, such as a container's read-only root.
+	options = slices.DeleteFunc(options, func(option string) bool { return option == "ro" })
 	switch {
-	case slices.Contains(options, "ro"):
+	case fs.Flags&unix.ST_RDONLY != 0:
 		d.report(Fail, "mount", "read-only", "remount it read-write; if the kernel made it read-only after an error, the device is failing")
 	case slices.Contains(options, "nobarrier") || slices.Contains(options, "barrier=0"):
 		d.report(Fail, "mount", "write barriers are disabled: a power cut can lose acknowledged messages", "mount it without nobarrier")
