@@ -36,10 +36,11 @@ var layers = []struct {
 	// Only the daemon composes the product, and nothing but main imports the command line.
 	{"cmd/wayside", cmd("cli")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
-	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "outage", "trace/...", "manage", "tail", "adminclient", "config", "host", "exit", "units", "tty"), []string{"configs"})},
+	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "bundle", "outage", "trace/...", "manage", "tail", "adminclient", "config", "host", "exit", "units", "tty"), []string{"configs"})},
 	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "units", "tty"))},
 	{"cmd/wayside/internal/outage", slices.Concat(product, cmd("daemon", "creds", "config", "host", "exit", "units"))},
 	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit", "units"))},
+	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},
 	{"cmd/wayside/internal/manage", slices.Concat(product, cmd("adminclient", "config", "exit", "units", "tty"))},
 	{"cmd/wayside/internal/...", slices.Concat(product, cmd("config", "host", "exit", "units", "tty"))},
 	{"configs", nil},

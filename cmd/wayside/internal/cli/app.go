@@ -67,7 +67,7 @@ func (a *App) Command() *cobra.Command {
 	}
 	a.addAuthFlags(clientCommands...)
 	root.AddCommand(clientCommands...)
-	root.AddCommand(a.serveCommand(), a.configCommand(), a.doctorCommand(), a.storeCommand(), a.tokenCommand(), a.versionCommand())
+	root.AddCommand(a.serveCommand(), a.configCommand(), a.doctorCommand(), a.healthcheckCommand(), a.storeCommand(), a.tokenCommand(), a.versionCommand())
 	root.AddCommand(a.outageTestCommand())
 	return root
 }

@@ -32,6 +32,19 @@ func (c *Config) Listeners() []ListenerSpec {
 	return slices.DeleteFunc(all, func(l ListenerSpec) bool { return l.Address == "" })
 }
 
+// LocalAdminURL returns the URL at which a program on this machine reaches listen.admin, or "" if
+// that listener is disabled.
+func (c *Config) LocalAdminURL() string {
+	name, port, err := net.SplitHostPort(c.Listen.Admin)
+	if err != nil {
+		return ""
+	}
+	if name == "" || net.ParseIP(name).IsUnspecified() {
+		name = "127.0.0.1"
+	}
+	return "http://" + net.JoinHostPort(name, port)
+}
+
 // RemoteHint says how to accept remote Pulsar or MQTT clients if this listener is on loopback and
 // has no TLS counterpart. Otherwise it returns "".
 func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 
 	"wayside/boltstore"
@@ -69,15 +68,11 @@ func (d *doctor) checkStore(ctx context.Context) {
 
 // checkRunningBroker reports the health problems of the broker that has the store locked.
 func (d *doctor) checkRunningBroker(ctx context.Context) {
-	host, port, _ := net.SplitHostPort(d.Listen.Admin)
-	if ip := net.ParseIP(host); host == "" || ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
 	// The credentials on the command line are for the cloud, and /readyz needs none.
 	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
 	var h health.Report
-	_, raw, err := adminclient.New(net.JoinHostPort(host, port), adminclient.Credentials{}).Do(ctx, http.MethodGet, "/readyz", nil)
+	_, raw, err := adminclient.New(d.LocalAdminURL(), adminclient.Credentials{}).Do(ctx, http.MethodGet, "/readyz", nil)
 	if err != nil || json.Unmarshal(raw, &h) != nil || h.Problems == nil {
 		d.report(Note, "store", "not verified: a running broker has it locked, and its health cannot be read at listen.admin", "run: wayside status")
 		return

@@ -1,0 +1,191 @@
+package bundle
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"wayside/cmd/wayside/internal/config"
+)
+
+const (
+	mask = "***"
+	// minSecret is the length from which a configured secret is searched for. A shorter one would
+	// match ordinary words, and the positions of the masks would reveal it.
+	minSecret = 8
+	// maxSecretFile bounds what is read of a credential file, in bytes.
+	maxSecretFile = 64 << 10
+
+	quoted = `"(?:[^"\\]|\\.)*"` // a string literal of Go or JSON
+)
+
+// secretPatterns match secrets by their form. The groups before and after a secret are kept.
+var secretPatterns = []*regexp.Regexp{
+	regexp.MustCompile(`(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----(?:.*?-----END [A-Z ]*PRIVATE KEY-----|[^"]*)`),
+	regexp.MustCompile(`()eyJ[\w-]{8,}(?:\.[\w-]*){0,4}`),     // a JWT, whole or truncated
+	regexp.MustCompile(`(\b(?:Bearer|Basic) )[\w.+/=~-]{8,}`), // an Authorization header
+	regexp.MustCompile(`(://)[^\s"]*(@)`),                     // the user and password of a URL
+	regexp.MustCompile(`(://[^\s"?]*\?)[^\s"]+`),              // the query of a URL
+}
+
+var (
+	// quotation matches a quoted string in an error text, and the word before it. The string may be
+	// cut off by a length limit.
+	quotation = regexp.MustCompile(`(\w* ?)"(?:[^"\\]|\\.)*"?`)
+	// attribute matches one attribute of a log line in text or JSON format.
+	attribute = regexp.MustCompile(`(\w+=|"\w+":)(` + quoted + `|[^\s",]+(?:,[^\s",]+)*)`)
+)
+
+// harmlessQuotations are the words after which an error text quotes something other than a message
+// key, an MQTT topic name or a property.
+var harmlessQuotations = []string{"role", "client", "ID", "origin", "subscription", "route", "Get", "Post"}
+
+// messageFields are the JSON fields and log attributes that hold parts of a message.
+var messageFields = []string{"key", "payload", "properties", "value", "lastValue", "filter", "filters", "panic"}
+
+// redactor removes secrets and message contents from text.
+type redactor struct {
+	known      []string // the secrets of this installation, the longest first
+	configKeys []string
+}
+
+// newRedactor returns a redactor that also knows token and the secrets that c holds or refers to.
+func newRedactor(c *config.Config, token string) redactor {
+	r := redactor{known: []string{token, c.Uplink.Token, c.Uplink.Password}}
+	for _, name := range []string{c.Uplink.TokenFile, c.Uplink.PasswordFile, c.Auth.SecretKeyFile} {
+		r.known = append(r.known, string(bytes.TrimSpace(readSecret(name))))
+	}
+	var oauth2 struct {
+		Secret string `json:"client_secret"`
+	}
+	_ = json.Unmarshal(readSecret(c.Uplink.OAuth2KeyFile), &oauth2) // doctor reports an invalid file
+	r.known = slices.DeleteFunc(append(r.known, oauth2.Secret), func(s string) bool { return len(s) < minSecret })
+	slices.SortFunc(r.known, func(a, b string) int { return len(b) - len(a) })
+	for _, k := range config.Keys() {
+		r.configKeys = append(r.configKeys, k.Path)
+	}
+	return r
+}
+
+// readSecret returns the content of a credential file, or nil if it cannot be read.
+func readSecret(name string) []byte {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	content, _ := io.ReadAll(io.LimitReader(f, maxSecretFile)) // doctor reports an unreadable file
+	return content
+}
+
+// secrets masks the known secrets and everything that has the form of one.
+func (r redactor) secrets(text string) string {
+	for _, secret := range r.known {
+		text = strings.ReplaceAll(text, secret, mask)
+	}
+	for _, pattern := range secretPatterns {
+		text = pattern.ReplaceAllString(text, "${1}"+mask+"${2}")
+	}
+	return text
+}
+
+// prose masks secrets and quotations in a message or an error text.
+func (r redactor) prose(text string) string {
+	return quotation.ReplaceAllStringFunc(r.secrets(text), func(match string) string {
+		before, _, _ := strings.Cut(match, `"`)
+		if slices.Contains(harmlessQuotations, strings.TrimSpace(before)) {
+			return match
+		}
+		return before + `"` + mask + `"`
+	})
+}
+
+// field redacts the value of a JSON field or a log attribute.
+func (r redactor) field(name, value string) string {
+	switch {
+	case name == "yaml", name == "advice", name == "key" && slices.Contains(r.configKeys, value): // not from clients
+		return r.secrets(value)
+	case slices.Contains(messageFields, name) && value != "":
+		return mask
+	}
+	return r.prose(value)
+}
+
+// json returns a redacted and indented copy of a JSON document.
+func (r redactor) json(raw []byte) (string, error) {
+	var document any
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.UseNumber()
+	if err := decoder.Decode(&document); err != nil {
+		return "", err
+	}
+	var b strings.Builder
+	encoder := json.NewEncoder(&b)
+	encoder.SetEscapeHTML(false)
+	encoder.SetIndent("", " ")
+	err := encoder.Encode(r.value("", document))
+	return b.String(), err
+}
+
+// value redacts a decoded JSON value in place. name is the field that holds it.
+func (r redactor) value(name string, v any) any {
+	if text, ok := v.(string); ok {
+		return r.field(name, text)
+	}
+	if slices.Contains(messageFields, name) {
+		return mask
+	}
+	switch v := v.(type) {
+	case []any:
+		for i := range v {
+			v[i] = r.value(name, v[i])
+		}
+	case map[string]any:
+		isMQTT := v["protocol"] == "mqtt"
+		for member := range v {
+			v[member] = r.value(member, v[member])
+			if isMQTT && (member == "topic" || member == "topics") { // an MQTT topic name is a message key
+				v[member] = mask
+			}
+		}
+	}
+	return v
+}
+
+// log redacts log lines in text or JSON format, and any other lines among them.
+func (r redactor) log(text string) string {
+	var b strings.Builder
+	for line := range strings.Lines(r.secrets(text)) {
+		if !strings.Contains(line, "msg=") && !strings.Contains(line, `"msg":`) {
+			b.WriteString(r.prose(strings.TrimSuffix(line, "\n")) + "\n")
+			continue
+		}
+		b.WriteString(attribute.ReplaceAllStringFunc(line, r.attribute))
+	}
+	return b.String()
+}
+
+// attribute redacts one match of the attribute pattern.
+func (r redactor) attribute(match string) string {
+	parts := attribute.FindStringSubmatch(match)
+	name, value := strings.Trim(parts[1], `"=:`), parts[2]
+	if strings.HasPrefix(value, `"`) {
+		var err error
+		if value, err = strconv.Unquote(value); err != nil {
+			return parts[1] + strconv.Quote(mask)
+		}
+	}
+	redacted := r.field(name, value)
+	if name == "name" { // the MQTT server logs topic names under it
+		redacted = mask
+	}
+	if redacted == value {
+		return match
+	}
+	return parts[1] + strconv.Quote(redacted)
+}

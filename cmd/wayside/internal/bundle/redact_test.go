@@ -1,0 +1,34 @@
+package bundle
+
+import (
+	"strings"
+	"testing"
+
+	"wayside/cmd/wayside/internal/config"
+)
+
+func TestLogKeepsTheCauseButNoSecretOrKey(t *testing.T) {
+	r := newRedactor(&config.Config{}, "opaque-token")
+	for line, want := range map[string]string{
+		`msg="MQTT publish refused" client=pump name=a/b,c err="role \"r\" needs a grant"`:   `msg="MQTT publish refused" client=pump name="***" err="role \"r\" needs a grant"`,
+		`msg=closed err="PUBLISH to \"a \\\"b\" refused" filter="x y"`:                       `msg=closed err="PUBLISH to \"***\" refused" filter="***"`,
+		`{"msg":"closed","name":"a\u0000b","n":1,"err":"key \"a/b\" is reserved","key":"k"}`: `{"msg":"closed","name":"***","n":1,"err":"key \"***\" is reserved","key":"***"}`,
+		`msg=refused key=limits.connections err="will to \"cut/of"`:                          `msg=refused key=limits.connections err="will to \"***\""`,
+		`msg=x url=https://me:p/w@host/jwks?api_key=k1 a=opaque-token b="Bearer abcdefgh1"`:  `msg=x url=https://***@host/jwks?*** a=*** b="Bearer ***"`,
+		`wayside: open eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln: key "a/b"`:                 `wayside: open ***: key "***"`,
+		"a -----BEGIN EC PRIVATE KEY-----\nMHcCAQ\n-----END EC PRIVATE KEY----- b":           "a *** b",
+	} {
+		if got := r.log(line + "\n"); got != want+"\n" {
+			t.Errorf("%s\n got %swant %s", line, got, want)
+		}
+	}
+}
+
+func TestJSONLosesMessageContentsAndMQTTTopics(t *testing.T) {
+	got, err := newRedactor(&config.Config{}, "").json([]byte(`{"big":9007199254740993,"lastValue":{"t":21.5},"list":[
+		{"protocol":"mqtt","topics":["a/b"],"topic":"a/b"},{"protocol":"pulsar","topic":"t","key":"k"}]}`))
+	const want = `{"big":9007199254740993,"lastValue":"***","list":[{"protocol":"mqtt","topic":"***","topics":"***"},{"key":"***","protocol":"pulsar","topic":"t"}]}`
+	if got = strings.Join(strings.Fields(got), ""); err != nil || got != want {
+		t.Errorf("got %s, %v\nwant %s", got, err, want)
+	}
+}
