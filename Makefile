@@ -1,7 +1,7 @@
 # Each target calls a script in scripts/. The header of each script documents its arguments and settings.
 
 .DEFAULT_GOAL := help
-.PHONY: run build test test-all nightly dist lint fuzz crash conformance differential dashboard bench gen cover help
+.PHONY: run build test test-all nightly dist image lint fuzz crash conformance differential dashboard bench gen cover help
 
 run: ## start a broker and simulated sensors; needs only Go
 	@scripts/dev/playground
@@ -20,6 +20,9 @@ nightly: build ## run the full crash, uplink, differential, soak and fuzz tests 
 
 dist: ## build reproducible binaries, Debian packages and checksums for every platform
 	@scripts/release/dist
+
+image: ## build the container image with Docker, Podman or Buildah; PLATFORM=linux/arm/v7 cross-compiles
+	@scripts/release/image $(PLATFORM)
 
 lint: ## run golangci-lint and shellcheck
 	@scripts/ci/lint
