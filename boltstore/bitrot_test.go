@@ -82,6 +82,7 @@ func corruptRandomPages(r *rand.Rand, b []byte) []byte {
 func TestBitRotWhileOpen(t *testing.T) {
 	o := spreadOptions(t)
 	stored := populate(t, o)
+	o.hooks.commit = (*bbolt.Tx).Rollback // opening a topic whose buckets seem to be missing writes
 	clean := o.Path
 	r := rand.New(rand.NewPCG(2, 0))
 	for range envNumber("WAYSIDE_ROT_ROUNDS", 40) / 2 {
