@@ -68,6 +68,18 @@ func (rc *recovery) rebuild() error {
 	for _, t := range rc.store.table.Topics {
 		r.known[t.Number] = true
 	}
+	// The journal may have lost the deletion of a topic whose pages are still being freed.
+	err := rc.store.main.View(func(tx *bbolt.Tx) error {
+		return tx.Bucket(format.BucketDeleted).ForEach(func(path, _ []byte) error {
+			if n, ok := format.ParseNumberKey(path); ok {
+				r.known[n] = true
+			}
+			return nil
+		})
+	})
+	if err != nil {
+		return err
+	}
 	if _, err := rc.store.table.Journal.Replay(0, r.record); err != nil {
 		return err
 	}

@@ -36,7 +36,7 @@ import (
 type recovery struct {
 	store *Store
 
-	staleKeys [][]byte       // corrupt or misplaced keys in the topic-meta bucket
+	staleKeys [][]byte       // corrupt, misplaced or outdated keys in the topic-meta bucket
 	restored  []*index.Topic // topics whose metadata was read from its copy
 	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
 	// The whole journal is then replayed, to restore as many as possible.
@@ -64,7 +64,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	err := tx.Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
 		n, ok := format.ParseNumberKey(k)
 		name, meta, err := format.DecodeTopicMeta(v)
-		if ok && err == nil && !misplacedTopicMeta(tx, n, name, rc.store.table.Topics[name]) {
+		if ok && err == nil && !misplacedTopicMeta(tx, n, name, rc.store.table.Topics[name]) && !outdatedTopicMeta(tx, n, &meta) {
 			add(n, name, meta)
 			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		} else {
@@ -113,6 +113,13 @@ func misplacedTopicMeta(tx *bbolt.Tx, n uint64, name edge.TopicName, known *inde
 	b := format.TopicBucket(tx, n)
 	owner, _, err := format.ReadTopicMetaCopy(b, n)
 	return err == nil && owner != name || b == nil && known != nil
+}
+
+// outdatedTopicMeta reports whether the device has lost a write of meta: the topic has been deleted
+// since, or the copy in its bucket is newer.
+func outdatedTopicMeta(tx *bbolt.Tx, n uint64, meta *format.TopicMeta) bool {
+	_, other, err := format.ReadTopicMetaCopy(format.TopicBucket(tx, n), n)
+	return err == nil && meta.Open.Info.End().Less(other.Open.Info.End()) || hasKey(tx.Bucket(format.BucketDeleted), format.NumberKey(n))
 }
 
 func hasKey(b *bbolt.Bucket, key []byte) bool {

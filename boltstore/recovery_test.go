@@ -413,3 +413,53 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 		t.Error("topic b reports no lost range")
 	}
 }
+
+// TestRecoveryWithStaleTopicMetadata covers a device that has lost the writes of a topic's metadata
+// but not those of its other pages.
+func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
+	clean := testOptions(t)
+	clean.LedgerEntries = 4
+	appendAndStop := func(n int) {
+		s := mustOpen(t, clean)
+		l := mustOpenLog(t, s, "a", "sub")
+		for range n {
+			mustAppend(t, l, "m")
+		}
+		must(t, s.Close())
+		drainJournal(t, clean)
+	}
+	appendAndStop(2)
+	var stale []byte
+	editMain(t, clean, func(tx *bbolt.Tx) error {
+		stale = bytes.Clone(tx.Bucket(format.BucketTopicMeta).Get(format.NumberKey(1)))
+		return nil
+	})
+	appendAndStop(6)
+
+	t.Run("its open ledger has been closed", func(t *testing.T) {
+		o := withPath(clean, copyDir(t, clean.Path))
+		editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Put(format.NumberKey(1), stale) })
+		l := mustOpenLog(t, mustOpen(t, o), "a")
+		before, _, err := collectServed(l)
+		must(t, err)
+		added := mustAppend(t, l, "new")[0]
+		if len(before) != 8 || !before[7].Position.Less(added.Position) || added.Index != 8 {
+			t.Errorf("got %d entries and then entry %v with index %d, want 8 and a later position with index 8", len(before), added.Position, added.Index)
+		}
+	})
+	t.Run("so has that of its copy", func(t *testing.T) {
+		o := withPath(clean, copyDir(t, clean.Path))
+		editMain(t, o, func(tx *bbolt.Tx) error { return format.PutTopicMeta(tx, 1, stale) })
+		s := mustOpen(t, o)
+		if added := mustAppend(t, mustOpenLog(t, s, "a"), "new")[0]; added.Position.Ledger == 1 || !s.Stats().Damage.Uncounted {
+			t.Errorf("got entry %v and damage %+v, want a new ledger and an uncounted loss", added.Position, s.Stats().Damage)
+		}
+	})
+	t.Run("it has been deleted", func(t *testing.T) {
+		o := withPath(clean, copyDir(t, clean.Path))
+		editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(1), []byte{}) })
+		if s := mustOpen(t, o); len(s.Summaries()) != 0 {
+			t.Errorf("got topics %v, want none: their pages are about to be freed", s.Summaries())
+		}
+	})
+}

@@ -40,9 +40,13 @@ func (rc *recovery) relinkLedgers() (err error) {
 		if err != nil {
 			return err
 		}
-		listed := append(closed, t.Meta.Open)
+		open, err := rc.openLedger(t, closed)
+		if err != nil {
+			return err
+		}
+		listed := append(closed, open)
 		rc.needsAudit = rc.needsAudit || journalIncomplete(t, listed)
-		if salvage.Contiguous(t.Meta.TrimmedTotals, listed) {
+		if open == t.Meta.Open && salvage.Contiguous(t.Meta.TrimmedTotals, listed) {
 			continue
 		}
 		if files == nil {
@@ -63,6 +67,20 @@ func (rc *recovery) relinkLedgers() (err error) {
 		rc.store.addRecoveryNote(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
 	}
 	return nil
+}
+
+// openLedger returns the ledger that follows closed. This is a new one if the metadata of t is
+// older than its ledger list, because the device has lost a write.
+func (rc *recovery) openLedger(t *index.Topic, closed []format.LedgerMeta) (format.LedgerMeta, error) {
+	if len(closed) == 0 || closed[len(closed)-1].Info.Ledger < t.Meta.Open.Info.Ledger {
+		return t.Meta.Open, nil
+	}
+	last := &closed[len(closed)-1]
+	rc.store.mayHaveLostCommits = true
+	rc.store.loss.addUncounted()
+	rc.store.ids.SkipTo(last.Info.Ledger + 1)
+	id, err := rc.store.ids.Next()
+	return last.Next(id, rc.store.opts.Clock().UnixMilli()), err
 }
 
 // journalIncomplete reports whether entries of t that belong in the journal are missing there.
