@@ -1,6 +1,7 @@
 package outage
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"os"
@@ -27,7 +28,8 @@ func TestVerdictFollowsReceiptsAndArrivals(t *testing.T) {
 		reason    string
 	}{
 		"once and in order":    {confirmed: 3, arrivals: inOrder, faults: faults, verdict: Passed},
-		"retry":                {confirmed: 3, arrivals: []arrival{{0, 0}, {1, 1}, {0, 2}, {1, 3}, {2, 4}}, faults: faults, verdict: Passed},
+		"retry":                {confirmed: 3, arrivals: []arrival{{0, 0}, {1, 1}, {0, 2}, {1, 3}, {2, 4}}, faults: Counts{Kills: 1, Cuts: 1, Reconnects: 1}, verdict: Passed},
+		"stored twice":         {confirmed: 3, arrivals: []arrival{{0, 0}, {0, 1}, {1, 2}, {2, 3}}, device: true, gap: stallTime, verdict: Failed, reason: "never reconnected"},
 		"number never sent":    {confirmed: 3, arrivals: append([]arrival{{7, 0}, {-1, 0}}, inOrder...), faults: faults, verdict: Passed},
 		"lost":                 {confirmed: 3, arrivals: []arrival{{0, 0}, {2, 2}}, verdict: Failed, reason: "1 lost, 0 duplicated, 0 out"},
 		"duplicate":            {confirmed: 3, arrivals: append([]arrival{{0, 0}}, inOrder...), verdict: Failed, reason: "0 lost, 1 duplicated, 0 out"},
@@ -57,6 +59,25 @@ func TestVerdictFollowsReceiptsAndArrivals(t *testing.T) {
 		}
 		if verdict, reason := judge(tally.outcome(), !c.device); verdict != c.verdict || !strings.Contains(reason, c.reason) {
 			t.Errorf("%s: %s: %s; want %s: %s", name, verdict, reason, c.verdict, c.reason)
+		}
+	}
+}
+
+func TestAFailureOutlastsAnEarlyEnd(t *testing.T) {
+	unreadable := errors.New("cannot read the cloud topic")
+	for _, c := range []struct {
+		before, after       Verdict
+		cause, err, wantErr error
+	}{
+		{before: Failed, cause: context.Canceled, after: Failed},
+		{before: Failed, err: unreadable, after: Failed},
+		{before: Passed, cause: context.Canceled, err: unreadable, after: Inconclusive},
+		{before: Passed, cause: errChildExited, after: Failed},
+		{before: Inconclusive, err: unreadable, after: Inconclusive, wantErr: unreadable},
+	} {
+		r := Report{Verdict: c.before}
+		if err := r.endEarly(c.cause, c.err); r.Verdict != c.after || !errors.Is(err, c.wantErr) {
+			t.Errorf("%s, canceled with %v, error %v: got %s and %v", c.before, c.cause, c.err, r.Verdict, err)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package outage
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -37,6 +38,8 @@ func judge(o outcome, child bool) (Verdict, string) {
 			reason += "; duplicates without the wayside property may be the publisher's own retries, so do not test a route with provenance: none"
 		}
 		return Failed, reason
+	case o.Retried > 0 && o.Reconnects == 0: // the client resends only on a new connection
+		return Failed, fmt.Sprintf("%d stored more than once, although the publisher never reconnected", o.Retried)
 	case o.sendErr != nil:
 		return Inconclusive, "the broker refused a message: " + o.sendErr.Error()
 	case o.Confirmed == 0:
@@ -51,6 +54,21 @@ func judge(o outcome, child bool) (Verdict, string) {
 		return Inconclusive, fmt.Sprintf("no outage was seen; cut the device's power, or its network for more than %v, while the test runs", stallTime)
 	}
 	return Passed, "every confirmed message reached the cloud once and in order"
+}
+
+// endEarly adjusts the verdict of a test that was canceled with cause or has ended with err. Either
+// may be nil. It returns err if there is no verdict.
+func (r *Report) endEarly(cause, err error) error {
+	switch {
+	case r.Verdict == Failed: // no later message could have changed it
+	case errors.Is(cause, errChildExited):
+		r.Verdict, r.Reason = Failed, cause.Error()
+	case cause != nil:
+		r.Verdict, r.Reason = Inconclusive, "the test was interrupted"
+	default:
+		return err
+	}
+	return nil
 }
 
 // Print writes the report as text.

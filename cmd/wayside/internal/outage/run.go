@@ -2,7 +2,6 @@ package outage
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -77,8 +76,9 @@ type test struct {
 }
 
 // Run runs a test and blocks until it has ended and its child, directory and subscription are
-// removed. If ctx ends first, the verdict is Inconclusive. An error is an *exit.Error and means that
-// there is no verdict; its code is exit.Unreachable if the cloud or the broker cannot be reached.
+// removed. If ctx ends first, the verdict is Inconclusive unless the test has already failed. An
+// error is an *exit.Error and means that there is no verdict; its code is exit.Unreachable if the
+// cloud or the broker cannot be reached.
 func Run(ctx context.Context, o Options) (Report, error) {
 	t := &test{Options: o, name: fmt.Sprintf("%s%012x", namePrefix, rand.Uint64()>>16), began: time.Now(), warnings: []string{}}
 	t.messages = int(o.Duration.Seconds() * float64(o.Rate))
@@ -90,12 +90,9 @@ func Run(ctx context.Context, o Options) (Report, error) {
 	result := t.tally.outcome()
 	r := Report{Counts: result.Counts, FirstLost: result.firstLost, Run: t.name}
 	r.Verdict, r.Reason = judge(result, o.URL == "")
-	switch cause := context.Cause(ctx); {
-	case errors.Is(cause, errChildExited):
-		r.Verdict, r.Reason, err = Failed, cause.Error(), nil
-	case cause != nil:
-		r.Verdict, r.Reason, err = Inconclusive, "the test was interrupted", nil
-	case r.Verdict != Passed && t.child != nil:
+	cause := context.Cause(ctx)
+	err = r.endEarly(cause, err)
+	if cause == nil && r.Verdict != Passed && t.child != nil {
 		if tail := t.child.logTail(); tail != "" {
 			t.warn("the test broker logged: %s", tail)
 		}
