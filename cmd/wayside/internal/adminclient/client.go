@@ -1,7 +1,6 @@
 package adminclient
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -102,7 +101,7 @@ func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error)
 		return response.Body, nil
 	}
 	defer response.Body.Close()
-	var rejection struct{ Reason string }
+	var rejection Rejection
 	if json.NewDecoder(io.LimitReader(response.Body, maxResponseSize)).Decode(&rejection) != nil || response.StatusCode == http.StatusNotFound {
 		return nil, unexpectedStatus(c.URL, response.StatusCode)
 	}
@@ -123,54 +122,30 @@ func (c *Client) Status(ctx context.Context) ([]byte, error) {
 // Call sends a control request and decodes the response into result, unless result is nil. If the
 // broker rejects the request, the error has one line for each line of its reason.
 func (c *Client) Call(ctx context.Context, method, path string, body []byte, result any) error {
-	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
-	defer cancel()
-	status, raw, err := c.Do(ctx, method, path, bytes.NewReader(body))
-	if err != nil {
+	err := c.exchange(ctx, method, path, body, result)
+	rejection, ok := errors.AsType[*Rejection](err)
+	if !ok {
 		return err
 	}
-	if status != http.StatusOK && status != http.StatusNoContent {
-		var rejection struct{ Reason string }
-		if json.Unmarshal(raw, &rejection) != nil || rejection.Reason == "" || status == http.StatusNotFound {
-			return unexpectedStatus(c.URL, status)
-		}
-		rejected := &exit.Error{Code: exit.Failure}
-		if status == http.StatusUnprocessableEntity { // invalid configuration
-			rejected.Code = exit.Usage
-		}
-		for line := range strings.Lines(rejection.Reason) {
-			rejected.Lines = append(rejected.Lines, "request rejected: "+c.URL+": "+strings.TrimSpace(line))
-		}
-		return rejected
+	rejected := &exit.Error{Code: exit.Failure}
+	switch rejection.Status {
+	case http.StatusNotFound:
+		return unexpectedStatus(c.URL, rejection.Status)
+	case http.StatusUnprocessableEntity: // invalid configuration
+		rejected.Code = exit.Usage
 	}
-	if result == nil {
-		return nil
+	for line := range strings.Lines(rejection.Reason) {
+		rejected.Lines = append(rejected.Lines, "request rejected: "+c.URL+": "+strings.TrimSpace(line))
 	}
-	if err := json.Unmarshal(raw, result); err != nil {
-		return exit.New(exit.Unreachable, "invalid response", c.URL, err.Error())
-	}
-	return nil
+	return rejected
 }
 
 // Backup starts (POST), polls (GET) or cancels (DELETE) a backup and returns its status.
 func (c *Client) Backup(ctx context.Context, method string, body []byte) (s console.BackupStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
-	status, raw, err := c.Do(ctx, method, console.BackupPath, bytes.NewReader(body))
-	if err != nil {
-		return s, err
-	}
-	if status != http.StatusOK {
-		var rejection struct{ Reason string }
-		if json.Unmarshal(raw, &rejection) != nil || rejection.Reason == "" || status == http.StatusNotFound {
-			return s, unexpectedStatus(c.URL, status)
-		}
-		return s, exit.New(exit.Failure, "backup request rejected", c.URL, rejection.Reason)
-	}
-	if err := json.Unmarshal(raw, &s); err != nil {
-		return s, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())
-	}
-	return s, nil
+	err = c.Call(ctx, method, console.BackupPath, body, &s)
+	return s, err
 }
 
 // GetUplink calls a GET endpoint of the uplink API. path is relative to that API.

@@ -44,8 +44,8 @@ func (a *App) clientsListCommand() *cobra.Command {
 	from := c.Flags().Uint("from", 0, "skip the first `N` clients")
 	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
-		if known := []string{clients.Pulsar, clients.MQTT, clients.WebSocket, clients.HTTP}; *protocol != "" && !slices.Contains(known, *protocol) {
-			return exit.New(exit.Usage, "invalid usage", "--protocol "+*protocol, didYouMean(*protocol, known, "expected "+strings.Join(known, ", ")))
+		if err := oneOf("--protocol", *protocol, clients.Pulsar, clients.MQTT, clients.WebSocket, clients.HTTP); *protocol != "" && err != nil {
+			return err
 		}
 		if err := checkCount(*count, clients.MaxPage); err != nil {
 			return err
@@ -63,13 +63,6 @@ func (a *App) clientsListCommand() *cobra.Command {
 		a.printClients(page)
 		return nil
 	})
-}
-
-func checkCount(n, limit uint) error {
-	if n < 1 || n > limit {
-		return exit.New(exit.Usage, "invalid usage", fmt.Sprint("-n ", n), fmt.Sprint("expected 1 to ", limit))
-	}
-	return nil
 }
 
 func listClients(ctx context.Context, client *adminclient.Client, q clients.Query) (page clients.Page, err error) {
@@ -193,11 +186,7 @@ func (a *App) clientsDisconnectCommand() *cobra.Command {
 		if err := client.Call(ctx, http.MethodPost, clients.DisconnectPath, body, &target); err != nil {
 			return err
 		}
-		if *asJSON {
-			return a.printJSON(target)
-		}
-		fmt.Fprintln(a.Stdout, tty.Escape("disconnected the "+who))
-		return nil
+		return a.printResult(*asJSON, target, a.sentence("disconnected the %s", who))
 	})
 }
 

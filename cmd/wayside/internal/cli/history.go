@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/adminclient"
-	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/history"
@@ -27,18 +26,14 @@ func (a *App) historyCommand() *cobra.Command {
 	}
 	span, asJSON := c.Flags().String("range", "24h", "show the last `RANGE`: 1h, 24h or 7d"), jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
-		if !slices.Contains([]string{"1h", "24h", "7d"}, *span) {
-			return exit.New(exit.Usage, "invalid usage", "--range "+*span, "use 1h, 24h or 7d")
+		if err := oneOf("--range", *span, "1h", "24h", "7d"); err != nil {
+			return err
 		}
 		var r history.Report
 		if err := client.Call(ctx, http.MethodGet, history.Path+"?range="+*span, nil, &r); err != nil {
 			return err
 		}
-		if *asJSON {
-			return a.printJSON(r)
-		}
-		printer{a.Stdout}.history(*span, &r)
-		return nil
+		return a.printResult(*asJSON, r, func() { printer{a.Stdout}.history(*span, &r) })
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/manage"
@@ -190,6 +191,22 @@ func TestMessagesForTheCloudAreProtected(t *testing.T) {
 	b.command("namespaces delete plant/line --force").want(t, exit.Usage, "", "WARNING: 3 of them did NOT reach the cloud")
 	b.command("topics stats plant/line/t").want(t, exit.OK, "3 messages pending", "")
 	b.command("topics delete plant/line/t --force -y --json").want(t, exit.OK, `"notInCloud":3`, anything)
+}
+
+func TestDeleteTopicKeepsMessagesThatArriveDuringTheConfirmation(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{from: t}]`)...)
+	b.command("topics create t").want(t, exit.OK, anything, "")
+	name, _ := parseTopicName("t")
+	broker := manage.Broker{Client: adminclient.New(b.admin, adminclient.Credentials{})}
+	_, err := broker.DeleteTopic(t.Context(), name, false, func(string, ...string) error {
+		publishBatch(t, b.client(), "t", "a")
+		return nil
+	})
+	if err == nil || !strings.Contains(err.Error(), "holds messages for the cloud") {
+		t.Errorf("error = %v, want a refusal", err)
+	}
+	b.command("topics stats t").want(t, exit.OK, "1 message pending", "")
 }
 
 func TestSuggestedRouteSources(t *testing.T) {

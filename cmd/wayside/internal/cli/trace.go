@@ -17,7 +17,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/adminclient"
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/trace"
 	"wayside/cmd/wayside/internal/trace/proxy"
@@ -111,7 +110,7 @@ func (a *App) traceProxyCommand(f *traceFlags) *cobra.Command {
 		for _, spec := range *specs {
 			fault, err := proxy.ParseFault(spec)
 			if err != nil {
-				return usageError(c, "--fault "+spec, err.Error())
+				return usageError(c, "--fault "+spec, err.Error()+"; ")
 			}
 			o.Faults = append(o.Faults, fault)
 		}
@@ -127,7 +126,7 @@ func (a *App) traceProxyCommand(f *traceFlags) *cobra.Command {
 			o.Payload, o.Record, o.Warn = f.payload, s.Add, func(err error) { fmt.Fprintln(a.Stderr, "wayside:", err) }
 			p, err := proxy.New(o)
 			if err != nil {
-				return usageError(c, strings.TrimSpace("--to "+o.To), err.Error())
+				return usageError(c, strings.TrimSpace("--to "+o.To), err.Error()+"; ")
 			}
 			if err := p.Check(ctx); err != nil {
 				return exit.New(exit.Unreachable, "broker not reachable", o.To, fmt.Sprintf("%v; check --to and --ca-file", exit.NetCause(err)))
@@ -144,22 +143,18 @@ func (a *App) traceProxyCommand(f *traceFlags) *cobra.Command {
 }
 
 func (f *traceFlags) check(c *cobra.Command) error {
-	if !slices.Contains(trace.Formats(), f.Format) {
-		return usageError(c, "--format "+f.Format, "expected text, json or mermaid")
+	if err := oneOf("--format", f.Format, trace.Formats()...); err != nil {
+		return err
 	}
 	if f.Count < 0 {
-		return usageError(c, "--count", "must not be negative")
+		return usageError(c, "--count", "must not be negative; ")
 	}
 	if host, _, err := net.SplitHostPort(f.Client); f.Client != "" && net.ParseIP(f.Client) == nil && (err != nil || net.ParseIP(host) == nil) {
-		return usageError(c, "--client "+f.Client, "expected an IP address, with or without a port")
+		return usageError(c, "--client "+f.Client, "expected an IP address, with or without a port; ")
 	}
 	for i, name := range f.Commands {
 		if f.Commands[i] = strings.ToUpper(name); !slices.Contains(trace.Commands(), f.Commands[i]) {
-			advice := "not a Pulsar command or an MQTT packet"
-			if similar := config.Suggest(f.Commands[i], trace.Commands()); similar != "" {
-				advice = "did you mean " + similar + "?"
-			}
-			return usageError(c, "--command "+name, advice)
+			return exit.New(exit.Usage, "invalid usage", "--command "+name, didYouMean(f.Commands[i], trace.Commands(), "expected a Pulsar command or an MQTT packet"))
 		}
 	}
 	return nil

@@ -126,6 +126,7 @@ func TestTraceExitStatus(t *testing.T) {
 	run(t, "", "trace", "read", file, "--strict", "--format", "json").want(t, exit.Failure, `"code":"before_connect"`, "protocol violated")
 	run(t, "", "trace", "read", file, "--write", file).want(t, exit.Usage, "", "file exists")
 	run(t, "", "trace", "read", file, "--command", "sned").want(t, exit.Usage, "", "did you mean SEND?")
-	run(t, "", "trace", "proxy", "--to", "pulsar://localhost", "--fault", "SEND:explode").want(t, exit.Usage, "", "unknown action")
+	run(t, "", "trace", "proxy", "--to", "pulsar://localhost", "--fault", "SEND:explode").want(t, exit.Usage, "", "error=CODE; see wayside trace proxy --help")
+	run(t, "", "trace", "read", file, "--client", "pump").want(t, exit.Usage, "", "a port; see wayside trace read --help")
 	run(t, "", "trace", "--admin", unusedAddress(t)).want(t, exit.Unreachable, "", "broker not reachable")
 }

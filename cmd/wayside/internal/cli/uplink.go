@@ -68,11 +68,7 @@ func (a *App) uplinkRetryCommand() *cobra.Command {
 		if err := client.PostUplink(ctx, "retry", req, nil); err != nil {
 			return suggestRoute(ctx, client, req.Route, err)
 		}
-		if *asJSON {
-			return a.printJSON(req)
-		}
-		fmt.Fprintf(a.Stdout, "%s: retrying now\n", name)
-		return nil
+		return a.printResult(*asJSON, req, a.sentence("%s: retrying now", name))
 	})
 }
 
@@ -164,7 +160,7 @@ func (a *App) routesDeleteCommand() *cobra.Command {
 		if *asJSON {
 			return a.printJSON(r)
 		}
-		fmt.Fprintf(a.Stdout, "route %s deleted, discarding %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
+		fmt.Fprintf(a.Stdout, "route %s deleted, discarding %s (%s) in %s\n", r.Name, units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
 		return nil
 	})
 }

@@ -51,8 +51,8 @@ func (a *App) dlqListCommand() *cobra.Command {
 	c.Flags().StringVar(&f.reason, "reason", "", "select only messages whose reason contains `TEXT`")
 	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
-		if f.limit < 1 || f.limit > api.MaxDeadLetterPage {
-			return exit.New(exit.Usage, "invalid usage", "-n "+strconv.Itoa(f.limit), "expected 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
+		if err := checkCount(f.limit, api.MaxDeadLetterPage); err != nil {
+			return err
 		}
 		page, err := f.page(ctx, client, "", f.from, f.limit)
 		if err != nil {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -129,6 +130,14 @@ func oneOf(name, value string, choices ...string) error {
 	last := len(choices) - 1
 	expected := "expected " + strings.Join(choices[:last], ", ") + " or " + choices[last]
 	return exit.New(exit.Usage, "invalid usage", name+" "+value, didYouMean(value, choices, expected))
+}
+
+// checkCount returns a usage error unless the value of -n is between 1 and limit.
+func checkCount[T int | uint](n, limit T) error {
+	if n < 1 || n > limit {
+		return exit.New(exit.Usage, "invalid usage", fmt.Sprint("-n ", n), fmt.Sprint("expected 1 to ", limit))
+	}
+	return nil
 }
 
 // durationValue is a flag with the syntax of durations in the configuration, which includes days.

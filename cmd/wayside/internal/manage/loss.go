@@ -8,7 +8,7 @@ import (
 	"wayside/edge"
 )
 
-// Loss is what a deletion discards.
+// Loss counts the messages and clients that a deletion affects.
 type Loss struct {
 	Messages   int64 `json:"discardedMessages"`
 	NotInCloud int64 `json:"notInCloud"` // the part of Messages that had yet to be forwarded
@@ -19,7 +19,7 @@ type Loss struct {
 	mqtt          bool  // a topic stores MQTT messages
 }
 
-// loss returns what deleting t would discard.
+// loss returns the effect of deleting t.
 func (t *Topic) loss() Loss {
 	loss := Loss{Messages: t.StoredMessages, NotInCloud: t.NotInCloud}
 	for _, p := range t.Producers {
@@ -61,7 +61,7 @@ func (l Loss) needsForce() string {
 func (l Loss) describe(action string) []string {
 	lines := []string{fmt.Sprintf("%s discards %s.", action, units.Count(l.Messages, "message"))}
 	if l.NotInCloud > 0 {
-		lines = append(lines, NotInCloudWarning(l.NotInCloud))
+		lines = append(lines, fmt.Sprintf("WARNING: %d of them did NOT reach the cloud, and never will.", l.NotInCloud))
 	}
 	if l.subscriptions > 0 {
 		lines = append(lines, fmt.Sprintf("It also deletes %s with a backlog of %s.", units.Count(l.subscriptions, "subscription"), units.Count(l.unacked, "message")))
@@ -73,10 +73,4 @@ func (l Loss) describe(action string) []string {
 		lines = append(lines, fmt.Sprintf("It disconnects %s. A client that reconnects may create what it uses again.", units.Count(l.Clients, "client")))
 	}
 	return lines
-}
-
-// NotInCloudWarning is the sentence for a confirmation that says that n of the discarded messages
-// exist nowhere else.
-func NotInCloudWarning(n int64) string {
-	return fmt.Sprintf("WARNING: %d of them did NOT reach the cloud, and never will.", n)
 }
