@@ -26,11 +26,13 @@ const (
 	evictionSamples = 8 // keys among which the one to evict is chosen
 )
 
-// The budgets for inspection, in messages per second. The first entry of a topic in each second is
-// inspected regardless, unless it alone exceeds topicBudget.
+// The budgets for inspection, in messages per second. Inspection delays the store's goroutine.
 const (
 	topicBudget = 5_000
 	totalBudget = 20_000
+	// firstEntryBudget replaces totalBudget for the first entry of a topic in each second, so that
+	// busy topics do not hide quiet ones.
+	firstEntryBudget = 100_000
 
 	// Decompressing an entry costs decompressCost messages, and one more for each decompressBytes.
 	decompressCost  = 50
@@ -101,7 +103,7 @@ func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte) {
 	t.count(now, messages)
 	t.spent.advance(now)
 	tr.spent.advance(now)
-	affordable := t.spent.used == 0 || t.spent.used < topicBudget && tr.spent.used < totalBudget
+	affordable := t.spent.used < topicBudget && tr.spent.used < totalBudget || t.spent.used == 0 && tr.spent.used < firstEntryBudget
 	if !affordable || !tr.inspectLocked(t, now, data) {
 		tr.skipLocked(t, now)
 	}

@@ -162,6 +162,23 @@ func TestSkippedEntriesNeitherCauseNorClearSilence(t *testing.T) {
 	}
 }
 
+func TestManyTopicsDoNotMultiplyTheBudget(t *testing.T) {
+	f := newFixture(t)
+	large := f.batch(true, strings.Repeat("k", 100<<10))
+	var name edge.TopicName
+	for i := range 50 {
+		name = edge.TopicName{Local: strconv.Itoa(i)}
+		f.Observe(name, 1, large)
+	}
+	if !f.Topic(name).Sampled {
+		t.Error("10 MiB were decompressed in one second")
+	}
+	f.time += time.Second
+	if f.Observe(name, 1, large); f.Topic(name).Last.Size < 0 {
+		t.Error("the entry was not inspected in the next second")
+	}
+}
+
 func TestKeysOfEveryKindOfEntry(t *testing.T) {
 	f := newFixture(t)
 	long := strings.Repeat("k", maxKeyBytes)
