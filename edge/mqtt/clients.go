@@ -1,7 +1,6 @@
 package mqtt
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -19,8 +18,6 @@ const (
 	// takeoverLoopWindow is the longest time between two takeovers of a loop. Client libraries wait up to
 	// two minutes before they reconnect.
 	takeoverLoopWindow = 3 * time.Minute
-	// minSecret is the length from which a credential inside a client ID is not taken for a coincidence.
-	minSecret = 8
 )
 
 // listing is the state of a connection for the client list.
@@ -43,16 +40,14 @@ func (l *listing) countPublish(name string) {
 // the password is hidden. So is one that repeats a refused user name without a password, which may be an
 // access key.
 func (c *conn) identify(p *packet.Connect, authenticated bool) {
-	name, secret := p.ClientID, p.Password
-	if len(secret) == 0 && !authenticated {
-		secret = []byte(p.UserName)
+	secret := string(p.Password)
+	if secret == "" && !authenticated {
+		secret = p.UserName
 	}
-	if len(secret) >= minSecret || bytes.Equal(secret, []byte(name)) && name != "" {
-		name = strings.ReplaceAll(name, string(secret), clients.Redacted)
-	}
+	name := abbreviate(packet.RedactClientID(p.ClientID, secret))
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
-	c.listing.name, c.listing.role = abbreviate(name), c.identity.Role
+	c.listing.name, c.listing.role = name, c.identity.Role
 }
 
 func (c *conn) peerLocked() clients.Peer {

@@ -223,7 +223,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	c.listing.entry = s.opts.Clients.Add(c.peerLocked(), c)
 	c.sendLocked(packet.AppendConnack(c.control, c.version, ack))
 	c.offerSharedLocked()
-	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(sess.clientID), "protocol", c.version.String(),
+	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "protocol", c.version.String(),
 		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
 	return nil
 }

@@ -3,6 +3,7 @@ package mqtt
 import (
 	"bytes"
 
+	"wayside/edge/clients"
 	"wayside/edge/mqtt/internal/packet"
 	"wayside/edge/tap"
 	"wayside/wire"
@@ -18,6 +19,9 @@ func (c *conn) tracePacket(kind tap.Kind, h packet.Header, body, tail []byte) {
 		text, topic, ok := packet.Describe(c.version, h, body, tail, payload)
 		if !ok {
 			return wire.SummarizeMalformed(h.Size())
+		}
+		if h.Type == packet.TypeConnect { // the client ID may be a token
+			text = clients.Clean(text, tap.MaxRecordBytes)
 		}
 		return wire.Summary{Command: h.Type.String(), Text: text, Topic: wire.CutName(topic)}
 	})

@@ -1,0 +1,21 @@
+package packet
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestDescribeHidesAPasswordInTheClientID(t *testing.T) {
+	for _, c := range []struct{ id, password, want string }{
+		{"pump-s3cr3t-key", "s3cr3t-key", `client_id:"pump-[redacted]"`},
+		{"1234", "1234", `client_id:"[redacted]"`},
+		{"pump1", "1", `client_id:"pump1"`}, // a coincidence
+		{"pump1", "", `client_id:"pump1"`},
+	} {
+		body := bodyOf(connect(V311, 0xC2, str(c.id), str("user"), str(c.password)))
+		text, _, ok := Describe(0, Header{Type: TypeConnect, Length: len(body)}, []byte(body), nil, true)
+		if !ok || !strings.Contains(text, c.want) {
+			t.Errorf("ID %q with password %q: got %s, want %s", c.id, c.password, text, c.want)
+		}
+	}
+}
