@@ -177,7 +177,7 @@ func (s *Server) Serve(ctx context.Context) error {
 		_ = s.http.Close() // stop the other listeners too
 	}
 	for range n - 1 {
-		<-done //nolint:errcheck  // only the first error is reported
+		<-done //nolint:errcheck // only the first error is reported
 	}
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil

@@ -10,8 +10,8 @@
 //  3. Create the uplink, open the broker and start the uplink. The uplink is created first because
 //     the broker asks it which subscriptions a new topic needs.
 //  4. Open the history, start the health monitor and the front ends, and notify systemd. The
-//     monitor also samples the history. MQTT is the first front end, so
-//     that the wills of a previous run precede every new message.
+//     monitor also samples the history. MQTT is the first front end, so that the wills of a
+//     previous run precede every new message.
 //
 // A new front end is started in startFrontEnds.
 //
