@@ -46,10 +46,15 @@ func TestBacklogIsCountedInMessagesAndLeavesTheTopicUnloaded(t *testing.T) {
 	admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+"/subscription/fast/skip/2", "", http.StatusNoContent)
 	check := func(when string, want int64, loaded int) {
 		t.Helper()
-		row := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0]
-		status := getJSON[console.Status](t, server, console.StatusPath).Topics
-		if row.BacklogMessages != want || row.BacklogEstimated || status.Largest[0].BacklogMessages != want || status.Open != loaded {
-			t.Errorf("%s: row %+v and status %+v, want %d messages and %d loaded topics", when, row, status, want, loaded)
+		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) { // a slow count yields an estimate
+			row := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0]
+			status := getJSON[console.Status](t, server, console.StatusPath).Topics
+			if row.BacklogMessages == want && !row.BacklogEstimated && status.Largest[0].BacklogMessages == want && status.Open == loaded {
+				return
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("%s: row %+v and status %+v, want %d messages and %d loaded topics", when, row, status, want, loaded)
+			}
 		}
 	}
 	unload := func() {
