@@ -58,8 +58,9 @@ function observed(status) {
   const { data, uplink } = status.sections ?? {}
   const unmatched = topics.count > 0 && !uplink?.uncounted ? uplink?.byRoute?.filter((r) => r.topics === 0) ?? [] : []
   const warn = (page, text) => ({ level: 'warning', page, text })
+  const diskReported = status.problems.some((p) => p.code === 'disk_nearly_full')
   return [
-    ready && diskIsLow(status) && warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
+    ready && diskIsLow(status) && !diskReported && warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
     ready && fillsSoon(status) && warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`),
     clients?.recentlyRefused > 0 && warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`),
     clients?.stuck > 0 && warn('clients', `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`),

@@ -117,6 +117,7 @@ export function eventList(events) {
     h('time', { datetime: e.time }, clock(e.time)),
     badge(e.kind === 'recovered' ? 'ok' : e.severity, kinds[e.kind] ?? e.kind),
     h('div', { class: 'name' },
-      e.kind === 'outage' ? ['Forwarding to the cloud stopped', details('Details', h('pre', { tabindex: 0 }, e.text))] : capitalize(e.text),
+      e.kind === 'outage' ? ['Forwarding to the cloud stopped', details('Details', h('pre', { tabindex: 0 }, e.text))]
+        : e.kind === 'health' ? e.text : capitalize(e.text), // keep the case of a health code
       e.count > 1 && h('small', null, e.kind === 'drop' ? `${number(e.count)} in total` : count(e.count, 'time'))))))
 }

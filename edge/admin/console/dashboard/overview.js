@@ -71,10 +71,11 @@ function devices({ ready, recent, clients, topics }) {
 function buffer(status, up) {
   const { ready, disk, forecast } = status
   const capacity = disk.liveBytes + (forecast?.freeBytes ?? 0)
+  const crowded = disk.liveBytes > 0.8 * capacity
   const dropping = status.problems.some((p) => p.code === 'quota_exceeded')
   const [level, label] = !ready ? ['error', status.problems.some((p) => p.code === 'storage_failed') ? 'Failed' : 'Full']
     : dropping ? ['error', 'Dropping']
-      : diskIsLow(status) || disk.liveBytes > 0.8 * capacity ? ['warning', 'Nearly full']
+      : diskIsLow(status) || crowded ? ['warning', crowded ? 'Nearly full' : 'Low disk space']
         : fillsSoon(status) ? ['warning', 'Filling']
           : ['ok', isDraining(up) ? 'Draining' : forecast?.secondsUntilFull ? 'Buffering' : 'OK']
   const growth = forecast?.growthBytesPerSecond ?? 0

@@ -60,9 +60,9 @@ function disk(status) {
     diskIsLow(status) && callout('warning', h('p', null, 'The disk is nearly full. Delete other files, or move the data directory.')),
     figures(
       ['Buffer', size(d.liveBytes), d.quota > 0 ? `of a quota of ${size(d.quota)}` : 'no quota', d.quota > 0 && bar('Quota in use', d.liveBytes, d.quota)],
-      ['Files', size(d.fileBytes), d.fileLimit > 0 && `of ${size(d.fileLimit)}`, d.fileLimit > 0 && bar('File limit in use', d.fileBytes, d.fileLimit)],
+      ["Wayside's files", size(d.fileBytes), d.fileLimit > 0 && `of at most ${size(d.fileLimit)}`, d.fileLimit > 0 && bar('File limit in use', d.fileBytes, d.fileLimit)],
       data.volume > 0 && ['Free on the disk', size(data.free), `of ${size(data.volume)}`, bar('Disk in use', data.volume - data.free, data.volume)],
-      forecast && ['Room left', size(forecast.freeBytes), `limited by ${limits[forecast.limitedBy]}`],
+      forecast && ['Room left', size(forecast.freeBytes), `limited by ${limits[forecast.limitedBy]}${forecast.freeBytes > data.free ? '; includes reusable space in the files' : ''}`],
       ['Forecast', bufferOutlook(status)],
       wear && ['Written per day', size(data.writtenPerDay), 'by all programs'],
       wear && ['Flash lifetime', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this rate, if rated for ${size(data.flashTbw)}`],

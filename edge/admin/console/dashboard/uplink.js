@@ -88,7 +88,8 @@ function routes(up, post) {
       const [action, label, done] = r.pausedSince ? ['resume', 'Resume', 'Resumed'] : ['pause', 'Pause', 'Paused']
       const state = r.topics === 0 && !r.pausedSince ? badge('off', 'Matches no topic') : stateBadge(r.state)
       return [
-        [untrusted(r.name), h('div', { class: 'narrow' }, state)], state, number(r.topics),
+        [untrusted(r.name), h('small', { class: 'name' }, `${r.from} → ${r.to}`), h('div', { class: 'narrow' }, state)],
+        state, number(r.topics),
         [number(r.backlog), h('small', null, size(r.backlogBytes))],
         [`${size(r.bytesPerSecond)}/s`, r.rateLimit > 0 && h('small', null, `limit ${size(r.rateLimit)}/s`)],
         button(label, () => post(action, { route: r.name }, `${done} route ${r.name}.`), { 'data-name': `route ${r.name}`, 'aria-label': `${label} route ${r.name}` }),
