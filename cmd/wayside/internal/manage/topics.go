@@ -84,7 +84,7 @@ func PrintTopics(w io.Writer, topics []console.TopicRow) {
 	tty.Table(w, "", rows)
 	for i := range topics {
 		if t := &topics[i]; t.SilentKeys > 0 {
-			fmt.Fprintf(w, "%s has %s; see wayside topics keys\n", tty.Escape(ShortName(t.Name)), units.Count(t.SilentKeys, "silent key"))
+			fmt.Fprintf(w, "%[1]s has %[2]s; see wayside topics keys %[1]s\n", tty.Escape(ShortName(t.Name)), units.Count(t.SilentKeys, "silent key"))
 		}
 	}
 }
