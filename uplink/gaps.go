@@ -207,20 +207,64 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 	if u == nil {
 		return
 	}
-	routes := map[string][edge.NumDropReasons]int64{}
+	routes := routeLosses{}
 	for _, sub := range totals.Subscriptions {
-		route, ok := strings.CutPrefix(sub.Name, route.SubscriptionPrefix)
-		if !ok || sub.Missing == [edge.NumDropReasons]int64{} {
-			continue
-		}
-		route, _, _ = strings.Cut(route, "/")
-		missing := routes[route]
-		for reason, n := range sub.Missing { // all cursors of a route pass the same messages
-			missing[reason] = max(missing[reason], n)
-		}
-		routes[route] = missing
+		routes.add(sub.Name, sub.Missing)
 	}
 	for route, missing := range routes {
 		u.deleted.add(name.NamespaceName(), route, missing)
+		if n := missing[edge.DropDeleted]; n > 0 {
+			u.opts.Logger.Warn("a deleted topic held messages that will never reach the cloud", "topic", name.String(), "route", route, "messages", n)
+		}
 	}
+}
+
+// restoreDeletedLosses counts the losses of topics that were deleted before the start, unless the
+// cloud has their gap records.
+func (u *Uplink) restoreDeletedLosses() {
+	all, err := u.broker.OrphanedGaps()
+	if err != nil {
+		u.opts.Logger.Warn("failed to read the gaps of deleted topics", "err", err)
+	}
+	type incarnation struct{ namespace, id string }
+	topics := map[incarnation]routeLosses{}
+	for _, orphan := range all {
+		name, err := edge.ParseTopicName(orphan.Topic)
+		if err != nil {
+			continue
+		}
+		var missing [edge.NumDropReasons]int64
+		for _, g := range orphan.Gaps {
+			if g.Reason < edge.NumDropReasons {
+				missing[g.Reason] += g.Messages()
+			}
+		}
+		key := incarnation{name.NamespaceName(), orphan.IncarnationID}
+		if topics[key] == nil {
+			topics[key] = routeLosses{}
+		}
+		topics[key].add(orphan.Subscription, missing)
+	}
+	for key, routes := range topics {
+		for route, missing := range routes {
+			u.deleted.add(key.namespace, route, missing)
+		}
+	}
+}
+
+// routeLosses holds the losses of one topic by route.
+type routeLosses map[string][edge.NumDropReasons]int64
+
+// add records the losses of a subscription, if it belongs to a route.
+func (l routeLosses) add(subscription string, lost [edge.NumDropReasons]int64) {
+	name, ok := strings.CutPrefix(subscription, route.SubscriptionPrefix)
+	if !ok || lost == [edge.NumDropReasons]int64{} {
+		return
+	}
+	name, _, _ = strings.Cut(name, "/")
+	missing := l[name]
+	for reason, n := range lost { // all cursors of a route pass the same messages
+		missing[reason] = max(missing[reason], n)
+	}
+	l[name] = missing
 }

@@ -179,6 +179,9 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 	fx.crash()
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.restart(o)
+	if lost := fx.up.Status().Deleted; len(lost) != 1 || lost[0].Missing[edge.DropDeleted] != 30 {
+		t.Errorf("got the losses %+v after a restart, want 30 deleted messages", lost)
+	}
 	if records := fx.awaitAccounted("out-a", 30); len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
 		t.Errorf("%+v", records)
 	}

@@ -12,7 +12,8 @@ import (
 
 // Status is a snapshot of the uplink.
 type Status struct {
-	// Deleted are the losses of topics that have been deleted since the process started.
+	// Deleted are the losses of topics that have been deleted since the process started, or
+	// earlier if the cloud did not have their gap records by then.
 	Deleted []DeletedLosses
 
 	// Uncounted is the number of routed topics whose backlog is unknown, such as just after a start

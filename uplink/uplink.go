@@ -135,6 +135,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.downlinkConfig = u.newDownlinkConfig()
 	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
 	u.orphans.recordRoutes()
+	u.restoreDeletedLosses()
 	u.dataCap.Start(b.Clock) // before anything is sent
 	u.wg.Go(func() { u.dataCap.Run(u.run) })
 	u.wg.Go(u.watch)
