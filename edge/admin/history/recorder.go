@@ -37,6 +37,7 @@ type Sample struct {
 
 	Link       Link   // "" while it is not known whether the cloud is reachable
 	LinkReason string // explains LinkDown
+	LinkIdle   bool   // the link is LinkUp only because there is nothing to send
 
 	ClockTrusted bool
 	Conditions   edge.Problems // their beginnings and ends become events
@@ -230,7 +231,11 @@ func (r *Recorder) trackLinkLocked(at int64, s *Sample) {
 	case outage == nil && s.Link == LinkDown:
 		r.addLocked(at, event{kind: KindOutage, severity: Warning, text: "the uplink is down: " + s.LinkReason})
 	case outage != nil && s.Link == LinkUp:
-		text := fmt.Sprintf("the uplink recovered after %v", roundedDuration(at-r.state.timeOf(outage.stamp)))
+		length := roundedDuration(at - r.state.timeOf(outage.stamp))
+		text := fmt.Sprintf("the uplink recovered after %v", length)
+		if s.LinkIdle && s.Forwarded <= r.last.Forwarded { // the backlog was discarded, for example
+			text = fmt.Sprintf("the uplink has nothing left to send after %v; the cloud may still be unreachable", length)
+		}
 		r.addLocked(at, event{kind: KindRecovered, severity: Info, text: text})
 	case outage != nil && s.Link == LinkOff:
 		r.addLocked(at, event{kind: KindRecovered, severity: Info, text: "the uplink was turned off"})

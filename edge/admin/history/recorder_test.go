@@ -334,3 +334,12 @@ func FuzzFile(f *testing.F) {
 		}
 	})
 }
+
+func TestDiscardingTheBacklogIsNoRecovery(t *testing.T) {
+	d := newDevice(epoch)
+	d.setLink(LinkDown)
+	d.run(time.Minute, 1)
+	d.sample.Backlog, d.sample.LinkIdle = 0, true
+	d.setLink(LinkUp)
+	d.wantEvents(t, "12:00:00 start", "12:00:00 outage", "12:01:00 recovered 1 the uplink has nothing left to send after 1m0s")
+}

@@ -63,6 +63,7 @@ func (s *server) sample() history.Sample {
 			sample.Backlog += up.Topics[i].Backlog
 		}
 		sample.Link, sample.LinkReason = linkState(up, sample.Backlog), up.Reason
+		sample.LinkIdle = up.State == api.Idle
 	}
 	for _, p := range problems {
 		switch {
