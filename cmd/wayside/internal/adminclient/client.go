@@ -27,7 +27,8 @@ const (
 
 // Client sends requests to the admin API of a broker. Its errors are of type *exit.Error.
 type Client struct {
-	URL         string // base URL of the admin listener
+	URL         string // base URL of the admin listener for messages, without a user name or password
+	target      string // the same URL as it was given
 	credentials Credentials
 }
 
@@ -36,7 +37,12 @@ func New(url string, credentials Credentials) *Client {
 	if !strings.Contains(url, "://") {
 		url = "http://" + url
 	}
-	return &Client{URL: url, credentials: credentials}
+	c := &Client{URL: url, target: url, credentials: credentials}
+	scheme, rest, _ := strings.Cut(url, "://")
+	if at := strings.LastIndex(rest, "@"); at >= 0 { // the URL may be too malformed to parse
+		c.URL = scheme + "://" + rest[at+1:]
+	}
+	return c
 }
 
 // Do sends one request and returns the status code and the body. path is URL-encoded and may have a
@@ -59,7 +65,7 @@ func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (s
 
 // send is like Do, but returns a response whose body the caller must close.
 func (c *Client) send(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
-	request, err := http.NewRequestWithContext(ctx, method, c.URL, body)
+	request, err := http.NewRequestWithContext(ctx, method, c.target, body)
 	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
 		return nil, exit.New(exit.Usage, "invalid usage", "--admin "+c.URL, "expected http://HOST:PORT")
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/clients"
 	"wayside/uplink"
 )
 
@@ -23,7 +24,11 @@ func (c Credentials) ReadToken() (string, error) {
 	}
 	token, err := os.ReadFile(c.TokenFile)
 	if err != nil {
-		return "", exit.New(exit.Usage, "cannot read the token", c.TokenFile, exit.OSReason(err))
+		name, reason := clients.Clean(c.TokenFile, 2*len(c.TokenFile)), exit.OSReason(err)
+		if strings.Contains(name, clients.Redacted) {
+			reason = "expected the name of a file, not the token itself"
+		}
+		return "", exit.New(exit.Usage, "cannot read the token", name, reason)
 	}
 	text := strings.TrimSpace(string(token))
 	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) { // may be a secret key, which must not be sent

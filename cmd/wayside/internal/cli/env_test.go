@@ -54,3 +54,14 @@ func TestVariablesOverrideTheFileAfterAReload(t *testing.T) {
 	cmdtest.WriteFile(t, "f.yaml", fmt.Appendf(nil, text, "3GiB", 20))
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "f.yaml and environment: reloaded\nrestart required to apply: limits.connections\n", "")
 }
+
+func TestATokenInPlaceOfItsFileIsNotRepeated(t *testing.T) {
+	got := runWithEnv(t, cmdtest.Env("WAYSIDE_TOKEN_FILE", "eyJhbGciOiJIUzI1NiJ9.e30.c2lnbmF0dXJl"), "", "status")
+	got.want(t, exit.Usage, "", "cannot read the token: [redacted]: expected the name of a file")
+}
+
+func TestAPasswordInTheAdminURLIsNotRepeated(t *testing.T) {
+	got := runWithEnv(t, cmdtest.Env("WAYSIDE_ADMIN_URL", "http://me:"+secretMarker+"%@127.0.0.1:1"), "", "status")
+	got.want(t, exit.Usage, "", "--admin http://127.0.0.1:1")
+	wantNoSecret(t, got.stderr)
+}
