@@ -101,8 +101,10 @@ func TestCleanBoundsTextAndKeepsOrdinaryWords(t *testing.T) {
 			t.Errorf("Clean(%.20q) = %q", text, got)
 		}
 	}
-	if got := Clean("keyJar/1", 100); got != "keyJar/1" {
-		t.Errorf("got %q", got)
+	for _, name := range []string{"keyJar/1", "surveyJanuary2026", "conveyJunction-12"} {
+		if got := Clean(name+"-"+token, 100); got != name+"-"+Redacted {
+			t.Errorf("got %q, want %s and no token", got, name)
+		}
 	}
 }
 

@@ -1,7 +1,9 @@
 package clients
 
 import (
+	"encoding/base64"
 	"net"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -20,7 +22,6 @@ const Redacted = "[redacted]"
 // shortened to about limit bytes, and has no JSON Web Token or beginning of one.
 func Clean(text string, limit int) string {
 	const tokenPrefix = "eyJ" // {" in base64
-	const minToken = 12       // shorter matches are ordinary words, such as "keyJar"
 	var b strings.Builder
 	for text != "" && b.Len() <= limit {
 		start := strings.Index(text, tokenPrefix)
@@ -29,19 +30,30 @@ func Clean(text string, limit int) string {
 		}
 		b.WriteString(text[:min(start, limit+1)])
 		text = text[start:]
-		rest := strings.TrimLeftFunc(text, isTokenCharacter)
-		if word := text[:len(text)-len(rest)]; len(word) < minToken {
-			b.WriteString(word)
-		} else {
+		if startsWithToken(text) {
 			b.WriteString(Redacted)
+			text = strings.TrimLeftFunc(text, isTokenCharacter)
+		} else if text != "" {
+			b.WriteString(tokenPrefix)
+			text = text[len(tokenPrefix):]
 		}
-		text = rest
 	}
 	clean := b.String()
 	if len(clean) > limit {
 		return strings.ToValidUTF8(clean[:limit], "") + "…"
 	}
 	return strings.ToValidUTF8(clean, string(utf8.RuneError))
+}
+
+// startsWithToken reports whether text starts with ASCII in base64, as the header of a token does and
+// the end of a name such as "surveyJanuary2026" does not.
+func startsWithToken(text string) bool {
+	const length = 12
+	if len(text) < length {
+		return false
+	}
+	header, err := base64.RawURLEncoding.DecodeString(text[:length])
+	return err == nil && !slices.ContainsFunc(header, func(c byte) bool { return c >= utf8.RuneSelf })
 }
 
 func isTokenCharacter(r rune) bool {
