@@ -52,7 +52,7 @@ var layers = []struct {
 	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest"})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/mqtt/api", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},
-	{"edge/tap", codec},
+	{"edge/tap", slices.Concat(codec, []string{"edge/clients"})},
 	{"edge/inproc", slices.Concat(core, codec)},
 	{"edge/activity", slices.Concat([]string{"edge"}, codec)},
 

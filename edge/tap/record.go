@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"net"
 
+	"wayside/edge/clients"
 	"wayside/wire"
 )
 
@@ -47,6 +48,13 @@ type Record struct {
 	Unacked int64  `json:"unacked,omitempty"` // of KindState
 	Missed  int64  `json:"missed,omitempty"`  // of KindMissed
 	Fault   string `json:"fault,omitempty"`   // the action that a proxy applied to the frame
+}
+
+// Redact removes the tokens that a client has put in the wrong place, such as its client ID.
+func (r *Record) Redact() {
+	for _, text := range []*string{&r.Text, &r.Topic, &r.Subscription} {
+		*text = clients.Clean(*text, 2*len(*text)) // room for the replacement of invalid UTF-8
+	}
 }
 
 // Line encodes r as a line of JSON. It shortens Text, and then omits IDs, to fit MaxRecordBytes.

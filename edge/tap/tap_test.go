@@ -51,3 +51,19 @@ func TestTheTapIsOnOnlyWhileOneOrTwoTracesRun(t *testing.T) {
 		t.Error("on without a trace")
 	}
 }
+
+func TestTokensInNamesDoNotEnterATrace(t *testing.T) {
+	const token = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJwdW1wIn0.c2lnbmF0dXJl"
+	var h Hub
+	trace, _ := h.Start(Options{})
+	h.Open(MQTT, "192.0.2.7:1", nil).Frame(KindClient, func(bool) wire.Summary {
+		return wire.Summary{Text: "client_id:" + token + " clean_start", Topic: token, Subscription: token}
+	})
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	var out strings.Builder
+	trace.Stream(ctx, &out, func() error { return nil })
+	if got := out.String(); strings.Contains(got, "eyJ") || !strings.Contains(got, "client_id:[redacted] clean_start") {
+		t.Errorf("got %s", got)
+	}
+}

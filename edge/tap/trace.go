@@ -173,6 +173,7 @@ func (t *Trace) reportMissedLocked() {
 
 func (t *Trace) appendLocked(r Record) {
 	r.Millis = time.Since(t.start).Milliseconds()
+	r.Redact()
 	line := r.Line()
 	t.lines = append(t.lines, line)
 	t.used += len(line)

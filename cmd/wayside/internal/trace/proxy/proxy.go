@@ -133,6 +133,7 @@ func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
 }
 
 func (p *Proxy) record(r tap.Record) {
+	r.Redact()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.failed {
