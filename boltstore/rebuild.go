@@ -68,11 +68,12 @@ func (rc *recovery) rebuild() error {
 	for _, t := range rc.store.table.Topics {
 		r.known[t.Number] = true
 	}
-	// The journal may have lost the deletion of a topic whose pages are still being freed.
+	// The journal may have lost the deletion of a topic whose pages are still being freed. Renewal
+	// releases the old segments, so that no later start finds the topic there.
 	err := rc.store.main.View(func(tx *bbolt.Tx) error {
 		return tx.Bucket(format.BucketDeleted).ForEach(func(path, _ []byte) error {
 			if n, ok := format.ParseNumberKey(path); ok {
-				r.known[n] = true
+				r.known[n], rc.store.mayHaveLostCommits = true, true
 			}
 			return nil
 		})
