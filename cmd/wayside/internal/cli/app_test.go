@@ -162,7 +162,9 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 				t.Errorf("example %q: %v", line, err)
 			}
 		}
-		if c.Flag("json") == nil && !slices.Contains(noData, strings.TrimPrefix(c.CommandPath(), "wayside ")) {
+		format := c.Flag("format") // for commands with more than two formats
+		hasJSON := c.Flag("json") != nil || format != nil && strings.Contains(format.Usage, "json")
+		if !hasJSON && !slices.Contains(noData, strings.TrimPrefix(c.CommandPath(), "wayside ")) {
 			t.Errorf("%s has no --json", c.CommandPath())
 		}
 	}
