@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
@@ -34,7 +35,10 @@ func TestBuiltPrometheus(t *testing.T) {
 	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB", "listen.mqtt="+harness.FreeAddr())
 	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
 	refused := startWithUplink(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
-	metered := startWithUplink(cloud.URL, "metered", "uplink.data_cap.monthly=4MiB")
+	// The data cap's forecast needs time left in the month, and the month must not end during the test.
+	midMonth, now := harness.NewFakeClock(t), time.Now()
+	midMonth.Set(time.Until(time.Date(now.Year(), now.Month()+1, 15, 0, 0, 0, 0, time.UTC)))
+	metered := midMonth.StartBroker(t.TempDir(), harness.Set(frequentChecks, "uplink.url="+cloud.URL, "uplink.routes=[{from: t, to: metered}]", "uplink.data_cap.monthly=4MiB")...)
 	misconfigured := clock.StartBroker(filepath.Join(dir, "data"), harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
 		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair)...)
 	harness.Must(t, os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")))
