@@ -148,7 +148,7 @@ func TestOnlyConsumersWithoutProgressAreStuck(t *testing.T) {
 			r := run(t)
 			r.FrontEnd(Pulsar).Add(Peer{Name: "older"}, &fakeConn{})
 			e := r.FrontEnd(Pulsar).Add(Peer{}, &fakeConn{consumer: c.consumer})
-			if advance(stuckAfter); r.Summary().Stuck != 0 {
+			if advance(StuckAfter); r.Summary().Stuck != 0 {
 				t.Errorf("%s: stuck too early", name)
 			}
 			advance(sampleInterval)

@@ -10,11 +10,11 @@ import (
 	"wayside/edge"
 )
 
-const (
-	sampleInterval = 5 * time.Second
-	// stuckAfter is how long a consumer must make no progress to count as stuck.
-	stuckAfter = 30 * time.Second
-)
+// StuckAfter is how long a consumer or a subscription must have messages waiting, and make no
+// progress, to count as stuck.
+const StuckAfter = 30 * time.Second
+
+const sampleInterval = 5 * time.Second
 
 // sample holds a client's counters at one time.
 type sample struct {
@@ -101,7 +101,7 @@ func (s *stuckCheck) visit(c Consumer) {
 		s.entry.waits = map[consumerKey]wait{}
 	}
 	s.entry.waits[key] = w
-	if waited := s.now - w.since; waited >= stuckAfter {
+	if waited := s.now - w.since; waited >= StuckAfter {
 		s.stuck++
 		if waited > s.longest {
 			s.worst, s.longest = c, waited

@@ -11,15 +11,11 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
+	"wayside/edge/clients"
 	"wayside/edge/topic"
 )
 
-const (
-	maxSubscriptionRows = 100
-	// stuckAfter is how long a subscription must have had a backlog and consumers, but no
-	// acknowledgement, to be stuck.
-	stuckAfter = 30 * time.Second
-)
+const maxSubscriptionRows = 100
 
 // TopicDetail describes one topic and its subscriptions.
 type TopicDetail struct {
@@ -97,10 +93,10 @@ func (s *service) stuckFor(ctx context.Context, t *topic.Topic, name string, sub
 	oldest := slices.MinFunc(sub.Consumers, func(a, b edge.ConsumerStats) int { return a.Connected.Compare(b.Connected) })
 	now := s.opts.Clock()
 	stuck := min(now.Sub(oldest.Connected), now.Sub(time.UnixMilli(sub.LastAck)))
-	if stuck >= stuckAfter { // on a quiet topic, the only message may have just arrived
+	if stuck >= clients.StuckAfter { // on a quiet topic, the only message may have just arrived
 		stuck = min(stuck, t.Subscriptions().BacklogAge(ctx, name))
 	}
-	if stuck < stuckAfter {
+	if stuck < clients.StuckAfter {
 		return 0
 	}
 	return stuck

@@ -16,6 +16,7 @@ import (
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
+	"wayside/edge/clients"
 	"wayside/edge/mqtt"
 	"wayside/uplink/api"
 )
@@ -109,7 +110,7 @@ type Thresholds struct {
 
 // DefaultThresholds returns 30 seconds and one day.
 func DefaultThresholds() Thresholds {
-	return Thresholds{Stuck: 30 * time.Second, Abandoned: 24 * time.Hour}
+	return Thresholds{Stuck: clients.StuckAfter, Abandoned: 24 * time.Hour}
 }
 
 // classify sets State and Reason.
