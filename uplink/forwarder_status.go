@@ -149,7 +149,7 @@ func (re *reporter) status() TopicStatus {
 	var backlog, backlogBytes int64 // read before the counters, so that no message is missing from both
 	if snap.consumer != nil {
 		topic := snap.consumer.consumer.Topic()
-		sub = topic.Stats().Subscriptions[re.f.subscription()]
+		sub = topic.SubscriptionStats(re.f.subscription())
 		backlog, backlogBytes = re.backlog(topic, &sub, snap.next)
 	} else {
 		sub.Missing = re.savedMissing()

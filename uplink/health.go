@@ -76,7 +76,12 @@ const maxReasons = 3
 // destination, and names the first topic that it affects.
 func (s *Status) addConditions(problems *edge.Problems) {
 	reasons, restricted := map[api.State][]string{}, s.restricted
+	last := map[api.State]string{} // during an outage, all topics have the same reason
 	add := func(state api.State, topic, reason string) {
+		if previous, ok := last[state]; ok && previous == reason {
+			return
+		}
+		last[state] = reason
 		known := slices.ContainsFunc(reasons[state], func(text string) bool {
 			return strings.HasSuffix(remote.WithoutNumbers(text), remote.WithoutNumbers(reason))
 		})

@@ -114,9 +114,6 @@ func (u *Uplink) Status() Status {
 	if st.Deferred = int(u.admission.deferred.Load()); st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
-	slices.SortFunc(st.Topics, func(a, b TopicStatus) int {
-		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.Topic, b.Topic))
-	})
 	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
 	return st
 }
@@ -190,20 +187,21 @@ func severity(s api.State) int {
 	return slices.Index([]api.State{api.Idle, api.Connected, api.Connecting, api.Paused, api.Waiting, api.BackingOff, api.Refused}, s)
 }
 
-// topicStatus returns the status of each topic and route, with its shards combined.
+// topicStatus returns the status of each topic and route, with its shards combined, sorted by
+// route and then by topic.
 func (u *Uplink) topicStatus() []TopicStatus {
 	forwarders := u.forwarders()
 	all := slices.Grow([]TopicStatus(nil), len(forwarders))
-	at := make(map[topicRouteKey]int, len(forwarders))
-	for _, f := range forwarders {
+	slices.SortFunc(forwarders, func(a, b *forwarder) int {
+		return cmp.Or(strings.Compare(a.route.Name, b.route.Name), a.name.Compare(b.name))
+	})
+	for i, f := range forwarders {
 		t := f.reporter.status()
-		i, known := at[f.key()]
-		if !known {
-			at[f.key()] = len(all)
+		if i > 0 && f.key() == forwarders[i-1].key() {
+			all[len(all)-1].join(&t)
+		} else {
 			all = append(all, t)
-			continue
 		}
-		all[i].join(&t)
 	}
 	return all
 }

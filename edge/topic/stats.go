@@ -114,6 +114,17 @@ func (t *Topic) Stats() edge.TopicStats {
 	return st
 }
 
+// SubscriptionStats returns a snapshot of one subscription, or the zero value if it does not exist.
+// It costs much less than Stats.
+func (t *Topic) SubscriptionStats(name string) edge.SubscriptionStats {
+	for _, s := range *t.subs.snapshot.Load() {
+		if s.name == name {
+			return s.stats(time.Now(), t.log.Ledgers())
+		}
+	}
+	return edge.SubscriptionStats{}
+}
+
 // Rates returns the messages per second in and out, as in Stats.
 func (t *Topic) Rates() (in, out float64) {
 	r := t.counts.rates(time.Now())

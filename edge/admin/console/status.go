@@ -216,7 +216,7 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 		}
 	}
 	slices.SortFunc(backlogged, func(a, b edge.TopicSummary) int {
-		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), cmp.Compare(a.Name.String(), b.Name.String()))
+		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), a.Name.Compare(b.Name))
 	})
 	listed := min(len(backlogged), max(s.opts.StatusTopics, 0))
 	for _, summary := range backlogged[:listed] {

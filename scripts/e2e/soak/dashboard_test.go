@@ -13,7 +13,7 @@ import (
 )
 
 // An open dashboard costs little memory and CPU, even with many routed topics and the cloud down.
-// The test sends the requests of each page, at least as often as the page does.
+// The test sends the requests of each page, as often as the page does.
 func TestBuiltDashboardCost(t *testing.T) {
 	t.Parallel()
 	const topics, workers, maxMiB, maxCPUPercent = 1000, 10, 2, 2
@@ -50,17 +50,20 @@ func TestBuiltDashboardCost(t *testing.T) {
 // measurePolling polls as the dashboard's page with the given endpoint does, or not at all if that
 // is "". It returns the median anonymous memory of the broker and its use of one core.
 func measurePolling(t *testing.T, p *harness.Broker, duration time.Duration, endpoint string) (memoryMiB, cpuPercent float64) {
-	const interval, pollsPerStatus = 2 * time.Second, 5 // see pollMillis and statusMillis in main.js
+	const interval, pollsPerCached = 2 * time.Second, 5 // see pollMillis, statusMillis and cacheMillis in the dashboard
 	get := func(path string) { p.Request(t, "GET", "/admin/v2/wayside/"+path, "") }
 	var samples []float64
 	begin, used := time.Now(), cpuSeconds(t, p.PID)
 	for time.Since(begin) < duration {
 		if endpoint != "" {
 			get("access")
-			if len(samples)%pollsPerStatus == 0 {
+			expired := len(samples)%pollsPerCached == 0
+			if expired {
 				get("status")
 			}
-			get(endpoint)
+			if expired || strings.HasPrefix(endpoint, "topics") { // the other pages cache their data
+				get(endpoint)
+			}
 		}
 		samples = append(samples, p.MemoryMiB())
 		time.Sleep(interval)
