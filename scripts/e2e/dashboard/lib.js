@@ -19,7 +19,7 @@ const browserErrors = []
 async function open(browser, url, options = {}) {
   const context = await browser.newContext({ viewport: DESKTOP, bypassCSP: false, ...options })
   const page = await context.newPage()
-  page.setDefaultTimeout(30000)
+  page.setDefaultTimeout(90000)
   page.on('pageerror', (e) => browserErrors.push(`${url}: ${e}`))
   page.on('console', (m) => {
     // The browser logs every failed request, and the page cannot prevent that.

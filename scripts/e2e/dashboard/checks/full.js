@@ -1,5 +1,7 @@
 // A broker whose disk is full.
 'use strict'
+const assert = require('node:assert/strict')
+const { setTimeout: sleep } = require('node:timers/promises')
 const { small, PHONE, open, audit, waitForText, navigate } = require('../lib.js')
 
 module.exports = {
@@ -7,8 +9,17 @@ module.exports = {
     const topic = `${small}/admin/v2/persistent/public/default/camera`
     await fetch(`${topic}/subscription/away`, { method: 'PUT' })
     const picture = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ payload: 'x'.repeat(100000) }) }
-    let sent = 0
-    const filling = setInterval(() => sent++ < 3000 && fetch(`${topic}/wayside/messages`, picture).then((r) => r.text()), 25).unref()
+    const publish = async () => {
+      const response = await fetch(`${topic}/wayside/messages`, picture)
+      await response.text()
+      return response.ok
+    }
+    for (let sent = 0; await publish(); sent++) assert(sent < 1000, 'the disk does not fill')
+    // The broker reports a full disk only while it keeps rejecting messages.
+    let done = false
+    const filling = (async () => {
+      for (let i = 0; !done && i < 3000; i++) if (!await publish()) await sleep(200, null, { ref: false })
+    })()
     const page = await open(browser, small)
     await page.getByRole('heading', { name: 'Publishes are rejected', level: 1 }).waitFor()
     await page.getByRole('region', { name: 'Buffer', exact: true }).getByText('Full', { exact: true }).waitFor()
@@ -23,7 +34,8 @@ module.exports = {
     await page.getByRole('button', { name: 'Publish' }).click()
     await page.locator('[role=status].failed').waitFor()
     await audit(page, 'refused-phone-dark')
-    clearInterval(filling)
+    done = true
+    await filling
     await page.context().close()
   }
 }

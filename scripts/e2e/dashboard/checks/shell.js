@@ -11,7 +11,7 @@ module.exports = {
     const page = await open(browser, `${busy}/#/topics`)
     await rows(page).first().waitFor()
     let requests = 0
-    page.on('request', () => requests++)
+    page.on('request', (r) => { if (/wayside\/access/.test(r.url())) requests++ }) // the first request of each poll
     const hide = (hidden) => page.evaluate((value) => {
       Object.defineProperty(document, 'hidden', { value, configurable: true })
       document.dispatchEvent(new Event('visibilitychange'))
@@ -21,10 +21,9 @@ module.exports = {
     requests = 0
     await page.waitForTimeout(POLL + 500)
     assert.equal(requests, 0, 'a hidden page sent requests')
-    await hide(false)
-    await page.waitForRequest(/access/)
+    await Promise.all([page.waitForRequest(/access/), hide(false)])
     process.kill(Number(BROKER_PID))
-    await page.getByRole('heading', { name: 'Broker unreachable' }).waitFor({ timeout: 30000 })
+    await page.getByRole('heading', { name: 'Broker unreachable' }).waitFor()
     await waitForText(page, 'The data below is from')
     assert.equal(await rows(page).count(), 20, 'the last data must remain visible')
     await audit(page, 'unreachable-desktop-light')

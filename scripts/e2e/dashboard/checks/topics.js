@@ -204,7 +204,6 @@ module.exports = {
 
   async 'a silent MQTT sensor is marked, plotted and forgotten'(browser) {
     const page = await open(browser, `${guarded}/#/topics`)
-    page.setDefaultTimeout(60000)
     await signIn(page, OPS)
     await press(page, 'Show silent keys first')
     const row = rows(page).first().filter({ hasText: '1 silent' })
@@ -228,7 +227,6 @@ module.exports = {
 
   async 'a consumer that acknowledges nothing is marked as stuck'(browser) {
     const page = await open(browser, topicURL(small, 'jobs'))
-    page.setDefaultTimeout(60000)
     const subscription = (name) => page.locator('section[aria-labelledby=subscriptions] tbody tr').filter({ hasText: name })
     await subscription('worker').getByText('Stuck').waitFor()
     assert.deepEqual((await subscription('worker').locator('td').allTextContents()).slice(0, 2), ['3', '3'])
