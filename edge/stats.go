@@ -56,6 +56,7 @@ type SubscriptionStats struct {
 	AckedRanges                           []EntryRange
 	Properties                            map[string]string
 	LastAck, LastFlow, LastSent, LastMove int64
+	AckedAt                               time.Time // LastAck on the monotonic clock; zero if there was none
 	OutOfOrder, Sticky                    bool
 	Expired, LastExpire                   int64 // entries expired by the TTL, and the time of the last expiry
 	Dropped                               int64 // non-persistent topics: messages that no consumer could take

@@ -20,6 +20,8 @@ import (
 	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
 	"wayside/edge/inproc"
+	"wayside/edge/tap"
+	"wayside/wire"
 )
 
 // serve runs a server on a free port until the test ends, and returns its URL.
@@ -61,6 +63,31 @@ func TestServeAndClose(t *testing.T) {
 	defer got.Body.Close()
 	if body, err := io.ReadAll(got.Body); err != nil || string(body) != `["standalone"]` {
 		t.Errorf("%s, %v", body, err)
+	}
+}
+
+func TestAStalledReaderLosesItsTrace(t *testing.T) {
+	hub := new(tap.Hub)
+	_, url := serve(t, func(o *admin.Options, _ *broker.Options) { o.Tap, o.RequestTimeout = hub, 200*time.Millisecond })
+	client := newClient(t)
+	client.Timeout = 0 // only the server may end the trace
+	response, err := client.Get(url + tap.Path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		t.Fatal(response.Status)
+	}
+	conn, frame := hub.Open(tap.Pulsar, "192.0.2.7:1", nil), wire.Summary{Text: strings.Repeat("x", 2000)}
+	defer conn.Close()
+	for deadline := time.Now().Add(time.Minute); conn.On(); time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the trace is still running")
+		}
+		for range 100 {
+			conn.Frame(tap.KindClient, func(bool) wire.Summary { return frame })
+		}
 	}
 }
 

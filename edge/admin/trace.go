@@ -10,8 +10,8 @@ import (
 	"wayside/edge/tap"
 )
 
-// serveTrace streams a trace until the client disconnects or the server closes. A client that does
-// not read keeps its trace, which then only counts frames.
+// serveTrace streams a trace until the client disconnects, a write to it blocks for
+// Options.RequestTimeout, or the server closes.
 func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 	if r.Header.Get("Origin") != "" { // Options.Origins allows publishing and consuming only
 		return rest.Errorf(http.StatusForbidden, "web pages of other origins cannot start a trace")
@@ -27,7 +27,6 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 	defer log.Info("trace ended")
 
 	control := http.NewResponseController(w)
-	_ = control.SetWriteDeadline(time.Time{}) // a write reports a closed connection
 	ctx, cancel := context.WithCancel(r.Context())
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -36,12 +35,26 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 		select {
 		case <-ctx.Done():
 		case <-s.stopTraces.Done():
-			_ = control.SetWriteDeadline(time.Now()) // interrupts a blocked write
 			cancel()
+			_ = control.SetWriteDeadline(time.Now()) // interrupts a blocked write
 		}
 	})
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.Header().Set("Cache-Control", "no-store")
-	_ = trace.Stream(ctx, w, control.Flush) // an error means that the client has disconnected
+	out := writerFunc(func(p []byte) (int, error) {
+		_ = control.SetWriteDeadline(time.Now().Add(s.opts.RequestTimeout)) // the write reports a closed connection
+		// Checked afterward, because the new deadline may have replaced that of a closing server.
+		if err := ctx.Err(); err != nil {
+			_ = control.SetWriteDeadline(time.Now())
+			return 0, err
+		}
+		return w.Write(p)
+	})
+	_ = trace.Stream(ctx, out, control.Flush) // an error means that the client has disconnected or stalled
 	return nil
 }
+
+// writerFunc adapts a function to io.Writer.
+type writerFunc func(p []byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }

@@ -13,6 +13,10 @@ import (
 	"wayside/edge/memory"
 )
 
+// EntryBytes is the memory of an Entry in a Registry, without its last error. A front end includes
+// it in the charge for a connection.
+const EntryBytes = 320
+
 // Registry holds the clients and the refusals of all front ends. It is safe for concurrent use.
 type Registry struct {
 	clock    func() time.Time

@@ -6,16 +6,17 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"wayside/edge/clients"
 	"wayside/edge/memory"
 )
 
 // Estimated sizes of a connection's objects in bytes, without their strings. They are measured
 // on a 64-bit platform and include the objects' counterparts in the core.
 const (
-	connectionBytes = 13 << 10 // the session and the stacks of its two goroutines
-	tlsBytes        = 24 << 10 // record buffers, cipher state and larger stacks
-	producerBytes   = 1150     // with the rate history that a request for statistics adds
-	consumerBytes   = 1150     // also with its rate history
+	connectionBytes = 13<<10 + clients.EntryBytes // the session and the stacks of its two goroutines
+	tlsBytes        = 24 << 10                    // record buffers, cipher state and larger stacks
+	producerBytes   = 1150                        // with the rate history that a request for statistics adds
+	consumerBytes   = 1150                        // also with its rate history
 	watcherBytes    = 8 << 10
 	rangeBytes      = 48 // a Key_Shared hash range
 )

@@ -1,6 +1,8 @@
 package topic
 
 import (
+	"time"
+
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
@@ -17,6 +19,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	s := c.sub
 	s.noteTime(&c.lastAck, &s.lastAck)
 	s.mu.Lock()
+	s.ackedAt = time.Now()
 	if s.closed != nil || s.fenced != nil || c.removed {
 		s.mu.Unlock()
 		if done != nil {

@@ -150,7 +150,7 @@ func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.Subscr
 		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), Redelivered: s.redelivered.Load(),
 		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), AckedRanges: s.cursor.AckedRanges(),
 		Properties: s.cursor.Properties(), LastAck: s.lastAck.Load(), LastFlow: s.lastFlow.Load(),
-		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(),
+		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(), AckedAt: s.ackedAt,
 		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauses.currentLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
 		Expired: s.expired.Load(), LastExpire: s.lastExpired.Load(),
 	}

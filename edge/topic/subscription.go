@@ -42,6 +42,7 @@ type Subscription struct {
 	memory         memory.Charge
 	fixedMemory    int64     // see subscriptionMemory
 	lastDisconnect time.Time // when the last consumer left; zero if none has since the load
+	ackedAt        time.Time // like lastAck, but monotonic
 	keptUntil      time.Time // keeps a non-durable subscription alive after a seek
 	lastMove       atomic.Int64
 	lastAck        atomic.Int64

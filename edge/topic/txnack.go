@@ -3,6 +3,7 @@ package topic
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
@@ -56,6 +57,7 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 		done = func(error) {}
 	}
 	s.mu.Lock()
+	s.ackedAt = time.Now()
 	set, err := s.txnAcks.joinLocked(c, id, parts, cumulative)
 	if set == nil {
 		s.mu.Unlock()

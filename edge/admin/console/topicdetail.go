@@ -69,14 +69,12 @@ func (s *service) subscriptionRows(ctx context.Context, t *topic.Topic, all map[
 		sub := all[name]
 		row := SubscriptionRow{
 			Name: name, System: t.IsProtected(name), Backlog: t.Subscriptions().BacklogMessages(ctx, name), BacklogBytes: sub.BacklogBytes,
-			Unacked: sub.Unacked, Consumers: len(sub.Consumers), RateOut: sub.RateOut,
+			Consumers: len(sub.Consumers), RateOut: sub.RateOut,
 		}
 		if sub.Typed {
 			row.Type = sub.Type.String()
 		}
-		if len(sub.Consumers) > 0 && (sub.Type == edge.Exclusive || sub.Type == edge.Failover) { // these keep no pending set
-			row.Unacked = max(row.Backlog-t.Ledgers().MessagesAfter(sub.Read.Before(), -1), 0)
-		}
+		row.Unacked = backend.Unacked(t, &sub, row.Backlog)
 		if !row.System {
 			row.StuckSeconds = int64(s.stuckFor(ctx, t, name, &sub) / time.Second)
 		}
@@ -91,8 +89,7 @@ func (s *service) stuckFor(ctx context.Context, t *topic.Topic, name string, sub
 		return 0
 	}
 	oldest := slices.MinFunc(sub.Consumers, func(a, b edge.ConsumerStats) int { return a.Connected.Compare(b.Connected) })
-	now := s.opts.Clock()
-	stuck := min(now.Sub(oldest.Connected), now.Sub(time.UnixMilli(sub.LastAck)))
+	stuck := min(s.opts.Clock().Sub(oldest.Connected), time.Since(sub.AckedAt))
 	if stuck >= clients.StuckAfter { // on a quiet topic, the only message may have just arrived
 		stuck = min(stuck, t.Subscriptions().BacklogAge(ctx, name))
 	}

@@ -125,7 +125,7 @@ func TestSubscriptionIsStuckOnlyIfAnOldMessageWaits(t *testing.T) {
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	server, _ := admintest.NewServer(t, func(o *admin.Options, b *broker.Options) { o.Clock, b.Clock = now, now })
 	topic := admintest.OpenTopic(t, server, topicName)
-	admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Type: edge.Exclusive, Durable: true}, 0)
+	consumer, _ := admintest.Subscribe(t, topic, edge.SubscribeOptions{Name: "s", Type: edge.Exclusive, Durable: true}, 0)
 	row := func() console.SubscriptionRow {
 		return getJSON[console.TopicDetail](t, server, admintest.TopicPath+"/wayside/summary").SubscriptionRows[0]
 	}
@@ -142,6 +142,11 @@ func TestSubscriptionIsStuckOnlyIfAnOldMessageWaits(t *testing.T) {
 	ahead.Add(int64(10 * time.Minute))
 	if got := row(); got.StuckSeconds < 600 || got.StuckSeconds > 900 {
 		t.Errorf("ten minutes later: %+v", got)
+	}
+	consumer.Ack(nil, false, nil)
+	ahead.Add(int64(time.Hour))
+	if got := row(); got.StuckSeconds >= 600 || got.Backlog != 1 {
+		t.Errorf("after an acknowledgement and a step of the wall clock: %+v", got)
 	}
 }
 

@@ -56,7 +56,7 @@ func (a *App) warn(warnings []string) {
 // on the command line.
 func (a *App) nameEnv(c *cobra.Command, err error) error {
 	var e *exit.Error
-	if !errors.As(err, &e) {
+	if !errors.As(err, &e) || errors.Is(err, errDegraded) { // no flag causes a degraded broker
 		return err
 	}
 	a.visitEnvFlags(c, func(f *pflag.Flag, variable, value string) {

@@ -25,6 +25,17 @@ func TestClientCommandsReadTheEnvironment(t *testing.T) {
 		want(t, exit.Usage, "", "--url was set by the environment variable WAYSIDE_URL")
 }
 
+func TestDegradedStatusDoesNotBlameTheEnvironment(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"healthy":false,"reasons":["disk failed"]}`)
+	}))
+	defer server.Close()
+	res := runWithEnv(t, cmdtest.Env("WAYSIDE_ADMIN_URL", server.URL), "", "status")
+	if want := "wayside: broker is degraded: " + server.URL + ": disk failed\n"; res.stderr != want {
+		t.Errorf("stderr = %q, want %q", res.stderr, want)
+	}
+}
+
 func TestDoctorDoesNotSendTheBrokersTokenToTheCloud(t *testing.T) {
 	requests := make(chan string, 100)
 	cloud := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -152,6 +152,30 @@ func TestSubscriptionCommands(t *testing.T) {
 	b.command("subscriptions list p").want(t, exit.OK, "no subscriptions", "")
 }
 
+func TestSubscriptionsListBlamesAnActiveConsumerThatDoesNotAcknowledge(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir())
+	c := b.client()
+	for topic, kind := range map[string]pulsar.SubscriptionType{"exclusive": pulsar.Exclusive, "failover": pulsar.Failover} {
+		consumer, err := c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: kind})
+		if err != nil {
+			t.Fatal(err)
+		}
+		publishBatch(t, c, topic, "a", "b", "c")
+		cmdtest.Eventually(t, "delivery", func() bool { return commandJSON[[]manage.Subscription](b, "subscriptions list", topic)[0].Unacked == 3 })
+		b.command("subscriptions list --stuck-after 0", topic).want(t, exit.OK, "received 3 messages without acknowledging them", "")
+		consumer.Close()
+	}
+}
+
+func TestDeletingAPartitionedTopicCountsAClientOnce(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir())
+	b.command("topics create p -p 3").want(t, exit.OK, anything, "")
+	defer newConsumer(t, b.client(), "p", "s").Close()
+	b.command("topics delete p -y").want(t, exit.Failure, "", "in use by 1 client;")
+}
+
 // The broker counts at most 10,000 entries in one request.
 func TestResetCountsALongBacklog(t *testing.T) {
 	t.Parallel()
@@ -223,14 +247,14 @@ func TestNamespaceCommands(t *testing.T) {
 	b.command("namespaces create acme/line").want(t, exit.OK, "created in a new tenant", "")
 	b.command("namespaces create acme/line").want(t, exit.Failure, "", "already exists")
 	b.command("topics create acme/line/t -p 2").want(t, exit.OK, anything, "")
-	if all := commandJSON[[]manage.Namespace](b, "namespaces"); all[0].Name != "acme/line" || all[0].Topics != 2 {
+	if all := commandJSON[[]manage.Namespace](b, "namespaces"); all[0].Name != "acme/line" || all[0].Topics != 1 {
 		t.Errorf("%+v", all)
 	}
 	b.wantResponse("POST /admin/v2/namespaces/acme/line/messageTTL 60", http.StatusNoContent, "")
 	b.command("namespaces show acme/line --json").want(t, exit.OK, `"message_ttl_in_seconds":60`, "")
 	b.command("namespaces show acme/lien").want(t, exit.Failure, "", "did you mean acme/line?")
 	b.command("namespaces delete acme/lien").want(t, exit.Failure, "", "did you mean acme/line?")
-	b.command("namespaces delete acme/line -y").want(t, exit.Failure, "", "it has 2 topics")
+	b.command("namespaces delete acme/line -y").want(t, exit.Failure, "", "it has 1 topic ")
 	b.command("namespaces delete acme/line -y --force").want(t, exit.OK, "deleted", anything)
 	b.command("namespaces show acme/line").want(t, exit.Failure, "", "namespace not found")
 

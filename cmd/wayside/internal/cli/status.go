@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -80,10 +81,15 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 	w.mqtt(s.Sections.MQTT)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
-		return exit.New(exit.Failure, "broker is degraded", url, strings.Join(s.Reasons, "; "))
+		e := exit.New(exit.Failure, errDegraded.Error(), url, strings.Join(s.Reasons, "; "))
+		e.Cause = errDegraded
+		return e
 	}
 	return nil
 }
+
+// errDegraded is the cause of the error with which status reports an unhealthy broker.
+var errDegraded = errors.New("broker is degraded")
 
 // printer formats a status as text.
 type printer struct{ io.Writer }

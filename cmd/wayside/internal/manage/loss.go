@@ -22,9 +22,10 @@ type Loss struct {
 // loss returns the effect of deleting t.
 func (t *Topic) loss() Loss {
 	loss := Loss{Messages: t.StoredMessages, NotInCloud: t.NotInCloud}
+	addresses := map[string]bool{} // a client uses one connection for all partitions
 	for _, p := range t.Producers {
 		if p.Name != edge.MQTTProducer && !strings.HasPrefix(p.Name, edge.InternalProducerPrefix) && p.Address != "" {
-			loss.Clients++
+			addresses[p.Address] = true
 		}
 	}
 	durable := map[string]bool{}
@@ -34,13 +35,15 @@ func (t *Topic) loss() Loss {
 			loss.mqtt = loss.mqtt || s.Owner == ownerMQTT
 			continue
 		}
-		loss.Clients += len(s.Consumers)
+		for _, c := range s.Consumers {
+			addresses[c.Address] = true
+		}
 		if s.Durable {
 			durable[s.Name] = true
 			loss.unacked += s.Backlog
 		}
 	}
-	loss.subscriptions = len(durable)
+	loss.Clients, loss.subscriptions = len(addresses), len(durable)
 	return loss
 }
 

@@ -16,6 +16,7 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/admin/console"
 )
 
 // CheckNamespaceName returns a usage error unless s has the form "tenant/namespace".
@@ -30,7 +31,7 @@ func CheckNamespaceName(s string) error {
 // Namespace describes a namespace.
 type Namespace struct {
 	Name        string `json:"name"`
-	Topics      int    `json:"topics"` // each partition counts
+	Topics      int    `json:"topics"` // a partitioned topic counts once
 	StoredBytes int64  `json:"storedBytes"`
 
 	// A listing omits the following fields.
@@ -87,11 +88,22 @@ func (b Broker) Namespaces(ctx context.Context) ([]Namespace, error) {
 
 func (b Broker) countTopics(ctx context.Context, name string) (Namespace, error) {
 	topics, err := b.Topics(ctx, TopicQuery{Namespace: name})
-	ns := Namespace{Name: name, Topics: len(topics)}
+	ns := Namespace{Name: name, Topics: distinctTopics(topics)}
 	for i := range topics {
 		ns.StoredBytes += topics[i].StoredBytes
 	}
 	return ns, err
+}
+
+// distinctTopics returns the number of topics in rows. All partitions of a topic count as one.
+func distinctTopics(rows []console.TopicRow) int {
+	topics := map[edge.TopicName]bool{}
+	for i := range rows {
+		name, _ := edge.ParseTopicName(rows[i].Name) // the broker lists only valid names
+		name, _ = name.Partition()
+		topics[name] = true
+	}
+	return len(topics)
 }
 
 // PrintNamespaces writes a table of namespaces.
@@ -161,7 +173,7 @@ func (b Broker) DeleteNamespace(ctx context.Context, name string, force bool, co
 	if err != nil {
 		return Loss{}, err
 	}
-	loss, contents := sum.loss(), units.Count(len(topics), "topic")
+	loss, contents := sum.loss(), units.Count(distinctTopics(topics), "topic")
 	if len(topics) > 0 && !force {
 		return Loss{}, exit.New(exit.Failure, "cannot delete namespace", name, fmt.Sprintf("it has %s with %s, of which %d still have to reach the cloud; pass --force to delete them too",
 			contents, units.Count(loss.Messages, "message"), loss.NotInCloud))

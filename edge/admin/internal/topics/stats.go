@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 
 	"wayside/edge"
 	"wayside/edge/admin/internal/backend"
@@ -54,7 +55,7 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 		}
 	}
 	if rest.BoolParam(r, "waysideCountMessages") { // for the dashboard and the command line
-		if err := s.countMessages(r.Context(), name, &view); err != nil {
+		if err := s.countMessages(r.Context(), name, stats.Subscriptions, &view); err != nil {
 			return nil, err
 		}
 	}
@@ -326,14 +327,21 @@ func newConsumerStats(c edge.ConsumerStats) consumerStats {
 }
 
 // countMessages replaces the backlogs in view, which count entries as in Pulsar, with numbers of
-// messages, and adds the number of stored messages.
-func (s *statsService) countMessages(ctx context.Context, name edge.TopicName, view *topicStats) error {
+// messages, and adds the number of stored messages. It also counts the unacknowledged messages of
+// Exclusive and Failover subscriptions, which Pulsar reports as 0.
+func (s *statsService) countMessages(ctx context.Context, name edge.TopicName, subs map[string]edge.SubscriptionStats, view *topicStats) error {
 	return s.WithTopic(ctx, name, func(t *topic.Topic) error {
 		ctx, cancel := context.WithTimeout(ctx, backend.CountTimeout)
 		defer cancel()
 		_, view.StoredMessages, _ = t.Ledgers().Totals()
 		for subscription, stats := range view.Subscriptions {
 			stats.Backlog = t.Subscriptions().BacklogMessages(ctx, subscription)
+			sub := subs[subscription]
+			stats.Unacked = backend.Unacked(t, &sub, stats.Backlog)
+			active := slices.IndexFunc(stats.Consumers, func(c consumerStats) bool { return c.Name == sub.Active })
+			if active >= 0 && !sub.Type.IsShared() {
+				stats.Consumers[active].Unacked = stats.Unacked
+			}
 			view.Subscriptions[subscription] = stats
 		}
 		return nil

@@ -40,8 +40,8 @@ const (
 
 // Estimated sizes in bytes, in addition to what net/http needs for a connection.
 const (
-	connBytes      = 24 << 10 // the state, the read buffer and two more goroutines
-	partitionBytes = 1500     // a producer or consumer in the core, without its names
+	connBytes      = 24<<10 + clients.EntryBytes // the state, the read buffer and two more goroutines
+	partitionBytes = 1500                        // a producer or consumer in the core, without its names
 )
 
 // conn is the part of a connection that producers, consumers and readers share. It implements
