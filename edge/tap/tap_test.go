@@ -22,10 +22,14 @@ func TestAnUnreadTraceCountsFramesWithoutDescribingThem(t *testing.T) {
 			return wire.Summary{Text: strings.Repeat("\x00", 2000)}
 		})
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
 	var out bytes.Buffer
-	trace.Stream(ctx, &out, func() error { return nil })
+	flushes := 0
+	trace.Stream(t.Context(), &out, func() error {
+		if flushes++; flushes == 2 { // the first group makes room for the count
+			return errors.New("done")
+		}
+		return nil
+	})
 	if want := fmt.Sprintf(`"missed":%d}`, 1000-described); out.Len() > BufferBytes || !strings.Contains(out.String(), want) {
 		t.Errorf("got %d bytes, want at most %d with %s", out.Len(), BufferBytes, want)
 	}
