@@ -58,10 +58,10 @@ func TestVariablesOverrideTheFileAfterAReload(t *testing.T) {
 	const text = "storage: {quota: %s}\nlimits: {connections: %d}\n"
 	cmdtest.ChdirWithConfig(t, fmt.Sprintf(text, "2GiB", 10))
 	b := startFunc(t, cmdtest.Env("WAYSIDE_CONFIG", "f.yaml", "WAYSIDE_STORAGE_QUOTA", "64MiB"), func(ctx context.Context, app *App) int {
-		app.Environ = []string{"WAYSIDE_LOG_LEVLE=debug"}
+		app.Environ = []string{"WAYSIDE_LOG_LEVEX=debug"}
 		return app.Run(ctx, serveArgs(t.TempDir()))
 	}).ready()
-	b.waitLog("misspelled environment variable", "problem", "unknown environment variable WAYSIDE_LOG_LEVLE is ignored, did you mean WAYSIDE_LOG_LEVEL?")
+	b.waitLog("misspelled environment variable", "problem", "unknown environment variable WAYSIDE_LOG_LEVEX is ignored, did you mean WAYSIDE_LOG_LEVEL?")
 	cmdtest.WriteFile(t, "f.yaml", fmt.Appendf(nil, text, "3GiB", 20))
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "f.yaml and environment: reloaded\nrestart required to apply: limits.connections\n", "")
 }

@@ -55,7 +55,7 @@ func TestTopicCommands(t *testing.T) {
 	b.command("topics list").want(t, exit.OK, "no topics", "")
 	b.command("topics create temperature").want(t, exit.OK, "topic temperature created\n", "")
 	b.command("topics create temperature").want(t, exit.Failure, "", "cannot create topic: temperature: This topic already exists")
-	b.command("topics create public/defualt/x").want(t, exit.Failure, "", "namespace not found: public/defualt: did you mean public/default?")
+	b.command("topics create public/defaulx/x").want(t, exit.Failure, "", "namespace not found: public/defaulx: did you mean public/default?")
 	b.command("topics create wide -p 25").want(t, exit.OK, "created with 25 partitions", "")
 	if rows := commandJSON[[]console.TopicRow](b, "topics list"); len(rows) != 26 { // more than one page
 		t.Errorf("%d topics", len(rows))
