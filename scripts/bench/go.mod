@@ -6,6 +6,7 @@ require (
 	github.com/apache/pulsar-client-go v0.21.0
 	github.com/eclipse/paho.mqtt.golang v1.5.1
 	github.com/gomodule/redigo v1.9.2
+	github.com/hanwen/go-fuse/v2 v2.12.1
 	github.com/nats-io/nats.go v1.55.0
 	github.com/prometheus/client_golang v1.20.5
 	google.golang.org/protobuf v1.36.12
