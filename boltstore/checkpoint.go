@@ -24,16 +24,20 @@ import (
 const (
 	checkpointBytes    = 8 << 20 // journal bytes between checkpoints
 	checkpointInterval = time.Minute
-	checkpointTopics   = 128       // per transaction
-	maxDirtyTopics     = 4096      // dirty topics that trigger a checkpoint
-	checkpointMemory   = 1 << 20   // bytes of dirty state that force a checkpoint
-	flushBytes         = 512 << 10 // per transaction
-	flushTopics        = 64        // per transaction
-	maxJournalBlocks   = 48 << 10  // unflushed blocks that trigger a flush
+	maxDirtyTopics     = 4096     // dirty topics that trigger a checkpoint
+	checkpointMemory   = 1 << 20  // bytes of dirty state that force a checkpoint
+	maxJournalBlocks   = 48 << 10 // unflushed blocks that trigger a flush
 	// A flush merges blocks smaller than minUnmergedBlock into blocks of about maxMergedBlock
 	// bytes.
 	maxMergedBlock   = 256 << 10
 	minUnmergedBlock = 16 << 10
+)
+
+// The limits for the size of a step, which is one transaction. Within them, the size follows the
+// speed of the device.
+const (
+	minStepBytes, maxStepBytes                         = 128 << 10, 512 << 10
+	minStepTopics, maxCheckpointTopics, maxFlushTopics = 16, 128, 64
 )
 
 // checkpointer moves the journal's contents to the main file, so that segments can be recycled.
@@ -45,11 +49,23 @@ type checkpointer struct {
 	dirtyMemory     int         // growth of the dirty state since then, in bytes
 	dirtySince      time.Time   // time of the first record since then
 	running         *checkpoint // nil if no checkpoint is in progress
+	flushDebt       int         // bytes appended to the full journal, less those flushed since
 	flushBuf        []byte      // reused for the blocks of a flush
 	lastFlushTxID   uint64      // last bbolt transaction that flushed blocks
 	rotationPending bool        // rotation waits for partly flushed ledgers
 	retryAt         time.Time   // end of the backoff after a failed step
 	refillAt        time.Time   // end of the backoff for refillReserve
+
+	checkpointTopics, flushTopics, flushBytes vfs.StepSize
+}
+
+func newCheckpointer(s *Store) checkpointer {
+	return checkpointer{
+		store:            s,
+		checkpointTopics: vfs.StepSize{Min: minStepTopics, Max: maxCheckpointTopics},
+		flushTopics:      vfs.StepSize{Min: minStepTopics, Max: maxFlushTopics},
+		flushBytes:       vfs.StepSize{Min: minStepBytes, Max: maxStepBytes},
+	}
 }
 
 func (cp *checkpointer) checkpointDue() bool {
@@ -73,6 +89,23 @@ func (cp *checkpointer) flushDue() bool {
 // urgent reports whether the next step must run even though the store is busy.
 func (cp *checkpointer) urgent() bool {
 	return cp.rotationPending || cp.running != nil || cp.dirtyBytes >= 2*checkpointBytes || cp.dirtyMemory >= checkpointMemory || cp.flushDue()
+}
+
+// addFlushDebt changes the flush debt, within bounds that limit the delay of one commit.
+func (cp *checkpointer) addFlushDebt(bytes int) {
+	batch := cp.store.opts.BatchBytes
+	cp.flushDebt = max(-batch, min(cp.flushDebt+bytes, 3*batch))
+}
+
+// keepUp runs after a commit. It runs one step if that is urgent, and more while they reduce the
+// flush debt. Publishers thus slow down evenly, instead of stalling at the journal's hard limit.
+func (cp *checkpointer) keepUp() {
+	for cp.urgent() {
+		before := cp.flushDebt
+		if !cp.step() || cp.flushDebt <= 0 || cp.flushDebt == before {
+			return
+		}
+	}
 }
 
 // step runs one checkpoint or flush step if one is due, and reports whether it made progress.
@@ -198,10 +231,13 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int
 		cp.dirtySince = time.Now()
 	}
 	cp.dirtyBytes += int64(bytes)
+	if cp.flushDue() {
+		cp.addFlushDebt(bytes + bytes/8) // the excess lets a flush that has fallen behind catch up
+	}
 	cp.store.table.LastLSN[at.Segment] = lsn
 }
 
-// checkpointStep writes the dirty state of up to checkpointTopics topics. The last step of a
+// checkpointStep writes the dirty state of some topics. The last step of a
 // checkpoint also records its LSN.
 func (cp *checkpointer) checkpointStep() error {
 	if cp.running == nil {
@@ -212,7 +248,8 @@ func (cp *checkpointer) checkpointStep() error {
 		cp.dirtyBytes, cp.dirtyMemory = 0, 0
 	}
 	running := cp.running
-	n := min(len(running.topics), checkpointTopics)
+	began := time.Now()
+	n := min(len(running.topics), cp.checkpointTopics.Get())
 	batch := running.topics[:n]
 	last := n == len(running.topics)
 	cp.store.allocator.tryReserve(int64(n) * cursorBytes)
@@ -237,6 +274,7 @@ func (cp *checkpointer) checkpointStep() error {
 		cp.dirtyBytes = max(cp.dirtyBytes, 1)
 		return fmt.Errorf("checkpoint: %w", err)
 	}
+	cp.checkpointTopics.Observe(n, time.Since(began))
 	running.topics = running.topics[n:]
 	if last {
 		cp.lsn, cp.running = running.upTo, nil

@@ -76,11 +76,10 @@ func (c *committer) commitNext() {
 	c.newBatch(ops, saves).run()
 	clear(ops)        // the queue shares the array and would retain the operations
 	runtime.Gosched() // let connections send their receipts first
-	if c.store.checkpointer.urgent() {
-		c.store.checkpointer.step()
-	}
 	if c.batches++; c.batches%backgroundStepInterval == 0 {
 		c.backgroundStep()
+	} else {
+		c.store.checkpointer.keepUp()
 	}
 }
 

@@ -119,7 +119,7 @@ func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) er
 			}
 			if moved = pass.relocation != nil; moved && progress != nil {
 				left := r.bytesToRelocate(pass, stepped)
-				total, stepped = max(total, left), stepped+relocateBytes
+				total, stepped = max(total, left), stepped+int64(r.stepBytes.Get())
 				progress(total-left, total)
 			}
 		}

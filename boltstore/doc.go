@@ -23,7 +23,8 @@
 //
 // # Background work
 //
-// Between batches, the committer runs bounded steps of the following:
+// Between batches, the committer runs steps of the following. Their size follows the measured
+// speed of the device, so that each takes about 50 ms:
 //
 //   - A checkpoint writes the state that only the journal holds (cursors, producer sequences,
 //     closed ledgers) to the main file.
@@ -32,6 +33,9 @@
 //   - The reclaimer purges deleted ledgers. When space is short, it also relocates the live blocks of
 //     sparse volumes and deletes acknowledged blocks.
 //   - The allocator extends the main file ahead of need, so that bbolt never encounters a full disk.
+//
+// Once the journal is full, each commit is followed by as many flush steps as it takes to flush as
+// many bytes. Publishers thus slow down to what the device sustains, and do not stall.
 //
 // # Concurrency
 //

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"go.etcd.io/bbolt"
 
@@ -29,7 +30,7 @@ func (cp *checkpointer) flushStep() (bool, error) {
 		}
 		return true, cp.checkpointStep()
 	}
-	batch := cp.store.table.UnflushedTopics(oldest, flushTopics)
+	batch := cp.store.table.UnflushedTopics(oldest, cp.flushTopics.Get())
 	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
 		return false, cp.store.committer.failOnQuarantined(batch[i])
 	}
@@ -46,23 +47,22 @@ func (cp *checkpointer) flushStep() (bool, error) {
 		cp.flushBuf = nil
 		return true, nil
 	}
-	return true, cp.flushTopics(batch, oldest)
+	return true, cp.flushBatch(batch, oldest)
 }
 
-// flushTopics flushes about flushBytes of the topics' blocks from segments up to and including
-// upTo.
-func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
+// flushBatch flushes one step of the topics' blocks from segments up to and including upTo.
+func (cp *checkpointer) flushBatch(batch []*index.Topic, upTo uint64) error {
 	var flushes []flush
-	bytes := 0
+	bytes, limit := 0, cp.flushBytes.Get()
 	cp.resetFlushBuf()
 	for _, t := range batch {
-		f, err := cp.readBlocks(t, flushBytes-bytes, func(ref *index.JournalRef) bool { return ref.Segment <= upTo })
+		f, err := cp.readBlocks(t, limit-bytes, func(ref *index.JournalRef) bool { return ref.Segment <= upTo })
 		defer f.release()
 		if err != nil {
 			return err
 		}
 		flushes = append(flushes, f)
-		if bytes += f.bytes; bytes >= flushBytes {
+		if bytes += f.bytes; bytes >= limit {
 			break
 		}
 	}
@@ -76,6 +76,7 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 	if err := cp.store.allocator.reserve(int64(bytes), int64(len(flushes))); err != nil {
 		return err
 	}
+	began := time.Now()
 	err := cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
 		for i := range flushes {
 			if *at = flushes[i].topic; (*at).QuarantineErr != nil {
@@ -91,6 +92,9 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 	if err != nil {
 		return fmt.Errorf("flush journal: %w", err)
 	}
+	cp.addFlushDebt(-bytes)
+	cp.flushBytes.Observe(bytes, time.Since(began))
+	cp.flushTopics.Observe(len(flushes), time.Since(began))
 	cp.lastFlushTxID = cp.store.committer.lastTxID
 	return nil
 }
@@ -99,7 +103,7 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 // large message.
 func (cp *checkpointer) resetFlushBuf() {
 	if cp.flushBuf = cp.flushBuf[:0]; cap(cp.flushBuf) == 0 || cap(cp.flushBuf) > 2*cp.store.opts.BatchBytes {
-		cp.flushBuf = make([]byte, 0, flushBytes+flushBytes/8)
+		cp.flushBuf = make([]byte, 0, maxStepBytes+maxStepBytes/8)
 	}
 }
 
@@ -261,11 +265,11 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 	return true, cp.flushLedger(t)
 }
 
-// flushLedger flushes about flushBytes of the topic's oldest ledger in the journal.
+// flushLedger flushes one step of the topic's oldest ledger in the journal.
 func (cp *checkpointer) flushLedger(t *index.Topic) error {
 	cp.resetFlushBuf()
 	id := t.JournalRefs[0].Ledger
-	f, err := cp.readBlocks(t, flushBytes, func(ref *index.JournalRef) bool { return ref.Ledger == id })
+	f, err := cp.readBlocks(t, cp.flushBytes.Get(), func(ref *index.JournalRef) bool { return ref.Ledger == id })
 	defer f.release()
 	if err != nil {
 		return err
@@ -282,7 +286,7 @@ func (cp *checkpointer) flushAll() error {
 			}
 			continue
 		}
-		if err := cp.flushTopics(cp.store.table.UnflushedTopics(math.MaxUint64, flushTopics), math.MaxUint64); err != nil {
+		if err := cp.flushBatch(cp.store.table.UnflushedTopics(math.MaxUint64, maxFlushTopics), math.MaxUint64); err != nil {
 			return err
 		}
 	}

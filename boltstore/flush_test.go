@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -217,5 +218,35 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	}
 	if !slices.Equal(texts(t, mustOpenLog(t, reopen(t, s, o), "a")), want) {
 		t.Error("the stored entries differ from those appended")
+	}
+}
+
+// A commit can be larger than a flush step. If flushing then fell behind, the journal would reach
+// its hard limit, where publishers wait for a whole segment to be flushed.
+func TestFlushKeepsUpWithLargeCommits(t *testing.T) {
+	o := testOptions(t)
+	o.JournalBytes, o.JournalSegment, o.BatchBytes = 8<<20, 4<<20, 2*maxStepBytes
+	o.hooks.sync = func(*os.File) error { return nil }
+	s := mustOpen(t, o)
+	var logs []edge.Log
+	for _, name := range []string{"a", "b", "c", "d", "e"} { // a step flushes at least one block
+		logs = append(logs, mustOpenLog(t, s, name, "sub"))
+	}
+	var peak int64
+	var appends sync.WaitGroup
+	message := edge.Message{Data: make([]byte, 100<<10)}
+	for i := range 300 {
+		appends.Add(1)
+		logs[i%len(logs)].Append(message, func(_ edge.Entry, err error) {
+			defer appends.Done()
+			if err != nil {
+				t.Error(err)
+			}
+			peak = max(peak, s.table.Journal.UsedBytes())
+		})
+	}
+	appends.Wait()
+	if limit := o.JournalBytes + 2*o.JournalSegment; peak > limit {
+		t.Errorf("the journal grew to %d bytes, want at most %d", peak, limit)
 	}
 }

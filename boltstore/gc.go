@@ -13,6 +13,7 @@ import (
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/gcplan"
 	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 	"wayside/edge/memory"
@@ -25,10 +26,9 @@ import (
 // has not acknowledged. It then relocates that volume's live blocks to the main file. If no volume
 // is worth relocating, it deletes dead blocks from the main file's closed ledgers instead.
 //
-// Each step runs between commits, and covers surveyTopics topics or one transaction of about
-// relocateBytes.
+// Each step runs between commits, and covers surveyTopics topics or one transaction whose size
+// follows the speed of the device.
 const (
-	relocateBytes     = 1 << 20
 	surveyTopics      = 256
 	gcBackoff         = 10 * time.Second // after a pass that freed nothing
 	gcBackoffWhenFull = time.Second      // the same while appends are rejected
@@ -54,6 +54,7 @@ type reclaimer struct {
 	unrelocatable map[uint64]bool // volumes that cannot be relocated
 	nextPass      time.Time
 	backoff       time.Duration
+	stepBytes     vfs.StepSize // of a relocation
 }
 
 // spaceIsShort reports whether a garbage collection pass is needed.
@@ -279,6 +280,7 @@ func (r *reclaimer) forceRoll(t *index.Topic) error {
 // relocateBlocks copies some blocks of the current ledger to the main file. The transaction with
 // the last blocks also assigns the ledger to the main file.
 func (r *reclaimer) relocateBlocks(rel *relocation) error {
+	began := time.Now()
 	blocks, next, dead, done, err := r.readLiveBlocks(rel)
 	if err != nil {
 		return err
@@ -315,6 +317,7 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 	if err != nil {
 		return fmt.Errorf("relocate ledger %d: %w", rel.ledger, err)
 	}
+	r.stepBytes.Observe(size, time.Since(began))
 	if done {
 		rel.ledger = 0
 	} else {
@@ -335,7 +338,7 @@ func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, n
 			case rel.live.IsDead(blk):
 				dead = dead.Plus(blk.Totals())
 				return nil
-			case size > 0 && size+blk.Value.Size() > relocateBytes:
+			case size > 0 && size+blk.Value.Size() > r.stepBytes.Get():
 				next = blk.FirstEntry
 				return index.ErrStop
 			}

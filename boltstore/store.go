@@ -152,8 +152,12 @@ func newStore(o Options, lock *os.File) *Store {
 		closing: make(chan struct{}), done: make(chan struct{}),
 		logs: map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
 	}
-	s.committer.store, s.checkpointer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s, s
-	s.reclaimer = reclaimer{store: s, unrelocatable: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff)}
+	s.committer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s
+	s.checkpointer = newCheckpointer(s)
+	s.reclaimer = reclaimer{
+		store: s, unrelocatable: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff),
+		stepBytes: vfs.StepSize{Min: minStepBytes, Max: maxStepBytes},
+	}
 	return s
 }
 

@@ -1,7 +1,7 @@
 // Package journal is a write-ahead log of opaque records.
 //
-// The log is a sequence of segment files that are preallocated with zeros and recycled, so that an
-// append costs one write and one fdatasync and changes no file metadata. One goroutine owns a [Log]
+// The log is a sequence of segment files that are preallocated and recycled, so that an append
+// costs one write and one fdatasync and rarely changes file metadata. One goroutine owns a [Log]
 // and calls [Log.Append], which returns when the record is durable. Records are numbered by a log
 // sequence number (LSN). Other goroutines pin a segment to read it, and [Log.Release] recycles
 // segments that are neither needed nor pinned.

@@ -282,3 +282,37 @@ func TestWritesAreWholePages(t *testing.T) {
 	}
 	fx.reopen()
 }
+
+// bytesWritten returns the number of bytes that the process has passed to write calls.
+func bytesWritten(t *testing.T) (n int64) {
+	stats, err := os.ReadFile("/proc/self/io")
+	if err != nil {
+		t.Skip("the kernel has no I/O accounting:", err)
+	}
+	if _, err := fmt.Sscanf(string(stats), "rchar: %d\nwchar: %d", new(int64), &n); err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+// Writing a whole segment would delay acknowledgements by seconds on an SD card.
+func TestNewSegmentsAreZeroedInSmallSteps(t *testing.T) {
+	before := bytesWritten(t)
+	fx := newFixture(t, func(o *Options) { o.SegmentBytes = 16 << 20 })
+	if err := fx.log.Prepare(); err != nil {
+		t.Fatal(err)
+	}
+	if n := bytesWritten(t) - before; n < zeroAheadBytes || n > 2*zeroAheadBytes {
+		t.Errorf("starting a segment and preparing the next wrote %d bytes, want about %d", n, zeroAheadBytes)
+	}
+	const records, size = 64, 4000
+	before = bytesWritten(t)
+	for range records {
+		if _, _, err := fx.log.Append(make([]byte, size)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := bytesWritten(t) - before; n < 3*records*pageSize/2 || n > 2*records*pageSize {
+		t.Errorf("%d records of one page wrote %d bytes, want each page zeroed at most once, and most of them", records, n)
+	}
+}

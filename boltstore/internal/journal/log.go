@@ -65,7 +65,7 @@ func Open(o Options) (*Log, error) {
 
 // scanDir opens the segments in use and returns the recyclable files and the highest segment
 // number.
-func (l *Log) scanDir() (recycled []recycledFile, highest uint64, err error) {
+func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 	names, err := os.ReadDir(l.opts.Dir)
 	if err != nil {
 		return nil, 0, err
@@ -89,7 +89,7 @@ func (l *Log) scanDir() (recycled []recycledFile, highest uint64, err error) {
 			if err != nil {
 				return nil, 0, err
 			}
-			recycled = append(recycled, recycledFile{path, info.Size()})
+			recycled = append(recycled, spareFile{path: path, size: info.Size()})
 		}
 	}
 	slices.SortFunc(l.segments, func(a, b *segment) int { return cmp.Compare(a.number, b.number) })
@@ -281,6 +281,9 @@ func (l *Log) writeAndSync(b []byte) error {
 		}
 	}
 	if _, err := s.file.WriteAt(b, l.offset); err != nil {
+		return err
+	}
+	if err := s.zeroAhead(l.offset, roundUpToPage(end)); err != nil {
 		return err
 	}
 	if err := l.opts.Sync(s.file); err != nil {

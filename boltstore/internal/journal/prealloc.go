@@ -21,24 +21,25 @@ type preallocator struct {
 
 	createMu sync.Mutex // serializes segment creation, so that numbers are used in order
 
-	mu           sync.Mutex     // guards the fields below; not held while file contents are written
-	recycled     []recycledFile // fully allocated files
-	lastRecycled uint64         // highest number in the name of a recycled file
-	ready        *segment       // the next segment, with a durable header
-	number       uint64         // highest segment number
-	newest       segmentID      // the last segment that has joined the log
-	started      bool           // get has been called
+	mu           sync.Mutex  // guards the fields below; not held while file contents are written
+	recycled     []spareFile // fully allocated files
+	lastRecycled uint64      // highest number in the name of a recycled file
+	ready        *segment    // the next segment, with a durable header
+	number       uint64      // highest segment number
+	newest       segmentID   // the last segment that has joined the log
+	started      bool        // get has been called
 	closed       bool
 }
 
-// recycledFile is a file that can be reused as a segment.
-type recycledFile struct {
-	path string
-	size int64
+// spareFile is a new or recycled file that can become a segment.
+type spareFile struct {
+	path    string
+	size    int64
+	written int64 // see segment.written
 }
 
 // newPreallocator starts a preallocator whose segment numbers follow highest.
-func newPreallocator(o Options, recycled []recycledFile, highest uint64) *preallocator {
+func newPreallocator(o Options, recycled []spareFile, highest uint64) *preallocator {
 	p := &preallocator{opts: o, recycled: recycled, number: highest, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	for _, f := range recycled {
 		if n, ok := parseFileNumber(filepath.Base(f.path), recycledPrefix); ok {
@@ -118,19 +119,19 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 			return nil, err
 		}
 	}
-	path, err := p.blankFile(size, minSize)
+	spare, err := p.blankFile(size, minSize)
 	if err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	f, err := os.OpenFile(spare.path, os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
 	p.mu.Lock()
 	p.number++
-	s := &segment{number: p.number, salt: newSalt(), file: f, readAt: p.opts.Read, previous: p.newest}
+	s := &segment{number: p.number, salt: newSalt(), file: f, readAt: p.opts.Read, previous: p.newest, written: spare.written}
 	p.mu.Unlock()
-	if err := s.activate(p.opts.Dir, path); err != nil {
+	if err := s.activate(p.opts.Dir, spare.path); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return s, nil
@@ -159,57 +160,50 @@ func (s *segment) activate(dir, path string) error {
 
 // blankFile returns a fully allocated file of at least size bytes, preferably a recycled one. If
 // the disk is nearly full, the file may be as small as minSize.
-func (p *preallocator) blankFile(size, minSize int64) (path string, err error) {
-	if path := p.takeRecycled(size); path != "" {
-		return path, nil
+func (p *preallocator) blankFile(size, minSize int64) (f spareFile, err error) {
+	if f, ok := p.takeRecycled(size); ok {
+		return f, nil
 	}
 	for range 8 {
-		if path, err = p.createZeroed(size); !errors.Is(err, syscall.ENOSPC) {
-			return path, err
+		if f, err = p.allocate(size); !errors.Is(err, syscall.ENOSPC) {
+			return f, err
 		}
-		if short := p.takeRecycled(minSize); short != "" {
+		if short, ok := p.takeRecycled(minSize); ok {
 			return short, nil
 		}
 		if size /= 2; size < minSize {
 			break
 		}
 	}
-	return path, err
+	return f, err
 }
 
 // takeRecycled removes and returns a recycled file of at least size bytes that is not much larger.
-// It returns "" if there is none.
-func (p *preallocator) takeRecycled(size int64) string {
+func (p *preallocator) takeRecycled(size int64) (spareFile, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, f := range p.recycled {
 		if f.size >= size && f.size <= 2*max(size, p.opts.SegmentBytes) {
 			p.recycled = append(p.recycled[:i], p.recycled[i+1:]...)
-			return f.path
+			return f, true
 		}
 	}
-	return ""
+	return spareFile{}, false
 }
 
-// createZeroed creates and syncs a file that is filled with zeros.
-func (p *preallocator) createZeroed(size int64) (string, error) {
+// allocate creates a file that reads as zeros and has its disk space reserved. It writes no data;
+// see zeroAhead.
+func (p *preallocator) allocate(size int64) (spareFile, error) {
 	size = (size + segmentHeaderSize - 1) / segmentHeaderSize * segmentHeaderSize
 	path := filepath.Join(p.opts.Dir, "next"+tempSuffix)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
-		return "", err
+		return spareFile{}, err
 	}
-	zeros := make([]byte, min(size, 256<<10))
-	for at := int64(0); at < size && err == nil; at += int64(len(zeros)) {
-		_, err = f.WriteAt(zeros[:min(size-at, int64(len(zeros)))], at)
+	if err := errors.Join(vfs.Allocate(f, 0, size), f.Close()); err != nil {
+		return spareFile{}, errors.Join(fmt.Errorf("allocate segment: %w", err), os.Remove(path))
 	}
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return "", errors.Join(fmt.Errorf("write zeros: %w", err), os.Remove(path))
-	}
-	return path, nil
+	return spareFile{path: path, size: size}, nil
 }
 
 // recycle keeps a segment's file for reuse. It deletes the file instead if there are enough, or if
@@ -229,7 +223,7 @@ func (p *preallocator) recycle(s *segment) error {
 	if err := os.Rename(path, name); err != nil {
 		return err
 	}
-	p.recycled = append(p.recycled, recycledFile{name, s.size})
+	p.recycled = append(p.recycled, spareFile{name, s.size, max(s.written, s.end)})
 	return nil
 }
 

@@ -49,12 +49,33 @@ type segment struct {
 	file     *os.File
 	readAt   func(*os.File, []byte, int64) (int, error)
 	size     int64     // size of the fully preallocated file
+	written  int64     // the file is known to have been written up to here, in this or an earlier use
 	end      int64     // end of the valid data; 0 until the segment is in use
 	pins     int       // number of readers; guarded by Log.mu
 	linkLost bool      // the link frame is corrupt
 	endKnown bool      // the next segment's link gives its end
 	previous segmentID // the segment that was in use when this one was prepared
 	readErr  error     // aborted a read during Open or Replay, so frames may have been missed
+}
+
+// zeroAheadBytes is how far from the start of a write zeroAhead extends the written part of a file.
+// It takes about 6 ms on an SD card.
+const zeroAheadBytes = 64 << 10
+
+// zeroAhead is called after a write from start to the page boundary end. If that has left the
+// written part of the file, it writes zeros after it.
+//
+// The first write to an allocated block changes the file's metadata, so its sync also commits the
+// file system's journal, which doubles its time and writes several more pages. The zeros make one
+// commit pay that for many small ones. Filling a whole segment in advance would occupy an SD card
+// for seconds.
+func (s *segment) zeroAhead(start, end int64) error {
+	if end <= s.written {
+		return nil
+	}
+	s.written = max(end, min(roundUpToPage(start+zeroAheadBytes), s.size))
+	_, err := s.file.WriteAt(make([]byte, s.written-end), end)
+	return err
 }
 
 // segmentID identifies a segment and the size of its file.
