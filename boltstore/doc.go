@@ -24,7 +24,7 @@
 // # Background work
 //
 // Between batches, the committer runs steps of the following. Their size follows the measured
-// speed of the device, so that each takes about 50 ms:
+// speed of the device, so that each takes at most about 100 ms:
 //
 //   - A checkpoint writes the state that only the journal holds (cursors, producer sequences,
 //     closed ledgers) to the main file.

@@ -305,14 +305,14 @@ func TestNewSegmentsAreZeroedInSmallSteps(t *testing.T) {
 	if n := bytesWritten(t) - before; n < zeroAheadBytes || n > 2*zeroAheadBytes {
 		t.Errorf("starting a segment and preparing the next wrote %d bytes, want about %d", n, zeroAheadBytes)
 	}
-	const records, size = 64, 4000
+	const records, size = 2 * zeroAheadBytes / pageSize, 4000
 	before = bytesWritten(t)
 	for range records {
 		if _, _, err := fx.log.Append(make([]byte, size)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := bytesWritten(t) - before; n < 3*records*pageSize/2 || n > 2*records*pageSize {
-		t.Errorf("%d records of one page wrote %d bytes, want each page zeroed at most once, and most of them", records, n)
+	if n := bytesWritten(t) - before; n < records*size+zeroAheadBytes-pageSize || n > 2*records*pageSize {
+		t.Errorf("%d records of one page wrote %d bytes, want further pages zeroed, but each only once", records, n)
 	}
 }

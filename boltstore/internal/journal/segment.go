@@ -59,8 +59,8 @@ type segment struct {
 }
 
 // zeroAheadBytes is how far from the start of a write zeroAhead extends the written part of a file.
-// It takes about 6 ms on an SD card.
-const zeroAheadBytes = 64 << 10
+// It takes about 26 ms on an SD card.
+const zeroAheadBytes = 256 << 10
 
 // zeroAhead is called after a write from start to the page boundary end. If that has left the
 // written part of the file, it writes zeros after it.
@@ -70,7 +70,8 @@ const zeroAheadBytes = 64 << 10
 // commit pay that for many small ones. Filling a whole segment in advance would occupy an SD card
 // for seconds.
 func (s *segment) zeroAhead(start, end int64) error {
-	if end <= s.written {
+	if end <= s.written || end-start >= zeroAheadBytes/4 { // zeros would cost a large write more than they save
+		s.written = max(s.written, end)
 		return nil
 	}
 	s.written = max(end, min(roundUpToPage(start+zeroAheadBytes), s.size))

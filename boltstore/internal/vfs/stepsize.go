@@ -4,7 +4,10 @@ import "time"
 
 // StepTime is how long a step of background work should occupy the storage device. An
 // acknowledgement waits for at most one such step and its own commit.
-const StepTime = 50 * time.Millisecond
+//
+// On an SD card, a bbolt transaction costs about 40 ms and 60 KB before it has written any data.
+// Steps of 50 ms therefore halved the throughput of a growing backlog and added a third to its wear.
+const StepTime = 100 * time.Millisecond
 
 // StepSize adapts the amount of work in a step, in any unit, to the measured speed of the device,
 // so that a step takes about StepTime. It starts at Min. It is not safe for concurrent use.
