@@ -42,8 +42,8 @@ differential: build ## compare the built broker with a real Pulsar, frame by fra
 dashboard: build ## test the dashboard in a headless browser; PICTURES=DIR keeps the screenshots
 	@scripts/e2e/dashboard/run $(PICTURES)
 
-bench: build ## compare publish rates with a null broker and NATS JetStream; see scripts/bench/run for more
-	@scripts/bench/run
+bench: build ## measure a simulated SD card and this disk, and generate docs/benchmarks.md (20 minutes); needs root
+	@scripts/bench/measure
 
 gen: ## regenerate the protobuf code and the reference pages
 	@scripts/dev/gen

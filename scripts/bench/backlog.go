@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -181,13 +180,12 @@ func (b *backlogRun) latency(shallow *pulsarDriver) (string, error) {
 
 // restart kills the broker, drops the page cache if permitted, and starts the broker again.
 func (b *backlogRun) restart() (string, error) {
-	if err := b.peer.process.Process.Signal(syscall.SIGKILL); err != nil {
+	if err := b.peer.kill(); err != nil {
 		return "", err
 	}
-	<-b.peer.ended
 	syscall.Sync()
 	files := "cold"
-	if err := os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0o200); err != nil {
+	if err := dropCaches(); err != nil {
 		files = "warm"
 	}
 	begin := time.Now()

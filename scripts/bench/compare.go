@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"runtime"
@@ -12,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"bench/report"
 )
 
 const smallSize = 128 // payload bytes in drain and fan-out scenarios
@@ -23,7 +27,9 @@ type comparison struct {
 	reps      int
 	warm      int // warm-up repetitions
 	options   options
-	failed    int // number of failed runs
+	device    device
+	samples   []report.Sample // of the publish scenarios
+	failed    int             // number of failed runs
 }
 
 // compare runs the selected scenarios against the selected peers, and prints one table per kind and
@@ -39,6 +45,7 @@ func compare(args []string) error {
 	names := f.String("peers", defaultPeers, "`names` of the brokers; the first is compared with the others: "+candidateNames(candidates(files, ""))+", or all")
 	chosen := f.String("cells", defaultScenarios, "`names` of the scenarios, or their prefixes before a dash: "+scenarioNames(scenarios())+", or all")
 	data := f.String("data", "", "`directory` in which to create the temporary data directory")
+	save := f.String("save", "", "results `file` in which to save the publish scenarios")
 	reps := f.Int("reps", 3, "repetitions")
 	warm := f.Int("warm", 1, "warm-up repetitions, which are not counted")
 	secs := f.Float64("secs", 3, "duration of a publish or fan-out run in seconds")
@@ -75,7 +82,12 @@ func compare(args []string) error {
 		return err
 	}
 	defer stopAll(c.peers)
-	defer c.stopOnInterrupt(dir)()
+	defer onInterrupt(func() {
+		stopAll(c.peers)
+		_ = os.RemoveAll(dir)
+	})()
+	c.device, _ = deviceOf(dir) // without statistics, runs do not wait for the device
+	setup := describeSetup(dir, f, []string{"reps", "warm", "secs"}, files.wayside, files.redis, files.nats)
 	for _, p := range c.peers {
 		if err := p.start(); err != nil {
 			return err
@@ -100,7 +112,7 @@ func compare(args []string) error {
 	if c.failed > 0 {
 		return fmt.Errorf("%d runs failed, see above", c.failed)
 	}
-	return nil
+	return saveSection(*save, "publish", &report.Section{Setup: setup, Publish: c.samples})
 }
 
 func parseSizes(text string) ([]int, error) {
@@ -115,16 +127,14 @@ func parseSizes(text string) ([]int, error) {
 	return sizes, nil
 }
 
-// stopOnInterrupt stops all servers and removes dir on SIGINT or SIGTERM, until the returned
-// function is called.
-func (c *comparison) stopOnInterrupt(dir string) func() {
+// onInterrupt calls cleanup and exits on SIGINT or SIGTERM, until the returned function is called.
+func onInterrupt(cleanup func()) func() {
 	signals, done := make(chan os.Signal, 1), make(chan struct{})
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	go func() {
 		select {
 		case <-signals:
-			stopAll(c.peers)
-			_ = os.RemoveAll(dir)
+			cleanup()
 			os.Exit(130)
 		case <-done:
 		}
@@ -154,6 +164,11 @@ func (c *comparison) measure(k kind, size int) {
 				if r, ok := c.try(one, p, o); ok && rep >= 0 {
 					r.repetition = rep
 					results.add(one.name, p.name, r)
+					if k == publish {
+						c.samples = append(c.samples, report.Sample{
+							Scenario: one.name, Size: size, Peer: p.name, Repetition: rep, Rate: r.rate, P50: r.median, P99: r.p99,
+						})
+					}
 				}
 			}
 		}
@@ -163,6 +178,7 @@ func (c *comparison) measure(k kind, size int) {
 }
 
 func (c *comparison) try(one scenario, p *peer, o options) (result, bool) {
+	c.device.awaitIdle() // the previous peer's background work must not slow this one down
 	r, err := one.run(p, o)
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "bench: %s, %s: %v\n", p.name, one.name, err)
@@ -178,4 +194,53 @@ func dataDir(given string) (string, func(), error) {
 	}
 	dir, err := os.MkdirTemp("", "bench")
 	return dir, func() { _ = os.RemoveAll(dir) }, err
+}
+
+// describeSetup records the conditions of a measurement that starts now in dir. It lists the named
+// flags, and the versions of the programs whose path is not empty.
+func describeSetup(dir string, f *flag.FlagSet, flags []string, programs ...string) report.Setup {
+	s := report.Setup{Start: time.Now().UTC().Truncate(time.Second), FileSystem: fileSystem(dir)}
+	var settings []string
+	for _, name := range flags {
+		settings = append(settings, "-"+name, f.Lookup(name).Value.String())
+	}
+	s.Flags = strings.Join(settings, " ")
+	for _, program := range programs {
+		if version, err := exec.Command(program, "--version").Output(); err == nil {
+			text, _, _ := strings.Cut(string(version), " sha=") // Redis appends build details
+			s.Programs = append(s.Programs, strings.Join(strings.Fields(text), " "))
+		}
+	}
+	if file := cardTimingFile(dir); file != "" {
+		s.Card = firstLine(file, "")
+	}
+	s.Load, _, _ = strings.Cut(firstLine("/proc/loadavg", ""), " ")
+	kilobytes, _ := strconv.ParseFloat(strings.TrimSuffix(firstLine("/proc/meminfo", "MemTotal"), " kB"), 64)
+	s.Machine = fmt.Sprintf("%d cores (%s), %.0f GiB, Linux %s", runtime.NumCPU(),
+		cmp.Or(firstLine("/proc/cpuinfo", "model name"), runtime.GOARCH), kilobytes/(1<<20), firstLine("/proc/sys/kernel/osrelease", ""))
+	return s
+}
+
+// firstLine returns the value in the first line of a file that starts with key, or "" if there is
+// none.
+func firstLine(file, key string) string {
+	text, _ := os.ReadFile(file)
+	for line := range strings.Lines(string(text)) {
+		if value, ok := strings.CutPrefix(line, key); ok {
+			return strings.Trim(value, ": \t\n")
+		}
+	}
+	return ""
+}
+
+// saveSection saves a scenario's results under the kind of device that it ran on, unless file is
+// empty.
+func saveSection(file, scenario string, section *report.Section) error {
+	if file == "" {
+		return nil
+	}
+	if section.Setup.Card != "" {
+		return report.Save(file, "card-"+scenario, section)
+	}
+	return report.Save(file, "disk-"+scenario, section)
 }

@@ -1,13 +1,11 @@
 // Command bench compares Wayside with other brokers on one machine. Start it with
 // scripts/bench/run.
 //
-// bench -wayside FILE [-nats FILE] [-redis FILE] [-mosquitto FILE] [-pulsar SCRIPT] [-peers NAMES]
-// [-cells NAMES]
+//	bench -wayside FILE [-nats FILE] [-redis FILE] [-mosquitto FILE] [-pulsar SCRIPT] [flags]
+//	bench outage|sensor|restart|memory|backlog -wayside FILE [flags]
+//	bench page RESULTS
 //
-//	[-data DIR] [-reps 3] [-warm 1] [-secs 3] [-sizes 128,1024] [-drain 100000] [-consumers 100] [-rate 100]
-//
-// bench memory -wayside FILE [-data DIR] [-clients 50] [-millions 1,10] [-topics 10000]
-// bench backlog -wayside FILE [-data DIR] [-gb 10] [-size 1000] [-cgroup 67108864]
+// The script's header describes the modes, and -h lists the flags of each.
 //
 // Each peer is started once, with its data on the same file system. Every repetition runs each
 // scenario against each peer in turn, so that background load affects all peers alike. Ratios are
@@ -23,6 +21,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+
+	"bench/report"
 )
 
 func main() {
@@ -52,6 +52,21 @@ func run(args []string) error {
 		return memory(args[1:])
 	case "backlog":
 		return backlog(args[1:])
+	case "outage":
+		return outage(args[1:])
+	case "sensor":
+		return sensor(args[1:])
+	case "restart":
+		return restart(args[1:])
+	case "page":
+		if len(args) != 2 {
+			return errors.New("usage: bench page RESULTS")
+		}
+		results, err := report.Load(args[1])
+		if err != nil {
+			return err
+		}
+		return results.WritePage(os.Stdout)
 	}
 	return compare(args)
 }

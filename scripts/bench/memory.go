@@ -4,8 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -96,6 +94,19 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 // startWayside starts a broker with its data in parent/name. wayside is the command that runs the
 // binary.
 func startWayside(wayside []string, parent, name string, more ...string) (*peer, *pulsarDriver, error) {
+	p, d, err := newWayside(wayside, parent, name, more...)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := p.start(); err != nil {
+		p.stop()
+		return nil, nil, err
+	}
+	return p, d, nil
+}
+
+// newWayside is like startWayside, but does not start the broker.
+func newWayside(wayside []string, parent, name string, more ...string) (*peer, *pulsarDriver, error) {
 	listen, err := freeAddress()
 	if err != nil {
 		return nil, nil, err
@@ -107,10 +118,6 @@ func startWayside(wayside []string, parent, name string, more ...string) (*peer,
 	dir := filepath.Join(parent, name)
 	p := &peer{name: name, dir: dir, address: listen,
 		command: slices.Concat(wayside, []string{"serve", "--data", filepath.Join(dir, "data"), "--listen", listen, "--admin", admin}, more)}
-	if err := p.start(); err != nil {
-		p.stop()
-		return nil, nil, err
-	}
 	return p, &pulsarDriver{url: "pulsar://" + listen, admin: "http://" + admin}, nil
 }
 
@@ -215,22 +222,8 @@ func idleTopics(wayside, dir string, n int) error {
 
 // goroutines returns the broker's go_goroutines metric, or 0 on errors.
 func goroutines(d *pulsarDriver) int {
-	response, err := http.Get(d.admin + "/metrics")
-	if err != nil {
-		return 0
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		return 0
-	}
-	for line := range strings.Lines(string(text)) {
-		if v, ok := strings.CutPrefix(line, "go_goroutines "); ok {
-			n, _ := strconv.ParseFloat(strings.TrimSpace(v), 64)
-			return int(n)
-		}
-	}
-	return 0
+	n, _ := d.metric("go_goroutines")
+	return int(n)
 }
 
 // memory formats the anonymous and resident memory of the server.

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	startTimeout = 20 * time.Second // for a server to start listening
+	startTimeout = 60 * time.Second // for a server to start listening
 	stopTimeout  = 20 * time.Second // for a server to exit after SIGTERM
 )
 
@@ -88,7 +88,7 @@ func (p *peer) start() error {
 		case err := <-p.ended:
 			p.process = nil
 			return fmt.Errorf("%s exited during startup (%v): %s", p.name, err, lastLine(log.Name()))
-		case <-time.After(50 * time.Millisecond):
+		case <-time.After(10 * time.Millisecond):
 		}
 	}
 	return fmt.Errorf("%s is not listening on %s: %s", p.name, p.address, lastLine(log.Name()))
@@ -119,6 +119,18 @@ func (p *peer) stop() {
 		<-p.ended
 	}
 	p.process = nil
+}
+
+// kill ends the running server with SIGKILL and waits until it has exited.
+func (p *peer) kill() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err := p.process.Process.Kill(); err != nil {
+		return fmt.Errorf("kill %s: %w", p.name, err)
+	}
+	<-p.ended
+	p.process = nil
+	return nil
 }
 
 func stopAll(peers []*peer) {

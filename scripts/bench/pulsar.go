@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -74,6 +77,30 @@ func adminRequest(method, url string) error {
 		return fmt.Errorf("%s %s: status %d", method, url, response.StatusCode)
 	}
 	return nil
+}
+
+// metric returns the sum of all series of a Prometheus metric.
+func (d *pulsarDriver) metric(name string) (float64, error) {
+	response, err := http.Get(d.admin + "/metrics")
+	if err != nil {
+		return 0, err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return 0, err
+	}
+	sum := 0.0
+	for line := range strings.Lines(string(text)) {
+		if strings.HasPrefix(line, name+" ") || strings.HasPrefix(line, name+"{") {
+			value, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
+			if err != nil {
+				return 0, fmt.Errorf("metric %s: %w", name, err)
+			}
+			sum += value
+		}
+	}
+	return sum, nil
 }
 
 func (d *pulsarDriver) open(t topic, batch int) (publisher, error) {

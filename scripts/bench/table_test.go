@@ -35,7 +35,7 @@ func TestRatiosAreTakenWithinARepetition(t *testing.T) {
 	for _, want := range []struct{ cell, peer, end string }{
 		{pipelined, "wayside", " 500 (200–800) 0.0"},
 		{pipelined, "jetstream", " 2.00x (2.00–2.00)"},
-		{batched, "jetstream, publish-pipelined", " target 45x: 20.00x (20.00–20.00), missed"},
+		{batched, "jetstream, publish-pipelined", " 20.00x (20.00–20.00)"},
 	} {
 		if got := lineOf(r, scenarios(), peers, 1024, want.cell, want.peer); !strings.HasSuffix(got, want.end) {
 			t.Errorf("%s, %s: %q does not end with %q", want.cell, want.peer, got, want.end)
@@ -45,15 +45,15 @@ func TestRatiosAreTakenWithinARepetition(t *testing.T) {
 
 func TestFailedRunHasNoRatio(t *testing.T) {
 	r := newResults()
-	r.add("publish-1", "wayside", result{repetition: 0, rate: 10})
-	r.add("publish-1", "wayside", result{repetition: 2, rate: 40})
-	r.add("publish-1", "jetstream", result{repetition: 1, rate: 10})
-	r.add("publish-1", "jetstream", result{repetition: 2, rate: 20})
-	peers := []*peer{{name: "wayside", batches: true}, {name: "jetstream"}}
-	if got := lineOf(r, scenarios(), peers, 1024, "publish-1", "jetstream"); !strings.HasSuffix(got, " target 1.3x: 2.00x (2.00–2.00)") {
+	r.add("publish-1", "wayside-mqtt", result{repetition: 0, rate: 10})
+	r.add("publish-1", "wayside-mqtt", result{repetition: 2, rate: 40})
+	r.add("publish-1", "wayside", result{repetition: 1, rate: 10})
+	r.add("publish-1", "wayside", result{repetition: 2, rate: 20})
+	peers := []*peer{{name: "wayside-mqtt", batches: true}, {name: "wayside"}}
+	if got := lineOf(r, scenarios(), peers, 128, "publish-1", "wayside"); !strings.HasSuffix(got, " target 0.9x: 2.00x (2.00–2.00)") {
 		t.Errorf("%q", got)
 	}
-	if got := lineOf(r, scenarios(), peers, 128, "publish-1", "jetstream"); !strings.HasSuffix(got, " 2.00x (2.00–2.00)") || strings.Contains(got, "target") {
+	if got := lineOf(r, scenarios(), peers, 1024, "publish-1", "wayside"); !strings.HasSuffix(got, " 2.00x (2.00–2.00)") || strings.Contains(got, "target") {
 		t.Errorf("got %q, want no target for this size", got)
 	}
 }

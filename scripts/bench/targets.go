@@ -7,23 +7,10 @@ type target struct {
 	ratio          float64
 }
 
-// targets returns the targets by the name of the first peer. They apply to ext4 without a journal.
-// With a journal, peers that extend their files pay twice for each fsync.
+// targets returns the targets on a fast disk, by the name of the first peer. The package report has
+// the targets on an SD card.
 func targets() map[string][]target {
-	return map[string][]target{"wayside": {
-		{"publish-16", "null", 1024, 0.70},
-		{"publish-256", "null", 1024, 0.85},
-		{pipelined, "null", 1024, 0.85},
-		{batched, "null", 1024, 0.70},
-		{"publish-1", "jetstream", 1024, 1.3},
-		{"publish-16", "jetstream", 1024, 5},
-		{"publish-256", "jetstream", 1024, 5},
-		{batched, "jetstream", 1024, 45},
-		{"publish-16", "redis", 1024, 1.1},
-		{"drain-singles", "pulsar", 128, 5},
-		{"drain-singles", "jetstream", 128, 0.5},
-		{"drain-batches", "pulsar", 128, 1},
-	}, "wayside-mqtt": {
+	return map[string][]target{"wayside-mqtt": {
 		{"publish-1", "wayside", 128, 0.9},
 		{"publish-16", "wayside", 128, 0.9},
 		{"publish-256", "wayside", 128, 0.9},

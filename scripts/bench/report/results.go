@@ -1,0 +1,124 @@
+package report
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+)
+
+// Results holds the sections by name. A name is "card" or "disk", a dash, and "outage", "publish",
+// "sensor" or "restart".
+type Results map[string]*Section
+
+// A Section is the result of one scenario on one device. Only that scenario's field is set.
+type Section struct {
+	Setup    Setup     `json:"setup"`
+	Outage   *Outage   `json:"outage,omitempty"`
+	Publish  []Sample  `json:"publish,omitempty"`
+	Sensor   *Sensor   `json:"sensor,omitempty"`
+	Restarts []Restart `json:"restarts,omitempty"`
+}
+
+// A Setup describes how a section was measured.
+type Setup struct {
+	Start      time.Time `json:"start"`
+	Programs   []string  `json:"programs"` // the versions of the servers
+	Machine    string    `json:"machine"`
+	Load       string    `json:"load"` // the one-minute load average at the start
+	FileSystem string    `json:"file_system"`
+	Card       string    `json:"card,omitempty"` // the simulated timing; empty on other devices
+	Flags      string    `json:"flags"`
+}
+
+// An Outage is a run that builds a backlog and then drains it, with the same publishers throughout.
+type Outage struct {
+	Publishers int    `json:"publishers"`
+	Size       int64  `json:"size"`         // payload bytes
+	Cgroup     int64  `json:"cgroup_bytes"` // limit of the broker's memory and page cache
+	Backlog    *Phase `json:"backlog"`
+	Drain      *Phase `json:"drain,omitempty"` // nil if the run had no cloud
+}
+
+// Window is the interval over which a Phase's lowest and highest rates are taken.
+const Window = 10 * time.Second
+
+// A Phase summarizes the messages that were sent during a part of an Outage. Latencies run from a
+// send to its acknowledgement.
+type Phase struct {
+	Duration  time.Duration `json:"duration_ns"`
+	Messages  int64         `json:"messages"`
+	MinRate   float64       `json:"min_rate"` // messages per second
+	MaxRate   float64       `json:"max_rate"`
+	P50       time.Duration `json:"p50_ns"`
+	P99       time.Duration `json:"p99_ns"`
+	Max       time.Duration `json:"max_ns"`
+	MaxAt     time.Duration `json:"max_at_ns"` // from the start of the phase to the slowest send
+	Late      int64         `json:"late"`      // latencies above MaxLatency
+	Written   int64         `json:"device_bytes_written"`
+	Read      int64         `json:"device_bytes_read"`
+	Forwarded int64         `json:"forwarded"` // messages that the cloud acknowledged
+	Remaining int64         `json:"remaining"` // messages in the backlog at the end
+}
+
+// A Sample is one repetition of a publish scenario against one peer.
+type Sample struct {
+	Scenario   string        `json:"scenario"`
+	Size       int           `json:"size"` // payload bytes
+	Peer       string        `json:"peer"`
+	Repetition int           `json:"repetition"`
+	Rate       float64       `json:"rate"` // messages per second
+	P50        time.Duration `json:"p50_ns"`
+	P99        time.Duration `json:"p99_ns"`
+}
+
+// A Sensor is a run in which each message is synced alone.
+type Sensor struct {
+	Readings int64         `json:"readings"`
+	Size     int64         `json:"size"` // payload bytes
+	Interval time.Duration `json:"interval_ns"`
+	Written  int64         `json:"device_bytes_written"`
+	Flushes  int64         `json:"device_flushes"`
+}
+
+// A Restart is one start with a cold page cache after SIGKILL. Times run from the start of the
+// process.
+type Restart struct {
+	Backlog   int64         `json:"backlog_bytes"` // payload bytes
+	Listening time.Duration `json:"listening_ns"`
+	FirstAck  time.Duration `json:"first_ack_ns"`
+	Read      int64         `json:"device_bytes_read"`
+}
+
+// Load reads a results file. The error wraps fs.ErrNotExist if there is none.
+func Load(file string) (Results, error) {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	results := Results{}
+	if err := json.Unmarshal(data, &results); err != nil {
+		return nil, fmt.Errorf("parse %s: %w", file, err)
+	}
+	return results, nil
+}
+
+// Save replaces one section of a results file, which it creates if necessary. Calls for the same
+// file must not overlap.
+func Save(file, name string, section *Section) error {
+	results, err := Load(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		results, err = Results{}, nil
+	}
+	if err != nil {
+		return err
+	}
+	results[name] = section
+	data, err := json.MarshalIndent(results, "", " ")
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(file, append(data, '\n'), 0o644)
+}
