@@ -71,6 +71,11 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 		return nil, 0, err
 	}
 	for _, e := range names {
+		if number, ok := parseFileNumber(e.Name(), segmentPrefix); ok {
+			highest = max(highest, number)
+		}
+	}
+	for _, e := range names {
 		path := filepath.Join(l.opts.Dir, e.Name())
 		number, isSegment := parseFileNumber(e.Name(), segmentPrefix)
 		_, isRecycled := parseFileNumber(e.Name(), recycledPrefix)
@@ -78,8 +83,7 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 		case strings.HasSuffix(e.Name(), tempSuffix) && !l.opts.ReadOnly:
 			err = os.Remove(path)
 		case isSegment:
-			highest = max(highest, number)
-			isRecycled, err = l.openFile(path, number)
+			isRecycled, err = l.openFile(path, number, number == highest)
 		}
 		if err != nil {
 			return nil, 0, err
@@ -114,8 +118,9 @@ func (l *Log) checkEnd() {
 func (l *Log) EndLost() bool { return l.endLost }
 
 // openFile adds a segment file to the log if it is in use. It returns true instead if the file is
-// recyclable, because it was prepared but never used, or was being recycled.
-func (l *Log) openFile(path string, number uint64) (isRecycled bool, err error) {
+// recyclable, because it was prepared but never used, or was being recycled. last means that no
+// segment has a higher number.
+func (l *Log) openFile(path string, number uint64, last bool) (isRecycled bool, err error) {
 	s, err := openSegment(path, number, &l.opts)
 	switch {
 	case errors.Is(err, errCorrupt):
@@ -123,7 +128,7 @@ func (l *Log) openFile(path string, number uint64) (isRecycled bool, err error) 
 	case err != nil:
 		return false, err
 	}
-	if s.number == number && l.inUse(s) {
+	if s.number == number && l.inUse(s, last) {
 		l.segments = append(l.segments, s)
 		return false, nil
 	}
@@ -135,18 +140,30 @@ func (l *Log) openFile(path string, number uint64) (isRecycled bool, err error) 
 
 // inUse reports whether a segment holds part of the log. A torn first write leaves no valid frame
 // at all, because the link and the first record's header share a sector.
-func (l *Log) inUse(s *segment) bool {
+//
+// A segment without a link is searched for frames. The search ends early if two independent signs
+// agree that the segment is unused: the link has not replaced the unused mark, and no next segment
+// was prepared. That is the case at every start.
+func (l *Log) inUse(s *segment, last bool) bool {
 	_, _, err := s.readLink()
 	if err == nil {
 		return true
 	}
-	at, found := s.findFrame(segmentHeaderSize, s.size)
+	limit := s.size
+	if last && s.markedUnused() {
+		limit = min(limit, unusedSearchBytes)
+	}
+	at, found := s.findSalt(segmentHeaderSize, limit, func(at int64) bool { return s.hasFrameAt(at, s.size) })
 	if found {
 		l.damage = append(l.damage, fmt.Sprintf("the start of %s is damaged; the first intact record is at offset %d", filepath.Base(s.file.Name()), at))
 		s.linkLost = true
 	}
 	return found
 }
+
+// unusedSearchBytes is how far inUse searches a segment that appears to be unused. It exceeds a full
+// batch, so the second record is found even if the device has lost the whole first write.
+const unusedSearchBytes = 2 << 20
 
 // setAside renames an unreadable file instead of deleting it, to allow manual recovery.
 func (l *Log) setAside(path string, cause error) error {

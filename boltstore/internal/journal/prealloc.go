@@ -144,10 +144,9 @@ func (s *segment) activate(dir, path string) error {
 		return err
 	}
 	s.size = st.Size() / segmentHeaderSize * segmentHeaderSize
-	if _, err := s.file.WriteAt(s.encodeHeader(), 0); err != nil {
+	if _, err := s.file.WriteAt(append(s.encodeHeader(), s.unusedMark()...), 0); err != nil {
 		return err
 	}
-	// A link from an earlier use of the file need not be erased, because it has another salt.
 	if err := s.file.Sync(); err != nil {
 		return err
 	}

@@ -186,3 +186,70 @@ func TestCorruptTailIsDistinguishedFromTornWrite(t *testing.T) {
 		clear(b[last:])
 	}, true)
 }
+
+// Every start finds a prepared segment. Reading all of it would take 0.4 s on an SD card.
+func TestPreparedSegmentIsNotReadInFull(t *testing.T) {
+	fx := newFixture(t, func(o *Options) { o.SegmentBytes = 4 * unusedSearchBytes })
+	if err := fx.log.Prepare(); err != nil {
+		t.Fatal(err)
+	}
+	fx.close()
+	o, read := fx.opts, 0
+	o.Read = func(f *os.File, b []byte, at int64) (int, error) {
+		read += len(b)
+		return f.ReadAt(b, at)
+	}
+	l, err := Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	fx.log = l
+	if read > 2*unusedSearchBytes {
+		t.Errorf("Open read %d bytes, want about %d", read, unusedSearchBytes)
+	}
+}
+
+// A segment whose start is lost keeps its later records, even if it looks unused in some way.
+func TestSegmentWithLostStartIsReplayed(t *testing.T) {
+	for name, c := range map[string]struct {
+		firstRecord  int
+		marked, last bool
+	}{
+		"lost write in the last segment": {unusedSearchBytes / 2, true, true},
+		"lost large write":               {unusedSearchBytes, true, false},
+		"zeroed link of a large write":   {unusedSearchBytes, false, true},
+	} {
+		fx := newFixture(t, func(o *Options) { o.SegmentBytes = 2 * unusedSearchBytes })
+		fx.mustAppend(testPayload(0, c.firstRecord))
+		fx.mustAppend(testPayload(1, 100))
+		s, page := fx.log.current, make([]byte, pageSize)
+		if c.marked {
+			page = s.unusedMark()
+		}
+		if _, err := s.file.WriteAt(page, segmentHeaderSize); err != nil {
+			t.Fatal(err)
+		}
+		if err := fx.log.Prepare(); err != nil {
+			t.Fatal(err)
+		}
+		fx.close()
+		if c.last {
+			if err := os.Remove(filepath.Join(fx.opts.Dir, segmentName(s.number+1))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		l, err := Open(fx.opts)
+		if err != nil {
+			t.Fatal(err)
+		}
+		fx.log = l
+		found := false
+		_, err = l.Replay(0, func(rec Record) error {
+			found = found || bytes.Equal(rec.Data, fx.appended[2])
+			return nil
+		})
+		if err != nil || !found {
+			t.Errorf("%s: the second record was not replayed (error %v)", name, err)
+		}
+	}
+}

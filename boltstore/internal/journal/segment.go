@@ -127,6 +127,20 @@ func (s *segment) encodeHeader() []byte {
 	return b[:segmentHeaderSize]
 }
 
+// unusedMark returns the page that follows the header until the link overwrites it. It starts with
+// the complement of the salt.
+func (s *segment) unusedMark() []byte {
+	page := make([]byte, pageSize)
+	binary.LittleEndian.PutUint64(page, ^s.salt)
+	return page
+}
+
+// markedUnused reports whether s has its unused mark.
+func (s *segment) markedUnused() bool {
+	page := make([]byte, pageSize)
+	return s.read(page, segmentHeaderSize) == nil && bytes.Equal(page, s.unusedMark())
+}
+
 // errUnsupported reports a segment with another format version.
 var errUnsupported = errors.New("unsupported journal format")
 
