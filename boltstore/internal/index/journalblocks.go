@@ -124,10 +124,16 @@ func (v *journalValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	return b, err
 }
 
+// maxFileReads limits concurrent reads of flushed entries, which are often not cached. Each write and
+// sync of a commit waits for the reads that the device has queued.
+const maxFileReads = 2
+
 // ViewBlocks runs fn on the blocks for a range of ledger i. The range must be entirely flushed or
-// entirely unflushed; see SplitAtFlushed.
+// entirely unflushed; see SplitAtFlushed. It may wait for other readers, so fn must not call it.
 func (rd *Reader) ViewBlocks(v *View, i int, want edge.Range, fn func(src volume.BlockIter) error) error {
 	if want.First.Less(v.FlushedTo) {
+		rd.table.fileReads <- struct{}{}
+		defer func() { <-rd.table.fileReads }()
 		return rd.table.ViewLedger(rd.Topic, v.File(i), want.First.Ledger, fn)
 	}
 	return rd.table.ViewJournal(v.journalRefs, want.First.Ledger, fn)

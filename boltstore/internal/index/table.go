@@ -24,6 +24,8 @@ type Table struct {
 	Mu      sync.RWMutex // guards Topics, Dirty and the metadata of each topic
 	Topics  map[edge.TopicName]*Topic
 	Dirty   map[*Topic]*DirtyState // state that is in the journal but not yet in the main file
+	// fileReads has an element for each Reader that is reading a data file.
+	fileReads chan struct{}
 	// Index of the journal.
 	Unflushed     map[*Topic]struct{} // topics with unflushed blocks
 	JournalBlocks int                 // total number of unflushed blocks
@@ -62,6 +64,7 @@ func NewTable(rr *vfs.ReadRetrier) *Table {
 	return &Table{
 		Files: volume.NewSet(), Retrier: rr, Topics: map[edge.TopicName]*Topic{},
 		Dirty: map[*Topic]*DirtyState{}, Unflushed: map[*Topic]struct{}{}, LastLSN: map[uint64]uint64{},
+		fileReads: make(chan struct{}, maxFileReads),
 	}
 }
 
