@@ -239,7 +239,7 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 	if err != nil {
 		return err
 	}
-	db.NoSync = true // finishMain syncs once at the end
+	db.NoSync, db.NoGrowSync = true, true // finishMain syncs once at the end
 	err = db.Update(func(tx *bbolt.Tx) error {
 		for _, name := range format.RootBuckets {
 			if _, err := tx.CreateBucket(name); err != nil {

@@ -76,6 +76,7 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 	if err != nil {
 		return err
 	}
+	s.snapshotter.prefetchMain()
 	err = s.snapshotter.take(ctx, b)
 	if err == nil {
 		err = b.Write()
@@ -86,6 +87,15 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 		return fmt.Errorf("back up store: %w", err)
 	}
 	return nil
+}
+
+// prefetchMain reads the start of the main file into the page cache, so that the committer does not
+// wait for the device in copyMain. That reports any error that matters.
+func (s *snapshotter) prefetchMain() {
+	if f, err := os.Open(s.store.table.Files.MainFile().Path); err == nil {
+		defer f.Close()
+		_, _ = io.CopyN(io.Discard, f, maxSnapshotMain)
+	}
 }
 
 // take asks the committer to add a snapshot to b, and waits for it.
@@ -162,21 +172,23 @@ func (s *snapshotter) pinFiles(b *backup.Backup) (err error) {
 			err = errors.Join(err, b.Release())
 		}
 	}()
-	b.AddJournal(s.store.table.Journal.Snapshot(), s.journalUrgent) // copied first, because it blocks segment recycling
 	if err := s.copyMain(b); err != nil {
 		return err
 	}
+	b.AddJournal(s.store.table.Journal.Snapshot(), s.journalUrgent) // before the volumes, because it blocks segment recycling
 	return b.AddVolumes(s.store.volumes)
 }
 
-// copyMain copies the main file within the data directory, because the target may be slow.
+// copyMain copies the main file within the data directory, because the target may be slow. The copy
+// is not synced. It is the first part of the backup, so that it is normally deleted before the kernel
+// writes all of it to the device at once.
 func (s *snapshotter) copyMain(b *backup.Backup) error {
 	path := filepath.Join(s.store.opts.Path, snapshotFileName)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, s.store.allocator.space.used, func() error { return errors.Join(f.Close(), os.Remove(path)) })
+	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, s.store.allocator.space.used, s.journalUrgent, func() error { return errors.Join(f.Close(), os.Remove(path)) })
 	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(s.store.allocator.space.handle, 0, s.store.allocator.space.used), make([]byte, 256<<10))
 	return err
 }
@@ -186,7 +198,7 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 // rejected.
 func (s *snapshotter) journalUrgent() (urgent bool, err error) {
 	used := s.store.table.Journal.UsedBytes()
-	if used > s.store.opts.JournalBytes+s.store.opts.JournalSegment {
+	if used > s.store.opts.JournalBytes+2*s.store.opts.JournalSegment {
 		return true, errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
 	}
 	return used > s.store.opts.JournalBytes, nil

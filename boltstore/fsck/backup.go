@@ -20,7 +20,7 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, prog
 	if list := i.Repairable(); len(list) > 0 || i.tree == nil {
 		return fmt.Errorf("back up store: %w: %v", ErrNeedsRepair, i.findings)
 	}
-	b.AddMain(i.main.Number, i.lease, i.handle, i.tree.Size(), nil)
+	b.AddMain(i.main.Number, i.lease, i.handle, i.tree.Size(), nil, nil)
 	if i.table.Journal != nil {
 		b.AddJournal(i.table.Journal.Snapshot(), nil)
 	}

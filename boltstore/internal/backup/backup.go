@@ -81,7 +81,7 @@ func New(ctx context.Context, dir, target string, rate int64, progress Progress)
 	} else if err == nil && vfs.IsMountPoint(clean) {
 		return reject("it is a mount point; choose a directory inside it")
 	}
-	b := &Backup{dir: dir, target: clean, temp: clean + UnfinishedSuffix, copier: throttledCopier{ctx: ctx, rate: rate, progress: progress}}
+	b := &Backup{dir: dir, target: clean, temp: clean + UnfinishedSuffix, copier: newCopier(ctx, rate, progress)}
 	if _, err := os.Lstat(b.temp); err == nil {
 		return reject(b.temp + " belongs to a running or interrupted backup; remove it if no backup is running")
 	}
@@ -214,10 +214,10 @@ func (b *Backup) finish() error {
 }
 
 // AddMain adds the first size bytes of the main file. Ledger IDs below lease may have been used.
-// release, unless nil, is called when from is no longer needed.
-func (b *Backup) AddMain(number uint64, lease int64, from io.ReaderAt, size int64, release func() error) {
+// release, unless nil, is called when from is no longer needed. See AddJournal for urgent.
+func (b *Backup) AddMain(number uint64, lease int64, from io.ReaderAt, size int64, urgent func() (bool, error), release func() error) {
 	b.main, b.lease = number, lease
-	b.parts = append(b.parts, part{name: format.FileName(number), from: from, bytes: size, release: release})
+	b.parts = append(b.parts, part{name: format.FileName(number), from: from, bytes: size, urgent: urgent, release: release})
 }
 
 // AddJournal adds the journal's segments and unpins them when they are copied. urgent, unless nil,

@@ -7,9 +7,12 @@ import (
 	"io"
 	"os"
 	"time"
+
+	"wayside/boltstore/internal/vfs"
 )
 
-// throttledCopier copies files at a limited rate.
+// throttledCopier copies files at a limited rate. It syncs in steps that follow the speed of the
+// target, because a large sync would stall a broker that writes to the same device.
 type throttledCopier struct {
 	ctx         context.Context
 	rate        int64 // bytes per second; 0 means no limit
@@ -18,13 +21,16 @@ type throttledCopier struct {
 	done        int64
 	start       time.Time
 	unthrottled int64 // bytes that were exempt from the limit
+	step        vfs.StepSize // bytes between syncs
+}
+
+func newCopier(ctx context.Context, rate int64, progress Progress) throttledCopier {
+	return throttledCopier{ctx: ctx, rate: rate, progress: progress, step: vfs.StepSize{Min: copyBufferSize, Max: maxSyncBytes}}
 }
 
 const (
-	copyBufferSize = 256 << 10
-	// syncInterval is the number of bytes between fsyncs. A single large fsync at the end would
-	// stall other writers on the device.
-	syncInterval = 4 << 20
+	copyBufferSize = 128 << 10
+	maxSyncBytes   = 4 << 20
 )
 
 // copy writes the first n bytes of from to a new file and syncs it. See AddJournal for urgent.
@@ -35,6 +41,7 @@ func (c *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	buf := make([]byte, min(copyBufferSize, max(n, 1)))
+	unsynced := 0
 	for at := int64(0); at < n; {
 		unthrottled := false
 		if urgent != nil {
@@ -52,10 +59,14 @@ func (c *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func
 		if _, err := f.WriteAt(piece, at); err != nil {
 			return err
 		}
-		if at += int64(len(piece)); at%syncInterval == 0 {
+		at += int64(len(piece))
+		if unsynced += len(piece); unsynced+len(buf) > c.step.Get() && at < n {
+			began := time.Now()
 			if err := f.Sync(); err != nil {
 				return err
 			}
+			c.step.Observe(unsynced, time.Since(began))
+			unsynced = 0
 		}
 	}
 	return f.Sync()
@@ -102,6 +113,6 @@ func CopyFile(from, to string) error {
 	if err != nil {
 		return err
 	}
-	c := throttledCopier{ctx: context.Background()}
+	c := newCopier(context.Background(), 0, nil)
 	return c.copy(to, f, st.Size(), nil)
 }
