@@ -28,9 +28,9 @@ const (
 	checkpointMemory   = 1 << 20  // bytes of dirty state that force a checkpoint
 	maxJournalBlocks   = 48 << 10 // unflushed blocks that trigger a flush
 	// A flush merges blocks smaller than minUnmergedBlock into blocks of about maxMergedBlock
-	// bytes.
+	// bytes. A start reads one page of every block in the main file, so there must be few.
 	maxMergedBlock   = 256 << 10
-	minUnmergedBlock = 16 << 10
+	minUnmergedBlock = 128 << 10
 )
 
 // The limits for the size of a step, which is one transaction. Within them, the size follows the
@@ -44,17 +44,17 @@ const (
 type checkpointer struct {
 	store *Store
 
-	lsn             uint64      // last record covered by a checkpoint
-	dirtyBytes      int64       // journal bytes since the last checkpoint began
-	dirtyMemory     int         // growth of the dirty state since then, in bytes
-	dirtySince      time.Time   // time of the first record since then
-	running         *checkpoint // nil if no checkpoint is in progress
-	flushDebt       int         // bytes appended to the full journal, less those flushed since
-	flushBuf        []byte      // reused for the blocks of a flush
-	lastFlushTxID   uint64      // last bbolt transaction that flushed blocks
-	rotationPending bool        // rotation waits for partly flushed ledgers
-	retryAt         time.Time   // end of the backoff after a failed step
-	refillAt        time.Time   // end of the backoff for refillReserve
+	lsn           uint64           // last record covered by a checkpoint
+	dirtyBytes    int64            // journal bytes since the last checkpoint began
+	dirtyMemory   int              // growth of the dirty state since then, in bytes
+	dirtySince    time.Time        // time of the first record since then
+	running       *checkpoint      // nil if no checkpoint is in progress
+	flushDebt     int              // bytes appended to the full journal, less those flushed since
+	flushBuf      []byte           // reused for the blocks of a flush
+	lastFlushTxID uint64           // last bbolt transaction that flushed blocks
+	rotation      *pendingRotation // nil unless a rotation waits for partly flushed ledgers
+	retryAt       time.Time        // end of the backoff after a failed step
+	refillAt      time.Time        // end of the backoff for refillReserve
 
 	checkpointTopics, flushTopics, flushBytes vfs.StepSize
 }
@@ -88,7 +88,7 @@ func (cp *checkpointer) flushDue() bool {
 
 // urgent reports whether the next step must run even though the store is busy.
 func (cp *checkpointer) urgent() bool {
-	return cp.rotationPending || cp.running != nil || cp.dirtyBytes >= 2*checkpointBytes || cp.dirtyMemory >= checkpointMemory || cp.flushDue()
+	return cp.rotation != nil || cp.running != nil || cp.dirtyBytes >= 2*checkpointBytes || cp.dirtyMemory >= checkpointMemory || cp.flushDue()
 }
 
 // addFlushDebt changes the flush debt, within bounds that limit the delay of one commit.
@@ -114,7 +114,7 @@ func (cp *checkpointer) step() (progressed bool) {
 		return false
 	}
 	var err error
-	if cp.rotationPending {
+	if cp.rotation != nil && !cp.flushBeforeRotation() {
 		progressed, err = cp.flushPartialStep()
 	}
 	switch {

@@ -3,6 +3,7 @@ package boltstore
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -52,24 +53,32 @@ func (cp *checkpointer) flushStep() (bool, error) {
 
 // flushBatch flushes one step of the topics' blocks from segments up to and including upTo.
 func (cp *checkpointer) flushBatch(batch []*index.Topic, upTo uint64) error {
-	var flushes []flush
-	bytes, limit := 0, cp.flushBytes.Get()
-	cp.resetFlushBuf()
-	for _, t := range batch {
-		f, err := cp.readBlocks(t, limit-bytes, func(ref *index.JournalRef) bool { return ref.Segment <= upTo })
-		defer f.release()
-		if err != nil {
-			return err
-		}
-		flushes = append(flushes, f)
-		if bytes += f.bytes; bytes >= limit {
-			break
-		}
-	}
-	if err := cp.store.allocator.rotateIfDue(int64(bytes)); err != nil || cp.rotationPending {
+	flushes, bytes, err := cp.readStep(batch, func(_ *index.Topic, ref *index.JournalRef) bool { return ref.Segment <= upTo })
+	defer releaseFlushes(flushes)
+	if err != nil {
 		return err
 	}
+	if cp.rotation == nil {
+		if err := cp.store.allocator.rotateIfDue(int64(bytes)); err != nil || cp.rotation != nil {
+			return err
+		}
+	}
 	return cp.writeFlushes(flushes, bytes)
+}
+
+// readStep reads one step of the topics' oldest blocks, as far as wanted accepts them. The caller
+// must release the flushes, even after an error.
+func (cp *checkpointer) readStep(batch []*index.Topic, wanted func(*index.Topic, *index.JournalRef) bool) (flushes []flush, bytes int, err error) {
+	limit := cp.flushBytes.Get()
+	cp.resetFlushBuf()
+	for _, t := range batch {
+		f, err := cp.readBlocks(t, limit-bytes, func(ref *index.JournalRef) bool { return wanted(t, ref) })
+		flushes = append(flushes, f)
+		if bytes += f.bytes; err != nil || bytes >= limit {
+			return flushes, bytes, err
+		}
+	}
+	return flushes, bytes, nil
 }
 
 func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
@@ -123,10 +132,12 @@ type flushedBlock struct {
 	format.RawBlock
 }
 
-// release invalidates the values of the blocks. It is called once, after the transaction.
-func (f *flush) release() {
-	for _, unmap := range f.unmaps {
-		unmap()
+// releaseFlushes invalidates the values of the blocks. It is called once, after the transaction.
+func releaseFlushes(flushes []flush) {
+	for i := range flushes {
+		for _, unmap := range flushes[i].unmaps {
+			unmap()
+		}
 	}
 }
 
@@ -246,41 +257,87 @@ func (cb *commitBatch) assignFile(td *topicDelta, b *bbolt.Bucket, ledger int64,
 	return format.PutLedger(b, td.topic.Number, &list[i])
 }
 
-// flushPartialStep flushes more blocks of a ledger that is partly in the main file, so that the
-// file can be rotated. It reports false if there is no such ledger.
-func (cp *checkpointer) flushPartialStep() (bool, error) {
-	t := cp.store.table.PartlyFlushed()
-	if t == nil {
-		cp.rotationPending = false
-		return false, nil
-	}
-	if t.QuarantineErr != nil {
-		return false, cp.store.committer.failOnQuarantined(t)
-	}
-	if id := t.JournalRefs[0].Ledger; id == t.Meta.Open.Info.Ledger {
-		if err := cp.store.reclaimer.forceRoll(t); err != nil {
-			return true, err
-		}
-	}
-	return true, cp.flushLedger(t)
+// pendingRotation is the state of a rotation that waits for partly flushed ledgers, because a ledger
+// must not span two files. With many topics, their remainders make up most of the journal.
+type pendingRotation struct {
+	toRoll  []*index.Topic // topics whose open ledgers have yet to be closed
+	segment uint64         // the newest journal segment when the rotation became due
 }
 
-// flushLedger flushes one step of the topic's oldest ledger in the journal.
-func (cp *checkpointer) flushLedger(t *index.Topic) error {
-	cp.resetFlushBuf()
-	id := t.JournalRefs[0].Ledger
-	f, err := cp.readBlocks(t, cp.flushBytes.Get(), func(ref *index.JournalRef) bool { return ref.Ledger == id })
-	defer f.release()
+// prepareRotation makes the following steps flush the rest of all partly flushed ledgers.
+func (cp *checkpointer) prepareRotation() {
+	if cp.rotation == nil {
+		cp.rotation = &pendingRotation{toRoll: slices.Collect(maps.Keys(cp.store.table.Unflushed)), segment: slices.Max(cp.store.table.Journal.Segments())}
+	}
+}
+
+// flushBeforeRotation reports whether a regular flush takes precedence over the pending rotation.
+// Otherwise no segment would be released until the rotation, and publishers would stall. The ledgers
+// in the old segments are closed, so such a flush brings the rotation closer too.
+func (cp *checkpointer) flushBeforeRotation() bool {
+	return len(cp.rotation.toRoll) == 0 && cp.flushDue() && cp.store.table.Journal.Segments()[0] < cp.rotation.segment
+}
+
+// flushPartialStep closes or flushes some of the ledgers that keep the main file from being rotated.
+// It reports false if there are none.
+func (cp *checkpointer) flushPartialStep() (bool, error) {
+	limit := cp.flushTopics.Get()
+	batch := cp.store.table.PartlyFlushed(limit)
+	if len(batch) == 0 {
+		cp.rotation = nil
+		return false, nil
+	}
+	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
+		return false, cp.store.committer.failOnQuarantined(batch[i])
+	}
+	if r := cp.rotation; r != nil && len(r.toRoll) > 0 {
+		batch = r.toRoll[:min(limit, len(r.toRoll))]
+		r.toRoll = r.toRoll[len(batch):]
+		return true, cp.rollLedgers(batch)
+	}
+	open := slices.DeleteFunc(slices.Clone(batch), func(t *index.Topic) bool { return t.JournalRefs[0].Ledger != t.Meta.Open.Info.Ledger })
+	if len(open) > 0 {
+		return true, cp.rollLedgers(open)
+	}
+	return true, cp.flushLedgers(batch...)
+}
+
+// rollLedgers closes the topics' open ledgers in one transaction, unless they are empty.
+func (cp *checkpointer) rollLedgers(batch []*index.Topic) error {
+	cp.store.allocator.tryReserve(int64(len(batch)) * cursorBytes)
+	return cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
+		for _, t := range batch {
+			if cp.store.table.Topics[t.Name] != t || t.QuarantineErr != nil || t.Meta.Open.Info.Entries() == 0 {
+				continue
+			}
+			*at = t
+			td, err := cb.loadDelta(t)
+			if err == nil {
+				err = cb.roll(td)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		*at = nil
+		return nil
+	})
+}
+
+// flushLedgers flushes one step of the topics' oldest ledgers in the journal.
+func (cp *checkpointer) flushLedgers(batch ...*index.Topic) error {
+	flushes, bytes, err := cp.readStep(batch, func(t *index.Topic, ref *index.JournalRef) bool { return ref.Ledger == t.JournalRefs[0].Ledger })
+	defer releaseFlushes(flushes)
 	if err != nil {
 		return err
 	}
-	return cp.writeFlushes([]flush{f}, f.bytes)
+	return cp.writeFlushes(flushes, bytes)
 }
 
 // flushAll flushes all blocks and releases the old segments.
 func (cp *checkpointer) flushAll() error {
 	for len(cp.store.table.Unflushed) > 0 {
-		if cp.rotationPending {
+		if cp.rotation != nil {
 			if _, err := cp.flushPartialStep(); err != nil {
 				return err
 			}

@@ -266,7 +266,7 @@ func (r *reclaimer) pickLedger(rel *relocation) error {
 	return nil
 }
 
-// forceRoll closes a topic's open ledger so that it can be relocated or its file rotated.
+// forceRoll closes a topic's open ledger so that it can be relocated.
 func (r *reclaimer) forceRoll(t *index.Topic) error {
 	return r.store.committer.update(func(cb *commitBatch) error {
 		td, err := cb.loadDelta(t)

@@ -85,8 +85,8 @@ func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 	a := s.table.Topics[topicName("a")]
 	device.set(0, forever)
 	for range 2 * vfs.MinReadFailures {
-		if err := s.checkpointer.flushLedger(a); !errors.Is(err, vfs.ErrTransientRead) {
-			t.Errorf("flushLedger() = %v, want ErrTransientRead", err)
+		if err := s.checkpointer.flushLedgers(a); !errors.Is(err, vfs.ErrTransientRead) {
+			t.Errorf("flushLedgers() = %v, want ErrTransientRead", err)
 		}
 		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, target: s.main.Number, live: gcplan.NewLiveSet(nil)}
 		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, vfs.ErrTransientRead) {

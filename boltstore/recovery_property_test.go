@@ -122,7 +122,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 
 // forceRotation makes the main file a volume, whatever its size.
 func forceRotation(s *Store) error {
-	for s.table.PartlyFlushed() != nil {
+	for s.table.PartlyFlushed(1) != nil {
 		if _, err := s.checkpointer.flushPartialStep(); err != nil {
 			return err
 		}

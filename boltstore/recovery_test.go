@@ -40,7 +40,7 @@ func spreadStore(t *testing.T) Options {
 		for did := true; did && err == nil && s.checkpointer.flushDue(); {
 			did, err = s.checkpointer.flushStep()
 		}
-		if s.table.PartlyFlushed() == nil {
+		if s.table.PartlyFlushed(1) == nil {
 			return errors.New("no ledger is partly flushed")
 		}
 		return err

@@ -25,11 +25,12 @@ const (
 )
 
 // rotateIfDue rotates the main file if need more bytes would make it exceed VolumeBytes and it has
-// few free pages.
+// few free pages, or if a backup is waiting for that.
 func (a *allocator) rotateIfDue(need int64) error {
 	sp := &a.space
 	size := a.store.opts.VolumeBytes
-	if sp.used+need <= size || sp.free >= size/4 && sp.used+need <= size+size/4 || sp.free >= size/2 {
+	hasRoom := sp.used+need <= size || sp.free >= size/4 && sp.used+need <= size+size/4 || sp.free >= size/2
+	if hasRoom && !a.store.snapshotter.awaitsRotation() {
 		return nil
 	}
 	if a.store.table.Files.DiskBytes()-sp.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
@@ -38,8 +39,8 @@ func (a *allocator) rotateIfDue(need int64) error {
 	if pass := a.store.reclaimer.pass; pass != nil && pass.relocation != nil && pass.relocation.nextEntry > 0 {
 		return nil // a ledger must not span two files
 	}
-	if a.store.table.PartlyFlushed() != nil {
-		a.store.checkpointer.rotationPending = true // flush the rest of those ledgers first
+	if a.store.table.PartlyFlushed(1) != nil {
+		a.store.checkpointer.prepareRotation()
 		return nil
 	}
 	if err := a.rotate(); err != nil {
@@ -67,7 +68,7 @@ func (a *allocator) rotate() error {
 		return a.abortRotation(f, err)
 	}
 	a.store.volumes[old.Number] = &c.volume
-	a.store.reclaimer.purging, a.store.reclaimer.pass = false, nil
+	a.store.reclaimer.purging, a.store.reclaimer.pass, a.store.checkpointer.rotation = false, nil, nil
 	a.store.table.Files.Put(f, true)
 	a.store.logger().Info("rotated the main file", "volume", format.FileName(old.Number), "main", format.FileName(next))
 	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))

@@ -140,6 +140,11 @@ func (s *snapshotter) maxMainBytes() int64 {
 	return cmp.Or(s.store.opts.hooks.maxSnapshotMain, maxSnapshotMain) + int64(len(s.store.table.Topics))*bytesPerTopic
 }
 
+// awaitsRotation reports whether a request is pending and the main file is too large to copy.
+func (s *snapshotter) awaitsRotation() bool {
+	return s.request.Load() != nil && s.store.allocator.space.used > s.maxMainBytes()
+}
+
 // shrinkMain runs one step toward rotating a main file that is too large to copy. ready reports
 // that the file is small enough.
 func (s *snapshotter) shrinkMain() (ready bool, err error) {
@@ -150,8 +155,8 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 		s.store.reclaimer.step() // finish relocating the current ledger first
 		return false, nil
 	}
-	if s.store.table.PartlyFlushed() != nil {
-		s.store.checkpointer.rotationPending = true
+	if s.store.table.PartlyFlushed(1) != nil {
+		s.store.checkpointer.prepareRotation()
 		_, err := s.store.checkpointer.flushPartialStep()
 		return false, err
 	}

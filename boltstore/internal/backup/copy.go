@@ -29,7 +29,7 @@ func newCopier(ctx context.Context, rate int64, progress Progress) throttledCopi
 }
 
 const (
-	copyBufferSize = 128 << 10
+	copyBufferSize = 256 << 10
 	maxSyncBytes   = 4 << 20
 )
 

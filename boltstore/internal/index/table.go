@@ -122,15 +122,18 @@ func (tb *Table) UnflushedTopics(upTo uint64, limit int) (batch []*Topic) {
 	return batch
 }
 
-// PartlyFlushed returns a topic with a ledger that is partly in the main file and partly in the
-// journal, or nil.
-func (tb *Table) PartlyFlushed() *Topic {
+// PartlyFlushed returns at most limit topics with a ledger that is partly in the main file and partly
+// in the journal. It returns nil if there are none.
+func (tb *Table) PartlyFlushed(limit int) (batch []*Topic) {
 	for t := range tb.Unflushed {
-		if first := t.JournalRefs[0]; t.Meta.FlushedTo.Ledger == first.Ledger && t.Meta.FlushedTo.Entry > 0 {
-			return t
+		if t.Meta.FlushedTo.Ledger != t.JournalRefs[0].Ledger || t.Meta.FlushedTo.Entry <= 0 {
+			continue
+		}
+		if batch = append(batch, t); len(batch) == limit {
+			break
 		}
 	}
-	return nil
+	return batch
 }
 
 // DirtyQuarantined returns a quarantined topic whose state is only in the journal, or nil.
