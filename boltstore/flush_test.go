@@ -16,6 +16,7 @@ import (
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
 
@@ -248,5 +249,28 @@ func TestFlushKeepsUpWithLargeCommits(t *testing.T) {
 	appends.Wait()
 	if limit := o.JournalBytes + 2*o.JournalSegment; peak > limit {
 		t.Errorf("the journal grew to %d bytes, want at most %d", peak, limit)
+	}
+}
+
+// A start reads one page of every block in the main file.
+func TestFlushMergesTheBlocksOfTypicalCommits(t *testing.T) {
+	o := testOptions(t)
+	o.JournalBytes, o.JournalSegment = 4<<20, 1<<20
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "sub").(*topicLog)
+	const commits = 12
+	for range commits {
+		must(t, appendTogether(l, edge.Message{Data: make([]byte, 1<<10)}, 32))
+	}
+	must(t, onCommitter(s, s.checkpointer.flushAll))
+	blocks, id := 0, l.Ledgers().Open.Ledger
+	must(t, s.table.ViewLedger(l.Topic, s.table.Files.MainFile().Number, id, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, wholeLedger(id), func(*format.Block, edge.Range) error {
+			blocks++
+			return nil
+		})
+	}))
+	if blocks == 0 || blocks > commits/2 {
+		t.Errorf("%d commits were flushed as %d blocks, want at most %d", commits, blocks, commits/2)
 	}
 }

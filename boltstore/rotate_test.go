@@ -259,3 +259,33 @@ func TestStaleMainAfterUnusableNewerFile(t *testing.T) {
 		t.Errorf("appended at %v, want a new ledger and a new incarnation ID", e.Position)
 	}
 }
+
+// With many topics, a rotation must first flush most of the journal. If no segment were released
+// meanwhile, the journal would reach its hard limit, where publishers stall.
+func TestPendingRotationReleasesSegments(t *testing.T) {
+	o := testOptions(t)
+	o.JournalBytes, o.JournalSegment = 2<<20, 128<<10
+	s := mustOpen(t, o)
+	var logs []edge.Log
+	for i := range 20 {
+		logs = append(logs, mustOpenLog(t, s, fmt.Sprint("t", i), "sub"))
+	}
+	stored := make([][]edge.Entry, len(logs))
+	for i := range 8 * len(logs) {
+		stored[i%len(logs)] = append(stored[i%len(logs)], fillBytes(t, logs[i%len(logs)], 20<<10)...)
+	}
+	must(t, onCommitter(s, func() error {
+		cp := &s.checkpointer
+		s.opts.JournalBytes /= 2 // as if appends had continued
+		before := s.table.Journal.UsedBytes()
+		for cp.prepareRotation(); s.table.Journal.UsedBytes() == before; {
+			if !cp.step() || cp.rotation == nil {
+				return errors.New("no segment was released while the rotation was pending")
+			}
+		}
+		return forceRotation(s)
+	}))
+	for i, l := range logs {
+		wantEntries(t, l, stored[i])
+	}
+}
