@@ -36,8 +36,9 @@ const (
 // The limits for the size of a step, which is one transaction. Within them, the size follows the
 // speed of the device.
 const (
-	minStepBytes, maxStepBytes                         = 128 << 10, 512 << 10
-	minStepTopics, maxCheckpointTopics, maxFlushTopics = 16, 128, 64
+	minStepBytes, maxStepBytes               = 128 << 10, 512 << 10
+	minCheckpointTopics, maxCheckpointTopics = 16, 128
+	minFlushTopics, maxFlushTopics           = 4, 64 // each topic takes about 8 random writes
 )
 
 // checkpointer moves the journal's contents to the main file, so that segments can be recycled.
@@ -50,6 +51,7 @@ type checkpointer struct {
 	dirtySince    time.Time        // time of the first record since then
 	running       *checkpoint      // nil if no checkpoint is in progress
 	flushDebt     int              // bytes appended to the full journal, less those flushed since
+	lastRecord    int              // size of the last journal record, in bytes
 	flushBuf      []byte           // reused for the blocks of a flush
 	lastFlushTxID uint64           // last bbolt transaction that flushed blocks
 	rotation      *pendingRotation // nil unless a rotation waits for partly flushed ledgers
@@ -62,8 +64,8 @@ type checkpointer struct {
 func newCheckpointer(s *Store) checkpointer {
 	return checkpointer{
 		store:            s,
-		checkpointTopics: vfs.StepSize{Min: minStepTopics, Max: maxCheckpointTopics},
-		flushTopics:      vfs.StepSize{Min: minStepTopics, Max: maxFlushTopics},
+		checkpointTopics: vfs.StepSize{Min: minCheckpointTopics, Max: maxCheckpointTopics},
+		flushTopics:      vfs.StepSize{Min: minFlushTopics, Max: maxFlushTopics},
 		flushBytes:       vfs.StepSize{Min: minStepBytes, Max: maxStepBytes},
 	}
 }
@@ -99,10 +101,12 @@ func (cp *checkpointer) addFlushDebt(bytes int) {
 
 // keepUp runs after a commit. It runs one step if that is urgent, and more while they reduce the
 // flush debt. Publishers thus slow down evenly, instead of stalling at the journal's hard limit.
+// One call repays about twice the size of the commit at most; later commits repay the rest.
 func (cp *checkpointer) keepUp() {
+	rest := max(0, cp.flushDebt-2*cp.lastRecord)
 	for cp.urgent() {
 		before := cp.flushDebt
-		if !cp.step() || cp.flushDebt <= 0 || cp.flushDebt == before {
+		if !cp.step() || cp.flushDebt <= rest || cp.flushDebt == before {
 			return
 		}
 	}
@@ -231,6 +235,7 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int
 		cp.dirtySince = time.Now()
 	}
 	cp.dirtyBytes += int64(bytes)
+	cp.lastRecord = bytes
 	if cp.flushDue() {
 		cp.addFlushDebt(bytes + bytes/8) // the excess lets a flush that has fallen behind catch up
 	}

@@ -20,7 +20,7 @@ type throttledCopier struct {
 	total       int64
 	done        int64
 	start       time.Time
-	unthrottled int64 // bytes that were exempt from the limit
+	unthrottled int64        // bytes that were exempt from the limit
 	step        vfs.StepSize // bytes between syncs
 }
 
