@@ -258,7 +258,8 @@ func (cb *commitBatch) assignFile(td *topicDelta, b *bbolt.Bucket, ledger int64,
 }
 
 // pendingRotation is the state of a rotation that waits for partly flushed ledgers, because a ledger
-// must not span two files. With many topics, their remainders make up most of the journal.
+// must not span two files. The fields are set only if their remainders exceed a journal segment. With
+// many topics, they make up most of the journal.
 type pendingRotation struct {
 	toRoll  []*index.Topic // topics whose open ledgers have yet to be closed
 	segment uint64         // the newest journal segment when the rotation became due
@@ -266,8 +267,20 @@ type pendingRotation struct {
 
 // prepareRotation makes the following steps flush the rest of all partly flushed ledgers.
 func (cp *checkpointer) prepareRotation() {
-	if cp.rotation == nil {
-		cp.rotation = &pendingRotation{toRoll: slices.Collect(maps.Keys(cp.store.table.Unflushed)), segment: slices.Max(cp.store.table.Journal.Segments())}
+	if cp.rotation != nil {
+		return
+	}
+	table, remainder := cp.store.table, int64(0)
+	for _, t := range table.PartlyFlushed(len(table.Unflushed)) {
+		for _, ref := range t.JournalRefs {
+			if ref.Ledger == t.JournalRefs[0].Ledger {
+				remainder += int64(ref.Length)
+			}
+		}
+	}
+	cp.rotation = &pendingRotation{}
+	if remainder > cp.store.opts.JournalSegment {
+		cp.rotation.toRoll, cp.rotation.segment = slices.Collect(maps.Keys(table.Unflushed)), slices.Max(table.Journal.Segments())
 	}
 }
 
@@ -279,19 +292,20 @@ func (cp *checkpointer) flushBeforeRotation() bool {
 }
 
 // flushPartialStep closes or flushes some of the ledgers that keep the main file from being rotated.
-// It reports false if there are none.
+// If there are none, it rotates the file if that is still due. It reports whether there was any work.
 func (cp *checkpointer) flushPartialStep() (bool, error) {
-	limit := cp.flushTopics.Get()
-	batch := cp.store.table.PartlyFlushed(limit)
+	batch := cp.store.table.PartlyFlushed(cp.flushTopics.Get())
 	if len(batch) == 0 {
 		cp.rotation = nil
-		return false, nil
+		before := cp.store.main
+		err := cp.store.allocator.rotateIfDue(maxStepBytes)
+		return cp.store.main != before, err
 	}
 	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
 		return false, cp.store.committer.failOnQuarantined(batch[i])
 	}
 	if r := cp.rotation; r != nil && len(r.toRoll) > 0 {
-		batch = r.toRoll[:min(limit, len(r.toRoll))]
+		batch = r.toRoll[:min(cp.checkpointTopics.Get(), len(r.toRoll))] // writes about as much as a checkpoint
 		r.toRoll = r.toRoll[len(batch):]
 		return true, cp.rollLedgers(batch)
 	}

@@ -142,7 +142,12 @@ func TestRebuildKeepsTopicsDeleted(t *testing.T) {
 		}
 		if older {
 			fillBytes(t, mustOpenLog(t, s, "filler", "c"), 8<<20)
-			if s.Stats(); len(dataFiles(t, o.Path)) < 2 {
+			must(t, onCommitter(s, func() error {
+				for s.checkpointer.rotation != nil && s.checkpointer.step() {
+				}
+				return nil
+			}))
+			if len(dataFiles(t, o.Path)) < 2 {
 				t.Fatal("the main file was not rotated")
 			}
 		}
