@@ -2,9 +2,13 @@ package daemon
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io/fs"
 	"log/slog"
 	"net/http"
 	"sync"
+	"syscall"
 	"time"
 
 	"wayside/edge/admin/console"
@@ -91,6 +95,9 @@ func (b *backupRunner) run(ctx context.Context, req console.BackupRequest) {
 	})
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) {
+		err = fmt.Errorf("%w; the broker's user must be able to write there, and a systemd service needs the directory in ReadWritePaths", err)
+	}
 	if err != nil {
 		b.status.State, b.status.Error = console.BackupFailed, err.Error()
 		b.log.Warn("backup failed", "to", req.To, "err", err)
