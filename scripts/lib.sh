@@ -47,9 +47,11 @@ debian_package() {
     node) echo nodejs ;;
     promtool) echo prometheus ;;
     protoc) echo protobuf-compiler ;;
+    qemu-system-x86_64) echo qemu-system-x86 ;;
     qemu-*-static) echo qemu-user-static ;;
     qemu-*) echo qemu-user ;;
     setsid) echo util-linux ;;
+    sfdisk) echo fdisk ;;
     systemd-sysusers) echo systemd ;;
     *) echo "$1" ;;
   esac
@@ -89,6 +91,7 @@ component_dir() {
     mqtt) echo "$CACHE/mqtt-$(digest e2e/mqtt/python/requirements.txt)-$(digest e2e/mqtt/node/package.json)" ;;
     hivemq) echo "$CACHE/hivemq-$(digest e2e/mqtt/java/pom.xml)" ;;
     node-red) echo "$CACHE/node-red-$(digest e2e/mqtt/nodered/package.json)" ;;
+    vm) echo "$CACHE/vm-$(digest e2e/system/packages.txt)" ;;
     *) echo "$CACHE/tools/$(go env GOVERSION)/$1@$(go_tool "$1" | cut -d@ -f2)" ;;
   esac
 }

@@ -11,7 +11,8 @@ reserve_pulsar() {
 }
 
 # start_pulsar [COUNT [LISTENERS]] starts the reserved instance with the settings in PULSAR_SET. It adds COUNT listeners
-# that advertise the address of a test's proxy. LISTENERS holds more entries of advertisedListeners.
+# that advertise the address of a test's proxy. LISTENERS holds more entries of advertisedListeners. PROXY_HOST
+# replaces 127.0.0.1 in those advertised addresses, for clients in a virtual machine.
 start_pulsar() {
   local i bind binds='' listeners=internal:$WAYSIDE_PULSAR${2:+,$2}
   export WAYSIDE_PULSAR_SITES=''
@@ -19,7 +20,7 @@ start_pulsar() {
     next_port && bind=127.0.0.1:$PORT
     next_port && WAYSIDE_PULSAR_SITES+=" $bind=127.0.0.1:$PORT"
     binds+=${binds:+,}site$i:pulsar://$bind
-    listeners+=,site$i:pulsar://127.0.0.1:$PORT
+    listeners+=,site$i:pulsar://${PROXY_HOST:-127.0.0.1}:$PORT
   done
   [ -z "$binds" ] || PULSAR_SET+=" internalListenerName=internal bindAddresses=$binds advertisedListeners=$listeners"
   export PULSAR_SET
