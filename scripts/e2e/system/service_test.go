@@ -162,9 +162,12 @@ func testWatchdogRestartsHungBroker(t *testing.T, s *site) {
 
 func testUpgradeKeepsBacklog(t *testing.T, s *site) {
 	harness.Must(t, s.link.SetMode(wiretest.Reset))
+	defer s.link.SetMode(wiretest.Pass)
 	s.sensors.awaitProgress(t, 100)
 	pid, config := s.property(t, "MainPID"), s.run(t, "cat "+configFile)
-	t.Log(s.run(t, "wayside uplink routes; dpkg --install /upgrade.deb; systemctl is-enabled wayside; systemctl is-active wayside"))
+	// The guest's shell inherits an ignored SIGCHLD, which breaks dpkg.
+	t.Log(s.run(t, `wayside uplink routes; env --default-signal dpkg --install /upgrade.deb
+		systemctl is-enabled wayside; systemctl is-active wayside`))
 	if s.property(t, "MainPID") == pid {
 		t.Error("the upgrade did not restart the broker")
 	}
@@ -172,7 +175,6 @@ func testUpgradeKeepsBacklog(t *testing.T, s *site) {
 		t.Error("the upgrade changed the configuration")
 	}
 	s.sensors.awaitProgress(t, 10)
-	harness.Must(t, s.link.SetMode(wiretest.Pass))
 }
 
 // override replaces the service's drop-in with one setting and restarts the service.
