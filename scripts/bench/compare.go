@@ -27,7 +27,7 @@ type comparison struct {
 	reps      int
 	warm      int // warm-up repetitions
 	options   options
-	device    device
+	device    device          // empty except on the simulated card
 	samples   []report.Sample // of the publish scenarios
 	failed    int             // number of failed runs
 }
@@ -86,7 +86,11 @@ func compare(args []string) error {
 		stopAll(c.peers)
 		_ = os.RemoveAll(dir)
 	})()
-	c.device, _ = deviceOf(dir) // without statistics, runs do not wait for the device
+	if cardTimingFile(dir) != "" { // other devices are shared, and may never be idle
+		if c.device, err = deviceOf(dir); err != nil {
+			return err
+		}
+	}
 	setup := describeSetup(dir, f, []string{"reps", "warm", "secs"}, files.wayside, files.redis, files.nats)
 	for _, p := range c.peers {
 		if err := p.start(); err != nil {

@@ -90,7 +90,7 @@ func (d device) stats() (deviceStats, error) {
 }
 
 // awaitIdle blocks until the device has done no I/O for a moment. It gives up after five seconds,
-// because other processes may share the device.
+// or at once if the device has no statistics.
 func (d device) awaitIdle() {
 	const moment, timeout = 200 * time.Millisecond, 5 * time.Second
 	var previous deviceStats
