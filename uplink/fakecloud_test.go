@@ -70,6 +70,7 @@ type fakeSend struct {
 	topic, producer string
 	sequence        int64
 	count           int // sends on this connection, including this one
+	conn            *fakeConn
 }
 
 type fakeAnswer int
@@ -339,7 +340,7 @@ func (c *fakeConn) send(got *wiretest.Received) error {
 	c.sends++
 	answer := answerReceipt
 	if c.onSend != nil {
-		answer = c.onSend(&fakeSend{o[0], o[1], q.SequenceID, c.sends})
+		answer = c.onSend(&fakeSend{o[0], o[1], q.SequenceID, c.sends, c})
 	}
 	ledger, entry := int64(-1), int64(-1)
 	switch answer {

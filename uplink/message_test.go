@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -366,9 +367,10 @@ func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	const n = 5000
 	fx := newFixture(t, nil)
+	var first *fakeConn // the cloud may still be reading its sends after the crash
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
-			if s.sequence > n/2 {
+			if first = cmp.Or(first, s.conn); s.conn == first && s.sequence > n/2 {
 				return answerLoss
 			}
 			return answerReceipt
@@ -378,7 +380,6 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	fx.cloud.frames(t, "out-a", n/2)
 	o := fx.up.opts
 	fx.crash()
-	fx.cloud.set(func() { fx.cloud.onSend = nil })
 	fx.restart(o)
 	fx.publish("in-a", n, n+1)
 	fx.expect("out-a", n+1)
