@@ -123,7 +123,7 @@ class Reading extends Broker {
         for (int i = 0; i < 6; i++) p.newMessage().key("k" + i % 3).value(("m-" + i).getBytes()).send();
         p.newMessage().key("k1").value(null).send();
         try (TableView<byte[]> t = client.newTableView().topic(topic).create()) {
-            awaitEqual("keys", 2, () -> (long) t.size());
+            awaitEqual("loaded", 1, () -> t.keySet().equals(Set.of("k0", "k2")) ? 1L : 0L); // it also has two keys while loading
             assertEqual("keys", Set.of("k0", "k2"), t.keySet());
             assertEqual("value", "m-3", new String(t.get("k0")));
             p.newMessage().key("k2").value(null).send();
