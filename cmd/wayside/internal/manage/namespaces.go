@@ -162,7 +162,7 @@ func (b Broker) CreateNamespace(ctx context.Context, name string) (newTenant boo
 	return true, failed(b.Client.Request(ctx, http.MethodPut, namespacePath(name), nil, nil), "create namespace", name)
 }
 
-// DeleteNamespace deletes a namespace and returns what was discarded. Without force, it refuses if
+// DeleteNamespace deletes a namespace and returns the discarded counts. Without force, it refuses if
 // the namespace has topics. The tenant remains.
 func (b Broker) DeleteNamespace(ctx context.Context, name string, force bool, confirm Confirm) (Loss, error) {
 	topics, err := b.Topics(ctx, TopicQuery{Namespace: name})

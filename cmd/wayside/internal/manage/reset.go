@@ -13,7 +13,7 @@ import (
 	"wayside/edge"
 )
 
-// TimeSyntax describes what ParseTime accepts.
+// TimeSyntax describes the formats that ParseTime accepts.
 const TimeSyntax = "a duration such as 5m, or a time such as 2026-03-01T08:00 or 2026-03-01T08:00:00Z"
 
 // ParseTime parses a duration before now, an RFC 3339 time, or a date and time in now's time zone.
@@ -31,7 +31,7 @@ func ParseTime(s string, now time.Time) (t time.Time, ok bool) {
 }
 
 // ParseTarget parses the position to which a subscription is reset: earliest, latest, a message ID
-// or what ParseTime accepts. The ID of a message in a batch stands for the whole batch.
+// or a time for ParseTime. The ID of a message in a batch selects the whole batch.
 func ParseTarget(s string, now time.Time) (target edge.SeekTarget, ok bool) {
 	switch {
 	case s == "earliest":

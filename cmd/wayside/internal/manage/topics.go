@@ -140,7 +140,7 @@ func (b Broker) CreateTopic(ctx context.Context, name edge.TopicName, partitions
 	return failed(err, "create topic", ShortName(name.String()))
 }
 
-// DeleteTopic deletes a topic with all its partitions, and returns what was discarded. Without
+// DeleteTopic deletes a topic with all its partitions, and returns the discarded counts. Without
 // force, it refuses if clients are connected or messages have not reached the cloud.
 func (b Broker) DeleteTopic(ctx context.Context, name edge.TopicName, force bool, confirm Confirm) (Loss, error) {
 	t, err := b.Topic(ctx, name, DefaultThresholds())

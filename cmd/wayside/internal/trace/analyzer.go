@@ -65,10 +65,10 @@ func (c *conn) keyOf(r *tap.Record) requestKey {
 	return key
 }
 
-// connectRequest is the request ID that stands for CONNECT. Brokers use it to refuse one.
+// connectRequest is the implicit request ID of CONNECT. Brokers use it to refuse one.
 const connectRequest = ^uint64(0)
 
-// event is what the analyzer knows about a record.
+// event is the result of analyzing a record.
 type event struct {
 	address, topic string
 	state          string // of its producer or consumer, after the frame

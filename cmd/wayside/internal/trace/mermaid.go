@@ -18,7 +18,7 @@ type diagram struct {
 	w      io.Writer
 	conns  []uint64
 	arrows []arrow
-	counts []int // of the frames that each arrow stands for
+	counts []int // of the frames that each arrow represents
 }
 
 // arrow is a frame, or a note if kind is empty.

@@ -12,7 +12,7 @@ import (
 // the entries whose deliveries are counted.
 const maxTracked = 100_000
 
-// handle is what producers and consumers have in common. A closed one is kept, because frames for
+// handle is the state common to producers and consumers. A closed one is kept, because frames for
 // it may be in flight.
 type handle struct {
 	subject string // names it in findings

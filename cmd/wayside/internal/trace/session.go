@@ -18,7 +18,7 @@ import (
 // ErrDone means that a Session has printed all that it should.
 var ErrDone = errors.New("trace is complete")
 
-// Options configures a Session. Filters select what is printed; all records are analyzed and saved.
+// Options configures a Session. Filters select the records to print; all records are analyzed and saved.
 type Options struct {
 	Format   string    // one of Formats
 	Client   string    // see tap.MatchAddress
