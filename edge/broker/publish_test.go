@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -32,6 +33,26 @@ func TestProducerNamesAreUnique(t *testing.T) {
 	if q.Name() == r.Name() {
 		t.Fatalf("two producers are named %s", q.Name())
 	}
+}
+
+func TestReceiptPrecedesDeliveryToAnIdleConsumer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newKitOn(t, newMemStore(), nil)
+		topic := k.topic("order")
+		c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
+		c.Flow(1)
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		synctest.Wait()
+		delivered := make(chan int, 1)
+		p.Publish(message("m"), func(edge.Receipt, error) {
+			synctest.Wait()
+			delivered <- in.count()
+		})
+		if n := recv(t, delivered); n != 0 {
+			t.Errorf("%d messages were delivered before the receipt, want 0", n)
+		}
+		in.await(t, 1)
+	})
 }
 
 func TestDuplicateOfInFlightMessageIsDetected(t *testing.T) {

@@ -147,6 +147,7 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 		case err == nil:
 			kept := p.onStored(&e, seq)
 			done(edge.Receipt{Position: e.Position, Index: e.Index, Kept: kept}, nil)
+			t.wakeReaders() // last, so that a client that also consumes normally gets the receipt first
 		case errors.Is(err, edge.ErrBadRequest):
 			p.onRejected(seq, last)
 			if inTxn {

@@ -119,7 +119,7 @@ func (t *Topic) IncarnationID() string { return t.log.IncarnationID() }
 func (t *Topic) Ledgers() edge.LedgerList { return t.log.Ledgers() }
 
 // onAppended runs on the store's goroutine when an entry is durable. It reports whether the topic
-// retains e.Data.
+// retains e.Data. The caller must call wakeReaders afterwards.
 func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	if !t.name.IsPersistent() {
 		own := *e // copy, so that e does not escape to the heap for persistent topics
@@ -132,18 +132,24 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	t.tail.setLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
 	t.env.noteEntrySize(len(e.Data))
-	list := *t.subs.snapshot.Load()
-	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
+	if slices.ContainsFunc(*t.subs.snapshot.Load(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
 	t.tail.setVisible(e.Position)
-	for _, s := range list {
+	return kept
+}
+
+// wakeReaders wakes the subscriptions that can deliver a new entry.
+func (t *Topic) wakeReaders() {
+	if !t.name.IsPersistent() {
+		return
+	}
+	for _, s := range *t.subs.snapshot.Load() {
 		if !s.loop.ignoreAppends.Load() {
 			s.wake()
 		}
 	}
-	return kept
 }
 
 // clientCountLocked counts producers and consumers.

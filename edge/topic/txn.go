@@ -258,6 +258,7 @@ func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 				locked.mu.Unlock()
 			}
 			t.topic.onAppended(&e)
+			t.topic.wakeReaders()
 		case errors.Is(err, edge.ErrClosing):
 			done(err)
 			return
