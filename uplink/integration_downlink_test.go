@@ -76,13 +76,6 @@ func TestCloudDownlink(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 	sc.startBroker()
-	published := make(chan error, 1)
-	c := cloud.client(t)
-	spread := time.Duration(kills+cuts) * 1500 * time.Millisecond
-	go func() {
-		l := load{topic: topic, count: count, batched: true, seed: seed, spread: spread}
-		published <- l.run(ctx, c)
-	}()
 	var faults []func()
 	for range kills {
 		faults = append(faults, func() { sc.kill(); sc.startBroker() })
@@ -91,22 +84,29 @@ func TestCloudDownlink(t *testing.T) {
 	for i := range cuts {
 		faults = append(faults, func() { sc.cut(modes[i%len(modes)]) })
 	}
-	faults = append(faults, func() {
-		if err := cloud.restart([]string{"stop", "kill"}[sc.rng.IntN(2)]); err != nil {
-			t.Error(err)
-		}
-	})
 	sc.rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
-	for _, x := range faults {
-		select {
-		case <-time.After(time.Duration(sc.rng.IntN(2000)) * time.Millisecond):
-		case <-ctx.Done():
+	// The test's publisher pauses while the cloud restarts, because the official client's producer
+	// does not always recover from that.
+	publishDuring := func(first, count int, faults []func()) {
+		l := load{topic: topic, first: first, count: count, batched: true, seed: seed, spread: time.Duration(len(faults)) * time.Second}
+		c, published := cloud.client(t), make(chan error, 1)
+		go func() { published <- l.run(ctx, c) }()
+		for _, fault := range faults {
+			select {
+			case <-time.After(time.Duration(sc.rng.IntN(2000)) * time.Millisecond):
+			case <-ctx.Done():
+			}
+			fault()
 		}
-		x()
+		if err := <-published; err != nil {
+			t.Fatal(err)
+		}
 	}
-	if err := <-published; err != nil {
+	publishDuring(0, count/2, faults[:len(faults)/2])
+	if err := cloud.restart([]string{"stop", "kill"}[sc.rng.IntN(2)]); err != nil {
 		t.Fatal(err)
 	}
+	publishDuring(count/2, count-count/2, faults[len(faults)/2:])
 	local, err := quietClient("pulsar://"+sc.config.Listen, true)
 	if err != nil {
 		t.Fatal(err)
@@ -124,7 +124,7 @@ func TestCloudDownlink(t *testing.T) {
 	if err := sc.broker.stop(); err != nil {
 		t.Errorf("the broker did not stop cleanly: %v", err)
 	}
-	wantNoBacklog(ctx, t, c, topic, "wayside.edge-under-test")
+	wantNoBacklog(ctx, t, cloud.client(t), topic, "wayside.edge-under-test")
 }
 
 // wantNoBacklog checks that a cloud subscription is fully acknowledged: the first message that a

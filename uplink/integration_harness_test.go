@@ -370,6 +370,7 @@ func (n numbered) message() *pulsar.ProducerMessage {
 // unconfirmed messages and the broker deduplicates them.
 type load struct {
 	topic   string
+	first   int // number of the first message
 	count   int
 	batched bool
 	seed    uint64
@@ -407,10 +408,10 @@ func (l *load) run(ctx context.Context, c pulsar.Client) error {
 	begin := time.Now()
 	for i := range l.count {
 		wg.Add(1)
-		p.SendAsync(ctx, numbered{l.topic, i}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+		p.SendAsync(ctx, numbered{l.topic, l.first + i}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 			if err != nil {
 				select {
-				case failed <- fmt.Errorf("%s: message %d: %w", l.topic, i, err):
+				case failed <- fmt.Errorf("%s: message %d: %w", l.topic, l.first+i, err):
 				default:
 				}
 			}
