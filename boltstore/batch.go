@@ -106,10 +106,6 @@ func (cb *commitBatch) addSize(op operation) {
 // cursorBytes estimates the space that a cursor write needs, including its branch page.
 const cursorBytes = 2 * boltfile.PageSize
 
-// maxStepsWhenFull is the number of steps to free space that a batch waits for before its appends
-// are rejected.
-const maxStepsWhenFull = 16
-
 // reserveSpace allocates space for the batch, or sets errNoSpace to reject its appends. Other
 // operations may use the reserve.
 func (cb *commitBatch) reserveSpace() error {

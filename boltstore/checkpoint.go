@@ -41,6 +41,14 @@ const (
 	minFlushTopics, maxFlushTopics           = 4, 64 // each topic takes about 8 random writes
 )
 
+// The number of steps that a batch waits for before its appends may be rejected.
+const (
+	maxStepsWhenJournalFull = 16
+	// A full disk has room again only when a whole segment has been flushed, which is 4 MiB by
+	// default. That must be possible with steps of the minimum size.
+	maxStepsWhenDiskFull = (8 << 20) / minStepBytes
+)
+
 // checkpointer moves the journal's contents to the main file, so that segments can be recycled.
 type checkpointer struct {
 	store *Store
@@ -163,7 +171,7 @@ func (cp *checkpointer) prepareSegment(appendBytes int) error {
 		return nil
 	}
 	err := cp.store.table.Journal.Prepare()
-	for i := 0; i < maxStepsWhenFull && vfs.IsFull(err) && cp.freeDiskSpace(); i++ {
+	for i := 0; i < maxStepsWhenDiskFull && vfs.IsFull(err) && cp.freeDiskSpace(); i++ {
 		err = cp.store.table.Journal.Prepare()
 	}
 	if vfs.IsFull(err) {
@@ -204,7 +212,7 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 		return err
 	}
 	limit := cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appendBytes))
-	for range maxStepsWhenFull {
+	for range maxStepsWhenJournalFull {
 		if cp.store.table.Journal.UsedBytes() <= limit {
 			return nil
 		}
@@ -242,8 +250,8 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int
 	cp.store.table.LastLSN[at.Segment] = lsn
 }
 
-// checkpointStep writes the dirty state of some topics. The last step of a
-// checkpoint also records its LSN.
+// checkpointStep writes the dirty state of some topics. The last step of a checkpoint also records
+// its LSN.
 func (cp *checkpointer) checkpointStep() error {
 	if cp.running == nil {
 		cp.running = &checkpoint{upTo: cp.store.table.Journal.NextLSN() - 1}

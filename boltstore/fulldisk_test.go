@@ -4,10 +4,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 	"wayside/edge/edgetest"
 )
@@ -134,5 +136,35 @@ func TestAcknowledgingOnAFullDisk(t *testing.T) {
 			}
 		}
 		must(t, s.Close())
+	})
+}
+
+// On a full disk, a segment is reused after its blocks have been flushed to free pages of the main
+// file. Appends wait for that, even on a slow device with small steps.
+func TestAppendsWaitForASegmentOnAFullDisk(t *testing.T) {
+	if raceEnabled {
+		t.Skip("too slow with the race detector")
+	}
+	edgetest.OnSmallDisk(t, 48<<20, func(t *testing.T, dir string) {
+		o := testOptions(t)
+		o.Path, o.JournalBytes, o.JournalSegment = dir, 32<<20, 4<<20
+		s := mustOpen(t, o)
+		old, l := mustOpenLog(t, s, "old"), mustOpenLog(t, s, "a", "c")
+		stored := fillBytes(t, old, 12<<20)
+		must(t, await(old.Roll))
+		must(t, onCommitter(s, s.checkpointer.flushAll))
+		must(t, await(func(done func(error)) { old.Trim(stored[len(stored)-1].Position.Next(), done) }))
+		must(t, onCommitter(s, func() error {
+			for s.committer.backgroundStep() { // frees the pages
+			}
+			s.checkpointer.flushBytes = vfs.StepSize{Min: minStepBytes, Max: minStepBytes}
+			return nil
+		}))
+		edgetest.FillDisk(t, dir)
+		stored = nil
+		for next := slices.Max(s.table.Journal.Segments()) + 1; s.table.Journal.Segments()[0] <= next; {
+			stored = append(stored, fillBytes(t, l, 40<<10)...)
+		}
+		wantEntries(t, l, stored)
 	})
 }
