@@ -90,7 +90,7 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 }
 
 // prefetchMain reads the start of the main file into the page cache, so that the committer does not
-// wait for the device in copyMain. That reports any error that matters.
+// wait for the device in copyMain. It ignores errors, because copyMain encounters them too.
 func (s *snapshotter) prefetchMain() {
 	if f, err := os.Open(s.store.table.Files.MainFile().Path); err == nil {
 		defer f.Close()

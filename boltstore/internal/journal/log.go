@@ -161,8 +161,9 @@ func (l *Log) inUse(s *segment, last bool) bool {
 	return found
 }
 
-// unusedSearchBytes is how far inUse searches a segment that appears to be unused. It exceeds a full
-// batch, so the second record is found even if the device has lost the whole first write.
+// unusedSearchBytes is how far inUse searches a segment that appears to be unused. If the device has
+// lost the whole first write, the second record is still found, unless the first was larger. The
+// store's batches are 1 MiB by default.
 const unusedSearchBytes = 2 << 20
 
 // setAside renames an unreadable file instead of deleting it, to allow manual recovery.
