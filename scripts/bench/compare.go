@@ -22,54 +22,30 @@ const smallSize = 128 // payload bytes in drain and fan-out scenarios
 
 // A comparison is one invocation of the benchmark.
 type comparison struct {
-	peers     []*peer
-	scenarios []scenario
-	reps      int
-	warm      int // warm-up repetitions
-	options   options
-	device    device          // empty except on the simulated card
-	samples   []report.Sample // of the publish scenarios
-	failed    int             // number of failed runs
+	flags      *flag.FlagSet
+	files      programs
+	peerNames  string
+	data, save string
+	scenarios  []scenario
+	sizes      []int // payload bytes in the publish scenarios
+	reps       int
+	warm       int // warm-up repetitions
+	options    options
+
+	peers   []*peer
+	device  device          // empty except on the simulated card
+	samples []report.Sample // of the publish scenarios
+	failed  int             // number of failed runs
 }
 
 // compare runs the selected scenarios against the selected peers, and prints one table per kind and
 // payload size.
 func compare(args []string) error {
-	f := flag.NewFlagSet("bench", flag.ExitOnError)
-	var files programs
-	f.StringVar(&files.wayside, "wayside", "", "`path` of the wayside binary")
-	f.StringVar(&files.nats, "nats", "", "`path` of nats-server")
-	f.StringVar(&files.redis, "redis", "", "`path` of redis-server")
-	f.StringVar(&files.mosquitto, "mosquitto", "", "`path` of mosquitto")
-	f.StringVar(&files.pulsar, "pulsar", "", "`path` of scripts/dev/pulsar")
-	names := f.String("peers", defaultPeers, "`names` of the brokers; the first is compared with the others: "+candidateNames(candidates(files, ""))+", or all")
-	chosen := f.String("cells", defaultScenarios, "`names` of the scenarios, or their prefixes before a dash: "+scenarioNames(scenarios())+", or all")
-	data := f.String("data", "", "`directory` in which to create the temporary data directory")
-	save := f.String("save", "", "results `file` in which to save the publish scenarios")
-	reps := f.Int("reps", 3, "repetitions")
-	warm := f.Int("warm", 1, "warm-up repetitions, which are not counted")
-	secs := f.Float64("secs", 3, "duration of a publish or fan-out run in seconds")
-	sizes := f.String("sizes", "128,1024", "comma-separated payload sizes of the publish scenarios in `bytes`; the others use 128")
-	drained := f.Int("drain", 100_000, "messages in a drain run")
-	consumers := f.Int("consumers", 100, "consumers in a fan-out run")
-	rate := f.Float64("rate", 100, "messages per second in a fan-out run; ten times as many on a shared subscription")
-	if err := f.Parse(args); err != nil {
-		return err
-	}
-	bytes, err := parseSizes(*sizes)
+	c, err := parseComparison(args)
 	if err != nil {
 		return err
 	}
-	c := &comparison{reps: *reps, warm: *warm, options: options{
-		duration: time.Duration(*secs * float64(time.Second)), drain: *drained, consumers: *consumers, rate: *rate,
-	}}
-	if f.NArg() > 0 || *reps < 1 || *warm < 0 || *secs <= 0 || *drained < 1 || *consumers < 2 || *rate <= 0 {
-		return fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q", f.Args())
-	}
-	if c.scenarios, err = selectScenarios(*chosen); err != nil {
-		return err
-	}
-	dir, err := os.MkdirTemp(*data, "bench")
+	dir, err := os.MkdirTemp(c.data, "bench")
 	if err != nil {
 		return err
 	}
@@ -77,8 +53,8 @@ func compare(args []string) error {
 	if dir, err = filepath.Abs(dir); err != nil {
 		return err
 	}
-	var out []string
-	if c.peers, out, err = newPeers(*names, files, dir); err != nil {
+	var notices []string
+	if c.peers, notices, err = newPeers(c.peerNames, c.files, dir); err != nil {
 		return err
 	}
 	defer stopAll(c.peers)
@@ -91,32 +67,55 @@ func compare(args []string) error {
 			return err
 		}
 	}
-	setup := describeSetup(dir, f, []string{"reps", "warm", "secs"}, files.wayside, files.redis, files.nats)
+	setup := describeSetup(dir, c.flags, []string{"reps", "warm", "secs"}, c.files.wayside, c.files.redis, c.files.nats)
 	for _, p := range c.peers {
 		if err := p.start(); err != nil {
 			return err
 		}
 	}
-	fmt.Printf("%s; %d cores; %s; %d repetitions of %g s\n", fileSystem(dir), runtime.NumCPU(), runtime.Version(), *reps, *secs)
-	fmt.Printf("drain: %d messages; fan-out: %g messages/s to each of %d consumers, %g on a shared subscription\n",
-		*drained, *rate, *consumers, *rate*sharedRate)
-	for _, o := range out {
-		fmt.Println(o)
+	c.printHeader(dir, notices)
+	if err := c.measureAll(); err != nil {
+		return err
 	}
-	fmt.Println()
-	for k := range kinds {
-		all := []int{smallSize}
-		if k == publish {
-			all = bytes
-		}
-		for _, size := range all {
-			c.measure(k, size)
-		}
+	return saveSection(c.save, "publish", &report.Section{Setup: setup, Publish: c.samples})
+}
+
+// parseComparison returns the comparison that the command line describes, without its peers.
+func parseComparison(args []string) (*comparison, error) {
+	f := flag.NewFlagSet("bench", flag.ExitOnError)
+	c := &comparison{flags: f}
+	o := &c.options
+	f.StringVar(&c.files.wayside, "wayside", "", "`path` of the wayside binary")
+	f.StringVar(&c.files.nats, "nats", "", "`path` of nats-server")
+	f.StringVar(&c.files.redis, "redis", "", "`path` of redis-server")
+	f.StringVar(&c.files.mosquitto, "mosquitto", "", "`path` of mosquitto")
+	f.StringVar(&c.files.pulsar, "pulsar", "", "`path` of scripts/dev/pulsar")
+	f.StringVar(&c.peerNames, "peers", defaultPeers, "`names` of the brokers; the first is compared with the others: "+candidateNames(candidates(c.files, ""))+", or all")
+	chosen := f.String("cells", defaultScenarios, "`names` of the scenarios, or their prefixes before a dash: "+scenarioNames(scenarios())+", or all")
+	f.StringVar(&c.data, "data", "", "`directory` in which to create the temporary data directory")
+	f.StringVar(&c.save, "save", "", "results `file` in which to save the publish scenarios")
+	f.IntVar(&c.reps, "reps", 3, "repetitions")
+	f.IntVar(&c.warm, "warm", 1, "warm-up repetitions, which are not counted")
+	secs := f.Float64("secs", 3, "duration of a publish or fan-out run in seconds")
+	sizes := f.String("sizes", "128,1024", "comma-separated payload sizes of the publish scenarios in `bytes`; the others use 128")
+	f.IntVar(&o.drain, "drain", 100_000, "messages in a drain run")
+	f.IntVar(&o.consumers, "consumers", 100, "consumers in a fan-out run")
+	f.Float64Var(&o.rate, "rate", 100, "messages per second in a fan-out run; ten times as many on a shared subscription")
+	err := f.Parse(args)
+	if err != nil {
+		return nil, err
 	}
-	if c.failed > 0 {
-		return fmt.Errorf("%d runs failed, see above", c.failed)
+	o.duration = time.Duration(*secs * float64(time.Second))
+	if f.NArg() > 0 || c.reps < 1 || c.warm < 0 || o.duration <= 0 || o.drain < 1 || o.consumers < 2 || o.rate <= 0 {
+		return nil, fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q", f.Args())
 	}
-	return saveSection(*save, "publish", &report.Section{Setup: setup, Publish: c.samples})
+	if c.sizes, err = parseSizes(*sizes); err != nil {
+		return nil, err
+	}
+	if c.scenarios, err = selectScenarios(*chosen); err != nil {
+		return nil, err
+	}
+	return c, nil
 }
 
 func parseSizes(text string) ([]int, error) {
@@ -147,6 +146,35 @@ func onInterrupt(cleanup func()) func() {
 		signal.Stop(signals)
 		close(done)
 	}
+}
+
+// printHeader prints the conditions of the comparison, and the notices about its peers.
+func (c *comparison) printHeader(dir string, notices []string) {
+	o := c.options
+	fmt.Printf("%s; %d cores; %s; %d repetitions of %g s\n", fileSystem(dir), runtime.NumCPU(), runtime.Version(), c.reps, o.duration.Seconds())
+	fmt.Printf("drain: %d messages; fan-out: %g messages/s to each of %d consumers, %g on a shared subscription\n",
+		o.drain, o.rate, o.consumers, o.rate*sharedRate)
+	for _, notice := range notices {
+		fmt.Println(notice)
+	}
+	fmt.Println()
+}
+
+// measureAll runs every selected scenario, and returns an error if any run failed.
+func (c *comparison) measureAll() error {
+	for k := range kinds {
+		sizes := []int{smallSize}
+		if k == publish {
+			sizes = c.sizes
+		}
+		for _, size := range sizes {
+			c.measure(k, size)
+		}
+	}
+	if c.failed > 0 {
+		return fmt.Errorf("%d runs failed, see above", c.failed)
+	}
+	return nil
 }
 
 // measure runs all scenarios of one kind with one payload size and prints their table. A failed run
