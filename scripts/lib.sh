@@ -124,13 +124,14 @@ answers() {
 }
 
 # free_port prints an unused loopback port. It is below the ephemeral range, so no outgoing connection can take it.
+# It is above 10080, to which browsers and Node.js refuse to connect.
 free_port() {
   local port
   for _ in $(seq 100); do
-    port=$((10000 + (RANDOM * 32768 + RANDOM) % 5000))
+    port=$((10100 + (RANDOM * 32768 + RANDOM) % 4900))
     listens "127.0.0.1:$port" || { echo "$port"; return; }
   done
-  die "no free port between 10000 and 15000"
+  die "no free port between 10100 and 15000"
 }
 
 # next_port sets PORT to a free port that no earlier call returned, for ports that are not bound immediately.
@@ -196,10 +197,10 @@ compile_fakeclock() {
 # serve BINARY DIR [SERVE-ARGUMENTS] starts a broker on free ports, with its data and log in DIR, and waits until it
 # is ready. It sets BROKER, ADMIN and BROKER_PID. LISTEN overrides the broker's address, and RUNNER is a command prefix.
 serve() {
-  local binary=$1 dir=$2
+  local binary=$1 dir=$2 PORT
   shift 2
-  BROKER=${LISTEN:-127.0.0.1:$(free_port)}
-  ADMIN=127.0.0.1:$(free_port)
+  next_port && BROKER=${LISTEN:-127.0.0.1:$PORT}
+  next_port && ADMIN=127.0.0.1:$PORT
   mkdir -p "$dir"
   # shellcheck disable=SC2086
   ${RUNNER:-} "$binary" serve --data "$dir/data" --listen "$BROKER" --admin "$ADMIN" "$@" >"$dir/log" 2>&1 </dev/null &

@@ -18,10 +18,15 @@ async function until(what, condition) {
   }
 }
 
-// freePort avoids the kernel's ephemeral ports, which another connection could take before the port is used.
+const taken = new Set()
+
+// freePort avoids the kernel's ephemeral ports, which another connection could take before the port is used. It returns no
+// port twice.
 async function freePort() {
   for (let i = 0; i < 100; i++) {
     const port = 20000 + Math.floor(Math.random() * 10000)
+    if (taken.has(port)) continue
+    taken.add(port)
     const server = net.createServer().listen(port, '127.0.0.1')
     if (await once(server, 'listening').catch(() => null)) return new Promise((resolve) => server.close(() => resolve(port)))
   }

@@ -15,12 +15,11 @@ const all = fs.readdirSync(`${__dirname}/checks`).map((file) => file.replace(/\.
 const files = CHECKS ? CHECKS.split(' ') : [...all.filter((file) => !last.includes(file)), ...last]
 
 async function run() {
-  // Chromium cannot use its sandbox as root. By default it blocks port 10080, which the scripts may allocate.
+  // Chromium cannot use its sandbox as root.
   const browser = await chromium.launch({
     executablePath: BROWSER,
     chromiumSandbox: process.getuid() !== 0,
-    args: ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update', '--disable-sync',
-      '--explicitly-allowed-ports=10080']
+    args: ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update', '--disable-sync']
   })
   let passed = 0
   try {
