@@ -1,6 +1,7 @@
 // Navigation and polling. These checks run last, because they stop the broker busy.
 'use strict'
 const assert = require('node:assert/strict')
+const { until } = require('../broker.js')
 const { busy, POLL, open, audit, waitForText } = require('../lib.js')
 
 const { BROKER_PID } = process.env
@@ -10,19 +11,25 @@ module.exports = {
   async 'a hidden tab stops polling, and a stopped broker is reported'(browser) {
     const page = await open(browser, `${busy}/#/topics`)
     await rows(page).first().waitFor()
-    let requests = 0
-    page.on('request', (r) => { if (/wayside\/access/.test(r.url())) requests++ }) // the first request of each poll
+    await page.evaluate(() => { // the page counts, because the browser may report an earlier request late
+      const send = fetch
+      window.hiddenPolls = 0
+      window.fetch = (path, options) => {
+        if (document.hidden && path.includes('wayside/access')) window.hiddenPolls++ // the first request of each poll
+        return send(path, options)
+      }
+    })
     const hide = (hidden) => page.evaluate((value) => {
       Object.defineProperty(document, 'hidden', { value, configurable: true })
       document.dispatchEvent(new Event('visibilitychange'))
     }, hidden)
     await hide(true)
-    await page.waitForTimeout(500) // let requests in flight finish
-    requests = 0
-    await page.waitForTimeout(POLL + 500)
-    assert.equal(requests, 0, 'a hidden page sent requests')
-    await Promise.all([page.waitForRequest(/access/), hide(false)])
+    await page.waitForTimeout(POLL + 1000)
+    assert.equal(await page.evaluate(() => window.hiddenPolls), 0, 'a hidden page sent requests')
+    // The page stays hidden during the shutdown, because an error response would replace its data.
     process.kill(Number(BROKER_PID))
+    await until('the broker to stop', () => fetch(`${busy}/readyz`).then(() => false, () => true))
+    await hide(false)
     await page.getByRole('heading', { name: 'Broker unreachable' }).waitFor()
     await waitForText(page, 'The data below is from')
     assert.equal(await rows(page).count(), 20, 'the last data must remain visible')

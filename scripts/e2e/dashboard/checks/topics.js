@@ -2,7 +2,7 @@
 'use strict'
 const assert = require('node:assert/strict')
 const { setTimeout: sleep } = require('node:timers/promises')
-const { busy, guarded, small, POLL, PHONE, HTML, open, audit, auditBoth, waitForText, press, signIn } = require('../lib.js')
+const { busy, guarded, small, PHONE, HTML, open, audit, auditBoth, waitForText, press, signIn } = require('../lib.js')
 const mqtt = require('../mqtt.js')
 
 const { OPS, PUMP, MQTT_PORT } = process.env
@@ -85,7 +85,7 @@ module.exports = {
     await page.locator('th[aria-sort=ascending]').waitFor()
     await tabTo('line-770')
     const before = await page.evaluate(() => { scrollTo(0, 300); return scrollY })
-    await page.waitForTimeout(2 * POLL + 500)
+    for (let i = 0; i < 2; i++) await page.waitForRequest(/wayside\/access/) // a poll starts after the previous one was drawn
     assert.equal((await focused()).text, 'line-770', 'an update moved the focus')
     assert.equal(await page.evaluate(() => scrollY), before, 'an update scrolled the page')
     assert.equal(await page.locator('#search').inputValue(), 'LINE-77')
@@ -113,9 +113,11 @@ module.exports = {
       await page.getByLabel('Key (optional)').fill('me')
       await page.getByRole('button', { name: 'Publish' }).click()
       await waitForText(page, 'Published and stored')
+      if (text === html) await press(page, 'me') // otherwise the sensors push the message out of the tail within seconds
       await page.waitForFunction((wanted) => [...document.querySelectorAll('.messages pre')].some((e) => e.textContent.includes(wanted)), shown)
     }
     assert.equal(await page.locator('main img, main script').count(), 0)
+    await press(page, 'Plot and tail all keys')
     await audit(page, 'topic-desktop-light')
     await page.emulateMedia({ colorScheme: 'dark' })
     await page.setViewportSize(PHONE)
