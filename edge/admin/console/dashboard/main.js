@@ -70,17 +70,17 @@ async function refresh() {
   }
   if (generation !== state.generation) return // a newer refresh has started
   if (!document.hidden) timer = setTimeout(refresh, Math.max(pollMillis, 4 * (performance.now() - start)))
-  update(result, page, id)
+  update(result, { page, key, id })
   draw()
 }
 
-function update({ error, access, status, ready, data }, page, id) {
+function update({ error, access, status, ready, data }, requested) {
   if (error && !(error instanceof HTTPError)) {
     state.offlineSince ??= Date.now() // the previous data stays, marked as stale
     return
   }
   Object.assign(state, { ready, access, status, error, offlineSince: undefined, updatedAt: Date.now() })
-  if (!error) state.loaded = { page, id, data }
+  if (!error) state.loaded = { ...requested, data }
 }
 
 function draw() {
@@ -98,7 +98,7 @@ function draw() {
     state.access?.enabled && button(state.access.role ? `${state.access.role}: change token` : 'Sign in with a token', changeToken, { class: 'plain' }))
   render(main,
     h('div', { role: 'alert' }, state.offlineSince && offlineBanner()),
-    h('div', { key: page.tabbed ? page.path : id, class: state.offlineSince ? 'page stale' : 'page' }, content(page, key, id)))
+    h('div', { key: page.tabbed ? page.path : id, class: state.offlineSince ? 'page stale' : 'page' }, content(page, id)))
 }
 
 function offlineBanner() {
@@ -108,14 +108,15 @@ function offlineBanner() {
     h('p', null, 'Check that the device has power, is on this network, and is running “wayside serve”.'))
 }
 
-function content(page, key, id) {
+function content(page, id) {
   if (state.error?.status === 401 || state.editingToken) return tokenForm()
   if (state.error) return refusal(state.error.status === 403 ? 'Permission denied' : 'Request failed', state.error.message)
-  if (state.loaded.id !== id) return state.offlineSince ? null : h('p', { class: 'empty' }, 'Loading…')
+  // A tabbed page shows its previous variant until the new one has loaded, so that the focus stays.
+  if (page.tabbed ? state.loaded.page !== page : state.loaded.id !== id) return state.offlineSince ? null : h('p', { class: 'empty' }, 'Loading…')
   if (page.superuser && !state.access.superuser) {
     return refusal('Permission denied', `The ${page.label} page requires a role in auth.superuser_roles.`)
   }
-  return page.module.view({ ...state, key, data: state.loaded.data, refresh, draw })
+  return page.module.view({ ...state, key: state.loaded.key, data: state.loaded.data, refresh, draw })
 }
 
 const refusal = (title, text) => [heading(title), h('section', null, h('p', { class: 'name' }, text), h('p', { class: 'notice' }, h('a', { href: '#/topics' }, 'All topics')))]

@@ -55,7 +55,12 @@ module.exports = {
     }
     const start = page.locator('.events').getByText('Start', { exact: true })
     await start.waitFor()
-    await press(page, 'Problems')
+    // The page is drawn again before the next range has loaded.
+    assert(await page.getByRole('button', { name: 'Problems', exact: true }).evaluate((button) => {
+      location.replace('#/history/1h')
+      button.click()
+      return button.isConnected
+    }), 'the view was replaced while a range was loading')
     await start.waitFor({ state: 'detached' })
     await page.context().close()
   },
