@@ -137,14 +137,18 @@ func (p *preallocator) create(size, minSize int64) (*segment, error) {
 	return s, nil
 }
 
-// activate writes the header and renames the file to its segment name.
+// activate writes the header, renames the file to its segment name and marks it as unused.
+//
+// The mark replaces the link of the file's previous use. It is written last, because until the rename
+// is durable, a power cut can restore the previous name and header, and that segment would appear
+// damaged. The mark only shortens the next start, so it is not synced.
 func (s *segment) activate(dir, path string) error {
 	st, err := s.file.Stat()
 	if err != nil {
 		return err
 	}
 	s.size = st.Size() / segmentHeaderSize * segmentHeaderSize
-	if _, err := s.file.WriteAt(append(s.encodeHeader(), s.unusedMark()...), 0); err != nil {
+	if _, err := s.file.WriteAt(s.encodeHeader(), 0); err != nil {
 		return err
 	}
 	if err := s.file.Sync(); err != nil {
@@ -154,7 +158,11 @@ func (s *segment) activate(dir, path string) error {
 	if err := os.Rename(path, name); err != nil {
 		return err
 	}
-	return vfs.SyncDir(dir)
+	if err := vfs.SyncDir(dir); err != nil {
+		return err
+	}
+	_, err = s.file.WriteAt(s.unusedMark(), segmentHeaderSize)
+	return err
 }
 
 // blankFile returns a fully allocated file of at least size bytes, preferably a recycled one. If

@@ -2,6 +2,7 @@ package journal
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -251,5 +252,34 @@ func TestSegmentWithLostStartIsReplayed(t *testing.T) {
 		if err != nil || !found {
 			t.Errorf("%s: the second record was not replayed (error %v)", name, err)
 		}
+	}
+}
+
+// The renames of a recycled file become durable only when it has become a segment again. A power cut
+// before that can bring it back under its old name, with its old header and any of the other writes.
+func TestPowerCutWhileASegmentIsReusedIsNotDamage(t *testing.T) {
+	fx := newFixture(t, nil)
+	for i := 0; fx.log.current.number == 1; i++ {
+		fx.mustAppend(testPayload(i, 3000))
+	}
+	name := filepath.Join(fx.opts.Dir, segmentName(1))
+	reused := &segment{number: 9, salt: newSalt()}
+	header := fx.log.segments[0].encodeHeader()
+	fx.close()
+
+	var err error
+	if reused.file, err = os.OpenFile(name, os.O_RDWR, 0); err != nil {
+		t.Fatal(err)
+	}
+	if err := reused.activate(filepath.Join(fx.opts.Dir, "missing"), name); !errors.Is(err, os.ErrNotExist) {
+		t.Fatalf("activate() = %v, want it to stop at the rename", err)
+	}
+	_, err = reused.file.WriteAt(header, 0)
+	if err := errors.Join(err, reused.file.Close()); err != nil {
+		t.Fatal(err)
+	}
+	fx.reopen()
+	if damage := fx.log.Damage(); len(damage) > 0 {
+		t.Errorf("Damage() = %q, want none", damage)
 	}
 }
