@@ -378,3 +378,23 @@ func TestCopiedDirectoryIsDetected(t *testing.T) {
 		wantCopy("a cloned device", moved)
 	}
 }
+
+// The metadata of thousands of topics exceeds the size above which the main file is rotated for a
+// backup. No rotation can change that.
+func TestBackupWhenMetadataExceedsTheRotationThreshold(t *testing.T) {
+	o := testOptions(t)
+	o.hooks.maxSnapshotMain = 64 << 10
+	s := mustOpen(t, o)
+	var l edge.Log
+	for i := range 40 {
+		l = mustOpenLog(t, s, fmt.Sprint("t", i), "sub")
+	}
+	stored := fillBytes(t, l, 30<<10)
+	must(t, onCommitter(s, s.checkpointer.flushAll))
+	target := filepath.Join(t.TempDir(), "b")
+	must(t, s.Backup(t.Context(), target, 0, nil))
+	if n := s.table.Files.MainFile().Number - 1; n != 1 {
+		t.Errorf("the backup rotated the main file %d times, want once", n)
+	}
+	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "t39"), stored)
+}

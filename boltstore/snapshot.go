@@ -24,6 +24,7 @@ import (
 // snapshotRequest asks the committer for a snapshot.
 type snapshotRequest struct {
 	b    *backup.Backup
+	main uint64     // number of the main file when the request was made
 	done chan error // capacity 1
 }
 
@@ -100,7 +101,7 @@ func (s *snapshotter) prefetchMain() {
 
 // take asks the committer to add a snapshot to b, and waits for it.
 func (s *snapshotter) take(ctx context.Context, b *backup.Backup) error {
-	req := &snapshotRequest{b: b, done: make(chan error, 1)}
+	req := &snapshotRequest{b: b, main: s.store.table.Files.MainFile().Number, done: make(chan error, 1)}
 	s.request.Store(req)
 	s.store.queue.signal()
 	select {
@@ -135,20 +136,22 @@ func (s *snapshotter) step() bool {
 	return true
 }
 
-// maxMainBytes returns the maximum used size of a main file that one step copies.
+// maxMainBytes returns the maximum used size of a main file that is copied without rotation.
 func (s *snapshotter) maxMainBytes() int64 {
 	return cmp.Or(s.store.opts.hooks.maxSnapshotMain, maxSnapshotMain) + int64(len(s.store.table.Topics))*bytesPerTopic
 }
 
-// awaitsRotation reports whether a request is pending and the main file is too large to copy.
+// awaitsRotation reports whether a request is pending and the main file is too large to copy. One
+// rotation is enough: what remains is metadata, which another would only copy again.
 func (s *snapshotter) awaitsRotation() bool {
-	return s.request.Load() != nil && s.store.allocator.space.used > s.maxMainBytes()
+	req := s.request.Load()
+	return req != nil && req.main == s.store.main.Number && s.store.allocator.space.used > s.maxMainBytes()
 }
 
 // shrinkMain runs one step toward rotating a main file that is too large to copy. ready reports
-// that the file is small enough.
+// that the file can be copied.
 func (s *snapshotter) shrinkMain() (ready bool, err error) {
-	if s.store.allocator.space.used <= s.maxMainBytes() {
+	if !s.awaitsRotation() {
 		return true, nil
 	}
 	if pass := s.store.reclaimer.pass; pass != nil && pass.relocation != nil && pass.relocation.nextEntry > 0 {
@@ -164,8 +167,8 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 	if err := s.store.allocator.rotate(); err != nil {
 		return false, err
 	}
-	if s.store.main.Number == oldMain || s.store.allocator.space.used > s.maxMainBytes() {
-		return false, fmt.Errorf("%w: the main file cannot be made small enough for a snapshot", edge.ErrStoreFull)
+	if s.store.main.Number == oldMain {
+		return false, fmt.Errorf("%w: no space for the new main file that a backup needs; free disk space and retry", edge.ErrStoreFull)
 	}
 	return true, nil
 }
