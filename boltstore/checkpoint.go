@@ -110,11 +110,14 @@ func (cp *checkpointer) addFlushDebt(bytes int) {
 // keepUp runs after a commit. It runs one step if that is urgent, and more while they reduce the
 // flush debt. Publishers thus slow down evenly, instead of stalling at the journal's hard limit.
 // One call repays about twice the size of the commit at most; later commits repay the rest.
+//
+// Steps that repay nothing, such as those of a checkpoint, continue for about as long as that would
+// take. A checkpoint of many topics would otherwise let large commits fill the journal.
 func (cp *checkpointer) keepUp() {
 	rest := max(0, cp.flushDebt-2*cp.lastRecord)
-	for cp.urgent() {
+	for steps := 2 * cp.lastRecord / cp.flushBytes.Get(); cp.urgent(); steps-- {
 		before := cp.flushDebt
-		if !cp.step() || cp.flushDebt <= rest || cp.flushDebt == before {
+		if !cp.step() || cp.flushDebt <= rest || cp.flushDebt == before && steps <= 1 {
 			return
 		}
 	}

@@ -3,6 +3,7 @@ package boltstore
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -16,6 +17,7 @@ import (
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
@@ -249,6 +251,29 @@ func TestFlushKeepsUpWithLargeCommits(t *testing.T) {
 	appends.Wait()
 	if limit := o.JournalBytes + 2*o.JournalSegment; peak > limit {
 		t.Errorf("the journal grew to %d bytes, want at most %d", peak, limit)
+	}
+}
+
+// A checkpoint of many topics takes many steps and flushes nothing. If each step admitted another
+// large commit, the journal would reach its hard limit.
+func TestCheckpointKeepsUpWithLargeCommits(t *testing.T) {
+	s := mustOpen(t, testOptions(t))
+	const topics = 8
+	for i := range topics {
+		mustAppend(t, mustOpenLog(t, s, fmt.Sprint("t", i), "sub"), "x")
+	}
+	for _, c := range []struct{ commitBytes, steps int }{{minStepBytes / 2, 1}, {2 * minStepBytes, 4}} {
+		must(t, onCommitter(s, func() error {
+			cp := &s.checkpointer
+			cp.checkpointTopics = vfs.StepSize{Min: 1, Max: 1}
+			cp.running = &checkpoint{topics: slices.Collect(maps.Keys(s.table.Unflushed))}
+			cp.lastRecord, cp.flushDebt = c.commitBytes, c.commitBytes
+			cp.keepUp()
+			if got := topics - len(cp.running.topics); got != c.steps {
+				t.Errorf("a commit of %d bytes was followed by %d checkpoint steps, want %d", c.commitBytes, got, c.steps)
+			}
+			return nil
+		}))
 	}
 }
 
