@@ -187,7 +187,11 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		dir := t.TempDir()
 		for round := range 3 {
 			target := filepath.Join(dir, fmt.Sprint(round))
-			if err := s.Backup(t.Context(), target, 0, nil); err != nil {
+			err := s.Backup(t.Context(), target, 0, nil)
+			for retries := 20; retries > 0 && errors.Is(err, errBackupTooSlow); retries-- { // the writer is not throttled
+				err = s.Backup(t.Context(), target, 0, nil)
+			}
+			if err != nil {
 				t.Fatalf("%s: %v", layout, err)
 			}
 		}

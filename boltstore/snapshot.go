@@ -201,13 +201,15 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 	return err
 }
 
+var errBackupTooSlow = errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
+
 // journalUrgent reports whether the backup should ignore its rate limit because the segments that
 // it pins are due for release. It fails the backup before those segments would cause appends to be
 // rejected.
 func (s *snapshotter) journalUrgent() (urgent bool, err error) {
 	used := s.store.table.Journal.UsedBytes()
 	if used > s.store.opts.JournalBytes+2*s.store.opts.JournalSegment {
-		return true, errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
+		return true, errBackupTooSlow
 	}
 	return used > s.store.opts.JournalBytes, nil
 }
