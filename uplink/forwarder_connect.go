@@ -125,7 +125,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	}
 	se.f.open.Store(true)
 	se.f.consumer.consumer.Wake()
-	se.nextSendAt = now.Add(lingerTime) // until the window shows whether there is a backlog
+	se.nextSendAt = now.Add(flushDelay) // until the window shows whether there is a backlog
 	se.f.sharder.checkAt = now.Add(se.f.up.opts.PartitionCheckInterval)
 	se.f.reporter.setState(api.Connected, "")
 	se.f.sharder.openLiveLane()

@@ -206,10 +206,10 @@ func (f *forwarder) work(now time.Time) {
 	}
 	f.closeIfBlocked()
 	switch {
-	case !f.planner.Lingering:
+	case !f.planner.FlushPending:
 		f.flushAt = time.Time{}
 	case f.flushAt.IsZero():
-		f.flushAt = now.Add(lingerTime)
+		f.flushAt = now.Add(flushDelay)
 	}
 	f.completePlannedBatch(now)
 	f.reader.yieldOversized(now)
@@ -249,9 +249,9 @@ func (f *forwarder) step() bool {
 	return true
 }
 
-// lingerTime is how long a full batch at the end of the window waits for a next message before it
+// flushDelay is how long a full batch at the end of the window waits for a next message before it
 // is flushed.
-const lingerTime = 20 * time.Millisecond
+const flushDelay = 20 * time.Millisecond
 
 // commit releases finished messages and advances the cursor, without waiting for an fsync. If a
 // crash loses the update, the messages are resent and the cloud deduplicates them.

@@ -8,7 +8,7 @@ type State string
 // The states. A route or the uplink has the most severe state of its topics.
 const (
 	Off        State = "off"         // no uplink is configured
-	Idle       State = "idle"        // there is nothing to send
+	Idle       State = "idle"        // there is nothing to send, or only lingering messages
 	Connecting State = "connecting"  // a producer is being opened, or waits for the first connection attempt
 	Connected  State = "connected"   // messages are being transferred
 	BackingOff State = "backing off" // the cloud is unreachable and a retry is scheduled
@@ -56,6 +56,7 @@ type Status struct {
 	OldestAge    float64          `json:"oldestSeconds"`          // age of the oldest message in the backlog
 	Rate         float64          `json:"bytesPerSecond"`         // recently confirmed, before compression
 	Drain        float64          `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
+	Lingering    int64            `json:"lingering,omitempty"`    // see TopicStatus.Lingering
 	Sent         int64            `json:"sent"`
 	Duplicates   int64            `json:"duplicates"`
 	DeadLetters  int64            `json:"deadLetters"`
@@ -94,6 +95,12 @@ type TopicStatus struct {
 	OldestAge    float64 `json:"oldestSeconds"`          // age of the oldest message in the backlog
 	Rate         float64 `json:"bytesPerSecond"`         // recently confirmed, before compression
 	Drain        float64 `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
+
+	// Lingering is the part of Backlog that waits for the route's linger time to end. That is not a
+	// fault: State stays Idle or Connected, and OldestAge and Drain leave these messages out.
+	Lingering int64 `json:"lingering,omitempty"`
+	// SendSeconds is the longest time until the lingering messages are sent.
+	SendSeconds float64 `json:"sendSeconds,omitempty"`
 
 	Sent           int64 `json:"sent"`        // messages that the cloud confirmed
 	SentBytes      int64 `json:"sentBytes"`   // their size before compression
@@ -157,6 +164,9 @@ type RouteStatus struct {
 	Rate         float64 `json:"bytesPerSecond"`       // recently confirmed, before compression
 	RateLimit    int64   `json:"rateLimit"`            // 0 means no limit
 	PausedSince  Time    `json:"pausedSince,omitzero"` // zero if the route is not paused
+
+	Linger    float64 `json:"lingerSeconds,omitempty"` // as configured; 0 sends at once
+	Lingering int64   `json:"lingering,omitempty"`     // see TopicStatus.Lingering
 }
 
 // OrphanedRoute is a route that is no longer configured but whose cursors still hold a backlog.

@@ -231,7 +231,7 @@ func (w *modelWorld) send(s Step) {
 
 // work completes pending read-backs, flushes and dead letter writes.
 func (w *modelWorld) work() {
-	w.p.FlushDue = w.p.FlushDue || w.p.Lingering
+	w.p.FlushDue = w.p.FlushDue || w.p.FlushPending
 	w.p.LinkSaturated = w.rng.IntN(8) == 0
 	if w.client != nil && w.client.query != nil {
 		w.readBack()

@@ -36,7 +36,7 @@ type Planner[T any] struct {
 	flushed        bool          // a flush or a size probe is in flight; nothing may follow it
 	DeadLettering  bool          // an item is being written to the dead letter topic
 	Hold           bool          // set by the caller to stop new sends
-	Lingering      bool          // only an open batch remains, and a new message may still close it
+	FlushPending   bool          // only an open batch remains, and a new message may still close it
 	FlushDue       bool          // set by the caller when lingering has timed out
 	Starved        bool          // a planned batch needs messages that are not in the window yet
 	StarvedUntil   uint64        // the last index of that batch
@@ -108,7 +108,7 @@ type Step struct {
 // Next returns the next step, which the caller must carry out. It reports the results with the On
 // methods.
 func (p *Planner[T]) Next() Step {
-	p.Starved, p.Lingering = false, false
+	p.Starved, p.FlushPending = false, false
 	if p.Dirty && !p.Saving && p.producer != nil {
 		return p.startSave()
 	}
@@ -160,7 +160,7 @@ func (p *Planner[T]) drain() Step {
 		p.OpenBatch, p.flushed = 0, true
 		return Step{Action: ActionFlush}
 	case !p.Saving && !p.Dirty:
-		p.Lingering = true
+		p.FlushPending = true
 	}
 	return Step{}
 }
