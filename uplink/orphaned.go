@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/pattern"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/route"
@@ -136,18 +137,18 @@ func (o *orphans) scan(names []string) {
 // nil.
 func (o *orphans) forEachCursor(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: name}
-	var patterns []route.Pattern
+	var patterns []pattern.Pattern
 	o.u.mu.Lock()
 	sources := o.patterns[name]
 	o.u.mu.Unlock()
 	for _, from := range sources {
-		if p, err := route.ParsePattern(from); err == nil {
+		if p, err := pattern.Parse(from); err == nil {
 			patterns = append(patterns, p)
 		}
 	}
 	subscription := route.SubscriptionPrefix + name
 	for _, topic := range o.u.broker.Names("") {
-		if !topic.IsPersistent() || !slices.ContainsFunc(patterns, func(p route.Pattern) bool { _, ok := p.Match(topic); return ok }) {
+		if !topic.IsPersistent() || !slices.ContainsFunc(patterns, func(p pattern.Pattern) bool { _, ok := p.Match(topic); return ok }) {
 			continue
 		}
 		t, err := o.u.broker.Open(ctx, topic, false)

@@ -51,13 +51,14 @@ var layers = []struct {
 	{"edge/mqtt/...", slices.Concat(core, codec, []string{"edge/tap", "edge/mqtt/...", "edge/inproc", "edge/kvlog", "edge/internal/async"})},
 	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest"})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/mqtt/api", "uplink/api"})},
-	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},
+	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth", "edge/pattern"})},
 	{"edge/tap", slices.Concat(codec, []string{"edge/clients"})},
 	{"edge/inproc", slices.Concat(core, codec)},
 	{"edge/activity", slices.Concat([]string{"edge"}, codec)},
 
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},
+	{"edge/pattern", []string{"edge"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
 	{"boltstore/...", []string{"edge", "edge/catalog", "edge/memory", "edge/listener", "boltstore/..."}},

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/pattern"
 	"wayside/uplink/api"
 )
 
@@ -52,7 +53,7 @@ type Route struct {
 	// Name identifies the route's cursors, so a renamed route restarts at the earliest message. The
 	// default is From with "." for "/" and "any" for "*".
 	Name string
-	// From is a topic or a [Pattern]. All partitions of a topic match.
+	// From is a topic or a [pattern.Pattern]. All partitions of a topic match.
 	From string
 	// To is the cloud topic. It may contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}
 	// and so on for the captures of From. The default is {tenant}/{namespace}/{topic}.
@@ -93,9 +94,9 @@ const (
 // Rule is a validated Route.
 type Rule struct {
 	Route
-	pattern            Pattern
-	target, deadLetter template
-	deadLetterGlob     string // matches every dead-letter topic of the route
+	pattern            pattern.Pattern
+	target, deadLetter pattern.Template
+	deadLetterGlob     pattern.Glob // matches every dead-letter topic of the route
 }
 
 // UplinkSubscription returns the name of the route's system subscription on each of its topics.
@@ -137,13 +138,13 @@ func (r *Rule) parse() (err error) {
 	case len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n"):
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
-	if r.pattern, err = ParsePattern(r.From); err != nil {
+	if r.pattern, err = pattern.Parse(r.From); err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
-	if r.target, err = parseTemplate(r.To, r.pattern.stars); err != nil {
+	if r.target, err = pattern.ParseTemplate(r.To, &r.pattern); err != nil {
 		return fmt.Errorf("to: %w", err)
 	}
-	if r.deadLetter, err = parseTemplate(r.DeadLetterTopic, r.pattern.stars); err != nil {
+	if r.deadLetter, err = pattern.ParseTemplate(r.DeadLetterTopic, &r.pattern); err != nil {
 		return fmt.Errorf("dead_letter_topic: %w", err)
 	}
 	return r.validateEnums()
@@ -227,20 +228,20 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	case strings.Contains(d.From, "*"):
 		return fmt.Errorf("from: %q must be a single topic, not a pattern", d.From)
 	}
-	from, err := ParsePattern(d.From)
+	from, err := pattern.Parse(d.From)
 	if err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
-	if d.Source, err = edge.ParseTopicName(from.tenant + "/" + from.namespace + "/" + from.local); err != nil {
+	if d.Source, err = edge.ParseTopicName(string(from.Glob())); err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
 	if d.To == "" {
 		d.To = defaultTarget
 	}
-	to, err := parseTemplate(d.To, 0)
+	to, err := pattern.ParseTemplate(d.To, &from)
 	if err == nil {
 		base, _ := d.Source.Partition()
-		d.Target, err = to.expand(edgeID, base, nil)
+		d.Target, err = to.Expand(edgeID, base, nil)
 	}
 	if err != nil {
 		return fmt.Errorf("to: %w", err)

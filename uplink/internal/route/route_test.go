@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/pattern"
 )
 
 func TestPatterns(t *testing.T) {
@@ -30,7 +31,7 @@ func TestPatterns(t *testing.T) {
 		{"a.b/c/e", "axb/c/e", "no"},
 		{"in-*", "in-a-partition-0", "a"},
 	} {
-		p, err := ParsePattern(c.from)
+		p, err := pattern.Parse(c.from)
 		if err != nil {
 			if c.captured != "bad" {
 				t.Errorf("%s: %v", c.from, err)
@@ -73,7 +74,7 @@ func TestRouteValidation(t *testing.T) {
 	}{
 		{"no source", []Route{{To: "a"}}, []string{"from is missing"}},
 		{"bad source", []Route{{From: "a/b"}}, []string{`"a/b" is neither topic nor`}},
-		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics are forwarded"}},
+		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},
 		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"the target must be a persistent topic"}},
 		{"unknown placeholder", []Route{{From: "a", To: "{tpoic}"}}, []string{"unknown placeholder {tpoic}"}},
 		{"capture out of range", []Route{{From: "a-*", To: "{2}"}}, []string{"{2}: the pattern has 1 wildcards"}},
@@ -128,20 +129,6 @@ func TestInitialSubscriptions(t *testing.T) {
 	} {
 		if got := table.InitialSubscriptions(topicName(t, topic)); !slices.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", topic, got, want)
-		}
-	}
-}
-
-func TestGlobsOverlap(t *testing.T) {
-	for _, c := range []struct {
-		a, b string
-		want bool
-	}{
-		{"a", "a", true}, {"a", "b", false}, {"*", "x", true}, {"a*", "a", false}, {"a*", "*b", true}, {"a*c", "ab*", true},
-		{"a*c", "b*", false}, {"a/*/c", "a/b/c", true}, {"a/*/c", "a/b/d", false}, {"*-copy", "x", false},
-	} {
-		if got := globsOverlap(c.a, c.b); got != c.want || globsOverlap(c.b, c.a) != got {
-			t.Errorf("%s and %s: %t", c.a, c.b, got)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 			errs = append(errs, fmt.Errorf("route %s: duplicate name", c.Name))
 		}
 		seen[c.Name] = true
-		c.deadLetterGlob = c.deadLetter.glob(edgeID, &c.pattern)
+		c.deadLetterGlob = c.deadLetter.Glob(edgeID, &c.pattern)
 		t.Routes = append(t.Routes, c)
 	}
 	if toSelf {
@@ -44,9 +44,9 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 // loops returns an error for each route whose target would be forwarded again.
 func (t *Table) loops() (errs []error) {
 	for _, r := range t.Routes {
-		to := r.target.glob(t.edgeID, &r.pattern)
+		to := r.target.Glob(t.edgeID, &r.pattern)
 		for _, other := range t.Routes {
-			if globsOverlap(to, other.pattern.glob) {
+			if to.Overlaps(other.pattern.Glob()) {
 				errs = append(errs, fmt.Errorf("route %s: writes to this broker, where route %s forwards %s in a loop", r.Name, other.Name, other.From))
 			}
 		}
@@ -83,9 +83,8 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 
 // IsDeadLetterTopic reports whether any route or downlink may store dead letters on a topic.
 func (t *Table) IsDeadLetterTopic(name edge.TopicName) bool {
-	full := name.NamespaceName() + "/" + name.Local
 	for _, r := range t.Routes {
-		if _, ok := matchGlob(r.deadLetterGlob, full); ok {
+		if r.deadLetterGlob.Contains(name) {
 			return true
 		}
 	}
@@ -112,10 +111,10 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 // Resolve returns the cloud topic and the dead letter topic of source on route r.
 func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.TopicName, err error) {
 	captured, _ := r.pattern.Match(source)
-	if to, err = r.target.expand(t.edgeID, source, captured); err != nil {
+	if to, err = r.target.Expand(t.edgeID, source, captured); err != nil {
 		return to, deadLetter, fmt.Errorf("route %s: target of %s: %w", r.Name, source, err)
 	}
-	if deadLetter, err = r.deadLetter.expand(t.edgeID, source, captured); err != nil {
+	if deadLetter, err = r.deadLetter.Expand(t.edgeID, source, captured); err != nil {
 		return to, deadLetter, fmt.Errorf("route %s: dead letter topic of %s: %w", r.Name, source, err)
 	}
 	return to, deadLetter, nil
@@ -158,7 +157,7 @@ func (t *Table) Lookup(name string) *Rule {
 
 // SampleTarget returns the target of the topic that matches r with star in place of each wildcard.
 func (t *Table) SampleTarget(r *Rule, star string) (edge.TopicName, error) {
-	name, err := edge.ParseTopicName(strings.ReplaceAll(r.pattern.glob, "*", star))
+	name, err := edge.ParseTopicName(strings.ReplaceAll(string(r.pattern.Glob()), "*", star))
 	if err == nil {
 		name, _, err = t.Resolve(r, name)
 	}

@@ -1,4 +1,4 @@
-package route
+package pattern
 
 import (
 	"fmt"
@@ -18,12 +18,12 @@ type Pattern struct {
 	stars                    int
 }
 
-// ParsePattern parses a pattern of the form topic, tenant/namespace/topic or
+// Parse parses a pattern of the form topic, tenant/namespace/topic or
 // persistent://tenant/namespace/topic.
-func ParsePattern(s string) (Pattern, error) {
+func Parse(s string) (Pattern, error) {
 	full, found := strings.CutPrefix(s, edge.Persistent+"://")
 	if !found && strings.Contains(s, "://") {
-		return Pattern{}, fmt.Errorf("%q: only persistent topics are forwarded", s)
+		return Pattern{}, fmt.Errorf("%q: only persistent topics can be used", s)
 	}
 	part := strings.Split(full, "/")
 	if len(part) == 1 && !found {
@@ -39,11 +39,31 @@ func ParsePattern(s string) (Pattern, error) {
 	return Pattern{tenant: part[0], namespace: part[1], local: part[2], glob: strings.Join(part, "/"), stars: strings.Count(full, "*")}, nil
 }
 
+// Glob returns the pattern in the form tenant/namespace/topic.
+func (p *Pattern) Glob() Glob { return Glob(p.glob) }
+
 // Match reports whether name matches, ignoring a partition suffix. It returns the text that each
 // wildcard captured.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	base, _ := name.Partition()
 	return matchGlob(p.glob, base.NamespaceName()+"/"+base.Local)
+}
+
+// Glob is a set of topics, written as tenant/namespace/topic with wildcards.
+type Glob string
+
+// Contains reports whether name, including a partition suffix, is in the set.
+func (g Glob) Contains(name edge.TopicName) bool {
+	_, ok := matchGlob(string(g), name.NamespaceName()+"/"+name.Local)
+	return ok
+}
+
+// Local returns the part of g after the namespace.
+func (g Glob) Local() string { return string(g[strings.LastIndexByte(string(g), '/')+1:]) }
+
+// Overlaps reports whether a topic could be in both sets.
+func (g Glob) Overlaps(other Glob) bool {
+	return slices.EqualFunc(strings.Split(string(g), "/"), strings.Split(string(other), "/"), globsOverlap)
 }
 
 // matchGlob matches text against glob and returns what each star matched. A star
@@ -89,9 +109,9 @@ func globsOverlap(a, b string) bool {
 	return a[:head] == b[:head] && a[len(a)-tail:] == b[len(b)-tail:]
 }
 
-// template builds a topic name from literal text and placeholders: {edge}, {tenant}, {namespace},
+// Template builds a topic name from literal text and placeholders: {edge}, {tenant}, {namespace},
 // {topic}, and {1}, {2} and so on for the captures of the pattern.
-type template struct {
+type Template struct {
 	tokens []token
 }
 
@@ -100,9 +120,10 @@ type token struct {
 	name string // of a placeholder, "" for fixed text
 }
 
-// parseTemplate parses s and checks that it can expand to a valid topic name.
-func parseTemplate(s string, stars int) (template, error) {
-	var t template
+// ParseTemplate parses s and checks that it can expand to a valid topic name for the topics that
+// match from.
+func ParseTemplate(s string, from *Pattern) (Template, error) {
+	var t Template
 	for rest := s; rest != ""; {
 		text, after, found := strings.Cut(rest, "{")
 		if strings.Contains(text, "}") {
@@ -118,7 +139,7 @@ func parseTemplate(s string, stars int) (template, error) {
 		if !closed {
 			return t, fmt.Errorf("%q: { without }", s)
 		}
-		if err := checkPlaceholder(name, stars); err != nil {
+		if err := checkPlaceholder(name, from.stars); err != nil {
 			return t, fmt.Errorf("%q: %w", s, err)
 		}
 		t.tokens = append(t.tokens, token{name: name})
@@ -145,7 +166,7 @@ func checkPlaceholder(name string, stars int) error {
 	return nil
 }
 
-func (t *template) fill(value func(name string) string) string {
+func (t *Template) fill(value func(name string) string) string {
 	var b strings.Builder
 	for _, p := range t.tokens {
 		if p.name != "" {
@@ -156,8 +177,8 @@ func (t *template) fill(value func(name string) string) string {
 	return b.String()
 }
 
-// expand returns the topic for a source. All partitions of a source have the same result.
-func (t *template) expand(edgeID string, source edge.TopicName, captured []string) (edge.TopicName, error) {
+// Expand returns the topic for a source and its captures. All partitions of a source have the same result.
+func (t *Template) Expand(edgeID string, source edge.TopicName, captured []string) (edge.TopicName, error) {
 	base, _ := source.Partition()
 	return edge.ParseTopicName(t.fill(func(name string) string {
 		switch name {
@@ -175,8 +196,8 @@ func (t *template) expand(edgeID string, source edge.TopicName, captured []strin
 	}))
 }
 
-// glob returns a glob that matches every expansion for the topics that match from.
-func (t *template) glob(edgeID string, from *Pattern) string {
+// Glob returns a set that contains every expansion for the topics that match from.
+func (t *Template) Glob(edgeID string, from *Pattern) Glob {
 	s := t.fill(func(name string) string {
 		switch name {
 		case "edge":
@@ -194,5 +215,5 @@ func (t *template) glob(edgeID string, from *Pattern) string {
 	if !strings.Contains(s, "/") {
 		s = "public/default/" + s
 	}
-	return s
+	return Glob(s)
 }
