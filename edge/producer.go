@@ -34,10 +34,17 @@ type ProducerOptions struct {
 	System              bool    // the broker's own producer, exempt from message policies
 	Deduplicate         bool    // deduplicate even if the topic does not
 	Unsequenced         bool    // its messages have no sequence IDs, so they are never deduplicated
+	// DrainsBacklog marks a shared producer that must publish before the backlog of another topic can be
+	// acknowledged. It is exempt from the store's quota while its own topic has a backlog of less
+	// than DrainAllowance. Otherwise a store that the other topic has filled would stay full.
+	DrainsBacklog bool
 	// PeerKey identifies the connection and producer ID. A producer with the same key and name and
 	// a higher Epoch replaces the existing one.
 	PeerKey any
 }
+
+// DrainAllowance is in bytes; see ProducerOptions.DrainsBacklog.
+const DrainAllowance = 1 << 20
 
 // Receipt is the result of a publish.
 type Receipt struct {
@@ -47,9 +54,12 @@ type Receipt struct {
 	Kept      bool // the broker still references the message's bytes
 }
 
-// InternalProducerPrefix starts the names of the broker's own producers on ordinary topics.
+// InternalProducerPrefix starts the names of the downlinks' producers on ordinary topics.
 // A client that published under such a name would make deduplication drop their messages.
 const InternalProducerPrefix = "wayside.down:"
+
+// RuleProducerPrefix starts the names of the producers of rules.
+const RuleProducerPrefix = "wayside.rule:"
 
 // MQTTProducer is the name of the MQTT listener's producers.
 const MQTTProducer = "wayside.mqtt"
@@ -57,5 +67,5 @@ const MQTTProducer = "wayside.mqtt"
 // IsInternalProducer reports whether a producer name is reserved for the broker. Only a producer
 // with ProducerOptions.System may use it, and its deduplication state is never evicted.
 func IsInternalProducer(name string) bool {
-	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix)
+	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix) || strings.HasPrefix(name, RuleProducerPrefix)
 }

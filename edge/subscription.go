@@ -96,8 +96,8 @@ type SystemSubscription struct {
 	// Active means that the broker is consuming the subscription or will do so. Only its owner may
 	// then delete it.
 	Active bool
-	// Owner names the consumer in error messages, for example "the MQTT listener". It is empty for
-	// the uplink's subscriptions.
+	// Owner names the consumer in error messages, for example "the MQTT listener" or "rule hot". It
+	// is empty for the uplink's subscriptions.
 	Owner string
 }
 

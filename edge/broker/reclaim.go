@@ -55,7 +55,7 @@ func (b *Broker) checkForwardingMemory(name edge.TopicName) error {
 	if full == nil || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
 		return nil
 	}
-	return b.pressure.Refuse(full, "a new topic with an uplink route")
+	return b.pressure.Refuse(full, "a new topic with an uplink route or a rule")
 }
 
 // reclaim unloads idle topics other than keep, least recently opened first, until n more

@@ -111,7 +111,7 @@ func (s *Subscription) afterAckLocked(bounds *dispatch.Bounds, changed bool) boo
 	return s.pauses.reason.EndsWithAck() || s.dispatcher.Unblocked()
 }
 
-// Attachment returns the state that the uplink stores with the cursor, or nil if there is none.
+// Attachment returns the state that the uplink or a rule stores with the cursor, or nil if there is none.
 func (c *Consumer) Attachment() []byte {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()

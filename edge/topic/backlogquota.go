@@ -142,8 +142,10 @@ func (re *Retention) dropOlderThan(ms int64) {
 }
 
 // checkNewProducer returns an error if the store's quota or a backlog quota rejects new producers.
-func (re *Retention) checkNewProducer() error {
-	err := re.topic.env.Host.CheckStoreQuota()
+func (re *Retention) checkNewProducer(o *edge.ProducerOptions) (err error) {
+	if !re.exemptFromStoreQuota(o) {
+		err = re.topic.env.Host.CheckStoreQuota()
+	}
 	if err == nil {
 		err = re.checkQuota()
 	}
@@ -151,6 +153,11 @@ func (re *Retention) checkNewProducer() error {
 		return fmt.Errorf("%w: cannot create producer on topic %s", err, re.topic.name)
 	}
 	return nil
+}
+
+// exemptFromStoreQuota reports whether a producer may publish although the store's quota is reached.
+func (re *Retention) exemptFromStoreQuota(o *edge.ProducerOptions) bool {
+	return o.DrainsBacklog && re.BacklogBytes() < edge.DrainAllowance
 }
 
 // DropOldest acknowledges about the given number of bytes of the oldest backlog on every

@@ -113,6 +113,24 @@ func (t *Topic) EvictGeneratedNames() {
 	t.env.cfg.Logger.Info("memory is low; dropped the deduplication state of old generated producer names", "topic", t.name.String(), "names", len(names))
 }
 
+// StoredSequence returns the highest sequence ID that is durable under a producer name, or -1.
+// Unlike Producer.LastSequence, it is available while a quota refuses producers.
+func (t *Topic) StoredSequence(producer string) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.dedup.table.Persisted(producer)
+}
+
+// ForgetProducer drops the deduplication state of a name that has no producer and will not be used
+// again. The state of internal names is never evicted otherwise. It does not wait for the commit.
+func (t *Topic) ForgetProducer(name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed == nil && t.dedup.table.Has(name) && t.producers.byName[name] == nil {
+		t.dedup.dropSequencesLocked([]string{name})
+	}
+}
+
 // evictSequencesLocked drops and counts names that exceed a limit.
 func (d *deduplicator) evictSequencesLocked(names []string) {
 	d.topic.env.evictedNames.Add(int64(len(names)))

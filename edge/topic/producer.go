@@ -73,7 +73,7 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listene
 	if err := checkProducerName(&o); err != nil {
 		return nil, err
 	}
-	if err := t.retention.checkNewProducer(); err != nil {
+	if err := t.retention.checkNewProducer(&o); err != nil {
 		return nil, err
 	}
 	if o.System {

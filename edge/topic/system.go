@@ -31,8 +31,8 @@ func (s *Subscription) isForUplink() bool {
 	return r.Protected && r.Owner == ""
 }
 
-// isForFrontEnd reports whether a front end delivers to all of its clients through the subscription.
-// Dispatch rates do not apply to it.
+// isForFrontEnd reports whether a front end delivers to all of its clients through the subscription,
+// or a rule reads it. Dispatch rates do not apply to it.
 func (s *Subscription) isForFrontEnd() bool { return s.topic.systemSubscription(s.name).Owner != "" }
 
 // ExemptFromTTL reports whether messages never expire on a subscription.
@@ -113,12 +113,12 @@ func (ss *SubscriptionSet) DropSystemBacklogs() {
 	}
 }
 
-// PendingGaps returns the gaps that the subscriptions of a closed topic have not reported, by
-// subscription name.
+// PendingGaps returns the gaps that the uplink's subscriptions on a closed topic have not reported,
+// by subscription name.
 func (ss *SubscriptionSet) PendingGaps() map[string][]edge.Gap {
 	all := map[string][]edge.Gap{}
 	for _, s := range *ss.snapshot.Load() {
-		if gaps := s.cursor.Gaps; len(gaps) > 0 {
+		if gaps := s.cursor.Gaps; len(gaps) > 0 && s.isForUplink() {
 			all[s.name] = gaps.All()
 		}
 	}

@@ -291,11 +291,18 @@ func (t *Topic) InitPolicies() {
 	t.applyPublishRate()
 }
 
-// DisconnectProducers closes all producers with the given reason.
+// DisconnectProducers closes the producers to which the store's quota applies, with the given
+// reason.
 func (t *Topic) DisconnectProducers(reason error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.producers.disconnectAllLocked(reason)
+	all := t.producers.allLocked()
+	t.producers.waiting = nil // none must be promoted
+	for _, p := range all {
+		if !t.retention.exemptFromStoreQuota(&p.opts) {
+			t.producers.disconnectLocked(p, reason)
+		}
+	}
 }
 
 // Maintain does the topic's periodic work: it removes abandoned readers, applies the TTL, backlog

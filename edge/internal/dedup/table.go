@@ -53,6 +53,14 @@ func (t *Table) Bytes() int64 { return t.bytes }
 // Has reports whether the table has a sequence for name.
 func (t *Table) Has(name string) bool { return t.sequences[name] != nil }
 
+// Persisted returns the highest sequence ID that is durable under name, or -1.
+func (t *Table) Persisted(name string) int64 {
+	if s := t.sequences[name]; s != nil {
+		return s.persisted
+	}
+	return -1
+}
+
 // Acquire returns the sequence of a name, which it creates if necessary, and protects it from
 // eviction until it is released. generated says that the broker chose the name.
 func (t *Table) Acquire(name string, generated bool) *Sequence {

@@ -24,14 +24,14 @@ type Rule struct {
 	Reason  string `json:"reason,omitempty"` // explains any state but Running
 	Sources int    `json:"sources"`          // existing topics and partitions that match From
 
-	In         int64 `json:"in"`          // messages read, including rejected ones
-	Out        int64 `json:"out"`         // messages stored in To
-	BytesIn    int64 `json:"bytes_in"`    // uncompressed payload bytes of In
-	BytesOut   int64 `json:"bytes_out"`   // payload bytes of Out
-	BytesSaved int64 `json:"bytes_saved"` // BytesIn - BytesOut, or 0 if that is negative
+	In         int64 `json:"in"`         // messages read, including rejected ones
+	Out        int64 `json:"out"`        // messages stored in To
+	BytesIn    int64 `json:"bytesIn"`    // uncompressed payload bytes of In
+	BytesOut   int64 `json:"bytesOut"`   // payload bytes of Out
+	BytesSaved int64 `json:"bytesSaved"` // BytesIn - BytesOut, or 0 if that is negative
 
-	Rejected      int64  `json:"rejected"`                 // messages stored in Errors
-	LastRejection string `json:"last_rejection,omitempty"` // the reason for the latest of them
+	Rejected      int64  `json:"rejected"`                // messages stored in Errors
+	LastRejection string `json:"lastRejection,omitempty"` // the reason for the latest of them
 	// Dropped counts messages that left a source before the rule had processed them: by a quota,
 	// an administrator, corruption or the deletion of the topic.
 	Dropped int64 `json:"dropped"`

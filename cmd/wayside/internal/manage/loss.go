@@ -2,7 +2,6 @@ package manage
 
 import (
 	"fmt"
-	"strings"
 
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
@@ -24,7 +23,7 @@ func (t *Topic) loss() Loss {
 	loss := Loss{Messages: t.StoredMessages, NotInCloud: t.NotInCloud}
 	addresses := map[string]bool{} // a client uses one connection for all partitions
 	for _, p := range t.Producers {
-		if p.Name != edge.MQTTProducer && !strings.HasPrefix(p.Name, edge.InternalProducerPrefix) && p.Address != "" {
+		if !edge.IsInternalProducer(p.Name) && p.Address != "" {
 			addresses[p.Address] = true
 		}
 	}
