@@ -10,6 +10,7 @@ replace (
 require (
 	github.com/apache/pulsar-client-go v0.21.0
 	github.com/coder/websocket v1.8.16
+	github.com/expr-lang/expr v1.18.1
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/btree v1.1.3
 	github.com/klauspost/compress v1.20.4

@@ -58,6 +58,7 @@ var layers = []struct {
 
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},
+	{"edge/rules/engine", nil},
 	{"edge/pattern", []string{"edge"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
@@ -82,6 +83,7 @@ var libraries = map[string][]string{
 	"github.com/tg123/go-htpasswd":           {"edge/auth"},
 	"golang.org/x/crypto/...":                {"edge/auth"},
 	"github.com/google/btree":                {"edge/kvlog"},
+	"github.com/expr-lang/expr/...":          {"edge/rules/engine"},
 	"github.com/twmb/avro/...":               nil, // a reference for tests only
 }
 

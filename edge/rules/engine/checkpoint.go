@@ -1,0 +1,156 @@
+package engine
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+)
+
+// A checkpoint has this format. Integers are signed varints, strings have such a length first, and
+// numbers are little-endian IEEE 754. The keys go from the least to the most recently used.
+//
+//	version, rule (a string of JSON), topic, next, clock, closing, number of keys
+//	for each key: key, time, start, count, properties (a string of names and values), numbers
+const checkpointVersion = 1
+
+var errDamaged = errors.New("the rule's checkpoint is damaged")
+
+// Checkpoint returns the state and the rule in a new slice, which is smaller than Size plus the text
+// of the rule. Store it as [Sink.Save] does. It may be called during a replay, but not from Sink.Emit.
+func (e *Engine) Checkpoint() []byte {
+	rule, _ := json.Marshal(e.program.rule) // cannot fail: Compile refuses a change that is not finite
+	b := make([]byte, 0, 64+len(rule)+len(e.topic)+e.keys.bytes-e.keys.len()*(stateBytes+slotBytes-16))
+	b = binary.AppendVarint(b, checkpointVersion)
+	b = appendString(appendString(b, rule), e.topic)
+	b = appendIntegers(b, e.next, e.clock, e.closing, int64(e.keys.len()))
+	for k := range e.keys.all() {
+		b = appendString(b, k.key)
+		b = appendIntegers(b, k.time, k.start, k.count)
+		b = appendString(b, k.properties)
+		for _, x := range k.numbers {
+			b = binary.LittleEndian.AppendUint64(b, math.Float64bits(x))
+		}
+	}
+	return b
+}
+
+// Restore returns the engine that wrote checkpoint, with the rule that it had then. It shares current,
+// which may be nil, if that is the same rule. It does not retain checkpoint. Call [Engine.Resume] next.
+func Restore(checkpoint []byte, current *Program) (*Engine, error) {
+	d := &decoder{data: checkpoint}
+	if version := d.integer(); !d.failed && version != checkpointVersion {
+		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only version %d", version, checkpointVersion)
+	}
+	var rule Rule
+	if json.Unmarshal(d.bytes(), &rule) != nil {
+		return nil, errDamaged
+	}
+	if current == nil || !current.rule.Equal(rule) {
+		var err error
+		if current, err = Compile(rule); err != nil {
+			return nil, fmt.Errorf("the rule in the checkpoint is invalid: %w", err)
+		}
+	}
+	e := New(current)
+	e.topic, e.next, e.clock, e.closing = string(d.bytes()), d.integer(), d.integer(), d.integer()
+	keys := d.integer()
+	if e.next < 0 || keys < 0 || keys > MaxKeys || keys > 0 && rule.Window == nil && rule.Deadband == nil {
+		return nil, errDamaged
+	}
+	for range keys {
+		k := d.keyState(current)
+		if d.failed || e.keys.get(k.key) != nil || e.keys.bytes+k.size() > MaxState {
+			return nil, errDamaged
+		}
+		e.keys.add(k)
+	}
+	if d.failed || len(d.data) > 0 {
+		return nil, errDamaged
+	}
+	return e, nil
+}
+
+func appendIntegers(b []byte, integers ...int64) []byte {
+	for _, n := range integers {
+		b = binary.AppendVarint(b, n)
+	}
+	return b
+}
+
+func appendString[S string | []byte](b []byte, s S) []byte {
+	return append(binary.AppendVarint(b, int64(len(s))), s...)
+}
+
+// encodeProperties returns a compact form whose size is known, unlike that of a map.
+func encodeProperties(properties map[string]string) []byte {
+	var b []byte
+	for _, name := range slices.Sorted(maps.Keys(properties)) {
+		b = appendString(appendString(b, name), properties[name])
+	}
+	return bytes.Clone(b) // without spare capacity
+}
+
+// decoder reads a checkpoint. After a failure it returns zero values.
+type decoder struct {
+	data   []byte
+	failed bool
+}
+
+func (d *decoder) fail() { d.data, d.failed = nil, true }
+
+func (d *decoder) integer() int64 {
+	n, size := binary.Varint(d.data)
+	if size <= 0 {
+		d.fail()
+		return 0
+	}
+	d.data = d.data[size:]
+	return n
+}
+
+func (d *decoder) take(n int64) (b []byte) {
+	if n < 0 || n > int64(len(d.data)) {
+		d.fail()
+		return nil
+	}
+	b, d.data = d.data[:n], d.data[n:]
+	return b
+}
+
+func (d *decoder) bytes() []byte { return d.take(d.integer()) }
+
+// properties reads the rest of the data as the result of encodeProperties.
+func (d *decoder) properties() map[string]string {
+	if len(d.data) == 0 {
+		return nil
+	}
+	properties := map[string]string{}
+	for len(d.data) > 0 {
+		name := string(d.bytes())
+		properties[name] = string(d.bytes())
+	}
+	return properties
+}
+
+func (d *decoder) keyState(p *Program) *keyState {
+	k := &keyState{key: string(d.bytes()), time: d.integer(), start: d.integer(), count: d.integer(), properties: bytes.Clone(d.bytes())}
+	numbers, valid := 1, len(k.key) <= MaxKeyLength
+	if p.rule.Window != nil {
+		numbers, valid = len(p.fields)*statsPerField, valid && k.count > 0
+	}
+	k.numbers = make([]float64, numbers)
+	for i, b := 0, d.take(8*int64(numbers)); len(b) > 0; i, b = i+1, b[8:] {
+		k.numbers[i] = math.Float64frombits(binary.LittleEndian.Uint64(b))
+		valid = valid && isFinite(k.numbers[i])
+	}
+	properties := decoder{data: k.properties}
+	if properties.properties(); properties.failed || !valid {
+		d.fail()
+	}
+	return k
+}

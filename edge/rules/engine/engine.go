@@ -1,0 +1,358 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"math"
+	"strings"
+)
+
+// The properties that a rejected message gets.
+const (
+	RuleProperty  = "wayside.rule"
+	ErrorProperty = "wayside.error"
+)
+
+// ordinalBits is the room in a sequence for the outputs between two inputs: at most one for each open
+// window and one for the input.
+const ordinalBits = 16
+
+// ErrReplaying is returned for an event that is not an input while [Engine.Replaying] is true. The
+// engine is unchanged.
+var ErrReplaying = errors.New("the rule is replaying its input after a restart")
+
+// Message is an input. The engine does not change or retain Payload and Properties.
+type Message struct {
+	Topic      string
+	Key        string
+	Payload    []byte
+	Properties map[string]string
+	Arrival    int64  // Unix ms; must be the same in a replay
+	EventTime  int64  // Unix ms, or 0
+	Index      uint64 // position among the messages of the source, below 2^47; may have gaps
+	Unreadable string // if not empty, the reason to reject the message, such as "encrypted"
+}
+
+// Output is a result for the rule's target, or a rejected message for its error topic. Payload and
+// Properties may be those of the Message being processed.
+type Output struct {
+	Sequence   int64  // increases over all outputs of an engine
+	Rejected   string // the reason; empty for a result
+	At         int64  // Unix ms: the arrival that caused the output, or the window's deadline
+	Key        string
+	Payload    []byte
+	Properties map[string]string // of a rejection: with RuleProperty and ErrorProperty
+	EventTime  int64             // Unix ms, or 0; for a window its start
+}
+
+// Sink receives what an engine must have stored. Its methods may block, and must not change the engine.
+type Sink interface {
+	// Emit takes an output. Results must be stored in order, and so must rejections. One call of the
+	// engine can emit an output for each key, so Emit should write in batches. After a failure it must
+	// discard all outputs, and Save must fail.
+	Emit(Output)
+
+	// Save waits until all emitted outputs are durable. It then stores checkpoint durably, in one write
+	// with the position after the last input. It may keep the slice. If it fails, the engine returns
+	// the error and must be replaced by one restored from the stored checkpoint.
+	Save(checkpoint []byte) error
+}
+
+// Engine is the state of one rule on one source. It is not safe for concurrent use.
+type Engine struct {
+	// These fields are checkpointed.
+	program *Program
+	keys    table
+	next    int64  // sequence of the next output
+	clock   int64  // the latest arrival since the clock last jumped back
+	topic   string // of the latest input
+	closing int64  // a checkpointed event closes the windows due by this time; or noEvent
+
+	lastResult, lastRejection int64 // the sequences that the targets had at Resume
+	evictions                 int64
+}
+
+const (
+	noEvent   = math.MinInt64
+	endOfTime = math.MaxInt64
+)
+
+// New returns an engine without state. Store its checkpoint before the first input, so that a replay
+// uses the same rule.
+func New(p *Program) *Engine {
+	return &Engine{program: p, closing: noEvent, lastResult: -1, lastRejection: -1}
+}
+
+// Resume must be the first call that changes a restored engine. It takes the last sequences that the
+// target and the error topic of e.Program() have stored, or -1 for none; outputs up to these are
+// dropped from now on. It then completes the event that the checkpoint announced, if any.
+func (e *Engine) Resume(lastResult, lastRejection int64, sink Sink) {
+	e.lastResult, e.lastRejection = lastResult, lastRejection
+	e.completeEvent(sink)
+}
+
+// Replaying reports whether a target has stored an output that the engine has not reached again.
+func (e *Engine) Replaying() bool { return e.next <= max(e.lastResult, e.lastRejection) }
+
+// SkipReplay ends a replay that cannot finish because the source has dropped the inputs. Call it only
+// when the source has no more messages. It does nothing if the engine is not replaying.
+func (e *Engine) SkipReplay(sink Sink) error {
+	if !e.Replaying() {
+		return nil
+	}
+	e.next = max(e.lastResult, e.lastRejection) + 1
+	return sink.Save(e.Checkpoint())
+}
+
+// Process closes the windows that are due at m's arrival, and applies the rule to m. If m cannot be
+// evaluated, it is emitted as a rejection and changes no key's state. Process never calls sink.Save.
+func (e *Engine) Process(m Message, sink Sink) {
+	e.next = max(e.next, int64(m.Index)<<ordinalBits)
+	e.topic = m.Topic
+	if e.jumpedBack(m.Arrival) {
+		e.clock = m.Arrival
+		e.closeDue(endOfTime, sink)
+	}
+	e.clock = max(e.clock, m.Arrival)
+	e.closeDue(m.Arrival, sink)
+	if err := e.apply(m, sink); err != nil {
+		e.emit(m, err, sink)
+	}
+}
+
+// apply runs the steps of the rule. It changes nothing if it returns an error.
+func (e *Engine) apply(m Message, sink Sink) (err error) {
+	switch {
+	case m.Unreadable != "":
+		return errors.New(m.Unreadable)
+	case len(m.Payload) > MaxPayload:
+		return fmt.Errorf("the payload is larger than %d KiB", MaxPayload>>10)
+	case propertiesSize(m.Properties) > MaxPayload:
+		return fmt.Errorf("the properties are larger than %d KiB", MaxPayload>>10)
+	}
+	p, s := e.program, newScope(m)
+	if p.where != nil {
+		if pass, err := evaluate(s, p.where, as[bool]); !pass {
+			return err
+		}
+	}
+	if p.key != nil {
+		if s.Key, err = evaluate(s, p.key, asKey); err != nil {
+			return err
+		}
+		delete(s.env, "key") // later steps see the new key
+	}
+	switch {
+	case len(s.Key) > MaxKeyLength:
+		return fmt.Errorf("the key is longer than %d bytes", MaxKeyLength)
+	case p.rule.Window != nil:
+		return e.applyWindow(s, sink)
+	case p.rule.Deadband != nil:
+		return e.applyDeadband(s, sink)
+	}
+	result, err := p.reshape(s)
+	if err == nil {
+		e.emit(result, nil, sink)
+	}
+	return err
+}
+
+func (e *Engine) applyDeadband(s *scope, sink Sink) error {
+	d := e.program.rule.Deadband
+	x, err := evaluate(s, e.program.deadband, asNumber)
+	if err != nil {
+		return err
+	}
+	k := e.keys.get(s.Key)
+	if k != nil && math.Abs(x-k.numbers[0]) < d.Change {
+		// A clock that jumped back must not suspend the heartbeat.
+		if elapsed := max(s.Arrival-k.time, k.time-s.Arrival); d.Heartbeat == 0 || elapsed < d.Heartbeat.Milliseconds() {
+			e.keys.touch(k)
+			return nil
+		}
+	}
+	result, err := e.program.reshape(s)
+	if err != nil {
+		return err
+	}
+	if k == nil {
+		k = &keyState{key: strings.Clone(s.Key), numbers: make([]float64, 1)}
+		e.keys.add(k)
+	}
+	k.numbers[0] = x
+	e.keys.update(k, s.Arrival)
+	e.emit(result, nil, sink)
+	e.evict(sink)
+	return nil
+}
+
+// reshape returns the message of s with the payload that select gives. On error the payload is unchanged.
+func (p *Program) reshape(s *scope) (Message, error) {
+	m := s.Message
+	if p.output == nil {
+		return m, nil
+	}
+	payload, err := evaluate(s, p.output, func(v any) ([]byte, error) {
+		if v == nil {
+			return nil, wrongType("a value", v)
+		}
+		return encodeJSON(v)
+	})
+	if err == nil {
+		m.Payload = payload
+	}
+	return m, err
+}
+
+// evict removes the least recently used keys until the state is within its limits.
+func (e *Engine) evict(sink Sink) {
+	for e.keys.len() > e.program.maxKeys() || e.keys.bytes > MaxState {
+		e.evictions++
+		e.closeKey(e.keys.oldest(), e.clock, sink)
+	}
+}
+
+// emit gives m the next sequence, and emits it unless its topic has it already. It is a rejection if
+// reason is not nil.
+func (e *Engine) emit(m Message, reason error, sink Sink) {
+	out := Output{Sequence: e.next, At: m.Arrival, Key: m.Key, Payload: m.Payload, Properties: m.Properties, EventTime: m.EventTime}
+	e.next++
+	stored := e.lastResult
+	if reason != nil {
+		stored = e.lastRejection
+		out.Rejected = strings.ToValidUTF8(reason.Error(), "?")
+		out.Properties = make(map[string]string, len(m.Properties)+2)
+		maps.Copy(out.Properties, m.Properties)
+		out.Properties[RuleProperty], out.Properties[ErrorProperty] = e.program.rule.Name, out.Rejected
+	}
+	if out.Sequence > stored {
+		sink.Emit(out)
+	}
+}
+
+// NextDeadline returns the time in Unix ms at which the next window is due, if one is open.
+func (e *Engine) NextDeadline() (deadline int64, ok bool) {
+	if e.program.rule.Window == nil || e.keys.len() == 0 {
+		return 0, false
+	}
+	return e.keys.earliest().time, true
+}
+
+// Advance closes the windows that are due at now, in Unix ms on the clock of the arrivals, or all
+// windows if that clock has jumped back by more than a period. Call it only when every message that
+// arrived before now has been processed. It saves one checkpoint if it closes anything, so calls should
+// be spaced to spare flash storage. It returns ErrReplaying or the error of sink.Save.
+func (e *Engine) Advance(now int64, sink Sink) error {
+	if e.jumpedBack(now) {
+		now = endOfTime
+	}
+	return e.closeByEvent(now, sink)
+}
+
+// Flush closes all windows early, as for a rule that is removed. The outputs are not yet durable when
+// it returns. It returns ErrReplaying or the error of sink.Save.
+func (e *Engine) Flush(sink Sink) error { return e.closeByEvent(endOfTime, sink) }
+
+// closeByEvent announces the event in a checkpoint, and then closes the windows that are due by until.
+func (e *Engine) closeByEvent(until int64, sink Sink) error {
+	if e.Replaying() {
+		return ErrReplaying
+	}
+	if deadline, ok := e.NextDeadline(); !ok || deadline > until {
+		return nil
+	}
+	e.closing = until
+	if err := sink.Save(e.Checkpoint()); err != nil {
+		return err
+	}
+	e.completeEvent(sink)
+	return nil
+}
+
+func (e *Engine) completeEvent(sink Sink) {
+	if e.closing != noEvent {
+		e.closeDue(e.closing, sink)
+		e.closing = noEvent
+	}
+}
+
+// SetProgram changes the rule. The state is kept if Key, Deadband and Window are the same; otherwise
+// open windows close early. All its outputs belong to the old rule's topics, and are durable when it
+// returns. It does nothing for an equal rule. It returns ErrReplaying or the error of sink.Save.
+func (e *Engine) SetProgram(p *Program, sink Sink) error {
+	if e.program.rule.Equal(p.rule) {
+		e.program = p
+		return nil
+	}
+	if e.Replaying() {
+		return ErrReplaying
+	}
+	if !e.program.rule.sameState(p.rule) {
+		if err := e.Flush(sink); err != nil {
+			return err
+		}
+		e.keys = table{}
+	}
+	e.program = p
+	return sink.Save(e.Checkpoint())
+}
+
+// ShiftClock tells the engine that the caller corrects arrival times by delta ms more from now on. It
+// moves deadlines and heartbeats by delta, and always saves a checkpoint, with which the caller must
+// store its new correction. It returns ErrReplaying or the error of sink.Save.
+func (e *Engine) ShiftClock(delta int64, sink Sink) error {
+	if e.Replaying() {
+		return ErrReplaying
+	}
+	e.clock += delta
+	for k := range e.keys.all() {
+		k.time += delta
+	}
+	return sink.Save(e.Checkpoint())
+}
+
+// Program returns the current program. After Restore it is the one in the checkpoint.
+func (e *Engine) Program() *Program { return e.program }
+
+// Keys returns the number of keys with state.
+func (e *Engine) Keys() int { return e.keys.len() }
+
+// Evictions returns the number of keys evicted since New or Restore.
+func (e *Engine) Evictions() int64 { return e.evictions }
+
+// Size returns an upper estimate of the bytes of heap that the state holds.
+func (e *Engine) Size() int { return e.keys.size() }
+
+// WorkingMemory returns an estimate of the bytes that Process needs for m in addition to Size, including
+// the growth of the state. Decoded JSON can be 64 times as large as its text.
+func (e *Engine) WorkingMemory(m Message) int {
+	size := min(len(m.Payload), MaxPayload) + min(propertiesSize(m.Properties), MaxPayload)
+	return 4<<10 + 64*size + e.program.temporary*min(32*size, 2*MaxPayload)
+}
+
+// propertiesSize includes an overhead for each property, which limits their number.
+func propertiesSize(properties map[string]string) (size int) {
+	for name, value := range properties {
+		size += len(name) + len(value) + 16
+	}
+	return size
+}
+
+// Simulate runs p on messages with a new engine, and then lets time pass until every window has closed.
+// It ignores Message.Index.
+func Simulate(p *Program, messages iter.Seq[Message], emit func(Output)) {
+	e, sink := New(p), volatileSink(emit)
+	for m := range messages {
+		m.Index = 0 // the sequences are then a plain counter
+		e.Process(m, sink)
+	}
+	e.closeDue(endOfTime-1, sink)
+}
+
+// volatileSink is a Sink that stores no checkpoints.
+type volatileSink func(Output)
+
+func (s volatileSink) Emit(out Output) { s(out) }
+func (volatileSink) Save([]byte) error { return nil }

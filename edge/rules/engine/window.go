@@ -1,0 +1,124 @@
+package engine
+
+import (
+	"fmt"
+	"math"
+	"strings"
+)
+
+// The numbers that a window keeps for each field.
+const (
+	statMin = iota
+	statMax
+	statSum
+	statLast
+	statsPerField
+)
+
+// applyWindow adds the message to its key's window. It changes nothing if it returns an error.
+func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
+	p, at := e.program, s.Arrival
+	if p.time != nil {
+		if at, err = evaluate(s, p.time, asTime); err != nil {
+			return err
+		}
+	}
+	every := p.rule.Window.Every.Milliseconds()
+	elapsed := (at%every + every) % every
+	start := at - elapsed
+	k := e.keys.get(s.Key)
+	continues := k != nil && k.start == start
+
+	var values [maxWindowFields]float64
+	for i, field := range p.fields {
+		if values[i], err = evaluate(s, field, asNumber); err != nil {
+			return err
+		}
+		if continues && !isFinite(k.stats(i)[statSum]+values[i]) {
+			return fmt.Errorf("%s: the sum would be infinite", field.field)
+		}
+	}
+
+	if !continues {
+		if k != nil {
+			e.closeKey(k, s.Arrival, sink)
+		}
+		k = &keyState{
+			key:        strings.Clone(s.Key),
+			start:      start,
+			properties: encodeProperties(s.Properties),
+			numbers:    make([]float64, len(p.fields)*statsPerField),
+		}
+		e.keys.add(k)
+	}
+	for i, x := range values[:len(p.fields)] {
+		stats := k.stats(i)
+		if k.count == 0 {
+			stats[statMin], stats[statMax] = x, x
+		}
+		stats[statMin], stats[statMax] = min(stats[statMin], x), max(stats[statMax], x)
+		stats[statSum] += x
+		stats[statLast] = x
+	}
+	k.count++
+	e.keys.update(k, s.Arrival+every-elapsed+p.rule.Window.Grace.Milliseconds())
+	e.evict(sink)
+	return nil
+}
+
+func (k *keyState) stats(field int) []float64 { return k.numbers[field*statsPerField:] }
+
+func asTime(v any) (int64, error) {
+	x, err := asNumber(v)
+	if x < 0 || x >= maxExactInteger {
+		return 0, fmt.Errorf("expected milliseconds since 1970, got %v", x)
+	}
+	return int64(math.Floor(x)), err
+}
+
+// jumpedBack reports whether now is more than a period before the latest arrival.
+func (e *Engine) jumpedBack(now int64) bool {
+	w := e.program.rule.Window
+	return w != nil && now < e.clock-w.Every.Milliseconds()
+}
+
+// closeDue closes the windows that are due by until, in order of deadline and key.
+func (e *Engine) closeDue(until int64, sink Sink) {
+	for {
+		at, ok := e.NextDeadline()
+		if !ok || at > until {
+			return
+		}
+		if until == endOfTime { // closed early
+			at = e.clock
+		}
+		e.closeKey(e.keys.earliest(), at, sink)
+	}
+}
+
+// closeKey removes the state of a key, and emits the result if it is a window.
+func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
+	e.keys.remove(k)
+	p := e.program
+	if p.rule.Window == nil {
+		return
+	}
+	end := k.start + p.rule.Window.Every.Milliseconds()
+	value := map[string]any{"start": float64(k.start), "end": float64(end), "count": float64(k.count)}
+	for i, name := range p.fieldNames {
+		stats := k.stats(i)
+		value[name] = map[string]any{
+			"min": stats[statMin], "max": stats[statMax], "sum": stats[statSum], "last": stats[statLast],
+			"avg": stats[statSum] / float64(k.count),
+		}
+	}
+	result := Message{Topic: e.topic, Key: k.key, Arrival: at, EventTime: k.start}
+	result.Properties = (&decoder{data: k.properties}).properties()
+	var err error
+	if result.Payload, err = encodeJSON(value); err == nil {
+		s := newScope(result)
+		s.env["value"] = value
+		result, err = p.reshape(s)
+	}
+	e.emit(result, err, sink)
+}
