@@ -326,10 +326,10 @@ func (e *Engine) Evictions() int64 { return e.evictions }
 func (e *Engine) Size() int { return e.keys.size() }
 
 // WorkingMemory returns an estimate of the bytes that Process needs for m in addition to Size, including
-// the growth of the state. Decoded JSON can be 64 times as large as its text.
+// the growth of the state. Decoded JSON can be 80 times as large as its text.
 func (e *Engine) WorkingMemory(m Message) int {
 	size := min(len(m.Payload), MaxPayload) + min(propertiesSize(m.Properties), MaxPayload)
-	return 4<<10 + 64*size + e.program.temporary*min(32*size, 2*MaxPayload)
+	return 4<<10 + 80*size + e.program.temporary*min(32*size, 2*MaxPayload)
 }
 
 // propertiesSize includes an overhead for each property, which limits their number.
