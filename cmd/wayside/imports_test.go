@@ -59,6 +59,8 @@ var layers = []struct {
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},
 	{"edge/rules/engine", nil},
+	{"edge/rules/api", nil},
+	{"edge/rules", slices.Concat(core, codec, []string{"edge/rules/...", "edge/pattern", "edge/inproc", "edge/internal/async"})},
 	{"edge/pattern", []string{"edge"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},

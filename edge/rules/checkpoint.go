@@ -1,0 +1,187 @@
+package rules
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/rules/engine"
+)
+
+// checkpointBytes is the stored size of the input after which a checkpoint is due.
+const checkpointBytes = 1 << 20
+
+// state is what a worker needs besides its engine to continue after a restart. A checkpoint is the
+// state as one line of JSON, followed by the engine's checkpoint. It is the cursor's attachment.
+type state struct {
+	Incarnation string        // of the source
+	At          edge.Position // the entry of the latest input
+	Partial     bool          // the entry has more messages
+	Next        uint64        // the index after that of the latest input
+	Correction  int64         // ms to add to the stored arrival times
+	Outboxes    [numStreams]outbox
+}
+
+// done returns the position up to which all entries are processed.
+func (s *state) done() edge.Position {
+	if s.Partial {
+		return s.At.Before()
+	}
+	return s.At
+}
+
+// restore initializes the state and the engine from the cursor's attachment, which is nil for a new
+// subscription.
+func (w *worker) restore(attachment []byte) error {
+	incarnation := w.consumer.Topic().IncarnationID()
+	w.state = state{Incarnation: incarnation, At: edge.Earliest}
+	e := engine.New(w.rule.program)
+	header, saved, _ := bytes.Cut(attachment, []byte{'\n'})
+	if attachment != nil {
+		err := json.Unmarshal(header, &w.state)
+		if err == nil {
+			e, err = engine.Restore(saved, w.rule.program)
+		}
+		if err != nil {
+			return fmt.Errorf("%w: %w; rename the rule to start it anew", errBadCheckpoint, err)
+		}
+	}
+	for s := range numStreams {
+		o := &w.Outboxes[s]
+		o.broker, o.wake = w.m.broker, w.inboxWake
+		if attachment == nil {
+			// A random name has no sequences from an earlier subscription or an earlier source.
+			o.Producer = edge.RuleProducerPrefix + rand.Text()[:16]
+			var err error
+			if o.Topic, err = w.rule.target(s, w.key.source); err != nil {
+				return fmt.Errorf("%s: %w", streamFields[s], err)
+			}
+		}
+		if err := o.readStored(w.m.run); err != nil {
+			return err
+		}
+	}
+	w.engine = e
+	w.buffered = w.Outboxes[results].size() + w.Outboxes[rejections].size()
+	e.Resume(w.Outboxes[results].stored, w.Outboxes[rejections].stored, w)
+	if attachment != nil && (w.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {
+		w.markDirty()
+	}
+	if w.Incarnation != incarnation {
+		// A repair may have cut the source short. New input would then be taken for a replay.
+		w.Incarnation, w.unsaved = incarnation, true
+		return w.skipReplay("the store was restored or repaired")
+	}
+	return nil
+}
+
+var errBadCheckpoint = errors.New("cannot read the checkpoint")
+
+// skipReplay gives up a replay, if there is one.
+func (w *worker) skipReplay(reason string) error {
+	if w.engine.Replaying() {
+		w.log.Error("a rule cannot replay its input after a crash; outputs since its last checkpoint may be repeated", "reason", reason)
+	}
+	return w.engine.SkipReplay(w)
+}
+
+// Emit implements engine.Sink. If the outputs cannot be published, it sets w.err and keeps them.
+func (w *worker) Emit(out engine.Output) {
+	var f flags
+	if in := w.input; in != nil && (w.engine.Program().Rule().Window == nil || out.Rejected != "") {
+		if out.Key == in.Key {
+			f = in.flags
+		}
+		f.Null = in.flags.Null && len(out.Payload) == 0
+	}
+	if outputSize(&out, f) > w.m.maxOutput {
+		if out.Rejected == "" {
+			out.Rejected = fmt.Sprintf("the output is larger than %d bytes", w.m.maxOutput)
+			out.Properties = map[string]string{engine.RuleProperty: w.key.rule, engine.ErrorProperty: out.Rejected}
+		}
+		truncate(&out, &f, w.m.maxOutput)
+	}
+	s := results
+	if out.Rejected != "" {
+		s = rejections
+		w.noteRejection(out.Rejected)
+	}
+	w.Outboxes[s].add(&out, f, w.m.maxOutput)
+	if w.buffered += outputSize(&out, f) + outputOverhead; w.buffered >= outboxBytes {
+		w.publish()
+	}
+}
+
+// publish blocks until all outputs are durable, or sets w.err. It does nothing after an error.
+func (w *worker) publish() {
+	if w.err != nil || w.unsaved || w.buffered == 0 {
+		return
+	}
+	// Rejections go first. The engine skips a result that Emit has rejected once a later one is stored.
+	for _, s := range []stream{rejections, results} {
+		o := &w.Outboxes[s]
+		messages, size, err := o.publish(w.m.finish)
+		if s == results {
+			w.counters.out.Add(messages)
+			w.counters.bytesOut.Add(size)
+		} else {
+			w.counters.rejected.Add(messages)
+		}
+		w.published = w.published || messages > 0
+		if err != nil {
+			w.err = fmt.Errorf("write to %s: %w", o.Topic, err)
+			return
+		}
+	}
+	w.buffered = 0
+}
+
+// Save implements engine.Sink, but never fails, so that the engine's state survives any error.
+// Outputs that cannot be published become part of the checkpoint. If that cannot be written, Save
+// sets w.err and w.unsaved: nothing is then published until a later checkpoint is durable.
+func (w *worker) Save(engineState []byte) error {
+	w.publish()
+	for s := range w.Outboxes {
+		w.Outboxes[s].seal()
+	}
+	if w.sourceDeleted {
+		w.unsaved = false // nothing can be replayed
+		return nil
+	}
+	header, err := json.Marshal(&w.state)
+	if err == nil {
+		err = async.Wait(w.m.finish, func(done func(error)) {
+			w.consumer.SaveAttachment(bytes.Join([][]byte{header, engineState}, []byte{'\n'}), w.Next, new(w.done()), done)
+		})
+	}
+	if w.unsaved = err != nil; w.unsaved {
+		w.err = cmp.Or(w.err, fmt.Errorf("save the checkpoint: %w", err))
+		return nil
+	}
+	w.dirty, w.published, w.inputBytes = false, false, 0
+	w.checkpointTimer.Stop()
+	return nil
+}
+
+// checkpoint saves the current state, and returns w.err.
+func (w *worker) checkpoint() error { return cmp.Or(w.Save(w.engine.Checkpoint()), w.err) }
+
+// markDirty schedules a checkpoint.
+func (w *worker) markDirty() {
+	if !w.dirty {
+		w.dirty = true
+		w.checkpointTimer.Reset(w.m.opts.CheckpointInterval)
+	}
+}
+
+func stoppedTimer() *time.Timer {
+	t := time.NewTimer(time.Hour)
+	t.Stop()
+	return t
+}

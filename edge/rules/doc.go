@@ -1,0 +1,32 @@
+// Package rules runs rules on a broker. A rule reads local topics, filters or aggregates their
+// messages with package engine, and writes the results to another local topic.
+//
+// A [Manager] starts one worker for each rule and source topic or partition. A worker is an ordinary
+// consumer and producer of the core. It has one goroutine, which sleeps while there is no input:
+//
+//	m, err := rules.New(rules.Options{Rules: list, Store: store})
+//	options.OnCreate, options.SystemSubscription, options.OnClockStep = m.InitialSubscriptions, m.SystemSubscription, m.ClockChanged
+//	// open the broker b with options
+//	m.Start(b)
+//	defer m.Close(ctx) // before b is closed
+//
+// # Each input counts once
+//
+//  1. Outputs carry the engine's sequences, under a producer name that is chosen with the
+//     subscription. The target stores the last sequence in the same commit as the message.
+//  2. Input is acknowledged only by a checkpoint, which is saved in one write with the cursor. It has
+//     the engine's state and every output that is not yet durable. After a crash the worker replays
+//     the input from there, and drops the outputs that the target has.
+//  3. What a replay could not repeat is checkpointed before it has any output: a timer, a changed
+//     rule, a correction of the clock, and a gap in the input.
+//
+// A checkpoint is also saved a minute or a MiB of input after the previous one, at a stop, and before
+// the worker waits, so that processed input does not hold a quota.
+//
+// # Errors
+//
+// If a target refuses an output or a checkpoint cannot be saved, the worker keeps its state, leaves
+// the input in the source and retries. Input that a quota, an administrator or corruption removes is
+// counted and logged. If that input was needed for a replay, results can be repeated or incomplete,
+// which is logged too. Moving the cursor back has no effect.
+package rules

@@ -1,0 +1,317 @@
+package rules
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/internal/async"
+	"wayside/edge/rules/api"
+	"wayside/edge/rules/engine"
+	"wayside/wire"
+)
+
+// Options configures a Manager.
+type Options struct {
+	Rules  []engine.Rule
+	Store  edge.KV      // the broker's store; required
+	Logger *slog.Logger // nil discards the log
+
+	// CheckpointInterval is the longest time for which processed input stays unacknowledged, and
+	// would be replayed after a crash. The default is one minute.
+	CheckpointInterval time.Duration
+	// RetryInterval is the longest backoff of a rule that cannot proceed. The default is 5 seconds.
+	RetryInterval time.Duration
+}
+
+// keyRules is the store's key for the rules that may have subscriptions, as JSON. With it, a rule
+// that was removed while the broker was stopped is found without loading every topic.
+const keyRules = "rules/known"
+
+// Manager runs rules on a broker. It is safe for concurrent use.
+type Manager struct {
+	opts      Options
+	current   atomic.Pointer[[]*rule] // replaced under reloadMu
+	broker    *broker.Broker          // set by Start
+	maxOutput int                     // bytes of the largest output; set by Start
+	batches   wire.BatchReader
+	largeWork sync.Mutex    // held while a large message is evaluated
+	rescan    chan struct{} // capacity one
+
+	run    context.Context // canceled when workers must stop
+	stop   context.CancelFunc
+	finish context.Context // canceled when they must no longer wait for their last checkpoint
+	abort  context.CancelFunc
+	wg     sync.WaitGroup
+
+	reloadMu sync.Mutex // serializes reloads and scans; held while keyRules is written
+	removed  []*removal
+	saved    string // the value of keyRules
+
+	mu       sync.Mutex
+	workers  map[workerKey]*worker
+	counters map[string]*counters // by rule name
+	deferred map[string]int       // by rule name: sources without a worker, for lack of memory
+}
+
+type workerKey struct {
+	rule   string
+	source edge.TopicName
+}
+
+// removal is an earlier rule that may still have subscriptions on topics that are no longer its
+// sources, because it was removed or its pattern has changed.
+type removal struct {
+	*rule
+	started bool // each of those topics has had a worker
+}
+
+// New validates the rules and returns a Manager that is not started. It blocks on the store. Use its
+// InitialSubscriptions, SystemSubscription and ClockChanged methods in the broker's options. An
+// invalid rule is reported as by Validate.
+//
+// A broker without rules needs a Manager too, to finish those of an earlier run.
+func New(o Options) (*Manager, error) {
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, time.Minute)
+	o.RetryInterval = cmp.Or(o.RetryInterval, 5*time.Second)
+	m := &Manager{opts: o, rescan: make(chan struct{}, 1), workers: map[workerKey]*worker{}, counters: map[string]*counters{}}
+	all, err := parseAll(o.Rules)
+	if err != nil {
+		return nil, err
+	}
+	known, err := m.loadKnown()
+	if err != nil {
+		return nil, fmt.Errorf("rules: read the rules of the last run: %w", err)
+	}
+	m.current.Store(&known)
+	m.replaceLocked(all)
+	m.finish, m.abort = context.WithCancel(context.Background())
+	m.run, m.stop = context.WithCancel(m.finish)
+	return m, nil
+}
+
+func (m *Manager) loadKnown() (known []*rule, err error) {
+	m.saved = "null"
+	err = m.opts.Store.ScanValues(keyRules, func(_ string, value []byte) bool {
+		m.saved = string(value)
+		return false
+	})
+	var specs []engine.Rule
+	if err == nil {
+		err = json.Unmarshal([]byte(m.saved), &specs)
+	}
+	for _, spec := range specs {
+		r, err := parse(spec)
+		if err != nil {
+			m.opts.Logger.Warn("a rule of the last run is not valid in this version; if it was removed, delete its subscriptions", "rule", spec.Name, "err", err)
+			continue
+		}
+		known = append(known, r)
+	}
+	return known, err
+}
+
+// replaceLocked makes all the current rules, and schedules the removal of the others.
+func (m *Manager) replaceLocked(all []*rule) {
+	for _, r := range *m.current.Load() {
+		m.removed = append(m.removed, &removal{rule: r})
+	}
+	m.removed = slices.DeleteFunc(m.removed, func(old *removal) bool {
+		return slices.ContainsFunc(all, func(r *rule) bool { return r.Name == old.Name && r.from == old.from })
+	})
+	m.saveKnownLocked(all) // before a subscription can be created
+	m.current.Store(&all)
+}
+
+// saveKnownLocked writes keyRules if it has changed. A failure does not stop the rules, because the
+// store may be full; the next scan retries.
+func (m *Manager) saveKnownLocked(current []*rule) {
+	var specs []engine.Rule
+	for _, r := range current {
+		specs = append(specs, r.Rule)
+	}
+	for _, r := range m.removed {
+		specs = append(specs, r.Rule)
+	}
+	value, err := json.Marshal(specs)
+	if err == nil && string(value) != m.saved {
+		err = async.Wait(context.Background(), func(done func(error)) { m.opts.Store.PutValue(keyRules, value, done) })
+	}
+	if err != nil {
+		m.opts.Logger.Warn("failed to save the list of rules; a rule that is removed while the broker is stopped would keep its subscriptions", "err", err)
+		return
+	}
+	m.saved = string(value)
+}
+
+// Start starts the rules on b. The caller keeps ownership of b, and must close it after Close.
+func (m *Manager) Start(b *broker.Broker) {
+	m.broker, m.maxOutput = b, min(b.Options().MaxMessageSize, maxOutputSize)
+	m.wg.Go(m.watch)
+}
+
+// Reload replaces the rules. If one is invalid, it returns the error of Validate and changes
+// nothing. It waits for one commit, but not until the workers have applied the change.
+//
+// A changed rule keeps its position. A removed rule closes its windows and deletes its
+// subscriptions, with any input that it has not processed. A renamed rule is a new rule.
+func (m *Manager) Reload(rules []engine.Rule) error {
+	all, err := parseAll(rules)
+	if err != nil {
+		return err
+	}
+	m.reloadMu.Lock()
+	m.replaceLocked(all)
+	m.reloadMu.Unlock()
+	m.wakeWorkers()
+	async.Signal(m.rescan)
+	return nil
+}
+
+// ClockChanged is a callback for broker.Options.OnClockStep. It makes the rules recompute when their
+// windows are due. It does not block.
+func (m *Manager) ClockChanged() { m.wakeWorkers() }
+
+func (m *Manager) wakeWorkers() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, w := range m.workers {
+		async.Signal(w.changed)
+	}
+}
+
+// InitialSubscriptions returns the subscriptions that the broker must create with a new topic, so
+// that its first messages are retained for the rules. It is for broker.Options.OnCreate.
+func (m *Manager) InitialSubscriptions(name edge.TopicName) (subscriptions []string) {
+	for _, r := range *m.current.Load() {
+		if r.matches(name) {
+			subscriptions = append(subscriptions, r.subscription())
+		}
+	}
+	return subscriptions
+}
+
+// SystemSubscription describes the subscriptions that start with api.SubscriptionPrefix, and returns
+// the zero value for all others. It is for broker.Options.SystemSubscription.
+func (m *Manager) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
+	name, ok := strings.CutPrefix(subscription, api.SubscriptionPrefix)
+	if !ok {
+		return edge.SystemSubscription{}
+	}
+	return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: m.lookup(workerKey{name, topic}) != nil, Owner: "rule " + name}
+}
+
+// lookup returns the current rule of a worker, or nil if it no longer reads that source.
+func (m *Manager) lookup(key workerKey) *rule {
+	for _, r := range *m.current.Load() {
+		if r.Name == key.rule && r.matches(key.source) {
+			return r
+		}
+	}
+	return nil
+}
+
+// watch starts workers for new topics and rules until the manager stops.
+func (m *Manager) watch() {
+	watcher := m.broker.WatchAll()
+	defer watcher.Stop()
+	for {
+		var retry <-chan time.Time
+		if !m.scan() { // nothing signals that memory is free
+			retry = time.After(m.opts.RetryInterval)
+		}
+		select {
+		case <-retry:
+		case <-watcher.Wake():
+		case <-m.rescan:
+		case <-m.run.Done():
+			return
+		}
+	}
+}
+
+// scan starts the missing workers and forgets the removals that are finished. It reports whether
+// there was memory for all workers.
+func (m *Manager) scan() bool {
+	m.reloadMu.Lock()
+	defer m.reloadMu.Unlock()
+	current := *m.current.Load()
+	if len(current)+len(m.removed) == 0 {
+		return true
+	}
+	defer m.saveKnownLocked(current)
+	names := m.broker.Names("")
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.deferred = map[string]int{}
+	for _, r := range current {
+		m.startLocked(r, names)
+	}
+	busy := map[string]bool{} // names of the rules that have a worker to finish
+	for _, r := range m.removed {
+		r.started = r.started || m.startLocked(r.rule, names)
+	}
+	for key := range m.workers {
+		busy[key.rule] = busy[key.rule] || m.lookup(key) == nil
+	}
+	m.removed = slices.DeleteFunc(m.removed, func(r *removal) bool { return r.started && !busy[r.Name] })
+	for name := range m.counters {
+		if _, found := busy[name]; !found && !slices.ContainsFunc(current, func(r *rule) bool { return r.Name == name }) {
+			delete(m.counters, name)
+		}
+	}
+	return len(m.deferred) == 0
+}
+
+// startLocked starts a worker for each source of r that has none. It reports whether there was
+// memory for all of them.
+func (m *Manager) startLocked(r *rule, names []edge.TopicName) bool {
+	for _, name := range names {
+		key := workerKey{r.Name, name}
+		if m.workers[key] != nil || !r.matches(name) {
+			continue
+		}
+		if !m.broker.Memory().FitsForwarding(workerBytes) {
+			m.deferred[r.Name]++
+			continue
+		}
+		m.counters[r.Name] = cmp.Or(m.counters[r.Name], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
+		w := newWorker(m, key, r, m.counters[r.Name])
+		m.workers[key] = w
+		m.wg.Go(func() {
+			w.run()
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			delete(m.workers, key)
+			async.Signal(m.rescan) // the topic or the rule may exist again
+		})
+	}
+	return m.deferred[r.Name] == 0
+}
+
+// Close stops the rules and waits until they have saved their checkpoints. Open windows stay open
+// for the next start. If ctx ends first, it returns an error, and the next start replays the input
+// since the previous checkpoints. The broker must still be open.
+func (m *Manager) Close(ctx context.Context) error {
+	defer m.abort()
+	inTime := context.AfterFunc(ctx, m.abort)
+	m.stop()
+	m.wg.Wait()
+	m.batches.Close()
+	if !inTime() {
+		return fmt.Errorf("rules: close: %w", ctx.Err())
+	}
+	return nil
+}

@@ -1,0 +1,287 @@
+package rules
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync/atomic"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/inproc"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+	"wayside/edge/rules/engine"
+	"wayside/edge/topic"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// stream is one of the two kinds of output of a rule.
+type stream int
+
+const (
+	results stream = iota
+	rejections
+	numStreams
+)
+
+// streamFields are the fields of a rule that name the topics of its streams.
+var streamFields = [numStreams]string{"to", "errors"}
+
+const (
+	// TruncatedProperty is set on a rejected message that was too large to copy in full. Its value
+	// is the size of the original payload in bytes.
+	TruncatedProperty = "wayside.truncated"
+
+	batchBytes    = 64 << 10 // size at which a batch is complete
+	maxOutputSize = 1 << 20  // bytes of one output, unless the broker's limit is lower
+)
+
+// peer identifies the rules in the statistics of topics.
+var peer = inproc.Peer{Addr: "rules", Role: edge.SystemPrincipal, ClientVersion: "wayside rules"}
+
+// outbox batches and publishes one stream of one worker. Its exported fields are checkpointed.
+type outbox struct {
+	Topic    edge.TopicName
+	Producer string
+	Entries  []outEntry `json:",omitempty"` // complete batches that are not known to be stored
+
+	broker   *broker.Broker
+	wake     chan struct{} // signaled when the broker closes the producer
+	stored   int64         // the last sequence in Topic when the worker started
+	open     batch
+	producer *producer // nil until the first publish
+}
+
+// outEntry is a complete batch in Pulsar's format.
+type outEntry struct {
+	Data         []byte
+	PayloadBytes int64
+}
+
+// batch collects consecutive outputs with the same keys. Key_Shared subscriptions dispatch a batch
+// by its first key, so keys are never mixed.
+type batch struct {
+	key          string
+	flags        flags // without Null
+	first, last  int64 // sequences
+	count        int32
+	data         []byte
+	payloadBytes int64
+}
+
+// producer is a producer of the core, and its edge.ProducerListener.
+type producer struct {
+	*topic.Producer
+	wake   chan struct{}
+	closed atomic.Bool
+}
+
+func (p *producer) Ready(int64) {}
+
+func (p *producer) Closed(error) {
+	p.closed.Store(true)
+	async.Signal(p.wake)
+}
+
+func outputSize(out *engine.Output, f flags) int {
+	size := len(out.Key) + len(f.OrderingKey) + len(out.Payload)
+	for name, value := range out.Properties {
+		size += len(name) + len(value) + 16
+	}
+	return size
+}
+
+// truncate makes a rejection fit into limit bytes. It gives up the message's own metadata only if
+// that takes more than half of them.
+func truncate(out *engine.Output, f *flags, limit int) {
+	if outputSize(out, *f)-len(out.Payload) > limit/2 {
+		out.Key, *f = "", flags{}
+		maps.DeleteFunc(out.Properties, func(name, _ string) bool { return name != engine.RuleProperty && name != engine.ErrorProperty })
+	}
+	out.Properties[TruncatedProperty] = strconv.Itoa(len(out.Payload))
+	excess := min(max(outputSize(out, *f)-limit, 0), len(out.Payload))
+	out.Payload = out.Payload[:len(out.Payload)-excess]
+}
+
+// add copies an output into the open batch.
+func (o *outbox) add(out *engine.Output, f flags, limit int) {
+	if out.Sequence <= o.stored {
+		return
+	}
+	meta := pulsarpb.SingleMessageMetadata{SequenceId: new(uint64(out.Sequence))}
+	if f.Null {
+		meta.NullValue, f.Null = new(true), false
+	}
+	b := &o.open
+	if b.key != out.Key || b.flags != f || len(b.data)+outputSize(out, f) > min(limit, batchBytes) {
+		o.seal()
+	}
+	if b.count == 0 {
+		b.key, b.flags, b.first = out.Key, f, out.Sequence
+	}
+	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
+	if out.EventTime != 0 {
+		meta.EventTime = new(uint64(out.EventTime))
+	}
+	for _, name := range slices.Sorted(maps.Keys(out.Properties)) {
+		meta.Properties = append(meta.Properties, &pulsarpb.KeyValue{Key: new(name), Value: new(out.Properties[name])})
+	}
+	b.data, _ = wire.AppendSingle(b.data, &meta, out.Payload) // cannot fail: the required fields are set
+	b.last, b.count, b.payloadBytes = out.Sequence, b.count+1, b.payloadBytes+int64(len(out.Payload))
+}
+
+// keys returns the batch's keys as fields of Pulsar's metadata.
+func (b *batch) keys() (key *string, binary *bool, orderingKey []byte) {
+	if b.key != "" {
+		key = &b.key
+	}
+	if b.flags.BinaryKey {
+		binary = &b.flags.BinaryKey
+	}
+	if b.flags.OrderingKey != "" {
+		orderingKey = []byte(b.flags.OrderingKey)
+	}
+	return key, binary, orderingKey
+}
+
+// seal completes the open batch.
+func (o *outbox) seal() {
+	b := &o.open
+	if b.count == 0 {
+		return
+	}
+	meta := pulsarpb.MessageMetadata{
+		ProducerName: &o.Producer, SequenceId: new(uint64(b.first)), HighestSequenceId: new(uint64(b.last)),
+		PublishTime: new(uint64(o.broker.Clock().Now().Wall)), NumMessagesInBatch: &b.count, UncompressedSize: new(uint32(len(b.data))),
+	}
+	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
+	data, _ := wire.Build(&meta, b.data) // cannot fail: the required fields are set
+	o.Entries = append(o.Entries, outEntry{data, b.payloadBytes})
+	*b = batch{}
+}
+
+// size returns the bytes of the outputs that are not stored yet.
+func (o *outbox) size() int {
+	size := len(o.open.data)
+	for i := range o.Entries {
+		size += len(o.Entries[i].Data)
+	}
+	return size
+}
+
+// publish blocks until all outputs are durable, and returns the messages and payload bytes that it
+// has stored. After an error the others remain, and the target's deduplication makes a retry safe.
+func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error) {
+	if o.seal(); len(o.Entries) == 0 {
+		return 0, 0, nil
+	}
+	if err := o.connect(ctx); err != nil {
+		return 0, 0, err
+	}
+	type result struct {
+		messages int32 // 0 for a duplicate
+		err      error
+	}
+	done := make(chan result, len(o.Entries)) // the callbacks run in order
+	for _, e := range o.Entries {
+		var parsed wire.Message
+		if err := parsed.ParseStored(e.Data); err != nil {
+			return 0, 0, err
+		}
+		m := edge.Message{Meta: inproc.EntryMetadata(&parsed), Data: e.Data, Lease: o.broker.Memory().ForceAcquire(memory.PoolPublish, int64(len(e.Data)))}
+		m.Meta.Producer, m.Meta.HighestSequenceID = o.Producer, parsed.HighestSequenceID
+		o.broker.Clock().Stamp(&m.Meta)
+		count := m.Meta.Messages
+		o.producer.Publish(m, func(receipt edge.Receipt, err error) {
+			if receipt.Duplicate {
+				count = 0
+			}
+			done <- result{count, err}
+		})
+	}
+	for len(o.Entries) > 0 {
+		var r result
+		select {
+		case r = <-done:
+		case <-ctx.Done():
+			r.err = ctx.Err()
+		}
+		if r.err != nil {
+			o.disconnect()
+			return messages, bytes, r.err
+		}
+		if r.messages > 0 {
+			messages, bytes = messages+int64(r.messages), bytes+o.Entries[0].PayloadBytes
+		}
+		o.Entries[0] = outEntry{}
+		o.Entries = o.Entries[1:]
+	}
+	o.Entries = nil
+	return messages, bytes, nil
+}
+
+// connect adds the producer unless it is connected. It creates the topic if necessary.
+func (o *outbox) connect(ctx context.Context) error {
+	if o.wasClosed(); o.producer != nil {
+		return nil
+	}
+	if partitions, _, _ := o.broker.Describe(o.Topic); partitions > 0 {
+		return errors.New("the topic is partitioned; a rule can write only to a topic without partitions")
+	}
+	if o.broker.Authorizer().IsInternalTopic(o.Topic) {
+		return errors.New("the topic holds the broker's own records; choose another one")
+	}
+	t, err := o.broker.Open(ctx, o.Topic, true)
+	if err != nil {
+		return err
+	}
+	p := &producer{wake: o.wake}
+	options := edge.ProducerOptions{Name: o.Producer, UserProvided: true, System: true, Deduplicate: true, DrainsBacklog: true}
+	if p.Producer, err = t.AddProducer(ctx, options, p, peer); err == nil {
+		o.producer = p
+	}
+	return err
+}
+
+// wasClosed reports whether the broker has closed the producer since the last call.
+func (o *outbox) wasClosed() bool {
+	if o.producer == nil || !o.producer.closed.Load() {
+		return false
+	}
+	o.producer = nil
+	return true
+}
+
+func (o *outbox) disconnect() {
+	if o.producer != nil {
+		o.producer.Close(nil)
+		o.producer = nil
+	}
+}
+
+// readStored sets o.stored. It does not create the topic.
+func (o *outbox) readStored(ctx context.Context) error {
+	if o.stored = -1; !o.broker.Exists(o.Topic) {
+		return nil
+	}
+	t, err := o.broker.Open(ctx, o.Topic, false)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", o.Topic, err)
+	}
+	o.stored = t.StoredSequence(o.Producer)
+	return nil
+}
+
+// forget frees the deduplication state of the producer in a topic. No stored checkpoint may refer to
+// that topic any longer. A failure only leaves one name behind.
+func (o *outbox) forget(ctx context.Context, name edge.TopicName) {
+	o.disconnect()
+	if t, err := o.broker.Open(ctx, name, false); err == nil {
+		t.ForgetProducer(o.Producer)
+	}
+}

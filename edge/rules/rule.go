@@ -1,0 +1,169 @@
+package rules
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/pattern"
+	"wayside/edge/rules/api"
+	"wayside/edge/rules/engine"
+)
+
+const (
+	// DefaultErrors is the topic for the rejected messages of a rule that names none.
+	DefaultErrors = "{tenant}/{namespace}/wayside.rejected"
+
+	// reservedPrefix starts the names of the broker's own topics, which no wildcard matches.
+	reservedPrefix = "wayside."
+	// maxName keeps subscription names within the broker's limit.
+	maxName = 256
+)
+
+// rule is a validated engine.Rule. It is immutable.
+type rule struct {
+	engine.Rule
+	program *engine.Program
+	from    pattern.Pattern
+	targets [numStreams]pattern.Template
+}
+
+// Validate checks the expressions, names and topics of rules, and that no output can return to the
+// rule that wrote it. It returns the first problem as an *engine.Error.
+func Validate(rules []engine.Rule) error {
+	_, err := parseAll(rules)
+	return err
+}
+
+func parseAll(rules []engine.Rule) ([]*rule, error) {
+	var all []*rule
+	for i, r := range rules {
+		parsed, err := parse(r)
+		if err == nil && slices.ContainsFunc(all, func(other *rule) bool { return other.Name == r.Name }) {
+			err = fieldError("name", fmt.Errorf("another rule is named %s", r.Name))
+		}
+		if err != nil {
+			if e, ok := errors.AsType[*engine.Error](err); ok {
+				e.Rule = i
+			}
+			return nil, err
+		}
+		all = append(all, parsed)
+	}
+	return all, checkLoops(all)
+}
+
+func fieldError(field string, err error) *engine.Error {
+	return &engine.Error{Field: field, Offset: -1, Err: err}
+}
+
+func parse(spec engine.Rule) (r *rule, err error) {
+	spec.Errors = cmp.Or(spec.Errors, DefaultErrors)
+	r = &rule{Rule: spec}
+	switch {
+	case r.Name == "":
+		return nil, fieldError("name", errors.New("is missing: a rule needs a name for its subscription"))
+	case len(r.Name) > maxName || strings.ContainsAny(r.Name, "/ \t\r\n"):
+		return nil, fieldError("name", fmt.Errorf("must have at most %d characters, without white space or slashes", maxName))
+	case r.From == "":
+		return nil, fieldError("from", errors.New("is missing: the topic or pattern to read"))
+	case r.To == "":
+		return nil, fieldError("to", errors.New("is missing: the topic to write"))
+	}
+	if r.from, err = pattern.Parse(r.From); err != nil {
+		return nil, fieldError("from", err)
+	}
+	if r.excludesReserved(r.from.Glob().Local()) {
+		return nil, fieldError("from", fmt.Errorf("a * never matches topics that start with %q: name the topic in full", reservedPrefix))
+	}
+	if namesPartition(r.from.Glob()) {
+		return nil, fieldError("from", fmt.Errorf("%q names a partition; use the name of the topic", r.From))
+	}
+	for s, text := range [numStreams]string{r.To, r.Errors} {
+		if strings.Contains(text, "{edge}") {
+			return nil, fieldError(streamFields[s], errors.New("{edge} is only for cloud topics: use it in the uplink's route"))
+		}
+		if r.targets[s], err = pattern.ParseTemplate(text, &r.from); err != nil {
+			return nil, fieldError(streamFields[s], err)
+		}
+		if namesPartition(r.targets[s].Glob("", &r.from)) {
+			return nil, fieldError(streamFields[s], fmt.Errorf("%q names a partition; a rule cannot write to a partitioned topic", text))
+		}
+	}
+	if r.program, err = engine.Compile(spec); err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+func namesPartition(g pattern.Glob) bool {
+	_, i := edge.TopicName{Local: g.Local()}.Partition()
+	return i >= 0
+}
+
+// excludesReserved reports whether the rule skips a topic because only a wildcard could match it.
+func (r *rule) excludesReserved(local string) bool {
+	return strings.HasPrefix(local, reservedPrefix) && strings.Contains(r.from.Glob().Local(), "*")
+}
+
+func (r *rule) subscription() string { return api.SubscriptionPrefix + r.Name }
+
+// matches reports whether a topic or partition is a source of the rule.
+func (r *rule) matches(name edge.TopicName) bool {
+	_, ok := r.from.Match(name)
+	return ok && name.IsPersistent() && !r.excludesReserved(name.Local)
+}
+
+// target returns the topic to which a stream of source is written.
+func (r *rule) target(s stream, source edge.TopicName) (edge.TopicName, error) {
+	captured, _ := r.from.Match(source)
+	name, err := r.targets[s].Expand("", source, captured)
+	if _, i := name.Partition(); err == nil && i >= 0 { // checkLoops relies on this
+		err = fmt.Errorf("%s is a partition; a rule cannot write to a partitioned topic", name)
+	}
+	return name, err
+}
+
+// feeds reports whether next could read a stream of r, whatever topics exist.
+func (r *rule) feeds(s stream, next *rule) bool {
+	to := r.targets[s].Glob("", &r.from)
+	return to.Overlaps(next.from.Glob()) && !next.excludesReserved(to.Local())
+}
+
+// checkLoops returns an error if the results or the rejected messages of a rule could reach it
+// again. It compares patterns, so no topic that is created later can close a loop.
+func checkLoops(all []*rule) error {
+	for i, r := range all {
+		for s := range numStreams {
+			if path := pathTo(r, all, r, s, map[*rule]bool{}); path != nil {
+				err := fieldError(streamFields[s], fmt.Errorf("the output can return to this rule in a loop (%s -> %s): write to a topic that its from cannot match, for example in another namespace",
+					r.Name, strings.Join(path, " -> ")))
+				err.Rule = i
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// pathTo returns the names of the rules through which stream s of r reaches goal, or nil.
+func pathTo(goal *rule, all []*rule, r *rule, s stream, seen map[*rule]bool) []string {
+	for _, next := range all {
+		if seen[next] || !r.feeds(s, next) {
+			continue
+		}
+		if next == goal {
+			return []string{next.Name}
+		}
+		seen[next] = true
+		for s := range numStreams {
+			if path := pathTo(goal, all, next, s, seen); path != nil {
+				return append([]string{next.Name}, path...)
+			}
+		}
+	}
+	return nil
+}

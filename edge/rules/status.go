@@ -1,0 +1,131 @@
+package rules
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/time/rate"
+
+	"wayside/edge"
+	"wayside/edge/rules/api"
+	"wayside/edge/topic"
+)
+
+// counters are shared by the workers of one rule, and outlive them.
+type counters struct {
+	in, out, bytesIn, bytesOut   atomic.Int64
+	rejected, dropped, evictions atomic.Int64
+	lastRejection                atomic.Pointer[string]
+	rejectionLog                 rate.Sometimes
+}
+
+// progress is what a worker publishes for Status. It is immutable.
+type progress struct {
+	state, reason string
+	keys          int
+	source        *topic.Topic // nil while it is not open
+	next          uint64       // index of the first unprocessed message
+}
+
+// report publishes the worker's progress, and logs a change of its state. err is why it waits, or
+// nil.
+func (w *worker) report(err error) {
+	p := &progress{state: api.Failing, next: w.Next}
+	switch {
+	case err == nil:
+		p.state = api.Running
+	case errors.Is(err, errNoTime):
+		p.state = api.WaitingForTime
+	case errors.Is(err, errNoMemory):
+		p.state = api.WaitingForMemory
+	case errors.Is(err, edge.ErrQuotaHold), errors.Is(err, edge.ErrQuotaFail):
+		p.state = api.Held
+	}
+	if err != nil {
+		p.reason = err.Error()
+	}
+	if w.consumer != nil && !w.sourceDeleted {
+		p.source = w.consumer.Topic()
+	}
+	if w.engine != nil {
+		p.keys = w.engine.Keys()
+		w.counters.evictions.Add(w.engine.Evictions() - w.evictions)
+		w.evictions = w.engine.Evictions()
+		_ = w.chargeMemory() // for the outputs that wait
+	}
+	switch former := w.progress.Swap(p); {
+	case former.state == p.state:
+	case err == nil:
+		w.log.Info("rule is running again")
+	default:
+		w.log.Warn("rule cannot proceed; its input waits in the source topic", "state", p.state, "err", err)
+	}
+}
+
+// noteRejection records the reason for a rejection, and logs it at a limited rate.
+func (w *worker) noteRejection(reason string) {
+	w.counters.lastRejection.Store(&reason)
+	w.counters.rejectionLog.Do(func() {
+		w.log.Warn("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", w.Outboxes[rejections].Topic.String())
+	})
+}
+
+// Status returns the status of each current rule, in the order of the configuration. It may read
+// from the store.
+func (m *Manager) Status() []api.Rule {
+	all := []api.Rule{}
+	for _, r := range *m.current.Load() {
+		all = append(all, m.status(r))
+	}
+	return all
+}
+
+func (m *Manager) status(r *rule) api.Rule {
+	var workers []*worker
+	m.mu.Lock()
+	for key, w := range m.workers {
+		if key.rule == r.Name && r.matches(key.source) {
+			workers = append(workers, w)
+		}
+	}
+	c, deferred := cmp.Or(m.counters[r.Name], &counters{}), m.deferred[r.Name]
+	m.mu.Unlock()
+
+	s := api.Rule{
+		Name: r.Name, From: r.From, To: r.To, Errors: r.Errors, State: api.Running, Sources: len(workers) + deferred,
+		In: c.in.Load(), Out: c.out.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(),
+		Rejected: c.rejected.Load(), Dropped: c.dropped.Load(), Evictions: c.evictions.Load(),
+	}
+	s.BytesSaved = max(s.BytesIn-s.BytesOut, 0)
+	if reason := c.lastRejection.Load(); reason != nil {
+		s.LastRejection = *reason
+	}
+	if deferred > 0 {
+		s.State, s.Reason = api.WaitingForMemory, fmt.Sprintf("no memory to read %d of the source topics; raise limits.memory", deferred)
+	}
+	slices.SortFunc(workers, func(a, b *worker) int { return a.key.source.Compare(b.key.source) })
+	for _, w := range workers {
+		p := w.progress.Load()
+		s.Keys += p.keys
+		if s.State == api.Running && p.state != api.Running {
+			s.State, s.Reason = p.state, fmt.Sprintf("%s: %s", w.key.source, p.reason)
+		}
+		if p.source == nil {
+			continue
+		}
+		// The first figure includes transaction markers, the second input since the checkpoint.
+		if unread := int64(endIndex(p.source)) - int64(p.next); unread > 0 {
+			s.Backlog += min(unread, p.source.Subscriptions().BacklogMessages(m.run, r.subscription()))
+		}
+	}
+	return s
+}
+
+// endIndex returns the index that the next message of t will get.
+func endIndex(t *topic.Topic) uint64 {
+	ledgers := t.Ledgers()
+	return uint64(ledgers.MessagesUpTo(ledgers.End()))
+}
