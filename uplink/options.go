@@ -250,6 +250,36 @@ func Forwards(o Options, topic edge.TopicName) bool {
 	return err == nil && len(t.InitialSubscriptions(topic)) > 0
 }
 
+// DownlinkTargets returns the local topics that the valid downlinks of o write to.
+func DownlinkTargets(o Options) (topics []edge.TopicName) {
+	t, _ := o.routeTable(nil) // the table holds the valid ones
+	for _, d := range t.Downlinks {
+		topics = append(topics, d.Target)
+	}
+	return topics
+}
+
+// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again: through
+// a downlink of this or an equally configured device, or because the cloud is this broker.
+func ReturnsTo(o Options, topic edge.TopicName) (topics []edge.TopicName) {
+	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
+	for _, r := range t.Match(topic) {
+		to, _, err := t.Resolve(r, topic)
+		if err != nil {
+			continue
+		}
+		if o.pointsToSelf() {
+			topics = append(topics, to)
+		}
+		for _, d := range t.Downlinks {
+			if base, _ := d.Source.Partition(); base == to {
+				topics = append(topics, d.Target)
+			}
+		}
+	}
+	return topics
+}
+
 // routeTable compiles routes together with o.Downlinks.
 func (o *Options) routeTable(routes []Route) (*route.Table, error) {
 	return route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
