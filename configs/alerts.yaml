@@ -129,6 +129,19 @@ groups:
         annotations:
           summary: "MQTT clients of {{ $labels.instance }} keep disconnecting each other"
           description: Two devices probably share a client ID. The log names the ID and both addresses.
+      - alert: WaysideRuleBlocked
+        expr: wayside_rule_blocked == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Rule {{ $labels.rule }} of {{ $labels.instance }} is not processing messages"
+          description: wayside rules list gives the reason. The backlog waits in the rule's source.
+      - alert: WaysideRuleRejectsMessages
+        expr: increase(wayside_rule_rejected_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Rule {{ $labels.rule }} of {{ $labels.instance }} cannot evaluate some messages"
+          description: wayside rules list gives the last reason. The messages are in the rule's error topic.
       - alert: WaysideClockWrong
         expr: wayside_clock_trusted == 0
         for: 30m

@@ -35,6 +35,16 @@ mqtt:
     # Messages of the downlink with a key such as settings/pump-7 reach the subscribers of that MQTT topic.
     - {filter: "settings/#", topic: plant/settings/current}
 
+# To send one-minute averages instead of every reading, publish the readings to plant/raw/meters, which no route matches.
+# The first route then forwards the results. Try a rule with wayside rules test; see docs/rules.md.
+# rules:
+#   - name: power
+#     from: plant/raw/meters
+#     to: plant/sensors/power-1m
+#     key: value.id
+#     window: {every: 1m, of: {watts: value.volts * value.amps}}
+#     select: '{t: value.start, avg: round(value.watts.avg, 1), max: value.watts.max}'
+
 uplink:
   url: pulsar+ssl://pulsar.example.com:6651
   auth:

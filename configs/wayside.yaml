@@ -205,6 +205,25 @@ mqtt:
   # ["https://hmi.example.com"]. "*" allows every page. Clients other than browsers are not affected.
   ws_origins: []
 
+# Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink sends
+# less. The order is where, key, deadband or window, select. docs/rules.md explains the expressions. Keys of a rule:
+#   name      Identifies the rule's subscription in each topic. A renamed rule starts again at the earliest message
+#   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state
+#   to        The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
+#             text that each * matched. It cannot be partitioned
+#   where     A condition. Messages for which it is false are dropped. Default: all pass
+#   key       The key of the state and of the result. Default: the message's key
+#   deadband  {of, change, heartbeat} passes a key's first message, then each whose number `of` is at least `change`
+#             away from the last one passed, or that arrives `heartbeat` after it (default: never)
+#   window    {every, of: {NAME: number}, time, grace} gives one result for each key and period, with start, end, count,
+#             and min, max, sum, avg and last of each NAME. time is in ms since 1970 (default: the arrival time). grace
+#             is how long a window stays open after its period (default: 5s)
+#   select    The result, as JSON. Default: the unchanged message, or the window's result
+#   max_keys  Maximum number of keys with state for each source, at most 10000. Default: 1000
+#   errors    The local topic for messages that cannot be evaluated, with the placeholders of to.
+#             Default: {tenant}/{namespace}/wayside.rejected
+rules: []
+
 uplink:
   # Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the uplink.
   url: ""

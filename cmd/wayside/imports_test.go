@@ -50,7 +50,7 @@ var layers = []struct {
 	{"edge/pulsar", slices.Concat(core, codec, []string{"edge/tap", "edge/inproc"})},
 	{"edge/mqtt/...", slices.Concat(core, codec, []string{"edge/tap", "edge/mqtt/...", "edge/inproc", "edge/kvlog", "edge/internal/async"})},
 	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest"})},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/mqtt/api", "uplink/api"})},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/mqtt/api", "edge/rules/api", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth", "edge/pattern"})},
 	{"edge/tap", slices.Concat(codec, []string{"edge/clients"})},
 	{"edge/inproc", slices.Concat(core, codec)},

@@ -175,6 +175,7 @@ func metricsReference() string {
 	}{
 		{title: "Uplink", prefixes: []string{"wayside_uplink_", "pulsar_replication_"}},
 		{title: "Downlinks", prefixes: []string{"wayside_downlink_"}},
+		{title: "Rules", prefixes: []string{"wayside_rule_"}},
 		{title: "MQTT", prefixes: []string{"wayside_mqtt_"}},
 		{title: "Storage", prefixes: []string{"wayside_store_", "wayside_disk_"}},
 		{title: "Broker", prefixes: []string{"wayside_", "pulsar_broker_", "go_"}},

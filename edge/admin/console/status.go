@@ -14,6 +14,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/clients"
 	mqttapi "wayside/edge/mqtt/api"
+	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
 )
 
@@ -48,6 +49,7 @@ type Sections struct {
 	Data      *DataDirStatus   `json:"data,omitempty"`
 	Uplink    *api.Status      `json:"uplink,omitempty"`
 	MQTT      *mqttapi.Status  `json:"mqtt,omitempty"`      // nil if MQTT is off
+	Rules     []rulesapi.Rule  `json:"rules,omitempty"`     // in the order of the configuration
 	WebSocket *WebSocketStatus `json:"websocket,omitempty"` // nil while all its numbers are 0
 }
 

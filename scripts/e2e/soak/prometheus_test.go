@@ -44,11 +44,14 @@ func TestBuiltPrometheus(t *testing.T) {
 	harness.Must(t, os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")))
 	mqttAddr := harness.FreeAddr()
 	crowded := harness.StartBroker(t, t.TempDir(), harness.Set("listen.mqtt="+mqttAddr, "mqtt.queue_quota=1MiB", "mqtt.retained_quota=1MiB")...)
+	ruled := harness.StartBroker(t, t.TempDir(), harness.Set(frequentChecks, "topics.auto_create_namespaces=false",
+		"rules=[{name: strict, from: t, to: u, where: value.ok}, {name: lost, from: t, to: no/such/t}]")...)
 	alertsByInstance := map[string]string{
 		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed BufferFullSoon UplinkDown",
 		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed DataCapWillBeReached MessagesDeadLettered",
 		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk FlashWear ClockWrong CertificateExpiring",
 		crowded.Config.AdminAddr:       "MQTTMessagesLost MQTTQueueQuotaNearlyUsed MQTTRetainedQuotaNearlyUsed MQTTClientIDConflict",
+		ruled.Config.AdminAddr:         "RuleBlocked RuleRejectsMessages",
 	}
 	p := startPrometheus(t, alertsByInstance)
 	publishN(t, healthy, 1, 10)
@@ -60,6 +63,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	publishN(t, metered, 500, 10<<10)
 	p.await(fmt.Sprintf(`wayside_mqtt_takeovers_total{instance=%q}`, crowded.Config.AdminAddr))
 	overloadMQTT(t, mqttAddr, crowded)
+	p.await(fmt.Sprintf(`wayside_rule_rejected_total{instance=%q}`, ruled.Config.AdminAddr))
+	publishN(t, ruled, 1, 10)
 
 	tried := 0
 	for instance, alerts := range alertsByInstance {

@@ -68,7 +68,7 @@ func (a *App) Command() *cobra.Command {
 	a.addAuthFlags(clientCommands...)
 	root.AddCommand(clientCommands...)
 	root.AddCommand(a.serveCommand(), a.configCommand(), a.doctorCommand(), a.healthcheckCommand(), a.storeCommand(), a.tokenCommand(), a.versionCommand())
-	root.AddCommand(a.outageTestCommand())
+	root.AddCommand(a.rulesCommand(), a.outageTestCommand())
 	return root
 }
 

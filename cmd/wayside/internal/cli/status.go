@@ -27,7 +27,7 @@ import (
 func (a *App) statusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "status",
-		Short:   "Show health, topics, backlog, disk, MQTT and uplink of a running broker",
+		Short:   "Show health, topics, backlog, disk, MQTT, rules and uplink of a running broker",
 		Long:    "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
 		Example: "  wayside status\n  wayside status --admin pump-7:8080 --token-file ops.token --json",
 		Args:    noArgs,
@@ -79,6 +79,7 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 	}
 	w.status(url, &s)
 	w.mqtt(s.Sections.MQTT)
+	w.rules(s.Sections.Rules)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
 		e := exit.New(exit.Failure, errDegraded.Error(), url, strings.Join(s.Reasons, "; "))

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/rules/engine"
 )
 
 // Config is the broker's configuration. Sizes are in bytes. configs/wayside.yaml documents the
@@ -66,6 +67,7 @@ type Config struct {
 		AutoUpdate    bool
 		Required      bool
 	}
+	Rules  []engine.Rule
 	Uplink struct {
 		URL string // empty: uplink disabled
 		// At most one authentication method is set: token, certificate, password or OAuth2.

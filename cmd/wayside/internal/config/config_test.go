@@ -213,7 +213,7 @@ func TestDefaultFileMatchesDefaults(t *testing.T) {
 		if k.get != nil {
 			continue
 		}
-		members := map[string][]string{"uplink.routes": pathsOf(routeFields()), "uplink.downlinks": pathsOf(downlinkFields()), "namespaces": pathsOf(namespaceFields()), "mqtt.mappings": pathsOf(mappingFields())}
+		members := map[string][]string{"uplink.routes": pathsOf(routeFields()), "uplink.downlinks": pathsOf(downlinkFields()), "namespaces": pathsOf(namespaceFields()), "mqtt.mappings": pathsOf(mappingFields()), "rules": pathsOf(ruleFields())}
 		for _, member := range members[k.path] {
 			if !strings.Contains(comment, "  "+member+" ") {
 				t.Errorf("the comment of %s does not explain %s", k.path, member)

@@ -42,6 +42,7 @@ func (e FieldError) String() string {
 // stopping at the first.
 type decoder struct {
 	source  string
+	lines   []string // the text of a file; nil for a flag or a variable
 	env     func(string) (string, bool)
 	origins map[string]Position // by key path, for every value that was set
 	errs    []FieldError
@@ -100,6 +101,9 @@ func readMember[T any](d *decoder, to T, name, value *yaml.Node, prefix, path st
 // "12"`.
 func readKey[T any](d *decoder, to T, n *yaml.Node, path string, k field[T]) {
 	switch {
+	case d.startsWithTag(n):
+		d.report(n, path, "a value that starts with ! needs quotes")
+		return
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
 		d.report(n, path, "missing value, expected %s", k.expected)
 		return

@@ -72,7 +72,9 @@ func bind[T, V any](path string, k valueType[V], f func(T) *V) field[T] {
 
 // allFields returns all keys in display order.
 func allFields() []field[*Config] {
-	return slices.Concat(storageFields(), brokerFields(), schemaFields(), mqttFields(), uplinkFields(), []field[*Config]{
+	return slices.Concat(storageFields(), brokerFields(), schemaFields(), mqttFields(), []field[*Config]{
+		{path: "rules", tags: []string{"!!seq"}, expected: "a list of rules", decodeList: readRules},
+	}, uplinkFields(), []field[*Config]{
 		bind("log.level", enumType("debug", "info", "warn", "error"), func(c *Config) *string { return &c.Log.Level }),
 		bind("log.format", enumType("text", "json"), func(c *Config) *string { return &c.Log.Format }),
 	})

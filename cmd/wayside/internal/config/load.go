@@ -114,6 +114,7 @@ func (d *decoder) readText(to *Config, data []byte) error {
 		d.errs = syntaxErrors(d.source, string(data), err)
 		return nil
 	}
+	d.lines = strings.Split(string(data), "\n")
 	readGroup(d, to, document.Content[0], "", "", allFields())
 	if err := decoder.Decode(&second); err == nil {
 		d.report(&second, "", "multiple YAML documents are not supported")

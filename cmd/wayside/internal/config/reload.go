@@ -27,6 +27,8 @@ func (c *Config) apply(path string, from *Config) bool {
 	switch path {
 	case "log.level":
 		c.Log.Level = from.Log.Level
+	case "rules":
+		c.Rules = from.Rules
 	case "uplink.rate_limit":
 		c.Uplink.RateLimit = from.Uplink.RateLimit
 	case "uplink.data_cap.monthly":
@@ -75,6 +77,8 @@ func changedKeys(a, b *Config) []string {
 		switch k.path {
 		case "uplink.routes":
 			same = reflect.DeepEqual(a.Uplink.Routes, b.Uplink.Routes)
+		case "rules":
+			same = reflect.DeepEqual(a.Rules, b.Rules)
 		case "mqtt.mappings":
 			same = slices.Equal(a.MQTT.Mappings, b.MQTT.Mappings)
 		case "namespaces":

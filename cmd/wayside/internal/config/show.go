@@ -36,6 +36,9 @@ func (l *Loaded) printField(w io.Writer, name string, k field[*Config]) {
 	case "mqtt.mappings":
 		printList(l, w, name, k.path, l.MQTT.Mappings, mappingFields())
 		return
+	case "rules":
+		printList(l, w, name, k.path, l.Rules, ruleFields())
+		return
 	case "uplink.routes":
 		printList(l, w, name, k.path, l.Uplink.Routes, routeFields())
 		return
@@ -59,15 +62,19 @@ func printList[T any](cfg *Loaded, w io.Writer, name, path string, list []T, key
 	fmt.Fprintln(w, name)
 	indent := name[:len(name)-len(strings.TrimLeft(name, " "))]
 	for i := range list {
-		var members []string
-		for _, k := range keys {
-			if text := k.get(&list[i]); text != "" {
-				members = append(members, k.path+": "+yamlScalar(k.tags, text))
-			}
-		}
-		at := cfg.origin(fmt.Sprintf("%s[%d]", path, i))
-		printLine(w, fmt.Sprintf("%s  - {%s}", indent, strings.Join(members, ", ")), at)
+		printLine(w, indent+"  - "+flowMapping(&list[i], keys), cfg.origin(fmt.Sprintf("%s[%d]", path, i)))
 	}
+}
+
+// flowMapping formats the keys of from that are not empty on one line.
+func flowMapping[T any](from T, keys []field[T]) string {
+	var members []string
+	for _, k := range keys {
+		if text := k.get(from); text != "" {
+			members = append(members, k.path+": "+yamlScalar(k.tags, text))
+		}
+	}
+	return "{" + strings.Join(members, ", ") + "}"
 }
 
 func printLine(w io.Writer, text string, from Position) {
@@ -80,7 +87,14 @@ func printLine(w io.Writer, text string, from Position) {
 
 // yamlScalar formats a scalar, quoting strings that YAML could misread.
 func yamlScalar(tags []string, text string) string {
-	if len(tags) > 1 || tags[0] != "!!str" || isPlainScalar(text) {
+	if len(tags) > 1 || tags[0] != "!!str" {
+		return text
+	}
+	return yamlString(text)
+}
+
+func yamlString(text string) string {
+	if isPlainScalar(text) {
 		return text
 	}
 	return strconv.Quote(text)
@@ -88,7 +102,7 @@ func yamlScalar(tags []string, text string) string {
 
 // isPlainScalar reports whether s needs no quotes in YAML. It may return false negatives.
 func isPlainScalar(s string) bool {
-	if s == "" || strings.ContainsAny(s, "{}[],#\"'`\\ \n\t") || strings.HasSuffix(s, ":") {
+	if s == "" || strings.ContainsAny(s, "{}[],?#\"'`\\ \n\t") || strings.HasSuffix(s, ":") {
 		return false
 	}
 	var n yaml.Node

@@ -27,6 +27,7 @@ func (l *Loaded) validate() []FieldError {
 	l.checkAuth(report)
 	l.checkMQTT(report)
 	l.checkUplink(report)
+	l.checkRuleReturns(report)
 	return found
 }
 

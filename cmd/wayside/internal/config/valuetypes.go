@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/url"
 	"strconv"
@@ -62,6 +63,28 @@ func intType(minimum, maximum int64) valueType[int64] {
 		return n, checkRange(n, minimum, maximum, func(n int64) string { return strconv.FormatInt(n, 10) })
 	}
 	return valueType[int64]{[]string{"!!int"}, "an integer", parse, func(n int64) string { return strconv.FormatInt(n, 10) }}
+}
+
+// countType is an integer in [1, maximum].
+func countType(maximum int) valueType[int] {
+	wide := intType(1, int64(maximum))
+	parse := func(s string) (int, error) {
+		n, err := wide.parse(s)
+		return int(n), err
+	}
+	return valueType[int]{wide.tags, wide.expected, parse, strconv.Itoa}
+}
+
+// numberType is a finite number.
+func numberType() valueType[float64] {
+	parse := func(s string) (float64, error) {
+		x, err := strconv.ParseFloat(s, 64)
+		if err != nil || math.IsNaN(x) || math.IsInf(x, 0) {
+			return 0, fmt.Errorf("%q is not a finite decimal number", s)
+		}
+		return x, nil
+	}
+	return valueType[float64]{[]string{"!!float", "!!int"}, "a number", parse, func(x float64) string { return strconv.FormatFloat(x, 'g', -1, 64) }}
 }
 
 // sizeType is a byte count in [minimum, maximum]. If orZero is set, 0 is also valid.

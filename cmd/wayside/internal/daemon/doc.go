@@ -7,8 +7,8 @@
 //  1. Check the data directory, bind the listeners and read the credential files. Nothing has been
 //     written so far.
 //  2. Set the memory limit, open the store and resolve the edge ID.
-//  3. Create the uplink, open the broker and start the uplink. The uplink is created first because
-//     the broker asks it which subscriptions a new topic needs.
+//  3. Create the uplink and the rules, open the broker, and start them. They are created first
+//     because the broker asks them which subscriptions a new topic needs.
 //  4. Open the history, start the health monitor and the front ends, and notify systemd. The
 //     monitor also samples the history. MQTT is the first front end, so that the wills of a
 //     previous run precede every new message.
@@ -30,6 +30,6 @@
 // # Endpoints and metrics
 //
 // The daemon supplies the parts of the admin API that involve more than the broker: uplink control,
-// MQTT sessions, backups, health, and the metrics of the uplink, MQTT, the disk and the TLS
-// certificate.
+// MQTT sessions, backups, health, and the metrics of the uplink, the rules, MQTT, the disk and the
+// TLS certificate.
 package daemon

@@ -107,7 +107,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress
 	o.Sections = func() console.Sections {
-		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus()}
+		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus(), Rules: s.rules.Status()}
 	}
 	o.Collectors = s.collectors()
 	server, err := admin.New(o)

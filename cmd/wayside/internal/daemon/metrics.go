@@ -10,7 +10,7 @@ import (
 
 // collectors returns the metrics that the daemon adds to those of the admin server.
 func (s *server) collectors() []metrics.Collector {
-	all := []metrics.Collector{s.certificateCollector(), s.diskCollector(), s.clientCollector(), s.forecastCollector()}
+	all := []metrics.Collector{s.certificateCollector(), s.diskCollector(), s.clientCollector(), s.forecastCollector(), s.ruleCollector()}
 	if s.uplink != nil {
 		all = append(all, newUplinkMetrics(s.uplink.Status))
 	}

@@ -60,14 +60,6 @@ func (s *server) readACL() (*acl.List, error) {
 	return list, nil
 }
 
-// systemSubscription is the callback for broker.Options.SystemSubscription.
-func (s *server) systemSubscription(topic edge.TopicName, name string) edge.SystemSubscription {
-	if s.mqttOptions != nil && name == mqtt.Subscription {
-		return s.mqttOptions.SystemSubscription(topic, name)
-	}
-	return s.uplink.SystemSubscription(topic, name)
-}
-
 // startMQTT recovers the MQTT sessions and serves the MQTT listeners. Without a listener, it removes
 // the subscriptions of an earlier run, whose backlog would otherwise fill the quota.
 func (s *server) startMQTT() error {

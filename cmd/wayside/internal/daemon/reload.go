@@ -24,6 +24,11 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 	if err == nil {
 		err = s.reloadUplink(&cfg.Config)
 	}
+	if err == nil {
+		// Rules come last: config.Load has validated them, so this step cannot fail after the uplink
+		// has changed, and a new rule's first result finds its route.
+		err = s.rules.Reload(cfg.Rules)
+	}
 	if err != nil {
 		for _, line := range exit.Lines(err) {
 			s.log.Error("failed to reload the configuration", "problem", line)

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -19,6 +20,8 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/mqtt"
 	"wayside/edge/pulsar"
+	"wayside/edge/rules"
+	rulesapi "wayside/edge/rules/api"
 	"wayside/edge/tap"
 	"wayside/edge/topic"
 	"wayside/uplink"
@@ -44,6 +47,7 @@ type server struct {
 	broker    *broker.Broker
 	activity  *activity.Tracker
 	uplink    *uplink.Uplink // nil if disabled
+	rules     *rules.Manager
 	health    *healthMonitor
 	history   *history.Recorder
 	edgeID    string
@@ -73,8 +77,8 @@ func (s *server) start() error {
 		s.log.Warn("misspelled environment variable", "problem", warning)
 	}
 	for _, step := range []func() error{
-		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
-		s.startUplink, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
+		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.newRules,
+		s.openBroker, s.startUplink, s.startRules, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err
@@ -141,8 +145,32 @@ func (s *server) brokerOptions() broker.Options {
 		s.uplink.TopicDeleted(name, totals)
 		s.activity.ForgetTopic(name)
 	}
-	o.OnCreate, o.SystemSubscription, o.OnClockStep = s.uplinkSubscriptions(), s.systemSubscription, s.uplink.ClockChanged
+	o.OnCreate, o.SystemSubscription = s.initialSubscriptions, s.systemSubscription
+	o.OnClockStep = func() {
+		s.uplink.ClockChanged()
+		s.rules.ClockChanged()
+	}
 	return o
+}
+
+// initialSubscriptions is the callback for broker.Options.OnCreate.
+func (s *server) initialSubscriptions(topic edge.TopicName) []string {
+	names := s.rules.InitialSubscriptions(topic)
+	if s.uplink != nil {
+		names = append(names, s.uplink.InitialSubscriptions(topic)...)
+	}
+	return names
+}
+
+// systemSubscription is the callback for broker.Options.SystemSubscription.
+func (s *server) systemSubscription(topic edge.TopicName, name string) edge.SystemSubscription {
+	switch {
+	case s.mqttOptions != nil && name == mqtt.Subscription:
+		return s.mqttOptions.SystemSubscription(topic, name)
+	case strings.HasPrefix(name, rulesapi.SubscriptionPrefix):
+		return s.rules.SystemSubscription(topic, name)
+	}
+	return s.uplink.SystemSubscription(topic, name)
 }
 
 // batchCodec gives topic compaction access to the messages in an entry.

@@ -9,7 +9,6 @@ import (
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/units"
-	"wayside/edge"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
@@ -65,13 +64,6 @@ func (s *server) stopUplink(ctx context.Context) error {
 		s.log.Info("stopped waiting for the cloud; unconfirmed messages are resent after the next start")
 	}
 	return nil
-}
-
-func (s *server) uplinkSubscriptions() func(edge.TopicName) []string {
-	if s.uplink == nil {
-		return nil
-	}
-	return s.uplink.InitialSubscriptions
 }
 
 // maxUplinkTopics bounds per-topic output. Above it, the status lists only the worst topics and the

@@ -18,6 +18,7 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/clients"
 	"wayside/edge/mqtt"
+	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
 )
 
@@ -59,6 +60,7 @@ const (
 	ownerUplink      = "uplink"
 	ownerDeadLetters = "dead letters"
 	ownerMQTT        = "MQTT"
+	ownerRules       = "rules"
 	ownerCompaction  = "compaction"
 )
 
@@ -69,6 +71,9 @@ func systemOwner(subscription string) (owner, explanation string) {
 		route, _, _ = strings.Cut(route, "/") // a shard follows the slash
 		return ownerUplink, "it holds the messages that route " + route + " has yet to forward to the cloud; to discard them, " +
 			"remove the route from uplink.routes, reload, and run wayside uplink routes delete " + route
+	}
+	if rule, ok := strings.CutPrefix(subscription, rulesapi.SubscriptionPrefix); ok {
+		return ownerRules, "it holds the input and the state of rule " + rule + "; to discard them, remove the rule from the configuration and reload"
 	}
 	switch subscription {
 	case api.DeadLetterSubscription:

@@ -1,0 +1,119 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge"
+	"wayside/edge/admin/metrics"
+	"wayside/edge/rules"
+	rulesapi "wayside/edge/rules/api"
+)
+
+// newRules creates the rules without starting them. Like newUplink, it must run before openBroker.
+func (s *server) newRules() (err error) {
+	if s.rules, err = rules.New(rules.Options{Rules: s.Rules, Store: s.store, Logger: s.log}); err != nil {
+		return exit.New(exit.Failure, "cannot start the rules", s.dataDir.Path, err.Error())
+	}
+	return nil
+}
+
+// startRules starts the rules. They stop after the front ends and before the uplink.
+func (s *server) startRules() error {
+	s.rules.Start(s.broker)
+	s.push("rules", s.stopRules)
+	if len(s.Rules) > 0 {
+		s.log.Info("rules", "count", len(s.Rules))
+	}
+	return nil
+}
+
+// rulesStopTimeout is how long a stop waits for the rules' last checkpoints.
+const rulesStopTimeout = 2 * time.Second
+
+// stopRules closes the rules. A missing checkpoint is not an error, because it only makes the next
+// start replay more input.
+func (s *server) stopRules(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, rulesStopTimeout)
+	defer cancel()
+	if s.rules.Close(ctx) != nil {
+		s.log.Info("stopped waiting for the rules; the next start continues from their previous checkpoints")
+	}
+	return nil
+}
+
+// ruleProblems returns the health problems of the rules.
+func ruleProblems(all []rulesapi.Rule) (l edge.Problems) {
+	var rejected, dropped int64
+	var mostRejected, mostDropped rulesapi.Rule
+	for _, r := range all {
+		switch r.State {
+		case rulesapi.Running:
+		case rulesapi.WaitingForTime:
+			l.Add("rule_waiting_for_time", edge.SeverityInfo, "rule %s waits until the clock is set", r.Name)
+		case rulesapi.Failing:
+			l.Add("rule_failing", edge.SeverityWarning, "rule %s is failing and retries: %s", r.Name, r.Reason)
+		default:
+			l.Add("rule_held", edge.SeverityWarning, "rule %s is %s: %s", r.Name, r.State, r.Reason)
+		}
+		if rejected += r.Rejected; r.Rejected > mostRejected.Rejected {
+			mostRejected = r
+		}
+		if dropped += r.Dropped; r.Dropped > mostDropped.Dropped {
+			mostDropped = r
+		}
+	}
+	l.AddIncident("rule_rejected", edge.SeverityWarning, rejected, "message",
+		fmt.Sprintf("rejected by rules and copied to their error topics, including by rule %s (%s); see wayside rules list", mostRejected.Name, mostRejected.LastRejection))
+	l.AddIncident("rule_input_lost", edge.SeverityError, dropped, "message",
+		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
+	return l
+}
+
+// ruleMetrics lists the metrics of each rule.
+var ruleMetrics = []struct {
+	name, help string
+	counter    bool
+	value      func(*rulesapi.Rule) float64
+}{
+	{name: "wayside_rule_in_total", help: "Messages that the rule has read, including rejected ones.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.In) }},
+	{name: "wayside_rule_out_total", help: "Results that the rule has stored.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Out) }},
+	{name: "wayside_rule_in_bytes_total", help: "Uncompressed payload bytes that the rule has read.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.BytesIn) }},
+	{name: "wayside_rule_out_bytes_total", help: "Payload bytes of the rule's results.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.BytesOut) }},
+	{name: "wayside_rule_saved_bytes", help: "Payload bytes read minus those written since the start, or 0 if that is negative.",
+		value: func(r *rulesapi.Rule) float64 { return float64(r.BytesSaved) }},
+	{name: "wayside_rule_rejected_total", help: "Messages that the rule could not evaluate and copied to its error topic.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Rejected) }},
+	{name: "wayside_rule_dropped_total", help: "Messages that left a source before the rule had processed them.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Dropped) }},
+	{name: "wayside_rule_evictions_total", help: "Keys whose window or deadband was ended early to bound the rule's state.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Evictions) }},
+	{name: "wayside_rule_keys", help: "Keys that have an open window or a deadband.",
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Keys) }},
+	{name: "wayside_rule_sources", help: "Topics and partitions that the rule reads.",
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Sources) }},
+	{name: "wayside_rule_backlog", help: "Messages in the sources that the rule has not processed yet.",
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Backlog) }},
+	{name: "wayside_rule_blocked", help: "1 while the rule is held, is failing, or waits for memory or for the clock.",
+		value: func(r *rulesapi.Rule) float64 { return oneIf(r.State != rulesapi.Running) }},
+}
+
+func (s *server) ruleCollector() metrics.Collector {
+	var families []*metrics.Family
+	for _, m := range ruleMetrics {
+		families = append(families, &metrics.Family{Name: m.name, Help: m.help, Counter: m.counter, Labels: []string{"rule"}})
+	}
+	return metrics.Collector{Families: families, Collect: func(to *metrics.Scrape) {
+		for _, r := range s.rules.Status() {
+			for i, m := range ruleMetrics {
+				to.Put(families[i], m.value(&r), r.Name)
+			}
+		}
+	}}
+}
