@@ -73,14 +73,31 @@ func (w *worker) noteRejection(reason string) {
 	})
 }
 
-// Status returns the status of each current rule, in the order of the configuration. It may read
-// from the store.
+// Status returns the status of each current rule, in the order of the configuration, followed by
+// the removed rules that cannot store their last outputs. It may read from the store.
 func (m *Manager) Status() []api.Rule {
 	all := []api.Rule{}
 	for _, r := range *m.current.Load() {
 		all = append(all, m.status(r))
 	}
-	return all
+	return append(all, m.blockedRemovals(all)...)
+}
+
+// blockedRemovals returns the name and state of each rule that is not among current and has a worker
+// that cannot finish. Such a rule still has its subscription, which retains the source's messages.
+func (m *Manager) blockedRemovals(current []api.Rule) (blocked []api.Rule) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for key, w := range m.workers {
+		sameName := func(r api.Rule) bool { return r.Name == key.rule }
+		if p := w.progress.Load(); p.state != api.Running && !slices.ContainsFunc(current, sameName) && !slices.ContainsFunc(blocked, sameName) {
+			blocked = append(blocked, api.Rule{Name: key.rule, From: key.source.String(), Sources: 1, State: p.state, Reason: fmt.Sprintf(
+				"it was removed, but cannot store its last outputs: %s; to discard them, delete the subscription %s of %s with --force",
+				p.reason, api.SubscriptionPrefix+key.rule, key.source)})
+		}
+	}
+	slices.SortFunc(blocked, func(a, b api.Rule) int { return cmp.Compare(a.Name, b.Name) })
+	return blocked
 }
 
 func (m *Manager) status(r *rule) api.Rule {

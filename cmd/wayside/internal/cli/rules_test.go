@@ -155,3 +155,19 @@ func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
 	run(t, "", "consume", "b", "--url", b.url, "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", anything)
 	b.stop()
 }
+
+func TestRemovedRuleWithRefusedOutputStaysInHealthUntilItIsDiscarded(t *testing.T) {
+	file := configFile(t, "rules: [{name: lost, from: a, to: no/such/topic}]")
+	b := serve(t, t.TempDir(), "-c", file)
+	run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+	cmdtest.Eventually(t, "the rule to fail", func() bool { return listRules(t, b)[0].State == rulesapi.Failing })
+	cmdtest.WriteFile(t, file, []byte("rules: []"))
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "reloaded", "")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "rule_failing: rule lost is failing and retries: it was removed", "degraded")
+	cmdtest.Eventually(t, "the deletion, which a retry of the rule can disturb", func() bool {
+		run(t, "", "subscriptions", "delete", "a", "wayside.rule.lost", "--force", "--yes", "--admin", b.admin)
+		run(t, "", "reload", "--admin", b.admin) // ends the rule's backoff
+		return len(listRules(t, b)) == 0
+	})
+	b.stop()
+}
