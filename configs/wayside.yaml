@@ -260,9 +260,15 @@ uplink:
     # CA certificates that verify the cloud's certificate. The file is read for each connection. If empty, the system
     # CAs are used.
     ca_file: ""
-    # Name that the cloud's certificate must cover, also sent as SNI. Set it when you connect through a tunnel or proxy.
+    # Name that the cloud's certificate must cover, also sent as SNI. Set it when you connect through a forwarded port.
     # If empty, the host in uplink.url is used.
     server_name: ""
+  proxy:
+    # HTTP proxy for all connections to the cloud and its OAuth2 issuer, as http://HOST:PORT. It must allow CONNECT to
+    # their ports, and it resolves their names. If empty, the uplink connects directly.
+    url: ""
+    # File with USER:PASSWORD for Basic authentication to the proxy. The file is read for each connection.
+    credentials_file: ""
   # Maximum bytes per second sent to the cloud, including retries. 0: no limit.
   rate_limit: 0
   # Batching of a backlog. The defaults suit links of up to about 100 Mbit/s; see docs/cloud-connection.md for faster

@@ -53,6 +53,7 @@ debian_package() {
     setsid) echo util-linux ;;
     sfdisk) echo fdisk ;;
     systemd-sysusers) echo systemd ;;
+    tinyproxy) echo tinyproxy-bin ;; # the program without the service
     *) echo "$1" ;;
   esac
 }

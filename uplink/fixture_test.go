@@ -51,7 +51,7 @@ func testOptions(url string, routes ...route.Route) Options {
 	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
 	o.ReceiptTimeout, o.OperationTimeout = 500*time.Millisecond, time.Second
 	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
-	o.ReconnectsPerMinute = 0
+	o.ReconnectsPerMinute, o.Auth.Proxy = 0, proxyOfRun()
 	o.IdleTimeout, o.GapInterval = time.Hour, 20*time.Millisecond
 	return o
 }

@@ -469,6 +469,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 		t.Run(role, func(t *testing.T) {
 			fx := newDownlinkFixture(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
 				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedBackoffMax = role, auth, 200*time.Millisecond, time.Second
+				o.Auth.Proxy = proxyOfRun()
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 			})
 			if st := fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {

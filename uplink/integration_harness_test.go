@@ -171,6 +171,7 @@ func (c *childConfig) options() Options {
 	o := DefaultOptions()
 	o.URL, o.Listener, o.Routes, o.EdgeID = c.URL, c.Listener, c.Routes, "edge-under-test"
 	o.Downlinks = c.Downlinks
+	o.Auth.Proxy = proxyOfRun()
 	if c.Messages > 0 {
 		o.BatchMessages, o.BatchBytes = c.Messages, c.Bytes
 	}

@@ -118,8 +118,12 @@ type (
 	Start = route.Start
 	// DataCap limits the bytes per month on the link, and the times of day at which it is used.
 	DataCap = datacap.Limits
-	// Auth holds the credentials for the cloud, and the certificates to trust.
+	// Auth holds the credentials for the cloud, the certificates to trust, and the proxy.
 	Auth = remote.Auth
+	// Proxy is an HTTP proxy that carries the connections to the cloud.
+	Proxy = remote.Proxy
+	// ProxyError is a failure to open a tunnel through a [Proxy].
+	ProxyError = remote.ProxyError
 	// OAuth2 configures the OAuth 2.0 client credentials flow.
 	OAuth2 = remote.OAuth2
 	// CredentialInfo describes the token or certificate that was presented to the cloud.
@@ -222,6 +226,10 @@ func (o *Options) validate() error {
 		errs = append(errs, err)
 	}
 	failIf(o.DataCap.Monthly > 0 && o.Descriptors == nil, "a monthly data cap requires traffic measurement, which is unavailable")
+	if o.Auth.Proxy != nil {
+		_, err := o.Auth.Proxy.Address()
+		failIf(err != nil, "proxy: %w", err)
+	}
 	methods := 0
 	for _, set := range []bool{o.Auth.Token != nil, o.Auth.Basic != nil, o.Auth.OAuth2 != nil, o.Auth.Certificate != nil} {
 		if set {

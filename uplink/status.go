@@ -24,6 +24,7 @@ type Status struct {
 	Deferred int
 
 	URL     string
+	Proxy   string // URL of the HTTP proxy, "" if there is none
 	Cluster string
 	// State is the most severe state of any topic or downlink, and Reason explains it.
 	State  api.State
@@ -78,6 +79,9 @@ type TopicStatus struct {
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
 func (u *Uplink) Status() Status {
 	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.orphanedRoutes(), Credentials: u.pool.CredentialInfo()}
+	if proxy := u.opts.Auth.Proxy; proxy != nil {
+		st.Proxy = proxy.URL
+	}
 	st.Deleted = u.deleted.list()
 	block := u.dataCap.Blocked()
 	if block != nil {
@@ -247,7 +251,7 @@ func (u *Uplink) stateChanged(state, old api.State, name edge.TopicName, reason 
 // EdgeID and Credentials.
 func (s *Status) Report(maxTopics int) *api.Status {
 	r := &api.Status{
-		URL: s.URL, State: s.State, Reason: s.Reason, Since: api.NewTime(s.Since),
+		URL: s.URL, Proxy: s.Proxy, State: s.State, Reason: s.Reason, Since: api.NewTime(s.Since),
 		Routes: len(s.Routes), Uncounted: s.Uncounted, Deferred: s.Deferred,
 		Topics: []api.TopicStatus{}, Downlinks: append([]api.DownlinkStatus{}, s.Downlinks...),
 		RateLimit: s.RateLimit, DataCap: s.DataCap, ByRoute: s.Routes, OrphanedRoutes: s.OrphanedRoutes, Missing: s.losses(),

@@ -41,6 +41,7 @@ func (t Time) MarshalJSON() ([]byte, error) { return t.UTC().Truncate(time.Secon
 // including those that Topics omits.
 type Status struct {
 	URL    string `json:"url"`
+	Proxy  string `json:"proxy,omitempty"` // URL of the HTTP proxy
 	EdgeID string `json:"edgeId"`
 	State  State  `json:"state"`
 	Reason string `json:"reason,omitempty"` // explains State

@@ -58,6 +58,7 @@ func newDevices(t *testing.T) []*device {
 func (dev *device) setRoute(options string) {
 	dev.config.Args = harness.Set("edge.id="+dev.name, "topics.deduplication=true", "uplink.url=pulsar://"+dev.proxy.Addr(),
 		fmt.Sprintf(`uplink.routes=[{from: %s, to: "{edge}", %s}]`, deviceTopic, options))
+	dev.config.Args = append(dev.config.Args, proxySettings()...)
 }
 
 // start starts the broker and the sensor. It first subscribes to the cloud topic, because Pulsar

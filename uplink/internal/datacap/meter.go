@@ -1,7 +1,9 @@
 package datacap
 
 import (
+	"encoding/binary"
 	"errors"
+	"net/netip"
 	"os"
 	"sync"
 	"syscall"
@@ -24,6 +26,7 @@ type Meter struct {
 	conns       map[uint64]*connStats // TCP sockets by SO_COOKIE
 	ports       map[int]bool          // listening ports of the process
 	peers       map[peer]bool         // addresses that the process has connected to
+	excluded    map[peer]bool         // see Exclude
 	total       int64
 	reportedMax int64 // highest total reported so far
 	round       int   // number of polls
@@ -51,7 +54,7 @@ const (
 )
 
 func newMeter(descriptors func(visit func(fd int)) error) *Meter {
-	return &Meter{descriptors: descriptors, conns: map[uint64]*connStats{}, ports: map[int]bool{}, peers: map[peer]bool{}}
+	return &Meter{descriptors: descriptors, conns: map[uint64]*connStats{}, ports: map[int]bool{}, peers: map[peer]bool{}, excluded: map[peer]bool{}}
 }
 
 // start subscribes to the final counters of closed sockets. Without them, the meter counts the most
@@ -151,6 +154,26 @@ func (m *Meter) Track(_, _ string, c syscall.RawConn) error {
 	})
 }
 
+// Exclude stops counting both ends of connections to an IPv4 listener of this process, whose
+// traffic never leaves the machine. Call include after closing the listener and its connections.
+func (m *Meter) Exclude(listener netip.AddrPort) (include func()) {
+	if m == nil {
+		return func() {}
+	}
+	var to peer
+	binary.BigEndian.PutUint16(to[:], listener.Port())
+	copy(to[2:], listener.Addr().Unmap().AsSlice())
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.excluded[to], m.ports[int(listener.Port())] = true, true
+	return func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		delete(m.excluded, to)
+		delete(m.ports, int(listener.Port()))
+	}
+}
+
 // addSocket registers a new socket once its local port shows whether it is outgoing.
 func (m *Meter) addSocket(fd int) {
 	port := localPort(fd)
@@ -180,6 +203,11 @@ func (m *Meter) measure(fd int, cookie uint64, stats *connStats) {
 	}
 	if now, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE); err != nil || now != cookie {
 		return // the socket was closed and its descriptor reused
+	}
+	if m.excluded[to] {
+		m.total -= stats.bytes // counted while it was still connecting
+		stats.outgoing, stats.bytes = false, 0
+		return
 	}
 	if named && !stats.peerKnown && len(m.peers) < maxPeers {
 		m.peers[to] = true

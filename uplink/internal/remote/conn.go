@@ -48,14 +48,6 @@ type Conn struct {
 // address is a Pulsar proxy and proxyTo is the broker behind it. The connection is closed
 // when ctx is canceled; the caller must call close in any case.
 func (p *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, error) {
-	roots, err := p.auth.roots()
-	if err != nil {
-		return nil, err
-	}
-	tlsConfig, err := p.auth.tlsConfig(roots)
-	if err != nil {
-		return nil, err
-	}
 	connect := &pulsarpb.CommandConnect{
 		ClientVersion: proto.String("wayside"), ProtocolVersion: proto.Int32(protocolVersion), AuthMethodName: proto.String(p.auth.Name()),
 		FeatureFlags: &pulsarpb.FeatureFlags{SupportsAuthRefresh: proto.Bool(true)},
@@ -63,15 +55,11 @@ func (p *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, 
 	if proxyTo != "" {
 		connect.ProxyToBrokerUrl = &proxyTo
 	}
+	var err error
 	if connect.AuthData, err = p.auth.GetData(); err != nil {
 		return nil, err
 	}
-	dialer := &net.Dialer{Timeout: p.cfg.ConnectTimeout, Control: p.meter.Track}
-	dial := dialer.DialContext
-	if tlsConfig != nil {
-		dial = (&tls.Dialer{NetDialer: dialer, Config: tlsConfig}).DialContext
-	}
-	conn, err := dial(ctx, "tcp", address)
+	conn, err := p.connect(ctx, address)
 	if err != nil {
 		return nil, err
 	}
@@ -88,6 +76,52 @@ func (p *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, 
 	c.Reader.SetLimit(math.MaxInt32) // Next bounds commands, and its caller bounds entries
 	c.keepalive.Go(func() { c.ping(ctx) })
 	return c, nil
+}
+
+// connect opens a connection to address (host:port), through the HTTP proxy if there is one, and
+// completes the TLS handshake if the service URL asks for it. ctx applies only until it returns.
+func (p *Pool) connect(ctx context.Context, address string) (net.Conn, error) {
+	roots, err := p.auth.roots()
+	if err != nil {
+		return nil, err
+	}
+	tlsConfig, err := p.auth.tlsConfig(roots)
+	if err != nil {
+		return nil, err
+	}
+	dialer := &net.Dialer{Timeout: p.cfg.ConnectTimeout, Control: p.meter.Track}
+	switch {
+	case p.cfg.Auth.Proxy != nil:
+		return p.connectThroughProxy(ctx, dialer, address, tlsConfig)
+	case tlsConfig != nil:
+		return (&tls.Dialer{NetDialer: dialer, Config: tlsConfig}).DialContext(ctx, "tcp", address)
+	}
+	return dialer.DialContext(ctx, "tcp", address)
+}
+
+// connectThroughProxy allows the tunnel and the TLS handshake Config.ConnectTimeout each. It
+// modifies tlsConfig, which may be nil.
+func (p *Pool) connectThroughProxy(ctx context.Context, dialer *net.Dialer, address string, tlsConfig *tls.Config) (net.Conn, error) {
+	tunnelCtx, cancel := context.WithTimeout(ctx, p.cfg.ConnectTimeout)
+	defer cancel()
+	conn, err := p.cfg.Auth.Proxy.dial(tunnelCtx, dialer, address)
+	if refusal, ok := errors.AsType[*ProxyError](err); ok {
+		return nil, &connectError{refusal.Error(), refusal.refused()}
+	}
+	if err != nil || tlsConfig == nil {
+		return conn, err
+	}
+	if tlsConfig.ServerName == "" {
+		tlsConfig.ServerName, _, _ = net.SplitHostPort(address) // Hosts has validated it
+	}
+	ctx, cancel = context.WithTimeout(ctx, p.cfg.ConnectTimeout)
+	defer cancel()
+	secure := tls.Client(conn, tlsConfig)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return secure, nil
 }
 
 // close closes the connection, which unblocks its reader. It may be called more than once.

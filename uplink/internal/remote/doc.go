@@ -14,6 +14,9 @@
 // is unsafe or hides the cause of an error: the preflight handshake, downlinks, and reading back
 // a cloud topic. An [EntryReader] reads entries from it within the broker's memory limit.
 //
+// With a [Proxy], a Conn dials through an HTTP CONNECT tunnel. The official client cannot, so it
+// connects to a relay on a loopback port, which does.
+//
 // Some workarounds access private fields of the client (see privateField). Tests fail if a new
 // version of the client renames them.
 package remote

@@ -108,18 +108,26 @@ func (s *BrokerSet) Lookup(topic string) (*Conn, error) {
 	return nil, fmt.Errorf("lookup of %s was redirected %d times", topic, maxRedirects)
 }
 
-// connect returns the connection to the broker that a lookup response names.
-func (s *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, error) {
+// advertisedAddress returns the broker that a lookup response names. service is the host of the
+// service URL that the lookup began at.
+func (p *Pool) advertisedAddress(r *pulsarpb.CommandLookupTopicResponse, service string) (brokerAddress, error) {
 	advertised := r.GetBrokerServiceUrl()
-	if strings.HasPrefix(s.pool.cfg.URL, "pulsar+ssl:") {
+	if strings.HasPrefix(p.cfg.URL, "pulsar+ssl:") {
 		advertised = r.GetBrokerServiceUrlTls()
 	}
 	hosts, err := Hosts(advertised)
 	if err != nil {
-		return nil, fmt.Errorf("lookup returned the broker URL %.100q; check the cloud's advertised listeners", advertised)
+		return brokerAddress{}, fmt.Errorf("lookup returned the broker URL %.100q; check the cloud's advertised listeners", advertised)
 	}
-	address := brokerAddress{host: hosts[0]}
-	address.proxied = r.GetProxyThroughServiceUrl() && address.host != s.host
+	return brokerAddress{host: hosts[0], proxied: r.GetProxyThroughServiceUrl() && hosts[0] != service}, nil
+}
+
+// connect returns the connection to the broker that a lookup response names.
+func (s *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, error) {
+	address, err := s.pool.advertisedAddress(r, s.host)
+	if err != nil {
+		return nil, err
+	}
 	if c := s.conns[address]; c != nil {
 		return c, nil
 	}

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"strings"
@@ -129,6 +130,13 @@ func (s *oauth2Source) client() (*http.Client, error) {
 		return nil, err
 	}
 	t := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, Time: s.cfg.Clock}}
+	if proxy := s.cfg.Auth.Proxy; proxy != nil {
+		t.Proxy, t.DialContext = nil, func(ctx context.Context, network, address string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, s.cfg.ConnectTimeout) // the transport does not pass on the request's deadline
+			defer cancel()
+			return proxy.DialContext(ctx, network, address)
+		}
+	}
 	if roots != nil {
 		all, err := x509.SystemCertPool()
 		if err != nil { // no system roots
@@ -178,7 +186,8 @@ func (s *oauth2Source) explain(address string, err error) error {
 		if text := describeTLSError(e.Err, "", s.cfg.Clock()); text != "" {
 			return &connectError{fmt.Sprintf("the issuer %s: %s", address, text), true}
 		}
-		return &connectError{fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), false}
+		refusal, proxied := errors.AsType[*ProxyError](e.Err)
+		return &connectError{fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), proxied && refusal.refused()}
 	}
 	text, permanent := FirstLine(err.Error()), true
 	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok {

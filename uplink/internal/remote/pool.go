@@ -43,8 +43,8 @@ type Config struct {
 // A runner starts goroutines that its owner waits for. *sync.WaitGroup is one.
 type runner interface{ Go(func()) }
 
-// Auth holds the uplink's credentials and TLS settings. At most one of Token, Basic, OAuth2 and
-// Certificate is set. The functions are called for each connection, so that renewed files take
+// Auth holds the uplink's credentials, TLS settings and proxy. At most one of Token, Basic, OAuth2
+// and Certificate is set. The functions are called for each connection, so that renewed files take
 // effect. Secrets are redacted from logs, status and errors.
 type Auth struct {
 	Token func() (string, error)
@@ -58,6 +58,8 @@ type Auth struct {
 	// ServerName is the name that is verified in the cloud's certificate and sent as SNI. Empty
 	// means the dialed host.
 	ServerName string
+	// Proxy, if not nil, carries every connection to the cloud and to the OAuth2 issuer.
+	Proxy *Proxy
 }
 
 // OAuth2 configures the client credentials grant. If Issuer is empty, the key file must name it.
@@ -169,7 +171,7 @@ func (p *Pool) dial(host int, roots []byte, sendErrors *sendErrorRouter) (pulsar
 	if err != nil {
 		return nil, err
 	}
-	return pulsar.NewClient(pulsar.ClientOptions{
+	options := pulsar.ClientOptions{
 		URL:               p.hostURL(host),
 		ListenerName:      p.cfg.Listener,
 		Authentication:    p.auth,
@@ -183,7 +185,21 @@ func (p *Pool) dial(host int, roots []byte, sendErrors *sendErrorRouter) (pulsar
 		MetricsRegisterer:  prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
 		Description:        "wayside",
-	})
+	}
+	if p.cfg.Auth.Proxy == nil {
+		return pulsar.NewClient(options)
+	}
+	relay, err := p.startRelay(p.hosts[host])
+	if err != nil {
+		return nil, err
+	}
+	options.URL, options.TLSConfig, options.Description = relay.url(), nil, options.Description+relay.secret
+	inner, err := pulsar.NewClient(options)
+	if err != nil {
+		relay.close()
+		return nil, err
+	}
+	return relayedClient{inner, relay}, nil
 }
 
 // release drops a reference. The last release of a retired client closes it.
@@ -272,6 +288,8 @@ func (p *Pool) Disconnect() {
 func (p *Pool) onClientLog(line string, cause error) {
 	hint, denied := "", false
 	switch {
+	case strings.Contains(line, relayFailed):
+		return
 	case strings.HasPrefix(line, "Failed to establish connection with broker: "):
 		hint = strings.Trim(strings.TrimPrefix(line, "Failed to establish connection with broker: "), "'")
 		if denied = mentionsCredentials(hint); denied {
@@ -288,6 +306,11 @@ func (p *Pool) onClientLog(line string, cause error) {
 	default:
 		return
 	}
+	p.setHint(hint, denied)
+}
+
+// setHint records the cause of a connection failure for HintSince.
+func (p *Pool) setHint(hint string, denied bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.hint, p.hintAt, p.denied = p.auth.redact(FirstLine(hint)), time.Now(), denied

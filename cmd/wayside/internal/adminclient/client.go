@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin/console"
+	"wayside/uplink"
 	"wayside/uplink/api"
 )
 
@@ -30,6 +32,9 @@ type Client struct {
 	URL         string // base URL of the admin listener for messages, without a user name or password
 	target      string // the same URL as it was given
 	credentials Credentials
+
+	// Proxy, if not nil, carries the requests.
+	Proxy *uplink.Proxy
 }
 
 // New returns a client for the admin listener at url, which may be a bare HOST:PORT.
@@ -86,6 +91,12 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 		return nil, err
 	}
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: tlsConfig}
+	if c.Proxy != nil {
+		// The transport would dial without the request's deadline.
+		transport.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
+			return c.Proxy.DialContext(ctx, network, address)
+		}
+	}
 	response, err := (&http.Client{Transport: transport}).Do(request)
 	if err != nil {
 		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; check that it is running and that the address matches listen.admin", exit.NetCause(err)))

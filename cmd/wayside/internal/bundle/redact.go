@@ -60,6 +60,8 @@ func newRedactor(c *config.Config, token string) redactor {
 	for _, name := range []string{c.Uplink.TokenFile, c.Uplink.PasswordFile, c.Auth.SecretKeyFile} {
 		r.known = append(r.known, string(bytes.TrimSpace(readSecret(name))))
 	}
+	_, proxyPassword, _ := bytes.Cut(bytes.TrimSpace(readSecret(c.Uplink.ProxyCredentialsFile)), []byte(":"))
+	r.known = append(r.known, string(proxyPassword))
 	var oauth2 struct {
 		Secret string `json:"client_secret"`
 	}

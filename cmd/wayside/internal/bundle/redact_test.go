@@ -1,6 +1,8 @@
 package bundle
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -21,6 +23,17 @@ func TestLogKeepsTheCauseButNoSecretOrKey(t *testing.T) {
 		if got := r.log(line + "\n"); got != want+"\n" {
 			t.Errorf("%s\n got %swant %s", line, got, want)
 		}
+	}
+}
+
+func TestProxyPasswordIsMasked(t *testing.T) {
+	var c config.Config
+	c.Uplink.ProxyCredentialsFile = filepath.Join(t.TempDir(), "credentials")
+	if err := os.WriteFile(c.Uplink.ProxyCredentialsFile, []byte("pump:open:sesame\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got := newRedactor(&c, "").secrets("pump:open:sesame"); got != "pump:"+mask {
+		t.Errorf("got %q", got)
 	}
 }
 

@@ -173,7 +173,11 @@ func (p printer) uplinkSummary(s *api.Status) {
 	if !s.Since.IsZero() {
 		state += " since " + s.Since.String()
 	}
-	p.line("uplink", "%s, to %s as %s", state, s.URL, s.EdgeID)
+	target := s.URL
+	if s.Proxy != "" {
+		target += " through " + s.Proxy
+	}
+	p.line("uplink", "%s, to %s as %s", state, target, s.EdgeID)
 	if s.Reason != "" {
 		p.line("", "%s", s.Reason)
 	} else if s.LastError != "" {

@@ -76,6 +76,8 @@ type Config struct {
 		User, Password, PasswordFile           string
 		Issuer, Audience, Scope, OAuth2KeyFile string
 
+		ProxyURL, ProxyCredentialsFile string // an empty URL: direct connections
+
 		CAFile      string
 		ServerName  string
 		RateLimit   int64         // bytes per second; 0: unlimited

@@ -179,6 +179,8 @@ func uplinkFields() []field[*Config] {
 	}, uplinkAuthFields(), []field[*Config]{
 		fileField("uplink.tls.ca_file", func(c *Config) *string { return &c.Uplink.CAFile }),
 		bind("uplink.tls.server_name", stringType("a host name", checkHost), func(c *Config) *string { return &c.Uplink.ServerName }),
+		bind("uplink.proxy.url", stringType("an http:// URL", checkProxyURL), func(c *Config) *string { return &c.Uplink.ProxyURL }),
+		fileField("uplink.proxy.credentials_file", func(c *Config) *string { return &c.Uplink.ProxyCredentialsFile }),
 		bind("uplink.rate_limit", sizeType(1<<10, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.RateLimit }),
 		bind("uplink.batch.messages", intType(minBatchCount, maxBatchCount), func(c *Config) *int64 { return &c.Uplink.BatchCount }),
 		bind("uplink.batch.size", sizeType(minBatchSize, maxBatchSize, false), func(c *Config) *int64 { return &c.Uplink.BatchSize }),

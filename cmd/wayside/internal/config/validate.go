@@ -160,6 +160,9 @@ func (l *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 	case u.User != "" && u.Password+u.PasswordFile == "":
 		report("uplink.auth.basic.user", "requires uplink.auth.basic.password_file")
 	}
+	if l.Uplink.ProxyCredentialsFile != "" && l.Uplink.ProxyURL == "" {
+		report("uplink.proxy.credentials_file", "requires uplink.proxy.url")
+	}
 	if l.Uplink.URL == "" || strings.HasPrefix(l.Uplink.URL, "pulsar+ssl://") {
 		return
 	}

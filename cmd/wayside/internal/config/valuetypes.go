@@ -205,6 +205,17 @@ func checkUplinkURL(s string) error {
 	return err
 }
 
+func checkProxyURL(s string) error {
+	if s == "" {
+		return nil
+	}
+	if err := checkNoUserInfo(s); err != nil {
+		return fmt.Errorf("%w; use uplink.proxy.credentials_file", err)
+	}
+	_, err := (&uplink.Proxy{URL: s}).Address()
+	return err
+}
+
 func checkAdvertisedURL(s string) error {
 	if err := checkNoUserInfo(s); err != nil {
 		return err

@@ -116,6 +116,14 @@ func checkSecret(data []byte) error {
 	return nil
 }
 
+func checkUserPassword(data []byte) error {
+	line := bytes.TrimSpace(data)
+	if user, password, _ := bytes.Cut(line, []byte(":")); len(user) == 0 || len(password) == 0 || bytes.ContainsAny(line, "\r\n") {
+		return errors.New("expected one line with USER:PASSWORD")
+	}
+	return nil
+}
+
 // checkCompletePEM detects a truncated PEM file.
 func checkCompletePEM(data []byte) error {
 	if bytes.Count(data, []byte("-----BEGIN ")) != bytes.Count(data, []byte("-----END ")) {

@@ -10,8 +10,8 @@ import (
 	"wayside/uplink"
 )
 
-// UplinkAuth returns the uplink's credentials and trusted CAs, and the files that they are read
-// from.
+// UplinkAuth returns the uplink's credentials, trusted CAs and proxy, and the files that they are
+// read from.
 func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*ReloadingFile) {
 	u := c.Uplink
 	reloading := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
@@ -49,6 +49,13 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 	}
 	if u.CAFile != "" {
 		a.Roots = reloading("uplink.tls.ca_file", checkCABundle, u.CAFile)
+	}
+	if u.ProxyURL != "" {
+		a.Proxy = &uplink.Proxy{URL: u.ProxyURL}
+		if u.ProxyCredentialsFile != "" {
+			read := reloading("uplink.proxy.credentials_file", checkUserPassword, u.ProxyCredentialsFile)
+			a.Proxy.Credentials = func() (string, error) { return trimSecret(read()) }
+		}
 	}
 	a.ServerName = u.ServerName
 	return a, files

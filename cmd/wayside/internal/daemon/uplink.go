@@ -47,7 +47,11 @@ func (s *server) startUplink() error {
 	}
 	s.uplink.Start(s.broker)
 	s.push("uplink", s.stopUplink)
-	s.log.Info("uplink", "state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID)
+	attrs := []any{"state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID}
+	if s.Uplink.ProxyURL != "" {
+		attrs = append(attrs, "proxy", s.Uplink.ProxyURL)
+	}
+	s.log.Info("uplink", attrs...)
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/uplink"
 )
 
 // Severity classifies a finding.
@@ -40,7 +41,8 @@ type Options struct {
 type doctor struct {
 	config.Loaded
 	Options
-	emit func(Finding)
+	emit  func(Finding)
+	proxy *uplink.Proxy // for requests to CloudAdmin; may be nil
 }
 
 // Run checks the installation that cfg describes and calls report for each finding, in

@@ -7,12 +7,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"regexp"
 	"strings"
 
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/creds"
 	"wayside/edge"
 )
 
@@ -35,6 +37,8 @@ func (d *doctor) checkCloudPolicies(ctx context.Context) {
 	if d.Uplink.URL == "" {
 		return
 	}
+	auth, _ := creds.UplinkAuth(&d.Config, slog.New(slog.DiscardHandler))
+	d.proxy = auth.Proxy
 	credentials := &d.CloudCredentials
 	if strings.HasPrefix(d.CloudAdmin, "https://") || strings.HasPrefix(d.Uplink.URL, "pulsar://") { // never downgrade the uplink's token to plain text
 		credentials.TokenFile = cmp.Or(credentials.TokenFile, d.Uplink.TokenFile)
@@ -182,7 +186,9 @@ func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
-	status, raw, err := adminclient.New(d.CloudAdmin, d.CloudCredentials).Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
+	client := adminclient.New(d.CloudAdmin, d.CloudCredentials)
+	client.Proxy = d.proxy
+	status, raw, err := client.Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
 	switch {
 	case err != nil:
 		return errors.New(strings.NewReplacer("--admin", "--cloud-admin", "; check that it is running and that the address matches listen.admin", "").Replace(err.Error()))

@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -16,7 +17,7 @@ import (
 	"wayside/uplink"
 )
 
-// checkUplink checks credentials, DNS, TCP and the Pulsar handshake in turn.
+// checkUplink checks credentials, DNS and TCP or the proxy, and the Pulsar handshake in turn.
 func (d *doctor) checkUplink(ctx context.Context) {
 	if d.Uplink.URL == "" {
 		d.report(OK, "uplink", "off", "")
@@ -33,7 +34,11 @@ func (d *doctor) checkUplink(ctx context.Context) {
 		unreachable = Warn // the uplink needs only one of them
 	}
 	for _, host := range hosts {
-		reached = d.checkHost(ctx, host, unreachable) || reached
+		if auth.Proxy != nil {
+			reached = d.checkTunnel(ctx, auth.Proxy, host, unreachable) || reached
+		} else {
+			reached = d.checkHost(ctx, host, unreachable) || reached
+		}
 	}
 	if reached {
 		d.checkConnection(ctx, auth)
@@ -59,6 +64,26 @@ func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severit
 		return false
 	}
 	d.report(OK, "uplink", fmt.Sprintf("connected to %s in %v", hostName, time.Since(start).Round(time.Millisecond)), "")
+	return true
+}
+
+// checkTunnel asks the proxy for a tunnel to one host:port of the cloud, and reports a failure with
+// the given severity. The device itself need not be able to resolve the host.
+func (d *doctor) checkTunnel(ctx context.Context, proxy *uplink.Proxy, hostName string, failure Severity) bool {
+	ctx, cancel := context.WithTimeout(ctx, uplink.DefaultOptions().ConnectTimeout)
+	defer cancel()
+	start := time.Now()
+	conn, err := proxy.DialContext(ctx, "tcp", hostName)
+	if e, ok := errors.AsType[*uplink.ProxyError](err); ok {
+		d.report(failure, "proxy", e.Summary(), e.Advice)
+		return false
+	}
+	if err != nil {
+		d.report(failure, "proxy", err.Error(), "check uplink.proxy")
+		return false
+	}
+	conn.Close()
+	d.report(OK, "proxy", fmt.Sprintf("%s opened a tunnel to %s in %v", proxy.URL, hostName, time.Since(start).Round(time.Millisecond)), "")
 	return true
 }
 
