@@ -67,7 +67,7 @@ func (w *worker) restore(attachment []byte) error {
 			return err
 		}
 	}
-	w.engine = e
+	w.engine, w.granted = e, e.Size()
 	w.buffered = w.Outboxes[results].size() + w.Outboxes[rejections].size()
 	e.Resume(w.Outboxes[results].stored, w.Outboxes[rejections].stored, w)
 	if attachment != nil && (w.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {

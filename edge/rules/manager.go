@@ -165,8 +165,8 @@ func (m *Manager) Start(b *broker.Broker) {
 // Reload replaces the rules. If one is invalid, it returns the error of Validate and changes
 // nothing. It waits for one commit, but not until the workers have applied the change.
 //
-// A changed rule keeps its position. A removed rule closes its windows and deletes its
-// subscriptions, with any input that it has not processed. A renamed rule is a new rule.
+// A changed rule keeps its position. A removed rule processes its backlog unless it is waiting,
+// closes its windows and deletes its subscriptions. A renamed rule is a new rule.
 func (m *Manager) Reload(rules []engine.Rule) error {
 	all, err := parseAll(rules)
 	if err != nil {

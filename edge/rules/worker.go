@@ -70,9 +70,12 @@ type worker struct {
 	dirty         bool  // input was processed since the checkpoint
 	published     bool  // outputs were stored since the checkpoint
 	sourceDeleted bool
-	rewound       bool // the latest entry had been processed before
-	inputBytes    int  // since the checkpoint
-	buffered      int  // estimated bytes in the outboxes
+	removed       bool   // no current rule of this name reads the source
+	removedAt     uint64 // the source's next index at that time
+	rewound       bool   // the latest entry had been processed before
+	granted       int    // bytes of state that need no free memory
+	inputBytes    int    // since the checkpoint
+	buffered      int    // estimated bytes in the outboxes
 
 	checkpointTimer, windowTimer *time.Timer
 	lastTimer                    time.Time // when windows were last checked
@@ -230,14 +233,14 @@ func (w *worker) prepare() error {
 			return fmt.Errorf("%w: %s", errNoTime, clock.Reason)
 		}
 	}
-	return w.chargeMemory()
+	if err := w.chargeMemory(); err != nil && !w.caughtUp() { // timers go on, because they free memory
+		return err
+	}
+	return nil
 }
 
 // step processes the queued input, and then everything that is due.
 func (w *worker) step(timerDue bool) error {
-	if err := w.prepare(); err != nil {
-		return err
-	}
 	if err := w.processQueue(); err != nil {
 		return err
 	}
@@ -246,7 +249,7 @@ func (w *worker) step(timerDue bool) error {
 			return err
 		}
 	}
-	if err := w.prepare(); err != nil { // the replay may have ended
+	if err := w.prepare(); err != nil { // a removed rule may have finished its input
 		return err
 	}
 	if err := w.closeWindows(timerDue); err != nil {
@@ -278,6 +281,9 @@ func (w *worker) processQueue() error {
 	if closed != nil {
 		return closed
 	}
+	if err := w.prepare(); err != nil { // after take, so that a reload applies to all later messages
+		return err
+	}
 	permits := 0
 	for i := range queue {
 		permits += int(queue[i].Entry.Meta.Messages)
@@ -287,7 +293,12 @@ func (w *worker) processQueue() error {
 		w.consumer.Wake()
 	}
 	for i := range queue {
-		if err := w.processEntry(&queue[i].Entry); err != nil {
+		replaying := w.engine.Replaying()
+		err := w.processEntry(&queue[i].Entry)
+		if err == nil && replaying && !w.engine.Replaying() {
+			err = w.prepare()
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -357,7 +368,8 @@ func (w *worker) arrival(meta *edge.EntryMetadata) int64 {
 // closeWindows closes the windows that are due, if timerDue is set, and sets the timer for the next.
 func (w *worker) closeWindows(timerDue bool) (err error) {
 	w.windowTimer.Stop()
-	if _, open := w.engine.NextDeadline(); !open && !w.engine.Replaying() {
+	poll := w.engine.Replaying() || w.removed // nothing signals that the rest of the input was dropped
+	if _, open := w.engine.NextDeadline(); !open && !poll {
 		return nil
 	}
 	var stamp edge.EntryMetadata
@@ -370,28 +382,33 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 		}
 	}
 	spacing := timerSpacing - time.Since(w.lastTimer)
-	if deadline, open := w.engine.NextDeadline(); w.engine.Replaying() {
-		w.windowTimer.Reset(spacing) // nothing signals that the rest of the input was dropped
+	if deadline, open := w.engine.NextDeadline(); poll {
+		w.windowTimer.Reset(spacing)
 	} else if open {
 		w.windowTimer.Reset(max(spacing, time.Duration(min(max(deadline-now, 0), 24*time.Hour.Milliseconds()))*time.Millisecond))
 	}
 	return err
 }
 
-// chargeMemory updates the worker's charge. It returns errNoMemory if its state must not grow.
+// chargeMemory updates the worker's charge. It returns errNoMemory if the state has outgrown the
+// memory that is free. A state that does not grow never has to wait.
 func (w *worker) chargeMemory() error {
 	size := w.engine.Size()
 	w.memory.Set(int64(workerBytes + size + w.buffered))
-	if size > freeStateBytes && !w.m.broker.Memory().FitsForwarding(0) {
+	if size > max(w.granted, freeStateBytes) && !w.m.broker.Memory().FitsForwarding(0) {
 		return errNoMemory
 	}
+	w.granted = max(size, min(w.granted, 2*size))
 	return nil
 }
 
 // countDropped counts and logs the input that was dropped from the subscription. It saves a
 // checkpoint first: a replay must not see messages that the engine has passed over.
 func (w *worker) countDropped() {
-	if !w.consumer.HasGaps() || w.err != nil || !w.sourceDeleted && w.checkpoint() != nil {
+	if !w.consumer.HasGaps() {
+		return
+	}
+	if _ = w.checkpoint(); w.unsaved {
 		return
 	}
 	for _, gap := range w.consumer.Gaps() {
@@ -410,14 +427,20 @@ func (w *worker) countDropped() {
 // applyRule brings the engine and the outboxes up to date with the configuration.
 func (w *worker) applyRule() error {
 	r := w.m.lookup(w.key)
+	if removed := r == nil; removed != w.removed {
+		w.removed, w.removedAt = removed, endIndex(w.consumer.Topic())
+	}
+	stuck := w.progress.Load().state != api.Running
 	switch {
 	case r == w.applied && r != nil:
 		return nil
 	case w.engine.Replaying():
-		if r != nil && w.backoff > 0 { // a target that is being replaced may be what holds the replay
+		if r != nil && stuck { // a target that is being replaced may be what holds the replay
 			return w.retarget(r)
 		}
 		return nil
+	case r == nil && !stuck && w.Next < w.removedAt && !w.caughtUp():
+		return nil // the input from before the removal comes first
 	case r == nil:
 		if err := w.flush(); err != nil {
 			return err
@@ -428,6 +451,7 @@ func (w *worker) applyRule() error {
 		return err
 	}
 	w.rule, w.applied = r, r
+	w.granted = w.engine.Size() // a lower max_keys needs input to take effect
 	return nil
 }
 

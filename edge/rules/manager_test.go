@@ -1,0 +1,121 @@
+package rules
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/rules/api"
+	"wayside/edge/rules/engine"
+)
+
+func TestChangedRuleKeepsOnlyCompatibleState(t *testing.T) {
+	h := startHarness(t, sums)
+	h.publish("in", "1")
+	h.processed(1)
+	if err := h.m.Reload([]engine.Rule{{Name: "r", From: "in", To: "in"}}); err == nil {
+		t.Fatal("a loop was accepted")
+	}
+	changed := sums
+	changed.Where = "value < 100"
+	h.reload(changed)
+	h.publish("in", "2", "100")
+	h.processed(3)
+	h.expect("out")
+	changed.Key, changed.To = "'k'", "other"
+	h.reload(changed)
+	h.expect("out", "3")
+	h.publish("in", "4")
+	h.advance(2 * time.Minute)
+	h.expect("other", "4")
+}
+
+func TestRuleChangedDuringACrashReplaysWithTheOldText(t *testing.T) {
+	h := startHarness(t, positive)
+	h.publish("in", "-1", "2")
+	h.expect("out", "2")
+	h.crash()
+	h.options.Rules = []engine.Rule{{Name: "r", From: "in", To: "other", Where: "value < 0"}}
+	h.open()
+	h.publish("in", "3", "-4")
+	h.m.Start(h.broker)
+	h.expect("other", "-4")
+	h.expect("out", "2")
+}
+
+func TestReloadReplacesAnUnusableTarget(t *testing.T) {
+	h := startHarness(t, copyAll)
+	h.check(h.broker.CreatePartitions(t.Context(), h.name("out"), 2))
+	h.publish("in", "1")
+	if s := h.inState(api.Failing); !strings.Contains(s.Reason, "partitioned") {
+		t.Errorf("reason %q", s.Reason)
+	}
+	h.reload(engine.Rule{Name: "r", From: "in", To: "other"})
+	h.expect("other", "1")
+	h.processed(1)
+}
+
+func TestRemovedRuleClosesItsWindowsAndLeavesNothing(t *testing.T) {
+	elsewhere := sums
+	elsewhere.From = "in2"
+	for name, remove := range map[string]func(h *harness){
+		"reload":        func(h *harness) { h.reload() },
+		"other source":  func(h *harness) { h.reload(elsewhere) },
+		"while stopped": func(h *harness) { h.stop(); h.options.Rules = nil; h.start() },
+		"after a crash": func(h *harness) { h.crash(); h.options.Rules = nil; h.start() },
+		"interrupted": func(h *harness) {
+			h.setFull("out", true)
+			h.reload()
+			h.inState(api.Held)
+			h.crash()
+			h.start()
+			h.setFull("out", false)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := startHarness(t, sums)
+			h.publish("in", "1")
+			h.advance(time.Minute)
+			h.publish("in", "2", "3")
+			h.expect("out", "1")
+			h.processed(3)
+			producer := h.topic("out").Stats().Publishers[0].Name
+			remove(h)
+			h.unsubscribed("in", "r")
+			h.expect("out", "1", "5")
+			h.eventually("the rule to be forgotten", func() bool {
+				known := false
+				h.check(h.store.ScanValues(keyRules, func(_ string, value []byte) bool {
+					known = strings.Contains(string(value), `"in"`)
+					return false
+				}))
+				return !known && h.topic("out").StoredSequence(producer) < 0
+			})
+		})
+	}
+}
+
+func TestRemovedRuleThatIsHeldCanBeDiscarded(t *testing.T) {
+	h := startHarness(t, copyAll)
+	h.setFull("out", true)
+	h.publish("in", "1")
+	h.inState(api.Held)
+	h.reload()
+	h.status("advice", func(s api.Rule) bool { return strings.Contains(s.Reason, "delete the subscription "+subscription) })
+	h.eventually("the deletion", func() bool { return h.topic("in").Subscriptions().Delete(t.Context(), subscription, true) == nil })
+	h.logged("its last outputs are lost")
+	h.eventually("no status", func() bool { return len(h.m.Status()) == 0 })
+}
+
+func TestRenamedRuleStartsAtTheEarliestMessage(t *testing.T) {
+	h := startHarness(t, copyAll)
+	h.check(h.topic("in").Subscriptions().Create(t.Context(), "keep", edge.Earliest))
+	h.publish("in", "1")
+	h.expect("out", "1")
+	h.reload(engine.Rule{Name: "s", From: "in", To: "out"})
+	h.unsubscribed("in", "r")
+	h.expect("out", "1", "1")
+	h.reload(copyAll)
+	h.expect("out", "1", "1", "1")
+}

@@ -1,0 +1,52 @@
+package rules
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"wayside/edge/rules/engine"
+)
+
+func TestValidateNamesTheRuleAndField(t *testing.T) {
+	type rules = []engine.Rule
+	ok := engine.Rule{Name: "ok", From: "x", To: "y"}
+	for name, c := range map[string]struct {
+		rules       rules
+		field, text string // of the error in the last rule or, for a loop, the first
+	}{
+		"chain":                  {rules: rules{{Name: "a", From: "*-raw", To: "{1}-mid"}, {Name: "b", From: "*-mid", To: "{1}-out"}}},
+		"another namespace":      {rules: rules{{Name: "a", From: "*/raw/*", To: "{tenant}/summary/{topic}"}}},
+		"reading rejections":     {rules: rules{ok, {Name: "a", From: "wayside.rejected", To: "b", Errors: "c"}}},
+		"no name":                {rules{ok, {From: "a", To: "b"}}, "name", "missing"},
+		"duplicate name":         {rules{ok, ok}, "name", "another rule"},
+		"slash in name":          {rules{{Name: "a/b", From: "a", To: "b"}}, "name", "slashes"},
+		"no target":              {rules{{Name: "a", From: "a"}}, "to", "missing"},
+		"non-persistent":         {rules{{Name: "a", From: "non-persistent://t/n/a", To: "b"}}, "from", "persistent"},
+		"reserved pattern":       {rules{{Name: "a", From: "wayside.*", To: "b"}}, "from", "never matches"},
+		"partition as source":    {rules{{Name: "a", From: "a-partition-0", To: "b"}}, "from", "partition"},
+		"partition as target":    {rules{{Name: "a", From: "a", To: "a-partition-0"}}, "to", "partition"},
+		"missing capture":        {rules{{Name: "a", From: "a", To: "b", Errors: "{1}"}}, "errors", "wildcards"},
+		"device ID":              {rules{{Name: "a", From: "a", To: "{edge}"}}, "to", "cloud"},
+		"expression":             {rules{ok, {Name: "a", From: "a", To: "b", Where: "1 +"}}, "where", ""},
+		"loop through a pattern": {rules{{Name: "a", From: "*", To: "{topic}-1m"}}, "to", "loop (a -> a)"},
+		"loop of two":            {rules{{Name: "a", From: "y", To: "x"}, ok}, "to", "loop (a -> ok -> a)"},
+		"loop through errors":    {rules{ok, {Name: "a", From: "y", To: "z", Errors: "x"}}, "to", "loop (ok -> a -> ok)"},
+		"loop by default errors": {rules{{Name: "a", From: "wayside.rejected", To: "b"}}, "errors", "loop"},
+	} {
+		err := Validate(c.rules)
+		if c.field == "" {
+			if err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+			continue
+		}
+		index := len(c.rules) - 1
+		if strings.HasPrefix(name, "loop") {
+			index = 0
+		}
+		if e, found := errors.AsType[*engine.Error](err); !found || e.Rule != index || e.Field != c.field || !strings.Contains(e.Error(), c.text) {
+			t.Errorf("%s: got %v, want %q in field %s of rule %d", name, err, c.text, c.field, index)
+		}
+	}
+}
