@@ -322,6 +322,7 @@ type faultyStore struct {
 	left        atomic.Int64
 	failCursors atomic.Bool
 	cursorSaves atomic.Int64
+	corrupt     string // entries that end with it are unreadable; set before the rules start
 }
 
 func (s *faultyStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
@@ -351,6 +352,18 @@ func (l *faultyLog) Append(m edge.Message, done func(edge.Entry, error)) {
 		return
 	}
 	l.Log.Append(m, done)
+}
+
+func (l *faultyLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
+	result, err := l.Log.Read(want, maxEntries, maxBytes)
+	result.Entries = slices.DeleteFunc(result.Entries, func(e edge.Entry) bool {
+		lost := l.store.corrupt != "" && bytes.HasSuffix(e.Data, []byte(l.store.corrupt))
+		if lost {
+			result.Lost = append(result.Lost, edge.Range{First: e.Position, Last: e.Position})
+		}
+		return lost
+	})
+	return result, err
 }
 
 func (l *faultyLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {

@@ -244,6 +244,22 @@ func TestDroppedInputIsCountedAndLaterOutputIsKept(t *testing.T) {
 	}
 }
 
+func TestCorruptInputIsCounted(t *testing.T) {
+	h := newHarness(t, copyAll)
+	h.open()
+	h.publish("in", "1")
+	h.publish("in", "2", "corrupt")
+	h.publish("in", "4")
+	h.stop()
+	h.open()
+	h.store.corrupt = "corrupt"
+	h.m.Start(h.broker)
+	h.expect("out", "1", "4")
+	if s := h.processed(2); s.Dropped != 2 {
+		t.Errorf("%d dropped, want 2", s.Dropped)
+	}
+}
+
 func TestDroppingProcessedInputLosesNothing(t *testing.T) {
 	h := startHarness(t, sums)
 	h.publish("in", "1")
