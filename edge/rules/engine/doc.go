@@ -14,8 +14,9 @@
 //  2. A checkpoint is stored together with the position in the source, and only after all earlier
 //     outputs are durable. Processing the inputs after it again gives the same outputs, and the engine
 //     drops those that the targets already have.
-//  3. An event that is not an input cannot be replayed from the source. So a timer, a clock correction
-//     or a changed rule is checkpointed before it has any output, and is refused during a replay.
+//  3. An event that is not an input cannot be replayed from the source. So a timer or a changed rule
+//     is checkpointed before it has any output, and is refused during a replay. The caller must treat
+//     a change of its correction of arrival times in the same way.
 //
 // The caller starts like this:
 //

@@ -299,20 +299,6 @@ func (e *Engine) SetProgram(p *Program, sink Sink) error {
 	return sink.Save(e.Checkpoint())
 }
 
-// ShiftClock tells the engine that the caller corrects arrival times by delta ms more from now on. It
-// moves deadlines and heartbeats by delta, and always saves a checkpoint, with which the caller must
-// store its new correction. It returns ErrReplaying or the error of sink.Save.
-func (e *Engine) ShiftClock(delta int64, sink Sink) error {
-	if e.Replaying() {
-		return ErrReplaying
-	}
-	e.clock += delta
-	for k := range e.keys.all() {
-		k.time += delta
-	}
-	return sink.Save(e.Checkpoint())
-}
-
 // Program returns the current program. After Restore it is the one in the checkpoint.
 func (e *Engine) Program() *Program { return e.program }
 

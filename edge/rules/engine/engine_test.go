@@ -307,7 +307,7 @@ func TestEventsAreRefusedDuringReplay(t *testing.T) {
 		e := New(mustCompile(t, counting(nil)))
 		e.Resume(last[0], last[1], &r)
 		r.feed(e, `1 {"id":"a"}`)
-		for i, err := range []error{e.Advance(1e6, &r), e.Flush(&r), e.ShiftClock(1, &r), e.SetProgram(mustCompile(t, hot), &r)} {
+		for i, err := range []error{e.Advance(1e6, &r), e.Flush(&r), e.SetProgram(mustCompile(t, hot), &r)} {
 			if !errors.Is(err, ErrReplaying) {
 				t.Errorf("event %d returned %v", i, err)
 			}
@@ -339,20 +339,4 @@ func TestChangedRuleKeepsStateOnlyIfItMeansTheSame(t *testing.T) {
 	must(t, e.SetProgram(mustCompile(t, counting(nil)), &r))
 	must(t, e.Flush(&r))
 	r.expect(t, `3 a {"id":"a","cm":1}`, "save")
-}
-
-func TestClockCorrectionMovesDeadlinesAndHeartbeats(t *testing.T) {
-	var r recorder
-	e := New(mustCompile(t, level))
-	r.feed(e, `0 {"id":"a","cm":1}`)
-	must(t, e.ShiftClock(1_000_000_000, &r))
-	r.feed(e, `1000899 {"id":"a","cm":2}`, `1000900 {"id":"a","cm":3}`)
-	r.expect(t, `0 a {"id":"a","cm":1}`, "save", `1000900 a {"id":"a","cm":3}`)
-
-	e = New(mustCompile(t, counting(nil)))
-	r.feed(e, `600 {"id":"a"}`)
-	must(t, e.ShiftClock(-300_000, &r))
-	must(t, e.Advance(364_000, &r))
-	must(t, e.Advance(365_000, &r))
-	r.expect(t, "save", "save", "365 a [600,1]")
 }

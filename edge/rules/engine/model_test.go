@@ -136,7 +136,7 @@ func (m *model) changeWorld() {
 	}
 }
 
-// work makes one call to the engine. It tries events also during a replay: the engine must refuse them.
+// work makes one call to the engine. The engine must refuse timers and rule changes during a replay.
 func (m *model) work() {
 	defer func() { m.event = "" }()
 	switch n := m.rng.IntN(24); {
@@ -145,12 +145,9 @@ func (m *model) work() {
 	case n < 19:
 		m.event = "timer"
 		m.engine.Advance(m.now+m.worker.correction, m)
-	case n < 21 && m.worker.correction != m.wantedCorrection:
-		old := m.worker.correction
+	case n < 21 && m.worker.correction != m.wantedCorrection && !m.engine.Replaying():
 		m.event, m.worker.correction = "clock correction", m.wantedCorrection
-		if m.engine.ShiftClock(m.wantedCorrection-old, m) != nil {
-			m.worker.correction = old
-		}
+		m.Save(m.engine.Checkpoint())
 	case n < 23:
 		m.event = "rule change"
 		m.engine.SetProgram(m.wantedProgram, m)
