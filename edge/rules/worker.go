@@ -180,7 +180,7 @@ func (w *worker) subscribe() error {
 	in := &inbox{wake: w.inboxWake}
 	c, err := t.Subscribe(w.m.run, edge.SubscribeOptions{
 		Name: w.rule.subscription(), Type: edge.Exclusive, Durable: true, Initial: edge.InitialEarliest,
-		Consumer: "rule " + w.key.rule, Epoch: -1, AnySchema: true, AutoSubscribe: true, System: true,
+		Consumer: "rule " + w.key.rule, Epoch: -1, AnySchema: true, AutoSubscribe: r != nil, System: true,
 	}, in, peer)
 	if err == nil {
 		w.consumer, w.inbox = c, in
@@ -196,6 +196,9 @@ func (w *worker) consume() error {
 	}
 	if err := w.prepare(); err != nil { // before anything is read
 		return err
+	}
+	if w.progress.Load().source == nil {
+		w.report(nil) // the backlog is known now
 	}
 	w.consumer.Flow(inboxMessages)
 	for timerDue := true; ; {
