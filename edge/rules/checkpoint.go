@@ -170,7 +170,10 @@ func (w *worker) Save(engineState []byte) error {
 }
 
 // checkpoint saves the current state, and returns w.err.
-func (w *worker) checkpoint() error { return cmp.Or(w.Save(w.engine.Checkpoint()), w.err) }
+func (w *worker) checkpoint() error {
+	_ = w.Save(w.engine.Checkpoint()) // it reports a failure in w.err
+	return w.err
+}
 
 // markDirty schedules a checkpoint.
 func (w *worker) markDirty() {

@@ -119,3 +119,19 @@ func TestRenamedRuleStartsAtTheEarliestMessage(t *testing.T) {
 	h.reload(copyAll)
 	h.expect("out", "1", "1", "1")
 }
+
+func TestFailedCheckpointKeepsOldResultsFromTheNewTarget(t *testing.T) {
+	h := startHarness(t, sums)
+	h.publish("in", "1")
+	h.processed(1)
+	h.store.failCursors.Store(true)
+	changed := sums
+	changed.Key, changed.To = "'k'", "other"
+	h.reload(changed)
+	h.inState(api.Failing)
+	h.store.failCursors.Store(false)
+	h.publish("in", "20")
+	h.advance(2 * time.Minute)
+	h.expect("other", "20")
+	h.expect("out", "1")
+}

@@ -450,7 +450,10 @@ func (w *worker) applyRule() error {
 		}
 		return w.unsubscribe()
 	}
-	if err := cmp.Or(w.engine.SetProgram(r.program, w), w.retarget(r)); err != nil {
+	if err := w.engine.SetProgram(r.program, w); err != nil {
+		return err
+	}
+	if err := w.retarget(r); err != nil {
 		return err
 	}
 	w.rule, w.applied = r, r
@@ -469,6 +472,9 @@ func (w *worker) retarget(r *rule) error {
 		}
 		if name == former {
 			continue
+		}
+		if w.unsaved { // the former topic has not been offered its outputs yet
+			return w.err
 		}
 		w.publish()
 		o.disconnect()
@@ -519,7 +525,10 @@ func (w *worker) finishDeleted() error {
 			return err
 		}
 	}
-	if err := cmp.Or(w.skipReplay("the topic was deleted"), w.flush()); err != nil {
+	if err := w.skipReplay("the topic was deleted"); err != nil {
+		return err
+	}
+	if err := w.flush(); err != nil {
 		return err
 	}
 	return w.finish()
