@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/internal/async"
 	"wayside/edge/rules/engine"
+	"wayside/wire"
 )
 
 // checkpointBytes is the stored size of the input after which a checkpoint is due.
@@ -100,7 +101,7 @@ func (w *worker) Emit(out engine.Output) {
 		}
 		f.Null = in.flags.Null && len(out.Payload) == 0
 	}
-	if outputSize(&out, f) > w.m.maxOutput {
+	if outputSize(&out, f) > w.m.maxOutput || len(out.Properties) > wire.MaxListItems {
 		if out.Rejected == "" {
 			out.Rejected = fmt.Sprintf("the output is larger than %d bytes", w.m.maxOutput)
 			out.Properties = map[string]string{engine.RuleProperty: w.key.rule, engine.ErrorProperty: out.Rejected}

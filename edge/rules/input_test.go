@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/zlib"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"wayside/edge/internal/async"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
@@ -177,5 +179,18 @@ func TestWindowsWaitForTimeAndUseTheCorrectedArrival(t *testing.T) {
 	got := h.read("out")
 	if starts, want := []int64{got[0].EventTime, got[1].EventTime}, []int64{start.UnixMilli() - 60_000, start.UnixMilli()}; !slices.Equal(starts, want) {
 		t.Errorf("windows start at %v, want %v", starts, want)
+	}
+}
+
+func TestRejectionWithTheMostPropertiesIsReadable(t *testing.T) {
+	h := startHarness(t, copyAll)
+	meta := &pulsarpb.MessageMetadata{}
+	for i := range wire.MaxListItems {
+		meta.Properties = append(meta.Properties, &pulsarpb.KeyValue{Key: new(strconv.Itoa(i)), Value: new("")})
+	}
+	h.check(h.tryPublish("in", meta, []byte("1"), nil))
+	h.expect("wayside.rejected", "1")
+	if m := h.read("wayside.rejected")[0]; property(m, TruncatedProperty) != "1" || property(m, engine.RuleProperty) != "r" {
+		t.Errorf("properties %.200q", m.Properties)
 	}
 }

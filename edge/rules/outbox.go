@@ -97,9 +97,9 @@ func outputSize(out *engine.Output, f flags) int {
 }
 
 // truncate makes a rejection fit into limit bytes. It gives up the message's own metadata only if
-// that takes more than half of them.
+// that takes more than half of them, or has more properties than the broker can decode.
 func truncate(out *engine.Output, f *flags, limit int) {
-	if outputSize(out, *f)-len(out.Payload) > limit/2 {
+	if outputSize(out, *f)-len(out.Payload) > limit/2 || len(out.Properties) >= wire.MaxListItems {
 		out.Key, *f = "", flags{}
 		maps.DeleteFunc(out.Properties, func(name, _ string) bool { return name != engine.RuleProperty && name != engine.ErrorProperty })
 	}
