@@ -68,7 +68,7 @@ func (w *worker) restore(attachment []byte) error {
 			return err
 		}
 	}
-	w.engine, w.granted = e, e.Size()
+	w.engine, w.granted, w.savedBytes = e, e.Size(), len(attachment)
 	w.buffered = w.Outboxes[results].size() + w.Outboxes[rejections].size()
 	e.Resume(w.Outboxes[results].stored, w.Outboxes[rejections].stored, w)
 	if attachment != nil && (w.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {
@@ -157,8 +157,10 @@ func (w *worker) Save(engineState []byte) error {
 	}
 	header, err := json.Marshal(&w.state)
 	if err == nil {
+		attachment := bytes.Join([][]byte{header, engineState}, []byte{'\n'})
+		w.savedBytes = len(attachment)
 		err = async.Wait(w.m.finish, func(done func(error)) {
-			w.consumer.SaveAttachment(bytes.Join([][]byte{header, engineState}, []byte{'\n'}), w.Next, new(w.done()), done)
+			w.consumer.SaveAttachment(attachment, w.Next, new(w.done()), done)
 		})
 	}
 	if w.unsaved = err != nil; w.unsaved {

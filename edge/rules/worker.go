@@ -76,6 +76,7 @@ type worker struct {
 	granted       int    // bytes of state that need no free memory
 	inputBytes    int    // since the checkpoint
 	buffered      int    // estimated bytes in the outboxes
+	savedBytes    int    // size of the latest checkpoint, which the cursor keeps in memory
 
 	checkpointTimer, windowTimer *time.Timer
 	lastTimer                    time.Time // when windows were last checked
@@ -397,7 +398,7 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 // memory that is free. A state that does not grow never has to wait.
 func (w *worker) chargeMemory() error {
 	size := w.engine.Size()
-	w.memory.Set(int64(workerBytes + size + w.buffered))
+	w.memory.Set(int64(workerBytes + size + w.buffered + w.savedBytes))
 	if size > max(w.granted, freeStateBytes) && !w.m.broker.Memory().FitsForwarding(0) {
 		return errNoMemory
 	}

@@ -401,3 +401,14 @@ func TestClientsCannotUseTheProducerNamesOfRules(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestCheckpointIsChargedToMemory(t *testing.T) {
+	h := startHarness(t, copyAll)
+	h.setFull("out", true)
+	const size = 60 << 10
+	h.publish("in", strings.Repeat("x", size))
+	h.inState(api.Held)
+	if used := h.broker.Memory().Forwarding().Used(); used < workerBytes+2*size {
+		t.Errorf("%d bytes are charged for an output of %d bytes and its copy in the checkpoint", used, size)
+	}
+}
