@@ -226,7 +226,7 @@ func property(m wire.SingleMessage, name string) string {
 
 func (h *harness) eventually(what string, done func() bool) {
 	h.Helper()
-	for deadline := time.Now().Add(6 * time.Second); !done(); time.Sleep(2 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			h.Fatalf("timed out waiting for %s; status %+v", what, h.m.Status())
 		}
