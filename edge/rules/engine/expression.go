@@ -240,7 +240,8 @@ func evaluate[T any](s *scope, x *expression, convert func(any) (T, error)) (res
 	}
 	value, err := s.vm.Run(x.code, s.env)
 	if located, ok := errors.AsType[*file.Error](err); ok {
-		return result, fmt.Errorf("%s: %.200s (%d:%d)", x.field, located.Message, located.Line, located.Column+1)
+		message := strings.ReplaceAll(located.Message, fmt.Sprintf("%T", hugeNumber{}), "a number above 2^53 (float() rounds it)")
+		return result, fmt.Errorf("%s: %.200s (%d:%d)", x.field, message, located.Line, located.Column+1)
 	}
 	if err == nil {
 		result, err = convert(value)

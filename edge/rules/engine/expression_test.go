@@ -32,7 +32,7 @@ func TestExpressionsGiveTheSameResultOnEveryPlatform(t *testing.T) {
 		"[value.id, value.far, string(value.id), float(value.id), value.edge - 1]":            `[9007199254740993,1e999,"9007199254740993",9007199254740992,9007199254740991]`,
 		`{b: "<\"\\\n\x01", a: 1e-9}`:                                                         `{"a":1e-09,"b":"<\"\\\n\u0001"}`,
 
-		"value.id + 1":          "select: invalid operation: engine.hugeNumber + float64 (1:10)",
+		"value.id + 1":          "select: invalid operation: a number above 2^53 (float() rounds it) + float64 (1:10)",
 		"abs(value.id)":         "select: abs: expected a number, got a number above 2^53 (float() rounds it) (1:1)",
 		"value.s * 1000":        "select: invalid operation: string * float64 (1:9)",
 		"value.n / 0":           "select: the result is NaN or infinite",
