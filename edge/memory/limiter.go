@@ -57,7 +57,7 @@ func NewLimiter(limit int64) *Limiter {
 	}
 	l.objects.limit, l.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/8*3, "topics, namespaces, policies and open transactions"
-	l.forwarding.limit, l.forwarding.purpose = limit/4, "topics with an uplink route"
+	l.forwarding.limit, l.forwarding.purpose = limit/4, "topics with an uplink route or a rule"
 	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, routed topics and their subscriptions"
 	l.pinned.parent.Store(&l.objects)
 	l.metadata.parent.Store(&l.pinned)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -48,6 +49,7 @@ type Manager struct {
 	batches   wire.BatchReader
 	largeWork sync.Mutex    // held while a large message is evaluated
 	rescan    chan struct{} // capacity one
+	charged   atomic.Int64  // bytes of all workers
 
 	run    context.Context // canceled when workers must stop
 	stop   context.CancelFunc
@@ -74,7 +76,8 @@ type workerKey struct {
 // sources, because it was removed or its pattern has changed.
 type removal struct {
 	*rule
-	started bool // each of those topics has had a worker
+	visited map[edge.TopicName]bool // the topics that have had a worker
+	started bool                    // all of them have
 }
 
 // New validates the rules and returns a Manager that is not started. It blocks on the store. Use its
@@ -126,7 +129,7 @@ func (m *Manager) loadKnown() (known []*rule, err error) {
 // replaceLocked makes all the current rules, and schedules the removal of the others.
 func (m *Manager) replaceLocked(all []*rule) {
 	for _, r := range *m.current.Load() {
-		m.removed = append(m.removed, &removal{rule: r})
+		m.removed = append(m.removed, &removal{rule: r, visited: map[edge.TopicName]bool{}})
 	}
 	m.removed = slices.DeleteFunc(m.removed, func(old *removal) bool {
 		return slices.ContainsFunc(all, func(r *rule) bool { return r.Name == old.Name && r.from == old.from })
@@ -227,9 +230,12 @@ func (m *Manager) lookup(key workerKey) *rule {
 func (m *Manager) watch() {
 	watcher := m.broker.WatchAll()
 	defer watcher.Stop()
+	var retained map[workerKey]bool
 	for {
 		var retry <-chan time.Time
-		if !m.scan() { // nothing signals that memory is free
+		deferred, complete := m.scan()
+		retained = m.retain(deferred, retained)
+		if !complete { // nothing signals that memory is free
 			retry = time.After(m.opts.RetryInterval)
 		}
 		select {
@@ -242,14 +248,47 @@ func (m *Manager) watch() {
 	}
 }
 
-// scan starts the missing workers and forgets the removals that are finished. It reports whether
-// there was memory for all workers.
-func (m *Manager) scan() bool {
+// retain creates the subscriptions of deferred sources, so that their messages wait for the rule. It
+// skips those in known, and returns those that have a subscription.
+func (m *Manager) retain(deferred []workerKey, known map[workerKey]bool) map[workerKey]bool {
+	retained := map[workerKey]bool{}
+	for _, key := range deferred {
+		if known[key] {
+			retained[key] = true
+			continue
+		}
+		if m.run.Err() != nil || m.lookup(key) == nil {
+			continue
+		}
+		t, err := m.broker.Open(m.run, key.source, false)
+		if err == nil {
+			err = t.Subscriptions().Create(m.run, api.SubscriptionPrefix+key.rule, edge.Earliest)
+		}
+		switch {
+		case err == nil, errors.Is(err, edge.ErrExists):
+			retained[key] = true
+		case m.run.Err() == nil && !errors.Is(err, edge.ErrUnloaded) && !errors.Is(err, edge.ErrTopicNotFound):
+			m.opts.Logger.Error("failed to create a rule's subscription; retrying", "rule", key.rule, "topic", key.source.String(), "err", err)
+		}
+	}
+	return retained
+}
+
+// fits reports whether the workers may take n more bytes. They leave a quarter of the account that
+// they share with the uplink, which could otherwise not forward their results.
+func (m *Manager) fits(n int64) bool {
+	limiter := m.broker.Memory()
+	return m.charged.Load()+n <= limiter.Forwarding().Limit()/4*3 && limiter.FitsForwarding(n)
+}
+
+// scan starts the missing workers and forgets the removals that are finished. It returns the sources
+// of current rules for which there was no memory. complete is true if no removal lacks memory either.
+func (m *Manager) scan() (deferred []workerKey, complete bool) {
 	m.reloadMu.Lock()
 	defer m.reloadMu.Unlock()
 	current := *m.current.Load()
 	if len(current)+len(m.removed) == 0 {
-		return true
+		return nil, true
 	}
 	defer m.saveKnownLocked(current)
 	names := m.broker.Names("")
@@ -257,11 +296,18 @@ func (m *Manager) scan() bool {
 	defer m.mu.Unlock()
 	m.deferred = map[string]int{}
 	for _, r := range current {
-		m.startLocked(r, names)
+		for _, name := range names {
+			if r.matches(name) && !m.startLocked(r, name, workerBytes) {
+				m.deferred[r.Name]++
+				deferred = append(deferred, workerKey{r.Name, name})
+			}
+		}
 	}
+	complete = len(deferred) == 0
 	busy := map[string]bool{} // names of the rules that have a worker to finish
 	for _, r := range m.removed {
-		r.started = r.started || m.startLocked(r.rule, names)
+		r.started = r.started || m.startRemovalLocked(r, names)
+		complete = complete && r.started
 	}
 	for key := range m.workers {
 		busy[key.rule] = busy[key.rule] || m.lookup(key) == nil
@@ -272,33 +318,45 @@ func (m *Manager) scan() bool {
 			delete(m.counters, name)
 		}
 	}
-	return len(m.deferred) == 0
+	return deferred, complete
 }
 
-// startLocked starts a worker for each source of r that has none. It reports whether there was
-// memory for all of them.
-func (m *Manager) startLocked(r *rule, names []edge.TopicName) bool {
+// startRemovalLocked starts a worker for each source of r that has not had one. It reports whether
+// there was memory for all of them. The last may exceed the limit, which current rules may have reached.
+func (m *Manager) startRemovalLocked(r *removal, names []edge.TopicName) bool {
 	for _, name := range names {
-		key := workerKey{r.Name, name}
-		if m.workers[key] != nil || !r.matches(name) {
+		if r.visited[name] || !r.matches(name) {
 			continue
 		}
-		if !m.broker.Memory().FitsForwarding(workerBytes) {
-			m.deferred[r.Name]++
-			continue
+		if !m.startLocked(r.rule, name, 0) {
+			return false
 		}
-		m.counters[r.Name] = cmp.Or(m.counters[r.Name], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
-		w := newWorker(m, key, r, m.counters[r.Name])
-		m.workers[key] = w
-		m.wg.Go(func() {
-			w.run()
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			delete(m.workers, key)
-			async.Signal(m.rescan) // the topic or the rule may exist again
-		})
+		r.visited[name] = true
 	}
-	return m.deferred[r.Name] == 0
+	return true
+}
+
+// startLocked starts the worker of r for a source unless it is running. It returns false if that
+// needs more than the free memory.
+func (m *Manager) startLocked(r *rule, source edge.TopicName, needs int64) bool {
+	key := workerKey{r.Name, source}
+	if m.workers[key] != nil {
+		return true
+	}
+	if !m.fits(needs) {
+		return false
+	}
+	m.counters[r.Name] = cmp.Or(m.counters[r.Name], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
+	w := newWorker(m, key, r, m.counters[r.Name])
+	m.workers[key] = w
+	m.wg.Go(func() {
+		w.run()
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		delete(m.workers, key)
+		async.Signal(m.rescan) // the topic or the rule may exist again
+	})
+	return true
 }
 
 // Close stops the rules and waits until they have saved their checkpoints. Open windows stay open

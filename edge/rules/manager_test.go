@@ -1,11 +1,15 @@
 package rules
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/memory"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 )
@@ -134,4 +138,48 @@ func TestFailedCheckpointKeepsOldResultsFromTheNewTarget(t *testing.T) {
 	h.advance(2 * time.Minute)
 	h.expect("other", "20")
 	h.expect("out", "1")
+}
+
+// startWithManySources runs a rule on more existing topics than fit into memory, and returns their names.
+func startWithManySources(t *testing.T) (h *harness, sources []string) {
+	h = newHarness(t)
+	h.brokerOptions = func(o *broker.Options) { o.Memory, o.MaxMessageSize = memory.NewLimiter(4<<20), 64<<10 }
+	h.start()
+	for i := range h.broker.Memory().Forwarding().Limit()/workerBytes + 10 {
+		sources = append(sources, fmt.Sprintf("in%03d", i))
+		h.topic(sources[i])
+	}
+	h.reload(engine.Rule{Name: "r", From: "in*", To: "out"})
+	h.inState(api.WaitingForMemory)
+	return h, sources
+}
+
+func TestManySourcesLeaveMemoryForARoutedTarget(t *testing.T) {
+	h, sources := startWithManySources(t)
+	h.publish(sources[0], "1")
+	h.expect("out", "1")
+}
+
+func TestSourcesWithoutMemoryHaveASubscriptionUntilTheRuleIsRemoved(t *testing.T) {
+	h, sources := startWithManySources(t)
+	for _, source := range sources {
+		h.eventually("a subscription in "+source, func() bool { return slices.Contains(h.topic(source).Subscriptions().Names(), subscription) })
+	}
+	h.reload()
+	for _, source := range sources {
+		h.unsubscribed(source, "r")
+	}
+	h.eventually("the removal to end", func() bool {
+		h.m.reloadMu.Lock()
+		defer h.m.reloadMu.Unlock()
+		return len(h.m.removed) == 0
+	})
+}
+
+func TestMissingNamespaceOfATargetComesWithAdvice(t *testing.T) {
+	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "no/such/out"})
+	h.publish("in", "1")
+	if s := h.inState(api.Failing); !strings.Contains(s.Reason, "list it under namespaces") {
+		t.Errorf("reason %q", s.Reason)
+	}
 }

@@ -237,7 +237,9 @@ func (o *outbox) connect(ctx context.Context) error {
 		return errors.New("the topic holds the broker's own records; choose another one")
 	}
 	t, err := o.broker.Open(ctx, o.Topic, true)
-	if err != nil {
+	if errors.Is(err, edge.ErrNamespaceNotFound) {
+		return fmt.Errorf("%w; list it under namespaces in the configuration", err)
+	} else if err != nil {
 		return err
 	}
 	p := &producer{wake: o.wake}

@@ -53,6 +53,7 @@ type worker struct {
 	changed    chan struct{} // capacity one; signaled after a reload or a step of the clock
 	progress   atomic.Pointer[progress]
 	memory     memory.Charge
+	charged    int64 // bytes in memory and in Manager.charged
 
 	rule      *rule           // the latest definition that matched the source
 	applied   *rule           // the definition that the engine and the outboxes follow, or nil
@@ -89,6 +90,7 @@ func newWorker(m *Manager, key workerKey, r *rule, c *counters) *worker {
 		changed: make(chan struct{}, 1), inboxWake: make(chan struct{}, 1), memory: m.broker.ChargeForwarding(workerBytes),
 		checkpointTimer: stoppedTimer(), windowTimer: stoppedTimer(),
 	}
+	w.setCharge(workerBytes)
 	w.progress.Store(&progress{state: api.Running})
 	return w
 }
@@ -101,6 +103,7 @@ func (w *worker) run() {
 		w.Outboxes[rejections].disconnect()
 		w.checkpointTimer.Stop()
 		w.windowTimer.Stop()
+		w.m.charged.Add(-w.charged)
 		w.memory.Release()
 	}()
 	for {
@@ -398,12 +401,18 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 // memory that is free. A state that does not grow never has to wait.
 func (w *worker) chargeMemory() error {
 	size := w.engine.Size()
-	w.memory.Set(int64(workerBytes + size + w.buffered + w.savedBytes))
-	if size > max(w.granted, freeStateBytes) && !w.m.broker.Memory().FitsForwarding(0) {
+	w.setCharge(int64(workerBytes + size + w.buffered + w.savedBytes))
+	if size > max(w.granted, freeStateBytes) && !w.m.fits(0) {
 		return errNoMemory
 	}
 	w.granted = max(size, min(w.granted, 2*size))
 	return nil
+}
+
+func (w *worker) setCharge(n int64) {
+	w.memory.Set(n)
+	w.m.charged.Add(n - w.charged)
+	w.charged = n
 }
 
 // countDropped counts and logs the input that was dropped from the subscription. It saves a
