@@ -271,9 +271,11 @@ func (w *worker) step(timerDue bool) error {
 	return w.err
 }
 
-// blocksProducers reports whether a quota is reached that a checkpoint could relieve.
+// blocksProducers reports whether a checkpoint could relieve a quota that is reached, or is needed
+// to keep the processed input below the source's quota.
 func (w *worker) blocksProducers() bool {
-	return (w.m.broker.CheckStoreQuota() != nil || w.consumer.Topic().Retention().QuotaBlocked()) && w.caughtUp()
+	retention := w.consumer.Topic().Retention()
+	return retention.NearsSizeQuota(int64(w.inputBytes)) || (w.m.broker.CheckStoreQuota() != nil || retention.QuotaBlocked()) && w.caughtUp()
 }
 
 // caughtUp reports whether every stored message of the source is processed.

@@ -13,6 +13,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
@@ -202,6 +203,19 @@ func TestQuotaFilledByTheSourceRecovers(t *testing.T) {
 	h.m.Start(h.broker)
 	h.eventually("room for four times the quota", func() bool { return publish() == nil && len(want) >= 32 })
 	h.expect("out", want...)
+}
+
+func TestProcessedInputDoesNotFillABacklogQuota(t *testing.T) {
+	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Where: "false"})
+	in := h.topic("in")
+	h.check(h.broker.UpdatePolicies(t.Context(), in.Name().String(), func(p *catalog.Policies) error {
+		p.BacklogSize = &catalog.BacklogQuota{Size: 10_000, Policy: catalog.QuotaFail}
+		return nil
+	}))
+	for range 3 {
+		h.publish("in", strings.Repeat("x", 6000))
+		h.eventually("the acknowledgement", func() bool { return in.Retention().BacklogBytes() == 0 })
+	}
 }
 
 func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {

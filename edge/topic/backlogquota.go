@@ -179,5 +179,12 @@ func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 	return ledgers.BytesBetween(from, upTo)
 }
 
+// NearsSizeQuota reports whether a backlog of the given bytes is more than half of the topic's size
+// quota. A consumer that delays its acknowledgements must then stop doing so. It does not block.
+func (re *Retention) NearsSizeQuota(bytes int64) bool {
+	size, _ := re.topic.policies.Load().BacklogLimits()
+	return size >= 0 && bytes > size/2
+}
+
 // QuotaBlocked reports whether a backlog quota rejected producers at the last call of Maintain.
 func (re *Retention) QuotaBlocked() bool { return re.quotaBlocked.Load() }
