@@ -60,6 +60,8 @@ uplink:
     - from: plant/sensors/*
       to: plant/{edge}/{topic}
       compression: zstd
+      # Collect readings on disk for up to a minute and send them as one batch, which takes far less traffic.
+      linger: 60s
     # Forward alarms after the local panel has acknowledged them.
     - from: plant/alarms/*
       to: plant/{edge}/alarms-{topic}

@@ -308,6 +308,10 @@ uplink:
   #                      backlog after an outage. Each lane is ordered and named in the property wayside.lane
   #   mix_ordering_keys  true lets messages with different ordering keys share a batch. This saves bandwidth, but a
   #                      Key_Shared subscription in the cloud dispatches the whole batch to one consumer. Default: false
+  #   batch_by_key       true lets only consecutive messages with the same key share a batch, as Key_Shared
+  #                      subscriptions in the cloud require. Alternating keys are then sent singly. Default: false
+  #   linger             How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of
+  #                      the traffic of small messages; see docs/metered-links.md. Default: 0, send at once
   #   dead_letter_topic  The local topic for messages that the cloud permanently refuses, with the placeholders of to.
   #                      Default: {tenant}/{namespace}/wayside.dlq
   #   apply_ttl          true lets a time to live drop messages that have not been forwarded. Default: false

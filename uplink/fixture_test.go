@@ -171,6 +171,9 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 	}
 	entryMeta.Producer, entryMeta.SequenceID, entryMeta.HighestSequenceID = "sensor", sequence, sequence
 	entryMeta.PublishTime = int64(meta.GetPublishTime())
+	if entryMeta.ReceiveTime == 0 {
+		fx.broker.Clock().Stamp(&entryMeta)
+	}
 	if entryMeta.Messages == 0 {
 		entryMeta.Messages = 1
 	}

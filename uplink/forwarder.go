@@ -74,6 +74,7 @@ type forwarder struct {
 	stopped <-chan struct{} // closed when the uplink stops; nil once received
 	aborted <-chan struct{} // Uplink.abort; nil once received
 
+	linger    lingerGate
 	reader    reader
 	assembler assembler
 	sender    sender
@@ -103,7 +104,7 @@ func (lc *localConsumer) WritableBytes() int {
 }
 
 func (f *forwarder) freeBytes() int {
-	if f.slot.suspended.Load() {
+	if f.slot.suspended.Load() || f.linger.rewinding.Load() {
 		return 0
 	}
 	held := f.heldBytes.Load()
@@ -196,7 +197,7 @@ func (lc *localConsumer) Closed(reason error) {
 }
 
 // forwarderBytes is memoryBytes without the topic names.
-const forwarderBytes = 4400
+const forwarderBytes = 4500
 
 // memoryBytes estimates what an idle forwarder takes, with its consumer, its counters and
 // the copies of its topic names, on a 64-bit platform.
@@ -215,6 +216,7 @@ func newForwarder(u *Uplink, r *route.Rule, key topicRouteKey, assignment *shard
 	f.sender.reconnects = flow.ReconnectLimiter{Limit: u.opts.ReconnectsPerMinute, Window: u.opts.ReconnectWindow}
 	f.sender.watchdog.Timeout = u.opts.ReceiptTimeout
 	f.reader.f, f.assembler.f, f.sender.f, f.sharder.f, f.slot.f, f.deadLetters.f, f.reporter.f = f, f, f, f, f, f, f
+	f.linger.f = f
 	base, _ := name.Partition()
 	f.schemas = schemaCache{run: f.run, registry: u.broker.Schemas(), base: base}
 	f.reporter.setState(api.Idle, "")
@@ -278,12 +280,14 @@ func (f *forwarder) initConsumer(lc *localConsumer) {
 		}
 		return plan.NewFingerprint(string(it.Msg.key), it.Msg.payload, f.up.eventTime(it))
 	}}
+	f.planner.ShortBatches = f.route.Linger > 0
 	f.sharder.assignment.SetIncarnation(incarnation)
 	f.planner.Load(stored, f.up.opts.EdgeID, f.sharder.firstTarget(&stored))
 	f.planner.Recovery.LimitTo(nextIndex(f.topic))
 	f.planner.Recovery.SetIncarnation(incarnation, edge.Restored(incarnation), nextIndex(f.topic))
 	f.sharder.assignment.Commit(f.sharder.id, f.planner.Plan.Next)
 	f.reader.decodedBelow, f.skipped, f.skipAt = 0, 0, time.Time{}
+	f.linger.passBelow = max(f.linger.passBelow, f.planner.Plan.BatchesEnd())
 	f.sharder.removeStaleCursors()
 	lc.consumer.Flow(max(f.up.opts.WindowMessages, f.planner.LargestBatch()))
 }
@@ -295,6 +299,7 @@ func (f *forwarder) releaseConsumer() {
 		f.assembler.drop(0)
 	}
 	f.reader.dropUndecoded()
+	f.linger.reset()
 	w := &f.planner.Window
 	for !w.Empty() {
 		ref := w.Oldest().Msg.entry

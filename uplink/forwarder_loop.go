@@ -195,6 +195,8 @@ func (f *forwarder) work(now time.Time) {
 	for f.step() {
 	}
 	now = f.now
+	f.linger.update(now)
+	f.linger.timeTail(now)
 	f.shortfall.Store(int32(f.sender.shortfall))
 	f.commit()
 	f.requestEntries()
@@ -238,6 +240,7 @@ func (f *forwarder) step() bool {
 	now := f.now
 	f.planner.Hold, f.sender.shortfall = f.blocked() || now.Before(f.sender.nextSendAt), shortfallNone
 	f.planner.FlushDue = !f.flushAt.IsZero() && !now.Before(f.flushAt)
+	f.planner.MoreExpected = f.linger.expectsMore(now)
 	s := f.planner.Next()
 	if s.Action == plan.ActionWait {
 		return f.planner.Starved && f.reader.decode(now)
@@ -382,6 +385,7 @@ func (f *forwarder) nextTimeout() time.Duration {
 	consider(f.stopDeadline, now.Before(f.stopDeadline))
 	consider(f.saveAt, !f.saveAt.IsZero())
 	consider(f.flushAt, !f.flushAt.IsZero())
+	consider(f.linger.tailAt, !f.linger.tailAt.IsZero() && !f.stopping())
 	consider(f.reader.memoryRetryAt, !f.reader.memoryRetryAt.IsZero())
 	consider(f.skipAt, !f.skipAt.IsZero())
 	due := f.assembler.deadline()

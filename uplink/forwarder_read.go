@@ -60,6 +60,9 @@ func (r *reader) decode(now time.Time) (progress bool) {
 	defer func() { r.undecoded = slices.Delete(r.undecoded, 0, done) }()
 	for done < len(r.undecoded) && r.wantsMessages() {
 		d := &r.undecoded[done]
+		if r.decoding.entry == nil && !r.f.linger.admits(&d.Entry, now) {
+			return progress
+		}
 		layout, known := r.f.sharder.assignment.Resolve(d.Entry.LastIndex())
 		if !known {
 			return progress // the forwarder is woken once the partition layout is saved

@@ -38,9 +38,11 @@ type snapshot struct {
 	until               time.Time // time of the next retry, or zero
 	reason              string
 	consumer            *localConsumer
-	next                uint64 // copied from the plan
-	reordered, repeated uint64 // copied from the plan
-	oldest              int64  // publish time of the oldest message in the window in Unix milliseconds, or 0
+	next                uint64    // copied from the plan
+	reordered, repeated uint64    // copied from the plan
+	oldest              int64     // publish time of the oldest message in the window in Unix milliseconds, or 0
+	lingerUntil         time.Time // when the lingering messages are due; zero if there are none
+	inWindow            int64     // messages that have left the lingerGate and are not committed
 	rate                float64
 	last                int64 // counters.sentBytes at lastAt
 	lastAt              time.Time
@@ -109,6 +111,7 @@ func (re *reporter) publish(now time.Time) {
 	defer re.mu.Unlock()
 	snap := &re.snapshot
 	snap.next, snap.reordered, snap.repeated = re.f.planner.Plan.Next, re.f.planner.Plan.Reordered, re.f.planner.Plan.Repeated
+	snap.lingerUntil, snap.inWindow = re.f.linger.wait.until, int64(len(re.f.planner.Window.All()))
 	if !re.f.slot.suspended.Load() {
 		snap.oldest = 0
 	}
@@ -166,6 +169,9 @@ func (re *reporter) status() TopicStatus {
 		},
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil,
 		newRepeated: c.repeated.Load(), newReordered: c.reordered.Load(),
+	}
+	if !snap.lingerUntil.IsZero() && backlog > snap.inWindow {
+		t.Lingering, t.SendSeconds = backlog-snap.inWindow, secondsUntil(snap.lingerUntil)
 	}
 	t.LocalOnly, t.Altered = c.localOnly.Load(), c.altered.Load()
 	for a := range t.AlteredBy {

@@ -86,16 +86,17 @@ type scenario struct {
 	shapes []string // assigned to topics round-robin
 }
 
-// The kinds of route: unsharded, to a partitioned target, and live-first.
+// The kinds of route: unsharded, to a partitioned target, live-first, and unsharded with linger.
 const (
 	plain       = "plain"
 	partitioned = "partitioned"
 	liveFirst   = "live"
+	lingering   = "linger"
 )
 
 func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scenario {
 	seed := seedOf(t)
-	sc := &scenario{t: t, workload: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, plain, liveFirst}}
+	sc := &scenario{t: t, workload: e, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), cloud: cloud, shapes: []string{plain, partitioned, lingering, liveFirst}}
 	if fault {
 		sc.shapes = []string{plain}
 	}
@@ -111,7 +112,7 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 		URL: "pulsar://" + sc.cloud.proxy.Addr(), Listener: edgeListener, Fault: fault,
 	}
 	stamp := strconv.FormatInt(time.Now().UnixNano(), 36)
-	for _, shape := range []string{plain, partitioned, liveFirst} {
+	for _, shape := range []string{plain, partitioned, liveFirst, lingering} {
 		ro := Route{Name: shape, From: shape + "-*", To: "{edge}-" + stamp + "-" + shape + "-{1}"}
 		if shape == liveFirst {
 			ro.Order = OrderLiveFirst
@@ -126,13 +127,19 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 	return sc
 }
 
-// startBroker starts a broker process with new random batch limits.
+// startBroker starts a broker process with new random batch limits and linger times.
 func (sc *scenario) startBroker() {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.starts++
 	sc.config.Messages = 10 + sc.rng.IntN(150)
 	sc.config.Bytes = 8<<10 + sc.rng.IntN(60<<10)
+	for i := range sc.config.Routes {
+		r := &sc.config.Routes[i]
+		if r.Linger = 0; r.Name == lingering || r.Name != plain && sc.rng.IntN(2) == 0 {
+			r.Linger = time.Duration(50+sc.rng.IntN(500)) * time.Millisecond
+		}
+	}
 	life, err := startChild(sc.config, sc.log)
 	if err != nil {
 		sc.t.Fatal(err)

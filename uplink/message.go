@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"bytes"
 	"strconv"
 	"strings"
 	"time"
@@ -144,13 +145,20 @@ func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	if !r.f.route.MixOrderingKeys {
 		it.BatchKey += "\x00" + string(m.orderingKey)
 	}
+	// Pulsar dispatches an entry by its ordering key, or else by its key. The client gives a batch
+	// the key of its first message and no ordering key.
+	ownOrderingKey := false
+	if r.f.route.BatchByKey {
+		it.BatchKey = header.schema.batchKey + "\x00" + string(m.key)
+		ownOrderingKey = len(m.orderingKey) > 0 && !bytes.Equal(m.orderingKey, m.key)
+	}
 
 	// The client writes a schema version only into a batch, and a delivery time or a list of
 	// clusters only into a single.
 	unbatched := m.deliverAt != 0 || m.replicateTo != nil
 	tooLargeForBatch := m.format != nil || m.recompress && len(m.payload) > r.f.up.opts.MaxMessageSize
 	it.BatchOfOne = m.schema != nil && !unbatched && !tooLargeForBatch
-	it.Unbatchable = unbatched || m.recompress || m.format != nil
+	it.Unbatchable = unbatched || m.recompress || m.format != nil || ownOrderingKey
 	switch {
 	case m.encrypted():
 		it.Msg.encoding, it.BatchOfOne = remote.EncryptedEncoding(m.format), e.Meta.Batch

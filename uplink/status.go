@@ -76,6 +76,14 @@ type TopicStatus struct {
 	overDataCap bool // the state is Waiting because of the data cap
 }
 
+// DueBytes estimates the stored size of the backlog without the lingering messages.
+func (t *TopicStatus) DueBytes() int64 {
+	if t.Lingering == 0 {
+		return t.BacklogBytes
+	}
+	return int64(float64(t.BacklogBytes) * float64(t.Backlog-t.Lingering) / float64(t.Backlog))
+}
+
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
 func (u *Uplink) Status() Status {
 	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.orphanedRoutes(), Credentials: u.pool.CredentialInfo()}
@@ -164,7 +172,7 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, r := range u.routes.Load().Routes {
-		s := api.RouteStatus{Name: r.Name, From: r.From, To: r.To, State: api.Idle, RateLimit: r.RateLimit}
+		s := api.RouteStatus{Name: r.Name, From: r.From, To: r.To, State: api.Idle, RateLimit: r.RateLimit, Linger: r.Linger.Seconds()}
 		if since := u.pauses.pausedSince(r.Name); since != nil {
 			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
 		}
@@ -179,6 +187,7 @@ func addToRoute(r *api.RouteStatus, t *TopicStatus) {
 		return
 	}
 	r.Topics++
+	r.Lingering += t.Lingering
 	r.Backlog += t.Backlog
 	r.BacklogBytes += t.BacklogBytes
 	r.Rate += t.Rate
@@ -215,6 +224,8 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	t.Backlog += other.Backlog
 	t.BacklogBytes += other.BacklogBytes
 	t.OldestAge = max(t.OldestAge, other.OldestAge)
+	t.Lingering += other.Lingering
+	t.SendSeconds = max(t.SendSeconds, other.SendSeconds)
 	t.Rate = max(t.Rate, other.Rate)
 	t.Shards += other.Shards
 	t.Gaps += other.Gaps
@@ -260,9 +271,12 @@ func (s *Status) Report(maxTopics int) *api.Status {
 	if !s.LastError.At.IsZero() {
 		r.LastError, r.LastErrorAt = s.LastError.Topic+": "+s.LastError.Reason, api.NewTime(s.LastError.At)
 	}
+	var dueBytes int64
 	for i := range s.Topics {
-		t := s.Topics[i].TopicStatus
-		t.Drain = drainSeconds(t.BacklogBytes, t.Rate)
+		t, due := s.Topics[i].TopicStatus, s.Topics[i].DueBytes()
+		t.Drain = drainSeconds(due, t.Rate)
+		dueBytes += due
+		r.Lingering += t.Lingering
 		r.Topics = append(r.Topics, t)
 		r.Backlog += t.Backlog
 		r.BacklogBytes += t.BacklogBytes
@@ -279,7 +293,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 			}
 		}
 	}
-	r.Drain = drainSeconds(r.BacklogBytes, r.Rate)
+	r.Drain = drainSeconds(dueBytes, r.Rate)
 	if len(r.Topics) > maxTopics {
 		urgency := func(s api.State) int { return slices.Index([]api.State{api.BackingOff, api.Refused}, s) }
 		slices.SortStableFunc(r.Topics, func(a, b api.TopicStatus) int {

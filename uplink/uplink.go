@@ -331,8 +331,8 @@ func (u *Uplink) forwarders() []*forwarder {
 }
 
 // Close stops sending, waits for outstanding receipts until ctx ends, saves the plans and
-// disconnects. Unconfirmed messages are resent after the next start. The broker must still be open.
-// After an error, goroutines may linger until the official client's own timeouts.
+// disconnects. Unconfirmed and lingering messages are sent after the next start.
+// The broker must still be open. After an error, goroutines may run until the official client's own timeouts.
 func (u *Uplink) Close(ctx context.Context) error {
 	u.stop()
 	for _, f := range u.forwarders() {

@@ -231,6 +231,22 @@ func (c *Consumer) Return(ds []edge.Delivery) {
 	s.wake()
 }
 
+// ReturnReleased is like Return for all deliveries from first on, whose leases the caller has
+// released already. messages and bytes are their sums. The consumer must be Exclusive and its topic
+// persistent. The statistics count these deliveries once, and never go backward.
+func (c *Consumer) ReturnReleased(first edge.Position, messages, bytes int) {
+	s := c.sub
+	s.mu.Lock()
+	if !c.removed && s.closed == nil {
+		c.flow.UsePermits(-messages)
+		c.counted.messages += messages
+		c.counted.bytes += bytes
+		s.dispatcher.Return(c.flow, first)
+	}
+	s.mu.Unlock()
+	s.wake()
+}
+
 func (s *Subscription) returnLocked(c *Consumer, d *edge.Delivery) {
 	s.countDeliveryLocked(c, -dispatch.UnackedMessages(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
 	if !s.topic.name.IsPersistent() { // the message is not stored, so it is lost

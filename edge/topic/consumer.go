@@ -28,6 +28,10 @@ type Consumer struct {
 	msgOut, bytesOut, redelivered atomic.Int64
 	lastAck, lastSent, lastFlow   atomic.Int64 // Unix milliseconds
 	rate                          rateMeter
+
+	// counted is what ReturnReleased has taken back and the statistics include already. It is guarded
+	// by sub.mu.
+	counted struct{ messages, bytes int }
 }
 
 // Subscribe adds a consumer to a subscription, which it creates if necessary. It may block on the

@@ -103,6 +103,11 @@ const queuedEntryBytes = 384
 // countDeliveryLocked counts a delivery. Negative arguments undo one.
 func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, redelivery bool) {
 	c.flow.UsePermits(messages)
+	if c.counted.messages > 0 && messages > 0 {
+		m, b := min(messages, c.counted.messages), min(bytes, c.counted.bytes)
+		c.counted.messages, c.counted.bytes = c.counted.messages-m, c.counted.bytes-b
+		messages, bytes = messages-m, bytes-b
+	}
 	c.msgOut.Add(int64(messages))
 	c.bytesOut.Add(int64(bytes))
 	s.counts.addOut(int64(messages), int64(bytes))

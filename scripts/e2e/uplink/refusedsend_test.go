@@ -33,7 +33,7 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 	left.Store(faults)
 	var running sync.WaitGroup
 	for i, s := range newDevices(t) {
-		s.setRoute([]string{"mix_ordering_keys: true", "compression: zstd, mix_ordering_keys: true, provenance: none", "", "mix_ordering_keys: true"}[i%4])
+		s.setRoute([]string{"mix_ordering_keys: true", "compression: zstd, mix_ordering_keys: true, provenance: none, linger: 150ms", "", "mix_ordering_keys: true, linger: 150ms"}[i%4])
 		if i%4 == 3 {
 			cloud.TopicRequest(t, http.MethodPut, s.name+"/partitions", "3")
 		}

@@ -7,14 +7,30 @@ func (p *Planner[T]) hasBacklog() bool {
 		return false
 	}
 	rest := p.Window.Unsent()
-	return p.worthBatching(rest[:p.batchableCount(rest, full)], full)
+	return p.worthBatching(rest, p.batchableCount(rest, full), full)
 }
 
-// worthBatching reports whether items should form a batch. Two BatchOfOne items are enough, because
-// as singles only one of them can be in flight.
-func (p *Planner[T]) worthBatching(items []Item[T], full int) bool {
-	n := len(items)
-	return n >= full || n > 1 && (items[0].BatchOfOne || TotalSize(items) >= p.Limits.batchBytes)
+// minShortBatch is the fewest messages that form a short batch when others follow that cannot join
+// it. A short batch takes a round trip by itself, whereas singles are pipelined.
+const minShortBatch = 4
+
+// worthBatching reports whether the first n of the remaining items should form a batch. Two
+// BatchOfOne items are enough, because as singles only one of them can be in flight.
+func (p *Planner[T]) worthBatching(rest []Item[T], n, full int) bool {
+	if p.ShortBatches && !p.MoreExpected && (n >= minShortBatch || n == len(rest)) {
+		return true
+	}
+	return n >= full || n > 1 && (rest[0].BatchOfOne || TotalSize(rest[:n]) >= p.Limits.batchBytes)
+}
+
+// awaitsTail reports whether the unsent messages are the start of a batch whose remaining messages
+// are about to be added. The caller reads those only while a producer is open.
+func (p *Planner[T]) awaitsTail() bool {
+	if !p.ShortBatches || !p.MoreExpected || p.producer == nil {
+		return false
+	}
+	rest, full := p.Window.Unsent(), p.fullBatchSize()
+	return len(rest) < full && p.batchableCount(rest, full) == len(rest)
 }
 
 // TotalSize returns the sum of the sizes of items.
@@ -54,7 +70,7 @@ func (p *Planner[T]) cutBatches(spec ProducerSpec) []segment {
 	full := min(p.fullBatchSize(), spec.BatchSize)
 	for rest := p.unplanned(); len(rest) > 0 && len(p.Plan.segments)+len(batches) < maxPlannedBatches; {
 		n := p.batchableCount(rest, spec.BatchSize)
-		if !p.worthBatching(rest[:n], full) {
+		if !p.worthBatching(rest, n, full) {
 			break
 		}
 		batches = append(batches, segment{first: rest[0].First, last: rest[n-1].Last, batch: true, producer: spec})

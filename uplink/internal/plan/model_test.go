@@ -9,7 +9,7 @@ import (
 )
 
 // This file runs the planner against a model of the official client and of a deduplicating cloud,
-// under random link cuts, crashes, changes of limits, a quota that drops the oldest messages, and
+// under random link cuts, crashes, changes of limits and of linger, a quota that drops the oldest messages, and
 // a cloud that forgets its producers. modelFaults adds refused sends. The invariants are:
 //
 //  1. Every message is in the cloud, dead-lettered, or named in a gap.
@@ -60,6 +60,8 @@ type modelWorld struct {
 	readBacks     int             // number of read-backs
 	missing       map[uint64]bool // named by a gap
 	throttled     bool            // Admit sometimes refuses, and the cloud keeps its deduplication state
+	shortBatches  int             // batches that were sent with fewer messages than the producer's batch size
+	lingerBelow   int             // with ShortBatches: later entries linger
 }
 
 func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
@@ -103,6 +105,7 @@ func (w *modelWorld) start() {
 		},
 		ProducerName: func(epoch uint64) string { return fmt.Sprintf("edge:%d", epoch) },
 	}
+	w.p.ShortBatches = w.rng.IntN(2) == 0 // linger may be set or removed at any start
 	stored, err := Decode(w.disk)
 	if err != nil {
 		panic(err)
@@ -135,6 +138,12 @@ func (w *modelWorld) deliver() {
 	if w.next == len(w.entries) || w.p.Window.Bytes > 300 && !w.p.Starved {
 		return
 	}
+	if w.p.ShortBatches && w.next >= w.lingerBelow {
+		if w.rng.IntN(8) == 0 { // the linger time ends
+			w.lingerBelow = w.next + 1 + w.rng.IntN(6)
+		}
+		return
+	}
 	e := w.entries[w.next]
 	w.next++
 	if w.first {
@@ -152,6 +161,8 @@ func (w *modelWorld) deliver() {
 
 // act carries out the planner's next step.
 func (w *modelWorld) act() {
+	timedOut := w.p.AwaitingTail && w.rng.IntN(8) == 0
+	w.p.MoreExpected = w.next < w.lingerBelow && !timedOut
 	s := w.p.Next()
 	switch s.Action {
 	case ActionOpen:
@@ -210,6 +221,9 @@ func (w *modelWorld) readBack() {
 
 func (w *modelWorld) send(s Step) {
 	items := w.p.Window.items[w.p.Window.sent-s.Count : w.p.Window.sent]
+	if s.Batch && w.p.ShortBatches && s.Count < w.client.spec.BatchSize {
+		w.shortBatches++
+	}
 	for i, it := range items {
 		id := it.First
 		if s.Batch && i == 0 {
@@ -603,19 +617,20 @@ func TestPlannerModelThrottled(t *testing.T) {
 }
 
 func TestPlannerModel(t *testing.T) {
-	crashes, readBacks := 0, 0
+	crashes, readBacks, shortBatches := 0, 0, 0
 	for seed := range uint64(400) {
 		w := newModelWorld(seed, 400, false)
 		w.run(6000, true)
 		w.run(40000, false)
 		crashes += w.crashes
 		readBacks += w.readBacks
+		shortBatches += w.shortBatches
 		if err := w.verify(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 	}
-	if crashes < 1000 || readBacks < 1000 {
-		t.Errorf("only %d crashes and %d read-backs: the faults are too weak", crashes, readBacks)
+	if crashes < 1000 || readBacks < 1000 || shortBatches < 1000 {
+		t.Errorf("only %d crashes, %d read-backs and %d short batches: the model is too weak", crashes, readBacks, shortBatches)
 	}
 }
 

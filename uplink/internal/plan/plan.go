@@ -63,6 +63,16 @@ func (p *Plan) find(index uint64) *segment {
 	return nil
 }
 
+// BatchesEnd returns the index after the last planned batch, or 0 if there is none.
+func (p *Plan) BatchesEnd() (end uint64) {
+	for _, s := range p.segments {
+		if s.batch {
+			end = s.last + 1
+		}
+	}
+	return end
+}
+
 // Commit advances Next to next, unless it is already higher, and drops the segments below it.
 func (p *Plan) Commit(next uint64) {
 	if p.Next = max(p.Next, next); p.Next >= p.foundBelow {

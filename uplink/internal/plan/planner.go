@@ -37,13 +37,17 @@ type Planner[T any] struct {
 	DeadLettering  bool          // an item is being written to the dead letter topic
 	Hold           bool          // set by the caller to stop new sends
 	FlushPending   bool          // only an open batch remains, and a new message may still close it
-	FlushDue       bool          // set by the caller when lingering has timed out
+	FlushDue       bool          // set by the caller when FlushPending has lasted long enough
 	Starved        bool          // a planned batch needs messages that are not in the window yet
 	StarvedUntil   uint64        // the last index of that batch
 	Dirty          bool          // the plan must be saved
 	Saving         bool          // a save is in progress
 
 	LinkSaturated bool // flush every batch, because an open one would miss its turn on the shared link
+
+	ShortBatches bool // set by the caller to batch messages that do not fill a batch
+	MoreExpected bool // with ShortBatches: set by the caller while more messages are about to be added
+	AwaitingTail bool // a short batch waits for those messages
 }
 
 // Limits bounds the sends of a planner.
@@ -108,7 +112,7 @@ type Step struct {
 // Next returns the next step, which the caller must carry out. It reports the results with the On
 // methods.
 func (p *Planner[T]) Next() Step {
-	p.Starved, p.FlushPending = false, false
+	p.Starved, p.FlushPending, p.AwaitingTail = false, false, false
 	if p.Dirty && !p.Saving && p.producer != nil {
 		return p.startSave()
 	}
@@ -150,7 +154,7 @@ func (p *Planner[T]) startSave() Step {
 }
 
 // drain waits until nothing is in flight. If only a full, open batch remains, it must be flushed,
-// which stalls the pipeline until its receipt. So it first lingers, in case the next batch arrives
+// which stalls the pipeline until its receipt. So it first waits, in case the next batch arrives
 // and closes it.
 func (p *Planner[T]) drain() Step {
 	switch {
@@ -177,7 +181,12 @@ func (p *Planner[T]) deadLetterNext() Step {
 // forward returns the next step for a message that is bound for the cloud.
 func (p *Planner[T]) forward(it *Item[T]) Step {
 	s := p.Plan.find(it.First)
-	if s != nil && !s.batch && it.First >= s.sentBelow && p.hasBacklog() && s.producer.Name == p.CurrentName() {
+	neverSent := s == nil || !s.batch && it.First >= s.sentBelow
+	if neverSent && p.awaitsTail() {
+		p.AwaitingTail = p.Window.InFlight == 0
+		return p.drain()
+	}
+	if s != nil && neverSent && p.hasBacklog() && s.producer.Name == p.CurrentName() {
 		if p.Window.InFlight > 0 {
 			return p.drain()
 		}
@@ -310,6 +319,9 @@ func (p *Planner[T]) sendableSingles(s *segment) int {
 		it := &rest[n]
 		if it.First >= s.durableBelow || it.DeadLetter != "" || p.Recovery.InCloud(it) || !p.fits(s, it) || p.Window.InFlight+n >= p.Limits.MaxSingles {
 			break
+		}
+		if n > 0 && it.First >= s.sentBelow && p.ShortBatches && !p.MoreExpected && p.batchableCount(rest[n:], minShortBatch) == minShortBatch {
+			break // a batch starts here
 		}
 		if probe := it.Size > p.largest.longest; probe || it.BatchOfOne {
 			if n == 0 && (!probe || p.Window.InFlight == 0) {

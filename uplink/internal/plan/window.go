@@ -10,7 +10,7 @@ type Item[T any] struct {
 	First, Last uint64 // message indexes; they differ only for a whole entry
 	Size        int    // bytes in a batch, header included
 	Unbatchable bool   // never shares a batch
-	BatchKey    string // equal for all messages of a batch: schema version and ordering key
+	BatchKey    string // equal for all messages of a batch: schema version, and ordering key or key
 	BatchOfOne  bool   // as a single, it is sent in a batch of one to keep its schema version or encrypted framing
 	SchemaType  string // a producer can use only one schema type
 	DeadLetter  string // the reason to dead-letter it; "" to forward it

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/pattern"
@@ -71,6 +72,12 @@ type Route struct {
 	// bandwidth. A Key_Shared subscription in the cloud then delivers the whole batch to one
 	// consumer, regardless of the keys.
 	MixOrderingKeys bool
+	// BatchByKey lets only consecutive messages with the same key share a batch, so that a
+	// Key_Shared subscription in the cloud dispatches each message by its own key. A message with a
+	// different ordering key is sent by itself. It excludes MixOrderingKeys.
+	BatchByKey bool
+	// Linger is how long a stored message may wait for others to fill a batch. 0 sends at once.
+	Linger time.Duration
 	// DeadLetterTopic is the local topic for messages that the cloud rejects permanently. It has
 	// the syntax of To. The default is {tenant}/{namespace}/wayside.dlq.
 	DeadLetterTopic string
@@ -135,6 +142,10 @@ func (r *Rule) parse() (err error) {
 		return fmt.Errorf("from is missing: the topic or pattern to forward")
 	case r.RateLimit < 0:
 		return fmt.Errorf("rate limit: %d is negative", r.RateLimit)
+	case r.Linger < 0:
+		return fmt.Errorf("linger: %v is negative", r.Linger)
+	case r.BatchByKey && r.MixOrderingKeys:
+		return fmt.Errorf("batch_by_key and mix_ordering_keys exclude each other; remove one")
 	case len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n"):
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}

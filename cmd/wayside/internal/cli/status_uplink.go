@@ -186,12 +186,12 @@ func (p printer) uplinkSummary(s *api.Status) {
 	for _, text := range s.Credentials {
 		p.line("", "%s", text)
 	}
-	p.line("", "backlog: %s (%s)%s", units.Count(int(s.Backlog), "message"), units.HumanBytes(s.BacklogBytes), describeDrain(s.OldestAge, s.Rate, s.Drain))
+	p.line("", "backlog: %s (%s)%s%s", units.Count(int(s.Backlog), "message"), units.HumanBytes(s.BacklogBytes), describeLingering(s.Lingering, 0), describeDrain(s.OldestAge, s.Rate, s.Drain))
 	p.line("", "since start: %d forwarded, %d deduplicated, %d dead-lettered", s.Sent, s.Duplicates, s.DeadLetters)
 }
 
 func describeTopic(t *api.TopicStatus) string {
-	text := string(t.State) + ", " + units.Count(int(t.Backlog), "message") + " in backlog" + describeDrain(t.OldestAge, t.Rate, t.Drain)
+	text := string(t.State) + ", " + units.Count(int(t.Backlog), "message") + " in backlog" + describeLingering(t.Lingering, t.SendSeconds) + describeDrain(t.OldestAge, t.Rate, t.Drain)
 	if t.RetrySeconds > 0 {
 		text += ", retry in " + units.Seconds(t.RetrySeconds)
 	}
@@ -206,6 +206,17 @@ func describeTopic(t *api.TopicStatus) string {
 	}
 	if t.DeadLetters > 0 {
 		text += ", " + units.Count(int(t.DeadLetters), "message") + " dead-lettered"
+	}
+	return text
+}
+
+// describeLingering formats the number of lingering messages and the seconds until they are sent.
+func describeLingering(messages int64, seconds float64) (text string) {
+	if messages > 0 {
+		text = fmt.Sprintf(", %d lingering", messages)
+	}
+	if seconds > 0 {
+		text += " for up to " + units.Seconds(seconds)
 	}
 	return text
 }

@@ -191,7 +191,7 @@ func (a *App) uplinkWaitCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "wait",
 		Short:   "Wait until the uplink backlog is empty",
-		Long:    "Shows progress and changes nothing. Run it before you decommission a device or replace its storage, after stopping the producers.",
+		Long:    "Shows progress. Lingering messages are sent at once, if your role is a superuser. Run it before you decommission a device or replace its storage, after stopping the producers.",
 		Example: "  wayside uplink wait --timeout 2h",
 		Args:    noArgs,
 	}
@@ -248,6 +248,11 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 			return nil, exit.New(exit.Failure, "the cloud refused the uplink", r.URL, r.Reason+"; fix the cause, then run wayside reload")
 		}
 		detail := r.Reason
+		if r.Lingering > 0 {
+			if err := client.PostUplink(ctx, "flush", api.Request{}, nil); err != nil && detail == "" {
+				detail = "waiting for the linger time: " + err.Error()
+			}
+		}
 		if r.Uncounted > 0 {
 			detail = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; check the log if this persists"
 		} else if detail == "" && r.Drain > 0 {

@@ -108,6 +108,8 @@ type Route struct {
 	Provenance      string
 	Order           string // fifo or live-first
 	MixOrderingKeys bool
+	BatchByKey      bool
+	Linger          time.Duration // 0: send at once
 	DeadLetterTopic string
 	ApplyTTL        bool
 	RateLimit       int64 // bytes per second; 0: unlimited

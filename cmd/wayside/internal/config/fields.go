@@ -250,6 +250,8 @@ func routeFields() []field[*Route] {
 		bind("provenance", enumType("none", "id", "full"), func(r *Route) *string { return &r.Provenance }),
 		bind("order", enumType("fifo", "live-first"), func(r *Route) *string { return &r.Order }),
 		bind("mix_ordering_keys", boolType(), func(r *Route) *bool { return &r.MixOrderingKeys }),
+		bind("batch_by_key", boolType(), func(r *Route) *bool { return &r.BatchByKey }),
+		bind("linger", durationType(0, 24*time.Hour), func(r *Route) *time.Duration { return &r.Linger }),
 		bind("dead_letter_topic", stringType("a topic template", required), func(r *Route) *string { return &r.DeadLetterTopic }),
 		bind("apply_ttl", boolType(), func(r *Route) *bool { return &r.ApplyTTL }),
 		bind("rate_limit", sizeType(1<<10, maxDisk, true), func(r *Route) *int64 { return &r.RateLimit }),

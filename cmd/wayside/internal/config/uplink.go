@@ -44,6 +44,6 @@ func (r *Route) toUplink() uplink.Route {
 	return uplink.Route{
 		Name: r.Name, From: r.From, To: r.To, Forward: uplink.Forward(r.Forward), Subscription: r.Subscription,
 		Compression: uplink.Compression(r.Compression), Provenance: uplink.Provenance(r.Provenance), DeadLetterTopic: r.DeadLetterTopic, RateLimit: r.RateLimit, ApplyTTL: r.ApplyTTL,
-		Order: uplink.Order(r.Order), MixOrderingKeys: r.MixOrderingKeys,
+		Order: uplink.Order(r.Order), MixOrderingKeys: r.MixOrderingKeys, BatchByKey: r.BatchByKey, Linger: r.Linger,
 	}
 }

@@ -305,7 +305,7 @@ func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
 	st := c.uplink.Status()
 	var backlog int64
 	for i := range st.Routes {
-		backlog += st.Routes[i].Backlog
+		backlog += st.Routes[i].Backlog - st.Routes[i].Lingering
 	}
 	c.peakBacklog = max(c.peakBacklog, backlog)
 	switch {

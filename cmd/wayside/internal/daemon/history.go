@@ -60,7 +60,7 @@ func (s *server) sample() history.Sample {
 	if up != nil {
 		for i := range up.Topics {
 			sample.Forwarded += up.Topics[i].Sent
-			sample.Backlog += up.Topics[i].Backlog
+			sample.Backlog += up.Topics[i].Backlog - up.Topics[i].Lingering
 		}
 		sample.Link, sample.LinkReason = linkState(up, sample.Backlog), up.Reason
 		sample.LinkIdle = up.State == api.Idle

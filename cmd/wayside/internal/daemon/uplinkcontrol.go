@@ -43,6 +43,7 @@ func (s *server) controlRoutes() []rest.Route {
 		post("/pause", c.pause, "route"),
 		post("/resume", c.resume, "route"),
 		post("/retry", c.retry, "route"),
+		post("/flush", c.flush, "route"),
 		post("/rate", c.setRate, "rate"),
 		post("/reload", c.reload),
 		post("/trust-clock", c.trustClock),
@@ -104,6 +105,10 @@ func (c controlService) resume(ctx context.Context, req *api.Request) (any, erro
 
 func (c controlService) retry(_ context.Context, req *api.Request) (any, error) {
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.RetryNow(req.Route) })
+}
+
+func (c controlService) flush(_ context.Context, req *api.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.Flush(req.Route) })
 }
 
 func (c controlService) setRate(_ context.Context, req *api.Request) (any, error) {

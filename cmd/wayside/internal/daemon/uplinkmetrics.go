@@ -35,13 +35,15 @@ var uplinkTopicMetrics = []struct {
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Backlog) }},
 	{name: "wayside_uplink_backlog_bytes", help: "Approximate bytes not yet acknowledged by the cloud.",
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.BacklogBytes) }},
-	{name: "wayside_uplink_drain_seconds", help: "Estimated time to drain the backlog at the current rate; +Inf if the rate is zero.", useMax: true,
+	{name: "wayside_uplink_drain_seconds", help: "Estimated time to drain the backlog at the current rate, without lingering messages; +Inf if the rate is zero.", useMax: true,
 		value: func(t *uplink.TopicStatus) float64 {
-			if t.BacklogBytes == 0 {
+			if t.DueBytes() == 0 {
 				return 0
 			}
-			return float64(t.BacklogBytes) / t.Rate
+			return float64(t.DueBytes()) / t.Rate
 		}},
+	{name: "wayside_uplink_lingering_messages", help: "Messages of the backlog that wait for the linger time of their route to end.",
+		value: func(t *uplink.TopicStatus) float64 { return float64(t.Lingering) }},
 	{name: "pulsar_replication_throughput_out", help: "Recent rate of bytes per second acknowledged by the cloud, before compression.",
 		value: func(t *uplink.TopicStatus) float64 { return t.Rate }},
 	{name: "pulsar_replication_connected_count", help: "Topics with an open producer in the cloud.",
