@@ -34,9 +34,7 @@ func newLingerFixture(t *testing.T, change func(*Options)) (*fixture, Options) {
 // awaitLingering waits until the whole backlog of a topic is n lingering messages.
 func (fx *fixture) awaitLingering(topic string, n int64) TopicStatus {
 	fx.t.Helper()
-	return fx.status(topic, func(s TopicStatus) bool {
-		return s.Lingering == n && s.Backlog == n
-	})
+	return fx.status(topic, func(s TopicStatus) bool { return s.Lingering == n && s.Backlog == n })
 }
 
 func (fx *fixture) flush() {

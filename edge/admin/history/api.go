@@ -13,7 +13,7 @@ type Report struct {
 
 	In          []*int64 `json:"in"`          // messages stored during the step
 	Forwarded   []*int64 `json:"forwarded"`   // messages that the cloud confirmed during the step
-	Backlog     []*int64 `json:"backlog"`     // messages not yet in the cloud; the peak of the step
+	Backlog     []*int64 `json:"backlog"`     // messages not yet in the cloud and not lingering; the peak of the step
 	StoredBytes []*int64 `json:"storedBytes"` // data that counts toward the quota; the peak of the step
 	Link        []*Link  `json:"link"`        // the worst state during the step
 

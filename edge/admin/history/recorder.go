@@ -30,10 +30,12 @@ const (
 type Sample struct {
 	In, Forwarded int64 // counters of messages
 	WrittenBytes  int64 // counter of stored bytes
-	Backlog       int64 // messages that are not in the cloud yet
+	Backlog       int64 // messages that are not in the cloud yet, except lingering ones
 	StoredBytes   int64 // what counts toward the quota
 	FreeBytes     int64 // by how much StoredBytes can grow
 	LimitedBy     Limit
+	// LingeringBytes is the part of StoredBytes that the uplink holds back on purpose. It is not growth.
+	LingeringBytes int64
 
 	Link       Link   // "" while it is not known whether the cloud is reachable
 	LinkReason string // explains LinkDown
@@ -208,7 +210,7 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	h.record(at, at, step{link: slices.Index(links, s.Link)})
 	r.dirty = r.dirty || in > 0 || forwarded > 0 || s.Link != r.last.Link
 	total := r.estimator.last
-	r.estimator.add(point{up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: s.StoredBytes})
+	r.estimator.add(point{up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: max(s.StoredBytes-s.LingeringBytes, 0)})
 
 	r.trackLinkLocked(at, &s)
 	r.trackConditionsLocked(at, s.Conditions)

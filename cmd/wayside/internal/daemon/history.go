@@ -61,6 +61,7 @@ func (s *server) sample() history.Sample {
 		for i := range up.Topics {
 			sample.Forwarded += up.Topics[i].Sent
 			sample.Backlog += up.Topics[i].Backlog - up.Topics[i].Lingering
+			sample.LingeringBytes += up.Topics[i].BacklogBytes - up.Topics[i].DueBytes()
 		}
 		sample.Link, sample.LinkReason = linkState(up, sample.Backlog), up.Reason
 		sample.LinkIdle = up.State == api.Idle
