@@ -271,6 +271,21 @@ func TestTornWriteLosesOnlyThatSave(t *testing.T) {
 	d.wantEvents(t, "12:00:00 start", "12:01:00 crash", "12:32:00 start")
 }
 
+func TestLingeringIsNotGrowth(t *testing.T) {
+	d := newDevice(epoch)
+	d.run(time.Hour, 150)
+	for range 4 {
+		d.sleep(15 * time.Second)
+		s := &d.sample
+		s.In, s.WrittenBytes, s.StoredBytes = s.In+150, s.WrittenBytes+15000, s.StoredBytes+15000
+		s.LingeringBytes = s.StoredBytes
+		d.Tick()
+	}
+	if f, _ := d.Current(); f.SecondsUntilFull != nil {
+		t.Errorf("the buffer is full in %d s, want never", *f.SecondsUntilFull)
+	}
+}
+
 func TestForecastFollowsTheBacklog(t *testing.T) {
 	d := newDevice(epoch)
 	want := func(when, want string) {
