@@ -39,6 +39,7 @@ type fixture struct {
 	edgeID        string
 	producers     map[string]*topic.Producer
 	next          map[string]int64
+	stamp         bool                        // entries get their receive time, as from a front end
 	padding       int                         // size of a property added to each message of a batch
 	compressor    *wire.ZstdEncoder           // compresses batches if not nil
 	brokerOptions func(*broker.Options)       // modifies the broker's options if not nil
@@ -171,7 +172,7 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 	}
 	entryMeta.Producer, entryMeta.SequenceID, entryMeta.HighestSequenceID = "sensor", sequence, sequence
 	entryMeta.PublishTime = int64(meta.GetPublishTime())
-	if entryMeta.ReceiveTime == 0 {
+	if fx.stamp {
 		fx.broker.Clock().Stamp(&entryMeta)
 	}
 	if entryMeta.Messages == 0 {

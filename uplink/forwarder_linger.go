@@ -33,10 +33,6 @@ type lingerWait struct {
 	messages, bytes int         // delivered and released so far
 }
 
-// tailTimeout is how long a short batch waits for messages that are stored and not delivered. They
-// may be held back by memory limits, an open transaction or Route.Subscription.
-const tailTimeout = 250 * time.Millisecond
-
 // waiting reports whether entries are lingering.
 func (g *lingerGate) waiting() bool { return g.wait.timer != nil }
 
@@ -142,7 +138,7 @@ func (g *lingerGate) timeTail(now time.Time) {
 	case !g.f.planner.AwaitingTail:
 		g.tailAt = time.Time{}
 	case g.tailAt.IsZero():
-		g.tailAt = now.Add(tailTimeout)
+		g.tailAt = now.Add(g.f.up.opts.TailTimeout)
 	}
 }
 

@@ -21,13 +21,14 @@ import (
 func newLingerFixture(t *testing.T, change func(*Options)) (*fixture, Options) {
 	var o Options
 	fx := newFixture(t, func(given *Options) {
-		given.BatchMessages, given.ReceiptTimeout = 10, time.Minute
+		given.BatchMessages, given.ReceiptTimeout, given.TailTimeout = 10, time.Minute, time.Hour
 		given.Routes[0].Linger, given.Routes[0].Compression = time.Hour, CompressionZstd
 		if change != nil {
 			change(given)
 		}
 		o = *given
 	})
+	fx.stamp = true
 	return fx, o
 }
 

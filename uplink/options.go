@@ -87,6 +87,9 @@ type Options struct {
 	DedupWindow time.Duration
 	// ChunkTimeout is how long to wait for the remaining chunks of a message.
 	ChunkTimeout time.Duration
+	// TailTimeout is how long a short batch on a route with Linger waits for messages that are stored
+	// and not delivered. Memory limits, an open transaction or Route.Subscription may hold them back.
+	TailTimeout time.Duration
 	// GapInterval is how often pending gap records are sent.
 	GapInterval time.Duration
 	// IdleTimeout is how long a topic keeps its producer open without messages.
@@ -190,6 +193,7 @@ func DefaultOptions() Options {
 		PartitionCheckInterval: 5 * time.Minute,
 		DedupWindow:            5 * time.Hour,
 		ChunkTimeout:           time.Minute,
+		TailTimeout:            250 * time.Millisecond,
 		GapInterval:            time.Minute,
 		IdleTimeout:            2 * time.Minute,
 		MaxProducers:           128,
@@ -219,7 +223,7 @@ func (o *Options) validate() error {
 	failIf(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
 	failIf(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes must be positive and fit the window of %d", o.BatchBytes, o.WindowBytes)
 	for _, d := range []time.Duration{o.ReceiptTimeout, o.ConnectTimeout, o.OperationTimeout, o.KeepAlive,
-		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
+		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.TailTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
 		failIf(d <= 0, "timeouts and intervals must be positive, got %v", d)
 	}
 	if err := o.DataCap.Validate(); err != nil {
