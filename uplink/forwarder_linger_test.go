@@ -230,3 +230,13 @@ func TestBatchByKey(t *testing.T) {
 	}
 	wantBatchSizes(t, frames[:4], 5, 1, 1, 5)
 }
+
+func TestOpenTransactionDoesNotHoldBackAShortBatch(t *testing.T) {
+	fx, _ := newLingerFixture(t, func(o *Options) { o.TailTimeout = time.Millisecond })
+	fx.batch("in-a", 0, 3)
+	txn := fx.beginTxn("in-a")
+	fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{InTxn: true, Txn: txn}, []byte("3"))
+	fx.status("in-a", func(s TopicStatus) bool { return s.Lingering > 0 })
+	fx.flush()
+	wantBatchSizes(t, fx.expect("out-a", 3), 3)
+}
