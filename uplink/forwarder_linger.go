@@ -70,9 +70,12 @@ func (g *lingerGate) batchMessages() int {
 	return min(o.BatchMessages*g.f.sharder.assignment.Width(), o.WindowMessages)
 }
 
-// fillsBatch reports whether messages with a stored size of bytes are enough to end the wait.
+// fillsBatch reports whether messages with a stored size of bytes are enough to end the wait. A
+// small backlog quota ends it early, because it would refuse producers or drop the messages.
 func (g *lingerGate) fillsBatch(messages, bytes int) bool {
-	return messages >= g.batchMessages() || bytes+messages*messageOverhead >= g.f.up.opts.BatchBytes*g.f.sharder.assignment.Width()
+	size := bytes + messages*messageOverhead
+	return messages >= g.batchMessages() || size >= g.f.up.opts.BatchBytes*g.f.sharder.assignment.Width() ||
+		g.f.topic.Retention().NearsSizeQuota(int64(size))
 }
 
 // update counts and releases the lingering entries that were delivered, and ends the wait if it is

@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
@@ -73,6 +74,23 @@ func TestLingerSendsFullBatchesAndFlushSendsTheRest(t *testing.T) {
 
 func TestLingerEndsWhenBatchSizeIsReached(t *testing.T) {
 	fx, _ := newLingerFixture(t, func(o *Options) { o.BatchBytes = 2500 })
+	fx.padding = 1000
+	for i := range 4 {
+		fx.batch("in-a", i, i+1)
+	}
+	fx.awaitLingering("in-a", 1)
+	fx.expect("out-a", 3)
+}
+
+func TestLingerEndsBeforeABacklogQuotaIsFull(t *testing.T) {
+	fx, _ := newLingerFixture(t, nil)
+	err := fx.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+		p.BacklogSize = &catalog.BacklogQuota{Size: 5000, Policy: catalog.QuotaFail}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
 	fx.padding = 1000
 	for i := range 4 {
 		fx.batch("in-a", i, i+1)
