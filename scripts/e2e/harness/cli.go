@@ -2,6 +2,7 @@ package harness
 
 import (
 	"context"
+	"io"
 	"os/exec"
 	"slices"
 	"strings"
@@ -26,11 +27,17 @@ type Result struct {
 // Run runs the binary under test in an empty environment and waits for it to exit.
 func Run(t testing.TB, args ...string) Result {
 	t.Helper()
+	return RunWithInput(t, nil, args...)
+}
+
+// RunWithInput is like Run, with stdin as the standard input.
+func RunWithInput(t testing.TB, stdin io.Reader, args ...string) Result {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), Timeout)
 	defer cancel()
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, Env(t, "WAYSIDE_BINARY"), args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr = []string{}, &stdout, &stderr
+	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{}, stdin, &stdout, &stderr
 	if err := cmd.Run(); cmd.ProcessState == nil || ctx.Err() != nil {
 		t.Fatalf("wayside %s did not complete: %v", strings.Join(args, " "), err)
 	}

@@ -1,6 +1,7 @@
 // Package mqttload tests the MQTT front end of the built broker under load: through kills, link
-// cuts and simulated power cuts, and within the default memory limit.
+// cuts and simulated power cuts, and within the default memory limit. It also tests rules through kills,
+// with MQTT and Pulsar publishers.
 //
-// The run script in this directory starts the TestBuilt tests. The TestCloud test needs Pulsar, and
-// scripts/e2e/uplink/run starts it.
+// The run script in this directory starts the TestBuilt tests. The TestCloud tests need Pulsar, and
+// scripts/e2e/uplink/run starts them.
 package mqttload
