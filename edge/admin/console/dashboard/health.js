@@ -17,6 +17,8 @@ const explanations = {
   uplink_paused: 'Forwarding is paused. Messages are kept on disk until you resume it.',
   uplink_stalled: 'A local failure has stopped forwarding.',
   uplink_credentials: 'The credentials for the cloud expire soon or cannot be loaded.',
+  rule_rejected: 'Rules could not evaluate some messages, and copied them to their error topics.',
+  rule_failing: 'A rule is failing and retries. Its input is kept on disk.',
   auth_credentials: 'The server certificate expires soon, or a key or password file cannot be loaded.',
   storage_failed: 'Writes to the data directory fail, so publishes are rejected. Check the storage device.',
   disk_full: 'The disk or storage.file_limit is full, so publishes are rejected. Free disk space or raise the limit.',
@@ -25,12 +27,13 @@ const explanations = {
 
 const links = {
   clients: ['#/clients', 'Show clients'], mqtt: ['#/mqtt', 'Show MQTT sessions'], topics: ['#/topics', 'Show topics'],
-  uplink: ['#/uplink', 'Show uplink'], system: ['#/system', 'Show system'],
+  rules: ['#/rules', 'Show rules'], uplink: ['#/uplink', 'Show uplink'], system: ['#/system', 'Show system'],
 }
 
 function pageOf(code) {
   if (/^(up|down)link_/.test(code)) return 'uplink'
   if (/connections_refused|delivery_paused/.test(code)) return 'clients'
+  if (/^rule_/.test(code)) return 'rules'
   if (/^mqtt_/.test(code)) return 'mqtt'
   return /quota|topic/.test(code) ? 'topics' : 'system'
 }
@@ -55,7 +58,7 @@ export const fillsSoon = ({ forecast }) => forecast?.secondsUntilFull < fullSoon
 /** observed returns what needs a look although it does not degrade the broker's health. */
 function observed(status) {
   const { clients, topics, forecast, ready } = status
-  const { data, uplink } = status.sections ?? {}
+  const { data, uplink, rules = [] } = status.sections ?? {}
   const unmatched = topics.count > 0 && !uplink?.uncounted ? uplink?.byRoute?.filter((r) => r.topics === 0) ?? [] : []
   const warn = (page, text) => ({ level: 'warning', page, text })
   const diskReported = status.problems.some((p) => p.code === 'disk_nearly_full')
@@ -67,6 +70,7 @@ function observed(status) {
     topics.silentKeys > 0 && warn('topics', `${count(topics.silentKeys, 'sensor')} stopped publishing.`),
     uplink?.dataCap.exhaustedAt && warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
     ...unmatched.map((r) => ({ level: 'info', page: 'uplink', text: `Route “${r.name}” matches no topic, so it forwards nothing.` })),
+    ...rules.filter((r) => topics.count > 0 && r.sources === 0).map((r) => ({ level: 'info', page: 'rules', text: `Rule “${r.name}” matches no topic.` })),
   ].filter(Boolean)
 }
 

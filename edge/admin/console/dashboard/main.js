@@ -14,6 +14,7 @@ import * as history from './history.js'
 import * as mqtt from './mqtt.js'
 import * as overview from './overview.js'
 import { h, render } from './render.js'
+import * as rules from './rules.js'
 import * as system from './system.js'
 import * as topic from './topic.js'
 import * as topics from './topics.js'
@@ -27,6 +28,7 @@ const pages = [
   { path: 'history', label: 'History', icon: 'history', module: history, superuser: true, tabbed: true },
   { path: 'topics', label: 'Topics', icon: 'topics', module: topics },
   { path: 'clients', label: 'Clients', icon: 'clients', module: clients, superuser: true },
+  { path: 'rules', label: 'Rules', icon: 'rules', module: rules, superuser: true },
   { path: 'uplink', label: 'Uplink', icon: 'cloud', module: uplink, superuser: true },
   { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
   { path: 'topic', label: 'Topic', parent: 'topics', module: topic },

@@ -6,7 +6,7 @@ import { backlogChart, bandKey, eventList, fetchHistory, messageChart } from './
 import { h } from './render.js'
 import { bufferOutlook } from './system.js'
 import { badge, bar, heading, icon, section } from './ui.js'
-import { linkState, since } from './uplink.js'
+import { isLingering, linkState, since } from './uplink.js'
 
 const shownEvents = 5
 
@@ -45,6 +45,7 @@ function headline(status, up) {
   if (up.state === 'refused') return 'The cloud rejects messages: they are buffered'
   if (up.state === 'paused' || up.state === 'waiting') return 'Forwarding is on hold: messages are buffered'
   if (isDraining(up)) return 'The backlog is draining to the cloud'
+  if (isLingering(up)) return 'Data goes to the cloud in batches'
   if (status.recent.in === 0) return 'No messages are arriving right now'
   return status.recent.forwarded > 0 ? 'Data is flowing to the cloud' : 'Data is arriving'
 }
@@ -86,10 +87,11 @@ function buffer(status, up) {
 }
 
 function cloud({ recent }, up) {
-  const props = { name: 'Cloud', symbol: 'cloud', href: '#/uplink', ...linkState(up.state) }
+  const props = { name: 'Cloud', symbol: 'cloud', href: '#/uplink', ...linkState(up) }
   if (up.state === 'off') return stage({ ...props, value: '–', unit: '' }, lead('No uplink is configured'), note('Messages stay on this device.'))
   return stage({ ...props, value: rate(recent.forwarded), unit: 'messages/s out' },
-    lead(up.backlog > 0 && (isDraining(up) || props.level !== 'ok') ? `${count(up.backlog, 'message')} waiting` : 'Up to date'),
+    lead(isLingering(up) ? `${count(up.backlog, 'message')} in the next batch`
+      : up.backlog > 0 && (isDraining(up) || props.level !== 'ok') ? `${count(up.backlog, 'message')} waiting` : 'Up to date'),
     isDraining(up) && up.drainSeconds > 0 ? note(`Caught up in ${estimate(up.drainSeconds)}`)
       : note(props.level !== 'ok' && up.since ? `${props.label} ${since(up.since)}` : `${number(up.sent)} forwarded since the start`))
 }

@@ -14,10 +14,13 @@ const cacheMillis = 10000 // a listing of dead letters reads the disk
 const levels = { off: 'off', idle: 'ok', connected: 'ok', connecting: 'info', refused: 'error' }
 const failing = (state) => ['backing off', 'refused', 'waiting'].includes(state)
 
-/** linkState returns the level and the label of a state of the uplink, a route or a topic. */
-export const linkState = (state) => ({ level: levels[state] ?? 'warning', label: stateLabels[state] ?? state })
+/** isLingering reports whether the uplink, a route or a topic is healthy, and its whole backlog waits for the next batch. */
+export const isLingering = ({ state, backlog, lingering }) => levels[state] === 'ok' && lingering > 0 && lingering >= backlog
 
-const stateBadge = (state) => badge(linkState(state).level, linkState(state).label)
+/** linkState returns the level and the label of the uplink, a route, a topic or a downlink. */
+export const linkState = (of) => ({ level: levels[of.state] ?? 'warning', label: isLingering(of) ? 'Lingering' : stateLabels[of.state] ?? of.state })
+
+const stateBadge = (of) => badge(linkState(of).level, linkState(of).label)
 
 /** since formats the start of a state, which is the same instant that “wayside status” prints. */
 export const since = (time) => `since ${zonedClock(time)} (${duration((brokerTime - Date.parse(time)) / 1000)})`
@@ -63,19 +66,26 @@ export function view({ status, data, refresh }) {
 
 const reason = (text) => text && details('Details', h('pre', { tabindex: 0 }, text))
 
+/** nextBatch formats the time until the first of the lingering topics is sent. */
+function nextBatch(topics) {
+  const waits = topics.filter((t) => t.lingering > 0).map((t) => t.sendSeconds ?? 0)
+  return waits.length > 0 ? `in ${duration(Math.min(...waits))}` : '–'
+}
+
 function link({ recent }, up) {
   const retries = up.topics.map((t) => t.retrySeconds).filter(Boolean)
   const lost = Object.entries(up.missing?.messages ?? {})
   return section('link', 'Link',
-    h('p', { class: 'link-state' }, stateBadge(up.state),
-      up.since && linkState(up.state).level !== 'ok' && h('time', { datetime: up.since }, since(up.since)),
-      h('span', { class: 'muted name' }, up.proxy ? `${up.url} through ${up.proxy}` : up.url),
+    h('p', { class: 'link-state' }, stateBadge(up),
+      up.since && linkState(up).level !== 'ok' && h('time', { datetime: up.since }, since(up.since)),
+      h('span', { class: 'muted name' }, up.proxy ? `${up.url} through ${up.proxy}` : up.url, up.proxy && ` through the proxy ${up.proxy}`),
       retries.length > 0 && h('span', { class: 'muted' }, `next attempt in ${duration(Math.min(...retries))}`)),
     figures(
       ['Backlog', number(up.backlog), `${up.backlog === 1 ? 'message' : 'messages'}, ${size(up.backlogBytes)}`],
       ['Oldest message', up.backlog > 0 && up.oldestSeconds > 0 ? duration(up.oldestSeconds) : '–'],
       ['Send rate', `${rate(recent.forwarded)}/s`, `${size(up.bytesPerSecond)}/s${up.rateLimit > 0 ? `, limit ${size(up.rateLimit)}/s` : ''}`],
-      ['Time to drain', up.backlog === 0 ? '–' : up.drainSeconds ? estimate(up.drainSeconds) : 'unknown', up.backlog > 0 && !up.drainSeconds && 'not sending'],
+      isLingering(up) ? ['Next batch', nextBatch(up.topics), 'at the latest']
+        : ['Time to drain', up.backlog === 0 ? '–' : up.drainSeconds ? estimate(up.drainSeconds) : 'unknown', up.backlog > 0 && !up.drainSeconds && 'not sending'],
       ['Forwarded', number(up.sent), 'since the start'],
       lost.length > 0 && ['Lost', number(lost.reduce((all, [, n]) => all + n, 0)), lost.map(([cause, n]) => `${cause}: ${number(n)}`).join(', ')],
     ),
@@ -86,9 +96,10 @@ function routes(up, post) {
   return section('routes', 'Routes', up.byRoute.length === 0 ? h('p', { class: 'empty' }, 'No routes are configured.')
     : table('Routes', ['Route', '-State', '#-Topics', '#Backlog', '#-Rate', '#Action'], up.byRoute.map((r) => {
       const [action, label, done] = r.pausedSince ? ['resume', 'Resume', 'Resumed'] : ['pause', 'Pause', 'Paused']
-      const state = r.topics === 0 && !r.pausedSince ? badge('off', 'Matches no topic') : stateBadge(r.state)
+      const state = r.topics === 0 && !r.pausedSince ? badge('off', 'Matches no topic') : stateBadge(r)
       return [
-        [untrusted(r.name), h('small', { class: 'name' }, `${r.from} → ${r.to}`), h('div', { class: 'narrow' }, state)],
+        [untrusted(r.name), h('small', { class: 'name' }, `${r.from} → ${r.to}`),
+          r.lingerSeconds > 0 && h('small', null, `linger ${duration(r.lingerSeconds)}`), h('div', { class: 'narrow' }, state)],
         state, number(r.topics),
         [number(r.backlog), h('small', null, size(r.backlogBytes))],
         [`${size(r.bytesPerSecond)}/s`, r.rateLimit > 0 && h('small', null, `limit ${size(r.rateLimit)}/s`)],
@@ -105,8 +116,8 @@ function waitingTopics(up) {
   return list.length > 0 && section('forwarded', 'Forwarded topics',
     table('Forwarded topics', ['Topic and target', '-Route', '-State', '#Backlog'], list.map((t) => [
       [topicLink(t.topic, `${t.route} `), h('small', { class: 'name' }, `→ ${t.target.replace('persistent://', '')}`),
-        h('div', { class: 'narrow' }, stateBadge(t.state)), failing(t.state) && t.state !== 'backing off' && reason(t.reason)],
-      untrusted(t.route), stateBadge(t.state), number(t.backlog),
+        h('div', { class: 'narrow' }, stateBadge(t)), failing(t.state) && t.state !== 'backing off' && reason(t.reason)],
+      untrusted(t.route), stateBadge(t), number(t.backlog),
     ])),
     more > 0 && h('p', { class: 'muted notice' }, `and ${number(more)} more on the page `, h('a', { href: '#/topics' }, 'Topics')))
 }
@@ -171,7 +182,7 @@ function deadLetters(page, refresh) {
 const downlinks = (list) => list.length > 0 && section('downlinks', 'Downlinks',
   table('Downlinks', ['Cloud topic and local topic', 'State', '#-Received', '#-Dead letters', '#-Last message'], list.map((d) => [
     [untrusted(d.from.replace('persistent://', ''), 200), h('small', null, '→ ', topicLink(d.to, `${d.from} `)), reason(d.reason)],
-    stateBadge(d.state), number(d.received), number(d.deadLetters), ago(d.lastReceived),
+    stateBadge(d), number(d.received), number(d.deadLetters), ago(d.lastReceived),
   ])))
 
 function dataCap(cap) {

@@ -1,0 +1,68 @@
+// The Rules page: what each rule reads, writes, saves and rejects.
+
+import { capitalize, count, number, size } from './format.js'
+import { problemList, reported } from './health.js'
+import { h } from './render.js'
+import { badge, callout, figures, heading, section, topicLink, untrusted } from './ui.js'
+
+const levels = { running: 'ok', failing: 'error' }
+
+const example = `rules:
+  - name: power
+    from: meters
+    to: power-1m
+    key: value.id
+    window: {every: 1m, of: {watts: value.watts}}`
+
+export function view({ status }) {
+  const rules = status.sections.rules ?? []
+  if (rules.length === 0) return [heading('Rules'), introduction()]
+  return [
+    heading('Rules'),
+    problemList(reported(status).filter((p) => p.page === 'rules')),
+    rules.map(card),
+    h('p', { class: 'muted' }, 'The counts are since the broker started. To change a rule, edit the configuration file and run “wayside reload”.'),
+  ]
+}
+
+const introduction = () => section('no-rules', 'No rules are configured',
+  h('p', null, 'A rule filters or aggregates one local topic into another, so that the uplink has less to send. This one writes a summary of each meter once a minute:'),
+  h('pre', { tabindex: 0 }, example),
+  h('p', null, 'Add it to the configuration file, try it with “wayside rules test power -c FILE”, and apply it with “wayside reload”. Then route power-1m to the cloud instead of meters.'))
+
+/** qualify returns a name as tenant/namespace/topic. */
+const qualify = (name) => (name.includes('/') ? name.replace('persistent://', '') : `public/default/${name}`)
+
+/** topic links to a topic of a rule. A name that stands for several topics is only shown. */
+function topic(name, rule) {
+  const [tenant, namespace, local] = qualify(rule.from).split('/')
+  const full = qualify(name).replace(/{(tenant|namespace|topic)}/g, (all, part) => ({ tenant, namespace, topic: local })[part])
+  return /[*{]/.test(full) ? untrusted(name, 200) : topicLink(`persistent://${full}`, `${rule.name} `)
+}
+
+function saving({ bytesIn, bytesSaved }) {
+  if (bytesSaved <= 0) return ['Bytes saved', size(0), bytesIn > 0 && 'the output is not smaller']
+  return ['Bytes saved', size(bytesSaved), `${Math.floor(100 * bytesSaved / bytesIn)}% of the input`]
+}
+
+function card(rule, index) {
+  const level = levels[rule.state] ?? 'warning'
+  return section(`rule-${index}`, untrusted(rule.name),
+    h('p', { class: 'link-state' },
+      rule.sources === 0 && level !== 'error' ? badge('off', 'Matches no topic') : badge(level, capitalize(rule.state)),
+      h('span', null, topic(rule.from, rule), ' → ', topic(rule.to, rule)),
+      rule.sources > 1 && h('span', { class: 'muted' }, count(rule.sources, 'source'))),
+    rule.reason && callout(level, h('p', null, untrusted(capitalize(rule.reason), 300))),
+    figures(
+      ['In', number(rule.in), size(rule.bytesIn)],
+      ['Out', number(rule.out), size(rule.bytesOut)],
+      saving(rule),
+      ['Rejected', number(rule.rejected)],
+      ['Keys', number(rule.keys), count(rule.evictions, 'eviction')],
+      ['Backlog', number(rule.backlog)],
+      rule.dropped > 0 && ['Lost', number(rule.dropped), 'deleted before the rule read them'],
+    ),
+    rule.rejected > 0 && callout('warning',
+      h('p', null, 'Last rejection: ', untrusted(rule.lastRejection, 300)),
+      h('p', null, 'Rejected messages are copied to ', topic(rule.errors, rule), '.')))
+}
