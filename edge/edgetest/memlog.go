@@ -75,7 +75,10 @@ func (l *memLog) Append(m edge.Message, done func(edge.Entry, error)) {
 
 // Barrier implements edge.Log.
 func (l *memLog) Barrier(done func(error)) {
-	l.store.submit(func() func() { return completion(done, l.state()) }, done)
+	l.store.submit(func() func() {
+		l.store.barriers++
+		return completion(done, l.state())
+	}, done)
 }
 
 // Recover implements edge.Log.

@@ -24,6 +24,7 @@ type MemStore struct {
 	dirty       map[memCursor]func() edge.CursorState
 	due         time.Time // when the queue must be committed, unless it is empty
 	queuedBytes int       // size of the queued appends
+	barriers    int       // number of barriers in the current commit
 	held        bool
 	fail        error
 	closed      bool
@@ -170,13 +171,15 @@ func (s *MemStore) commitLoop() {
 func (s *MemStore) commit() {
 	s.mu.Lock()
 	ops := s.queue
-	s.queue, s.queuedBytes = nil, 0
+	s.queue, s.queuedBytes, s.barriers = nil, 0, 0
 	answers := make([]func(), 0, len(ops))
 	for _, op := range ops {
 		answers = append(answers, op())
 	}
-	s.stats.Commits++
-	s.stats.Syncs++
+	if len(ops) > s.barriers { // barriers alone write nothing
+		s.stats.Commits++
+		s.stats.Syncs++
+	}
 	s.mu.Unlock()
 	s.saveDirty()
 	for _, answer := range answers {
