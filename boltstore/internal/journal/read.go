@@ -92,9 +92,13 @@ func (l *Log) Segments() []uint64 {
 }
 
 // UsedBytes returns the total size of the segments in use. It is safe for concurrent use.
-func (l *Log) UsedBytes() (n int64) {
+func (l *Log) UsedBytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	return l.usedBytesLocked()
+}
+
+func (l *Log) usedBytesLocked() (n int64) {
 	for _, s := range l.segments {
 		n += s.size
 	}
@@ -102,7 +106,11 @@ func (l *Log) UsedBytes() (n int64) {
 }
 
 // DiskBytes returns the total size of all journal files. It is safe for concurrent use.
-func (l *Log) DiskBytes() int64 { return l.UsedBytes() + l.prealloc.diskBytes() }
+func (l *Log) DiskBytes() int64 {
+	l.mu.Lock() // held throughout, or a segment that is being recycled could count twice
+	defer l.mu.Unlock()
+	return l.usedBytesLocked() + l.prealloc.diskBytes()
+}
 
 // read reads from the segment during Open and Replay. Data from a bad sector on, and past the end
 // of a truncated file, reads as zeros, which the checksums then detect.
