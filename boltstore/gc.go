@@ -24,7 +24,8 @@ import (
 //
 // It surveys all topics to find the volume with the least live data, which is data that some cursor
 // has not acknowledged. It then relocates that volume's live blocks to the main file. If no volume
-// is worth relocating, it deletes dead blocks from the main file's closed ledgers instead.
+// is worth relocating, or the main file has no room for it, it deletes dead blocks from the main
+// file's closed ledgers instead.
 //
 // Each step runs between commits, and covers surveyTopics topics or one transaction whose size
 // follows the speed of the device.
@@ -101,6 +102,11 @@ func (r *reclaimer) advance(pass *gcPass) (more bool, err error) {
 	switch {
 	case pass.relocation != nil:
 		more, err = r.relocateStep(pass)
+		if errors.Is(err, edge.ErrStoreFull) && pass.lastFile == 0 { // make room for the next pass
+			*pass = gcPass{inPlace: true}
+			r.startStage(pass)
+			return true, nil
+		}
 		pass.freed = true
 		return more, err
 	case pass.inPlace:

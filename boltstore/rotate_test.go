@@ -132,16 +132,38 @@ func fillUp(t *testing.T, s *Store, l edge.Log) (stored []edge.Entry) {
 // TestSparseVolumesAreReclaimed leaves one entry per ledger unacknowledged in many volumes. The
 // remaining space must be reclaimed.
 func TestSparseVolumesAreReclaimed(t *testing.T) {
+	appendSparsely(t, openForReclaiming(t, 8<<20), 12<<20)
+}
+
+// TestFullStoreReclaimsSpaceWithoutRoomToRelocate starts garbage collection only when an append has
+// been rejected.
+func TestFullStoreReclaimsSpaceWithoutRoomToRelocate(t *testing.T) {
+	s := openForReclaiming(t, 4<<20)
+	must(t, onCommitter(s, func() error {
+		s.reclaimer.nextPass = time.Now().Add(time.Hour)
+		return nil
+	}))
+	appendSparsely(t, s, 3800<<10)
+}
+
+// openForReclaiming opens a store with small volumes and ledgers of 20 entries.
+func openForReclaiming(t *testing.T, fileLimit int64) *Store {
 	o := volumeOptions(t)
-	o.FileLimit = 8 << 20
+	o.FileLimit = fileLimit
 	o.LedgerEntries = 20
 	o.hooks.gcBackoff = time.Millisecond
 	s := mustOpen(t, o)
 	s.Retain(retainNothing)
+	return s
+}
+
+// appendSparsely appends the given number of bytes, acknowledges all but one entry per ledger, and
+// verifies those entries.
+func appendSparsely(t *testing.T, s *Store, bytes int) {
 	l := mustOpenLog(t, s, "a", "c")
 	var pinned []edge.Entry
 	state := edge.CursorState{MarkDelete: l.Ledgers().Start()}
-	for written := 0; written < 12<<20; written += 200 << 10 {
+	for written := 0; written < bytes; written += 200 << 10 {
 		entries := appendWithRetry(t, l)
 		pinned = append(pinned, entries[7])
 		for _, e := range entries {
