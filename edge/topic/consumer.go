@@ -227,11 +227,16 @@ func (c *Consumer) Close() {
 	s.mu.Lock()
 	s.removeConsumerLocked(c)
 	last := len(s.consumers) == 0
+	if last {
+		// The read loop would only do this, and a mass disconnect would start thousands of them.
+		s.loop.ignoreAppends.Store(true)
+	}
 	s.mu.Unlock()
 	if last {
 		s.topic.subs.removeIfAbandoned(s, time.Now())
+	} else {
+		s.wake()
 	}
-	s.wake()
 }
 
 func (t *Topic) markUsed() {
