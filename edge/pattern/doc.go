@@ -1,8 +1,8 @@
 // Package pattern matches topic names and derives other names from them, for uplink routes and
 // rules.
 //
-// A [Pattern] selects source topics and captures what its wildcards match. A [Template] builds the
-// name of a target from a source and those captures. Both can be reduced to a [Glob], which tells
+// A [Pattern] selects source topics and captures the text of its wildcards. A [Template] builds the
+// name of a target from a source and those captures. Both can be reduced to a [Glob], which shows
 // without listing any topics whether a target can be a source again.
 //
 // All types are immutable and safe for concurrent use.

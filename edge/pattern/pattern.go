@@ -66,7 +66,7 @@ func (g Glob) Overlaps(other Glob) bool {
 	return slices.EqualFunc(strings.Split(string(g), "/"), strings.Split(string(other), "/"), globsOverlap)
 }
 
-// matchGlob matches text against glob and returns what each star matched. A star
+// matchGlob matches text against glob and returns the text of each star. A star
 // in glob matches one or more characters, as few as possible; a star in text is
 // an ordinary character. It never backtracks, because clients choose the text.
 //
