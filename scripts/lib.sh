@@ -171,6 +171,13 @@ end_process() {
 
 not() { ! "$@"; }
 
+# on_exit FUNCTION calls a function when the script exits, and ignores signals from then on. A second Ctrl-C, or the
+# SIGTERM that make forwards, would otherwise end the cleanup early and leave processes running.
+on_exit() {
+  # shellcheck disable=SC2064
+  trap "trap '' INT TERM HUP; $1" EXIT
+}
+
 # compile OUTPUT [BUILD-ARGUMENTS] builds the product. Releases and tests both use it, so the shipped binary is the
 # tested one. GOOS, GOARCH and GOARM select the platform. The go command stamps version and commit from Git. GOFLAGS
 # is replaced so that the caller's settings cannot change the result, and so that a checkout that Git refuses to read
