@@ -1,0 +1,47 @@
+package api
+
+// Status is a snapshot of the Kafka server. Counters start at 0 with the process.
+type Status struct {
+	Connections int `json:"connections"`
+
+	// "In" is from producers and "out" is to consumers. Bytes are those of the record batches.
+	RecordsIn  int64 `json:"recordsIn"`
+	RecordsOut int64 `json:"recordsOut"`
+	BytesIn    int64 `json:"bytesIn"`
+	BytesOut   int64 `json:"bytesOut"`
+
+	Refused        int64 `json:"refused"`        // connections, requests and batches that were refused
+	Malformed      int64 `json:"malformed"`      // requests and batches that violate the protocol
+	Duplicates     int64 `json:"duplicates"`     // repeated batches of idempotent producers, which were stored once
+	SkippedEntries int64 `json:"skippedEntries"` // chunked or encrypted entries that a fetch has passed over
+	ExpiredGroups  int64 `json:"expiredGroups"`  // groups that were deleted after having no members for too long
+
+	Groups []Group `json:"groups"`
+}
+
+// Group describes a consumer group.
+type Group struct {
+	Name       string   `json:"name"`
+	State      string   `json:"state"`              // as Kafka names it, such as "Stable" or "Empty"
+	Protocol   string   `json:"protocol,omitempty"` // the partition assignor
+	Generation int32    `json:"generation"`
+	Members    []Member `json:"members"`
+	Offsets    []Offset `json:"offsets"`
+	// ExpiresInSeconds is the time until a group without members is deleted, or 0 if it does not expire.
+	ExpiresInSeconds int64 `json:"expiresInSeconds,omitempty"`
+}
+
+// Member describes a member of a consumer group.
+type Member struct {
+	ID       string `json:"id"`
+	ClientID string `json:"clientId"`
+	Address  string `json:"address"`
+}
+
+// Offset is a group's committed offset on one partition.
+type Offset struct {
+	Topic     string `json:"topic"` // as Kafka clients name it
+	Partition int32  `json:"partition"`
+	Offset    int64  `json:"offset"`
+	Lag       int64  `json:"lag"` // records from Offset to the end of the partition
+}

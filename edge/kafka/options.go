@@ -1,0 +1,48 @@
+package kafka
+
+import (
+	"log/slog"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/clients"
+	"wayside/wire"
+)
+
+// Options configures a Server. Start from DefaultOptions.
+type Options struct {
+	// Namespace is the "tenant/namespace" of the topics that clients list and name without a prefix.
+	Namespace string
+	// Advertised is the HOST or HOST:PORT that clients are told to connect to. What is missing is
+	// taken from the local address of the client's connection.
+	Advertised string
+	// GroupExpiry is how long a group without members is kept. Zero keeps it forever.
+	GroupExpiry time.Duration
+
+	// MaxMessageSize limits a record batch, in bytes, both as it is sent and uncompressed.
+	MaxMessageSize int
+	// Connections limits the number of connections. Further ones are closed immediately.
+	Connections int
+	// ConnectionsPerHost limits the connections from one remote address. Local clients are exempt.
+	ConnectionsPerHost int
+
+	// Logger receives the server's log. It must not be nil.
+	Logger *slog.Logger
+	// Authenticator verifies credentials and assigns roles. If it is nil, all clients are accepted
+	// and have no role.
+	Authenticator edge.Authenticator
+	// Clients lists the connections and records refusals. It may be the zero value.
+	Clients clients.FrontEnd
+}
+
+// DefaultOptions returns the options of an empty configuration.
+func DefaultOptions() Options {
+	return Options{
+		Namespace:          "public/default",
+		GroupExpiry:        7 * 24 * time.Hour,
+		MaxMessageSize:     wire.DefaultMaxMessageSize,
+		Connections:        1000,
+		ConnectionsPerHost: 250,
+		Logger:             slog.New(slog.DiscardHandler),
+	}
+}
