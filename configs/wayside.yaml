@@ -54,6 +54,11 @@ listen:
   mqtt_ws: ""
   # Address for MQTT over WebSocket with TLS (wss://), usually ":8084". Empty disables the listener.
   mqtt_wss: ""
+  # Address for Kafka clients, usually ":9092". Without auth.enabled, keep it on loopback or a trusted network. Empty
+  # disables the listener. See docs/kafka.md.
+  kafka: ""
+  # Address for Kafka clients with TLS, usually ":9093". Empty disables the listener.
+  kafka_tls: ""
   # Address for the dashboard, health checks, metrics and admin API. Without auth.enabled, keep it on loopback or a
   # trusted network. Empty disables the listener.
   admin: "127.0.0.1:8080"
@@ -204,6 +209,18 @@ mqtt:
   # Origins of the web pages that may use the WebSocket listeners in addition to the listener's own, such as
   # ["https://hmi.example.com"]. "*" allows every page. Clients other than browsers are not affected.
   ws_origins: []
+
+kafka:
+  # The namespace of the topics that Kafka clients name, as tenant/namespace. It is created at startup. Kafka clients
+  # reach the topics of other namespaces as tenant/namespace/topic, but cannot list them.
+  namespace: public/default
+  # The HOST or HOST:PORT to which Kafka clients are directed after their first connection. TLS clients get the same host
+  # with the port of listen.kafka_tls. If empty, it is the local address of the client's connection, which is wrong
+  # behind NAT or a container's port mapping.
+  advertised: ""
+  # Time after which a Kafka consumer group without members is deleted with its offsets, which releases its backlog.
+  # 0s: never.
+  group_expiry: 7d
 
 # Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink sends
 # less. The order is where, key, deadband or window, select. docs/rules.md explains the expressions. Keys of a rule:

@@ -21,7 +21,8 @@ const (
 // The protocols of the built-in front ends.
 const (
 	Pulsar    = "pulsar"
-	MQTT      = "mqtt"      // over TCP, TLS or WebSocket
+	MQTT      = "mqtt" // over TCP, TLS or WebSocket
+	Kafka     = "kafka"
 	WebSocket = "websocket" // Pulsar's WebSocket API
 	HTTP      = "http"
 )
@@ -29,7 +30,7 @@ const (
 // Peer identifies a client as far as it is known.
 type Peer struct {
 	Address string `json:"address"`           // "ip:port", or only the IP address of an HTTP publisher
-	Name    string `json:"name,omitempty"`    // the MQTT client ID
+	Name    string `json:"name,omitempty"`    // the client ID of an MQTT or Kafka client
 	Library string `json:"library,omitempty"` // as the client reports it, or the version of its protocol
 	Role    string `json:"role,omitempty"`
 	TLS     bool   `json:"tls,omitempty"`

@@ -47,7 +47,7 @@ func (a *App) Command() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "wayside",
 		Short: "A store-and-forward edge broker for Apache Pulsar",
-		Long: "Wayside is a store-and-forward message broker. It speaks the Apache Pulsar protocol and MQTT, and forwards topics to a cloud cluster.\n\n" +
+		Long: "Wayside is a store-and-forward message broker. It serves Apache Pulsar, MQTT and Kafka clients, and forwards topics to a cloud cluster.\n\n" +
 			"Exit status: 0 success, 1 failure (for status: degraded), 2 invalid usage or configuration, 3 broker unreachable, 4 data directory in use.",
 		Args: unknownCommand,
 

@@ -39,12 +39,12 @@ func (a *App) clientsListCommand() *cobra.Command {
 		Args:    noArgs,
 	}
 	search := c.Flags().String("search", "", "list only clients whose ID, address, name, library, role or topics contain `TEXT`")
-	protocol := c.Flags().String("protocol", "", "list only clients of `PROTOCOL`: pulsar, mqtt, websocket or http")
+	protocol := c.Flags().String("protocol", "", "list only clients of `PROTOCOL`: pulsar, mqtt, kafka, websocket or http")
 	count := c.Flags().UintP("count", "n", 50, "list `N` clients, at most "+strconv.Itoa(clients.MaxPage))
 	from := c.Flags().Uint("from", 0, "skip the first `N` clients")
 	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
-		if err := oneOf("--protocol", *protocol, clients.Pulsar, clients.MQTT, clients.WebSocket, clients.HTTP); *protocol != "" && err != nil {
+		if err := oneOf("--protocol", *protocol, clients.Pulsar, clients.MQTT, clients.Kafka, clients.WebSocket, clients.HTTP); *protocol != "" && err != nil {
 			return err
 		}
 		if err := checkCount(*count, clients.MaxPage); err != nil {

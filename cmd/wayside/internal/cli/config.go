@@ -16,9 +16,9 @@ import (
 
 // configFlags holds the flags of commands that load the configuration.
 type configFlags struct {
-	file                      string
-	data, listen, mqtt, admin string
-	sets                      []string
+	file                             string
+	data, listen, mqtt, kafka, admin string
+	sets                             []string
 }
 
 func (f *configFlags) add(c *cobra.Command) {
@@ -28,6 +28,7 @@ func (f *configFlags) add(c *cobra.Command) {
 	flags.StringVar(&f.data, "data", "", "store data in `DIR` (storage.path)")
 	flags.StringVar(&f.listen, "listen", "", "listen for Pulsar clients on `ADDR` (listen.pulsar)")
 	flags.StringVar(&f.mqtt, "mqtt", "", "listen for MQTT clients on `ADDR` (listen.mqtt)")
+	flags.StringVar(&f.kafka, "kafka", "", "listen for Kafka clients on `ADDR` (listen.kafka)")
 	flags.StringVar(&f.admin, "admin", "", "serve the admin API and metrics on `ADDR` (listen.admin)")
 	flags.StringArrayVar(&f.sets, "set", nil, "override a configuration key with `KEY=VALUE` (repeatable)")
 }
@@ -39,6 +40,7 @@ func (f *configFlags) load(c *cobra.Command, a *App) (config.Loaded, error) {
 		{Flag: "data", Path: "storage.path", Value: f.data},
 		{Flag: "listen", Path: "listen.pulsar", Value: f.listen},
 		{Flag: "mqtt", Path: "listen.mqtt", Value: f.mqtt},
+		{Flag: "kafka", Path: "listen.kafka", Value: f.kafka},
 		{Flag: "admin", Path: "listen.admin", Value: f.admin},
 	} {
 		if c.Flags().Changed(o.Flag) {

@@ -19,7 +19,7 @@ func (a *App) serveCommand() *cobra.Command {
 		Use:     "serve",
 		Short:   "Run the broker",
 		Long:    "Flags override the WAYSIDE_* environment variables, which override the configuration file, which overrides the defaults. The variable of a key is its path in upper case with underscores, such as WAYSIDE_STORAGE_QUOTA. SIGTERM or SIGINT shuts the broker down gracefully, and a second signal aborts the shutdown. SIGHUP reloads the configuration and mqtt.acl_file.",
-		Example: "  wayside serve\n  wayside serve --mqtt 127.0.0.1:1883\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
+		Example: "  wayside serve\n  wayside serve --mqtt 127.0.0.1:1883 --kafka 127.0.0.1:9092\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
 		Args:    noArgs,
 	}
 	f.add(c)

@@ -29,6 +29,7 @@ type Config struct {
 		HTTP, HTTPTLS     string // empty: disabled
 		MQTT, MQTTTLS     string // empty: disabled
 		MQTTWS, MQTTWSS   string // MQTT over WebSocket; empty: disabled
+		Kafka, KafkaTLS   string // empty: disabled
 		Advertised        string // empty: clients keep the address they dialed
 
 		AdminHosts  []string // DNS names accepted in unauthenticated admin requests
@@ -62,6 +63,7 @@ type Config struct {
 	}
 	Namespaces []Namespace
 	MQTT       MQTT
+	Kafka      Kafka
 	Schemas    struct {
 		Compatibility string // name of a strategy
 		AutoUpdate    bool
@@ -148,6 +150,7 @@ func Default() Config {
 	c.MQTT.QoS0SyncInterval = 250 * time.Millisecond
 	c.MQTT.Sessions, c.MQTT.SessionExpiry = 5000, 30*24*time.Hour
 	c.MQTT.RetainedQuota = 32 << 20
+	c.Kafka.Namespace, c.Kafka.GroupExpiry = "public/default", 7*24*time.Hour
 	c.Uplink.DedupWindow = 5 * time.Hour
 	c.Uplink.BatchCount, c.Uplink.BatchSize, c.Uplink.InFlight = 100, 32<<10, 6
 	c.Uplink.CapResetDay = 1

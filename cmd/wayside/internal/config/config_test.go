@@ -201,7 +201,7 @@ func TestDefaultFileMatchesDefaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := Default(); cfg.Edge != want.Edge || cfg.Storage != want.Storage || !reflect.DeepEqual(cfg.Listen, want.Listen) || cfg.Limits != want.Limits ||
-		cfg.Topics != want.Topics || !reflect.DeepEqual(cfg.MQTT, want.MQTT) || cfg.Log != want.Log || len(cfg.Uplink.Routes)+len(cfg.Uplink.Downlinks) != 0 || cfg.Uplink.URL != "" {
+		cfg.Topics != want.Topics || !reflect.DeepEqual(cfg.MQTT, want.MQTT) || cfg.Kafka != want.Kafka || cfg.Log != want.Log || len(cfg.Uplink.Routes)+len(cfg.Uplink.Downlinks) != 0 || cfg.Uplink.URL != "" {
 		t.Errorf("the file has %+v\nwant %+v", cfg.Config, want)
 	}
 	var document yaml.Node

@@ -72,7 +72,7 @@ func bind[T, V any](path string, k valueType[V], f func(T) *V) field[T] {
 
 // allFields returns all keys in display order.
 func allFields() []field[*Config] {
-	return slices.Concat(storageFields(), brokerFields(), schemaFields(), mqttFields(), []field[*Config]{
+	return slices.Concat(storageFields(), brokerFields(), schemaFields(), mqttFields(), kafkaFields(), []field[*Config]{
 		{path: "rules", tags: []string{"!!seq"}, expected: "a list of rules", decodeList: readRules},
 	}, uplinkFields(), []field[*Config]{
 		bind("log.level", enumType("debug", "info", "warn", "error"), func(c *Config) *string { return &c.Log.Level }),
@@ -124,6 +124,8 @@ func brokerFields() []field[*Config] {
 		addressField("listen.mqtt_tls", func(c *Config) *string { return &c.Listen.MQTTTLS }),
 		addressField("listen.mqtt_ws", func(c *Config) *string { return &c.Listen.MQTTWS }),
 		addressField("listen.mqtt_wss", func(c *Config) *string { return &c.Listen.MQTTWSS }),
+		addressField("listen.kafka", func(c *Config) *string { return &c.Listen.Kafka }),
+		addressField("listen.kafka_tls", func(c *Config) *string { return &c.Listen.KafkaTLS }),
 		addressField("listen.admin", func(c *Config) *string { return &c.Listen.Admin }),
 		addressField("listen.admin_tls", func(c *Config) *string { return &c.Listen.AdminTLS }),
 		{path: "listen.admin_hosts", tags: []string{"!!seq"}, expected: "a list of host names", decodeList: readAdminHosts,

@@ -24,6 +24,8 @@ func (c *Config) Listeners() []ListenerSpec {
 		{Address: c.Listen.MQTTTLS, Key: "listen.mqtt_tls", Flag: "--set", TLS: true},
 		{Address: c.Listen.MQTTWS, Key: "listen.mqtt_ws", Flag: "--set"},
 		{Address: c.Listen.MQTTWSS, Key: "listen.mqtt_wss", Flag: "--set", TLS: true},
+		{Address: c.Listen.Kafka, Key: "listen.kafka", Flag: "--kafka"},
+		{Address: c.Listen.KafkaTLS, Key: "listen.kafka_tls", Flag: "--set", TLS: true},
 		{Address: c.Listen.Admin, Key: "listen.admin", Flag: "--admin"},
 		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", TLS: true},
 		{Address: c.Listen.HTTP, Key: "listen.http", Flag: "--set"},
@@ -45,8 +47,8 @@ func (c *Config) LocalAdminURL() string {
 	return "http://" + net.JoinHostPort(name, port)
 }
 
-// RemoteHint says how to accept remote Pulsar or MQTT clients if this listener is on loopback and
-// has no TLS counterpart. Otherwise it returns "".
+// RemoteHint says how to accept remote Pulsar, MQTT or Kafka clients if this listener is on
+// loopback and has no TLS counterpart. Otherwise it returns "".
 func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
 	switch {
 	case scope != host.ScopeLocal:
@@ -54,6 +56,8 @@ func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
 		return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
 	case l.Key == "listen.mqtt" && c.Listen.MQTTTLS == "":
 		return `to accept remote clients, set listen.mqtt to ":1883" (or pass --mqtt :1883) and set auth.enabled`
+	case l.Key == "listen.kafka" && c.Listen.KafkaTLS == "":
+		return `to accept remote clients, set listen.kafka to ":9092" (or pass --kafka :9092) and set auth.enabled`
 	}
 	return ""
 }

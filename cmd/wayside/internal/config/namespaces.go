@@ -84,13 +84,16 @@ func (l *Loaded) printNamespaces(w io.Writer, name string) {
 
 // StaticPolicies converts the configured namespaces to broker policies. Values are rounded up to
 // the policies' coarser units, so that no message is deleted earlier than configured. The result
-// includes the namespaces of the MQTT topics, which must exist when the listener starts.
+// includes the namespaces of the MQTT and Kafka topics, which must exist when the listeners start.
 func (c *Config) StaticPolicies() map[string]*catalog.Policies {
 	ceilDiv := func(n, unit int64) int64 { return (n + unit - 1) / unit }
 	policy := map[string]string{"hold": catalog.QuotaHold, "fail": catalog.QuotaFail, "drop-oldest": catalog.QuotaEvict}
 	all := map[string]*catalog.Policies{}
 	for _, topic := range c.MQTTTopics() {
 		all[topic.NamespaceName()] = &catalog.Policies{}
+	}
+	if c.KafkaEnabled() {
+		all[c.Kafka.Namespace] = &catalog.Policies{}
 	}
 	for _, ns := range c.Namespaces {
 		p := &catalog.Policies{}

@@ -20,6 +20,9 @@ func (s *server) startFrontEnds() error {
 	if err := s.startMQTT(); err != nil {
 		return err
 	}
+	if err := s.startKafka(); err != nil {
+		return err
+	}
 	pulsarServer, err := s.startPulsar()
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 type listeners struct {
 	pulsar, pulsarTLS, admin, adminTLS, http, httpTLS net.Listener
 	mqtt, mqttTLS, mqttWS, mqttWSS                    net.Listener
+	kafka, kafkaTLS                                   net.Listener
 }
 
 // byKey returns the field for the listener with the given configuration key.
@@ -24,6 +25,7 @@ func (l *listeners) byKey(key string) *net.Listener {
 		"listen.pulsar": &l.pulsar, "listen.pulsar_tls": &l.pulsarTLS, "listen.admin": &l.admin, "listen.admin_tls": &l.adminTLS,
 		"listen.http": &l.http, "listen.http_tls": &l.httpTLS,
 		"listen.mqtt": &l.mqtt, "listen.mqtt_tls": &l.mqttTLS, "listen.mqtt_ws": &l.mqttWS, "listen.mqtt_wss": &l.mqttWSS,
+		"listen.kafka": &l.kafka, "listen.kafka_tls": &l.kafkaTLS,
 	}[key]
 }
 
@@ -38,7 +40,7 @@ func listen(cfg *config.Loaded) (l listeners, err error) {
 }
 
 func (l *listeners) close() {
-	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS, l.http, l.httpTLS, l.mqtt, l.mqttTLS, l.mqttWS, l.mqttWSS} {
+	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS, l.http, l.httpTLS, l.mqtt, l.mqttTLS, l.mqttWS, l.mqttWSS, l.kafka, l.kafkaTLS} {
 		if each != nil {
 			_ = each.Close() // best-effort cleanup
 		}

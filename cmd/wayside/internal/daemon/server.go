@@ -17,6 +17,7 @@ import (
 	"wayside/edge/admin/history"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
+	"wayside/edge/kafka"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt"
 	"wayside/edge/pulsar"
@@ -59,6 +60,8 @@ type server struct {
 	mqttOptions *mqtt.Options                // nil if MQTT is off
 	mqttServer  atomic.Pointer[mqtt.Server]  // nil until it is started, after the health monitor
 	aclProblem  atomic.Pointer[edge.Problem] // nil unless the latest read of mqtt.acl_file failed
+
+	kafkaServer atomic.Pointer[kafka.Server] // nil if Kafka is off, and until it is started
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 

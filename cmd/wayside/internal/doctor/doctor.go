@@ -53,7 +53,7 @@ func Run(ctx context.Context, cfg config.Loaded, opts Options, report func(Findi
 	for _, warning := range d.Warnings {
 		d.report(Warn, "configuration", warning, "")
 	}
-	for _, check := range []func(context.Context){d.checkDataDir, d.checkStore, d.checkLimits, d.checkClock, d.checkPorts, d.checkAdvertised, d.checkInboundAuth, d.checkMQTT, d.checkUplink, d.checkCloudPolicies} {
+	for _, check := range []func(context.Context){d.checkDataDir, d.checkStore, d.checkLimits, d.checkClock, d.checkPorts, d.checkAdvertised, d.checkInboundAuth, d.checkMQTT, d.checkKafka, d.checkUplink, d.checkCloudPolicies} {
 		if ctx.Err() != nil {
 			return exit.New(exit.Failure, "stopped", "doctor", "run it again")
 		}

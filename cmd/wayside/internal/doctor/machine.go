@@ -24,6 +24,9 @@ func (d *doctor) checkLimits(context.Context) {
 	if d.MQTTEnabled() { // MQTT has its own limit, and a reconnecting client briefly has two connections
 		clients *= 3
 	}
+	if d.KafkaEnabled() { // so has Kafka
+		clients += d.Limits.Connections
+	}
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
 		if need := uint64(clients) + spare; files.Cur < need {
@@ -89,13 +92,16 @@ func (d *doctor) checkPorts(context.Context) {
 	}
 }
 
-// checkAdvertised checks that listen.advertised resolves to this machine.
 func (d *doctor) checkAdvertised(ctx context.Context) {
-	const key, advice = "advertised", "correct listen.advertised, or leave it empty so that clients keep the address they dialed"
-	if d.Listen.Advertised == "" {
+	d.checkAdvertisedHost(ctx, "advertised", d.Listen.Advertised, "correct listen.advertised, or leave it empty so that clients keep the address they dialed")
+}
+
+// checkAdvertisedHost checks that an advertised address, unless it is empty, resolves to this machine.
+func (d *doctor) checkAdvertisedHost(ctx context.Context, key, advertised, advice string) {
+	if advertised == "" {
 		return
 	}
-	hostName := config.AdvertisedHost(d.Listen.Advertised)
+	hostName := config.AdvertisedHost(advertised)
 	found, err := net.DefaultResolver.LookupHost(ctx, hostName)
 	if err != nil {
 		d.report(Fail, key, fmt.Sprintf("clients are directed to %s, which does not resolve on this machine: %v", hostName, exit.NetCause(err)), advice)
