@@ -109,7 +109,7 @@ type Env struct {
 
 	reads    chan struct{} // semaphore for the disk reads of dispatch
 	sampling chan struct{} // semaphore for the disk reads of statistics
-	readMu   sync.Mutex    // serializes reads while memory is tight; see readLoop.read
+	readMu   sync.Mutex    // serializes reads while memory is tight; see Env.read
 	// largeEntries is set once an entry of more than a quarter of PoolRead was stored or read.
 	largeEntries atomic.Bool
 	cache        *entrycache.Cache[*Topic]

@@ -44,7 +44,11 @@ func (t *Topic) chargeLocked() {
 	if t.closed != nil {
 		return
 	}
-	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.dedup.table.Bytes())
+	n := BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.dedup.table.Bytes()
+	if t.index.Load() != nil {
+		n += indexBytes
+	}
+	t.memory.Set(n)
 }
 
 // chargeLocked updates the subscription's charge.

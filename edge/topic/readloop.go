@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"math"
@@ -242,34 +243,33 @@ func (l *readLoop) fetch(bounds *dispatch.Bounds, p *plannedRead) (edge.ReadResu
 		entries, bytes, ok = env.cache.Read(l.sub.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
 	}
 	if !ok {
-		return l.read(p, l.estimateBytes(bounds, p.Ranges[0].First))
+		return env.read(env.ctx, env.estimateRead(bounds.Ledgers, p.Ranges[0].First), func() (edge.ReadResult, error) { return l.readLog(p) })
 	}
 	lease, err := env.limiter.Acquire(env.ctx, memory.PoolRead, bytes)
 	return edge.ReadResult{Entries: entries}, lease, err
 }
 
-// estimateBytes estimates the size of a read that starts at from. A single large entry can exceed
+// estimateRead estimates the size of a read that starts at from. A single large entry can exceed
 // dispatch.MaxReadBytes.
-func (l *readLoop) estimateBytes(bounds *dispatch.Bounds, from edge.Position) int64 {
-	one := bounds.Ledgers.BytesBetween(from.Before(), from) // the average of its ledger
-	return min(max(one, dispatch.MaxReadBytes), int64(max(l.sub.topic.env.cfg.MaxMessageSize, dispatch.MaxReadBytes)))
+func (env *Env) estimateRead(ledgers edge.LedgerList, from edge.Position) int64 {
+	one := ledgers.BytesBetween(from.Before(), from) // the average of its ledger
+	return min(max(one, dispatch.MaxReadBytes), int64(max(env.cfg.MaxMessageSize, dispatch.MaxReadBytes)))
 }
 
-// read reserves the estimated bytes and reads from the log. Any excess is charged at once, above
+// read reserves the estimated bytes and calls readLog. Any excess is charged at once, above
 // the pool's limit, so that further readers wait. Each concurrent read can exceed the limit by one
 // entry, so reads are serialized under memory pressure and once large entries are known to exist. A
 // read that expects a large entry has already reserved its memory.
-func (l *readLoop) read(p *plannedRead, bytes int64) (result edge.ReadResult, lease memory.Lease, err error) {
-	env := l.sub.topic.env
-	err = l.withReadSlot(func() error {
+func (env *Env) read(ctx context.Context, bytes int64, readLog func() (edge.ReadResult, error)) (result edge.ReadResult, lease memory.Lease, err error) {
+	err = env.withReadSlot(ctx, func() error {
 		if env.limiter.UnderPressure(memory.PoolRead) || env.largeEntries.Load() && !env.limiter.IsLarge(memory.PoolRead, bytes) {
 			env.readMu.Lock()
 			defer env.readMu.Unlock()
 		}
-		if lease, err = env.limiter.Acquire(env.ctx, memory.PoolRead, bytes); err != nil {
+		if lease, err = env.limiter.Acquire(ctx, memory.PoolRead, bytes); err != nil {
 			return err
 		}
-		result, err = l.readLog(p)
+		result, err = readLog()
 		readBytes := int64(0)
 		for i := range result.Entries {
 			readBytes += int64(len(result.Entries[i].Data))
@@ -293,12 +293,11 @@ func (env *Env) noteEntrySize(n int) {
 }
 
 // withReadSlot runs do within the limit of Config.ConcurrentReads.
-func (l *readLoop) withReadSlot(do func() error) error {
-	env := l.sub.topic.env
+func (env *Env) withReadSlot(ctx context.Context, do func() error) error {
 	select {
 	case env.reads <- struct{}{}:
-	case <-env.ctx.Done():
-		return edge.ErrClosing
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 	defer func() { <-env.reads }()
 	return do()
@@ -322,9 +321,10 @@ func (l *readLoop) readFailed(err error) {
 // scanDelayed rescans ledgers whose delayed entries did not all fit into memory, including those
 // that are now due.
 func (l *readLoop) scanDelayed(ledgers []int64) bool {
+	env := l.sub.topic.env
 	for _, ledger := range ledgers {
 		all := edge.Range{First: edge.Position{Ledger: ledger, Entry: 0}, Last: edge.Position{Ledger: ledger, Entry: math.MaxInt64}}
-		err := l.withReadSlot(func() error { return l.sub.topic.log.Scan(all, l.restoreDelayed) })
+		err := env.withReadSlot(env.ctx, func() error { return l.sub.topic.log.Scan(all, l.restoreDelayed) })
 		if err != nil {
 			l.requestRescan(ledgers)
 			l.readFailed(err)

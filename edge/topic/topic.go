@@ -43,6 +43,7 @@ type Topic struct {
 	txns            txnState
 	retention       Retention
 	compactor       *compaction.Compactor
+	index           atomic.Pointer[Index]          // nil until the first call of Index
 	publishLimiter  atomic.Pointer[publishLimiter] // nil without a publish rate; set with mu held
 	dispatchLimiter ratelimit.DispatchLimiter
 
@@ -132,7 +133,7 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	t.tail.setLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
 	t.env.noteEntrySize(len(e.Data))
-	if slices.ContainsFunc(*t.subs.snapshot.Load(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
+	if t.index.Load().isTailing() || slices.ContainsFunc(*t.subs.snapshot.Load(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
@@ -140,7 +141,7 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	return kept
 }
 
-// wakeReaders wakes the subscriptions that can deliver a new entry.
+// wakeReaders wakes the subscriptions that can deliver a new entry, and the watchers of the index.
 func (t *Topic) wakeReaders() {
 	if !t.name.IsPersistent() {
 		return
@@ -150,6 +151,7 @@ func (t *Topic) wakeReaders() {
 			s.wake()
 		}
 	}
+	t.index.Load().notify()
 }
 
 // clientCountLocked counts producers and consumers.
@@ -212,6 +214,7 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	}
 	t.producers.disconnectAllLocked(reason)
 	t.mu.Unlock()
+	t.index.Load().notify()
 	stopped := t.compactor.Stop(ctx)
 	for _, s := range subs {
 		s.loop.runner.StopAndWait()
@@ -266,7 +269,7 @@ func (t *Topic) IdleSince() (since time.Time, idle bool) {
 }
 
 func (t *Topic) idleLocked() bool {
-	if t.closed != nil || t.clientCountLocked() > 0 || t.compactor.Status().Running {
+	if t.closed != nil || t.clientCountLocked() > 0 || t.index.Load().isWatched() || t.compactor.Status().Running {
 		return false
 	}
 	for _, s := range t.subs.byName {
@@ -318,6 +321,7 @@ func (t *Topic) Maintain(now time.Time, storeFull bool) {
 	t.retention.enforceQuota()
 	t.retention.trimRetained(storeFull)
 	t.txns.trimAborted()
+	t.index.Load().maintain()
 }
 
 // NewNonPersistent returns a topic that stores nothing.

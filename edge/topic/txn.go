@@ -135,6 +135,7 @@ func (ss *SubscriptionSet) wakeAll() {
 	for _, s := range *ss.snapshot.Load() {
 		s.wake()
 	}
+	ss.topic.index.Load().notify()
 }
 
 // EndTxn applies the outcome of a transaction to the topic. It blocks on the store. After
