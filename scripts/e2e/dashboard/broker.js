@@ -91,4 +91,4 @@ async function proxy(port, host = '127.0.0.1') {
   return { url: `pulsar://127.0.0.1:${own}`, restore, cut() { server.close(); sockets.forEach((socket) => socket.destroy()) } }
 }
 
-module.exports = { until, run, serve, proxy }
+module.exports = { until, freePort, run, serve, proxy }

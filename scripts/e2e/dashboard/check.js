@@ -11,8 +11,9 @@ const { browserErrors } = require('./lib.js')
 
 const { BROWSER, CHECKS } = process.env
 const last = ['full', 'shell'] // they fill a disk and stop a broker
+const nightly = ['kafka'] // they run only if CHECKS names them
 const all = fs.readdirSync(`${__dirname}/checks`).map((file) => file.replace(/\.js$/, ''))
-const files = CHECKS ? CHECKS.split(' ') : [...all.filter((file) => !last.includes(file)), ...last]
+const files = CHECKS ? CHECKS.split(' ') : [...all.filter((file) => !last.includes(file) && !nightly.includes(file)), ...last]
 
 async function run() {
   // Chromium cannot use its sandbox as root.

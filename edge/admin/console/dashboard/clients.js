@@ -13,7 +13,7 @@ const shownTopics = 3
 const fewRefusals = 5
 const allRefusals = 200
 
-const protocols = { pulsar: 'Pulsar', mqtt: 'MQTT', websocket: 'WebSocket', http: 'HTTP' }
+const protocols = { pulsar: 'Pulsar', mqtt: 'MQTT', kafka: 'Kafka', websocket: 'WebSocket', http: 'HTTP' }
 const reasons = {
   authentication: 'Authentication', permission: 'Permission', tls: 'TLS', protocol: 'Protocol', limit: 'Limit', quota: 'Quota', schema: 'Schema',
   timeout: 'Timeout', takeover: 'Duplicate ID', storage: 'Storage', request: 'Request',
@@ -42,7 +42,7 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
   }
   const summary = status.clients
   const present = Object.keys(summary.byProtocol).sort((a, b) => summary.byProtocol[b] - summary.byProtocol[a])
-  const mqtt = status.sections?.mqtt
+  const { mqtt, kafka } = status.sections ?? {}
   return [
     heading('Clients', h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
       h('label', { for: 'client-search' }, 'Search clients and refusals'),
@@ -54,7 +54,8 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
       ['Connected', number(summary.total), present.filter((p) => summary.byProtocol[p]).map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`).join(', ')],
       ['Stuck consumers', summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0', 'no progress for 30 s'],
       ['Refused in 5 min', summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0', `${number(summary.refused)} since the start`],
-      mqtt && ['MQTT sessions', number(mqtt.sessions), h('a', { href: '#/mqtt' }, 'Sessions and queues')]),
+      mqtt && ['MQTT sessions', number(mqtt.sessions), h('a', { href: '#/mqtt' }, 'Sessions and queues')],
+      kafka && ['Kafka groups', number(kafka.groups?.length ?? 0), h('a', { href: '#/kafka' }, 'Members and lag')]),
     refusalSection(refusals, refresh),
     section('connections', 'Connections',
       h('div', { class: 'search client-filter' },

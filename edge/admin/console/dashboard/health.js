@@ -27,7 +27,7 @@ const explanations = {
 
 const links = {
   clients: ['#/clients', 'Show clients'], mqtt: ['#/mqtt', 'Show MQTT sessions'], topics: ['#/topics', 'Show topics'],
-  rules: ['#/rules', 'Show rules'], uplink: ['#/uplink', 'Show uplink'], system: ['#/system', 'Show system'],
+  kafka: ['#/kafka', 'Show Kafka groups'], rules: ['#/rules', 'Show rules'], uplink: ['#/uplink', 'Show uplink'], system: ['#/system', 'Show system'],
 }
 
 function pageOf(code) {
@@ -35,6 +35,7 @@ function pageOf(code) {
   if (/connections_refused|delivery_paused/.test(code)) return 'clients'
   if (/^rule_/.test(code)) return 'rules'
   if (/^mqtt_/.test(code)) return 'mqtt'
+  if (/^kafka_/.test(code)) return 'kafka'
   return /quota|topic/.test(code) ? 'topics' : 'system'
 }
 

@@ -11,6 +11,7 @@ import * as clients from './clients.js'
 import { clock } from './format.js'
 import { summary } from './health.js'
 import * as history from './history.js'
+import * as kafka from './kafka.js'
 import * as mqtt from './mqtt.js'
 import * as overview from './overview.js'
 import { h, render } from './render.js'
@@ -33,6 +34,7 @@ const pages = [
   { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
   { path: 'topic', label: 'Topic', parent: 'topics', module: topic },
   { path: 'mqtt', label: 'MQTT', parent: 'clients', module: mqtt, superuser: true },
+  { path: 'kafka', label: 'Kafka', parent: 'clients', module: kafka, superuser: true },
 ]
 
 const pollMillis = 2000 // from a response to the next request; longer if the broker is slow
