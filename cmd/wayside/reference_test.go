@@ -159,7 +159,7 @@ const metricsIntro = `# Metrics reference
 The admin listener serves these metrics at /metrics in the Prometheus text format, together with the standard Go runtime and
 process metrics. Metrics that Apache Pulsar also has keep Pulsar's names. With many topics, per-topic series are replaced by sums
 per namespace, which lack the labels in parentheses. Uplink and downlink metrics exist only if an uplink is configured, and MQTT
-metrics only with an MQTT listener.
+and Kafka metrics only with their listeners.
 `
 
 func metricsReference() string {
@@ -177,6 +177,7 @@ func metricsReference() string {
 		{title: "Downlinks", prefixes: []string{"wayside_downlink_"}},
 		{title: "Rules", prefixes: []string{"wayside_rule_"}},
 		{title: "MQTT", prefixes: []string{"wayside_mqtt_"}},
+		{title: "Kafka", prefixes: []string{"wayside_kafka_"}},
 		{title: "Storage", prefixes: []string{"wayside_store_", "wayside_disk_"}},
 		{title: "Broker", prefixes: []string{"wayside_", "pulsar_broker_", "go_"}},
 		{title: "Topics and subscriptions", prefixes: []string{""}},

@@ -13,6 +13,7 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
+	kafkaapi "wayside/edge/kafka/api"
 	mqttapi "wayside/edge/mqtt/api"
 	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
@@ -49,6 +50,7 @@ type Sections struct {
 	Data      *DataDirStatus   `json:"data,omitempty"`
 	Uplink    *api.Status      `json:"uplink,omitempty"`
 	MQTT      *mqttapi.Status  `json:"mqtt,omitempty"`      // nil if MQTT is off
+	Kafka     *kafkaapi.Status `json:"kafka,omitempty"`     // nil if Kafka is off
 	Rules     []rulesapi.Rule  `json:"rules,omitempty"`     // in the order of the configuration
 	WebSocket *WebSocketStatus `json:"websocket,omitempty"` // nil while all its numbers are 0
 }

@@ -1,5 +1,8 @@
 package api
 
+// SubscriptionPrefix precedes a group's name in the subscriptions that hold its offsets.
+const SubscriptionPrefix = "kafka."
+
 // Status is a snapshot of the Kafka server. Counters start at 0 with the process.
 type Status struct {
 	Connections int `json:"connections"`
@@ -29,6 +32,14 @@ type Group struct {
 	Offsets    []Offset `json:"offsets"`
 	// ExpiresInSeconds is the time until a group without members is deleted, or 0 if it does not expire.
 	ExpiresInSeconds int64 `json:"expiresInSeconds,omitempty"`
+}
+
+// Lag returns the sum of the lags of the group's offsets.
+func (g *Group) Lag() (records int64) {
+	for _, o := range g.Offsets {
+		records += o.Lag
+	}
+	return records
 }
 
 // Member describes a member of a consumer group.

@@ -43,7 +43,7 @@ var (
 
 // harmlessQuotations are the words after which an error text quotes something other than a message
 // key, an MQTT topic name or a property.
-var harmlessQuotations = []string{"role", "client", "ID", "origin", "subscription", "route", "Get", "Post"}
+var harmlessQuotations = []string{"role", "client", "ID", "origin", "subscription", "group", "route", "Get", "Post"}
 
 // messageFields are the JSON fields and log attributes that hold parts of a message.
 var messageFields = []string{"key", "payload", "properties", "value", "lastValue", "filter", "filters", "panic"}

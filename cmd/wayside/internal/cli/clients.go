@@ -17,6 +17,7 @@ import (
 
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/clients"
@@ -27,7 +28,7 @@ const shownTopics = 2
 
 func (a *App) clientsCommand() *cobra.Command {
 	return group("clients", "List and disconnect clients, and see why they are refused",
-		a.clientsListCommand(), a.clientsRefusalsCommand(), a.clientsDisconnectCommand())
+		a.clientsListCommand(), a.clientsGroupsCommand(), a.clientsRefusalsCommand(), a.clientsDisconnectCommand())
 }
 
 func (a *App) clientsListCommand() *cobra.Command {
@@ -103,6 +104,33 @@ func (a *App) printClients(page clients.Page) {
 	for _, note := range notes {
 		fmt.Fprintln(a.Stdout, tty.Escape(note))
 	}
+}
+
+func (a *App) clientsGroupsCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:     "groups [GROUP]",
+		Short:   "List the Kafka consumer groups, or show the members and offsets of one",
+		Long:    "The lag is in records. A group's offset on a topic is the subscription kafka.GROUP, whose backlog counts against storage.quota.",
+		Example: "  wayside clients groups\n  wayside clients groups display --json",
+		Args:    atMost(1, "GROUP"),
+	}
+	asJSON := jsonFlag(c)
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		groups, err := manage.Broker{Client: client}.KafkaGroups(ctx, args...)
+		switch {
+		case err != nil:
+			return err
+		case *asJSON:
+			return a.printJSON(groups)
+		case len(groups) == 0:
+			fmt.Fprintln(a.Stdout, "no Kafka groups")
+		case len(args) == 0:
+			manage.PrintKafkaGroups(a.Stdout, "", groups)
+		default:
+			manage.PrintKafkaGroup(a.Stdout, &groups[0])
+		}
+		return nil
+	})
 }
 
 func (a *App) clientsRefusalsCommand() *cobra.Command {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,18 +17,20 @@ import (
 
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/history"
+	kafkaapi "wayside/edge/kafka/api"
 )
 
 func (a *App) statusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "status",
-		Short:   "Show health, topics, backlog, disk, MQTT, rules and uplink of a running broker",
+		Short:   "Show health, topics, backlog, disk, MQTT, Kafka, rules and uplink of a running broker",
 		Long:    "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
 		Example: "  wayside status\n  wayside status --admin pump-7:8080 --token-file ops.token --json",
 		Args:    noArgs,
@@ -79,6 +82,7 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 	}
 	w.status(url, &s)
 	w.mqtt(s.Sections.MQTT)
+	w.kafka(s.Sections.Kafka)
 	w.rules(s.Sections.Rules)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
@@ -151,6 +155,28 @@ func (p printer) status(url string, s *console.Status) {
 		p.line("", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
 	}
 	p.dataDir(s.Sections.Data)
+}
+
+// shownGroups is the number of Kafka groups in the status.
+const shownGroups = 5
+
+// kafka prints the Kafka section of the status, if there is one.
+func (p printer) kafka(s *kafkaapi.Status) {
+	if s == nil {
+		return
+	}
+	p.line("kafka", "%s, %s", units.Count(s.Connections, "connection"), units.Count(len(s.Groups), "group"))
+	p.line("", "%s received (%s), %d sent (%s)", units.Count(s.RecordsIn, "record"), units.HumanBytes(s.BytesIn), s.RecordsOut, units.HumanBytes(s.BytesOut))
+	if s.Refused+s.Malformed+s.Duplicates > 0 {
+		p.line("", "%d refused, %d malformed, %s", s.Refused, s.Malformed, units.Count(s.Duplicates, "duplicate"))
+	}
+	if len(s.Groups) > 0 {
+		slices.SortStableFunc(s.Groups, func(a, b kafkaapi.Group) int { return cmp.Compare(b.Lag(), a.Lag()) })
+		manage.PrintKafkaGroups(p, strings.Repeat(" ", 9), s.Groups[:min(len(s.Groups), shownGroups)])
+	}
+	if more := len(s.Groups) - shownGroups; more > 0 {
+		p.line("", "%s omitted; see wayside clients groups", units.Count(more, "group"))
+	}
 }
 
 func (p printer) dataDir(d *console.DataDirStatus) {

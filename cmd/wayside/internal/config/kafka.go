@@ -42,6 +42,14 @@ func checkKafkaAdvertised(s string) error {
 	return err
 }
 
+// checkKafka checks the kafka section against the listeners.
+func (l *Loaded) checkKafka(report func(path, format string, args ...any)) {
+	_, port, _ := kafka.ParseAdvertised(l.Kafka.Advertised) // validated by checkKafkaAdvertised
+	if port != 0 && l.Listen.Kafka != "" && l.Listen.KafkaTLS != "" {
+		report("kafka.advertised", "port %d cannot stand for both listen.kafka and listen.kafka_tls; give only the host, or disable one listener", port)
+	}
+}
+
 // KafkaEnabled reports whether a Kafka listener is configured.
 func (c *Config) KafkaEnabled() bool { return c.Listen.Kafka+c.Listen.KafkaTLS != "" }
 

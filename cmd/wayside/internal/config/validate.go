@@ -26,6 +26,7 @@ func (l *Loaded) validate() []FieldError {
 	l.checkListeners(report)
 	l.checkAuth(report)
 	l.checkMQTT(report)
+	l.checkKafka(report)
 	l.checkUplink(report)
 	l.checkRuleReturns(report)
 	return found

@@ -30,6 +30,6 @@
 // # Endpoints and metrics
 //
 // The daemon supplies the parts of the admin API that involve more than the broker: uplink control,
-// MQTT sessions, backups, health, and the metrics of the uplink, the rules, MQTT, the disk and the
-// TLS certificate.
+// MQTT sessions, backups, health, and the metrics of the uplink, the rules, MQTT, Kafka, the disk
+// and the TLS certificate.
 package daemon

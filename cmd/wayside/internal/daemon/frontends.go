@@ -110,7 +110,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress
 	o.Sections = func() console.Sections {
-		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus(), Rules: s.rules.Status()}
+		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus(), Kafka: s.kafkaStatus(), Rules: s.rules.Status()}
 	}
 	o.Collectors = s.collectors()
 	server, err := admin.New(o)

@@ -40,6 +40,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 		l = append(l, clients.Problems()...)
 	}
 	l = append(l, s.mqttProblems()...)
+	l = append(l, s.kafkaProblems(l)...)
 	l = append(l, ruleProblems(s.rules.Status())...)
 	for _, text := range s.inbound.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)

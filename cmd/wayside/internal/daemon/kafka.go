@@ -1,19 +1,37 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"net"
+	"slices"
+	"strings"
 	"sync"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/units"
+	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/clients"
 	"wayside/edge/kafka"
+	kafkaapi "wayside/edge/kafka/api"
+	"wayside/edge/topic"
 )
 
-// startKafka serves the Kafka listeners, if there are any.
+// kafkaUsedKey is the store value that is set while Kafka groups may have subscriptions. Without it,
+// a start with the listener off does not look for them.
+const kafkaUsedKey = "cmd/kafka-used"
+
+// startKafka serves the Kafka listeners. Without a listener, it finds the groups of earlier runs.
 func (s *server) startKafka() error {
+	if err := s.trackKafkaUse(); err != nil {
+		s.log.Warn("failed to keep track of Kafka groups; status may not name them while the listener is off", "err", err)
+	}
 	if !s.KafkaEnabled() {
 		return nil
 	}
@@ -44,4 +62,122 @@ func (s *server) startKafka() error {
 		return err
 	})
 	return nil
+}
+
+// trackKafkaUse maintains kafkaUsedKey, and fills s.keptGroups if the listener is off.
+func (s *server) trackKafkaUse() error {
+	used, err := host.LoadValue(s.store, kafkaUsedKey)
+	switch {
+	case err != nil || s.KafkaEnabled() && used != "":
+		return err
+	case s.KafkaEnabled():
+		return host.StoreValue(s.store, kafkaUsedKey, "true")
+	case used == "":
+		return nil
+	}
+	if found, err := s.keptGroups.find(s.broker); found || err != nil {
+		return err
+	}
+	return host.StoreValue(s.store, kafkaUsedKey, "")
+}
+
+// keptGroups tracks the subscriptions of Kafka groups while the listener is off. They are kept,
+// because one start without --kafka must not lose the groups' offsets and unread messages.
+type keptGroups struct {
+	mu      sync.Mutex
+	byTopic map[edge.TopicName]string // one such subscription of each topic that has any
+}
+
+// find loads each topic that has subscriptions, and reports whether any belongs to a Kafka group.
+func (k *keptGroups) find(b *broker.Broker) (found bool, err error) {
+	byTopic := map[edge.TopicName]string{}
+	for _, summary := range b.Summaries() {
+		if summary.Subscriptions == 0 {
+			continue
+		}
+		t, openErr := b.Open(context.Background(), summary.Name, false)
+		if openErr != nil {
+			err = openErr
+		} else if name := groupSubscription(t); name != "" {
+			byTopic[summary.Name] = name
+		}
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.byTopic = byTopic
+	return len(byTopic) > 0, err
+}
+
+// groupSubscription returns the first subscription of a Kafka group on t, or "" if there is none.
+func groupSubscription(t *topic.Topic) string {
+	for _, name := range t.Subscriptions().Names() {
+		if strings.HasPrefix(name, kafkaapi.SubscriptionPrefix) {
+			return name
+		}
+	}
+	return ""
+}
+
+// problems reports the subscriptions that remain. It loads no topic: deleting a subscription does.
+func (k *keptGroups) problems(b *broker.Broker) (l edge.Problems) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if len(k.byTopic) == 0 {
+		return nil
+	}
+	for _, t := range b.OpenTopics() {
+		if k.byTopic[t.Name()] != "" {
+			k.byTopic[t.Name()] = groupSubscription(t)
+		}
+	}
+	maps.DeleteFunc(k.byTopic, func(name edge.TopicName, subscription string) bool { return subscription == "" || !b.Exists(name) })
+	if len(k.byTopic) > 0 {
+		first := slices.MinFunc(slices.Collect(maps.Keys(k.byTopic)), edge.TopicName.Compare)
+		l.Add("kafka_groups_kept", edge.SeverityInfo, "the Kafka listener is off, but its groups keep their backlog on %s and do not expire, including subscription %q of %s; "+
+			"set listen.kafka, or run wayside subscriptions delete", units.Count(len(k.byTopic), "topic"), k.byTopic[first], first)
+	}
+	return l
+}
+
+// kafkaStatus returns nil if Kafka is off.
+func (s *server) kafkaStatus() *kafkaapi.Status {
+	if server := s.kafkaServer.Load(); server != nil {
+		return new(server.Status())
+	}
+	return nil
+}
+
+// kafkaProblems returns the health problems of the Kafka front end, given those of the broker.
+func (s *server) kafkaProblems(ofBroker edge.Problems) edge.Problems {
+	server := s.kafkaServer.Load()
+	if server == nil {
+		return s.keptGroups.problems(s.broker)
+	}
+	return append(server.Problems(), kafkaStatusProblems(new(server.Status()), ofBroker)...)
+}
+
+// spaceCodes are the conditions in which a backlog holds producers, or soon will.
+var spaceCodes = []string{"quota_nearly_full", "quota_exceeded", "backlog_quota_exceeded", "disk_nearly_full", "disk_full"}
+
+// kafkaStatusProblems returns the problems that st shows. A group without members is usual between
+// two runs of its consumer, so it is a warning only while others report a lack of space.
+func kafkaStatusProblems(st *kafkaapi.Status, others edge.Problems) (l edge.Problems) {
+	idle := slices.DeleteFunc(slices.Clone(st.Groups), func(g kafkaapi.Group) bool { return len(g.Members) > 0 || g.Lag() == 0 })
+	if len(idle) > 0 {
+		g := slices.MaxFunc(idle, func(a, b kafkaapi.Group) int { return cmp.Compare(a.Lag(), b.Lag()) })
+		severity, more := edge.SeverityInfo, ""
+		if slices.ContainsFunc(others, func(p edge.Problem) bool { return slices.Contains(spaceCodes, p.Code) }) {
+			severity = edge.SeverityWarning
+		}
+		if len(idle) > 1 {
+			more = fmt.Sprintf(", the largest of %d such groups", len(idle))
+		}
+		l.Add("kafka_group_idle", severity, "Kafka group %q has no members and holds a backlog of %s%s; start its consumer or delete the group; see wayside clients groups",
+			g.Name, units.Count(g.Lag(), "record"), more)
+	}
+	l.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "entry",
+		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
+	l.AddIncident("kafka_groups_expired", edge.SeverityInfo, st.ExpiredGroups, "Kafka group",
+		"deleted after kafka.group_expiry without members, and the backlog released; the log has the names")
+	return l
 }

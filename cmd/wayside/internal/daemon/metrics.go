@@ -17,6 +17,9 @@ func (s *server) collectors() []metrics.Collector {
 	if server := s.mqttServer.Load(); server != nil {
 		all = append(all, newMQTTMetrics(server.Stats))
 	}
+	if server := s.kafkaServer.Load(); server != nil {
+		all = append(all, newKafkaMetrics(server.Status))
+	}
 	return all
 }
 
@@ -24,7 +27,7 @@ func (s *server) collectors() []metrics.Collector {
 // generated from it.
 func MetricFamilies() []*metrics.Family {
 	families := slices.Concat(metrics.BuiltinFamilies(), admin.DataMetricFamilies())
-	for _, c := range append((&server{uplink: new(uplink.Uplink)}).collectors(), newMQTTMetrics(nil)) {
+	for _, c := range append((&server{uplink: new(uplink.Uplink)}).collectors(), newMQTTMetrics(nil), newKafkaMetrics(nil)) {
 		families = append(families, c.Families...)
 	}
 	return families

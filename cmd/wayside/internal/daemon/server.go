@@ -62,6 +62,7 @@ type server struct {
 	aclProblem  atomic.Pointer[edge.Problem] // nil unless the latest read of mqtt.acl_file failed
 
 	kafkaServer atomic.Pointer[kafka.Server] // nil if Kafka is off, and until it is started
+	keptGroups  keptGroups                   // empty unless Kafka is off
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
