@@ -26,6 +26,8 @@ func requestTypes() []requestType {
 		{kmsg.Metadata, 0, 9, 11, handle((*conn).metadata)},
 
 		// Producers.
+		{kmsg.Produce, 0, 9, 9, handlePipelined((*conn).produce)},
+		{kmsg.InitProducerID, 0, 2, 4, handle((*conn).initProducerID)},
 
 		// Consumers.
 

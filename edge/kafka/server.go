@@ -36,6 +36,8 @@ type Server struct {
 	log    *slog.Logger
 	stats  stats
 
+	producers *producerTable
+
 	tenant, namespace string // the parts of Options.Namespace
 	advertisedHost    string // "" for the local address of each connection
 	advertisedPort    int32  // 0 for the local port of each connection
@@ -89,6 +91,7 @@ func New(b *broker.Broker, o Options) (*Server, error) {
 	s.admission = listener.NewAdmission(min(maxPreAuth, o.Connections/2), &s.logLimiter)
 	s.admission.Clients = o.Clients
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
+	s.producers = newProducerTable(s)
 	return s, nil
 }
 
@@ -227,6 +230,7 @@ func (s *Server) Close(ctx context.Context) error {
 	defer s.cancel(ErrServerClosed)
 	stop := context.AfterFunc(ctx, func() { s.cancel(ErrServerClosed) })
 	s.wg.Wait()
+	s.producers.close()
 	var err error
 	if !stop() {
 		err = fmt.Errorf("close Kafka clients: %w", ctx.Err())

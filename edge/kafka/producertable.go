@@ -1,0 +1,246 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/inproc"
+	"wayside/edge/internal/async"
+	"wayside/edge/kafka/internal/record"
+	"wayside/edge/memory"
+	"wayside/wire"
+)
+
+const (
+	// producerTimeout is how long a producer is kept without a batch. Its sequence stays with the topic.
+	producerTimeout = time.Minute
+	// producerBytes estimates the memory of a producer with its counterpart in the core and its recent
+	// appends, without strings.
+	producerBytes = 2 << 10
+	// appendBytes estimates the memory of an append apart from its entry.
+	appendBytes = 512
+)
+
+// producerTable holds the server's producers. They may use a quarter of the memory for objects; at
+// that limit, a new one replaces the one that has been idle longest. It is safe for concurrent use.
+type producerTable struct {
+	srv       *Server
+	converter converter
+	limit     int // of producers
+	stop      context.CancelFunc
+	wg        sync.WaitGroup
+
+	mu    sync.Mutex // before the locks of the core
+	byKey map[producerKey]*producer
+	peak  int // for memory.ShrinkMap
+}
+
+// newProducerTable returns an empty table, which the caller must close.
+func newProducerTable(s *Server) *producerTable {
+	ctx, stop := context.WithCancel(s.ctx)
+	t := &producerTable{
+		srv: s, converter: converter{srv: s, repaid: make(chan struct{}, 1)}, stop: stop,
+		limit: int(s.broker.Memory().Objects().Limit() / 4 / producerBytes), byKey: map[producerKey]*producer{},
+	}
+	t.wg.Go(func() {
+		ticker := time.NewTicker(producerTimeout / 6)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ticker.C:
+				t.expire(time.Now())
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	return t
+}
+
+// acquire returns the producer for key with its lock held, and creates it if necessary. The caller
+// must call release. The error wraps edge.ErrLimit.
+func (t *producerTable) acquire(key producerKey) (*producer, error) {
+	p := t.use(key)
+	if p == nil {
+		charge, err := t.srv.broker.Reserve(producerBytes+int64(len(key.topic)+len(key.role)), "a Kafka producer")
+		if err != nil {
+			return nil, err
+		}
+		if p, err = t.add(key, charge); err != nil {
+			return nil, err
+		}
+	}
+	p.mu.Lock()
+	return p, nil
+}
+
+func (t *producerTable) release(p *producer) {
+	p.mu.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p.users--
+	p.lastUsed = time.Now()
+}
+
+// use returns the producer for key with one more user, or nil.
+func (t *producerTable) use(key producerKey) *producer {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.byKey[key]
+	if p != nil {
+		p.users++
+	}
+	return p
+}
+
+// add is like use, but creates a missing producer. It takes over charge.
+func (t *producerTable) add(key producerKey, charge memory.Charge) (*producer, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.byKey[key]
+	switch {
+	case p != nil:
+		charge.Release()
+	case len(t.byKey) >= t.limit && !t.evictLocked():
+		charge.Release()
+		return nil, edge.WithHint(edge.ErrLimit, "%d Kafka producers are writing at once; raise limits.memory", t.limit)
+	default:
+		key.topic = strings.Clone(key.topic)
+		p = &producer{srv: t.srv, key: key, charge: charge}
+		t.byKey[key] = p
+	}
+	p.users++
+	return p, nil
+}
+
+// evictLocked removes the producer that has been idle longest, and reports whether there was one.
+func (t *producerTable) evictLocked() bool {
+	var oldest *producer
+	for _, p := range t.byKey {
+		if p.users == 0 && (oldest == nil || p.lastUsed.Before(oldest.lastUsed)) && !p.busy() {
+			oldest = p
+		}
+	}
+	if oldest != nil {
+		t.removeLocked(oldest)
+	}
+	return oldest != nil
+}
+
+// removeLocked removes a producer without users.
+func (t *producerTable) removeLocked(p *producer) {
+	p.closeLink()
+	p.charge.Release()
+	t.peak = max(t.peak, len(t.byKey))
+	delete(t.byKey, p.key)
+}
+
+// expire removes the producers that have been idle for producerTimeout at now.
+func (t *producerTable) expire(now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.byKey {
+		if p.users == 0 && now.Sub(p.lastUsed) >= producerTimeout && !p.busy() {
+			t.removeLocked(p)
+		}
+	}
+	if t.byKey = memory.ShrinkMap(t.byKey, &t.peak); len(t.byKey) == 0 {
+		t.converter.close() // only the user of a producer converts, so this does not wait
+	}
+}
+
+// close removes all producers. The server's connections must have ended.
+func (t *producerTable) close() {
+	t.stop()
+	t.wg.Wait()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.byKey {
+		t.removeLocked(p)
+	}
+	t.converter.close()
+}
+
+// converter turns batches into messages within the memory limit.
+//
+// Its callers hold the publish memory of their requests, so they would deadlock if they waited for
+// more. Instead a conversion may overdraw the pool, and two rules bound that: there is one conversion
+// at a time, and none starts while the entries that did not fit exceed a quarter of the pool.
+type converter struct {
+	srv       *Server
+	overdraft atomic.Int64  // bytes of pending entries that did not fit into the pool
+	repaid    chan struct{} // capacity one; signaled when overdraft falls
+
+	mu      sync.Mutex // held during a conversion and the wait before it
+	records record.Converter
+}
+
+// convert returns the message for a batch, which the policies of the topic name allow. When its
+// append has ended, the caller must pass overdraft to repay.
+func (c *converter) convert(name edge.TopicName, b *record.Batch, producer string, sequence int64) (m edge.Message, overdraft int64, err error) {
+	s, limiter := c.srv, c.srv.broker.Memory()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.overdraft.Load() > limiter.Capacity(memory.PoolPublish)/4 {
+		select {
+		case <-c.repaid:
+		case <-s.ctx.Done():
+			return m, 0, s.ctx.Err()
+		}
+	}
+	scratch := limiter.ForceAcquire(memory.PoolPublish, 0)
+	from := record.Origin{Producer: producer, Sequence: sequence, Received: s.broker.Options().Clock().UnixMilli()}
+	// The uplink, rules and MQTT read no more than MaxUncompressedSize.
+	m.Data, err = c.records.Entry(b, from, min(s.opts.MaxMessageSize, s.broker.Options().MaxUncompressedSize), &scratch)
+	if err == nil {
+		err = c.describe(&m, name)
+	}
+	if err != nil {
+		scratch.Release()
+		return edge.Message{}, 0, err
+	}
+	m.Lease = scratch.Split(int64(len(m.Data)) + appendBytes)
+	scratch.Release()
+	if used, _ := limiter.Usage(memory.PoolPublish); used > limiter.Capacity(memory.PoolPublish) {
+		overdraft = m.Lease.Bytes()
+		c.overdraft.Add(overdraft)
+	}
+	return m, overdraft, nil
+}
+
+// describe sets m.Meta and checks the topic's policies. The core checks them too, but reports the
+// result only after the producer may have published its next batch.
+func (c *converter) describe(m *edge.Message, name edge.TopicName) error {
+	var parsed wire.Message
+	if err := parsed.ParseStored(m.Data); err != nil {
+		return err
+	}
+	m.Meta = inproc.EntryMetadata(&parsed)
+	m.Meta.Producer, m.Meta.HighestSequenceID = string(parsed.ProducerName), parsed.HighestSequenceID
+	c.srv.broker.Clock().Stamp(&m.Meta)
+	policies := c.srv.broker.Catalog().Effective(name)
+	if limit := policies.MessageSize; limit != nil && *limit > 0 && int64(len(m.Data)) > *limit {
+		return fmt.Errorf("%w: it needs %d bytes, and the topic's maximum message size is %d", record.ErrTooLarge, len(m.Data), *limit)
+	}
+	return policies.CheckMessage(m)
+}
+
+// repay ends an overdraft from convert. It does not block.
+func (c *converter) repay(overdraft int64) {
+	if overdraft > 0 {
+		c.overdraft.Add(-overdraft)
+		async.Signal(c.repaid)
+	}
+}
+
+// close frees the decoders until they are needed again.
+func (c *converter) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.records.Close()
+}
