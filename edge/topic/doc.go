@@ -16,7 +16,8 @@
 // read, fetches those entries from the cache or the log without holding a lock, and offers them to
 // the dispatcher. The dispatcher chooses consumers by subscription type and permits.
 //
-// [Topic.Index] reads by message index instead, for clients that keep their own position.
+// [Topic.Index] reads by message index instead, for clients that keep their own position. They can
+// record it in a subscription as a [Bookmark].
 //
 // # Acknowledgement
 //

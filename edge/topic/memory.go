@@ -58,7 +58,7 @@ func (s *Subscription) chargeLocked() {
 		return
 	}
 	before := s.memory.Bytes()
-	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + s.txnAcks.pending.Bytes())
+	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + bookmarkBytes(s.cursor) + s.txnAcks.pending.Bytes())
 	if s.memory.Bytes() > before {
 		s.topic.env.Pressure.RequestReclaim()
 	}

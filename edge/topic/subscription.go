@@ -54,6 +54,7 @@ type Subscription struct {
 	// lastExpired is when entries last expired, in Unix milliseconds.
 	lastExpired atomic.Int64
 
+	bookmark  bookmarkState
 	compacted compactedReader
 	gaps      gapTracker
 	pauses    pauseTracker

@@ -149,27 +149,32 @@ func (ss *SubscriptionSet) Create(ctx context.Context, name string, at edge.Posi
 // CreateWithProperties is like Create, and also sets the subscription's properties.
 func (ss *SubscriptionSet) CreateWithProperties(ctx context.Context, name string, at edge.Position, properties map[string]string) error {
 	o := edge.SubscribeOptions{Name: name, Durable: true, AutoSubscribe: true, Properties: properties}
-	if err := ss.checkSubscribe(ctx, &o); err != nil {
+	return ss.create(ctx, &o, func(c *cursor.Cursor, l edge.LedgerList) { c.Reset(l, at, nil) })
+}
+
+// create creates and saves a subscription without consumers, whose cursor is positioned by start.
+func (ss *SubscriptionSet) create(ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) error {
+	if err := ss.checkSubscribe(ctx, o); err != nil {
 		return err
 	}
-	ss.topic.env.Host.Reclaim(subscriptionMemory(name, properties), ss.topic)
-	o.System = ss.topic.IsProtected(name)
+	ss.topic.env.Host.Reclaim(subscriptionMemory(o.Name, o.Properties), ss.topic)
+	o.System = ss.topic.IsProtected(o.Name)
 	ss.topic.mu.Lock()
 	if ss.topic.closed != nil {
 		defer ss.topic.mu.Unlock()
 		return ss.topic.closed
 	}
 	ss.topic.lastUsed = time.Now() // also if it exists, so that reclaim does not wait for this caller
-	if ss.byName[name] != nil {
+	if ss.byName[o.Name] != nil {
 		defer ss.topic.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
 	}
-	s, err := ss.createLocked(&o, func(c *cursor.Cursor, l edge.LedgerList) { c.Reset(l, at, nil) })
+	s, err := ss.createLocked(o, start)
 	ss.topic.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	return s.saveNew(ctx, &o)
+	return s.saveNew(ctx, o)
 }
 
 // AutoSubscribes reports whether subscribing creates a missing durable subscription.
