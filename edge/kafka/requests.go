@@ -32,6 +32,16 @@ func requestTypes() []requestType {
 		// Consumers.
 
 		// Groups.
+		{kmsg.FindCoordinator, 0, 3, 3, handle((*conn).findCoordinator)},
+		{kmsg.JoinGroup, 0, 4, 7, handleRebalance((*conn).joinGroup)},
+		{kmsg.SyncGroup, 0, 2, 5, handleRebalance((*conn).syncGroup)},
+		{kmsg.Heartbeat, 0, 2, 4, handle((*conn).heartbeat)},
+		{kmsg.LeaveGroup, 0, 2, 4, handle((*conn).leaveGroup)},
+		{kmsg.OffsetCommit, 2, 6, 8, handle((*conn).offsetCommit)},
+		{kmsg.OffsetFetch, 1, 7, 7, handleLeased((*conn).offsetFetch)},
+		{kmsg.DescribeGroups, 0, 4, 5, handleLeased((*conn).describeGroups)},
+		{kmsg.ListGroups, 0, 3, 4, handleLeased((*conn).listGroups)},
+		{kmsg.DeleteGroups, 0, 1, 2, handle((*conn).deleteGroups)},
 	}
 }
 

@@ -35,6 +35,7 @@ type Server struct {
 	opts   Options
 	log    *slog.Logger
 	stats  stats
+	groups *coordinator
 
 	producers *producerTable
 
@@ -62,6 +63,7 @@ type stats struct {
 	recordsIn, recordsOut, bytesIn, bytesOut atomic.Int64
 	refused, malformed, duplicates           atomic.Int64
 	skippedEntries, expiredGroups            atomic.Int64
+	expiredMessages                          atomic.Int64
 }
 
 // refusedConnection records the latest connection that a limit has refused.
@@ -92,6 +94,7 @@ func New(b *broker.Broker, o Options) (*Server, error) {
 	s.admission.Clients = o.Clients
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.producers = newProducerTable(s)
+	s.groups = newCoordinator(s)
 	return s, nil
 }
 
@@ -180,16 +183,18 @@ func (s *Server) Status() api.Status {
 	connections := len(s.conns)
 	s.mu.Unlock()
 	return api.Status{
-		Connections:    connections,
-		RecordsIn:      s.stats.recordsIn.Load(),
-		RecordsOut:     s.stats.recordsOut.Load(),
-		BytesIn:        s.stats.bytesIn.Load(),
-		BytesOut:       s.stats.bytesOut.Load(),
-		Refused:        s.stats.refused.Load(),
-		Malformed:      s.stats.malformed.Load(),
-		Duplicates:     s.stats.duplicates.Load(),
-		SkippedEntries: s.stats.skippedEntries.Load(),
-		ExpiredGroups:  s.stats.expiredGroups.Load(),
+		Connections:     connections,
+		RecordsIn:       s.stats.recordsIn.Load(),
+		RecordsOut:      s.stats.recordsOut.Load(),
+		BytesIn:         s.stats.bytesIn.Load(),
+		BytesOut:        s.stats.bytesOut.Load(),
+		Refused:         s.stats.refused.Load(),
+		Malformed:       s.stats.malformed.Load(),
+		Duplicates:      s.stats.duplicates.Load(),
+		SkippedEntries:  s.stats.skippedEntries.Load(),
+		ExpiredGroups:   s.stats.expiredGroups.Load(),
+		ExpiredMessages: s.stats.expiredMessages.Load(),
+		Groups:          s.groups.status(),
 	}
 }
 
@@ -230,6 +235,7 @@ func (s *Server) Close(ctx context.Context) error {
 	defer s.cancel(ErrServerClosed)
 	stop := context.AfterFunc(ctx, func() { s.cancel(ErrServerClosed) })
 	s.wg.Wait()
+	s.groups.close()
 	s.producers.close()
 	var err error
 	if !stop() {

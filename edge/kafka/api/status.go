@@ -18,6 +18,8 @@ type Status struct {
 	Duplicates     int64 `json:"duplicates"`     // repeated batches of idempotent producers, which were stored once
 	SkippedEntries int64 `json:"skippedEntries"` // chunked or encrypted entries that a fetch has passed over
 	ExpiredGroups  int64 `json:"expiredGroups"`  // groups that were deleted after having no members for too long
+	// ExpiredMessages counts the unread messages of those groups, which are no longer kept for them.
+	ExpiredMessages int64 `json:"expiredMessages"`
 
 	Groups []Group `json:"groups"`
 }

@@ -1,0 +1,348 @@
+package kafka
+
+// FindCoordinator 0-3, JoinGroup 0-4, SyncGroup 0-2, Heartbeat 0-2 and LeaveGroup 0-2, and the later
+// versions up to Kafka 2.8 unadvertised. Package group has the protocol.
+//
+// Deviations: a join with a group instance ID (static membership) gets UNSUPPORTED_VERSION. Groups
+// have no permissions of their own; see conn.authorizeGroup.
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"wayside/edge"
+	"wayside/edge/kafka/internal/group"
+	"wayside/edge/memory"
+)
+
+const (
+	// consumerProtocol is the protocol type of consumers, whose metadata names their topics.
+	consumerProtocol = "consumer"
+	// maxMemberIDPrefix limits the part of a member ID that repeats the client ID, in bytes.
+	maxMemberIDPrefix = 128
+	// rebalancePoll is how often a waiting request applies its group's timeouts.
+	rebalancePoll = 250 * time.Millisecond
+	// smallResponse is the size in bytes up to which a response needs no lease.
+	smallResponse = 2 << 10
+)
+
+var errStaticMember = errors.New("static membership is not supported; remove group.instance.id from the client's configuration")
+
+// groupCode returns the code for an error that concerns a whole group, and records a refusal unless
+// the error is a normal part of the protocol.
+func (c *conn) groupCode(operation, name string, err error) errorCode {
+	var code errorCode
+	switch is := func(target error) bool { return errors.Is(err, target) }; {
+	case err == nil:
+		return errNone
+	case is(group.ErrRebalancing):
+		return errRebalanceInProgress
+	case is(group.ErrMemberIDRequired):
+		return errMemberIDRequired
+	case is(group.ErrIllegalGeneration):
+		return errIllegalGeneration
+	case is(group.ErrUnknownMember), is(errNoSuchGroup):
+		return errUnknownMemberID
+	case is(errGroupInUse), is(edge.ErrTopicInUse):
+		return errNonEmptyGroup
+	case is(errGroupDeleting), is(context.Canceled):
+		return errCoordinatorNotAvailable
+	case is(errGroupName):
+		code, name = errInvalidGroupID, ""
+	case is(errStaticMember):
+		code = errUnsupportedVersion
+	case is(group.ErrSessionTimeout):
+		code = errInvalidSessionTimeout
+	case is(group.ErrInconsistentProtocol):
+		code = errInconsistentGroupProtocol
+	case is(group.ErrFull):
+		code = errGroupMaxSizeReached
+	case is(errTooManyGroups):
+		code = errPolicyViolation
+	case is(edge.ErrUnauthorized):
+		code = errGroupAuthorizationFailed
+	default: // storage and memory; clients retry after this code
+		code = errCoordinatorNotAvailable
+	}
+	if codeOf(err) == errUnknownServerError {
+		err = fmt.Errorf("%w: %w", edge.ErrBadRequest, err)
+	}
+	c.refuse(operation, "", fmt.Errorf("group %q: %w", name, err))
+	return code
+}
+
+// useGroup acquires a group for a client that may use it, and calls f.
+func (c *conn) useGroup(ctx context.Context, name string, create bool, f func(*consumerGroup) error) error {
+	g, err := c.srv.groups.acquire(ctx, name, create)
+	if err != nil {
+		return err
+	}
+	defer c.srv.groups.release(g)
+	if err := c.authorizeGroup(g); err != nil {
+		return err
+	}
+	return f(g)
+}
+
+// authorizeGroup returns an error that wraps edge.ErrUnauthorized unless the client may consume, with
+// the group's subscription, every topic on which the group has an offset or which a member wants.
+func (c *conn) authorizeGroup(g *consumerGroup) error {
+	if c.srv.broker.Authorizer().IsSuperuser(c.role) {
+		return nil
+	}
+	var protocols []group.Protocol
+	c.srv.groups.update(g, func(time.Time) {
+		if g.members.ProtocolType() == consumerProtocol {
+			for _, m := range g.members.Members() {
+				protocols = append(protocols, m.Protocols...)
+			}
+		}
+	})
+	return c.authorizeTopics(g, append(c.srv.groups.topics(g), c.srv.subscribedTopics(protocols)...))
+}
+
+func (c *conn) authorizeTopics(g *consumerGroup, names []edge.TopicName) error {
+	for _, name := range names {
+		// The error of a tenant that does not exist is ignored: nobody can read such a topic.
+		if err := c.srv.broker.Authorizer().AllowConsume(c.role, name, g.subscription()); errors.Is(err, edge.ErrUnauthorized) {
+			return fmt.Errorf("topic %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// subscribedTopics returns the distinct valid topics in the metadata of consumers. Every version of
+// Kafka's ConsumerProtocolSubscription begins with a 16-bit version and the array of topics.
+func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.TopicName) {
+	seen := map[string]bool{}
+	for _, p := range protocols {
+		if len(p.Metadata) < 6 {
+			continue
+		}
+		count, rest := int32(binary.BigEndian.Uint32(p.Metadata[2:])), p.Metadata[6:]
+		for ; count > 0 && len(rest) >= 2; count-- {
+			end := min(2+int(binary.BigEndian.Uint16(rest)), len(rest))
+			topic := rest[2:end]
+			if rest = rest[end:]; seen[string(topic)] {
+				continue
+			}
+			seen[string(topic)] = true
+			if name, err := s.parseTopic(string(topic)); err == nil {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+// leaseResponse waits for the memory to encode a response of about size bytes.
+func (c *conn) leaseResponse(ctx context.Context, size int) (memory.Lease, error) {
+	if size <= smallResponse {
+		return memory.Lease{}, nil
+	}
+	return c.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*int64(size)) // the buffer grows as it is filled
+}
+
+// handleRebalance is like handleLeased for a handler that waits for other clients, which can take
+// minutes. The handler releases the request's lease before that.
+func handleRebalance[T any, R request[T]](f func(c *conn, ctx context.Context, req R, release func()) (kmsg.Response, memory.Lease)) handler {
+	return handler{
+		newRequest: func() kmsg.Request { return R(new(T)) },
+		serve: func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) (r reply) {
+			release := sync.OnceFunc(func() { lease.Release() })
+			defer release()
+			r.response, r.lease = f(c, ctx, req.(R), release)
+			return r
+		},
+	}
+}
+
+// awaitReply waits for a reply of the state machine, and applies the group's timeouts meanwhile. If
+// ctx ends, the member remains in the group until its session expires, as in Kafka.
+func awaitReply[T any](ctx context.Context, co *coordinator, g *consumerGroup, replies <-chan T) (reply T, err error) {
+	tick := time.NewTicker(rebalancePoll)
+	defer tick.Stop()
+	for {
+		select {
+		case reply = <-replies:
+			return reply, nil
+		case <-tick.C:
+			co.update(g, func(time.Time) {})
+		case <-ctx.Done():
+			return reply, ctx.Err()
+		}
+	}
+}
+
+// findCoordinator handles FindCoordinator.
+func (c *conn) findCoordinator(_ context.Context, req *kmsg.FindCoordinatorRequest) kmsg.Response {
+	const groupKey, transactionKey = 0, 1
+	resp := kmsg.NewPtrFindCoordinatorResponse()
+	resp.NodeID, resp.Port = -1, -1
+	switch req.CoordinatorType {
+	case groupKey:
+		resp.NodeID = nodeID
+		resp.Host, resp.Port = c.advertised()
+	case transactionKey:
+		resp.ErrorCode, resp.ErrorMessage = errTransactionalIDAuthorizationFailed, new("transactions are not supported")
+		c.refuse("transaction", "", fmt.Errorf("%w: transactions are not supported; remove transactional.id from the client's configuration", edge.ErrNotAllowed))
+	default:
+		resp.ErrorCode = errInvalidRequest
+	}
+	return resp
+}
+
+// joinGroup handles JoinGroup. It returns when the first phase of the rebalance has ended.
+func (c *conn) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, release func()) (kmsg.Response, memory.Lease) {
+	result := group.JoinResult{MemberID: req.MemberID}
+	err := c.useGroup(ctx, req.Group, req.MemberID == "", func(g *consumerGroup) error {
+		replies, err := c.startJoin(g, req)
+		if err != nil {
+			return err
+		}
+		req.Protocols = nil
+		release()
+		if result, err = awaitReply(ctx, c.srv.groups, g, replies); err != nil {
+			return err
+		}
+		return result.Err
+	})
+
+	resp := kmsg.NewPtrJoinGroupResponse()
+	resp.MemberID, resp.Generation, resp.Protocol = result.MemberID, -1, new("")
+	var lease memory.Lease
+	if err == nil {
+		size := 0
+		for _, m := range result.Members {
+			metadata := m.Metadata(result.Protocol)
+			resp.Members = append(resp.Members, kmsg.JoinGroupResponseMember{MemberID: m.ID, ProtocolMetadata: metadata})
+			size += len(m.ID) + len(metadata)
+		}
+		lease, err = c.leaseResponse(ctx, size)
+	}
+	if resp.ErrorCode = c.groupCode("join group", req.Group, err); err != nil {
+		resp.Members = nil
+		return resp, lease
+	}
+	resp.Generation, resp.LeaderID, resp.ProtocolType, resp.Protocol = result.Generation, result.Leader, &req.ProtocolType, &result.Protocol
+	return resp, lease
+}
+
+// startJoin checks the member's permissions and memory, and passes req to the state machine.
+func (c *conn) startJoin(g *consumerGroup, req *kmsg.JoinGroupRequest) (<-chan group.JoinResult, error) {
+	if req.InstanceID != nil && *req.InstanceID != "" {
+		return nil, errStaticMember
+	}
+	r := group.JoinRequest{
+		MemberID:       req.MemberID,
+		NewID:          strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberIDPrefix)], "") + "-" + rand.Text(),
+		RequireID:      req.Version >= 4,
+		ClientID:       c.clientID,
+		Host:           c.host,
+		ProtocolType:   req.ProtocolType,
+		SessionTimeout: time.Duration(req.SessionTimeoutMillis) * time.Millisecond,
+	}
+	if req.Version >= 1 {
+		r.RebalanceTimeout = time.Duration(req.RebalanceTimeoutMillis) * time.Millisecond
+	}
+	for _, p := range req.Protocols {
+		r.Protocols = append(r.Protocols, group.Protocol{Name: p.Name, Metadata: p.Metadata})
+	}
+	if r.ProtocolType == consumerProtocol {
+		if err := c.authorizeTopics(g, c.srv.subscribedTopics(r.Protocols)); err != nil {
+			return nil, err
+		}
+	}
+	co := c.srv.groups
+	var growth int64
+	co.update(g, func(time.Time) { growth = g.members.Growth(&r) })
+	room, err := co.reserve(growth)
+	if err != nil {
+		return nil, err
+	}
+	defer room.Release()
+	replies := make(chan group.JoinResult, 1)
+	co.update(g, func(now time.Time) {
+		if g.deleting {
+			err = errGroupDeleting
+			return
+		}
+		g.members.Join(now, r, func(result group.JoinResult) { replies <- result })
+	})
+	return replies, err
+}
+
+// syncGroup handles SyncGroup. It returns when the leader has sent the assignments.
+func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, release func()) (kmsg.Response, memory.Lease) {
+	resp := kmsg.NewPtrSyncGroupResponse()
+	var lease memory.Lease
+	err := c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
+		co := c.srv.groups
+		assignments, size := map[string][]byte{}, 0
+		for _, a := range req.GroupAssignment {
+			assignments[a.MemberID] = a.MemberAssignment
+			size += len(a.MemberAssignment)
+		}
+		room, err := co.reserve(int64(size))
+		if err != nil {
+			return err
+		}
+		replies := make(chan group.SyncResult, 1)
+		co.update(g, func(now time.Time) {
+			resp.ProtocolType, resp.Protocol = new(g.members.ProtocolType()), new(g.members.Protocol())
+			g.members.Sync(now, req.MemberID, req.Generation, assignments, func(result group.SyncResult) { replies <- result })
+		})
+		room.Release()
+		req.GroupAssignment = nil
+		release()
+		result, err := awaitReply(ctx, co, g, replies)
+		if err = cmp.Or(err, result.Err); err != nil {
+			return err
+		}
+		if lease, err = c.leaseResponse(ctx, len(result.Assignment)); err == nil {
+			resp.MemberAssignment = result.Assignment
+		}
+		return err
+	})
+	resp.ErrorCode = c.groupCode("sync group", req.Group, err)
+	return resp, lease
+}
+
+// heartbeat handles Heartbeat.
+func (c *conn) heartbeat(ctx context.Context, req *kmsg.HeartbeatRequest) kmsg.Response {
+	resp := kmsg.NewPtrHeartbeatResponse()
+	resp.ErrorCode = c.groupCode("heartbeat", req.Group, c.useGroup(ctx, req.Group, false, func(g *consumerGroup) (err error) {
+		c.srv.groups.update(g, func(now time.Time) { err = g.members.Heartbeat(now, req.MemberID, req.Generation) })
+		return err
+	}))
+	return resp
+}
+
+// leaveGroup handles LeaveGroup. From version 3 it removes several members, each with its own code.
+func (c *conn) leaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest) kmsg.Response {
+	resp := kmsg.NewPtrLeaveGroupResponse()
+	resp.ErrorCode = c.groupCode("leave group", req.Group, c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
+		leave := func(id string) (err error) {
+			c.srv.groups.update(g, func(now time.Time) { err = g.members.Leave(now, id) })
+			return err
+		}
+		if req.Version < 3 {
+			return leave(req.MemberID)
+		}
+		for _, m := range req.Members {
+			code := c.groupCode("leave group", req.Group, leave(m.MemberID))
+			resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID, ErrorCode: code})
+		}
+		return nil
+	}))
+	return resp
+}

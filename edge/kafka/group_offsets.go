@@ -1,0 +1,206 @@
+package kafka
+
+// OffsetCommit 2-6 (up to 8 unadvertised) and OffsetFetch 1-7. A group's offset on a partition is
+// the topic.Bookmark of the durable subscription "kafka.<group>", which the first commit creates.
+// A commit is answered after the sync, and an unchanged one writes nothing.
+//
+// Deviations: the subscription keeps the group's unread messages, and whoever moves or deletes it
+// changes the offset. Leader epochs and the retention time of versions 2-4 are ignored.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+)
+
+const (
+	// maxOffsetMetadata is the default of Kafka's offset.metadata.max.bytes.
+	maxOffsetMetadata = 4096
+	// noOffset is the offset of a partition on which a group has committed nothing.
+	noOffset = -1
+)
+
+// offsetCommit handles OffsetCommit. The partitions share one sync, except on their first commit.
+func (c *conn) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) kmsg.Response {
+	ctx = catalog.WithRole(ctx, c.role)
+	resp := kmsg.NewPtrOffsetCommitResponse()
+	for _, t := range req.Topics {
+		partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(t.Partitions))
+		for i, p := range t.Partitions {
+			partitions[i].Partition = p.Partition
+		}
+		resp.Topics = append(resp.Topics, kmsg.OffsetCommitResponseTopic{Topic: t.Topic, Partitions: partitions})
+	}
+
+	var waits []func()
+	err := c.useGroup(ctx, req.Group, req.Generation < 0, func(g *consumerGroup) (err error) {
+		// The lock keeps a commit of this generation from overtaking one of the next.
+		g.storeMu.Lock()
+		defer g.storeMu.Unlock()
+		c.srv.groups.update(g, func(now time.Time) { err = g.members.CheckCommit(now, req.MemberID, req.Generation) })
+		if err != nil {
+			return err
+		}
+		for i, t := range req.Topics {
+			for j := range t.Partitions {
+				synced, code := c.commit(ctx, g, t.Topic, &t.Partitions[j])
+				result := &resp.Topics[i].Partitions[j]
+				if result.ErrorCode = code; code == errNone {
+					waits = append(waits, func() { result.ErrorCode = c.offsetCode("commit offset", t.Topic, synced(ctx)) })
+				}
+			}
+		}
+		return nil
+	})
+	for _, wait := range waits {
+		wait()
+	}
+	if code := c.groupCode("commit offset", req.Group, err); code != errNone {
+		for _, t := range resp.Topics {
+			for i := range t.Partitions {
+				t.Partitions[i].ErrorCode = code
+			}
+		}
+	}
+	return resp
+}
+
+// commit queues the write of one offset, for which synced waits. g.storeMu is held.
+func (c *conn) commit(ctx context.Context, g *consumerGroup, kafkaTopic string, p *kmsg.OffsetCommitRequestTopicPartition) (synced func(context.Context) error, code errorCode) {
+	name, code := c.resolve(ctx, kafkaTopic, p.Partition, catalog.Consume)
+	if code != errNone {
+		return nil, code
+	}
+	bookmark := topic.Bookmark{Index: p.Offset}
+	if p.Metadata != nil {
+		bookmark.Note = *p.Metadata
+	}
+	if len(bookmark.Note) > maxOffsetMetadata {
+		c.refuse("commit offset", kafkaTopic, fmt.Errorf("%w: group %q: offset metadata has %d bytes, the limit is %d", edge.ErrLimit, g.name, len(bookmark.Note), maxOffsetMetadata))
+		return nil, errOffsetMetadataTooLarge
+	}
+	co := c.srv.groups
+	err := c.authorizeTopics(g, []edge.TopicName{name})
+	if _, known := g.offsets[name]; err == nil && !known {
+		var room memory.Charge
+		room, err = co.reserve(offsetBytes)
+		defer room.Release()
+	}
+	if err == nil {
+		err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) (err error) {
+			synced, err = subs.SetBookmark(ctx, g.subscription(), bookmark)
+			return err
+		})
+	}
+	if err == nil {
+		co.update(g, func(now time.Time) {
+			g.offsets[name], g.idleSince = groupOffset{p.Offset, g.offsets[name].savedIdle}, now
+		})
+	}
+	return synced, c.offsetCode("commit offset", kafkaTopic, err)
+}
+
+// offsetCode records a refusal, and returns the code for an error that concerns one offset. In these
+// requests, clients retry only after the coordinator's codes.
+func (c *conn) offsetCode(operation, topic string, err error) errorCode {
+	if err == nil {
+		return errNone
+	}
+	switch code := c.refuse(operation, topic, err); {
+	case errors.Is(err, edge.ErrSubscriptionNotFound), errors.Is(err, edge.ErrConsumerBusy):
+		return errPolicyViolation
+	case code == errKafkaStorageError, code == errNotLeaderOrFollower:
+		return errCoordinatorNotAvailable
+	default:
+		return code
+	}
+}
+
+// offsetFetch handles OffsetFetch. From version 2, a null list of topics asks for all offsets.
+func (c *conn) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest) (kmsg.Response, memory.Lease) {
+	wanted := req.Topics
+	err := c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
+		if wanted == nil {
+			for _, name := range c.srv.groups.topics(g) {
+				topic, partition := c.srv.kafkaName(name)
+				wanted = append(wanted, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: []int32{partition}})
+			}
+		}
+		return nil
+	})
+	if errors.Is(err, errNoSuchGroup) {
+		err = nil // an administrator may have created its subscription a moment ago
+	}
+	resp := kmsg.NewPtrOffsetFetchResponse()
+	resp.ErrorCode = c.groupCode("fetch offset", req.Group, err)
+
+	// A repeated partition is answered once, or its metadata would multiply the request's size.
+	type key struct {
+		topic     string
+		partition int32
+	}
+	seen, size, groupCode := map[key]bool{}, 0, resp.ErrorCode
+	for _, t := range wanted {
+		for _, partition := range t.Partitions {
+			if seen[key{t.Topic, partition}] {
+				continue
+			}
+			seen[key{t.Topic, partition}] = true
+			bookmark, code := topic.Bookmark{Index: noOffset}, groupCode
+			if code == errNone {
+				bookmark, code = c.committed(ctx, req.Group, t.Topic, partition)
+			}
+			if code == errCoordinatorNotAvailable {
+				resp.ErrorCode = code // from version 2, clients expect it here
+			}
+			if req.Topics == nil && code == errNone && bookmark.Index == noOffset {
+				continue // deleted since it was indexed
+			}
+			if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != t.Topic {
+				resp.Topics = append(resp.Topics, kmsg.OffsetFetchResponseTopic{Topic: t.Topic})
+				size += len(t.Topic)
+			}
+			last := &resp.Topics[len(resp.Topics)-1]
+			last.Partitions = append(last.Partitions, kmsg.OffsetFetchResponseTopicPartition{
+				Partition: partition, Offset: bookmark.Index, LeaderEpoch: -1, Metadata: &bookmark.Note, ErrorCode: code,
+			})
+			size += offsetBytes + len(bookmark.Note)
+		}
+	}
+	lease, err := c.leaseResponse(ctx, size)
+	if err != nil {
+		resp.Topics, resp.ErrorCode = nil, errCoordinatorNotAvailable
+	}
+	return resp, lease
+}
+
+// committed reads a group's offset from its subscription. As in Kafka, an unknown partition has no
+// offset and is not an error.
+func (c *conn) committed(ctx context.Context, groupName, kafkaTopic string, partition int32) (bookmark topic.Bookmark, code errorCode) {
+	subscription := SubscriptionPrefix + groupName
+	name, err := c.findPartition(kafkaTopic, partition, catalog.Consume)
+	if err == nil {
+		err = c.srv.broker.Authorizer().AllowConsume(c.role, name, subscription)
+	}
+	if err == nil {
+		err = c.srv.groups.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) (err error) {
+			bookmark, err = subs.Bookmark(ctx, subscription)
+			return err
+		})
+	}
+	switch {
+	case err == nil:
+		return bookmark, errNone
+	case isGone(err), errors.Is(err, edge.ErrInvalidTopicName):
+		err = nil
+	}
+	return topic.Bookmark{Index: noOffset}, c.offsetCode("fetch offset", kafkaTopic, err)
+}
