@@ -70,6 +70,10 @@ func codeOf(err error) errorCode {
 	switch {
 	case err == nil:
 		return errNone
+	case is(errBadPartitions):
+		return errInvalidPartitions
+	case is(errBadConfig):
+		return errInvalidConfig
 	case is(edge.ErrUnauthorized):
 		return errTopicAuthorizationFailed
 	case is(edge.ErrTopicNotFound, edge.ErrNamespaceNotFound, edge.ErrTenantNotFound):

@@ -31,8 +31,6 @@ const (
 	maxMemberIDPrefix = 128
 	// rebalancePoll is how often a waiting request applies its group's timeouts.
 	rebalancePoll = 250 * time.Millisecond
-	// smallResponse is the size in bytes up to which a response needs no lease.
-	smallResponse = 2 << 10
 )
 
 var errStaticMember = errors.New("static membership is not supported; remove group.instance.id from the client's configuration")
@@ -142,14 +140,6 @@ func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.Topi
 		}
 	}
 	return names
-}
-
-// leaseResponse waits for the memory to encode a response of about size bytes.
-func (c *conn) leaseResponse(ctx context.Context, size int) (memory.Lease, error) {
-	if size <= smallResponse {
-		return memory.Lease{}, nil
-	}
-	return c.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*int64(size)) // the buffer grows as it is filled
 }
 
 // handleRebalance is like handleLeased for a handler that waits for other clients, which can take

@@ -22,7 +22,7 @@ func (s *Server) parseTopic(topic string) (edge.TopicName, error) {
 	}
 	name, err := edge.NewTopicName(edge.Persistent, tenant, namespace, local)
 	if err == nil && (!validName(local) || name.IsCoordinator()) {
-		err = fmt.Errorf("%w: a Kafka topic has at most %d letters, digits and ._- but not %q", edge.ErrInvalidTopicName, maxTopicName, "-partition-")
+		err = fmt.Errorf("%w: a Kafka topic has at most %d letters, digits and ._- and does not end in -partition-N", edge.ErrInvalidTopicName, maxTopicName)
 	}
 	return name, err
 }
@@ -32,8 +32,8 @@ const maxTopicName = 249
 
 // validName reports whether Kafka allows the name, and it cannot be mistaken for a partition.
 func validName(local string) bool {
-	return edge.ValidPart(local) && !strings.ContainsAny(local, "=:") && len(local) <= maxTopicName &&
-		local != "." && local != ".." && !edge.TopicName{Local: local}.LikePartition()
+	_, index := edge.TopicName{Local: local}.Partition()
+	return edge.ValidPart(local) && !strings.ContainsAny(local, "=:") && len(local) <= maxTopicName && local != "." && local != ".." && index < 0
 }
 
 // kafkaName returns the topic and partition by which clients know name.

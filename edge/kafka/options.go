@@ -26,6 +26,16 @@ type Options struct {
 	// ConnectionsPerHost limits the connections from one remote address. Local clients are exempt.
 	ConnectionsPerHost int
 
+	// HandshakeTimeout limits the time from accepting a connection to authenticating it.
+	HandshakeTimeout time.Duration
+	// FrameTimeout limits the time to receive a request, in addition to one second per 64 KiB.
+	FrameTimeout time.Duration
+	// WriteTimeout is how long a write may make no progress before the connection is closed.
+	WriteTimeout time.Duration
+	// SlowClientGrace is how long a slow client may hold memory that another client is waiting for. It
+	// must be positive.
+	SlowClientGrace time.Duration
+
 	// Logger receives the server's log. It must not be nil.
 	Logger *slog.Logger
 	// Authenticator verifies credentials and assigns roles. If it is nil, all clients are accepted
@@ -43,6 +53,10 @@ func DefaultOptions() Options {
 		MaxMessageSize:     wire.DefaultMaxMessageSize,
 		Connections:        1000,
 		ConnectionsPerHost: 250,
+		HandshakeTimeout:   30 * time.Second,
+		FrameTimeout:       10 * time.Second,
+		WriteTimeout:       30 * time.Second,
+		SlowClientGrace:    2 * time.Second,
 		Logger:             slog.New(slog.DiscardHandler),
 	}
 }

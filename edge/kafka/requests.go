@@ -2,9 +2,11 @@ package kafka
 
 import (
 	"context"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"wayside/edge/clients"
 	"wayside/edge/memory"
 )
 
@@ -23,7 +25,12 @@ func requestTypes() []requestType {
 	return []requestType{
 		// Connections and topics.
 		{kmsg.ApiVersions, 0, 4, 4, handle((*conn).apiVersions)},
-		{kmsg.Metadata, 0, 9, 11, handle((*conn).metadata)},
+		{kmsg.SASLHandshake, 0, 1, 1, handle((*conn).saslHandshake)},
+		{kmsg.SASLAuthenticate, 0, 1, 2, handle((*conn).saslAuthenticate)},
+		{kmsg.Metadata, 0, 9, 11, handleLeased((*conn).metadata)},
+		{kmsg.CreateTopics, 2, 4, 7, handle((*conn).createTopics)},
+		{kmsg.DeleteTopics, 1, 3, 6, handle((*conn).deleteTopics)},
+		{kmsg.DescribeConfigs, 1, 2, 4, handleLeased((*conn).describeConfigs)},
 
 		// Producers.
 		{kmsg.Produce, 0, 9, 9, handlePipelined((*conn).produce)},
@@ -45,10 +52,26 @@ func requestTypes() []requestType {
 	}
 }
 
+// requestType returns the entry for a request, or an error if its key or version is not served.
+// ApiVersions has an answer for versions that are too new.
+func (s *Server) requestType(h header) (*requestType, error) {
+	i := slices.IndexFunc(s.requests, func(t requestType) bool { return t.key == h.key })
+	if i < 0 {
+		return nil, protocolErrorf("%s is not supported; check the client's protocol, port and features", keyName(h.key))
+	}
+	t := &s.requests[i]
+	if h.version < t.min || h.version > max(t.max, t.unadvertised) && h.key != kmsg.ApiVersions {
+		return nil, protocolErrorf("%s version %d is not supported, only %d to %d; let the client negotiate versions, or set it to Kafka 2.8",
+			keyName(h.key), h.version, t.min, t.max)
+	}
+	return t, nil
+}
+
 // handler decodes and answers one kind of request.
 type handler struct {
 	newRequest func() kmsg.Request
-	// serve owns lease, which covers the request.
+	pipelined  bool
+	// serve owns lease, which covers the records of a pipelined request.
 	serve func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) reply
 }
 
@@ -75,11 +98,11 @@ func handle[T any, R request[T]](f func(*conn, context.Context, R) kmsg.Response
 }
 
 // handleLeased is like handle for a handler that also returns the lease of its response's buffers.
+// The lease must be from memory.PoolRead.
 func handleLeased[T any, R request[T]](f func(*conn, context.Context, R) (kmsg.Response, memory.Lease)) handler {
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
-		serve: func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) (r reply) {
-			defer lease.Release()
+		serve: func(c *conn, ctx context.Context, req kmsg.Request, _ memory.Lease) (r reply) {
 			r.response, r.lease = f(c, ctx, req.(R))
 			return r
 		},
@@ -92,16 +115,34 @@ func handleLeased[T any, R request[T]](f func(*conn, context.Context, R) (kmsg.R
 func handlePipelined[T any, R request[T]](f func(*conn, context.Context, R, memory.Lease) (wait func(context.Context) kmsg.Response)) handler {
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
+		pipelined:  true,
 		serve: func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) reply {
 			return reply{wait: f(c, ctx, req.(R), lease)}
 		},
 	}
 }
 
-// apiVersions handles ApiVersions.
-func (c *conn) apiVersions(context.Context, *kmsg.ApiVersionsRequest) kmsg.Response {
+// apiVersions handles ApiVersions (versions 0 to 4), which needs no authentication. The response lists
+// no features, so clients use neither the new group protocol nor share groups.
+func (c *conn) apiVersions(_ context.Context, req *kmsg.ApiVersionsRequest) kmsg.Response {
+	if !c.started && req.ClientSoftwareName != "" {
+		c.library = clients.Clean(req.ClientSoftwareName+" "+req.ClientSoftwareVersion, maxClientText)
+	}
+	return c.srv.advertisedVersions()
+}
+
+// unsupportedAPIVersions answers a version of ApiVersions that is too new. The response has version 0,
+// and tells the client which version to retry with (KIP-511).
+func (c *conn) unsupportedAPIVersions(context.Context) reply {
+	resp := c.srv.advertisedVersions()
+	resp.ErrorCode = errUnsupportedVersion
+	resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey != kmsg.ApiVersions.Int16() })
+	return reply{response: resp}
+}
+
+func (s *Server) advertisedVersions() *kmsg.ApiVersionsResponse {
 	resp := kmsg.NewPtrApiVersionsResponse()
-	for _, t := range c.srv.requests {
+	for _, t := range s.requests {
 		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: t.key.Int16(), MinVersion: t.min, MaxVersion: t.max})
 	}
 	return resp

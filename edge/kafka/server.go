@@ -44,6 +44,7 @@ type Server struct {
 	advertisedPort    int32  // 0 for the local port of each connection
 
 	requests   []requestType
+	listing    chan struct{} // held while listing the topics, which can take much memory
 	logLimiter listener.LogLimiter
 	admission  *listener.Admission // limits unauthenticated connections
 	ctx        context.Context     // canceled to close all connections immediately
@@ -78,7 +79,7 @@ type refusedConnection struct {
 // if the namespace or the advertised address is invalid.
 func New(b *broker.Broker, o Options) (*Server, error) {
 	s := &Server{
-		broker: b, opts: o, log: o.Logger, requests: requestTypes(),
+		broker: b, opts: o, log: o.Logger, requests: requestTypes(), listing: make(chan struct{}, 1),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, hosts: map[string]int{},
 	}
 	s.tenant, s.namespace, _ = strings.Cut(o.Namespace, "/")

@@ -188,11 +188,14 @@ func (l *Limiter) ForceAcquire(pool Pool, n int64) Lease {
 
 // Contended reports whether a caller is waiting for the pool. Holders of idle leases should then
 // release them.
-func (l *Limiter) Contended(pool Pool) bool {
+func (l *Limiter) Contended(pool Pool) bool { return l.Waiters(pool) > 0 }
+
+// Waiters returns the number of callers that are waiting for the pool.
+func (l *Limiter) Waiters(pool Pool) int {
 	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return len(st.waiters) > 0
+	return len(st.waiters)
 }
 
 // Usage returns the reserved bytes and the limit of a pool.

@@ -1,0 +1,222 @@
+package kafka
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"wayside/edge/catalog"
+	"wayside/edge/clients"
+	"wayside/edge/memory"
+)
+
+// Limits on requests. A size is that of the frame, in bytes. Elements are the items of all arrays,
+// such as topics and partitions, and tagged fields.
+const (
+	// smallRequest is the size, and smallElements the number of elements, that connectionBytes covers.
+	smallRequest  = 4 << 10
+	smallElements = 16
+	// These apply to the requests that need no authentication. A large token needs a few KiB.
+	maxHandshakeRequest  = 16 << 10
+	maxHandshakeElements = 64
+	// maxRequest applies to all requests but Produce, which may be larger by Options.MaxMessageSize.
+	maxRequest  = 128 << 10
+	maxElements = 4096
+	// maxProduceElements allows for 1,000 partitions of different topics.
+	maxProduceElements = 2000
+	// elementBytes is the memory of a decoded element and of its counterpart in the response.
+	elementBytes = 256
+
+	// minRate is the lowest rate at which a client must transfer a frame, in bytes per second.
+	minRate = 64 << 10
+)
+
+// header is the fixed part of a request's header; see "Headers" in Kafka's protocol guide.
+type header struct {
+	size          int // of the rest of the frame
+	key           kmsg.Key
+	version       int16
+	correlationID int32
+}
+
+// headerSize is the length of header's fields after the size, in bytes.
+const headerSize = 8
+
+// keyName returns the name of a request for a message. Unlike kmsg.Key.Name, it includes the number.
+func keyName(key kmsg.Key) string { return fmt.Sprintf("%s (API key %d)", key.Name(), key) }
+
+func protocolErrorf(format string, args ...any) error {
+	return closeErrorf(clients.ReasonProtocol, format, args...)
+}
+
+// readRequest reads the next request. It blocks without a deadline until one begins.
+func (c *conn) readRequest() (*exchange, error) {
+	if c.login.expect == expectBareToken {
+		return c.readBareToken()
+	}
+	h, err := c.readHeader()
+	if err != nil {
+		return nil, err
+	}
+	t, err := c.srv.requestType(h)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.checkLogin(h.key); err != nil {
+		return nil, err
+	}
+	maxSize, elements, advice := maxRequest, maxElements, "send less in one request"
+	switch {
+	case isHandshake(h.key):
+		maxSize, elements = maxHandshakeRequest, maxHandshakeElements
+	case t.pipelined:
+		maxSize, elements, advice = maxRequest+c.srv.opts.MaxMessageSize, maxProduceElements, advice+" or raise limits.message_size"
+	}
+	if h.size > maxSize {
+		return nil, closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; %s", keyName(h.key), h.size, maxSize, advice)
+	}
+	x := &exchange{header: h}
+	complete := false
+	defer func() {
+		if !complete { // also after a panic
+			x.release()
+		}
+	}()
+	if err := c.readBody(x, t, elements); err != nil {
+		return nil, err
+	}
+	complete = true
+	return x, nil
+}
+
+func (c *conn) readHeader() (header, error) {
+	b, err := c.in.Peek(4)
+	if err != nil {
+		return header{}, err
+	}
+	size := int32(binary.BigEndian.Uint32(b))
+	switch {
+	case b[0] == 0x16 && b[1] == 0x03: // a TLS handshake record; as a size, it exceeds every limit
+		return header{}, protocolErrorf("received TLS instead of the Kafka protocol; use the port of listen.kafka_tls")
+	case size < headerSize+2:
+		return header{}, protocolErrorf("a frame of %d bytes is not a Kafka request; check the client's protocol and port", size)
+	}
+	if b, err = c.in.Peek(4 + headerSize); err != nil {
+		return header{}, err
+	}
+	h := header{
+		size:          int(size) - headerSize,
+		key:           kmsg.Key(binary.BigEndian.Uint16(b[4:])),
+		version:       int16(binary.BigEndian.Uint16(b[6:])),
+		correlationID: int32(binary.BigEndian.Uint32(b[8:])),
+	}
+	_, err = c.in.Discard(len(b))
+	return h, err
+}
+
+// readBody reads and decodes the rest of a frame, and sets x.run or x.wait. It takes memory before each
+// allocation and leaves it in x, also after an error.
+func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error) {
+	// A lease makes the client wait while memory is short. The handshake takes none, because a client
+	// without credentials must not delay others.
+	if t.pipelined || x.size > smallRequest && !isHandshake(x.key) {
+		n := x.size
+		if t.pipelined {
+			n += min(x.size, maxElements) * elementBytes // the most that it can have
+		}
+		if x.lease, err = c.srv.broker.Memory().Acquire(c.requestCtx, memory.PoolPublish, int64(n)); err != nil {
+			return err
+		}
+	}
+	memory.MakeRoom(x.size)
+	frame := make([]byte, x.size)
+	if err := c.fill(frame); err != nil {
+		return err
+	}
+	if x.key == kmsg.ApiVersions && x.version > t.unadvertised {
+		x.version, x.run, x.done = 0, c.unsupportedAPIVersions, make(chan struct{})
+		return nil
+	}
+
+	req := t.newRequest()
+	req.SetVersion(x.version)
+	clientID, body, elements, ok := scan(req, frame)
+	switch {
+	case !ok:
+		return protocolErrorf("%s version %d is malformed", keyName(x.key), x.version)
+	case elements > maxElements:
+		return closeErrorf(clients.ReasonLimit, "%s has %d topics, partitions and other elements, but the limit is %d; send less in one request",
+			keyName(x.key), elements, maxElements)
+	}
+	if !t.pipelined {
+		if err := c.chargeRequest(x, elements); err != nil {
+			return err
+		}
+	}
+	if err := req.ReadFrom(body); err != nil {
+		return protocolErrorf("%s version %d is malformed: %v", keyName(x.key), x.version, err)
+	}
+	c.identify(x.key, clientID)
+
+	if !t.pipelined {
+		x.run = func(ctx context.Context) reply { return t.serve(c, ctx, req, memory.Lease{}) }
+		x.done = make(chan struct{})
+		return nil
+	}
+	records := x.lease.Split(int64(x.size))
+	if excess := x.lease.Bytes() - int64(elements*elementBytes); excess > 0 {
+		x.lease.Split(excess).Release()
+	}
+	x.wait = t.serve(c, catalog.WithRole(c.requestCtx, c.role), req, records).wait
+	return nil
+}
+
+// chargeRequest replaces the lease of an ordinary request with a charge. Its handler may block for as
+// long as the client asks, and producers must not wait for that.
+func (c *conn) chargeRequest(x *exchange, elements int) (err error) {
+	n := elements * elementBytes
+	if x.size > smallRequest {
+		n += 2 * x.size // the frame, and the strings that are copied from it
+	}
+	if n > smallElements*elementBytes && !isHandshake(x.key) {
+		if x.charge, err = c.srv.broker.Reserve(int64(n), "a Kafka request"); err != nil {
+			return closeErrorf(clients.ReasonLimit, "%v", err)
+		}
+	}
+	x.lease.Release()
+	x.lease = memory.Lease{}
+	return nil
+}
+
+// fill reads len(buf) bytes of the current frame. The client must send them within FrameTimeout plus
+// the time that minRate allows, and at minRate while others are waiting for memory.
+func (c *conn) fill(buf []byte) error {
+	if len(buf) <= c.in.Buffered() {
+		_, err := io.ReadFull(c.in, buf)
+		return err
+	}
+	defer c.setReadDeadline(time.Time{})
+	o, size := &c.srv.opts, len(buf)
+	end := time.Now().Add(o.FrameTimeout + transferTime(size))
+	for {
+		c.setReadDeadline(time.Now().Add(o.SlowClientGrace))
+		n, err := io.ReadFull(c.in, buf)
+		buf = buf[n:]
+		if !errors.Is(err, os.ErrDeadlineExceeded) || c.requestCtx.Err() != nil {
+			return err
+		}
+		slow := size > smallRequest && transferTime(n) < o.SlowClientGrace
+		if time.Now().After(end) || slow && c.srv.broker.Memory().Contended(memory.PoolPublish) {
+			return closeErrorf(clients.ReasonTimeout, "the client sent only %d of a request's %d bytes in time; check its network", size-len(buf), size)
+		}
+	}
+}
+
+// transferTime returns how long n bytes take at minRate.
+func transferTime(n int) time.Duration { return time.Duration(n) * time.Second / minRate }
