@@ -70,6 +70,8 @@ type conn struct {
 	queue   chan *exchange
 	writing stallWatch
 	login   loginState
+	// firstFetched is the partition that the last Fetch read first. The responder owns it.
+	firstFetched partitionID
 
 	// started is set by the first request that is not part of the handshake. From then on, these
 	// fields are constant.

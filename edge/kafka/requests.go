@@ -37,6 +37,8 @@ func requestTypes() []requestType {
 		{kmsg.InitProducerID, 0, 2, 4, handle((*conn).initProducerID)},
 
 		// Consumers.
+		{kmsg.Fetch, 4, 12, 12, handleStreamed((*conn).fetch)},
+		{kmsg.ListOffsets, 1, 6, 6, handle((*conn).listOffsets)},
 
 		// Groups.
 		{kmsg.FindCoordinator, 0, 3, 3, handle((*conn).findCoordinator)},
@@ -75,11 +77,12 @@ type handler struct {
 	serve func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) reply
 }
 
-// reply is the outcome of a request: a response, or a function that waits for one.
+// reply is the outcome of a request: a response, or a function that waits for one or writes one.
 type reply struct {
 	response kmsg.Response
 	lease    memory.Lease // covers response, and is released after the write
 	wait     func(context.Context) kmsg.Response
+	stream   func(correlationID int32) error
 }
 
 // request is a pointer to the request struct T.
@@ -105,6 +108,17 @@ func handleLeased[T any, R request[T]](f func(*conn, context.Context, R) (kmsg.R
 		serve: func(c *conn, ctx context.Context, req kmsg.Request, _ memory.Lease) (r reply) {
 			r.response, r.lease = f(c, ctx, req.(R))
 			return r
+		},
+	}
+}
+
+// handleStreamed is like handle for a handler that writes the frame of its response itself. An error
+// closes the connection.
+func handleStreamed[T any, R request[T]](f func(c *conn, ctx context.Context, req R, correlationID int32) error) handler {
+	return handler{
+		newRequest: func() kmsg.Request { return R(new(T)) },
+		serve: func(c *conn, ctx context.Context, req kmsg.Request, _ memory.Lease) reply {
+			return reply{stream: func(correlationID int32) error { return f(c, ctx, req.(R), correlationID) }}
 		},
 	}
 }

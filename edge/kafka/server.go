@@ -38,6 +38,7 @@ type Server struct {
 	groups *coordinator
 
 	producers *producerTable
+	fetcher   *fetcher
 
 	tenant, namespace string // the parts of Options.Namespace
 	advertisedHost    string // "" for the local address of each connection
@@ -95,6 +96,7 @@ func New(b *broker.Broker, o Options) (*Server, error) {
 	s.admission.Clients = o.Clients
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.producers = newProducerTable(s)
+	s.fetcher = newFetcher(b.Memory(), max(b.Options().MaxUncompressedSize, o.MaxMessageSize))
 	s.groups = newCoordinator(s)
 	return s, nil
 }
@@ -236,6 +238,7 @@ func (s *Server) Close(ctx context.Context) error {
 	defer s.cancel(ErrServerClosed)
 	stop := context.AfterFunc(ctx, func() { s.cancel(ErrServerClosed) })
 	s.wg.Wait()
+	s.fetcher.batches.Close()
 	s.groups.close()
 	s.producers.close()
 	var err error

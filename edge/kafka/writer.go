@@ -33,6 +33,9 @@ func (c *conn) leaseResponse(ctx context.Context, size int) (memory.Lease, error
 // writeResponse writes r's response, if it has one, and releases its lease.
 func (c *conn) writeResponse(x *exchange, r *reply) error {
 	defer func() { r.lease.Release() }()
+	if r.stream != nil {
+		return r.stream(x.correlationID)
+	}
 	if r.response == nil || c.ctx.Err() != nil {
 		return nil
 	}
@@ -63,30 +66,13 @@ func encode(h header, resp kmsg.Response) []byte {
 		return make([]byte, 4) // an empty token
 	}
 	resp.SetVersion(h.version)
-	size := sizeHint(resp)
-	memory.MakeRoom(size)
-	frame := binary.BigEndian.AppendUint32(make([]byte, 4, size), uint32(h.correlationID))
+	frame := binary.BigEndian.AppendUint32(make([]byte, 4, 128), uint32(h.correlationID))
 	if resp.IsFlexible() && h.key != kmsg.ApiVersions { // clients read that header before they know the version
 		frame = append(frame, 0) // no tagged fields
 	}
 	frame = resp.AppendTo(frame)
 	binary.BigEndian.PutUint32(frame, uint32(len(frame)-4))
 	return frame
-}
-
-// sizeHint returns a capacity that saves copying the records of a Fetch response repeatedly.
-func sizeHint(resp kmsg.Response) int {
-	const overhead = 64 // more than the fixed fields of a response, a topic or a partition
-	size := 2 * overhead
-	if fetch, ok := resp.(*kmsg.FetchResponse); ok {
-		for _, t := range fetch.Topics {
-			size += overhead + len(t.Topic)
-			for _, p := range t.Partitions {
-				size += overhead + len(p.RecordBatches)
-			}
-		}
-	}
-	return size
 }
 
 // stallWatch is the state of a connection's current write. A timer observes it instead of a write

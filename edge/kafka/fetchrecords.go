@@ -1,0 +1,290 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/kafka/internal/record"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+	"wayside/wire"
+)
+
+// A response begins with its size, so its records are converted before the first byte is written. A
+// client that stops reading must not keep that memory from others, and a started response cannot be
+// shortened. Entries are immutable, though. So the converted records are only a cache: a slow client
+// loses them when others need the memory, and they are converted again, one segment at a time, as it
+// reads on.
+
+const (
+	// segmentBytes is the size at which a segment ends. A larger batch is a segment of its own.
+	segmentBytes = 32 << 10
+	// segmentOverhead is the memory of a segment without its data.
+	segmentOverhead = 128
+
+	// While others wait for memory, a response loses its records if the client has read nothing for
+	// evictionInterval, or has had them for maxContendedHold.
+	evictionInterval = 10 * time.Millisecond
+	maxContendedHold = 250 * time.Millisecond
+)
+
+// errLostEntries is why the entries are skipped that the store cannot read.
+var errLostEntries = errors.New("entries are damaged, or were deleted to free disk space")
+
+// segment is a run of batches of one partition.
+type segment struct {
+	from, to uint64 // the offsets that it covers, without to
+	size     int
+	data     []byte // nil once it is evicted; guarded by recordCache.mu
+}
+
+// fetcher converts entries for all connections, one fetch at a time. The fetch whose turn it is
+// holds no lease while it waits for the core, which could deadlock, so up to maxFetchBytes are not
+// charged until the turn ends. Finished responses may hold a third of memory.PoolRead, plus one
+// response. The rest is left to the uplink and the other front ends.
+type fetcher struct {
+	limiter         *memory.Limiter
+	maxUncompressed int // bytes of one entry
+	batches         wire.BatchReader
+
+	turn   chan struct{} // a semaphore of one, which is fair and can be abandoned
+	queued atomic.Int64  // callers that wait in lock
+	held   atomic.Int64  // bytes in all recordCaches
+	freed  chan struct{} // signaled when held falls
+}
+
+func newFetcher(limiter *memory.Limiter, maxUncompressed int) *fetcher {
+	return &fetcher{limiter: limiter, maxUncompressed: maxUncompressed, turn: make(chan struct{}, 1), freed: make(chan struct{}, 1)}
+}
+
+// lock waits for the turn, and until there is room for another response.
+func (f *fetcher) lock(ctx context.Context) error {
+	f.queued.Add(1)
+	defer f.queued.Add(-1)
+	select {
+	case f.turn <- struct{}{}:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	for f.full() {
+		select {
+		case <-f.freed:
+		case <-ctx.Done():
+			f.unlock()
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+func (f *fetcher) unlock() { <-f.turn }
+
+func (f *fetcher) full() bool { return f.held.Load() > f.limiter.Capacity(memory.PoolRead)/3 }
+
+// contended reports whether anything waits for the memory that responses hold.
+func (f *fetcher) contended() bool {
+	return f.queued.Load() > 0 && f.full() || f.limiter.Contended(memory.PoolRead)
+}
+
+// responseLimit returns how many bytes of records the next response may have.
+func (f *fetcher) responseLimit() int {
+	return int(max(min(maxFetchBytes/(1+f.queued.Load()), f.limiter.Capacity(memory.PoolRead)/6), minFetchBytes))
+}
+
+// reserve charges n bytes that the caller is about to allocate in its turn. It does not block.
+func (f *fetcher) reserve(n int) memory.Lease {
+	memory.MakeRoom(n)
+	return f.limiter.ForceAcquire(memory.PoolRead, int64(n))
+}
+
+// converted is the result of fetcher.convert.
+type converted struct {
+	segments []segment
+	next     uint64 // the offset after the last segment
+	bytes    int
+	records  int64
+	stopped  bool // at the limit
+
+	skipped    int64 // entries that are lost or cannot be converted
+	whySkipped error
+}
+
+// convert converts the messages from offset from up to but not including to, into at most limit
+// bytes. If whole is set, the first batch may exceed the limit. An empty batch covers any skipped
+// offsets at the end, or the client would ask for them forever. The caller must have the turn.
+func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, limit int, whole bool) (converted, error) {
+	r, end := converted{next: from}, to
+	room := max(limit, 0) - record.HeaderSize // leaves room for the empty batch
+	lost, err := x.Read(ctx, from, to, func(e *edge.Entry) bool {
+		size, scratch := record.Sizes(e, f.maxUncompressed)
+		if size > room && (!whole || r.bytes > 0) {
+			end, r.stopped = e.Index, true
+			return false
+		}
+		before := r.bytes
+		if err := f.add(&r, e, size, scratch); err != nil {
+			r.skipped, r.whySkipped = r.skipped+1, err
+			room -= len(e.Data) // bounds the work of one turn
+		}
+		// Stop if another entry of this size would not fit, instead of reading it in vain.
+		if room -= r.bytes - before; room < size && e.LastIndex()+1 < to {
+			end, r.stopped = e.LastIndex()+1, true
+		}
+		return !r.stopped
+	})
+	if err != nil {
+		return converted{}, err
+	}
+	if lost > 0 {
+		r.skipped, r.whySkipped = r.skipped+lost, cmp.Or(r.whySkipped, errLostEntries)
+	}
+	if r.next < end {
+		s := r.tail(0)
+		r.extend(s, record.AppendEmptyBatch(s.data, int64(r.next), int64(end-1)), end)
+	}
+	return r, nil
+}
+
+// add appends the batch for e. size and scratch are the result of record.Sizes.
+func (f *fetcher) add(r *converted, e *edge.Entry, size, scratch int) error {
+	defer f.reserve(size + scratch).Release()
+	s := r.tail(size)
+	data, err := record.AppendBatch(slices.Grow(s.data, size), e, &f.batches, f.maxUncompressed)
+	if err != nil {
+		return err
+	}
+	r.records += int64(e.LastIndex() + 1 - max(e.Index, r.next))
+	r.extend(s, data, e.LastIndex()+1)
+	return nil
+}
+
+// tail returns the segment to which n more bytes belong: a copy of the last one, or a new one.
+func (r *converted) tail(n int) segment {
+	if last := len(r.segments) - 1; last >= 0 && (n == 0 || r.segments[last].size+n <= segmentBytes) {
+		return r.segments[last]
+	}
+	return segment{from: r.next}
+}
+
+// extend replaces the data of a segment from tail, which then ends at offset to.
+func (r *converted) extend(s segment, data []byte, to uint64) {
+	if s.size > 0 {
+		r.segments = r.segments[:len(r.segments)-1]
+	}
+	r.segments = append(r.segments, segment{from: s.from, to: to, size: len(data), data: data})
+	r.bytes, r.next = r.bytes+len(data)-s.size, to
+}
+
+// recordCache holds the data of the segments of one response.
+type recordCache struct {
+	fetcher *fetcher
+
+	mu       sync.Mutex // leaf
+	segments []*segment // those that have data
+	lease    memory.Lease
+	since    time.Time   // when they were converted
+	progress bool        // data was copied since the last check
+	timer    *time.Timer // calls check while there are segments
+}
+
+// hold charges newly converted segments to an empty cache. The caller must have the turn.
+func (rc *recordCache) hold(segments ...*segment) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.holdLocked(segments)
+}
+
+func (rc *recordCache) holdLocked(segments []*segment) {
+	var bytes int64
+	for _, s := range segments {
+		bytes += int64(cap(s.data))
+	}
+	rc.segments, rc.since, rc.lease = segments, time.Now(), rc.fetcher.limiter.ForceAcquire(memory.PoolRead, bytes)
+	rc.fetcher.held.Add(bytes)
+	if rc.timer == nil {
+		rc.timer = time.AfterFunc(evictionInterval, rc.check)
+	} else {
+		rc.timer.Reset(evictionInterval)
+	}
+}
+
+// check evicts the segments if the client is slow and others wait for memory.
+func (rc *recordCache) check() {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	switch {
+	case rc.segments == nil:
+	case (!rc.progress || time.Since(rc.since) >= maxContendedHold) && rc.fetcher.contended():
+		rc.releaseLocked()
+	default:
+		rc.progress = false
+		rc.timer.Reset(evictionInterval)
+	}
+}
+
+// release evicts all segments. It is idempotent.
+func (rc *recordCache) release() {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.releaseLocked()
+}
+
+func (rc *recordCache) releaseLocked() {
+	if rc.timer == nil {
+		return
+	}
+	rc.timer.Stop()
+	for _, s := range rc.segments {
+		s.data = nil
+	}
+	rc.fetcher.held.Add(-rc.lease.Bytes())
+	rc.lease.Release()
+	rc.segments, rc.lease = nil, memory.Lease{}
+	select {
+	case rc.fetcher.freed <- struct{}{}:
+	default:
+	}
+}
+
+// copyAt copies the data of s from offset at on to dst, and returns the number of bytes. It converts
+// an evicted segment again, which fails if the entries have been deleted meanwhile.
+func (rc *recordCache) copyAt(ctx context.Context, dst []byte, x *topic.Index, s *segment, at int) (int, error) {
+	if n, ok := rc.copyCached(dst, s, at); ok {
+		return n, nil
+	}
+	rc.release() // the previous segment
+	if err := rc.fetcher.lock(ctx); err != nil {
+		return 0, err
+	}
+	defer rc.fetcher.unlock()
+	r, err := rc.fetcher.convert(ctx, x, s.from, s.to, math.MaxInt, true)
+	if err == nil && (len(r.segments) != 1 || r.bytes != s.size) {
+		err = errLostEntries
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read offset %d again for a slow client: %w", s.from, err)
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	s.data = r.segments[0].data
+	rc.holdLocked([]*segment{s})
+	return copy(dst, s.data[at:]), nil
+}
+
+func (rc *recordCache) copyCached(dst []byte, s *segment, at int) (n int, ok bool) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	if s.data == nil {
+		return 0, false
+	}
+	rc.progress = true
+	return copy(dst, s.data[at:]), true
+}

@@ -1,0 +1,178 @@
+package kafka
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"wayside/edge"
+	"wayside/edge/inproc"
+	"wayside/edge/memory"
+)
+
+// smallSendBuffers keeps the kernel from taking a whole response off the server, as it does on loopback.
+type smallSendBuffers struct{ net.Listener }
+
+func (l smallSendBuffers) Accept() (net.Conn, error) {
+	nc, err := l.Listener.Accept()
+	if err == nil {
+		nc.(*net.TCPConn).SetWriteBuffer(32 << 10)
+	}
+	return nc, err
+}
+
+// stalledFetch is a client that has sent a fetch, and has read only the size of the response.
+type stalledFetch struct {
+	*client
+	req  *kmsg.FetchRequest
+	size uint32
+}
+
+// stallFetches returns once the responses to n clients have begun.
+func (f *fixture) stallFetches(n int, req *kmsg.FetchRequest) []stalledFetch {
+	f.t.Helper()
+	defer func(addr string) { f.addr = addr }(f.addr)
+	f.addr = f.listen(func(l net.Listener) net.Listener { return smallSendBuffers{l} })
+	all := make([]stalledFetch, n)
+	for i := range all {
+		c := f.dial()
+		c.send(req)
+		c.SetReadDeadline(time.Now().Add(testTimeout))
+		all[i] = stalledFetch{client: c, req: req}
+		// One at a time, so that the responses do not shrink for a queue.
+		if err := binary.Read(c, binary.BigEndian, &all[i].size); err != nil {
+			f.t.Fatalf("response %d: %v", i, err)
+		}
+	}
+	return all
+}
+
+// resume reads the rest of the response.
+func (s stalledFetch) resume() (fetched, error) {
+	s.SetReadDeadline(time.Now().Add(testTimeout))
+	data, resp := make([]byte, s.size), s.req.ResponseKind()
+	if _, err := io.ReadFull(s, data); err != nil {
+		return fetched{}, err
+	}
+	if err := resp.ReadFrom(data[5:]); err != nil {
+		return fetched{}, err
+	}
+	return decodeFetched(s.t, s.req, resp)[0], nil
+}
+
+// sizeReceiver is a consumer of the core, like those of the Pulsar listener and the uplink.
+type sizeReceiver struct {
+	inproc.Discard
+	sizes chan int
+}
+
+func (sizeReceiver) WritableBytes() int { return 1 << 20 }
+
+func (r sizeReceiver) Deliver(d edge.Delivery) {
+	d.Lease.Release()
+	r.sizes <- len(d.Entry.Data)
+}
+
+// deliverLargest passes the largest message to a subscription, which needs nearly all read memory.
+func (f *fixture) deliverLargest() {
+	f.t.Helper()
+	s, r := f.source("largest"), sizeReceiver{sizes: make(chan int, 1)}
+	s.fill(1, 5<<20-100)
+	o := edge.SubscribeOptions{Name: "s", Initial: edge.InitialEarliest, Epoch: -1}
+	c, err := s.topic.Subscribe(f.t.Context(), o, r, inproc.Peer{})
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	defer c.Close()
+	c.Flow(1)
+	f.eventually("the subscription has its message", func() bool { return len(r.sizes) > 0 })
+}
+
+func liveHeapBytes() int64 {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+// Others get their messages while the stalled clients are still connected, so they did not have to
+// wait for a timeout.
+func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
+	for name, size := range map[string]int{"small entries": 10_000, "entries above the response limit": 1200_000} {
+		t.Run(name, func(t *testing.T) {
+			f := serve(t)
+			values := f.source("t").fill(2400_000/size, size)
+			before := liveHeapBytes()
+			stalled := f.stallFetches(100, fetchFrom("t", 0))
+			if stalled[0].size < 900_000 {
+				t.Fatalf("a response of %d bytes may not stall", stalled[0].size)
+			}
+			if grown := liveHeapBytes() - before; grown > 8<<20 {
+				t.Errorf("the heap grew by %d bytes", grown)
+			}
+			if used, limit := f.broker.Memory().Usage(memory.PoolRead); used > limit*2/3 {
+				t.Errorf("the responses hold %d of %d bytes of read memory", used, limit)
+			}
+
+			c := f.dial()
+			for offset := int64(0); offset < int64(len(values)); {
+				got := c.fetchAll(fetchFrom("t", offset))[0]
+				got.expect(t, max(got.next, offset+1), values[offset:got.next]...)
+				offset = got.next
+			}
+			f.deliverLargest()
+
+			for _, s := range []stalledFetch{stalled[0], stalled[99]} {
+				got, err := s.resume()
+				if err != nil {
+					t.Fatalf("resume a response of %d bytes: %v", s.size, err)
+				}
+				got.expect(t, got.next, values[:got.next]...)
+			}
+			for _, s := range stalled {
+				s.Close()
+			}
+			f.eventually("the memory is released", func() bool {
+				used, _ := f.broker.Memory().Usage(memory.PoolRead)
+				return used == 0 && f.server.fetcher.held.Load() == 0 && f.server.Status().Connections == 1
+			})
+		})
+	}
+}
+
+func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {
+	f := serve(t)
+	s := f.source("t")
+	var values []string
+	for range 30 {
+		values = append(values, s.fill(3, 10_000)...)
+		s.chunk(10)
+	}
+	stalled := f.stallFetches(1, fetchFrom("t", 0))[0]
+	f.deliverLargest()
+	got, err := stalled.resume()
+	if got.expect(t, 120, values...); err != nil || f.server.Status().SkippedEntries != 30 {
+		t.Errorf("error %v and %d skipped entries, want 30", err, f.server.Status().SkippedEntries)
+	}
+}
+
+func TestEvictedResponseEndsTheConnectionIfItsEntriesAreGone(t *testing.T) {
+	f := serve(t)
+	s := f.source("t")
+	s.fill(100, 10_000)
+	stalled := f.stallFetches(1, fetchFrom("t", 0))[0]
+	f.deliverLargest()
+	if err := s.topic.Retention().TrimNow(t.Context(), false); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := stalled.resume(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("got error %v, want a closed connection", err)
+	}
+}
