@@ -10,17 +10,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
-	"wayside/edge/clients"
 	"wayside/edge/kafka/internal/record"
 	"wayside/edge/memory"
 )
 
-const (
-	// maxErrorMessage limits the explanation for a refused batch, in bytes.
-	maxErrorMessage = 256
-	// answerBytes estimates the memory of the answer for one partition.
-	answerBytes = 256 + maxErrorMessage
-)
+// explanationBytes estimates the memory of the error message for a partition. The connection covers
+// the rest of the response.
+const explanationBytes = 256
 
 // produce handles Produce, versions 3 to 9. Earlier versions are advertised because librdkafka does
 // not compress without them, and get UNSUPPORTED_VERSION. It returns once the batches are queued for
@@ -56,7 +52,7 @@ func (c *conn) produce(ctx context.Context, req *kmsg.ProduceRequest, lease memo
 			}
 		}
 	}
-	silent, answers := req.Acks == 0, lease.Split(count*answerBytes)
+	silent, explanations := req.Acks == 0, lease.Split(count*explanationBytes)
 	lease.Release()
 	for _, b := range pending {
 		if core := b.append.core; core != nil && !core.MayRead() {
@@ -64,7 +60,10 @@ func (c *conn) produce(ctx context.Context, req *kmsg.ProduceRequest, lease memo
 		}
 	}
 	return func(ctx context.Context) kmsg.Response {
-		defer answers.Release()
+		defer explanations.Release()
+		if silent {
+			ctx = c.srv.ctx // a failure must be counted even if the client has left
+		}
 		for _, b := range pending {
 			switch err := b.append.wait(ctx); {
 			case err != nil && errors.Is(err, ctx.Err()): // the connection has ended, and the batch may still be stored
@@ -78,10 +77,23 @@ func (c *conn) produce(ctx context.Context, req *kmsg.ProduceRequest, lease memo
 			}
 		}
 		if silent {
+			c.srv.stats.droppedBatches.Add(countRefused(resp))
 			return nil
 		}
 		return resp
 	}
+}
+
+// countRefused returns the number of batches that resp refuses.
+func countRefused(resp *kmsg.ProduceResponse) (n int64) {
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if p.ErrorCode != errNone && p.ErrorCode != errDuplicateSequenceNumber {
+				n++
+			}
+		}
+	}
+	return n
 }
 
 // pendingBatch is a batch whose answer depends on an append.
@@ -142,7 +154,7 @@ func (c *conn) produceBatch(req *kmsg.ProduceRequest, topic string, partition in
 // refuseBatch records an error and sets it in the answer for a partition.
 func (c *conn) refuseBatch(resp *kmsg.ProduceResponse, topic string, answer *kmsg.ProduceResponseTopicPartition, err error) {
 	c.refuse("produce", topic, err)
-	answer.ErrorCode, answer.ErrorMessage = produceCode(err), new(clients.Clean(err.Error(), maxErrorMessage))
+	answer.ErrorCode, answer.ErrorMessage = produceCode(err), new(c.explain(err))
 	switch {
 	case answer.ErrorCode == errCorruptMessage || answer.ErrorCode == errInvalidRecord:
 		c.srv.stats.malformed.Add(1)

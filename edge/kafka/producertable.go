@@ -136,8 +136,8 @@ func (t *producerTable) evictLocked() bool {
 func (t *producerTable) removeLocked(p *producer) {
 	p.closeLink()
 	p.charge.Release()
-	t.peak = max(t.peak, len(t.byKey))
 	delete(t.byKey, p.key)
+	t.byKey = memory.ShrinkMap(t.byKey, &t.peak)
 }
 
 // expire removes the producers that have been idle for producerTimeout at now.
@@ -149,7 +149,7 @@ func (t *producerTable) expire(now time.Time) {
 			t.removeLocked(p)
 		}
 	}
-	if t.byKey = memory.ShrinkMap(t.byKey, &t.peak); len(t.byKey) == 0 {
+	if len(t.byKey) == 0 {
 		t.converter.close() // only the user of a producer converts, so this does not wait
 	}
 }

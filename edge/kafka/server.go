@@ -64,6 +64,7 @@ type Server struct {
 type stats struct {
 	recordsIn, recordsOut, bytesIn, bytesOut atomic.Int64
 	refused, malformed, duplicates           atomic.Int64
+	droppedBatches                           atomic.Int64
 	skippedEntries, expiredGroups            atomic.Int64
 	expiredMessages                          atomic.Int64
 }
@@ -194,6 +195,7 @@ func (s *Server) Status() api.Status {
 		Refused:         s.stats.refused.Load(),
 		Malformed:       s.stats.malformed.Load(),
 		Duplicates:      s.stats.duplicates.Load(),
+		DroppedBatches:  s.stats.droppedBatches.Load(),
 		SkippedEntries:  s.stats.skippedEntries.Load(),
 		ExpiredGroups:   s.stats.expiredGroups.Load(),
 		ExpiredMessages: s.stats.expiredMessages.Load(),

@@ -175,6 +175,8 @@ func kafkaStatusProblems(st *kafkaapi.Status, others edge.Problems) (l edge.Prob
 		l.Add("kafka_group_idle", severity, "Kafka group %q has no members and holds a backlog of %s%s; start its consumer or delete the group; see wayside clients groups",
 			g.Name, units.Count(g.Lag(), "record"), more)
 	}
+	l.AddIncident("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",
+		"refused and lost, because a producer with acks=0 does not retry its batch; the log has the reasons; use acks=all")
 	l.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "entry",
 		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
 	l.AddIncident("kafka_groups_expired", edge.SeverityInfo, st.ExpiredGroups, "Kafka group",

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"runtime"
 
 	"github.com/klauspost/compress/snappy"
 	"github.com/klauspost/compress/zstd"
@@ -31,10 +30,6 @@ func (c codec) String() string { return [...]string{"none", "gzip", "snappy", "l
 
 var errFraming = errors.New("invalid framing")
 
-// collectAbove is the buffer size from which garbage is collected before the allocation. A few dead
-// buffers of that size exceed a small memory limit.
-const collectAbove = 4 << 20
-
 // budget limits and accounts for the buffers of one conversion.
 type budget struct {
 	limit int // bytes of uncompressed records
@@ -45,9 +40,7 @@ type budget struct {
 // buffer and the given bytes of earlier buffers that are still in use.
 func (b budget) alloc(n, inUse int) []byte {
 	b.lease.GrowTo(int64(n) + int64(inUse))
-	if n >= collectAbove {
-		runtime.GC()
-	}
+	memory.MakeRoom(n)
 	return make([]byte, 0, n)
 }
 
