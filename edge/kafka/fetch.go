@@ -47,9 +47,10 @@ type fetch struct {
 	maxWait            time.Duration
 	partitions         []fetchPartition // in request order
 
-	wake    chan struct{} // watches the topics of all partitions
-	charge  memory.Charge // of the segments and the write buffer
-	records recordCache
+	available int64         // estimated stored bytes, as of the last poll
+	wake      chan struct{} // watches the topics of all partitions
+	charge    memory.Charge // of the segments and the write buffer
+	records   recordCache
 }
 
 // partitionID is a partition as clients name it.
@@ -68,10 +69,10 @@ type fetchPartition struct {
 	offset   int64
 	maxBytes int
 
-	code     errorCode
-	index    *topic.Index // watched unless it is nil
-	bounds   topic.IndexBounds
-	segments []segment
+	code   errorCode
+	index  *topic.Index // watched unless it is nil
+	bounds topic.IndexBounds
+	converted
 }
 
 // fetch handles Fetch.
@@ -134,16 +135,17 @@ func (f *fetch) wait(ctx context.Context) error {
 
 // poll updates all partitions and reports whether the response is due.
 func (f *fetch) poll(ctx context.Context) bool {
-	due, available := len(f.partitions) == 0, int64(0)
+	due := len(f.partitions) == 0
+	f.available = 0
 	for i := range f.partitions {
 		p := &f.partitions[i]
 		f.update(ctx, p)
 		due = due || p.code != errNone
 		if p.hasRecords() {
-			available += max(min(p.index.EstimateBytes(uint64(p.offset), p.bounds.Readable), int64(p.maxBytes)), 1)
+			f.available += max(min(p.index.EstimateBytes(uint64(p.offset), p.bounds.Readable), int64(p.maxBytes)), 1)
 		}
 	}
-	return due || available >= int64(min(f.minBytes, maxFetchBytes))
+	return due || f.available >= int64(min(f.minBytes, maxFetchBytes))
 }
 
 // update sets the bounds or the error code of p. It opens the topic, again if that was unloaded.
@@ -210,51 +212,86 @@ func (c *conn) readFailed(topic string, err error) errorCode {
 	return errKafkaStorageError // consumers retry after it, but stop at POLICY_VIOLATION
 }
 
-// read converts the records of the response. It waits for its turn if there are any.
+// read converts the records of the response, if there are any.
+//
+// A response that fits into the write buffer holds no records while its client is slow, so it need not
+// wait for room. Consumers that keep up therefore do not queue behind those that read a backlog.
 func (f *fetch) read(ctx context.Context) error {
-	order := f.readOrder()
+	order, fetcher := f.readOrder(ctx), f.conn.srv.fetcher
 	if len(order) == 0 {
 		return nil
 	}
-	c, fetcher := f.conn, f.conn.srv.fetcher
+	if f.available <= fetchBufferBytes/2 && f.readSmall(ctx, order) {
+		return nil
+	}
 	if err := fetcher.lock(ctx); err != nil {
 		return err
 	}
 	defer fetcher.unlock()
-	room, empty := min(f.maxBytes, fetcher.responseLimit()), true
-	var all []*segment
+	n, _ := f.convert(ctx, order, fetcher.responseLimit(), true)
+	f.keep(order[:n])
+	return nil
+}
+
+// readSmall keeps the records if all of them fit into the write buffer, and reports whether they did.
+func (f *fetch) readSmall(ctx context.Context, order []*fetchPartition) bool {
+	turn := f.conn.srv.fetcher.turn
+	if turn.acquire(ctx) != nil {
+		return false
+	}
+	defer turn.release()
+	if _, complete := f.convert(ctx, order, fetchBufferBytes, false); complete {
+		f.keep(order)
+		return true
+	}
 	for _, p := range order {
-		if _, p.code = c.resolve(ctx, p.topic, p.partition, catalog.Consume); p.code != errNone {
-			continue // the permission was revoked during the wait
-		}
-		r, err := fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable, min(room, p.maxBytes), empty)
-		if err != nil {
-			p.code = c.readFailed(p.topic, err)
+		p.converted, p.code = converted{}, errNone
+	}
+	return false
+}
+
+// convert converts the records of the first n partitions into at most limit bytes, and reports whether
+// that was all of them. If whole is set, the first batch may exceed the limits.
+func (f *fetch) convert(ctx context.Context, order []*fetchPartition, limit int, whole bool) (n int, complete bool) {
+	room, complete := min(f.maxBytes, limit), true
+	for i, p := range order {
+		var err error
+		if p.converted, err = f.conn.srv.fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable, min(room, p.maxBytes), whole); err != nil {
+			p.code = f.conn.readFailed(p.topic, err)
 			continue
 		}
-		if empty {
-			c.firstFetched, empty = p.partitionID, false
+		full := p.stopped && (room <= p.maxBytes || p.bytes == 0)
+		room, whole, complete = room-p.bytes, false, complete && !p.stopped
+		if full || room <= 0 {
+			return i + 1, false
 		}
-		p.segments = r.segments
+	}
+	return len(order), complete
+}
+
+// keep charges and counts the records that convert has put into the partitions.
+func (f *fetch) keep(partitions []*fetchPartition) {
+	var all []*segment
+	for _, p := range partitions {
 		for i := range p.segments {
 			all = append(all, &p.segments[i])
 		}
-		c.countFetched(p, &r)
-		full := r.stopped && (room <= p.maxBytes || r.bytes == 0)
-		if room -= r.bytes; full || room <= 0 {
-			break
-		}
+		f.conn.countFetched(p)
 	}
+	f.conn.firstFetched = partitions[0].partitionID
 	f.charge.Set(int64(len(all)) * segmentOverhead)
-	f.records.hold(all...)
-	return nil
+	f.records.hold(all)
 }
 
 // readOrder returns the partitions that have records, starting after the one that the connection's
 // previous fetch read first. The order is by name, because clients rotate their requests too.
-func (f *fetch) readOrder() (order []*fetchPartition) {
+func (f *fetch) readOrder(ctx context.Context) (order []*fetchPartition) {
 	for i := range f.partitions {
-		if p := &f.partitions[i]; p.hasRecords() {
+		p := &f.partitions[i]
+		if p.hasRecords() { // the permission may have been revoked during the wait
+			_, p.code = f.conn.resolve(ctx, p.topic, p.partition, catalog.Consume)
+		}
+		if p.hasRecords() {
 			order = append(order, p)
 		}
 	}
@@ -263,14 +300,14 @@ func (f *fetch) readOrder() (order []*fetchPartition) {
 	return slices.Concat(order[next:], order[:next])
 }
 
-func (c *conn) countFetched(p *fetchPartition, r *converted) {
-	p.index.CountDelivered(r.records, int64(r.bytes))
-	c.listed.CountOut(int(r.records))
-	c.srv.stats.recordsOut.Add(r.records)
-	c.srv.stats.bytesOut.Add(int64(r.bytes))
-	if r.skipped > 0 {
-		c.srv.stats.skippedEntries.Add(r.skipped)
+func (c *conn) countFetched(p *fetchPartition) {
+	p.index.CountDelivered(p.records, int64(p.bytes))
+	c.listed.CountOut(int(p.records))
+	c.srv.stats.recordsOut.Add(p.records)
+	c.srv.stats.bytesOut.Add(int64(p.bytes))
+	if p.skipped > 0 {
+		c.srv.stats.skippedEntries.Add(p.skipped)
 		c.srv.logLimiter.WarnObject(c.host, "skipped entries that a Kafka consumer cannot read", p.topic,
-			"peer", c.address, "topic", p.topic, "partition", p.partition, "offset", p.offset, "entries", r.skipped, "err", r.whySkipped)
+			"peer", c.address, "topic", p.topic, "partition", p.partition, "offset", p.offset, "entries", p.skipped, "err", p.whySkipped)
 	}
 }

@@ -55,37 +55,57 @@ type fetcher struct {
 	maxUncompressed int // bytes of one entry
 	batches         wire.BatchReader
 
-	turn   chan struct{} // a semaphore of one, which is fair and can be abandoned
+	turn   gate          // held while converting
+	next   gate          // held by the caller of lock that is next, or has the turn
 	queued atomic.Int64  // callers that wait in lock
 	held   atomic.Int64  // bytes in all recordCaches
 	freed  chan struct{} // signaled when held falls
 }
 
 func newFetcher(limiter *memory.Limiter, maxUncompressed int) *fetcher {
-	return &fetcher{limiter: limiter, maxUncompressed: maxUncompressed, turn: make(chan struct{}, 1), freed: make(chan struct{}, 1)}
+	return &fetcher{limiter: limiter, maxUncompressed: maxUncompressed, turn: make(gate, 1), next: make(gate, 1), freed: make(chan struct{}, 1)}
 }
 
-// lock waits for the turn, and until there is room for another response.
+// gate is a mutex whose waiters are served in order and can give up. Its capacity is one.
+type gate chan struct{}
+
+func (g gate) acquire(ctx context.Context) error {
+	select {
+	case g <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (g gate) release() { <-g }
+
+// lock waits until there is room for another response, and then for the turn.
 func (f *fetcher) lock(ctx context.Context) error {
 	f.queued.Add(1)
 	defer f.queued.Add(-1)
-	select {
-	case f.turn <- struct{}{}:
-	case <-ctx.Done():
-		return context.Cause(ctx)
+	if err := f.next.acquire(ctx); err != nil {
+		return err
 	}
 	for f.full() {
 		select {
 		case <-f.freed:
 		case <-ctx.Done():
-			f.unlock()
+			f.next.release()
 			return context.Cause(ctx)
 		}
 	}
-	return nil
+	err := f.turn.acquire(ctx)
+	if err != nil {
+		f.next.release()
+	}
+	return err
 }
 
-func (f *fetcher) unlock() { <-f.turn }
+func (f *fetcher) unlock() {
+	f.turn.release()
+	f.next.release()
+}
 
 func (f *fetcher) full() bool { return f.held.Load() > f.limiter.Capacity(memory.PoolRead)/3 }
 
@@ -196,7 +216,7 @@ type recordCache struct {
 }
 
 // hold charges newly converted segments to an empty cache. The caller must have the turn.
-func (rc *recordCache) hold(segments ...*segment) {
+func (rc *recordCache) hold(segments []*segment) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	rc.holdLocked(segments)

@@ -10,11 +10,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/snappy"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
 )
 
 // smallSendBuffers keeps the kernel from taking a whole response off the server, as it does on loopback.
@@ -145,6 +148,27 @@ func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestConsumerThatKeepsUpDoesNotQueueBehindBacklogs(t *testing.T) {
+	f := serve(t)
+	s := f.source("t")
+	values := s.fill(2000, 10)
+	compressed, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, make([]byte, 50_000))
+	f.source("compressed").entry(&pulsarpb.MessageMetadata{
+		NumMessagesInBatch: new(int32(1)), Compression: pulsarpb.CompressionType_SNAPPY.Enum(), UncompressedSize: new(uint32(len(compressed))),
+	}, snappy.Encode(nil, compressed), nil)
+
+	fetcher := f.server.fetcher
+	fetcher.next.acquire(t.Context()) // as a fetch does that waits for room
+	backlog, expanding := f.dial(), f.dial()
+	backlog.send(fetchFrom("t", 0))
+	id := expanding.send(fetchFrom("compressed", 0))
+	f.eventually("both large responses are queued", func() bool { return fetcher.queued.Load() == 2 })
+	f.dial().fetchAll(fetchFrom("t", 1990))[0].expect(t, 2000, values[1990:]...)
+	fetcher.next.release()
+	req := fetchFrom("compressed", 0)
+	decodeFetched(t, req, expanding.receive(req, id))[0].expect(t, 1, string(make([]byte, 50_000)))
 }
 
 func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {

@@ -26,7 +26,7 @@ func (w responseWriter) Write(p []byte) (int, error) {
 func (f *fetch) write(ctx context.Context, correlationID int32) error {
 	size := 0
 	_ = f.encode(correlationID, func(fields []byte, p *fetchPartition) error { // cannot fail
-		size += len(fields) + p.recordBytes()
+		size += len(fields) + p.bytes
 		return nil
 	})
 	buffer := min(4+size, fetchBufferBytes)
@@ -70,13 +70,6 @@ func (f *fetch) writeRecords(ctx context.Context, out *bufio.Writer, p *fetchPar
 		}
 	}
 	return nil
-}
-
-func (p *fetchPartition) recordBytes() (n int) {
-	for i := range p.segments {
-		n += p.segments[i].size
-	}
-	return n
 }
 
 // encode passes the frame without its size to emit, in parts: fields, followed by the records of p.
@@ -138,7 +131,7 @@ func (f *fetch) encodePartition(e *fieldEncoder, p *fetchPartition) {
 	if f.version >= 11 {
 		e.int32(-1) // preferred_read_replica
 	}
-	e.length(p.recordBytes()) // never null, which librdkafka cannot parse
+	e.length(p.bytes) // never null, which librdkafka cannot parse
 }
 
 // fieldEncoder appends the primitive types of Kafka's protocol guide to buf. Flexible versions

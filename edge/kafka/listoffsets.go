@@ -76,10 +76,10 @@ func (f *fetcher) findTimestamp(ctx context.Context, t *topic.Topic, target int6
 	if err != nil || from >= end {
 		return offset, timestamp, err
 	}
-	if err := f.lock(ctx); err != nil {
+	if err := f.turn.acquire(ctx); err != nil {
 		return offset, timestamp, err
 	}
-	defer f.unlock()
+	defer f.turn.release()
 	_, err = t.Index().Read(ctx, from, end, func(e *edge.Entry) bool {
 		_, scratch := record.Sizes(e, f.maxUncompressed)
 		defer f.reserve(scratch).Release()
