@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -112,7 +111,7 @@ func (c *conn) authorizeTopics(g *consumerGroup, names []edge.TopicName) error {
 	for _, name := range names {
 		// The error of a tenant that does not exist is ignored: nobody can read such a topic.
 		if err := c.srv.broker.Authorizer().AllowConsume(c.role, name, g.subscription()); errors.Is(err, edge.ErrUnauthorized) {
-			return fmt.Errorf("topic %s: %w", name, err)
+			return edge.WithHint(edge.ErrUnauthorized, "role %q may not consume the group's topic %s; see wayside permissions list, or use another group", c.role, name)
 		}
 	}
 	return nil
@@ -140,20 +139,6 @@ func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.Topi
 		}
 	}
 	return names
-}
-
-// handleRebalance is like handleLeased for a handler that waits for other clients, which can take
-// minutes. The handler releases the request's lease before that.
-func handleRebalance[T any, R request[T]](f func(c *conn, ctx context.Context, req R, release func()) (kmsg.Response, memory.Lease)) handler {
-	return handler{
-		newRequest: func() kmsg.Request { return R(new(T)) },
-		serve: func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) (r reply) {
-			release := sync.OnceFunc(func() { lease.Release() })
-			defer release()
-			r.response, r.lease = f(c, ctx, req.(R), release)
-			return r
-		},
-	}
 }
 
 // awaitReply waits for a reply of the state machine, and applies the group's timeouts meanwhile. If
@@ -192,15 +177,13 @@ func (c *conn) findCoordinator(_ context.Context, req *kmsg.FindCoordinatorReque
 }
 
 // joinGroup handles JoinGroup. It returns when the first phase of the rebalance has ended.
-func (c *conn) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, release func()) (kmsg.Response, memory.Lease) {
+func (c *conn) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest) (kmsg.Response, memory.Lease) {
 	result := group.JoinResult{MemberID: req.MemberID}
 	err := c.useGroup(ctx, req.Group, req.MemberID == "", func(g *consumerGroup) error {
 		replies, err := c.startJoin(g, req)
 		if err != nil {
 			return err
 		}
-		req.Protocols = nil
-		release()
 		if result, err = awaitReply(ctx, c.srv.groups, g, replies); err != nil {
 			return err
 		}
@@ -272,7 +255,7 @@ func (c *conn) startJoin(g *consumerGroup, req *kmsg.JoinGroupRequest) (<-chan g
 }
 
 // syncGroup handles SyncGroup. It returns when the leader has sent the assignments.
-func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, release func()) (kmsg.Response, memory.Lease) {
+func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrSyncGroupResponse()
 	var lease memory.Lease
 	err := c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
@@ -292,8 +275,6 @@ func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, releas
 			g.members.Sync(now, req.MemberID, req.Generation, assignments, func(result group.SyncResult) { replies <- result })
 		})
 		room.Release()
-		req.GroupAssignment = nil
-		release()
 		result, err := awaitReply(ctx, co, g, replies)
 		if err = cmp.Or(err, result.Err); err != nil {
 			return err

@@ -30,7 +30,6 @@ const (
 
 // offsetCommit handles OffsetCommit. The partitions share one sync, except on their first commit.
 func (c *conn) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) kmsg.Response {
-	ctx = catalog.WithRole(ctx, c.role)
 	resp := kmsg.NewPtrOffsetCommitResponse()
 	for _, t := range req.Topics {
 		partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(t.Partitions))

@@ -1,18 +1,20 @@
 package kafka
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/kafka/api"
 	"wayside/edge/kafka/internal/group"
 	"wayside/edge/topic"
@@ -28,16 +30,23 @@ func wantEqual[T comparable](t *testing.T, what string, got, want T) {
 // fillPartition stores batches of ten records. Each value is its offset.
 func (f *fixture) fillPartition(topic string, partition int32, from, batches int) {
 	f.t.Helper()
-	cl := f.kgo(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ManualFlushing())
-	defer cl.Close()
-	for i := range 10 * batches {
-		cl.Produce(f.t.Context(), &kgo.Record{Topic: topic, Partition: partition, Value: fmt.Append(nil, from+i)}, func(_ *kgo.Record, err error) {
-			if err != nil {
-				f.t.Error(err)
-			}
-		})
-		if i%10 == 9 {
-			cl.Flush(f.t.Context())
+	c := f.dial()
+	defer c.Close()
+	for i := range batches {
+		batch := kmsg.RecordBatch{Magic: 2, LastOffsetDelta: 9, NumRecords: 10, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1}
+		for j := range 10 {
+			r := kmsg.Record{OffsetDelta: int32(j), Value: fmt.Append(nil, from+10*i+j)}
+			r.Length = int32(len(r.AppendTo(nil)) - 1)
+			batch.Records = r.AppendTo(batch.Records)
+		}
+		const lengthEnd, crcEnd = 12, 21
+		data := batch.AppendTo(nil)
+		batch.Length, batch.CRC = int32(len(data)-lengthEnd), int32(crc32.Checksum(data[crcEnd:], crc32.MakeTable(crc32.Castagnoli)))
+		resp := call[*kmsg.ProduceResponse](c, &kmsg.ProduceRequest{Version: 7, Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{
+			{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: batch.AppendTo(nil)}}},
+		}})
+		if code := resp.Topics[0].Partitions[0].ErrorCode; code != errNone {
+			f.t.Fatalf("produce: error code %d", code)
 		}
 	}
 }
@@ -355,4 +364,61 @@ func TestIdleTimeSurvivesRestartsUntilGroupIsUsed(t *testing.T) {
 	wantEqual(t, "days left", run(6*day), 1)
 	run(day)
 	wantEqual(t, "groups", len(f.dial().groupNames()), 0)
+}
+
+// passwordlessUsers accepts every user name as a role.
+type passwordlessUsers struct{}
+
+func (passwordlessUsers) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+	user, _, _ := strings.Cut(string(c.Data), ":")
+	return edge.Identity{Role: user, Method: c.Method}, nil
+}
+
+func (passwordlessUsers) Valid(edge.Identity) bool { return true }
+
+func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
+	f := serve(t, func(o *Options, bo *broker.Options) { o.Authenticator, bo.Authorize = passwordlessUsers{}, true })
+	grant := func(name edge.TopicName, permissions catalog.Permissions) {
+		wantEqual(t, "grant", f.broker.UpdatePolicies(t.Context(), name.String(), func(p *catalog.Policies) error {
+			p.Permissions = &permissions
+			return nil
+		}), nil)
+	}
+	login := func(user string) *client {
+		c := f.dial()
+		call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"})
+		call[*kmsg.SASLAuthenticateResponse](c, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00" + user + "\x00secret")})
+		return c
+	}
+	private := f.createTopic("private", 0)
+	grant(private, catalog.Permissions{"owner": {catalog.Consume}, "other": {catalog.Produce}})
+	grant(f.createTopic("open", 0), catalog.Permissions{"other": {catalog.Consume}})
+	login("owner").commitOffset("stored", "private", 0, "")
+	f.restart()
+	owner, other := login("owner"), login("other")
+	member := owner.joinAlone("live", "private")
+
+	for _, g := range []string{"stored", "live"} {
+		for request, code := range map[string]errorCode{
+			"join":     call[*kmsg.JoinGroupResponse](other, joinRequest(g, "open")).ErrorCode,
+			"sync":     call[*kmsg.SyncGroupResponse](other, &kmsg.SyncGroupRequest{Group: g, MemberID: member, Generation: 1}).ErrorCode,
+			"leave":    call[*kmsg.LeaveGroupResponse](other, &kmsg.LeaveGroupRequest{Group: g, MemberID: member}).ErrorCode,
+			"describe": call[*kmsg.DescribeGroupsResponse](other, &kmsg.DescribeGroupsRequest{Groups: []string{g}}).Groups[0].ErrorCode,
+			"fetch":    call[*kmsg.OffsetFetchResponse](other, &kmsg.OffsetFetchRequest{Version: 7, Group: g}).ErrorCode,
+			"commit":   other.commitCode(commitRequest(g, "open", 0, "")),
+			"delete":   other.deleteGroup(g),
+		} {
+			wantEqual(t, request+" "+g, code, errGroupAuthorizationFailed)
+		}
+	}
+	wantEqual(t, "join a new group", call[*kmsg.JoinGroupResponse](other, joinRequest("new", "open", "private")).ErrorCode, errGroupAuthorizationFailed)
+	wantEqual(t, "commit to a new group", other.commitCode(commitRequest("new", "private", 0, "")), errTopicAuthorizationFailed)
+	wantEqual(t, "fetch from a new group", other.offsets("new", "private"), fmt.Sprint("error ", errTopicAuthorizationFailed))
+	other.joinAlone("own", "open")
+	wantEqual(t, "groups of other", fmt.Sprint(other.groupNames()), "[own]")
+	wantEqual(t, "groups of owner", fmt.Sprint(owner.groupNames()), "[live stored]")
+
+	grant(private, nil)
+	beat := call[*kmsg.HeartbeatResponse](owner, &kmsg.HeartbeatRequest{Group: "live", MemberID: member, Generation: 1})
+	wantEqual(t, "heartbeat after a revocation", beat.ErrorCode, errGroupAuthorizationFailed)
 }

@@ -42,8 +42,8 @@ func requestTypes() []requestType {
 
 		// Groups.
 		{kmsg.FindCoordinator, 0, 3, 3, handle((*conn).findCoordinator)},
-		{kmsg.JoinGroup, 0, 4, 7, handleRebalance((*conn).joinGroup)},
-		{kmsg.SyncGroup, 0, 2, 5, handleRebalance((*conn).syncGroup)},
+		{kmsg.JoinGroup, 0, 4, 7, handleLeased((*conn).joinGroup)},
+		{kmsg.SyncGroup, 0, 2, 5, handleLeased((*conn).syncGroup)},
 		{kmsg.Heartbeat, 0, 2, 4, handle((*conn).heartbeat)},
 		{kmsg.LeaveGroup, 0, 2, 4, handle((*conn).leaveGroup)},
 		{kmsg.OffsetCommit, 2, 6, 8, handle((*conn).offsetCommit)},

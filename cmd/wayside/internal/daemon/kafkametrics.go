@@ -35,6 +35,8 @@ var kafkaMetrics = []struct {
 		value: func(s *kafkaapi.Status) int64 { return s.SkippedEntries }},
 	{name: "wayside_kafka_expired_groups_total", help: "Kafka groups that were deleted after kafka.group_expiry without members.", counter: true,
 		value: func(s *kafkaapi.Status) int64 { return s.ExpiredGroups }},
+	{name: "wayside_kafka_expired_records_total", help: "Unread records of expired Kafka groups, which are no longer kept for them.", counter: true,
+		value: func(s *kafkaapi.Status) int64 { return s.ExpiredMessages }},
 }
 
 // newKafkaMetrics exports the status of the Kafka front end. The limit on groups bounds the series.
