@@ -127,9 +127,13 @@ func (co *coordinator) maintain(ctx context.Context) {
 		}
 	}
 	co.each(func(g *consumerGroup) {
+		var vacant bool
+		co.update(g, func(time.Time) { vacant = g.members.Vacant() })
 		for _, name := range co.topics(g) {
 			if subs := open[name]; subs == nil || !subs.Has(g.subscription()) {
 				_ = co.index(ctx, g, name, subs)
+			} else if !vacant {
+				subs.KeepAlive(g.subscription()) // some clients do not commit while there are no records
 			}
 		}
 		if err := co.age(ctx, g); err != nil && ctx.Err() == nil {

@@ -422,3 +422,15 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	beat := call[*kmsg.HeartbeatResponse](owner, &kmsg.HeartbeatRequest{Group: "live", MemberID: member, Generation: 1})
 	wantEqual(t, "heartbeat after a revocation", beat.ErrorCode, errGroupAuthorizationFailed)
 }
+
+func TestMembersKeepSubscriptionFromExpiringByPolicy(t *testing.T) {
+	f := serve(t)
+	name, c := f.createTopic("t", 0), f.dial()
+	c.commitOffset("g", "t", 0, "")
+	c.joinAlone("g", "t")
+	joined := time.Now()
+	f.server.groups.maintain(t.Context())
+	if use := f.subscriptionsOf(name).Expirable()[0]; use.LastLeft.Before(joined) {
+		t.Errorf("the subscription counts as inactive since %v", use.LastLeft)
+	}
+}

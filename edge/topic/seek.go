@@ -185,13 +185,6 @@ func (s *Subscription) bookmarkLocked() (Bookmark, bool) {
 	return Bookmark{index, fields[2]}, err == nil
 }
 
-// Has reports whether a subscription exists. It does not block.
-func (ss *SubscriptionSet) Has(name string) bool {
-	ss.topic.mu.Lock()
-	defer ss.topic.mu.Unlock()
-	return ss.byName[name] != nil
-}
-
 // Bookmark returns what SetBookmark has stored. If there is none, or a seek, an acknowledgement or an
 // expiry has moved the cursor since, it returns the first unacknowledged message without a note. It
 // may read from the store. After edge.ErrUnloaded, the caller must open the topic again.
@@ -225,6 +218,7 @@ func (ss *SubscriptionSet) Bookmark(ctx context.Context, name string) (Bookmark,
 // After edge.ErrUnloaded, the caller must open the topic again.
 func (ss *SubscriptionSet) SetBookmark(ctx context.Context, name string, b Bookmark) (synced func(context.Context) error, err error) {
 	ss.topic.markUsed()
+	ss.KeepAlive(name)
 	done := make(chan error, 1)
 	synced = func(ctx context.Context) error {
 		select {
@@ -235,7 +229,7 @@ func (ss *SubscriptionSet) SetBookmark(ctx context.Context, name string, b Bookm
 		}
 	}
 	s, _ := ss.get(ctx, name) // nil if it is missing
-	if s != nil && s.confirmBookmark(b) {
+	if s != nil && s.isDurableBookmark(b) {
 		done <- nil
 		return synced, nil
 	}
@@ -258,12 +252,10 @@ func (ss *SubscriptionSet) SetBookmark(ctx context.Context, name string, b Bookm
 	return synced, nil
 }
 
-// confirmBookmark counts as a use of the subscription, so that a policy does not delete it as
-// inactive. It reports whether b is the current bookmark, and durable.
-func (s *Subscription) confirmBookmark(b Bookmark) bool {
+// isDurableBookmark reports whether b is the current bookmark and has been synced.
+func (s *Subscription) isDurableBookmark(b Bookmark) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.lastDisconnect = time.Now()
 	current, ok := s.bookmarkLocked()
 	return ok && current == b && s.closed == nil && s.bookmark.synced.Load() == s.bookmark.queued
 }

@@ -140,6 +140,13 @@ func (ss *SubscriptionSet) Names() []string {
 	return slices.Sorted(maps.Keys(durable))
 }
 
+// Has reports whether a subscription exists. It does not block.
+func (ss *SubscriptionSet) Has(name string) bool {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	return ss.byName[name] != nil
+}
+
 // Create creates a durable subscription whose next entry is at, which may be edge.Earliest or
 // edge.Latest. It returns edge.ErrExists if the subscription exists.
 func (ss *SubscriptionSet) Create(ctx context.Context, name string, at edge.Position) error {
@@ -235,6 +242,18 @@ func (ss *SubscriptionSet) Expirable() (list []SubscriptionUse) {
 		}
 	}
 	return list
+}
+
+// KeepAlive restarts the inactivity of a subscription whose clients read without a Consumer, as if
+// one had just left. It does not block.
+func (ss *SubscriptionSet) KeepAlive(name string) {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	if s := ss.byName[name]; s != nil {
+		s.mu.Lock()
+		s.lastDisconnect = time.Now()
+		s.mu.Unlock()
+	}
 }
 
 // Delete deletes a subscription and its cursor. Without force, it fails if the subscription has
