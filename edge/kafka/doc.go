@@ -1,2 +1,37 @@
-// Package kafka serves a broker's topics over the Kafka protocol.
+// Package kafka serves a broker's topics over the Kafka protocol, as a cluster of one node. It follows
+// Kafka's protocol guide, and uses franz-go's kmsg as its codec.
+//
+//	server, err := kafka.New(b, kafka.DefaultOptions())
+//	if err != nil {
+//		return err
+//	}
+//	go server.Serve(l)
+//	defer server.Close(ctx) // before the broker is closed
+//
+// # Topics
+//
+// A Kafka topic is a persistent topic of Options.Namespace, or is named "tenant/namespace/topic". A topic
+// without partitions is partition 0. A record batch is stored as one Pulsar entry, and an offset is a
+// message index. A consumer group's offset is a durable subscription.
+//
+// # Requests
+//
+// requestTypes lists the requests and their versions. Each handler documents how it deviates from
+// Kafka. A request that is unknown, malformed or too large closes the connection, because the protocol
+// has no general error response. To add a request or a version, add it there and to scanner.body.
+//
+// Responses keep the order of the requests. Only Produce requests overlap, so that they share a sync.
+// Permissions are checked for each request.
+//
+// # Memory
+//
+// A connection is charged for one small request and response. Beyond that:
+//
+//   - The bytes of a request are leased from memory.PoolPublish before they are read.
+//   - Its elements are counted, limited and charged before they are decoded.
+//   - A request that can wait, such as Fetch or JoinGroup, holds no lease meanwhile.
+//   - A response is leased from memory.PoolRead.
+//
+// A client that stops sending or reading while it holds a lease that others wait for is disconnected.
+// Fetch gives up its records instead, and reads them again when the client continues.
 package kafka
