@@ -126,17 +126,13 @@ func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error
 	// A lease makes the client wait while memory is short. The handshake takes none, because a client
 	// without credentials must not delay others.
 	if t.pipelined || x.size > smallRequest && !isHandshake(x.key) {
-		n := x.size
-		if t.pipelined {
-			n += min(x.size, maxElements) * elementBytes // the most that it can have
-		}
-		if x.lease, err = c.srv.broker.Memory().Acquire(c.requestCtx, memory.PoolPublish, int64(n)); err != nil {
+		if x.lease, err = c.srv.broker.Memory().Acquire(c.requestCtx, memory.PoolPublish, int64(x.size)); err != nil {
 			return err
 		}
 	}
 	memory.MakeRoom(x.size)
 	frame := make([]byte, x.size)
-	if err := c.fill(frame); err != nil {
+	if err := c.fill(frame, x.lease.Bytes() > 0); err != nil {
 		return err
 	}
 	if x.key == kmsg.ApiVersions && x.version > t.unadvertised {
@@ -154,49 +150,51 @@ func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error
 		return closeErrorf(clients.ReasonLimit, "%s has %d topics, partitions and other elements, but the limit is %d; send less in one request",
 			keyName(x.key), elements, maxElements)
 	}
-	if !t.pipelined {
-		if err := c.chargeRequest(x, elements); err != nil {
-			return err
-		}
+	if err := c.chargeRequest(x, elements, t.pipelined); err != nil {
+		return err
 	}
 	if err := req.ReadFrom(body); err != nil {
 		return protocolErrorf("%s version %d is malformed: %v", keyName(x.key), x.version, err)
 	}
 	c.identify(x.key, clientID)
 
-	if !t.pipelined {
+	if t.pipelined {
+		records := x.lease.Split(int64(x.size))
+		x.wait = t.serve(c, catalog.WithRole(c.requestCtx, c.role), req, records).wait
+	} else {
 		x.run = func(ctx context.Context) reply { return t.serve(c, ctx, req, memory.Lease{}) }
 		x.done = make(chan struct{})
-		return nil
 	}
-	records := x.lease.Split(int64(x.size))
-	if excess := x.lease.Bytes() - int64(elements*elementBytes); excess > 0 {
-		x.lease.Split(excess).Release()
-	}
-	x.wait = t.serve(c, catalog.WithRole(c.requestCtx, c.role), req, records).wait
 	return nil
 }
 
-// chargeRequest replaces the lease of an ordinary request with a charge. Its handler may block for as
-// long as the client asks, and producers must not wait for that.
-func (c *conn) chargeRequest(x *exchange, elements int) (err error) {
-	n := elements * elementBytes
-	if x.size > smallRequest {
-		n += 2 * x.size // the frame, and the strings that are copied from it
+// chargeRequest takes the memory for decoding a request. It does not wait for a pool, which could
+// deadlock while x has a lease. An ordinary request gives up that lease for a charge: its handler may
+// block for as long as the client asks, and producers must not wait for that.
+func (c *conn) chargeRequest(x *exchange, elements int, pipelined bool) (err error) {
+	n := int64(elements * elementBytes)
+	if !pipelined && x.size > smallRequest {
+		n += 2 * int64(x.size) // the frame, and the strings that are copied from it
 	}
-	if n > smallElements*elementBytes && !isHandshake(x.key) {
-		if x.charge, err = c.srv.broker.Reserve(int64(n), "a Kafka request"); err != nil {
+	switch {
+	case isHandshake(x.key):
+	case n > smallElements*elementBytes:
+		if x.charge, err = c.srv.broker.Reserve(n, "a Kafka request"); err != nil {
 			return closeErrorf(clients.ReasonLimit, "%v", err)
 		}
+	case pipelined: // connectionBytes covers only one request
+		x.lease.GrowTo(int64(x.size) + n + elementBytes)
 	}
-	x.lease.Release()
-	x.lease = memory.Lease{}
+	if !pipelined {
+		x.lease.Release()
+		x.lease = memory.Lease{}
+	}
 	return nil
 }
 
 // fill reads len(buf) bytes of the current frame. The client must send them within FrameTimeout plus
-// the time that minRate allows, and at minRate while others are waiting for memory.
-func (c *conn) fill(buf []byte) error {
+// the time that minRate allows, and at minRate if buf is leased while others are waiting for memory.
+func (c *conn) fill(buf []byte, leased bool) error {
 	if len(buf) <= c.in.Buffered() {
 		_, err := io.ReadFull(c.in, buf)
 		return err
@@ -211,7 +209,7 @@ func (c *conn) fill(buf []byte) error {
 		if !errors.Is(err, os.ErrDeadlineExceeded) || c.requestCtx.Err() != nil {
 			return err
 		}
-		slow := size > smallRequest && transferTime(n) < o.SlowClientGrace
+		slow := leased && transferTime(n) < o.SlowClientGrace
 		if time.Now().After(end) || slow && c.srv.broker.Memory().Contended(memory.PoolPublish) {
 			return closeErrorf(clients.ReasonTimeout, "the client sent only %d of a request's %d bytes in time; check its network", size-len(buf), size)
 		}

@@ -41,7 +41,7 @@ func (c *client) expectTopics(req *kmsg.MetadataRequest, want string) {
 
 func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
 	f := serve(t)
-	if err := f.broker.Catalog().EnsureNamespace(t.Context(), "public", "other"); err != nil {
+	if err := f.broker.Catalog().EnsureNamespace(t.Context(), "public", "public/other"); err != nil {
 		t.Fatal(err)
 	}
 	for topic, partitions := range map[string]int{"a": 0, "b": 3, "my-partition-test": 0, "with space": 0, "non-persistent://public/default/n": 2, "public/other/c": 2} {

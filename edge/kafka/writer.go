@@ -18,7 +18,7 @@ const (
 	// writeChunk is the unit in which the progress of a write is observed, in bytes.
 	writeChunk = 64 << 10
 	// stallCheckInterval is how often a blocked write is checked.
-	stallCheckInterval = 50 * time.Millisecond
+	stallCheckInterval = 200 * time.Millisecond
 )
 
 // leaseResponse waits for the memory to build and encode a response of about size bytes. A small one
