@@ -46,6 +46,10 @@ func FuzzConnection(f *testing.F) {
 	}
 
 	fixtures := map[bool]*fixture{false: serve(f), true: serve(f, secured(nil))}
+	f.Cleanup(func() { // before the second fixture looks for leaked goroutines
+		fixtures[false].stop()
+		fixtures[false].store.Close()
+	})
 	runs := map[bool]int{}
 	pipe, _ := net.Pipe()
 	f.Fuzz(func(t *testing.T, data []byte, secure bool) {
