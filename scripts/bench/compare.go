@@ -1,7 +1,9 @@
 package main
 
 import (
+	"bench/report"
 	"cmp"
+	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -12,10 +14,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
-
-	"bench/report"
 )
 
 const smallSize = 128 // payload bytes in drain and fan-out scenarios
@@ -74,10 +76,30 @@ func compare(args []string) error {
 		}
 	}
 	c.printHeader(dir, notices)
-	if err := c.measureAll(); err != nil {
+	printMemory := watchMemory(c.peers)
+	err = c.measureAll()
+	printMemory()
+	if err != nil {
 		return err
 	}
 	return saveSection(c.save, "publish", &report.Section{Setup: setup, Publish: c.samples})
+}
+
+// watchMemory samples the peers' anonymous memory until the returned function prints the peaks.
+func watchMemory(peers []*peer) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	peaks := make([]*atomic.Int64, len(peers))
+	for i, p := range peers {
+		peaks[i] = watchPeak(ctx, &wg, p)
+	}
+	return func() {
+		cancel()
+		wg.Wait()
+		for i, p := range peers {
+			fmt.Printf("%s: peak anonymous memory %.1f MiB\n", p.name, mib(peaks[i].Load()))
+		}
+	}
 }
 
 // parseComparison returns the comparison that the command line describes, without its peers.
@@ -90,6 +112,7 @@ func parseComparison(args []string) (*comparison, error) {
 	f.StringVar(&c.files.redis, "redis", "", "`path` of redis-server")
 	f.StringVar(&c.files.mosquitto, "mosquitto", "", "`path` of mosquitto")
 	f.StringVar(&c.files.pulsar, "pulsar", "", "`path` of scripts/dev/pulsar")
+	f.StringVar(&c.files.kafka, "kafka", "", "`path` of scripts/dev/kafka")
 	f.StringVar(&c.peerNames, "peers", defaultPeers, "`names` of the brokers; the first is compared with the others: "+candidateNames(candidates(c.files, ""))+", or all")
 	chosen := f.String("cells", defaultScenarios, "`names` of the scenarios, or their prefixes before a dash: "+scenarioNames(scenarios())+", or all")
 	f.StringVar(&c.data, "data", "", "`directory` in which to create the temporary data directory")

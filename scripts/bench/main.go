@@ -1,7 +1,7 @@
 // Command bench compares Wayside with other brokers on one machine. Start it with
 // scripts/bench/run.
 //
-//	bench -wayside FILE [-nats FILE] [-redis FILE] [-mosquitto FILE] [-pulsar SCRIPT] [flags]
+//	bench -wayside FILE [-nats FILE] [-redis FILE] [-mosquitto FILE] [-pulsar SCRIPT] [-kafka SCRIPT] [flags]
 //	bench outage|sensor|restart|memory|backlog -wayside FILE [flags]
 //	bench page RESULTS
 //
@@ -14,7 +14,7 @@
 // Brokers that speak the Pulsar protocol are driven by the official Go client. Two of them are
 // built into this command as upper bounds: "bench null HOST:PORT" stores nothing, and "bench limit
 // HOST:PORT FILE" does one write and one fsync per group of messages. JetStream, Redis and
-// Mosquitto are driven by their native clients.
+// Mosquitto are driven by their native clients, and the Kafka protocol by franz-go.
 package main
 
 import (

@@ -13,7 +13,7 @@ import (
 const defaultPeers = "wayside,null,jetstream"
 
 // programs holds the paths of the servers. A path is empty if the server is not installed.
-type programs struct{ wayside, nats, redis, mosquitto, pulsar string }
+type programs struct{ wayside, nats, redis, mosquitto, pulsar, kafka string }
 
 // A candidate describes how to create a peer from a data directory and two free addresses.
 type candidate struct {
@@ -42,6 +42,12 @@ func candidates(paths programs, self string) []candidate {
 				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", unused, "--admin", admin,
 					"--mqtt", address, "--set", "storage.quota=16GiB"}}, err
 		}},
+		{"wayside-kafka", paths.wayside, func(dir, address, admin string) (*peer, error) {
+			pulsar, err := freeAddress()
+			return &peer{driver: waysideKafkaDriver{kafkaDriver{address}, pulsarDriver{url: "pulsar://" + pulsar, admin: "http://" + admin}}, batches: true,
+				command: []string{paths.wayside, "serve", "--data", filepath.Join(dir, "data"), "--listen", pulsar, "--admin", admin,
+					"--kafka", address, "--set", "storage.quota=16GiB"}}, err
+		}},
 		{"null", self, func(dir, address, _ string) (*peer, error) {
 			return &peer{driver: &pulsarDriver{url: "pulsar://" + address}, batches: true, command: []string{self, "null", address}}, nil
 		}},
@@ -59,6 +65,10 @@ func candidates(paths programs, self string) []candidate {
 		}},
 		{"mosquitto", paths.mosquitto, newMosquitto(paths.mosquitto)},
 		{"pulsar", paths.pulsar, newPulsar(paths.pulsar)},
+		{"kafka", paths.kafka, func(dir, address, controller string) (*peer, error) {
+			return &peer{driver: kafkaDriver{address}, batches: true,
+				command: []string{paths.kafka, dir, address, controller, "log.flush.interval.messages=1"}}, nil
+		}},
 	}
 }
 

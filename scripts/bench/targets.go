@@ -18,6 +18,11 @@ func targets() map[string][]target {
 		{fanoutClean, "mosquitto", 128, 1 / 1.5},
 		{fanoutEach, "mosquitto", 128, 1 / 3.0},
 		{latencyQoS0, "mosquitto", 128, 1 / 2.0},
+	}, "wayside-kafka": {
+		{batched, "wayside", 128, 0.7},
+		{"publish-1", "kafka", 128, 1},
+		{"publish-16", "kafka", 128, 1},
+		{batched, "kafka", 128, 1},
 	}}
 }
 

@@ -1,0 +1,83 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// kafkaDriver publishes with franz-go: idempotent, with acks=all and without compression. It has no
+// consumers. A Kafka client cannot turn batching off: a request carries all messages that are waiting.
+type kafkaDriver struct{ address string }
+
+// request sends one request on a new connection.
+func (d kafkaDriver) request(req kmsg.Request) (kmsg.Response, error) {
+	c, err := kgo.NewClient(kgo.SeedBrokers(d.address))
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	return c.Request(ctx, req)
+}
+
+func (d kafkaDriver) prepare(t topic) error {
+	req := kmsg.NewPtrCreateTopicsRequest()
+	req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: t.name, NumPartitions: 1, ReplicationFactor: 1}}
+	resp, err := d.request(req)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
+}
+
+func (d kafkaDriver) drop(t topic) error {
+	req := kmsg.NewPtrDeleteTopicsRequest()
+	req.TopicNames, req.Topics = []string{t.name}, []kmsg.DeleteTopicsRequestTopic{{Topic: &t.name}}
+	resp, err := d.request(req)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
+}
+
+func (d kafkaDriver) open(t topic, batch int) (publisher, error) {
+	var linger time.Duration
+	if batch > 0 {
+		linger = time.Millisecond
+	}
+	c, err := kgo.NewClient(kgo.SeedBrokers(d.address), kgo.DefaultProduceTopic(t.name), kgo.ProducerLinger(linger),
+		kgo.MaxBufferedRecords(window), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordDeliveryTimeout(time.Minute))
+	return kafkaPublisher{c}, err
+}
+
+func (kafkaDriver) consume(topic, string, int, func([]byte)) (consumer, error) {
+	return nil, errors.ErrUnsupported
+}
+
+// waysideKafkaDriver adds a subscription to each topic, so that Wayside keeps its messages.
+type waysideKafkaDriver struct {
+	kafkaDriver
+	pulsar pulsarDriver
+}
+
+func (d waysideKafkaDriver) prepare(t topic) error { return d.pulsar.prepare(t) }
+
+type kafkaPublisher struct{ client *kgo.Client }
+
+func (p kafkaPublisher) publish(payload []byte) error {
+	return p.client.ProduceSync(context.Background(), kgo.SliceRecord(payload)).FirstErr()
+}
+
+func (p kafkaPublisher) send(payload []byte, done func(error)) {
+	p.client.Produce(context.Background(), kgo.SliceRecord(payload), func(_ *kgo.Record, err error) { done(err) })
+}
+
+func (p kafkaPublisher) flush() error { return p.client.Flush(context.Background()) }
+
+func (p kafkaPublisher) close() { p.client.Close() }
