@@ -22,7 +22,7 @@ RUN export GOARCH="$TARGETARCH" && \
 
 FROM scratch
 LABEL org.opencontainers.image.title="Wayside" \
-      org.opencontainers.image.description="A store-and-forward edge broker for Apache Pulsar and MQTT clients"
+      org.opencontainers.image.description="A store-and-forward edge broker for Apache Pulsar, MQTT and Kafka clients"
 COPY --from=build /image/ /
 # A new named volume takes its owner from /var/lib/wayside.
 COPY --from=build --chown=65532:65532 /volume/ /var/lib/
