@@ -1,0 +1,90 @@
+package cli
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// kafkaClient returns a client of the named listener that produces to the topic readings.
+func (b *testBroker) kafkaClient(listener string, options ...kgo.Opt) *kgo.Client {
+	b.t.Helper()
+	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(b.address(listener)), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("readings"))...)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	b.t.Cleanup(c.Close)
+	return c
+}
+
+func produceRecord(t *testing.T, c *kgo.Client, key, value string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+	defer cancel()
+	if err := c.ProduceSync(ctx, kgo.KeyStringRecord(key, value)).FirstErr(); err != nil {
+		t.Fatalf("produce %s: %v", key, err)
+	}
+}
+
+func TestBothKafkaListenersStoreInTheKafkaNamespace(t *testing.T) {
+	dir := t.TempDir()
+	b, _, _ := serveTLS(t, dir, append(setFlags("listen.kafka_tls="+anyPort, "kafka.namespace=plant/logs"), "--kafka", anyPort)...)
+	pem, err := os.ReadFile(filepath.Join(dir, "cert"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	config.RootCAs.AppendCertsFromPEM(pem)
+	produceRecord(t, b.kafkaClient("kafka"), "plain", "1")
+	produceRecord(t, b.kafkaClient("kafka_tls", kgo.DialTLSConfig(config), kgo.ClientID("shipper")), "tls", "2")
+
+	run(t, "", "consume", "plant/logs/readings", "--from", "earliest", "-n", "2", "--keys", "--url", b.url).want(t, exit.OK, "plain 1\ntls 2\n", "")
+	run(t, "", "clients", "list", "--protocol", "kafka", "--search", "shipper", "--admin", b.admin).want(t, exit.OK, "kafka+tls", "")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "2 records received", "")
+	b.stop()
+}
+
+func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
+	dir := t.TempDir()
+	b := serve(t, dir, "--kafka", anyPort)
+	producer := b.kafkaClient("kafka")
+	produceRecord(t, producer, "a", "1")
+	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+	defer cancel()
+	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+	fetches := member.PollFetches(ctx)
+	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
+		t.Fatal(err)
+	}
+	run(t, "", "clients", "groups", "display", "--admin", b.admin).want(t, exit.OK, "panel", "")
+	run(t, "", "clients", "groups", "displai", "--admin", b.admin).want(t, exit.Failure, "", "did you mean display?")
+	member.Close()
+	produceRecord(t, producer, "b", "2")
+	producer.Close()
+	const idle = `"display" has no members and holds a backlog of 1 record`
+	status := func() string { return run(t, "", "status", "--admin", b.admin).stdout }
+	cmdtest.Eventually(t, "status names the group", func() bool { return strings.Contains(status(), idle) })
+	if got := b.metric(`wayside_kafka_group_lag{cluster="standalone",group="display"}`); got != "1" {
+		t.Errorf("the lag is %q, want 1", got)
+	}
+	b.stop()
+
+	b = serve(t, dir)
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, `keep their backlog on 1 topic and do not expire, including subscription "kafka.display"`, "")
+	run(t, "", "clients", "groups", "--admin", b.admin).want(t, exit.Failure, "", "the Kafka listener is off")
+	run(t, "", "subscriptions", "delete", "readings", "kafka.display", "--yes", "--admin", b.admin).want(t, exit.OK, anything, anything)
+	if got := status(); strings.Contains(got, "kafka") {
+		t.Errorf("status still mentions Kafka:\n%s", got)
+	}
+	b.stop()
+}
