@@ -23,9 +23,6 @@ import (
 	"wayside/edge/topic"
 )
 
-// SubscriptionPrefix followed by a group's name is the subscription that holds the group's offset.
-const SubscriptionPrefix = "kafka."
-
 const (
 	maxGroups    = 1000
 	maxGroupName = 255 // bytes
@@ -80,7 +77,7 @@ type groupOffset struct {
 	savedIdle time.Duration // the value of idleProperty
 }
 
-func (g *consumerGroup) subscription() string { return SubscriptionPrefix + g.name }
+func (g *consumerGroup) subscription() string { return api.SubscriptionPrefix + g.name }
 
 func validGroupName(name string) bool {
 	return name != "" && len(name) <= maxGroupName && utf8.ValidString(name)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/kafka/api"
 	"wayside/edge/topic"
 )
 
@@ -70,7 +71,7 @@ func (co *coordinator) load(ctx context.Context) {
 // indexTopic indexes those subscriptions of a topic that belong to groups.
 func (co *coordinator) indexTopic(ctx context.Context, name edge.TopicName, subs *topic.SubscriptionSet) (err error) {
 	for _, subscription := range subs.Names() {
-		if id, ok := strings.CutPrefix(subscription, SubscriptionPrefix); ok && validGroupName(id) {
+		if id, ok := strings.CutPrefix(subscription, api.SubscriptionPrefix); ok && validGroupName(id) {
 			co.mu.Lock()
 			g := co.acquireLocked(id)
 			co.mu.Unlock()

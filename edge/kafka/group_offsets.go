@@ -17,6 +17,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/kafka/api"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -184,7 +185,7 @@ func (c *conn) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest) (k
 // committed reads a group's offset from its subscription. As in Kafka, an unknown partition has no
 // offset and is not an error.
 func (c *conn) committed(ctx context.Context, groupName, kafkaTopic string, partition int32) (bookmark topic.Bookmark, code errorCode) {
-	subscription := SubscriptionPrefix + groupName
+	subscription := api.SubscriptionPrefix + groupName
 	name, err := c.findPartition(kafkaTopic, partition, catalog.Consume)
 	if err == nil {
 		err = c.srv.broker.Authorizer().AllowConsume(c.role, name, subscription)
