@@ -179,7 +179,7 @@ func kafkaStatusProblems(st *kafkaapi.Status, others edge.Problems) (l edge.Prob
 		"refused and lost, because a producer with acks=0 does not retry its batch; the log has the reasons; use acks=all")
 	l.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "entry",
 		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
-	l.AddIncident("kafka_groups_expired", edge.SeverityInfo, st.ExpiredGroups, "Kafka group",
-		"deleted after kafka.group_expiry without members, and the backlog released; the log has the names")
+	l.AddIncident("kafka_group_expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
+		"no longer kept for a Kafka group that had no members for kafka.group_expiry; the log names the group")
 	return l
 }

@@ -25,8 +25,8 @@ func TestIdleKafkaGroupIsAWarningOnlyWhenSpaceIsShort(t *testing.T) {
 }
 
 func TestSkippedEntriesAndExpiredGroupsAreIncidents(t *testing.T) {
-	got := kafkaStatusProblems(&kafkaapi.Status{SkippedEntries: 3, ExpiredGroups: 2}, nil)
-	if len(got) != 2 || got[0].Code != "kafka_entries_skipped" || got[0].Count != 3 || got[1].Code != "kafka_groups_expired" || got[1].Count != 2 {
+	got := kafkaStatusProblems(&kafkaapi.Status{SkippedEntries: 3, ExpiredGroups: 1, ExpiredMessages: 2}, nil)
+	if len(got) != 2 || got[0].Code != "kafka_entries_skipped" || got[0].Count != 3 || got[1].Code != "kafka_group_expired" || got[1].Count != 2 {
 		t.Errorf("got %+v", got)
 	}
 }
