@@ -8,9 +8,9 @@ priority: optional
 maintainer: Wayside <wayside@localhost>
 description: |
   store-and-forward message broker for edge devices
-  Wayside accepts messages from unmodified Apache Pulsar and MQTT clients, syncs
-  them to disk before acknowledging them, and forwards them to a Pulsar cluster,
-  through outages and power cuts.
+  Wayside accepts messages from unmodified Apache Pulsar, MQTT and Kafka
+  clients, syncs them to disk before acknowledging them, and forwards them to a
+  Pulsar cluster, through outages and power cuts.
 depends: [systemd (>= 247), init-system-helpers]
 recommends: [ca-certificates]
 umask: 0o022
