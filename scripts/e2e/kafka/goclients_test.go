@@ -21,7 +21,9 @@ func franzProduce(ctx context.Context, to target, records iter.Seq[record]) erro
 	options := []kgo.Opt{kgo.SeedBrokers(to.addr), kgo.AllowAutoTopicCreation(), kgo.ProducerBatchCompression(codec)}
 	if to.kills {
 		const backoff = 50 * time.Millisecond
-		options = append(options, kgo.StopProducerOnDataLossDetected(), kgo.MetadataMinAge(backoff),
+		// The proxy accepts and closes connections while the broker is down, which franz-go would take
+		// for a TLS listener.
+		options = append(options, kgo.AlwaysRetryEOF(), kgo.StopProducerOnDataLossDetected(), kgo.MetadataMinAge(backoff),
 			kgo.RetryBackoffFn(func(int) time.Duration { return backoff }))
 	}
 	c, err := kgo.NewClient(options...)
