@@ -260,10 +260,8 @@ func isGone(err error) bool {
 
 // delete deletes the subscriptions of an acquired group that has had no members or commits for at
 // least minIdle, or returns errGroupInUse. It blocks on the store. It returns the unread messages
-// that the deleted subscriptions held, also if it fails to delete the others.
+// that the deleted subscriptions held, also if it fails to delete the others. g.storeMu is held.
 func (co *coordinator) delete(ctx context.Context, g *consumerGroup, minIdle time.Duration) (released int64, err error) {
-	g.storeMu.Lock()
-	defer g.storeMu.Unlock()
 	co.update(g, func(now time.Time) {
 		if g.deleting = g.members.State() == group.Empty && now.Sub(g.idleSince) >= minIdle; !g.deleting {
 			err = errGroupInUse

@@ -98,6 +98,11 @@ func (c *conn) deleteGroups(ctx context.Context, req *kmsg.DeleteGroupsRequest) 
 	resp := kmsg.NewPtrDeleteGroupsResponse()
 	for _, name := range req.Groups {
 		err := c.useGroup(ctx, name, false, func(g *consumerGroup) error {
+			g.storeMu.Lock()
+			defer g.storeMu.Unlock()
+			if err := c.authorizeGroup(g); err != nil { // a commit may have added a topic during the wait
+				return err
+			}
 			released, err := c.srv.groups.delete(ctx, g, 0)
 			if err == nil {
 				c.log.Info("deleted a Kafka group", "group", name, "unread_messages", released, "role", c.role)

@@ -179,6 +179,8 @@ func (co *coordinator) age(ctx context.Context, g *consumerGroup) error {
 
 // expire deletes a group unless it is in use again, and reports the messages that this releases.
 func (co *coordinator) expire(ctx context.Context, g *consumerGroup) error {
+	g.storeMu.Lock()
+	defer g.storeMu.Unlock()
 	expiry := co.srv.opts.GroupExpiry
 	released, err := co.delete(ctx, g, expiry)
 	if err == nil || released > 0 {

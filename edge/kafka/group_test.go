@@ -423,6 +423,26 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	wantEqual(t, "heartbeat after a revocation", beat.ErrorCode, errGroupAuthorizationFailed)
 }
 
+func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {
+	f := serve(t, secured(nil))
+	subs := f.subscriptionsOf(f.createTopic("private", 0))
+	owner, other := f.loginAs("admin"), f.loginAs("alice")
+	commit, deletion := commitRequest("g", "private", 0, ""), &kmsg.DeleteGroupsRequest{Groups: []string{"g"}}
+	f.store.Hold()
+	commitID := owner.send(commit)
+	f.eventually("the commit waits for the disk", func() bool { return subs.Has("kafka.g") })
+	deletionID, co := other.send(deletion), f.server.groups
+	f.eventually("the deletion has begun", func() bool {
+		co.mu.Lock()
+		defer co.mu.Unlock()
+		return co.groups["g"].users > 1
+	})
+	f.store.Release()
+	owner.receive(commit, commitID)
+	wantEqual(t, "delete", other.receive(deletion, deletionID).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode, errGroupAuthorizationFailed)
+	wantEqual(t, "offsets", owner.offsets("g"), "private/0=0:")
+}
+
 func TestMembersKeepSubscriptionFromExpiringByPolicy(t *testing.T) {
 	f := serve(t)
 	name, c := f.createTopic("t", 0), f.dial()
