@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -30,6 +31,9 @@ func (l smallSendBuffers) Accept() (net.Conn, error) {
 	}
 	return nc, err
 }
+
+// noWriteTimeout keeps stalled clients connected, however long a test takes.
+func noWriteTimeout(o *Options, _ *broker.Options) { o.WriteTimeout = time.Hour }
 
 // stalledFetch is a client that has sent a fetch, and has read only the size of the response.
 type stalledFetch struct {
@@ -110,19 +114,19 @@ func liveHeapBytes() int64 {
 func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 	for name, size := range map[string]int{"small entries": 10_000, "entries above the response limit": 1200_000} {
 		t.Run(name, func(t *testing.T) {
-			f := serve(t)
+			f := serve(t, noWriteTimeout)
 			values := f.source("t").fill(2400_000/size, size)
 			before := liveHeapBytes()
 			stalled := f.stallFetches(100, fetchFrom("t", 0))
 			if stalled[0].size < 900_000 {
 				t.Fatalf("a response of %d bytes may not stall", stalled[0].size)
 			}
-			if grown := liveHeapBytes() - before; grown > 8<<20 {
-				t.Errorf("the heap grew by %d bytes", grown)
-			}
-			if used, limit := f.broker.Memory().Usage(memory.PoolRead); used > limit*2/3 {
-				t.Errorf("the responses hold %d of %d bytes of read memory", used, limit)
-			}
+			// Responses are still being converted until the sockets' buffers are full.
+			f.eventually("the heap has grown by at most 8 MiB", func() bool { return liveHeapBytes()-before <= 8<<20 })
+			f.eventually("a third of the read memory is free", func() bool {
+				used, limit := f.broker.Memory().Usage(memory.PoolRead)
+				return used <= limit*2/3
+			})
 
 			c := f.dial()
 			for offset := int64(0); offset < int64(len(values)); {
@@ -172,7 +176,7 @@ func TestConsumerThatKeepsUpDoesNotQueueBehindBacklogs(t *testing.T) {
 }
 
 func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {
-	f := serve(t)
+	f := serve(t, noWriteTimeout)
 	s := f.source("t")
 	var values []string
 	for range 30 {
@@ -188,7 +192,7 @@ func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {
 }
 
 func TestEvictedResponseEndsTheConnectionIfItsEntriesAreGone(t *testing.T) {
-	f := serve(t)
+	f := serve(t, noWriteTimeout)
 	s := f.source("t")
 	s.fill(100, 10_000)
 	stalled := f.stallFetches(1, fetchFrom("t", 0))[0]
