@@ -213,6 +213,23 @@ func TestFranzGoProducesWithEachCodec(t *testing.T) {
 	f.awaitPublishMemory()
 }
 
+func TestOversizedProduceRequestIsAnsweredBeforeTheConnectionCloses(t *testing.T) {
+	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
+	name := f.createTopic("t", 0)
+	for _, version := range []int16{8, 9} {
+		c := f.dial()
+		small, large := unsequenced("a").to("t"), unsequenced(strings.Repeat("x", 300<<10)).to("t")
+		large.Version = version
+		first, second := c.send(small), c.send(large)
+		c.wantAnswer(small, first, errNone, int64(version-8))
+		if message := c.wantAnswer(large, second, errMessageTooLarge, -1); !strings.Contains(message, "limits.message_size") {
+			t.Errorf("the message %q does not name the limit", message)
+		}
+		c.expectClosed()
+	}
+	f.wantStored(name, "a", "a")
+}
+
 func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
 	name := f.createTopic("t", 0)

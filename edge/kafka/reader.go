@@ -28,6 +28,9 @@ const (
 	// maxRequest applies to all requests but Produce, which may be larger by Options.MaxMessageSize.
 	maxRequest  = 128 << 10
 	maxElements = 4096
+	// maxDiscarded is the largest Produce request that is read only to be refused. It is the default of
+	// Kafka's socket.request.max.bytes.
+	maxDiscarded = 100 << 20
 	// maxProduceElements allows for 1,000 partitions of different topics.
 	maxProduceElements = 2000
 	// elementBytes is the memory of a decoded element and of its counterpart in the response.
@@ -79,7 +82,11 @@ func (c *conn) readRequest() (*exchange, error) {
 		maxSize, elements, advice = maxRequest+c.srv.opts.MaxMessageSize, maxProduceElements, advice+" or raise limits.message_size"
 	}
 	if h.size > maxSize {
-		return nil, closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; %s", keyName(h.key), h.size, maxSize, advice)
+		err := closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; %s", keyName(h.key), h.size, maxSize, advice)
+		if h.key == kmsg.Produce && h.size <= maxDiscarded {
+			return c.refuseOversized(h, err)
+		}
+		return nil, err
 	}
 	x := &exchange{header: h}
 	complete := false
@@ -93,6 +100,35 @@ func (c *conn) readRequest() (*exchange, error) {
 	}
 	complete = true
 	return x, nil
+}
+
+// refuseOversized discards the rest of a Produce request that exceeds the size limit, and answers
+// MESSAGE_TOO_LARGE. Without an answer, the client would resend the batch until its delivery timeout,
+// and hold back all later ones. A request for several partitions gets no answer, because it may have
+// no batch that is too large.
+//
+// The connection is closed with cause in either case. Otherwise the next batch in flight could be taken
+// for an idempotent producer's first, and overtake the parts into which the client splits this one.
+func (c *conn) refuseOversized(h header, cause error) (*exchange, error) {
+	start := make([]byte, smallRequest)
+	if c.fill(start, false) != nil {
+		return nil, cause
+	}
+	topic, partition, ok := scanOnlyPartition(h.version, start)
+	if !ok {
+		return nil, cause
+	}
+	for rest := h.size - len(start); rest > 0; rest -= len(start) {
+		if c.fill(start[:min(rest, len(start))], false) != nil {
+			return nil, cause
+		}
+	}
+	answer := kmsg.NewProduceResponseTopicPartition()
+	answer.Partition, answer.BaseOffset, answer.ErrorCode, answer.ErrorMessage = partition, -1, errMessageTooLarge, new(cause.Error())
+	resp := kmsg.NewPtrProduceResponse()
+	resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic, Partitions: []kmsg.ProduceResponseTopicPartition{answer}}}
+	c.stopReading(cause)
+	return &exchange{header: h, wait: func(context.Context) kmsg.Response { return resp }}, nil
 }
 
 func (c *conn) readHeader() (header, error) {

@@ -162,7 +162,7 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 		{"many partitions", frame(wide, 1), clients.ReasonLimit, "but the limit is 2000"},
 		{"large handshake", claiming(kmsg.ApiVersions, 0, 17<<10), clients.ReasonLimit, "but the limit is 16384"},
 		{"large request", claiming(kmsg.Metadata, 1, 129<<10), clients.ReasonLimit, "but the limit is 131072"},
-		{"large Produce", claiming(kmsg.Produce, 3, 2<<20), clients.ReasonLimit, "limits.message_size"},
+		{"large Produce", claiming(kmsg.Produce, 3, maxDiscarded+1<<20), clients.ReasonLimit, "limits.message_size"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c, before := f.dial(), &kmsg.ApiVersionsRequest{}

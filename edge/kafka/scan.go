@@ -24,6 +24,23 @@ func scan(req kmsg.Request, frame []byte) (clientID, body []byte, elements int, 
 	return clientID, body, s.elements, !s.failed // Kafka ignores trailing bytes, and librdkafka sends some
 }
 
+// scanOnlyPartition returns the partition that the start of a Produce frame names. ok is false unless
+// the request has exactly one partition and wants a response.
+func scanOnlyPartition(version int16, start []byte) (topic string, partition int32, ok bool) {
+	s := scanner{rest: start, version: version}
+	s.text()
+	s.flexible = (&kmsg.ProduceRequest{Version: version}).IsFlexible()
+	s.tags()
+	s.textSince(3)
+	acks := s.skip(2)
+	s.skip(4)
+	topics, name, partitions, index := s.length(4), s.text(), s.length(4), s.skip(4)
+	if s.failed || topics != 1 || partitions != 1 || binary.BigEndian.Uint16(acks) == 0 {
+		return "", 0, false
+	}
+	return string(name), int32(binary.BigEndian.Uint32(index)), true
+}
+
 // body passes over the fields of a request, in the versions up to Kafka 2.8; see "The Messages" in
 // Kafka's protocol guide.
 func (s *scanner) body(key kmsg.Key) {
