@@ -21,6 +21,10 @@ func TestBuiltClients(t *testing.T) {
 				t.Run(c.name, func(t *testing.T) {
 					t.Parallel()
 					b := startBroker(t, kind)
+					if kind == apache { // on a busy machine, Sarama gives up before Kafka has created a topic for it
+						b.createTopic(t, "codecs", 1)
+						b.createTopic(t, "fields", 1)
+					}
 					t.Run("codecs", func(t *testing.T) { testCodecs(t, b, c) })
 					t.Run("fields", func(t *testing.T) { testFields(t, b, c) })
 					t.Run("group", func(t *testing.T) { testGroup(t, b, c) }) // last, because it restarts b
@@ -57,7 +61,7 @@ func wantRecords(t *testing.T, got, want []record, start time.Time) {
 	}
 }
 
-// The first record creates the topic.
+// On Wayside, the first record creates the topic.
 func testCodecs(t *testing.T, b *broker, c client) {
 	var want []record
 	start, stored := time.Now(), 0
