@@ -340,7 +340,7 @@ func TestIdleGroupExpiresAndReleasesItsBacklog(t *testing.T) {
 	f.eventually("a group expires", func() bool { return f.server.Status().ExpiredGroups > 0 })
 	wantEqual(t, "subscriptions", fmt.Sprint(f.subscriptionsOf(name).Names()), "[kafka.live]")
 	wantEqual(t, "released messages", f.server.Status().ExpiredMessages, 20)
-	wantEqual(t, "log lines", len(f.log.matching("group=idle unread_messages=20")), 1)
+	f.eventually("the expiry is logged", func() bool { return len(f.log.matching("group=idle unread_messages=20")) == 1 })
 }
 
 func TestIdleTimeSurvivesRestartsUntilGroupIsUsed(t *testing.T) {

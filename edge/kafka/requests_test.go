@@ -179,9 +179,7 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 	if got := f.server.Status().Malformed; got != malformed {
 		t.Errorf("%d requests were counted as malformed, want %d", got, malformed)
 	}
-	if lines := f.log.matching("Kafka connection closed"); len(lines) != 2 {
-		t.Errorf("want one log line for each reason, got %q", lines)
-	}
+	f.eventually("each reason has one log line", func() bool { return len(f.log.matching("Kafka connection closed")) == 2 })
 	f.expectNoLeases()
 }
 
