@@ -119,6 +119,9 @@ func (c *conn) produceBatch(req *kmsg.ProduceRequest, topic string, partition in
 		return nil, missing
 	}
 	batch, err := record.Parse(data)
+	if errors.Is(err, record.ErrCorrupt) {
+		c.observeCorrupt(topic, partition, data)
+	}
 	if missing != nil && (err != nil || batch.ProducerID < 0) {
 		return nil, missing
 	}
@@ -149,6 +152,24 @@ func (c *conn) produceBatch(req *kmsg.ProduceRequest, topic string, partition in
 	c.noteTopic(name)
 	c.listed.CountIn(int(batch.Count))
 	return p.publish(name, c.address, &batch, len(data))
+}
+
+// observeCorrupt keeps a corrupt first batch of an idempotent client from being overtaken before its
+// retry. The header is unverified, so it changes nothing about a known producer.
+func (c *conn) observeCorrupt(topic string, partition int32, data []byte) {
+	batch, ok := record.PeekSequence(data)
+	if !ok {
+		return
+	}
+	p, err := c.srv.producers.acquire(producerKey{topic: topic, partition: partition, role: c.role, id: batch.ProducerID})
+	if err != nil {
+		c.stopReading(err)
+		return
+	}
+	defer c.srv.producers.release(p)
+	if !p.seen {
+		_ = p.observe(&batch) // the first observation cannot fail
+	}
 }
 
 // refuseBatch records an error and sets it in the answer for a partition.

@@ -400,6 +400,19 @@ func TestRefusedFirstBatchIsNotOvertaken(t *testing.T) {
 	f.wantStored(name, "b")
 }
 
+func TestCorruptFirstBatchIsNotOvertaken(t *testing.T) {
+	f := serve(t)
+	c := f.dial()
+	name := f.createTopic("t", 0)
+	req := sequenced(0, "a").to("t")
+	req.Topics[0].Partitions[0].Records[67]++
+	c.wantAnswer(req, c.send(req), errCorruptMessage, -1)
+	c.wantCode(sequenced(1, "b"), errOutOfOrderSequenceNumber)
+	c.wantOffset(sequenced(0, "a"), 0)
+	c.wantOffset(sequenced(1, "b"), 1)
+	f.wantStored(name, "a", "b")
+}
+
 func TestRetriesAfterAFailedAppendKeepTheOrder(t *testing.T) {
 	f := serve(t)
 	name := f.createTopic("t", 0)

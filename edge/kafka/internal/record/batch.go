@@ -70,6 +70,21 @@ type Batch struct {
 	records       []byte // compressed with codec
 }
 
+// PeekSequence returns a Batch with only the producer ID, epoch and base sequence in the header of
+// data, without verifying them. It reports false if they are missing or negative.
+func PeekSequence(data []byte) (Batch, bool) {
+	if len(data) < HeaderSize {
+		return Batch{}, false
+	}
+	be := binary.BigEndian
+	b := Batch{
+		ProducerID:    int64(be.Uint64(data[producerIDAt:])),
+		ProducerEpoch: int16(be.Uint16(data[producerEpochAt:])),
+		BaseSequence:  int32(be.Uint32(data[baseSequenceAt:])),
+	}
+	return b, b.ProducerID >= 0 && b.ProducerEpoch >= 0 && b.BaseSequence >= 0
+}
+
 // Parse verifies the header and the checksum of the one batch that data must hold. It does not examine
 // the records. The errors are ErrCorrupt, ErrInvalid, ErrTransactional and ErrTooLarge.
 func Parse(data []byte) (Batch, error) {
