@@ -432,7 +432,7 @@ func TestRetriesAfterAFailedAppendKeepTheOrder(t *testing.T) {
 
 	f.store.Fail(nil)
 	f.changePolicies(func(p *catalog.Policies) { p.TTL = new(int64(0)) }) // waits until the log has recovered
-	c.wantCode(sequenced(2, "c"), errOutOfOrderSequenceNumber)
+	c.wantCode(sequenced(2, "c"), errKafkaStorageError)
 	c.wantOffset(sequenced(1, "b"), 1)
 	c.wantOffset(sequenced(2, "c"), 2)
 	f.wantStored(name, "a", "b", "c")
@@ -460,11 +460,30 @@ func TestFullQuotaRefusesNewBatchesButConfirmsStoredOnes(t *testing.T) {
 				}
 				f.setQuota(-1, policy)
 			}
-			c.wantCode(sequenced(2, "c"), errOutOfOrderSequenceNumber)
+			if code != errKafkaStorageError {
+				c.wantCode(sequenced(2, "c"), errOutOfOrderSequenceNumber)
+			}
 			c.wantOffset(sequenced(1, "b"), 1)
 			c.wantOffset(sequenced(2, "c"), 2)
 		})
 	}
+}
+
+func TestBatchesInFlightBehindARetriableRefusalAreRetriable(t *testing.T) {
+	f := serve(t, noMaintenance)
+	name := f.createTopic("t", 0)
+	f.holdBacklog(name)
+	c := f.dial()
+	c.wantOffset(sequenced(0, "a"), 0)
+	f.setQuota(1, catalog.QuotaHold)
+	c.wantCode(sequenced(1, "b"), errKafkaStorageError)
+	f.setQuota(-1, catalog.QuotaHold)
+	for sequence := range int32(recentBatches - 1) {
+		c.wantCode(sequenced(2+sequence, "behind"), errKafkaStorageError)
+	}
+	c.wantCode(sequenced(2, "the client has given up on b"), errOutOfOrderSequenceNumber)
+	c.wantOffset(sequenced(1, "b"), 1)
+	f.wantStored(name, "a", "b")
 }
 
 func TestFranzGoStoresEachRecordOnceAndInOrderThroughFaults(t *testing.T) {

@@ -40,7 +40,9 @@ type producerKey struct {
 // because Kafka's wrap at 2³¹. The core allows gaps, and would take the retry of a batch that was
 // overtaken for a duplicate. So the producer publishes only the batch that is next:
 //
-//   - A later one gets OUT_OF_ORDER_SEQUENCE_NUMBER.
+//   - A later one gets OUT_OF_ORDER_SEQUENCE_NUMBER, unless it may have been in flight behind a batch
+//     that the client will retry. Then it gets that batch's error: librdkafka can take the first code
+//     for a fatal error if it has also lost a connection.
 //   - A repetition of one of the last five gets the answer of the original.
 //   - An older one, or one from before a restart, gets DUPLICATE_SEQUENCE_NUMBER, which clients take
 //     as success.
@@ -63,6 +65,9 @@ type producer struct {
 	link   *producerLink  // nil until connected
 	next   int64          // the sequence of the next batch, if link is usable
 	recent []*batchAppend // oldest first
+
+	retryErr error // the latest refusal that the client will retry
+	behind   int   // how many more batches may have been in flight behind the refused one
 
 	// The sequences from storedFrom up to but excluding storedTo are known to be durable. Callbacks
 	// write them while appends are pending, and the holder of mu otherwise.
@@ -131,7 +136,7 @@ func (p *producer) observe(b *record.Batch) error {
 		}
 		first = 0
 	}
-	p.seen, p.epoch, p.recent = true, b.ProducerEpoch, nil
+	p.seen, p.epoch, p.recent, p.behind = true, b.ProducerEpoch, nil, 0
 	p.name = fmt.Sprintf("kafka-%d-%d", p.key.id, p.epoch)
 	if name, err := p.srv.parseTopic(p.key.topic); err == nil {
 		if usual, _ := p.srv.kafkaName(name); usual != p.key.topic {
@@ -164,7 +169,11 @@ func (p *producer) publish(name edge.TopicName, address string, b *record.Batch,
 	}
 	switch {
 	case refusal != nil:
+		p.noteRefusal(refusal)
 		return nil, refusal
+	case sequence > p.next && p.behind > 0:
+		p.behind--
+		return nil, fmt.Errorf("an earlier batch was refused: %w", p.retryErr)
 	case sequence != p.next:
 		return nil, batchErrorf(errOutOfOrderSequenceNumber, "producer %d sent sequence %d, but %d is next", p.key.id, b.BaseSequence, p.next%sequenceModulus)
 	}
@@ -174,7 +183,7 @@ func (p *producer) publish(name edge.TopicName, address string, b *record.Batch,
 	}
 	link := p.link
 	a := &batchAppend{sequence: sequence, end: sequence + int64(b.Count), core: link.core, done: make(chan struct{})}
-	p.next = a.end
+	p.next, p.behind = a.end, 0
 	if len(p.recent) == recentBatches {
 		p.recent = slices.Delete(p.recent, 0, 1)
 	}
@@ -189,6 +198,15 @@ func (p *producer) publish(name edge.TopicName, address string, b *record.Batch,
 		close(a.done)
 	})
 	return a, nil
+}
+
+// noteRefusal remembers err if the client will retry the batch. The number of batches that repeat it
+// is limited, because a client that gives up on a batch must eventually learn of the gap.
+func (p *producer) noteRefusal(err error) {
+	switch produceCode(err) {
+	case errKafkaStorageError, errNotLeaderOrFollower, errRequestTimedOut:
+		p.retryErr, p.behind = err, recentBatches-1
+	}
 }
 
 // onStored runs on the store's goroutine when a batch of size bytes is durable.
@@ -243,6 +261,9 @@ func (p *producer) disconnect() error {
 	for _, a := range p.recent {
 		if err := a.wait(p.srv.ctx); !a.finished() {
 			return err
+		}
+		if a.err != nil {
+			p.noteRefusal(a.err)
 		}
 	}
 	p.recent = slices.DeleteFunc(p.recent, func(a *batchAppend) bool { return a.err != nil })
