@@ -24,8 +24,7 @@ func TestCloudIdempotentProducers(t *testing.T) {
 	cloudClient := harness.NewClient(t, cloud.URL)
 	cloudLink := cloud.Listeners[0].Proxy(t, wiretest.ProxyOptions{DropRest: true})
 	linkAddr := harness.FreeAddr()
-	// With the default file limit for so small a quota, bursts fill the journal, which is logged as an error.
-	b := startBroker(t, wayside, "kafka.advertised="+linkAddr, "storage.quota=4MiB", "storage.file_limit=128MiB",
+	b := startBroker(t, wayside, "kafka.advertised="+linkAddr, "storage.quota=4MiB",
 		"uplink.url=pulsar://"+cloudLink.Addr(), `uplink.routes=[{from: "*"}]`)
 	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: b.addr, Listen: linkAddr, Raw: true})
 	harness.Must(t, err)
