@@ -184,8 +184,13 @@ func suggestRoute(ctx context.Context, client *adminclient.Client, name string, 
 	return notFound("route", name, known, "wayside uplink routes")
 }
 
-// drainPollInterval is how often uplink wait polls the backlog.
-const drainPollInterval = 500 * time.Millisecond
+const (
+	// drainPollInterval is how often uplink wait polls the backlog.
+	drainPollInterval = 500 * time.Millisecond
+	// refusedPolls is how many polls in a row must find the uplink refused before uplink wait fails.
+	// After a reload, the status shows the old refusal until the retry has succeeded.
+	refusedPolls = 10
+)
 
 func (a *App) uplinkWaitCommand() *cobra.Command {
 	c := &cobra.Command{
@@ -224,6 +229,7 @@ func (a *App) uplinkWaitCommand() *cobra.Command {
 }
 
 func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
+	refused := 0
 	for peak := int64(0); ; sleep(ctx, drainPollInterval) {
 		var s console.Status
 		raw, err := client.Status(ctx)
@@ -244,8 +250,12 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 			return r, nil
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
 			return nil, exit.New(exit.Failure, "limits.memory has no room to forward "+units.Count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
-		case r.State == api.Refused:
-			return nil, exit.New(exit.Failure, "the cloud refused the uplink", r.URL, r.Reason+"; fix the cause, then run wayside reload")
+		case r.State != api.Refused:
+			refused = 0
+		default:
+			if refused++; refused == refusedPolls {
+				return nil, exit.New(exit.Failure, "the cloud refused the uplink", r.URL, r.Reason+"; fix the cause, then run wayside reload")
+			}
 		}
 		detail := r.Reason
 		if r.Lingering > 0 {

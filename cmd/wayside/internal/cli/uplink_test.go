@@ -2,11 +2,14 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -222,6 +225,20 @@ func TestUplinkWaitShowsProgress(t *testing.T) {
 	if code := drain.wait(); code != exit.OK || cloud.metricValue("wayside_messages_in_total") != 3 {
 		t.Errorf("exit %d with %v messages in the cloud", code, cloud.metricValue("wayside_messages_in_total"))
 	}
+}
+
+func TestUplinkWaitOutlastsARefusalThatIsBeingRetried(t *testing.T) {
+	var polls atomic.Int32
+	admin := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		var s console.Status
+		s.Sections.Uplink = &api.Status{State: api.Refused}
+		if polls.Add(1) <= 2 {
+			s.Sections.Uplink.Backlog = 1
+		}
+		_ = json.NewEncoder(w).Encode(s)
+	}))
+	defer admin.Close()
+	run(t, "", "uplink", "wait", "--admin", admin.URL).want(t, exit.OK, "backlog is empty", "")
 }
 
 // Right after a start, the backlog is unknown rather than empty.
