@@ -2,6 +2,7 @@ package cli
 
 import (
 	"encoding/json"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -169,4 +170,15 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 		}
 	}
 	visit(new(App).Command())
+}
+
+func TestAdviceFitsTheError(t *testing.T) {
+	for want, err := range map[string]error{
+		"first; second": errors.Join(errors.New("first"), errors.New("second")),
+		"AuthorizationError: the name is reserved": errors.New("AuthorizationError: the name is reserved"),
+	} {
+		if got := withAdvice(err); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
 }

@@ -107,8 +107,8 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 
 // withAdvice returns the text of a client error, with advice for common causes.
 func withAdvice(err error) string {
-	switch text := err.Error(); {
-	case strings.Contains(text, "AuthorizationError"):
+	switch text := strings.ReplaceAll(err.Error(), "\n", "; "); { // joined errors have a line each
+	case strings.Contains(text, "AuthorizationError") && !strings.Contains(text, "is reserved"):
 		return text + "; the role lacks permission: grant it with wayside permissions grant"
 	case strings.Contains(text, "TopicNotFound"):
 		return text + "; check the topic name and that its namespace exists with wayside namespaces"
