@@ -128,10 +128,10 @@ limits:
   # it. Mapped files are not counted. Connections, topics, subscriptions and other objects may use five eighths of it;
   # further ones are refused. Above about 100MiB, garbage collection also runs less often.
   memory: 32MiB
-  # Maximum concurrent Pulsar connections, and separately the maximum of MQTT connections. Each is charged to
+  # Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is charged to
   # limits.memory; see docs/sizing.md.
   connections: 1100
-  # Maximum concurrent Pulsar connections from one remote address, and separately the maximum of MQTT connections.
+  # Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka and listen.http.
   connections_per_address: 250
   # Maximum number of existing topics created by one role, counting each partition. It applies only with auth.enabled,
   # and not to superusers.

@@ -23,7 +23,7 @@ func (a *App) outageTestCommand() *cobra.Command {
 			"By default it starts a test broker with the configuration's uplink, its own edge ID and a temporary directory, and kills it and cuts its cloud connections at random times. A running broker is not affected. " +
 			"With --url and --topic it publishes to a running device instead, while you cut that device's power or network.\n\n" +
 			"Exit status: 0 passed, 1 failed or inconclusive, 2 invalid usage or configuration, 3 the cloud cannot be read or the device cannot be reached.",
-		Example: "  wayside outage-test -c /etc/wayside/wayside.yaml --to public/default/outage-test\n" +
+		Example: "  wayside outage-test -c /etc/wayside/wayside.yaml --to acme/plant/outage-test\n" +
 			"  wayside outage-test --url pulsar://pump-7:6650 --topic outage-test --cloud-url pulsar://cloud:6650 --to outage-test --duration 5m",
 		Args: noArgs,
 	}
