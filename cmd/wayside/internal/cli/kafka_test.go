@@ -88,3 +88,39 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	}
 	b.stop()
 }
+
+func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
+	b := serve(t, t.TempDir(), "--kafka", anyPort)
+	subscriptions := func(args ...string) result {
+		return run(t, "", append(append([]string{"subscriptions"}, args...), "--admin", b.admin)...)
+	}
+	producer := b.kafkaClient("kafka")
+	produceRecord(t, producer, "a", "1")
+	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+	defer cancel()
+	member := b.kafkaClient("kafka", kgo.ClientID("panel"), kgo.ConsumerGroup("live"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+	fetches := member.PollFetches(ctx)
+	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
+		t.Fatal(err)
+	}
+	produceRecord(t, producer, "b", "2")
+	producer.Close()
+
+	subscriptions("list", "--abandoned-after", "0s", "--stuck-after", "1h", "--json").want(t, exit.OK, `"state":"ok"`, "")
+	subscriptions("list", "readings", "--abandoned-after", "0s", "--stuck-after", "0s").want(t, exit.OK, "wayside clients groups live", "")
+	subscriptions("reset", "readings", "kafka.live", "--to", "earliest").want(t, exit.Failure, "", "stop the group's consumers")
+	subscriptions("delete", "readings", "kafka.live", "--yes").want(t, exit.Failure, "", "has 1 member; stop the group's consumers, or pass --force")
+	subscriptions("delete", "readings", "kafka.live", "--yes", "--force").want(t, exit.OK, "deleted", "next commit")
+
+	if err := member.CommitRecords(ctx, fetches.Records()...); err != nil {
+		t.Fatal(err)
+	}
+	if err := member.LeaveGroupContext(ctx); err != nil {
+		t.Fatal(err)
+	}
+	member.Close()
+	subscriptions("list", "--abandoned-after", "0s").want(t, exit.OK, "ABANDONED", "")
+	subscriptions("reset", "readings", "kafka.live", "--to", "earliest").want(t, exit.OK, "2 in the backlog", "")
+	subscriptions("delete", "readings", "kafka.live", "--yes").want(t, exit.OK, "deleted", anything)
+	b.stop()
+}

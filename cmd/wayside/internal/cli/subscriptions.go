@@ -60,7 +60,7 @@ func (a *App) subscriptionsResetCommand() *cobra.Command {
 		Short: "Move a subscription to replay or skip messages",
 		Long: "POSITION is earliest, latest, a duration ago such as 2h, a time such as 2026-03-01T08:00 (local time, unless it is RFC 3339 with a zone), " +
 			"or a message ID such as 12:40. The message at POSITION is delivered next, together with the rest of its batch. Only messages that are still stored can be replayed.\n\n" +
-			"If the reset would skip unacknowledged messages, it states their number and asks for confirmation. Connected consumers reconnect. System subscriptions cannot be reset.",
+			"If the reset would skip unacknowledged messages, it states their number and asks for confirmation. Connected consumers reconnect. System subscriptions cannot be reset, nor can those of Kafka groups with members.",
 		Example:    "  wayside subscriptions reset temperature display --to latest\n  wayside subscriptions reset temperature archive --to 2h",
 		Args:       exactly("TOPIC", "SUBSCRIPTION"),
 		SuggestFor: []string{"seek", "skip", "rewind", "clear", "reset-cursor"},
@@ -86,7 +86,7 @@ func (a *App) subscriptionsDeleteCommand() *cobra.Command {
 		Args:       exactly("TOPIC", "SUBSCRIPTION"),
 		SuggestFor: []string{"rm", "remove", "drop", "unsubscribe"},
 	}
-	yes, force := yesFlag(c), c.Flags().Bool("force", false, "disconnect consumers, or delete a system subscription that is no longer in use")
+	yes, force := yesFlag(c), c.Flags().Bool("force", false, "disconnect consumers, ignore the members of a Kafka group, or delete a system subscription that is no longer in use")
 	return a.topicCommand(c, func(ctx context.Context, b manage.Broker, topic edge.TopicName, args []string) (any, func(), error) {
 		loss, err := b.DeleteSubscription(ctx, topic, args[0], *force, a.confirmFunc(ctx, *yes))
 		return loss, a.sentence("subscription %s deleted, discarding %s", args[0], units.Count(loss.Messages, "message")), err

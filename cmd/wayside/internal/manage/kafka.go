@@ -2,9 +2,11 @@ package manage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
@@ -39,6 +41,38 @@ func (b Broker) KafkaGroups(ctx context.Context, names ...string) ([]kafkaapi.Gr
 		groups = append(groups, all[i])
 	}
 	return groups, nil
+}
+
+// addKafkaMembers adds the members of each Kafka group to the consumers of its subscriptions, whose
+// statistics omit them. It adds none if the listener is off or the role may not read the status.
+func (b Broker) addKafkaMembers(ctx context.Context, subscriptions []Subscription) error {
+	if !slices.ContainsFunc(subscriptions, func(s Subscription) bool { return strings.HasPrefix(s.Name, kafkaapi.SubscriptionPrefix) }) {
+		return nil
+	}
+	groups, err := b.KafkaGroups(ctx)
+	if e, ok := errors.AsType[*exit.Error](err); ok && e.Code == exit.Failure {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	members := map[string][]kafkaapi.Member{}
+	for i := range groups {
+		members[kafkaapi.SubscriptionPrefix+groups[i].Name] = groups[i].Members
+	}
+	for i := range subscriptions {
+		s := &subscriptions[i]
+		s.kafkaMembers = len(members[s.Name])
+		for _, m := range members[s.Name] {
+			s.Consumers = append(s.Consumers, Consumer{Name: m.ID, Address: m.Address, Library: "Kafka"})
+		}
+	}
+	return nil
+}
+
+// kafkaGroupInUse explains why the subscription of a group with members is not changed.
+func kafkaGroupInUse(members int) string {
+	return "its Kafka group has " + units.Count(members, "member") + "; stop the group's consumers"
 }
 
 // PrintKafkaGroups writes a table of groups, with indent before each line.

@@ -16,6 +16,7 @@ type Loss struct {
 	subscriptions int   // durable subscriptions of clients
 	unacked       int64 // the sum of their backlogs
 	mqtt          bool  // a topic stores MQTT messages
+	kafkaMembers  int   // of a deleted subscription's group; they stay connected
 }
 
 // loss returns the effect of deleting t.
@@ -55,6 +56,8 @@ func (l Loss) needsForce() string {
 		return "it stores the messages of MQTT clients (mqtt.topic or mqtt.mappings); pass --force to delete it anyway"
 	case l.Clients > 0:
 		return fmt.Sprintf("it is in use by %s; stop them, or pass --force to disconnect them", units.Count(l.Clients, "client"))
+	case l.kafkaMembers > 0:
+		return kafkaGroupInUse(l.kafkaMembers) + ", or pass --force"
 	}
 	return ""
 }
@@ -73,6 +76,9 @@ func (l Loss) describe(action string) []string {
 	}
 	if l.Clients > 0 {
 		lines = append(lines, fmt.Sprintf("It disconnects %s. A client that reconnects may create what it uses again.", units.Count(l.Clients, "client")))
+	}
+	if l.kafkaMembers > 0 {
+		lines = append(lines, fmt.Sprintf("Its Kafka group has %s. The group's next commit creates the subscription again.", units.Count(l.kafkaMembers, "member")))
 	}
 	return lines
 }

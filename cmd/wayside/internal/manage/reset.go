@@ -59,7 +59,7 @@ type ResetResult struct {
 }
 
 // Reset moves a subscription on a topic and all its partitions. It calls confirm only if that skips
-// messages. It refuses system subscriptions.
+// messages. It refuses system subscriptions, and those of Kafka groups with members.
 func (b Broker) Reset(ctx context.Context, topic edge.TopicName, name string, to edge.SeekTarget, confirm Confirm) (r ResetResult, err error) {
 	found, err := b.subscription(ctx, topic, name)
 	if err != nil {
@@ -67,6 +67,9 @@ func (b Broker) Reset(ctx context.Context, topic edge.TopicName, name string, to
 	}
 	if owner, explanation := systemOwner(name); owner != "" {
 		return r, exit.New(exit.Failure, "cannot reset system subscription", name, explanation)
+	}
+	if n := found[0].kafkaMembers; n > 0 {
+		return r, exit.New(exit.Failure, "cannot reset subscription", name, kafkaGroupInUse(n)+", because their next commit would overwrite the offset")
 	}
 	if !topic.IsPersistent() {
 		return r, exit.New(exit.Failure, "cannot reset subscription", name, "a non-persistent topic stores no messages")

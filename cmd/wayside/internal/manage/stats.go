@@ -74,7 +74,7 @@ func (b Broker) Topic(ctx context.Context, name edge.TopicName, limits Threshold
 		t.Partitions = len(partitions)
 	}
 	for _, partition := range partitions {
-		err := b.addStats(ctx, t, partition, limits)
+		err := b.addStats(ctx, t, partition)
 		if isNotFound(err) && t.Partitions == 0 {
 			return nil, b.topicNotFound(ctx, name)
 		}
@@ -82,11 +82,11 @@ func (b Broker) Topic(ctx context.Context, name edge.TopicName, limits Threshold
 			return nil, err
 		}
 	}
-	return t, nil
+	return t, b.setStates(ctx, t.Subscriptions, limits)
 }
 
 // addStats adds the statistics of a partition or a non-partitioned topic to t.
-func (b Broker) addStats(ctx context.Context, t *Topic, name edge.TopicName, limits Thresholds) error {
+func (b Broker) addStats(ctx context.Context, t *Topic, name edge.TopicName) error {
 	path := topicPath(name) + "/stats"
 	if name.IsPersistent() {
 		path += "?waysideCountMessages=true&getEarliestTimeInBacklog=true"
@@ -106,7 +106,6 @@ func (b Broker) addStats(ctx context.Context, t *Topic, name edge.TopicName, lim
 	var notInCloud int64 // the subscriptions of several routes and shards hold the same messages
 	for _, subscription := range slices.Sorted(maps.Keys(stats.Subscriptions)) {
 		s := newSubscription(name, subscription, stats.Subscriptions[subscription])
-		s.classify(time.Now(), limits)
 		notInCloud = max(notInCloud, s.notInCloud())
 		t.Subscriptions = append(t.Subscriptions, s)
 	}

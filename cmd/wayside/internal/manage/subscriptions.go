@@ -17,6 +17,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/clients"
+	kafkaapi "wayside/edge/kafka/api"
 	"wayside/edge/mqtt"
 	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
@@ -42,17 +43,18 @@ type Subscription struct {
 	Paused       string     `json:"paused,omitempty"` // why the broker sends no new messages
 	Consumers    []Consumer `json:"consumers"`
 
-	topic edge.TopicName
+	topic        edge.TopicName
+	kafkaMembers int // how many of Consumers are members of a Kafka group
 }
 
-// Consumer is a connected consumer.
+// Consumer is a connected consumer, or a member of a Kafka group.
 type Consumer struct {
 	Name      string    `json:"name"`
 	Address   string    `json:"address"`
 	Library   string    `json:"library"`
 	Permits   int64     `json:"permits"`
 	Unacked   int64     `json:"unacked"`
-	Connected time.Time `json:"connected"`
+	Connected time.Time `json:"connected,omitzero"` // zero for a member of a Kafka group
 }
 
 // The owners of system subscriptions.
@@ -118,6 +120,17 @@ func DefaultThresholds() Thresholds {
 	return Thresholds{Stuck: clients.StuckAfter, Abandoned: 24 * time.Hour}
 }
 
+// setStates adds the members of Kafka groups to subscriptions, and then classifies each.
+func (b Broker) setStates(ctx context.Context, subscriptions []Subscription, limits Thresholds) error {
+	if err := b.addKafkaMembers(ctx, subscriptions); err != nil {
+		return err
+	}
+	for i := range subscriptions {
+		subscriptions[i].classify(time.Now(), limits)
+	}
+	return nil
+}
+
 // classify sets State and Reason.
 func (s *Subscription) classify(now time.Time, limits Thresholds) {
 	progress := latest(s.LastAck, s.Oldest)
@@ -144,6 +157,9 @@ func (s *Subscription) classify(now time.Time, limits Thresholds) {
 }
 
 func (s *Subscription) stuckCause() string {
+	if s.kafkaMembers > 0 {
+		return "check that the group's members read this topic and commit; see wayside clients groups " + strings.TrimPrefix(s.Name, kafkaapi.SubscriptionPrefix)
+	}
 	c := slices.MaxFunc(s.Consumers, func(a, b Consumer) int { return cmp.Compare(a.Unacked, b.Unacked) })
 	consumer := fmt.Sprintf("consumer %s at %s", c.Name, c.Address)
 	switch {
@@ -176,11 +192,11 @@ func (b Broker) sumStats(ctx context.Context, topics []console.TopicRow, limits 
 		if err != nil {
 			return sum, exit.New(exit.Unreachable, "invalid response", b.Client.URL, err.Error())
 		}
-		if err := b.addStats(ctx, sum, name, limits); err != nil && !isNotFound(err) {
+		if err := b.addStats(ctx, sum, name); err != nil && !isNotFound(err) {
 			return sum, failed(err, "read the statistics", ShortName(topics[i].Name))
 		}
 	}
-	return sum, nil
+	return sum, b.setStates(ctx, sum.Subscriptions, limits)
 }
 
 // PrintSubscriptions writes a table of subscriptions, followed by the reasons for their states.
@@ -229,8 +245,8 @@ func (b Broker) subscription(ctx context.Context, topic edge.TopicName, name str
 }
 
 // DeleteSubscription deletes a subscription from a topic and all its partitions, and returns what
-// was discarded. Without force, it refuses a system subscription and one with consumers. Even with
-// force, the broker refuses a system subscription that is in use.
+// was discarded. Without force, it refuses a system subscription and one with consumers or Kafka
+// members. Even with force, the broker refuses a system subscription that is in use.
 func (b Broker) DeleteSubscription(ctx context.Context, topic edge.TopicName, name string, force bool, confirm Confirm) (Loss, error) {
 	found, err := b.subscription(ctx, topic, name)
 	if err != nil {
@@ -240,7 +256,8 @@ func (b Broker) DeleteSubscription(ctx context.Context, topic edge.TopicName, na
 	for i := range found {
 		loss.Messages += found[i].Backlog
 		loss.NotInCloud += found[i].notInCloud()
-		loss.Clients = max(loss.Clients, len(found[i].Consumers)) // a consumer connects to every partition
+		loss.Clients = max(loss.Clients, len(found[i].Consumers)-found[i].kafkaMembers) // a consumer connects to every partition
+		loss.kafkaMembers = found[i].kafkaMembers
 	}
 	if owner, explanation := systemOwner(name); owner != "" && !force {
 		return Loss{}, exit.New(exit.Failure, "cannot delete system subscription", name, explanation+"; if that feature is turned off, pass --force")
