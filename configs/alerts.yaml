@@ -129,6 +129,12 @@ groups:
         annotations:
           summary: "MQTT clients of {{ $labels.instance }} keep disconnecting each other"
           description: Two devices probably share a client ID. The log names the ID and both addresses.
+      - alert: WaysideKafkaRecordsLost
+        expr: increase(wayside_kafka_dropped_batches_total[1h]) > 0 or increase(wayside_kafka_expired_records_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost Kafka records"
+          description: A batch with acks=0 was refused, or a group expired with unread records. wayside status gives the cause.
       - alert: WaysideRuleBlocked
         expr: wayside_rule_blocked == 1
         for: 10m

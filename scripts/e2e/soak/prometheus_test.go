@@ -1,6 +1,7 @@
 package soak
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -15,6 +16,9 @@ import (
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
@@ -32,7 +36,9 @@ func TestBuiltPrometheus(t *testing.T) {
 	startWithUplink := func(url, topic string, more ...string) *harness.Broker {
 		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, frequentChecks, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
-	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB", "listen.mqtt="+harness.FreeAddr())
+	healthyKafkaAddr := harness.FreeAddr()
+	healthy := startWithUplink(cloud.URL, "healthy", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB", "listen.mqtt="+harness.FreeAddr(),
+		"listen.kafka="+healthyKafkaAddr)
 	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
 	refused := startWithUplink(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
 	// The data cap's forecast needs time left in the month, and the month must not end during the test.
@@ -46,12 +52,17 @@ func TestBuiltPrometheus(t *testing.T) {
 	crowded := harness.StartBroker(t, t.TempDir(), harness.Set("listen.mqtt="+mqttAddr, "mqtt.queue_quota=1MiB", "mqtt.retained_quota=1MiB")...)
 	ruled := harness.StartBroker(t, t.TempDir(), harness.Set(frequentChecks, "topics.auto_create_namespaces=false",
 		"rules=[{name: strict, from: t, to: u, where: value.ok}, {name: lost, from: t, to: no/such/t}]")...)
+	droppingAddr, expiringAddr := harness.FreeAddr(), harness.FreeAddr()
+	dropping := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+droppingAddr, "limits.message_size=64KiB")...)
+	expiring := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+expiringAddr, "kafka.group_expiry=1s")...)
 	alertsByInstance := map[string]string{
 		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed BufferFullSoon UplinkDown",
 		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed DataCapWillBeReached MessagesDeadLettered",
 		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk FlashWear ClockWrong CertificateExpiring",
 		crowded.Config.AdminAddr:       "MQTTMessagesLost MQTTQueueQuotaNearlyUsed MQTTRetainedQuotaNearlyUsed MQTTClientIDConflict",
 		ruled.Config.AdminAddr:         "RuleBlocked RuleRejectsMessages",
+		dropping.Config.AdminAddr:      "KafkaRecordsLost",
+		expiring.Config.AdminAddr:      "KafkaRecordsLost",
 	}
 	p := startPrometheus(t, alertsByInstance)
 	publishN(t, healthy, 1, 10)
@@ -65,17 +76,22 @@ func TestBuiltPrometheus(t *testing.T) {
 	overloadMQTT(t, mqttAddr, crowded)
 	p.await(fmt.Sprintf(`wayside_rule_rejected_total{instance=%q}`, ruled.Config.AdminAddr))
 	publishN(t, ruled, 1, 10)
+	leaveKafkaBacklog(t, healthyKafkaAddr)
+	p.await(fmt.Sprintf(`wayside_kafka_dropped_batches_total{instance=%q}`, dropping.Config.AdminAddr))
+	produceKafka(t, droppingAddr, 100<<10, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite())
+	p.await(fmt.Sprintf(`wayside_kafka_expired_records_total{instance=%q}`, expiring.Config.AdminAddr))
+	leaveKafkaBacklog(t, expiringAddr)
 
-	tried := 0
+	tried := map[string]bool{}
 	for instance, alerts := range alertsByInstance {
 		for alert := range strings.FieldsSeq(alerts) {
-			if tried++; alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
+			if tried[alert] = true; alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
 				p.await(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}
 	}
-	if all := strings.Count(readConfig(t, "alerts.yaml"), "- alert:"); tried != all {
-		t.Errorf("%d of %d alerts are covered", tried, all)
+	if all := strings.Count(readConfig(t, "alerts.yaml"), "- alert:"); len(tried) != all {
+		t.Errorf("%d of %d alerts are covered", len(tried), all)
 	}
 	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // temporary directories may be volatile
 	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, healthy.Config.AdminAddr) + volatile); len(got) > 0 {
@@ -109,6 +125,27 @@ func overloadMQTT(t *testing.T, addr string, b *harness.Broker) {
 		}
 		c.Publish(mqtttest.Packet{Topic: fmt.Sprint("t/", i), Payload: strings.Repeat("x", 10<<10), QoS: 1, Retain: true})
 	}
+}
+
+// produceKafka produces a record of size bytes to the topic "k". The client is closed with the test.
+func produceKafka(t *testing.T, addr string, size int, options ...kgo.Opt) *kgo.Client {
+	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(addr), kgo.AllowAutoTopicCreation())...)
+	harness.Must(t, err)
+	t.Cleanup(c.Close)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	defer cancel()
+	harness.Must(t, c.ProduceSync(ctx, &kgo.Record{Topic: "k", Value: make([]byte, size)}).FirstErr())
+	return c
+}
+
+// leaveKafkaBacklog creates a Kafka group that has no members and one unread record.
+func leaveKafkaBacklog(t *testing.T, addr string) {
+	req := kmsg.NewPtrOffsetCommitRequest()
+	req.Group = "absent"
+	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "k", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 0}}}}
+	resp, err := req.RequestWith(t.Context(), produceKafka(t, addr, 10))
+	harness.Must(t, err)
+	harness.Must(t, kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode))
 }
 
 // readConfig returns the contents of a file in configs/.
