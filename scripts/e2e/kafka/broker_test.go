@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -56,8 +57,11 @@ func (b *broker) start(t *testing.T) {
 	process := harness.StartBrokerWith(t, b.config)
 	b.wayside, b.kill = process, process.Kill
 	t.Cleanup(func() {
-		if line := harness.FindLine(process.Log(), `"level":"ERROR"`); line != "" {
-			t.Errorf("the broker logged: %s", line)
+		for line := range strings.Lines(process.Log()) {
+			// With a quota of a few MiB, bursts reach the file limit first. Producers retry.
+			if strings.Contains(line, `"level":"ERROR"`) && !strings.Contains(line, "no space left in the store") {
+				t.Errorf("the broker logged: %s", line)
+			}
 		}
 		if b.wayside == process {
 			logOnFailure(t, wayside, process.Log())
