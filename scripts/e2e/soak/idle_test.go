@@ -8,7 +8,7 @@ import (
 )
 
 // An idle broker with default settings uses almost no memory or CPU. It writes only the current
-// time: one page in ten minutes.
+// time: one commit of the main file in ten minutes.
 func TestBuiltIdle(t *testing.T) {
 	t.Parallel()
 	cloud := harness.FindPulsar(t).URL
@@ -20,7 +20,7 @@ func TestBuiltIdle(t *testing.T) {
 
 func measureIdle(t *testing.T, maxMiB float64, args ...string) {
 	t.Parallel()
-	const maxCPUPercent, page, timeSaveInterval = 0.2, 4096, 10 * time.Minute
+	const maxCPUPercent, page, timeSaveInterval, pagesPerCommit = 0.2, 4096, 10 * time.Minute, 12
 	duration, strict := harness.Duration(t, 10*time.Second)
 	p := harness.StartBroker(t, t.TempDir(), args...)
 	harness.Run(t, "produce", "idle", "-m", "one", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
@@ -37,7 +37,7 @@ func measureIdle(t *testing.T, maxMiB float64, args ...string) {
 	pages := (p.ProcValue("io", "write_bytes") - written) / page
 	t.Logf("in %v: peak anonymous memory %.1f MiB, %.3f%% of a core, %v pages written, %v syncs",
 		duration, memory, percent, pages, p.Metric("wayside_store_syncs_total")-syncs)
-	maxPages := float64((duration + timeSaveInterval - 1) / timeSaveInterval)
+	maxPages := pagesPerCommit * float64((duration+timeSaveInterval-1)/timeSaveInterval)
 	if memory > maxMiB || strict && (percent > maxCPUPercent || pages > maxPages) {
 		t.Errorf("want at most %v MiB, %v %% and %v pages", maxMiB, maxCPUPercent, maxPages)
 	}
