@@ -359,9 +359,19 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	for i := range count {
 		pages[fmt.Sprint("leaf ", i)] = binary.NativeEndian.Uint64(p[boltPageHeader+i*boltElement+8:])
 	}
+	const stale = "leaf 0, and an older state without the last block"
+	pages[stale] = pages["leaf 0"]
 	for name, id := range pages {
 		t.Run(name, func(t *testing.T) {
 			o := withPath(o, copyDir(t, o.Path))
+			if name == stale {
+				editMain(t, o, func(tx *bbolt.Tx) error {
+					blocks := format.TopicBucket(tx, 1).Bucket(format.BucketBlocks)
+					ledger := blocks.Bucket(firstKey(blocks))
+					ledger.FillPercent = 0 // so that the leaves are not merged
+					return ledger.DeleteBucket(format.NumberKey(119))
+				})
+			}
 			edit(t, mainPath(t, o.Path), func(b []byte) []byte {
 				copy(b[id*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
 				return b
@@ -370,7 +380,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 				s := mustOpen(t, o)
 				for topic, want := range stored {
 					l := mustOpenLog(t, s, topic)
-					for _, from := range []int{0, 60, 119} {
+					for _, from := range []int{0, 60, 118, 119} {
 						wantEntries(t, l, want[from:])
 					}
 				}
