@@ -232,6 +232,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			tail, firstLost = tail+int64(e.Meta.Messages), min(firstLost, e.commit)
 		}
 	}
+	usedOlderState := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool { return strings.Contains(note, "last two states") })
 	switch unreported := lost - damage.Messages; {
 	case damage.Uncounted:
 		sum.FlaggedUncounted++
@@ -242,9 +243,9 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		sum.NoLoss++
 	case unreported == 0:
 		sum.LossCounted++
-	case image.killed && unreported > 0 && unreported <= tail && image.differs(files, "journal-"):
+	case (image.killed || usedOlderState) && unreported > 0 && unreported <= tail && image.differs(files, "journal-"):
 		// After a crash, overwritten sectors in the last commits look like a torn write,
-		// or like no write at all.
+		// or like no write at all. The older state of the main file does not record a clean stop.
 		if !image.journalOverwritten(files) {
 			t.Errorf("a flipped bit lost %d messages, reported %+v", lost, damage)
 		}
