@@ -92,7 +92,7 @@ func (st *powerCutStats) verify(dir string, model *crashModel) error {
 		return fmt.Errorf("second start: %w", err)
 	}
 	if now, err := model.verifyServed(again); err != nil && !errors.Is(err, errUnreported) || now > missing {
-		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d: %w", now, missing, err), again.Close())
+		return errors.Join(fmt.Errorf("second start: %d entries are missing, previously %d", now, missing), err, again.Close())
 	}
 	if notes := withoutPermanentNotes(again.Stats().RecoveryNotes); len(notes) > 0 {
 		return errors.Join(fmt.Errorf("second start: got recovery notes %q, want none", notes), again.Close())

@@ -359,28 +359,34 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	for i := range count {
 		pages[fmt.Sprint("leaf ", i)] = binary.NativeEndian.Uint64(p[boltPageHeader+i*boltElement+8:])
 	}
+	unlinkLastBlock := func(t *testing.T, o Options, topic uint64) {
+		editMain(t, o, func(tx *bbolt.Tx) error {
+			blocks := format.TopicBucket(tx, topic).Bucket(format.BucketBlocks)
+			ledger := blocks.Bucket(firstKey(blocks))
+			ledger.FillPercent = 0 // so that the leaves are not merged
+			return ledger.DeleteBucket(format.NumberKey(119))
+		})
+	}
+	overwrite := func(t *testing.T, o Options, page uint64) {
+		edit(t, mainPath(t, o.Path), func(b []byte) []byte {
+			copy(b[page*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
+			return b
+		})
+	}
 	const stale = "leaf 0, and an older state without the last block"
 	pages[stale] = pages["leaf 0"]
 	for name, id := range pages {
 		t.Run(name, func(t *testing.T) {
 			o := withPath(o, copyDir(t, o.Path))
 			if name == stale {
-				editMain(t, o, func(tx *bbolt.Tx) error {
-					blocks := format.TopicBucket(tx, 1).Bucket(format.BucketBlocks)
-					ledger := blocks.Bucket(firstKey(blocks))
-					ledger.FillPercent = 0 // so that the leaves are not merged
-					return ledger.DeleteBucket(format.NumberKey(119))
-				})
+				unlinkLastBlock(t, o, 1)
 			}
-			edit(t, mainPath(t, o.Path), func(b []byte) []byte {
-				copy(b[id*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
-				return b
-			})
+			overwrite(t, o, id)
 			for range 2 {
 				s := mustOpen(t, o)
 				for topic, want := range stored {
 					l := mustOpenLog(t, s, topic)
-					for _, from := range []int{0, 60, 118, 119} {
+					for _, from := range []int{118, 119, 60, 0} { // the first reads do not pass the damaged page
 						wantEntries(t, l, want[from:])
 					}
 				}
@@ -391,6 +397,22 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 			}
 		})
 	}
+	t.Run("a read does not depend on earlier reads of another topic", func(t *testing.T) {
+		o := withPath(o, copyDir(t, o.Path))
+		unlinkLastBlock(t, o, 2)
+		overwrite(t, o, pages["leaf 0"])
+		must(t, mustOpen(t, o).Close())
+		s := mustOpen(t, o)
+		damaged, outdated := mustOpenLog(t, s, "a"), mustOpenLog(t, s, "b")
+		before, _, err := collectServed(outdated)
+		must(t, err)
+		wantEntries(t, damaged, stored["a"])
+		after, _, err := collectServed(outdated)
+		must(t, err)
+		if len(after) != len(before) {
+			t.Errorf("read %d entries, previously %d", len(after), len(before))
+		}
+	})
 }
 
 // TestRecoveryDoesNotAdoptAnotherTopicsLedger covers a device that has lost a write: the page with

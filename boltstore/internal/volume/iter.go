@@ -146,7 +146,12 @@ func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(s
 // EachBlock visits, in order, the intact blocks that overlap a range of one ledger, each with the
 // part of the range that it covers. Keys have no checksum, so a key is trusted only if its block's
 // checksum confirms it.
+//
+// EachBlock rewinds once to the start of the ledger if the search fails, because a corrupt key may
+// have misled it. In a volume it also rewinds at a later gap, because a corrupt page before the range
+// leads to the orphans, which may fill the gap. A read thus finds whatever an audit finds.
 func EachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, covers edge.Range) error) error {
+	_, inVolume := src.(*volumeIter)
 	rewound := src.Trusted()
 	next := want.First
 	for src.SeekEntry(next.Entry); ; {
@@ -158,7 +163,7 @@ func EachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 		}
 		switch {
 		case !rewound && (err != nil || first > next.Entry || blk.LastEntry() < next.Entry):
-			rewound = true // a corrupt key may have misled the search
+			rewound = true
 			src.SeekEntry(0)
 			continue
 		case !ok || err == nil && first > want.Last.Entry:
@@ -171,7 +176,7 @@ func EachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 			}
 			next = covers.Last.Next()
 		}
-		rewound = true
+		rewound = rewound || !inVolume
 		src.Next()
 	}
 }

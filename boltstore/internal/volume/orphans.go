@@ -38,13 +38,6 @@ type orphanIndex struct {
 	ledgers map[int64][]orphan // sorted by first entry
 }
 
-// isScanned reports whether an earlier read has found the file corrupt and scanned it.
-func (x *orphanIndex) isScanned() bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.scanned
-}
-
 // forLedger returns the orphans of a ledger. reachable iterates over its other blocks. The first call
 // scans the whole file. Nothing is cached if tr reports a transient read error.
 func (x *orphanIndex) forLedger(bf *boltfile.File, id int64, reachable *preadIter, tr *vfs.TolerantReader) []orphan {
@@ -133,8 +126,9 @@ func (o *orphan) readHeader(value format.BlockValue) bool {
 	return ok
 }
 
-// volumeIter iterates over a ledger in a read-only file. Once the file is known to be corrupt, it
-// merges the ledger's orphans with the reachable blocks.
+// volumeIter iterates over a ledger in a read-only file. From the first corrupt page on, it merges
+// the ledger's orphans with the reachable blocks. It ignores what earlier reads have found, so that
+// an entry is not readable in one run and lost in the next.
 type volumeIter struct {
 	file    *boltfile.File
 	tree    preadIter
@@ -148,9 +142,6 @@ func (f *File) ViewVolume(bf *boltfile.File, tr *vfs.TolerantReader, topic uint6
 	ledger, err := bf.Find(format.BlocksPath(topic, id)...)
 	v := &volumeIter{file: bf, tree: preadIter{ledger: ledger}}
 	v.load = func() []orphan { return f.orphans.forLedger(bf, id, &preadIter{ledger: ledger}, tr) }
-	if f.orphans.isScanned() { // the tree may be an older state, which lacks blocks without having a corrupt page
-		v.orphans, v.load = v.load(), nil
-	}
 	if v.loadIfCorrupt(); err != nil && len(v.orphans) == 0 {
 		return err
 	}
