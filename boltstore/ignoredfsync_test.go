@@ -103,7 +103,7 @@ func (st *powerCutStats) verify(dir string, model *crashModel) error {
 // withoutPermanentNotes removes the recovery notes about permanent losses that do not imply missing
 // commits.
 func withoutPermanentNotes(notes []string) []string {
-	return slices.DeleteFunc(notes, func(r string) bool {
+	return slices.DeleteFunc(slices.Clone(notes), func(r string) bool {
 		return strings.HasPrefix(r, "volume ") || strings.Contains(r, "lost because their metadata is damaged")
 	})
 }

@@ -46,6 +46,14 @@ type recovery struct {
 	formerMain        uint64               // number of the file that was salvaged, 0 for none
 	incarnationsValid bool                 // no renewal of incarnation IDs was interrupted
 	metadataLost      bool                 // topics may be missing from the main file
+	metadataRepaired  bool                 // see noteRepair
+}
+
+// noteRepair records that metadata in the main file was restored. The damage may come from a device
+// that loses writes, so entries may be missing elsewhere without a trace.
+func (rc *recovery) noteRepair(note string) {
+	rc.store.addRecoveryNote(note)
+	rc.metadataRepaired = true
 }
 
 // loadTopics fills the table from the topic-meta bucket. Missing or corrupt metadata is read from
@@ -97,7 +105,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		rc.store.activeTopics += boolToInt(t.Meta.Open.Info.Entries() > 0)
 	}
 	if len(rc.restored) > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
+		rc.noteRepair(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
 	}
 	if lost = max(lost, len(rc.staleKeys)-len(rc.restored)); lost > 0 {
 		rc.store.addRecoveryNote(fmt.Sprintf("%d topics are lost because their metadata is damaged", lost))
@@ -148,7 +156,7 @@ func (rc *recovery) repairTopics() error {
 		return nil
 	})
 	if incomplete > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d topics have damaged metadata", incomplete))
+		rc.noteRepair(fmt.Sprintf("%d topics have damaged metadata", incomplete))
 	}
 	if err == nil && len(rc.staleKeys) > 0 {
 		err = rc.store.committer.update(func(cb *commitBatch) (err error) {
@@ -320,7 +328,7 @@ func (rc *recovery) repairCatalog() error {
 		return nil
 	})
 	if len(restorable) > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
+		rc.noteRepair(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
 	}
 	if err == nil || vfs.IsFull(err) {
 		err = rc.store.table.ViewMain(func(tx *bbolt.Tx) error { return rc.noteLostValues(tx, restorable) })
@@ -467,15 +475,15 @@ func (cb *commitBatch) renewIncarnation(t *index.Topic) error {
 }
 
 // renewIdentity renews the incarnation IDs if confirmed commits may be missing, or if the directory
-// is a copy whose original may still be in use. For a copy on a full disk, this is postponed to the
-// next start.
+// is a copy whose original may still be in use. On a full disk, only known losses make that an error: a
+// copy is renewed at the next start, and a repair of metadata goes without.
 func (rc *recovery) renewIdentity() error {
 	damaged := rc.store.mayHaveLostCommits
 	var commit func()
 	if !rc.store.opts.hooks.ignoreCopy {
 		commit, rc.store.copied = rc.store.ids.DetachCopy()
 	}
-	rc.store.mayHaveLostCommits = damaged || rc.store.copied
+	rc.store.mayHaveLostCommits = damaged || rc.metadataRepaired || rc.store.copied
 	var err error
 	if rc.store.mayHaveLostCommits {
 		if err = rc.store.checkpointer.flushAll(); err == nil {
@@ -483,6 +491,8 @@ func (rc *recovery) renewIdentity() error {
 		}
 	}
 	switch {
+	case !rc.store.copied && !damaged && vfs.IsFull(err):
+		rc.store.logger().Warn("store keeps its incarnation IDs after a repair because the disk is too full to renew them", "path", rc.store.opts.Path)
 	case !rc.store.copied:
 		return err
 	case err == nil:

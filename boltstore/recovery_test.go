@@ -415,6 +415,38 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	})
 }
 
+// TestBlockWithCorruptKeyIsFoundAsOrphan damages both the key and the page number of a block in a
+// volume, as one flipped bit in the element's offset does.
+func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "sub")
+	var stored []edge.Entry
+	for i := range 3 {
+		stored = append(stored, mustAppend(t, l, fmt.Sprintf("%1200d", i))...)
+		must(t, onCommitter(s, s.checkpointer.flushAll)) // one block for each append
+	}
+	var leaf uint64
+	volumePath := s.main.Path
+	must(t, onCommitter(s, func() error { return forceRotation(s) }))
+	must(t, s.Close())
+	drainJournal(t, o)
+	db, err := bbolt.Open(volumePath, 0o600, &bbolt.Options{ReadOnly: true})
+	must(t, err)
+	must(t, errors.Join(db.View(func(tx *bbolt.Tx) error {
+		blocks := format.TopicBucket(tx, 1).Bucket(format.BucketBlocks)
+		leaf = uint64(blocks.Bucket(firstKey(blocks)).Root())
+		return nil
+	}), db.Close()))
+	edit(t, volumePath, func(b []byte) []byte {
+		element := b[leaf*boltfile.PageSize+boltPageHeader+boltElement:]
+		key := element[binary.NativeEndian.Uint32(element[4:]):]
+		key[4], key[8+4] = 1, 1 // the value follows the key, and starts with the page number
+		return b
+	})
+	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored[1:])
+}
+
 // TestRecoveryDoesNotAdoptAnotherTopicsLedger covers a device that has lost a write: the page with
 // a topic's blocks then still has its previous content, which can be the blocks of another topic.
 func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
@@ -444,6 +476,56 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 	if len(lost) == 0 {
 		t.Error("topic b reports no lost range")
 	}
+}
+
+// TestRepairedMetadataRenewsIncarnations covers a device that has lost writes. A topic's last
+// entries can then be missing without a trace, and damage to other metadata is the only evidence.
+func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
+	clean := testOptions(t)
+	clean.LedgerEntries = 4
+	s := mustOpen(t, clean)
+	var last edge.Entry
+	var incarnation string
+	for _, topic := range []string{"a", "b"} {
+		l := mustOpenLog(t, s, topic, "sub")
+		for range 10 {
+			last = mustAppend(t, l, topic)[0]
+		}
+		incarnation = l.IncarnationID()
+	}
+	must(t, await(func(done func(error)) { s.PutValue("key", []byte("value"), done) }))
+	must(t, s.Close())
+	drainJournal(t, clean)
+
+	for name, damage := range map[string]func(tx *bbolt.Tx) error{
+		"topic metadata": func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)) },
+		"topic bucket":   func(tx *bbolt.Tx) error { return format.TopicBucket(tx, 1).DeleteBucket(format.BucketProperties) },
+		"ledger list": func(tx *bbolt.Tx) error {
+			return format.DeleteKey(format.TopicBucket(tx, 1).Bucket(format.BucketLedgers), format.LedgerKey(1))
+		},
+		"catalog": func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketCatalog).Put([]byte("key"), []byte("corrupt")) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := withPath(clean, copyDir(t, clean.Path))
+			editMain(t, o, damage)
+			s := mustOpen(t, o)
+			l := mustOpenLog(t, s, "b")
+			renewed := l.IncarnationID()
+			if added := mustAppend(t, l, "new")[0]; added.Position.Ledger == last.Position.Ledger || renewed == incarnation {
+				t.Errorf("appended at %v with incarnation ID %s, want a new ledger and ID; notes %q", added.Position, renewed, s.Stats().RecoveryNotes)
+			}
+			must(t, s.Close())
+			if got := mustOpenLog(t, mustOpen(t, o), "b").IncarnationID(); got != renewed {
+				t.Errorf("second start: incarnation ID %s, want %s", got, renewed)
+			}
+		})
+	}
+	t.Run("a full disk does not prevent the start", func(t *testing.T) {
+		o := withPath(clean, copyDir(t, clean.Path))
+		editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)) })
+		o.hooks.commit = func(*bbolt.Tx) error { return berrors.ErrMaxSizeReached }
+		wantEntries(t, mustOpenLog(t, mustOpen(t, o), "b"), []edge.Entry{last})
+	})
 }
 
 // TestRecoveryWithStaleTopicMetadata covers a device that has lost the writes of a topic's metadata

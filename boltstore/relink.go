@@ -64,7 +64,7 @@ func (rc *recovery) relinkLedgers() (err error) {
 		repaired++
 	}
 	if repaired > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
+		rc.noteRepair(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
 	}
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // BlockIter iterates over the blocks of one ledger in order. It skips the unreadable parts of a
-// volume.
+// volume, and may return earlier blocks after them. [EachBlock] restores the order.
 type BlockIter interface {
 	// SeekEntry moves to the last block whose key is <= entry, or to the first block if there is
 	// none.

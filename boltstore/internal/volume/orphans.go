@@ -148,13 +148,13 @@ func (f *File) ViewVolume(bf *boltfile.File, tr *vfs.TolerantReader, topic uint6
 	return fn(v)
 }
 
-// loadIfCorrupt loads the orphans once a page has been unreadable, and reports whether it just did.
-func (v *volumeIter) loadIfCorrupt() bool {
-	if v.load == nil || !v.file.SkippedPages() {
-		return false
+// loadIfCorrupt loads the orphans once a page has been unreadable. Iteration then continues at the
+// first orphan, even if it precedes blocks that were already returned: the current key may be
+// corrupt, so it cannot tell which orphans to skip.
+func (v *volumeIter) loadIfCorrupt() {
+	if v.load != nil && v.file.SkippedPages() {
+		v.orphans, v.load = v.load(), nil
 	}
-	v.orphans, v.load = v.load(), nil
-	return true
 }
 
 // after returns the index of the first orphan that starts after an entry.
@@ -195,10 +195,8 @@ func (v *volumeIter) Next() {
 		v.i++
 		return
 	}
-	first, _ := v.key()
-	if v.tree.Next(); v.loadIfCorrupt() {
-		v.i = v.after(first - 1) // the block at first may be the unreadable one, and have a copy
-	}
+	v.tree.Next()
+	v.loadIfCorrupt()
 }
 
 func (v *volumeIter) Current() (int64, format.BlockValue, bool) {
