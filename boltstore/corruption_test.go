@@ -573,6 +573,51 @@ func TestUnlistedVolumeIsKept(t *testing.T) {
 	}
 }
 
+// The key of a volume's metadata has no checksum. Under another number, the volume would appear to
+// be unused, or would take the place of the main file.
+func TestVolumeUnderACorruptKeyIsKept(t *testing.T) {
+	small := newSmallStore(t)
+	for _, wrong := range []uint64{0, 2, 9} {
+		o := small.o
+		o.Path = t.TempDir()
+		for name, b := range small.files {
+			must(t, os.WriteFile(o.Path+"/"+name, b, 0o600))
+		}
+		editMain(t, o, func(tx *bbolt.Tx) error {
+			meta := tx.Bucket(format.BucketMeta)
+			return errors.Join(meta.Put(format.VolumeKey(wrong), bytes.Clone(meta.Get(format.VolumeKey(1)))), meta.Delete(format.VolumeKey(1)))
+		})
+		if missing, reports, err := small.verify(o.Path); err != nil || missing > 0 || len(reports) == 0 {
+			t.Fatalf("key %d: got %d missing entries, reports %q, %v; want a report and no loss", wrong, missing, reports, err)
+		}
+		if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
+			t.Errorf("key %d, second start: got recovery notes %q, want none", wrong, r)
+		}
+	}
+}
+
+// A corrupt key in the list of buckets to purge must not delete the topic or ledger that it names.
+func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
+	topic, other := format.NumberKey(1), format.NumberKey(9)
+	for name, record := range map[string]struct{ key, value []byte }{
+		"topic":  {topic, other},
+		"ledger": {slices.Concat(topic, format.NumberKey(1)), slices.Concat(topic, other)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := testOptions(t)
+			s := mustOpen(t, o)
+			mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
+			must(t, onCommitter(s, s.checkpointer.flushAll))
+			must(t, s.Close())
+			drainJournal(t, o)
+			editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketDeleted).Put(record.key, record.value) })
+			s = mustOpen(t, o)
+			must(t, onCommitter(s, s.reclaimer.purge))
+			wantTexts(t, mustOpenLog(t, s, "a"), "one")
+		})
+	}
+}
+
 // Missing topic metadata is reported, and the topic's number is not reused.
 func TestMissingTopicMetaIsReported(t *testing.T) {
 	o := spreadOptions(t)

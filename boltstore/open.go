@@ -241,7 +241,7 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 		return err
 	}
 	rc.store.mayHaveLostCommits = renew || !rc.incarnationsValid
-	if err := errors.Join(rc.repairTopics(), rc.repairCatalog()); err != nil {
+	if err := errors.Join(rc.repairTopics(), rc.repairCatalog(), rc.repairVolumeKeys()); err != nil {
 		return err
 	}
 	if err := rc.openJournal(); err != nil {
@@ -267,6 +267,7 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	}
 	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.Uptime, meta.Uptime
 	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.incarnationsValid, rc.store.volumes = meta.Lease, meta.Checkpoint, !meta.Renew, meta.Volumes
+	rc.misplacedVolumes = meta.Misplaced
 	if err := rc.loadDeleted(tx); err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ const purgeBlocks = 1000
 func (cb *commitBatch) markDeleted(path []byte) error {
 	cb.changed = true
 	cb.onCommit = append(cb.onCommit, func() { cb.store.reclaimer.purging = true })
-	return format.PutValue(cb.tx.Bucket(format.BucketDeleted), path, []byte{})
+	return format.PutValue(cb.tx.Bucket(format.BucketDeleted), path, path)
 }
 
 // purge runs one purge step in a separate transaction. It clears r.purging when nothing is left.
@@ -68,14 +68,14 @@ func (r *reclaimer) skipDeleted() error {
 // it is empty. It reports whether there was anything to purge.
 func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	deleted := tx.Bucket(format.BucketDeleted)
-	path, _ := deleted.Cursor().First()
+	path, value := deleted.Cursor().First()
 	if path == nil {
 		return false, nil
 	}
 	path = bytes.Clone(path)
 	const keyLen = 8
 	topic := format.LookupBucket(tx.Bucket(format.BucketTopics), path[:min(keyLen, len(path))])
-	if topic == nil || len(path) != keyLen && len(path) != 2*keyLen {
+	if topic == nil || len(path) != keyLen && len(path) != 2*keyLen || !format.ValidDeletion(path, value) {
 		return true, format.DeleteKey(deleted, path)
 	}
 	var done bool

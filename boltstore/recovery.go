@@ -25,7 +25,8 @@ import (
 // detects its work from the files alone, so a crash during recovery is harmless.
 //
 //  1. loadTopics and repairTopics restore topic metadata and recreate missing buckets.
-//  2. repairCatalog restores catalog values from their mirror.
+//  2. repairCatalog restores catalog values from their mirror, and repairVolumeKeys the list of
+//     volumes.
 //  3. openJournal rebuilds lost topics and replays the journal.
 //  4. relinkLedgers restores lost ledger metadata.
 //  5. rejoinLedgers moves ledgers that continue in the journal to the main file.
@@ -38,6 +39,8 @@ type recovery struct {
 
 	staleKeys [][]byte       // corrupt, misplaced or outdated keys in the topic-meta bucket
 	restored  []*index.Topic // topics whose metadata was read from its copy
+	// misplacedVolumes is format.StoreMeta.Misplaced.
+	misplacedVolumes map[uint64]uint64
 	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
 	// The whole journal is then replayed, to restore as many as possible.
 	intactCursors     map[*index.Topic]map[string]bool
@@ -84,7 +87,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	c := tx.Bucket(format.BucketTopics).Cursor()
 	for k, _ := c.First(); k != nil; k, _ = c.Next() {
 		n, ok := format.ParseNumberKey(k)
-		if !ok || recorded[n] || hasKey(tx.Bucket(format.BucketDeleted), k) {
+		if !ok || recorded[n] || isDeleted(tx, n) {
 			continue
 		}
 		rc.store.nextTopic = max(rc.store.nextTopic, n+1)
@@ -127,12 +130,14 @@ func misplacedTopicMeta(tx *bbolt.Tx, n uint64, name edge.TopicName, known *inde
 // since, or the copy in its bucket is newer.
 func outdatedTopicMeta(tx *bbolt.Tx, n uint64, meta *format.TopicMeta) bool {
 	_, other, err := format.ReadTopicMetaCopy(format.TopicBucket(tx, n), n)
-	return err == nil && meta.Open.Info.End().Less(other.Open.Info.End()) || hasKey(tx.Bucket(format.BucketDeleted), format.NumberKey(n))
+	return err == nil && meta.Open.Info.End().Less(other.Open.Info.End()) || isDeleted(tx, n)
 }
 
-func hasKey(b *bbolt.Bucket, key []byte) bool {
-	k, _ := b.Cursor().Seek(key)
-	return bytes.Equal(k, key)
+// isDeleted reports whether topic n was deleted and its bucket is waiting to be purged.
+func isDeleted(tx *bbolt.Tx, n uint64) bool {
+	key := format.NumberKey(n)
+	k, v := tx.Bucket(format.BucketDeleted).Cursor().Seek(key)
+	return bytes.Equal(k, key) && format.ValidDeletion(k, v)
 }
 
 // repairTopics gives every topic a complete bucket and both copies of its metadata.
@@ -335,6 +340,29 @@ func (rc *recovery) repairCatalog() error {
 	}
 	if err != nil {
 		return fmt.Errorf("repair catalog: %w", err)
+	}
+	return nil
+}
+
+// repairVolumeKeys moves the metadata of volumes from corrupt keys to the right ones.
+func (rc *recovery) repairVolumeKeys() error {
+	if len(rc.misplacedVolumes) == 0 {
+		return nil
+	}
+	rc.noteRepair(fmt.Sprintf("the keys of %d volumes were restored", len(rc.misplacedVolumes)))
+	err := rc.store.committer.update(func(cb *commitBatch) (err error) {
+		cb.changed = true
+		meta := cb.tx.Bucket(format.BucketMeta)
+		for wrong := range rc.misplacedVolumes {
+			err = errors.Join(err, format.DeleteKey(meta, format.VolumeKey(wrong)))
+		}
+		for _, n := range rc.misplacedVolumes {
+			err = errors.Join(err, format.PutValue(meta, format.VolumeKey(n), rc.store.volumes[n].Encode()))
+		}
+		return err
+	})
+	if err != nil && !vfs.IsFull(err) { // on a full disk the next start tries again
+		return fmt.Errorf("repair the list of volumes: %w", err)
 	}
 	return nil
 }

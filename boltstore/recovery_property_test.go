@@ -71,6 +71,7 @@ type storeImage struct {
 	files   map[string][]byte
 	entries map[edge.Position]storedEntry
 	commits int
+	trimmed int64 // messages
 }
 
 type storedEntry struct {
@@ -105,6 +106,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 				l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: end} }, done)
 			}))
 			must(t, await(func(done func(error)) { l.Trim(end.Next(), done) }))
+			image.trimmed += closed[0].Messages
 			maps.DeleteFunc(image.entries, func(p edge.Position, _ storedEntry) bool { return p.Ledger == end.Ledger })
 		case r.IntN(15) == 0:
 			must(t, await(func(done func(error)) { s.PutValue(fmt.Sprint("key", step), make([]byte, 300), done) }))
@@ -232,7 +234,9 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			tail, firstLost = tail+int64(e.Meta.Messages), min(firstLost, e.commit)
 		}
 	}
-	usedOlderState := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool { return strings.Contains(note, "last two states") })
+	usedOlderState := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool {
+		return strings.Contains(note, "last two states") || strings.Contains(note, "were salvaged")
+	})
 	switch unreported := lost - damage.Messages; {
 	case damage.Uncounted:
 		sum.FlaggedUncounted++
@@ -243,6 +247,8 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		sum.NoLoss++
 	case unreported == 0:
 		sum.LossCounted++
+	case usedOlderState && unreported < 0 && -unreported <= image.trimmed:
+		sum.LossCounted++ // the older state still lists a ledger that was trimmed since
 	case (image.killed || usedOlderState) && unreported > 0 && unreported <= tail && image.differs(files, "journal-"):
 		// After a crash, overwritten sectors in the last commits look like a torn write,
 		// or like no write at all. The older state of the main file does not record a clean stop.

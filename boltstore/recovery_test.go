@@ -18,6 +18,7 @@ import (
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -212,6 +213,30 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 			t.Errorf("%s: got damage %+v, want Uncounted", name, d)
 		}
 	}
+}
+
+// TestCorruptDeduplicationFlagDoesNotPreventStart marks an entry without a producer as sequenced.
+// The flag precedes the block in a journal record, so the block's checksum does not cover it.
+func TestCorruptDeduplicationFlagDoesNotPreventStart(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "sub")
+	for _, text := range []string{"one", "two", "three"} {
+		must(t, await(func(done func(error)) {
+			l.Append(edge.Message{Data: []byte(text), Meta: edge.EntryMetadata{Messages: 1}}, func(_ edge.Entry, err error) { done(err) })
+		}))
+	}
+	var block index.JournalRef
+	must(t, onCommitter(s, func() error {
+		block = l.(*topicLog).Topic.JournalRefs[1]
+		return s.table.Journal.Prepare()
+	}))
+	crashed := withPath(o, copyDir(t, o.Path))
+	edit(t, filepath.Join(crashed.Path, "journal-000001.seg"), func(b []byte) []byte {
+		b[block.Offset-1] ^= format.FlagSequenced
+		return b
+	})
+	wantTexts(t, mustOpenLog(t, mustOpen(t, crashed), "a"), "one", "two", "three")
 }
 
 // TestQuarantineKeepsJournalEntries damages a topic's page while the store runs. The

@@ -197,6 +197,9 @@ func (i *Inspection) loadMeta() {
 	for _, n := range i.meta.Corrupt {
 		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n), Advice: "no action needed; the file will not be deleted automatically"})
 	}
+	for _, n := range i.meta.Misplaced {
+		i.addFinding(Finding{Problem: "the key of a volume is damaged", Subject: format.FileName(n), Advice: adviceRepair, Repairable: true})
+	}
 }
 
 func (i *Inspection) loadTopics() {

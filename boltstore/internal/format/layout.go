@@ -45,7 +45,7 @@ var (
 	BucketCatalogLarge  = []byte("catalog-large")  // key/value: catalog values above 1 KiB
 	BucketTopics        = []byte("topics")         // topic number -> the topic's bucket
 	BucketTopicMeta     = []byte("topic-meta")     // topic number -> topic metadata
-	BucketDeleted       = []byte("deleted")        // topic number [ledger ID] -> empty: buckets to purge
+	BucketDeleted       = []byte("deleted")        // topic number [ledger ID] -> the key again: buckets to purge
 )
 
 // RootBuckets lists the buckets of every data file.
@@ -103,6 +103,10 @@ func LostKey(id int64) []byte { return append(LedgerKey(id), suffixLost...) }
 
 // ReclaimedKey returns the key for the amount of a ledger that was deleted to free space.
 func ReclaimedKey(id int64) []byte { return append(LedgerKey(id), suffixReclaimed...) }
+
+// ValidDeletion reports whether a record of BucketDeleted may be trusted. Its value repeats its key,
+// so that a corrupt key deletes nothing. Earlier versions wrote empty values.
+func ValidDeletion(key, value []byte) bool { return len(value) == 0 || slices.Equal(key, value) }
 
 // VolumeKey returns the key of a volume's metadata in the meta bucket.
 func VolumeKey(n uint64) []byte { return slices.Concat(prefixVolume, NumberKey(n)) }

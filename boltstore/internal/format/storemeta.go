@@ -78,6 +78,8 @@ type StoreMeta struct {
 	Renew      bool   // all topics need new incarnation IDs
 	Volumes    map[uint64]*VolumeMeta
 	Corrupt    []uint64 // volumes whose metadata is corrupt; they count as holding UnknownLedgers
+	// Misplaced maps the numbers in corrupt keys to those of the volumes that their values name.
+	Misplaced map[uint64]uint64
 }
 
 // ReadStoreMeta reads the meta bucket, which may be nil. Missing and corrupt numbers are 0.
@@ -89,6 +91,7 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 		Checkpoint: uint64(getNumber(b, KeyCheckpoint)),
 		Renew:      GetValue(b, KeyRenewIncarnations) != nil,
 		Volumes:    map[uint64]*VolumeMeta{},
+		Misplaced:  map[uint64]uint64{},
 	}
 	err := ForEach(b, func(k, value []byte) {
 		k, isVolume := bytes.CutPrefix(k, prefixVolume)
@@ -100,7 +103,10 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 		if err != nil {
 			v, m.Corrupt = VolumeMeta{Number: n, Ledgers: UnknownLedgers, Name: FileName(n)}, append(m.Corrupt, n)
 		}
-		m.Volumes[n] = &v
+		if named, _, ok := ParseFileName(v.Name); ok && named != n { // the name has a checksum, the key has none
+			v.Number, v.Ledgers, m.Misplaced[n] = named, UnknownLedgers, named
+		}
+		m.Volumes[v.Number] = &v
 	})
 	return m, err
 }

@@ -124,7 +124,8 @@ func (s *salvager) copyTopic(tx *bbolt.Tx, c *boltfile.Cursor) error {
 
 // isDeleted reports whether a topic was deleted and its bucket was waiting to be purged.
 func (s *salvager) isDeleted(key []byte) bool {
-	return s.src.RootBucket().Bucket(format.BucketDeleted).Seek(key).At(key)
+	deleted := s.src.RootBucket().Bucket(format.BucketDeleted)
+	return deleted.Seek(key).At(key) && format.ValidDeletion(key, deleted.Get(key))
 }
 
 // copy copies the readable contents of a bucket, except the key skip. It returns only errors from
