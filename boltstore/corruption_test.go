@@ -618,6 +618,46 @@ func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
 	}
 }
 
+// A corrupt key in the list of buckets to purge must not keep a topic from being rebuilt.
+func TestCorruptDeletionRecordDoesNotPreventRebuild(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
+	must(t, s.Close())
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		return errors.Join(tx.Bucket(format.BucketDeleted).Put(format.NumberKey(1), format.NumberKey(9)),
+			tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)), format.TopicBucket(tx, 1).Delete(format.KeyTopicMeta))
+	})
+	wantTexts(t, mustOpenLog(t, mustOpen(t, o), "a"), "one")
+}
+
+// A salvaged file is a volume whose name cannot be derived from its number.
+func TestSetAsideVolumeWithCorruptMetadataIsFound(t *testing.T) {
+	const name = "wayside-000001.damaged-20260101T000000.db"
+	for _, damaged := range []string{"key", "value"} {
+		t.Run(damaged, func(t *testing.T) {
+			o := testOptions(t)
+			s := mustOpen(t, o)
+			mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
+			must(t, onCommitter(s, func() error { return errors.Join(s.checkpointer.flushAll(), forceRotation(s)) }))
+			must(t, s.Close())
+			drainJournal(t, o)
+			must(t, os.Rename(o.Path+"/"+format.FileName(1), o.Path+"/"+name))
+			record := map[string][]byte{"key": format.VolumeKey(1), "value": (&format.VolumeMeta{Ledgers: 1, Name: name}).Encode()}
+			record[damaged][0] ^= 1
+			editMain(t, o, func(tx *bbolt.Tx) error {
+				meta := tx.Bucket(format.BucketMeta)
+				return errors.Join(meta.Delete(format.VolumeKey(1)), meta.Put(record["key"], record["value"]))
+			})
+			for range 2 {
+				s = mustOpen(t, o)
+				wantTexts(t, mustOpenLog(t, s, "a"), "one")
+				must(t, s.Close())
+			}
+		})
+	}
+}
+
 // Missing topic metadata is reported, and the topic's number is not reused.
 func TestMissingTopicMetaIsReported(t *testing.T) {
 	o := spreadOptions(t)

@@ -223,6 +223,7 @@ type relocation struct {
 	topic     *index.Topic
 	ledger    int64 // current ledger, 0 for none
 	nextEntry int64 // entries before it have been copied
+	lastEntry int64 // of the current ledger
 	target    uint64
 	live      *gcplan.LiveSet
 	dead      format.Amount // acknowledged blocks before nextEntry, which were not copied
@@ -264,7 +265,7 @@ func (r *reclaimer) pickLedger(rel *relocation) error {
 	for _, lm := range ledgers {
 		if lm.File == rel.volume {
 			rel.ledger, rel.nextEntry, rel.live, rel.target = lm.Info.Ledger, 0, gcplan.NewLiveSet(states), r.store.main.Number
-			rel.dead = format.Amount{}
+			rel.lastEntry, rel.dead = lm.Info.Last, format.Amount{}
 			return nil
 		}
 	}
@@ -336,8 +337,7 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 // at, and the totals of the acknowledged blocks that it skipped.
 func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
 	size := 0
-	rest := wholeLedger(rel.ledger)
-	rest.First.Entry = rel.nextEntry
+	rest := edge.Range{First: edge.Position{Ledger: rel.ledger, Entry: rel.nextEntry}, Last: edge.Position{Ledger: rel.ledger, Entry: rel.lastEntry}}
 	err = r.store.table.ViewLedger(rel.topic, rel.volume, rel.ledger, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, rest, func(blk *format.Block, _ edge.Range) error {
 			switch {

@@ -240,7 +240,7 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 	if err := f.View(rc.loadMain); err != nil {
 		return err
 	}
-	rc.store.mayHaveLostCommits = renew || !rc.incarnationsValid
+	rc.store.mayHaveLostCommits = renew || rc.pendingRenewal == format.RenewRequired
 	if err := errors.Join(rc.repairTopics(), rc.repairCatalog(), rc.repairVolumeKeys()); err != nil {
 		return err
 	}
@@ -266,8 +266,8 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 		return err
 	}
 	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.Uptime, meta.Uptime
-	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.incarnationsValid, rc.store.volumes = meta.Lease, meta.Checkpoint, !meta.Renew, meta.Volumes
-	rc.misplacedVolumes = meta.Misplaced
+	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.store.volumes = meta.Lease, meta.Checkpoint, meta.Volumes
+	rc.pendingRenewal, rc.misplacedVolumes = meta.Renewal, meta.Misplaced
 	if err := rc.loadDeleted(tx); err != nil {
 		return err
 	}
@@ -361,6 +361,18 @@ func (rc *recovery) replay() error {
 // is older than the main file was usually left by a crash after its last trim. intact means that
 // the main file has all confirmed commits, so such a file can be deleted.
 func (rc *recovery) openVolumes(intact bool) error {
+	files, err := rc.volumeCandidates()
+	if err != nil {
+		return err
+	}
+	unlisted := map[uint64]*format.VolumeMeta{}
+	for _, f := range files {
+		if v := rc.store.volumes[f.Number]; v != nil && v.Ledgers == format.UnknownLedgers {
+			v.Name = f.Name // corrupt metadata does not tell whether the file was set aside
+		} else if v == nil && f.Number < rc.store.main.Number {
+			unlisted[f.Number] = &format.VolumeMeta{Number: f.Number, Name: f.Name}
+		}
+	}
 	for number, v := range rc.store.volumes {
 		path := filepath.Join(rc.store.opts.Path, v.Name)
 		st, err := os.Stat(path)
@@ -374,47 +386,39 @@ func (rc *recovery) openVolumes(intact bool) error {
 		f := volume.NewFile(number, path, st.Size())
 		rc.store.table.Files.Put(f, false)
 	}
-	dir, err := rc.listFiles()
-	if err != nil {
-		return err
-	}
-	unlisted := slices.DeleteFunc(dir.files, func(n uint64) bool { return n >= rc.store.main.Number || rc.store.volumes[n] != nil })
 	return rc.resolveUnlisted(unlisted, intact)
 }
 
 // resolveUnlisted adds files that topics refer to back to the volume list, which was corrupt or
-// outdated. It deletes the other files if the main file is intact.
-func (rc *recovery) resolveUnlisted(numbers []uint64, intact bool) error {
-	found := map[uint64]*format.VolumeMeta{}
-	for _, n := range numbers {
-		found[n] = &format.VolumeMeta{Number: n, Name: format.FileName(n)}
-	}
+// outdated. It deletes the other files if the main file is intact, unless they were set aside.
+func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact bool) error {
 	if len(found) > 0 {
 		rc.countLedgers(found)
 	}
 	for n, v := range found {
-		if v.Ledgers == 0 && !intact {
-			continue
+		path, aside := filepath.Join(rc.store.opts.Path, v.Name), v.Name != format.FileName(n)
+		if v.Ledgers == 0 && (!intact || aside) || aside && v.Ledgers >= format.UnknownLedgers {
+			continue // if a ledger list is incomplete, relinkLedgers searches the files that were set aside
 		}
 		if v.Ledgers == 0 {
-			if err := os.Remove(rc.store.path(n)); err != nil {
+			if err := os.Remove(path); err != nil {
 				return fmt.Errorf("remove empty volume: %w", err)
 			}
 			continue
 		}
 		rc.store.addRecoveryNote(fmt.Sprintf("%s is missing from the list of volumes, but topics refer to it", v.Name))
 		rc.store.mayHaveLostCommits = true // the rest of the main file may be outdated too
-		st, err := os.Stat(rc.store.path(n))
+		st, err := os.Stat(path)
 		if err == nil {
 			err = rc.store.committer.update(func(cb *commitBatch) error {
 				cb.changed = true
-				return format.PutValue(cb.tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode())
+				return errors.Join(format.RequestRenewal(cb.tx, format.RenewRequired), format.PutValue(cb.tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode()))
 			})
 		}
 		if err != nil {
 			return fmt.Errorf("register volume: %w", err)
 		}
-		f := volume.NewFile(n, rc.store.path(n), st.Size())
+		f := volume.NewFile(n, path, st.Size())
 		rc.store.volumes[n] = v
 		rc.store.table.Files.Put(f, false)
 	}

@@ -88,7 +88,7 @@ func TestUnreadableBlocksAreNotRelocated(t *testing.T) {
 		if err := s.checkpointer.flushLedgers(a); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("flushLedgers() = %v, want ErrTransientRead", err)
 		}
-		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, target: s.main.Number, live: gcplan.NewLiveSet(nil)}
+		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, lastEntry: stored[len(stored)-1].Position.Entry, target: s.main.Number, live: gcplan.NewLiveSet(nil)}
 		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("relocateBlocks() = %v, want ErrTransientRead", err)
 		}

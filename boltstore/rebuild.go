@@ -71,8 +71,8 @@ func (rc *recovery) rebuild() error {
 	// The journal may have lost the deletion of a topic whose pages are still being freed. Renewal
 	// releases the old segments, so that no later start finds the topic there.
 	err := rc.store.main.View(func(tx *bbolt.Tx) error {
-		return tx.Bucket(format.BucketDeleted).ForEach(func(path, _ []byte) error {
-			if n, ok := format.ParseNumberKey(path); ok {
+		return tx.Bucket(format.BucketDeleted).ForEach(func(path, value []byte) error {
+			if n, ok := format.ParseNumberKey(path); ok && format.ValidDeletion(path, value) {
 				r.known[n], rc.store.mayHaveLostCommits = true, true
 			}
 			return nil

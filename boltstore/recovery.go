@@ -43,17 +43,18 @@ type recovery struct {
 	misplacedVolumes map[uint64]uint64
 	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
 	// The whole journal is then replayed, to restore as many as possible.
-	intactCursors     map[*index.Topic]map[string]bool
-	wantCursors       map[*index.Topic]int // number of cursors that such a topic had
-	needsAudit        bool                 // a journal record or a ledger is incomplete
-	formerMain        uint64               // number of the file that was salvaged, 0 for none
-	incarnationsValid bool                 // no renewal of incarnation IDs was interrupted
-	metadataLost      bool                 // topics may be missing from the main file
-	metadataRepaired  bool                 // see noteRepair
+	intactCursors    map[*index.Topic]map[string]bool
+	wantCursors      map[*index.Topic]int // number of cursors that such a topic had
+	needsAudit       bool                 // a journal record or a ledger is incomplete
+	formerMain       uint64               // number of the file that was salvaged, 0 for none
+	pendingRenewal   format.Renewal       // left by an earlier start, by salvage or by a backup
+	metadataLost     bool                 // topics may be missing from the main file
+	metadataRepaired bool                 // see noteRepair
 }
 
 // noteRepair records that metadata in the main file was restored. The damage may come from a device
-// that loses writes, so entries may be missing elsewhere without a trace.
+// that loses writes, so entries may be missing elsewhere without a trace. A repair erases the
+// evidence, so its transaction must also call format.RequestRenewal.
 func (rc *recovery) noteRepair(note string) {
 	rc.store.addRecoveryNote(note)
 	rc.metadataRepaired = true
@@ -163,9 +164,12 @@ func (rc *recovery) repairTopics() error {
 	if incomplete > 0 {
 		rc.noteRepair(fmt.Sprintf("%d topics have damaged metadata", incomplete))
 	}
-	if err == nil && len(rc.staleKeys) > 0 {
+	if err == nil && (len(rc.staleKeys) > 0 || rc.metadataRepaired) {
 		err = rc.store.committer.update(func(cb *commitBatch) (err error) {
 			cb.changed = true
+			if rc.metadataRepaired {
+				err = format.RequestRenewal(cb.tx, format.RenewIfPossible)
+			}
 			for _, k := range rc.staleKeys {
 				err = errors.Join(err, format.DeleteKey(cb.tx.Bucket(format.BucketTopicMeta), k))
 			}
@@ -275,7 +279,7 @@ func (rc *recovery) rejoinLedgers() error {
 				return err
 			}
 		}
-		for rel := (&relocation{volume: v.File(i), topic: t, ledger: id, target: rc.store.main.Number, live: &gcplan.LiveSet{}}); rel.ledger != 0; {
+		for rel := (&relocation{volume: v.File(i), topic: t, ledger: id, lastEntry: v.Ledgers.At(i).Last, target: rc.store.main.Number, live: &gcplan.LiveSet{}}); rel.ledger != 0; {
 			if err := rc.store.reclaimer.relocateBlocks(rel); err != nil {
 				return err
 			}
@@ -330,6 +334,9 @@ func (rc *recovery) repairCatalog() error {
 			}
 		}
 		cb.changed = len(fixes) > 0
+		if len(restorable) > 0 {
+			return format.RequestRenewal(cb.tx, format.RenewIfPossible)
+		}
 		return nil
 	})
 	if len(restorable) > 0 {
@@ -350,9 +357,10 @@ func (rc *recovery) repairVolumeKeys() error {
 		return nil
 	}
 	rc.noteRepair(fmt.Sprintf("the keys of %d volumes were restored", len(rc.misplacedVolumes)))
-	err := rc.store.committer.update(func(cb *commitBatch) (err error) {
+	err := rc.store.committer.update(func(cb *commitBatch) error {
 		cb.changed = true
 		meta := cb.tx.Bucket(format.BucketMeta)
+		err := format.RequestRenewal(cb.tx, format.RenewIfPossible)
 		for wrong := range rc.misplacedVolumes {
 			err = errors.Join(err, format.DeleteKey(meta, format.VolumeKey(wrong)))
 		}
@@ -449,11 +457,11 @@ func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 
 // renewIncarnations gives every topic a new ledger and incarnation ID, so that no position or index
 // from a lost commit is reused. If it is interrupted, the next start repeats it.
-func (rc *recovery) renewIncarnations() error {
+func (rc *recovery) renewIncarnations(need format.Renewal) error {
 	all := slices.Collect(maps.Values(rc.store.table.Topics))
 	err := rc.store.committer.update(func(cb *commitBatch) error {
 		cb.changed = true
-		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyRenewIncarnations, 1)
+		return format.RequestRenewal(cb.tx, need)
 	})
 	for batch := range slices.Chunk(all, topicsPerTx) {
 		if err == nil {
@@ -503,24 +511,27 @@ func (cb *commitBatch) renewIncarnation(t *index.Topic) error {
 }
 
 // renewIdentity renews the incarnation IDs if confirmed commits may be missing, or if the directory
-// is a copy whose original may still be in use. On a full disk, only known losses make that an error: a
-// copy is renewed at the next start, and a repair of metadata goes without.
+// is a copy whose original may still be in use. On a full disk, only known losses make that an
+// error. A copy or a repair of metadata is renewed at the next start with enough space.
 func (rc *recovery) renewIdentity() error {
-	damaged := rc.store.mayHaveLostCommits
+	damaged, need := rc.store.mayHaveLostCommits, format.RenewIfPossible
+	if damaged {
+		need = format.RenewRequired
+	}
 	var commit func()
 	if !rc.store.opts.hooks.ignoreCopy {
 		commit, rc.store.copied = rc.store.ids.DetachCopy()
 	}
-	rc.store.mayHaveLostCommits = damaged || rc.metadataRepaired || rc.store.copied
+	rc.store.mayHaveLostCommits = damaged || rc.metadataRepaired || rc.pendingRenewal != format.RenewNone || rc.store.copied
 	var err error
 	if rc.store.mayHaveLostCommits {
 		if err = rc.store.checkpointer.flushAll(); err == nil {
-			err = rc.renewIncarnations()
+			err = rc.renewIncarnations(need)
 		}
 	}
 	switch {
 	case !rc.store.copied && !damaged && vfs.IsFull(err):
-		rc.store.logger().Warn("store keeps its incarnation IDs after a repair because the disk is too full to renew them", "path", rc.store.opts.Path)
+		rc.store.logger().Warn("disk is too full to renew all incarnation IDs; the next start will retry", "path", rc.store.opts.Path)
 	case !rc.store.copied:
 		return err
 	case err == nil:

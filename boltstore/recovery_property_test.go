@@ -247,7 +247,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		sum.NoLoss++
 	case unreported == 0:
 		sum.LossCounted++
-	case usedOlderState && unreported < 0 && -unreported <= image.trimmed:
+	case usedOlderState && image.differs(files, "journal-") && unreported < 0 && -unreported <= image.trimmed:
 		sum.LossCounted++ // the older state still lists a ledger that was trimmed since
 	case (image.killed || usedOlderState) && unreported > 0 && unreported <= tail && image.differs(files, "journal-"):
 		// After a crash, overwritten sectors in the last commits look like a torn write,

@@ -503,6 +503,21 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 	}
 }
 
+// crashesDuringRecovery recovers a copy of a store and returns its state after each commit.
+func crashesDuringRecovery(t *testing.T, o Options) (dirs []string) {
+	t.Helper()
+	o = withPath(o, copyDir(t, o.Path))
+	o.hooks.commit = func(tx *bbolt.Tx) error {
+		err := tx.Commit()
+		dirs = append(dirs, copyDir(t, o.Path))
+		return err
+	}
+	s, err := openWithoutCommitter(o)
+	must(t, err)
+	must(t, s.closeFiles())
+	return dirs
+}
+
 // TestRepairedMetadataRenewsIncarnations covers a device that has lost writes. A topic's last
 // entries can then be missing without a trace, and damage to other metadata is the only evidence.
 func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
@@ -533,6 +548,11 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := withPath(clean, copyDir(t, clean.Path))
 			editMain(t, o, damage)
+			for i, dir := range crashesDuringRecovery(t, o) {
+				if mustOpenLog(t, mustOpen(t, withPath(o, dir)), "b").IncarnationID() == incarnation {
+					t.Errorf("crash after commit %d: the incarnation ID is unchanged", i+1)
+				}
+			}
 			s := mustOpen(t, o)
 			l := mustOpenLog(t, s, "b")
 			renewed := l.IncarnationID()
@@ -545,11 +565,26 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 			}
 		})
 	}
-	t.Run("a full disk does not prevent the start", func(t *testing.T) {
-		o := withPath(clean, copyDir(t, clean.Path))
-		editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)) })
-		o.hooks.commit = func(*bbolt.Tx) error { return berrors.ErrMaxSizeReached }
-		wantEntries(t, mustOpenLog(t, mustOpen(t, o), "b"), []edge.Entry{last})
+	t.Run("a full disk only postpones the renewal", func(t *testing.T) {
+		for fitting := range 5 {
+			o := withPath(clean, copyDir(t, clean.Path))
+			editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)) })
+			full, commits := o, 0
+			full.hooks.commit = func(tx *bbolt.Tx) error {
+				if commits++; commits > fitting {
+					return berrors.ErrMaxSizeReached
+				}
+				return tx.Commit()
+			}
+			for range 2 {
+				s := mustOpen(t, full)
+				wantEntries(t, mustOpenLog(t, s, "b"), []edge.Entry{last})
+				_ = s.Close() // its last commit does not fit
+			}
+			if mustOpenLog(t, mustOpen(t, o), "b").IncarnationID() == incarnation {
+				t.Errorf("full after %d commits: the incarnation ID is unchanged once there is space", fitting)
+			}
+		}
 	})
 }
 

@@ -219,7 +219,7 @@ func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, fil
 				}
 			}
 		}
-		return nil
+		return format.RequestRenewal(cb.tx, format.RenewIfPossible)
 	})
 }
 

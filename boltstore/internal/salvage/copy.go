@@ -79,7 +79,7 @@ func (s *salvager) run(db *bbolt.DB) error {
 	}
 	return db.Update(func(tx *bbolt.Tx) error {
 		s.report.Topics = max(s.report.Topics, tx.Bucket(format.BucketTopicMeta).Stats().KeyN)
-		return format.PutNumber(tx.Bucket(format.BucketMeta), format.KeyRenewIncarnations, 1)
+		return format.RequestRenewal(tx, format.RenewRequired)
 	})
 }
 
