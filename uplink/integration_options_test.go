@@ -23,6 +23,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/boltstore"
 	"wayside/edge/edgetest"
 	"wayside/edge/listener"
 	"wayside/uplink/api"
@@ -116,9 +117,34 @@ func (m *metered) await(ctx context.Context, bytes int64) {
 	}
 }
 
+// persistedUsage returns the usage that a killed broker has stored. It opens a copy of the store,
+// which leaves the recovery to the next start.
+func (m *metered) persistedUsage() (bound int64) {
+	m.t.Helper()
+	o := boltstore.DefaultOptions()
+	o.Path = m.t.TempDir()
+	if err := os.CopyFS(o.Path, os.DirFS(m.config.Data)); err != nil {
+		m.t.Fatal(err)
+	}
+	store, err := boltstore.Open(o)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	var value string
+	err = errors.Join(store.ScanValues("uplink/spent", func(_ string, v []byte) bool {
+		value = string(v)
+		return false
+	}), store.Close())
+	if _, scanErr := fmt.Sscan(value, new(int), &bound); err != nil || scanErr != nil {
+		m.t.Fatalf("read the persisted usage %q: %v", value, errors.Join(err, scanErr))
+	}
+	return bound
+}
+
 // In each simulated month, the interface's byte count is at most the data cap and within 3% of it,
-// even with connection resets. A kill may waste the bytes in flight and one step of the persisted
-// usage bound. All messages finally arrive once and in order.
+// even with connection resets. A kill wastes the amount by which the persisted usage exceeds the
+// traffic. That depends on the machine's speed, because it includes the worst-case cost of all sends
+// since the meter's last poll. All messages finally arrive once and in order.
 func TestCloudDataCap(t *testing.T) {
 	const budget, usedUp = 4 << 20, "data cap reached"
 	m := newMetered(t, budget)
@@ -145,8 +171,13 @@ func TestCloudDataCap(t *testing.T) {
 		} else {
 			m.await(ctx, before+budget/4)
 			m.kill()
+			wasted := m.persistedUsage() - (m.link.Transferred() - before)
+			t.Logf("the kill wasted %d bytes", wasted)
+			if wasted < 0 || wasted > budget/2 {
+				t.Errorf("the persisted usage exceeds the traffic by %d bytes, want 0 to %d", wasted, budget/2)
+			}
 			m.start()
-			least -= int64(m.workload.topics)*192<<10 + 100<<10
+			least -= wasted
 		}
 		m.advanceUntilLogged(ctx, usedUp)
 		time.Sleep(300 * time.Millisecond) // count any late traffic
