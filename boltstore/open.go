@@ -397,10 +397,12 @@ func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact 
 	}
 	for n, v := range found {
 		path, aside := filepath.Join(rc.store.opts.Path, v.Name), v.Name != format.FileName(n)
-		if v.Ledgers == 0 && (!intact || aside) || aside && v.Ledgers >= format.UnknownLedgers {
-			continue // if a ledger list is incomplete, relinkLedgers searches the files that were set aside
-		}
-		if v.Ledgers == 0 {
+		switch {
+		case aside && v.Ledgers >= format.UnknownLedgers:
+			continue // a ledger list is incomplete; relinkLedgers will search this file
+		case v.Ledgers == 0 && (aside || !intact):
+			continue // unused, but it may hold entries whose metadata is lost
+		case v.Ledgers == 0:
 			if err := os.Remove(path); err != nil {
 				return fmt.Errorf("remove empty volume: %w", err)
 			}

@@ -199,7 +199,7 @@ func (r *replayer) applyEntries(t *Topic, blk *format.Block, flags []byte, now i
 			open.Info.LastTime = e.Meta.PublishTime
 			open.MaxPublishTime = max(open.MaxPublishTime, e.Meta.PublishTime)
 		}
-		// The flags of a carved block are unverified, and the main file cannot store an empty name.
+		// In a corrupt record, no checksum covers the flags. An empty producer name cannot be stored.
 		if flag := flags[min(i, len(flags)-1)]; flag&format.FlagSequenced != 0 && e.Meta.Producer != "" {
 			ds.AdvanceProducer(&e.Meta, flag&format.FlagGenerated != 0, r.opts.Uptime)
 		}
