@@ -68,7 +68,12 @@ func newFixture(t *testing.T, change func(*Options)) *fixture {
 	return fx
 }
 
+// start starts a broker and an uplink. If o.Store is set, it is replaced by the open store, because
+// a restart closes the one that the caller saw.
 func (fx *fixture) start(o Options) {
+	if o.Store != nil {
+		o.Store = fx.store
+	}
 	if o.Logger == nil || testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(logWriter{fx.t}, nil))
 	}

@@ -91,9 +91,7 @@ func newShardingFixture(t *testing.T, change func(*Options)) (*fixture, func() O
 		withSharding(fx, change)(&o)
 		return o
 	}
-	fx.stop()
-	fx.store = fx.store.Reopen()
-	fx.start(options())
+	fx.restart(options())
 	return fx, options
 }
 
@@ -108,9 +106,7 @@ func TestPartitionedTarget(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	for i := range 3 {
-		fx.stop()
-		fx.store = fx.store.Reopen()
-		fx.start(options())
+		fx.restart(options())
 		fx.publishKeyed("in-a", 200+100*i, 300+100*i)
 		fx.cloud.disconnect()
 	}
@@ -169,11 +165,9 @@ func TestLiveFirst(t *testing.T) {
 	fx.status("in-a", func(s TopicStatus) bool { return s.Shards == 2 })
 	from := fx.messageCount("in-a")
 	fx.publishKeyed("in-a", from, from+20)
-	fx.stop() // during the drain
-	fx.store = fx.store.Reopen()
 	o := options()
 	o.RateLimit = 60 << 10
-	fx.start(o)
+	fx.restart(o) // during the drain
 	fx.publishKeyed("in-a", from+20, from+40)
 	fx.cloud.until(t, "the new messages", func() bool { return liveOf(fx, from) == 40 })
 	if n := fx.status("in-a", func(TopicStatus) bool { return true }).Backlog; n == 0 {
@@ -208,9 +202,7 @@ func TestLiveFirst(t *testing.T) {
 		t.Errorf("got %d subscriptions, want at most 2", subs)
 	}
 	// A finished lane does not start again after a restart.
-	fx.stop()
-	fx.store = fx.store.Reopen()
-	fx.start(options())
+	fx.restart(options())
 	n = fx.messageCount("in-a")
 	fx.publishKeyed("in-a", n, n+10)
 	fx.cloud.frames(t, "out-a", n+10)
