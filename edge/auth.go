@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"time"
@@ -20,6 +21,17 @@ type Credentials struct {
 	Method string // "token", "basic" or "tls"; "none" or "" for an anonymous client
 	Data   []byte
 	TLS    *tls.ConnectionState // nil on a plain connection
+}
+
+// SetPassword sets Method and Data for a protocol that has only a user name and a password. A
+// password in the compact form of a JWT (RFC 7519) is a token, and user is then ignored. Data may
+// alias password.
+func (c *Credentials) SetPassword(user string, password []byte) {
+	if bytes.HasPrefix(password, []byte("eyJ")) && bytes.Count(password, []byte(".")) == 2 {
+		c.Method, c.Data = "token", password
+		return
+	}
+	c.Method, c.Data = "basic", append([]byte(user+":"), password...)
 }
 
 // Identity is the result of a successful authentication.

@@ -41,7 +41,7 @@ const maxCached = 1024
 
 func (p *Provider) verifyPassword(ctx context.Context, credentials string) (string, error) {
 	if p.cfg.Htpasswd == nil {
-		return "", errors.New("basic authentication is disabled: auth.basic.htpasswd_file is not set")
+		return "", errors.New("got a password, but auth.basic.htpasswd_file is not set; if the client sends a token, check that it is complete")
 	}
 	data, err := p.cfg.Htpasswd()
 	if err != nil {

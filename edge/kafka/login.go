@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -217,10 +216,6 @@ func (c *conn) authenticatePlain(message []byte) error {
 		return closeErrorf(clients.ReasonAuthentication, "authentication failed: the authorization ID must be empty or the user name")
 	}
 	creds := c.transportCredentials()
-	if bytes.HasPrefix(password, []byte("eyJ")) && bytes.Count(password, []byte(".")) == 2 {
-		creds.Method, creds.Data = "token", password
-	} else {
-		creds.Method, creds.Data = "basic", slices.Concat(user, []byte(":"), password)
-	}
+	creds.SetPassword(string(user), password)
 	return c.authenticate(creds)
 }

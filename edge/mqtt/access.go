@@ -1,7 +1,6 @@
 package mqtt
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"net"
@@ -22,10 +21,8 @@ func (s *Server) authenticate(ctx context.Context, nc net.Conn, p *packet.Connec
 	}
 	c := edge.Credentials{Method: anonymousMethod, TLS: tlsState(nc)}
 	switch certified := c.TLS != nil && len(c.TLS.VerifiedChains) > 0; {
-	case bytes.HasPrefix(p.Password, []byte("eyJ")) && bytes.Count(p.Password, []byte(".")) == 2:
-		c.Method, c.Data = "token", p.Password
 	case len(p.Password) > 0, p.UserName != "" && !certified:
-		c.Method, c.Data = "basic", append([]byte(p.UserName+":"), p.Password...)
+		c.SetPassword(p.UserName, p.Password)
 	case certified:
 		c.Method = "tls"
 	}
