@@ -35,7 +35,7 @@ func errDefault(record *Schema, f *field) error {
 
 // defaultCheck checks default values as Avro 1.11 for Java does, which has two rules. The parser's
 // rule is strict. The encoder's rule, used in compatibility checks, treats a scalar as an empty
-// array, map or record, but also verifies enum symbols.
+// array, map or record and truncates any number to an int or long, but also verifies enum symbols.
 type defaultCheck struct {
 	*Budget
 	strict bool
@@ -76,6 +76,10 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 			}
 		}
 		return s.kind == "map" || !slices.ContainsFunc(list, func(item any) bool { return !c.valid(s.item, item, depth+1) })
+	case "int", "long":
+		if _, isNumber := value.(json.Number); isNumber && !c.strict {
+			return true
+		}
 	}
 	return validScalar(s, value)
 }
