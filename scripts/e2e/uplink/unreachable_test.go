@@ -45,6 +45,9 @@ type outage struct {
 
 func (o outage) run(t *testing.T, resolver string) {
 	const topics, maxAttempts, maxLines = 100, 60, 200
+	// go_goroutines includes the varying number of goroutines that serve the scrape. A leak of one
+	// for each attempt would add about 20 in an hour at the slowest retry rate.
+	const scrapeNoise = 3
 	total, _ := harness.Duration(t, time.Hour)
 	first := min(5*time.Minute, total/3)
 	b := harness.StartBrokerWith(t, harness.Config{
@@ -63,7 +66,7 @@ func (o outage) run(t *testing.T, resolver string) {
 	status := b.UplinkStatus()
 	t.Logf("%d attempts in %v, %d in %v; %d log lines; at first %+v, at last %+v; %+v",
 		attempts, first, connects()/o.connects, total, lines, early, late, fmt.Sprint(status.State, ": ", status.Reason))
-	if attempts == 0 || attempts > maxAttempts || lines > maxLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines {
+	if attempts == 0 || attempts > maxAttempts || lines > maxLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines+scrapeNoise {
 		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", maxAttempts, maxLines)
 	}
 	if !strings.Contains(status.Reason, o.reason) {
