@@ -294,6 +294,9 @@ func (m *Manager) scan() (deferred []workerKey, complete bool) {
 	names := m.broker.Names("")
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.run.Err() != nil {
+		return nil, true // a worker that is gone may have been stopped before it finished a removal
+	}
 	m.deferred = map[string]int{}
 	for _, r := range current {
 		for _, name := range names {

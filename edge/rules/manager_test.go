@@ -76,6 +76,16 @@ func TestRemovedRuleClosesItsWindowsAndLeavesNothing(t *testing.T) {
 			h.start()
 			h.setFull("out", false)
 		},
+		"scan during shutdown": func(h *harness) {
+			h.setFull("out", true)
+			h.reload()
+			h.inState(api.Held)
+			h.check(h.m.Close(h.Context()))
+			h.m.scan() // the watcher may be woken by the workers that stop
+			h.stop()
+			h.start()
+			h.setFull("out", false)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := startHarness(t, sums)
