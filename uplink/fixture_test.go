@@ -158,9 +158,11 @@ func (fx *fixture) topic(name string) *topic.Topic {
 func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta edge.EntryMetadata, payload []byte) {
 	fx.t.Helper()
 	p := fx.producers[topic]
-	if p == nil {
+	for attempt := 1; p == nil; attempt++ {
 		var err error
-		if p, err = fx.topic(topic).AddProducer(fx.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer); err != nil {
+		p, err = fx.topic(topic).AddProducer(fx.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
+		// Like a front end, retry if the topic was evicted after it was opened.
+		if err != nil && (!errors.Is(err, edge.ErrUnloaded) || attempt == 100) {
 			fx.t.Fatal(err)
 		}
 		fx.producers[topic] = p
