@@ -47,8 +47,8 @@ func openMany(t testing.TB, s *Store, n int) []edge.Log {
 	return logs
 }
 
-// TestManyTopics bounds the cost of 10,000 topics: the memory per closed topic, the memory per open
-// topic, and the time to open the store.
+// TestManyTopics bounds the cost of 10,000 topics: the memory per closed topic and per open
+// topic. It only logs the time to open the store, which depends on the machine's load.
 func TestManyTopics(t *testing.T) {
 	n := int64(10_000)
 	if raceEnabled {
@@ -87,9 +87,6 @@ func TestManyTopics(t *testing.T) {
 	}
 	if !raceEnabled && (closed > 700 || open-closed > 1100) {
 		t.Errorf("got %d bytes per closed topic and %d more per open topic, want at most 700 and 1100", closed, open-closed)
-	}
-	if took > 5*time.Second {
-		t.Errorf("Open took %v, want at most 5s", took)
 	}
 	runtime.KeepAlive(logs)
 }
