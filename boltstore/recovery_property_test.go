@@ -71,7 +71,7 @@ type storeImage struct {
 	files   map[string][]byte
 	entries map[edge.Position]storedEntry
 	commits int
-	trimmed int64 // messages
+	trimmed map[int64]int64 // messages, by ledger ID
 }
 
 type storedEntry struct {
@@ -86,7 +86,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 	o.Quota, o.FileLimit = 4<<20, 8<<20
 	o.JournalBytes, o.JournalSegment = 96<<10, 32<<10
 	o.LedgerEntries = int64(15 + r.IntN(60))
-	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}}
+	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}, trimmed: map[int64]int64{}}
 	s := mustOpen(t, o)
 	logs := make([]edge.Log, 2+r.IntN(5))
 	for i := range logs {
@@ -106,7 +106,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 				l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: end} }, done)
 			}))
 			must(t, await(func(done func(error)) { l.Trim(end.Next(), done) }))
-			image.trimmed += closed[0].Messages
+			image.trimmed[end.Ledger] = closed[0].Messages
 			maps.DeleteFunc(image.entries, func(p edge.Position, _ storedEntry) bool { return p.Ledger == end.Ledger })
 		case r.IntN(15) == 0:
 			must(t, await(func(done func(error)) { s.PutValue(fmt.Sprint("key", step), make([]byte, 300), done) }))
@@ -247,7 +247,8 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		sum.NoLoss++
 	case unreported == 0:
 		sum.LossCounted++
-	case usedOlderState && image.differs(files, "journal-") && unreported < 0 && -unreported <= image.trimmed:
+	case usedOlderState && unreported < 0 && -unreported <= image.untrimmed(t, s):
+		t.Logf("%d trimmed messages are reported as lost", -unreported)
 		sum.LossCounted++ // the older state still lists a ledger that was trimmed since
 	case (image.killed || usedOlderState) && unreported > 0 && unreported <= tail && image.differs(files, "journal-"):
 		// After a crash, overwritten sectors in the last commits look like a torn write,
@@ -283,6 +284,18 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	if d := s.Stats().Damage; d.Messages > 0 {
 		t.Errorf("the second start reports the loss again: %+v", d)
 	}
+}
+
+// untrimmed returns the number of messages in ledgers that were trimmed, but that s lists again.
+func (image *storeImage) untrimmed(t *testing.T, s *Store) (messages int64) {
+	for _, record := range s.Summaries() {
+		l := mustOpenLog(t, s, record.Name.Local)
+		for _, ledger := range l.Ledgers().Closed {
+			messages += image.trimmed[ledger.Ledger]
+		}
+		must(t, await(l.Close))
+	}
+	return messages
 }
 
 // differs reports whether a file whose name has the prefix is damaged or missing.
