@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -43,8 +42,7 @@ type space struct {
 type allocator struct {
 	store *Store
 
-	availableBytes atomic.Int64 // space that appends can use without growing the main file
-	space          space
+	space space
 }
 
 func (sp *space) tail() int64 { return sp.size - sp.used }
@@ -64,7 +62,8 @@ func (a *allocator) measure() error {
 	}
 	st := a.store.main.DB.Stats()
 	a.space.free = int64(st.FreePageN+st.PendingPageN) * boltfile.PageSize
-	a.availableBytes.Store(a.space.available() - a.space.reserve)
+	a.store.capacity.filled.Store(a.volumeBytes() + a.space.used - a.space.free)
+	a.store.capacity.refresh()
 	return nil
 }
 

@@ -306,7 +306,12 @@ func (cb *commitBatch) publish() {
 	for _, t := range cb.deltas {
 		existed := s.table.Topics[t.topic.Name] == t.topic
 		s.activeTopics += t.activeAfter() - boolToInt(existed && t.topic.Meta.Open.Info.Entries() > 0)
-		s.backlogBytes.Add(t.backlogAfter() - t.topic.Meta.BacklogBytes*boolToInt(existed))
+		if !t.deleted {
+			s.capacity.count(t.topic.Name, &t.meta, 1)
+		}
+		if existed {
+			s.capacity.count(t.topic.Name, &t.topic.Meta, -1)
+		}
 		t.topic.Meta = t.meta
 		cb.applyToDirty(t)
 		if t.flushedRefs > 0 {
@@ -475,13 +480,6 @@ func (td *topicDelta) backlogBytes() int64 {
 		ledgers.Closed = td.log.CurrentView().Ledgers.Closed
 	}
 	return ledgers.BytesBetween(td.meta.Slowest, ledgers.End())
-}
-
-func (td *topicDelta) backlogAfter() int64 {
-	if td.deleted {
-		return 0
-	}
-	return td.meta.BacklogBytes
 }
 
 func (td *topicDelta) activeAfter() int64 {

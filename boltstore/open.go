@@ -55,6 +55,7 @@ func openWithoutCommitter(o Options) (*Store, error) {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
 	s.serving = true
+	s.capacity.recount()
 	s.recovery = recovery{store: s} // frees its lists
 	s.table.Retrier.SetBlocking(false)
 	return s, nil

@@ -91,9 +91,6 @@ const (
 	// minFileLimit leaves room for the reserve and some data.
 	minFileLimit = 2 << 20
 
-	// minVolume keeps small stores from rotating too often.
-	minVolume = 32 << 20
-
 	// minJournalSegment keeps the cost of a segment, its header and syncs, small relative to its
 	// size.
 	minJournalSegment = 64 << 10
@@ -132,7 +129,7 @@ func (o Options) withLimits() (Options, error) {
 	o.SaveInterval += o.CommitDelay // so that cursors can piggyback on a delayed batch
 	// Rotation needs room for several files within the limit.
 	if quarter := o.FileLimit / 4; o.VolumeBytes > quarter {
-		o.VolumeBytes = max(quarter, min(minVolume, o.VolumeBytes))
+		o.VolumeBytes = max(quarter, min(32<<20, o.VolumeBytes))
 	}
 	return o, nil
 }

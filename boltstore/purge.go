@@ -144,5 +144,5 @@ func (r *reclaimer) dropIfEmpty(v *format.VolumeMeta) error {
 	if strings.Contains(v.Name, format.SetAsideMark) {
 		return err
 	}
-	return errors.Join(err, vfs.RemoveIfExists(f.Path))
+	return errors.Join(err, vfs.RemoveIfExists(f.Path), r.store.allocator.measure())
 }

@@ -105,7 +105,6 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	}
 	rc.store.ids.SkipTo(used)
 	for _, t := range rc.store.table.Topics {
-		rc.store.backlogBytes.Add(t.Meta.BacklogBytes)
 		rc.store.activeTopics += boolToInt(t.Meta.Open.Info.Entries() > 0)
 	}
 	if len(rc.restored) > 0 {

@@ -97,7 +97,7 @@ func (a *allocator) closeAsVolume(f *volume.File, high int64) error {
 		return fmt.Errorf("truncate volume: %w", err)
 	}
 	f.Size.Store(high)
-	return nil
+	return a.measure()
 }
 
 // metadataCopier copies everything except the entries to a new main file.

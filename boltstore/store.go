@@ -35,12 +35,12 @@ type Store struct {
 	retains func(edge.TopicName) bool  // nil until Retain is called
 
 	// Statistics.
-	backlogBytes atomic.Int64
-	commits      atomic.Int64
-	syncs        atomic.Int64
-	written      atomic.Int64 // bytes of entries
-	quarantined  atomic.Int64 // number of quarantined topics
-	loss         lossTable
+	capacity    capacity
+	commits     atomic.Int64
+	syncs       atomic.Int64
+	written     atomic.Int64 // bytes of entries
+	quarantined atomic.Int64 // number of quarantined topics
+	loss        lossTable
 
 	// Set while the store opens, and constant afterwards.
 	recoveryNotes      []string
@@ -98,11 +98,9 @@ func (s *Store) retainsAcked(name edge.TopicName) bool {
 // Stats implements edge.Store.
 func (s *Store) Stats() edge.StoreStats {
 	st := edge.StoreStats{
-		BacklogBytes:  s.backlogBytes.Load(),
 		FileBytes:     s.table.Files.DiskBytes() + s.allocator.journalBytes(),
 		Quota:         s.opts.Quota,
 		FileLimit:     s.opts.FileLimit,
-		FreeBytes:     max(0, s.allocator.growthLimit()+s.allocator.availableBytes.Load()),
 		Commits:       s.commits.Load(),
 		Syncs:         s.syncs.Load(),
 		WrittenData:   s.written.Load(),
@@ -110,6 +108,7 @@ func (s *Store) Stats() edge.StoreStats {
 		RecoveryNotes: slices.Clone(s.recoveryNotes),
 		Damage:        s.loss.report(),
 	}
+	s.capacity.report(&st)
 	st.Damage.Quarantined = int(s.quarantined.Load())
 	return st
 }
@@ -153,6 +152,8 @@ func newStore(o Options, lock *os.File) *Store {
 		logs: map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
 	}
 	s.committer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s
+	s.capacity.store = s
+	s.capacity.room.Store(o.FileLimit)
 	s.checkpointer = newCheckpointer(s)
 	s.reclaimer = reclaimer{
 		store: s, unrelocatable: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff),

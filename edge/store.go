@@ -229,11 +229,21 @@ type TopicSummary struct {
 
 // StoreStats describes the store as a whole.
 type StoreStats struct {
-	BacklogBytes  int64 // bytes that count against Quota
-	FileBytes     int64 // size of the files on disk
-	Quota         int64
-	FileLimit     int64
-	FreeBytes     int64 // estimated remaining capacity, given the limits and the free disk space
+	BacklogBytes int64 // bytes that count against Quota
+	FileBytes    int64 // size of the files on disk
+	Quota        int64
+	FileLimit    int64
+	// Capacity estimates the backlog that the store can hold: the least of Quota and of what FileLimit
+	// and the disk allow. Acknowledged entries do not lower it, so it is stable while a backlog is
+	// dropped. 0 means no limit.
+	Capacity int64
+	// FreeBytes estimates the space that is left for entries, given FileLimit and the disk.
+	FreeBytes int64
+	// Headroom is the part of FreeBytes that a backlog must leave to garbage collection and to the logs
+	// that have no backlog. The broker enforces that.
+	Headroom      int64
+	DiskLimited   bool // the disk offers less than FileLimit
+	Reclaiming    bool // the store is freeing the space of deleted entries, so FreeBytes may grow
 	Commits       int64
 	Syncs         int64
 	WrittenData   int64    // bytes of entries committed since startup

@@ -192,5 +192,8 @@ func TableLogName(name string) TopicName {
 	return TopicName{hiddenDomain, tableTenant, "default", name}
 }
 
+// IsTable reports whether t is a result of TableLogName.
+func (t TopicName) IsTable() bool { return t.IsHidden() && t.Tenant == tableTenant }
+
 // IsTopic reports whether t names a topic, as opposed to a compacted ledger or a hidden log.
 func (t TopicName) IsTopic() bool { return !t.IsCompactedLog() && !t.IsHidden() }

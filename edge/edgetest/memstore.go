@@ -290,7 +290,7 @@ func (s *MemStore) Stats() edge.StoreStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	st := s.stats
-	st.Failed, st.FreeBytes = s.fail, 1<<40
+	st.Failed, st.FreeBytes, st.Capacity = s.fail, 1<<40, st.Quota
 	for _, t := range s.disk.topics {
 		summary := t.summary()
 		st.BacklogBytes += summary.BacklogBytes

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"go.etcd.io/bbolt"
 
@@ -27,9 +28,10 @@ type Table struct {
 	// fileReads has an element for each Reader that is reading a data file.
 	fileReads chan struct{}
 	// Index of the journal.
-	Unflushed     map[*Topic]struct{} // topics with unflushed blocks
-	JournalBlocks int                 // total number of unflushed blocks
-	LastLSN       map[uint64]uint64   // LSN of the last record, by segment
+	Unflushed      map[*Topic]struct{} // topics with unflushed blocks
+	JournalBlocks  int                 // total number of unflushed blocks
+	UnflushedBytes atomic.Int64        // their total size
+	LastLSN        map[uint64]uint64   // LSN of the last record, by segment
 }
 
 // ViewMain runs fn in a read transaction of the main file. It returns edge.ErrStorage while the
@@ -149,6 +151,7 @@ func (tb *Table) DirtyQuarantined() *Topic {
 // DropJournalRefs removes the first n unflushed blocks of a topic from the index.
 func (tb *Table) DropJournalRefs(t *Topic, n int) {
 	tb.JournalBlocks -= n
+	tb.UnflushedBytes.Add(-totalLength(t.JournalRefs[:n]))
 	if t.JournalRefs = slices.Clone(t.JournalRefs[n:]); len(t.JournalRefs) == 0 {
 		t.JournalRefs = nil
 		delete(tb.Unflushed, t)
@@ -159,9 +162,17 @@ func (tb *Table) DropJournalRefs(t *Topic, n int) {
 func (tb *Table) AddJournalRefs(t *Topic, blocks ...JournalRef) {
 	if len(blocks) > 0 {
 		tb.JournalBlocks += len(blocks)
+		tb.UnflushedBytes.Add(totalLength(blocks))
 		t.JournalRefs = append(t.JournalRefs, blocks...)
 		tb.Unflushed[t] = struct{}{}
 	}
+}
+
+func totalLength(blocks []JournalRef) (n int64) {
+	for i := range blocks {
+		n += int64(blocks[i].Length)
+	}
+	return n
 }
 
 // ClosedLedgers lists the closed ledgers of t, including those that are only in the journal.

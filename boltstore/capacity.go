@@ -1,0 +1,113 @@
+package boltstore
+
+import (
+	"sync/atomic"
+
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
+)
+
+const (
+	// entryOverhead is the typical number of bytes that an entry takes in a file in addition to its data.
+	entryOverhead = 64
+
+	// The headroom for logs without a backlog is a 16th of the data space, within these bounds.
+	minHeadroom, maxHeadroom = 256 << 10, 32 << 20
+
+	// volumesPerStore is the number of volumes that fit into the data space. Garbage collection needs
+	// the size of one to relocate it.
+	volumesPerStore = 8
+	// minVolume keeps a small store from rotating. It has only a main file, whose free pages can be
+	// reused without relocation.
+	minVolume = 8 << 20
+)
+
+// capacity divides the room of the store, which is the lesser of Options.FileLimit and what the disk
+// offers. The journal and the main file's reserve take their parts, and the rest is the data space.
+// All sizes are in bytes. Its methods are safe for concurrent use.
+type capacity struct {
+	store *Store
+
+	room       atomic.Int64 // as of the last call of refresh
+	filled     atomic.Int64 // the volumes and the main file's pages in use
+	reclaiming atomic.Bool  // a purge or a garbage collection pass is in progress
+
+	// Totals of the stored entries.
+	backlog        atomic.Int64
+	entries, bytes atomic.Int64 // of topics and queues
+	tables         atomic.Int64 // including entryOverhead
+}
+
+// count adds the entries of a log to the totals (sign 1) or subtracts them (sign -1).
+func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64) {
+	c.backlog.Add(sign * meta.BacklogBytes)
+	entries, bytes := meta.Stored()
+	if name.IsTable() {
+		c.tables.Add(sign * (bytes + entries*entryOverhead))
+		return
+	}
+	c.entries.Add(sign * entries)
+	c.bytes.Add(sign * bytes)
+}
+
+// recount computes the totals after recovery, which changes topics without a commit.
+func (c *capacity) recount() {
+	for _, total := range []*atomic.Int64{&c.backlog, &c.entries, &c.bytes, &c.tables} {
+		total.Store(0)
+	}
+	for _, t := range c.store.table.Topics {
+		c.count(t.Name, &t.Meta, 1)
+	}
+	c.refresh()
+}
+
+// refresh measures the room. The store's own files count as room, because their space is reused.
+func (c *capacity) refresh() {
+	s := c.store
+	free := min(vfs.DiskFree(s.opts.Path), s.opts.FileLimit)
+	c.room.Store(min(s.opts.FileLimit, free+s.table.Files.DiskBytes()+s.allocator.journalBytes()))
+}
+
+// journalTarget returns the journal size above which the oldest segment is flushed.
+func (c *capacity) journalTarget() int64 {
+	o, room := &c.store.opts, c.room.Load()
+	if room == o.FileLimit {
+		return o.JournalBytes
+	}
+	return min(o.JournalBytes, max(room/8, o.JournalSegment))
+}
+
+// dataSpace returns the part of the room that is left for entries and metadata.
+func (c *capacity) dataSpace() int64 {
+	o, room := &c.store.opts, c.room.Load()
+	journal := min(o.journalReserve(), c.journalTarget()+4*o.JournalSegment)
+	return max(0, room-journal-o.space().reserve)
+}
+
+// free returns the data space that is not filled.
+func (c *capacity) free() int64 { return c.dataSpace() - c.filled.Load() }
+
+// gcReserve returns the free space that garbage collection needs to relocate a volume.
+func (c *capacity) gcReserve() int64 { return c.dataSpace() / volumesPerStore }
+
+// headroom returns the free space that a backlog must leave; see edge.StoreStats.Headroom.
+func (c *capacity) headroom() int64 {
+	return c.gcReserve() + min(max(c.dataSpace()/16, minHeadroom), maxHeadroom)
+}
+
+// freeAfterFlush returns the data space that is left once the journal is flushed.
+func (c *capacity) freeAfterFlush() int64 { return c.free() - c.store.table.UnflushedBytes.Load() }
+
+// report fills in the statistics about space.
+func (c *capacity) report(st *edge.StoreStats) {
+	c.refresh()
+	st.BacklogBytes, st.FreeBytes, st.Headroom = c.backlog.Load(), max(0, c.freeAfterFlush()), c.headroom()
+	st.DiskLimited, st.Reclaiming = c.room.Load() < st.FileLimit, c.reclaiming.Load()
+	// An eighth is left for metadata, and for deleted entries whose volume is still in use.
+	usable := float64(c.dataSpace()-st.Headroom-c.tables.Load()) * 7 / 8
+	// The overhead of a few entries says little about those to come.
+	bytes := max(float64(c.bytes.Load()), usable/4, 1)
+	usable *= bytes / (bytes + float64(c.entries.Load()*entryOverhead))
+	st.Capacity = min(st.Quota, max(1, int64(usable)))
+}
