@@ -65,6 +65,7 @@ func (a *Account) ExceededWithGrace(n int64) *Account {
 // The object's owner serializes calls.
 type Charge struct {
 	account *Account
+	client  *Client // that holds it; may be nil
 	bytes   int64
 }
 
@@ -73,16 +74,28 @@ func (c *Charge) Bytes() int64 { return c.bytes }
 
 // Set changes the charge to n bytes, even beyond the account's limit.
 func (c *Charge) Set(n int64) {
-	if n != c.bytes {
-		c.account.Add(n - c.bytes)
-		c.bytes = n
+	if n == c.bytes {
+		return
 	}
+	if c.client != nil {
+		c.client.add(resourceObjects, n-c.bytes)
+	}
+	c.account.Add(n - c.bytes)
+	c.bytes = n
 }
 
 // TrySet changes the charge to n bytes, or returns the account that has no room for that.
-// Lowering a charge always succeeds.
+// Lowering a charge always succeeds. The charge of a Client is subject to the fair-share rule, so
+// raising it may evict other clients.
 func (c *Charge) TrySet(n int64) (full *Account) {
 	old := c.bytes
+	if c.client != nil && n > old {
+		if !c.client.growObjects(n - old) {
+			return c.account
+		}
+		c.bytes = n
+		return nil
+	}
 	c.Set(n) // before the check, so that concurrent callers see each other
 	if n <= old {
 		return nil

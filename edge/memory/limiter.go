@@ -28,6 +28,7 @@ type Limiter struct {
 	pinned     Account
 	metadata   Account
 	forwarding Account
+	holders    holderTree
 }
 
 type poolState struct {
