@@ -47,6 +47,7 @@ func (s *Server) SetACL(list *acl.List) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.acl = list
+	s.relinkLocked()
 }
 
 // accessCache holds a role's permissions on the logs, as bits by log number. It is valid for one
@@ -54,6 +55,7 @@ func (s *Server) SetACL(list *acl.List) {
 type accessCache struct {
 	epoch            uint64 // Server.accessEpoch, which is never 0
 	produce, consume uint32
+	relinked         bool
 }
 
 func (sess *session) permissionsLocked() *accessCache {
@@ -86,6 +88,43 @@ func (sess *session) mayReadLocked(name string) bool {
 	}
 	l, _ := s.logFor(name)
 	return sess.permissionsLocked().consume&(1<<l.number) != 0
+}
+
+// scopeLocked returns the scope of the session's feed for a filter. It is "" if the session may read all that
+// the filter matches. Otherwise it is the same for the sessions that may read the same names.
+func (sess *session) scopeLocked(pattern string) string {
+	s := sess.srv
+	switch {
+	case s.acl != nil && s.acl.CanReadAll(sess.client(), pattern):
+		return ""
+	case s.acl != nil && s.acl.UsesClientID():
+		return "client " + formatID(sess.id)
+	case s.acl == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.logs)-1):
+		return ""
+	}
+	return "role " + sess.role
+}
+
+// hasAccessOf reports whether two sessions certainly may read the same names.
+func (sess *session) hasAccessOf(other *session) bool {
+	list := sess.srv.acl
+	return sess.role == other.role && sess.anonymous == other.anonymous && (list == nil || !list.UsesClientID())
+}
+
+// noteDeniedLocked stops the queueing of messages for which the session has lost its permission.
+func (sess *session) noteDeniedLocked() {
+	if access := sess.permissionsLocked(); !access.relinked {
+		access.relinked = true
+		sess.relinkLocked()
+	}
+}
+
+// relinkLocked applies the current permissions to the links of all sessions.
+func (s *Server) relinkLocked() {
+	s.queues.cache = nil
+	for _, sess := range s.sessions.byClientID {
+		sess.relinkLocked()
+	}
 }
 
 // mayWriteLocked reports whether the session may publish with a topic name, which belongs to l.

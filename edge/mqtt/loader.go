@@ -1,10 +1,12 @@
 package mqtt
 
 import (
+	"cmp"
 	"slices"
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/mqtt/internal/seqlist"
 )
 
 // maxLoad limits the entries or retained messages of one read.
@@ -50,7 +52,7 @@ func (ld *loader) run() {
 }
 
 func (q *queue) needsLoad() bool {
-	return q.log != nil && len(q.ready) == 0 && (len(q.replay) > 0 || q.next < q.end) && q.hasConsumer()
+	return q.active && len(q.ready) == 0 && (len(q.replay) > 0 || q.behind)
 }
 
 // scheduleLocked has the loader refill the queue if necessary.
@@ -61,90 +63,184 @@ func (q *queue) scheduleLocked() {
 	}
 }
 
-// loadLocked reads the next entries into ready: those in replay, or else new ones.
+// loadItem is a message to read: for a slot in replay, or else a new one that some links have.
+type loadItem struct {
+	seqlist.Entry
+	audience *audience
+	slot     *slot
+	links    []*link
+}
+
+// loadLocked reads the next messages into ready: those in replay, or else new ones.
 func (q *queue) loadLocked() bool {
-	s := q.srv
+	s, qs := q.srv, &q.srv.queues
 	if q.needsLoad() {
-		ledgers, generation, maxBytes := q.log.Ledgers(), q.generation, s.buffers.chunk()
-		indexes := q.indexesToLoad(maxBytes / messageBytes)
-		s.mu.Unlock()
-		result, err := q.log.Read(rangesOf(ledgers, indexes), len(indexes)+1, maxBytes/2)
-		s.mu.Lock()
+		generation, moves, maxBytes := q.generation, qs.space.moves, s.buffers.chunk()
+		limit := min(maxBytes/messageBytes, maxLoad)
+		items := q.replayItems(limit)
+		if len(q.replay) == 0 {
+			items = q.newItems(limit)
+			q.behind = len(items) > 0
+		}
+		log, indexes := qs.locate(items)
+		var entries []*edge.Entry
+		var err error
+		if len(indexes) > 0 {
+			s.mu.Unlock()
+			entries, err = readEntries(log, indexes, maxBytes/2)
+			s.mu.Lock()
+		}
 		switch {
-		case q.closed || q.generation != generation:
+		case q.closed || q.generation != generation || len(items) == 0:
+		case qs.space.moves != moves && slices.Contains(entries, nil): // it may have been moved meanwhile
 		case err != nil:
 			s.logLimiter.Warn("", "failed to read an MQTT queue; retrying", "err", err)
 			return false
-		case !q.applyLocked(ledgers, indexes, result):
+		case !q.applyLocked(items, entries):
 			s.loader.starved = true
 			return false
 		}
-		q.wakeConsumersLocked()
+		if !q.closed {
+			q.wakeConsumersLocked()
+		}
 	}
 	q.scheduled = false
 	q.scheduleLocked()
 	return true
 }
 
-func (q *queue) indexesToLoad(limit int) (indexes []int64) {
-	limit = min(limit, maxLoad)
+func (q *queue) replayItems(limit int) (items []loadItem) {
 	for _, sl := range q.replay[:min(len(q.replay), limit)] {
-		indexes = append(indexes, sl.index)
+		item := loadItem{slot: sl}
+		if sl.needsEntry() && !sl.finished {
+			item.Entry, _ = sl.audience.messages.Find(sl.seq) // otherwise the read finds another copy, or none
+			item.Seq, item.audience = sl.seq, sl.audience
+		}
+		items = append(items, item)
 	}
-	for index := q.next; len(q.replay) == 0 && index < q.end && len(indexes) < limit; index++ {
-		indexes = append(indexes, index)
-	}
-	return indexes
+	return items
 }
 
-// rangesOf returns the positions of the stored entries among indexes.
-func rangesOf(ledgers edge.LedgerList, indexes []int64) (ranges []edge.Range) {
-	for _, index := range indexes {
-		switch p, stored := positionOf(ledgers, index); {
-		case !stored:
-		case len(ranges) > 0 && ranges[len(ranges)-1].Last.Next() == p:
-			ranges[len(ranges)-1].Last = p
-		default:
-			ranges = append(ranges, edge.Range{First: p, Last: p})
+// newItems returns up to limit durable messages from next on, in order.
+func (q *queue) newItems(limit int) (items []loadItem) {
+	end := q.srv.queues.durableSeq
+	// Each message becomes one item with all its links. Those beyond limit make room for earlier ones.
+	merge := func() {
+		slices.SortFunc(items, func(a, b loadItem) int { return cmp.Compare(a.Seq, b.Seq) })
+		merged := items[:0]
+		for _, item := range items {
+			if n := len(merged); n > 0 && merged[n-1].Seq == item.Seq {
+				merged[n-1].links = append(merged[n-1].links, item.links...)
+			} else {
+				merged = append(merged, item)
+			}
+		}
+		if items = merged; len(items) >= limit {
+			items, end = items[:limit], items[limit-1].Seq+1
 		}
 	}
-	return ranges
+	for _, l := range q.links {
+		only := []*link{l}
+		for _, a := range l.feed.audiences {
+			if l.skips(a) || a.messages.First() >= end {
+				continue
+			}
+			n := 0
+			for e := range a.messages.From(max(q.next, l.from)) {
+				if n++; n > limit || e.Seq >= min(end, l.to) {
+					break
+				}
+				items = append(items, loadItem{Entry: e, audience: a, links: only})
+			}
+			if len(items) >= 2*limit {
+				merge()
+			}
+		}
+	}
+	merge()
+	return items
 }
 
-// applyLocked moves the entries that were read to ready, as far as memory allows. It reports whether
+// locate returns the log of the first item that has to be read, and the indexes of the leading items in it.
+func (qs *queueSet) locate(items []loadItem) (log edge.Log, indexes []int64) {
+	for _, item := range items {
+		if item.audience == nil {
+			continue
+		}
+		own := qs.log
+		if item.audience.legacy != nil {
+			own = item.audience.legacy.log
+		}
+		if log != nil && own != log {
+			break
+		}
+		log, indexes = own, append(indexes, item.At)
+	}
+	return log, indexes
+}
+
+// decode returns the message in the item's entry and its deliveries, or nil if the entry is damaged.
+func (item *loadItem) decode(e *edge.Entry) (*message, []deliveryOptions) {
+	isLegacy := item.audience.legacy != nil
+	if e == nil || !isLegacy && !holdsCopy(e, item.Seq) {
+		return nil, nil
+	}
+	m, err := decodeMessage(e.Data)
+	switch d := (decoder{rest: e.Meta.Annotation}); {
+	case err != nil:
+		return nil, nil
+	case isLegacy:
+		return m, []deliveryOptions{d.deliveryOptions()}
+	case item.slot != nil:
+		return m, []deliveryOptions{item.slot.deliveryOptions}
+	}
+	return m, deliveriesOf(item.links, m)
+}
+
+// applyLocked moves the items that were read to ready, as far as memory allows. It reports whether
 // it has made progress.
-func (q *queue) applyLocked(ledgers edge.LedgerList, indexes []int64, result edge.ReadResult) (progress bool) {
-	for _, index := range indexes {
-		p, stored := positionOf(ledgers, index)
-		var d delivery
-		if stored && len(result.Entries) > 0 && result.Entries[0].Position == p {
-			d, _ = decodeDelivery(&result.Entries[0]) // without a message, it counts as damaged
-			result.Entries = result.Entries[1:]
-		} else if stored && len(result.Entries) == 0 && !slices.ContainsFunc(result.Lost, func(r edge.Range) bool { return r.Contains(p) }) {
-			break // the read ended here
+func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress bool) {
+	for i := range items {
+		item := &items[i]
+		var m *message
+		var deliveries []deliveryOptions
+		if item.audience != nil {
+			if len(entries) == 0 {
+				break
+			}
+			m, deliveries = item.decode(entries[0])
+			entries = entries[1:]
 		}
-		if d.msg != nil && !q.srv.buffers.fits(q.readyBytes, d.msg) {
+		if m != nil && !q.srv.buffers.fits(q.readyBytes, m) {
 			break
 		}
 		progress = true
-		var sl *slot
-		if len(q.replay) > 0 {
-			sl = popFront(&q.replay)
-		} else {
-			sl = q.openNext()
+		if item.slot == nil {
+			if item.audience.legacy != nil { // its packet ID may be in use
+				q.nextIndex = max(q.nextIndex, item.At)
+			}
+			if q.openLocked(item.audience, item.Seq, m, deliveries); m == nil {
+				q.countDropLocked(dropDamaged, 1)
+				q.markDirtyLocked()
+			}
+			continue
 		}
-		switch {
+		switch sl := popFront(&q.replay); {
 		case sl.finished:
 		case !sl.needsEntry():
-			q.makeReadyLocked(sl, delivery{})
-		case d.msg != nil:
-			q.makeReadyLocked(sl, d)
+			q.makeReadyLocked(sl, nil)
+		case m != nil:
+			sl.deliveryOptions = deliveries[0]
+			q.makeReadyLocked(sl, m)
 		default:
 			q.countDropLocked(dropDamaged, 1)
 			if q.abandonLocked(sl) {
-				q.makeReadyLocked(sl, delivery{})
+				q.makeReadyLocked(sl, nil)
 			}
 		}
+	}
+	if progress && len(q.replay) == 0 && q.behind { // so that later messages need not wait for another step
+		q.behind = len(q.newItems(1)) > 0
 	}
 	return progress
 }

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"wayside/edge"
@@ -35,8 +34,9 @@ func (s *Server) maintenanceLoop() {
 		case <-s.ctx.Done():
 			return
 		case <-s.maintenanceDue:
+			store := s.store.Stats()
 			s.mu.Lock()
-			s.queues.maintainLocked()
+			s.queues.maintainLocked(store)
 			s.mu.Unlock()
 		case <-tick.C:
 			s.maintain(ticks%int(systemTopicInterval/maintenanceInterval) == 0)
@@ -50,11 +50,13 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		l.router.skipDropped()
 		l.router.noteOpenTransaction()
 	}
+	s.queues.createLogs()
+	store := s.store.Stats()
 	limiter := s.broker.Memory()
 	var authenticated []*conn
 	s.mu.Lock()
 	s.accessEpoch++
-	s.queues.maintainLocked()
+	s.queues.maintainLocked(store)
 	readsWait, publishesWait := s.loader.starved || limiter.Contended(memory.PoolRead), limiter.Contended(memory.PoolPublish)
 	s.loader.starved = false
 	s.loader.resumeLocked()
@@ -150,7 +152,7 @@ func (s *Server) checkpoint(ctx context.Context) error {
 		sess.saveReceivedLocked()
 	}
 	s.routedBytes = 0
-	epochs := s.queues.endEpochLocked()
+	copies := s.queues.nextSeq
 	s.mu.Unlock()
 	results := make(chan error, 2)
 	s.retained.table.Flush(func(err error) { results <- err })
@@ -158,8 +160,8 @@ func (s *Server) checkpoint(ctx context.Context) error {
 	if err := errors.Join(<-results, <-results); err != nil {
 		return err
 	}
-	s.poll(ctx, func() bool { return s.areDurable(epochs) })
-	if !s.areDurable(epochs) {
+	s.poll(ctx, func() bool { return s.areDurable(copies) })
+	if !s.areDurable(copies) {
 		return errors.New("queued messages are not stored yet")
 	}
 	s.mu.Lock()
@@ -167,14 +169,19 @@ func (s *Server) checkpoint(ctx context.Context) error {
 	for i, l := range s.logs {
 		if r := &l.router; r.acked.Less(routed[i]) {
 			r.acked = routed[i]
-			r.consumer.Ack([]edge.AckID{{Position: routed[i]}}, true, nil)
+			var done func(error)
+			if len(s.queues.legacy) > 0 && !r.replayed.Load() && !routed[i].Less(r.replayEnd) {
+				done = func(err error) { r.replayed.Store(err == nil) }
+			}
+			r.consumer.Ack([]edge.AckID{{Position: routed[i]}}, true, done)
 		}
 	}
 	return nil
 }
 
-func (s *Server) areDurable(epochs []*copyEpoch) bool {
+// areDurable reports whether the copies below a sequence number are durable.
+func (s *Server) areDurable(seq int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !slices.ContainsFunc(epochs, func(e *copyEpoch) bool { return e.pending > 0 })
+	return s.queues.durableSeq >= seq
 }

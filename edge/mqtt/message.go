@@ -157,26 +157,24 @@ func (d *decoder) string() string {
 
 // delivery is a message on its way to one subscriber.
 type delivery struct {
-	msg            *message
+	msg *message
+	deliveryOptions
+}
+
+type deliveryOptions struct {
 	subscriptionID uint32 // 0 for none
 	qos            byte
 	retain         bool
 }
 
-// annotation encodes the fields other than the message, for an entry in a queue.
-func (d delivery) annotation() []byte {
-	return binary.AppendUvarint([]byte{d.qos | flagIf(d.retain, recordRetain)}, uint64(d.subscriptionID))
+// append encodes the options as two uvarints: the flags, and the Subscription Identifier.
+func (o deliveryOptions) append(b []byte) []byte {
+	return binary.AppendUvarint(append(b, o.qos|flagIf(o.retain, recordRetain)), uint64(o.subscriptionID))
 }
 
-// decodeDelivery returns the delivery that an entry of a queue holds.
-func decodeDelivery(e *edge.Entry) (delivery, error) {
-	d := decoder{rest: e.Meta.Annotation}
-	flags, id := d.number(), d.number()
-	if d.failed {
-		return delivery{}, fmt.Errorf("queue entry has no delivery options: %w", edge.ErrCorrupt)
-	}
-	m, err := decodeMessage(e.Data)
-	return delivery{msg: m, subscriptionID: uint32(id), qos: byte(flags & 3), retain: flags&recordRetain != 0}, err
+func (d *decoder) deliveryOptions() deliveryOptions {
+	flags := d.number()
+	return deliveryOptions{subscriptionID: uint32(d.number()), qos: byte(flags & 3), retain: flags&recordRetain != 0}
 }
 
 // popFront removes and returns the first element of a FIFO, and frees the array with the last one.

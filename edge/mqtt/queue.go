@@ -3,73 +3,71 @@ package mqtt
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"slices"
-	"sort"
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/mqtt/internal/seqlist"
 )
 
 const (
-	queueOwner  = "mqtt"   // owner in the names of the queues' logs
-	queueCursor = "queue"  // name of a queue's one cursor
-	copyBits    = 16       // low bits of a copy's sequence ID that number the copies of one message
-	queueIDs    = 1 << 15  // packet IDs from 1 that are derived from queue indexes
-	queueBytes  = 2 << 10  // memory of a queue with its open log
-	entryBytes  = 64       // disk space of a queue entry without its data
-	copyBytes   = 512      // memory of a copy that is not durable yet, without its data
-	maxReady    = 64 << 10 // bytes of new copies that stay in memory to be sent
+	queueIDs   = 1 << 15  // packet IDs from 1 that are derived from the indexes of slots
+	queueBytes = 300      // memory of a queue without its links and slots
+	maxReady   = 64 << 10 // bytes of new copies that stay in memory to be sent
 )
 
-// queue holds the deliveries of a session or a shared subscription on disk. An entry is identified
-// by its index, the number of entries before it.
+// queue is the cursor of a session or a shared subscription in the messages of its links.
 //
-// The entries below next are finished, except for those in open. An open entry is in one of three
+// The messages below next are finished, except for those with a slot in open. A slot is in one of three
 // places: in replay, to be read again; in ready, in memory; or with a connection.
 type queue struct {
 	srv     *Server
 	id      uint64
 	session *session // the owner is a session or a group
 	group   *group
-	log     edge.Log // nil until it is open
+	links   []*link
+	legacy  *legacyLog // nil for most
+	visit   uint64     // see feedIndex.visits
+	noLocal bool       // a link has had that option
 	closed  bool
 
-	// Writing.
-	pending   []*queuedCopy // not durable yet
-	submitted int           // leading elements of pending that the log has
-	refused   int           // how many of those it has refused
-	failed    bool          // opening or appending has failed; maintenance retries
-	copied    []int64       // by log number: the highest sequence ID before the server started
-	end       int64         // index after the last durable entry
-
 	// Reading.
-	next          int64
+	next          int64   // sequence number
+	nextIndex     int64   // of the next slot
 	open          []*slot // ascending
 	replay, ready []*slot
 	readyBytes    int64
-	uncertainEnd  int64 // entries below this index may have been sent before a crash
+	uncertainEnd  int64 // messages below this sequence number may have been sent before a crash
 	generation    int   // changes when a read in progress becomes obsolete
 	scheduled     bool  // the loader has the queue in its list
 
+	// While it has a consumer.
+	active  bool
+	behind  bool  // there may be durable messages from next on
+	awaited int64 // the sequence number after its last message that was not durable yet
+
 	// Saving the cursor.
+	stored     bool    // the store may have it
 	dirty      bool    // the store will call cursorState
 	saving     bool    // a save with confirmation is in progress
+	saveWanted bool    // slots wait for another one
 	received   []*slot // wait for such a save before their PUBREL
-	savedFloor int64   // no entry below this index is open in the saved cursor
-	trimming   bool
 }
 
 // slot is a delivery that was read from a queue or sent, and is not finished.
 type slot struct {
 	delivery // msg is nil unless it is in memory
 	queue    *queue
-	index    int64
+	audience *audience // lists its message, unless it is evicted
+	seq      int64
+	index    int64 // numbers the slots of a queue
 	state    slotState
-	evicted  bool  // its entry may be gone, so it cannot be sent again
-	finished bool  // no longer in queue.open
-	conn     *conn // that it is assigned or sent to, or nil
+	repeat   bool // the slot before it has the same message
+	recorded bool // the saved cursor has it, so its packet ID is the same after a crash
+	evicted  bool // its entry may be gone, so it cannot be sent again
+	finished bool // no longer in queue.open
 	packetID uint16
+	conn     *conn         // that it is assigned or sent to, or nil
 	sentAt   time.Duration // since the server started
 }
 
@@ -87,31 +85,55 @@ func (sl *slot) needsEntry() bool { return sl.state <= slotSent && !sl.evicted }
 
 // mayBeDuplicate reports whether the client may have received the slot's message before.
 func (sl *slot) mayBeDuplicate() bool {
-	return sl.state != slotUnsent || sl.index < sl.queue.uncertainEnd
+	return sl.state != slotUnsent || sl.seq < sl.queue.uncertainEnd
 }
 
 func compareSlots(a, b *slot) int { return cmp.Compare(a.index, b.index) }
 
-// queuedCopy is a delivery on its way into a queue.
-type queuedCopy struct {
-	delivery
-	entry edge.Message
-	epoch *copyEpoch
-}
-
-func (q *queue) name() edge.TopicName { return edge.QueueLogName(queueOwner, formatID(q.id)) }
-
-// hasUnsent reports whether a new delivery has to go through the queue to keep its order.
+// hasUnsent reports whether a new delivery has to go through the queue to keep its order. The queue must
+// have a consumer.
 func (q *queue) hasUnsent() bool {
-	return q != nil && len(q.pending)+len(q.replay)+len(q.ready)+int(q.end-q.next) > 0
+	return q != nil && (q.behind || q.awaited > q.srv.queues.durableSeq || len(q.replay)+len(q.ready) > 0)
 }
+
+// measure sums the queue's messages from a sequence number on, up to the one that limit returns for their
+// audience. A message counts once, however many links it has.
+func (q *queue) measure(from int64, limit func(*audience) int64) (sum seqlist.Total) {
+	ix := &q.srv.queues.feedIndex
+	ix.visits++
+	if byStart := func(a, b *link) int { return cmp.Compare(a.from, b.from) }; !slices.IsSortedFunc(q.links, byStart) {
+		slices.SortFunc(q.links, byStart)
+	}
+	for _, l := range q.links {
+		for _, a := range l.feed.audiences {
+			if a.visit != ix.visits {
+				a.visit, a.covered = ix.visits, from
+			}
+			if !l.skips(a) {
+				part := a.messages.Measure(max(a.covered, l.from), min(l.to, limit(a)))
+				sum.Count, sum.Size, a.covered = sum.Count+part.Count, sum.Size+part.Size, max(a.covered, l.to)
+			}
+		}
+	}
+	return sum
+}
+
+func unlimited(*audience) int64 { return lastSeq }
 
 // backlog returns the number of unfinished deliveries.
 func (q *queue) backlog() int64 {
 	if q == nil {
 		return 0
 	}
-	return int64(len(q.pending)+len(q.open)) + q.end - q.next
+	return int64(len(q.open)) + q.measure(q.next, unlimited).Count
+}
+
+// diskBytes estimates the disk space of the messages that the queue still needs. Others may share them.
+func (q *queue) diskBytes() int64 {
+	if q == nil {
+		return 0
+	}
+	return q.measure(q.firstNeeded(), unlimited).Size
 }
 
 // hasConsumer reports whether a client is connected that takes the queue's messages.
@@ -130,94 +152,51 @@ func (q *queue) wakeConsumersLocked() {
 	}
 }
 
-// appendLocked adds a copy of a message, unless it was added before a restart. number distinguishes
-// several copies of the same message.
-func (q *queue) appendLocked(d delivery, src source, number int) {
-	if queues := &q.srv.queues; src.router == nil && queues.congested() && queues.stalled() {
-		q.countDropLocked(dropQueueFull, 1) // only a stored message can wait until the store recovers
+// noteConsumersLocked must be called when the result of hasConsumer may have changed. q may be nil.
+func (q *queue) noteConsumersLocked() {
+	if q == nil || q.closed || q.active == q.hasConsumer() {
 		return
 	}
-	entry := edge.Message{Meta: edge.EntryMetadata{Messages: 1, Annotation: d.annotation()}}
-	if src.router != nil {
-		sequence := int64(src.index)<<copyBits | int64(number)
-		if src.isReplay() && q.copied != nil && sequence <= q.copied[src.router.log.number] {
-			return
-		}
-		entry.Sequenced, entry.Meta.Producer = true, src.router.incarnation
-		entry.Meta.SequenceID, entry.Meta.HighestSequenceID = sequence, sequence
+	q.active = !q.active
+	for _, l := range q.links {
+		l.setActive(q.active)
 	}
-	entry.Data = d.msg.encode()
-	c := &queuedCopy{delivery: d, entry: entry}
-	q.srv.queues.beginCopy(c)
-	q.pending = append(q.pending, c)
-	q.submitLocked()
-}
-
-// submitLocked hands the pending copies to the log, if it can take them.
-func (q *queue) submitLocked() {
-	for ; q.log != nil && !q.failed && q.submitted < len(q.pending); q.submitted++ {
-		q.log.Append(q.pending[q.submitted].entry, q.appended)
-	}
-}
-
-// appended is the callback of an append.
-func (q *queue) appended(_ edge.Entry, err error) {
-	s := q.srv
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	// A retry would not help a copy that is too large, or a log that is damaged.
-	permanent := q.refused == 0 && (errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrBadRequest))
-	switch {
-	case q.closed:
-		return
-	case err != nil && !permanent:
-		q.refused++
-		s.queues.setFailedLocked(q, err)
-		return
-	}
-	c := popFront(&q.pending)
-	q.submitted--
-	s.queues.endCopyLocked(c)
-	if err != nil {
-		q.countDropLocked(dropDamaged, 1)
-		return
-	}
-	q.end++
-	// If nothing precedes the copy, it is sent from memory instead of being read back.
-	if q.next == q.end-1 && len(q.replay) == 0 && q.hasConsumer() && q.readyBytes < maxReady && s.buffers.fits(q.readyBytes, c.msg) {
-		q.makeReadyLocked(q.openNext(), c.delivery)
-		q.wakeConsumersLocked()
+	q.behind = q.active && q.measure(q.next, unlimited).Count > 0
+	if q.behind {
+		q.awaited = q.srv.queues.nextSeq
 	}
 	q.scheduleLocked()
 }
 
-// retryLocked resubmits the pending copies after a failure.
-func (q *queue) retryLocked() {
-	if q.refused < q.submitted { // the log has yet to refuse the others
+// offerLocked handles a copy that has become durable. If nothing precedes it, it is sent from memory
+// instead of being read back.
+func (q *queue) offerLocked(c *queuedCopy, links []*link) {
+	hasRoom := q.readyBytes < maxReady && q.srv.buffers.fits(q.readyBytes, c.msg)
+	if q.behind || len(q.replay) > 0 || !hasRoom {
+		q.behind = true
+		q.scheduleLocked()
 		return
 	}
-	q.submitted, q.refused = 0, 0
-	q.srv.queues.clearFailedLocked(q)
-	if q.log == nil {
-		q.srv.queues.openLocked(q)
-		return
+	q.openLocked(c.audience, c.seq, c.msg, deliveriesOf(links, c.msg))
+	q.wakeConsumersLocked()
+}
+
+// openLocked adds a ready slot for each delivery of the next message.
+func (q *queue) openLocked(a *audience, seq int64, m *message, deliveries []deliveryOptions) {
+	q.next = seq + 1
+	for i, options := range deliveries {
+		sl := &slot{delivery: delivery{deliveryOptions: options}, queue: q, audience: a, seq: seq, index: q.nextIndex, repeat: i > 0}
+		q.nextIndex++
+		q.open = append(q.open, sl)
+		q.makeReadyLocked(sl, m)
 	}
-	q.log.Recover(func(error) {})
-	q.submitLocked()
 }
 
-// openNext opens the entry at next.
-func (q *queue) openNext() *slot {
-	sl := &slot{queue: q, index: q.next}
-	q.next++
-	q.open = append(q.open, sl)
-	return sl
-}
-
-func (q *queue) makeReadyLocked(sl *slot, d delivery) {
-	if d.msg != nil {
-		sl.delivery = d
-		q.readyBytes += q.srv.buffers.retain(d.msg)
+// makeReadyLocked adds a slot to ready. m is nil if only its PUBREL is left to send.
+func (q *queue) makeReadyLocked(sl *slot, m *message) {
+	if m != nil {
+		sl.msg = m
+		q.readyBytes += q.srv.buffers.retain(m)
 	}
 	q.ready = append(q.ready, sl)
 }
@@ -284,13 +263,16 @@ func (q *queue) requeueLocked(c *conn) {
 // dropReadAhead frees the last slots in replay if they were never sent, and moves next back to them.
 func (q *queue) dropReadAhead() {
 	n := 0
-	for _, sl := range slices.Backward(q.replay) {
-		if sl.index != q.next-1 || sl.mayBeDuplicate() {
+	for i, sl := range slices.Backward(q.replay) {
+		later := len(q.replay) - 1 - i
+		if sl.index != q.nextIndex-1-int64(later) || sl.mayBeDuplicate() {
 			break
 		}
-		q.next--
-		n++
+		if !sl.repeat {
+			n, q.next, q.behind = later+1, sl.seq, q.active
+		}
 	}
+	q.nextIndex -= int64(n)
 	q.replay = append([]*slot(nil), q.replay[:len(q.replay)-n]...)
 	q.open = append([]*slot(nil), q.open[:len(q.open)-n]...)
 }
@@ -308,23 +290,70 @@ func (q *queue) abandonLocked(sl *slot) (open bool) {
 	return false
 }
 
-// evictLocked drops the entries below an index. Those in flight are counted only if they turn out
-// to be needed again.
-func (q *queue) evictLocked(below int64) {
-	if q.next < q.uncertainEnd && q.session.subscribesAtQoS2() {
-		// The client may have been sent these before a crash, so their packet IDs have to be released.
-		for limit := min(below, q.uncertainEnd, q.next+maxInflight); q.next < limit; {
-			q.openNext().qos = 2
+// evictLocked drops the messages below audience.cut, before their audiences do. Those in flight are counted
+// only if they turn out to be needed again.
+func (q *queue) evictLocked() {
+	dropped := q.measure(q.next, func(a *audience) int64 { return a.cut }).Count
+	affected := dropped > 0
+	for _, sl := range q.open {
+		if sl.needsEntry() && sl.seq < sl.audience.cut {
+			sl.evicted, affected = true, true
+			q.markDirtyLocked()
 		}
 	}
-	dropped := max(below-q.next, 0)
-	q.next += dropped
-	for _, sl := range q.open {
-		sl.evicted = sl.evicted || sl.index < below
+	if affected {
+		q.countDropLocked(dropQueueFull, dropped)
+		q.requeueLocked(nil)
 	}
-	q.countDropLocked(dropQueueFull, dropped)
+}
+
+func (q *queue) removeLinkLocked(l *link) {
+	q.srv.queues.removeLink(l)
+	q.links = slices.DeleteFunc(q.links, func(other *link) bool { return other == l })
+}
+
+// discardLinkLocked removes a link that still has messages, and counts them.
+func (q *queue) discardLinkLocked(l *link) {
+	before := q.measure(q.next, unlimited).Count
+	q.removeLinkLocked(l)
+	q.countDropLocked(dropQueueFull, before-q.measure(q.next, unlimited).Count)
+	q.locateSlots()
 	q.requeueLocked(nil)
-	q.markDirtyLocked()
+}
+
+// pruneLinksLocked removes the closed links and the direct ones that have no messages left.
+func (q *queue) pruneLinksLocked() {
+	q.links = slices.DeleteFunc(q.links, func(l *link) bool {
+		if l.sub != nil || !l.isPassed(q.firstNeeded()) {
+			return false
+		}
+		if l.isClosed() && q.session != nil {
+			q.session.memory.Set(q.session.memory.Bytes() - l.closedBytes())
+		}
+		q.srv.queues.removeLink(l)
+		return true
+	})
+}
+
+// locateSlots finds the audience of each slot that needs its message, or else marks it as evicted.
+func (q *queue) locateSlots() {
+	for _, sl := range q.open {
+		if sl.needsEntry() {
+			sl.audience = q.audienceWith(sl.seq)
+			sl.evicted = sl.audience == nil
+		}
+	}
+}
+
+func (q *queue) audienceWith(seq int64) *audience {
+	for _, l := range q.links {
+		for _, a := range l.feed.audiences {
+			if seq >= l.from && seq < l.to && a.messages.Measure(seq, seq+1).Count > 0 {
+				return a
+			}
+		}
+	}
+	return nil
 }
 
 func (q *queue) countDropLocked(cause dropCause, n int64) {
@@ -335,111 +364,73 @@ func (q *queue) countDropLocked(cause dropCause, n int64) {
 	}
 }
 
-// floor returns the index of the first unfinished entry.
+// floor returns the index of the first unfinished slot.
 func (q *queue) floor() int64 {
 	if len(q.open) > 0 {
 		return q.open[0].index
 	}
-	return q.next
+	return q.nextIndex
 }
 
-// firstNeeded returns the index of the first entry that has to stay on disk.
+// firstNeeded returns the sequence number from which the queue's messages have to stay on disk.
 func (q *queue) firstNeeded() int64 {
 	if i := slices.IndexFunc(q.open, (*slot).needsEntry); i >= 0 {
-		return q.open[i].index
+		return q.open[i].seq
 	}
 	return q.next
 }
 
-// positionOf returns the position of the entry with an index, or false if it is not stored.
-func positionOf(ledgers edge.LedgerList, index int64) (edge.Position, bool) {
-	i := sort.Search(ledgers.Len(), func(i int) bool { return ledgers.At(i).EntriesBefore+ledgers.At(i).Entries() > index })
-	if i == ledgers.Len() {
-		return ledgers.End().Next(), false
-	}
-	info := ledgers.At(i)
-	return edge.Position{Ledger: info.Ledger, Entry: info.First + max(index-info.EntriesBefore, 0)}, index >= info.EntriesBefore
-}
-
-// markDelete returns the position up to which entries may be deleted.
-func (q *queue) markDelete(ledgers edge.LedgerList) edge.Position {
-	p, _ := positionOf(ledgers, q.firstNeeded())
-	return p.Before()
-}
-
-// diskBytes estimates the disk space of the entries that are still needed.
-func (q *queue) diskBytes() int64 {
-	if q == nil || q.log == nil || q.backlog() == 0 {
-		return 0
-	}
-	ledgers := q.log.Ledgers()
-	return ledgers.BytesBetween(q.markDelete(ledgers), ledgers.End()) + (q.end-q.firstNeeded())*entryBytes
-}
-
-// trimLocked frees finished entries once they take threshold bytes. It reports whether it has begun
-// anything.
-func (q *queue) trimLocked(threshold int64) bool {
-	if q.log == nil || q.trimming {
-		return q.trimming
-	}
-	ledgers := q.log.Ledgers()
-	mark := q.markDelete(ledgers)
-	if ledgers.BytesBetween(ledgers.Start(), mark)+ledgers.EntriesBetween(ledgers.Start(), mark)*entryBytes < threshold {
-		return false
-	}
-	done := func(error) { // a failure is retried
-		q.srv.mu.Lock()
-		defer q.srv.mu.Unlock()
-		q.trimming = false
-	}
-	switch {
-	case len(ledgers.Closed) == 0:
-		q.log.Roll(done)
-	case !mark.Less(ledgers.Closed[0].End()):
-		q.log.Trim(mark.Next(), done)
-	default:
-		return false
-	}
-	q.trimming = true
-	return true
-}
+// isDurable reports whether the cursor has to be saved.
+func (q *queue) isDurable() bool { return !q.closed && (q.session == nil || q.session.persistent) }
 
 // markDirtyLocked schedules a save of the cursor within the store's save interval.
 func (q *queue) markDirtyLocked() {
-	q.srv.queues.changed = true
-	if !q.dirty && q.log != nil && !q.closed {
-		q.dirty = true
-		q.log.SaveCursor(queueCursor, q.cursorState, nil)
+	qs := &q.srv.queues
+	qs.changed = true
+	if !q.dirty && q.isDurable() && qs.cursors != nil {
+		q.dirty, q.stored = true, true
+		qs.cursors.SaveCursor(formatID(q.id), q.cursorState, nil)
 	}
 }
 
-// saveLocked saves the cursor now. Afterwards it sends PUBREL for the PUBRECs that it has recorded,
-// and packet IDs of finished entries can be reused.
+// flushLocked has a dirty cursor saved before the changes that the store is given later.
+func (q *queue) flushLocked() {
+	if q.dirty && !q.closed {
+		q.srv.queues.cursors.SaveCursor(formatID(q.id), q.cursorState, func(error) {})
+	}
+}
+
+// saveLocked saves the cursor now. Afterwards the QoS 2 messages that it has recorded can be sent, and so
+// can PUBREL for the PUBRECs that it has recorded.
 func (q *queue) saveLocked() {
-	if q.saving || q.closed || len(q.received) == 0 && q.savedFloor == q.floor() {
+	qs := &q.srv.queues
+	q.saveWanted = true
+	if q.saving || q.closed || qs.cursors == nil {
 		return
 	}
-	received, floor := q.received, q.floor()
-	q.saving, q.received = true, nil
-	q.log.SaveCursor(queueCursor, q.cursorState, func(err error) {
+	received, ready := q.received, slices.Clone(q.ready)
+	q.saving, q.stored, q.saveWanted, q.received = true, true, false, nil
+	qs.cursors.SaveCursor(formatID(q.id), q.cursorState, func(err error) {
 		q.srv.mu.Lock()
 		defer q.srv.mu.Unlock()
 		q.saving = false
 		if q.closed {
 			return
 		}
-		if err != nil {
-			q.received = append(received, q.received...)
-			q.srv.queues.changed = true // maintenance retries
+		if err != nil { // maintenance retries
+			q.received, q.saveWanted = append(received, q.received...), true
 			return
 		}
-		q.savedFloor = floor
+		for _, sl := range ready {
+			sl.recorded = true
+		}
 		for _, sl := range received {
 			sl.state = slotReleased
 			if sl.conn != nil && !sl.finished {
 				sl.conn.sendReleaseLocked(sl.packetID)
 			}
 		}
+		q.saveWanted = false // the writer asks again if it has to
 		if len(q.received) > 0 {
 			q.saveLocked()
 		}
@@ -447,73 +438,108 @@ func (q *queue) saveLocked() {
 	})
 }
 
-// mayUseIDLocked reports whether the packet ID of an entry is free, also after a crash. If it is
-// not, the next save may free it.
-func (q *queue) mayUseIDLocked(index int64) bool {
-	if index >= q.savedFloor+queueIDs || q.floor() >= q.savedFloor+queueIDs/2 {
-		q.saveLocked()
+// mayUseIDLocked reports whether the packet ID of a slot is free and, for QoS 2, would be the same after a
+// crash. If that needs a save, it begins one.
+func (q *queue) mayUseIDLocked(sl *slot) bool {
+	if sl.index >= q.floor()+queueIDs {
+		return false
 	}
-	return index < q.savedFloor+queueIDs
+	if sl.qos == 2 && !sl.recorded {
+		q.saveLocked()
+		return false
+	}
+	return true
 }
 
-// Flags of a run of open entries in a cursor's attachment, above the two bits of their state.
+// Flags of a run of slots in a cursor's attachment, above the two bits of their state.
 const (
-	runQoS2 = 4 << iota
+	runRepeat = 4 << iota
 	runEvicted
 )
 
 func (sl *slot) runFlags() byte {
-	return byte(sl.state) | flagIf(sl.qos == 2, runQoS2) | flagIf(sl.evicted, runEvicted)
+	return byte(sl.state) | flagIf(sl.repeat, runRepeat) | flagIf(sl.evicted, runEvicted)
 }
 
-// cursorState runs on the store's goroutine. The attachment consists of uvarints:
+// continuesRun reports whether sl is slot n of a run that begins with first.
+func (sl *slot) continuesRun(first *slot, n int64) bool {
+	isNext := sl.index == first.index+n && sl.seq == first.seq+n
+	return isNext && sl.runFlags() == first.runFlags() && sl.deliveryOptions == first.deliveryOptions
+}
+
+// cursorState runs on the store's goroutine. The attachment consists of uvarints and strings:
 //
-//	next { next-firstIndex count flags }...
+//	next nextIndex closedLinks { filter scope from to options noLocal }...
+//	{ nextIndex-index next-seq count flags options }...
 //
-// with one triple for each run of consecutive open entries that have the same flags.
+// with one element of the last list for each run of slots.
 func (q *queue) cursorState() edge.CursorState {
 	q.srv.mu.Lock()
 	defer q.srv.mu.Unlock()
 	q.dirty = false
-	b := binary.AppendUvarint(nil, uint64(q.next))
+	var links []byte
+	var closed int64
+	for _, l := range q.links {
+		if l.isClosed() {
+			closed++
+			links = appendNumbers(appendString(appendString(links, l.feed.filter), l.feed.scope), l.from, l.to)
+			links = append(deliveryOptions{l.id, l.qos, l.retainAsPublished}.append(links), flagIf(l.noLocal, 1))
+		}
+	}
+	b := append(appendNumbers(nil, q.next, q.nextIndex, closed), links...)
 	for rest := q.open; len(rest) > 0; {
 		first, n := rest[0], 1
-		for n < len(rest) && rest[n].index == first.index+int64(n) && rest[n].runFlags() == first.runFlags() {
+		for n < len(rest) && rest[n].continuesRun(first, int64(n)) {
 			n++
 		}
-		b = append(binary.AppendUvarint(binary.AppendUvarint(b, uint64(q.next-first.index)), uint64(n)), first.runFlags())
+		b = first.deliveryOptions.append(appendNumbers(b, q.nextIndex-first.index, q.next-first.seq, int64(n), int64(first.runFlags())))
 		rest = rest[n:]
 	}
-	return edge.CursorState{MarkDelete: q.markDelete(q.log.Ledgers()), Attachment: b}
+	return edge.CursorState{MarkDelete: q.srv.queues.cursors.Ledgers().End(), Attachment: b}
 }
 
-// restoreLocked initializes the queue from its log and the attachment of its cursor. Without a
-// usable attachment, it starts at the first stored entry.
-func (q *queue) restoreLocked(log edge.Log, attachment []byte) {
-	ledgers := log.Ledgers()
-	q.log, q.end = log, ledgers.Open.EntriesBefore+ledgers.Open.Entries()
+func appendNumbers(b []byte, numbers ...int64) []byte {
+	for _, n := range numbers {
+		b = binary.AppendUvarint(b, uint64(n))
+	}
+	return b
+}
+
+// restoreLocked applies the attachment of the queue's cursor, which is empty if it was damaged. The queue then
+// starts at its first stored message.
+func (q *queue) restoreLocked(attachment []byte) {
+	q.stored = true
 	d := decoder{rest: attachment}
-	next := int64(d.number())
-	for len(d.rest) > 0 {
-		first, count, flags := next-int64(d.number()), int64(d.number()), byte(d.number())
-		for index := max(first, 0); index < min(first+count, next, q.end); index++ {
-			sl := &slot{queue: q, index: index, state: slotState(flags & 3), evicted: flags&runEvicted != 0}
-			if sl.state == slotReceived {
-				sl.state = slotReleased
-			}
-			if flags&runQoS2 != 0 {
-				sl.qos = 2
-			}
-			q.open = append(q.open, sl)
+	next, nextIndex := int64(d.number()), int64(d.number())
+	if d.failed {
+		return
+	}
+	q.next, q.nextIndex, q.open = next, nextIndex, nil
+	for n := d.number(); n > 0 && !d.failed; n-- {
+		key, l := feedKey{filter: d.string(), scope: d.string()}, &link{queue: q, from: int64(d.number()), to: int64(d.number())}
+		options := d.deliveryOptions()
+		l.subscriptionOptions = subscriptionOptions{options.subscriptionID, options.qos, d.number() != 0, options.retain}
+		if q.srv.queues.addLink(key, l); q.session != nil {
+			q.session.memory.Set(q.session.memory.Bytes() + l.closedBytes())
 		}
 	}
-	q.next = min(max(next, ledgers.At(0).EntriesBefore), q.end)
-	if d.failed {
-		q.open, q.next = nil, ledgers.At(0).EntriesBefore
+	for len(d.rest) > 0 {
+		index, seq, count, flags := nextIndex-int64(d.number()), next-int64(d.number()), int64(d.number()), byte(d.number())
+		options := d.deliveryOptions()
+		for i := range min(count, nextIndex-index) {
+			if options.qos > 0 || q.group != nil || seq < 0 { // other QoS 0 messages are volatile
+				q.restoreSlot(index+i, seq+i, flags, options).repeat = flags&runRepeat != 0
+			}
+		}
 	}
-	q.savedFloor = q.floor()
-	if q.session != nil && q.session.interrupted {
-		q.uncertainEnd = q.end
+}
+
+func (q *queue) restoreSlot(index, seq int64, flags byte, options deliveryOptions) *slot {
+	sl := &slot{queue: q, index: index, seq: seq, state: slotState(flags & 3), evicted: flags&runEvicted != 0, recorded: true}
+	sl.deliveryOptions = options
+	if sl.state == slotReceived {
+		sl.state = slotReleased
 	}
-	q.requeueLocked(nil)
+	q.open = append(q.open, sl)
+	return sl
 }

@@ -115,6 +115,7 @@ func (sc *retainedScan) stopLocked() {
 	}
 	sess := sc.sub.session
 	sc.sub.scan = nil
+	sc.sub.updateRoutingLocked()
 	sess.scans = slices.DeleteFunc(sess.scans, func(other *retainedScan) bool { return other == sc })
 	sess.memory.Set(sess.memory.Bytes() - sc.memory)
 	sess.srv.retained.scans--
@@ -156,9 +157,7 @@ func (sc *retainedScan) deliverLocked(m *message) {
 	if _, expired := m.remaining(sess.srv.broker.Clock()); expired {
 		sess.srv.retained.table.Delete(m.Topic)
 	} else if sess.mayReadLocked(m.Topic) {
-		d := sc.sub.deliveryOf(m)
-		d.retain = true
-		sess.deliverLocked(d, source{}, 0)
+		sess.deliverRetainedLocked(sc.sub.deliveryOf(m))
 	}
 }
 
@@ -219,7 +218,7 @@ func (sess *session) nextScan() *retainedScan {
 		return sess.scans[i]
 	}
 	// The others wait until the client has been sent the messages of the previous step.
-	if q := sess.queue; len(sess.scans) == 0 || len(sess.outbox) > 0 || q != nil && q.next < sess.scanMark {
+	if q := sess.queue; len(sess.scans) == 0 || len(sess.outbox) > 0 || q.hasUnsent() && q.next < sess.scanMark {
 		return nil
 	}
 	return sess.scans[0]
@@ -236,9 +235,9 @@ func (sess *session) scheduleScanLocked() {
 // mustWait reports whether the queues have no room for the messages of another step. While the store
 // refuses copies, a scan that can do without the queue goes on.
 func (sc *retainedScan) mustWait() bool {
-	q, queues := sc.sub.session.queue, &sc.sub.session.srv.queues
+	queues := &sc.sub.session.srv.queues
 	if sc.done != nil {
-		return queues.congested() || q.log == nil || q.failed
+		return queues.congested() || queues.stalled()
 	}
 	return queues.congested() && !queues.stalled()
 }
@@ -255,7 +254,7 @@ func (sess *session) loadLocked() bool {
 			return false
 		}
 		if q := sess.queue; q != nil {
-			sess.scanMark = q.end + int64(len(q.pending))
+			sess.scanMark = q.awaited
 		}
 	}
 	sess.scheduled = false

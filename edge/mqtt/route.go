@@ -17,7 +17,8 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 	return s.logs[0], true
 }
 
-// routeLocked updates the retained message of m's topic and delivers m to the matching sessions.
+// routeLocked updates the retained message of m's topic and delivers m to the matching connected
+// sessions and to the queues.
 // If a retained scan is in progress, it may release s.mu to read the disk.
 func (s *Server) routeLocked(m *message, src source) {
 	previous := s.retained.previousLocked(m.Topic)
@@ -46,15 +47,19 @@ func (s *Server) routeLocked(m *message, src source) {
 		switch sess := sub.session; {
 		case sub.group != nil && sub.group.match.first == sub:
 			sub.group.match.first = nil
-			sub.group.deliverLocked(m, src)
+			sub.group.deliverLocked(m)
 		case sess.match.first == sub:
 			sess.match.first = nil
 			if !sess.match.several {
-				sess.deliverLocked(sub.deliveryOf(m), src, 0)
+				sess.deliverLocked(sub.deliveryOf(m))
 			}
 		}
 	}
-	deliverOverlappingLocked(overlapping, m, src)
+	deliverOverlappingLocked(overlapping, m)
+	s.queues.flushOverflowLocked(m)
+	if m.QoS > 0 {
+		s.queues.routeLocked(m, src)
+	}
 	clear(matches)
 	s.matches = matches
 	if m.Retain {
@@ -83,22 +88,17 @@ type match struct {
 // deliverOverlappingLocked delivers m to sessions with several matching subscriptions: one copy at the
 // highest QoS (MQTT-3.3.4-2) for each Subscription Identifier. Some clients, such as Node-RED, ignore
 // a PUBLISH with several identifiers.
-func deliverOverlappingLocked(subs []*subscription, m *message, src source) {
+func deliverOverlappingLocked(subs []*subscription, m *message) {
 	slices.SortFunc(subs, func(a, b *subscription) int {
 		return cmp.Or(cmp.Compare(a.session.id, b.session.id), cmp.Compare(a.id, b.id))
 	})
-	number := 0
 	for i := 0; i < len(subs); {
 		first := subs[i]
-		if i > 0 && subs[i-1].session != first.session {
-			number = 0
-		}
 		d := first.deliveryOf(m)
 		for i++; i < len(subs) && subs[i].session == first.session && subs[i].id == first.id; i++ {
 			other := subs[i].deliveryOf(m)
 			d.qos, d.retain = max(d.qos, other.qos), d.retain || other.retain
 		}
-		first.session.deliverLocked(d, src, number)
-		number++
+		first.session.deliverLocked(d)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"wayside/edge"
 	"wayside/edge/clock"
@@ -35,6 +36,7 @@ type router struct {
 	replayEnd   edge.Position   // the last entry that was stored before the server started
 	routed      edge.Position   // all entries up to this one are routed
 	acked       edge.Position   // routed as of the last checkpoint
+	replayed    atomic.Bool     // no later start can replay the entries up to replayEnd
 
 	// order holds what the server has admitted to this log and not routed yet, in admission order.
 	order []*routingItem
@@ -66,6 +68,9 @@ type source struct {
 func (src source) isReplay() bool {
 	return src.router != nil && !src.router.replayEnd.Less(src.position)
 }
+
+// sequence returns the sequence ID of a copy of the message, by which the queues recognize a replay.
+func (src source) sequence(number int) int64 { return int64(src.index)<<copyBits | int64(number) }
 
 // addStoredLocked reserves the place of a publish that the router will read from the log.
 func (r *router) addStoredLocked(p *publish) {
@@ -356,6 +361,7 @@ func (r *router) subscribe(t *topic.Topic) error {
 	s.mu.Lock()
 	if r.consumer == nil {
 		r.routed, r.replayStart, r.replayEnd = markDelete, markDelete.Next(), t.Ledgers().End()
+		r.replayed.Store(!markDelete.Less(r.replayEnd))
 	}
 	r.consumer, r.incarnation, r.acked = consumer, t.IncarnationID(), markDelete
 	s.mu.Unlock()

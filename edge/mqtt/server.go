@@ -118,7 +118,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.writeBatches.New = func() any { return new(writeBatch) }
 	s.admission = listener.NewAdmission(min(maxPreAuth, o.Connections/2), &s.logLimiter)
 	s.admission.Clients = o.Clients
-	s.queues = queueSet{srv: s, all: map[uint64]*queue{}, failed: map[*queue]struct{}{}, epochs: []*copyEpoch{{}}, memory: b.Memory().Pinned().NewCharge()}
+	s.queues = newQueueSet(s)
 	names := o.Topics()
 	for i, name := range names {
 		l := &messageLog{srv: s, name: name, key: name.String(), number: i, disconnected: make(chan struct{}, 1)}
@@ -378,16 +378,9 @@ func (s *Server) stop(ctx context.Context) error {
 			s.opts.Logger.Warn("failed to save the MQTT state; the next start will replay it", "err", err)
 		}
 	}
-	s.queues.opener.StopAndWait()
 	var closing sync.WaitGroup
 	s.mu.Lock()
-	for _, q := range s.queues.all {
-		q.closed = true
-		if q.log != nil {
-			closing.Add(1)
-			q.log.Close(func(error) { closing.Done() }) // an unsaved acknowledgement causes a redelivery
-		}
-	}
+	s.queues.closeLocked(&closing)
 	for _, l := range s.logs {
 		l.closeLocked()
 	}
@@ -395,7 +388,6 @@ func (s *Server) stop(ctx context.Context) error {
 		sess.stopTimers()
 		sess.memory.Release()
 	}
-	s.queues.memory.Release()
 	s.mu.Unlock()
 	closing.Wait()
 	s.batches.Close()

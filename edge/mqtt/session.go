@@ -46,7 +46,7 @@ type session struct {
 	outboxBytes       int64
 	queue             *queue // nil until it is needed
 	scans             []*retainedScan
-	scanMark          int64 // queue index after the messages of the last scan step
+	scanMark          int64 // sequence number after the queued messages of the last scan step
 	scheduled         bool  // the loader has the session in its list
 
 	// Inbound.
@@ -117,15 +117,13 @@ func (sess *session) client() acl.Client {
 	return acl.Client{Role: sess.role, Anonymous: sess.anonymous, ID: sess.clientID}
 }
 
-// deliverLocked adds a delivery to the outbox or to the queue. number distinguishes several
-// deliveries of one message.
-func (sess *session) deliverLocked(d delivery, src source, number int) {
+// deliverLocked adds a delivery of the message that is being routed to the outbox or to the queue.
+func (sess *session) deliverLocked(d delivery) {
 	s := sess.srv
 	// While the store refuses copies, QoS 0 overtakes the queue rather than being lost.
 	bypass := d.qos == 0 && s.queues.stalled()
 	switch {
-	case sess.persistent && d.qos > 0:
-		sess.queueLocked().appendLocked(d, src, number)
+	case sess.persistent && d.qos > 0: // the subscription's feed takes it
 	case sess.conn == nil: // QoS 0 is not queued for an absent client
 	case (bypass || !sess.queue.hasUnsent()) && s.buffers.fits(sess.outboxBytes, d.msg):
 		sess.outboxBytes += s.buffers.retain(d.msg)
@@ -134,17 +132,31 @@ func (sess *session) deliverLocked(d delivery, src source, number int) {
 	case bypass:
 		sess.countDropLocked(dropQueueFull, 1)
 	default:
-		sess.queueLocked().appendLocked(d, source{}, 0)
+		s.queues.addOverflowLocked(sess.queueLocked(), d)
 	}
 }
 
-func (sess *session) subscribesAtQoS2() bool {
-	for _, sub := range sess.subscriptions {
-		if sub.qos == 2 {
-			return true
-		}
+// deliverRetainedLocked is like deliverLocked for a message that only this session gets.
+func (sess *session) deliverRetainedLocked(d delivery) {
+	qs := &sess.srv.queues
+	d.retain = true
+	if sess.persistent && d.qos > 0 {
+		qs.addressLocked(d.msg, []*feed{qs.directFeed(sess.queueLocked(), d.deliveryOptions)}, source{}, 0)
+		return
 	}
-	return false
+	sess.deliverLocked(d)
+	qs.flushOverflowLocked(d.msg)
+}
+
+// noteConnectionLocked updates the routing and the queues after the client has come or gone.
+func (sess *session) noteConnectionLocked() {
+	for _, sub := range sess.subscriptions {
+		sub.updateRoutingLocked()
+	}
+	sess.queue.noteConsumersLocked()
+	for _, sub := range sess.shared {
+		sub.group.noteMembersLocked()
+	}
 }
 
 // queueLocked returns the session's queue, which it creates if necessary.
@@ -183,7 +195,7 @@ func (sess *session) attachLocked(c *conn) {
 	sess.access = accessCache{}
 	sess.stopTimers()
 	sess.discardWillLocked() // MQTT-3.1.3-9
-	sess.queue.scheduleLocked()
+	sess.noteConnectionLocked()
 }
 
 // detachLocked handles the end of the session's connection.
@@ -200,6 +212,7 @@ func (sess *session) detachLocked() {
 			sc.stopLocked()
 		}
 	}
+	sess.noteConnectionLocked()
 	c.returnSharedLocked()
 	if sess.expiry == 0 {
 		sess.endLocked()
@@ -207,9 +220,7 @@ func (sess *session) detachLocked() {
 	}
 	if q := sess.queue; q != nil {
 		q.requeueLocked(c)
-		if q.dirty { // before the session's record says that the cursor is up to date
-			q.log.SaveCursor(queueCursor, q.cursorState, func(error) {})
-		}
+		q.flushLocked() // before the session's record says that the cursor is up to date
 	}
 	sess.saveLocked()
 	s.state.Flush(nil)
@@ -253,13 +264,13 @@ func (sess *session) endLocked() {
 		s.state.Delete(sessionKey(sess.id))
 		s.state.Delete(receivedKey(sess.id))
 	}
+	s.queues.deleteLocked(sess.queue)
 	for _, sub := range slices.Collect(maps.Values(sess.subscriptions)) {
 		sub.removeLocked()
 	}
 	if sess.persistent {
 		s.state.Flush(nil)
 	}
-	s.queues.deleteLocked(sess.queue)
 	s.sessions.remove(sess)
 	sess.memory.Release()
 	sess.publishWillLocked()

@@ -3,7 +3,7 @@ package mqtt
 import "slices"
 
 const (
-	groupBytes = 300 + queueBytes // charged to each member
+	groupBytes = 300 + queueBytes + linkBytes // charged to each member
 	// maxAssigned limits the messages of shared subscriptions that wait for one connection.
 	maxAssigned = 16
 )
@@ -19,8 +19,7 @@ type group struct {
 	turn    int    // index of the member to try first
 	queue   *queue // nil until it is needed
 
-	match  match
-	maxQoS byte // of the members that match the current message
+	match match
 }
 
 func (s *Server) joinGroupLocked(sub *subscription, id uint64) {
@@ -30,16 +29,25 @@ func (s *Server) joinGroupLocked(sub *subscription, id uint64) {
 		s.groups[sub.key] = g
 	}
 	sub.group, g.members = g, append(g.members, sub)
+	g.noteMembersLocked()
 }
 
-// leaveLocked removes a member, and deletes the group with its last one.
+// queueLocked returns the group's queue, which it creates if necessary.
+func (g *group) queueLocked() *queue {
+	if g.queue == nil {
+		g.queue = g.srv.queues.createLocked(g.id, nil, g)
+	}
+	return g.queue
+}
+
 func (g *group) leaveLocked(sub *subscription) {
 	g.members = slices.DeleteFunc(g.members, func(other *subscription) bool { return other == sub })
-	if len(g.members) > 0 {
-		g.unloadIfIdleLocked()
-		return
-	}
-	if sess := sub.session; sess.persistent && sess.ended && g.queue != nil {
+	g.noteMembersLocked()
+}
+
+// endLocked deletes the group, before its last member leaves.
+func (g *group) endLocked(last *session) {
+	if last.persistent && last.ended && g.queue != nil {
 		g.queue.countDropLocked(dropSessionEnded, g.queue.backlog())
 	}
 	delete(g.srv.groups, g.name)
@@ -53,9 +61,8 @@ func (g *group) hasConnectedMember() bool {
 // noteMatch records that a member may receive the message that is being routed.
 func (g *group) noteMatch(sub *subscription, routing uint64) {
 	if g.match.routing != routing {
-		g.match, g.maxQoS = match{routing: routing, first: sub}, 0
+		g.match = match{routing: routing, first: sub}
 	}
-	g.maxQoS = max(g.maxQoS, sub.qos)
 }
 
 // pick returns the next connected member that accept allows, in turn, or nil.
@@ -71,12 +78,9 @@ func (g *group) pick(accept func(*session) bool) *subscription {
 	return nil
 }
 
-func (g *group) deliverLocked(m *message, src source) {
-	if min(m.QoS, g.maxQoS) > 0 {
-		if g.queue == nil {
-			g.queue = g.srv.queues.createLocked(g.id, nil, g)
-		}
-		g.queue.appendLocked(delivery{msg: m, qos: 1}, src, 0)
+// deliverLocked sends a message to a connected member, unless the group's queue takes it.
+func (g *group) deliverLocked(m *message) {
+	if m.QoS > 0 && slices.ContainsFunc(g.members, func(sub *subscription) bool { return sub.link != nil && sub.session.mayReadLocked(m.Topic) }) {
 		return
 	}
 	sub := g.pick(func(sess *session) bool { return !sess.queue.hasUnsent() && sess.mayReadLocked(m.Topic) })
@@ -84,7 +88,7 @@ func (g *group) deliverLocked(m *message, src source) {
 		sub = g.pick(func(sess *session) bool { return sess.mayReadLocked(m.Topic) })
 	}
 	if sub != nil {
-		sub.session.deliverLocked(sub.deliveryOf(m), source{}, 0)
+		sub.session.deliverLocked(sub.deliveryOf(m))
 	}
 }
 
@@ -142,14 +146,14 @@ func (c *conn) returnSharedLocked() {
 	for q := range queues {
 		q.requeueLocked(c)
 	}
-	for _, sub := range c.session.shared {
-		sub.group.unloadIfIdleLocked()
-	}
 }
 
-// unloadIfIdleLocked frees the ready messages of a group that has no connected member.
-func (g *group) unloadIfIdleLocked() {
-	if q := g.queue; q != nil && len(q.ready) > 0 && !g.hasConnectedMember() {
+// noteMembersLocked must be called when a member comes or goes. It frees the ready messages of a group that
+// has no connected member.
+func (g *group) noteMembersLocked() {
+	q := g.queue
+	q.noteConsumersLocked()
+	if q != nil && len(q.ready) > 0 && !q.active {
 		q.requeueLocked(nil)
 	}
 }

@@ -49,6 +49,8 @@ type subscriptionRecord struct {
 	RetainAsPublished bool      `json:"retainAsPublished,omitempty"`
 	Group             uint64    `json:"group,omitempty"`
 	Since             positions `json:"since"`
+	From              int64     `json:"from,omitempty"`  // of its link
+	Scope             string    `json:"scope,omitempty"` // of its feed
 }
 
 type receivedRecord struct {
@@ -107,7 +109,7 @@ func (sess *session) saveLocked() {
 	r := sessionRecord{ClientID: sess.clientID, Role: sess.role, Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second)}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
-		r.Interrupted = sess.queue != nil && sess.queue.floor() < sess.queue.uncertainEnd
+		r.Interrupted = sess.queue != nil && sess.queue.firstNeeded() < sess.queue.uncertainEnd && sess.queue.backlog() > 0
 	}
 	sess.srv.putState(sessionKey(sess.id), r)
 }
@@ -126,6 +128,9 @@ func (sub *subscription) saveLocked() {
 	r := subscriptionRecord{QoS: sub.qos, ID: sub.id, NoLocal: sub.noLocal, RetainAsPublished: sub.retainAsPublished}
 	if sub.group != nil {
 		r.Group = sub.group.id
+	}
+	if l := sub.link; l != nil {
+		r.From, r.Scope = l.from, l.feed.scope
 	}
 	for _, l := range s.logs {
 		r.Since.set(l, l.router.routed)
@@ -184,10 +189,10 @@ func (s *Server) restoreSessions() error {
 		sess.receivedUpTo = r.UpTo
 		return true
 	})
-	if err == nil {
-		s.restoreQueues()
+	if err != nil {
+		return err
 	}
-	return err
+	return s.queues.restore()
 }
 
 func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) bool {
@@ -218,37 +223,10 @@ func (s *Server) restoreSubscriptionLocked(id uint64, key string, r *subscriptio
 	}
 	sess.memory.Set(sess.memory.Bytes() + sub.bytes())
 	sub.addLocked(r.Group)
+	if sub.isQueued() {
+		sub.addLinkLocked(r.Scope, r.From)
+	}
 	return true
-}
-
-// restoreQueues opens the stored queues that have an owner, and deletes the others.
-func (s *Server) restoreQueues() {
-	s.mu.Lock()
-	groups := map[uint64]*group{}
-	for _, g := range s.groups {
-		groups[g.id] = g
-	}
-	for _, summary := range s.store.Summaries() {
-		digits, ok := summary.Name.QueueID(queueOwner)
-		if !ok {
-			continue
-		}
-		id, _ := strconv.ParseUint(digits, 16, 64)
-		sess, g := s.sessions.persistent[id], groups[id]
-		if sess == nil && g == nil {
-			s.queues.deleteLog(summary.Name)
-			continue
-		}
-		q := s.queues.addLocked(id, sess, g)
-		s.queues.unopened = append(s.queues.unopened, q)
-		if sess != nil {
-			sess.queue = q
-		} else {
-			g.queue = q
-		}
-	}
-	s.mu.Unlock()
-	s.queues.openAll()
 }
 
 // resumeTimers publishes the wills of the connections that the last stop has ended, and starts the
@@ -275,6 +253,7 @@ func (s *Server) resumeTimers() error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.relinkLocked()
 	for _, sess := range s.sessions.persistent {
 		elapsed, known := s.broker.Clock().Since(sess.disconnectedAt)
 		if sess.disconnectedAt == (clock.Timestamp{}) {

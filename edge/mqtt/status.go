@@ -82,7 +82,9 @@ func (s *Server) Stats() api.Stats {
 	}
 	for _, q := range s.queues.all {
 		st.QueuedMessages += q.backlog()
-		st.QueuedBytes += q.diskBytes()
+	}
+	for _, a := range s.queues.audiences {
+		st.QueuedBytes += a.total().Size
 	}
 	return st
 }

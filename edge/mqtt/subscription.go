@@ -24,6 +24,7 @@ type subscription struct {
 	subscriptionOptions
 	since positions // for a restored subscription: it applies to the entries after these
 	scan  *retainedScan
+	link  *link // nil unless it isQueued
 }
 
 type subscriptionOptions struct {
@@ -34,7 +35,21 @@ type subscriptionOptions struct {
 }
 
 func (sub *subscription) deliveryOf(m *message) delivery {
-	return delivery{msg: m, subscriptionID: sub.id, qos: min(m.QoS, sub.qos), retain: m.Retain && sub.retainAsPublished}
+	return delivery{m, sub.optionsFor(m)}
+}
+
+func (o subscriptionOptions) optionsFor(m *message) deliveryOptions {
+	return deliveryOptions{subscriptionID: o.id, qos: min(m.QoS, o.qos), retain: m.Retain && o.retainAsPublished}
+}
+
+// updateRoutingLocked keeps the subscription in Server.subscriptions while routing has to visit it. The
+// messages for an absent client only go to the subscription's feed.
+func (sub *subscription) updateRoutingLocked() {
+	if sess := sub.session; sess.conn != nil || sub.scan != nil {
+		sess.srv.subscriptions.Add(sub.filter, sub)
+	} else {
+		sess.srv.subscriptions.Remove(sub.filter, sub)
+	}
 }
 
 func (sub *subscription) bytes() int64 {
@@ -43,6 +58,7 @@ func (sub *subscription) bytes() int64 {
 		n += groupBytes
 	}
 	if sub.session.persistent {
+		n += linkBytes
 		n += kvlog.KeyBytes(sub.key) // the table charges it again, but without a limit for the session
 	}
 	return n
@@ -65,7 +81,7 @@ func (sub *subscription) addLocked(groupID uint64) {
 		sess.subscriptions = map[string]*subscription{}
 	}
 	sess.subscriptions[sub.key] = sub
-	s.subscriptions.Add(sub.filter, sub)
+	sub.updateRoutingLocked()
 	if sub.key != sub.filter {
 		s.joinGroupLocked(sub, groupID)
 		sess.shared = append(sess.shared, sub)
@@ -82,6 +98,10 @@ func (sub *subscription) removeLocked() {
 	delete(sess.subscriptions, sub.key)
 	sess.subscriptions = memory.ShrinkMap(sess.subscriptions, &sess.subscriptionsPeak)
 	s.subscriptions.Remove(sub.filter, sub)
+	if sub.group != nil && len(sub.group.members) == 1 {
+		sub.group.endLocked(sess)
+	}
+	sub.unlinkLocked()
 	sess.memory.Set(sess.memory.Bytes() - sub.bytes())
 	if sub.group != nil {
 		sess.shared = slices.DeleteFunc(sess.shared, func(other *subscription) bool { return other == sub })
@@ -149,7 +169,8 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 	}
 	changed := !existed || sub.subscriptionOptions != options
 	sub.subscriptionOptions = options
-	if changed && sess.persistent {
+	relinked := sub.linkLocked()
+	if (changed || relinked) && sess.persistent {
 		if req.changed == nil {
 			req.changed = map[int]*subscription{}
 		}
@@ -157,9 +178,6 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 		sub.saveLocked()
 	}
 	queued := sess.persistent && sub.qos > 0 && sub.group == nil
-	if queued {
-		sess.queueLocked()
-	}
 	if sub.group == nil && (want.RetainHandling == 0 || want.RetainHandling == 1 && !existed) {
 		s.deliverSystemTopicsLocked(sub)
 		sub.scan.stopLocked()
@@ -176,12 +194,12 @@ func (req *subscribeRequest) continueLocked() {
 	if req.waits--; req.waits > 0 {
 		return
 	}
-	s, q := req.conn.srv, req.conn.session.queue
+	s := req.conn.srv
 	switch {
-	case req.queued && q.log != nil && !q.closed:
+	case req.queued && s.queues.log != nil:
 		// A flush alone may end with a commit that began before the scans' last copies.
 		s.state.Flush(nil)
-		q.log.Barrier(func(error) { s.flushState(req.answerLocked) })
+		s.queues.log.Barrier(func(error) { s.flushState(req.answerLocked) })
 	case !req.queued && len(req.changed) == 0 && req.conn.pendingSubacks == 1:
 		req.answerLocked(nil)
 	default:

@@ -37,7 +37,7 @@ func (s *Server) deliverSystemTopicsLocked(sub *subscription) {
 		case s.queues.congested() && sub.session.queue.hasUnsent(): // one SUBSCRIBE can repeat a filter many times
 			sub.session.countDropLocked(dropQueueFull, 1)
 		default:
-			sub.session.deliverLocked(delivery{msg: m, subscriptionID: sub.id, retain: true}, source{}, 0)
+			sub.session.deliverRetainedLocked(sub.deliveryOf(m))
 		}
 	}
 }

@@ -212,7 +212,7 @@ func (c *conn) maySendLocked(sl *slot) bool {
 	case sl.state == slotReleased, sl.qos == 0:
 		return true
 	}
-	return c.hasWindow(sl.qos) && (!c.session.persistent || sl.queue.mayUseIDLocked(sl.index))
+	return c.hasWindow(sl.qos) && (!c.session.persistent || sl.queue.mayUseIDLocked(sl))
 }
 
 // addDirectLocked adds a delivery that is never sent again.
@@ -222,7 +222,7 @@ func (c *conn) addDirectLocked(batch *writeBatch, limit int, d delivery) {
 		packetID = c.freePacketID()
 	}
 	if c.addPublishLocked(batch, limit, d, packetID, false) && d.qos > 0 {
-		c.trackLocked(&slot{delivery: delivery{qos: d.qos}, state: slotSent}, packetID)
+		c.trackLocked(&slot{delivery: delivery{deliveryOptions: d.deliveryOptions}, state: slotSent}, packetID)
 	}
 	c.srv.buffers.release(d.msg)
 }
@@ -272,6 +272,7 @@ func (c *conn) addPublishLocked(batch *writeBatch, limit int, d delivery, packet
 		return false
 	case !c.session.mayReadLocked(m.Topic):
 		c.session.countDropLocked(dropDenied, 1)
+		c.session.noteDeniedLocked()
 		return false
 	}
 	s.counters.Sent[d.qos]++

@@ -83,6 +83,27 @@ func (l *List) CanSubscribe(c Client, topicFilter string) bool {
 	return false
 }
 
+// CanReadAll reports whether one rule lets c read every topic that topicFilter matches.
+func (l *List) CanReadAll(c Client, topicFilter string) bool {
+	for _, rules := range l.rulesFor(c) {
+		for _, r := range rules {
+			switch f, ok := r.expand(c); {
+			case !ok:
+			case r.access == deny && filter.Overlaps(f, topicFilter):
+				return false
+			case r.access&read != 0 && filter.Covers(f, topicFilter):
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// UsesClientID reports whether a pattern contains %c, so that clients of one role can differ in their access.
+func (l *List) UsesClientID() bool {
+	return slices.ContainsFunc(l.patterns, func(r rule) bool { return r.hasID })
+}
+
 // rulesFor returns the topic rules and the patterns for c, in the order of their precedence.
 func (l *List) rulesFor(c Client) [2][]rule {
 	own, patterns := l.anonymous, l.patterns
