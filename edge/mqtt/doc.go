@@ -13,12 +13,21 @@
 //
 // # Sessions and queues
 //
-// A session has an outbox in memory and, if needed, a queue on disk. The queue is a hidden log. It
-// takes the QoS 1 and 2 deliveries of a persistent session, whatever does not fit into the outbox,
-// and all deliveries while it has unsent ones. The outbox therefore always precedes the queue. A
-// shared subscription has one queue for all its members.
+// A session has an outbox in memory and, if needed, a queue. The queue takes the QoS 1 and 2 deliveries
+// of a persistent session, whatever does not fit into the outbox, and all deliveries while it has unsent
+// ones. The outbox therefore always precedes the queue. A shared subscription has one queue for all its
+// members.
 //
-// A delivery on its way into a queue is a copy. The queues are congested while too many copies are not
+// All queues share one hidden log, in which a message has a sequence number. The subscriptions with one
+// filter share a feed, and a link puts a range of a feed into a queue. The messages that match the same
+// feeds form an audience, which lists them in memory. A queue is a cursor that merges the audiences of its
+// links, so it reads only its own messages, and routing never visits an absent session.
+//
+// A message is live until all its queues have passed it. At the limit of their space, the oldest messages
+// that only the largest queues need are evicted. A compaction moves old live messages to the end of the
+// log, so that the dead ones behind them can be trimmed.
+//
+// A message on its way into that log is a copy. The queues are congested while too many copies are not
 // durable yet, and routing then waits. They are stalled while the store refuses copies. Stored messages
 // then wait in their logs, and QoS 0 messages overtake them.
 //
@@ -29,12 +38,14 @@
 // in queues and their effects on both tables are durable. After a crash it replays the rest, which
 // is harmless because:
 //
-//   - A copy has a sequence ID that is derived from its source, so a queue recognizes it.
+//   - A copy has a sequence ID that is derived from its source, so the queues recognize it.
 //   - A subscription records the position in each log after which it applies.
 //   - An entry's annotation names the QoS 2 packet ID or the will that it came from. Storing the
 //     entry thus also records the packet ID or retires the will, in the same commit.
-//   - The packet ID of a queued message is derived from its index, so it is the same when it is
-//     resent. PUBREL is sent only when the queue's cursor has recorded the PUBREC.
+//   - A queued QoS 2 message is sent only when the queue's cursor has recorded its packet ID, and its
+//     PUBREL only when the cursor has recorded the PUBREC.
+//
+// The audiences are saved now and then. A start matches the newer copies against the feeds again.
 //
 // If the logs or mappings have changed, or MQTT is disabled, the replay first runs with the former ones.
 //

@@ -66,10 +66,17 @@ func TestBacklogIsRoutedBeforeItsLogIsRetired(t *testing.T) {
 type fullQueues struct{ edge.Store }
 
 func (s fullQueues) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
-	if _, isQueue := name.QueueID("mqtt"); isQueue {
-		return nil, edge.ErrStoreFull
+	log, err := s.Store.OpenLog(name, reserved)
+	if _, isQueue := name.QueueID("mqtt"); isQueue && err == nil {
+		log = fullLog{log}
 	}
-	return s.Store.OpenLog(name, reserved)
+	return log, err
+}
+
+type fullLog struct{ edge.Log }
+
+func (l fullLog) Append(_ edge.Message, done func(edge.Entry, error)) {
+	l.Barrier(func(error) { done(edge.Entry{}, edge.ErrStoreFull) })
 }
 
 func TestBacklogThatCannotBeQueuedIsKeptOrCounted(t *testing.T) {

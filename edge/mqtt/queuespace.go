@@ -85,14 +85,10 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 			q.saveLocked()
 		}
 	}
-	// The queues take half of the space that is theirs or free, because dead entries add up to half as much again.
-	usable := sp.live + store.FreeBytes
-	if len(sp.milestones) > 0 {
-		usable = max(usable, sp.offset-sp.milestones[0].offset+store.FreeBytes)
-	}
-	sp.limit = min(qs.srv.opts.QueueQuota, max(usable/2, minQueueSpace))
-	if qs.srv.replayOnly {
-		sp.limit = qs.srv.opts.QueueQuota
+	sp.limit = qs.srv.opts.QueueQuota
+	if isShort := store.Capacity > 0 && store.Capacity < store.Quota; isShort && !qs.srv.replayOnly {
+		// As with the default quotas, the queues get half of the store. Dead entries add up to half as much again.
+		sp.limit = min(sp.limit, max(store.Capacity/2, minQueueSpace))
 	}
 	if !qs.changed && sp.live <= sp.limit && !qs.stalled() {
 		return

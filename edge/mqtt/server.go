@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -322,12 +323,44 @@ func (s *Server) DeleteSession(clientID string) error {
 	case sess == nil:
 		return fmt.Errorf("%w: there is no MQTT session for client ID %q", edge.ErrSubscriptionNotFound, abbreviate(clientID))
 	}
+	sess.deleteLocked()
+	return nil
+}
+
+func (sess *session) deleteLocked() {
 	sess.countDropLocked(dropSessionEnded, sess.queue.backlog())
 	if sess.conn != nil {
 		sess.conn.closeLocked(packet.Errorf(packet.AdministrativeAction, "an administrator has deleted the session"))
 	}
 	sess.endLocked()
-	return nil
+}
+
+// DeleteSessions is like DeleteSession for all sessions that a selection matches. With dryRun it only counts
+// them. It does not wait for the disk. The error is [edge.ErrClosing] or nil.
+func (s *Server) DeleteSessions(selection api.Selection, dryRun bool) (result api.DeleteResult, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closing {
+		return result, edge.ErrClosing
+	}
+	for _, sess := range slices.Collect(maps.Values(s.sessions.byClientID)) {
+		var offline time.Duration
+		if sess.conn == nil {
+			offline = sess.expiry - time.Until(sess.expiresAt)
+		}
+		if !selection.Matches(sess.clientID, sess.role, offline) {
+			continue
+		}
+		result.Sessions++
+		result.Backlog += sess.backlogLocked()
+		if sess.conn != nil {
+			result.Connected++
+		}
+		if !dryRun {
+			sess.deleteLocked()
+		}
+	}
+	return result, nil
 }
 
 // Close stops accepting connections and messages, acknowledges and routes the messages that it has

@@ -2,9 +2,11 @@ package mqtt
 
 import (
 	"cmp"
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"wayside/edge"
@@ -167,6 +169,41 @@ func (sess *session) statusLocked() api.Session {
 	return st
 }
 
+// describeLargestLocked returns a clause that names the queues which hold the most space, or "" if all are empty.
+func (qs *queueSet) describeLargestLocked() string {
+	const named = 3
+	type holder struct {
+		name  string
+		bytes int64
+	}
+	var holders []holder
+	for _, q := range qs.all {
+		switch n := q.diskBytes(); {
+		case n == 0:
+		case q.group != nil:
+			holders = append(holders, holder{q.group.name, n})
+		default:
+			holders = append(holders, holder{q.session.clientID, n})
+		}
+	}
+	if len(holders) == 0 {
+		return ""
+	}
+	slices.SortFunc(holders, func(a, b holder) int { return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.name, b.name)) })
+	var names []string
+	for _, h := range holders[:min(len(holders), named)] {
+		names = append(names, fmt.Sprintf("%q (%d KiB)", abbreviate(h.name), (h.bytes+1023)>>10))
+	}
+	text := "; the largest queues are those of " + strings.Join(names, ", ")
+	if len(holders) > named {
+		text += fmt.Sprintf(", among %d", len(holders))
+	}
+	if qs.space.limit < qs.srv.opts.QueueQuota {
+		text += fmt.Sprintf("; the disk or storage.file_limit leaves only %d MiB for all queues", qs.space.limit>>20)
+	}
+	return text + "; free them with wayside mqtt delete"
+}
+
 // Problems returns the server's health problems. It does not wait for the disk.
 func (s *Server) Problems() (problems edge.Problems) {
 	s.mu.Lock()
@@ -177,6 +214,9 @@ func (s *Server) Problems() (problems edge.Problems) {
 	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, "delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory")
 	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
 	for _, kind := range dropKinds(drops) {
+		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
+			kind.text += s.queues.describeLargestLocked()
+		}
 		if kind.code != "" {
 			problems.AddIncident(kind.code, kind.severity, *kind.count, unit, kind.text)
 		}
@@ -195,7 +235,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 		}
 	}
 	if s.queues.stalled() {
-		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space")
+		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s", s.queues.describeLargestLocked())
 	}
 	if !s.refusedAt.IsZero() && time.Since(s.refusedAt) < time.Minute {
 		problems.Add("mqtt_connections_refused", edge.SeverityWarning, "new MQTT clients are refused; close clients, or raise limits.connections or limits.connections_per_address")

@@ -14,17 +14,21 @@ import (
 	"wayside/edge"
 )
 
-// Version is the only on-disk format that this build reads and writes.
-const Version = 4
+// Version is the on-disk format that this build writes. It also reads oldestVersion, which differs only in
+// the content of hidden logs. A start records Version in the ID file, so that older builds refuse the directory.
+const (
+	Version       = 5
+	oldestVersion = 4
+)
 
 // ErrFormat reports a data directory in an unsupported on-disk format. The directory has not
 // been changed.
 var ErrFormat = errors.New("unsupported store format")
 
-// CheckVersion returns ErrFormat, with advice, unless v is the supported version. Version 0 means
+// CheckVersion returns ErrFormat, with advice, unless v is a supported version. Version 0 means
 // an old format that did not record its version in every file.
 func CheckVersion(v int64) error {
-	if v == Version {
+	if v >= oldestVersion && v <= Version {
 		return nil
 	}
 	found := "an older format"

@@ -33,6 +33,7 @@ type Allocator struct {
 	file        *os.File
 	writes      int64 // write count; its parity selects the slot
 	MainFile    uint64
+	version     int64 // the format that the file records
 	nextID      int64
 	LeaseEnd    int64          // IDs below it are leased
 	fingerprint dirFingerprint // the fingerprint that the next write records
@@ -75,7 +76,7 @@ func (a *Allocator) read(rr *vfs.ReadRetrier) error {
 			return err
 		}
 		if writes := int64(binary.LittleEndian.Uint64(v[8:])); writes > a.writes {
-			a.writes = writes
+			a.writes, a.version = writes, int64(binary.LittleEndian.Uint32(v[4:]))
 			a.LeaseEnd = int64(binary.LittleEndian.Uint64(v[16:]))
 			a.MainFile = binary.LittleEndian.Uint64(v[24:])
 			a.recorded = decodeFingerprint(b[fingerprintOffset : fingerprintOffset+fingerprintSize])
@@ -100,7 +101,7 @@ func (a *Allocator) Write(end int64, main uint64) error {
 		return fmt.Errorf("sync ID file: %w", err)
 	}
 	a.writes++
-	a.LeaseEnd, a.MainFile, a.recorded = end, main, a.fingerprint
+	a.LeaseEnd, a.MainFile, a.recorded, a.version = end, main, a.fingerprint, format.Version
 	return nil
 }
 
@@ -148,10 +149,10 @@ func InitCopy(dir string, lease int64, main uint64) error {
 	return errors.Join(a.Write(lease, main), a.Close())
 }
 
-// SetMainFile records the number of the main file and the directory's fingerprint, if either has
-// changed.
+// SetMainFile records the number of the main file, the directory's fingerprint and the format, if one
+// has changed.
 func (a *Allocator) SetMainFile(main uint64) error {
-	if a.MainFile == main && a.recorded == a.fingerprint {
+	if a.MainFile == main && a.recorded == a.fingerprint && a.version == format.Version {
 		return nil
 	}
 	return a.Write(a.LeaseEnd, main)

@@ -1,12 +1,16 @@
 package api
 
-import "iter"
+import (
+	"iter"
+	"strings"
+	"time"
+)
 
 const (
 	// SessionsPath is where a GET returns a SessionPage. Its parameters are search (a part of the
 	// client ID), sort (id or backlog), from (an index) and n (the page size).
 	SessionsPath = "/admin/v2/wayside/mqtt/sessions"
-	// DeleteSessionPath is where a POST of a DeleteRequest deletes a session. The client ID is in
+	// DeleteSessionPath is where a POST of a DeleteRequest deletes sessions. The client ID is in
 	// the body because a path cannot hold every ID, such as "..".
 	DeleteSessionPath = SessionsPath + "/delete"
 	// MaxSessionPage is the largest number of sessions in a SessionPage.
@@ -27,9 +31,42 @@ type SessionPage struct {
 	Sessions []Session `json:"sessions"`
 }
 
-// DeleteRequest is the body of a POST to DeleteSessionPath.
+// DeleteRequest is the body of a POST to DeleteSessionPath. It has either a client ID or a selection. The
+// answer to a selection is a DeleteResult.
 type DeleteRequest struct {
-	ClientID string `json:"clientId"`
+	ClientID string `json:"clientId,omitempty"`
+	Selection
+	DryRun bool `json:"dryRun,omitempty"` // only count the selected sessions
+}
+
+// Selection selects the sessions that meet all of its conditions. A zero field is no condition.
+type Selection struct {
+	Match          string `json:"match,omitempty"` // the whole client ID; * stands for any text
+	Role           string `json:"role,omitempty"`
+	OfflineSeconds int64  `json:"offlineSeconds,omitempty"` // the client has been absent for at least so long
+}
+
+// Matches reports whether a session is selected. offline is 0 while its client is connected.
+func (s Selection) Matches(clientID, role string, offline time.Duration) bool {
+	if s.Role != "" && s.Role != role || int64(offline/time.Second) < s.OfflineSeconds {
+		return false
+	}
+	parts := strings.Split(s.Match, "*")
+	rest, ok := strings.CutPrefix(clientID, parts[0])
+	if len(parts) == 1 {
+		return s.Match == "" || s.Match == clientID
+	}
+	for i := 1; ok && i < len(parts)-1; i++ {
+		_, rest, ok = strings.Cut(rest, parts[i])
+	}
+	return ok && strings.HasSuffix(rest, parts[len(parts)-1])
+}
+
+// DeleteResult counts the sessions that a Selection has matched.
+type DeleteResult struct {
+	Sessions  int   `json:"sessions"`
+	Connected int   `json:"connected"` // those among them with a connection
+	Backlog   int64 `json:"backlog"`   // their unsent or unacknowledged messages
 }
 
 // All yields each counter with its reason, as the label of wayside_mqtt_dropped_total spells it.

@@ -61,14 +61,34 @@ func (a *App) mqttSessionsCommand() *cobra.Command {
 
 func (a *App) mqttDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:     "delete CLIENT_ID",
-		Short:   "Delete an MQTT session with its subscriptions and queued messages",
-		Long:    "States how many messages would be discarded and asks for confirmation. A connected client is disconnected. It can connect again, and then starts a new session.",
-		Example: "  wayside mqtt delete plug-7",
-		Args:    exactlyOne("CLIENT_ID"),
+		Use:   "delete [CLIENT_ID]",
+		Short: "Delete MQTT sessions with their subscriptions and queued messages",
+		Long: "Deletes the session of CLIENT_ID, or all sessions that meet every one of --match, --role and --offline-for. " +
+			"States how many messages would be discarded and asks for confirmation. A connected client is disconnected. It can connect again, and then starts a new session.",
+		Example: "  wayside mqtt delete plug-7\n  wayside mqtt delete --match 'script-*' --offline-for 7d",
+	}
+	var selection mqttapi.Selection
+	c.Flags().StringVar(&selection.Match, "match", "", "select the client IDs that match `PATTERN`, in which * stands for any text")
+	c.Flags().StringVar(&selection.Role, "role", "", "select the sessions of `ROLE`")
+	offlineFor := c.Flags().String("offline-for", "", "select the sessions whose client has been absent for `DURATION`, such as 7d")
+	c.Args = func(c *cobra.Command, args []string) error {
+		if selection.Match+selection.Role+*offlineFor != "" {
+			return noArgs(c, args)
+		}
+		return exactlyOne("CLIENT_ID")(c, args)
 	}
 	yes := yesFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		if *offlineFor != "" {
+			offline, err := units.ParseDuration(*offlineFor)
+			if err != nil || offline < time.Second {
+				return exit.New(exit.Usage, "invalid usage", "--offline-for "+*offlineFor, "expected a duration of at least 1s, such as 12h or 7d")
+			}
+			selection.OfflineSeconds = int64(offline / time.Second)
+		}
+		if len(args) == 0 {
+			return a.deleteSessions(ctx, client, selection, *yes)
+		}
 		s, err := findSession(ctx, client, args[0])
 		if err != nil {
 			return err
@@ -88,6 +108,34 @@ func (a *App) mqttDeleteCommand() *cobra.Command {
 		fmt.Fprintf(a.Stdout, "%s: deleted\n", tty.Escape(args[0]))
 		return nil
 	})
+}
+
+func (a *App) deleteSessions(ctx context.Context, client *adminclient.Client, selection mqttapi.Selection, yes bool) error {
+	call := func(dryRun bool) (result mqttapi.DeleteResult, err error) {
+		body, _ := json.Marshal(mqttapi.DeleteRequest{Selection: selection, DryRun: dryRun}) // its fields are always encodable
+		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, body, &result)
+		return result, err
+	}
+	found, err := call(true)
+	if err != nil {
+		return err
+	}
+	if found.Sessions == 0 {
+		fmt.Fprintln(a.Stdout, "no sessions match")
+		return nil
+	}
+	sessions := units.Count(found.Sessions, "MQTT session")
+	consequence := fmt.Sprintf("Deleting %s discards %s and disconnects %s. The uplink is not affected.",
+		sessions, units.Count(found.Backlog, "queued message"), units.Count(found.Connected, "client"))
+	if err := a.confirm(ctx, yes, "delete "+sessions, consequence); err != nil {
+		return err
+	}
+	deleted, err := call(false)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(a.Stdout, "%s deleted\n", units.Count(deleted.Sessions, "MQTT session"))
+	return nil
 }
 
 // maxSessionSearch bounds the part of a client ID that is sent in a URL, in bytes.

@@ -99,11 +99,16 @@ func pageOfSessions(all []mqttapi.Session, search string, byBacklog bool, from, 
 // endpoint.
 func deleteSession(server *mqtt.Server, r *http.Request) (any, error) {
 	var req mqttapi.DeleteRequest
-	if err := rest.DecodeStrict(r, &req, "clientId"); err != nil {
+	if err := rest.DecodeStrict(r, &req, "clientId", "match", "role", "offlineSeconds", "dryRun"); err != nil {
 		return nil, err
 	}
-	if req.ClientID == "" {
-		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs "clientId"`)
+	switch selects := req.Selection != (mqttapi.Selection{}); {
+	case selects == (req.ClientID != ""), req.DryRun && !selects:
+		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs "clientId" alone, or else "match", "role" or "offlineSeconds"`)
+	case req.OfflineSeconds < 0:
+		return nil, rest.Errorf(http.StatusPreconditionFailed, `"offlineSeconds" must not be negative`)
+	case selects:
+		return server.DeleteSessions(req.Selection, req.DryRun)
 	}
 	err := server.DeleteSession(req.ClientID)
 	if errors.Is(err, edge.ErrSubscriptionNotFound) {
