@@ -33,11 +33,12 @@ func (s *scene) padded(name string, n, size int) []Packet {
 	return messages
 }
 
-// queueLogs returns the entries that were ever appended to the logs of queues, and the bytes that they store.
+// queueLogs returns the entries that were ever appended to the logs of queues, and the bytes that they keep
+// the store from reclaiming.
 func (b *testBroker) queueLogs() (appended uint64, stored int64) {
 	for _, summary := range b.store.Summaries() {
 		if _, ok := summary.Name.QueueID("mqtt"); ok {
-			appended, stored = appended+summary.NextIndex, stored+summary.Bytes
+			appended, stored = appended+summary.NextIndex, stored+summary.BacklogBytes
 		}
 	}
 	return appended, stored
