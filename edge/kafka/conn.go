@@ -66,6 +66,7 @@ type conn struct {
 	requestCtx     context.Context
 	cancelRequests context.CancelCauseFunc
 
+	holder  *memory.Client // set by serve
 	in      *bufio.Reader
 	queue   chan *exchange
 	writing stallWatch
@@ -115,6 +116,8 @@ func newConn(s *Server, nc net.Conn, leave func()) *conn {
 // serve runs the connection until it ends, and returns after its goroutines have exited.
 func (c *conn) serve() {
 	context.AfterFunc(c.ctx, func() { _ = c.nc.Close() })
+	c.holder = c.srv.broker.Memory().NewClient(c.host, func(cause error) { c.cancel(closeErrorf(clients.ReasonLimit, "%v", cause)) })
+	defer c.holder.Close()
 	c.in = bufio.NewReaderSize(c.nc, smallRequest)
 	c.queue = make(chan *exchange, maxPipelined)
 	c.login.timeout = time.AfterFunc(c.srv.opts.HandshakeTimeout, func() {

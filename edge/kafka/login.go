@@ -114,6 +114,7 @@ func (c *conn) authenticate(creds edge.Credentials) (err error) {
 		}
 		c.role = identity.Role
 	}
+	c.holder.SetRole(c.role)
 	if l.validated.IsZero() {
 		size := int64(connectionBytes)
 		if creds.TLS != nil {

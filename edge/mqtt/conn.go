@@ -47,9 +47,10 @@ type conn struct {
 	nc     net.Conn
 	host   string
 	ctx    context.Context // canceled when it is closed
-	cancel context.CancelFunc
-	tap    *tap.Conn     // set before serve
-	freed  chan struct{} // closed when serve returns
+	cancel context.CancelCauseFunc
+	holder *memory.Client // set by serve
+	tap    *tap.Conn      // set before serve
+	freed  chan struct{}  // closed when serve returns
 
 	// Owned by the reader.
 	reader  *bufio.Reader
@@ -98,7 +99,7 @@ type conn struct {
 
 func newConn(s *Server, nc net.Conn) *conn {
 	c := &conn{srv: s, nc: nc, host: listener.HostOf(nc.RemoteAddr()), freed: make(chan struct{})}
-	c.ctx, c.cancel = context.WithCancel(s.ctx)
+	c.ctx, c.cancel = context.WithCancelCause(s.ctx)
 	c.reader, c.changed.L = bufio.NewReaderSize(c, readBufferSize), &s.mu
 	return c
 }
@@ -121,6 +122,9 @@ func (c *conn) lastSeen() int64 { return c.srv.broker.Clock().Now().Wall - c.sil
 func (c *conn) serve(authenticated func()) {
 	s := c.srv
 	defer c.tap.Close()
+	c.holder = s.broker.Memory().NewClient(c.host, c.cancel)
+	defer c.holder.Close()
+	defer context.AfterFunc(c.ctx, c.closeIfEvicted)()
 	err := c.readPackets(authenticated)
 	s.mu.Lock()
 	c.closeLocked(err)
@@ -134,6 +138,15 @@ func (c *conn) serve(authenticated func()) {
 	_ = c.nc.Close()
 	c.memory.Release()
 	close(c.freed)
+}
+
+// closeIfEvicted closes the connection if its context has ended because other clients need its memory.
+func (c *conn) closeIfEvicted() {
+	if cause := context.Cause(c.ctx); errors.Is(cause, memory.ErrEvicted) {
+		c.srv.mu.Lock()
+		defer c.srv.mu.Unlock()
+		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%v", cause))
+	}
 }
 
 func (c *conn) readPackets(authenticated func()) (err error) {
@@ -345,7 +358,7 @@ func (c *conn) closeLocked(reason error) {
 	c.logCloseLocked(code, reason)
 	c.listing.entry.Remove()
 	c.closed = true
-	c.cancel()
+	c.cancel(nil)
 	c.changed.Signal()
 	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // fails only if it is closed already
 	if coded && code.Reason == packet.ReceiveMaximumExceeded {

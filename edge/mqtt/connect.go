@@ -48,6 +48,7 @@ func (c *conn) connect(authenticated func()) error {
 		c.identify(&p, err == nil)
 	}
 	if err == nil {
+		c.holder.SetRole(c.identity.Role)
 		c.srv.admission.Trust(c.host)
 		c.evictPredecessor(p.ClientID)
 		authenticated()

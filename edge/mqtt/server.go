@@ -270,7 +270,7 @@ func (s *Server) accept(nc net.Conn) {
 	s.mu.Unlock()
 	if !admitted {
 		authenticated()
-		c.cancel()
+		c.cancel(nil)
 		_ = nc.Close()
 	}
 }

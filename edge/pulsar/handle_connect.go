@@ -47,6 +47,7 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 			return err
 		}
 	}
+	s.holder.SetRole(s.auth.role)
 	size := int64(connectionBytes + len(s.client) + len(m.GetAuthData()))
 	if s.tls != nil {
 		size += tlsBytes

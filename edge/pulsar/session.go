@@ -35,6 +35,7 @@ type session struct {
 	address          string
 	ctx              context.Context // canceled when the connection ends
 	cancel           context.CancelCauseFunc
+	holder           *memory.Client
 	slots            *replySlots
 	out              *outbox
 	stage            atomic.Int32
@@ -71,6 +72,7 @@ func newSession(srv *Server, conn net.Conn) *session {
 	}
 	s.tls, _ = conn.(*tls.Conn)
 	s.ctx, s.cancel = context.WithCancelCause(srv.ctx)
+	s.holder = srv.broker.Memory().NewClient(remoteHost(conn), s.cancel)
 	s.out = newOutbox(srv, conn, s.slots)
 	s.reader.init(s)
 	s.producerCmds = producerHandler{s: s, producers: registry[*producer]{limit: srv.opts.Producers}}
@@ -85,6 +87,7 @@ func newSession(srv *Server, conn net.Conn) *session {
 func (s *session) serve() {
 	s.tap = s.srv.opts.Tap.Open(tap.Pulsar, s.address, s.traceState)
 	defer s.tap.Close()
+	defer s.holder.Close()
 	stop := context.AfterFunc(s.ctx, func() {
 		s.conn.Close()
 		s.out.wake()
@@ -159,6 +162,8 @@ func (s *session) logClose(err error) {
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+errReadTimeout.Error(), nil)
 	case errors.Is(err, errWriteTimeout), errors.Is(err, errKeepaliveTimeout), errors.Is(err, errSlowReader):
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+err.Error(), nil)
+	case errors.Is(err, memory.ErrEvicted):
+		s.reportConnection(clients.ReasonLimit, "connection closed: its memory was needed", err)
 	case errors.Is(err, errCredentialsExpired):
 		s.reportConnection(clients.ReasonAuthentication, "connection closed: "+err.Error(), nil)
 	case errors.Is(err, errRefused), errors.Is(err, errPanic): // already logged

@@ -64,6 +64,7 @@ type conn struct {
 	setDetached func()
 
 	ws     *websocket.Conn
+	holder *memory.Client
 	charge memory.Charge // event loop only
 	active atomic.Bool   // something has arrived since the last keepalive check
 	paused atomic.Bool   // the reader waits for the broker, so it cannot see pongs
@@ -83,6 +84,9 @@ func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *con
 	}
 	c.socket, c.killSocket = context.WithCancel(r.Context())
 	c.ctx, c.cancel = context.WithCancelCause(c.socket)
+	host, _ := rest.SplitHostPort(c.address)
+	c.holder = s.broker.Memory().NewClient(host, func(cause error) { c.abort(closef(websocket.StatusTryAgainLater, "%v", cause)) })
+	c.holder.SetRole(c.role)
 	c.setDetached = sync.OnceFunc(func() { close(c.detached) })
 	c.in = input{conn: c, watchdog: watchdog{conn: c, pool: s.publish}}
 	c.out = output{conn: c, watchdog: watchdog{conn: c, pool: s.read}}
@@ -108,6 +112,7 @@ func (c *conn) release() {
 	c.killSocket()
 	c.setDetached()
 	c.charge.Release()
+	c.holder.Close()
 }
 
 // abort closes the connection without a closing handshake. It does not block.
