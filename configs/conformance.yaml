@@ -14,5 +14,6 @@ topics:
   # Tests use arbitrary tenants and namespaces.
   auto_create_namespaces: true
   backlog_check_interval: 1s
+  transactions: true
   # The admin tests set tiered storage policies and read them back.
   ignore_unsupported_policies: true

@@ -151,8 +151,9 @@ topics:
   backlog_check_interval: 5s
   # Discard resent messages on all topics, by producer name and sequence ID.
   deduplication: false
-  # Allow transactions. If false, transactions that are already open still time out.
-  transactions: true
+  # Allow Pulsar transactions. An open transaction delays all later messages of its topics, on every protocol. If false,
+  # the broker aborts the open ones when it starts.
+  transactions: false
   # When a delayed message is due. absolute: at its delivery time, as in Pulsar. relative: at its arrival time plus the
   # difference between its delivery and publish times, which is correct even if the producer's clock is wrong.
   delayed_delivery: absolute

@@ -442,6 +442,26 @@ func TestOpenTransactionSurvivesRestartAndUnload(t *testing.T) {
 	}
 }
 
+func TestDisablingTransactionsAbortsOpenOnesAndKeepsCommittedOnes(t *testing.T) {
+	k := newKit(t, nil)
+	p, _ := k.producer(k.topic("t"), edge.ProducerOptions{Name: "p"})
+	c, _ := k.subscribe(k.topic("t"), subscription("s", edge.Shared))
+	first := k.publish(p, "a")
+	open := k.begin(time.Hour, []string{"t"}, txn.Member{Topic: "t", Subscription: "s"})
+	committed := k.begin(time.Hour, []string{"t"})
+	k.mustAckIn(c, open, first...)
+	k.publishIn(p, open, "open")
+	k.publishIn(p, committed, "committed")
+	k.mustEnd(committed, true)
+	k.publish(p, "b")
+	k.restart(func(o *broker.Options) { o.Transactions = false })
+	eventually(t, "the abort", func() bool { return len(k.broker.Coordinator().All()) == 0 })
+	c, in := k.subscribe(k.topic("t"), subscription("s", edge.Shared))
+	c.Flow(10)
+	p, _ = k.producer(k.topic("t"), edge.ProducerOptions{Name: "p"})
+	k.wantOnly(k.topic("t"), p, in, "a", "committed", "b")
+}
+
 // A topic that is being consumed accepts any number of aborted transactions, because acknowledged
 // entries are trimmed to make room. Unacknowledged entries are kept, and aborted ones among them
 // are not delivered.

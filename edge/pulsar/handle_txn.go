@@ -49,7 +49,7 @@ func (h *txnHandler) refuseBrokerCommand(c *pulsarpb.BaseCommand) error {
 }
 
 func (h *txnHandler) refuseDisabled(request uint64) {
-	h.s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, "Transactions are not enabled.")
+	h.s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, txn.DisabledMessage)
 }
 
 // checkEnabled reports whether transactions are enabled. If not, it responds to the request.

@@ -118,7 +118,7 @@ func checkTxnResponseIDs(t *testing.T, c *client) {
 
 func TestDisabledTransactionsAreRefused(t *testing.T) {
 	_, c, l := newAckFixture(t, func(_ *Options, o *broker.Options) { o.Transactions = false })
-	const off = `error:NotAllowedError message:"Transactions are not enabled."}`
+	const off = `error:NotAllowedError message:"Transactions are not enabled. Set topics.transactions to true in the broker's configuration."}`
 	least, limit := num(1), num(0)
 	topic := proto.String(public + "acks")
 	for _, m := range []proto.Message{

@@ -26,7 +26,7 @@ type Participants interface {
 
 // Config holds the dependencies of a Coordinator.
 type Config struct {
-	// Enabled allows new transactions. Those that are already stored are ended in either case.
+	// Enabled allows new transactions. Otherwise Resume aborts the stored ones that are open.
 	Enabled bool
 	Store   edge.KV
 	// StoreDamaged reports that values may have been lost since the last run.
@@ -103,15 +103,15 @@ func (c *Coordinator) begin(role string, timeout time.Duration, done func(edge.T
 	return nil
 }
 
-// disabledMessage is Pulsar's error text for disabled transactions.
-const disabledMessage = "Transactions are not enabled."
+// DisabledMessage is Pulsar's error text for disabled transactions, followed by the remedy.
+const DisabledMessage = "Transactions are not enabled. Set topics.transactions to true in the broker's configuration."
 
 func (c *Coordinator) checkBeginLocked() error {
 	switch {
 	case c.closed:
 		return edge.ErrClosing
 	case !c.cfg.Enabled:
-		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, disabledMessage)
+		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, DisabledMessage)
 	case len(c.open) >= maxTxns:
 		return fmt.Errorf("%w: %d transactions are open", edge.ErrLimit, len(c.open))
 	}
@@ -317,7 +317,7 @@ func (c *Coordinator) CheckAck(id edge.TxnID, topic edge.TopicName, sub string) 
 
 func (c *Coordinator) member(id edge.TxnID, m Member) (index int, err error) {
 	if !c.cfg.Enabled {
-		return 0, fmt.Errorf("%w: %s", edge.ErrNotAllowed, disabledMessage)
+		return 0, fmt.Errorf("%w: %s", edge.ErrNotAllowed, DisabledMessage)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

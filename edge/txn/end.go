@@ -165,13 +165,18 @@ func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 	}
 }
 
-// Resume completes the transactions that were decided before startup. It does not block.
+// Resume completes the transactions that were decided before startup. If transactions are disabled, it aborts
+// the open ones, which no client can end. It does not block.
 func (c *Coordinator) Resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, tx := range c.open {
-		if tx.state != Open {
+		switch {
+		case tx.state != Open:
 			c.cfg.Tasks.Go(func() { c.finish(tx) })
+		case !c.cfg.Enabled:
+			c.cfg.Logger.Warn("aborting an open transaction, because topics.transactions is false", "transaction", tx.id.String(), "role", tx.record.Owner)
+			tx.timer.Reset(0)
 		}
 	}
 }

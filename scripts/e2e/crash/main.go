@@ -125,7 +125,7 @@ type broker struct {
 }
 
 func (b *broker) start() (err error) {
-	b.process, err = harness.Start(harness.Config{Command: []string{b.bin}, Dir: b.dir, Args: harness.Set("topics.deduplication=true")})
+	b.process, err = harness.Start(harness.Config{Command: []string{b.bin}, Dir: b.dir, Args: harness.Set("topics.deduplication=true", "topics.transactions=true")})
 	return err
 }
 

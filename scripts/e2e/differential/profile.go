@@ -32,7 +32,7 @@ func profiles() []profile {
 func (p *profile) start(bin, dir string) (*harness.Process, error) {
 	return harness.Start(harness.Config{
 		Command: []string{bin}, Dir: filepath.Join(dir, "wayside-"+p.name),
-		Args: harness.Set(append([]string{"limits.memory=128MiB", "log.level=warn"}, p.set...)...),
+		Args: harness.Set(append([]string{"limits.memory=128MiB", "log.level=warn", "topics.transactions=true"}, p.set...)...),
 	})
 }
 

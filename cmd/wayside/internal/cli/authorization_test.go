@@ -348,10 +348,19 @@ func TestPermissionsSurviveRestart(t *testing.T) {
 	}
 }
 
+func TestTransactionsAreOffByDefault(t *testing.T) {
+	b := serveWithAuth(t)
+	p, _ := b.dial("root")
+	got := b.roundTrip(p, &pulsarpb.CommandTcClientConnectRequest{RequestId: proto.Uint64(1), TcId: proto.Uint64(0)})
+	if !strings.Contains(got, "NotAllowedError") || !strings.Contains(got, "topics.transactions") {
+		t.Errorf("got %s, want a refusal that names the key", got)
+	}
+}
+
 // Transaction IDs are easy to guess, so other roles must not extend or end a transaction. The owner
 // is limited to its own permissions.
 func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
-	b := serveWithAuth(t)
+	b := serveWithAuth(t, "--set", "topics.transactions=true")
 	id := func(n uint64) *uint64 { return &n }
 	owner, _ := b.dial("producer")
 	if got := b.roundTrip(owner, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
@@ -385,7 +394,7 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 // Every role can read a transaction's metadata, as on Pulsar, but sees only the topics on
 // which it has a permission. Only the owner and superusers can abort it.
 func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
-	b := serveWithAuth(t)
+	b := serveWithAuth(t, "--set", "topics.transactions=true")
 	id := proto.Uint64
 	root, _ := b.dial("root")
 	for _, command := range []proto.Message{

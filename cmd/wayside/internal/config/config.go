@@ -142,7 +142,6 @@ func Default() Config {
 	c.Limits.RoleSubscriptions = 5000
 	c.Topics.AutoCreate = true
 	c.Topics.BacklogCheckInterval = 5 * time.Second
-	c.Topics.Transactions = true
 	c.Topics.DelayedDelivery = "absolute"
 	c.Schemas.Compatibility = edge.Full.String()
 	c.Schemas.AutoUpdate = true
