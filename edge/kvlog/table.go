@@ -6,6 +6,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync"
 
 	"wayside/edge"
@@ -31,7 +33,7 @@ type Stats struct {
 	Lost        int64 // corrupt records found by Open or since
 }
 
-// Table is a sorted key-value table. It is safe for concurrent use. Only Get and Close block; the
+// Table is a sorted key-value table. It is safe for concurrent use. Only Get, Each and Close block; the
 // other methods may be called from the store's callbacks and from those of Flush.
 type Table struct {
 	name    string
@@ -250,6 +252,53 @@ func (t *Table) Get(key string) ([]byte, bool, error) {
 			return r.value(), true, nil
 		}
 	}
+}
+
+// Each calls visit with each key that has a prefix and with its value, which must not be modified. It is much
+// faster than a Get for each, because it reads in the order of the log, which is also the order of the calls.
+// visit may use the table, but must not change the keys that it has yet to see. Each blocks and fails like Get.
+func (t *Table) Each(prefix string, visit func(key string, value []byte)) error {
+	type stored struct {
+		key string
+		at  edge.Position // zero if the value is not durable yet
+	}
+	var all []stored
+	t.mu.Lock()
+	t.index.ascend(prefix, func(it *item) bool {
+		if !strings.HasPrefix(it.key, prefix) {
+			return false
+		}
+		if _, exists := it.currentSize(); exists && it.change == nil {
+			all = append(all, stored{it.key, it.position})
+		} else if exists {
+			all = append(all, stored{key: it.key})
+		}
+		return true
+	})
+	t.mu.Unlock()
+	slices.SortFunc(all, func(a, b stored) int { return a.at.Compare(b.at) })
+	var entries []edge.Entry
+	for _, s := range all {
+		for len(entries) > 0 && entries[0].Position.Less(s.at) {
+			entries = entries[1:]
+		}
+		if len(entries) == 0 && s.at != (edge.Position{}) {
+			result, _ := t.log.Read([]edge.Range{{First: s.at, Last: all[len(all)-1].at}}, stepRecords, stepBytes)
+			entries = result.Entries // Get handles a failure, and a record that is corrupt or has moved
+		}
+		if len(entries) > 0 && entries[0].Position == s.at && holdsValue(entries[0].Data, s.key) {
+			visit(s.key, record(entries[0].Data).value())
+			continue
+		}
+		value, ok, err := t.Get(s.key)
+		if err != nil {
+			return err
+		}
+		if ok {
+			visit(s.key, value)
+		}
+	}
+	return nil
 }
 
 // read returns the record of it at position p. It returns nil if the record is gone, either because

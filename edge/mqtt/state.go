@@ -3,7 +3,6 @@ package mqtt
 import (
 	"encoding/binary"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -145,29 +144,16 @@ func (w *will) saveLocked(sess *session) {
 // loadRecords calls restore for each record with a prefix, with its ID and the rest of its key. It
 // deletes the records that cannot be decoded, and those for which restore returns false.
 func loadRecords[R any](s *Server, prefix string, restore func(id uint64, rest string, record *R) bool) error {
-	var keys []string
-	s.state.Keys(prefix, func(key string, _ int) bool {
-		if !strings.HasPrefix(key, prefix) {
-			return false
-		}
-		keys = append(keys, key)
-		return true
-	})
-	for _, key := range keys {
-		value, ok, err := s.state.Get(key)
-		if err != nil {
-			return fmt.Errorf("read %.64q: %w", key, err)
-		}
+	return s.state.Each(prefix, func(key string, value []byte) {
 		var record R
 		digits, rest, _ := strings.Cut(key[len(prefix):], "/")
 		id, err := strconv.ParseUint(digits, 16, 64)
 		s.mu.Lock()
-		if !ok || err != nil || json.Unmarshal(value, &record) != nil || !restore(id, rest, &record) {
+		defer s.mu.Unlock()
+		if err != nil || json.Unmarshal(value, &record) != nil || !restore(id, rest, &record) {
 			s.state.Delete(key)
 		}
-		s.mu.Unlock()
-	}
-	return nil
+	})
 }
 
 // restoreSessions loads the persistent sessions and opens their queues.

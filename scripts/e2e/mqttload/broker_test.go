@@ -56,6 +56,7 @@ func (b *broker) createSession(id, filter string, qos byte) {
 	c := b.connect(id)
 	c.Subscribe(filter, qos)
 	c.Disconnect()
+	c.Close()
 }
 
 // retained returns the retained payloads that match filter, by topic.
