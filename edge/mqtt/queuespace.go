@@ -95,8 +95,9 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 	}
 	qs.changed, sp.appended = false, 0
 	memory := qs.sweepLocked()
-	if sp.live > sp.limit {
-		qs.evictLocked(sp.live-sp.limit+sp.limit/16, func(_ *audience, part seqlist.Total) int64 { return part.Size })
+	// Pending copies cannot be evicted yet. If they counted, the smallest queues would lose messages in their place.
+	if durable := sp.live - qs.copying; durable > sp.limit {
+		qs.evictLocked(durable-sp.limit+sp.limit/16, func(_ *audience, part seqlist.Total) int64 { return part.Size })
 		memory = qs.sweepLocked()
 	}
 	if limit := qs.srv.broker.Memory().Limit() / 8; memory > limit {
