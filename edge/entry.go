@@ -10,7 +10,7 @@ import (
 // EntryMetadata is what the broker needs to know about an entry without parsing it. The front end
 // fills it in, and the store saves it with the entry's bytes. Times are Unix milliseconds.
 type EntryMetadata struct {
-	Producer          string // producer name
+	Producer          string // producer name; its ProducerKey if the entry is deduplicated
 	SequenceID        int64  // of the first message
 	HighestSequenceID int64  // of the last message; SequenceID if the producer did not set it
 	Messages          int32  // >= 1; the unit of permits and indexes

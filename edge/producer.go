@@ -1,6 +1,10 @@
 package edge
 
-import "strings"
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"strings"
+)
 
 // AccessMode is a Pulsar producer access mode (PIP-68).
 type AccessMode int
@@ -68,4 +72,28 @@ const MQTTProducer = "wayside.mqtt"
 // with ProducerOptions.System may use it, and its deduplication state is never evicted.
 func IsInternalProducer(name string) bool {
 	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix) || strings.HasPrefix(name, RuleProducerPrefix)
+}
+
+// ownerSeparator precedes the owner in a producer key.
+const ownerSeparator = "\x00"
+
+// ProducerKey returns the key under which a topic knows a role's producer name. Each role has its own names, so
+// that it can neither occupy the name of another role nor advance its sequence IDs. Without authentication, and
+// for the broker itself, the key is the name.
+func ProducerKey(role, name string) string {
+	if role == "" || role == SystemPrincipal {
+		return name
+	}
+	sum := sha256.Sum256([]byte(role)) // every deduplicated entry stores the key, and a role can be long
+	return name + ownerSeparator + base64.RawURLEncoding.EncodeToString(sum[:9])
+}
+
+// SplitProducerKey returns the name in a result of ProducerKey, and an opaque value that identifies the role.
+// owner is "" if the key has no role.
+func SplitProducerKey(key string) (name, owner string) {
+	i := strings.LastIndex(key, ownerSeparator)
+	if i < 0 {
+		return key, ""
+	}
+	return key[:i], key[i+1:]
 }

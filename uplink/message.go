@@ -70,7 +70,7 @@ func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
 	ref.lease, ref.bytes = d.Lease, int64(len(d.Entry.Data))
 	ref.receiveTime, ref.receiveMono, ref.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
 	if r.f.route.Provenance == ProvenanceFull {
-		ref.producer = d.Entry.Meta.Producer
+		ref.producer, _ = edge.SplitProducerKey(d.Entry.Meta.Producer)
 	}
 	return ref
 }

@@ -682,6 +682,19 @@ func TestProduceNeedsThePermissionForEveryBatch(t *testing.T) {
 	f.wantStored(name, "a")
 }
 
+func TestProducerIDBelongsToItsRole(t *testing.T) {
+	f := serve(t, secured(nil))
+	name := f.createTopic("t", 0)
+	f.permit(name.String(), catalog.Permissions{"alice": {catalog.Produce}})
+	f.loginAs("admin").wantOffset(sequenced(0, "a"), 0)
+	f.restart()
+	f.loginAs("alice").wantOffset(sequenced(1, "forged"), 1)
+	f.loginAs("admin").wantOffset(sequenced(1, "b"), 2)
+	f.restart()
+	f.loginAs("admin").wantCode(sequenced(1, "b"), errDuplicateSequenceNumber)
+	f.wantStored(name, "a", "forged", "b")
+}
+
 func TestFullDiskIsAnsweredAsConfigured(t *testing.T) {
 	for policy, code := range map[broker.FullPolicy]errorCode{broker.FullHold: errKafkaStorageError, broker.FullFail: errPolicyViolation} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {

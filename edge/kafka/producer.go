@@ -36,8 +36,8 @@ type producerKey struct {
 // replaces its producer in the core whenever that is closed.
 //
 // The sequence numbers of an idempotent client (KIP-98) become the sequence IDs of the name
-// kafka-<id>-<epoch>, so the core stores the latest one with each entry. They are widened to 64 bits,
-// because Kafka's wrap at 2³¹. The core allows gaps, and would take the retry of a batch that was
+// kafka-<id>-<epoch> of its role, so the core stores the latest one with each entry. They are widened to
+// 64 bits, because Kafka's wrap at 2³¹. The core allows gaps, and would take the retry of a batch that was
 // overtaken for a duplicate. So the producer publishes only the batch that is next:
 //
 //   - A later one gets OUT_OF_ORDER_SEQUENCE_NUMBER, unless it may have been in flight behind a batch
@@ -291,7 +291,7 @@ func (p *producer) connect(name edge.TopicName, address string) error {
 		if err != nil {
 			return err
 		}
-		if last := t.StoredSequence(opts.Name); last >= 0 {
+		if last := t.StoredSequence(edge.ProducerKey(p.key.role, opts.Name)); last >= 0 {
 			if p.storedFrom.Load() == p.next { // it is only the first sequence seen
 				p.storedFrom.Store(0)
 			}

@@ -340,7 +340,8 @@ func (r *router) countUnroutable(e *edge.Entry, messages int64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.counters.Dropped.Unroutable += messages
-	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id", e.Position.String(), "producer", e.Meta.Producer, "err", err)
+	producer, _ := edge.SplitProducerKey(e.Meta.Producer)
+	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id", e.Position.String(), "producer", producer, "err", err)
 }
 
 // subscribe adds the consumer if it is missing.

@@ -211,7 +211,8 @@ const (
 type topicWatch struct {
 	s       *session
 	id      uint64
-	pattern string // compiled for each update, because the program is far larger
+	allowed func() error // checks the permission to list the namespace
+	pattern string       // compiled for each update, because the program is far larger
 	watcher *broker.TopicWatcher
 	memory  memory.Charge
 	cancel  context.CancelFunc
@@ -221,7 +222,7 @@ type topicWatch struct {
 //
 // The response lists the matching persistent topics as GET_TOPICS_OF_NAMESPACE does, or none if the
 // request has the current hash. WATCH_TOPIC_UPDATE then reports created and deleted topics.
-// Repeating an ID replaces the watcher.
+// Repeating an ID replaces the watcher. It ends when its role has lost the permission.
 //
 // Deviations: rapid changes are merged into one update, which may follow the response to the
 // request that caused them. A slow watcher that has missed events gets all names as new and finds
@@ -260,7 +261,12 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 	h.s.out.replyLarge(&pulsarpb.CommandWatchTopicListSuccess{
 		RequestId: m.RequestId, WatcherId: m.WatcherId, Topic: slices.Collect(fullNames(names)), TopicsHash: &hash,
 	}, lease)
-	h.startWatch(&topicWatch{s: h.s, id: m.GetWatcherId(), pattern: pattern.String(), watcher: watcher, memory: charge})
+	role, namespace := h.s.auth.role, m.GetNamespace()
+	tenant, _, _ := strings.Cut(namespace, "/")
+	allowed := func() error {
+		return h.s.srv.broker.Authorizer().AllowNamespace(role, "watchTopicList", tenant, namespace)
+	}
+	h.startWatch(&topicWatch{s: h.s, id: m.GetWatcherId(), allowed: allowed, pattern: pattern.String(), watcher: watcher, memory: charge})
 	charge = memory.Charge{} // now owned by the watcher
 	return nil
 }
@@ -307,7 +313,7 @@ func (h *topicListHandler) startWatch(w *topicWatch) {
 		defer h.s.srv.watchers.Add(-1)
 		defer w.watcher.Stop()
 		defer w.memory.Release()
-		for w.await(ctx) {
+		for w.await(ctx) && w.allowed() == nil {
 			w.sendUpdate(ctx)
 		}
 	})

@@ -1,6 +1,7 @@
 package pulsar
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/wire/pulsarpb"
 )
 
@@ -67,6 +70,30 @@ func TestWatcherReportsCreatedAndDeletedTopics(t *testing.T) {
 	must(f.broker.CreateTopic(ctx, listsTopic("w4")))
 	c.send(&pulsarpb.CommandPing{}) // an update would arrive before the PONG
 	c.expect("PONG {}")
+}
+
+func TestWatcherEndsWithItsPermission(t *testing.T) {
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Authorize = true })
+	ctx := t.Context()
+	permit := func(permissions catalog.Permissions) error {
+		return f.broker.UpdatePolicies(ctx, "public/lists", func(p *catalog.Policies) error {
+			p.Permissions = &permissions
+			return nil
+		})
+	}
+	if err := errors.Join(f.broker.Catalog().CreateNamespace(ctx, "public/lists", nil), permit(catalog.Permissions{"": {catalog.Consume}})); err != nil {
+		t.Fatal(err)
+	}
+	c := f.connect()
+	c.send(watchCmd(1, 1, "persistent://public/lists/.*"))
+	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
+	eventually(t, "the watcher runs", func() bool { return f.server.watchers.Load() == 1 })
+	if err := errors.Join(permit(nil), f.broker.CreateTopic(ctx, listsTopic("secret"))); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the watcher has ended", func() bool { return f.server.watchers.Load() == 0 })
+	c.send(&pulsarpb.CommandPing{})
+	c.expect("PONG*")
 }
 
 func TestWatchValidationAndLimits(t *testing.T) {

@@ -33,8 +33,8 @@ func (p *Producer) generated() bool { return p.opts.Name == "" || !p.opts.UserPr
 func (d *deduplicator) initSequenceLocked(p *Producer) {
 	off := !d.enabled() && !p.opts.Deduplicate || p.opts.Unsequenced || !d.topic.name.IsPersistent()
 	// A newly generated name has a sequence only if a client guessed it in advance.
-	if (off || p.opts.Name == "") && d.table.Has(p.name) {
-		d.dropSequencesLocked([]string{p.name})
+	if off || p.opts.Name == "" {
+		d.dropSequencesLocked(d.table.Sources(p.key))
 	}
 	if off {
 		return
@@ -45,12 +45,12 @@ func (d *deduplicator) initSequenceLocked(p *Producer) {
 
 // acquireSequenceLocked starts tracking the producer's sequence IDs.
 func (d *deduplicator) acquireSequenceLocked(p *Producer) {
-	if !d.table.Has(p.name) {
+	if !d.table.Has(p.key) {
 		// Long names reach half of the topic's memory before they reach edge.MaxSequences.
 		d.evictSequencesLocked(d.table.Overflow(d.topic.account.Limit() / 2))
 		d.table.SetFrozen(d.pinnedMemoryFull())
 	}
-	p.seq = d.table.Acquire(p.name, p.generated())
+	p.seq = d.table.Acquire(p.key, p.generated())
 	d.topic.chargeLocked()
 }
 
@@ -113,12 +113,12 @@ func (t *Topic) EvictGeneratedNames() {
 	t.env.cfg.Logger.Info("memory is low; dropped the deduplication state of old generated producer names", "topic", t.name.String(), "names", len(names))
 }
 
-// StoredSequence returns the highest sequence ID that is durable under a producer name, or -1.
+// StoredSequence returns the highest sequence ID that is durable under an edge.ProducerKey, or -1.
 // Unlike Producer.LastSequence, it is available while a quota refuses producers.
-func (t *Topic) StoredSequence(producer string) int64 {
+func (t *Topic) StoredSequence(key string) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.dedup.table.Persisted(producer)
+	return t.dedup.table.Persisted(key)
 }
 
 // ForgetProducer drops the deduplication state of a name that has no producer and will not be used

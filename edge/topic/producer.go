@@ -17,6 +17,7 @@ type Producer struct {
 	topic         *Topic
 	opts          edge.ProducerOptions
 	name          string
+	key           string // see edge.ProducerKey
 	listener      edge.ProducerListener
 	peer          edge.Peer
 	connected     time.Time
@@ -67,7 +68,7 @@ func (p *Producer) Ready() bool {
 }
 
 // AddProducer adds a producer. It may block until a commit. An *edge.InUseError means that another
-// peer, which may still be alive, holds the name. After edge.ErrUnloaded, the caller must open the
+// peer of the role, which may still be alive, holds the name. After edge.ErrUnloaded, the caller must open the
 // topic again.
 func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listener edge.ProducerListener, peer edge.Peer) (*Producer, error) {
 	if err := checkProducerName(&o); err != nil {
@@ -85,6 +86,7 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listene
 	if p.name == "" {
 		p.name = t.env.producerName()
 	}
+	p.key = edge.ProducerKey(peer.Principal(), p.name)
 	t.mu.Lock()
 	err := t.producers.checkOpenLocked()
 	t.mu.Unlock()
@@ -137,6 +139,9 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 		t.chargeLocked() // the sequence may now hold the chunk ID
 	}
 	m.Sequenced, m.Generated = seq != nil, p.generated()
+	if m.Sequenced {
+		m.Meta.Producer = p.key
+	}
 	last := max(m.Meta.HighestSequenceID, m.Meta.SequenceID)
 	txn, inTxn := m.Meta.Txn, m.Meta.InTxn
 	if inTxn {

@@ -13,10 +13,10 @@ import (
 // producerSet holds the producers of a topic and enforces their access modes. Topic.mu guards it.
 type producerSet struct {
 	topic     *Topic
-	byName    map[string]*Producer
-	waiting   []*Producer // waiting to become exclusive
-	exclusive *Producer   // the exclusive producer, or nil
-	failing   bool        // an append has failed and Log.Recover is queued
+	byName    map[string]*Producer // by Producer.key
+	waiting   []*Producer          // waiting to become exclusive
+	exclusive *Producer            // the exclusive producer, or nil
+	failing   bool                 // an append has failed and Log.Recover is queued
 }
 
 // acquireAccessLocked admits or queues a producer according to its access mode. If the producer
@@ -28,7 +28,7 @@ func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 		if taken {
 			return fmt.Errorf("%w: Topic has an existing exclusive producer: %s", edge.ErrProducerBusy, ps.exclusiveName())
 		}
-		ps.byName[p.name] = p
+		ps.byName[p.key] = p
 		p.epoch = ps.topic.state.Epoch - 1 // Pulsar 4.0.7 also reports it to shared producers
 		return nil
 	case edge.AccessExclusive:
@@ -83,7 +83,7 @@ func (ps *producerSet) makeExclusiveLocked(p *Producer) error {
 	p.epoch = ps.topic.state.Epoch - 1
 	p.epochPending = true
 	ps.exclusive = p
-	ps.byName[p.name] = p
+	ps.byName[p.key] = p
 	return nil
 }
 
@@ -210,11 +210,11 @@ func (ps *producerSet) add(ctx context.Context, p *Producer) error {
 }
 
 // claimNameLocked replaces an earlier epoch of the same producer, or returns an *edge.InUseError if
-// another producer has the name.
+// another producer of the role has the name.
 func (ps *producerSet) claimNameLocked(p *Producer) error {
-	old := ps.byName[p.name]
+	old := ps.byName[p.key]
 	for _, q := range ps.waiting {
-		if q.name == p.name {
+		if q.key == p.key {
 			old = q
 		}
 	}
@@ -288,8 +288,8 @@ func (ps *producerSet) removeLocked(p *Producer) {
 		p.seq.Release()
 		ps.topic.dedup.enforceSequenceLimitLocked()
 	}
-	if ps.byName[p.name] == p {
-		delete(ps.byName, p.name)
+	if ps.byName[p.key] == p {
+		delete(ps.byName, p.key)
 		ps.byName = memory.ShrinkMap(ps.byName, &ps.topic.peaks.producers)
 	}
 	for i, q := range ps.waiting {

@@ -5,7 +5,12 @@
 // confirmed as one only when the second covers it, because the first append can still fail.
 //
 // A [Table] holds the sequences of one topic. Names outlive their producers, so the table also
-// chooses which unused names to evict: generated names first, then the least recently used.
+// chooses which unused names to evict: generated names first, then the least recently used. The role
+// with the most names loses them first.
+//
+// The names in a table are results of [edge.ProducerKey]. A role's name that has no sequence yet continues
+// the sequence of the same name without a role, which dates from before authentication was turned on or
+// from an older build.
 //
 // Nothing here is safe for concurrent use. The topic's lock guards it.
 package dedup
@@ -53,10 +58,24 @@ func (t *Table) Bytes() int64 { return t.bytes }
 // Has reports whether the table has a sequence for name.
 func (t *Table) Has(name string) bool { return t.sequences[name] != nil }
 
+// Sources returns the names in the table that determine the sequence of name: name itself, and then the same
+// name without its role.
+func (t *Table) Sources(name string) (names []string) {
+	if t.Has(name) {
+		names = append(names, name)
+	}
+	plain, owner := edge.SplitProducerKey(name)
+	_, forged := edge.SplitProducerKey(plain) // a client may choose the key of another role as its name
+	if owner != "" && forged == "" && t.Has(plain) {
+		names = append(names, plain)
+	}
+	return names
+}
+
 // Persisted returns the highest sequence ID that is durable under name, or -1.
 func (t *Table) Persisted(name string) int64 {
-	if s := t.sequences[name]; s != nil {
-		return s.persisted
+	if from := t.Sources(name); len(from) > 0 {
+		return t.sequences[from[0]].persisted
 	}
 	return -1
 }
@@ -67,6 +86,10 @@ func (t *Table) Acquire(name string, generated bool) *Sequence {
 	s := t.sequences[name]
 	if s == nil {
 		s = &Sequence{pushed: -1, persisted: -1}
+		if from := t.Sources(name); len(from) > 0 {
+			*s = *t.sequences[from[0]]
+			s.users = 0
+		}
 		t.sequences[name] = s
 		t.bytes += s.bytes(name)
 	}
@@ -157,5 +180,20 @@ func (t *Table) unused() (names []string) {
 		}
 	}
 	slices.SortFunc(names, func(a, b string) int { return t.sequences[a].compare(t.sequences[b]) })
+	// A name's rank is the number of its role's names that are evicted after it.
+	type ranked struct {
+		name string
+		rank int
+	}
+	all, counts := make([]ranked, len(names)), map[string]int{}
+	for i, name := range slices.Backward(names) {
+		_, owner := edge.SplitProducerKey(name)
+		all[i] = ranked{name, counts[owner]}
+		counts[owner]++
+	}
+	slices.SortStableFunc(all, func(a, b ranked) int { return b.rank - a.rank })
+	for i, r := range all {
+		names[i] = r.name
+	}
 	return names
 }
