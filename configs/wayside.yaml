@@ -86,8 +86,8 @@ tls:
   cert_file: ""
   # Private key of tls.cert_file, in unencrypted PEM.
   key_file: ""
-  # CA certificates that verify client certificates. With auth.enabled, a client certificate is one authentication
-  # method. Without it, the TLS listeners require one. Empty disables client certificates.
+  # CA certificates that verify client certificates. With auth.enabled, every certificate of these CAs logs in without a
+  # password, with its common name as the role. Without it, the TLS listeners require one. Empty disables client certificates.
   client_ca_file: ""
 
 auth:

@@ -224,3 +224,11 @@ func TestDoctorChecksTheACLAndTheRoutesOfMQTTTopics(t *testing.T) {
 		res.want(t, exit.Failure, part, anything)
 	}
 }
+
+func TestDoctorSaysWhatTheClientCAAdmits(t *testing.T) {
+	dir := t.TempDir()
+	res := run(t, "", append([]string{"doctor", "--data", dir, "--listen", anyPort, "--admin", anyPort}, setFlags(
+		"auth.enabled=true", "auth.basic.htpasswd_file="+filepath.Join(dir, "passwd"), "listen.mqtt_tls="+anyPort,
+		"tls.cert_file="+filepath.Join(dir, "cert"), "tls.key_file="+filepath.Join(dir, "key"), "tls.client_ca_file="+filepath.Join(dir, "ca"))...)...)
+	res.want(t, exit.Failure, "every certificate of this CA logs in without a password", anything)
+}

@@ -35,6 +35,7 @@ func (d *doctor) checkFiles(files []*creds.ReloadingFile, advice string) {
 func (d *doctor) checkInboundAuth(ctx context.Context) {
 	inbound := creds.NewInbound(&d.Config, slog.New(slog.DiscardHandler))
 	d.checkFiles(inbound.Files, "install a valid file; until then, clients that need it are rejected")
+	d.checkClientCA()
 	if inbound.JWKS != nil {
 		if _, err := inbound.JWKS.Fetch(ctx); err != nil {
 			d.report(Fail, "credentials", "auth.token.jwks_url: "+err.Error(), "check the URL and the network connection")
@@ -45,6 +46,20 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 	if c := inbound.Certificate(); c != nil {
 		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + listener.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
 		d.checkCertificateHost(c)
+	}
+}
+
+// checkClientCA reports which clients tls.client_ca_file admits.
+func (d *doctor) checkClientCA() {
+	const logsIn = "tls.client_ca_file: every certificate of this CA logs in without a password, with its common name as the role"
+	switch {
+	case d.TLS.ClientCAFile == "":
+	case !d.Auth.Enabled:
+		d.report(Note, "credentials", "tls.client_ca_file: the TLS listeners admit every certificate of this CA, with full access, and no other client", "")
+	case d.Auth.PasswordFile != "":
+		d.report(Warn, "credentials", logsIn, "if every client must have a password, remove tls.client_ca_file")
+	default:
+		d.report(Note, "credentials", logsIn, "")
 	}
 }
 
