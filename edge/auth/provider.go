@@ -87,6 +87,22 @@ func (p *Provider) Valid(id edge.Identity) bool {
 	return (id.Expires.IsZero() || p.cfg.Clock().Before(id.Expires)) && id.Fingerprint == p.fingerprint(id.Method, id.Role)
 }
 
+// Deleted reports whether the user who has authenticated as role with a method no longer exists: the password
+// file does not name it, or it is no longer the anonymous role. method is "" if it is not known. The result is
+// false in doubt, such as for a token or while the file cannot be read. It does not block.
+func (p *Provider) Deleted(role, method string) bool {
+	c := &p.cfg
+	hasTokens := c.Secret != nil || c.PublicKey != nil || c.JWKS != nil
+	switch {
+	case method == "none":
+		return role != c.AnonymousRole
+	case method == "" && (hasTokens || c.ClientCAs != nil), method != "" && method != "basic", c.Htpasswd == nil:
+		return false
+	}
+	data, err := c.Htpasswd()
+	return err == nil && p.passwords.hashOf(data, role) == ""
+}
+
 // fingerprint hashes the material that verifies the given method and user.
 func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 	var all []byte

@@ -309,3 +309,27 @@ func newCert(t *testing.T, name string, change func(*x509.Certificate)) (tls.Cer
 }
 
 func static(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }
+
+func TestUserIsDeletedOnlyIfThatIsCertain(t *testing.T) {
+	file := func() ([]byte, error) { return []byte("alice:{SHA}x\n"), nil }
+	unreadable := func() ([]byte, error) { return nil, errors.New("permission denied") }
+	for i, c := range []struct {
+		cfg          Config
+		role, method string
+		want         bool
+	}{
+		{Config{Htpasswd: file}, "alice", "basic", false},
+		{Config{Htpasswd: file, Secret: file}, "bob", "basic", true},
+		{Config{Htpasswd: unreadable}, "bob", "basic", false},
+		{Config{Secret: file}, "bob", "basic", false},
+		{Config{Htpasswd: file}, "bob", "token", false},
+		{Config{Htpasswd: file}, "bob", "", true},
+		{Config{Htpasswd: file, Secret: file}, "bob", "", false},
+		{Config{Htpasswd: file, AnonymousRole: "guest"}, "guest", "none", false},
+		{Config{}, "guest", "none", true},
+	} {
+		if got := New(c.cfg).Deleted(c.role, c.method); got != c.want {
+			t.Errorf("case %d: Deleted(%q, %q) = %v", i, c.role, c.method, got)
+		}
+	}
+}

@@ -3,11 +3,15 @@ package mqtt
 import (
 	"context"
 	"crypto/tls"
+	"maps"
 	"net"
+	"slices"
 	"strings"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/clients"
 	"wayside/edge/mqtt/acl"
 	"wayside/edge/mqtt/filter"
 	"wayside/edge/mqtt/internal/packet"
@@ -161,4 +165,139 @@ func (sess *session) maySubscribeLocked(pattern string) bool {
 func isReserved(name string) bool {
 	first, _, _ := strings.Cut(name, "/")
 	return first == "$share" || first == "$SYS" && !filter.Match("$SYS/broker/connection/+/state", name)
+}
+
+// revocationInterval is how often the server looks for the sessions of revoked roles.
+const revocationInterval = 5 * time.Second
+
+// hasGrantsLocked reports whether the session may publish or receive anything. Without a role, there is nothing
+// to grant.
+func (sess *session) hasGrantsLocked() bool {
+	switch s := sess.srv; {
+	case s.opts.Authenticator == nil || sess.role == "":
+		return true
+	case s.acl != nil:
+		return s.acl.GrantsAny(sess.client())
+	}
+	access := sess.permissionsLocked()
+	return access.produce|access.consume != 0
+}
+
+// isUserDeleted reports whether a role that has authenticated with a method certainly no longer exists.
+func (s *Server) isUserDeleted(role, method string) bool {
+	return role != "" && s.opts.UserDeleted != nil && s.opts.UserDeleted(role, method)
+}
+
+// lostGrantsLocked reports whether the session's role certainly has no grants.
+func (sess *session) lostGrantsLocked() bool {
+	return !sess.srv.acl.IsUnavailable() && !sess.hasGrantsLocked()
+}
+
+// EndRevokedSessions ends the sessions of deleted users, and the persistent sessions of roles without any
+// grant. It drops and counts their wills and queued messages. The server also does that by itself within
+// seconds. It does not wait for the disk.
+func (s *Server) EndRevokedSessions() { s.sweepRevoked(true) }
+
+// sweepRevoked implements EndRevokedSessions. Unless atOnce is set, it ends only the sessions that its previous
+// call has found too, because an editor may be in the middle of writing the password file. It reports whether
+// there are sessions that await this confirmation.
+func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
+	if s.opts.Authenticator == nil {
+		return false
+	}
+	type user struct{ role, method string }
+	deleted := map[user]bool{}
+	s.mu.Lock()
+	for _, sess := range s.sessions.byClientID {
+		deleted[user{sess.role, sess.method}] = false
+	}
+	s.mu.Unlock()
+	for u := range deleted { // without the lock, because each call checks the file
+		deleted[u] = s.isUserDeleted(u.role, u.method)
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closing {
+		return false
+	}
+	s.accessEpoch++
+	for _, sess := range slices.Collect(maps.Values(s.sessions.byClientID)) {
+		var cause string
+		if deleted[user{sess.role, sess.method}] {
+			cause = "its user was deleted"
+		} else if sess.persistent && sess.lostGrantsLocked() {
+			cause = "its role has no grants"
+		}
+		if cause != "" && (atOnce || sess.seemsRevoked) {
+			sess.revokeLocked(cause)
+			continue
+		}
+		sess.seemsRevoked = cause != ""
+		unconfirmed = unconfirmed || sess.seemsRevoked
+	}
+	return unconfirmed
+}
+
+// revokeLocked ends a session that its role may no longer have. cause continues "ended because".
+func (sess *session) revokeLocked(cause string) {
+	s, backlog := sess.srv, sess.queue.backlog()
+	s.logLimiter.WarnObject("", "ended an MQTT session because "+cause, sess.role,
+		"client", abbreviate(sess.clientID), "role", sess.role, "queued_messages", backlog)
+	sess.countDropLocked(dropSessionEnded, backlog)
+	sess.dropWillLocked()
+	if sess.conn != nil {
+		sess.conn.closeLocked(&refusal{packet.Errorf(packet.NotAuthorized, "the session has ended because %s", cause), clients.ReasonPermission, ""})
+	}
+	sess.endLocked()
+}
+
+// checkClaimLocked returns an error unless the role of a new session may have it and its client ID. old is the
+// session that has the ID, or nil. If old must end first, cause says why.
+func (sess *session) checkClaimLocked(old *session) (cause string, err error) {
+	granted := sess.hasGrantsLocked()
+	switch {
+	case sess.persistent && !granted:
+		return "", &refusal{packet.Errorf(packet.NotAuthorized,
+			"role %q needs a grant in mqtt.acl_file or, without that file, a permission to keep a session", sess.role), clients.ReasonPermission, ""}
+	case old == nil || old.role == sess.role || sess.role == "":
+		return "", nil
+	case !granted: // it displaces no other role
+	case old.role == "": // the session dates from before authentication was turned on
+		return "", nil
+	case sess.srv.isUserDeleted(old.role, old.method):
+		return "its user was deleted", nil
+	case old.lostGrantsLocked():
+		return "its role has no grants", nil
+	case sess.clientID == sess.role && !sess.anonymous:
+		return "its client ID is the name of another role", nil
+	}
+	return "", packet.Errorf(packet.NotAuthorized, "the client ID belongs to role %q, not %q; use another ID or delete that session", old.role, sess.role)
+}
+
+// mayPublishWillLocked reports whether the client that has left w could publish that message now.
+func (sess *session) mayPublishWillLocked(w *will) bool {
+	s := sess.srv
+	l, _ := s.logFor(w.msg.Topic)
+	if l.checkPolicies(w.msg) != nil {
+		return false
+	}
+	if w.identity == nil && !sess.persistent {
+		return true // an older build has stored it without its role
+	}
+	if a := s.opts.Authenticator; a != nil && w.identity != nil && !a.Valid(*w.identity) {
+		return false
+	}
+	sess.access = accessCache{}
+	return !s.isUserDeleted(sess.role, sess.method) && sess.mayWriteLocked(l, w.msg.Topic)
+}
+
+// dropWillLocked discards and counts the session's will, if it has one.
+func (sess *session) dropWillLocked() {
+	if w := sess.will; w != nil {
+		sess.srv.counters.Dropped.Denied++
+		sess.srv.logLimiter.WarnObject("", "dropped an MQTT will that its client may no longer publish", sess.role,
+			"client", abbreviate(sess.clientID), "role", sess.role, "name", abbreviate(w.msg.Topic))
+		sess.discardWillLocked()
+	}
 }

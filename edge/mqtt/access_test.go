@@ -47,6 +47,7 @@ func (b *testBroker) setACL(text string) {
 	b.t.Helper()
 	list, err := acl.Parse([]byte(text))
 	b.check(err)
+	b.settings.mqtt.ACL = list // for a restart
 	b.server.SetACL(list)
 }
 

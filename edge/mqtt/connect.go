@@ -200,7 +200,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	}
 	present, replaced := c.takeOverLocked(sess, p.CleanStart)
 	if present != nil {
-		present.role, present.anonymous = sess.role, sess.anonymous
+		present.setOwner(c.identity)
 		sess.memory.Release()
 		sess, ack.SessionPresent = present, p.Version != packet.V31
 	} else {
@@ -265,17 +265,21 @@ func (c *conn) awaitPredecessorLocked(clientID string) {
 	}
 }
 
-// prepareSessionLocked checks permissions and limits without changing any session. It returns the
-// session to use if none is resumed, and the will or nil. Their memory is charged.
+// prepareSessionLocked checks permissions and limits. It changes no session, except that it ends one that has no
+// right to the client ID. It returns the session to use if none is resumed, and the will or nil. Their memory is charged.
 func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*session, *will, error) {
 	s := c.srv
 	sess := s.newSession(newID(), p.ClientID, expiry > 0)
-	sess.role, sess.anonymous = c.identity.Role, c.identity.Method == anonymousMethod
+	sess.setOwner(c.identity)
 	old := s.sessions.byClientID[p.ClientID]
+	if cause, err := sess.checkClaimLocked(old); err != nil {
+		return nil, nil, err
+	} else if cause != "" {
+		old.revokeLocked(cause)
+		old = nil
+	}
 	stored := old != nil && old.persistent
 	switch {
-	case old != nil && old.role != sess.role && old.role != "" && sess.role != "":
-		return nil, nil, packet.Errorf(packet.NotAuthorized, "the client ID belongs to role %q, not %q; use another ID or delete that session", old.role, sess.role)
 	case stored:
 		sess.memory.Set(sess.baseBytes()) // it replaces the old one
 	case sess.persistent && len(s.sessions.persistent) >= s.opts.Sessions:
@@ -288,7 +292,7 @@ func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*s
 	if p.Will == nil {
 		return sess, nil, nil
 	}
-	w := &will{id: newID(), msg: &message{Message: *p.Will, sender: p.ClientID}, delay: time.Duration(p.WillDelay) * time.Second}
+	w := &will{id: newID(), identity: new(c.identity), msg: &message{Message: *p.Will, sender: p.ClientID}, delay: time.Duration(p.WillDelay) * time.Second}
 	w.memory = s.broker.Memory().Objects().NewCharge()
 	var err error
 	if l, _ := s.logFor(w.msg.Topic); !sess.mayWriteLocked(l, w.msg.Topic) {

@@ -49,6 +49,11 @@
 //
 // If the logs or mappings have changed, or MQTT is disabled, the replay first runs with the former ones.
 //
+// # Ownership
+//
+// A session belongs to the role that created it. It ends when that user is deleted, or, if it is persistent, when
+// the role has no grant left. A will is authorized at CONNECT and again when it is published.
+//
 // # Concurrency
 //
 // Server.mu guards all sessions, connections, queues and logs. It ranks above the locks of the

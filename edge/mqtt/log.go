@@ -67,6 +67,12 @@ type publish struct {
 // isLive reports whether p is routed from memory instead of from the log.
 func (p *publish) isLive() bool { return p.origin.kind == originLive }
 
+// checkPolicies returns an error if the topic's policies refuse a client's message. The core does not check
+// them, because the producer is the broker's own. They also apply to a message that is only queued or retained.
+func (l *messageLog) checkPolicies(m *message) error {
+	return l.srv.broker.Catalog().Effective(l.name).CheckMessage(&edge.Message{Data: m.Payload})
+}
+
 // admitLocked stores and routes p. A QoS 0 message is stored only if store is set.
 func (l *messageLog) admitLocked(p *publish, store bool) {
 	switch {
@@ -354,6 +360,10 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 	}
 	l.producer, l.refusal, l.sequence = producer, nil, max(l.sequence, producer.LastSequence())
 	l.releaseHeldLocked(anyPublish, func(p *publish) {
+		if err := l.checkPolicies(p.msg); err != nil { // they have changed during the wait
+			l.failLocked(p, refusalReason(err), err)
+			return
+		}
 		p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
 		l.submitLocked(p)
 	})

@@ -29,6 +29,7 @@ const (
 func (s *Server) maintenanceLoop() {
 	tick := time.NewTicker(maintenanceInterval)
 	defer tick.Stop()
+	unconfirmed := false // the last sweep has found sessions that seem revoked
 	for ticks := 1; ; {
 		select {
 		case <-s.ctx.Done():
@@ -40,6 +41,9 @@ func (s *Server) maintenanceLoop() {
 			s.mu.Unlock()
 		case <-tick.C:
 			s.maintain(ticks%int(systemTopicInterval/maintenanceInterval) == 0)
+			if unconfirmed || ticks%int(revocationInterval/maintenanceInterval) == 0 {
+				unconfirmed = s.sweepRevoked(false)
+			}
 			ticks++
 		}
 	}

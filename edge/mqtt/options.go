@@ -65,6 +65,9 @@ type Options struct {
 
 	// Authenticator verifies clients. Nil accepts all of them.
 	Authenticator edge.Authenticator
+	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
+	// It must not block. It may be nil.
+	UserDeleted func(role, method string) bool
 	// ACL decides which topics a client may use. If it is nil, its permissions on the logs do.
 	ACL *acl.List
 	// Clients lists the connections and records refusals. It may be the zero value.

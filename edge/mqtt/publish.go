@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"fmt"
 	"net"
 	"slices"
 
@@ -87,6 +88,10 @@ func (c *conn) publishLocked(p *publish, dup bool, lease *memory.Lease) {
 	l, storeQoS0 := s.logFor(m.Topic)
 	if !sess.mayWriteLocked(l, m.Topic) {
 		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "role %q needs a grant in mqtt.acl_file or, without that file, the produce permission; or the topic is reserved", sess.role))
+		return
+	}
+	if err := l.checkPolicies(m); err != nil {
+		p.rejectLocked(refusalReason(err), fmt.Errorf("a policy of topic %s forbids it: %w", l.name, err))
 		return
 	}
 	switch {

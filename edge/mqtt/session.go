@@ -19,16 +19,18 @@ const sessionBytes = 1000
 
 // session is the state of one client ID (section 4.1 of the standard).
 type session struct {
-	srv        *Server
-	id         uint64 // random; names its records and its queue
-	clientID   string
-	role       string
-	anonymous  bool
-	persistent bool          // it is stored, and may outlive its connection
-	expiry     time.Duration // how long it does
-	memory     memory.Charge
-	access     accessCache
-	ended      bool
+	srv          *Server
+	id           uint64 // random; names its records and its queue
+	clientID     string
+	role         string
+	method       string // of its last authentication; "" if it is not known
+	anonymous    bool
+	persistent   bool          // it is stored, and may outlive its connection
+	expiry       time.Duration // how long it does
+	memory       memory.Charge
+	access       accessCache
+	ended        bool
+	seemsRevoked bool // as of the last sweepRevoked
 
 	conn           *conn // nil while disconnected
 	will           *will // of the connection, or waiting for its delay
@@ -111,6 +113,11 @@ func (sess *session) baseBytes() int64 {
 func (sess *session) reserve(n int64) bool {
 	n += sess.memory.Bytes()
 	return n <= sess.srv.broker.Memory().Objects().Limit()/3 && sess.memory.TrySet(n) == nil
+}
+
+// setOwner assigns the session to an identity.
+func (sess *session) setOwner(id edge.Identity) {
+	sess.role, sess.method, sess.anonymous = id.Role, id.Method, id.Method == anonymousMethod
 }
 
 func (sess *session) client() acl.Client {

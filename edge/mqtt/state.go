@@ -35,6 +35,7 @@ func subscriptionKey(id uint64, filter string) string {
 type sessionRecord struct {
 	ClientID       string          `json:"client"`
 	Role           string          `json:"role,omitempty"`
+	Method         string          `json:"method,omitempty"`
 	Anonymous      bool            `json:"anonymous,omitempty"`
 	Expiry         int64           `json:"expiry"`                // seconds
 	DisconnectedAt clock.Timestamp `json:"disconnected,omitzero"` // zero while connected
@@ -58,10 +59,18 @@ type receivedRecord struct {
 }
 
 type willRecord struct {
-	Session  uint64 `json:"session"`
-	ClientID string `json:"client"`
-	Delay    int64  `json:"delay,omitempty"` // seconds
-	Message  []byte `json:"message"`
+	Session  uint64          `json:"session"`
+	ClientID string          `json:"client"`
+	Delay    int64           `json:"delay,omitempty"` // seconds
+	Message  []byte          `json:"message"`
+	Identity *identityRecord `json:"identity,omitempty"`
+}
+
+type identityRecord struct {
+	Role        string `json:"role,omitempty"`
+	Method      string `json:"method,omitempty"`
+	Expires     int64  `json:"expires"` // Unix seconds, also for the zero time
+	Fingerprint []byte `json:"fingerprint"`
 }
 
 // positions holds a position for each of some logs.
@@ -105,7 +114,7 @@ func (s *Server) flushState(done func(error)) {
 func (s *Server) commitLazyAppends() { s.state.Flush(func(error) {}) }
 
 func (sess *session) saveLocked() {
-	r := sessionRecord{ClientID: sess.clientID, Role: sess.role, Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second)}
+	r := sessionRecord{ClientID: sess.clientID, Role: sess.role, Method: sess.method, Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second)}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
 		r.Interrupted = sess.queue != nil && sess.queue.firstNeeded() < sess.queue.uncertainEnd && sess.queue.backlog() > 0
@@ -138,7 +147,11 @@ func (sub *subscription) saveLocked() {
 }
 
 func (w *will) saveLocked(sess *session) {
-	sess.srv.putState(willKey(w.id), willRecord{Session: sess.id, ClientID: sess.clientID, Delay: int64(w.delay / time.Second), Message: w.msg.encode()})
+	id := w.identity
+	sess.srv.putState(willKey(w.id), willRecord{
+		Session: sess.id, ClientID: sess.clientID, Delay: int64(w.delay / time.Second), Message: w.msg.encode(),
+		Identity: &identityRecord{id.Role, id.Method, id.Expires.Unix(), id.Fingerprint[:]},
+	})
 }
 
 // loadRecords calls restore for each record with a prefix, with its ID and the rest of its key. It
@@ -186,7 +199,10 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 		return false // the deletion of one of them was damaged
 	}
 	sess := s.newSession(id, r.ClientID, true)
-	sess.role, sess.anonymous = r.Role, r.Anonymous
+	if r.Anonymous { // an older build has stored no method
+		r.Method = anonymousMethod
+	}
+	sess.setOwner(edge.Identity{Role: r.Role, Method: r.Method})
 	sess.expiry = min(time.Duration(r.Expiry)*time.Second, s.opts.SessionExpiry)
 	sess.disconnectedAt, sess.lastSeen = r.DisconnectedAt, r.DisconnectedAt.Wall
 	sess.interrupted = r.Interrupted || r.DisconnectedAt == clock.Timestamp{}
@@ -226,17 +242,27 @@ func (s *Server) resumeTimers() error {
 		}
 		m.sender = r.ClientID
 		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second, memory: s.broker.Memory().Objects().NewCharge()}
+		if stored := r.Identity; stored != nil {
+			w.identity = &edge.Identity{Role: stored.Role, Method: stored.Method, Expires: time.Unix(stored.Expires, 0)}
+			copy(w.identity.Fingerprint[:], stored.Fingerprint)
+		}
 		if sess := s.sessions.persistent[r.Session]; sess != nil && sess.will == nil {
 			w.memory.Set(m.size())
 			sess.will = w
-		} else {
-			s.publishWillLocked(w)
+			return true
 		}
+		gone := s.newSession(r.Session, r.ClientID, false)
+		if w.identity != nil {
+			gone.setOwner(*w.identity)
+		}
+		gone.will = w
+		gone.publishWillLocked()
 		return true
 	})
 	if err != nil {
 		return err
 	}
+	s.EndRevokedSessions()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.relinkLocked()

@@ -37,10 +37,10 @@ type dropKind struct {
 func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 	return [...]dropKind{
 		dropQueueFull:      {&d.QueueFull, "mqtt_queue_full", edge.SeverityError, "dropped for slow or absent subscribers; delete unused sessions, or raise mqtt.queue_quota"},
-		dropSessionEnded:   {&d.SessionEnded, "mqtt_session_ended", edge.SeverityWarning, "dropped with a session that expired or was deleted"},
+		dropSessionEnded:   {&d.SessionEnded, "mqtt_session_ended", edge.SeverityWarning, "dropped with a session that expired, was deleted or was revoked"},
 		dropExpired:        {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
 		dropTooLarge:       {&d.TooLarge, "mqtt_too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
-		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a subscriber that has lost its permission"},
+		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
 		dropUnacknowledged: {&d.Unacknowledged, "mqtt_unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
 		dropDamaged:        {&d.Damaged, "mqtt_queue_damaged", edge.SeverityError, "lost to storage damage in a queue; check the storage device with wayside doctor"},
 	}
@@ -227,8 +227,12 @@ func (s *Server) Problems() (problems edge.Problems) {
 		problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for space in the store", n)
 	}
 	for _, l := range s.logs {
+		refusal := l.checkPolicies(&message{})
 		if l.isRefused() {
-			problems.Add("mqtt_topic_refused", edge.SeverityWarning, "MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, l.refusal)
+			refusal = l.refusal
+		}
+		if refusal != nil {
+			problems.Add("mqtt_topic_refused", edge.SeverityWarning, "MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, refusal)
 		}
 		if l.router.blockedTicks >= blockedTicksLimit {
 			problems.Add("mqtt_transaction_open", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)

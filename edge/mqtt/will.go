@@ -3,17 +3,19 @@ package mqtt
 import (
 	"time"
 
+	"wayside/edge"
 	"wayside/edge/memory"
 )
 
 // will is a client's Will Message (section 3.1.2.5 of the standard). Its record exists from CONNECT
 // until it is discarded, or until the entry in which it was published is stored.
 type will struct {
-	id     uint64
-	msg    *message
-	delay  time.Duration
-	timer  *time.Timer // runs during the delay
-	memory memory.Charge
+	id       uint64
+	identity *edge.Identity // of its connection; nil if an older build has stored it
+	msg      *message
+	delay    time.Duration
+	timer    *time.Timer // runs during the delay
+	memory   memory.Charge
 }
 
 func (w *will) release() {
@@ -50,15 +52,18 @@ func (sess *session) scheduleWillLocked(elapsed time.Duration) {
 	}
 }
 
+// publishWillLocked publishes the session's will, if it has one and is still permitted to. During a shutdown it
+// leaves that to the next start.
 func (sess *session) publishWillLocked() {
-	if w := sess.will; w != nil {
-		sess.will = nil
-		sess.srv.publishWillLocked(w)
+	s, w := sess.srv, sess.will
+	if w == nil {
+		return
 	}
-}
-
-// publishWillLocked publishes w. During a shutdown it leaves that to the next start.
-func (s *Server) publishWillLocked(w *will) {
+	if !s.closing && !sess.mayPublishWillLocked(w) {
+		sess.dropWillLocked()
+		return
+	}
+	sess.will = nil
 	w.release()
 	if s.closing {
 		return

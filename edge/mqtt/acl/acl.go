@@ -15,7 +15,14 @@ type List struct {
 	patterns  []rule
 
 	deniesByRole, deniesByID bool // a pattern that denies contains %u, %c
+	unavailable              bool
 }
+
+// Unavailable returns the substitute for a file that cannot be read. It denies everything.
+func Unavailable() *List { return &List{unavailable: true} }
+
+// IsUnavailable reports whether l is from Unavailable, so that its denials are temporary. l may be nil.
+func (l *List) IsUnavailable() bool { return l != nil && l.unavailable }
 
 // Client identifies the client whose access is checked.
 type Client struct {
@@ -92,6 +99,26 @@ func (l *List) CanReadAll(c Client, topicFilter string) bool {
 			case r.access == deny && filter.Overlaps(f, topicFilter):
 				return false
 			case r.access&read != 0 && filter.Covers(f, topicFilter):
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// GrantsAny reports whether a rule lets c read or write, and no single rule denies all of its topics.
+func (l *List) GrantsAny(c Client) bool {
+	var denied []string
+	for _, rules := range l.rulesFor(c) {
+		for _, r := range rules {
+			if r.access != deny && len(denied) == 0 && r.appliesTo(c) {
+				return true // without the cost of expand
+			}
+			switch f, ok := r.expand(c); {
+			case !ok:
+			case r.access == deny:
+				denied = append(denied, f)
+			case !slices.ContainsFunc(denied, func(d string) bool { return filter.Covers(d, f) }):
 				return true
 			}
 		}

@@ -48,10 +48,10 @@ type Drops struct {
 	// The remaining fields count deliveries to one subscriber.
 
 	QueueFull      int64 `json:"queueFull"`      // evicted by the queue quota, or QoS 0 with no space to queue it
-	SessionEnded   int64 `json:"sessionEnded"`   // queued for a persistent session that expired or was deleted
+	SessionEnded   int64 `json:"sessionEnded"`   // queued for a persistent session that expired, was deleted or was revoked
 	Expired        int64 `json:"expired"`        // the Message Expiry Interval had passed
 	TooLarge       int64 `json:"tooLarge"`       // larger than the client's Maximum Packet Size
-	Denied         int64 `json:"denied"`         // queued, but the client has lost its permission
+	Denied         int64 `json:"denied"`         // queued or left as a will, but the client has lost its permission
 	Unacknowledged int64 `json:"unacknowledged"` // sent, but never acknowledged while later ones were
 	Damaged        int64 `json:"damaged"`        // unreadable on disk
 }

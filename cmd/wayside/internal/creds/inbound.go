@@ -15,7 +15,8 @@ import (
 // Inbound holds the TLS configuration and the authenticator for Pulsar and admin listeners.
 type Inbound struct {
 	TLS           listener.TLSConfig
-	Authenticator edge.Authenticator // nil if authentication is disabled
+	Authenticator edge.Authenticator             // nil if authentication is disabled
+	UserDeleted   func(role, method string) bool // nil if authentication is disabled
 	Files         []*ReloadingFile
 	JWKS          *JWKSCache // nil without auth.token.jwks_url
 }
@@ -58,7 +59,8 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 	if c.Auth.PasswordFile != "" {
 		m.Htpasswd = reloading("auth.basic.htpasswd_file", auth.CheckHtpasswd, c.Auth.PasswordFile)
 	}
-	in.Authenticator = auth.New(m)
+	provider := auth.New(m)
+	in.Authenticator, in.UserDeleted = provider, provider.Deleted
 	return in
 }
 

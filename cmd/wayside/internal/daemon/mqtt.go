@@ -25,7 +25,7 @@ func (s *server) configureMQTT() error {
 	}
 	o := config.MQTTOptions(&s.Config)
 	o.Logger, o.Version, o.Authenticator = s.log, "Wayside "+host.ReadBuild().Version, s.inbound.Authenticator
-	o.Tap = &s.tap
+	o.Tap, o.UserDeleted = &s.tap, s.inbound.UserDeleted
 	o.Clients = s.clients.FrontEnd(clients.MQTT)
 	s.mqttOptions = &o
 	if s.MQTT.ACLFile == "" {
@@ -38,7 +38,7 @@ func (s *server) configureMQTT() error {
 	if !s.dataDir.Exists {
 		return &exit.Error{Code: exit.Usage, Lines: []string{"cannot use mqtt.acl_file: " + err.Error()}}
 	}
-	o.ACL = new(acl.List)
+	o.ACL = acl.Unavailable()
 	s.log.Error("failed to load mqtt.acl_file; MQTT clients can neither publish nor subscribe", "problem", err)
 	s.aclProblem.Store(&edge.Problem{Code: "mqtt_acl", Severity: edge.SeverityError,
 		Message: "mqtt.acl_file: " + err.Error() + "; MQTT clients can neither publish nor subscribe until you fix it and run wayside reload"})

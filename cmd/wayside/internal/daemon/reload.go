@@ -40,6 +40,9 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 		s.mqttServer.Load().SetACL(list)
 		s.aclProblem.Store(nil)
 	}
+	if server := s.mqttServer.Load(); server != nil {
+		server.EndRevokedSessions()
+	}
 	s.configMu.Lock()
 	r.Waiting = s.Update(&cfg.Config)
 	s.configMu.Unlock()
