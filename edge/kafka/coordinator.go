@@ -61,9 +61,11 @@ type consumerGroup struct {
 	// storeMu orders the operations on the group's subscriptions. It is held during I/O, and is
 	// locked before coordinator.mu.
 	storeMu sync.Mutex
+	// joinMu orders the choices of subgroups. It is locked before coordinator.mu.
+	joinMu sync.Mutex
 
 	// guarded by coordinator.mu
-	members   group.Group
+	members   subgroups
 	offsets   map[edge.TopicName]groupOffset // written only with storeMu held as well
 	idleSince time.Time                      // monotonic; when it last had a member or a commit
 	deleting  bool
@@ -77,7 +79,9 @@ type groupOffset struct {
 	savedIdle time.Duration // the value of idleProperty
 }
 
-func (g *consumerGroup) subscription() string { return api.SubscriptionPrefix + g.name }
+func (g *consumerGroup) subscription() string { return subscriptionOf(g.name) }
+
+func subscriptionOf(groupName string) string { return api.SubscriptionPrefix + groupName }
 
 func validGroupName(name string) bool {
 	return name != "" && len(name) <= maxGroupName && utf8.ValidString(name)
@@ -258,19 +262,27 @@ func isGone(err error) bool {
 	return errors.Is(err, edge.ErrSubscriptionNotFound) || codeOf(err) == errUnknownTopicOrPartition
 }
 
-// delete deletes the subscriptions of an acquired group that has had no members or commits for at
+// delete deletes the subscriptions in a view of an acquired group that has had no members or commits for at
 // least minIdle, or returns errGroupInUse. It blocks on the store. It returns the unread messages
 // that the deleted subscriptions held, also if it fails to delete the others. g.storeMu is held.
-func (co *coordinator) delete(ctx context.Context, g *consumerGroup, minIdle time.Duration) (released int64, err error) {
+func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView, minIdle time.Duration) (released int64, err error) {
+	var unrelated subgroups
+	for _, r := range v.hidden {
+		if !r.wantsAny(v.topics) {
+			unrelated = append(unrelated, r.sub)
+		}
+	}
+	isRelated := func(sub *group.Group) bool { return !slices.Contains(unrelated, sub) }
 	co.update(g, func(now time.Time) {
-		if g.deleting = g.members.State() == group.Empty && now.Sub(g.idleSince) >= minIdle; !g.deleting {
+		hasMembers := slices.ContainsFunc(g.members, func(sub *group.Group) bool { return isRelated(sub) && sub.State() != group.Empty })
+		if g.deleting = !hasMembers && now.Sub(g.idleSince) >= minIdle; !g.deleting {
 			err = errGroupInUse
 		}
 	})
 	if err != nil {
 		return 0, err
 	}
-	for _, name := range co.topics(g) {
+	for _, name := range v.topics {
 		var backlog int64
 		err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
 			backlog = subs.BacklogMessages(ctx, g.subscription())
@@ -285,7 +297,10 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, minIdle tim
 	}
 	co.update(g, func(time.Time) {
 		if g.deleting = false; err == nil {
-			g.members, g.idleSince = group.Group{}, time.Time{} // release removes it
+			g.members = slices.DeleteFunc(g.members, isRelated)
+		}
+		if len(g.members)+len(g.offsets) == 0 {
+			g.idleSince = time.Time{} // release removes it
 		}
 	})
 	return released, err
@@ -304,12 +319,15 @@ func (co *coordinator) status() []api.Group {
 		}
 		names := co.topics(g)
 		co.update(g, func(now time.Time) {
+			first := g.members.first()
 			d := api.Group{
-				Name: g.name, State: g.members.State().String(), Protocol: g.members.Protocol(), Generation: g.members.Generation(),
+				Name: g.name, State: first.State().String(), Protocol: first.Protocol(), Generation: first.Generation(),
 				Members: []api.Member{}, Offsets: []api.Offset{},
 			}
-			for _, m := range g.members.Members() {
-				d.Members = append(d.Members, api.Member{ID: m.ID, ClientID: m.ClientID, Address: m.Host})
+			for _, sub := range g.members {
+				for _, m := range sub.Members() {
+					d.Members = append(d.Members, api.Member{ID: m.ID, ClientID: m.ClientID, Address: m.Host})
+				}
 			}
 			for _, name := range names {
 				o, ok := g.offsets[name]

@@ -1,7 +1,7 @@
 package kafka
 
 // DescribeGroups 0-4, ListGroups 0-3 and DeleteGroups 0-1, and the later versions up to Kafka 2.8
-// unadvertised. Deleting a group deletes its subscriptions.
+// unadvertised. Deleting a group deletes its subscriptions on the topics that the client may consume.
 //
 // Deviation: after a restart, a group has no protocol type until a member joins it.
 
@@ -33,9 +33,16 @@ func (c *conn) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 		d := kmsg.NewDescribeGroupsResponseGroup()
 		d.Group = name
 		err := c.useGroup(ctx, name, false, func(g *consumerGroup) error {
+			v, err := c.viewOf(g)
+			if err != nil {
+				return err
+			}
 			c.srv.groups.update(g, func(time.Time) {
-				describeMembers(&d, &g.members)
-				size += g.members.Bytes()
+				d.State, d.ProtocolType = v.members.first().State().String(), v.members.first().ProtocolType()
+				for _, sub := range v.members {
+					describeMembers(&d, sub)
+				}
+				size += v.members.Bytes()
 			})
 			return nil
 		})
@@ -54,9 +61,8 @@ func (c *conn) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 	return resp, lease
 }
 
-// describeMembers fills in d. As in Kafka, only a stable group shows its protocol and assignments.
+// describeMembers adds members to d. As in Kafka, only a stable group shows its protocol and assignments.
 func describeMembers(d *kmsg.DescribeGroupsResponseGroup, g *group.Group) {
-	d.State, d.ProtocolType = g.State().String(), g.ProtocolType()
 	for _, m := range g.Members() {
 		member := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.ID, ClientID: m.ClientID, ClientHost: "/" + m.Host}
 		if g.State() == group.Stable {
@@ -76,12 +82,13 @@ func (c *conn) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest) (kms
 	}
 	size := 0
 	co.each(func(g *consumerGroup) {
+		v, err := c.viewOf(g)
 		listed := kmsg.ListGroupsResponseGroup{Group: g.name}
 		co.update(g, func(time.Time) {
-			listed.ProtocolType, listed.GroupState = g.members.ProtocolType(), g.members.State().String()
+			listed.ProtocolType, listed.GroupState = v.members.first().ProtocolType(), v.members.first().State().String()
 		})
 		wanted := len(req.StatesFilter) == 0 || slices.ContainsFunc(req.StatesFilter, func(s string) bool { return strings.EqualFold(s, listed.GroupState) })
-		if wanted && c.authorizeGroup(g) == nil {
+		if wanted && err == nil {
 			resp.Groups = append(resp.Groups, listed)
 			size += len(listed.Group) + len(listed.ProtocolType) + len(listed.GroupState)
 		}
@@ -100,10 +107,11 @@ func (c *conn) deleteGroups(ctx context.Context, req *kmsg.DeleteGroupsRequest) 
 		err := c.useGroup(ctx, name, false, func(g *consumerGroup) error {
 			g.storeMu.Lock()
 			defer g.storeMu.Unlock()
-			if err := c.authorizeGroup(g); err != nil { // a commit may have added a topic during the wait
+			v, err := c.viewOf(g)
+			if err != nil {
 				return err
 			}
-			released, err := c.srv.groups.delete(ctx, g, 0)
+			released, err := c.srv.groups.delete(ctx, g, v, 0)
 			if err == nil {
 				c.log.Info("deleted a Kafka group", "group", name, "unread_messages", released, "role", c.role)
 			}

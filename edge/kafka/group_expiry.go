@@ -118,7 +118,8 @@ func (co *coordinator) index(ctx context.Context, g *consumerGroup, name edge.To
 }
 
 // maintain notices the subscriptions that others have created, moved or deleted, which loads their
-// topics, and applies the timeouts of members and groups. The next round retries what fails.
+// topics, removes revoked members, and applies the timeouts of members and groups. The next round retries
+// what fails.
 func (co *coordinator) maintain(ctx context.Context) {
 	open := map[edge.TopicName]*topic.SubscriptionSet{}
 	for _, t := range co.srv.broker.OpenTopics() {
@@ -128,6 +129,7 @@ func (co *coordinator) maintain(ctx context.Context) {
 		}
 	}
 	co.each(func(g *consumerGroup) {
+		co.dropRevoked(g)
 		var vacant bool
 		co.update(g, func(time.Time) { vacant = g.members.Vacant() })
 		for _, name := range co.topics(g) {
@@ -182,7 +184,7 @@ func (co *coordinator) expire(ctx context.Context, g *consumerGroup) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	expiry := co.srv.opts.GroupExpiry
-	released, err := co.delete(ctx, g, expiry)
+	released, err := co.delete(ctx, g, groupView{topics: co.topics(g)}, expiry)
 	if err == nil || released > 0 {
 		co.srv.log.Warn("deleted the offsets of a Kafka group without members; its unread messages are no longer kept for it",
 			"group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())

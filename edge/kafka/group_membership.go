@@ -4,7 +4,7 @@ package kafka
 // versions up to Kafka 2.8 unadvertised. Package group has the protocol.
 //
 // Deviations: a join with a group instance ID (static membership) gets UNSUPPORTED_VERSION. Groups
-// have no permissions of their own; see conn.authorizeGroup.
+// have no permissions of their own; see group_access.go.
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -77,44 +78,25 @@ func (c *conn) groupCode(operation, name string, err error) errorCode {
 	return code
 }
 
-// useGroup acquires a group for a client that may use it, and calls f.
+// useGroup acquires a group and calls f, which must check the client's permissions.
 func (c *conn) useGroup(ctx context.Context, name string, create bool, f func(*consumerGroup) error) error {
 	g, err := c.srv.groups.acquire(ctx, name, create)
 	if err != nil {
 		return err
 	}
 	defer c.srv.groups.release(g)
-	if err := c.authorizeGroup(g); err != nil {
-		return err
-	}
 	return f(g)
 }
 
-// authorizeGroup returns an error that wraps edge.ErrUnauthorized unless the client may consume, with
-// the group's subscription, every topic on which the group has an offset or which a member wants.
-func (c *conn) authorizeGroup(g *consumerGroup) error {
-	if c.srv.broker.Authorizer().IsSuperuser(c.role) {
-		return nil
-	}
-	var protocols []group.Protocol
-	c.srv.groups.update(g, func(time.Time) {
-		if g.members.ProtocolType() == consumerProtocol {
-			for _, m := range g.members.Members() {
-				protocols = append(protocols, m.Protocols...)
-			}
+// useSubgroup is like useGroup for the subgroup of a member, if the client may use that.
+func (c *conn) useSubgroup(ctx context.Context, name, memberID string, f func(*consumerGroup, *group.Group) error) error {
+	return c.useGroup(ctx, name, false, func(g *consumerGroup) error {
+		sub, err := c.subgroupOf(g, c.srv.groups.rosters(g), memberID)
+		if err != nil {
+			return err
 		}
+		return f(g, sub)
 	})
-	return c.authorizeTopics(g, append(c.srv.groups.topics(g), c.srv.subscribedTopics(protocols)...))
-}
-
-func (c *conn) authorizeTopics(g *consumerGroup, names []edge.TopicName) error {
-	for _, name := range names {
-		// The error of a tenant that does not exist is ignored: nobody can read such a topic.
-		if err := c.srv.broker.Authorizer().AllowConsume(c.role, name, g.subscription()); errors.Is(err, edge.ErrUnauthorized) {
-			return edge.WithHint(edge.ErrUnauthorized, "role %q may not consume the group's topic %s; see wayside permissions list, or use another group", c.role, name)
-		}
-	}
-	return nil
 }
 
 // subscribedTopics returns the distinct valid topics in the metadata of consumers. Every version of
@@ -179,16 +161,24 @@ func (c *conn) findCoordinator(_ context.Context, req *kmsg.FindCoordinatorReque
 // joinGroup handles JoinGroup. It returns when the first phase of the rebalance has ended.
 func (c *conn) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest) (kmsg.Response, memory.Lease) {
 	result := group.JoinResult{MemberID: req.MemberID}
-	err := c.useGroup(ctx, req.Group, req.MemberID == "", func(g *consumerGroup) error {
-		replies, err := c.startJoin(g, req)
-		if err != nil {
-			return err
-		}
-		if result, err = awaitReply(ctx, c.srv.groups, g, replies); err != nil {
-			return err
-		}
-		return result.Err
-	})
+	r := c.newJoinRequest(req)
+	client := claim{memberID: r.MemberID, role: c.role, topics: c.srv.claimedTopics(r.ProtocolType, r.Protocols)}
+	err := c.srv.authorizeTopics(c.role, req.Group, client.topics...)
+	if req.InstanceID != nil && *req.InstanceID != "" {
+		err = errStaticMember
+	}
+	if err == nil {
+		err = c.useGroup(ctx, req.Group, req.MemberID == "", func(g *consumerGroup) error {
+			replies, err := c.startJoin(g, client, r)
+			if err != nil {
+				return err
+			}
+			if result, err = awaitReply(ctx, c.srv.groups, g, replies); err != nil {
+				return err
+			}
+			return result.Err
+		})
+	}
 
 	resp := kmsg.NewPtrJoinGroupResponse()
 	resp.MemberID, resp.Generation, resp.Protocol = result.MemberID, -1, new("")
@@ -210,17 +200,15 @@ func (c *conn) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest) (kmsg.
 	return resp, lease
 }
 
-// startJoin checks the member's permissions and memory, and passes req to the state machine.
-func (c *conn) startJoin(g *consumerGroup, req *kmsg.JoinGroupRequest) (<-chan group.JoinResult, error) {
-	if req.InstanceID != nil && *req.InstanceID != "" {
-		return nil, errStaticMember
-	}
+func (c *conn) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 	r := group.JoinRequest{
 		MemberID:       req.MemberID,
 		NewID:          strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberIDPrefix)], "") + "-" + rand.Text(),
 		RequireID:      req.Version >= 4,
 		ClientID:       c.clientID,
 		Host:           c.host,
+		Role:           c.role,
+		Method:         c.login.identity.Method,
 		ProtocolType:   req.ProtocolType,
 		SessionTimeout: time.Duration(req.SessionTimeoutMillis) * time.Millisecond,
 	}
@@ -230,14 +218,20 @@ func (c *conn) startJoin(g *consumerGroup, req *kmsg.JoinGroupRequest) (<-chan g
 	for _, p := range req.Protocols {
 		r.Protocols = append(r.Protocols, group.Protocol{Name: p.Name, Metadata: p.Metadata})
 	}
-	if r.ProtocolType == consumerProtocol {
-		if err := c.authorizeTopics(g, c.srv.subscribedTopics(r.Protocols)); err != nil {
-			return nil, err
-		}
-	}
+	return r
+}
+
+// startJoin selects the member's subgroup, reserves its memory, and passes r to the state machine.
+func (c *conn) startJoin(g *consumerGroup, client claim, r group.JoinRequest) (<-chan group.JoinResult, error) {
+	g.joinMu.Lock()
+	defer g.joinMu.Unlock()
 	co := c.srv.groups
+	sub, err := co.place(g, client)
+	if err != nil {
+		return nil, err
+	}
 	var growth int64
-	co.update(g, func(time.Time) { growth = g.members.Growth(&r) })
+	co.update(g, func(time.Time) { growth = sub.Growth(&r) })
 	room, err := co.reserve(growth)
 	if err != nil {
 		return nil, err
@@ -249,7 +243,10 @@ func (c *conn) startJoin(g *consumerGroup, req *kmsg.JoinGroupRequest) (<-chan g
 			err = errGroupDeleting
 			return
 		}
-		g.members.Join(now, r, func(result group.JoinResult) { replies <- result })
+		if !slices.Contains(g.members, sub) {
+			g.members = append(g.members, sub)
+		}
+		sub.Join(now, r, func(result group.JoinResult) { replies <- result })
 	})
 	return replies, err
 }
@@ -258,7 +255,7 @@ func (c *conn) startJoin(g *consumerGroup, req *kmsg.JoinGroupRequest) (<-chan g
 func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrSyncGroupResponse()
 	var lease memory.Lease
-	err := c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
+	err := c.useSubgroup(ctx, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) error {
 		co := c.srv.groups
 		assignments, size := map[string][]byte{}, 0
 		for _, a := range req.GroupAssignment {
@@ -271,8 +268,8 @@ func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest) (kmsg.
 		}
 		replies := make(chan group.SyncResult, 1)
 		co.update(g, func(now time.Time) {
-			resp.ProtocolType, resp.Protocol = new(g.members.ProtocolType()), new(g.members.Protocol())
-			g.members.Sync(now, req.MemberID, req.Generation, assignments, func(result group.SyncResult) { replies <- result })
+			resp.ProtocolType, resp.Protocol = new(sub.ProtocolType()), new(sub.Protocol())
+			sub.Sync(now, req.MemberID, req.Generation, assignments, func(result group.SyncResult) { replies <- result })
 		})
 		room.Release()
 		result, err := awaitReply(ctx, co, g, replies)
@@ -291,8 +288,8 @@ func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest) (kmsg.
 // heartbeat handles Heartbeat.
 func (c *conn) heartbeat(ctx context.Context, req *kmsg.HeartbeatRequest) kmsg.Response {
 	resp := kmsg.NewPtrHeartbeatResponse()
-	resp.ErrorCode = c.groupCode("heartbeat", req.Group, c.useGroup(ctx, req.Group, false, func(g *consumerGroup) (err error) {
-		c.srv.groups.update(g, func(now time.Time) { err = g.members.Heartbeat(now, req.MemberID, req.Generation) })
+	resp.ErrorCode = c.groupCode("heartbeat", req.Group, c.useSubgroup(ctx, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) (err error) {
+		c.srv.groups.update(g, func(now time.Time) { err = sub.Heartbeat(now, req.MemberID, req.Generation) })
 		return err
 	}))
 	return resp
@@ -302,8 +299,12 @@ func (c *conn) heartbeat(ctx context.Context, req *kmsg.HeartbeatRequest) kmsg.R
 func (c *conn) leaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest) kmsg.Response {
 	resp := kmsg.NewPtrLeaveGroupResponse()
 	resp.ErrorCode = c.groupCode("leave group", req.Group, c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
-		leave := func(id string) (err error) {
-			c.srv.groups.update(g, func(now time.Time) { err = g.members.Leave(now, id) })
+		rosters := c.srv.groups.rosters(g)
+		leave := func(id string) error {
+			sub, err := c.subgroupOf(g, rosters, id)
+			if err == nil {
+				c.srv.groups.update(g, func(now time.Time) { err = sub.Leave(now, id) })
+			}
 			return err
 		}
 		if req.Version < 3 {

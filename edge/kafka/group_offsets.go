@@ -17,7 +17,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
-	"wayside/edge/kafka/api"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -32,7 +31,11 @@ const (
 // offsetCommit handles OffsetCommit. The partitions share one sync, except on their first commit.
 func (c *conn) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) kmsg.Response {
 	resp := kmsg.NewPtrOffsetCommitResponse()
+	var permitted []edge.TopicName
 	for _, t := range req.Topics {
+		if name, err := c.srv.parseTopic(t.Topic); err == nil && c.srv.authorizeTopics(c.role, req.Group, name) == nil {
+			permitted = append(permitted, name)
+		}
 		partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(t.Partitions))
 		for i, p := range t.Partitions {
 			partitions[i].Partition = p.Partition
@@ -41,12 +44,11 @@ func (c *conn) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) 
 	}
 
 	var waits []func()
-	err := c.useGroup(ctx, req.Group, req.Generation < 0, func(g *consumerGroup) (err error) {
+	err := c.useGroup(ctx, req.Group, req.Generation < 0, func(g *consumerGroup) error {
 		// The lock keeps a commit of this generation from overtaking one of the next.
 		g.storeMu.Lock()
 		defer g.storeMu.Unlock()
-		c.srv.groups.update(g, func(now time.Time) { err = g.members.CheckCommit(now, req.MemberID, req.Generation) })
-		if err != nil {
+		if err := c.checkCommit(g, req.MemberID, req.Generation, permitted); err != nil {
 			return err
 		}
 		for i, t := range req.Topics {
@@ -88,7 +90,7 @@ func (c *conn) commit(ctx context.Context, g *consumerGroup, kafkaTopic string, 
 		return nil, errOffsetMetadataTooLarge
 	}
 	co := c.srv.groups
-	err := c.authorizeTopics(g, []edge.TopicName{name})
+	err := c.srv.authorizeTopics(c.role, g.name, name)
 	if _, known := g.offsets[name]; err == nil && !known {
 		var room memory.Charge
 		room, err = co.reserve(offsetBytes)
@@ -128,13 +130,15 @@ func (c *conn) offsetCode(operation, topic string, err error) errorCode {
 func (c *conn) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest) (kmsg.Response, memory.Lease) {
 	wanted := req.Topics
 	err := c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
-		if wanted == nil {
-			for _, name := range c.srv.groups.topics(g) {
-				topic, partition := c.srv.kafkaName(name)
-				wanted = append(wanted, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: []int32{partition}})
-			}
+		if wanted != nil {
+			return nil // each topic is authorized below
 		}
-		return nil
+		v, err := c.viewOf(g)
+		for _, name := range v.topics {
+			topic, partition := c.srv.kafkaName(name)
+			wanted = append(wanted, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: []int32{partition}})
+		}
+		return err
 	})
 	if errors.Is(err, errNoSuchGroup) {
 		err = nil // an administrator may have created its subscription a moment ago
@@ -185,7 +189,7 @@ func (c *conn) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest) (k
 // committed reads a group's offset from its subscription. As in Kafka, an unknown partition has no
 // offset and is not an error.
 func (c *conn) committed(ctx context.Context, groupName, kafkaTopic string, partition int32) (bookmark topic.Bookmark, code errorCode) {
-	subscription := api.SubscriptionPrefix + groupName
+	subscription := subscriptionOf(groupName)
 	name, err := c.findPartition(kafkaTopic, partition, catalog.Consume)
 	if err == nil {
 		err = c.srv.broker.Authorizer().AllowConsume(c.role, name, subscription)

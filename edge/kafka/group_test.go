@@ -400,17 +400,17 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 
 	for _, g := range []string{"stored", "live"} {
 		for request, code := range map[string]errorCode{
-			"join":     call[*kmsg.JoinGroupResponse](other, joinRequest(g, "open")).ErrorCode,
-			"sync":     call[*kmsg.SyncGroupResponse](other, &kmsg.SyncGroupRequest{Group: g, MemberID: member, Generation: 1}).ErrorCode,
-			"leave":    call[*kmsg.LeaveGroupResponse](other, &kmsg.LeaveGroupRequest{Group: g, MemberID: member}).ErrorCode,
+			"join":     call[*kmsg.JoinGroupResponse](other, joinRequest(g, "private")).ErrorCode,
 			"describe": call[*kmsg.DescribeGroupsResponse](other, &kmsg.DescribeGroupsRequest{Groups: []string{g}}).Groups[0].ErrorCode,
 			"fetch":    call[*kmsg.OffsetFetchResponse](other, &kmsg.OffsetFetchRequest{Version: 7, Group: g}).ErrorCode,
-			"commit":   other.commitCode(commitRequest(g, "open", 0, "")),
 			"delete":   other.deleteGroup(g),
 		} {
 			wantEqual(t, request+" "+g, code, errGroupAuthorizationFailed)
 		}
+		wantEqual(t, "commit "+g, other.commitCode(commitRequest(g, "private", 0, "")), errTopicAuthorizationFailed)
 	}
+	wantEqual(t, "sync", call[*kmsg.SyncGroupResponse](other, &kmsg.SyncGroupRequest{Group: "live", MemberID: member, Generation: 1}).ErrorCode, errGroupAuthorizationFailed)
+	wantEqual(t, "leave", call[*kmsg.LeaveGroupResponse](other, &kmsg.LeaveGroupRequest{Group: "live", MemberID: member}).ErrorCode, errGroupAuthorizationFailed)
 	wantEqual(t, "join a new group", call[*kmsg.JoinGroupResponse](other, joinRequest("new", "open", "private")).ErrorCode, errGroupAuthorizationFailed)
 	wantEqual(t, "commit to a new group", other.commitCode(commitRequest("new", "private", 0, "")), errTopicAuthorizationFailed)
 	wantEqual(t, "fetch from a new group", other.offsets("new", "private"), fmt.Sprint("error ", errTopicAuthorizationFailed))
@@ -419,8 +419,11 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 	wantEqual(t, "groups of owner", fmt.Sprint(owner.groupNames()), "[live stored]")
 
 	grant(private, nil)
-	beat := call[*kmsg.HeartbeatResponse](owner, &kmsg.HeartbeatRequest{Group: "live", MemberID: member, Generation: 1})
-	wantEqual(t, "heartbeat after a revocation", beat.ErrorCode, errGroupAuthorizationFailed)
+	if owner.heartbeatCode("live", member, 1) == errNone {
+		t.Error("a heartbeat was accepted after a revocation")
+	}
+	f.server.groups.maintain(t.Context())
+	wantEqual(t, "members after a revocation", len(f.groupStatus("live").Members), 0)
 }
 
 func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {

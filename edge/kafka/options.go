@@ -41,6 +41,9 @@ type Options struct {
 	// Authenticator verifies credentials and assigns roles. If it is nil, all clients are accepted
 	// and have no role.
 	Authenticator edge.Authenticator
+	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
+	// It must not block. It may be nil.
+	UserDeleted func(role, method string) bool
 	// Clients lists the connections and records refusals. It may be the zero value.
 	Clients clients.FrontEnd
 }

@@ -36,6 +36,7 @@ func (s *server) startKafka() error {
 		return nil
 	}
 	o := config.KafkaOptions(&s.Config)
+	o.UserDeleted = s.inbound.UserDeleted
 	o.Logger, o.Authenticator, o.Clients = s.log, s.inbound.Authenticator, s.clients.FrontEnd(clients.Kafka)
 	server, err := kafka.New(s.broker, o)
 	if err != nil {

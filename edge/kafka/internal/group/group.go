@@ -51,6 +51,8 @@ type Protocol struct {
 // Member describes a member. Its slices are shared with the group and must not be modified.
 type Member struct {
 	ID, ClientID, Host string
+	Role, Method       string // how the client has authenticated
+	ProtocolType       string
 	Protocols          []Protocol // most preferred first
 	Assignment         []byte     // valid while the group is Stable
 }
@@ -100,7 +102,7 @@ func (m *member) answerSync(now time.Time, r SyncResult) {
 
 // pendingMember is a client that has received its member ID and is expected to join with it.
 type pendingMember struct {
-	id      string
+	Member
 	expires time.Time
 }
 
@@ -127,6 +129,7 @@ type JoinRequest struct {
 	// after a timeout does not leave a member behind each time (KIP-394).
 	RequireID        bool
 	ClientID, Host   string
+	Role, Method     string
 	ProtocolType     string
 	Protocols        []Protocol // most preferred first
 	SessionTimeout   time.Duration
@@ -160,7 +163,9 @@ func (g *Group) Join(now time.Time, r JoinRequest, reply func(JoinResult)) {
 	}
 	if r.MemberID == "" {
 		if r.MemberID = r.NewID; r.RequireID {
-			g.pending = append(g.pending, pendingMember{r.NewID, now.Add(r.SessionTimeout)})
+			next := member{Member: Member{ID: r.NewID}}
+			next.update(&r)
+			g.pending = append(g.pending, pendingMember{next.Member, now.Add(r.SessionTimeout)})
 			reply(JoinResult{Err: ErrMemberIDRequired, MemberID: r.NewID})
 			return
 		}
@@ -192,7 +197,7 @@ func (g *Group) checkJoin(m *member, r *JoinRequest) error {
 		return ErrSessionTimeout
 	case r.MemberID == "" && len(g.members)+len(g.pending) >= MaxMembers:
 		return ErrFull
-	case r.MemberID != "" && m == nil && !slices.ContainsFunc(g.pending, func(p pendingMember) bool { return p.id == r.MemberID }):
+	case r.MemberID != "" && m == nil && !slices.ContainsFunc(g.pending, func(p pendingMember) bool { return p.ID == r.MemberID }):
 		return ErrUnknownMember
 	case r.ProtocolType == "" || len(r.Protocols) > MaxProtocols || others && r.ProtocolType != g.protocolType,
 		!slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return g.supports(p.Name, m) }):
@@ -203,7 +208,7 @@ func (g *Group) checkJoin(m *member, r *JoinRequest) error {
 
 // update copies the member's settings from r, and reports whether its protocols have changed.
 func (m *member) update(r *JoinRequest) bool {
-	m.ClientID, m.Host = r.ClientID, r.Host
+	m.ClientID, m.Host, m.Role, m.Method, m.ProtocolType = r.ClientID, r.Host, r.Role, r.Method, r.ProtocolType
 	m.sessionTimeout, m.rebalanceTimeout = r.SessionTimeout, r.RebalanceTimeout
 	if m.rebalanceTimeout <= 0 {
 		m.rebalanceTimeout = m.sessionTimeout
@@ -328,7 +333,7 @@ func (g *Group) remove(now time.Time, match func(*member) bool) bool {
 
 func (g *Group) removePending(id string) bool {
 	before := len(g.pending)
-	g.pending = slices.DeleteFunc(g.pending, func(p pendingMember) bool { return p.id == id })
+	g.pending = slices.DeleteFunc(g.pending, func(p pendingMember) bool { return p.ID == id })
 	return len(g.pending) < before
 }
 
@@ -438,11 +443,18 @@ func (g *Group) Members() []Member {
 	return list
 }
 
+// Pending returns the clients that have received a member ID but not joined yet.
+func (g *Group) Pending() (list []Member) {
+	for _, p := range g.pending {
+		list = append(list, p.Member)
+	}
+	return list
+}
+
 // Estimated sizes in bytes on a 64-bit platform, without strings and byte slices.
 const (
-	memberBytes   = 256
+	memberBytes   = 304
 	protocolBytes = 48
-	pendingBytes  = 80
 )
 
 // Bytes estimates the memory that the group refers to.
@@ -452,7 +464,7 @@ func (g *Group) Bytes() int64 {
 		n += m.bytes()
 	}
 	for _, p := range g.pending {
-		n += pendingBytes + int64(len(p.id))
+		n += p.bytes()
 	}
 	return n
 }
@@ -460,7 +472,7 @@ func (g *Group) Bytes() int64 {
 // Growth returns an upper bound of the bytes that Join(r) adds to Bytes. It is not positive for a
 // member that rejoins unchanged.
 func (g *Group) Growth(r *JoinRequest) int64 {
-	next := Member{ID: r.MemberID, ClientID: r.ClientID, Host: r.Host, Protocols: r.Protocols}
+	next := Member{ID: r.MemberID, ClientID: r.ClientID, Host: r.Host, Role: r.Role, ProtocolType: r.ProtocolType, Protocols: r.Protocols}
 	if r.MemberID == "" {
 		next.ID = r.NewID
 	}
@@ -472,7 +484,7 @@ func (g *Group) Growth(r *JoinRequest) int64 {
 }
 
 func (m *Member) bytes() int64 {
-	n := memberBytes + len(m.ID) + len(m.ClientID) + len(m.Host) + len(m.Assignment)
+	n := memberBytes + len(m.ID) + len(m.ClientID) + len(m.Host) + len(m.Role) + len(m.ProtocolType) + len(m.Assignment)
 	for _, p := range m.Protocols {
 		n += protocolBytes + len(p.Name) + len(p.Metadata)
 	}
