@@ -1,0 +1,386 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/backoff"
+	"github.com/coder/websocket"
+	"github.com/coder/websocket/wsjson"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+
+	"wayside/edge/mqtt/mqtttest"
+	"wayside/scripts/e2e/harness"
+)
+
+// The bystanders' addresses. The official Pulsar client cannot choose one, and has 127.0.0.1.
+const (
+	mqttHost      = "127.0.2.1"
+	kafkaHost     = "127.0.2.2"
+	httpHost      = "127.0.2.3"
+	websocketHost = "127.0.2.4"
+	guestHost     = "127.0.2.5"
+)
+
+const (
+	kafkaGroup = "billing"
+	retryDelay = 200 * time.Millisecond // replaces the clients' backoff, which would count as a stall
+)
+
+func newStreams(s *site) []*stream {
+	const often, rarely = 100 * time.Millisecond, time.Second
+	return []*stream{
+		{name: "pulsar", interval: often, publish: s.pulsarPublisher("pulsar", same("site/local/pulsar")), local: s.pulsarSubscriber("site/local/pulsar")},
+		{name: "pulsar-routed", interval: often, publish: s.pulsarPublisher("pulsar", same("site/up/pulsar")), cloud: s.cloudSubscriber("pulsar")},
+		{name: "mqtt", interval: often, publish: s.mqttPublisher("site/valve", 2), local: s.mqttSubscriber("valve", "site/valve")},
+		{name: "mqtt-routed", interval: often, publish: s.mqttPublisher("tele/pump", 1), cloud: s.cloudSubscriber("mqtt")},
+		{name: "mqtt-absent", interval: rarely, publish: s.mqttPublisher("site/meter", 2), local: s.mqttSubscriber("meter", "site/meter"), absent: true},
+		{name: "kafka", interval: often, publish: s.kafkaPublisher("kafka"), local: s.kafkaSubscriber("kafka")},
+		{name: "http", interval: often, publish: s.httpPublisher("site/local/http"), local: s.websocketSubscriber("site/local/http")},
+		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), cloud: s.cloudSubscriber("results")},
+		{name: "new-topics", interval: rarely, publish: s.pulsarPublisher("installer", numbered("site/local/new-"))},
+		{name: "new-sessions", interval: rarely, publish: s.mqttNewcomer()},
+		{name: "new-users", interval: rarely, publish: s.guest()},
+	}
+}
+
+func same(name string) func() string { return func() string { return name } }
+
+// numbered returns a function that returns the prefix followed by 0, 1, 2 and so on.
+func numbered(prefix string) func() string {
+	n := -1
+	return func() string {
+		n++
+		return fmt.Sprint(prefix, n)
+	}
+}
+
+func dialer(host string) *net.Dialer {
+	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(host)}, Timeout: patience}
+}
+
+// publishEach calls send for each payload of next.
+func publishEach(next func() []byte, send func(payload []byte) error) error {
+	for payload := next(); payload != nil; payload = next() {
+		if err := send(payload); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type constantBackoff struct{}
+
+func (constantBackoff) Next() time.Duration       { return retryDelay }
+func (constantBackoff) IsMaxBackoffReached() bool { return false }
+func (constantBackoff) Reset()                    {}
+
+func newBackoff() backoff.Policy { return constantBackoff{} }
+
+func (s *site) pulsarClient(user string) (c pulsar.Client, err error) {
+	o := harness.ClientOptions("pulsar://" + s.listen["pulsar"])
+	o.OperationTimeout = patience / 2 // the client's backoff for lookups grows until then
+	if o.Authentication, err = pulsar.NewAuthenticationBasic(user, password); err != nil {
+		return nil, err
+	}
+	return pulsar.NewClient(o)
+}
+
+// pulsarPublisher publishes to the topic that it gets for each connection.
+func (s *site) pulsarPublisher(user string, topic func() string) publisher {
+	return func(ctx context.Context, next func() []byte) error {
+		client, err := s.pulsarClient(user)
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		producer, err := client.CreateProducer(pulsar.ProducerOptions{
+			Topic: "persistent://" + topic(), DisableBatching: true, SendTimeout: patience / 2, BackOffPolicyFunc: newBackoff,
+		})
+		if err != nil {
+			return err
+		}
+		return publishEach(next, func(payload []byte) error {
+			_, err := producer.Send(ctx, &pulsar.ProducerMessage{Payload: payload})
+			return err
+		})
+	}
+}
+
+func (s *site) pulsarSubscriber(topic string) subscriber {
+	return subscribeWith(func() (pulsar.Client, error) { return s.pulsarClient("pulsar") }, topic)
+}
+
+func (s *site) cloudSubscriber(topic string) subscriber {
+	return subscribeWith(func() (pulsar.Client, error) { return pulsar.NewClient(harness.ClientOptions(s.cloud.URL)) }, s.cloud.namespace+"/"+topic)
+}
+
+func subscribeWith(connect func() (pulsar.Client, error), topic string) subscriber {
+	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
+		client, err := connect()
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		consumer, err := client.Subscribe(pulsar.ConsumerOptions{Topic: "persistent://" + topic, SubscriptionName: "bystander", BackOffPolicyFunc: newBackoff})
+		if err != nil {
+			return err
+		}
+		ready()
+		return consume(ctx, consumer, deliver)
+	}
+}
+
+func consume(ctx context.Context, consumer pulsar.Consumer, deliver func(string, []byte)) error {
+	for {
+		m, err := consumer.Receive(ctx)
+		if err != nil {
+			return err
+		}
+		deliver(fmt.Sprint(m.ID(), ":", m.ID().BatchIdx()), m.Payload())
+		_ = consumer.Ack(m) // a lost acknowledgement causes a redelivery
+	}
+}
+
+// withMQTT calls fn with an accepted connection, which is closed when fn returns or ctx ends.
+func (s *site) withMQTT(ctx context.Context, host string, connect mqtttest.Packet, fn func(*mqtttest.Conn) error) error {
+	nc, err := dialer(host).DialContext(ctx, "tcp", s.listen["mqtt"])
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { nc.Close() })()
+	c := mqtttest.NewConn(nc, mqtttest.V5)
+	connect.Password = password
+	if _, err := c.Handshake(connect); err != nil {
+		return err
+	}
+	return fn(c)
+}
+
+// exchange sends a packet, and returns an error unless the response reports success.
+func exchange(c *mqtttest.Conn, p mqtttest.Packet) error {
+	if err := c.Send(p); err != nil {
+		return err
+	}
+	response, err := c.Next()
+	if err == nil && isRefusal(response) {
+		return fmt.Errorf("refused: %v", response)
+	}
+	return err
+}
+
+func isRefusal(p mqtttest.Packet) bool {
+	return p.Type == mqtttest.DISCONNECT || p.Reason >= 0x80 || len(p.Reasons) > 0 && p.Reasons[0] >= 0x80
+}
+
+func (s *site) mqttPublisher(topic string, qos byte) publisher {
+	return func(ctx context.Context, next func() []byte) error {
+		return s.withMQTT(ctx, mqttHost, mqtttest.Packet{UserName: "mqtt", CleanStart: true}, func(c *mqtttest.Conn) error {
+			return publishEach(next, func(payload []byte) error {
+				err := exchange(c, mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, Topic: topic, QoS: qos, Payload: string(payload)})
+				if err != nil || qos == 1 {
+					return err
+				}
+				return exchange(c, mqtttest.Packet{Type: mqtttest.PUBREL, ID: 1})
+			})
+		})
+	}
+}
+
+func persistentSession(user, clientID string) mqtttest.Packet {
+	return mqtttest.Packet{
+		Type: mqtttest.CONNECT, UserName: user, Password: password, ClientID: clientID,
+		Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(3600)},
+	}
+}
+
+func subscribePacket(filter string, qos byte) mqtttest.Packet {
+	return mqtttest.Packet{Type: mqtttest.SUBSCRIBE, ID: 1, Filters: []mqtttest.Filter{{Topic: filter, Options: qos}}}
+}
+
+// mqttSubscriber receives with QoS 2 in a persistent session. It subscribes only once.
+func (s *site) mqttSubscriber(clientID, filter string) subscriber {
+	subscribed, unreleased := false, map[uint16]bool{}
+	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
+		return s.withMQTT(ctx, mqttHost, persistentSession("mqtt", clientID), func(c *mqtttest.Conn) error {
+			if !subscribed {
+				if err := exchange(c, subscribePacket(filter, 2)); err != nil {
+					return err
+				}
+				subscribed = true
+			}
+			ready()
+			for {
+				p, err := c.Next()
+				switch {
+				case err != nil:
+				case p.Type == mqtttest.PUBREL:
+					delete(unreleased, p.ID)
+					err = c.Send(mqtttest.Packet{Type: mqtttest.PUBCOMP, ID: p.ID})
+				case p.Type == mqtttest.PUBLISH:
+					if !unreleased[p.ID] {
+						deliver("", []byte(p.Payload))
+					}
+					unreleased[p.ID] = p.QoS == 2
+					err = c.Send(mqtttest.Packet{Type: mqtttest.PUBREC, ID: p.ID})
+				default:
+					err = fmt.Errorf("unexpected packet: %v", p)
+				}
+				if err != nil {
+					return err
+				}
+			}
+		})
+	}
+}
+
+// mqttNewcomer creates a persistent session with a subscription in place of each message. It retries a client ID
+// until it is accepted, as a device does.
+func (s *site) mqttNewcomer() publisher {
+	nextID := numbered("device-")
+	id := nextID()
+	return func(ctx context.Context, next func() []byte) error {
+		return publishEach(next, func([]byte) error {
+			err := s.withMQTT(ctx, mqttHost, persistentSession("mqtt", id), func(c *mqtttest.Conn) error {
+				return exchange(c, subscribePacket("site/"+id, 1))
+			})
+			if err == nil {
+				id = nextID()
+			}
+			return err
+		})
+	}
+}
+
+// guest logs in to the admin listener as a new user in place of each message.
+func (s *site) guest() publisher {
+	n := 0
+	return func(ctx context.Context, next func() []byte) error {
+		return publishEach(next, func([]byte) error {
+			n++
+			status, body, err := s.request(ctx, guestHost, fmt.Sprint("guest-", n%guests), http.MethodGet, "http://"+s.listen["admin"]+"/admin/v2/tenants", "")
+			if err == nil && status != http.StatusForbidden { // the user is known, but has no permission
+				return fmt.Errorf("status %d: %s", status, body)
+			}
+			return err
+		})
+	}
+}
+
+func (s *site) kafkaClient(options ...kgo.Opt) (*kgo.Client, error) {
+	return kgo.NewClient(append(options,
+		kgo.SeedBrokers(s.listen["kafka"]), kgo.Dialer(dialer(kafkaHost).DialContext),
+		kgo.SASL(plain.Auth{User: "kafka", Pass: password}.AsMechanism()),
+		kgo.MetadataMinAge(retryDelay), kgo.RetryBackoffFn(func(int) time.Duration { return retryDelay }),
+	)...)
+}
+
+func (s *site) kafkaPublisher(topic string) publisher {
+	return func(ctx context.Context, next func() []byte) error {
+		client, err := s.kafkaClient()
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		defer context.AfterFunc(ctx, client.Close)() // an idempotent producer ignores ctx once it has sent a record
+		return publishEach(next, func(payload []byte) error {
+			return client.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: payload}).FirstErr()
+		})
+	}
+}
+
+// kafkaSubscriber consumes as the only member of a group, and commits what it has delivered.
+func (s *site) kafkaSubscriber(topic string) subscriber {
+	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
+		client, err := s.kafkaClient(kgo.ConsumeTopics(topic), kgo.ConsumerGroup(kafkaGroup), kgo.DisableAutoCommit(),
+			kgo.SessionTimeout(6*time.Second), kgo.HeartbeatInterval(time.Second), kgo.FetchMaxWait(time.Second),
+			kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { ready() }))
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		for {
+			fetches := client.PollFetches(ctx)
+			if err := fetches.Err(); err != nil {
+				return err
+			}
+			for r := range fetches.RecordsAll() {
+				deliver(fmt.Sprint(r.Offset), r.Value)
+			}
+			if err := client.CommitUncommittedOffsets(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (s *site) httpPublisher(topic string) publisher {
+	return func(ctx context.Context, next func() []byte) error {
+		return publishEach(next, func(payload []byte) error {
+			status, body, err := s.request(ctx, httpHost, "http", http.MethodPost, "http://"+s.listen["http"]+"/publish/"+topic, string(payload))
+			if err == nil && status != http.StatusOK {
+				return fmt.Errorf("status %d: %s", status, body)
+			}
+			return err
+		})
+	}
+}
+
+func (s *site) dialWebSocket(ctx context.Context, host, user, path string) (*websocket.Conn, error) {
+	c, _, err := websocket.Dial(ctx, "ws://"+s.listen["http"]+"/ws/v2/"+path, &websocket.DialOptions{ //nolint:bodyclose // Dial closes it
+		HTTPClient: &http.Client{Transport: &http.Transport{DialContext: dialer(host).DialContext, DisableKeepAlives: true}},
+		HTTPHeader: http.Header{"Authorization": {basicAuth(user, password)}},
+	})
+	return c, err
+}
+
+func (s *site) websocketPublisher(topic string) publisher {
+	return func(ctx context.Context, next func() []byte) error {
+		c, err := s.dialWebSocket(ctx, websocketHost, "websocket", "producer/persistent/"+topic)
+		if err != nil {
+			return err
+		}
+		defer c.CloseNow()
+		return publishEach(next, func(payload []byte) error {
+			if err := wsjson.Write(ctx, c, map[string][]byte{"payload": payload}); err != nil {
+				return err
+			}
+			var answer struct{ Result, ErrorMsg string }
+			err := wsjson.Read(ctx, c, &answer)
+			if err == nil && answer.Result != "ok" {
+				return fmt.Errorf("refused: %v", answer)
+			}
+			return err
+		})
+	}
+}
+
+func (s *site) websocketSubscriber(topic string) subscriber {
+	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
+		c, err := s.dialWebSocket(ctx, httpHost, "http", "consumer/persistent/"+topic+"/bystander")
+		if err != nil {
+			return err
+		}
+		defer c.CloseNow()
+		ready()
+		for {
+			var m struct {
+				MessageID string
+				Payload   []byte
+			}
+			if err := wsjson.Read(ctx, c, &m); err != nil {
+				return err
+			}
+			deliver(m.MessageID, m.Payload)
+			if err := wsjson.Write(ctx, c, map[string]string{"messageId": m.MessageID}); err != nil {
+				return err
+			}
+		}
+	}
+}

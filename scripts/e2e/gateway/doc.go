@@ -1,0 +1,25 @@
+// Package gateway is the whole-gateway test: a randomized test of the built broker with all features on.
+//
+// A seed selects a configuration and a schedule of steps, which the test logs. It has three parts:
+//
+//   - Bystanders are well-behaved clients of every protocol, each with its own role, address and topics.
+//     They publish numbered messages, receive them, and reconnect now and then. Some topics are routed
+//     to a cloud, and one passes a rule.
+//   - Disturbances are clients that create many, large, slow, abandoned or unauthorized things, and
+//     events such as outages, kills, reloads and a full disk. Several run at the same time.
+//   - Invariants are checked throughout, and again after the disturbances have ended.
+//
+// The invariants are:
+//
+//  1. Every acknowledged message arrives once and in order, or its loss is counted. Nothing arrives
+//     from a client that lacks the permission.
+//  2. A bystander is served within seconds. The exception is one that adds to a backlog while the
+//     store is full, and then health must say so.
+//  3. The broker starts within seconds, and exits only when the test stops it.
+//  4. Anonymous memory stays within limits.memory plus a quarter.
+//  5. The bytes written to disk are proportional to what clients send.
+//  6. After the disturbances, the backlog drains and health recovers without help.
+//
+// To teach the test a feature, add it to the configuration in site_test.go, give it a bystander if it
+// carries messages, and add what a client can do to it to the table in disturbances_test.go.
+package gateway

@@ -1,0 +1,121 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"wayside/scripts/e2e/harness"
+)
+
+const (
+	// disturbedFor is the time from the first step to the end of the last one.
+	disturbedFor = 24 * time.Second
+	// patience is how long a bystander may go without service, and how long the broker may take to start.
+	// It leaves room for a loaded test machine. A disturbance lasts longer.
+	patience = 10 * time.Second
+)
+
+func TestBuiltGateway(t *testing.T) {
+	number := func(name string) int {
+		n, err := strconv.Atoi(harness.Env(t, name))
+		harness.Must(t, err)
+		return n
+	}
+	jobs, clouds := make(chan struct{}, number("WAYSIDE_JOBS")), newClouds(t)
+	only := regexp.MustCompile(os.Getenv("WAYSIDE_STEPS"))
+	for i := range uint64(number("WAYSIDE_COUNT")) {
+		seed := harness.Seed(t) + i
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			cfg := drawSettings(rng)
+			steps := slices.DeleteFunc(drawSteps(rng, cfg), func(st step) bool { return !only.MatchString(st.name) })
+			if len(steps) == 0 {
+				t.Skip("no step matches")
+			}
+			t.Parallel()
+			jobs <- struct{}{}
+			releaseJob := sync.OnceFunc(func() { <-jobs })
+			defer releaseJob()
+
+			s := startSite(t, cfg, clouds.start(t))
+			b := startBystanders(s, rng)
+			stopWatching := watchService(s, b.streams)
+			s.run(steps)
+
+			s.logf("the disturbances have ended")
+			s.drain()
+			b.finish()
+			stopWatching()
+			s.checkCosts()
+			releaseJob()
+			if !t.Failed() {
+				s.checkRecovery(steps)
+			}
+		})
+	}
+}
+
+// A step is one run of a disturbance.
+type step struct {
+	disturbance
+	start, duration time.Duration
+	seed            uint64
+}
+
+// drawSteps returns a schedule of client disturbances and events that overlap.
+func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
+	between := func(low, high time.Duration) time.Duration {
+		return (low + time.Duration(rng.Int64N(int64(high-low)))).Round(100 * time.Millisecond)
+	}
+	families := clientDisturbances()
+	for range 3 + rng.IntN(3) {
+		st := step{disturbance: pick(rng, pick(rng, families...)...), start: between(0, 8*time.Second), seed: rng.Uint64()}
+		st.duration = between(patience+5*time.Second, disturbedFor-st.start)
+		steps = append(steps, st)
+	}
+	for _, event := range drawEvents(rng, cfg) {
+		st := step{disturbance: event, start: between(0, disturbedFor-3*time.Second), seed: rng.Uint64()}
+		st.duration = between(time.Second, disturbedFor-st.start)
+		steps = append(steps, st)
+	}
+	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.start, b.start) })
+	return steps
+}
+
+// run runs the steps, and returns when all have ended.
+func (s *site) run(steps []step) {
+	var running sync.WaitGroup
+	for i, st := range steps {
+		running.Go(func() {
+			pause(s.t.Context(), st.start)
+			ctx, cancel := context.WithTimeout(s.t.Context(), st.duration)
+			defer cancel()
+			a := newActor(ctx, s, i, st)
+			s.logf("step %d for %v: %s", i, st.duration, st.name)
+			st.run(a)
+			<-ctx.Done()
+			a.wait()
+		})
+	}
+	running.Wait()
+}
+
+func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
+
+// pause waits for d, and reports whether ctx is still live.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,183 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/scripts/e2e/harness"
+)
+
+// A problem is an entry of the broker's health report.
+type problem struct{ Code, Severity, Message string }
+
+type problems []problem
+
+func (ps problems) has(codes ...string) bool {
+	return slices.ContainsFunc(ps, func(p problem) bool { return slices.Contains(codes, p.Code) })
+}
+
+// problems returns the health problems that need attention. A failed request counts as one.
+func (s *site) problems() problems {
+	var status struct{ Problems problems }
+	if err := s.admin(http.MethodGet, "wayside/status", "", &status); err != nil {
+		return problems{{Code: "no_status", Message: err.Error()}}
+	}
+	return slices.DeleteFunc(status.Problems, func(p problem) bool { return p.Severity == "info" })
+}
+
+// droppedForQuota reports whether the broker has counted messages that it dropped at the user's request.
+func (s *site) droppedForQuota() bool {
+	return s.whenFull == "drop-oldest" && s.problems().has("uplink_messages_lost")
+}
+
+// eventually polls cond, and reports whether it held within the timeout. After a violation it waits only briefly.
+func (s *site) eventually(timeout time.Duration, cond func() bool) bool {
+	for began := time.Now(); !cond(); pause(s.t.Context(), 200*time.Millisecond) {
+		if waited := time.Since(began); waited > timeout || s.t.Failed() && waited > patience {
+			return false
+		}
+	}
+	return true
+}
+
+// watchService checks that the streams are served, until the returned function is called.
+func watchService(s *site, streams []*stream) (stop func()) {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var watching sync.WaitGroup
+	for _, st := range streams {
+		watching.Go(func() {
+			for pause(ctx, 250*time.Millisecond) && s.checkService(st) {
+			}
+		})
+	}
+	stop = func() {
+		cancel()
+		watching.Wait()
+	}
+	s.t.Cleanup(stop)
+	return stop
+}
+
+// checkService reports whether the stream has been served recently, or waits for a reason that health names.
+func (s *site) checkService(st *stream) bool {
+	s.processMu.RLock()
+	defer s.processMu.RUnlock()
+	st.mu.Lock()
+	waited := min(time.Since(st.lastServed), time.Since(s.started))
+	st.mu.Unlock()
+	if waited < patience/2 {
+		return true
+	}
+	// A routed topic has a backlog of its own while the cloud is away or the uplink catches up.
+	if st.cloud != nil && s.problems().has("quota_exceeded", "disk_full") {
+		st.served()
+		return true
+	}
+	if waited < patience {
+		return true
+	}
+	s.failf("%s: not served for %v; last error: %v; health: %v", st.name, patience, st.err(), s.problems())
+	return false
+}
+
+// drain lets the absent consumers return. They stay until the test ends.
+func (s *site) drain() {
+	client, err := s.pulsarClient(operator)
+	harness.Must(s.t, err)
+	var reading sync.WaitGroup
+	s.t.Cleanup(func() {
+		reading.Wait()
+		client.Close()
+	})
+	for _, topic := range unreadTopics() {
+		consumer, err := client.Subscribe(pulsar.ConsumerOptions{Topic: "persistent://" + topic, SubscriptionName: "absent", ReceiverQueueSize: 100})
+		if err != nil {
+			s.failf("the consumer of %s cannot return: %v; health: %v", topic, err, s.problems())
+			continue
+		}
+		reading.Go(func() { _ = consume(s.t.Context(), consumer, func(string, []byte) {}) }) // it ends with the test
+	}
+}
+
+// checkCosts checks the peak memory and the bytes written.
+func (s *site) checkCosts() {
+	// The store writes whole pages, prepares its files, and writes a message to the journal, to the main file, to a
+	// queue or a rule's target, and again when it collects garbage.
+	const mib, fixed, perByte, perRequest = 1 << 20, 96 << 20, 10, 32 << 10
+	s.processMu.RLock()
+	defer s.processMu.RUnlock()
+	var peak float64
+	for _, peakMiB := range s.peaksMiB {
+		peak = max(peak, peakMiB())
+	}
+	written := s.written + s.broker.ProcValue("io", "write_bytes")
+	allowed := float64(fixed + perByte*s.sent.Load() + perRequest*s.requests.Load())
+	s.logf("peak memory %.1f MiB; %.0f MiB written for %d requests with %d MiB", peak, written/mib, s.requests.Load(), s.sent.Load()/mib)
+	if peak > 1.25*float64(s.memoryMiB) {
+		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, s.memoryMiB)
+	}
+	if written > allowed {
+		s.failf("the broker wrote %.0f MiB, want at most %.0f MiB", written/mib, allowed/mib)
+	}
+}
+
+// checkRecovery checks that the backlog drains, and that health reports nothing but the traces of the steps.
+func (s *site) checkRecovery(steps []step) {
+	// These incidents count the disturbing clients' own losses. They stay until an operator acknowledges them.
+	expected := []string{
+		"mqtt_queue_full", "mqtt_session_ended", "mqtt_not_stored", "mqtt_not_retained", "mqtt_denied", "mqtt_unroutable",
+		"rule_rejected",
+	}
+	if s.whenFull == "drop-oldest" {
+		expected = append(expected, "backlog_dropped", "uplink_messages_lost", "rule_input_lost")
+	}
+	for _, st := range steps {
+		if st.abandons {
+			expected = append(expected, "memory_full")
+		}
+	}
+	var left []string
+	// A refusal shows in health for a minute.
+	recovered := s.eventually(time.Minute+harness.Timeout, func() bool {
+		left = s.backlogs()
+		for _, p := range s.problems() {
+			if !slices.Contains(expected, p.Code) {
+				left = append(left, fmt.Sprint(p))
+			}
+		}
+		return len(left) == 0 || !pause(s.t.Context(), time.Second)
+	})
+	if !recovered {
+		s.failf("the broker did not recover: %s", strings.Join(left, "; "))
+	}
+	s.broker.Stop()
+}
+
+// backlogs describes the subscriptions of routes and returned consumers that still have a backlog.
+func (s *site) backlogs() (found []string) {
+	for _, topic := range append(unreadTopics(), "noise/up/bulk", "site/up/pulsar") {
+		var stats struct {
+			Subscriptions map[string]struct{ MsgBacklog int }
+			Replication   map[string]struct{ ReplicationBacklog int }
+		}
+		if err := s.admin(http.MethodGet, "persistent/"+topic+"/stats", "", &stats); err != nil {
+			found = append(found, err.Error())
+		}
+		if n := stats.Subscriptions["absent"].MsgBacklog; n > 0 {
+			found = append(found, fmt.Sprintf("%s has a backlog of %d", topic, n))
+		}
+		for _, route := range stats.Replication {
+			if route.ReplicationBacklog > 0 {
+				found = append(found, fmt.Sprintf("%s has %d messages to forward", topic, route.ReplicationBacklog))
+			}
+		}
+	}
+	return found
+}

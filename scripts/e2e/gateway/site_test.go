@@ -1,0 +1,391 @@
+package gateway
+
+import (
+	"context"
+	"crypto/sha1"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/crypto/bcrypt"
+
+	"wayside/scripts/e2e/harness"
+	"wayside/wire/wiretest"
+)
+
+const (
+	password = "correct horse"
+	operator = "operator" // the superuser
+	nobody   = "nobody"   // a user without any permission
+	maxSteps = 9          // each step has the users noisy-N and leaver-N
+	guests   = 200        // the users guest-N have slow password hashes, and each logs in once
+)
+
+// listenerNames holds the keys of the listen section that are addresses.
+func listenerNames() []string {
+	return []string{"pulsar", "pulsar_tls", "mqtt", "mqtt_tls", "mqtt_ws", "mqtt_wss", "kafka", "kafka_tls", "admin", "admin_tls", "http", "http_tls"}
+}
+
+// settings is the part of the configuration that a seed selects.
+type settings struct {
+	memoryMiB    int
+	quotaMiB     int
+	fileLimitMiB int // 0 is the default
+	diskMiB      int // 0 is the test machine's disk
+	whenFull     string
+	acl          bool // an ACL file replaces the permissions for MQTT clients
+}
+
+func drawSettings(rng *rand.Rand) settings {
+	cfg := settings{
+		memoryMiB: pick(rng, 32, 32, 64),
+		quotaMiB:  pick(rng, 16, 24, 48),
+		whenFull:  pick(rng, "hold", "hold", "hold", "fail", "drop-oldest"),
+		acl:       pick(rng, true, false),
+	}
+	switch rng.IntN(5) {
+	case 0:
+		cfg.quotaMiB, cfg.diskMiB = 1024, pick(rng, 80, 112)
+	case 1:
+		cfg.quotaMiB, cfg.fileLimitMiB = 40, 56
+	}
+	return cfg
+}
+
+const configTemplate = `
+edge: {id: gateway}
+listen: {%s}
+tls: {cert_file: %[2]s, key_file: %[2]s}
+auth:
+  enabled: true
+  superuser_roles: [operator]
+  basic: {htpasswd_file: %s}
+storage: {quota: %dMiB, file_limit: %dMiB, when_full: %s}
+limits: {memory: %dMiB}
+namespaces:
+  site/local: {deduplication: true}
+  site/up: {deduplication: true}
+  noise/local: {}
+  noise/up: {}
+  noise/capped: {quota: 2MiB, when_full: hold}
+mqtt:
+  acl_file: %q
+  mappings:
+    - {filter: "tele/#", topic: site/up/mqtt}
+    - {filter: "bulk/#", topic: noise/up/bulk}
+    - {filter: "camera/#", topic: noise/capped/frames}
+    - {filter: "archive/#", topic: noise/local/archive}
+    - {filter: "raw/#", topic: noise/local/raw}
+kafka: {namespace: site/local}
+rules:
+  - {name: readings, from: site/local/readings, to: site/up/results, where: value.n >= 0}
+  - {name: raw, from: noise/local/raw, to: noise/up/results, where: key != "ignored"}
+uplink:
+  url: pulsar://%s
+  routes:
+    - {from: "site/up/*", to: "%[10]s/{topic}"}
+    - {from: "noise/up/*", to: "%[10]s/noise-{topic}"}
+`
+
+// A site is the broker under test with its files and its cloud. Its methods are safe for concurrent use.
+type site struct {
+	settings
+	t      *testing.T
+	began  time.Time
+	dir    string // holds the configuration files
+	data   string
+	listen map[string]string // addresses by the keys of listenerNames
+	cloud  *cloud
+
+	sent     atomic.Int64 // bytes that clients have sent
+	requests atomic.Int64 // requests that clients have sent
+
+	filesMu sync.Mutex // guards grants, and the files that are written from it
+	grants  map[string][]grant
+	hash    []byte // the guests' password hash
+
+	// processMu is held for writing during a restart. It guards the fields below.
+	processMu sync.RWMutex
+	broker    *harness.Broker
+	started   time.Time
+	peaksMiB  []func() float64 // one for each process
+	written   float64          // bytes that earlier processes have written
+}
+
+// A grant permits producing and consuming in a namespace or topic. With an ACL file, MQTT clients get the filter
+// instead. Either can be empty.
+type grant struct{ resource, filter string }
+
+func startSite(t *testing.T, cfg settings, c *cloud) *site {
+	s := &site{settings: cfg, t: t, began: time.Now(), dir: t.TempDir(), data: t.TempDir(), cloud: c, listen: map[string]string{}}
+	s.logf("settings: %+v", cfg)
+	if cfg.diskMiB > 0 {
+		harness.Must(t, syscall.Mount("tmpfs", s.data, "tmpfs", 0, fmt.Sprintf("size=%dm", cfg.diskMiB)))
+		t.Cleanup(func() { harness.Must(t, syscall.Unmount(s.data, syscall.MNT_DETACH)) })
+	}
+	var err error
+	s.hash, err = bcrypt.GenerateFromPassword([]byte(password), 9)
+	harness.Must(t, err)
+	s.grants = initialGrants()
+	s.writeUsers()
+	s.writeConfig()
+	t.Cleanup(s.logBrokerOnFailure)
+	s.start(harness.Config{
+		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Args: []string{"-c", s.file("wayside.yaml")},
+		Dir: filepath.Join(s.data, "store"), Addr: s.listen["pulsar"], AdminAddr: s.listen["admin"],
+	})
+	s.provision()
+	return s
+}
+
+func initialGrants() map[string][]grant {
+	const mqtt = "persistent/public/default/mqtt"
+	grants := map[string][]grant{
+		operator:    nil,
+		nobody:      nil,
+		"pulsar":    {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}},
+		"mqtt":      {{mqtt, "site/#"}, {"persistent/site/up/mqtt", "tele/#"}},
+		"kafka":     {{"persistent/site/local/kafka", ""}},
+		"http":      {{"persistent/site/local/http", ""}},
+		"websocket": {{"persistent/site/local/readings", ""}},
+		"installer": {{"namespaces/site/local", ""}},
+	}
+	for i := range maxSteps {
+		grants[fmt.Sprint("leaver-", i)] = []grant{{mqtt, "site/#"}}
+		grants[fmt.Sprint("noisy-", i)] = []grant{
+			{mqtt, "data/#"}, {"namespaces/noise/local", "archive/#"}, {"", "raw/#"},
+			{"namespaces/noise/up", "bulk/#"}, {"namespaces/noise/capped", "camera/#"},
+		}
+	}
+	return grants
+}
+
+func (s *site) file(name string) string { return filepath.Join(s.dir, name) }
+
+// replaceFile replaces a configuration file atomically.
+func (s *site) replaceFile(name, text string) {
+	s.check(os.WriteFile(s.file("new"), []byte(text), 0o600))
+	s.check(os.Rename(s.file("new"), s.file(name)))
+}
+
+func (s *site) writeConfig() {
+	var listen []string
+	for _, name := range listenerNames() {
+		s.listen[name] = harness.FreeAddr()
+		listen = append(listen, fmt.Sprintf("%s: %q", name, s.listen[name]))
+	}
+	acl := ""
+	if s.acl {
+		acl = s.file("acl")
+	}
+	s.replaceFile("wayside.yaml", fmt.Sprintf(configTemplate, strings.Join(listen, ", "), harness.CertificateFile(s.t), s.file("passwd"),
+		s.quotaMiB, s.fileLimitMiB, s.whenFull, s.memoryMiB, acl, s.cloud.link.Addr(), s.cloud.namespace))
+}
+
+// writeUsers writes the password file and the ACL file from s.grants.
+func (s *site) writeUsers() {
+	var passwd, acl strings.Builder
+	sum := sha1.Sum([]byte(password))
+	for user, grants := range s.grants {
+		fmt.Fprintf(&passwd, "%s:{SHA}%s\n", user, base64.StdEncoding.EncodeToString(sum[:]))
+		fmt.Fprintf(&acl, "user %s\n", user)
+		for _, g := range grants {
+			if g.filter != "" {
+				fmt.Fprintf(&acl, "topic readwrite %s\n", g.filter)
+			}
+		}
+	}
+	for i := range guests {
+		fmt.Fprintf(&passwd, "guest-%d:%s\n", i, s.hash)
+	}
+	s.replaceFile("passwd", passwd.String())
+	s.replaceFile("acl", acl.String())
+}
+
+// provision creates the topics, the permissions, and the subscriptions that nobody reads until drain is called.
+func (s *site) provision() {
+	for _, topic := range []string{
+		"site/local/pulsar", "site/up/pulsar", "site/local/kafka", "site/local/http", "site/local/readings", "noise/local/data", "noise/local/idle",
+	} {
+		harness.Must(s.t, s.admin(http.MethodPut, "persistent/"+topic, "", nil))
+	}
+	for _, topic := range unreadTopics() {
+		harness.Must(s.t, s.admin(http.MethodPut, "persistent/"+topic+"/subscription/absent", "", nil))
+	}
+	for user, grants := range s.grants {
+		for _, g := range grants {
+			if g.resource != "" {
+				harness.Must(s.t, s.admin(http.MethodPost, g.resource+"/permissions/"+user, `["produce","consume"]`, nil))
+			}
+		}
+	}
+}
+
+func unreadTopics() []string { return []string{"noise/local/archive", "noise/capped/frames"} }
+
+// revoke removes a user's password and permissions, and reloads the broker.
+func (s *site) revoke(user string) error {
+	s.filesMu.Lock()
+	grants := s.grants[user]
+	delete(s.grants, user)
+	s.writeUsers()
+	s.filesMu.Unlock()
+	if err := s.reload(); err != nil {
+		return err
+	}
+	for _, g := range grants {
+		if err := s.admin(http.MethodDelete, g.resource+"/permissions/"+user, "", nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *site) reload() error { return s.admin(http.MethodPost, "wayside/uplink/reload", "", nil) }
+
+// start starts a broker process. The caller holds processMu, or is the only goroutine.
+func (s *site) start(c harness.Config) {
+	began := time.Now()
+	s.broker = harness.StartBrokerWith(s.t, c)
+	s.started = time.Now()
+	s.peaksMiB = append(s.peaksMiB, s.broker.WatchMemory())
+	if took := time.Since(began); took > patience {
+		s.failf("the broker took %v to start", took.Round(time.Second))
+	}
+}
+
+// restart ends the broker with a signal, and starts it again.
+func (s *site) restart(signal syscall.Signal) {
+	s.processMu.Lock()
+	defer s.processMu.Unlock()
+	s.written += s.broker.ProcValue("io", "write_bytes")
+	if signal == syscall.SIGKILL {
+		s.broker.Kill()
+	} else {
+		s.broker.Stop()
+	}
+	s.start(s.broker.Config)
+	s.logf("the broker has restarted")
+}
+
+// admin sends a request to a path below /admin/v2 as the superuser, and decodes the response into result unless that
+// is nil.
+func (s *site) admin(method, path, body string, result any) error {
+	status, response, err := s.request(s.t.Context(), "127.0.0.1", operator, method, "http://"+s.listen["admin"]+"/admin/v2/"+path, body)
+	switch {
+	case err != nil:
+		return err
+	case status/100 != 2:
+		return fmt.Errorf("%s %s: status %d: %s", method, path, status, response)
+	case result != nil:
+		return json.Unmarshal(response, result)
+	}
+	return nil
+}
+
+// request sends an HTTP request from host on a new connection.
+func (s *site) request(ctx context.Context, host, user, method, url, body string) (status int, response []byte, err error) {
+	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	if err != nil {
+		return 0, nil, err
+	}
+	req.SetBasicAuth(user, password)
+	req.Header.Set("Content-Type", "application/json")
+	client := http.Client{Timeout: patience, Transport: &http.Transport{DialContext: dialer(host).DialContext, DisableKeepAlives: true}}
+	resp, err := client.Do(req)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer resp.Body.Close()
+	response, err = io.ReadAll(resp.Body)
+	return resp.StatusCode, response, err
+}
+
+func (s *site) logf(format string, args ...any) {
+	s.t.Helper()
+	s.t.Logf("%5.1fs %s", time.Since(s.began).Seconds(), fmt.Sprintf(format, args...))
+}
+
+func (s *site) failf(format string, args ...any) {
+	s.t.Helper()
+	s.logf("VIOLATION: "+format, args...)
+	s.t.Fail()
+}
+
+func (s *site) check(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.failf("%v", err)
+	}
+}
+
+// logBrokerOnFailure prints the last process's first warning or error of each kind, and what is not a log line.
+func (s *site) logBrokerOnFailure() {
+	if !s.t.Failed() || s.broker == nil {
+		return
+	}
+	var seen, lines []string
+	for line := range strings.Lines(s.broker.Log()) {
+		var entry struct{ Level, Msg, Code string }
+		if json.Unmarshal([]byte(line), &entry) == nil && (entry.Level == "INFO" || slices.Contains(seen, entry.Msg+entry.Code)) {
+			continue
+		}
+		seen, lines = append(seen, entry.Msg+entry.Code), append(lines, fmt.Sprintf("%.500s", strings.TrimSpace(line)))
+	}
+	s.t.Logf("the broker logged:\n%s", strings.Join(lines[:min(len(lines), 40)], "\n"))
+}
+
+// A cloud is a namespace of a Pulsar or of a second Wayside, and the link to it.
+type cloud struct {
+	harness.Endpoint
+	namespace string
+	link      *wiretest.Proxy
+	outages   atomic.Int32 // steps that are holding the link down
+}
+
+// clouds starts a cloud for each seed.
+type clouds struct {
+	pulsar    *harness.Pulsar // nil if a second Wayside stands in
+	listeners chan harness.Listener
+}
+
+func newClouds(t *testing.T) clouds {
+	if os.Getenv("WAYSIDE_PULSAR") == "" {
+		return clouds{}
+	}
+	c := clouds{pulsar: harness.FindPulsar(t)}
+	c.listeners = make(chan harness.Listener, len(c.pulsar.Listeners))
+	for _, l := range c.pulsar.Listeners {
+		c.listeners <- l
+	}
+	return c
+}
+
+func (cs clouds) start(t *testing.T) *cloud {
+	c := &cloud{namespace: "public/" + strings.ReplaceAll(filepath.Base(t.Name()), "=", "-")}
+	if cs.pulsar == nil {
+		b := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=512MiB")...)
+		c.Endpoint, c.link = b.Endpoint, b.Proxy()
+	} else {
+		l := <-cs.listeners
+		t.Cleanup(func() { cs.listeners <- l })
+		c.Endpoint, c.link = cs.pulsar.Endpoint, l.Proxy(t, wiretest.ProxyOptions{})
+	}
+	path := "/admin/v2/namespaces/" + c.namespace
+	c.Request(t, http.MethodPut, path, "")
+	c.Request(t, http.MethodPost, path+"/deduplication", "true")
+	c.Request(t, http.MethodPost, path+"/retention", `{"retentionTimeInMinutes": 60, "retentionSizeInMB": -1}`)
+	return c
+}

@@ -1,0 +1,263 @@
+package gateway
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"wayside/scripts/e2e/harness"
+)
+
+// A publisher connects, and publishes the payloads that next returns until it returns nil or an error occurs. It calls
+// next again only after the previous payload was acknowledged.
+type publisher func(ctx context.Context, next func() []byte) error
+
+// A subscriber connects, and passes each message to deliver until ctx ends or an error occurs. id identifies the stored
+// message, so that a redelivery can be told from a duplicate. It is empty if the protocol excludes redeliveries. The
+// subscriber calls ready once its subscription exists.
+type subscriber func(ctx context.Context, ready func(), deliver func(id string, payload []byte)) error
+
+// A stream is the sequence of numbered messages of one bystander. A message whose outcome is unknown is not sent
+// again, so no number may arrive twice.
+type stream struct {
+	name     string
+	interval time.Duration
+	publish  publisher
+	local    subscriber // nil if the acknowledgement is all the service that the bystander needs
+	cloud    subscriber // nil unless the topic is routed
+	absent   bool       // the local subscriber is away during the disturbances
+
+	mu         sync.Mutex
+	acked      []int
+	receivers  []*receiver
+	lastServed time.Time
+	lastErr    error
+}
+
+// A receiver records the messages of a stream that have arrived at one subscriber.
+type receiver struct {
+	name  string
+	ids   map[int]string
+	order []int
+}
+
+type reading struct {
+	Stream string `json:"stream"`
+	N      int    `json:"n"`
+}
+
+// bystanders runs the streams.
+type bystanders struct {
+	site    *site
+	streams []*stream
+
+	ending         chan struct{} // closed when the absent subscribers return
+	stopPublishing context.CancelFunc
+	stopReceiving  context.CancelFunc
+	publishers     sync.WaitGroup
+	subscribers    sync.WaitGroup
+}
+
+func startBystanders(s *site, rng *rand.Rand) *bystanders {
+	b := &bystanders{site: s, streams: newStreams(s), ending: make(chan struct{})}
+	receiving, stopReceiving := context.WithCancel(s.t.Context())
+	publishing, stopPublishing := context.WithCancel(receiving)
+	b.stopReceiving, b.stopPublishing = stopReceiving, stopPublishing
+	s.t.Cleanup(b.stop)
+	for _, st := range b.streams {
+		period := func() time.Duration { return time.Duration(3000+rng.IntN(5000)) * time.Millisecond }
+		if st.local != nil {
+			b.subscribe(receiving, st, "subscriber", st.local, period())
+		}
+		if st.cloud != nil {
+			b.subscribe(receiving, st, "cloud", st.cloud, time.Hour)
+		}
+		st.served()
+		reconnectAfter := period()
+		b.publishers.Go(func() { b.publish(publishing, st, reconnectAfter) })
+	}
+	return b
+}
+
+func (b *bystanders) stop() {
+	b.stopReceiving()
+	b.publishers.Wait()
+	b.subscribers.Wait()
+}
+
+// publish publishes until ctx ends, with a new connection after each period.
+func (b *bystanders) publish(ctx context.Context, st *stream, period time.Duration) {
+	for n := 0; ctx.Err() == nil; {
+		connected, pending := time.Now(), false
+		err := st.publish(ctx, func() []byte {
+			if pending {
+				st.acknowledged(n)
+			}
+			if !pause(ctx, st.interval) || pending && time.Since(connected) > period {
+				return nil
+			}
+			n, pending = n+1, true
+			payload, _ := json.Marshal(reading{st.name, n}) // it cannot fail
+			b.site.requests.Add(1)
+			return payload
+		})
+		st.retryAfter(ctx, err)
+	}
+}
+
+// subscribe starts a subscriber that reconnects after each period, and waits until it has subscribed.
+func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, receive subscriber, period time.Duration) {
+	r := &receiver{name: name, ids: map[int]string{}}
+	st.receivers = append(st.receivers, r)
+	subscribed := make(chan struct{})
+	ready := sync.OnceFunc(func() { close(subscribed) })
+	deliver := func(id string, payload []byte) {
+		if err := st.arrived(r, id, payload); err != nil {
+			b.site.failf("%s: %s: %v", st.name, name, err)
+		}
+	}
+	b.subscribers.Go(func() {
+		if st.absent {
+			first, leave := context.WithCancel(ctx)
+			_ = receive(first, func() { ready(); leave() }, deliver) // the caller notices a failure
+			select {
+			case <-b.ending:
+			case <-ctx.Done():
+			}
+		}
+		for ctx.Err() == nil {
+			// The period begins when the subscriber is ready, so that slow service is not mistaken for none.
+			connection, disconnect := context.WithCancel(ctx)
+			err := receive(connection, func() { ready(); time.AfterFunc(period, disconnect) }, deliver)
+			st.retryAfter(connection, err)
+			disconnect()
+		}
+	})
+	select {
+	case <-subscribed:
+	case <-time.After(harness.Timeout):
+		b.site.t.Fatalf("%s: the %s did not subscribe: %v", st.name, name, st.err())
+	}
+}
+
+func (st *stream) retryAfter(ctx context.Context, err error) {
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	st.mu.Lock()
+	st.lastErr = err
+	st.mu.Unlock()
+	pause(ctx, 200*time.Millisecond)
+}
+
+func (st *stream) err() error {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.lastErr
+}
+
+func (st *stream) served() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.lastServed = time.Now()
+}
+
+func (st *stream) acknowledged(n int) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.acked = append(st.acked, n)
+	if st.local == nil || st.absent {
+		st.lastServed = time.Now()
+	}
+}
+
+// arrived records a message, and returns an error if it should not have arrived.
+func (st *stream) arrived(r *receiver, id string, payload []byte) error {
+	var m reading
+	if json.Unmarshal(payload, &m) != nil || m.Stream != st.name {
+		return fmt.Errorf("received a message that no permitted client has sent: %.60q", payload)
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if earlier, seen := r.ids[m.N]; seen {
+		if id == "" || id != earlier {
+			return fmt.Errorf("message %d arrived twice, as %q and as %q", m.N, earlier, id)
+		}
+		return nil
+	}
+	r.ids[m.N], r.order = id, append(r.order, m.N)
+	if r.name != "cloud" {
+		st.lastServed = time.Now()
+	}
+	return nil
+}
+
+// compare returns the acknowledged messages that r lacks, and whether the others arrived in order.
+func (st *stream) compare(r *receiver) (missing []int, ordered bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, n := range st.acked {
+		if _, ok := r.ids[n]; !ok {
+			missing = append(missing, n)
+		}
+	}
+	unacknowledged := func(n int) bool {
+		_, found := slices.BinarySearch(st.acked, n)
+		return !found
+	}
+	return missing, slices.IsSorted(slices.DeleteFunc(slices.Clone(r.order), unacknowledged))
+}
+
+func (st *stream) count() int {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return len(st.acked)
+}
+
+// finish checks that every stream is served again, stops the publishers, and checks what has arrived.
+func (b *bystanders) finish() {
+	s := b.site
+	close(b.ending)
+	counts := map[*stream]int{}
+	for _, st := range b.streams {
+		counts[st] = st.count()
+	}
+	for _, st := range b.streams {
+		if !s.eventually(harness.Timeout, func() bool { return st.count() > counts[st] }) {
+			s.failf("%s: still not served after the disturbances: %v; health: %v", st.name, st.err(), s.problems())
+			break
+		}
+	}
+	b.stopPublishing()
+	b.publishers.Wait()
+	var summary []string
+	for _, st := range b.streams {
+		for _, r := range st.receivers {
+			b.checkArrivals(st, r)
+		}
+		summary = append(summary, fmt.Sprint(st.name, " ", st.count()))
+	}
+	s.logf("acknowledged: %s", strings.Join(summary, ", "))
+}
+
+func (b *bystanders) checkArrivals(st *stream, r *receiver) {
+	s := b.site
+	var missing []int
+	var ordered bool
+	complete := s.eventually(harness.Timeout, func() bool {
+		missing, ordered = st.compare(r)
+		return len(missing) == 0 || r.name == "cloud" && s.droppedForQuota()
+	})
+	if !complete {
+		s.failf("%s: %d of %d acknowledged messages did not reach the %s, the first is %d: %v; health: %v",
+			st.name, len(missing), st.count(), r.name, missing[0], st.err(), s.problems())
+	}
+	if !ordered {
+		s.failf("%s: messages reached the %s out of order", st.name, r.name)
+	}
+}
