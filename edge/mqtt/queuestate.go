@@ -63,13 +63,25 @@ func (qs *queueSet) openLog(id string, reserved ...string) (o openedLog, err err
 	qs.srv.mu.Lock()
 	defer qs.srv.mu.Unlock()
 	for _, l := range qs.srv.logs {
-		highest := int64(-1)
-		if state, ok := sequences[l.router.incarnation]; ok {
-			highest = state.Highest
-		}
-		o.copied = append(o.copied, highest)
+		o.copied = append(o.copied, l.router.highestCopiedLocked(sequences))
 	}
 	return o, nil
+}
+
+// highestCopiedLocked returns the highest sequence ID that a queue's log has from the router's topic, or -1.
+// A copy or a repair of the store gives the topic a new incarnation ID but keeps its indexes. Until a message
+// is copied under that ID, the former ones apply, unless the topic has lost the entries that they refer to.
+func (r *router) highestCopiedLocked(sequences map[string]edge.SequenceState) int64 {
+	if state, ok := sequences[r.incarnation]; ok {
+		return state.Highest
+	}
+	highest := int64(-1)
+	for former, state := range sequences {
+		if edge.SameLineage(r.incarnation, former) && state.Highest>>copyBits < r.entriesAtStart {
+			highest = max(highest, state.Highest)
+		}
+	}
+	return highest
 }
 
 // openStored opens a log that exists. It deletes one that is too damaged, and then returns no log.

@@ -38,6 +38,8 @@ type router struct {
 	acked       edge.Position   // routed as of the last checkpoint
 	replayed    atomic.Bool     // no later start can replay the entries up to replayEnd
 
+	entriesAtStart int64 // the index after replayEnd
+
 	// order holds what the server has admitted to this log and not routed yet, in admission order.
 	order []*routingItem
 	// resolved is the sequence ID up to which no stored publish is awaited any longer.
@@ -361,7 +363,8 @@ func (r *router) subscribe(t *topic.Topic) error {
 	markDelete := consumer.LastID().MarkDelete
 	s.mu.Lock()
 	if r.consumer == nil {
-		r.routed, r.replayStart, r.replayEnd = markDelete, markDelete.Next(), t.Ledgers().End()
+		ledgers := t.Ledgers()
+		r.routed, r.replayStart, r.replayEnd, r.entriesAtStart = markDelete, markDelete.Next(), ledgers.End(), endOf(ledgers)
 		r.replayed.Store(!markDelete.Less(r.replayEnd))
 	}
 	r.consumer, r.incarnation, r.acked = consumer, t.IncarnationID(), markDelete
