@@ -51,6 +51,7 @@ func (s *Server) SetACL(list *acl.List) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.acl = list
+	s.accessEpoch++
 	s.relinkLocked()
 }
 
@@ -109,6 +110,14 @@ func (sess *session) scopeLocked(pattern string) string {
 	return "role " + sess.role
 }
 
+// readableLocked returns a value that is the same for two sessions only if they may read the same names of a filter.
+func (sess *session) readableLocked(pattern string) string {
+	if list := sess.srv.acl; list != nil {
+		return list.Readable(sess.client(), pattern)
+	}
+	return formatID(uint64(sess.permissionsLocked().consume & sess.srv.logsOf(pattern)))
+}
+
 // hasAccessOf reports whether two sessions certainly may read the same names.
 func (sess *session) hasAccessOf(other *session) bool {
 	list := sess.srv.acl
@@ -148,16 +157,20 @@ func (sess *session) maySubscribeLocked(pattern string) bool {
 	if s.acl != nil {
 		return s.acl.CanSubscribe(sess.client(), pattern)
 	}
-	readable := sess.permissionsLocked().consume
+	return sess.permissionsLocked().consume&s.logsOf(pattern) != 0
+}
+
+// logsOf returns the logs that can hold names which match a filter, as bits by log number.
+func (s *Server) logsOf(pattern string) (logs uint32) {
 	for i, m := range s.opts.Mappings {
-		if readable&(1<<s.mappedLogs[i].number) != 0 && filter.Overlaps(m.Filter, pattern) {
-			return true
+		if filter.Overlaps(m.Filter, pattern) {
+			logs |= 1 << s.mappedLogs[i].number
 		}
 		if filter.Covers(m.Filter, pattern) {
-			return false
+			return logs
 		}
 	}
-	return readable&1 != 0
+	return logs | 1
 }
 
 // isReserved reports whether only the broker may publish with a topic name. Mosquitto's bridges

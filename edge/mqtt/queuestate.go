@@ -211,8 +211,10 @@ func (qs *queueSet) owners() func(id uint64) *queue {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	groups := make(map[uint64]*group, len(s.groups))
-	for _, g := range s.groups {
-		groups[g.id] = g
+	for _, named := range s.groups {
+		for _, g := range named {
+			groups[g.id] = g
+		}
 	}
 	return func(id uint64) *queue {
 		if sess := s.sessions.persistent[id]; sess != nil {

@@ -166,6 +166,23 @@ func TestClientIDIsFreeForItsNamesakeAndAfterADeletion(t *testing.T) {
 	s.require(!s.connect(as("device", s.persistent("any"))).Connack.SessionPresent, "the role got the session of a deleted user")
 }
 
+func TestSharedSubscriptionIsDividedByAccess(t *testing.T) {
+	b, s, _ := startWithPasswords(t, "user app\ntopic +/work\nuser device\ntopic read +/work\nuser other\ntopic +/own")
+	shared := "$share/g/" + s.topic("#")
+	for _, user := range []string{"other", "app", "device"} {
+		c := s.connect(as(user, s.persistent(user)))
+		c.Subscribe(shared, 1)
+		c.Disconnect()
+	}
+	b.restart(s)
+	s.connect(as("other", s.clean("publisher"))).Publish(s.message("own", "only for an absent member", 1))
+	s.connect(as("app", s.clean("source"))).Publish(s.message("work", "1", 1))
+	b.eventually("one copy for each group", func() bool { return b.server.Stats().QueuedMessages == 2 })
+	s.receive(s.resume(as("device", s.persistent("device"))), s.message("work", "1", 1))
+	s.receive(s.resume(as("other", s.persistent("other"))), s.message("own", "only for an absent member", 1))
+	b.eventually("empty queues", func() bool { return b.server.Stats().QueuedMessages == 0 })
+}
+
 func TestTopicPoliciesApplyToMQTT(t *testing.T) {
 	const refused = 0x83
 	b, s := startScene(t, V5)

@@ -71,7 +71,7 @@ type Server struct {
 
 	sessions      sessionTable
 	subscriptions filter.Trie[*subscription]
-	groups        map[string]*group
+	groups        map[string][]*group // by name
 	retained      retainedStore
 	queues        queueSet
 	loader        loader
@@ -106,7 +106,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s := &Server{
 		broker: b, store: store, opts: o, started: time.Now(), acl: o.ACL, accessEpoch: 1,
 		maintenanceDue: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1),
-		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, hosts: map[string]int{}, groups: map[string]*group{},
+		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, hosts: map[string]int{}, groups: map[string][]*group{},
 		sessions: sessionTable{byClientID: map[string]*session{}, persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{}},
 		buffers:  bufferBudget{limiter: b.Memory()},
 	}

@@ -11,6 +11,9 @@ const (
 // group is a shared subscription (section 4.8.2 of the standard). A QoS 1 message goes through the
 // group's queue, so that another member gets it if the first one leaves without acknowledging it.
 // A QoS 0 message goes directly to a connected member.
+//
+// Clients that may read different topics of the filter join separate groups of that name. Otherwise one could
+// take the messages of the others, or block their queue with a message that only it may read.
 type group struct {
 	srv     *Server
 	id      uint64 // random; names its queue
@@ -20,16 +23,39 @@ type group struct {
 	queue   *queue // nil until it is needed
 
 	match match
+
+	access      string // caches readableLocked for the first member
+	accessEpoch uint64 // the Server.accessEpoch of access
 }
 
+// joinGroupLocked adds sub to the group with an ID, which it creates if necessary.
 func (s *Server) joinGroupLocked(sub *subscription, id uint64) {
-	g := s.groups[sub.key]
-	if g == nil {
-		g = &group{srv: s, id: id, name: sub.key}
-		s.groups[sub.key] = g
+	i := slices.IndexFunc(s.groups[sub.key], func(g *group) bool { return g.id == id })
+	if i < 0 {
+		i = len(s.groups[sub.key])
+		s.groups[sub.key] = append(s.groups[sub.key], &group{srv: s, id: id, name: sub.key})
 	}
+	g := s.groups[sub.key][i]
 	sub.group, g.members = g, append(g.members, sub)
 	g.noteMembersLocked()
+}
+
+// groupIDLocked returns the ID of the group that a new subscription joins if it is shared, or an unused ID.
+func (sub *subscription) groupIDLocked() uint64 {
+	s := sub.session.srv
+	if len(s.groups[sub.key]) == 0 {
+		return newID()
+	}
+	access := sub.session.readableLocked(sub.filter)
+	for _, g := range s.groups[sub.key] {
+		if g.accessEpoch != s.accessEpoch {
+			g.access, g.accessEpoch = g.members[0].session.readableLocked(sub.filter), s.accessEpoch
+		}
+		if g.access == access {
+			return g.id
+		}
+	}
+	return newID()
 }
 
 // queueLocked returns the group's queue, which it creates if necessary.
@@ -50,7 +76,11 @@ func (g *group) endLocked(last *session) {
 	if last.persistent && last.ended && g.queue != nil {
 		g.queue.countDropLocked(dropSessionEnded, g.queue.backlog())
 	}
-	delete(g.srv.groups, g.name)
+	groups := g.srv.groups
+	groups[g.name] = slices.DeleteFunc(groups[g.name], func(other *group) bool { return other == g })
+	if len(groups[g.name]) == 0 {
+		delete(groups, g.name)
+	}
 	g.srv.queues.deleteLocked(g.queue)
 }
 

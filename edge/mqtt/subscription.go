@@ -72,8 +72,8 @@ func newSubscription(sess *session, key string) *subscription {
 	return sub
 }
 
-// addLocked registers a subscription whose memory is charged. groupID is used if it is the first member
-// of a shared subscription.
+// addLocked registers a subscription whose memory is charged. groupID is used only for a
+// shared subscription.
 func (sub *subscription) addLocked(groupID uint64) {
 	sess := sub.session
 	s := sess.srv
@@ -160,7 +160,7 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 		c.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: no memory for more topic filters; raise limits.memory")
 		return packet.QuotaExceeded
 	default:
-		sub.addLocked(newID())
+		sub.addLocked(sub.groupIDLocked())
 	}
 	if sub.group != nil {
 		options.qos = min(options.qos, 1) // a QoS 2 exchange cannot move to another member

@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -104,6 +105,24 @@ func (l *List) CanReadAll(c Client, topicFilter string) bool {
 		}
 	}
 	return false
+}
+
+// Readable describes which topics of topicFilter c may read. Two clients get the same result if both may read
+// all of them, or if the same rules apply to them in any order of the lines.
+func (l *List) Readable(c Client, topicFilter string) string {
+	if l.CanReadAll(c, topicFilter) {
+		return ""
+	}
+	var lines []string
+	for step, rules := range l.rulesFor(c) {
+		for _, r := range rules {
+			if f, ok := r.expand(c); ok && r.access != write && filter.Overlaps(f, topicFilter) {
+				lines = append(lines, fmt.Sprintln(step, r.access&read, f))
+			}
+		}
+	}
+	slices.Sort(lines)
+	return "only\n" + strings.Join(slices.Compact(lines), "")
 }
 
 // GrantsAny reports whether a rule lets c read or write, and no single rule denies all of its topics.
